@@ -70,7 +70,8 @@ class Clients:
             return False
         self._unanswered += count + extra
         self._callers[call] = caller
-        waves.append((call, message, None, now_s + timeout_ms / 1000), count)
+        due_s = now_s + timeout_ms / 1000 / limits.WAVE_PATIENCE_PARTS
+        waves.append((call, message, None, now_s + timeout_ms / 1000), count, due_s)
         return True
 
     def held_s(self, now_s: float) -> float | None:
@@ -108,7 +109,7 @@ class Clients:
             del self._callers[call]
             self._unanswered -= caller.extra
             waves.admission.answered(count + caller.extra_at_door)
-        waves.answered(caller.wave, count, now_s - caller.left_s)
+        waves.answered(caller.wave, count, caller.left_s, now_s)
         caller.answer(reply)
         return True
 
@@ -116,11 +117,11 @@ class Clients:
 def _with_time_left(message: ClientMessage, left_s: float) -> ClientMessage:
     """Return the message as it would be if it had come now: its caller does not wait for longer.
 
-    Waiting for a wave does not count: requests that leave together shall share a deadline, and
+    A short wait does not count: requests that leave together shall share a deadline, and
     doors ask for a little less time than their callers have (ANSWER_MS).
     """
     left_ms = int(left_s * 1000)
-    if (message.timeout_ms or limits.ATTEMPT_MS) - left_ms <= limits.WAVE_HOLD_MS_MAX:
+    if (message.timeout_ms or limits.ATTEMPT_MS) - left_ms <= limits.DEADLINE_BUCKET_MS:
         return message
     return replace(message, timeout_ms=max(left_ms, 1))
 

@@ -7,8 +7,14 @@ commit (DeWitt et al., "Implementation techniques for main memory database syste
 whole way, not for the disk alone, as Nagle's algorithm does it for TCP (RFC 896). A node with
 nothing under way hands over at once; the slower it is, the more it hands over at a time.
 
-Nothing waits longer for what left before it than requests of late took to be answered, and never
+Who was just answered mostly asks again at once. A wave that left in that very moment would just
+miss him, and the clients would stay in two halves that take turns for ever. So it lingers until as
+many keys wait as there were at the node before, for a part of the time that answers take at most
+(Iyer and Druschel, "Anticipatory scheduling", 2001). Who is alone and asks alike never waits.
+
+Nothing waits for what left before it longer than twice as long as answers took of late, and never
 longer than WAVE_HOLD_MS_MAX: a replica that is slow to answer one request must not be slow for all.
+Nor does any request wait for more than a part of the time that it has.
 A shorter wait would let waves fall apart where the answers come from several leaders, each of which
 is done at another moment. And more than WAVE_KEYS_MIN keys need not wait, since a larger
 wave is hardly cheaper per key: then several are under way.
@@ -17,6 +23,7 @@ Reads and writes wait apart. Who sends on one connection orders what must be ord
 """
 
 from collections import deque
+from math import inf
 from typing import Generic, TypeVar
 
 from dynakv import limits
@@ -32,6 +39,8 @@ class Waves(Generic[T]):
     """
 
     __slots__ = (
+        "_due_s",
+        "_expected",
         "_hold_until_s",
         "_number",
         "_typical_s",
@@ -48,11 +57,14 @@ class Waves(Generic[T]):
         self.waiting_keys = 0
         self._number = 0  # of the wave that left last
         self._under_way = 0  # its keys that are not answered yet
+        self._expected = 0  # the most keys that were under way or waited, until it was answered
         self._hold_until_s = 0.0
+        self._due_s = inf  # when the most urgent of the waiting requests has to leave
         self._typical_s = 0.0  # how long keys took to be answered, of late
 
-    def append(self, request: T, keys: int) -> None:
-        """Let a request wait for the next wave."""
+    def append(self, request: T, keys: int, due_s: float = inf) -> None:
+        """Let a request wait for the next wave, until `due_s` at most."""
+        self._due_s = min(self._due_s, due_s) if self.queue else due_s
         self.queue.append((request, keys))
         self.waiting_keys += keys
 
@@ -61,16 +73,17 @@ class Waves(Generic[T]):
 
         Nothing else than a wait until then is needed where nothing is answered.
         """
-        if not self._under_way or self.waiting_keys >= limits.WAVE_KEYS_MIN:
+        complete = not self._under_way and self.waiting_keys >= self._expected
+        if complete or self.waiting_keys >= limits.WAVE_KEYS_MIN:
             return 0.0
-        return max(self._hold_until_s - now_s, 0.0)
+        return max(min(self._hold_until_s, self._due_s) - now_s, 0.0)
 
     def begin(self, now_s: float) -> int:
         """Begin a wave and return its number."""
         self._number += 1
-        self._under_way = 0
-        hold_ms = min(max(self._typical_s * 1000, limits.WAVE_HOLD_MS_MIN), limits.WAVE_HOLD_MS_MAX)
-        self._hold_until_s = now_s + hold_ms / 1000
+        self._under_way = self._expected = 0
+        hold_ms = max(2 * self._typical_s * 1000, limits.WAVE_HOLD_MS_MIN)
+        self._hold_until_s = now_s + min(hold_ms, limits.WAVE_HOLD_MS_MAX) / 1000
         return self._number
 
     def take(self) -> T:
@@ -80,9 +93,16 @@ class Waves(Generic[T]):
         self._under_way += keys
         return request
 
-    def answered(self, number: int, keys: int, took_s: float) -> None:
-        """Count keys of a wave as answered, so long after they had left."""
+    def answered(self, number: int, keys: int, left_s: float, now_s: float) -> None:
+        """Count keys of a wave as answered, which had left at `left_s`."""
+        took_s = now_s - left_s
         weight = min(keys / limits.WAVE_TYPICAL_KEYS, 1.0)
         self._typical_s += (took_s - self._typical_s) * weight
-        if number == self._number:
-            self._under_way -= keys
+        if number != self._number:
+            return
+        self._expected = max(self._expected, self._under_way + self.waiting_keys)
+        self._under_way -= keys
+        if not self._under_way:
+            # In whole milliseconds, as timers are: a node that answers quickly does not linger.
+            linger_ms = int(self._typical_s * 1000 / limits.WAVE_LINGER_PARTS)
+            self._hold_until_s = min(self._hold_until_s, now_s + linger_ms / 1000)

@@ -1,5 +1,7 @@
 """Claims about `dynakv.server.waves`: what leaves together, what waits, and how long at most."""
 
+import pytest
+
 from dynakv import limits
 from dynakv.server.waves import Waves
 
@@ -24,9 +26,9 @@ def test_what_comes_while_a_wave_is_unanswered_leaves_together_once_it_is() -> N
     number, _ = leave(waves, 1.0)
     waves.append("b", 1)
     waves.append("c", 1)
-    waves.answered(number, 2, 0.001)
+    waves.answered(number, 2, 0.999, 1.0)
     assert waves.held_s(1.0) > 0
-    waves.answered(number, 1, 0.001)
+    waves.answered(number, 1, 0.999, 1.0)
     assert waves.held_s(1.0) == 0.0
     assert leave(waves, 1.0)[1] == ["b", "c"]
 
@@ -46,10 +48,10 @@ def test_a_request_of_an_older_wave_holds_nothing_however_late_it_is_answered() 
     slow, _ = leave(waves, 1.0)
     waves.append("b", 1)
     number, _ = leave(waves, 1.0 + HOLD_S)
-    waves.answered(number, 1, 0.001)
+    waves.answered(number, 1, 0.999, 1.0)
     waves.append("c", 1)
     assert waves.held_s(1.0 + HOLD_S) == 0.0
-    waves.answered(slow, 1, 0.001)
+    waves.answered(slow, 1, 0.999, 1.0)
     assert waves.held_s(1.0 + HOLD_S) == 0.0
 
 
@@ -70,20 +72,62 @@ def test_what_a_turn_has_no_time_for_waits_for_the_next_wave() -> None:
     number = waves.begin(1.0)
     assert waves.take() == "a"
     assert waves.waiting_keys == 2
-    waves.answered(number, 1, 0.001)
+    waves.answered(number, 1, 0.999, 1.0)
     assert waves.held_s(1.0) == 0.0
     assert leave(waves, 1.0)[1] == ["b"]
 
 
 def test_a_node_that_takes_longer_holds_longer_up_to_a_bound() -> None:
     waves: Waves[str] = Waves(0)
-    for took_s, least_ms, most_ms in ((0.02, 19, 21), (3.0, 50, 50), (0.001, 5, 6)):
+    for took_s, least_ms, most_ms in ((0.02, 39, 41), (3.0, 100, 100), (0.001, 5, 6)):
         for _ in range(30):
             waves.append("a", limits.WAVE_KEYS_MIN)
             number, _ = leave(waves, 1.0)
-            waves.answered(number, limits.WAVE_KEYS_MIN, took_s)
+            waves.answered(number, limits.WAVE_KEYS_MIN, 1.0, 1.0 + took_s)
         waves.append("b", 1)
         leave(waves, 1.0)
         waves.append("c", 1)
         assert least_ms <= round(waves.held_s(1.0) * 1000, 3) <= most_ms
         leave(waves, 2.0)
+
+
+def answered_slowly(under_way: int, waiting: int, took_s: float = 0.03) -> Waves[str]:
+    """Return waves that take so long, the last of which was answered at second 2."""
+    waves: Waves[str] = Waves(0)
+    waves.append("earlier", limits.WAVE_TYPICAL_KEYS)
+    waves.answered(leave(waves, 0.0)[0], limits.WAVE_TYPICAL_KEYS, 0.0, took_s)
+    waves.append("first half", under_way)
+    number, _ = leave(waves, 2.0 - took_s)
+    waves.append("second half", waiting)
+    waves.answered(number, under_way, 2.0 - took_s, 2.0)
+    return waves
+
+
+def test_a_wave_lingers_for_those_just_answered_until_they_are_back_or_its_time_is_up() -> None:
+    waves = answered_slowly(10, 10)
+    waves.append("most of the first half", 9)
+    assert waves.held_s(2.0) == pytest.approx(0.01, abs=0.0011)
+    assert waves.held_s(2.011) == 0.0
+    waves.append("the last", 1)
+    assert waves.held_s(2.0) == 0.0
+
+
+def test_a_client_that_is_alone_never_waits() -> None:
+    waves = answered_slowly(1, 0)
+    waves.append("again", 1)
+    assert waves.held_s(2.0) == 0.0
+
+
+@pytest.mark.parametrize("took_s", [0.002, limits.WAVE_HOLD_MS_MAX / 1000 + 0.001])
+def test_neither_a_quick_node_lingers_nor_a_wave_that_has_waited_its_longest(took_s: float) -> None:
+    assert answered_slowly(10, 10, took_s).held_s(2.0) == 0.0
+
+
+def test_a_request_with_little_time_takes_its_wave_along_and_hurries_no_later_one() -> None:
+    waves = answered_slowly(10, 10)
+    waves.append("urgent", 1, 2.002)
+    waves.append("patient", 1, 3.0)
+    assert waves.held_s(2.002) == 0.0
+    leave(waves, 2.002)
+    waves.append("later", 1, 3.0)
+    assert waves.held_s(2.003) > 0
