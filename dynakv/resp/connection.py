@@ -15,13 +15,12 @@ that names no keys a little is read all the same: who waits for a long one may l
 """
 
 import asyncio
-import socket
 from collections import deque
 from collections.abc import Iterable, Iterator
 from typing import TYPE_CHECKING, Final, cast
 
 from dynakv import limits
-from dynakv.resp import replies
+from dynakv.resp import replies, runs
 from dynakv.resp.columns import Scope, Slot
 from dynakv.resp.command import Command, Kind, unknown, wrong_arity
 from dynakv.resp.order import KeyOrder
@@ -61,6 +60,7 @@ class Connection(asyncio.Protocol):
         self._reader = RequestReader()
         self._find = door.commands.get
         self._slots: deque[Slot] = deque()
+        self._unbooked: list[Request] | None = None  # the run that all slots are of (`runs.py`)
         self._order = KeyOrder()  # of the selected keyspace
         self._orders = {self.scope.keyspace: self._order}
         self._waiting = WaitingCommands()
@@ -83,8 +83,7 @@ class Connection(asyncio.Protocol):
         self._transport = transport
         peer = transport.get_extra_info("peername")
         self.peer = f"{peer[0]}:{peer[1]}" if peer else ""
-        transport.set_write_buffer_limits(limits.RESP_OUTPUT_BYTES_MAX)
-        _probe(transport)
+        self.door.tune(transport)
         if not self.door.admit(self):
             self.ending = True
             transport.write(replies.error("ERR max number of clients reached"))
@@ -102,18 +101,24 @@ class Connection(asyncio.Protocol):
         self._slots.clear()
         self._waiting.clear()
         self._backlog.clear()
-        self._barrier = self._barrier_command = None
+        self._barrier = self._barrier_command = self._unbooked = None
         self.door.leave(self)
 
     def data_received(self, data: bytes) -> None:
         """Run what is complete."""
         if self.ending:
             return
-        self._ahead_bytes = len(data) + (self._ahead_bytes if self._backlog else 0)
-        reader = self._reader
+        reader, slots, backlog = self._reader, self._slots, self._backlog
+        self._ahead_bytes = len(data) + (self._ahead_bytes if backlog else 0)
         requests = reader.feed(data)
-        self.door.received += len(requests)
-        self._run(requests)
+        count, started = len(requests), 0
+        self.door.received += count
+        if not (slots or backlog) and self.queued is None and 0 < count <= self._window.slots:
+            runs.start(self, requests, slots)
+            started = len(slots)
+            self._unbooked = requests[:started]
+        if started < count:
+            self._run(requests[started:])
         if reader.error is not None and not self.ending:
             self.door.errors += 1
             self._last_words = replies.error(f"ERR Protocol error: {reader.error}")
@@ -179,13 +184,10 @@ class Connection(asyncio.Protocol):
                 whole = out[0] if len(out) == 1 else b"".join(out)
                 self._transport.write(whole)
                 self._window.sent(len(out), len(whole))
-            for order in self._orders.values():
-                if slots:
-                    order.prune()
-                else:
-                    order.forget_all()
-        if self._waiting:
-            self._retry()
+        if self._unbooked is None:
+            self._keep_books()
+        elif not slots:
+            self._unbooked = None
         if self._barrier_command is not None or self._backlog or not self._reading:
             self._go_on()
         if self.ending and not slots and not self._backlog:
@@ -243,6 +245,9 @@ class Connection(asyncio.Protocol):
     def _run(self, requests: Iterable[Request]) -> None:
         rest: Iterator[Request] = iter(requests)
         backlog = self._backlog
+        if self._unbooked is not None:
+            runs.book(self._unbooked, self._slots, self._order)
+            self._unbooked = None
         if not backlog and not self._held():
             for request in rest:
                 self._accept(request)
@@ -319,10 +324,7 @@ class Connection(asyncio.Protocol):
         slot = Slot(None, self)
         self._slots.append(slot)
         keys = command.keys(request)
-        if len(self._slots) == 1:
-            self._order.first(slot, keys, writes=command.writes)
-            blockers = None
-        elif command.writes:
+        if command.writes:
             # One that is refused joins nothing: answered early, it would hide the one before.
             plain = command.name == "SET" and len(request) == 3
             fits = plain and len(request[2]) <= self.door.value_bytes_max
@@ -337,8 +339,13 @@ class Connection(asyncio.Protocol):
         else:
             self._start(command, self.scope, request, slot)
 
-    def _retry(self) -> None:
-        """Start the commands whose blockers are all answered by now."""
+    def _keep_books(self) -> None:
+        """Forget what is answered, and start the commands whose blockers all are by now."""
+        for order in self._orders.values():
+            if self._slots:
+                order.prune()
+            else:
+                order.forget_all()
         for one in self._waiting.take_ready():
             self._start(one.command, one.scope, one.request, one.slot)
 
@@ -381,15 +388,3 @@ class Connection(asyncio.Protocol):
         self.name = b""
         self.watched.take()
         self.queued = None
-
-
-def _probe(transport: asyncio.Transport) -> None:
-    """Let the kernel notice a client that vanished without a word; as tcp-keepalive of Redis."""
-    sock = transport.get_extra_info("socket")
-    if sock is None:
-        return
-    sock.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)
-    if hasattr(socket, "TCP_KEEPIDLE"):
-        sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_KEEPIDLE, limits.RESP_KEEPALIVE_S)
-        sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_KEEPINTVL, limits.RESP_KEEPALIVE_S // 3)
-        sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_KEEPCNT, 3)

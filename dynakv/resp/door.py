@@ -2,6 +2,7 @@
 
 import asyncio
 import resource
+import socket
 import time
 from collections.abc import Callable, Iterable
 from random import Random
@@ -92,6 +93,18 @@ class Door:
         if scope is None:
             scope = self._scopes[which] = Scope(*which, self.turn)
         return scope
+
+    def tune(self, transport: asyncio.Transport) -> None:
+        """Bound what is unsent, and let the kernel notice a client that vanished without a word."""
+        transport.set_write_buffer_limits(limits.RESP_OUTPUT_BYTES_MAX)
+        sock = transport.get_extra_info("socket")
+        if sock is None:
+            return
+        sock.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)
+        if hasattr(socket, "TCP_KEEPIDLE"):
+            sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_KEEPIDLE, limits.RESP_KEEPALIVE_S)
+            sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_KEEPINTVL, limits.RESP_KEEPALIVE_S // 3)
+            sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_KEEPCNT, 3)
 
     def admit(self, connection: Connection) -> bool:
         """Count a new client; False where there are too many."""

@@ -29,12 +29,6 @@ class KeyOrder:
         self._earlier_reads = 0
         self._remembered_max = _REMEMBERED_MAX
 
-    def first(self, slot: Slot, keys: Sequence[bytes], *, writes: bool) -> None:
-        """Take the only unanswered command: there is nothing to wait for."""
-        latest = self._writes if writes else self._reads
-        for key in keys:
-            latest[key] = slot
-
     def writing(self, slot: Slot, keys: Sequence[bytes], joins: Column | None) -> list[Slot]:
         """Return what a write must wait for.
 
