@@ -1,7 +1,13 @@
 """The record cache of a node: the newest rows that STORE has reported, bounded in bytes.
 
 It is filled only from STORE replies, so nothing is served from it that was not on disk. Also a key
-that is known to be absent is an entry. The least recently used entry goes first.
+that is known to be absent is an entry.
+
+Eviction is by marking (Borodin and El-Yaniv, "Online Computation and Competitive Analysis", 1998,
+chapter 3): an entry that is used is marked, only unmarked ones go, and when none of them is left
+all marks end. In the worst case that misses as often as LRU, and a hit is one look into one table,
+where LRU also relinks a list that no cache of the processor holds. What is used often is marked
+early, so the unmarked go last one first, and of the keyspace that has most of them.
 
 What makes it hard is order. Reads and writes run beside each other, so a read reply may show a row
 older than a write that was reported before it, or newer than one that is reported after it. Three
@@ -20,8 +26,10 @@ Rejected: a version per key (costs memory for every key ever written), and dropp
 when anything was written meanwhile (nothing would be cached under steady writes).
 """
 
-from collections import OrderedDict
+from collections import defaultdict
 from enum import Enum
+from itertools import compress, count, repeat, starmap
+from operator import is_
 from typing import Final
 
 from dynakv import limits
@@ -39,23 +47,26 @@ MISS: Final = Miss.MISS  # the cache does not know; None: it knows that there is
 
 ENTRY_BYTES: Final = 640
 """What an entry costs beside its key and value in CPython 3.11 on 64 bits: a Record and its five
-large integers, two bytes headers, the tuple that is looked up, and its place in the OrderedDict.
-Measured 553 with tracemalloc at 100,000 entries; the rest is slack for a table that just grew. An
-entry without a record costs less and counts the same."""
+large integers, two bytes headers and its place in a dict, about 450 together; the rest is
+slack for tables that just grew or shrank. An entry without a record counts the same."""
 
 ENTRY_SHARE: Final = 8  # a larger part of the cache than 1/8 is no entry: it would evict thousands
+
+_Entries = defaultdict[int, dict[bytes, Record | None]]  # by keyspace, as they were marked
 
 
 class RecordCache:
     """Records by keyspace id and key. `hits` and `misses` only ever rise.
 
-    Invariant: bytes_used <= bytes_max, counted with ENTRY_BYTES per entry.
+    Invariant: bytes_used <= bytes_max, counted with ENTRY_BYTES per entry; no key is both marked
+    and unmarked.
     """
 
     __slots__ = (
-        "_entries",
         "_floor",
+        "_marked",
         "_reads",
+        "_unmarked",
         "_writes",
         "_written",
         "bytes_max",
@@ -70,7 +81,8 @@ class RecordCache:
         self.bytes_used = 0
         self.hits = 0
         self.misses = 0
-        self._entries: OrderedDict[tuple[int, bytes], Record | None] = OrderedDict()
+        self._marked: _Entries = defaultdict(dict)
+        self._unmarked: _Entries = defaultdict(dict)
         self._reads = 0  # reads asked and not yet ended
         self._writes = 0  # number of the last write; counts on only while reads are outstanding
         self._written: dict[tuple[int, bytes], int] = {}  # the last write of each key
@@ -78,79 +90,55 @@ class RecordCache:
 
     def __len__(self) -> int:
         """Return the number of entries."""
-        return len(self._entries)
+        return sum(map(len, [*self._marked.values(), *self._unmarked.values()]))
 
     def get(self, keyspace: int, key: bytes) -> Record | Miss | None:
         """Return the record, None where there certainly is none, or MISS."""
-        where = (keyspace, key)
-        row = self._entries.get(where, MISS)
+        row = self._use(keyspace, key)
         if row is MISS:
             self.misses += 1
         else:
             self.hits += 1
-            self._entries.move_to_end(where)
         return row
 
     def get_all(self, keyspace: int, keys: list[bytes]) -> tuple[list[Record | Miss | None], int]:
         """Return what `get` says of each key, only faster, and how many are MISS."""
-        known, move = self._entries.get, self._entries.move_to_end
-        rows: list[Record | Miss | None] = []
+        rows = list(map(self._marked[keyspace].get, keys, repeat(MISS)))
         missed = 0
-        for key in keys:
-            where = (keyspace, key)
-            row = known(where, MISS)
-            if row is MISS:
-                missed += 1
-            else:
-                move(where)
-            rows.append(row)
+        for i in compress(count(), map(is_, rows, repeat(MISS))):
+            rows[i] = self._use(keyspace, keys[i])
+            missed += rows[i] is MISS
         self.misses += missed
         self.hits += len(rows) - missed
         return rows, missed
 
     def stored(self, keyspace: int, key: bytes, row: Row) -> None:
         """Take the row that a completed write left behind; a damaged one is not kept."""
-        where = (keyspace, key)
         if self._reads:
-            self._note_write(where)
-        if isinstance(row, Record):
-            old = self._entries.get(where, MISS)
-            # A read may have shown what a write still unreported has made of the row.
-            if not isinstance(old, Record):
-                self._keep(where, old, row)
-            elif old.value_time < row.value_time:  # `covers`, for what nearly every write is
-                self._replace(where, old, row)
-            elif not covers(old, row):
-                self._keep(where, old, row)
-            elif _contradicts(old, row):
-                self._evict(where)
-        else:
-            self._evict(where)
+            self._note_write((keyspace, key))
+        if not isinstance(row, Record):
+            self._evict(keyspace, key)
+            return
+        old = self._use(keyspace, key)
+        # A read may have shown what a write still unreported has made of the row.
+        if old is MISS or old is None or old.value_time < row.value_time or not covers(old, row):
+            self._keep(keyspace, key, old, row)
+        elif _contradicts(old, row):
+            self._evict(keyspace, key)
 
     def stored_all(self, keyspace: int, rows: list[Record]) -> None:
         """Take the rows that a completed write left behind; as `stored` for each, only faster."""
-        if self._reads:
-            for row in rows:
-                self.stored(keyspace, row.key, row)
-            return
-        entries = self._entries
-        known, move = entries.get, entries.move_to_end
+        marked = self._marked[keyspace]
         for row in rows:
-            where = (keyspace, row.key)
-            old = known(where)
-            value = row.value
-            if (
-                old is not None
-                and value is not None
-                and old.value is not None
-                and old.value_time < row.value_time
-                and len(value) <= len(old.value)
-            ):
-                self.bytes_used += len(value) - len(old.value)
-                entries[where] = row
-                move(where)
-            else:
-                self.stored(keyspace, row.key, row)
+            old = None if self._reads else marked.get(row.key)
+            if old is not None and old.value_time < row.value_time:
+                growth = len(row.value or b"") - len(old.value or b"")
+                if growth <= 0:
+                    self.bytes_used += growth
+                    marked[row.key] = row
+                    continue
+            self.stored(keyspace, row.key, row)
+            marked = self._marked[keyspace]  # the marks may have ended
 
     def forget(self, keyspace: int, key: bytes) -> None:
         """Drop what is known of a key whose row was removed from the disk."""
@@ -158,8 +146,8 @@ class RecordCache:
 
     def drop(self, keyspace: int) -> None:
         """Forget all keys of a keyspace whose id is never used again. O(entries)."""
-        for where in [where for where in self._entries if where[0] == keyspace]:
-            self._evict(where)
+        for entries in (self._marked, self._unmarked):
+            self.bytes_used -= sum(starmap(_size, entries.pop(keyspace, {}).items()))
 
     def begin_read(self) -> int:
         """Return a ticket for a read that is asked now; each must be ended once."""
@@ -168,19 +156,18 @@ class RecordCache:
 
     def fill(self, ticket: int, keyspace: int, key: bytes, row: Row) -> None:
         """Take a row that the read of this ticket found; call it before `end_read`."""
-        where = (keyspace, key)
         if isinstance(row, Damaged):
-            self._evict(where)
+            self._evict(keyspace, key)
             return
-        old = self._entries.get(where, MISS)
+        old = self._use(keyspace, key)
         if old is not MISS and (row is None or (old is not None and covers(old, row))):
             if row is not None and old is not None and _contradicts(old, row):
-                self._evict(where)
+                self._evict(keyspace, key)
             return
-        if ticket >= self._floor and self._written.get(where, 0) <= ticket:
-            self._keep(where, old, row)
+        if ticket >= self._floor and self._written.get((keyspace, key), 0) <= ticket:
+            self._keep(keyspace, key, old, row)
         else:
-            self._evict(where)
+            self._evict(keyspace, key)
 
     def end_read(self, ticket: int) -> None:
         """Take note that the read of this ticket has replied, whatever it replied."""
@@ -197,38 +184,36 @@ class RecordCache:
             self._written.clear()
             self._floor = self._writes
 
+    def _use(self, keyspace: int, key: bytes) -> Record | Miss | None:
+        """Return the entry of a key, which is marked from now on."""
+        marked = self._marked[keyspace]
+        row = marked.get(key, MISS)
+        if row is MISS:
+            row = self._unmarked[keyspace].pop(key, MISS)
+            if row is not MISS:
+                marked[key] = row
+        return row
+
     def _keep(
-        self, where: tuple[int, bytes], old: Record | Miss | None, row: Record | None
+        self, keyspace: int, key: bytes, old: Record | Miss | None, row: Record | None
     ) -> None:
-        """Set the entry, which was `old`, and evict what is beyond the bound."""
-        size = _size(where, row)
+        """Set the entry, of which `_use` just said `old`, and evict what is beyond the bound."""
+        size = _size(key, row)
         if size * ENTRY_SHARE > self.bytes_max:
-            self._evict(where)
+            self._evict(keyspace, key)
             return
-        entries = self._entries
-        entries[where] = row
-        if old is MISS:
-            self.bytes_used += size
-        else:
-            self.bytes_used += size - _size(where, old)
-            entries.move_to_end(where)
+        self._marked[keyspace][key] = row
+        self.bytes_used += size if old is MISS else size - _size(key, old)
         while self.bytes_used > self.bytes_max:
-            self.bytes_used -= _size(*entries.popitem(last=False))
+            entries = max(self._unmarked.values(), key=len, default=None)
+            if not entries:
+                self._unmarked, self._marked = self._marked, defaultdict(dict)
+            else:
+                self.bytes_used -= _size(*entries.popitem())
 
-    def _replace(self, where: tuple[int, bytes], old: Record, row: Record) -> None:
-        """Do what `_keep` does, faster for the new value of a known key. 0.2 us less."""
-        new_value, old_value = row.value, old.value
-        if new_value is None or old_value is None or len(new_value) > len(old_value):
-            self._keep(where, old, row)
-            return
-        self.bytes_used += len(new_value) - len(old_value)
-        self._entries[where] = row
-        self._entries.move_to_end(where)
-
-    def _evict(self, where: tuple[int, bytes]) -> None:
-        row = self._entries.pop(where, MISS)
-        if row is not MISS:
-            self.bytes_used -= _size(where, row)
+    def _evict(self, keyspace: int, key: bytes) -> None:
+        if self._use(keyspace, key) is not MISS:
+            self.bytes_used -= _size(key, self._marked[keyspace].pop(key))
 
 
 def _contradicts(old: Record, row: Record) -> bool:
@@ -239,6 +224,6 @@ def _contradicts(old: Record, row: Record) -> bool:
     return old.checksum != row.checksum and covers(row, old)
 
 
-def _size(where: tuple[int, bytes], row: Record | None) -> int:
+def _size(key: bytes, row: Record | None) -> int:
     value = row.value if row is not None else None
-    return ENTRY_BYTES + len(where[1]) + (len(value) if value is not None else 0)
+    return ENTRY_BYTES + len(key) + (len(value) if value is not None else 0)

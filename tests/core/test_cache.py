@@ -20,6 +20,11 @@ def version(time: int, key: bytes = b"k", size: int = 1) -> Record:
     return written(key, b"v" * size, 0, time, 1)
 
 
+def entries_of(cache: RecordCache) -> list[tuple[bytes, Record | None]]:
+    """Return all entries, the unmarked ones first."""
+    return [*cache._unmarked[KS].items(), *cache._marked[KS].items()]
+
+
 def test_what_was_stored_is_served_and_counted() -> None:
     cache = RecordCache(ROOMY)
     assert cache.get(KS, b"k") is MISS
@@ -126,16 +131,26 @@ def test_a_damaged_row_is_not_cached_and_ends_the_entry(known: Record | None) ->
     assert cache.bytes_used == 0
 
 
-def test_the_least_recently_used_entry_goes_first() -> None:
+def test_an_entry_that_was_used_stays_as_long_as_there_is_one_that_was_not() -> None:
     cache = RecordCache(8 * (ENTRY_BYTES + 2))
-    for i in range(8):
+    for i in range(9):  # the last one ends all marks
         cache.stored(KS, b"%d" % i, version(1))
-    cache.get(KS, b"0")
-    cache.stored(KS, b"1", version(2))
-    cache.stored(KS, b"8", version(1))
-    assert cache.get(KS, b"2") is MISS
-    assert cache.get(KS, b"0") is not MISS
-    assert cache.get(KS, b"1") is not MISS
+    cache.get(KS, b"1")
+    cache.get_all(KS, [b"2"])
+    cache.stored(KS, b"3", version(2))
+    for i in range(5):
+        cache.stored(KS + 1, b"%d" % i, version(1))
+    assert [key for key, _ in entries_of(cache)] == [b"1", b"2", b"3"]
+
+
+def test_an_unmarked_entry_is_replaced_forgotten_and_dropped_like_any() -> None:
+    cache = RecordCache(8 * (ENTRY_BYTES + 2))
+    cache.stored_all(KS, [*(version(1, b"%d" % i) for i in range(9)), version(2, b"1")])
+    assert entries_of(cache)[-1] == (b"1", version(2, b"1"))
+    cache.forget(KS, b"2")
+    assert cache.get_all(KS, [b"1", b"2", b"3"]) == ([version(2, b"1"), MISS, version(1, b"3")], 1)
+    cache.drop(KS)
+    assert (len(cache), cache.bytes_used) == (0, 0)
 
 
 def test_a_value_too_large_for_its_share_evicts_its_own_entry_and_no_other() -> None:
@@ -267,13 +282,13 @@ def test_it_never_serves_older_than_what_was_reported_and_stays_in_its_bound(
             disk.report(key, size, pick)
         for each in (b"%d" % i for i in range(6)):
             disk.get(each, size, pick)
-        entries = cache._entries
+        entries = entries_of(cache)
         assert cache.bytes_used <= cache.bytes_max
-        assert cache.bytes_used == sum(cache_module._size(*entry) for entry in entries.items())
+        assert cache.bytes_used == sum(cache_module._size(*entry) for entry in entries)
     while disk.unreported:
         disk.report(b"", 0, 0)
-    for where, row in cache._entries.items():
-        assert row == disk.rows.get(where[1])
+    for key, row in entries_of(cache):
+        assert row == disk.rows.get(key)
 
 
 batches = st.lists(
@@ -297,7 +312,7 @@ def test_taking_the_rows_of_a_write_at_once_is_taking_each(
         one.stored_all(KS, rows)
         for row in rows:
             other.stored(KS, row.key, row)
-        assert list(one._entries.items()) == list(other._entries.items())
+        assert entries_of(one) == entries_of(other)
         assert one.bytes_used == other.bytes_used
     if reading:
         for cache, ticket in zip((one, other), tickets, strict=True):
@@ -318,7 +333,7 @@ def test_asking_for_keys_at_once_is_asking_for_each(keys: list[bytes]) -> None:
     assert rows == [other.get(KS, key) for key in keys]
     assert (one.hits, one.misses) == (other.hits, other.misses)
     assert missed == one.misses
-    assert list(one._entries) == list(other._entries)
+    assert entries_of(one) == entries_of(other)
 
 
 @pytest.mark.parametrize("read", [False, True])
@@ -334,3 +349,13 @@ def test_of_two_records_with_one_stamp_the_disk_says_which_counts(read: bool) ->
     cache.stored(KS, b"k", other)
     cache.stored(KS, b"k", other)
     assert cache.get(KS, b"k") == other
+
+
+@pytest.mark.parametrize("cold", [KS, KS + 1])
+def test_hot_keys_outlast_a_stream_of_keys_that_are_written_once(cold: int) -> None:
+    cache = RecordCache(1_000 * (ENTRY_BYTES + 8))
+    for i in range(10_000):
+        if cache.get(KS, hot := b"hot%d" % (i % 200)) is MISS:
+            cache.stored(KS, hot, version(1))
+        cache.stored(cold, b"%d" % i, version(1))
+    assert cache.misses == 200

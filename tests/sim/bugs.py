@@ -150,11 +150,10 @@ def cache_filled_late() -> Any:
     """A read fills the cache although a write of the key was stored meanwhile."""
 
     def fill(self: Any, ticket: int, keyspace: int, key: bytes, row: Any) -> None:
-        where = (keyspace, key)
         if isinstance(row, Damaged):
-            self._evict(where)
+            self._evict(keyspace, key)
         else:
-            self._keep(where, self._entries.get(where, cache.MISS), row)
+            self._keep(keyspace, key, self._use(keyspace, key), row)
 
     return patched((cache.RecordCache, "fill", fill))
 
