@@ -11,7 +11,8 @@ from enum import IntEnum
 from msgspec import Struct
 
 from dynakv.node.collection import Collection
-from dynakv.node.context import Context, Counters
+from dynakv.node.context import Context
+from dynakv.node.counters import Counters
 
 
 class PeerFigures(Struct, frozen=True):

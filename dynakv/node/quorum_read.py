@@ -365,7 +365,8 @@ class QuorumRead:
         self._release()
 
     def _release(self) -> None:
-        """Let go of values and callers: the deadline's timer keeps this object until it fires."""
+        """Let go of values and callers: a late disk or the timer of a hedge may keep this."""
+        self._ctx.cancel(self._deadline_ms, self._expire)
         self._over = True
         self._findings.release()
         self._writes.release()

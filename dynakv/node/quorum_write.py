@@ -148,13 +148,15 @@ class QuorumWrite:
         self._stored = self._failed = nobody
 
     def _finish(self) -> None:
-        """Nobody is out any more: keep hints, then let go of values, for the timer keeps this."""
+        """Nobody is out any more: keep hints, then let go of values and of the deadline."""
         for replica, entries, outcome in self._missed:
             taken = [self._records[i] for i in entries if self._has_acks(i)]
             if taken:
                 self._ctx.missed(self._placement, replica, taken, outcome)
         self._missed = []
         self._records = []
+        if not self._undecided:
+            self._ctx.cancel(self._deadline_ms, self._expire)
 
     def _has_acks(self, i: int) -> bool:
         acks = self._acks[i]

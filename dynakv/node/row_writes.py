@@ -12,6 +12,7 @@ reported (`settled`), and all of one group (`reported`).
 
 from collections import deque
 from collections.abc import Callable
+from functools import partial
 
 from dynakv.core import facts
 from dynakv.core.table import DropRecords, MergeRecords, Remember
@@ -54,17 +55,16 @@ class RowWrites:
         marked = self._marked.get(keyspace)
         if marked and not marked.isdisjoint(groups):
             self.clear(keyspace, groups)
+        self._ask(operation, partial(self._answered, number, then), deadline_ms)
 
-        def answered(reply: object) -> None:
-            rest = then(reply)
-            if rest is not None:  # no group of it carries a mark: it was not reported
-                self._ask(rest, answered, 0)
-                return
-            del self._under_way[number]
-            while self._waiting and self._waiting[0][0] <= self._reported():
-                self._waiting.popleft()[1]()
-
-        self._ask(operation, answered, deadline_ms)
+    def _answered(self, number: int, then: Then, reply: object) -> None:
+        rest = then(reply)
+        if rest is not None:  # no group of it carries a mark: it was not reported
+            self._ask(rest, partial(self._answered, number, then), 0)
+            return
+        del self._under_way[number]
+        while self._waiting and self._waiting[0][0] <= self._reported():
+            self._waiting.popleft()[1]()
 
     def _reported(self) -> int:
         """Return the number up to which all changes were reported."""

@@ -182,8 +182,9 @@ class WriteBack:
             self._ctx.forget(call)
 
     def release(self) -> None:
-        """Let go of values."""
+        """Let go of values, and of the read."""
         self._seen = []
+        self._settle = self._hopeless = self._ended = _over  # else the two would keep each other
 
     def _holding(self, i: int, record: Record) -> list[NodeId]:
         holding: list[NodeId] = []
@@ -260,3 +261,7 @@ class WriteBack:
     def _replicas_of(self, i: int) -> tuple[NodeId, ...]:
         group = self._placement.groups_of([self._findings.keys[i]])[0]
         return self._placement.replicas[group]
+
+
+def _over(*_: object) -> None:
+    """Stand for a read that has answered all its entries."""

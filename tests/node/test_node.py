@@ -1,7 +1,14 @@
 """Claims about `dynakv.node.node`: every entry is answered once, and nothing stays behind."""
 
+import gc
+
+import pytest
+
 from dynakv.node.messages import Expired, Found, Get, Load, Put, Refused, Save, Stored
+from dynakv.node.quorum_read import QuorumRead
+from dynakv.node.quorum_write import QuorumWrite
 from tests.node.cluster import Cluster, stored_of, warmed
+from tests.node.raft_nodes import RaftNodes
 
 
 def entries_of(cluster: Cluster, call: int) -> list[int]:
@@ -66,3 +73,22 @@ def test_the_header_carries_the_commit_sequence_and_the_clock() -> None:
     header = node.header()
     assert (header.node_id, header.incarnation, header.epoch) == ("n1", 1000, 1)
     assert (header.commit_sequence, header.hlc) == (17, time)
+
+
+@pytest.mark.parametrize("make", [Cluster, RaftNodes])
+def test_what_is_answered_leaves_nothing_to_the_garbage_collector(make: type[Cluster]) -> None:
+    """Each run of the collector stops a node for some ten milliseconds."""
+    cluster = make()
+    gc.collect()
+    gc.disable()
+    try:
+        for i in range(20):
+            cluster.put(b"k%d" % i, b"v")
+            cluster.submit(Get("default", [b"k%d" % i, b"absent%d" % i]), "n1")
+        cluster.pass_ms(100)  # long before their deadlines
+        mine = cluster.nodes["n1"].context
+        operations = [o for o in gc.get_objects() if type(o) in (QuorumRead, QuorumWrite)]
+        assert not [one for one in operations if one._ctx is mine]
+        assert gc.collect() == 0
+    finally:
+        gc.enable()
