@@ -214,7 +214,7 @@ class SnapshotPage(Struct, frozen=True, gc=False):
     """A page; `gone`: there is no such snapshot (any more), wait to be told of another one."""
 
     gone: bool
-    records: list[Record]  # of the group's keys, rising
+    records: list[Record]  # of the group's keys; each is in one page
     sessions: list[tuple[int, bytes]]  # client, `sessions.session_bytes`
     last: bool
 

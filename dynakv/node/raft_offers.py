@@ -1,15 +1,17 @@
 """A snapshot that a leader offers one follower: the state at one index, read page by page.
 
 The group goes on while its pages are read. What a command changes behind the page that was read
-last is kept as it was before (`shadow`), and put in its place when that part is read: so all pages
-together show the state at the index of the offer, in bounded memory. A shadow that grows beyond
-its bound ends the offer, and the follower is offered a later one. So does too much that is kept for
-all the offers of a node, with the entries that follow them.
+last is kept as it was before (`shadow`), leaves with the next page, and is skipped when its turn
+comes: so all pages together show the state at the index of the offer, in no order, and of a row
+that changed only the key stays in memory for long. Where even that grows beyond its bound the offer
+ends, and the follower is offered a later one. So does too much that is kept for all the offers of a
+node, with the entries that follow them.
 """
 
 from collections.abc import Callable, Mapping
-from heapq import nsmallest
 from typing import Final
+
+from sortedcontainers import SortedSet
 
 from dynakv import limits
 from dynakv.core.raft.messages import MemberId
@@ -26,46 +28,59 @@ _To = tuple[tuple[int, int], MemberId]  # keyspace and group, and its member
 class _Part:
     """One of the two kinds of rows: how far it was read, and what changed behind that."""
 
-    __slots__ = ("bytes", "done", "read_to", "shadow")
+    __slots__ = ("_key_bytes", "_value_bytes", "done", "read_to", "rows_max", "shadow", "skipped")
 
     def __init__(self) -> None:
         self.read_to: bytes | None = None  # everything up to this key was read
         self.done = False
-        self.shadow: dict[bytes, Record | None] = {}
-        self.bytes = 0  # of the shadow
+        self.skipped = SortedSet()  # unread keys whose rows on disk are newer than the offer
+        self.shadow: list[Record] = []  # what they were, until that has left
+        self.rows_max = limits.RAFT_PAGE_ROWS_MAX  # to list for the next page: of large ones, few
+        self._key_bytes = self._value_bytes = 0  # of the one and the other
+
+    @property
+    def held_bytes(self) -> int:
+        """What is in memory because rows changed."""
+        return self._key_bytes + self._value_bytes
+
+    @property
+    def room_bytes(self) -> int:
+        """What the shadow leaves of the next page."""
+        return max(limits.RAFT_PAGE_BYTES_MAX - self._value_bytes, 0)
 
     def changed(self, before: Mapping[bytes, Record | None]) -> None:
         """Keep what rows were."""
-        if self.done:
-            return
         for key, row in before.items():
-            unread = self.read_to is None or key > self.read_to
-            if unread and key not in self.shadow:
-                self.shadow[key] = row
-                self.bytes += _size(key, row)
+            if self._unread(key) and key not in self.skipped:
+                self.skipped.add(key)
+                self._key_bytes += _ROW_BYTES + len(key)
+                if row is not None:
+                    self.shadow.append(row)
+                    self._value_bytes += len(row.value or b"")
 
     def take(self, page: Page) -> list[Record] | None:
-        """Return the rows of a page as they were; None where one is damaged.
+        """Return the shadow, then the rows of a page that did not change; None: one is damaged.
 
-        What changed may be more than a page: then its end is read again with the next one.
+        Together they may be more than a page: then its end is read again with the next one.
         """
-        rows: dict[bytes, Row] = dict(zip(page.keys, page.rows, strict=True))
-        end = page.next
-        rows |= {key: row for key, row in self.shadow.items() if end is None or key <= end}
-        keys = nsmallest(limits.RAFT_PAGE_ROWS_MAX, rows)
-        shown = first_rows((rows[key] for key in keys), limits.RAFT_PAGE_BYTES_MAX)
-        for key in keys[: len(shown)]:
-            if key in self.shadow:
-                self.bytes -= _size(key, self.shadow.pop(key))
-        self.read_to = end if len(shown) == len(rows) else keys[len(shown) - 1]
-        self.done = self.read_to is None
+        read = zip(page.keys, page.rows, strict=True)
+        rows: list[Row] = [*self.shadow, *(None if k in self.skipped else row for k, row in read)]
+        shown = first_rows(rows[: limits.RAFT_PAGE_ROWS_MAX], limits.RAFT_PAGE_BYTES_MAX)
+        left, self.shadow = self.shadow[: len(shown)], self.shadow[len(shown) :]
+        self._value_bytes -= sum(len(row.value or b"") for row in left)
+        if len(shown) == len(rows):
+            self.read_to, self.done = page.next, page.next is None
+        elif len(shown) > len(left):
+            self.read_to = page.keys[len(shown) - len(left) - 1]
+        while self.skipped and not self._unread(self.skipped[0]):
+            self._key_bytes -= _ROW_BYTES + len(self.skipped.pop(0))
+        self.rows_max = max(2 * len(shown), limits.PAGE_ROWS_MAX)
         if any(isinstance(row, Damaged) for row in shown):
             return None
         return [row for row in shown if isinstance(row, Record)]
 
-
-def _size(key: bytes, row: Record | None) -> int:
-    return _ROW_BYTES + len(key) + len((row.value or b"") if row else b"")
+    def _unread(self, key: bytes) -> bool:
+        return not self.done and (self.read_to is None or key > self.read_to)
 
 
 class Offer:
@@ -111,12 +126,12 @@ class Offer:
     @property
     def too_large(self) -> bool:
         """Whether more was kept for it than is allowed."""
-        return self.data.bytes + self.sessions.bytes > limits.RAFT_SHADOW_BYTES_MAX
+        return self.data.held_bytes + self.sessions.held_bytes > limits.RAFT_SHADOW_BYTES_MAX
 
     @property
     def held_bytes(self) -> int:
         """What is in memory because of it."""
-        return self.data.bytes + self.sessions.bytes + self.log_bytes
+        return self.data.held_bytes + self.sessions.held_bytes + self.log_bytes
 
     @property
     def part(self) -> _Part:

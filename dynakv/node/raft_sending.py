@@ -11,7 +11,6 @@ majority. So it lets another member lead.
 from collections.abc import Callable
 from functools import partial
 
-from dynakv import limits
 from dynakv.core.raft.messages import MemberId
 from dynakv.core.raft_rows import data_keyspace, session_keyspace
 from dynakv.core.table import Page, ScanRecords
@@ -84,8 +83,8 @@ class RaftSending:
             b"",
             offer.part.read_to,
             None,
-            self._ctx.config.raft_page_rows,
-            limits.RAFT_PAGE_BYTES_MAX,
+            min(offer.part.rows_max, self._ctx.config.raft_page_rows),
+            offer.part.room_bytes,
         )
         self._ctx.ask(STORE, scan, 0, partial(self._have, group, member, offer))
 

@@ -58,7 +58,7 @@ def test_all_pages_together_are_the_state_at_the_beginning(
             rows.pop(key, None)
     while offer.part is offer.data:
         take()
-    assert [r.key for r in shown] == sorted(r.key for r in shown)
+    assert len(shown) == len(first)
     assert {r.key: r for r in shown} == first
 
 
@@ -133,4 +133,23 @@ def test_what_was_given_out_counts_no_more() -> None:
     offer.changed({b"b": large}, {})
     assert offer.too_large
     offer.take(Page([], [], b"b"))
-    assert not offer.too_large
+    assert offer.held_bytes == 0  # nor does its key, though no page had it
+
+
+def test_an_offer_outlasts_writes_to_many_times_as_much_as_it_may_keep() -> None:
+    value = bytes(1 << 20)
+    keys = [b"%04d" % i for i in range(4 * limits.RAFT_SHADOW_BYTES_MAX // len(value))]
+    first = {key: Record(key, value, 1, 1, 0, 1, 1, 0) for key in keys}
+    rows: dict[bytes, Row] = dict(first)
+    offer = Offer(5, 0, 0, 0)
+    shown: list[Record] = []
+    while offer.part is offer.data:
+        for key in keys[-3:]:  # those that would be read last
+            offer.changed({key: first[key]}, {})
+            rows[key] = row(key, 2)
+        del keys[-3:]
+        assert offer.held_bytes < limits.RAFT_PAGE_BYTES_MAX
+        page = offer.take(page_of(rows, offer.data.read_to, 4))
+        assert page is not None
+        shown += page.records
+    assert sorted(shown, key=lambda record: record.key) == list(first.values())
