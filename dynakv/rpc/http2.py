@@ -97,10 +97,10 @@ class Call:
     def __init__(self) -> None:
         """Begin with what HTTP/2 supposes before any settings came."""
         self.ended = False
-        self._in = b""  # less than a frame
+        self._in = bytearray()  # less than a frame
         self._partial = bytearray()  # of a message
         self._received = 0  # bytes of messages that the other side has no credit for yet
-        self._out: list[bytes] = []
+        self._out: list[bytes | memoryview] = []
         self._unsent: deque[memoryview] = deque()  # for want of room
         self._initial = self._room = self._room_of_all = DEFAULT_WINDOW_BYTES
         self._frame_max = DEFAULT_FRAME_BYTES
@@ -124,7 +124,7 @@ class Call:
             self._out.append(_BOTH.pack(size << 8 | _DATA, 0, _STREAM, 0, len(message)))
             self._out.append(message)
             return
-        self._unsent.append(memoryview(_MESSAGE.pack(0, len(message)) + message))
+        self._unsent += map(memoryview, filter(None, (_MESSAGE.pack(0, len(message)), message)))
         self._send()
 
     def ping(self) -> None:
@@ -140,9 +140,16 @@ class Call:
 
     def receive(self, chunk: bytes) -> list[bytes]:
         """Return the messages that these bytes complete. Raises PeerError."""
-        if self._in:
-            chunk = self._in + chunk
         messages: list[bytes] = []
+        if self._in:
+            self._in += chunk
+            del self._in[: self._frames(memoryview(self._in), messages)]
+        else:
+            self._in += chunk[self._frames(memoryview(chunk), messages) :]
+        return messages
+
+    def _frames(self, chunk: memoryview, messages: list[bytes]) -> int:
+        """Take the frames that are whole, without copying them; return where they end."""
         start, size = 0, len(chunk)
         while size - start >= _HEAD.size:
             head, flags, stream = _HEAD.unpack_from(chunk, start)
@@ -156,12 +163,11 @@ class Call:
             if kind == _DATA:
                 self._data(payload, flags, messages)
             else:
-                self._control(kind, flags, stream, payload)
+                self._control(kind, flags, stream, bytes(payload))
             start = end
-        self._in = chunk[start:]
-        return messages
+        return start
 
-    def _data(self, payload: bytes, flags: int, messages: list[bytes]) -> None:
+    def _data(self, payload: memoryview, flags: int, messages: list[bytes]) -> None:
         self._received += len(payload)
         if self._received > WINDOW_BYTES // 2:
             credit = self._received.to_bytes(4, "big")
@@ -172,7 +178,7 @@ class Call:
         self.ended = self.ended or bool(flags & _END)
         whole = not self._partial and len(payload) >= _MESSAGE.size
         if whole and _length(payload) == len(payload) - _MESSAGE.size:
-            messages.append(payload[_MESSAGE.size :])  # what nearly every frame is
+            messages.append(bytes(payload[_MESSAGE.size :]))  # what nearly every frame is
             return
         partial = self._partial
         partial += payload
@@ -221,14 +227,14 @@ class Call:
             self._room -= size
             self._room_of_all -= size
             self._out.append(_HEAD.pack(size << 8 | _DATA, 0, _STREAM))
-            self._out.append(bytes(rest[:size]))
+            self._out.append(rest[:size])
             if size == len(rest):
                 unsent.popleft()
             else:
                 unsent[0] = rest[size:]
 
 
-def _length(data: bytes | bytearray, start: int = 0) -> int:
+def _length(data: memoryview | bytearray, start: int = 0) -> int:
     """Return how long the message is whose head begins at `start`. Raises PeerError."""
     compressed, length = _MESSAGE.unpack_from(data, start)
     if compressed or length > limits.MESSAGE_BYTES_MAX:

@@ -63,7 +63,7 @@ def test_no_more_is_sent_than_the_other_side_has_room_for() -> None:
     caller.write(b"later")
     assert caller.blocked
     sent = caller.take()
-    heads = -(-DEFAULT_WINDOW_BYTES // http2.DEFAULT_FRAME_BYTES)
+    heads = 1 + -(-DEFAULT_WINDOW_BYTES // http2.DEFAULT_FRAME_BYTES)  # its length goes ahead
     assert len(sent) == DEFAULT_WINDOW_BYTES + 9 * heads
     caller.receive(room(0, 1_000))
     assert caller.take() == b""  # the stream has none
