@@ -33,7 +33,7 @@ from dynakv.core.table import (
     ScanRecords,
 )
 from dynakv.errors import StorageError
-from dynakv.storage import counts, rows, settling, shrink, strays
+from dynakv.storage import counts, rows, scans, settling, shrink, strays
 from dynakv.storage.overlay import Generation, Overlay
 from dynakv.storage.schema import PAGE_BYTES
 
@@ -106,7 +106,7 @@ class Reader(Connection):
         replies: list[ReadReply] = []
         for request in requests:
             if isinstance(request, ScanRecords):
-                replies.append(rows.scan(self._conn, request, self._overlay.within(request)))
+                replies.append(scans.scan(self._conn, request, self._overlay.within(request)))
                 continue
             # Whoever asks for these lets everything settle first: `Store.read_soon`.
             if isinstance(request, CountRecords):

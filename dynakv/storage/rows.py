@@ -19,14 +19,12 @@ import msgspec
 
 from dynakv import limits
 from dynakv.core.record import Record, intact
-from dynakv.core.table import DAMAGED, Page, Row, RowKey, ScanRecords, outlines
+from dynakv.core.table import DAMAGED, Row, RowKey
 from dynakv.storage.schema import UINT64_MAX, signed
 
 T = TypeVar("T")
-_NONE: Final[Mapping[RowKey, Record | None]] = {}
 
-
-_STAMPS: Final = (
+STAMPS: Final = (
     "value_time",
     "value_writer",
     "expiry_ms",
@@ -36,7 +34,7 @@ _STAMPS: Final = (
 )
 # Damage can turn a column into another type, which JSON might not hold, or Python not decode. Cast,
 # it is a wrong number like any other, or still NULL.
-INTEGERS: Final = ", ".join(f"CAST({column} AS INTEGER)" for column in _STAMPS)
+INTEGERS: Final = ", ".join(f"CAST({column} AS INTEGER)" for column in STAMPS)
 # A record inside JSON text. Value NULL: a tombstone; `hexadecimal` alone NULL: a large value.
 _GATHERED: Final = (
     f"{INTEGERS}, length(value), "
@@ -45,7 +43,6 @@ _GATHERED: Final = (
 _Gathered = tuple[int, int, int, int, int, int, int, int | None, str | None]  # nth, then as above
 _decode_gathered: Final = msgspec.json.Decoder(list[_Gathered]).decode
 _Whole = tuple[int, int, int, int, int, int, bytes | None]
-_decode_listed: Final = msgspec.json.Decoder(list[tuple[str, int]]).decode
 
 
 def _gather_statement(rows: int) -> str:
@@ -69,9 +66,9 @@ def _remove_statement(rows: int) -> str:
 
 def _store_statement(rows: int) -> str:
     values = ", ".join(["(?, ?, ?, ?, ?, ?, ?, ?, ?, ?)"] * rows)
-    changes = ", ".join(f"{c} = excluded.{c}" for c in (*_STAMPS, "value"))
+    changes = ", ".join(f"{c} = excluded.{c}" for c in (*STAMPS, "value"))
     return (
-        f"INSERT INTO records (keyspace, grp, key, {', '.join(_STAMPS)}, value) "  # noqa: S608
+        f"INSERT INTO records (keyspace, grp, key, {', '.join(STAMPS)}, value) "  # noqa: S608
         f"VALUES {values} ON CONFLICT (keyspace, grp, key) DO UPDATE SET {changes}"
     )
 
@@ -85,25 +82,6 @@ _WHOLE: Final = (
     f"SELECT {INTEGERS}, CAST(value AS BLOB) FROM records "  # noqa: S608 - constants only
     "WHERE keyspace = ? AND grp = ? AND key = ?"
 )
-# What the outer query needs of a value is computed inside: a value that leaves the subquery is read
-# whole, and a page of 4,096 rows of 64 KB took 340 ms instead of 2.
-_LIST: Final = (
-    "SELECT json_group_array(json_array(hex(key), size)) FROM ("
-    "SELECT key, ifnull(length(value), 0) AS size FROM records "
-    "WHERE keyspace = ? AND grp = ? AND key >= ? {below}ORDER BY key LIMIT ?)"
-)
-_LIST_ALL: Final = _LIST.format(below="")
-_LIST_BELOW: Final = _LIST.format(below="AND key < ? ")
-# `value IS NULL` would read it as well; its length stands in its row's head.
-_OUTLINE: Final = (
-    f"SELECT json_group_array(json_array(hex(key), {INTEGERS}, size)) FROM ("  # noqa: S608
-    f"SELECT key, {', '.join(_STAMPS)}, length(value) AS size FROM records "
-    "WHERE keyspace = ? AND grp = ? AND key >= ? {below}ORDER BY key LIMIT ?)"
-)
-_OUTLINE_ALL: Final = _OUTLINE.format(below="")
-_OUTLINE_BELOW: Final = _OUTLINE.format(below="AND key < ? ")
-_Outline = tuple[str, int, int, int, int, int, int, int | None]
-_decode_outlines: Final = msgspec.json.Decoder(list[_Outline]).decode
 
 
 def fetch(connection: sqlite3.Connection, wanted: Sequence[RowKey]) -> list[Row]:
@@ -128,161 +106,6 @@ def gather(
     for chunk in _chunks(wanted):
         rows += _gather_chunk(connection, chunk, alone)
     return rows
-
-
-def scan(
-    connection: sqlite3.Connection,
-    request: ScanRecords,
-    fresh: Mapping[RowKey, Record | None] = _NONE,
-) -> Page:
-    """Return the first rows of the range over all its groups, up to both bounds.
-
-    Every group is asked for a few keys only; the page ends where the first of them may hold more.
-    `bytes_max` counts keys and values; one row is returned even if it is larger. `fresh` are rows
-    of the range that hide those of the database; None: removed. A page whose rows were all removed
-    is empty and goes on. Raises sqlite3.Error.
-    """
-    if request.keys_only:
-        return _scan_outlines(connection, request, fresh)
-    keyspace, rows_max, share = request.keyspace, request.rows_max, _share(request)
-    listed: list[tuple[bytes, int, int]] = []  # key, bytes of its value, group
-    ends: list[bytes] = []  # where groups end that may go on
-    for group in request.groups:
-        found = _list_group(connection, request, group, share)
-        listed += found
-        if len(found) == share:
-            ends.append(found[-1][0])
-    if fresh:
-        listed = [
-            (k, size, group) for k, size, group in listed if (keyspace, group, k) not in fresh
-        ]
-        listed += [
-            (key, len(record.value or b""), group)
-            for (_, group, key), record in fresh.items()
-            if record is not None
-        ]
-    listed.sort()
-    end = min(ends, default=None)
-    wanted: list[RowKey] = []
-    room = request.bytes_max
-    for key, value_bytes, group in listed:
-        room -= len(key) + value_bytes
-        if end is not None and key > end:
-            break
-        if wanted and (len(wanted) == rows_max or room < 0):
-            end = wanted[-1][2]
-            break
-        wanted.append((keyspace, group, key))
-    rows = _fetch_beside(connection, wanted, fresh)
-    # Dropped since it was listed: as good as dropped before.
-    kept = [(where[2], row) for where, row in zip(wanted, rows, strict=True) if row is not None]
-    return Page([key for key, _ in kept], [row for _, row in kept], end)
-
-
-def _fetch_beside(
-    connection: sqlite3.Connection, wanted: list[RowKey], fresh: Mapping[RowKey, Record | None]
-) -> list[Row]:
-    """Return the wanted rows, from `fresh` where they are there."""
-    if not fresh:
-        return fetch(connection, wanted)
-    others = [where for where in wanted if where not in fresh]
-    found: dict[RowKey, Row] = dict(zip(others, fetch(connection, others), strict=True))
-    return [found[where] if where in found else fresh[where] for where in wanted]
-
-
-def _share(request: ScanRecords) -> int:
-    """Return how many rows are listed of each group, so that most pages are full."""
-    return max(limits.GROUP_ROWS_MIN, 2 * request.rows_max // len(request.groups))
-
-
-def _scan_outlines(
-    connection: sqlite3.Connection, request: ScanRecords, fresh: Mapping[RowKey, Record | None]
-) -> Page:
-    """Return the page of a scan of keys only: one statement a group, values unread."""
-    rows_max = request.rows_max
-    share = rows_max if len(request.groups) == 1 else _share(request)
-    found: list[tuple[bytes, Row, int]] = []
-    ends: list[bytes] = []
-    for group in request.groups:
-        rows = _outlines_of(connection, request, group, share)
-        if len(rows) == share:
-            ends.append(rows[-1][0])
-        found += [row for row in rows if (request.keyspace, group, row[0]) not in fresh]
-    kept_fresh = [record for record in fresh.values() if record is not None]
-    shown = zip(kept_fresh, outlines(kept_fresh), strict=True)
-    found += [(record.key, row, len(record.value or b"")) for record, row in shown]
-    found.sort(key=lambda one: one[0])
-    end = min(ends, default=None)
-    room = request.bytes_max
-    keys: list[bytes] = []
-    kept: list[Row] = []
-    for key, row, size in found:
-        room -= len(key) + (size if request.drops else 0)
-        if end is not None and key > end:
-            break
-        if keys and (len(keys) == rows_max or room < 0):
-            return Page(keys, kept, keys[-1])
-        keys.append(key)
-        kept.append(row)
-    return Page(keys, kept, end)
-
-
-def _outlines_of(
-    connection: sqlite3.Connection, request: ScanRecords, group: int, rows_max: int
-) -> list[tuple[bytes, Row, int]]:
-    statement = _OUTLINE_ALL if request.end is None else _OUTLINE_BELOW
-    (text,) = connection.execute(statement, _range(request, group, rows_max)).fetchone()
-    try:
-        listed = _decode_outlines(text)
-    except msgspec.DecodeError:
-        # Some column is NULL that never was: find out whose.
-        listed_anew = _list_group(connection, request, group, rows_max)
-        whole = [fetch_one(connection, (request.keyspace, group, key)) for key, _, _ in listed_anew]
-        pairs = zip(listed_anew, outlines(whole), strict=True)
-        return [(key, row, size) for (key, size, _), row in pairs]
-    return [
-        (
-            key := bytes.fromhex(hexadecimal),
-            Record(
-                key,
-                None if size is None else b"",
-                value_time & UINT64_MAX,
-                value_writer & UINT64_MAX,
-                expiry_ms & UINT64_MAX,
-                expiry_time & UINT64_MAX,
-                expiry_writer & UINT64_MAX,
-                checksum & UINT64_MAX,
-            ),
-            size or 0,
-        )
-        for (
-            hexadecimal,
-            value_time,
-            value_writer,
-            expiry_ms,
-            expiry_time,
-            expiry_writer,
-            checksum,
-            size,
-        ) in listed
-    ]
-
-
-def _range(request: ScanRecords, group: int, rows_max: int) -> list[int | bytes]:
-    """Return the parameters of a statement that lists a group's part of the range."""
-    start = request.start
-    if request.after is not None:
-        start = max(start, request.after + b"\0")  # the next possible key
-    below = [] if request.end is None else [request.end]
-    return [signed(request.keyspace), group, start, *below, rows_max]
-
-
-def _list_group(
-    connection: sqlite3.Connection, request: ScanRecords, group: int, rows_max: int
-) -> list[tuple[bytes, int, int]]:
-    statement = _LIST_ALL if request.end is None else _LIST_BELOW
-    (text,) = connection.execute(statement, _range(request, group, rows_max)).fetchone()
-    return [(bytes.fromhex(key), size, group) for key, size in _decode_listed(text)]
 
 
 def store(connection: sqlite3.Connection, writes: Mapping[RowKey, Record | None]) -> None:
