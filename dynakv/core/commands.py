@@ -140,6 +140,15 @@ def only_delete(operations: Sequence[Operation]) -> bool:
     return all(isinstance(one, Delete | Read) for one in operations)
 
 
+def blind(operation: Operation) -> bool:
+    """Say whether it is a blind write: it cannot fail, and leaves the same whatever was there."""
+    return (
+        type(operation) is Put
+        and operation.condition is None
+        and operation.expires_ms != KEEP_EXPIRY
+    )
+
+
 class Command(Struct, frozen=True, array_like=True):
     """One entry. `client` 0: no request id, the command is run whenever it is applied."""
 

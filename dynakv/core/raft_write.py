@@ -118,8 +118,9 @@ def raft_read_set(operation: RaftWrite) -> Iterator[RowKey]:
         for command in write.commands:
             if command.client:
                 yield sessions, write.group, number_key(command.client)
-            for one in command.operations:
-                yield data, write.group, one.key
+            if write.shows_before or state_machine.reads_rows(command):
+                for one in command.operations:
+                    yield data, write.group, one.key
 
 
 def raft_apply(
@@ -133,7 +134,7 @@ def raft_apply(
     numbered = enumerate(operation.writes)
     for place, write in sorted(numbered, key=lambda one: len(one[1].commands)):
         run = _Run(write, rows, writes, room)
-        run.go(write.commands)
+        run.go(write)
         groups[place] = _write_group(write, run, writes)
         room = run.room
     return RaftWritten([groups[place] for place in range(len(groups))]), room
@@ -141,21 +142,24 @@ def raft_apply(
 
 def raft_rows(operation: RaftWrite) -> int:
     """Return how many rows an operation may write."""
-    return sum(
-        1
-        + len(write.entries)
-        + sum(last - first + 1 for first, last in write.removed)
-        + sum(1 + len(command.operations) for command in write.commands)
-        for write in operation.writes
-    )
+    rows = 0
+    for write in operation.writes:
+        rows += 1 + len(write.entries)
+        for first, last in write.removed:
+            rows += last - first + 1
+        for command in write.commands:
+            rows += 1 + len(command.operations)
+    return rows
 
 
 def raft_bytes(operation: RaftWrite) -> int:
     """Return the bytes of entries; what is applied was an entry before, and counts the same."""
-    return sum(
-        sum(len(entry.data) for entry in write.entries) + 64 * len(write.commands)
-        for write in operation.writes
-    )
+    size = 0
+    for write in operation.writes:
+        size += 64 * len(write.commands)
+        for entry in write.entries:
+            size += len(entry.data)
+    return size
 
 
 def _write_group(
@@ -219,11 +223,14 @@ class _Run:
         self.changed: dict[bytes, Record | None] = {}
         self.damaged: bytes | None = None  # the key of such a row: nothing of all this counts
 
-    def go(self, commands: tuple[Command, ...]) -> None:
+    def go(self, write: GroupWrite) -> None:
         """Run commands as long as there is room."""
-        for command in commands:
+        for command in write.commands:
             if self.room <= 0:
                 return
+            if write.shows_before and not state_machine.reads_rows(command):
+                for key in dict.fromkeys(one.key for one in command.operations):
+                    self.get(key)  # it is shown all the same: it takes room, and must be whole
             client = command.client
             session = self._session(client) if client else None
             done = state_machine.apply(command, self.time, self, session)
@@ -231,8 +238,8 @@ class _Run:
                 return
             self.time = done.time
             self.results.append(done.results)
-            for key, row in done.writes.items():
-                self.changed[key] = row
+            self.changed.update(done.writes)
+            for row in done.writes.values():
                 if row is not None:
                     self.room -= len(row.value or b"")
             if done.session is not None:

@@ -9,6 +9,7 @@ past what that says of when it was issued. What comes then is a window late and 
 attempts of one id never say a later time once one of them may have run (`Router.ahead_ms`).
 """
 
+from bisect import insort
 from typing import Final
 
 from msgspec import Struct, msgpack
@@ -69,17 +70,15 @@ def remember(
     command: Command, now_ms: int, session: Session, results: tuple[Result, ...]
 ) -> Session:
     """Return the session with what a request came to."""
-    kept = [
-        *(pair for pair in session.outcomes if pair[0] >= command.settled_below),
-        (command.sequence, results),
-    ]
-    kept.sort(key=lambda pair: pair[0])
+    kept = [pair for pair in session.outcomes if pair[0] >= command.settled_below]
+    insort(kept, (command.sequence, results))  # a new sequence: results are never compared
     floor = max(session.floor, command.settled_below)
     if len(kept) > limits.REQUEST_OUTCOMES_MAX:
         beyond = len(kept) - limits.REQUEST_OUTCOMES_MAX
         floor = max(floor, kept[beyond - 1][0] + 1)
         kept = kept[beyond:]
-    taken_bytes = session.taken_bytes + sum(map(_stored_bytes, results))
+    added = sum(map(_stored_bytes, results)) if command.previous else _RESULT_BYTES * len(results)
+    taken_bytes = session.taken_bytes + added
     if taken_bytes > limits.REQUEST_OUTCOME_BYTES_MAX:
         kept, taken_bytes = _within_bytes(kept)
     # Group time may stand behind the clock by which the request was issued, and then leap.
@@ -104,17 +103,17 @@ def _within_bytes(kept: list[Kept]) -> tuple[list[Kept], int]:
 
 def _stored_bytes(result: Result) -> int:
     """Return how many bytes a result takes at most, where it is remembered."""
-    match result:
-        case Done(before=Record(key=key)) | Unmet(found=Record(key=key)):
-            return _RESULT_BYTES + len(key) + shown_bytes(result)
-        case _:
-            return _RESULT_BYTES
+    record = _shown(result)
+    return _RESULT_BYTES + (0 if record is None else len(record.key) + len(record.value or b""))
 
 
 def shown_bytes(result: Result) -> int:
     """Return how many bytes the value has that a result shows."""
-    match result:
-        case Done(before=Record(value=bytes(value))) | Unmet(found=Record(value=bytes(value))):
-            return len(value)
-        case _:
-            return 0
+    record = _shown(result)
+    return 0 if record is None else len(record.value or b"")
+
+
+def _shown(result: Result) -> Record | None:
+    if isinstance(result, Done):
+        return result.before
+    return result.found if isinstance(result, Unmet) else None

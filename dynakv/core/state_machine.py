@@ -6,7 +6,7 @@ clock comes to the same. A deleted or expired key needs no tombstone here, since
 the same log: its row goes.
 """
 
-from typing import Final, Protocol
+from typing import Final, Protocol, cast
 
 from msgspec import Struct
 from msgspec.structs import replace
@@ -35,6 +35,7 @@ from dynakv.core.commands import (
     Unmet,
     When,
     Wrong,
+    blind,
     unchanged,
 )
 from dynakv.core.hlc import wall_ms_of
@@ -91,6 +92,14 @@ def apply(command: Command, time: int, rows: Rows, session: Session | None) -> A
     return Applied(last, writes, results, remember(command, now_ms, session, results))
 
 
+def reads_rows(command: Command) -> bool:
+    """Say whether `apply` needs to know what lies under the keys of a command."""
+    if command.previous or not all(map(blind, command.operations)):
+        return True
+    puts = cast("tuple[Put, ...]", command.operations)
+    return sum([len(put.value) for put in puts]) > limits.REQUEST_BYTES_MAX  # `_Batch` refuses it
+
+
 def _run(
     command: Command, first: int, rows: Rows
 ) -> tuple[dict[bytes, Record | None], tuple[Result, ...]]:
@@ -99,7 +108,9 @@ def _run(
     Key by key, which comes to the same: so of what is stored one value is held at a time.
     """
     operations, now_ms = command.operations, wall_ms_of(first)
-    if len(operations) == 1:  # nearly all
+    if not reads_rows(command):
+        return _run_blind(cast("tuple[Put, ...]", operations), now_ms, first, command.writer)
+    if len(operations) == 1:
         (operation,) = operations
         found = rows.get(operation.key)
         old = found if live(found, now_ms) else None
@@ -121,6 +132,17 @@ def _run(
         if row is not found:
             batch.leave(key, row)
     return batch.outcome()
+
+
+def _run_blind(
+    puts: tuple[Put, ...], now_ms: int, first: int, writer: int
+) -> tuple[dict[bytes, Record | None], tuple[Result, ...]]:
+    writes: dict[bytes, Record | None] = {}
+    results: list[Result] = []
+    for time, put in enumerate(puts, first):
+        writes[put.key] = _put(put, None, now_ms, time, writer)
+        results.append(Done(True, time, writer))
+    return writes, tuple(results)
 
 
 class _Batch:

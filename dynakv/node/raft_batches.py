@@ -3,15 +3,18 @@
 What a group is asked costs mostly what its messages cost, however many commands or keys are in
 them. So messages of one turn that share kind and deadline are one operation, as in leaderless mode
 (`put.py`, `get.py`); each caller is still answered for itself, as its groups decide.
+
+Small plain puts that follow each other in a group and have no request id from their client are a
+*bundle*: one command under one id. None of them can fail, so none is the worse for the others, and
+what is paid per command (its id, its session, who waits for it) is paid once.
 """
 
 from collections.abc import Callable
 from functools import partial
-from typing import Final
+from typing import Final, cast
 
-from msgspec.structs import replace
-
-from dynakv.core.commands import Command, Operation, Result
+from dynakv import limits
+from dynakv.core.commands import Command, Operation, Put, Result, blind
 from dynakv.core.hlc import reading
 from dynakv.core.record import Record
 from dynakv.errors import Failure
@@ -35,15 +38,16 @@ _NO_ID: Final = (0, 0, 0, 0, True)
 
 
 class CommandBatch:
-    """Batches of operations, each of which is a command."""
+    """Batches of operations, each of which is a command or a part of a bundle."""
 
     __slots__ = (
+        "_batches",
         "_callers",
         "_commands",
         "_ctx",
         "_deadline_ms",
+        "_given",
         "_ids",
-        "_later",
         "_part",
         "_placement",
         "_previous",
@@ -71,73 +75,98 @@ class CommandBatch:
         self._part = part
         self._previous = previous
         self._callers = Callers(ctx)
-        self._commands: list[Command] = []
-        self._later: set[int] = set()  # entries of which an earlier attempt may have been done
+        self._batches: list[tuple[Operation, ...]] = []
+        self._given: list[RequestId] = []  # parallel
+        # By its first entry: each command, and all the entries that it does.
+        self._commands: dict[int, tuple[Command, list[int]]] = {}
         self.size_bytes = 0
 
     @property
     def size(self) -> int:
-        """How many commands there are."""
-        return len(self._commands)
+        """How many batches there are."""
+        return len(self._batches)
 
     def add(
         self, call: int, batches: list[tuple[Operation, ...]], given: list[RequestId] | None
     ) -> None:
         """Append the batches of one call; those without a request id get one."""
         self._callers.add(call, len(batches))
-        now_ms, previous, take = self._ctx.believed_ms(), self._previous, self._ids.take
-        time = reading(now_ms)  # the leader's clock may be in doubt, this one is not
-        for entry, batch in enumerate(batches):
-            client, sequence, settled, issued_ms, first = given[entry] if given else _NO_ID
-            if not client:
-                client, sequence, settled = take()
-                issued_ms = now_ms
-            elif not first:
-                self._later.add(len(self._commands))
-            self._commands.append(
-                Command(time, 0, batch, client, sequence, settled, issued_ms, previous)
-            )
+        self._batches += batches
+        self._given += given or [_NO_ID] * len(batches)
 
     def start(self) -> None:
         """Give each group its commands."""
         placement = self._placement
-        by_group: dict[int, dict[int, Command]] = {}
-        groups = placement.groups_of([one.operations[0].key for one in self._commands])
-        for entry, (group, command) in enumerate(zip(groups, self._commands, strict=True)):
-            by_group.setdefault(group, {})[entry] = command
-        for group, some in by_group.items():
+        for group, bundles in self._bundles().items():
             where = (placement.keyspace_id, group)
             ahead_ms = self._router.ahead_ms(where)
-            if ahead_ms:
-                some |= {
-                    entry: replace(command, issued_ms=max(command.issued_ms, ahead_ms))
-                    for entry, command in some.items()
-                    if entry not in self._later
-                }
+            some = {entries[0]: self._command(entries, ahead_ms) for entries in bundles}
             ran = partial(self._ran, where)
             deadline_ms, failed = self._deadline_ms, self._failed
             self._router.go(
                 CommandErrand(self._ctx, placement, group, deadline_ms, some, ran, failed)
             )
 
-    def _ran(self, where: Where, entries: list[int], results: list[tuple[Result, ...]]) -> None:
-        self._settle(entries)
+    def _bundles(self) -> dict[int, list[list[int]]]:
+        """Return for each group the entries of each of its commands, all in their order."""
+        by_group: dict[int, list[list[int]]] = {}
+        growing: dict[int, list[int]] = {}  # the last command of a group, if more may join it
+        groups = self._placement.groups_of([batch[0].key for batch in self._batches])
+        for entry, group in enumerate(groups):
+            joins = not (self._previous or self._given[entry][0]) and _plain(self._batches[entry])
+            entries = growing.pop(group, None)
+            if entries is None or not joins:
+                entries = []
+                by_group.setdefault(group, []).append(entries)
+            entries.append(entry)
+            if joins and len(entries) < limits.RAFT_BUNDLE_PUTS_MAX:
+                growing[group] = entries
+        return by_group
+
+    def _command(self, entries: list[int], ahead_ms: int) -> Command:
+        """Make the command that does these entries; `ahead_ms` as `Router.ahead_ms` says."""
+        now_ms = self._ctx.believed_ms()
+        client, sequence, settled, issued_ms, first = self._given[entries[0]]
+        if not client:
+            client, sequence, settled = self._ids.take()
+            issued_ms, first = now_ms, True
+        if first and ahead_ms:
+            issued_ms = max(issued_ms, ahead_ms)
+        operations = tuple([one for entry in entries for one in self._batches[entry]])
+        time = reading(now_ms)  # the leader's clock may be in doubt, this one is not
+        command = Command(time, 0, operations, client, sequence, settled, issued_ms, self._previous)
+        self._commands[entries[0]] = command, entries
+        return command
+
+    def _ran(self, where: Where, firsts: list[int], results: list[tuple[Result, ...]]) -> None:
         leader = self._router.leader(where)
-        found = dict(zip(entries, results, strict=True))
+        found: dict[int, tuple[Result, ...]] = {}
+        for first, outcome in zip(firsts, results, strict=True):
+            entries = self._settle(first)
+            each = [outcome] if len(entries) == 1 else [(result,) for result in outcome]
+            found.update(zip(entries, each, strict=True))
 
         def reply(own: list[int], mine: list[int]) -> Stored | Expired | Executed | Refused:
             return self._part(own, [found[entry] for entry in mine], leader)
 
-        self._callers.answer(sorted(entries), reply)
+        self._callers.answer(sorted(found), reply)
 
-    def _failed(self, entries: list[int], failure: Failure, leader: str) -> None:
-        self._settle(entries)
+    def _failed(self, firsts: list[int], failure: Failure, leader: str) -> None:
+        entries = [entry for first in firsts for entry in self._settle(first)]
         self._callers.refuse(sorted(entries), failure, leader)
 
-    def _settle(self, entries: list[int]) -> None:
-        for entry in entries:
-            command = self._commands[entry]
-            self._ids.settle(command.client, command.sequence)
+    def _settle(self, first: int) -> list[int]:
+        """Take note that nobody waits for a command any more; return its entries."""
+        command, entries = self._commands.pop(first)
+        self._ids.settle(command.client, command.sequence)
+        return entries
+
+
+def _plain(batch: tuple[Operation, ...]) -> bool:
+    """Say whether a batch is one blind write of a small value."""
+    if len(batch) > 1 or not blind(batch[0]):
+        return False
+    return len(cast("Put", batch[0]).value) <= limits.RAFT_BUNDLE_VALUE_BYTES_MAX
 
 
 class ReadBatch:

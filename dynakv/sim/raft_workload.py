@@ -128,8 +128,10 @@ class Client:
             self._execute(key, "delete", None, Delete(raw))
         elif choice < 0.75:
             self._execute(key, "write", value, Put(raw, value.encode()))
-        else:
-            self._do(key, "write", value, PutMessage("default", [raw], [value.encode()]))
+        else:  # two are a bundle, one command: nobody may ever see the first value
+            values: list[bytes | None] = [b"overwritten"] if choice > 0.9 else []
+            values.append(value.encode())
+            self._do(key, "write", value, PutMessage("default", [raw] * len(values), values))
 
     def _execute(self, key: str, f: str, value: object, operation: Operation) -> None:
         self._sequence += 1

@@ -24,6 +24,7 @@ from dynakv.core.raft.messages import Entry, MemberId, Membership
 from dynakv.core.raft_rows import (
     STATE_KEY,
     GroupState,
+    blank_state,
     data_keyspace,
     log_rows,
     number_key,
@@ -306,3 +307,15 @@ def test_what_was_done_before_a_crash_is_not_done_again_though_its_request_was_f
         first = disk.write_part(first, 1)
     disk.write(disk.begin_again(write))
     assert disk.value(b"k") == b"new"
+
+
+def test_a_blind_write_replaces_a_damaged_row_unless_a_snapshot_needs_what_was_there() -> None:
+    disk = Disk()
+    blind = Command(NOW, 1, (Put(b"k", b"v"),), previous=False)
+    write = GroupWrite(KS, 0, blank_state(1, ME), commands=(blind,))
+    disk.rows[KS, 0, b"k"] = table.DAMAGED
+    assert disk.write(replace(write, shows_before=True))[0].damaged == b"k"
+    assert not table.read_set([RaftWrite([write])])
+    assert disk.write(write)[0].damaged is None
+    (shown,) = disk.write(replace(write, shows_before=True))
+    assert shown.rows_before == {b"k": written(b"k", b"v", 0, NOW, 1)}

@@ -34,7 +34,7 @@ from dynakv.core.commands import (
 from dynakv.core.hlc import reading
 from dynakv.core.record import Record, intact, live, written
 from dynakv.core.sessions import Session, session_bytes, session_of
-from dynakv.core.state_machine import INT64_MAX, apply
+from dynakv.core.state_machine import INT64_MAX, apply, reads_rows
 
 NOW_MS = 1_700_000_000_000
 WRITER = 9
@@ -341,3 +341,24 @@ def test_a_batch_holds_no_more_than_it_may_leave_and_show(
     tracemalloc.stop()
     assert isinstance(applied.results[0], expected)
     assert peak < limits.REQUEST_BYTES_MAX + (8 << 20)
+
+
+puts = st.builds(
+    Put,
+    st.sampled_from([b"a", b"b", b"c"]),
+    st.binary(max_size=2),
+    st.sampled_from([0, 5]),
+    st.sampled_from([0, KEEP_EXPIRY, NOW_MS - 1, NOW_MS + 9]),
+    st.sampled_from([None, None, None, IfAbsent()]),
+)
+
+
+@given(st.lists(puts, min_size=1, max_size=4))
+def test_puts_leave_the_same_whether_or_not_rows_are_read_for_them(some: list[Put]) -> None:
+    rows = {b"a": written(b"a", b"v", NOW_MS + 7, 1, 1), b"b": written(b"b", b"expired", 5, 1, 1)}
+    left = []
+    for previous in (True, False):
+        command = Command(reading(NOW_MS), WRITER, tuple(some), previous=previous)
+        done = apply(command, 0, rows if reads_rows(command) else {}, None)
+        left.append((done.time, {key: row for key, row in (rows | done.writes).items() if row}))
+    assert left[0] == left[1]

@@ -124,7 +124,7 @@ def test_a_member_whose_row_is_damaged_takes_part_in_nothing_any_more() -> None:
     follower, other = nodes.others(b"k")
     nodes.pass_ms(200)  # applied there, too
     nodes.flip(follower, b"k")
-    nodes.put(b"k", b"w", at=leader)
+    nodes.put(b"k", b"w", at=leader, previous=True)
     nodes.pass_ms(500)
     where = (nodes.keyspace_id, nodes.group_of(b"k"))
     assert where in nodes.nodes[follower].raft.consensus.stopped

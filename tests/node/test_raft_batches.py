@@ -1,6 +1,7 @@
 """Claims about `dynakv.node.raft_batches`: messages of a turn go together, answers come apart."""
 
 from dynakv import limits
+from dynakv.core import commands
 from dynakv.core.commands import Delete, Done
 from dynakv.core.record import Record
 from dynakv.errors import Kind
@@ -135,3 +136,43 @@ def test_group_time_goes_on_with_writes_where_nobody_confirms_the_leaders_clock(
     assert nodes.value(b"k") == b"v"
     nodes.pass_ms(30_000)
     assert nodes.value(b"k") is None
+
+
+def commands_for(nodes: RaftNodes, message: Put | Execute) -> list[int]:
+    """Return how many operations each of the commands has that n1 makes of a message."""
+    nodes.sent.clear()
+    nodes.submit(message, "n1")
+    nodes.run()
+    (forward,) = [ask.message for _, ask in nodes.sent if isinstance(ask.message, Forward)]
+    return [len(command.operations) for command in forward.commands]
+
+
+def test_small_plain_puts_are_bundled_and_overtake_nothing() -> None:
+    nodes = RaftNodes()
+    (key,) = same_group(nodes, 1)
+    large, most = bytes(limits.RAFT_BUNDLE_VALUE_BYTES_MAX + 1), limits.RAFT_BUNDLE_PUTS_MAX
+    values = [b"a", b"b", None, b"c", large, *[b"d"] * most, b"e", b"last"]
+    assert commands_for(nodes, Put("default", [key] * len(values), values)) == [2, 1, 1, 1, most, 2]
+    assert nodes.value(key) == b"last"
+
+
+def test_puts_that_show_records_may_fail_or_have_a_request_id_stay_apart() -> None:
+    nodes = RaftNodes()
+    (key,) = same_group(nodes, 1)
+    assert commands_for(nodes, Put("default", [key] * 2, [b"a", b"b"], previous=True)) == [1, 1]
+    plain, unmet = commands.Put(key, b"c"), commands.Put(key, b"d", condition=commands.IfAbsent())
+    assert commands_for(nodes, Execute("default", [(plain,), (unmet,)])) == [1, 1]
+    ids = [7, 8], [1, 1], [1, 1], [nodes.nodes["n1"].context.believed_ms()] * 2
+    assert commands_for(nodes, Execute("default", [(plain,)] * 2, *ids)) == [1, 1]
+
+
+def test_each_put_of_a_bundle_is_told_its_own_stamp() -> None:
+    nodes = RaftNodes()
+    keys = same_group(nodes, 3)
+    put = nodes.submit(Put("default", keys, [b"v"] * 3), "n1")
+    nodes.run()
+    get = nodes.submit(Get("default", keys), "n1")
+    nodes.run()
+    (stored,), (found,) = nodes.parts(put), nodes.parts(get)
+    assert stored.times == [record.value_time for record in found.records]
+    assert len(set(stored.times)) == 3

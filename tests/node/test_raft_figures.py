@@ -24,7 +24,7 @@ def test_a_stopped_member_says_why() -> None:
     follower = nodes.others(b"k")[0]
     nodes.pass_ms(200)  # applied there, too
     nodes.flip(follower, b"k")
-    nodes.put(b"k", b"w", at=nodes.leader(b"k"))
+    nodes.put(b"k", b"w", at=nodes.leader(b"k"), previous=True)
     nodes.pass_ms(500)
     mine = nodes.nodes[follower].raft_figures()[nodes.group_of(b"k")]
     assert (mine.role, mine.why) == ("stopped", "the row of key b'k' is damaged")

@@ -78,7 +78,7 @@ def test_a_damaged_member_comes_back_and_goes_on_after_a_restart() -> None:
     nodes.pass_ms(3_000)
     follower = nodes.others(KEY)[0]
     nodes.flip(follower, KEY)
-    nodes.put(KEY, b"w", at=nodes.leader(KEY))
+    nodes.put(KEY, b"w", at=nodes.leader(KEY), previous=True)
     nodes.pass_ms(300)
     assert not is_back(nodes, follower)
     until_back(nodes, follower)
@@ -98,7 +98,7 @@ def test_without_a_majority_nobody_is_admitted_and_nothing_is_removed() -> None:
     nodes.flip(rest[0], KEY)
     rows = len(nodes.disks[rest[0]].rows)
     nodes.cut_off(rest[1])
-    nodes.submit(Put("default", [KEY], [b"w"], timeout_ms=8_000), leader)
+    nodes.submit(Put("default", [KEY], [b"w"], previous=True, timeout_ms=8_000), leader)
     nodes.pass_ms(20_000)
     assert not is_back(nodes, rest[0])
     assert len(nodes.disks[rest[0]].rows) >= rows
