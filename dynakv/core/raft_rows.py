@@ -16,6 +16,7 @@ acknowledged until the very transaction that replaces it, and no reader sees hal
 No layout names a hidden keyspace: no client can ask for it, no hash tree covers it.
 """
 
+from functools import lru_cache
 from struct import Struct as Layout
 from typing import Final
 
@@ -28,6 +29,7 @@ from dynakv.core.row import Row, RowKey
 
 STATE_KEY: Final = b"state"
 _ENTRY: Final = Layout(">QB")
+_IDS_KEPT: Final = 256  # of hidden keyspaces: every write of a group needs them all
 _WRITER: Final = 1  # of the stamps of hidden rows, which nobody compares
 
 
@@ -75,21 +77,25 @@ def blank_state(incarnation: int, member: MemberId, generation: int = 0) -> Grou
     return GroupState(incarnation, member, 0, nobody, 0, 0, 0, 0, 0, 0, NO_MEMBERS, generation)
 
 
+@lru_cache(_IDS_KEPT)
 def log_keyspace(keyspace: int) -> int:
     """Return the id of the keyspace of the logs of a keyspace's groups."""
     return xxh3_64_intdigest(b"raft log\0%016x" % keyspace)
 
 
+@lru_cache(_IDS_KEPT)
 def state_keyspace(keyspace: int) -> int:
     """Return the id of the keyspace of the states of a keyspace's groups."""
     return xxh3_64_intdigest(b"raft state\0%016x" % keyspace)
 
 
+@lru_cache(_IDS_KEPT)
 def session_keyspace(keyspace: int, generation: int) -> int:
     """Return the id of the keyspace of the sessions of a keyspace's groups."""
     return xxh3_64_intdigest(b"raft sessions\0%016x\0%d" % (keyspace, generation % 2))
 
 
+@lru_cache(_IDS_KEPT)
 def data_keyspace(keyspace: int, generation: int) -> int:
     """Return the id of the keyspace of a keyspace's records: its own, or the other one."""
     return xxh3_64_intdigest(b"raft data\0%016x" % keyspace) if generation % 2 else keyspace

@@ -1,6 +1,6 @@
 """Who asked for which entries of an operation that serves many callers at once."""
 
-from bisect import bisect_right
+from bisect import bisect_left, bisect_right
 from collections.abc import Callable, Iterator
 
 from msgspec import Struct
@@ -60,9 +60,7 @@ class Callers:
         while start < len(entries):
             index = self.place(entries[start])
             last = firsts[index + 1] if index + 1 < len(firsts) else self.count
-            end = start + 1
-            while end < len(entries) and entries[end] < last:
-                end += 1
+            end = bisect_left(entries, last, start + 1)
             yield self._calls[index], firsts[index], entries[start:end]
             start = end
 

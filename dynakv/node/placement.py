@@ -5,7 +5,7 @@ is under way (`core/moves.py`) those on the move have others; `parts` then tells
 request apart by their quorums, and hands each kind a placement whose `quorums` are theirs.
 """
 
-from dynakv.core.layout import Keyspace, Mode, Move, NodeId, group_shift, token_of
+from dynakv.core.layout import Keyspace, Mode, Move, NodeId, group_shift, tokens_of
 from dynakv.core.moves import Quorums, quorums
 
 
@@ -117,8 +117,7 @@ class Placement:
     def groups_of(self, keys: list[bytes]) -> list[int]:
         """Return the shard group of each key."""
         shift = self.shift
-        hash_tags = self.hash_tags
-        return [token_of(key, hash_tags=hash_tags) >> shift for key in keys]
+        return [token >> shift for token in tokens_of(keys, hash_tags=self.hash_tags)]
 
     def split(self, keys: list[bytes]) -> dict[tuple[NodeId, ...], list[int]]:
         """Return for each distinct set of replicas the indices of its keys, ascending."""

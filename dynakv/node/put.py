@@ -234,7 +234,7 @@ _NO_ROOM: Final = Failure(
 
 def put_bytes(put: Put) -> int:
     """Return the bytes of a put's values. O(entries)."""
-    return sum(len(value) for value in put.values if value is not None)
+    return sum(map(len, filter(None, put.values)))
 
 
 def _expiring(

@@ -1,6 +1,7 @@
 """Log entries of Raft groups: what they carry, and what is written of them."""
 
 from collections.abc import Iterable
+from itertools import chain
 from typing import Final
 
 from msgspec import DecodeError, msgpack
@@ -101,7 +102,7 @@ def write_of(
         offset_term=log.offset_term,
         last=last,
     )
-    commands = tuple(c for entry in ready.committed for c in commands_of(entry))
+    commands = tuple(chain.from_iterable(map(commands_of, ready.committed)))
     done = min(state.ahead, len(commands))  # before a crash
     if ready.committed:
         members = members_after((state.membership, state.replacements), ready.committed)

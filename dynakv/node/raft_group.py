@@ -239,8 +239,8 @@ class Group:
                 if reads is not None:
                     self._confirmed.append((state.index, reads))
             write = self._write_of(ready)
-            early = tuple(m for m in ready.messages if m.kind in EARLY_KINDS)
-            late = tuple(m for m in ready.messages if m.kind not in EARLY_KINDS)
+            early = tuple([m for m in ready.messages if m.kind in EARLY_KINDS])
+            late = tuple([m for m in ready.messages if m.kind not in EARLY_KINDS])
             send(self, early)
             if write is not None:
                 self._in_flight, self._late, self._write = ready, late, write

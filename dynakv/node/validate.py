@@ -110,7 +110,7 @@ def _keys(keys: list[bytes]) -> str | None:
         return None  # the most frequent: 0.08 us, not 0.33
     if not 1 <= count <= limits.REQUEST_KEYS_MAX:
         return f"a request has {count} keys: 1 to {limits.REQUEST_KEYS_MAX} are allowed"
-    lengths = [len(key) for key in keys]
+    lengths = list(map(len, keys))
     longest = max(lengths)
     if longest > limits.KEY_BYTES_MAX:
         return f"key has {longest} bytes: at most {limits.KEY_BYTES_MAX} are allowed"
@@ -139,7 +139,7 @@ def _values(ctx: Context, put: Put) -> str | None:
         return "stamp: times and writers come together or not at all"
     if len(put.values) == 1 and len(put.values[0] or b"") <= ctx.config.value_bytes_max:
         return None  # the most frequent
-    lengths = [len(value) for value in put.values if value is not None]
+    lengths = list(map(len, filter(None, put.values)))
     longest = max(lengths, default=0)
     if longest > ctx.config.value_bytes_max:
         return (

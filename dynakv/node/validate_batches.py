@@ -49,10 +49,12 @@ def batches_reason(ctx: Context, placement: Placement, execute: Execute) -> str 
 
 def batches_bytes(batches: Iterable[tuple[Operation, ...]]) -> int:
     """Return the bytes of the keys and values that batches carry."""
-    return sum(len(op.key) + _weight(op) for batch in batches for op in batch)
+    return sum([len(op.key) + _weight(op) for batch in batches for op in batch])
 
 
 def _weight(operation: Operation) -> int:
+    if isinstance(operation, Put) and operation.condition is None:
+        return len(operation.value)
     filled = 0  # with zeros, in front of the part
     if isinstance(operation, Overwrite):
         filled = min(operation.offset, limits.VALUE_BYTES_HARD_MAX)

@@ -18,18 +18,16 @@ from dynakv.v1 import node_internal_pb2 as pb
 
 def fill_records(columns: pb.Records, records: Sequence[Record | None]) -> None:
     """Write records, None where absent, into their columns. About 0.2 us each."""
-    present = [record for record in records if record is not None]
+    present = list(filter(None, records))
     if len(present) < len(records):
         columns.absent.extend([i for i, record in enumerate(records) if record is None])
-        if not present:
-            return
-    elif not present:
+    if not present:
         return
     keys, values, times, writers, expiries, expiry_times, expiry_writers, checksums = zip(
         *map(astuple, present), strict=True
     )
     columns.keys.extend(keys)
-    if None in values:
+    if not all(values):
         columns.tombstones.extend([i for i, value in enumerate(values) if value is None])
         values = tuple(value or b"" for value in values)
     columns.values.extend(values)

@@ -28,6 +28,7 @@ from typing import Final
 
 import msgspec
 from msgspec import Struct
+from msgspec.structs import astuple
 from xxhash import xxh3_64_intdigest
 
 from dynakv.core.record import Record
@@ -123,27 +124,9 @@ def segments_in(directory: Path) -> list[Path]:
 
 def encoded(batch: Batch, incarnation: int) -> bytes:
     """Return the bytes of a batch. About 0.8 us a row."""
-    rows: list[_Row] = []
-    removed: list[RowKey] = []
-    for where, record in batch.writes.items():
-        if record is None:
-            removed.append(where)
-            continue
-        keyspace, group, key = where
-        rows.append(
-            (
-                keyspace,
-                group,
-                key,
-                record.value,
-                record.value_time,
-                record.value_writer,
-                record.expiry_ms,
-                record.expiry_time,
-                record.expiry_writer,
-                record.checksum,
-            )
-        )
+    writes = batch.writes.items()
+    rows = [where[:2] + astuple(record) for where, record in writes if record is not None]
+    removed = [w for w, record in writes if record is None] if len(rows) < len(writes) else []
     payload = _encode((batch.ceiling_ms, batch.rows_written, rows, removed, batch.facts))
     checksum = xxh3_64_intdigest(payload, incarnation)
     head = _BATCH.pack(_BATCH_MAGIC, len(payload), batch.sequence, checksum)

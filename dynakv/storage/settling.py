@@ -10,6 +10,7 @@ any of those before it. Syncing each cost a busy disk more than the commits did.
 """
 
 import sqlite3
+from collections import defaultdict
 from collections.abc import Iterator, Mapping
 from pathlib import Path
 
@@ -105,8 +106,7 @@ def _chunks(written: Mapping[RowKey, Record | None]) -> Iterator[dict[RowKey, Re
     """Return the rows in the order of the index, in pieces of one transaction each."""
     chunk: dict[RowKey, Record | None] = {}
     size = 0
-    for where in sorted(written):
-        record = written[where]
+    for where, record in _in_order(written):
         chunk[where] = record
         size += len(record.value or b"") if record is not None else 0
         if len(chunk) == limits.TRANSACTION_ROWS_MAX or size > limits.TRANSACTION_BYTES_MAX:
@@ -114,3 +114,15 @@ def _chunks(written: Mapping[RowKey, Record | None]) -> Iterator[dict[RowKey, Re
             chunk, size = {}, 0
     if chunk:
         yield chunk
+
+
+def _in_order(written: Mapping[RowKey, Record | None]) -> Iterator[tuple[RowKey, Record | None]]:
+    """Return the rows in the order of the index.
+
+    Sorted group by group: one sort of them all keeps the interpreter's lock for 30 ms.
+    """
+    groups = defaultdict[tuple[int, int], list[tuple[RowKey, Record | None]]](list)
+    for row in written.items():
+        groups[row[0][:2]].append(row)
+    for group in sorted(groups):
+        yield from sorted(groups[group], key=lambda row: row[0][2])

@@ -20,12 +20,15 @@ ENTRY_BYTES = 24  # what term, index and kind weigh beside the payload
 
 def entry_bytes(entries: Sequence[Entry]) -> int:
     """Return what entries weigh in messages and on disk, roughly."""
-    return sum(len(entry.data) for entry in entries) + ENTRY_BYTES * len(entries)
+    return payload_bytes(entries) + ENTRY_BYTES * len(entries)
 
 
 def payload_bytes(entries: Sequence[Entry]) -> int:
     """Return the bytes of the payloads alone: empty entries weigh nothing."""
-    return sum(len(entry.data) for entry in entries)
+    size = 0
+    for entry in entries:  # mostly one: a generator would take three times as long
+        size += len(entry.data)
+    return size
 
 
 def limited(entries: Sequence[Entry], bytes_max: int) -> tuple[Entry, ...]:
