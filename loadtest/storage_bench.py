@@ -20,6 +20,7 @@ import sys
 import tempfile
 import time
 from collections.abc import Callable
+from itertools import product
 from pathlib import Path
 
 from dynakv.core.layout import Member, NodeId, encode, first_layout, group_shift, token_of
@@ -170,11 +171,11 @@ async def mixes(store: Store, keys: Keys, seconds: float) -> None:
             print(f"{batch:5} {'on' if cached else 'off':>5} {made.per_second:13,.0f}", end="")
             print(f" {made.p50_ms:8.2f} {made.p99_ms:8.2f} {made.rows_a_commit:11.1f}", flush=True)
     print("commits one after the other while cached gets saturate the event loop")
-    print(f"{'rows':>5} {'rows/s':>9} {'p50 ms':>8} {'p99 ms':>8} {'gets/s':>11}")
-    for rows in (1, 35, 256):
-        made, gets = await beside_gets(store, keys.read, keys.known, rows, seconds)
+    print(f"{'rows':>5} {'rows/s':>9} {'p50 ms':>8} {'p99 ms':>8} {'gets/s':>11} gets/turn")
+    for turn, rows in product((256, 2048), (1, 35, 256)):
+        made, gets = await beside_gets(store, keys.read, keys.known, rows, seconds, turn)
         print(f"{rows:5} {made.per_second:9,.0f} {made.p50_ms:8.2f} {made.p99_ms:8.2f}", end="")
-        print(f" {gets:11,.0f}", flush=True)
+        print(f" {gets:11,.0f} {turn:9}", flush=True)
 
 
 def main() -> None:

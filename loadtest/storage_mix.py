@@ -161,11 +161,16 @@ async def beside_gets(
     write: Callable[[int], MergeRecords],
     rows: int,
     seconds: float,
+    gets_a_turn: int = GETS_A_TURN,
 ) -> tuple[Mix, float]:
-    """Return commits of `rows` rows, one after the other, and the cached gets a second beside."""
+    """Return commits of `rows` rows, one after the other, and the cached gets a second beside.
+
+    Turns shorter than the interpreter's switch interval are the worst case: each lets go of its
+    lock for an instant, so the thread that commits neither gets it nor ever demands it.
+    """
     loop = asyncio.get_running_loop()
     cache = RecordCache(CACHE_BYTES)
-    message = read(GETS_A_TURN)
+    message = read(gets_a_turn)
     found = await store.read(message)
     ticket = cache.begin_read()
     for key, row in zip(message.keys, found.rows, strict=True):
@@ -177,7 +182,7 @@ async def beside_gets(
         nonlocal count
         for key in message.keys:
             cache.get(message.keyspace, key)
-        count += GETS_A_TURN
+        count += gets_a_turn
         if going:
             loop.call_soon(gets)
 

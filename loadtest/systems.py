@@ -25,6 +25,7 @@ from loadtest.plain import answered, clock
 
 START_S: Final = 60.0
 END_S: Final = 10.0
+PROBE_KEY: Final = b"load:probe"
 TICKS: Final = os.sysconf("SC_CLK_TCK")
 
 
@@ -73,18 +74,18 @@ def usage(system: System) -> Usage:
     return Usage(cpu / TICKS, written, stored_bytes(system.directory))
 
 
-def resident_mb(system: System) -> float:
-    """Return the memory that the largest of a system's processes holds, in MiB."""
+def resident_mb(system: System, which: str = "VmRSS") -> float:
+    """Return the memory that the largest of a system's processes holds (VmHWM: held), in MiB."""
     found = [0.0]
     for pid in system.pids:
         with contextlib.suppress(OSError):
-            found.append(resident_kib(Path(f"/proc/{pid}/status").read_text()) / 1024)
+            found.append(resident_kib(Path(f"/proc/{pid}/status").read_text(), which) / 1024)
     return max(found)
 
 
-def resident_kib(status: str) -> int:
-    """Return VmRSS of /proc/PID/status."""
-    return next(int(line.split()[1]) for line in status.splitlines() if line.startswith("VmRSS:"))
+def resident_kib(status: str, which: str = "VmRSS") -> int:
+    """Return a figure of /proc/PID/status."""
+    return next(int(line.split()[1]) for line in status.splitlines() if line.startswith(which))
 
 
 def cpu_ticks(stat: str) -> int:
@@ -201,7 +202,7 @@ def dynakv(
 @contextlib.contextmanager
 def redis() -> Iterator[tuple[System, Processes]]:
     """Run one redis-server, without a replica."""
-    program = _program("redis-server")
+    program = installed("redis-server")
     with _folder("redis") as folder, Processes(folder) as processes:
         (port,) = free_ports(1)
         words = ["--port", str(port), "--bind", HOST, "--dir", str(folder), "--save", ""]
@@ -216,7 +217,7 @@ def redis() -> Iterator[tuple[System, Processes]]:
 @contextlib.contextmanager
 def etcd(nodes: int = 3) -> Iterator[tuple[System, Processes]]:
     """Run an etcd cluster."""
-    program = _program("etcd")
+    program = installed("etcd")
     with _folder("etcd") as folder, Processes(folder) as processes:
         ports = free_ports(2 * nodes)
         peers = ",".join(f"e{i}=http://{HOST}:{ports[2 * i]}" for i in range(nodes))
@@ -262,7 +263,7 @@ async def until_writable(system: System, processes: Processes | None = None) -> 
                     links.connected(system.protocol, [address], 1) as (link,),
                     asyncio.timeout(5),
                 ):
-                    (said,) = await answered(link, [("put", b"load:probe", b"x")])
+                    (said,) = await answered(link, [("put", PROBE_KEY, b"x")])
                 good = 0 if said else good + 1
             except (OSError, TimeoutError) as error:
                 good, said = 0, str(error)
@@ -285,7 +286,8 @@ def _folder(name: str) -> Iterator[Path]:
         shutil.rmtree(folder, ignore_errors=True)
 
 
-def _program(name: str) -> str:
+def installed(name: str) -> str:
+    """Return where a program is. Raises NotThereError."""
     found = shutil.which(name)
     if found is None:
         raise NotThereError(f"{name} is not installed")
