@@ -5,7 +5,7 @@ that is known to be absent is an entry.
 
 Eviction is by marking (Borodin and El-Yaniv, "Online Computation and Competitive Analysis", 1998,
 chapter 3): an entry that is used is marked, only unmarked ones go, and when none of them is left
-all marks end. In the worst case that misses as often as LRU, and a hit is one look into one table,
+the marks end. In the worst case that misses as often as LRU, and a hit is one look into one table,
 where LRU also relinks a list that no cache of the processor holds. What is used often is marked
 early, so the unmarked go last one first, and of the keyspace that has most of them.
 
@@ -207,9 +207,16 @@ class RecordCache:
         while self.bytes_used > self.bytes_max:
             entries = max(self._unmarked.values(), key=len, default=None)
             if not entries:
-                self._unmarked, self._marked = self._marked, defaultdict(dict)
+                self._end_marks()
             else:
                 self.bytes_used -= _size(*entries.popitem())
+
+    def _end_marks(self) -> None:
+        """Unmark all but the newest entries: a write that they must outlast may be unreported."""
+        self._unmarked, self._marked = self._marked, defaultdict(dict)
+        for keyspace, entries in self._unmarked.items():
+            spared = min(len(entries) // ENTRY_SHARE, limits.WRITTEN_KEYS_MAX)
+            self._marked[keyspace] = dict(entries.popitem() for _ in range(spared))
 
     def _evict(self, keyspace: int, key: bytes) -> None:
         if self._use(keyspace, key) is not MISS:

@@ -18,6 +18,7 @@ from msgspec.structs import replace
 from dynakv import limits
 from dynakv.core import sessions, state_machine
 from dynakv.core.commands import Command, Result
+from dynakv.core.raft.log import payload_bytes
 from dynakv.core.raft.messages import Entry
 from dynakv.core.raft_rows import (
     STATE_KEY,
@@ -154,12 +155,7 @@ def raft_rows(operation: RaftWrite) -> int:
 
 def raft_bytes(operation: RaftWrite) -> int:
     """Return the bytes of entries; what is applied was an entry before, and counts the same."""
-    size = 0
-    for write in operation.writes:
-        size += 64 * len(write.commands)
-        for entry in write.entries:
-            size += len(entry.data)
-    return size
+    return sum([payload_bytes(one.entries) + 64 * len(one.commands) for one in operation.writes])
 
 
 def _write_group(

@@ -346,7 +346,7 @@ class Connection(asyncio.Protocol):
                 order.prune()
             else:
                 order.forget_all()
-        for one in self._waiting.take_ready():
+        for one in self._waiting.take_ready() if self._waiting else ():
             self._start(one.command, one.scope, one.request, one.slot)
 
     def _start(self, command: Command, scope: Scope, request: Request, slot: Slot) -> None:

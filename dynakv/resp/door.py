@@ -94,7 +94,8 @@ class Door:
             scope = self._scopes[which] = Scope(*which, self.turn)
         return scope
 
-    def tune(self, transport: asyncio.Transport) -> None:
+    @staticmethod
+    def tune(transport: asyncio.Transport) -> None:
         """Bound what is unsent, and let the kernel notice a client that vanished without a word."""
         transport.set_write_buffer_limits(limits.RESP_OUTPUT_BYTES_MAX)
         sock = transport.get_extra_info("socket")

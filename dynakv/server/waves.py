@@ -4,8 +4,8 @@ What a request costs is mostly what its messages cost: frames to the replicas an
 of them a transaction. A node that hands over each request as it comes pays that for a few keys at a
 time. So while what left last is unanswered, requests wait, and leave together once it is: group
 commit (DeWitt et al., "Implementation techniques for main memory database systems", 1984) for the
-whole way, not for the disk alone, as Nagle's algorithm does it for TCP (RFC 896). A node with
-nothing under way hands over at once; the slower it is, the more it hands over at a time.
+whole way, not for the disk alone, as Nagle's algorithm does it for TCP (RFC 896). A node that
+is idle hands over at once; the slower it is, the more it hands over at a time.
 
 Who was just answered mostly asks again at once. A wave that left in that very moment would just
 miss him, and the clients would stay in two halves that take turns for ever. So it lingers until as

@@ -1,4 +1,4 @@
-"""Pages of rows in key order over many shard groups, in two statements however many those are.
+"""Pages of rows in key order over shard groups, listed by two statements however many those are.
 
 The index is ordered by group first, so the next keys lie all over it. One statement looks a few
 keys ahead in each group and finds how far the densest one gets; the other lists all groups up to
@@ -20,9 +20,9 @@ from dynakv.storage.schema import signed, unsigned
 _NONE: Final[Mapping[RowKey, Record | None]] = {}
 _BEHIND_ALL: Final = b"\xff" * (limits.KEY_BYTES_MAX + 1)
 _REACH: Final = (
-    "SELECT CAST(min((SELECT key FROM records WHERE keyspace = ?1 AND grp = groups.value "
-    "AND key >= ?3 AND key < ?4 ORDER BY key LIMIT 1 OFFSET ?5 - 1)) AS BLOB) "
-    "FROM json_each(?2) AS groups"
+    "SELECT CAST(min((SELECT key FROM records WHERE keyspace = :keyspace AND grp = groups.value "
+    "AND key >= :start AND key < :below ORDER BY key LIMIT 1 OFFSET :rows - 1)) AS BLOB) "
+    "FROM json_each(:groups) AS groups"
 )
 # What the outer query needs of a value is computed inside: a value that leaves the subquery is read
 # whole, and a page of 4,096 rows of 64 KB took 340 ms instead of 2. `value IS NULL` would read it
@@ -30,8 +30,8 @@ _REACH: Final = (
 _LIST: Final = (
     f"SELECT json_group_array(json_array(hex(key), grp, size, json_array({INTEGERS}))) FROM ("  # noqa: S608
     f"SELECT key, grp, length(value) AS size, {', '.join(STAMPS)} FROM records "
-    "WHERE keyspace = ?1 AND grp IN (SELECT value FROM json_each(?2)) "
-    "AND key >= ?3 AND key < ?4 ORDER BY key LIMIT ?5)"
+    "WHERE keyspace = :keyspace AND grp IN (SELECT value FROM json_each(:groups)) "
+    "AND key >= :start AND key < :below ORDER BY key LIMIT :rows)"
 )
 _Stamps = list[int | None]  # None: damage
 _decode: Final = msgspec.json.Decoder(list[tuple[str, int, int | None, _Stamps]]).decode
@@ -74,13 +74,16 @@ def _list(
     """Return the first rows of the database, and up to which key these are all; None: the end."""
     start = request.start if request.after is None else max(request.start, _behind(request.after))
     below = _BEHIND_ALL if request.end is None else request.end
-    given = signed(request.keyspace), str(request.groups), start
+    given = {"keyspace": signed(request.keyspace), "groups": str(request.groups), "start": start}
     most = request.rows_max + 1  # the last one tells that there is more
-    # So many of each group make most pages full.
-    share = min(most, max(limits.GROUP_ROWS_MIN, 2 * most // len(request.groups)))
-    (end,) = connection.execute(_REACH, (*given, below, share)).fetchone()
-    below = below if end is None else _behind(end)
-    (text,) = connection.execute(_LIST, (*given, below, most)).fetchone()
+    end = None
+    # Snapshots and repairs read one group, which needs no such bound and is safer without: a key
+    # that is damaged in the index may lie beyond it, and would hide the rows that follow.
+    if len(request.groups) > 1:
+        share = max(limits.GROUP_ROWS_MIN, 2 * most // len(request.groups))  # most pages are full
+        (end,) = connection.execute(_REACH, given | {"below": below, "rows": share}).fetchone()
+        below = below if end is None else _behind(end)
+    (text,) = connection.execute(_LIST, given | {"below": below, "rows": most}).fetchone()
     listed = [(bytes.fromhex(key), group, size, rest) for key, group, size, rest in _decode(text)]
     return listed, max(one[0] for one in listed) if len(listed) == most else end
 

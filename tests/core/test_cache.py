@@ -133,14 +133,14 @@ def test_a_damaged_row_is_not_cached_and_ends_the_entry(known: Record | None) ->
 
 def test_an_entry_that_was_used_stays_as_long_as_there_is_one_that_was_not() -> None:
     cache = RecordCache(8 * (ENTRY_BYTES + 2))
-    for i in range(9):  # the last one ends all marks
+    for i in range(9):  # the last one ends the marks of the others
         cache.stored(KS, b"%d" % i, version(1))
     cache.get(KS, b"1")
     cache.get_all(KS, [b"2"])
     cache.stored(KS, b"3", version(2))
-    for i in range(5):
+    for i in range(4):
         cache.stored(KS + 1, b"%d" % i, version(1))
-    assert [key for key, _ in entries_of(cache)] == [b"1", b"2", b"3"]
+    assert [key for key, _ in entries_of(cache)] == [b"8", b"1", b"2", b"3"]
 
 
 def test_an_unmarked_entry_is_replaced_forgotten_and_dropped_like_any() -> None:
@@ -359,3 +359,12 @@ def test_hot_keys_outlast_a_stream_of_keys_that_are_written_once(cold: int) -> N
             cache.stored(KS, hot, version(1))
         cache.stored(cold, b"%d" % i, version(1))
     assert cache.misses == 200
+
+
+def test_what_a_read_has_just_shown_outlasts_the_end_of_the_marks() -> None:
+    for before in range(90, 110):
+        cache = RecordCache(100 * (ENTRY_BYTES + 4))
+        cache.stored_all(KS, [version(1, b"%03d" % i) for i in range(before)])
+        cache.fill(cache.begin_read(), KS, b"k", version(2))
+        cache.stored_all(KS, [*(version(1, b"n%02d" % i) for i in range(5)), version(1)])
+        assert cache.get(KS, b"k") == version(2)
