@@ -24,7 +24,7 @@ from dynakv.storage.schema import UINT64_MAX, signed
 
 T = TypeVar("T")
 
-STAMPS: Final = (
+_STAMPS: Final = (
     "value_time",
     "value_writer",
     "expiry_ms",
@@ -34,7 +34,7 @@ STAMPS: Final = (
 )
 # Damage can turn a column into another type, which JSON might not hold, or Python not decode. Cast,
 # it is a wrong number like any other, or still NULL.
-INTEGERS: Final = ", ".join(f"CAST({column} AS INTEGER)" for column in STAMPS)
+INTEGERS: Final = ", ".join(f"CAST({column} AS INTEGER)" for column in _STAMPS)
 # A record inside JSON text. Value NULL: a tombstone; `hexadecimal` alone NULL: a large value.
 _GATHERED: Final = (
     f"{INTEGERS}, length(value), "
@@ -66,9 +66,9 @@ def _remove_statement(rows: int) -> str:
 
 def _store_statement(rows: int) -> str:
     values = ", ".join(["(?, ?, ?, ?, ?, ?, ?, ?, ?, ?)"] * rows)
-    changes = ", ".join(f"{c} = excluded.{c}" for c in (*STAMPS, "value"))
+    changes = ", ".join(f"{c} = excluded.{c}" for c in (*_STAMPS, "value"))
     return (
-        f"INSERT INTO records (keyspace, grp, key, {', '.join(STAMPS)}, value) "  # noqa: S608
+        f"INSERT INTO records (keyspace, grp, key, {', '.join(_STAMPS)}, value) "  # noqa: S608
         f"VALUES {values} ON CONFLICT (keyspace, grp, key) DO UPDATE SET {changes}"
     )
 

@@ -1,12 +1,16 @@
 """Pages of rows in key order over shard groups, listed by two statements however many those are.
 
-The index is ordered by group first, so the next keys lie all over it. One statement looks a few
-keys ahead in each group and finds how far the densest one gets; the other lists all groups up to
-there. What lies in the overlay is put in its place afterwards.
+The index is ordered by group first, so the next keys lie all over it. One statement takes a few
+keys of each group from the index alone; the other reads the heads of the rows that come first. What
+lies in the overlay is put in its place afterwards.
+
+Rejected: listing all groups up to the key that the densest one reaches. A key that is damaged in
+the index may lie beyond that one, and would hide the rows that follow it.
 """
 
 import sqlite3
 from collections.abc import Mapping
+from itertools import chain
 from typing import Final
 
 import msgspec
@@ -14,27 +18,24 @@ import msgspec
 from dynakv import limits
 from dynakv.core.record import Record
 from dynakv.core.table import Page, Row, RowKey, ScanRecords, outlines
-from dynakv.storage.rows import INTEGERS, STAMPS, fetch
+from dynakv.storage.rows import INTEGERS, fetch
 from dynakv.storage.schema import signed, unsigned
 
 _NONE: Final[Mapping[RowKey, Record | None]] = {}
 _BEHIND_ALL: Final = b"\xff" * (limits.KEY_BYTES_MAX + 1)
-_REACH: Final = (
-    "SELECT CAST(min((SELECT key FROM records WHERE keyspace = :keyspace AND grp = groups.value "
-    "AND key >= :start AND key < :below ORDER BY key LIMIT 1 OFFSET :rows - 1)) AS BLOB) "
-    "FROM json_each(:groups) AS groups"
+_KEYS: Final = (
+    "SELECT '[' || group_concat((SELECT json_group_array(json_array(hex(key), grp, id)) FROM ("
+    "SELECT key, grp, id FROM records WHERE keyspace = ? AND grp = groups.value "
+    "AND key >= ? AND key < ? ORDER BY key LIMIT ?))) || ']' FROM json_each(?) AS groups"
 )
-# What the outer query needs of a value is computed inside: a value that leaves the subquery is read
-# whole, and a page of 4,096 rows of 64 KB took 340 ms instead of 2. `value IS NULL` would read it
-# as well; its length stands in its row's head.
-_LIST: Final = (
-    f"SELECT json_group_array(json_array(hex(key), grp, size, json_array({INTEGERS}))) FROM ("  # noqa: S608
-    f"SELECT key, grp, length(value) AS size, {', '.join(STAMPS)} FROM records "
-    "WHERE keyspace = :keyspace AND grp IN (SELECT value FROM json_each(:groups)) "
-    "AND key >= :start AND key < :below ORDER BY key LIMIT :rows)"
+# `value IS NULL` would read the value; its length stands in its row's head.
+_HEADS: Final = (
+    f"SELECT json_group_object(CAST(id AS TEXT), json_array(length(value), {INTEGERS})) "  # noqa: S608
+    "FROM records WHERE id IN (SELECT value FROM json_each(?))"
 )
 _Stamps = list[int | None]  # None: damage
-_decode: Final = msgspec.json.Decoder(list[tuple[str, int, int | None, _Stamps]]).decode
+_decode_keys: Final = msgspec.json.Decoder(list[list[tuple[str, int, int]]]).decode
+_decode_heads: Final = msgspec.json.Decoder(dict[int, list[int | None]]).decode
 _Listed = tuple[bytes, int, int | None, _Stamps]  # key, group, bytes of the value, stamps
 
 
@@ -72,25 +73,28 @@ def _list(
     connection: sqlite3.Connection, request: ScanRecords
 ) -> tuple[list[_Listed], bytes | None]:
     """Return the first rows of the database, and up to which key these are all; None: the end."""
-    start = request.start if request.after is None else max(request.start, _behind(request.after))
+    start = request.start
+    if request.after is not None:
+        start = max(start, request.after + b"\0")  # the next possible key
     below = _BEHIND_ALL if request.end is None else request.end
-    given = {"keyspace": signed(request.keyspace), "groups": str(request.groups), "start": start}
     most = request.rows_max + 1  # the last one tells that there is more
-    end = None
-    # Snapshots and repairs read one group, which needs no such bound and is safer without: a key
-    # that is damaged in the index may lie beyond it, and would hide the rows that follow.
-    if len(request.groups) > 1:
-        share = max(limits.GROUP_ROWS_MIN, 2 * most // len(request.groups))  # most pages are full
-        (end,) = connection.execute(_REACH, given | {"below": below, "rows": share}).fetchone()
-        below = below if end is None else _behind(end)
-    (text,) = connection.execute(_LIST, given | {"below": below, "rows": most}).fetchone()
-    listed = [(bytes.fromhex(key), group, size, rest) for key, group, size, rest in _decode(text)]
-    return listed, max(one[0] for one in listed) if len(listed) == most else end
-
-
-def _behind(key: bytes) -> bytes:
-    """Return the next possible key."""
-    return key + b"\0"
+    # So many of each group make most pages full.
+    share = min(most, max(limits.GROUP_ROWS_MIN, 2 * most // len(request.groups)))
+    given = signed(request.keyspace), start, below, share, str(request.groups)
+    connection.execute("BEGIN")  # ids are used again: both statements must see the same moment
+    with connection:
+        groups = _decode_keys(connection.execute(_KEYS, given).fetchone()[0])
+        first = sorted(chain.from_iterable(groups))[:most]  # hexadecimal keeps the order
+        ends = [keys[-1][0] for keys in groups if len(keys) == share]  # of groups that may go on
+        end = min([*ends, *(key for key, _, _ in first[most - 1 :])], default=None)
+        first = [one for one in first if end is None or one[0] <= end]
+        ids = str([row_id for _, _, row_id in first])
+        heads = _decode_heads(connection.execute(_HEADS, (ids,)).fetchone()[0])
+    listed: list[_Listed] = []
+    for key, group, row_id in first:
+        size, *stamps = heads.get(row_id, [None, None])
+        listed.append((bytes.fromhex(key), group, size, stamps))
+    return listed, None if end is None else bytes.fromhex(end)
 
 
 def _fitting(listed: list[_Listed], request: ScanRecords) -> int:

@@ -162,4 +162,4 @@ def test_a_page_of_many_groups_takes_two_statements(connection: sqlite3.Connecti
     statements: list[str] = []
     connection.set_trace_callback(statements.append)
     pages = outline_pages(connection, list(range(256)), 256)
-    assert len(statements) == 2 * len(pages)
+    assert sum(one.startswith("SELECT") for one in statements) == 2 * len(pages)
