@@ -19,7 +19,7 @@ SECONDS = 60
 # if the story happens there no more. The others are found within the first ten.
 LAST_FOUND = {
     "ack_before_sync": 2,
-    "amnesia_unnoticed": 14,
+    "amnesia_unnoticed": 21,
     "answered_by_the_maker_alone": 6,
     "anti_entropy_skips_last_leaf": 7,
     "checksum_not_checked": 3,
@@ -27,13 +27,14 @@ LAST_FOUND = {
     "drop_ignores_changes": 16,
     "dropped_after_one_pass": 5,
     "dropped_rows_stay": 2,
-    "dropped_rows_stay_in_trees": 2,
+    "dropped_rows_stay_in_trees": 3,
+    "dropped_without_all": 5,
     "dropped_without_comparison": 10,
     "dropped_without_fence_fact": 4,
     "fences_forgotten": 2,
     "heal_at_once": 2,
     "hint_counted_as_w": 3,
-    "hint_done_when_sent": 8,
+    "hint_done_when_sent": 3,
     "hint_dropped_on_restart": 3,
     "hint_of_a_refused_write": 7,
     "id_reused": 2,
@@ -41,10 +42,9 @@ LAST_FOUND = {
     "layout_not_persisted": 2,
     "newer_hint_dropped": 16,
     "recovering_counted": 3,
-    "recovering_mark_not_durable": 14,
     "repair_writes_older": 6,
     "stamp_before_request": 2,
-    "sync_error_swallowed": 2,
+    "sync_error_swallowed": 3,
     "write_back_left_out": 6,
 }
 _THREE: dict[str, Any] = {"nodes": 3, "replicas": 3, "codec": False, "calls_per_s": 150}

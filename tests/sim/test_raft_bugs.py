@@ -20,7 +20,7 @@ FOUND = {
     "lost_means_nothing_done": 14,
     "read_without_quorum": 5,
     "stale_of_any_age": 79,
-    "wiped_member_votes": 3,
+    "wiped_member_votes": 15,
 }
 # What needs a rare story: these knobs make it frequent, the seed decides all others.
 _ONE_GROUP: dict[str, Any] = {"nodes": 3, "replicas": 3, "groups": 1}

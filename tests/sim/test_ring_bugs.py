@@ -17,13 +17,12 @@ from tests.sim.ring_bugs import BUGS
 SECONDS = 60
 # Where each was found first, of the seeds from 1 on; looked for there first.
 FOUND = {
-    "comes_without_fence": 2,
     "counted_before_settled": 4,
-    "leaver_gives_nothing": 2,
+    "epoch_not_compared": 9,
     "old_rows_vouched_for": 2,
-    "one_equal_replica_is_enough": 3,
-    "returns_with_old_rows": 12,
-    "revert_forgets_a_group": 3,
+    "one_equal_replica_is_enough": 9,
+    "returns_with_old_rows": 9,
+    "revert_forgets_a_group": 4,
     "transfer_misses_the_last_page": 8,
     "written_back_to_former_replicas": 22,
 }
