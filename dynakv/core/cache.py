@@ -5,7 +5,7 @@ that is known to be absent is an entry.
 
 Eviction is by marking (Borodin and El-Yaniv, "Online Computation and Competitive Analysis", 1998,
 chapter 3): an entry that is used is marked, only unmarked ones go, and when none of them is left
-the marks end. In the worst case that misses as often as LRU, and a hit is one look into one table,
+the marks end, but for the newest. That approximates LRU, and a hit is one look into one table,
 where LRU also relinks a list that no cache of the processor holds. What is used often is marked
 early, so the unmarked go last one first, and of the keyspace that has most of them.
 

@@ -324,7 +324,7 @@ def token_of(key: bytes, *, hash_tags: bool) -> int:
 
 
 def tokens_of(keys: list[bytes], *, hash_tags: bool) -> Iterable[int]:
-    """Return `token_of` each key; in a third of the time where none has a hash tag."""
+    """Return `token_of` each key; without a call for each where none has a hash tag."""
     if hash_tags and b"{" in b"".join(keys):
         return [token_of(key, hash_tags=True) for key in keys]
     return map(xxh3_64_intdigest, keys)

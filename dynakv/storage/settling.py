@@ -119,7 +119,7 @@ def _chunks(written: Mapping[RowKey, Record | None]) -> Iterator[dict[RowKey, Re
 def _in_order(written: Mapping[RowKey, Record | None]) -> Iterator[tuple[RowKey, Record | None]]:
     """Return the rows in the order of the index.
 
-    Sorted group by group: one sort of them all keeps the interpreter's lock for 30 ms.
+    Sorted group by group: one sort of them all keeps the interpreter's lock for some 20 ms.
     """
     groups = defaultdict[tuple[int, int], list[tuple[RowKey, Record | None]]](list)
     for row in written.items():

@@ -26,7 +26,7 @@ def entry_bytes(entries: Sequence[Entry]) -> int:
 def payload_bytes(entries: Sequence[Entry]) -> int:
     """Return the bytes of the payloads alone: empty entries weigh nothing."""
     size = 0
-    for entry in entries:  # mostly one: a generator would take three times as long
+    for entry in entries:  # mostly one: not worth making a generator
         size += len(entry.data)
     return size
 
