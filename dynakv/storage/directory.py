@@ -237,6 +237,8 @@ def advice(error: BaseException) -> str:
     no_room = isinstance(error, OSError) and error.errno in (errno.ENOSPC, errno.EDQUOT)
     if no_room or getattr(error, "sqlite_errorcode", 0) == sqlite3.SQLITE_FULL:
         return "; make room on that disk, then start the node again"
+    if getattr(error, "sqlite_errorcode", 0) & 0xFF == sqlite3.SQLITE_CORRUPT:
+        return '; see "A corrupt database" in docs/recovery.md'
     return ""
 
 

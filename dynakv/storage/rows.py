@@ -9,6 +9,7 @@ rows a second against 9,000 for a cursor over the same join, and as fast as it w
 that text; they are fetched one by one.
 
 Every record read is verified by its checksum; what fails it, or does not even parse, is DAMAGED.
+That there is none is verified as well (`index.py`).
 """
 
 import sqlite3
@@ -20,6 +21,7 @@ import msgspec
 from dynakv import limits
 from dynakv.core.record import Record, intact
 from dynakv.core.table import DAMAGED, Row, RowKey
+from dynakv.storage import index
 from dynakv.storage.schema import UINT64_MAX, signed
 
 T = TypeVar("T")
@@ -47,11 +49,12 @@ _Whole = tuple[int, int, int, int, int, int, bytes | None]
 
 def _gather_statement(rows: int) -> str:
     wanted = ", ".join(["(?, ?, ?, ?)"] * rows)
-    # CROSS JOIN fixes the order: for each wanted key one search of the index.
+    # For each wanted key one search of the index. One that may only seem absent is all NULL.
     return (
         f"WITH wanted (nth, k, g, w) AS (VALUES {wanted}) "  # noqa: S608 - constants only
         f"SELECT json_group_array(json_array(nth, {_GATHERED})) FROM wanted "
-        "CROSS JOIN records ON keyspace = k AND grp = g AND key = w"
+        "LEFT JOIN records ON keyspace = k AND grp = g AND key = w "
+        f"WHERE id IS NOT NULL OR {index.damaged_beside('w', 'w')}"
     )
 
 
@@ -170,6 +173,8 @@ def _gather_chunk(
             e_writer,
             checksum,
         )
+        if rows[nth] is DAMAGED:
+            _check_entry(connection, wanted[nth])
     return rows
 
 
@@ -177,13 +182,24 @@ def fetch_one(connection: sqlite3.Connection, where: RowKey) -> Row:
     """Return one row, whatever its size. Raises sqlite3.Error."""
     keyspace, group, key = where
     found = connection.execute(_WHOLE, (signed(keyspace), group, key)).fetchone()
-    if found is None:
-        return None
+    row = None if found is None else _parsed(key, found)
+    if not isinstance(row, Record):
+        _check_entry(connection, where)
+    return row
+
+
+def _parsed(key: bytes, found: object) -> Row:
     try:
         *stamps, value = msgspec.convert(found, _Whole)
     except msgspec.ValidationError:
         return DAMAGED
     return verified(key, value, *stamps)
+
+
+def _check_entry(connection: sqlite3.Connection, where: RowKey) -> None:
+    """Raise where the index hides a row, or leads to another key's, which a heal would destroy."""
+    keyspace, group, key = where
+    index.check(connection, keyspace, [(group, key, key), (group, key + b"\0", key + b"\0")])
 
 
 def verified(

@@ -1,11 +1,8 @@
-"""Pages of rows in key order over shard groups, listed by two statements however many those are.
+"""Pages of rows in key order over shard groups, listed by three statements for up to 256 of them.
 
 The index is ordered by group first, so the next keys lie all over it. One statement takes a few
-keys of each group from the index alone; the other reads the heads of the rows that come first. What
-lies in the overlay is put in its place afterwards.
-
-Rejected: listing all groups up to the key that the densest one reaches. A key that is damaged in
-the index may lie beyond that one, and would hide the rows that follow it.
+keys of each group from the index alone; the next reads the heads of the rows that come first; the
+last proves that none is hidden (`index.py`). What lies in the overlay is put in its place then.
 """
 
 import sqlite3
@@ -18,24 +15,27 @@ import msgspec
 from dynakv import limits
 from dynakv.core.record import Record
 from dynakv.core.table import Page, Row, RowKey, ScanRecords, outlines
+from dynakv.storage import index
 from dynakv.storage.rows import INTEGERS, fetch
 from dynakv.storage.schema import signed, unsigned
 
 _NONE: Final[Mapping[RowKey, Record | None]] = {}
 _BEHIND_ALL: Final = b"\xff" * (limits.KEY_BYTES_MAX + 1)
+_ENTRY: Final = "json_array(hex(key), grp, id, keyspace)"  # hexadecimal keeps the order
 _KEYS: Final = (
-    "SELECT '[' || group_concat((SELECT json_group_array(json_array(hex(key), grp, id)) FROM ("
-    "SELECT key, grp, id FROM records WHERE keyspace = ? AND grp = groups.value "
+    f"SELECT '[' || group_concat((SELECT json_group_array({_ENTRY}) FROM ("  # noqa: S608
+    "SELECT key, grp, id, keyspace FROM records WHERE keyspace = ? AND grp = groups.value "
     "AND key >= ? AND key < ? ORDER BY key LIMIT ?))) || ']' FROM json_each(?) AS groups"
 )
 # `value IS NULL` would read the value; its length stands in its row's head.
 _HEADS: Final = (
-    f"SELECT json_group_object(CAST(id AS TEXT), json_array(length(value), {INTEGERS})) "  # noqa: S608
+    f"SELECT json_group_array(json_array({_ENTRY}, length(value), json_array({INTEGERS}))) "  # noqa: S608
     "FROM records WHERE id IN (SELECT value FROM json_each(?))"
 )
+_Entry = tuple[str, int, int, int]  # of the index, and as its row has it
 _Stamps = list[int | None]  # None: damage
-_decode_keys: Final = msgspec.json.Decoder(list[list[tuple[str, int, int]]]).decode
-_decode_heads: Final = msgspec.json.Decoder(dict[int, list[int | None]]).decode
+_decode_keys: Final = msgspec.json.Decoder(list[list[_Entry]]).decode
+_decode_heads: Final = msgspec.json.Decoder(list[tuple[_Entry, int | None, _Stamps]]).decode
 _Listed = tuple[bytes, int, int | None, _Stamps]  # key, group, bytes of the value, stamps
 
 
@@ -51,7 +51,10 @@ def scan(
     is empty and goes on. Raises sqlite3.Error.
     """
     keyspace = request.keyspace
-    listed, end = _list(connection, request)
+    try:
+        listed, end = _list(connection, request)
+    except msgspec.DecodeError as error:  # a group or an id is no number
+        raise index.DamagedIndexError from error
     if fresh:
         listed = [one for one in listed if (keyspace, one[1], one[0]) not in fresh]
         listed += [
@@ -81,19 +84,21 @@ def _list(
     # So many of each group make most pages full.
     share = min(most, max(limits.GROUP_ROWS_MIN, 2 * most // len(request.groups)))
     given = signed(request.keyspace), start, below, share, str(request.groups)
-    connection.execute("BEGIN")  # ids are used again: both statements must see the same moment
+    connection.execute("BEGIN")  # ids are used again: all statements must see the same moment
     with connection:
         groups = _decode_keys(connection.execute(_KEYS, given).fetchone()[0])
-        first = sorted(chain.from_iterable(groups))[:most]  # hexadecimal keeps the order
+        first = sorted(chain.from_iterable(groups))[:most]
         ends = [keys[-1][0] for keys in groups if len(keys) == share]  # of groups that may go on
-        end = min([*ends, *(key for key, _, _ in first[most - 1 :])], default=None)
+        end = min([*ends, *(one[0] for one in first[most - 1 :])], default=None)
         first = [one for one in first if end is None or one[0] <= end]
-        ids = str([row_id for _, _, row_id in first])
-        heads = _decode_heads(connection.execute(_HEADS, (ids,)).fetchone()[0])
-    listed: list[_Listed] = []
-    for key, group, row_id in first:
-        size, *stamps = heads.get(row_id, [None, None])
-        listed.append((bytes.fromhex(key), group, size, stamps))
+        ids = str([row_id for _, _, row_id, _ in first])
+        heads = sorted(_decode_heads(connection.execute(_HEADS, (ids,)).fetchone()[0]))
+        if [head[0] for head in heads] != first or list(map(sorted, groups)) != groups:
+            raise index.DamagedIndexError
+        listed = [(bytes.fromhex(key), group, size, at) for (key, group, _, _), size, at in heads]
+        behind = {group: key + b"\0" for key, group, _, _ in listed}
+        spans = [(group, start, behind.get(group, start)) for group in request.groups]
+        index.check(connection, request.keyspace, spans)
     return listed, None if end is None else bytes.fromhex(end)
 
 

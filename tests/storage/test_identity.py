@@ -185,4 +185,5 @@ def test_corrupt_first_page_is_refused(tmp_path: Path) -> None:
     database.write_bytes(content)
     assert refusal(tmp_path, layout_of()) == (
         f"database {database} failed: database disk image is malformed (SQLITE_CORRUPT)"
+        '; see "A corrupt database" in docs/recovery.md'
     )

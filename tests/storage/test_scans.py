@@ -157,9 +157,9 @@ def test_pages_are_the_database_under_the_overlay(
     assert found == sorted(filter(None, (stored | fresh).values()), key=lambda row: row.key)
 
 
-def test_a_page_of_many_groups_takes_two_statements(connection: sqlite3.Connection) -> None:
+def test_a_page_of_many_groups_takes_three_statements(connection: sqlite3.Connection) -> None:
     rows.store(connection, batch(50))
     statements: list[str] = []
     connection.set_trace_callback(statements.append)
     pages = outline_pages(connection, list(range(256)), 256)
-    assert sum(one.startswith("SELECT") for one in statements) == 2 * len(pages)
+    assert sum(one.startswith(("SELECT", "WITH")) for one in statements) == 3 * len(pages)
