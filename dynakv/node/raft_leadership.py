@@ -115,10 +115,11 @@ class RaftLeadership:
         first = next((node for node, full in disks.items() if full is own), ctx.node_id)
         if group.where in self._wanted or group.offers:  # a snapshot on its way would end
             return False
-        return self._give(group, first)
+        log = group.raft.member.log  # under steady writes something is always on its way
+        return self._give(group, first, log.last - log.committed)
 
-    def _give(self, group: Group, node: NodeId, behind_max: int = 0) -> bool:
-        """Hand a group to another node, if it is up, stays, and is up to date; say whether."""
+    def _give(self, group: Group, node: NodeId, behind_max: int) -> bool:
+        """Hand a group to a node that is up, stays, and lacks at most so much; say whether."""
         member = group.raft.member
         mine = [m for m in member.tracker.progress if group.nodes.get(m) == node]
         to = next((m for m in mine if m in group.state.membership.voters), None)

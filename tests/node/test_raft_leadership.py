@@ -57,6 +57,23 @@ def test_balance_takes_back_what_was_given_by_hand() -> None:
     assert nodes.leader(KEY) == before
 
 
+@pytest.mark.parametrize("committed", [False, True])
+def test_balance_waits_for_what_is_committed_but_not_for_what_is_under_way(committed: bool) -> None:
+    nodes = settled()
+    before, (other, third) = nodes.leader(KEY), nodes.others(KEY)
+    take(nodes, other)
+    slow = [before] if committed else [before, third]
+    for node_id in slow:
+        nodes.hold_disk(node_id)
+    assert bool(nodes.put(KEY, b"new", other)) == committed
+    nodes.nodes[other].rebalance_leaders(None, nodes.clock_of(other))
+    for node_id in slow:
+        nodes.release_disk(node_id)
+    nodes.pass_ms(200)
+    assert nodes.leader(KEY) == (other if committed else before)
+    assert nodes.value(KEY) == b"new"
+
+
 def test_a_leader_keeps_a_group_while_its_snapshot_is_on_its_way() -> None:
     nodes = settled()
     other = nodes.others(KEY)[0]
