@@ -9,11 +9,11 @@ rows a second against 9,000 for a cursor over the same join, and as fast as it w
 that text; they are fetched one by one.
 
 Every record read is verified by its checksum; what fails it, or does not even parse, is DAMAGED.
-That there is none is verified as well (`index.py`).
+A key's absence is verified too (`index.py`).
 """
 
 import sqlite3
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from typing import Final, TypeVar
 
 import msgspec
@@ -49,12 +49,13 @@ _Whole = tuple[int, int, int, int, int, int, bytes | None]
 
 def _gather_statement(rows: int) -> str:
     wanted = ", ".join(["(?, ?, ?, ?)"] * rows)
-    # For each wanted key one search of the index. One that may only seem absent is all NULL.
+    # A key that a damaged index may hide comes as all NULL. That does not decode, so the keys are
+    # left to `fetch_one`, which looks closer.
     return (
         f"WITH wanted (nth, k, g, w) AS (VALUES {wanted}) "  # noqa: S608 - constants only
         f"SELECT json_group_array(json_array(nth, {_GATHERED})) FROM wanted "
         "LEFT JOIN records ON keyspace = k AND grp = g AND key = w "
-        f"WHERE id IS NOT NULL OR {index.damaged_beside('w', 'w')}"
+        f"WHERE id IS NOT NULL OR {index.suspect_beside('w')}"
     )
 
 
@@ -81,10 +82,9 @@ _SIZES: Final = [1 << power for power in range(limits.READ_KEYS_MAX.bit_length()
 _GATHER: Final = {rows: _gather_statement(rows) for rows in _SIZES}
 _STORE: Final = {rows: _store_statement(rows) for rows in _SIZES}
 _REMOVE: Final = {rows: _remove_statement(rows) for rows in _SIZES}
-_WHOLE: Final = (
-    f"SELECT {INTEGERS}, CAST(value AS BLOB) FROM records "  # noqa: S608 - constants only
-    "WHERE keyspace = ? AND grp = ? AND key = ?"
-)
+_SELECT: Final = f"SELECT {INTEGERS}, CAST(value AS BLOB) FROM records"  # noqa: S608
+_WHOLE: Final = f"{_SELECT} WHERE keyspace = ? AND grp = ? AND key = ?"
+_BY_ID: Final = f"{_SELECT} NOT INDEXED WHERE grp = ? AND id = ? AND keyspace = ?"
 
 
 def fetch(connection: sqlite3.Connection, wanted: Sequence[RowKey]) -> list[Row]:
@@ -199,7 +199,19 @@ def _parsed(key: bytes, found: object) -> Row:
 def _check_entry(connection: sqlite3.Connection, where: RowKey) -> None:
     """Raise where the index hides a row, or leads to another key's, which a heal would destroy."""
     keyspace, group, key = where
-    index.check(connection, keyspace, [(group, key, key), (group, key + b"\0", key + b"\0")])
+    around = [(group, edge, edge) for edge in (key, key + b"\0")]  # its entry and both neighbours
+    verify_entries(connection, index.suspects(connection, keyspace, around))
+
+
+def verify_entries(connection: sqlite3.Connection, suspects: Iterable[index.Entry]) -> None:
+    """Raise DamagedIndexError unless each row's checksum fits its entry's key; or sqlite3.Error.
+
+    If it does, what is damaged is the row's own copy of the key, which no reader uses.
+    """
+    for key, *where in suspects:
+        found = connection.execute(_BY_ID, where).fetchone()
+        if _parsed(bytes.fromhex(key), found) is DAMAGED:
+            raise index.DamagedIndexError
 
 
 def verified(

@@ -2,7 +2,7 @@
 
 The index is ordered by group first, so the next keys lie all over it. One statement takes a few
 keys of each group from the index alone; the next reads the heads of the rows that come first; the
-last proves that none is hidden (`index.py`). What lies in the overlay is put in its place then.
+last looks for damage that hides any (`index.py`). What lies in the overlay takes its place then.
 """
 
 import sqlite3
@@ -10,32 +10,27 @@ from collections.abc import Mapping
 from itertools import chain
 from typing import Final
 
-import msgspec
-
 from dynakv import limits
 from dynakv.core.record import Record
 from dynakv.core.table import Page, Row, RowKey, ScanRecords, outlines
-from dynakv.storage import index
-from dynakv.storage.rows import INTEGERS, fetch
+from dynakv.storage.index import ENTRY, DamagedIndexError, Entry, decoded, suspects
+from dynakv.storage.rows import INTEGERS, fetch, verify_entries
 from dynakv.storage.schema import signed, unsigned
 
 _NONE: Final[Mapping[RowKey, Record | None]] = {}
 _BEHIND_ALL: Final = b"\xff" * (limits.KEY_BYTES_MAX + 1)
-_ENTRY: Final = "json_array(hex(key), grp, id, keyspace)"  # hexadecimal keeps the order
 _KEYS: Final = (
-    f"SELECT '[' || group_concat((SELECT json_group_array({_ENTRY}) FROM ("  # noqa: S608
+    f"SELECT '[' || group_concat((SELECT json_group_array({ENTRY}) FROM ("  # noqa: S608
     "SELECT key, grp, id, keyspace FROM records WHERE keyspace = ? AND grp = groups.value "
     "AND key >= ? AND key < ? ORDER BY key LIMIT ?))) || ']' FROM json_each(?) AS groups"
 )
 # `value IS NULL` would read the value; its length stands in its row's head.
 _HEADS: Final = (
-    f"SELECT json_group_array(json_array({_ENTRY}, length(value), json_array({INTEGERS}))) "  # noqa: S608
+    f"SELECT json_group_array(json_array({ENTRY}, length(value), json_array({INTEGERS}))) "  # noqa: S608
     "FROM records WHERE id IN (SELECT value FROM json_each(?))"
 )
-_Entry = tuple[str, int, int, int]  # of the index, and as its row has it
 _Stamps = list[int | None]  # None: damage
-_decode_keys: Final = msgspec.json.Decoder(list[list[_Entry]]).decode
-_decode_heads: Final = msgspec.json.Decoder(list[tuple[_Entry, int | None, _Stamps]]).decode
+_Head = tuple[Entry, int | None, _Stamps]  # what its entry should be, bytes of the value, stamps
 _Listed = tuple[bytes, int, int | None, _Stamps]  # key, group, bytes of the value, stamps
 
 
@@ -51,10 +46,7 @@ def scan(
     is empty and goes on. Raises sqlite3.Error.
     """
     keyspace = request.keyspace
-    try:
-        listed, end = _list(connection, request)
-    except msgspec.DecodeError as error:  # a group or an id is no number
-        raise index.DamagedIndexError from error
+    listed, end = _list(connection, request)
     if fresh:
         listed = [one for one in listed if (keyspace, one[1], one[0]) not in fresh]
         listed += [
@@ -86,20 +78,26 @@ def _list(
     given = signed(request.keyspace), start, below, share, str(request.groups)
     connection.execute("BEGIN")  # ids are used again: all statements must see the same moment
     with connection:
-        groups = _decode_keys(connection.execute(_KEYS, given).fetchone()[0])
+        groups = decoded(connection.execute(_KEYS, given).fetchone()[0], list[list[Entry]])
+        if any(entries != sorted(entries) for entries in groups):
+            raise DamagedIndexError
         first = sorted(chain.from_iterable(groups))[:most]
         ends = [keys[-1][0] for keys in groups if len(keys) == share]  # of groups that may go on
         end = min([*ends, *(one[0] for one in first[most - 1 :])], default=None)
-        first = [one for one in first if end is None or one[0] <= end]
-        ids = str([row_id for _, _, row_id, _ in first])
-        heads = sorted(_decode_heads(connection.execute(_HEADS, (ids,)).fetchone()[0]))
-        if [head[0] for head in heads] != first or list(map(sorted, groups)) != groups:
-            raise index.DamagedIndexError
-        listed = [(bytes.fromhex(key), group, size, at) for (key, group, _, _), size, at in heads]
+        listed = _heads(connection, [one for one in first if end is None or one[0] <= end])
         behind = {group: key + b"\0" for key, group, _, _ in listed}
         spans = [(group, start, behind.get(group, start)) for group in request.groups]
-        index.check(connection, request.keyspace, spans)
+        verify_entries(connection, suspects(connection, request.keyspace, spans))
     return listed, None if end is None else bytes.fromhex(end)
+
+
+def _heads(connection: sqlite3.Connection, entries: list[Entry]) -> list[_Listed]:
+    """Return the rows of these entries without their values."""
+    ids = str([row_id for _, _, row_id, _ in entries])
+    heads = decoded(connection.execute(_HEADS, (ids,)).fetchone()[0], list[_Head])
+    verify_entries(connection, set(entries) - {entry for entry, _, _ in heads})
+    by_id = {entry[2]: (size, stamps) for entry, size, stamps in heads}
+    return [(bytes.fromhex(key), group, *by_id[row_id]) for key, group, row_id, _ in entries]
 
 
 def _fitting(listed: list[_Listed], request: ScanRecords) -> int:

@@ -1,4 +1,4 @@
-"""Whichever bit of an entry of the index is flipped, no row goes missing in silence."""
+"""With a flipped bit in any field of an entry of the index, no row goes missing in silence."""
 
 import sqlite3
 from collections.abc import Callable, Iterator
@@ -79,13 +79,29 @@ def test_a_scan_is_complete_or_finds_the_damage(groups: list[int], start: bytes)
     assert sum(noticed(partial(scanned, one, groups, start), truth) for one in damaged())
 
 
+def test_a_damaged_copy_of_the_key_in_the_row_does_no_harm() -> None:
+    with closing(filled()) as connection:
+        content = bytearray(connection.serialize())
+        content[content.index(KEYS[30] + b"\x09")] ^= 2  # its stamp follows
+        connection.deserialize(content)
+        assert index.suspects(connection, KEYSPACE, [(2, KEYS[30], KEYS[30])])
+        assert rows.fetch(connection, [*ROWS, (KEYSPACE, 2, b"21")]) == [*ROWS.values(), None]
+        truth = outlines(row for row in ROWS.values() if row.key < b"8")
+        assert scanned(connection, GROUPS, b"") == truth
+
+
+def test_a_group_that_is_named_twice_is_no_damage() -> None:
+    with closing(filled()) as connection:
+        assert scanned(connection, [2, 2], b"") == scanned(connection, [2], b"")
+
+
 def test_a_proof_searches_and_walks_through_no_group() -> None:
     steps: list[None] = []
     with closing(filled()) as connection:
         keys = [b"5%04d" % n for n in range(2_000)]
         rows.store(connection, {(KEYSPACE, 3, key): written(key, b"", 0, 9, 1) for key in keys})
         connection.set_progress_handler(lambda: steps.append(None), 1)
-        index.check(connection, KEYSPACE, [(3, b"51", b"51"), (4, b"", b"")])
+        assert not index.suspects(connection, KEYSPACE, [(3, b"51", b"51"), (4, b"", b"")])
         assert rows.fetch(connection, [(KEYSPACE, 3, b"51"), (KEYSPACE, 3, b"512")]) == [None] * 2
     assert len(steps) < 1_000
 
