@@ -44,7 +44,7 @@ class Clients:
         self._unanswered = 0
         # A write waits for disks and a read does not: neither waits behind the other.
         self._reads: Waves[Waiting] = Waves(now_ms)
-        self._writes: Waves[Waiting] = Waves(now_ms)
+        self._writes: Waves[Waiting] = Waves(now_ms, costly=True)
 
     def unanswered(self) -> int:
         """Return how many keys wait for their answer; large values count as more."""

@@ -9,7 +9,7 @@ is idle hands over at once; the slower it is, the more it hands over at a time.
 
 Who was just answered mostly asks again at once. A wave that left in that very moment would just
 miss him, and the clients would stay in two halves that take turns for ever. So it lingers until as
-many keys wait as there were at the node before, for a part of the time that answers take at most
+many keys wait as there were at the node before, for at most as long as answers take
 (Iyer and Druschel, "Anticipatory scheduling", 2001). Who is alone and asks alike never waits.
 
 Nothing waits for what left before it longer than twice as long as answers took of late, and never
@@ -39,6 +39,7 @@ class Waves(Generic[T]):
     """
 
     __slots__ = (
+        "_costly",
         "_due_s",
         "_expected",
         "_hold_until_s",
@@ -50,8 +51,9 @@ class Waves(Generic[T]):
         "waiting_keys",
     )
 
-    def __init__(self, now_ms: int) -> None:
-        """Begin with nothing under way."""
+    def __init__(self, now_ms: int, *, costly: bool = False) -> None:
+        """Begin with nothing under way; `costly`: each wave costs fsyncs, so fewer are better."""
+        self._costly = costly
         self.admission = Admission(now_ms)
         self.queue: deque[tuple[T, int]] = deque()  # with their keys
         self.waiting_keys = 0
@@ -103,6 +105,9 @@ class Waves(Generic[T]):
         self._expected = max(self._expected, self._under_way + self.waiting_keys)
         self._under_way -= keys
         if not self._under_way:
+            share = 1 / limits.WAVE_LINGER_PARTS
+            if self._costly:  # the more requests, the longer until all of them are back
+                share = max(share, min(self._expected / limits.WAVE_KEYS_MIN, 1.0))
             # In whole milliseconds, as timers are: a node that answers quickly does not linger.
-            linger_ms = int(self._typical_s * 1000 / limits.WAVE_LINGER_PARTS)
+            linger_ms = int(self._typical_s * 1000 * share)
             self._hold_until_s = min(self._hold_until_s, now_s + linger_ms / 1000)

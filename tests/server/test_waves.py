@@ -91,9 +91,11 @@ def test_a_node_that_takes_longer_holds_longer_up_to_a_bound() -> None:
         leave(waves, 2.0)
 
 
-def answered_slowly(under_way: int, waiting: int, took_s: float = 0.03) -> Waves[str]:
+def answered_slowly(
+    under_way: int, waiting: int, took_s: float = 0.03, *, costly: bool = False
+) -> Waves[str]:
     """Return waves that take so long, the last of which was answered at second 2."""
-    waves: Waves[str] = Waves(0)
+    waves: Waves[str] = Waves(0, costly=costly)
     waves.append("earlier", limits.WAVE_TYPICAL_KEYS)
     waves.answered(leave(waves, 0.0)[0], limits.WAVE_TYPICAL_KEYS, 0.0, took_s)
     waves.append("first half", under_way)
@@ -110,6 +112,14 @@ def test_a_wave_lingers_for_those_just_answered_until_they_are_back_or_its_time_
     assert waves.held_s(2.011) == 0.0
     waves.append("the last", 1)
     assert waves.held_s(2.0) == 0.0
+
+
+@pytest.mark.parametrize(
+    ("keys", "costly", "held_s"), [(192, True, 0.022), (192, False, 0.01), (20, True, 0.01)]
+)
+def test_a_costly_wave_lingers_longer_for_many(keys: int, costly: bool, held_s: float) -> None:
+    waves = answered_slowly(keys - 1, 1, costly=costly)
+    assert waves.held_s(2.0) == pytest.approx(held_s, abs=0.0011)
 
 
 def test_a_client_that_is_alone_never_waits() -> None:
