@@ -47,6 +47,9 @@ class Link:
         self._wire = wire
         self._sender = sender
 
+    def flush(self) -> None:
+        """Nothing waits."""
+
     def send(self, ask: Ask) -> None:
         wire, home = self._wire, self._wire.drivers[self._sender]
         raw = codec.frame(home.header(), [codec.ask_part(ask.call, 10_000, ask.message)])  # type: ignore[arg-type]

@@ -73,6 +73,7 @@ class Peers:
         self._bodies = _Bodies()
         self._mono_ms = mono_ms
         self._links: dict[str, _Link] = {}
+        self._leaving: deque[_Lane] = deque()  # with asks of this turn
         self._lookups: dict[str, Lookup] = {}  # by host: a look-up may outlast the link
         self._addresses: dict[str, str] = {}
         self.follow(addresses)
@@ -108,9 +109,19 @@ class Peers:
     def send(self, ask: Ask) -> None:
         """Take an ask to a peer; its one reply comes by `inbox.replied`, never from in here."""
         link = self._links.get(ask.to)
-        reason = Reason.UNREACHABLE if link is None else link.send(ask)
-        if reason is not None:
-            self._loop.call_soon(self._inbox.replied, ask.call, Failed(reason))
+        match Reason.UNREACHABLE if link is None else link.send(ask):
+            case Reason() as reason:
+                self._loop.call_soon(self._inbox.replied, ask.call, Failed(reason))
+            case lane:
+                if not self._leaving:
+                    self._loop.call_soon(self.flush)
+                if lane not in self._leaving:
+                    self._leaving.append(lane)
+
+    def flush(self) -> None:
+        """Let the asks leave now, not when the loop has been through all its sockets."""
+        while self._leaving:
+            self._leaving.popleft().writable()
 
     async def close(self) -> None:
         """End all links; what is unanswered fails as if its stream had broken."""
@@ -163,8 +174,8 @@ class _Link:
         self._data = _Lane(self)
         self._bulk = _Lane(self)
 
-    def send(self, ask: Ask) -> Reason | None:
-        """Append an ask to its lane, or return why not."""
+    def send(self, ask: Ask) -> "_Lane | Reason":
+        """Append an ask to its lane and return that, or why not."""
         timeout_ms = ask.deadline_ms - self._mono_ms()
         message = ask.message
         assert isinstance(message, PeerMessage)
@@ -190,7 +201,7 @@ class _Link:
         lane.append(self._calls, part, ask, size)
         if self._sweeping is None:
             self._sweep_later()
-        return None
+        return lane
 
     def release(self, size: int) -> None:
         """Take note that an ask of this size is no longer outstanding."""
@@ -238,19 +249,15 @@ class _Lane:
         self._jitter = SystemRandom()
         self._written = 0  # the last number handed to the wire; a lane's numbers rise
         self._pending: deque[tuple[int, bytes]] = deque()
-        self._leaving = False  # `_send` will run
         self.waiting: dict[int, tuple[Ask, int]] = {}  # unanswered asks with their sizes
         self.is_open = False
         self._wire = Wire(self, OPENING)
         self._task = start(self._run())
 
     def append(self, wire_call: int, part: bytes, ask: Ask, size: int) -> None:
-        """Let an ask leave with all others of this turn; `size` is what it counts for."""
+        """Keep an ask for the next frame; `size` is what it counts for."""
         self.waiting[wire_call] = (ask, size)
         self._pending.append((wire_call, part))
-        if not self._leaving:
-            self._leaving = True
-            self._loop.call_soon(self.writable)
 
     def fail(self, wire_calls: list[int]) -> None:
         """Give asks up and report them: anything may have become of those handed over."""
@@ -280,8 +287,7 @@ class _Lane:
         self.is_open = True
 
     def writable(self) -> None:
-        """Send what is appended, all of a turn of the loop in as few frames as it fits in."""
-        self._leaving = False
+        """Send what is appended, in as few frames as it fits in."""
         while self._pending and not self._wire.full and (parts := self._gather()):
             self._link.counters.frames_sent += 1
             self._wire.write(codec.frame(self._link.inbox.header(), parts))

@@ -57,6 +57,9 @@ class Links(Protocol):
     def send(self, ask: Ask) -> None:
         """Hand over an ask; exactly one reply comes back through `Driver.replied`."""
 
+    def flush(self) -> None:
+        """Let what was handed over leave now."""
+
 
 def read_clocks() -> Now:
     """Read both clocks as one moment, whatever the scheduler does in between."""
@@ -348,6 +351,8 @@ class Driver:
             else:
                 assert isinstance(effect, Halt)
                 self._halt(effect.reason)
+        # Peers first, so that they work while this node serves its clients and writes.
+        self._links.flush()
         self._queue.pump()
 
     def _stored(self, replies: Sequence[tuple[int, object]]) -> None:

@@ -103,6 +103,19 @@ def test_asks_of_one_turn_leave_in_one_frame(inbox: Any, peer_inbox: Any, run: R
     assert len(peer_inbox.headers) == 1
 
 
+def test_a_flush_sends_at_once_and_only_once(inbox: Any, peer_inbox: Any, run: Run) -> None:
+    async def scenario() -> None:
+        peer_inbox.peer_reply = lambda message: Saved(None, None)
+        async with linked(inbox, peer_inbox) as (peers, _, _):
+            peers.send(ask(1))
+            peers.flush()
+            assert peers.counters.frames_sent == 1
+            await inbox.until(lambda: len(inbox.replies) == 1)
+            assert peers.counters.frames_sent == 1
+
+    run(scenario())
+
+
 def test_a_frame_of_the_data_lane_keeps_to_its_size(inbox: Any, peer_inbox: Any, run: Run) -> None:
     async def scenario() -> None:
         peer_inbox.peer_reply = lambda message: Saved(None, None)

@@ -95,9 +95,14 @@ class FakeDisk:
 class FakeLinks:
     def __init__(self) -> None:
         self.sent: list[Ask] = []
+        self._waiting: list[Ask] = []
 
     def send(self, ask: Ask) -> None:
-        self.sent.append(ask)
+        self._waiting.append(ask)
+
+    def flush(self) -> None:
+        self.sent += self._waiting
+        self._waiting.clear()
 
 
 class FakeNode:
