@@ -7,7 +7,7 @@ rate, a replica that stands still, overload, and how the cost of DynaKV grows wi
 shard groups. Writes JSON, SVG and Markdown to `--output`; `--docs FILE` puts the tables into a
 page, between its `<!-- compare -->` marks, if nothing failed.
 
-    python -m loadtest.compare                        about 12 minutes
+    python -m loadtest.compare                        about 16 minutes
     python -m loadtest.compare --quick                about 2
     python -m loadtest.compare --only compare --scenarios base,16 --with other=127.0.0.1:7100
     python -m loadtest.compare --only grow --grow keys
@@ -69,7 +69,7 @@ class Plan:
     groups: tuple[int, ...]
 
 
-STANDARD: Final = Plan(3, 1.0, 0.3, 5, 5, 4, (1, 3, 5), (10_000, 100_000, 1_000_000), (1, 16, 256))
+STANDARD: Final = Plan(5, 1.0, 0.3, 5, 5, 4, (1, 3, 5), (10_000, 100_000, 1_000_000), (1, 16, 256))
 SHORT: Final = Plan(1, 0.7, 0.2, 3, 3, 2, (1, 3), (10_000, 50_000), (1, 256))
 
 
