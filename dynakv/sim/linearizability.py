@@ -34,7 +34,7 @@ from typing import Final
 
 from dynakv.sim import linearizability_files
 from dynakv.sim.linearizability_history import Operation
-from dynakv.sim.linearizability_models import IMPOSSIBLE, MODELS, Model, State
+from dynakv.sim.linearizability_models import IMPOSSIBLE, MODELS, Model, State, narrowed
 
 STEPS_MAX: Final = 5_000_000  # per key: some seconds
 
@@ -86,7 +86,7 @@ def passes(verdicts: Sequence[Verdict]) -> bool:
 
 
 def _of_key(key: str, operations: list[Operation], model: Model, steps_max: int) -> Verdict:
-    search = _Search(operations, model)
+    search = _Search(operations, narrowed(model, operations))
     outcome = search.run(steps_max)
     why = ""
     if outcome is Outcome.UNKNOWN:

@@ -5,7 +5,8 @@ single copy could not have answered so. Names of operations are those of recorde
 and `get` are the same, so are `write` and `put`.
 """
 
-from collections.abc import Callable, Hashable
+from bisect import bisect_left
+from collections.abc import Callable, Hashable, Sequence
 from dataclasses import dataclass
 from typing import Final
 
@@ -20,6 +21,7 @@ class _Impossible:
 
 
 IMPOSSIBLE: Final = _Impossible()
+_UNREAD: Final = object()  # any text that no read of the history begins with
 
 
 @dataclass(frozen=True, slots=True)
@@ -29,6 +31,30 @@ class Model:
     name: str
     initial: State
     step: Callable[[State, Operation], State]
+
+
+def narrowed(model: Model, operations: Sequence[Operation]) -> Model:
+    """Return a model that judges these operations alike, perhaps with fewer states.
+
+    n appends at a time make n! texts. Those that no read begins with cannot be told apart: none is
+    read, whatever is appended, until a put replaces it. So they are one state.
+    """
+    if model is not APPEND:
+        return model
+    reads = sorted({_text(one.result) for one in operations if one.f in ("read", "get")})
+
+    def step(state: State, operation: Operation) -> State:
+        if state is _UNREAD and operation.f in ("read", "get"):
+            return state if operation.ended is None else IMPOSSIBLE
+        if operation.f != "append":
+            return _append(state, operation)
+        if state is _UNREAD:
+            return state
+        text = _text(_append(state, operation))
+        place = bisect_left(reads, text)
+        return text if place < len(reads) and reads[place].startswith(text) else _UNREAD
+
+    return Model(model.name, model.initial, step)
 
 
 def _register(state: State, operation: Operation) -> State:

@@ -243,6 +243,15 @@ def test_a_search_ends_at_its_bound_as_unknown() -> None:
     assert "not decided within 50 steps" in str(verdict)
 
 
+@pytest.mark.parametrize(("read", "good"), [("jihgfedcba", True), ("jihgfedcbaa", False)])
+@pytest.mark.parametrize("ended", [5, None])
+def test_ten_appends_at_a_time_are_decided(ended: int | None, read: str, good: bool) -> None:
+    """As in the simulator's Raft seeds 74 and 96, whose searches went through all orders."""
+    made = [append("append", letter, None, 0, ended) for letter in "abcdefghij"]
+    (verdict,) = check([*made, append("get", None, read, 6, 7)], APPEND, steps_max=20_000)
+    assert verdict.outcome is (Outcome.LINEARIZABLE if good else Outcome.NOT)
+
+
 def run_of_a_register(random: Random, clients: int, count: int) -> list[Operation]:
     """Return what clients of a correct register see; a tenth of the outcomes is unknown."""
     made: list[Operation] = []
