@@ -61,6 +61,8 @@ class Column:
             return
         self.closed = True
         self.scope.forget(self)
+        if not self.keys:
+            return  # The node must never get a request without keys.
         if not self.turn.submit(self.message(), self.take):
             self.take(Refused(list(range(len(self.keys))), FULL))
 

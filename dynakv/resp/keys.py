@@ -22,7 +22,8 @@ _ROW_BYTES: Final = 72
 def delete(conn: Connection, scope: Scope, request: Request, slot: Slot) -> None:
     """DEL key [key ...], which counts the values as observed"""
     if len(request) == 2:
-        (scope.deletes or scope.open_deletes()).add(check_key(request[1]), slot)
+        key = check_key(request[1])
+        (scope.deletes or scope.open_deletes()).add(key, slot)
         return
     keys = list(map(check_key, request[1:]))
 

@@ -2,9 +2,12 @@ from pathlib import Path
 
 import pytest
 
+from dynakv import limits
+from dynakv.node.raft_messages import Execute
 from dynakv.resp import catalog
 from dynakv.resp.command import Kind
-from tests.resp.harness import Client
+from tests.resp.harness import Client, World
+from tests.resp.raft import RaftWorld
 
 DOCS = Path(__file__).resolve().parents[2] / "docs" / "redis.md"
 
@@ -33,3 +36,19 @@ def test_no_number_of_arguments_breaks_the_connection(client: Client, name: str)
         for word in (b"1", b"\xff\x00", b""):
             client.say([name.encode(), *[word] * count])
             client.say("RESET")
+
+
+@pytest.mark.parametrize("world_type", [World, RaftWorld])
+@pytest.mark.parametrize(
+    "name", [name for name, command in catalog.CATALOG.items() if command.first]
+)
+def test_an_invalid_key_never_sends_an_empty_batch(world_type: type[World], name: str) -> None:
+    """The node treats a request without keys as a broken invariant and exits."""
+    world = world_type()
+    client = world.client()
+    for key in (b"", b"k" * (limits.KEY_BYTES_MAX + 1)):
+        for count in range(4):
+            client.say([name.encode(), key, *[b"1"] * count])
+            client.say([name.encode(), b"k", key, *[b"1"] * count])
+    for message in world.asked():
+        assert message.batches if isinstance(message, Execute) else message.keys
