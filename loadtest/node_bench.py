@@ -16,8 +16,8 @@ import time
 from collections.abc import Callable
 from random import Random
 
-from dynakv.core import table
-from dynakv.core.layout import KeyspaceSettings, Member, NodeId, encode, first_layout
+from dynakv.core.store import operations
+from dynakv.core.topology.layout import KeyspaceSettings, Member, NodeId, encode, first_layout
 from dynakv.node.messages import (
     PROTOCOL_VERSION,
     STORE,
@@ -68,7 +68,7 @@ class Nodes:
 
     def __init__(self) -> None:
         self.now = Now(1_700_000_000_000, 5_000)
-        self.rows: dict[str, dict[table.RowKey, table.Row]] = {"n1": {}, "n2": {}}
+        self.rows: dict[str, dict[operations.RowKey, operations.Row]] = {"n1": {}, "n2": {}}
         self.nodes = {name: self._node(name) for name in self.rows}
         self.meter = Meter()
         self.answered = 0  # entries
@@ -84,7 +84,7 @@ class Nodes:
             assert node.context.guard.trusted, name
 
     def _node(self, name: str) -> Node:
-        remembered = table.Remembered(name, 7, 1, 0, 0, encode(LAYOUT), True)
+        remembered = operations.Remembered(name, 7, 1, 0, 0, encode(LAYOUT), True)
         return Node(remembered, Config(NodeId(name)), Random(7), self.now)
 
     def round(self, messages: list[Put] | list[Get]) -> None:
@@ -122,7 +122,7 @@ class Nodes:
             self.answered += len(effect.reply.entries)
         elif isinstance(effect, Ask):
             if effect.to == STORE:
-                if not isinstance(effect.message, table.ReadRecords | table.Operation):
+                if not isinstance(effect.message, operations.ReadRecords | operations.Operation):
                     return []  # what goes on beside requests may wait for ever
                 return [(STORE, effect.call, self._store("n1", effect.message))]
             if isinstance(effect.message, Save) and effect.to == "n3":
@@ -170,11 +170,11 @@ class Nodes:
         rows = self.rows[name]
 
         def serve() -> object:
-            if isinstance(message, table.ReadRecords):
+            if isinstance(message, operations.ReadRecords):
                 wanted = zip(message.groups, message.keys, strict=True)
-                return table.Rows([rows.get((message.keyspace, g, k)) for g, k in wanted])
-            assert isinstance(message, table.Operation)
-            writes, replies = table.apply([message], rows)
+                return operations.Rows([rows.get((message.keyspace, g, k)) for g, k in wanted])
+            assert isinstance(message, operations.Operation)
+            writes, replies = operations.apply([message], rows)
             rows.update(writes)
             return replies[0]
 
@@ -190,7 +190,7 @@ def _only(effects: object) -> Ask | Answer:
         if isinstance(effect, Answer)
         or (
             isinstance(effect, Ask)
-            and isinstance(effect.message, table.ReadRecords | table.MergeRecords)
+            and isinstance(effect.message, operations.ReadRecords | operations.MergeRecords)
         )
     ]
     return effect

@@ -16,10 +16,10 @@ import time
 from pathlib import Path
 from random import Random
 
-from dynakv.core import layout as layouts
-from dynakv.core.layout import KeyspaceSettings, Member, NodeId, first_layout
 from dynakv.core.record import written
-from dynakv.core.table import MergeRecords
+from dynakv.core.store.operations import MergeRecords
+from dynakv.core.topology import layout as topology_layout
+from dynakv.core.topology.layout import KeyspaceSettings, Member, NodeId, first_layout
 from dynakv.node.messages import Ask, Failed, Reason
 from dynakv.node.node import Config, Node
 from dynakv.rpc import codec
@@ -75,10 +75,10 @@ class Link:
 async def run(keys: int, value_bytes: int, differing: int, pause_ms: int, directory: Path) -> None:
     members = [Member(NodeId(f"n{i}"), f"127.0.0.1:{i}") for i in (1, 2)]
     layout = first_layout(members, [KeyspaceSettings("default", replicas=2)])
-    raw = layouts.encode(layout)
+    raw = topology_layout.encode(layout)
     stores = {m.node_id: await Store.open(directory / m.node_id, m.node_id, raw) for m in members}
     keyspace_id = int(layout.keyspaces[0].keyspace_id)
-    shift = layouts.group_shift(256)
+    shift = topology_layout.group_shift(256)
     random = Random(1)
     missing = set(random.sample(range(keys), differing))
     time_ = (read_clocks().wall_ms - 60_000) << 16
@@ -88,7 +88,7 @@ async def run(keys: int, value_bytes: int, differing: int, pause_ms: int, direct
         records = {i: written(b"key%012d" % i, value, 0, time_ + i, 7) for i in numbers}
         for name, store in stores.items():
             mine = [r for i, r in records.items() if name == "n1" or i not in missing]
-            groups = [layouts.token_of(r.key, hash_tags=False) >> shift for r in mine]
+            groups = [topology_layout.token_of(r.key, hash_tags=False) >> shift for r in mine]
             await store.commit([MergeRecords(keyspace_id, groups, mine)])
     for store in stores.values():
         await store.close()

@@ -20,8 +20,8 @@ from typing import Final
 from msgspec import Struct
 from msgspec.structs import replace
 
-from dynakv.core import ring_plan
-from dynakv.core.layout import (
+from dynakv.core.topology import planner
+from dynakv.core.topology.layout import (
     Join,
     KeyspaceSettings,
     Layout,
@@ -95,8 +95,8 @@ def _row(count: int, zones: int, groups: int, grown: Sequence[tuple[Layout, floa
         joined.append(_balance(change.after))
         gone = change.after.members[0].node_id
         back = _planned(change.after, Leave(gone))
-        held = ring_plan.loads(back.before.keyspaces[0])[gone]
-        leaves.append(ring_plan.copies(back.before.keyspaces[0], back.after.keyspaces[0]) / held)
+        held = planner.loads(back.before.keyspaces[0])[gone]
+        leaves.append(planner.copies(back.before.keyspaces[0], back.after.keyspaces[0]) / held)
         left.append(_balance(back.after))
     return Row(
         zones,
@@ -128,23 +128,23 @@ def _members(name: str, zones: int, count: int) -> list[Member]:
     return [replace(m, zone=f"z{i % zones}") for i, m in enumerate(members)]
 
 
-def _planned(layout: Layout, change: MemberChange) -> ring_plan.Plan:
-    found = ring_plan.plan(layout, [change])
-    assert isinstance(found, ring_plan.Plan), found
+def _planned(layout: Layout, change: MemberChange) -> planner.Plan:
+    found = planner.plan(layout, [change])
+    assert isinstance(found, planner.Plan), found
     return found
 
 
-def _multiple(change: ring_plan.Plan) -> float:
+def _multiple(change: planner.Plan) -> float:
     """Return what is copied as a multiple of what only rising shares would copy."""
-    copied = ring_plan.copies(change.before.keyspaces[0], change.after.keyspaces[0])
-    ideal = float(ring_plan.ideal_copies(change, change.before.keyspaces[0].settings.name))
+    copied = planner.copies(change.before.keyspaces[0], change.after.keyspaces[0])
+    ideal = float(planner.ideal_copies(change, change.before.keyspaces[0].settings.name))
     return copied / ideal if ideal else 0.0
 
 
 def _balance(layout: Layout) -> Balance:
     keyspace = layout.keyspaces[0]
-    held = ring_plan.loads(keyspace)
-    ideal = ring_plan.ideal_loads(layout.members, keyspace)
+    held = planner.loads(keyspace)
+    ideal = planner.ideal_loads(layout.members, keyspace)
     parts = [float(held.get(node_id, 0) / share) for node_id, share in ideal.items()]
     return Balance(min(parts), max(parts))
 

@@ -23,9 +23,9 @@ from collections.abc import Callable
 from itertools import product
 from pathlib import Path
 
-from dynakv.core.layout import Member, NodeId, encode, first_layout, group_shift, token_of
 from dynakv.core.record import Record, written
-from dynakv.core.table import MergeRecords, ReadRecords
+from dynakv.core.store.operations import MergeRecords, ReadRecords
+from dynakv.core.topology.layout import Member, NodeId, encode, first_layout, group_shift, token_of
 from dynakv.storage.store import Store
 from loadtest.storage_mix import beside_gets, mixed
 

@@ -14,8 +14,8 @@ from dataclasses import dataclass
 from random import Random
 from typing import Any, Final
 
-from dynakv.core.cache import MISS, RecordCache
-from dynakv.core.table import Merged, MergeRecords, ReadRecords, Rows
+from dynakv.core.store.cache import MISS, RecordCache
+from dynakv.core.store.operations import Merged, MergeRecords, ReadRecords, Rows
 from dynakv.server.disk_queue import DiskQueue
 from dynakv.storage.store import Store
 from loadtest.plain import percentile_ms

@@ -12,11 +12,11 @@ import pytest
 from msgspec import Struct
 from xxhash import xxh3_64_hexdigest
 
-from dynakv.core.commands import Command
-from dynakv.core.layout import Layout
-from dynakv.core.raft.membership import Change
-from dynakv.core.raft_rows import GroupState, Replacement
-from dynakv.core.sessions import Session
+from dynakv.core.raft.confchange import Change
+from dynakv.core.statemachine.commands import Command
+from dynakv.core.statemachine.schema import GroupState, Replacement
+from dynakv.core.statemachine.sessions import Session
+from dynakv.core.topology.layout import Layout
 from dynakv.node.messages import PROTOCOL_VERSION, Header, PeerMessage, PeerReply
 from dynakv.storage.schema import FORMAT
 

@@ -14,7 +14,7 @@ from msgspec import Struct
 
 from dynakv.admin.tables import GREEN, RED, YELLOW, columns, painted
 from dynakv.client import texts
-from dynakv.core.layout import group_shift, token_of
+from dynakv.core.topology.layout import group_shift, token_of
 from dynakv.errors import UsageError
 from dynakv.v1 import node_status_pb2 as pb
 from dynakv.v1 import ring_pb2

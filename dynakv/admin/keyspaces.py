@@ -14,7 +14,7 @@ from dynakv.client import terminal, texts
 from dynakv.client.connection import Connection
 from dynakv.client.endpoints import endpoints as chosen
 from dynakv.client.keyspaces import KeyspaceInfo, KeyspaceList, list_of
-from dynakv.core.layout import Mode
+from dynakv.core.topology.layout import Mode
 from dynakv.errors import UnknownOutcomeError, UsageError
 from dynakv.v1 import keyspaces_pb2
 

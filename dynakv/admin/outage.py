@@ -13,7 +13,7 @@ from typing import Final
 
 from msgspec import Struct
 
-from dynakv.core.layout import majority
+from dynakv.core.topology.layout import majority
 from dynakv.errors import UsageError
 from dynakv.v1 import ring_pb2
 

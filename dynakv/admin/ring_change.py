@@ -15,8 +15,8 @@ from msgspec.structs import replace
 
 from dynakv.admin.tables import columns
 from dynakv.client import texts
-from dynakv.core import ring_plan
-from dynakv.core.layout import (
+from dynakv.core.topology import planner
+from dynakv.core.topology.layout import (
     Join,
     Keyspace,
     KeyspaceId,
@@ -136,8 +136,8 @@ def changes_of(wanted: Wanted, state: ring_pb2.GetRingStateResponse) -> list[Mem
 def view(state: ring_pb2.GetRingStateResponse, changes: Sequence[MemberChange]) -> Change:
     """Return what the changes would move. Raises UsageError where they make no layout."""
     layout = _layout(state)
-    planned = ring_plan.plan(layout, changes)
-    if isinstance(planned, ring_plan.Refused):
+    planned = planner.plan(layout, changes)
+    if isinstance(planned, planner.Refused):
         raise UsageError(planned.why)
     after = planned.after
     pairs = list(zip(layout.keyspaces, after.keyspaces, strict=True))
@@ -150,9 +150,9 @@ def view(state: ring_pb2.GetRingStateResponse, changes: Sequence[MemberChange]) 
             new.n,
             new.rq,
             new.wq,
-            ring_plan.copies(old, new),
+            planner.copies(old, new),
             sum(map(len, new.placement)),
-            round(float(ring_plan.ideal_copies(planned, old.settings.name)), 2),
+            round(float(planner.ideal_copies(planned, old.settings.name)), 2),
         )
         for old, new in pairs
     ]
@@ -200,13 +200,13 @@ def _nodes(before: Layout, after: Layout, pairs: Sequence[tuple[Keyspace, Keyspa
     holds, gains = dict(held), dict(held)
     ideal = dict.fromkeys(members, Fraction())
     for old, new in pairs:
-        for node_id, count in ring_plan.loads(old).items():
+        for node_id, count in planner.loads(old).items():
             held[node_id] += count
-        for node_id, count in ring_plan.loads(new).items():
+        for node_id, count in planner.loads(new).items():
             holds[node_id] += count
-        for node_id, share in ring_plan.ideal_loads(after.members, new).items():
+        for node_id, share in planner.ideal_loads(after.members, new).items():
             ideal[node_id] += share
-        for move in ring_plan.moves(old, new):
+        for move in planner.moves(old, new):
             for node_id in move.gained:
                 gains[node_id] += 1
     return [

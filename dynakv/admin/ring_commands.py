@@ -18,7 +18,7 @@ from dynakv.errors import UsageError
 
 if TYPE_CHECKING:
     from dynakv.admin.ring_staging import State
-    from dynakv.core.layout import MemberChange
+    from dynakv.core.topology.layout import MemberChange
 
 ring_app = typer.Typer(cls=OptionalIntervalGroup)
 
@@ -217,7 +217,7 @@ def set_weight(
     endpoints: Endpoints = None,
 ) -> None:
     """Stage that a node gets another weight, 0 to 64; with 0 it holds no data."""
-    from dynakv.core.layout import NodeId, SetWeight
+    from dynakv.core.topology.layout import NodeId, SetWeight
 
     change = SetWeight(NodeId(node), weight)
     _stage(lambda _: change, output, endpoints)
@@ -231,7 +231,7 @@ def set_zone(
     endpoints: Endpoints = None,
 ) -> None:
     """Stage that a node stands in another zone."""
-    from dynakv.core.layout import NodeId, SetZone
+    from dynakv.core.topology.layout import NodeId, SetZone
 
     change = SetZone(NodeId(node), zone)
     _stage(lambda _: change, output, endpoints)

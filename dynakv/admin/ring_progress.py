@@ -5,7 +5,7 @@ from typing import Final
 from msgspec import Struct
 
 from dynakv.client import texts
-from dynakv.core.layout import (
+from dynakv.core.topology.layout import (
     Join,
     Leave,
     MemberChange,

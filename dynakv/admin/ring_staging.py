@@ -14,14 +14,7 @@ from dynakv.admin.ring_progress import describe, progress_of
 from dynakv.client import terminal, texts
 from dynakv.client.connection import Connection
 from dynakv.core.address import joined, parsed
-from dynakv.core.layout import (
-    Join,
-    Leave,
-    Member,
-    MemberChange,
-    NodeId,
-    Replace,
-)
+from dynakv.core.topology.layout import Join, Leave, Member, MemberChange, NodeId, Replace
 from dynakv.errors import (
     DynaKVError,
     RefusedError,

@@ -35,7 +35,7 @@ from dynakv.client.pipelines import AsyncPipeline
 from dynakv.client.results import Entry, Ring, Written
 from dynakv.client.session import mono_ms
 from dynakv.client.settings import Settings
-from dynakv.core.layout import DEFAULT_KEYSPACE, Level
+from dynakv.core.topology.layout import DEFAULT_KEYSPACE, Level
 
 
 class AsyncClient(AtomicCalls):

@@ -14,7 +14,7 @@ from dynakv.client import settings
 from dynakv.client.endpoints import endpoints as default_endpoints
 from dynakv.client.results import Stamp
 from dynakv.core import address
-from dynakv.core.layout import Level
+from dynakv.core.topology.layout import Level
 from dynakv.errors import UsageError
 from dynakv.v1 import ring_pb2
 

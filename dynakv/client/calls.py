@@ -10,7 +10,7 @@ from dynakv.client.core import Core
 from dynakv.client.operation import Kind, Op, Terms
 from dynakv.client.session import mono_ms
 from dynakv.client.settings import Settings
-from dynakv.core.layout import Level
+from dynakv.core.topology.layout import Level
 
 Key = bytes | str
 Timeout = float | timedelta

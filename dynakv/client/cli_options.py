@@ -13,7 +13,7 @@ from typer.core import TyperCommand
 from dynakv import limits
 from dynakv.client import terminal
 from dynakv.client.exits import EXIT_NOT_FOUND
-from dynakv.core.layout import Level
+from dynakv.core.topology.layout import Level
 from dynakv.errors import UsageError
 
 if TYPE_CHECKING:

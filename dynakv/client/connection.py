@@ -21,7 +21,7 @@ from msgspec import Struct
 
 from dynakv import limits
 from dynakv.client import statuses
-from dynakv.core.layout import Level
+from dynakv.core.topology.layout import Level
 from dynakv.errors import RefusedError, UnreachableError
 from dynakv.v1 import (
     kvstore_pb2,

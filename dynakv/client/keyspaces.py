@@ -20,7 +20,7 @@ from dynakv.client import arguments, wire
 from dynakv.client.core import Core
 from dynakv.client.retry import Cause, Trouble
 from dynakv.client.session import mono_ms
-from dynakv.core.layout import Level, Mode
+from dynakv.core.topology.layout import Level, Mode
 from dynakv.errors import RefusedError, UnknownOutcomeError, UsageError
 from dynakv.v1 import keyspaces_pb2 as pb
 from dynakv.v1 import ring_pb2

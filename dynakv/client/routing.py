@@ -15,7 +15,7 @@ from random import Random
 from dynakv import limits
 from dynakv.client import settings
 from dynakv.core import address
-from dynakv.core.layout import group_shift, token_of
+from dynakv.core.topology.layout import group_shift, token_of
 from dynakv.v1 import ring_pb2
 
 

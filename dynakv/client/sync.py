@@ -22,7 +22,7 @@ from dynakv.client.keyspaces import Keyspaces
 from dynakv.client.paging import Pages
 from dynakv.client.pipelines import Pipeline
 from dynakv.client.results import Entry, Ring, Written
-from dynakv.core.layout import DEFAULT_KEYSPACE, Level
+from dynakv.core.topology.layout import DEFAULT_KEYSPACE, Level
 
 T = TypeVar("T")
 

@@ -8,8 +8,11 @@ expiry writes only the second, keeping a TTL only the first. A register never wr
 
 Why two registers: a sliding TTL must neither rewrite the value nor bring an older value back over a
 newer one. Shapiro et al., "A comprehensive study of CRDTs" (2011), section 3.2.1 (LWW-Register).
+
+Rows: where a record lies in a data directory, and what may be found there.
 """
 
+from collections.abc import Iterable
 from struct import Struct as Layout
 from typing import Final
 
@@ -184,3 +187,28 @@ def live(record: Record | None, now_ms: int) -> bool:
 
 def _value_order(record: Record) -> tuple[bool, bytes]:
     return (record.value is not None, record.value or b"")
+
+
+RowKey = tuple[int, int, bytes]  # keyspace id, group, key
+
+
+class Damaged(Struct, frozen=True):
+    """Stands for a row whose content fails its checksum."""
+
+
+DAMAGED: Final = Damaged()
+Row = Record | Damaged | None
+
+
+def first_rows(rows: Iterable[Row], bytes_max: int) -> list[Row]:
+    """Return the first rows whose values have so many bytes at most; one in any case.
+
+    Takes no more of `rows` than one beyond them: each may have to be read.
+    """
+    found: list[Row] = []
+    for row in rows:
+        bytes_max -= len(row.value or b"") if isinstance(row, Record) else 0
+        if found and bytes_max < 0:
+            break
+        found.append(row)
+    return found

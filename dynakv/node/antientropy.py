@@ -9,7 +9,7 @@ from collections.abc import Callable
 from functools import partial
 
 from dynakv import limits
-from dynakv.core.layout import NodeId
+from dynakv.core.topology.layout import NodeId
 from dynakv.node.context import Context
 from dynakv.node.replica import Replica
 from dynakv.node.session import Follow, Session

@@ -22,9 +22,7 @@ from typing import Final
 from msgspec.structs import replace
 
 from dynakv import limits
-from dynakv.core.keyspaces import name_of, too_large
-from dynakv.core.layout import KeyspaceId, Layout, NodeId, encode
-from dynakv.core.layout_changes import (
+from dynakv.core.topology.changes import (
     LayoutChange,
     RingChange,
     changed,
@@ -33,6 +31,8 @@ from dynakv.core.layout_changes import (
     stillborn,
     what,
 )
+from dynakv.core.topology.keyspace_changes import name_of, too_large
+from dynakv.core.topology.layout import KeyspaceId, Layout, NodeId, encode
 from dynakv.errors import Failure, Kind
 from dynakv.node.context import Context
 from dynakv.node.deciding import Deciding

@@ -20,8 +20,8 @@ from functools import partial
 from msgspec import MsgspecError, msgpack
 
 from dynakv import limits
-from dynakv.core import facts, hashtree
-from dynakv.core.table import Remember
+from dynakv.core.store import merkle, metadata
+from dynakv.core.store.operations import Remember
 from dynakv.node.context import Context
 from dynakv.node.messages import STORE
 
@@ -35,7 +35,7 @@ class CleanMarks:
         """Read the marks of the data directory, then look for groups at rest now and then."""
         self._ctx = ctx
         self._looked_at = 0  # the number of the last change at the last look
-        for keyspace, group, fact in facts.about_groups(ctx.remembered.facts, facts.CLEAN):
+        for keyspace, group, fact in metadata.about_groups(ctx.remembered.facts, metadata.CLEAN):
             leaves = leaves_of(fact)
             ctx.writes.mark(keyspace, group)
             if leaves is not None:
@@ -89,7 +89,7 @@ class CleanMarks:
         for keyspace, group in groups[: limits.CLEAN_MARKS_MAX]:
             leaves = None if (keyspace, group) in damaged else ctx.trees.leaves(keyspace, group)
             if leaves is not None and ctx.writes.reported(keyspace, group):
-                names[facts.group_name(facts.CLEAN, keyspace, group)] = fact_of(leaves)
+                names[metadata.group_name(metadata.CLEAN, keyspace, group)] = fact_of(leaves)
                 ctx.writes.mark(keyspace, group)
         rest = groups[limits.CLEAN_MARKS_MAX :]
         if names:
@@ -106,8 +106,8 @@ def fact_of(leaves: list[int]) -> bytes:
     """Return the fact of a clean group: empty where nothing lies in it, else leaves and root."""
     if not any(leaves):
         return msgpack.encode((b"", 0))
-    packed = hashtree.pack(leaves)
-    return msgpack.encode((packed, hashtree.root_of(packed)))
+    packed = merkle.pack(leaves)
+    return msgpack.encode((packed, merkle.root_of(packed)))
 
 
 def leaves_of(fact: bytes) -> list[int] | None:
@@ -117,8 +117,8 @@ def leaves_of(fact: bytes) -> list[int] | None:
     except MsgspecError:
         return None
     if not packed:
-        return [0] * hashtree.LEAVES
-    return hashtree.unpack(packed) if hashtree.root_of(packed) == root else None
+        return [0] * merkle.LEAVES
+    return merkle.unpack(packed) if merkle.root_of(packed) == root else None
 
 
 def _nothing() -> None:

@@ -28,9 +28,9 @@ from typing import Protocol
 
 from dynakv import limits
 from dynakv.core.hlc import reading
-from dynakv.core.layout import NodeId
 from dynakv.core.record import Record, droppable
-from dynakv.core.table import Page, ScanRecords
+from dynakv.core.store.operations import Page, ScanRecords
+from dynakv.core.topology.layout import NodeId
 from dynakv.node.context import Context
 from dynakv.node.fencing import Fencing
 from dynakv.node.messages import STORE

@@ -4,9 +4,9 @@ Nothing here changes a row or remembers who asked, so an ask may be lost or repe
 """
 
 from dynakv import limits
-from dynakv.core.hashtree import LEAVES, leaf_of
 from dynakv.core.record import Record
-from dynakv.core.table import Page, ScanRecords
+from dynakv.core.store.merkle import LEAVES, leaf_of
+from dynakv.core.store.operations import Page, ScanRecords
 from dynakv.node.context import Context
 from dynakv.node.dropping import without_garbage
 from dynakv.node.messages import STORE, Failed, Reason

@@ -1,16 +1,16 @@
 """Takes a change of the ring from layout to layout, on the node that makes the layouts.
 
 It asks every member which groups are settled there and which it still has to give away; with that
-`core/moves.py` says what the next layout is, if anything can go on. All that a change is at lies in
+`core/topology/transition.py` says what the next layout is, if anything can go on. All that a change is at lies in
 the layout, so a conductor that begins in the middle needs nothing from the one before.
 """
 
 from functools import partial
 
 from dynakv import limits
-from dynakv.core import moves
-from dynakv.core.layout import NodeId
-from dynakv.core.moves import Seen
+from dynakv.core.topology import transition
+from dynakv.core.topology.layout import NodeId
+from dynakv.core.topology.transition import Seen
 from dynakv.node.antientropy import AntiEntropy
 from dynakv.node.changes import Changes
 from dynakv.node.context import Context
@@ -128,11 +128,11 @@ class Conductor:
         leaving = [peer for peer in ctx.peers if peer not in staying and ctx.members.up(peer)]
         if any(peer not in self._told for peer in leaving):
             return  # it may only be slow, and hold what nobody else has; else it is soon down
-        layout = moves.advanced(ctx.layout, self._seen())
+        layout = transition.advanced(ctx.layout, self._seen())
         if layout is not None and layout.change is None and self._late.intersection(leaving):
             return  # by the layout that it has, it gives nothing away yet
         if layout is not None:
-            done = sum(there for there, _ in moves.progress(layout).values())
+            done = sum(there for there, _ in transition.progress(layout).values())
             ctx.note("ring_step", epoch=layout.epoch, groups_arrived=done)
             self._published = ctx.courtesy.begin(ctx.now.mono_ms)
             changes.publish(layout)

@@ -3,7 +3,7 @@
 from msgspec import Struct
 
 from dynakv import limits
-from dynakv.core.layout import NodeId
+from dynakv.core.topology.layout import NodeId
 
 
 class Config(Struct, frozen=True):

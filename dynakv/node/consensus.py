@@ -15,10 +15,10 @@ from functools import partial
 
 from dynakv import limits
 from dynakv.core.hlc import reading
-from dynakv.core.layout import Layout, NodeId
 from dynakv.core.raft.messages import Kind, MemberId, Message, Refusal
-from dynakv.core.raft_rows import data_keyspace
-from dynakv.core.raft_write import GroupWrite, RaftWrite, RaftWritten
+from dynakv.core.statemachine.schema import data_keyspace
+from dynakv.core.statemachine.write_batch import GroupWrite, RaftWrite, RaftWritten
+from dynakv.core.topology.layout import Layout, NodeId
 from dynakv.node.context import Context
 from dynakv.node.messages import STORE, Failed, Reason
 from dynakv.node.placement import Placement

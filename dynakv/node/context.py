@@ -8,17 +8,17 @@ from msgspec import Struct
 from xxhash import xxh3_64_intdigest
 
 from dynakv import limits
-from dynakv.core import facts
-from dynakv.core.cache import RecordCache
-from dynakv.core.clock_guard import ClockGuard
-from dynakv.core.fullness import Fullness
-from dynakv.core.hashtree import HashTrees
+from dynakv.core.clock_monitor import ClockGuard
+from dynakv.core.gossip.reachability import Members, MemberView
+from dynakv.core.gossip.suspicion import State
 from dynakv.core.hlc import HybridClock
-from dynakv.core.layout import Keyspace, Layout, NodeId, decode
-from dynakv.core.members import Members, MemberView
 from dynakv.core.record import Record
-from dynakv.core.suspicion import State
-from dynakv.core.table import Remembered
+from dynakv.core.store import metadata
+from dynakv.core.store.cache import RecordCache
+from dynakv.core.store.disk_space import Fullness
+from dynakv.core.store.merkle import HashTrees
+from dynakv.core.store.operations import Remembered
+from dynakv.core.topology.layout import Keyspace, Layout, NodeId, decode
 from dynakv.node.config import Config
 from dynakv.node.counters import Counters
 from dynakv.node.courtesy import Courtesy
@@ -87,7 +87,7 @@ class Context:
         # Groups that forgot what they held answer nothing. With each the replicas merged since.
         self.recovering: dict[tuple[int, int], dict[NodeId, None]] = {
             (keyspace, group): {}
-            for keyspace, group, _ in facts.about_groups(remembered.facts, facts.RECOVERING)
+            for keyspace, group, _ in metadata.about_groups(remembered.facts, metadata.RECOVERING)
         }
         self.left = LeftGroups(self.recovering)
         self.damaged_rows = DamagedRows(config.heal_after_ms)

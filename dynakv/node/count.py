@@ -9,8 +9,8 @@ gives their number, with all that a list does about replicas that differ (`node/
 from functools import partial
 
 from dynakv import limits
-from dynakv.core.counts import CountLive, LiveCounted
-from dynakv.core.layout import NodeId
+from dynakv.core.store.operations import CountLive, LiveCounted
+from dynakv.core.topology.layout import NodeId
 from dynakv.node.context import Context
 from dynakv.node.count_messages import CountKeys, KeysCounted
 from dynakv.node.messages import STORE, Answer, Failed, Reason

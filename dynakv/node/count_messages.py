@@ -1,7 +1,7 @@
 """What clients and nodes say to count keys; part of the language of `node/messages.py`.
 
 CountKeys    answered by KeysCounted, Refused     a client asks a node
-CountGroups  answered by LiveCounted, Failed      a node asks replicas (`core/counts.py`)
+CountGroups  answered by LiveCounted, Failed      a node asks replicas (`core/store/operations.py`)
 """
 
 from msgspec import Struct

@@ -1,13 +1,13 @@
 """The fence and the floor of each shard group of this node: what may enter, what may be forgotten.
 
-Both are readings, durable as facts (`core/facts.py`, CUT), 0 at first, and never fall.
+Both are readings, durable as facts (`core/store/metadata.py`, CUT), 0 at first, and never fall.
 
 * A register at or below the *fence* does not enter this replica any more, unless it holds it
   already or a newer one, or it comes from a replica under the same floor or a higher one
   (`Save.floors`): what that one still holds is not void here either. A fence
   is up from the moment it is asked for, and promised once it is durable: what was asked of STORE
   before is on disk by then.
-* At or below the *floor* all replicas have been equal (`core/floors.py` says what follows). It is
+* At or below the *floor* all replicas have been equal (`core/gc_watermark.py` says what follows). It is
   in force once it is durable; only then is anything dropped.
 
 State only; `node/fencing.py` makes it durable, `node/dropping.py` drops.
@@ -17,8 +17,8 @@ from collections.abc import Callable, Mapping
 
 from msgspec import Struct, msgpack
 
-from dynakv.core import facts
 from dynakv.core.record import Record, droppable
+from dynakv.core.store import metadata
 
 Where = tuple[int, int]  # keyspace id, group
 
@@ -48,7 +48,7 @@ class Cuts:
         self._asked: dict[Where, CutFact] = {}  # what is durable, or will be next
         self._fences: dict[int, list[int]] = {}  # keyspace id -> fence of each group
         self._floors: dict[int, list[int]] = {}
-        for keyspace, group, fact in facts.about_groups(remembered, facts.CUT):
+        for keyspace, group, fact in metadata.about_groups(remembered, metadata.CUT):
             cut = _decoder.decode(fact)
             self._asked[keyspace, group] = cut
             self._set(self._fences, keyspace, group, cut.fence)
@@ -191,7 +191,7 @@ class Cuts:
             self.heard.pop(where, None)
         self._fences.pop(keyspace, None)
         self._floors.pop(keyspace, None)
-        return [facts.group_name(facts.CUT, keyspace, group) for _, group in gone]
+        return [metadata.group_name(metadata.CUT, keyspace, group) for _, group in gone]
 
     def _ask(self, keyspace: int, group: int, cut: CutFact) -> bytes:
         self._asked[keyspace, group] = cut

@@ -11,7 +11,7 @@ Where too few other replicas will ever answer an operator releases the rows (`no
 from collections.abc import Iterable, Mapping
 
 from dynakv import limits
-from dynakv.core.layout import NodeId
+from dynakv.core.topology.layout import NodeId
 from dynakv.node.placement import Placement
 
 

@@ -1,6 +1,6 @@
 """Which node makes the next layout, and that what it makes is decided before anybody hears of it.
 
-That is the node whose member leads the meta group (`core/meta.py`), once it has in force whatever
+That is the node whose member leads the meta group (`core/topology/meta_group.py`), once it has in force whatever
 the group decided before: a layout whose maker died at once is adopted here and, by the epoch that
 heads every frame, by everybody. Others find the leader as requests to Raft groups do. Without a
 majority of the group nothing is decided, and nothing else is affected.
@@ -12,12 +12,12 @@ alone, which stops all changes while it is down.
 from collections.abc import Callable
 from functools import partial
 
-from dynakv.core import meta
-from dynakv.core.commands import Command, Done, Result
-from dynakv.core.layout import Layout, NodeId, decode
-from dynakv.core.layout_changes import maker
 from dynakv.core.raft.member import Role
 from dynakv.core.record import Record
+from dynakv.core.statemachine.commands import Command, Done, Result
+from dynakv.core.topology import meta_group
+from dynakv.core.topology.changes import maker
+from dynakv.core.topology.layout import Layout, NodeId, decode
 from dynakv.errors import Failure, Kind
 from dynakv.node.context import Context
 from dynakv.node.layouts import Layouts
@@ -96,7 +96,7 @@ class Deciding:
         ctx, group = self._ctx, self._group
         assert group is not None
         client, sequence, settled_below = self._ids.take()
-        operations = meta.decision(layout, self._decided)
+        operations = meta_group.decision(layout, self._decided)
         issued_ms = self._raft.router.ahead_ms(group.where) or ctx.believed_ms()
         command = Command(
             0, ctx.writer, operations, client, sequence, settled_below, issued_ms, False
@@ -133,7 +133,7 @@ class Deciding:
         elif _term_of(group) != self._known:
             self._reading = True
             then = partial(self._found, _term_of(group))
-            self._raft.reads.read(group, [meta.LAYOUT_KEY], then)
+            self._raft.reads.read(group, [meta_group.LAYOUT_KEY], then)
 
     def _look_later(self) -> None:
         ctx = self._ctx
@@ -204,7 +204,7 @@ class _Search(Errand):
 
     def message(self) -> ForwardRead:
         keyspace, group = self.where
-        return ForwardRead(keyspace, self.placement.epoch, group, [meta.EPOCH_KEY])
+        return ForwardRead(keyspace, self.placement.epoch, group, [meta_group.EPOCH_KEY])
 
     def took(self, reply: object) -> tuple[Verdict, str]:
         assert isinstance(reply, ReadForwarded)

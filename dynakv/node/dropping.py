@@ -10,9 +10,9 @@ that a restart ends early begins anew.
 from collections.abc import Callable
 from functools import partial
 
-from dynakv.core import facts
 from dynakv.core.record import Record, droppable
-from dynakv.core.table import Dropped, DropRecords, Page, Remember, scan_to_drop
+from dynakv.core.store import metadata
+from dynakv.core.store.operations import Dropped, DropRecords, Page, Remember, scan_to_drop
 from dynakv.node.context import Context
 from dynakv.node.messages import STORE
 from dynakv.node.tasks import Kind, Task
@@ -88,7 +88,7 @@ class Dropping:
         cuts = self._ctx.cuts
         # A group that was given away meanwhile has no floor any more.
         if keyspace in self._ctx.by_id and 0 < floor <= cuts.floor(keyspace, group):
-            name = facts.group_name(facts.CUT, keyspace, group)
+            name = metadata.group_name(metadata.CUT, keyspace, group)
             fact = cuts.swept(keyspace, group, floor)
             self._ctx.ask(STORE, Remember({name: fact}), 0, lambda _: None)
         self._soon(self._next)

@@ -6,8 +6,8 @@ other readers have already found expired.
 """
 
 from dynakv.core.hlc import wall_ms_of
-from dynakv.core.layout import Level
 from dynakv.core.record import Record, live, with_expiry, written
+from dynakv.core.topology.layout import Level
 from dynakv.errors import Failure, Kind
 from dynakv.node.callers import Callers
 from dynakv.node.context import Context

@@ -8,10 +8,10 @@ refused where the own fence is below it: then this replica was no part of the pr
 from collections.abc import Callable
 
 from dynakv import limits
-from dynakv.core import facts
 from dynakv.core.hlc import reading
-from dynakv.core.layout import NodeId
-from dynakv.core.table import Remember
+from dynakv.core.store import metadata
+from dynakv.core.store.operations import Remember
+from dynakv.core.topology.layout import NodeId
 from dynakv.node.context import Context
 from dynakv.node.messages import STORE
 from dynakv.node.placement import Placement
@@ -43,7 +43,7 @@ class Fencing:
             taken.append(able)
             fact = ctx.cuts.fence_up(keyspace, group, message.cut) if able else None
             if fact is not None:
-                changed[facts.group_name(facts.CUT, keyspace, group)] = fact
+                changed[metadata.group_name(metadata.CUT, keyspace, group)] = fact
         # Also where nothing changed: the fact may have been asked for and not be durable yet.
         self._keep(changed, lambda: reply(Fenced(taken)))
 
@@ -69,7 +69,7 @@ class Fencing:
         for group in groups:
             fact = ctx.cuts.floor_asked(keyspace, group, floor)
             if fact is not None:
-                changed[facts.group_name(facts.CUT, keyspace, group)] = fact
+                changed[metadata.group_name(metadata.CUT, keyspace, group)] = fact
 
         def durable() -> None:
             for group in groups:
@@ -100,7 +100,7 @@ class Fencing:
             return
         fact = ctx.cuts.fence_up(keyspace, group, floor)
         if fact is not None:
-            name = facts.group_name(facts.CUT, keyspace, group)
+            name = metadata.group_name(metadata.CUT, keyspace, group)
             ctx.ask(STORE, Remember({name: fact}), 0, lambda _: None)
         self._raise(keyspace, [group], floor, then)
 

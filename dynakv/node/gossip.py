@@ -1,4 +1,4 @@
-"""Gossip as a part of the node: what `core/gossip.py` asks goes to peers, what they ask comes back.
+"""Gossip as a part of the node: what `core/gossip/swim.py` asks goes to peers, what they ask comes back.
 
 It stands beside the heartbeats (`node/heartbeat.py`). Those sample clocks, compare layouts and say
 within a second who can be reached from here, which decides whom to ask first. Gossip says what the
@@ -10,17 +10,9 @@ from collections.abc import Callable
 from typing import Final
 
 from dynakv import __version__
-from dynakv.core.gossip import Gossip, Then, Times
-from dynakv.core.gossip_messages import (
-    Foreign,
-    Probed,
-    ProbedFor,
-    Question,
-    Reply,
-    Sync,
-    Vitals,
-)
-from dynakv.core.layout import NodeId
+from dynakv.core.gossip.messages import Foreign, Probed, ProbedFor, Question, Reply, Sync, Vitals
+from dynakv.core.gossip.swim import Gossip, Then, Times
+from dynakv.core.topology.layout import NodeId
 from dynakv.node.context import Context
 from dynakv.node.messages import Failed, PeerReply, Reason
 

@@ -1,6 +1,6 @@
 """What a node still holds of shard groups of which it is no replica any more goes to who is.
 
-The quorums of a group never need a replica that left it (`core/moves.py`). What it alone may hold
+The quorums of a group never need a replica that left it (`core/topology/transition.py`). What it alone may hold
 is a write at level one that reached nobody else, or what it took while the others were away. So
 before a row is removed here one of the present replicas is known to cover it; what it lacks is sent
 there first, under the floor under which it was read, or under none where this node had forgotten
@@ -18,12 +18,11 @@ from collections.abc import Callable
 from functools import partial
 
 from dynakv import limits
-from dynakv.core import facts
-from dynakv.core.floors import holds
-from dynakv.core.hashtree import LEAVES
-from dynakv.core.layout import NodeId
+from dynakv.core.gc_watermark import holds
 from dynakv.core.record import Record
-from dynakv.core.table import (
+from dynakv.core.store import metadata
+from dynakv.core.store.merkle import LEAVES
+from dynakv.core.store.operations import (
     DAMAGED,
     Page,
     ReadRecords,
@@ -32,6 +31,7 @@ from dynakv.core.table import (
     Rows,
     scan_to_drop,
 )
+from dynakv.core.topology.layout import NodeId
 from dynakv.node.context import Context
 from dynakv.node.dropping import drop
 from dynakv.node.messages import STORE, Failed, Outcome, Save, Saved
@@ -49,7 +49,7 @@ class Handover:
     def __init__(self, ctx: Context) -> None:
         """Go on with what a former life had not given away."""
         self._ctx = ctx
-        for keyspace, group, fact in facts.about_groups(ctx.remembered.facts, facts.LEFT):
+        for keyspace, group, fact in metadata.about_groups(ctx.remembered.facts, metadata.LEFT):
             if self._is_no_replica(keyspace, group) and not ctx.by_id[keyspace].raft:
                 ctx.left.leaving[keyspace, group] = fact  # of the others see `raft_leaving.py`
         self._held = dict.fromkeys(ctx.held_groups())
@@ -149,7 +149,7 @@ class Handover:
         """Forget all about a group in which nothing is left; only then may it come back."""
         ctx = self._ctx
         ctx.cuts.forget_group(*where)
-        names = [facts.group_name(kind, *where) for kind in (facts.LEFT, facts.CUT)]
+        names = [metadata.group_name(kind, *where) for kind in (metadata.LEFT, metadata.CUT)]
 
         def forgotten(_: object) -> None:
             ctx.left.emptied(where)
@@ -235,7 +235,7 @@ class _PageToGive:
             self._go_on()
             return
         keyspace, epoch = self._placement.keyspace_id, self._placement.epoch
-        forgetful = self._ctx.left.leaving.get((keyspace, self._group)) == facts.FORGETFUL
+        forgetful = self._ctx.left.leaving.get((keyspace, self._group)) == metadata.FORGETFUL
         floor = 0 if forgetful else self._ctx.cuts.floor(keyspace, self._group)
         save = Save(keyspace, epoch, records, floors=[floor] * len(records), former=True)
         self._send(save, partial(self._saved, records))
@@ -289,9 +289,9 @@ class _PageToGive:
                 ctx.cache.forget(keyspace, key)
             ctx.trees.forget(*where)
             if leaving[where] == b"":
-                leaving[where] = facts.MAIMED
-                name = facts.group_name(facts.LEFT, *where)
-                ctx.ask(STORE, Remember({name: facts.MAIMED}), 0, lambda _: None)
+                leaving[where] = metadata.MAIMED
+                name = metadata.group_name(metadata.LEFT, *where)
+                ctx.ask(STORE, Remember({name: metadata.MAIMED}), 0, lambda _: None)
             groups = [self._group] * len(damaged)
             ctx.ask(STORE, RemoveRows(keyspace, groups, damaged), 0, lambda _: None)
         self._handover.go_on()

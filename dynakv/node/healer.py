@@ -15,9 +15,9 @@ accepts the loss. Then it is healed from those that are up; without any the key 
 from typing import Final
 
 from dynakv import limits
-from dynakv.core.floors import merge_under
-from dynakv.core.layout import NodeId
+from dynakv.core.gc_watermark import merge_under
 from dynakv.core.record import Record, intact, with_value
+from dynakv.core.topology.layout import NodeId
 from dynakv.errors import Failure
 from dynakv.node.context import Context
 from dynakv.node.messages import Load, Loaded, Outcome, Save

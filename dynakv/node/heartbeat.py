@@ -1,7 +1,7 @@
 """Heartbeats: signs of life, clock samples, and the check that both nodes mean the same cluster."""
 
 from dynakv import limits
-from dynakv.core.layout import NodeId, encode
+from dynakv.core.topology.layout import NodeId, encode
 from dynakv.node.context import Context
 from dynakv.node.horizon import Horizon
 from dynakv.node.layout_messages import AdoptLayout

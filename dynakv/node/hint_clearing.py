@@ -8,9 +8,9 @@ empty.
 
 from functools import partial
 
-from dynakv.core.facts import DROPPED_HINTS, group_name
 from dynakv.core.record import Record, with_value
-from dynakv.core.table import (
+from dynakv.core.store.metadata import DROPPED_HINTS, group_name
+from dynakv.core.store.operations import (
     Dropped,
     DropRecords,
     FactsKept,

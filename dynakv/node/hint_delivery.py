@@ -15,7 +15,7 @@ from functools import partial
 
 from dynakv import limits
 from dynakv.core.record import Record
-from dynakv.core.table import Dropped, DropRecords, Page, ScanRecords
+from dynakv.core.store.operations import Dropped, DropRecords, Page, ScanRecords
 from dynakv.node.context import Context
 from dynakv.node.hint_clearing import drop_damaged
 from dynakv.node.hint_shelf import Shelf, Target, stamped_ms, weight

@@ -12,9 +12,9 @@ from xxhash import xxh3_64_intdigest
 
 from dynakv import limits
 from dynakv.core.hlc import wall_ms_of
-from dynakv.core.layout import NodeId
 from dynakv.core.record import Record
-from dynakv.core.table import Row
+from dynakv.core.store.operations import Row
+from dynakv.core.topology.layout import NodeId
 from dynakv.node.tasks import Task
 
 

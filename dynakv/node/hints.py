@@ -14,10 +14,10 @@ is in memory, and lost with the process; whoever starts again is compared with i
 from functools import partial
 
 from dynakv import limits
-from dynakv.core.facts import DROPPED_HINTS, about_groups
-from dynakv.core.layout import NodeId
 from dynakv.core.record import Record
-from dynakv.core.table import Counted, CountRecords, Merged, MergeRecords
+from dynakv.core.store.metadata import DROPPED_HINTS, about_groups
+from dynakv.core.store.operations import Counted, CountRecords, Merged, MergeRecords
+from dynakv.core.topology.layout import NodeId
 from dynakv.node.context import Context
 from dynakv.node.figures import HintFigures
 from dynakv.node.hint_clearing import HintClearing

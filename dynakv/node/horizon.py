@@ -17,7 +17,7 @@ replicas that both recover would wait for each other for ever.
 """
 
 from dynakv import limits
-from dynakv.core.layout import NodeId
+from dynakv.core.topology.layout import NodeId
 from dynakv.node.context import Context
 from dynakv.node.messages import Beaten
 from dynakv.node.recovery import Recovery

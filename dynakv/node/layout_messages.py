@@ -5,7 +5,7 @@ Part of the language of `node/messages.py`, apart only for its size.
 
 from msgspec import Struct
 
-from dynakv.core.layout_changes import LayoutChange
+from dynakv.core.topology.changes import LayoutChange
 from dynakv.errors import Failure
 
 

@@ -23,10 +23,11 @@ from typing import Final
 import msgspec
 
 from dynakv import limits
-from dynakv.core import facts, meta, table
-from dynakv.core import layout as layouts
 from dynakv.core.hlc import reading
-from dynakv.core.layout import Layout, NodeId
+from dynakv.core.store import metadata, operations
+from dynakv.core.topology import layout as topology_layout
+from dynakv.core.topology import meta_group
+from dynakv.core.topology.layout import Layout, NodeId
 from dynakv.node.context import Context
 from dynakv.node.layout_messages import FetchLayout, LayoutAdopted, LayoutFetched
 from dynakv.node.messages import STORE, Failed, Header, PeerReply, Reason
@@ -52,7 +53,7 @@ class Layouts:
         whether it is settled what this node is in all Raft groups of the layout in force.
         """
         self._ctx = ctx
-        ctx.restored = facts.RESTORED in ctx.remembered.facts
+        ctx.restored = metadata.RESTORED in ctx.remembered.facts
         self.sweeper = Sweeper(ctx)
         self._forget = forget
         self._distrust = distrust
@@ -71,7 +72,7 @@ class Layouts:
         """Take nothing for new before all members were heard: the directory has forgotten."""
         if self._ctx.peers and not self._ctx.restored:
             self._ctx.restored = True
-            mark = table.Remember({facts.RESTORED: b"found out by peers"})
+            mark = operations.Remember({metadata.RESTORED: b"found out by peers"})
             self._ctx.ask(STORE, mark, 0, lambda _: None)
 
     # --- what peers have ---------------------------------------------------------------------
@@ -126,7 +127,7 @@ class Layouts:
         newest = ctx.newest_epoch == self.epoch and not self.keeping
         if enough and newest and self._raft_loaded():
             ctx.restored = False
-            ctx.ask(STORE, table.Remember({facts.RESTORED: None}), 0, lambda _: None)
+            ctx.ask(STORE, operations.Remember({metadata.RESTORED: None}), 0, lambda _: None)
 
     def _trust_if_alone(self) -> None:
         ctx = self._ctx
@@ -178,14 +179,14 @@ class Layouts:
         """Make a layout durable, put it in force, and only then say so."""
         ctx = self._ctx
         try:
-            layout = layouts.decode(raw)
+            layout = topology_layout.decode(raw)
         except msgspec.DecodeError:
             reply(Failed(Reason.UNSUPPORTED))
             return
         same = layout.cluster_id == ctx.layout.cluster_id
         if same and layout.epoch == self.epoch:
             same = layout.digest() == ctx.layout_digest
-        if not same or (layout.epoch > self.epoch and meta.forgets(layout, ctx.layout)):
+        if not same or (layout.epoch > self.epoch and meta_group.forgets(layout, ctx.layout)):
             reply(Failed(Reason.FOREIGN))
         elif layout.epoch <= self.epoch:
             reply(LayoutAdopted(self.epoch))
@@ -210,10 +211,10 @@ class Layouts:
             self.keeping = True
             self._ctx.accepts_next = {int(k.keyspace_id): k.accepts for k in layout.keyspaces}
             unknown = self._unknown_groups(layout)
-            message = table.Remember(
+            message = operations.Remember(
                 {
-                    facts.LAYOUT: layouts.encode(layout),
-                    **dict.fromkeys(_names(facts.RECOVERING, unknown), _UNKNOWN.encode()),
+                    metadata.LAYOUT: topology_layout.encode(layout),
+                    **dict.fromkeys(_names(metadata.RECOVERING, unknown), _UNKNOWN.encode()),
                     **self._left(layout),
                     **self._fences(layout),
                 }
@@ -254,7 +255,7 @@ class Layouts:
                 if new and known is not None and known.lacks(move.group):
                     fact = ctx.cuts.fence_up(where, move.group, fence)
                     if fact is not None:
-                        found[facts.group_name(facts.CUT, where, move.group)] = fact
+                        found[metadata.group_name(metadata.CUT, where, move.group)] = fact
         return found
 
     def _left(self, layout: Layout) -> dict[str, bytes | None]:
@@ -266,7 +267,9 @@ class Layouts:
             for group, replicas in enumerate(keyspace.placement)
             if known.mine[group] and self._ctx.node_id not in replicas
         ]
-        return {facts.group_name(facts.LEFT, *where): self._ctx.left.fact(where) for where in lost}
+        return {
+            metadata.group_name(metadata.LEFT, *where): self._ctx.left.fact(where) for where in lost
+        }
 
     def _durable(
         self,
@@ -276,7 +279,7 @@ class Layouts:
         reply: object,
     ) -> None:
         """Wait for what was taken under older layouts: it may need several transactions."""
-        assert isinstance(reply, table.FactsKept)
+        assert isinstance(reply, operations.FactsKept)
         self._ctx.writes.settled(partial(self._put_in_force, layout, unknown, kept))
 
     def _put_in_force(
@@ -297,7 +300,7 @@ class Layouts:
 
 
 def _names(kind: str, groups: list[tuple[int, int]]) -> list[str]:
-    return [facts.group_name(kind, *where) for where in groups]
+    return [metadata.group_name(kind, *where) for where in groups]
 
 
 def _nobody_waits() -> None:

@@ -10,7 +10,7 @@ emptied before: then an operator may have to accept the loss.
 
 from collections.abc import Container, Mapping
 
-from dynakv.core import facts
+from dynakv.core.store import metadata
 from dynakv.node.placement import Placement
 
 _Where = tuple[int, int]  # keyspace id, group
@@ -29,7 +29,7 @@ class LeftGroups:
 
     def fact(self, where: _Where) -> bytes:
         """Return what is to be known of a group that this node leaves now: the value of LEFT."""
-        return facts.FORGETFUL if where in self._recovering else b""
+        return metadata.FORGETFUL if where in self._recovering else b""
 
     def emptied(self, where: _Where) -> None:
         """Take note that nothing is left of a group."""

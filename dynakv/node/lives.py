@@ -37,8 +37,8 @@ from collections.abc import Callable
 from msgspec import UNSET, msgpack
 
 from dynakv import limits
-from dynakv.core import facts
-from dynakv.core.table import Remember, Remembered
+from dynakv.core.store import metadata
+from dynakv.core.store.operations import Remember, Remembered
 from dynakv.node.context import Context
 from dynakv.node.messages import STORE, Halt, Header
 
@@ -57,19 +57,21 @@ class Lives:
         remembered, self.life = ctx.remembered, ctx.life
         self._own = _with_one_more(remembered, self.life)  # with where they began
         self._reached = False  # by a peer, in this life
-        self._made_up: list[int] = [life for life, _ in _claims(remembered.facts.get(facts.FORGOT))]
+        self._made_up: list[int] = [
+            life for life, _ in _claims(remembered.facts.get(metadata.FORGOT))
+        ]
         self._admitting = False
         self._rises: dict[str, _Rise] = {}  # by peer, of lives that are not this one
         self.on_unsure: Callable[[str], None] = lambda _: None  # to be asked soon
         self._since = self._members()
         self._known: dict[str, Claim] = {
             peer: claim
-            for peer, fact in facts.about_peers(remembered.facts, facts.PEER)
+            for peer, fact in metadata.about_peers(remembered.facts, metadata.PEER)
             for claim, since in [_heard(fact)]
             if peer in ctx.peers and since == self._since[peer]
         }
         self._kept = dict(self._known)  # what of that is on disk
-        self._keep({facts.LIVES: msgpack.encode(self._own)})
+        self._keep({metadata.LIVES: msgpack.encode(self._own)})
         ctx.on_layout.append(self._forget_members)
         ctx.at(ctx.now.mono_ms + limits.PEER_MEMORY_MS, self._remember)
 
@@ -117,7 +119,9 @@ class Lives:
         if changed and not ctx.fullness:
             self._kept.update(changed)
             names = {
-                facts.peer_name(facts.PEER, peer): msgpack.encode([(*claim, self._since[peer])])
+                metadata.peer_name(metadata.PEER, peer): msgpack.encode(
+                    [(*claim, self._since[peer])]
+                )
                 for peer, claim in changed.items()
             }
             self._keep(names)
@@ -131,7 +135,7 @@ class Lives:
             self._kept.pop(peer, None)
             self._ctx.unsure.pop(peer, None)
         if gone:
-            self._keep(dict.fromkeys(facts.peer_name(facts.PEER, peer) for peer in gone))
+            self._keep(dict.fromkeys(metadata.peer_name(metadata.PEER, peer) for peer in gone))
 
     def _keep(self, named: dict[str, bytes] | dict[str, None]) -> None:
         self._ctx.ask(STORE, Remember({**named}), 0, lambda _: None)
@@ -145,7 +149,7 @@ class Lives:
         """
         if not self._reached:
             self._reached = True
-            self._keep({facts.HEARD: msgpack.encode(self.life)})
+            self._keep({metadata.HEARD: msgpack.encode(self.life)})
         if epoch < self._since.get(self._ctx.node_id, 0):  # it was another one of this name
             return True
         if self._goes_on(sender, claim):
@@ -160,7 +164,7 @@ class Lives:
             self._forgot(f"{sender} knows of commit {sequence} in life {life:016x} of this node")
             made_up = [*self._made_up, life][-limits.LIVES_KEPT :]
             # Behind the marks of the groups, on the way to the disk as well.
-            message = Remember({facts.FORGOT: msgpack.encode([(one, 0) for one in made_up])})
+            message = Remember({metadata.FORGOT: msgpack.encode([(one, 0) for one in made_up])})
 
             def durable(_: object) -> None:
                 self._admitting = False
@@ -206,8 +210,8 @@ def _with_one_more(remembered: Remembered, life: int) -> list[Claim]:
     Then the life before makes room where no peer is known to have reached the last two: else a node
     that is started again and again without being heard would lose the life that peers remember.
     """
-    own = _claims(remembered.facts.get(facts.LIVES))
-    heard, began = remembered.facts.get(facts.HEARD), remembered.commit_sequence
+    own = _claims(remembered.facts.get(metadata.LIVES))
+    heard, began = remembered.facts.get(metadata.HEARD), remembered.commit_sequence
     if len(own) == limits.LIVES_KEPT and heard is not None:
         last = msgpack.decode(heard)
         if last not in (own[-1][0], own[-2][0]):

@@ -8,9 +8,9 @@ delete a thousand large values.
 from collections.abc import Callable
 from typing import Final, cast
 
-from dynakv.core.floors import holds
+from dynakv.core.gc_watermark import holds
 from dynakv.core.record import Record
-from dynakv.core.table import DAMAGED, Damaged, Merged, MergeRecords, Row, outlines
+from dynakv.core.store.operations import DAMAGED, Damaged, Merged, MergeRecords, Row, outlines
 from dynakv.node.context import Context
 from dynakv.node.messages import Failed, Outcome, Saved
 from dynakv.node.replica_replies import cut, joined, whole

@@ -25,12 +25,12 @@ from typing import Final
 
 from msgspec import Struct
 
-from dynakv.core.counts import LiveCounted
-from dynakv.core.fullness import Fullness
-from dynakv.core.gossip_messages import Probe, Probed, ProbedFor, ProbeFor, Question, Sync
-from dynakv.core.layout import Level
-from dynakv.core.layout_changes import LayoutChange
+from dynakv.core.gossip.messages import Probe, Probed, ProbedFor, ProbeFor, Question, Sync
 from dynakv.core.record import Record
+from dynakv.core.store.disk_space import Fullness
+from dynakv.core.store.operations import LiveCounted
+from dynakv.core.topology.changes import LayoutChange
+from dynakv.core.topology.layout import Level
 from dynakv.errors import Failure
 from dynakv.node.answer_room import AnswerRoom
 from dynakv.node.count_messages import CountKeys, KeysCounted

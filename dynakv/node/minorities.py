@@ -14,7 +14,7 @@ and then; none is made up. Not for groups that recover: they say themselves that
 """
 
 from dynakv import limits
-from dynakv.core.floors import holds
+from dynakv.core.gc_watermark import holds
 from dynakv.core.hlc import reading, wall_ms_of
 from dynakv.core.record import Record, covers
 from dynakv.node.context import Context, Differing

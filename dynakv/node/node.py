@@ -18,12 +18,12 @@ from functools import partial
 from random import Random
 from typing import assert_never
 
-from dynakv.core.fullness import Fullness
-from dynakv.core.gossip_messages import Probe, ProbeFor, Question, Sync
-from dynakv.core.keyspaces import AlterKeyspace, CreateKeyspace, DropKeyspace
-from dynakv.core.layout import Layout
-from dynakv.core.layout_changes import ChangeRing, RevertRing
-from dynakv.core.table import Remembered
+from dynakv.core.gossip.messages import Probe, ProbeFor, Question, Sync
+from dynakv.core.store.disk_space import Fullness
+from dynakv.core.store.operations import Remembered
+from dynakv.core.topology.changes import ChangeRing, RevertRing
+from dynakv.core.topology.keyspace_changes import AlterKeyspace, CreateKeyspace, DropKeyspace
+from dynakv.core.topology.layout import Layout
 from dynakv.errors import Failure
 from dynakv.node.antientropy import AntiEntropy
 from dynakv.node.changes import Changes

@@ -10,8 +10,8 @@ from functools import partial
 
 from msgspec import Struct
 
-from dynakv.core.layout import Level
 from dynakv.core.record import Record
+from dynakv.core.topology.layout import Level
 from dynakv.errors import Failure, Kind
 from dynakv.node.context import Context
 from dynakv.node.placement import Placement

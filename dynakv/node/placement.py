@@ -1,12 +1,12 @@
 """One keyspace of the layout in force, in the form that requests need.
 
 Nearly always all its groups have as many replicas and the same quorums. While a change of the ring
-is under way (`core/moves.py`) those on the move have others; `parts` then tells the keys of a
+is under way (`core/topology/transition.py`) those on the move have others; `parts` then tells the keys of a
 request apart by their quorums, and hands each kind a placement whose `quorums` are theirs.
 """
 
-from dynakv.core.layout import Keyspace, Mode, Move, NodeId, group_shift, tokens_of
-from dynakv.core.moves import Quorums, quorums
+from dynakv.core.topology.layout import Keyspace, Mode, Move, NodeId, group_shift, tokens_of
+from dynakv.core.topology.transition import Quorums, quorums
 
 
 class Placement:

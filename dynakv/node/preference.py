@@ -1,7 +1,7 @@
 """Whom of a group's replicas an operation asks first, and until when it is content with these."""
 
 from dynakv import limits
-from dynakv.core.layout import NodeId
+from dynakv.core.topology.layout import NodeId
 from dynakv.node.context import Context
 
 

@@ -13,9 +13,9 @@ from collections.abc import Callable
 from functools import partial
 from itertools import repeat
 
-from dynakv.core.floors import merge_under
-from dynakv.core.layout import NodeId
+from dynakv.core.gc_watermark import merge_under
 from dynakv.core.record import Record, intact, merge
+from dynakv.core.topology.layout import NodeId
 from dynakv.errors import Failure, Kind
 from dynakv.node.callers import nobody
 from dynakv.node.context import Context

@@ -13,8 +13,8 @@ from collections.abc import Callable
 from functools import partial
 from typing import Final
 
-from dynakv.core.layout import NodeId
 from dynakv.core.record import Record, merge
+from dynakv.core.topology.layout import NodeId
 from dynakv.errors import Failure, Kind
 from dynakv.node.callers import nobody
 from dynakv.node.context import Context

@@ -14,9 +14,9 @@ from functools import partial
 from typing import Final, cast
 
 from dynakv import limits
-from dynakv.core.commands import Command, Operation, Put, Result, blind
 from dynakv.core.hlc import reading
 from dynakv.core.record import Record
+from dynakv.core.statemachine.commands import Command, Operation, Put, Result, blind
 from dynakv.errors import Failure
 from dynakv.node.callers import Callers
 from dynakv.node.context import Context

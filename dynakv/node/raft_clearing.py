@@ -4,7 +4,7 @@ from collections.abc import Callable
 from functools import partial
 
 from dynakv.core.record import Record
-from dynakv.core.table import Dropped, DropRecords, Page, scan_to_drop
+from dynakv.core.store.operations import Dropped, DropRecords, Page, scan_to_drop
 from dynakv.node.context import Context
 from dynakv.node.hint_clearing import drop_damaged
 from dynakv.node.messages import STORE

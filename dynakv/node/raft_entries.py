@@ -8,14 +8,14 @@ from msgspec import DecodeError, msgpack
 from msgspec.structs import replace
 
 from dynakv import limits
-from dynakv.core.commands import Command, decode_all
-from dynakv.core.layout import NodeId
+from dynakv.core.raft.confchange import InvalidChange, apply_change, decode_change, members_of
 from dynakv.core.raft.log import Log
-from dynakv.core.raft.membership import InvalidChange, apply_change, decode_change, members_of
 from dynakv.core.raft.messages import Entry, EntryKind, HardState, MemberId, Membership
-from dynakv.core.raft.node import Ready
-from dynakv.core.raft_rows import GroupState, Replacement
-from dynakv.core.raft_write import GroupWrite
+from dynakv.core.raft.raw_node import Ready
+from dynakv.core.statemachine.commands import Command, decode_all
+from dynakv.core.statemachine.schema import GroupState, Replacement
+from dynakv.core.statemachine.write_batch import GroupWrite
+from dynakv.core.topology.layout import NodeId
 from dynakv.node.validate_batches import batches_bytes
 
 _replacement_of: Final = msgpack.Decoder(Replacement).decode

@@ -3,8 +3,8 @@
 from collections.abc import Callable
 from functools import partial
 
-from dynakv.core.commands import Command, Result
 from dynakv.core.record import Record
+from dynakv.core.statemachine.commands import Command, Result
 from dynakv.errors import Failure, Kind
 from dynakv.node.context import Context
 from dynakv.node.placement import Placement

@@ -14,9 +14,9 @@ layouts in mind can only undo each other's work. Else keyspaces that never moved
 """
 
 from dynakv import limits
-from dynakv.core.layout import NodeId, majority
-from dynakv.core.raft.membership import Change, ChangeKind, MemberChange, members_of
+from dynakv.core.raft.confchange import Change, ChangeKind, MemberChange, members_of
 from dynakv.core.raft.messages import MemberId
+from dynakv.core.topology.layout import NodeId, majority
 from dynakv.node.consensus import Consensus
 from dynakv.node.context import Context
 from dynakv.node.placement import Placement

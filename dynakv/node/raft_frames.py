@@ -3,9 +3,9 @@
 from collections.abc import Callable, Mapping
 
 from dynakv import limits
-from dynakv.core.layout import NodeId
 from dynakv.core.raft.member import Role
 from dynakv.core.raft.messages import Kind, MemberId, Message
+from dynakv.core.topology.layout import NodeId
 from dynakv.node.context import Context
 from dynakv.node.messages import Failed
 from dynakv.node.raft_group import Group, Where

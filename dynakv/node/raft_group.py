@@ -10,12 +10,10 @@ from collections.abc import Callable, Iterable
 from random import Random
 
 from dynakv import limits
-from dynakv.core.commands import Command, Result, encode_all
-from dynakv.core.layout import NodeId
+from dynakv.core.raft.confchange import decode_change
 from dynakv.core.raft.config import Config
 from dynakv.core.raft.log import payload_bytes
 from dynakv.core.raft.member import Role
-from dynakv.core.raft.membership import decode_change
 from dynakv.core.raft.messages import (
     EARLY_KINDS,
     NOBODY,
@@ -28,9 +26,11 @@ from dynakv.core.raft.messages import (
     Refusal,
     Snapshot,
 )
-from dynakv.core.raft.node import RaftNode, Ready, Remembered
-from dynakv.core.raft_rows import GroupState, Replacement
-from dynakv.core.raft_write import GroupWrite, GroupWritten, rest_of
+from dynakv.core.raft.raw_node import RaftNode, Ready, Remembered
+from dynakv.core.statemachine.commands import Command, Result, encode_all
+from dynakv.core.statemachine.schema import GroupState, Replacement
+from dynakv.core.statemachine.write_batch import GroupWrite, GroupWritten, rest_of
+from dynakv.core.topology.layout import NodeId
 from dynakv.node.raft_entries import chunks, nodes_of, stamped, trimmed, write_of
 from dynakv.node.raft_messages import Verdict, Vouch
 from dynakv.node.raft_offers import Offer

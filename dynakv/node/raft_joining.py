@@ -17,16 +17,16 @@ from functools import partial
 from msgspec import Struct
 
 from dynakv import limits
-from dynakv.core.layout import NodeId
-from dynakv.core.raft.membership import Change, ChangeKind, MemberChange, members_of
+from dynakv.core.raft.confchange import Change, ChangeKind, MemberChange, members_of
 from dynakv.core.raft.messages import MemberId
-from dynakv.core.raft_rows import (
+from dynakv.core.statemachine.schema import (
     Replacement,
     blank_state,
     hidden_keyspaces,
     state_keyspace,
 )
-from dynakv.core.raft_write import GroupWrite, RaftWrite
+from dynakv.core.statemachine.write_batch import GroupWrite, RaftWrite
+from dynakv.core.topology.layout import NodeId
 from dynakv.node.consensus import Consensus
 from dynakv.node.context import Context
 from dynakv.node.messages import STORE, PeerReply

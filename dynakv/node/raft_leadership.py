@@ -9,10 +9,10 @@ no turn, and keeps nothing.
 from collections.abc import Callable, Mapping
 
 from dynakv import limits
-from dynakv.core.layout import NodeId
+from dynakv.core.gossip.suspicion import State
 from dynakv.core.raft.member import Role
 from dynakv.core.raft.messages import NOBODY, MemberId
-from dynakv.core.suspicion import State
+from dynakv.core.topology.layout import NodeId
 from dynakv.node.context import Context
 from dynakv.node.raft_group import Group, Where
 from dynakv.node.raft_room import disk_of

@@ -7,7 +7,7 @@ but another member that has applied at least as much, durably, and does not list
 used again, so who was a member and is none at a later index was removed. One such member is enough,
 even if its directory was set back: up to an index all have applied the same, and one that was set
 back to before this member came has not applied as much. Then its rows of the group are removed, and
-only then may the group come back (`core/moves.py` waits for that).
+only then may the group come back (`core/topology/transition.py` waits for that).
 
 Whoever was away while the others were replaced by members under new ids learns of these as well.
 
@@ -19,13 +19,18 @@ group asks now and then, a few at a time.
 from functools import partial
 
 from dynakv import limits
-from dynakv.core import facts
-from dynakv.core.layout import NodeId
-from dynakv.core.raft.membership import members_of
+from dynakv.core.raft.confchange import members_of
 from dynakv.core.raft.messages import MemberId
-from dynakv.core.raft_rows import Replacement, blank_state, hidden_keyspaces, state_keyspace
-from dynakv.core.raft_write import GroupWrite, RaftWrite
-from dynakv.core.table import Remember
+from dynakv.core.statemachine.schema import (
+    Replacement,
+    blank_state,
+    hidden_keyspaces,
+    state_keyspace,
+)
+from dynakv.core.statemachine.write_batch import GroupWrite, RaftWrite
+from dynakv.core.store import metadata
+from dynakv.core.store.operations import Remember
+from dynakv.core.topology.layout import NodeId
 from dynakv.node.consensus import Consensus
 from dynakv.node.context import Context
 from dynakv.node.messages import STORE
@@ -46,7 +51,7 @@ class RaftLeaving:
         self._joining = joining
         self.left: dict[Where, None] = {
             (keyspace, group): None
-            for keyspace, group, _ in facts.about_groups(ctx.remembered.facts, facts.LEFT)
+            for keyspace, group, _ in metadata.about_groups(ctx.remembered.facts, metadata.LEFT)
             if keyspace in ctx.by_id and ctx.by_id[keyspace].raft
         }
         self._emptying: dict[Where, None] = {}
@@ -182,7 +187,7 @@ class RaftLeaving:
             if where in _groups_of(ctx):  # it came back meanwhile
                 self._consensus.loading.load(ctx.by_id[where[0]], [where[1]])
 
-        ctx.ask(STORE, Remember({facts.group_name(facts.LEFT, *where): None}), 0, forgotten)
+        ctx.ask(STORE, Remember({metadata.group_name(metadata.LEFT, *where): None}), 0, forgotten)
 
 
 def _is_out(group: Group) -> bool:

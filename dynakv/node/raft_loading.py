@@ -3,7 +3,7 @@
 A group takes part only once it is loaded; what others say to it meanwhile counts as lost. A group
 without a state row begins: behind a first entry that all its members take for granted, with the
 membership that the layout names. That is so only as long as no group of the keyspace has moved
-(`core/moves.py`); from then on a node without a state row joins those who are there.
+(`core/topology/transition.py`); from then on a node without a state row joins those who are there.
 
 A member whose state or log is damaged, or of another incarnation of the data directory, does not
 know any more what it has voted or acknowledged, and takes part in nothing. Nor does one without a
@@ -16,10 +16,10 @@ from functools import partial
 from xxhash import xxh3_64_intdigest
 
 from dynakv import limits
-from dynakv.core.layout import NodeId
 from dynakv.core.raft.config import Config
 from dynakv.core.raft.messages import Entry, MemberId, Membership
-from dynakv.core.raft_rows import (
+from dynakv.core.record import Record
+from dynakv.core.statemachine.schema import (
     STATE_KEY,
     GroupState,
     blank_state,
@@ -29,8 +29,8 @@ from dynakv.core.raft_rows import (
     state_keyspace,
     state_of,
 )
-from dynakv.core.record import Record
-from dynakv.core.table import Page, ReadRecords, Row, Rows, ScanRecords
+from dynakv.core.store.operations import Page, ReadRecords, Row, Rows, ScanRecords
+from dynakv.core.topology.layout import NodeId
 from dynakv.node.context import Context
 from dynakv.node.messages import STORE
 from dynakv.node.placement import Placement

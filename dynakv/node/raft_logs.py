@@ -9,7 +9,7 @@ from collections.abc import Mapping, Sequence
 
 from dynakv import limits
 from dynakv.core.raft.member import Role
-from dynakv.core.raft.progress import Flow
+from dynakv.core.raft.tracker import Flow
 from dynakv.node.context import Context
 from dynakv.node.raft_group import Group, Where
 

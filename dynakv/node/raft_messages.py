@@ -7,7 +7,7 @@
 
 The plain messages Put, Get, Expire and List serve Raft keyspaces as well; Execute is for what only
 such a keyspace offers: conditions, appends, increments, batches that happen as a whole, and request
-ids that make retries exactly once. Operations and their results are those of `core/commands.py`.
+ids that make retries exactly once. Operations and their results are those of `core/statemachine/commands.py`.
 
 A peer's ask ends in exactly one reply, at once for RaftStep: the answers of Raft are messages of
 their own. A Forward is answered when the last of its commands is decided.
@@ -19,10 +19,10 @@ from typing import Final
 from msgspec import Struct
 
 from dynakv import limits
-from dynakv.core.commands import Command, Operation, Result
 from dynakv.core.raft.messages import MemberId, Message
-from dynakv.core.raft_rows import Replacement
 from dynakv.core.record import Record
+from dynakv.core.statemachine.commands import Command, Operation, Result
+from dynakv.core.statemachine.schema import Replacement
 from dynakv.errors import Failure, Kind
 
 # What a door says where a result is `core.commands.Forgotten`.

@@ -15,9 +15,8 @@ from sortedcontainers import SortedSet
 
 from dynakv import limits
 from dynakv.core.raft.messages import MemberId
-from dynakv.core.record import Record
-from dynakv.core.row import Damaged, Row, first_rows
-from dynakv.core.table import Page
+from dynakv.core.record import Damaged, Record, Row, first_rows
+from dynakv.core.store.operations import Page
 from dynakv.node.messages import PeerReply
 from dynakv.node.raft_messages import SnapshotPage
 

@@ -13,9 +13,9 @@ from collections.abc import Callable, Mapping
 from functools import partial
 
 from dynakv import limits
-from dynakv.core.facts import RAFT_PEER
 from dynakv.core.raft.messages import Kind, Message
-from dynakv.core.table import Remember
+from dynakv.core.store.metadata import RAFT_PEER
+from dynakv.core.store.operations import Remember
 from dynakv.node.context import Context
 from dynakv.node.messages import STORE
 from dynakv.node.raft_group import Group

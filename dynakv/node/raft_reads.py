@@ -1,7 +1,7 @@
 """Reads of Raft groups from the own disk, once the group has said that they may be served.
 
 A linearizable read waits until the leader knows that it still leads and that what was committed
-before is applied (`core/raft/readindex.py`); then any row that STORE shows will do. The reads of a
+before is applied (`core/raft/read_index.py`); then any row that STORE shows will do. The reads of a
 turn are one round of heartbeats and one ask of STORE.
 
 Group time alone decides expiry. A key whose deadline has passed by the clock but not by group time
@@ -21,11 +21,11 @@ from functools import partial
 from msgspec import Struct
 
 from dynakv import limits
-from dynakv.core.cache import MISS
 from dynakv.core.hlc import reading, wall_ms_of
-from dynakv.core.raft_rows import GroupState, data_keyspace
 from dynakv.core.record import Record, expired
-from dynakv.core.table import Page, ReadRecords, Row, Rows, ScanRecords
+from dynakv.core.statemachine.schema import GroupState, data_keyspace
+from dynakv.core.store.cache import MISS
+from dynakv.core.store.operations import Page, ReadRecords, Row, Rows, ScanRecords
 from dynakv.node.consensus import Consensus
 from dynakv.node.context import Context
 from dynakv.node.messages import STORE

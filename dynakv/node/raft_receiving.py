@@ -1,7 +1,7 @@
 """Fetches the snapshots that leaders offer, beside what is there, and lets the core take them.
 
 The offer is held back from the core until every page lies in the next generation of rows
-(`core/raft_rows.py`); the core's Ready then makes that generation the group's state in one
+(`core/statemachine/schema.py`); the core's Ready then makes that generation the group's state in one
 transaction. Whatever happens before leaves the member as it was, with all that it has acknowledged.
 Pages of no use are removed at once, those that a crash left behind when the group is loaded.
 """
@@ -13,9 +13,9 @@ from msgspec import Struct
 
 from dynakv import limits
 from dynakv.core.raft.messages import Message, Snapshot
-from dynakv.core.raft_rows import data_keyspace, session_keyspace, session_row
 from dynakv.core.record import intact
-from dynakv.core.table import MergeRecords, RemoveRows
+from dynakv.core.statemachine.schema import data_keyspace, session_keyspace, session_row
+from dynakv.core.store.operations import MergeRecords, RemoveRows
 from dynakv.node.consensus import Consensus
 from dynakv.node.context import Context
 from dynakv.node.messages import STORE

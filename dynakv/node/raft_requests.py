@@ -6,9 +6,9 @@ from typing import Final
 from msgspec.structs import replace
 
 from dynakv import limits
-from dynakv.core import commands
-from dynakv.core.commands import Delete, Done, Operation, Result, only_delete
 from dynakv.core.record import with_value
+from dynakv.core.statemachine import commands
+from dynakv.core.statemachine.commands import Delete, Done, Operation, Result, only_delete
 from dynakv.errors import Failure, Kind
 from dynakv.node.context import Context
 from dynakv.node.count_messages import CountKeys, KeysCounted

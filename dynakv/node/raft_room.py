@@ -11,10 +11,10 @@ from functools import partial
 
 from msgspec import structs
 
-from dynakv.core.commands import Command, Result, only_delete
-from dynakv.core.fullness import Fullness
-from dynakv.core.layout import NodeId
 from dynakv.core.raft.messages import Message
+from dynakv.core.statemachine.commands import Command, Result, only_delete
+from dynakv.core.store.disk_space import Fullness
+from dynakv.core.topology.layout import NodeId
 from dynakv.node.context import Context
 from dynakv.node.raft_group import Group
 from dynakv.node.raft_messages import Verdict

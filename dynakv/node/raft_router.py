@@ -2,7 +2,7 @@
 
 An errand is tried at whoever seems to lead. Where nobody does, or the attempt ended without a
 decision, it waits for a leader and is tried again: commands carry request ids, so another attempt
-never does a thing twice (`core/state_machine.py`). A leader elsewhere that is too busy is asked
+never does a thing twice (`core/statemachine/apply.py`). A leader elsewhere that is too busy is asked
 less and less often, since each attempt carries the whole payload. At its deadline an errand fails:
 with an unknown outcome where some attempt may have put it into a log, else with the word that
 nothing was done.
@@ -13,7 +13,7 @@ from functools import partial
 
 from dynakv import limits
 from dynakv.core.hlc import wall_ms_of
-from dynakv.core.layout import NodeId
+from dynakv.core.topology.layout import NodeId
 from dynakv.node.consensus import Consensus
 from dynakv.node.context import Context
 from dynakv.node.messages import NOTHING_DONE, Failed

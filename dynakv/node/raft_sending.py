@@ -12,8 +12,8 @@ from collections.abc import Callable
 from functools import partial
 
 from dynakv.core.raft.messages import MemberId
-from dynakv.core.raft_rows import data_keyspace, session_keyspace
-from dynakv.core.table import Page, ScanRecords
+from dynakv.core.statemachine.schema import data_keyspace, session_keyspace
+from dynakv.core.store.operations import Page, ScanRecords
 from dynakv.node.consensus import Consensus
 from dynakv.node.context import Context
 from dynakv.node.messages import STORE, PeerReply

@@ -4,10 +4,9 @@ from collections.abc import Callable
 from functools import partial
 
 from dynakv import limits
-from dynakv.core.commands import Command, Result
-from dynakv.core.held_results import HeldResults
 from dynakv.core.record import Record
-from dynakv.core.sessions import shown_bytes
+from dynakv.core.statemachine.commands import Command, Result
+from dynakv.core.statemachine.sessions import HeldResults, shown_bytes
 from dynakv.node.consensus import Consensus
 from dynakv.node.context import Context
 from dynakv.node.messages import Failed, PeerReply, Reason

@@ -5,9 +5,9 @@ from typing import Final
 import msgspec
 from msgspec.structs import replace
 
-from dynakv.core.commands import Time
 from dynakv.core.raft.messages import Snapshot
-from dynakv.core.raft_rows import GroupState, Replacement
+from dynakv.core.statemachine.commands import Time
+from dynakv.core.statemachine.schema import GroupState, Replacement
 
 _encode: Final = msgspec.msgpack.Encoder().encode
 _Data = tuple[Time, tuple[Replacement, ...]]  # group time, members that replaced others

@@ -14,11 +14,11 @@ from functools import partial
 import msgspec
 
 from dynakv import limits
-from dynakv.core import sessions
 from dynakv.core.hlc import reading, wall_ms_of
-from dynakv.core.raft_rows import data_keyspace, session_keyspace
 from dynakv.core.record import Record, expired
-from dynakv.core.table import DropRecords, Page, Row, ScanRecords
+from dynakv.core.statemachine import sessions
+from dynakv.core.statemachine.schema import data_keyspace, session_keyspace
+from dynakv.core.store.operations import DropRecords, Page, Row, ScanRecords
 from dynakv.node.consensus import Consensus
 from dynakv.node.context import Context
 from dynakv.node.messages import STORE

@@ -10,7 +10,7 @@ from collections.abc import Callable
 from functools import partial
 
 from dynakv import limits
-from dynakv.core.table import DAMAGED, Page, Row, ScanRecords
+from dynakv.core.store.operations import DAMAGED, Page, Row, ScanRecords
 from dynakv.node.context import Context
 from dynakv.node.messages import STORE
 from dynakv.node.tasks import Kind, Task

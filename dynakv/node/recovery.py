@@ -7,7 +7,7 @@ is saved to it, but answers no read, list, comparison or fence: its coordinators
 
 It recovers by merging max(rq, n - wq + 1) other replicas completely. Of the wq that confirmed a
 write at least wq - 1 are others, so at most n - wq others lack it: one of those merged has it. What
-it holds and a peer has forgotten under its floor is void and dropped (`core/floors.py`); that is
+it holds and a peer has forgotten under its floor is void and dropped (`core/gc_watermark.py`); that is
 what `node/session.py` does for such a group. Those who are on their way to the group come last:
 what they lack is no sign of anything, and what is void here they might take for good.
 
@@ -24,9 +24,9 @@ from collections.abc import Container
 from functools import partial
 
 from dynakv import limits
-from dynakv.core import facts
-from dynakv.core.layout import NodeId
-from dynakv.core.table import Remember
+from dynakv.core.store import metadata
+from dynakv.core.store.operations import Remember
+from dynakv.core.topology.layout import NodeId
 from dynakv.node.antientropy import AntiEntropy
 from dynakv.node.context import Context
 from dynakv.node.messages import STORE
@@ -166,7 +166,7 @@ def _enough(merged: Container[NodeId], placement: Placement, group: int) -> bool
 
 
 def _name(where: _Where) -> str:
-    return facts.group_name(facts.RECOVERING, *where)
+    return metadata.group_name(metadata.RECOVERING, *where)
 
 
 def _kept(_: object) -> None:

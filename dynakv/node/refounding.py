@@ -20,8 +20,8 @@ started anew, with an empty directory.
 
 from functools import partial
 
-from dynakv.core import meta
-from dynakv.core.layout import Keyspace, KeyspaceId, NodeId, majority
+from dynakv.core.topology import meta_group
+from dynakv.core.topology.layout import Keyspace, KeyspaceId, NodeId, majority
 from dynakv.node.context import Context
 from dynakv.node.layout_messages import MovesTold, TellMoves
 from dynakv.node.layouts import Layouts
@@ -94,7 +94,7 @@ class Refounding:
             if sum(node not in gone for node in members) >= majority(len(members)):
                 return
         if self._is_due(group) and not self._layouts.keeping:
-            layout = meta.refounded(ctx.layout, KeyspaceId(1 + ctx.random.getrandbits(63)))
+            layout = meta_group.refounded(ctx.layout, KeyspaceId(1 + ctx.random.getrandbits(63)))
             ctx.note("meta_group_made_anew", epoch=layout.epoch, forgot=", ".join(gone))
             self._layouts.keep(layout, _nothing)
 

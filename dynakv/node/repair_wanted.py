@@ -9,7 +9,7 @@ of which it is no replica, since it coordinates writes of every group. It cannot
 itself; the group's own replicas do in their next round.
 """
 
-from dynakv.core.layout import NodeId
+from dynakv.core.topology.layout import NodeId
 
 
 class RepairWanted:

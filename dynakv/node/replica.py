@@ -11,9 +11,9 @@ from typing import cast
 from msgspec.structs import replace
 
 from dynakv import limits
-from dynakv.core.cache import MISS, RecordCache
 from dynakv.core.record import Record, expired, intact
-from dynakv.core.table import (
+from dynakv.core.store.cache import MISS, RecordCache
+from dynakv.core.store.operations import (
     DAMAGED,
     Damaged,
     MergeRecords,
@@ -309,7 +309,7 @@ def placement_for(
 ) -> Placement | None:
     """Return the keyspace that an ask is about; None: refused, and the asker was told why.
 
-    Asks of the epoch before may be served (`core/moves.py`), and so may those of one that this node
+    Asks of the epoch before may be served (`core/topology/transition.py`), and so may those of one that this node
     has not heard of yet; not where it must be `exact`. What a coming layout refuses is refused from
     the moment at which it is on its way to the disk: once it is in force, all that was taken under
     older ones is on disk and in the trees, where new replicas look for it.

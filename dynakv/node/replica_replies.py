@@ -7,7 +7,7 @@ from msgspec.structs import replace
 
 from dynakv import limits
 from dynakv.core.record import Record, digest_of
-from dynakv.core.table import Damaged, Merged, MergeRecords
+from dynakv.core.store.operations import Damaged, Merged, MergeRecords
 from dynakv.node.messages import Listed, Loaded, Outcome, Saved
 
 

@@ -1,7 +1,7 @@
 """Request ids of a node's own: for commands whose client gave none, so that retries run once.
 
 A state machine remembers the outcomes of a client's requests from the lowest one that is not
-settled on, up to a bound (`core/state_machine.py`); an id below what is remembered would not be run
+settled on, up to a bound (`core/statemachine/apply.py`); an id below what is remembered would not be run
 any more. So ids come in lanes, each a client of its own: a lane gives out no id that is further
 above its oldest open one than half of that bound. One slow command holds up its lane only.
 """

@@ -12,8 +12,8 @@ from collections.abc import Callable
 from functools import partial
 
 from dynakv import limits
-from dynakv.core.hashtree import LEAVES
-from dynakv.core.layout import NodeId
+from dynakv.core.store.merkle import LEAVES
+from dynakv.core.topology.layout import NodeId
 from dynakv.node.antientropy import AntiEntropy
 from dynakv.node.compare import unlike
 from dynakv.node.context import Context

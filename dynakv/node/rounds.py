@@ -12,7 +12,7 @@ from functools import partial
 from msgspec import Struct
 
 from dynakv import limits
-from dynakv.core.layout import NodeId
+from dynakv.core.topology.layout import NodeId
 from dynakv.node.antientropy import AntiEntropy
 from dynakv.node.context import Context
 from dynakv.node.repair_messages import Compare

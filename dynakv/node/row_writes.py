@@ -14,8 +14,8 @@ from collections import deque
 from collections.abc import Callable
 from functools import partial
 
-from dynakv.core import facts
-from dynakv.core.table import DropRecords, MergeRecords, Remember
+from dynakv.core.store import metadata
+from dynakv.core.store.operations import DropRecords, MergeRecords, Remember
 
 Change = MergeRecords | DropRecords
 Then = Callable[[object], Change | None]  # gets the reply to a change, and returns what it left
@@ -93,7 +93,7 @@ class RowWrites:
         gone = [group for group in dict.fromkeys(groups) if marked and group in marked]
         if marked and gone:
             marked.difference_update(gone)
-            names = [facts.group_name(facts.CLEAN, keyspace, group) for group in gone]
+            names = [metadata.group_name(metadata.CLEAN, keyspace, group) for group in gone]
             self._ask(Remember(dict.fromkeys(names)), _ignore, 0)
 
     def drop(self, keyspace: int) -> None:

@@ -4,7 +4,7 @@ One scan ask per node serves all its groups. Each reply covers the keys up to it
 of the client ends at the smallest `next` of any reply: beyond it some replica was not heard.
 Tombstones and expired records take part in the merge and are left out of the answer. Copies that
 turn out stale are repaired afterwards; what is void under the floor of another answer is left out
-(`core/floors.py`). Not a snapshot, and a list alone does not promise that a key
+(`core/gc_watermark.py`). Not a snapshot, and a list alone does not promise that a key
 it showed is on a quorum: that is what a get is for.
 """
 
@@ -13,9 +13,9 @@ from functools import partial
 from itertools import islice, repeat
 
 from dynakv import limits
-from dynakv.core.floors import merge_under
-from dynakv.core.layout import NodeId
+from dynakv.core.gc_watermark import merge_under
 from dynakv.core.record import Record, covers, intact, live
+from dynakv.core.topology.layout import NodeId
 from dynakv.errors import Failure, Kind
 from dynakv.node.context import Context
 from dynakv.node.damage import told

@@ -18,10 +18,10 @@ outstanding at any time. Pages are bounded in rows, replies in bytes, and a paus
 
 from collections.abc import Callable
 
-from dynakv.core.floors import holds
-from dynakv.core.layout import NodeId
+from dynakv.core.gc_watermark import holds
 from dynakv.core.record import Record, above, covers, droppable, intact
-from dynakv.core.table import Page
+from dynakv.core.store.operations import Page
+from dynakv.core.topology.layout import NodeId
 from dynakv.node.compare import in_leaves, leaf_scan, unlike
 from dynakv.node.context import Context, Differing
 from dynakv.node.dropping import drop, without_garbage

@@ -1,6 +1,6 @@
 """Groups on the move: their new replicas merge the others, and say when they have.
 
-`core/moves.py` says who has to be settled before a group takes its next step. A replica is settled
+`core/topology/transition.py` says who has to be settled before a group takes its next step. A replica is settled
 when, itself included, a majority of the group is merged, or all of it where others were lost for
 good: it made itself equal with so many others (`node/session.py`) since the group has these
 replicas, and since all of them refuse whoever knows only the former ones. The latter is so when the
@@ -19,8 +19,8 @@ from collections.abc import Iterable
 from functools import partial
 
 from dynakv import limits
-from dynakv.core.layout import Move, NodeId, majority
-from dynakv.core.moves import to_settle
+from dynakv.core.topology.layout import Move, NodeId, majority
+from dynakv.core.topology.transition import to_settle
 from dynakv.node.antientropy import AntiEntropy
 from dynakv.node.context import Context
 from dynakv.node.synced import Ending, Synced

@@ -10,7 +10,7 @@ from typing import Final
 
 from dynakv import limits
 from dynakv.core.hlc import wall_ms_of
-from dynakv.core.table import CeilingRaised, RaiseCeiling
+from dynakv.core.store.operations import CeilingRaised, RaiseCeiling
 from dynakv.errors import Failure, Kind
 from dynakv.node.context import Context
 from dynakv.node.messages import STORE

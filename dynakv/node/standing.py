@@ -1,8 +1,8 @@
-"""Under which floors a replica shows what it holds, and what it does not (`core/floors.py`).
+"""Under which floors a replica shows what it holds, and what it does not (`core/gc_watermark.py`).
 
 That is the floor of the group, but for groups on the move. Who is on its way to a group may hold
 what was deleted long ago, and lacks what was not copied yet: it stands under no floor. Where the
-replicas that are left of a group merge what they hold (`core/loss.py`), each may lack what another
+replicas that are left of a group merge what they hold (`core/topology/unsafe_recovery.py`), each may lack what another
 one has, and only what is absent stands under none.
 """
 

@@ -9,14 +9,14 @@ the keyspace they are for, and so do the rows of Raft groups.
 from collections.abc import Sequence
 
 from dynakv import limits
-from dynakv.core import facts, table
-from dynakv.core.raft_rows import hidden_keyspaces
+from dynakv.core.statemachine.schema import hidden_keyspaces
+from dynakv.core.store import metadata, operations
 from dynakv.node.context import Context
 from dynakv.node.hint_shelf import hidden_keyspace
 from dynakv.node.messages import STORE
 from dynakv.node.tasks import Kind, Task
 
-_KINDS = (facts.CLEAN, facts.CUT, facts.RECOVERING, facts.LEFT)  # of facts about groups
+_KINDS = (metadata.CLEAN, metadata.CUT, metadata.RECOVERING, metadata.LEFT)  # of facts about groups
 
 
 class Sweeper:
@@ -30,7 +30,7 @@ class Sweeper:
         self._task: Task | None = None  # for operators; None: nothing was found yet
         ctx.at(ctx.now.mono_ms, self._begin)
         for kind in _KINDS:
-            known = facts.about_groups(ctx.remembered.facts, kind)
+            known = metadata.about_groups(ctx.remembered.facts, kind)
             self._forget([(kind, k, group) for k, group, _ in known if k not in ctx.by_id])
 
     def clear(self, keyspace: int, groups: int) -> None:
@@ -42,8 +42,8 @@ class Sweeper:
     def _forget(self, gone: Sequence[tuple[str, int, int]]) -> None:
         most = limits.TRANSACTION_ROWS_MAX
         for start in range(0, len(gone), most):
-            names = [facts.group_name(*which) for which in gone[start : start + most]]
-            self._ctx.ask(STORE, table.Remember(dict.fromkeys(names)), 0, _ignored)
+            names = [metadata.group_name(*which) for which in gone[start : start + most]]
+            self._ctx.ask(STORE, operations.Remember(dict.fromkeys(names)), 0, _ignored)
 
     def _begin(self) -> None:
         """Look for rows of keyspaces that the layout in force does not have."""
@@ -54,10 +54,10 @@ class Sweeper:
         self._again = False
         # Writes that were taken before the drop may still wait for the disk. It does what it is
         # told in order: when this empty removal is done, so are they, and the search sees them.
-        self._ctx.ask(STORE, table.RemoveRows(0, [], []), 0, lambda _: self._find())
+        self._ctx.ask(STORE, operations.RemoveRows(0, [], []), 0, lambda _: self._find())
 
     def _find(self) -> None:
-        request = table.FindStrays(self._kept(), limits.SWEEP_ROWS_MAX)
+        request = operations.FindStrays(self._kept(), limits.SWEEP_ROWS_MAX)
         self._ctx.ask(STORE, request, 0, self._found)
 
     def _kept(self) -> list[int]:
@@ -68,7 +68,7 @@ class Sweeper:
         return [*ctx.by_id, *hints, *groups]
 
     def _found(self, reply: object) -> None:
-        assert isinstance(reply, table.Strays)
+        assert isinstance(reply, operations.Strays)
         ctx = self._ctx
         if reply.keyspace in self._kept():  # made while the disk looked
             self._find()
@@ -79,7 +79,7 @@ class Sweeper:
             self._task = task = task or ctx.tasks.begin(Kind.SWEEP, about, 0, now_ms)
             task.done += len(reply.keys)
             task.total = task.done
-            step = table.RemoveRows(reply.keyspace, reply.groups, reply.keys)
+            step = operations.RemoveRows(reply.keyspace, reply.groups, reply.keys)
             pause_ms = limits.SWEEP_PAUSE_MS
             ctx.ask(STORE, step, 0, lambda _: ctx.at(ctx.now.mono_ms + pause_ms, self._find))
             return

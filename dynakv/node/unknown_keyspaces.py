@@ -10,7 +10,7 @@ from collections.abc import Callable
 from functools import partial
 
 from dynakv import limits
-from dynakv.core.layout import NodeId
+from dynakv.core.topology.layout import NodeId
 from dynakv.errors import Failure, Kind
 from dynakv.node.context import Context
 from dynakv.node.layout_messages import MovesTold, TellMoves

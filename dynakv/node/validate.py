@@ -4,7 +4,7 @@ Each refusal names the field, the value and the limit. Returns a value, raises n
 """
 
 from dynakv import limits
-from dynakv.core.layout import Mode
+from dynakv.core.topology.layout import Mode
 from dynakv.errors import Failure, Kind
 from dynakv.node.context import Context
 from dynakv.node.count_messages import CountKeys

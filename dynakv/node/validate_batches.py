@@ -3,7 +3,8 @@
 from collections.abc import Iterable
 
 from dynakv import limits
-from dynakv.core.commands import (
+from dynakv.core.statemachine.apply import INT64_MAX, INT64_MIN
+from dynakv.core.statemachine.commands import (
     KEEP_EXPIRY,
     Append,
     Delete,
@@ -15,7 +16,6 @@ from dynakv.core.commands import (
     Put,
     Read,
 )
-from dynakv.core.state_machine import INT64_MAX, INT64_MIN
 from dynakv.node.context import Context
 from dynakv.node.placement import Placement
 from dynakv.node.raft_messages import Execute

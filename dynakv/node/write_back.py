@@ -9,9 +9,9 @@ from bisect import bisect_left
 from collections.abc import Callable
 from functools import partial
 
-from dynakv.core.floors import holds
-from dynakv.core.layout import NodeId
+from dynakv.core.gc_watermark import holds
 from dynakv.core.record import Record, with_value
+from dynakv.core.topology.layout import NodeId
 from dynakv.node.context import Context
 from dynakv.node.messages import Failed, Outcome, Save, Saved
 from dynakv.node.placement import Placement
@@ -133,7 +133,7 @@ class WriteBack:
         enough: list[int] = []
         for i in entries:
             record = findings.best[i]
-            if record is None:  # what differed is void (`core/floors.py`)
+            if record is None:  # what differed is void (`core/gc_watermark.py`)
                 if not findings.settled[i]:
                     enough.append(i)
                 continue

@@ -14,7 +14,7 @@ from collections.abc import Iterable
 from typing import Final
 
 from dynakv import limits
-from dynakv.core.table import Operation, RaiseCeiling, Reply, bytes_in, rows_in
+from dynakv.core.store.operations import Operation, RaiseCeiling, Reply, bytes_in, rows_in
 from dynakv.node.messages import Failed, Reason
 
 _ROW_BYTES: Final = 500  # of a record in memory, beside its key and value

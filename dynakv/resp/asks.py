@@ -10,8 +10,8 @@ from functools import partial
 from typing import Final, Generic, TypeVar, cast
 
 from dynakv import limits
-from dynakv.core.commands import Forgotten, Operation
 from dynakv.core.record import Record
+from dynakv.core.statemachine.commands import Forgotten, Operation
 from dynakv.errors import Failure, Kind
 from dynakv.node.count_messages import CountKeys, KeysCounted
 from dynakv.node.messages import (

@@ -12,8 +12,8 @@ from typing import Final
 from msgspec import Struct
 
 from dynakv import limits
-from dynakv.core.commands import Forgotten, Operation, Result
-from dynakv.core.layout import Level
+from dynakv.core.statemachine.commands import Forgotten, Operation, Result
+from dynakv.core.topology.layout import Level
 from dynakv.errors import Failure, Kind
 from dynakv.node.messages import ClientMessage, ClientReply, Found, Get, Put, Refused, Stored
 from dynakv.node.raft_messages import FORGOTTEN, Execute, Executed

@@ -4,7 +4,7 @@ from collections.abc import Callable
 from typing import Final
 
 from dynakv import limits
-from dynakv.core.layout import Level
+from dynakv.core.topology.layout import Level
 from dynakv.resp import replies, transactions
 from dynakv.resp.columns import Scope, Slot
 from dynakv.resp.command import Command, Kind, Local, Support, wrong_arity

@@ -9,7 +9,7 @@ from random import Random
 
 from dynakv import limits
 from dynakv.core.address import joined, parsed
-from dynakv.core.layout import DEFAULT_KEYSPACE, Level
+from dynakv.core.topology.layout import DEFAULT_KEYSPACE, Level
 from dynakv.errors import UsageError
 from dynakv.resp import catalog
 from dynakv.resp.columns import Scope

@@ -10,10 +10,10 @@ from functools import partial
 from typing import Final
 
 from dynakv import limits
-from dynakv.core.commands import Delete, IfStamp
 from dynakv.core.hlc import reading, wall_ms_of
-from dynakv.core.layout import Level
 from dynakv.core.record import Record
+from dynakv.core.statemachine.commands import Delete, IfStamp
+from dynakv.core.topology.layout import Level
 from dynakv.errors import Failure
 from dynakv.errors import Kind as Failed
 from dynakv.node.messages import List, Listed, Put

@@ -4,7 +4,7 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 from typing import Final
 
-from dynakv.core.layout import Layout, Mode, group_shift, token_of
+from dynakv.core.topology.layout import Layout, Mode, group_shift, token_of
 from dynakv.resp.replies import CommandError
 from dynakv.rpc.ports import Inbox
 

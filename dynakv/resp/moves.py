@@ -10,7 +10,8 @@ from typing import Final
 from msgspec.structs import replace
 
 from dynakv import limits
-from dynakv.core.commands import (
+from dynakv.core.record import Record
+from dynakv.core.statemachine.commands import (
     Delete,
     Done,
     IfAbsent,
@@ -21,7 +22,6 @@ from dynakv.core.commands import (
     Unmet,
     unchanged,
 )
-from dynakv.core.record import Record
 from dynakv.errors import Failure
 from dynakv.node.raft_messages import Execute
 from dynakv.resp import asks, expiry, plans, replies

@@ -7,7 +7,8 @@ plans become one batch (`transactions.py`). Its reply is made of the results of 
 from collections.abc import Callable, Sequence
 from typing import Final, NamedTuple
 
-from dynakv.core.commands import (
+from dynakv.core.record import Record
+from dynakv.core.statemachine.commands import (
     KEEP_EXPIRY,
     Append,
     Delete,
@@ -25,7 +26,6 @@ from dynakv.core.commands import (
     When,
     Wrong,
 )
-from dynakv.core.record import Record
 from dynakv.errors import Failure
 from dynakv.resp import arguments, asks, expiry, replies
 from dynakv.resp.arguments import check_key, check_value

@@ -14,7 +14,7 @@ from hashlib import sha1
 from typing import Final
 
 from dynakv import limits
-from dynakv.core.commands import (
+from dynakv.core.statemachine.commands import (
     Delete,
     Done,
     Expire,

@@ -13,7 +13,7 @@ from collections.abc import Sequence
 from typing import Final
 
 from dynakv import limits
-from dynakv.core.commands import (
+from dynakv.core.statemachine.commands import (
     Condition,
     Done,
     IfAbsent,

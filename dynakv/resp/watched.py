@@ -2,8 +2,8 @@
 
 from collections.abc import Sequence
 
-from dynakv.core.commands import Condition, IfAbsent, IfStamp
 from dynakv.core.record import Record
+from dynakv.core.statemachine.commands import Condition, IfAbsent, IfStamp
 
 
 class Watched:

@@ -1,6 +1,6 @@
 """Heartbeats as bytes; the frames they travel in are of `rpc/codec.py`."""
 
-from dynakv.core.fullness import Fullness
+from dynakv.core.store.disk_space import Fullness
 from dynakv.errors import PeerError
 from dynakv.node.messages import Beat, Beaten
 from dynakv.v1 import node_internal_pb2 as pb

@@ -9,8 +9,8 @@ from collections.abc import Callable
 
 from dynakv import limits
 from dynakv.core.address import parsed
-from dynakv.core.layout import Join, Layout, Member, NodeId, encode
-from dynakv.core.layout_changes import ChangeRing
+from dynakv.core.topology.changes import ChangeRing
+from dynakv.core.topology.layout import Join, Layout, Member, NodeId, encode
 from dynakv.errors import Failure, Kind, UsageError
 from dynakv.rpc.methods import Context
 from dynakv.rpc.ports import Inbox

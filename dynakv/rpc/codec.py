@@ -18,7 +18,7 @@ from typing import Final
 from google.protobuf.message import DecodeError
 from msgspec import Struct
 
-from dynakv.core.gossip_messages import Probe, ProbeFor, Sync
+from dynakv.core.gossip.messages import Probe, ProbeFor, Sync
 from dynakv.errors import PeerError
 from dynakv.node.layout_messages import (
     AdoptLayout,

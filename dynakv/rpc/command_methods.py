@@ -6,7 +6,7 @@ Each is one batch of one operation or, for Execute, of many.
 from collections.abc import Callable
 from typing import TypeVar
 
-from dynakv.core.commands import (
+from dynakv.core.statemachine.commands import (
     Append,
     Delete,
     Done,
@@ -17,7 +17,7 @@ from dynakv.core.commands import (
     Unmet,
     Wrong,
 )
-from dynakv.core.layout import DEFAULT_KEYSPACE
+from dynakv.core.topology.layout import DEFAULT_KEYSPACE
 from dynakv.errors import Failure, Kind, UsageError
 from dynakv.node.messages import Refused
 from dynakv.node.raft_messages import FORGOTTEN, Execute, Executed

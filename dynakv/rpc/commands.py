@@ -7,8 +7,8 @@ checks the rest, for all doors alike.
 from collections.abc import Callable, Sequence
 from typing import Final
 
-from dynakv.core import commands
-from dynakv.core.commands import (
+from dynakv.core.statemachine import commands
+from dynakv.core.statemachine.commands import (
     KEEP_EXPIRY,
     Append,
     Condition,
@@ -31,7 +31,7 @@ from dynakv.core.commands import (
     When,
     Wrong,
 )
-from dynakv.core.layout import DEFAULT_KEYSPACE
+from dynakv.core.topology.layout import DEFAULT_KEYSPACE
 from dynakv.errors import UsageError
 from dynakv.node.raft_messages import Execute
 from dynakv.rpc.fields import check_times, observed

@@ -4,8 +4,8 @@ from collections.abc import Sequence
 from typing import Final
 
 from dynakv import limits
-from dynakv.core.layout import Level
 from dynakv.core.record import NO_EXPIRY, Record
+from dynakv.core.topology.layout import Level
 from dynakv.errors import UsageError
 from dynakv.rpc.ring_state import LEVELS_OUT
 from dynakv.v1 import kvstore_pb2 as pb

@@ -1,4 +1,4 @@
-"""The messages of `core/gossip_messages.py` as parts of a frame; a part of `rpc/codec.py`.
+"""The messages of `core/gossip/messages.py` as parts of a frame; a part of `rpc/codec.py`.
 
 Rumours and claims travel as columns. A state that is newer than this node ends the stream, as every
 frame does that is not understood.
@@ -7,17 +7,8 @@ frame does that is not understood.
 from collections.abc import Iterable
 from typing import Final, assert_never
 
-from dynakv.core.gossip_messages import (
-    Probe,
-    Probed,
-    ProbedFor,
-    ProbeFor,
-    Question,
-    Sync,
-    Vitals,
-)
-from dynakv.core.rumors import Rumor
-from dynakv.core.suspicion import Claim, State
+from dynakv.core.gossip.messages import Probe, Probed, ProbedFor, ProbeFor, Question, Sync, Vitals
+from dynakv.core.gossip.suspicion import Claim, Rumor, State
 from dynakv.errors import PeerError
 from dynakv.node.messages import GossipReply
 from dynakv.v1 import node_internal_pb2 as pb

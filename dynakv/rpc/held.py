@@ -11,8 +11,7 @@ from collections.abc import Sequence
 from typing import Final
 
 from dynakv import limits
-from dynakv.core.held_results import HeldResults
-from dynakv.core.sessions import shown_bytes
+from dynakv.core.statemachine.sessions import HeldResults, shown_bytes
 from dynakv.errors import Failure, Kind
 from dynakv.node.messages import ClientReply, Found, Refused, Stored
 from dynakv.node.raft_messages import Execute, Executed

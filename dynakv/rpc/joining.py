@@ -7,7 +7,7 @@ import msgspec
 from msgspec import Struct
 
 from dynakv import limits
-from dynakv.core.layout import Layout, Member, decode
+from dynakv.core.topology.layout import Layout, Member, decode
 from dynakv.errors import PeerError, RefusedError
 from dynakv.node.messages import PROTOCOL_VERSION
 from dynakv.v1 import node_internal_pb2 as pb

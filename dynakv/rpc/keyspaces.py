@@ -3,7 +3,7 @@
 from collections.abc import Callable
 from typing import TypeVar
 
-from dynakv.core.keyspaces import KeyspaceChange
+from dynakv.core.topology.keyspace_changes import KeyspaceChange
 from dynakv.errors import Failure
 from dynakv.rpc.layout_codec import alteration_of, creation_of, drop_of
 from dynakv.rpc.methods import Context, Method, addressed, timeout_ms, unary

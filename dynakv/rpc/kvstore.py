@@ -9,8 +9,8 @@ import time
 from collections.abc import Callable
 from typing import Final
 
-from dynakv.core.layout import DEFAULT_KEYSPACE
 from dynakv.core.record import Record
+from dynakv.core.topology.layout import DEFAULT_KEYSPACE
 from dynakv.errors import UsageError
 from dynakv.node.count_messages import KeysCounted
 from dynakv.node.layout_messages import Changed

@@ -8,9 +8,9 @@ from typing import Final, assert_never
 
 from msgspec import UNSET, UnsetType
 
-from dynakv.core.keyspaces import AlterKeyspace, CreateKeyspace, DropKeyspace
-from dynakv.core.layout import KeyspaceSettings, Level, Mode, default_groups
-from dynakv.core.layout_changes import ChangeRing, LayoutChange, RevertRing
+from dynakv.core.topology.changes import ChangeRing, LayoutChange, RevertRing
+from dynakv.core.topology.keyspace_changes import AlterKeyspace, CreateKeyspace, DropKeyspace
+from dynakv.core.topology.layout import KeyspaceSettings, Level, Mode, default_groups
 from dynakv.errors import Failure, Kind, PeerError, UsageError
 from dynakv.node.layout_messages import (
     AdoptLayout,

@@ -2,7 +2,7 @@
 
 from typing import Any
 
-from dynakv.core.layout import Mode
+from dynakv.core.topology.layout import Mode
 from dynakv.errors import RefusedError, UsageError
 from dynakv.node.raft_figures import RaftFigures
 from dynakv.rpc.methods import Method, unary

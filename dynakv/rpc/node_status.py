@@ -11,8 +11,8 @@ from collections.abc import Callable
 from typing import Final
 
 from dynakv import __version__, limits
-from dynakv.core.layout import DEFAULT_KEYSPACE, Keyspace, Layout, group_shift, token_of
 from dynakv.core.record import Record, expired
+from dynakv.core.topology.layout import DEFAULT_KEYSPACE, Keyspace, Layout, group_shift, token_of
 from dynakv.errors import Failure, Kind, StorageError, UsageError
 from dynakv.node.figures import Figures, StoreFigures
 from dynakv.node.messages import Failed, Header, Load, Loaded, Outcome, PeerReply

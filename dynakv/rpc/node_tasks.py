@@ -2,7 +2,7 @@
 
 from typing import Final
 
-from dynakv.core.layout import Layout
+from dynakv.core.topology.layout import Layout
 from dynakv.errors import UsageError
 from dynakv.node.tasks import State, TaskFigures
 from dynakv.rpc.ports import Inbox

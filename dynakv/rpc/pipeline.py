@@ -14,8 +14,8 @@ from typing import Final, assert_never
 from msgspec.structs import replace
 
 from dynakv import limits
-from dynakv.core.layout import DEFAULT_KEYSPACE, Level
 from dynakv.core.record import Record
+from dynakv.core.topology.layout import DEFAULT_KEYSPACE, Level
 from dynakv.errors import Failure, Kind, UsageError
 from dynakv.node.answer_room import AnswerRoom
 from dynakv.node.messages import (

@@ -8,8 +8,8 @@ nothing but `store_figures` waits.
 from collections.abc import Callable, Collection
 from typing import Protocol
 
-from dynakv.core.layout import Layout
-from dynakv.core.members import MemberView
+from dynakv.core.gossip.reachability import MemberView
+from dynakv.core.topology.layout import Layout
 from dynakv.node.figures import Figures, SnapshotFigures, StoreFigures
 from dynakv.node.messages import (
     ClientMessage,

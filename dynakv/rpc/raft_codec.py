@@ -5,8 +5,8 @@ from typing import Final, TypeVar, assert_never
 
 import msgspec
 
-from dynakv.core import commands
-from dynakv.core.commands import Command, Result
+from dynakv.core.statemachine import commands
+from dynakv.core.statemachine.commands import Command, Result
 from dynakv.errors import PeerError
 from dynakv.node.raft_messages import (
     FetchSnapshot,

@@ -6,8 +6,8 @@ And reads that their sender vouches for. A part of `rpc/raft_codec.py`.
 from msgspec import DecodeError
 
 from dynakv.core.raft.messages import APPLY_THREAD, NOBODY, MemberId
-from dynakv.core.raft_rows import Replacement
-from dynakv.core.sessions import session_of
+from dynakv.core.statemachine.schema import Replacement
+from dynakv.core.statemachine.sessions import session_of
 from dynakv.errors import PeerError
 from dynakv.node.raft_messages import (
     ForwardRead,

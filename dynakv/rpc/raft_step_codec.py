@@ -3,7 +3,6 @@
 from collections.abc import Sequence
 from typing import Final, TypeVar
 
-from dynakv.core.raft.flaws import SPOKEN_KINDS, flaw
 from dynakv.core.raft.messages import (
     Entry,
     EntryKind,
@@ -13,6 +12,7 @@ from dynakv.core.raft.messages import (
     Message,
     Snapshot,
 )
+from dynakv.core.raft.step import SPOKEN_KINDS, flaw
 from dynakv.errors import PeerError
 from dynakv.node.raft_entries import readable
 from dynakv.node.raft_messages import RaftStep

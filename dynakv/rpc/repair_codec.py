@@ -2,8 +2,8 @@
 
 from typing import Final, assert_never
 
-from dynakv.core.counts import LiveCounted
-from dynakv.core.hashtree import LEAVES
+from dynakv.core.store.merkle import LEAVES
+from dynakv.core.store.operations import LiveCounted
 from dynakv.errors import PeerError
 from dynakv.node.repair_messages import (
     Compare,

@@ -1,6 +1,6 @@
 """The methods of KVStore that change the ring, on their way to the node."""
 
-from dynakv.core.layout_changes import LayoutChange
+from dynakv.core.topology.changes import LayoutChange
 from dynakv.errors import Failure
 from dynakv.node.layout_messages import Changed
 from dynakv.node.messages import Refused

@@ -3,7 +3,8 @@
 from collections.abc import Iterable
 from typing import assert_never
 
-from dynakv.core.layout import (
+from dynakv.core.topology.changes import ChangeRing, RevertRing, Staged
+from dynakv.core.topology.layout import (
     Join,
     Leave,
     Member,
@@ -14,7 +15,6 @@ from dynakv.core.layout import (
     SetWeight,
     SetZone,
 )
-from dynakv.core.layout_changes import ChangeRing, RevertRing, Staged
 from dynakv.errors import UsageError
 from dynakv.v1 import ring_changes_pb2, ring_pb2
 

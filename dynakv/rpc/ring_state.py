@@ -4,8 +4,8 @@ import time
 from collections.abc import Callable
 from typing import Final
 
-from dynakv.core.layout import DEFAULT_KEYSPACE, Keyspace, Layout, Level, Mode, NodeId
-from dynakv.core.moves import arrived, progress
+from dynakv.core.topology.layout import DEFAULT_KEYSPACE, Keyspace, Layout, Level, Mode, NodeId
+from dynakv.core.topology.transition import arrived, progress
 from dynakv.rpc.candidates import Candidates
 from dynakv.rpc.gossip_codec import STATES_OUT
 from dynakv.rpc.ports import Inbox

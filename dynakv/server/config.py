@@ -27,7 +27,7 @@ from pydantic_settings import (
 )
 
 from dynakv.core.address import parsed, tells_more
-from dynakv.core.layout import (
+from dynakv.core.topology.layout import (
     KeyspaceSettings,
     Layout,
     Member,
@@ -35,7 +35,7 @@ from dynakv.core.layout import (
     default_groups,
     first_layout,
 )
-from dynakv.core.meta import with_meta
+from dynakv.core.topology.meta_group import with_meta
 from dynakv.errors import UsageError
 from dynakv.server import config_checks as checks
 from dynakv.server import config_report as report

@@ -13,8 +13,8 @@ from typing import TYPE_CHECKING, Any, Final
 
 from dynakv import limits
 from dynakv.core import address as addresses
-from dynakv.core.keyspaces import LATER_MODES
-from dynakv.core.layout import DEFAULT_KEYSPACE
+from dynakv.core.topology.keyspace_changes import LATER_MODES
+from dynakv.core.topology.layout import DEFAULT_KEYSPACE
 
 if TYPE_CHECKING:
     from dynakv.server.config import Config

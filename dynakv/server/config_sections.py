@@ -11,7 +11,7 @@ from pydantic import BaseModel, BeforeValidator, ConfigDict, Field
 from pydantic_settings import NoDecode
 
 from dynakv import limits
-from dynakv.core.layout import Level, Mode
+from dynakv.core.topology.layout import Level, Mode
 from dynakv.server import config_checks as checks
 
 DEFAULT_CLIENT_ADDRESS = "127.0.0.1:50051"

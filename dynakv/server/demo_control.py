@@ -16,7 +16,7 @@ from dynakv.admin import raft
 from dynakv.admin import ring as rings
 from dynakv.client import texts
 from dynakv.client.connection import Connection, Reach
-from dynakv.core.layout import group_shift, token_of
+from dynakv.core.topology.layout import group_shift, token_of
 from dynakv.errors import (
     DynaKVError,
     RefusedError,

@@ -19,7 +19,7 @@ from typing import Final
 
 from dynakv.admin.ring_staging import change_now, members_of
 from dynakv.client import terminal
-from dynakv.core.layout import Leave, NodeId
+from dynakv.core.topology.layout import Leave, NodeId
 from dynakv.errors import StorageError, UnreachableError, UsageError
 from dynakv.server import demo_plan
 from dynakv.server.demo_links import Links

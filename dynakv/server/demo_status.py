@@ -11,7 +11,7 @@ from typing import Final, TypeAlias
 
 from dynakv.admin import ring as rings
 from dynakv.client.connection import Connection
-from dynakv.core.layout import DEFAULT_KEYSPACE, majority
+from dynakv.core.topology.layout import DEFAULT_KEYSPACE, majority
 from dynakv.errors import DynaKVError
 from dynakv.server.demo_links import Links
 from dynakv.server.demo_nodes import Child, State

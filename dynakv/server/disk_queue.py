@@ -12,9 +12,9 @@ from collections.abc import Callable, Sequence
 from typing import Protocol
 
 from dynakv import limits
-from dynakv.core.counts import CountLive
-from dynakv.core.fullness import Fullness, fullness_of
-from dynakv.core.table import (
+from dynakv.core.store.disk_space import Fullness, fullness_of
+from dynakv.core.store.operations import (
+    CountLive,
     CountRecords,
     FindStrays,
     Operation,

@@ -17,9 +17,9 @@ from typing import Any, Protocol
 import structlog
 
 from dynakv import limits
-from dynakv.core import facts
-from dynakv.core.layout import Layout
-from dynakv.core.members import MemberView
+from dynakv.core.gossip.reachability import MemberView
+from dynakv.core.store import metadata
+from dynakv.core.topology.layout import Layout
 from dynakv.errors import Failure, Kind
 from dynakv.node.figures import Figures, QueueFigures, StoreFigures
 from dynakv.node.messages import (
@@ -165,7 +165,7 @@ class Driver:
 
     def former_clusters(self) -> Collection[int]:
         """Return the ids that this cluster had before majorities of it were lost."""
-        return facts.former_clusters(self._node.context.remembered.facts)
+        return metadata.former_clusters(self._node.context.remembered.facts)
 
     def member_views(self) -> dict[str, MemberView]:
         """Return what this node believes of each member, itself included."""

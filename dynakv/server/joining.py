@@ -17,7 +17,7 @@ from typing import Final
 import structlog
 
 from dynakv import limits
-from dynakv.core.layout import Layout, Member
+from dynakv.core.topology.layout import Layout, Member
 from dynakv.errors import RefusedError
 from dynakv.rpc.joining import Told, announce, who_is_at
 from dynakv.server.config import Config

@@ -21,7 +21,7 @@ from typing import Final
 import structlog
 
 from dynakv.admin.ring_staging import change_now
-from dynakv.core.layout import Layout, SetAddress
+from dynakv.core.topology.layout import Layout, SetAddress
 from dynakv.errors import DynaKVError, RefusedError
 from dynakv.node.node import Node
 from dynakv.rpc.joining import life_at

@@ -25,9 +25,9 @@ from msgspec.structs import replace
 
 from dynakv import __version__, limits
 from dynakv.client.terminal import EXIT_SOFTWARE
-from dynakv.core import layout as layouts
 from dynakv.core.address import joined, parsed
-from dynakv.core.layout import Layout
+from dynakv.core.topology import layout as topology_layout
+from dynakv.core.topology.layout import Layout
 from dynakv.errors import RefusedError, StorageError, UsageError
 from dynakv.node.layout_messages import AdoptLayout
 from dynakv.node.node import Config as NodeConfig
@@ -78,9 +78,11 @@ async def serve(config: Config, *, until_stdin_closes: bool = False) -> int:
     elif new and len(layout.members) == 1:  # nobody else has to come to the same id
         layout = replace(layout, cluster_id=secrets.randbits(64) or 1)
     with _starting(config):
-        store = await Store.open(config.node.data_dir, config.node_id, layouts.encode(layout))
+        store = await Store.open(
+            config.node.data_dir, config.node_id, topology_layout.encode(layout)
+        )
     try:
-        known = layouts.decode(store.remembered.layout)
+        known = topology_layout.decode(store.remembered.layout)
         config = config.resumed(known)
         await refuse_twin(config, known)
         await joining.refuse_other_cluster(config, known.cluster_id)
@@ -143,7 +145,7 @@ async def _serve_with(
         ending.push_async_callback(peers.close)
         driver.start(peers)
         if newer is not None:
-            driver.peer(config.node_id, AdoptLayout(layouts.encode(newer)), lambda _: None)
+            driver.peer(config.node_id, AdoptLayout(topology_layout.encode(newer)), lambda _: None)
         membership = Membership(config, node, driver, stop.set)
         ending.push_async_callback(membership.stop)
         membership.follow(peers)

@@ -6,9 +6,9 @@ from pathlib import Path
 from typing import Final
 
 from dynakv.client import terminal
-from dynakv.core.layout import KeyspaceId, Layout, NodeId
-from dynakv.core.loss import Fate, Losses, Recovery, losses, recovery
-from dynakv.core.ring_plan import Refused
+from dynakv.core.topology.layout import KeyspaceId, Layout, NodeId
+from dynakv.core.topology.planner import Refused
+from dynakv.core.topology.unsafe_recovery import Fate, Losses, Recovery, losses, recovery
 from dynakv.errors import StorageError, UsageError
 from dynakv.rpc.joining import who_is_at
 from dynakv.storage import recover

@@ -11,8 +11,8 @@ from collections.abc import Callable, Iterable
 from functools import partial
 from random import Random
 
-from dynakv.core.layout import Level, Mode, group_shift, token_of
 from dynakv.core.record import Record, droppable
+from dynakv.core.topology.layout import Level, Mode, group_shift, token_of
 from dynakv.node.messages import Save
 from dynakv.sim.calls import Call
 from dynakv.sim.checkers import Checker

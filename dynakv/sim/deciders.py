@@ -6,8 +6,8 @@ Fault budget: its rows are not damaged, and one of its members may forget at a t
 
 from collections.abc import Sequence
 
-from dynakv.core.layout import Layout
-from dynakv.core.raft_rows import hidden_keyspaces
+from dynakv.core.statemachine.schema import hidden_keyspaces
+from dynakv.core.topology.layout import Layout
 from dynakv.node.raft_group import Group
 from dynakv.sim.process import Process
 from dynakv.sim.wiping import whole

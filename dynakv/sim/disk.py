@@ -1,6 +1,6 @@
 """A simulated disk: the storage rule over a dictionary that loses what was not synced.
 
-It runs the very functions of `core/table.py` that the SQLite shell runs inside its transactions.
+It runs the very functions of `core/store/operations.py` that the SQLite shell runs inside its transactions.
 One transaction is open at a time; it becomes durable in `sync`. A crash in between loses it, or
 finds it whole: both happen to real disks before the acknowledgement. One that may wait for its
 durability shows at once, and a crash undoes it unless another one was synced behind it. Latency
@@ -12,14 +12,13 @@ from typing import TypeVar
 
 from msgspec import Struct, structs
 
-from dynakv.core import facts
 from dynakv.core import record as records
-from dynakv.core.counts import CountLive, counted
-from dynakv.core.record import Record
-from dynakv.core.row import first_rows
-from dynakv.core.table import (
+from dynakv.core.record import Record, first_rows
+from dynakv.core.store import metadata
+from dynakv.core.store.operations import (
     DAMAGED,
     Counted,
+    CountLive,
     CountRecords,
     Dropped,
     DropRecords,
@@ -37,6 +36,7 @@ from dynakv.core.table import (
     ScanRecords,
     Strays,
     apply,
+    counted,
     facts_in,
     may_wait,
     outlines,
@@ -128,7 +128,7 @@ class Disk:
             layout=self.layout,
             commit_sequence=self.commit_sequence,
             empty=not self._written,
-            facts={name: fact for name, fact in self.facts.items() if name != facts.LAYOUT},
+            facts={name: fact for name, fact in self.facts.items() if name != metadata.LAYOUT},
         )
 
     @property
@@ -139,7 +139,7 @@ class Disk:
     @property
     def layout(self) -> bytes:
         """The layout that the directory remembers."""
-        return self.facts.get(facts.LAYOUT, self._first.layout)
+        return self.facts.get(metadata.LAYOUT, self._first.layout)
 
     def begin(self, operations: Sequence[Operation]) -> None:
         """Apply operations in a transaction that `sync` will make durable."""
@@ -178,9 +178,9 @@ class Disk:
             self.commit_sequence += 1
         self._show(transaction.writes)
         _update(self.facts, transaction.facts)
-        if facts.LAYOUT in transaction.facts:
+        if metadata.LAYOUT in transaction.facts:
             self.on_layout(self.layout)
-        if any(name.startswith(facts.RECOVERING) for name in transaction.facts):
+        if any(name.startswith(metadata.RECOVERING) for name in transaction.facts):
             self.unadmitted = False
         self._written = self._written or bool(self.rows)
         self._ceiling_ms = max(self._ceiling_ms, transaction.ceiling_ms)
@@ -222,7 +222,7 @@ class Disk:
         Nothing is open. Starts and the clock's ceiling stay: they are the higher ones.
         """
         self._put(image)
-        stale = (f"{facts.CLEAN}/", f"{facts.PEER}/")
+        stale = (f"{metadata.CLEAN}/", f"{metadata.PEER}/")
         kept = {name: fact for name, fact in image.facts.items() if not name.startswith(stale)}
         self.facts = kept | marks
         self._first = structs.replace(self._first, incarnation=incarnation)
@@ -262,7 +262,7 @@ class Disk:
 
     def recovers(self, keyspace: int, group: int) -> bool:
         """Say whether a group is marked as recovering, or will be: its node has to learn of it."""
-        marked = facts.group_name(facts.RECOVERING, keyspace, group) in self.facts
+        marked = metadata.group_name(metadata.RECOVERING, keyspace, group) in self.facts
         return marked or self.unadmitted
 
     def open_rows(self) -> list[RowKey]:

@@ -10,9 +10,9 @@ from collections.abc import Sequence
 
 from msgspec import msgpack
 
-from dynakv.core import facts
 from dynakv.core.record import Record, above, covers, droppable
-from dynakv.core.table import RowKey
+from dynakv.core.store import metadata
+from dynakv.core.store.operations import RowKey
 from dynakv.node.cuts import CutFact
 from dynakv.sim.history import Violation, expiry_stamp, record_text, value_stamp
 from dynakv.sim.placing import Placing
@@ -34,7 +34,7 @@ class Drops:
 
     def cut(self, name: str, group: int) -> CutFact:
         """Return what is durable of a group's fence and floor at a process."""
-        fact_name = facts.group_name(facts.CUT, self._placing.keyspace_id, group)
+        fact_name = metadata.group_name(metadata.CUT, self._placing.keyspace_id, group)
         fact = self._processes[name].disk.facts.get(fact_name)
         return CutFact(0, 0, 0) if fact is None else _decoder.decode(fact)
 

@@ -6,8 +6,8 @@ all groups have recovered.
 
 from collections.abc import Sequence
 
-from dynakv.core.hashtree import LEAVES, leaf_of
 from dynakv.core.record import Record, intact
+from dynakv.core.store.merkle import LEAVES, leaf_of
 from dynakv.sim.placing import Placing
 from dynakv.sim.process import Process
 

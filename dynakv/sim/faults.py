@@ -9,8 +9,8 @@ held back is counted.
 from collections.abc import Callable, Sequence
 from random import Random
 
-from dynakv.core.fullness import Fullness
-from dynakv.core.table import RowKey
+from dynakv.core.store.disk_space import Fullness
+from dynakv.core.store.operations import RowKey
 from dynakv.sim import partitions
 from dynakv.sim.deciders import deciders_are_whole
 from dynakv.sim.hint_judge import ids_with_hints

@@ -16,9 +16,9 @@ from typing import Final
 import msgspec
 from msgspec import Struct
 
-from dynakv.core.gossip import Gossip, Times
-from dynakv.core.gossip_messages import Question, Reply, Sync, Vitals
-from dynakv.core.suspicion import State
+from dynakv.core.gossip.messages import Question, Reply, Sync, Vitals
+from dynakv.core.gossip.suspicion import State
+from dynakv.core.gossip.swim import Gossip, Times
 
 DELAY_MS_MAX: Final = 50
 LOSS_PERCENT: Final = 5

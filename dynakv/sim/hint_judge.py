@@ -9,9 +9,9 @@ After healing no hint is left anywhere.
 from collections.abc import Sequence
 from functools import partial
 
-from dynakv.core.layout import NodeId
 from dynakv.core.record import Record, above, covers
-from dynakv.core.table import RowKey
+from dynakv.core.store.operations import RowKey
+from dynakv.core.topology.layout import NodeId
 from dynakv.node.cuts import Cuts
 from dynakv.node.hint_shelf import hidden_keyspace
 from dynakv.node.repair_wanted import RepairWanted

@@ -8,7 +8,7 @@ without it, and may have collected the key's group when the write at last arrive
 from collections.abc import Iterator, Sequence
 from typing import NamedTuple
 
-from dynakv.core.table import MergeRecords
+from dynakv.core.store.operations import MergeRecords
 from dynakv.node.messages import Ask, Effect, Save
 
 

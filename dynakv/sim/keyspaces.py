@@ -15,9 +15,14 @@ any disk.
 from collections.abc import Callable, Sequence
 from random import Random
 
-from dynakv.core import layout as layouts
-from dynakv.core.keyspaces import AlterKeyspace, CreateKeyspace, DropKeyspace, KeyspaceChange
-from dynakv.core.layout import KeyspaceSettings, Layout, Level
+from dynakv.core.topology import layout
+from dynakv.core.topology.keyspace_changes import (
+    AlterKeyspace,
+    CreateKeyspace,
+    DropKeyspace,
+    KeyspaceChange,
+)
+from dynakv.core.topology.layout import KeyspaceSettings, Layout, Level
 from dynakv.errors import Kind
 from dynakv.node.layout_messages import Changed
 from dynakv.node.messages import ClientMessage, Found, Get, Put, Refused, Stored
@@ -279,7 +284,7 @@ class KeyspaceLoad:
         raw = process.disk.layout
         found = self._decoded.get(raw)
         if found is None:
-            found = self._decoded[raw] = layouts.decode(raw)
+            found = self._decoded[raw] = layout.decode(raw)
         return found
 
     def _judge_disks(self) -> None:
@@ -296,7 +301,7 @@ class KeyspaceLoad:
         """Say whether every process has the same layout in force and on disk."""
         self._judge_disks()
         return len({process.disk.layout for process in self._processes}) == 1 and all(
-            process.node is not None and layouts.encode(process.node.layout) == process.disk.layout
+            process.node is not None and layout.encode(process.node.layout) == process.disk.layout
             for process in self._processes
         )
 

@@ -8,7 +8,7 @@ Groce et al., ISSTA 2012). Rates are per second of virtual time, shares lie in 0
 from dataclasses import dataclass, fields, replace
 from random import Random
 
-from dynakv.core.layout import NodeId
+from dynakv.core.topology.layout import NodeId
 from dynakv.node.node import Config
 
 GOSSIP_EVERY = 4  # seeds: in one of so many universes nodes gossip

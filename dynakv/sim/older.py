@@ -9,8 +9,8 @@ where a peer remembers more, which the budget sees to.
 from collections.abc import Callable, Sequence
 from random import Random
 
-from dynakv.core import facts
-from dynakv.core import layout as layouts
+from dynakv.core.store import metadata
+from dynakv.core.topology import layout as topology_layout
 from dynakv.sim.disk import Image
 from dynakv.sim.placing import Placing
 from dynakv.sim.process import Process
@@ -71,8 +71,8 @@ class OlderImages:
         return any(sequence > image.commit_sequence for _, sequence in known)
 
     def _restore(self, process: Process, image: Image) -> None:
-        layout = layouts.decode(image.facts.get(facts.LAYOUT, process.disk.first_layout))
-        marks = facts.of_restored(layout, process.name, "restored")
+        layout = topology_layout.decode(image.facts.get(metadata.LAYOUT, process.disk.first_layout))
+        marks = metadata.of_restored(layout, process.name, "restored")
         # Above every client's writer, as that of a directory that is made.
         incarnation = self._random.getrandbits(64) | 1 << 63
         process.disk.set_back(image, incarnation, marks)

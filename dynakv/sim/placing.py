@@ -6,9 +6,8 @@ time, since it may have changed with the last transaction.
 
 from collections.abc import Sequence
 
-from dynakv.core import layout as layouts
-from dynakv.core import moves
-from dynakv.core.layout import Keyspace, Layout, NodeId
+from dynakv.core.topology import layout, transition
+from dynakv.core.topology.layout import Keyspace, Layout, NodeId
 from dynakv.sim.process import Process
 
 
@@ -31,7 +30,7 @@ class Placing:
         """Return a layout as it lies on disks."""
         found = self._decoded.get(raw)
         if found is None:
-            found = self._decoded[raw] = layouts.decode(raw)
+            found = self._decoded[raw] = layout.decode(raw)
             self._note_who_comes(found)
         return found
 
@@ -85,7 +84,7 @@ class Placing:
         mine = [m.group for m in keyspace.moves if name in keyspace.placement[m.group]]
         return all(own.n > own.covering for own in map(self._quorums, mine))
 
-    def _quorums(self, group: int) -> moves.Quorums:
+    def _quorums(self, group: int) -> transition.Quorums:
         keyspace = self.keyspace
         move = next((move for move in keyspace.moves if move.group == group), None)
-        return moves.quorums(keyspace, group, move)
+        return transition.quorums(keyspace, group, move)

@@ -13,9 +13,9 @@ from functools import cache
 from operator import itemgetter
 from random import Random
 
-from dynakv.core.raft_rows import hidden_keyspaces
 from dynakv.core.record import Record
-from dynakv.core.table import MergeRecords, ReadReply, Reply
+from dynakv.core.statemachine.schema import hidden_keyspaces
+from dynakv.core.store.operations import MergeRecords, ReadReply, Reply
 from dynakv.node.messages import (
     STORE,
     Answer,

@@ -12,7 +12,8 @@ from dataclasses import dataclass
 from dynakv.core.raft.log import Log
 from dynakv.core.raft.member import Member, Role
 from dynakv.core.raft.messages import Entry, EntryKind, Kind, Message
-from dynakv.core.raft_rows import (
+from dynakv.core.record import Record
+from dynakv.core.statemachine.schema import (
     STATE_KEY,
     GroupState,
     data_keyspace,
@@ -22,8 +23,7 @@ from dynakv.core.raft_rows import (
     state_keyspace,
     state_of,
 )
-from dynakv.core.record import Record
-from dynakv.core.table import RowKey
+from dynakv.core.store.operations import RowKey
 from dynakv.node.raft_group import Group, Where
 from dynakv.node.raft_messages import RaftStep
 from dynakv.sim.history import Violation

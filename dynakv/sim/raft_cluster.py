@@ -9,9 +9,9 @@ key by key. A stale read must not show what was replaced longer ago than it acce
 
 from random import Random
 
-from dynakv.core.commands import Put
-from dynakv.core.layout import Mode
-from dynakv.core.raft_rows import STATE_KEY, state_keyspace, state_of
+from dynakv.core.statemachine.commands import Put
+from dynakv.core.statemachine.schema import STATE_KEY, state_keyspace, state_of
+from dynakv.core.topology.layout import Mode
 from dynakv.node.messages import Get
 from dynakv.node.raft_group import Group
 from dynakv.node.raft_messages import Execute, Executed

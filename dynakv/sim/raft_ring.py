@@ -10,7 +10,7 @@ anything of it.
 from dataclasses import replace
 from random import Random
 
-from dynakv.core.raft_rows import hidden_keyspaces
+from dynakv.core.statemachine.schema import hidden_keyspaces
 from dynakv.sim.history import Violation
 from dynakv.sim.knobs import Knobs
 from dynakv.sim.process import Process

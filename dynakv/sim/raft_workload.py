@@ -9,7 +9,7 @@ node: however often that is, it is one operation of the history.
 from collections.abc import Callable, Sequence
 from random import Random
 
-from dynakv.core.commands import (
+from dynakv.core.statemachine.commands import (
     Append,
     Delete,
     Done,

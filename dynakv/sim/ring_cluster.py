@@ -7,7 +7,7 @@ and machines that burnt be replaced; then the replicas of that moment must be eq
 hold anything.
 """
 
-from dynakv.core.layout import majority
+from dynakv.core.topology.layout import majority
 from dynakv.sim.cluster import Cluster
 from dynakv.sim.history import Violation
 from dynakv.sim.knobs import Knobs

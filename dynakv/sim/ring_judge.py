@@ -8,9 +8,9 @@ distinct replicas, N being the wanted number or that of the members with a weigh
 from collections import Counter
 from functools import partial
 
-from dynakv.core import moves, ring_plan
-from dynakv.core.layout import Keyspace, Layout
-from dynakv.core.ring_plan import Plan
+from dynakv.core.topology import planner, transition
+from dynakv.core.topology.layout import Keyspace, Layout
+from dynakv.core.topology.planner import Plan
 from dynakv.sim.history import Violation
 from dynakv.sim.placing import Placing
 
@@ -49,13 +49,13 @@ class RingJudge:
 
     def _judge_plan(self, before: Layout, after: Layout) -> None:
         """A change without leavers copies at most two groups more than 1.3 times what is ideal."""
-        plan = Plan(before, moves.arrived(after))
+        plan = Plan(before, transition.arrived(after))
         stay = {member.node_id for member in plan.after.members}
         if any(member.node_id not in stay for member in before.members):
             return
         name = self._keyspace(before).settings.name
-        ideal = ring_plan.ideal_copies(plan, name)
-        copied = ring_plan.copies(self._keyspace(before), self._keyspace(plan.after))
+        ideal = planner.ideal_copies(plan, name)
+        copied = planner.copies(self._keyspace(before), self._keyspace(plan.after))
         if copied > 1.3 * float(ideal) + 2:
             raise Violation("L11", f"epoch {after.epoch} copies {copied} groups, ideal is {ideal}")
 

@@ -18,8 +18,9 @@ from collections.abc import Callable, Sequence
 from random import Random
 from typing import Protocol
 
-from dynakv.core import layout as layouts
-from dynakv.core.layout import (
+from dynakv.core.topology import layout as topology_layout
+from dynakv.core.topology.changes import ChangeRing, RevertRing, maker
+from dynakv.core.topology.layout import (
     Join,
     Layout,
     Leave,
@@ -29,7 +30,6 @@ from dynakv.core.layout import (
     Replace,
     SetWeight,
 )
-from dynakv.core.layout_changes import ChangeRing, RevertRing, maker
 from dynakv.node.layout_messages import Changed
 from dynakv.node.messages import Refused
 from dynakv.sim.knobs import Knobs
@@ -127,7 +127,9 @@ class RingOperator:
             del self._unaware[machine.name]
             self._workload.count("machines back with old directories")
         else:
-            machine.disk.wipe(self._random.getrandbits(64) | 1 << 63, layouts.encode(layout))
+            machine.disk.wipe(
+                self._random.getrandbits(64) | 1 << 63, topology_layout.encode(layout)
+            )
         machine.off = False
         self._running.append(machine)
         self._running.sort(key=lambda process: process.name)

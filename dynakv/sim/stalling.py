@@ -7,7 +7,7 @@ messages. Here what one of them stores on others waits until there was one.
 from collections.abc import Sequence
 from random import Random
 
-from dynakv.core.layout import Keyspace
+from dynakv.core.topology.layout import Keyspace
 from dynakv.sim.network import Network
 from dynakv.sim.placing import Placing
 from dynakv.sim.process import Process

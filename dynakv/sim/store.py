@@ -9,8 +9,8 @@ from collections.abc import Callable, Sequence
 from random import Random
 from typing import Any
 
-from dynakv.core.fullness import Fullness
-from dynakv.core.table import Read, ReadReply, Reply, RowKey
+from dynakv.core.store.disk_space import Fullness
+from dynakv.core.store.operations import Read, ReadReply, Reply, RowKey
 from dynakv.node.messages import Failed
 from dynakv.node.write_queue import WriteQueue
 from dynakv.sim.disk import Disk

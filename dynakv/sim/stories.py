@@ -9,7 +9,7 @@ from collections.abc import Callable, Generator
 from typing import TYPE_CHECKING
 
 from dynakv.core.hlc import reading
-from dynakv.core.layout import Level
+from dynakv.core.topology.layout import Level
 from dynakv.sim.calls import Call
 from dynakv.sim.history import Write
 from dynakv.sim.timeline import MS

@@ -7,9 +7,9 @@ from collections.abc import Callable
 from dataclasses import dataclass, field
 from random import Random
 
-from dynakv.core.layout import KeyspaceSettings, Member, Mode, NodeId, encode, first_layout
-from dynakv.core.meta import with_meta
 from dynakv.core.record import Record
+from dynakv.core.topology.layout import KeyspaceSettings, Member, Mode, NodeId, encode, first_layout
+from dynakv.core.topology.meta_group import with_meta
 from dynakv.node.messages import Reason
 from dynakv.sim.clock import MachineClock
 from dynakv.sim.disk import Disk

@@ -8,8 +8,8 @@ it has forgotten: one that came back empty takes itself for a founder until it i
 from collections.abc import Sequence
 from random import Random
 
-from dynakv.core.facts import RAFT_PEER
-from dynakv.core.layout import Keyspace
+from dynakv.core.store.metadata import RAFT_PEER
+from dynakv.core.topology.layout import Keyspace
 from dynakv.sim.process import Process
 from dynakv.sim.trace import Trace
 

@@ -10,7 +10,7 @@ from random import Random
 
 from dynakv import limits
 from dynakv.core.hlc import reading
-from dynakv.core.layout import Level
+from dynakv.core.topology.layout import Level
 from dynakv.errors import Kind
 from dynakv.node.messages import (
     KEEP_EXPIRY,

@@ -1,1 +1,1 @@
-"""The SQLite shell around `core/table.py`: one file, one writer, group commit."""
+"""The SQLite shell around `core/store/operations.py`: one file, one writer, group commit."""

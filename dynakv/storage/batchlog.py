@@ -32,7 +32,7 @@ from msgspec.structs import astuple
 from xxhash import xxh3_64_intdigest
 
 from dynakv.core.record import Record
-from dynakv.core.table import RowKey
+from dynakv.core.store.operations import RowKey
 from dynakv.errors import StorageError
 from dynakv.storage.directory import advice
 

@@ -18,9 +18,9 @@ from functools import partial
 from pathlib import Path
 
 from dynakv import limits
-from dynakv.core import table
 from dynakv.core.record import Record
-from dynakv.core.table import Operation, Remembered, Reply, Row, RowKey
+from dynakv.core.store import operations as store_operations
+from dynakv.core.store.operations import Operation, Remembered, Reply, Row, RowKey
 from dynakv.errors import StorageError
 from dynakv.storage import rows
 from dynakv.storage.batchlog import Batch, Segment
@@ -73,13 +73,15 @@ class Committer(Connection):
         overlay = self._overlay
         if overlay.full(self._log_bytes_max):
             self._freeze()
-        writes, replies = table.apply(operations, self._found(table.read_set(operations)))
+        writes, replies = store_operations.apply(
+            operations, self._found(store_operations.read_set(operations))
+        )
         for reply in replies:
-            if isinstance(reply, table.CeilingRaised):
+            if isinstance(reply, store_operations.CeilingRaised):
                 self._ceiling_ms = max(self._ceiling_ms, reply.ceiling_ms)
-        if not (table.may_wait(operations) and self._defer(writes)):
+        if not (store_operations.may_wait(operations) and self._defer(writes)):
             together = self._deferred | writes if self._deferred else writes
-            self._append(together, table.facts_in(operations))
+            self._append(together, store_operations.facts_in(operations))
         self._broken = False
         return replies, self._commit_sequence
 

@@ -22,9 +22,9 @@ from typing import Final, Generic, TypeVar, cast
 import aiosqlite
 
 from dynakv import limits
-from dynakv.core.counts import CountLive
-from dynakv.core.row import Row, RowKey, first_rows
-from dynakv.core.table import (
+from dynakv.core.record import Row, RowKey, first_rows
+from dynakv.core.store.operations import (
+    CountLive,
     CountRecords,
     FindStrays,
     Read,

@@ -27,7 +27,7 @@ from typing import Final, Protocol
 from msgspec import Struct
 
 from dynakv import limits
-from dynakv.core.fullness import reserve_bytes
+from dynakv.core.store.disk_space import reserve_bytes
 from dynakv.errors import StorageError
 from dynakv.storage import schema, settling, snapshot_file
 from dynakv.storage.aside import aside

@@ -1,12 +1,11 @@
-"""Counts rows on disk, and live records: what `core/counts.py` says, without one leaving SQLite."""
+"""Counts rows on disk, and live records: what `core/store/operations.py` says, without one leaving SQLite."""
 
 import sqlite3
 import time
 from typing import Final
 
 from dynakv import limits
-from dynakv.core.counts import HALF, CountLive, LiveCounted
-from dynakv.core.table import Counted
+from dynakv.core.store.operations import HALF, Counted, CountLive, LiveCounted
 from dynakv.storage.schema import signed
 
 _STEPS: Final = 1_000  # of SQLite's machine between two looks at the clock

@@ -14,10 +14,10 @@ from pathlib import Path
 
 import msgspec
 
-from dynakv.core import facts
-from dynakv.core import layout as layouts
-from dynakv.core.layout import Layout
-from dynakv.core.table import Remembered
+from dynakv.core.store import metadata
+from dynakv.core.store.operations import Remembered
+from dynakv.core.topology import layout as topology_layout
+from dynakv.core.topology.layout import Layout
 from dynakv.errors import StorageError
 from dynakv.storage import schema
 from dynakv.storage.directory import Directory
@@ -50,16 +50,16 @@ def start(
         raise StorageError(f"data directory {directory} is damaged: it does not know its node")
     owner, incarnation, starts, layout, commit_sequence, ceiling_ms, rows_written = found
     remembered = dict(connection.execute("SELECT name, fact FROM facts"))
-    layout = remembered.pop(facts.LAYOUT, layout)
+    layout = remembered.pop(metadata.LAYOUT, layout)
     if owner != node_id:
         raise StorageError(f"data directory {directory} belongs to node {owner!r}, not {node_id!r}")
     try:
-        stored = layouts.decode(layout)
+        stored = topology_layout.decode(layout)
     except msgspec.DecodeError as error:
         raise StorageError(
             f"data directory {directory} is damaged: its layout does not parse: {error}"
         ) from error
-    reason = mistake(stored, given, node_id, facts.former_clusters(remembered))
+    reason = mistake(stored, given, node_id, metadata.former_clusters(remembered))
     if reason is not None:
         raise StorageError(f"data directory {directory} {reason}")
     connection.execute("UPDATE identity SET starts = starts + 1")  # its own transaction, synced

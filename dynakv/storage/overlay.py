@@ -15,7 +15,7 @@ from collections.abc import Iterable
 
 from dynakv import limits
 from dynakv.core.record import Record
-from dynakv.core.table import Row, RowKey, ScanRecords
+from dynakv.core.store.operations import Row, RowKey, ScanRecords
 from dynakv.errors import StorageError
 from dynakv.storage.batchlog import Batch, Segment
 

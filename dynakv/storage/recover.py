@@ -1,6 +1,6 @@
 """Puts the layout of those who are left in force on a node that does not run.
 
-`core/loss.py` says what that layout is. One survivor makes it; the others take the very same one
+`core/topology/unsafe_recovery.py` says what that layout is. One survivor makes it; the others take the very same one
 from a file. What each does to its own directory is one transaction behind a replayed batch log: a
 crash leaves the node as it was or as it shall be, and to do it again does no harm.
 
@@ -24,12 +24,9 @@ from msgspec import Struct, msgpack
 from msgspec.structs import replace
 from xxhash import xxh3_64_intdigest
 
-from dynakv.core import facts
-from dynakv.core import layout as layouts
-from dynakv.core.layout import Keyspace, Layout, Mode, NodeId
-from dynakv.core.loss import Recovery
 from dynakv.core.raft.messages import EntryKind, MemberId
-from dynakv.core.raft_rows import (
+from dynakv.core.record import Record
+from dynakv.core.statemachine.schema import (
     STATE_KEY,
     data_keyspace,
     entry_of,
@@ -42,8 +39,11 @@ from dynakv.core.raft_rows import (
     state_of,
     state_row,
 )
-from dynakv.core.record import Record
-from dynakv.core.table import Row, RowKey
+from dynakv.core.store import metadata
+from dynakv.core.store.operations import Row, RowKey
+from dynakv.core.topology import layout as topology_layout
+from dynakv.core.topology.layout import Keyspace, Layout, Mode, NodeId
+from dynakv.core.topology.unsafe_recovery import Recovery
 from dynakv.errors import StorageError, UsageError
 from dynakv.node.hint_shelf import hidden_keyspace
 from dynakv.node.raft_loading import first_state, founding_membership, member_id
@@ -186,7 +186,7 @@ def _stored(directory: Directory) -> Stored:
             else:
                 known[name] = fact
         try:
-            newest = layouts.decode(known.get(facts.LAYOUT, layout))
+            newest = topology_layout.decode(known.get(metadata.LAYOUT, layout))
         except msgspec.DecodeError as error:
             raise StorageError(
                 f"database {directory.database} is damaged: its layout does not parse: {error}"
@@ -205,7 +205,7 @@ def _forgotten(
 ) -> tuple[tuple[int, int], ...]:
     """Return the Raft groups of which the member here has no state, or a blank one."""
     raft = [keyspace for keyspace in layout.keyspaces if keyspace.settings.mode is Mode.RAFT]
-    groups = list(facts.held(raft, node_id))
+    groups = list(metadata.held(raft, node_id))
     wanted = [(state_keyspace(keyspace), group, STATE_KEY) for keyspace, group in groups]
     stored = rows.fetch(connection, wanted)
     states = [logged.get(where, row) for where, row in zip(wanted, stored, strict=True)]
@@ -232,7 +232,7 @@ def _refuse_others(path: Path, stored: Stored, recovery: Recovery) -> None:
         raise UsageError(f"node {node_id!r} is no member of this layout, which has {members}")
     if stored.layout.cluster_id == layout.cluster_id:
         return
-    known = facts.former_clusters(stored.facts)
+    known = metadata.former_clusters(stored.facts)
     if layout.cluster_id in known:
         raise UsageError(
             f"node {node_id!r} had this layout, and another recovery has replaced it since: its"
@@ -255,7 +255,7 @@ def _refuse_others(path: Path, stored: Stored, recovery: Recovery) -> None:
 def _change(connection: sqlite3.Connection, stored: Stored, recovery: Recovery) -> None:
     """Make everything in the database as the new layout wants it; within a transaction."""
     layout, execute = recovery.layout, connection.execute
-    execute("UPDATE identity SET layout = ?", (layouts.encode(layout),))
+    execute("UPDATE identity SET layout = ?", (topology_layout.encode(layout),))
     for name, fact in changed_facts(stored, recovery).items():
         if fact is None:
             execute("DELETE FROM facts WHERE name = ?", (name,))
@@ -270,28 +270,30 @@ def _change(connection: sqlite3.Connection, stored: Stored, recovery: Recovery) 
 def changed_facts(stored: Stored, recovery: Recovery) -> dict[str, bytes | None]:
     """Return the facts that change; None: it goes."""
     changed: dict[str, bytes | None] = {
-        name: None for name in stored.facts if name.split("/")[0] == facts.RAFT_PEER
+        name: None for name in stored.facts if name.split("/")[0] == metadata.RAFT_PEER
     }
     for where in _forgetful(stored, recovery):
-        changed[facts.group_name(facts.RECOVERING, *where)] = None
-    changed |= {facts.LAYOUT: None, facts.RESTORED: None}
-    former = facts.former_clusters(stored.facts)
+        changed[metadata.group_name(metadata.RECOVERING, *where)] = None
+    changed |= {metadata.LAYOUT: None, metadata.RESTORED: None}
+    former = metadata.former_clusters(stored.facts)
     former[stored.layout.cluster_id] = stored.layout.epoch
-    changed[facts.FORMER] = msgpack.encode(former)
+    changed[metadata.FORMER] = msgpack.encode(former)
     for node in recovery.lost:
-        changed[facts.peer_name(facts.PEER, node)] = None
+        changed[metadata.peer_name(metadata.PEER, node)] = None
         for keyspace in stored.layout.keyspaces:
             number = int(keyspace.keyspace_id)
             hints, groups = hidden_keyspace(node, number), len(keyspace.placement)
-            changed[facts.group_name(facts.DROPPED_HINTS, hints, groups)] = b""
-    held = facts.held(stored.layout.keyspaces, stored.node_id).keys()
-    holds = facts.held(recovery.layout.keyspaces, stored.node_id).keys()
+            changed[metadata.group_name(metadata.DROPPED_HINTS, hints, groups)] = b""
+    held = metadata.held(stored.layout.keyspaces, stored.node_id).keys()
+    holds = metadata.held(recovery.layout.keyspaces, stored.node_id).keys()
     for where in held - holds:
-        recovers = facts.group_name(facts.RECOVERING, *where) in stored.facts
-        changed[facts.group_name(facts.LEFT, *where)] = facts.FORGETFUL if recovers else b""
+        recovers = metadata.group_name(metadata.RECOVERING, *where) in stored.facts
+        changed[metadata.group_name(metadata.LEFT, *where)] = (
+            metadata.FORGETFUL if recovers else b""
+        )
     for where in holds - held:
-        changed[facts.group_name(facts.LEFT, *where)] = None
-        changed[facts.group_name(facts.CLEAN, *where)] = None
+        changed[metadata.group_name(metadata.LEFT, *where)] = None
+        changed[metadata.group_name(metadata.CLEAN, *where)] = None
     return changed
 
 
@@ -305,8 +307,8 @@ def _forgetful(stored: Stored, recovery: Recovery) -> list[tuple[int, int]]:
         for keyspace in recovery.layout.keyspaces
         for move in keyspace.moves
     }
-    as_ever = facts.held(recovery.layout.keyspaces, stored.node_id).keys() - merging
-    marked = facts.about_groups(stored.facts, facts.RECOVERING)
+    as_ever = metadata.held(recovery.layout.keyspaces, stored.node_id).keys() - merging
+    marked = metadata.about_groups(stored.facts, metadata.RECOVERING)
     return [(keyspace, group) for keyspace, group, _ in marked if (keyspace, group) not in as_ever]
 
 

@@ -2,7 +2,7 @@
 
 The node comes back as one that has forgotten: whatever it acknowledged after the snapshot is not
 there, and what was deleted since may be. So every shard group of every keyspace is marked as
-recovering (`core/facts.py`): it answers nothing until it has merged enough other replicas. A new
+recovering (`core/store/metadata.py`): it answers nothing until it has merged enough other replicas. A new
 incarnation is drawn, because it is the writer in this node's stamps and part of its call ids, and
 the former life has issued stamps that nobody here remembers; the clock's ceiling is put above
 everything that snapshot, old directory and wall clock say. Of the two layouts the newer is kept,
@@ -29,10 +29,10 @@ from typing import Final
 import msgspec
 from msgspec import Struct
 
-from dynakv.core import facts
-from dynakv.core import layout as layouts
-from dynakv.core.fullness import reserve_bytes
-from dynakv.core.layout import Layout
+from dynakv.core.store import metadata
+from dynakv.core.store.disk_space import reserve_bytes
+from dynakv.core.topology import layout as topology_layout
+from dynakv.core.topology.layout import Layout
 from dynakv.errors import StorageError, UsageError
 from dynakv.storage import batchlog, schema, snapshot_file
 from dynakv.storage import directory as directories
@@ -121,7 +121,7 @@ def _restore(directory: Directory, source: Path, rows: int, *, discard: bool) ->
     )
     starts = max(new.starts, 0 if old is None else old.starts)
     _refuse_without_room(directory.path, source)
-    marks = facts.of_restored(layout, new.node_id, WHY) | _left(new, layout)
+    marks = metadata.of_restored(layout, new.node_id, WHY) | _left(new, layout)
     directory.prepare()
     try:
         shutil.copyfile(source, directory.unfinished)
@@ -138,7 +138,7 @@ def _restore(directory: Directory, source: Path, rows: int, *, discard: bool) ->
     if discard and kept is not None:
         shutil.rmtree(kept)
         kept = None
-    groups = sum(1 for _ in facts.about_groups(marks, facts.RECOVERING))
+    groups = sum(1 for _ in metadata.about_groups(marks, metadata.RECOVERING))
     return Restored(
         new.node_id,
         new.commit_sequence,
@@ -168,10 +168,10 @@ def _left(then: _Former, layout: Layout) -> dict[str, bytes]:
     snapshot was made, so the rows prove no floor.
     """
     there = {int(keyspace.keyspace_id) for keyspace in layout.all_placed}
-    holds = facts.held(layout.all_placed, then.node_id)
+    holds = metadata.held(layout.all_placed, then.node_id)
     return {
-        facts.group_name(facts.LEFT, *where): facts.FORGETFUL
-        for where in facts.held(then.layout.all_placed, then.node_id)
+        metadata.group_name(metadata.LEFT, *where): metadata.FORGETFUL
+        for where in metadata.held(then.layout.all_placed, then.node_id)
         if where not in holds and where[0] in there  # what was dropped goes as a whole
     }
 
@@ -184,14 +184,14 @@ def _former_in(path: Path) -> _Former:
             "SELECT node_id, incarnation, starts, ceiling_ms, commit_sequence, layout "
             "FROM identity, node_state"
         ).fetchone()
-        later = connection.execute(_LAYOUT, (facts.LAYOUT,)).fetchone()
+        later = connection.execute(_LAYOUT, (metadata.LAYOUT,)).fetchone()
     finally:
         connection.close()
     if found is None:
         raise StorageError(f"database {path} is damaged: it does not know its node")
     node_id, incarnation, starts, ceiling_ms, commit_sequence, layout = found
     try:
-        known = layouts.decode(layout if later is None else later[0])
+        known = topology_layout.decode(layout if later is None else later[0])
     except msgspec.DecodeError as error:
         raise StorageError(f"database {path} is damaged: its layout: {error}") from error
     return _Former(
@@ -217,8 +217,8 @@ def _old(directory: Directory) -> _Former | None:
         batches = batchlog.read(directory.path, former.incarnation)
         if batches:
             ceiling_ms = max(former.ceiling_ms, batches[-1].ceiling_ms)
-            later = batchlog.newest(batches)[1].get(facts.LAYOUT)
-            layout = former.layout if later is None else layouts.decode(later)
+            later = batchlog.newest(batches)[1].get(metadata.LAYOUT)
+            layout = former.layout if later is None else topology_layout.decode(later)
             former = msgspec.structs.replace(former, ceiling_ms=ceiling_ms, layout=layout)
     return former
 
@@ -272,11 +272,13 @@ def _rewrite(
         execute = connection.execute
         execute("BEGIN IMMEDIATE")
         execute("UPDATE identity SET incarnation = ?", (schema.signed(incarnation),))
-        execute("UPDATE identity SET starts = ?, layout = ?", (starts, layouts.encode(layout)))
+        execute(
+            "UPDATE identity SET starts = ?, layout = ?", (starts, topology_layout.encode(layout))
+        )
         execute("UPDATE node_state SET ceiling_ms = ?", (ceiling_ms,))
-        for stale in (facts.CLEAN, facts.PEER):
+        for stale in (metadata.CLEAN, metadata.PEER):
             execute("DELETE FROM facts WHERE name GLOB ?", (f"{stale}/*",))
-        execute("DELETE FROM facts WHERE name = ?", (facts.LAYOUT,))
+        execute("DELETE FROM facts WHERE name = ?", (metadata.LAYOUT,))
         for name, fact in marks.items():
             execute("INSERT OR REPLACE INTO facts VALUES (?, ?)", (name, fact))
         execute("COMMIT")

@@ -20,7 +20,7 @@ import msgspec
 
 from dynakv import limits
 from dynakv.core.record import Record, intact
-from dynakv.core.table import DAMAGED, Row, RowKey
+from dynakv.core.store.operations import DAMAGED, Row, RowKey
 from dynakv.storage import index
 from dynakv.storage.schema import UINT64_MAX, signed
 

@@ -12,7 +12,7 @@ from typing import Final
 
 from dynakv import limits
 from dynakv.core.record import Record
-from dynakv.core.table import Page, Row, RowKey, ScanRecords, outlines
+from dynakv.core.store.operations import Page, Row, RowKey, ScanRecords, outlines
 from dynakv.storage.index import ENTRY, DamagedIndexError, Entry, decoded, suspects
 from dynakv.storage.rows import INTEGERS, fetch, verify_entries
 from dynakv.storage.schema import signed, unsigned

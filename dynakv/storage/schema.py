@@ -9,7 +9,7 @@
     batch_log    whether a batch log lies beside the database (`batchlog.py`), without which it must
                  not be opened: 1 from the start of a node to its end in good order.
     identity     one row that hardly ever changes: who this directory belongs to, and the layout.
-    facts        small durable values of the node (core/facts.py): clean marks and cuts of groups,
+    facts        small durable values of the node (core/store/metadata.py): clean marks and cuts of groups,
                  what is remembered of peers.
 
 The format is `PRAGMA user_version`; a newer one is refused, an older one is brought up to date at

@@ -16,7 +16,7 @@ from pathlib import Path
 
 from dynakv import limits
 from dynakv.core.record import Record
-from dynakv.core.table import RowKey
+from dynakv.core.store.operations import RowKey
 from dynakv.errors import StorageError
 from dynakv.storage import batchlog, rows
 from dynakv.storage.batchlog import Batch

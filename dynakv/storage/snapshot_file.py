@@ -7,7 +7,7 @@ import sqlite3
 from pathlib import Path
 from typing import Final
 
-from dynakv.core.table import DAMAGED
+from dynakv.core.store.operations import DAMAGED
 from dynakv.errors import StorageError
 from dynakv.storage import schema
 from dynakv.storage.directory import refuse_wrong_header

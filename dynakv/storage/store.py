@@ -1,6 +1,6 @@
 """The local disk as the driver sees it: batches in, replies back, or a failure that stops the node.
 
-A thin shell around `core/table.py`. A commit is one transaction, one hop to the committer's thread,
+A thin shell around `core/store/operations.py`. A commit is one transaction, one hop to the committer's thread,
 one append to the batch log and one fdatasync; whoever calls collects what arrives meanwhile into
 the next one. The database takes the rows later, on the writer's thread. Reads of rows that no cache
 holds run beside both on threads of their own, and see what is only in the log as well.
@@ -21,11 +21,9 @@ from pathlib import Path
 from typing import TypeVar
 
 from dynakv import limits
-from dynakv.core import layout as layouts
-from dynakv.core.counts import CountLive
-from dynakv.core.fullness import fullness_of, reserve_bytes
-from dynakv.core.layout import Layout
-from dynakv.core.table import (
+from dynakv.core.store.disk_space import fullness_of, reserve_bytes
+from dynakv.core.store.operations import (
+    CountLive,
     CountRecords,
     FindStrays,
     Operation,
@@ -38,6 +36,8 @@ from dynakv.core.table import (
     Rows,
     ScanRecords,
 )
+from dynakv.core.topology import layout as topology_layout
+from dynakv.core.topology.layout import Layout
 from dynakv.errors import StorageError
 from dynakv.node.figures import StoreFigures
 from dynakv.storage import directory as directories
@@ -94,7 +94,7 @@ class Store:
         is exceeded by one batch. Raises StorageError where the directory is in use, foreign, newer,
         damaged or failing.
         """
-        given = layouts.decode(layout)
+        given = topology_layout.decode(layout)
         directory = directories.claim(path, make=make)
         try:
             with _as_storage_error(directory.database):

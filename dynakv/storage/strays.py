@@ -9,7 +9,7 @@ from typing import Final
 
 import msgspec
 
-from dynakv.core.table import FindStrays, Strays
+from dynakv.core.store.operations import FindStrays, Strays
 from dynakv.storage.schema import signed, unsigned
 
 # One step over all rows of a keyspace: the index is sorted by it.

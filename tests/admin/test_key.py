@@ -9,7 +9,7 @@ from dynakv.admin import key as keys
 from dynakv.admin.key import KeyView, place, view
 from dynakv.admin.main import app
 from dynakv.client import terminal
-from dynakv.core.layout import token_of
+from dynakv.core.topology.layout import token_of
 from dynakv.errors import UsageError
 from dynakv.v1 import node_status_pb2 as pb
 from tests.admin.nodes import cluster, state

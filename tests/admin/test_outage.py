@@ -7,8 +7,8 @@ import pytest
 
 from dynakv.admin import outage
 from dynakv.admin.outage import Loss, losses, members_named, percent, sentence
-from dynakv.core import moves
-from dynakv.core.layout import (
+from dynakv.core.topology import transition
+from dynakv.core.topology.layout import (
     Keyspace,
     KeyspaceSettings,
     Layout,
@@ -18,7 +18,7 @@ from dynakv.core.layout import (
     Replace,
     first_layout,
 )
-from dynakv.core.ring_plan import Plan, plan
+from dynakv.core.topology.planner import Plan, plan
 from dynakv.errors import UsageError
 from dynakv.node.parts import Wanted
 from dynakv.node.placement import Placement
@@ -45,7 +45,9 @@ def replacing_the_dead() -> Layout:
     planned = plan(before, [Replace(NodeId("c"), member("d"))])
     assert isinstance(planned, Plan)
     alive = frozenset(map(NodeId, "abd"))
-    found = moves.advanced(moves.begun(before, planned.after), moves.Seen(alive, alive, {}, {}))
+    found = transition.advanced(
+        transition.begun(before, planned.after), transition.Seen(alive, alive, {}, {})
+    )
     assert found is not None
     return found
 

@@ -4,7 +4,7 @@ from collections.abc import Sequence
 import pytest
 
 from dynakv.admin import ring
-from dynakv.core.layout import KeyspaceSettings, Layout, Member, NodeId, first_layout
+from dynakv.core.topology.layout import KeyspaceSettings, Layout, Member, NodeId, first_layout
 from dynakv.errors import UsageError
 from dynakv.v1 import ring_pb2
 

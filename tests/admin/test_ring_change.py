@@ -7,7 +7,7 @@ import pytest
 from dynakv.admin import ring_change
 from dynakv.admin.ring_change import Wanted, changes_of, view
 from dynakv.client import texts
-from dynakv.core.layout import Join, Leave, Member, NodeId, Replace, SetWeight, SetZone
+from dynakv.core.topology.layout import Join, Leave, Member, NodeId, Replace, SetWeight, SetZone
 from dynakv.errors import UsageError
 from tests.admin.test_ring import FIVE, member, state_of
 

@@ -11,7 +11,7 @@ from dynakv import AsyncClient
 from dynakv.client import settings
 from dynakv.client.pipelines import AsyncPipeline
 from dynakv.client.results import BatchError, Entry, Stamp
-from dynakv.core.layout import Level
+from dynakv.core.topology.layout import Level
 from dynakv.errors import DynaKVError, RefusedError, UnknownOutcomeError, UsageError
 from dynakv.v1 import kvstore_pb2 as pb
 from dynakv.v1 import ring_pb2

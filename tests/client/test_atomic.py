@@ -36,7 +36,7 @@ from tests.client.raft_world import (
     refuses_first,
     run_raft,
 )
-from tests.raft_groups import WALL_MS, WRITER, entries_of, keys_in_groups, raft_layout
+from tests.support.raft_groups import WALL_MS, WRITER, entries_of, keys_in_groups, raft_layout
 
 MINUTE = timedelta(minutes=1)
 NO_RAFT = "conditions, appends, ... need a keyspace in Raft mode, default is leaderless"

@@ -8,7 +8,7 @@ import pytest
 
 from dynakv.client import prompt, terminal
 from dynakv.client.cli import EXIT_CODES, app
-from dynakv.core.commands import Forgotten
+from dynakv.core.statemachine.commands import Forgotten
 from dynakv.errors import UnknownOutcomeError
 from dynakv.node.messages import Get
 from dynakv.node.raft_messages import Executed

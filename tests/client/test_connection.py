@@ -9,7 +9,7 @@ import grpc
 import pytest
 
 from dynakv.client.connection import Connection, Reach, Value, Version
-from dynakv.core.layout import Level
+from dynakv.core.topology.layout import Level
 from dynakv.errors import (
     DynaKVError,
     RefusedError,

@@ -11,7 +11,7 @@ from dynakv.client import retry, settings
 from dynakv.client.operation import Kind, Op, Terms
 from dynakv.client.retry import Cause, Next, Trouble
 from dynakv.client.wire import troubles_of
-from dynakv.core.layout import Mode
+from dynakv.core.topology.layout import Mode
 from dynakv.errors import Failure, RefusedError, UnknownOutcomeError, UsageError
 from dynakv.node.messages import Put
 from dynakv.node.raft_messages import Execute

@@ -5,7 +5,7 @@ from random import Random
 
 from dynakv.client import settings
 from dynakv.client.routing import Router
-from dynakv.core.layout import token_of
+from dynakv.core.topology.layout import token_of
 from dynakv.v1 import ring_pb2
 
 A, B, C, D = "127.0.0.1:1", "127.0.0.1:2", "127.0.0.1:3", "127.0.0.1:4"

@@ -1,6 +1,8 @@
 """The record's one merge rule, its checksum, and when a value counts as expired.
 
 The axioms are those of a state-based CRDT: Shapiro et al. (2011), section 2.3.2.
+
+Claims about `dynakv.core.record`: damage is no row, and no absence either.
 """
 
 from collections.abc import Iterator
@@ -11,12 +13,16 @@ from hypothesis import strategies as st
 from msgspec.structs import astuple, replace
 
 from dynakv.core.record import (
+    DAMAGED,
+    Damaged,
     Record,
+    Row,
     above,
     checksum_of,
     covers,
     droppable,
     expired,
+    first_rows,
     intact,
     live,
     merge,
@@ -242,3 +248,24 @@ def test_nothing_is_droppable_without_a_floor_not_even_what_was_never_written() 
     nothing = with_value(b"k", None, 0, 0)  # what heals a damaged row where no other has any
     assert not droppable(nothing, 0)
     assert droppable(nothing, 1)
+
+
+def test_damage_is_one_thing_and_not_nothing() -> None:
+    assert Damaged() == DAMAGED
+    assert DAMAGED is not None
+
+
+def test_rows_are_read_until_their_values_are_too_large_and_one_in_any_case() -> None:
+    rows: list[Row] = [written(b"%d" % n, b"four", 0, 1, 1) for n in range(4)]
+    rows[1:1] = [None, DAMAGED]
+    read: list[Row] = []
+
+    def reading() -> Iterator[Row]:
+        for row in rows:
+            read.append(row)
+            yield row
+
+    assert first_rows(reading(), 8) == rows[:4]
+    assert read == rows[:5]
+    assert first_rows(rows, 1) == rows[:1]
+    assert first_rows(rows, 16) == rows

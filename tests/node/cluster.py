@@ -14,12 +14,18 @@ from types import FunctionType, ModuleType
 from msgspec import Struct
 from msgspec.structs import replace
 
-from dynakv.core import facts, table
-from dynakv.core.counts import CountLive, counted
-from dynakv.core.layout import KeyspaceSettings, Level, Member, NodeId, encode, first_layout
-from dynakv.core.meta import with_meta
-from dynakv.core.record import Record, intact
-from dynakv.core.row import first_rows
+from dynakv.core.record import Record, first_rows, intact
+from dynakv.core.store import metadata, operations
+from dynakv.core.store.operations import CountLive, counted
+from dynakv.core.topology.layout import (
+    KeyspaceSettings,
+    Level,
+    Member,
+    NodeId,
+    encode,
+    first_layout,
+)
+from dynakv.core.topology.meta_group import with_meta
 from dynakv.errors import Failure
 from dynakv.node.hint_shelf import hidden_keyspace
 from dynakv.node.layout_messages import AdoptLayout, FetchLayout
@@ -48,8 +54,8 @@ class Disk:
     """Rows of one node."""
 
     def __init__(self) -> None:
-        self.rows: dict[table.RowKey, table.Row] = {}
-        self.removed: dict[table.RowKey, None] = {}
+        self.rows: dict[operations.RowKey, operations.Row] = {}
+        self.removed: dict[operations.RowKey, None] = {}
         self.facts: dict[str, bytes] = {}
         self.ceiling_ms = 0
         self.commits = 0
@@ -58,52 +64,52 @@ class Disk:
     @property
     def layout(self) -> bytes | None:
         """The layout that was made durable; None: the first one."""
-        return self.facts.get(facts.LAYOUT)
+        return self.facts.get(metadata.LAYOUT)
 
     def serve(self, message: object) -> object:
-        if isinstance(message, table.ReadRecords):
+        if isinstance(message, operations.ReadRecords):
             wheres = zip(message.groups, message.keys, strict=True)
             wanted = [self.row((message.keyspace, g, k)) for g, k in wheres]
             rows = first_rows(wanted, message.bytes_max)
             self.bytes_read += sum(len(r.value or b"") for r in rows if isinstance(r, Record))
-            return table.Rows(rows)
-        if isinstance(message, table.ScanRecords):
+            return operations.Rows(rows)
+        if isinstance(message, operations.ScanRecords):
             return self.page(message)
-        if isinstance(message, table.CountRecords):
+        if isinstance(message, operations.CountRecords):
             found = [r for (of, _, _), r in self.rows.items() if of == message.keyspace]
             sizes = [len(r.key) + len(r.value or b"") for r in found if isinstance(r, Record)]
-            return table.Counted(len(found), sum(sizes))
+            return operations.Counted(len(found), sum(sizes))
         if isinstance(message, CountLive):
             keyspace, rows = message.keyspace, self.rows.items()
             return counted(
                 [[r for w, r in rows if w[:2] == (keyspace, g)] for g in message.groups],  # type: ignore[misc]
                 message.now_ms,
             )
-        if isinstance(message, table.FindStrays):
+        if isinstance(message, operations.FindStrays):
             strays = [where for where in self.rows if where[0] not in message.keyspaces]
             some = [w for w in strays if w[0] == strays[0][0]][: message.rows_max]
             keyspace = some[0][0] if some else 0
-            return table.Strays(keyspace, [g for _, g, _ in some], [key for _, _, key in some])
-        assert isinstance(message, table.Operation)
+            return operations.Strays(keyspace, [g for _, g, _ in some], [key for _, _, key in some])
+        assert isinstance(message, operations.Operation)
         self.commits += 1
-        rows = {where: self.row(where) for where in table.read_set([message])}
-        writes, replies = table.apply([message], rows)
+        rows = {where: self.row(where) for where in operations.read_set([message])}
+        writes, replies = operations.apply([message], rows)
         for where, row in writes.items():
             if row is None:
                 if self.rows.pop(where, None) is not None:
                     self.removed[where] = None
             else:
                 self.rows[where] = row
-        for name, fact in table.facts_in([message]).items():
+        for name, fact in operations.facts_in([message]).items():
             if fact is None:
                 self.facts.pop(name, None)
             else:
                 self.facts[name] = fact
-        if isinstance(message, table.RaiseCeiling):
+        if isinstance(message, operations.RaiseCeiling):
             self.ceiling_ms = message.ceiling_ms
         return replies[0]
 
-    def page(self, scan: table.ScanRecords) -> table.Page:
+    def page(self, scan: operations.ScanRecords) -> operations.Page:
         keys = sorted(
             (key, group)
             # As in the database, what was removed lately takes its place in a page.
@@ -122,13 +128,13 @@ class Disk:
         where = [place for place in where if place in self.rows]
         rows = [self.row(place) for place in where]
         if scan.keys_only:
-            rows = table.outlines([self.rows[place] for place in where])
+            rows = operations.outlines([self.rows[place] for place in where])
         end = shown[-1][0] if len(shown) < len(keys) else None
-        return table.Page([key for _, _, key in where], rows, end)
+        return operations.Page([key for _, _, key in where], rows, end)
 
-    def row(self, where: table.RowKey) -> table.Row:
+    def row(self, where: operations.RowKey) -> operations.Row:
         row = self.rows.get(where)
-        return table.DAMAGED if isinstance(row, Record) and not intact(row) else row
+        return operations.DAMAGED if isinstance(row, Record) and not intact(row) else row
 
 
 class Cluster:
@@ -180,7 +186,7 @@ class Cluster:
 
     def start(self, node_id: str, *, starts: int = 1) -> Node:
         disk = self.disks[node_id]
-        remembered = table.Remembered(
+        remembered = operations.Remembered(
             node_id=node_id,
             incarnation=self.incarnations.get(node_id, int(node_id[1:]) * 1000),
             starts=starts,
@@ -188,7 +194,7 @@ class Cluster:
             commit_sequence=disk.commits,
             layout=disk.layout or encode(self.layout),
             empty=not disk.rows,
-            facts={k: v for k, v in disk.facts.items() if k != facts.LAYOUT},
+            facts={k: v for k, v in disk.facts.items() if k != metadata.LAYOUT},
         )
         # Nothing is collected, and replicas compare themselves, only where a test is about that.
         knobs = {"collect_every_ms": 0, "repair": False, **self.config}
@@ -282,7 +288,7 @@ class Cluster:
         (found,) = self.ask(Get("default", [key], level), at)
         return found.records[0]  # type: ignore[attr-defined, no-any-return]
 
-    def rows(self, key: bytes) -> dict[str, table.Row]:
+    def rows(self, key: bytes) -> dict[str, operations.Row]:
         """Return what lies on each node's disk under a key."""
         return {
             node_id: row
@@ -291,7 +297,7 @@ class Cluster:
             if k == key and keyspace == self.keyspace_id
         }
 
-    def hints(self, node_id: str, peer: str) -> dict[bytes, table.Row]:
+    def hints(self, node_id: str, peer: str) -> dict[bytes, operations.Row]:
         """Return the hints on the disk of a node for a peer, by key."""
         hidden = hidden_keyspace(NodeId(peer), self.keyspace_id)
         disk = self.disks[node_id]
@@ -417,7 +423,7 @@ def split(newest_on: str, *, replicas: int = 3, config: dict[str, object] | None
     return cluster
 
 
-def row_of(cluster: Cluster, node: str, key: bytes) -> table.Row:
+def row_of(cluster: Cluster, node: str, key: bytes) -> operations.Row:
     """Return what a node reads from its disk under a key that it has a row for."""
     disk = cluster.disks[node]
     (where,) = [where for where in disk.rows if where[2] == key]

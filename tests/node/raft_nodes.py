@@ -1,6 +1,6 @@
 """Real nodes with a Raft keyspace `default`: what tests of Raft mode run on."""
 
-from dynakv.core.layout import Mode
+from dynakv.core.topology.layout import Mode
 from dynakv.node.messages import Get, Put
 from dynakv.node.raft_group import Group
 from tests.node.cluster import Cluster, stored_of

@@ -1,7 +1,7 @@
 """What tests of repair share: groups, records behind somebody's back, trees, rows."""
 
-from dynakv.core.hashtree import LEAVES, leaf_of
 from dynakv.core.record import Record, intact, written
+from dynakv.core.store.merkle import LEAVES, leaf_of
 from dynakv.node.messages import Save, Saved
 from tests.node.cluster import START, Cluster
 

@@ -5,8 +5,13 @@ from random import Random
 
 import pytest
 
-from dynakv.core.keyspaces import AlterKeyspace, CreateKeyspace, DropKeyspace, KeyspaceChange
-from dynakv.core.layout import KeyspaceSettings, Layout, Level, encode
+from dynakv.core.topology.keyspace_changes import (
+    AlterKeyspace,
+    CreateKeyspace,
+    DropKeyspace,
+    KeyspaceChange,
+)
+from dynakv.core.topology.layout import KeyspaceSettings, Layout, Level, encode
 from dynakv.errors import Failure, Kind
 from dynakv.node.layout_messages import (
     AdoptLayout,

@@ -2,8 +2,8 @@
 
 import pytest
 
-from dynakv.core.hashtree import LEAVES
-from dynakv.core.table import Remember
+from dynakv.core.store.merkle import LEAVES
+from dynakv.core.store.operations import Remember
 from dynakv.node.clean_marks import fact_of, leaves_of
 from dynakv.node.messages import Get, Save
 from tests.node.cluster import Cluster

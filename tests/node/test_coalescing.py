@@ -1,8 +1,8 @@
 """Claims about `dynakv.node.coalescing`: many callers of a turn form one operation."""
 
 from dynakv import limits
-from dynakv.core.layout import Level
-from dynakv.core.table import MergeRecords
+from dynakv.core.store.operations import MergeRecords
+from dynakv.core.topology.layout import Level
 from dynakv.node.messages import Get, Load, Put, Refused, Save, Stored
 from tests.node.cluster import found_of, stored_of, value_of, values, warmed
 from tests.node.test_node import entries_of

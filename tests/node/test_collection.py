@@ -4,7 +4,7 @@ from collections.abc import Callable
 
 from dynakv.core.hlc import reading
 from dynakv.core.record import Record, written
-from dynakv.core.table import ScanRecords
+from dynakv.core.store.operations import ScanRecords
 from dynakv.node.collection import Collection
 from dynakv.node.fencing import Fencing
 from dynakv.node.messages import Reason

@@ -1,7 +1,7 @@
 """A replica says where its trees differ from another's, and what lies in the leaves that do."""
 
 from dynakv import limits
-from dynakv.core.hashtree import LEAVES, leaf_of
+from dynakv.core.store.merkle import LEAVES, leaf_of
 from dynakv.node.messages import Failed, Reason
 from dynakv.node.repair_messages import Compare, Compared, LeavesScanned, Likeness, ScanLeaves
 from tests.node.cluster import Cluster

@@ -2,8 +2,9 @@
 
 import pytest
 
-from dynakv.core import facts
-from dynakv.core.layout import (
+from dynakv.core.store import metadata
+from dynakv.core.topology.changes import ChangeRing, RevertRing
+from dynakv.core.topology.layout import (
     Join,
     Layout,
     Leave,
@@ -14,7 +15,6 @@ from dynakv.core.layout import (
     SetWeight,
     encode,
 )
-from dynakv.core.layout_changes import ChangeRing, RevertRing
 from dynakv.node.layout_messages import Changed, TellMoves
 from dynakv.node.messages import Get, Reason, Refused, Save
 from tests.node.cluster import Cluster, Disk, failure_of, stored_of, value_of, warmed
@@ -133,8 +133,8 @@ def test_who_was_away_does_not_take_new_members_for_those_who_had_their_names(ki
     cluster = filled(4)
     cluster.pass_ms(1_500)  # what is remembered of peers is on disk
     disk = cluster.disks["n4"]
-    disk.facts[facts.LAYOUT] = encode(cluster.layout)
-    known = {name: fact for name, fact in disk.facts.items() if name.startswith(facts.PEER)}
+    disk.facts[metadata.LAYOUT] = encode(cluster.layout)
+    known = {name: fact for name, fact in disk.facts.items() if name.startswith(metadata.PEER)}
     late = cluster.nodes["n2"].header()
     away = cluster.nodes.pop("n4")
     cluster.pass_ms(6_000)
@@ -171,7 +171,7 @@ def test_who_comes_back_with_its_old_directory_brings_back_nothing_that_was_dele
     collects = {"collect_every_ms": 500, "collect_pause_ms": 0, "cut_age_ms": 2_000}
     cluster = filled(4, **collects)
     disk = cluster.disks["n4"]
-    disk.facts[facts.LAYOUT] = encode(cluster.layout)
+    disk.facts[metadata.LAYOUT] = encode(cluster.layout)
     del cluster.nodes["n4"]
     cluster.pass_ms(6_000)
     apply(cluster, Replace(NodeId("n4"), new("n5")))

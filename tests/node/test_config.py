@@ -1,7 +1,7 @@
 """Claims about `dynakv.node.config`."""
 
 from dynakv import limits
-from dynakv.core.layout import NodeId
+from dynakv.core.topology.layout import NodeId
 from dynakv.node.config import Config
 
 

@@ -1,10 +1,10 @@
 """Claims about `dynakv.node.consensus`: one transaction and one message a peer for all groups."""
 
 from dynakv import limits
-from dynakv.core.fullness import Fullness
-from dynakv.core.keyspaces import CreateKeyspace
-from dynakv.core.layout import KeyspaceSettings, Mode
-from dynakv.core.raft_write import RaftWrite
+from dynakv.core.statemachine.write_batch import RaftWrite
+from dynakv.core.store.disk_space import Fullness
+from dynakv.core.topology.keyspace_changes import CreateKeyspace
+from dynakv.core.topology.layout import KeyspaceSettings, Mode
 from dynakv.node.layout_messages import Changed
 from dynakv.node.messages import STORE, Put, Reason, Stored
 from dynakv.node.raft_messages import RaftStep

@@ -1,6 +1,6 @@
 """Claims about `dynakv.node.count`: when replicas' counts are the number of keys."""
 
-from dynakv.core.layout import Mode
+from dynakv.core.topology.layout import Mode
 from dynakv.node.count_messages import CountKeys, KeysCounted
 from dynakv.node.messages import List, Listed, Put, Reason, Save, Stored
 from dynakv.node.repair_messages import CountGroups

@@ -3,8 +3,8 @@
 from msgspec.structs import replace
 
 from dynakv import limits
-from dynakv.core.layout import NodeId
 from dynakv.core.record import written
+from dynakv.core.topology.layout import NodeId
 from dynakv.node.courtesy import Courtesy
 from dynakv.node.messages import Load, Loaded
 from tests.node.cluster import Cluster, row_of

@@ -1,8 +1,8 @@
 """Claims about `dynakv.node.cuts`: what a fence lets in, and what is remembered of it."""
 
-from dynakv.core import facts
 from dynakv.core.hlc import reading
 from dynakv.core.record import Record, with_expiry, with_value, written
+from dynakv.core.store import metadata
 from dynakv.node.cuts import Cuts
 
 KS = 7
@@ -95,7 +95,7 @@ def test_a_fence_asked_while_a_floor_is_on_its_way_does_not_undo_it() -> None:
     cuts.floor_asked(KS, 3, F)
     fact = cuts.fence_up(KS, 3, S + 1)
     assert fact is not None
-    again = Cuts({facts.group_name(facts.CUT, KS, 3): fact})
+    again = Cuts({metadata.group_name(metadata.CUT, KS, 3): fact})
     assert (again.fence(KS, 3), again.floor(KS, 3)) == (S + 1, F)
 
 
@@ -104,10 +104,10 @@ def test_a_sweep_that_did_not_end_is_remembered() -> None:
     assert cuts.unswept() == [(KS, 3)]
     fact = cuts.swept(KS, 3, F)
     assert cuts.unswept() == []
-    assert Cuts({facts.group_name(facts.CUT, KS, 3): fact}).unswept() == []
+    assert Cuts({metadata.group_name(metadata.CUT, KS, 3): fact}).unswept() == []
     fact = cuts.floor_asked(KS, 3, S)
     assert fact is not None
-    assert Cuts({facts.group_name(facts.CUT, KS, 3): fact}).unswept() == [(KS, 3)]
+    assert Cuts({metadata.group_name(metadata.CUT, KS, 3): fact}).unswept() == [(KS, 3)]
 
 
 def test_a_floor_is_heard_only_where_the_own_fence_was_part_of_its_proof() -> None:
@@ -135,7 +135,7 @@ def test_a_floor_that_becomes_durable_after_its_group_was_left_is_not_in_force()
 
 def test_a_keyspace_that_is_no_more_leaves_nothing() -> None:
     cuts = fenced(floor=F)
-    assert cuts.forget_keyspace(KS) == [facts.group_name(facts.CUT, KS, 3)]
+    assert cuts.forget_keyspace(KS) == [metadata.group_name(metadata.CUT, KS, 3)]
     assert not stops(cuts, put(1))
     assert cuts.floor(KS, 3) == 0
     assert cuts.unswept() == []

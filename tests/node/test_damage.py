@@ -1,9 +1,9 @@
 """Claims about `dynakv.node.damage`: a damaged row is never served, and healed late enough."""
 
 from dynakv import limits
-from dynakv.core.layout import Level
 from dynakv.core.record import Record
-from dynakv.core.table import DAMAGED
+from dynakv.core.store.operations import DAMAGED
+from dynakv.core.topology.layout import Level
 from dynakv.errors import Kind
 from dynakv.node.damage import DamagedRows
 from dynakv.node.messages import Get, Load, Loaded, Outcome, Put, Reason, Save

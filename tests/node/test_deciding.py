@@ -3,9 +3,9 @@
 import pytest
 from msgspec.structs import replace
 
-from dynakv.core.keyspaces import CreateKeyspace, DropKeyspace
-from dynakv.core.layout import Join, KeyspaceSettings, Leave, Level, Member, Mode, NodeId
-from dynakv.core.layout_changes import ChangeRing
+from dynakv.core.topology.changes import ChangeRing
+from dynakv.core.topology.keyspace_changes import CreateKeyspace, DropKeyspace
+from dynakv.core.topology.layout import Join, KeyspaceSettings, Leave, Level, Member, Mode, NodeId
 from dynakv.errors import Kind
 from dynakv.node.layout_messages import AdoptLayout, Changed, FetchLayout
 from dynakv.node.messages import Now, Put

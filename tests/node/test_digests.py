@@ -2,8 +2,8 @@
 
 from msgspec.structs import replace
 
-from dynakv.core.layout import Level
 from dynakv.core.record import Record, digest_of, intact, with_expiry, with_value, written
+from dynakv.core.topology.layout import Level
 from dynakv.node.damage import DamagedRows
 from dynakv.node.digests import recognised
 from dynakv.node.messages import Get, Load, Loaded, Outcome, Reason, Save

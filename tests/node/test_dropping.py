@@ -2,9 +2,9 @@
 
 from dynakv import limits
 from dynakv.core.hlc import reading
-from dynakv.core.layout import NodeId
 from dynakv.core.record import Record, merge, with_expiry, with_value, written
-from dynakv.core.table import DropRecords, ScanRecords
+from dynakv.core.store.operations import DropRecords, ScanRecords
+from dynakv.core.topology.layout import NodeId
 from dynakv.node.dropping import Dropping, drop
 from tests.node.cluster import START, Cluster, warmed
 from tests.node.cutting import CUT, LATER_CUT, OLD_MS, Cutter, old_cluster

@@ -3,11 +3,11 @@
 import pytest
 
 from dynakv import limits
-from dynakv.core import facts
-from dynakv.core.fullness import Fullness
 from dynakv.core.hlc import reading
 from dynakv.core.record import written
-from dynakv.core.table import Remember
+from dynakv.core.store import metadata
+from dynakv.core.store.disk_space import Fullness
+from dynakv.core.store.operations import Remember
 from dynakv.errors import Kind
 from dynakv.node.messages import Failed, Outcome, Put, Reason, Save
 from dynakv.node.repair_messages import Fence, RaiseFloor
@@ -191,7 +191,7 @@ def test_a_recovering_group_that_was_left_comes_under_no_floor() -> None:
     node._fencing.follow(placement, cutter.group, CUT, lambda: followed.append(None))
     cluster.run()
     assert followed
-    assert not [name for name in cluster.disks["n1"].facts if name.startswith(facts.CUT)]
+    assert not [name for name in cluster.disks["n1"].facts if name.startswith(metadata.CUT)]
 
 
 def test_a_fence_that_stands_already_is_promised_without_a_new_fact() -> None:

@@ -1,6 +1,6 @@
 """Claims about `dynakv.node.figures`: they are the node's own state, complete and in order."""
 
-from dynakv.core.fullness import Fullness
+from dynakv.core.store.disk_space import Fullness
 from dynakv.node.counters import Counters
 from dynakv.node.figures import node_figures
 from tests.node.cluster import Cluster

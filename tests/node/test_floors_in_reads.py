@@ -1,9 +1,9 @@
 """Claims about reads, lists and expires of keys that some replicas have already forgotten."""
 
 from dynakv.core.hlc import reading
-from dynakv.core.layout import Join, Level, Member, NodeId
-from dynakv.core.layout_changes import ChangeRing
 from dynakv.core.record import Record, written
+from dynakv.core.topology.changes import ChangeRing
+from dynakv.core.topology.layout import Join, Level, Member, NodeId
 from dynakv.errors import Kind
 from dynakv.node.messages import (
     Expire,

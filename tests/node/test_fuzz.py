@@ -8,8 +8,8 @@ never surfaces, and every entry is answered once. Then all heals, and the replic
 from collections.abc import Callable
 from random import Random
 
-from dynakv.core.layout import Level
 from dynakv.core.record import Record, covers
+from dynakv.core.topology.layout import Level
 from dynakv.errors import Kind
 from dynakv.node.messages import (
     KEEP_EXPIRY,

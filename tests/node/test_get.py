@@ -1,6 +1,6 @@
 """Claims about `dynakv.node.get`: what a reader is shown."""
 
-from dynakv.core.layout import Level
+from dynakv.core.topology.layout import Level
 from dynakv.node.messages import (
     Get,
     Load,

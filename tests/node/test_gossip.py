@@ -1,10 +1,9 @@
 """Gossip inside nodes: what they come to believe of each other, and what does not disturb them."""
 
 from dynakv import limits
-from dynakv.core.gossip import Times
-from dynakv.core.gossip_messages import Probe, Probed, Sync, Vitals
-from dynakv.core.rumors import Rumor
-from dynakv.core.suspicion import Claim, State
+from dynakv.core.gossip.messages import Probe, Probed, Sync, Vitals
+from dynakv.core.gossip.suspicion import Claim, Rumor, State
+from dynakv.core.gossip.swim import Times
 from dynakv.node.gossip import scaled
 from dynakv.node.messages import CONTROL, Ask, Failed, Reason
 from tests.node.cluster import Cluster

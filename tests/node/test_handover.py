@@ -3,12 +3,12 @@
 from collections import deque
 
 from dynakv import limits
-from dynakv.core import facts
-from dynakv.core.cache import MISS
-from dynakv.core.layout import Member, NodeId, Replace, decode
-from dynakv.core.layout_changes import ChangeRing
 from dynakv.core.record import Record, written
-from dynakv.core.table import DAMAGED, MergeRecords, Remember, ScanRecords
+from dynakv.core.store import metadata
+from dynakv.core.store.cache import MISS
+from dynakv.core.store.operations import DAMAGED, MergeRecords, Remember, ScanRecords
+from dynakv.core.topology.changes import ChangeRing
+from dynakv.core.topology.layout import Member, NodeId, Replace, decode
 from dynakv.node.messages import Ask, Reason, Save
 from dynakv.node.repair_messages import LeavesScanned, ScanLeaves
 from tests.node.cluster import START, Cluster, stored_of, values, warmed
@@ -38,13 +38,13 @@ def finish(cluster: Cluster) -> None:
 
 
 def left(cluster: Cluster) -> list[str]:
-    return [name for name in cluster.disks["n3"].facts if name.startswith(facts.LEFT)]
+    return [name for name in cluster.disks["n3"].facts if name.startswith(metadata.LEFT)]
 
 
 def maimed(cluster: Cluster) -> bool:
     """Say whether n3 ever removed a row that nobody could read."""
     asked = [ask.message for node, ask in cluster.sent if node == "n3"]
-    return any(isinstance(m, Remember) and facts.MAIMED in m.facts.values() for m in asked)
+    return any(isinstance(m, Remember) and metadata.MAIMED in m.facts.values() for m in asked)
 
 
 def test_nothing_is_removed_and_nobody_goes_while_nobody_can_take_it() -> None:
@@ -146,11 +146,11 @@ def test_what_was_taken_at_the_last_moment_goes_with_the_rest() -> None:
     for _ in range(100):
         cluster.hold_disk("n3")
         cluster.pass_ms(100)
-        coming = [ask for ask in cluster.held_disks["n3"] if facts.LAYOUT in changed(ask)]
-        if coming and taken(changed(coming[-1])[facts.LAYOUT]):
+        coming = [ask for ask in cluster.held_disks["n3"] if metadata.LAYOUT in changed(ask)]
+        if coming and taken(changed(coming[-1])[metadata.LAYOUT]):
             break
         cluster.release_disk("n3")
-    group = taken(changed(coming[-1])[facts.LAYOUT])[0]
+    group = taken(changed(coming[-1])[metadata.LAYOUT])[0]
     placement = cluster.nodes["n3"].context.by_name["default"]
     key = next(k for i in range(9_999) if placement.groups_of([k := b"%d" % i]) == [group])
     for i in (1, 2):
@@ -195,7 +195,7 @@ def test_a_group_that_came_back_is_not_emptied_though_the_directory_says_that_it
         stored_of(cluster.put(b"%d" % i, b"v"))
     before = dict(cluster.disks["n3"].rows)
     for group in range(4):
-        name = facts.group_name(facts.LEFT, cluster.keyspace_id, group)
+        name = metadata.group_name(metadata.LEFT, cluster.keyspace_id, group)
         cluster.disks["n3"].facts[name] = b""
     cluster.restart("n3")
     cluster.pass_ms(5_000)

@@ -2,9 +2,9 @@
 
 import pytest
 
-from dynakv.core.layout import Leave, NodeId
-from dynakv.core.layout_changes import ChangeRing
 from dynakv.core.record import Record, intact
+from dynakv.core.topology.changes import ChangeRing
+from dynakv.core.topology.layout import Leave, NodeId
 from dynakv.node.messages import Get, List, Load, Reason
 from tests.node.cluster import Cluster, failure_of, found_of, row_of, value_of, values, warmed
 from tests.node.repair import give, keys_of, record

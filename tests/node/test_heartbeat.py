@@ -4,7 +4,7 @@ import pytest
 from msgspec.structs import replace
 
 from dynakv import limits
-from dynakv.core.layout import Level
+from dynakv.core.topology.layout import Level
 from dynakv.node.messages import (
     PROTOCOL_VERSION,
     Beat,

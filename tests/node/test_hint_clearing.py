@@ -4,10 +4,10 @@ import pytest
 from msgspec.structs import replace
 
 from dynakv import limits
-from dynakv.core import facts
-from dynakv.core.layout import NodeId
 from dynakv.core.record import Record
-from dynakv.core.table import DropRecords, RemoveRows
+from dynakv.core.store import metadata
+from dynakv.core.store.operations import DropRecords, RemoveRows
+from dynakv.core.topology.layout import NodeId
 from dynakv.node.messages import Put
 from tests.node.cluster import Cluster
 from tests.node.test_hint_delivery import SECOND, away, held_by
@@ -19,7 +19,7 @@ def forget(cluster: Cluster) -> None:
 
 
 def dropped(cluster: Cluster) -> list[str]:
-    return [name for name in cluster.disks["n1"].facts if name.startswith(facts.DROPPED_HINTS)]
+    return [name for name in cluster.disks["n1"].facts if name.startswith(metadata.DROPPED_HINTS)]
 
 
 def test_the_hints_of_a_dropped_keyspace_are_removed_and_never_delivered() -> None:

@@ -4,10 +4,10 @@ import pytest
 from msgspec.structs import replace
 
 from dynakv import limits
-from dynakv.core.fullness import Fullness
-from dynakv.core.layout import NodeId
 from dynakv.core.record import Record
-from dynakv.core.table import ScanRecords
+from dynakv.core.store.disk_space import Fullness
+from dynakv.core.store.operations import ScanRecords
+from dynakv.core.topology.layout import NodeId
 from dynakv.node.messages import Load, Outcome, Put, Reason, Save, Saved
 from dynakv.node.tasks import TaskFigures
 from tests.node.cluster import Cluster, stored_of, values, warmed

@@ -2,9 +2,9 @@
 
 from dynakv import limits
 from dynakv.core.hlc import reading
-from dynakv.core.layout import NodeId
 from dynakv.core.record import merge, with_expiry, with_value, written
-from dynakv.core.table import DAMAGED
+from dynakv.core.store.operations import DAMAGED
+from dynakv.core.topology.layout import NodeId
 from dynakv.node.hint_shelf import Shelf, Target, hidden_keyspace, stamped_ms, weight
 
 N2, N3 = NodeId("n2"), NodeId("n3")

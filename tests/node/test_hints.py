@@ -3,10 +3,10 @@
 import pytest
 
 from dynakv import limits
-from dynakv.core.fullness import Fullness
-from dynakv.core.layout import Level, NodeId
 from dynakv.core.record import Record, written
-from dynakv.core.table import CountRecords, MergeRecords
+from dynakv.core.store.disk_space import Fullness
+from dynakv.core.store.operations import CountRecords, MergeRecords
+from dynakv.core.topology.layout import Level, NodeId
 from dynakv.node.messages import Expire, Outcome, Put, Reason, Save, Saved
 from tests.node.cluster import Cluster, failure_of, stored_of, values, warmed
 

@@ -1,9 +1,9 @@
 """Claims about `dynakv.node.layouts`: what is adopted, and what a restored node doubts."""
 
 from dynakv import limits
-from dynakv.core import facts
-from dynakv.core.layout import Join, Member, NodeId, Replace, decode, encode
-from dynakv.core.layout_changes import ChangeRing
+from dynakv.core.store import metadata
+from dynakv.core.topology.changes import ChangeRing
+from dynakv.core.topology.layout import Join, Member, NodeId, Replace, decode, encode
 from dynakv.errors import Kind
 from dynakv.node.layout_messages import AdoptLayout, FetchLayout
 from dynakv.node.messages import Beat, Failed, Get, Put, Reason, Save
@@ -56,8 +56,8 @@ def set_back(cluster: Cluster, node: str, layout: bytes) -> None:
     disk = cluster.disks[node]
     disk.rows.clear()
     disk.facts.clear()
-    disk.facts.update(facts.of_restored(decode(layout), node, "restored"))
-    disk.facts[facts.LAYOUT] = layout
+    disk.facts.update(metadata.of_restored(decode(layout), node, "restored"))
+    disk.facts[metadata.LAYOUT] = layout
     cluster.restart(node)
 
 
@@ -75,8 +75,8 @@ def test_a_restored_node_answers_nothing_of_a_keyspace_that_it_may_have_known_be
     cluster.pass_ms(500)
     assert epochs(cluster) == [2, 2, 2]
     assert recovering(cluster, "n2", keyspace_id) == 16
-    names_ = {name for name in cluster.disks["n2"].facts if name.startswith(facts.RECOVERING)}
-    assert facts.group_name(facts.RECOVERING, keyspace_id, 0) in names_
+    names_ = {name for name in cluster.disks["n2"].facts if name.startswith(metadata.RECOVERING)}
+    assert metadata.group_name(metadata.RECOVERING, keyspace_id, 0) in names_
     # n3 has not got the write, n2 has lost it: the two may not say together that it never was.
     cluster.unreachable = {"n1"}
     answers = cluster.ask(Get("x", [b"k"]), "n3")
@@ -86,9 +86,9 @@ def test_a_restored_node_answers_nothing_of_a_keyspace_that_it_may_have_known_be
 def test_a_restored_node_trusts_new_keyspaces_once_all_members_have_answered() -> None:
     cluster = warmed(config={"recover_after_ms": 1_000})
     set_back(cluster, "n2", encode(cluster.layout))
-    assert cluster.disks["n2"].facts[facts.RESTORED]
+    assert cluster.disks["n2"].facts[metadata.RESTORED]
     cluster.pass_ms(3_000)
-    assert facts.RESTORED not in cluster.disks["n2"].facts
+    assert metadata.RESTORED not in cluster.disks["n2"].facts
     keyspace_id = changed_of(cluster.ask(create(), "n1")).keyspace_id
     assert recovering(cluster, "n2", keyspace_id) == 0
     cluster.restart("n2", starts=3)

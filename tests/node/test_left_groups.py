@@ -2,8 +2,8 @@
 
 from msgspec.structs import replace
 
-from dynakv.core import facts
-from dynakv.core.layout import KeyspaceSettings, Member, Move, NodeId, first_layout
+from dynakv.core.store import metadata
+from dynakv.core.topology.layout import KeyspaceSettings, Member, Move, NodeId, first_layout
 from dynakv.node.left_groups import LeftGroups
 from dynakv.node.placement import Placement
 
@@ -37,8 +37,8 @@ def test_a_group_of_two_is_answered_for_when_it_is_empty_until_it_has_come_to_re
 
 
 def test_who_forgot_something_of_a_group_never_answers_for_it() -> None:
-    assert LeftGroups({(1, 2): {}}).fact((1, 2)) == facts.FORGETFUL
-    for fact in (facts.FORGETFUL, facts.MAIMED):
+    assert LeftGroups({(1, 2): {}}).fact((1, 2)) == metadata.FORGETFUL
+    for fact in (metadata.FORGETFUL, metadata.MAIMED):
         groups, where = left(fact)
         assert not groups.known(placed(N1, N2), 0)
         groups.emptied(where)

@@ -1,7 +1,7 @@
 """A node that comes back without what it had acknowledged is found out, and makes up for it."""
 
 from dynakv import limits
-from dynakv.core.table import Remember
+from dynakv.core.store.operations import Remember
 from dynakv.node.messages import Beat, Load, Loaded
 from tests.node.cluster import Cluster, Disk, stored_of, warmed
 

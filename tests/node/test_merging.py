@@ -5,7 +5,7 @@ from msgspec.structs import replace
 from dynakv import limits
 from dynakv.core.hlc import reading
 from dynakv.core.record import Record, written
-from dynakv.core.table import MergeRecords
+from dynakv.core.store.operations import MergeRecords
 from dynakv.node.messages import Outcome, Save, Saved
 from tests.node.cluster import START, Cluster
 

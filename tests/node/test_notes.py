@@ -5,8 +5,8 @@ import re
 from collections.abc import Iterator
 from pathlib import Path
 
-from dynakv.core.fullness import Fullness
-from dynakv.core.suspicion import State
+from dynakv.core.gossip.suspicion import State
+from dynakv.core.store.disk_space import Fullness
 from dynakv.node.notes import WARNINGS
 
 ROOT = Path(__file__).resolve().parents[2]

@@ -5,10 +5,10 @@ Each is right alone; here they meet. Nothing acknowledged is lost, and nothing d
 
 from copy import deepcopy
 
-from dynakv.core import facts
 from dynakv.core.hlc import reading
-from dynakv.core.layout import Join, Member, NodeId, Replace, SetWeight, encode
-from dynakv.core.layout_changes import ChangeRing
+from dynakv.core.store import metadata
+from dynakv.core.topology.changes import ChangeRing
+from dynakv.core.topology.layout import Join, Member, NodeId, Replace, SetWeight, encode
 from dynakv.node.messages import Found, Get
 from tests.node.cluster import Cluster, Disk, stored_of, warmed
 from tests.node.cutting import CONFIG, Cutter
@@ -43,11 +43,11 @@ def collect(cluster: Cluster) -> None:
 def forget(cluster: Cluster, node: str, disk: Disk) -> None:
     """Start a node on another disk, of which it knows that it is not the one it had."""
     former = cluster.disks[node]
-    disk.facts[facts.LAYOUT] = encode(cluster.nodes[node].layout)
+    disk.facts[metadata.LAYOUT] = encode(cluster.nodes[node].layout)
     disk.ceiling_ms = former.ceiling_ms
     for group, replicas in enumerate(cluster.nodes[node].context.by_name["default"].replicas):
         if node in replicas:
-            name = facts.group_name(facts.RECOVERING, cluster.keyspace_id, group)
+            name = metadata.group_name(metadata.RECOVERING, cluster.keyspace_id, group)
             disk.facts[name] = b"restored"
     cluster.disks[node] = disk
     cluster.restart(node)
@@ -135,7 +135,7 @@ def test_what_is_handed_over_does_not_go_to_a_newcomer() -> None:
     cluster = cluster_of(3, repair_page_rows=8, repair_pause_ms=200)
     keys = [key for group in range(GROUPS) for key in keys_of(cluster, group, 20)]
     put_all(cluster, keys, b"deleted while n3 was away", w=3)
-    cluster.disks["n3"].facts[facts.LAYOUT] = encode(cluster.layout)
+    cluster.disks["n3"].facts[metadata.LAYOUT] = encode(cluster.layout)
     del cluster.nodes["n3"]
     cluster.unreachable.add("n3")
     cluster.pass_ms(6_000)

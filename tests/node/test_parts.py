@@ -2,8 +2,8 @@
 
 from msgspec.structs import replace
 
-from dynakv.core import facts
-from dynakv.core.layout import Level, Move, NodeId, encode
+from dynakv.core.store import metadata
+from dynakv.core.topology.layout import Level, Move, NodeId, encode
 from dynakv.errors import Failure, Kind
 from dynakv.node.messages import Get
 from dynakv.node.parts import Wanted
@@ -45,7 +45,7 @@ def test_a_number_counts_copies_also_where_a_group_has_lost_replicas_for_good() 
     (keyspace,) = cluster.layout.keyspaces
     left = replace(keyspace, placement=((NodeId("n1"),),) * len(keyspace.placement))
     for node, disk in cluster.disks.items():
-        disk.facts[facts.LAYOUT] = encode(replace(cluster.layout, keyspaces=(left,)))
+        disk.facts[metadata.LAYOUT] = encode(replace(cluster.layout, keyspaces=(left,)))
         cluster.restart(node)
     cluster.pass_ms(1_000)
     assert failure_of(cluster.put(b"k", b"v", w=3)) == Failure(

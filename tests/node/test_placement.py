@@ -2,8 +2,8 @@
 
 from msgspec.structs import replace
 
-from dynakv.core.layout import Level, Move, NodeId, group_shift, quorums_of, token_of
-from dynakv.core.moves import Quorums
+from dynakv.core.topology.layout import Level, Move, NodeId, group_shift, quorums_of, token_of
+from dynakv.core.topology.transition import Quorums
 from dynakv.node.context import Context
 from dynakv.node.parts import Wanted
 from dynakv.node.placement import Placement

@@ -1,7 +1,7 @@
 """Claims about `dynakv.node.preference`: whom an operation asks first, and for how long alone."""
 
 from dynakv import limits
-from dynakv.core.layout import NodeId
+from dynakv.core.topology.layout import NodeId
 from dynakv.node.preference import by_preference, patient_until_ms
 from tests.node.cluster import warmed
 

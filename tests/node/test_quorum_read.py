@@ -6,9 +6,9 @@ import pytest
 from msgspec.structs import replace
 
 from dynakv import limits
-from dynakv.core.layout import Level
 from dynakv.core.record import Record, written
-from dynakv.core.table import ReadRecords
+from dynakv.core.store.operations import ReadRecords
+from dynakv.core.topology.layout import Level
 from dynakv.errors import Kind
 from dynakv.node.messages import (
     Found,

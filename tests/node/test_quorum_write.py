@@ -1,8 +1,8 @@
 """Claims about `dynakv.node.quorum_write`: acknowledged, refused, or unknown."""
 
-from dynakv.core.fullness import Fullness
-from dynakv.core.layout import Level
-from dynakv.core.table import DAMAGED
+from dynakv.core.store.disk_space import Fullness
+from dynakv.core.store.operations import DAMAGED
+from dynakv.core.topology.layout import Level
 from dynakv.errors import Failure, Kind
 from dynakv.node.messages import Put, Reason, Refused, Save, Stored
 from tests.node.cluster import failure_of, kept_by, stored_of, values, warmed

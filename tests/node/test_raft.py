@@ -1,12 +1,12 @@
 """Claims about `dynakv.node.raft`: a whole keyspace in Raft mode, as clients see it."""
 
 from dynakv import limits
-from dynakv.core.commands import Append, Done, IfAbsent, Increment, Unmet
-from dynakv.core.commands import Put as PutOne
-from dynakv.core.facts import RAFT_PEER
-from dynakv.core.keyspaces import CreateKeyspace, DropKeyspace
-from dynakv.core.layout import KeyspaceSettings, Mode
-from dynakv.core.raft_rows import hidden_keyspaces
+from dynakv.core.statemachine.commands import Append, Done, IfAbsent, Increment, Unmet
+from dynakv.core.statemachine.commands import Put as PutOne
+from dynakv.core.statemachine.schema import hidden_keyspaces
+from dynakv.core.store.metadata import RAFT_PEER
+from dynakv.core.topology.keyspace_changes import CreateKeyspace, DropKeyspace
+from dynakv.core.topology.layout import KeyspaceSettings, Mode
 from dynakv.errors import Kind
 from dynakv.node.messages import Refused
 from dynakv.node.raft_messages import Execute, Executed, FetchSnapshot, SnapshotPage

@@ -1,9 +1,9 @@
 """Claims about `dynakv.node.raft_batches`: messages of a turn go together, answers come apart."""
 
 from dynakv import limits
-from dynakv.core import commands
-from dynakv.core.commands import Delete, Done
 from dynakv.core.record import Record
+from dynakv.core.statemachine import commands
+from dynakv.core.statemachine.commands import Delete, Done
 from dynakv.errors import Kind
 from dynakv.node.messages import Expire, Found, Get, Put, Refused, Stored
 from dynakv.node.raft_messages import Execute, Executed, Forward, ForwardRead

@@ -1,7 +1,7 @@
 """Claims about `dynakv.node.raft_clearing`: everything of a place goes, and nothing else."""
 
-from dynakv.core import table
 from dynakv.core.record import written
+from dynakv.core.store import operations
 from dynakv.node.raft_clearing import RaftClearing
 from tests.node.raft_nodes import RaftNodes
 
@@ -15,7 +15,7 @@ def test_every_row_of_the_places_goes_damaged_ones_too() -> None:
         for group in (0, 1):
             for i in range(300):
                 rows[place, group, b"%d" % i] = written(b"%d" % i, b"v", 0, 1, 1)
-    rows[PLACE, 0, b"7"] = table.Record(b"7", b"w", 1, 1, 0, 1, 1, 99)
+    rows[PLACE, 0, b"7"] = operations.Record(b"7", b"w", 1, 1, 0, 1, 1, 99)
     done: list[int] = []
     clearing = RaftClearing(nodes.nodes["n1"].context)
     clearing.clear([PLACE, OTHER], 0, lambda: done.append(1))

@@ -1,17 +1,11 @@
 """Claims about `dynakv.node.raft_entries`: commands keep their order, entries their bound."""
 
 from dynakv import limits
-from dynakv.core.commands import Command, Put, encode_all
-from dynakv.core.layout import NodeId
-from dynakv.core.raft.membership import (
-    LEAVE_JOINT,
-    Change,
-    ChangeKind,
-    MemberChange,
-    encode_change,
-)
+from dynakv.core.raft.confchange import LEAVE_JOINT, Change, ChangeKind, MemberChange, encode_change
 from dynakv.core.raft.messages import Entry, EntryKind, MemberId, Membership
-from dynakv.core.raft_rows import Replacement
+from dynakv.core.statemachine.commands import Command, Put, encode_all
+from dynakv.core.statemachine.schema import Replacement
+from dynakv.core.topology.layout import NodeId
 from dynakv.node.raft_entries import (
     chunks,
     commands_of,

@@ -1,6 +1,6 @@
 """Claims about `dynakv.node.raft_errands`: what is decided is answered, what is left goes on."""
 
-from dynakv.core.commands import Command, Put, Result
+from dynakv.core.statemachine.commands import Command, Put, Result
 from dynakv.errors import Failure, Kind
 from dynakv.node.raft_errands import CommandErrand
 from dynakv.node.raft_messages import Forward, Forwarded, Verdict

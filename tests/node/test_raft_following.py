@@ -2,9 +2,9 @@
 
 import pytest
 
-from dynakv.core.layout import Join, Layout, Leave, Member, NodeId, Replace
-from dynakv.core.layout_changes import ChangeRing, RevertRing
-from dynakv.core.raft_rows import data_keyspace, hidden_keyspaces
+from dynakv.core.statemachine.schema import data_keyspace, hidden_keyspaces
+from dynakv.core.topology.changes import ChangeRing, RevertRing
+from dynakv.core.topology.layout import Join, Layout, Leave, Member, NodeId, Replace
 from dynakv.node.layout_messages import Changed
 from dynakv.node.messages import Refused
 from dynakv.node.raft_group import Group

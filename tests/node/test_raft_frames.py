@@ -1,7 +1,7 @@
 """Claims about `dynakv.node.raft_frames`: who is told what, and what a lost frame means."""
 
 from dynakv.core.raft.messages import Entry, Kind, Message
-from dynakv.core.raft.progress import Flow
+from dynakv.core.raft.tracker import Flow
 from dynakv.node.messages import Ask, Failed, Put, Reason
 from dynakv.node.raft_frames import RaftFrames
 from dynakv.node.raft_messages import RaftStep

@@ -5,12 +5,12 @@ from random import Random
 import pytest
 from msgspec.structs import replace
 
-from dynakv.core.commands import Command, Put, Result
-from dynakv.core.layout import NodeId
 from dynakv.core.raft.config import Config
 from dynakv.core.raft.messages import Kind, MemberId, Membership, Message
-from dynakv.core.raft_rows import GroupState
-from dynakv.core.raft_write import GroupWrite, GroupWritten
+from dynakv.core.statemachine.commands import Command, Put, Result
+from dynakv.core.statemachine.schema import GroupState
+from dynakv.core.statemachine.write_batch import GroupWrite, GroupWritten
+from dynakv.core.topology.layout import NodeId
 from dynakv.node.raft_group import Group
 from dynakv.node.raft_messages import Verdict
 

@@ -5,11 +5,16 @@ from collections.abc import Callable
 import pytest
 from msgspec.structs import replace
 
-from dynakv.core.layout import NodeId
 from dynakv.core.raft.messages import NOBODY, MemberId
-from dynakv.core.raft_rows import STATE_KEY, GroupState, state_keyspace, state_of, state_row
-from dynakv.core.record import Record
-from dynakv.core.row import RowKey
+from dynakv.core.record import Record, RowKey
+from dynakv.core.statemachine.schema import (
+    STATE_KEY,
+    GroupState,
+    state_keyspace,
+    state_of,
+    state_row,
+)
+from dynakv.core.topology.layout import NodeId
 from dynakv.node.messages import Put, Reason
 from dynakv.node.raft_messages import FetchSnapshot, JoinOutcome, RaftJoin, RaftJoined
 from tests.node.cluster import Disk

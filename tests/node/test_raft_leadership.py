@@ -2,9 +2,9 @@
 
 import pytest
 
-from dynakv.core.fullness import Fullness
-from dynakv.core.layout import NodeId
 from dynakv.core.raft.messages import MemberId
+from dynakv.core.store.disk_space import Fullness
+from dynakv.core.topology.layout import NodeId
 from dynakv.limits import RAFT_SEEK_TICKS, RAFT_TICK_MS
 from dynakv.node.node import Node
 from dynakv.node.raft_group import Group

@@ -3,12 +3,12 @@
 from collections import deque
 from copy import deepcopy
 
-from dynakv.core import facts
-from dynakv.core.layout import Join, Leave, NodeId
-from dynakv.core.layout_changes import RevertRing
-from dynakv.core.raft.membership import Change, ChangeKind, MemberChange
+from dynakv.core.raft.confchange import Change, ChangeKind, MemberChange
 from dynakv.core.raft.messages import MemberId
-from dynakv.core.table import DropRecords
+from dynakv.core.store import metadata
+from dynakv.core.store.operations import DropRecords
+from dynakv.core.topology.changes import RevertRing
+from dynakv.core.topology.layout import Join, Leave, NodeId
 from dynakv.node.layout_messages import Changed, FetchLayout
 from dynakv.node.messages import Ask
 from dynakv.node.raft_group import Where
@@ -170,7 +170,7 @@ def test_a_group_that_is_held_is_not_taken_for_left_though_the_directory_says_so
     cluster = moved()
     held = [*cluster.nodes["n3"].raft.consensus.groups]
     for where in held:
-        cluster.disks["n3"].facts[facts.group_name(facts.LEFT, *where)] = b""
+        cluster.disks["n3"].facts[metadata.group_name(metadata.LEFT, *where)] = b""
     cluster.restart("n3")
     assert cluster.nodes["n3"].raft.left() == []
     cluster.pass_ms(5_000)
@@ -189,7 +189,7 @@ def came_back() -> tuple[RaftNodes, str, Disk, Where]:
         while cluster.nodes["n1"].layout.change is not None:
             cluster.pass_ms(20)
             for node, disk in cluster.disks.items():
-                for _, group, _ in facts.about_groups(disk.facts, facts.LEFT):
+                for _, group, _ in metadata.about_groups(disk.facts, metadata.LEFT):
                     if (node, group) not in disks and rows_of(cluster, disk, group):
                         disks[node, group] = deepcopy(disk)
     del cluster.nodes["n5"], cluster.disks["n5"]

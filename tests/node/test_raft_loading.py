@@ -4,12 +4,12 @@ from collections import deque
 
 from msgspec.structs import replace
 
-from dynakv.core import facts
-from dynakv.core.keyspaces import CreateKeyspace
-from dynakv.core.layout import KeyspaceSettings, Mode
-from dynakv.core.raft_rows import STATE_KEY, log_keyspace, state_keyspace
 from dynakv.core.record import Record
-from dynakv.core.table import ReadRecords, ScanRecords
+from dynakv.core.statemachine.schema import STATE_KEY, log_keyspace, state_keyspace
+from dynakv.core.store import metadata
+from dynakv.core.store.operations import ReadRecords, ScanRecords
+from dynakv.core.topology.keyspace_changes import CreateKeyspace
+from dynakv.core.topology.layout import KeyspaceSettings, Mode
 from dynakv.node.layout_messages import FetchLayout
 from dynakv.node.messages import Reason
 from dynakv.node.raft_loading import member_id
@@ -79,7 +79,7 @@ def test_who_forgot_while_its_groups_were_being_loaded_is_nobody_in_its_next_lif
         for ask in asks:
             if not isinstance(ask.message, ReadRecords | ScanRecords):
                 nodes._serve("n3", ask)
-    assert facts.FORGOT in image.facts
+    assert metadata.FORGOT in image.facts
     nodes.cut_off("n3")
     nodes.restart("n3", starts=3)
     assert not nodes.nodes["n3"].raft.consensus.groups

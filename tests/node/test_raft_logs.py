@@ -4,7 +4,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from dynakv import limits
-from dynakv.core.raft_rows import log_keyspace
+from dynakv.core.statemachine.schema import log_keyspace
 from dynakv.node.raft_logs import fair_share
 from dynakv.node.raft_messages import FetchSnapshot, RaftStep
 from tests.node.raft_nodes import RaftNodes

@@ -1,6 +1,6 @@
 """Claims about `dynakv.node.raft_messages`: what a door may rest on before it asks."""
 
-from dynakv.core.commands import Increment, Put
+from dynakv.core.statemachine.commands import Increment, Put
 from dynakv.node.messages import entries_in
 from dynakv.node.raft_messages import NOTHING_DONE_VERDICTS, Execute, Verdict
 

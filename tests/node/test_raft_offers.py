@@ -5,9 +5,9 @@ from hypothesis import strategies as st
 
 from dynakv import limits
 from dynakv.core.raft.messages import MemberId
-from dynakv.core.raft_rows import number_key, session_row
 from dynakv.core.record import Record, written
-from dynakv.core.table import DAMAGED, Page, Row
+from dynakv.core.statemachine.schema import number_key, session_row
+from dynakv.core.store.operations import DAMAGED, Page, Row
 from dynakv.node.raft_offers import Offer, outdated
 
 KEYS = [b"%02d" % i for i in range(12)]

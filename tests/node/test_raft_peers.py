@@ -1,7 +1,7 @@
 """Claims about `dynakv.node.raft_peers`: whoever lost its directory does not vote in its name."""
 
-from dynakv.core.facts import RAFT_PEER
 from dynakv.core.raft.messages import Kind, Message
+from dynakv.core.store.metadata import RAFT_PEER
 from dynakv.node.raft_loading import member_id
 from dynakv.node.raft_messages import RaftJoin, RaftStep
 from tests.node.cluster import Disk

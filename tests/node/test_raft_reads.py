@@ -4,8 +4,8 @@ import pytest
 from msgspec import structs
 
 from dynakv import limits
-from dynakv.core.raft_write import RaftWrite
-from dynakv.core.table import ReadRecords
+from dynakv.core.statemachine.write_batch import RaftWrite
+from dynakv.core.store.operations import ReadRecords
 from dynakv.node.messages import STORE, Expire, Expired, Found, Get, List, Listed, Refused
 from dynakv.node.raft_messages import ForwardRead, RaftStep
 from tests.node.raft_nodes import RaftNodes

@@ -2,11 +2,11 @@
 
 from collections import deque
 
-from dynakv.core.fullness import Fullness
 from dynakv.core.raft.messages import Kind, Message, Snapshot
-from dynakv.core.raft_rows import data_keyspace, state_of, state_row
 from dynakv.core.record import Record, written
-from dynakv.core.table import MergeRecords
+from dynakv.core.statemachine.schema import data_keyspace, state_of, state_row
+from dynakv.core.store.disk_space import Fullness
+from dynakv.core.store.operations import MergeRecords
 from dynakv.node.messages import STORE, Ask, Put
 from dynakv.node.raft_messages import FetchSnapshot, SnapshotPage
 from dynakv.node.raft_snapshot import snapshot_of

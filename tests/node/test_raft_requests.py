@@ -1,6 +1,6 @@
 """Claims about `dynakv.node.raft_requests`: the plain messages keep their meaning in Raft mode."""
 
-from dynakv.core.fullness import Fullness
+from dynakv.core.store.disk_space import Fullness
 from dynakv.errors import Kind
 from dynakv.node.messages import KEEP_EXPIRY, Expire, Expired, Found, Get, Put, Refused, Stored
 from tests.node.raft_nodes import RaftNodes

@@ -1,9 +1,9 @@
 """Claims about `dynakv.node.raft_room`: full disks stop a Raft group's growth, and nothing else."""
 
-from dynakv.core.commands import Delete, Put
-from dynakv.core.fullness import Fullness
-from dynakv.core.layout import Join, Member, NodeId
-from dynakv.core.layout_changes import ChangeRing
+from dynakv.core.statemachine.commands import Delete, Put
+from dynakv.core.store.disk_space import Fullness
+from dynakv.core.topology.changes import ChangeRing
+from dynakv.core.topology.layout import Join, Member, NodeId
 from dynakv.errors import Kind
 from dynakv.node.raft_messages import Execute, Executed
 from tests.node.cluster import failure_of

@@ -6,7 +6,7 @@ from weakref import ref
 import pytest
 
 from dynakv import limits
-from dynakv.core.commands import Append, Forgotten
+from dynakv.core.statemachine.commands import Append, Forgotten
 from dynakv.errors import Kind
 from dynakv.node.messages import Failed, Now, Put, Reason, Refused, Stored
 from dynakv.node.raft_group import Group

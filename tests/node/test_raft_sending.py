@@ -1,7 +1,7 @@
 """Claims about `dynakv.node.raft_sending`: pages in order, each again if its answer was lost."""
 
 from dynakv import limits
-from dynakv.core.table import ScanRecords
+from dynakv.core.store.operations import ScanRecords
 from dynakv.node.messages import STORE
 from dynakv.node.raft_messages import FetchSnapshot, SnapshotPage
 from dynakv.node.raft_offers import Offer

@@ -3,8 +3,8 @@
 from msgspec.structs import replace
 
 from dynakv import limits
-from dynakv.core.commands import Command, Delete, Done, Put
-from dynakv.core.fullness import Fullness
+from dynakv.core.statemachine.commands import Command, Delete, Done, Put
+from dynakv.core.store.disk_space import Fullness
 from dynakv.node.messages import Failed, Reason
 from dynakv.node.raft_messages import (
     Forward,

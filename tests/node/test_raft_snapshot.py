@@ -3,7 +3,7 @@
 from msgspec.structs import replace
 
 from dynakv.core.raft.messages import MemberId, Membership, Snapshot
-from dynakv.core.raft_rows import GroupState
+from dynakv.core.statemachine.schema import GroupState
 from dynakv.node.raft_snapshot import snapshot_of, state_after, time_of
 
 STATE = GroupState(

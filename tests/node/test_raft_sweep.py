@@ -3,10 +3,10 @@
 import pytest
 
 from dynakv import limits
-from dynakv.core.commands import Done, IfAbsent, Increment, Put, Result, Unmet
-from dynakv.core.fullness import Fullness
-from dynakv.core.raft_rows import session_keyspace
-from dynakv.core.raft_write import RaftWrite
+from dynakv.core.statemachine.commands import Done, IfAbsent, Increment, Put, Result, Unmet
+from dynakv.core.statemachine.schema import session_keyspace
+from dynakv.core.statemachine.write_batch import RaftWrite
+from dynakv.core.store.disk_space import Fullness
 from dynakv.node.messages import Put as PutKeys
 from dynakv.node.raft_messages import Execute, Executed, FetchSnapshot, RaftStep
 from tests.node.raft_nodes import RaftNodes

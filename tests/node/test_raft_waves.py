@@ -1,7 +1,7 @@
 """Claims about `dynakv.node.raft_waves`: all groups go on together, and none waits for long."""
 
 from dynakv import limits
-from dynakv.core.raft_write import RaftWrite
+from dynakv.core.statemachine.write_batch import RaftWrite
 from dynakv.node.messages import STORE, Get, Put
 from dynakv.node.raft_messages import ForwardRead, RaftStep
 from tests.node.raft_nodes import RaftNodes

@@ -3,10 +3,10 @@
 import pytest
 
 from dynakv import limits
-from dynakv.core.keyspaces import CreateKeyspace, DropKeyspace
-from dynakv.core.layout import KeyspaceSettings
 from dynakv.core.record import Record
-from dynakv.core.table import DAMAGED, ScanRecords
+from dynakv.core.store.operations import DAMAGED, ScanRecords
+from dynakv.core.topology.keyspace_changes import CreateKeyspace, DropKeyspace
+from dynakv.core.topology.layout import KeyspaceSettings
 from dynakv.node.messages import STORE, Get, Put
 from dynakv.node.tasks import State
 from tests.node.cluster import Cluster, row_of, warmed

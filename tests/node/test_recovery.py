@@ -2,10 +2,10 @@
 
 from copy import deepcopy
 
-from dynakv.core import facts
-from dynakv.core.layout import Level
-from dynakv.core.moves import Quorums
 from dynakv.core.record import Record, merge, with_expiry, with_value, written
+from dynakv.core.store import metadata
+from dynakv.core.topology.layout import Level
+from dynakv.core.topology.transition import Quorums
 from dynakv.node.messages import (
     Failed,
     Found,
@@ -36,7 +36,7 @@ def set_back(cluster: Cluster, disk: object) -> None:
     """Put an older image in place, mark its groups, and start the node on it."""
     cluster.disks[NODE] = disk  # type: ignore[assignment]
     names = [
-        facts.group_name(facts.RECOVERING, cluster.keyspace_id, group)
+        metadata.group_name(metadata.RECOVERING, cluster.keyspace_id, group)
         for group, replicas in enumerate(cluster.layout.keyspaces[0].placement)
         if NODE in replicas
     ]

@@ -1,6 +1,6 @@
 """A recovery is shown to operators with its progress."""
 
-from dynakv.core.layout import NodeId
+from dynakv.core.topology.layout import NodeId
 from dynakv.node.messages import Reason
 from dynakv.node.repair_messages import Compare
 from dynakv.node.tasks import TaskFigures

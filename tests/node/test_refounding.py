@@ -4,9 +4,9 @@ from copy import deepcopy
 
 import pytest
 
-from dynakv.core import facts
-from dynakv.core.layout import Join, Leave, Member, NodeId, encode
-from dynakv.core.layout_changes import ChangeRing
+from dynakv.core.store import metadata
+from dynakv.core.topology.changes import ChangeRing
+from dynakv.core.topology.layout import Join, Leave, Member, NodeId, encode
 from dynakv.node.layout_messages import AdoptLayout, Changed
 from dynakv.node.messages import Get, Put, Reason
 from tests.node.cluster import Cluster, Disk, failure_of, stored_of, value_of
@@ -103,7 +103,7 @@ def test_a_keyspace_that_only_a_member_outside_the_group_remembers_stays() -> No
     stored_of(cluster.ask(Put("x", [key], [b"v"]), "n4"))
     cluster.nodes.clear()
     for name, image in images.items():
-        image.facts.update(facts.of_restored(cluster.layout, name, "restored"))
+        image.facts.update(metadata.of_restored(cluster.layout, name, "restored"))
         cluster.disks[name] = image
     cluster.restart("n1")
     forget(cluster, "n2", "n3")
@@ -187,8 +187,8 @@ def restored_from_when_it_was_alone(cut: set[tuple[str, str]]) -> Cluster:
     created(cluster, "x", "n2")
     stored_of(cluster.ask(Put("x", [b"k"], [b"v"]), "n2"))
     cluster.cut_pairs |= cut
-    image.facts.update(facts.of_restored(alone, "n1", "restored"))
-    image.facts[facts.LAYOUT] = encode(alone)
+    image.facts.update(metadata.of_restored(alone, "n1", "restored"))
+    image.facts[metadata.LAYOUT] = encode(alone)
     cluster.disks["n1"] = image
     forget(cluster, "n1")
     return cluster
@@ -292,7 +292,7 @@ def test_who_was_refused_holds_nothing_up_when_it_is_removed() -> None:
 
 def test_a_cluster_of_one_that_was_restored_goes_on_when_its_operator_accepts_the_loss() -> None:
     cluster = cluster_of(1)
-    cluster.disks["n1"].facts.update(facts.of_restored(cluster.layout, "n1", "restored"))
+    cluster.disks["n1"].facts.update(metadata.of_restored(cluster.layout, "n1", "restored"))
     forget(cluster, "n1")
     cluster.pass_ms(LONG_MS)
     assert "--accept-loss --node n1" in failure_of(cluster.ask(create())).reason

@@ -1,6 +1,6 @@
 """Claims about `dynakv.node.repair_wanted`: each mark once, first come first taken."""
 
-from dynakv.core.layout import NodeId
+from dynakv.core.topology.layout import NodeId
 from dynakv.node.repair_wanted import RepairWanted
 
 N2, N3 = NodeId("n2"), NodeId("n3")

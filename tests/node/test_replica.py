@@ -3,10 +3,10 @@
 from msgspec.structs import replace
 
 from dynakv import limits
-from dynakv.core.fullness import Fullness
 from dynakv.core.hlc import reading
 from dynakv.core.record import Record, written
-from dynakv.core.table import DAMAGED
+from dynakv.core.store.disk_space import Fullness
+from dynakv.core.store.operations import DAMAGED
 from dynakv.node.messages import (
     Answer,
     Ask,

@@ -2,7 +2,7 @@
 
 from dynakv import limits
 from dynakv.core.record import digest_of, written
-from dynakv.core.table import DAMAGED, Merged, MergeRecords
+from dynakv.core.store.operations import DAMAGED, Merged, MergeRecords
 from dynakv.node.messages import Listed, Loaded, Outcome, Saved
 from dynakv.node.replica_replies import bounded, cut, joined, page_of, scattered, whole
 

@@ -3,7 +3,7 @@
 from collections.abc import Callable
 
 from dynakv.core.record import written
-from dynakv.core.table import DropRecords, MergeRecords, Remember
+from dynakv.core.store.operations import DropRecords, MergeRecords, Remember
 from dynakv.node.row_writes import RowWrites
 
 KS = 0xAB

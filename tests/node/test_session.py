@@ -6,8 +6,8 @@ from hypothesis import strategies as st
 from msgspec.structs import replace
 
 from dynakv import limits
-from dynakv.core.layout import NodeId
 from dynakv.core.record import Record, merge, with_expiry, with_value, written
+from dynakv.core.topology.layout import NodeId
 from dynakv.node.messages import Load, Loaded, Outcome, Reason, Save, Saved
 from dynakv.node.repair_messages import Compare, ScanLeaves
 from dynakv.node.synced import Ending, Synced

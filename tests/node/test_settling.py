@@ -3,10 +3,10 @@
 import pytest
 from msgspec.structs import replace
 
-from dynakv.core import facts
-from dynakv.core.fullness import Fullness
-from dynakv.core.layout import Join, Member, Move, NodeId, Replace, encode
-from dynakv.core.layout_changes import ChangeRing
+from dynakv.core.store import metadata
+from dynakv.core.store.disk_space import Fullness
+from dynakv.core.topology.changes import ChangeRing
+from dynakv.core.topology.layout import Join, Member, Move, NodeId, Replace, encode
 from dynakv.node.layout_messages import AdoptLayout
 from dynakv.node.messages import Reason, Save
 from dynakv.node.repair_messages import Compare, ScanLeaves
@@ -70,7 +70,7 @@ def test_a_new_replica_refuses_from_the_first_moment_what_others_may_have_forgot
     held = [group for group, here in enumerate(context.by_name["default"].held) if here]
     fences = [context.cuts.fence(cluster.keyspace_id, group) for group in held]
     assert all(3_000 <= context.believed_ms() - (fence >> 16) <= 4_000 for fence in fences)
-    names = {facts.group_name(facts.CUT, cluster.keyspace_id, group) for group in held}
+    names = {metadata.group_name(metadata.CUT, cluster.keyspace_id, group) for group in held}
     assert names <= cluster.disks["n4"].facts.keys()
 
 
@@ -98,7 +98,7 @@ def test_groups_that_stay_where_they_are_need_nothing() -> None:
 
 
 def test_where_replicas_were_lost_for_good_one_settles_only_with_all_that_are_left() -> None:
-    """Any of them may hold what no other does (`core/loss.py`)."""
+    """Any of them may hold what no other does (`core/topology/unsafe_recovery.py`)."""
     cluster = warmed(config={"repair_pause_ms": 0})
     cluster.cut_pairs |= {("n1", "n3"), ("n3", "n1")}
     lose_others(cluster)

@@ -3,7 +3,7 @@
 from dynakv import limits
 from dynakv.core.hlc import wall_ms_of
 from dynakv.core.record import written
-from dynakv.core.table import RaiseCeiling
+from dynakv.core.store.operations import RaiseCeiling
 from dynakv.errors import Kind
 from dynakv.node.messages import Expire, Get, Put, Save, Saved
 from tests.node.cluster import START, Cluster, failure_of, stored_of, warmed

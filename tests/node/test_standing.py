@@ -3,10 +3,10 @@
 import pytest
 
 from dynakv.core.hlc import reading
-from dynakv.core.layout import KeyspaceId, Member, NodeId, Replace
-from dynakv.core.layout_changes import ChangeRing
-from dynakv.core.loss import Recovery, recovery
 from dynakv.core.record import written
+from dynakv.core.topology.changes import ChangeRing
+from dynakv.core.topology.layout import KeyspaceId, Member, NodeId, Replace
+from dynakv.core.topology.unsafe_recovery import Recovery, recovery
 from dynakv.node.messages import Get, Refused, Save
 from dynakv.node.placement import Placement
 from dynakv.node.repair_messages import Fence, RaiseFloor

@@ -1,11 +1,11 @@
 """Claims about `dynakv.node.sweep`: dropped rows go in small steps, across restarts."""
 
 from dynakv import limits
-from dynakv.core import facts, table
-from dynakv.core.keyspaces import CreateKeyspace, DropKeyspace
-from dynakv.core.layout import KeyspaceSettings, Mode, NodeId
-from dynakv.core.raft_rows import hidden_keyspaces
 from dynakv.core.record import written
+from dynakv.core.statemachine.schema import hidden_keyspaces
+from dynakv.core.store import metadata, operations
+from dynakv.core.topology.keyspace_changes import CreateKeyspace, DropKeyspace
+from dynakv.core.topology.layout import KeyspaceSettings, Mode, NodeId
 from dynakv.node.hint_shelf import hidden_keyspace
 from dynakv.node.messages import Put
 from dynakv.node.tasks import Kind, State
@@ -42,7 +42,7 @@ def test_rows_are_removed_step_by_step_with_pauses() -> None:
     assert all(
         len(ask.message.keys) <= limits.SWEEP_ROWS_MAX
         for _, ask in cluster.sent
-        if isinstance(ask.message, table.RemoveRows)
+        if isinstance(ask.message, operations.RemoveRows)
     )
 
 
@@ -95,7 +95,7 @@ def test_rows_of_a_keyspace_that_was_made_while_the_disk_looked_stay() -> None:
     cluster.ask(Put("x", [b"k"], [b"v"], w=3))
     keyspace = cluster.nodes["n1"].context.by_name["x"].keyspace_id
     sweeper = cluster.nodes["n1"]._layouts.sweeper
-    sweeper._found(table.Strays(keyspace, [0], [b"k"]))
+    sweeper._found(operations.Strays(keyspace, [0], [b"k"]))
     cluster.pass_ms(1_000)
     assert [sum(w[2] == b"k" for w in disk.rows) for disk in cluster.disks.values()] == [1, 1, 1]
 
@@ -103,7 +103,7 @@ def test_rows_of_a_keyspace_that_was_made_while_the_disk_looked_stay() -> None:
 def test_facts_about_the_groups_of_a_dropped_keyspace_are_forgotten() -> None:
     cluster, keyspace = filled()
     for disk in cluster.disks.values():
-        disk.facts[facts.group_name(facts.CUT, keyspace, 2)] = b"\x93\x00\x00\x00"
+        disk.facts[metadata.group_name(metadata.CUT, keyspace, 2)] = b"\x93\x00\x00\x00"
     cluster.ask(DropKeyspace("x"))
     known = [name for disk in cluster.disks.values() for name in disk.facts]
     assert not [name for name in known if f"{keyspace:016x}" in name]

@@ -3,8 +3,8 @@
 import pytest
 
 from dynakv import limits
-from dynakv.core.keyspaces import CreateKeyspace, DropKeyspace
-from dynakv.core.layout import KeyspaceSettings
+from dynakv.core.topology.keyspace_changes import CreateKeyspace, DropKeyspace
+from dynakv.core.topology.layout import KeyspaceSettings
 from dynakv.errors import Kind
 from dynakv.node.layout_messages import Changed, TellMoves
 from dynakv.node.messages import Put, Reason

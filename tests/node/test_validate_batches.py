@@ -3,7 +3,7 @@
 import pytest
 
 from dynakv import limits
-from dynakv.core.commands import (
+from dynakv.core.statemachine.commands import (
     Append,
     Delete,
     Expire,
@@ -13,7 +13,7 @@ from dynakv.core.commands import (
     Overwrite,
     Put,
 )
-from dynakv.core.layout import Mode
+from dynakv.core.topology.layout import Mode
 from dynakv.errors import Failure, Kind
 from dynakv.node.messages import ClientMessage, Get
 from dynakv.node.messages import Put as PutMessage

@@ -1,6 +1,6 @@
 """Claims about `dynakv.node.quorum_read`: how a winner is written back."""
 
-from dynakv.core.layout import Level
+from dynakv.core.topology.layout import Level
 from dynakv.errors import Kind
 from dynakv.node.messages import Found, Get, Load, Outcome, Put, Reason, Save, Saved
 from tests.node.cluster import failure_of, split, value_of, values, warmed

@@ -2,7 +2,13 @@
 
 from dynakv import limits
 from dynakv.core.record import written
-from dynakv.core.table import CeilingRaised, FactsKept, MergeRecords, RaiseCeiling, Remember
+from dynakv.core.store.operations import (
+    CeilingRaised,
+    FactsKept,
+    MergeRecords,
+    RaiseCeiling,
+    Remember,
+)
 from dynakv.node.messages import Failed, Reason
 from dynakv.node.write_queue import WriteQueue
 

@@ -23,7 +23,7 @@ from typing import Any, Final
 
 import grpc.aio
 
-from dynakv.core.layout import decode
+from dynakv.core.topology.layout import decode
 from dynakv.storage import settling
 from dynakv.storage.schema import signed
 from dynakv.v1 import kvstore_pb2 as pb

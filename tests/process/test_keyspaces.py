@@ -11,8 +11,8 @@ from typing import Any
 import grpc
 import pytest
 
-from dynakv.core.layout import decode
-from dynakv.core.raft_rows import hidden_keyspaces
+from dynakv.core.statemachine.schema import hidden_keyspaces
+from dynakv.core.topology.layout import decode
 from dynakv.v1 import keyspaces_pb2, node_status_pb2, ring_pb2
 from dynakv.v1 import kvstore_pb2 as pb
 from tests.process.harness import (

@@ -11,7 +11,7 @@ import grpc
 import pytest
 
 from dynakv import AsyncClient
-from dynakv.core.layout import Keyspace, group_shift, token_of
+from dynakv.core.topology.layout import Keyspace, group_shift, token_of
 from dynakv.errors import RefusedError
 from dynakv.storage import recover
 from dynakv.storage.schema import signed

@@ -7,7 +7,9 @@ from typing import Any
 
 import hiredis
 
-from dynakv.core.layout import (
+from dynakv.core.gossip.reachability import MemberView
+from dynakv.core.record import Record, merge, written
+from dynakv.core.topology.layout import (
     Keyspace,
     KeyspaceSettings,
     Layout,
@@ -16,8 +18,6 @@ from dynakv.core.layout import (
     NodeId,
     first_layout,
 )
-from dynakv.core.members import MemberView
-from dynakv.core.record import Record, merge, written
 from dynakv.errors import Failure
 from dynakv.node.count_messages import CountKeys, KeysCounted
 from dynakv.node.messages import (
@@ -39,7 +39,7 @@ from dynakv.node.messages import (
 from dynakv.node.placement import Placement
 from dynakv.resp.connection import Connection
 from dynakv.resp.door import Door
-from tests.raft_groups import RaftGroups
+from tests.support.raft_groups import RaftGroups
 
 WALL_MS = 1_700_000_000_000
 WRITER = 7

@@ -2,10 +2,10 @@
 
 from msgspec.structs import replace
 
-from dynakv.core.commands import Forgotten
+from dynakv.core.statemachine.commands import Forgotten
 from dynakv.node.raft_messages import Executed
-from tests.raft_groups import RaftGroups, raft_layout
 from tests.resp.harness import FakeNode, World
+from tests.support.raft_groups import RaftGroups, raft_layout
 
 
 class RaftNode(FakeNode):

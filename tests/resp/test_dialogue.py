@@ -1,7 +1,7 @@
 import pytest
 
-from dynakv.core.keyspaces import AlterKeyspace, CreateKeyspace, changed
-from dynakv.core.layout import KeyspaceId, KeyspaceSettings, Level
+from dynakv.core.topology.keyspace_changes import AlterKeyspace, CreateKeyspace, changed
+from dynakv.core.topology.layout import KeyspaceId, KeyspaceSettings, Level
 from tests.resp.harness import Client, World
 
 

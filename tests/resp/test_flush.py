@@ -3,7 +3,7 @@
 import pytest
 
 from dynakv.core.hlc import reading
-from dynakv.core.layout import Level, Mode
+from dynakv.core.topology.layout import Level, Mode
 from dynakv.errors import Failure, Kind
 from dynakv.node.messages import List, Put
 from tests.resp.harness import Client, FakeNode, World, fill

@@ -2,7 +2,7 @@
 
 import pytest
 
-from dynakv.core.layout import Layout, Mode
+from dynakv.core.topology.layout import Layout, Mode
 from dynakv.node.messages import entries_in
 from dynakv.resp.scripts import EXTEND
 from tests.node.cluster import Cluster

@@ -10,14 +10,14 @@ from typing import Any
 import hiredis
 import pytest
 
-from dynakv.core import commands
+from dynakv.core.statemachine import commands
 from dynakv.errors import Failure, Kind
 from dynakv.node.messages import Expire, Put, Refused
 from dynakv.node.raft_messages import Execute
-from tests.raft_groups import keys_in_groups
 from tests.resp.harness import Client, encoded
 from tests.resp.raft import RaftWorld
 from tests.resp.redis_replies import STORIES, Err, Story
+from tests.support.raft_groups import keys_in_groups
 
 
 @pytest.fixture

@@ -7,8 +7,8 @@ from typing import Any
 
 import pytest
 
-from dynakv.core.layout import KeyspaceSettings, Layout, Member, NodeId, first_layout
-from dynakv.core.members import MemberView
+from dynakv.core.gossip.reachability import MemberView
+from dynakv.core.topology.layout import KeyspaceSettings, Layout, Member, NodeId, first_layout
 from dynakv.node.messages import (
     PROTOCOL_VERSION,
     ClientMessage,

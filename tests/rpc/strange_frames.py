@@ -12,17 +12,11 @@ from google.protobuf.descriptor import FieldDescriptor as Field
 from google.protobuf.message import Message as Wire
 from msgspec.structs import replace
 
-from dynakv.core.commands import Command, encode_all
-from dynakv.core.commands import Put as PutOne
-from dynakv.core.raft.flaws import SPOKEN_KINDS
-from dynakv.core.raft.membership import (
-    Change,
-    ChangeKind,
-    MemberChange,
-    Transition,
-    encode_change,
-)
+from dynakv.core.raft.confchange import Change, ChangeKind, MemberChange, Transition, encode_change
 from dynakv.core.raft.messages import Entry, EntryKind, Kind, MemberId, Message
+from dynakv.core.raft.step import SPOKEN_KINDS
+from dynakv.core.statemachine.commands import Command, encode_all
+from dynakv.core.statemachine.commands import Put as PutOne
 from dynakv.errors import PeerError
 from dynakv.node.messages import PROTOCOL_VERSION, Ask, Failed, Get, Header, List, Put, Reason
 from dynakv.node.raft_group import Group

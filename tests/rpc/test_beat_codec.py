@@ -4,7 +4,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from dynakv.core.fullness import Fullness
+from dynakv.core.store.disk_space import Fullness
 from dynakv.errors import PeerError
 from dynakv.node.messages import Beat, Beaten
 from dynakv.rpc import beat_codec

@@ -6,8 +6,8 @@ from typing import Any
 import pytest
 
 from dynakv import limits
-from dynakv.core.layout import Join, Layout, Member, NodeId, decode
-from dynakv.core.layout_changes import ChangeRing
+from dynakv.core.topology.changes import ChangeRing
+from dynakv.core.topology.layout import Join, Layout, Member, NodeId, decode
 from dynakv.errors import Failure, Kind, UsageError
 from dynakv.node.layout_messages import Changed
 from dynakv.node.messages import PROTOCOL_VERSION, Refused

@@ -6,8 +6,8 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from dynakv.core.counts import LiveCounted
 from dynakv.core.record import Record, with_expiry, with_value, written
+from dynakv.core.store.operations import LiveCounted
 from dynakv.errors import PeerError
 from dynakv.node.messages import (
     PROTOCOL_VERSION,

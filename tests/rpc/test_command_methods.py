@@ -9,15 +9,15 @@ import pytest
 from google.rpc.error_details_pb2 import ErrorInfo
 from google.rpc.status_pb2 import Status
 
-from dynakv.core.commands import Forgotten
+from dynakv.core.statemachine.commands import Forgotten
 from dynakv.errors import Failure, Kind
 from dynakv.node.messages import Refused
 from dynakv.node.raft_messages import Executed
 from dynakv.rpc.servers import serve_clients
 from dynakv.v1 import kvstore_pb2 as pb
 from dynakv.v1 import kvstore_pb2_grpc
-from tests.raft_groups import WALL_MS, RaftGroups, keys_in_groups, raft_layout
 from tests.rpc.conftest import FakeInbox
+from tests.support.raft_groups import WALL_MS, RaftGroups, keys_in_groups, raft_layout
 
 Run = Callable[[Coroutine[Any, Any, None]], None]
 CODES = grpc.StatusCode

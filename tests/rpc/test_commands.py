@@ -4,7 +4,8 @@ from typing import Any
 
 import pytest
 
-from dynakv.core.commands import (
+from dynakv.core.record import written
+from dynakv.core.statemachine.commands import (
     KEEP_EXPIRY,
     Append,
     Delete,
@@ -24,7 +25,6 @@ from dynakv.core.commands import (
     When,
     Wrong,
 )
-from dynakv.core.record import written
 from dynakv.errors import UsageError
 from dynakv.rpc import commands
 from dynakv.v1 import kvstore_pb2 as pb

@@ -5,8 +5,8 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from dynakv import limits
-from dynakv.core.layout import Level
 from dynakv.core.record import with_value, written
+from dynakv.core.topology.layout import Level
 from dynakv.errors import UsageError
 from dynakv.rpc import fields
 from dynakv.v1 import kvstore_pb2 as pb

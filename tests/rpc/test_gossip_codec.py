@@ -4,17 +4,8 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from dynakv.core.gossip_messages import (
-    Probe,
-    Probed,
-    ProbedFor,
-    ProbeFor,
-    Question,
-    Sync,
-    Vitals,
-)
-from dynakv.core.rumors import Rumor
-from dynakv.core.suspicion import Claim, State
+from dynakv.core.gossip.messages import Probe, Probed, ProbedFor, ProbeFor, Question, Sync, Vitals
+from dynakv.core.gossip.suspicion import Claim, Rumor, State
 from dynakv.errors import PeerError
 from dynakv.node.messages import PROTOCOL_VERSION, Header, PeerReply
 from dynakv.rpc import codec

@@ -8,8 +8,8 @@ from typing import Any
 import pytest
 
 from dynakv import limits
-from dynakv.core.commands import Delete, Done
 from dynakv.core.record import with_value
+from dynakv.core.statemachine.commands import Delete, Done
 from dynakv.node.messages import ClientMessage, ClientReply, Found, Get, Put, Refused, Stored
 from dynakv.node.raft_messages import Execute, Executed
 from dynakv.rpc import pipeline

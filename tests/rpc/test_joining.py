@@ -6,7 +6,7 @@ from typing import Any
 import pytest
 from msgspec.structs import replace
 
-from dynakv.core.layout import Member, NodeId
+from dynakv.core.topology.layout import Member, NodeId
 from dynakv.errors import RefusedError
 from dynakv.rpc.joining import Told, announce, life_at, who_is_at
 from dynakv.rpc.servers import serve_clients, serve_peers

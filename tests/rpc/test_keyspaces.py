@@ -4,8 +4,8 @@ from types import SimpleNamespace
 from typing import Any
 
 from dynakv import limits
-from dynakv.core.keyspaces import AlterKeyspace, CreateKeyspace, DropKeyspace
-from dynakv.core.layout import KeyspaceSettings, Level
+from dynakv.core.topology.keyspace_changes import AlterKeyspace, CreateKeyspace, DropKeyspace
+from dynakv.core.topology.layout import KeyspaceSettings, Level
 from dynakv.errors import Failure, Kind
 from dynakv.node.figures import PeerFigures
 from dynakv.node.layout_messages import Changed

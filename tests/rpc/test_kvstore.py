@@ -11,8 +11,8 @@ from google.rpc.error_details_pb2 import ErrorInfo
 from google.rpc.status_pb2 import Status
 
 from dynakv import limits
-from dynakv.core.layout import Level
 from dynakv.core.record import Record, with_value, written
+from dynakv.core.topology.layout import Level
 from dynakv.errors import Failure, Kind
 from dynakv.node.messages import (
     KEEP_EXPIRY,

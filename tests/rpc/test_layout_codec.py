@@ -2,9 +2,9 @@
 
 import pytest
 
-from dynakv.core.keyspaces import AlterKeyspace, CreateKeyspace, DropKeyspace
-from dynakv.core.layout import KeyspaceSettings, Level, Mode
-from dynakv.core.layout_changes import ChangeRing, RevertRing
+from dynakv.core.topology.changes import ChangeRing, RevertRing
+from dynakv.core.topology.keyspace_changes import AlterKeyspace, CreateKeyspace, DropKeyspace
+from dynakv.core.topology.layout import KeyspaceSettings, Level, Mode
 from dynakv.errors import Failure, Kind, UsageError
 from dynakv.node.layout_messages import (
     AdoptLayout,

@@ -4,7 +4,7 @@ import asyncio
 
 import pytest
 
-from dynakv.core.layout import KeyspaceSettings, Member, Mode, NodeId, first_layout
+from dynakv.core.topology.layout import KeyspaceSettings, Member, Mode, NodeId, first_layout
 from dynakv.errors import RefusedError, UsageError
 from dynakv.node.raft_figures import FollowerFigures, RaftFigures
 from dynakv.rpc.node_raft import NodeRaft

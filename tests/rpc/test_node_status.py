@@ -9,8 +9,8 @@ import grpc
 import pytest
 
 from dynakv import __version__
-from dynakv.core.layout import token_of
 from dynakv.core.record import with_expiry, written
+from dynakv.core.topology.layout import token_of
 from dynakv.errors import StorageError
 from dynakv.node.figures import (
     Figures,

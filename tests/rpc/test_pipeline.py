@@ -8,8 +8,8 @@ import grpc
 import pytest
 
 from dynakv import limits
-from dynakv.core.commands import Done
 from dynakv.core.record import written
+from dynakv.core.statemachine.commands import Done
 from dynakv.errors import Failure, Kind, UsageError
 from dynakv.node.messages import (
     KEEP_EXPIRY,

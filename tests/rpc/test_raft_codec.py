@@ -2,10 +2,10 @@
 
 import pytest
 
-from dynakv.core.commands import Append, Command, Done, Forgotten, IfStamp, Put, Unmet
 from dynakv.core.raft.messages import MemberId
 from dynakv.core.record import written
-from dynakv.core.sessions import Session, session_bytes
+from dynakv.core.statemachine.commands import Append, Command, Done, Forgotten, IfStamp, Put, Unmet
+from dynakv.core.statemachine.sessions import Session, session_bytes
 from dynakv.errors import PeerError
 from dynakv.node.messages import PROTOCOL_VERSION, Header
 from dynakv.node.raft_messages import (

@@ -3,7 +3,7 @@
 import pytest
 
 from dynakv.core.raft.messages import MemberId
-from dynakv.core.raft_rows import Replacement
+from dynakv.core.statemachine.schema import Replacement
 from dynakv.errors import PeerError
 from dynakv.node.raft_messages import JoinOutcome, RaftJoin, RaftJoined, RaftStepped
 from dynakv.rpc.raft_join_codec import (

@@ -6,9 +6,7 @@ from hypothesis import strategies as st
 from msgspec import msgpack
 from msgspec.structs import replace
 
-from dynakv.core.commands import Command, Put, encode_all
-from dynakv.core.raft.flaws import NUMBER_MAX, SPOKEN_KINDS
-from dynakv.core.raft.membership import Change, ChangeKind, MemberChange, encode_change
+from dynakv.core.raft.confchange import Change, ChangeKind, MemberChange, encode_change
 from dynakv.core.raft.messages import (
     APPLY_THREAD,
     Entry,
@@ -19,6 +17,8 @@ from dynakv.core.raft.messages import (
     Message,
     Snapshot,
 )
+from dynakv.core.raft.step import NUMBER_MAX, SPOKEN_KINDS
+from dynakv.core.statemachine.commands import Command, Put, encode_all
 from dynakv.errors import PeerError
 from dynakv.node.raft_messages import RaftStep
 from dynakv.rpc import codec

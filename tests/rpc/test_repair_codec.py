@@ -2,7 +2,7 @@
 
 import pytest
 
-from dynakv.core.hashtree import LEAVES
+from dynakv.core.store.merkle import LEAVES
 from dynakv.errors import PeerError
 from dynakv.node.repair_messages import (
     Compare,

@@ -2,7 +2,7 @@
 
 from typing import Any
 
-from dynakv.core.layout_changes import ChangeRing, RevertRing
+from dynakv.core.topology.changes import ChangeRing, RevertRing
 from dynakv.errors import Failure, Kind
 from dynakv.node.layout_messages import Changed
 from dynakv.node.messages import Refused

@@ -2,7 +2,7 @@
 
 import pytest
 
-from dynakv.core.layout import (
+from dynakv.core.topology.layout import (
     Join,
     Leave,
     Member,

@@ -5,7 +5,7 @@ from typing import Any
 
 from msgspec.structs import replace
 
-from dynakv.core.layout import (
+from dynakv.core.topology.layout import (
     KeyspaceSettings,
     Level,
     Member,

@@ -2,7 +2,7 @@
 
 import pytest
 
-from dynakv.core.commands import Put as PutOperation
+from dynakv.core.statemachine.commands import Put as PutOperation
 from dynakv.errors import Failure, Kind
 from dynakv.node.messages import Get, Put, Refused, Stored
 from dynakv.node.raft_messages import Execute

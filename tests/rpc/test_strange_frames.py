@@ -5,7 +5,7 @@ from random import Random
 
 import pytest
 
-from dynakv.core.raft import replication
+from dynakv.core.raft import leader
 from dynakv.node.placement import Placement
 from dynakv.rpc import raft_step_codec
 from tests.rpc.strange_frames import MeddledRaft, Meddler
@@ -58,7 +58,7 @@ def test_no_frame_of_a_peer_ends_a_node(run: Callable[[int], Meddler], seeds: in
     [
         (raft, raft_step_codec, "flaw", lambda message: None),
         (raft, raft_step_codec, "readable", lambda entry: True),
-        (raft, replication, "impossible", lambda member, message: False),
+        (raft, leader, "impossible", lambda member, message: False),
         (leaderless, Placement, "holds", lambda placement, group: placement.held[group]),
     ],
 )

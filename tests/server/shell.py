@@ -5,10 +5,10 @@ from collections import deque
 from collections.abc import Callable, Coroutine
 from typing import Any
 
-from dynakv.core import table
-from dynakv.core.fullness import Fullness
 from dynakv.core.record import written
-from dynakv.core.table import MergeRecords, ReadRecords, Rows
+from dynakv.core.store import operations as store_operations
+from dynakv.core.store.disk_space import Fullness
+from dynakv.core.store.operations import MergeRecords, ReadRecords, Rows
 from dynakv.node.messages import PROTOCOL_VERSION, STORE, Ask, Effect, Get, Header, Now
 from dynakv.server.driver import Driver
 
@@ -57,7 +57,7 @@ class FakeDisk:
     """A dict behind the storage rule; what it was handed waits until the test finishes it."""
 
     def __init__(self) -> None:
-        self.rows: dict[table.RowKey, table.Row] = {}
+        self.rows: dict[store_operations.RowKey, store_operations.Row] = {}
         self.commits: deque[tuple[list[Any], Callable[[Any], None]]] = deque()
         self.reads: deque[tuple[list[Any], Callable[[Any], None]]] = deque()
         self.commit_sequence = 0
@@ -75,7 +75,7 @@ class FakeDisk:
     def commit(self) -> list[Any]:
         """Finish the oldest transaction; return its operations."""
         operations, done = self.commits.popleft()
-        writes, replies = table.apply(operations, self.rows)
+        writes, replies = store_operations.apply(operations, self.rows)
         self.rows.update(writes)
         self.commit_sequence += 1
         done(replies)

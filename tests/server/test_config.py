@@ -4,7 +4,7 @@ from pathlib import Path
 
 import pytest
 
-from dynakv.core.layout import Level, Member, NodeId
+from dynakv.core.topology.layout import Level, Member, NodeId
 from dynakv.errors import UsageError
 from dynakv.server.config import FLAGS, Loaded, load
 

@@ -8,11 +8,11 @@ import structlog
 from structlog.testing import capture_logs
 
 from dynakv import limits
-from dynakv.core import table
-from dynakv.core.fullness import Fullness, reserve_bytes
-from dynakv.core.layout import KeyspaceSettings, Member, NodeId, encode, first_layout
 from dynakv.core.record import Record
-from dynakv.core.table import Rows
+from dynakv.core.store import operations
+from dynakv.core.store.disk_space import Fullness, reserve_bytes
+from dynakv.core.store.operations import Rows
+from dynakv.core.topology.layout import KeyspaceSettings, Member, NodeId, encode, first_layout
 from dynakv.errors import Kind, StorageError
 from dynakv.node.messages import (
     PROTOCOL_VERSION,
@@ -391,7 +391,7 @@ def real_node(members: int) -> Node:
     names = [NodeId(f"n{i + 1}") for i in range(members)]
     keyspace = KeyspaceSettings("default", groups=8)
     layout = first_layout([Member(name, "127.0.0.1:1") for name in names], [keyspace])
-    remembered = table.Remembered("n1", 1000, 1, 0, 0, encode(layout), True)
+    remembered = operations.Remembered("n1", 1000, 1, 0, 0, encode(layout), True)
     return Node(remembered, Config(NodeId("n1")), Random(1), clocks())
 
 

@@ -8,8 +8,8 @@ from typing import Any
 import pytest
 from msgspec.structs import replace
 
-from dynakv.core.layout import Layout, SetAddress
-from dynakv.core.members import MemberView
+from dynakv.core.gossip.reachability import MemberView
+from dynakv.core.topology.layout import Layout, SetAddress
 from dynakv.server import membership
 from dynakv.server.config import load
 from dynakv.server.membership import Membership

@@ -6,7 +6,7 @@ from pathlib import Path
 import pytest
 from msgspec.structs import replace
 
-from dynakv.core.layout import (
+from dynakv.core.topology.layout import (
     KeyspaceSettings,
     Layout,
     Leave,
@@ -16,7 +16,7 @@ from dynakv.core.layout import (
     encode,
     first_layout,
 )
-from dynakv.core.meta import with_meta
+from dynakv.core.topology.meta_group import with_meta
 from dynakv.errors import UsageError
 from dynakv.server import recover_command
 from dynakv.server.recover_command import run

@@ -5,7 +5,7 @@ from pathlib import Path
 
 import pytest
 
-from dynakv.core.layout import KeyspaceSettings, Member, NodeId, encode, first_layout
+from dynakv.core.topology.layout import KeyspaceSettings, Member, NodeId, encode, first_layout
 from dynakv.server.restore_command import run
 from dynakv.storage.snapshot import Snapshots
 from dynakv.storage.store import Store

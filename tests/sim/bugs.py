@@ -11,10 +11,11 @@ from typing import Any
 
 from msgspec import structs
 
-from dynakv.core import cache, hashtree, hlc, record, table
+from dynakv.core import hlc, record
 from dynakv.core.hlc import wall_ms_of
 from dynakv.core.record import NO_EXPIRY, Record
-from dynakv.core.table import Damaged
+from dynakv.core.store import cache, merkle, operations
+from dynakv.core.store.operations import Damaged
 from dynakv.node import (
     collection,
     compare,
@@ -380,9 +381,9 @@ def drop_ignores_changes() -> Any:
                 writes[where] = None
             dropped.append(None if isinstance(old, Damaged) else old)
         sizes = [len(row.value or b"") if row else 0 for row in dropped]
-        return table.Dropped(table.outlines(dropped), sizes)  # type: ignore[arg-type]
+        return operations.Dropped(operations.outlines(dropped), sizes)  # type: ignore[arg-type]
 
-    return patched((table, "_drop_records", drop))
+    return patched((operations, "_drop_records", drop))
 
 
 def fences_forgotten() -> Any:
@@ -440,7 +441,7 @@ def hint_done_when_sent() -> Any:
 
 def newer_hint_dropped() -> Any:
     """A hint is removed even if a newer one was merged into it since it was sent."""
-    original = table._drop_records
+    original = operations._drop_records
 
     def drop(operation: Any, rows: Any, writes: Any) -> Any:
         checksums = []
@@ -452,7 +453,7 @@ def newer_hint_dropped() -> Any:
             checksums.append(row.checksum if isinstance(row, Record) else checksum)
         return original(structs.replace(operation, checksums=checksums), rows, writes)
 
-    return patched((table, "_drop_records", drop))
+    return patched((operations, "_drop_records", drop))
 
 
 def old_hint_not_handed_over() -> Any:
@@ -492,13 +493,13 @@ def damage_waits_for_readers() -> Any:
 
 def dropped_rows_stay_in_trees() -> Any:
     """A tree is not told of rows that were dropped."""
-    original = hashtree.HashTrees.update
+    original = merkle.HashTrees.update
 
     def update(self: Any, keyspace: int, group: int, key: bytes, before: Any, after: Any) -> None:
         if after is not None:
             original(self, keyspace, group, key, before, after)
 
-    return patched((hashtree.HashTrees, "update", update))
+    return patched((merkle.HashTrees, "update", update))
 
 
 def recovering_counted() -> Any:
@@ -540,7 +541,7 @@ def recovering_mark_not_durable() -> Any:
         original(self, ctx, anti_entropy)
         names: dict[str, bytes | None] = {recovery._name(where): None for where in ctx.recovering}
         if names:
-            ctx.ask(STORE, table.Remember(names), 0, lambda _: None)
+            ctx.ask(STORE, operations.Remember(names), 0, lambda _: None)
 
     return patched((recovery.Recovery, "__init__", init))
 

@@ -5,7 +5,7 @@ from typing import Any
 
 from xxhash import xxh3_64_intdigest
 
-from dynakv.core.keyspaces import name_of
+from dynakv.core.topology.keyspace_changes import name_of
 from dynakv.node import changes, layouts, sweep
 from tests.sim.bugs import patched
 

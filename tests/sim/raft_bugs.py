@@ -1,6 +1,6 @@
 """Planted bugs of Raft mode: each patches one rule of the node's side while its context lasts.
 
-Those of the core alone are in `tests/core/raft/bugs.py`.
+Those of the core alone are in `tests/core/raft/mutants.py`.
 """
 
 from collections.abc import Callable
@@ -11,12 +11,12 @@ from typing import Any
 
 from msgspec import structs
 
-from dynakv.core import raft_write
-from dynakv.core.facts import RAFT_PEER
-from dynakv.core.raft import replication
+from dynakv.core.raft import leader
 from dynakv.core.raft.messages import Kind, MemberId, Membership
 from dynakv.core.record import Record
-from dynakv.core.sessions import Session, session_bytes
+from dynakv.core.statemachine import write_batch
+from dynakv.core.statemachine.sessions import Session, session_bytes
+from dynakv.core.store.metadata import RAFT_PEER
 from dynakv.node import (
     lives,
     raft_errands,
@@ -32,8 +32,8 @@ from tests.sim.bugs import Patch, patched
 
 
 def _state_row(**fields: Any) -> list[Patch]:
-    original = raft_write.state_row
-    return [(raft_write, "state_row", lambda state: original(structs.replace(state, **fields)))]
+    original = write_batch.state_row
+    return [(write_batch, "state_row", lambda state: original(structs.replace(state, **fields)))]
 
 
 def _session_row(client: int, session: bytes) -> Record:
@@ -41,7 +41,7 @@ def _session_row(client: int, session: bytes) -> Record:
     return raft_write_session_row(client, session_bytes(Session(0, 0, ())))
 
 
-raft_write_session_row = raft_write.session_row
+raft_write_session_row = write_batch.session_row
 
 
 def _without_sessions(
@@ -51,7 +51,7 @@ def _without_sessions(
     return None if made is None else structs.replace(made, sessions=[])
 
 
-_READS_ALONE: list[Patch] = [(replication, "_decides_alone", lambda member: True)]
+_READS_ALONE: list[Patch] = [(leader, "_decides_alone", lambda member: True)]
 _ATTEMPTS = count(1)
 
 
@@ -78,7 +78,7 @@ def _bugs() -> dict[str, list[Patch]]:
         "answers_before_durable": [(raft_group, "EARLY_KINDS", frozenset(Kind))],
         "vote_not_persisted": _state_row(vote=MemberId(0)),
         "term_not_persisted": _state_row(term=1),
-        "outcomes_forgotten": [(raft_write, "session_row", _session_row)],
+        "outcomes_forgotten": [(write_batch, "session_row", _session_row)],
         "snapshot_of_two_moments": [(raft_offers._Part, "changed", lambda self, before: 0)],
         "snapshot_without_sessions": [
             (
@@ -122,7 +122,7 @@ def _bugs() -> dict[str, list[Patch]]:
         # A leader answers reads without asking whether it still leads.
         "read_without_quorum": _READS_ALONE,
         # Nor does it notice that it leads nobody.
-        "leads_without_quorum": [*_READS_ALONE, (replication, "check_quorum", lambda member: True)],
+        "leads_without_quorum": [*_READS_ALONE, (leader, "check_quorum", lambda member: True)],
         "stale_of_any_age": [
             (raft_reads.RaftReads, "fresh_enough", lambda self, group, max_age_ms: True)
         ],

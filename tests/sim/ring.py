@@ -2,9 +2,16 @@
 
 from random import Random
 
-from dynakv.core import facts
-from dynakv.core.layout import KeyspaceSettings, Layout, Member, NodeId, encode, first_layout
-from dynakv.core.table import Remember
+from dynakv.core.store import metadata
+from dynakv.core.store.operations import Remember
+from dynakv.core.topology.layout import (
+    KeyspaceSettings,
+    Layout,
+    Member,
+    NodeId,
+    encode,
+    first_layout,
+)
 from dynakv.sim.clock import MachineClock
 from dynakv.sim.disk import Disk
 from dynakv.sim.knobs import draw
@@ -41,5 +48,5 @@ def machines(names: str = "n1 n2 n3", *, groups: int = 4) -> tuple[Layout, Placi
 
 def keep(machine: Process, layout: Layout) -> None:
     """Make a layout durable on a machine."""
-    machine.disk.begin([Remember({facts.LAYOUT: encode(layout)})])
+    machine.disk.begin([Remember({metadata.LAYOUT: encode(layout)})])
     machine.disk.sync()

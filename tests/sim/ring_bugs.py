@@ -6,7 +6,7 @@ from typing import Any
 
 from msgspec import structs
 
-from dynakv.core import moves
+from dynakv.core.topology import transition
 from dynakv.node import (
     compare,
     handover,
@@ -72,7 +72,7 @@ def written_back_to_former_replicas() -> AbstractContextManager[None]:
 
 def quorum_off_by_one() -> AbstractContextManager[None]:
     """A group on the move is read and written by one replica too few."""
-    original = moves.quorums
+    original = transition.quorums
 
     def quorums(keyspace: Any, group: int, move: Any) -> Any:
         own = original(keyspace, group, move)
@@ -93,7 +93,7 @@ def one_equal_replica_is_enough() -> AbstractContextManager[None]:
 
 def returns_with_old_rows() -> AbstractContextManager[None]:
     """Who left a group comes back to it before it has given away, or even heard that it left."""
-    return patched((moves, "_ready", lambda node, _, seen: node in seen.up))
+    return patched((transition, "_ready", lambda node, _, seen: node in seen.up))
 
 
 def step_without_barrier() -> AbstractContextManager[None]:
@@ -101,7 +101,7 @@ def step_without_barrier() -> AbstractContextManager[None]:
 
     Without the conductor's look at who has the layout nothing breaks (`docs/simulator.md`).
     """
-    original = moves._advanced
+    original = transition._advanced
 
     def advanced(keyspace: Any, way: Any, seen: Any, epoch: int) -> Any:
         if not keyspace.moves:
@@ -116,10 +116,10 @@ def step_without_barrier() -> AbstractContextManager[None]:
             for keyspace, placement in self._ctx.by_id.items()
             for group, move in placement.moves.items()
             if placement.held[group]
-            and self._ctx.node_id in moves.to_settle(move, placement.keyspace.placement[group])
+            and self._ctx.node_id in transition.to_settle(move, placement.keyspace.placement[group])
         ]
 
-    return patched((moves, "_advanced", advanced), (settling.Settling, "_mine", mine))
+    return patched((transition, "_advanced", advanced), (settling.Settling, "_mine", mine))
 
 
 def transfer_misses_the_last_page() -> AbstractContextManager[None]:
@@ -137,7 +137,7 @@ def transfer_misses_the_last_page() -> AbstractContextManager[None]:
 
 def revert_forgets_a_group() -> AbstractContextManager[None]:
     """A change that is reverted leaves its last group where it had come to."""
-    original = moves.reverted
+    original = transition.reverted
 
     def reverted(layout: Any) -> Any:
         back = original(layout)
@@ -152,7 +152,7 @@ def revert_forgets_a_group() -> AbstractContextManager[None]:
         )
         return structs.replace(back, change=structs.replace(back.change, destinations=ways))
 
-    return patched((moves, "reverted", reverted))
+    return patched((transition, "reverted", reverted))
 
 
 def comes_without_fence() -> AbstractContextManager[None]:

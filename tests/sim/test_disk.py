@@ -2,13 +2,13 @@
 
 from random import Random
 
-from dynakv.core import facts, table
-from dynakv.core.commands import Command, Put
 from dynakv.core.raft.messages import MemberId
-from dynakv.core.raft_rows import blank_state
-from dynakv.core.raft_write import GroupWrite, RaftWrite
 from dynakv.core.record import Record, intact, with_expiry, with_value, written
-from dynakv.core.table import (
+from dynakv.core.statemachine.commands import Command, Put
+from dynakv.core.statemachine.schema import blank_state
+from dynakv.core.statemachine.write_batch import GroupWrite, RaftWrite
+from dynakv.core.store import metadata, operations
+from dynakv.core.store.operations import (
     DAMAGED,
     DropRecords,
     MergeRecords,
@@ -30,7 +30,7 @@ def make() -> Disk:
     return Disk("n1", 99, b"layout")
 
 
-def commit(disk: Disk, *operations: Operation) -> list[table.Reply]:
+def commit(disk: Disk, *operations: Operation) -> list[operations.Reply]:
     disk.begin(operations)
     return disk.sync()
 
@@ -64,7 +64,7 @@ def test_it_does_to_rows_what_the_storage_rule_says() -> None:
             merging(*[some_record(random) for _ in range(random.randrange(1, 4))])
             for _ in range(random.randrange(1, 4))
         ]
-        writes, replies = table.apply(batch, twin)
+        writes, replies = operations.apply(batch, twin)
         assert commit(disk, *batch) == replies
         twin.update(writes)
         assert disk.rows == twin
@@ -128,10 +128,10 @@ def test_a_scan_pages_through_the_groups_in_key_order() -> None:
         commit(disk, MergeRecords(KEYSPACE, [i % 2], [written(key, b"v", 0, 1, 1)]))
     scan = ScanRecords(KEYSPACE, [0, 1], b"a", None, b"d", 2, 1_000)
     page = disk.read(scan)
-    assert isinstance(page, table.Page)
+    assert isinstance(page, operations.Page)
     assert (page.keys, page.next) == ([b"a", b"b"], b"b")
     page = disk.read(ScanRecords(KEYSPACE, [0, 1], b"a", b"b", b"d", 2, 1_000))
-    assert isinstance(page, table.Page)
+    assert isinstance(page, operations.Page)
     assert (page.keys, page.next) == ([b"c"], None)
 
 
@@ -143,7 +143,7 @@ def test_a_scan_of_what_is_to_be_dropped_is_bounded_by_the_values() -> None:
     for drops in (False, True):
         scan = ScanRecords(KEYSPACE, [0], b"", None, None, 9, 2_500, keys_only=True, drops=drops)
         page = disk.read(scan)
-        assert isinstance(page, table.Page)
+        assert isinstance(page, operations.Page)
         keys.append(page.keys)
     assert keys == [[b"a", b"b", b"c"], [b"a", b"b"]]
 
@@ -173,7 +173,7 @@ def test_a_disk_that_is_set_back_has_rows_and_facts_of_the_image_and_a_new_incar
     both = merging(written(b"k", b"2", 0, 2, 7), written(b"more", b"2", 0, 2, 7))
     commit(disk, both, new, RaiseCeiling(99))
     before = disk.start()
-    mark = {facts.group_name(facts.RECOVERING, KEYSPACE, 0): b"restored"}
+    mark = {metadata.group_name(metadata.RECOVERING, KEYSPACE, 0): b"restored"}
     disk.set_back(image, 8, mark)
     after = disk.start()
     assert {key for _, _, key in disk.rows} == {b"k"}
@@ -220,4 +220,6 @@ def test_a_crash_undoes_what_may_wait_unless_something_was_synced_behind_it() ->
     commit(disk, applying(b"4", 4))
     disk.crash(survives=False)
     assert (value(disk), disk.commit_sequence) == (b"2", 1)
-    assert isinstance(disk.read(ScanRecords(KEYSPACE, [0], b"", None, None, 9, 99)), table.Page)
+    assert isinstance(
+        disk.read(ScanRecords(KEYSPACE, [0], b"", None, None, 9, 99)), operations.Page
+    )

@@ -4,10 +4,10 @@ from random import Random
 
 import pytest
 
-from dynakv.core import facts
-from dynakv.core.layout import KeyspaceSettings, Member, NodeId, encode, first_layout
 from dynakv.core.record import Record, with_value, written
-from dynakv.core.table import DropRecords, MergeRecords, Operation, Remember
+from dynakv.core.store import metadata
+from dynakv.core.store.operations import DropRecords, MergeRecords, Operation, Remember
+from dynakv.core.topology.layout import KeyspaceSettings, Member, NodeId, encode, first_layout
 from dynakv.node.cuts import Cuts
 from dynakv.sim.clock import MachineClock
 from dynakv.sim.disk import Disk
@@ -62,7 +62,7 @@ class Disks:
         fact = cuts.fence_up(keyspace, 0, CUT)
         if floor:
             fact = cuts.floor_asked(keyspace, 0, CUT)
-        self.commit(name, Remember({facts.group_name(facts.CUT, keyspace, 0): fact}))
+        self.commit(name, Remember({metadata.group_name(metadata.CUT, keyspace, 0): fact}))
 
     def drop(self, name: str, record: Record = TOMBSTONE) -> None:
         keyspace = int(self.keyspace.keyspace_id)

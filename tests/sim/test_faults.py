@@ -2,9 +2,9 @@
 
 from dataclasses import replace
 
-from dynakv.core.layout import NodeId
 from dynakv.core.record import written
-from dynakv.core.table import MergeRecords, RowKey
+from dynakv.core.store.operations import MergeRecords, RowKey
+from dynakv.core.topology.layout import NodeId
 from dynakv.sim.cluster import Cluster
 from dynakv.sim.knobs import FAULTS, Knobs, draw
 from dynakv.sim.timeline import SECOND

@@ -3,7 +3,7 @@
 import pytest
 
 from dynakv import limits
-from dynakv.core.suspicion import State
+from dynakv.core.gossip.suspicion import State
 from dynakv.sim import gossip
 from dynakv.sim.gossip import World
 from dynakv.sim.knobs import draw

@@ -1,7 +1,7 @@
 """Claims about `dynakv.sim.holding`: what leaves before a pause, and what after it."""
 
 from dynakv.core.record import written
-from dynakv.core.table import MergeRecords
+from dynakv.core.store.operations import MergeRecords
 from dynakv.node.messages import STORE, Answer, Ask, Beat, Effect, Save, Saved
 from dynakv.sim.holding import Hold, left_of, saves_in
 

@@ -2,7 +2,7 @@
 
 from msgspec.structs import replace
 
-from dynakv.core.layout import Move, NodeId
+from dynakv.core.topology.layout import Move, NodeId
 from tests.sim.ring import keep, machines
 
 

@@ -4,8 +4,8 @@ from dataclasses import replace
 
 import pytest
 
-from dynakv.core.fullness import Fullness
-from dynakv.core.layout import Level
+from dynakv.core.store.disk_space import Fullness
+from dynakv.core.topology.layout import Level
 from dynakv.errors import Failure, Kind
 from dynakv.node.messages import Refused, Save
 from dynakv.sim.calls import Call

@@ -1,6 +1,6 @@
 """Claims about `dynakv.sim.raft_checks`: states of equal rows are equal, whatever generation."""
 
-from dynakv.core.raft_rows import data_keyspace, number_key, session_keyspace
+from dynakv.core.statemachine.schema import data_keyspace, number_key, session_keyspace
 from dynakv.sim.raft_checks import hash_of
 
 

@@ -10,7 +10,7 @@ import pytest
 from dynakv.sim.knobs import Knobs
 from dynakv.sim.ring_cluster import simulate_ring
 from dynakv.sim.ring_knobs import draw_ring
-from tests.core import test_moves
+from tests.core.topology import test_transition
 from tests.sim.hunting import hunt
 from tests.sim.ring_bugs import BUGS
 
@@ -206,9 +206,9 @@ def test_a_planted_bug_is_found(name: str) -> None:
 
 
 def test_the_model_of_the_steps_shows_a_missing_barrier(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(test_moves.Cluster, "waits", False)
+    monkeypatch.setattr(test_transition.Cluster, "waits", False)
     with BUGS["step_without_barrier"](), pytest.raises(AssertionError, match="went backwards"):
-        deque(test_moves.play("replace two", seed) for seed in (36, *range(500)))
+        deque(test_transition.play("replace two", seed) for seed in (36, *range(500)))
 
 
 def test_only_bugs_have_a_seed() -> None:

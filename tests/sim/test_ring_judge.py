@@ -3,10 +3,10 @@
 import pytest
 from msgspec.structs import replace
 
-from dynakv.core import moves
-from dynakv.core.layout import Join, Layout, NodeId
-from dynakv.core.moves import Seen
-from dynakv.core.ring_plan import Plan, plan
+from dynakv.core.topology import transition
+from dynakv.core.topology.layout import Join, Layout, NodeId
+from dynakv.core.topology.planner import Plan, plan
+from dynakv.core.topology.transition import Seen
 from dynakv.sim.history import Violation
 from dynakv.sim.ring_judge import RingJudge
 from tests.sim.ring import keep, machines, member
@@ -16,11 +16,11 @@ def joined(layout: Layout) -> list[Layout]:
     """Return the layouts by which n4 joins."""
     planned = plan(layout, [Join(member("n4"))])
     assert isinstance(planned, Plan)
-    layouts = [layout, moves.begun(layout, planned.after)]
+    layouts = [layout, transition.begun(layout, planned.after)]
     nodes = frozenset(m.node_id for m in layouts[-1].members)
     where = {(int(k.keyspace_id), g): nodes for k in layout.keyspaces for g in range(4)}
     while layouts[-1].change is not None:
-        found = moves.advanced(layouts[-1], Seen(nodes, nodes, where, {}))
+        found = transition.advanced(layouts[-1], Seen(nodes, nodes, where, {}))
         assert found is not None
         layouts.append(found)
     return layouts

@@ -6,7 +6,15 @@ from random import Random
 
 from dynakv import limits
 from dynakv.core.record import written
-from dynakv.core.table import MergeRecords, Page, RaiseCeiling, ReadRecords, Reply, RowKey, Rows
+from dynakv.core.store.operations import (
+    MergeRecords,
+    Page,
+    RaiseCeiling,
+    ReadRecords,
+    Reply,
+    RowKey,
+    Rows,
+)
 from dynakv.node.messages import Failed, Reason
 from dynakv.sim.disk import Disk
 from dynakv.sim.knobs import draw

@@ -14,16 +14,15 @@ import pytest
 from msgspec.structs import replace
 
 from dynakv import limits
-from dynakv.core import table
-from dynakv.core.commands import Command, Delete, Put
-from dynakv.core.counts import CountLive, counted
-from dynakv.core.layout import Member, NodeId, encode, first_layout
 from dynakv.core.raft.messages import MemberId
-from dynakv.core.raft_rows import blank_state
-from dynakv.core.raft_write import GroupWrite, RaftWrite
 from dynakv.core.record import Record, written
-from dynakv.core.table import (
+from dynakv.core.statemachine.commands import Command, Delete, Put
+from dynakv.core.statemachine.schema import blank_state
+from dynakv.core.statemachine.write_batch import GroupWrite, RaftWrite
+from dynakv.core.store import operations as store_operations
+from dynakv.core.store.operations import (
     Counted,
+    CountLive,
     CountRecords,
     DropRecords,
     MergeRecords,
@@ -33,8 +32,10 @@ from dynakv.core.table import (
     Row,
     RowKey,
     ScanRecords,
+    counted,
     outlines,
 )
+from dynakv.core.topology.layout import Member, NodeId, encode, first_layout
 from dynakv.errors import StorageError
 from dynakv.storage import batchlog
 from dynakv.storage.store import Store
@@ -60,7 +61,7 @@ def put(key: bytes, time: int, value: bytes = b"v") -> MergeRecords:
     return MergeRecords(1, [0], [written(key, value, 0, time, 7)])
 
 
-async def ask(store: Store, request: table.Read) -> object:
+async def ask(store: Store, request: store_operations.Read) -> object:
     future = asyncio.get_running_loop().create_future()
     store.read_soon([request], future.set_result)
     (reply,) = await future
@@ -73,8 +74,8 @@ class Twin:
     def __init__(self) -> None:
         self.rows: dict[RowKey, Row] = {}
 
-    def commit(self, operations: list[Operation]) -> list[table.Reply]:
-        writes, replies = table.apply(operations, self.rows)
+    def commit(self, operations: list[Operation]) -> list[store_operations.Reply]:
+        writes, replies = store_operations.apply(operations, self.rows)
         self.rows.update(writes)
         self.rows = {where: row for where, row in self.rows.items() if row is not None}
         return replies
@@ -297,18 +298,18 @@ def test_what_is_removed_needs_no_room_in_memory(tmp_path: Path) -> None:
             some = slice(gone, count)
             dropping = DropRecords(1, [0] * (count - gone), keys[some], checksums[some])
             (dropped,) = await store.commit([dropping])
-            assert isinstance(dropped, table.Dropped)
+            assert isinstance(dropped, store_operations.Dropped)
             gone += len(dropped.rows)
         left = deleted
         while left:
             (merged,) = await store.commit([MergeRecords(1, [0] * len(left), left)])
-            assert isinstance(merged, table.Merged)
+            assert isinstance(merged, store_operations.Merged)
             left = left[len(merged.after) :]
         state = blank_state(1, MemberId(1))
         write = GroupWrite(1, 0, state, commands=commands, unapplied=state)
         while write.commands:
             (reply,) = await store.commit([RaftWrite([write])])
-            assert isinstance(reply, table.RaftWritten)
+            assert isinstance(reply, store_operations.RaftWritten)
             write = replace(write, commands=write.commands[len(reply.groups[0].results) :])
         _, peak = tracemalloc.get_traced_memory()
         tracemalloc.stop()

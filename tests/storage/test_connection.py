@@ -11,9 +11,9 @@ from pathlib import Path
 import pytest
 
 from dynakv import limits
-from dynakv.core.layout import Member, NodeId, encode, first_layout
 from dynakv.core.record import Record, written
-from dynakv.core.table import MergeRecords, ReadRecords, Row, ScanRecords
+from dynakv.core.store.operations import MergeRecords, ReadRecords, Row, ScanRecords
+from dynakv.core.topology.layout import Member, NodeId, encode, first_layout
 from dynakv.errors import StorageError
 from dynakv.storage.store import Store
 

@@ -8,9 +8,8 @@ from pathlib import Path
 import pytest
 
 from dynakv import limits
-from dynakv.core.counts import CountLive, LiveCounted, counted
 from dynakv.core.record import Record, written
-from dynakv.core.table import Counted
+from dynakv.core.store.operations import Counted, CountLive, LiveCounted, counted
 from dynakv.storage import counts, rows, schema
 
 KEYSPACE = (1 << 64) - 2  # beyond the signed range

@@ -8,9 +8,9 @@ from pathlib import Path
 
 import pytest
 
-from dynakv.core.layout import Member, NodeId, encode, first_layout
 from dynakv.core.record import Record
-from dynakv.core.table import ReadRecords
+from dynakv.core.store.operations import ReadRecords
+from dynakv.core.topology.layout import Member, NodeId, encode, first_layout
 from dynakv.storage.store import Store
 
 LAYOUT = encode(first_layout([Member(NodeId("n1"), "127.0.0.1:1")], []))
@@ -20,7 +20,7 @@ WRITER = """
 import asyncio, sys
 from pathlib import Path
 from dynakv.core.record import written
-from dynakv.core.table import MergeRecords
+from dynakv.core.store.operations import MergeRecords
 from dynakv.storage.store import Store
 
 async def main(path, layout):

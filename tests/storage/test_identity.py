@@ -8,7 +8,8 @@ from pathlib import Path
 import pytest
 from msgspec.structs import replace
 
-from dynakv.core.layout import (
+from dynakv.core.store.operations import Remembered
+from dynakv.core.topology.layout import (
     Keyspace,
     KeyspaceSettings,
     Layout,
@@ -18,7 +19,6 @@ from dynakv.core.layout import (
     encode,
     first_layout,
 )
-from dynakv.core.table import Remembered
 from dynakv.errors import StorageError
 from dynakv.storage.identity import mistake
 from dynakv.storage.store import Store

@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 
 from dynakv.core.record import written
-from dynakv.core.table import ReadRecords, Row, ScanRecords, outlines
+from dynakv.core.store.operations import ReadRecords, Row, ScanRecords, outlines
 from dynakv.storage import index, rows, scans, schema
 from dynakv.storage.store import Store
 from tests.storage.test_store import put, refused, with_store

@@ -6,9 +6,9 @@ from pathlib import Path
 
 import pytest
 
-from dynakv.core.layout import Member, NodeId, encode, first_layout
 from dynakv.core.record import written
-from dynakv.core.table import MergeRecords
+from dynakv.core.store.operations import MergeRecords
+from dynakv.core.topology.layout import Member, NodeId, encode, first_layout
 from dynakv.errors import StorageError
 from dynakv.storage.store import Store
 

@@ -6,7 +6,7 @@ import pytest
 
 from dynakv import limits
 from dynakv.core.record import Record, written
-from dynakv.core.table import RowKey, ScanRecords
+from dynakv.core.store.operations import RowKey, ScanRecords
 from dynakv.errors import StorageError
 from dynakv.storage.batchlog import Batch, Segment
 from dynakv.storage.overlay import Overlay

@@ -8,23 +8,10 @@ import pytest
 from msgspec import msgpack
 from msgspec.structs import replace
 
-from dynakv.core import facts
-from dynakv.core.layout import (
-    KeyspaceId,
-    KeyspaceSettings,
-    Layout,
-    Member,
-    Mode,
-    NodeId,
-    decode,
-    encode,
-    first_layout,
-)
-from dynakv.core.loss import Recovery, recovery
-from dynakv.core.meta import with_meta
-from dynakv.core.raft.membership import Change, ChangeKind, MemberChange, encode_change
+from dynakv.core.raft.confchange import Change, ChangeKind, MemberChange, encode_change
 from dynakv.core.raft.messages import Entry, EntryKind, MemberId
-from dynakv.core.raft_rows import (
+from dynakv.core.record import Record, written
+from dynakv.core.statemachine.schema import (
     STATE_KEY,
     GroupState,
     Replacement,
@@ -39,9 +26,22 @@ from dynakv.core.raft_rows import (
     state_of,
     state_row,
 )
-from dynakv.core.raft_write import GroupWrite, RaftWrite
-from dynakv.core.record import Record, written
-from dynakv.core.table import MergeRecords, ReadRecords, Remember, Row
+from dynakv.core.statemachine.write_batch import GroupWrite, RaftWrite
+from dynakv.core.store import metadata
+from dynakv.core.store.operations import MergeRecords, ReadRecords, Remember, Row
+from dynakv.core.topology.layout import (
+    KeyspaceId,
+    KeyspaceSettings,
+    Layout,
+    Member,
+    Mode,
+    NodeId,
+    decode,
+    encode,
+    first_layout,
+)
+from dynakv.core.topology.meta_group import with_meta
+from dynakv.core.topology.unsafe_recovery import Recovery, recovery
 from dynakv.errors import StorageError, UsageError
 from dynakv.node.raft_loading import first_state, member_id
 from dynakv.storage import recover
@@ -99,7 +99,7 @@ def test_the_newest_layout_is_found_also_where_only_the_log_has_it(tmp_path: Pat
     newer = replace(LAYOUT, epoch=9)
 
     async def learn(store: Store) -> None:
-        await store.commit([Remember({facts.LAYOUT: encode(newer)})])
+        await store.commit([Remember({metadata.LAYOUT: encode(newer)})])
 
     with_store(tmp_path / "d", learn, killed=True)
     before = {path.name: path.read_bytes() for path in (tmp_path / "d").glob("*.log")}
@@ -165,7 +165,7 @@ def test_to_do_it_again_changes_nothing(tmp_path: Path) -> None:
     later = replace(recovery_of().layout, epoch=5_000_000)
 
     async def learn(store: Store) -> None:
-        await store.commit([Remember({facts.LAYOUT: encode(later)})])
+        await store.commit([Remember({metadata.LAYOUT: encode(later)})])
 
     with_store(tmp_path / "d", learn)
     assert recover.recover(tmp_path / "d", recovery_of()).already
@@ -175,21 +175,24 @@ def test_to_do_it_again_changes_nothing(tmp_path: Path) -> None:
 def test_what_is_remembered_of_the_lost_goes_and_of_the_others_stays(tmp_path: Path) -> None:
     async def learn(store: Store) -> None:
         names = {
-            facts.peer_name(facts.PEER, "n2"): b"2",
-            facts.peer_name(facts.PEER, "n3"): b"3",
-            facts.group_name(facts.RECOVERING, DATA, 0): b"why",
-            facts.group_name(facts.CUT, DATA, 0): b"cut",
-            f"{facts.RAFT_PEER}/{LOG:016x}/n2": b"incarnation",
+            metadata.peer_name(metadata.PEER, "n2"): b"2",
+            metadata.peer_name(metadata.PEER, "n3"): b"3",
+            metadata.group_name(metadata.RECOVERING, DATA, 0): b"why",
+            metadata.group_name(metadata.CUT, DATA, 0): b"cut",
+            f"{metadata.RAFT_PEER}/{LOG:016x}/n2": b"incarnation",
         }
         await store.commit([Remember({**names})])
 
     with_store(tmp_path / "d", learn)
     assert recover.recover(tmp_path / "d", recovery_of()).forgetful == 1
     known = recover.look(tmp_path / "d").facts
-    assert {facts.peer_name(facts.PEER, "n2"), facts.group_name(facts.CUT, DATA, 0)} <= set(known)
+    assert {
+        metadata.peer_name(metadata.PEER, "n2"),
+        metadata.group_name(metadata.CUT, DATA, 0),
+    } <= set(known)
     kinds = [name.split("/")[0] for name in known]
-    assert kinds.count(facts.PEER) == 1
-    assert not {facts.RECOVERING, facts.RAFT_PEER} & set(kinds)
+    assert kinds.count(metadata.PEER) == 1
+    assert not {metadata.RECOVERING, metadata.RAFT_PEER} & set(kinds)
 
 
 def test_a_group_that_lost_nobody_recovers_from_what_it_had_forgotten_as_ever(
@@ -200,7 +203,9 @@ def test_a_group_that_lost_nobody_recovers_from_what_it_had_forgotten_as_ever(
     placement = LAYOUT.keyspaces[0].placement
     whole = next(g for g, nodes in enumerate(placement) if set(nodes) == {"n1", "n2", "n3"})
     hurt = next(g for g, nodes in enumerate(placement) if "n1" in nodes and "n5" in nodes)
-    marks = {facts.group_name(facts.RECOVERING, DATA, group): b"why" for group in (whole, hurt)}
+    marks = {
+        metadata.group_name(metadata.RECOVERING, DATA, group): b"why" for group in (whole, hurt)
+    }
 
     async def learn(store: Store) -> None:
         await store.commit([Remember({**marks})])
@@ -221,10 +226,10 @@ def test_rows_of_a_group_that_was_recovering_when_it_moved_away_vouch_for_nothin
     ]
     data = replace(data, placement=tuple(others))
     made = replace(made, layout=replace(made.layout, keyspaces=(data, log)))
-    marks = {facts.group_name(facts.RECOVERING, DATA, forgot): b"why"}
+    marks = {metadata.group_name(metadata.RECOVERING, DATA, forgot): b"why"}
     changed = recover.changed_facts(recover.Stored(NodeId("n1"), 1, LAYOUT, marks), made)
-    assert changed[facts.group_name(facts.LEFT, DATA, forgot)] == facts.FORGETFUL
-    assert changed[facts.group_name(facts.LEFT, DATA, knows)] == b""
+    assert changed[metadata.group_name(metadata.LEFT, DATA, forgot)] == metadata.FORGETFUL
+    assert changed[metadata.group_name(metadata.LEFT, DATA, knows)] == b""
 
 
 def test_a_recovery_that_fails_in_the_middle_has_changed_nothing(tmp_path: Path) -> None:
@@ -394,7 +399,7 @@ def test_a_survivor_that_knows_a_newer_layout_refuses_an_older_ones_and_says_so(
     tmp_path: Path,
 ) -> None:
     async def learn(store: Store) -> None:
-        await store.commit([Remember({facts.LAYOUT: encode(replace(LAYOUT, epoch=2))})])
+        await store.commit([Remember({metadata.LAYOUT: encode(replace(LAYOUT, epoch=2))})])
 
     with_store(tmp_path / "d", learn)
     assert "knows layout 2, newer than 1" in refused(tmp_path / "d", recovery_of())
@@ -408,5 +413,5 @@ def test_two_survivors_that_both_began_are_brought_together(tmp_path: Path) -> N
     stored = recover.look(tmp_path / "d")
     assert stored.layout.cluster_id == 9
     assert "has replaced it since" in refused(tmp_path / "d", recovery_of(cluster_id=7))
-    former = msgpack.decode(stored.facts[facts.FORMER], type=dict[int, int])
+    former = msgpack.decode(stored.facts[metadata.FORMER], type=dict[int, int])
     assert former == {LAYOUT.cluster_id: 1, 7: recovery_of().layout.epoch}

@@ -10,9 +10,10 @@ from pathlib import Path
 import pytest
 from msgspec import structs
 
-from dynakv.core import facts
-from dynakv.core.keyspaces import CreateKeyspace, changed
-from dynakv.core.layout import (
+from dynakv.core.store import metadata
+from dynakv.core.store.operations import MergeRecords, RaiseCeiling, ReadRecords, Remember
+from dynakv.core.topology.keyspace_changes import CreateKeyspace, changed
+from dynakv.core.topology.layout import (
     KeyspaceId,
     KeyspaceSettings,
     Layout,
@@ -22,7 +23,6 @@ from dynakv.core.layout import (
     encode,
     first_layout,
 )
-from dynakv.core.table import MergeRecords, RaiseCeiling, ReadRecords, Remember
 from dynakv.errors import StorageError, UsageError
 from dynakv.storage import schema
 from dynakv.storage.directory import claim
@@ -58,9 +58,9 @@ def snapshot_of(path: Path, node_id: str = "n1", value: bytes = b"old") -> Path:
 
     async def scenario(store: Store) -> None:
         kept: dict[str, bytes | None] = {
-            facts.group_name(facts.CLEAN, KEYSPACE, 0): b"leaves",
-            facts.group_name(facts.CUT, KEYSPACE, 0): b"cut",
-            facts.peer_name(facts.PEER, "n2"): b"sequence",
+            metadata.group_name(metadata.CLEAN, KEYSPACE, 0): b"leaves",
+            metadata.group_name(metadata.CUT, KEYSPACE, 0): b"cut",
+            metadata.peer_name(metadata.PEER, "n2"): b"sequence",
         }
         await store.commit([put(b"k", value), Remember(kept), RaiseCeiling(1_000)])
         snapshots = Snapshots(store)
@@ -93,7 +93,9 @@ def test_a_restored_node_has_the_rows_of_the_snapshot_and_all_its_groups_recover
         assert [r and r.value for r in found] == [b"old", None]  # type: ignore[union-attr]
 
     store = with_store(tmp_path / "d", look)
-    marked = [(k, g) for k, g, _ in facts.about_groups(store.remembered.facts, facts.RECOVERING)]
+    marked = [
+        (k, g) for k, g, _ in metadata.about_groups(store.remembered.facts, metadata.RECOVERING)
+    ]
     assert sorted(marked) == [(KEYSPACE, group) for group in HELD]
     assert store.remembered.incarnation == done.incarnation
     assert store.remembered.incarnation != former.remembered.incarnation
@@ -107,7 +109,7 @@ def test_what_the_snapshot_says_of_trees_and_peers_is_dropped_and_cuts_stay(
     source = snapshot_of(tmp_path / "d")
     restore(tmp_path / "d", source)
     kinds = {n.split("/")[0] for n in with_store(tmp_path / "d", _nothing).remembered.facts}
-    assert kinds == {facts.CUT, facts.RECOVERING, facts.RESTORED}
+    assert kinds == {metadata.CUT, metadata.RECOVERING, metadata.RESTORED}
 
 
 @pytest.mark.parametrize("settled", [True, False])
@@ -192,7 +194,7 @@ def test_a_restore_that_is_killed_leaves_everything_or_what_no_node_starts_on(
     crashed = tmp_path / "crashed"
 
     async def under_load(store: Store) -> None:
-        await store.commit([Remember({facts.LAYOUT: encode(layout)}), RaiseCeiling(FAR_MS)])
+        await store.commit([Remember({metadata.LAYOUT: encode(layout)}), RaiseCeiling(FAR_MS)])
         shutil.copytree(tmp_path / "d", crashed)
 
     with_store(tmp_path / "d", under_load)
@@ -338,7 +340,7 @@ def test_the_newer_layout_of_snapshot_and_old_directory_is_kept_and_all_its_grou
 
     async def adopted() -> None:
         store = await Store.open(tmp_path / "d", "n1", encode(LAYOUT))
-        await store.commit([Remember({facts.LAYOUT: encode(layout)})])
+        await store.commit([Remember({metadata.LAYOUT: encode(layout)})])
         if where == "write-ahead log":
             await store._settled()
         if where != "database":
@@ -349,7 +351,7 @@ def test_the_newer_layout_of_snapshot_and_old_directory_is_kept_and_all_its_grou
     restore(tmp_path / "d", source)
     store = with_store(tmp_path / "d", _nothing)
     assert decode(store.remembered.layout) == layout
-    marked = {k for k, _, _ in facts.about_groups(store.remembered.facts, facts.RECOVERING)}
+    marked = {k for k, _, _ in metadata.about_groups(store.remembered.facts, metadata.RECOVERING)}
     assert marked == {int(keyspace.keyspace_id) for keyspace in layout.keyspaces}
 
 
@@ -365,21 +367,23 @@ def test_groups_that_the_node_left_since_the_snapshot_are_marked_so_that_their_r
     layout = structs.replace(LAYOUT, epoch=5, keyspaces=(moved,))
 
     async def adopted(store: Store) -> None:
-        await store.commit([Remember({facts.LAYOUT: encode(layout)})])
+        await store.commit([Remember({metadata.LAYOUT: encode(layout)})])
 
     with_store(tmp_path / "d", adopted)
     restore(tmp_path / "d", source)
     known = with_store(tmp_path / "d", _nothing).remembered.facts
     # Perhaps the node was recovering when the snapshot was made: it vouches for none of these rows.
-    assert list(facts.about_groups(known, facts.LEFT)) == [(KEYSPACE, gone, facts.FORGETFUL)]
-    assert gone not in {g for _, g, _ in facts.about_groups(known, facts.RECOVERING)}
+    assert list(metadata.about_groups(known, metadata.LEFT)) == [
+        (KEYSPACE, gone, metadata.FORGETFUL)
+    ]
+    assert gone not in {g for _, g, _ in metadata.about_groups(known, metadata.RECOVERING)}
 
 
 def test_a_snapshot_whose_old_disk_is_lost_brings_its_own_layout(tmp_path: Path) -> None:
     layout = later_layout(3, "x")
 
     async def scenario(store: Store) -> None:
-        await store.commit([Remember({facts.LAYOUT: encode(layout)})])
+        await store.commit([Remember({metadata.LAYOUT: encode(layout)})])
         snapshots = Snapshots(store)
         snapshots.begin("s")
         await snapshots.wait()
@@ -388,8 +392,10 @@ def test_a_snapshot_whose_old_disk_is_lost_brings_its_own_layout(tmp_path: Path)
     restore(tmp_path / "new", tmp_path / "d" / "snapshots" / "s.db")
     store = with_store(tmp_path / "new", _nothing)
     assert decode(store.remembered.layout) == layout
-    assert store.remembered.facts[facts.RESTORED]
-    groups = {(k, g) for k, g, _ in facts.about_groups(store.remembered.facts, facts.RECOVERING)}
+    assert store.remembered.facts[metadata.RESTORED]
+    groups = {
+        (k, g) for k, g, _ in metadata.about_groups(store.remembered.facts, metadata.RECOVERING)
+    }
     assert {g for k, g in groups if k == 77} <= set(range(4))
     assert {k for k, _ in groups} == {KEYSPACE, 77}
 
@@ -409,4 +415,4 @@ def test_a_copy_that_does_not_reach_the_disk_whole_replaces_nothing(
             restore(tmp_path / "d", source)
     assert not [*tmp_path.glob("d/*replaced*")]
     known = with_store(tmp_path / "d", _nothing).remembered.facts
-    assert not [*facts.about_groups(known, facts.RECOVERING)]
+    assert not [*metadata.about_groups(known, metadata.RECOVERING)]

@@ -9,7 +9,7 @@ import pytest
 
 from dynakv import limits
 from dynakv.core.record import Record, with_expiry, with_value, written
-from dynakv.core.table import DAMAGED, RowKey
+from dynakv.core.store.operations import DAMAGED, RowKey
 from dynakv.storage import rows, schema
 
 KEYSPACE = (1 << 64) - 2  # beyond the signed range

@@ -7,7 +7,7 @@ import pytest
 
 from dynakv import limits
 from dynakv.core.record import written
-from dynakv.core.table import DAMAGED, Page, ScanRecords, outlines
+from dynakv.core.store.operations import DAMAGED, Page, ScanRecords, outlines
 from dynakv.storage import rows, scans
 from tests.storage.test_rows import KEYSPACE, TIME, batch, connection
 

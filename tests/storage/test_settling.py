@@ -11,7 +11,7 @@ import pytest
 
 from dynakv import limits
 from dynakv.core.record import written
-from dynakv.core.table import RowKey
+from dynakv.core.store.operations import RowKey
 from dynakv.errors import StorageError
 from dynakv.storage import batchlog, rows, schema, settling
 from dynakv.storage.batchlog import Batch, Segment

@@ -5,9 +5,9 @@ import sqlite3
 from pathlib import Path
 
 from dynakv import limits
-from dynakv.core.layout import Member, NodeId, encode, first_layout
 from dynakv.core.record import written
-from dynakv.core.table import MergeRecords, RemoveRows
+from dynakv.core.store.operations import MergeRecords, RemoveRows
+from dynakv.core.topology.layout import Member, NodeId, encode, first_layout
 from dynakv.storage import shrink
 from dynakv.storage.schema import PAGE_BYTES
 from dynakv.storage.store import Store

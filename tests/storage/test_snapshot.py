@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 
 from dynakv import limits
-from dynakv.core.table import Remember
+from dynakv.core.store.operations import Remember
 from dynakv.errors import RefusedError, StorageError, UsageError
 from dynakv.node.figures import SnapshotFigures, SnapshotState
 from dynakv.storage import snapshot_file

@@ -5,7 +5,7 @@ from pathlib import Path
 
 import pytest
 
-from dynakv.core.table import MergeRecords
+from dynakv.core.store.operations import MergeRecords
 from dynakv.errors import StorageError
 from dynakv.storage.snapshot import Snapshots
 from dynakv.storage.store import Store

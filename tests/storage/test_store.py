@@ -12,10 +12,9 @@ from pathlib import Path
 import pytest
 
 from dynakv import limits
-from dynakv.core import table
-from dynakv.core.layout import Member, NodeId, encode, first_layout
 from dynakv.core.record import Record, with_expiry, with_value, written
-from dynakv.core.table import (
+from dynakv.core.store import operations as store_operations
+from dynakv.core.store.operations import (
     DAMAGED,
     CeilingRaised,
     Counted,
@@ -31,6 +30,7 @@ from dynakv.core.table import (
     Rows,
     ScanRecords,
 )
+from dynakv.core.topology.layout import Member, NodeId, encode, first_layout
 from dynakv.errors import StorageError
 from dynakv.storage.store import Store
 
@@ -78,8 +78,8 @@ class Twin:
         self.rows: dict[RowKey, Row] = {}
 
     def commit(self, operations: list[Operation]) -> list[Reply]:
-        found = {where: self.rows.get(where) for where in table.read_set(operations)}
-        writes, replies = table.apply(operations, found)
+        found = {where: self.rows.get(where) for where in store_operations.read_set(operations)}
+        writes, replies = store_operations.apply(operations, found)
         self.rows.update(writes)
         return replies
 

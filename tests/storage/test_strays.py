@@ -5,10 +5,9 @@ from pathlib import Path
 
 from msgspec.structs import replace
 
-from dynakv.core import facts
-from dynakv.core.layout import Member, NodeId, encode, first_layout
 from dynakv.core.record import written
-from dynakv.core.table import (
+from dynakv.core.store import metadata
+from dynakv.core.store.operations import (
     FindStrays,
     MergeRecords,
     ReadRecords,
@@ -17,6 +16,7 @@ from dynakv.core.table import (
     RowsRemoved,
     Strays,
 )
+from dynakv.core.topology.layout import Member, NodeId, encode, first_layout
 from dynakv.storage.store import Store
 
 LAYOUT = first_layout([Member(NodeId("n1"), "127.0.0.1:1")], [])
@@ -76,7 +76,7 @@ def test_a_kept_layout_is_what_the_next_start_remembers(tmp_path: Path) -> None:
 
     async def scenario() -> None:
         store = await Store.open(tmp_path, "n1", encode(LAYOUT))
-        await store.commit([Remember({facts.LAYOUT: later})])
+        await store.commit([Remember({metadata.LAYOUT: later})])
         await store.close()
         store = await Store.open(tmp_path, "n1", encode(LAYOUT))
         assert store.remembered.layout == later

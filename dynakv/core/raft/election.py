@@ -8,7 +8,7 @@ hands over asks for an exception from that.
 
 from enum import Enum
 
-from dynakv.core.raft import proposals
+from dynakv.core.raft import leader
 from dynakv.core.raft.member import Member, Role
 from dynakv.core.raft.messages import NOBODY, TRANSFER, Kind, Message
 from dynakv.core.raft.quorum import VoteResult
@@ -94,7 +94,7 @@ def handle_vote_reply(member: Member, message: Message) -> None:
             run(member, Campaign.VOTE)
         case VoteResult.WON:
             member.become_leader()
-            proposals.begin_term(member)
+            leader.begin_term(member)
         case VoteResult.LOST:
             member.become_follower(member.term, NOBODY)
         case VoteResult.PENDING:

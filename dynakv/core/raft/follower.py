@@ -1,8 +1,8 @@
 """The follower's side of replication: appends, heartbeats and snapshots of a leader."""
 
 from dynakv.core.raft import reconfigure
+from dynakv.core.raft.confchange import members_of
 from dynakv.core.raft.member import Member, Role
-from dynakv.core.raft.membership import members_of
 from dynakv.core.raft.messages import Kind, MemberId, Message, Snapshot
 
 

@@ -1,7 +1,7 @@
 """One member of one Raft group: its state, and the steps that every machine shares.
 
 The machines (`election`, `follower`, `replication`, `proposals`, `reconfigure`) are modules of
-functions on a `Member`; `raft.py` says which one a message goes to. Here is what they have in
+functions on a `Member`; `core/raft/step.py` says which one a message goes to. Here is what they have in
 common: sending, and changing roles.
 
 Nothing is sent from here: messages gather in two lists until the node asks for them. Those in
@@ -26,7 +26,7 @@ from dynakv.core.raft.messages import (
     ReadState,
     Snapshot,
 )
-from dynakv.core.raft.readindex import ReadIndex
+from dynakv.core.raft.read_index import ReadIndex
 from dynakv.core.raft.tracker import Tracker
 
 

@@ -14,7 +14,7 @@ from msgspec import Struct
 MemberId = NewType("MemberId", int)  # uint64; belongs to one incarnation of a node, never reused
 
 NOBODY: Final = MemberId(0)  # stands for "no leader" and "no vote"; no member has it
-# Where the storage messages of `storage_messages.py` go; no member has these ids either.
+# Where the storage messages of `core/raft/raw_node.py` go; no member has these ids either.
 APPEND_THREAD: Final = MemberId((1 << 64) - 1)
 APPLY_THREAD: Final = MemberId((1 << 64) - 2)
 

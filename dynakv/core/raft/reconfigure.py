@@ -7,16 +7,16 @@ append that carries a change also carries the commit of the one before it; a mem
 applied it does not campaign.
 """
 
-from dynakv.core.raft import proposals, replication
-from dynakv.core.raft.log import entry_bytes
-from dynakv.core.raft.member import Member, Role
-from dynakv.core.raft.membership import (
+from dynakv.core.raft import leader
+from dynakv.core.raft.confchange import (
     LEAVE_JOINT,
     Change,
     InvalidChange,
     apply_change,
     encode_change,
 )
+from dynakv.core.raft.log import entry_bytes
+from dynakv.core.raft.member import Member, Role
 from dynakv.core.raft.messages import NOBODY, Entry, EntryKind, Kind, Membership, Message
 
 
@@ -48,12 +48,12 @@ def _follow_up(member: Member) -> None:
         if member.config.step_down_on_removal:
             member.become_follower(member.term, NOBODY)
         return
-    if replication.maybe_commit(member):  # the new quorum may be satisfied with less
-        replication.broadcast_append(member)
+    if leader.maybe_commit(member):  # the new quorum may be satisfied with less
+        leader.broadcast_append(member)
     else:
         for peer in member.tracker.others(member.id):  # newcomers need not wait for a heartbeat
-            replication.send_append(member, peer, even_empty=False)
-    replication.confirm_reads(member, member.id, 0)  # nobody may be left who answers heartbeats
+            leader.send_append(member, peer, even_empty=False)
+    leader.confirm_reads(member, member.id, 0)  # nobody may be left who answers heartbeats
     if not member.tracker.is_voter(member.transferee):
         member.transferee = NOBODY
 
@@ -75,7 +75,7 @@ def leave_if_due(member: Member) -> None:
         and member.log.applied >= member.pending_change_index
         and member.role is Role.LEADER
     ):
-        proposals.propose(member, leave_joint(member))
+        leader.propose(member, leave_joint(member))
 
 
 def leave_joint(member: Member) -> Message:
@@ -87,7 +87,7 @@ def leave_joint(member: Member) -> Message:
 def entries_applied(member: Member, entries: tuple[Entry, ...]) -> None:
     """Take note that entries that were handed out are applied."""
     applied_to(member, entries[-1].index, entry_bytes(entries))
-    proposals.entries_committed(member, entries)
+    leader.entries_committed(member, entries)
 
 
 def snapshot_applied(member: Member, index: int) -> None:

@@ -8,7 +8,7 @@ from dataclasses import dataclass, field
 
 from dynakv.core.raft.member import Member, Role
 from dynakv.core.raft.messages import Entry, EntryKind, Kind, Membership, Message
-from dynakv.core.raft.node import RaftNode
+from dynakv.core.raft.raw_node import RaftNode
 
 # Whether the disk of a member durably holds the entry of that index and term.
 Durable = Callable[[int, int, int], bool]

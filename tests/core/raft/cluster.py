@@ -9,9 +9,7 @@ from collections.abc import Callable
 from dataclasses import dataclass, replace
 from random import Random
 
-from dynakv.core.raft.config import Config
-from dynakv.core.raft.member import Role
-from dynakv.core.raft.membership import (
+from dynakv.core.raft.confchange import (
     Change,
     ChangeKind,
     InvalidChange,
@@ -21,6 +19,8 @@ from dynakv.core.raft.membership import (
     decode_change,
     members_of,
 )
+from dynakv.core.raft.config import Config
+from dynakv.core.raft.member import Role
 from dynakv.core.raft.messages import (
     EARLY_KINDS,
     NO_MEMBERS,
@@ -34,7 +34,7 @@ from dynakv.core.raft.messages import (
     Refusal,
     Snapshot,
 )
-from dynakv.core.raft.node import RaftNode, Ready, Remembered
+from dynakv.core.raft.raw_node import RaftNode, Ready, Remembered
 from tests.core.raft.checks import Checks, require
 
 NOTHING = HardState()

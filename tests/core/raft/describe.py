@@ -2,9 +2,9 @@
 
 from collections.abc import Iterable
 
+from dynakv.core.raft.confchange import Change, ChangeKind, MemberChange, decode_change
 from dynakv.core.raft.log import Log
 from dynakv.core.raft.member import Role
-from dynakv.core.raft.membership import Change, ChangeKind, MemberChange, decode_change
 from dynakv.core.raft.messages import (
     APPEND_THREAD,
     APPLY_THREAD,
@@ -16,7 +16,7 @@ from dynakv.core.raft.messages import (
     Message,
     Snapshot,
 )
-from dynakv.core.raft.node import Ready
+from dynakv.core.raft.raw_node import Ready
 
 KIND_NAMES = {
     Kind.CAMPAIGN: "MsgHup",

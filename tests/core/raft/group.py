@@ -4,8 +4,8 @@ from collections.abc import Sequence
 from dataclasses import dataclass, field
 from random import Random
 
+from dynakv.core.raft.confchange import decode_change
 from dynakv.core.raft.config import Config
-from dynakv.core.raft.membership import decode_change
 from dynakv.core.raft.messages import (
     Entry,
     EntryKind,
@@ -17,7 +17,7 @@ from dynakv.core.raft.messages import (
     ReadState,
     Snapshot,
 )
-from dynakv.core.raft.node import RaftNode, Remembered
+from dynakv.core.raft.raw_node import RaftNode, Remembered
 
 
 def ids(*numbers: int) -> tuple[MemberId, ...]:

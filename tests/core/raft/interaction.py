@@ -6,8 +6,8 @@ from random import Random
 
 from msgspec import structs
 
+from dynakv.core.raft.confchange import Change, Transition, decode_change
 from dynakv.core.raft.config import Config
-from dynakv.core.raft.membership import Change, Transition, decode_change
 from dynakv.core.raft.messages import (
     APPEND_THREAD,
     APPLY_THREAD,
@@ -21,7 +21,7 @@ from dynakv.core.raft.messages import (
     Refusal,
     Snapshot,
 )
-from dynakv.core.raft.node import RaftNode, Remembered
+from dynakv.core.raft.raw_node import RaftNode, Remembered
 from tests.core.raft import describe
 from tests.core.raft.datadriven import Case, parse_line
 

@@ -9,8 +9,8 @@ from pathlib import Path
 
 import pytest
 
-from dynakv.core.raft import membership, quorum
-from dynakv.core.raft.membership import InvalidChange, Outcome
+from dynakv.core.raft import confchange, quorum
+from dynakv.core.raft.confchange import InvalidChange, Outcome
 from dynakv.core.raft.messages import MemberId
 from dynakv.core.raft.tracker import Tracker
 from tests.core.raft import describe
@@ -62,17 +62,17 @@ class ConfChange:
         now = self._tracker.membership
         outcome: Outcome | InvalidChange
         if case.command == "simple":
-            outcome = membership.simple(now, changes)
+            outcome = confchange.simple(now, changes)
         elif case.command == "enter-joint":
             auto = case.values("autoleave") == ["true"]
-            outcome = membership.enter_joint(now, changes, auto_leave=auto)
+            outcome = confchange.enter_joint(now, changes, auto_leave=auto)
         else:
             assert case.command == "leave-joint"
-            outcome = membership.leave_joint(now)
+            outcome = confchange.leave_joint(now)
         if isinstance(outcome, InvalidChange):
             return outcome.reason
         self._tracker.adopt(outcome, last)
-        return f"{membership.describe(outcome.membership)}\n{self._tracker.describe()}"
+        return f"{confchange.describe(outcome.membership)}\n{self._tracker.describe()}"
 
 
 def meaning(output: str) -> list[str]:

@@ -1,7 +1,7 @@
 """The follower's side of replication."""
 
 from dynakv.core.raft.messages import Entry, Kind, Membership, Message, Refusal, Snapshot
-from dynakv.core.raft.node import RaftNode
+from dynakv.core.raft.raw_node import RaftNode
 from tests.core.raft.group import ids, member
 
 ONE, TWO, THREE = ids(1, 2, 3)

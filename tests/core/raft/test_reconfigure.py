@@ -1,7 +1,7 @@
 """Memberships taken into force (sections 4.2.2 and 4.3)."""
 
+from dynakv.core.raft.confchange import Change
 from dynakv.core.raft.member import Role
-from dynakv.core.raft.membership import Change
 from dynakv.core.raft.messages import Refusal
 from tests.core.raft.describe import parse_changes
 from tests.core.raft.group import group, ids, member

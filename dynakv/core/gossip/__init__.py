@@ -1,0 +1,1 @@
+"""SWIM failure detector; which peers are reachable."""

@@ -1,0 +1,1 @@
+"""Replicated state machine of Raft keyspaces: commands, apply, client sessions, row format."""

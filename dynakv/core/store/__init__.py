@@ -1,0 +1,1 @@
+"""Storage semantics without I/O: operations, row cache, Merkle trees, metadata keys."""

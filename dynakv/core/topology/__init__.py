@@ -1,0 +1,1 @@
+"""Cluster layout: ring, placement, keyspaces, planning and stepping of changes."""

@@ -1,0 +1,321 @@
+"""Claims about `dynakv.core.statemachine.write_batch`: one turn of many groups, whole and in order."""
+
+from hypothesis import given
+from hypothesis import strategies as st
+from msgspec.structs import replace
+
+from dynakv import limits
+from dynakv.core.hlc import reading
+from dynakv.core.raft.messages import Entry, MemberId, Membership
+from dynakv.core.record import Record, written
+from dynakv.core.statemachine.commands import (
+    Append,
+    Command,
+    Delete,
+    Done,
+    Expire,
+    Forgotten,
+    IfAbsent,
+    Increment,
+    Operation,
+    Put,
+    Unmet,
+)
+from dynakv.core.statemachine.schema import (
+    STATE_KEY,
+    GroupState,
+    blank_state,
+    data_keyspace,
+    log_rows,
+    number_key,
+    session_keyspace,
+    state_keyspace,
+    state_of,
+    state_row,
+)
+from dynakv.core.statemachine.write_batch import (
+    GroupWrite,
+    GroupWritten,
+    RaftWrite,
+    RaftWritten,
+    raft_apply,
+    rest_of,
+)
+from dynakv.core.store import operations
+
+KS = 77
+ME = MemberId(5)
+NOW = reading(1_700_000_000_000)
+
+
+class Disk:
+    """Rows under `core.table`."""
+
+    def __init__(self) -> None:
+        self.rows: dict[operations.RowKey, operations.Row] = {}
+
+    def write(self, *writes: GroupWrite) -> list[GroupWritten]:
+        operation = RaftWrite(list(writes))
+        fetched = {where: self.rows.get(where) for where in operations.read_set([operation])}
+        made, (reply,) = operations.apply([operation], fetched)
+        self.take(made)
+        assert isinstance(reply, RaftWritten)
+        return reply.groups
+
+    def take(self, made: dict[operations.RowKey, Record | None]) -> None:
+        for where, row in made.items():
+            if row is None:
+                self.rows.pop(where, None)
+            else:
+                self.rows[where] = row
+
+    def write_part(self, write: GroupWrite, room: int) -> GroupWrite | None:
+        """Do what there is room for; return what is left."""
+        made: dict[operations.RowKey, Record | None] = {}
+        written, _ = raft_apply(RaftWrite([write]), self.rows, made, room)
+        self.take(made)
+        return rest_of(write, written.groups[0])
+
+    def state(self) -> GroupState:
+        row = self.rows[state_keyspace(KS), 0, STATE_KEY]
+        assert isinstance(row, Record)
+        return state_of(row)
+
+    def begin_again(self, write: GroupWrite) -> GroupWrite:
+        """Return what is left of a write for who knows only what is on disk."""
+        if (state_keyspace(KS), 0, STATE_KEY) not in self.rows:
+            return write
+        kept = self.state()
+        state = replace(write.state, time=kept.time)
+        return replace(write, state=state, commands=write.commands[kept.ahead :], unapplied=kept)
+
+    def value(self, key: bytes, generation: int = 0, group: int = 0) -> bytes | None:
+        row = self.rows.get((data_keyspace(KS, generation), group, key))
+        return row.value if isinstance(row, Record) else None
+
+
+def state(applied: int = 0, **fields: int) -> GroupState:
+    kept = {"generation": 0, "time": 0, "last": applied} | fields
+    return GroupState(
+        1,
+        ME,
+        1,
+        ME,
+        applied,
+        applied,
+        kept["time"],
+        0,
+        0,
+        kept["last"],
+        Membership(),
+        kept["generation"],
+    )
+
+
+def command(*operations: Operation, sequence: int = 0) -> Command:
+    return Command(NOW, 9, operations, 3 if sequence else 0, sequence, 0, NOW >> 16)
+
+
+def test_commands_of_a_turn_see_each_other_and_the_state_says_how_far_they_got() -> None:
+    disk = Disk()
+    commands = (command(Append(b"k", b"a")), command(Append(b"k", b"b")))
+    (written,) = disk.write(GroupWrite(KS, 0, state(2), commands=commands))
+    assert disk.value(b"k") == b"ab"
+    assert [r[0].number for r in written.results if isinstance(r[0], Done)] == [1, 2]
+    row = disk.rows[state_keyspace(KS), 0, STATE_KEY]
+    assert isinstance(row, Record)
+    assert state_of(row) == written.state
+    assert written.state.applied == 2
+    assert written.state.time == NOW + 1
+    assert written.rows[b"k"] == disk.rows[KS, 0, b"k"]
+
+
+def test_group_time_goes_on_from_write_to_write() -> None:
+    disk = Disk()
+    (first,) = disk.write(GroupWrite(KS, 0, state(1), commands=(command(Put(b"k", b"1")),)))
+    late = Command(5, 9, (Put(b"k", b"2"),))
+    moved = state(2, time=first.state.time)
+    (second,) = disk.write(GroupWrite(KS, 0, moved, commands=(late,)))
+    assert second.state.time == first.state.time + 1
+    assert disk.value(b"k") == b"2"
+
+
+def test_a_request_is_run_once_within_a_write_and_across_writes() -> None:
+    disk = Disk()
+    again = command(Append(b"k", b"x"), sequence=1)
+    disk.write(GroupWrite(KS, 0, state(2), commands=(again, again)))
+    (written,) = disk.write(GroupWrite(KS, 0, state(3, time=NOW), commands=(again,)))
+    assert disk.value(b"k") == b"x"
+    assert isinstance(written.results[0][0], Done)
+    assert (session_keyspace(KS, 0), 0, number_key(3)) in disk.rows
+
+
+def test_an_old_request_is_not_run() -> None:
+    disk = Disk()
+    old = Command(NOW, 9, (Append(b"k", b"x"),), 3, 1, 0, 1)
+    (written,) = disk.write(GroupWrite(KS, 0, state(1), commands=(old,)))
+    assert written.results == [(Forgotten(),)]
+    assert disk.value(b"k") is None
+
+
+def test_what_is_shown_of_the_past_is_left_out_where_nobody_wants_it() -> None:
+    disk = Disk()
+    quiet = Command(NOW, 9, (Put(b"k", b"1"),), previous=False)
+    taken = Command(NOW, 9, (Put(b"k", b"2", condition=IfAbsent()),), previous=False)
+    (written,) = disk.write(GroupWrite(KS, 0, state(3), commands=(quiet, quiet, taken)))
+    assert [r[0].before for r in written.results[:2] if isinstance(r[0], Done)] == [None, None]
+    assert written.results[2] == (Unmet(None),)
+
+
+def test_entries_replace_what_was_cut_off_and_compacted_rows_go() -> None:
+    disk = Disk()
+    entries = tuple(Entry(1, i, data=b"%d" % i) for i in range(1, 6))
+    disk.write(GroupWrite(KS, 0, state(last=5), entries))
+    newer = (Entry(2, 3, data=b"new"),)
+    disk.write(GroupWrite(KS, 0, state(last=3), newer, removed=((1, 1), (3, 5))))
+    there = [where in disk.rows for where in log_rows(KS, 0, 1, 5)]
+    assert there == [False, True, True, False, False]
+    row = disk.rows[log_rows(KS, 0, 3, 3)[0]]
+    assert isinstance(row, Record)
+    assert row.value is not None
+    assert row.value.endswith(b"new")
+
+
+def test_groups_and_generations_keep_apart() -> None:
+    disk = Disk()
+    put = (command(Put(b"k", b"0")),)
+    other = (command(Put(b"k", b"1")),)
+    disk.write(
+        GroupWrite(KS, 0, state(1), commands=put),
+        GroupWrite(KS, 1, state(1, generation=1), commands=other),
+    )
+    assert disk.value(b"k") == b"0"
+    assert disk.value(b"k", generation=1, group=1) == b"1"
+    assert disk.value(b"k", group=1) is None
+
+
+def test_a_damaged_row_stops_the_write_of_its_group_only() -> None:
+    disk = Disk()
+    disk.rows[KS, 0, b"k"] = operations.DAMAGED
+    put = (command(Append(b"k", b"0")),)
+    bad, good = disk.write(
+        GroupWrite(KS, 0, state(1), (Entry(1, 2),), commands=put),
+        GroupWrite(KS, 1, state(1), commands=put),
+    )
+    assert bad.damaged == b"k"
+    assert (state_keyspace(KS), 0, STATE_KEY) not in disk.rows
+    assert log_rows(KS, 0, 2, 2)[0] not in disk.rows
+    assert good.damaged is None
+    assert disk.value(b"k", group=1) == b"0"
+
+
+def test_a_damaged_session_counts_as_damage() -> None:
+    disk = Disk()
+    disk.rows[session_keyspace(KS, 0), 0, number_key(3)] = operations.DAMAGED
+    (written,) = disk.write(
+        GroupWrite(KS, 0, state(1), commands=(command(Put(b"k", b"v"), sequence=1),))
+    )
+    assert written.damaged == number_key(3)
+
+
+def test_what_commands_find_bounds_a_transaction_of_all_groups() -> None:
+    """Forty commands of some bytes each, on forty mebibytes."""
+    disk = Disk()
+    keys = [b"%d" % i for i in range(40)]
+    for key in keys:
+        disk.rows[KS, 0, key] = written(key, bytes(1 << 20), 0, 1, 9)
+    commands = tuple(command(Expire(key, 60_000), sequence=i + 1) for i, key in enumerate(keys))
+    before = state(0, last=2)
+    large = GroupWrite(KS, 0, state(1), (Entry(1, 2),), commands=commands, unapplied=before)
+    few = (command(Put(b"k", b"v"), sequence=1),)
+    small = GroupWrite(KS, 1, state(1), commands=few, unapplied=before)
+    first, whole = disk.write(large, small)
+    assert len(first.results) == limits.FOUND_BYTES_MAX >> 21  # found, and left again
+    assert len(whole.results) == 1  # whoever has little to do does not wait
+    assert log_rows(KS, 0, 2, 2)[0] in disk.rows
+    rest, done = rest_of(large, first), len(first.results)
+    assert rest is not None
+    assert not rest.may_wait  # what the whole write has to make durable is in its last part
+    while rest is not None:
+        kept = disk.state()
+        assert (kept.applied, kept.ahead) == (before.applied, done)
+        (outcome,) = disk.write(rest)
+        rest, done = rest_of(rest, outcome), done + len(outcome.results)
+    assert disk.rows[state_keyspace(KS), 0, STATE_KEY] == state_row(outcome.state)
+    rows = [disk.rows[KS, 0, key] for key in keys]
+    assert all(isinstance(row, Record) and row.expiry_ms for row in rows)
+
+
+OPERATIONS = st.one_of(
+    st.builds(Put, st.sampled_from([b"a", b"b"]), st.just(b"12"), st.sampled_from([0, 2])),
+    st.builds(Append, st.sampled_from([b"a", b"b"]), st.just(b"3")),
+    st.builds(Increment, st.sampled_from([b"a", b"b"]), st.just(1)),
+    st.builds(Delete, st.sampled_from([b"a", b"b"])),
+)
+COMMANDS = st.builds(
+    Command,
+    st.integers(NOW, NOW + 3),
+    st.just(9),
+    st.lists(OPERATIONS, min_size=1, max_size=3).map(tuple),
+    st.sampled_from([3, 4]),
+    st.integers(1, 9),
+    st.integers(0, 4),
+    st.just(NOW >> 16),
+)
+
+
+@given(st.lists(COMMANDS, max_size=9).map(tuple), st.lists(st.integers(0, 5), max_size=9))
+def test_a_write_in_parts_leaves_what_one_in_one_piece_does_whatever_crashes_in_between(
+    commands: tuple[Command, ...], parts: list[int]
+) -> None:
+    """`parts`: the room of each; 0: a crash, after which the state on disk says what is done."""
+    whole, parted = Disk(), Disk()
+    write = GroupWrite(KS, 0, state(2), (Entry(1, 3),), commands=commands, unapplied=state(1))
+    whole.write(write)
+    rest: GroupWrite | None = write
+    for room in parts:
+        if rest is not None:
+            rest = parted.write_part(rest, room) if room else parted.begin_again(write)
+    if rest is not None:
+        parted.write(rest)
+    assert parted.rows == whole.rows
+
+
+def test_what_bounds_a_transaction_counts_entries_and_what_is_applied() -> None:
+    write = GroupWrite(
+        KS, 0, state(1), (Entry(1, 2, data=b"xyz"),), ((5, 6),), (command(Put(b"k", b"v")),)
+    )
+    assert operations.rows_in(RaftWrite([write, write])) == 2 * (1 + 1 + 2 + 2)
+    assert operations.bytes_in(RaftWrite([write])) == 3 + 64
+
+
+def test_what_was_done_before_a_crash_is_not_done_again_though_its_request_was_forgotten() -> None:
+    """A client's session begins anew when it comes back after a long time."""
+    minute = 60_000 << 16
+
+    def at(minutes: int, client: int, sequence: int, operation: Put) -> Command:
+        time = NOW + minutes * minute
+        return Command(time, 9, (operation,), client, sequence, 0, time >> 16, previous=False)
+
+    old, new = at(1, 3, 1, Put(b"k", b"old")), at(2, 4, 1, Put(b"k", b"new"))
+    late = at(30, 3, 2, Put(b"other", b""))
+    commands = (old, new, late, at(31, 4, 2, Put(b"other", b"")))
+    disk = Disk()
+    write = GroupWrite(KS, 0, state(2), (Entry(1, 3),), commands=commands, unapplied=state(1))
+    first = disk.write_part(write, 1)
+    while first is not None and len(first.commands) > 1:
+        first = disk.write_part(first, 1)
+    disk.write(disk.begin_again(write))
+    assert disk.value(b"k") == b"new"
+
+
+def test_a_blind_write_replaces_a_damaged_row_unless_a_snapshot_needs_what_was_there() -> None:
+    disk = Disk()
+    blind = Command(NOW, 1, (Put(b"k", b"v"),), previous=False)
+    write = GroupWrite(KS, 0, blank_state(1, ME), commands=(blind,))
+    disk.rows[KS, 0, b"k"] = operations.DAMAGED
+    assert disk.write(replace(write, shows_before=True))[0].damaged == b"k"
+    assert not operations.read_set([RaftWrite([write])])
+    assert disk.write(write)[0].damaged is None
+    (shown,) = disk.write(replace(write, shows_before=True))
+    assert shown.rows_before == {b"k": written(b"k", b"v", 0, NOW, 1)}

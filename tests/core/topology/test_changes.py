@@ -1,0 +1,147 @@
+"""What may be changed of a layout while what is under way."""
+
+import pytest
+
+from dynakv.core.topology import transition
+from dynakv.core.topology.changes import (
+    ChangeRing,
+    LayoutChange,
+    RevertRing,
+    changed,
+    maker,
+    refusal,
+    what,
+)
+from dynakv.core.topology.keyspace_changes import CreateKeyspace, DropKeyspace
+from dynakv.core.topology.layout import (
+    Join,
+    KeyspaceId,
+    KeyspaceSettings,
+    Layout,
+    Leave,
+    Member,
+    NodeId,
+    SetAddress,
+    SetWeight,
+    first_layout,
+)
+
+LAYOUT = first_layout(
+    [Member(NodeId(name), f"{name}:1") for name in ("a", "b", "c")],
+    [KeyspaceSettings("default", groups=4), KeyspaceSettings("other", groups=4)],
+)
+NEW = Join(Member(NodeId("d"), "d:1"))
+
+
+def after(layout: Layout, *changes: LayoutChange) -> Layout:
+    for change in changes:
+        assert refusal(layout, change) is None
+        layout = changed(layout, change, KeyspaceId(7))
+    return layout
+
+
+def test_staged_changes_move_nothing_until_they_are_applied() -> None:
+    staged = after(LAYOUT, ChangeRing((NEW,)), ChangeRing((SetWeight(NodeId("a"), 2),)))
+    assert (staged.epoch, staged.change, staged.members) == (3, None, LAYOUT.members)
+    applied = after(staged, ChangeRing(apply=True))
+    assert applied.staged == ()
+    assert applied.change is not None
+    assert [m.node_id for m in applied.change.members] == ["a", "b", "c", "d"]
+    assert applied.keyspaces == LAYOUT.keyspaces
+
+
+def test_more_can_be_applied_while_a_change_is_under_way() -> None:
+    first = after(LAYOUT, ChangeRing((NEW,), apply=True))
+    second = after(first, ChangeRing((Leave(NodeId("d")),), apply=True))
+    assert second.change is not None
+    assert [m.node_id for m in second.change.members] == ["a", "b", "c"]
+    assert transition.arrived(second).members == LAYOUT.members
+
+
+def test_nothing_happens_but_what_was_meant_where_others_stage_and_apply_meanwhile() -> None:
+    weight = SetWeight(NodeId("a"), 2)
+    moving = after(LAYOUT, ChangeRing((NEW,), apply=True))
+    for meant, layout, others in (
+        (RevertRing(if_staged=()), moving, ChangeRing((weight,))),  # would forget what is new
+        (RevertRing(if_staged=(NEW,)), after(LAYOUT, ChangeRing((NEW,))), ChangeRing(apply=True)),
+        (
+            ChangeRing(apply=True, if_staged=(NEW,)),
+            after(LAYOUT, ChangeRing((NEW,))),
+            ChangeRing((weight,)),
+        ),
+    ):
+        assert refusal(layout, meant) is None
+        failure = refusal(after(layout, others), meant)
+        assert failure is not None
+        assert "meanwhile; look again" in failure.reason
+
+
+def test_what_is_applied_alone_leaves_what_others_have_staged() -> None:
+    staged = after(LAYOUT, ChangeRing((NEW, SetWeight(NodeId("a"), 2))))
+    applied = after(staged, ChangeRing((NEW,), apply=True, alone=True))
+    assert applied.staged == (SetWeight(NodeId("a"), 2),)
+    assert applied.change is not None
+    assert [m.weight for m in applied.change.members] == [1, 1, 1, 1]
+
+
+def test_who_makes_layouts_neither_comes_nor_goes() -> None:
+    assert maker(LAYOUT) == "a"
+    comes = Join(Member(NodeId("0"), "0:1"))
+    changing = after(LAYOUT, ChangeRing((comes, Leave(NodeId("a"))), apply=True))
+    assert maker(changing) == "b"
+    assert maker(transition.arrived(changing)) == "0"
+    one = first_layout([Member(NodeId("a"), "a:1")], [])
+    assert maker(after(one, ChangeRing((Leave(NodeId("a")), NEW), apply=True))) == "a"
+
+
+@pytest.mark.parametrize(
+    ("layout", "change", "why"),
+    [
+        (LAYOUT, ChangeRing(apply=True), "nothing is staged"),
+        (LAYOUT, ChangeRing((Leave(NodeId("x")),)), "'x' is no member; members are a, b, c"),
+        (LAYOUT, ChangeRing((NEW,), if_epoch=9), "if_epoch is 9, the layout has epoch 1"),
+        (LAYOUT, ChangeRing((NEW,), alone=True), "applied at once"),
+        (LAYOUT, RevertRing(), "no change of the ring is staged or under way"),
+        (
+            after(LAYOUT, ChangeRing((NEW,), apply=True), RevertRing()),
+            RevertRing(),
+            "is being reverted already",
+        ),
+        (
+            after(LAYOUT, ChangeRing((NEW,), apply=True)),
+            CreateKeyspace(KeyspaceSettings("x")),
+            "the ring is being changed",
+        ),
+    ],
+)
+def test_what_cannot_be_done_is_refused_with_the_reason(
+    layout: Layout, change: LayoutChange, why: str
+) -> None:
+    failure = refusal(layout, change)
+    assert failure is not None
+    assert why in failure.reason
+
+
+def test_a_keyspace_can_be_dropped_while_its_groups_move() -> None:
+    layout = after(LAYOUT, ChangeRing((NEW,), apply=True), DropKeyspace("other"))
+    nodes = frozenset(member.node_id for member in layout.members)
+    while layout.change is not None:
+        places = {
+            (int(k.keyspace_id), group): nodes for k in layout.keyspaces for group in range(4)
+        }
+        found = transition.advanced(layout, transition.Seen(nodes, nodes, places, {}))
+        assert found is not None
+        layout = found
+    assert [k.settings.name for k in layout.keyspaces] == ["default"]
+
+
+def test_a_change_says_what_it_is_about() -> None:
+    assert what(RevertRing()) == "the ring"
+    assert what(DropKeyspace("k")) == "keyspace 'k'"
+
+
+def test_a_new_address_leaves_what_else_is_staged_of_its_member() -> None:
+    moves_away, leaves = SetAddress(NodeId("b"), "b:2"), Leave(NodeId("b"))
+    staged = after(LAYOUT, ChangeRing((moves_away, leaves)))
+    moved = after(staged, ChangeRing((SetAddress(NodeId("b"), "b:3"),), apply=True, alone=True))
+    assert moved.staged == (leaves,)

@@ -1,0 +1,132 @@
+"""Who decides layouts, and the batch that decides one."""
+
+import pytest
+from msgspec import UNSET
+from msgspec.structs import replace
+
+from dynakv.core.record import Record
+from dynakv.core.statemachine.apply import apply
+from dynakv.core.statemachine.commands import Command, Done, Unmet
+from dynakv.core.topology import meta_group, transition
+from dynakv.core.topology.layout import (
+    Join,
+    KeyspaceId,
+    KeyspaceSettings,
+    Layout,
+    Leave,
+    Member,
+    NodeId,
+    decode,
+    encode,
+    first_layout,
+)
+from dynakv.core.topology.planner import Plan, plan
+
+
+def members(*zones: str, weight: int = 1) -> list[Member]:
+    return [
+        Member(NodeId(f"n{i}"), f"n{i}:1", zone, weight=weight) for i, zone in enumerate(zones, 1)
+    ]
+
+
+def layout_of(*zones: str) -> Layout:
+    return meta_group.with_meta(
+        first_layout(members(*zones), [KeyspaceSettings("default", groups=4)])
+    )
+
+
+@pytest.mark.parametrize(
+    ("nodes", "deciding"), [(1, 1), (2, 1), (3, 3), (4, 3), (5, 5), (6, 5), (9, 5)]
+)
+def test_an_odd_number_of_members_decides(nodes: int, deciding: int) -> None:
+    assert len(meta_group.replicas(members(*[""] * nodes))) == deciding
+
+
+def test_those_who_decide_stand_in_different_zones() -> None:
+    assert meta_group.replicas(members("a", "a", "a", "b", "c")[:5])[:1] == ("n1",)
+    assert meta_group.replicas(members("a", "a", "b", "c")) == ("n1", "n3", "n4")
+
+
+def test_who_holds_no_data_decides_only_where_nobody_else_could() -> None:
+    doors = members("a", "a", weight=0)
+    others = [Member(NodeId(f"d{i}"), f"d{i}:1") for i in (1, 2, 3)]
+    assert meta_group.replicas([*doors, *others]) == ("d1", "d2", "d3")
+    assert meta_group.replicas(doors) == ("n1",)
+
+
+def test_as_few_change_as_possible() -> None:
+    assert meta_group.replicas(
+        members("", "", "", ""), [NodeId(n) for n in ("n2", "n3", "n4")]
+    ) == (
+        "n2",
+        "n3",
+        "n4",
+    )
+
+
+def test_the_group_is_planned_and_moved_with_the_members() -> None:
+    layout = layout_of("", "", "")
+    assert layout.meta is not None
+    joins = [Join(Member(NodeId(n), f"{n}:1")) for n in ("n4", "n5")]
+    grown = plan(layout, joins)
+    assert isinstance(grown, Plan)
+    assert grown.after.meta is not None
+    assert len(grown.after.meta.placement[0]) == 5
+    begun = transition.begun(layout, grown.after)
+    assert begun.meta == layout.meta
+    arrived = transition.arrived(begun)
+    assert arrived.meta is not None
+    assert arrived.meta.placement == grown.after.meta.placement
+    same = plan(layout, [Join(Member(NodeId("n4"), "n4:1"))])
+    assert isinstance(same, Plan)
+    assert same.after.meta == layout.meta
+    fewer = plan(layout, [Leave(NodeId("n2"))])
+    assert isinstance(fewer, Plan)
+    assert fewer.after.meta is not None
+    assert fewer.after.meta.placement == (("n1",),)
+
+
+def test_an_epoch_is_decided_once() -> None:
+    first, second = layout_of("", "", ""), layout_of("", "", "", "")
+    rows: dict[bytes, Record] = {}
+
+    def run(layout: Layout, last_epoch: int) -> tuple[object, ...]:
+        done = apply(Command(1, 1, meta_group.decision(layout, last_epoch)), 0, rows, None)
+        rows.update({key: row for key, row in done.writes.items() if row is not None})
+        return done.results
+
+    assert all(isinstance(result, Done) for result in run(first, 0))
+    assert isinstance(run(second, 0)[0], Unmet)
+    raw = rows[meta_group.LAYOUT_KEY].value
+    assert raw is not None
+    assert decode(raw) == first
+    assert all(isinstance(result, Done) for result in run(second, first.epoch))
+
+
+def test_a_layout_made_anew_forgets_what_its_makers_did_not_know() -> None:
+    first = layout_of("", "", "")
+    known, newer = replace(first, epoch=5), replace(first, epoch=6)
+    made = meta_group.refounded(known, KeyspaceId(1))
+    later = replace(made, epoch=made.epoch + 7)
+    again = meta_group.refounded(later, KeyspaceId(2))
+    assert decode(encode(again)) == again
+    for then, before, forgets in (
+        (newer, known, False),
+        (made, known, False),
+        (later, known, False),
+        (later, made, False),
+        (made, newer, True),
+        (later, newer, True),
+        (again, later, False),
+        (again, known, False),  # of the group before the last one: it may have come from a snapshot
+        (again, newer, True),
+        (again, replace(later, epoch=later.epoch + 1), True),
+        (meta_group.refounded(known, KeyspaceId(3)), made, True),  # two went on without each other
+        (replace(made, lost_metas=UNSET), newer, False),  # an older version does not say
+    ):
+        assert meta_group.forgets(then, before) is forgets
+
+
+def test_who_does_not_know_which_meta_group_was_lost_is_not_foreign() -> None:
+    made = meta_group.refounded(layout_of(""), KeyspaceId(1))
+    assert made.digest() == replace(made, lost_metas=UNSET).digest()
