@@ -2,7 +2,7 @@
 
 A quorum of either kind is a majority of the replicas that a group has now, which while it moves are
 not as many as its keyspace says. That holds for reads, too: fewer may answer one at rest, but so
-many as take a write have to hold what it returns (`node/parts.py`).
+many as take a write have to hold what it returns (`node/coordinator/consistency.py`).
 
 Keys are spread evenly over the shard groups of a keyspace by their hash, so the share of groups
 that lack a quorum is the share of keys, up to the chance of the hash.

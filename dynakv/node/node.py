@@ -25,36 +25,22 @@ from dynakv.core.topology.changes import ChangeRing, RevertRing
 from dynakv.core.topology.keyspace_changes import AlterKeyspace, CreateKeyspace, DropKeyspace
 from dynakv.core.topology.layout import Layout
 from dynakv.errors import Failure
-from dynakv.node.antientropy import AntiEntropy
-from dynakv.node.changes import Changes
-from dynakv.node.clean_marks import CleanMarks
-from dynakv.node.coalescing import Coalescing
-from dynakv.node.collection import Collection
-from dynakv.node.compare import Comparer
-from dynakv.node.conductor import Conductor
-from dynakv.node.config import Config
-from dynakv.node.context import Context
-from dynakv.node.count import QuorumCount, count_groups
-from dynakv.node.count_messages import CountKeys
-from dynakv.node.deciding import Deciding
-from dynakv.node.dropping import Dropping
-from dynakv.node.expire import ExpireBatch
-from dynakv.node.fencing import Fencing
-from dynakv.node.figures import NodeFigures, node_figures
-from dynakv.node.gossip import Gossiping
-from dynakv.node.handover import Handover
-from dynakv.node.healer import Healer
-from dynakv.node.heartbeat import Heartbeat
-from dynakv.node.hints import Hints
-from dynakv.node.horizon import Horizon
-from dynakv.node.layout_messages import AdoptLayout, ChangeLayout, FetchLayout, TellMoves
-from dynakv.node.layouts import Layouts
-from dynakv.node.lives import Lives
+from dynakv.node.coordinator.batching import Coalescing
+from dynakv.node.coordinator.consistency import Wanted
+from dynakv.node.coordinator.count import QuorumCount, count_groups
+from dynakv.node.coordinator.expire import ExpireBatch
+from dynakv.node.coordinator.scan import QuorumScan
+from dynakv.node.hints.service import Hints
+from dynakv.node.membership.gossip import Gossiping
+from dynakv.node.membership.heartbeat import Heartbeat
+from dynakv.node.membership.max_downtime import Horizon
+from dynakv.node.membership.rollback_detection import Lives
 from dynakv.node.messages import (
     PROTOCOL_VERSION,
     Answer,
     Beat,
     ClientMessage,
+    CountKeys,
     Effect,
     Expire,
     Failed,
@@ -75,11 +61,7 @@ from dynakv.node.messages import (
     Scan,
     entries_in,
 )
-from dynakv.node.minorities import Minorities
-from dynakv.node.parts import Wanted
-from dynakv.node.raft import Raft
-from dynakv.node.raft_figures import RaftFigures, raft_figures
-from dynakv.node.raft_messages import (
+from dynakv.node.messages.raft import (
     Execute,
     FetchSnapshot,
     Forward,
@@ -88,17 +70,32 @@ from dynakv.node.raft_messages import (
     RaftJoin,
     RaftStep,
 )
-from dynakv.node.rebuild import Rebuilds
-from dynakv.node.recovery import Recovery
-from dynakv.node.recovery_task import RecoveryTask
-from dynakv.node.refounding import Refounding
-from dynakv.node.repair_messages import Compare, CountGroups, Fence, RaiseFloor, ScanLeaves
-from dynakv.node.replica import Replica
-from dynakv.node.rounds import Rounds
-from dynakv.node.scan import QuorumScan
-from dynakv.node.stamping import Stamper
-from dynakv.node.unknown_keyspaces import UnknownKeyspaces
-from dynakv.node.validate import refusal
+from dynakv.node.messages.repair import Compare, CountGroups, Fence, RaiseFloor, ScanLeaves
+from dynakv.node.messages.topology import AdoptLayout, ChangeLayout, FetchLayout, TellMoves
+from dynakv.node.multiraft.service import Raft
+from dynakv.node.repair.anti_entropy import AntiEntropy
+from dynakv.node.repair.corruption import Healer
+from dynakv.node.repair.merkle_checkpoint import CleanMarks
+from dynakv.node.repair.recovery import Recovery, RecoveryTask
+from dynakv.node.repair.responder import Comparer
+from dynakv.node.repair.scheduler import Rounds
+from dynakv.node.repair.scrub import Rebuilds
+from dynakv.node.repair.tombstone_gc import Collection
+from dynakv.node.repair.under_replication import Minorities
+from dynakv.node.replica.gc_fence import Fencing
+from dynakv.node.replica.purge import Dropping
+from dynakv.node.replica.replica import Replica
+from dynakv.node.request.timestamps import Stamper
+from dynakv.node.request.unknown_keyspace import UnknownKeyspaces
+from dynakv.node.request.validation import refusal
+from dynakv.node.state.config import Config
+from dynakv.node.state.context import Context
+from dynakv.node.status import NodeFigures, RaftFigures, node_figures, raft_figures
+from dynakv.node.topology.changes import Changes
+from dynakv.node.topology.handoff import Handover
+from dynakv.node.topology.meta_group import Deciding, Refounding
+from dynakv.node.topology.rebalancer import Conductor
+from dynakv.node.topology.sync import Layouts
 
 __all__ = ["Config", "Node"]
 

@@ -13,21 +13,22 @@ from dynakv import limits
 from dynakv.core.record import Record
 from dynakv.core.statemachine.commands import Forgotten, Operation
 from dynakv.errors import Failure, Kind
-from dynakv.node.count_messages import CountKeys, KeysCounted
 from dynakv.node.messages import (
     ClientMessage,
     ClientReply,
+    CountKeys,
     Expire,
     Expired,
     Found,
     Get,
+    KeysCounted,
     List,
     Listed,
     Put,
     Refused,
     Stored,
 )
-from dynakv.node.raft_messages import FORGOTTEN, Execute, Executed
+from dynakv.node.messages.raft import FORGOTTEN, Execute, Executed
 from dynakv.resp.columns import FULL, Executing, Scope
 from dynakv.resp.turn import Turn
 

@@ -16,8 +16,8 @@ from dynakv.core.statemachine.commands import Forgotten, Operation, Result
 from dynakv.core.topology.layout import Level
 from dynakv.errors import Failure, Kind
 from dynakv.node.messages import ClientMessage, ClientReply, Found, Get, Put, Refused, Stored
-from dynakv.node.raft_messages import FORGOTTEN, Execute, Executed
-from dynakv.node.validate_batches import batches_bytes
+from dynakv.node.messages.raft import FORGOTTEN, Execute, Executed
+from dynakv.node.request.batch_validation import batches_bytes
 from dynakv.resp import replies
 from dynakv.resp.replies import OK, ONE, ZERO
 from dynakv.resp.turn import Receiver, Turn

@@ -17,7 +17,7 @@ from dynakv.core.topology.layout import Level
 from dynakv.errors import Failure
 from dynakv.errors import Kind as Failed
 from dynakv.node.messages import List, Listed, Put
-from dynakv.node.raft_messages import Execute
+from dynakv.node.messages.raft import Execute
 from dynakv.resp import asks, replies
 from dynakv.resp.columns import Scope, Slot
 from dynakv.resp.command import Command, Kind

@@ -1,7 +1,7 @@
 """Commands that look at all keys: KEYS, SCAN, DBSIZE, RANDOMKEY.
 
 They list the keyspace page by page, over all nodes, at a read quorum of every shard group. Nothing
-is counted in advance. DBSIZE has replicas count on their disks (`node/count.py`) and lists only
+is counted in advance. DBSIZE has replicas count on their disks (`node/coordinator/count.py`) and lists only
 the shard groups of which they do not count the same.
 """
 
@@ -13,8 +13,7 @@ from msgspec import Struct, structs
 from dynakv import limits
 from dynakv.core.record import Record
 from dynakv.errors import Failure
-from dynakv.node.count_messages import CountKeys, KeysCounted
-from dynakv.node.messages import List, Listed
+from dynakv.node.messages import CountKeys, KeysCounted, List, Listed
 from dynakv.resp import asks, replies
 from dynakv.resp.arguments import check_pattern
 from dynakv.resp.columns import Scope, Slot

@@ -23,7 +23,7 @@ from dynakv.core.statemachine.commands import (
     unchanged,
 )
 from dynakv.errors import Failure
-from dynakv.node.raft_messages import Execute
+from dynakv.node.messages.raft import Execute
 from dynakv.resp import asks, expiry, plans, replies
 from dynakv.resp.arguments import check_key
 from dynakv.resp.columns import ExecuteColumn, Scope, Slot

@@ -20,12 +20,6 @@ from msgspec import Struct
 
 from dynakv.core.gossip.messages import Probe, ProbeFor, Sync
 from dynakv.errors import PeerError
-from dynakv.node.layout_messages import (
-    AdoptLayout,
-    ChangeLayout,
-    FetchLayout,
-    TellMoves,
-)
 from dynakv.node.messages import (
     PROTOCOL_VERSION,
     Beat,
@@ -45,7 +39,7 @@ from dynakv.node.messages import (
     Scan,
     Scanned,
 )
-from dynakv.node.raft_messages import (
+from dynakv.node.messages.raft import (
     FetchSnapshot,
     Forward,
     ForwardRead,
@@ -54,6 +48,7 @@ from dynakv.node.raft_messages import (
     RaftReply,
     RaftStep,
 )
+from dynakv.node.messages.topology import AdoptLayout, ChangeLayout, FetchLayout, TellMoves
 from dynakv.rpc import beat_codec, gossip_codec, layout_codec
 from dynakv.rpc.raft_codec import fill_raft_ask, fill_raft_reply, raft_message_of, raft_reply_of
 from dynakv.rpc.record_columns import fill_records, floors_of, present_of, records_of

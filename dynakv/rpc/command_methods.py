@@ -20,7 +20,7 @@ from dynakv.core.statemachine.commands import (
 from dynakv.core.topology.layout import DEFAULT_KEYSPACE
 from dynakv.errors import Failure, Kind, UsageError
 from dynakv.node.messages import Refused
-from dynakv.node.raft_messages import FORGOTTEN, Execute, Executed
+from dynakv.node.messages.raft import FORGOTTEN, Execute, Executed
 from dynakv.rpc import commands
 from dynakv.rpc.collector import FULL, submit
 from dynakv.rpc.fields import observed

@@ -33,7 +33,7 @@ from dynakv.core.statemachine.commands import (
 )
 from dynakv.core.topology.layout import DEFAULT_KEYSPACE
 from dynakv.errors import UsageError
-from dynakv.node.raft_messages import Execute
+from dynakv.node.messages.raft import Execute
 from dynakv.rpc.fields import check_times, observed
 from dynakv.rpc.ports import Inbox
 from dynakv.v1 import kvstore_pb2 as pb

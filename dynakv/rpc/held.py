@@ -14,7 +14,7 @@ from dynakv import limits
 from dynakv.core.statemachine.sessions import HeldResults, shown_bytes
 from dynakv.errors import Failure, Kind
 from dynakv.node.messages import ClientReply, Found, Refused, Stored
-from dynakv.node.raft_messages import Execute, Executed
+from dynakv.node.messages.raft import Execute, Executed
 
 LATER: Final = Failure(
     Kind.UNKNOWN,

@@ -12,8 +12,6 @@ from typing import Final
 from dynakv.core.record import Record
 from dynakv.core.topology.layout import DEFAULT_KEYSPACE
 from dynakv.errors import UsageError
-from dynakv.node.count_messages import KeysCounted
-from dynakv.node.layout_messages import Changed
 from dynakv.node.messages import (
     KEEP_EXPIRY,
     ClientMessage,
@@ -21,12 +19,14 @@ from dynakv.node.messages import (
     Expired,
     Found,
     Get,
+    KeysCounted,
     List,
     Listed,
     Put,
     Stored,
 )
-from dynakv.node.raft_messages import Executed
+from dynakv.node.messages.raft import Executed
+from dynakv.node.messages.topology import Changed
 from dynakv.rpc import pipeline
 from dynakv.rpc.candidates import Candidates
 from dynakv.rpc.collector import FULL, submit

@@ -12,7 +12,7 @@ from dynakv.core.topology.changes import ChangeRing, LayoutChange, RevertRing
 from dynakv.core.topology.keyspace_changes import AlterKeyspace, CreateKeyspace, DropKeyspace
 from dynakv.core.topology.layout import KeyspaceSettings, Level, Mode, default_groups
 from dynakv.errors import Failure, Kind, PeerError, UsageError
-from dynakv.node.layout_messages import (
+from dynakv.node.messages.topology import (
     AdoptLayout,
     ChangeLayout,
     FetchLayout,

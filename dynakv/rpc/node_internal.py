@@ -18,17 +18,9 @@ from grpc.aio import InternalError
 
 from dynakv import limits
 from dynakv.errors import Failure, Kind, PeerError
-from dynakv.node.layout_messages import AdoptLayout, FetchLayout
-from dynakv.node.messages import (
-    Beaten,
-    Failed,
-    Header,
-    PeerMessage,
-    PeerReply,
-    Reason,
-    Saved,
-)
-from dynakv.node.raft_messages import RaftStepped
+from dynakv.node.messages import Beaten, Failed, Header, PeerMessage, PeerReply, Reason, Saved
+from dynakv.node.messages.raft import RaftStepped
+from dynakv.node.messages.topology import AdoptLayout, FetchLayout
 from dynakv.rpc import beat_codec, codec, status
 from dynakv.rpc.candidates import Candidates
 from dynakv.rpc.http2 import ACCEPTING

@@ -4,7 +4,7 @@ from typing import Any
 
 from dynakv.core.topology.layout import Mode
 from dynakv.errors import RefusedError, UsageError
-from dynakv.node.raft_figures import RaftFigures
+from dynakv.node.status import RaftFigures
 from dynakv.rpc.methods import Method, unary
 from dynakv.rpc.node_tasks import keyspace_id_of
 from dynakv.rpc.ports import Inbox

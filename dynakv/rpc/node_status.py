@@ -14,8 +14,8 @@ from dynakv import __version__, limits
 from dynakv.core.record import Record, expired
 from dynakv.core.topology.layout import DEFAULT_KEYSPACE, Keyspace, Layout, group_shift, token_of
 from dynakv.errors import Failure, Kind, StorageError, UsageError
-from dynakv.node.figures import Figures, StoreFigures
 from dynakv.node.messages import Failed, Header, Load, Loaded, Outcome, PeerReply
+from dynakv.node.status import Figures, StoreFigures
 from dynakv.rpc.collector import FULL
 from dynakv.rpc.methods import Context, timeout_ms
 from dynakv.rpc.ports import Inbox

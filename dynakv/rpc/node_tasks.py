@@ -4,7 +4,7 @@ from typing import Final
 
 from dynakv.core.topology.layout import Layout
 from dynakv.errors import UsageError
-from dynakv.node.tasks import State, TaskFigures
+from dynakv.node.state.tasks import State, TaskFigures
 from dynakv.rpc.ports import Inbox
 from dynakv.v1 import tasks_pb2 as pb
 

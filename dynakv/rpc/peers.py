@@ -21,15 +21,8 @@ from random import SystemRandom
 from dynakv import limits
 from dynakv.core.address import parsed
 from dynakv.errors import PeerError
-from dynakv.node.messages import (
-    CONTROL,
-    Ask,
-    Failed,
-    PeerMessage,
-    PeerReply,
-    Reason,
-)
-from dynakv.node.raft_messages import RaftStep
+from dynakv.node.messages import CONTROL, Ask, Failed, PeerMessage, PeerReply, Reason
+from dynakv.node.messages.raft import RaftStep
 from dynakv.rpc import codec
 from dynakv.rpc.http2 import OPENING
 from dynakv.rpc.lookup import Lookup

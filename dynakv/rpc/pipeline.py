@@ -17,9 +17,9 @@ from dynakv import limits
 from dynakv.core.record import Record
 from dynakv.core.topology.layout import DEFAULT_KEYSPACE, Level
 from dynakv.errors import Failure, Kind, UsageError
-from dynakv.node.answer_room import AnswerRoom
 from dynakv.node.messages import (
     KEEP_EXPIRY,
+    AnswerRoom,
     ClientReply,
     Expire,
     Expired,
@@ -29,7 +29,7 @@ from dynakv.node.messages import (
     Refused,
     Stored,
 )
-from dynakv.node.raft_messages import Execute, Executed
+from dynakv.node.messages.raft import Execute, Executed
 from dynakv.rpc import commands, status
 from dynakv.rpc.collector import FULL, Collector, submit
 from dynakv.rpc.fields import check_times, deadline_ms, level_of, observed

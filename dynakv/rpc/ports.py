@@ -10,16 +10,9 @@ from typing import Protocol
 
 from dynakv.core.gossip.reachability import MemberView
 from dynakv.core.topology.layout import Layout
-from dynakv.node.figures import Figures, SnapshotFigures, StoreFigures
-from dynakv.node.messages import (
-    ClientMessage,
-    ClientReply,
-    Header,
-    PeerMessage,
-    PeerReply,
-)
-from dynakv.node.raft_figures import RaftFigures
-from dynakv.node.tasks import TaskFigures
+from dynakv.node.messages import ClientMessage, ClientReply, Header, PeerMessage, PeerReply
+from dynakv.node.state.tasks import TaskFigures
+from dynakv.node.status import Figures, RaftFigures, SnapshotFigures, StoreFigures
 
 
 class Inbox(Protocol):

@@ -1,4 +1,4 @@
-"""The messages of `node/raft_messages.py` as parts of a frame; a part of `rpc/codec.py`."""
+"""The messages of `node/messages/raft.py` as parts of a frame; a part of `rpc/codec.py`."""
 
 from collections.abc import Callable
 from typing import Final, TypeVar, assert_never
@@ -8,7 +8,7 @@ import msgspec
 from dynakv.core.statemachine import commands
 from dynakv.core.statemachine.commands import Command, Result
 from dynakv.errors import PeerError
-from dynakv.node.raft_messages import (
+from dynakv.node.messages.raft import (
     FetchSnapshot,
     Forward,
     Forwarded,

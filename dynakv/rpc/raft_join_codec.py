@@ -9,7 +9,7 @@ from dynakv.core.raft.messages import APPLY_THREAD, NOBODY, MemberId
 from dynakv.core.statemachine.schema import Replacement
 from dynakv.core.statemachine.sessions import session_of
 from dynakv.errors import PeerError
-from dynakv.node.raft_messages import (
+from dynakv.node.messages.raft import (
     ForwardRead,
     JoinOutcome,
     RaftJoin,

@@ -14,9 +14,9 @@ from dynakv.core.raft.messages import (
 )
 from dynakv.core.raft.step import SPOKEN_KINDS, flaw
 from dynakv.errors import PeerError
-from dynakv.node.raft_entries import readable
-from dynakv.node.raft_messages import RaftStep
-from dynakv.node.raft_snapshot import time_of
+from dynakv.node.messages.raft import RaftStep
+from dynakv.node.multiraft.group import readable
+from dynakv.node.multiraft.snapshot import time_of
 from dynakv.v1 import node_internal_pb2 as pb
 
 T = TypeVar("T")

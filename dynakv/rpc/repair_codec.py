@@ -1,11 +1,11 @@
-"""The messages of `node/repair_messages.py` as parts of a frame; a part of `rpc/codec.py`."""
+"""The messages of `node/messages/repair.py` as parts of a frame; a part of `rpc/codec.py`."""
 
 from typing import Final, assert_never
 
 from dynakv.core.store.merkle import LEAVES
 from dynakv.core.store.operations import LiveCounted
 from dynakv.errors import PeerError
-from dynakv.node.repair_messages import (
+from dynakv.node.messages.repair import (
     Compare,
     Compared,
     CountGroups,

@@ -2,16 +2,6 @@
 
 from collections.abc import Sized
 
-from dynakv.node.layout_messages import (
-    AdoptLayout,
-    ChangeLayout,
-    FetchLayout,
-    LayoutAdopted,
-    LayoutChanged,
-    LayoutFetched,
-    MovesTold,
-    TellMoves,
-)
 from dynakv.node.messages import (
     Beat,
     Beaten,
@@ -23,6 +13,16 @@ from dynakv.node.messages import (
     Saved,
     Scan,
     Scanned,
+)
+from dynakv.node.messages.topology import (
+    AdoptLayout,
+    ChangeLayout,
+    FetchLayout,
+    LayoutAdopted,
+    LayoutChanged,
+    LayoutFetched,
+    MovesTold,
+    TellMoves,
 )
 from dynakv.rpc.gossip_codec import fits_gossip
 from dynakv.rpc.raft_codec import fits_raft

@@ -2,8 +2,8 @@
 
 from dynakv.core.topology.changes import LayoutChange
 from dynakv.errors import Failure
-from dynakv.node.layout_messages import Changed
 from dynakv.node.messages import Refused
+from dynakv.node.messages.topology import Changed
 from dynakv.rpc.collector import FULL, submit
 from dynakv.rpc.methods import Context, Method, timeout_ms, unary
 from dynakv.rpc.ports import Inbox

@@ -4,7 +4,7 @@ from collections.abc import Callable
 from typing import Final
 
 from dynakv.errors import Failure, Kind, RefusedError, StorageError
-from dynakv.node.figures import SnapshotFigures, SnapshotState
+from dynakv.node.status import SnapshotFigures, SnapshotState
 from dynakv.rpc.ports import Inbox, SnapshotKeeper
 from dynakv.v1 import snapshots_pb2 as pb
 

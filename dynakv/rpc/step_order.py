@@ -13,7 +13,7 @@ from msgspec.structs import asdict, replace
 
 from dynakv.errors import UsageError
 from dynakv.node.messages import ClientReply, Expire, Get, Put, Refused
-from dynakv.node.raft_messages import Execute
+from dynakv.node.messages.raft import Execute
 
 StepMessage = Put | Get | Expire | Execute
 

@@ -6,11 +6,19 @@ from typing import cast
 from msgspec.structs import replace
 
 from dynakv import limits
-from dynakv.node.count_messages import CountKeys
-from dynakv.node.messages import ClientMessage, ClientReply, Get, List, PeerMessage, Put, entries_in
-from dynakv.node.put import put_bytes
-from dynakv.node.raft_messages import Execute
-from dynakv.node.validate_batches import batches_bytes
+from dynakv.node.coordinator.put import put_bytes
+from dynakv.node.messages import (
+    ClientMessage,
+    ClientReply,
+    CountKeys,
+    Get,
+    List,
+    PeerMessage,
+    Put,
+    entries_in,
+)
+from dynakv.node.messages.raft import Execute
+from dynakv.node.request.batch_validation import batches_bytes
 from dynakv.server.admission import bytes_weight
 from dynakv.server.waves import Waves
 

@@ -21,7 +21,6 @@ from dynakv.core.gossip.reachability import MemberView
 from dynakv.core.store import metadata
 from dynakv.core.topology.layout import Layout
 from dynakv.errors import Failure, Kind
-from dynakv.node.figures import Figures, QueueFigures, StoreFigures
 from dynakv.node.messages import (
     STORE,
     Answer,
@@ -40,10 +39,10 @@ from dynakv.node.messages import (
     Refused,
     entries_in,
 )
+from dynakv.node.messages.events import WARNINGS
 from dynakv.node.node import Node
-from dynakv.node.notes import WARNINGS
-from dynakv.node.raft_figures import RaftFigures
-from dynakv.node.tasks import TaskFigures
+from dynakv.node.state.tasks import TaskFigures
+from dynakv.node.status import Figures, QueueFigures, RaftFigures, StoreFigures
 from dynakv.server.clients import Clients, Waiting
 from dynakv.server.disk_queue import Disk, DiskQueue
 from dynakv.server.peer_asks import PeerAsks

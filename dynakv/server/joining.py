@@ -7,7 +7,7 @@ starts need nobody for that; they look whether the directory belongs to the clus
 has changed there meanwhile.
 
 A node that is a member already and has no directory has lost it. It comes back with nothing; its
-peers notice (`node/lives.py`), and what it held it gets from others before it answers.
+peers notice (`node/membership/rollback_detection.py`), and what it held it gets from others before it answers.
 """
 
 import asyncio

@@ -5,7 +5,7 @@ from collections.abc import Callable
 
 from dynakv import limits
 from dynakv.node.messages import CONTROL, Load, PeerMessage, PeerReply, Save, Scan
-from dynakv.node.repair_messages import ScanLeaves
+from dynakv.node.messages.repair import ScanLeaves
 from dynakv.server.clients import Waiting
 
 Answer = Callable[[PeerReply], None]

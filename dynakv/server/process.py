@@ -29,7 +29,7 @@ from dynakv.core.address import joined, parsed
 from dynakv.core.topology import layout as topology_layout
 from dynakv.core.topology.layout import Layout
 from dynakv.errors import RefusedError, StorageError, UsageError
-from dynakv.node.layout_messages import AdoptLayout
+from dynakv.node.messages.topology import AdoptLayout
 from dynakv.node.node import Config as NodeConfig
 from dynakv.node.node import Node
 from dynakv.resp import door as resp

@@ -4,17 +4,7 @@ from collections.abc import Callable, Sequence
 from typing import TYPE_CHECKING
 
 from dynakv.core.record import Record
-from dynakv.node.messages import (
-    Expire,
-    Expired,
-    Found,
-    Get,
-    List,
-    Listed,
-    Put,
-    Refused,
-    Stored,
-)
+from dynakv.node.messages import Expire, Expired, Found, Get, List, Listed, Put, Refused, Stored
 from dynakv.sim.history import Read, Violation, Write
 from dynakv.sim.process import Process
 

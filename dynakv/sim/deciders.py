@@ -8,7 +8,7 @@ from collections.abc import Sequence
 
 from dynakv.core.statemachine.schema import hidden_keyspaces
 from dynakv.core.topology.layout import Layout
-from dynakv.node.raft_group import Group
+from dynakv.node.multiraft.group import Group
 from dynakv.sim.process import Process
 from dynakv.sim.wiping import whole
 

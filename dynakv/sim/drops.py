@@ -13,7 +13,7 @@ from msgspec import msgpack
 from dynakv.core.record import Record, above, covers, droppable
 from dynakv.core.store import metadata
 from dynakv.core.store.operations import RowKey
-from dynakv.node.cuts import CutFact
+from dynakv.node.state.gc_watermarks import CutFact
 from dynakv.sim.history import Violation, expiry_stamp, record_text, value_stamp
 from dynakv.sim.placing import Placing
 

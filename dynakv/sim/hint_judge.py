@@ -12,9 +12,9 @@ from functools import partial
 from dynakv.core.record import Record, above, covers
 from dynakv.core.store.operations import RowKey
 from dynakv.core.topology.layout import NodeId
-from dynakv.node.cuts import Cuts
-from dynakv.node.hint_shelf import hidden_keyspace
-from dynakv.node.repair_wanted import RepairWanted
+from dynakv.node.hints.store import hidden_keyspace
+from dynakv.node.state.gc_watermarks import Cuts
+from dynakv.node.state.tasks import RepairWanted
 from dynakv.sim.deciders import ids_with_rows
 from dynakv.sim.history import Violation, record_text
 from dynakv.sim.placing import Placing

@@ -24,8 +24,8 @@ from dynakv.core.topology.keyspace_changes import (
 )
 from dynakv.core.topology.layout import KeyspaceSettings, Layout, Level
 from dynakv.errors import Kind
-from dynakv.node.layout_messages import Changed
 from dynakv.node.messages import ClientMessage, Found, Get, Put, Refused, Stored
+from dynakv.node.messages.topology import Changed
 from dynakv.sim.deciders import ids_with_rows, maker_of_layouts
 from dynakv.sim.history import Violation
 from dynakv.sim.process import Process

@@ -12,14 +12,7 @@ from typing import Any
 from msgspec import structs
 
 from dynakv.core.record import Record
-from dynakv.node.messages import (
-    Header,
-    Loaded,
-    PeerMessage,
-    PeerReply,
-    Reason,
-    Save,
-)
+from dynakv.node.messages import Header, Loaded, PeerMessage, PeerReply, Reason, Save
 from dynakv.rpc import codec
 from dynakv.sim.knobs import Knobs
 from dynakv.sim.timeline import MS, SECOND, Timeline

@@ -2,7 +2,7 @@
 
 In half of the cases that is what `dynakv restore` does where the old disk is lost: rows, facts and
 layout of then, a new incarnation, all groups marked. In the others somebody has put an old copy in
-place, or an empty directory, and the node has to find that out by itself (`node/lives.py`). It can
+place, or an empty directory, and the node has to find that out by itself (`node/membership/rollback_detection.py`). It can
 where a peer remembers more, which the budget sees to.
 """
 

@@ -24,8 +24,8 @@ from dynakv.core.statemachine.schema import (
     state_of,
 )
 from dynakv.core.store.operations import RowKey
-from dynakv.node.raft_group import Group, Where
-from dynakv.node.raft_messages import RaftStep
+from dynakv.node.messages.raft import RaftStep
+from dynakv.node.multiraft.group import Group, Where
 from dynakv.sim.history import Violation
 from dynakv.sim.network import Envelope
 from dynakv.sim.process import Process

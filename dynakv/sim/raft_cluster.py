@@ -13,8 +13,8 @@ from dynakv.core.statemachine.commands import Put
 from dynakv.core.statemachine.schema import STATE_KEY, state_keyspace, state_of
 from dynakv.core.topology.layout import Mode
 from dynakv.node.messages import Get
-from dynakv.node.raft_group import Group
-from dynakv.node.raft_messages import Execute, Executed
+from dynakv.node.messages.raft import Execute, Executed
+from dynakv.node.multiraft.group import Group
 from dynakv.sim.history import Violation
 from dynakv.sim.knobs import Knobs
 from dynakv.sim.linearizability import Outcome, check

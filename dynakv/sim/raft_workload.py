@@ -24,7 +24,7 @@ from dynakv.core.statemachine.commands import (
 from dynakv.errors import Kind
 from dynakv.node.messages import ClientMessage, Found, Get, Refused, Stored
 from dynakv.node.messages import Put as PutMessage
-from dynakv.node.raft_messages import Execute, Executed
+from dynakv.node.messages.raft import Execute, Executed
 from dynakv.sim.clock import true_wall_ms
 from dynakv.sim.history import Violation
 from dynakv.sim.knobs import Knobs

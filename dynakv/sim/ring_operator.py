@@ -30,8 +30,8 @@ from dynakv.core.topology.layout import (
     Replace,
     SetWeight,
 )
-from dynakv.node.layout_messages import Changed
 from dynakv.node.messages import Refused
+from dynakv.node.messages.topology import Changed
 from dynakv.sim.knobs import Knobs
 from dynakv.sim.placing import Placing
 from dynakv.sim.process import Process

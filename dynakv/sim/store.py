@@ -12,7 +12,7 @@ from typing import Any
 from dynakv.core.store.disk_space import Fullness
 from dynakv.core.store.operations import Read, ReadReply, Reply, RowKey
 from dynakv.node.messages import Failed
-from dynakv.node.write_queue import WriteQueue
+from dynakv.node.state.write_queue import WriteQueue
 from dynakv.sim.disk import Disk
 from dynakv.sim.knobs import COMMIT_MS_MAX, Knobs
 from dynakv.sim.timeline import MS, Timeline

@@ -3,7 +3,7 @@
 import sqlite3
 from pathlib import Path
 
-from dynakv.node.figures import StoreFigures
+from dynakv.node.status import StoreFigures
 
 _WRITTEN = "SELECT rows_written FROM node_state"
 

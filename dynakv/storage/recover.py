@@ -45,8 +45,8 @@ from dynakv.core.topology import layout as topology_layout
 from dynakv.core.topology.layout import Keyspace, Layout, Mode, NodeId
 from dynakv.core.topology.unsafe_recovery import Recovery
 from dynakv.errors import StorageError, UsageError
-from dynakv.node.hint_shelf import hidden_keyspace
-from dynakv.node.raft_loading import first_state, founding_membership, member_id
+from dynakv.node.hints.store import hidden_keyspace
+from dynakv.node.multiraft.startup import first_state, founding_membership, member_id
 from dynakv.storage import batchlog, rows, schema, settling
 from dynakv.storage import directory as directories
 from dynakv.storage.directory import RECOVERY, Directory

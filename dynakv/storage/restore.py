@@ -9,7 +9,7 @@ everything that snapshot, old directory and wall clock say. Of the two layouts t
 and that the node may have had a still newer one in force is remembered (`facts.RESTORED`). Groups
 that the node has left by that layout, but not by the snapshot's, are marked, so that their rows go.
 What the snapshot remembers of hash trees and of peers is dropped: they have changed since. In the
-groups of keyspaces in Raft mode another incarnation takes no part (`node/raft_loading.py`).
+groups of keyspaces in Raft mode another incarnation takes no part (`node/multiraft/startup.py`).
 
 Everything is done to a copy under another name. The old database goes aside with its log, in a
 folder of its own, before the copy takes its place; a restore that was interrupted in between leaves

@@ -22,7 +22,7 @@ from msgspec.structs import replace
 
 from dynakv import limits
 from dynakv.errors import DynaKVError, RefusedError, StorageError, UsageError
-from dynakv.node.figures import SnapshotFigures, SnapshotState
+from dynakv.node.status import SnapshotFigures, SnapshotState
 from dynakv.storage import snapshot_file
 from dynakv.storage.aside import aside
 from dynakv.storage.copying import UNFINISHED, Copying, Costs, Source, size_of, unfinished

@@ -39,7 +39,7 @@ from dynakv.core.store.operations import (
 from dynakv.core.topology import layout as topology_layout
 from dynakv.core.topology.layout import Layout
 from dynakv.errors import StorageError
-from dynakv.node.figures import StoreFigures
+from dynakv.node.status import StoreFigures
 from dynakv.storage import directory as directories
 from dynakv.storage import identity, schema, settling
 from dynakv.storage.committer import Committer

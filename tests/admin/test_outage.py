@@ -20,8 +20,8 @@ from dynakv.core.topology.layout import (
 )
 from dynakv.core.topology.planner import Plan, plan
 from dynakv.errors import UsageError
-from dynakv.node.parts import Wanted
-from dynakv.node.placement import Placement
+from dynakv.node.coordinator.consistency import Wanted
+from dynakv.node.state.placement import Placement
 from dynakv.rpc.ring_state import RingState
 from dynakv.v1 import ring_pb2
 from tests.admin.nodes import state

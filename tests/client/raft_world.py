@@ -18,7 +18,7 @@ from dynakv import AsyncClient
 from dynakv.core.topology.layout import Layout
 from dynakv.errors import Failure, Kind
 from dynakv.node.messages import ClientMessage, ClientReply, Get, Refused
-from dynakv.node.raft_messages import Execute, Executed
+from dynakv.node.messages.raft import Execute, Executed
 from dynakv.rpc.servers import Server, serve_clients
 from tests.rpc.conftest import FakeInbox
 from tests.support.raft_groups import WALL_MS, RaftGroups, entries_of, raft_layout

@@ -22,7 +22,7 @@ from dynakv.node.messages import (
     Refused,
     Stored,
 )
-from dynakv.node.raft_messages import Execute
+from dynakv.node.messages.raft import Execute
 from dynakv.rpc.held import LATER
 from tests.client.raft_world import (
     RaftWorld,

@@ -11,7 +11,7 @@ from dynakv.client.cli import EXIT_CODES, app
 from dynakv.core.statemachine.commands import Forgotten
 from dynakv.errors import UnknownOutcomeError
 from dynakv.node.messages import Get
-from dynakv.node.raft_messages import Executed
+from dynakv.node.messages.raft import Executed
 from tests.client.raft_world import RaftWorld, raft_world_beside
 
 

@@ -14,8 +14,8 @@ from dynakv.client.wire import troubles_of
 from dynakv.core.topology.layout import Mode
 from dynakv.errors import Failure, RefusedError, UnknownOutcomeError, UsageError
 from dynakv.node.messages import Put
-from dynakv.node.raft_messages import Execute
-from dynakv.node.validate import refusal
+from dynakv.node.messages.raft import Execute
+from dynakv.node.request.validation import refusal
 from dynakv.rpc import status
 from dynakv.v1 import kvstore_pb2 as pb
 

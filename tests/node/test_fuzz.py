@@ -25,7 +25,7 @@ from dynakv.node.messages import (
     Refused,
     Stored,
 )
-from tests.node.cluster import warmed
+from tests.support.cluster import warmed
 
 SEEDS = 100
 STEPS = 150

@@ -4,11 +4,11 @@ import gc
 
 import pytest
 
+from dynakv.node.coordinator.read import QuorumRead
+from dynakv.node.coordinator.write import QuorumWrite
 from dynakv.node.messages import Expired, Found, Get, Load, Put, Refused, Save, Stored
-from dynakv.node.quorum_read import QuorumRead
-from dynakv.node.quorum_write import QuorumWrite
-from tests.node.cluster import Cluster, stored_of, warmed
-from tests.node.raft_nodes import RaftNodes
+from tests.support.cluster import Cluster, stored_of, warmed
+from tests.support.raft_cluster import RaftNodes
 
 
 def entries_of(cluster: Cluster, call: int) -> list[int]:

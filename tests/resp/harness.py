@@ -19,24 +19,25 @@ from dynakv.core.topology.layout import (
     first_layout,
 )
 from dynakv.errors import Failure
-from dynakv.node.count_messages import CountKeys, KeysCounted
 from dynakv.node.messages import (
     KEEP_EXPIRY,
     PROTOCOL_VERSION,
     ClientMessage,
     ClientReply,
+    CountKeys,
     Expire,
     Expired,
     Found,
     Get,
     Header,
+    KeysCounted,
     List,
     Listed,
     Put,
     Refused,
     Stored,
 )
-from dynakv.node.placement import Placement
+from dynakv.node.state.placement import Placement
 from dynakv.resp.connection import Connection
 from dynakv.resp.door import Door
 from tests.support.raft_groups import RaftGroups

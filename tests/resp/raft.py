@@ -3,7 +3,7 @@
 from msgspec.structs import replace
 
 from dynakv.core.statemachine.commands import Forgotten
-from dynakv.node.raft_messages import Executed
+from dynakv.node.messages.raft import Executed
 from tests.resp.harness import FakeNode, World
 from tests.support.raft_groups import RaftGroups, raft_layout
 

@@ -3,7 +3,7 @@ from pathlib import Path
 import pytest
 
 from dynakv import limits
-from dynakv.node.raft_messages import Execute
+from dynakv.node.messages.raft import Execute
 from dynakv.resp import catalog
 from dynakv.resp.command import Kind
 from tests.resp.harness import Client, World

@@ -3,8 +3,7 @@ from msgspec.structs import replace
 
 from dynakv import limits
 from dynakv.errors import Failure, Kind
-from dynakv.node.count_messages import CountKeys
-from dynakv.node.messages import Expire, Get, Put
+from dynakv.node.messages import CountKeys, Expire, Get, Put
 from dynakv.resp.window import Window
 from tests.resp.harness import Client, World, encoded
 

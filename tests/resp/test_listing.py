@@ -3,8 +3,7 @@ import pytest
 from dynakv import limits
 from dynakv.core.record import written
 from dynakv.errors import Failure, Kind
-from dynakv.node.count_messages import CountKeys
-from dynakv.node.messages import List, Listed
+from dynakv.node.messages import CountKeys, List, Listed
 from dynakv.resp.cursors import cursor_of
 from tests.resp.harness import Client, FakeNode, World, fill
 

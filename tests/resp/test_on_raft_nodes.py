@@ -5,11 +5,11 @@ import pytest
 from dynakv.core.topology.layout import Layout, Mode
 from dynakv.node.messages import entries_in
 from dynakv.resp.scripts import EXTEND
-from tests.node.cluster import Cluster
-from tests.node.raft_nodes import RaftNodes
 from tests.resp.harness import FakeNode, World
 from tests.resp.redis_replies import STORIES, Err
 from tests.resp.test_plans import plain
+from tests.support.cluster import Cluster
+from tests.support.raft_cluster import RaftNodes
 
 PATIENCE_MS = 10_000
 LONG = "9" * 18  # ms

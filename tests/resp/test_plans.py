@@ -13,7 +13,7 @@ import pytest
 from dynakv.core.statemachine import commands
 from dynakv.errors import Failure, Kind
 from dynakv.node.messages import Expire, Put, Refused
-from dynakv.node.raft_messages import Execute
+from dynakv.node.messages.raft import Execute
 from tests.resp.harness import Client, encoded
 from tests.resp.raft import RaftWorld
 from tests.resp.redis_replies import STORIES, Err, Story

@@ -6,7 +6,7 @@ from dynakv.core.topology.layout import Mode
 from dynakv.errors import Failure, Kind
 from dynakv.limits import VALUE_BYTES_MAX
 from dynakv.node.messages import Expire, Put, Refused
-from dynakv.node.raft_messages import Execute
+from dynakv.node.messages.raft import Execute
 from tests.resp.harness import FakeNode, World
 from tests.resp.raft import RaftWorld
 from tests.support.raft_groups import keys_in_groups

@@ -19,14 +19,14 @@ from dynakv.core.statemachine.commands import Command, encode_all
 from dynakv.core.statemachine.commands import Put as PutOne
 from dynakv.errors import PeerError
 from dynakv.node.messages import PROTOCOL_VERSION, Ask, Failed, Get, Header, List, Put, Reason
-from dynakv.node.raft_group import Group
-from dynakv.node.raft_messages import RaftStep
-from dynakv.node.raft_snapshot import snapshot_of
+from dynakv.node.messages.raft import RaftStep
+from dynakv.node.multiraft.group import Group
+from dynakv.node.multiraft.snapshot import snapshot_of
 from dynakv.rpc import codec
 from dynakv.rpc.reply_kinds import fits
 from dynakv.v1 import node_internal_pb2 as pb
-from tests.node.cluster import Cluster
-from tests.node.raft_nodes import RaftNodes
+from tests.support.cluster import Cluster
+from tests.support.raft_cluster import RaftNodes
 
 HEAD = Header(PROTOCOL_VERSION, "n2", 1, 2, 3, 4, 5)
 NUMBERS = [0, 1, 2, 3, 1 << 16, (1 << 32) - 1, 1 << 62, (1 << 63) - 1, 1 << 63, (1 << 64) - 1]

@@ -9,8 +9,8 @@ from dynakv import limits
 from dynakv.core.topology.changes import ChangeRing
 from dynakv.core.topology.layout import Join, Layout, Member, NodeId, decode
 from dynakv.errors import Failure, Kind, UsageError
-from dynakv.node.layout_messages import Changed
 from dynakv.node.messages import PROTOCOL_VERSION, Refused
+from dynakv.node.messages.topology import Changed
 from dynakv.rpc.candidates import Candidates
 from dynakv.v1 import node_internal_pb2 as pb
 

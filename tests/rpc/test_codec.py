@@ -26,7 +26,7 @@ from dynakv.node.messages import (
     Scan,
     Scanned,
 )
-from dynakv.node.repair_messages import (
+from dynakv.node.messages.repair import (
     Compare,
     Compared,
     CountGroups,

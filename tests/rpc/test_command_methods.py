@@ -12,7 +12,7 @@ from google.rpc.status_pb2 import Status
 from dynakv.core.statemachine.commands import Forgotten
 from dynakv.errors import Failure, Kind
 from dynakv.node.messages import Refused
-from dynakv.node.raft_messages import Executed
+from dynakv.node.messages.raft import Executed
 from dynakv.rpc.servers import serve_clients
 from dynakv.v1 import kvstore_pb2 as pb
 from dynakv.v1 import kvstore_pb2_grpc

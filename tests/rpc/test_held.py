@@ -11,7 +11,7 @@ from dynakv import limits
 from dynakv.core.record import with_value
 from dynakv.core.statemachine.commands import Delete, Done
 from dynakv.node.messages import ClientMessage, ClientReply, Found, Get, Put, Refused, Stored
-from dynakv.node.raft_messages import Execute, Executed
+from dynakv.node.messages.raft import Execute, Executed
 from dynakv.rpc import pipeline
 from dynakv.rpc.held import LATER, Held
 from dynakv.v1 import kvstore_pb2 as pb

@@ -7,9 +7,9 @@ from dynakv import limits
 from dynakv.core.topology.keyspace_changes import AlterKeyspace, CreateKeyspace, DropKeyspace
 from dynakv.core.topology.layout import KeyspaceSettings, Level
 from dynakv.errors import Failure, Kind
-from dynakv.node.figures import PeerFigures
-from dynakv.node.layout_messages import Changed
 from dynakv.node.messages import Refused
+from dynakv.node.messages.topology import Changed
+from dynakv.node.status import PeerFigures
 from dynakv.rpc.collector import FULL
 from dynakv.rpc.keyspaces import CHANGE_MS, KeyspaceMethods
 from dynakv.v1 import keyspaces_pb2 as pb

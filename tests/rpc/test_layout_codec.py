@@ -6,7 +6,8 @@ from dynakv.core.topology.changes import ChangeRing, RevertRing
 from dynakv.core.topology.keyspace_changes import AlterKeyspace, CreateKeyspace, DropKeyspace
 from dynakv.core.topology.layout import KeyspaceSettings, Level, Mode
 from dynakv.errors import Failure, Kind, UsageError
-from dynakv.node.layout_messages import (
+from dynakv.node.messages import PROTOCOL_VERSION, Failed, Header, PeerMessage, PeerReply, Reason
+from dynakv.node.messages.topology import (
     AdoptLayout,
     ChangeLayout,
     FetchLayout,
@@ -16,7 +17,6 @@ from dynakv.node.layout_messages import (
     MovesTold,
     TellMoves,
 )
-from dynakv.node.messages import PROTOCOL_VERSION, Failed, Header, PeerMessage, PeerReply, Reason
 from dynakv.rpc import codec
 from dynakv.rpc.layout_codec import alteration_of, creation_of
 from dynakv.v1 import keyspaces_pb2

@@ -9,7 +9,6 @@ import grpc
 import pytest
 
 from dynakv.core.record import written
-from dynakv.node.layout_messages import FetchLayout, LayoutFetched
 from dynakv.node.messages import (
     PROTOCOL_VERSION,
     Beat,
@@ -25,6 +24,7 @@ from dynakv.node.messages import (
     Save,
     Saved,
 )
+from dynakv.node.messages.topology import FetchLayout, LayoutFetched
 from dynakv.rpc import codec, node_internal
 from dynakv.rpc.node_internal import Replies
 from dynakv.rpc.servers import serve_peers

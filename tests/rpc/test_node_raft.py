@@ -6,7 +6,7 @@ import pytest
 
 from dynakv.core.topology.layout import KeyspaceSettings, Member, Mode, NodeId, first_layout
 from dynakv.errors import RefusedError, UsageError
-from dynakv.node.raft_figures import FollowerFigures, RaftFigures
+from dynakv.node.status import FollowerFigures, RaftFigures
 from dynakv.rpc.node_raft import NodeRaft
 from dynakv.v1 import raft_pb2 as pb
 from tests.rpc.conftest import FakeInbox

@@ -12,16 +12,16 @@ from dynakv import __version__
 from dynakv.core.record import with_expiry, written
 from dynakv.core.topology.layout import token_of
 from dynakv.errors import StorageError
-from dynakv.node.figures import (
+from dynakv.node.hints.store import HintFigures
+from dynakv.node.messages import Failed, Load, Loaded, Outcome, PeerReply, Reason
+from dynakv.node.status import (
     Figures,
-    HintFigures,
     NodeFigures,
     PeerFigures,
     QueueFigures,
     RoundFigures,
     StoreFigures,
 )
-from dynakv.node.messages import Failed, Load, Loaded, Outcome, PeerReply, Reason
 from dynakv.rpc.node_status import NodeStatus
 from dynakv.rpc.servers import serve_clients
 from dynakv.v1 import kvstore_pb2_grpc

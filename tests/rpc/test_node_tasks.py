@@ -5,7 +5,7 @@ import asyncio
 import pytest
 
 from dynakv.errors import UsageError
-from dynakv.node.tasks import TaskFigures
+from dynakv.node.state.tasks import TaskFigures
 from dynakv.rpc.node_tasks import NodeTasks
 from dynakv.v1 import tasks_pb2 as pb
 from tests.rpc.conftest import FakeInbox

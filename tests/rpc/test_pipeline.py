@@ -23,7 +23,7 @@ from dynakv.node.messages import (
     Refused,
     Stored,
 )
-from dynakv.node.raft_messages import Execute, Executed
+from dynakv.node.messages.raft import Execute, Executed
 from dynakv.rpc import pipeline
 from dynakv.rpc.servers import serve_clients
 from dynakv.v1 import kvstore_pb2 as pb

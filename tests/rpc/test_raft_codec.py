@@ -8,7 +8,7 @@ from dynakv.core.statemachine.commands import Append, Command, Done, Forgotten, 
 from dynakv.core.statemachine.sessions import Session, session_bytes
 from dynakv.errors import PeerError
 from dynakv.node.messages import PROTOCOL_VERSION, Header
-from dynakv.node.raft_messages import (
+from dynakv.node.messages.raft import (
     FetchSnapshot,
     Forward,
     Forwarded,

@@ -5,7 +5,7 @@ import pytest
 from dynakv.core.raft.messages import MemberId
 from dynakv.core.statemachine.schema import Replacement
 from dynakv.errors import PeerError
-from dynakv.node.raft_messages import JoinOutcome, RaftJoin, RaftJoined, RaftStepped
+from dynakv.node.messages.raft import JoinOutcome, RaftJoin, RaftJoined, RaftStepped
 from dynakv.rpc.raft_join_codec import (
     fill_join,
     fill_joined,

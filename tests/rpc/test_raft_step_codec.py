@@ -20,7 +20,7 @@ from dynakv.core.raft.messages import (
 from dynakv.core.raft.step import NUMBER_MAX, SPOKEN_KINDS
 from dynakv.core.statemachine.commands import Command, Put, encode_all
 from dynakv.errors import PeerError
-from dynakv.node.raft_messages import RaftStep
+from dynakv.node.messages.raft import RaftStep
 from dynakv.rpc import codec
 from dynakv.v1 import node_internal_pb2 as pb
 from tests.rpc.test_raft_codec import HEAD, through

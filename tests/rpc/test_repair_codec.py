@@ -4,7 +4,7 @@ import pytest
 
 from dynakv.core.store.merkle import LEAVES
 from dynakv.errors import PeerError
-from dynakv.node.repair_messages import (
+from dynakv.node.messages.repair import (
     Compare,
     Compared,
     Fence,

@@ -2,8 +2,8 @@
 
 import pytest
 
-from dynakv.node.layout_messages import FetchLayout, LayoutAdopted, LayoutFetched
 from dynakv.node.messages import Failed, Load, Loaded, PeerReply, Reason, Saved
+from dynakv.node.messages.topology import FetchLayout, LayoutAdopted, LayoutFetched
 from dynakv.rpc.reply_kinds import fits
 
 

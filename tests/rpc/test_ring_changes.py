@@ -4,8 +4,8 @@ from typing import Any
 
 from dynakv.core.topology.changes import ChangeRing, RevertRing
 from dynakv.errors import Failure, Kind
-from dynakv.node.layout_messages import Changed
 from dynakv.node.messages import Refused
+from dynakv.node.messages.topology import Changed
 from dynakv.rpc.ring_changes import CHANGE_MS, RingMethods
 from dynakv.rpc.ring_codec import changes_out
 from dynakv.v1 import ring_changes_pb2 as pb

@@ -7,7 +7,7 @@ import grpc
 import pytest
 
 from dynakv.errors import DynaKVError, RefusedError, StorageError, UsageError
-from dynakv.node.figures import SnapshotFigures, SnapshotState
+from dynakv.node.status import SnapshotFigures, SnapshotState
 from dynakv.rpc.servers import serve_clients
 from dynakv.v1 import kvstore_pb2_grpc
 from dynakv.v1 import snapshots_pb2 as pb

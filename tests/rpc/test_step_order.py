@@ -5,7 +5,7 @@ import pytest
 from dynakv.core.statemachine.commands import Put as PutOperation
 from dynakv.errors import Failure, Kind
 from dynakv.node.messages import Get, Put, Refused, Stored
-from dynakv.node.raft_messages import Execute
+from dynakv.node.messages.raft import Execute
 from dynakv.rpc.step_order import Failed, Seen, keys_of, only
 
 

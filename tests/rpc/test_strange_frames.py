@@ -6,7 +6,7 @@ from random import Random
 import pytest
 
 from dynakv.core.raft import leader
-from dynakv.node.placement import Placement
+from dynakv.node.state.placement import Placement
 from dynakv.rpc import raft_step_codec
 from tests.rpc.strange_frames import MeddledRaft, Meddler
 

@@ -6,7 +6,7 @@ from typing import Any
 import pytest
 
 from dynakv.errors import StorageError
-from dynakv.node.figures import NodeFigures, StoreFigures
+from dynakv.node.status import NodeFigures, StoreFigures
 from tests.server.shell import FakeNode, Shell, get, ignore, run, turns
 
 NODE = NodeFigures(

@@ -16,31 +16,14 @@ from dynakv.core.hlc import wall_ms_of
 from dynakv.core.record import NO_EXPIRY, Record
 from dynakv.core.store import cache, merkle, operations
 from dynakv.core.store.operations import Damaged
-from dynakv.node import (
-    collection,
-    compare,
-    context,
-    cuts,
-    damage,
-    dropping,
-    expire,
-    fencing,
-    healer,
-    hint_delivery,
-    hint_shelf,
-    lives,
-    quorum_read,
-    quorum_write,
-    recovery,
-    repair_messages,
-    replica,
-    row_writes,
-    session,
-    stamping,
-    write_back,
-)
-from dynakv.node import round as repair_round
-from dynakv.node.messages import STORE, Failed, Outcome, Saved
+from dynakv.node.coordinator import expire, read, read_repair, write
+from dynakv.node.hints import delivery, store
+from dynakv.node.membership import rollback_detection
+from dynakv.node.messages import STORE, Failed, Outcome, Saved, repair
+from dynakv.node.repair import corruption, recovery, responder, scheduler, session, tombstone_gc
+from dynakv.node.replica import gc_fence, purge, replica
+from dynakv.node.request import timestamps
+from dynakv.node.state import context, corrupt_rows, gc_watermarks, pending_writes
 from dynakv.sim.store import Store
 
 Patch = tuple[Any, str, Any]
@@ -74,13 +57,13 @@ def _every(name: str, replacement: Any) -> list[Patch]:
 
 def ack_at_w_minus_1() -> Any:
     """A write is acknowledged one replica too early."""
-    original = quorum_write.QuorumWrite.__init__
+    original = write.QuorumWrite.__init__
 
     def init(self: Any, *arguments: Any, **named: Any) -> None:
         original(self, *arguments, **named)
         self._w = max(1, self._w - 1)
 
-    return patched((quorum_write.QuorumWrite, "__init__", init))
+    return patched((write.QuorumWrite, "__init__", init))
 
 
 def ack_before_sync() -> Any:
@@ -133,13 +116,13 @@ def registers_by_value_stamp() -> Any:
 
 def write_back_left_out() -> Any:
     """A quorum read answers before enough replicas hold what it answers."""
-    original = write_back.WriteBack.__init__
+    original = read_repair.WriteBack.__init__
 
     def init(self: Any, *arguments: Any, **named: Any) -> None:
         original(self, *arguments, **named)
         self._holders = 0
 
-    return patched((write_back.WriteBack, "__init__", init))
+    return patched((read_repair.WriteBack, "__init__", init))
 
 
 def stamp_beyond_bound() -> Any:
@@ -200,13 +183,13 @@ def ceiling_not_persisted() -> Any:
 
 def stamp_before_request() -> Any:
     """Whoever waits for a slow disk is stamped below the ceiling asked for before it came."""
-    original = stamping.Stamper._raised
+    original = timestamps.Stamper._raised
 
     def raised(self: Any, reply: Any) -> None:
         self._waiting = {number: (0, *rest) for number, (_, *rest) in self._waiting.items()}
         original(self, reply)
 
-    return patched((stamping.Stamper, "_raised", raised))
+    return patched((timestamps.Stamper, "_raised", raised))
 
 
 def ttl_from_receipt() -> Any:
@@ -228,7 +211,7 @@ def ttl_from_receipt() -> Any:
 
 def repair_writes_older() -> Any:
     """Read repair sends the side that lost."""
-    original: Callable[..., None] = write_back.WriteBack._save
+    original: Callable[..., None] = read_repair.WriteBack._save
 
     def save(
         self: Any, target: str, entries: list[int], records: list[Record], *, heals: bool
@@ -243,12 +226,12 @@ def repair_writes_older() -> Any:
             sent.append(oldest)
         original(self, target, entries, sent, heals=heals)
 
-    return patched((write_back.WriteBack, "_save", save))
+    return patched((read_repair.WriteBack, "_save", save))
 
 
 def late_answer_wins() -> Any:
     """An answer that comes while a winner is being written back replaces it."""
-    original = quorum_read.QuorumRead._merge
+    original = read.QuorumRead._merge
 
     def merge(
         self: Any, replica: str, entries: list[int], records: list[Any], floors: list[int] | None
@@ -260,7 +243,7 @@ def late_answer_wins() -> Any:
                 self._take(i, late, 0)
         original(self, replica, entries, records, floors)
 
-    return patched((quorum_read.QuorumRead, "_merge", merge))
+    return patched((read.QuorumRead, "_merge", merge))
 
 
 def digest_taken_for_the_value() -> Any:
@@ -269,12 +252,12 @@ def digest_taken_for_the_value() -> Any:
     def recognised(_: Any, reply: Any, __: Any) -> Any:
         return structs.replace(reply, outcomes=[Outcome.OK] * len(reply.records)), [], []
 
-    return patched((quorum_read, "recognised", recognised))
+    return patched((read, "recognised", recognised))
 
 
 def newer_digest_ignored() -> Any:
     """A replica whose digest differs counts as one that holds the record in hand."""
-    original = quorum_read.recognised
+    original = read.recognised
 
     def recognised(entries: list[int], reply: Any, findings: Any) -> Any:
         taken, early, unknown = original(entries, reply, findings)
@@ -283,13 +266,13 @@ def newer_digest_ignored() -> Any:
             outcomes[place], records[place] = Outcome.OK, findings.best[entries[place]]
         return structs.replace(taken, outcomes=outcomes, records=records), early, []
 
-    return patched((quorum_read, "recognised", recognised))
+    return patched((read, "recognised", recognised))
 
 
 def heal_at_once() -> Any:
     """A damaged row is overwritten while a write that it acknowledged is still being counted."""
-    original = damage.DamagedRows.__init__
-    return patched((damage.DamagedRows, "__init__", lambda self, _: original(self, 0)))
+    original = corrupt_rows.DamagedRows.__init__
+    return patched((corrupt_rows.DamagedRows, "__init__", lambda self, _: original(self, 0)))
 
 
 def checksum_not_checked() -> Any:
@@ -299,7 +282,7 @@ def checksum_not_checked() -> Any:
 
 def dropped_without_fence() -> Any:
     """Replicas agree to a collection and go on taking what is older than the cut."""
-    return patched((cuts.Cuts, "fences_for", lambda *_, **__: None))
+    return patched((gc_watermarks.Cuts, "fences_for", lambda *_, **__: None))
 
 
 def dropped_without_fence_fact() -> Any:
@@ -308,24 +291,24 @@ def dropped_without_fence_fact() -> Any:
     def fence(self: Any, message: Any, reply: Any) -> None:
         for group in message.groups:
             self._ctx.cuts.fence_up(message.keyspace, group, message.cut)
-        reply(repair_messages.Fenced([True] * len(message.groups)))
+        reply(repair.Fenced([True] * len(message.groups)))
 
-    return patched((fencing.Fencing, "fence", fence))
+    return patched((gc_fence.Fencing, "fence", fence))
 
 
 def dropped_after_one_pass() -> Any:
     """What the last replica brought is not taken to the first."""
-    return patched((collection, "_PASSES", 1))
+    return patched((tombstone_gc, "_PASSES", 1))
 
 
 def dropped_without_comparison() -> Any:
     """Age alone decides: who is fenced is taken for equal."""
-    return patched((collection, "_PASSES", 0))
+    return patched((tombstone_gc, "_PASSES", 0))
 
 
 def dropped_without_all() -> Any:
     """A replica that does not answer is left out of the collection."""
-    make_equal = collection._Attempt._make_equal
+    make_equal = tombstone_gc._Attempt._make_equal
     left_out: dict[int, Any] = {}  # keeps the attempts, so that their ids stay theirs
 
     def end(self: Any, missing: Any) -> None:
@@ -338,7 +321,7 @@ def dropped_without_all() -> Any:
         self._missing = None
         make_equal(self, 2 * (len(placement.replicas[self._group]) - 1))
 
-    return patched((collection._Attempt, "_end", end))
+    return patched((tombstone_gc._Attempt, "_end", end))
 
 
 def young_tombstone_dropped() -> Any:
@@ -347,12 +330,12 @@ def young_tombstone_dropped() -> Any:
     def droppable(r: Record, floor: int) -> bool:
         return floor > 0 and (r.value is None or record.expired(r, floor >> 16))
 
-    return patched((dropping, "droppable", droppable))
+    return patched((purge, "droppable", droppable))
 
 
 def fresh_writes_vouched() -> Any:
     """Puts pass the fence like write-backs."""
-    original = cuts.Cuts.fences_for
+    original = gc_watermarks.Cuts.fences_for
 
     def fences_for(
         self: Any, keyspace: int, groups: Any, records: Any, vouched: Any, **known: Any
@@ -361,12 +344,12 @@ def fresh_writes_vouched() -> Any:
             vouched = [self.floor(keyspace, group) for group in groups]
         return original(self, keyspace, groups, records, vouched, **known)
 
-    return patched((cuts.Cuts, "fences_for", fences_for))
+    return patched((gc_watermarks.Cuts, "fences_for", fences_for))
 
 
 def floors_not_told() -> Any:
     """Absence is told without its floor."""
-    return patched((cuts.Cuts, "floors_of", lambda *_: None))
+    return patched((gc_watermarks.Cuts, "floors_of", lambda *_: None))
 
 
 def drop_ignores_changes() -> Any:
@@ -388,8 +371,8 @@ def drop_ignores_changes() -> Any:
 
 def fences_forgotten() -> Any:
     """A restart forgets fences and floors."""
-    original = cuts.Cuts.__init__
-    return patched((cuts.Cuts, "__init__", lambda self, _: original(self, {})))
+    original = gc_watermarks.Cuts.__init__
+    return patched((gc_watermarks.Cuts, "__init__", lambda self, _: original(self, {})))
 
 
 def sync_error_swallowed() -> Any:
@@ -410,13 +393,13 @@ def sync_error_swallowed() -> Any:
 
 def hint_dropped_on_restart() -> Any:
     """A new life knows nothing of the hints that former ones kept."""
-    original = hint_shelf.Shelf.found
-    return patched((hint_shelf.Shelf, "found", lambda self, *_: original(self, 0, 0)))
+    original = store.Shelf.found
+    return patched((store.Shelf, "found", lambda self, *_: original(self, 0, 0)))
 
 
 def hint_counted_as_w() -> Any:
     """Who could not save a record, but gets a hint, counts as having it."""
-    original = quorum_write.QuorumWrite._take
+    original = write.QuorumWrite._take
 
     def take(self: Any, replica: str, entries: list[int], reply: Any) -> None:
         if isinstance(reply, Failed):
@@ -425,18 +408,18 @@ def hint_counted_as_w() -> Any:
         else:
             original(self, replica, entries, reply)
 
-    return patched((quorum_write.QuorumWrite, "_take", take))
+    return patched((write.QuorumWrite, "_take", take))
 
 
 def hint_of_a_refused_write() -> Any:
     """What no replica took is kept for all of them."""
-    return patched((quorum_write.QuorumWrite, "_has_acks", lambda *_: True))
+    return patched((write.QuorumWrite, "_has_acks", lambda *_: True))
 
 
 def hint_done_when_sent() -> Any:
     """A hint is removed whatever its target said."""
     done = tuple(Outcome)
-    return patched((hint_delivery, "_DONE", done))
+    return patched((delivery, "_DONE", done))
 
 
 def newer_hint_dropped() -> Any:
@@ -458,16 +441,16 @@ def newer_hint_dropped() -> Any:
 
 def old_hint_not_handed_over() -> Any:
     """A hint that became too old is removed, and nobody is told."""
-    return patched((hint_delivery.HintDelivery, "_hand_over", lambda *_: None))
+    return patched((delivery.HintDelivery, "_hand_over", lambda *_: None))
 
 
 def anti_entropy_skips_last_leaf() -> Any:
     """The last leaf is taken for equal."""
 
     def unlike(ours: list[int], theirs: list[int]) -> dict[int, None]:
-        return compare.unlike(ours[:-1], theirs[:-1])
+        return responder.unlike(ours[:-1], theirs[:-1])
 
-    return patched((session, "unlike", unlike), (repair_round, "unlike", unlike))
+    return patched((session, "unlike", unlike), (scheduler, "unlike", unlike))
 
 
 def anti_entropy_writes_older() -> Any:
@@ -483,12 +466,12 @@ def anti_entropy_writes_older() -> Any:
 
 def clean_mark_not_cleared() -> Any:
     """A group's flushed leaves stay valid although the group is written."""
-    return patched((row_writes.RowWrites, "clear", lambda *_: None))
+    return patched((pending_writes.RowWrites, "clear", lambda *_: None))
 
 
 def damage_waits_for_readers() -> Any:
     """A damaged row that no client reads is never healed."""
-    return patched((healer.Healer, "_look", lambda _: None))
+    return patched((corruption.Healer, "_look", lambda _: None))
 
 
 def dropped_rows_stay_in_trees() -> Any:
@@ -514,7 +497,7 @@ def recovering_counted() -> Any:
 
 def amnesia_unnoticed() -> Any:
     """A node whose directory was lost or set back takes it for what it was."""
-    return patched((lives.Lives, "whole", lambda *_: True))
+    return patched((rollback_detection.Lives, "whole", lambda *_: True))
 
 
 def recovers_with_one_too_few() -> Any:

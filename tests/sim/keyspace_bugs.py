@@ -6,7 +6,7 @@ from typing import Any
 from xxhash import xxh3_64_intdigest
 
 from dynakv.core.topology.keyspace_changes import name_of
-from dynakv.node import changes, layouts, sweep
+from dynakv.node.topology import changes, cleanup, sync
 from tests.sim.bugs import patched
 
 
@@ -28,17 +28,19 @@ def layout_not_persisted() -> Any:
         if layout.epoch > self.epoch:
             self._put_in_force(layout, [], kept)
 
-    return patched((layouts.Layouts, "keep", keep))
+    return patched((sync.Layouts, "keep", keep))
 
 
 def answered_by_the_maker_alone() -> Any:
     """A change is acknowledged as soon as its maker has it."""
-    return patched((layouts.Layouts, "has", lambda *_: True))
+    return patched((sync.Layouts, "has", lambda *_: True))
 
 
 def dropped_rows_stay() -> Any:
     """Rows of a dropped keyspace are looked for at a start only."""
-    return patched((sweep.Sweeper, "clear", lambda *_: None), (sweep.Sweeper, "_begin", _nothing))
+    return patched(
+        (cleanup.Sweeper, "clear", lambda *_: None), (cleanup.Sweeper, "_begin", _nothing)
+    )
 
 
 def _nothing(_: Any) -> None:

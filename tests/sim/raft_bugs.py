@@ -17,17 +17,11 @@ from dynakv.core.record import Record
 from dynakv.core.statemachine import write_batch
 from dynakv.core.statemachine.sessions import Session, session_bytes
 from dynakv.core.store.metadata import RAFT_PEER
-from dynakv.node import (
-    lives,
-    raft_errands,
-    raft_group,
-    raft_offers,
-    raft_peers,
-    raft_reads,
-    raft_router,
-)
+from dynakv.node.membership import rollback_detection
 from dynakv.node.messages import Reason
-from dynakv.node.raft_messages import SnapshotPage, Verdict
+from dynakv.node.messages.raft import SnapshotPage, Verdict
+from dynakv.node.multiraft import group as multiraft_group
+from dynakv.node.multiraft import reads, router, snapshot, transport
 from tests.sim.bugs import Patch, patched
 
 
@@ -45,7 +39,7 @@ raft_write_session_row = write_batch.session_row
 
 
 def _without_sessions(
-    self: raft_offers.Offer, page: Any, of: Callable[..., SnapshotPage | None]
+    self: snapshot.Offer, page: Any, of: Callable[..., SnapshotPage | None]
 ) -> SnapshotPage | None:
     made = of(self, page)
     return None if made is None else structs.replace(made, sessions=[])
@@ -55,16 +49,14 @@ _READS_ALONE: list[Patch] = [(leader, "_decides_alone", lambda member: True)]
 _ATTEMPTS = count(1)
 
 
-def _new_ids(original: Callable[..., Any], self: raft_errands.CommandErrand) -> Any:
+def _new_ids(original: Callable[..., Any], self: router.CommandErrand) -> Any:
     message = original(self)
     number = next(_ATTEMPTS)
     moved = [structs.replace(c, client=c.client ^ number) for c in message.commands]
     return structs.replace(message, commands=moved)
 
 
-def _known_once(
-    self: raft_peers.RaftPeers, known: tuple[Any, ...], of: Callable[..., None]
-) -> None:
+def _known_once(self: transport.RaftPeers, known: tuple[Any, ...], of: Callable[..., None]) -> None:
     keyspace, node, _, then = known
     if f"{RAFT_PEER}/{keyspace:016x}/{node}" in self._bound:
         then()
@@ -73,13 +65,13 @@ def _known_once(
 
 
 def _bugs() -> dict[str, list[Patch]]:
-    offer = raft_offers.Offer
+    offer = snapshot.Offer
     return {
-        "answers_before_durable": [(raft_group, "EARLY_KINDS", frozenset(Kind))],
+        "answers_before_durable": [(multiraft_group, "EARLY_KINDS", frozenset(Kind))],
         "vote_not_persisted": _state_row(vote=MemberId(0)),
         "term_not_persisted": _state_row(term=1),
         "outcomes_forgotten": [(write_batch, "session_row", _session_row)],
-        "snapshot_of_two_moments": [(raft_offers._Part, "changed", lambda self, before: 0)],
+        "snapshot_of_two_moments": [(snapshot._Part, "changed", lambda self, before: 0)],
         "snapshot_without_sessions": [
             (
                 offer,
@@ -89,32 +81,36 @@ def _bugs() -> dict[str, list[Patch]]:
         ],
         "snapshot_without_members": [
             (
-                raft_group,
+                multiraft_group,
                 "snapshot_of",
-                lambda state, term, of=raft_group.snapshot_of: structs.replace(
+                lambda state, term, of=multiraft_group.snapshot_of: structs.replace(
                     of(state, term), membership=Membership()
                 ),
             )
         ],
         "retry_under_another_id": [
             (
-                raft_errands.CommandErrand,
+                router.CommandErrand,
                 "message",
-                lambda self, of=raft_errands.CommandErrand.message: _new_ids(of, self),
+                lambda self, of=router.CommandErrand.message: _new_ids(of, self),
             )
         ],
-        "broken_means_nothing_done": [(raft_router, "NOTHING_DONE", frozenset(Reason))],
+        "broken_means_nothing_done": [(router, "NOTHING_DONE", frozenset(Reason))],
         "lost_means_nothing_done": [
-            (raft_router, "NOTHING_DONE_VERDICTS", frozenset(Verdict)),
+            (router, "NOTHING_DONE_VERDICTS", frozenset(Verdict)),
         ],
         # Who lost its directory takes part as the member that it was.
         "wiped_member_votes": [
-            (lives.Lives, "whole", lambda *_: True),  # nor does it learn that by heartbeats
-            (raft_peers.RaftPeers, "stranger", lambda self, *known: False),
             (
-                raft_peers.RaftPeers,
+                rollback_detection.Lives,
+                "whole",
+                lambda *_: True,
+            ),  # nor does it learn that by heartbeats
+            (transport.RaftPeers, "stranger", lambda self, *known: False),
+            (
+                transport.RaftPeers,
                 "when_known",
-                lambda self, *known, of=raft_peers.RaftPeers.when_known: _known_once(
+                lambda self, *known, of=transport.RaftPeers.when_known: _known_once(
                     self, known, of
                 ),
             ),
@@ -124,7 +120,7 @@ def _bugs() -> dict[str, list[Patch]]:
         # Nor does it notice that it leads nobody.
         "leads_without_quorum": [*_READS_ALONE, (leader, "check_quorum", lambda member: True)],
         "stale_of_any_age": [
-            (raft_reads.RaftReads, "fresh_enough", lambda self, group, max_age_ms: True)
+            (reads.RaftReads, "fresh_enough", lambda self, group, max_age_ms: True)
         ],
     }
 

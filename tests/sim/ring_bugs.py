@@ -7,18 +7,13 @@ from typing import Any
 from msgspec import structs
 
 from dynakv.core.topology import transition
-from dynakv.node import (
-    compare,
-    handover,
-    layouts,
-    placement,
-    replica,
-    session,
-    settling,
-    write_back,
-)
+from dynakv.node.coordinator import read_repair
 from dynakv.node.messages import Failed, Reason, Save
-from dynakv.node.synced import Ending
+from dynakv.node.repair import responder, session
+from dynakv.node.repair.session import Ending
+from dynakv.node.replica import replica
+from dynakv.node.state import placement
+from dynakv.node.topology import handoff, streaming, sync
 from tests.sim.bugs import patched
 
 Bug = Callable[[], AbstractContextManager[None]]
@@ -34,7 +29,7 @@ def _any_epoch(ctx: Any, keyspace: int, epoch: int, reply: Any, *, exact: bool =
 
 def epoch_not_compared() -> AbstractContextManager[None]:
     """Replicas serve whoever asks, by whatever layout it knows."""
-    return patched((replica, "placement_for", _any_epoch), (compare, "placement_for", _any_epoch))
+    return patched((replica, "placement_for", _any_epoch), (responder, "placement_for", _any_epoch))
 
 
 def old_write_backs_pass() -> AbstractContextManager[None]:
@@ -52,7 +47,7 @@ def old_write_backs_pass() -> AbstractContextManager[None]:
 
 def written_back_to_former_replicas() -> AbstractContextManager[None]:
     """What a read finds of a group on the move is brought to its former replicas only."""
-    begun = write_back.WriteBack.__init__
+    begun = read_repair.WriteBack.__init__
 
     def begin(self: Any, ctx: Any, replica: Any, where: Any, findings: Any, *rest: Any) -> None:
         begun(self, ctx, replica, where, findings, *rest)
@@ -65,8 +60,8 @@ def written_back_to_former_replicas() -> AbstractContextManager[None]:
         return move.before if move and move.before else self._placement.replicas[group]
 
     return patched(
-        (write_back.WriteBack, "__init__", begin),
-        (write_back.WriteBack, "_replicas_of", replicas_of),
+        (read_repair.WriteBack, "__init__", begin),
+        (read_repair.WriteBack, "_replicas_of", replicas_of),
     )
 
 
@@ -83,12 +78,12 @@ def quorum_off_by_one() -> AbstractContextManager[None]:
 
 def counted_before_settled() -> AbstractContextManager[None]:
     """A new replica says that it has everything as soon as it knows of its group."""
-    return patched((settling.Settling, "settled", lambda self: list(self._groups)))
+    return patched((streaming.Settling, "settled", lambda self: list(self._groups)))
 
 
 def one_equal_replica_is_enough() -> AbstractContextManager[None]:
     """A new replica is settled when it has merged a single other one."""
-    return patched((settling, "majority", lambda _: 2))
+    return patched((streaming, "majority", lambda _: 2))
 
 
 def returns_with_old_rows() -> AbstractContextManager[None]:
@@ -119,7 +114,7 @@ def step_without_barrier() -> AbstractContextManager[None]:
             and self._ctx.node_id in transition.to_settle(move, placement.keyspace.placement[group])
         ]
 
-    return patched((transition, "_advanced", advanced), (settling.Settling, "_mine", mine))
+    return patched((transition, "_advanced", advanced), (streaming.Settling, "_mine", mine))
 
 
 def transfer_misses_the_last_page() -> AbstractContextManager[None]:
@@ -157,12 +152,12 @@ def revert_forgets_a_group() -> AbstractContextManager[None]:
 
 def comes_without_fence() -> AbstractContextManager[None]:
     """A new replica takes what its peers have deleted and forgotten."""
-    return patched((layouts.Layouts, "_fences", lambda *_: {}))
+    return patched((sync.Layouts, "_fences", lambda *_: {}))
 
 
 def old_rows_vouched_for() -> AbstractContextManager[None]:
     """What somebody held of a group that it left passes the fence of those who hold it now."""
-    original = handover._PageToGive._send
+    original = handoff._PageToGive._send
 
     def send(self: Any, message: Any, then: Any) -> None:
         if isinstance(message, Save):
@@ -170,17 +165,17 @@ def old_rows_vouched_for() -> AbstractContextManager[None]:
             message = structs.replace(message, floors=floors)
         original(self, message, then)
 
-    return patched((handover._PageToGive, "_send", send))
+    return patched((handoff._PageToGive, "_send", send))
 
 
 def leaver_gives_nothing() -> AbstractContextManager[None]:
     """Who leaves a group removes its rows without asking whether anybody has them."""
 
-    def start(self: handover._PageToGive, _after: bytes | None) -> None:
+    def start(self: handoff._PageToGive, _after: bytes | None) -> None:
         self._peers = []
         self._go_on()
 
-    return patched((handover._PageToGive, "start", start))
+    return patched((handoff._PageToGive, "start", start))
 
 
 BUGS: dict[str, Bug] = {

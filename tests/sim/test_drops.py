@@ -8,7 +8,7 @@ from dynakv.core.record import Record, with_value, written
 from dynakv.core.store import metadata
 from dynakv.core.store.operations import DropRecords, MergeRecords, Operation, Remember
 from dynakv.core.topology.layout import KeyspaceSettings, Member, NodeId, encode, first_layout
-from dynakv.node.cuts import Cuts
+from dynakv.node.state.gc_watermarks import Cuts
 from dynakv.sim.clock import MachineClock
 from dynakv.sim.disk import Disk
 from dynakv.sim.drops import Drops

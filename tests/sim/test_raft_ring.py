@@ -8,7 +8,7 @@ from typing import Any
 import pytest
 from msgspec import structs
 
-from dynakv.node import raft_loading
+from dynakv.node.multiraft import startup
 from dynakv.sim.knobs import Knobs
 from dynakv.sim.raft_ring import draw_raft_ring, simulate_raft_ring
 from tests.sim.bugs import patched
@@ -20,14 +20,14 @@ LONG_SEEDS = range(101, 111)
 
 def newcomer_founds() -> Any:
     """A node without state takes itself for a founder, also of groups that came to it."""
-    original = raft_loading.RaftLoading._states
+    original = startup.RaftLoading._states
 
     def states(self: Any, placement: Any, groups: Any, reply: Any) -> None:
         shown = copy(placement)
         shown.keyspace = structs.replace(placement.keyspace, founders=())
         original(self, shown, groups, reply)
 
-    return patched((raft_loading.RaftLoading, "_states", states))
+    return patched((startup.RaftLoading, "_states", states))
 
 
 # With the seed at which it was found last: that is tried first.

@@ -26,7 +26,7 @@ FOUND = {
     "transfer_misses_the_last_page": 8,
     "written_back_to_former_replicas": 22,
 }
-# Not found in the seeds that were tried; `tests/node/test_replica.py` and a model show them.
+# Not found in the seeds that were tried; `tests/node/replica/test_replica.py` and a model show them.
 NOT_FOUND = {"old_write_backs_pass", "step_without_barrier"}
 # Many changes of few groups; the seed decides all other knobs.
 _BUSY: dict[str, Any] = {"codec": False, "groups": 4, "ring_changes_per_s": 1.0}

@@ -9,7 +9,7 @@ from pathlib import Path
 
 import pytest
 
-from dynakv.node.figures import SnapshotState
+from dynakv.node.status import SnapshotState
 from dynakv.storage import schema, settling
 from dynakv.storage.aside import aside
 from dynakv.storage.copying import Costs

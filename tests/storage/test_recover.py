@@ -43,7 +43,7 @@ from dynakv.core.topology.layout import (
 from dynakv.core.topology.meta_group import with_meta
 from dynakv.core.topology.unsafe_recovery import Recovery, recovery
 from dynakv.errors import StorageError, UsageError
-from dynakv.node.raft_loading import first_state, member_id
+from dynakv.node.multiraft.startup import first_state, member_id
 from dynakv.storage import recover
 from dynakv.storage.directory import claim
 from dynakv.storage.store import Store

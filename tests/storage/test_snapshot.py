@@ -10,7 +10,7 @@ import pytest
 from dynakv import limits
 from dynakv.core.store.operations import Remember
 from dynakv.errors import RefusedError, StorageError, UsageError
-from dynakv.node.figures import SnapshotFigures, SnapshotState
+from dynakv.node.status import SnapshotFigures, SnapshotState
 from dynakv.storage import snapshot_file
 from dynakv.storage.copying import Costs
 from dynakv.storage.snapshot import Snapshots

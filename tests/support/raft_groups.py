@@ -39,7 +39,7 @@ from dynakv.node.messages import (
     Refused,
     Stored,
 )
-from dynakv.node.raft_messages import Execute, Executed
+from dynakv.node.messages.raft import Execute, Executed
 
 WRITER = 11
 WALL_MS = 1_700_000_000_000

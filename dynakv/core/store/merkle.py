@@ -16,8 +16,8 @@ tags the hash is the token, whose top bits name the group, so the low bits are f
 The leaves live in the node, not on disk (leaf rows in the transaction cost 31 % of write speed),
 and follow the before and after of every STORE reply. In an empty directory every group is known,
 and zero. After a restart on records a group is known if its leaves were flushed while it was at
-rest (`node/clean_marks.py`); else it is unknown, has no root, and takes no part in anti-entropy
-until it was rebuilt from a scan (`node/rebuild.py`). A damaged row makes its group unknown, too:
+rest (`node/repair/merkle_checkpoint.py`); else it is unknown, has no root, and takes no part in anti-entropy
+until it was rebuilt from a scan (`node/repair/scrub.py`). A damaged row makes its group unknown, too:
 nobody can say what it last contributed.
 """
 

@@ -139,7 +139,7 @@ class Keyspace(Struct, frozen=True):
     epoch: int = 1  # of the layout that placed it last: what asks for its records carry
     accepts: int = 1  # the oldest epoch whose asks its replicas serve: this one, or that before
     moves: tuple[Move, ...] = ()  # sorted by group
-    # Of a Raft keyspace whose groups have moved: where they began (`node/raft_loading.py`).
+    # Of a Raft keyspace whose groups have moved: where they began (`node/multiraft/startup.py`).
     founders: tuple[tuple[NodeId, ...], ...] = ()
 
 

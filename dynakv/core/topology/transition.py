@@ -15,7 +15,7 @@ the next step of a group waits for three things (`_may_leave`):
   neither a read nor a write can succeed by them.
 * What was acknowledged or read before is to be found by the quorums to come. For that replicas that
   are new, and others where arithmetic wants it, have merged a majority of the group completely
-  since it has these replicas (`node/settling.py`): they are *settled*.
+  since it has these replicas (`node/topology/streaming.py`): they are *settled*.
 * Two replicas move only while both take part, and neither has a damaged row: each of them needs the
   other to recover.
 * Who is added is up, has the present layout, and has given away whatever it held of the group in

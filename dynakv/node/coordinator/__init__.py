@@ -1,0 +1,1 @@
+"""Coordinator side of leaderless mode: put, get, scan, quorums, read repair."""

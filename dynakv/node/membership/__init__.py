@@ -1,0 +1,1 @@
+"""Heartbeats, gossip, detection of rolled-back or long-absent nodes."""

@@ -1,0 +1,162 @@
+"""Heartbeats: signs of life, clock samples, and the check that both nodes mean the same cluster."""
+
+from dynakv import limits
+from dynakv.core.topology.layout import NodeId, encode
+from dynakv.node.membership.max_downtime import Horizon
+from dynakv.node.membership.rollback_detection import Lives
+from dynakv.node.messages import PROTOCOL_VERSION, Beat, Beaten, Failed, Header, PeerReply, Reason
+from dynakv.node.messages.topology import AdoptLayout
+from dynakv.node.state.context import Context
+
+
+class Heartbeat:
+    """Asks every peer once per interval; more often while it is down or this clock is doubted."""
+
+    def __init__(self, ctx: Context, horizon: Horizon, lives: Lives) -> None:
+        """Begin at the first tick; `horizon` hears how long the peers have been running."""
+        self._ctx = ctx
+        self._horizon = horizon
+        self._lives = lives
+        lives.on_unsure = self._ask_soon
+        self._due_ms = dict.fromkeys(ctx.peers, 0)
+        self._settings: dict[tuple[str, str], int] = {}  # by peer and name, where once not alike
+        ctx.at(ctx.now.mono_ms, self._round)
+
+    def hurry(self) -> None:
+        """Ask every peer at the next look: this node's clock leapt."""
+        self._due_ms = dict.fromkeys(self._due_ms, 0)
+
+    def _ask_soon(self, peer: str) -> None:
+        self._due_ms[NodeId(peer)] = 0
+
+    def answer(self, sender: str, beat: Beat) -> PeerReply:
+        """Reply to a peer's heartbeat."""
+        ctx = self._ctx
+        if not self._same(sender, beat):
+            return Failed(Reason.FOREIGN)
+        if not self._lives.whole(sender, (beat.known_life, beat.known_sequence), beat.epoch):
+            return Failed(Reason.RECOVERING)
+        ctx.client_addresses[sender] = beat.client_address
+        if beat.alike:
+            self._compare(sender, beat.alike)
+        return Beaten(
+            ctx.layout.cluster_id,
+            ctx.layout_digest,
+            ctx.now.wall_ms,
+            ctx.config.client_address,
+            ctx.remembered.ceiling_ms,
+            self._horizon.up_ms(),
+            ctx.layout.epoch,
+            self._lives.life,
+            *self._lives.claim(sender),
+            fullness=ctx.fullness,
+        )
+
+    def _compare(self, peer: str, settings: dict[str, int]) -> None:
+        """Say once where a peer has another value of what has to be the same on all nodes."""
+        for setting, here in self._ctx.config.alike.items():
+            there = settings.get(setting, here)
+            if there != self._settings.get((peer, setting), here):
+                self._settings[peer, setting] = there
+                if there != here:
+                    self._ctx.note(
+                        "setting_differs", setting=setting, here=here, peer=peer, there=there
+                    )
+
+    def _round(self) -> None:
+        ctx = self._ctx
+        now_ms = ctx.now.mono_ms
+        interval_ms = ctx.config.heartbeat_ms
+        ctx.at(now_ms + interval_ms // limits.BEAT_CHECKS, self._round)
+        for silent in ctx.members.tick(now_ms):
+            ctx.note("peer_down", peer=silent, why="silent")
+        for peer in ctx.peers:
+            if now_ms >= self._due_ms.get(peer, 0):
+                self._beat(peer)
+
+    def _beat(self, peer: NodeId) -> None:
+        ctx = self._ctx
+        interval_ms = ctx.config.heartbeat_ms
+        asked_ms = ctx.now.mono_ms
+        self._due_ms[peer] = asked_ms + interval_ms
+        claim = self._lives.claim(peer)
+        beat = Beat(
+            ctx.layout.cluster_id,
+            ctx.layout_digest,
+            ctx.now.wall_ms,
+            ctx.config.client_address,
+            ctx.layout.epoch,
+            *claim,
+            alike={} if peer in ctx.beaten else ctx.config.alike,
+        )
+
+        def beaten(reply: object) -> None:
+            if not (ctx.members.up(peer) and ctx.guard.trusted):
+                self._due_ms[peer] = ctx.now.mono_ms + interval_ms // limits.BEAT_CHECKS
+            if isinstance(reply, Failed):
+                if reply.reason is Reason.FOREIGN:
+                    self._bring_layout(peer)
+                    self._distrust(peer)
+            elif isinstance(reply, Beaten) and self._same(peer, reply):
+                self._lives.answered(peer, claim, reply.life)
+                # Before this node believes its clock, and so before it serves anybody, a majority
+                # has said what it knows of it.
+                if self._lives.whole(peer, (reply.known_life, reply.known_sequence), reply.epoch):
+                    self._beaten(peer, reply, asked_ms)
+
+        ctx.ask(peer, beat, asked_ms + interval_ms, beaten)
+
+    def _bring_layout(self, peer: NodeId) -> None:
+        """Tell a member its layout that has none with this node: it asks nobody whom it has not.
+
+        So it is after a restore from a time before the others came. Not at the first refusal: where
+        the layout has only just changed everybody hears of it anyway.
+        """
+        ctx = self._ctx
+        if peer in ctx.foreign and (ctx.epoch_of(peer) or ctx.layout.epoch) < ctx.layout.epoch:
+            until_ms = ctx.now.mono_ms + ctx.config.heartbeat_ms
+            ctx.ask(peer, AdoptLayout(encode(ctx.layout)), until_ms, lambda _: None)
+
+    def _beaten(self, peer: NodeId, reply: Beaten, asked_ms: int) -> None:
+        ctx = self._ctx
+        ctx.beaten[peer] = None
+        ctx.client_addresses[peer] = reply.client_address
+        ctx.full_peers.pop(peer, None)
+        if reply.fullness:
+            ctx.full_peers[peer] = reply.fullness
+        self._horizon.heard(peer, reply)
+        ctx.peer_answered(peer)
+        if ctx.guard.sample(peer, reply.wall_ms, asked_ms, ctx.now.mono_ms):
+            event = "clock_trusted" if ctx.guard.trusted else "clock_doubted"
+            ctx.note(event, peer=peer, offset_ms=ctx.guard.offset_ms(peer) or 0)
+
+    def _same(self, peer: str, theirs: Beat | Beaten) -> bool:
+        """Say whether a peer means the same cluster, be its layout older or newer than this one."""
+        layout = self._ctx.layout
+        same = theirs.cluster_id == layout.cluster_id
+        if same and theirs.epoch == layout.epoch:
+            same = theirs.layout_digest == self._ctx.layout_digest
+        if same:
+            self._ctx.foreign.pop(peer, None)
+        else:
+            self._distrust(peer)
+        return same
+
+    def heard_stranger(self, header: Header) -> None:
+        """Say of a member that speaks another version why nothing is taken from it.
+
+        Not while the member answers as it should: then somebody else goes by its name.
+        """
+        ctx, peer = self._ctx, header.node_id
+        theirs, ours = header.version, PROTOCOL_VERSION
+        is_member = header.cluster_id == ctx.layout.cluster_id and peer in ctx.peers
+        if is_member and theirs != ours and not (peer in ctx.beaten and ctx.members.up(peer)):
+            why = f"it speaks version {theirs} of the nodes' protocol and this node version {ours}"
+            self._distrust(peer, f"{why}: run the same DynaKV on all nodes")
+
+    def _distrust(self, peer: str, why: str = "its members or keyspaces differ") -> None:
+        """Say once why a peer cannot be worked with; it serves nobody here."""
+        self._ctx.members.broken(peer)
+        if self._ctx.foreign.get(peer) != why:
+            self._ctx.foreign[peer] = why
+            self._ctx.note("peer_foreign", peer=peer, why=why)

@@ -1,0 +1,1 @@
+"""Hosts many Raft groups on one node (what TiKV calls raftstore)."""

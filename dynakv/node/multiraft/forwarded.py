@@ -1,0 +1,169 @@
+"""What other nodes ask of the groups that this node leads: to run, to read, to scan."""
+
+from collections.abc import Callable
+from functools import partial
+
+from dynakv import limits
+from dynakv.core.record import Record
+from dynakv.core.statemachine.commands import Command, Result
+from dynakv.core.statemachine.sessions import HeldResults, shown_bytes
+from dynakv.node.messages import Failed, PeerReply, Reason
+from dynakv.node.messages.raft import (
+    Forward,
+    Forwarded,
+    ForwardRead,
+    ForwardScan,
+    ReadForwarded,
+    ScanForwarded,
+    Verdict,
+)
+from dynakv.node.multiraft.flow_control import propose_all
+from dynakv.node.multiraft.group import Group, Where
+from dynakv.node.multiraft.host import Consensus
+from dynakv.node.multiraft.reads import RaftReads, ScanRange
+from dynakv.node.replica.apply import fitting
+from dynakv.node.state.context import Context
+
+Reply = Callable[[PeerReply], None]
+Results = tuple[Result, ...]
+Name = tuple[Where, int, int]  # group, client and sequence of a command
+
+
+class RaftServing:
+    """Serves peers; a group that is led elsewhere is answered with who leads it."""
+
+    def __init__(self, ctx: Context, consensus: Consensus, reads: RaftReads) -> None:
+        """Serve for the node of this context."""
+        self._ctx = ctx
+        self._consensus = consensus
+        self._reads = reads
+        self._held = HeldResults[Name, Results]()  # decided, and still to be asked for
+
+    def forward(self, message: Forward, reply: Reply) -> None:
+        """Run commands; answered when the last one is decided."""
+        group = self._led(message, reply)
+        if isinstance(group, str):
+            count = len(message.commands)
+            reply(Forwarded([Verdict.NOT_LEADER] * count, [()] * count, group))
+        elif group is not None:
+            then = partial(self._ran, group, message.commands, reply)
+            _Running(self._ctx, group, message.commands, self._held, then).start()
+            self._consensus.busy(group.where)
+
+    def read(self, sender: str, message: ForwardRead, reply: Reply) -> None:
+        """Read keys."""
+        group = self._led(message, reply)
+        if isinstance(group, str):
+            reply(ReadForwarded(Verdict.NOT_LEADER, [], group))
+        elif group is not None:
+            vouch = message.vouch
+            if vouch is not None and not self._consensus.believes(sender, group, vouch):
+                vouch = None
+            found = partial(self._found, group, reply)
+            self._reads.read(group, message.keys, found, vouch, part=True)
+
+    def scan(self, message: ForwardScan, reply: Reply) -> None:
+        """Read a page of a range."""
+        group = self._led(message, reply)
+        if isinstance(group, str):
+            reply(ScanForwarded(Verdict.NOT_LEADER, [], None, group))
+        elif group is not None:
+            wanted = ScanRange(
+                message.start, message.after, message.end, message.rows_max, message.keys_only
+            )
+            self._reads.scan(group, wanted, partial(self._listed, group, reply))
+
+    def _led(
+        self, message: Forward | ForwardRead | ForwardScan, reply: Reply
+    ) -> Group | str | None:
+        """Return the group, or who leads it; None: the ask was refused as a whole."""
+        placement = self._consensus.placement(message.keyspace)
+        if placement is None:
+            reply(Failed(Reason.UNKNOWN_KEYSPACE))
+            return None
+        group = self._consensus.groups.get((message.keyspace, message.group))
+        if group is None:
+            return ""
+        if not group.leads:
+            leader = group.leader or ""
+            return "" if leader == self._ctx.node_id else leader
+        return group
+
+    def _ran(
+        self, group: Group, commands: list[Command], reply: Reply, outcomes: list[Results | Verdict]
+    ) -> None:
+        """Reply with as many results as fit, and keep the others: what they show may be gone."""
+        sizes = [0 if isinstance(o, Verdict) else sum(map(shown_bytes, o)) for o in outcomes]
+        for i in range(fitting(sizes), len(outcomes)):
+            outcome = outcomes[i]
+            if sizes[i] and not isinstance(outcome, Verdict):
+                self._held.hold(_name(group, commands[i]), outcome, sizes[i])
+                outcomes[i] = Verdict.HELD
+        if Verdict.HELD in outcomes:
+            ctx, held = self._ctx, self._held
+            ctx.at(ctx.now.mono_ms + limits.RAFT_HELD_MS, partial(held.forget, held.last))
+        verdicts = [o if isinstance(o, Verdict) else Verdict.DONE for o in outcomes]
+        results = [() if isinstance(o, Verdict) else o for o in outcomes]
+        reply(Forwarded(verdicts, results, self._own_name(group), group.state.time))
+
+    def _own_name(self, group: Group) -> str:
+        leader = group.leader or ""
+        return str(leader)
+
+    def _found(
+        self, group: Group, reply: Reply, verdict: Verdict, records: list[Record | None]
+    ) -> None:
+        fit = fitting(0 if r is None else len(r.value or b"") for r in records)
+        reply(ReadForwarded(verdict, records[:fit], self._own_name(group)))
+
+    def _listed(
+        self,
+        group: Group,
+        reply: Reply,
+        verdict: Verdict,
+        records: list[Record],
+        further: bytes | None,
+    ) -> None:
+        reply(ScanForwarded(verdict, records, further, self._own_name(group)))
+
+
+def _name(group: Group, command: Command) -> Name:
+    return group.where, command.client, command.sequence
+
+
+class _Running:
+    """The commands of one Forward."""
+
+    def __init__(
+        self,
+        ctx: Context,
+        group: Group,
+        commands: list[Command],
+        held: HeldResults[Name, Results],
+        then: Callable[[list[Results | Verdict]], None],
+    ) -> None:
+        self._ctx = ctx
+        self._group = group
+        self._commands = commands
+        self._held = held
+        self._then = then
+        self._left = len(commands)
+        self._outcomes: list[Results | Verdict] = [Verdict.LOST] * len(commands)
+
+    def start(self) -> None:
+        if not self._commands:
+            self._then([])
+        left: dict[int, Command] = {}
+        for i, command in enumerate(self._commands):
+            held = self._held.take(_name(self._group, command))
+            if held is None:
+                left[i] = command
+            else:
+                self._decided(i, held)
+        propose_all(self._ctx, self._group, left, self._decided)
+
+    def _decided(self, i: int, outcome: Results | Verdict) -> None:
+        self._outcomes[i] = outcome
+        self._left -= 1
+        if not self._left:
+            self._then(self._outcomes)

@@ -1,0 +1,1 @@
+"""Anti-entropy and what builds on it: scrub, tombstone GC, recovery of lost data."""

@@ -1,0 +1,207 @@
+"""Groups of which this node has forgotten what it acknowledged, and how it makes up for that.
+
+A directory that was set back to a snapshot, or that was away for longer than the horizon, may lack
+records that this node had confirmed, and may hold some that were deleted since and forgotten
+everywhere. Such a group is marked as recovering, durably (`core.facts.RECOVERING`). It takes what
+is saved to it, but answers no read, list, comparison or fence: its coordinators count it as lost.
+
+It recovers by merging max(rq, n - wq + 1) other replicas completely. Of the wq that confirmed a
+write at least wq - 1 are others, so at most n - wq others lack it: one of those merged has it. What
+it holds and a peer has forgotten under its floor is void and dropped (`core/gc_watermark.py`); that is
+what `node/repair/session.py` does for such a group. Those who are on their way to the group come last:
+what they lack is no sign of anything, and what is void here they might take for good.
+
+What this node acknowledged in its former life, others may still be counting: a write that one
+replica more will confirm, when that one has been merged already. So only comparisons count that
+begin `recover_after_ms` after the start of this life, when every request of that time is over.
+(What anti-entropy ships before that is merged all the same.)
+
+Where too few others can answer the group stays as it is, until they return or an operator accepts
+what may be lost.
+
+Shows operators how far the recovery of forgotten groups is (`node/repair/recovery.py`), as a task.
+
+It only looks, now and then, at which groups are still marked: whoever marks and whoever ends a
+recovery need not know that somebody counts.
+"""
+
+from collections.abc import Container
+from functools import partial
+
+from dynakv import limits
+from dynakv.core.store import metadata
+from dynakv.core.store.operations import Remember
+from dynakv.core.topology.layout import NodeId
+from dynakv.node.messages import STORE
+from dynakv.node.repair.anti_entropy import AntiEntropy
+from dynakv.node.repair.session import Ending, Synced
+from dynakv.node.state.context import Context
+from dynakv.node.state.placement import Placement
+from dynakv.node.state.tasks import Kind, Task
+
+_Where = tuple[int, int]  # keyspace id, group
+
+
+class Recovery:
+    """Recovers the marked groups of one node, a few at a time."""
+
+    def __init__(self, ctx: Context, anti_entropy: AntiEntropy) -> None:
+        """Go on with the groups that the data directory marks."""
+        self._ctx = ctx
+        self._anti_entropy = anti_entropy
+        self._busy: dict[_Where, None] = {}  # are being compared
+        self._ending: dict[_Where, None] = {}  # their marks are being removed
+        self._from_ms = ctx.now.mono_ms + ctx.config.recover_after_ms
+        self._looking = False
+        self._what_to_do = (
+            "let the others run: it merges them and answers then (dynakv-admin status); if too few"
+            f" will ever return: dynakv-admin recover --accept-loss --node {ctx.node_id}"
+        )
+        if ctx.recovering:
+            ctx.note("recovering", groups=len(ctx.recovering), what_to_do=self._what_to_do)
+            self._begin_to_look()
+
+    def mark(self, groups: list[tuple[int, int]], why: str) -> None:
+        """Mark groups (keyspace id, group) whose rows here are not to be trusted; durably."""
+        ctx = self._ctx
+        known = ctx.recovering.keys() - self._ending.keys()
+        marked = [where for where in groups if where not in known]
+        if not marked:
+            return
+        for where in marked:
+            ctx.recovering[where] = {}
+            self._ending.pop(where, None)
+        self._begin_to_look()
+        ctx.note("recovering", groups=len(ctx.recovering), why=why, what_to_do=self._what_to_do)
+        names: dict[str, bytes | None] = {_name(where): why.encode() for where in marked}
+        ctx.ask(STORE, Remember(names), 0, _kept)
+
+    def accept_loss(self, keyspace_id: int | None = None) -> int:
+        """Let groups answer with what they hold (None: of all keyspaces); return how many."""
+        wanted = [w for w in self._ctx.recovering if keyspace_id in (None, w[0])]
+        for where in wanted:
+            self._end(where)
+        if wanted:
+            self._ctx.note("loss_accepted", groups=len(wanted))
+        return len(wanted)
+
+    def accept_damage(self, keyspace_id: int | None = None) -> int:
+        """Let damaged rows be healed from whoever is up (None: of all keyspaces); how many."""
+        up = frozenset(peer for peer in self._ctx.peers if self._ctx.members.up(peer))
+        rows = self._ctx.damaged_rows.release(keyspace_id, up)
+        if rows:
+            self._ctx.note("loss_accepted", rows=rows)
+        return rows
+
+    def _begin_to_look(self) -> None:
+        if not self._looking:
+            self._looking = True
+            self._ctx.at(max(self._from_ms, self._ctx.now.mono_ms), self._look)
+
+    def _look(self) -> None:
+        ctx = self._ctx
+        if not ctx.recovering:
+            self._looking = False
+            return
+        ctx.at(ctx.now.mono_ms + ctx.config.recover_pause_ms, self._look)
+        room = limits.RECOVERING_AT_ONCE - len(self._busy)
+        for where in list(ctx.recovering):
+            if room <= 0:
+                return
+            if where not in self._busy and where not in self._ending and self._begin(where):
+                room -= 1
+
+    def _begin(self, where: _Where) -> bool:
+        """Merge the next replica of a group; False where none can be asked now."""
+        ctx = self._ctx
+        keyspace, group = where
+        placement = ctx.by_id.get(keyspace)
+        if placement is None or not placement.holds(group):
+            self._end(where)
+            return False
+        merged = ctx.recovering[where]
+        if not ctx.trees.known(keyspace, group):
+            return False
+        if _enough(merged, placement, group):  # the group has fewer replicas now
+            self._end(where)
+            return False
+        for peer in sorted(placement.replicas[group], key=partial(placement.comes, group)):
+            if peer != ctx.node_id and peer not in merged and ctx.members.up(peer):
+                self._busy[where] = None
+                then = partial(self._synced, where, merged, peer)
+                self._anti_entropy.sync(keyspace, group, peer, then)
+                return True
+        return False
+
+    def _synced(
+        self, where: _Where, merged: dict[NodeId, None], peer: NodeId, synced: Synced
+    ) -> None:
+        ctx = self._ctx
+        del self._busy[where]
+        placement = ctx.by_id.get(where[0])
+        marked_anew = ctx.recovering.get(where) is not merged
+        if marked_anew or placement is None or where in self._ending:
+            return
+        if synced.ending is not Ending.DONE:
+            # Behind the others, so that one that cannot be merged does not hold them up.
+            ctx.recovering[where] = ctx.recovering.pop(where)
+            return
+        merged[peer] = None
+        if _enough(merged, placement, where[1]):
+            self._end(where)
+
+    def _end(self, where: _Where) -> None:
+        """Make durable that the group answers again; only then does it."""
+        ctx = self._ctx
+        self._ending[where] = None
+
+        def durable(_: object) -> None:
+            if where in self._ending:  # else it was marked again meanwhile
+                del self._ending[where]
+                del ctx.recovering[where]
+                if not ctx.recovering:
+                    ctx.note("recovered")
+
+        ctx.ask(STORE, Remember({_name(where): None}), 0, durable)
+
+
+def _enough(merged: Container[NodeId], placement: Placement, group: int) -> bool:
+    """Say whether those of the group's replicas that were merged hold all that counts."""
+    present = sum(peer in merged for peer in placement.replicas[group])
+    return present >= placement.quorums_of(group).covering
+
+
+def _name(where: _Where) -> str:
+    return metadata.group_name(metadata.RECOVERING, *where)
+
+
+def _kept(_: object) -> None:
+    """Nobody waits for the mark: it holds in memory from the moment it was asked for."""
+
+
+class RecoveryTask:
+    """The task of one node: begun with the first group that recovers, ended after the last."""
+
+    def __init__(self, ctx: Context) -> None:
+        """Begin to look."""
+        self._ctx = ctx
+        self._task: Task | None = None
+        self._left: dict[tuple[int, int], None] = {}
+        ctx.at(ctx.now.mono_ms, self._look)
+
+    def _look(self) -> None:
+        ctx = self._ctx
+        now_ms = ctx.now.mono_ms
+        ctx.at(now_ms + ctx.config.look_ms, self._look)
+        left = dict.fromkeys(ctx.recovering)
+        if left and self._task is None:
+            self._task = ctx.tasks.begin(Kind.RECOVERY, "groups it forgot", 0, now_ms)
+        task = self._task
+        if task is None:
+            return
+        task.done += sum(where not in left for where in self._left)
+        task.total = task.done + len(left)
+        self._left = left
+        if not left:
+            ctx.tasks.end(task, now_ms)
+            self._task = None

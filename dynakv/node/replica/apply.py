@@ -1,0 +1,221 @@
+"""What replies are made of: bounds, and results put back to their places.
+
+What a replica's disk makes of records, and what follows it: cache, hash tree, known damage.
+
+To replace a row its value is read, because only that proves its checksum. So a transaction ends
+where it has read enough, other writes have their turn, and the rest is asked for anew: a few bytes
+delete a thousand large values.
+"""
+
+from collections.abc import Callable, Iterable
+from itertools import accumulate
+from typing import Final, cast
+
+from msgspec.structs import replace
+
+from dynakv import limits
+from dynakv.core.gc_watermark import holds
+from dynakv.core.record import Record, digest_of
+from dynakv.core.store.operations import DAMAGED, Damaged, Merged, MergeRecords, Row, outlines
+from dynakv.node.messages import Failed, Listed, Loaded, Outcome, Saved
+from dynakv.node.state.context import Context
+
+
+def whole(answer: Merged) -> bool:
+    """Say whether every row of the answer is whole and there now."""
+    before, after = list(map(type, answer.before)), list(map(type, answer.after))
+    return after.count(Record) == len(after) and not before.count(Damaged)
+
+
+def fitting(sizes: Iterable[int]) -> int:
+    """Return how many of the first values, of these bytes, one message may carry; at least one."""
+    return max(1, sum(size <= limits.LOAD_BYTES_MAX for size in accumulate(sizes)))
+
+
+def page_of(records: list[Record], limit: int, end: bytes | None) -> Listed:
+    """Return the first records as a page: at most `limit`, and no more than one message may carry.
+
+    `end` is where the next page begins if these are all shown.
+    """
+    count = min(limit, fitting(len(record.value or b"") for record in records))
+    if count < len(records):
+        end = records[count - 1].key
+    return Listed([0], records[:count], end)
+
+
+def bounded(loaded: Loaded, whole_max: int = limits.LOAD_BYTES_MAX) -> Loaded:
+    """Return the reply cut to LOAD_BYTES_MAX bytes of values, the first in any case.
+
+    Below that, `whole_max` says of how large values there are only digests.
+    """
+    sizes = _sizes(loaded)
+    if sum(sizes) <= whole_max:
+        return loaded
+    if whole_max < limits.LOAD_BYTES_MAX and max(sizes) > whole_max:
+        loaded = _with_digests(loaded, sizes, whole_max)
+        sizes = _sizes(loaded)
+    if sum(sizes) <= limits.LOAD_BYTES_MAX:
+        return loaded
+    records = loaded.records
+    outcomes = list(loaded.outcomes or [Outcome.OK] * len(records))
+    room = limits.LOAD_BYTES_MAX - sizes[0]
+    for i in range(1, len(records)):
+        room -= sizes[i]
+        if room < 0 and outcomes[i] is Outcome.OK:
+            outcomes[i] = Outcome.LATER
+    kept = [r if o is not Outcome.LATER else None for r, o in zip(records, outcomes, strict=True)]
+    return Loaded(outcomes, kept, loaded.floors)
+
+
+def without(places: list[int], loaded: Loaded) -> Loaded:
+    """Return the reply with some places left for another ask."""
+    if not places:
+        return loaded
+    outcomes = list(loaded.outcomes or [Outcome.OK] * len(loaded.records))
+    for place in places:
+        outcomes[place] = Outcome.LATER
+    return Loaded(outcomes, loaded.records, loaded.floors)
+
+
+def _with_digests(loaded: Loaded, sizes: list[int], whole_max: int) -> Loaded:
+    outcomes = list(loaded.outcomes or [Outcome.OK] * len(sizes))
+    records = list(loaded.records)
+    for i, size in enumerate(sizes):
+        record = records[i]
+        if size > whole_max and record is not None:
+            records[i], outcomes[i] = digest_of(record), Outcome.DIGEST
+    return Loaded(outcomes, records, loaded.floors)
+
+
+def _sizes(loaded: Loaded) -> list[int]:
+    return [0 if r is None or r.value is None else len(r.value) for r in loaded.records]
+
+
+def cut(message: MergeRecords, count: int) -> tuple[MergeRecords, MergeRecords | None]:
+    """Return the message for its first records, and that for the others, if there are any."""
+    if count == len(message.records):
+        return message, None
+
+    def part(of: slice) -> MergeRecords:
+        fences = None if message.fences is None else message.fences[of]
+        groups, records = message.groups[of], message.records[of]
+        return replace(message, groups=groups, records=records, fences=fences)
+
+    return part(slice(count)), part(slice(count, None))
+
+
+def joined(parts: list[tuple[int, Saved]]) -> Saved:
+    """Return the replies about parts of a Save, each with how many records it had, as one."""
+    (_, first), *others = parts
+    if not others:
+        return first
+    outcomes = [o for count, part in parts for o in part.outcomes or [Outcome.OK] * count]
+    before = None if first.before is None else [r for _, part in parts for r in part.before or ()]
+    return Saved(None if outcomes.count(Outcome.OK) == len(outcomes) else outcomes, before)
+
+
+def scattered(outcomes: list[Outcome], saved: Saved) -> Saved:
+    """Put the results of the records that reached the disk, those that are OK, to their places."""
+    taken = [i for i, outcome in enumerate(outcomes) if outcome is Outcome.OK]
+    everything = list(outcomes)
+    for i, outcome in zip(taken, saved.outcomes or (), strict=False):
+        everything[i] = outcome
+    if saved.before is None:
+        return Saved(everything, None)
+    before: list[Record | None] = [None] * len(outcomes)
+    for i, record in zip(taken, saved.before, strict=True):
+        before[i] = record
+    return Saved(everything, before)
+
+
+_SAVED: Final = Saved(None, None)  # all of it, with nothing wanted in return
+
+
+def merge(
+    ctx: Context,
+    message: MergeRecords,
+    then: Callable[[Saved | Failed], None],
+    deadline_ms: int,
+    *,
+    previous: bool,
+) -> None:
+    """Have records merged, and say what became of each; Failed: it was not begun by the deadline.
+
+    With `previous`, also what was there before, values left out: it has to fit one message.
+    """
+    parts: list[tuple[int, Saved]] = []
+    asked: MergeRecords | None = message
+
+    def merged(answer: object) -> MergeRecords | None:
+        nonlocal asked
+        if not isinstance(answer, Merged):
+            then(cast("Failed", answer))
+            return None
+        assert asked is not None
+        count = len(answer.after)
+        done, asked = cut(asked, count)
+        parts.append((count, _follow(ctx, done, answer, previous=previous)))
+        if asked is None:
+            then(joined(parts))
+        return asked
+
+    ctx.writes.ask(message, merged, deadline_ms)
+
+
+def saw(ctx: Context, keyspace: int, group: int, key: bytes, row: Row) -> None:
+    """Take note of damage, and of its end: healed, or misread once.
+
+    A tree is without the rows that are known to be damaged, so it is made anew only then.
+    """
+    damaged = row is DAMAGED
+    if damaged:
+        ctx.cache.forget(keyspace, key)  # also where the cache was not asked
+    if damaged != ctx.damaged_rows.known(keyspace, key):
+        ctx.trees.forget(keyspace, group)
+        if damaged:
+            ctx.damaged_rows.seen(keyspace, key, ctx.now.mono_ms)
+        else:
+            ctx.damaged_rows.healed(keyspace, key)
+
+
+def _follow(ctx: Context, message: MergeRecords, answer: Merged, *, previous: bool) -> Saved:
+    """Bring cache and trees up to the disk, and say what became of each record."""
+    plain = message.fences is None and not previous
+    if plain and not len(ctx.damaged_rows) and whole(answer):
+        after = cast("list[Record]", answer.after)
+        ctx.cache.stored_all(message.keyspace, after)
+        before = cast("list[Record | None]", answer.before)
+        ctx.trees.update_all(message.keyspace, message.groups, before, after)
+        return _SAVED
+    return _follow_one_by_one(ctx, message, answer, previous=previous)
+
+
+def _follow_one_by_one(
+    ctx: Context, message: MergeRecords, answer: Merged, *, previous: bool
+) -> Saved:
+    """Do the same where something is damaged, fenced, or wanted in return."""
+    keyspace, fences = message.keyspace, message.fences
+    outcomes = [Outcome.OK] * len(answer.after)
+    for i, (group, record, old, new) in enumerate(
+        zip(message.groups, message.records, answer.before, answer.after, strict=True)
+    ):
+        if new is DAMAGED:
+            outcomes[i] = Outcome.DAMAGED
+        elif old is DAMAGED:
+            # A healed row may be older than what was cached before the damage.
+            ctx.cache.forget(keyspace, record.key)
+        saw(ctx, keyspace, group, record.key, new)
+        ctx.cache.stored(keyspace, record.key, new)
+        if new is not old:
+            ctx.trees.update(keyspace, group, record.key, old, new)
+        if fences is not None and fences[i] and new is not DAMAGED:
+            floor = ctx.cuts.floor(keyspace, group)
+            if not holds(cast("Record | None", new), floor, record):
+                outcomes[i] = Outcome.FENCED
+    ctx.counters.fenced_records += outcomes.count(Outcome.FENCED)
+    ctx.counters.damaged_rows += outcomes.count(Outcome.DAMAGED)
+    all_done = outcomes.count(Outcome.OK) == len(outcomes)
+    before = None
+    if previous:
+        before = [None if isinstance(row, Damaged) else row for row in outlines(answer.before)]
+    return Saved(None if all_done else outcomes, before)

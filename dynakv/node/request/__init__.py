@@ -1,0 +1,1 @@
+"""What both replication modes do with a client request: validate, timestamp, answer."""

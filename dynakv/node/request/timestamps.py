@@ -1,0 +1,142 @@
+"""Hands out stamps, and keeps the clock's durable ceiling ahead of them.
+
+A reading is issued only below a ceiling that STORE has confirmed (`core/hlc.py`). A busy node
+raises it in passing, in transactions that happen anyway; the first write after a pause waits.
+"""
+
+from collections.abc import Callable
+from functools import partial
+from typing import Final
+
+from dynakv import limits
+from dynakv.core.hlc import wall_ms_of
+from dynakv.core.store.operations import CeilingRaised, RaiseCeiling
+from dynakv.errors import Failure, Kind
+from dynakv.node.messages import STORE
+from dynakv.node.state.context import Context
+
+# When it was asked for (believed wall clock), how many readings, and who gets them or a refusal.
+_Waiting = tuple[int, int, Callable[[int], None], Callable[[Kind, str], None]]
+
+_NAMED_MAX: Final = 5  # of the peers that did not answer
+
+
+def doubt(ctx: Context) -> str:
+    """Return why a node whose clock is not trusted takes no requests.
+
+    Right after its start that is mostly no fault of its clock: the others are not there yet.
+    """
+    majority = (len(ctx.peers) + 1) // 2 + 1
+    silent = [peer for peer in ctx.peers if peer not in ctx.beaten]
+    missing = majority - (len(ctx.peers) + 1 - len(silent))
+    if ctx.guard.proven or missing <= 0:
+        return (
+            f"node {ctx.node_id} does not trust its clock: no majority of the"
+            f" {len(ctx.peers) + 1} members has agreed with it within"
+            f" {ctx.config.clock_bound_ms} ms since its start or its last leap"
+        )
+    for peer in silent:
+        if peer in ctx.foreign:
+            why = ctx.foreign[peer]
+            return f"node {ctx.node_id} takes no requests: it cannot work with {peer}, as {why}"
+    names = ", ".join(silent[:_NAMED_MAX])
+    if len(silent) > _NAMED_MAX:
+        names += f" and {len(silent) - _NAMED_MAX} more"
+    return (
+        f"node {ctx.node_id} takes no requests yet: {names} did not answer since it started, and it"
+        f" needs {missing} of them to check its clock; start them"
+    )
+
+
+class Stamper:
+    """Issues runs of consecutive readings; the writer is the node's incarnation."""
+
+    def __init__(self, ctx: Context) -> None:
+        """Stamp for the node of this context."""
+        self._ctx = ctx
+        self._raising = False
+        self._waiting: dict[int, _Waiting] = {}  # in the order they came
+        self._last = 0
+
+    def refusal(self) -> Failure | None:
+        """Say why this node may not coordinate now, or None."""
+        ctx = self._ctx
+        if not ctx.guard.trusted:
+            ctx.counters.clock_refusals += 1
+            return Failure(Kind.UNAVAILABLE, doubt(ctx))
+        if not ctx.clock.within_bound(ctx.believed_ms()):
+            ctx.counters.clock_refusals += 1
+            behind_ms = wall_ms_of(ctx.clock.last) - ctx.believed_ms()
+            return Failure(
+                Kind.UNAVAILABLE,
+                f"node {ctx.node_id} waits for its wall clock, which stands {behind_ms:,} ms behind"
+                f" stamps issued before: at most {ctx.config.clock_bound_ms} ms are allowed. Where"
+                " that takes too long see 'Clocks' in docs/guarantees.md",
+            )
+        return None
+
+    def take(
+        self,
+        count: int,
+        deadline_ms: int,
+        then: Callable[[int], None],
+        refused: Callable[[Kind, str], None],
+    ) -> None:
+        """Call `then` with the first of `count` readings, now or when the ceiling is raised.
+
+        If the disk does not confirm it before the deadline (monotonic), `refused` is called.
+        """
+        clock = self._ctx.clock
+        wall_ms = self._ctx.believed_ms()
+        first = clock.issue(wall_ms, count)
+        if first is None:
+            self._last += 1
+            self._waiting[self._last] = (wall_ms, count, then, refused)
+            self._ctx.at(deadline_ms, partial(self._expire, self._last))
+        if first is None or clock.ceiling_ms - wall_ms < limits.HLC_AHEAD_MS // 2:
+            self._raise(wall_ms)
+        if first is not None:
+            then(first)
+
+    def keep_alive(self) -> None:
+        """Let the ceiling say that this node lives, where no write has raised it lately."""
+        wall_ms = self._ctx.believed_ms()
+        if self._ctx.guard.trusted and self._ctx.clock.ceiling_ms < wall_ms:
+            self._raise(wall_ms)
+
+    def _expire(self, number: int) -> None:
+        waiting = self._waiting.pop(number, None)
+        if waiting is not None:
+            _, _, _, refused = waiting
+            reason = f"nothing was written: the disk of node {self._ctx.node_id} did not answer"
+            refused(Kind.UNAVAILABLE, reason)
+
+    def _raise(self, wall_ms: int) -> None:
+        if self._raising:
+            return
+        self._raising = True
+        message = RaiseCeiling(self._ctx.clock.wanted_ceiling_ms(wall_ms))
+        self._ctx.ask(STORE, message, 0, self._raised)
+
+    def _raised(self, reply: object) -> None:
+        assert isinstance(reply, CeilingRaised)
+        clock = self._ctx.clock
+        clock.raise_ceiling(reply.ceiling_ms)
+        self._raising = False
+        waiting, self._waiting = self._waiting, {}
+        refusal = self.refusal()  # the clock may have leapt while they waited
+        for number, (arrival_ms, count, then, refused) in waiting.items():
+            if refusal is not None:
+                refused(refusal.kind, refusal.reason)
+                continue
+            # Where the disk took longer than the ceiling runs ahead, a stamp lags behind the wall
+            # clock rather than wait for ever, but never behind the moment it was asked for: who
+            # came too late for this ceiling waits for the next, which is above all so far.
+            first = None
+            if arrival_ms < clock.ceiling_ms:
+                first = clock.issue(min(self._ctx.believed_ms(), clock.ceiling_ms - 1), count)
+            if first is None:
+                self._waiting[number] = (arrival_ms, count, then, refused)
+                self._raise(self._ctx.believed_ms())
+            else:
+                then(first)

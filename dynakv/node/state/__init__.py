@@ -1,0 +1,1 @@
+"""State shared by the subsystems: context, configuration, metrics, tasks, placement."""

@@ -1,0 +1,310 @@
+"""What the sub-machines of one node share: knobs, clocks, asks in flight, timers, effects."""
+
+from collections.abc import Callable
+from heapq import heappop, heappush
+from random import Random
+
+from msgspec import Struct
+from xxhash import xxh3_64_intdigest
+
+from dynakv import limits
+from dynakv.core.clock_monitor import ClockGuard
+from dynakv.core.gossip.reachability import Members, MemberView
+from dynakv.core.gossip.suspicion import State
+from dynakv.core.hlc import HybridClock
+from dynakv.core.record import Record
+from dynakv.core.store import metadata
+from dynakv.core.store.cache import RecordCache
+from dynakv.core.store.disk_space import Fullness
+from dynakv.core.store.merkle import HashTrees
+from dynakv.core.store.operations import Remembered
+from dynakv.core.topology.layout import Keyspace, Layout, NodeId, decode
+from dynakv.node.messages import STORE, TELLING, Ask, Effect, Failed, Note, Now, Outcome, Reason
+from dynakv.node.state.config import Config
+from dynakv.node.state.corrupt_rows import DamagedRows
+from dynakv.node.state.gc_watermarks import Cuts
+from dynakv.node.state.metrics import Counters
+from dynakv.node.state.peer_latency import Pace
+from dynakv.node.state.pending_writes import RowWrites
+from dynakv.node.state.placement import LeftGroups, Placement
+from dynakv.node.state.tasks import RepairWanted, Tasks
+from dynakv.node.state.throttle import Courtesy, Turns
+
+Then = Callable[[object], None]  # gets the reply to an ask
+
+
+# Gets a keyspace, a replica, records of it that some other replica took and this one perhaps not,
+# and what the replica said to them (None: nothing).
+Missed = Callable[[Placement, NodeId, list[Record], Outcome | None], None]
+
+
+class Differing(Struct, frozen=True):
+    """Outlines by key that one replica of a group has and the other one lacks: a session's page."""
+
+    placement: Placement
+    group: int
+    peer: NodeId
+    here: dict[bytes, Record]
+    there: dict[bytes, Record]
+
+
+class Context:
+    """The state shared by a node's sub-machines; only the node's own turn touches it."""
+
+    by_name: dict[str, Placement]
+    restored: (
+        bool  # a former layout may have had keyspaces that this one lacks (`node/topology/sync.py`)
+    )
+
+    def __init__(self, remembered: Remembered, config: Config, random: Random, now: Now) -> None:
+        """Begin a life of the node at the moment `now`, with the layout it remembers."""
+        layout = decode(remembered.layout)
+        self.config = config
+        self.node_id = config.node_id
+        self.random = random
+        self.now = now
+        self.remembered = remembered
+        self.writer = remembered.incarnation
+        self.clock = HybridClock(remembered.ceiling_ms, config.clock_bound_ms)
+        self.guard = ClockGuard(
+            now.wall_ms, now.mono_ms, len(layout.members), config.clock_bound_ms
+        )
+        self.cache = RecordCache(config.cache_bytes_max)
+        self.trees = HashTrees(empty=remembered.empty)
+        self.cuts = Cuts(remembered.facts)
+        self.counting = Turns()  # of counts on disk
+        # Groups that forgot what they held answer nothing. With each the replicas merged since.
+        self.recovering: dict[tuple[int, int], dict[NodeId, None]] = {
+            (keyspace, group): {}
+            for keyspace, group, _ in metadata.about_groups(remembered.facts, metadata.RECOVERING)
+        }
+        self.left = LeftGroups(self.recovering)
+        self.damaged_rows = DamagedRows(config.heal_after_ms)
+        self.repair_wanted = RepairWanted()
+        self.missed: Missed = _nobody_keeps  # what a replica did not take of a write
+        self.differing: Callable[[Differing], None] = _nobody_looks  # what sessions find
+        self.on_layout: list[Callable[[], None]] = []  # called after each that came in force
+        self.writes = RowWrites(self._ask_store)
+        self.tasks = Tasks()
+        self.repair_paused = not config.repair  # operators may pause and resume it
+        self.counters = Counters()
+        self.effects: list[Effect] = []
+        self.layout = layout
+        self.layout_digest = layout.digest()
+        self.newest_epoch = layout.epoch  # of any layout of this cluster that was heard of
+        # Keyspace id -> the oldest epoch served by the layout that is being made durable.
+        self.accepts_next: dict[int, int] = {}
+        self.peers = [m.node_id for m in layout.members if m.node_id != config.node_id]
+        self.disk_behind = False  # too much waits for it: nothing more is saved here for now
+        self.fullness = Fullness.ROOMY  # of this node's disk
+        self.full_peers: dict[str, Fullness] = {}  # of the others' disks, where not ROOMY
+        self.client_addresses: dict[str, str] = {}  # of the peers heard from
+        self.foreign: dict[str, str] = {}  # peers that cannot be worked with, and why
+        self.beliefs: Callable[[], dict[str, State]] = dict  # what gossip says of the peers
+        self.pace = Pace([self.node_id, *self.peers], config.hedge_ms)
+        self.courtesy = Courtesy(config.repair_share_percent)
+        self.members = Members(self.peers, now.mono_ms, config.suspect_ms)
+        self.peer_epochs: dict[str, tuple[int, int]] = {}  # incarnation, epoch of its layout
+        self.beaten: dict[str, None] = {}  # peers that answered a heartbeat of this life
+        self.unsure: dict[str, None] = {}  # peers that may have forgotten what they held
+        self.by_id: dict[int, Placement] = {}
+        self._place()
+        self.life = _life(remembered, now)
+        self._calls = self.life % (1 << 24) << 40  # so a reply to a former life matches nothing
+        self._asks: dict[int, tuple[Then, str]] = {}
+        # What waits for each moment, and these moments as a heap.
+        self._timers: dict[int, list[Callable[[], None]]] = {}
+        self._due: list[int] = []
+
+    def adopt(self, layout: Layout) -> None:
+        """Put a durable layout in force.
+
+        What is under way goes on with the placement it began with. What memory holds of dropped
+        keyspaces is let go of. O(entries of the cache) where there are any.
+        """
+        assert layout.epoch > self.layout.epoch
+        before = self.by_id
+        self.layout = layout
+        self.layout_digest = layout.digest()
+        self.newest_epoch = max(self.newest_epoch, layout.epoch)
+        self._place()
+        self._follow_members()
+        for keyspace, placement in self.by_id.items():
+            if keyspace not in before:
+                self.trees.created(keyspace)
+            elif placement is not before[keyspace]:
+                self._find_trees(placement, before[keyspace])
+        for keyspace in before:
+            if keyspace not in self.by_id:
+                for memory in (self.cache, self.trees, self.damaged_rows, self.writes, self.tasks):
+                    memory.drop(keyspace)
+        for hear in self.on_layout:
+            hear()
+
+    def _follow_members(self) -> None:
+        peers = [m.node_id for m in self.layout.members if m.node_id != self.node_id]
+        if peers != self.peers:
+            self.peers = peers
+            self.members.follow(peers, self.now.mono_ms)
+            self.pace.follow([self.node_id, *peers])
+            self.guard.follow(peers)
+
+    def _find_trees(self, placement: Placement, before: Placement) -> None:
+        """Have the trees made of groups that came to this node and are not known to be empty."""
+        for group, held in enumerate(placement.held):
+            came = held and not before.held[group]
+            if came and not self.trees.known(placement.keyspace_id, group):
+                self.trees.forget(placement.keyspace_id, group)
+
+    def _place(self) -> None:
+        placements = [self._placement_of(keyspace) for keyspace in self.layout.all_placed]
+        self.by_id = {placement.keyspace_id: placement for placement in placements}
+        seen = placements[: len(self.layout.keyspaces)]  # by clients, who know no meta group
+        self.by_name = {placement.name: placement for placement in seen}
+
+    def _placement_of(self, keyspace: Keyspace) -> Placement:
+        known = self.by_id.get(int(keyspace.keyspace_id))
+        same = known is not None and known.keyspace == keyspace
+        return known if known is not None and same else Placement(keyspace, self.config.node_id)
+
+    def held_groups(self) -> list[tuple[int, int]]:
+        """Return the groups (keyspace id, group) of which this node is a replica. O(groups)."""
+        return [
+            (keyspace, group)
+            for keyspace, placement in self.by_id.items()
+            for group, held in enumerate(placement.held)
+            if held
+        ]
+
+    def believed_ms(self) -> int:
+        """Return the wall clock to judge by now."""
+        return self.guard.believed_ms(self.now.mono_ms)
+
+    def epoch_of(self, peer: str) -> int | None:
+        """Return the epoch of the layout that a peer was heard to have in force."""
+        known = self.peer_epochs.get(peer)
+        return None if known is None else known[1]
+
+    def full_for(self, keyspace_id: int) -> bool:
+        """Say whether the disk has no room for more of a keyspace.
+
+        There always is some for the meta group: what it decides may make room again.
+        """
+        return bool(self.fullness) and not self.is_meta(keyspace_id)
+
+    def is_meta(self, keyspace_id: int) -> bool:
+        """Say whether a keyspace is that of the group that decides the layouts."""
+        meta = self.layout.meta
+        return meta is not None and keyspace_id == int(meta.keyspace_id)
+
+    def member_views(self) -> dict[str, MemberView]:
+        """Return what this node believes of each member."""
+        beliefs = self.beliefs()
+        views = {str(self.node_id): MemberView(True, self.config.client_address, 0, State.ALIVE)}
+        for peer in self.peers:
+            address = self.client_addresses.get(peer, "")
+            offset_ms = self.guard.offset_ms(peer)
+            views[peer] = MemberView(
+                self.members.up(peer), address, offset_ms, beliefs.get(peer, State.ALIVE)
+            )
+        return views
+
+    def ask(
+        self, to: str, message: object, deadline_ms: int, then: Then, *, paced: bool = True
+    ) -> int:
+        """Hand a message to a peer or STORE; `then` gets the one reply. Return the call id.
+
+        `paced`: how long the reply takes says how fast the peer is.
+        """
+        self._calls = call = self._calls + 1
+        self._asks[call] = (then, to)
+        if paced:
+            self.pace.asked(to, call, self.now.mono_ms)
+        self.effects.append(Ask(call, to, message, deadline_ms))
+        return call
+
+    def _ask_store(self, message: object, then: Then, deadline_ms: int) -> None:
+        self.ask(STORE, message, deadline_ms, then)
+
+    def forget(self, call: int) -> None:
+        """Ignore the reply to this call, if it still comes."""
+        waiting = self._asks.pop(call, None)
+        if waiting is not None:
+            self.pace.ended(waiting[1], call)
+
+    def answered(self, call: int, reply: object) -> None:
+        """Give a reply to whoever waits for it; one that nobody waits for is dropped."""
+        waiting = self._asks.pop(call, None)
+        if waiting is None:
+            return
+        then, to = waiting
+        self.pace.ended(to, call)
+        if self.unsure and to in self.unsure and isinstance(reply, TELLING):
+            reply = Failed(Reason.RECOVERING)
+        failed = isinstance(reply, Failed)
+        if failed and reply.reason is Reason.UNREACHABLE and self.members.broken(to):  # type: ignore[attr-defined]
+            self.note("peer_down", peer=to, why="unreachable")
+        then(reply)
+        if not failed and to != STORE and not self.members.up(to):
+            self.peer_answered(to)
+
+    def peer_answered(self, peer: str) -> None:
+        """Take note that a peer can be reached: it gave a good reply, to whatever it was asked."""
+        if peer not in self.foreign and self.members.answered(peer, self.now.mono_ms):
+            self.note("peer_up", peer=peer)
+
+    def at(self, mono_ms: int, wake: Callable[[], None]) -> None:
+        """Call `wake` in the first tick at or after this monotonic moment, in coarse buckets."""
+        bucket = _rounded_up(mono_ms, limits.TIMER_BUCKET_MS)
+        waiting = self._timers.get(bucket)
+        if waiting is None:
+            self._timers[bucket] = [wake]
+            heappush(self._due, bucket)
+        else:
+            waiting.append(wake)
+
+    def cancel(self, mono_ms: int, wake: Callable[[], None]) -> None:
+        """Let go of what was given to `at`, unless its tick has begun. O(timers of its bucket)."""
+        waiting = self._timers.get(_rounded_up(mono_ms, limits.TIMER_BUCKET_MS), [])
+        if wake in waiting:
+            waiting.remove(wake)
+
+    def run_timers(self) -> None:
+        """Call what is due."""
+        due = self._due
+        while due and due[0] <= self.now.mono_ms:
+            for wake in self._timers.pop(heappop(due)):
+                wake()
+
+    def wake_at(self) -> int | None:
+        """Return the next monotonic moment at which `run_timers` has work."""
+        return self._due[0] if self._due else None
+
+    def deadline(self, timeout_ms: int) -> int:
+        """Return the end of an attempt that begins now, rounded up to its bucket."""
+        end_ms = self.now.mono_ms + (timeout_ms or self.config.attempt_ms)
+        return _rounded_up(end_ms, limits.DEADLINE_BUCKET_MS)
+
+    def note(self, event: str, **fields: str | int) -> None:
+        """Report a rare change of state."""
+        self.effects.append(Note(event, fields))
+
+
+def _life(remembered: Remembered, now: Now) -> int:
+    """Return a name for a life: another one each time, also on an old copy of the directory."""
+    began = (remembered.incarnation, remembered.starts, now.wall_ms, now.mono_ms)
+    return xxh3_64_intdigest(b"life\0%016x\0%d\0%d\0%d" % began) or 1
+
+
+def _nobody_keeps(
+    placement: Placement, peer: NodeId, records: list[Record], outcome: Outcome | None
+) -> None:
+    """Keep no hints, as long as nobody offers to (`node/hints/service.py`)."""
+
+
+def _nobody_looks(found: Differing) -> None:
+    """Raise no alarm, as long as nobody offers to (`node/repair/under_replication.py`)."""
+
+
+def _rounded_up(mono_ms: int, bucket_ms: int) -> int:
+    return -(-mono_ms // bucket_ms) * bucket_ms

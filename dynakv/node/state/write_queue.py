@@ -1,0 +1,88 @@
+"""What waits to be written, and which of it forms the next transaction; the same in every shell.
+
+One transaction is under way; what comes meanwhile is the next one, up to its bounds. Writes keep
+their order, on which `node/state/pending_writes.py` counts, and so do the replies, with two exceptions:
+
+* The ceiling of the node's clock goes first. It depends on no row, and all stamps wait for it: on a
+  slow disk not behind what peers have sent, which others may acknowledge meanwhile.
+* What would end past its deadline is left out: else what nobody waits for any more would delay all
+  behind it until that is late as well. To who sent it this is as if it had been lost on its way.
+"""
+
+from collections import deque
+from collections.abc import Iterable
+from typing import Final
+
+from dynakv import limits
+from dynakv.core.store.operations import Operation, RaiseCeiling, Reply, bytes_in, rows_in
+from dynakv.node.messages import Failed, Reason
+
+_ROW_BYTES: Final = 500  # of a record in memory, beside its key and value
+LATE: Final = Failed(Reason.OVERLOADED)  # of what was not begun in time: nothing was done
+
+
+class WriteQueue:
+    """The writes of one node; `bytes` is what they take in memory until they are answered."""
+
+    __slots__ = ("_taken", "_took_ms", "_waiting", "bytes", "taken_bytes")
+
+    def __init__(self) -> None:
+        """Begin without any."""
+        self.bytes = 0
+        self.taken_bytes = 0  # of the transaction under way
+        self._took_ms = 0  # the last transaction; 0 after an empty one, else nothing might leave
+        # Call, operation, its bytes, and its deadline, 0: none.
+        self._waiting: deque[tuple[int, Operation, int, int]] = deque()
+        self._taken: list[tuple[int, bool]] = []  # calls, with whether it was too late for them
+
+    def __len__(self) -> int:
+        """Return how many wait."""
+        return len(self._waiting)
+
+    def append(self, call: int, operation: Operation, deadline_ms: int) -> None:
+        """Let an operation wait."""
+        size = bytes_in(operation)
+        self.bytes += size + _ROW_BYTES * rows_in(operation)
+        first = isinstance(operation, RaiseCeiling)
+        append = self._waiting.appendleft if first else self._waiting.append
+        append((call, operation, size, deadline_ms))
+
+    def take(self, now_ms: int) -> list[Operation]:
+        """Return the next transaction, which is empty where all that waited is too late.
+
+        `answers` must follow before the next one is taken.
+        """
+        waiting, taken = self._waiting, self._taken
+        operations: list[Operation] = []
+        rows = size = 0
+        while waiting:
+            call, operation, more, deadline_ms = waiting[0]
+            more_rows = rows_in(operation)
+            late = 0 < deadline_ms < now_ms + self._took_ms
+            if late:
+                self.bytes -= more + _ROW_BYTES * more_rows
+            else:
+                full = (
+                    rows + more_rows > limits.TRANSACTION_ROWS_MAX
+                    or size + more > limits.TRANSACTION_BYTES_MAX
+                )
+                if full and operations:
+                    break
+                rows += more_rows
+                size += more
+                operations.append(operation)
+            waiting.popleft()
+            taken.append((call, late))
+        self.taken_bytes = size + _ROW_BYTES * rows
+        return operations
+
+    def answers(self, replies: Iterable[Reply], took_ms: int) -> list[tuple[int, Reply | Failed]]:
+        """Return every call that was taken with its reply; `replies` are those of the disk.
+
+        What has less time left than these took will be left out; after one hang not everything.
+        """
+        self._took_ms = min(took_ms, limits.ADMITTED_WAIT_MS)
+        self.bytes -= self.taken_bytes
+        taken, self._taken = self._taken, []
+        each = iter(replies)
+        return [(call, LATE if late else next(each)) for call, late in taken]

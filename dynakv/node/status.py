@@ -1,0 +1,247 @@
+"""What a node knows of itself: the figures that operators and their tools look at.
+
+Values and one function that reads them off the node's state; nothing here asks another node. The
+shell adds what only it knows: how long the process has been up, what waits in its queues, and what
+the disk says.
+
+What a node knows of its Raft groups: the figures of `raft status`.
+"""
+
+from collections.abc import Sequence
+from enum import IntEnum
+
+from msgspec import Struct
+
+from dynakv.node.hints.store import HintFigures
+from dynakv.node.multiraft.group import Group
+from dynakv.node.multiraft.host import Consensus
+from dynakv.node.repair.tombstone_gc import Collection
+from dynakv.node.state.context import Context
+from dynakv.node.state.metrics import Counters
+
+
+class PeerFigures(Struct, frozen=True):
+    """What the node believes of another one."""
+
+    node_id: str
+    up: bool
+    clock_offset_ms: int | None  # its clock minus ours; None before a sample
+    silent_ms: int = 0  # nothing was heard from it for so long; at most since this process began
+    epoch: int | None = None  # of the layout in force there; None: not heard from yet
+
+
+class RoundFigures(Struct, frozen=True):
+    """When all that a peer shares of a keyspace was last found or made equal, from here."""
+
+    keyspace: str
+    node_id: str
+    age_ms: int
+    took_ms: int
+
+
+class NodeFigures(Struct, frozen=True):
+    """What the node itself knows; counts are since the start of the process."""
+
+    starts: int  # of the data directory, this one included
+    commit_sequence: int
+    layout_digest: int
+    newest_epoch: int  # of any layout of this cluster that was heard of
+    clock_trusted: bool
+    clock_leaps: int
+    disk_full: bool  # below its reserve: only deletions are taken here, or nothing
+    peers: list[PeerFigures]  # sorted by node id
+    cache_bytes: int
+    cache_bytes_max: int
+    cache_entries: int
+    cache_hits: int
+    cache_misses: int
+    counters: dict[str, int]
+    hints: list[HintFigures] = []  # of peers for which there are any, sorted by node id
+    # Of shard groups whose collection this node drives (`node/repair/tombstone_gc.py`):
+    tombstones_waiting: dict[str, int] = {}  # keyspace -> records not yet dropped
+    collection_waits_for: dict[str, int] = {}  # node id -> groups that could not go on without it
+    recovering_groups: int = 0  # forgotten: they answer nothing until enough others are merged
+    damaged_rows: int = 0  # seen and not healed yet
+    rounds: list[RoundFigures] = []  # in this life of the node; by keyspace, then node id
+    tree_drifts: int = 0  # hash trees that did not stand for the rows, since the start
+    horizon_ms: int = 0  # a member that was away for longer rebuilds
+    alike: dict[str, int] = {}  # settings that have to be the same on all nodes
+
+
+class QueueFigures(Struct, frozen=True):
+    """What waits in the shell."""
+
+    client_keys: int  # keys of clients that are not answered yet
+    peer_keys: int
+    client_keys_max: int
+
+
+class StoreFigures(Struct, frozen=True):
+    """What lies on disk. Not how many rows: only reading the whole index would tell."""
+
+    rows_written: int  # since the data directory was made
+    database_bytes: int  # without the write-ahead log
+    wal_bytes: int
+    disk_free_share: float  # 0 to 1
+
+
+class SnapshotState(IntEnum):
+    """How a snapshot stands."""
+
+    RUNNING = 1
+    COMPLETE = 2
+    FAILED = 3
+
+
+class SnapshotFigures(Struct, frozen=True):
+    """A snapshot of this node's database."""
+
+    name: str
+    path: str  # on the node's machine
+    state: SnapshotState
+    bytes_done: int
+    bytes_estimated: int  # of the whole; a guess while it is being made
+    began_ms: int  # Unix time; of a complete one when it was finished
+    took_ms: int = 0  # so far; 0 where it is not known any more
+    commit_sequence: int = 0  # of the node when it was made; 0 where it is not complete
+    error: str = ""
+
+
+class Figures(Struct, frozen=True):
+    """All of it but what the disk says."""
+
+    node: NodeFigures
+    uptime_ms: int
+    queues: QueueFigures
+
+
+def node_figures(
+    ctx: Context,
+    commit_sequence: int,
+    hints: Sequence[HintFigures] = (),
+    collection: Collection | None = None,
+) -> NodeFigures:
+    """Return the figures of the node with this state. O(peers)."""
+    cache, guard = ctx.cache, ctx.guard
+    waiting = {} if collection is None else collection.waiting()
+    waits_for = {} if collection is None else collection.waits_for()
+    return NodeFigures(
+        starts=ctx.remembered.starts,
+        commit_sequence=commit_sequence,
+        layout_digest=ctx.layout_digest,
+        newest_epoch=ctx.newest_epoch,
+        clock_trusted=guard.trusted,
+        clock_leaps=guard.leaps,
+        disk_full=bool(ctx.fullness),
+        recovering_groups=len(ctx.recovering),
+        damaged_rows=len(ctx.damaged_rows),
+        peers=[
+            PeerFigures(
+                str(peer),
+                ctx.members.up(peer),
+                guard.offset_ms(peer),
+                ctx.members.silent_ms(peer, ctx.now.mono_ms),
+                ctx.epoch_of(peer),
+            )
+            for peer in sorted(ctx.peers)
+        ],
+        cache_bytes=cache.bytes_used,
+        cache_bytes_max=cache.bytes_max,
+        cache_entries=len(cache),
+        cache_hits=cache.hits,
+        cache_misses=cache.misses,
+        counters={name: getattr(ctx.counters, name) for name in sorted(Counters.__slots__)},
+        hints=list(hints),
+        tombstones_waiting={
+            ctx.by_id[keyspace].name: count
+            for keyspace, count in sorted(waiting.items())
+            if keyspace in ctx.by_id
+        },
+        collection_waits_for=dict(sorted(waits_for.items())),
+        rounds=_rounds(ctx),
+        tree_drifts=ctx.trees.drifts,
+        horizon_ms=ctx.config.horizon_ms,
+        alike=ctx.config.alike,
+    )
+
+
+def _rounds(ctx: Context) -> list[RoundFigures]:
+    now_ms = ctx.now.mono_ms
+    found = [
+        RoundFigures(ctx.by_id[keyspace].name, peer, now_ms - last.ended_ms, last.took_ms)
+        for (keyspace, peer), last in ctx.tasks.rounds.items()
+        if keyspace in ctx.by_id
+    ]
+    return sorted(found, key=lambda figures: (figures.keyspace, figures.node_id))
+
+
+class FollowerFigures(Struct, frozen=True):
+    """What a leader knows of another member."""
+
+    node_id: str
+    match: int  # newest entry that it is known to hold
+    flow: str  # how it is sent to: probe, replicate, snapshot
+    learner: bool  # it does not vote
+
+
+class RaftFigures(Struct, frozen=True):
+    """One group that this node has a member of. Indexes count log entries, not commands."""
+
+    keyspace: str
+    group: int
+    role: str  # leader, follower, candidate, precandidate; "stopped"
+    term: int
+    leader: str  # node id, empty where none is known
+    commit: int
+    applied: int  # durably
+    last: int  # newest entry of the log
+    entries: int  # of the log that are kept
+    log_bytes: int  # of the commands in them
+    awake: bool  # something goes on, or did lately
+    followers: tuple[FollowerFigures, ...] = ()  # where this node leads
+    why: str = ""  # it takes part in nothing, or is on its way back from that
+
+
+def raft_figures(ctx: Context, consensus: Consensus) -> list[RaftFigures]:
+    """Return the figures of every group, sorted by keyspace and group."""
+    figures = []
+    for (keyspace, number), group in consensus.groups.items():
+        member = group.raft.member
+        log = member.log
+        figures.append(
+            RaftFigures(
+                ctx.by_id[keyspace].name,
+                number,
+                member.role.value.lower(),
+                member.term,
+                group.leader or "",
+                log.committed,
+                group.state.applied,
+                log.last,
+                log.last - log.offset,
+                log.bytes,
+                not consensus.asleep(group.where),
+                _followers(group),
+                consensus.stopped.get(group.where, ""),
+            )
+        )
+    for (keyspace, number), why in consensus.stopped.items():
+        if keyspace in ctx.by_id and (keyspace, number) not in consensus.groups:
+            name = ctx.by_id[keyspace].name
+            figures.append(_stopped(name, number, why))
+    return sorted(figures, key=lambda one: (one.keyspace, one.group))
+
+
+def _followers(group: Group) -> tuple[FollowerFigures, ...]:
+    if not group.leads:
+        return ()
+    member = group.raft.member
+    return tuple(
+        FollowerFigures(str(group.nodes.get(one, "")), p.match, p.flow.value, p.learner)
+        for one, p in member.tracker.progress.items()
+        if one != member.id
+    )
+
+
+def _stopped(keyspace: str, group: int, why: str) -> RaftFigures:
+    return RaftFigures(keyspace, group, "stopped", 0, "", 0, 0, 0, 0, 0, awake=False, why=why)

@@ -1,0 +1,1 @@
+"""Executes layout changes: meta group, rebalancing, streaming, handoff, cleanup."""

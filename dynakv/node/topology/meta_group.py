@@ -1,0 +1,321 @@
+"""Which node makes the next layout, and that what it makes is decided before anybody hears of it.
+
+That is the node whose member leads the meta group (`core/topology/meta_group.py`), once it has in force whatever
+the group decided before: a layout whose maker died at once is adopted here and, by the epoch that
+heads every frame, by everybody. Others find the leader as requests to Raft groups do. Without a
+majority of the group nothing is decided, and nothing else is affected.
+
+A layout from before there was a meta group has none: there the member with the smallest id decides
+alone, which stops all changes while it is down.
+
+A meta group most of whose members have forgotten is made anew: it can never decide again.
+
+That is so in a cluster that was restored from snapshots as a whole, and in one of a single node. A
+member that forgot (`node/multiraft/membership.py`) never votes again as who it was, and nobody can admit it
+without a majority. So where too few are left, no layout is decided any more, and none can have been
+since; the layout in force on the members is all there is. Then the replica with the smallest id
+makes a layout with another meta group, of an epoch so high that none of those stands for it that
+the old group may have decided and nobody remembers.
+
+The members must have forgotten at one and the same time: one may have been admitted again before
+the next one forgot. So they are asked twice, and count if they say the same both times: who is
+admitted wants to come in under that id no more.
+
+And everybody must answer, also who is no part of the group: one that is away may be the only one
+that remembers a keyspace, and would delete it for the sake of a higher epoch. A change is
+acknowledged when a majority of all members has it, so in a large cluster of which few have
+forgotten somewhat fewer would do; that is not worth a rule of its own. Who is gone for good is
+started anew, with an empty directory.
+"""
+
+from collections.abc import Callable
+from functools import partial
+
+from dynakv.core.raft.member import Role
+from dynakv.core.record import Record
+from dynakv.core.statemachine.commands import Command, Done, Result
+from dynakv.core.topology import meta_group
+from dynakv.core.topology.changes import maker
+from dynakv.core.topology.layout import Keyspace, KeyspaceId, Layout, NodeId, decode, majority
+from dynakv.errors import Failure, Kind
+from dynakv.node.messages.raft import ForwardRead, ReadForwarded, Verdict
+from dynakv.node.messages.topology import MovesTold, TellMoves
+from dynakv.node.multiraft.group import Group, Where
+from dynakv.node.multiraft.router import Ended, Errand, RequestIds
+from dynakv.node.multiraft.service import Raft
+from dynakv.node.state.context import Context
+from dynakv.node.state.placement import Placement
+from dynakv.node.topology.sync import Layouts
+
+_Term = tuple[int, int]  # of a meta group: keyspace id, term
+
+
+class Deciding:
+    """Knows whether this node may make layouts, and has them decided."""
+
+    def __init__(self, ctx: Context, raft: Raft, layouts: Layouts) -> None:
+        """Look at what was decided whenever this node comes to lead the meta group."""
+        self._ctx = ctx
+        self._raft = raft
+        self._layouts = layouts
+        self._ids = RequestIds(ctx.life)
+        self._known: _Term = (0, 0)  # in which all that was decided before is in force here
+        self._decided = 0  # epoch of the last layout that was decided, as far as this node knows
+        self._reading = False
+        self.ready: Callable[[], None] = _nobody_waits  # this node may make layouts from now on
+        raft.on_leader.append(self._leader_changed)
+
+    @property
+    def _placement(self) -> Placement | None:
+        keyspace = self._ctx.layout.meta
+        return None if keyspace is None else self._ctx.by_id[int(keyspace.keyspace_id)]
+
+    @property
+    def _group(self) -> Group | None:
+        """The member of this node, if it leads."""
+        placement = self._placement
+        assert placement is not None
+        group = self._raft.consensus.groups.get((placement.keyspace_id, 0))
+        return group if group is not None and group.leads else None
+
+    @property
+    def here(self) -> bool:
+        """Whether this node may make the next layout now."""
+        if self._placement is None:
+            return maker(self._ctx.layout) == self._ctx.node_id
+        group = self._group
+        return group is not None and _term_of(group) == self._known
+
+    @property
+    def leads(self) -> bool:
+        """Whether this node makes layouts, or will as soon as it knows the last one."""
+        return self.here if self._placement is None else self._group is not None
+
+    def find(
+        self, deadline_ms: int, found: Callable[[NodeId], None], failed: Callable[[str], None]
+    ) -> None:
+        """Call `found` with the node that makes layouts, or `failed` with why it is not known."""
+        placement = self._placement
+        if placement is None:
+            found(maker(self._ctx.layout))
+            return
+        self._raft.router.go(_Search(self._ctx.node_id, placement, deadline_ms, found, failed))
+
+    # --- deciding ----------------------------------------------------------------------------
+
+    def decide(self, layout: Layout, then: Callable[[Failure | None], None]) -> None:
+        """Have a layout decided, only where `here`: `then(None)`, else why it was not, or may be.
+
+        It takes as long as this node leads. Whoever leads next finds out what became of it, so it
+        must not be handed on to another leader, who would not know of it.
+        """
+        if self._placement is None:
+            then(None)
+            return
+        ctx, group = self._ctx, self._group
+        assert group is not None
+        client, sequence, settled_below = self._ids.take()
+        operations = meta_group.decision(layout, self._decided)
+        issued_ms = self._raft.router.ahead_ms(group.where) or ctx.believed_ms()
+        command = Command(
+            0, ctx.writer, operations, client, sequence, settled_below, issued_ms, False
+        )
+
+        def ended(outcome: tuple[Result, ...] | Verdict) -> None:
+            self._ids.settle(client, sequence)
+            if isinstance(outcome, tuple) and all(isinstance(one, Done) for one in outcome):
+                self._decided = layout.epoch
+                then(None)
+                return
+            self._known = (0, 0)  # what is decided has to be looked at before anything else is
+            self._look_later()
+            then(_failure(outcome))
+
+        group.propose(command, ended)
+        self._raft.consensus.busy(group.where)
+
+    # --- what was decided before -------------------------------------------------------------
+
+    def _leader_changed(self, where: Where) -> None:
+        placement = self._placement
+        if placement is not None and where == (placement.keyspace_id, 0):
+            self._look()
+
+    def _look(self) -> None:
+        """Read what was decided before this node came to lead, if that is not known yet."""
+        placement, groups = self._placement, self._raft.consensus.groups
+        group = None if placement is None else groups.get((placement.keyspace_id, 0))
+        if group is None or group.raft.member.role is not Role.LEADER or self._reading:
+            return
+        if not group.leads:  # it hands over to another member, which may come to nothing
+            self._look_later()
+        elif _term_of(group) != self._known:
+            self._reading = True
+            then = partial(self._found, _term_of(group))
+            self._raft.reads.read(group, [meta_group.LAYOUT_KEY], then)
+
+    def _look_later(self) -> None:
+        ctx = self._ctx
+        ctx.at(ctx.now.mono_ms + ctx.config.heartbeat_ms, self._look)
+
+    def _found(self, term: _Term, verdict: Verdict, records: list[Record | None]) -> None:
+        if verdict is not Verdict.DONE:
+            self._reading = False
+            self._look_later()
+            return
+        (record,) = records
+        raw = None if record is None else record.value
+        if raw is None:
+            self._caught_up(term, 0)
+        else:
+            epoch = decode(raw).epoch
+            self._layouts.take(raw, lambda _: self._caught_up(term, epoch))
+
+    def _caught_up(self, term: _Term, epoch: int) -> None:
+        self._reading = False
+        if self._ctx.layout.epoch < epoch:
+            self._look_later()
+            return
+        self._known, self._decided = term, epoch
+        self.ready()
+        self._look()  # it may have been elected again meanwhile
+
+
+def _term_of(group: Group) -> _Term:
+    return group.where[0], group.raft.member.term
+
+
+def _failure(outcome: tuple[Result, ...] | Verdict) -> Failure:
+    if outcome is Verdict.LOST or outcome is Verdict.DAMAGED:
+        why = (
+            "this node ceased to lead those who decide layouts; the layout shows what became of it"
+        )
+        return Failure(Kind.UNKNOWN, f"the change may have happened or happen still: {why}")
+    return Failure(Kind.UNAVAILABLE, "nothing was done: somebody else decides layouts; try again")
+
+
+class _Search(Errand):
+    """Looks for the leader of the meta group: whoever proves to lead it by a read."""
+
+    __slots__ = ("_failed", "_found", "_node_id")
+
+    def __init__(
+        self,
+        node_id: NodeId,
+        placement: Placement,
+        deadline_ms: int,
+        found: Callable[[NodeId], None],
+        failed: Callable[[str], None],
+    ) -> None:
+        super().__init__(placement, 0, deadline_ms)
+        self._node_id = node_id
+        self._found = found
+        self._failed = failed
+
+    def run_here(self, group: Group, ended: Ended) -> None:
+        def confirmed(verdict: Verdict) -> None:
+            late = self.over
+            ended(verdict)
+            if verdict is Verdict.DONE and not late:
+                self._found(self._node_id)
+
+        group.confirm(confirmed)
+
+    def message(self) -> ForwardRead:
+        keyspace, group = self.where
+        return ForwardRead(keyspace, self.placement.epoch, group, [meta_group.EPOCH_KEY])
+
+    def took(self, reply: object) -> tuple[Verdict, str]:
+        assert isinstance(reply, ReadForwarded)
+        if reply.verdict is Verdict.DONE and not reply.leader:
+            return Verdict.NOT_LEADER, ""  # it ceased to lead while it read
+        if reply.verdict is Verdict.DONE and not self.over:
+            self._found(NodeId(reply.leader))
+        return reply.verdict, reply.leader
+
+    def fail(self, leader: str) -> None:
+        del leader
+        nodes = ", ".join(self.placement.replicas[0])
+        self._failed(
+            f"no majority of the members that decide layouts answered: {nodes}; if most of them are"
+            " lost for good go on without them ('dynakv recover')"
+        )
+
+
+def _nobody_waits() -> None:
+    """Begin nothing, as long as nobody makes layouts."""
+
+
+class Refounding:
+    """Looks now and then whether the meta group is lost for good."""
+
+    def __init__(self, ctx: Context, raft: Raft, layouts: Layouts) -> None:
+        """Look after the meta group of the layout in force."""
+        self._ctx = ctx
+        self._raft = raft
+        self._layouts = layouts
+        self._looking = False
+        self._before: dict[NodeId, int] = {}  # what was said the last time
+        self._said: dict[NodeId, int] = {}
+        self._out = 0
+        ctx.on_layout.append(self._follow)
+        self._follow()
+
+    def _follow(self) -> None:
+        if self._ctx.layout.meta is not None and not self._looking:
+            self._looking = True
+            self._later()
+
+    def _later(self) -> None:
+        self._ctx.at(self._ctx.now.mono_ms + self._ctx.config.raft_balance_ms, self._look)
+
+    def _look(self) -> None:
+        ctx = self._ctx
+        self._later()
+        group = ctx.layout.meta
+        if group is None or not self._is_due(group):
+            self._before = {}
+            return
+        self._said, self._out = {ctx.node_id: self._raft.wants_in()}, len(ctx.peers)
+        if not ctx.peers:
+            self._judge(group)
+        deadline_ms = ctx.deadline(ctx.config.heartbeat_ms)
+        for node in ctx.peers:
+            ctx.ask(node, TellMoves(), deadline_ms, partial(self._heard, group, node))
+
+    def _is_due(self, group: Keyspace) -> bool:
+        """Say whether this node would make the group anew, and nobody seems to lead it."""
+        ctx = self._ctx
+        if min(group.placement[0]) != ctx.node_id:
+            return False
+        member = self._raft.consensus.groups.get((int(group.keyspace_id), 0))
+        led = member is not None and member.leader is not None
+        newest = ctx.newest_epoch == ctx.layout.epoch and not ctx.restored
+        return newest and not led
+
+    def _heard(self, group: Keyspace, node: NodeId, reply: object) -> None:
+        if isinstance(reply, MovesTold):
+            self._said[node] = reply.wants_in
+        self._out -= 1
+        if not self._out:
+            self._judge(group)
+
+    def _judge(self, group: Keyspace) -> None:
+        """Make the group anew if too few are left of it, and were the last time as well."""
+        ctx, before = self._ctx, self._before
+        self._before = {node: member for node, member in self._said.items() if member}
+        gone = [node for node, member in before.items() if member == self._said.get(node)]
+        if len(self._said) <= len(ctx.peers) or ctx.layout.meta != group:
+            return
+        # While it moves, either its present or its former replicas may be who decides.
+        for members in (group.placement[0], *(move.before for move in group.moves)):
+            if sum(node not in gone for node in members) >= majority(len(members)):
+                return
+        if self._is_due(group) and not self._layouts.keeping:
+            layout = meta_group.refounded(ctx.layout, KeyspaceId(1 + ctx.random.getrandbits(63)))
+            ctx.note("meta_group_made_anew", epoch=layout.epoch, forgot=", ".join(gone))
+            self._layouts.keep(layout, _nothing)
+
+
+def _nothing() -> None:
+    """Who hears of the epoch fetches the layout."""

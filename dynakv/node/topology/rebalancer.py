@@ -1,0 +1,161 @@
+"""Takes a change of the ring from layout to layout, on the node that makes the layouts.
+
+It asks every member which groups are settled there and which it still has to give away; with that
+`core/topology/transition.py` says what the next layout is, if anything can go on. All that a change is at lies in
+the layout, so a conductor that begins in the middle needs nothing from the one before.
+"""
+
+from functools import partial
+
+from dynakv import limits
+from dynakv.core.topology import transition
+from dynakv.core.topology.layout import NodeId
+from dynakv.core.topology.transition import Seen
+from dynakv.node.messages.topology import MovesTold, TellMoves
+from dynakv.node.multiraft.service import Raft
+from dynakv.node.repair.anti_entropy import AntiEntropy
+from dynakv.node.state.context import Context
+from dynakv.node.state.throttle import Piece
+from dynakv.node.topology.changes import Changes
+from dynakv.node.topology.streaming import Settling
+
+_Where = tuple[int, int]  # keyspace id, group
+
+
+class Conductor:
+    """Conducts while a change is under way and this node makes the layouts."""
+
+    def __init__(
+        self, ctx: Context, changes: Changes, anti_entropy: AntiEntropy, raft: Raft
+    ) -> None:
+        """Go on with a change that the layout has."""
+        self._ctx = ctx
+        self._changes = changes
+        self._settling = Settling(ctx, anti_entropy)
+        self._raft = raft
+        self._looking = False
+        self._told: dict[NodeId, MovesTold] = {}
+        self._late: set[NodeId] = set()  # who told that by an older layout
+        self._out = 0
+        self._published: Piece | None = None  # the last layout, until all have it
+        self._waits_since_ms: int | None = None  # for members that have not the newest layout
+        ctx.on_layout.append(self._follow)
+        self._follow()
+
+    def tell(self) -> MovesTold:
+        """Return how far this node is with the groups that come and go."""
+        settled = [*self._settling.settled(), *self._raft.settled()]
+        # Who doubts its clock can put up no fence, and so can come to no group. Who recovers needs
+        # the other replicas where they are.
+        ctx = self._ctx
+        left = [*ctx.left.leaving, *self._raft.left()]
+        damaged = ctx.damaged_rows.groups(ctx.by_id)
+        ready = ctx.guard.trusted and not ctx.recovering
+        epoch = ctx.layout.epoch if ready else 0
+        return MovesTold(
+            epoch,
+            [keyspace for keyspace, _ in settled],
+            [group for _, group in settled],
+            [keyspace for keyspace, _ in left],
+            [group for _, group in left],
+            self._raft.wants_in(),
+            [keyspace for keyspace, _ in damaged],
+            [group for _, group in damaged],
+        )
+
+    def _follow(self) -> None:
+        if self._ctx.layout.change is not None and not self._looking:
+            self._looking = True
+            self._later()
+
+    def _later(self) -> None:
+        self._ctx.at(self._ctx.now.mono_ms + limits.CONDUCT_MS, self._look)
+
+    def _look(self) -> None:
+        ctx = self._ctx
+        if ctx.layout.change is None:
+            self._looking, self._published = False, None
+            return
+        if not self._changes.idle or not self._all_follow():
+            self._later()
+            return
+        if self._published is not None:  # each layout costs every member something
+            rest_ms = ctx.courtesy.rest_ms(self._published, ctx.now.mono_ms)
+            self._published = None
+            if rest_ms:
+                ctx.at(ctx.now.mono_ms + rest_ms, self._look)
+                return
+        self._told, self._late = {ctx.node_id: self.tell()}, set()
+        up = [peer for peer in ctx.peers if ctx.members.up(peer)]
+        self._out = len(up)
+        if not up:
+            self._go_on()
+        deadline_ms = ctx.deadline(ctx.config.heartbeat_ms)
+        for peer in up:
+            ctx.ask(peer, TellMoves(), deadline_ms, partial(self._heard, peer))
+
+    def _all_follow(self) -> bool:
+        """Say whether everybody who is up has the layout; who takes too long counts as down."""
+        ctx = self._ctx
+        now_ms = ctx.now.mono_ms
+        if not any(ctx.members.up(peer) and self._behind(peer) for peer in ctx.peers):
+            self._waits_since_ms = None
+            return True
+        if self._waits_since_ms is None:
+            self._waits_since_ms = now_ms
+        return now_ms - self._waits_since_ms > ctx.config.suspect_ms
+
+    def _behind(self, peer: NodeId) -> bool:
+        """Say whether a member was not heard yet to have the present layout."""
+        return (self._ctx.epoch_of(peer) or 0) < self._ctx.layout.epoch
+
+    def _heard(self, peer: NodeId, reply: object) -> None:
+        if isinstance(reply, MovesTold):
+            self._told[peer] = reply
+            if self._behind(peer):
+                self._late.add(peer)
+        self._out -= 1
+        if not self._out:
+            self._go_on()
+
+    def _go_on(self) -> None:
+        ctx, changes = self._ctx, self._changes
+        self._later()
+        change = ctx.layout.change
+        if change is None or not changes.idle:
+            return
+        staying = {member.node_id for member in change.members}
+        leaving = [peer for peer in ctx.peers if peer not in staying and ctx.members.up(peer)]
+        if any(peer not in self._told for peer in leaving):
+            return  # it may only be slow, and hold what nobody else has; else it is soon down
+        layout = transition.advanced(ctx.layout, self._seen())
+        if layout is not None and layout.change is None and self._late.intersection(leaving):
+            return  # by the layout that it has, it gives nothing away yet
+        if layout is not None:
+            done = sum(there for there, _ in transition.progress(layout).values())
+            ctx.note("ring_step", epoch=layout.epoch, groups_arrived=done)
+            self._published = ctx.courtesy.begin(ctx.now.mono_ms)
+            changes.publish(layout)
+
+    def _seen(self) -> Seen:
+        ctx, told = self._ctx, self._told
+        epoch = ctx.layout.epoch
+        adopted = frozenset(node for node, one in told.items() if one.epoch == epoch)
+        if ctx.layout.change is not None and ctx.layout.change.forced:
+            adopted |= {member.node_id for member in ctx.layout.members} - told.keys()
+        settled: dict[_Where, frozenset[NodeId]] = {}
+        holding: dict[_Where, frozenset[NodeId]] = {}
+        damaged: dict[_Where, frozenset[NodeId]] = {}
+        for node, one in told.items():
+            if one.epoch == epoch:
+                _add(settled, node, one.settled_keyspaces, one.settled_groups)
+            _add(holding, node, one.left_keyspaces, one.left_groups)
+            _add(damaged, node, one.damaged_keyspaces, one.damaged_groups)
+        return Seen(frozenset(told), adopted, settled, holding, damaged)
+
+
+def _add(
+    found: dict[_Where, frozenset[NodeId]], node: NodeId, keyspaces: list[int], groups: list[int]
+) -> None:
+    for where in zip(keyspaces, groups, strict=True):
+        found[where] = found.get(where, frozenset()) | {node}

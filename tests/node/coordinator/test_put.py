@@ -1,0 +1,246 @@
+"""Claims about `dynakv.node.coordinator.put`: stamps, expiries and previous values of puts."""
+
+from dynakv import limits
+from dynakv.core.record import NO_EXPIRY, Record
+from dynakv.errors import Kind
+from dynakv.node.messages import (
+    KEEP_EXPIRY,
+    AnswerRoom,
+    Expire,
+    Found,
+    Get,
+    Load,
+    Put,
+    Refused,
+    Save,
+    Saved,
+    Stored,
+)
+from tests.support.cluster import START, failure_of, stored_of, values, warmed
+
+# --- the previous value ----------------------------------------------------------------------
+
+
+def test_previous_is_the_newest_value_observed_before() -> None:
+    cluster = warmed()
+    cluster.put(b"k", b"1")
+    cluster.hold("n3", Save)
+    cluster.put(b"k", b"2")  # n3 has 1 still
+    cluster.hold("n2", Save)
+    cluster.held.pop("n3")
+    call = cluster.submit(Put("default", [b"k"], [b"3"], previous=True))
+    cluster.run()
+    previous = stored_of(cluster.parts(call)).previous
+    assert previous is not None
+    assert previous[0] is not None
+    assert previous[0].value == b"2"
+
+
+def test_a_put_whose_former_value_nobody_tells_in_time_was_not_done() -> None:
+    cluster = warmed()
+    for node in ("n2", "n3"):
+        cluster.hold(node, Load)
+    for write in (
+        Put("default", [b"k"], [b"v"], previous=True),
+        Expire("default", [b"k"], ttls_ms=[50]),
+    ):
+        call = cluster.submit(write)
+        cluster.pass_ms(3_000)
+        failure = failure_of(cluster.parts(call))
+        assert failure.kind is Kind.UNAVAILABLE
+        assert failure.reason.startswith("nothing was written: too few replicas answered in time")
+    assert cluster.rows(b"k") == {}
+
+
+def test_previous_shows_neither_tombstones_nor_expired_values() -> None:
+    cluster = warmed()
+    assert stored_of(cluster.put(b"k", b"1", previous=True)).previous == [None]
+    cluster.put(b"k", None)
+    assert stored_of(cluster.put(b"k", b"2", previous=True, ttls_ms=[50])).previous == [None]
+    cluster.pass_ms(100)
+    assert stored_of(cluster.put(b"k", b"3", previous=True)).previous == [None]
+    assert stored_of(cluster.put(b"k", b"4")).previous is None
+
+
+def test_values_that_an_answer_has_no_room_for_are_not_replaced() -> None:
+    cluster = warmed()
+    keys = [b"%02d" % i for i in range(17)]
+    for key in keys:
+        cluster.put(key, key + bytes((1 << 20) - 2))
+    deletion = Put("default", keys, [None] * len(keys), previous=True)
+    refused, stored = cluster.ask(deletion)
+    assert isinstance(refused, Refused)
+    assert (refused.entries, refused.failure.kind) == ([16], Kind.EXHAUSTED)
+    before = stored_of([stored]).previous
+    assert before is not None
+    assert [seen and seen.value and seen.value[:2] for seen in before] == keys[:16]
+    assert [
+        len(row.value or b"") for row in cluster.rows(b"16").values() if isinstance(row, Record)
+    ] == [1 << 20] * 3
+
+
+def test_values_that_others_are_shown_take_no_room() -> None:
+    cluster = warmed()
+    keys = [b"%02d" % i for i in range(17)]
+    for key in keys:
+        cluster.put(key, key + bytes((1 << 20) - 2))
+    calls = [cluster.submit(Put("default", [key], [None], previous=True)) for key in keys]
+    cluster.run()
+    for key, call in zip(keys, calls, strict=True):
+        (before,) = stored_of(cluster.parts(call)).previous or ()
+        assert before is not None
+        assert (before.value or b"")[:2] == key
+
+
+def test_messages_that_share_an_answer_share_its_room() -> None:
+    cluster = warmed()
+    keys = [b"%02d" % i for i in range(18)]
+    for key in keys:
+        cluster.put(key, key + bytes((1 << 20) - 2))
+    room = AnswerRoom()
+    gone = [Put("default", keys[i::2], [None] * 9, previous=True, room=room) for i in range(2)]
+    calls = [cluster.submit(put) for put in gone]
+    cluster.run()
+    parts = [part for call in calls for part in cluster.parts(call)]
+    assert sum(len(part.entries) for part in parts if isinstance(part, Stored)) == 16
+    assert sum(len(part.entries) for part in parts if isinstance(part, Refused)) == 2
+
+
+def test_deletions_are_counted_without_the_large_values_that_they_removed() -> None:
+    cluster = warmed()
+    cluster.put(b"k", bytes(limits.WHOLE_VALUE_BYTES_MAX + 1))
+    replies: list[Saved] = []
+    cluster.alter = lambda _, reply: replies.append(reply) or reply  # type: ignore[func-returns-value, arg-type]
+    for there in (True, False):
+        counted = cluster.put(b"k", None, previous=True, counts=True)
+        previous = stored_of(counted).previous
+        assert previous is not None
+        assert (previous[0] is not None) is there
+    before = [reply.before[0] for reply in replies if isinstance(reply, Saved) and reply.before]
+    assert [record.value for record in before if record is not None and record.value] == []
+
+
+# --- expiry ----------------------------------------------------------------------------------
+
+
+def test_all_replicas_store_the_same_absolute_expiry() -> None:
+    cluster = warmed()
+    cluster.skew_ms["n2"] = 90
+    wall_ms = stored_of(cluster.put(b"k", b"v", ttls_ms=[5000])).times[0] >> 16
+    rows = cluster.rows(b"k").values()
+    assert [row.expiry_ms for row in rows if isinstance(row, Record)] == [wall_ms + 5000] * 3
+
+
+def test_an_absolute_expiry_goes_before_a_ttl() -> None:
+    cluster = warmed()
+    deadline_ms = START.wall_ms + 60_000
+    cluster.put(b"k", b"v", ttls_ms=[5000], expiries_ms=[deadline_ms])
+    record = cluster.get(b"k")
+    assert record is not None
+    assert record.expiry_ms == deadline_ms
+
+
+def test_a_put_with_an_expiry_in_the_past_is_a_delete() -> None:
+    cluster = warmed()
+    cluster.put(b"k", b"old")
+    cluster.put(b"k", b"v", expiries_ms=[START.wall_ms])
+    record = cluster.get(b"k")
+    assert record is not None
+    assert (record.value, record.expiry_ms) == (None, NO_EXPIRY)
+
+
+def test_an_expiry_one_ms_above_the_stamp_is_kept() -> None:
+    cluster = warmed()
+    time = (START.wall_ms + 20) << 16
+    cluster.put(b"a", b"v", expiries_ms=[START.wall_ms + 21], times=[time], writers=[7])
+    cluster.put(b"b", b"v", expiries_ms=[START.wall_ms + 20], times=[time], writers=[7])
+    assert set(values(cluster, b"a").values()) == {b"v"}
+    assert set(values(cluster, b"b").values()) == {None}
+
+
+def test_a_put_that_keeps_the_ttl_keeps_it() -> None:
+    cluster = warmed()
+    cluster.put(b"k", b"1", ttls_ms=[5000])
+    before = cluster.get(b"k")
+    cluster.put(b"k", b"2", expiries_ms=[KEEP_EXPIRY])
+    after = cluster.get(b"k")
+    assert before is not None
+    assert after is not None
+    assert after.value == b"2"
+    assert (after.expiry_ms, after.expiry_time) == (before.expiry_ms, before.expiry_time)
+
+
+def test_a_value_written_after_a_spent_deadline_stays_visible() -> None:
+    cluster = warmed()
+    cluster.put(b"k", b"1", ttls_ms=[50])
+    cluster.pass_ms(100)
+    gone = cluster.get(b"k")
+    assert gone is not None
+    assert gone.value is None
+    cluster.put(b"k", b"2", expiries_ms=[KEEP_EXPIRY])
+    cluster.pass_ms(1000)
+    back = cluster.get(b"k")
+    assert back is not None
+    assert back.value == b"2"
+
+
+def test_the_keyspace_gives_a_ttl_to_puts_without_one() -> None:
+    cluster = warmed(default_ttl_ms=9000)
+    wall_ms = stored_of(cluster.put(b"k", b"v")).times[0] >> 16
+    record = cluster.get(b"k")
+    assert record is not None
+    assert record.expiry_ms == wall_ms + 9000
+    cluster.put(b"k", b"v", ttls_ms=[100])
+    record = cluster.get(b"k")
+    assert record is not None
+    assert record.expiry_ms < wall_ms + 9000
+    cluster.put(b"k", None)
+    assert {row.expiry_ms for row in cluster.rows(b"k").values() if isinstance(row, Record)} == {0}
+
+
+# --- stamps of clients -----------------------------------------------------------------------
+
+
+def test_a_retry_with_the_same_stamp_leaves_one_write() -> None:
+    cluster = warmed()
+    times, writers = [(START.wall_ms + 5) << 16], [77]
+    cluster.put(b"k", b"v", ttls_ms=[9000], times=times, writers=writers)
+    first = cluster.rows(b"k")
+    cluster.pass_ms(500)
+    stored = stored_of(
+        cluster.put(b"k", b"v", at="n2", ttls_ms=[9000], times=times, writers=writers)
+    )
+    assert (stored.times, stored.writers) == (times, writers)
+    assert cluster.rows(b"k") == first
+
+
+def test_a_retry_with_an_old_stamp_does_not_undo_a_later_write() -> None:
+    cluster = warmed()
+    times, writers = [(START.wall_ms + 5) << 16], [77]
+    cluster.put(b"k", b"first", times=times, writers=writers)
+    cluster.pass_ms(100)
+    cluster.put(b"k", b"second", at="n3")
+    cluster.put(b"k", b"first", at="n2", times=times, writers=writers)
+    assert set(values(cluster, b"k").values()) == {b"second"}
+
+
+def test_a_write_after_a_clients_stamp_stands_above_it() -> None:
+    cluster = warmed()
+    time = (START.wall_ms + 450) << 16
+    cluster.put(b"k", b"client", times=[time], writers=[77])
+    stored = stored_of(cluster.put(b"k", b"node"))
+    assert stored.times[0] > time
+    found = cluster.ask(Get("default", [b"k"]))[0]
+    assert isinstance(found, Found)
+    assert found.records[0] is not None
+    assert found.records[0].value == b"node"
+
+
+def test_a_clients_stamp_that_a_lagging_replica_refuses_reaches_the_others() -> None:
+    cluster = warmed()
+    cluster.skew_ms["n3"] = -200
+    cluster.run()
+    time = (START.wall_ms + 450) << 16
+    stored_of(cluster.put(b"k", b"v", times=[time], writers=[77]))
+    assert set(values(cluster, b"k")) == {"n1", "n2"}
+    assert cluster.nodes["n3"].context.counters.refused_stamps > 0

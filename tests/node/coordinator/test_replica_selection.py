@@ -1,0 +1,33 @@
+"""Claims about `dynakv.node.coordinator.replica_selection`: whom an operation asks first, and for how long alone."""
+
+from dynakv import limits
+from dynakv.core.topology.layout import NodeId
+from dynakv.node.coordinator.replica_selection import by_preference, patient_until_ms
+from tests.support.cluster import warmed
+
+REPLICAS = (NodeId("n2"), NodeId("n1"), NodeId("n4"), NodeId("n3"))
+
+
+def test_the_own_replica_comes_first_and_the_others_take_turns() -> None:
+    ctx = warmed(4).nodes["n1"].context
+    orders = []
+    for ctx.counters.gets in range(4):
+        orders.append(by_preference(ctx, REPLICAS))
+    assert {order[0] for order in orders} == {"n1"}
+    assert {order[1] for order in orders} == {"n2", "n3", "n4"}
+
+
+def test_slow_replicas_come_after_the_others_and_those_down_last() -> None:
+    ctx = warmed(4).nodes["n1"].context
+    ctx.members.broken("n2")
+    ctx.pace.asked("n1", 1, ctx.now.mono_ms - limits.SLOW_MS)
+    for ctx.counters.gets in range(4):
+        first, second, *others = by_preference(ctx, REPLICAS)
+        assert {first, second} == {"n3", "n4"}
+        assert others == ["n1", "n2"]
+
+
+def test_patience_ends_long_before_the_deadline() -> None:
+    ctx = warmed().nodes["n1"].context
+    now_ms = ctx.now.mono_ms
+    assert patient_until_ms(ctx, now_ms + 2_000) == now_ms + 500

@@ -1,0 +1,198 @@
+"""Claims about `dynakv.node.multiraft.flow_control`: logs are bounded together, and the largest shrink first.
+
+Claims about `dynakv.node.multiraft.flow_control`: all groups go on together, and none waits for long.
+"""
+
+from hypothesis import given
+from hypothesis import strategies as st
+
+from dynakv import limits
+from dynakv.core.statemachine.schema import log_keyspace
+from dynakv.core.statemachine.write_batch import RaftWrite
+from dynakv.node.messages import STORE, Get, Put
+from dynakv.node.messages.raft import FetchSnapshot, ForwardRead, RaftStep
+from dynakv.node.multiraft.flow_control import fair_share
+from tests.support.raft_cluster import RaftNodes
+
+LARGE = b"x" * (256 << 10)
+HEAVY = {"raft_log_bytes_max": 1 << 40}  # only what all logs weigh together counts
+
+
+@given(st.lists(st.integers(0, 50), min_size=1), st.integers(0, 500))
+def test_a_fair_share_is_the_largest_with_which_all_fit(sizes: list[int], together: int) -> None:
+    share = fair_share(sizes, together)
+    assert sum(min(size, share) for size in sizes) <= together
+    if share < max(sizes):
+        assert sum(min(size, share + 1) for size in sizes) > together
+
+
+def test_a_follower_that_lags_a_little_needs_no_snapshot_however_many_groups_there_are() -> None:
+    nodes = RaftNodes(groups=256)
+    leader, slow = nodes.leader(b"k"), nodes.others(b"k")[0]
+    nodes.hold(slow, RaftStep)
+    for _ in range(32):  # 8 MiB, of which the half is on its way to `slow`
+        nodes.put(b"k", LARGE, at=leader)
+    nodes.release(slow)
+    nodes.pass_ms(1_000)
+    assert not nodes.asked(FetchSnapshot)
+    applied = [nodes.member(node, b"k").state.applied for node in (leader, slow)]
+    assert applied[0] == applied[1]
+
+
+def test_entries_that_a_follower_lacks_are_kept_beyond_what_is_kept_otherwise() -> None:
+    nodes = RaftNodes(config={"raft_log_entries_max": 20, "raft_log_entries_kept": 5})
+    leader, slow = nodes.leader(b"k"), nodes.others(b"k")[0]
+    log = nodes.member(leader, b"k").raft.member.log
+    held = log.applied
+    nodes.hold(slow, RaftStep)
+    for _ in range(19):
+        nodes.put(b"k", b"v", at=leader)
+    assert log.offset <= held
+    for _ in range(19):
+        nodes.put(b"k", b"v", at=leader)
+    assert log.applied - log.offset == 20
+
+
+def test_where_all_logs_are_too_large_the_largest_shrinks_though_nobody_writes_to_it() -> None:
+    nodes = RaftNodes(groups=2, config=HEAVY)
+    other = next(
+        k for k in (b"%d" % i for i in range(99)) if nodes.group_of(k) != nodes.group_of(b"k")
+    )
+    count = 2 * limits.RAFT_COMPACTED_MAX
+    for _ in range(count):
+        nodes.put(b"k", b"v", at=nodes.leader(b"k"))
+    nodes.put(other, b"v", at=nodes.leader(other))
+    nodes.pass_ms(5_000)
+    large, small = (nodes.member("n1", key).raft.member.log for key in (b"k", other))
+    before = small.offset
+    assert large.last - large.offset > count
+    large.bytes += limits.RAFT_LOGS_BYTES_MAX
+    nodes.put(other, b"v", at=nodes.leader(other))
+    nodes.pass_ms(500)
+    assert large.last - large.offset < limits.RAFT_COMPACTED_MAX
+    assert small.offset == before
+    place = log_keyspace(nodes.keyspace_id), nodes.group_of(b"k")
+    left = [where for where in nodes.disks["n1"].rows if where[:2] == place]
+    assert len(left) < 2 * limits.RAFT_COMPACTED_MAX
+
+
+def test_what_followers_lack_goes_last_where_all_logs_are_too_large() -> None:
+    nodes = RaftNodes(groups=1, config=HEAVY)
+    leader, slow = nodes.leader(b"k"), nodes.others(b"k")[0]
+    log = nodes.member(leader, b"k").raft.member.log
+    for _ in range(10):
+        nodes.put(b"k", b"v", at=leader)
+    held = log.applied
+    nodes.hold(slow, RaftStep)
+    for _ in range(10):
+        nodes.put(b"k", b"v", at=leader)
+    log.bytes += limits.RAFT_LOGS_BYTES_MAX * 7 // 8
+    nodes.pass_ms(200)
+    assert held - 2 <= log.offset <= held
+    log.bytes += limits.RAFT_LOGS_BYTES_MAX // 4
+    nodes.pass_ms(200)
+    assert log.offset == log.applied
+
+
+def led_keys(nodes: RaftNodes, leader: str, count: int) -> list[bytes]:
+    """Return keys of as many groups that this node leads."""
+    found: dict[int, bytes] = {}
+    for i in range(1_000):
+        key = b"key%d" % i
+        if nodes.leader(key) == leader:
+            found.setdefault(nodes.group_of(key), key)
+    return list(found.values())[:count]
+
+
+def entries(nodes: RaftNodes) -> int:
+    """Return how many log entries n1 has asked its disk to write since the last look."""
+    asked = [ask.message for sender, ask in nodes.sent if sender == "n1" and ask.to == STORE]
+    nodes.sent.clear()
+    return sum(
+        len(write.entries) for one in asked if isinstance(one, RaftWrite) for write in one.writes
+    )
+
+
+def test_commands_of_one_group_wait_for_those_of_another_and_leave_together() -> None:
+    nodes = RaftNodes()
+    first, second, third = led_keys(nodes, "n1", 3)
+    nodes.hold("n2", RaftStep)
+    nodes.hold("n3", RaftStep)
+    early = nodes.submit(Put("default", [first], [b"v"]), "n1")
+    nodes.run()
+    nodes.sent.clear()
+    late = [nodes.submit(Put("default", [key], [b"v"]), "n1") for key in (second, third)]
+    nodes.run()
+    assert entries(nodes) == 0
+    nodes.release("n2")
+    nodes.release("n3")
+    assert entries(nodes) == 2
+    assert all(nodes.parts(call) for call in (early, *late))
+
+
+def test_a_group_that_takes_too_long_is_not_waited_for() -> None:
+    nodes = RaftNodes()
+    first, second = led_keys(nodes, "n1", 2)
+    nodes.hold("n2", RaftStep)
+    nodes.hold("n3", RaftStep)
+    nodes.submit(Put("default", [first], [b"v"]), "n1")
+    nodes.run()
+    nodes.submit(Put("default", [second], [b"v"]), "n1")
+    nodes.run()
+    nodes.sent.clear()
+    nodes.pass_ms(limits.RAFT_TICK_MS + 10)
+    assert entries(nodes) == 1
+
+
+def test_where_waves_are_slow_they_are_waited_for_longer_and_not_for_ever() -> None:
+    nodes = RaftNodes()
+    first, second = led_keys(nodes, "n1", 2)
+    tick_ms = limits.RAFT_TICK_MS
+    for _ in range(8):  # each takes four ticks
+        for peer in ("n2", "n3"):
+            nodes.hold(peer, RaftStep)
+        call = nodes.submit(Put("default", [first], [b"v"]), "n1")
+        nodes.run()
+        nodes.pass_ms(4 * tick_ms)
+        for peer in ("n2", "n3"):
+            nodes.release(peer)
+        assert nodes.parts(call)
+    for peer in ("n2", "n3"):
+        nodes.hold(peer, RaftStep)
+    nodes.submit(Put("default", [first], [b"w"]), "n1")
+    nodes.run()
+    nodes.submit(Put("default", [second], [b"w"]), "n1")
+    nodes.run()
+    nodes.sent.clear()
+    nodes.pass_ms(3 * tick_ms)
+    assert entries(nodes) == 0
+    nodes.pass_ms((limits.RAFT_WAVE_TICKS - 3) * tick_ms + 10)
+    assert entries(nodes) == 1
+
+
+def test_reads_wait_for_reads_and_not_for_commands() -> None:
+    nodes = RaftNodes()
+    first, second, third = led_keys(nodes, "n1", 3)
+    for key in (first, second, third):
+        nodes.put(key, b"v")
+    nodes.hold("n2", RaftStep)
+    nodes.hold("n3", RaftStep)
+    nodes.submit(Put("default", [first], [b"w"]), "n1")
+    nodes.run()
+    nodes.sent.clear()
+    reads = [nodes.submit(Get("default", [key]), "n1") for key in (second, third)]
+    nodes.run()
+    asked = [a.message for _, a in nodes.sent if isinstance(a.message, RaftStep)]
+    assert [len(step.messages) for step in asked if step.messages[0].read_round] == [2, 2]
+    nodes.release("n2")
+    assert all(nodes.parts(call) for call in reads)
+
+
+def test_a_read_that_is_passed_on_needs_no_round() -> None:
+    nodes = RaftNodes()
+    (key,) = led_keys(nodes, "n1", 1)
+    nodes.put(key, b"v")
+    nodes.sent.clear()
+    assert nodes.value(key, at="n2") == b"v"
+    assert nodes.asked(ForwardRead) == [("n2", "n1")]
+    assert nodes.asked(RaftStep) == []

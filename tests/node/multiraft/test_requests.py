@@ -1,0 +1,264 @@
+"""Claims about `dynakv.node.multiraft.requests`: messages of a turn go together, answers come apart.
+
+Claims about `dynakv.node.multiraft.requests`: the plain messages keep their meaning in Raft mode.
+"""
+
+from dynakv import limits
+from dynakv.core.record import Record
+from dynakv.core.statemachine import commands
+from dynakv.core.statemachine.commands import Delete, Done
+from dynakv.core.store.disk_space import Fullness
+from dynakv.errors import Kind
+from dynakv.node.messages import KEEP_EXPIRY, Expire, Expired, Found, Get, Put, Refused, Stored
+from dynakv.node.messages.raft import Execute, Executed, Forward, ForwardRead
+from tests.support.raft_cluster import RaftNodes
+
+
+def same_group(nodes: RaftNodes, count: int) -> list[bytes]:
+    """Return keys of one group, which n1 does not lead."""
+    first = next(b"key%d" % i for i in range(100) if nodes.leader(b"key%d" % i) != "n1")
+    keys = (b"key%d" % i for i in range(10_000))
+    group = nodes.group_of(first)
+    return [key for key, _ in zip((k for k in keys if nodes.group_of(k) == group), range(count))]  # noqa: B905 - the keys do not end
+
+
+def test_clients_of_one_turn_share_a_message_and_each_gets_its_own_answer() -> None:
+    nodes = RaftNodes()
+    keys = same_group(nodes, 4)
+    nodes.sent.clear()
+    one = nodes.submit(Put("default", keys[:2], [b"0", b"1"]), "n1")
+    other = nodes.submit(Put("default", keys[2:], [b"2", b"3"]), "n1")
+    nodes.run()
+    assert len(nodes.asked(Forward)) == 1
+    for call in (one, other):
+        (stored,) = nodes.parts(call)
+        assert isinstance(stored, Stored)
+        assert stored.entries == [0, 1]
+    reads = [nodes.submit(Get("default", [key]), "n1") for key in keys]
+    nodes.run()
+    assert len(nodes.asked(ForwardRead)) == 1
+    for call, value in zip(reads, (b"0", b"1", b"2", b"3"), strict=True):
+        (found,) = nodes.parts(call)
+        assert isinstance(found, Found)
+        assert [r and r.value for r in found.records] == [value]
+
+
+def test_too_much_for_one_message_becomes_several() -> None:
+    nodes = RaftNodes()
+    keys = same_group(nodes, 3)
+    half = b"x" * (limits.COALESCED_BYTES_MAX // 2)
+    nodes.sent.clear()
+    for key in keys:
+        nodes.submit(Put("default", [key], [half]), "n1")
+    nodes.run()
+    assert len(nodes.asked(Forward)) == 3
+
+
+def test_a_failure_names_each_callers_own_entries() -> None:
+    nodes = RaftNodes()
+    keys = same_group(nodes, 3)
+    nodes.cut_off("n1")
+    calls = [
+        nodes.submit(Put("default", some, [b"v"] * len(some)), "n1") for some in (keys[:1], keys)
+    ]
+    nodes.pass_ms(limits.ATTEMPT_MS + 2_000)
+    for call, count in zip(calls, (1, 3), strict=True):
+        (refused,) = nodes.parts(call)
+        assert isinstance(refused, Refused)
+        assert refused.entries == list(range(count))
+        assert refused.failure.kind in (Kind.UNKNOWN, Kind.UNAVAILABLE)
+
+
+def test_values_that_do_not_fit_one_reply_are_asked_for_again() -> None:
+    nodes = RaftNodes()
+    keys = same_group(nodes, limits.LOAD_BYTES_MAX // limits.VALUE_BYTES_MAX + 1)
+    for key in keys:
+        nodes.put(key, bytes(limits.VALUE_BYTES_MAX))
+    nodes.sent.clear()
+    parts = nodes.ask(Get("default", keys))
+    assert len(nodes.asked(ForwardRead)) == 2
+    found = [
+        (entry, record.key)
+        for part in parts
+        if isinstance(part, Found)
+        for entry, record in zip(part.entries, part.records, strict=True)
+        if record is not None
+    ]
+    assert found == list(enumerate(keys))
+
+
+def test_removed_values_that_do_not_fit_one_reply_are_asked_for_again() -> None:
+    """More of them than a client's session remembers: asked again, they could not be told."""
+    nodes = RaftNodes()
+    together = limits.REQUEST_OUTCOME_BYTES_MAX + limits.LOAD_BYTES_MAX
+    keys = same_group(nodes, together // limits.VALUE_BYTES_MAX + 1)
+    for i, key in enumerate(keys):
+        nodes.put(key, (b"%d" % i).ljust(limits.VALUE_BYTES_MAX, b"\0"))
+    nodes.sent.clear()
+    parts = nodes.ask(Execute("default", [(Delete(key),) for key in keys], previous=True))
+    assert len(nodes.asked(Forward)) > limits.REQUEST_OUTCOME_BYTES_MAX // limits.LOAD_BYTES_MAX
+    removed = {}
+    for part in parts:
+        assert isinstance(part, Executed)
+        for entry, (result,) in zip(part.entries, part.results, strict=True):
+            assert isinstance(result, Done)
+            assert result.before is not None
+            assert result.before.value is not None
+            removed[entry] = result.before.value.rstrip(b"\0")
+    assert removed == {i: b"%d" % i for i in range(len(keys))}
+
+
+def test_a_wave_that_finds_more_than_one_transaction_may_is_applied_in_several() -> None:
+    nodes = RaftNodes()
+    size = limits.VALUE_BYTES_MAX
+    keys = same_group(nodes, 2 * limits.FOUND_BYTES_MAX // size + 5)
+    for key in keys:
+        nodes.put(key, bytes(size))
+    parts = nodes.ask(Expire("default", keys, [100_000] * len(keys)))
+    assert [one for part in parts for one in part.applied] == [True] * len(keys)  # type: ignore[attr-defined]
+    nodes.pass_ms(1_000)  # followers hear that it is decided
+    for key in keys:
+        rows = list(nodes.rows(key).values())
+        assert rows == rows[:1] * 3
+        assert isinstance(rows[0], Record)
+        assert rows[0].expiry_ms
+
+
+def test_group_time_goes_on_with_writes_where_nobody_confirms_the_leaders_clock() -> None:
+    nodes = RaftNodes(groups=1)
+    nodes.put(b"k", b"v")
+    leader, other = nodes.leader(b"k"), nodes.others(b"k")[0]
+    nodes.skew_ms[leader] = 2_000
+    nodes.restart(leader)
+    nodes.pass_ms(60_000)
+    assert nodes.leader(b"k") == leader  # it was given back
+    assert not nodes.nodes[leader].context.guard.proven
+    nodes.ask(Put("default", [b"k"], [b"v"], [30_000]), other)
+    nodes.skew_ms[leader] = 0
+    nodes.pass_ms(3_000)
+    nodes.put(b"other", b"v", at=other)
+    assert nodes.value(b"k") == b"v"
+    nodes.pass_ms(30_000)
+    assert nodes.value(b"k") is None
+
+
+def commands_for(nodes: RaftNodes, message: Put | Execute) -> list[int]:
+    """Return how many operations each of the commands has that n1 makes of a message."""
+    nodes.sent.clear()
+    nodes.submit(message, "n1")
+    nodes.run()
+    (forward,) = [ask.message for _, ask in nodes.sent if isinstance(ask.message, Forward)]
+    return [len(command.operations) for command in forward.commands]
+
+
+def test_small_plain_puts_are_bundled_and_overtake_nothing() -> None:
+    nodes = RaftNodes()
+    (key,) = same_group(nodes, 1)
+    large, most = bytes(limits.RAFT_BUNDLE_VALUE_BYTES_MAX + 1), limits.RAFT_BUNDLE_PUTS_MAX
+    values = [b"a", b"b", None, b"c", large, *[b"d"] * most, b"e", b"last"]
+    assert commands_for(nodes, Put("default", [key] * len(values), values)) == [2, 1, 1, 1, most, 2]
+    assert nodes.value(key) == b"last"
+
+
+def test_puts_that_show_records_may_fail_or_have_a_request_id_stay_apart() -> None:
+    nodes = RaftNodes()
+    (key,) = same_group(nodes, 1)
+    assert commands_for(nodes, Put("default", [key] * 2, [b"a", b"b"], previous=True)) == [1, 1]
+    plain, unmet = commands.Put(key, b"c"), commands.Put(key, b"d", condition=commands.IfAbsent())
+    assert commands_for(nodes, Execute("default", [(plain,), (unmet,)])) == [1, 1]
+    ids = [7, 8], [1, 1], [1, 1], [nodes.nodes["n1"].context.believed_ms()] * 2
+    assert commands_for(nodes, Execute("default", [(plain,)] * 2, *ids)) == [1, 1]
+
+
+def test_each_put_of_a_bundle_is_told_its_own_stamp() -> None:
+    nodes = RaftNodes()
+    keys = same_group(nodes, 3)
+    put = nodes.submit(Put("default", keys, [b"v"] * 3), "n1")
+    nodes.run()
+    get = nodes.submit(Get("default", keys), "n1")
+    nodes.run()
+    (stored,), (found,) = nodes.parts(put), nodes.parts(get)
+    assert stored.times == [record.value_time for record in found.records]
+    assert len(set(stored.times)) == 3
+
+
+KEYS = [b"a", b"b", b"c", b"d"]
+
+
+def test_every_entry_is_answered_once_whatever_group_it_is_of() -> None:
+    nodes = RaftNodes()
+    parts = nodes.ask(Put("default", KEYS, [b"1", b"2", b"3", None]))
+    stored = [part for part in parts if isinstance(part, Stored)]
+    assert sorted(entry for part in stored for entry in part.entries) == [0, 1, 2, 3]
+    found = [part for part in nodes.ask(Get("default", KEYS), "n2") if isinstance(part, Found)]
+    values = {e: r for part in found for e, r in zip(part.entries, part.records, strict=True)}
+    assert [values[i] and values[i].value for i in range(4)] == [b"1", b"2", b"3", None]  # type: ignore[union-attr]
+
+
+def test_the_value_before_is_shown_where_it_is_wanted_and_is_exact() -> None:
+    nodes = RaftNodes()
+    nodes.put(b"k", b"old")
+    (shown,) = nodes.put(b"k", b"new", at="n2", previous=True)
+    assert isinstance(shown, Stored)
+    assert shown.previous is not None
+    assert shown.previous[0] is not None
+    assert shown.previous[0].value == b"old"
+    (hidden,) = nodes.put(b"k", None)
+    assert isinstance(hidden, Stored)
+    assert hidden.previous is None
+
+
+def test_deletions_are_counted_without_what_they_removed() -> None:
+    nodes = RaftNodes()
+    nodes.put(b"k", b"old")
+    (part,) = nodes.ask(Put("default", [b"k"], [None], previous=True, counts=True))
+    assert isinstance(part, Stored)
+    assert part.previous is not None
+    assert part.previous[0] is not None
+    assert part.previous[0].value == b""
+    (part,) = nodes.ask(Put("default", [b"k"], [None], previous=True, counts=True))
+    assert isinstance(part, Stored)
+    assert part.previous == [None]
+
+
+def test_entries_of_one_key_apply_in_order() -> None:
+    nodes = RaftNodes()
+    nodes.ask(Put("default", [b"k", b"k", b"k"], [b"1", None, b"3"]))
+    assert nodes.value(b"k") == b"3"
+
+
+def test_expiry_is_set_kept_and_removed() -> None:
+    nodes = RaftNodes()
+    nodes.ask(Put("default", [b"k"], [b"v"], ttls_ms=[1_000]))
+    nodes.ask(Put("default", [b"k"], [b"w"], expiries_ms=[KEEP_EXPIRY]))
+    (part,) = nodes.ask(Expire("default", [b"k"]))
+    assert part == Expired([0], [True])
+    (part,) = nodes.ask(Expire("default", [b"none"], [5]))
+    assert part == Expired([0], [False])
+    nodes.pass_ms(2_000)
+    assert nodes.value(b"k") == b"w"
+
+
+def test_a_node_that_doubts_its_clock_takes_no_command_and_still_reads() -> None:
+    nodes = RaftNodes()
+    nodes.put(b"k", b"v")
+    nodes.skew_ms["n2"] = 3_600_000
+    nodes.unreachable.update(("n1", "n3"))
+    nodes.pass_ms(50)
+    call = nodes.submit(Put("default", [b"k"], [b"w"]), "n2")
+    nodes.run()
+    (part,) = nodes.parts(call)
+    assert isinstance(part, Refused)
+    assert part.failure.kind is Kind.UNAVAILABLE
+    nodes.unreachable.clear()
+    assert nodes.value(b"k", at="n2") == b"v"
+
+
+def test_a_full_disk_refuses_and_nothing_is_done() -> None:
+    nodes = RaftNodes()
+    for node in nodes.nodes.values():
+        node.disk_is(Fullness.FULL)
+    (part,) = nodes.put(b"k", b"v")
+    assert isinstance(part, Refused)
+    assert part.failure.kind is Kind.EXHAUSTED
+    assert nodes.value(b"k") is None

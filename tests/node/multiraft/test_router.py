@@ -1,0 +1,271 @@
+"""Claims about `dynakv.node.multiraft.router`: a request finds the leader, or ends at its deadline.
+
+Claims about `dynakv.node.multiraft.router`: no id twice, and none beyond what is remembered.
+"""
+
+from typing import TypeVar
+from weakref import ref
+
+import pytest
+from hypothesis import given
+from hypothesis import strategies as st
+
+from dynakv import limits
+from dynakv.core.statemachine.commands import Append, Forgotten
+from dynakv.errors import Kind
+from dynakv.node.messages import Failed, Now, Put, Reason, Refused, Stored
+from dynakv.node.messages.raft import Execute, Executed, Forward, Forwarded, Verdict
+from dynakv.node.multiraft.group import Group
+from dynakv.node.multiraft.router import Ended, Errand, RequestIds
+from tests.support.raft_cluster import RaftNodes
+
+
+def test_a_follower_forwards_in_one_ask() -> None:
+    nodes = RaftNodes()
+    follower = nodes.others(b"k")[0]
+    nodes.sent.clear()
+    nodes.put(b"k", b"v", at=follower)
+    assert nodes.asked(Forward) == [(follower, nodes.leader(b"k"))]
+
+
+def test_a_node_without_a_member_finds_the_leader_and_remembers_it() -> None:
+    nodes = RaftNodes(nodes=4)
+    key = nodes.key_on(absent=("n4",))
+    call = nodes.submit(Put("default", [key], [b"v"]), "n4")
+    nodes.pass_ms(500)
+    assert len(nodes.parts(call)) == 1
+    nodes.sent.clear()
+    nodes.put(key, b"w", at="n4")
+    holders = [n for n in ("n1", "n2", "n3") if nodes.member(n, key).leads]
+    assert nodes.asked(Forward) == [("n4", holders[0])]
+
+
+def test_a_request_waits_for_a_new_leader() -> None:
+    nodes = RaftNodes()
+    leader = nodes.leader(b"k")
+    other = nodes.others(b"k")[0]
+    nodes.cut_off(leader)
+    execute = Execute("default", [(Append(b"k", b"x"),)], timeout_ms=10_000)
+    call = nodes.submit(execute, other)
+    nodes.pass_ms(6_000)
+    (part,) = nodes.parts(call)
+    assert isinstance(part, Executed)
+    assert nodes.value(b"k", at=other) == b"x"
+
+
+def test_nothing_was_done_where_no_leader_was_reached() -> None:
+    nodes = RaftNodes()
+    nodes.unreachable.update(("n2", "n3"))
+    nodes.pass_ms(6_000)
+    key = next(k for k in (b"a%d" % i for i in range(99)) if not nodes.member("n1", k).leads)
+    call = nodes.submit(Put("default", [key], [b"v"]), "n1")
+    nodes.pass_ms(2_500)
+    (part,) = nodes.parts(call)
+    assert isinstance(part, Refused)
+    assert part.failure.kind is Kind.UNAVAILABLE
+
+
+def test_an_ask_that_may_have_arrived_leaves_the_outcome_unknown() -> None:
+    nodes = RaftNodes()
+    leader, follower = nodes.leader(b"k"), nodes.others(b"k")[0]
+    nodes.failing[leader, Forward] = Reason.BROKEN
+    call = nodes.submit(Put("default", [b"k"], [b"v"]), follower)
+    nodes.pass_ms(2_500)
+    (part,) = nodes.parts(call)
+    assert isinstance(part, Refused)
+    assert part.failure.kind is Kind.UNKNOWN
+    assert part.leader == leader
+
+
+def test_after_an_attempt_without_an_answer_the_next_has_twice_as_long() -> None:
+    nodes = RaftNodes()
+    leader, follower = nodes.leader(b"k"), nodes.others(b"k")[0]
+    nodes.failing[leader, Forward] = Reason.BROKEN
+    nodes.sent.clear()
+    begin_ms = nodes.now.mono_ms
+    nodes.submit(Put("default", [b"k"], [b"v"], timeout_ms=10_000), follower)
+    nodes.pass_ms(1_000)
+    forwards = [ask for _, ask in nodes.sent if isinstance(ask.message, Forward)]
+    assert [(ask.deadline_ms - begin_ms) // 1_000 for ask in forwards[:5]] == [1, 2, 4, 8, 10]
+
+
+def test_an_answer_lost_on_its_way_is_asked_for_again_and_done_once() -> None:
+    nodes = RaftNodes()
+    leader, follower = nodes.leader(b"k"), nodes.others(b"k")[0]
+    lost = [True]
+
+    def lose(node_id: str, reply: object) -> object:
+        if isinstance(reply, Forwarded) and lost and node_id == leader:
+            lost.clear()
+            return Failed(Reason.BROKEN)
+        return reply
+
+    nodes.alter = lose
+    call = nodes.submit(Execute("default", [(Append(b"k", b"x"),)]), follower)
+    nodes.pass_ms(1_000)
+    (part,) = nodes.parts(call)
+    assert isinstance(part, Executed)
+    assert nodes.value(b"k") == b"x"
+
+
+def test_a_busy_leader_is_asked_less_and_less_often() -> None:
+    nodes = RaftNodes()
+    leader, follower = nodes.leader(b"k"), nodes.others(b"k")[0]
+
+    def busy(node_id: str, reply: object) -> object:
+        if isinstance(reply, Forwarded) and node_id == leader:
+            return Forwarded([Verdict.BUSY], [()], leader)
+        return reply
+
+    nodes.alter = busy
+    nodes.sent.clear()
+    call = nodes.submit(Execute("default", [(Append(b"k", b"x"),)], timeout_ms=10_000), follower)
+    nodes.pass_ms(2_000)
+    assert 10 <= len(nodes.asked(Forward)) <= 12
+    nodes.alter = lambda _, reply: reply
+    nodes.pass_ms(limits.RAFT_BUSY_MS_MAX + limits.RAFT_RETRY_MS)
+    (part,) = nodes.parts(call)
+    assert isinstance(part, Executed)
+
+
+E = TypeVar("E", bound=Errand)
+
+
+def sent(nodes: RaftNodes, kind: type[E]) -> E:
+    """Send an errand to the leader of a group, from its own node."""
+    node = nodes.nodes[nodes.leader(b"k")]
+    placement = node.context.by_name["default"]
+    errand = kind(placement, nodes.group_of(b"k"), nodes.now.mono_ms + 10_000)
+    node.raft.router.go(errand)
+    return errand
+
+
+class NoRoom(Errand):
+    """What its leader always refuses."""
+
+    tries = 0
+
+    def run_here(self, group: Group, ended: Ended) -> None:
+        self.tries += 1
+        ended(Verdict.BUSY)
+
+
+def test_where_no_payload_travels_a_busy_leader_is_asked_at_every_look() -> None:
+    nodes = RaftNodes()
+    errand = sent(nodes, NoRoom)
+    nodes.pass_ms(10 * limits.RAFT_RETRY_MS)
+    assert errand.tries == 11
+
+
+class Easy(Errand):
+    """What its leader does at once."""
+
+    def run_here(self, group: Group, ended: Ended) -> None:
+        ended(Verdict.DONE)
+
+
+def test_what_is_done_is_not_kept_until_its_deadline() -> None:
+    nodes = RaftNodes()
+    errand = sent(nodes, Easy)
+    assert errand.over
+    kept = ref(errand)
+    del errand
+    assert kept() is None
+
+
+def set_back(nodes: RaftNodes, *, restart: bool = False) -> None:
+    """Set all clocks right, which were an hour ahead."""
+    nodes.now = Now(nodes.now.wall_ms - 3_600_000, nodes.now.mono_ms)
+    if restart:
+        for node_id in nodes.nodes:
+            nodes.restart(node_id)
+    nodes.pass_ms(4_000)
+
+
+def append(nodes: RaftNodes, sequence: int, issued_ms: int, *, first: bool) -> Execute:
+    batches = [(Append(b"k", b"x"),)]
+    return Execute("default", batches, [7], [sequence], None, [issued_ms], first=[first])
+
+
+@pytest.mark.parametrize("restart", [False, True])
+def test_new_requests_are_run_though_all_clocks_were_ahead(restart: bool) -> None:
+    nodes = RaftNodes()
+    nodes.put(b"k", b"")
+    early_ms, ahead_ms = nodes.now.wall_ms - 3_600_000, nodes.now.wall_ms
+    set_back(nodes, restart=restart)
+    for at in nodes.nodes:
+        (stored,) = nodes.put(b"k", b"", at=at)
+        assert isinstance(stored, Stored)
+    for sequence, issued_ms in enumerate((early_ms, nodes.now.wall_ms, ahead_ms), 1):
+        request = append(nodes, sequence, issued_ms, first=True)
+        (part,) = nodes.ask(request)
+        assert isinstance(part, Executed)
+        (again,) = nodes.ask(append(nodes, sequence, issued_ms, first=False), "n2")
+        assert isinstance(again, Executed)
+        assert again.results == part.results
+    assert nodes.value(b"k") == b"xxx"
+
+
+def test_what_may_have_run_before_the_clocks_were_set_right_is_not_run_again() -> None:
+    nodes = RaftNodes()
+    issued_ms = nodes.now.wall_ms
+    nodes.ask(append(nodes, 1, issued_ms, first=True))
+    nodes.now = Now(nodes.now.wall_ms + 3_600_000, nodes.now.mono_ms)
+    nodes.pass_ms(4_000)
+    nodes.put(b"k", b"new")  # group time follows, and the session is forgotten
+    set_back(nodes)
+    (part,) = nodes.ask(append(nodes, 1, issued_ms, first=False))
+    assert isinstance(part, Executed)
+    assert part.results == [(Forgotten(),)]
+    assert nodes.value(b"k") == b"new"
+
+
+def test_a_node_without_a_member_learns_how_late_it_is_there() -> None:
+    nodes = RaftNodes(nodes=4)
+    key = nodes.key_on(absent=("n4",))
+    nodes.put(key, b"v")
+    set_back(nodes, restart=True)
+    (refused,) = nodes.put(key, b"w", at="n4")
+    assert isinstance(refused, Refused)
+    assert refused.failure.kind is Kind.UNKNOWN
+    (stored,) = nodes.put(key, b"w", at="n4")
+    assert isinstance(stored, Stored)
+
+
+@given(st.lists(st.integers(0, 9), max_size=600))
+def test_no_id_comes_twice_and_none_is_further_ahead_than_outcomes_are_kept(
+    steps: list[int],
+) -> None:
+    ids = RequestIds(7)
+    open_ids: list[tuple[int, int]] = []
+    seen: set[tuple[int, int]] = set()
+    for step in steps:
+        if step < 7 or not open_ids:
+            client, sequence, settled = ids.take()
+            assert (client, sequence) not in seen
+            seen.add((client, sequence))
+            open_ids.append((client, sequence))
+            mine = [s for c, s in open_ids if c == client]
+            assert settled == min(mine)
+            assert sequence - settled < limits.REQUEST_OUTCOMES_MAX
+        else:
+            ids.settle(*open_ids.pop(step % len(open_ids)))
+
+
+def test_lives_and_nodes_have_clients_of_their_own() -> None:
+    clients = {RequestIds(life).take()[0] for life in range(4)}
+    assert len(clients) == 4
+    assert 0 not in clients
+
+
+def test_one_slow_request_holds_up_its_lane_only() -> None:
+    ids = RequestIds(1)
+    slow = ids.take()
+    used = {slow[0]}
+    for _ in range(3 * limits.RAFT_ID_WINDOW):
+        client, sequence, _ = ids.take()
+        used.add(client)
+        ids.settle(client, sequence)
+    assert len(used) == 2
+    ids.settle(*slow[:2])
+    ids.settle(99, 1)  # of somebody else

@@ -1,0 +1,108 @@
+"""Claims about `dynakv.node.multiraft.startup`: a member comes back as it was, or not at all."""
+
+from collections import deque
+
+from msgspec.structs import replace
+
+from dynakv.core.record import Record
+from dynakv.core.statemachine.schema import STATE_KEY, log_keyspace, state_keyspace
+from dynakv.core.store import metadata
+from dynakv.core.store.operations import ReadRecords, ScanRecords
+from dynakv.core.topology.keyspace_changes import CreateKeyspace
+from dynakv.core.topology.layout import KeyspaceSettings, Mode
+from dynakv.node.messages import Reason
+from dynakv.node.messages.topology import FetchLayout
+from dynakv.node.multiraft.startup import member_id
+from tests.node.membership.test_rollback_detection import copy_of
+from tests.node.topology.test_changes import changed_of
+from tests.support.raft_cluster import RaftNodes
+
+
+def test_term_vote_and_log_come_back_from_disk() -> None:
+    nodes = RaftNodes()
+    for i in range(10):
+        nodes.put(b"k", b"%d" % i)
+    before = nodes.member("n2", b"k").raft.member
+    nodes.cut_off("n2")
+    nodes.restart("n2")
+    after = nodes.member("n2", b"k").raft.member
+    assert (after.term, after.vote, after.log.last) == (before.term, before.vote, before.log.last)
+    entries = [m.log.slice(m.log.first, m.log.last + 1, 1 << 30) for m in (before, after)]
+    assert entries[0] == entries[1]
+
+
+def test_a_member_whose_log_or_state_is_damaged_stays_out() -> None:
+    nodes = RaftNodes()
+    nodes.put(b"k", b"v")
+    group = nodes.group_of(b"k")
+    for place in (state_keyspace(nodes.keyspace_id), log_keyspace(nodes.keyspace_id)):
+        rows = nodes.disks["n3"].rows
+        where = next(w for w in rows if w[0] == place and w[1] == group)
+        whole = rows[where]
+        assert isinstance(whole, Record)
+        rows[where] = replace(whole, checksum=whole.checksum ^ 1)
+        nodes.restart("n3")
+        assert (nodes.keyspace_id, group) not in nodes.nodes["n3"].raft.consensus.groups
+        assert nodes.value(b"k", at="n3") == b"v"
+        rows[where] = whole
+
+
+def test_a_missing_entry_is_damage() -> None:
+    nodes = RaftNodes()
+    nodes.put(b"k", b"v")
+    group = nodes.group_of(b"k")
+    rows = nodes.disks["n3"].rows
+    where = next(w for w in rows if w[0] == log_keyspace(nodes.keyspace_id) and w[1] == group)
+    del rows[where]
+    nodes.restart("n3")
+    assert (nodes.keyspace_id, group) not in nodes.nodes["n3"].raft.consensus.groups
+
+
+def test_members_of_different_keyspaces_are_different() -> None:
+    assert len({member_id(k, n) for k in (1, 2) for n in ("n1", "n2")}) == 4
+    assert STATE_KEY
+
+
+def test_who_forgot_while_its_groups_were_being_loaded_is_nobody_in_its_next_life() -> None:
+    nodes = RaftNodes(groups=1)
+    nodes.put(b"k", b"v")
+    nodes.pass_ms(1_500)
+    image = copy_of(nodes.disks["n3"])
+    nodes.put(b"k", b"w")
+    nodes.pass_ms(1_500)  # what is remembered of peers is on disk
+    nodes.disks["n3"] = image
+    nodes.hold_disk("n3")
+    nodes.nodes["n3"] = nodes.start("n3", starts=2)
+    for _ in range(20):  # it writes, and no read of its disk ends
+        nodes.pass_ms(10)
+        asks, nodes.held_disks["n3"] = nodes.held_disks["n3"], deque()
+        for ask in asks:
+            if not isinstance(ask.message, ReadRecords | ScanRecords):
+                nodes._serve("n3", ask)
+    assert metadata.FORGOT in image.facts
+    nodes.cut_off("n3")
+    nodes.restart("n3", starts=3)
+    assert not nodes.nodes["n3"].raft.consensus.groups
+
+
+def test_who_forgot_founds_no_group_that_it_may_have_known() -> None:
+    nodes = RaftNodes(groups=1)
+    nodes.pass_ms(1_500)
+    image = copy_of(nodes.disks["n3"])
+    settings = KeyspaceSettings("later", mode=Mode.RAFT, groups=1)
+    keyspace_id = changed_of(nodes.ask(CreateKeyspace(settings))).keyspace_id
+    nodes.pass_ms(1_500)
+    nodes.disks["n3"] = image
+    for peer in ("n1", "n2"):
+        nodes.failing[peer, FetchLayout] = Reason.BROKEN
+    nodes.restart("n3")
+    nodes.pass_ms(500)
+    nodes.restart("n3", starts=3)  # in this life nobody tells it again that it has forgotten
+    nodes.failing.clear()
+    while nodes.nodes["n3"].layout.keyspace("later") is None:
+        nodes.pass_ms(10)
+    consensus = nodes.nodes["n3"].raft.consensus
+    assert (keyspace_id, 0) in consensus.stopped
+    nodes.pass_ms(10_000)
+    mine = consensus.groups[keyspace_id, 0].raft.member.id
+    assert mine != member_id(keyspace_id, "n3")

@@ -1,0 +1,150 @@
+"""Claims about `dynakv.node.multiraft.transport`: who is told what, and what a lost frame means.
+
+Claims about `dynakv.node.multiraft.transport`: whoever lost its directory does not vote in its name.
+"""
+
+from dynakv.core.raft.messages import Entry, Kind, Message
+from dynakv.core.raft.tracker import Flow
+from dynakv.core.store.metadata import RAFT_PEER
+from dynakv.node.messages import Ask, Failed, Put, Reason
+from dynakv.node.messages.raft import RaftJoin, RaftStep
+from dynakv.node.multiraft.snapshot import Offer
+from dynakv.node.multiraft.startup import member_id
+from dynakv.node.multiraft.transport import RaftFrames
+from tests.support.cluster import Disk
+from tests.support.raft_cluster import RaftNodes
+
+
+def test_a_leader_stops_sending_ahead_to_a_peer_that_hears_nothing() -> None:
+    nodes = RaftNodes()
+    leader, lost = nodes.leader(b"k"), nodes.others(b"k")[0]
+    nodes.put(b"k", b"v")
+    group = nodes.member(leader, b"k")
+    (member,) = [m for m, node in group.nodes.items() if node == lost]
+    assert group.raft.member.tracker.progress[member].flow is Flow.REPLICATE
+    nodes.failing[lost, RaftStep] = Reason.BROKEN
+    nodes.submit(Put("default", [b"k"], [b"w"]), leader)
+    nodes.run()
+    assert group.raft.member.tracker.progress[member].flow is Flow.PROBE
+    nodes.failing.clear()
+    nodes.pass_ms(500)
+    assert group.raft.member.tracker.progress[member].match == group.raft.member.log.last
+
+
+def test_a_snapshot_that_is_being_fetched_is_not_offered_anew_when_an_answer_is_lost() -> None:
+    nodes = RaftNodes()
+    nodes.put(b"k", b"v")
+    leader, follower = nodes.leader(b"k"), nodes.others(b"k")[0]
+    group = nodes.member(leader, b"k")
+    member = next(m for m, node in group.nodes.items() if node == follower)
+    progress = group.raft.member.tracker.progress[member]
+    frames = RaftFrames(
+        nodes.nodes[leader].context, {group.where: group}, lambda _: None, lambda *_: None
+    )
+    for pages, flow in ((0, Flow.PROBE), (1, Flow.SNAPSHOT)):
+        progress.become_snapshot(group.state.applied)
+        group.offers[member] = Offer(group.state.applied, 0, 0, 0)
+        group.offers[member].pages = pages
+        message = Message(Kind.SNAPSHOT, member, group.raft.member.id)
+        frames.send(group, (message,))
+        frames.flush()
+        ask = nodes.nodes[leader].context.effects.pop()
+        assert isinstance(ask, Ask)
+        nodes.nodes[leader].context.answered(ask.call, Failed(Reason.BROKEN))
+        assert progress.flow is flow
+
+
+def test_heartbeats_do_not_travel_with_many_bytes_of_another_group() -> None:
+    nodes = RaftNodes()
+    node = nodes.nodes[nodes.leader(b"k")]
+    ctx, groups = node.context, node.raft.consensus.groups
+    full, calm = list(groups.values())[:2]
+    frames = RaftFrames(ctx, groups, lambda _: None, lambda *_: None)
+    for size, steps in (
+        (1_000, [[Kind.APPEND, Kind.HEARTBEAT, Kind.HEARTBEAT]]),
+        (300 << 10, [[Kind.HEARTBEAT], [Kind.APPEND, Kind.HEARTBEAT]]),
+    ):
+        for group, kind in (
+            (full, Kind.APPEND),
+            (calm, Kind.HEARTBEAT),
+            (full, Kind.HEARTBEAT),
+        ):
+            to = next(m for m, peer in group.nodes.items() if peer == nodes.others(b"k")[0])
+            entries = (Entry(1, 1, data=bytes(size)),) if kind is Kind.APPEND else ()
+            frames.send(group, (Message(kind, to, entries=entries),))
+        ctx.effects.clear()
+        frames.flush()
+        sent = [effect.message for effect in ctx.effects if isinstance(effect, Ask)]
+        assert [[m.kind for m in s.messages] for s in sent if isinstance(s, RaftStep)] == steps
+
+
+def test_everybody_is_told_that_a_group_sleeps() -> None:
+    nodes = RaftNodes()
+    nodes.pass_ms(10_000)
+    told = [a.message for _, a in nodes.sent if isinstance(a.message, RaftStep)]
+    slept = {
+        (to.to, where[:2])
+        for _, to in nodes.sent
+        if isinstance(to.message, RaftStep)
+        for where in to.message.sleeping
+    }
+    assert told
+    groups = len(nodes.nodes["n1"].raft.consensus.groups)
+    assert len(slept) == 2 * groups
+
+
+def test_peers_are_bound_durably() -> None:
+    nodes = RaftNodes()
+    for node_id, disk in nodes.disks.items():
+        bound = [name for name in disk.facts if name.startswith(f"{RAFT_PEER}/")]
+        assert len(bound) == len(nodes.nodes) - 1, node_id
+
+
+def test_a_node_that_comes_back_empty_is_no_member_and_nothing_is_lost() -> None:
+    nodes = RaftNodes()
+    nodes.put(b"k", b"v")
+    nodes.disks["n3"] = Disk()
+    nodes.incarnations["n3"] = 77
+    nodes.hold("n1", RaftJoin)
+    nodes.hold("n2", RaftJoin)  # so it stays out, for as long as this test takes
+    nodes.restart("n3", starts=1)
+    nodes.pass_ms(4_000)
+    assert any(note.event == "directory_forgot" for note in nodes.notes)
+    leader = nodes.leader(b"k")
+    assert leader != "n3"
+    assert nodes.value(b"k", at="n3") == b"v"
+    nodes.put(b"k", b"w", at="n3")
+    other = next(n for n in ("n1", "n2") if n != leader)
+    nodes.cut_off(other)
+    nodes.pass_ms(5_000)
+    # The empty node does not stand in for the member that it was: no majority is left.
+    assert not nodes.member(leader, b"k").leads
+    where = (nodes.keyspace_id, nodes.group_of(b"k"))
+    assert where in nodes.nodes["n3"].raft.consensus.stopped
+
+
+def test_what_a_peer_says_before_it_is_bound_waits_for_that() -> None:
+    nodes = RaftNodes()
+    consensus = nodes.nodes["n1"].raft.consensus
+    replies: list[object] = []
+    sender = member_id(nodes.keyspace_id, "n2")
+    message = Message(Kind.HEARTBEAT, sender=sender, term=9)
+    step = RaftStep([nodes.keyspace_id], [0], [message], [], 5)
+    consensus.step("n2", step, replies.append)
+    assert len(replies) == 1
+
+
+def test_who_says_the_impossible_is_reported_once_and_not_believed() -> None:
+    nodes = RaftNodes()
+    leader = nodes.leader(b"k")
+    follower = nodes.others(b"k")[0]
+    group = nodes.member(leader, b"k")
+    member, sender = group.raft.member, nodes.member(follower, b"k").raft.member.id
+    more = Message(Kind.APPEND_REPLY, member.id, sender, member.term, index=member.log.last + 1)
+    step = RaftStep([group.where[0]], [group.where[1]], [more], [], int(follower[1:]) * 1_000)
+    for _ in range(2):
+        nodes.nodes[leader].raft.consensus.step(follower, step, lambda _: None)
+    nodes.run()
+    said = [note.fields for note in nodes.notes if note.event == "raft_message_impossible"]
+    assert said == [{"peer": follower}]
+    assert member.tracker.progress[sender].match <= member.log.last

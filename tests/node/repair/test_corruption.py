@@ -1,0 +1,210 @@
+"""A damaged row is healed without any client's read, when its time has come and not earlier."""
+
+import pytest
+
+from dynakv.core.record import Record, intact
+from dynakv.core.topology.changes import ChangeRing
+from dynakv.core.topology.layout import Leave, NodeId
+from dynakv.node.messages import Get, List, Load, Reason
+from tests.support.cluster import Cluster, failure_of, found_of, row_of, value_of, values, warmed
+from tests.support.repair import give, keys_of, record
+
+CONFIG: dict[str, object] = {"repair": True, "heal_after_ms": 1_000, "cache_bytes_max": 0}
+
+
+def damaged() -> tuple[Cluster, bytes]:
+    """Return three replicas, one of which has damaged its row of a key and knows."""
+    cluster = Cluster(config=CONFIG)
+    (key,) = keys_of(cluster, 5, 1)
+    for node in cluster.nodes:
+        give(cluster, node, record(key))
+    cluster.flip("n2", key)
+    cluster.get(key, at="n2")
+    return cluster, key
+
+
+def test_a_row_seen_damaged_is_healed_after_the_wait() -> None:
+    cluster, key = damaged()
+    cluster.pass_ms(800)
+    assert not isinstance(row_of(cluster, "n2", key), Record)
+    cluster.pass_ms(800)
+    healed = row_of(cluster, "n2", key)
+    assert isinstance(healed, Record)
+    assert intact(healed)
+    assert healed == row_of(cluster, "n1", key)
+    assert cluster.nodes["n2"].context.counters.heals_tried == 1
+
+
+def test_a_heal_waits_for_enough_other_replicas() -> None:
+    cluster, key = damaged()
+    cluster.unreachable = {"n3"}
+    cluster.pass_ms(3_000)
+    assert not isinstance(row_of(cluster, "n2", key), Record)
+    cluster.unreachable = set()
+    cluster.pass_ms(3_000)
+    assert row_of(cluster, "n2", key) == row_of(cluster, "n1", key)
+
+
+def test_a_node_without_damage_asks_nobody() -> None:
+    cluster = Cluster(config={**CONFIG, "repair": False})
+    cluster.pass_ms(3_000)
+    assert cluster.nodes["n1"].context.counters.heals_tried == 0
+
+
+# --- too few others will ever answer ---------------------------------------------------------
+
+
+def test_the_only_copy_of_a_key_is_given_up_when_an_operator_accepts_the_loss() -> None:
+    cluster = Cluster(1, config=CONFIG)
+    cluster.put(b"k", b"v")
+    cluster.flip("n1", b"k")
+    way_out = "damaged on n1: other replicas heal it (if too few will ever answer: dynakv-admin"
+    for _ in range(2):
+        for parts in (
+            cluster.ask(Get("default", [b"k"])),
+            cluster.put(b"k", b"w"),
+            cluster.ask(List("default")),
+        ):
+            assert way_out in failure_of(parts).reason
+        cluster.pass_ms(3_000)
+    assert cluster.nodes["n1"].recovery.accept_damage() == 1
+    cluster.pass_ms(500)
+    assert value_of(cluster.ask(Get("default", [b"k"]))) is None
+    cluster.put(b"k", b"w")
+    assert value_of(cluster.ask(Get("default", [b"k"]))) == b"w"
+    assert cluster.nodes["n1"].recovery.accept_damage() == 0
+
+
+def test_an_accepted_loss_is_no_greater_than_what_is_down() -> None:
+    cluster, key = damaged()
+    cluster.unreachable = {"n3"}
+    cluster.pass_ms(3_000)
+    assert cluster.nodes["n2"].recovery.accept_damage(cluster.keyspace_id + 1) == 0
+    assert cluster.nodes["n2"].recovery.accept_damage(cluster.keyspace_id) == 1
+    cluster.failing["n1", Load] = Reason.OVERLOADED  # for a moment: what it has is not given up
+    cluster.pass_ms(1_000)
+    assert not isinstance(row_of(cluster, "n2", key), Record)
+    cluster.failing.clear()
+    cluster.pass_ms(1_000)
+    assert row_of(cluster, "n2", key) == row_of(cluster, "n1", key)
+
+
+def test_who_was_up_when_the_loss_was_accepted_is_waited_for() -> None:
+    cluster, key = damaged()
+    cluster.unreachable = {"n3"}
+    cluster.pass_ms(3_000)
+    assert cluster.nodes["n2"].recovery.accept_damage() == 1
+    cluster.unreachable = {"n1", "n3"}
+    cluster.pass_ms(10_000)
+    assert not isinstance(row_of(cluster, "n2", key), Record)
+    cluster.unreachable = {"n3"}
+    cluster.pass_ms(5_000)
+    assert row_of(cluster, "n2", key) == row_of(cluster, "n1", key)
+
+
+def test_an_accepted_loss_waits_like_any_heal_and_is_not_for_later_damage() -> None:
+    cluster = Cluster(1, config=CONFIG)
+    cluster.put(b"k", b"v")
+    for accepts in (True, False):
+        cluster.flip("n1", b"k")
+        cluster.ask(Get("default", [b"k"]))
+        if accepts:
+            cluster.nodes["n1"].recovery.accept_damage()
+        cluster.pass_ms(800)
+        assert not isinstance(row_of(cluster, "n1", b"k"), Record)
+        cluster.pass_ms(3_000)
+        assert isinstance(row_of(cluster, "n1", b"k"), Record) is accepts
+        if accepts:
+            cluster.put(b"k", b"v")
+
+
+def test_where_all_copies_are_damaged_the_key_was_never_written() -> None:
+    cluster, key = damaged()
+    for node in ("n1", "n3"):
+        cluster.flip(node, key)
+    for node in cluster.nodes:
+        cluster.ask(Get("default", [key]), node)
+        cluster.nodes[node].recovery.accept_damage()
+    cluster.pass_ms(3_000)
+    assert found_of(cluster.ask(Get("default", [key]))).records[0].value is None  # type: ignore[union-attr]
+
+
+# --- a group that has just gone down to two replicas -----------------------------------------
+
+
+def shrunk(holders: tuple[str, ...]) -> tuple[Cluster, list[bytes]]:
+    """Return three nodes of which n3 is leaving, with a key in each group.
+
+    The newest value was acknowledged by the `holders` alone. The row of n1 was damaged before that,
+    and was read for the first time when n3 had left the groups.
+    """
+    cluster = warmed(config={**CONFIG, "repair_pause_ms": 0}, groups=16)
+    keys = [keys_of(cluster, group, 1)[0] for group in range(16)]
+    for key in keys:
+        for node in cluster.nodes:
+            give(cluster, node, record(key, b"older"))
+        for node in holders:
+            give(cluster, node, record(key, b"acknowledged", ms=1))
+        cluster.flip("n1", key)
+    cluster.ask(ChangeRing((Leave(NodeId("n3")),), apply=True))
+    while len(cluster.nodes["n1"].context.by_name["default"].replicas[0]) == 3:
+        cluster.pass_ms(10)
+    for key in keys:
+        failure_of(cluster.ask(Get("default", [key])))
+    assert len(cluster.nodes["n1"].context.damaged_rows) == len(keys)
+    return cluster, keys
+
+
+@pytest.mark.parametrize("holders", [("n1", "n3"), ("n2", "n3")])
+def test_damage_from_before_a_group_went_down_to_two_loses_nothing(
+    holders: tuple[str, ...],
+) -> None:
+    cluster, keys = shrunk(holders)
+    cluster.pass_ms(60_000)
+    assert cluster.nodes["n1"].layout.change is None
+    for key in keys:
+        assert values(cluster, key) == dict.fromkeys(("n1", "n2"), b"acknowledged")
+
+
+def emptied(damaged: tuple[str, ...]) -> tuple[Cluster, list[bytes]]:
+    """Return three nodes of which n3 has just left and emptied 16 groups, with a key in each.
+
+    The rows of the `damaged` are whole only in outline, and nobody has read them.
+    """
+    cluster = warmed(config={**CONFIG, "repair_pause_ms": 0}, groups=16)
+    keys = [keys_of(cluster, group, 1)[0] for group in range(16)]
+    for key in keys:
+        for node in cluster.nodes:
+            give(cluster, node, record(key))
+        for node in damaged:
+            cluster.flip(node, key)
+    cluster.ask(ChangeRing((Leave(NodeId("n3")),), apply=True))
+    while any("n3" in cluster.rows(key) for key in keys):
+        cluster.pass_ms(10)
+    assert len(cluster.nodes["n1"].context.by_name["default"].moves) == len(keys)
+    return cluster, keys
+
+
+def test_damage_seen_when_the_leaver_has_emptied_the_group_is_healed() -> None:
+    cluster, keys = emptied(damaged=("n1",))
+    for key in keys:
+        cluster.put(key, b"later")
+    assert len(cluster.nodes["n1"].context.damaged_rows) == len(keys)
+    cluster.pass_ms(30_000)
+    assert cluster.nodes["n1"].layout.change is None
+    for key in keys:
+        assert values(cluster, key) == dict.fromkeys(("n1", "n2"), b"later")
+
+
+def test_what_the_leaver_could_not_read_either_is_lost_only_when_an_operator_says_so() -> None:
+    cluster, keys = emptied(damaged=("n1", "n3"))
+    for key in keys:
+        cluster.put(key, b"later")
+    cluster.pass_ms(10_000)
+    moving = cluster.nodes["n1"].context.by_name["default"].moves  # not settled before the damage
+    assert moving
+    for group in moving:
+        assert not isinstance(row_of(cluster, "n1", keys[group]), Record)
+    assert cluster.nodes["n1"].recovery.accept_damage() == len(moving)
+    cluster.pass_ms(30_000)
+    assert cluster.nodes["n1"].layout.change is None

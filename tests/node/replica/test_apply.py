@@ -1,0 +1,152 @@
+"""Claims about `dynakv.node.replica.apply`: what large values cost whoever replaces them.
+
+Claims about `dynakv.node.replica.apply`.
+"""
+
+from msgspec.structs import replace
+
+from dynakv import limits
+from dynakv.core.hlc import reading
+from dynakv.core.record import Record, digest_of, written
+from dynakv.core.store.operations import DAMAGED, Merged, MergeRecords
+from dynakv.node.messages import Listed, Loaded, Outcome, Save, Saved
+from dynakv.node.replica.apply import bounded, cut, joined, page_of, scattered, whole
+from tests.support.cluster import START, Cluster
+
+KEYS = [b"%d" % i for i in range(7)]
+
+
+def stamped(key: bytes, value: bytes | None, ms: int) -> Record:
+    return written(key, value, 0, reading(START.wall_ms + ms), 7)
+
+
+def holding() -> tuple[Cluster, Save]:
+    """Return a cluster whose node n1 holds large values, and what deletes them and one more."""
+    cluster = Cluster()
+    placement = cluster.nodes["n1"].context.by_name["default"]
+    keyspace, epoch = placement.keyspace_id, placement.epoch
+    for key in KEYS:
+        old = stamped(key, bytes(limits.FOUND_BYTES_MAX // 3 + 1), 1)
+        cluster.ask(Save(keyspace, epoch, [old]))
+    refused = stamped(b"ahead", None, 10_000)
+    deletions = [stamped(key, None, 2) for key in KEYS]
+    cluster.sent.clear()
+    return cluster, Save(keyspace, epoch, [refused, *deletions], previous=True)
+
+
+def test_other_writes_have_their_turn_while_large_values_are_replaced() -> None:
+    cluster, save = holding()
+    cluster.hold_disk("n1")
+    call = cluster.submit(save)
+    other = cluster.submit(Save(save.keyspace, save.epoch, [stamped(b"other", b"v", 1)]))
+    cluster.run()
+    cluster.release_disk("n1")
+    asked = [ask.message for _, ask in cluster.sent if isinstance(ask.message, MergeRecords)]
+    assert [len(merge.records) for merge in asked] == [7, 1, 4, 1]
+    assert [answered for answered, _ in cluster.answers if answered in {call, other}] == [
+        other,
+        call,
+    ]
+    (saved,) = cluster.parts(call)
+    assert isinstance(saved, Saved)
+    assert saved.outcomes == [Outcome.AHEAD] + [Outcome.OK] * 7
+    assert saved.before is not None
+    assert [record and record.key for record in saved.before] == [None, *KEYS]
+    trees, groups = cluster.nodes["n1"].context.trees, range(64)
+    known = [trees.root(save.keyspace, group) for group in groups]
+    cluster.restart("n1")
+    cluster.pass_ms(5_000)
+    trees = cluster.nodes["n1"].context.trees
+    assert [trees.root(save.keyspace, group) for group in groups] == known
+
+
+def test_what_was_there_before_fits_a_message_though_nothing_was_replaced() -> None:
+    cluster, save = holding()
+    older = [stamped(key, None, 0) for key in KEYS]
+    (saved,) = cluster.ask(replace(save, records=older))
+    assert isinstance(saved, Saved)
+    assert [record and record.value for record in saved.before or ()] == [b""] * len(KEYS)
+
+
+def seen_when_settled(*saves: Save) -> int:
+    """Return how many large values are left when all writes up to the first of these are done."""
+    cluster, _ = holding()
+    cluster.hold_disk("n1")
+    looks: list[int] = []
+
+    def look() -> None:
+        rows = cluster.disks["n1"].rows.values()
+        looks.append(sum(isinstance(row, Record) and bool(row.value) for row in rows))
+
+    for save in saves:
+        cluster.submit(save)
+        if save is saves[0]:
+            cluster.nodes["n1"].context.writes.settled(look)
+    cluster.run()
+    cluster.release_disk("n1")
+    (left,) = looks
+    return left
+
+
+def test_who_waits_for_all_writes_waits_for_every_part_but_not_for_later_ones() -> None:
+    _, save = holding()
+    assert seen_when_settled(save) == 0
+    first, second = replace(save, records=save.records[:5]), replace(save, records=save.records[4:])
+    assert seen_when_settled(first, second) == 1
+
+
+RECORD = written(b"k", b"value", 0, 1, 1)
+LARGE = written(b"l", bytes(limits.LOAD_BYTES_MAX // 2 + 1), 0, 1, 1)
+
+
+def test_an_answer_is_whole_only_where_every_row_is_there_and_was_never_damaged() -> None:
+    assert whole(Merged([None, RECORD], [RECORD, RECORD]))
+    assert not whole(Merged([DAMAGED, None], [RECORD, RECORD]))
+    assert not whole(Merged([DAMAGED], [DAMAGED]))
+    assert not whole(Merged([None, None], [RECORD, None]))
+
+
+def test_a_reply_is_cut_at_its_bytes_and_says_what_comes_later() -> None:
+    small = Loaded(None, [RECORD, None])
+    assert bounded(small) is small
+    cut = bounded(Loaded(None, [LARGE, None, LARGE, RECORD]))
+    assert cut.outcomes == [Outcome.OK, Outcome.OK, Outcome.LATER, Outcome.LATER]
+    assert cut.records == [LARGE, None, None, None]
+
+
+def test_large_values_are_answered_by_their_digests_where_that_will_do() -> None:
+    small = Loaded(None, [RECORD, None])
+    assert bounded(small, 5) is small
+    many = Loaded(None, [RECORD, RECORD])
+    assert bounded(many, 5) is many
+    mixed = bounded(Loaded(None, [LARGE, None, LARGE, RECORD], [1, 2, 3, 4]), 5)
+    assert mixed.outcomes == [Outcome.DIGEST, Outcome.OK, Outcome.DIGEST, Outcome.OK]
+    assert mixed.records == [digest_of(LARGE), None, digest_of(LARGE), RECORD]
+    assert mixed.floors == [1, 2, 3, 4]
+
+
+def test_a_page_ends_at_its_last_key_where_more_than_that_was_found() -> None:
+    assert page_of([RECORD, LARGE], 2, b"z") == Listed([0], [RECORD, LARGE], b"z")
+    assert page_of([RECORD, LARGE], 1, b"z") == Listed([0], [RECORD], b"k")
+    assert page_of([RECORD, LARGE, LARGE], 9, None) == Listed([0], [RECORD, LARGE], b"l")
+    assert page_of([], 9, None) == Listed([0], [], None)
+
+
+def test_a_merge_is_cut_and_the_replies_to_its_parts_are_joined() -> None:
+    message = MergeRecords(7, [1, 2, 3], [RECORD, LARGE, RECORD], fences=[4, 5, 6])
+    assert cut(message, 3) == (message, None)
+    first, rest = cut(message, 1)
+    assert first == MergeRecords(7, [1], [RECORD], fences=[4])
+    assert rest == MergeRecords(7, [2, 3], [LARGE, RECORD], fences=[5, 6])
+    fenced = Saved([Outcome.FENCED], [RECORD])
+    assert joined([(1, fenced)]) is fenced
+    assert joined([(2, Saved(None, None)), (1, Saved(None, None))]) == Saved(None, None)
+    both = joined([(2, Saved(None, [None, None])), (1, fenced)])
+    assert both == Saved([Outcome.OK, Outcome.OK, Outcome.FENCED], [None, None, RECORD])
+
+
+def test_results_return_to_the_places_of_the_records_that_were_taken() -> None:
+    outcomes = [Outcome.OK, Outcome.AHEAD, Outcome.OK]
+    saved = scattered(outcomes, Saved([Outcome.OK, Outcome.FENCED], [RECORD, None]))
+    assert saved.outcomes == [Outcome.OK, Outcome.AHEAD, Outcome.FENCED]
+    assert saved.before == [RECORD, None, None]

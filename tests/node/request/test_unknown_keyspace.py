@@ -1,0 +1,98 @@
+"""A keyspace that was made is known wherever it is asked for, whoever was away meanwhile."""
+
+import pytest
+
+from dynakv import limits
+from dynakv.core.topology.keyspace_changes import CreateKeyspace, DropKeyspace
+from dynakv.core.topology.layout import KeyspaceSettings
+from dynakv.errors import Kind
+from dynakv.node.messages import Put, Reason
+from dynakv.node.messages.topology import Changed, TellMoves
+from tests.node.topology.test_meta_group import cluster_of
+from tests.support.cluster import Cluster, failure_of, stored_of
+
+PUT = Put("x", [b"k"], [b"v"])
+
+
+def cut_off(cluster: Cluster, name: str) -> None:
+    """Let a node hear nothing new, and be heard by nobody."""
+    others = [other for other in cluster.nodes if other != name]
+    cluster.cut_pairs = {(name, other) for other in others} | {(other, name) for other in others}
+
+
+def test_what_no_majority_knows_does_not_exist() -> None:
+    cluster = cluster_of()
+    failure = failure_of(cluster.ask(PUT, "n2"))
+    assert failure.kind is Kind.INVALID
+    assert "keyspace 'x' does not exist" in failure.reason
+
+
+def test_who_missed_the_creation_does_not_deny_the_keyspace() -> None:
+    cluster = cluster_of()
+    cut_off(cluster, "n3")
+    cluster.pass_ms(100)  # it still believes that it hears the others
+    call = cluster.submit(CreateKeyspace(KeyspaceSettings("x", groups=4), timeout_ms=20_000), "n1")
+    denied = cluster.submit(PUT, "n3")
+    cluster.run()
+    cluster.pass_ms(12_000)
+    (changed,) = cluster.parts(call)
+    assert isinstance(changed, Changed), changed
+    assert failure_of(cluster.parts(denied)).kind is Kind.UNAVAILABLE
+    assert failure_of(cluster.ask(PUT, "n3")).kind is Kind.UNAVAILABLE
+    cluster.cut_pairs.clear()
+    cluster.pass_ms(3_000)
+    stored_of(cluster.ask(PUT, "n3"))
+
+
+def test_a_request_that_comes_during_a_question_is_asked_about_anew() -> None:
+    cluster = cluster_of()
+    cluster.hold("n1", TellMoves)
+    cluster.hold("n2", TellMoves)
+    first = cluster.submit(PUT, "n3")
+    cluster.run()
+    second = cluster.submit(PUT, "n3")
+    cluster.run()
+    cluster.fail_held("n1", Reason.UNREACHABLE)
+    held = cluster.held["n2"]
+    assert len(held) == 1
+    cluster.release("n2")
+    assert failure_of(cluster.parts(first)).kind is Kind.INVALID
+    assert failure_of(cluster.parts(second)).kind is Kind.INVALID
+    assert len([pair for pair in cluster.asked(TellMoves) if pair == ("n3", "n2")]) == 2
+
+
+def test_more_than_may_wait_are_refused_at_once() -> None:
+    cluster = cluster_of()
+    cluster.hold("n1", TellMoves)
+    cluster.hold("n2", TellMoves)
+    calls = [cluster.submit(PUT, "n3") for _ in range(limits.UNKNOWN_KEYSPACES_MAX + 2)]
+    cluster.run()
+    assert failure_of(cluster.parts(calls[-1])).kind is Kind.EXHAUSTED
+    assert cluster.parts(calls[0]) == []
+
+
+@pytest.mark.parametrize("away", [1, 2])
+def test_a_keyspace_is_dropped_only_when_nobody_could_go_on_answering_for_it(away: int) -> None:
+    cluster = cluster_of(5)
+    (changed,) = cluster.ask(CreateKeyspace(KeyspaceSettings("x", groups=64)))
+    assert isinstance(changed, Changed)
+    gone = ["n4", "n5"][:away]
+    for name in gone:
+        del cluster.nodes[name]
+    cluster.pass_ms(8_000)
+    (reply,) = cluster.ask(DropKeyspace("x"))
+    if away == 1:
+        assert isinstance(reply, Changed), reply
+    else:
+        failure = failure_of([reply])
+        assert failure.kind is Kind.UNAVAILABLE
+        assert "could go on answering for keyspace 'x': n4, n5" in failure.reason
+
+
+def test_who_may_have_forgotten_a_keyspace_does_not_deny_it() -> None:
+    cluster = cluster_of()
+    cluster.unreachable.add("n1")
+    for node in ("n2", "n3"):
+        assert isinstance(failure_of(cluster.ask(PUT, node)).kind, Kind)
+    cluster.nodes["n2"].context.recovering[0, 0] = None  # type: ignore[index]
+    assert failure_of(cluster.ask(PUT, "n3")).kind is not Kind.INVALID

@@ -1,0 +1,119 @@
+"""Who left a group answers for it as long as it can know what it held.
+
+Which replicas and quorums the keys of a request have.
+"""
+
+from msgspec.structs import replace
+
+from dynakv.core.store import metadata
+from dynakv.core.topology.layout import (
+    KeyspaceSettings,
+    Level,
+    Member,
+    Move,
+    NodeId,
+    first_layout,
+    group_shift,
+    quorums_of,
+    token_of,
+)
+from dynakv.core.topology.transition import Quorums
+from dynakv.node.coordinator.consistency import Wanted
+from dynakv.node.state.context import Context
+from dynakv.node.state.placement import LeftGroups, Placement
+from tests.support.cluster import Cluster
+
+N1, N2, N3 = map(NodeId, ("n1", "n2", "n3"))
+
+
+def placed(*replicas: NodeId, moving: bool = True) -> Placement:
+    """Return a keyspace of one group as n3 sees it, which n3 has left or not."""
+    members = [Member(node, "127.0.0.1:1") for node in (N1, N2, N3)]
+    (keyspace,) = first_layout(members, [KeyspaceSettings("default", groups=1)]).keyspaces
+    moves = (Move(0, 2, (N1, N2, N3), 2),) if moving else ()
+    return Placement(replace(keyspace, placement=(replicas,), moves=moves), N3)
+
+
+def left(fact: bytes = b"") -> tuple[LeftGroups, tuple[int, int]]:
+    groups, where = LeftGroups({}), (placed(N1, N2).keyspace_id, 0)
+    groups.leaving[where] = fact
+    return groups, where
+
+
+def test_a_group_of_two_is_answered_for_when_it_is_empty_until_it_has_come_to_rest() -> None:
+    groups, where = left()
+    shrunk = placed(N1, N2)
+    assert groups.known(shrunk, 0)
+    groups.emptied(where)
+    assert not groups.leaving
+    assert groups.known(shrunk, 0)
+    assert not groups.known(placed(N1, N2, moving=False), 0)
+    groups.follow({where[0]: placed(N1, N2, N3)})
+    assert not groups.known(shrunk, 0)
+
+
+def test_who_forgot_something_of_a_group_never_answers_for_it() -> None:
+    assert LeftGroups({(1, 2): {}}).fact((1, 2)) == metadata.FORGETFUL
+    for fact in (metadata.FORGETFUL, metadata.MAIMED):
+        groups, where = left(fact)
+        assert not groups.known(placed(N1, N2), 0)
+        groups.emptied(where)
+        assert not groups.known(placed(N1, N2), 0)
+    assert not LeftGroups({}).known(placed(N1, N2), 0)
+
+
+def context(nodes: int = 3, **settings: object) -> Context:
+    it = Cluster(nodes, **settings).nodes["n1"].context  # type: ignore[arg-type]
+    it.effects.clear()
+    return it
+
+
+def test_placement_splits_keys_by_their_replicas_in_order() -> None:
+    ctx = context(5)
+    placement = ctx.by_name["default"]
+    keys = [b"key%d" % i for i in range(200)]
+    seen = []
+    for replicas, entries in placement.split(keys).items():
+        assert list(replicas) == sorted(set(replicas))
+        assert entries == sorted(entries)
+        for i in entries:
+            group = token_of(keys[i], hash_tags=False) >> group_shift(64)
+            assert set(placement.keyspace.placement[group]) == set(replicas)
+            assert placement.held[group] == ("n1" in replicas)
+        seen += entries
+    assert sorted(seen) == list(range(200))
+
+
+def test_keys_of_one_hash_tag_share_their_group_where_the_keyspace_says_so() -> None:
+    tagged, plain = (context(hash_tags=tags).by_name["default"] for tags in (True, False))
+    keys = [b"{user}:%d" % i for i in range(50)]
+    assert len(set(tagged.groups_of(keys))) == 1
+    assert len(set(plain.groups_of(keys))) > 1
+
+
+def test_keys_of_groups_on_the_move_need_a_majority_of_their_replicas() -> None:
+    keyspace = Cluster().nodes["n1"].context.by_name["default"].keyspace
+    four = (*keyspace.placement[0], NodeId("n4"))
+    moving = replace(
+        keyspace,
+        placement=(four, *keyspace.placement[1:]),
+        moves=(Move(0, 2, keyspace.placement[0], 2),),
+    )
+    placement = Placement(moving, NodeId("n1"))
+    assert not placement.uniform
+    assert placement.quorums_of(0) == Quorums(4, 3, 3)
+    assert placement.quorums_of(1) == Quorums(3, 2, 2)
+    keys = [b"%d" % i for i in range(64)]
+    parts = placement.parts(keys)
+    assert sorted(i for _, entries in parts for i in entries) == list(range(64))
+    for part, entries in parts:
+        groups = placement.groups_of([keys[i] for i in entries])
+        assert {placement.quorums_of(group) for group in groups} == {part.quorums}
+        assert Wanted(Level.QUORUM).written(part) == part.quorums.w
+
+
+def test_a_group_that_has_not_grown_yet_has_the_quorums_of_its_size() -> None:
+    keyspace = Cluster().nodes["n1"].context.by_name["default"].keyspace
+    two = keyspace.placement[0][:2]
+    placement = Placement(replace(keyspace, placement=(two, *keyspace.placement[1:])), two[0])
+    assert placement.quorums_of(0) == Quorums(2, *quorums_of(2))

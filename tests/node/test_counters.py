@@ -1,8 +1,0 @@
-"""Claims about `dynakv.node.counters`."""
-
-from dynakv.node.counters import Counters
-
-
-def test_every_counter_is_declared_and_begins_at_zero() -> None:
-    counted = {name: getattr(Counters(), name) for name in Counters.__slots__}
-    assert counted == dict.fromkeys(Counters.__annotations__, 0)

@@ -1,0 +1,192 @@
+"""Claims about `dynakv.node.topology.sync`: what is adopted, and what a restored node doubts."""
+
+from dynakv import limits
+from dynakv.core.store import metadata
+from dynakv.core.topology.changes import ChangeRing
+from dynakv.core.topology.layout import Join, Member, NodeId, Replace, decode, encode
+from dynakv.errors import Kind
+from dynakv.node.messages import Beat, Failed, Get, Put, Reason, Save
+from dynakv.node.messages.repair import ScanLeaves
+from dynakv.node.messages.topology import AdoptLayout, FetchLayout
+from dynakv.node.replica.replica import placement_for
+from tests.node.topology.test_changes import agreed, changed_of, create, epochs, names, refused
+from tests.support.cluster import Cluster, failure_of, stored_of, values, warmed
+from tests.support.repair import record
+
+
+def test_only_an_equal_epoch_with_another_digest_is_foreign() -> None:
+    cluster = warmed()
+    cluster.hold_disk("n3")
+    cluster.submit(create(), "n1")
+    cluster.pass_ms(3_000)
+    assert epochs(cluster) == [2, 2, 1]
+    assert [note for note in cluster.notes if note.event == "peer_foreign"] == []
+    assert cluster.nodes["n3"].context.members.states() == {"n1": True, "n2": True}
+
+
+def test_a_layout_is_fetched_again_after_a_fetch_that_failed() -> None:
+    cluster = warmed()
+    cluster.failing["n1", FetchLayout] = Reason.BROKEN
+    cluster.failing["n3", AdoptLayout] = Reason.BROKEN
+    cluster.failing["n2", FetchLayout] = Reason.BROKEN
+    cluster.submit(create(), "n1")
+    cluster.pass_ms(1_500)
+    assert epochs(cluster) == [2, 2, 1]
+    cluster.failing.clear()
+    cluster.pass_ms(1_500)
+    assert epochs(cluster) == [2, 2, 2]
+
+
+def test_a_layout_on_its_way_to_the_disk_is_not_fetched_again() -> None:
+    cluster = warmed()
+    cluster.failing["n3", AdoptLayout] = Reason.BROKEN  # so that n3 has to fetch it
+    cluster.hold_disk("n3")
+    cluster.submit(create(), "n1")
+    cluster.sent.clear()
+    cluster.pass_ms(5_000)
+    assert epochs(cluster) == [2, 2, 1]
+    fetched = [sender for sender, _ in cluster.asked(FetchLayout)]
+    assert fetched.count("n3") == 1
+    cluster.release_disk("n3")
+    assert epochs(cluster) == [2, 2, 2]
+
+
+def set_back(cluster: Cluster, node: str, layout: bytes) -> None:
+    """Let a node return on a directory that was restored: no rows, and an older layout."""
+    disk = cluster.disks[node]
+    disk.rows.clear()
+    disk.facts.clear()
+    disk.facts.update(metadata.of_restored(decode(layout), node, "restored"))
+    disk.facts[metadata.LAYOUT] = layout
+    cluster.restart(node)
+
+
+def recovering(cluster: Cluster, node: str, keyspace_id: int) -> int:
+    return sum(keyspace == keyspace_id for keyspace, _ in cluster.nodes[node].context.recovering)
+
+
+def test_a_restored_node_answers_nothing_of_a_keyspace_that_it_may_have_known_before() -> None:
+    cluster = warmed(config={"recover_after_ms": 1_000})
+    before = encode(cluster.layout)
+    keyspace_id = changed_of(cluster.ask(create(), "n1")).keyspace_id
+    cluster.hold("n3", Save)
+    stored_of(cluster.ask(Put("x", [b"k"], [b"v"]), "n1"))  # n1 and n2 confirm it
+    set_back(cluster, "n2", before)
+    cluster.pass_ms(500)
+    assert epochs(cluster) == [2, 2, 2]
+    assert recovering(cluster, "n2", keyspace_id) == 16
+    names_ = {name for name in cluster.disks["n2"].facts if name.startswith(metadata.RECOVERING)}
+    assert metadata.group_name(metadata.RECOVERING, keyspace_id, 0) in names_
+    # n3 has not got the write, n2 has lost it: the two may not say together that it never was.
+    cluster.unreachable = {"n1"}
+    answers = cluster.ask(Get("x", [b"k"]), "n3")
+    assert failure_of(answers).kind is Kind.UNAVAILABLE
+
+
+def test_a_restored_node_trusts_new_keyspaces_once_all_members_have_answered() -> None:
+    cluster = warmed(config={"recover_after_ms": 1_000})
+    set_back(cluster, "n2", encode(cluster.layout))
+    assert cluster.disks["n2"].facts[metadata.RESTORED]
+    cluster.pass_ms(3_000)
+    assert metadata.RESTORED not in cluster.disks["n2"].facts
+    keyspace_id = changed_of(cluster.ask(create(), "n1")).keyspace_id
+    assert recovering(cluster, "n2", keyspace_id) == 0
+    cluster.restart("n2", starts=3)
+    assert recovering(cluster, "n2", keyspace_id) == 0
+
+
+def test_a_maker_that_was_restored_makes_nothing_before_all_members_have_answered() -> None:
+    cluster = warmed()
+    before = encode(cluster.layout)
+    changed_of(cluster.ask(create(), "n1"))
+    for peer in ("n2", "n3"):
+        cluster.failing[peer, Beat] = Reason.BROKEN
+    set_back(cluster, "n1", before)
+    context = cluster.nodes["n1"].context
+    for peer in ("n2", "n3"):  # frames that were sent before the change, and come only now
+        context.peer_epochs[peer] = (int(peer[1:]) * 1000, 1)
+        context.peer_answered(peer)
+    failure = refused(cluster, create("y"))
+    assert failure.kind is Kind.UNAVAILABLE
+    assert "member n1 was restored, and has not heard yet from every member" in failure.reason
+    cluster.failing.clear()
+    cluster.pass_ms(3_000)
+    assert names(agreed(cluster)) == ["default", "x"]
+    assert changed_of(cluster.ask(create("y"), "n1")).epoch == 3
+
+
+def test_the_trees_of_a_new_keyspace_are_known_from_the_beginning_on_nodes_with_rows() -> None:
+    cluster = warmed()
+    cluster.put(b"k", b"v")
+    for node in cluster.nodes:
+        cluster.restart(node)
+    keyspace_id = changed_of(cluster.ask(create(), "n1")).keyspace_id
+    stored_of(cluster.ask(Put("x", [b"k"], [b"v"]), "n1"))
+    roots = []
+    for node in cluster.nodes.values():
+        trees, group = node.context.trees, node.context.by_id[keyspace_id].groups_of([b"k"])[0]
+        assert all(trees.known(keyspace_id, any_group) for any_group in range(16))
+        roots.append(trees.root(keyspace_id, group))
+    assert len(set(roots)) == 1
+    assert roots[0] != trees.root(keyspace_id, (group + 1) % 16)
+
+
+def steps(cluster: Cluster) -> None:
+    """Replace n3 by n4, up to the layout that gives n4 its first groups."""
+    new = Member(NodeId("n4"), "127.0.0.1:4")
+    changed_of(cluster.ask(ChangeRing((Replace(NodeId("n3"), new),), apply=True)))
+    cluster.admit("n4")
+    while not cluster.nodes["n1"].layout.keyspaces[0].moves:
+        cluster.pass_ms(10)
+
+
+def test_what_a_coming_layout_refuses_is_refused_before_it_is_in_force() -> None:
+    """Else it could be stored after a new replica has looked for all that its peers hold."""
+    cluster = warmed()
+    steps(cluster)
+    context = cluster.nodes["n2"].context
+    (keyspace,) = context.layout.keyspaces
+    assert keyspace.accepts < keyspace.epoch
+    cluster.hold_disk("n2")
+    cluster.pass_ms(500)
+    assert context.accepts_next[cluster.keyspace_id] == keyspace.epoch
+    assert context.layout.keyspaces == (keyspace,)  # the coming one waits for the disk
+    group = next(i for i, held in enumerate(context.by_name["default"].held) if held)
+    ask = ScanLeaves(cluster.keyspace_id, keyspace.accepts, group, [0], None, 1)
+    replies: list[object] = []
+    assert placement_for(context, ask.keyspace, ask.epoch, replies.append) is None
+    assert replies == [Failed(Reason.WRONG_EPOCH)]
+
+
+def test_a_layout_waits_for_all_parts_of_what_was_taken_before_it() -> None:
+    """To replace large values takes several transactions."""
+    cluster = warmed()
+    keyspace, epoch, keys = cluster.keyspace_id, cluster.layout.epoch, (b"0", b"1", b"2", b"3")
+    large = bytes(limits.FOUND_BYTES_MAX // 3 + 1)
+    for key in keys:
+        cluster.ask(Save(keyspace, epoch, [record(key, large)]), "n2")
+    cluster.hold_disk("n2")
+    cluster.submit(Save(keyspace, epoch, [record(key, None, ms=1) for key in keys]), "n2")
+    cluster.submit(create(), "n1")
+    cluster.pass_ms(100)
+    found: list[bytes | None] = []
+    hear = cluster.nodes["n2"].context.on_layout.append
+    hear(lambda: found.extend(values(cluster, key)["n2"] for key in keys))
+    cluster.release_disk("n2")
+    assert epochs(cluster) == [2, 2, 2]
+    assert found == [None] * len(keys)
+
+
+def test_a_restored_node_answers_nothing_of_groups_that_it_may_have_come_to_before() -> None:
+    cluster = warmed(config={"recover_after_ms": 60_000, "repair_pause_ms": 0})
+    new = Member(NodeId("n4"), "127.0.0.1:4")
+    changed_of(cluster.ask(ChangeRing((Join(new),), apply=True)))
+    cluster.admit("n4")
+    joined = cluster.nodes["n4"].context.remembered.layout
+    while cluster.nodes["n1"].layout.change is not None:
+        cluster.pass_ms(1_000)
+    set_back(cluster, "n4", joined)
+    cluster.pass_ms(500)
+    context = cluster.nodes["n4"].context
+    assert context.layout.epoch == cluster.nodes["n1"].layout.epoch
+    assert len(context.recovering) == sum(context.by_name["default"].held) > 0
