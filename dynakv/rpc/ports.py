@@ -83,7 +83,7 @@ class Inbox(Protocol):
 
 
 class SnapshotKeeper(Protocol):
-    """The snapshots of this node (`storage/snapshot.py`)."""
+    """The snapshots of this node (`storage/snapshot/service.py`)."""
 
     def begin(self, name: str) -> SnapshotFigures:
         """Begin one. Raises UsageError, RefusedError, StorageError."""

@@ -121,7 +121,7 @@ def forget_who_left(plan: Plan, directory: Path) -> None:
 
     The newest layout in its data directories counts.
     """
-    from dynakv.storage.recover import look  # takes longer to import than the whole demo
+    from dynakv.storage.unsafe_recovery import look  # takes longer to import than the whole demo
 
     layouts = []
     for node in plan.nodes:

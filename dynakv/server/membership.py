@@ -11,7 +11,7 @@ Members may have moved all at once, and then nobody hears of any new address. So
 reached is also dialled where today's `--cluster` has it, by turns; who answers says its name.
 
 Who is removed hears the layout that says so, from its maker or from any member that it still
-reaches. It then drains and ends; its directory refuses to be started again (`storage/identity.py`).
+reaches. It then drains and ends; its directory refuses to be started again (`storage/directory.py`).
 """
 
 import asyncio

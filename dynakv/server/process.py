@@ -42,9 +42,9 @@ from dynakv.server.config import Config
 from dynakv.server.driver import Driver, read_clocks
 from dynakv.server.membership import Membership, refuse_twin, ways
 from dynakv.server.ports import why_taken
-from dynakv.storage.copying import Costs
 from dynakv.storage.directory import is_new, refuse_unusable
-from dynakv.storage.snapshot import Snapshots
+from dynakv.storage.snapshot.service import Snapshots
+from dynakv.storage.snapshot.writer import Costs
 from dynakv.storage.store import Store
 
 STDIN_BYTES: Final = 4_096

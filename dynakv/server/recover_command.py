@@ -11,7 +11,7 @@ from dynakv.core.topology.planner import Refused
 from dynakv.core.topology.unsafe_recovery import Fate, Losses, Recovery, losses, recovery
 from dynakv.errors import StorageError, UsageError
 from dynakv.rpc.joining import who_is_at
-from dynakv.storage import recover
+from dynakv.storage import unsafe_recovery
 
 LOOK_S: Final = 1.0  # for a member that should be gone
 
@@ -31,18 +31,18 @@ def run(data_dir: Path, lost: str | None, layout: Path | None, *, accept_loss: b
 
 def _begin(data_dir: Path, lost: str, *, accept_loss: bool) -> None:
     """Make the layout of the survivors on the first of them."""
-    stored = recover.look(data_dir)
+    stored = unsafe_recovery.look(data_dir)
     names = [NodeId(name.strip()) for name in lost.split(",") if name.strip()]
     if not names:
         raise UsageError("--lost names no node")
     if stored.node_id in names:
         raise UsageError(f"data directory {data_dir} is that of {stored.node_id!r}: it is not lost")
-    file = recover.file_of(data_dir, stored.layout.cluster_id)
+    file = unsafe_recovery.file_of(data_dir, stored.layout.cluster_id)
     _refuse_living(stored.layout)
     members = {member.node_id for member in stored.layout.members}
-    done = recover.read(file) if file.exists() and members.isdisjoint(names) else None
+    done = unsafe_recovery.read(file) if file.exists() and members.isdisjoint(names) else None
     if done is not None and set(names) == set(done.lost):
-        _say_done(recover.Recovered(stored.node_id, already=True), done)
+        _say_done(unsafe_recovery.Recovered(stored.node_id, already=True), done)
         _say_next(stored.node_id, done, file)
         return
     cluster_id = secrets.randbits(64) or 1
@@ -78,9 +78,9 @@ def _begin(data_dir: Path, lost: str, *, accept_loss: bool) -> None:
             "  - then say --accept-loss. The lost nodes can never come back with their data."
         )
         return
-    file = recover.save(made, data_dir)
+    file = unsafe_recovery.save(made, data_dir)
     try:
-        recovered = recover.recover(data_dir, made)
+        recovered = unsafe_recovery.recover(data_dir, made)
     except (StorageError, UsageError):
         file.unlink(missing_ok=True)  # nobody may take what this node has not
         raise
@@ -88,7 +88,7 @@ def _begin(data_dir: Path, lost: str, *, accept_loss: bool) -> None:
     _say_next(stored.node_id, made, file)
 
 
-def _left_to_others(stored: recover.Stored, made: Recovery) -> int:
+def _left_to_others(stored: unsafe_recovery.Stored, made: Recovery) -> int:
     """Return how many Raft groups this node leaves to another survivor, having forgotten."""
     placed = {int(keyspace.keyspace_id): keyspace.placement for keyspace in made.layout.keyspaces}
     return sum(stored.node_id not in placed[where[0]][where[1]] for where in stored.forgot)
@@ -110,13 +110,13 @@ def _refuse_living(layout: Layout) -> None:
 
 def _follow(data_dir: Path, layout: Path, *, accept_loss: bool) -> None:
     """Take the layout that the first survivor made."""
-    made = recover.read(layout)
+    made = unsafe_recovery.read(layout)
     if not accept_loss:
         raise UsageError(
             f"{layout} lets the node go on without {', '.join(made.lost)}, which can never come"
             " back with their data then: say --accept-loss to do it"
         )
-    _say_done(recover.recover(data_dir, made), made)
+    _say_done(unsafe_recovery.recover(data_dir, made), made)
 
 
 def _say_next(node_id: NodeId, made: Recovery, file: Path) -> None:
@@ -129,7 +129,7 @@ def _say_next(node_id: NodeId, made: Recovery, file: Path) -> None:
     terminal.say("then start them all as ever")
 
 
-def _say_done(done: recover.Recovered, made: Recovery) -> None:
+def _say_done(done: unsafe_recovery.Recovered, made: Recovery) -> None:
     cluster = f"cluster {made.layout.cluster_id:016x}"
     if done.already:
         terminal.say(f"node {done.node_id} belongs to {cluster} already: nothing was changed")

@@ -3,7 +3,7 @@
 from pathlib import Path
 
 from dynakv.client import terminal
-from dynakv.storage.restore import restore
+from dynakv.storage.snapshot.restore import restore
 
 
 def run(data_dir: Path, snapshot: Path, *, discard: bool) -> None:

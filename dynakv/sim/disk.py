@@ -217,7 +217,7 @@ class Disk:
         return Image(rows, kept, sequence, self._written, starts, self._ceiling_ms)
 
     def set_back(self, image: Image, incarnation: int, marks: dict[str, bytes]) -> None:
-        """Put a snapshot in place, as `storage/restore.py` does; `marks` are facts to add.
+        """Put a snapshot in place, as `storage/snapshot/restore.py` does; `marks` are facts to add.
 
         Nothing is open. Starts and the clock's ceiling stay: they are the higher ones.
         """

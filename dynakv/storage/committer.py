@@ -23,9 +23,9 @@ from dynakv.core.store import operations as store_operations
 from dynakv.core.store.operations import Operation, Remembered, Reply, Row, RowKey
 from dynakv.errors import StorageError
 from dynakv.storage import rows
-from dynakv.storage.batchlog import Batch, Segment
+from dynakv.storage.commit_log import Batch, Segment
 from dynakv.storage.connection import Connection, connect_reader
-from dynakv.storage.overlay import Generation, Overlay
+from dynakv.storage.memtable import Generation, Overlay
 
 
 class Committer(Connection):

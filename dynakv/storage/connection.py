@@ -33,8 +33,8 @@ from dynakv.core.store.operations import (
     ScanRecords,
 )
 from dynakv.errors import StorageError
-from dynakv.storage import counts, rows, scans, settling, shrink, strays
-from dynakv.storage.overlay import Generation, Overlay
+from dynakv.storage import flush, queries, rows
+from dynakv.storage.memtable import Generation, Overlay
 from dynakv.storage.schema import PAGE_BYTES
 
 _FRAME_BYTES: Final = PAGE_BYTES + 24
@@ -106,17 +106,17 @@ class Reader(Connection):
         replies: list[ReadReply] = []
         for request in requests:
             if isinstance(request, ScanRecords):
-                replies.append(scans.scan(self._conn, request, self._overlay.within(request)))
+                replies.append(queries.scan(self._conn, request, self._overlay.within(request)))
                 continue
             # Whoever asks for these lets everything settle first: `Store.read_soon`.
             if isinstance(request, CountRecords):
-                replies.append(counts.count(self._conn, request.keyspace))
+                replies.append(queries.count(self._conn, request.keyspace))
                 continue
             if isinstance(request, CountLive):
-                replies.append(counts.count_live(self._conn, request))
+                replies.append(queries.count_live(self._conn, request))
                 continue
             if isinstance(request, FindStrays):
-                replies.append(strays.find(self._conn, request))
+                replies.append(queries.find(self._conn, request))
                 continue
             keyspace = request.keyspace
             wanted = [
@@ -190,7 +190,7 @@ class Writer(Connection):
         whole = False
         try:
             if generation.last is not None:
-                for _ in settling.settle(
+                for _ in flush.settle(
                     self._conn, generation.rows, generation.facts, generation.last
                 ):
                     if self._growth() * _FRAME_BYTES >= limits.CHECKPOINT_BYTES:
@@ -202,7 +202,7 @@ class Writer(Connection):
                 self._overlay.fail()
         self._overlay.settled()
         self._broken = False
-        if shrink.wanted(self._conn, full=self.disk_is_full):
+        if queries.wanted(self._conn, full=self.disk_is_full):
             self._loop.call_soon_threadsafe(self._shrink_later)
 
     def run_settled(self, job: Callable[[], None]) -> None:
@@ -217,7 +217,7 @@ class Writer(Connection):
     def make_room(self) -> None:
         """Give back what can be given, for the disk is nearly full."""
         if self._shrinking is None and not self._closing:
-            self.submit(partial(shrink.wanted, self._conn, full=True), self._looked)
+            self.submit(partial(queries.wanted, self._conn, full=True), self._looked)
 
     def _looked(self, wanted: bool | BaseException) -> None:
         if isinstance(wanted, BaseException):
@@ -236,7 +236,7 @@ class Writer(Connection):
         """Give some free pages back; say whether there are more. Runs on the thread."""
         if self._broken or self.beside_long_reader:
             return self.beside_long_reader  # every page moved would stay in the WAL
-        more = shrink.step(self._conn, full=self.disk_is_full)
+        more = queries.step(self._conn, full=self.disk_is_full)
         if not more or self._growth() * _FRAME_BYTES >= limits.CHECKPOINT_BYTES:
             self._checkpoint()
         return more
@@ -280,7 +280,7 @@ class Writer(Connection):
             self._shrinking.cancel()
         try:
             if checkpoint and not self._broken:
-                await self.run(partial(settling.mark, in_use=False))
+                await self.run(partial(flush.mark, in_use=False))
                 await self.run(_truncate)
         finally:
             try:

@@ -6,7 +6,7 @@
                  1,000 bytes). A NULL value is a tombstone, a value of no bytes is an empty blob.
     node_state   one small row: the commit up to which everything is here, the upper bound of the
                  clock, and the count of rows ever written.
-    batch_log    whether a batch log lies beside the database (`batchlog.py`), without which it must
+    batch_log    whether a batch log lies beside the database (`storage/commit_log.py`), without which it must
                  not be opened: 1 from the start of a node to its end in good order.
     identity     one row that hardly ever changes: who this directory belongs to, and the layout.
     facts        small durable values of the node (core/store/metadata.py): clean marks and cuts of groups,

@@ -41,12 +41,13 @@ from dynakv.core.topology.layout import Layout
 from dynakv.errors import StorageError
 from dynakv.node.status import StoreFigures
 from dynakv.storage import directory as directories
-from dynakv.storage import identity, schema, settling
+from dynakv.storage import directory as storage_directory
+from dynakv.storage import flush, schema
 from dynakv.storage.committer import Committer
 from dynakv.storage.connection import Reader, Writer
 from dynakv.storage.directory import Directory
-from dynakv.storage.measure import measure
-from dynakv.storage.overlay import Overlay
+from dynakv.storage.memtable import Overlay
+from dynakv.storage.queries import measure
 
 T = TypeVar("T")
 Done = Callable[[T | StorageError], None]
@@ -102,7 +103,7 @@ class Store:
                 _, whole = directories.free_bytes(directory.path)
             log_bytes_max = min(log_bytes_max, reserve_bytes(whole) // limits.LOG_RESERVE_PARTS)
             if not directory.database.exists():
-                identity.make(directory, node_id, layout)
+                storage_directory.make(directory, node_id, layout)
             directories.refuse_wrong_header(directory.database)
             return await cls._open_claimed(directory, node_id, given, log_bytes_max)
         except BaseException:
@@ -350,15 +351,15 @@ def _load(
     reason = schema.fault(connection)
     if reason is not None:
         raise StorageError(f"database {directory.database} {reason}")
-    settling.replay(connection, directory.path)
-    remembered = identity.start(connection, directory.path, node_id, given)
+    flush.replay(connection, directory.path)
+    remembered = storage_directory.start(connection, directory.path, node_id, given)
     (rows_written,) = connection.execute("SELECT rows_written FROM node_state").fetchone()
     return remembered, rows_written
 
 
 def _in_use(connection: sqlite3.Connection, database: Path) -> None:
     """Say in the database file itself, which somebody may copy, that it is not whole alone."""
-    settling.mark(connection, in_use=True)
+    flush.mark(connection, in_use=True)
     schema.check_point(connection, database)
 
 

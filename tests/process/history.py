@@ -24,7 +24,7 @@ from typing import Any, Final
 import grpc.aio
 
 from dynakv.core.topology.layout import decode
-from dynakv.storage import settling
+from dynakv.storage import flush
 from dynakv.storage.schema import signed
 from dynakv.v1 import kvstore_pb2 as pb
 from dynakv.v1 import ring_pb2
@@ -305,7 +305,7 @@ def rows_on_disk(data_dir: Path, scratch: Path) -> dict[bytes, tuple[object, ...
     shutil.copytree(data_dir, scratch, ignore=shutil.ignore_patterns("*-shm"))
     connection = sqlite3.connect(scratch / "dynakv.db", isolation_level=None)
     try:
-        settling.replay(connection, scratch)
+        flush.replay(connection, scratch)
         (layout,) = connection.execute("SELECT layout FROM identity").fetchone()
         (keyspace,) = decode(layout).keyspaces  # and not the hidden ones, of hints
         rows = connection.execute(

@@ -7,7 +7,7 @@ import pytest
 
 from dynakv.core.topology.layout import KeyspaceSettings, Member, NodeId, encode, first_layout
 from dynakv.server.restore_command import run
-from dynakv.storage.snapshot import Snapshots
+from dynakv.storage.snapshot.service import Snapshots
 from dynakv.storage.store import Store
 
 ACCEPT = "dynakv-admin recover --accept-loss --node n1"

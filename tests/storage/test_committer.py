@@ -37,7 +37,7 @@ from dynakv.core.store.operations import (
 )
 from dynakv.core.topology.layout import Member, NodeId, encode, first_layout
 from dynakv.errors import StorageError
-from dynakv.storage import batchlog
+from dynakv.storage import commit_log
 from dynakv.storage.store import Store
 
 LAYOUT = encode(first_layout([Member(NodeId("n1"), "127.0.0.1:1")], []))
@@ -185,7 +185,7 @@ def test_a_torn_commit_was_never_there_and_the_next_life_goes_on_behind_it(tmp_p
         assert store.commit_sequence == 2
 
     with_store(tmp_path / "node", scenario)
-    (log,) = batchlog.segments_in(tmp_path / "crashed")
+    (log,) = commit_log.segments_in(tmp_path / "crashed")
     log.write_bytes(log.read_bytes()[:-1])
     with_store(tmp_path / "crashed", after)
     with_store(tmp_path / "crashed", lambda store: store.commit([put(b"d", 4)]))  # type: ignore[arg-type, return-value]
@@ -201,7 +201,7 @@ def test_a_damaged_log_is_refused_and_left_as_it_is(tmp_path: Path) -> None:
         raise AssertionError
 
     with_store(tmp_path / "node", scenario)
-    (log,) = batchlog.segments_in(tmp_path / "crashed")
+    (log,) = commit_log.segments_in(tmp_path / "crashed")
     content = bytearray(log.read_bytes())
     content[60] ^= 1
     log.write_bytes(content)
@@ -215,15 +215,15 @@ def test_the_log_is_bounded_to_two_segments_and_goes_with_a_good_end(tmp_path: P
     async def scenario(store: Store) -> None:
         for nth in range(100):
             await store.commit([put(b"%d" % nth, nth + 1, bytes(1000))])
-            segments = batchlog.segments_in(tmp_path)
+            segments = commit_log.segments_in(tmp_path)
             assert len(segments) <= 3  # one is being removed
         await store._settled()
-        (segment,) = batchlog.segments_in(tmp_path)
+        (segment,) = commit_log.segments_in(tmp_path)
         assert segment.stat().st_size < 100
         assert int(segment.stem.partition("-")[2], 16) == store.commit_sequence == 100
 
     with_store(tmp_path, scenario)
-    assert batchlog.segments_in(tmp_path) == []
+    assert commit_log.segments_in(tmp_path) == []
 
 
 def applying(value: bytes, index: int) -> RaftWrite:

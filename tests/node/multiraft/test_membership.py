@@ -196,7 +196,7 @@ def test_who_forgot_is_not_who_it_was_even_if_nobody_ever_admits_it() -> None:
 
 
 def test_who_forgot_still_says_where_what_it_holds_lies() -> None:
-    """Nobody may ever admit it: then that is perhaps the last copy (`storage/recover.py`)."""
+    """Nobody may ever admit it: then that is perhaps the last copy (`storage/unsafe_recovery.py`)."""
     nodes = RaftNodes()
     nodes.put(KEY, b"v")
     nodes.pass_ms(3_000)

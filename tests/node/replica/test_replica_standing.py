@@ -10,7 +10,7 @@ from dynakv.core.topology.unsafe_recovery import Recovery, recovery
 from dynakv.node.messages import Get, Refused, Save
 from dynakv.node.messages.repair import Fence, RaiseFloor
 from dynakv.node.state.placement import Placement
-from dynakv.storage.recover import Stored, changed_facts
+from dynakv.storage.unsafe_recovery import Stored, changed_facts
 from tests.support.cluster import START, Cluster, warmed
 
 GROUPS = 16

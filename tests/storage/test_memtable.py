@@ -8,8 +8,8 @@ from dynakv import limits
 from dynakv.core.record import Record, written
 from dynakv.core.store.operations import RowKey, ScanRecords
 from dynakv.errors import StorageError
-from dynakv.storage.batchlog import Batch, Segment
-from dynakv.storage.overlay import Overlay
+from dynakv.storage.commit_log import Batch, Segment
+from dynakv.storage.memtable import Overlay
 
 
 @pytest.fixture

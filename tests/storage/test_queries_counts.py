@@ -1,4 +1,4 @@
-"""Claims about `dynakv.storage.counts`: SQLite counts what the pure rule counts."""
+"""Claims about `dynakv.storage.queries`: SQLite counts what the pure rule counts."""
 
 import random
 import sqlite3
@@ -10,7 +10,7 @@ import pytest
 from dynakv import limits
 from dynakv.core.record import Record, written
 from dynakv.core.store.operations import Counted, CountLive, LiveCounted, counted
-from dynakv.storage import counts, rows, schema
+from dynakv.storage import queries, rows, schema
 
 KEYSPACE = (1 << 64) - 2  # beyond the signed range
 NOW_MS = 1_000
@@ -38,7 +38,7 @@ def test_it_counts_by_group_what_is_live(connection: sqlite3.Connection) -> None
             {(keyspace, group, r.key): r for group, found in enumerate(groups) for r in found},
         )
     for wanted in ([0], [2, 3, 1], []):
-        found = counts.count_live(connection, CountLive(KEYSPACE, wanted, NOW_MS))
+        found = queries.count_live(connection, CountLive(KEYSPACE, wanted, NOW_MS))
         assert found == counted([groups[group] for group in wanted], NOW_MS)
         assert 0 not in found.counts or wanted == [2, 3, 1]
 
@@ -49,14 +49,14 @@ def test_a_count_that_takes_too_long_ends(
     many = {(5, 0, b"%d" % i): written(b"%d" % i, b"v", 0, 9, 9) for i in range(2_000)}
     rows.store(connection, many)
     monkeypatch.setattr(limits, "COUNT_MS", -1)
-    assert counts.count_live(connection, CountLive(5, [0], NOW_MS)) == LiveCounted([], [])
+    assert queries.count_live(connection, CountLive(5, [0], NOW_MS)) == LiveCounted([], [])
     monkeypatch.undo()
-    assert counts.count_live(connection, CountLive(5, [0], NOW_MS)).counts == [2_000]
+    assert queries.count_live(connection, CountLive(5, [0], NOW_MS)).counts == [2_000]
 
 
 def test_rows_and_bytes_of_a_keyspace_are_counted(connection: sqlite3.Connection) -> None:
     places = [(KEYSPACE, 3, b"a"), (KEYSPACE, 3, b"b"), (KEYSPACE, 5, b"gone"), (7, 0, b"other")]
     for where, value in zip(places, [b"12", b"3", None, b"123"], strict=True):
         rows.store(connection, {where: written(where[2], value, 0, 1 << 20, 1)})
-    assert counts.count(connection, KEYSPACE) == Counted(3, 6 + 3)
-    assert counts.count(connection, 8) == Counted(0, 0)
+    assert queries.count(connection, KEYSPACE) == Counted(3, 6 + 3)
+    assert queries.count(connection, 8) == Counted(0, 0)

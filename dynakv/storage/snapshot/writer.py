@@ -1,4 +1,9 @@
-"""The making of one snapshot, from the first byte to its name, on a thread of its own.
+"""Jobs whose system calls may hang for minutes, as on a network mount: nobody has to wait for them.
+
+Each has a thread of its own, which is a daemon: the threads of `asyncio.to_thread` would keep a
+process that wants to end alive.
+
+The making of one snapshot, from the first byte to its name, on a thread of its own.
 
 `VACUUM INTO` on a read-only connection: neither the event loop nor commits wait for it. (SQLite's
 paced backup API begins anew at every write of another connection and never ends beside a busy
@@ -20,19 +25,40 @@ import os
 import sqlite3
 import threading
 from collections.abc import Callable, Iterator
+from concurrent.futures import Future
 from contextlib import contextmanager, suppress
 from pathlib import Path
-from typing import Final, Protocol
+from typing import Final, Protocol, TypeVar
 
 from msgspec import Struct
 
 from dynakv import limits
 from dynakv.core.store.disk_space import reserve_bytes
 from dynakv.errors import StorageError
-from dynakv.storage import schema, settling, snapshot_file
-from dynakv.storage.aside import aside
+from dynakv.storage import flush, schema
 from dynakv.storage.connection import connect_reader
 from dynakv.storage.directory import free_bytes, sync
+from dynakv.storage.snapshot import reader as snapshot_reader
+
+T = TypeVar("T")
+
+
+def aside(job: Callable[[], T]) -> Future[T]:
+    """Run `job` on a new thread; return what will hold its result or exception."""
+    future: Future[T] = Future()
+    future.set_running_or_notify_cancel()  # whoever stops waiting cannot cancel it any more
+
+    def run() -> None:
+        try:
+            result = job()
+        except BaseException as error:  # noqa: BLE001 - it is raised where somebody waits
+            future.set_exception(error)
+        else:
+            future.set_result(result)
+
+    threading.Thread(target=run, daemon=True, name="aside").start()
+    return future
+
 
 UNFINISHED: Final = ".unfinished"
 
@@ -85,8 +111,8 @@ class Copying:
                 self._hold_writer()
                 _vacuum(reader, self._unfinished, self._begun.set)
             _complete_alone(self._unfinished)
-            with self._working(snapshot_file.opened(self._unfinished)) as copy:
-                snapshot_file.verify(copy, self._unfinished)
+            with self._working(snapshot_reader.opened(self._unfinished)) as copy:
+                snapshot_reader.verify(copy, self._unfinished)
             return _publish(self._unfinished, self._target)
         except (OSError, sqlite3.Error, StorageError) as error:
             with suppress(OSError):  # the next one removes it
@@ -208,7 +234,7 @@ def _complete_alone(path: Path) -> None:
     """Say in a snapshot that no batch log belongs to it, unlike to the database it was made of."""
     connection = sqlite3.connect(path, isolation_level=None)
     try:
-        settling.mark(connection, in_use=False)
+        flush.mark(connection, in_use=False)
         schema.check_point(connection, path)
     finally:
         connection.close()

@@ -13,8 +13,8 @@ from dynakv import limits
 from dynakv.core.record import written
 from dynakv.core.store.operations import RowKey
 from dynakv.errors import StorageError
-from dynakv.storage import batchlog, rows, schema, settling
-from dynakv.storage.batchlog import Batch, Segment
+from dynakv.storage import commit_log, flush, rows, schema
+from dynakv.storage.commit_log import Batch, Segment
 
 ROWS = 2 * limits.TRANSACTION_ROWS_MAX + 500
 
@@ -56,7 +56,7 @@ def opened(directory: Path) -> Iterator[sqlite3.Connection]:
 
 
 def assert_everything_is_there(connection: sqlite3.Connection) -> None:
-    expected, _ = batchlog.newest(batches())
+    expected, _ = commit_log.newest(batches())
     wanted = [where(n) for n in range(ROWS)]
     assert rows.fetch(connection, wanted) == [expected[each] for each in wanted]
     assert connection.execute("SELECT * FROM facts ORDER BY name").fetchall() == [
@@ -72,7 +72,7 @@ def test_only_the_transaction_that_lets_the_log_go_is_synced(tmp_path: Path) -> 
     normal, full = (1,), (2,)
     directory = fresh(tmp_path)
     with opened(directory) as connection:
-        steps = settling.settle(connection, *batchlog.newest(batches()), batches()[-1])
+        steps = flush.settle(connection, *commit_log.newest(batches()), batches()[-1])
         synced = [connection.execute("PRAGMA synchronous").fetchone() for _ in steps]
     assert synced == [normal] * 3 + [full]
 
@@ -83,15 +83,15 @@ def test_a_crash_between_any_two_transactions_is_replayed(
 ) -> None:
     directory = fresh(tmp_path)
     with opened(directory) as connection:
-        settling.mark(connection, in_use=True)
+        flush.mark(connection, in_use=True)
         every = batches()
-        steps = settling.settle(connection, *batchlog.newest(every), every[-1])
+        steps = flush.settle(connection, *commit_log.newest(every), every[-1])
         assert len(list(islice(steps, transactions))) == min(transactions, 4)
     with opened(directory) as connection:  # the next life
-        settling.replay(connection, directory)
+        flush.replay(connection, directory)
         assert_everything_is_there(connection)
-        assert batchlog.segments_in(directory) == []
-        settling.replay(connection, directory)
+        assert commit_log.segments_in(directory) == []
+        flush.replay(connection, directory)
         assert_everything_is_there(connection)
 
 
@@ -100,13 +100,13 @@ def test_what_had_settled_when_its_log_went_is_not_replayed(tmp_path: Path) -> N
     kept = tmp_path / "kept"
     shutil.copytree(directory, kept)
     with opened(directory) as connection:
-        settling.replay(connection, directory)
-        for path in batchlog.segments_in(kept):  # the removal was not durable
+        flush.replay(connection, directory)
+        for path in commit_log.segments_in(kept):  # the removal was not durable
             shutil.copy(path, directory)
         connection.execute("DELETE FROM records")  # only to see that nothing is written
-        settling.replay(connection, directory)
+        flush.replay(connection, directory)
         assert connection.execute("SELECT count(*) FROM records").fetchone() == (0,)
-        assert batchlog.segments_in(directory) == []
+        assert commit_log.segments_in(directory) == []
 
 
 def test_the_removal_of_a_log_is_durable_before_another_one_begins(
@@ -114,9 +114,9 @@ def test_the_removal_of_a_log_is_durable_before_another_one_begins(
 ) -> None:
     directory = fresh(tmp_path)
     left: list[list[Path]] = []
-    monkeypatch.setattr(settling, "sync", lambda path: left.append(batchlog.segments_in(path)))
+    monkeypatch.setattr(flush, "sync", lambda path: left.append(commit_log.segments_in(path)))
     with opened(directory) as connection:
-        settling.replay(connection, directory)
+        flush.replay(connection, directory)
     assert left == [[]]
 
 
@@ -127,7 +127,7 @@ def test_a_replay_keeps_the_wal_short(tmp_path: Path) -> None:
     shutil.copytree(directory, copy)
     with opened(copy) as connection:
         connection.execute("PRAGMA wal_autocheckpoint = 0")  # as the writer's connection has it
-        for _ in settling.settle(connection, *batchlog.newest(batches()), batches()[-1]):
+        for _ in flush.settle(connection, *commit_log.newest(batches()), batches()[-1]):
             pass
         whole = (copy / "dynakv.db-wal").stat().st_size
     sizes: list[int] = []
@@ -135,30 +135,30 @@ def test_a_replay_keeps_the_wal_short(tmp_path: Path) -> None:
         connection.execute("PRAGMA wal_autocheckpoint = 0")
         wal = directory / "dynakv.db-wal"
         connection.set_trace_callback(lambda _: sizes.append(wal.stat().st_size))
-        settling.replay(connection, directory)
+        flush.replay(connection, directory)
     assert 0 < max(sizes) < whole * 2 // 3
 
 
 def test_a_database_without_its_log_is_refused(tmp_path: Path) -> None:
     directory = fresh(tmp_path)
     with opened(directory) as connection:
-        settling.mark(connection, in_use=True)
-        for path in batchlog.segments_in(directory):
+        flush.mark(connection, in_use=True)
+        for path in commit_log.segments_in(directory):
             path.unlink()
         with pytest.raises(StorageError, match=r"lacks its batch log \(batches-\*\.log\)"):
-            settling.replay(connection, directory)
-        settling.mark(connection, in_use=False)
-        settling.replay(connection, directory)
+            flush.replay(connection, directory)
+        flush.mark(connection, in_use=False)
+        flush.replay(connection, directory)
 
 
 def test_a_database_that_lost_commits_is_refused(tmp_path: Path) -> None:
     """As when a flipped bit in SQLite's WAL hides the transactions behind it."""
     directory = fresh(tmp_path)
-    for path in batchlog.segments_in(directory):
+    for path in commit_log.segments_in(directory):
         path.unlink()
     Segment(directory, 7, 3).close()
     with opened(directory) as connection, pytest.raises(StorageError) as caught:
-        settling.replay(connection, directory)
+        flush.replay(connection, directory)
     assert "the database ends at commit 0, the batch log begins behind commit 3" in str(
         caught.value
     )
@@ -169,12 +169,12 @@ def test_the_log_goes_only_when_the_database_file_has_everything_itself(tmp_path
     directory = fresh(tmp_path)
     with opened(directory) as connection:
         every = batches()
-        for _ in settling.settle(connection, *batchlog.newest(every), every[-1]):
+        for _ in flush.settle(connection, *commit_log.newest(every), every[-1]):
             pass
         crashed = tmp_path / "crashed"  # before the log could go
         shutil.copytree(directory, crashed)
     with opened(crashed) as connection:
-        settling.replay(connection, crashed)
+        flush.replay(connection, crashed)
         alone = tmp_path / "alone"
         alone.mkdir()
         shutil.copy(crashed / "dynakv.db", alone)

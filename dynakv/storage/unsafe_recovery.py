@@ -47,7 +47,7 @@ from dynakv.core.topology.unsafe_recovery import Recovery
 from dynakv.errors import StorageError, UsageError
 from dynakv.node.hints.store import hidden_keyspace
 from dynakv.node.multiraft.startup import first_state, founding_membership, member_id
-from dynakv.storage import batchlog, rows, schema, settling
+from dynakv.storage import commit_log, flush, rows, schema
 from dynakv.storage import directory as directories
 from dynakv.storage.directory import RECOVERY, Directory
 
@@ -142,7 +142,7 @@ def recover(data_dir: Path, recovery: Recovery) -> Recovered:
         try:
             connection.execute("PRAGMA synchronous = FULL")
             schema.upgrade(connection)
-            settling.replay(connection, directory.path)
+            flush.replay(connection, directory.path)
             connection.execute("BEGIN IMMEDIATE")
             _change(connection, stored, recovery)
             connection.execute("COMMIT")
@@ -179,7 +179,7 @@ def _stored(directory: Directory) -> Stored:
                 f"database {directory.database} is damaged: it does not know its node"
             )
         node_id, incarnation, layout = found[0], schema.unsigned(found[1]), found[2]
-        logged, changed = batchlog.newest(batchlog.read(directory.path, incarnation))
+        logged, changed = commit_log.newest(commit_log.read(directory.path, incarnation))
         for name, fact in changed.items():
             if fact is None:
                 known.pop(name, None)

@@ -18,8 +18,8 @@ from dynakv import limits
 from dynakv.core.record import Record
 from dynakv.core.store.operations import RowKey
 from dynakv.errors import StorageError
-from dynakv.storage import batchlog, rows
-from dynakv.storage.batchlog import Batch
+from dynakv.storage import commit_log, rows
+from dynakv.storage.commit_log import Batch
 from dynakv.storage.directory import DATABASE, sync
 from dynakv.storage.schema import check_point, unsigned
 
@@ -69,14 +69,14 @@ def replay(connection: sqlite3.Connection, directory: Path) -> None:
     database = directory / DATABASE
     incarnation, commit_sequence = unsigned(found[0]), found[1]
     in_use = connection.execute("SELECT in_use FROM batch_log").fetchone()
-    paths = batchlog.segments_in(directory)
+    paths = commit_log.segments_in(directory)
     if in_use == (1,) and not paths:
         raise StorageError(
             f"data directory {directory} lacks its batch log (batches-*.log), which holds commits"
             " that are not in the database yet: put both back together"
         )
-    batches = batchlog.read(directory, incarnation)
-    base = batchlog.base_of(directory, incarnation)
+    batches = commit_log.read(directory, incarnation)
+    base = commit_log.base_of(directory, incarnation)
     if base is not None and base > commit_sequence:
         raise StorageError(
             f"data directory {directory} is damaged: the database ends at commit {commit_sequence},"
@@ -84,7 +84,7 @@ def replay(connection: sqlite3.Connection, directory: Path) -> None:
         )
     batches = [batch for batch in batches if batch.sequence > commit_sequence]
     if batches:
-        for _ in settle(connection, *batchlog.newest(batches), batches[-1]):
+        for _ in settle(connection, *commit_log.newest(batches), batches[-1]):
             check_point(connection, database)  # a full disk has room for a short WAL only
     if paths:
         # A sync of the WAL may have failed in a former life. What it should have written can still

@@ -11,9 +11,9 @@ from dynakv import limits
 from dynakv.core.store.operations import Remember
 from dynakv.errors import RefusedError, StorageError, UsageError
 from dynakv.node.status import SnapshotFigures, SnapshotState
-from dynakv.storage import snapshot_file
-from dynakv.storage.copying import Costs
-from dynakv.storage.snapshot import Snapshots
+from dynakv.storage.snapshot import reader
+from dynakv.storage.snapshot.service import Snapshots
+from dynakv.storage.snapshot.writer import Costs
 from dynakv.storage.store import Store
 from tests.storage.test_store import put, puts, with_store
 
@@ -26,9 +26,9 @@ async def finished(snapshots: Snapshots) -> SnapshotFigures:
 
 def verified(path: Path) -> int:
     """Return how many records a snapshot holds, after reading it back."""
-    connection = snapshot_file.opened(path)
+    connection = reader.opened(path)
     try:
-        return snapshot_file.verify(connection, path)
+        return reader.verify(connection, path)
     finally:
         connection.close()
 

@@ -3,7 +3,7 @@
 SQLite writes whole pages: a row of 100 bytes dirties two or three of 4 KiB, which then go through
 its WAL into the database. A log of the rows themselves costs one append and one fdatasync whatever
 they are, and lets the database take them later, many at a time and the newest of each only
-(`settling.py`). So the log holds effects, not operations: replaying it twice does no harm.
+(`storage/flush.py`). So the log holds effects, not operations: replaying it twice does no harm.
 
     batches-<base>.log    a segment; <base>: the commit before its first batch, 16 hex digits
     segment               head, then batches without gaps

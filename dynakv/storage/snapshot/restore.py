@@ -34,9 +34,10 @@ from dynakv.core.store.disk_space import reserve_bytes
 from dynakv.core.topology import layout as topology_layout
 from dynakv.core.topology.layout import Layout
 from dynakv.errors import StorageError, UsageError
-from dynakv.storage import batchlog, schema, snapshot_file
+from dynakv.storage import commit_log, schema
 from dynakv.storage import directory as directories
 from dynakv.storage.directory import REPLACED, Directory
+from dynakv.storage.snapshot import reader
 
 WHY: Final = "restored from a snapshot"
 _LAYOUT: Final = "SELECT fact FROM facts WHERE name = ?"
@@ -91,9 +92,9 @@ def _checked(source: Path) -> int:
     if beside.exists():
         raise UsageError(f"{source} is no snapshot: {beside.name} beside it belongs to a database")
     try:
-        connection = snapshot_file.opened(source)
+        connection = reader.opened(source)
         try:
-            rows = snapshot_file.verify(connection, source)
+            rows = reader.verify(connection, source)
             in_use = connection.execute("SELECT in_use FROM batch_log").fetchone()
         finally:
             connection.close()
@@ -153,9 +154,9 @@ def _restore(directory: Directory, source: Path, rows: int, *, discard: bool) ->
 
 def _damaged(copy: Path) -> int:
     """Return how many records of the copy do not fit their checksums."""
-    connection = snapshot_file.opened(copy)
+    connection = reader.opened(copy)
     try:
-        return snapshot_file.damaged(connection)
+        return reader.damaged(connection)
     finally:
         connection.close()
 
@@ -178,7 +179,7 @@ def _left(then: _Former, layout: Layout) -> dict[str, bytes]:
 
 def _former_in(path: Path) -> _Former:
     """Return what the database at `path` says. Raises StorageError, sqlite3.Error."""
-    connection = snapshot_file.opened(path)
+    connection = reader.opened(path)
     try:
         found = connection.execute(
             "SELECT node_id, incarnation, starts, ceiling_ms, commit_sequence, layout "
@@ -214,10 +215,10 @@ def _old(directory: Directory) -> _Former | None:
     except (StorageError, sqlite3.Error):
         return None
     with contextlib.suppress(StorageError, msgspec.DecodeError):
-        batches = batchlog.read(directory.path, former.incarnation)
+        batches = commit_log.read(directory.path, former.incarnation)
         if batches:
             ceiling_ms = max(former.ceiling_ms, batches[-1].ceiling_ms)
-            later = batchlog.newest(batches)[1].get(metadata.LAYOUT)
+            later = commit_log.newest(batches)[1].get(metadata.LAYOUT)
             layout = former.layout if later is None else topology_layout.decode(later)
             former = msgspec.structs.replace(former, ceiling_ms=ceiling_ms, layout=layout)
     return former
@@ -296,7 +297,7 @@ def _put_aside(directory: Directory) -> Path | None:
     """Move the old database and all that belongs to it into a folder; None where there is none."""
     database = directory.database
     files = [Path(f"{database}{suffix}") for suffix in ("", "-wal", "-shm")]
-    files = [f for f in (*files, *batchlog.segments_in(directory.path)) if f.exists()]
+    files = [f for f in (*files, *commit_log.segments_in(directory.path)) if f.exists()]
     if not files:
         return None
     stem = directory.path / time.strftime(f"{REPLACED}%Y%m%dT%H%M%SZ", time.gmtime())

@@ -1,6 +1,6 @@
 """Snapshots of one node while it serves: a second database file, whole, consistent and verified.
 
-How one is made, and what bounds its cost, is in `copying.py`. A snapshot gets its name only when it
+How one is made, and what bounds its cost, is in `storage/snapshot/writer.py`. A snapshot gets its name only when it
 is durable and was read back, so a file with the suffix `.db` is complete. What an interrupted one
 left behind is removed when the next begins.
 
@@ -23,10 +23,17 @@ from msgspec.structs import replace
 from dynakv import limits
 from dynakv.errors import DynaKVError, RefusedError, StorageError, UsageError
 from dynakv.node.status import SnapshotFigures, SnapshotState
-from dynakv.storage import snapshot_file
-from dynakv.storage.aside import aside
-from dynakv.storage.copying import UNFINISHED, Copying, Costs, Source, size_of, unfinished
 from dynakv.storage.directory import SNAPSHOTS, free_bytes
+from dynakv.storage.snapshot import reader
+from dynakv.storage.snapshot.writer import (
+    UNFINISHED,
+    Copying,
+    Costs,
+    Source,
+    aside,
+    size_of,
+    unfinished,
+)
 
 SUFFIX: Final = ".db"
 _NAME: Final = re.compile(r"[A-Za-z0-9][A-Za-z0-9._-]*")
@@ -208,7 +215,7 @@ def _complete(path: Path) -> SnapshotFigures:
     stat = path.stat()
     sequence, error = 0, ""
     try:
-        sequence = snapshot_file.commit_sequence(path)
+        sequence = reader.commit_sequence(path)
     except (sqlite3.Error, StorageError) as broken:
         error = str(broken)
     return SnapshotFigures(

@@ -1,4 +1,4 @@
-"""Claims about `dynakv.storage.measure`: the figures are those of the database."""
+"""Claims about `dynakv.storage.queries`: the figures are those of the database."""
 
 import asyncio
 from collections.abc import Awaitable, Callable

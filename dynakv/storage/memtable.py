@@ -17,7 +17,7 @@ from dynakv import limits
 from dynakv.core.record import Record
 from dynakv.core.store.operations import Row, RowKey, ScanRecords
 from dynakv.errors import StorageError
-from dynakv.storage.batchlog import Batch, Segment
+from dynakv.storage.commit_log import Batch, Segment
 
 Written = dict[RowKey, Record | None]  # None: removed
 

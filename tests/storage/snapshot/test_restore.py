@@ -26,8 +26,8 @@ from dynakv.core.topology.layout import (
 from dynakv.errors import StorageError, UsageError
 from dynakv.storage import schema
 from dynakv.storage.directory import claim
-from dynakv.storage.restore import restore
-from dynakv.storage.snapshot import Snapshots
+from dynakv.storage.snapshot.restore import restore
+from dynakv.storage.snapshot.service import Snapshots
 from dynakv.storage.store import Store
 from tests.storage.test_schema import older
 from tests.storage.test_store import put

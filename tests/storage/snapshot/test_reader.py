@@ -7,9 +7,9 @@ import pytest
 
 from dynakv.core.store.operations import MergeRecords
 from dynakv.errors import StorageError
-from dynakv.storage.snapshot import Snapshots
+from dynakv.storage.snapshot.service import Snapshots
 from dynakv.storage.store import Store
-from tests.storage.test_snapshot import finished, verified
+from tests.storage.snapshot.test_service import finished, verified
 from tests.storage.test_store import puts, with_store
 
 

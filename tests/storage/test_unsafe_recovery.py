@@ -44,7 +44,7 @@ from dynakv.core.topology.meta_group import with_meta
 from dynakv.core.topology.unsafe_recovery import Recovery, recovery
 from dynakv.errors import StorageError, UsageError
 from dynakv.node.multiraft.startup import first_state, member_id
-from dynakv.storage import recover
+from dynakv.storage import unsafe_recovery
 from dynakv.storage.directory import claim
 from dynakv.storage.store import Store
 from tests.storage.test_schema import older
@@ -103,7 +103,7 @@ def test_the_newest_layout_is_found_also_where_only_the_log_has_it(tmp_path: Pat
 
     with_store(tmp_path / "d", learn, killed=True)
     before = {path.name: path.read_bytes() for path in (tmp_path / "d").glob("*.log")}
-    stored = recover.look(tmp_path / "d")
+    stored = unsafe_recovery.look(tmp_path / "d")
     assert (stored.node_id, stored.layout) == ("n1", newer)
     assert before == {path.name: path.read_bytes() for path in (tmp_path / "d").glob("*.log")}
 
@@ -113,9 +113,9 @@ def test_a_directory_in_use_is_refused(tmp_path: Path) -> None:
     used = claim(tmp_path / "d", make=False)
     try:
         with pytest.raises(StorageError, match="is in use by process"):
-            recover.look(tmp_path / "d")
+            unsafe_recovery.look(tmp_path / "d")
         with pytest.raises(StorageError, match="is in use by process"):
-            recover.recover(tmp_path / "d", recovery_of())
+            unsafe_recovery.recover(tmp_path / "d", recovery_of())
     finally:
         used.release()
 
@@ -131,7 +131,7 @@ def test_a_killed_node_keeps_its_rows_and_its_incarnation_and_gets_the_layout(
 
     former = with_store(tmp_path / "d", write, killed=True)
     made = recovery_of()
-    done = recover.recover(tmp_path / "d", made)
+    done = unsafe_recovery.recover(tmp_path / "d", made)
     assert (done.node_id, done.already) == ("n1", False)
 
     async def look(store: Store) -> None:
@@ -152,24 +152,24 @@ def test_a_directory_of_an_older_format_is_read_as_it_is_and_goes_on(
     with_store(tmp_path / "d")
     older(tmp_path / "d" / "dynakv.db", version)
     before = (tmp_path / "d" / "dynakv.db").read_bytes()
-    assert recover.look(tmp_path / "d").layout == LAYOUT
+    assert unsafe_recovery.look(tmp_path / "d").layout == LAYOUT
     assert (tmp_path / "d" / "dynakv.db").read_bytes() == before
     made = recovery_of()
-    assert not recover.recover(tmp_path / "d", made).already
+    assert not unsafe_recovery.recover(tmp_path / "d", made).already
     assert decode(with_store(tmp_path / "d").remembered.layout) == made.layout
 
 
 def test_to_do_it_again_changes_nothing(tmp_path: Path) -> None:
     with_store(tmp_path / "d")
-    recover.recover(tmp_path / "d", recovery_of())
+    unsafe_recovery.recover(tmp_path / "d", recovery_of())
     later = replace(recovery_of().layout, epoch=5_000_000)
 
     async def learn(store: Store) -> None:
         await store.commit([Remember({metadata.LAYOUT: encode(later)})])
 
     with_store(tmp_path / "d", learn)
-    assert recover.recover(tmp_path / "d", recovery_of()).already
-    assert recover.look(tmp_path / "d").layout == later
+    assert unsafe_recovery.recover(tmp_path / "d", recovery_of()).already
+    assert unsafe_recovery.look(tmp_path / "d").layout == later
 
 
 def test_what_is_remembered_of_the_lost_goes_and_of_the_others_stays(tmp_path: Path) -> None:
@@ -184,8 +184,8 @@ def test_what_is_remembered_of_the_lost_goes_and_of_the_others_stays(tmp_path: P
         await store.commit([Remember({**names})])
 
     with_store(tmp_path / "d", learn)
-    assert recover.recover(tmp_path / "d", recovery_of()).forgetful == 1
-    known = recover.look(tmp_path / "d").facts
+    assert unsafe_recovery.recover(tmp_path / "d", recovery_of()).forgetful == 1
+    known = unsafe_recovery.look(tmp_path / "d").facts
     assert {
         metadata.peer_name(metadata.PEER, "n2"),
         metadata.group_name(metadata.CUT, DATA, 0),
@@ -211,8 +211,8 @@ def test_a_group_that_lost_nobody_recovers_from_what_it_had_forgotten_as_ever(
         await store.commit([Remember({**marks})])
 
     with_store(tmp_path / "d", learn)
-    assert recover.recover(tmp_path / "d", made).forgetful == 1
-    known = recover.look(tmp_path / "d").facts
+    assert unsafe_recovery.recover(tmp_path / "d", made).forgetful == 1
+    known = unsafe_recovery.look(tmp_path / "d").facts
     assert [name in known for name in marks] == [True, False]
 
 
@@ -227,7 +227,9 @@ def test_rows_of_a_group_that_was_recovering_when_it_moved_away_vouch_for_nothin
     data = replace(data, placement=tuple(others))
     made = replace(made, layout=replace(made.layout, keyspaces=(data, log)))
     marks = {metadata.group_name(metadata.RECOVERING, DATA, forgot): b"why"}
-    changed = recover.changed_facts(recover.Stored(NodeId("n1"), 1, LAYOUT, marks), made)
+    changed = unsafe_recovery.changed_facts(
+        unsafe_recovery.Stored(NodeId("n1"), 1, LAYOUT, marks), made
+    )
     assert changed[metadata.group_name(metadata.LEFT, DATA, forgot)] == metadata.FORGETFUL
     assert changed[metadata.group_name(metadata.LEFT, DATA, knows)] == b""
 
@@ -238,10 +240,10 @@ def test_a_recovery_that_fails_in_the_middle_has_changed_nothing(tmp_path: Path)
         await store.commit([MergeRecords(state_keyspace(LOG), [0], [no_state])])
 
     with_store(tmp_path / "d", write)
-    before = recover.look(tmp_path / "d")
+    before = unsafe_recovery.look(tmp_path / "d")
     with pytest.raises(StorageError, match="recover failed"):
-        recover.recover(tmp_path / "d", recovery_of())
-    assert recover.look(tmp_path / "d") == before
+        unsafe_recovery.recover(tmp_path / "d", recovery_of())
+    assert unsafe_recovery.look(tmp_path / "d") == before
     with_store(tmp_path / "d")
 
 
@@ -267,7 +269,7 @@ def raft_state(
         await store.commit(written)
 
     with_store(path, write)
-    recover.recover(path, recovery_of())
+    unsafe_recovery.recover(path, recovery_of())
     found: list[Row] = []
 
     async def look(store: Store) -> None:
@@ -333,7 +335,7 @@ def test_the_last_copy_of_a_group_is_kept_by_a_member_that_waited_to_be_admitted
         await store.commit([states, *(put(b"key", b"v", keyspace=place) for place in places)])
 
     with_store(tmp_path / "d", write)
-    recover.recover(tmp_path / "d", made)
+    unsafe_recovery.recover(tmp_path / "d", made)
 
     async def look(store: Store) -> None:
         where = [state_keyspace(LOG), data, sessions, stale]
@@ -363,7 +365,7 @@ def test_a_directory_says_of_which_groups_its_member_knows_nothing(tmp_path: Pat
                 await store.commit([RaftWrite([group])])
 
             with_store(path, write, killed=killed)
-            assert recover.look(path).forgot == forgot
+            assert unsafe_recovery.look(path).forgot == forgot
 
 
 # --- the file, and what is refused -----------------------------------------------------------
@@ -371,20 +373,20 @@ def test_a_directory_says_of_which_groups_its_member_knows_nothing(tmp_path: Pat
 
 def test_the_other_survivors_read_the_very_same_layout(tmp_path: Path) -> None:
     made = recovery_of()
-    path = recover.save(made, tmp_path)
-    assert recover.read(path) == made
+    path = unsafe_recovery.save(made, tmp_path)
+    assert unsafe_recovery.read(path) == made
     path.write_bytes(path.read_bytes()[:-1])
     with pytest.raises(UsageError, match="was not copied whole"):
-        recover.read(path)
+        unsafe_recovery.read(path)
     with pytest.raises(UsageError, match="cannot be read"):
-        recover.read(tmp_path / "nowhere")
+        unsafe_recovery.read(tmp_path / "nowhere")
 
 
 def refused(path: Path, made: Recovery) -> str:
-    before = recover.look(path)
+    before = unsafe_recovery.look(path)
     with pytest.raises(UsageError) as error:
-        recover.recover(path, made)
-    assert recover.look(path) == before
+        unsafe_recovery.recover(path, made)
+    assert unsafe_recovery.look(path) == before
     return str(error.value)
 
 
@@ -408,9 +410,9 @@ def test_a_survivor_that_knows_a_newer_layout_refuses_an_older_ones_and_says_so(
 def test_two_survivors_that_both_began_are_brought_together(tmp_path: Path) -> None:
     """Each has made a cluster of its own; one of them takes the layout of the other."""
     with_store(tmp_path / "d")
-    recover.recover(tmp_path / "d", recovery_of(cluster_id=7))
-    assert not recover.recover(tmp_path / "d", recovery_of(cluster_id=9)).already
-    stored = recover.look(tmp_path / "d")
+    unsafe_recovery.recover(tmp_path / "d", recovery_of(cluster_id=7))
+    assert not unsafe_recovery.recover(tmp_path / "d", recovery_of(cluster_id=9)).already
+    stored = unsafe_recovery.look(tmp_path / "d")
     assert stored.layout.cluster_id == 9
     assert "has replaced it since" in refused(tmp_path / "d", recovery_of(cluster_id=7))
     former = msgpack.decode(stored.facts[metadata.FORMER], type=dict[int, int])

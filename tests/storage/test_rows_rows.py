@@ -1,0 +1,135 @@
+"""Rows on disk: every batch size, large values, damage."""
+
+import random
+import sqlite3
+from collections.abc import Iterator
+from pathlib import Path
+
+import pytest
+
+from dynakv import limits
+from dynakv.core.record import Record, with_expiry, with_value, written
+from dynakv.core.store.operations import DAMAGED, RowKey
+from dynakv.storage import rows, schema
+
+KEYSPACE = (1 << 64) - 2  # beyond the signed range
+TIME = 5 << 16
+
+
+@pytest.fixture
+def connection(tmp_path: Path) -> Iterator[sqlite3.Connection]:
+    schema.make(tmp_path / "new.db", "n1", 7, b"")
+    opened = sqlite3.connect(tmp_path / "new.db", isolation_level=None)
+    yield opened
+    opened.close()
+
+
+def batch(count: int, value_bytes: int = 10) -> dict[RowKey, Record]:
+    keys = [b"%05d" % i for i in range(count)]
+    return {(KEYSPACE, 3, k): written(k, k * (value_bytes // 5), 0, TIME, 1) for k in keys}
+
+
+@pytest.mark.parametrize("count", [0, 1, 2, 35, 255, 256, 257, 1000])
+def test_any_number_of_rows_comes_back_in_the_order_asked(
+    connection: sqlite3.Connection, count: int
+) -> None:
+    writes = batch(count)
+    rows.store(connection, writes)
+    wanted = list(writes)
+    random.Random(count).shuffle(wanted)
+    assert rows.fetch(connection, wanted) == [writes[where] for where in wanted]
+
+
+def test_absent_rows_are_none_between_present_ones(connection: sqlite3.Connection) -> None:
+    writes = batch(3)
+    rows.store(connection, writes)
+    (first, _, third), absent = list(writes), (KEYSPACE, 4, b"00000")
+    found = rows.fetch(connection, [first, absent, third, (1, 3, b"00001")])
+    assert found == [writes[first], None, writes[third], None]
+
+
+@pytest.mark.parametrize(
+    "record",
+    [
+        written(b"k", b"", 0, TIME, 1),
+        written(b"k", None, 0, TIME, 1),
+        written(b"", b"empty key", 0, TIME, 1),
+        written(b"\x00'\"\xff\n", b"\x00\xff\x00", 9, TIME, 1),
+        written(b"k" * 4096, b"v", 0, TIME, 1),
+        with_value(b"k", b"v", (1 << 64) - 1, (1 << 64) - 1),
+        with_expiry(b"k", (1 << 47) - 1, 1 << 63, 1 << 63),
+        written(b"k", b"x" * limits.INLINE_VALUE_BYTES_MAX, 0, TIME, 1),
+        written(b"k", b"x" * (limits.INLINE_VALUE_BYTES_MAX + 1), 0, TIME, 1),
+        written(b"k", bytes(8 << 20), 0, TIME, 1),
+    ],
+    ids=lambda record: f"{len(record.key)}-{len(record.value or b'')}-{record.value_time:x}",
+)
+def test_record_survives_the_disk_exactly(connection: sqlite3.Connection, record: Record) -> None:
+    where = (KEYSPACE, 4095, record.key)
+    rows.store(connection, {where: record})
+    assert rows.fetch(connection, [where]) == [record]
+
+
+def test_later_write_replaces_the_row(connection: sqlite3.Connection) -> None:
+    where = (KEYSPACE, 0, b"k")
+    rows.store(connection, {where: written(b"k", b"old", 0, TIME, 1)})
+    rows.store(connection, {where: written(b"k", None, 0, TIME + 1, 1)})
+    assert rows.fetch(connection, [where]) == [written(b"k", None, 0, TIME + 1, 1)]
+    assert connection.execute("SELECT count(*) FROM records").fetchone() == (1,)
+
+
+@pytest.mark.parametrize("value_bytes", [10, limits.INLINE_VALUE_BYTES_MAX + 10])
+@pytest.mark.parametrize(
+    "damage",
+    [
+        "value = CAST(x'00' || substr(value, 2) AS BLOB)",
+        "value = NULL",
+        "value = x''",
+        "value = 17",
+        "value = 'text'",
+        "value_time = value_time + 1",
+        "value_writer = 0.5",
+        "expiry_ms = -1",
+        "expiry_ms = 9e999",
+        "expiry_time = 'text'",
+        "expiry_writer = x'00'",
+        "checksum = checksum + 1",
+    ],
+)
+def test_damaged_column_gives_damaged_and_spares_the_neighbours(
+    connection: sqlite3.Connection, damage: str, value_bytes: int
+) -> None:
+    writes = batch(5, value_bytes)
+    rows.store(connection, writes)
+    connection.execute(f"UPDATE records SET {damage} WHERE key = ?", (b"00002",))
+    found = rows.fetch(connection, list(writes))
+    assert found[2] is DAMAGED
+    del found[2]
+    assert found == [record for (_, _, key), record in writes.items() if key != b"00002"]
+
+
+def test_empty_value_and_tombstone_turned_into_each_other_are_damage(
+    connection: sqlite3.Connection,
+) -> None:
+    empty, gone = (KEYSPACE, 0, b"a"), (KEYSPACE, 0, b"b")
+    rows.store(
+        connection, {empty: written(b"a", b"", 0, TIME, 1), gone: written(b"b", None, 0, TIME, 1)}
+    )
+    connection.execute("UPDATE records SET value = CASE WHEN value IS NULL THEN x'' END")
+    assert rows.fetch(connection, [empty, gone]) == [DAMAGED, DAMAGED]
+
+
+@pytest.mark.parametrize("count", [1, 2, 255, 257, 600])
+def test_removed_rows_are_gone_and_others_stay(connection: sqlite3.Connection, count: int) -> None:
+    writes = batch(count + 3)
+    rows.store(connection, writes)
+    removed = dict.fromkeys(list(writes)[:count])
+    rows.store(connection, removed)
+    assert rows.fetch(connection, list(writes)) == [None] * count + list(writes.values())[count:]
+
+
+def test_one_batch_may_remove_and_write(connection: sqlite3.Connection) -> None:
+    first, second = list(batch(2).items())
+    rows.store(connection, dict([first]))
+    rows.store(connection, {first[0]: None, second[0]: second[1]})
+    assert rows.fetch(connection, [first[0], second[0]]) == [None, second[1]]
