@@ -16,6 +16,7 @@ import time
 from collections.abc import Callable
 from random import Random
 
+from dynakv.codec import frame
 from dynakv.core.store import operations
 from dynakv.core.topology.layout import KeyspaceSettings, Member, NodeId, encode, first_layout
 from dynakv.node.messages import (
@@ -37,7 +38,6 @@ from dynakv.node.messages import (
     Stored,
 )
 from dynakv.node.node import Config, Node
-from dynakv.rpc import codec
 
 SIZES = (1, 16, 64, 256)
 CALLERS = 64
@@ -137,8 +137,8 @@ class Nodes:
         header = self.nodes["n1"].header()
 
         def there() -> object:
-            raw = codec.frame(header, [codec.ask_part(1, 2_000, message)])
-            return codec.decode_frame(raw).asks[0][1]
+            raw = frame.frame(header, [frame.ask_part(1, 2_000, message)])
+            return frame.decode_frame(raw).asks[0][1]
 
         arrived = self.meter.run("codec", there)
         assert isinstance(arrived, Save | Load)
@@ -161,8 +161,8 @@ class Nodes:
         assert isinstance(answer, Saved | Loaded)
 
         def back() -> object:
-            raw = codec.frame(node.header(), [codec.reply_part(1, answer)])
-            return codec.decode_frame(raw).replies[0][1]
+            raw = frame.frame(node.header(), [frame.reply_part(1, answer)])
+            return frame.decode_frame(raw).replies[0][1]
 
         return self.meter.run("codec", back)
 

@@ -16,13 +16,13 @@ import time
 from pathlib import Path
 from random import Random
 
+from dynakv.codec import frame as codec_frame
 from dynakv.core.record import written
 from dynakv.core.store.operations import MergeRecords
 from dynakv.core.topology import layout as topology_layout
 from dynakv.core.topology.layout import KeyspaceSettings, Member, NodeId, first_layout
 from dynakv.node.messages import Ask, Failed, Reason
 from dynakv.node.node import Config, Node
-from dynakv.rpc import codec
 from dynakv.server.driver import Driver, read_clocks
 from dynakv.storage.store import Store
 
@@ -52,15 +52,17 @@ class Link:
 
     def send(self, ask: Ask) -> None:
         wire, home = self._wire, self._wire.drivers[self._sender]
-        raw = codec.frame(home.header(), [codec.ask_part(ask.call, 10_000, ask.message)])  # type: ignore[arg-type]
+        raw = codec_frame.frame(
+            home.header(), [codec_frame.ask_part(ask.call, 10_000, ask.message)]
+        )  # type: ignore[arg-type]
         wire.bytes += len(raw)
-        frame = codec.decode_frame(raw)
+        frame = codec_frame.decode_frame(raw)
         target = wire.drivers[ask.to]
 
         def answered(reply: object) -> None:
-            back = codec.frame(target.header(), [codec.reply_part(ask.call, reply)])  # type: ignore[arg-type]
+            back = codec_frame.frame(target.header(), [codec_frame.reply_part(ask.call, reply)])  # type: ignore[arg-type]
             wire.bytes += len(back)
-            decoded = codec.decode_frame(back)
+            decoded = codec_frame.decode_frame(back)
             home.heard(decoded.header)
             for call, told in decoded.replies:
                 home.replied(call, told)

@@ -18,9 +18,9 @@ from dynakv.admin.tables import CLEAR, GREEN, RED, columns, painted
 from dynakv.admin.watch import repeated
 from dynakv.client.connection import Connection
 from dynakv.client.wire import word
+from dynakv.codec.topology import changes_of
 from dynakv.core.topology import ring
 from dynakv.errors import UsageError
-from dynakv.rpc.ring_codec import changes_of
 from dynakv.v1 import ring_pb2
 
 BAR_CHARACTERS: Final = 20  # for the greatest share of the keyspace

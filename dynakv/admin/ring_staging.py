@@ -13,6 +13,7 @@ from dynakv.admin import ring_change, survey
 from dynakv.admin.ring_progress import describe, progress_of
 from dynakv.client import terminal, texts
 from dynakv.client.connection import Connection
+from dynakv.codec.topology import changes_of, changes_out, member_of, staged_out
 from dynakv.core.address import joined, parsed
 from dynakv.core.topology.layout import Join, Leave, Member, MemberChange, NodeId, Replace
 from dynakv.errors import (
@@ -22,7 +23,6 @@ from dynakv.errors import (
     UnreachableError,
     UsageError,
 )
-from dynakv.rpc.ring_codec import changes_of, changes_out, member_of, staged_out
 from dynakv.v1 import ring_changes_pb2 as pb
 from dynakv.v1 import ring_pb2
 

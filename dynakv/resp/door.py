@@ -11,6 +11,7 @@ from dynakv import limits
 from dynakv.core.address import joined, parsed
 from dynakv.core.topology.layout import DEFAULT_KEYSPACE, Level
 from dynakv.errors import UsageError
+from dynakv.interfaces import Inbox
 from dynakv.resp import catalog
 from dynakv.resp.columns import Scope
 from dynakv.resp.command import Command
@@ -18,7 +19,6 @@ from dynakv.resp.connection import Connection
 from dynakv.resp.cursors import Cursors
 from dynakv.resp.modes import Modes
 from dynakv.resp.turn import Later, Soon, Turn
-from dynakv.rpc.ports import Inbox
 
 
 class Door:

@@ -5,8 +5,8 @@ from dataclasses import dataclass
 from typing import Final
 
 from dynakv.core.topology.layout import Layout, Mode, group_shift, token_of
+from dynakv.interfaces import Inbox
 from dynakv.resp.replies import CommandError
-from dynakv.rpc.ports import Inbox
 
 
 @dataclass(frozen=True, slots=True)

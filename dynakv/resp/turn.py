@@ -8,8 +8,8 @@ from collections import deque
 from collections.abc import Callable
 from typing import TYPE_CHECKING, Protocol
 
+from dynakv.interfaces import Inbox
 from dynakv.node.messages import ClientMessage, ClientReply
-from dynakv.rpc.ports import Inbox
 
 if TYPE_CHECKING:
     from dynakv.resp.columns import Column

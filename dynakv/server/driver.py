@@ -51,7 +51,7 @@ log = structlog.get_logger()
 
 
 class Links(Protocol):
-    """What the driver needs of the links to the peers (`rpc/peers.py`)."""
+    """What the driver needs of the links to the peers (`transport/peers.py`)."""
 
     def send(self, ask: Ask) -> None:
         """Hand over an ask; exactly one reply comes back through `Driver.replied`."""

@@ -19,8 +19,8 @@ import structlog
 from dynakv import limits
 from dynakv.core.topology.layout import Layout, Member
 from dynakv.errors import RefusedError
-from dynakv.rpc.joining import Told, announce, who_is_at
 from dynakv.server.config import Config
+from dynakv.transport.join_client import Told, announce, who_is_at
 
 REPEAT_S: Final = 10.0  # a log says again what is waited for
 ATTEMPT_S: Final = 6.0  # of one announcement: admitting takes a round through the cluster

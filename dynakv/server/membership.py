@@ -23,12 +23,12 @@ import structlog
 from dynakv.admin.ring_staging import change_now
 from dynakv.core.topology.layout import Layout, SetAddress
 from dynakv.errors import DynaKVError, RefusedError
+from dynakv.interfaces import Inbox
 from dynakv.node.node import Node
-from dynakv.rpc.joining import life_at
-from dynakv.rpc.peers import Peers
-from dynakv.rpc.ports import Inbox
-from dynakv.rpc.tasks import start
 from dynakv.server.config import Config
+from dynakv.transport.connection import start
+from dynakv.transport.join_client import life_at
+from dynakv.transport.peers import Peers
 
 PROPOSE_S: Final = 1.0  # between two proposals of an address, or two looks at the old one
 LOOK_S: Final = 1.0  # for whoever may listen at the old address

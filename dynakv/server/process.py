@@ -24,6 +24,8 @@ import structlog
 from msgspec.structs import replace
 
 from dynakv import __version__, limits
+from dynakv.api.grpc import server
+from dynakv.api.grpc.join import Candidates
 from dynakv.client.terminal import EXIT_SOFTWARE
 from dynakv.core.address import joined, parsed
 from dynakv.core.topology import layout as topology_layout
@@ -33,10 +35,6 @@ from dynakv.node.messages.topology import AdoptLayout
 from dynakv.node.node import Config as NodeConfig
 from dynakv.node.node import Node
 from dynakv.resp import door as resp
-from dynakv.rpc import servers
-from dynakv.rpc.candidates import Candidates
-from dynakv.rpc.peer_port import cannot_listen
-from dynakv.rpc.peers import Peers
 from dynakv.server import joining, notify
 from dynakv.server.config import Config
 from dynakv.server.driver import Driver, read_clocks
@@ -46,10 +44,12 @@ from dynakv.storage.directory import is_new, refuse_unusable
 from dynakv.storage.snapshot.service import Snapshots
 from dynakv.storage.snapshot.writer import Costs
 from dynakv.storage.store import Store
+from dynakv.transport.listener import cannot_listen
+from dynakv.transport.peers import Peers
 
 STDIN_BYTES: Final = 4_096
 
-Door = TypeVar("Door", servers.Server, resp.Server)
+Door = TypeVar("Door", server.Server, resp.Server)
 
 log = structlog.get_logger()
 
@@ -150,11 +150,11 @@ async def _serve_with(
         ending.push_async_callback(membership.stop)
         membership.follow(peers)
         candidates = Candidates(driver)
-        peer_door = await _opened(servers.serve_peers(driver, config.peer_address, candidates))
+        peer_door = await _opened(server.serve_peers(driver, config.peer_address, candidates))
         ending.push_async_callback(peer_door.stop)
         ending.push_async_callback(driver.flush)
         client_door = await _opened(
-            servers.serve_clients(
+            server.serve_clients(
                 driver, config.listen.client, snapshots=snapshots, candidates=candidates
             )
         )

@@ -10,8 +10,8 @@ from dynakv.core.topology.layout import KeyspaceId, Layout, NodeId
 from dynakv.core.topology.planner import Refused
 from dynakv.core.topology.unsafe_recovery import Fate, Losses, Recovery, losses, recovery
 from dynakv.errors import StorageError, UsageError
-from dynakv.rpc.joining import who_is_at
 from dynakv.storage import unsafe_recovery
+from dynakv.transport.join_client import who_is_at
 
 LOOK_S: Final = 1.0  # for a member that should be gone
 

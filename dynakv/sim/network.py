@@ -11,9 +11,9 @@ from typing import Any
 
 from msgspec import structs
 
+from dynakv.codec import frame as codec_frame
 from dynakv.core.record import Record
 from dynakv.node.messages import Header, Loaded, PeerMessage, PeerReply, Reason, Save
-from dynakv.rpc import codec
 from dynakv.sim.knobs import Knobs
 from dynakv.sim.timeline import MS, SECOND, Timeline
 
@@ -188,9 +188,9 @@ class Network:
 
 def through_codec(envelope: Envelope) -> Envelope:
     """Return the frame as it comes out of the real wire form."""
-    parts = [codec.ask_part(call, 0, message) for call, message in envelope.asks]
-    parts += [codec.reply_part(call, reply) for call, reply in envelope.replies]
-    frame = codec.decode_frame(codec.frame(envelope.header, parts))
+    parts = [codec_frame.ask_part(call, 0, message) for call, message in envelope.asks]
+    parts += [codec_frame.reply_part(call, reply) for call, reply in envelope.replies]
+    frame = codec_frame.decode_frame(codec_frame.frame(envelope.header, parts))
     asks: list[tuple[int, PeerMessage]] = []
     for call, message in frame.asks:
         assert message is not None, "the codec does not know its own message"

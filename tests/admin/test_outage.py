@@ -7,6 +7,7 @@ import pytest
 
 from dynakv.admin import outage
 from dynakv.admin.outage import Loss, losses, members_named, percent, sentence
+from dynakv.api.grpc.ring_state import RingState
 from dynakv.core.topology import transition
 from dynakv.core.topology.layout import (
     Keyspace,
@@ -22,10 +23,9 @@ from dynakv.core.topology.planner import Plan, plan
 from dynakv.errors import UsageError
 from dynakv.node.coordinator.consistency import Wanted
 from dynakv.node.state.placement import Placement
-from dynakv.rpc.ring_state import RingState
 from dynakv.v1 import ring_pb2
 from tests.admin.nodes import state
-from tests.rpc.conftest import FakeInbox
+from tests.support.rpc import FakeInbox
 
 KEYS = [b"%d" % i for i in range(2_000)]  # some of every group
 

@@ -15,13 +15,13 @@ from typing import Any
 from msgspec.structs import replace
 
 from dynakv import AsyncClient
+from dynakv.api.grpc.server import Server, serve_clients
 from dynakv.core.topology.layout import Layout
 from dynakv.errors import Failure, Kind
 from dynakv.node.messages import ClientMessage, ClientReply, Get, Refused
 from dynakv.node.messages.raft import Execute, Executed
-from dynakv.rpc.servers import Server, serve_clients
-from tests.rpc.conftest import FakeInbox
 from tests.support.raft_groups import WALL_MS, RaftGroups, entries_of, raft_layout
+from tests.support.rpc import FakeInbox
 
 Script = Callable[["RaftWorld", ClientMessage], list[ClientReply] | None]
 

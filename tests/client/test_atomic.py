@@ -7,6 +7,7 @@ from datetime import timedelta
 import pytest
 
 from dynakv import AsyncClient, Client
+from dynakv.api.grpc.pipeline import LATER
 from dynakv.client import settings
 from dynakv.client.results import BatchError, ConditionError, Entry
 from dynakv.errors import Failure, Kind, RefusedError, UnknownOutcomeError, UsageError
@@ -23,7 +24,6 @@ from dynakv.node.messages import (
     Stored,
 )
 from dynakv.node.messages.raft import Execute
-from dynakv.rpc.held import LATER
 from tests.client.raft_world import (
     RaftWorld,
     Script,

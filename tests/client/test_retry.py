@@ -7,6 +7,7 @@ from typing import Any
 import pytest
 
 from dynakv import limits
+from dynakv.api.grpc import handler
 from dynakv.client import retry, settings
 from dynakv.client.operation import Kind, Op, Terms
 from dynakv.client.retry import Cause, Next, Trouble
@@ -16,7 +17,6 @@ from dynakv.errors import Failure, RefusedError, UnknownOutcomeError, UsageError
 from dynakv.node.messages import Put
 from dynakv.node.messages.raft import Execute
 from dynakv.node.request.validation import refusal
-from dynakv.rpc import status
 from dynakv.v1 import kvstore_pb2 as pb
 
 C, N = Cause, Next
@@ -154,7 +154,7 @@ def servers_failure(message: Put | Execute) -> Failure:
 
 
 def cause_of(message: Put | Execute) -> Cause:
-    errors = status.entry_errors([0], servers_failure(message))
+    errors = handler.entry_errors([0], servers_failure(message))
     (trouble,) = troubles_of(pb.StepResult(errors=[errors]), "n1").values()
     return trouble.cause
 

@@ -13,7 +13,7 @@ import grpc
 import pytest
 from grpc_health.v1 import health, health_pb2, health_pb2_grpc
 
-from dynakv.rpc.kvstore import SERVICE
+from dynakv.api.grpc.kv import SERVICE
 from dynakv.server import demo_plan
 from tests.deploy.files import DEPLOY
 

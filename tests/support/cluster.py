@@ -383,7 +383,7 @@ class Cluster:
         heard = target.heard(self.nodes[sender].header(), now)
         if heard or isinstance(
             ask.message, FetchLayout | AdoptLayout
-        ):  # as `rpc/node_internal.py` does
+        ):  # as `api/grpc/node_internal.py` does
             target.asked(self._calls, ask.message, now, sender)  # type: ignore[arg-type]
         else:
             self.nodes[sender].heard(target.header(), self.clock_of(sender))

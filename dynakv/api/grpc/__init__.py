@@ -1,0 +1,1 @@
+"""gRPC services: KVStore and NodeInternal."""

@@ -1,0 +1,307 @@
+"""Fields that several client requests and responses share, between protobuf and `node.messages`.
+
+Conditions, batches and their results, between protobuf and `core.commands`.
+
+Refused here is only what the protobuf form could say and `node.raft_messages` could not; the node
+checks the rest, for all doors alike.
+"""
+
+from collections.abc import Callable, Sequence
+from typing import Final
+
+from dynakv import limits
+from dynakv.core.record import NO_EXPIRY, Record
+from dynakv.core.statemachine import commands
+from dynakv.core.statemachine.commands import (
+    KEEP_EXPIRY,
+    Append,
+    Condition,
+    Delete,
+    Done,
+    Expire,
+    Forgotten,
+    IfAbsent,
+    IfPresent,
+    IfStamp,
+    IfValue,
+    Increment,
+    Operation,
+    Overwrite,
+    Put,
+    Read,
+    Result,
+    Skipped,
+    Unmet,
+    When,
+    Wrong,
+)
+from dynakv.core.topology.layout import DEFAULT_KEYSPACE
+from dynakv.errors import UsageError
+from dynakv.interfaces import Inbox
+from dynakv.node.messages.raft import Execute
+from dynakv.v1 import kvstore_pb2 as pb
+
+_CURSOR_MARK: Final = b"\x01"  # the form of the cursor, so that it can change
+
+
+def check_times(name: str, times_ms: Sequence[int]) -> None:
+    """Raise UsageError for a negative TTL or deadline; 0 passes as "not given".
+
+    Upper bounds are the node's to check. A negative number must not reach it: there it means
+    KEEP_EXPIRY.
+    """
+    least = min(times_ms)
+    if least < 0:
+        raise UsageError(f"{name} is {least}; it must not be negative")
+
+
+def range_of(request: pb.ListRequest) -> tuple[bytes, bytes | None]:
+    """Return the first key of a listing and the end it stays below, None for no end.
+
+    Raises UsageError where both a prefix and a range are given.
+    """
+    prefix = request.prefix
+    if not prefix:
+        return request.start, request.end or None
+    if len(prefix) > limits.KEY_BYTES_MAX:
+        raise UsageError(
+            f"prefix has {len(prefix)} bytes: at most {limits.KEY_BYTES_MAX} are allowed"
+        )
+    if request.start or request.end:
+        raise UsageError("prefix excludes start and end: give one or the other")
+    stem = prefix.rstrip(b"\xff")  # nothing above ff in a byte: the next prefix is one shorter
+    return prefix, stem[:-1] + bytes((stem[-1] + 1,)) if stem else None
+
+
+def cursor_of(after: bytes | None) -> bytes:
+    """Return the cursor that goes on behind a key; empty on the last page."""
+    return b"" if after is None else _CURSOR_MARK + after
+
+
+def after_of(cursor: bytes) -> bytes | None:
+    """Return the key behind which a listing goes on; None for the first page.
+
+    Raises UsageError for what no listing returned.
+    """
+    if not cursor:
+        return None
+    if not cursor.startswith(_CURSOR_MARK) or len(cursor) > 1 + limits.KEY_BYTES_MAX:
+        raise UsageError(
+            f"cursor: its {len(cursor)} bytes are none that a listing returned as next_cursor"
+        )
+    return cursor[1:]
+
+
+def deadline_ms(record: Record) -> int:
+    """Return when a live record's value ends, 0 for never.
+
+    A value written after its register's deadline has none (`core.record.expired`).
+    """
+    expiry_ms = record.expiry_ms
+    return expiry_ms if expiry_ms > record.value_time >> 16 else NO_EXPIRY
+
+
+def observed(record: Record | None) -> pb.Observed:
+    """Return what was seen under a key before a write."""
+    if record is None or record.value is None:
+        return pb.Observed()
+    return pb.Observed(
+        found=True,
+        value=record.value,
+        stamp=pb.Stamp(time=record.value_time, writer=record.value_writer),
+        expires_at_ms=deadline_ms(record),
+    )
+
+
+_OFFSET_MAX: Final = (1 << 62) - 1  # far beyond any value: the group answers that it is too much
+
+
+def default_ttl_ms(inbox: Inbox, keyspace: str) -> int:
+    """Return the TTL of values that are given none; 0: none. Commands carry it themselves."""
+    found = inbox.layout().keyspace(keyspace)
+    return 0 if found is None else found.settings.default_ttl_ms
+
+
+# --- in --------------------------------------------------------------------------------------
+
+
+def execute_of(
+    inbox: Inbox,
+    name: str,
+    keyspace: str,
+    batches: Sequence[pb.Batch],
+    *,
+    previous: bool,
+    timeout_ms: int = 0,
+) -> Execute:
+    """Return the message that runs these batches; `name` is what complaints call them.
+
+    Raises UsageError where one contradicts itself.
+    """
+    keyspace = keyspace or DEFAULT_KEYSPACE
+    ttl_ms = default_ttl_ms(inbox, keyspace)
+    ids = [batch.request_id for batch in batches]
+    return Execute(
+        keyspace,
+        [batch_of(f"{name}[{i}]", batch, ttl_ms) for i, batch in enumerate(batches)],
+        [request_id.client for request_id in ids],
+        [request_id.sequence for request_id in ids],
+        [request_id.settled_below for request_id in ids],
+        [request_id.issued_ms for request_id in ids],
+        previous,
+        timeout_ms,
+        [request_id.first for request_id in ids],
+    )
+
+
+def batch_of(name: str, batch: pb.Batch, ttl_ms: int) -> tuple[Operation, ...]:
+    """Return the operations of a batch; `ttl_ms` is the keyspace's own. Raises UsageError."""
+    return tuple(
+        _operation(f"{name}.operations[{i}]", operation, ttl_ms)
+        for i, operation in enumerate(batch.operations)
+    )
+
+
+def _operation(name: str, wire: pb.Operation, default_ttl_ms: int) -> Operation:
+    kind = wire.WhichOneof("kind")
+    make = _MAKERS.get(str(kind))
+    if make is None:
+        raise UsageError(f"{name} is of no kind that this node knows; nothing was done")
+    operation = make(name, wire, default_ttl_ms)
+    if not wire.HasField("condition") or isinstance(operation, Put | Delete | Read):
+        return operation
+    raise UsageError(f"{name}.condition: only puts, deletes and reads take one, not {kind}")
+
+
+def _put(name: str, wire: pb.Operation, default_ttl_ms: int) -> Operation:
+    put = wire.put
+    return put_of(
+        name,
+        wire.key,
+        put.value,
+        (put.ttl_ms, put.expires_at_ms),
+        default_ttl_ms,
+        condition_of(name, wire),
+        keep=put.keep_ttl,
+    )
+
+
+def put_of(
+    name: str,
+    key: bytes,
+    value: bytes,
+    times_ms: tuple[int, int],
+    default_ttl_ms: int,
+    condition: Condition | None,
+    *,
+    keep: bool,
+) -> Put:
+    """Return a put with its ttl and absolute expiry. Raises UsageError where it has both."""
+    ttl_ms, expires_ms = times_ms
+    check_times(f"{name}.ttl_ms", (ttl_ms,))
+    check_times(f"{name}.expires_at_ms", (expires_ms,))
+    if bool(ttl_ms) + bool(expires_ms) + keep > 1:
+        raise UsageError(f"{name}: at most one of ttl_ms, expires_at_ms and keep_ttl may be given")
+    if keep:
+        return Put(key, value, 0, KEEP_EXPIRY, condition)
+    if not ttl_ms and not expires_ms:
+        ttl_ms = default_ttl_ms
+    return Put(key, value, ttl_ms, expires_ms, condition)
+
+
+def expire_of(name: str, key: bytes, times_ms: tuple[int, int], when: int) -> Expire:
+    """Return a change of expiry. Raises UsageError for two times or an unknown `when`."""
+    ttl_ms, expires_ms = times_ms
+    check_times(f"{name}.ttl_ms", (ttl_ms,))
+    check_times(f"{name}.expires_at_ms", (expires_ms,))
+    if ttl_ms and expires_ms:
+        raise UsageError(f"{name}: at most one of ttl_ms and expires_at_ms may be given")
+    try:
+        return Expire(key, ttl_ms, expires_ms, When(when))
+    except ValueError:
+        raise UsageError(f"{name}.when is {when}, which this node does not know") from None
+
+
+def _delete(name: str, wire: pb.Operation, _: int) -> Operation:
+    return Delete(wire.key, condition_of(name, wire))
+
+
+def _append(_: str, wire: pb.Operation, default_ttl_ms: int) -> Operation:
+    return Append(wire.key, wire.append, default_ttl_ms)
+
+
+def _overwrite(_: str, wire: pb.Operation, default_ttl_ms: int) -> Operation:
+    offset = min(wire.overwrite.offset, _OFFSET_MAX)
+    return Overwrite(wire.key, offset, wire.overwrite.part, default_ttl_ms)
+
+
+def _increment(_: str, wire: pb.Operation, default_ttl_ms: int) -> Operation:
+    return Increment(wire.key, wire.increment, default_ttl_ms)
+
+
+def _expire(name: str, wire: pb.Operation, _: int) -> Operation:
+    expire = wire.expire
+    return expire_of(name, wire.key, (expire.ttl_ms, expire.expires_at_ms), expire.when)
+
+
+def _read(name: str, wire: pb.Operation, _: int) -> Operation:
+    return Read(wire.key, condition_of(name, wire))
+
+
+_MAKERS: Final[dict[str, Callable[[str, pb.Operation, int], Operation]]] = {
+    "put": _put,
+    "delete": _delete,
+    "append": _append,
+    "overwrite": _overwrite,
+    "increment": _increment,
+    "expire": _expire,
+    "read": _read,
+}
+
+
+def condition_of(
+    name: str, request: pb.Operation | pb.PutRequest | pb.DeleteRequest
+) -> Condition | None:
+    """Return the condition of a request. Raises UsageError for one of an unknown kind."""
+    if not request.HasField("condition"):
+        return None
+    wire = request.condition
+    match wire.WhichOneof("kind"):
+        case "present":
+            return IfPresent() if wire.present else IfAbsent()
+        case "value":
+            return IfValue(wire.value)
+        case "stamp":
+            return IfStamp(wire.stamp.time, wire.stamp.writer)
+        case _:
+            raise UsageError(f"{name}.condition is of no kind that this node knows")
+
+
+# --- out -------------------------------------------------------------------------------------
+
+
+def result_of(results: Sequence[Result], *, previous: bool) -> pb.BatchResult:
+    """Return what became of a batch."""
+    return pb.BatchResult(results=[_result(result, previous=previous) for result in results])
+
+
+def _result(result: commands.Result, *, previous: bool) -> pb.OperationResult:
+    kinds = pb.OperationResult
+    match result:
+        case Done():
+            return pb.OperationResult(
+                kind=kinds.KIND_DONE,
+                applied=result.applied,
+                stamp=pb.Stamp(time=result.time, writer=result.writer),
+                previous=observed(result.before) if previous else None,
+                number=result.number,
+            )
+        case Unmet():
+            seen = observed(result.found) if previous else None
+            return pb.OperationResult(kind=kinds.KIND_UNMET, previous=seen)
+        case Wrong():
+            return pb.OperationResult(kind=kinds.KIND_WRONG, reason=result.reason)
+        case Skipped():
+            return pb.OperationResult(kind=kinds.KIND_SKIPPED)
+        case Forgotten():
+            return pb.OperationResult(kind=kinds.KIND_FORGOTTEN)

@@ -1,0 +1,93 @@
+"""The layout as clients and operators see it; both services answer it alike."""
+
+import time
+from collections.abc import Callable
+
+from dynakv.api.grpc.join import Candidates
+from dynakv.codec.membership import STATES_OUT
+from dynakv.codec.topology import changes_out, keyspace_message, member_message
+from dynakv.core.topology.layout import Keyspace, Layout, NodeId
+from dynakv.core.topology.transition import arrived, progress
+from dynakv.interfaces import Inbox
+from dynakv.v1 import ring_pb2
+
+
+class RingState:
+    """Answers GetRingState; what depends only on the layout is translated once per layout."""
+
+    def __init__(
+        self,
+        inbox: Inbox,
+        candidates: Candidates | None = None,
+        wall_ms: Callable[[], int] = lambda: time.time_ns() // 1_000_000,
+    ) -> None:
+        self._inbox = inbox
+        self._wall_ms = wall_ms
+        self._candidates = candidates
+        self._layout: Layout | None = None
+        self._translated = ring_pb2.GetRingStateResponse()
+
+    async def get(
+        self, request: ring_pb2.GetRingStateRequest, context: object
+    ) -> ring_pb2.GetRingStateResponse:
+        """Return the layout in force and what this node believes of its members."""
+        del request, context
+        layout = self._inbox.layout()
+        if layout is not self._layout:
+            self._translated = _translated(layout)
+            self._layout = layout
+        header = self._inbox.header()
+        response = ring_pb2.GetRingStateResponse()
+        response.CopyFrom(self._translated)
+        response.answered_by = header.node_id
+        response.hlc = header.hlc
+        views = self._inbox.member_views()
+        for member in response.members:
+            view = views.get(member.node_id)
+            if view is not None:
+                member.state = ring_pb2.MEMBER_STATE_UP if view.up else ring_pb2.MEMBER_STATE_DOWN
+                member.client_address = view.client_address
+                member.gossip = STATES_OUT[view.gossip]
+        if layout.change is not None and layout.change.began_ms:
+            response.change.since_ms = max(0, self._wall_ms() - layout.change.began_ms)
+        if self._candidates is not None:
+            response.candidates.extend(map(member_message, self._candidates.waiting()))
+        return response
+
+
+def _translated(layout: Layout) -> ring_pb2.GetRingStateResponse:
+    places = {member.node_id: i for i, member in enumerate(layout.members)}
+    then = {keyspace.keyspace_id: keyspace for keyspace in arrived(layout).keyspaces}
+    response = ring_pb2.GetRingStateResponse(
+        cluster_id=layout.cluster_id,
+        epoch=layout.epoch,
+        digest=layout.digest(),
+        members=[member_message(member) for member in layout.members],
+        staged=changes_out(layout.staged),
+    )
+    for keyspace in layout.keyspaces:
+        message = response.keyspaces.add()
+        message.CopyFrom(keyspace_message(keyspace))
+        message.groups.extend(_groups(keyspace, places))
+        message.moving.extend(move.group for move in keyspace.moves)
+        if layout.change is not None:
+            message.destinations.extend(_groups(then[keyspace.keyspace_id], places))
+    if layout.change is not None:
+        staying = {member.node_id for member in layout.change.members}
+        response.change.began = layout.change.began
+        response.change.reverts = layout.change.reverts
+        response.change.forced = layout.change.forced
+        for arrived_groups, groups in progress(layout).values():
+            response.change.groups += groups
+            response.change.groups_arrived += arrived_groups
+        response.change.leaving.extend(
+            member.node_id for member in layout.members if member.node_id not in staying
+        )
+    return response
+
+
+def _groups(keyspace: Keyspace, places: dict[NodeId, int]) -> list[ring_pb2.ShardGroup]:
+    return [
+        ring_pb2.ShardGroup(replicas=[places[node_id] for node_id in replicas])
+        for replicas in keyspace.placement
+    ]

@@ -1,0 +1,1 @@
+"""Node messages to and from the protobuf frames that peers exchange."""

@@ -1,0 +1,237 @@
+"""Heartbeats as bytes; the frames they travel in are of `codec/frame.py`.
+
+The messages of `core/gossip/messages.py` as parts of a frame; a part of `codec/frame.py`.
+
+Rumours and claims travel as columns. A state that is newer than this node ends the stream, as every
+frame does that is not understood.
+"""
+
+from collections.abc import Iterable
+from typing import Final, assert_never
+
+from dynakv.core.gossip.messages import Probe, Probed, ProbedFor, ProbeFor, Question, Sync, Vitals
+from dynakv.core.gossip.suspicion import Claim, Rumor, State
+from dynakv.core.store.disk_space import Fullness
+from dynakv.errors import PeerError
+from dynakv.node.messages import Beat, Beaten, GossipReply
+from dynakv.v1 import node_internal_pb2 as pb
+from dynakv.v1 import ring_pb2
+
+
+def fill_beat(out: pb.Beat, beat: Beat) -> None:
+    """Write a Beat into its wire form."""
+    out.cluster_id = beat.cluster_id
+    out.layout_digest = beat.layout_digest
+    out.wall_ms = beat.wall_ms
+    out.client_address = beat.client_address
+    out.epoch = beat.epoch
+    out.known_life = beat.known_life
+    out.known_sequence = beat.known_sequence
+    out.alike.update(beat.alike)
+    out.SetInParent()
+
+
+def beat_of(beat: pb.Beat) -> Beat:
+    """Return a Beat. Raises PeerError where its clock is none."""
+    _check_clock(beat.wall_ms)
+    return Beat(
+        beat.cluster_id,
+        beat.layout_digest,
+        beat.wall_ms,
+        beat.client_address,
+        beat.epoch,
+        beat.known_life,
+        beat.known_sequence,
+        dict(beat.alike),
+    )
+
+
+def fill_beaten(out: pb.Beaten, beaten: Beaten) -> None:
+    """Write a reply to a Beat into its wire form."""
+    out.cluster_id = beaten.cluster_id
+    out.layout_digest = beaten.layout_digest
+    out.wall_ms = beaten.wall_ms
+    out.client_address = beaten.client_address
+    out.was_alive_ms = beaten.was_alive_ms
+    out.up_ms = beaten.up_ms
+    out.epoch = beaten.epoch
+    out.life = beaten.life
+    out.known_life = beaten.known_life
+    out.known_sequence = beaten.known_sequence
+    out.fullness = beaten.fullness
+    out.SetInParent()
+
+
+def beaten_of(beaten: pb.Beaten) -> Beaten:
+    """Return a reply to a Beat. Raises PeerError where its clock is none."""
+    _check_clock(beaten.wall_ms)
+    return Beaten(
+        beaten.cluster_id,
+        beaten.layout_digest,
+        beaten.wall_ms,
+        beaten.client_address,
+        beaten.was_alive_ms,
+        beaten.up_ms,
+        beaten.epoch,
+        beaten.life,
+        beaten.known_life,
+        beaten.known_sequence,
+        Fullness(min(beaten.fullness, Fullness.BRIMFUL)),
+    )
+
+
+def _check_clock(wall_ms: int) -> None:
+    if wall_ms >> 48:  # as many bits as a stamp has for it
+        raise PeerError(f"a peer's clock says {wall_ms} ms: at most {(1 << 48) - 1} is possible")
+
+
+STATES_OUT: Final[dict[State, ring_pb2.GossipState]] = {
+    state: getattr(ring_pb2, f"GOSSIP_STATE_{state.name}") for state in State
+}
+_STATES_IN: Final = {int(wire): state for state, wire in STATES_OUT.items()}
+
+
+def fill_gossip_ask(ask: pb.Ask, question: Question) -> None:
+    """Write a question into an ask."""
+    match question:
+        case Probe():
+            ask.probe.cluster_id = question.cluster_id
+            _fill_vitals(ask.probe.vitals, question.vitals)
+            _fill_rumors(ask.probe.rumors, question.rumors)
+        case ProbeFor():
+            ask.probe_for.cluster_id = question.cluster_id
+            ask.probe_for.target = question.target
+            _fill_rumors(ask.probe_for.rumors, question.rumors)
+        case Sync():
+            _fill_sync(ask.sync, question)
+        case _:
+            assert_never(question)
+
+
+def fill_gossip_reply(out: pb.Reply, reply: GossipReply) -> None:
+    """Write an answer into a reply."""
+    match reply:
+        case Probed():
+            out.probed.cluster_id = reply.cluster_id
+            _fill_vitals(out.probed.vitals, reply.vitals)
+            _fill_rumors(out.probed.rumors, reply.rumors)
+        case ProbedFor():
+            out.probed_for.cluster_id = reply.cluster_id
+            out.probed_for.reached = reply.reached
+            _fill_rumors(out.probed_for.rumors, reply.rumors)
+        case Sync():
+            _fill_sync(out.synced, reply)
+        case _:
+            assert_never(reply)
+
+
+def gossip_message_of(kind: str | None, ask: pb.Ask) -> Question | None:
+    """Return the question of an ask of this kind; None if it is none of gossip.
+
+    Raises PeerError where its columns do not fit together.
+    """
+    match kind:
+        case "probe":
+            probe = ask.probe
+            return Probe(probe.cluster_id, _vitals_of(probe.vitals), _rumors_of(probe.rumors))
+        case "probe_for":
+            wanted = ask.probe_for
+            return ProbeFor(wanted.cluster_id, wanted.target, _rumors_of(wanted.rumors))
+        case "sync":
+            return _sync_of(ask.sync)
+        case _:
+            return None
+
+
+def gossip_reply_of(kind: str | None, reply: pb.Reply) -> GossipReply | None:
+    """Return the answer in a reply of this kind; None if it is none of gossip."""
+    match kind:
+        case "probed":
+            probed = reply.probed
+            return Probed(probed.cluster_id, _vitals_of(probed.vitals), _rumors_of(probed.rumors))
+        case "probed_for":
+            tried = reply.probed_for
+            return ProbedFor(tried.cluster_id, tried.reached, _rumors_of(tried.rumors))
+        case "synced":
+            return _sync_of(reply.synced)
+        case _:
+            return None
+
+
+def fits_gossip(question: object, reply: object) -> bool:
+    """Say whether a reply is of the question's kind."""
+    match question, reply:
+        case (Probe(), Probed()) | (ProbeFor(), ProbedFor()) | (Sync(), Sync()):
+            return True
+        case _:
+            return False
+
+
+def _fill_vitals(out: pb.Vitals, vitals: Vitals) -> None:
+    out.beat = vitals.beat
+    out.version = vitals.version
+    out.load = vitals.load
+    out.clock_offset_ms = vitals.clock_offset_ms
+    out.disk_used_bytes = vitals.disk_used_bytes
+    out.disk_free_bytes = vitals.disk_free_bytes
+    out.SetInParent()
+
+
+def _vitals_of(vitals: pb.Vitals) -> Vitals:
+    return Vitals(
+        vitals.beat,
+        vitals.version,
+        vitals.load,
+        vitals.clock_offset_ms,
+        vitals.disk_used_bytes,
+        vitals.disk_free_bytes,
+    )
+
+
+def _fill_rumors(out: pb.Claims, rumors: Iterable[Rumor]) -> None:
+    for rumor in rumors:
+        _add_claim(out, rumor.node_id, rumor.claim)
+        out.accusers.append(rumor.accuser)
+
+
+def _rumors_of(claims: pb.Claims) -> tuple[Rumor, ...]:
+    found = _claims_of(claims)
+    if len(claims.accusers) != len(found):
+        raise PeerError(f"a peer sent {len(found)} rumours of {len(claims.accusers)} accusers")
+    pairs = zip(found, claims.accusers, strict=True)
+    return tuple(Rumor(node_id, claim, accuser) for (node_id, claim), accuser in pairs)
+
+
+def _add_claim(out: pb.Claims, node_id: str, claim: Claim) -> None:
+    out.node_ids.append(node_id)
+    out.states.append(STATES_OUT[claim.state])
+    out.counters.append(claim.counter)
+
+
+def _claims_of(claims: pb.Claims) -> list[tuple[str, Claim]]:
+    try:
+        columns = zip(claims.node_ids, claims.states, claims.counters, strict=True)
+        return [(name, Claim(_STATES_IN[state], counter)) for name, state, counter in columns]
+    except ValueError as error:
+        raise PeerError("a peer sent claims whose columns differ in length") from error
+    except KeyError as error:
+        raise PeerError(f"a peer claims state {error}, which this node does not know") from error
+
+
+def _fill_sync(out: pb.Sync, sync: Sync) -> None:
+    out.cluster_id = sync.cluster_id
+    for node_id, claim, vitals in sync.members:
+        _add_claim(out.claims, node_id, claim)
+        _fill_vitals(out.vitals.add(), vitals)
+    out.SetInParent()
+
+
+def _sync_of(sync: pb.Sync) -> Sync:
+    found = _claims_of(sync.claims)
+    if len(sync.vitals) != len(found):
+        raise PeerError(f"a peer sent {len(found)} claims and {len(sync.vitals)} vitals")
+    pairs = zip(found, sync.vitals, strict=True)
+    return Sync(
+        sync.cluster_id,
+        tuple((node_id, claim, _vitals_of(vitals)) for (node_id, claim), vitals in pairs),
+    )

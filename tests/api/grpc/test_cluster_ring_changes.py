@@ -1,0 +1,45 @@
+"""The methods that change the ring: what reaches the node, and what comes back."""
+
+from typing import Any
+
+from dynakv.api.grpc.cluster import CHANGE_MS, RingMethods
+from dynakv.codec.topology import changes_out
+from dynakv.core.topology.changes import ChangeRing, RevertRing
+from dynakv.errors import Failure, Kind
+from dynakv.node.messages import Refused
+from dynakv.node.messages.topology import Changed
+from dynakv.v1 import ring_changes_pb2 as pb
+from tests.api.grpc.test_cluster import Context
+from tests.codec.test_topology_ring_codec import CHANGES
+
+
+def test_changes_reach_the_node_and_their_epoch_comes_back(inbox: Any, run: Any) -> None:
+    inbox.client_reply = lambda message: [Changed([0], 5, 0)]
+    methods = RingMethods(inbox)
+
+    async def scenario() -> None:
+        context: Any = Context()
+        request = pb.ChangeRingRequest(changes=changes_out(CHANGES), apply=True, if_epoch=4)
+        changed = await methods.change(request, context)
+        assert isinstance(changed, pb.ChangeRingResponse)
+        assert changed.epoch == 5
+        reverted = await methods.revert(pb.RevertRingRequest(if_epoch=5), context)
+        assert isinstance(reverted, pb.RevertRingResponse)
+        assert reverted.epoch == 5
+
+    run(scenario())
+    assert inbox.asked == [
+        ChangeRing(CHANGES, apply=True, if_epoch=4, timeout_ms=CHANGE_MS),
+        RevertRing(5, CHANGE_MS),
+    ]
+
+
+def test_a_refusal_comes_back_as_it_is(inbox: Any, run: Any) -> None:
+    failure = Failure(Kind.PRECONDITION, "nothing is staged")
+    inbox.client_reply = lambda message: [Refused([0], failure)]
+
+    async def scenario() -> None:
+        context: Any = Context()
+        assert await RingMethods(inbox).change(pb.ChangeRingRequest(), context) == failure
+
+    run(scenario())

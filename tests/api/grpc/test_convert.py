@@ -1,0 +1,211 @@
+"""Conditions and batches between protobuf and commands.
+
+Fields that several requests share.
+"""
+
+from typing import Any
+
+import pytest
+from hypothesis import given
+from hypothesis import strategies as st
+
+from dynakv import limits
+from dynakv.api.grpc import convert
+from dynakv.codec.topology import level_of
+from dynakv.core.record import with_value, written
+from dynakv.core.statemachine.commands import (
+    KEEP_EXPIRY,
+    Append,
+    Delete,
+    Done,
+    Expire,
+    Forgotten,
+    IfAbsent,
+    IfPresent,
+    IfStamp,
+    IfValue,
+    Increment,
+    Overwrite,
+    Put,
+    Read,
+    Skipped,
+    Unmet,
+    When,
+    Wrong,
+)
+from dynakv.core.topology.layout import Level
+from dynakv.errors import UsageError
+from dynakv.v1 import kvstore_pb2 as pb
+
+KINDS = pb.OperationResult
+
+
+def operation(**fields: Any) -> pb.Operation:
+    return pb.Operation(key=b"k", **fields)
+
+
+def put(**fields: Any) -> pb.Operation:
+    return operation(put=pb.PutOperation(value=b"v", **fields))
+
+
+def one(wire: pb.Operation, ttl_ms: int = 0) -> Any:
+    (found,) = convert.batch_of("batch", pb.Batch(operations=[wire]), ttl_ms)
+    return found
+
+
+@pytest.mark.parametrize(
+    ("wire", "meant"),
+    [
+        (put(), Put(b"k", b"v")),
+        (put(ttl_ms=5), Put(b"k", b"v", 5)),
+        (put(expires_at_ms=9), Put(b"k", b"v", 0, 9)),
+        (put(keep_ttl=True), Put(b"k", b"v", 0, KEEP_EXPIRY)),
+        (operation(delete=pb.DeleteOperation()), Delete(b"k")),
+        (operation(append=b"more"), Append(b"k", b"more")),
+        (operation(append=b""), Append(b"k", b"")),
+        (operation(overwrite=pb.OverwriteOperation(offset=3, part=b"p")), Overwrite(b"k", 3, b"p")),
+        (operation(increment=-2), Increment(b"k", -2)),
+        (operation(expire=pb.ExpireOperation(ttl_ms=4)), Expire(b"k", 4)),
+        (
+            operation(expire=pb.ExpireOperation(expires_at_ms=4, when=pb.WHEN_LATER)),
+            Expire(b"k", 0, 4, When.LATER),
+        ),
+        (operation(read=pb.ReadOperation()), Read(b"k")),
+    ],
+)
+def test_each_operation_is_understood(wire: pb.Operation, meant: object) -> None:
+    assert one(wire) == meant
+
+
+@pytest.mark.parametrize(
+    ("condition", "meant"),
+    [
+        (pb.Condition(present=False), IfAbsent()),
+        (pb.Condition(present=True), IfPresent()),
+        (pb.Condition(value=b""), IfValue(b"")),
+        (pb.Condition(stamp=pb.Stamp(time=3, writer=4)), IfStamp(3, 4)),
+    ],
+)
+def test_each_condition_is_understood(condition: pb.Condition, meant: object) -> None:
+    for wire in (put(), operation(delete=pb.DeleteOperation()), operation(read=pb.ReadOperation())):
+        wire.condition.CopyFrom(condition)
+        assert one(wire).condition == meant
+
+
+def test_values_without_an_expiry_take_that_of_the_keyspace() -> None:
+    assert one(put(), 60) == Put(b"k", b"v", 60)
+    assert one(put(ttl_ms=5), 60) == Put(b"k", b"v", 5)
+    assert one(put(keep_ttl=True), 60) == Put(b"k", b"v", 0, KEEP_EXPIRY)
+    assert one(operation(append=b"more"), 60) == Append(b"k", b"more", 60)
+    assert one(operation(increment=2), 60) == Increment(b"k", 2, 60)
+    overwrite = operation(overwrite=pb.OverwriteOperation(offset=3, part=b"p"))
+    assert one(overwrite, 60) == Overwrite(b"k", 3, b"p", 60)
+    assert one(operation(expire=pb.ExpireOperation()), 60) == Expire(b"k")
+
+
+@pytest.mark.parametrize(
+    ("wire", "complaint"),
+    [
+        (operation(), "batch.operations[0] is of no kind that this node knows"),
+        (put(ttl_ms=-1), "batch.operations[0].ttl_ms is -1; it must not be negative"),
+        (put(ttl_ms=1, expires_at_ms=2), "at most one of ttl_ms, expires_at_ms and keep_ttl"),
+        (put(ttl_ms=1, keep_ttl=True), "at most one of ttl_ms, expires_at_ms and keep_ttl"),
+        (
+            operation(expire=pb.ExpireOperation(ttl_ms=1, expires_at_ms=2)),
+            "at most one of ttl_ms and expires_at_ms",
+        ),
+        (
+            operation(expire=pb.ExpireOperation(when=9)),  # type: ignore[arg-type]
+            "batch.operations[0].when is 9",
+        ),
+        (
+            operation(increment=1, condition=pb.Condition(present=True)),
+            "only puts, deletes and reads take one, not increment",
+        ),
+        (
+            operation(delete=pb.DeleteOperation(), condition=pb.Condition()),
+            "batch.operations[0].condition is of no kind",
+        ),
+    ],
+)
+def test_what_contradicts_itself_is_refused_by_name(wire: pb.Operation, complaint: str) -> None:
+    with pytest.raises(UsageError) as error:
+        one(wire)
+    assert complaint in str(error.value)
+
+
+def test_results_say_what_became_of_each_operation() -> None:
+    record = written(b"k", b"old", 0, 7, 8)
+    results = (
+        Done(True, 5, 6, record, 3),
+        Done(False, 5, 6),
+        Unmet(record),
+        Wrong("no number"),
+        Skipped(),
+        Forgotten(),
+    )
+    seen = pb.Observed(found=True, value=b"old", stamp=pb.Stamp(time=7, writer=8))
+    stamp = pb.Stamp(time=5, writer=6)
+    found = convert.result_of(results, previous=True).results
+    assert list(found) == [
+        KINDS(kind=KINDS.KIND_DONE, applied=True, stamp=stamp, previous=seen, number=3),
+        KINDS(kind=KINDS.KIND_DONE, stamp=stamp, previous=pb.Observed()),
+        KINDS(kind=KINDS.KIND_UNMET, previous=seen),
+        KINDS(kind=KINDS.KIND_WRONG, reason="no number"),
+        KINDS(kind=KINDS.KIND_SKIPPED),
+        KINDS(kind=KINDS.KIND_FORGOTTEN),
+    ]
+    brief = convert.result_of(results, previous=False).results
+    assert not any(result.HasField("previous") for result in brief)
+
+
+short = st.binary(max_size=3)
+
+
+def test_every_level_is_known_and_no_other() -> None:
+    assert [level_of(wire) for wire in range(4)] == [None, *Level]
+    for wire in (-1, 4, 1 << 30):
+        with pytest.raises(UsageError, match=f"level is {wire}"):
+            level_of(wire)
+
+
+@given(st.binary(min_size=1, max_size=3), short)
+def test_the_range_of_a_prefix_holds_exactly_the_keys_that_begin_with_it(
+    prefix: bytes, key: bytes
+) -> None:
+    start, end = convert.range_of(pb.ListRequest(prefix=prefix))
+    assert (start <= key and (end is None or key < end)) == key.startswith(prefix)
+
+
+def test_an_empty_end_is_no_end() -> None:
+    assert convert.range_of(pb.ListRequest(start=b"a")) == (b"a", None)
+
+
+@given(st.none() | st.binary(max_size=limits.KEY_BYTES_MAX))
+def test_a_cursor_goes_on_behind_its_key(after: bytes | None) -> None:
+    assert convert.after_of(convert.cursor_of(after)) == after
+
+
+@pytest.mark.parametrize("cursor", [b"\x00", b"k", b"\x01" + bytes(limits.KEY_BYTES_MAX + 1)])
+def test_a_cursor_that_no_listing_returned_is_refused(cursor: bytes) -> None:
+    with pytest.raises(UsageError, match=f"its {len(cursor)} bytes"):
+        convert.after_of(cursor)
+
+
+def test_a_negative_time_never_reaches_the_node() -> None:
+    convert.check_times("ttl_ms", [0, 1 << 62])
+    with pytest.raises(UsageError, match="ttl_ms is -1"):
+        convert.check_times("ttl_ms", [5, -1])
+
+
+def test_a_deadline_before_its_value_was_written_is_spent() -> None:
+    assert convert.deadline_ms(written(b"k", b"v", 10, 9 << 16, 1)) == 10
+    assert convert.deadline_ms(written(b"k", b"v", 9, 9 << 16, 1)) == 0
+
+
+def test_a_tombstone_is_observed_as_nothing() -> None:
+    assert convert.observed(None) == pb.Observed()
+    assert convert.observed(written(b"k", None, 0, 1, 2)) == pb.Observed()
+    assert convert.observed(with_value(b"k", b"", 1, 2)) == pb.Observed(
+        found=True, stamp=pb.Stamp(time=1, writer=2)
+    )

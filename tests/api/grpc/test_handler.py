@@ -1,0 +1,114 @@
+"""Putting the parts of an answer together.
+
+What is left of a caller's deadline. How methods are served is tested with the doors.
+
+Failures on the wire.
+"""
+
+import asyncio
+from typing import Any
+
+import pytest
+from google.rpc.code_pb2 import Code
+from google.rpc.error_details_pb2 import ErrorInfo
+from google.rpc.status_pb2 import Status
+
+from dynakv import limits
+from dynakv.api.grpc import handler
+from dynakv.api.grpc.handler import Collector, submit, timeout_ms
+from dynakv.errors import Failure, Kind
+from dynakv.node.messages import Get, Refused, Stored
+from dynakv.v1 import kvstore_pb2 as pb
+
+FIRST = Stored([1, 2], [5, 6], [7, 8], None)
+SECOND = Refused([0], Failure(Kind.TIMEOUT, "late"))
+
+
+def test_an_answer_is_complete_when_every_entry_is_answered() -> None:
+    async def scenario() -> None:
+        collector = Collector(3)
+        waiting = asyncio.create_task(collector.parts())
+        collector.take(FIRST)
+        await asyncio.sleep(0)
+        assert not waiting.done()
+        collector.take(SECOND)
+        assert await waiting == [FIRST, SECOND]
+
+    asyncio.run(scenario())
+
+
+def test_parts_for_a_caller_who_went_away_are_dropped() -> None:
+    async def scenario() -> None:
+        collector = Collector(2)
+        waiting = asyncio.create_task(collector.parts())
+        await asyncio.sleep(0)
+        waiting.cancel()
+        await asyncio.gather(waiting, return_exceptions=True)
+        collector.take(FIRST)
+
+    asyncio.run(scenario())
+
+
+def test_a_full_inbox_gives_nothing_to_wait_for(inbox: Any) -> None:
+    async def scenario() -> None:
+        inbox.full = True
+        assert submit(inbox, Get("default", [b"k"])) is None
+
+    asyncio.run(scenario())
+
+
+class Caller:
+    """A call with so many seconds left."""
+
+    def __init__(self, left: float | None) -> None:
+        self.left = left
+
+    def time_remaining(self) -> float | None:
+        return self.left
+
+
+@pytest.mark.parametrize(
+    ("left", "expected"),
+    [
+        (None, 0),
+        (1.5, 1_485 - limits.ANSWER_MS),
+        (10.1, 9_999 - limits.ANSWER_MS),  # what gRPC makes of the 10 seconds of a caller
+        (0.1, 75),
+        (0.0, 1),  # 0 would mean "no deadline" to the node
+        (-3.0, 1),
+        (1e9, limits.DEADLINE_MS_MAX),
+    ],
+)
+def test_the_node_ends_a_little_before_the_caller_within_bounds(
+    left: float | None, expected: int
+) -> None:
+    assert timeout_ms(Caller(left)) == expected  # type: ignore[arg-type]
+
+
+TABLE = [
+    (Kind.INVALID, "INVALID_ARGUMENT", "never", pb.RETRY_NEVER),
+    (Kind.PRECONDITION, "FAILED_PRECONDITION", "never", pb.RETRY_NEVER),
+    (Kind.UNAVAILABLE, "UNAVAILABLE", "safe", pb.RETRY_SAFE),
+    (Kind.EXHAUSTED, "RESOURCE_EXHAUSTED", "safe", pb.RETRY_SAFE),
+    (Kind.TIMEOUT, "DEADLINE_EXCEEDED", "safe", pb.RETRY_SAFE),
+    (Kind.UNKNOWN, "UNKNOWN", "same-stamp", pb.RETRY_SAME_STAMP),
+]
+
+
+def test_every_kind_is_in_the_table() -> None:
+    assert [kind for kind, *_ in TABLE] == list(Kind)
+
+
+@pytest.mark.parametrize(("kind", "code", "word", "retry"), TABLE)
+def test_details_and_entry_errors_say_the_same(
+    kind: Kind, code: str, word: str, retry: pb.Retry
+) -> None:
+    failure = Failure(kind, "why")
+    details = Status.FromString(handler.details_of(failure))
+    info = ErrorInfo()
+    details.details[0].Unpack(info)
+    assert (details.code, details.message) == (Code.Value(code), "why")
+    assert info == ErrorInfo(reason=kind.name, domain="dynakv", metadata={"retry": word})
+    assert handler.entry_errors([3, 1], failure) == pb.EntryErrors(
+        entries=[3, 1], code=Code.Value(code), reason=kind.name, message="why", retry=retry
+    )

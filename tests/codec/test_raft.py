@@ -1,0 +1,200 @@
+"""Who wants to join a Raft group, and what became of it, arrive as they were sent.
+
+Claims about `dynakv.codec.raft`: what is sent arrives, what does not fit is refused.
+"""
+
+import pytest
+from hypothesis import given
+from hypothesis import strategies as st
+from msgspec import msgpack
+from msgspec.structs import replace
+
+from dynakv.codec import frame as codec_frame
+from dynakv.codec.raft import fill_join, fill_joined, fill_stepped, join_of, joined_of, stepped_of
+from dynakv.core.raft.confchange import Change, ChangeKind, MemberChange, encode_change
+from dynakv.core.raft.messages import (
+    APPLY_THREAD,
+    Entry,
+    EntryKind,
+    Kind,
+    MemberId,
+    Membership,
+    Message,
+    Snapshot,
+)
+from dynakv.core.raft.step import NUMBER_MAX, SPOKEN_KINDS
+from dynakv.core.statemachine.commands import Command, Put, encode_all
+from dynakv.core.statemachine.schema import Replacement
+from dynakv.errors import PeerError
+from dynakv.node.messages.raft import JoinOutcome, RaftJoin, RaftJoined, RaftStep, RaftStepped
+from dynakv.v1 import node_internal_pb2 as pb
+from tests.codec.test_raft_codec import HEAD, through
+
+JOIN = RaftJoin([7, 8], [0, 3], [MemberId(1 << 63), MemberId(5)], 77)
+KNOWN = (Replacement(MemberId(9), "n2", 1 << 63), Replacement(MemberId(10), "n3", 4))
+ASKED = RaftJoin([7], [0], [MemberId(5)], 77, [1_000])
+JOINED = RaftJoined([JoinOutcome(True, KNOWN), JoinOutcome(False, (), removed=True)])
+
+
+def test_both_arrive_as_they_were_sent() -> None:
+    for sent in (JOIN, ASKED):
+        join = pb.RaftJoin()
+        fill_join(join, sent)
+        assert join_of(pb.RaftJoin.FromString(join.SerializeToString())) == sent
+    joined = pb.RaftJoined()
+    fill_joined(joined, JOINED)
+    assert joined_of(pb.RaftJoined.FromString(joined.SerializeToString())) == JOINED
+
+
+def test_members_that_are_no_more_arrive_as_they_were_told() -> None:
+    for stepped in (RaftStepped(), RaftStepped([(7, 0, MemberId(5)), (8, 2, MemberId(6))])):
+        wire = pb.RaftStepped()
+        fill_stepped(wire, stepped)
+        assert stepped_of(pb.RaftStepped.FromString(wire.SerializeToString())) == stepped
+    with pytest.raises(PeerError, match="2 keyspaces, 1 groups and 0 members"):
+        stepped_of(pb.RaftStepped(keyspaces=[1, 2], groups=[1]))
+
+
+def test_columns_that_do_not_fit_are_the_peers_fault() -> None:
+    with pytest.raises(PeerError, match="2 keyspaces, 1 groups and 1 members"):
+        join_of(pb.RaftJoin(keyspaces=[1, 2], groups=[1], members=[1]))
+    with pytest.raises(PeerError, match="1 groups and 2 indexes"):
+        join_of(pb.RaftJoin(keyspaces=[1], groups=[1], members=[1], applied=[1, 2]))
+    outcome = pb.RaftJoinOutcome(members=[1], nodes=["n1"], incarnations=[])
+    with pytest.raises(PeerError, match="1 members, 1 nodes and 0 incarnations"):
+        joined_of(pb.RaftJoined(outcomes=[outcome]))
+
+
+ids = st.integers(1, APPLY_THREAD - 1).map(MemberId)
+numbers = st.integers(0, NUMBER_MAX)
+uint64s = st.integers(0, (1 << 64) - 1)
+COMMANDS = encode_all([Command(5, 6, (Put(b"k", b"v"),), 7, 8)])
+REMOVAL = encode_change(Change((MemberChange(ChangeKind.REMOVE, MemberId(3)),)))
+CONTENTS = [
+    (EntryKind.NORMAL, b""),
+    (EntryKind.NORMAL, COMMANDS),
+    (EntryKind.CHANGE, b""),
+    (EntryKind.CHANGE_ONE, REMOVAL),
+]
+memberships = st.builds(
+    lambda voters, others, learns: Membership(
+        tuple(sorted(voters)),
+        tuple(sorted(others)),
+        (MemberId(APPLY_THREAD - 1),),
+        tuple(sorted(others))[:learns],
+        bool(others),
+    ),
+    st.sets(st.integers(1, 9).map(MemberId), min_size=1, max_size=3),
+    st.sets(st.integers(1, 9).map(MemberId), max_size=3),
+    st.integers(0, 2),
+)
+spoken = st.builds(
+    Message,
+    kind=st.sampled_from(sorted(SPOKEN_KINDS - {Kind.SNAPSHOT})),
+    to=ids,
+    sender=ids,
+    term=st.integers(1, NUMBER_MAX),
+    log_term=numbers,
+    index=numbers,
+    commit=numbers,
+    reject=st.booleans(),
+    hint=numbers,
+    read_round=numbers,
+    context=st.binary(max_size=9),
+)
+
+
+def appends(message: Message, contents: list[tuple[EntryKind, bytes]]) -> Message:
+    """Return the message with entries that follow its index, of the highest term."""
+    first, term = message.index % (1 << 40) + 1, message.term
+    entries = tuple(Entry(term, first + i, *content) for i, content in enumerate(contents))
+    return replace(message, kind=Kind.APPEND, log_term=1, index=first - 1, entries=entries)
+
+
+def offers(message: Message, index: int, membership: Membership) -> Message:
+    """Return the message with a snapshot."""
+    snapshot = Snapshot(index, message.term, membership, msgpack.encode((9, ())))
+    return replace(message, kind=Kind.SNAPSHOT, snapshot=snapshot)
+
+
+messages = (
+    spoken
+    | st.builds(appends, spoken, st.lists(st.sampled_from(CONTENTS), max_size=3))
+    | st.builds(offers, spoken, st.integers(1, NUMBER_MAX), memberships)
+)
+
+
+@given(st.lists(st.tuples(uint64s, st.integers(0, 4095), messages), max_size=4), st.booleans())
+def test_messages_of_many_groups_arrive_as_they_were_sent(
+    rows: list[tuple[int, int, Message]], asleep: bool
+) -> None:
+    step = RaftStep(
+        [keyspace for keyspace, _, _ in rows],
+        [group for _, group, _ in rows],
+        [message for _, _, message in rows],
+        [(1, 2, 3)] if asleep else [],
+        1 << 63,
+    )
+    assert through(step) == step
+
+
+def broken(**columns: object) -> bytes:
+    step = {
+        "keyspaces": [1],
+        "groups": [1],
+        "kinds": [int(Kind.HEARTBEAT)],
+        "receivers": [1],
+        "senders": [1],
+        "terms": [1],
+        "log_terms": [1],
+        "indexes": [1],
+        "commits": [1],
+    } | columns
+    frame = pb.Frame()
+    frame.asks.add(call=1).raft_step.MergeFrom(pb.RaftStep(**step))  # type: ignore[arg-type]
+    return codec_frame.frame(HEAD, [frame.SerializeToString()])
+
+
+@pytest.mark.parametrize(
+    ("columns", "words"),
+    [
+        ({"terms": []}, "a peer sent 0 terms where 1 belong"),
+        ({"hints": [1, 2]}, "a peer sent 2 hints where 1 belong"),
+        ({"entry_counts": [2]}, "a peer sent 0 entry_terms where 2 belong"),
+        ({"kinds": [int(Kind.CAMPAIGN)]}, "a Raft message of kind 0, which this node"),
+        ({"kinds": [int(Kind.PROPOSE)]}, "a Raft message of kind 2, which this node"),
+        ({"kinds": [int(Kind.SNAPSHOT)]}, "a Raft message of kind SNAPSHOT without a snapshot"),
+        ({"senders": [0]}, "a Raft message from member 0 to 1"),
+        ({"snapshot_places": [0]}, "a peer sent 0 snapshots where 1 belong"),
+        ({"snapshot_places": [5], "snapshots": [pb.RaftSnapshot()]}, "belongs to no message"),
+        ({"sleeping_keyspaces": [1]}, "a peer sent 0 sleeping_groups where 1 belong"),
+    ],
+)
+def test_columns_that_do_not_fit_end_the_stream(columns: dict[str, object], words: str) -> None:
+    assert codec_frame.decode_frame(broken()).asks
+    with pytest.raises(PeerError, match=words):
+        codec_frame.decode_frame(broken(**columns))
+
+
+@pytest.mark.parametrize(
+    ("kind", "content"),
+    [
+        (EntryKind.NORMAL, b"\xc1"),
+        (EntryKind.NORMAL, encode_all([Command(-1, 0, ())])),
+        (EntryKind.NORMAL, encode_all([Command(1 << 63, 0, ())])),
+        (EntryKind.NORMAL, encode_all([Command(0, 0, (Put(b"k", b"v", ttl_ms=1 << 62),))])),
+        (EntryKind.CHANGE, COMMANDS),
+        (EntryKind.CHANGE, encode_change(Change(context=b"nobody"))),
+    ],
+)
+def test_an_entry_that_nobody_could_apply_ends_the_stream(kind: EntryKind, content: bytes) -> None:
+    message = Message(Kind.APPEND, MemberId(1), MemberId(2), 1, 1, 1, (Entry(1, 2, kind, content),))
+    with pytest.raises(PeerError, match="neither commands nor a change of members"):
+        through(RaftStep([1], [1], [message]))
+
+
+def test_a_snapshot_without_its_time_ends_the_stream() -> None:
+    snapshot = Snapshot(1, 1, Membership((MemberId(1),)), b"\xc1")
+    message = Message(Kind.SNAPSHOT, MemberId(1), MemberId(2), 1, snapshot=snapshot)
+    with pytest.raises(PeerError, match="does not say its time"):
+        through(RaftStep([1], [1], [message]))

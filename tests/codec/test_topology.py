@@ -1,0 +1,102 @@
+"""Changes and layouts come out of a frame as they went in."""
+
+import pytest
+
+from dynakv.codec import frame
+from dynakv.codec.topology import alteration_of, creation_of
+from dynakv.core.topology.changes import ChangeRing, RevertRing
+from dynakv.core.topology.keyspace_changes import AlterKeyspace, CreateKeyspace, DropKeyspace
+from dynakv.core.topology.layout import KeyspaceSettings, Level, Mode
+from dynakv.errors import Failure, Kind, UsageError
+from dynakv.node.messages import PROTOCOL_VERSION, Failed, Header, PeerMessage, PeerReply, Reason
+from dynakv.node.messages.topology import (
+    AdoptLayout,
+    ChangeLayout,
+    FetchLayout,
+    LayoutAdopted,
+    LayoutChanged,
+    LayoutFetched,
+    MovesTold,
+    TellMoves,
+)
+from dynakv.v1 import keyspaces_pb2
+from dynakv.v1 import node_internal_pb2 as pb
+from tests.codec.test_topology_ring_codec import CHANGES
+
+HEADER = Header(PROTOCOL_VERSION, "n1", 1, 2, 3, 4, 5)
+EVERYTHING = KeyspaceSettings(
+    "k", Mode.RAFT, 5, 16, hash_tags=True, default_level=Level.ALL, default_ttl_ms=9, redis_number=3
+)
+
+
+@pytest.mark.parametrize(
+    "message",
+    [
+        ChangeLayout(CreateKeyspace(EVERYTHING, 7, 1_000)),
+        ChangeLayout(CreateKeyspace(KeyspaceSettings(""))),
+        ChangeLayout(CreateKeyspace(KeyspaceSettings("k", replicas=0, groups=0))),
+        ChangeLayout(AlterKeyspace("k")),
+        ChangeLayout(AlterKeyspace("k", Level.ONE, 0, 5, 2, 3)),
+        ChangeLayout(AlterKeyspace("k", redis_number=None)),
+        ChangeLayout(AlterKeyspace("k", redis_number=0)),
+        ChangeLayout(DropKeyspace("k", 4, 5)),
+        ChangeLayout(DropKeyspace("k", force=True)),
+        AdoptLayout(b"layout"),
+        FetchLayout(),
+        TellMoves(),
+        ChangeLayout(ChangeRing(CHANGES, apply=True, force=True, if_epoch=3, timeout_ms=9)),
+        ChangeLayout(ChangeRing(apply=True, if_staged=CHANGES)),
+        ChangeLayout(RevertRing(3, 9)),
+        ChangeLayout(RevertRing()),
+        ChangeLayout(RevertRing(if_staged=())),
+    ],
+)
+def test_a_message_survives_the_way(message: PeerMessage) -> None:
+    raw = frame.frame(HEADER, [frame.ask_part(1, 500, message)])
+    assert frame.decode_frame(raw).asks == [(1, message)]
+
+
+@pytest.mark.parametrize(
+    "reply",
+    [
+        LayoutChanged(2, 3),
+        LayoutChanged(0, 0, Failure(Kind.UNAVAILABLE, "n3 is down")),
+        LayoutAdopted(7),
+        LayoutFetched(b"layout"),
+        MovesTold(7, [1 << 63, 2], [0, 9], [3], [4]),
+    ],
+)
+def test_a_reply_survives_the_way(reply: PeerReply) -> None:
+    raw = frame.frame(HEADER, [frame.reply_part(1, reply)])
+    assert frame.decode_frame(raw).replies == [(1, reply)]
+
+
+def test_a_change_that_only_a_newer_node_understands_is_no_message() -> None:
+    whole = pb.Frame(header=frame.to_header(HEADER))
+    whole.asks.add(call=1).change_layout.create.mode = 9  # type: ignore[assignment]
+    whole.asks.add(call=2).change_layout.timeout_ms = 5
+    assert frame.decode_frame(whole.SerializeToString()).asks == [(1, None), (2, None)]
+
+
+def test_a_failure_of_a_kind_that_only_a_newer_node_knows_promises_nothing() -> None:
+    whole = pb.Frame(header=frame.to_header(HEADER))
+    whole.replies.add(call=1).layout_changed.kind = "NEWER"
+    ((_, reply),) = frame.decode_frame(whole.SerializeToString()).replies
+    assert reply == LayoutChanged(0, 0, Failure(Kind.UNKNOWN, ""))
+    assert not isinstance(reply, Failed)
+    assert Reason.BROKEN is not None
+
+
+def test_fields_left_out_are_the_defaults() -> None:
+    request = keyspaces_pb2.CreateKeyspaceRequest(name="k")
+    assert creation_of(request, 0) == CreateKeyspace(KeyspaceSettings("k"))
+
+
+def test_values_that_this_node_does_not_know_are_refused_with_a_sentence() -> None:
+    with pytest.raises(UsageError, match="mode is 9, which this node does not know"):
+        creation_of(keyspaces_pb2.CreateKeyspaceRequest(name="k", mode=9), 0)  # type: ignore[arg-type]
+    with pytest.raises(UsageError, match="level is 9"):
+        alteration_of(keyspaces_pb2.AlterKeyspaceRequest(name="k", default_level=9), 0)  # type: ignore[arg-type]
+    both = keyspaces_pb2.AlterKeyspaceRequest(name="k", redis_number=1, no_redis_number=True)
+    with pytest.raises(UsageError, match="exclude each other"):
+        alteration_of(both, 0)

@@ -1,0 +1,132 @@
+"""HTTP/2 without sockets: two sides of a call that hand their bytes to each other."""
+
+import pytest
+
+from dynakv.errors import PeerError
+from dynakv.transport import http2
+from dynakv.transport.http2 import ACCEPTING, DEFAULT_WINDOW_BYTES, OPENING, PREFACE, Call
+
+WINDOW_UPDATE, SETTINGS, PING, GO_AWAY, DATA = 8, 4, 6, 7, 0
+
+
+def frame(kind: int, payload: bytes, flags: int = 0, stream: int = 1) -> bytes:
+    head = len(payload).to_bytes(3, "big") + bytes([kind, flags]) + stream.to_bytes(4, "big")
+    return head + payload
+
+
+def room(stream: int, more: int) -> bytes:
+    return frame(WINDOW_UPDATE, more.to_bytes(4, "big"), stream=stream)
+
+
+def connected() -> tuple[Call, Call]:
+    """Return a caller and a server that know each other's settings."""
+    caller, server = Call(), Call()
+    server.receive(OPENING[len(PREFACE) :])
+    caller.receive(ACCEPTING)
+    server.receive(caller.take())
+    caller.receive(server.take())
+    return caller, server
+
+
+@pytest.mark.parametrize("size", [0, 1, 16_384, 100_000, http2.FRAME_BYTES, 3 * http2.FRAME_BYTES])
+def test_messages_arrive_whole_and_in_order(size: int) -> None:
+    caller, server = connected()
+    messages = [b"a" * size, b"", b"b"]
+    for message in messages:
+        caller.write(message)
+    assert not caller.blocked
+    assert server.receive(caller.take()) == messages
+
+
+@pytest.mark.parametrize("step", [1, 7, 9, 1000])
+def test_it_does_not_matter_how_the_bytes_are_cut(step: int) -> None:
+    caller, server = connected()
+    messages = [bytes([i]) * (i * 50) for i in range(20)]
+    for message in messages:
+        caller.write(message)
+    sent = caller.take()
+    found = [m for i in range(0, len(sent), step) for m in server.receive(sent[i : i + step])]
+    assert found == messages
+
+
+def test_a_message_may_come_in_frames_of_any_size_and_two_in_one() -> None:
+    server = Call()
+    first, second = b"\0\0\0\0\3abc", b"\0\0\0\0\1d"
+    assert server.receive(frame(DATA, first[:2])) == []
+    assert server.receive(frame(DATA, first[2:6])) == []
+    assert server.receive(frame(DATA, first[6:] + second)) == [b"abc", b"d"]
+
+
+def test_no_more_is_sent_than_the_other_side_has_room_for() -> None:
+    caller = Call()
+    caller.write(b"x" * DEFAULT_WINDOW_BYTES)
+    caller.write(b"later")
+    assert caller.blocked
+    sent = caller.take()
+    heads = 1 + -(-DEFAULT_WINDOW_BYTES // http2.DEFAULT_FRAME_BYTES)  # its length goes ahead
+    assert len(sent) == DEFAULT_WINDOW_BYTES + 9 * heads
+    caller.receive(room(0, 1_000))
+    assert caller.take() == b""  # the stream has none
+    caller.receive(room(1, 1_000))
+    assert not caller.blocked
+    server = Call()
+    assert server.receive(sent + caller.take()) == [b"x" * DEFAULT_WINDOW_BYTES, b"later"]
+
+
+def test_a_new_initial_window_counts_for_what_was_sent_before() -> None:
+    caller = Call()
+    caller.write(b"x" * 1_000)
+    less = frame(SETTINGS, (4).to_bytes(2, "big") + (1_010).to_bytes(4, "big"), stream=0)
+    caller.receive(less)
+    caller.take()
+    caller.write(b"y" * 100)
+    assert caller.take() == frame(DATA, b"\0\0\0\0\x64")  # 5 bytes of room are left
+
+
+def test_the_other_side_gets_new_room_before_its_own_ends() -> None:
+    caller, server = connected()
+    message = bytes(http2.FRAME_BYTES)
+    for _ in range(2 * http2.WINDOW_BYTES // http2.FRAME_BYTES):
+        caller.write(message)
+        assert not caller.blocked
+        assert len(server.receive(caller.take())) == 1
+        caller.receive(server.take())
+
+
+def test_pings_and_settings_are_acknowledged_once() -> None:
+    caller, server = Call(), Call()
+    caller.ping()
+    server.receive(caller.take())
+    answer = server.take()
+    assert answer == frame(PING, bytes(8), flags=1, stream=0)
+    caller.receive(answer)
+    assert caller.take() == b""
+    server.receive(frame(SETTINGS, b"", stream=0))
+    assert server.take() == frame(SETTINGS, b"", flags=1, stream=0)
+    server.receive(frame(SETTINGS, b"", flags=1, stream=0))
+    assert server.take() == b""
+
+
+@pytest.mark.parametrize(
+    "last", [frame(DATA, b"", flags=1), frame(1, b"\x88", flags=5), frame(3, bytes(4))]
+)
+def test_a_stream_can_end_in_three_ways(last: bytes) -> None:
+    caller = Call()
+    caller.receive(frame(GO_AWAY, bytes(8), stream=0) + frame(99, b"unknown"))
+    assert not caller.ended
+    caller.receive(last)
+    assert caller.ended
+
+
+@pytest.mark.parametrize(
+    "bytes_in",
+    [
+        (http2.FRAME_BYTES + 1).to_bytes(3, "big") + bytes(6),
+        frame(DATA, b"\1\0\0\0\1x"),  # compressed
+        frame(DATA, b"\0\xff\xff\xff\xff"),  # 4 GiB
+        frame(SETTINGS, b"odd", stream=0),
+    ],
+)
+def test_what_no_peer_sends_is_refused(bytes_in: bytes) -> None:
+    with pytest.raises(PeerError):
+        Call().receive(bytes_in)
