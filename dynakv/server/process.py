@@ -26,6 +26,7 @@ from msgspec.structs import replace
 from dynakv import __version__, limits
 from dynakv.api.grpc import server
 from dynakv.api.grpc.join import Candidates
+from dynakv.api.redis import server as redis_server
 from dynakv.client.terminal import EXIT_SOFTWARE
 from dynakv.core.address import joined, parsed
 from dynakv.core.topology import layout as topology_layout
@@ -34,7 +35,6 @@ from dynakv.errors import RefusedError, StorageError, UsageError
 from dynakv.node.messages.topology import AdoptLayout
 from dynakv.node.node import Config as NodeConfig
 from dynakv.node.node import Node
-from dynakv.resp import door as resp
 from dynakv.server import joining, notify
 from dynakv.server.config import Config
 from dynakv.server.driver import Driver, read_clocks
@@ -49,7 +49,7 @@ from dynakv.transport.peers import Peers
 
 STDIN_BYTES: Final = 4_096
 
-Door = TypeVar("Door", server.Server, resp.Server)
+Door = TypeVar("Door", server.Server, redis_server.Server)
 
 log = structlog.get_logger()
 
@@ -120,7 +120,7 @@ def _refuse_taken(config: Config) -> None:
     if redis is not None:
         why = why_taken(*parsed(redis))
         if why is not None:
-            raise RefusedError(str(resp.cannot_listen(redis, why)))
+            raise RefusedError(str(redis_server.cannot_listen(redis, why)))
 
 
 async def _serve_with(
@@ -197,8 +197,8 @@ def _exit_if_halted(driver: Driver) -> None:
         os._exit(EXIT_SOFTWARE)
 
 
-def _redis_door(driver: Driver, config: Config, address: str) -> Awaitable[resp.Server]:
-    return resp.serve(
+def _redis_door(driver: Driver, config: Config, address: str) -> Awaitable[redis_server.Server]:
+    return redis_server.serve(
         driver,
         address,
         value_bytes_max=config.limits.value_bytes_max,

@@ -1,0 +1,1 @@
+"""One module per Redis command group."""

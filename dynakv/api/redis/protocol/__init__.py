@@ -1,0 +1,1 @@
+"""RESP parsing, connections, ordering and batching of commands."""

@@ -1,0 +1,52 @@
+from pathlib import Path
+
+import pytest
+
+from dynakv import limits
+from dynakv.api.redis.commands import table
+from dynakv.api.redis.protocol.command import Kind
+from dynakv.node.messages.raft import Execute
+from tests.support.redis import Client, World
+from tests.support.redis_raft import RaftWorld
+
+DOCS = Path(__file__).resolve().parents[4] / "docs" / "redis.md"
+
+
+def test_the_page_shows_the_table_as_it_is() -> None:
+    assert table.as_markdown() in DOCS.read_text(encoding="utf-8")
+
+
+def test_nothing_is_both_offered_and_not() -> None:
+    refused = {name for names in table.NOT_OFFERED.values() for name in names.split()}
+    assert not refused & set(table.CATALOG)
+
+
+def test_each_command_has_what_its_kind_runs() -> None:
+    for command in table.CATALOG.values():
+        assert (command.local is None) is not (command.start is None)
+        assert (command.kind is Kind.LOCAL) is (command.local is not None), command.name
+        assert bool(command.first) is bool(command.step), command.name
+
+
+@pytest.mark.parametrize("name", [*table.CATALOG])
+def test_no_number_of_arguments_breaks_the_connection(client: Client, name: str) -> None:
+    if name == "QUIT":
+        return
+    for count in range(7):
+        for word in (b"1", b"\xff\x00", b""):
+            client.say([name.encode(), *[word] * count])
+            client.say("RESET")
+
+
+@pytest.mark.parametrize("world_type", [World, RaftWorld])
+@pytest.mark.parametrize("name", [name for name, command in table.CATALOG.items() if command.first])
+def test_an_invalid_key_never_sends_an_empty_batch(world_type: type[World], name: str) -> None:
+    """The node treats a request without keys as a broken invariant and exits."""
+    world = world_type()
+    client = world.client()
+    for key in (b"", b"k" * (limits.KEY_BYTES_MAX + 1)):
+        for count in range(4):
+            client.say([name.encode(), key, *[b"1"] * count])
+            client.say([name.encode(), b"k", key, *[b"1"] * count])
+    for message in world.asked():
+        assert message.batches if isinstance(message, Execute) else message.keys
