@@ -13,8 +13,11 @@ clients turn one into the other. A message names the thing, the limit and the ac
 """
 
 from enum import Enum
+from typing import Final
 
 from msgspec import Struct
+
+EXIT_SOFTWARE: Final = 70
 
 
 class DynaKVError(Exception):

@@ -28,7 +28,7 @@ from itertools import product
 from pathlib import Path
 from typing import Any
 
-from dynakv.client.endpoints import endpoints as endpoints_of
+from dynakv.client.settings import endpoints as endpoints_of
 from dynakv.errors import RefusedError, UsageError
 from dynakv.v1 import ring_pb2
 from loadtest import plot, processes

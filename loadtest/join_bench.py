@@ -21,7 +21,7 @@ from collections.abc import Callable
 from dataclasses import dataclass, field, replace
 from typing import Final
 
-from dynakv.client.connection import Connection
+from dynakv.cli.common.connection import Connection
 from dynakv.server.ports import HOST, free_ports
 from dynakv.v1 import ring_pb2
 from loadtest.cluster import cluster

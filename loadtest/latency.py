@@ -24,7 +24,7 @@ from typing import Final
 
 import grpc
 
-from dynakv.client.endpoints import endpoints as endpoints_of
+from dynakv.client.settings import endpoints as endpoints_of
 from dynakv.v1 import kvstore_pb2 as pb
 from dynakv.v1 import kvstore_pb2_grpc
 from loadtest.cluster import cluster

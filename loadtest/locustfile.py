@@ -30,7 +30,7 @@ from locust.env import Environment
 from locust.runners import WorkerRunner
 
 from dynakv import limits
-from dynakv.client.endpoints import endpoints as endpoints_of
+from dynakv.client.settings import endpoints as endpoints_of
 from dynakv.errors import UsageError
 from dynakv.v1 import kvstore_pb2 as pb
 from dynakv.v1 import kvstore_pb2_grpc, ring_pb2

@@ -24,7 +24,7 @@ from pathlib import Path
 from typing import Any, Final
 
 from dynakv import AsyncClient
-from dynakv.client.connection import Connection
+from dynakv.cli.common.connection import Connection
 from dynakv.errors import DynaKVError
 from dynakv.v1 import raft_pb2 as pb
 from loadtest import systems

@@ -20,7 +20,7 @@ from dataclasses import replace
 from datetime import UTC, datetime
 from typing import Any, Final
 
-from dynakv.client.connection import Connection
+from dynakv.cli.common.connection import Connection
 from dynakv.v1 import tasks_pb2 as pb
 from loadtest import links, plain, systems
 from loadtest.plain import Shape

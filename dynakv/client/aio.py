@@ -1,4 +1,11 @@
-"""`AsyncClient`: DynaKV for asyncio.
+"""What all calls of an `AsyncClient` have in common: terms, deadlines, and an open session.
+
+The calls of `AsyncClient` that only keyspaces in Raft mode serve.
+
+Each is done exactly once, however often it had to be tried: retries carry the id of the first
+attempt. Elsewhere they raise UsageError.
+
+`AsyncClient`: DynaKV for asyncio.
 
 Concurrent calls share messages by themselves, so plain `await client.get(key)` in many tasks is
 fast; `get_many` and `pipeline` save the tasks. All methods may be called by any number of tasks of
@@ -14,28 +21,246 @@ nothing was done and a later call may succeed; UnknownOutcomeError, a write may 
 Retries where they are safe have been made by then.
 """
 
-# The timeouts here are deadlines of retried requests, not of waiting alone.
-# ruff: noqa: ASYNC109
-
 import secrets
-from collections.abc import AsyncIterator, Iterable, Mapping
+from collections.abc import AsyncIterator, Callable, Iterable, Mapping, Sequence
 from datetime import datetime, timedelta
+from functools import partial
 from random import Random
 from types import TracebackType
-from typing import Self
+from typing import Any, Self
 
 from dynakv import limits
-from dynakv.client import arguments, batches, paging, settings, wire
-from dynakv.client.atomic import AtomicCalls
-from dynakv.client.calls import Key, Timeout
-from dynakv.client.core import Core
+from dynakv.client import arguments, bulk, codec, settings
+from dynakv.client.arguments import Key, Timeout
+from dynakv.client.dispatcher import Core
 from dynakv.client.keyspaces import AsyncKeyspaces
-from dynakv.client.operation import Kind
-from dynakv.client.pipelines import AsyncPipeline
-from dynakv.client.results import Entry, Ring, Written
+from dynakv.client.operation import Kind, Op, Terms
+from dynakv.client.pipeline import AsyncPipeline, AsyncTransaction
+from dynakv.client.results import Attempt, Entry, Ring, Stamp, Written
 from dynakv.client.session import mono_ms
 from dynakv.client.settings import Settings
 from dynakv.core.topology.layout import DEFAULT_KEYSPACE, Level
+from dynakv.v1 import kvstore_pb2 as pb
+
+# The timeouts here are deadlines of retried requests, not of waiting alone.
+# ruff: noqa: ASYNC109
+
+
+class Calls:
+    """The part of a client that makes requests out of arguments."""
+
+    def __init__(self, settings: Settings, core: Core) -> None:
+        """Make requests for `core`, with the defaults of `settings`."""
+        self._settings = settings
+        self._core = core
+        self._terms = Terms(settings.keyspace, settings.level)
+
+    def _terms_of(
+        self,
+        keyspace: str | None,
+        level: Level | str | None,
+        *,
+        r: int | None = None,
+        w: int | None = None,
+        previous: bool = False,
+        max_age: Timeout | None = None,
+    ) -> Terms:
+        if (keyspace, level, r, w, previous, max_age) == _PLAIN:
+            return self._terms
+        return Terms(
+            self._terms.keyspace if keyspace is None else arguments.keyspace(keyspace),
+            self._terms.level if level is None else arguments.level(level),
+            arguments.replicas(r, "r"),
+            arguments.replicas(w, "w"),
+            bool(previous),
+            arguments.max_age_ms(max_age),
+        )
+
+    def _times(self, timeout: Timeout | None) -> tuple[int, int]:
+        """Return the ms of the whole call and of one attempt."""
+        if timeout is None:
+            return self._settings.timeout_ms, self._settings.attempt_ms
+        return arguments.duration_ms(timeout, "timeout"), self._settings.attempt_ms
+
+    async def _op(
+        self, kind: Kind, key: Key, terms: Terms, timeout: Timeout | None, value: bytes = b""
+    ) -> Op:
+        """Return a request that can be submitted: its session is open."""
+        raw = arguments.key(key)
+        timeout_ms, attempt_ms = self._times(timeout)
+        core = self._core
+        loop = core.attach()
+        deadline_ms = mono_ms() + timeout_ms
+        if not core.session.is_ready(terms.keyspace):
+            await core.session.ready(terms.keyspace, deadline_ms)
+        return Op(kind, raw, terms, loop.create_future(), deadline_ms, attempt_ms, value=value)
+
+
+_PLAIN = (None, None, None, None, False, None)
+
+
+# The timeouts here are deadlines of retried requests, not of waiting alone.
+# ruff: noqa: ASYNC109
+
+
+class AtomicCalls(Calls):
+    """Read-modify-write in one step."""
+
+    async def append(
+        self,
+        key: Key,
+        suffix: bytes | str,
+        *,
+        keyspace: str | None = None,
+        timeout: Timeout | None = None,
+    ) -> int:
+        """Put bytes behind a value and return its new length; an absent key counts as empty."""
+        operation = pb.Operation(append=arguments.value(suffix, "suffix"))
+        length: int = await self._one(key, operation, codec.number, keyspace, timeout)
+        return length
+
+    async def increment(
+        self,
+        key: Key,
+        amount: int = 1,
+        *,
+        keyspace: str | None = None,
+        timeout: Timeout | None = None,
+    ) -> int:
+        """Add to a number in decimal digits and return what it came to; an absent key counts as 0.
+
+        Raises UsageError where the value is no 64-bit integer, or would become none.
+        """
+        operation = pb.Operation(increment=arguments.amount(amount))
+        found: int = await self._one(key, operation, codec.number, keyspace, timeout)
+        return found
+
+    async def compare_and_set(
+        self,
+        key: Key,
+        expected: bytes | str | Stamp | None,
+        value: bytes | str | None,
+        *,
+        ttl: timedelta | None = None,
+        expires_at: datetime | None = None,
+        keep_ttl: bool = False,
+        keyspace: str | None = None,
+        timeout: Timeout | None = None,
+    ) -> Attempt:
+        """Write a key, or with value None delete it, only where it is as expected.
+
+        `expected` is its value, or its stamp (as of `get_entry`), or None: it has none. The result
+        is true where the write was done, and shows what was there in any case.
+        """
+        operation = _written(value, ttl, expires_at, keep_ttl=keep_ttl)
+        operation.condition.CopyFrom(codec.condition(arguments.expected(expected)))
+        return await self._attempt(key, operation, keyspace, timeout)
+
+    async def put_if_absent(
+        self,
+        key: Key,
+        value: bytes | str,
+        *,
+        ttl: timedelta | None = None,
+        expires_at: datetime | None = None,
+        keyspace: str | None = None,
+        timeout: Timeout | None = None,
+    ) -> Attempt:
+        """Write a key only where it has no value; see `compare_and_set`."""
+        operation = _written(value, ttl, expires_at)
+        operation.condition.CopyFrom(codec.condition(None))
+        return await self._attempt(key, operation, keyspace, timeout)
+
+    async def get_and_delete(
+        self, key: Key, *, keyspace: str | None = None, timeout: Timeout | None = None
+    ) -> bytes | None:
+        """Delete a key and return the value that it had, None where there was none."""
+        operation = pb.Operation(delete=pb.DeleteOperation())
+        value: bytes | None = await self._one(
+            key, operation, codec.value, keyspace, timeout, previous=True
+        )
+        return value
+
+    def transaction(
+        self, *, keyspace: str | None = None, timeout: Timeout | None = None
+    ) -> AsyncTransaction:
+        """Return a transaction: operations that take place together, or not at all.
+
+            async with client.transaction(keyspace="accounts") as change:
+                change.check("{7}paid", None)
+                change.put("{7}paid", "yes")
+                balance = change.increment("{7}balance", -10)
+            print(balance.result())
+
+        All keys belong to one shard group; in a keyspace with hash tags those with the same tag
+        do. Raises ConditionError where a check does not hold; nothing was done then.
+        """
+        terms = self._terms_of(keyspace, None, previous=True)
+        return AsyncTransaction(self._batch, terms.keyspace, timeout)
+
+    async def _attempt(
+        self, key: Key, operation: pb.Operation, keyspace: str | None, timeout: Timeout | None
+    ) -> Attempt:
+        shape = partial(codec.attempt, arguments.key(key))
+        found: Attempt = await self._one(key, operation, shape, keyspace, timeout, previous=True)
+        return found
+
+    async def _one(
+        self,
+        key: Key,
+        operation: pb.Operation,
+        shape: Callable[[pb.OperationResult], Any],
+        keyspace: str | None,
+        timeout: Timeout | None,
+        *,
+        previous: bool = False,
+    ) -> Any:
+        operation.key = arguments.key(key)
+        return await self._batch(
+            [operation], codec.one(shape), keyspace, timeout, previous=previous
+        )
+
+    async def _batch(
+        self,
+        operations: Sequence[pb.Operation],
+        shape: codec.Shape,
+        keyspace: str | None,
+        timeout: Timeout | None,
+        *,
+        previous: bool,
+    ) -> Any:
+        """Run a batch and return what its shape makes of the results."""
+        terms = self._terms_of(keyspace, None, previous=previous)
+        op = await self._op(Kind.EXECUTE, operations[0].key, terms, timeout)
+        op.operations = operations
+        op.shape = shape
+        op.size_bytes += sum(operation.ByteSize() for operation in operations)
+        self._core.submit(op)
+        return await op.done
+
+
+def _written(
+    value: bytes | str | None,
+    ttl: timedelta | None,
+    expires_at: datetime | None,
+    *,
+    keep_ttl: bool = False,
+) -> pb.Operation:
+    """Return a put, or with value None a delete, without its key."""
+    ttl_ms, expires_at_ms = arguments.expiry(ttl, expires_at, keep_ttl=keep_ttl)
+    if value is None:
+        return pb.Operation(delete=pb.DeleteOperation())
+    put = pb.PutOperation(
+        value=arguments.value(value),
+        ttl_ms=ttl_ms,
+        expires_at_ms=expires_at_ms,
+        keep_ttl=keep_ttl,
+    )
+    return pb.Operation(put=put)
+
+
+# The timeouts here are deadlines of retried requests, not of waiting alone.
+# ruff: noqa: ASYNC109
 
 
 class AsyncClient(AtomicCalls):
@@ -234,7 +459,7 @@ class AsyncClient(AtomicCalls):
     ) -> list[bytes | None]:
         """Return the values of keys, in their order. Raises BatchError where some failed."""
         terms = self._terms_of(keyspace, level, r=r, max_age=max_age)
-        batch = batches.Batch(Kind.GET, arguments.keys(keys), terms)
+        batch = bulk.Batch(Kind.GET, arguments.keys(keys), terms)
         return await batch.run(self._core, *self._times(timeout))
 
     async def put_many(
@@ -257,7 +482,7 @@ class AsyncClient(AtomicCalls):
         expiry = arguments.expiry(ttl, expires_at, keep_ttl=keep_ttl)
         keys, values = arguments.pairs(items)
         terms = self._terms_of(keyspace, level, w=w)
-        batch = batches.Batch(Kind.PUT, keys, terms, values, expiry, keep_ttl)
+        batch = bulk.Batch(Kind.PUT, keys, terms, values, expiry, keep_ttl)
         return await batch.run(self._core, *self._times(timeout))
 
     async def delete_many(
@@ -271,7 +496,7 @@ class AsyncClient(AtomicCalls):
     ) -> list[Written]:
         """Delete keys and return the stamps, in order. Raises BatchError where some failed."""
         terms = self._terms_of(keyspace, level, w=w)
-        batch = batches.Batch(Kind.DELETE, arguments.keys(keys), terms)
+        batch = bulk.Batch(Kind.DELETE, arguments.keys(keys), terms)
         return await batch.run(self._core, *self._times(timeout))
 
     def pipeline(
@@ -316,7 +541,7 @@ class AsyncClient(AtomicCalls):
         moment its page was read.
         """
         pages = self.pages(prefix, start, end, keyspace, timeout, keys_only, page_keys)
-        return paging.entries(pages)
+        return bulk.entries(pages)
 
     async def count(
         self,
@@ -343,11 +568,11 @@ class AsyncClient(AtomicCalls):
         timeout: Timeout | None,
         keys_only: bool,
         page_keys: int | None,
-    ) -> paging.Pages:
+    ) -> bulk.Pages:
         """Return a listing page by page, for those who make an iterator of it."""
-        request = paging.request_of(prefix, start, end, keys_only, page_keys)
+        request = bulk.request_of(prefix, start, end, keys_only, page_keys)
         request.keyspace = self._terms_of(keyspace, None).keyspace
-        return paging.Pages(self._core, request, *self._times(timeout))
+        return bulk.Pages(self._core, request, *self._times(timeout))
 
     # --- the cluster -------------------------------------------------------------------------
 
@@ -358,4 +583,4 @@ class AsyncClient(AtomicCalls):
         session = self._core.session
         state = await session.ask(session.channels.ring, mono_ms() + timeout_ms, attempt_ms)
         session.learn(state)
-        return wire.ring_of(state, session.router.endpoints_by_node())
+        return codec.ring_of(state, session.router.endpoints_by_node())

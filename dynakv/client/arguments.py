@@ -11,8 +11,8 @@ from typing import Any, Final
 
 from dynakv import limits
 from dynakv.client import settings
-from dynakv.client.endpoints import endpoints as default_endpoints
 from dynakv.client.results import Stamp
+from dynakv.client.settings import endpoints as default_endpoints
 from dynakv.core import address
 from dynakv.core.topology.layout import Level
 from dynakv.errors import UsageError
@@ -266,3 +266,7 @@ def _bytes(given: object, name: str) -> bytes:
 def _shown(given: object) -> str:
     text = repr(given)
     return text if len(text) <= _SHOWN_MAX else f"{text[:_SHOWN_MAX]}..."
+
+
+Key = bytes | str
+Timeout = float | timedelta

@@ -1,4 +1,15 @@
-"""One gRPC channel per node, and calls on it that end in a reply or in what is known of a failure.
+"""Clients and `os.fork`: a client serves only the process in which it was made.
+
+Its threads and connections are not there in a child. Nor may a client that was not used yet go on
+in both: it drew its writer and its request ids before, so stamps would not be unique, and a write
+of one process could be taken for the repetition of one of the other.
+
+A fork while a channel is open leaves gRPC for asyncio useless in the child: all channels of a
+process share a queue, whose thread is not there, and a socket, from which the child would take what
+is meant for the parent. Calls hang there or the process crashes; GRPC_ENABLE_FORK_SUPPORT mends
+only the other half of gRPC. So no client works in such a child, new ones included.
+
+One gRPC channel per node, and calls on it that end in a reply or in what is known of a failure.
 
 A call is sent only over a connection that stands: so a node that is gone costs no unknown outcome.
 Connections come back by themselves, perhaps to a node of another cluster that has the address now:
@@ -6,18 +17,52 @@ so every call says which cluster it is for.
 """
 
 import asyncio
+import os
 from collections.abc import Awaitable, Callable
 from typing import Any, Final, cast
+from weakref import WeakSet
 
 import grpc
 import grpc.aio
 from google.protobuf.message import Message
 
 from dynakv import limits
-from dynakv.client import forks, settings, wire
+from dynakv.client import codec, settings
 from dynakv.client.retry import Cause, Trouble
+from dynakv.errors import UsageError
 from dynakv.v1 import keyspaces_pb2, ring_pb2
 from dynakv.v1 import kvstore_pb2 as pb
+
+_open: Final[WeakSet[object]] = WeakSet()  # the channels of this process
+_inherited: Final[list[object]] = []  # kept for good: without its thread gRPC cannot end one
+
+
+def opened(channel: object) -> None:
+    """Remember a gRPC channel for as long as it exists."""
+    _open.add(channel)
+
+
+def is_other(process: int) -> bool:
+    """Say whether this is another process than that of this number."""
+    return os.getpid() != process
+
+
+def check(process: int) -> None:
+    """Raise UsageError unless the client was made in this process, and gRPC works here."""
+    if is_other(process):
+        raise UsageError(
+            f"this client was made in process {process}, and this is process {os.getpid()}: "
+            "make a client after the fork; nothing was sent"
+        )
+    if _inherited:
+        raise UsageError(
+            f"process {os.getpid()} was forked while a client was open, and gRPC does not work in "
+            "it: close all clients before the fork, or spawn the process; nothing was sent"
+        )
+
+
+os.register_at_fork(after_in_child=lambda: _inherited.extend(_open))
+
 
 Call = Callable[..., Awaitable[Any]]
 
@@ -56,7 +101,7 @@ class _Node:
 
     def __init__(self, endpoint: str) -> None:
         self.channel = grpc.aio.insecure_channel(endpoint, options=_OPTIONS)
-        forks.opened(self.channel)
+        opened(self.channel)
         self.calls: dict[str, Call] = {
             name: cast(
                 "Call",
@@ -161,7 +206,7 @@ class Channels:
                 is_sent = True
                 return await node.calls[name](request, timeout=timeout_s)
         except grpc.aio.AioRpcError as error:
-            return wire.trouble_of(error, endpoint)
+            return codec.trouble_of(error, endpoint)
         except TimeoutError:
             cause = Cause.LOST if is_sent else Cause.UNREACHED
             return Trouble(cause, f"{endpoint}: no answer within {silence_ms} ms")

@@ -16,8 +16,8 @@ from google.protobuf.message import Message
 from msgspec import Struct
 
 from dynakv import limits
-from dynakv.client import arguments, wire
-from dynakv.client.core import Core
+from dynakv.client import arguments, codec
+from dynakv.client.dispatcher import Core
 from dynakv.client.retry import Cause, Trouble
 from dynakv.client.session import mono_ms
 from dynakv.core.topology.layout import Level, Mode
@@ -26,7 +26,7 @@ from dynakv.v1 import keyspaces_pb2 as pb
 from dynakv.v1 import ring_pb2
 
 if TYPE_CHECKING:
-    from dynakv.client.calls import Timeout
+    from dynakv.client.arguments import Timeout
 
 _MODES = {mode: int(getattr(ring_pb2, f"MODE_{mode.name}")) for mode in Mode}
 _UINT64_MAX = (1 << 64) - 1
@@ -72,11 +72,11 @@ def list_of(reply: pb.ListKeyspacesResponse) -> KeyspaceList:
         KeyspaceInfo(
             name=k.name,
             keyspace_id=k.keyspace_id,
-            mode=wire.word(ring_pb2.Mode, k.mode),
+            mode=codec.word(ring_pb2.Mode, k.mode),
             replicas=k.replicas_wanted,
             groups=k.group_count,
             hash_tags=k.hash_tags,
-            default_level=wire.word(ring_pb2.Level, k.default_level),
+            default_level=codec.word(ring_pb2.Level, k.default_level),
             default_ttl_ms=k.default_ttl_ms,
             redis_number=k.redis_number if k.HasField("redis_number") else None,
             n=k.n,

@@ -12,7 +12,7 @@ A message is taken while what waits is below the bound, whatever it weighs itsel
 single keys fill the room as soon as there is some, and a message of many would never find enough.
 So it may overshoot, by one message at most. And bytes alone never make one message fill the room of
 a slow node: a single large value would shut out all small ones (`bytes_weight`). What all of them
-hold in memory is bounded elsewhere (`clients.py`).
+hold in memory is bounded elsewhere (`server/inbox.py`).
 
 A speed is known only while there is work: windows in which nothing was left to do say nothing.
 Reads and writes have a bound each, since a write waits for disks and a read does not.

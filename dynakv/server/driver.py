@@ -43,9 +43,8 @@ from dynakv.node.messages.events import WARNINGS
 from dynakv.node.node import Node
 from dynakv.node.state.tasks import TaskFigures
 from dynakv.node.status import Figures, QueueFigures, RaftFigures, StoreFigures
-from dynakv.server.clients import Clients, Waiting
 from dynakv.server.disk_queue import Disk, DiskQueue
-from dynakv.server.peer_asks import PeerAsks
+from dynakv.server.inbox import Clients, PeerAsks, Waiting
 
 log = structlog.get_logger()
 

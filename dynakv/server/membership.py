@@ -20,12 +20,12 @@ from typing import Final
 
 import structlog
 
-from dynakv.admin.ring_staging import change_now
+from dynakv.cli.admin.ring.staging import change_now
 from dynakv.core.topology.layout import Layout, SetAddress
 from dynakv.errors import DynaKVError, RefusedError
 from dynakv.interfaces import Inbox
 from dynakv.node.node import Node
-from dynakv.server.config import Config
+from dynakv.server.config.load import Config
 from dynakv.transport.connection import start
 from dynakv.transport.join_client import life_at
 from dynakv.transport.peers import Peers

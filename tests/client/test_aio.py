@@ -9,14 +9,14 @@ import pytest
 
 from dynakv import AsyncClient
 from dynakv.client import settings
-from dynakv.client.pipelines import AsyncPipeline
+from dynakv.client.pipeline import AsyncPipeline
 from dynakv.client.results import BatchError, Entry, Stamp
 from dynakv.core.topology.layout import Level
 from dynakv.errors import DynaKVError, RefusedError, UnknownOutcomeError, UsageError
 from dynakv.v1 import kvstore_pb2 as pb
 from dynakv.v1 import ring_pb2
-from tests.client import fakes
-from tests.client.fakes import (
+from tests.support import fake_servers
+from tests.support.fake_servers import (
     CODES,
     FakeNode,
     World,
@@ -139,7 +139,7 @@ def test_reads_do_not_wait_for_writes() -> None:
         done = asyncio.Event()
         async with AsyncClient(world.endpoints) as client:
             await client.get("warm")
-            world.script(fakes.waits_for(done))
+            world.script(fake_servers.waits_for(done))
             put = asyncio.create_task(client.put("a", "1"))
             await world.until(lambda: len(world.requests) == 2)
             assert await client.get("b") is None
@@ -187,7 +187,7 @@ def test_what_comes_while_a_message_is_under_way_leaves_together_when_it_returns
         done = asyncio.Event()
         async with AsyncClient(world.endpoints) as client:
             await client.get("warm")
-            world.script(fakes.waits_for(done))
+            world.script(fake_servers.waits_for(done))
             first = asyncio.create_task(client.get("first"))
             await world.until(lambda: len(world.requests) == 2)
             rest = []
@@ -206,7 +206,7 @@ def test_one_slow_message_holds_up_nothing_for_long() -> None:
         done = asyncio.Event()
         async with AsyncClient(world.endpoints) as client:
             await client.get("warm")
-            world.script(fakes.waits_for(done))
+            world.script(fake_servers.waits_for(done))
             slow = asyncio.create_task(client.get("slow"))
             await world.until(lambda: len(world.requests) == 2)
             assert await client.get("fast") is None
@@ -236,7 +236,7 @@ SAFE = (CODES.UNAVAILABLE, "safe")
         fails_entries(99, CODES.UNKNOWN),
     ],
 )
-def test_a_write_is_repeated_elsewhere_under_its_first_stamp(failure: fakes.Script) -> None:
+def test_a_write_is_repeated_elsewhere_under_its_first_stamp(failure: fake_servers.Script) -> None:
     async def scenario(world: World) -> None:
         async with AsyncClient(world.endpoints) as client:
             await client.get("warm")
@@ -289,7 +289,9 @@ def test_an_expire_that_may_have_happened_is_not_repeated() -> None:
 
 
 def test_innocent_calls_of_a_message_survive_a_wrong_one() -> None:
-    async def refuses_big(node: fakes.FakeNode, request: pb.PipelineRequest, _: object) -> object:
+    async def refuses_big(
+        node: fake_servers.FakeNode, request: pb.PipelineRequest, _: object
+    ) -> object:
         if b"big" not in keys_of(request):
             return None
         fail = fails_entries(pb.RETRY_NEVER, CODES.INVALID_ARGUMENT, "value has 9 bytes")
@@ -308,7 +310,9 @@ def test_innocent_calls_of_a_message_survive_a_wrong_one() -> None:
     run(scenario, nodes=1)
 
 
-async def is_large(node: fakes.FakeNode, request: pb.PipelineRequest, context: object) -> None:
+async def is_large(
+    node: fake_servers.FakeNode, request: pb.PipelineRequest, context: object
+) -> None:
     """Do it, and answer only for up to three keys."""
     if len(keys_of(request)) > 3:
         text = "Received message larger than max (9 vs. 4)"
@@ -393,7 +397,7 @@ def test_calls_that_wait_for_a_node_that_breaks_go_elsewhere() -> None:
         async with AsyncClient(world.endpoints) as client:
             served = await favourite(client._core, world)
             done = asyncio.Event()
-            served.script.append(fakes.waits_for(done))
+            served.script.append(fake_servers.waits_for(done))
             calls = [asyncio.create_task(client.put(f"k{i}", "v")) for i in range(50)]
             await world.until(lambda: served.requests)
             await served.stop()

@@ -11,8 +11,8 @@ from pathlib import Path
 import pytest
 
 from dynakv import AsyncClient
-from dynakv.server import demo_plan
-from dynakv.server.demo_plan import DemoNode, Plan
+from dynakv.cli.demo import cluster as demo_cluster
+from dynakv.cli.demo.cluster import DemoNode, Plan
 
 pytestmark = pytest.mark.slow
 
@@ -25,7 +25,7 @@ class Cluster:
 
     def __init__(self, directory: Path) -> None:
         self.directory = directory
-        self.plan: Plan = demo_plan.plan(3, 0, None)
+        self.plan: Plan = demo_cluster.plan(3, 0, None)
         self.running: dict[str, subprocess.Popen[bytes]] = {}
 
     def start(self, node: DemoNode) -> None:

@@ -9,7 +9,7 @@ import pytest
 
 from dynakv import AsyncClient
 from dynakv.client.channels import Channels
-from dynakv.client.core import Core
+from dynakv.client.dispatcher import Core
 from dynakv.client.operation import Kind, Op, Terms
 from dynakv.client.routing import Router
 from dynakv.client.session import mono_ms
@@ -17,8 +17,8 @@ from dynakv.client.settings import Settings
 from dynakv.errors import RefusedError
 from dynakv.v1 import kvstore_pb2 as pb
 from dynakv.v1 import ring_pb2
-from tests.client.fakes import World, run, waits_for
 from tests.client.test_aio import STALE
+from tests.support.fake_servers import World, run, waits_for
 
 TERMS = Terms("default", 0)
 NOBODY = "127.0.0.1:1"

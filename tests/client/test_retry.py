@@ -9,9 +9,9 @@ import pytest
 from dynakv import limits
 from dynakv.api.grpc import handler
 from dynakv.client import retry, settings
+from dynakv.client.codec import troubles_of
 from dynakv.client.operation import Kind, Op, Terms
 from dynakv.client.retry import Cause, Next, Trouble
-from dynakv.client.wire import troubles_of
 from dynakv.core.topology.layout import Mode
 from dynakv.errors import Failure, RefusedError, UnknownOutcomeError, UsageError
 from dynakv.node.messages import Put

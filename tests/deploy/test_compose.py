@@ -13,8 +13,9 @@ from pathlib import Path
 import pytest
 
 from dynakv import limits
-from dynakv.server import demo_plan, process
-from dynakv.server.config import Config, load
+from dynakv.cli.demo import cluster
+from dynakv.server import process
+from dynakv.server.config.load import Config, load
 from tests.deploy.files import DEPLOY, compose, image_environment, instructions
 
 SERVICES = ("n1", "n2", "n3")
@@ -103,7 +104,7 @@ def run(words: list[str], variables: Mapping[str, str]) -> subprocess.CompletedP
 
 @pytest.mark.slow
 def test_the_entry_command_serves_with_the_settings_of_the_services(tmp_path: Path) -> None:
-    plan = demo_plan.plan(3, 0, None)
+    plan = cluster.plan(3, 0, None)
     entry = json.loads(next(rest for word, rest in instructions() if word == "ENTRYPOINT"))
     command = json.loads(next(rest for word, rest in instructions() if word == "CMD"))
     assert entry == ["dynakv"]

@@ -14,7 +14,7 @@ import pytest
 from grpc_health.v1 import health, health_pb2, health_pb2_grpc
 
 from dynakv.api.grpc.kv import SERVICE
-from dynakv.server import demo_plan
+from dynakv.cli.demo import cluster
 from tests.deploy.files import DEPLOY
 
 States = health_pb2.HealthCheckResponse
@@ -70,7 +70,7 @@ def test_an_address_of_every_interface_is_asked_on_loopback(
 def test_a_node_is_asked_where_its_file_says(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    node = demo_plan.plan(1, 0, None).nodes[0]
+    node = cluster.plan(1, 0, None).nodes[0]
     file = tmp_path / "dynakv.toml"
     file.write_text(
         f'node.data_dir = "{tmp_path / "n1"}"\n'

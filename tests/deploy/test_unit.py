@@ -10,8 +10,9 @@ from pathlib import Path
 import pytest
 
 from dynakv import limits
-from dynakv.client.terminal import EXIT_SOFTWARE, EXIT_USAGE
-from dynakv.server.config import load
+from dynakv.cli.common.terminal import EXIT_USAGE
+from dynakv.errors import EXIT_SOFTWARE
+from dynakv.server.config.load import load
 from tests.deploy.files import DEPLOY, unit
 
 ANALYZE = shutil.which("systemd-analyze")

@@ -17,10 +17,10 @@ from pathlib import Path, PurePath
 import pytest
 import typer
 
-from dynakv.admin.main import app as admin
-from dynakv.client import terminal
-from dynakv.client.cli import app as cli
-from dynakv.server.main import app as server
+from dynakv.cli.admin.commands.main import app as admin
+from dynakv.cli.common import terminal
+from dynakv.cli.kv.main import app as cli
+from dynakv.cli.server.main import app as server
 from tests.docs.pages import ROOT, blocks_of
 
 APPS: dict[str, typer.Typer] = {"dynakv": server, "dynakv-admin": admin, "dynakv-cli": cli}

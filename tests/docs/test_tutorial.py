@@ -11,8 +11,8 @@ from pathlib import Path
 
 import pytest
 
+from dynakv.cli.demo import cluster
 from dynakv.errors import RefusedError
-from dynakv.server import demo_plan
 from tests.docs.pages import ROOT, Block, blocks_of, shifted
 from tests.docs.terminals import STEP_S, Demo, assert_prints, python, shell
 
@@ -120,7 +120,7 @@ def free_base() -> int:
     for _ in range(100):
         base = random.choice(BASES)
         try:
-            demo_plan.refuse_taken_ports(demo_plan.plan(3, base, None))
+            cluster.refuse_taken_ports(cluster.plan(3, base, None))
         except RefusedError:
             continue
         return base

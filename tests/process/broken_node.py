@@ -2,7 +2,7 @@
 
 import sys
 
-from dynakv.server.main import main
+from dynakv.cli.server.main import main
 from tests.sim.raft_bugs import BUGS
 
 if __name__ == "__main__":

@@ -33,8 +33,8 @@ import grpc.aio
 from msgspec import Struct
 
 from dynakv import AsyncClient
+from dynakv.cli.demo.network import Links
 from dynakv.errors import DynaKVError, RefusedError
-from dynakv.server.demo_links import Links
 from dynakv.sim import linearizability
 from dynakv.sim.linearizability import Outcome, Verdict
 from dynakv.sim.linearizability_history import Recorder, operations, parsed

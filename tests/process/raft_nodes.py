@@ -4,7 +4,7 @@ from collections.abc import Sequence
 from pathlib import Path
 from typing import Final
 
-from dynakv.server.demo_links import Links
+from dynakv.cli.demo.network import Links
 from tests.process.harness import Cluster
 
 KEYSPACE: Final = "log"

@@ -84,7 +84,7 @@ def assert_status_tells(cluster: Cluster) -> None:
     """An operator who looks is told which node stepped aside, and why."""
     endpoints = ",".join(cluster[place].client for place in OTHERS)
     done = subprocess.run(
-        [sys.executable, "-m", "dynakv.admin", "status", "-e", endpoints],
+        [sys.executable, "-m", "dynakv.cli.admin", "status", "-e", endpoints],
         capture_output=True,
         text=True,
         check=False,

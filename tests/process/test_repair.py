@@ -68,7 +68,7 @@ async def arrived(clients: Clients) -> int:
 
 async def admin(*words: str, cluster: Cluster) -> tuple[int, str]:
     """Run dynakv-admin; return its exit code and what it said."""
-    command = [sys.executable, "-m", "dynakv.admin", *words, "-e", cluster[0].client]
+    command = [sys.executable, "-m", "dynakv.cli.admin", *words, "-e", cluster[0].client]
     process = await asyncio.create_subprocess_exec(
         *command, stdout=asyncio.subprocess.PIPE, stderr=asyncio.subprocess.STDOUT
     )

@@ -3,7 +3,7 @@
 from dynakv import limits
 from dynakv.node.messages import Put
 from dynakv.server.admission import Admission
-from dynakv.server.clients import Clients
+from dynakv.server.inbox import Clients
 
 STEP_MS = 10
 LUMP_MS = 50  # answers come a transaction at a time

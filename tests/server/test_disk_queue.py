@@ -5,7 +5,7 @@ import asyncio
 from dynakv import limits
 from dynakv.core.store.operations import RaiseCeiling, ScanRecords
 from dynakv.node.messages import STORE, Ask, Failed, Reason
-from tests.server.shell import FastLoop, Shell, merge, read, run, turns
+from tests.support.driver import FastLoop, Shell, merge, read, run, turns
 
 LATE = Failed(Reason.OVERLOADED)
 

@@ -37,7 +37,18 @@ from dynakv.node.messages import (
 )
 from dynakv.node.node import Config, Node
 from dynakv.server.driver import read_clocks
-from tests.server.shell import HEADER, FastLoop, Shell, clocks, get, ignore, merge, read, run, turns
+from tests.support.driver import (
+    HEADER,
+    FastLoop,
+    Shell,
+    clocks,
+    get,
+    ignore,
+    merge,
+    read,
+    run,
+    turns,
+)
 
 BEAT, SAVE, LOAD = Beat(1, 2, 3), Save(1, 1, []), Load(1, 1, [b"k"])
 SAVED = Saved(None, None)

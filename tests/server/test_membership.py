@@ -11,9 +11,9 @@ from msgspec.structs import replace
 from dynakv.core.gossip.reachability import MemberView
 from dynakv.core.topology.layout import Layout, SetAddress
 from dynakv.server import membership
-from dynakv.server.config import load
+from dynakv.server.config.load import load
 from dynakv.server.membership import Membership
-from tests.server.shell import run
+from tests.support.driver import run
 
 HERE, THERE = "10.0.0.1:1", "10.0.0.9:9"
 OWN_LIFE = 5

@@ -5,7 +5,7 @@ from pathlib import Path
 import pytest
 
 from dynakv.errors import UsageError
-from dynakv.server.config import load
+from dynakv.server.config.load import load
 
 MEMBERS = "a=10.0.0.1:1,b=10.0.0.2:2,c=10.0.0.3:3"
 

@@ -240,7 +240,7 @@ def first_layout(
     """Return the layout of epoch 1 that every member derives alike from the same lists.
 
     The keyspace `default` is added where `keyspaces` does not name it. Raises nothing: the lists
-    are validated where they enter (`server/config.py`).
+    are validated where they enter (`server/config/load.py`).
     """
     members = sorted(members, key=lambda m: m.node_id)
     named = {settings.name: settings for settings in keyspaces}

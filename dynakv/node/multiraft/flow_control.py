@@ -18,7 +18,7 @@ cost, and those are shared by all groups of a turn. Groups that each went on as 
 last entry was decided would be out of step, and every frame and every fsync would serve one or two
 of them. So commands, and reads likewise, wait while others of any group led here are undecided, and
 leave at the same moment: group commit over all groups, as clients' requests leave the door
-(`server/waves.py`).
+(`server/batching.py`).
 
 One group must not hold up the others for long: what takes twice as long as waves took of late is
 not waited for any more. With a shorter wait the waves of a busy machine would fall apart, which

@@ -2,9 +2,9 @@ from pathlib import Path
 
 import pytest
 
+from dynakv.cli.demo import cluster
 from dynakv.errors import UsageError
-from dynakv.server import demo_plan
-from dynakv.server.config import load
+from dynakv.server.config.load import load
 
 
 def complaint(text: str, tmp_path: Path) -> str:
@@ -55,19 +55,19 @@ def test_a_new_cluster_may_begin_with_numbered_keyspaces(tmp_path: Path) -> None
 
 
 def test_demo_nodes_have_a_redis_port_each() -> None:
-    plan = demo_plan.plan(None, None, None)
+    plan = cluster.plan(None, None, None)
     assert [node.redis for node in plan.nodes] == [f"127.0.0.1:{6400 + i}" for i in (1, 2, 3)]
-    moved = demo_plan.plan(16, 41_000, None)
+    moved = cluster.plan(16, 41_000, None)
     ports = {p for n in moved.nodes for p in (n.client_port, n.peer_port, n.redis_port)}
     assert len(ports) == 48
     assert moved.nodes[0].redis_port == 41_051
-    free = demo_plan.plan(3, 0, None)
+    free = cluster.plan(3, 0, None)
     assert len({p for n in free.nodes for p in (n.client_port, n.peer_port, n.redis_port)}) == 9
 
 
 def test_a_demo_kept_before_there_was_this_door_goes_on_without(tmp_path: Path) -> None:
-    (tmp_path / demo_plan.PLAN).write_text(
+    (tmp_path / cluster.PLAN).write_text(
         '{"base_port": 0, "nodes": [{"node_id": "n1", "client_port": 1, "peer_port": 2}]}',
         encoding="utf-8",
     )
-    assert demo_plan.plan(None, None, tmp_path).nodes[0].redis is None
+    assert cluster.plan(None, None, tmp_path).nodes[0].redis is None

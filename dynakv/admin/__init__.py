@@ -1,1 +1,0 @@
-"""The `dynakv-admin` command."""

@@ -1,5 +1,0 @@
-"""`python -m dynakv.admin` is the `dynakv-admin` command."""
-
-from dynakv.admin.main import main
-
-main()

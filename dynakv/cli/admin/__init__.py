@@ -1,0 +1,1 @@
+"""`dynakv-admin`: one module per subcommand."""

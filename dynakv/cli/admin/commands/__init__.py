@@ -1,0 +1,1 @@
+"""Its Typer declarations. They import lazily, so that `--help` stays fast."""

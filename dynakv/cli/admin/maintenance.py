@@ -1,0 +1,327 @@
+"""`dynakv-admin recover`: lets a node do without what only others could give back to it.
+
+Shard groups that it has forgotten answer with what it holds, and damaged rows are healed with what
+the replicas hold that are up.
+
+`dynakv-admin tasks`: what every node works on beside its requests.
+
+`dynakv-admin repair`: lets nodes compare themselves with their peers now, and may wait for it.
+
+Every chosen node compares with every peer that shares shard groups with it. With `wait` a node
+whose comparison failed (a tree was being rebuilt, a peer was away) begins again until time is over.
+"""
+
+import asyncio
+import time
+from collections.abc import Iterator
+from typing import Any, Final
+
+from msgspec import Struct
+
+from dynakv.cli.common import fanout, formats, terminal
+from dynakv.cli.common.connection import Connection
+from dynakv.cli.common.tables import CLEAR, columns, nodes_as_json, repeated
+from dynakv.errors import UsageError
+from dynakv.v1 import tasks_pb2 as pb
+from dynakv.v1.node_status_pb2 import GetNodeStatusResponse
+from dynakv.v1.ring_pb2 import MODE_RAFT, GetRingStateResponse
+
+RECOVER_TIMEOUT_MS: Final = 5_000
+EXIT_FAILED: Final = 1
+
+
+def statements(node: str, keyspace: str, recovering: int, damaged: int) -> Iterator[str]:
+    """Yield what may be lost of so many shard groups and damaged rows, of all keyspaces."""
+    where = f"keyspace {keyspace}" if keyspace else "all keyspaces"
+    if recovering:
+        yield _of_groups(node, where, _count(recovering, "shard group"))
+    if damaged:
+        yield (
+            f"Node {node} has {_count(damaged, 'damaged row')}. Let them be healed in {where} with "
+            "what the other replicas hold that are up now\n"
+            "- writes of these keys may be lost that were acknowledged, and deleted values may be "
+            "back;\n"
+            "- a key that no such replica holds counts as never written.\n"
+            "They are healed by themselves as soon as enough other replicas can be reached."
+        )
+
+
+def _count(count: int, what: str) -> str:
+    return f"1 {what}" if count == 1 else f"{count:,} {what}s"
+
+
+def _of_groups(node: str, where: str, groups: str) -> str:
+    return (
+        f"Node {node} recovers {groups}: it has forgotten what it had acknowledged there. Let it "
+        f"answer in {where}, and in the shard groups that it recovers\n"
+        "- writes may be lost that were acknowledged since its snapshot, where no other replica "
+        "that answers holds them;\n"
+        "- deleted and overwritten values may be read again, and be copied to other replicas;\n"
+        "- reads at quorum may go backwards.\n"
+        "It recovers by itself as soon as enough other replicas can be reached."
+    )
+
+
+async def accept(endpoints: list[str], node: str, keyspace: str, *, yes: bool) -> int:
+    """Say what may be lost, and with `yes` accept it; return the exit code.
+
+    Where the node recovers nothing and has no damaged row it says that there is nothing to accept.
+    """
+    where = fanout.named(fanout.addresses(await fanout.any_state(endpoints)), [node])
+
+    async def look(connection: Connection) -> GetNodeStatusResponse:
+        return await connection.node_status(RECOVER_TIMEOUT_MS)
+
+    async def ask(connection: Connection) -> pb.AcceptLossResponse:
+        return await connection.accept_loss(keyspace, RECOVER_TIMEOUT_MS)
+
+    status = (await fanout.each(where, look, RECOVER_TIMEOUT_MS))[node]
+    if isinstance(status, str):
+        return _silent(node, status)
+    if not (status.recovering_groups or status.damaged_rows):
+        terminal.say(
+            f"{node} recovers nothing and knows no damaged row: there is nothing to accept"
+        )
+        return 0
+    for said in statements(node, keyspace, status.recovering_groups, status.damaged_rows):
+        terminal.say(said)
+    if not yes:
+        raise UsageError("nothing was done: say --yes to accept that")
+    accepted = (await fanout.each(where, ask, RECOVER_TIMEOUT_MS))[node]
+    if isinstance(accepted, str):
+        return _silent(node, accepted)
+    if status.recovering_groups:
+        terminal.say(f"{node}: {accepted.groups:,} shard groups answer with what they hold")
+    if status.damaged_rows:
+        rows = _count(accepted.damaged_rows, "damaged row")
+        terminal.say(f"{node}: {rows} will be healed within minutes (dynakv-admin status)")
+    return 0
+
+
+def _silent(node: str, why: str) -> int:
+    terminal.say(f"dynakv-admin: {node} did not answer: {why}")
+    return EXIT_FAILED
+
+
+WITHIN_MS: Final = 1_200
+_STATES: Final = {
+    pb.TASK_STATE_RUNNING: "running",
+    pb.TASK_STATE_DONE: "done",
+    pb.TASK_STATE_FAILED: "failed",
+}
+
+Told = dict[str, pb.ListTasksResponse | str]  # node id -> what it said, or why nothing
+
+
+async def of_all(where: dict[str, str], within_ms: int = WITHIN_MS) -> Told:
+    """Return what each node says of its tasks, or why it says nothing."""
+
+    async def ask(connection: Connection) -> pb.ListTasksResponse:
+        return await connection.tasks(within_ms)
+
+    return await fanout.each(where, ask, within_ms)
+
+
+def as_table(told: Told) -> str:
+    """Return all tasks of all nodes, for a person."""
+    rows: list[tuple[str, ...]] = [
+        ("NODE", "ID", "TASK", "ABOUT", "STATE", "DONE", "SHIPPED", "SINCE", "LEFT", "")
+    ]
+    silent: list[str] = []
+    paused: list[str] = []
+    for node, said in told.items():
+        if isinstance(said, str):
+            silent.append(f"{node}: {said}")
+            continue
+        if said.repair_paused:
+            paused.append(node)
+        rows += [_row(node, task) for task in said.tasks]
+    lines = list(columns(rows, {1, 5, 6, 7, 8})) if len(rows) > 1 else ["no tasks"]
+    if paused:
+        lines.append(f"repair is paused on {', '.join(paused)}")
+    return "\n".join([*lines, *silent])
+
+
+def as_json(told: Told) -> str:
+    """Return the same for programs, on one line."""
+    return nodes_as_json(told, _shown)
+
+
+def _shown(said: pb.ListTasksResponse) -> dict[str, Any]:
+    tasks = [
+        {
+            "id": task.task_id,
+            "kind": task.kind,
+            "about": task.about,
+            "state": _STATES.get(task.state, "unknown"),
+            "done": task.done,
+            "total": task.total,
+            "bytes": task.bytes,
+            "age_ms": task.age_ms,
+            "took_ms": task.took_ms or None,
+            "left_ms": task.left_ms or None,
+            "why": task.why,
+        }
+        for task in said.tasks
+    ]
+    return {"repair_paused": said.repair_paused, "tasks": tasks}
+
+
+async def show(endpoints: list[str], interval_ms: int, *, as_data: bool, clear: bool) -> int:
+    """Print the tasks once, or every `interval_ms` for ever; 0, or 4 where no node told."""
+
+    async def look() -> int:
+        told = await of_all(fanout.addresses(await fanout.any_state(endpoints)))
+        text = as_json(told) if as_data else as_table(told)
+        print(CLEAR + text if clear and interval_ms and not as_data else text, flush=True)
+        return 4 if all(isinstance(said, str) for said in told.values()) else 0
+
+    return await repeated(look, interval_ms)
+
+
+def _row(node: str, task: pb.Task) -> tuple[str, ...]:
+    running = task.state == pb.TASK_STATE_RUNNING
+    lasted_ms = task.age_ms if running else task.took_ms
+    return (
+        node,
+        str(task.task_id),
+        task.kind,
+        task.about,
+        _STATES.get(task.state, "unknown"),
+        f"{task.done}/{task.total}",
+        formats.size(task.bytes),
+        formats.lasting(max(1, lasted_ms)),
+        formats.lasting(task.left_ms) if task.left_ms else "",
+        task.why,
+    )
+
+
+WAIT_MS: Final = 600_000
+WAIT_MS_MAX: Final = 24 * 3_600_000
+AGAIN_MS: Final = 500  # between two looks
+SAY_MS: Final = 2_000  # between two lines about progress
+
+
+class Plan(Struct, frozen=True):
+    """What the options ask for."""
+
+    keyspace: str = ""  # empty: all
+    group: int | None = None
+    nodes: tuple[str, ...] = ()  # none: all
+    wait: bool = False
+    timeout_ms: int = WAIT_MS
+
+
+async def run(endpoints: list[str], plan: Plan) -> int:
+    """Start repair and perhaps wait; return the exit code: 0 started, or all compared equal.
+
+    Raises UsageError where there is nothing that could be compared.
+    """
+    state = await fanout.any_state(endpoints)
+    _refuse_unfit(state, plan.keyspace)
+    where = fanout.addresses(state)
+    where = fanout.named(where, plan.nodes or list(where))
+    started = await _start(where, plan)
+    silent = {node: said for node, said in started.items() if isinstance(said, str)}
+    for node, why in silent.items():
+        terminal.say(f"dynakv-admin: {node} did not begin: {why}")
+    ids = {node: list(said.task_ids) for node, said in started.items() if not isinstance(said, str)}
+    count = sum(map(len, ids.values()))
+    terminal.say(f"{count} comparisons begun on {len(ids)} of {len(where)} nodes")
+    if not plan.wait:
+        return EXIT_FAILED if silent else 0
+    equal = await _wait(where, ids, plan)
+    return 0 if equal else EXIT_FAILED
+
+
+def _refuse_unfit(state: GetRingStateResponse, name: str) -> None:
+    """Raise UsageError for a keyspace without replicas that are compared; no name: all of them."""
+    modes = {keyspace.name: keyspace.mode for keyspace in state.keyspaces}
+    if name and name not in modes:
+        raise UsageError(f"keyspace {name!r} does not exist; there are: {', '.join(modes)}")
+    if modes.get(name) == MODE_RAFT:
+        raise UsageError(
+            f"keyspace {name!r} is in Raft mode: its replicas follow a log and are not compared;"
+            f" 'dynakv-admin raft status -k {name}' shows how far each one is"
+        )
+
+
+async def pause(endpoints: list[str], nodes: tuple[str, ...], *, paused: bool) -> int:
+    """Pause what nodes compare by themselves, or let them go on; return 1 if not all did."""
+    where = fanout.addresses(await fanout.any_state(endpoints))
+    where = fanout.named(where, nodes or list(where))
+
+    async def tell(connection: Connection) -> None:
+        await connection.pause_repair(paused=paused, timeout_ms=WITHIN_MS)
+
+    told = await fanout.each(where, tell, WITHIN_MS)
+    silent = {node: said for node, said in told.items() if isinstance(said, str)}
+    for node, why in silent.items():
+        terminal.say(f"dynakv-admin: {node} was not reached: {why}")
+    what = "is paused" if paused else "goes on"
+    terminal.say(f"repair {what}: {len(told) - len(silent)} of {len(told)} nodes")
+    return EXIT_FAILED if silent else 0
+
+
+async def _start(where: dict[str, str], plan: Plan) -> dict[str, pb.StartRepairResponse | str]:
+    async def start(connection: Connection) -> pb.StartRepairResponse:
+        return await connection.start_repair(plan.keyspace, plan.group, WITHIN_MS)
+
+    return await fanout.each(where, start, WITHIN_MS)
+
+
+async def _wait(where: dict[str, str], ids: dict[str, list[int]], plan: Plan) -> bool:
+    """Look until every node's comparisons ended well, or the time is over; say how it goes."""
+    end = time.monotonic() + plan.timeout_ms / 1000
+    said_at = time.monotonic()
+    equal: dict[str, list[pb.Task]] = {}  # nodes that are done, and what they compared
+    why = ""
+    while len(equal) < len(where):
+        if time.monotonic() >= end:
+            left = ", ".join(node for node in where if node not in equal)
+            waited = formats.lasting(plan.timeout_ms)
+            terminal.say(f"dynakv-admin: not equal within {waited}: {left}: {why or 'it runs'}")
+            return False
+        await asyncio.sleep(AGAIN_MS / 1000)
+        told = await of_all(where)
+        done = total = shipped = 0
+        for node, answer in told.items():
+            if isinstance(answer, str):  # who is silent has not said that it is done
+                why = f"{node}: {answer}"
+                continue
+            mine = _of(answer, ids.get(node))
+            done += sum(task.done for task in mine)
+            total += sum(task.total for task in mine)
+            shipped += sum(task.bytes for task in mine)
+            if node in ids and len(mine) < len(ids[node]):
+                del ids[node]  # restarted meanwhile, or so long ago that it was forgotten
+            if node in equal or any(task.state == pb.TASK_STATE_RUNNING for task in mine):
+                continue
+            if node in ids and all(task.state == pb.TASK_STATE_DONE for task in mine):
+                equal[node] = mine
+                continue
+            why = next((f"{node} {t.about}: {t.why}" for t in mine if t.why), why)
+            await _again(node, where, ids, plan)
+        if time.monotonic() - said_at >= SAY_MS / 1000:
+            said_at = time.monotonic()
+            terminal.say(f"{done} of {total} groups compared, {formats.size(shipped)} shipped")
+    compared = [task for mine in equal.values() for task in mine]
+    shipped = sum(task.bytes for task in compared)
+    terminal.say(
+        f"all replicas are equal, {formats.size(shipped)} shipped"
+        if compared
+        else "nothing was compared: but for Raft keyspaces, no two nodes share a shard group"
+    )
+    return True
+
+
+def _of(answer: pb.ListTasksResponse, ids: list[int] | None) -> list[pb.Task]:
+    return [task for task in answer.tasks if ids is not None and task.task_id in ids]
+
+
+async def _again(node: str, where: dict[str, str], ids: dict[str, list[int]], plan: Plan) -> None:
+    """Let a node begin anew; one that does not answer is asked at the next look."""
+    ids.pop(node, None)
+    said = (await _start({node: where[node]}, plan))[node]
+    if not isinstance(said, str):
+        ids[node] = list(said.task_ids)

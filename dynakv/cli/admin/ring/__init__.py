@@ -1,0 +1,1 @@
+"""`ring` show, plan, apply."""

@@ -1,0 +1,1 @@
+"""Shared by all commands: exit codes, formats, tables, node connections."""

@@ -1,0 +1,1 @@
+"""`dynakv` start, restore, recover, config."""

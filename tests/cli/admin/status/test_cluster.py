@@ -1,0 +1,439 @@
+"""The verdict, and what each node's row says.
+
+What all nodes together tell of comparisons, by keyspace.
+"""
+
+import json
+
+import pytest
+
+from dynakv.cli.admin.status.cluster import Repair, State, Status, view
+from dynakv.cli.admin.status.render import as_json, as_table
+from dynakv.cli.common.fanout import NOT_TOLD, Reply, Survey
+from dynakv.v1 import node_status_pb2 as pb
+from dynakv.v1 import ring_pb2
+from tests.support.admin_nodes import healthy, state, status, survey_of
+
+SILENT = Reply(error="no answer within 1.2 s")
+
+
+def shown(**changes: Reply) -> Status:
+    """Return the status of three healthy nodes, but for the changed ones."""
+    replies = healthy()
+    replies |= {f"{name}:1": reply for name, reply in changes.items()}
+    return view(survey_of(replies))
+
+
+def test_three_nodes_that_answer_alike_are_healthy() -> None:
+    found = shown()
+    assert found.verdict == "HEALTHY - 3 of 3 nodes up; all replicas of every key are up"
+    assert found.agreement == "layout 1 agreed by 3/3"
+    assert (found.state, found.exit_code, found.problems) == (State.HEALTHY, 0, [])
+
+
+def test_a_silent_node_counts_as_down_whatever_the_others_believe() -> None:
+    found = shown(n3=SILENT)
+    assert found.verdict == "DEGRADED - 1 of 3 nodes down; every key still has a quorum"
+    assert found.agreement == "layout 1 agreed by 2/3"
+    assert found.exit_code == 2
+    assert (found.nodes[2].state, found.nodes[2].error) == ("down", "no answer within 1.2 s")
+    assert found.nodes[2].database_bytes is None
+
+
+def test_one_of_five_down_leaves_every_key_a_quorum() -> None:
+    replies = healthy(5) | {"n4:1": SILENT}
+    found = view(survey_of(replies))
+    assert found.verdict == "DEGRADED - 1 of 5 nodes down; every key still has a quorum"
+
+
+def test_lost_quorums_are_unavailable_and_their_share_is_told() -> None:
+    found = shown(n2=SILENT, n3=SILENT)
+    text = "UNAVAILABLE - 2 of 3 nodes down; 100 % of keys have no write quorum and no read quorum"
+    assert found.verdict == text
+    assert found.exit_code == 3
+
+
+def test_nobody_who_answers_is_unknown() -> None:
+    found = view(Survey(["a:1", "b:2"], {"a:1": SILENT, "b:2": SILENT}, 1_200))
+    assert (found.state, found.exit_code) == (State.UNKNOWN, 4)
+    assert found.verdict == (
+        "UNKNOWN - none of the 2 endpoints answered within 1.2 s; tried a:1, b:2"
+    )
+    assert as_table(found, color=False) == found.verdict
+
+
+def test_an_address_for_peers_is_told_from_silence() -> None:
+    replies = {"a:1": Reply(error=NOT_TOLD), "b:2": SILENT}
+    verdict = view(Survey(["a:1", "b:2"], replies, 1_200)).verdict
+    assert verdict.startswith("UNKNOWN - a:1 answered, but serves no clients (perhaps")
+
+
+@pytest.mark.parametrize(
+    ("reply", "problem"),
+    [
+        (status("n2", clock=pb.ClockStatus()), "doubts its clock and takes no requests"),
+        (
+            status("n2", disk_full=True),
+            "has a nearly full disk and takes at most deletions: make room there",
+        ),
+        (status("n2", store=None), "has a disk that does not answer"),
+        (
+            status("n2", load=pb.LoadStatus(client_keys=15_000, client_keys_max=20_000)),
+            "is loaded to 75 %",
+        ),
+    ],
+)
+def test_what_a_node_says_of_itself_degrades_the_cluster(
+    reply: pb.GetNodeStatusResponse, problem: str
+) -> None:
+    found = shown(n2=Reply(state(3, "n2"), reply, 1.0))
+    assert found.state is State.DEGRADED
+    assert found.problems == [f"n2 {problem}"]
+    verdict = f"3 of 3 nodes up; all replicas of every key are up; n2 {problem}"
+    assert found.verdict.endswith(verdict)
+
+
+def test_damage_that_was_met_is_a_note_and_no_verdict() -> None:
+    found = shown(n2=Reply(state(3, "n2"), status("n2", counters={"damaged_rows": 7}), 1.0))
+    assert (found.state, found.problems) == (State.HEALTHY, [])
+    assert as_table(found, color=False).endswith("- n2 met damaged rows since its start: 7")
+
+
+def kept(*hints: tuple[str, int]) -> list[pb.HintStatus]:
+    return [pb.HintStatus(node_id=node, rows=rows, bytes=90 * rows) for node, rows in hints]
+
+
+def test_hints_of_all_nodes_are_added_up_for_each_that_missed_writes() -> None:
+    n1, n2 = status("n1"), status("n2")
+    n1.hints.extend(kept(("n3", 1_000)))
+    n2.hints.extend(kept(("n1", 1), ("n3", 284)))
+    found = shown(n1=Reply(state(3, "n1"), n1, 1.0), n2=Reply(state(3, "n2"), n2, 1.0), n3=SILENT)
+    assert found.verdict == (
+        "DEGRADED - 1 of 3 nodes down; every key still has a quorum;"
+        " 1 hint for n1, 1,284 hints for n3"
+    )
+    table = as_table(found, color=False)
+    assert "- n1 keeps 1,000 hints for n3 (87.9 KiB)" in table
+    assert "- n2 keeps 1 hint for n1 (90 B)" in table
+    assert json.loads(as_json(found))["nodes"][0]["hints"] == [
+        {"node": "n3", "rows": 1_000, "bytes": 90_000, "age_ms": None}
+    ]
+
+
+def test_the_age_of_hints_is_told_where_it_is_known() -> None:
+    n1 = status("n1")
+    n1.hints.extend(kept(("n3", 5)))
+    n1.hints[0].age_ms = 125_000
+    found = shown(n1=Reply(state(3, "n1"), n1, 1.0))
+    assert found.nodes[0].notes == ["keeps 5 hints for n3 (450 B, up to 2m05s old)"]
+
+
+def test_a_silent_node_is_told_when_it_has_to_rebuild() -> None:
+    n1, n2 = status("n1", horizon_ms=864_000_000), status("n2", horizon_ms=864_000_000)
+    n1.peers.append(pb.PeerStatus(node_id="n3", silent_ms=90_000))
+    n2.peers.append(pb.PeerStatus(node_id="n3", silent_ms=60_000))
+    found = shown(n1=Reply(state(3, "n1"), n1, 1.0), n2=Reply(state(3, "n2"), n2, 1.0), n3=SILENT)
+    note = "- n3 has been silent for 1m00s; after 10d00h it rebuilds its groups"
+    assert as_table(found, color=False).endswith(note)
+
+
+def test_a_node_that_is_not_alive_to_all_by_gossip_is_a_note() -> None:
+    first, second = state(3, "n1"), state(3, "n2")
+    first.members[2].gossip = ring_pb2.GOSSIP_STATE_SUSPECT
+    found = shown(n1=Reply(first, status("n1"), 1.0), n2=Reply(second, status("n2"), 1.0))
+    assert found.nodes[2].notes == ["is by gossip suspect to n1, alive to n2"]
+    assert found.nodes[0].notes == []
+
+
+def test_hash_trees_that_drifted_are_a_note() -> None:
+    found = shown(n2=Reply(state(3, "n2"), status("n2", tree_drifts=2), 1.0))
+    assert found.nodes[1].notes == ["had hash trees unlike its rows since its start: 2"]
+
+
+def test_old_versions_that_hardly_any_replica_holds_are_a_note() -> None:
+    counters = {"old_minorities": 1_234}
+    found = shown(n2=Reply(state(3, "n2"), status("n2", counters=counters), 1.0))
+    (note,) = found.nodes[1].notes
+    assert note.startswith("found 1,234 versions older than the horizon on fewer than a write")
+
+
+def test_hints_alone_are_no_fault_they_are_on_their_way() -> None:
+    n1 = status("n1")
+    n1.hints.extend(kept(("n3", 5)))
+    found = shown(n1=Reply(state(3, "n1"), n1, 1.0))
+    assert (found.state, found.exit_code) == (State.HEALTHY, 0)
+    assert found.verdict.endswith("; 5 hints for n3")
+
+
+def test_it_is_told_how_many_tombstones_wait_and_for_whom() -> None:
+    n1, n2 = status("n1"), status("n2")
+    n1.collection.waiting["default"] = 1_000
+    n1.collection.waits_for["n3"] = 2
+    n2.collection.waiting["default"] = 5  # its groups lack nobody
+    found = shown(n1=Reply(state(3, "n1"), n1, 1.0), n2=Reply(state(3, "n2"), n2, 1.0), n3=SILENT)
+    assert found.verdict.endswith("; 1,000 tombstones wait for n3")
+    table = as_table(found, color=False)
+    assert "- n1 cannot drop 1,000 deleted or expired records without n3" in table
+    shown_n1 = json.loads(as_json(found))["nodes"][0]
+    assert shown_n1["tombstones_waiting"] == {"default": 1_000}
+    assert shown_n1["collection_waits_for"] == {"n3": 2}
+
+
+def test_tombstones_do_not_wait_for_a_node_that_is_back() -> None:
+    n1 = status("n1")
+    n1.collection.waiting["default"] = 1_000
+    n1.collection.waits_for["n3"] = 2  # at its last attempt
+    found = shown(n1=Reply(state(3, "n1"), n1, 1.0))
+    assert found.verdict.endswith("; all replicas of every key are up")
+    assert found.nodes[0].notes == found.repairs[0].waits_for == []
+
+
+def test_tombstones_wait_for_a_node_whose_full_disk_lacks_what_others_hold() -> None:
+    n1 = status("n1")
+    n1.collection.waiting["default"] = 1_000
+    n1.collection.waits_for["n3"] = 2
+    n3 = status("n3", disk_full=True)
+    found = shown(n1=Reply(state(3, "n1"), n1, 1.0), n3=Reply(state(3, "n3"), n3, 1.0))
+    assert found.nodes[0].collection_waits_for == {"n3": 2}
+
+
+def test_hints_that_found_no_room_are_a_note() -> None:
+    counters = {"hints_dropped_for_space": 7}
+    found = shown(n2=Reply(state(3, "n2"), status("n2", counters=counters), 1.0))
+    assert as_table(found, color=False).endswith(
+        "- n2 had no room for hints since its start: 7, left to anti-entropy"
+    )
+
+
+def test_a_full_disk_beside_a_dead_node_costs_the_write_quorum() -> None:
+    found = shown(n2=Reply(state(3, "n2"), status("n2", disk_full=True), 1.0), n3=SILENT)
+    assert found.state is State.UNAVAILABLE
+    assert "100 % of keys have no write quorum;" in found.verdict
+
+
+def recovering(**groups: int) -> Status:
+    """Return the status while nodes recover so many of their 256 groups."""
+    return shown(
+        **{
+            name: Reply(state(3, name), status(name, recovering_groups=count), 1.0)
+            for name, count in groups.items()
+        }
+    )
+
+
+def test_nodes_that_recover_all_their_groups_answer_no_read() -> None:
+    found = recovering(n2=256, n3=256)
+    text = "UNAVAILABLE - 3 of 3 nodes up; 100 % of keys have no read quorum; n2 recovers 256 shard"
+    assert found.verdict.startswith(text)
+    assert found.exit_code == 3
+    found = recovering(n2=256)
+    assert found.verdict.startswith("DEGRADED - 3 of 3 nodes up; every key still has a quorum; n2")
+
+
+def test_damaged_rows_are_told_with_the_way_out() -> None:
+    found = shown(n2=Reply(state(3, "n2"), status("n2", damaged_rows=3), 1.0))
+    assert found.state is State.DEGRADED
+    assert "n2 has damaged rows: 3; other replicas heal them" in found.verdict
+    assert "dynakv-admin recover --accept-loss --node n2" in found.verdict
+
+
+def test_quorums_are_not_certain_where_nodes_recover_some_groups() -> None:
+    found = recovering(n1=1, n2=256)
+    text = "DEGRADED - 3 of 3 nodes up; read quorums are not certain while groups recover on n1; n1"
+    assert found.verdict.startswith(text)
+    assert recovering(n1=1).verdict.startswith("DEGRADED - 3 of 3 nodes up; every key still has")
+
+
+def test_a_cluster_where_no_clock_is_trusted_takes_no_requests() -> None:
+    doubting = {
+        f"n{i}": Reply(state(3, f"n{i}"), status(f"n{i}", clock=pb.ClockStatus()), 1.0)
+        for i in (1, 2, 3)
+    }
+    found = shown(**doubting)
+    assert found.state is State.UNAVAILABLE
+    assert found.problems[0] == "no node trusts its clock, so none takes requests"
+    assert found.verdict.endswith("; and 1 more")
+
+
+def test_a_cluster_of_which_too_few_run_is_told_whom_to_start() -> None:
+    first = status("n1", clock=pb.ClockStatus())
+    first.peers.extend(pb.PeerStatus(node_id=name) for name in ("n2", "n3"))
+    found = shown(n1=Reply(state(3, "n1"), first, 1.0), n2=SILENT, n3=SILENT)
+    assert found.state is State.UNAVAILABLE
+    assert found.problems[0] == (
+        "no node takes requests before a majority of the 3 members runs: start n2, n3"
+    )
+    assert "n1 takes no requests before it can compare its clock with n2, n3" in found.problems
+    assert "doubts its clock" not in found.verdict
+
+
+def test_the_clock_offset_is_the_median_of_what_the_others_measured() -> None:
+    found = shown(
+        n1=Reply(state(3, "n1"), status("n1", offsets={"n2": 150, "n3": -20}), 1.0),
+        n2=Reply(state(3, "n2"), status("n2", offsets={"n1": 4, "n3": -30}), 1.0),
+        n3=Reply(state(3, "n3"), status("n3", offsets={"n1": 6, "n2": 170}), 1.0),
+    )
+    assert [node.clock_offset_ms for node in found.nodes] == [5, 160, -25]
+    assert found.problems == ["n2 has a clock +160 ms off"]
+
+
+def test_a_node_that_others_do_not_reach_is_named_with_them() -> None:
+    found = shown(n1=Reply(state(3, "n1", down=["n3"]), status("n1"), 1.0))
+    assert found.state is State.DEGRADED
+    assert found.problems == ["n3 is not reached by n1"]
+
+
+def test_what_differs_and_has_to_be_the_same_on_all_nodes_is_told() -> None:
+    told = {name: status(name) for name in ("n1", "n2", "n3")}
+    for name, version in (("n1", 3), ("n2", 2), ("n3", 2)):
+        told[name].alike["protocol version"] = version
+    found = shown(**{name: Reply(state(3, name), one, 1.0) for name, one in told.items()})
+    assert found.state is State.DEGRADED
+    assert found.problems == [
+        "n1 has protocol version 3, and others 2: it must be the same on all nodes"
+    ]
+
+
+def test_another_layout_is_told_and_does_not_count_as_agreement() -> None:
+    found = shown(n3=Reply(state(3, "n3", epoch=2, digest=0xAB), status("n3"), 1.0))
+    assert found.agreement == "layout 1 agreed by 2/3"
+    assert found.problems == ["n3 has another layout (epoch 2, digest 00000000000000ab)"]
+
+
+def test_the_steps_of_a_change_do_not_reach_all_nodes_at_the_same_moment() -> None:
+    late = state(3, "n3", epoch=2, digest=0xAB)
+    late.change.CopyFrom(ring_pb2.RingChange(groups=8, groups_arrived=3))
+    found = shown(n3=Reply(late, status("n3"), 1.0))
+    assert (found.state, found.problems) == (State.HEALTHY, [])
+    late.epoch = 1  # two layouts of one epoch are none of its steps
+    assert shown(n3=Reply(late, status("n3"), 1.0)).state is State.DEGRADED
+
+
+def test_an_older_node_is_up_without_figures() -> None:
+    old = Reply(state(3, "n2"), error="its version does not tell")
+    found = shown(n2=old)
+    assert (found.nodes[1].state, found.nodes[1].database_bytes) == ("up", None)
+    assert found.problems == ["n2 does not tell its figures: its version does not tell"]
+
+
+def test_a_member_that_no_node_has_heard_from_has_no_address() -> None:
+    replies = healthy()
+    del replies["n3:1"]
+    for reply in replies.values():
+        assert reply.state is not None
+        reply.state.members[2].client_address = ""
+    found = view(survey_of(replies))
+    assert found.nodes[2].error == "no node knows its client address"
+    assert found.nodes[2].address == ""
+
+
+def test_a_node_found_under_two_addresses_counts_once() -> None:
+    replies = healthy() | {"localhost:1": Reply(state(3, "n1"), error="no answer within 1.2 s")}
+    assert view(survey_of(replies)).exit_code == 0
+
+
+def test_the_table_of_a_degraded_cluster() -> None:
+    found = shown(
+        n2=SILENT,
+        n3=Reply(state(3, "n3"), status("n3", clock=pb.ClockStatus()), 12.3),
+    )
+    assert (
+        as_table(found, color=False)
+        == f"""{found.verdict}
+layout 1 agreed by 2/3; cluster {found.cluster_id}
+
+ST  NODE  ADDRESS    PROBE     SIZE      CLOCK  WAITING  CACHE HITS  UPTIME  STARTS  VERSION
+UN  n1    n1:1      1.2 ms  3.0 MiB          -        0      75.0 %   3m12s       1  0.1.0
+DN  n2    n2:1     no answer within 1.2 s
+UN  n3    n3:1     12.3 ms  3.0 MiB  - doubted        0      75.0 %   3m12s       1  0.1.0
+
+KEYSPACE  PAIRS COMPARED  ALL SINCE  SLOWEST  TO DROP  WAITS FOR
+default   0 of 3           none yet        -        0  -
+
+! n3 doubts its clock and takes no requests"""
+    )
+
+
+def test_color_marks_the_verdict_and_the_states_only() -> None:
+    found = shown(n2=SILENT)
+    plain, colored = as_table(found, color=False), as_table(found, color=True)
+    assert "\x1b" not in plain
+    assert colored.startswith("\x1b[33mDEGRADED\x1b[0m - ")
+    assert "\x1b[31mDN\x1b[0m" in colored
+    for mark in ("\x1b[33m", "\x1b[32m", "\x1b[31m", "\x1b[0m"):
+        colored = colored.replace(mark, "")
+    assert colored == plain
+
+
+def test_json_has_all_figures_also_the_empty_ones() -> None:
+    found = json.loads(as_json(shown(n2=SILENT)))
+    assert found["state"] == "degraded"
+    assert found["nodes"][0]["counters"] == {"puts": 5}
+    assert found["nodes"][1]["database_bytes"] is None
+    assert found["keyspaces"][0]["short"] == 256
+    assert "\n" not in as_json(shown(), indent=None)
+
+
+MINUTE = 60_000
+
+
+def told(rounds: dict[str, list[tuple[str, int, int]]], keyspaces: int = 1) -> Status:
+    """Return the status of three nodes of which each began these rounds: peer, age, duration."""
+    replies = {}
+    for name in ("n1", "n2", "n3"):
+        said = status(name)
+        said.rounds.extend(
+            pb.RoundStatus(keyspace="default", node_id=peer, age_ms=age_ms, took_ms=took_ms)
+            for peer, age_ms, took_ms in rounds.get(name, [])
+        )
+        replies[f"{name}:1"] = Reply(state(3, name, keyspaces=keyspaces), said, 1.0)
+    return view(survey_of(replies))
+
+
+def test_the_oldest_pair_dates_a_keyspace_and_the_younger_report_a_pair() -> None:
+    found = told(
+        {
+            "n1": [("n2", 9 * MINUTE, 100), ("n3", 3 * MINUTE, 730)],
+            "n2": [("n1", 2 * MINUTE, 50), ("n3", 4 * MINUTE, 200)],
+        }
+    )
+    assert found.repairs == [Repair("default", 3, 3, 4 * MINUTE, 730, 0, [])]
+    row = "default   3 of 3          4m00s ago    730ms        0  -"
+    assert row in as_table(found, color=False)
+
+
+def test_a_pair_that_was_not_compared_leaves_the_keyspace_undated() -> None:
+    found = told({"n1": [("n2", MINUTE, 100), ("n3", MINUTE, 100)]})
+    assert found.repairs == [Repair("default", 3, 2, None, 100, 0, [])]
+    assert "2 of 3          not all yet" in as_table(found, color=False)
+    assert json.loads(as_json(found))["repairs"][0]["oldest_ms"] is None
+
+
+def test_a_round_with_who_shares_nothing_or_is_no_member_counts_nothing() -> None:
+    assert told({"n1": [("n1", 1, 1), ("n9", 1, 1)]}).repairs[0].compared == 0
+
+
+def test_records_that_wait_to_be_dropped_stand_with_whom_they_wait_for() -> None:
+    n1, n2 = status("n1"), status("n2")
+    n1.collection.waiting["default"] = 1_000
+    n1.collection.waits_for["n3"] = 2
+    n2.collection.waiting["default"] = 5
+    replies = {"n1:1": Reply(state(3, "n1"), n1, 1.0), "n2:1": Reply(state(3, "n2"), n2, 1.0)}
+    found = view(survey_of(replies))
+    assert found.repairs[0].to_drop == 1_005
+    assert found.repairs[0].waits_for == ["n3"]
+    assert "-    1,005  n3" in as_table(found, color=False)
+
+
+def test_a_keyspace_in_raft_mode_has_nothing_to_compare() -> None:
+    rings = {name: state(3, name, keyspaces=2) for name in ("n1", "n2", "n3")}
+    for ring in rings.values():
+        ring.keyspaces[0].mode = ring_pb2.MODE_RAFT
+    replies = {f"{name}:1": Reply(ring, status(name), 1.0) for name, ring in rings.items()}
+    assert "default" not in [repair.keyspace for repair in view(survey_of(replies)).repairs]
+
+
+def test_a_single_node_has_no_pairs_and_no_table() -> None:
+    found = view(survey_of({"n1:1": Reply(state(1, "n1"), status("n1"), 1.0)}))
+    assert found.repairs[0].pairs == 0
+    assert "PAIRS" not in as_table(found, color=False)

@@ -1,0 +1,128 @@
+import contextlib
+import fcntl
+import os
+import pty
+import struct
+import termios
+from collections import Counter
+from collections.abc import Callable
+from random import Random
+
+import pytest
+
+from dynakv.cli.demo import load
+from dynakv.cli.demo import load as demo_load
+from dynakv.cli.demo.load import Distribution, Screen, chooser, percentile
+from dynakv.errors import UsageError
+
+
+def test_zipf_draws_each_key_by_its_rank_to_the_power_of_theta() -> None:
+    draws = 200_000
+    choose = chooser(Distribution.ZIPF, Random(1), keys=1_000)
+    drawn = Counter(choose() for _ in range(draws))
+    weights = [1 / k**demo_load.ZIPF_THETA for k in range(1, 1_001)]
+    for rank in (0, 1, 9, 99):
+        expected = draws * weights[rank] / sum(weights)
+        assert drawn[rank] == pytest.approx(expected, rel=0.15)
+    assert set(drawn) <= set(range(1_000))
+
+
+def test_the_last_sum_of_zipf_is_a_key_too() -> None:
+    class Highest(Random):
+        def random(self) -> float:
+            return 1.0  # what rounding may come to
+
+    assert chooser(Distribution.ZIPF, Highest(), keys=10)() == 9
+
+
+def test_uniform_draws_all_keys_alike() -> None:
+    choose = chooser(Distribution.UNIFORM, Random(1), keys=10)
+    drawn = Counter(choose() for _ in range(20_000))
+    assert sorted(drawn) == list(range(10))
+    assert min(drawn.values()) > 1_800
+
+
+@pytest.mark.parametrize(
+    ("values", "share", "expected"),
+    [
+        ([7.0], 0.5, 7.0),
+        ([7.0], 0.99, 7.0),
+        ([1.0, 2.0], 0.5, 1.0),
+        ([1.0, 2.0, 3.0], 0.5, 2.0),
+        ([float(i) for i in range(1, 101)], 0.99, 99.0),
+        ([float(i) for i in range(1, 201)], 0.99, 198.0),
+        ([1.0, 2.0], 1.0, 2.0),
+    ],
+)
+def test_a_percentile_is_a_value_that_was_measured(
+    values: list[float], share: float, expected: float
+) -> None:
+    assert percentile(values, share) == expected
+
+
+def test_the_line_counts_one_look_and_sums_up_errors() -> None:
+    load = demo_load.Load({}, Distribution.ZIPF, 500)
+    load._second.latencies_ms += [3.0, 1.0, 2.0, 10.0]
+    load._second.failed["UNAVAILABLE"] += 2
+    assert load.line(2.0) == (
+        "load zipf  2 ops/s  p50 2.0 ms  p99 10.0 ms  errors 2 (since the start 2 UNAVAILABLE)"
+    )
+    load._second.failed["UNKNOWN"] += 3
+    load._second.held_back = 1
+    assert load.line(1.0) == (
+        "load zipf  0 ops/s  errors 3 (since the start 3 UNKNOWN, 2 UNAVAILABLE)  held back 1"
+    )
+    assert load.line(1.0).endswith("errors 0 (since the start 3 UNKNOWN, 2 UNAVAILABLE)")
+
+
+@pytest.mark.parametrize("rate", [0, -1, 5_001])
+def test_a_rate_outside_its_limits_is_a_usage_error(rate: int) -> None:
+    with pytest.raises(UsageError, match=rf"--load-rate = {rate}: must be between 1 and 5000"):
+        demo_load.refuse_rate(rate)
+
+
+def written_to_terminal(rows: int, show: Callable[[], None]) -> str:
+    """Return what `show` writes to a stderr that is a terminal of 30 columns."""
+    ours, theirs = pty.openpty()
+    fcntl.ioctl(theirs, termios.TIOCSWINSZ, struct.pack("HHHH", rows, 30, 0, 0))
+    with os.fdopen(theirs, "w", encoding="utf-8") as stream, contextlib.redirect_stderr(stream):
+        show()
+    written = b""
+    with contextlib.suppress(OSError):  # how a terminal says that nobody writes any more
+        while more := os.read(ours, 65_536):
+            written += more
+    os.close(ours)
+    return written.decode().replace("\r\n", "\n")
+
+
+def two_texts(*, beside_prompt: bool) -> Callable[[], None]:
+    def show() -> None:
+        with Screen(beside_prompt=beside_prompt) as screen:
+            screen.show("one")
+            screen.show("2" * 50)
+
+    return show
+
+
+def test_off_a_terminal_each_text_is_a_line(capsys: pytest.CaptureFixture[str]) -> None:
+    two_texts(beside_prompt=True)()
+    assert capsys.readouterr().err == "one\n" + 50 * "2" + "\n"
+
+
+def test_alone_on_a_terminal_one_line_is_written_over() -> None:
+    written = written_to_terminal(24, two_texts(beside_prompt=False))
+    assert written == "\rone\x1b[K\r" + 29 * "2" + "\x1b[K\n"
+
+
+def test_beside_a_prompt_the_last_row_is_taken_and_given_back() -> None:
+    written = written_to_terminal(24, two_texts(beside_prompt=True))
+    taken, _, rest = written.partition("\x1b8\x1b[1A")
+    assert taken.endswith("\x1b[1;23r")
+    assert rest.count("\x1b[24;1H") == 4  # the empty text, both texts, and its clearing
+    assert rest.count("\x1b7") == rest.count("\x1b8")
+    assert rest.endswith("\x1b7\x1b[r\x1b[24;1H\x1b[K\x1b8")
+
+
+def test_a_small_terminal_keeps_all_its_rows() -> None:
+    written = written_to_terminal(load.ROWS_MIN - 1, two_texts(beside_prompt=True))
+    assert "r\x1b8" not in written

@@ -1,0 +1,137 @@
+"""What `dynakv recover` says to an operator, step by step."""
+
+import asyncio
+from pathlib import Path
+
+import pytest
+from msgspec.structs import replace
+
+from dynakv.cli.server import recovery
+from dynakv.cli.server.recovery import run_recover
+from dynakv.core.topology.layout import (
+    KeyspaceSettings,
+    Layout,
+    Leave,
+    Member,
+    Mode,
+    NodeId,
+    encode,
+    first_layout,
+)
+from dynakv.core.topology.meta_group import with_meta
+from dynakv.errors import UsageError
+from dynakv.storage import unsafe_recovery
+from dynakv.storage.store import Store
+
+MEMBERS = [Member(NodeId(f"n{i}"), f"127.0.0.1:{i}") for i in range(1, 6)]
+SETTINGS = [
+    KeyspaceSettings("default", groups=16),
+    KeyspaceSettings("log", Mode.RAFT, groups=16),
+]
+LAYOUT = with_meta(first_layout(MEMBERS, SETTINGS))
+
+
+def node(path: Path, node_id: str, layout: Layout = LAYOUT) -> Path:
+    async def make() -> None:
+        await (await Store.open(path / node_id, node_id, encode(layout))).close()
+
+    asyncio.run(make())
+    return path / node_id
+
+
+def test_it_says_what_may_be_lost_and_changes_nothing_before_that_is_accepted(
+    tmp_path: Path, capsys: pytest.CaptureFixture[str]
+) -> None:
+    first = node(tmp_path, "n1")
+    before = unsafe_recovery.look(first)
+    run_recover(first, "n3, n4,n5", None, accept_loss=False)
+    said = capsys.readouterr().err
+    assert "without n3, n4, n5 there are left: n1, n2" in said
+    assert "keyspace default (leaderless), 16 shard groups\n" in said
+    assert "keyspace log (in Raft mode), 16 shard groups\n" in said
+    assert ": nothing is lost that was acknowledged at quorum" in said
+    assert ": acknowledged writes are lost that only the lost nodes had" in said
+    assert ": committed entries are lost that only the lost nodes had" in said
+    assert ": everything is lost: no replica is left" in said
+    # Its directory is new: another one's copy counts wherever there is one.
+    assert "shard groups in Raft mode n1 had forgotten what it held" in said
+    assert "nothing was changed" in said
+    assert unsafe_recovery.look(first) == before
+
+
+def test_all_survivors_end_with_the_layout_that_the_first_has_made(
+    tmp_path: Path, capsys: pytest.CaptureFixture[str]
+) -> None:
+    first, second = node(tmp_path, "n1"), node(tmp_path, "n2")
+    run_recover(first, "n3,n4,n5", None, accept_loss=True)
+    said = capsys.readouterr().err
+    (file,) = first.glob("recovery-*")
+    assert f"now copy {file} to n2" in said
+    assert f"dynakv recover --data-dir DIR --layout {file.name} --accept-loss" in said
+    before = unsafe_recovery.look(second)
+    with pytest.raises(UsageError, match="say --accept-loss"):
+        run_recover(second, None, file, accept_loss=False)
+    assert unsafe_recovery.look(second) == before
+    run_recover(second, None, file, accept_loss=True)
+    assert "node n2 belongs to cluster" in capsys.readouterr().err
+    assert unsafe_recovery.look(second).layout == unsafe_recovery.look(first).layout
+    run_recover(second, None, file, accept_loss=True)
+    assert "already: nothing was changed" in capsys.readouterr().err
+
+
+def test_to_say_it_again_tells_what_comes_next_and_makes_no_second_cluster(
+    tmp_path: Path, capsys: pytest.CaptureFixture[str]
+) -> None:
+    first = node(tmp_path, "n1")
+    (first / "recovery-0000000000000001").write_text("of an attempt that was interrupted")
+    run_recover(first, "n3,n4,n5", None, accept_loss=True)
+    (file,) = first.glob("recovery-*")
+    done = unsafe_recovery.look(first)
+    capsys.readouterr()
+    run_recover(first, "n3,n4,n5", None, accept_loss=True)
+    said = capsys.readouterr().err
+    assert "already: nothing was changed" in said
+    assert f"now copy {file} to n2" in said
+    assert unsafe_recovery.look(first) == done
+
+
+def test_it_says_that_a_change_of_the_ring_is_dropped(
+    tmp_path: Path, capsys: pytest.CaptureFixture[str]
+) -> None:
+    staged = replace(LAYOUT, staged=(Leave(NodeId("n2")),))
+    run_recover(node(tmp_path, "n1", staged), "n3,n4,n5", None, accept_loss=True)
+    assert "the change of the ring that was under way or staged is dropped" in (
+        capsys.readouterr().err
+    )
+    assert unsafe_recovery.look(tmp_path / "n1").layout.staged == ()
+
+
+def test_a_second_disaster_is_none_that_was_dealt_with(tmp_path: Path) -> None:
+    first = node(tmp_path, "n1")
+    run_recover(first, "n2,n3,n4,n5", None, accept_loss=True)
+    with pytest.raises(UsageError, match="n3"):  # the first list was wrong: n2 is alive
+        run_recover(first, "n3,n4,n5", None, accept_loss=True)
+
+
+def test_who_answers_is_not_lost(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    async def answers(address: str, within_s: float) -> tuple[str, int]:
+        return ("n4", LAYOUT.cluster_id) if address == MEMBERS[3].address else ("", 0)
+
+    first = node(tmp_path, "n1")
+    monkeypatch.setattr(recovery, "who_is_at", answers)
+    with pytest.raises(UsageError, match="n4 answered: who runs is not lost"):
+        run_recover(first, "n3,n4,n5", None, accept_loss=True)
+
+
+def test_what_makes_no_sense_is_refused_in_words(tmp_path: Path) -> None:
+    first = node(tmp_path, "n1")
+    for lost, file, why in (
+        (None, None, "say which nodes will never return"),
+        ("n3", tmp_path, "say which nodes will never return"),
+        (" ,", None, "--lost names no node"),
+        ("n1,n3", None, "is that of 'n1': it is not lost"),
+        ("n3", None, "dynakv-admin remove n3"),
+        ("n9", None, "'n9' is no member"),
+    ):
+        with pytest.raises(UsageError, match=why):
+            run_recover(first, lost, file, accept_loss=True)

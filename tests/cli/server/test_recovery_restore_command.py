@@ -1,0 +1,41 @@
+"""What `dynakv restore` says to an operator."""
+
+import asyncio
+from pathlib import Path
+
+import pytest
+
+from dynakv.cli.server.recovery import run_restore
+from dynakv.core.topology.layout import KeyspaceSettings, Member, NodeId, encode, first_layout
+from dynakv.storage.snapshot.service import Snapshots
+from dynakv.storage.store import Store
+
+ACCEPT = "dynakv-admin recover --accept-loss --node n1"
+
+
+def snapshot_of(path: Path, count: int) -> Path:
+    """Return a snapshot of n1, made while the cluster had so many members."""
+    members = [Member(NodeId(f"n{i}"), f"127.0.0.1:{i}") for i in range(1, count + 1)]
+    layout = first_layout(members, [KeyspaceSettings("default", groups=16)])
+
+    async def make() -> None:
+        store = await Store.open(path, "n1", encode(layout))
+        snapshots = Snapshots(store)
+        snapshots.begin("s")
+        await snapshots.wait()
+        await store.close()
+
+    asyncio.run(make())
+    return path / "snapshots" / "s.db"
+
+
+def test_only_who_has_others_to_merge_is_said_to_come_back_by_itself(
+    tmp_path: Path, capsys: pytest.CaptureFixture[str]
+) -> None:
+    for count in (1, 3):
+        path = tmp_path / str(count)
+        run_restore(path, snapshot_of(path, count), discard=True)
+        said = capsys.readouterr().err
+        assert "node n1 restored as of commit" in said
+        assert ("merged enough other replicas" in said) == (count > 1)
+        assert (ACCEPT in said) == (count == 1)

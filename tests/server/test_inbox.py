@@ -1,0 +1,48 @@
+"""Claims about `dynakv.server.inbox`: how much of the peers' work may wait."""
+
+from math import inf
+
+import pytest
+
+from dynakv import limits
+from dynakv.core.record import written
+from dynakv.node.messages import Beat, Failed, Load, PeerMessage, PeerReply, Reason, Save, Scan
+from dynakv.server.inbox import PeerAsks
+from tests.support.driver import ignore
+
+BEAT, LOAD = Beat(1, 2, 3), Load(1, 1, [b"k"] * 1000)
+SAVE = Save(1, 1, [written(b"k", b"v", 0, 1, 1)] * 1000)
+SCAN = Scan(1, 1, [0], b"", None, None, 1000, keys_only=False)
+
+
+@pytest.mark.parametrize(
+    ("stuck", "others"), [([SAVE], [LOAD, SCAN]), ([LOAD, SCAN], [SAVE])], ids=["writes", "reads"]
+)
+def test_a_disk_that_is_stuck_at_one_thing_is_asked_for_the_other(
+    stuck: list[PeerMessage], others: list[PeerMessage]
+) -> None:
+    asks, calls = PeerAsks(), iter(range(1_000))
+
+    def let_in(message: PeerMessage) -> bool:
+        return asks.let_in(next(calls), message, "n2", inf, ignore)
+
+    for nth in range(limits.INBOX_PEER_KEYS_MAX // 1000):
+        assert let_in(stuck[nth % len(stuck)])
+    assert not any(map(let_in, stuck))
+    assert all(map(let_in, others))
+    assert let_in(BEAT)  # a busy node is not a dead one
+    asks.answer(0, Failed(Reason.OVERLOADED))
+    assert let_in(stuck[0])
+    assert not let_in(stuck[0])
+
+
+def test_a_reply_goes_to_whoever_asked_and_both_are_forgotten() -> None:
+    asks = PeerAsks()
+    got: list[PeerReply] = []
+    assert asks.let_in(1, LOAD, "n2", inf, ignore)
+    assert asks.let_in(2, SAVE, "n2", inf, got.append)
+    assert asks.unanswered() == 2_000
+    reply = Failed(Reason.OVERLOADED)
+    asks.answer(2, reply)
+    assert got == [reply]
+    assert asks.unanswered() == 1_000

@@ -1,0 +1,52 @@
+import os
+import subprocess
+import sys
+
+import orjson
+
+SCRIPT = """
+import logging, structlog
+from dynakv.server.process import configure_logs
+configure_logs()
+structlog.get_logger().info("peer_up", peer="n2", odd={1, })
+structlog.get_logger().debug("never")
+logging.getLogger("grpc").warning("a %s", "warning")
+logging.getLogger("grpc").info("never")
+"""
+
+
+def test_logs_are_json_lines_on_stderr_with_when_and_what_first() -> None:
+    done = subprocess.run(
+        [sys.executable, "-c", SCRIPT], capture_output=True, timeout=30, check=True
+    )
+    assert done.stdout == b""
+    ours, theirs = (orjson.loads(line) for line in done.stderr.splitlines())
+    assert list(ours) == ["timestamp", "level", "event", "peer", "odd"]
+    assert (ours["level"], ours["event"], ours["odd"]) == ("info", "peer_up", "{1}")
+    assert (theirs["level"], theirs["event"]) == ("warning", "a warning")
+
+
+UNHEARD = """
+import logging, sys, structlog
+from dynakv.server.process import configure_logs
+configure_logs()
+for _ in range(2):
+    structlog.get_logger().info("lost")
+    logging.getLogger("grpc").warning("lost")
+    sys.stderr.close()
+print("went on")
+"""
+
+
+def test_a_log_that_nobody_takes_holds_up_nothing() -> None:
+    """Neither a pipe without a reader nor a file that is closed."""
+    reader, writer = os.pipe()
+    os.close(reader)
+    try:
+        command = [sys.executable, "-c", UNHEARD]
+        done = subprocess.run(
+            command, stdout=subprocess.PIPE, stderr=writer, timeout=30, check=True
+        )
+    finally:
+        os.close(writer)
+    assert done.stdout == b"went on\n"
