@@ -5,14 +5,10 @@ import sys
 import time
 from collections.abc import Sequence
 
-from dynakv.sim.cluster import simulate
-from dynakv.sim.knobs import draw
-from dynakv.sim.raft_cluster import simulate_raft
-from dynakv.sim.raft_knobs import draw_raft
-from dynakv.sim.raft_ring import draw_raft_ring, simulate_raft_ring
-from dynakv.sim.ring_cluster import simulate_ring
-from dynakv.sim.ring_knobs import draw_ring
-from dynakv.sim.universe import Result
+from dynakv.sim.env.params import draw, draw_raft, draw_ring
+from dynakv.sim.scenarios.base import Result
+from dynakv.sim.scenarios.leaderless import simulate, simulate_ring
+from dynakv.sim.scenarios.raft import draw_raft_ring, simulate_raft, simulate_raft_ring
 
 
 def main(arguments: Sequence[str] | None = None) -> int:

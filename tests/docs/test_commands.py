@@ -27,7 +27,7 @@ APPS: dict[str, typer.Typer] = {"dynakv": server, "dynakv-admin": admin, "dynakv
 MODULES = {
     "dynakv": ("dynakv",),
     "dynakv.sim": ("python", "-m", "dynakv.sim"),
-    "dynakv.sim.linearizability": ("python", "-m", "dynakv.sim.linearizability"),
+    "dynakv.sim.linearizability.checker": ("python", "-m", "dynakv.sim.linearizability.checker"),
     "loadtest.bench": ("python", "-m", "loadtest.bench"),
     "loadtest.client_bench": ("python", "-m", "loadtest.client_bench"),
     "loadtest.compare": ("python", "-m", "loadtest.compare"),

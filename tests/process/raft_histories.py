@@ -35,10 +35,10 @@ from msgspec import Struct
 from dynakv import AsyncClient
 from dynakv.cli.demo.network import Links
 from dynakv.errors import DynaKVError, RefusedError
-from dynakv.sim import linearizability
-from dynakv.sim.linearizability import Outcome, Verdict
-from dynakv.sim.linearizability_history import Recorder, operations, parsed
-from dynakv.sim.linearizability_models import APPEND, CAS_REGISTER
+from dynakv.sim.linearizability import checker
+from dynakv.sim.linearizability.checker import Outcome, Verdict
+from dynakv.sim.linearizability.history import Recorder, operations, parsed
+from dynakv.sim.linearizability.models import APPEND, CAS_REGISTER
 from dynakv.v1 import raft_pb2
 from tests.process.harness import Clients, Cluster, NodeProcess, planned
 from tests.process.raft_nodes import KEYSPACE, configured, links_of
@@ -68,7 +68,7 @@ class Judged(Struct):
     @property
     def outcome(self) -> Outcome:
         """Return what is true of all of its keys."""
-        return linearizability.overall(self.verdicts)
+        return checker.overall(self.verdicts)
 
     def __str__(self) -> str:
         """Describe it on one line."""
@@ -156,8 +156,8 @@ class _History:
         found = operations(parsed(self.text.getvalue().splitlines()))
         registers = [o for o in found if o.key.startswith("r")]
         texts = [o for o in found if o.key.startswith("t")]
-        verdicts = linearizability.check(registers, CAS_REGISTER)
-        verdicts += linearizability.check(texts, APPEND)
+        verdicts = checker.check(registers, CAS_REGISTER)
+        verdicts += checker.check(texts, APPEND)
         return Judged(number, trouble, self.answered, self.unknown, verdicts, self.text.getvalue())
 
 

@@ -4,7 +4,7 @@ from random import Random
 
 import pytest
 
-from dynakv.sim.linearizability import Outcome
+from dynakv.sim.linearizability.checker import Outcome
 from tests.process.harness import bounded_by
 from tests.process.raft_histories import Judged, Plan, histories
 

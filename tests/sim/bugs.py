@@ -24,7 +24,7 @@ from dynakv.node.repair import corruption, recovery, responder, scheduler, sessi
 from dynakv.node.replica import gc_fence, purge, replica
 from dynakv.node.request import timestamps
 from dynakv.node.state import context, corrupt_rows, gc_watermarks, pending_writes
-from dynakv.sim.store import Store
+from dynakv.sim.env.disk import Store
 
 Patch = tuple[Any, str, Any]
 

@@ -5,7 +5,7 @@ from contextlib import AbstractContextManager
 
 import pytest
 
-from dynakv.sim.universe import Result
+from dynakv.sim.scenarios.base import Result
 
 SEEDS_MAX = 200
 # Rules that say nothing of a bug; the last one: a history was too long to be judged.

@@ -12,13 +12,12 @@ from dynakv.core.topology.layout import (
     encode,
     first_layout,
 )
-from dynakv.sim.clock import MachineClock
-from dynakv.sim.disk import Disk
-from dynakv.sim.knobs import draw
-from dynakv.sim.placing import Placing
-from dynakv.sim.process import Process
-from dynakv.sim.timeline import Timeline
-from dynakv.sim.trace import Trace
+from dynakv.sim.env.disk import Disk
+from dynakv.sim.env.params import draw
+from dynakv.sim.env.placement import Placing
+from dynakv.sim.env.process import Process
+from dynakv.sim.env.time import MachineClock, Timeline
+from dynakv.sim.env.trace import Trace
 
 
 def member(name: str) -> Member:

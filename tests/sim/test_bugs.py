@@ -7,8 +7,8 @@ from typing import Any
 import pytest
 
 from dynakv.core import record
-from dynakv.sim.cluster import simulate
-from dynakv.sim.knobs import Knobs, draw
+from dynakv.sim.env.params import Knobs, draw
+from dynakv.sim.scenarios.leaderless import simulate
 from tests.sim import keyspace_bugs
 from tests.sim.bugs import BUGS as OTHER_BUGS
 from tests.sim.hunting import SEEDS_MAX, hunt
@@ -142,7 +142,7 @@ FOCUS: dict[str, dict[str, Any]] = {
 
 def knobs(seed: int, name: str) -> Knobs:
     """Return the universe of a seed in which a bug is looked for."""
-    # None of these is about who decides layouts; `test_deciders.py` has those that are.
+    # None of these is about who decides layouts; `tests/sim/env/test_meta_group.py` has those that are.
     return replace(draw(seed, SECONDS), **{"meta": False, **FOCUS.get(name, {})})
 
 

@@ -6,9 +6,8 @@ from typing import Any
 
 import pytest
 
-from dynakv.sim.knobs import Knobs
-from dynakv.sim.raft_cluster import simulate_raft
-from dynakv.sim.raft_knobs import draw_raft
+from dynakv.sim.env.params import Knobs, draw_raft
+from dynakv.sim.scenarios.raft import simulate_raft
 from tests.sim.hunting import hunt
 from tests.sim.raft_bugs import BUGS
 

@@ -7,9 +7,8 @@ from typing import Any
 
 import pytest
 
-from dynakv.sim.knobs import Knobs
-from dynakv.sim.ring_cluster import simulate_ring
-from dynakv.sim.ring_knobs import draw_ring
+from dynakv.sim.env.params import Knobs, draw_ring
+from dynakv.sim.scenarios.leaderless import simulate_ring
 from tests.core.topology import test_transition
 from tests.sim.hunting import hunt
 from tests.sim.ring_bugs import BUGS

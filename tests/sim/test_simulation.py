@@ -12,8 +12,8 @@ from typing import Any
 import pytest
 
 from dynakv.sim.__main__ import main
-from dynakv.sim.cluster import simulate
-from dynakv.sim.knobs import FAULTS, draw
+from dynakv.sim.env.params import FAULTS, draw
+from dynakv.sim.scenarios.leaderless import simulate
 
 SEEDS = range(1, 21)
 SECONDS = 20

@@ -1,4 +1,4 @@
-"""One member's part in gossip, message by message; `tests/sim/test_gossip.py` has many."""
+"""One member's part in gossip, message by message; `tests/sim/scenarios/test_gossip.py` has many."""
 
 from random import Random
 

@@ -1,0 +1,1 @@
+"""Simulated time, network, disk, process; parameters drawn from the seed."""

@@ -1,0 +1,86 @@
+"""The meta group in runs whose load is on another keyspace: who leads it, what it must survive.
+
+Fault budget: its rows are not damaged, and one of its members may forget at a time, as in Raft mode
+(`sim/faults/data_loss.py`): a group most of whose members forgot has no way back.
+"""
+
+from collections.abc import Sequence
+
+from dynakv.core.statemachine.schema import hidden_keyspaces
+from dynakv.core.store.metadata import RAFT_PEER
+from dynakv.core.topology.layout import Layout
+from dynakv.node.multiraft.group import Group
+from dynakv.sim.env.process import Process
+
+
+def whole(process: Process, keyspace_id: int, processes: Sequence[Process]) -> bool:
+    """Say whether a process takes part in all of its groups, and everybody knows it."""
+    if process.node is None:
+        return False
+    ctx, consensus = process.node.context, process.node.raft.consensus
+    if consensus.stopped or len(consensus.groups) < len(ctx.by_id[keyspace_id].raft_groups):
+        return False
+    others = [other for other in processes if other is not process]
+    epoch = process.node.layout.epoch
+    if any(other.node is not None and other.node.layout.epoch > epoch for other in others):
+        return False  # it may not know yet which groups it had
+    return all(_counts(process, other) for other in others) and all(
+        group.raft.member.id in group.state.membership.voters
+        and not group.state.membership.joint
+        and not group.state.membership.learners
+        for group in consensus.groups.values()
+    )
+
+
+def _counts(process: Process, other: Process) -> bool:
+    """Say whether another process takes this one's incarnation for that of its members."""
+    if process.node is None or other.node is None:
+        return False
+    for where, group in process.node.raft.consensus.groups.items():
+        theirs = other.node.raft.consensus.groups.get(where)
+        if theirs is not None:
+            fact = other.disk.facts.get(f"{RAFT_PEER}/{where[0]:016x}/{process.name}", b"")
+            bound = theirs.incarnations.get(group.raft.member.id, int.from_bytes(fact, "big"))
+            if bound != process.disk.incarnation:
+                return False
+    return True
+
+
+_FORGETTING_MIN = 3  # members: of fewer none can be spared
+
+
+def maker_of_layouts(processes: Sequence[Process]) -> Process:
+    """Return the process that makes layouts, as far as anybody can tell."""
+    led = {}
+    for process in processes:
+        group = _member(process)
+        if group is not None and group.leads:
+            led[group.raft.member.term] = process
+    return led[max(led)] if led else processes[0]
+
+
+def deciders_are_whole(processes: Sequence[Process]) -> bool:
+    """Say whether every member of the meta group knows all that it ever did, if there is one."""
+    running = [process for process in processes if process.node is not None]
+    metas = [process.node.layout.meta for process in running if process.node is not None]
+    if not metas or metas[0] is None:
+        return not metas or all(meta is None for meta in metas)
+    if len(metas[0].placement[0]) < _FORGETTING_MIN:
+        return False
+    keyspace_id = int(metas[0].keyspace_id)
+    return all(whole(process, keyspace_id, processes) for process in processes)
+
+
+def ids_with_rows(layout: Layout) -> dict[int, None]:
+    """Return the ids of all keyspaces that have rows on disks, but for hints."""
+    ids = dict.fromkeys(int(keyspace.keyspace_id) for keyspace in layout.all_placed)
+    if layout.meta is not None:
+        ids |= dict.fromkeys(hidden_keyspaces(int(layout.meta.keyspace_id)))
+    return ids
+
+
+def _member(process: Process) -> Group | None:
+    meta = None if process.node is None else process.node.layout.meta
+    if meta is None or process.node is None:
+        return None
+    return process.node.raft.consensus.groups.get((int(meta.keyspace_id), 0))

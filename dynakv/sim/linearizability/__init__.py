@@ -1,0 +1,1 @@
+"""Linearizability checker; usable without the simulator."""

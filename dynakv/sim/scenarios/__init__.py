@@ -1,0 +1,1 @@
+"""Whole runs: environment, faults, workload and checkers put together."""

@@ -1,0 +1,234 @@
+"""Claims about `dynakv.sim.env.network`: what becomes of a frame, and what its sender is told.
+
+Claims about `dynakv.sim.env.network`: who still hears whom.
+"""
+
+from dataclasses import replace
+from random import Random
+
+import pytest
+
+from dynakv.core.record import intact, with_expiry, written
+from dynakv.node.messages import (
+    PROTOCOL_VERSION,
+    Beat,
+    Failed,
+    Header,
+    Load,
+    Loaded,
+    Outcome,
+    PeerMessage,
+    PeerReply,
+    Reason,
+    Save,
+    Saved,
+)
+from dynakv.sim.env import network
+from dynakv.sim.env.network import Envelope, Network, Pairs, through_codec
+from dynakv.sim.env.params import Knobs, draw
+from dynakv.sim.env.time import SECOND, Timeline
+
+HEADER = Header(PROTOCOL_VERSION, "a", 2, 3, 4, 5, 6)
+QUIET = replace(
+    draw(1, 10),
+    tail_share=0.0,
+    loss_share=0.0,
+    duplicate_share=0.0,
+    corrupt_share=0.0,
+    overload_share=0.0,
+    loud=True,
+)
+
+
+class Pair:
+    """Two processes that write down what reaches them."""
+
+    def __init__(self, knobs: Knobs, *, listening: bool = True) -> None:
+        self.timeline = Timeline()
+        self.listening = listening
+        self.delivered: list[Envelope] = []
+        self.failed: list[tuple[str, list[int], Reason]] = []
+        self.network = Network(
+            self.timeline, Random(3), knobs, ["a", "b"], self._deliver, self._fail
+        )
+
+    def _deliver(self, envelope: Envelope) -> bool:
+        if self.listening:
+            self.delivered.append(envelope)
+        return self.listening
+
+    def _fail(self, sender: str, calls: list[int], reason: Reason) -> None:
+        self.failed.append((sender, calls, reason))
+
+    def send(self, *messages: PeerMessage, replies: tuple[PeerReply, ...] = ()) -> None:
+        asks = list(enumerate(messages, 1))
+        self.network.send(Envelope("a", "b", HEADER, asks, list(enumerate(replies, 50))))
+
+    def run(self) -> None:
+        self.timeline.run_until(self.timeline.now_us + 10 * SECOND)
+
+
+def test_a_whole_link_delivers_once() -> None:
+    pair = Pair(QUIET)
+    pair.send(Load(1, 1, [b"k"]))
+    pair.run()
+    assert len(pair.delivered) == 1
+    assert pair.failed == []
+
+
+def test_a_cut_is_one_way_and_its_sender_learns_that_nothing_was_handed_over() -> None:
+    pair = Pair(QUIET)
+    pair.network.cut("a", "b")
+    pair.send(Load(1, 1, [b"k"]))
+    pair.network.send(Envelope("b", "a", HEADER, [(9, Load(1, 1, [b"k"]))], []))
+    pair.run()
+    assert [envelope.target for envelope in pair.delivered] == ["a"]
+    assert pair.failed == [("a", [1], Reason.UNREACHABLE)]
+
+
+def test_a_silent_network_tells_nobody() -> None:
+    pair = Pair(replace(QUIET, loud=False), listening=False)
+    pair.send(Load(1, 1, [b"k"]))
+    pair.network.cut("a", "b")
+    pair.send(Load(1, 1, [b"k"]))
+    pair.run()
+    assert pair.delivered == pair.failed == []
+
+
+def test_cuts_add_up_and_are_mended_one_by_one() -> None:
+    pair = Pair(QUIET)
+    pair.network.cut("a", "b")
+    pair.network.cut("a", "b")
+    pair.network.mend("a", "b")
+    pair.send(Load(1, 1, [b"k"]))
+    pair.run()
+    assert pair.delivered == []
+    pair.network.mend("a", "b")
+    pair.send(Load(1, 1, [b"k"]))
+    pair.run()
+    assert len(pair.delivered) == 1
+
+
+def test_a_dead_target_is_unreachable_but_a_copied_frame_is_never_called_so() -> None:
+    pair = Pair(QUIET, listening=False)
+    pair.send(Load(1, 1, [b"k"]))
+    pair.run()
+    assert pair.failed == [("a", [1], Reason.UNREACHABLE)]
+    copying = Pair(replace(QUIET, duplicate_share=1.0), listening=False)
+    copying.send(Load(1, 1, [b"k"]))
+    copying.run()
+    assert {reason for _, _, reason in copying.failed} == {Reason.BROKEN}
+
+
+def test_duplicates_arrive_twice_and_lost_frames_never() -> None:
+    copying = Pair(replace(QUIET, duplicate_share=1.0))
+    copying.send(Load(1, 1, [b"k"]))
+    copying.run()
+    assert len(copying.delivered) == 2
+    losing = Pair(replace(QUIET, loss_share=1.0))
+    losing.send(Load(1, 1, [b"k"]))
+    losing.run()
+    assert losing.delivered == []
+
+
+def test_frames_overtake_each_other() -> None:
+    pair = Pair(QUIET)
+    for i in range(40):
+        pair.send(Load(1, i, [b"k"]))
+    pair.run()
+    order = [envelope.asks[0][1].epoch for envelope in pair.delivered]  # type: ignore[union-attr]
+    assert sorted(order) == list(range(40))
+    assert order != sorted(order)
+
+
+def test_a_clogged_link_delivers_late() -> None:
+    pair = Pair(QUIET)
+    pair.network.links["a", "b"].clogged_until_us = 2 * SECOND
+    pair.send(Load(1, 1, [b"k"]))
+    pair.timeline.run_until(2 * SECOND)
+    assert pair.delivered == []
+    pair.run()
+    assert len(pair.delivered) == 1
+
+
+def test_a_refusing_door_takes_no_ask_but_every_reply() -> None:
+    pair = Pair(replace(QUIET, overload_share=1.0))
+    pair.send(Load(1, 1, [b"k"]), replies=(Saved(None, None),))
+    pair.run()
+    assert [(e.asks, len(e.replies)) for e in pair.delivered] == [([], 1)]
+    assert pair.failed == [("a", [1], Reason.OVERLOADED)]
+
+
+def test_corruption_breaks_a_checksum() -> None:
+    pair = Pair(replace(QUIET, corrupt_share=1.0))
+    pair.send(Save(1, 1, [written(b"k", None, 0, 1, 1), written(b"k", b"v", 0, 2, 1)]))
+    pair.send(replies=(Loaded(None, [None, written(b"k", b"v", 0, 2, 1)]),))
+    pair.run()
+    records = [
+        record
+        for envelope in pair.delivered
+        for _, message in [*envelope.asks, *envelope.replies]
+        for record in message.records  # type: ignore[union-attr]
+        if record is not None and record.value
+    ]
+    assert [intact(record) for record in records] == [False, False]
+
+
+def test_healing_ends_every_cut_and_every_loss() -> None:
+    pair = Pair(replace(QUIET, loss_share=1.0))
+    pair.network.cut("a", "b")
+    pair.network.heal()
+    pair.send(Load(1, 1, [b"k"]))
+    pair.run()
+    assert len(pair.delivered) == 1
+
+
+def test_the_codec_changes_nothing() -> None:
+    record = written(b"k", b"v", 9, 2, 1)
+    asks: list[tuple[int, PeerMessage]] = [
+        (1, Save(1, 1, [record, with_expiry(b"l", 4, 3, 2)], previous=True)),
+        (2, Save(1, 1, [record], heals=True)),
+        (3, Load(1, 1, [b"k"])),
+        (4, Beat(1, 2, 3)),
+    ]
+    replies: list[tuple[int, PeerReply]] = [
+        (5, Saved([Outcome.OK, Outcome.AHEAD], None)),
+        (6, Loaded(None, [None, record])),
+        (7, Failed(Reason.BROKEN)),
+    ]
+    after = through_codec(Envelope("a", "b", HEADER, asks, replies))
+    assert (after.header, after.asks, after.replies) == (HEADER, asks, replies)
+
+
+def heard_by(pairs: Pairs, count: int) -> list[set[int]]:
+    """Return, for each process, whom it still exchanges messages with, itself included."""
+    cut = set(pairs)
+    assert all((b, a) in cut for a, b in cut), "both directions"
+    names = [str(i) for i in range(count)]
+    return [{j for j in range(count) if (names[i], names[j]) not in cut} for i in range(count)]
+
+
+def names(count: int) -> list[str]:
+    return [str(i) for i in range(count)]
+
+
+def test_two_halves_hear_only_themselves() -> None:
+    assert heard_by(network.halves(names(5)), 5) == [{0, 1}, {0, 1}, *[{2, 3, 4}] * 3]
+
+
+def test_one_that_is_isolated_hears_nobody() -> None:
+    assert heard_by(network.isolate(names(3)), 3) == [{0}, {1, 2}, {1, 2}]
+
+
+@pytest.mark.parametrize("count", [5, 7])
+def test_in_a_ring_of_majorities_no_two_see_the_same(count: int) -> None:
+    heard = heard_by(network.majorities_ring(names(count)), count)
+    assert all(2 * len(seen) > count for seen in heard)
+    assert len({tuple(sorted(seen)) for seen in heard}) == count
+
+
+def test_the_bridge_alone_hears_both_halves() -> None:
+    heard = heard_by(network.bridge(names(5)), 5)
+    assert heard[0] == {0, 1, 2, 3, 4}
+    assert heard[1] == {0, 1, 2}
+    assert heard[4] == {0, 3, 4}

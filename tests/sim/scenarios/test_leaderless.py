@@ -1,0 +1,50 @@
+"""Claims about runs in which members come and go: no violation, and that it happens at all."""
+
+from dataclasses import replace
+
+import pytest
+
+from dynakv.sim.env.params import draw_ring
+from dynakv.sim.scenarios.leaderless import simulate_ring
+
+SEEDS = range(1, 7)
+SECONDS = 20
+LONG_SEEDS = range(101, 121)
+WHAT_HAPPENS = (
+    "ring changes",
+    "ring changes reverted",
+    "machines admitted",
+    "machines switched off",
+    "machines burnt",
+    "rows given away",
+)
+
+
+@pytest.mark.parametrize("seed", SEEDS)
+def test_no_invariant_breaks_while_members_come_and_go(seed: int) -> None:
+    result = simulate_ring(draw_ring(seed, SECONDS))
+    assert "\n".join([result.violation, *result.last_lines] if result.violation else []) == ""
+
+
+@pytest.mark.slow
+def test_no_invariant_breaks_in_a_minute_and_everything_happens() -> None:
+    missing = dict.fromkeys(WHAT_HAPPENS)
+    for seed in LONG_SEEDS:
+        result = simulate_ring(draw_ring(seed, 60))
+        assert result.violation == "", seed
+        missing = {what: None for what in missing if not result.counts.get(what)}
+    assert not missing
+
+
+def test_changes_go_through_one_after_the_other_where_nothing_fails() -> None:
+    knobs = replace(draw_ring(1, 15, 3), seed=2, faults=(), loss_share=0.0, ring_changes_per_s=1.0)
+    knobs = replace(knobs, tail_share=0.0, overload_share=0.0, corrupt_share=0.0, groups=4)
+    result = simulate_ring(knobs)
+    assert result.violation == ""
+    assert result.counts["ring changes"] >= 1
+    assert result.counts["machines switched off"] >= 1
+
+
+def test_one_seed_is_one_universe() -> None:
+    first, second = (simulate_ring(draw_ring(3, 3)).trace_hash for _ in range(2))
+    assert first == second
