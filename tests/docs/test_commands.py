@@ -28,12 +28,12 @@ MODULES = {
     "dynakv": ("dynakv",),
     "dynakv.sim": ("python", "-m", "dynakv.sim"),
     "dynakv.sim.linearizability.checker": ("python", "-m", "dynakv.sim.linearizability.checker"),
-    "loadtest.bench": ("python", "-m", "loadtest.bench"),
-    "loadtest.client_bench": ("python", "-m", "loadtest.client_bench"),
-    "loadtest.compare": ("python", "-m", "loadtest.compare"),
-    "loadtest.join_bench": ("python", "-m", "loadtest.join_bench"),
-    "loadtest.latency": ("python", "-m", "loadtest.latency"),
-    "loadtest.storage_bench": ("python", "-m", "loadtest.storage_bench"),
+    "loadtest.benchmarks.throughput": ("python", "-m", "loadtest.benchmarks.throughput"),
+    "loadtest.benchmarks.client": ("python", "-m", "loadtest.benchmarks.client"),
+    "loadtest.benchmarks.compare": ("python", "-m", "loadtest.benchmarks.compare"),
+    "loadtest.benchmarks.join": ("python", "-m", "loadtest.benchmarks.join"),
+    "loadtest.benchmarks.latency": ("python", "-m", "loadtest.benchmarks.latency"),
+    "loadtest.benchmarks.storage": ("python", "-m", "loadtest.benchmarks.storage"),
 }
 # Locust answers --help before it has read our file, so its parser is asked itself.
 LOCUST = (
@@ -159,7 +159,12 @@ def test_commands_are_found_wherever_they_stand_on_a_page() -> None:
     pages = {page for page, _ in shown()}
     assert {"README.md", "docs/tutorial.md", "docs/load.md"} <= pages
     programs = {command[0] for _, command in shown()}
-    assert {*APPS, "locust", "python -m loadtest.bench", "python -m dynakv.sim"} <= programs
+    assert {
+        *APPS,
+        "locust",
+        "python -m loadtest.benchmarks.throughput",
+        "python -m dynakv.sim",
+    } <= programs
 
 
 def test_commands_are_found_in_pipes_lists_and_continued_lines() -> None:

@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from loadtest.cluster import cluster
+from loadtest.harness.systems import cluster
 
 ROOT = Path(__file__).resolve().parents[2]
 
