@@ -53,7 +53,7 @@ INT64_MIN: Final = -(1 << 63)
 _DIGITS_MAX: Final = 20  # of an int64, with its sign
 
 
-class Applied(Struct, frozen=True):
+class CommandOutcome(Struct, frozen=True):
     """What a command did. `writes`: None removes the row; `session`: None leaves it as it is."""
 
     time: int  # group time from now on
@@ -73,21 +73,21 @@ _Outcome = tuple[Result, Record | None]  # of one operation, and the row that it
 _SKIPPED: Final = Skipped()
 
 
-def apply(command: Command, time: int, rows: Rows, session: Session | None) -> Applied:
+def apply(command: Command, time: int, rows: Rows, session: Session | None) -> CommandOutcome:
     """Return what a command does to a group whose time is `time`; `session` is the client's."""
     first = max(time + 1, command.time)
     last = first + len(command.operations) - 1
     now_ms = wall_ms_of(first)
     if not command.client:
         writes, results = _run(command, first, rows)
-        return Applied(last, writes, results, None)
+        return CommandOutcome(last, writes, results, None)
     if session is None or outdated(session, first):  # some members have removed it already
         session = Session(0, 0, ())
     known = known_outcome(command, now_ms, session)
     if known is not None:
-        return Applied(last, {}, known, None)
+        return CommandOutcome(last, {}, known, None)
     writes, results = _run(command, first, rows)
-    return Applied(last, writes, results, remember(command, now_ms, session, results))
+    return CommandOutcome(last, writes, results, remember(command, now_ms, session, results))
 
 
 def reads_rows(command: Command) -> bool:
