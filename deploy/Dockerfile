@@ -1,9 +1,9 @@
-# One DynaKV node. From the root of the repository:
+# An image that runs one DynaKV node. Build it from the root of the repository:
 #
 #     docker build -f deploy/Dockerfile -t dynakv .
 #
-# Without further settings the node is a cluster of its own that listens on loopback inside the
-# container only, for nothing is authenticated yet; compose.yaml shows a cluster of three.
+# By default the node forms a single-node cluster. It listens only on the container's loopback
+# interface, because DynaKV has no authentication yet. See compose.yaml for a three-node cluster.
 
 FROM python:3.12-slim AS build
 WORKDIR /src
@@ -12,7 +12,7 @@ COPY dynakv dynakv
 RUN python -m venv /opt/dynakv && /opt/dynakv/bin/pip install --no-cache-dir .
 
 FROM python:3.12-slim
-# A number and not a name, so that orchestrators can see that it is not root.
+# Use a numeric user ID, so that orchestrators can verify that the user is not root.
 RUN groupadd --gid 10001 dynakv \
     && useradd --uid 10001 --gid 10001 --no-create-home --home-dir /var/lib/dynakv \
         --shell /usr/sbin/nologin dynakv \
@@ -26,7 +26,7 @@ USER 10001:10001
 WORKDIR /var/lib/dynakv
 VOLUME /var/lib/dynakv
 EXPOSE 50051 50151
-# Drains: see "Stopping a node" in deploy/README.md.
+# SIGTERM makes the node drain. See "Stopping a node" in deploy/README.md.
 STOPSIGNAL SIGTERM
 HEALTHCHECK --interval=5s --timeout=4s --start-period=20s --retries=3 \
     CMD ["python", "/opt/dynakv/healthcheck.py"]

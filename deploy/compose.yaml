@@ -1,19 +1,21 @@
-# Three nodes on one machine, for trying DynaKV under containers:
+# A three-node cluster on one machine, for trying out DynaKV in containers:
 #
 #     docker compose -f deploy/compose.yaml up --build --wait
 #     export DYNAKV_ENDPOINTS=127.0.0.1:50051,127.0.0.1:50052,127.0.0.1:50053
 #
-# The member list is that of the first start, alike on all nodes; others join (deploy/README.md). A
-# node tells clients to reach it under its name in that list; those that route by it from outside the
-# containers' network need the line "127.0.0.1 n1 n2 n3" in /etc/hosts. That is why each node has a
-# client port of its own, the same inside and outside.
+# The member list is used only for the first start, and must be the same on all nodes. To add nodes
+# later, see deploy/README.md.
+#
+# Each node advertises its host name from that list to clients. A token-aware client outside the
+# container network therefore needs the line "127.0.0.1 n1 n2 n3" in /etc/hosts. For the same
+# reason, each node has its own client port, which is the same inside and outside its container.
 
 name: dynakv
 
 x-environment: &environment
   DYNAKV__CLUSTER__MEMBERS: n1=n1:50151,n2=n2:50151,n3=n3:50151
-  # Listening beyond loopback without authentication: the network below is the containers' own, and
-  # client ports are published on this machine's loopback only.
+  # Allow listening on all interfaces without authentication. This is safe here, because the
+  # container network is private and the client ports are published on loopback only.
   DYNAKV__INSECURE: "true"
 
 x-node: &node
@@ -21,7 +23,7 @@ x-node: &node
   build:
     context: ..
     dockerfile: deploy/Dockerfile
-  # Also after a reboot, before which every node ends in good order: "on-failure" would leave it down.
+  # Nodes exit with code 0 when the host shuts down, so "on-failure" would not restart them at boot.
   restart: unless-stopped
   stop_grace_period: 20s
   read_only: true

@@ -1,12 +1,14 @@
-# ruff: noqa: INP001 - a script of its own, copied into the image
-"""Exit 0 if the node of this machine or container serves clients, else say why not and exit 1.
+# ruff: noqa: INP001 - a standalone script that is copied into the image
+"""Check whether the local DynaKV node serves clients, and exit with 0 if it does and 1 if not.
 
-Asks the node by the gRPC health checking protocol: a node that drains, or whose event loop hangs,
-is not healthy. The address is the argument HOST:PORT, else what the node's configuration says where
-that is given by variables: DYNAKV__LISTEN__CLIENT, else `listen.client` in the file DYNAKV_CONFIG,
-else the default. One that stands for every interface is asked on loopback.
+The script uses the gRPC health checking protocol and prints the result. A node is unhealthy while
+it drains, or if its event loop hangs.
 
-A node that serves is not yet a cluster with a quorum; `dynakv-admin ring` shows that.
+The address is the first of these that is set: the argument HOST:PORT, the variable
+DYNAKV__LISTEN__CLIENT, `listen.client` in the file named by DYNAKV_CONFIG, and the default. A
+wildcard address such as 0.0.0.0 is replaced by loopback.
+
+A healthy node does not imply that the cluster has a quorum. Use `dynakv-admin status` for that.
 """
 
 import os
@@ -23,17 +25,17 @@ LOOPBACK = {"0.0.0.0": "127.0.0.1", "[::]": "[::1]"}  # noqa: S104 - compared, n
 SERVICE = "dynakv.v1.KVStore"
 
 
-def listening() -> str:
-    """Return where the node listens for clients; `dynakv config show` would take much longer."""
+def client_address() -> str:
+    """Return the node's client address, without the slow startup of `dynakv config show`."""
     file = os.environ.get("DYNAKV_CONFIG")
-    given = tomllib.loads(Path(file).read_text(encoding="utf-8")) if file else {}
-    default = given.get("listen", {}).get("client", DEFAULT)
+    config = tomllib.loads(Path(file).read_text(encoding="utf-8")) if file else {}
+    default = config.get("listen", {}).get("client", DEFAULT)
     return os.environ.get("DYNAKV__LISTEN__CLIENT", default)
 
 
 def main() -> int:
-    """Return the exit code."""
-    host, _, port = (sys.argv[1] if len(sys.argv) > 1 else listening()).rpartition(":")
+    """Run the check and return the exit code."""
+    host, _, port = (sys.argv[1] if len(sys.argv) > 1 else client_address()).rpartition(":")
     target = f"{LOOPBACK.get(host, host)}:{port}"
     with grpc.insecure_channel(target, options=[("grpc.enable_http_proxy", 0)]) as channel:
         stub = health_pb2_grpc.HealthStub(channel)
