@@ -12,7 +12,7 @@ import pytest
 from msgspec import Struct
 from xxhash import xxh3_64_hexdigest
 
-from dynakv.core.raft.confchange import Change
+from dynakv.core.raft.confchange import ConfChange
 from dynakv.core.statemachine.commands import Command
 from dynakv.core.statemachine.schema import GroupState, Replacement
 from dynakv.core.statemachine.sessions import Session
@@ -20,7 +20,7 @@ from dynakv.core.topology.layout import Layout
 from dynakv.node.messages import PROTOCOL_VERSION, Header, PeerMessage, PeerReply
 from dynakv.storage.schema import FORMAT
 
-LOGGED: Final = (Command, Change, Replacement, Layout)  # travels as bytes, and is on disk
+LOGGED: Final = (Command, ConfChange, Replacement, Layout)  # travels as bytes, and is on disk
 
 
 def described(*types: object) -> str:

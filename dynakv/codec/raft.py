@@ -16,16 +16,16 @@ from msgspec import DecodeError
 from dynakv.codec.records import fill_records, present_of, records_of
 from dynakv.core.raft.messages import (
     APPLY_THREAD,
-    NOBODY,
+    NO_MEMBER,
+    ConfState,
     Entry,
-    EntryKind,
-    Kind,
+    EntryType,
     MemberId,
-    Membership,
     Message,
+    MessageType,
     Snapshot,
 )
-from dynakv.core.raft.step import SPOKEN_KINDS, flaw
+from dynakv.core.raft.step import PEER_MESSAGE_TYPES, validate_message
 from dynakv.core.statemachine import commands
 from dynakv.core.statemachine.commands import Command, Result
 from dynakv.core.statemachine.schema import Replacement
@@ -132,7 +132,7 @@ def join_of(wire: pb.RaftJoin) -> RaftJoin:
         )
     if wire.applied and len(wire.applied) != len(wire.groups):
         raise PeerError(f"a RaftJoin of {len(wire.groups)} groups and {len(wire.applied)} indexes")
-    if not all(NOBODY < member < APPLY_THREAD for member in wire.members):
+    if not all(NO_MEMBER < member < APPLY_THREAD for member in wire.members):
         raise PeerError(f"a RaftJoin of members {wire.members}: ids are 1 to {APPLY_THREAD - 1}")
     members = [MemberId(member) for member in wire.members]
     return RaftJoin(wire.keyspaces[:], wire.groups[:], members, wire.incarnation, wire.applied[:])
@@ -172,8 +172,8 @@ def read_of(read: pb.RaftRead) -> ForwardRead:
 
 T = TypeVar("T")
 
-_KINDS: Final = {int(kind): kind for kind in Kind if kind in SPOKEN_KINDS}
-_ENTRY_KINDS: Final = {int(kind): kind for kind in EntryKind}
+_KINDS: Final = {int(kind): kind for kind in MessageType if kind in PEER_MESSAGE_TYPES}
+_ENTRY_KINDS: Final = {int(kind): kind for kind in EntryType}
 
 
 def fill_step(out: pb.RaftStep, step: RaftStep) -> None:
@@ -191,8 +191,8 @@ def fill_step(out: pb.RaftStep, step: RaftStep) -> None:
     out.commits.extend([m.commit for m in messages])
     if any(m.reject for m in messages):
         out.rejects.extend([m.reject for m in messages])
-    if any(m.hint for m in messages):
-        out.hints.extend([m.hint for m in messages])
+    if any(m.reject_hint for m in messages):
+        out.hints.extend([m.reject_hint for m in messages])
     if any(m.read_round for m in messages):
         out.read_rounds.extend([m.read_round for m in messages])
     if any(m.context for m in messages):
@@ -259,7 +259,7 @@ def step_of(step: pb.RaftStep) -> RaftStep:
             entries=entries[i],
             commit=step.commits[i],
             reject=rejects[i],
-            hint=hints[i],
+            reject_hint=hints[i],
             read_round=rounds[i],
             context=contexts[i],
             snapshot=snapshots.get(i),
@@ -277,7 +277,7 @@ def step_of(step: pb.RaftStep) -> RaftStep:
 
 def _refuse_flaw(message: Message) -> None:
     """Raise PeerError for what would harm whoever takes it."""
-    found = flaw(message)
+    found = validate_message(message)
     if found is None and not all(map(readable, message.entries)):
         found = "with an entry that holds neither commands nor a change of members"
     if found is None and message.snapshot is not None and time_of(message.snapshot) is None:
@@ -319,7 +319,7 @@ def _snapshots_of(step: pb.RaftStep, count: int) -> dict[int, Snapshot]:
         place: Snapshot(
             one.index,
             one.term,
-            Membership(
+            ConfState(
                 tuple(MemberId(m) for m in one.voters),
                 tuple(MemberId(m) for m in one.voters_outgoing),
                 tuple(MemberId(m) for m in one.learners),

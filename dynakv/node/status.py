@@ -237,7 +237,7 @@ def _followers(group: Group) -> tuple[FollowerFigures, ...]:
         return ()
     member = group.raft.member
     return tuple(
-        FollowerFigures(str(group.nodes.get(one, "")), p.match, p.flow.value, p.learner)
+        FollowerFigures(str(group.nodes.get(one, "")), p.match, p.state.value, p.learner)
         for one, p in member.tracker.progress.items()
         if one != member.id
     )

@@ -1,8 +1,9 @@
 """Puts the layout of those who are left in force on a node that does not run.
 
-`core/topology/unsafe_recovery.py` says what that layout is. One survivor makes it; the others take the very same one
-from a file. What each does to its own directory is one transaction behind a replayed batch log: a
-crash leaves the node as it was or as it shall be, and to do it again does no harm.
+`core/topology/unsafe_recovery.py` says what that layout is. One survivor makes it; the others take
+the very same one from a file. What each does to its own directory is one transaction behind a
+replayed batch log: a crash leaves the node as it was or as it shall be, and to do it again does no
+harm.
 
 The node has forgotten nothing, so it keeps its incarnation, its rows and what it acknowledged. What
 goes is what it remembers of the lost, and marks that would wait for them: groups that recover from
@@ -24,7 +25,7 @@ from msgspec import Struct, msgpack
 from msgspec.structs import replace
 from xxhash import xxh3_64_intdigest
 
-from dynakv.core.raft.messages import EntryKind, MemberId
+from dynakv.core.raft.messages import EntryType, MemberId
 from dynakv.core.record import Record
 from dynakv.core.statemachine.schema import (
     STATE_KEY,
@@ -342,8 +343,8 @@ def _found(connection: sqlite3.Connection, stored: Stored, keyspace: Keyspace, g
         entries = [(log, group, number_key(i)) for i in range(state.offset + 1, state.last + 1)]
         for entry_at, row in zip(entries, rows.fetch(connection, entries), strict=True):
             entry = entry_of(row) if isinstance(row, Record) else None
-            if entry is not None and entry.kind is not EntryKind.NORMAL:
-                written[entry_at] = entry_row(replace(entry, kind=EntryKind.NORMAL, data=b""))
+            if entry is not None and entry.kind is not EntryType.NORMAL:
+                written[entry_at] = entry_row(replace(entry, kind=EntryType.NORMAL, data=b""))
         state = replace(
             state,
             incarnation=stored.incarnation,  # of a snapshot that was restored: what is left counts

@@ -56,9 +56,9 @@ def test_no_frame_of_a_peer_ends_a_node(run: Callable[[int], Meddler], seeds: in
 @pytest.mark.parametrize(
     ("run", "place", "name", "careless"),
     [
-        (raft, codec_raft, "flaw", lambda message: None),
+        (raft, codec_raft, "validate_message", lambda message: None),
         (raft, codec_raft, "readable", lambda entry: True),
-        (raft, leader, "impossible", lambda member, message: False),
+        (raft, leader, "is_invalid_response", lambda member, message: False),
         (leaderless, Placement, "holds", lambda placement, group: placement.held[group]),
     ],
 )

@@ -11,18 +11,18 @@ from msgspec.structs import replace
 
 from dynakv.codec import frame as codec_frame
 from dynakv.codec.raft import fill_join, fill_joined, fill_stepped, join_of, joined_of, stepped_of
-from dynakv.core.raft.confchange import Change, ChangeKind, MemberChange, encode_change
+from dynakv.core.raft.confchange import ConfChange, ConfChangeSingle, ConfChangeType, encode_change
 from dynakv.core.raft.messages import (
     APPLY_THREAD,
+    ConfState,
     Entry,
-    EntryKind,
-    Kind,
+    EntryType,
     MemberId,
-    Membership,
     Message,
+    MessageType,
     Snapshot,
 )
-from dynakv.core.raft.step import NUMBER_MAX, SPOKEN_KINDS
+from dynakv.core.raft.step import NUMBER_MAX, PEER_MESSAGE_TYPES
 from dynakv.core.statemachine.commands import Command, Put, encode_all
 from dynakv.core.statemachine.schema import Replacement
 from dynakv.errors import PeerError
@@ -69,15 +69,15 @@ ids = st.integers(1, APPLY_THREAD - 1).map(MemberId)
 numbers = st.integers(0, NUMBER_MAX)
 uint64s = st.integers(0, (1 << 64) - 1)
 COMMANDS = encode_all([Command(5, 6, (Put(b"k", b"v"),), 7, 8)])
-REMOVAL = encode_change(Change((MemberChange(ChangeKind.REMOVE, MemberId(3)),)))
+REMOVAL = encode_change(ConfChange((ConfChangeSingle(ConfChangeType.REMOVE, MemberId(3)),)))
 CONTENTS = [
-    (EntryKind.NORMAL, b""),
-    (EntryKind.NORMAL, COMMANDS),
-    (EntryKind.CHANGE, b""),
-    (EntryKind.CHANGE_ONE, REMOVAL),
+    (EntryType.NORMAL, b""),
+    (EntryType.NORMAL, COMMANDS),
+    (EntryType.CONF_CHANGE, b""),
+    (EntryType.CONF_CHANGE_V1, REMOVAL),
 ]
 memberships = st.builds(
-    lambda voters, others, learns: Membership(
+    lambda voters, others, learns: ConfState(
         tuple(sorted(voters)),
         tuple(sorted(others)),
         (MemberId(APPLY_THREAD - 1),),
@@ -90,7 +90,7 @@ memberships = st.builds(
 )
 spoken = st.builds(
     Message,
-    kind=st.sampled_from(sorted(SPOKEN_KINDS - {Kind.SNAPSHOT})),
+    kind=st.sampled_from(sorted(PEER_MESSAGE_TYPES - {MessageType.SNAPSHOT})),
     to=ids,
     sender=ids,
     term=st.integers(1, NUMBER_MAX),
@@ -98,23 +98,23 @@ spoken = st.builds(
     index=numbers,
     commit=numbers,
     reject=st.booleans(),
-    hint=numbers,
+    reject_hint=numbers,
     read_round=numbers,
     context=st.binary(max_size=9),
 )
 
 
-def appends(message: Message, contents: list[tuple[EntryKind, bytes]]) -> Message:
+def appends(message: Message, contents: list[tuple[EntryType, bytes]]) -> Message:
     """Return the message with entries that follow its index, of the highest term."""
     first, term = message.index % (1 << 40) + 1, message.term
     entries = tuple(Entry(term, first + i, *content) for i, content in enumerate(contents))
-    return replace(message, kind=Kind.APPEND, log_term=1, index=first - 1, entries=entries)
+    return replace(message, kind=MessageType.APPEND, log_term=1, index=first - 1, entries=entries)
 
 
-def offers(message: Message, index: int, membership: Membership) -> Message:
+def offers(message: Message, index: int, membership: ConfState) -> Message:
     """Return the message with a snapshot."""
     snapshot = Snapshot(index, message.term, membership, msgpack.encode((9, ())))
-    return replace(message, kind=Kind.SNAPSHOT, snapshot=snapshot)
+    return replace(message, kind=MessageType.SNAPSHOT, snapshot=snapshot)
 
 
 messages = (
@@ -142,7 +142,7 @@ def broken(**columns: object) -> bytes:
     step = {
         "keyspaces": [1],
         "groups": [1],
-        "kinds": [int(Kind.HEARTBEAT)],
+        "kinds": [int(MessageType.HEARTBEAT)],
         "receivers": [1],
         "senders": [1],
         "terms": [1],
@@ -161,9 +161,12 @@ def broken(**columns: object) -> bytes:
         ({"terms": []}, "a peer sent 0 terms where 1 belong"),
         ({"hints": [1, 2]}, "a peer sent 2 hints where 1 belong"),
         ({"entry_counts": [2]}, "a peer sent 0 entry_terms where 2 belong"),
-        ({"kinds": [int(Kind.CAMPAIGN)]}, "a Raft message of kind 0, which this node"),
-        ({"kinds": [int(Kind.PROPOSE)]}, "a Raft message of kind 2, which this node"),
-        ({"kinds": [int(Kind.SNAPSHOT)]}, "a Raft message of kind SNAPSHOT without a snapshot"),
+        ({"kinds": [int(MessageType.CAMPAIGN)]}, "a Raft message of kind 0, which this node"),
+        ({"kinds": [int(MessageType.PROPOSE)]}, "a Raft message of kind 2, which this node"),
+        (
+            {"kinds": [int(MessageType.SNAPSHOT)]},
+            "a Raft message of kind SNAPSHOT without a snapshot",
+        ),
         ({"senders": [0]}, "a Raft message from member 0 to 1"),
         ({"snapshot_places": [0]}, "a peer sent 0 snapshots where 1 belong"),
         ({"snapshot_places": [5], "snapshots": [pb.RaftSnapshot()]}, "belongs to no message"),
@@ -179,22 +182,24 @@ def test_columns_that_do_not_fit_end_the_stream(columns: dict[str, object], word
 @pytest.mark.parametrize(
     ("kind", "content"),
     [
-        (EntryKind.NORMAL, b"\xc1"),
-        (EntryKind.NORMAL, encode_all([Command(-1, 0, ())])),
-        (EntryKind.NORMAL, encode_all([Command(1 << 63, 0, ())])),
-        (EntryKind.NORMAL, encode_all([Command(0, 0, (Put(b"k", b"v", ttl_ms=1 << 62),))])),
-        (EntryKind.CHANGE, COMMANDS),
-        (EntryKind.CHANGE, encode_change(Change(context=b"nobody"))),
+        (EntryType.NORMAL, b"\xc1"),
+        (EntryType.NORMAL, encode_all([Command(-1, 0, ())])),
+        (EntryType.NORMAL, encode_all([Command(1 << 63, 0, ())])),
+        (EntryType.NORMAL, encode_all([Command(0, 0, (Put(b"k", b"v", ttl_ms=1 << 62),))])),
+        (EntryType.CONF_CHANGE, COMMANDS),
+        (EntryType.CONF_CHANGE, encode_change(ConfChange(context=b"nobody"))),
     ],
 )
-def test_an_entry_that_nobody_could_apply_ends_the_stream(kind: EntryKind, content: bytes) -> None:
-    message = Message(Kind.APPEND, MemberId(1), MemberId(2), 1, 1, 1, (Entry(1, 2, kind, content),))
+def test_an_entry_that_nobody_could_apply_ends_the_stream(kind: EntryType, content: bytes) -> None:
+    message = Message(
+        MessageType.APPEND, MemberId(1), MemberId(2), 1, 1, 1, (Entry(1, 2, kind, content),)
+    )
     with pytest.raises(PeerError, match="neither commands nor a change of members"):
         through(RaftStep([1], [1], [message]))
 
 
 def test_a_snapshot_without_its_time_ends_the_stream() -> None:
-    snapshot = Snapshot(1, 1, Membership((MemberId(1),)), b"\xc1")
-    message = Message(Kind.SNAPSHOT, MemberId(1), MemberId(2), 1, snapshot=snapshot)
+    snapshot = Snapshot(1, 1, ConfState((MemberId(1),)), b"\xc1")
+    message = Message(MessageType.SNAPSHOT, MemberId(1), MemberId(2), 1, snapshot=snapshot)
     with pytest.raises(PeerError, match="does not say its time"):
         through(RaftStep([1], [1], [message]))

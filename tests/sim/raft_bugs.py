@@ -12,7 +12,7 @@ from typing import Any
 from msgspec import structs
 
 from dynakv.core.raft import leader
-from dynakv.core.raft.messages import Kind, MemberId, Membership
+from dynakv.core.raft.messages import ConfState, MemberId, MessageType
 from dynakv.core.record import Record
 from dynakv.core.statemachine import write_batch
 from dynakv.core.statemachine.sessions import Session, session_bytes
@@ -45,7 +45,7 @@ def _without_sessions(
     return None if made is None else structs.replace(made, sessions=[])
 
 
-_READS_ALONE: list[Patch] = [(leader, "_decides_alone", lambda member: True)]
+_READS_ALONE: list[Patch] = [(leader, "_is_only_voter", lambda member: True)]
 _ATTEMPTS = count(1)
 
 
@@ -67,7 +67,9 @@ def _known_once(self: transport.RaftPeers, known: tuple[Any, ...], of: Callable[
 def _bugs() -> dict[str, list[Patch]]:
     offer = snapshot.Offer
     return {
-        "answers_before_durable": [(multiraft_group, "EARLY_KINDS", frozenset(Kind))],
+        "answers_before_durable": [
+            (multiraft_group, "SEND_BEFORE_SYNC_TYPES", frozenset(MessageType))
+        ],
         "vote_not_persisted": _state_row(vote=MemberId(0)),
         "term_not_persisted": _state_row(term=1),
         "outcomes_forgotten": [(write_batch, "session_row", _session_row)],
@@ -84,7 +86,7 @@ def _bugs() -> dict[str, list[Patch]]:
                 multiraft_group,
                 "snapshot_of",
                 lambda state, term, of=multiraft_group.snapshot_of: structs.replace(
-                    of(state, term), membership=Membership()
+                    of(state, term), membership=ConfState()
                 ),
             )
         ],

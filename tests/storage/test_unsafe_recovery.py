@@ -8,8 +8,8 @@ import pytest
 from msgspec import msgpack
 from msgspec.structs import replace
 
-from dynakv.core.raft.confchange import Change, ChangeKind, MemberChange, encode_change
-from dynakv.core.raft.messages import Entry, EntryKind, MemberId
+from dynakv.core.raft.confchange import ConfChange, ConfChangeSingle, ConfChangeType, encode_change
+from dynakv.core.raft.messages import Entry, EntryType, MemberId
 from dynakv.core.record import Record, written
 from dynakv.core.statemachine.schema import (
     STATE_KEY,
@@ -293,26 +293,28 @@ def test_a_group_without_a_majority_is_founded_again_on_the_log_that_is_there(
     state = replace(
         state, term=7, vote=stranger, last=3, replacements=(Replacement(stranger, "n3", 4),)
     )
-    change = encode_change(Change((MemberChange(ChangeKind.REMOVE, member_id(LOG, "n2")),)))
-    entries = Entry(7, 2, EntryKind.NORMAL, b"command"), Entry(7, 3, EntryKind.CHANGE, change)
+    change = encode_change(
+        ConfChange((ConfChangeSingle(ConfChangeType.REMOVE, member_id(LOG, "n2")),))
+    )
+    entries = Entry(7, 2, EntryType.NORMAL, b"command"), Entry(7, 3, EntryType.CONF_CHANGE, change)
     after, log, data = raft_state(tmp_path / "d", state, *entries)
     assert after.member_id == member_id(LOG, "n1")
     assert sorted(after.membership.voters) == sorted(member_id(LOG, n) for n in ("n1", "n2"))
     assert (after.vote, after.replacements, after.applied, after.last) == (0, (), 1, 3)
     assert after.term > 7
     # A change of members that nobody has seen applied would bring the lost ones back.
-    assert log == [entries[0], Entry(7, 3, EntryKind.NORMAL, b"")]
+    assert log == [entries[0], Entry(7, 3, EntryType.NORMAL, b"")]
     assert data
     # Nor one that this member has applied, and another one has not: that one gets it from here.
     _, log, _ = raft_state(tmp_path / "e", replace(state, commit=3, applied=3), *entries)
-    assert log == [entries[0], Entry(7, 3, EntryKind.NORMAL, b"")]
+    assert log == [entries[0], Entry(7, 3, EntryType.NORMAL, b"")]
 
 
 @pytest.mark.parametrize("state", [None, blank_state(5, MemberId(3))])
 def test_a_member_that_knows_nothing_begins_anew_and_leaves_it_to_the_others(
     tmp_path: Path, state: GroupState | None
 ) -> None:
-    after, log, data = raft_state(tmp_path / "d", state, Entry(7, 2, EntryKind.NORMAL, b"old"))
+    after, log, data = raft_state(tmp_path / "d", state, Entry(7, 2, EntryType.NORMAL, b"old"))
     assert after == first_state(after.incarnation, LOG, "n1", ["n1", "n2"])
     assert (log, data) == ([], False)
 

@@ -14,9 +14,15 @@ from msgspec.structs import replace
 
 from dynakv.codec import frame
 from dynakv.codec.frame import fits
-from dynakv.core.raft.confchange import Change, ChangeKind, MemberChange, Transition, encode_change
-from dynakv.core.raft.messages import Entry, EntryKind, Kind, MemberId, Message
-from dynakv.core.raft.step import SPOKEN_KINDS
+from dynakv.core.raft.confchange import (
+    ConfChange,
+    ConfChangeSingle,
+    ConfChangeTransition,
+    ConfChangeType,
+    encode_change,
+)
+from dynakv.core.raft.messages import Entry, EntryType, MemberId, Message, MessageType
+from dynakv.core.raft.step import PEER_MESSAGE_TYPES
 from dynakv.core.statemachine.commands import Command, encode_all
 from dynakv.core.statemachine.commands import Put as PutOne
 from dynakv.errors import PeerError
@@ -185,7 +191,7 @@ def made_up(dice: Random, group: Group, sender: str) -> Message:
     log_term = log.term(index) or near(term)
     first = index + dice.choice([1, 1, 1, 1, 1, 0, 2])
     entries = [_entry(dice, group, term, first + i) for i in range(dice.randrange(-2, 4))]
-    kind = dice.choice(sorted(SPOKEN_KINDS))
+    kind = dice.choice(sorted(PEER_MESSAGE_TYPES))
     offered = replace(snapshot_of(group.state, max(1, log_term)), index=near(log.last))
     senders = [one for one, node in group.nodes.items() if node == sender]
     return Message(
@@ -195,12 +201,12 @@ def made_up(dice: Random, group: Group, sender: str) -> Message:
         term,
         log_term,
         index,
-        tuple(entries) if kind is Kind.APPEND else (),
+        tuple(entries) if kind is MessageType.APPEND else (),
         near(log.last),
         reject=dice.random() < 0.3,
-        hint=near(log.last),
+        reject_hint=near(log.last),
         read_round=dice.choice([0, 1, 9]),
-        snapshot=offered if (kind is Kind.SNAPSHOT) != (dice.random() < 0.1) else None,
+        snapshot=offered if (kind is MessageType.SNAPSHOT) != (dice.random() < 0.1) else None,
     )
 
 
@@ -208,8 +214,8 @@ def _entry(dice: Random, group: Group, term: int, index: int) -> Entry:
     if dice.random() < 0.5:
         put = PutOne(b"k", b"v", dice.choice([0, 5, 1 << 61, 1 << 63]))
         command = Command(dice.choice([0, 1 << 50, 1 << 62, 1 << 63]), 5, (put,), dice.randrange(3))
-        return Entry(term, index, EntryKind.NORMAL, encode_all([command]))
+        return Entry(term, index, EntryType.NORMAL, encode_all([command]))
     members = [dice.choice([*group.nodes, MemberId(3)]) for _ in range(dice.randrange(4))]
-    changes = tuple(MemberChange(dice.choice([*ChangeKind]), one) for one in members)
-    whole = Change(changes, dice.choice([*Transition]), dice.choice([b"", b"", b"x"]))
-    return Entry(term, index, EntryKind.CHANGE, encode_change(whole))
+    changes = tuple(ConfChangeSingle(dice.choice([*ConfChangeType]), one) for one in members)
+    whole = ConfChange(changes, dice.choice([*ConfChangeTransition]), dice.choice([b"", b"", b"x"]))
+    return Entry(term, index, EntryType.CONF_CHANGE, encode_change(whole))

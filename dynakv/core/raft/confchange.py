@@ -1,10 +1,12 @@
-"""Membership changes as arithmetic on `Membership` values: simple, into and out of joint consensus.
+"""Compute the configuration that results from a membership change.
 
-A simple change touches at most one voter, so that old and new majorities overlap (dissertation,
-section 4.2). Anything larger goes through a joint configuration (section 4.3): the old voters are
-copied to the outgoing half, the changes are made to the incoming half. A voter of the outgoing half
-that is to become a learner waits in `learners_next` until the joint configuration is left.
-Rules and texts of errors are those of etcd's `confchange` package.
+A simple change adds or removes at most one voter, so the old and new majorities overlap
+(dissertation, section 4.2). A larger change goes through a joint configuration (section 4.3): the
+old voters are copied to the outgoing set, and the changes are made to the incoming set. An outgoing
+voter that is being demoted stays in `learners_next` until the group leaves the joint configuration.
+
+The rules and the error texts are those of etcd's `confchange` package. The functions here only
+compute values; `reconfigure.py` applies the result to a member.
 """
 
 from collections.abc import Sequence
@@ -14,170 +16,185 @@ from typing import Final
 
 from msgspec import Struct, msgpack
 
-from dynakv.core.raft.messages import MemberId, Membership
+from dynakv.core.raft.messages import ConfState, MemberId
 
 
-class ChangeKind(IntEnum):
-    """What happens to one member. The numbers are part of the disk format."""
+class ConfChangeType(IntEnum):
+    """The type of change to a single member. The numbers are part of the disk format."""
 
     ADD_VOTER = 0  # also promotes a learner
     REMOVE = 1
-    UPDATE = 2  # carries a message through the log, changes nobody
+    UPDATE = 2  # leaves the configuration unchanged; only carries `context` through the log
     ADD_LEARNER = 3  # also demotes a voter
 
 
-class Transition(IntEnum):
-    """How a change takes effect. The numbers are part of the disk format."""
+class ConfChangeTransition(IntEnum):
+    """The use of joint consensus for a change. The numbers are part of the disk format."""
 
-    AUTO = 0  # simple where possible, else joint and left automatically
-    JOINT_IMPLICIT = 1  # joint, left automatically
-    JOINT_EXPLICIT = 2  # joint, until somebody proposes an empty change
+    AUTO = 0  # a simple change if possible, otherwise like JOINT_IMPLICIT
+    JOINT_IMPLICIT = 1  # use a joint configuration and leave it automatically
+    JOINT_EXPLICIT = 2  # stay in the joint configuration until the host proposes LEAVE_JOINT
 
 
-class MemberChange(Struct, frozen=True, gc=False):
-    """One member's part of a change. Id 0 is ignored: a change withdrawn on the way."""
+class ConfChangeSingle(Struct, frozen=True, gc=False):
+    """A change to a single member. As in etcd, member ID 0 marks a cancelled change and is ignored."""
 
-    kind: ChangeKind
+    kind: ConfChangeType
     member: MemberId
 
 
-class Change(Struct, frozen=True, gc=False):
-    """Changes that take effect as one. Without any: leave the joint configuration."""
+class ConfChange(Struct, frozen=True, gc=False):
+    """A list of membership changes that take effect atomically.
 
-    changes: tuple[MemberChange, ...] = ()
-    transition: Transition = Transition.AUTO
-    context: bytes = b""  # the proposer's
+    An empty list with the AUTO transition means "leave the joint configuration".
+    """
+
+    changes: tuple[ConfChangeSingle, ...] = ()
+    transition: ConfChangeTransition = ConfChangeTransition.AUTO
+    context: bytes = b""  # opaque data of the proposer
 
     @property
     def leaves_joint(self) -> bool:
-        """Whether this ends a joint configuration."""
-        return not self.changes and self.transition is Transition.AUTO
+        """True if this change leaves a joint configuration."""
+        return not self.changes and self.transition is ConfChangeTransition.AUTO
 
     @property
     def enters_joint(self) -> bool:
-        """Whether this needs joint consensus."""
-        return self.transition is not Transition.AUTO or len(self.changes) > 1
+        """True if this change needs joint consensus."""
+        return self.transition is not ConfChangeTransition.AUTO or len(self.changes) > 1
 
 
-LEAVE_JOINT: Final = Change()
+LEAVE_JOINT: Final = ConfChange()
 
 
-class Outcome(Struct, frozen=True, gc=False):
-    """The membership after a change, and who in it is to be tracked anew."""
+class ConfChangeResult(Struct, frozen=True, gc=False):
+    """The configuration after a change, and the members that need a new `Progress`."""
 
-    membership: Membership
-    # Members that were not tracked before, or were removed and added again by the same change.
-    fresh: tuple[MemberId, ...]
+    membership: ConfState
+    # Members that were not in the previous configuration, or that the same change removed and added
+    # again.
+    new_members: tuple[MemberId, ...]
 
 
-class InvalidChange(Struct, frozen=True, gc=False):
-    """The change cannot be made."""
+class InvalidConfChange(Struct, frozen=True, gc=False):
+    """The result of a change that cannot be applied to the given configuration."""
 
     reason: str
 
 
-def encode_change(change: Change) -> bytes:
-    """Return the `data` of an entry; empty for LEAVE_JOINT, so that no quota can refuse it."""
+def encode_change(change: ConfChange) -> bytes:
+    """Encode a membership change as the `data` of a log entry.
+
+    LEAVE_JOINT is encoded as empty bytes, so the limit on uncommitted bytes never rejects it.
+    """
     return b"" if change == LEAVE_JOINT else msgpack.encode(change)
 
 
-def decode_change(data: bytes) -> Change:
-    """Return the change of `encode_change`. Raises msgspec.ValidationError on anything else."""
-    return msgpack.decode(data, type=Change) if data else LEAVE_JOINT
+def decode_change(data: bytes) -> ConfChange:
+    """Decode the output of `encode_change`. Raises msgspec.DecodeError for other input."""
+    return msgpack.decode(data, type=ConfChange) if data else LEAVE_JOINT
 
 
-def apply_change(now: Membership, change: Change) -> Outcome | InvalidChange:
-    """Return the membership after `change`, by the route it asks for."""
+def apply_change(current: ConfState, change: ConfChange) -> ConfChangeResult | InvalidConfChange:
+    """Compute the configuration after `change`, as a simple change or through joint consensus."""
     if change.leaves_joint:
-        return leave_joint(now)
+        return leave_joint(current)
     if change.enters_joint:
-        auto_leave = change.transition is not Transition.JOINT_EXPLICIT
-        return enter_joint(now, change.changes, auto_leave=auto_leave)
-    return simple(now, change.changes)
+        auto_leave = change.transition is not ConfChangeTransition.JOINT_EXPLICIT
+        return enter_joint(current, change.changes, auto_leave=auto_leave)
+    return simple(current, change.changes)
 
 
-def simple(now: Membership, changes: Sequence[MemberChange]) -> Outcome | InvalidChange:
-    """Change at most one voter, and any number of learners."""
-    if now.joint:
-        return InvalidChange("can't apply simple config change in joint config")
-    draft = _Draft(now)
-    draft.make(changes)
+def simple(
+    current: ConfState, changes: Sequence[ConfChangeSingle]
+) -> ConfChangeResult | InvalidConfChange:
+    """Compute a change without joint consensus: at most one voter and any number of learners."""
+    if current.joint:
+        return InvalidConfChange("can't apply simple config change in joint config")
+    draft = _Changer(current)
+    draft.apply(changes)
     if not draft.voters:
-        return InvalidChange("removed all voters")
+        return InvalidConfChange("removed all voters")
     if (
-        sum(v not in now.voters for v in draft.voters)
-        + sum(v not in draft.voters for v in now.voters)
+        sum(v not in current.voters for v in draft.voters)
+        + sum(v not in draft.voters for v in current.voters)
         > 1
     ):
-        return InvalidChange("more than one voter changed without entering joint config")
-    return draft.outcome()
+        return InvalidConfChange("more than one voter changed without entering joint config")
+    return draft.result()
 
 
 def enter_joint(
-    now: Membership, changes: Sequence[MemberChange], *, auto_leave: bool
-) -> Outcome | InvalidChange:
-    """Keep the voters as the outgoing half and make the changes to the incoming one."""
-    if now.joint:
-        return InvalidChange("config is already joint")
-    if not now.voters:
-        return InvalidChange("can't make a zero-voter config joint")
-    draft = _Draft(now)
-    draft.outgoing = now.voters
-    draft.make(changes)
+    current: ConfState, changes: Sequence[ConfChangeSingle], *, auto_leave: bool
+) -> ConfChangeResult | InvalidConfChange:
+    """Enter a joint configuration.
+
+    The current voters become the outgoing set, and the changes are made to the incoming set.
+    """
+    if current.joint:
+        return InvalidConfChange("config is already joint")
+    if not current.voters:
+        return InvalidConfChange("can't make a zero-voter config joint")
+    draft = _Changer(current)
+    draft.outgoing = current.voters
+    draft.apply(changes)
     if not draft.voters:
-        return InvalidChange("removed all voters")
+        return InvalidConfChange("removed all voters")
     draft.auto_leave = auto_leave
-    return draft.outcome()
+    return draft.result()
 
 
-def leave_joint(now: Membership) -> Outcome | InvalidChange:
-    """Let the incoming half decide alone; staged learners become learners."""
-    if not now.joint:
-        return InvalidChange("can't leave a non-joint config")
-    learners = tuple(sorted({*now.learners, *now.learners_next}))
-    return Outcome(Membership(voters=now.voters, learners=learners), ())
+def leave_joint(current: ConfState) -> ConfChangeResult | InvalidConfChange:
+    """Leave a joint configuration: drop the outgoing voters and demote `learners_next`."""
+    if not current.joint:
+        return InvalidConfChange("can't leave a non-joint config")
+    learners = tuple(sorted({*current.learners, *current.learners_next}))
+    return ConfChangeResult(ConfState(voters=current.voters, learners=learners), ())
 
 
-def members_of(membership: Membership) -> tuple[MemberId, ...]:
-    """Return everybody, sorted, each once."""
+def members_of(membership: ConfState) -> tuple[MemberId, ...]:
+    """Return the IDs of all voters and learners, sorted and without duplicates."""
     return tuple(sorted({*membership.voters, *membership.voters_outgoing, *membership.learners}))
 
 
-def is_sound(membership: Membership) -> bool:
-    """Say whether a membership keeps its invariants and has voters, as all but the empty one do."""
+def is_valid_conf_state(membership: ConfState) -> bool:
+    """Return True if a configuration has voters and satisfies the invariants of `ConfState`.
+
+    Every configuration that a change can produce is valid. The empty configuration is not.
+    """
     m = membership
-    columns = (m.voters, m.voters_outgoing, m.learners, m.learners_next)
+    id_lists = (m.voters, m.voters_outgoing, m.learners, m.learners_next)
     return (
         bool(m.voters)
-        and all(one < next_one for column in columns for one, next_one in pairwise(column))
-        and not any(one in m.voters or one in m.voters_outgoing for one in m.learners)
-        and all(one in m.voters_outgoing for one in m.learners_next)
+        and all(member < next_member for ids in id_lists for member, next_member in pairwise(ids))
+        and not any(member in m.voters or member in m.voters_outgoing for member in m.learners)
+        and all(member in m.voters_outgoing for member in m.learners_next)
         and (m.joint or not m.auto_leave)
     )
 
 
-def describe(membership: Membership) -> str:
-    """Return one line for an operator, as `voters=(1 2)&&(1) learners=(3)`."""
-    text = f"voters={_listed(membership.voters)}"
+def describe(membership: ConfState) -> str:
+    """Format a configuration as one line, such as `voters=(1 2)&&(1) learners=(3)`."""
+    text = f"voters={_format_ids(membership.voters)}"
     if membership.voters_outgoing:
-        text += f"&&{_listed(membership.voters_outgoing)}"
+        text += f"&&{_format_ids(membership.voters_outgoing)}"
     if membership.learners:
-        text += f" learners={_listed(membership.learners)}"
+        text += f" learners={_format_ids(membership.learners)}"
     if membership.learners_next:
-        text += f" learners_next={_listed(membership.learners_next)}"
+        text += f" learners_next={_format_ids(membership.learners_next)}"
     return text + " autoleave" * membership.auto_leave
 
 
-def _listed(members: Sequence[MemberId]) -> str:
+def _format_ids(members: Sequence[MemberId]) -> str:
     return "(" + " ".join(map(str, members)) + ")"
 
 
-class _Draft:
-    """A membership under change. Dicts stand for sets that keep their order."""
+class _Changer:
+    """A mutable configuration to which changes are applied. Dicts serve as ordered sets."""
 
     __slots__ = (
-        "_before",
-        "_fresh",
+        "_added",
+        "_previous_members",
         "auto_leave",
         "learners",
         "learners_next",
@@ -185,46 +202,48 @@ class _Draft:
         "voters",
     )
 
-    def __init__(self, now: Membership) -> None:
-        self.voters = dict.fromkeys(now.voters)
-        self.outgoing = now.voters_outgoing
-        self.learners = dict.fromkeys(now.learners)
-        self.learners_next = dict.fromkeys(now.learners_next)
-        self.auto_leave = now.auto_leave
-        self._before = members_of(now)
-        self._fresh: dict[MemberId, None] = {}
+    def __init__(self, current: ConfState) -> None:
+        self.voters = dict.fromkeys(current.voters)
+        self.outgoing = current.voters_outgoing
+        self.learners = dict.fromkeys(current.learners)
+        self.learners_next = dict.fromkeys(current.learners_next)
+        self.auto_leave = current.auto_leave
+        self._previous_members = members_of(current)
+        self._added: dict[MemberId, None] = {}
 
-    def make(self, changes: Sequence[MemberChange]) -> None:
+    def apply(self, changes: Sequence[ConfChangeSingle]) -> None:
         for change in changes:
             if change.member == 0:
                 continue
             match change.kind:
-                case ChangeKind.ADD_VOTER:
+                case ConfChangeType.ADD_VOTER:
                     self._add_voter(change.member)
-                case ChangeKind.ADD_LEARNER:
+                case ConfChangeType.ADD_LEARNER:
                     self._add_learner(change.member)
-                case ChangeKind.REMOVE:
+                case ConfChangeType.REMOVE:
                     self._remove(change.member)
-                case ChangeKind.UPDATE:
+                case ConfChangeType.UPDATE:
                     pass
 
-    def outcome(self) -> Outcome:
-        membership = Membership(
+    def result(self) -> ConfChangeResult:
+        membership = ConfState(
             voters=tuple(sorted(self.voters)),
             voters_outgoing=self.outgoing,
             learners=tuple(sorted(self.learners)),
             learners_next=tuple(sorted(self.learners_next)),
             auto_leave=self.auto_leave,
         )
-        fresh = [m for m in members_of(membership) if m in self._fresh or m not in self._before]
-        return Outcome(membership, tuple(fresh))
+        new_members = [
+            m for m in members_of(membership) if m in self._added or m not in self._previous_members
+        ]
+        return ConfChangeResult(membership, tuple(new_members))
 
-    def _tracked(self, member: MemberId) -> bool:
+    def _is_member(self, member: MemberId) -> bool:
         return member in self.voters or member in self.outgoing or member in self.learners
 
     def _add_voter(self, member: MemberId) -> None:
-        if not self._tracked(member):
-            self._fresh[member] = None
+        if not self._is_member(member):
+            self._added[member] = None
         self.voters[member] = None
         self.learners.pop(member, None)
         self.learners_next.pop(member, None)
@@ -232,10 +251,10 @@ class _Draft:
     def _add_learner(self, member: MemberId) -> None:
         if member in self.learners:
             return
-        if not self._tracked(member):
-            self._fresh[member] = None
+        if not self._is_member(member):
+            self._added[member] = None
         self.voters.pop(member, None)
-        # Nobody is voter and learner at once, not even of two halves.
+        # A member cannot be both a voter and a learner, so an outgoing voter is demoted later.
         (self.learners_next if member in self.outgoing else self.learners)[member] = None
 
     def _remove(self, member: MemberId) -> None:

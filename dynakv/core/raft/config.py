@@ -1,40 +1,64 @@
-"""The knobs of one Raft group, the same on all its members except `member_id`.
+"""Settings of a Raft group. All members use the same settings, except for `member_id`.
 
-Defaults are those of a DynaKV node. What etcd's scenarios assume instead is set by their test.
+The defaults are the ones that a DynaKV node uses. The tests that run etcd's scenarios override them
+with etcd's defaults.
 """
 
 from msgspec import Struct
 
 from dynakv import limits
-from dynakv.core.raft.messages import APPLY_THREAD, NOBODY, MemberId
+from dynakv.core.raft.messages import APPLY_THREAD, NO_MEMBER, MemberId
 
 
-class Config(Struct, frozen=True, gc=False):
-    """How a member behaves. Ticks are the node's; bytes count `log.entry_bytes`."""
+class RaftConfig(Struct, frozen=True, gc=False):
+    """The settings of one Raft member.
+
+    Times are in ticks, whose length the host chooses. Sizes are measured with `log.entry_bytes`,
+    unless a comment says that only payloads count.
+    """
 
     member_id: MemberId
-    election_ticks: int = limits.RAFT_ELECTION_TICKS  # timeouts are drawn from [n, 2n)
+    # Each election timeout is drawn at random from [election_ticks, 2 * election_ticks).
+    election_ticks: int = limits.RAFT_ELECTION_TICKS
     heartbeat_ticks: int = limits.RAFT_HEARTBEAT_TICKS
-    pre_vote: bool = True  # ask before raising the term (dissertation, section 9.6)
-    check_quorum: bool = True  # a leader without a majority steps down; followers hold to a leader
+    # Hold a pre-vote before incrementing the term (dissertation, section 9.6).
+    pre_vote: bool = True
+    # A leader that cannot reach a quorum steps down, and a follower with a live leader ignores vote
+    # requests.
+    check_quorum: bool = True
     step_down_on_removal: bool = True
-    read_leases: bool = False  # answer reads without a round: trusts clocks, needs check_quorum
-    eager_commits: bool = False  # tell followers at once, not with the next append or heartbeat
-    eager_heartbeats: bool = False  # also to those who were sent something since the last one
-    forward_proposals: bool = True  # followers pass proposals on to the leader
-    validate_changes: bool = True  # refuse a membership change that cannot be applied as things are
-    changes_need_own_commit: bool = True  # no change before an entry of the leader's own term
-    async_storage: bool = False  # storage work as messages instead of ready and advance
-    message_bytes_max: int = limits.RAFT_MESSAGE_BYTES_MAX  # entries of one append
-    committed_bytes_max: int = limits.RAFT_COMMITTED_BYTES_MAX  # handed out to be applied at once
-    uncommitted_bytes_max: int = limits.RAFT_UNCOMMITTED_BYTES_MAX  # payloads of a leader's tail
-    inflight_messages_max: int = limits.RAFT_INFLIGHT_MESSAGES_MAX  # appends to one follower ...
-    inflight_bytes_max: int = limits.RAFT_INFLIGHT_BYTES_MAX  # ... and their payloads; 0: no bound
-    reads_max: int = limits.RAFT_READS_MAX  # waiting for a majority or for the first commit
+    # Serve reads from the leader's lease, without a round of heartbeats. This relies on bounded
+    # clock drift and requires `check_quorum`.
+    read_leases: bool = False
+    # Send a new commit index to followers immediately instead of with the next append or heartbeat.
+    eager_commits: bool = False
+    # Send a heartbeat even to followers that were sent an append during the last interval.
+    eager_heartbeats: bool = False
+    forward_proposals: bool = True  # followers forward proposals to the leader
+    # Reject a proposed membership change if another one is pending, or if it does not match the
+    # current (joint or simple) configuration.
+    validate_changes: bool = True
+    # Reject membership changes until the leader has committed an entry of its own term.
+    changes_need_own_commit: bool = True
+    # Issue storage work as messages instead of using `ready` and `advance` (see `raw_node.py`).
+    async_storage: bool = False
+    message_bytes_max: int = limits.RAFT_MESSAGE_BYTES_MAX  # entries in one append message
+    committed_bytes_max: int = limits.RAFT_COMMITTED_BYTES_MAX  # entries being applied at once
+    # Limit on the payloads that a leader has appended but not yet applied.
+    uncommitted_bytes_max: int = limits.RAFT_UNCOMMITTED_BYTES_MAX
+    # Limit on unacknowledged appends per follower.
+    inflight_messages_max: int = limits.RAFT_INFLIGHT_MESSAGES_MAX
+    # Limit on the payloads of unacknowledged appends per follower. 0 means no limit.
+    inflight_bytes_max: int = limits.RAFT_INFLIGHT_BYTES_MAX
+    # Limit on reads that wait for a quorum or for the leader's first commit.
+    reads_max: int = limits.RAFT_READS_MAX
 
     def __post_init__(self) -> None:
-        """Refuse what cannot work: our own mistake, since operators set no single knob of these."""
-        assert NOBODY < self.member_id < APPLY_THREAD, self.member_id
-        assert 0 < self.heartbeat_ticks < self.election_ticks, "an election outlasts heartbeats"
+        """Assert that the settings are consistent.
+
+        Operators cannot set these values individually, so a failure here is a programming error.
+        """
+        assert NO_MEMBER < self.member_id < APPLY_THREAD, self.member_id
+        assert 0 < self.heartbeat_ticks < self.election_ticks, "need 0 < heartbeat < election ticks"
         assert self.inflight_messages_max > 0
-        assert not self.read_leases or self.check_quorum, "a lease rests on check_quorum"
+        assert not self.read_leases or self.check_quorum, "read_leases requires check_quorum"

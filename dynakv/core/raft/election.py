@@ -1,101 +1,109 @@
-"""Elections: when to hold one, for whom to vote, and when one is won.
+"""Leader election: starting a campaign, granting votes and counting them.
 
-Beside the paper's rules: a pre-vote asks whether an election could be won before the term rises
-(dissertation, section 9.6), and with check-quorum nobody votes while it hears from a leader, so
-that members that were cut off or removed disturb nobody (sections 4.2.3 and 6.2). A leader that
-hands over asks for an exception from that.
+Two extensions keep partitioned or removed members from disrupting the group. With pre-vote, a
+member checks that it could win an election before it increments its term (dissertation, section
+9.6). With check-quorum, a member ignores vote requests while it hears from a leader (sections 4.2.3
+and 6.2). An election for a leadership transfer is exempt from both.
 """
 
 from enum import Enum
 
 from dynakv.core.raft import leader
-from dynakv.core.raft.member import Member, Role
-from dynakv.core.raft.messages import NOBODY, TRANSFER, Kind, Message
+from dynakv.core.raft.member import RaftState, Role
+from dynakv.core.raft.messages import CAMPAIGN_TRANSFER, NO_MEMBER, Message, MessageType
 from dynakv.core.raft.quorum import VoteResult
 
 
-class Campaign(Enum):
-    """Why and how a member campaigns."""
+class CampaignType(Enum):
+    """The type of election that a member starts."""
 
     PRE_VOTE = "pre-vote"
     VOTE = "vote"
-    TRANSFER = "transfer"  # the leader asked for it: no pre-vote, and leases do not count
+    TRANSFER = "transfer"  # requested by the leader; skips the pre-vote and overrides leases
 
 
-REPLY_TO = {Kind.VOTE: Kind.VOTE_REPLY, Kind.PRE_VOTE: Kind.PRE_VOTE_REPLY}
+VOTE_RESPONSE_TYPE = {
+    MessageType.VOTE: MessageType.VOTE_RESPONSE,
+    MessageType.PRE_VOTE: MessageType.PRE_VOTE_RESPONSE,
+}
 
 
-def start(member: Member, campaign: Campaign) -> None:
-    """Campaign, unless this member leads, may not, or has a membership change yet to apply.
+def maybe_campaign(member: RaftState, campaign_type: CampaignType) -> None:
+    """Start an election, unless this member is the leader or is not eligible.
 
-    A committed change that is not applied means that the own configuration is an older one.
+    A member is not eligible if it is not `promotable`, or if it has a committed membership change
+    that it has not applied yet, because its configuration is then out of date.
     """
     if member.role is Role.LEADER or not member.promotable or member.log.has_unapplied_changes():
         return
-    run(member, campaign)
+    campaign(member, campaign_type)
 
 
-def run(member: Member, campaign: Campaign) -> None:
-    """Become a candidate of that sort and ask every voter; the own vote counts when durable."""
-    if campaign is Campaign.PRE_VOTE:
+def campaign(member: RaftState, campaign_type: CampaignType) -> None:
+    """Become a candidate or pre-candidate and request a vote from every voter.
+
+    The member's vote for itself is counted only once that vote is durable.
+    """
+    if campaign_type is CampaignType.PRE_VOTE:
         member.become_pre_candidate()
-        kind, term = Kind.PRE_VOTE, member.term + 1
+        kind, term = MessageType.PRE_VOTE, member.term + 1
     else:
         member.become_candidate()
-        kind, term = Kind.VOTE, member.term
+        kind, term = MessageType.VOTE, member.term
     log = member.log
-    context = TRANSFER if campaign is Campaign.TRANSFER else b""
+    context = CAMPAIGN_TRANSFER if campaign_type is CampaignType.TRANSFER else b""
     for voter in member.tracker.voters():
         if voter == member.id:
-            member.send(REPLY_TO[kind], voter, term=term)
+            member.send(VOTE_RESPONSE_TYPE[kind], voter, term=term)
         else:
             member.send(
                 kind, voter, term=term, index=log.last, log_term=log.last_term, context=context
             )
 
 
-def disturbs(member: Member, message: Message) -> bool:
-    """Say whether a request for a vote in a higher term is to be ignored: a leader is alive."""
-    return message.context != TRANSFER and member.in_lease
+def is_disruptive(member: RaftState, message: Message) -> bool:
+    """Return True if a vote request from a higher term must be ignored because a leader is alive."""
+    return message.context != CAMPAIGN_TRANSFER and member.in_lease
 
 
-def handle_vote(member: Member, message: Message) -> None:
-    """Answer a request for a vote or a pre-vote in the own or a higher term.
+def handle_vote(member: RaftState, message: Message) -> None:
+    """Respond to a vote or pre-vote request from the current or a higher term.
 
-    Learners vote, too: one may have become a voter without knowing it yet, and its vote may be
-    needed by the only candidate that does know.
+    Learners also vote. A learner may have been promoted to voter without knowing it yet, and the
+    only candidate that knows about the promotion may need its vote.
     """
-    pre_vote = message.kind is Kind.PRE_VOTE
-    free = (
+    pre_vote = message.kind is MessageType.PRE_VOTE
+    can_vote = (
         member.vote == message.sender
-        or (member.vote == NOBODY and member.lead == NOBODY)
+        or (member.vote == NO_MEMBER and member.lead == NO_MEMBER)
         or (pre_vote and message.term > member.term)
     )
-    if free and member.log.is_up_to_date(message.index, message.log_term):
-        # The term of the request, not the own one: a pre-candidate's is still to come.
-        member.send(REPLY_TO[message.kind], message.sender, term=message.term)
+    if can_vote and member.log.is_up_to_date(message.index, message.log_term):
+        # Respond with the request's term, because a pre-vote is for a term that has not started
+        # yet.
+        member.send(VOTE_RESPONSE_TYPE[message.kind], message.sender, term=message.term)
         if not pre_vote:
             member.election_elapsed = 0
             member.vote = message.sender
     else:
-        reject(member, message)
+        reject_vote(member, message)
 
 
-def reject(member: Member, message: Message) -> None:
-    """Refuse a vote, in the own term, from which the candidate learns."""
-    member.send(REPLY_TO[message.kind], message.sender, term=member.term, reject=True)
+def reject_vote(member: RaftState, message: Message) -> None:
+    """Reject a vote request. The response carries this member's term, so the candidate learns it."""
+    member.send(VOTE_RESPONSE_TYPE[message.kind], message.sender, term=member.term, reject=True)
 
 
-def handle_vote_reply(member: Member, message: Message) -> None:
-    """Count a vote of the election or pre-election that is running; act when it is decided."""
+def handle_vote_response(member: RaftState, message: Message) -> None:
+    """Count a vote or pre-vote, and change role if that decides the election."""
     member.tracker.record_vote(message.sender, granted=not message.reject)
     match member.tracker.vote_result():
         case VoteResult.WON if member.role is Role.PRE_CANDIDATE:
-            run(member, Campaign.VOTE)
+            campaign(member, CampaignType.VOTE)
         case VoteResult.WON:
             member.become_leader()
             leader.begin_term(member)
         case VoteResult.LOST:
-            member.become_follower(member.term, NOBODY)
+            member.become_follower(member.term, NO_MEMBER)
         case VoteResult.PENDING:
             pass

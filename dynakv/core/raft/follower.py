@@ -1,68 +1,73 @@
-"""The follower's side of replication: appends, heartbeats and snapshots of a leader."""
+"""The follower's side of replication: handling the leader's appends, heartbeats and snapshots."""
 
 from dynakv.core.raft import reconfigure
 from dynakv.core.raft.confchange import members_of
-from dynakv.core.raft.member import Member, Role
-from dynakv.core.raft.messages import Kind, MemberId, Message, Snapshot
+from dynakv.core.raft.member import RaftState, Role
+from dynakv.core.raft.messages import MemberId, Message, MessageType, Snapshot
 
 
-def contradicts(member: Member, message: Message) -> bool:
-    """Say whether an append denies the last committed entry, which every later leader has.
+def conflicts_with_committed(member: RaftState, message: Message) -> bool:
+    """Return True if an append conflicts with this member's last committed entry.
 
-    To answer would make the leader try the same again at once, for ever.
+    Every later leader has that entry, so the append is invalid. The follower must not respond,
+    because the leader would immediately resend the same append, in an endless loop.
     """
     log = member.log
     return message.index == log.committed and not log.matches(message.index, message.log_term)
 
 
-def handle_append(member: Member, message: Message) -> None:
-    """Append a leader's entries where they fit, else say where the logs may still match."""
+def handle_append(member: RaftState, message: Message) -> None:
+    """Append the leader's entries, or reject them with the index at which the logs may match."""
     log = member.log
-    if message.index < log.committed:  # a late one: all up to the commit index matches anyway
-        member.send(Kind.APPEND_REPLY, message.sender, index=log.committed)
+    if message.index < log.committed:  # a delayed message; committed entries always match
+        member.send(MessageType.APPEND_RESPONSE, message.sender, index=log.committed)
         return
     last = log.maybe_append(message.index, message.log_term, message.entries, message.commit)
     if last is not None:
-        member.send(Kind.APPEND_REPLY, message.sender, index=last)
+        member.send(MessageType.APPEND_RESPONSE, message.sender, index=last)
         return
-    hint, term = log.find_conflict_by_term(min(message.index, log.last), message.log_term)
+    match_hint, term = log.find_conflict_by_term(min(message.index, log.last), message.log_term)
     member.send(
-        Kind.APPEND_REPLY,
+        MessageType.APPEND_RESPONSE,
         message.sender,
         index=message.index,
         log_term=term,
         reject=True,
-        hint=hint,
+        reject_hint=match_hint,
     )
 
 
-def handle_heartbeat(member: Member, message: Message) -> None:
-    """Learn the commit index; echo the round of reads."""
+def handle_heartbeat(member: RaftState, message: Message) -> None:
+    """Advance the commit index, and respond with the heartbeat's read round."""
     member.log.commit_to(message.commit)
-    member.send(Kind.HEARTBEAT_REPLY, message.sender, read_round=message.read_round)
+    member.send(MessageType.HEARTBEAT_RESPONSE, message.sender, read_round=message.read_round)
 
 
-def handle_snapshot(member: Member, message: Message) -> None:
-    """Take over a snapshot, unless the log reaches as far anyway."""
+def handle_snapshot(member: RaftState, message: Message) -> None:
+    """Restore from the leader's snapshot if it is needed, and respond with the matching index."""
     assert message.snapshot is not None
     restored = restore(member, message.snapshot)
     index = member.log.last if restored else member.log.committed
-    member.send(Kind.APPEND_REPLY, message.sender, index=index)
+    member.send(MessageType.APPEND_RESPONSE, message.sender, index=index)
 
 
-def restore(member: Member, snapshot: Snapshot) -> bool:
-    """Begin anew from a snapshot; False: it is old, is not for this member, or is not needed."""
+def restore(member: RaftState, snapshot: Snapshot) -> bool:
+    """Replace the log and the configuration with a snapshot, and return True.
+
+    Return False instead if the snapshot is not newer than the commit index, if this member is not
+    in its configuration, or if the log already contains its last entry.
+    """
     log = member.log
     assert member.role is Role.FOLLOWER, member.role
-    if snapshot.index <= log.committed or not _is_for(member.id, snapshot):
+    if snapshot.index <= log.committed or not _is_member_of(member.id, snapshot):
         return False
     if log.matches(snapshot.index, snapshot.term):
-        log.commit_to(snapshot.index)  # the entries are here; only the news was missing
+        log.commit_to(snapshot.index)  # the log has these entries, so just commit them
         return False
     log.restore(snapshot)
     reconfigure.restore(member, snapshot.membership)
     return True
 
 
-def _is_for(member_id: MemberId, snapshot: Snapshot) -> bool:
+def _is_member_of(member_id: MemberId, snapshot: Snapshot) -> bool:
     return member_id in members_of(snapshot.membership)

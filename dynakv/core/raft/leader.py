@@ -1,41 +1,41 @@
-"""The leader's side of replication: appends, snapshots, heartbeats, and what their answers mean.
+"""The leader's side of Raft: proposals, replication, heartbeats, leadership transfer and reads.
 
-Entries into a leader's log: proposals, their quota, and the check of membership changes.
-
-At most one change is pending, in the log and not yet applied (dissertation, section 4.1), and none
-is begun before the leader has committed an entry of its own term: without that, changes of two
-leaders could each find a majority (Ongaro's note of 2015 on single-server changes).
+Two rules restrict membership changes. At most one change may be pending, that is, in the log but
+not yet applied (dissertation, section 4.1). And a leader accepts no change until it has committed
+an entry of its own term. Without the second rule, conflicting changes from two leaders could each
+reach a majority (Ongaro, "bug in single-server membership changes", raft-dev, 2015).
 """
 
 from collections.abc import Sequence
 
-from dynakv.core.raft.confchange import Change, decode_change
+from dynakv.core.raft.confchange import ConfChange, decode_change
 from dynakv.core.raft.log import payload_bytes
-from dynakv.core.raft.member import Member, Role
+from dynakv.core.raft.member import RaftState, Role
 from dynakv.core.raft.messages import (
-    NOBODY,
+    NO_MEMBER,
     Entry,
-    EntryKind,
-    Kind,
+    EntryType,
     MemberId,
     Message,
+    MessageType,
     ReadState,
     Refusal,
 )
-from dynakv.core.raft.tracker import Flow, Progress
+from dynakv.core.raft.tracker import Progress, ProgressState
 
 
-def broadcast_append(member: Member) -> None:
-    """Send everybody what they lack, or at least the commit index."""
-    for peer in member.tracker.others(member.id):
+def broadcast_append(member: RaftState) -> None:
+    """Send each follower its missing entries, or an empty append with the commit index."""
+    for peer in member.tracker.peers(member.id):
         send_append(member, peer)
 
 
-def send_append(member: Member, to: MemberId, *, even_empty: bool = True) -> bool:
-    """Send a follower what follows what it has; False: nothing to send, or not now.
+def send_append(member: RaftState, to: MemberId, *, send_if_empty: bool = True) -> bool:
+    """Send a follower its next entries, or a snapshot if they were compacted.
 
-    A follower with a full flight gets empty appends after a heartbeat: if all in flight was lost,
-    their rejection restarts the flow.
+    Return False if nothing was sent. A follower whose in-flight window is full gets an empty append
+    after each heartbeat response. If all in-flight appends were lost, the follower rejects the
+    empty append, and that restarts replication.
     """
     progress = member.tracker.progress[to]
     if progress.paused:
@@ -45,12 +45,12 @@ def send_append(member: Member, to: MemberId, *, even_empty: bool = True) -> boo
     if previous_term is None:
         return _send_snapshot(member, to, progress)
     entries: tuple[Entry, ...] = ()
-    if progress.flow is not Flow.REPLICATE or not progress.inflights.full:
+    if progress.state is not ProgressState.REPLICATE or not progress.inflights.full:
         entries = log.entries_from(progress.next, member.config.message_bytes_max)
-    if not entries and not even_empty:
+    if not entries and not send_if_empty:
         return False
     member.send(
-        Kind.APPEND,
+        MessageType.APPEND,
         to,
         index=progress.next - 1,
         log_term=previous_term,
@@ -59,118 +59,128 @@ def send_append(member: Member, to: MemberId, *, even_empty: bool = True) -> boo
     )
     progress.sent_entries(len(entries), payload_bytes(entries))
     progress.sent_commit = log.committed
-    progress.told = True
+    progress.sent_since_beat = True
     return True
 
 
-def _send_snapshot(member: Member, to: MemberId, progress: Progress) -> bool:
+def _send_snapshot(member: RaftState, to: MemberId, progress: Progress) -> bool:
     if not progress.recently_active:
-        return False  # it would only fill the link to a node that is away
+        return False  # a snapshot would only clog the link to an unresponsive node
     snapshot = member.snapshot_source()
     if snapshot is None:
         return False
-    assert snapshot.index >= member.log.offset, "a snapshot must reach the kept log"
+    assert snapshot.index >= member.log.offset, "the snapshot is older than the start of the log"
     progress.become_snapshot(snapshot.index)
-    member.send(Kind.SNAPSHOT, to, snapshot=snapshot)
+    member.send(MessageType.SNAPSHOT, to, snapshot=snapshot)
     return True
 
 
-def beat(member: Member) -> None:
-    """Assure those that the leader lives who had nothing from it since the last beat.
+def send_periodic_heartbeats(member: RaftState) -> None:
+    """Send a heartbeat to each follower that has been sent nothing since the last interval.
 
-    An append says the same. While reads wait everybody is asked again: a heartbeat may be lost.
+    An append also shows that the leader is alive, so it makes a heartbeat unnecessary. While reads
+    are waiting, all followers get a heartbeat, because the earlier ones may have been lost.
     """
     assert member.reads is not None
-    eager = member.config.eager_heartbeats or member.reads.newest_waiting()
-    told = [peer for peer, progress in member.tracker.progress.items() if progress.told]
-    broadcast_heartbeat(member, spared=() if eager else told)
+    eager = member.config.eager_heartbeats or member.reads.newest_waiting_round()
+    recently_sent = [
+        peer for peer, progress in member.tracker.progress.items() if progress.sent_since_beat
+    ]
+    broadcast_heartbeat(member, skip=() if eager else recently_sent)
     for progress in member.tracker.progress.values():
-        progress.told = False
+        progress.sent_since_beat = False
 
 
-def broadcast_heartbeat(member: Member, spared: Sequence[MemberId] = ()) -> None:
-    """Assure everybody that the leader lives, and ask for the newest round of reads."""
+def broadcast_heartbeat(member: RaftState, skip: Sequence[MemberId] = ()) -> None:
+    """Send a heartbeat with the newest read round to all followers except those in `skip`."""
     assert member.reads is not None
-    read_round = member.reads.newest_waiting()
-    for peer in member.tracker.others(member.id):
-        if peer in spared:
+    read_round = member.reads.newest_waiting_round()
+    for peer in member.tracker.peers(member.id):
+        if peer in skip:
             continue
         progress = member.tracker.progress[peer]
-        progress.told = True
-        # Never beyond what is known to match: a follower could not tell whose entry that is.
+        progress.sent_since_beat = True
+        # Never send a commit index above `match`. The follower might have a conflicting entry
+        # there, and would commit it.
         commit = min(progress.match, member.log.committed)
-        member.send(Kind.HEARTBEAT, peer, commit=commit, read_round=read_round)
+        member.send(MessageType.HEARTBEAT, peer, commit=commit, read_round=read_round)
         progress.sent_commit = commit
 
 
-def maybe_commit(member: Member) -> bool:
-    """Commit what a quorum holds durably; True: the commit index rose."""
+def maybe_commit(member: RaftState) -> bool:
+    """Commit the entries that a quorum has stored durably. Return True if the index advanced."""
     if not member.log.maybe_commit(member.tracker.committed(), member.term):
         return False
-    _release_early_reads(member)
+    _release_deferred_reads(member)
     return True
 
 
-def check_quorum(member: Member) -> bool:
-    """Say whether a quorum was heard from since the last check, and begin the next one."""
+def check_quorum(member: RaftState) -> bool:
+    """Return True if a quorum has responded since the last check, and reset the activity flags."""
     active = member.tracker.quorum_active()
-    for peer in member.tracker.others(member.id):
+    for peer in member.tracker.peers(member.id):
         member.tracker.progress[peer].recently_active = False
     return active
 
 
-# --- answers -------------------------------------------------------------------------------------
+# --- Responses from followers --------------------------------------------------------------------
 
 
-def impossible(member: Member, message: Message) -> bool:
-    """Say whether an answer is about entries, or a round of reads, that the leader never sent."""
-    if message.kind is Kind.APPEND_REPLY:
+def is_invalid_response(member: RaftState, message: Message) -> bool:
+    """Return True if a response acknowledges entries or a read round that the leader never sent."""
+    if message.kind is MessageType.APPEND_RESPONSE:
         return not message.reject and message.index > member.log.last
     reads = member.reads
     return (
-        message.kind is Kind.HEARTBEAT_REPLY
+        message.kind is MessageType.HEARTBEAT_RESPONSE
         and reads is not None
         and (message.read_round > reads.round)
     )
 
 
-def handle_append_reply(member: Member, message: Message, progress: Progress) -> None:
-    """Take a follower's answer to an append, or the news that the own entries are durable."""
+def handle_append_response(member: RaftState, message: Message, progress: Progress) -> None:
+    """Handle a follower's append response, or the leader's own once its entries are durable."""
     progress.recently_active = True
     if message.reject:
-        hint = message.hint
+        match_hint = message.reject_hint
         if message.log_term:
-            # What the follower's hint says of its terms rules out more of our indexes.
-            hint, _ = member.log.find_conflict_by_term(hint, message.log_term)
-        if progress.step_back(message.index, hint):
-            if progress.flow is Flow.REPLICATE:
+            # The follower's term at the hinted index lets the leader skip more entries that cannot
+            # match.
+            match_hint, _ = member.log.find_conflict_by_term(match_hint, message.log_term)
+        if progress.maybe_decrease_to(message.index, match_hint):
+            if progress.state is ProgressState.REPLICATE:
                 progress.become_probe()
             send_append(member, message.sender)
         return
-    assert message.index <= member.log.last, "a member of our term holds more than its leader"
-    news = progress.acknowledge(message.index)
-    if not news and not (progress.match == message.index and progress.flow is Flow.PROBE):
+    assert message.index <= member.log.last, (
+        "a follower acknowledged entries beyond the leader's log"
+    )
+    advanced = progress.maybe_update(message.index)
+    if not advanced and not (
+        progress.match == message.index and progress.state is ProgressState.PROBE
+    ):
         return
-    if progress.flow is Flow.PROBE:
+    if progress.state is ProgressState.PROBE:
         progress.become_replicate()
-    elif progress.flow is Flow.SNAPSHOT:
-        if progress.match >= member.log.offset:  # whichever snapshot it was, the log goes on there
+    elif progress.state is ProgressState.SNAPSHOT:
+        if progress.match >= member.log.offset:  # the log can continue from the follower's index
             progress.become_probe()
             progress.become_replicate()
     else:
         progress.inflights.free_up_to(message.index)
-    _go_on(member, message.sender, progress)
+    _commit_and_send(member, message.sender, progress)
 
 
-def _go_on(member: Member, sender: MemberId, progress: Progress) -> None:
-    """Commit and send what the progress of one member allows.
+def _commit_and_send(member: RaftState, sender: MemberId, progress: Progress) -> None:
+    """Advance the commit index and send more entries after a member acknowledged an append.
 
-    That something was committed need not be told by a message of its own: only the leader answers
-    for it. A change of members is, so that those learn of it who are about to leave.
+    A new commit index normally gets no message of its own, because only the leader responds to
+    clients. A committed membership change is broadcast immediately, so that members that are being
+    removed learn about it.
     """
-    before = member.log.committed
+    previous_commit = member.log.committed
     if maybe_commit(member):
-        if member.config.eager_commits or _changes_members(member, before):
+        if member.config.eager_commits or _committed_conf_change(member, previous_commit):
             broadcast_append(member)
     elif (
         member.config.eager_commits
@@ -179,150 +189,160 @@ def _go_on(member: Member, sender: MemberId, progress: Progress) -> None:
     ):
         send_append(member, sender)
     if sender != member.id:
-        while send_append(member, sender, even_empty=False):  # bounded by what may be in flight
+        # ends when the in-flight window is full
+        while send_append(member, sender, send_if_empty=False):
             pass
     if sender == member.transferee and progress.match == member.log.last:
-        member.send(Kind.TIMEOUT_NOW, sender)
+        member.send(MessageType.TIMEOUT_NOW, sender)
 
 
-def _changes_members(member: Member, before: int) -> bool:
-    """Say whether what was committed behind an index changes who the members are."""
+def _committed_conf_change(member: RaftState, previous_commit: int) -> bool:
+    """Return True if a membership change is among the committed entries after `previous_commit`."""
     log = member.log
-    return any(e.kind is not EntryKind.NORMAL for e in log.between(before + 1, log.committed + 1))
+    return any(
+        e.kind is not EntryType.NORMAL for e in log.between(previous_commit + 1, log.committed + 1)
+    )
 
 
-def handle_heartbeat_reply(member: Member, message: Message, progress: Progress) -> None:
-    """Take a sign of life: send what was held back, and count it for the reads."""
+def handle_heartbeat_response(member: RaftState, message: Message, progress: Progress) -> None:
+    """Handle a heartbeat response: resume paused appends and count it towards pending reads."""
     progress.recently_active = True
-    progress.paused_flow = False
-    if progress.match < member.log.last or progress.flow is Flow.PROBE:
+    progress.appends_paused = False
+    if progress.match < member.log.last or progress.state is ProgressState.PROBE:
         send_append(member, message.sender)
     if message.read_round:
         confirm_reads(member, message.sender, message.read_round)
 
 
 def handle_snapshot_status(progress: Progress, *, failed: bool) -> None:
-    """Take the node's word on how the sending of a snapshot ended; then wait for the follower."""
-    if progress.flow is not Flow.SNAPSHOT:
+    """Handle the host's report that a snapshot transfer finished or failed.
+
+    Appends stay paused until the follower's next response.
+    """
+    if progress.state is not ProgressState.SNAPSHOT:
         return
     if failed:
         progress.pending_snapshot = 0  # probe from the last match instead
     progress.become_probe()
-    progress.paused_flow = True
+    progress.appends_paused = True
 
 
 def handle_unreachable(progress: Progress) -> None:
-    """Take the node's word that messages get lost: stop sending ahead."""
-    if progress.flow is Flow.REPLICATE:
+    """Handle the host's report that a follower is unreachable: stop pipelining appends to it."""
+    if progress.state is ProgressState.REPLICATE:
         progress.become_probe()
 
 
-def handle_transfer(member: Member, to: MemberId, progress: Progress) -> None:
-    """Hand leadership to a voter as soon as its log is complete (dissertation, section 3.10).
+def handle_transfer(member: RaftState, to: MemberId, progress: Progress) -> None:
+    """Transfer leadership to a voter as soon as its log is up to date (section 3.10).
 
-    A transfer to the leader itself gives up one that is under way.
+    A transfer to the leader itself cancels the transfer that is in progress.
     """
     if progress.learner or to == member.transferee:
         return
     if to == member.id:
-        member.transferee = NOBODY
+        member.transferee = NO_MEMBER
         return
-    member.election_elapsed = 0  # it has one election timeout
+    member.election_elapsed = 0  # the transfer must finish within one election timeout
     member.transferee = to
     if progress.match == member.log.last:
-        member.send(Kind.TIMEOUT_NOW, to)
+        member.send(MessageType.TIMEOUT_NOW, to)
     else:
-        progress.paused_flow = False
+        progress.appends_paused = False
         send_append(member, to)
 
 
-# --- reads ---------------------------------------------------------------------------------------
+# --- Linearizable reads --------------------------------------------------------------------------
 
 
-def read_index(member: Member, message: Message) -> Refusal | None:
-    """Serve a read, now or when a quorum has confirmed that this is still the leader."""
+def read_index(member: RaftState, message: Message) -> Refusal | None:
+    """Handle a ReadIndex request, either immediately or after a quorum confirms the leadership."""
     reads = member.reads
     assert reads is not None
     if len(reads) >= member.config.reads_max:
         return Refusal.TOO_MANY_READS
     if not member.committed_in_term:
-        reads.early.append(message)
-    elif member.config.read_leases or _decides_alone(member):
-        answer_read(member, message, member.log.committed)
+        reads.deferred.append(message)
+    elif member.config.read_leases or _is_only_voter(member):
+        respond_to_read(member, message, member.log.committed)
     elif reads.add(message, member.log.committed, member.id):
         broadcast_heartbeat(member)
     return None
 
 
-def confirm_reads(member: Member, sender: MemberId, read_round: int) -> None:
-    """Answer the reads of which a quorum has confirmed the round, `sender` that of `read_round`."""
+def confirm_reads(member: RaftState, sender: MemberId, read_round: int) -> None:
+    """Record that `sender` acknowledged `read_round`, and answer the reads that have a quorum."""
     if not member.reads:
         return
     acked = member.reads.acknowledge(sender, read_round)
-    for read in member.reads.confirm(member.tracker.agreed(acked)):
-        answer_read(member, read.message, read.index)
+    for read in member.reads.confirm(member.tracker.quorum_acked(acked)):
+        respond_to_read(member, read.message, read.index)
 
 
-def index_vouched(member: Member, by: MemberId) -> int | None:
-    """Return the index to read at where the word of one other member makes a quorum, else None.
+def read_index_from_term_ack(member: RaftState, peer: MemberId) -> int | None:
+    """Return the read index if the leader and `peer` form a quorum, otherwise None.
 
-    `by` was in the term of this leader at some moment after the read was asked for. That is all
-    that its answer to a heartbeat would say (section 6.4): no later leader can have been elected
-    before that moment, if leader and `by` together are a quorum.
+    The caller guarantees that `peer` was in this leader's term at some time after the client issued
+    the read. A heartbeat response would prove no more than that (section 6.4). If the leader and
+    `peer` form a quorum, no newer leader can have been elected before that time.
     """
     if member.role is not Role.LEADER or not member.committed_in_term:
         return None
-    return member.log.committed if member.tracker.agreed({member.id: 1, by: 1}) else None
+    return member.log.committed if member.tracker.quorum_acked({member.id: 1, peer: 1}) else None
 
 
-def _decides_alone(member: Member) -> bool:
-    return member.tracker.only_voter() and member.tracker.is_voter(member.id)
+def _is_only_voter(member: RaftState) -> bool:
+    return member.tracker.is_singleton() and member.tracker.is_voter(member.id)
 
 
-def answer_read(member: Member, message: Message, index: int) -> None:
-    """Tell whoever asked up to where it must have applied; ours comes with the next Ready."""
+def respond_to_read(member: RaftState, message: Message, index: int) -> None:
+    """Send the read index to the member that requested it, or report it in the next Ready."""
     if message.sender in (0, member.id):
         member.read_states.append(ReadState(index, message.context))
     else:
-        member.send(Kind.READ_INDEX_REPLY, message.sender, index=index, context=message.context)
+        member.send(
+            MessageType.READ_INDEX_RESPONSE, message.sender, index=index, context=message.context
+        )
 
 
-def _release_early_reads(member: Member) -> None:
-    if member.reads is not None and member.reads.early:
-        for message in member.reads.take_early():
+def _release_deferred_reads(member: RaftState) -> None:
+    if member.reads is not None and member.reads.deferred:
+        for message in member.reads.take_deferred():
             read_index(member, message)
 
 
-def begin_term(member: Member) -> None:
-    """Append the empty entry whose commit tells a new leader what is committed."""
-    appended = append_own(member, (Entry(),))
-    assert appended, "an empty entry needs no quota"
+def begin_term(member: RaftState) -> None:
+    """Append a new leader's no-op entry. Once it commits, the leader's commit index is up to date."""
+    appended = append_entries(member, (Entry(),))
+    assert appended, "an empty entry must never exceed the limit on uncommitted bytes"
     broadcast_append(member)
 
 
-def propose(member: Member, message: Message) -> Refusal | None:
-    """Append a proposal to the leader's log and send it out.
+def propose(member: RaftState, message: Message) -> Refusal | None:
+    """Append proposed entries to the leader's log and send them to the followers.
 
-    A membership change that does not fit becomes an empty entry, so that the entries of one
-    proposal keep their places; CHANGE_REFUSED then says so although the rest was appended.
+    A membership change that is not allowed now is replaced by a no-op entry, so the other entries
+    of the proposal keep their indexes. The result is then CHANGE_REFUSED, although the other
+    entries were appended. With any other refusal, nothing was appended.
     """
-    assert message.entries, "an empty proposal"
+    assert message.entries, "a proposal must contain at least one entry"
     if member.id not in member.tracker.progress:
         return Refusal.NOT_A_MEMBER
-    if member.transferee != NOBODY:
+    if member.transferee != NO_MEMBER:
         return Refusal.TRANSFERRING
-    entries, pending, refused = _checked(member, message.entries)
-    if not append_own(member, entries):
+    entries, pending, refused = _filter_conf_changes(member, message.entries)
+    if not append_entries(member, entries):
         return Refusal.TOO_MUCH_UNCOMMITTED
-    member.pending_change_index = pending
+    member.pending_conf_index = pending
     broadcast_append(member)
     return Refusal.CHANGE_REFUSED if refused else None
 
 
-def append_own(member: Member, entries: Sequence[Entry]) -> bool:
-    """Append entries as leader; False: the quota does not allow it.
+def append_entries(member: RaftState, entries: Sequence[Entry]) -> bool:
+    """Append entries to the leader's log. Return False if they exceed `uncommitted_bytes_max`.
 
-    The first proposal of an empty tail always fits, whatever its size, and so do empty entries.
+    Empty entries are always accepted, and so is a proposal of any size if no other payload is
+    uncommitted.
     """
     size_bytes = payload_bytes(entries)
     total_bytes = member.uncommitted_bytes + size_bytes
@@ -334,34 +354,45 @@ def append_own(member: Member, entries: Sequence[Entry]) -> bool:
     last = member.log.append(
         [Entry(member.term, start + i, e.kind, e.data) for i, e in enumerate(entries)]
     )
-    # Comes back when the entries are durable here: only then does the leader's own copy count.
-    member.send(Kind.APPEND_REPLY, member.id, index=last)
+    # This message is delivered back to the leader once the entries are durable. Only then does the
+    # leader's own copy count towards the quorum.
+    member.send(MessageType.APPEND_RESPONSE, member.id, index=last)
     return True
 
 
-def entries_committed(member: Member, entries: Sequence[Entry]) -> None:
-    """Return the quota of entries that were applied."""
+def reduce_uncommitted_bytes(member: RaftState, entries: Sequence[Entry]) -> None:
+    """Subtract applied entries from the leader's count of uncommitted bytes."""
     member.uncommitted_bytes = max(0, member.uncommitted_bytes - payload_bytes(entries))
 
 
-def _checked(member: Member, entries: Sequence[Entry]) -> tuple[list[Entry], int, bool]:
-    """Return the entries with unfit changes emptied, the newest pending change, and if any was."""
-    checked = []
-    pending = member.pending_change_index
+def _filter_conf_changes(
+    member: RaftState, entries: Sequence[Entry]
+) -> tuple[list[Entry], int, bool]:
+    """Replace each membership change that is not allowed now by a no-op entry.
+
+    Returns:
+        The resulting entries, the index of the newest pending change, and True if any change was
+        replaced.
+    """
+    allowed = []
+    pending = member.pending_conf_index
     refused = False
     for i, entry in enumerate(entries):
-        if entry.kind is not EntryKind.NORMAL:
-            if change_fits(member, decode_change(entry.data), pending):
+        if entry.kind is not EntryType.NORMAL:
+            if is_conf_change_allowed(member, decode_change(entry.data), pending):
                 pending = member.log.last + i + 1
             else:
                 refused = True
-                entry = Entry()  # noqa: PLW2901 - the entry that takes its place
-        checked.append(entry)
-    return checked, pending, refused
+                entry = Entry()  # noqa: PLW2901  # replaced by a no-op
+        allowed.append(entry)
+    return allowed, pending, refused
 
 
-def change_fits(member: Member, change: Change, pending: int) -> bool:
-    """Say whether a change may enter the log now, `pending` being the index of the last one."""
+def is_conf_change_allowed(member: RaftState, change: ConfChange, pending: int) -> bool:
+    """Return True if the leader may append this membership change now.
+
+    `pending` is the log index of the previous membership change.
+    """
     if not member.config.validate_changes:
         return True
     if pending > member.log.applied:

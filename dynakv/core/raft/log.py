@@ -1,38 +1,45 @@
-"""The log of one member: what is kept of it, how far it is durable, committed and applied.
+"""The in-memory Raft log of one member, and how much of it is durable, committed and applied.
 
-The whole log behind the last compaction is in memory; a list and a few marks. That makes the core
-independent of how the disk is read, at the price that compaction bounds memory as well as disk.
-An index runs through these marks:
+All entries after the last compaction are kept in a list. The library therefore never reads from
+disk, but the host must compact the log to limit memory as well as disk space. These indexes track
+the entries:
 
-    offset < ... <= stable <= in_progress <= last       durable; handed out to be written; appended
-    applied <= applying <= committed <= last            done; handed out to be applied; decided
+    offset <= stable <= in_progress <= last
+    applied <= applying <= committed <= last
 
-`offset` is the last compacted entry, or the snapshot that the log begins with; its term is kept. A
-snapshot that was received waits in `snapshot` until it is durable.
+* `offset`: the last compacted entry, or the snapshot at which the log starts. Its term is kept.
+* `stable`: the last entry that is durable.
+* `in_progress`: the last entry that was given to the host to be written.
+* `last`: the last entry that was appended.
+* `applied`: the last entry that the host has applied to the state machine.
+* `applying`: the last entry that was given to the host to be applied.
+* `committed`: the last entry that is known to be committed.
+
+A snapshot received from the leader stays in `snapshot` until it is durable.
 """
 
 from collections.abc import Sequence
 
-from dynakv.core.raft.messages import Entry, EntryKind, Snapshot
+from dynakv.core.raft.messages import Entry, EntryType, Snapshot
 
-ENTRY_BYTES = 24  # what term, index and kind weigh beside the payload
+ENTRY_BYTES = 24  # the approximate size of an entry's term, index and type
 
 
 def entry_bytes(entries: Sequence[Entry]) -> int:
-    """Return what entries weigh in messages and on disk, roughly."""
+    """Return the approximate size of entries in a message or on disk, including their headers."""
     return payload_bytes(entries) + ENTRY_BYTES * len(entries)
 
 
 def payload_bytes(entries: Sequence[Entry]) -> int:
-    """Return the bytes of the payloads alone: empty entries weigh nothing."""
+    """Return the total size of the payloads. Empty entries count as 0 bytes."""
     size = 0
-    for entry in entries:  # mostly one: not worth making a generator
+    for entry in entries:  # there is usually one entry, so a loop is faster than a generator
         size += len(entry.data)
     return size
 
 
-def limited(entries: Sequence[Entry], bytes_max: int) -> tuple[Entry, ...]:
-    """Return the longest prefix within `bytes_max`, and one entry at least where there is any."""
+def limit_size(entries: Sequence[Entry], bytes_max: int) -> tuple[Entry, ...]:
+    """Return the longest prefix that fits in `bytes_max`, but at least one entry if there is any."""
     size = 0
     for count, entry in enumerate(entries):
         size += len(entry.data) + ENTRY_BYTES
@@ -41,14 +48,14 @@ def limited(entries: Sequence[Entry], bytes_max: int) -> tuple[Entry, ...]:
     return tuple(entries)
 
 
-class Log:
-    """Entries behind `offset`, and how far they got."""
+class RaftLog:
+    """The log entries after `offset`, and the indexes that track their durability and application."""
 
     __slots__ = (
         "_applying_bytes",
         "_applying_bytes_max",
+        "_applying_paused",
         "_entries",
-        "_paused",
         "_snapshot_in_progress",
         "applied",
         "applying",
@@ -64,35 +71,36 @@ class Log:
     def __init__(
         self, offset: int, offset_term: int, entries: Sequence[Entry], applying_bytes_max: int
     ) -> None:
-        """Begin with a durable log: `entries` follow the entry `offset` without a gap."""
+        """Create a log from durable entries, which must start at `offset + 1` and have no gaps."""
         assert [e.index for e in entries] == list(range(offset + 1, offset + 1 + len(entries)))
         self.offset = offset
         self.offset_term = offset_term
         self._entries = list(entries)
-        self.bytes = payload_bytes(entries)  # of all entries that are kept
-        # Invariant: offset <= stable <= in_progress <= last. All fall only by truncation.
+        self.bytes = payload_bytes(entries)  # total payload size of the entries in memory
+        # Invariant: offset <= stable <= in_progress <= last. Only truncation decreases them.
         self.stable = self.in_progress = offset + len(entries)
-        # Invariant: applied <= applying <= committed <= last; none of them ever falls.
+        # Invariant: applied <= applying <= committed <= last. The first three never decrease.
         self.committed = offset
         self.applying = offset
         self.applied = offset
-        # Invariant: while it waits, offset and committed are its index and nothing is applied.
+        # A received snapshot that is not durable yet. Invariant: while it is set, `offset` is its
+        # index and no entries are applied.
         self.snapshot: Snapshot | None = None
         self._snapshot_in_progress = False
         self._applying_bytes = 0
         self._applying_bytes_max = applying_bytes_max
-        self._paused = False  # enough is being applied
+        self._applying_paused = False  # the limit on bytes being applied has been reached
 
-    # --- looking -----------------------------------------------------------------------------
+    # --- Queries -----------------------------------------------------------------------------
 
     @property
     def first(self) -> int:
-        """The oldest index whose entry is kept."""
+        """The index of the oldest entry that has not been compacted."""
         return self.offset + 1
 
     @property
     def last(self) -> int:
-        """The newest index."""
+        """The index of the newest entry."""
         return self.offset + len(self._entries)
 
     @property
@@ -101,85 +109,93 @@ class Log:
         return self._entries[-1].term if self._entries else self.offset_term
 
     def term(self, index: int) -> int | None:
-        """Return the term at `index`; None where it is compacted or not there yet."""
+        """Return the term of the entry at `index`, or None if it is compacted or does not exist."""
         position = index - self.offset - 1
         if position >= 0:
             return self._entries[position].term if position < len(self._entries) else None
         return self.offset_term if position == -1 else None
 
     def matches(self, index: int, term: int) -> bool:
-        """Say whether the entry at `index` is of that term."""
+        """Return True if the entry at `index` has this term."""
         return self.term(index) == term
 
     def is_up_to_date(self, index: int, term: int) -> bool:
-        """Say whether a log that ends there may lead this one (dissertation, section 3.6.1)."""
+        """Return True if a log ending at (`index`, `term`) is at least as up to date as this log.
+
+        This is the election restriction of the dissertation, section 3.6.1.
+        """
         return (term, index) >= (self.last_term, self.last)
 
     def slice(self, low: int, high: int, bytes_max: int) -> tuple[Entry, ...]:
-        """Return the entries of [low, high) within `bytes_max`, one at least."""
-        return limited(self.between(low, high), bytes_max)
+        """Return the entries in [low, high), limited to `bytes_max` but at least one entry."""
+        return limit_size(self.between(low, high), bytes_max)
 
     def between(self, low: int, high: int) -> Sequence[Entry]:
-        """Return the entries of [low, high)."""
+        """Return all entries in [low, high)."""
         assert self.first <= low <= high <= self.last + 1, (low, high, self.describe())
         return self._entries[low - self.offset - 1 : high - self.offset - 1]
 
     def entries_from(self, low: int, bytes_max: int) -> tuple[Entry, ...]:
-        """Return the entries from `low` on, within `bytes_max`."""
+        """Return the entries starting at `low`, limited to `bytes_max` but at least one if any."""
         return self.slice(low, self.last + 1, bytes_max) if low <= self.last else ()
 
     def find_conflict(self, entries: Sequence[Entry]) -> int:
-        """Return the first index that is missing or of another term here; 0 where none is."""
+        """Return the index of the first entry that this log lacks or has with another term, or 0."""
         for entry in entries:
             if not self.matches(entry.index, entry.term):
                 return entry.index
         return 0
 
     def find_conflict_by_term(self, index: int, term: int) -> tuple[int, int]:
-        """Return the largest index <= `index` whose term may be <= `term`, and its term.
+        """Return the highest index <= `index` whose term is <= `term` or unknown, and its term.
 
-        What is not kept has term 0. O(entries): a leader and a follower thereby skip whole terms
-        instead of probing entry by entry (dissertation, section 3.5, last paragraphs).
+        The term of a compacted or missing entry is returned as 0. After a rejected append, the
+        leader and the follower use this to skip whole terms instead of probing one entry at a time
+        (dissertation, end of section 3.5). The cost is linear in the number of entries.
         """
         while index > 0:
-            own = self.term(index)
-            if own is None:
+            local_term = self.term(index)
+            if local_term is None:
                 return index, 0
-            if own <= term:
-                return index, own
+            if local_term <= term:
+                return index, local_term
             index -= 1
         return 0, 0
 
     def has_unapplied_changes(self) -> bool:
-        """Say whether a committed membership change waits to be applied."""
+        """Return True if a membership change is committed but not yet applied."""
         low = max(self.applied + 1, self.first)
         if low > self.committed:
             return False
         start, end = low - self.offset - 1, self.committed - self.offset
-        return any(e.kind is not EntryKind.NORMAL for e in self._entries[start:end])
+        return any(e.kind is not EntryType.NORMAL for e in self._entries[start:end])
 
-    # --- growing -----------------------------------------------------------------------------
+    # --- Appending, committing and compacting ------------------------------------------------
 
     def maybe_append(
         self, index: int, term: int, entries: Sequence[Entry], commit: int
     ) -> int | None:
-        """Append what follows (index, term); None where that entry is not here.
+        """Append a leader's entries if this log contains the preceding entry (`index`, `term`).
 
-        Returns the last index that is now known to match the leader's log. Entries that are here
-        already stay: a late message must not cut off what came after it.
+        Entries that are already present are kept, because a delayed message must not truncate the
+        entries that arrived after it.
+
+        Returns:
+            The last index that is now known to match the leader's log, or None if the preceding
+            entry is not in this log.
         """
         if not self.matches(index, term):
             return None
         last = index + len(entries)
         conflict = self.find_conflict(entries)
         if conflict:
-            assert conflict > self.committed, "a leader contradicts a committed entry"
+            assert conflict > self.committed, "an append conflicts with a committed entry"
             self.append(entries[conflict - index - 1 :])
         self.commit_to(min(commit, last))
         return last
 
     def append(self, entries: Sequence[Entry]) -> int:
-        """Append entries, cutting off what stands at their indexes and behind; return the last."""
+        """Append entries, first truncating the log at their first index. Return the last index."""
         if entries:
             keep = entries[0].index - 1
             assert self.committed <= keep <= self.last, (keep, self.describe())
@@ -193,16 +209,20 @@ class Log:
         return self.last
 
     def commit_to(self, index: int) -> None:
-        """Raise the commit index; it never falls."""
+        """Advance the commit index to `index`. A lower index is ignored."""
         if index > self.committed:
-            assert index <= self.last, f"commit {index} of {self.describe()}: was the log lost?"
+            assert index <= self.last, (
+                f"commit index {index} is beyond the end of the log; were entries lost? "
+                f"({self.describe()})"
+            )
             self.committed = index
 
     def maybe_commit(self, index: int, term: int) -> bool:
-        """Commit up to `index` if its entry is of the leader's `term`.
+        """Commit up to `index` if that entry is from the leader's `term`. Return True if it did.
 
-        Entries of older terms are committed only by one of the own term behind them: a majority
-        that holds an old entry can still lose it (dissertation, section 3.6.2).
+        Entries of earlier terms are committed only indirectly, by a later entry of the current
+        term. An entry of an earlier term can still be overwritten even if a majority stores it
+        (dissertation, section 3.6.2).
         """
         if index > self.committed and term and self.term(index) == term:
             self.commit_to(index)
@@ -210,7 +230,7 @@ class Log:
         return False
 
     def restore(self, snapshot: Snapshot) -> None:
-        """Begin anew behind a snapshot that was received."""
+        """Discard all entries and restart the log at a snapshot received from the leader."""
         self._entries = []
         self.bytes = 0
         self.offset = self.stable = self.in_progress = snapshot.index
@@ -219,18 +239,21 @@ class Log:
         self.snapshot = snapshot
         self._snapshot_in_progress = False
 
-    def index_within(self, bytes_max: int) -> int:
-        """Return up to where the oldest entries must go for the others to weigh so little."""
-        over, index = self.bytes - bytes_max, self.offset
+    def compaction_index_for_size(self, bytes_max: int) -> int:
+        """Return the index to compact up to so that at most `bytes_max` of payloads remain."""
+        excess_bytes, index = self.bytes - bytes_max, self.offset
         for entry in self._entries:
-            if over <= 0:
+            if excess_bytes <= 0:
                 break
-            over -= len(entry.data)
+            excess_bytes -= len(entry.data)
             index = entry.index
         return index
 
     def compact(self, index: int) -> int:
-        """Forget the entries up to `index`, at most those applied and durable; return how many."""
+        """Discard the entries up to `index`, and return how many were discarded.
+
+        Entries that are not yet both applied and durable are always kept.
+        """
         index = min(index, self.applied, self.stable)
         count = index - self.offset
         if count <= 0 or self.snapshot is not None:
@@ -241,76 +264,82 @@ class Log:
         self.offset = index
         return count
 
-    # --- becoming durable --------------------------------------------------------------------
+    # --- Persisting entries ------------------------------------------------------------------
 
-    def next_entries(self) -> tuple[Entry, ...]:
-        """Return what is to be written and was not handed out yet."""
+    def next_unstable_entries(self) -> tuple[Entry, ...]:
+        """Return the entries that have not yet been given to the host to be written."""
         return tuple(self._entries[self.in_progress - self.offset :])
 
-    def next_snapshot(self) -> Snapshot | None:
-        """Return a received snapshot that was not handed out yet."""
+    def next_unstable_snapshot(self) -> Snapshot | None:
+        """Return the received snapshot, unless it has already been given to the host to install."""
         return None if self._snapshot_in_progress else self.snapshot
 
     @property
     def has_unstable(self) -> bool:
-        """Whether entries are not known to be durable."""
+        """True if some entries are not yet known to be durable."""
         return self.stable < self.last
 
     def accept_unstable(self) -> None:
-        """Take note that all of it was handed out to be written."""
+        """Record that all entries and any pending snapshot were given to the host to be written."""
         self.in_progress = self.last
         self._snapshot_in_progress = self.snapshot is not None
 
     def stable_to(self, index: int, term: int) -> None:
-        """Take note that all up to that entry is durable; nothing if it was replaced since."""
+        """Record that the log is durable up to (`index`, `term`), unless that entry was replaced."""
         if self.stable < index <= self.last and self.term(index) == term:
             self.stable = index
             self.in_progress = max(self.in_progress, index)
 
-    def snapshot_stable(self, index: int) -> None:
-        """Take note that the received snapshot is in place."""
+    def stable_snapshot_to(self, index: int) -> None:
+        """Record that the host has durably installed the received snapshot at `index`."""
         if self.snapshot is not None and self.snapshot.index == index:
             self.snapshot = None
             self._snapshot_in_progress = False
 
-    # --- being applied -----------------------------------------------------------------------
+    # --- Applying entries --------------------------------------------------------------------
 
-    def _appliable(self, *, unstable: bool) -> int:
-        return self.committed if unstable else min(self.committed, self.stable)
+    def _max_appliable_index(self, *, allow_unstable: bool) -> int:
+        return self.committed if allow_unstable else min(self.committed, self.stable)
 
-    def has_next_committed(self, *, unstable: bool) -> bool:
-        """Say whether entries can be handed out to be applied, durable here or (`unstable`) not."""
-        if self._paused or self.snapshot is not None:
+    def has_next_committed(self, *, allow_unstable: bool) -> bool:
+        """Return True if there are committed entries that the host can apply now.
+
+        With `allow_unstable`, this includes entries that are not yet durable on this member.
+        """
+        if self._applying_paused or self.snapshot is not None:
             return False
-        return self.applying < self._appliable(unstable=unstable)
+        return self.applying < self._max_appliable_index(allow_unstable=allow_unstable)
 
-    def next_committed(self, *, unstable: bool) -> tuple[Entry, ...]:
-        """Return the committed entries to apply next, within the bound on what is being applied."""
-        if not self.has_next_committed(unstable=unstable):
+    def next_committed(self, *, allow_unstable: bool) -> tuple[Entry, ...]:
+        """Return the next committed entries to apply, within the limit on bytes being applied."""
+        if not self.has_next_committed(allow_unstable=allow_unstable):
             return ()
-        high = self._appliable(unstable=unstable) + 1
+        high = self._max_appliable_index(allow_unstable=allow_unstable) + 1
         return self.slice(self.applying + 1, high, self._applying_bytes_max - self._applying_bytes)
 
-    def accept_applying(self, entries: Sequence[Entry], *, unstable: bool) -> None:
-        """Take note that entries were handed out to be applied."""
+    def accept_applying(self, entries: Sequence[Entry], *, allow_unstable: bool) -> None:
+        """Record that these entries were given to the host to be applied."""
         index = entries[-1].index
         assert self.applying < index <= self.committed
         self.applying = index
         self._applying_bytes += entry_bytes(entries)
-        # A size limit cut the entries short: more would overshoot it.
-        cut_short = index < self._appliable(unstable=unstable)
-        self._paused = self._applying_bytes >= self._applying_bytes_max or cut_short
+        # If the size limit truncated this batch, the next entry would exceed the limit, so pause.
+        truncated = index < self._max_appliable_index(allow_unstable=allow_unstable)
+        self._applying_paused = self._applying_bytes >= self._applying_bytes_max or truncated
 
     def applied_to(self, index: int, size_bytes: int) -> None:
-        """Take note that all up to `index` is applied, entries of that size since the last time."""
+        """Record that the log is applied up to `index`.
+
+        `size_bytes` is the size of the entries that were applied since the previous call.
+        """
         assert self.applied <= index <= self.committed, (index, self.describe())
         self.applied = index
         self.applying = max(self.applying, index)
         self._applying_bytes = max(0, self._applying_bytes - size_bytes)
-        self._paused = self._applying_bytes >= self._applying_bytes_max
+        self._applying_paused = self._applying_bytes >= self._applying_bytes_max
 
     def describe(self) -> str:
-        """Return the marks, for an assertion that failed."""
+        """Format the indexes of this log for assertion messages."""
         return (
             f"log of ({self.offset}, {self.last}], stable {self.stable}, committed "
             f"{self.committed}, applying {self.applying}, applied {self.applied}"

@@ -1,12 +1,12 @@
-"""One member of one Raft group: its state, and the steps that every machine shares.
+"""The state of one member of a Raft group, its role changes and its outgoing messages.
 
-The machines (`election`, `follower`, `replication`, `proposals`, `reconfigure`) are modules of
-functions on a `Member`; `core/raft/step.py` says which one a message goes to. Here is what they have in
-common: sending, and changing roles.
+The protocol logic is in `election.py`, `follower.py`, `leader.py` and `reconfigure.py`, as
+functions that take a `RaftState`. `step.py` dispatches each message to one of them. This module
+contains the parts that they share.
 
-Nothing is sent from here: messages gather in two lists until the node asks for them. Those in
-`after_append` rest on state that is not durable yet (dissertation, section 3.8) and leave, or come
-back to this very member, only when it is.
+`RaftState.send` only queues a message until the host collects the next Ready. Messages in
+`messages_after_append` depend on state that is not durable yet (dissertation, section 3.8). They
+are sent, or delivered back to this member, only after that state has been persisted.
 """
 
 from collections.abc import Callable
@@ -14,24 +14,24 @@ from enum import Enum
 from random import Random
 from typing import Final
 
-from dynakv.core.raft.config import Config
-from dynakv.core.raft.log import Log
+from dynakv.core.raft.config import RaftConfig
+from dynakv.core.raft.log import RaftLog
 from dynakv.core.raft.messages import (
-    NOBODY,
+    NO_MEMBER,
     Entry,
     HardState,
-    Kind,
     MemberId,
     Message,
+    MessageType,
     ReadState,
     Snapshot,
 )
-from dynakv.core.raft.read_index import ReadIndex
-from dynakv.core.raft.tracker import Tracker
+from dynakv.core.raft.read_index import ReadIndexQueue
+from dynakv.core.raft.tracker import ProgressTracker
 
 
 class Role(Enum):
-    """What a member is in its term."""
+    """The role of a member in its current term."""
 
     FOLLOWER = "Follower"
     PRE_CANDIDATE = "PreCandidate"
@@ -39,7 +39,7 @@ class Role(Enum):
     LEADER = "Leader"
 
 
-# Which role may follow which. A leader never campaigns; only a candidate becomes leader.
+# The allowed role changes. A leader never campaigns, and only a candidate can become leader.
 TRANSITIONS: Final = {
     Role.FOLLOWER: frozenset({Role.FOLLOWER, Role.PRE_CANDIDATE, Role.CANDIDATE}),
     Role.PRE_CANDIDATE: frozenset({Role.FOLLOWER, Role.PRE_CANDIDATE, Role.CANDIDATE}),
@@ -49,20 +49,28 @@ TRANSITIONS: Final = {
     Role.LEADER: frozenset({Role.FOLLOWER}),
 }
 
-# Rest on durable state: they tell others, or this member itself, what it has voted or holds.
-AFTER_APPEND_KINDS: Final = frozenset({Kind.APPEND_REPLY, Kind.VOTE_REPLY, Kind.PRE_VOTE_REPLY})
-# Carry the term they are about, which is not always the sender's.
-VOTE_KINDS: Final = frozenset({Kind.VOTE, Kind.VOTE_REPLY, Kind.PRE_VOTE, Kind.PRE_VOTE_REPLY})
+# Message types that report a member's vote or log, and so must wait until that state is durable.
+AFTER_APPEND_TYPES: Final = frozenset(
+    {MessageType.APPEND_RESPONSE, MessageType.VOTE_RESPONSE, MessageType.PRE_VOTE_RESPONSE}
+)
+# Message types that carry the term of an election, which can differ from the sender's term.
+VOTE_TYPES: Final = frozenset(
+    {
+        MessageType.VOTE,
+        MessageType.VOTE_RESPONSE,
+        MessageType.PRE_VOTE,
+        MessageType.PRE_VOTE_RESPONSE,
+    }
+)
 
 SnapshotSource = Callable[[], Snapshot | None]
 
 
-class Member:
-    """All state of a member. The machines change it; nobody else does."""
+class RaftState:
+    """The complete state of one Raft member. Only the modules of this package modify it."""
 
     __slots__ = (
         "_random",
-        "after_append",
         "config",
         "election_elapsed",
         "election_timeout",
@@ -71,7 +79,8 @@ class Member:
         "lead",
         "log",
         "messages",
-        "pending_change_index",
+        "messages_after_append",
+        "pending_conf_index",
         "read_states",
         "reads",
         "role",
@@ -85,50 +94,58 @@ class Member:
 
     def __init__(
         self,
-        config: Config,
+        config: RaftConfig,
         hard_state: HardState,
-        log: Log,
+        log: RaftLog,
         random: Random,
         snapshot_source: SnapshotSource,
     ) -> None:
-        """Begin a life as a follower; `reconfigure.restore` then says who the members are.
+        """Start as a follower. The caller then sets the configuration with `reconfigure.restore`.
 
-        `snapshot_source` returns what to send to a follower that needs what was compacted, at an
-        index that is applied here, or None for the moment.
+        The leader calls `snapshot_source` when a follower needs entries that were compacted. It
+        must return a snapshot at an index that this member has applied, or None if no snapshot is
+        available yet.
         """
         self.config = config
         self.id = config.member_id
-        # Invariant: `term` never falls; `vote` changes only with it, or from NOBODY.
+        # Invariant: `term` never decreases. Within a term, `vote` can only change from NO_MEMBER.
         self.term = hard_state.term
         self.vote = hard_state.vote
         self.log = log
         self.log.committed = max(log.committed, hard_state.commit)
-        assert self.log.committed <= log.last, f"commit {hard_state.commit} of {log.describe()}"
-        self.tracker = Tracker(config.inflight_messages_max, config.inflight_bytes_max)
+        assert self.log.committed <= log.last, (
+            f"commit index {hard_state.commit} is beyond the end of the log ({log.describe()})"
+        )
+        self.tracker = ProgressTracker(config.inflight_messages_max, config.inflight_bytes_max)
         self.role = Role.FOLLOWER
-        self.lead = NOBODY
-        self.transferee = NOBODY  # whom leadership is being handed to
-        # Invariant: at or above the index of the last change that is not applied. Of a leader.
-        self.pending_change_index = 0
-        self.uncommitted_bytes = 0  # payloads of the own tail; may be too small, never too large
-        self.reads: ReadIndex | None = None  # most groups of a node serve no reads just now
+        self.lead = NO_MEMBER
+        self.transferee = NO_MEMBER  # the target of the leadership transfer in progress
+        # Used by the leader. Invariant: no unapplied membership change has a higher index.
+        self.pending_conf_index = 0
+        # Payload bytes that the leader has appended but not yet applied. This estimate can be too
+        # low, but never too high.
+        self.uncommitted_bytes = 0
+        self.reads: ReadIndexQueue | None = None  # only the leader has a queue of reads
         self.read_states: list[ReadState] = []
-        self.messages: list[Message] = []  # Invariant: all to others
-        self.after_append: list[Message] = []  # to others and to this member
-        self.election_elapsed = 0  # ticks since a leader was heard, or of a leader's quorum check
+        self.messages: list[Message] = []  # Invariant: all are addressed to other members.
+        self.messages_after_append: list[Message] = []  # may be addressed to this member too
+        # Ticks since the last message from the leader. On the leader, ticks since the last quorum
+        # check.
+        self.election_elapsed = 0
         self.heartbeat_elapsed = 0
-        self.election_timeout = 0  # from [n, 2n) election ticks; a candidate has less
+        # Drawn from [election_ticks, 2 * election_ticks). A candidate uses a shorter timeout.
+        self.election_timeout = 0
         self.snapshot_source = snapshot_source
         self._random = random
 
     @property
     def hard_state(self) -> HardState:
-        """What must be durable beside the log."""
+        """The state that must be persisted in addition to the log."""
         return HardState(self.term, self.vote, self.log.committed)
 
     def send(
         self,
-        kind: Kind,
+        kind: MessageType,
         to: MemberId,
         *,
         term: int = 0,
@@ -137,13 +154,17 @@ class Member:
         entries: tuple[Entry, ...] = (),
         commit: int = 0,
         reject: bool = False,
-        hint: int = 0,
+        reject_hint: int = 0,
         read_round: int = 0,
         context: bytes = b"",
         snapshot: Snapshot | None = None,
     ) -> None:
-        """Let a message leave with the next Ready; votes name their term, others have the own."""
-        assert (kind in VOTE_KINDS) == (term != 0), kind
+        """Queue a message for the next Ready.
+
+        The caller gives `term` for vote requests and their responses, and only for those. All other
+        messages carry this member's current term.
+        """
+        assert (kind in VOTE_TYPES) == (term != 0), kind
         message = Message(
             kind=kind,
             to=to,
@@ -154,54 +175,55 @@ class Member:
             entries=entries,
             commit=commit,
             reject=reject,
-            hint=hint,
+            reject_hint=reject_hint,
             read_round=read_round,
             context=context,
             snapshot=snapshot,
         )
-        if kind in AFTER_APPEND_KINDS:
-            self.after_append.append(message)
+        if kind in AFTER_APPEND_TYPES:
+            self.messages_after_append.append(message)
         else:
             assert to != self.id, kind
             self.messages.append(message)
 
-    # --- roles -------------------------------------------------------------------------------
+    # --- Role changes ------------------------------------------------------------------------
 
     def become_follower(self, term: int, lead: MemberId) -> None:
-        """Follow `lead`, or nobody yet."""
-        self._turn(Role.FOLLOWER)
+        """Become a follower of `lead` in `term`. `lead` is NO_MEMBER if the leader is unknown."""
+        self._set_role(Role.FOLLOWER)
         self._reset(term)
         self.lead = lead
 
     def become_candidate(self) -> None:
-        """Begin an election in a new term with the own vote."""
-        self._turn(Role.CANDIDATE)
+        """Become a candidate: increment the term and vote for this member."""
+        self._set_role(Role.CANDIDATE)
         self._reset(self.term + 1)
         self.vote = self.id
-        # Two who began at once share the votes; the next attempt need not be as far away as the
-        # first, which had to outlast a leader's silence.
+        # Two candidates that start at the same time split the vote. The retry can use a shorter
+        # timeout than the first election, which had to wait long enough to detect a failed leader.
         ticks = self.config.election_ticks
         self.election_timeout -= ticks - ticks // 4
 
     def become_pre_candidate(self) -> None:
-        """Ask for an election: neither term nor vote nor timers change (section 9.6)."""
-        self._turn(Role.PRE_CANDIDATE)
+        """Become a pre-candidate, without changing the term, vote or timers (section 9.6)."""
+        self._set_role(Role.PRE_CANDIDATE)
         self.tracker.votes = {}
-        self.lead = NOBODY
+        self.lead = NO_MEMBER
 
     def become_leader(self) -> None:
-        """Lead the term; `proposals.begin_term` then appends its first entry."""
-        self._turn(Role.LEADER)
+        """Become the leader. The caller then appends the first entry with `leader.begin_term`."""
+        self._set_role(Role.LEADER)
         self._reset(self.term)
         self.lead = self.id
-        self.reads = ReadIndex()
-        own = self.tracker.progress[self.id]
-        own.become_replicate()
-        own.recently_active = True
-        # Changes may be among the entries taken over; waiting is cheaper than looking for them.
-        self.pending_change_index = self.log.last
+        self.reads = ReadIndexQueue()
+        local_progress = self.tracker.progress[self.id]
+        local_progress.become_replicate()
+        local_progress.recently_active = True
+        # The inherited entries may include a membership change. Waiting until all of them are
+        # applied is cheaper than scanning them.
+        self.pending_conf_index = self.log.last
 
-    def _turn(self, role: Role) -> None:
+    def _set_role(self, role: Role) -> None:
         assert role in TRANSITIONS[self.role], (self.role, role)
         self.role = role
 
@@ -209,36 +231,44 @@ class Member:
         assert term >= self.term
         if term != self.term:
             self.term = term
-            self.vote = NOBODY
-        self.lead = NOBODY
+            self.vote = NO_MEMBER
+        self.lead = NO_MEMBER
         self.election_elapsed = 0
         self.heartbeat_elapsed = 0
         ticks = self.config.election_ticks
         self.election_timeout = ticks + self._random.randrange(ticks)
-        self.transferee = NOBODY
+        self.transferee = NO_MEMBER
         self.tracker.reset(self.log.last, self.id)
-        self.pending_change_index = 0
+        self.pending_conf_index = 0
         self.uncommitted_bytes = 0
         self.reads = None
 
-    # --- facts -------------------------------------------------------------------------------
+    # --- Queries -----------------------------------------------------------------------------
 
     @property
     def promotable(self) -> bool:
-        """Whether this member may campaign: a voter whose log is not waiting for a snapshot."""
-        own = self.tracker.progress.get(self.id)
-        return own is not None and not own.learner and self.log.snapshot is None
+        """True if this member may campaign: it is a voter and is not installing a snapshot."""
+        local_progress = self.tracker.progress.get(self.id)
+        return (
+            local_progress is not None and not local_progress.learner and self.log.snapshot is None
+        )
 
     @property
     def in_lease(self) -> bool:
-        """Whether a leader was heard within the shortest election timeout (section 4.2.3)."""
+        """True if this member heard from a leader within the minimum election timeout.
+
+        It then ignores vote requests (section 4.2.3). Always False without `check_quorum`.
+        """
         return (
             self.config.check_quorum
-            and self.lead != NOBODY
+            and self.lead != NO_MEMBER
             and self.election_elapsed < self.config.election_ticks
         )
 
     @property
     def committed_in_term(self) -> bool:
-        """Whether an entry of the own term is committed: only then is the commit index current."""
+        """True if an entry of the current term is committed.
+
+        A new leader's commit index is known to be up to date only after that.
+        """
         return self.log.term(self.log.committed) == self.term

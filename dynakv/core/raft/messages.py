@@ -1,9 +1,9 @@
-"""The values of the Raft core: log entries, the durable state, messages, and what a turn hands out.
+"""Value types of the Raft library: messages, log entries, snapshots and persistent state.
 
-One `Message` serves every kind. Its fields are those of the paper's calls side by side, so that the
-frame between two nodes can carry the messages of many groups in parallel columns, and so that the
-rule about terms is written once. The names follow Ongaro's dissertation (Consensus: Bridging
-Theory and Practice, 2014); where etcd's Raft gave a thing its common name, that name is used.
+A single `Message` struct serves all message types and has the fields of all of Raft's RPCs. This
+lets the transport encode the messages of many groups as parallel arrays, and lets `step.py` check
+the term in one place. The names follow etcd-io/raft and Ongaro's dissertation ("Consensus: Bridging
+Theory and Practice", 2014).
 """
 
 from enum import IntEnum
@@ -11,189 +11,212 @@ from typing import Final, NewType
 
 from msgspec import Struct
 
-MemberId = NewType("MemberId", int)  # uint64; belongs to one incarnation of a node, never reused
+# A uint64. It belongs to one incarnation of a node and is never reused.
+MemberId = NewType("MemberId", int)
 
-NOBODY: Final = MemberId(0)  # stands for "no leader" and "no vote"; no member has it
-# Where the storage messages of `core/raft/raw_node.py` go; no member has these ids either.
+NO_MEMBER: Final = MemberId(0)  # Means "no leader" or "no vote". No member has this ID.
+# Recipients of the storage messages in asynchronous storage mode (see `raw_node.py`). No member has
+# these IDs.
 APPEND_THREAD: Final = MemberId((1 << 64) - 1)
 APPLY_THREAD: Final = MemberId((1 << 64) - 2)
 
 
-class Kind(IntEnum):
-    """What a message is. The numbers are part of the wire format."""
+class MessageType(IntEnum):
+    """The type of a Raft message. The numbers are part of the wire format.
 
-    CAMPAIGN = 0  # local: the election timeout passed, or somebody asked for an election
-    BEAT = 1  # local: the heartbeat timeout passed
+    Types marked "local" come from the member's own host and never cross the network.
+    """
+
+    CAMPAIGN = 0  # local: the election timeout expired, or the host requested an election
+    BEAT = 1  # local: the heartbeat interval expired
     PROPOSE = 2
     APPEND = 3
-    APPEND_REPLY = 4
+    APPEND_RESPONSE = 4
     VOTE = 5
-    VOTE_REPLY = 6
+    VOTE_RESPONSE = 6
     SNAPSHOT = 7
     HEARTBEAT = 8
-    HEARTBEAT_REPLY = 9
+    HEARTBEAT_RESPONSE = 9
     UNREACHABLE = 10  # local: messages to `sender` are being lost
-    SNAPSHOT_STATUS = 11  # local: the snapshot for `sender` arrived, or not (`reject`)
-    CHECK_QUORUM = 12  # local: an election timeout of leadership passed
-    TRANSFER_LEADER = 13  # `sender` is to lead
+    SNAPSHOT_STATUS = 11  # local: the snapshot sent to `sender` arrived, or failed if `reject`
+    CHECK_QUORUM = 12  # local: the leader must check that it still has a quorum
+    TRANSFER_LEADER = 13  # asks the leader to transfer leadership to `sender`
     TIMEOUT_NOW = 14
     READ_INDEX = 15
-    READ_INDEX_REPLY = 16
+    READ_INDEX_RESPONSE = 16
     PRE_VOTE = 17
-    PRE_VOTE_REPLY = 18
+    PRE_VOTE_RESPONSE = 18
     STORAGE_APPEND = 19
-    STORAGE_APPEND_REPLY = 20
+    STORAGE_APPEND_RESPONSE = 20
     STORAGE_APPLY = 21
-    STORAGE_APPLY_REPLY = 22
+    STORAGE_APPLY_RESPONSE = 22
     FORGET_LEADER = 23  # local: the leader is known to be gone
 
 
-# Never taken from another node.
-LOCAL_KINDS: Final = frozenset(
+# Message types that are never accepted from another node.
+LOCAL_TYPES: Final = frozenset(
     {
-        Kind.CAMPAIGN,
-        Kind.BEAT,
-        Kind.UNREACHABLE,
-        Kind.SNAPSHOT_STATUS,
-        Kind.CHECK_QUORUM,
-        Kind.STORAGE_APPEND,
-        Kind.STORAGE_APPEND_REPLY,
-        Kind.STORAGE_APPLY,
-        Kind.STORAGE_APPLY_REPLY,
+        MessageType.CAMPAIGN,
+        MessageType.BEAT,
+        MessageType.UNREACHABLE,
+        MessageType.SNAPSHOT_STATUS,
+        MessageType.CHECK_QUORUM,
+        MessageType.STORAGE_APPEND,
+        MessageType.STORAGE_APPEND_RESPONSE,
+        MessageType.STORAGE_APPLY,
+        MessageType.STORAGE_APPLY_RESPONSE,
     }
 )
-# Taken only from whom the configuration knows.
-REPLY_KINDS: Final = frozenset(
+# Message types that are accepted only from members of the current configuration.
+RESPONSE_TYPES: Final = frozenset(
     {
-        Kind.APPEND_REPLY,
-        Kind.VOTE_REPLY,
-        Kind.HEARTBEAT_REPLY,
-        Kind.UNREACHABLE,
-        Kind.READ_INDEX_REPLY,
-        Kind.PRE_VOTE_REPLY,
-        Kind.STORAGE_APPEND_REPLY,
-        Kind.STORAGE_APPLY_REPLY,
+        MessageType.APPEND_RESPONSE,
+        MessageType.VOTE_RESPONSE,
+        MessageType.HEARTBEAT_RESPONSE,
+        MessageType.UNREACHABLE,
+        MessageType.READ_INDEX_RESPONSE,
+        MessageType.PRE_VOTE_RESPONSE,
+        MessageType.STORAGE_APPEND_RESPONSE,
+        MessageType.STORAGE_APPLY_RESPONSE,
     }
 )
-# May leave before the Ready they came with is durable: what a leader says to its followers rests on
-# its own durable vote and on nothing newer (a leader counts its own copy of an entry only when it
-# is durable), and requests that are passed on promise nothing. Votes, requests for votes and all
-# replies of followers wait. etcd lets requests for votes go early, too, with asynchronous storage:
-# a candidate that then loses unsynced entries could be elected by votes for the longer log.
-EARLY_KINDS: Final = frozenset(
+# Message types that the host may send before their Ready is durable. A leader's messages to its
+# followers depend only on its own vote, which is already durable, because the leader counts its own
+# copy of an entry only once that copy is on disk. Forwarded requests promise nothing. Vote
+# requests, votes and all responses of followers must wait for the disk. With asynchronous storage
+# etcd also sends vote requests early. We do not, because a candidate that then lost its unsynced
+# entries could win with votes that were granted for the longer log.
+SEND_BEFORE_SYNC_TYPES: Final = frozenset(
     {
-        Kind.PROPOSE,
-        Kind.APPEND,
-        Kind.SNAPSHOT,
-        Kind.HEARTBEAT,
-        Kind.TRANSFER_LEADER,
-        Kind.TIMEOUT_NOW,
-        Kind.READ_INDEX,
-        Kind.READ_INDEX_REPLY,
+        MessageType.PROPOSE,
+        MessageType.APPEND,
+        MessageType.SNAPSHOT,
+        MessageType.HEARTBEAT,
+        MessageType.TRANSFER_LEADER,
+        MessageType.TIMEOUT_NOW,
+        MessageType.READ_INDEX,
+        MessageType.READ_INDEX_RESPONSE,
     }
 )
 
 
-class EntryKind(IntEnum):
-    """What a log entry is. The numbers are part of the disk format."""
+class EntryType(IntEnum):
+    """The type of a log entry. The numbers are part of the disk format."""
 
-    NORMAL = 0  # for the state machine; empty `data`: nothing to do (the first of each leader)
-    CHANGE_ONE = 1  # one membership change, never through a joint configuration
-    CHANGE = 2  # membership changes; empty `data`: leave the joint configuration
+    # For the state machine. Empty `data` is a no-op, such as a new leader's first entry.
+    NORMAL = 0
+    CONF_CHANGE_V1 = 1  # A single membership change that never uses joint consensus.
+    CONF_CHANGE = 2  # Membership changes. Empty `data` leaves the joint configuration.
 
 
 class Entry(Struct, frozen=True, gc=False):
-    """One entry of the log. `data` of a change is `membership.encode_change`."""
+    """A log entry. For a membership change, `data` comes from `confchange.encode_change`."""
 
     term: int = 0
     index: int = 0
-    kind: EntryKind = EntryKind.NORMAL
+    kind: EntryType = EntryType.NORMAL
     data: bytes = b""
 
 
-class Membership(Struct, frozen=True, gc=False):
-    """Who takes part, and how: sorted tuples of member ids.
+class ConfState(Struct, frozen=True, gc=False):
+    """The configuration of a Raft group: its voters and learners, as sorted tuples of IDs.
 
-    Joint while `voters_outgoing` is not empty: elections and commits then need a majority of both
-    (dissertation, section 4.3). Invariant: `learners` shares no id with either tuple of voters;
-    `learners_next` is part of `voters_outgoing`; both extras and `auto_leave` only while joint.
+    The configuration is joint while `voters_outgoing` is not empty. Elections and commits then need
+    a majority of both sets of voters (dissertation, section 4.3).
+
+    Invariants: a learner is in neither set of voters. `learners_next` is a subset of
+    `voters_outgoing`. `learners_next` and `auto_leave` are set only in a joint configuration.
     """
 
     voters: tuple[MemberId, ...] = ()
     voters_outgoing: tuple[MemberId, ...] = ()
     learners: tuple[MemberId, ...] = ()
-    learners_next: tuple[MemberId, ...] = ()  # voters that become learners when joint ends
-    auto_leave: bool = False  # the leader ends the joint configuration as soon as it is applied
+    learners_next: tuple[MemberId, ...] = ()  # outgoing voters that will become learners
+    auto_leave: bool = False  # the leader leaves the joint configuration once it is applied
 
     @property
     def joint(self) -> bool:
-        """Whether two majorities are needed."""
+        """True if this is a joint configuration, which needs two majorities."""
         return bool(self.voters_outgoing)
 
 
-NO_MEMBERS: Final = Membership()
+EMPTY_CONF_STATE: Final = ConfState()
 
 
 class Snapshot(Struct, frozen=True, gc=False):
-    """A state machine at `index`, with the membership that was in force there.
+    """A snapshot of the state machine at `index`, with the configuration at that index.
 
-    `data` is what the node makes of it: the state itself, or where to fetch it.
+    The library does not interpret `data`. The host can put the state itself there, or a reference
+    with which to fetch it.
     """
 
     index: int
     term: int
-    membership: Membership
+    membership: ConfState
     data: bytes = b""
 
 
 class HardState(Struct, frozen=True, gc=False):
-    """What must survive a restart beside the log. Invariant: none of the two numbers ever falls."""
+    """The state that a member must persist in addition to its log.
+
+    Invariant: `term` and `commit` never decrease.
+    """
 
     term: int = 0
-    vote: MemberId = NOBODY  # given in `term`
+    vote: MemberId = NO_MEMBER  # the candidate that this member voted for in `term`
     commit: int = 0
 
 
 class Message(Struct, frozen=True, gc=False):
-    """What one member says to another, or (local kinds) the node to its own member."""
+    """A message between two members, or a local message from the host to its member."""
 
-    kind: Kind
-    to: MemberId = NOBODY
-    sender: MemberId = NOBODY
-    term: int = 0  # 0: local, or passed on for somebody
-    log_term: int = 0  # of the entry at `index`
-    index: int = 0  # APPEND: of the entry before `entries`; APPEND_REPLY: last match, or rejected
+    kind: MessageType
+    to: MemberId = NO_MEMBER
+    sender: MemberId = NO_MEMBER
+    term: int = 0  # 0 in local messages and in forwarded requests
+    log_term: int = 0  # term of the entry at `index`
+    # In APPEND, the index of the entry before `entries`. In APPEND_RESPONSE, the last matching
+    # index, or the rejected index if `reject` is set.
+    index: int = 0
     entries: tuple[Entry, ...] = ()
     commit: int = 0
-    vote: MemberId = NOBODY  # STORAGE_APPEND: of the hard state
+    vote: MemberId = NO_MEMBER  # in STORAGE_APPEND: the vote of the hard state
     reject: bool = False
-    hint: int = 0  # of a rejected append: where the logs may match
-    read_round: int = 0  # of a heartbeat: the newest round of reads it confirms (readindex.py)
-    context: bytes = b""  # of a read: the caller's; of a vote: TRANSFER if the leader asked for it
+    reject_hint: int = 0  # in a rejected append: the highest index at which the logs may match
+    # In a heartbeat and its response, the newest read round to confirm (see `read_index.py`).
+    read_round: int = 0
+    # In a read, the caller's opaque context. In a vote request, CAMPAIGN_TRANSFER if the election
+    # is part of a leadership transfer.
+    context: bytes = b""
     snapshot: Snapshot | None = None
-    replies: tuple["Message", ...] = ()  # of a storage message: to deliver when it is done
+    # In a storage message, the messages that the host delivers when the work is done.
+    responses: tuple["Message", ...] = ()
 
 
-TRANSFER: Final = b"transfer"  # `context` of a VOTE that may disturb a living leader
+# The `context` of a vote request that voters must answer even though they have a live leader.
+CAMPAIGN_TRANSFER: Final = b"transfer"
 
 
 class ReadState(Struct, frozen=True, gc=False):
-    """The read of that context may be served once `index` is applied."""
+    """The result of a ReadIndex request.
+
+    The host may serve the read identified by `context` once it has applied the log up to `index`.
+    """
 
     index: int
     context: bytes
 
 
 class Refusal(IntEnum):
-    """Why a message or a request was not taken; nothing was done."""
+    """The reason why a member did not accept a message or request."""
 
     NO_LEADER = 1
-    NOT_A_MEMBER = 2  # this node leads, but is no longer part of the configuration
-    TRANSFERRING = 3  # leadership is being handed over
-    TOO_MUCH_UNCOMMITTED = 4  # the quota of uncommitted bytes is used up
+    NOT_A_MEMBER = 2  # this member is the leader, but was removed from the configuration
+    TRANSFERRING = 3  # a leadership transfer is in progress
+    TOO_MUCH_UNCOMMITTED = 4  # the limit on uncommitted bytes has been reached
     FORWARDING_DISABLED = 5
-    CHANGE_REFUSED = 6  # the change does not fit the configuration; an empty entry took its place
+    CHANGE_REFUSED = 6  # the membership change is not allowed now; a no-op entry replaced it
     TOO_MANY_READS = 7
-    LOCAL_MESSAGE = 8  # a peer sent what only the node itself may say
-    UNKNOWN_PEER = 9  # a reply from somebody outside of the configuration
-    IMPOSSIBLE = 10  # no member that keeps to the rules can have said this to this one
+    LOCAL_MESSAGE = 8  # a peer sent a message type that only the local host may use
+    UNKNOWN_PEER = 9  # a response came from a sender outside the configuration
+    INVALID_MESSAGE = 10  # no correct member could have sent this message to this member

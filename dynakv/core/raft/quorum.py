@@ -1,8 +1,8 @@
-"""Majorities, and pairs of majorities: what is committed, who is elected. Knows nothing of Raft.
+"""Quorum arithmetic: the committed index and the result of a vote, for simple and joint quorums.
 
 A joint quorum needs a majority in each of two sets of voters (dissertation, section 4.3). An empty
-set agrees to everything, so that a plain majority is a joint one with an empty second half. Shape
-and text form follow etcd's `quorum` package.
+set agrees to everything, so a simple majority is a joint quorum whose second set is empty. The
+functions and their text output follow etcd's `quorum` package.
 """
 
 from collections.abc import Mapping, Sequence
@@ -11,11 +11,11 @@ from typing import Final
 
 from dynakv.core.raft.messages import MemberId
 
-NO_LIMIT: Final = (1 << 64) - 1  # the committed index of no voters at all
+NO_LIMIT: Final = (1 << 64) - 1  # the committed index of an empty set of voters
 
 
 class VoteResult(Enum):
-    """What votes decide so far."""
+    """The result of an election, given the votes received so far."""
 
     PENDING = "pending"
     LOST = "lost"
@@ -38,7 +38,7 @@ def joint_committed(
 
 
 def majority_vote(voters: Sequence[MemberId], votes: Mapping[MemberId, bool]) -> VoteResult:
-    """Return whether a majority said yes, can still do so, or cannot any more."""
+    """Return WON if a majority granted the vote, LOST if that is impossible, else PENDING."""
     if not voters:
         return VoteResult.WON
     yes = sum(votes.get(voter) is True for voter in voters)
@@ -52,7 +52,7 @@ def majority_vote(voters: Sequence[MemberId], votes: Mapping[MemberId, bool]) ->
 def joint_vote(
     incoming: Sequence[MemberId], outgoing: Sequence[MemberId], votes: Mapping[MemberId, bool]
 ) -> VoteResult:
-    """Return the joint verdict: lost where one half is lost, won where both are won."""
+    """Return LOST if either set of voters is lost, WON if both are won, else PENDING."""
     halves = (majority_vote(incoming, votes), majority_vote(outgoing, votes))
     if halves[0] is halves[1]:
         return halves[0]
@@ -60,7 +60,10 @@ def joint_vote(
 
 
 def describe(voters: Sequence[MemberId], acked: Mapping[MemberId, int]) -> str:
-    """Return what each voter acknowledged, a line each; the bar counts who is behind it."""
+    """Format each voter's acknowledged index, one line per voter, as etcd does.
+
+    The length of a voter's bar is the number of voters that have a lower index.
+    """
     if not voters:
         return "<empty majority quorum>"
     width = len(voters)

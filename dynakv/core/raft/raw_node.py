@@ -1,24 +1,23 @@
-"""Storage work as messages, for a node that writes and applies on queues of their own.
+"""The interface through which the host drives one Raft member, like etcd's `RawNode`.
 
-Instead of ready, write, advance, a Ready then contains STORAGE_APPEND and STORAGE_APPLY messages,
-with the replies to deliver when the work is done; several may be under way, each queue in order.
-DynaKV itself keeps one Ready in flight per group and does not use this; the same two replies also
-drive `advance`.
+The host calls `tick`, `step`, `propose` and the other input methods in any order. Whenever
+`has_ready()` is true, it calls `ready()` and then does the following:
 
-A member as its node drives it: requests in, one `Ready` at a time out.
+1. Optionally send the messages whose type is in SEND_BEFORE_SYNC_TYPES, to reduce latency.
+2. In one transaction, write the hard state, the snapshot, the entries (which replace any stored
+   entries from their first index on), the effects of the committed entries, and the applied index.
+   Sync the transaction if `must_sync` is set. Call `apply_conf_change` for each committed
+   membership change, in log order.
+3. Send the remaining messages.
+4. Call `advance()`.
 
-    node.tick(); node.step(message); node.propose(data); ...      in any order
-    if node.has_ready():
-        ready = node.ready()
-        (1) send those of ready.messages whose kind is in EARLY_KINDS, if that helps
-        (2) in one transaction: hard state, entries (cutting off what stands at their indexes),
-            snapshot, and the effects of `committed` with the applied index; durable if `must_sync`.
-            Each applied membership change is told by `apply_change`, in order.
-        (3) send the other messages
-        node.advance()
+The host may step messages between `ready` and `advance`; their effects appear in the next Ready. It
+must not skip any part of a Ready. If it crashes in between, it restarts from the durable state.
 
-Between `ready` and `advance` messages may be stepped, and wait for the next Ready. Nothing of a
-Ready may be skipped; a node that crashes in between begins anew from what is durable.
+With `RaftConfig.async_storage`, there is no `advance`. A Ready instead contains STORAGE_APPEND and
+STORAGE_APPLY messages, each with the responses to deliver when its work is done. Several can be in
+progress, but each of the two queues must be processed in order. DynaKV keeps one Ready in flight
+per group and does not use this mode. `advance` is implemented with the same two responses.
 """
 
 from collections.abc import Sequence
@@ -27,68 +26,73 @@ from random import Random
 from msgspec import Struct
 
 from dynakv.core.raft import leader, reconfigure, step
-from dynakv.core.raft.confchange import Change, encode_change
-from dynakv.core.raft.config import Config
-from dynakv.core.raft.log import Log
-from dynakv.core.raft.member import Member, Role, SnapshotSource
+from dynakv.core.raft.confchange import ConfChange, encode_change
+from dynakv.core.raft.config import RaftConfig
+from dynakv.core.raft.log import RaftLog
+from dynakv.core.raft.member import RaftState, Role, SnapshotSource
 from dynakv.core.raft.messages import (
     APPEND_THREAD,
     APPLY_THREAD,
-    LOCAL_KINDS,
-    NO_MEMBERS,
-    NOBODY,
-    REPLY_KINDS,
+    EMPTY_CONF_STATE,
+    LOCAL_TYPES,
+    NO_MEMBER,
+    RESPONSE_TYPES,
+    ConfState,
     Entry,
-    EntryKind,
+    EntryType,
     HardState,
-    Kind,
     MemberId,
-    Membership,
     Message,
+    MessageType,
     ReadState,
     Refusal,
     Snapshot,
 )
 
 
-def append_message(
-    member: Member,
+def _storage_append_message(
+    member: RaftState,
     entries: tuple[Entry, ...],
     hard_state: HardState | None,
     snapshot: Snapshot | None,
 ) -> Message | None:
-    """Return the order to make all this durable; None where there is nothing to wait for."""
-    replies = tuple(member.after_append)
-    if not (entries or hard_state or snapshot or replies):
+    """Build the STORAGE_APPEND message that persists this state, or None if none is needed."""
+    responses = tuple(member.messages_after_append)
+    if not (entries or hard_state or snapshot or responses):
         return None
-    own = append_reply(member, snapshot)
+    local_response = _storage_append_response(member, snapshot)
     return Message(
-        kind=Kind.STORAGE_APPEND,
+        kind=MessageType.STORAGE_APPEND,
         to=APPEND_THREAD,
         sender=member.id,
         term=hard_state.term if hard_state else 0,
-        vote=hard_state.vote if hard_state else NOBODY,
+        vote=hard_state.vote if hard_state else NO_MEMBER,
         commit=hard_state.commit if hard_state else 0,
         entries=entries,
         snapshot=snapshot,
-        replies=(*replies, own) if own else replies,
+        responses=(*responses, local_response) if local_response else responses,
     )
 
 
-def append_reply(member: Member, snapshot: Snapshot | None) -> Message | None:
-    """Return what to tell the member once its log, as it is now, is durable.
+def _storage_append_response(member: RaftState, snapshot: Snapshot | None) -> Message | None:
+    """Build the message that the member must receive once its current log is durable.
 
-    It names the last entry of the log and the term. When the term has changed by the time it
-    arrives it is ignored: entries may have been replaced, and replaced back, while older writes
-    were under way, so that equal index and term prove nothing. It is attached to every order while
-    anything is unstable, not only to those that carry entries: one that was ignored is made good
-    by the next, and a change of term always causes one.
+    The message names the last log entry and the current term, and is ignored if the term has
+    changed when it arrives. A matching index and term would prove nothing in that case, because the
+    entries may have been replaced and then restored while older writes were in progress (the ABA
+    problem).
+
+    While any entry is unstable, this response is attached to every STORAGE_APPEND, even one without
+    entries. A term change always causes another STORAGE_APPEND, whose response replaces the ignored
+    one.
+
+    Return None if there are no unstable entries and no snapshot.
     """
     log = member.log
     if not log.has_unstable and snapshot is None:
         return None
     return Message(
-        kind=Kind.STORAGE_APPEND_REPLY,
+        kind=MessageType.STORAGE_APPEND_RESPONSE,
         to=member.id,
         sender=APPEND_THREAD,
         term=member.term,
@@ -98,44 +102,47 @@ def append_reply(member: Member, snapshot: Snapshot | None) -> Message | None:
     )
 
 
-def apply_message(member: Member, entries: tuple[Entry, ...]) -> Message:
-    """Return the order to apply committed entries."""
+def _storage_apply_message(member: RaftState, entries: tuple[Entry, ...]) -> Message:
+    """Build the STORAGE_APPLY message that asks the host to apply committed entries."""
     return Message(
-        kind=Kind.STORAGE_APPLY,
+        kind=MessageType.STORAGE_APPLY,
         to=APPLY_THREAD,
         sender=member.id,
         entries=entries,
-        replies=(apply_reply(member, entries),),
+        responses=(_storage_apply_response(member, entries),),
     )
 
 
-def apply_reply(member: Member, entries: tuple[Entry, ...]) -> Message:
-    """Return what to tell the member once those entries are applied."""
+def _storage_apply_response(member: RaftState, entries: tuple[Entry, ...]) -> Message:
+    """Build the message that the member must receive once these entries are applied."""
     return Message(
-        kind=Kind.STORAGE_APPLY_REPLY, to=member.id, sender=APPLY_THREAD, entries=entries
+        kind=MessageType.STORAGE_APPLY_RESPONSE, to=member.id, sender=APPLY_THREAD, entries=entries
     )
 
 
-class Remembered(Struct, frozen=True):
-    """What a disk says of a member when its life begins."""
+class InitialState(Struct, frozen=True):
+    """The persisted state from which a member starts."""
 
     hard_state: HardState = HardState()
-    membership: Membership = NO_MEMBERS  # in force at `applied`
+    membership: ConfState = EMPTY_CONF_STATE  # the configuration at index `applied`
     applied: int = 0
-    offset: int = 0  # last compacted index, or the snapshot's, and its term
+    offset: int = 0  # index of the last compacted entry, or of the snapshot
     offset_term: int = 0
-    entries: Sequence[Entry] = ()  # all behind `offset`
+    entries: Sequence[Entry] = ()  # all entries after `offset`
 
 
 class SoftState(Struct, frozen=True, gc=False):
-    """What may change without a trace on disk."""
+    """The volatile state of a member, which is not persisted."""
 
     lead: MemberId
     role: Role
 
 
 class Ready(Struct, frozen=True):
-    """What a member asks of its node; empty parts are None or ()."""
+    """A batch of work for the host: state to persist, entries to apply and messages to send.
+
+    Fields with nothing to report are None or empty. The module docstring gives the required order.
+    """
 
     soft_state: SoftState | None
     hard_state: HardState | None
@@ -144,163 +151,195 @@ class Ready(Struct, frozen=True):
     snapshot: Snapshot | None
     committed: tuple[Entry, ...]
     messages: tuple[Message, ...]
-    # Whether the transaction must be durable before `advance` and the messages that are not early.
-    # A risen commit index and applied entries alone need not be: they can be learnt again.
+    # If true, the host must sync the transaction before it calls `advance` or sends messages that
+    # are not in SEND_BEFORE_SYNC_TYPES. A higher commit index and applied entries need no sync by
+    # themselves, because the member can learn them again after a crash.
     must_sync: bool
 
 
-class RaftNode:
-    """One member and its Ready in flight."""
+class RawNode:
+    """One Raft member as the host sees it. At most one Ready is in flight at a time."""
 
     __slots__ = ("_after_advance", "_hard_state", "_in_flight", "_soft_state", "member")
 
     def __init__(
         self,
-        config: Config,
-        remembered: Remembered,
+        config: RaftConfig,
+        initial_state: InitialState,
         random: Random,
         snapshot_source: SnapshotSource,
     ) -> None:
-        """Begin a life; many members of a node share one `random`."""
-        r = remembered
-        log = Log(r.offset, r.offset_term, r.entries, config.committed_bytes_max)
-        self.member = member = Member(config, r.hard_state, log, random, snapshot_source)
-        reconfigure.restore(member, r.membership)
-        if r.applied > log.applied:
-            log.applied_to(r.applied, 0)
+        """Start a member as a follower.
+
+        Args:
+            config: The member's ID and the group's settings.
+            initial_state: The state that the host read from disk.
+            random: Source of election timeouts. Many members can share one generator.
+            snapshot_source: Returns a snapshot at an applied index for a follower that needs
+                compacted entries, or None if no snapshot is available yet.
+        """
+        initial = initial_state
+        log = RaftLog(
+            initial.offset, initial.offset_term, initial.entries, config.committed_bytes_max
+        )
+        self.member = member = RaftState(config, initial.hard_state, log, random, snapshot_source)
+        reconfigure.restore(member, initial.membership)
+        if initial.applied > log.applied:
+            log.applied_to(initial.applied, 0)
         member.become_follower(member.term, MemberId(0))
-        # What the last Ready said, or the disk.
-        self._soft_state = self._soft()
+        # The state as of the last Ready, or as loaded from disk.
+        self._soft_state = self._current_soft_state()
         self._hard_state = member.hard_state
         self._after_advance: tuple[Message, ...] = ()
         self._in_flight = False
 
-    # --- in ----------------------------------------------------------------------------------
+    # --- Inputs ------------------------------------------------------------------------------
 
     def tick(self) -> None:
-        """Let one tick pass."""
+        """Advance the election and heartbeat timers by one tick."""
         step.tick(self.member)
 
     def step(self, message: Message) -> Refusal | None:
-        """Take a message of a peer, or the reply to a storage message."""
+        """Process a message from a peer, or the response to a storage message.
+
+        Return None if the message was handled or correctly ignored, otherwise the refusal.
+        """
         local = message.sender in (APPEND_THREAD, APPLY_THREAD)
         if not local:
-            if message.kind in LOCAL_KINDS:
+            if message.kind in LOCAL_TYPES:
                 return Refusal.LOCAL_MESSAGE
-            if message.kind in REPLY_KINDS and message.sender not in self.member.tracker.progress:
+            if (
+                message.kind in RESPONSE_TYPES
+                and message.sender not in self.member.tracker.progress
+            ):
                 return Refusal.UNKNOWN_PEER
         return step.step(self.member, message)
 
     def campaign(self) -> None:
-        """Hold an election now, if this member may."""
-        step.step(self.member, Message(Kind.CAMPAIGN))
+        """Start an election now, if this member is eligible."""
+        step.step(self.member, Message(MessageType.CAMPAIGN))
 
     def propose(self, data: Sequence[bytes]) -> Refusal | None:
-        """Propose entries for the state machine, here or through the leader."""
-        entries = tuple(Entry(data=d) for d in data)
-        return step.step(self.member, Message(Kind.PROPOSE, sender=self.member.id, entries=entries))
+        """Propose one log entry for each item of `data`. A follower forwards them to the leader.
 
-    def propose_change(self, change: Change, kind: EntryKind = EntryKind.CHANGE) -> Refusal | None:
-        """Propose a membership change; an empty one leaves a joint configuration."""
-        entry = Entry(kind=kind, data=encode_change(change))
+        Return None if the proposal was appended or forwarded. That does not guarantee a commit.
+        """
+        entries = tuple(Entry(data=d) for d in data)
         return step.step(
-            self.member, Message(Kind.PROPOSE, sender=self.member.id, entries=(entry,))
+            self.member, Message(MessageType.PROPOSE, sender=self.member.id, entries=entries)
         )
 
-    def apply_change(self, change: Change) -> Membership:
-        """Take a committed change into force, while its entry is being applied.
+    def propose_conf_change(
+        self, change: ConfChange, kind: EntryType = EntryType.CONF_CHANGE
+    ) -> Refusal | None:
+        """Propose a membership change. An empty change leaves a joint configuration."""
+        entry = Entry(kind=kind, data=encode_change(change))
+        return step.step(
+            self.member, Message(MessageType.PROPOSE, sender=self.member.id, entries=(entry,))
+        )
 
-        Not where a snapshot has come since the Ready of that entry: it has the change in it.
+    def apply_conf_change(self, change: ConfChange) -> ConfState:
+        """Apply a committed membership change, and return the resulting configuration.
+
+        The host calls this while it applies the change's log entry. The call has no effect if a
+        snapshot has arrived since that entry's Ready, because the snapshot includes the change.
         """
         if self.member.log.snapshot is not None:
             return self.member.tracker.membership
         return reconfigure.apply(self.member, change)
 
     def read_index(self, context: bytes) -> Refusal | None:
-        """Ask for the index that a linearizable read must wait for; `read_states` answers.
+        """Request the log index that must be applied before a linearizable read is served.
 
-        No answer comes where the leader is lost meanwhile: the caller's deadline decides.
+        The result appears with the same `context` in the `read_states` of a later Ready. No result
+        arrives if the leader fails in the meantime, so the caller needs a deadline.
         """
         return step.step(
-            self.member, Message(Kind.READ_INDEX, sender=self.member.id, context=context)
+            self.member, Message(MessageType.READ_INDEX, sender=self.member.id, context=context)
         )
 
-    def index_vouched(self, by: MemberId, term: int) -> int | None:
-        """Return what `read_index` would tell, if that a member is in this term decides it.
+    def read_index_from_term_ack(self, peer: MemberId, term: int) -> int | None:
+        """Return a read index without a round of heartbeats, or None if `read_index` is needed.
 
-        The member said so after the read was asked for; most often it is who passes the read on.
+        `peer` must have reported `term` as its current term after the client issued the read.
+        Usually `peer` is the follower that forwarded the read. Its report is enough if this member
+        is the leader of that term and the two of them form a quorum.
         """
         if term != self.member.term:
             return None
-        return leader.index_vouched(self.member, by)
+        return leader.read_index_from_term_ack(self.member, peer)
 
     def transfer_leader(self, to: MemberId) -> Refusal | None:
-        """Ask the leader to hand over to a voter; what becomes of it shows in who leads."""
-        return step.step(self.member, Message(Kind.TRANSFER_LEADER, sender=to))
+        """Ask the leader to transfer leadership to a voter. Success shows as a change of leader."""
+        return step.step(self.member, Message(MessageType.TRANSFER_LEADER, sender=to))
 
     def forget_leader(self) -> None:
-        """Vote for others at once: the leader is known to be gone."""
-        step.step(self.member, Message(Kind.FORGET_LEADER))
+        """Clear the known leader, so that this follower can grant votes immediately.
+
+        The host calls this when it knows that the leader is down.
+        """
+        step.step(self.member, Message(MessageType.FORGET_LEADER))
 
     def report_unreachable(self, peer: MemberId) -> None:
-        """Say that messages to a peer are being lost."""
-        step.step(self.member, Message(Kind.UNREACHABLE, sender=peer))
+        """Report that messages to a peer are being lost."""
+        step.step(self.member, Message(MessageType.UNREACHABLE, sender=peer))
 
     def report_snapshot(self, peer: MemberId, *, failed: bool) -> None:
-        """Say how the sending of a snapshot ended."""
-        step.step(self.member, Message(Kind.SNAPSHOT_STATUS, sender=peer, reject=failed))
+        """Report that the transfer of a snapshot to a peer has finished or failed."""
+        step.step(self.member, Message(MessageType.SNAPSHOT_STATUS, sender=peer, reject=failed))
 
-    def offer_snapshots(self) -> None:
-        """Send to those who need a snapshot, now that there is one."""
+    def send_pending_snapshots(self) -> None:
+        """Send a snapshot to each follower that needs one. Call this when one becomes available."""
         member = self.member
         if member.role is not Role.LEADER:
             return
-        for peer in member.tracker.others(member.id):
+        for peer in member.tracker.peers(member.id):
             if member.log.term(member.tracker.progress[peer].next - 1) is None:
                 leader.send_append(member, peer)
 
     def compact(self, index: int) -> int:
-        """Forget the log up to `index`, at most what is applied; return how many entries.
+        """Discard the applied log entries up to `index`, and return how many were discarded.
 
-        A snapshot at or behind it must be at hand: who is further behind needs it.
+        The host must be able to provide a snapshot at `index` or later, for followers that still
+        need the discarded entries.
         """
         return self.member.log.compact(index)
 
-    # --- out ---------------------------------------------------------------------------------
+    # --- Outputs -----------------------------------------------------------------------------
 
     def has_ready(self) -> bool:
-        """Say whether `ready` would hand out anything. O(1): asked in every turn."""
+        """Return True if `ready` has work for the host. This is O(1), so the host can poll it."""
         member = self.member
         log = member.log
         return bool(
             member.messages
-            or member.after_append
+            or member.messages_after_append
             or member.read_states
             or log.in_progress < log.last
-            or log.next_snapshot() is not None
-            or log.has_next_committed(unstable=not member.config.async_storage)
-            or self._hard_changed()
-            or self._soft_changed()
+            or log.next_unstable_snapshot() is not None
+            or log.has_next_committed(allow_unstable=not member.config.async_storage)
+            or self._hard_state_changed()
+            or self._soft_state_changed()
         )
 
     def ready(self) -> Ready:
-        """Hand out what is to be done; `advance` must follow before the next one."""
-        assert not self._in_flight, "one Ready at a time"
+        """Return the next batch of work. The host must call `advance` before it asks for another."""
+        assert not self._in_flight, "ready() was called before the previous Ready was advanced"
         member = self.member
         log = member.log
         config = member.config
-        entries = log.next_entries()
-        snapshot = log.next_snapshot()
-        committed = log.next_committed(unstable=not config.async_storage)
-        hard_state = member.hard_state if self._hard_changed() else None
-        soft_state = self._soft() if self._soft_changed() else None
+        entries = log.next_unstable_entries()
+        snapshot = log.next_unstable_snapshot()
+        committed = log.next_committed(allow_unstable=not config.async_storage)
+        hard_state = member.hard_state if self._hard_state_changed() else None
+        soft_state = self._current_soft_state() if self._soft_state_changed() else None
         must_sync = bool(entries or snapshot) or (
             (member.term, member.vote) != (self._hard_state.term, self._hard_state.vote)
         )
         if config.async_storage:
-            messages = self._storage_work(entries, hard_state, snapshot, committed)
+            messages = self._collect_async_messages(entries, hard_state, snapshot, committed)
         else:
-            messages = self._outgoing(snapshot, committed)
+            messages = self._collect_messages(snapshot, committed)
         ready = Ready(
             soft_state=soft_state,
             hard_state=hard_state,
@@ -311,33 +350,33 @@ class RaftNode:
             messages=messages,
             must_sync=must_sync,
         )
-        self._accept(ready)
+        self._accept_ready(ready)
         return ready
 
     def advance(self) -> None:
-        """Take note that all of the last Ready is done."""
-        assert self._in_flight, "advance without a Ready"
+        """Report that the host has completed all work of the last Ready."""
+        assert self._in_flight, "advance() was called without a Ready in flight"
         self._in_flight = False
-        after, self._after_advance = self._after_advance, ()
-        for message in after:
+        local_messages, self._after_advance = self._after_advance, ()
+        for message in local_messages:
             step.step(self.member, message)
 
-    def _outgoing(
+    def _collect_messages(
         self, snapshot: Snapshot | None, committed: tuple[Entry, ...]
     ) -> tuple[Message, ...]:
-        """Return the messages to others; keep what comes back to this member for `advance`."""
+        """Return the messages for other members, and save those for this member until `advance`."""
         member = self.member
-        to_self = [m for m in member.after_append if m.to == member.id]
-        own = append_reply(member, snapshot)
-        if own is not None:
-            to_self.append(own)
+        to_self = [m for m in member.messages_after_append if m.to == member.id]
+        local_response = _storage_append_response(member, snapshot)
+        if local_response is not None:
+            to_self.append(local_response)
         if committed:
-            to_self.append(apply_reply(member, committed))
+            to_self.append(_storage_apply_response(member, committed))
         self._after_advance = tuple(to_self)
-        others = [m for m in member.after_append if m.to != member.id]
-        return (*member.messages, *others)
+        to_peers = [m for m in member.messages_after_append if m.to != member.id]
+        return (*member.messages, *to_peers)
 
-    def _storage_work(
+    def _collect_async_messages(
         self,
         entries: tuple[Entry, ...],
         hard_state: HardState | None,
@@ -346,42 +385,50 @@ class RaftNode:
     ) -> tuple[Message, ...]:
         member = self.member
         messages = list(member.messages)
-        order = append_message(member, entries, hard_state, snapshot)
-        if order is not None:
-            messages.append(order)
+        append_request = _storage_append_message(member, entries, hard_state, snapshot)
+        if append_request is not None:
+            messages.append(append_request)
         if committed:
-            messages.append(apply_message(member, committed))
+            messages.append(_storage_apply_message(member, committed))
         return tuple(messages)
 
-    def _accept(self, ready: Ready) -> None:
+    def _accept_ready(self, ready: Ready) -> None:
         member = self.member
         if ready.soft_state is not None:
             self._soft_state = ready.soft_state
         if ready.hard_state is not None:
             self._hard_state = ready.hard_state
-        # New lists rather than cleared ones: an empty list of a group that sleeps is small.
+        # Use new lists instead of clearing the old ones, so that a quiesced group uses little
+        # memory.
         member.messages = []
-        member.after_append = []
+        member.messages_after_append = []
         member.read_states = []
         if member.reads is not None:
-            member.reads.heartbeats_left()
+            member.reads.close_round()
         member.log.accept_unstable()
-        unstable = not member.config.async_storage
+        synchronous = not member.config.async_storage
         if ready.committed:
-            member.log.accept_applying(ready.committed, unstable=unstable)
-        self._in_flight = unstable
+            member.log.accept_applying(ready.committed, allow_unstable=synchronous)
+        self._in_flight = synchronous
 
-    # --- sleep -------------------------------------------------------------------------------
+    # --- Quiescence --------------------------------------------------------------------------
 
-    def may_sleep(self) -> bool:
-        """Say whether ticks can stop: all is replicated, applied and answered, on this side.
+    def can_quiesce(self) -> bool:
+        """Return True if the host may stop ticking this member because it has no work left.
 
-        Only a leader knows that the others hold everything, so it decides, and tells them; each of
-        them then asks itself. A sleeping group costs its memory and nothing else.
+        All of its entries must be applied, and on the leader also replicated, with no reads
+        pending. Only the leader knows that the followers have all entries, so it decides to quiesce
+        and notifies them. Each follower then checks this method for itself. A quiesced group uses
+        only memory.
         """
         member = self.member
         log = member.log
-        if self._in_flight or self.has_ready() or log.applied < log.last or member.lead == NOBODY:
+        if (
+            self._in_flight
+            or self.has_ready()
+            or log.applied < log.last
+            or member.lead == NO_MEMBER
+        ):
             return False
         if member.role is not Role.LEADER:
             return member.role is Role.FOLLOWER
@@ -389,30 +436,31 @@ class RaftNode:
             return False
         return all(p.match == log.last for p in member.tracker.progress.values())
 
-    def wake(self) -> None:
-        """Let time go on after a sleep: a message came, or the leader's node seems to be gone.
+    def unquiesce(self) -> None:
+        """Resume the timers of a quiesced member, after a message or a suspected leader failure.
 
-        A follower's lease on its leader is over, since nobody counted the ticks; it campaigns
-        within one more election timeout. A leader has a whole one to hear from its followers.
+        A follower treats its leader's lease as expired, because no ticks were counted while it was
+        quiesced. It campaigns within one election timeout unless it hears from the leader. A leader
+        gets a full election timeout to hear from its followers.
         """
         member = self.member
-        leads = member.role is Role.LEADER
-        member.election_elapsed = 0 if leads else member.config.election_ticks
+        is_leader = member.role is Role.LEADER
+        member.election_elapsed = 0 if is_leader else member.config.election_ticks
 
-    # --- facts -------------------------------------------------------------------------------
+    # --- Detecting state changes -------------------------------------------------------------
 
-    def _soft(self) -> SoftState:
+    def _current_soft_state(self) -> SoftState:
         return SoftState(self.member.lead, self.member.role)
 
-    def _soft_changed(self) -> bool:
+    def _soft_state_changed(self) -> bool:
         member = self.member
         return member.lead != self._soft_state.lead or member.role is not self._soft_state.role
 
-    def _hard_changed(self) -> bool:
+    def _hard_state_changed(self) -> bool:
         member = self.member
-        said = self._hard_state
+        previous = self._hard_state
         return (
-            member.term != said.term
-            or member.vote != said.vote
-            or member.log.committed != said.commit
+            member.term != previous.term
+            or member.vote != previous.vote
+            or member.log.committed != previous.commit
         )

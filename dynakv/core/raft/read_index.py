@@ -1,13 +1,16 @@
-"""Reads without a log entry: ReadIndex (dissertation, section 6.4).
+"""Linearizable reads without a log entry: the ReadIndex protocol (dissertation, section 6.4).
 
-A leader remembers its commit index when a read arrives, then proves that it still leads: a quorum
-must answer a heartbeat that was sent after that. The read may be served once the remembered index
-is applied. Heartbeats carry the number of the newest round; who answers round r confirms all up to
-r, so the agreed round is an index like any other, computed by `quorum`. Reads that arrive while the
-heartbeats of a round have not left yet join it: a turn's reads cost one round.
+When a read arrives, the leader records its commit index. It then confirms that it is still the
+leader: a quorum must respond to a heartbeat that was sent after the read arrived. The read may be
+served once the recorded index has been applied.
 
-etcd identifies a round by the caller's context, which must then be unique in the whole group; here
-contexts are opaque and may repeat.
+Reads are grouped into numbered rounds, and each heartbeat carries the number of the newest round. A
+response to round r confirms all rounds up to r, so `quorum.py` can compute the confirmed round just
+as it computes the commit index. A read joins the current round if that round's heartbeats have not
+been sent yet, so all reads between two Readys share one round of heartbeats.
+
+etcd identifies a round by the caller's context, which must therefore be unique within the group. In
+this library, contexts are opaque and may repeat.
 """
 
 from msgspec import Struct
@@ -15,58 +18,58 @@ from msgspec import Struct
 from dynakv.core.raft.messages import MemberId, Message
 
 
-class Read(Struct, frozen=True, gc=False):
-    """A read that waits: its round, the commit index when it arrived, and what was asked."""
+class PendingRead(Struct, frozen=True, gc=False):
+    """A read that waits for a quorum: its round, the commit index at its arrival, and the request."""
 
     round: int
     index: int
     message: Message
 
 
-class ReadIndex:
-    """The reads of one term of leadership."""
+class ReadIndexQueue:
+    """The pending ReadIndex requests of a leader during one term."""
 
-    __slots__ = ("_acked", "_open", "early", "round", "waiting")
+    __slots__ = ("_acked", "_round_open", "deferred", "round", "waiting")
 
     def __init__(self) -> None:
-        """Begin a term without reads."""
-        self.round = 0  # Invariant: never falls within a term
-        # Invariant: rounds rise, indexes never fall.
-        self.waiting: list[Read] = []
-        # Reads that came before the leader had committed an entry of its term: until then it does
-        # not know what is committed.
-        self.early: list[Message] = []
+        """Start with no pending reads."""
+        self.round = 0  # Invariant: never decreases within a term.
+        # Invariant: neither the rounds nor the indexes decrease along this list.
+        self.waiting: list[PendingRead] = []
+        # Reads that arrived before the leader committed an entry of its own term. Until then, the
+        # leader's commit index may be out of date.
+        self.deferred: list[Message] = []
         self._acked: dict[MemberId, int] = {}
-        self._open = False  # the heartbeats of `round` have not left yet
+        self._round_open = False  # the heartbeats of `round` have not been sent yet
 
     def __len__(self) -> int:
-        return len(self.waiting) + len(self.early)
+        return len(self.waiting) + len(self.deferred)
 
-    def add(self, message: Message, committed: int, own: MemberId) -> bool:
-        """Let a read wait; True: its round begins, its heartbeats are to be sent."""
-        begins = not self._open
-        if begins:
+    def add(self, message: Message, committed: int, local_id: MemberId) -> bool:
+        """Queue a read. Return True if it starts a new round; the caller then sends heartbeats."""
+        starts_round = not self._round_open
+        if starts_round:
             self.round += 1
-            self._open = True
-            self._acked[own] = self.round
-        self.waiting.append(Read(self.round, committed, message))
-        return begins
+            self._round_open = True
+            self._acked[local_id] = self.round
+        self.waiting.append(PendingRead(self.round, committed, message))
+        return starts_round
 
-    def heartbeats_left(self) -> None:
-        """Take note that the messages of this turn are out: later reads need a later round."""
-        self._open = False
+    def close_round(self) -> None:
+        """Record that the current round's heartbeats were sent, so later reads start a new round."""
+        self._round_open = False
 
-    def newest_waiting(self) -> int:
-        """Return the round that a heartbeat should confirm; 0 where no read waits."""
+    def newest_waiting_round(self) -> int:
+        """Return the round that the next heartbeat should confirm, or 0 if no read is waiting."""
         return self.waiting[-1].round if self.waiting else 0
 
     def acknowledge(self, member: MemberId, read_round: int) -> dict[MemberId, int]:
-        """Take note of an answer; return the newest round of each member."""
+        """Record a heartbeat response. Return the newest round that each member has acknowledged."""
         self._acked[member] = max(self._acked.get(member, 0), read_round)
         return self._acked
 
-    def confirm(self, read_round: int) -> list[Read]:
-        """Return the reads of all rounds up to that one; they wait no longer."""
+    def confirm(self, read_round: int) -> list[PendingRead]:
+        """Remove and return the reads of all rounds up to `read_round`."""
         count = 0
         for read in self.waiting:
             if read.round > read_round:
@@ -76,7 +79,7 @@ class ReadIndex:
         del self.waiting[:count]
         return confirmed
 
-    def take_early(self) -> list[Message]:
-        """Return the reads that waited for the first commit."""
-        early, self.early = self.early, []
-        return early
+    def take_deferred(self) -> list[Message]:
+        """Remove and return the reads that were deferred until the leader's first commit."""
+        deferred, self.deferred = self.deferred, []
+        return deferred

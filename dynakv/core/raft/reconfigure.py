@@ -1,96 +1,102 @@
-"""Taking a membership into force, and what follows from it.
+"""Apply committed membership changes to a member, and track which entries have been applied.
 
-A change takes effect when its entry is applied, not when it is appended (as in etcd, unlike the
-dissertation): the configuration in force is then always a committed one, and truncation never has
-to bring back an older one. At most one change behind the one in force can be committed, because the
-append that carries a change also carries the commit of the one before it; a member that has not
-applied it does not campaign.
+As in etcd, and unlike in the dissertation, a change takes effect when its entry is applied, not
+when it is appended. The active configuration is therefore always a committed one, and truncating
+the log never has to restore an older one.
+
+At most one change in a member's log can be committed without that member knowing it, because the
+append that carries a change also carries the commit index of the previous change. A member that
+knows of a committed change does not campaign until it has applied it.
 """
 
 from dynakv.core.raft import leader
 from dynakv.core.raft.confchange import (
     LEAVE_JOINT,
-    Change,
-    InvalidChange,
+    ConfChange,
+    InvalidConfChange,
     apply_change,
     encode_change,
 )
 from dynakv.core.raft.log import entry_bytes
-from dynakv.core.raft.member import Member, Role
-from dynakv.core.raft.messages import NOBODY, Entry, EntryKind, Kind, Membership, Message
+from dynakv.core.raft.member import RaftState, Role
+from dynakv.core.raft.messages import NO_MEMBER, ConfState, Entry, EntryType, Message, MessageType
 
 
-def restore(member: Member, membership: Membership) -> None:
-    """Take the membership that a disk or a snapshot remembers."""
+def restore(member: RaftState, membership: ConfState) -> None:
+    """Set the configuration that was read from disk or received in a snapshot."""
     member.tracker.restore(membership, member.log.last)
 
 
-def apply(member: Member, change: Change) -> Membership:
-    """Take a committed change into force; return the membership that the state now has.
+def apply(member: RaftState, change: ConfChange) -> ConfState:
+    """Apply a committed membership change, and return the resulting configuration.
 
-    One that does not fit changes nothing. It is in the log, and all members come to the same.
+    An invalid change is ignored. It is already in the log, so every member ignores it in the same
+    way.
     """
-    outcome = apply_change(member.tracker.membership, change)
-    if isinstance(outcome, InvalidChange):
+    result = apply_change(member.tracker.membership, change)
+    if isinstance(result, InvalidConfChange):
         return member.tracker.membership
-    member.tracker.adopt(outcome, member.log.last)
-    _follow_up(member)
-    return outcome.membership
+    member.tracker.switch_config(result, member.log.last)
+    _on_config_change(member)
+    return result.membership
 
 
-def _follow_up(member: Member) -> None:
+def _on_config_change(member: RaftState) -> None:
+    """Adjust the leader's state to a new configuration. Other roles have nothing to do."""
     if member.role is not Role.LEADER:
         return
-    own = member.tracker.progress.get(member.id)
-    if own is None or own.learner:
-        # It may go on to commit the change for the others, not counting itself (section 4.2.2),
-        # but those who are left can do that as well.
+    local_progress = member.tracker.progress.get(member.id)
+    if local_progress is None or local_progress.learner:
+        # A removed leader could keep replicating without counting itself (section 4.2.2), but the
+        # remaining voters can do that just as well.
         if member.config.step_down_on_removal:
-            member.become_follower(member.term, NOBODY)
+            member.become_follower(member.term, NO_MEMBER)
         return
-    if leader.maybe_commit(member):  # the new quorum may be satisfied with less
+    if leader.maybe_commit(member):  # the new quorum may need fewer acknowledgements
         leader.broadcast_append(member)
     else:
-        for peer in member.tracker.others(member.id):  # newcomers need not wait for a heartbeat
-            leader.send_append(member, peer, even_empty=False)
-    leader.confirm_reads(member, member.id, 0)  # nobody may be left who answers heartbeats
+        # probe new members now, not at the next heartbeat
+        for peer in member.tracker.peers(member.id):
+            leader.send_append(member, peer, send_if_empty=False)
+    # Recheck pending reads now, because no follower may remain to respond to a heartbeat.
+    leader.confirm_reads(member, member.id, 0)
     if not member.tracker.is_voter(member.transferee):
-        member.transferee = NOBODY
+        member.transferee = NO_MEMBER
 
 
-def applied_to(member: Member, index: int, size_bytes: int) -> None:
-    """Take note that all up to `index` is applied; leave a joint configuration that says so."""
+def applied_to(member: RaftState, index: int, size_bytes: int) -> None:
+    """Record that the log is applied up to `index`, and auto-leave a joint configuration if due."""
     member.log.applied_to(max(index, member.log.applied), size_bytes)
-    leave_if_due(member)
+    maybe_auto_leave(member)
 
 
-def leave_if_due(member: Member) -> None:
-    """Propose to leave a joint configuration that says so, once it is applied.
+def maybe_auto_leave(member: RaftState) -> None:
+    """Propose to leave the joint configuration if it has `auto_leave` set and has been applied.
 
-    Refused during a transfer, so it is due again when one is given up: an idle group has no next
-    entry that could bring it about.
+    The proposal is rejected during a leadership transfer, so this is also called when a transfer is
+    aborted. Otherwise an idle group, which applies no further entries, would stay joint forever.
     """
     if (
         member.tracker.membership.auto_leave
-        and member.log.applied >= member.pending_change_index
+        and member.log.applied >= member.pending_conf_index
         and member.role is Role.LEADER
     ):
-        leader.propose(member, leave_joint(member))
+        leader.propose(member, leave_joint_proposal(member))
 
 
-def leave_joint(member: Member) -> Message:
-    """Return the proposal that ends a joint configuration."""
-    entry = Entry(kind=EntryKind.CHANGE, data=encode_change(LEAVE_JOINT))
-    return Message(Kind.PROPOSE, sender=member.id, entries=(entry,))
+def leave_joint_proposal(member: RaftState) -> Message:
+    """Build the proposal that leaves a joint configuration."""
+    entry = Entry(kind=EntryType.CONF_CHANGE, data=encode_change(LEAVE_JOINT))
+    return Message(MessageType.PROPOSE, sender=member.id, entries=(entry,))
 
 
-def entries_applied(member: Member, entries: tuple[Entry, ...]) -> None:
-    """Take note that entries that were handed out are applied."""
+def entries_applied(member: RaftState, entries: tuple[Entry, ...]) -> None:
+    """Record that the host has applied these committed entries."""
     applied_to(member, entries[-1].index, entry_bytes(entries))
-    leader.entries_committed(member, entries)
+    leader.reduce_uncommitted_bytes(member, entries)
 
 
-def snapshot_applied(member: Member, index: int) -> None:
-    """Take note that a received snapshot is in place."""
-    member.log.snapshot_stable(index)
+def snapshot_applied(member: RaftState, index: int) -> None:
+    """Record that the host has installed the received snapshot at `index`."""
+    member.log.stable_snapshot_to(index)
     applied_to(member, index, 0)

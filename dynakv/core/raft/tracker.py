@@ -1,13 +1,14 @@
-"""What a leader knows of one follower's log, and how freely it may send to it.
+"""Track the current configuration and the replication progress of each member.
 
-Three states. PROBE: where the logs match is not known, one append at a time. REPLICATE: it is
-known, appends are sent ahead, bounded by what is in flight. SNAPSHOT: the follower needs a snapshot
-and gets nothing until it has it. Semantics are those of etcd's `tracker.Progress`.
+The leader keeps a `Progress` for each member, which is in one of three states:
 
-The configuration in force, and what is known of each of its members.
+* PROBE: the leader does not know where the logs match, and sends one append at a time.
+* REPLICATE: the match index is known, and the leader pipelines appends up to the in-flight limit.
+* SNAPSHOT: the follower needs a snapshot, and gets no appends until it has installed one.
 
-The leader reads replication from it, candidates their votes. Members are visited in the order of
-their ids, so that the same events give the same messages.
+`ProgressTracker` holds these records, and the votes while the member is a candidate. It visits
+members in ID order, so the same events always produce the same messages. The semantics are those of
+etcd's `tracker` package.
 """
 
 from collections.abc import Iterator
@@ -15,36 +16,40 @@ from enum import Enum
 from typing import Final
 
 from dynakv.core.raft import quorum
-from dynakv.core.raft.confchange import Outcome, members_of
-from dynakv.core.raft.messages import NO_MEMBERS, MemberId, Membership
+from dynakv.core.raft.confchange import ConfChangeResult, members_of
+from dynakv.core.raft.messages import EMPTY_CONF_STATE, ConfState, MemberId
 from dynakv.core.raft.quorum import VoteResult
 
 
-class Flow(Enum):
-    """How a leader sends to a follower."""
+class ProgressState(Enum):
+    """The mode in which the leader replicates to a follower."""
 
     PROBE = "probe"
     REPLICATE = "replicate"
     SNAPSHOT = "snapshot"
 
 
-# How one state may follow another; a peer can fall back to probing at any moment.
+# The allowed state transitions. A follower can fall back to PROBE from any state.
 TRANSITIONS: Final = {
-    Flow.PROBE: frozenset({Flow.PROBE, Flow.REPLICATE, Flow.SNAPSHOT}),
-    Flow.REPLICATE: frozenset({Flow.PROBE, Flow.REPLICATE, Flow.SNAPSHOT}),
-    Flow.SNAPSHOT: frozenset({Flow.PROBE}),
+    ProgressState.PROBE: frozenset(
+        {ProgressState.PROBE, ProgressState.REPLICATE, ProgressState.SNAPSHOT}
+    ),
+    ProgressState.REPLICATE: frozenset(
+        {ProgressState.PROBE, ProgressState.REPLICATE, ProgressState.SNAPSHOT}
+    ),
+    ProgressState.SNAPSHOT: frozenset({ProgressState.PROBE}),
 }
 
 
 class Inflights:
-    """Appends sent and not acknowledged: bounded in number and, where asked for, in bytes."""
+    """The unacknowledged appends to one follower, limited in number and optionally in bytes."""
 
     __slots__ = ("_bytes", "_bytes_max", "_sent", "_sent_max")
 
     def __init__(self, sent_max: int, bytes_max: int) -> None:
-        """Begin empty; `bytes_max` 0 is no bound."""
-        # Last index and bytes of each append. Invariant: indexes rise.
-        self._sent: list[tuple[int, int]] | None = None  # most groups of a node send nothing
+        """Create an empty window. A `bytes_max` of 0 means no limit on bytes."""
+        # The last index and the payload size of each append. Invariant: the indexes increase.
+        self._sent: list[tuple[int, int]] | None = None  # allocated lazily; most groups are idle
         self._sent_max = sent_max
         self._bytes_max = bytes_max
         self._bytes = 0
@@ -54,19 +59,19 @@ class Inflights:
 
     @property
     def full(self) -> bool:
-        """Whether nothing more may be sent. One append may overshoot the bytes."""
+        """True if no more appends may be sent. The last append may exceed the byte limit."""
         return len(self) >= self._sent_max or 0 < self._bytes_max <= self._bytes
 
     def add(self, index: int, size_bytes: int) -> None:
-        """Note an append that ends at `index`."""
-        assert not self.full, "an append was sent beyond the bound of those in flight"
+        """Record an append whose last entry has this index."""
+        assert not self.full, "an append was sent although the in-flight window is full"
         if self._sent is None:
             self._sent = []
         self._sent.append((index, size_bytes))
         self._bytes += size_bytes
 
     def free_up_to(self, index: int) -> None:
-        """Forget the appends that end at or before `index`."""
+        """Remove the appends that end at or before `index`."""
         if not self._sent:
             return
         freed = 0
@@ -78,124 +83,128 @@ class Inflights:
         del self._sent[:freed]
 
     def reset(self) -> None:
-        """Forget all."""
+        """Remove all appends."""
         self._sent = None
         self._bytes = 0
 
 
 class Progress:
-    """A leader's view of one member's log."""
+    """The leader's record of how far one member's log matches its own."""
 
     __slots__ = (
-        "flow",
+        "appends_paused",
         "inflights",
         "learner",
         "match",
         "next",
-        "paused_flow",
         "pending_snapshot",
         "recently_active",
         "sent_commit",
-        "told",
+        "sent_since_beat",
+        "state",
     )
 
     def __init__(self, next_index: int, inflights: Inflights, *, learner: bool) -> None:
-        """Begin by probing at `next_index`, knowing of no match."""
-        self.flow = Flow.PROBE
-        # Invariant: 0 <= match < next. `match` never falls within a term.
+        """Start in the PROBE state at `next_index`, with a match index of 0."""
+        self.state = ProgressState.PROBE
+        # The highest index known to match the leader's log. Invariants: 0 <= match < next, and
+        # `match` never decreases within a term.
         self.match = 0
-        self.next = next_index  # of the next entry to send; what lies between is in flight
-        # Highest commit index sent. Invariant: at most next - 1 after a step back.
+        self.next = next_index  # the next index to send; entries after `match` may be in flight
+        # The highest commit index sent. Invariant: at most next - 1 after `next` was decreased.
         self.sent_commit = 0
-        self.pending_snapshot = 0  # Invariant: 0 unless SNAPSHOT; the index of the one sent
-        self.told = False  # was sent an append or a heartbeat since the last beat
-        self.recently_active = False  # said anything since the last CHECK_QUORUM
-        # PROBE: an append is out. REPLICATE: the flight was full. Lifted by any sign of life.
-        self.paused_flow = False
+        self.pending_snapshot = 0  # index of the snapshot being sent; 0 in the other states
+        self.sent_since_beat = False  # an append or heartbeat was sent since the last BEAT
+        self.recently_active = False  # the member has responded since the last CHECK_QUORUM
+        # Set in PROBE while an append is outstanding, and in REPLICATE when the in-flight window is
+        # full. A heartbeat response, or an append response with new information, clears it.
+        self.appends_paused = False
         self.inflights = inflights
         self.learner = learner
 
-    def _turn(self, flow: Flow) -> None:
-        assert flow in TRANSITIONS[self.flow], (self.flow, flow)
-        self.flow = flow
-        self.paused_flow = False
+    def _reset_state(self, state: ProgressState) -> None:
+        assert state in TRANSITIONS[self.state], (self.state, state)
+        self.state = state
+        self.appends_paused = False
         self.pending_snapshot = 0
         self.inflights.reset()
 
     def become_probe(self) -> None:
-        """Look for the match again: behind the snapshot that was sent, else behind `match`."""
-        behind = max(self.match, self.pending_snapshot)
-        self._turn(Flow.PROBE)
-        self.next = behind + 1
-        self.sent_commit = min(self.sent_commit, behind)
+        """Switch to PROBE, starting after the pending snapshot if there is one, else after `match`."""
+        base_index = max(self.match, self.pending_snapshot)
+        self._reset_state(ProgressState.PROBE)
+        self.next = base_index + 1
+        self.sent_commit = min(self.sent_commit, base_index)
 
     def become_replicate(self) -> None:
-        """Send freely, from behind `match`."""
-        self._turn(Flow.REPLICATE)
+        """Switch to REPLICATE, and send entries starting after `match`."""
+        self._reset_state(ProgressState.REPLICATE)
         self.next = self.match + 1
 
     def become_snapshot(self, index: int) -> None:
-        """Send nothing until a snapshot at `index` is in place."""
-        self._turn(Flow.SNAPSHOT)
+        """Switch to SNAPSHOT, and send no appends until the snapshot at `index` is installed."""
+        self._reset_state(ProgressState.SNAPSHOT)
         self.pending_snapshot = index
         self.next = index + 1
         self.sent_commit = index
 
     def sent_entries(self, count: int, size_bytes: int) -> None:
-        """Take note of an append of so many entries, from `next` on."""
-        if self.flow is Flow.REPLICATE:
+        """Record that an append with `count` entries, starting at `next`, was sent."""
+        if self.state is ProgressState.REPLICATE:
             if count:
                 self.next += count
                 self.inflights.add(self.next - 1, size_bytes)
-            self.paused_flow = self.inflights.full
+            self.appends_paused = self.inflights.full
         elif count:
-            self.paused_flow = True
+            self.appends_paused = True
 
     def can_bump_commit(self, commit: int) -> bool:
-        """Say whether sending this commit index could advance the follower's."""
+        """Return True if sending this commit index could advance the follower's commit index."""
         return commit > self.sent_commit and self.sent_commit < self.next - 1
 
-    def acknowledge(self, index: int) -> bool:
-        """Take note that the follower holds all up to `index`; False: known before."""
+    def maybe_update(self, index: int) -> bool:
+        """Record that the follower has all entries up to `index`. Return False if this was known."""
         if index <= self.match:
             return False
         self.match = index
         self.next = max(self.next, index + 1)
-        self.paused_flow = False
+        self.appends_paused = False
         return True
 
-    def step_back(self, rejected: int, hint: int) -> bool:
-        """Take note of a rejected append at `rejected`; False: the reply is stale.
+    def maybe_decrease_to(self, rejected: int, match_hint: int) -> bool:
+        """Decrease `next` after the follower rejected the append that follows index `rejected`.
 
-        So is one that denies what the follower had acknowledged. It may also have lost that; then
-        the next heartbeat tells it, and trying again at once would never end.
+        Return False, and change nothing, if the rejection is stale. A rejection at or below `match`
+        always counts as stale. The follower may really have lost entries that it acknowledged, but
+        then an immediate retry would loop forever. The follower detects such a loss from the commit
+        index in the next heartbeat.
         """
         if rejected <= self.match:
             return False
-        if self.flow is Flow.REPLICATE:
+        if self.state is ProgressState.REPLICATE:
             self.next = self.match + 1
         else:
-            # Outside of REPLICATE one append is out at a time, the one before `next`.
+            # Outside REPLICATE only one append is outstanding, and it follows index next - 1.
             if self.next - 1 != rejected:
                 return False
-            self.next = max(min(rejected, hint + 1), self.match + 1)
-            self.paused_flow = False
+            self.next = max(min(rejected, match_hint + 1), self.match + 1)
+            self.appends_paused = False
         self.sent_commit = min(self.sent_commit, self.next - 1)
         return True
 
     @property
-    def held(self) -> int:
-        """Up to where the follower is believed to have the log; what lies behind is for it."""
-        return self.match if self.flow is Flow.REPLICATE else self.next - 1
+    def assumed_match(self) -> int:
+        """The last index that the follower is assumed to have. It still needs all later entries."""
+        return self.match if self.state is ProgressState.REPLICATE else self.next - 1
 
     @property
     def paused(self) -> bool:
-        """Whether the follower gets no append now."""
-        return self.flow is Flow.SNAPSHOT or self.paused_flow
+        """True if the leader must not send an append to this follower now."""
+        return self.state is ProgressState.SNAPSHOT or self.appends_paused
 
     def describe(self) -> str:
-        """Return one line for an operator."""
-        parts = [f"State{self.flow.value.capitalize()} match={self.match} next={self.next}"]
+        """Format this progress as one line, as etcd does."""
+        parts = [f"State{self.state.value.capitalize()} match={self.match} next={self.next}"]
         if self.learner:
             parts.append("learner")
         if self.paused:
@@ -209,95 +218,95 @@ class Progress:
         return " ".join(parts)
 
 
-class Tracker:
-    """Membership, a `Progress` per member, and the votes of a running election."""
+class ProgressTracker:
+    """The current configuration, each member's `Progress`, and the votes of an ongoing election."""
 
     __slots__ = ("_bytes_max", "_sent_max", "membership", "progress", "votes")
 
     def __init__(self, inflight_messages_max: int, inflight_bytes_max: int) -> None:
-        """Begin without members."""
-        self.membership = NO_MEMBERS
-        # Invariant: keys are `members_of(membership)`, in that order.
+        """Start with an empty configuration."""
+        self.membership = EMPTY_CONF_STATE
+        # Invariant: the keys are `members_of(membership)`, in that order.
         self.progress: dict[MemberId, Progress] = {}
         self.votes: dict[MemberId, bool] = {}
         self._sent_max = inflight_messages_max
         self._bytes_max = inflight_bytes_max
 
-    def adopt(self, outcome: Outcome, last_index: int) -> None:
-        """Switch to another membership; who stays keeps its progress.
+    def switch_config(self, result: ConfChangeResult, last_index: int) -> None:
+        """Switch to a new configuration. Existing members keep their progress.
 
-        A fresh member is probed at `last_index` and counts as recently active, so that
-        CHECK_QUORUM does not act before it could say anything.
+        A new member is probed at `last_index`. It starts as recently active, so that CHECK_QUORUM
+        does not count it as unreachable before it has had a chance to respond.
         """
-        before, self.progress = self.progress, {}
-        membership = self.membership = outcome.membership
+        previous, self.progress = self.progress, {}
+        membership = self.membership = result.membership
         for member in members_of(membership):
-            progress = before.get(member)
-            if progress is None or member in outcome.fresh:
-                progress = Progress(max(last_index, 1), self._inflights(), learner=False)
+            progress = previous.get(member)
+            if progress is None or member in result.new_members:
+                progress = Progress(max(last_index, 1), self._new_inflights(), learner=False)
                 progress.recently_active = True
             progress.learner = member in membership.learners
             self.progress[member] = progress
 
-    def restore(self, membership: Membership, last_index: int) -> None:
-        """Take a membership from disk or from a snapshot; nothing is known of anybody."""
+    def restore(self, membership: ConfState, last_index: int) -> None:
+        """Load a configuration from disk or from a snapshot, and discard all progress."""
         self.progress = {}
-        self.adopt(Outcome(membership, ()), last_index)
+        self.switch_config(ConfChangeResult(membership, ()), last_index)
 
-    def reset(self, last_index: int, own: MemberId) -> None:
-        """Forget all progress and votes for a new term; one's own log is known."""
+    def reset(self, last_index: int, local_id: MemberId) -> None:
+        """Discard all progress and votes for a new term. The local member matches its own log."""
         self.votes = {}
         for member, progress in self.progress.items():
             learner = progress.learner
-            fresh = Progress(last_index + 1, self._inflights(), learner=learner)
-            if member == own:
-                fresh.match = last_index
-            self.progress[member] = fresh
+            new_progress = Progress(last_index + 1, self._new_inflights(), learner=learner)
+            if member == local_id:
+                new_progress.match = last_index
+            self.progress[member] = new_progress
 
     def committed(self) -> int:
-        """Return the largest index that a quorum holds durably."""
+        """Return the highest index that a quorum has stored durably."""
         acked = {member: progress.match for member, progress in self.progress.items()}
-        return self.agreed(acked)
+        return self.quorum_acked(acked)
 
-    def agreed(self, acked: dict[MemberId, int]) -> int:
-        """Return the largest number that a quorum has acknowledged."""
+    def quorum_acked(self, acked: dict[MemberId, int]) -> int:
+        """Return the highest value (a log index or a read round) that a quorum has acknowledged."""
         m = self.membership
         return quorum.joint_committed(m.voters, m.voters_outgoing, acked)
 
     def record_vote(self, member: MemberId, *, granted: bool) -> None:
-        """Count a vote; only the first of each member counts."""
+        """Record a vote. Only the first vote of each member counts."""
         self.votes.setdefault(member, granted)
 
     def vote_result(self) -> VoteResult:
-        """Return what the votes decide so far."""
+        """Return the result of the election, given the votes recorded so far."""
         m = self.membership
         return quorum.joint_vote(m.voters, m.voters_outgoing, self.votes)
 
     def quorum_active(self) -> bool:
-        """Say whether a quorum of the voters was heard from lately."""
+        """Return True if a quorum of the voters has responded since the last CHECK_QUORUM."""
         active = {m: p.recently_active for m, p in self.progress.items() if not p.learner}
         m = self.membership
         return quorum.joint_vote(m.voters, m.voters_outgoing, active) is VoteResult.WON
 
     def is_voter(self, member: MemberId) -> bool:
-        """Say whether a member votes in either half."""
+        """Return True if the member is an incoming or outgoing voter."""
         return member in self.membership.voters or member in self.membership.voters_outgoing
 
     def voters(self) -> list[MemberId]:
-        """Return the voters of both halves, sorted."""
+        """Return the incoming and outgoing voters, sorted by ID."""
         return [member for member in self.progress if self.is_voter(member)]
 
-    def only_voter(self) -> bool:
-        """Say whether one voter decides alone."""
+    def is_singleton(self) -> bool:
+        """Return True if the group has exactly one voter and is not in a joint configuration."""
         return len(self.membership.voters) == 1 and not self.membership.voters_outgoing
 
-    def others(self, own: MemberId) -> Iterator[MemberId]:
-        """Yield everybody else by id; the membership may change meanwhile."""
-        yield from [member for member in self.progress if member != own]
+    def peers(self, local_id: MemberId) -> Iterator[MemberId]:
+        """Yield all other members in ID order. The configuration may change during the iteration."""
+        yield from [member for member in self.progress if member != local_id]
 
     def describe(self) -> str:
-        """Return one line a member."""
+        """Format the progress of all members, one line per member."""
         return "".join(f"{member}: {p.describe()}\n" for member, p in self.progress.items())
 
-    def _inflights(self) -> Inflights:
+    def _new_inflights(self) -> Inflights:
         return Inflights(self._sent_max, self._bytes_max)

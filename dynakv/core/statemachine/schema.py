@@ -23,7 +23,7 @@ from typing import Final
 from msgspec import Struct, msgpack
 from xxhash import xxh3_64_intdigest
 
-from dynakv.core.raft.messages import NO_MEMBERS, Entry, EntryKind, MemberId, Membership
+from dynakv.core.raft.messages import EMPTY_CONF_STATE, ConfState, Entry, EntryType, MemberId
 from dynakv.core.record import Record, Row, RowKey, written
 
 STATE_KEY: Final = b"state"
@@ -56,7 +56,7 @@ class GroupState(Struct, frozen=True, array_like=True):
     offset: int  # last compacted index, or the snapshot's, and its term
     offset_term: int
     last: int  # newest index of the log
-    membership: Membership  # in force at `applied`
+    membership: ConfState  # in force at `applied`
     generation: int  # of data and sessions
     replacements: tuple[Replacement, ...] = ()  # of those in `membership`
     ahead: int = 0  # commands behind `applied` that are done already; `time` is that of the last
@@ -64,7 +64,7 @@ class GroupState(Struct, frozen=True, array_like=True):
     @property
     def blank(self) -> bool:
         """Whether this member knows nothing yet, not even who else takes part."""
-        return self.membership == NO_MEMBERS
+        return self.membership == EMPTY_CONF_STATE
 
 
 def blank_state(incarnation: int, member: MemberId, generation: int = 0) -> GroupState:
@@ -73,7 +73,9 @@ def blank_state(incarnation: int, member: MemberId, generation: int = 0) -> Grou
     What it held before, in that generation, stays until it is admitted: it may be the last copy.
     """
     nobody = MemberId(0)
-    return GroupState(incarnation, member, 0, nobody, 0, 0, 0, 0, 0, 0, NO_MEMBERS, generation)
+    return GroupState(
+        incarnation, member, 0, nobody, 0, 0, 0, 0, 0, 0, EMPTY_CONF_STATE, generation
+    )
 
 
 @lru_cache(_IDS_KEPT)
@@ -126,7 +128,7 @@ def entry_of(row: Record) -> Entry:
     """Return the log entry of `entry_row`."""
     assert row.value is not None
     term, kind = _ENTRY.unpack_from(row.value)
-    return Entry(term, int.from_bytes(row.key, "big"), EntryKind(kind), row.value[_ENTRY.size :])
+    return Entry(term, int.from_bytes(row.key, "big"), EntryType(kind), row.value[_ENTRY.size :])
 
 
 def state_row(state: GroupState) -> Record:

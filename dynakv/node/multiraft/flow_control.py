@@ -33,7 +33,7 @@ from msgspec import structs
 from dynakv import limits
 from dynakv.core.raft.member import Role
 from dynakv.core.raft.messages import Message
-from dynakv.core.raft.tracker import Flow
+from dynakv.core.raft.tracker import ProgressState
 from dynakv.core.statemachine.commands import Command, Result, only_delete
 from dynakv.core.store.disk_space import Fullness
 from dynakv.core.topology.layout import NodeId
@@ -77,14 +77,14 @@ class RaftLogs:
         """Forget old entries, a few at a time; who lags further behind gets a snapshot."""
         log, config = group.raft.member.log, self._ctx.config
         bytes_max = config.raft_log_bytes_max
-        end = log.index_within(min(bytes_max * 3 // 4, self._kept_max))
+        end = log.compaction_index_for_size(min(bytes_max * 3 // 4, self._kept_max))
         if log.applied - log.offset > config.raft_log_entries_max:
             end = max(end, log.applied - config.raft_log_entries_kept)
         if end == log.offset:
             return
         end = max(
             min([end, *self._held(group)]),
-            log.index_within(min(bytes_max, self._lacked_max)),
+            log.compaction_index_for_size(min(bytes_max, self._lacked_max)),
             log.applied - config.raft_log_entries_max,
         )
         # A snapshot under way goes on where the kept log begins.
@@ -97,9 +97,9 @@ class RaftLogs:
         if member.role is not Role.LEADER:
             return []
         return [
-            progress.held
+            progress.assumed_match
             for peer, progress in member.tracker.progress.items()
-            if progress.flow is not Flow.SNAPSHOT
+            if progress.state is not ProgressState.SNAPSHOT
             and self._ctx.members.up(group.nodes.get(peer, ""))
         ]
 

@@ -17,24 +17,24 @@ from msgspec import DecodeError, msgpack
 from msgspec.structs import replace
 
 from dynakv import limits
-from dynakv.core.raft.confchange import InvalidChange, apply_change, decode_change, members_of
-from dynakv.core.raft.config import Config
-from dynakv.core.raft.log import Log, payload_bytes
+from dynakv.core.raft.confchange import InvalidConfChange, apply_change, decode_change, members_of
+from dynakv.core.raft.config import RaftConfig
+from dynakv.core.raft.log import RaftLog, payload_bytes
 from dynakv.core.raft.member import Role
 from dynakv.core.raft.messages import (
-    EARLY_KINDS,
-    NOBODY,
+    NO_MEMBER,
+    SEND_BEFORE_SYNC_TYPES,
+    ConfState,
     Entry,
-    EntryKind,
+    EntryType,
     HardState,
-    Kind,
     MemberId,
-    Membership,
     Message,
+    MessageType,
     Refusal,
     Snapshot,
 )
-from dynakv.core.raft.raw_node import RaftNode, Ready, Remembered
+from dynakv.core.raft.raw_node import InitialState, RawNode, Ready
 from dynakv.core.statemachine.commands import Command, Result, decode_all, encode_all
 from dynakv.core.statemachine.schema import GroupState, Replacement
 from dynakv.core.statemachine.write_batch import GroupWrite, GroupWritten, rest_of
@@ -53,7 +53,7 @@ def stamped(command: Command, time: int, writer: int) -> Command:
 
 def commands_of(entry: Entry) -> tuple[Command, ...]:
     """Return the commands that an entry carries."""
-    if entry.kind is not EntryKind.NORMAL or not entry.data:
+    if entry.kind is not EntryType.NORMAL or not entry.data:
         return ()
     return decode_all(entry.data)
 
@@ -62,7 +62,7 @@ def readable(entry: Entry) -> bool:
     """Say whether the entry can be applied: who holds one that cannot would stop for good."""
     try:
         commands_of(entry)
-        if entry.kind is not EntryKind.NORMAL:
+        if entry.kind is not EntryType.NORMAL:
             context = decode_change(entry.data).context
             if context:
                 _replacement_of(context)
@@ -71,17 +71,17 @@ def readable(entry: Entry) -> bool:
     return True
 
 
-Members = tuple[Membership, tuple[Replacement, ...]]
+Members = tuple[ConfState, tuple[Replacement, ...]]
 
 
 def members_after(members: Members, committed: tuple[Entry, ...]) -> Members:
     """Return who takes part once these entries are applied."""
     membership, replacements = members
     for entry in committed:
-        if entry.kind is not EntryKind.NORMAL:
+        if entry.kind is not EntryType.NORMAL:
             change = decode_change(entry.data)
             outcome = apply_change(membership, change)
-            if isinstance(outcome, InvalidChange):
+            if isinstance(outcome, InvalidConfChange):
                 continue  # it changes nothing, as in the core
             membership = outcome.membership
             if change.context:
@@ -91,7 +91,7 @@ def members_after(members: Members, committed: tuple[Entry, ...]) -> Members:
     return membership, replacements
 
 
-def trimmed(state: GroupState, log: Log) -> bool:
+def trimmed(state: GroupState, log: RaftLog) -> bool:
     """Say whether so much of the log was compacted that its rows go at once, not with a write."""
     return log.offset - state.offset >= limits.RAFT_COMPACTED_MAX
 
@@ -101,7 +101,7 @@ def write_of(
     before: GroupState,
     begun: GroupState | None,
     ready: Ready,
-    log: Log,
+    log: RaftLog,
     *,
     shows_before: bool,
 ) -> GroupWrite | None:
@@ -146,13 +146,13 @@ def write_of(
         commands[done:],
         shows_before,
         # Who was removed believes whoever says so, and helps nobody to find it out again.
-        may_wait=not ready.must_sync and all(e.kind is EntryKind.NORMAL for e in ready.committed),
+        may_wait=not ready.must_sync and all(e.kind is EntryType.NORMAL for e in ready.committed),
         unapplied=unapplied,
     )
 
 
 def nodes_of(
-    membership: Membership, founders: dict[MemberId, NodeId], replacements: Iterable[Replacement]
+    membership: ConfState, founders: dict[MemberId, NodeId], replacements: Iterable[Replacement]
 ) -> dict[MemberId, NodeId]:
     """Return which node has each member; all founders where nobody is known yet."""
     present = members_of(membership) or tuple(founders)
@@ -196,7 +196,7 @@ class Group:
         state: GroupState,
         entries: list[Entry],
         founders: dict[MemberId, NodeId],
-        config: Config,
+        config: RaftConfig,
         random: Random,
         mono_ms: Callable[[], int],
     ) -> None:
@@ -209,10 +209,10 @@ class Group:
         self.incarnations: dict[MemberId, int] = {}  # of those that replaced others
         self.know(state.replacements)
         hard_state = HardState(state.term, state.vote, state.commit)
-        remembered = Remembered(
+        remembered = InitialState(
             hard_state, state.membership, state.applied, state.offset, state.offset_term, entries
         )
-        self.raft = RaftNode(config, remembered, random, self._snapshot)
+        self.raft = RawNode(config, remembered, random, self._snapshot)
         self.broken = False  # a row that it needs is damaged: it takes part in nothing any more
         self.paused = False  # a page of its snapshot is being read: no Ready meanwhile
         self.offers: dict[MemberId, Offer] = {}  # snapshots that followers are fetching
@@ -246,7 +246,7 @@ class Group:
     def leads(self) -> bool:
         """Whether this member believes that it leads, and nobody else may soon."""
         member = self.raft.member
-        return member.role is Role.LEADER and not self.broken and member.transferee == NOBODY
+        return member.role is Role.LEADER and not self.broken and member.transferee == NO_MEMBER
 
     @property
     def leader(self) -> NodeId | None:
@@ -303,7 +303,7 @@ class Group:
             return
         index = None
         if vouch is not None and self.leads:
-            index = self.raft.index_vouched(vouch.member, vouch.term)
+            index = self.raft.read_index_from_term_ack(vouch.member, vouch.term)
         if index is None:
             self._asked_reads.append(then)
         elif index <= self.state.applied:
@@ -376,15 +376,15 @@ class Group:
             ready = self.raft.ready()
             self._see_roles()
             for message in ready.messages:
-                if message.kind is Kind.SNAPSHOT and message.snapshot is not None:
+                if message.kind is MessageType.SNAPSHOT and message.snapshot is not None:
                     self._offer(message.to, message.snapshot.index)
             for state in ready.read_states:
                 reads = self._rounds.pop(state.context, None)
                 if reads is not None:
                     self._confirmed.append((state.index, reads))
             write = self._write_of(ready)
-            early = tuple([m for m in ready.messages if m.kind in EARLY_KINDS])
-            late = tuple([m for m in ready.messages if m.kind not in EARLY_KINDS])
+            early = tuple([m for m in ready.messages if m.kind in SEND_BEFORE_SYNC_TYPES])
+            late = tuple([m for m in ready.messages if m.kind not in SEND_BEFORE_SYNC_TYPES])
             send(self, early)
             if write is not None:
                 self._in_flight, self._late, self._write = ready, late, write
@@ -423,11 +423,11 @@ class Group:
         ready, self._in_flight = self._in_flight, None
         assert ready is not None
         self.state = state
-        changes = [entry for entry in ready.committed if entry.kind is not EntryKind.NORMAL]
+        changes = [entry for entry in ready.committed if entry.kind is not EntryType.NORMAL]
         if changes or ready.snapshot is not None:
             self.know(self.state.replacements)
         for entry in changes:
-            self.raft.apply_change(decode_change(entry.data))
+            self.raft.apply_conf_change(decode_change(entry.data))
         late, self._late = self._late, ()
         send(self, late)
         self.raft.advance()
@@ -482,7 +482,7 @@ class Group:
                 offer.log_bytes += payload_bytes(write.entries)
         if self._wants_offer:
             self._wants_offer = False
-            self.raft.offer_snapshots()
+            self.raft.send_pending_snapshots()
 
     # --- who waits ---------------------------------------------------------------------------
 

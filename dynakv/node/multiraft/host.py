@@ -15,7 +15,7 @@ from functools import partial
 
 from dynakv import limits
 from dynakv.core.hlc import reading
-from dynakv.core.raft.messages import Kind, MemberId, Message, Refusal
+from dynakv.core.raft.messages import MemberId, Message, MessageType, Refusal
 from dynakv.core.statemachine.schema import data_keyspace
 from dynakv.core.statemachine.write_batch import GroupWrite, RaftWrite, RaftWritten
 from dynakv.core.topology.layout import Layout, NodeId
@@ -84,7 +84,7 @@ class Consensus:
             return
         group = self.groups[where]
         if not group.broken:
-            group.raft.wake()
+            group.raft.unquiesce()
             group.idle_ticks = 0
             self._awake[where] = None
             self._tick_later()
@@ -176,9 +176,9 @@ class Consensus:
                     continue
                 message = affordable(self._ctx, group, message)
                 self.busy(group.where)
-                if message.snapshot is not None and message.kind is Kind.SNAPSHOT:
+                if message.snapshot is not None and message.kind is MessageType.SNAPSHOT:
                     self.on_snapshot(sender, group, message)
-                elif group.raft.step(message) is Refusal.IMPOSSIBLE:
+                elif group.raft.step(message) is Refusal.INVALID_MESSAGE:
                     self._peers.misspoke(sender)
 
     def _sleep(self, where: Where, leader: str, term: int) -> None:
@@ -186,7 +186,7 @@ class Consensus:
         group = self.groups.get(where)
         if group is None:
             return
-        if group.leader == leader and group.raft.member.term == term and group.raft.may_sleep():
+        if group.leader == leader and group.raft.member.term == term and group.raft.can_quiesce():
             self._awake.pop(where, None)
 
     # --- the end of a turn -------------------------------------------------------------------
@@ -324,7 +324,7 @@ class Consensus:
         self._ticking = False
         for where in list(self._awake):
             group = self.groups[where]
-            if group.leads and group.idle and group.raft.may_sleep():
+            if group.leads and group.idle and group.raft.can_quiesce():
                 group.idle_ticks += 1
                 if group.idle_ticks >= limits.RAFT_IDLE_TICKS:
                     self._put_to_sleep(group)

@@ -11,7 +11,7 @@ from collections.abc import Callable, Mapping
 from dynakv import limits
 from dynakv.core.gossip.suspicion import State
 from dynakv.core.raft.member import Role
-from dynakv.core.raft.messages import NOBODY, MemberId
+from dynakv.core.raft.messages import NO_MEMBER, MemberId
 from dynakv.core.topology.layout import NodeId
 from dynakv.node.multiraft.flow_control import disk_of
 from dynakv.node.multiraft.group import Group, Where
@@ -63,12 +63,12 @@ class RaftLeadership:
         One member does: the first in turn whose node is up.
         """
         member, up = group.raft.member, self._ctx.members.up
-        if member.lead != NOBODY or member.role is Role.CANDIDATE or self._resigned:
+        if member.lead != NO_MEMBER or member.role is Role.CANDIDATE or self._resigned:
             return False
         if not member.election_elapsed or member.election_elapsed % limits.RAFT_SEEK_TICKS:
             return False
         able = (m for m in in_turn(group) if m == member.id or up(group.nodes.get(m, "")))
-        return next(able, NOBODY) == member.id
+        return next(able, NO_MEMBER) == member.id
 
     def resign(self) -> None:
         """Hand every group that this node leads to a member that is up and up to date."""

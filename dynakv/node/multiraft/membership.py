@@ -1,10 +1,10 @@
 """The leader of a group sees to it that the members are the replicas that the layout names.
 
-New replicas ask to be admitted (`node/multiraft/membership.py`). Who is a replica no more is removed here: a
-learner at once, a voter only when every present replica has a vote, and when a majority of those
-who stay were seen to hold an entry that was made for the purpose. Without that look a group could
-be left with members that have forgotten or are gone, and never decide anything again. A leader
-whose own node has to go hands over first, and its successor removes it.
+New replicas ask to be admitted (`node/multiraft/membership.py`). Who is a replica no more is
+removed here: a learner at once, a voter only when every present replica has a vote, and when a
+majority of those who stay were seen to hold an entry that was made for the purpose. Without that
+look a group could be left with members that have forgotten or are gone, and never decide anything
+again. A leader whose own node has to go hands over first, and its successor removes it.
 
 In any keyspace a learner goes whose node does not need it: another process may have asked for it in
 the node's name, on a copy of its directory, and ended since.
@@ -48,7 +48,7 @@ from functools import partial
 from msgspec import Struct
 
 from dynakv import limits
-from dynakv.core.raft.confchange import Change, ChangeKind, MemberChange, members_of
+from dynakv.core.raft.confchange import ConfChange, ConfChangeSingle, ConfChangeType, members_of
 from dynakv.core.raft.messages import MemberId
 from dynakv.core.statemachine.schema import (
     Replacement,
@@ -133,8 +133,8 @@ class RaftFollowing:
 
     def _remove(self, group: Group, leaver: MemberId) -> None:
         self._consensus.busy(group.where)
-        change = Change((MemberChange(ChangeKind.REMOVE, leaver),))
-        if group.raft.propose_change(change) is None:
+        change = ConfChange((ConfChangeSingle(ConfChangeType.REMOVE, leaver),))
+        if group.raft.propose_conf_change(change) is None:
             node = group.nodes.get(leaver, NodeId(""))
             self._ctx.note("raft_member_removed", group=group.where[1], node=node)
 
@@ -373,11 +373,11 @@ class RaftJoining:
         change = _next_change(group, wanted)
         if change is not None:
             self._consensus.busy(group.where)
-            if group.raft.propose_change(change) is None:
+            if group.raft.propose_conf_change(change) is None:
                 self._ctx.note("raft_member_replaced", group=group.where[1], node=wanted.node)
 
 
-def _next_change(group: Group, wanted: Replacement) -> Change | None:
+def _next_change(group: Group, wanted: Replacement) -> ConfChange | None:
     """Return the change that is due for a member that wants to take part; None: none, or not yet.
 
     A node has one voter at any time, and whatever else it had goes with the same change.
@@ -388,9 +388,11 @@ def _next_change(group: Group, wanted: Replacement) -> Change | None:
     own, node = wanted.member, wanted.node
     former = [m for m in members_of(membership) if group.nodes.get(m) == node and m != own]
     if own not in members_of(membership):
-        learners = [MemberChange(ChangeKind.REMOVE, m) for m in former if m in membership.learners]
-        added = MemberChange(ChangeKind.ADD_LEARNER, own)
-        return Change((*learners, added), context=context_of(wanted))
+        learners = [
+            ConfChangeSingle(ConfChangeType.REMOVE, m) for m in former if m in membership.learners
+        ]
+        added = ConfChangeSingle(ConfChangeType.ADD_LEARNER, own)
+        return ConfChange((*learners, added), context=context_of(wanted))
     if own in membership.voters:
         return None
     member = group.raft.member
@@ -398,8 +400,8 @@ def _next_change(group: Group, wanted: Replacement) -> Change | None:
     held = 0 if progress is None else progress.match
     if not held or held + limits.RAFT_BEHIND_MAX < member.log.last:
         return None
-    removed = [MemberChange(ChangeKind.REMOVE, m) for m in former]
-    return Change((MemberChange(ChangeKind.ADD_VOTER, own), *removed))
+    removed = [ConfChangeSingle(ConfChangeType.REMOVE, m) for m in former]
+    return ConfChange((ConfChangeSingle(ConfChangeType.ADD_VOTER, own), *removed))
 
 
 def _removed(group: Group, member: MemberId, applied: int) -> bool:
@@ -440,7 +442,8 @@ class RaftLeaving:
         """Take note of the groups that the layout in force has taken from this node.
 
         A directory that was set back may say so of groups to which the node has come back. What it
-        holds of those stays until their leader has admitted it again (`node/multiraft/membership.py`).
+        holds of those stays until their leader has admitted it again
+        (`node/multiraft/membership.py`).
         """
         ctx = self._ctx
         mine, before = _groups_of(ctx), self._mine

@@ -16,8 +16,8 @@ from functools import partial
 from xxhash import xxh3_64_intdigest
 
 from dynakv import limits
-from dynakv.core.raft.config import Config
-from dynakv.core.raft.messages import Entry, MemberId, Membership
+from dynakv.core.raft.config import RaftConfig
+from dynakv.core.raft.messages import ConfState, Entry, MemberId
 from dynakv.core.record import Record
 from dynakv.core.statemachine.schema import (
     STATE_KEY,
@@ -47,9 +47,9 @@ def member_id(keyspace: int, node_id: str) -> MemberId:
     return MemberId(1 + drawn % ((1 << 64) - 3))  # neither nobody nor one of the storage threads
 
 
-def founding_membership(keyspace: int, nodes: Iterable[str]) -> Membership:
+def founding_membership(keyspace: int, nodes: Iterable[str]) -> ConfState:
     """Return the membership of a group that these nodes found."""
-    return Membership(tuple(sorted(member_id(keyspace, node) for node in nodes)))
+    return ConfState(tuple(sorted(member_id(keyspace, node) for node in nodes)))
 
 
 def first_state(incarnation: int, keyspace: int, node_id: str, nodes: Iterable[str]) -> GroupState:
@@ -205,7 +205,7 @@ class RaftLoading:
         founders: dict[MemberId, NodeId] = {
             member_id(where[0], node): node for node in began[where[1]]
         }
-        config = Config(state.member_id, forward_proposals=False)
+        config = RaftConfig(state.member_id, forward_proposals=False)
         ctx = self._ctx
         group = Group(where, state, entries, founders, config, ctx.random, lambda: ctx.now.mono_ms)
         self._loaded(group)

@@ -16,7 +16,7 @@ from functools import partial
 
 from dynakv import limits
 from dynakv.core.raft.member import Role
-from dynakv.core.raft.messages import Kind, MemberId, Message
+from dynakv.core.raft.messages import MemberId, Message, MessageType
 from dynakv.core.store.metadata import RAFT_PEER
 from dynakv.core.store.operations import Remember
 from dynakv.core.topology.layout import NodeId
@@ -101,12 +101,12 @@ class RaftFrames:
             group = self._groups.get(where)
             if group is None or group.raft.member.role is not Role.LEADER:
                 continue
-            if message.kind is Kind.SNAPSHOT:
+            if message.kind is MessageType.SNAPSHOT:
                 offer = group.offers.get(message.to)
                 if offer is None or not (offer.pages or offer.reading):
                     group.raft.report_snapshot(message.to, failed=True)
                     self._busy(where)  # else it is being fetched: only the answer was lost
-            elif message.kind is Kind.APPEND:
+            elif message.kind is MessageType.APPEND:
                 group.raft.report_unreachable(message.to)
 
 
@@ -193,7 +193,11 @@ def lost_entries(group: Group, message: Message) -> bool:
     """
     member = group.raft.member
     held = member.log.last
-    return message.kind is Kind.HEARTBEAT and message.term >= member.term and message.commit > held
+    return (
+        message.kind is MessageType.HEARTBEAT
+        and message.term >= member.term
+        and message.commit > held
+    )
 
 
 def _nothing() -> None:

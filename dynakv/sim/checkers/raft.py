@@ -9,9 +9,9 @@ every transaction by the state that it left behind.
 from collections.abc import Callable
 from dataclasses import dataclass
 
-from dynakv.core.raft.log import Log
-from dynakv.core.raft.member import Member, Role
-from dynakv.core.raft.messages import Entry, EntryKind, Kind, Message
+from dynakv.core.raft.log import RaftLog
+from dynakv.core.raft.member import RaftState, Role
+from dynakv.core.raft.messages import Entry, EntryType, Message, MessageType
 from dynakv.core.record import Record
 from dynakv.core.statemachine.schema import (
     STATE_KEY,
@@ -98,7 +98,7 @@ class RaftChecks:
         self._commits(where, m, seen)
         seen.term, seen.commit, seen.role = m.term, log.committed, m.role
 
-    def _log(self, where: Where, m: Member, seen: _Seen) -> None:
+    def _log(self, where: Where, m: RaftState, seen: _Seen) -> None:
         log = m.log
         mark = (log.last, log.last_term, log.offset)
         if mark == seen.log:
@@ -117,11 +117,11 @@ class RaftChecks:
             _require(known == (before, entry), "log matching", m.id, known, (before, entry))
             _require(entry.term >= before, "terms rise in a log", m.id, entry)
             before = entry.term
-            changes += entry.kind is not EntryKind.NORMAL and entry.index > log.committed
+            changes += entry.kind is not EntryType.NORMAL and entry.index > log.committed
         _require(changes <= 1, "one pending change", m.id, log.describe())
         seen.log = mark
 
-    def _leader(self, where: Where, m: Member, seen: _Seen) -> None:
+    def _leader(self, where: Where, m: RaftState, seen: _Seen) -> None:
         first = self._leaders.setdefault((where, m.term), m.id)
         _require(first == m.id, "election safety", where, m.term, first, m.id)
         committed = self._committed.setdefault(where, {})
@@ -137,14 +137,14 @@ class RaftChecks:
             self._majority(where, m)
         self._matches(where, m, seen)
 
-    def _majority(self, where: Where, m: Member) -> None:
+    def _majority(self, where: Where, m: RaftState) -> None:
         """A risen commit index is held durably by both majorities."""
         index = m.log.committed
         for half in (m.tracker.membership.voters, m.tracker.membership.voters_outgoing):
             holders = sum(self._holds(where, voter, index, m.term) for voter in half)
             _require(holders > len(half) // 2 or not half, "held by a majority", where, index)
 
-    def _matches(self, where: Where, m: Member, seen: _Seen) -> None:
+    def _matches(self, where: Where, m: RaftState, seen: _Seen) -> None:
         term, matches = seen.matches
         if term != m.term:
             matches = {}
@@ -159,8 +159,8 @@ class RaftChecks:
             matches[peer] = progress.match
         seen.matches = (m.term, matches)
 
-    def _commits(self, where: Where, m: Member, seen: _Seen) -> None:
-        log: Log = m.log
+    def _commits(self, where: Where, m: RaftState, seen: _Seen) -> None:
+        log: RaftLog = m.log
         committed = self._committed.setdefault(where, {})
         for index in range(max(seen.commit, log.offset) + 1, log.committed + 1):
             entry = log.slice(index, index + 1, 1)[0]
@@ -242,7 +242,11 @@ class RaftChecks:
                 self._judge(process, (keyspace, group), one)
 
     def _judge(self, process: Process, where: Where, message: Message) -> None:
-        if message.reject or message.kind not in (Kind.VOTE, Kind.VOTE_REPLY, Kind.APPEND_REPLY):
+        if message.reject or message.kind not in (
+            MessageType.VOTE,
+            MessageType.VOTE_RESPONSE,
+            MessageType.APPEND_RESPONSE,
+        ):
             return
         self.messages_judged += 1
         state = self._state(process, where)
@@ -252,9 +256,9 @@ class RaftChecks:
         _require(state.term >= message.term, "persisted before sent", *told)
         if state.term > message.term:
             return  # an old answer that waited for a later write
-        if message.kind is Kind.VOTE:
+        if message.kind is MessageType.VOTE:
             _require(state.vote == message.sender, "persisted before sent", *told)
-        elif message.kind is Kind.VOTE_REPLY:
+        elif message.kind is MessageType.VOTE_RESPONSE:
             _require(state.vote == message.to, "persisted before sent", *told)
         else:
             _require(state.last >= message.index, "persisted before sent", *told)

@@ -6,9 +6,9 @@ The first five are figure 3.2 of the dissertation; the rest is what they rest on
 from collections.abc import Callable
 from dataclasses import dataclass, field
 
-from dynakv.core.raft.member import Member, Role
-from dynakv.core.raft.messages import Entry, EntryKind, Kind, Membership, Message
-from dynakv.core.raft.raw_node import RaftNode
+from dynakv.core.raft.member import RaftState, Role
+from dynakv.core.raft.messages import ConfState, Entry, EntryType, Message, MessageType
+from dynakv.core.raft.raw_node import RawNode
 
 # Whether the disk of a member durably holds the entry of that index and term.
 Durable = Callable[[int, int, int], bool]
@@ -41,18 +41,18 @@ class Checks:
         self.leaders: dict[int, int] = {}  # term -> member
         self.entries: dict[tuple[int, int], tuple[int, Entry]] = {}  # (index, term) -> term before
         self.committed: dict[int, tuple[int, Entry]] = {}  # index -> (term of the commit, entry)
-        self.states: dict[int, tuple[int, Membership]] = {}  # applied index -> state there
+        self.states: dict[int, tuple[int, ConfState]] = {}  # applied index -> state there
         self.applied_max = 0
         self.reads: dict[bytes, int] = {}  # context -> what a read must at least see
         self.counts = dict.fromkeys(("elections", "commits", "reads", "changes", "snapshots"), 0)
         self._seen: dict[int, Seen] = {}
 
-    def begins(self, node: RaftNode) -> None:
+    def begins(self, node: RawNode) -> None:
         """A member begins a life: nothing of the former one is promised but what is durable."""
         m = node.member
         self._seen[m.id] = Seen(m.term, m.log.committed)
 
-    def member(self, node: RaftNode, holds: Durable) -> None:
+    def member(self, node: RawNode, holds: Durable) -> None:
         """Check a member after something happened to it; `holds`: what is durable where."""
         m = node.member
         seen = self._seen[m.id]
@@ -65,7 +65,7 @@ class Checks:
         self._commit(m, seen)
         seen.term, seen.commit, seen.role = m.term, m.log.committed, m.role
 
-    def _log(self, m: Member, seen: Seen) -> None:
+    def _log(self, m: RaftState, seen: Seen) -> None:
         log = m.log
         mark = (log.last, log.last_term, log.offset)
         if mark == seen.log:
@@ -80,11 +80,11 @@ class Checks:
             require(known == (before, entry), "log matching", m.id, known, (before, entry))
             require(entry.term >= before, "terms rise in a log", m.id, entry)
             before = entry.term
-            changes += entry.kind is not EntryKind.NORMAL and entry.index > log.committed
+            changes += entry.kind is not EntryType.NORMAL and entry.index > log.committed
         require(changes <= 1, "one pending change", m.id, log.describe())
         seen.log = mark
 
-    def _leader(self, m: Member, seen: Seen, holds: Durable) -> None:
+    def _leader(self, m: RaftState, seen: Seen, holds: Durable) -> None:
         first = self.leaders.setdefault(m.term, m.id)
         require(first == m.id, "election safety", m.term, first, m.id)
         if seen.role is not Role.LEADER:
@@ -108,23 +108,23 @@ class Checks:
                 require(held, "match is true", m.id, peer, progress.match)
             seen.matches[peer] = (progress, progress.match)
 
-    def _majorities(self, m: Member, holds: Durable) -> None:
+    def _majorities(self, m: RaftState, holds: Durable) -> None:
         index = m.log.committed
         membership = m.tracker.membership
         for half in (membership.voters, membership.voters_outgoing):
             count = sum(holds(voter, index, m.term) for voter in half)
             require(count > len(half) // 2 or not half, "held by both majorities", m.id, index)
 
-    def _own_changes(self, m: Member) -> None:
+    def _own_changes(self, m: RaftState) -> None:
         own = (
             [e for e in m.log.slice(m.log.first, m.log.last + 1, 1 << 40) if e.term == m.term]
             if m.log.last_term == m.term
             else []
         )
-        if any(e.kind is not EntryKind.NORMAL for e in own):
+        if any(e.kind is not EntryType.NORMAL for e in own):
             require(m.committed_in_term, "no change before an own-term commit", m.id)
 
-    def _commit(self, m: Member, seen: Seen) -> None:
+    def _commit(self, m: RaftState, seen: Seen) -> None:
         for index in range(max(seen.commit, m.log.offset) + 1, m.log.committed + 1):
             entry = m.log.slice(index, index + 1, 1)[0]
             _, known = self.committed.setdefault(index, (m.term, entry))
@@ -133,7 +133,7 @@ class Checks:
 
     # --- the node's part ---------------------------------------------------------------------
 
-    def applied(self, member: int, index: int, state: int, membership: Membership) -> None:
+    def applied(self, member: int, index: int, state: int, membership: ConfState) -> None:
         """A member's state machine reached an index."""
         known = self.states.setdefault(index, (state, membership))
         require(known == (state, membership), "equal states", member, index, known, membership)
@@ -151,14 +151,14 @@ class Checks:
 
     def sends(self, m: Message, term: int, vote: int, last: int) -> None:
         """A message that rests on durable state leaves; the rest is what the disk says."""
-        if m.kind in (Kind.PRE_VOTE, Kind.PRE_VOTE_REPLY):
+        if m.kind in (MessageType.PRE_VOTE, MessageType.PRE_VOTE_RESPONSE):
             return
         require(term >= m.term, "term persisted before sent", m, term)
         if term != m.term:
             return
-        if m.kind is Kind.VOTE:
+        if m.kind is MessageType.VOTE:
             require(vote == m.sender, "vote persisted before sent", m, vote)
-        elif m.kind is Kind.VOTE_REPLY and not m.reject:
+        elif m.kind is MessageType.VOTE_RESPONSE and not m.reject:
             require(vote == m.to, "vote persisted before sent", m, vote)
-        elif m.kind is Kind.APPEND_REPLY and not m.reject:
+        elif m.kind is MessageType.APPEND_RESPONSE and not m.reject:
             require(last >= m.index, "log persisted before sent", m, last)

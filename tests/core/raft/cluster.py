@@ -10,36 +10,36 @@ from dataclasses import dataclass, replace
 from random import Random
 
 from dynakv.core.raft.confchange import (
-    Change,
-    ChangeKind,
-    InvalidChange,
-    MemberChange,
-    Transition,
+    ConfChange,
+    ConfChangeSingle,
+    ConfChangeTransition,
+    ConfChangeType,
+    InvalidConfChange,
     apply_change,
     decode_change,
     members_of,
 )
-from dynakv.core.raft.config import Config
+from dynakv.core.raft.config import RaftConfig
 from dynakv.core.raft.member import Role
 from dynakv.core.raft.messages import (
-    EARLY_KINDS,
-    NO_MEMBERS,
+    EMPTY_CONF_STATE,
+    SEND_BEFORE_SYNC_TYPES,
+    ConfState,
     Entry,
-    EntryKind,
+    EntryType,
     HardState,
-    Kind,
     MemberId,
-    Membership,
     Message,
+    MessageType,
     Refusal,
     Snapshot,
 )
-from dynakv.core.raft.raw_node import RaftNode, Ready, Remembered
+from dynakv.core.raft.raw_node import InitialState, RawNode, Ready
 from tests.core.raft.checks import Checks, require
 
 NOTHING = HardState()
 MEMBERS_MAX = 7  # of a whole run; ids are never used again
-START = Membership((MemberId(1), MemberId(2), MemberId(3)))
+START = ConfState((MemberId(1), MemberId(2), MemberId(3)))
 
 
 @dataclass(frozen=True)
@@ -47,7 +47,7 @@ class Disk:
     """What a disk holds, as one value; `state` stands for all that was applied."""
 
     hard_state: HardState = NOTHING
-    membership: Membership = NO_MEMBERS
+    membership: ConfState = EMPTY_CONF_STATE
     applied: int = 0
     applied_term: int = 0
     state: int = 0
@@ -64,8 +64,8 @@ class Disk:
             return True  # it was applied: somebody has checked it
         return index <= self.last and self.entries[index - self.offset - 1].term == term
 
-    def remembered(self) -> Remembered:
-        return Remembered(
+    def remembered(self) -> InitialState:
+        return InitialState(
             self.hard_state,
             self.membership,
             self.applied,
@@ -86,7 +86,7 @@ class Process:
     def __init__(self, member: MemberId, disk: Disk) -> None:
         self.id = member
         self.durable = self.written = disk
-        self.node: RaftNode | None = None
+        self.node: RawNode | None = None
         self.ready: Ready | None = None
         self.early_sent = False
 
@@ -123,7 +123,7 @@ class Cluster:
 
     def start(self, process: Process) -> None:
         process.written = process.durable
-        config = Config(member_id=process.id, **self.knobs)
+        config = RaftConfig(member_id=process.id, **self.knobs)
 
         def newest() -> Snapshot | None:
             disk = process.written
@@ -132,7 +132,7 @@ class Cluster:
             data = disk.state.to_bytes(8)
             return Snapshot(disk.applied, disk.applied_term, disk.membership, data)
 
-        process.node = RaftNode(config, process.durable.remembered(), self.random, newest)
+        process.node = RawNode(config, process.durable.remembered(), self.random, newest)
         self.checks.begins(process.node)
 
     def crash(self, process: Process) -> None:
@@ -156,7 +156,7 @@ class Cluster:
         ready = process.ready = process.node.ready()
         process.early_sent = self.random.random() < 0.5
         if process.early_sent:
-            self._send(process, [m for m in ready.messages if m.kind in EARLY_KINDS])
+            self._send(process, [m for m in ready.messages if m.kind in SEND_BEFORE_SYNC_TYPES])
         for read in ready.read_states:
             self.checks.may_read(read.context, read.index)
 
@@ -170,7 +170,11 @@ class Cluster:
         process.written = self._transaction(process, ready)
         if ready.must_sync or self.random.random() < 0.1:
             process.durable = process.written
-        late = [m for m in ready.messages if m.kind not in EARLY_KINDS or not process.early_sent]
+        late = [
+            m
+            for m in ready.messages
+            if m.kind not in SEND_BEFORE_SYNC_TYPES or not process.early_sent
+        ]
         self._send(process, late)
         process.ready = None
         node.advance()
@@ -206,13 +210,13 @@ class Cluster:
             entry.index == disk.applied + 1, "applied in order", process.id, entry, disk.applied
         )
         membership = disk.membership
-        if entry.kind is not EntryKind.NORMAL:
+        if entry.kind is not EntryType.NORMAL:
             self.checks.counts["changes"] += 1
             assert process.node is not None
             change = decode_change(entry.data)
-            process.node.apply_change(change)
+            process.node.apply_conf_change(change)
             outcome = apply_change(membership, change)
-            assert not isinstance(outcome, InvalidChange)
+            assert not isinstance(outcome, InvalidConfChange)
             membership = outcome.membership
             for member in members_of(membership):
                 if member not in self.processes:
@@ -233,7 +237,7 @@ class Cluster:
         disk = process.durable
         h = disk.hard_state
         for message in messages:
-            if message.kind not in EARLY_KINDS:
+            if message.kind not in SEND_BEFORE_SYNC_TYPES:
                 self.checks.sends(message, h.term, h.vote, disk.last)
             if (process.id, message.to) in self.cut or self.random.random() < self.loss:
                 continue
@@ -254,12 +258,15 @@ class Cluster:
         process = self.processes.get(message.to)
         if process is None or process.node is None:
             return None
-        if (message.sender, message.to) in self.cut and message.kind is not Kind.TRANSFER_LEADER:
+        if (
+            message.sender,
+            message.to,
+        ) in self.cut and message.kind is not MessageType.TRANSFER_LEADER:
             return None
         term = process.node.member.term
         refusal = process.node.step(message)
-        require(refusal is not Refusal.IMPOSSIBLE, "members say what is possible", message)
-        if message.kind is Kind.PRE_VOTE:
+        require(refusal is not Refusal.INVALID_MESSAGE, "members say what is possible", message)
+        if message.kind is MessageType.PRE_VOTE:
             require(process.node.member.term == term, "a pre-vote raises no term", process.id)
         return process
 
@@ -303,7 +310,7 @@ class Cluster:
                 self.checks.asks_to_read(name)
                 node.read_index(name)
             case 2:
-                node.propose_change(self._change(node))
+                node.propose_conf_change(self._change(node))
             case 3:
                 node.transfer_leader(MemberId(random.randint(1, len(self.processes))))
             case 4:
@@ -313,25 +320,27 @@ class Cluster:
                 node.report_snapshot(peer, failed=random.random() < 0.5)
                 node.report_unreachable(peer)
 
-    def _change(self, node: RaftNode) -> Change:
+    def _change(self, node: RawNode) -> ConfChange:
         random = self.random
         if node.member.tracker.membership.joint and random.random() < 0.8:
-            return Change()
+            return ConfChange()
         changes = []
         for _ in range(random.choice([1, 1, 2, 3])):
             highest = min(len(self.processes) + len(changes) + 1, MEMBERS_MAX)
             member = MemberId(random.randint(1, highest))
-            kind = random.choice([ChangeKind.ADD_VOTER, ChangeKind.REMOVE, ChangeKind.ADD_LEARNER])
-            changes.append(MemberChange(kind, member))
-        made = Change(tuple(changes), random.choice(list(Transition)))
+            kind = random.choice(
+                [ConfChangeType.ADD_VOTER, ConfChangeType.REMOVE, ConfChangeType.ADD_LEARNER]
+            )
+            changes.append(ConfChangeSingle(kind, member))
+        made = ConfChange(tuple(changes), random.choice(list(ConfChangeTransition)))
         # What cannot be applied must not be proposed: that is the node's part of the contract.
         voters = set(node.member.tracker.membership.voters)
         for change in changes:
-            if change.kind is ChangeKind.ADD_VOTER:
+            if change.kind is ConfChangeType.ADD_VOTER:
                 voters.add(change.member)
             else:
                 voters.discard(change.member)
-        return made if voters else Change()
+        return made if voters else ConfChange()
 
     def _compact(self, process: Process) -> None:
         assert process.node is not None

@@ -2,65 +2,65 @@
 
 from collections.abc import Iterable
 
-from dynakv.core.raft.confchange import Change, ChangeKind, MemberChange, decode_change
-from dynakv.core.raft.log import Log
+from dynakv.core.raft.confchange import ConfChange, ConfChangeSingle, ConfChangeType, decode_change
+from dynakv.core.raft.log import RaftLog
 from dynakv.core.raft.member import Role
 from dynakv.core.raft.messages import (
     APPEND_THREAD,
     APPLY_THREAD,
     Entry,
-    EntryKind,
+    EntryType,
     HardState,
-    Kind,
     MemberId,
     Message,
+    MessageType,
     Snapshot,
 )
 from dynakv.core.raft.raw_node import Ready
 
 KIND_NAMES = {
-    Kind.CAMPAIGN: "MsgHup",
-    Kind.BEAT: "MsgBeat",
-    Kind.PROPOSE: "MsgProp",
-    Kind.APPEND: "MsgApp",
-    Kind.APPEND_REPLY: "MsgAppResp",
-    Kind.VOTE: "MsgVote",
-    Kind.VOTE_REPLY: "MsgVoteResp",
-    Kind.SNAPSHOT: "MsgSnap",
-    Kind.HEARTBEAT: "MsgHeartbeat",
-    Kind.HEARTBEAT_REPLY: "MsgHeartbeatResp",
-    Kind.UNREACHABLE: "MsgUnreachable",
-    Kind.SNAPSHOT_STATUS: "MsgSnapStatus",
-    Kind.CHECK_QUORUM: "MsgCheckQuorum",
-    Kind.TRANSFER_LEADER: "MsgTransferLeader",
-    Kind.TIMEOUT_NOW: "MsgTimeoutNow",
-    Kind.READ_INDEX: "MsgReadIndex",
-    Kind.READ_INDEX_REPLY: "MsgReadIndexResp",
-    Kind.PRE_VOTE: "MsgPreVote",
-    Kind.PRE_VOTE_REPLY: "MsgPreVoteResp",
-    Kind.STORAGE_APPEND: "MsgStorageAppend",
-    Kind.STORAGE_APPEND_REPLY: "MsgStorageAppendResp",
-    Kind.STORAGE_APPLY: "MsgStorageApply",
-    Kind.STORAGE_APPLY_REPLY: "MsgStorageApplyResp",
-    Kind.FORGET_LEADER: "MsgForgetLeader",
+    MessageType.CAMPAIGN: "MsgHup",
+    MessageType.BEAT: "MsgBeat",
+    MessageType.PROPOSE: "MsgProp",
+    MessageType.APPEND: "MsgApp",
+    MessageType.APPEND_RESPONSE: "MsgAppResp",
+    MessageType.VOTE: "MsgVote",
+    MessageType.VOTE_RESPONSE: "MsgVoteResp",
+    MessageType.SNAPSHOT: "MsgSnap",
+    MessageType.HEARTBEAT: "MsgHeartbeat",
+    MessageType.HEARTBEAT_RESPONSE: "MsgHeartbeatResp",
+    MessageType.UNREACHABLE: "MsgUnreachable",
+    MessageType.SNAPSHOT_STATUS: "MsgSnapStatus",
+    MessageType.CHECK_QUORUM: "MsgCheckQuorum",
+    MessageType.TRANSFER_LEADER: "MsgTransferLeader",
+    MessageType.TIMEOUT_NOW: "MsgTimeoutNow",
+    MessageType.READ_INDEX: "MsgReadIndex",
+    MessageType.READ_INDEX_RESPONSE: "MsgReadIndexResp",
+    MessageType.PRE_VOTE: "MsgPreVote",
+    MessageType.PRE_VOTE_RESPONSE: "MsgPreVoteResp",
+    MessageType.STORAGE_APPEND: "MsgStorageAppend",
+    MessageType.STORAGE_APPEND_RESPONSE: "MsgStorageAppendResp",
+    MessageType.STORAGE_APPLY: "MsgStorageApply",
+    MessageType.STORAGE_APPLY_RESPONSE: "MsgStorageApplyResp",
+    MessageType.FORGET_LEADER: "MsgForgetLeader",
 }
 ENTRY_NAMES = {
-    EntryKind.NORMAL: "EntryNormal",
-    EntryKind.CHANGE_ONE: "EntryConfChange",
-    EntryKind.CHANGE: "EntryConfChangeV2",
+    EntryType.NORMAL: "EntryNormal",
+    EntryType.CONF_CHANGE_V1: "EntryConfChange",
+    EntryType.CONF_CHANGE: "EntryConfChangeV2",
 }
 CHANGE_LETTERS = {
-    "v": ChangeKind.ADD_VOTER,
-    "l": ChangeKind.ADD_LEARNER,
-    "r": ChangeKind.REMOVE,
-    "u": ChangeKind.UPDATE,
+    "v": ConfChangeType.ADD_VOTER,
+    "l": ConfChangeType.ADD_LEARNER,
+    "r": ConfChangeType.REMOVE,
+    "u": ConfChangeType.UPDATE,
 }
 LETTERS = {kind: letter for letter, kind in CHANGE_LETTERS.items()}
 
 
-def parse_changes(text: str) -> tuple[MemberChange, ...]:
+def parse_changes(text: str) -> tuple[ConfChangeSingle, ...]:
     """Return the changes of `v1 l2 r3 u4`."""
-    return tuple(MemberChange(CHANGE_LETTERS[t[0]], MemberId(int(t[1:]))) for t in text.split())
+    return tuple(ConfChangeSingle(CHANGE_LETTERS[t[0]], MemberId(int(t[1:]))) for t in text.split())
 
 
 def target(member: int) -> str:
@@ -74,10 +74,10 @@ def quoted(data: bytes) -> str:
 
 
 def entry(e: Entry) -> str:
-    if e.kind is EntryKind.NORMAL:
+    if e.kind is EntryType.NORMAL:
         shown = quoted(e.data)
     else:
-        change: Change = decode_change(e.data)
+        change: ConfChange = decode_change(e.data)
         shown = " ".join(f"{LETTERS[c.kind]}{c.member}" for c in change.changes)
     return f"{e.term}/{e.index} {ENTRY_NAMES[e.kind]} {shown}".rstrip(" ")
 
@@ -111,7 +111,7 @@ def message(m: Message, indent: str = "") -> str:
         f"Term:{m.term} Log:{m.log_term}/{m.index}"
     )
     if m.reject:
-        text += f" Rejected (Hint: {m.hint})"
+        text += f" Rejected (Hint: {m.reject_hint})"
     if m.commit:
         text += f" Commit:{m.commit}"
     if m.vote:
@@ -123,9 +123,9 @@ def message(m: Message, indent: str = "") -> str:
         text += "".join(f"\n{indent}  {entry(e)}" for e in m.entries) + f"\n{indent}]"
     if m.snapshot is not None:
         text += f"\n{indent}  Snapshot: {snapshot(m.snapshot)}"
-    if m.replies:
+    if m.responses:
         text += " Responses:["
-        text += "".join("\n" + message(r, indent + "  ") for r in m.replies) + f"\n{indent}]"
+        text += "".join("\n" + message(r, indent + "  ") for r in m.responses) + f"\n{indent}]"
     return text
 
 
@@ -153,5 +153,5 @@ def ready(r: Ready, *, must_sync: bool) -> str:
     return f"Ready MustSync={str(must_sync).lower()}:\n{text}" if text else "<empty Ready>"
 
 
-def log(kept: Log | list[Entry]) -> str:
+def log(kept: RaftLog | list[Entry]) -> str:
     return entries(kept) if isinstance(kept, list) else kept.describe()

@@ -5,19 +5,19 @@ from dataclasses import dataclass, field
 from random import Random
 
 from dynakv.core.raft.confchange import decode_change
-from dynakv.core.raft.config import Config
+from dynakv.core.raft.config import RaftConfig
 from dynakv.core.raft.messages import (
+    ConfState,
     Entry,
-    EntryKind,
+    EntryType,
     HardState,
-    Kind,
     MemberId,
-    Membership,
     Message,
+    MessageType,
     ReadState,
     Snapshot,
 )
-from dynakv.core.raft.raw_node import RaftNode, Remembered
+from dynakv.core.raft.raw_node import InitialState, RawNode
 
 
 def ids(*numbers: int) -> tuple[MemberId, ...]:
@@ -26,20 +26,20 @@ def ids(*numbers: int) -> tuple[MemberId, ...]:
 
 def member(
     number: int, voters: Sequence[int] = (1, 2, 3), learners: Sequence[int] = (), **knobs: object
-) -> RaftNode:
+) -> RawNode:
     """Return a member of a group that begins behind entry 1 of term 1; a tick is a heartbeat."""
-    membership = Membership(ids(*voters), (), ids(*learners))
-    begun = Remembered(HardState(1, commit=1), membership, 1, 1, 1)
-    remembered = begun if voters else Remembered()  # a newcomer is blank
+    membership = ConfState(ids(*voters), (), ids(*learners))
+    begun = InitialState(HardState(1, commit=1), membership, 1, 1, 1)
+    remembered = begun if voters else InitialState()  # a newcomer is blank
     knobs = {"eager_heartbeats": True, **knobs}
-    config = Config(member_id=MemberId(number), **knobs)  # type: ignore[arg-type]
-    node: RaftNode
+    config = RaftConfig(member_id=MemberId(number), **knobs)  # type: ignore[arg-type]
+    node: RawNode
 
     def newest() -> Snapshot:
         m = node.member
         return Snapshot(m.log.applied, m.log.term(m.log.applied) or 0, m.tracker.membership)
 
-    node = RaftNode(config, remembered, Random(number), newest)
+    node = RawNode(config, remembered, Random(number), newest)
     return node
 
 
@@ -47,7 +47,7 @@ def member(
 class Group:
     """Members by id; `applied` and `reads` are what each was told to apply and to serve."""
 
-    nodes: dict[int, RaftNode]
+    nodes: dict[int, RawNode]
     applied: dict[int, list[Entry]] = field(default_factory=dict)
     reads: dict[int, list[ReadState]] = field(default_factory=dict)
     away: set[int] = field(default_factory=set)
@@ -67,18 +67,18 @@ class Group:
                     self.nodes[message.to].step(message)
         raise AssertionError("the group never settles")
 
-    def _ready(self, number: int, node: RaftNode) -> Sequence[Message]:
+    def _ready(self, number: int, node: RawNode) -> Sequence[Message]:
         ready = node.ready()
         for entry in ready.committed:
-            if entry.kind is not EntryKind.NORMAL:
-                node.apply_change(decode_change(entry.data))
+            if entry.kind is not EntryType.NORMAL:
+                node.apply_conf_change(decode_change(entry.data))
         self.applied.setdefault(number, []).extend(ready.committed)
         self.reads.setdefault(number, []).extend(ready.read_states)
         self.sent += ready.messages
         node.advance()
         return ready.messages
 
-    def kinds(self) -> list[Kind]:
+    def kinds(self) -> list[MessageType]:
         """Return what was sent since the last look."""
         sent, self.sent = self.sent, []
         return [m.kind for m in sent]

@@ -6,31 +6,31 @@ from random import Random
 
 from msgspec import structs
 
-from dynakv.core.raft.confchange import Change, Transition, decode_change
-from dynakv.core.raft.config import Config
+from dynakv.core.raft.confchange import ConfChange, ConfChangeTransition, decode_change
+from dynakv.core.raft.config import RaftConfig
 from dynakv.core.raft.messages import (
     APPEND_THREAD,
     APPLY_THREAD,
+    ConfState,
     Entry,
-    EntryKind,
+    EntryType,
     HardState,
-    Kind,
     MemberId,
-    Membership,
     Message,
+    MessageType,
     Refusal,
     Snapshot,
 )
-from dynakv.core.raft.raw_node import RaftNode, Remembered
+from dynakv.core.raft.raw_node import InitialState, RawNode
 from tests.core.raft import describe
 from tests.core.raft.datadriven import Case, parse_line
 
 LEVELS = ["DEBUG", "INFO", "WARN", "ERROR", "FATAL", "NONE"]
 UNLIMITED = sys.maxsize
 TRANSITIONS = {
-    "auto": Transition.AUTO,
-    "implicit": Transition.JOINT_IMPLICIT,
-    "explicit": Transition.JOINT_EXPLICIT,
+    "auto": ConfChangeTransition.AUTO,
+    "implicit": ConfChangeTransition.JOINT_IMPLICIT,
+    "explicit": ConfChangeTransition.JOINT_EXPLICIT,
 }
 # etcd knows one error for all proposals; a refused change is only logged there.
 ERRORS = {
@@ -49,18 +49,18 @@ class CommandError(Exception):
 class Host:
     """A member with its disk and its state machine, which appends what it is given."""
 
-    def __init__(self, config: Config, bootstrap: Snapshot | None, random: Random) -> None:
-        start = bootstrap or Snapshot(0, 0, Membership())
+    def __init__(self, config: RaftConfig, bootstrap: Snapshot | None, random: Random) -> None:
+        start = bootstrap or Snapshot(0, 0, ConfState())
         self.hard_state = HardState(commit=start.index) if bootstrap else HardState()
         self.offset, self.entries = start.index, []
         self.history = [start]
         self.append_work: list[Message] = []
         self.apply_work: list[Message] = []
         self.config = config
-        remembered = Remembered(
+        remembered = InitialState(
             self.hard_state, start.membership, start.index, start.index, start.term
         )
-        self.raft = RaftNode(config, remembered, random, lambda: self.history[-1])
+        self.raft = RawNode(config, remembered, random, lambda: self.history[-1])
 
     def append(
         self, state: HardState | None, entries: tuple[Entry, ...], snap: Snapshot | None
@@ -78,9 +78,9 @@ class Host:
         for entry in entries:
             last = self.history[-1]
             membership, update = last.membership, entry.data
-            if entry.kind is not EntryKind.NORMAL:
+            if entry.kind is not EntryType.NORMAL:
                 change = decode_change(entry.data)
-                membership, update = self.raft.apply_change(change), change.context
+                membership, update = self.raft.apply_conf_change(change), change.context
             self.history.append(Snapshot(entry.index, entry.term, membership, last.data + update))
 
     def compact(self, index: int) -> None:
@@ -190,19 +190,19 @@ class Interaction:
             if index <= 1:
                 raise CommandError("index must be specified as > 1 due to bootstrap")
             content = "".join(options.get("content", [])).encode()
-            bootstrap = Snapshot(index, 1, Membership(ids[0], (), ids[1]), content)
+            bootstrap = Snapshot(index, 1, ConfState(ids[0], (), ids[1]), content)
         for _ in range(int(case.names()[0])):
             config = self._config(MemberId(len(self.hosts) + 1), options)
             self.hosts.append(Host(config, bootstrap, self._random))
 
-    def _config(self, member: MemberId, options: dict[str, list[str]]) -> Config:
+    def _config(self, member: MemberId, options: dict[str, list[str]]) -> RaftConfig:
         def flag(name: str) -> bool:
             return options.get(name, ["false"])[0] == "true"
 
         def number(name: str, default: int = UNLIMITED) -> int:
             return int(options.get(name, [default])[0])
 
-        return Config(
+        return RaftConfig(
             member_id=member,
             election_ticks=3,
             heartbeat_ticks=1,
@@ -261,10 +261,10 @@ class Interaction:
         self._work(m, lambda: host.apply(m.entries))
 
     def _work(self, m: Message, action: Callable[[], None]) -> None:
-        self._write("Processing:\n" + describe.message(structs.replace(m, replies=())))
+        self._write("Processing:\n" + describe.message(structs.replace(m, responses=())))
         action()
-        self._write("Responses:\n" + "".join(describe.message(r) + "\n" for r in m.replies))
-        self.messages += m.replies
+        self._write("Responses:\n" + "".join(describe.message(r) + "\n" for r in m.responses))
+        self.messages += m.responses
 
     def _deliver_msgs(self, case: Case) -> None:
         kinds = {name: kind for kind, name in describe.KIND_NAMES.items()}
@@ -277,7 +277,7 @@ class Interaction:
         if not count:
             self._write("no messages")
 
-    def _deliver(self, to: int, wanted: list[Kind], *, drop: bool = False) -> int:
+    def _deliver(self, to: int, wanted: list[MessageType], *, drop: bool = False) -> int:
         def hit(m: Message) -> bool:
             local = m.sender == m.to or m.sender in LOCAL_TARGETS
             return m.to == to and not (drop and local) and (not wanted or m.kind in wanted)
@@ -300,10 +300,12 @@ class Interaction:
         v1 = case.values("v1") == ["true"]
         transition = TRANSITIONS[(case.values("transition") or ["auto"])[0]]
         changes = describe.parse_changes(case.input)
-        if v1 and (len(changes) > 1 or transition is not Transition.AUTO):
+        if v1 and (len(changes) > 1 or transition is not ConfChangeTransition.AUTO):
             raise CommandError("v1 conf change can only have one operation and no transition")
-        kind = EntryKind.CHANGE_ONE if v1 else EntryKind.CHANGE
-        self._check(self._first(case).raft.propose_change(Change(changes, transition), kind))
+        kind = EntryType.CONF_CHANGE_V1 if v1 else EntryType.CONF_CHANGE
+        self._check(
+            self._first(case).raft.propose_conf_change(ConfChange(changes, transition), kind)
+        )
 
     def _compact(self, case: Case) -> None:
         self._first(case).compact(int(case.names()[1]))
@@ -335,7 +337,11 @@ class Interaction:
         host, to = self._first(case), int(case.names()[1])
         member = host.raft.member
         message = Message(
-            Kind.SNAPSHOT, MemberId(to), member.id, term=member.term, snapshot=host.history[-1]
+            MessageType.SNAPSHOT,
+            MemberId(to),
+            member.id,
+            term=member.term,
+            snapshot=host.history[-1],
         )
         self.messages.append(message)
         self._write(describe.message(message))

@@ -10,10 +10,10 @@ import pytest
 from msgspec import structs
 
 from dynakv.core.raft import election, leader, quorum, reconfigure, step
-from dynakv.core.raft.log import Log
-from dynakv.core.raft.member import Member
-from dynakv.core.raft.messages import NO_MEMBERS, NOBODY, Kind, Message
-from dynakv.core.raft.tracker import Flow, Progress
+from dynakv.core.raft.log import RaftLog
+from dynakv.core.raft.member import RaftState
+from dynakv.core.raft.messages import EMPTY_CONF_STATE, NO_MEMBER, Message, MessageType
+from dynakv.core.raft.tracker import Progress, ProgressState
 from tests.core.raft.cluster import Cluster, Disk, replace
 
 Plant = Callable[[pytest.MonkeyPatch], Callable[[int], Cluster]]
@@ -21,7 +21,7 @@ Plant = Callable[[pytest.MonkeyPatch], Callable[[int], Cluster]]
 
 def vote_not_persisted(patch: pytest.MonkeyPatch) -> Callable[[int], Cluster]:
     def persist(disk: Disk) -> Disk:
-        return replace(disk, hard_state=structs.replace(disk.hard_state, vote=NOBODY))
+        return replace(disk, hard_state=structs.replace(disk.hard_state, vote=NO_MEMBER))
 
     return partial(Cluster, persist=persist)
 
@@ -34,21 +34,21 @@ def term_not_persisted(patch: pytest.MonkeyPatch) -> Callable[[int], Cluster]:
 
 
 def old_term_commit(patch: pytest.MonkeyPatch) -> Callable[[int], Cluster]:
-    def maybe_commit(log: Log, index: int, term: int) -> bool:
+    def maybe_commit(log: RaftLog, index: int, term: int) -> bool:
         if index <= log.committed or index > log.last:
             return False
         log.commit_to(index)
         return True
 
-    patch.setattr(Log, "maybe_commit", maybe_commit)
+    patch.setattr(RaftLog, "maybe_commit", maybe_commit)
     return Cluster
 
 
 def commit_lowered(patch: pytest.MonkeyPatch) -> Callable[[int], Cluster]:
-    def commit_to(log: Log, index: int) -> None:
+    def commit_to(log: RaftLog, index: int) -> None:
         log.committed = max(log.applying, min(index, log.last))
 
-    patch.setattr(Log, "commit_to", commit_to)
+    patch.setattr(RaftLog, "commit_to", commit_to)
     return Cluster
 
 
@@ -57,17 +57,19 @@ def match_lowered(patch: pytest.MonkeyPatch) -> Callable[[int], Cluster]:
         changed = index != progress.match
         progress.match = index
         progress.next = max(progress.next, index + 1)
-        progress.paused_flow = False
+        progress.appends_paused = False
         return changed
 
-    patch.setattr(Progress, "acknowledge", acknowledge)
+    patch.setattr(Progress, "maybe_update", acknowledge)
     return Cluster
 
 
 def committed_suffix_truncated(patch: pytest.MonkeyPatch) -> Callable[[int], Cluster]:
-    original = Log.maybe_append
+    original = RaftLog.maybe_append
 
-    def maybe_append(log: Log, index: int, term: int, entries: object, commit: int) -> int | None:
+    def maybe_append(
+        log: RaftLog, index: int, term: int, entries: object, commit: int
+    ) -> int | None:
         last = original(log, index, term, entries, commit)  # type: ignore[arg-type]
         if last is not None and last < log.last:  # a late message: what is behind it goes
             del log._entries[last - log.offset :]
@@ -78,21 +80,21 @@ def committed_suffix_truncated(patch: pytest.MonkeyPatch) -> Callable[[int], Clu
             log.applied = min(log.applied, last)
         return last
 
-    patch.setattr(Log, "maybe_append", maybe_append)
+    patch.setattr(RaftLog, "maybe_append", maybe_append)
     return Cluster
 
 
 def read_without_quorum(patch: pytest.MonkeyPatch) -> Callable[[int], Cluster]:
-    patch.setattr(leader, "_decides_alone", lambda member: True)
+    patch.setattr(leader, "_is_only_voter", lambda member: True)
     return Cluster
 
 
 def change_before_own_commit(patch: pytest.MonkeyPatch) -> Callable[[int], Cluster]:
-    patch.setattr(Member, "committed_in_term", property(lambda member: True))
+    patch.setattr(RaftState, "committed_in_term", property(lambda member: True))
     original = leader.begin_term
 
-    def begin_term(member: Member) -> None:
-        member.pending_change_index = 0
+    def begin_term(member: RaftState) -> None:
+        member.pending_conf_index = 0
         original(member)
 
     patch.setattr(election.proposals, "begin_term", begin_term)
@@ -102,20 +104,22 @@ def change_before_own_commit(patch: pytest.MonkeyPatch) -> Callable[[int], Clust
 
         def check(self, process: object) -> None:
             patch.setattr(
-                Member,
+                RaftState,
                 "committed_in_term",
                 property(lambda m: m.log.term(m.log.committed) == m.term),
             )
             super().check(process)  # type: ignore[arg-type]
-            patch.setattr(Member, "committed_in_term", property(lambda member: True))
+            patch.setattr(RaftState, "committed_in_term", property(lambda member: True))
 
     return Judged
 
 
 def two_pending_changes(patch: pytest.MonkeyPatch) -> Callable[[int], Cluster]:
-    original = leader.change_fits
+    original = leader.is_conf_change_allowed
     patch.setattr(
-        leader, "change_fits", lambda member, change, pending: original(member, change, 0)
+        leader,
+        "is_conf_change_allowed",
+        lambda member, change, pending: original(member, change, 0),
     )
     return Cluster
 
@@ -133,21 +137,21 @@ def snapshot_without_configuration(patch: pytest.MonkeyPatch) -> Callable[[int],
     return Cluster
 
 
-def _keeps(member: Member, membership: object) -> None:
+def _keeps(member: RaftState, membership: object) -> None:
     """Take a membership at the start of a life only; a snapshot's is ignored."""
-    if member.tracker.membership == NO_MEMBERS or member.log.snapshot is None:
+    if member.tracker.membership == EMPTY_CONF_STATE or member.log.snapshot is None:
         member.tracker.restore(membership, member.log.last)  # type: ignore[arg-type]
 
 
 def pre_vote_raises_the_term(patch: pytest.MonkeyPatch) -> Callable[[int], Cluster]:
-    original = step._settle_term
+    original = step._handle_other_term
 
-    def settle_term(member: Member, message: Message) -> bool:
-        if message.kind is Kind.PRE_VOTE and message.term > member.term:
-            member.become_follower(message.term, NOBODY)
+    def settle_term(member: RaftState, message: Message) -> bool:
+        if message.kind is MessageType.PRE_VOTE and message.term > member.term:
+            member.become_follower(message.term, NO_MEMBER)
         return original(member, message)
 
-    patch.setattr(step, "_settle_term", settle_term)
+    patch.setattr(step, "_handle_other_term", settle_term)
     return Cluster
 
 
@@ -162,17 +166,17 @@ def wiped_member_votes_again(patch: pytest.MonkeyPatch) -> Callable[[int], Clust
 
 
 def own_copy_counted_at_once(patch: pytest.MonkeyPatch) -> Callable[[int], Cluster]:
-    original = leader.append_own
+    original = leader.append_entries
 
-    def append_own(member: Member, entries: object) -> bool:
+    def append_own(member: RaftState, entries: object) -> bool:
         done = original(member, entries)  # type: ignore[arg-type]
         own = member.tracker.progress[member.id]
-        own.acknowledge(member.log.last)
-        if own.flow is Flow.PROBE:
+        own.maybe_update(member.log.last)
+        if own.state is ProgressState.PROBE:
             own.become_replicate()
         return done
 
-    patch.setattr(leader, "append_own", append_own)
+    patch.setattr(leader, "append_entries", append_own)
     return Cluster
 
 

@@ -6,34 +6,34 @@ from hypothesis import strategies as st
 from dynakv.core.raft import confchange
 from dynakv.core.raft.confchange import (
     LEAVE_JOINT,
-    Change,
-    ChangeKind,
-    InvalidChange,
-    MemberChange,
-    Outcome,
-    Transition,
+    ConfChange,
+    ConfChangeResult,
+    ConfChangeSingle,
+    ConfChangeTransition,
+    ConfChangeType,
+    InvalidConfChange,
     decode_change,
     encode_change,
 )
-from dynakv.core.raft.messages import MemberId, Membership
+from dynakv.core.raft.messages import ConfState, MemberId
 from tests.core.raft.describe import parse_changes
 from tests.core.raft.group import ids
 
 CHANGES = st.lists(
-    st.builds(MemberChange, st.sampled_from(ChangeKind), st.integers(1, 5).map(MemberId)),
+    st.builds(ConfChangeSingle, st.sampled_from(ConfChangeType), st.integers(1, 5).map(MemberId)),
     max_size=4,
 ).map(tuple)
 
 
-@given(st.lists(st.tuples(CHANGES, st.sampled_from(Transition)), max_size=8))
+@given(st.lists(st.tuples(CHANGES, st.sampled_from(ConfChangeTransition)), max_size=8))
 def test_every_change_keeps_the_invariant_of_memberships(made) -> None:
-    now = Membership(ids(1))
+    now = ConfState(ids(1))
     for changes, transition in made:
-        outcome = confchange.apply_change(now, Change(changes, transition))
-        if isinstance(outcome, InvalidChange):
+        outcome = confchange.apply_change(now, ConfChange(changes, transition))
+        if isinstance(outcome, InvalidConfChange):
             continue
         before, now = now, outcome.membership
-        assert confchange.is_sound(now)
+        assert confchange.is_valid_conf_state(now)
         assert now.voters
         assert not {*now.learners} & {*now.voters, *now.voters_outgoing}
         assert {*now.learners_next} <= {*now.voters_outgoing}
@@ -43,20 +43,20 @@ def test_every_change_keeps_the_invariant_of_memberships(made) -> None:
 
 
 def test_a_demoted_voter_waits_until_joint_ends() -> None:
-    entered = confchange.enter_joint(Membership(ids(1, 2)), parse_changes("l2 v3"), auto_leave=True)
-    assert isinstance(entered, Outcome)
-    joint = Membership(ids(1, 3), ids(1, 2), (), ids(2), auto_leave=True)
-    assert entered == Outcome(joint, ids(3))
-    assert confchange.leave_joint(joint) == Outcome(Membership(ids(1, 3), (), ids(2)), ())
+    entered = confchange.enter_joint(ConfState(ids(1, 2)), parse_changes("l2 v3"), auto_leave=True)
+    assert isinstance(entered, ConfChangeResult)
+    joint = ConfState(ids(1, 3), ids(1, 2), (), ids(2), auto_leave=True)
+    assert entered == ConfChangeResult(joint, ids(3))
+    assert confchange.leave_joint(joint) == ConfChangeResult(ConfState(ids(1, 3), (), ids(2)), ())
 
 
 def test_who_is_removed_and_added_at_once_is_fresh() -> None:
-    outcome = confchange.simple(Membership(ids(1, 2)), parse_changes("r2 v2"))
-    assert outcome == Outcome(Membership(ids(1, 2)), ids(2))
+    outcome = confchange.simple(ConfState(ids(1, 2)), parse_changes("r2 v2"))
+    assert outcome == ConfChangeResult(ConfState(ids(1, 2)), ids(2))
 
 
 def test_a_change_survives_the_log() -> None:
-    change = Change(parse_changes("v1 l2"), Transition.JOINT_EXPLICIT, b"why")
+    change = ConfChange(parse_changes("v1 l2"), ConfChangeTransition.JOINT_EXPLICIT, b"why")
     assert decode_change(encode_change(change)) == change
     assert encode_change(LEAVE_JOINT) == b""
     assert decode_change(b"") == LEAVE_JOINT
@@ -64,15 +64,15 @@ def test_a_change_survives_the_log() -> None:
 
 def test_a_membership_that_breaks_an_invariant_is_not_sound() -> None:
     one, two = ids(1, 2)
-    assert confchange.is_sound(Membership((one,), (two,), (), (two,), auto_leave=True))
+    assert confchange.is_valid_conf_state(ConfState((one,), (two,), (), (two,), auto_leave=True))
     for broken in (
-        Membership(),
-        Membership((), (), (one,)),
-        Membership((two, one)),
-        Membership((one, one)),
-        Membership((one,), (), (one,)),
-        Membership((one,), (two,), (two,)),
-        Membership((one,), (two,), (), (one,)),
-        Membership((one,), auto_leave=True),
+        ConfState(),
+        ConfState((), (), (one,)),
+        ConfState((two, one)),
+        ConfState((one, one)),
+        ConfState((one,), (), (one,)),
+        ConfState((one,), (two,), (two,)),
+        ConfState((one,), (two,), (), (one,)),
+        ConfState((one,), auto_leave=True),
     ):
-        assert not confchange.is_sound(broken), broken
+        assert not confchange.is_valid_conf_state(broken), broken

@@ -2,7 +2,7 @@
 
 import pytest
 
-from dynakv.core.raft.config import Config
+from dynakv.core.raft.config import RaftConfig
 from dynakv.core.raft.messages import APPEND_THREAD
 from tests.core.raft.group import ids
 
@@ -22,4 +22,4 @@ from tests.core.raft.group import ids
 )
 def test_what_cannot_work_is_refused(knobs: dict[str, object]) -> None:
     with pytest.raises(AssertionError):
-        Config(**{"member_id": ONE, **knobs})  # type: ignore[arg-type]
+        RaftConfig(**{"member_id": ONE, **knobs})  # type: ignore[arg-type]

@@ -1,13 +1,13 @@
 """Elections (dissertation, sections 3.4, 3.6.1, 4.2.3 and 9.6)."""
 
 from dynakv.core.raft.member import Role
-from dynakv.core.raft.messages import TRANSFER, Kind, MemberId, Message
+from dynakv.core.raft.messages import CAMPAIGN_TRANSFER, MemberId, Message, MessageType
 from tests.core.raft.group import Group, group, ids, member
 
 ONE, TWO, THREE = ids(1, 2, 3)
 
 
-def ask(kind: Kind, term: int, index: int = 1, log_term: int = 1, **more: object) -> Message:
+def ask(kind: MessageType, term: int, index: int = 1, log_term: int = 1, **more: object) -> Message:
     return Message(kind, THREE, TWO, term=term, index=index, log_term=log_term, **more)
 
 
@@ -18,31 +18,33 @@ def answer(node, message: Message) -> Message:
 
 def test_a_vote_is_given_once_a_term_and_repeated_to_the_same() -> None:
     node = member(3)
-    assert not answer(node, ask(Kind.VOTE, 2)).reject
+    assert not answer(node, ask(MessageType.VOTE, 2)).reject
     node.advance()
-    other = Message(Kind.VOTE, THREE, ONE, term=2, index=9, log_term=1)
+    other = Message(MessageType.VOTE, THREE, ONE, term=2, index=9, log_term=1)
     assert answer(node, other).reject
     node.advance()
-    assert not answer(node, ask(Kind.VOTE, 2)).reject
+    assert not answer(node, ask(MessageType.VOTE, 2)).reject
 
 
 def test_a_shorter_log_gets_no_vote() -> None:
-    assert answer(member(3), ask(Kind.VOTE, 2, index=0, log_term=0)).reject
+    assert answer(member(3), ask(MessageType.VOTE, 2, index=0, log_term=0)).reject
 
 
 def test_a_pre_vote_changes_nothing_and_answers_in_the_asked_term() -> None:
     node = member(3)
-    reply = answer(node, ask(Kind.PRE_VOTE, 5))
-    assert (reply.kind, reply.term, reply.reject) == (Kind.PRE_VOTE_REPLY, 5, False)
+    reply = answer(node, ask(MessageType.PRE_VOTE, 5))
+    assert (reply.kind, reply.term, reply.reject) == (MessageType.PRE_VOTE_RESPONSE, 5, False)
     assert (node.member.term, node.member.vote) == (1, 0)
 
 
 def test_a_member_that_hears_its_leader_votes_only_when_the_leader_asks_for_it() -> None:
     g = group(1, 2, 3)
     node, term = g.nodes[3], g.nodes[3].member.term
-    node.step(ask(Kind.VOTE, term + 1, index=9, log_term=9))
+    node.step(ask(MessageType.VOTE, term + 1, index=9, log_term=9))
     assert (node.member.term, node.has_ready()) == (term, False)
-    assert not answer(node, ask(Kind.VOTE, term + 1, index=9, log_term=9, context=TRANSFER)).reject
+    assert not answer(
+        node, ask(MessageType.VOTE, term + 1, index=9, log_term=9, context=CAMPAIGN_TRANSFER)
+    ).reject
 
 
 def test_a_member_that_was_cut_off_does_not_raise_the_term() -> None:
@@ -83,7 +85,7 @@ def test_a_lost_election_ends_the_candidacy() -> None:
     node.ready()
     node.advance()
     for voter in (TWO, THREE):
-        node.step(Message(Kind.VOTE_REPLY, ONE, voter, term=2, reject=True))
+        node.step(Message(MessageType.VOTE_RESPONSE, ONE, voter, term=2, reject=True))
     assert node.member.role is Role.FOLLOWER
 
 
@@ -98,7 +100,7 @@ def test_leadership_is_handed_over_when_the_log_is_complete() -> None:
     g.nodes[2].transfer_leader(MemberId(3))  # through the leader
     g.settle()
     assert [n.member.role for n in g.nodes.values()] == [Role.FOLLOWER, Role.FOLLOWER, Role.LEADER]
-    assert Kind.PRE_VOTE not in g.kinds()
+    assert MessageType.PRE_VOTE not in g.kinds()
 
 
 def test_timeouts_differ_between_members() -> None:

@@ -10,9 +10,9 @@ from pathlib import Path
 import pytest
 
 from dynakv.core.raft import confchange, quorum
-from dynakv.core.raft.confchange import InvalidChange, Outcome
+from dynakv.core.raft.confchange import ConfChangeResult, InvalidConfChange
 from dynakv.core.raft.messages import MemberId
-from dynakv.core.raft.tracker import Tracker
+from dynakv.core.raft.tracker import ProgressTracker
 from tests.core.raft import describe
 from tests.core.raft.datadriven import Case, cases, differences, scenarios
 from tests.core.raft.interaction import Interaction
@@ -53,14 +53,14 @@ class ConfChange:
     """One file of `confchange`: the log grows by one entry with every command."""
 
     def __init__(self) -> None:
-        self._tracker = Tracker(10, 0)
+        self._tracker = ProgressTracker(10, 0)
         self._last = 0
 
     def run(self, case: Case) -> str:
         last, self._last = self._last, self._last + 1
         changes = describe.parse_changes(case.input)
         now = self._tracker.membership
-        outcome: Outcome | InvalidChange
+        outcome: ConfChangeResult | InvalidConfChange
         if case.command == "simple":
             outcome = confchange.simple(now, changes)
         elif case.command == "enter-joint":
@@ -69,9 +69,9 @@ class ConfChange:
         else:
             assert case.command == "leave-joint"
             outcome = confchange.leave_joint(now)
-        if isinstance(outcome, InvalidChange):
+        if isinstance(outcome, InvalidConfChange):
             return outcome.reason
-        self._tracker.adopt(outcome, last)
+        self._tracker.switch_config(outcome, last)
         return f"{confchange.describe(outcome.membership)}\n{self._tracker.describe()}"
 
 

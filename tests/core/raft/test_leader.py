@@ -3,14 +3,19 @@
 The leader's side: appends, snapshots, heartbeats, reads (dissertation, 3.5, 3.10, 6.4).
 """
 
-from dynakv.core.raft.confchange import Change, ChangeKind, MemberChange, Transition
+from dynakv.core.raft.confchange import (
+    ConfChange,
+    ConfChangeSingle,
+    ConfChangeTransition,
+    ConfChangeType,
+)
 from dynakv.core.raft.member import Role
-from dynakv.core.raft.messages import Kind, MemberId, Message, ReadState, Refusal, Snapshot
-from dynakv.core.raft.tracker import Flow
+from dynakv.core.raft.messages import MemberId, Message, MessageType, ReadState, Refusal, Snapshot
+from dynakv.core.raft.tracker import ProgressState
 from tests.core.raft.describe import parse_changes
 from tests.core.raft.group import group, ids, member
 
-ADD = Change(parse_changes("v4"))
+ADD = ConfChange(parse_changes("v4"))
 
 
 def test_the_quota_bounds_the_uncommitted_tail_but_never_the_first_proposal() -> None:
@@ -27,8 +32,8 @@ def test_the_quota_bounds_the_uncommitted_tail_but_never_the_first_proposal() ->
 def test_one_change_is_pending_at_a_time() -> None:
     g = group(1, 2, 3)
     node = g.nodes[1]
-    assert node.propose_change(ADD) is None
-    assert node.propose_change(Change(parse_changes("v5"))) is Refusal.CHANGE_REFUSED
+    assert node.propose_conf_change(ADD) is None
+    assert node.propose_conf_change(ConfChange(parse_changes("v5"))) is Refusal.CHANGE_REFUSED
     g.nodes[4] = member(4, ())
     g.settle()
     assert node.member.tracker.membership.voters == ids(1, 2, 3, 4)
@@ -40,20 +45,20 @@ def test_no_change_before_a_commit_in_the_own_term() -> None:
     node.ready()
     node.advance()
     assert node.member.role is Role.LEADER
-    assert node.propose_change(ADD) is Refusal.CHANGE_REFUSED
+    assert node.propose_conf_change(ADD) is Refusal.CHANGE_REFUSED
 
 
 def test_a_change_must_fit_whether_the_configuration_is_joint() -> None:
     g = group(1, 2, 3)
     node = g.nodes[1]
-    assert node.propose_change(Change()) is Refusal.CHANGE_REFUSED
+    assert node.propose_conf_change(ConfChange()) is Refusal.CHANGE_REFUSED
     g.settle()
-    node.propose_change(Change(parse_changes("l3"), Transition.JOINT_EXPLICIT))
+    node.propose_conf_change(ConfChange(parse_changes("l3"), ConfChangeTransition.JOINT_EXPLICIT))
     g.settle()
     assert node.member.tracker.membership.joint
-    assert node.propose_change(ADD) is Refusal.CHANGE_REFUSED
+    assert node.propose_conf_change(ADD) is Refusal.CHANGE_REFUSED
     g.settle()
-    assert node.propose_change(Change()) is None
+    assert node.propose_conf_change(ConfChange()) is None
     g.settle()
     assert node.member.tracker.membership.learners == ids(3)
 
@@ -77,7 +82,7 @@ def test_followers_learn_what_is_committed_with_the_next_message_unless_told_at_
     g = group(1, 2, 3)
     g.nodes[1].propose([b"a"])
     g.settle()
-    assert g.kinds() == [Kind.APPEND] * 2 + [Kind.APPEND_REPLY] * 2
+    assert g.kinds() == [MessageType.APPEND] * 2 + [MessageType.APPEND_RESPONSE] * 2
     assert data_of(g.applied[1]) == [b"a"]
     assert data_of(g.applied[2]) == []
     g.nodes[1].propose([b"b"])
@@ -107,13 +112,18 @@ def test_who_was_sent_an_append_gets_no_heartbeat_until_it_has_heard_nothing_for
         g.sent.clear()
         g.nodes[1].tick()
         g.settle()
-        beats.append(g.kinds().count(Kind.HEARTBEAT))
+        beats.append(g.kinds().count(MessageType.HEARTBEAT))
     assert beats == [0, 0, 2, 2]
 
 
 def test_a_change_of_members_is_told_at_once() -> None:
     g = group(1, 2, 3)
-    assert g.nodes[1].propose_change(Change((MemberChange(ChangeKind.REMOVE, THREE),))) is None
+    assert (
+        g.nodes[1].propose_conf_change(
+            ConfChange((ConfChangeSingle(ConfChangeType.REMOVE, THREE),))
+        )
+        is None
+    )
     g.settle()
     assert 3 not in g.nodes[3].member.tracker.membership.voters
 
@@ -140,7 +150,7 @@ def test_a_follower_that_was_away_catches_up_from_the_log() -> None:
         g.nodes[1].tick()
         g.settle()
     assert g.applied[3] == g.applied[1]
-    appends = [m for m in g.sent if m.kind is Kind.APPEND and m.to == 3]
+    appends = [m for m in g.sent if m.kind is MessageType.APPEND and m.to == 3]
     assert max(len(m.entries) for m in appends) == 1
 
 
@@ -158,9 +168,9 @@ def test_a_follower_behind_the_kept_log_gets_a_snapshot() -> None:
     for _ in range(2):
         leader.tick()
         g.settle()
-    assert Kind.SNAPSHOT in g.kinds()
+    assert MessageType.SNAPSHOT in g.kinds()
     assert g.nodes[3].member.log.offset == last
-    assert leader.member.tracker.progress[THREE].flow is Flow.REPLICATE
+    assert leader.member.tracker.progress[THREE].state is ProgressState.REPLICATE
 
 
 def _snapshot(index, term, membership):
@@ -172,7 +182,7 @@ def test_a_failed_snapshot_is_tried_again_after_a_heartbeat() -> None:
     progress = g.nodes[1].member.tracker.progress[THREE]
     progress.become_snapshot(40)
     g.nodes[1].report_snapshot(THREE, failed=True)
-    assert (progress.flow, progress.paused) == (Flow.PROBE, True)
+    assert (progress.state, progress.paused) == (ProgressState.PROBE, True)
     assert progress.next == progress.match + 1
     progress.become_snapshot(40)
     g.nodes[1].report_snapshot(THREE, failed=False)
@@ -182,7 +192,7 @@ def test_a_failed_snapshot_is_tried_again_after_a_heartbeat() -> None:
 def test_an_unreachable_follower_is_probed() -> None:
     g = group(1, 2, 3)
     g.nodes[1].report_unreachable(THREE)
-    assert g.nodes[1].member.tracker.progress[THREE].flow is Flow.PROBE
+    assert g.nodes[1].member.tracker.progress[THREE].state is ProgressState.PROBE
 
 
 def test_heartbeats_name_no_commit_beyond_what_is_known_to_match() -> None:
@@ -190,7 +200,7 @@ def test_heartbeats_name_no_commit_beyond_what_is_known_to_match() -> None:
     leader = g.nodes[1]
     leader.member.tracker.progress[THREE].match = 1
     leader.tick()
-    commits = {m.to: m.commit for m in leader.ready().messages if m.kind is Kind.HEARTBEAT}
+    commits = {m.to: m.commit for m in leader.ready().messages if m.kind is MessageType.HEARTBEAT}
     assert commits == {2: leader.member.log.committed, 3: 1}
 
 
@@ -212,7 +222,7 @@ def test_a_follower_reads_through_the_leader_and_reads_of_a_turn_share_a_round()
         g.nodes[2].read_index(context)
     g.settle()
     assert [r.context for r in g.reads[2]] == [b"x", b"y", b"x"]
-    assert g.kinds().count(Kind.HEARTBEAT) == 2
+    assert g.kinds().count(MessageType.HEARTBEAT) == 2
 
 
 def test_a_new_leader_reads_only_after_its_first_commit() -> None:
@@ -243,10 +253,10 @@ def test_answers_to_what_was_never_sent_are_refused() -> None:
     g = group(1, 2, 3)
     leader = g.nodes[1]
     term, last = leader.member.term, leader.member.log.last
-    more = Message(Kind.APPEND_REPLY, ONE, TWO, term=term, index=last + 1)
-    later = Message(Kind.HEARTBEAT_REPLY, ONE, TWO, term=term, read_round=1)
+    more = Message(MessageType.APPEND_RESPONSE, ONE, TWO, term=term, index=last + 1)
+    later = Message(MessageType.HEARTBEAT_RESPONSE, ONE, TWO, term=term, read_round=1)
     for strange in (more, later):
-        assert leader.step(strange) is Refusal.IMPOSSIBLE
+        assert leader.step(strange) is Refusal.INVALID_MESSAGE
     assert leader.member.tracker.progress[TWO].match == last
     g.away = {2, 3}
     leader.read_index(b"r")

@@ -2,16 +2,16 @@
 
 import pytest
 
-from dynakv.core.raft.log import ENTRY_BYTES, Log, limited
-from dynakv.core.raft.messages import Entry, EntryKind, Membership, Snapshot
+from dynakv.core.raft.log import ENTRY_BYTES, RaftLog, limit_size
+from dynakv.core.raft.messages import ConfState, Entry, EntryType, Snapshot
 
 
 def entries(start: int, *terms: int) -> list[Entry]:
     return [Entry(term, start + i) for i, term in enumerate(terms)]
 
 
-def log(*terms: int, offset: int = 0) -> Log:
-    return Log(offset, 1 if offset else 0, entries(offset + 1, *terms), 1 << 20)
+def log(*terms: int, offset: int = 0) -> RaftLog:
+    return RaftLog(offset, 1 if offset else 0, entries(offset + 1, *terms), 1 << 20)
 
 
 def test_an_append_that_does_not_fit_is_refused() -> None:
@@ -23,7 +23,7 @@ def test_a_conflict_cuts_off_the_rest_and_makes_it_unstable() -> None:
     kept = log(1, 1, 2, 2)
     assert kept.maybe_append(2, 1, entries(3, 3), 3) == 3
     assert (kept.last, kept.last_term, kept.stable, kept.committed) == (3, 3, 2, 3)
-    assert kept.next_entries() == tuple(entries(3, 3))
+    assert kept.next_unstable_entries() == tuple(entries(3, 3))
 
 
 def test_a_late_append_cuts_nothing_off() -> None:
@@ -84,29 +84,35 @@ def test_compaction_keeps_the_last_term_and_stops_at_what_is_applied() -> None:
 def test_what_must_go_for_the_rest_to_weigh_so_little() -> None:
     kept = log()
     kept.append([Entry(1, i, data=b"x" * 10) for i in range(1, 6)])
-    assert [kept.index_within(limit) for limit in (50, 49, 30, 29, 0)] == [0, 1, 2, 3, 5]
+    assert [kept.compaction_index_for_size(limit) for limit in (50, 49, 30, 29, 0)] == [
+        0,
+        1,
+        2,
+        3,
+        5,
+    ]
 
 
 def test_a_snapshot_replaces_the_log_and_nothing_is_applied_before_it_is_in_place() -> None:
     kept = log(1, 1)
-    kept.restore(Snapshot(9, 3, Membership()))
+    kept.restore(Snapshot(9, 3, ConfState()))
     assert (kept.last, kept.last_term, kept.committed, kept.offset) == (9, 3, 9, 9)
-    assert not kept.has_next_committed(unstable=True)
-    kept.snapshot_stable(8)
+    assert not kept.has_next_committed(allow_unstable=True)
+    kept.stable_snapshot_to(8)
     assert kept.snapshot is not None
-    kept.snapshot_stable(9)
+    kept.stable_snapshot_to(9)
     assert kept.snapshot is None
 
 
 def test_what_is_being_applied_is_bounded() -> None:
-    kept = Log(0, 0, [Entry(1, i, data=bytes(100)) for i in (1, 2, 3)], 2 * (100 + ENTRY_BYTES))
+    kept = RaftLog(0, 0, [Entry(1, i, data=bytes(100)) for i in (1, 2, 3)], 2 * (100 + ENTRY_BYTES))
     kept.commit_to(3)
-    first = kept.next_committed(unstable=True)
+    first = kept.next_committed(allow_unstable=True)
     assert [e.index for e in first] == [1, 2]
-    kept.accept_applying(first, unstable=True)
-    assert not kept.has_next_committed(unstable=True)
+    kept.accept_applying(first, allow_unstable=True)
+    assert not kept.has_next_committed(allow_unstable=True)
     kept.applied_to(2, 2 * (100 + ENTRY_BYTES))
-    assert [e.index for e in kept.next_committed(unstable=True)] == [3]
+    assert [e.index for e in kept.next_committed(allow_unstable=True)] == [3]
 
 
 def test_terms_are_skipped_when_looking_for_where_logs_match() -> None:
@@ -118,12 +124,12 @@ def test_terms_are_skipped_when_looking_for_where_logs_match() -> None:
 
 def test_one_entry_is_sent_however_large() -> None:
     large = [Entry(1, 1, data=bytes(500)), Entry(1, 2)]
-    assert len(limited(large, 10)) == 1
-    assert limited([], 10) == ()
+    assert len(limit_size(large, 10)) == 1
+    assert limit_size([], 10) == ()
 
 
 def test_a_change_that_waits_to_be_applied_is_seen() -> None:
-    kept = Log(0, 0, [Entry(1, 1, EntryKind.CHANGE)], 1)
+    kept = RaftLog(0, 0, [Entry(1, 1, EntryType.CONF_CHANGE)], 1)
     assert not kept.has_unapplied_changes()
     kept.commit_to(1)
     assert kept.has_unapplied_changes()

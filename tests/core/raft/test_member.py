@@ -3,7 +3,7 @@
 import pytest
 
 from dynakv.core.raft.member import TRANSITIONS, Role
-from dynakv.core.raft.messages import NOBODY, Kind
+from dynakv.core.raft.messages import NO_MEMBER, MessageType
 from tests.core.raft.group import group, member
 
 
@@ -23,17 +23,17 @@ def test_a_leader_cannot_campaign_and_a_follower_cannot_lead() -> None:
 def test_a_new_term_forgets_the_vote_and_the_same_term_keeps_it() -> None:
     m = member(1).member
     m.become_candidate()
-    m.become_follower(m.term, NOBODY)
+    m.become_follower(m.term, NO_MEMBER)
     assert m.vote == m.id
-    m.become_follower(m.term + 1, NOBODY)
-    assert m.vote == NOBODY
+    m.become_follower(m.term + 1, NO_MEMBER)
+    assert m.vote == NO_MEMBER
     with pytest.raises(AssertionError):
-        m.become_follower(1, NOBODY)
+        m.become_follower(1, NO_MEMBER)
 
 
 def test_votes_name_their_term_and_nothing_goes_to_oneself() -> None:
     m = member(1).member
     with pytest.raises(AssertionError):
-        m.send(Kind.VOTE, m.id)
+        m.send(MessageType.VOTE, m.id)
     with pytest.raises(AssertionError):
-        m.send(Kind.APPEND, m.id)
+        m.send(MessageType.APPEND, m.id)

@@ -5,10 +5,10 @@ The configuration in force and who is known in it.
 
 import pytest
 
-from dynakv.core.raft.confchange import Outcome
-from dynakv.core.raft.messages import Membership
+from dynakv.core.raft.confchange import ConfChangeResult
+from dynakv.core.raft.messages import ConfState
 from dynakv.core.raft.quorum import VoteResult
-from dynakv.core.raft.tracker import Flow, Inflights, Progress, Tracker
+from dynakv.core.raft.tracker import Inflights, Progress, ProgressState, ProgressTracker
 from tests.core.raft.group import ids
 
 
@@ -35,7 +35,7 @@ def test_replication_runs_ahead_until_the_flight_is_full() -> None:
     assert (p.next, p.paused, len(p.inflights)) == (5, True, 2)
     with pytest.raises(AssertionError):
         p.inflights.add(9, 1)
-    assert p.acknowledge(3)
+    assert p.maybe_update(3)
     p.inflights.free_up_to(3)
     assert (p.match, p.next, p.paused, len(p.inflights)) == (3, 5, False, 1)
 
@@ -43,11 +43,11 @@ def test_replication_runs_ahead_until_the_flight_is_full() -> None:
 def test_what_is_in_flight_may_be_lost_so_the_follower_holds_what_it_acknowledged() -> None:
     p = progress()
     p.next = 8
-    assert p.held == 7  # to be probed there
-    p.acknowledge(3)
+    assert p.assumed_match == 7  # to be probed there
+    p.maybe_update(3)
     p.become_replicate()
     p.sent_entries(2, 20)
-    assert (p.next, p.held) == (6, 3)
+    assert (p.next, p.assumed_match) == (6, 3)
 
 
 def test_bytes_bound_the_flight_as_well() -> None:
@@ -63,23 +63,23 @@ def test_bytes_bound_the_flight_as_well() -> None:
 
 def test_old_answers_change_nothing() -> None:
     p = progress(match=5, next_index=9)
-    assert not p.acknowledge(4)
-    assert not p.step_back(7, 3)  # a probe asks about next - 1 only
+    assert not p.maybe_update(4)
+    assert not p.maybe_decrease_to(7, 3)  # a probe asks about next - 1 only
     p.become_replicate()
-    assert not p.step_back(5, 3)
+    assert not p.maybe_decrease_to(5, 3)
     assert (p.match, p.next) == (5, 6)
 
 
 def test_who_denies_what_it_acknowledged_is_not_asked_again_at_once() -> None:
     p = progress(match=5, next_index=6)
     p.sent_entries(1, 10)
-    assert not p.step_back(5, 3)
+    assert not p.maybe_decrease_to(5, 3)
     assert (p.next, p.paused) == (6, True)
 
 
 def test_a_rejection_never_leads_below_the_match() -> None:
     p = progress(match=5, next_index=9)
-    assert p.step_back(8, 2)
+    assert p.maybe_decrease_to(8, 2)
     assert p.next == 6
 
 
@@ -88,7 +88,7 @@ def test_after_a_snapshot_the_probe_starts_behind_it() -> None:
     p.become_snapshot(20)
     assert p.paused
     p.become_probe()
-    assert (p.flow, p.next, p.pending_snapshot) == (Flow.PROBE, 21, 0)
+    assert (p.state, p.next, p.pending_snapshot) == (ProgressState.PROBE, 21, 0)
 
 
 def test_a_commit_index_is_sent_early_only_where_it_can_help() -> None:
@@ -101,16 +101,16 @@ def test_a_commit_index_is_sent_early_only_where_it_can_help() -> None:
 ONE, TWO, THREE, FOUR = ids(1, 2, 3, 4)
 
 
-def tracker(membership: Membership) -> Tracker:
-    made = Tracker(4, 0)
+def tracker(membership: ConfState) -> ProgressTracker:
+    made = ProgressTracker(4, 0)
     made.restore(membership, 10)
     return made
 
 
 def test_who_stays_keeps_its_progress_and_who_is_fresh_begins_anew() -> None:
-    t = tracker(Membership(ids(1, 2)))
+    t = tracker(ConfState(ids(1, 2)))
     t.progress[ONE].match = t.progress[TWO].match = 7
-    t.adopt(Outcome(Membership(ids(1, 2, 3)), ids(2, 3)), 12)
+    t.switch_config(ConfChangeResult(ConfState(ids(1, 2, 3)), ids(2, 3)), 12)
     assert [(m, p.match, p.recently_active) for m, p in t.progress.items()] == [
         (1, 7, True),
         (2, 0, True),
@@ -120,7 +120,7 @@ def test_who_stays_keeps_its_progress_and_who_is_fresh_begins_anew() -> None:
 
 
 def test_learners_neither_commit_nor_count_as_active() -> None:
-    t = tracker(Membership(ids(1, 2, 3), (), ids(4)))
+    t = tracker(ConfState(ids(1, 2, 3), (), ids(4)))
     for member in (ONE, FOUR):
         t.progress[member].match = 9
     assert t.committed() == 0
@@ -130,7 +130,7 @@ def test_learners_neither_commit_nor_count_as_active() -> None:
 
 
 def test_the_first_vote_of_a_member_counts() -> None:
-    t = tracker(Membership(ids(1, 2, 3)))
+    t = tracker(ConfState(ids(1, 2, 3)))
     t.record_vote(ONE, granted=True)
     t.record_vote(TWO, granted=False)
     t.record_vote(TWO, granted=True)
@@ -138,7 +138,7 @@ def test_the_first_vote_of_a_member_counts() -> None:
 
 
 def test_both_halves_vote_and_only_a_lone_voter_decides_alone() -> None:
-    t = tracker(Membership(ids(1), ids(1, 2)))
+    t = tracker(ConfState(ids(1), ids(1, 2)))
     assert t.voters() == [1, 2]
-    assert not t.only_voter()
-    assert tracker(Membership(ids(3))).only_voter()
+    assert not t.is_singleton()
+    assert tracker(ConfState(ids(3))).is_singleton()

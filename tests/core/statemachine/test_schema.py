@@ -1,9 +1,11 @@
-"""Claims about `dynakv.core.statemachine.schema`: what a group keeps comes back from its rows as it was."""
+"""Claims about `dynakv.core.statemachine.schema`: what a group keeps comes back from its rows as it
+was.
+"""
 
 from hypothesis import given
 from hypothesis import strategies as st
 
-from dynakv.core.raft.messages import Entry, EntryKind, MemberId, Membership
+from dynakv.core.raft.messages import ConfState, Entry, EntryType, MemberId
 from dynakv.core.record import DAMAGED, intact
 from dynakv.core.statemachine.schema import (
     GroupState,
@@ -23,9 +25,9 @@ from dynakv.core.statemachine.schema import (
 numbers = st.integers(1, (1 << 63) - 1)
 
 
-@given(numbers, numbers, st.sampled_from(EntryKind), st.binary(max_size=40))
+@given(numbers, numbers, st.sampled_from(EntryType), st.binary(max_size=40))
 def test_an_entry_comes_back_as_it_was_and_is_checked(
-    term: int, index: int, kind: EntryKind, data: bytes
+    term: int, index: int, kind: EntryType, data: bytes
 ) -> None:
     entry = Entry(term, index, kind, data)
     assert entry_of(entry_row(entry)) == entry
@@ -35,7 +37,7 @@ def test_an_entry_comes_back_as_it_was_and_is_checked(
 def test_a_state_comes_back_as_it_was() -> None:
     voters = (MemberId(3), MemberId((1 << 64) - 5))
     state = GroupState(
-        1 << 63, MemberId(3), 7, voters[1], 9, 8, 1 << 63, 4, 6, 12, Membership(voters), 1
+        1 << 63, MemberId(3), 7, voters[1], 9, 8, 1 << 63, 4, 6, 12, ConfState(voters), 1
     )
     assert state_of(state_row(state)) == state
 

@@ -6,7 +6,7 @@ from msgspec.structs import replace
 
 from dynakv import limits
 from dynakv.core.hlc import reading
-from dynakv.core.raft.messages import Entry, MemberId, Membership
+from dynakv.core.raft.messages import ConfState, Entry, MemberId
 from dynakv.core.record import Record, written
 from dynakv.core.statemachine.commands import (
     Append,
@@ -107,7 +107,7 @@ def state(applied: int = 0, **fields: int) -> GroupState:
         0,
         0,
         kept["last"],
-        Membership(),
+        ConfState(),
         kept["generation"],
     )
 

@@ -5,8 +5,8 @@ from random import Random
 import pytest
 from msgspec.structs import replace
 
-from dynakv.core.raft.config import Config
-from dynakv.core.raft.messages import Kind, MemberId, Membership, Message
+from dynakv.core.raft.config import RaftConfig
+from dynakv.core.raft.messages import ConfState, MemberId, Message, MessageType
 from dynakv.core.statemachine.commands import Command, Put, Result
 from dynakv.core.statemachine.schema import GroupState
 from dynakv.core.statemachine.write_batch import GroupWrite, GroupWritten
@@ -21,9 +21,9 @@ class Alone:
     """A group of some members, of which this test plays all but one."""
 
     def __init__(self, *voters: MemberId, room_bytes: int = 1_000) -> None:
-        state = GroupState(5, ME, 1, MemberId(0), 1, 1, 0, 1, 1, 1, Membership(voters or (ME,)), 0)
+        state = GroupState(5, ME, 1, MemberId(0), 1, 1, 0, 1, 1, 1, ConfState(voters or (ME,)), 0)
         nodes = {voter: NodeId(f"n{voter}") for voter in voters or (ME,)}
-        config = Config(ME, forward_proposals=False, uncommitted_bytes_max=room_bytes)
+        config = RaftConfig(ME, forward_proposals=False, uncommitted_bytes_max=room_bytes)
         self.group = Group((7, 0), state, [], nodes, config, Random(1), lambda: 0)
         self.sent: list[Message] = []
         self.decided: list[tuple[Result, ...] | Verdict] = []
@@ -48,9 +48,9 @@ class Alone:
     def lead(self) -> None:
         self.group.raft.campaign()
         if OTHER in self.group.nodes:
-            for kind in (Kind.PRE_VOTE_REPLY, Kind.VOTE_REPLY):
+            for kind in (MessageType.PRE_VOTE_RESPONSE, MessageType.VOTE_RESPONSE):
                 self.settle()
-                term = self.group.raft.member.term + (kind is Kind.PRE_VOTE_REPLY)
+                term = self.group.raft.member.term + (kind is MessageType.PRE_VOTE_RESPONSE)
                 self.group.raft.step(Message(kind, ME, OTHER, term))
         self.settle()
         assert self.group.leads
@@ -58,7 +58,7 @@ class Alone:
     def acknowledge(self) -> None:
         """Let the other member hold all that there is."""
         member = self.group.raft.member
-        held = Message(Kind.APPEND_REPLY, ME, OTHER, member.term, index=member.log.last)
+        held = Message(MessageType.APPEND_RESPONSE, ME, OTHER, member.term, index=member.log.last)
         self.group.raft.step(held)
         self.settle()
 
@@ -100,7 +100,7 @@ def test_what_waits_is_lost_with_leadership() -> None:
     alone.settle()
     assert alone.decided == []
     newer = alone.group.raft.member.term + 1
-    alone.group.raft.step(Message(Kind.HEARTBEAT, ME, OTHER, newer, commit=1))
+    alone.group.raft.step(Message(MessageType.HEARTBEAT, ME, OTHER, newer, commit=1))
     alone.settle()
     assert alone.decided == [Verdict.LOST]
     assert reads == [Verdict.LOST]
@@ -136,7 +136,7 @@ def test_what_found_no_room_does_not_overtake_what_was_lost_with_leadership() ->
         alone.group.propose(command(sequence), alone.decided.append)
         alone.settle()
     newer = alone.group.raft.member.term + 1
-    alone.group.raft.step(Message(Kind.HEARTBEAT, ME, OTHER, newer, commit=1))
+    alone.group.raft.step(Message(MessageType.HEARTBEAT, ME, OTHER, newer, commit=1))
     alone.settle()
     assert alone.decided == [Verdict.BUSY, Verdict.LOST]
     alone.lead()

@@ -1,8 +1,14 @@
 """Claims about `dynakv.node.multiraft.group`: commands keep their order, entries their bound."""
 
 from dynakv import limits
-from dynakv.core.raft.confchange import LEAVE_JOINT, Change, ChangeKind, MemberChange, encode_change
-from dynakv.core.raft.messages import Entry, EntryKind, MemberId, Membership
+from dynakv.core.raft.confchange import (
+    LEAVE_JOINT,
+    ConfChange,
+    ConfChangeSingle,
+    ConfChangeType,
+    encode_change,
+)
+from dynakv.core.raft.messages import ConfState, Entry, EntryType, MemberId
 from dynakv.core.statemachine.commands import Command, Put, encode_all
 from dynakv.core.statemachine.schema import Replacement
 from dynakv.core.topology.layout import NodeId
@@ -37,42 +43,48 @@ def test_a_leader_stamps_but_never_turns_time_back() -> None:
 
 def test_an_entry_of_a_leader_or_of_a_change_carries_no_commands() -> None:
     assert commands_of(Entry(1, 1)) == ()
-    assert commands_of(Entry(1, 1, EntryKind.CHANGE, b"x")) == ()
+    assert commands_of(Entry(1, 1, EntryType.CONF_CHANGE, b"x")) == ()
     assert commands_of(Entry(1, 1, data=encode_all([command(1)]))) == (command(1),)
 
 
 def test_the_membership_follows_the_changes_that_are_applied() -> None:
     one, two = MemberId(1), MemberId(2)
-    joint = Membership((one,), (one, two))
-    leave = Entry(1, 5, EntryKind.CHANGE, encode_change(LEAVE_JOINT))
-    assert members_after((joint, ()), (Entry(1, 4), leave)) == (Membership((one,)), ())
+    joint = ConfState((one,), (one, two))
+    leave = Entry(1, 5, EntryType.CONF_CHANGE, encode_change(LEAVE_JOINT))
+    assert members_after((joint, ()), (Entry(1, 4), leave)) == (ConfState((one,)), ())
 
 
 def test_a_member_that_replaces_another_is_known_for_as_long_as_it_takes_part() -> None:
     one, two, new = MemberId(1), MemberId(2), MemberId(9)
     founders = {one: NodeId("n1"), two: NodeId("n2")}
     wanted = Replacement(new, "n2", 77)
-    learner = MemberChange(ChangeKind.ADD_LEARNER, new)
-    add = encode_change(Change((learner,), context=context_of(wanted)))
-    members = members_after((Membership((one, two)), ()), (Entry(1, 4, EntryKind.CHANGE, add),))
-    assert members == (Membership((one, two), learners=(new,)), (wanted,))
+    learner = ConfChangeSingle(ConfChangeType.ADD_LEARNER, new)
+    add = encode_change(ConfChange((learner,), context=context_of(wanted)))
+    members = members_after((ConfState((one, two)), ()), (Entry(1, 4, EntryType.CONF_CHANGE, add),))
+    assert members == (ConfState((one, two), learners=(new,)), (wanted,))
     assert nodes_of(members[0], founders, members[1]) == {one: "n1", two: "n2", new: "n2"}
-    vote, gone = MemberChange(ChangeKind.ADD_VOTER, new), MemberChange(ChangeKind.REMOVE, two)
-    swap = Entry(1, 5, EntryKind.CHANGE, encode_change(Change((vote, gone))))
-    leave = Entry(1, 6, EntryKind.CHANGE, encode_change(LEAVE_JOINT))
+    vote, gone = (
+        ConfChangeSingle(ConfChangeType.ADD_VOTER, new),
+        ConfChangeSingle(ConfChangeType.REMOVE, two),
+    )
+    swap = Entry(1, 5, EntryType.CONF_CHANGE, encode_change(ConfChange((vote, gone))))
+    leave = Entry(1, 6, EntryType.CONF_CHANGE, encode_change(LEAVE_JOINT))
     members = members_after(members, (swap, leave))
-    assert members == (Membership((one, new)), (wanted,))
+    assert members == (ConfState((one, new)), (wanted,))
     assert nodes_of(members[0], founders, members[1]) == {one: "n1", new: "n2"}
-    out = encode_change(Change((MemberChange(ChangeKind.REMOVE, new),)))
-    assert members_after(members, (Entry(1, 7, EntryKind.CHANGE, out),)) == (Membership((one,)), ())
+    out = encode_change(ConfChange((ConfChangeSingle(ConfChangeType.REMOVE, new),)))
+    assert members_after(members, (Entry(1, 7, EntryType.CONF_CHANGE, out),)) == (
+        ConfState((one,)),
+        (),
+    )
 
 
 def test_a_change_that_does_not_fit_changes_nobody_and_brings_nobody() -> None:
-    before = Membership((MemberId(1),)), ()
+    before = ConfState((MemberId(1),)), ()
     newcomer = context_of(Replacement(MemberId(2), "n2", 5))
-    removal = Change((MemberChange(ChangeKind.REMOVE, MemberId(1)),), context=newcomer)
+    removal = ConfChange((ConfChangeSingle(ConfChangeType.REMOVE, MemberId(1)),), context=newcomer)
     for change in (LEAVE_JOINT, removal):
-        entry = Entry(1, 2, EntryKind.CHANGE, encode_change(change))
+        entry = Entry(1, 2, EntryType.CONF_CHANGE, encode_change(change))
         assert readable(entry)
         assert members_after(before, (entry,)) == before
 
@@ -80,5 +92,5 @@ def test_a_change_that_does_not_fit_changes_nobody_and_brings_nobody() -> None:
 def test_what_cannot_be_applied_is_not_readable() -> None:
     assert readable(Entry(1, 1, data=encode_all([command(1)])))
     assert not readable(Entry(1, 1, data=b"x"))
-    assert not readable(Entry(1, 1, EntryKind.CHANGE, encode_all([command(1)])))
-    assert not readable(Entry(1, 1, EntryKind.CHANGE, encode_change(Change(context=b"x"))))
+    assert not readable(Entry(1, 1, EntryType.CONF_CHANGE, encode_all([command(1)])))
+    assert not readable(Entry(1, 1, EntryType.CONF_CHANGE, encode_change(ConfChange(context=b"x"))))

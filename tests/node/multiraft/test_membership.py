@@ -10,8 +10,8 @@ from copy import deepcopy
 import pytest
 from msgspec.structs import replace
 
-from dynakv.core.raft.confchange import Change, ChangeKind, MemberChange
-from dynakv.core.raft.messages import NOBODY, MemberId
+from dynakv.core.raft.confchange import ConfChange, ConfChangeSingle, ConfChangeType
+from dynakv.core.raft.messages import NO_MEMBER, MemberId
 from dynakv.core.record import Record, RowKey
 from dynakv.core.statemachine.schema import (
     STATE_KEY,
@@ -341,7 +341,7 @@ def test_a_transfer_that_is_given_up_leaves_no_idle_group_between_two_membership
     if by_hand:
         pass_until(nodes, lambda: group.state.membership.joint)
         group.raft.transfer_leader(member.id)
-        assert member.transferee == NOBODY
+        assert member.transferee == NO_MEMBER
         nodes.pass_ms(500)
         assert not group.state.membership.joint
     nodes.pass_ms(30_000)
@@ -455,7 +455,7 @@ def test_a_member_that_was_removed_by_mistake_comes_back() -> None:
     )
     (member,) = [m for m, node in group.nodes.items() if node == "n4"]
     cluster.pass_ms(1_000)
-    group.raft.propose_change(Change((MemberChange(ChangeKind.REMOVE, member),)))
+    group.raft.propose_conf_change(ConfChange((ConfChangeSingle(ConfChangeType.REMOVE, member),)))
     cluster.nodes[str(group.leader)].raft.consensus.busy(group.where)
     cluster.run()
     cluster.pass_ms(500)

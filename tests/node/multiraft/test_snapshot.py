@@ -8,7 +8,7 @@ from hypothesis import strategies as st
 from msgspec.structs import replace
 
 from dynakv import limits
-from dynakv.core.raft.messages import MemberId, Membership, Snapshot
+from dynakv.core.raft.messages import ConfState, MemberId, Snapshot
 from dynakv.core.record import Record, written
 from dynakv.core.statemachine.schema import GroupState, number_key, session_row
 from dynakv.core.store.operations import DAMAGED, Page, Row
@@ -160,7 +160,7 @@ def test_an_offer_outlasts_writes_to_many_times_as_much_as_it_may_keep() -> None
 
 
 STATE = GroupState(
-    1, MemberId(2), 7, MemberId(2), 90, 88, 1 << 60, 40, 5, 95, Membership((MemberId(2),)), 3
+    1, MemberId(2), 7, MemberId(2), 90, 88, 1 << 60, 40, 5, 95, ConfState((MemberId(2),)), 3
 )
 
 
@@ -175,4 +175,4 @@ def test_a_receiver_stands_where_the_sender_stood_and_keeps_its_own_name_and_vot
 
 
 def test_what_is_none_of_ours_has_no_time() -> None:
-    assert time_of(Snapshot(1, 1, Membership(), b"\xc1")) is None
+    assert time_of(Snapshot(1, 1, ConfState(), b"\xc1")) is None

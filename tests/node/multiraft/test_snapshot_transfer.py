@@ -1,14 +1,17 @@
-"""Claims about `dynakv.node.multiraft.snapshot_transfer`: everything of a place goes, and nothing else.
+"""Claims about `dynakv.node.multiraft.snapshot_transfer`: everything of a place goes, and nothing
+else.
 
-Claims about `dynakv.node.multiraft.snapshot_transfer`: a follower far behind becomes equal, in one step.
+Claims about `dynakv.node.multiraft.snapshot_transfer`: a follower far behind becomes equal, in one
+step.
 
-Claims about `dynakv.node.multiraft.snapshot_transfer`: pages in order, each again if its answer was lost.
+Claims about `dynakv.node.multiraft.snapshot_transfer`: pages in order, each again if its answer was
+lost.
 """
 
 from collections import deque
 
 from dynakv import limits
-from dynakv.core.raft.messages import Kind, Message, Snapshot
+from dynakv.core.raft.messages import Message, MessageType, Snapshot
 from dynakv.core.record import Record, written
 from dynakv.core.statemachine.schema import data_keyspace, state_of, state_row
 from dynakv.core.store import operations
@@ -196,7 +199,7 @@ def test_an_offer_is_ignored_while_another_one_becomes_the_state() -> None:
     index = group.state.applied + 50
     member.log.snapshot = Snapshot(index, member.term, group.state.membership, data)
     newer = Snapshot(index + 9, member.term, group.state.membership, data)
-    message = Message(Kind.SNAPSHOT, member.id, member.lead, member.term, snapshot=newer)
+    message = Message(MessageType.SNAPSHOT, member.id, member.lead, member.term, snapshot=newer)
     node = nodes.nodes[follower]
     node.raft.consensus.on_snapshot(leader, group, message)
     assert node.take_effects() == []
@@ -216,7 +219,7 @@ def test_the_offer_of_a_later_leader_replaces_one_of_more() -> None:
     def offer(sender: str, term: int, index: int) -> None:
         data = snapshot_of(state, 1).data
         snapshot = Snapshot(state.applied + index, term, state.membership, data)
-        message = Message(Kind.SNAPSHOT, member.id, member.lead, term, snapshot=snapshot)
+        message = Message(MessageType.SNAPSHOT, member.id, member.lead, term, snapshot=snapshot)
         nodes.nodes[follower].raft.consensus.on_snapshot(sender, group, message)
         nodes.run()
 

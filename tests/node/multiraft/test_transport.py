@@ -1,10 +1,11 @@
 """Claims about `dynakv.node.multiraft.transport`: who is told what, and what a lost frame means.
 
-Claims about `dynakv.node.multiraft.transport`: whoever lost its directory does not vote in its name.
+Claims about `dynakv.node.multiraft.transport`: whoever lost its directory does not vote in its
+name.
 """
 
-from dynakv.core.raft.messages import Entry, Kind, Message
-from dynakv.core.raft.tracker import Flow
+from dynakv.core.raft.messages import Entry, Message, MessageType
+from dynakv.core.raft.tracker import ProgressState
 from dynakv.core.store.metadata import RAFT_PEER
 from dynakv.node.messages import Ask, Failed, Put, Reason
 from dynakv.node.messages.raft import RaftJoin, RaftStep
@@ -21,11 +22,11 @@ def test_a_leader_stops_sending_ahead_to_a_peer_that_hears_nothing() -> None:
     nodes.put(b"k", b"v")
     group = nodes.member(leader, b"k")
     (member,) = [m for m, node in group.nodes.items() if node == lost]
-    assert group.raft.member.tracker.progress[member].flow is Flow.REPLICATE
+    assert group.raft.member.tracker.progress[member].state is ProgressState.REPLICATE
     nodes.failing[lost, RaftStep] = Reason.BROKEN
     nodes.submit(Put("default", [b"k"], [b"w"]), leader)
     nodes.run()
-    assert group.raft.member.tracker.progress[member].flow is Flow.PROBE
+    assert group.raft.member.tracker.progress[member].state is ProgressState.PROBE
     nodes.failing.clear()
     nodes.pass_ms(500)
     assert group.raft.member.tracker.progress[member].match == group.raft.member.log.last
@@ -41,17 +42,17 @@ def test_a_snapshot_that_is_being_fetched_is_not_offered_anew_when_an_answer_is_
     frames = RaftFrames(
         nodes.nodes[leader].context, {group.where: group}, lambda _: None, lambda *_: None
     )
-    for pages, flow in ((0, Flow.PROBE), (1, Flow.SNAPSHOT)):
+    for pages, flow in ((0, ProgressState.PROBE), (1, ProgressState.SNAPSHOT)):
         progress.become_snapshot(group.state.applied)
         group.offers[member] = Offer(group.state.applied, 0, 0, 0)
         group.offers[member].pages = pages
-        message = Message(Kind.SNAPSHOT, member, group.raft.member.id)
+        message = Message(MessageType.SNAPSHOT, member, group.raft.member.id)
         frames.send(group, (message,))
         frames.flush()
         ask = nodes.nodes[leader].context.effects.pop()
         assert isinstance(ask, Ask)
         nodes.nodes[leader].context.answered(ask.call, Failed(Reason.BROKEN))
-        assert progress.flow is flow
+        assert progress.state is flow
 
 
 def test_heartbeats_do_not_travel_with_many_bytes_of_another_group() -> None:
@@ -61,16 +62,16 @@ def test_heartbeats_do_not_travel_with_many_bytes_of_another_group() -> None:
     full, calm = list(groups.values())[:2]
     frames = RaftFrames(ctx, groups, lambda _: None, lambda *_: None)
     for size, steps in (
-        (1_000, [[Kind.APPEND, Kind.HEARTBEAT, Kind.HEARTBEAT]]),
-        (300 << 10, [[Kind.HEARTBEAT], [Kind.APPEND, Kind.HEARTBEAT]]),
+        (1_000, [[MessageType.APPEND, MessageType.HEARTBEAT, MessageType.HEARTBEAT]]),
+        (300 << 10, [[MessageType.HEARTBEAT], [MessageType.APPEND, MessageType.HEARTBEAT]]),
     ):
         for group, kind in (
-            (full, Kind.APPEND),
-            (calm, Kind.HEARTBEAT),
-            (full, Kind.HEARTBEAT),
+            (full, MessageType.APPEND),
+            (calm, MessageType.HEARTBEAT),
+            (full, MessageType.HEARTBEAT),
         ):
             to = next(m for m, peer in group.nodes.items() if peer == nodes.others(b"k")[0])
-            entries = (Entry(1, 1, data=bytes(size)),) if kind is Kind.APPEND else ()
+            entries = (Entry(1, 1, data=bytes(size)),) if kind is MessageType.APPEND else ()
             frames.send(group, (Message(kind, to, entries=entries),))
         ctx.effects.clear()
         frames.flush()
@@ -128,7 +129,7 @@ def test_what_a_peer_says_before_it_is_bound_waits_for_that() -> None:
     consensus = nodes.nodes["n1"].raft.consensus
     replies: list[object] = []
     sender = member_id(nodes.keyspace_id, "n2")
-    message = Message(Kind.HEARTBEAT, sender=sender, term=9)
+    message = Message(MessageType.HEARTBEAT, sender=sender, term=9)
     step = RaftStep([nodes.keyspace_id], [0], [message], [], 5)
     consensus.step("n2", step, replies.append)
     assert len(replies) == 1
@@ -140,7 +141,9 @@ def test_who_says_the_impossible_is_reported_once_and_not_believed() -> None:
     follower = nodes.others(b"k")[0]
     group = nodes.member(leader, b"k")
     member, sender = group.raft.member, nodes.member(follower, b"k").raft.member.id
-    more = Message(Kind.APPEND_REPLY, member.id, sender, member.term, index=member.log.last + 1)
+    more = Message(
+        MessageType.APPEND_RESPONSE, member.id, sender, member.term, index=member.log.last + 1
+    )
     step = RaftStep([group.where[0]], [group.where[1]], [more], [], int(follower[1:]) * 1_000)
     for _ in range(2):
         nodes.nodes[leader].raft.consensus.step(follower, step, lambda _: None)
