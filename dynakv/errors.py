@@ -48,7 +48,7 @@ class StorageError(DynaKVError):
     """The data directory is foreign, newer, damaged or failing."""
 
 
-class Kind(Enum):
+class ErrorKind(Enum):
     """What a failure allows the caller to do next, and the status a door shows."""
 
     INVALID = "invalid"  # usage: the request breaks a limit or names nothing real
@@ -62,19 +62,19 @@ class Kind(Enum):
 class Failure(Struct, frozen=True, gc=False):
     """An expected failure as a value: what kind, and a sentence for a person."""
 
-    kind: Kind
+    kind: ErrorKind
     reason: str
 
-    def error(self) -> DynaKVError:
+    def to_exception(self) -> DynaKVError:
         """Return the exception that says the same."""
         return _ERRORS[self.kind](self.reason)
 
 
-_ERRORS: dict[Kind, type[DynaKVError]] = {
-    Kind.INVALID: UsageError,
-    Kind.PRECONDITION: UsageError,
-    Kind.UNAVAILABLE: RefusedError,
-    Kind.EXHAUSTED: RefusedError,
-    Kind.TIMEOUT: RefusedError,
-    Kind.UNKNOWN: UnknownOutcomeError,
+_ERRORS: dict[ErrorKind, type[DynaKVError]] = {
+    ErrorKind.INVALID: UsageError,
+    ErrorKind.PRECONDITION: UsageError,
+    ErrorKind.UNAVAILABLE: RefusedError,
+    ErrorKind.EXHAUSTED: RefusedError,
+    ErrorKind.TIMEOUT: RefusedError,
+    ErrorKind.UNKNOWN: UnknownOutcomeError,
 }

@@ -39,7 +39,7 @@ from dynakv.client.pipeline import AsyncPipeline, AsyncTransaction
 from dynakv.client.results import Attempt, Entry, Ring, Stamp, Written
 from dynakv.client.session import mono_ms
 from dynakv.client.settings import Settings
-from dynakv.core.topology.layout import DEFAULT_KEYSPACE, Level
+from dynakv.core.topology.layout import DEFAULT_KEYSPACE, ConsistencyLevel
 from dynakv.v1 import kvstore_pb2 as pb
 
 # The timeouts here are deadlines of retried requests, not of waiting alone.
@@ -58,7 +58,7 @@ class Calls:
     def _terms_of(
         self,
         keyspace: str | None,
-        level: Level | str | None,
+        level: ConsistencyLevel | str | None,
         *,
         r: int | None = None,
         w: int | None = None,
@@ -271,7 +271,7 @@ class AsyncClient(AtomicCalls):
         endpoints: str | Iterable[str] | None = None,
         *,
         keyspace: str = DEFAULT_KEYSPACE,
-        level: Level | str | None = None,
+        level: ConsistencyLevel | str | None = None,
         timeout: Timeout = settings.DEADLINE_MS / 1000,
         attempt_timeout: Timeout = limits.ATTEMPT_MS / 1000,
         coalesce: bool = True,
@@ -323,7 +323,7 @@ class AsyncClient(AtomicCalls):
         self,
         key: Key,
         *,
-        level: Level | str | None = None,
+        level: ConsistencyLevel | str | None = None,
         r: int | None = None,
         max_age: Timeout | None = None,
         keyspace: str | None = None,
@@ -344,7 +344,7 @@ class AsyncClient(AtomicCalls):
         self,
         key: Key,
         *,
-        level: Level | str | None = None,
+        level: ConsistencyLevel | str | None = None,
         r: int | None = None,
         max_age: Timeout | None = None,
         keyspace: str | None = None,
@@ -366,7 +366,7 @@ class AsyncClient(AtomicCalls):
         ttl: timedelta | None = None,
         expires_at: datetime | None = None,
         keep_ttl: bool = False,
-        level: Level | str | None = None,
+        level: ConsistencyLevel | str | None = None,
         w: int | None = None,
         previous: bool = False,
         keyspace: str | None = None,
@@ -394,7 +394,7 @@ class AsyncClient(AtomicCalls):
         self,
         key: Key,
         *,
-        level: Level | str | None = None,
+        level: ConsistencyLevel | str | None = None,
         w: int | None = None,
         previous: bool = False,
         keyspace: str | None = None,
@@ -413,7 +413,7 @@ class AsyncClient(AtomicCalls):
         ttl: timedelta | None = None,
         *,
         expires_at: datetime | None = None,
-        level: Level | str | None = None,
+        level: ConsistencyLevel | str | None = None,
         w: int | None = None,
         keyspace: str | None = None,
         timeout: Timeout | None = None,
@@ -434,7 +434,7 @@ class AsyncClient(AtomicCalls):
         self,
         key: Key,
         *,
-        level: Level | str | None = None,
+        level: ConsistencyLevel | str | None = None,
         w: int | None = None,
         keyspace: str | None = None,
         timeout: Timeout | None = None,
@@ -451,7 +451,7 @@ class AsyncClient(AtomicCalls):
         self,
         keys: Iterable[Key],
         *,
-        level: Level | str | None = None,
+        level: ConsistencyLevel | str | None = None,
         r: int | None = None,
         max_age: Timeout | None = None,
         keyspace: str | None = None,
@@ -469,7 +469,7 @@ class AsyncClient(AtomicCalls):
         ttl: timedelta | None = None,
         expires_at: datetime | None = None,
         keep_ttl: bool = False,
-        level: Level | str | None = None,
+        level: ConsistencyLevel | str | None = None,
         w: int | None = None,
         keyspace: str | None = None,
         timeout: Timeout | None = None,
@@ -489,7 +489,7 @@ class AsyncClient(AtomicCalls):
         self,
         keys: Iterable[Key],
         *,
-        level: Level | str | None = None,
+        level: ConsistencyLevel | str | None = None,
         w: int | None = None,
         keyspace: str | None = None,
         timeout: Timeout | None = None,
@@ -502,7 +502,7 @@ class AsyncClient(AtomicCalls):
     def pipeline(
         self,
         *,
-        level: Level | str | None = None,
+        level: ConsistencyLevel | str | None = None,
         r: int | None = None,
         w: int | None = None,
         keyspace: str | None = None,

@@ -14,14 +14,14 @@ from dynakv.client import settings
 from dynakv.client.results import Stamp
 from dynakv.client.settings import endpoints as default_endpoints
 from dynakv.core import address
-from dynakv.core.topology.layout import Level
+from dynakv.core.topology.layout import ConsistencyLevel
 from dynakv.errors import UsageError
 from dynakv.v1 import ring_pb2
 
 _LEVELS: Final = {
-    Level.ONE: int(ring_pb2.LEVEL_ONE),
-    Level.QUORUM: int(ring_pb2.LEVEL_QUORUM),
-    Level.ALL: int(ring_pb2.LEVEL_ALL),
+    ConsistencyLevel.ONE: int(ring_pb2.LEVEL_ONE),
+    ConsistencyLevel.QUORUM: int(ring_pb2.LEVEL_QUORUM),
+    ConsistencyLevel.ALL: int(ring_pb2.LEVEL_ALL),
 }
 _EPOCH: Final = datetime(1970, 1, 1, tzinfo=UTC)
 _MS: Final = timedelta(milliseconds=1)
@@ -136,9 +136,9 @@ def level(given: object) -> int:
     if given is None:
         return int(ring_pb2.LEVEL_UNSPECIFIED)
     try:
-        return _LEVELS[Level(given)]
+        return _LEVELS[ConsistencyLevel(given)]
     except ValueError:
-        known = ", ".join(level.value for level in Level)
+        known = ", ".join(level.value for level in ConsistencyLevel)
         raise UsageError(f"level = {_shown(given)}: must be one of {known}") from None
 
 
@@ -241,12 +241,12 @@ def _endpoint(given: object) -> str:
         raise UsageError(f"endpoints: {_shown(given)} must be a host:port")
     text = given.strip()
     try:
-        host, port = address.parsed(text)
+        host, port = address.parse_address(text)
     except ValueError as error:
         raise UsageError(f"endpoints: {_shown(text)} {error}") from None
     if port == 0:
         raise UsageError(f"endpoints: {_shown(text)} must have a port between 1 and 65535")
-    return address.joined(host, port)
+    return address.format_address(host, port)
 
 
 def _bytes(given: object, name: str) -> bytes:

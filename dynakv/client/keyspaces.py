@@ -20,7 +20,7 @@ from dynakv.client import arguments, codec
 from dynakv.client.dispatcher import Core
 from dynakv.client.retry import Cause, Trouble
 from dynakv.client.session import mono_ms
-from dynakv.core.topology.layout import Level, Mode
+from dynakv.core.topology.layout import ConsistencyLevel, Mode
 from dynakv.errors import RefusedError, UnknownOutcomeError, UsageError
 from dynakv.v1 import keyspaces_pb2 as pb
 from dynakv.v1 import ring_pb2
@@ -175,7 +175,7 @@ class AsyncKeyspaces:
         groups: int | None = None,
         hash_tags: bool = False,
         mode: Mode | str | None = None,
-        default_level: Level | str | None = None,
+        default_level: ConsistencyLevel | str | None = None,
         default_ttl: timedelta | None = None,
         redis_number: int | None = None,
         if_epoch: int | None = None,
@@ -204,7 +204,7 @@ class AsyncKeyspaces:
         self,
         name: str,
         *,
-        default_level: Level | str | None = None,
+        default_level: ConsistencyLevel | str | None = None,
         default_ttl: timedelta | None = None,
         redis_number: int | None = None,
         no_redis_number: bool = False,

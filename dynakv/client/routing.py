@@ -317,7 +317,7 @@ class Router:
 def _checked(text: str) -> str:
     """Return an address as endpoints are written; empty where it is none."""
     try:
-        host, port = address.parsed(text)
+        host, port = address.parse_address(text)
     except ValueError:
         return ""
-    return address.joined(host, port) if port else ""
+    return address.format_address(host, port) if port else ""

@@ -44,7 +44,7 @@ class ClientClock:
         """Stamp as `writer`, 64 random bits that no other client has."""
         self.writer = writer
         self._clock = HybridClock(0)
-        self._clock.raise_ceiling(_NO_CEILING_MS)
+        self._clock.raise_upper_bound(_NO_CEILING_MS)
         self._distances_ms: dict[str, int] = {}  # wall clock minus our monotonic one, by endpoint
         self._distance_ms: int | None = None
 

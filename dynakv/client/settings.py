@@ -44,12 +44,12 @@ def foreign(endpoint: str, code: str, text: str) -> str:
 
 def _checked(text: str, origin: str) -> str:
     try:
-        host, port = address.parsed(text)
+        host, port = address.parse_address(text)
     except ValueError as error:
         raise UsageError(f"{origin}: {text!r} {error}") from None
     if port == 0:
         raise UsageError(f"{origin}: {text!r} must have a port between 1 and 65535")
-    return address.joined(host, port)
+    return address.format_address(host, port)
 
 
 # --- time ------------------------------------------------------------------------------------

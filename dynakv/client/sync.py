@@ -33,7 +33,7 @@ from dynakv.client.bulk import Pages
 from dynakv.client.keyspaces import Keyspaces
 from dynakv.client.pipeline import Pipeline, Transaction
 from dynakv.client.results import Attempt, Entry, Ring, Stamp, Written
-from dynakv.core.topology.layout import DEFAULT_KEYSPACE, Level
+from dynakv.core.topology.layout import DEFAULT_KEYSPACE, ConsistencyLevel
 from dynakv.errors import DynaKVError, UnknownOutcomeError, UsageError
 
 T = TypeVar("T")
@@ -253,7 +253,7 @@ class Client(SyncAtomicCalls):
         endpoints: str | Iterable[str] | None = None,
         *,
         keyspace: str = DEFAULT_KEYSPACE,
-        level: Level | str | None = None,
+        level: ConsistencyLevel | str | None = None,
         timeout: Timeout = settings.DEADLINE_MS / 1000,
         attempt_timeout: Timeout = limits.ATTEMPT_MS / 1000,
         coalesce: bool = True,
@@ -295,7 +295,7 @@ class Client(SyncAtomicCalls):
         self,
         key: Key,
         *,
-        level: Level | str | None = None,
+        level: ConsistencyLevel | str | None = None,
         r: int | None = None,
         max_age: Timeout | None = None,
         keyspace: str | None = None,
@@ -312,7 +312,7 @@ class Client(SyncAtomicCalls):
         self,
         key: Key,
         *,
-        level: Level | str | None = None,
+        level: ConsistencyLevel | str | None = None,
         r: int | None = None,
         max_age: Timeout | None = None,
         keyspace: str | None = None,
@@ -333,7 +333,7 @@ class Client(SyncAtomicCalls):
         ttl: timedelta | None = None,
         expires_at: datetime | None = None,
         keep_ttl: bool = False,
-        level: Level | str | None = None,
+        level: ConsistencyLevel | str | None = None,
         w: int | None = None,
         previous: bool = False,
         keyspace: str | None = None,
@@ -359,7 +359,7 @@ class Client(SyncAtomicCalls):
         self,
         key: Key,
         *,
-        level: Level | str | None = None,
+        level: ConsistencyLevel | str | None = None,
         w: int | None = None,
         previous: bool = False,
         keyspace: str | None = None,
@@ -378,7 +378,7 @@ class Client(SyncAtomicCalls):
         ttl: timedelta | None = None,
         *,
         expires_at: datetime | None = None,
-        level: Level | str | None = None,
+        level: ConsistencyLevel | str | None = None,
         w: int | None = None,
         keyspace: str | None = None,
         timeout: Timeout | None = None,
@@ -400,7 +400,7 @@ class Client(SyncAtomicCalls):
         self,
         key: Key,
         *,
-        level: Level | str | None = None,
+        level: ConsistencyLevel | str | None = None,
         w: int | None = None,
         keyspace: str | None = None,
         timeout: Timeout | None = None,
@@ -416,7 +416,7 @@ class Client(SyncAtomicCalls):
         self,
         keys: Iterable[Key],
         *,
-        level: Level | str | None = None,
+        level: ConsistencyLevel | str | None = None,
         r: int | None = None,
         max_age: Timeout | None = None,
         keyspace: str | None = None,
@@ -436,7 +436,7 @@ class Client(SyncAtomicCalls):
         ttl: timedelta | None = None,
         expires_at: datetime | None = None,
         keep_ttl: bool = False,
-        level: Level | str | None = None,
+        level: ConsistencyLevel | str | None = None,
         w: int | None = None,
         keyspace: str | None = None,
         timeout: Timeout | None = None,
@@ -459,7 +459,7 @@ class Client(SyncAtomicCalls):
         self,
         keys: Iterable[Key],
         *,
-        level: Level | str | None = None,
+        level: ConsistencyLevel | str | None = None,
         w: int | None = None,
         keyspace: str | None = None,
         timeout: Timeout | None = None,
@@ -472,7 +472,7 @@ class Client(SyncAtomicCalls):
     def pipeline(
         self,
         *,
-        level: Level | str | None = None,
+        level: ConsistencyLevel | str | None = None,
         r: int | None = None,
         w: int | None = None,
         keyspace: str | None = None,

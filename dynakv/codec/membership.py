@@ -11,7 +11,7 @@ from typing import Final, assert_never
 
 from dynakv.core.gossip.messages import Probe, Probed, ProbedFor, ProbeFor, Question, Sync, Vitals
 from dynakv.core.gossip.suspicion import Claim, Rumor, State
-from dynakv.core.store.disk_space import Fullness
+from dynakv.core.store.disk_space import DiskUsage
 from dynakv.errors import PeerError
 from dynakv.node.messages import Beat, Beaten, GossipReply
 from dynakv.v1 import node_internal_pb2 as pb
@@ -76,7 +76,7 @@ def beaten_of(beaten: pb.Beaten) -> Beaten:
         beaten.life,
         beaten.known_life,
         beaten.known_sequence,
-        Fullness(min(beaten.fullness, Fullness.BRIMFUL)),
+        DiskUsage(min(beaten.fullness, DiskUsage.FULL)),
     )
 
 

@@ -4,7 +4,7 @@ from typing import Final, assert_never
 
 from dynakv.codec.records import fill_records, present_of
 from dynakv.core.store.merkle import LEAVES
-from dynakv.core.store.operations import LiveCounted
+from dynakv.core.store.operations import CountLiveResult
 from dynakv.errors import PeerError
 from dynakv.node.messages.repair import (
     Compare,
@@ -21,7 +21,7 @@ from dynakv.node.messages.repair import (
 from dynakv.v1 import node_internal_pb2 as pb
 
 RepairMessage = Compare | ScanLeaves | Fence | RaiseFloor | CountGroups
-RepairReply = Compared | LeavesScanned | Fenced | FloorRaised | LiveCounted
+RepairReply = Compared | LeavesScanned | Fenced | FloorRaised | CountLiveResult
 
 _LIKENESSES_OUT: Final[dict[Likeness, pb.Likeness]] = {
     likeness: getattr(pb, f"LIKENESS_{likeness.name}") for likeness in Likeness
@@ -90,7 +90,7 @@ def fill_repair_reply(out: pb.Reply, reply: RepairReply) -> None:
         case FloorRaised():
             out.floor_raised.SetInParent()
             out.floor_raised.taken.extend(reply.taken)
-        case LiveCounted():
+        case CountLiveResult():
             out.live_counted.SetInParent()
             out.live_counted.counts.extend(reply.counts)
             out.live_counted.sums.extend(reply.sums)
@@ -145,7 +145,7 @@ def repair_reply_of(kind: str | None, reply: pb.Reply) -> RepairReply | None:
         case "floor_raised":
             return FloorRaised(reply.floor_raised.taken[:])
         case "live_counted":
-            return LiveCounted(reply.live_counted.counts[:], reply.live_counted.sums[:])
+            return CountLiveResult(reply.live_counted.counts[:], reply.live_counted.sums[:])
         case _:
             return None
 
@@ -164,7 +164,7 @@ def fits_repair(message: object, reply: object) -> bool:
             return len(reply.taken) == len(message.groups)
         case RaiseFloor(), FloorRaised():
             return len(reply.taken) == len(message.groups)
-        case CountGroups(), LiveCounted():
+        case CountGroups(), CountLiveResult():
             return len(reply.counts) == len(reply.sums) == len(message.groups)
         case ScanLeaves(), LeavesScanned():
             return True

@@ -15,11 +15,11 @@ from dynakv.core.topology.changes import ChangeRing, LayoutChange, RevertRing, S
 from dynakv.core.topology.keyspace_changes import AlterKeyspace, CreateKeyspace, DropKeyspace
 from dynakv.core.topology.layout import (
     DEFAULT_KEYSPACE,
+    ConsistencyLevel,
     Join,
     Keyspace,
     KeyspaceSettings,
     Leave,
-    Level,
     Member,
     MemberChange,
     Mode,
@@ -30,7 +30,7 @@ from dynakv.core.topology.layout import (
     SetZone,
     default_groups,
 )
-from dynakv.errors import Failure, Kind, PeerError, UsageError
+from dynakv.errors import ErrorKind, Failure, PeerError, UsageError
 from dynakv.node.messages.topology import (
     AdoptLayout,
     ChangeLayout,
@@ -44,9 +44,9 @@ from dynakv.node.messages.topology import (
 from dynakv.v1 import keyspaces_pb2, node_internal_pb2, ring_changes_pb2, ring_pb2
 
 LEVELS_OUT: Final = {
-    Level.ONE: ring_pb2.LEVEL_ONE,
-    Level.QUORUM: ring_pb2.LEVEL_QUORUM,
-    Level.ALL: ring_pb2.LEVEL_ALL,
+    ConsistencyLevel.ONE: ring_pb2.LEVEL_ONE,
+    ConsistencyLevel.QUORUM: ring_pb2.LEVEL_QUORUM,
+    ConsistencyLevel.ALL: ring_pb2.LEVEL_ALL,
 }
 
 
@@ -67,8 +67,8 @@ def keyspace_message(keyspace: Keyspace) -> ring_pb2.Keyspace:
         mode=MODES_OUT[settings.mode],
         replicas_wanted=settings.replicas,
         n=keyspace.n,
-        rq=keyspace.rq,
-        wq=keyspace.wq,
+        rq=keyspace.read_quorum,
+        wq=keyspace.write_quorum,
         hash_tags=settings.hash_tags,
         default_level=LEVELS_OUT[settings.default_level],
         default_ttl_ms=settings.default_ttl_ms,
@@ -78,13 +78,13 @@ def keyspace_message(keyspace: Keyspace) -> ring_pb2.Keyspace:
     )
 
 
-_LEVELS_IN: Final[dict[int, Level | None]] = {
+_LEVELS_IN: Final[dict[int, ConsistencyLevel | None]] = {
     int(ring_pb2.LEVEL_UNSPECIFIED): None,
     **{int(wire): level for level, wire in LEVELS_OUT.items()},
 }
 
 
-def level_of(wire: int) -> Level | None:
+def level_of(wire: int) -> ConsistencyLevel | None:
     """Return a level, None for the keyspace's default. Raises UsageError for an unknown one."""
     try:
         return _LEVELS_IN[wire]
@@ -214,7 +214,7 @@ _MODES_IN: Final = {
     int(ring_pb2.MODE_UNSPECIFIED): Mode.LEADERLESS,
     **{int(wire): mode for mode, wire in MODES_OUT.items()},
 }
-_KINDS_IN: Final = {kind.name: kind for kind in Kind}
+_KINDS_IN: Final = {kind.name: kind for kind in ErrorKind}
 
 
 def fill_layout_ask(ask: node_internal_pb2.Ask, message: LayoutMessage) -> None:
@@ -300,7 +300,7 @@ def layout_reply_of(kind: str | None, reply: node_internal_pb2.Reply) -> LayoutR
             failure = None
             if changed.kind:
                 # A kind newer than this node promises nothing.
-                failure = Failure(_KINDS_IN.get(changed.kind, Kind.UNKNOWN), changed.reason)
+                failure = Failure(_KINDS_IN.get(changed.kind, ErrorKind.UNKNOWN), changed.reason)
             return LayoutChanged(changed.epoch, changed.keyspace_id, failure)
         case "layout_adopted":
             return LayoutAdopted(reply.layout_adopted.epoch)
@@ -415,7 +415,7 @@ def _creation(change: CreateKeyspace) -> keyspaces_pb2.CreateKeyspaceRequest:
 
 
 def _alteration(change: AlterKeyspace) -> keyspaces_pb2.AlterKeyspaceRequest:
-    level: Level | None = change.default_level
+    level: ConsistencyLevel | None = change.default_level
     number = change.redis_number
     return keyspaces_pb2.AlterKeyspaceRequest(
         name=change.keyspace,

@@ -6,7 +6,7 @@ PORT_MAX = 65_535
 HOST_CHARACTERS_MAX = 253  # of a DNS name, RFC 1035 section 2.3.4
 
 
-def parsed(text: str) -> tuple[str, int]:
+def parse_address(text: str) -> tuple[str, int]:
     """Return host and port of `host:port`; brackets around an IPv6 host are taken off.
 
     Port 0 is let through: whether it has a meaning is the caller's rule. Raises ValueError with a
@@ -28,8 +28,8 @@ def parsed(text: str) -> tuple[str, int]:
     return host, int(port)
 
 
-def joined(host: str, port: int) -> str:
-    """Return the text of which `parsed` makes this host and port."""
+def format_address(host: str, port: int) -> str:
+    """Return the text of which `parse_address` makes this host and port."""
     return f"[{host}]:{port}" if ":" in host else f"{host}:{port}"
 
 
@@ -41,13 +41,13 @@ def is_loopback(host: str) -> bool:
     return host == "localhost" or (_is_ip(host) and ipaddress.ip_address(host).is_loopback)
 
 
-def tells_more(listed: str, bound: str) -> bool:
+def prefer_listed_address(listed: str, bound: str) -> bool:
     """Say whether others reach who listens at `bound` rather where a list has had him.
 
     So it is where only this machine reaches `bound`, as at the end of a tunnel, and where the list
     has a name for an IP address: that may change, and the name with it. Another port is a move.
     """
-    (listed_host, listed_port), (host, port) = parsed(listed), parsed(bound)
+    (listed_host, listed_port), (host, port) = parse_address(listed), parse_address(bound)
     if is_loopback(host) and not is_loopback(listed_host):
         return True
     return listed_port == port and _is_ip(host) and not _is_ip(listed_host)

@@ -16,19 +16,19 @@ from collections.abc import Collection
 from dynakv import limits
 
 
-class ClockGuard:
+class ClockMonitor:
     """Decides trust from looks at the own clocks and samples of the peers' clocks."""
 
     __slots__ = (
-        "_bound_ms",
-        "_leap_ms",
+        "_jump_ms_max",
         "_majority",
         "_offset_ms",
+        "_offset_ms_max",
         "_raw_offset_ms",
         "_samples_ms",
-        "leaps",
-        "proven",
-        "trusted",
+        "ever_in_sync",
+        "in_sync",
+        "jumps",
     )
 
     def __init__(
@@ -43,65 +43,67 @@ class ClockGuard:
         self._offset_ms = wall_ms - mono_ms  # believed
         self._raw_offset_ms = self._offset_ms  # at the last look
         self._majority = members // 2 + 1
-        self._bound_ms = bound_ms
-        self._leap_ms = leap_ms
+        self._offset_ms_max = bound_ms
+        self._jump_ms_max = leap_ms
         # Peer -> its clock minus ours, and when that was measured (monotonic).
         self._samples_ms: dict[str, tuple[int, int]] = {}
-        self.trusted = self.proven = members == 1
-        self.leaps = 0
+        self.in_sync = self.ever_in_sync = members == 1
+        self.jumps = 0
 
-    def follow(self, peers: Collection[str]) -> None:
+    def set_peers(self, peers: Collection[str]) -> None:
         """Compare with these peers from now on; trust stays until a majority says otherwise."""
         self._majority = (len(peers) + 1) // 2 + 1
         self._samples_ms = {p: s for p, s in self._samples_ms.items() if p in peers}
         if not peers:
-            self.trusted = self.proven = True
+            self.in_sync = self.ever_in_sync = True
 
-    def look(self, wall_ms: int, mono_ms: int) -> bool:
+    def check_for_jump(self, wall_ms: int, mono_ms: int) -> bool:
         """Compare the two clocks; True if trust was lost just now by a leap. O(1), often called."""
         raw_offset_ms = wall_ms - mono_ms
         moved_ms = raw_offset_ms - self._raw_offset_ms
         self._raw_offset_ms = raw_offset_ms
-        if -self._leap_ms <= moved_ms <= self._leap_ms:
-            if self.trusted:
+        if -self._jump_ms_max <= moved_ms <= self._jump_ms_max:
+            if self.in_sync:
                 self._offset_ms = raw_offset_ms
             return False
-        self.leaps += 1
+        self.jumps += 1
         self._samples_ms.clear()
         if self._majority == 1:
             self._offset_ms = raw_offset_ms
             return False
-        was_trusted, self.trusted = self.trusted, False
+        was_trusted, self.in_sync = self.in_sync, False
         return was_trusted
 
-    def sample(self, peer: str, peer_wall_ms: int, asked_mono_ms: int, now_mono_ms: int) -> bool:
+    def add_sample(
+        self, peer: str, peer_wall_ms: int, asked_mono_ms: int, now_mono_ms: int
+    ) -> bool:
         """Take a peer's clock, read between the two moments; True if trust changed by it.
 
         A sample that was under way for longer than the bound says nothing and is dropped; one of
         long ago counts no more.
         """
         way_ms = now_mono_ms - asked_mono_ms
-        if way_ms > self._bound_ms:
+        if way_ms > self._offset_ms_max:
             return False
         own_wall_ms = asked_mono_ms + way_ms // 2 + self._raw_offset_ms
         self._samples_ms[peer] = (peer_wall_ms - own_wall_ms, now_mono_ms)
         oldest_ms = now_mono_ms - limits.CLOCK_SAMPLE_AGE_MS
         fresh = [ms for ms, taken_ms in self._samples_ms.values() if taken_ms >= oldest_ms]
-        agreeing = 1 + sum(abs(ms) <= self._bound_ms for ms in fresh)
+        agreeing = 1 + sum(abs(ms) <= self._offset_ms_max for ms in fresh)
         disagreeing = len(fresh) + 1 - agreeing
-        was_trusted = self.trusted
+        was_trusted = self.in_sync
         if agreeing >= self._majority:
-            self.trusted = self.proven = True
+            self.in_sync = self.ever_in_sync = True
             self._offset_ms = self._raw_offset_ms
         elif disagreeing >= self._majority:
-            self.trusted = False
-        return self.trusted != was_trusted
+            self.in_sync = False
+        return self.in_sync != was_trusted
 
-    def believed_ms(self, mono_ms: int) -> int:
+    def wall_now_ms(self, mono_ms: int) -> int:
         """Return the wall clock to judge by at this monotonic moment."""
         return mono_ms + self._offset_ms
 
-    def offset_ms(self, peer: str) -> int | None:
+    def peer_offset_ms(self, peer: str) -> int | None:
         """Return how far the peer's clock stood ahead of ours, or None before a sample."""
         sample = self._samples_ms.get(peer)
         return None if sample is None else sample[0]

@@ -14,20 +14,20 @@ deleted value back. (The expiry register of a value that was written after the d
 too: it was a tombstone's, or spent; neither means anything to a newer value.)
 """
 
-from dynakv.core.record import Record, above, covers, droppable, merge
+from dynakv.core.record import Record, covers, is_purgeable, keep_above, merge
 
 
-def holds(theirs: Record | None, floor: int, record: Record) -> bool:
+def replica_covers(theirs: Record | None, floor: int, record: Record) -> bool:
     """Say whether a replica that showed `theirs` under `floor` needs no `record`.
 
     Under no floor at all even a row that says nothing (stamped 0, over damage) is to be alike.
     """
     if theirs is not None:
         return covers(theirs, record)
-    return floor > 0 and droppable(record, floor)
+    return floor > 0 and is_purgeable(record, floor)
 
 
-def merge_under(
+def merge_with_watermarks(
     a: Record | None, a_floor: int, b: Record | None, b_floor: int
 ) -> tuple[Record | None, int]:
     """Return what two answers come to, and the floor it stands under: the higher one.
@@ -37,7 +37,7 @@ def merge_under(
     if a_floor < b_floor:
         a, a_floor, b, b_floor = b, b_floor, a, a_floor
     if b is not None and b_floor < a_floor:
-        b = above(b, a_floor)
+        b = keep_above(b, a_floor)
     if a is None or b is None:
         return (b if a is None else a), a_floor
     return merge(a, b), a_floor

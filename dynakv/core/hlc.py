@@ -17,7 +17,7 @@ COUNTER_BITS = 16
 COUNTER_MAX = (1 << COUNTER_BITS) - 1
 
 
-def reading(wall_ms: int, counter: int = 0) -> int:
+def make_timestamp(wall_ms: int, counter: int = 0) -> int:
     """Return the uint64 of a wall clock in milliseconds and a counter."""
     return wall_ms << COUNTER_BITS | counter
 
@@ -33,23 +33,23 @@ class HybridClock:
     Invariant: last < reading(ceiling_ms) for every reading issued here.
     """
 
-    __slots__ = ("bound_ms", "ceiling_ms", "last")
+    __slots__ = ("last", "offset_ms_max", "upper_bound_ms")
 
     def __init__(self, ceiling_ms: int, bound_ms: int = limits.CLOCK_BOUND_MS) -> None:
-        """Go on above `ceiling_ms`, the durable upper bound of every former life."""
-        self.last = reading(ceiling_ms)  # readings of former lives are all below
-        self.ceiling_ms = ceiling_ms
-        self.bound_ms = bound_ms
+        """Go on above `upper_bound_ms`, the durable upper bound of every former life."""
+        self.last = make_timestamp(ceiling_ms)  # readings of former lives are all below
+        self.upper_bound_ms = ceiling_ms
+        self.offset_ms_max = bound_ms
 
     def issue(self, wall_ms: int, count: int) -> int | None:
         """Return the first of `count` consecutive readings, or None at the ceiling or the bound.
 
-        None means: nothing was issued; raise the ceiling to `wanted_ceiling_ms` durably first. It
+        None means: nothing was issued; raise the ceiling to `next_upper_bound_ms` durably first. It
         is also None while the clock stands further ahead of the wall than the bound.
         """
         first = max(self.last + 1, wall_ms << COUNTER_BITS)
         last = first + count - 1
-        if last >= self.ceiling_ms << COUNTER_BITS or last > self.latest_accepted(wall_ms):
+        if last >= self.upper_bound_ms << COUNTER_BITS or last > self.latest_accepted(wall_ms):
             return None
         self.last = last
         return first
@@ -63,16 +63,16 @@ class HybridClock:
 
     def latest_accepted(self, wall_ms: int) -> int:
         """Return the greatest reading that a receiver with this wall clock accepts."""
-        return (wall_ms + self.bound_ms) << COUNTER_BITS | COUNTER_MAX
+        return (wall_ms + self.offset_ms_max) << COUNTER_BITS | COUNTER_MAX
 
-    def within_bound(self, wall_ms: int) -> bool:
+    def within_max_offset(self, wall_ms: int) -> bool:
         """Say whether the next reading would be accepted by a node with this wall clock."""
         return self.last < self.latest_accepted(wall_ms)
 
-    def wanted_ceiling_ms(self, wall_ms: int) -> int:
+    def next_upper_bound_ms(self, wall_ms: int) -> int:
         """Return the ceiling to make durable now."""
         return max(wall_ms, wall_ms_of(self.last) + 1) + limits.HLC_AHEAD_MS
 
-    def raise_ceiling(self, ceiling_ms: int) -> None:
-        """Take note that `ceiling_ms` is durable."""
-        self.ceiling_ms = max(self.ceiling_ms, ceiling_ms)
+    def raise_upper_bound(self, ceiling_ms: int) -> None:
+        """Take note that `upper_bound_ms` is durable."""
+        self.upper_bound_ms = max(self.upper_bound_ms, ceiling_ms)

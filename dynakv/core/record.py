@@ -21,7 +21,7 @@ from xxhash import xxh3_64_intdigest
 
 NO_EXPIRY: Final = 0
 
-_HEAD = Layout("<QQQQQIB").pack
+_pack_header = Layout("<QQQQQIB").pack
 
 
 class Record(Struct, frozen=True, gc=False):
@@ -37,7 +37,7 @@ class Record(Struct, frozen=True, gc=False):
     checksum: int  # uint64, xxh3_64 over all of the above
 
 
-def checksum_of(
+def compute_checksum(
     key: bytes,
     value: bytes | None,
     value_time: int,
@@ -48,33 +48,37 @@ def checksum_of(
 ) -> int:
     """Return the xxh3_64 over a record's fields; lengths and the tombstone mark are part of it."""
     if value is None:
-        head = _HEAD(value_time, value_writer, expiry_ms, expiry_time, expiry_writer, len(key), 0)
+        head = _pack_header(
+            value_time, value_writer, expiry_ms, expiry_time, expiry_writer, len(key), 0
+        )
         return xxh3_64_intdigest(head + key)
-    head = _HEAD(value_time, value_writer, expiry_ms, expiry_time, expiry_writer, len(key), 1)
+    head = _pack_header(
+        value_time, value_writer, expiry_ms, expiry_time, expiry_writer, len(key), 1
+    )
     return xxh3_64_intdigest(head + key + value)
 
 
-def written(key: bytes, value: bytes | None, expiry_ms: int, time: int, writer: int) -> Record:
+def make_record(key: bytes, value: bytes | None, expiry_ms: int, time: int, writer: int) -> Record:
     """Return a record whose two registers carry one stamp: what a put or a delete sends."""
-    checksum = checksum_of(key, value, time, writer, expiry_ms, time, writer)
+    checksum = compute_checksum(key, value, time, writer, expiry_ms, time, writer)
     return Record(key, value, time, writer, expiry_ms, time, writer, checksum)
 
 
-def with_value(key: bytes, value: bytes | None, time: int, writer: int) -> Record:
+def make_value_record(key: bytes, value: bytes | None, time: int, writer: int) -> Record:
     """Return a record with only its value register: what a put that keeps the TTL sends."""
-    checksum = checksum_of(key, value, time, writer, 0, 0, 0)
+    checksum = compute_checksum(key, value, time, writer, 0, 0, 0)
     return Record(key, value, time, writer, 0, 0, 0, checksum)
 
 
-def with_expiry(key: bytes, expiry_ms: int, time: int, writer: int) -> Record:
+def make_expiry_record(key: bytes, expiry_ms: int, time: int, writer: int) -> Record:
     """Return a record with only its expiry register: what expire and persist send."""
-    checksum = checksum_of(key, None, 0, 0, expiry_ms, time, writer)
+    checksum = compute_checksum(key, None, 0, 0, expiry_ms, time, writer)
     return Record(key, None, 0, 0, expiry_ms, time, writer, checksum)
 
 
-def intact(record: Record) -> bool:
+def is_intact(record: Record) -> bool:
     """Say whether the checksum fits the content; verified on arrival and on every disk read."""
-    return record.checksum == checksum_of(
+    return record.checksum == compute_checksum(
         record.key,
         record.value,
         record.value_time,
@@ -85,7 +89,7 @@ def intact(record: Record) -> bool:
     )
 
 
-def digest_of(record: Record) -> Record:
+def make_digest(record: Record) -> Record:
     """Return a record that says which one this is: its checksum stands in the value's place.
 
     It has the stamps of the other and a checksum of its own, so that it is verified like any.
@@ -93,7 +97,7 @@ def digest_of(record: Record) -> Record:
     value = record.checksum.to_bytes(8, "little")
     value_stamp = record.value_time, record.value_writer
     expiry = record.expiry_ms, record.expiry_time, record.expiry_writer
-    checksum = checksum_of(record.key, value, *value_stamp, *expiry)
+    checksum = compute_checksum(record.key, value, *value_stamp, *expiry)
     return Record(record.key, value, *value_stamp, *expiry, checksum)
 
 
@@ -116,7 +120,7 @@ def merge(a: Record, b: Record) -> Record:
         return value
     if a_value == b_value and a.value == b.value:
         return expiry
-    checksum = checksum_of(
+    checksum = compute_checksum(
         value.key,
         value.value,
         value.value_time,
@@ -145,7 +149,7 @@ def covers(a: Record, b: Record) -> bool:
     ) >= (b.expiry_time, b.expiry_writer)
 
 
-def above(record: Record, fence: int) -> Record | None:
+def keep_above(record: Record, fence: int) -> Record | None:
     """Return the record without the registers whose time is at or below `fence` (a reading).
 
     None where nothing is left of it.
@@ -154,13 +158,15 @@ def above(record: Record, fence: int) -> Record | None:
     if (value_above or not record.value_time) and (expiry_above or not record.expiry_time):
         return record
     if value_above:
-        return with_value(record.key, record.value, record.value_time, record.value_writer)
+        return make_value_record(record.key, record.value, record.value_time, record.value_writer)
     if expiry_above:
-        return with_expiry(record.key, record.expiry_ms, record.expiry_time, record.expiry_writer)
+        return make_expiry_record(
+            record.key, record.expiry_ms, record.expiry_time, record.expiry_writer
+        )
     return None
 
 
-def droppable(record: Record, floor: int) -> bool:
+def is_purgeable(record: Record, floor: int) -> bool:
     """Say whether nobody needs the record any more once `floor` (a reading) holds on all replicas.
 
     Both registers are at or below the floor, and it is a tombstone or expired by the floor's wall
@@ -168,10 +174,10 @@ def droppable(record: Record, floor: int) -> bool:
     """
     if not floor or record.value_time > floor or record.expiry_time > floor:
         return False  # without a floor (0) not even what was never written: replicas compare rows
-    return record.value is None or expired(record, floor >> 16)
+    return record.value is None or is_expired(record, floor >> 16)
 
 
-def expired(record: Record, now_ms: int) -> bool:
+def is_expired(record: Record, now_ms: int) -> bool:
     """Say whether the deadline has passed; a value written after its deadline has none.
 
     `now_ms` is the wall clock in milliseconds, trusted by the caller.
@@ -180,9 +186,9 @@ def expired(record: Record, now_ms: int) -> bool:
     return expiry_ms != NO_EXPIRY and record.value_time >> 16 < expiry_ms <= now_ms
 
 
-def live(record: Record | None, now_ms: int) -> bool:
+def is_live(record: Record | None, now_ms: int) -> bool:
     """Say whether a reader may see the value: written, not a tombstone, not expired."""
-    return record is not None and record.value is not None and not expired(record, now_ms)
+    return record is not None and record.value is not None and not is_expired(record, now_ms)
 
 
 def _value_order(record: Record) -> tuple[bool, bytes]:
@@ -192,15 +198,15 @@ def _value_order(record: Record) -> tuple[bool, bytes]:
 RowKey = tuple[int, int, bytes]  # keyspace id, group, key
 
 
-class Damaged(Struct, frozen=True):
+class Corrupt(Struct, frozen=True):
     """Stands for a row whose content fails its checksum."""
 
 
-DAMAGED: Final = Damaged()
-Row = Record | Damaged | None
+CORRUPT: Final = Corrupt()
+Row = Record | Corrupt | None
 
 
-def first_rows(rows: Iterable[Row], bytes_max: int) -> list[Row]:
+def take_rows(rows: Iterable[Row], bytes_max: int) -> list[Row]:
     """Return the first rows whose values have so many bytes at most; one in any case.
 
     Takes no more of `rows` than one beyond them: each may have to be read.

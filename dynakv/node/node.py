@@ -19,8 +19,8 @@ from random import Random
 from typing import assert_never
 
 from dynakv.core.gossip.messages import Probe, ProbeFor, Question, Sync
-from dynakv.core.store.disk_space import Fullness
-from dynakv.core.store.operations import Remembered
+from dynakv.core.store.disk_space import DiskUsage
+from dynakv.core.store.operations import PersistedState
 from dynakv.core.topology.changes import ChangeRing, RevertRing
 from dynakv.core.topology.keyspace_changes import AlterKeyspace, CreateKeyspace, DropKeyspace
 from dynakv.core.topology.layout import Layout
@@ -103,7 +103,9 @@ __all__ = ["Config", "Node"]
 class Node:
     """One member of the cluster, as a deterministic machine."""
 
-    def __init__(self, remembered: Remembered, config: Config, random: Random, now: Now) -> None:
+    def __init__(
+        self, remembered: PersistedState, config: Config, random: Random, now: Now
+    ) -> None:
         """Begin a life on what the data directory remembers."""
         self._ctx = Context(remembered, config, random, now)
         self._replica = Replica(self._ctx)
@@ -260,7 +262,7 @@ class Node:
         """Take note whether so much waits for the disk that nothing more may be saved here."""
         self._ctx.disk_behind = behind
 
-    def disk_is(self, fullness: Fullness) -> None:
+    def disk_is(self, fullness: DiskUsage) -> None:
         """Take note of how full the disk is."""
         if fullness is not self._ctx.fullness:
             self._ctx.fullness = fullness
@@ -347,7 +349,7 @@ class Node:
         if now is ctx.now:
             return
         ctx.now = now
-        if ctx.guard.look(now.wall_ms, now.mono_ms):
+        if ctx.guard.check_for_jump(now.wall_ms, now.mono_ms):
             ctx.note("clock_leapt", wall_ms=now.wall_ms)
             self._heartbeat.hurry()
 

@@ -130,8 +130,8 @@ def node_figures(
         commit_sequence=commit_sequence,
         layout_digest=ctx.layout_digest,
         newest_epoch=ctx.newest_epoch,
-        clock_trusted=guard.trusted,
-        clock_leaps=guard.leaps,
+        clock_trusted=guard.in_sync,
+        clock_leaps=guard.jumps,
         disk_full=bool(ctx.fullness),
         recovering_groups=len(ctx.recovering),
         damaged_rows=len(ctx.damaged_rows),
@@ -139,7 +139,7 @@ def node_figures(
             PeerFigures(
                 str(peer),
                 ctx.members.up(peer),
-                guard.offset_ms(peer),
+                guard.peer_offset_ms(peer),
                 ctx.members.silent_ms(peer, ctx.now.mono_ms),
                 ctx.epoch_of(peer),
             )

@@ -1,9 +1,9 @@
 """What the node asks of its disk, gathered into transactions and reads.
 
-One write transaction is in flight; what arrives meanwhile is the next one (`node/state/write_queue.py`):
-group commit is the loop itself. Reads of what no cache holds go to the reader threads, grouped. One
-past its deadline is not done: else a backlog that takes longer than callers wait would make every
-read behind it late, too, for good.
+One write transaction is in flight; what arrives meanwhile is the next one
+(`node/state/write_queue.py`): group commit is the loop itself. Reads of what no cache holds go to
+the reader threads, grouped. One past its deadline is not done: else a backlog that takes longer
+than callers wait would make every read behind it late, too, for good.
 """
 
 import time
@@ -12,18 +12,18 @@ from collections.abc import Callable, Sequence
 from typing import Protocol
 
 from dynakv import limits
-from dynakv.core.store.disk_space import Fullness, fullness_of
+from dynakv.core.store.disk_space import DiskUsage, classify_disk_usage
 from dynakv.core.store.operations import (
     CountLive,
     CountRecords,
-    FindStrays,
-    Operation,
-    Read,
+    FindOrphanedRows,
+    ReadOperation,
+    ReadOperationResult,
     ReadRecords,
-    ReadReply,
-    Reply,
-    Rows,
+    ReadRecordsResult,
     ScanRecords,
+    WriteOperation,
+    WriteOperationResult,
 )
 from dynakv.errors import StorageError
 from dynakv.node.state.write_queue import LATE, WriteQueue
@@ -34,12 +34,16 @@ class Disk(Protocol):
     """What the driver needs of the store (`storage/store.py`); callbacks come in the loop."""
 
     def commit_soon(
-        self, operations: list[Operation], done: Callable[[list[Reply] | StorageError], None]
+        self,
+        operations: list[WriteOperation],
+        done: Callable[[list[WriteOperationResult] | StorageError], None],
     ) -> None:
         """Apply and make durable in one transaction."""
 
     def read_soon(
-        self, requests: list[Read], done: Callable[[list[ReadReply] | StorageError], None]
+        self,
+        requests: list[ReadOperation],
+        done: Callable[[list[ReadOperationResult] | StorageError], None],
     ) -> None:
         """Read committed rows; one reply per request."""
 
@@ -75,10 +79,10 @@ class DiskQueue:
         self._failed = failed
         self._mono_ms = mono_ms
         self._writes = WriteQueue()
-        self._fullness = Fullness.ROOMY
+        self._fullness = DiskUsage.NORMAL
         self._room = (0, 0)  # of the disk, when it was last looked up ...
         self._bytes_since = 0  # ... and what it confirmed since then
-        self._reads: deque[tuple[int, Read, int]] = deque()  # with its deadline, 0: none
+        self._reads: deque[tuple[int, ReadOperation, int]] = deque()  # with its deadline, 0: none
         self._writing = False
         self._began_ms = 0  # the transaction under way
         self._reading = 0
@@ -89,7 +93,7 @@ class DiskQueue:
         Past its deadline, if it has one, a ReadRecords gets a reply without rows, as if it were
         full, and everything else fails: who gives a deadline expects that.
         """
-        if isinstance(message, Read):
+        if isinstance(message, ReadOperation):
             self._reads.append((call, message, deadline_ms))
         else:
             self._writes.append(call, message, deadline_ms)  # type: ignore[arg-type]
@@ -100,14 +104,14 @@ class DiskQueue:
         return self._writes.bytes > limits.DISK_WAITING_BYTES_MAX
 
     @property
-    def fullness(self) -> Fullness:
+    def fullness(self) -> DiskUsage:
         """How full the disk is, with what waits for it and what came since it was looked up."""
         room = self._disk.free_bytes()
         if room is not self._room:
             self._room, self._bytes_since = room, 0
         free, whole = room
         free -= self._writes.bytes + self._bytes_since
-        self._fullness = fullness_of(free, whole, self._fullness)
+        self._fullness = classify_disk_usage(free, whole, self._fullness)
         return self._fullness
 
     def pump(self) -> None:
@@ -124,7 +128,7 @@ class DiskQueue:
         late: list[tuple[int, object]] = []
         while self._reads and 0 < self._reads[0][2] < now_ms:
             call, request, _ = self._reads.popleft()
-            late.append((call, Rows([]) if isinstance(request, ReadRecords) else LATE))
+            late.append((call, ReadRecordsResult([]) if isinstance(request, ReadRecords) else LATE))
         if late:
             self._replied(late)
         return bool(self._reads)
@@ -138,7 +142,7 @@ class DiskQueue:
         else:
             self._replied(self._writes.answers([], 0))
 
-    def _written(self, replies: list[Reply] | StorageError) -> None:
+    def _written(self, replies: list[WriteOperationResult] | StorageError) -> None:
         self._writing = False
         if isinstance(replies, StorageError):
             self._failed(str(replies))
@@ -150,7 +154,7 @@ class DiskQueue:
 
     def _read(self, now_ms: int) -> None:
         calls: list[int] = []
-        requests: list[Read] = []
+        requests: list[ReadOperation] = []
         keys = 0
         while self._awaited(now_ms) and (not calls or keys < limits.READ_KEYS_MAX):
             if calls and isinstance(self._reads[0][1], CountLive):
@@ -161,7 +165,7 @@ class DiskQueue:
             requests.append(request)
         self._reading += 1
 
-        def done(replies: list[ReadReply] | StorageError) -> None:
+        def done(replies: list[ReadOperationResult] | StorageError) -> None:
             self._reading -= 1
             if isinstance(replies, StorageError):
                 self._failed(str(replies))
@@ -172,14 +176,14 @@ class DiskQueue:
         self._disk.read_soon(requests, done)
 
 
-def _keys_in(request: Read) -> int:
+def _keys_in(request: ReadOperation) -> int:
     """Return how many keys a read weighs: what fills one task of a reader."""
     match request:
         case ReadRecords():
             return len(request.keys)
         case ScanRecords():
             return request.rows_max
-        case FindStrays():
+        case FindOrphanedRows():
             return request.rows_max
         case CountRecords() | CountLive():
             return limits.READ_KEYS_MAX

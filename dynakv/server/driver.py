@@ -20,7 +20,7 @@ from dynakv import limits
 from dynakv.core.gossip.reachability import MemberView
 from dynakv.core.store import metadata
 from dynakv.core.topology.layout import Layout
-from dynakv.errors import Failure, Kind
+from dynakv.errors import ErrorKind, Failure
 from dynakv.node.messages import (
     STORE,
     Answer,
@@ -107,7 +107,7 @@ class Driver:
     def client(self, message: ClientMessage, answer: Callable[[ClientReply], None]) -> bool:
         """Queue a client's message; False if too many keys wait for their answer."""
         if self._draining:
-            failure = Failure(Kind.UNAVAILABLE, "nothing was done: the node is shutting down")
+            failure = Failure(ErrorKind.UNAVAILABLE, "nothing was done: the node is shutting down")
             self._loop.call_soon(answer, Refused(list(range(entries_in(message))), failure))
             return True
         call = self._calls + 1
@@ -163,7 +163,7 @@ class Driver:
 
     def former_clusters(self) -> Collection[int]:
         """Return the ids that this cluster had before majorities of it were lost."""
-        return metadata.former_clusters(self._node.context.remembered.facts)
+        return metadata.former_clusters(self._node.context.remembered.metadata)
 
     def member_views(self) -> dict[str, MemberView]:
         """Return what this node believes of each member, itself included."""
@@ -377,6 +377,6 @@ def _taken(queue: deque[Waiting]) -> Iterator[Waiting]:
 def _too_late(message: ClientMessage | PeerMessage) -> ClientReply | PeerReply:
     """Return the refusal of a message that waited until its deadline; nothing was done for it."""
     if isinstance(message, ClientMessage):
-        failure = Failure(Kind.EXHAUSTED, "overloaded: the request waited until its deadline")
+        failure = Failure(ErrorKind.EXHAUSTED, "overloaded: the request waited until its deadline")
         return Refused(list(range(entries_in(message))), failure)
     return Failed(Reason.OVERLOADED)

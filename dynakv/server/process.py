@@ -35,7 +35,7 @@ from dynakv import __version__, limits
 from dynakv.api.grpc import server
 from dynakv.api.grpc.join import Candidates
 from dynakv.api.redis import server as redis_server
-from dynakv.core.address import joined, parsed
+from dynakv.core.address import format_address, parse_address
 from dynakv.core.topology import layout as topology_layout
 from dynakv.core.topology.layout import Layout
 from dynakv.errors import EXIT_SOFTWARE, RefusedError, StorageError, UsageError
@@ -122,10 +122,10 @@ def _refuse_taken(config: Config) -> None:
     """Raise RefusedError where the node could not listen on one of its addresses now."""
     redis = config.listen.redis
     for address, whom in ((config.peer_address, "peers"), (config.listen.client, "clients")):
-        if why_taken(*parsed(address)) is not None:
+        if why_taken(*parse_address(address)) is not None:
             raise RefusedError(str(cannot_listen(address, whom)))
     if redis is not None:
-        why = why_taken(*parsed(redis))
+        why = why_taken(*parse_address(redis))
         if why is not None:
             raise RefusedError(str(redis_server.cannot_listen(redis, why)))
 
@@ -254,12 +254,12 @@ def _node_config(config: Config) -> NodeConfig:
 def _reachable(config: Config) -> str:
     """Return where clients reach this node: an address bound on every interface names none, so the
     host then is the one under which the peers know this node. Empty where nothing is known."""
-    host, port = parsed(config.listen.client)
+    host, port = parse_address(config.listen.client)
     if host in ("0.0.0.0", "::"):  # noqa: S104 - compared, not bound
         if config.advertised is None:
             return ""
-        host = parsed(config.advertised)[0]
-    return joined(host, port) if port else ""
+        host = parse_address(config.advertised)[0]
+    return format_address(host, port) if port else ""
 
 
 def _say_ready(config: Config, store: Store, driver: Driver, port: int) -> None:
@@ -268,7 +268,7 @@ def _say_ready(config: Config, store: Store, driver: Driver, port: int) -> None:
     log.info(
         "ready",
         node_id=config.node_id,
-        client=joined(parsed(config.listen.client)[0], port),
+        client=format_address(parse_address(config.listen.client)[0], port),
         peer=config.peer_address,
         redis=config.listen.redis,
         data_dir=str(config.node.data_dir),

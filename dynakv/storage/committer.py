@@ -20,7 +20,13 @@ from pathlib import Path
 from dynakv import limits
 from dynakv.core.record import Record
 from dynakv.core.store import operations as store_operations
-from dynakv.core.store.operations import Operation, Remembered, Reply, Row, RowKey
+from dynakv.core.store.operations import (
+    PersistedState,
+    Row,
+    RowKey,
+    WriteOperation,
+    WriteOperationResult,
+)
 from dynakv.errors import StorageError
 from dynakv.storage import rows
 from dynakv.storage.commit_log import Batch, Segment
@@ -52,15 +58,17 @@ class Committer(Connection):
         self._deferred: dict[RowKey, Record | None] = {}  # in the overlay, and in no batch yet
         self._deferred_bytes = 0  # of values
 
-    def begin(self, remembered: Remembered, rows_written: int) -> None:
+    def begin(self, remembered: PersistedState, rows_written: int) -> None:
         """Take over what was read at the start, and begin a log. Raises StorageError."""
         self._incarnation = remembered.incarnation
         self._commit_sequence = remembered.commit_sequence
-        self._ceiling_ms = remembered.ceiling_ms
+        self._ceiling_ms = remembered.hlc_upper_bound_ms
         self._rows_written = rows_written
         self._overlay.begin(self._segment())
 
-    def transact(self, operations: Sequence[Operation]) -> tuple[list[Reply], int]:
+    def transact(
+        self, operations: Sequence[WriteOperation]
+    ) -> tuple[list[WriteOperationResult], int]:
         """Apply the operations in one transaction; return one reply each, and the commit sequence.
 
         It is durable, and the sequence has risen, unless all of it may wait for what comes next.
@@ -77,11 +85,11 @@ class Committer(Connection):
             operations, self._found(store_operations.read_set(operations))
         )
         for reply in replies:
-            if isinstance(reply, store_operations.CeilingRaised):
-                self._ceiling_ms = max(self._ceiling_ms, reply.ceiling_ms)
-        if not (store_operations.may_wait(operations) and self._defer(writes)):
+            if isinstance(reply, store_operations.RaiseClockBoundResult):
+                self._ceiling_ms = max(self._ceiling_ms, reply.upper_bound_ms)
+        if not (store_operations.can_defer_sync(operations) and self._defer(writes)):
             together = self._deferred | writes if self._deferred else writes
-            self._append(together, store_operations.facts_in(operations))
+            self._append(together, store_operations.metadata_changes(operations))
         self._broken = False
         return replies, self._commit_sequence
 

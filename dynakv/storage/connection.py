@@ -22,14 +22,14 @@ from typing import Final, Generic, TypeVar, cast
 import aiosqlite
 
 from dynakv import limits
-from dynakv.core.record import Row, RowKey, first_rows
+from dynakv.core.record import Row, RowKey, take_rows
 from dynakv.core.store.operations import (
     CountLive,
     CountRecords,
-    FindStrays,
-    Read,
-    ReadReply,
-    Rows,
+    FindOrphanedRows,
+    ReadOperation,
+    ReadOperationResult,
+    ReadRecordsResult,
     ScanRecords,
 )
 from dynakv.errors import StorageError
@@ -101,9 +101,9 @@ class Reader(Connection):
         super().__init__(partial(connect_reader, database))
         self._overlay = overlay
 
-    def read(self, requests: Sequence[Read]) -> list[ReadReply]:
+    def read(self, requests: Sequence[ReadOperation]) -> list[ReadOperationResult]:
         """Return one reply per request. Runs on the thread; raises sqlite3.Error."""
-        replies: list[ReadReply] = []
+        replies: list[ReadOperationResult] = []
         for request in requests:
             if isinstance(request, ScanRecords):
                 replies.append(queries.scan(self._conn, request, self._overlay.within(request)))
@@ -115,7 +115,7 @@ class Reader(Connection):
             if isinstance(request, CountLive):
                 replies.append(queries.count_live(self._conn, request))
                 continue
-            if isinstance(request, FindStrays):
+            if isinstance(request, FindOrphanedRows):
                 replies.append(queries.find(self._conn, request))
                 continue
             keyspace = request.keyspace
@@ -124,9 +124,9 @@ class Reader(Connection):
                 for group, key in zip(request.groups, request.keys, strict=True)
             ]
             if len(wanted) == 1:
-                replies.append(Rows([self._one(wanted[0])]))
+                replies.append(ReadRecordsResult([self._one(wanted[0])]))
             else:
-                replies.append(Rows(first_rows(self._each(wanted), request.bytes_max)))
+                replies.append(ReadRecordsResult(take_rows(self._each(wanted), request.bytes_max)))
         return replies
 
     def _each(self, wanted: list[RowKey]) -> Iterator[Row]:

@@ -1,8 +1,8 @@
 """A data directory: made, claimed by one process, and refused when it is not ours.
 
     lock         held with flock by the process that uses the directory; says its process id
-    dynakv.db    the database, with SQLite's -wal and -shm beside it while in use
-    batches-*    the batch log (`storage/commit_log.py`), while in use and after a crash: a copy of the
+    dynakv.db    the database, with SQLite's -wal and -shm beside it while in use batches-*    the
+    batch log (`storage/commit_log.py`), while in use and after a crash: a copy of the
                  directory needs all of these files
     snapshots/   complete copies of the database (snapshot.py), unless configured elsewhere
     recovery-*   with what the survivors of a loss go on (recover.py), to be copied to them
@@ -32,7 +32,7 @@ from typing import Final
 import msgspec
 
 from dynakv.core.store import metadata
-from dynakv.core.store.operations import Remembered
+from dynakv.core.store.operations import PersistedState
 from dynakv.core.topology import layout as topology_layout
 from dynakv.core.topology.layout import Layout
 from dynakv.errors import StorageError
@@ -283,7 +283,7 @@ def make(directory: Directory, node_id: str, layout: bytes) -> None:
 
 def start(
     connection: sqlite3.Connection, directory: Path, node_id: str, given: Layout
-) -> Remembered:
+) -> PersistedState:
     """Count this start durably and return what the directory remembers.
 
     Raises StorageError where the directory belongs to others, sqlite3.Error where the disk fails.
@@ -309,15 +309,15 @@ def start(
     if reason is not None:
         raise StorageError(f"data directory {directory} {reason}")
     connection.execute("UPDATE identity SET starts = starts + 1")  # its own transaction, synced
-    return Remembered(
+    return PersistedState(
         node_id=owner,
         incarnation=unsigned(incarnation),
         starts=starts + 1,
-        ceiling_ms=ceiling_ms,
+        hlc_upper_bound_ms=ceiling_ms,
         commit_sequence=commit_sequence,
         layout=layout,
         empty=rows_written == 0,
-        facts=remembered,
+        metadata=remembered,
     )
 
 

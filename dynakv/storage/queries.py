@@ -1,4 +1,5 @@
-"""Counts rows on disk, and live records: what `core/store/operations.py` says, without one leaving SQLite.
+"""Counts rows on disk, and live records: what `core/store/operations.py` says, without one leaving
+SQLite.
 
 How much lies in a database, read without walking it.
 
@@ -6,7 +7,8 @@ Pages of rows in key order over shard groups, listed by three statements for up 
 
 The index is ordered by group first, so the next keys lie all over it. One statement takes a few
 keys of each group from the index alone; the next reads the heads of the rows that come first; the
-last looks for damage that hides any (`storage/rows.py`). What lies in the overlay takes its place then.
+last looks for damage that hides any (`storage/rows.py`). What lies in the overlay takes its place
+then.
 
 Gives pages that hold nothing back to the file system, a little at a time.
 
@@ -33,17 +35,17 @@ import msgspec
 from dynakv import limits
 from dynakv.core.record import Record
 from dynakv.core.store.operations import (
-    HALF,
-    Counted,
+    CHECKSUM_LOW_MASK,
     CountLive,
-    FindStrays,
-    LiveCounted,
-    Page,
+    CountLiveResult,
+    CountRecordsResult,
+    FindOrphanedRows,
+    FindOrphanedRowsResult,
     Row,
     RowKey,
     ScanRecords,
-    Strays,
-    outlines,
+    ScanRecordsResult,
+    strip_values,
 )
 from dynakv.node.status import StoreFigures
 from dynakv.storage.rows import (
@@ -59,9 +61,9 @@ from dynakv.storage.rows import (
 from dynakv.storage.schema import signed, unsigned
 
 _STEPS: Final = 1_000  # of SQLite's machine between two looks at the clock
-# `core.record.live` in SQL; a stamp of the year 6429 is negative here.
+# `core.record.is_live` in SQL; a stamp of the year 6429 is negative here.
 _COUNT_LIVE: Final = (
-    f"SELECT count(*), ifnull(sum(checksum & {HALF}), 0) FROM records "  # noqa: S608
+    f"SELECT count(*), ifnull(sum(checksum & {CHECKSUM_LOW_MASK}), 0) FROM records "  # noqa: S608
     "WHERE keyspace = ? AND grp = ? AND length(value) IS NOT NULL AND NOT "
     "(expiry_ms != 0 AND expiry_ms <= ? AND value_time >> 16 & 0xFFFFFFFFFFFF < expiry_ms)"
 )
@@ -71,13 +73,13 @@ _COUNT: Final = (
 )
 
 
-def count(connection: sqlite3.Connection, keyspace: int) -> Counted:
+def count(connection: sqlite3.Connection, keyspace: int) -> CountRecordsResult:
     """Return how many rows a keyspace has, and their bytes. Raises sqlite3.Error."""
     rows, size = connection.execute(_COUNT, (signed(keyspace),)).fetchone()
-    return Counted(rows, size)
+    return CountRecordsResult(rows, size)
 
 
-def count_live(connection: sqlite3.Connection, request: CountLive) -> LiveCounted:
+def count_live(connection: sqlite3.Connection, request: CountLive) -> CountLiveResult:
     """Return what `core.counts.counted` says of these groups. Raises sqlite3.Error.
 
     Of none, if that takes longer than COUNT_MS: requests wait for the reader.
@@ -93,10 +95,10 @@ def count_live(connection: sqlite3.Connection, request: CountLive) -> LiveCounte
     except sqlite3.OperationalError as error:
         if error.sqlite_errorcode != sqlite3.SQLITE_INTERRUPT:
             raise
-        return LiveCounted([], [])
+        return CountLiveResult([], [])
     finally:
         connection.set_progress_handler(None, 0)
-    return LiveCounted([count for count, _ in found], [total for _, total in found])
+    return CountLiveResult([count for count, _ in found], [total for _, total in found])
 
 
 _WRITTEN = "SELECT rows_written FROM node_state"
@@ -133,7 +135,7 @@ def scan(
     connection: sqlite3.Connection,
     request: ScanRecords,
     fresh: Mapping[RowKey, Record | None] = _NONE,
-) -> Page:
+) -> ScanRecordsResult:
     """Return the first rows of the range over all its groups, up to both bounds.
 
     `bytes_max` counts keys and values; one row is returned even if it is larger. `fresh` are rows
@@ -156,7 +158,7 @@ def scan(
     rows = _rows(connection, request, listed, fresh)
     # Dropped since it was listed: as good as dropped before.
     kept = [(where[2], row) for where, row in rows.items() if row is not None]
-    return Page([key for key, _ in kept], [row for _, row in kept], end)
+    return ScanRecordsResult([key for key, _ in kept], [row for _, row in kept], end)
 
 
 def _list(
@@ -197,7 +199,7 @@ def _heads(connection: sqlite3.Connection, entries: list[Entry]) -> list[_Listed
 
 def _fitting(listed: list[_Listed], request: ScanRecords) -> int:
     """Return how many of the rows make a page."""
-    room, values_count = request.bytes_max, request.drops or not request.keys_only
+    room, values_count = request.bytes_max, request.for_purge or not request.keys_only
     for count, (key, _, size, _) in enumerate(listed):
         room -= len(key) + (size or 0 if values_count else 0)
         if count and (count == request.rows_max or room < 0):
@@ -224,7 +226,7 @@ def _rows(
             rows[where] = None
             unread.append(where)
     rows.update(zip(unread, fetch(connection, unread), strict=True))
-    return dict(zip(rows, outlines(rows.values()), strict=True)) if request.keys_only else rows
+    return dict(zip(rows, strip_values(rows.values()), strict=True)) if request.keys_only else rows
 
 
 def wanted(connection: sqlite3.Connection, *, full: bool) -> bool:
@@ -264,16 +266,16 @@ _ROWS: Final = (
 _decode: Final = msgspec.json.Decoder(list[tuple[int, str]]).decode
 
 
-def find(connection: sqlite3.Connection, request: FindStrays) -> Strays:
+def find(connection: sqlite3.Connection, request: FindOrphanedRows) -> FindOrphanedRowsResult:
     """Return some rows of the first other keyspace. O(keyspaces + rows). Raises sqlite3.Error."""
     kept = {signed(keyspace) for keyspace in request.keyspaces}
     found = connection.execute(_FIRST).fetchone()
     while found is not None and found[0] in kept:
         found = connection.execute(_NEXT, found).fetchone()
     if found is None:
-        return Strays(0, [], [])
+        return FindOrphanedRowsResult(0, [], [])
     (text,) = connection.execute(_ROWS, (found[0], request.rows_max)).fetchone()
     rows = _decode(text)
     groups = [group for group, _ in rows]
     keys = [bytes.fromhex(key) for _, key in rows]
-    return Strays(unsigned(found[0]), groups, keys)
+    return FindOrphanedRowsResult(unsigned(found[0]), groups, keys)

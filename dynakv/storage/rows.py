@@ -32,8 +32,8 @@ from typing import Final, TypeVar
 import msgspec
 
 from dynakv import limits
-from dynakv.core.record import Record, intact
-from dynakv.core.store.operations import DAMAGED, Row, RowKey
+from dynakv.core.record import Record, is_intact
+from dynakv.core.store.operations import CORRUPT, Row, RowKey
 from dynakv.storage.schema import UINT64_MAX, signed
 
 T = TypeVar("T")
@@ -242,7 +242,7 @@ def _gather_chunk(
             e_writer,
             checksum,
         )
-        if rows[nth] is DAMAGED:
+        if rows[nth] is CORRUPT:
             _check_entry(connection, wanted[nth])
     return rows
 
@@ -261,7 +261,7 @@ def _parsed(key: bytes, found: object) -> Row:
     try:
         *stamps, value = msgspec.convert(found, _Whole)
     except msgspec.ValidationError:
-        return DAMAGED
+        return CORRUPT
     return verified(key, value, *stamps)
 
 
@@ -279,7 +279,7 @@ def verify_entries(connection: sqlite3.Connection, suspects: Iterable[Entry]) ->
     """
     for key, *where in suspects:
         found = connection.execute(_BY_ID, where).fetchone()
-        if _parsed(bytes.fromhex(key), found) is DAMAGED:
+        if _parsed(bytes.fromhex(key), found) is CORRUPT:
             raise DamagedIndexError
 
 
@@ -304,7 +304,7 @@ def verified(
         expiry_writer & UINT64_MAX,
         checksum & UINT64_MAX,
     )
-    return record if intact(record) else DAMAGED
+    return record if is_intact(record) else CORRUPT
 
 
 def _chunks(items: Sequence[T]) -> Iterator[Sequence[T]]:

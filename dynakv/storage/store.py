@@ -1,9 +1,10 @@
 """The local disk as the driver sees it: batches in, replies back, or a failure that stops the node.
 
-A thin shell around `core/store/operations.py`. A commit is one transaction, one hop to the committer's thread,
-one append to the batch log and one fdatasync; whoever calls collects what arrives meanwhile into
-the next one. The database takes the rows later, on the writer's thread. Reads of rows that no cache
-holds run beside both on threads of their own, and see what is only in the log as well.
+A thin shell around `core/store/operations.py`. A commit is one transaction, one hop to the
+committer's thread, one append to the batch log and one fdatasync; whoever calls collects what
+arrives meanwhile into the next one. The database takes the rows later, on the writer's thread.
+Reads of rows that no cache holds run beside both on threads of their own, and see what is only in
+the log as well.
 
 Fail-stop: after the first error of the disk, of SQLite or of our own threads nothing more is read
 or written, and every request, also those under way, ends in that StorageError. What was not
@@ -21,20 +22,20 @@ from pathlib import Path
 from typing import TypeVar
 
 from dynakv import limits
-from dynakv.core.store.disk_space import fullness_of, reserve_bytes
+from dynakv.core.store.disk_space import classify_disk_usage, reserve_bytes
 from dynakv.core.store.operations import (
     CountLive,
     CountRecords,
-    FindStrays,
-    Operation,
-    Page,
-    Read,
+    FindOrphanedRows,
+    PersistedState,
+    ReadOperation,
+    ReadOperationResult,
     ReadRecords,
-    ReadReply,
-    Remembered,
-    Reply,
-    Rows,
+    ReadRecordsResult,
     ScanRecords,
+    ScanRecordsResult,
+    WriteOperation,
+    WriteOperationResult,
 )
 from dynakv.core.topology import layout as topology_layout
 from dynakv.core.topology.layout import Layout
@@ -61,7 +62,7 @@ class Store:
     all work, or None.
     """
 
-    def __init__(self, directory: Directory, remembered: Remembered) -> None:
+    def __init__(self, directory: Directory, remembered: PersistedState) -> None:
         """For `open` only."""
         self.remembered = remembered
         self.commit_sequence = remembered.commit_sequence
@@ -141,7 +142,9 @@ class Store:
         store._readers, store._reading = readers, [0] * limits.READERS
         return store
 
-    def commit_soon(self, operations: Sequence[Operation], done: Done[list[Reply]]) -> None:
+    def commit_soon(
+        self, operations: Sequence[WriteOperation], done: Done[list[WriteOperationResult]]
+    ) -> None:
         """Apply the operations in one durable transaction, then call `done` in the event loop.
 
         One reply per operation, in order; later operations see earlier ones. `done` is called
@@ -154,7 +157,9 @@ class Store:
         committer = self._committer
         committer.submit(partial(committer.transact, operations), partial(self._committed, done))
 
-    def read_soon(self, requests: Sequence[Read], done: Done[list[ReadReply]]) -> None:
+    def read_soon(
+        self, requests: Sequence[ReadOperation], done: Done[list[ReadOperationResult]]
+    ) -> None:
         """Read rows in one hop, then call `done` in the event loop with one reply per request.
 
         Sees every transaction that was confirmed before the call, perhaps later ones too; each
@@ -164,7 +169,9 @@ class Store:
         if refusal is not None:
             self._loop.call_soon(done, refusal)
             return
-        if any(isinstance(request, CountRecords | CountLive | FindStrays) for request in requests):
+        if any(
+            isinstance(request, CountRecords | CountLive | FindOrphanedRows) for request in requests
+        ):
             self.settle_soon(lambda: self._read_by(requests, done))
         else:
             self._read_by(requests, done)
@@ -202,7 +209,9 @@ class Store:
         self.settle_soon(settled.set)
         await settled.wait()
 
-    def _read_by(self, requests: Sequence[Read], done: Done[list[ReadReply]]) -> None:
+    def _read_by(
+        self, requests: Sequence[ReadOperation], done: Done[list[ReadOperationResult]]
+    ) -> None:
         refusal = self.failure or self._closed
         if refusal is not None:
             done(refusal)
@@ -212,26 +221,26 @@ class Store:
         reader = self._readers[nth]
         reader.submit(partial(reader.read, requests), partial(self._was_read, nth, done))
 
-    async def commit(self, operations: Sequence[Operation]) -> list[Reply]:
+    async def commit(self, operations: Sequence[WriteOperation]) -> list[WriteOperationResult]:
         """Return the replies of `commit_soon`. Raises StorageError."""
-        future: asyncio.Future[list[Reply]] = self._loop.create_future()
+        future: asyncio.Future[list[WriteOperationResult]] = self._loop.create_future()
         self.commit_soon(operations, partial(_settle, future))
         return await future
 
-    async def read(self, request: ReadRecords) -> Rows:
+    async def read(self, request: ReadRecords) -> ReadRecordsResult:
         """Return the reply of `read_soon` to one request. Raises StorageError."""
         reply = await self._read(request)
-        assert isinstance(reply, Rows)
+        assert isinstance(reply, ReadRecordsResult)
         return reply
 
-    async def scan(self, request: ScanRecords) -> Page:
+    async def scan(self, request: ScanRecords) -> ScanRecordsResult:
         """Return the reply of `read_soon` to one request. Raises StorageError."""
         reply = await self._read(request)
-        assert isinstance(reply, Page)
+        assert isinstance(reply, ScanRecordsResult)
         return reply
 
-    async def _read(self, request: Read) -> ReadReply:
-        future: asyncio.Future[list[ReadReply]] = self._loop.create_future()
+    async def _read(self, request: ReadOperation) -> ReadOperationResult:
+        future: asyncio.Future[list[ReadOperationResult]] = self._loop.create_future()
         self.read_soon([request], partial(_settle, future))
         return (await future)[0]
 
@@ -281,7 +290,7 @@ class Store:
                 self.fail(error)
                 self._free_bytes = (0, 1)
             self._free_bytes_until = now + limits.FREE_BYTES_AGE_MS / 1000
-            self._writer.disk_is_full = bool(fullness_of(*self._free_bytes))
+            self._writer.disk_is_full = bool(classify_disk_usage(*self._free_bytes))
             if self._writer.disk_is_full:
                 self.settle_soon(_nothing)
                 self._writer.make_room()
@@ -322,7 +331,9 @@ class Store:
             self._directory.release()
 
     def _committed(
-        self, done: Done[list[Reply]], outcome: tuple[list[Reply], int] | BaseException
+        self,
+        done: Done[list[WriteOperationResult]],
+        outcome: tuple[list[WriteOperationResult], int] | BaseException,
     ) -> None:
         if isinstance(outcome, BaseException):
             done(self.fail(outcome))
@@ -345,7 +356,7 @@ class Store:
 
 def _load(
     connection: sqlite3.Connection, directory: Directory, node_id: str, given: Layout
-) -> tuple[Remembered, int]:
+) -> tuple[PersistedState, int]:
     """Return what the directory remembers once its log is replayed, and the rows ever written."""
     schema.upgrade(connection)
     reason = schema.fault(connection)

@@ -44,7 +44,7 @@ from dynakv.core.store import metadata
 from dynakv.core.store.operations import Row, RowKey
 from dynakv.core.topology import layout as topology_layout
 from dynakv.core.topology.layout import Keyspace, Layout, Mode, NodeId
-from dynakv.core.topology.unsafe_recovery import Recovery
+from dynakv.core.topology.unsafe_recovery import UnsafeRecovery
 from dynakv.errors import StorageError, UsageError
 from dynakv.node.hints.store import hidden_keyspace
 from dynakv.node.multiraft.startup import first_state, founding_membership, member_id
@@ -83,7 +83,7 @@ def file_of(directory: Path, cluster_id: int) -> Path:
     return directory / f"{RECOVERY}{cluster_id:016x}"
 
 
-def save(recovery: Recovery, directory: Path) -> Path:
+def save(recovery: UnsafeRecovery, directory: Path) -> Path:
     """Write the file for the other survivors into a data directory, durably; return its path.
 
     Files of former attempts go: one of them could be taken for this one. Raises StorageError.
@@ -103,7 +103,7 @@ def save(recovery: Recovery, directory: Path) -> Path:
     return path
 
 
-def read(path: Path) -> Recovery:
+def read(path: Path) -> UnsafeRecovery:
     """Return what `save` has written. Raises UsageError for anything else."""
     try:
         content = path.read_bytes()
@@ -113,7 +113,7 @@ def read(path: Path) -> Recovery:
     payload = content[head:]
     if content[:head] != _MAGIC + xxh3_64_intdigest(payload).to_bytes(8, "big"):
         raise UsageError(f"{path} is no layout of `dynakv recover`, or was not copied whole")
-    return msgpack.decode(payload, type=Recovery)
+    return msgpack.decode(payload, type=UnsafeRecovery)
 
 
 # --- a survivor's directory ------------------------------------------------------------------
@@ -128,7 +128,7 @@ def look(data_dir: Path) -> Stored:
         return _stored(directory)
 
 
-def recover(data_dir: Path, recovery: Recovery) -> Recovered:
+def recover(data_dir: Path, recovery: UnsafeRecovery) -> Recovered:
     """Let a stopped node go on with the layout of the survivors.
 
     Raises UsageError where that is not for this node, StorageError where the directory is in use,
@@ -206,7 +206,7 @@ def _forgotten(
 ) -> tuple[tuple[int, int], ...]:
     """Return the Raft groups of which the member here has no state, or a blank one."""
     raft = [keyspace for keyspace in layout.keyspaces if keyspace.settings.mode is Mode.RAFT]
-    groups = list(metadata.held(raft, node_id))
+    groups = list(metadata.replicated_groups(raft, node_id))
     wanted = [(state_keyspace(keyspace), group, STATE_KEY) for keyspace, group in groups]
     stored = rows.fetch(connection, wanted)
     states = [logged.get(where, row) for where, row in zip(wanted, stored, strict=True)]
@@ -220,7 +220,7 @@ def _says_nothing(row: Row) -> bool:
         return True
 
 
-def _refuse_others(path: Path, stored: Stored, recovery: Recovery) -> None:
+def _refuse_others(path: Path, stored: Stored, recovery: UnsafeRecovery) -> None:
     """Raise UsageError where this layout is not for this node."""
     node_id, layout = stored.node_id, recovery.layout
     if node_id in recovery.lost:
@@ -240,20 +240,21 @@ def _refuse_others(path: Path, stored: Stored, recovery: Recovery) -> None:
             f" cluster is {stored.layout.cluster_id:016x} now"
         )
     known[stored.layout.cluster_id] = stored.layout.epoch
-    if recovery.cluster_id not in known:
+    if recovery.old_cluster_id not in known:
         raise UsageError(
             f"data directory {path} belongs to cluster {stored.layout.cluster_id:016x}, the layout"
-            f" was made for cluster {recovery.cluster_id:016x}"
+            f" was made for cluster {recovery.old_cluster_id:016x}"
         )
-    epoch = known[recovery.cluster_id]
-    if epoch > recovery.epoch:
+    epoch = known[recovery.old_cluster_id]
+    if epoch > recovery.old_epoch:
         raise UsageError(
-            f"node {node_id!r} knows layout {epoch}, newer than {recovery.epoch} from which this"
-            f" one was made: begin with --lost on {node_id!r}, and let the others take its layout"
+            f"node {node_id!r} knows layout {epoch}, newer than {recovery.old_epoch} from which "
+            f"this one was made: begin with --lost on {node_id!r}, and let the others take its "
+            "layout"
         )
 
 
-def _change(connection: sqlite3.Connection, stored: Stored, recovery: Recovery) -> None:
+def _change(connection: sqlite3.Connection, stored: Stored, recovery: UnsafeRecovery) -> None:
     """Make everything in the database as the new layout wants it; within a transaction."""
     layout, execute = recovery.layout, connection.execute
     execute("UPDATE identity SET layout = ?", (topology_layout.encode(layout),))
@@ -263,42 +264,42 @@ def _change(connection: sqlite3.Connection, stored: Stored, recovery: Recovery) 
         else:
             execute("INSERT OR REPLACE INTO facts VALUES (?, ?)", (name, fact))
     for keyspace in layout.keyspaces:
-        for group in recovery.founded.get(keyspace.keyspace_id, ()):
+        for group in recovery.rebootstrapped.get(keyspace.keyspace_id, ()):
             if stored.node_id in keyspace.placement[group]:
                 _found(connection, stored, keyspace, group)
 
 
-def changed_facts(stored: Stored, recovery: Recovery) -> dict[str, bytes | None]:
+def changed_facts(stored: Stored, recovery: UnsafeRecovery) -> dict[str, bytes | None]:
     """Return the facts that change; None: it goes."""
     changed: dict[str, bytes | None] = {
         name: None for name in stored.facts if name.split("/")[0] == metadata.RAFT_PEER
     }
     for where in _forgetful(stored, recovery):
-        changed[metadata.group_name(metadata.RECOVERING, *where)] = None
+        changed[metadata.group_key(metadata.RECOVERING, *where)] = None
     changed |= {metadata.LAYOUT: None, metadata.RESTORED: None}
     former = metadata.former_clusters(stored.facts)
     former[stored.layout.cluster_id] = stored.layout.epoch
-    changed[metadata.FORMER] = msgpack.encode(former)
+    changed[metadata.FORMER_CLUSTERS] = msgpack.encode(former)
     for node in recovery.lost:
-        changed[metadata.peer_name(metadata.PEER, node)] = None
+        changed[metadata.peer_key(metadata.PEER, node)] = None
         for keyspace in stored.layout.keyspaces:
             number = int(keyspace.keyspace_id)
             hints, groups = hidden_keyspace(node, number), len(keyspace.placement)
-            changed[metadata.group_name(metadata.DROPPED_HINTS, hints, groups)] = b""
-    held = metadata.held(stored.layout.keyspaces, stored.node_id).keys()
-    holds = metadata.held(recovery.layout.keyspaces, stored.node_id).keys()
+            changed[metadata.group_key(metadata.DROPPED_HINTS, hints, groups)] = b""
+    held = metadata.replicated_groups(stored.layout.keyspaces, stored.node_id).keys()
+    holds = metadata.replicated_groups(recovery.layout.keyspaces, stored.node_id).keys()
     for where in held - holds:
-        recovers = metadata.group_name(metadata.RECOVERING, *where) in stored.facts
-        changed[metadata.group_name(metadata.LEFT, *where)] = (
-            metadata.FORGETFUL if recovers else b""
+        recovers = metadata.group_key(metadata.RECOVERING, *where) in stored.facts
+        changed[metadata.group_key(metadata.FORMER_GROUP, *where)] = (
+            metadata.WAS_RECOVERING if recovers else b""
         )
     for where in holds - held:
-        changed[metadata.group_name(metadata.LEFT, *where)] = None
-        changed[metadata.group_name(metadata.CLEAN, *where)] = None
+        changed[metadata.group_key(metadata.FORMER_GROUP, *where)] = None
+        changed[metadata.group_key(metadata.MERKLE_CHECKPOINT, *where)] = None
     return changed
 
 
-def _forgetful(stored: Stored, recovery: Recovery) -> list[tuple[int, int]]:
+def _forgetful(stored: Stored, recovery: UnsafeRecovery) -> list[tuple[int, int]]:
     """Return the groups that have nothing to recover from any more.
 
     They are merged with all that is left of them. Others lost nobody, and recover as ever.
@@ -306,10 +307,10 @@ def _forgetful(stored: Stored, recovery: Recovery) -> list[tuple[int, int]]:
     merging = {
         (int(keyspace.keyspace_id), move.group)
         for keyspace in recovery.layout.keyspaces
-        for move in keyspace.moves
+        for move in keyspace.transitions
     }
-    as_ever = metadata.held(recovery.layout.keyspaces, stored.node_id).keys() - merging
-    marked = metadata.about_groups(stored.facts, metadata.RECOVERING)
+    as_ever = metadata.replicated_groups(recovery.layout.keyspaces, stored.node_id).keys() - merging
+    marked = metadata.group_entries(stored.facts, metadata.RECOVERING)
     return [(keyspace, group) for keyspace, group, _ in marked if (keyspace, group) not in as_ever]
 
 

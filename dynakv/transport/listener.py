@@ -10,7 +10,7 @@ from collections.abc import Callable
 from typing import Final, cast
 
 from dynakv import limits
-from dynakv.core.address import parsed
+from dynakv.core.address import parse_address
 from dynakv.errors import UsageError
 from dynakv.transport.connection import Wire
 from dynakv.transport.http2 import OPENING, PREFACE
@@ -39,7 +39,7 @@ class PeerPort:
 
     async def listen(self, address: str) -> None:
         """Listen on `address` (host:port). Raises UsageError where it cannot be bound."""
-        host, port = parsed(address)
+        host, port = parse_address(address)
         loop = asyncio.get_running_loop()
         try:
             self._server = await loop.create_server(lambda: _Visitor(self), host, port)

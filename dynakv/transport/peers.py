@@ -21,7 +21,7 @@ from random import SystemRandom
 from dynakv import limits
 from dynakv.codec import frame
 from dynakv.codec.frame import fits
-from dynakv.core.address import parsed
+from dynakv.core.address import parse_address
 from dynakv.errors import PeerError
 from dynakv.interfaces import Inbox
 from dynakv.node.messages import CONTROL, Ask, Failed, PeerMessage, PeerReply, Reason
@@ -79,7 +79,7 @@ class Peers:
         for peer, address in addresses.items():
             if self._addresses.get(peer) != address:
                 self._end(peer)
-                host, port = parsed(address)
+                host, port = parse_address(address)
                 lookup = self._lookups.setdefault(host, Lookup(host))
                 counters, bodies = self.counters, self._bodies
                 self._links[peer] = _Link(

@@ -81,10 +81,10 @@ class Nodes:
                     node.heard(self._header(effect.to), self.now)
                     beaten = Beaten(beat.cluster_id, beat.layout_digest, self.now.wall_ms)
                     node.answered(effect.call, beaten, self.now)
-            assert node.context.guard.trusted, name
+            assert node.context.guard.in_sync, name
 
     def _node(self, name: str) -> Node:
-        remembered = operations.Remembered(name, 7, 1, 0, 0, encode(LAYOUT), True)
+        remembered = operations.PersistedState(name, 7, 1, 0, 0, encode(LAYOUT), True)
         return Node(remembered, Config(NodeId(name)), Random(7), self.now)
 
     def round(self, messages: list[Put] | list[Get]) -> None:
@@ -122,7 +122,9 @@ class Nodes:
             self.answered += len(effect.reply.entries)
         elif isinstance(effect, Ask):
             if effect.to == STORE:
-                if not isinstance(effect.message, operations.ReadRecords | operations.Operation):
+                if not isinstance(
+                    effect.message, operations.ReadRecords | operations.WriteOperation
+                ):
                     return []  # what goes on beside requests may wait for ever
                 return [(STORE, effect.call, self._store("n1", effect.message))]
             if isinstance(effect.message, Save) and effect.to == "n3":
@@ -172,8 +174,10 @@ class Nodes:
         def serve() -> object:
             if isinstance(message, operations.ReadRecords):
                 wanted = zip(message.groups, message.keys, strict=True)
-                return operations.Rows([rows.get((message.keyspace, g, k)) for g, k in wanted])
-            assert isinstance(message, operations.Operation)
+                return operations.ReadRecordsResult(
+                    [rows.get((message.keyspace, g, k)) for g, k in wanted]
+                )
+            assert isinstance(message, operations.WriteOperation)
             writes, replies = operations.apply([message], rows)
             rows.update(writes)
             return replies[0]

@@ -17,7 +17,7 @@ from pathlib import Path
 from random import Random
 
 from dynakv.codec import frame as codec_frame
-from dynakv.core.record import written
+from dynakv.core.record import make_record
 from dynakv.core.store.operations import MergeRecords
 from dynakv.core.topology import layout as topology_layout
 from dynakv.core.topology.layout import KeyspaceSettings, Member, NodeId, first_layout
@@ -88,7 +88,7 @@ async def run(keys: int, value_bytes: int, differing: int, pause_ms: int, direct
     value = os.urandom(value_bytes)
     for start in range(0, keys, CHUNK):
         numbers = range(start, min(start + CHUNK, keys))
-        records = {i: written(b"key%012d" % i, value, 0, time_ + i, 7) for i in numbers}
+        records = {i: make_record(b"key%012d" % i, value, 0, time_ + i, 7) for i in numbers}
         for name, store in stores.items():
             mine = [r for i, r in records.items() if name == "n1" or i not in missing]
             groups = [topology_layout.token_of(r.key, hash_tags=False) >> shift for r in mine]
@@ -106,7 +106,7 @@ async def run(keys: int, value_bytes: int, differing: int, pause_ms: int, direct
     for node_id, driver in wire.drivers.items():
         driver.start(wire.of(node_id))
     trees = [node.context.trees for node in nodes.values()]  # those of an empty node are known
-    while not all(t.known(keyspace_id, g) for t in trees for g in range(256)):  # noqa: ASYNC110
+    while not all(t.is_known(keyspace_id, g) for t in trees for g in range(256)):  # noqa: ASYNC110
         await asyncio.sleep(0.05)
     rebuilt_s = time.perf_counter() - began
     wire.bytes = 0

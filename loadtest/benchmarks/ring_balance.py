@@ -95,8 +95,10 @@ def _row(count: int, zones: int, groups: int, grown: Sequence[tuple[Layout, floa
         joined.append(_balance(change.after))
         gone = change.after.members[0].node_id
         back = _planned(change.after, Leave(gone))
-        held = planner.loads(back.before.keyspaces[0])[gone]
-        leaves.append(planner.copies(back.before.keyspaces[0], back.after.keyspaces[0]) / held)
+        held = planner.groups_per_node(back.before.keyspaces[0])[gone]
+        leaves.append(
+            planner.count_copies(back.before.keyspaces[0], back.after.keyspaces[0]) / held
+        )
         left.append(_balance(back.after))
     return Row(
         zones,
@@ -128,22 +130,22 @@ def _members(name: str, zones: int, count: int) -> list[Member]:
     return [replace(m, zone=f"z{i % zones}") for i, m in enumerate(members)]
 
 
-def _planned(layout: Layout, change: MemberChange) -> planner.Plan:
-    found = planner.plan(layout, [change])
-    assert isinstance(found, planner.Plan), found
+def _planned(layout: Layout, change: MemberChange) -> planner.RingPlan:
+    found = planner.plan_ring_change(layout, [change])
+    assert isinstance(found, planner.RingPlan), found
     return found
 
 
-def _multiple(change: planner.Plan) -> float:
+def _multiple(change: planner.RingPlan) -> float:
     """Return what is copied as a multiple of what only rising shares would copy."""
-    copied = planner.copies(change.before.keyspaces[0], change.after.keyspaces[0])
+    copied = planner.count_copies(change.before.keyspaces[0], change.after.keyspaces[0])
     ideal = float(planner.ideal_copies(change, change.before.keyspaces[0].settings.name))
     return copied / ideal if ideal else 0.0
 
 
 def _balance(layout: Layout) -> Balance:
     keyspace = layout.keyspaces[0]
-    held = planner.loads(keyspace)
+    held = planner.groups_per_node(keyspace)
     ideal = planner.ideal_loads(layout.members, keyspace)
     parts = [float(held.get(node_id, 0) / share) for node_id, share in ideal.items()]
     return Balance(min(parts), max(parts))

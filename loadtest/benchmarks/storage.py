@@ -8,11 +8,12 @@ does not hold; puts of all tasks meet in `server/disk_queue.py`, which makes the
 How many rows a second one node's disk takes and gives: `python -m loadtest.benchmarks.storage`.
 
 Prints a table of durable rows a second by batch size, for new rows and for overwrites, on an idle
-event loop and on one that is busy (the node's own work, which competes for the interpreter's
-lock), then reads; beside it what a bare 4 KiB write and fsync costs on the same file system, which
-bounds every lone commit. Then gets and puts mixed four to one by 35 tasks, in batches of 64 and
-one by one, each batch done when its puts are on disk (`loadtest/benchmarks/storage.py`); and how long commits take
-while gets never let the event loop rest. Needs about a minute and 1 GB in `--directory`.
+event loop and on one that is busy (the node's own work, which competes for the interpreter's lock),
+then reads; beside it what a bare 4 KiB write and fsync costs on the same file system, which bounds
+every lone commit. Then gets and puts mixed four to one by 35 tasks, in batches of 64 and one by
+one, each batch done when its puts are on disk (`loadtest/benchmarks/storage.py`); and how long
+commits take while gets never let the event loop rest. Needs about a minute and 1 GB in
+`--directory`.
 
 `--mix` measures the last two only.
 """
@@ -34,9 +35,14 @@ from pathlib import Path
 from random import Random
 from typing import Any, Final
 
-from dynakv.core.record import Record, written
+from dynakv.core.record import Record, make_record
 from dynakv.core.store.cache import MISS, RecordCache
-from dynakv.core.store.operations import Merged, MergeRecords, ReadRecords, Rows
+from dynakv.core.store.operations import (
+    MergeRecords,
+    MergeRecordsResult,
+    ReadRecords,
+    ReadRecordsResult,
+)
 from dynakv.core.topology.layout import Member, NodeId, encode, first_layout, group_shift, token_of
 from dynakv.server.disk_queue import DiskQueue
 from dynakv.storage.store import Store
@@ -88,7 +94,7 @@ class Disk:
 
     def _replied(self, replies: Sequence[tuple[int, object]]) -> None:
         for call, reply in replies:
-            if isinstance(reply, Merged):
+            if isinstance(reply, MergeRecordsResult):
                 self.rows += len(reply.after)
             self._waiting.pop(call).set_result(reply)
 
@@ -156,7 +162,7 @@ def _put(disk: Disk, message: MergeRecords) -> "asyncio.Future[Any]":
 
     def stored(done: "asyncio.Future[Any]") -> None:
         if done.exception() is None:
-            disk.cache.stored_all(message.keyspace, done.result().after)
+            disk.cache.apply_writes(message.keyspace, done.result().after)
 
     future.add_done_callback(stored)
     return future
@@ -171,7 +177,7 @@ async def _get(disk: Disk, message: ReadRecords) -> None:
     keys = [message.keys[i] for i in missing]
     ticket = disk.cache.begin_read()
     rows = await disk.ask(ReadRecords(keyspace, [message.groups[i] for i in missing], keys))
-    assert isinstance(rows, Rows)
+    assert isinstance(rows, ReadRecordsResult)
     for key, row in zip(keys, rows.rows, strict=True):
         disk.cache.fill(ticket, keyspace, key, row)
     disk.cache.end_read(ticket)
@@ -242,7 +248,7 @@ class Keys:
         return MergeRecords(KEYSPACE, [group_of(k) for k in keys], [self._record(k) for k in keys])
 
     def _record(self, key: bytes) -> Record:
-        return written(key, self.random.randbytes(self.value_bytes), 0, self.time, 7)
+        return make_record(key, self.random.randbytes(self.value_bytes), 0, self.time, 7)
 
     def new(self, rows: int) -> MergeRecords:
         self.count += rows

@@ -11,7 +11,7 @@ from dynakv import AsyncClient
 from dynakv.client import settings
 from dynakv.client.pipeline import AsyncPipeline
 from dynakv.client.results import BatchError, Entry, Stamp
-from dynakv.core.topology.layout import Level
+from dynakv.core.topology.layout import ConsistencyLevel
 from dynakv.errors import DynaKVError, RefusedError, UnknownOutcomeError, UsageError
 from dynakv.v1 import kvstore_pb2 as pb
 from dynakv.v1 import ring_pb2
@@ -88,7 +88,9 @@ def test_level_replicas_keyspace_and_expiry_reach_the_node() -> None:
         async with AsyncClient(world.endpoints, keyspace="ks", level="all") as client:
             await client.put("k", "v", ttl=timedelta(milliseconds=7))
             moment = datetime(2100, 1, 1, tzinfo=UTC)
-            await client.put("k", "v", expires_at=moment, level=Level.ONE, keyspace="other")
+            await client.put(
+                "k", "v", expires_at=moment, level=ConsistencyLevel.ONE, keyspace="other"
+            )
             await client.put("k", "v", keep_ttl=True, w=2, previous=True)
             await client.get("k", r=3)
             await client.expire("k", expires_at=moment)

@@ -10,7 +10,7 @@ from dynakv import AsyncClient, Client
 from dynakv.api.grpc.pipeline import LATER
 from dynakv.client import settings
 from dynakv.client.results import BatchError, ConditionError, Entry
-from dynakv.errors import Failure, Kind, RefusedError, UnknownOutcomeError, UsageError
+from dynakv.errors import ErrorKind, Failure, RefusedError, UnknownOutcomeError, UsageError
 from dynakv.limits import REQUEST_BYTES_MAX, VALUE_BYTES_HARD_MAX, VALUE_BYTES_MAX
 from dynakv.node.messages import (
     ClientMessage,
@@ -217,10 +217,10 @@ def test_leaderless_keyspaces_refuse_them() -> None:
 # --- exactly once ----------------------------------------------------------------------------
 
 
-@pytest.mark.parametrize("kind", [Kind.UNKNOWN, Kind.UNAVAILABLE, Kind.EXHAUSTED])
-def test_an_increment_is_done_once_however_often_it_is_sent(kind: Kind) -> None:
+@pytest.mark.parametrize("kind", [ErrorKind.UNKNOWN, ErrorKind.UNAVAILABLE, ErrorKind.EXHAUSTED])
+def test_an_increment_is_done_once_however_often_it_is_sent(kind: ErrorKind) -> None:
     async def scenario(world: RaftWorld, client: AsyncClient) -> None:
-        done = kind is Kind.UNKNOWN
+        done = kind is ErrorKind.UNKNOWN
         world.script.extend([refuses(kind, done=done)] * 3)
         assert await client.increment("n") == 1
         assert len(world.ids) == 4
@@ -297,7 +297,7 @@ def test_an_answer_that_a_node_holds_is_fetched_there_and_an_error_names_no_othe
         await client.put("k", "v")
         world.asked.clear()
         world.script.append(lambda world, message: [Refused([0], LATER)])
-        world.script.append(refuses(Kind.INVALID))
+        world.script.append(refuses(ErrorKind.INVALID))
         with pytest.raises(UnknownOutcomeError) as raised:
             await client.get_and_delete("k")
         [asked] = {node for node, _ in world.asked}
@@ -310,7 +310,7 @@ def test_an_answer_that_a_node_holds_is_fetched_there_and_an_error_names_no_othe
 def test_expire_is_repeated_too_where_it_may_have_happened() -> None:
     async def scenario(world: RaftWorld, client: AsyncClient) -> None:
         await client.put("k", "v", ttl=MINUTE)
-        world.script.append(refuses(Kind.UNKNOWN, done=True))
+        world.script.append(refuses(ErrorKind.UNKNOWN, done=True))
         assert await client.persist("k")  # asked anew it would say that there is no deadline
 
     run_raft(scenario)
@@ -319,11 +319,11 @@ def test_expire_is_repeated_too_where_it_may_have_happened() -> None:
 def test_an_outcome_that_stays_unknown_is_said_to_be() -> None:
     async def scenario(world: RaftWorld, client: AsyncClient) -> None:
         await client.get("n")  # opens the client, for which a busy machine needs longer
-        world.script.extend([refuses(Kind.UNKNOWN)] * 100)
+        world.script.extend([refuses(ErrorKind.UNKNOWN)] * 100)
         with pytest.raises(UnknownOutcomeError, match="may have happened"):
             await client.increment("n", timeout=0.5)
         world.script.clear()
-        world.script.extend([refuses(Kind.UNAVAILABLE)] * 100)
+        world.script.extend([refuses(ErrorKind.UNAVAILABLE)] * 100)
         with pytest.raises(RefusedError, match="nothing was changed"):
             await client.increment("n", timeout=0.5)
 
@@ -423,7 +423,7 @@ def test_the_later_value_of_a_key_in_a_batch_wins_though_the_earlier_one_was_ref
     None
 ):
     async def scenario(world: RaftWorld, client: AsyncClient) -> None:
-        world.script.append(refuses_first(Kind.UNAVAILABLE))
+        world.script.append(refuses_first(ErrorKind.UNAVAILABLE))
         await client.put_many([("k", "1"), ("k", "2"), ("other", "3")])
         assert await client.get_many(["k", "other"]) == [b"2", b"3"]
 
@@ -432,7 +432,7 @@ def test_the_later_value_of_a_key_in_a_batch_wins_though_the_earlier_one_was_ref
 
 def test_a_write_of_a_pipeline_does_not_overtake_a_later_one() -> None:
     async def scenario(world: RaftWorld, client: AsyncClient) -> None:
-        world.script.append(refuses_first(Kind.UNAVAILABLE))
+        world.script.append(refuses_first(ErrorKind.UNAVAILABLE))
         pipe = client.pipeline()
         pipe.put("k", "1")
         pipe.put("k", "2")
@@ -448,7 +448,9 @@ def test_a_write_of_a_pipeline_does_not_overtake_a_later_one() -> None:
 def test_the_last_write_of_a_pipeline_stays_though_an_earlier_one_was_refused_first() -> None:
     async def scenario(world: RaftWorld, client: AsyncClient) -> None:
         serves: Script = lambda world, message: world.groups.answer(message)  # noqa: E731
-        world.script.extend([refuses(Kind.UNAVAILABLE), serves, refuses(Kind.UNKNOWN, done=True)])
+        world.script.extend(
+            [refuses(ErrorKind.UNAVAILABLE), serves, refuses(ErrorKind.UNKNOWN, done=True)]
+        )
         async with client.pipeline() as pipe:
             pipe.put("k", "1")
             pipe.get("other")
@@ -532,7 +534,7 @@ def test_a_refusal_names_the_leader_who_is_asked_next() -> None:
             asked = router.choose("r", b"k", (), 0)
             if router.endpoints_by_node()[leader] == asked:
                 continue
-            world.script.append(refuses(Kind.UNAVAILABLE, leader))
+            world.script.append(refuses(ErrorKind.UNAVAILABLE, leader))
             world.groups.leader = leader
             await client.increment("k")
             assert [node for node, _ in world.asked][1] == leader
@@ -596,7 +598,7 @@ def test_a_keyspace_that_was_made_anew_without_raft_takes_plain_writes_at_once()
                 return [Expired([0], [True])]
             case Get():
                 return [Found([0], [None])]
-        return [Refused(list(range(entries_of(message))), Failure(Kind.PRECONDITION, NO_RAFT))]
+        return [Refused(list(range(entries_of(message))), Failure(ErrorKind.PRECONDITION, NO_RAFT))]
 
     async def bounded() -> None:
         async with asyncio.timeout(10), raft_world() as world:

@@ -11,8 +11,8 @@ from hypothesis import strategies as st
 
 from dynakv.codec import frame
 from dynakv.codec.frame import fits
-from dynakv.core.record import Record, with_expiry, with_value, written
-from dynakv.core.store.operations import LiveCounted
+from dynakv.core.record import Record, make_expiry_record, make_record, make_value_record
+from dynakv.core.store.operations import CountLiveResult
 from dynakv.errors import PeerError
 from dynakv.node.messages import (
     PROTOCOL_VERSION,
@@ -56,7 +56,7 @@ keys_or_none = st.none() | st.binary(max_size=9)
 values = st.none() | st.binary(max_size=20)
 records = st.builds(
     Record, st.binary(max_size=20), values, uint64s, uint64s, uint64s, uint64s, uint64s, uint64s
-) | st.builds(written, st.binary(max_size=20), values, st.just(0), uint64s, uint64s)
+) | st.builds(make_record, st.binary(max_size=20), values, st.just(0), uint64s, uint64s)
 record_lists = st.lists(records, max_size=8)
 rows = st.lists(st.none() | records, max_size=8)
 outcomes = st.none() | st.lists(st.sampled_from(Outcome), min_size=1, max_size=8)
@@ -109,7 +109,7 @@ replies = st.one_of(
         )
     ),
     st.builds(Scanned, record_lists, keys_or_none, floors),
-    st.builds(LiveCounted, st.lists(uint64s), st.lists(uint64s)),
+    st.builds(CountLiveResult, st.lists(uint64s), st.lists(uint64s)),
     st.builds(Compared, st.lists(st.sampled_from(Likeness)), st.lists(uint64s), st.lists(uint64s)),
     st.builds(LeavesScanned, record_lists, keys_or_none, uint64s),
     st.builds(Fenced, st.lists(st.booleans())),
@@ -125,7 +125,7 @@ def save(*records: Record) -> bytes:
 
 def damaged_save(**columns: list[object]) -> bytes:
     """Return a frame with a Save of two records whose named columns are replaced."""
-    raw = save(written(b"a", b"1", 5, 6, 7), with_value(b"b", b"2", 8, 9))
+    raw = save(make_record(b"a", b"1", 5, 6, 7), make_value_record(b"b", b"2", 8, 9))
     whole = pb.Frame.FromString(raw)
     for name, column in columns.items():
         whole.asks[0].save.records.ClearField(name)
@@ -164,28 +164,28 @@ def test_a_frame_with_flipped_bytes_is_a_frame_or_a_peer_error(data: st.DataObje
 
 
 def test_an_empty_value_is_not_a_tombstone() -> None:
-    sent = [written(b"a", b"", 0, 1, 2), written(b"b", None, 0, 3, 4)]
+    sent = [make_record(b"a", b"", 0, 1, 2), make_record(b"b", None, 0, 3, 4)]
     ((_, message),) = frame.decode_frame(save(*sent)).asks
     assert isinstance(message, Save)
     assert [record.value for record in message.records] == [b"", None]
 
 
 def test_expiry_columns_are_left_out_where_they_say_nothing() -> None:
-    columns = pb.Frame.FromString(save(written(b"a", b"1", 0, 6, 7))).asks[0].save.records
+    columns = pb.Frame.FromString(save(make_record(b"a", b"1", 0, 6, 7))).asks[0].save.records
     assert not columns.expiries_ms
     assert not columns.expiry_times
     assert not columns.expiry_writers
 
 
 def test_expiry_stamps_are_left_out_where_they_equal_the_values() -> None:
-    columns = pb.Frame.FromString(save(written(b"a", b"1", 99, 6, 7))).asks[0].save.records
+    columns = pb.Frame.FromString(save(make_record(b"a", b"1", 99, 6, 7))).asks[0].save.records
     assert columns.expiries_ms == [99]
     assert not columns.expiry_times
     assert not columns.expiry_writers
 
 
 def test_one_differing_expiry_stamp_brings_its_whole_columns() -> None:
-    sent = [written(b"a", b"1", 99, 6, 7), with_expiry(b"b", 5, 8, 9)]
+    sent = [make_record(b"a", b"1", 99, 6, 7), make_expiry_record(b"b", 5, 8, 9)]
     columns = pb.Frame.FromString(save(*sent)).asks[0].save.records
     assert columns.expiry_times == [6, 8]
     assert columns.expiry_writers == [7, 9]
@@ -218,7 +218,9 @@ def test_a_tombstone_beyond_the_records_is_refused() -> None:
 
 @pytest.mark.parametrize("absent", [[5], [1, 1], [2, 0], [(1 << 32) - 1]])
 def test_absent_entries_that_do_not_rise_or_fit_are_refused(absent: list[int]) -> None:
-    raw = frame.frame(HEADER, [frame.reply_part(1, Loaded(None, [written(b"a", b"", 0, 1, 2)]))])
+    raw = frame.frame(
+        HEADER, [frame.reply_part(1, Loaded(None, [make_record(b"a", b"", 0, 1, 2)]))]
+    )
     whole = pb.Frame.FromString(raw)
     whole.replies[0].loaded.records.absent.extend(absent)
     with pytest.raises(PeerError, match="absent entry"):

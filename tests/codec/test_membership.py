@@ -12,7 +12,7 @@ from dynakv.codec import membership
 from dynakv.codec.membership import fits_gossip, gossip_message_of
 from dynakv.core.gossip.messages import Probe, Probed, ProbedFor, ProbeFor, Question, Sync, Vitals
 from dynakv.core.gossip.suspicion import Claim, Rumor, State
-from dynakv.core.store.disk_space import Fullness
+from dynakv.core.store.disk_space import DiskUsage
 from dynakv.errors import PeerError
 from dynakv.node.messages import PROTOCOL_VERSION, Beat, Beaten, Header, PeerReply
 from dynakv.v1 import node_internal_pb2 as pb
@@ -20,7 +20,7 @@ from dynakv.v1 import node_internal_pb2 as pb
 uint64s = st.integers(0, (1 << 64) - 1)
 clocks = st.integers(0, (1 << 48) - 1)
 texts = st.text(max_size=9)
-fullnesses = st.sampled_from(Fullness)
+fullnesses = st.sampled_from(DiskUsage)
 
 
 @given(

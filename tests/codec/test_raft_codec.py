@@ -5,7 +5,7 @@ import pytest
 from dynakv.codec import frame as codec_frame
 from dynakv.codec.raft import fits_raft
 from dynakv.core.raft.messages import MemberId
-from dynakv.core.record import written
+from dynakv.core.record import make_record
 from dynakv.core.statemachine.commands import Append, Command, Done, Forgotten, IfStamp, Put, Unmet
 from dynakv.core.statemachine.sessions import Session, session_bytes
 from dynakv.errors import PeerError
@@ -27,7 +27,7 @@ from dynakv.node.messages.raft import (
 from dynakv.v1 import node_internal_pb2 as pb
 
 HEAD = Header(PROTOCOL_VERSION, "n2", 1, 2, 3, 4, 5)
-RECORD = written(b"k", b"v", 0, 1, 1)
+RECORD = make_record(b"k", b"v", 0, 1, 1)
 
 
 def through(message: object) -> object:

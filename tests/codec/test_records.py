@@ -3,13 +3,13 @@
 import pytest
 
 from dynakv.codec.records import fill_records, floors_of, present_of, records_of
-from dynakv.core.record import with_value, written
+from dynakv.core.record import make_record, make_value_record
 from dynakv.errors import PeerError
 from dynakv.v1 import node_internal_pb2 as pb
 
 
 def test_absent_entries_keep_their_places() -> None:
-    rows = [None, written(b"a", b"1", 0, 5, 6), None, written(b"b", None, 0, 7, 8), None]
+    rows = [None, make_record(b"a", b"1", 0, 5, 6), None, make_record(b"b", None, 0, 7, 8), None]
     columns = pb.Records()
     fill_records(columns, rows)
     assert records_of(columns) == rows
@@ -19,9 +19,9 @@ def test_absent_entries_keep_their_places() -> None:
 
 def test_columns_that_say_nothing_are_left_out() -> None:
     columns = pb.Records()
-    fill_records(columns, [written(b"a", b"1", 0, 5, 6)])
+    fill_records(columns, [make_record(b"a", b"1", 0, 5, 6)])
     assert (len(columns.expiries_ms), len(columns.expiry_times)) == (0, 0)
-    fill_records(columns := pb.Records(), [with_value(b"a", b"1", 5, 6)])
+    fill_records(columns := pb.Records(), [make_value_record(b"a", b"1", 5, 6)])
     assert len(columns.expiry_times) == 1
 
 

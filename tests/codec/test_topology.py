@@ -6,8 +6,8 @@ from dynakv.codec import frame
 from dynakv.codec.topology import alteration_of, creation_of
 from dynakv.core.topology.changes import ChangeRing, RevertRing
 from dynakv.core.topology.keyspace_changes import AlterKeyspace, CreateKeyspace, DropKeyspace
-from dynakv.core.topology.layout import KeyspaceSettings, Level, Mode
-from dynakv.errors import Failure, Kind, UsageError
+from dynakv.core.topology.layout import ConsistencyLevel, KeyspaceSettings, Mode
+from dynakv.errors import ErrorKind, Failure, UsageError
 from dynakv.node.messages import PROTOCOL_VERSION, Failed, Header, PeerMessage, PeerReply, Reason
 from dynakv.node.messages.topology import (
     AdoptLayout,
@@ -25,7 +25,14 @@ from tests.codec.test_topology_ring_codec import CHANGES
 
 HEADER = Header(PROTOCOL_VERSION, "n1", 1, 2, 3, 4, 5)
 EVERYTHING = KeyspaceSettings(
-    "k", Mode.RAFT, 5, 16, hash_tags=True, default_level=Level.ALL, default_ttl_ms=9, redis_number=3
+    "k",
+    Mode.RAFT,
+    5,
+    16,
+    hash_tags=True,
+    default_level=ConsistencyLevel.ALL,
+    default_ttl_ms=9,
+    redis_number=3,
 )
 
 
@@ -36,7 +43,7 @@ EVERYTHING = KeyspaceSettings(
         ChangeLayout(CreateKeyspace(KeyspaceSettings(""))),
         ChangeLayout(CreateKeyspace(KeyspaceSettings("k", replicas=0, groups=0))),
         ChangeLayout(AlterKeyspace("k")),
-        ChangeLayout(AlterKeyspace("k", Level.ONE, 0, 5, 2, 3)),
+        ChangeLayout(AlterKeyspace("k", ConsistencyLevel.ONE, 0, 5, 2, 3)),
         ChangeLayout(AlterKeyspace("k", redis_number=None)),
         ChangeLayout(AlterKeyspace("k", redis_number=0)),
         ChangeLayout(DropKeyspace("k", 4, 5)),
@@ -60,7 +67,7 @@ def test_a_message_survives_the_way(message: PeerMessage) -> None:
     "reply",
     [
         LayoutChanged(2, 3),
-        LayoutChanged(0, 0, Failure(Kind.UNAVAILABLE, "n3 is down")),
+        LayoutChanged(0, 0, Failure(ErrorKind.UNAVAILABLE, "n3 is down")),
         LayoutAdopted(7),
         LayoutFetched(b"layout"),
         MovesTold(7, [1 << 63, 2], [0, 9], [3], [4]),
@@ -82,7 +89,7 @@ def test_a_failure_of_a_kind_that_only_a_newer_node_knows_promises_nothing() -> 
     whole = pb.Frame(header=frame.to_header(HEADER))
     whole.replies.add(call=1).layout_changed.kind = "NEWER"
     ((_, reply),) = frame.decode_frame(whole.SerializeToString()).replies
-    assert reply == LayoutChanged(0, 0, Failure(Kind.UNKNOWN, ""))
+    assert reply == LayoutChanged(0, 0, Failure(ErrorKind.UNKNOWN, ""))
     assert not isinstance(reply, Failed)
     assert Reason.BROKEN is not None
 

@@ -15,8 +15,8 @@ from dynakv.core import address
 def test_an_address_is_parsed_and_joined_to_the_same_text(
     text: str, parts: tuple[str, int]
 ) -> None:
-    assert address.parsed(text) == parts
-    assert address.joined(*parts) == text
+    assert address.parse_address(text) == parts
+    assert address.format_address(*parts) == text
 
 
 @pytest.mark.parametrize(
@@ -37,7 +37,7 @@ def test_an_address_is_parsed_and_joined_to_the_same_text(
 )
 def test_what_is_no_address_is_refused_with_a_reason(text: str, sentence: str) -> None:
     with pytest.raises(ValueError, match="must") as refusal:
-        address.parsed(text)
+        address.parse_address(text)
     assert str(refusal.value).startswith(sentence)
 
 

@@ -1,7 +1,7 @@
 """Claims about `dynakv.core.clock_monitor`: when a wall clock may be believed."""
 
 from dynakv import limits
-from dynakv.core.clock_monitor import ClockGuard
+from dynakv.core.clock_monitor import ClockMonitor
 
 WALL_MS, MONO_MS, BOUND_MS, LEAP_MS = 1_700_000_000_000, 5_000, 500, 250
 
@@ -11,11 +11,11 @@ class Node:
 
     def __init__(self, members: int = 3, *, trusted: bool = True) -> None:
         self.wall_ms, self.mono_ms = WALL_MS, MONO_MS
-        self.guard = ClockGuard(WALL_MS, MONO_MS, members, BOUND_MS, LEAP_MS)
+        self.guard = ClockMonitor(WALL_MS, MONO_MS, members, BOUND_MS, LEAP_MS)
         if trusted:
             for peer in range(members // 2):
                 self.sample(f"p{peer}", 0)
-            assert self.guard.trusted
+            assert self.guard.in_sync
 
     def run(self, ms: int = 10) -> None:
         self.wall_ms += ms
@@ -24,43 +24,43 @@ class Node:
     def step(self, ms: int) -> bool:
         """Set the wall clock forward by `ms` and look."""
         self.wall_ms += ms
-        return self.guard.look(self.wall_ms, self.mono_ms)
+        return self.guard.check_for_jump(self.wall_ms, self.mono_ms)
 
     def sample(self, peer: str, ahead_ms: int, way_ms: int = 0) -> bool:
         """Take a sample of a peer whose clock stands `ahead_ms` before this one's."""
         asked = self.mono_ms
         peer_wall_ms = self.wall_ms + ahead_ms + way_ms // 2
         self.run(way_ms)
-        return self.guard.sample(peer, peer_wall_ms, asked, self.mono_ms)
+        return self.guard.add_sample(peer, peer_wall_ms, asked, self.mono_ms)
 
     @property
     def error_ms(self) -> int:
         """What the guard believes, minus the wall clock."""
-        return self.guard.believed_ms(self.mono_ms) - self.wall_ms
+        return self.guard.wall_now_ms(self.mono_ms) - self.wall_ms
 
 
 def test_a_node_starts_without_trust_and_a_majority_gives_it() -> None:
     node = Node(5, trusted=False)
-    assert not node.guard.trusted
+    assert not node.guard.in_sync
     assert not node.sample("a", 0)
     assert not node.sample("a", 0)  # the same peer counts once
     assert node.sample("b", 500)
-    assert node.guard.trusted
+    assert node.guard.in_sync
 
 
 def test_a_peer_beyond_the_bound_gives_no_trust() -> None:
     for ahead_ms in (501, -501):
         node = Node(trusted=False)
         assert not node.sample("a", ahead_ms)
-        assert not node.guard.trusted
+        assert not node.guard.in_sync
     assert Node(trusted=False).sample("a", -500)
 
 
 def test_a_cluster_of_one_trusts_itself_and_follows_its_own_leaps() -> None:
     node = Node(1, trusted=False)
-    assert node.guard.trusted
+    assert node.guard.in_sync
     assert not node.step(3_600_000)
-    assert node.guard.trusted
+    assert node.guard.in_sync
     assert node.error_ms == 0
 
 
@@ -68,8 +68,8 @@ def test_a_leap_either_way_ends_trust_and_is_not_followed() -> None:
     for leap_ms in (LEAP_MS + 1, -LEAP_MS - 1, 3_600_000, -3_600_000):
         node = Node()
         assert node.step(leap_ms)
-        assert not node.guard.trusted
-        assert node.guard.leaps == 1
+        assert not node.guard.in_sync
+        assert node.guard.jumps == 1
         assert node.error_ms == -leap_ms
         node.run(1_000)
         assert not node.step(0)
@@ -80,7 +80,7 @@ def test_a_small_step_is_followed() -> None:
     for step_ms in (LEAP_MS, -LEAP_MS):
         node = Node()
         assert not node.step(step_ms)
-        assert node.guard.trusted
+        assert node.guard.in_sync
         assert node.error_ms == 0
 
 
@@ -111,16 +111,16 @@ def test_after_a_leap_to_the_right_time_a_majority_restores_trust_in_the_new_tim
     node = Node()
     node.step(1_000)
     assert node.sample("a", 0)
-    assert node.guard.trusted
+    assert node.guard.in_sync
     assert node.error_ms == 0
 
 
 def test_a_majority_that_disagrees_ends_trust_and_a_single_peer_does_not() -> None:
     node = Node()
     assert not node.sample("p0", 600)
-    assert node.guard.trusted
+    assert node.guard.in_sync
     assert node.sample("p1", 600)
-    assert not node.guard.trusted
+    assert not node.guard.in_sync
 
 
 def test_a_tie_keeps_trust() -> None:
@@ -130,7 +130,7 @@ def test_a_tie_keeps_trust() -> None:
     for _ in range(10):
         assert not node.sample("p0", 600)
         node.run(1_000)
-    assert node.guard.trusted
+    assert node.guard.in_sync
 
 
 def test_a_tie_does_not_give_trust() -> None:
@@ -138,7 +138,7 @@ def test_a_tie_does_not_give_trust() -> None:
     node.step(3_600_000)
     for peer, ahead_ms in (("p0", 0), ("p1", 600), ("p2", 600)):
         assert not node.sample(peer, ahead_ms)
-    assert not node.guard.trusted
+    assert not node.guard.in_sync
 
 
 def test_what_a_peer_said_long_ago_counts_for_neither_side() -> None:
@@ -150,9 +150,9 @@ def test_what_a_peer_said_long_ago_counts_for_neither_side() -> None:
         node.run(limits.CLOCK_SAMPLE_AGE_MS + 1)
         for peer in ("p0", "p1"):
             node.sample(peer, 600)
-        assert node.guard.trusted
+        assert node.guard.in_sync
         node.sample("p3", 600)
-        assert not node.guard.trusted
+        assert not node.guard.in_sync
 
 
 def test_a_sample_counts_until_its_age_is_beyond_the_limit() -> None:
@@ -161,7 +161,7 @@ def test_a_sample_counts_until_its_age_is_beyond_the_limit() -> None:
         node.sample("p0", 600)
         node.run(limits.CLOCK_SAMPLE_AGE_MS + late_ms)
         node.sample("p1", 600)
-        assert node.guard.trusted == trusted
+        assert node.guard.in_sync == trusted
 
 
 def test_trust_is_kept_when_nobody_answers() -> None:
@@ -169,20 +169,20 @@ def test_trust_is_kept_when_nobody_answers() -> None:
     for _ in range(1_000):
         node.run(100)
         node.step(0)
-    assert node.guard.trusted
+    assert node.guard.in_sync
 
 
 def test_a_sample_that_took_longer_than_the_bound_says_nothing() -> None:
     node = Node(trusted=False)
     assert not node.sample("a", 0, way_ms=BOUND_MS + 1)
-    assert node.guard.offset_ms("a") is None
+    assert node.guard.peer_offset_ms("a") is None
     assert node.sample("a", 0, way_ms=BOUND_MS)
 
 
 def test_the_way_is_taken_to_be_as_long_in_both_directions() -> None:
     node = Node()
     node.sample("a", 70, way_ms=100)
-    assert node.guard.offset_ms("a") == 70
+    assert node.guard.peer_offset_ms("a") == 70
 
 
 def test_a_sample_asked_before_a_leap_is_compared_with_the_clock_after_it() -> None:
@@ -190,6 +190,6 @@ def test_a_sample_asked_before_a_leap_is_compared_with_the_clock_after_it() -> N
     asked, true_wall_ms = node.mono_ms, node.wall_ms
     node.run(20)
     node.step(3_600_000)
-    node.guard.sample("a", true_wall_ms + 10, asked, node.mono_ms)
-    assert node.guard.offset_ms("a") == -3_600_000
-    assert not node.guard.trusted
+    node.guard.add_sample("a", true_wall_ms + 10, asked, node.mono_ms)
+    assert node.guard.peer_offset_ms("a") == -3_600_000
+    assert not node.guard.in_sync

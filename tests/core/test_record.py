@@ -13,22 +13,22 @@ from hypothesis import strategies as st
 from msgspec.structs import astuple, replace
 
 from dynakv.core.record import (
-    DAMAGED,
-    Damaged,
+    CORRUPT,
+    Corrupt,
     Record,
     Row,
-    above,
-    checksum_of,
+    compute_checksum,
     covers,
-    droppable,
-    expired,
-    first_rows,
-    intact,
-    live,
+    is_expired,
+    is_intact,
+    is_live,
+    is_purgeable,
+    keep_above,
+    make_expiry_record,
+    make_record,
+    make_value_record,
     merge,
-    with_expiry,
-    with_value,
-    written,
+    take_rows,
 )
 
 KEY = b"k"
@@ -37,7 +37,7 @@ KEY = b"k"
 def record(
     value: bytes | None, value_stamp: tuple[int, int], expiry_ms: int, expiry_stamp: tuple[int, int]
 ) -> Record:
-    checksum = checksum_of(KEY, value, *value_stamp, expiry_ms, *expiry_stamp)
+    checksum = compute_checksum(KEY, value, *value_stamp, expiry_ms, *expiry_stamp)
     return Record(KEY, value, *value_stamp, expiry_ms, *expiry_stamp, checksum)
 
 
@@ -66,7 +66,7 @@ def test_merge_is_idempotent(a: Record, b: Record) -> None:
 @given(records, records)
 def test_a_merged_record_is_intact_and_covers_both(a: Record, b: Record) -> None:
     merged = merge(a, b)
-    assert intact(merged)
+    assert is_intact(merged)
     assert covers(merged, a)
     assert covers(merged, b)
 
@@ -90,30 +90,30 @@ def test_merge_returns_an_argument_itself_where_one_holds_the_result(a: Record, 
 
 
 def test_greater_writer_wins_on_equal_time() -> None:
-    low = written(KEY, b"low", 0, time=5, writer=1)
-    high = written(KEY, b"high", 0, time=5, writer=2)
+    low = make_record(KEY, b"low", 0, time=5, writer=1)
+    high = make_record(KEY, b"high", 0, time=5, writer=2)
     assert merge(low, high).value == b"high"
 
 
 def test_on_equal_stamps_a_value_beats_a_tombstone_and_greater_content_the_lesser() -> None:
-    tombstone = written(KEY, None, 0, 5, 1)
-    empty = written(KEY, b"", 0, 5, 1)
-    some = written(KEY, b"x", 0, 5, 1)
+    tombstone = make_record(KEY, None, 0, 5, 1)
+    empty = make_record(KEY, b"", 0, 5, 1)
+    some = make_record(KEY, b"x", 0, 5, 1)
     assert merge(tombstone, empty).value == b""
     assert merge(some, empty).value == b"x"
 
 
 def test_a_sliding_expiry_does_not_bring_an_older_value_back() -> None:
-    old = written(KEY, b"old", 1000, time=1, writer=1)
-    new = written(KEY, b"new", 0, time=2, writer=1)
-    slid = merge(old, with_expiry(KEY, 9000, time=3, writer=1))
+    old = make_record(KEY, b"old", 1000, time=1, writer=1)
+    new = make_record(KEY, b"new", 0, time=2, writer=1)
+    slid = merge(old, make_expiry_record(KEY, 9000, time=3, writer=1))
     merged = merge(slid, new)
     assert (merged.value, merged.expiry_ms) == (b"new", 9000)
 
 
 def test_a_put_that_keeps_the_ttl_leaves_the_expiry_register_alone() -> None:
-    old = written(KEY, b"old", 1000, time=1, writer=1)
-    merged = merge(old, with_value(KEY, b"new", time=2, writer=1))
+    old = make_record(KEY, b"old", 1000, time=1, writer=1)
+    merged = merge(old, make_value_record(KEY, b"new", time=2, writer=1))
     assert (merged.value, merged.expiry_ms, merged.expiry_time) == (b"new", 1000, 1)
 
 
@@ -140,28 +140,28 @@ def flipped(whole: Record) -> Iterator[Record]:
     ],
 )
 def test_the_checksum_detects_every_single_flipped_bit(whole: Record) -> None:
-    assert intact(whole)
-    assert not any(intact(damaged) for damaged in flipped(whole))
+    assert is_intact(whole)
+    assert not any(is_intact(damaged) for damaged in flipped(whole))
 
 
 @given(st.binary(max_size=8), st.binary(max_size=8))
 def test_the_checksum_tells_a_tombstone_from_an_empty_value_and_a_key_from_its_value(
     key: bytes, value: bytes
 ) -> None:
-    assert written(key, None, 0, 1, 1).checksum != written(key, b"", 0, 1, 1).checksum
+    assert make_record(key, None, 0, 1, 1).checksum != make_record(key, b"", 0, 1, 1).checksum
     if value:
-        shifted = written(key + value[:1], value[1:], 0, 1, 1)
-        assert written(key, value, 0, 1, 1).checksum != shifted.checksum
+        shifted = make_record(key + value[:1], value[1:], 0, 1, 1)
+        assert make_record(key, value, 0, 1, 1).checksum != shifted.checksum
 
 
 @given(records)
 def test_the_constructors_set_only_their_registers(a: Record) -> None:
-    both = written(KEY, a.value, a.expiry_ms, a.value_time, a.value_writer)
-    value = with_value(KEY, a.value, a.value_time, a.value_writer)
-    expiry = with_expiry(KEY, a.expiry_ms, a.value_time, a.value_writer)
-    assert intact(both)
-    assert intact(value)
-    assert intact(expiry)
+    both = make_record(KEY, a.value, a.expiry_ms, a.value_time, a.value_writer)
+    value = make_value_record(KEY, a.value, a.value_time, a.value_writer)
+    expiry = make_expiry_record(KEY, a.expiry_ms, a.value_time, a.value_writer)
+    assert is_intact(both)
+    assert is_intact(value)
+    assert is_intact(expiry)
     assert astuple(value)[4:7] == (0, 0, 0)
     assert astuple(expiry)[1:4] == (None, 0, 0)
     if a.value_time:
@@ -179,85 +179,86 @@ YEAR_2106_MS = 2**32 * 1000  # where 32-bit unsigned seconds end
 
 @pytest.mark.parametrize("deadline_ms", [100, YEAR_2038_MS, YEAR_2106_MS, (1 << 47) - 1])
 def test_a_value_expires_at_its_deadline_and_not_a_millisecond_before(deadline_ms: int) -> None:
-    value = written(KEY, b"v", deadline_ms, at(deadline_ms - 1), 1)
-    assert not expired(value, deadline_ms - 1)
-    assert live(value, deadline_ms - 1)
-    assert expired(value, deadline_ms)
-    assert not live(value, deadline_ms)
+    value = make_record(KEY, b"v", deadline_ms, at(deadline_ms - 1), 1)
+    assert not is_expired(value, deadline_ms - 1)
+    assert is_live(value, deadline_ms - 1)
+    assert is_expired(value, deadline_ms)
+    assert not is_live(value, deadline_ms)
 
 
 def test_without_a_deadline_nothing_expires() -> None:
-    assert not expired(written(KEY, b"v", 0, at(5), 1), YEAR_2106_MS)
+    assert not is_expired(make_record(KEY, b"v", 0, at(5), 1), YEAR_2106_MS)
 
 
 @pytest.mark.parametrize("value_ms", [1000, 1001])
 def test_a_value_written_at_or_after_the_deadline_has_none(value_ms: int) -> None:
-    old = written(KEY, b"old", 1000, at(10), 1)
-    kept = merge(old, with_value(KEY, b"new", at(value_ms), 1))
+    old = make_record(KEY, b"old", 1000, at(10), 1)
+    kept = merge(old, make_value_record(KEY, b"new", at(value_ms), 1))
     assert kept.expiry_ms == 1000
-    assert not expired(kept, 5000)
-    assert live(kept, 5000)
+    assert not is_expired(kept, 5000)
+    assert is_live(kept, 5000)
 
 
 def test_a_value_written_just_before_the_deadline_with_a_full_counter_still_expires() -> None:
     value = merge(
-        written(KEY, b"old", 1000, at(10), 1), with_value(KEY, b"new", at(999) | 0xFFFF, 1)
+        make_record(KEY, b"old", 1000, at(10), 1),
+        make_value_record(KEY, b"new", at(999) | 0xFFFF, 1),
     )
-    assert expired(value, 1000)
+    assert is_expired(value, 1000)
 
 
 def test_a_later_deadline_makes_an_expired_value_visible_again_and_persist_for_good() -> None:
-    value = written(KEY, b"v", 1000, at(10), 1)
-    assert not live(value, 1500)
-    assert live(merge(value, with_expiry(KEY, 2000, at(900), 1)), 1500)
-    assert live(merge(value, with_expiry(KEY, 0, at(900), 1)), YEAR_2106_MS)
+    value = make_record(KEY, b"v", 1000, at(10), 1)
+    assert not is_live(value, 1500)
+    assert is_live(merge(value, make_expiry_record(KEY, 2000, at(900), 1)), 1500)
+    assert is_live(merge(value, make_expiry_record(KEY, 0, at(900), 1)), YEAR_2106_MS)
 
 
 def test_absent_deleted_and_never_written_values_are_not_live() -> None:
-    assert not live(None, 0)
-    assert not live(written(KEY, None, 0, at(5), 1), 0)
-    assert not live(with_expiry(KEY, 5000, at(5), 1), 0)
-    assert live(written(KEY, b"", 0, at(5), 1), 0)
+    assert not is_live(None, 0)
+    assert not is_live(make_record(KEY, None, 0, at(5), 1), 0)
+    assert not is_live(make_expiry_record(KEY, 5000, at(5), 1), 0)
+    assert is_live(make_record(KEY, b"", 0, at(5), 1), 0)
 
 
 def test_nothing_at_or_below_a_fence_passes() -> None:
-    record = merge(with_value(b"k", b"v", 5, 1), with_expiry(b"k", 900, 9, 1))
-    assert above(record, 4) is record
-    assert above(record, 5) == with_expiry(b"k", 900, 9, 1)
-    assert above(record, 9) is None
-    assert above(with_value(b"k", b"v", 5, 1), 4) == with_value(b"k", b"v", 5, 1)
-    assert above(merge(with_value(b"k", b"v", 9, 1), with_expiry(b"k", 900, 5, 1)), 5) == (
-        with_value(b"k", b"v", 9, 1)
-    )
+    record = merge(make_value_record(b"k", b"v", 5, 1), make_expiry_record(b"k", 900, 9, 1))
+    assert keep_above(record, 4) is record
+    assert keep_above(record, 5) == make_expiry_record(b"k", 900, 9, 1)
+    assert keep_above(record, 9) is None
+    assert keep_above(make_value_record(b"k", b"v", 5, 1), 4) == make_value_record(b"k", b"v", 5, 1)
+    assert keep_above(
+        merge(make_value_record(b"k", b"v", 9, 1), make_expiry_record(b"k", 900, 5, 1)), 5
+    ) == (make_value_record(b"k", b"v", 9, 1))
 
 
 def test_only_what_no_reader_can_see_is_droppable_and_only_under_its_floor() -> None:
     second = 1000 << 16
-    tombstone = written(b"k", None, 0, second, 1)
-    assert droppable(tombstone, second)
-    assert not droppable(tombstone, second - 1)
-    assert not droppable(written(b"k", b"v", 0, second, 1), 1 << 62)
-    expiring = written(b"k", b"v", 1500, second, 1)
-    assert not droppable(expiring, (1500 << 16) - 1)
-    assert droppable(expiring, 1500 << 16)
-    assert not droppable(merge(expiring, with_expiry(b"k", 0, second * 2, 1)), 1 << 62)
-    assert not droppable(merge(tombstone, with_expiry(b"k", 9000, second * 2, 1)), second)
+    tombstone = make_record(b"k", None, 0, second, 1)
+    assert is_purgeable(tombstone, second)
+    assert not is_purgeable(tombstone, second - 1)
+    assert not is_purgeable(make_record(b"k", b"v", 0, second, 1), 1 << 62)
+    expiring = make_record(b"k", b"v", 1500, second, 1)
+    assert not is_purgeable(expiring, (1500 << 16) - 1)
+    assert is_purgeable(expiring, 1500 << 16)
+    assert not is_purgeable(merge(expiring, make_expiry_record(b"k", 0, second * 2, 1)), 1 << 62)
+    assert not is_purgeable(merge(tombstone, make_expiry_record(b"k", 9000, second * 2, 1)), second)
 
 
 def test_nothing_is_droppable_without_a_floor_not_even_what_was_never_written() -> None:
-    nothing = with_value(b"k", None, 0, 0)  # what heals a damaged row where no other has any
-    assert not droppable(nothing, 0)
-    assert droppable(nothing, 1)
+    nothing = make_value_record(b"k", None, 0, 0)  # what heals a damaged row where no other has any
+    assert not is_purgeable(nothing, 0)
+    assert is_purgeable(nothing, 1)
 
 
 def test_damage_is_one_thing_and_not_nothing() -> None:
-    assert Damaged() == DAMAGED
-    assert DAMAGED is not None
+    assert Corrupt() == CORRUPT
+    assert CORRUPT is not None
 
 
 def test_rows_are_read_until_their_values_are_too_large_and_one_in_any_case() -> None:
-    rows: list[Row] = [written(b"%d" % n, b"four", 0, 1, 1) for n in range(4)]
-    rows[1:1] = [None, DAMAGED]
+    rows: list[Row] = [make_record(b"%d" % n, b"four", 0, 1, 1) for n in range(4)]
+    rows[1:1] = [None, CORRUPT]
     read: list[Row] = []
 
     def reading() -> Iterator[Row]:
@@ -265,7 +266,7 @@ def test_rows_are_read_until_their_values_are_too_large_and_one_in_any_case() ->
             read.append(row)
             yield row
 
-    assert first_rows(reading(), 8) == rows[:4]
+    assert take_rows(reading(), 8) == rows[:4]
     assert read == rows[:5]
-    assert first_rows(rows, 1) == rows[:1]
-    assert first_rows(rows, 16) == rows
+    assert take_rows(rows, 1) == rows[:1]
+    assert take_rows(rows, 16) == rows

@@ -6,7 +6,7 @@ CASSANDRA-14092: a TTL whose end overflowed made data vanish at once.
 import pytest
 
 from dynakv import limits
-from dynakv.core.hlc import reading
+from dynakv.core.hlc import make_timestamp
 from dynakv.core.record import Record
 from dynakv.node.messages import Expire, Expired, Get, Now
 from tests.support.cluster import Cluster, found_of, stored_of
@@ -84,6 +84,8 @@ def test_deleted_and_expired_records_are_collected_in_every_year(start_ms: int) 
     assert len(cluster.rows(b"long")) == 3
     floors = list(cluster.nodes["n1"].context.cuts.floors.values())
     assert floors
-    assert all(reading(start_ms) < floor < reading(start_ms + 8_000) for floor in floors)
+    assert all(
+        make_timestamp(start_ms) < floor < make_timestamp(start_ms + 8_000) for floor in floors
+    )
     cluster.restart("n1")
     assert list(cluster.nodes["n1"].context.cuts.floors.values()) == floors

@@ -9,8 +9,8 @@ from collections.abc import Callable
 from random import Random
 
 from dynakv.core.record import Record, covers
-from dynakv.core.topology.layout import Level
-from dynakv.errors import Kind
+from dynakv.core.topology.layout import ConsistencyLevel
+from dynakv.errors import ErrorKind
 from dynakv.node.messages import (
     KEEP_EXPIRY,
     Ask,
@@ -238,7 +238,7 @@ class Universe:
             return Record(key, b"", time, writer, 0, *stamp, 0)
         if isinstance(message, Put) and isinstance(reply, Refused):
             value = message.values[entry]
-            if value is not None and reply.failure.kind is not Kind.UNKNOWN:
+            if value is not None and reply.failure.kind is not ErrorKind.UNKNOWN:
                 self.refused.add((key, value))
         return None
 
@@ -264,8 +264,9 @@ class Universe:
 
     def _compare(self, key: bytes) -> None:
         cluster = self.cluster
-        cluster.ask(Get("default", [key], Level.ALL))  # heals; damaged rows are no answers yet
-        (found,) = cluster.ask(Get("default", [key], Level.ALL))
+        # heals; damaged rows are no answers yet
+        cluster.ask(Get("default", [key], ConsistencyLevel.ALL))
+        (found,) = cluster.ask(Get("default", [key], ConsistencyLevel.ALL))
         assert isinstance(found, Found), found
         (record,) = found.records
         promised = self.promised.get(key)

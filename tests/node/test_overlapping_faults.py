@@ -5,7 +5,7 @@ Each is right alone; here they meet. Nothing acknowledged is lost, and nothing d
 
 from copy import deepcopy
 
-from dynakv.core.hlc import reading
+from dynakv.core.hlc import make_timestamp
 from dynakv.core.store import metadata
 from dynakv.core.topology.changes import ChangeRing
 from dynakv.core.topology.layout import Join, Member, NodeId, Replace, SetWeight, encode
@@ -34,7 +34,7 @@ def put_all(cluster: Cluster, keys: list[bytes], value: bytes | None, w: int) ->
 def collect(cluster: Cluster) -> None:
     """Let all replicas forget what was deleted up to now."""
     cluster.pass_ms(30_000)
-    cut = reading(cluster.now.wall_ms - 20_000)
+    cut = make_timestamp(cluster.now.wall_ms - 20_000)
     for group in range(GROUPS):
         Cutter(cluster, keys_of(cluster, group, 1)[0]).collect(cut=cut)
     cluster.pass_ms(2_000)
@@ -47,7 +47,7 @@ def forget(cluster: Cluster, node: str, disk: Disk) -> None:
     disk.ceiling_ms = former.ceiling_ms
     for group, replicas in enumerate(cluster.nodes[node].context.by_name["default"].replicas):
         if node in replicas:
-            name = metadata.group_name(metadata.RECOVERING, cluster.keyspace_id, group)
+            name = metadata.group_key(metadata.RECOVERING, cluster.keyspace_id, group)
             disk.facts[name] = b"restored"
     cluster.disks[node] = disk
     cluster.restart(node)

@@ -3,7 +3,7 @@
 Claims about `dynakv.node.status`: who leads what, and which members are out of it.
 """
 
-from dynakv.core.store.disk_space import Fullness
+from dynakv.core.store.disk_space import DiskUsage
 from dynakv.node.state.metrics import Counters
 from dynakv.node.status import node_figures
 from tests.support.cluster import Cluster
@@ -24,8 +24,8 @@ def test_figures_are_those_of_the_state_they_are_read_from() -> None:
     ctx = node.context
     ctx.cache.hits, ctx.cache.misses = 7, 5
     ctx.members.broken("n2")
-    ctx.guard.leaps = 3
-    ctx.fullness = Fullness.BRIMFUL
+    ctx.guard.jumps = 3
+    ctx.fullness = DiskUsage.FULL
     node.committed(99)
     figures = node.figures()
     assert (figures.cache_hits, figures.cache_misses) == (7, 5)
@@ -38,7 +38,7 @@ def test_figures_are_those_of_the_state_they_are_read_from() -> None:
 
 def test_a_clock_that_nobody_sampled_has_no_offset() -> None:
     ctx = Cluster().nodes["n1"].context
-    ctx.guard.trusted = False
+    ctx.guard.in_sync = False
     ctx.guard._samples_ms.clear()
     figures = node_figures(ctx, 0)
     assert [peer.clock_offset_ms for peer in figures.peers] == [None, None]

@@ -3,7 +3,7 @@
 import asyncio
 
 from dynakv import limits
-from dynakv.core.store.operations import RaiseCeiling, ScanRecords
+from dynakv.core.store.operations import RaiseClockBound, ScanRecords
 from dynakv.node.messages import STORE, Ask, Failed, Reason
 from tests.support.driver import FastLoop, Shell, merge, read, run, turns
 
@@ -12,7 +12,7 @@ LATE = Failed(Reason.OVERLOADED)
 
 def test_the_clocks_ceiling_does_not_wait_behind_rows() -> None:
     async def test() -> None:
-        shell, ceiling = Shell(), RaiseCeiling(5)
+        shell, ceiling = Shell(), RaiseClockBound(5)
         await shell.wants(merge(1))
         await shell.wants(*(merge(call, limits.TRANSACTION_ROWS_MAX // 2) for call in range(2, 9)))
         await shell.wants(Ask(9, STORE, ceiling, 0))

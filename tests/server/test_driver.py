@@ -10,10 +10,10 @@ from structlog.testing import capture_logs
 from dynakv import limits
 from dynakv.core.record import Record
 from dynakv.core.store import operations
-from dynakv.core.store.disk_space import Fullness, reserve_bytes
-from dynakv.core.store.operations import Rows
+from dynakv.core.store.disk_space import DiskUsage, reserve_bytes
+from dynakv.core.store.operations import ReadRecordsResult
 from dynakv.core.topology.layout import KeyspaceSettings, Member, NodeId, encode, first_layout
-from dynakv.errors import Kind, StorageError
+from dynakv.errors import ErrorKind, StorageError
 from dynakv.node.messages import (
     PROTOCOL_VERSION,
     Answer,
@@ -322,8 +322,8 @@ def test_reads_that_nobody_waits_for_any_more_are_not_done() -> None:
         loop.seconds += 1.1
         await shell.wants(read(2_000, 1), read(2_001, 2, soon_ms + 1_000))
         await turns()
-        assert [r for r in shell.fake.told if r[1] == Rows([])] == [
-            (f"reply to {call}", Rows([])) for call in range(1_000, 2_000)
+        assert [r for r in shell.fake.told if r[1] == ReadRecordsResult([])] == [
+            (f"reply to {call}", ReadRecordsResult([])) for call in range(1_000, 2_000)
         ]
         for _ in held:
             shell.disk.read()
@@ -402,7 +402,7 @@ def real_node(members: int) -> Node:
     names = [NodeId(f"n{i + 1}") for i in range(members)]
     keyspace = KeyspaceSettings("default", groups=8)
     layout = first_layout([Member(name, "127.0.0.1:1") for name in names], [keyspace])
-    remembered = operations.Remembered("n1", 1000, 1, 0, 0, encode(layout), True)
+    remembered = operations.PersistedState("n1", 1000, 1, 0, 0, encode(layout), True)
     return Node(remembered, Config(NodeId("n1")), Random(1), clocks())
 
 
@@ -450,7 +450,7 @@ def test_disk_reads_wait_as_long_as_the_client_or_peer_that_asked() -> None:
         await asyncio.sleep(0.5)
         refused, later = got
         assert isinstance(refused, Refused)
-        assert refused.failure.kind is Kind.TIMEOUT
+        assert refused.failure.kind is ErrorKind.TIMEOUT
         assert later == Loaded([Outcome.LATER], [None])
         await ask(b"last", 9_000)
         read = []
@@ -517,7 +517,7 @@ def test_what_waited_past_its_deadline_is_refused_unserved() -> None:
         await turns()
         refused, failed = got[::-1]
         assert isinstance(refused, Refused)
-        assert refused.failure.kind is Kind.EXHAUSTED
+        assert refused.failure.kind is ErrorKind.EXHAUSTED
         assert failed == Failed(Reason.OVERLOADED)
         assert [told for told in shell.fake.told if told[0] in {"client", "n2"}] == [("n2", SAVE)]
         assert shell.driver.unanswered() == 0
@@ -544,7 +544,7 @@ def test_what_a_client_waited_at_the_door_is_taken_off_its_time() -> None:
 
 def test_node_hears_at_once_that_writes_take_its_reserve() -> None:
     async def test() -> None:
-        def told() -> Fullness:
+        def told() -> DiskUsage:
             return [what for kind, what in shell.fake.told if kind == "disk is"][-1]
 
         shell = Shell()
@@ -554,19 +554,19 @@ def test_node_hears_at_once_that_writes_take_its_reserve() -> None:
         assert not shell.fake.told
         await shell.wants(merge(1))
         await shell.wants()  # what waits for the disk will be on it
-        assert told() is Fullness.FULL
+        assert told() is DiskUsage.ALMOST_FULL
         shell.disk.room = (reserve * 2, whole)
         await shell.wants()
-        assert told() is Fullness.ROOMY
+        assert told() is DiskUsage.NORMAL
         shell.disk.room = (reserve, whole)
         shell.disk.commit()
         await turns()
         await shell.wants()
-        assert told() is Fullness.ROOMY  # a new look has seen it
+        assert told() is DiskUsage.NORMAL  # a new look has seen it
         await shell.wants(merge(2))
         shell.disk.commit()
         await turns()
-        assert told() is Fullness.FULL  # this one it has not seen
+        assert told() is DiskUsage.ALMOST_FULL  # this one it has not seen
 
     run(test)
 
@@ -620,7 +620,7 @@ def test_draining_driver_refuses_new_clients_and_serves_the_others() -> None:
         (refused,) = second
         assert isinstance(refused, Refused)
         assert refused.entries == [0, 1]
-        assert refused.failure.kind is Kind.UNAVAILABLE
+        assert refused.failure.kind is ErrorKind.UNAVAILABLE
 
     run(test)
 

@@ -5,13 +5,13 @@ from math import inf
 import pytest
 
 from dynakv import limits
-from dynakv.core.record import written
+from dynakv.core.record import make_record
 from dynakv.node.messages import Beat, Failed, Load, PeerMessage, PeerReply, Reason, Save, Scan
 from dynakv.server.inbox import PeerAsks
 from tests.support.driver import ignore
 
 BEAT, LOAD = Beat(1, 2, 3), Load(1, 1, [b"k"] * 1000)
-SAVE = Save(1, 1, [written(b"k", b"v", 0, 1, 1)] * 1000)
+SAVE = Save(1, 1, [make_record(b"k", b"v", 0, 1, 1)] * 1000)
 SCAN = Scan(1, 1, [0], b"", None, None, 1000, keys_only=False)
 
 

@@ -15,7 +15,7 @@ from dynakv.core import hlc, record
 from dynakv.core.hlc import wall_ms_of
 from dynakv.core.record import NO_EXPIRY, Record
 from dynakv.core.store import cache, merkle, operations
-from dynakv.core.store.operations import Damaged
+from dynakv.core.store.operations import Corrupt
 from dynakv.node.coordinator import expire, read, read_repair, write
 from dynakv.node.hints import delivery, store
 from dynakv.node.membership import rollback_detection
@@ -134,10 +134,10 @@ def cache_filled_late() -> Any:
     """A read fills the cache although a write of the key was stored meanwhile."""
 
     def fill(self: Any, ticket: int, keyspace: int, key: bytes, row: Any) -> None:
-        if isinstance(row, Damaged):
+        if isinstance(row, Corrupt):
             self._evict(keyspace, key)
         else:
-            self._keep(keyspace, key, self._use(keyspace, key), row)
+            self._insert(keyspace, key, self._touch(keyspace, key), row)
 
     return patched((cache.RecordCache, "fill", fill))
 
@@ -148,7 +148,7 @@ def spent_deadline_hides() -> Any:
     def expired(r: Record, now_ms: int) -> bool:
         return r.expiry_ms != NO_EXPIRY and r.expiry_ms <= now_ms
 
-    return patched(*_every("expired", expired))
+    return patched(*_every("is_expired", expired))
 
 
 def persist_revives() -> Any:
@@ -157,7 +157,7 @@ def persist_revives() -> Any:
     def live(r: Record | None, now_ms: int) -> bool:
         return r is not None and r.value is not None
 
-    return patched((expire, "live", live))
+    return patched((expire, "is_live", live))
 
 
 def stamp_without_writer() -> Any:
@@ -277,7 +277,7 @@ def heal_at_once() -> Any:
 
 def checksum_not_checked() -> Any:
     """Nobody verifies records."""
-    return patched(*_every("intact", lambda _: True))
+    return patched(*_every("is_intact", lambda _: True))
 
 
 def dropped_without_fence() -> Any:
@@ -328,9 +328,9 @@ def young_tombstone_dropped() -> Any:
     """Tombstones are dropped whatever their age."""
 
     def droppable(r: Record, floor: int) -> bool:
-        return floor > 0 and (r.value is None or record.expired(r, floor >> 16))
+        return floor > 0 and (r.value is None or record.is_expired(r, floor >> 16))
 
-    return patched((purge, "droppable", droppable))
+    return patched((purge, "is_purgeable", droppable))
 
 
 def fresh_writes_vouched() -> Any:
@@ -360,13 +360,13 @@ def drop_ignores_changes() -> Any:
         for group, key in zip(operation.groups, operation.keys, strict=True):
             where = (operation.keyspace, group, key)
             old = writes[where] if where in writes else rows.get(where)
-            if not isinstance(old, Damaged):
+            if not isinstance(old, Corrupt):
                 writes[where] = None
-            dropped.append(None if isinstance(old, Damaged) else old)
+            dropped.append(None if isinstance(old, Corrupt) else old)
         sizes = [len(row.value or b"") if row else 0 for row in dropped]
-        return operations.Dropped(operations.outlines(dropped), sizes)  # type: ignore[arg-type]
+        return operations.PurgeRecordsResult(operations.strip_values(dropped), sizes)  # type: ignore[arg-type]
 
-    return patched((operations, "_drop_records", drop))
+    return patched((operations, "_purge_records", drop))
 
 
 def fences_forgotten() -> Any:
@@ -424,7 +424,7 @@ def hint_done_when_sent() -> Any:
 
 def newer_hint_dropped() -> Any:
     """A hint is removed even if a newer one was merged into it since it was sent."""
-    original = operations._drop_records
+    original = operations._purge_records
 
     def drop(operation: Any, rows: Any, writes: Any) -> Any:
         checksums = []
@@ -436,7 +436,7 @@ def newer_hint_dropped() -> Any:
             checksums.append(row.checksum if isinstance(row, Record) else checksum)
         return original(structs.replace(operation, checksums=checksums), rows, writes)
 
-    return patched((operations, "_drop_records", drop))
+    return patched((operations, "_purge_records", drop))
 
 
 def old_hint_not_handed_over() -> Any:
@@ -476,13 +476,13 @@ def damage_waits_for_readers() -> Any:
 
 def dropped_rows_stay_in_trees() -> Any:
     """A tree is not told of rows that were dropped."""
-    original = merkle.HashTrees.update
+    original = merkle.MerkleTrees.update
 
     def update(self: Any, keyspace: int, group: int, key: bytes, before: Any, after: Any) -> None:
         if after is not None:
             original(self, keyspace, group, key, before, after)
 
-    return patched((merkle.HashTrees, "update", update))
+    return patched((merkle.MerkleTrees, "update", update))
 
 
 def recovering_counted() -> Any:
@@ -524,7 +524,7 @@ def recovering_mark_not_durable() -> Any:
         original(self, ctx, anti_entropy)
         names: dict[str, bytes | None] = {recovery._name(where): None for where in ctx.recovering}
         if names:
-            ctx.ask(STORE, operations.Remember(names), 0, lambda _: None)
+            ctx.ask(STORE, operations.PutMetadata(names), 0, lambda _: None)
 
     return patched((recovery.Recovery, "__init__", init))
 
@@ -532,7 +532,7 @@ def recovering_mark_not_durable() -> Any:
 def _mixed(value_from: Record, expiry_from: Record) -> Record:
     r, e = value_from, expiry_from
     registers = (r.value_time, r.value_writer, e.expiry_ms, e.expiry_time, e.expiry_writer)
-    checksum = record.checksum_of(r.key, r.value, *registers)
+    checksum = record.compute_checksum(r.key, r.value, *registers)
     return Record(r.key, r.value, *registers, checksum)
 
 

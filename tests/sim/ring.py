@@ -3,7 +3,7 @@
 from random import Random
 
 from dynakv.core.store import metadata
-from dynakv.core.store.operations import Remember
+from dynakv.core.store.operations import PutMetadata
 from dynakv.core.topology.layout import (
     KeyspaceSettings,
     Layout,
@@ -47,5 +47,5 @@ def machines(names: str = "n1 n2 n3", *, groups: int = 4) -> tuple[Layout, Placi
 
 def keep(machine: Process, layout: Layout) -> None:
     """Make a layout durable on a machine."""
-    machine.disk.begin([Remember({metadata.LAYOUT: encode(layout)})])
+    machine.disk.begin([PutMetadata({metadata.LAYOUT: encode(layout)})])
     machine.disk.sync()

@@ -57,7 +57,11 @@ def written_back_to_former_replicas() -> AbstractContextManager[None]:
     def replicas_of(self: Any, i: int) -> Any:
         group = self._placement.groups_of([self._findings.keys[i]])[0]
         move = self._placement.moves.get(group)
-        return move.before if move and move.before else self._placement.replicas[group]
+        return (
+            move.previous_replicas
+            if move and move.previous_replicas
+            else self._placement.replicas[group]
+        )
 
     return patched(
         (read_repair.WriteBack, "__init__", begin),
@@ -67,13 +71,13 @@ def written_back_to_former_replicas() -> AbstractContextManager[None]:
 
 def quorum_off_by_one() -> AbstractContextManager[None]:
     """A group on the move is read and written by one replica too few."""
-    original = transition.quorums
+    original = transition.group_quorums
 
     def quorums(keyspace: Any, group: int, move: Any) -> Any:
         own = original(keyspace, group, move)
         return structs.replace(own, r=max(1, own.r - 1), w=max(1, own.w - 1)) if move else own
 
-    return patched((placement, "quorums", quorums))
+    return patched((placement, "group_quorums", quorums))
 
 
 def counted_before_settled() -> AbstractContextManager[None]:
@@ -88,7 +92,7 @@ def one_equal_replica_is_enough() -> AbstractContextManager[None]:
 
 def returns_with_old_rows() -> AbstractContextManager[None]:
     """Who left a group comes back to it before it has given away, or even heard that it left."""
-    return patched((transition, "_ready", lambda node, _, seen: node in seen.up))
+    return patched((transition, "_can_join", lambda node, _, seen: node in seen.up))
 
 
 def step_without_barrier() -> AbstractContextManager[None]:
@@ -96,10 +100,10 @@ def step_without_barrier() -> AbstractContextManager[None]:
 
     Without the conductor's look at who has the layout nothing breaks (`docs/simulator.md`).
     """
-    original = transition._advanced
+    original = transition._advance_keyspace
 
     def advanced(keyspace: Any, way: Any, seen: Any, epoch: int) -> Any:
-        if not keyspace.moves:
+        if not keyspace.transitions:
             return original(keyspace, way, seen, epoch)
         refused = structs.replace(keyspace, accepts=keyspace.epoch)
         after = original(refused, way, seen, epoch)
@@ -111,10 +115,11 @@ def step_without_barrier() -> AbstractContextManager[None]:
             for keyspace, placement in self._ctx.by_id.items()
             for group, move in placement.moves.items()
             if placement.held[group]
-            and self._ctx.node_id in transition.to_settle(move, placement.keyspace.placement[group])
+            and self._ctx.node_id
+            in transition.replicas_to_catch_up(move, placement.keyspace.placement[group])
         ]
 
-    return patched((transition, "_advanced", advanced), (streaming.Settling, "_mine", mine))
+    return patched((transition, "_advance_keyspace", advanced), (streaming.Settling, "_mine", mine))
 
 
 def transfer_misses_the_last_page() -> AbstractContextManager[None]:
@@ -132,7 +137,7 @@ def transfer_misses_the_last_page() -> AbstractContextManager[None]:
 
 def revert_forgets_a_group() -> AbstractContextManager[None]:
     """A change that is reverted leaves its last group where it had come to."""
-    original = transition.reverted
+    original = transition.revert_change
 
     def reverted(layout: Any) -> Any:
         back = original(layout)
@@ -141,13 +146,13 @@ def revert_forgets_a_group() -> AbstractContextManager[None]:
                 way,
                 groups=way.groups[:-1],
                 replicas=way.replicas[:-1],
-                origins=way.origins[:-1],
+                original_replicas=way.original_replicas[:-1],
             )
             for way in back.change.destinations
         )
         return structs.replace(back, change=structs.replace(back.change, destinations=ways))
 
-    return patched((transition, "reverted", reverted))
+    return patched((transition, "revert_change", reverted))
 
 
 def comes_without_fence() -> AbstractContextManager[None]:

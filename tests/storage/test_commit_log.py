@@ -6,7 +6,7 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from dynakv.core.record import with_expiry, written
+from dynakv.core.record import make_expiry_record, make_record
 from dynakv.errors import StorageError
 from dynakv.storage import commit_log
 from dynakv.storage.commit_log import Batch, Segment
@@ -20,14 +20,14 @@ BATCHES = [
         5,
         2,
         {
-            (TOP, 3, b"a"): written(b"a", b"v" * 20, 9, TOP, TOP),
-            (1, 4095, b"\0"): written(b"\0", None, 0, 7, 1),
+            (TOP, 3, b"a"): make_record(b"a", b"v" * 20, 9, TOP, TOP),
+            (1, 4095, b"\0"): make_record(b"\0", None, 0, 7, 1),
         },
         {"fact": b"1", "gone": None},
     ),
     Batch(2, 5, 2, {}, {}),
-    Batch(3, 9, 4, {(1, 0, b"x"): None, (1, 0, b"y"): with_expiry(b"y", 50, 7, 1)}, {}),
-    Batch(4, 9, 5, {(1, 0, b"z"): written(b"z", b"", 0, 8, 1)}, {}),
+    Batch(3, 9, 4, {(1, 0, b"x"): None, (1, 0, b"y"): make_expiry_record(b"y", 50, 7, 1)}, {}),
+    Batch(4, 9, 5, {(1, 0, b"z"): make_record(b"z", b"", 0, 8, 1)}, {}),
 ]
 
 
@@ -83,7 +83,9 @@ def test_a_tail_of_zeros_is_one_that_was_never_written(tmp_path: Path, end: list
 def large(sequence: int) -> Batch:
     """Return a batch of some pages, none of which is all zeros."""
     value = b"".join(b"%d," % n for n in range(4_000))
-    return Batch(sequence, 9, sequence, {(1, 0, b"l"): written(b"l", value, 0, sequence, 1)}, {})
+    return Batch(
+        sequence, 9, sequence, {(1, 0, b"l"): make_record(b"l", value, 0, sequence, 1)}, {}
+    )
 
 
 @pytest.mark.parametrize("piece", [PAGE_BYTES, 512])
@@ -195,11 +197,11 @@ def test_a_newer_format_is_refused(tmp_path: Path) -> None:
 def test_newest_rows_and_facts_win() -> None:
     later = [
         Batch(5, 9, 6, {(1, 0, b"z"): None}, {"fact": None}),
-        Batch(6, 9, 7, {(1, 0, b"x"): written(b"x", b"v", 0, 9, 1)}, {"gone": b"2"}),
+        Batch(6, 9, 7, {(1, 0, b"x"): make_record(b"x", b"v", 0, 9, 1)}, {"gone": b"2"}),
     ]
     rows, facts = commit_log.newest(BATCHES + later)
     assert rows[1, 0, b"z"] is None
-    assert rows[1, 0, b"x"] == written(b"x", b"v", 0, 9, 1)
+    assert rows[1, 0, b"x"] == make_record(b"x", b"v", 0, 9, 1)
     assert facts == {"fact": None, "gone": b"2"}
 
 

@@ -15,25 +15,25 @@ from msgspec.structs import replace
 
 from dynakv import limits
 from dynakv.core.raft.messages import MemberId
-from dynakv.core.record import Record, written
+from dynakv.core.record import Record, make_record
 from dynakv.core.statemachine.commands import Command, Delete, Put
 from dynakv.core.statemachine.schema import blank_state
 from dynakv.core.statemachine.write_batch import GroupWrite, RaftWrite
 from dynakv.core.store import operations as store_operations
 from dynakv.core.store.operations import (
-    Counted,
     CountLive,
     CountRecords,
-    DropRecords,
+    CountRecordsResult,
     MergeRecords,
-    Operation,
+    PurgeRecords,
+    PutMetadata,
     ReadRecords,
-    Remember,
     Row,
     RowKey,
     ScanRecords,
-    counted,
-    outlines,
+    WriteOperation,
+    count_live,
+    strip_values,
 )
 from dynakv.core.topology.layout import Member, NodeId, encode, first_layout
 from dynakv.errors import StorageError
@@ -58,10 +58,10 @@ def with_store(
 
 
 def put(key: bytes, time: int, value: bytes = b"v") -> MergeRecords:
-    return MergeRecords(1, [0], [written(key, value, 0, time, 7)])
+    return MergeRecords(1, [0], [make_record(key, value, 0, time, 7)])
 
 
-async def ask(store: Store, request: store_operations.Read) -> object:
+async def ask(store: Store, request: store_operations.ReadOperation) -> object:
     future = asyncio.get_running_loop().create_future()
     store.read_soon([request], future.set_result)
     (reply,) = await future
@@ -74,7 +74,9 @@ class Twin:
     def __init__(self) -> None:
         self.rows: dict[RowKey, Row] = {}
 
-    def commit(self, operations: list[Operation]) -> list[store_operations.Reply]:
+    def commit(
+        self, operations: list[WriteOperation]
+    ) -> list[store_operations.WriteOperationResult]:
         writes, replies = store_operations.apply(operations, self.rows)
         self.rows.update(writes)
         self.rows = {where: row for where, row in self.rows.items() if row is not None}
@@ -89,16 +91,16 @@ def group_of(key: bytes) -> int:
     return key[-1] % 3
 
 
-def some_operation(dice: random.Random, twin: Twin, time: int) -> Operation:
+def some_operation(dice: random.Random, twin: Twin, time: int) -> WriteOperation:
     keys = [b"k%03d" % dice.randrange(200) for _ in range(dice.choice([1, 3, 30]))]
     groups = [group_of(key) for key in keys]
     if dice.random() < 0.3:
         rows = [twin.rows.get((1, g, k)) for g, k in zip(groups, keys, strict=True)]
         sums = [row.checksum if isinstance(row, Record) else 0 for row in rows]
-        return DropRecords(1, groups, keys, sums)
+        return PurgeRecords(1, groups, keys, sums)
     values = [dice.choice([None, b"", dice.randbytes(50)]) for _ in keys]
     return MergeRecords(
-        1, groups, [written(k, v, 0, time, 7) for k, v in zip(keys, values, strict=True)]
+        1, groups, [make_record(k, v, 0, time, 7) for k, v in zip(keys, values, strict=True)]
     )
 
 
@@ -130,7 +132,7 @@ def test_reads_scans_and_counts_see_what_has_not_settled(tmp_path: Path, seed: i
             expected = list(twin.within(groups).values())
             size = dice.choice([1, 7, 256])
             assert await pages(store, groups, size, keys_only=False) == expected
-            assert await pages(store, groups, size, keys_only=True) == outlines(expected)
+            assert await pages(store, groups, size, keys_only=True) == strip_values(expected)
             keys = [b"k%03d" % i for i in range(200)]
             read = await store.read(ReadRecords(1, [group_of(k) for k in keys], keys))
             assert read.rows == [twin.rows.get((1, group_of(k), k)) for k in keys]
@@ -138,8 +140,8 @@ def test_reads_scans_and_counts_see_what_has_not_settled(tmp_path: Path, seed: i
         size = sum(len(r.key) + len(r.value or b"") for r in records)
         # Nothing has settled since the last batch: whoever counts has that done first.
         by_group = [[r for r in records if group_of(r.key) == group] for group in range(3)]
-        assert await ask(store, CountLive(1, [0, 1, 2], 1 << 30)) == counted(by_group, 1 << 30)
-        assert await ask(store, CountRecords(1)) == Counted(len(records), size)
+        assert await ask(store, CountLive(1, [0, 1, 2], 1 << 30)) == count_live(by_group, 1 << 30)
+        assert await ask(store, CountRecords(1)) == CountRecordsResult(len(records), size)
 
     with_store(tmp_path, life, dice.choice([SMALL, limits.LOG_BYTES_MAX]))
     with_store(tmp_path, life)
@@ -153,16 +155,16 @@ def copied(directory: Path, to: Path) -> Path:
 
 def test_every_confirmed_commit_is_in_the_log_before_it_is_in_the_database(tmp_path: Path) -> None:
     async def scenario(store: Store) -> None:
-        await store.commit([put(b"a", 1), Remember({"fact": b"f"})])
+        await store.commit([put(b"a", 1), PutMetadata({"fact": b"f"})])
         await store.commit([put(b"b", 2)])
         copied(tmp_path / "node", tmp_path / "crashed")
 
     async def after(store: Store) -> None:
         assert store.remembered.commit_sequence == 2
-        assert store.remembered.facts == {"fact": b"f"}
+        assert store.remembered.metadata == {"fact": b"f"}
         assert not store.remembered.empty
         found = await store.read(ReadRecords(1, [0, 0], [b"a", b"b"]))
-        assert found.rows == [written(b"a", b"v", 0, 1, 7), written(b"b", b"v", 0, 2, 7)]
+        assert found.rows == [make_record(b"a", b"v", 0, 1, 7), make_record(b"b", b"v", 0, 2, 7)]
         assert (await store.figures()).rows_written == 2
 
     with_store(tmp_path / "node", scenario, limits.LOG_BYTES_MAX)
@@ -281,9 +283,9 @@ def test_large_values_do_not_wait(tmp_path: Path) -> None:
 def test_what_is_removed_needs_no_room_in_memory(tmp_path: Path) -> None:
     size, count = 1 << 20, 50
     keys = [b"%d" % i for i in range(3 * count)]
-    seen = [written(key, bytes(size), 0, i + 1, 7) for i, key in enumerate(keys)]
+    seen = [make_record(key, bytes(size), 0, i + 1, 7) for i, key in enumerate(keys)]
     checksums = [record.checksum for record in seen]
-    deleted = [written(key, None, 0, 1 << 20, 7) for key in keys[count : 2 * count]]
+    deleted = [make_record(key, None, 0, 1 << 20, 7) for key in keys[count : 2 * count]]
     commands = tuple(Command(9, 7, (Delete(key),), previous=False) for key in keys[2 * count :])
 
     async def scenario(store: Store) -> None:
@@ -296,14 +298,14 @@ def test_what_is_removed_needs_no_room_in_memory(tmp_path: Path) -> None:
         gone = 0
         while gone < count:
             some = slice(gone, count)
-            dropping = DropRecords(1, [0] * (count - gone), keys[some], checksums[some])
+            dropping = PurgeRecords(1, [0] * (count - gone), keys[some], checksums[some])
             (dropped,) = await store.commit([dropping])
-            assert isinstance(dropped, store_operations.Dropped)
+            assert isinstance(dropped, store_operations.PurgeRecordsResult)
             gone += len(dropped.rows)
         left = deleted
         while left:
             (merged,) = await store.commit([MergeRecords(1, [0] * len(left), left)])
-            assert isinstance(merged, store_operations.Merged)
+            assert isinstance(merged, store_operations.MergeRecordsResult)
             left = left[len(merged.after) :]
         state = blank_state(1, MemberId(1))
         write = GroupWrite(1, 0, state, commands=commands, unapplied=state)

@@ -11,7 +11,7 @@ from pathlib import Path
 import pytest
 
 from dynakv import limits
-from dynakv.core.record import Record, written
+from dynakv.core.record import Record, make_record
 from dynakv.core.store.operations import MergeRecords, ReadRecords, Row, ScanRecords
 from dynakv.core.topology.layout import Member, NodeId, encode, first_layout
 from dynakv.errors import StorageError
@@ -39,11 +39,11 @@ def with_store(
 
 
 def put(key: bytes, value: bytes | None, time: int = TIME) -> MergeRecords:
-    return MergeRecords(1, [0], [written(key, value, 0, time, 7)])
+    return MergeRecords(1, [0], [make_record(key, value, 0, time, 7)])
 
 
 def puts(count: int, value_bytes: int, time: int = TIME) -> MergeRecords:
-    records = [written(b"%06d" % i, os.urandom(value_bytes), 0, time, 7) for i in range(count)]
+    records = [make_record(b"%06d" % i, os.urandom(value_bytes), 0, time, 7) for i in range(count)]
     return MergeRecords(1, [0] * count, records)
 
 
@@ -212,7 +212,7 @@ def test_failed_checkpoint_stops_the_store_and_loses_nothing(tmp_path: Path) -> 
 
 def test_mistake_of_our_own_stops_the_store_and_what_is_queued_behind_it(tmp_path: Path) -> None:
     async def fail(store: Store) -> None:
-        wrong = MergeRecords(1, [0, 0], [written(b"k", b"v", 0, TIME, 7)])  # unequal columns
+        wrong = MergeRecords(1, [0, 0], [make_record(b"k", b"v", 0, TIME, 7)])  # unequal columns
         outcomes = await asyncio.gather(
             store.commit([wrong]), store.commit([put(b"k", b"v")]), return_exceptions=True
         )

@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 from msgspec.structs import replace
 
-from dynakv.core.store.operations import Remembered
+from dynakv.core.store.operations import PersistedState
 from dynakv.core.topology.layout import (
     Keyspace,
     KeyspaceSettings,
@@ -31,8 +31,8 @@ def layout_of(
     return first_layout(members, keyspaces)
 
 
-def opened(path: Path, layout: Layout, node_id: str = "n1") -> Remembered:
-    async def run() -> Remembered:
+def opened(path: Path, layout: Layout, node_id: str = "n1") -> PersistedState:
+    async def run() -> PersistedState:
         store = await Store.open(path, node_id, encode(layout))
         await store.close()
         return store.remembered
@@ -52,7 +52,7 @@ def test_new_directory_remembers_who_made_it(tmp_path: Path) -> None:
     other = opened(tmp_path / "b", layout)
     assert first.incarnation != other.incarnation
     assert 0 < first.incarnation < 1 << 64
-    assert first == Remembered("n1", first.incarnation, 1, 0, 0, encode(layout), empty=True)
+    assert first == PersistedState("n1", first.incarnation, 1, 0, 0, encode(layout), empty=True)
 
 
 def test_every_start_counts_and_the_incarnation_stays(tmp_path: Path) -> None:

@@ -10,7 +10,7 @@ from pathlib import Path
 import pytest
 
 from dynakv import limits
-from dynakv.core.record import written
+from dynakv.core.record import make_record
 from dynakv.core.store.operations import RowKey
 from dynakv.errors import StorageError
 from dynakv.storage import commit_log, flush, rows, schema
@@ -25,8 +25,8 @@ def where(nth: int) -> RowKey:
 
 def batches() -> list[Batch]:
     """Return commits that write rows, write half of them again, and remove a few."""
-    first = {where(n): written(b"%d" % n, b"old", 0, 1, 1) for n in range(ROWS)}
-    second = {where(n): written(b"%d" % n, b"new", 0, 2, 1) for n in range(0, ROWS, 2)}
+    first = {where(n): make_record(b"%d" % n, b"old", 0, 1, 1) for n in range(ROWS)}
+    second = {where(n): make_record(b"%d" % n, b"new", 0, 2, 1) for n in range(0, ROWS, 2)}
     third: dict[RowKey, None] = {where(n): None for n in range(0, ROWS, 100)}
     return [
         Batch(1, 10, ROWS, dict(first), {"a": b"1", "b": b"1"}),

@@ -5,7 +5,7 @@ from pathlib import Path
 import pytest
 
 from dynakv import limits
-from dynakv.core.record import Record, written
+from dynakv.core.record import Record, make_record
 from dynakv.core.store.operations import RowKey, ScanRecords
 from dynakv.errors import StorageError
 from dynakv.storage.commit_log import Batch, Segment
@@ -24,7 +24,7 @@ def at(key: bytes, keyspace: int = 1, group: int = 0) -> RowKey:
 
 
 def put(overlay: Overlay, where: RowKey, time: int | None) -> None:
-    record = None if time is None else written(where[2], b"v", 0, time, 1)
+    record = None if time is None else make_record(where[2], b"v", 0, time, 1)
     overlay.committed(Batch(1, 0, 0, {where: record}, {}))
 
 
@@ -84,7 +84,7 @@ def test_a_scan_sees_unsettled_rows_of_its_range_only(overlay: Overlay, tmp_path
     for stranger in (at(b"a"), at(b"d"), at(b"b", keyspace=2), at(b"b", group=5)):
         put(overlay, stranger, 1)
     found = overlay.within(ScanRecords(1, [0, 1], b"a", b"a", b"d", 10, 10))
-    assert found == {at(b"b"): written(b"b", b"v", 0, 2, 1), at(b"c"): None}
+    assert found == {at(b"b"): make_record(b"b", b"v", 0, 2, 1), at(b"c"): None}
 
 
 def test_whoever_waits_for_room_is_told_of_a_failure(overlay: Overlay, tmp_path: Path) -> None:

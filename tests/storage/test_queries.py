@@ -14,20 +14,20 @@ import pytest
 from msgspec.structs import replace
 
 from dynakv import limits
-from dynakv.core.record import written
+from dynakv.core.record import make_record
 from dynakv.core.store import metadata
 from dynakv.core.store.operations import (
-    DAMAGED,
-    FindStrays,
+    CORRUPT,
+    FindOrphanedRows,
+    FindOrphanedRowsResult,
     MergeRecords,
-    Page,
+    PutMetadata,
     ReadRecords,
-    Remember,
     RemoveRows,
-    RowsRemoved,
+    RemoveRowsResult,
     ScanRecords,
-    Strays,
-    outlines,
+    ScanRecordsResult,
+    strip_values,
 )
 from dynakv.core.topology.layout import Member, NodeId, encode, first_layout
 from dynakv.storage import queries, rows
@@ -44,7 +44,7 @@ def scan(
     rows_max: int = 256,
     bytes_max: int = 1 << 20,
     **bounds: bytes,
-) -> Page:
+) -> ScanRecordsResult:
     start, after, end = bounds.get("start", b""), bounds.get("after"), bounds.get("end")
     request = ScanRecords(KEYSPACE, groups, start, after, end, rows_max, bytes_max)
     return queries.scan(connection, request)
@@ -59,7 +59,7 @@ def test_scan_follows_the_keys_in_order_over_all_its_groups(
     keys = {(group, dice.randbytes(4)): None for group, size in sizes.items() for _ in range(size)}
     rows.store(
         connection,
-        {(KEYSPACE, group, key): written(key, b"v", 0, TIME, 1) for group, key in keys},
+        {(KEYSPACE, group, key): make_record(key, b"v", 0, TIME, 1) for group, key in keys},
     )
     for groups in ([0, 1, 2, 3], [3], [2]):
         for start, end in ((b"", None), (b"\x30", b"\xa0")):
@@ -101,12 +101,14 @@ def test_page_names_the_key_of_a_damaged_row(connection: sqlite3.Connection) -> 
     connection.execute("UPDATE records SET checksum = 1 WHERE key = ?", (b"00001",))
     page = scan(connection, [3])
     assert page.keys == [b"00000", b"00001", b"00002"]
-    assert page.rows[1] is DAMAGED
+    assert page.rows[1] is CORRUPT
     assert page.next is None
 
 
-def outline_pages(connection: sqlite3.Connection, groups: list[int], rows_max: int) -> list[Page]:
-    pages: list[Page] = []
+def outline_pages(
+    connection: sqlite3.Connection, groups: list[int], rows_max: int
+) -> list[ScanRecordsResult]:
+    pages: list[ScanRecordsResult] = []
     after = None
     while not pages or pages[-1].next is not None:
         request = ScanRecords(KEYSPACE, groups, b"", after, None, rows_max, 1 << 20, keys_only=True)
@@ -120,12 +122,12 @@ def outline_pages(connection: sqlite3.Connection, groups: list[int], rows_max: i
 def test_a_scan_of_keys_shows_every_row_without_its_value(
     connection: sqlite3.Connection, rows_max: int, groups: list[int]
 ) -> None:
-    writes = {**batch(50, 5000), (KEYSPACE, 4, b"gone"): written(b"gone", None, 0, TIME, 9)}
+    writes = {**batch(50, 5000), (KEYSPACE, 4, b"gone"): make_record(b"gone", None, 0, TIME, 9)}
     rows.store(connection, writes)
     pages = outline_pages(connection, groups, rows_max)
     expected = [row for (_, group, _), row in sorted(writes.items()) if group in groups]
     found = [row for page in pages for row in page.rows]
-    assert found == outlines(sorted(expected, key=lambda record: record.key))
+    assert found == strip_values(sorted(expected, key=lambda record: record.key))
     assert all(len(page.rows) <= rows_max for page in pages)
 
 
@@ -139,11 +141,13 @@ def test_a_scan_of_what_is_to_be_dropped_is_bounded_by_the_values(
     connection: sqlite3.Connection,
 ) -> None:
     rows.store(connection, batch(9, 1_000))
-    fresh = {(KEYSPACE, 3, b"00000x"): written(b"00000x", bytes(1_000), 0, TIME, 9)}
-    request = ScanRecords(KEYSPACE, [3], b"", None, None, 100, 3_999, keys_only=True, drops=True)
+    fresh = {(KEYSPACE, 3, b"00000x"): make_record(b"00000x", bytes(1_000), 0, TIME, 9)}
+    request = ScanRecords(
+        KEYSPACE, [3], b"", None, None, 100, 3_999, keys_only=True, for_purge=True
+    )
     page = queries.scan(connection, request, fresh)
     assert (page.keys, page.next) == ([b"00000", b"00000x", b"00001"], b"00001")
-    assert page.rows == outlines(page.rows)
+    assert page.rows == strip_values(page.rows)
 
 
 def test_a_scan_of_keys_shows_what_does_not_parse_as_damaged(
@@ -159,7 +163,7 @@ def test_a_scan_of_keys_shows_what_does_not_parse_as_damaged(
     connection.execute("PRAGMA schema_version = 99")
     connection.execute("UPDATE records SET checksum = NULL WHERE key = x'3030303030'")
     request = ScanRecords(KEYSPACE, [3], b"", None, None, 100, 1000, keys_only=True)
-    assert queries.scan(connection, request).rows[0] is DAMAGED
+    assert queries.scan(connection, request).rows[0] is CORRUPT
 
 
 @pytest.mark.parametrize("seed", range(20))
@@ -169,8 +173,8 @@ def test_pages_are_the_database_under_the_overlay(
     dice = random.Random(seed)
     keys = [dice.randbytes(2) for _ in range(300)] + [b"\xff" * limits.KEY_BYTES_MAX]
     places = [(KEYSPACE, key[1].bit_length(), key) for key in keys]  # groups of all sizes
-    stored = {where: written(where[2], b"old", 0, TIME, 1) for where in places[30:]}
-    fresh = {w: dice.choice([None, written(w[2], b"new", 0, TIME, 2)]) for w in places[:150]}
+    stored = {where: make_record(where[2], b"old", 0, TIME, 1) for where in places[30:]}
+    fresh = {w: dice.choice([None, make_record(w[2], b"new", 0, TIME, 2)]) for w in places[:150]}
     rows.store(connection, stored)
     bounds = dice.choice([1, 9, 40]), dice.choice([0, 50, 1 << 20])
     found, after = [], b""
@@ -251,7 +255,9 @@ def test_the_file_of_a_store_becomes_shorter_after_rows_were_removed(tmp_path: P
         store = await Store.open(tmp_path, "n1", encode(LAYOUT))
         keys = [b"%04d" % i for i in range(ROWS)]
         for start in range(0, ROWS, 50):
-            some = [written(k, b"v" * VALUE_BYTES, 0, 1 << 58, 7) for k in keys[start : start + 50]]
+            some = [
+                make_record(k, b"v" * VALUE_BYTES, 0, 1 << 58, 7) for k in keys[start : start + 50]
+            ]
             await store.commit([MergeRecords(5, [0] * 50, some)])
         await settled(store)
         database = tmp_path / "dynakv.db"
@@ -305,17 +311,17 @@ HIGH = (1 << 64) - 3  # negative in SQLite
 
 
 def put(keyspace: int, count: int, value_bytes: int = 10) -> MergeRecords:
-    records = [written(b"%04d" % i, b"v" * value_bytes, 0, 1 << 58, 7) for i in range(count)]
+    records = [make_record(b"%04d" % i, b"v" * value_bytes, 0, 1 << 58, 7) for i in range(count)]
     return MergeRecords(keyspace, [i % 4 for i in range(count)], records)
 
 
-async def strays(store: Store, kept: list[int], rows_max: int = 256) -> Strays:
+async def strays(store: Store, kept: list[int], rows_max: int = 256) -> FindOrphanedRowsResult:
     found: asyncio.Future[object] = asyncio.get_running_loop().create_future()
-    store.read_soon([FindStrays(kept, rows_max)], found.set_result)
+    store.read_soon([FindOrphanedRows(kept, rows_max)], found.set_result)
     replies = await found
     assert isinstance(replies, list)
     (reply,) = replies
-    assert isinstance(reply, Strays)
+    assert isinstance(reply, FindOrphanedRowsResult)
     return reply
 
 
@@ -331,7 +337,7 @@ def test_strays_are_found_keyspace_by_keyspace_and_others_left(tmp_path: Path) -
         ]
         assert len((await strays(store, [1, 9], rows_max=2)).keys) == 2
         replies = await store.commit([RemoveRows(HIGH, found.groups, found.keys)])
-        assert replies == [RowsRemoved()]
+        assert replies == [RemoveRowsResult()]
         assert (await strays(store, [1, 9])).keyspace == 5
         rows = await store.read(ReadRecords(1, [0], [b"0000"]))
         assert rows.rows[0] is not None
@@ -357,11 +363,11 @@ def test_a_kept_layout_is_what_the_next_start_remembers(tmp_path: Path) -> None:
 
     async def scenario() -> None:
         store = await Store.open(tmp_path, "n1", encode(LAYOUT))
-        await store.commit([Remember({metadata.LAYOUT: later})])
+        await store.commit([PutMetadata({metadata.LAYOUT: later})])
         await store.close()
         store = await Store.open(tmp_path, "n1", encode(LAYOUT))
         assert store.remembered.layout == later
-        assert store.remembered.facts == {}
+        assert store.remembered.metadata == {}
         await store.close()
 
     asyncio.run(scenario())

@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 
-from dynakv.core.record import written
+from dynakv.core.record import make_record
 from dynakv.core.store.operations import MergeRecords
 from dynakv.core.topology.layout import Member, NodeId, encode, first_layout
 from dynakv.errors import StorageError
@@ -27,7 +27,7 @@ def with_store(path: Path, scenario: Callable[[Store], Awaitable[None]]) -> None
 
 
 def puts(count: int, time: int) -> MergeRecords:
-    records = [written(b"%06d" % i, b"v" * 100, 0, time, 7) for i in range(count)]
+    records = [make_record(b"%06d" % i, b"v" * 100, 0, time, 7) for i in range(count)]
     return MergeRecords(1, [0] * count, records)
 
 

@@ -8,15 +8,15 @@ from pathlib import Path
 
 import pytest
 
-from dynakv.core.record import written
-from dynakv.core.store.operations import ReadRecords, Row, ScanRecords, outlines
+from dynakv.core.record import make_record
+from dynakv.core.store.operations import ReadRecords, Row, ScanRecords, strip_values
 from dynakv.storage import queries, rows, schema
 from dynakv.storage.store import Store
 from tests.storage.test_store import put, refused, with_store
 
 KEYSPACE, GROUPS = 0x1122334455667788, [2, 3, 4]
 KEYS = [b"%03d" % (7 * n) + b"-" * 40 for n in range(120)]  # two leaves, and a root above them
-ROWS = {(KEYSPACE, GROUPS[n % 3], k): written(k, b"v", 0, 9, 1) for n, k in enumerate(KEYS)}
+ROWS = {(KEYSPACE, GROUPS[n % 3], k): make_record(k, b"v", 0, 9, 1) for n, k in enumerate(KEYS)}
 
 
 def filled() -> sqlite3.Connection:
@@ -73,7 +73,9 @@ def test_each_key_is_found_or_the_damage_is() -> None:
 
 @pytest.mark.parametrize(("groups", "start"), [(GROUPS, b""), ([3], b""), ([2, 4], b"4")])
 def test_a_scan_is_complete_or_finds_the_damage(groups: list[int], start: bytes) -> None:
-    truth = outlines(row for (_, g, key), row in ROWS.items() if g in groups and start < key < b"8")
+    truth = strip_values(
+        row for (_, g, key), row in ROWS.items() if g in groups and start < key < b"8"
+    )
     with closing(filled()) as whole:
         assert scanned(whole, groups, start) == truth
     assert sum(noticed(partial(scanned, one, groups, start), truth) for one in damaged())
@@ -86,7 +88,7 @@ def test_a_damaged_copy_of_the_key_in_the_row_does_no_harm() -> None:
         connection.deserialize(content)
         assert rows.suspects(connection, KEYSPACE, [(2, KEYS[30], KEYS[30])])
         assert rows.fetch(connection, [*ROWS, (KEYSPACE, 2, b"21")]) == [*ROWS.values(), None]
-        truth = outlines(row for row in ROWS.values() if row.key < b"8")
+        truth = strip_values(row for row in ROWS.values() if row.key < b"8")
         assert scanned(connection, GROUPS, b"") == truth
 
 
@@ -99,7 +101,7 @@ def test_a_proof_searches_and_walks_through_no_group() -> None:
     steps: list[None] = []
     with closing(filled()) as connection:
         keys = [b"5%04d" % n for n in range(2_000)]
-        rows.store(connection, {(KEYSPACE, 3, key): written(key, b"", 0, 9, 1) for key in keys})
+        rows.store(connection, {(KEYSPACE, 3, key): make_record(key, b"", 0, 9, 1) for key in keys})
         connection.set_progress_handler(lambda: steps.append(None), 1)
         assert not rows.suspects(connection, KEYSPACE, [(3, b"51", b"51"), (4, b"", b"")])
         assert rows.fetch(connection, [(KEYSPACE, 3, b"51"), (KEYSPACE, 3, b"512")]) == [None] * 2

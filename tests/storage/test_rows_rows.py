@@ -8,8 +8,8 @@ from pathlib import Path
 import pytest
 
 from dynakv import limits
-from dynakv.core.record import Record, with_expiry, with_value, written
-from dynakv.core.store.operations import DAMAGED, RowKey
+from dynakv.core.record import Record, make_expiry_record, make_record, make_value_record
+from dynakv.core.store.operations import CORRUPT, RowKey
 from dynakv.storage import rows, schema
 
 KEYSPACE = (1 << 64) - 2  # beyond the signed range
@@ -26,7 +26,7 @@ def connection(tmp_path: Path) -> Iterator[sqlite3.Connection]:
 
 def batch(count: int, value_bytes: int = 10) -> dict[RowKey, Record]:
     keys = [b"%05d" % i for i in range(count)]
-    return {(KEYSPACE, 3, k): written(k, k * (value_bytes // 5), 0, TIME, 1) for k in keys}
+    return {(KEYSPACE, 3, k): make_record(k, k * (value_bytes // 5), 0, TIME, 1) for k in keys}
 
 
 @pytest.mark.parametrize("count", [0, 1, 2, 35, 255, 256, 257, 1000])
@@ -51,16 +51,16 @@ def test_absent_rows_are_none_between_present_ones(connection: sqlite3.Connectio
 @pytest.mark.parametrize(
     "record",
     [
-        written(b"k", b"", 0, TIME, 1),
-        written(b"k", None, 0, TIME, 1),
-        written(b"", b"empty key", 0, TIME, 1),
-        written(b"\x00'\"\xff\n", b"\x00\xff\x00", 9, TIME, 1),
-        written(b"k" * 4096, b"v", 0, TIME, 1),
-        with_value(b"k", b"v", (1 << 64) - 1, (1 << 64) - 1),
-        with_expiry(b"k", (1 << 47) - 1, 1 << 63, 1 << 63),
-        written(b"k", b"x" * limits.INLINE_VALUE_BYTES_MAX, 0, TIME, 1),
-        written(b"k", b"x" * (limits.INLINE_VALUE_BYTES_MAX + 1), 0, TIME, 1),
-        written(b"k", bytes(8 << 20), 0, TIME, 1),
+        make_record(b"k", b"", 0, TIME, 1),
+        make_record(b"k", None, 0, TIME, 1),
+        make_record(b"", b"empty key", 0, TIME, 1),
+        make_record(b"\x00'\"\xff\n", b"\x00\xff\x00", 9, TIME, 1),
+        make_record(b"k" * 4096, b"v", 0, TIME, 1),
+        make_value_record(b"k", b"v", (1 << 64) - 1, (1 << 64) - 1),
+        make_expiry_record(b"k", (1 << 47) - 1, 1 << 63, 1 << 63),
+        make_record(b"k", b"x" * limits.INLINE_VALUE_BYTES_MAX, 0, TIME, 1),
+        make_record(b"k", b"x" * (limits.INLINE_VALUE_BYTES_MAX + 1), 0, TIME, 1),
+        make_record(b"k", bytes(8 << 20), 0, TIME, 1),
     ],
     ids=lambda record: f"{len(record.key)}-{len(record.value or b'')}-{record.value_time:x}",
 )
@@ -72,9 +72,9 @@ def test_record_survives_the_disk_exactly(connection: sqlite3.Connection, record
 
 def test_later_write_replaces_the_row(connection: sqlite3.Connection) -> None:
     where = (KEYSPACE, 0, b"k")
-    rows.store(connection, {where: written(b"k", b"old", 0, TIME, 1)})
-    rows.store(connection, {where: written(b"k", None, 0, TIME + 1, 1)})
-    assert rows.fetch(connection, [where]) == [written(b"k", None, 0, TIME + 1, 1)]
+    rows.store(connection, {where: make_record(b"k", b"old", 0, TIME, 1)})
+    rows.store(connection, {where: make_record(b"k", None, 0, TIME + 1, 1)})
+    assert rows.fetch(connection, [where]) == [make_record(b"k", None, 0, TIME + 1, 1)]
     assert connection.execute("SELECT count(*) FROM records").fetchone() == (1,)
 
 
@@ -103,7 +103,7 @@ def test_damaged_column_gives_damaged_and_spares_the_neighbours(
     rows.store(connection, writes)
     connection.execute(f"UPDATE records SET {damage} WHERE key = ?", (b"00002",))
     found = rows.fetch(connection, list(writes))
-    assert found[2] is DAMAGED
+    assert found[2] is CORRUPT
     del found[2]
     assert found == [record for (_, _, key), record in writes.items() if key != b"00002"]
 
@@ -113,10 +113,11 @@ def test_empty_value_and_tombstone_turned_into_each_other_are_damage(
 ) -> None:
     empty, gone = (KEYSPACE, 0, b"a"), (KEYSPACE, 0, b"b")
     rows.store(
-        connection, {empty: written(b"a", b"", 0, TIME, 1), gone: written(b"b", None, 0, TIME, 1)}
+        connection,
+        {empty: make_record(b"a", b"", 0, TIME, 1), gone: make_record(b"b", None, 0, TIME, 1)},
     )
     connection.execute("UPDATE records SET value = CASE WHEN value IS NULL THEN x'' END")
-    assert rows.fetch(connection, [empty, gone]) == [DAMAGED, DAMAGED]
+    assert rows.fetch(connection, [empty, gone]) == [CORRUPT, CORRUPT]
 
 
 @pytest.mark.parametrize("count", [1, 2, 255, 257, 600])

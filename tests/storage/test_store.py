@@ -12,23 +12,23 @@ from pathlib import Path
 import pytest
 
 from dynakv import limits
-from dynakv.core.record import Record, with_expiry, with_value, written
+from dynakv.core.record import Record, make_expiry_record, make_record, make_value_record
 from dynakv.core.store import operations as store_operations
 from dynakv.core.store.operations import (
-    DAMAGED,
-    CeilingRaised,
-    Counted,
+    CORRUPT,
     CountRecords,
-    Merged,
+    CountRecordsResult,
     MergeRecords,
-    Operation,
-    RaiseCeiling,
+    MergeRecordsResult,
+    RaiseClockBound,
+    RaiseClockBoundResult,
     ReadRecords,
-    Reply,
+    ReadRecordsResult,
     Row,
     RowKey,
-    Rows,
     ScanRecords,
+    WriteOperation,
+    WriteOperationResult,
 )
 from dynakv.core.topology.layout import Member, NodeId, encode, first_layout
 from dynakv.errors import StorageError
@@ -53,11 +53,11 @@ def with_store(path: Path, scenario: Callable[[Store], Awaitable[None]]) -> None
 
 
 def put(key: bytes, value: bytes | None, time: int = TIME, keyspace: int = 1) -> MergeRecords:
-    return MergeRecords(keyspace, [0], [written(key, value, 0, time, 7)])
+    return MergeRecords(keyspace, [0], [make_record(key, value, 0, time, 7)])
 
 
 def puts(count: int, value_bytes: int, time: int = TIME) -> MergeRecords:
-    records = [written(b"%06d" % i, os.urandom(value_bytes), 0, time, 7) for i in range(count)]
+    records = [make_record(b"%06d" % i, os.urandom(value_bytes), 0, time, 7) for i in range(count)]
     return MergeRecords(1, [0] * count, records)
 
 
@@ -77,15 +77,17 @@ class Twin:
     def __init__(self) -> None:
         self.rows: dict[RowKey, Row] = {}
 
-    def commit(self, operations: list[Operation]) -> list[Reply]:
+    def commit(self, operations: list[WriteOperation]) -> list[WriteOperationResult]:
         found = {where: self.rows.get(where) for where in store_operations.read_set(operations)}
         writes, replies = store_operations.apply(operations, found)
         self.rows.update(writes)
         return replies
 
-    def read(self, request: ReadRecords) -> Rows:
+    def read(self, request: ReadRecords) -> ReadRecordsResult:
         wanted = zip(request.groups, request.keys, strict=True)
-        return Rows([self.rows.get((request.keyspace, group, key)) for group, key in wanted])
+        return ReadRecordsResult(
+            [self.rows.get((request.keyspace, group, key)) for group, key in wanted]
+        )
 
 
 def some_record(dice: random.Random) -> Record:
@@ -94,16 +96,16 @@ def some_record(dice: random.Random) -> Record:
     value = dice.choice([None, b"", b"v", dice.randbytes(dice.choice([3, 100, 5000]))])
     match dice.randrange(4):
         case 0:
-            return with_value(key, value, time, writer)
+            return make_value_record(key, value, time, writer)
         case 1:
-            return with_expiry(key, dice.randrange(1 << 47), time, writer)
+            return make_expiry_record(key, dice.randrange(1 << 47), time, writer)
         case _:
-            return written(key, value, dice.choice([0, 99]), time, writer)
+            return make_record(key, value, dice.choice([0, 99]), time, writer)
 
 
-def some_operation(dice: random.Random) -> Operation:
+def some_operation(dice: random.Random) -> WriteOperation:
     if dice.random() < 0.2:
-        return RaiseCeiling(dice.randrange(1 << 47))
+        return RaiseClockBound(dice.randrange(1 << 47))
     records = [some_record(dice) for _ in range(dice.choice([1, 2, 7, 64, 300]))]
     return MergeRecords(dice.choice(KEYSPACES), [dice.choice([0, 4095]) for _ in records], records)
 
@@ -131,17 +133,17 @@ def test_same_batches_give_the_twins_replies_and_rows(tmp_path: Path, seed: int)
 def test_everything_survives_a_restart(tmp_path: Path) -> None:
     async def first(store: Store) -> None:
         assert store.remembered.empty
-        assert await store.commit([RaiseCeiling(1234)]) == [CeilingRaised(1234)]
-        await store.commit([RaiseCeiling(1000)])  # a bound never falls
+        assert await store.commit([RaiseClockBound(1234)]) == [RaiseClockBoundResult(1234)]
+        await store.commit([RaiseClockBound(1000)])  # a bound never falls
         await store.commit([put(b"k", b"v")])
         assert store.commit_sequence == 3
 
     async def second(store: Store) -> None:
-        assert store.remembered.ceiling_ms == 1234
+        assert store.remembered.hlc_upper_bound_ms == 1234
         assert store.remembered.commit_sequence == store.commit_sequence == 3
         assert store.remembered.starts == 2
         assert not store.remembered.empty
-        assert await row(store, b"k") == written(b"k", b"v", 0, TIME, 7)
+        assert await row(store, b"k") == make_record(b"k", b"v", 0, TIME, 7)
 
     with_store(tmp_path, first)
     with_store(tmp_path, second)
@@ -149,7 +151,7 @@ def test_everything_survives_a_restart(tmp_path: Path) -> None:
 
 def test_ceiling_alone_leaves_the_directory_empty(tmp_path: Path) -> None:
     async def first(store: Store) -> None:
-        await store.commit([RaiseCeiling(5)])
+        await store.commit([RaiseClockBound(5)])
 
     async def second(store: Store) -> None:
         assert store.remembered.empty
@@ -250,7 +252,7 @@ def test_a_count_that_waits_for_what_settles_holds_up_no_commits(tmp_path: Path)
             assert not counted.done()
         finally:
             goes_on.set()
-        assert await counted == [Counted(3, 6)]
+        assert await counted == [CountRecordsResult(3, 6)]
 
     with_store(tmp_path, scenario)
 
@@ -296,12 +298,12 @@ def test_flipped_bit_in_a_value_is_damaged_until_it_is_healed(tmp_path: Path) ->
         await store.commit([put(b"k", b"precious content")])
 
     async def repair(store: Store) -> None:
-        assert await row(store, b"k") is DAMAGED
+        assert await row(store, b"k") is CORRUPT
         newer = put(b"k", b"newer", TIME + 1)
-        assert await store.commit([newer]) == [Merged([DAMAGED], [DAMAGED])]
+        assert await store.commit([newer]) == [MergeRecordsResult([CORRUPT], [CORRUPT])]
         whole = put(b"k", b"precious content")
-        healing = MergeRecords(1, [0], whole.records, heals=True)
-        assert await store.commit([healing]) == [Merged([DAMAGED], whole.records)]
+        healing = MergeRecords(1, [0], whole.records, overwrite_corrupt=True)
+        assert await store.commit([healing]) == [MergeRecordsResult([CORRUPT], whole.records)]
         assert await row(store, b"k") == whole.records[0]
 
     with_store(tmp_path, write)

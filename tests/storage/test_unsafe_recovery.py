@@ -10,7 +10,7 @@ from msgspec.structs import replace
 
 from dynakv.core.raft.confchange import ConfChange, ConfChangeSingle, ConfChangeType, encode_change
 from dynakv.core.raft.messages import Entry, EntryType, MemberId
-from dynakv.core.record import Record, written
+from dynakv.core.record import Record, make_record
 from dynakv.core.statemachine.schema import (
     STATE_KEY,
     GroupState,
@@ -28,7 +28,7 @@ from dynakv.core.statemachine.schema import (
 )
 from dynakv.core.statemachine.write_batch import GroupWrite, RaftWrite
 from dynakv.core.store import metadata
-from dynakv.core.store.operations import MergeRecords, ReadRecords, Remember, Row
+from dynakv.core.store.operations import MergeRecords, PutMetadata, ReadRecords, Row
 from dynakv.core.topology.layout import (
     KeyspaceId,
     KeyspaceSettings,
@@ -41,7 +41,7 @@ from dynakv.core.topology.layout import (
     first_layout,
 )
 from dynakv.core.topology.meta_group import with_meta
-from dynakv.core.topology.unsafe_recovery import Recovery, recovery
+from dynakv.core.topology.unsafe_recovery import UnsafeRecovery, plan_unsafe_recovery
 from dynakv.errors import StorageError, UsageError
 from dynakv.node.multiraft.startup import first_state, member_id
 from dynakv.storage import unsafe_recovery
@@ -60,9 +60,9 @@ DATA, LOG = (int(keyspace.keyspace_id) for keyspace in LAYOUT.keyspaces)
 LOST = [NodeId("n3"), NodeId("n4"), NodeId("n5")]
 
 
-def recovery_of(layout: Layout = LAYOUT, cluster_id: int = 7) -> Recovery:
-    made = recovery(layout, LOST, cluster_id, KeyspaceId(8))
-    assert isinstance(made, Recovery)
+def recovery_of(layout: Layout = LAYOUT, cluster_id: int = 7) -> UnsafeRecovery:
+    made = plan_unsafe_recovery(layout, LOST, cluster_id, KeyspaceId(8))
+    assert isinstance(made, UnsafeRecovery)
     return made
 
 
@@ -99,7 +99,7 @@ def test_the_newest_layout_is_found_also_where_only_the_log_has_it(tmp_path: Pat
     newer = replace(LAYOUT, epoch=9)
 
     async def learn(store: Store) -> None:
-        await store.commit([Remember({metadata.LAYOUT: encode(newer)})])
+        await store.commit([PutMetadata({metadata.LAYOUT: encode(newer)})])
 
     with_store(tmp_path / "d", learn, killed=True)
     before = {path.name: path.read_bytes() for path in (tmp_path / "d").glob("*.log")}
@@ -165,7 +165,7 @@ def test_to_do_it_again_changes_nothing(tmp_path: Path) -> None:
     later = replace(recovery_of().layout, epoch=5_000_000)
 
     async def learn(store: Store) -> None:
-        await store.commit([Remember({metadata.LAYOUT: encode(later)})])
+        await store.commit([PutMetadata({metadata.LAYOUT: encode(later)})])
 
     with_store(tmp_path / "d", learn)
     assert unsafe_recovery.recover(tmp_path / "d", recovery_of()).already
@@ -175,20 +175,20 @@ def test_to_do_it_again_changes_nothing(tmp_path: Path) -> None:
 def test_what_is_remembered_of_the_lost_goes_and_of_the_others_stays(tmp_path: Path) -> None:
     async def learn(store: Store) -> None:
         names = {
-            metadata.peer_name(metadata.PEER, "n2"): b"2",
-            metadata.peer_name(metadata.PEER, "n3"): b"3",
-            metadata.group_name(metadata.RECOVERING, DATA, 0): b"why",
-            metadata.group_name(metadata.CUT, DATA, 0): b"cut",
+            metadata.peer_key(metadata.PEER, "n2"): b"2",
+            metadata.peer_key(metadata.PEER, "n3"): b"3",
+            metadata.group_key(metadata.RECOVERING, DATA, 0): b"why",
+            metadata.group_key(metadata.GC_STATE, DATA, 0): b"cut",
             f"{metadata.RAFT_PEER}/{LOG:016x}/n2": b"incarnation",
         }
-        await store.commit([Remember({**names})])
+        await store.commit([PutMetadata({**names})])
 
     with_store(tmp_path / "d", learn)
     assert unsafe_recovery.recover(tmp_path / "d", recovery_of()).forgetful == 1
     known = unsafe_recovery.look(tmp_path / "d").facts
     assert {
-        metadata.peer_name(metadata.PEER, "n2"),
-        metadata.group_name(metadata.CUT, DATA, 0),
+        metadata.peer_key(metadata.PEER, "n2"),
+        metadata.group_key(metadata.GC_STATE, DATA, 0),
     } <= set(known)
     kinds = [name.split("/")[0] for name in known]
     assert kinds.count(metadata.PEER) == 1
@@ -198,17 +198,17 @@ def test_what_is_remembered_of_the_lost_goes_and_of_the_others_stays(tmp_path: P
 def test_a_group_that_lost_nobody_recovers_from_what_it_had_forgotten_as_ever(
     tmp_path: Path,
 ) -> None:
-    made = recovery(LAYOUT, [NodeId("n4"), NodeId("n5")], 7, KeyspaceId(8))
-    assert isinstance(made, Recovery)
+    made = plan_unsafe_recovery(LAYOUT, [NodeId("n4"), NodeId("n5")], 7, KeyspaceId(8))
+    assert isinstance(made, UnsafeRecovery)
     placement = LAYOUT.keyspaces[0].placement
     whole = next(g for g, nodes in enumerate(placement) if set(nodes) == {"n1", "n2", "n3"})
     hurt = next(g for g, nodes in enumerate(placement) if "n1" in nodes and "n5" in nodes)
     marks = {
-        metadata.group_name(metadata.RECOVERING, DATA, group): b"why" for group in (whole, hurt)
+        metadata.group_key(metadata.RECOVERING, DATA, group): b"why" for group in (whole, hurt)
     }
 
     async def learn(store: Store) -> None:
-        await store.commit([Remember({**marks})])
+        await store.commit([PutMetadata({**marks})])
 
     with_store(tmp_path / "d", learn)
     assert unsafe_recovery.recover(tmp_path / "d", made).forgetful == 1
@@ -226,17 +226,19 @@ def test_rows_of_a_group_that_was_recovering_when_it_moved_away_vouch_for_nothin
     ]
     data = replace(data, placement=tuple(others))
     made = replace(made, layout=replace(made.layout, keyspaces=(data, log)))
-    marks = {metadata.group_name(metadata.RECOVERING, DATA, forgot): b"why"}
+    marks = {metadata.group_key(metadata.RECOVERING, DATA, forgot): b"why"}
     changed = unsafe_recovery.changed_facts(
         unsafe_recovery.Stored(NodeId("n1"), 1, LAYOUT, marks), made
     )
-    assert changed[metadata.group_name(metadata.LEFT, DATA, forgot)] == metadata.FORGETFUL
-    assert changed[metadata.group_name(metadata.LEFT, DATA, knows)] == b""
+    assert (
+        changed[metadata.group_key(metadata.FORMER_GROUP, DATA, forgot)] == metadata.WAS_RECOVERING
+    )
+    assert changed[metadata.group_key(metadata.FORMER_GROUP, DATA, knows)] == b""
 
 
 def test_a_recovery_that_fails_in_the_middle_has_changed_nothing(tmp_path: Path) -> None:
     async def write(store: Store) -> None:
-        no_state = written(STATE_KEY, b"no state", 0, 1, 1)
+        no_state = make_record(STATE_KEY, b"no state", 0, 1, 1)
         await store.commit([MergeRecords(state_keyspace(LOG), [0], [no_state])])
 
     with_store(tmp_path / "d", write)
@@ -325,8 +327,8 @@ def test_the_last_copy_of_a_group_is_kept_by_a_member_that_waited_to_be_admitted
     tmp_path: Path, generation: int, told: int
 ) -> None:
     lost = [NodeId(f"n{i}") for i in range(2, 6)]
-    made = recovery(LAYOUT, lost, 7, KeyspaceId(8))
-    assert isinstance(made, Recovery)
+    made = plan_unsafe_recovery(LAYOUT, lost, 7, KeyspaceId(8))
+    assert isinstance(made, UnsafeRecovery)
     state = blank_state(5, MemberId(3), told)
     data, sessions = data_keyspace(LOG, generation), session_keyspace(LOG, generation)
     stale = session_keyspace(LOG, generation + 1)
@@ -384,7 +386,7 @@ def test_the_other_survivors_read_the_very_same_layout(tmp_path: Path) -> None:
         unsafe_recovery.read(tmp_path / "nowhere")
 
 
-def refused(path: Path, made: Recovery) -> str:
+def refused(path: Path, made: UnsafeRecovery) -> str:
     before = unsafe_recovery.look(path)
     with pytest.raises(UsageError) as error:
         unsafe_recovery.recover(path, made)
@@ -396,14 +398,16 @@ def test_a_lost_node_and_one_of_another_cluster_are_refused(tmp_path: Path) -> N
     with_store(tmp_path / "n3", node_id="n3")
     assert "counts as lost" in refused(tmp_path / "n3", recovery_of())
     with_store(tmp_path / "n1")
-    assert "was made for cluster" in refused(tmp_path / "n1", replace(recovery_of(), cluster_id=5))
+    assert "was made for cluster" in refused(
+        tmp_path / "n1", replace(recovery_of(), old_cluster_id=5)
+    )
 
 
 def test_a_survivor_that_knows_a_newer_layout_refuses_an_older_ones_and_says_so(
     tmp_path: Path,
 ) -> None:
     async def learn(store: Store) -> None:
-        await store.commit([Remember({metadata.LAYOUT: encode(replace(LAYOUT, epoch=2))})])
+        await store.commit([PutMetadata({metadata.LAYOUT: encode(replace(LAYOUT, epoch=2))})])
 
     with_store(tmp_path / "d", learn)
     assert "knows layout 2, newer than 1" in refused(tmp_path / "d", recovery_of())
@@ -417,5 +421,5 @@ def test_two_survivors_that_both_began_are_brought_together(tmp_path: Path) -> N
     stored = unsafe_recovery.look(tmp_path / "d")
     assert stored.layout.cluster_id == 9
     assert "has replaced it since" in refused(tmp_path / "d", recovery_of(cluster_id=7))
-    former = msgpack.decode(stored.facts[metadata.FORMER], type=dict[int, int])
+    former = msgpack.decode(stored.facts[metadata.FORMER_CLUSTERS], type=dict[int, int])
     assert former == {LAYOUT.cluster_id: 1, 7: recovery_of().layout.epoch}

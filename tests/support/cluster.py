@@ -14,12 +14,12 @@ from types import FunctionType, ModuleType
 from msgspec import Struct
 from msgspec.structs import replace
 
-from dynakv.core.record import Record, first_rows, intact
+from dynakv.core.record import Record, is_intact, take_rows
 from dynakv.core.store import metadata, operations
-from dynakv.core.store.operations import CountLive, counted
+from dynakv.core.store.operations import CountLive, count_live
 from dynakv.core.topology.layout import (
+    ConsistencyLevel,
     KeyspaceSettings,
-    Level,
     Member,
     NodeId,
     encode,
@@ -70,27 +70,29 @@ class Disk:
         if isinstance(message, operations.ReadRecords):
             wheres = zip(message.groups, message.keys, strict=True)
             wanted = [self.row((message.keyspace, g, k)) for g, k in wheres]
-            rows = first_rows(wanted, message.bytes_max)
+            rows = take_rows(wanted, message.bytes_max)
             self.bytes_read += sum(len(r.value or b"") for r in rows if isinstance(r, Record))
-            return operations.Rows(rows)
+            return operations.ReadRecordsResult(rows)
         if isinstance(message, operations.ScanRecords):
             return self.page(message)
         if isinstance(message, operations.CountRecords):
             found = [r for (of, _, _), r in self.rows.items() if of == message.keyspace]
             sizes = [len(r.key) + len(r.value or b"") for r in found if isinstance(r, Record)]
-            return operations.Counted(len(found), sum(sizes))
+            return operations.CountRecordsResult(len(found), sum(sizes))
         if isinstance(message, CountLive):
             keyspace, rows = message.keyspace, self.rows.items()
-            return counted(
+            return count_live(
                 [[r for w, r in rows if w[:2] == (keyspace, g)] for g in message.groups],  # type: ignore[misc]
                 message.now_ms,
             )
-        if isinstance(message, operations.FindStrays):
+        if isinstance(message, operations.FindOrphanedRows):
             strays = [where for where in self.rows if where[0] not in message.keyspaces]
             some = [w for w in strays if w[0] == strays[0][0]][: message.rows_max]
             keyspace = some[0][0] if some else 0
-            return operations.Strays(keyspace, [g for _, g, _ in some], [key for _, _, key in some])
-        assert isinstance(message, operations.Operation)
+            return operations.FindOrphanedRowsResult(
+                keyspace, [g for _, g, _ in some], [key for _, _, key in some]
+            )
+        assert isinstance(message, operations.WriteOperation)
         self.commits += 1
         rows = {where: self.row(where) for where in operations.read_set([message])}
         writes, replies = operations.apply([message], rows)
@@ -100,16 +102,16 @@ class Disk:
                     self.removed[where] = None
             else:
                 self.rows[where] = row
-        for name, fact in operations.facts_in([message]).items():
+        for name, fact in operations.metadata_changes([message]).items():
             if fact is None:
                 self.facts.pop(name, None)
             else:
                 self.facts[name] = fact
-        if isinstance(message, operations.RaiseCeiling):
-            self.ceiling_ms = message.ceiling_ms
+        if isinstance(message, operations.RaiseClockBound):
+            self.ceiling_ms = message.upper_bound_ms
         return replies[0]
 
-    def page(self, scan: operations.ScanRecords) -> operations.Page:
+    def page(self, scan: operations.ScanRecords) -> operations.ScanRecordsResult:
         keys = sorted(
             (key, group)
             # As in the database, what was removed lately takes its place in a page.
@@ -121,20 +123,20 @@ class Disk:
             and (scan.end is None or key < scan.end)
         )
         where = [(scan.keyspace, group, key) for key, group in keys[: scan.rows_max]]
-        if scan.drops or not scan.keys_only:
-            found = first_rows((self.rows.get(place) for place in where), scan.bytes_max)
+        if scan.for_purge or not scan.keys_only:
+            found = take_rows((self.rows.get(place) for place in where), scan.bytes_max)
             where = where[: len(found)]
         shown = keys[: len(where)]
         where = [place for place in where if place in self.rows]
         rows = [self.row(place) for place in where]
         if scan.keys_only:
-            rows = operations.outlines([self.rows[place] for place in where])
+            rows = operations.strip_values([self.rows[place] for place in where])
         end = shown[-1][0] if len(shown) < len(keys) else None
-        return operations.Page([key for _, _, key in where], rows, end)
+        return operations.ScanRecordsResult([key for _, _, key in where], rows, end)
 
     def row(self, where: operations.RowKey) -> operations.Row:
         row = self.rows.get(where)
-        return operations.DAMAGED if isinstance(row, Record) and not intact(row) else row
+        return operations.CORRUPT if isinstance(row, Record) and not is_intact(row) else row
 
 
 class Cluster:
@@ -186,15 +188,15 @@ class Cluster:
 
     def start(self, node_id: str, *, starts: int = 1) -> Node:
         disk = self.disks[node_id]
-        remembered = operations.Remembered(
+        remembered = operations.PersistedState(
             node_id=node_id,
             incarnation=self.incarnations.get(node_id, int(node_id[1:]) * 1000),
             starts=starts,
-            ceiling_ms=disk.ceiling_ms,
+            hlc_upper_bound_ms=disk.ceiling_ms,
             commit_sequence=disk.commits,
             layout=disk.layout or encode(self.layout),
             empty=not disk.rows,
-            facts={k: v for k, v in disk.facts.items() if k != metadata.LAYOUT},
+            metadata={k: v for k, v in disk.facts.items() if k != metadata.LAYOUT},
         )
         # Nothing is collected, and replicas compare themselves, only where a test is about that.
         knobs = {"collect_every_ms": 0, "repair": False, **self.config}
@@ -284,7 +286,9 @@ class Cluster:
     ) -> list[object]:
         return self.ask(Put("default", [key], [value], **options), at)  # type: ignore[arg-type]
 
-    def get(self, key: bytes, at: str = "n1", level: Level | None = None) -> Record | None:
+    def get(
+        self, key: bytes, at: str = "n1", level: ConsistencyLevel | None = None
+    ) -> Record | None:
         (found,) = self.ask(Get("default", [key], level), at)
         return found.records[0]  # type: ignore[attr-defined, no-any-return]
 
@@ -327,7 +331,7 @@ class Cluster:
                 assert row.value
                 damaged = bytes([row.value[0] ^ 1]) + row.value[1:]
                 disk.rows[where] = replace(row, value=damaged)
-                self.nodes[node_id].context.cache.forget(where[0], key)
+                self.nodes[node_id].context.cache.invalidate(where[0], key)
 
     def asked(self, kind: type) -> list[tuple[str, str]]:
         """Return (from, to) of every ask of that kind so far."""

@@ -5,10 +5,10 @@ from collections import deque
 from collections.abc import Callable, Coroutine
 from typing import Any
 
-from dynakv.core.record import written
+from dynakv.core.record import make_record
 from dynakv.core.store import operations as store_operations
-from dynakv.core.store.disk_space import Fullness
-from dynakv.core.store.operations import MergeRecords, ReadRecords, Rows
+from dynakv.core.store.disk_space import DiskUsage
+from dynakv.core.store.operations import MergeRecords, ReadRecords, ReadRecordsResult
 from dynakv.node.messages import PROTOCOL_VERSION, STORE, Ask, Effect, Get, Header, Now
 from dynakv.server.driver import Driver
 
@@ -88,7 +88,7 @@ class FakeDisk:
             [self.rows.get((r.keyspace, g, k)) for g, k in zip(r.groups, r.keys, strict=True)]
             for r in requests
         ]
-        done([Rows(rows) for rows in found])
+        done([ReadRecordsResult(rows) for rows in found])
         return requests
 
 
@@ -114,7 +114,7 @@ class FakeNode:
         self.turns = 0
         self.wake_ms: int | None = None
         self.behind = False
-        self.fullness = Fullness.ROOMY
+        self.fullness = DiskUsage.NORMAL
 
     def resign(self, now: Now) -> None:
         self.told.append(("resign", now))
@@ -136,7 +136,7 @@ class FakeNode:
             self.behind = behind
             self.told.append(("disk behind", behind))
 
-    def disk_is(self, fullness: Fullness) -> None:
+    def disk_is(self, fullness: DiskUsage) -> None:
         if fullness != self.fullness:
             self.fullness = fullness
             self.told.append(("disk is", fullness))
@@ -177,7 +177,7 @@ def get(keys: int = 1) -> Get:
 
 
 def merge(call: int, rows: int = 1, value: bytes = b"v") -> Ask:
-    records = [written(b"%d" % i, value, 0, 1, 1) for i in range(rows)]
+    records = [make_record(b"%d" % i, value, 0, 1, 1) for i in range(rows)]
     return Ask(call, STORE, MergeRecords(1, [0] * rows, records), 0)
 
 

@@ -17,7 +17,7 @@ from msgspec.structs import replace
 from dynakv import AsyncClient
 from dynakv.api.grpc.server import Server, serve_clients
 from dynakv.core.topology.layout import Layout
-from dynakv.errors import Failure, Kind
+from dynakv.errors import ErrorKind, Failure
 from dynakv.node.messages import ClientMessage, ClientReply, Get, Refused
 from dynakv.node.messages.raft import Execute, Executed
 from tests.support.raft_groups import WALL_MS, RaftGroups, entries_of, raft_layout
@@ -76,7 +76,7 @@ class RaftWorld:
         return answer
 
 
-def refuses(kind: Kind, leader: str = "", *, done: bool = False) -> Script:
+def refuses(kind: ErrorKind, leader: str = "", *, done: bool = False) -> Script:
     """Refuse all entries; with `done` they are done all the same."""
 
     def script(world: RaftWorld, message: ClientMessage) -> list[ClientReply]:
@@ -88,7 +88,7 @@ def refuses(kind: Kind, leader: str = "", *, done: bool = False) -> Script:
     return script
 
 
-def refuses_first(kind: Kind) -> Script:
+def refuses_first(kind: ErrorKind) -> Script:
     """Refuse the first entry, which is not done, and serve the others."""
 
     def script(world: RaftWorld, message: ClientMessage) -> list[ClientReply]:

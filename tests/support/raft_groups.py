@@ -6,8 +6,8 @@ once, so that doors are tested against the real meaning of commands and request 
 
 from collections.abc import Sequence
 
-from dynakv.core.hlc import reading
-from dynakv.core.record import Record, live
+from dynakv.core.hlc import make_timestamp
+from dynakv.core.record import Record, is_live
 from dynakv.core.statemachine.apply import apply
 from dynakv.core.statemachine.commands import KEEP_EXPIRY as KEEP
 from dynakv.core.statemachine.commands import Command, Delete, Done, Operation, Result
@@ -24,7 +24,7 @@ from dynakv.core.topology.layout import (
     group_shift,
     token_of,
 )
-from dynakv.errors import Failure, Kind
+from dynakv.errors import ErrorKind, Failure
 from dynakv.node.messages import (
     KEEP_EXPIRY,
     ClientMessage,
@@ -95,9 +95,9 @@ class RaftGroups:
         entries = list(range(entries_of(message)))
         if not self.is_raft(message.keyspace):
             reason = f"keyspace {message.keyspace} is leaderless"
-            return [Refused(entries, Failure(Kind.PRECONDITION, reason))]
+            return [Refused(entries, Failure(ErrorKind.PRECONDITION, reason))]
         if (refused := _refusal(message)) is not None:
-            return [Refused(entries, Failure(Kind.PRECONDITION, refused))]
+            return [Refused(entries, Failure(ErrorKind.PRECONDITION, refused))]
         match message:
             case Get():
                 found = [self.find(message.keyspace, key) for key in message.keys]
@@ -117,7 +117,7 @@ class RaftGroups:
 
     def find(self, keyspace: str, key: bytes) -> Record | None:
         record = self.rows.get((keyspace, key))
-        return record if live(record, self.now_ms) else None
+        return record if is_live(record, self.now_ms) else None
 
     def _put(self, put: Put, entries: list[int]) -> Stored:
         done = [_done(*self._run(put.keyspace, (_put(put, i),))) for i in entries]
@@ -137,7 +137,9 @@ class RaftGroups:
         batch = message.batches[i]
         groups = {self.group(message.keyspace, operation.key) for operation in batch}
         if len(groups) > 1:
-            return Refused([i], Failure(Kind.INVALID, "a batch spans shard groups"), self.leader)
+            return Refused(
+                [i], Failure(ErrorKind.INVALID, "a batch spans shard groups"), self.leader
+            )
         columns = (message.clients, message.sequences, message.settled_below, message.issued_ms)
         ids = [0 if column is None else column[i] for column in columns]
         results = self._run(message.keyspace, batch, *ids, message.previous)
@@ -147,7 +149,7 @@ class RaftGroups:
         self, keyspace: str, operations: tuple[Operation, ...], *ids: int
     ) -> tuple[Result, ...]:
         group = self.group(keyspace, operations[0].key)
-        command = Command(reading(self.now_ms), WRITER, operations, *ids)
+        command = Command(make_timestamp(self.now_ms), WRITER, operations, *ids)
         self.commands.append(command)
         rows = {key: row for (of, key), row in self.rows.items() if of == keyspace}
         session = self._sessions.get((keyspace, group, command.client))

@@ -10,7 +10,7 @@ import hiredis
 from dynakv.api.redis.protocol.connection import Connection
 from dynakv.api.redis.server import Door
 from dynakv.core.gossip.reachability import MemberView
-from dynakv.core.record import Record, merge, written
+from dynakv.core.record import Record, make_record, merge
 from dynakv.core.topology.layout import (
     Keyspace,
     KeyspaceSettings,
@@ -144,7 +144,7 @@ class FakeNode:
         if 0 < expiry_ms <= WALL_MS:
             value, expiry_ms = None, 0
         time = put.times[i] if put.times else self.time
-        record = written(key, value, expiry_ms, time, WRITER)
+        record = make_record(key, value, expiry_ms, time, WRITER)
         self.records[put.keyspace, key] = merge(before, record) if before else record
         return before if before is not None and before.value is not None else None
 
@@ -156,7 +156,7 @@ class FakeNode:
         if not expiry_ms and expire.ttls_ms:
             expiry_ms = WALL_MS + expire.ttls_ms[i]
         value = None if 0 < expiry_ms <= WALL_MS else before.value
-        self.records[expire.keyspace, before.key] = written(
+        self.records[expire.keyspace, before.key] = make_record(
             before.key, value, expiry_ms, before.value_time, WRITER
         )
         return True

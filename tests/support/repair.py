@@ -1,6 +1,6 @@
 """What tests of repair share: groups, records behind somebody's back, trees, rows."""
 
-from dynakv.core.record import Record, intact, written
+from dynakv.core.record import Record, is_intact, make_record
 from dynakv.core.store.merkle import LEAVES, leaf_of
 from dynakv.node.messages import Save, Saved
 from tests.support.cluster import START, Cluster
@@ -23,7 +23,7 @@ def keys_of(cluster: Cluster, group: int, count: int) -> list[bytes]:
 
 
 def record(key: bytes, value: bytes | None = b"v", ms: int = 0) -> Record:
-    return written(key, value, 0, stamped(ms), 1)
+    return make_record(key, value, 0, stamped(ms), 1)
 
 
 def give(cluster: Cluster, node: str, *records: Record) -> None:
@@ -45,6 +45,6 @@ def tree_fits(cluster: Cluster, node: str, group: int) -> bool:
     """Say whether a node's tree of a group is known and stands for what lies on its disk."""
     leaves = [0] * LEAVES
     for row in rows(cluster, node, group).values():
-        if isinstance(row, Record) and intact(row):
+        if isinstance(row, Record) and is_intact(row):
             leaves[leaf_of(row.key)] ^= row.checksum
     return cluster.nodes[node].context.trees.leaves(keyspace_of(cluster), group) == leaves

@@ -1,14 +1,14 @@
 """Fences and floors for node tests, put up by hand."""
 
-from dynakv.core.hlc import reading
+from dynakv.core.hlc import make_timestamp
 from dynakv.core.record import Record
 from dynakv.node.messages import Load, Loaded, Save, Saved
 from dynakv.node.messages.repair import Fence, Fenced, FloorRaised, RaiseFloor
 from tests.support.cluster import START, Cluster, warmed
 
 OLD_MS = START.wall_ms - 100_000  # older than the cut
-CUT = reading(START.wall_ms - 50_000)
-LATER_CUT = reading(START.wall_ms - 40_000)
+CUT = make_timestamp(START.wall_ms - 50_000)
+LATER_CUT = make_timestamp(START.wall_ms - 40_000)
 CONFIG: dict[str, object] = {
     "cut_age_ms": 20_000,
     "stamp_age_ms_max": 10_000_000,

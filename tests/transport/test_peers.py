@@ -9,7 +9,7 @@ import pytest
 
 from dynakv import limits
 from dynakv.api.grpc.server import serve_peers
-from dynakv.core.record import written
+from dynakv.core.record import make_record
 from dynakv.node.messages import (
     Ask,
     Beat,
@@ -28,7 +28,7 @@ from dynakv.node.messages import (
 from dynakv.transport.peers import Peers
 
 Run = Callable[[Coroutine[Any, Any, None]], None]
-RECORD = written(b"k", b"v", 0, 3, 4)
+RECORD = make_record(b"k", b"v", 0, 3, 4)
 SAVE = Save(1, 2, [RECORD])
 LOAD = Load(1, 2, [b"k"])
 SCAN = Scan(1, 2, [3], b"", None, None, 10, keys_only=False)
@@ -50,7 +50,7 @@ def ask(call: int, message: PeerMessage = SAVE, to: str = "n2") -> Ask:
 
 
 def save_of_bytes(size: int) -> Save:
-    return Save(1, 2, [written(b"k", bytes(size), 0, 3, 4)])
+    return Save(1, 2, [make_record(b"k", bytes(size), 0, 3, 4)])
 
 
 @contextlib.asynccontextmanager

@@ -21,7 +21,7 @@ from dynakv.core.statemachine.commands import (
     Wrong,
 )
 from dynakv.core.topology.layout import DEFAULT_KEYSPACE
-from dynakv.errors import Failure, Kind, UsageError
+from dynakv.errors import ErrorKind, Failure, UsageError
 from dynakv.interfaces import Inbox
 from dynakv.node.messages import Refused
 from dynakv.node.messages.raft import FORGOTTEN, Execute, Executed
@@ -210,7 +210,7 @@ class CommandMethods:
             case Done() | Unmet():
                 return result, part.leader
             case Wrong():
-                return Refused([0], Failure(Kind.PRECONDITION, result.reason), part.leader)
+                return Refused([0], Failure(ErrorKind.PRECONDITION, result.reason), part.leader)
             case Forgotten():
                 return Refused([0], FORGOTTEN, part.leader)
             case _:

@@ -95,7 +95,7 @@ def after_of(cursor: bytes) -> bytes | None:
 def deadline_ms(record: Record) -> int:
     """Return when a live record's value ends, 0 for never.
 
-    A value written after its register's deadline has none (`core.record.expired`).
+    A value written after its register's deadline has none (`core.record.is_expired`).
     """
     expiry_ms = record.expiry_ms
     return expiry_ms if expiry_ms > record.value_time >> 16 else NO_EXPIRY

@@ -26,12 +26,12 @@ from grpc import RpcMethodHandler, StatusCode, unary_unary_rpc_method_handler
 from grpc.aio import ServicerContext
 
 from dynakv import limits
-from dynakv.errors import Failure, Kind, PeerError, UsageError
+from dynakv.errors import ErrorKind, Failure, PeerError, UsageError
 from dynakv.interfaces import Inbox
 from dynakv.node.messages import ClientMessage, ClientReply, Refused
 from dynakv.v1 import kvstore_pb2 as pb
 
-FULL = Failure(Kind.EXHAUSTED, "this node has too many unfinished requests; come back later")
+FULL = Failure(ErrorKind.EXHAUSTED, "this node has too many unfinished requests; come back later")
 
 
 class Collector:
@@ -71,23 +71,23 @@ def submit(inbox: Inbox, message: ClientMessage, entries: int = 1) -> Collector 
 DOMAIN: Final = "dynakv"
 DETAILS_KEY: Final = "grpc-status-details-bin"  # where grpc_status.rpc_status looks for it
 
-CODES: Final[dict[Kind, StatusCode]] = {
-    Kind.INVALID: StatusCode.INVALID_ARGUMENT,
-    Kind.PRECONDITION: StatusCode.FAILED_PRECONDITION,
-    Kind.UNAVAILABLE: StatusCode.UNAVAILABLE,
-    Kind.EXHAUSTED: StatusCode.RESOURCE_EXHAUSTED,
-    Kind.TIMEOUT: StatusCode.DEADLINE_EXCEEDED,
-    Kind.UNKNOWN: StatusCode.UNKNOWN,
+CODES: Final[dict[ErrorKind, StatusCode]] = {
+    ErrorKind.INVALID: StatusCode.INVALID_ARGUMENT,
+    ErrorKind.PRECONDITION: StatusCode.FAILED_PRECONDITION,
+    ErrorKind.UNAVAILABLE: StatusCode.UNAVAILABLE,
+    ErrorKind.EXHAUSTED: StatusCode.RESOURCE_EXHAUSTED,
+    ErrorKind.TIMEOUT: StatusCode.DEADLINE_EXCEEDED,
+    ErrorKind.UNKNOWN: StatusCode.UNKNOWN,
 }
 
 _NEVER, _SAFE, _SAME_STAMP = "never", "safe", "same-stamp"
-_RETRIES: Final[dict[Kind, str]] = {
-    Kind.INVALID: _NEVER,
-    Kind.PRECONDITION: _NEVER,
-    Kind.UNAVAILABLE: _SAFE,
-    Kind.EXHAUSTED: _SAFE,
-    Kind.TIMEOUT: _SAFE,
-    Kind.UNKNOWN: _SAME_STAMP,
+_RETRIES: Final[dict[ErrorKind, str]] = {
+    ErrorKind.INVALID: _NEVER,
+    ErrorKind.PRECONDITION: _NEVER,
+    ErrorKind.UNAVAILABLE: _SAFE,
+    ErrorKind.EXHAUSTED: _SAFE,
+    ErrorKind.TIMEOUT: _SAFE,
+    ErrorKind.UNKNOWN: _SAME_STAMP,
 }
 _RETRIES_OUT: Final = {
     _NEVER: pb.RETRY_NEVER,
@@ -157,11 +157,11 @@ def unary(method: Serve[Request], request_type: type[Request]) -> Method:
         except DecodeError:
             name = request_type.DESCRIPTOR.full_name
             reason = f"the {len(raw)} bytes of the request are no {name}"
-            await abort(context, Failure(Kind.INVALID, reason))
+            await abort(context, Failure(ErrorKind.INVALID, reason))
         try:
             response = await method(request, context)
         except (UsageError, PeerError) as error:
-            response = Failure(Kind.INVALID, str(error))
+            response = Failure(ErrorKind.INVALID, str(error))
         if isinstance(response, Refused):
             await abort(context, response.failure, response.leader)
         if isinstance(response, Failure):
@@ -190,7 +190,7 @@ def addressed(inbox: Inbox, method: Serve[Request]) -> Serve[Request]:
 def _meant_for_others(inbox: Inbox, wanted: int) -> Failure:
     header = inbox.header()
     return Failure(
-        Kind.UNAVAILABLE,
+        ErrorKind.UNAVAILABLE,
         f"nothing was done: the request is for cluster {wanted:016x}, and node {header.node_id}"
         f" belongs to cluster {header.cluster_id:016x}",
     )

@@ -1,7 +1,8 @@
 """Nodes that want to join the cluster: heard of here, shown to operators, admitted by a layout.
 
 A node that joins announces itself to every member, again and again until the layout has it
-(`transport/join_client.py`). Who falls silent is forgotten: nothing of this is durable, or decides anything.
+(`transport/join_client.py`). Who falls silent is forgotten: nothing of this is durable, or decides
+anything.
 """
 
 import time
@@ -10,10 +11,10 @@ from collections.abc import Callable
 from dynakv import limits
 from dynakv.api.grpc.cluster import change_layout
 from dynakv.api.grpc.handler import Context
-from dynakv.core.address import parsed
+from dynakv.core.address import parse_address
 from dynakv.core.topology.changes import ChangeRing
 from dynakv.core.topology.layout import Join, Layout, Member, NodeId, encode
-from dynakv.errors import Failure, Kind, UsageError
+from dynakv.errors import ErrorKind, Failure, UsageError
 from dynakv.interfaces import Inbox
 from dynakv.v1 import node_internal_pb2 as pb
 
@@ -66,7 +67,7 @@ class Candidates:
                 if not isinstance(done, Failure):
                     waits_for = ""
                 elif not _has(self._inbox.layout(), member):
-                    if done.kind is Kind.INVALID:
+                    if done.kind is ErrorKind.INVALID:
                         return done
                     waits_for = done.reason
         layout = self._inbox.layout()
@@ -86,7 +87,7 @@ _ADMIT_MS = 5_000  # of one attempt; who joins asks again
 
 def _member_of(request: pb.AddNodeRequest) -> Member:
     try:
-        host, port = parsed(request.address)
+        host, port = parse_address(request.address)
     except ValueError as error:
         raise UsageError(f"address = {request.address!r:.80}: {error}") from None
     if not request.node_id or not host or not port:
@@ -125,4 +126,4 @@ def _taken(layout: Layout, member: Member, up: Callable[[NodeId], bool]) -> Fail
 
 
 def _precondition(why: str) -> Failure:
-    return Failure(Kind.PRECONDITION, why)
+    return Failure(ErrorKind.PRECONDITION, why)

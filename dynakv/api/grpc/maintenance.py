@@ -18,7 +18,7 @@ from typing import Any, Final
 
 from dynakv import __version__, limits
 from dynakv.api.grpc.handler import FULL, Context, Method, timeout_ms, unary
-from dynakv.core.record import Record, expired
+from dynakv.core.record import Record, is_expired
 from dynakv.core.topology.layout import (
     DEFAULT_KEYSPACE,
     Keyspace,
@@ -27,7 +27,7 @@ from dynakv.core.topology.layout import (
     group_shift,
     token_of,
 )
-from dynakv.errors import Failure, Kind, RefusedError, StorageError, UsageError
+from dynakv.errors import ErrorKind, Failure, RefusedError, StorageError, UsageError
 from dynakv.interfaces import Inbox, SnapshotKeeper
 from dynakv.node.messages import Failed, Header, Load, Loaded, Outcome, PeerReply
 from dynakv.node.state.tasks import State, TaskFigures
@@ -242,7 +242,7 @@ class NodeStatus:
             return reply
         if reply.outcomes is not None and reply.outcomes[0] is Outcome.LATER:
             why = f"node {header.node_id} cannot say now what it holds; try again"
-            return Failure(Kind.UNAVAILABLE, why)
+            return Failure(ErrorKind.UNAVAILABLE, why)
         token = token_of(key, hash_tags=keyspace.settings.hash_tags)
         group = token >> group_shift(keyspace.settings.groups)
         response = pb.InspectKeyResponse(
@@ -270,7 +270,9 @@ class NodeStatus:
             return FULL
         reply = await answered
         if isinstance(reply, Failed):  # the layout changed since we looked, or it waited too long
-            return Failure(Kind.UNAVAILABLE, f"this node's replica refused: {reply.reason.name}")
+            return Failure(
+                ErrorKind.UNAVAILABLE, f"this node's replica refused: {reply.reason.name}"
+            )
         assert isinstance(reply, Loaded)
         return reply
 
@@ -290,7 +292,7 @@ def _fill(response: pb.InspectKeyResponse, record: Record | None, now_ms: int) -
     if record.value is None:
         response.held = pb.HELD_TOMBSTONE
     else:
-        response.held = pb.HELD_EXPIRED if expired(record, now_ms) else pb.HELD_VALUE
+        response.held = pb.HELD_EXPIRED if is_expired(record, now_ms) else pb.HELD_VALUE
         response.value_bytes = len(record.value)
     response.value_time = record.value_time
     response.value_writer = record.value_writer
@@ -392,9 +394,9 @@ class SnapshotMethods:
         try:
             begun = self._keeper.begin(request.name)
         except RefusedError as error:
-            return Failure(Kind.UNAVAILABLE, str(error))
+            return Failure(ErrorKind.UNAVAILABLE, str(error))
         except StorageError as error:
-            return Failure(Kind.PRECONDITION, str(error))
+            return Failure(ErrorKind.PRECONDITION, str(error))
         return snapshots_pb2.CreateSnapshotResponse(snapshot=_shown(begun))
 
     async def list(
@@ -405,7 +407,7 @@ class SnapshotMethods:
         try:
             found = await self._keeper.listed()
         except StorageError as error:
-            return Failure(Kind.PRECONDITION, str(error))
+            return Failure(ErrorKind.PRECONDITION, str(error))
         return snapshots_pb2.ListSnapshotsResponse(
             node_id=self._inbox.header().node_id,
             wall_ms=self._wall_ms(),
@@ -420,7 +422,7 @@ class SnapshotMethods:
         try:
             await self._keeper.delete(request.name)
         except StorageError as error:
-            return Failure(Kind.PRECONDITION, str(error))
+            return Failure(ErrorKind.PRECONDITION, str(error))
         return snapshots_pb2.DeleteSnapshotResponse()
 
 

@@ -23,7 +23,7 @@ from dynakv.api.grpc.join import Candidates
 from dynakv.api.grpc.ring_state import RingState
 from dynakv.codec import frame as codec_frame
 from dynakv.codec import membership
-from dynakv.errors import Failure, Kind, PeerError
+from dynakv.errors import ErrorKind, Failure, PeerError
 from dynakv.interfaces import Inbox
 from dynakv.node.messages import Beaten, Failed, Header, PeerMessage, PeerReply, Reason, Saved
 from dynakv.node.messages.raft import RaftStepped
@@ -119,7 +119,7 @@ class NodeInternal:
                     await emptied.wait()
         except PeerError as error:
             self.malformed_frames += 1
-            await handler.abort(context, Failure(Kind.INVALID, str(error)))
+            await handler.abort(context, Failure(ErrorKind.INVALID, str(error)))
         finally:
             replies.close()
             writer.cancel()

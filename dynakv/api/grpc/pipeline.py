@@ -36,8 +36,8 @@ from dynakv.api.grpc.handler import FULL, Collector, submit
 from dynakv.codec.topology import level_of
 from dynakv.core.record import Record
 from dynakv.core.statemachine.sessions import HeldResults, shown_bytes
-from dynakv.core.topology.layout import DEFAULT_KEYSPACE, Level
-from dynakv.errors import Failure, Kind, UsageError
+from dynakv.core.topology.layout import DEFAULT_KEYSPACE, ConsistencyLevel
+from dynakv.errors import ErrorKind, Failure, UsageError
 from dynakv.interfaces import Inbox
 from dynakv.node.messages import (
     KEEP_EXPIRY,
@@ -55,12 +55,12 @@ from dynakv.node.messages.raft import Execute, Executed
 from dynakv.v1 import kvstore_pb2 as pb
 
 LATER: Final = Failure(
-    Kind.UNKNOWN,
+    ErrorKind.UNKNOWN,
     "it is done, but the values that it shows did not fit the answer: ask this node again, under"
     " the same request id",
 )
 _READ_AGAIN: Final = Failure(
-    Kind.EXHAUSTED,
+    ErrorKind.EXHAUSTED,
     "what was read did not fit the answer beside the values that were replaced: read it again",
 )
 _VALUES_BYTES_MAX: Final = limits.MESSAGE_BYTES_MAX - (1 << 20)  # stamps and the like take some
@@ -195,7 +195,9 @@ class Failed:
     def note(self, message: StepMessage, parts: Iterable[ClientReply]) -> None:
         """Take note of what became of a step. What can never succeed is not asked for again."""
         for part in parts:
-            if isinstance(part, Refused) and not isinstance(part.failure.error(), UsageError):
+            if isinstance(part, Refused) and not isinstance(
+                part.failure.to_exception(), UsageError
+            ):
                 self._keys.update(keys_of(only(message, part.entries)))
 
     def holds_back(self, message: StepMessage) -> list[int]:
@@ -221,7 +223,7 @@ def only(message: StepMessage, entries: list[int]) -> StepMessage:
 
 
 _HELD_BACK: Final = Failure(
-    Kind.UNAVAILABLE,
+    ErrorKind.UNAVAILABLE,
     "nothing was done: an earlier step of the pipeline failed on the same key",
 )
 
@@ -346,7 +348,7 @@ def _execute_of(
 
 
 def _message_of(
-    name: str, step: pb.Step, request: pb.PipelineRequest, level: Level | None
+    name: str, step: pb.Step, request: pb.PipelineRequest, level: ConsistencyLevel | None
 ) -> StepMessage:
     keyspace = request.keyspace or DEFAULT_KEYSPACE
     match step.WhichOneof("kind"):
@@ -377,7 +379,9 @@ def _message_of(
             raise UsageError(f"{name} is of no kind that this node knows; nothing was done")
 
 
-def _put_of(name: str, put: pb.PutStep, request: pb.PipelineRequest, level: Level | None) -> Put:
+def _put_of(
+    name: str, put: pb.PutStep, request: pb.PipelineRequest, level: ConsistencyLevel | None
+) -> Put:
     keys: list[bytes] = put.keys[:]
     values: list[bytes | None] = list(put.values)
     if len(values) != len(keys):
@@ -403,7 +407,7 @@ def _put_of(name: str, put: pb.PutStep, request: pb.PipelineRequest, level: Leve
 
 
 def _expire_of(
-    name: str, expire: pb.ExpireStep, request: pb.PipelineRequest, level: Level | None
+    name: str, expire: pb.ExpireStep, request: pb.PipelineRequest, level: ConsistencyLevel | None
 ) -> Expire:
     keys: list[bytes] = expire.keys[:]
     ttls_ms, expiries_ms = _expiries(name, expire, len(keys))

@@ -7,7 +7,7 @@ from dynakv.api.grpc.join import Candidates
 from dynakv.codec.membership import STATES_OUT
 from dynakv.codec.topology import changes_out, keyspace_message, member_message
 from dynakv.core.topology.layout import Keyspace, Layout, NodeId
-from dynakv.core.topology.transition import arrived, progress
+from dynakv.core.topology.transition import change_progress, final_layout
 from dynakv.interfaces import Inbox
 from dynakv.v1 import ring_pb2
 
@@ -48,8 +48,8 @@ class RingState:
                 member.state = ring_pb2.MEMBER_STATE_UP if view.up else ring_pb2.MEMBER_STATE_DOWN
                 member.client_address = view.client_address
                 member.gossip = STATES_OUT[view.gossip]
-        if layout.change is not None and layout.change.began_ms:
-            response.change.since_ms = max(0, self._wall_ms() - layout.change.began_ms)
+        if layout.change is not None and layout.change.started_ms:
+            response.change.since_ms = max(0, self._wall_ms() - layout.change.started_ms)
         if self._candidates is not None:
             response.candidates.extend(map(member_message, self._candidates.waiting()))
         return response
@@ -57,7 +57,7 @@ class RingState:
 
 def _translated(layout: Layout) -> ring_pb2.GetRingStateResponse:
     places = {member.node_id: i for i, member in enumerate(layout.members)}
-    then = {keyspace.keyspace_id: keyspace for keyspace in arrived(layout).keyspaces}
+    then = {keyspace.keyspace_id: keyspace for keyspace in final_layout(layout).keyspaces}
     response = ring_pb2.GetRingStateResponse(
         cluster_id=layout.cluster_id,
         epoch=layout.epoch,
@@ -69,15 +69,15 @@ def _translated(layout: Layout) -> ring_pb2.GetRingStateResponse:
         message = response.keyspaces.add()
         message.CopyFrom(keyspace_message(keyspace))
         message.groups.extend(_groups(keyspace, places))
-        message.moving.extend(move.group for move in keyspace.moves)
+        message.moving.extend(move.group for move in keyspace.transitions)
         if layout.change is not None:
             message.destinations.extend(_groups(then[keyspace.keyspace_id], places))
     if layout.change is not None:
-        staying = {member.node_id for member in layout.change.members}
-        response.change.began = layout.change.began
-        response.change.reverts = layout.change.reverts
+        staying = {member.node_id for member in layout.change.target_members}
+        response.change.began = layout.change.start_epoch
+        response.change.reverts = layout.change.reverting
         response.change.forced = layout.change.forced
-        for arrived_groups, groups in progress(layout).values():
+        for arrived_groups, groups in change_progress(layout).values():
             response.change.groups += groups
             response.change.groups_arrived += arrived_groups
         response.change.leaving.extend(

@@ -19,8 +19,15 @@ from dynakv.api.redis.protocol.batching import Later, Scope, Soon, Turn
 from dynakv.api.redis.protocol.command import Command
 from dynakv.api.redis.protocol.connection import Connection
 from dynakv.api.redis.protocol.replies import CommandError
-from dynakv.core.address import joined, parsed
-from dynakv.core.topology.layout import DEFAULT_KEYSPACE, Layout, Level, Mode, group_shift, token_of
+from dynakv.core.address import format_address, parse_address
+from dynakv.core.topology.layout import (
+    DEFAULT_KEYSPACE,
+    ConsistencyLevel,
+    Layout,
+    Mode,
+    group_shift,
+    token_of,
+)
 from dynakv.errors import UsageError
 from dynakv.interfaces import Inbox
 
@@ -112,7 +119,7 @@ class Door:
         self.cursors = Cursors()
         self.searched = Cursors()  # how far the search for the key of an unknown one has come
         self._layout = inbox.layout()
-        self._databases = self._layout.numbered()
+        self._databases = self._layout.redis_databases()
         self.value_bytes_max = value_bytes_max
         self.clock_bound_ms = clock_bound_ms
         self.wall_ms = wall_ms
@@ -125,7 +132,7 @@ class Door:
         self.received = 0  # commands
         self.errors = 0  # commands that were wrong in themselves
         self._numbers = 0
-        self._scopes: dict[tuple[str, Level | None], Scope] = {}
+        self._scopes: dict[tuple[str, ConsistencyLevel | None], Scope] = {}
         self._connections: dict[int, Connection] = {}
         self._empty: asyncio.Future[None] | None = None
 
@@ -143,14 +150,16 @@ class Door:
         """The keyspaces that have a number now, by it."""
         layout = self.inbox.layout()
         if layout is not self._layout:
-            self._layout, self._databases = layout, layout.numbered()
+            self._layout, self._databases = layout, layout.redis_databases()
             names = {keyspace.settings.name for keyspace in layout.keyspaces}
             # Connections that selected a keyspace which was dropped keep its scope, and are refused
             # until it is there again; nobody else needs it.
             self._scopes = {of: scope for of, scope in self._scopes.items() if of[0] in names}
         return self._databases
 
-    def scope(self, keyspace: str = DEFAULT_KEYSPACE, level: Level | None = None) -> Scope:
+    def scope(
+        self, keyspace: str = DEFAULT_KEYSPACE, level: ConsistencyLevel | None = None
+    ) -> Scope:
         """Return the scope of a keyspace and level, the same for all connections."""
         which = (keyspace, level)
         scope = self._scopes.get(which)
@@ -245,7 +254,7 @@ async def serve(
 
     Raises UsageError where the address cannot be bound.
     """
-    host, port = parsed(address)
+    host, port = parse_address(address)
     door = Door(inbox, value_bytes_max=value_bytes_max, clock_bound_ms=clock_bound_ms)
     loop = asyncio.get_running_loop()
     try:
@@ -253,7 +262,7 @@ async def serve(
     except OSError as error:
         raise cannot_listen(address, error) from error
     door.port = server.sockets[0].getsockname()[1]
-    door.address = joined(host, door.port)
+    door.address = format_address(host, door.port)
     return Server(door, server)
 
 

@@ -10,8 +10,8 @@ With `client/settings.py` this is all that the commands know of gRPC.
 
 Unary calls that only keyspaces in Raft mode serve, for the commands.
 
-They carry no request id of ours: as everywhere in `cli/common/connection.py` a call that has left is never
-repeated, and the node's own retries have ids of its own.
+They carry no request id of ours: as everywhere in `cli/common/connection.py` a call that has left
+is never repeated, and the node's own retries have ids of its own.
 """
 
 import asyncio
@@ -26,7 +26,7 @@ from msgspec import Struct
 
 from dynakv import limits
 from dynakv.client import codec
-from dynakv.core.topology.layout import Level
+from dynakv.core.topology.layout import ConsistencyLevel
 from dynakv.errors import RefusedError, UnknownOutcomeError, UnreachableError
 from dynakv.v1 import (
     kvstore_pb2,
@@ -42,9 +42,9 @@ CONNECT_MS: Final = 2_000  # per endpoint: a host that drops packets must not hi
 SILENCE_MS: Final = 5_000  # beyond the deadline that the node keeps: then it is the node that hangs
 _LEVELS = {
     None: ring_pb2.LEVEL_UNSPECIFIED,
-    Level.ONE: ring_pb2.LEVEL_ONE,
-    Level.QUORUM: ring_pb2.LEVEL_QUORUM,
-    Level.ALL: ring_pb2.LEVEL_ALL,
+    ConsistencyLevel.ONE: ring_pb2.LEVEL_ONE,
+    ConsistencyLevel.QUORUM: ring_pb2.LEVEL_QUORUM,
+    ConsistencyLevel.ALL: ring_pb2.LEVEL_ALL,
 }
 
 
@@ -92,7 +92,7 @@ class Reach(Struct, frozen=True):
     """How far a request goes; the defaults leave all of it to the keyspace and the node."""
 
     keyspace: str = ""
-    level: Level | None = None
+    level: ConsistencyLevel | None = None
     replicas: int = 0  # r or w: overrides the level; 0: not given
     timeout_ms: int = 0  # 0: the node's own
 

@@ -8,7 +8,7 @@ from fractions import Fraction
 from typing import Final
 
 from dynakv import limits
-from dynakv.core.hlc import COUNTER_MAX, reading, wall_ms_of
+from dynakv.core.hlc import COUNTER_MAX, make_timestamp, wall_ms_of
 from dynakv.errors import UsageError
 
 _UNITS_MS: Final = {
@@ -55,7 +55,7 @@ def stamp_parts(text: str, name: str) -> tuple[int, int]:
         with contextlib.suppress(ValueError):  # no such day
             at = datetime.strptime(match[1], "%Y-%m-%dT%H:%M:%S").replace(tzinfo=UTC)
             wall_ms = int(at.timestamp()) * 1000 + int(match[2])
-            return reading(wall_ms) + int(match[3]), int(match[4], 16)
+            return make_timestamp(wall_ms) + int(match[3]), int(match[4], 16)
     raise UsageError(
         f"{name} = {text!r}: must be a stamp as get --stamp shows it, such as "
         "2026-11-21T07:30:00.123Z+4@00ff00ff00ff00ff"

@@ -43,7 +43,7 @@ class Links:
 
     def __init__(self, peers: Mapping[str, str]) -> None:
         """Remember where NodeInternal of each node really listens: node id -> host:port."""
-        self._peers = {node: address.parsed(where) for node, where in peers.items()}
+        self._peers = {node: address.parse_address(where) for node, where in peers.items()}
         self._ways = {(a, b): Way() for a in peers for b in peers if a != b}
         self._slow_ms = dict.fromkeys(peers, 0)
         self._servers: dict[tuple[str, str], asyncio.Server] = {}
@@ -72,7 +72,7 @@ class Links:
     def via(self, node: str) -> dict[str, str]:
         """Return where a node finds its peers: node id -> host:port of its proxy."""
         return {
-            dialed: address.joined(HOST, server.sockets[0].getsockname()[1])
+            dialed: address.format_address(HOST, server.sockets[0].getsockname()[1])
             for (dialer, dialed), server in self._servers.items()
             if dialer == node
         }

@@ -13,7 +13,7 @@ from typer.core import TyperCommand
 from dynakv import limits
 from dynakv.cli.common import terminal
 from dynakv.cli.common.terminal import EXIT_NOT_FOUND
-from dynakv.core.topology.layout import Level
+from dynakv.core.topology.layout import ConsistencyLevel
 from dynakv.errors import UsageError
 
 if TYPE_CHECKING:
@@ -35,7 +35,8 @@ Endpoints = Annotated[
 ]
 Keyspace = Annotated[str, typer.Option("--keyspace", "-k", metavar="NAME")]
 LevelOption = Annotated[
-    Level | None, typer.Option("--level", help="Replicas to wait for. [default: the keyspace's]")
+    ConsistencyLevel | None,
+    typer.Option("--level", help="Replicas to wait for. [default: the keyspace's]"),
 ]
 Replicas = typer.Option(metavar="N", help="Replicas to wait for, instead of a level.")
 Timeout = Annotated[
@@ -92,7 +93,11 @@ def in_order(endpoints: str | None) -> list[str]:
 
 
 def reach_of(
-    keyspace: str, level: Level | None, replicas: int | None, flag: str, timeout: str | None
+    keyspace: str,
+    level: ConsistencyLevel | None,
+    replicas: int | None,
+    flag: str,
+    timeout: str | None,
 ) -> "Reach":
     """Return how far a request goes. Raises UsageError."""
     from dynakv.cli.common import formats

@@ -10,8 +10,14 @@ from typing import Final
 
 from dynakv.cli.common import terminal
 from dynakv.core.topology.layout import KeyspaceId, Layout, NodeId
-from dynakv.core.topology.planner import Refused
-from dynakv.core.topology.unsafe_recovery import Fate, Losses, Recovery, losses, recovery
+from dynakv.core.topology.planner import PlanRejected
+from dynakv.core.topology.unsafe_recovery import (
+    DataLossLevel,
+    DataLossReport,
+    UnsafeRecovery,
+    assess_data_loss,
+    plan_unsafe_recovery,
+)
 from dynakv.errors import StorageError, UsageError
 from dynakv.storage import unsafe_recovery
 from dynakv.storage.snapshot.restore import restore
@@ -54,15 +60,15 @@ def _begin(data_dir: Path, lost: str, *, accept_loss: bool) -> None:
     cluster_id = secrets.randbits(64) or 1
     meta_id = KeyspaceId(1 + secrets.randbits(63))
     forgot = dict.fromkeys(stored.forgot, stored.node_id)
-    made = recovery(stored.layout, names, cluster_id, meta_id, forgot)
-    if isinstance(made, Refused):
-        raise UsageError(made.why)
+    made = plan_unsafe_recovery(stored.layout, names, cluster_id, meta_id, forgot)
+    if isinstance(made, PlanRejected):
+        raise UsageError(made.reason)
     terminal.say(
         f"node {stored.node_id} knows layout {stored.layout.epoch} of cluster"
         f" {stored.layout.cluster_id:016x}; without {', '.join(made.lost)} there are left:"
         f" {', '.join(member.node_id for member in made.layout.members)}"
     )
-    for line in map(told, losses(stored.layout, made.lost)):
+    for line in map(told, assess_data_loss(stored.layout, made.lost)):
         terminal.say(line)
     left = _left_to_others(stored, made)
     if left:
@@ -94,7 +100,7 @@ def _begin(data_dir: Path, lost: str, *, accept_loss: bool) -> None:
     _say_next(stored.node_id, made, file)
 
 
-def _left_to_others(stored: unsafe_recovery.Stored, made: Recovery) -> int:
+def _left_to_others(stored: unsafe_recovery.Stored, made: UnsafeRecovery) -> int:
     """Return how many Raft groups this node leaves to another survivor, having forgotten."""
     placed = {int(keyspace.keyspace_id): keyspace.placement for keyspace in made.layout.keyspaces}
     return sum(stored.node_id not in placed[where[0]][where[1]] for where in stored.forgot)
@@ -125,7 +131,7 @@ def _follow(data_dir: Path, layout: Path, *, accept_loss: bool) -> None:
     _say_done(unsafe_recovery.recover(data_dir, made), made)
 
 
-def _say_next(node_id: NodeId, made: Recovery, file: Path) -> None:
+def _say_next(node_id: NodeId, made: UnsafeRecovery, file: Path) -> None:
     others = [member.node_id for member in made.layout.members if member.node_id != node_id]
     if others:
         terminal.say(
@@ -135,7 +141,7 @@ def _say_next(node_id: NodeId, made: Recovery, file: Path) -> None:
     terminal.say("then start them all as ever")
 
 
-def _say_done(done: unsafe_recovery.Recovered, made: Recovery) -> None:
+def _say_done(done: unsafe_recovery.Recovered, made: UnsafeRecovery) -> None:
     cluster = f"cluster {made.layout.cluster_id:016x}"
     if done.already:
         terminal.say(f"node {done.node_id} belongs to {cluster} already: nothing was changed")
@@ -148,17 +154,23 @@ def _say_done(done: unsafe_recovery.Recovered, made: Recovery) -> None:
         )
 
 
-def told(found: Losses) -> str:
+def told(found: DataLossReport) -> str:
     """Return what may be lost of a keyspace, in words."""
     mode = "in Raft mode" if found.raft else "leaderless"
     what = "committed entries" if found.raft else "acknowledged writes"
     words = {
-        Fate.WHOLE: "nothing is lost that was acknowledged at quorum",
-        Fate.PARTIAL: f"{what} are lost that only the lost nodes had",
-        Fate.GONE: "everything is lost: no replica is left",
+        DataLossLevel.NONE: "nothing is lost that was acknowledged at quorum",
+        DataLossLevel.PARTIAL: f"{what} are lost that only the lost nodes had",
+        DataLossLevel.TOTAL: "everything is lost: no replica is left",
     }
-    lines = [f"keyspace {found.keyspace} ({mode}), {sum(found.fates.values()):,} shard groups"]
-    lines += [f"  in {found.fates[fate]:,}: {words[fate]}" for fate in Fate if found.fates[fate]]
+    lines = [
+        f"keyspace {found.keyspace} ({mode}), {sum(found.group_counts.values()):,} shard groups"
+    ]
+    lines += [
+        f"  in {found.group_counts[fate]:,}: {words[fate]}"
+        for fate in DataLossLevel
+        if found.group_counts[fate]
+    ]
     return "\n".join(lines)
 
 

@@ -13,7 +13,15 @@ from msgspec.structs import replace
 
 from dynakv import limits
 from dynakv.core.hlc import wall_ms_of
-from dynakv.core.record import NO_EXPIRY, Record, live, merge, with_expiry, with_value, written
+from dynakv.core.record import (
+    NO_EXPIRY,
+    Record,
+    is_live,
+    make_expiry_record,
+    make_record,
+    make_value_record,
+    merge,
+)
 from dynakv.core.statemachine.commands import (
     KEEP_EXPIRY,
     Append,
@@ -111,7 +119,7 @@ def _run(
     if len(operations) == 1:
         (operation,) = operations
         found = rows.get(operation.key)
-        old = found if live(found, now_ms) else None
+        old = found if is_live(found, now_ms) else None
         result, new = _one(operation, old, now_ms, first, command.writer)
         left = {operation.key: new} if isinstance(result, Done) and new is not found else {}
         return left, (result if command.previous else _brief(result),)
@@ -122,7 +130,7 @@ def _run(
     for key, places in by_key.items():
         found = row = rows.get(key)
         for place in places:
-            old = row if live(row, now_ms) else None
+            old = row if is_live(row, now_ms) else None
             result, new = _one(operations[place], old, now_ms, first + place, command.writer)
             if isinstance(result, Done):
                 row = new  # an expired row goes with whatever is done to its key
@@ -243,12 +251,12 @@ def _put(put: Put, old: Record | None, now_ms: int, time: int, writer: int) -> R
     """Return the row of a put, None where its deadline lies in the past."""
     if put.expires_ms == KEEP_EXPIRY:
         if old is None:
-            return written(put.key, put.value, 0, time, writer)
-        return merge(old, with_value(put.key, put.value, time, writer))
+            return make_record(put.key, put.value, 0, time, writer)
+        return merge(old, make_value_record(put.key, put.value, time, writer))
     expires_ms = put.expires_ms or (now_ms + put.ttl_ms if put.ttl_ms else 0)
     if 0 < expires_ms <= now_ms:
         return None
-    return written(put.key, put.value, expires_ms, time, writer)
+    return make_record(put.key, put.value, expires_ms, time, writer)
 
 
 def _changed(
@@ -264,9 +272,9 @@ def _changed(
         return Wrong(f"{reason} are allowed"), old
     if old is None:
         expires_ms = wall_ms_of(time) + change.ttl_ms if change.ttl_ms else NO_EXPIRY
-        new = written(change.key, value, expires_ms, time, writer)
+        new = make_record(change.key, value, expires_ms, time, writer)
     else:
-        new = merge(old, with_value(change.key, value, time, writer))
+        new = merge(old, make_value_record(change.key, value, time, writer))
     return Done(True, time, writer, old, len(value)), new
 
 
@@ -322,7 +330,7 @@ def _expired(expire: Expire, old: Record | None, now_ms: int, time: int, writer:
         return Done(True, time, writer, old), None
     return (
         Done(True, time, writer, old),
-        merge(old, with_expiry(expire.key, expires_ms, time, writer)),
+        merge(old, make_expiry_record(expire.key, expires_ms, time, writer)),
     )
 
 

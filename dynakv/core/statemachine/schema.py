@@ -24,7 +24,7 @@ from msgspec import Struct, msgpack
 from xxhash import xxh3_64_intdigest
 
 from dynakv.core.raft.messages import EMPTY_CONF_STATE, ConfState, Entry, EntryType, MemberId
-from dynakv.core.record import Record, Row, RowKey, written
+from dynakv.core.record import Record, Row, RowKey, make_record
 
 STATE_KEY: Final = b"state"
 _ENTRY: Final = Layout(">QB")
@@ -121,7 +121,7 @@ def number_key(number: int) -> bytes:
 def entry_row(entry: Entry) -> Record:
     """Return a log entry as a row."""
     value = _ENTRY.pack(entry.term, entry.kind) + entry.data
-    return written(number_key(entry.index), value, 0, entry.index, _WRITER)
+    return make_record(number_key(entry.index), value, 0, entry.index, _WRITER)
 
 
 def entry_of(row: Record) -> Entry:
@@ -133,7 +133,7 @@ def entry_of(row: Record) -> Entry:
 
 def state_row(state: GroupState) -> Record:
     """Return a group's state as a row."""
-    return written(STATE_KEY, msgpack.encode(state), 0, state.applied, _WRITER)
+    return make_record(STATE_KEY, msgpack.encode(state), 0, state.applied, _WRITER)
 
 
 _decode_state: Final = msgpack.Decoder(GroupState).decode
@@ -147,7 +147,7 @@ def state_of(row: Record) -> GroupState:
 
 def session_row(client: int, session: bytes) -> Record:
     """Return a client's session (`sessions.session_bytes`) as a row."""
-    return written(number_key(client), session, 0, 1, _WRITER)
+    return make_record(number_key(client), session, 0, 1, _WRITER)
 
 
 def log_rows(keyspace: int, group: int, first: int, last: int) -> list[RowKey]:

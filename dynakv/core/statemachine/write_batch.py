@@ -1,8 +1,8 @@
 """What one turn of the Raft groups makes durable, and what applying committed commands answers.
 
-A part of `core/store/operations.py`: pure, the same on SQLite and on the simulator's disk. All busy groups of
-a turn are one operation, so one transaction holds their votes, their log entries, what their
-committed commands do to the records, and how far each group is applied, in that order.
+A part of `core/store/operations.py`: pure, the same on SQLite and on the simulator's disk. All busy
+groups of a turn are one operation, so one transaction holds their votes, their log entries, what
+their committed commands do to the records, and how far each group is applied, in that order.
 
 A command weighs a few bytes, and what it finds or leaves may weigh megabytes: so a transaction runs
 commands until that weighs too much. A group that is not through has to be asked for the rest
@@ -18,7 +18,7 @@ from msgspec.structs import replace
 from dynakv import limits
 from dynakv.core.raft.log import payload_bytes
 from dynakv.core.raft.messages import Entry
-from dynakv.core.record import Damaged, Record, Row, RowKey
+from dynakv.core.record import Corrupt, Record, Row, RowKey
 from dynakv.core.statemachine import apply, sessions
 from dynakv.core.statemachine.commands import Command, Result
 from dynakv.core.statemachine.schema import (
@@ -257,7 +257,7 @@ class _Run:
     def _find(self, place: int, key: bytes) -> Record | None:
         where = (place, self._group, key)
         row: Row = self._writes[where] if where in self._writes else self._rows.get(where)
-        if isinstance(row, Damaged):
+        if isinstance(row, Corrupt):
             self.damaged = key
             return None
         return row

@@ -19,7 +19,7 @@ rules keep every entry at least as new as all that STORE has reported for its ke
   reported since the read was asked. For that, and only while reads are outstanding, writes are
   numbered and the last number of each written key is remembered; a read knows the number at which
   it was asked.
-* A row that was collected breaks the growth, so `forget` counts as a write, and a reply that is
+* A row that was collected breaks the growth, so `invalidate` counts as a write, and a reply that is
   newer than its entry but may be older than a write removes the entry rather than replace it.
 
 Rejected: a version per key (costs memory for every key ever written), and dropping all replies
@@ -34,7 +34,7 @@ from typing import Final
 
 from dynakv import limits
 from dynakv.core.record import Record, covers
-from dynakv.core.store.operations import Damaged, Row
+from dynakv.core.store.operations import Corrupt, Row
 
 
 class Miss(Enum):
@@ -45,7 +45,7 @@ class Miss(Enum):
 
 MISS: Final = Miss.MISS  # the cache does not know; None: it knows that there is no record
 
-ENTRY_BYTES: Final = 640
+ENTRY_OVERHEAD_BYTES: Final = 640
 """What an entry costs beside its key and value in CPython 3.11 on 64 bits: a Record and its five
 large integers, two bytes headers and its place in a dict, about 450 together; the rest is
 slack for tables that just grew or shrank. An entry without a record counts the same."""
@@ -63,9 +63,9 @@ class RecordCache:
     """
 
     __slots__ = (
-        "_floor",
         "_marked",
         "_reads",
+        "_ticket_min",
         "_unmarked",
         "_writes",
         "_written",
@@ -86,7 +86,8 @@ class RecordCache:
         self._reads = 0  # reads asked and not yet ended
         self._writes = 0  # number of the last write; counts on only while reads are outstanding
         self._written: dict[tuple[int, bytes], int] = {}  # the last write of each key
-        self._floor = 0  # reads asked before this write can no longer be compared with `_written`
+        # reads asked before this write can no longer be compared with `_written`
+        self._ticket_min = 0
 
     def __len__(self) -> int:
         """Return the number of entries."""
@@ -94,7 +95,7 @@ class RecordCache:
 
     def get(self, keyspace: int, key: bytes) -> Record | Miss | None:
         """Return the record, None where there certainly is none, or MISS."""
-        row = self._use(keyspace, key)
+        row = self._touch(keyspace, key)
         if row is MISS:
             self.misses += 1
         else:
@@ -106,28 +107,28 @@ class RecordCache:
         rows = list(map(self._marked[keyspace].get, keys, repeat(MISS)))
         missed = 0
         for i in compress(count(), map(is_, rows, repeat(MISS))):
-            rows[i] = self._use(keyspace, keys[i])
+            rows[i] = self._touch(keyspace, keys[i])
             missed += rows[i] is MISS
         self.misses += missed
         self.hits += len(rows) - missed
         return rows, missed
 
-    def stored(self, keyspace: int, key: bytes, row: Row) -> None:
+    def apply_write(self, keyspace: int, key: bytes, row: Row) -> None:
         """Take the row that a completed write left behind; a damaged one is not kept."""
         if self._reads:
-            self._note_write((keyspace, key))
+            self._record_write((keyspace, key))
         if not isinstance(row, Record):
             self._evict(keyspace, key)
             return
-        old = self._use(keyspace, key)
+        old = self._touch(keyspace, key)
         # A read may have shown what a write still unreported has made of the row.
         if old is MISS or old is None or old.value_time < row.value_time or not covers(old, row):
-            self._keep(keyspace, key, old, row)
-        elif _contradicts(old, row):
+            self._insert(keyspace, key, old, row)
+        elif _conflicts(old, row):
             self._evict(keyspace, key)
 
-    def stored_all(self, keyspace: int, rows: list[Record]) -> None:
-        """Take the rows that a completed write left behind; as `stored` for each, only faster."""
+    def apply_writes(self, keyspace: int, rows: list[Record]) -> None:
+        """Take the rows that a completed write left behind; as `apply_write` for each, only faster."""
         marked = self._marked[keyspace]
         for row in rows:
             old = None if self._reads else marked.get(row.key)
@@ -137,12 +138,12 @@ class RecordCache:
                     self.bytes_used += growth
                     marked[row.key] = row
                     continue
-            self.stored(keyspace, row.key, row)
+            self.apply_write(keyspace, row.key, row)
             marked = self._marked[keyspace]  # the marks may have ended
 
-    def forget(self, keyspace: int, key: bytes) -> None:
+    def invalidate(self, keyspace: int, key: bytes) -> None:
         """Drop what is known of a key whose row was removed from the disk."""
-        self.stored(keyspace, key, None)
+        self.apply_write(keyspace, key, None)
 
     def drop(self, keyspace: int) -> None:
         """Forget all keys of a keyspace whose id is never used again. O(entries)."""
@@ -156,16 +157,16 @@ class RecordCache:
 
     def fill(self, ticket: int, keyspace: int, key: bytes, row: Row) -> None:
         """Take a row that the read of this ticket found; call it before `end_read`."""
-        if isinstance(row, Damaged):
+        if isinstance(row, Corrupt):
             self._evict(keyspace, key)
             return
-        old = self._use(keyspace, key)
+        old = self._touch(keyspace, key)
         if old is not MISS and (row is None or (old is not None and covers(old, row))):
-            if row is not None and old is not None and _contradicts(old, row):
+            if row is not None and old is not None and _conflicts(old, row):
                 self._evict(keyspace, key)
             return
-        if ticket >= self._floor and self._written.get((keyspace, key), 0) <= ticket:
-            self._keep(keyspace, key, old, row)
+        if ticket >= self._ticket_min and self._written.get((keyspace, key), 0) <= ticket:
+            self._insert(keyspace, key, old, row)
         else:
             self._evict(keyspace, key)
 
@@ -177,14 +178,14 @@ class RecordCache:
         if not self._reads:
             self._written.clear()
 
-    def _note_write(self, where: tuple[int, bytes]) -> None:
+    def _record_write(self, where: tuple[int, bytes]) -> None:
         self._writes += 1
         self._written[where] = self._writes
         if len(self._written) > limits.WRITTEN_KEYS_MAX:
             self._written.clear()
-            self._floor = self._writes
+            self._ticket_min = self._writes
 
-    def _use(self, keyspace: int, key: bytes) -> Record | Miss | None:
+    def _touch(self, keyspace: int, key: bytes) -> Record | Miss | None:
         """Return the entry of a key, which is marked from now on."""
         marked = self._marked[keyspace]
         row = marked.get(key, MISS)
@@ -194,10 +195,10 @@ class RecordCache:
                 marked[key] = row
         return row
 
-    def _keep(
+    def _insert(
         self, keyspace: int, key: bytes, old: Record | Miss | None, row: Record | None
     ) -> None:
-        """Set the entry, of which `_use` just said `old`, and evict what is beyond the bound."""
+        """Set the entry, of which `_touch` just said `old`, and evict what is beyond the bound."""
         size = _size(key, row)
         if size * ENTRY_SHARE > self.bytes_max:
             self._evict(keyspace, key)
@@ -207,11 +208,11 @@ class RecordCache:
         while self.bytes_used > self.bytes_max:
             entries = max(self._unmarked.values(), key=len, default=None)
             if not entries:
-                self._end_marks()
+                self._clear_marks()
             else:
                 self.bytes_used -= _size(*entries.popitem())
 
-    def _end_marks(self) -> None:
+    def _clear_marks(self) -> None:
         """Unmark all but the newest entries: a write that they must outlast may be unreported."""
         self._unmarked, self._marked = self._marked, defaultdict(dict)
         for keyspace, entries in self._unmarked.items():
@@ -219,11 +220,11 @@ class RecordCache:
             self._marked[keyspace] = dict(entries.popitem() for _ in range(spared))
 
     def _evict(self, keyspace: int, key: bytes) -> None:
-        if self._use(keyspace, key) is not MISS:
+        if self._touch(keyspace, key) is not MISS:
             self.bytes_used -= _size(key, self._marked[keyspace].pop(key))
 
 
-def _contradicts(old: Record, row: Record) -> bool:
+def _conflicts(old: Record, row: Record) -> bool:
     """Say whether two records have the same stamps and are not the same: a client reused one.
 
     The disk knows which of them counts; `old` covers `row`.
@@ -233,4 +234,4 @@ def _contradicts(old: Record, row: Record) -> bool:
 
 def _size(key: bytes, row: Record | None) -> int:
     value = row.value if row is not None else None
-    return ENTRY_BYTES + len(key) + (len(value) if value is not None else 0)
+    return ENTRY_OVERHEAD_BYTES + len(key) + (len(value) if value is not None else 0)

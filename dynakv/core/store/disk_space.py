@@ -12,22 +12,22 @@ from enum import IntEnum
 from dynakv import limits
 
 
-class Fullness(IntEnum):
+class DiskUsage(IntEnum):
     """What a disk still takes."""
 
-    ROOMY = 0  # everything
-    FULL = 1  # what only deletes
-    BRIMFUL = 2  # nothing
+    NORMAL = 0  # everything
+    ALMOST_FULL = 1  # what only deletes
+    FULL = 2  # nothing
 
     @property
-    def meaning(self) -> str:
+    def description(self) -> str:
         """What to tell whoever was refused."""
-        taken = "nothing, not even deletions" if self is Fullness.BRIMFUL else "only deletions"
+        taken = "nothing, not even deletions" if self is DiskUsage.FULL else "only deletions"
         return f"is nearly full and takes {taken}: make room there"
 
-    def takes(self, *, deletions: bool) -> bool:
+    def accepts_write(self, *, deletions: bool) -> bool:
         """Say whether such a disk takes a write that only deletes, or one that does not."""
-        return self < (Fullness.BRIMFUL if deletions else Fullness.FULL)
+        return self < (DiskUsage.FULL if deletions else DiskUsage.ALMOST_FULL)
 
 
 def reserve_bytes(whole: int) -> int:
@@ -36,14 +36,14 @@ def reserve_bytes(whole: int) -> int:
     return min(max(share, limits.DISK_RESERVE_BYTES), int(whole * limits.DISK_RESERVE_SHARE_MAX))
 
 
-def fullness_of(free: int, whole: int, before: Fullness = Fullness.ROOMY) -> Fullness:
+def classify_disk_usage(free: int, whole: int, before: DiskUsage = DiskUsage.NORMAL) -> DiskUsage:
     """Return how full a disk is of whose `whole` bytes so many are free.
 
     One that was fuller `before` has to get some room to spare: logs come and go.
     """
     reserve = reserve_bytes(whole)
     if free >= reserve + (reserve // 4 if before else 0):
-        return Fullness.ROOMY
+        return DiskUsage.NORMAL
     half = reserve // 2
-    enough = half + (half // 4 if before is Fullness.BRIMFUL else 0)
-    return Fullness.FULL if free >= enough else Fullness.BRIMFUL
+    enough = half + (half // 4 if before is DiskUsage.FULL else 0)
+    return DiskUsage.ALMOST_FULL if free >= enough else DiskUsage.FULL

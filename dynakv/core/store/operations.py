@@ -22,7 +22,7 @@ from msgspec import Struct
 from msgspec.structs import replace
 
 from dynakv import limits
-from dynakv.core.record import DAMAGED, Damaged, Record, Row, RowKey, above, live, merge
+from dynakv.core.record import CORRUPT, Corrupt, Record, Row, RowKey, is_live, keep_above, merge
 from dynakv.core.statemachine.write_batch import (
     RaftWrite,
     RaftWritten,
@@ -32,7 +32,8 @@ from dynakv.core.statemachine.write_batch import (
     raft_rows,
 )
 
-HALF: Final = (1 << 32) - 1  # of a checksum: two billion of them fit a signed sum of 64 bits
+# of a checksum: two billion of them fit a signed sum of 64 bits
+CHECKSUM_LOW_MASK: Final = (1 << 32) - 1
 
 
 class CountLive(Struct, frozen=True, gc=False):
@@ -43,21 +44,24 @@ class CountLive(Struct, frozen=True, gc=False):
     now_ms: int  # wall clock: what has expired by then is not live
 
 
-class LiveCounted(Struct, frozen=True, gc=False):
+class CountLiveResult(Struct, frozen=True, gc=False):
     """Live records per group, and the sum of half of their checksums; parallel lists."""
 
     counts: list[int]
     sums: list[int]
 
 
-def counted(groups: Iterable[Iterable[Record]], now_ms: int) -> LiveCounted:
+def count_live(groups: Iterable[Iterable[Record]], now_ms: int) -> CountLiveResult:
     """Return what there is to say of groups with these records."""
-    found = [[row.checksum & HALF for row in rows if live(row, now_ms)] for rows in groups]
-    return LiveCounted(list(map(len, found)), list(map(sum, found)))
+    found = [
+        [row.checksum & CHECKSUM_LOW_MASK for row in rows if is_live(row, now_ms)]
+        for rows in groups
+    ]
+    return CountLiveResult(list(map(len, found)), list(map(sum, found)))
 
 
 # Of other modules; what is defined here can be had anyway.
-__all__ = ["DAMAGED", "Damaged", "RaftWrite", "RaftWritten", "Row", "RowKey"]
+__all__ = ["CORRUPT", "Corrupt", "RaftWrite", "RaftWritten", "Row", "RowKey"]
 
 
 class MergeRecords(Struct, frozen=True, gc=False):
@@ -66,13 +70,13 @@ class MergeRecords(Struct, frozen=True, gc=False):
     keyspace: int
     groups: list[int]
     records: list[Record]
-    heals: bool = False  # merged from enough other replicas to overwrite a damaged row
-    # Parallel; of a record, a register that is not above its fence (`record.above`) does not enter.
-    # The row may hold it, or a newer one, all the same. None: nothing is fenced.
+    overwrite_corrupt: bool = False  # merged from enough other replicas to overwrite a damaged row
+    # Parallel; of a record, a register that is not above its fence (`record.keep_above`) does not
+    # enter. The row may hold it, or a newer one, all the same. None: nothing is fenced.
     fences: list[int] | None = None
 
 
-class Merged(Struct, frozen=True, gc=False):
+class MergeRecordsResult(Struct, frozen=True, gc=False):
     """Each row before and after, parallel to the first records of the request.
 
     Fewer: what was there weighs too much for one transaction, and the rest is to be asked for anew.
@@ -82,10 +86,11 @@ class Merged(Struct, frozen=True, gc=False):
 
     before: list[Row]
     after: list[Row]
-    left_out: int = 0  # bytes of large values that were replaced: `before` has their rows' outlines
+    # bytes of large values that were replaced: `before` has their rows' outlines
+    omitted_bytes: int = 0
 
 
-class DropRecords(Struct, frozen=True, gc=False):
+class PurgeRecords(Struct, frozen=True, gc=False):
     """Remove rows that still are exactly what the caller saw; parallel lists.
 
     A row whose checksum is another by now, or that is damaged, stays.
@@ -97,23 +102,24 @@ class DropRecords(Struct, frozen=True, gc=False):
     checksums: list[int]
 
 
-class Dropped(Struct, frozen=True, gc=False):
-    """The rows that were removed, as `outlines`, None where none was; parallel to the first keys.
+class PurgeRecordsResult(Struct, frozen=True, gc=False):
+    """The rows that were removed, as `strip_values`, None where none was; parallel to the first
+    keys.
 
-    Fewer: they weigh more than a page that `drops`, and the rest is to be asked for anew.
+    Fewer: they weigh more than a page that `for_purge`, and the rest is to be asked for anew.
     """
 
     rows: list[Record | None]
     value_bytes: list[int]  # of each
 
 
-class Remember(Struct, frozen=True, gc=False):
-    """Make facts durable; None forgets one. See `Remembered.facts`."""
+class PutMetadata(Struct, frozen=True, gc=False):
+    """Make facts durable; None forgets one. See `PersistedState.metadata`."""
 
-    facts: dict[str, bytes | None]
+    entries: dict[str, bytes | None]
 
 
-class FactsKept(Struct, frozen=True, gc=False):
+class PutMetadataResult(Struct, frozen=True, gc=False):
     """The facts are durable."""
 
 
@@ -125,7 +131,7 @@ class RemoveRows(Struct, frozen=True, gc=False):
     keys: list[bytes]
 
 
-class RowsRemoved(Struct, frozen=True, gc=False):
+class RemoveRowsResult(Struct, frozen=True, gc=False):
     """The rows are gone."""
 
 
@@ -138,7 +144,7 @@ class ReadRecords(Struct, frozen=True, gc=False):
     bytes_max: int = limits.LOAD_BYTES_MAX  # of values; one row is read in any case
 
 
-class Rows(Struct, frozen=True, gc=False):
+class ReadRecordsResult(Struct, frozen=True, gc=False):
     """The first rows of a read, parallel to its keys; None where there is none."""
 
     rows: list[Row]
@@ -154,12 +160,12 @@ class ScanRecords(Struct, frozen=True, gc=False):
     end: bytes | None
     rows_max: int
     bytes_max: int
-    # Rows come as `outlines`: without values, which are not read and therefore not verified.
+    # Rows come as `strip_values`: without values, which are not read and therefore not verified.
     keys_only: bool = False
-    drops: bool = False  # with `keys_only`: values count, since whoever removes a row reads it
+    for_purge: bool = False  # with `keys_only`: values count, since whoever removes a row reads it
 
 
-def scan_to_drop(
+def scan_for_purge(
     keyspace: int, group: int, after: bytes | None, rows_max: int = limits.PAGE_ROWS_MAX
 ) -> ScanRecords:
     """Return how whoever removes rows of a group asks for the next ones, without their values.
@@ -167,10 +173,10 @@ def scan_to_drop(
     One transaction can remove them all.
     """
     most = rows_max, limits.FOUND_BYTES_MAX
-    return ScanRecords(keyspace, [group], b"", after, None, *most, keys_only=True, drops=True)
+    return ScanRecords(keyspace, [group], b"", after, None, *most, keys_only=True, for_purge=True)
 
 
-class Page(Struct, frozen=True, gc=False):
+class ScanRecordsResult(Struct, frozen=True, gc=False):
     """Rows of a scan, in key order over all its groups; parallel lists, no row is None.
 
     `next` None: there is nothing further; else every key up to and including it was looked at.
@@ -187,21 +193,21 @@ class CountRecords(Struct, frozen=True, gc=False):
     keyspace: int
 
 
-class Counted(Struct, frozen=True, gc=False):
+class CountRecordsResult(Struct, frozen=True, gc=False):
     """How many rows there are, and the bytes of their keys and values."""
 
     rows: int
     bytes: int
 
 
-class FindStrays(Struct, frozen=True, gc=False):
+class FindOrphanedRows(Struct, frozen=True, gc=False):
     """Find rows of one keyspace that is none of these; not in any order."""
 
     keyspaces: list[int]
     rows_max: int
 
 
-class Strays(Struct, frozen=True, gc=False):
+class FindOrphanedRowsResult(Struct, frozen=True, gc=False):
     """Rows of one keyspace; parallel lists, empty where there are none."""
 
     keyspace: int
@@ -209,40 +215,56 @@ class Strays(Struct, frozen=True, gc=False):
     keys: list[bytes]
 
 
-class RaiseCeiling(Struct, frozen=True, gc=False):
+class RaiseClockBound(Struct, frozen=True, gc=False):
     """Make an upper bound of the node's Hybrid Logical Clock durable."""
 
-    ceiling_ms: int
+    upper_bound_ms: int
 
 
-class CeilingRaised(Struct, frozen=True, gc=False):
+class RaiseClockBoundResult(Struct, frozen=True, gc=False):
     """The bound is durable."""
 
-    ceiling_ms: int
+    upper_bound_ms: int
 
 
-Operation = MergeRecords | DropRecords | Remember | RemoveRows | RaiseCeiling | RaftWrite
-Read = ReadRecords | ScanRecords | CountRecords | CountLive | FindStrays
-Reply = Merged | Dropped | FactsKept | RowsRemoved | CeilingRaised | RaftWritten
-ReadReply = Rows | Page | Counted | LiveCounted | Strays
+WriteOperation = (
+    MergeRecords | PurgeRecords | PutMetadata | RemoveRows | RaiseClockBound | RaftWrite
+)
+ReadOperation = ReadRecords | ScanRecords | CountRecords | CountLive | FindOrphanedRows
+WriteOperationResult = (
+    MergeRecordsResult
+    | PurgeRecordsResult
+    | PutMetadataResult
+    | RemoveRowsResult
+    | RaiseClockBoundResult
+    | RaftWritten
+)
+ReadOperationResult = (
+    ReadRecordsResult
+    | ScanRecordsResult
+    | CountRecordsResult
+    | CountLiveResult
+    | FindOrphanedRowsResult
+)
 
 
-class Remembered(Struct, frozen=True):
+class PersistedState(Struct, frozen=True):
     """What a data directory says when a node starts; every field is durable."""
 
     node_id: str
     incarnation: int  # uint64 drawn when the directory was made; also this node's writer
     starts: int  # how often a node was started on it, this start included
-    ceiling_ms: int  # no reading at or above it was ever issued
+    hlc_upper_bound_ms: int  # no reading at or above it was ever issued
     commit_sequence: int  # transactions committed so far
     layout: bytes  # core.layout.encode
     empty: bool  # no record was ever stored
-    # Small durable values that the node keeps in memory as a whole, by names of `core/store/metadata.py`:
-    # what it must know of groups, peers and unfinished work before it serves.
-    facts: dict[str, bytes] = {}
+    # Small durable values that the node keeps in memory as a whole, by names of
+    # `core/store/metadata.py`: what it must know of groups, peers and unfinished work before it
+    # serves.
+    metadata: dict[str, bytes] = {}
 
 
-def read_set(operations: Iterable[Operation]) -> dict[RowKey, None]:
+def read_set(operations: Iterable[WriteOperation]) -> dict[RowKey, None]:
     """Return the rows that `apply` needs, each once, in first-use order."""
     wanted: dict[RowKey, None] = {}
     for operation in operations:
@@ -250,7 +272,7 @@ def read_set(operations: Iterable[Operation]) -> dict[RowKey, None]:
             keyspace = operation.keyspace
             for group, record in zip(operation.groups, operation.records, strict=True):
                 wanted[keyspace, group, record.key] = None
-        elif isinstance(operation, DropRecords):
+        elif isinstance(operation, PurgeRecords):
             for group, key in zip(operation.groups, operation.keys, strict=True):
                 wanted[operation.keyspace, group, key] = None
         elif isinstance(operation, RaftWrite):
@@ -259,44 +281,44 @@ def read_set(operations: Iterable[Operation]) -> dict[RowKey, None]:
 
 
 def apply(
-    operations: Iterable[Operation], rows: Mapping[RowKey, Row]
-) -> tuple[dict[RowKey, Record | None], list[Reply]]:
+    operations: Iterable[WriteOperation], rows: Mapping[RowKey, Row]
+) -> tuple[dict[RowKey, Record | None], list[WriteOperationResult]]:
     """Return the rows to write (None: to remove) and one reply per operation.
 
     Later operations see what earlier ones did.
     """
     writes: dict[RowKey, Record | None] = {}
-    replies: list[Reply] = []
+    replies: list[WriteOperationResult] = []
     room = limits.FOUND_BYTES_MAX
     for operation in operations:
         if isinstance(operation, MergeRecords):
             replies.append(_merge_records(operation, rows, writes))
-        elif isinstance(operation, DropRecords):
-            replies.append(_drop_records(operation, rows, writes))
-        elif isinstance(operation, Remember):
-            replies.append(FactsKept())
+        elif isinstance(operation, PurgeRecords):
+            replies.append(_purge_records(operation, rows, writes))
+        elif isinstance(operation, PutMetadata):
+            replies.append(PutMetadataResult())
         elif isinstance(operation, RaftWrite):
             written, room = raft_apply(operation, rows, writes, room)
             replies.append(written)
         elif isinstance(operation, RemoveRows):
             for group, key in zip(operation.groups, operation.keys, strict=True):
                 writes[operation.keyspace, group, key] = None
-            replies.append(RowsRemoved())
+            replies.append(RemoveRowsResult())
         else:
-            replies.append(CeilingRaised(operation.ceiling_ms))
+            replies.append(RaiseClockBoundResult(operation.upper_bound_ms))
     return writes, replies
 
 
-def facts_in(operations: Iterable[Operation]) -> dict[str, bytes | None]:
+def metadata_changes(operations: Iterable[WriteOperation]) -> dict[str, bytes | None]:
     """Return the facts that a transaction of these operations makes durable or forgets."""
     facts: dict[str, bytes | None] = {}
     for operation in operations:
-        if isinstance(operation, Remember):
-            facts.update(operation.facts)
+        if isinstance(operation, PutMetadata):
+            facts.update(operation.entries)
     return facts
 
 
-def may_wait(operations: Iterable[Operation]) -> bool:
+def can_defer_sync(operations: Iterable[WriteOperation]) -> bool:
     """Say whether a transaction of these operations need not be durable when it is answered."""
     return all(
         isinstance(one, RaftWrite) and all(write.may_wait for write in one.writes)
@@ -304,45 +326,45 @@ def may_wait(operations: Iterable[Operation]) -> bool:
     )
 
 
-def rows_in(operation: Operation) -> int:
+def operation_rows(operation: WriteOperation) -> int:
     """Return how many rows an operation may write: what bounds a transaction."""
     match operation:
         case MergeRecords():
             return len(operation.records)
-        case DropRecords() | RemoveRows():
+        case PurgeRecords() | RemoveRows():
             return len(operation.keys)
-        case Remember():
-            return len(operation.facts)
+        case PutMetadata():
+            return len(operation.entries)
         case RaftWrite():
             return raft_rows(operation)
-        case RaiseCeiling():
+        case RaiseClockBound():
             return 1
 
 
-def bytes_in(operation: Operation) -> int:
+def operation_bytes(operation: WriteOperation) -> int:
     """Return how many bytes of keys and values an operation carries. O(records)."""
     match operation:
         case MergeRecords():
             return sum([len(r.key) + len(r.value or b"") for r in operation.records])
-        case DropRecords() | RemoveRows():
+        case PurgeRecords() | RemoveRows():
             return sum(map(len, operation.keys))
-        case Remember():
-            return sum(len(name) + len(fact or b"") for name, fact in operation.facts.items())
+        case PutMetadata():
+            return sum(len(name) + len(fact or b"") for name, fact in operation.entries.items())
         case RaftWrite():
             return raft_bytes(operation)
-        case RaiseCeiling():
+        case RaiseClockBound():
             return 8
 
 
-def outlines(rows: Iterable[Row]) -> list[Row]:
+def strip_values(rows: Iterable[Row]) -> list[Row]:
     """Return the rows as a scan of keys shows them: the value's bytes are left out.
 
     The checksum stays that of the whole record, which therefore does not fit any more.
     """
-    return [_outline(row) if isinstance(row, Record) else row for row in rows]
+    return [_strip_value(row) if isinstance(row, Record) else row for row in rows]
 
 
-def _outline(row: Record) -> Record:
+def _strip_value(row: Record) -> Record:
     return replace(row, value=b"") if row.value else row
 
 
@@ -350,14 +372,14 @@ def _merge_records(
     operation: MergeRecords,
     rows: Mapping[RowKey, Row],
     writes: dict[RowKey, Record | None],
-) -> Merged:
+) -> MergeRecordsResult:
     keyspace = operation.keyspace
     before: list[Row] = []
     after: list[Row] = []
     room, left_out = limits.FOUND_BYTES_MAX, 0
     records: list[Record] | list[Record | None] = operation.records
     if operation.fences is not None:
-        records = list(map(above, operation.records, operation.fences))
+        records = list(map(keep_above, operation.records, operation.fences))
     for group, record, given in zip(operation.groups, records, operation.records, strict=True):
         if room <= 0:
             break
@@ -366,8 +388,8 @@ def _merge_records(
         new: Row
         if old is None or record is None:
             new = record or old
-        elif isinstance(old, Damaged):
-            new = record if operation.heals else old
+        elif isinstance(old, Corrupt):
+            new = record if operation.overwrite_corrupt else old
         elif record.value_time > old.value_time and record.expiry_time > old.expiry_time:
             new = record  # what `merge` would say: nearly every write is such a one
         else:
@@ -378,18 +400,18 @@ def _merge_records(
             room -= len(old.value)
             if new is not old:
                 left_out += len(old.value)
-                old = _outline(old)
+                old = _strip_value(old)
         before.append(old)
         after.append(new)
-    return Merged(before, after, left_out)
+    return MergeRecordsResult(before, after, left_out)
 
 
-def _drop_records(
-    operation: DropRecords,
+def _purge_records(
+    operation: PurgeRecords,
     rows: Mapping[RowKey, Row],
     writes: dict[RowKey, Record | None],
-) -> Dropped:
-    dropped = Dropped([], [])
+) -> PurgeRecordsResult:
+    dropped = PurgeRecordsResult([], [])
     room = limits.FOUND_BYTES_MAX
     for group, key, checksum in zip(
         operation.groups, operation.keys, operation.checksums, strict=True
@@ -401,7 +423,7 @@ def _drop_records(
         if isinstance(old, Record) and old.checksum == checksum:
             room -= len(old.value or b"")
             writes[where] = None
-            dropped.rows.append(_outline(old))
+            dropped.rows.append(_strip_value(old))
             dropped.value_bytes.append(len(old.value or b""))
         else:
             dropped.rows.append(None)

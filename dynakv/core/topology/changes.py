@@ -25,8 +25,8 @@ from dynakv.core.topology.layout import (
     SetAddress,
     majority,
 )
-from dynakv.core.topology.planner import Refused, plan
-from dynakv.errors import Failure, Kind
+from dynakv.core.topology.planner import PlanRejected, plan_ring_change
+from dynakv.errors import ErrorKind, Failure
 
 Staged = tuple[MemberChange, ...]
 
@@ -54,16 +54,16 @@ class RevertRing(Struct, frozen=True, gc=False):
     if_staged: Staged | None = None
 
 
-RingChange = ChangeRing | RevertRing
+RingRequest = ChangeRing | RevertRing
 LayoutChange = KeyspaceChange | ChangeRing | RevertRing
 
 
-def refusal(layout: Layout, change: LayoutChange) -> Failure | None:
+def validate_layout_change(layout: Layout, change: LayoutChange) -> Failure | None:
     """Return why a change cannot be made to this layout, or None."""
-    if isinstance(change, RingChange):
-        made = _changed_ring(layout, change)
+    if isinstance(change, RingRequest):
+        made = _apply_ring_request(layout, change)
         return made if isinstance(made, Failure) else None
-    failure = keyspace_changes.refusal(layout, change)
+    failure = keyspace_changes.validate_keyspace_change(layout, change)
     if failure is None and isinstance(change, CreateKeyspace) and layout.change is not None:
         return _precondition(
             "the ring is being changed, and a new keyspace would not know where to go: try again"
@@ -72,20 +72,20 @@ def refusal(layout: Layout, change: LayoutChange) -> Failure | None:
     return failure
 
 
-def changed(layout: Layout, change: LayoutChange, keyspace_id: KeyspaceId) -> Layout:
+def apply_layout_change(layout: Layout, change: LayoutChange, keyspace_id: KeyspaceId) -> Layout:
     """Return the layout of the next epoch; `keyspace_id` is for a keyspace that is created.
 
-    The change must be one that `refusal` lets pass.
+    The change must be one that `validate_layout_change` lets pass.
     """
-    if not isinstance(change, RingChange):
-        return keyspace_changes.changed(layout, change, keyspace_id)
-    made = _changed_ring(layout, change)
+    if not isinstance(change, RingRequest):
+        return keyspace_changes.apply_keyspace_change(layout, change, keyspace_id)
+    made = _apply_ring_request(layout, change)
     assert isinstance(made, Layout)
     return made
 
 
-def _changed_ring(layout: Layout, change: RingChange) -> Layout | Failure:
-    wrong = keyspace_changes.wrong_epoch(layout, change.if_epoch)
+def _apply_ring_request(layout: Layout, change: RingRequest) -> Layout | Failure:
+    wrong = keyspace_changes.check_epoch(layout, change.if_epoch)
     if wrong is not None:
         return wrong
     if change.if_staged not in (None, layout.staged):
@@ -93,27 +93,27 @@ def _changed_ring(layout: Layout, change: RingChange) -> Layout | Failure:
             "nothing was done: somebody has staged, applied or forgotten changes meanwhile; look"
             " again ('dynakv-admin ring plan')"
         )
-    return _planned(layout, change) if isinstance(change, ChangeRing) else _reverted(layout)
+    return _stage_or_apply(layout, change) if isinstance(change, ChangeRing) else _revert(layout)
 
 
-def _planned(layout: Layout, change: ChangeRing) -> Layout | Failure:
+def _stage_or_apply(layout: Layout, change: ChangeRing) -> Layout | Failure:
     if change.alone and not change.apply:
-        return Failure(Kind.INVALID, "alone = true is for changes that are applied at once")
+        return Failure(ErrorKind.INVALID, "alone = true is for changes that are applied at once")
     staged = change.changes if change.alone else (*layout.staged, *change.changes)
     if not staged:
         return _precondition("nothing is staged: say who joins, leaves or changes first")
     if len(staged) > limits.MEMBERS_MAX:
         return _precondition(f"{len(staged)} changes are staged: at most {limits.MEMBERS_MAX}")
-    planned = plan(transition.arrived(layout), staged)
-    if isinstance(planned, Refused):
-        return Failure(Kind.INVALID, planned.why)
+    planned = plan_ring_change(transition.final_layout(layout), staged)
+    if isinstance(planned, PlanRejected):
+        return Failure(ErrorKind.INVALID, planned.reason)
     if not change.apply:
         return replace(layout, epoch=layout.epoch + 1, staged=staged)
-    begun = transition.begun(layout, planned.after, forced=change.force)
-    return replace(begun, staged=_others(layout.staged, staged) if change.alone else ())
+    begun = transition.begin_change(layout, planned.after, forced=change.force)
+    return replace(begun, staged=_remaining_staged(layout.staged, staged) if change.alone else ())
 
 
-def _others(
+def _remaining_staged(
     staged: tuple[MemberChange, ...], applied: tuple[MemberChange, ...]
 ) -> tuple[MemberChange, ...]:
     """Return what is staged of members about whom nothing is applied.
@@ -122,16 +122,16 @@ def _others(
     """
     moved = {change.node_id for change in applied if isinstance(change, SetAddress)}
     others = [change for change in applied if not isinstance(change, SetAddress)]
-    about = {node_id for change in others for node_id in _about(change)}
+    about = {node_id for change in others for node_id in _affected_nodes(change)}
     return tuple(
         change
         for change in staged
-        if not about.intersection(_about(change))
+        if not about.intersection(_affected_nodes(change))
         and not (isinstance(change, SetAddress) and change.node_id in moved)
     )
 
 
-def _about(change: MemberChange) -> tuple[NodeId, ...]:
+def _affected_nodes(change: MemberChange) -> tuple[NodeId, ...]:
     match change:
         case Join(member):
             return (member.node_id,)
@@ -141,14 +141,14 @@ def _about(change: MemberChange) -> tuple[NodeId, ...]:
             return (change.node_id,)
 
 
-def _reverted(layout: Layout) -> Layout | Failure:
+def _revert(layout: Layout) -> Layout | Failure:
     if layout.staged:
         return replace(layout, epoch=layout.epoch + 1, staged=())
     if layout.change is None:
         return _precondition("no change of the ring is staged or under way")
-    if layout.change.reverts:
+    if layout.change.reverting:
         return _precondition("the change under way is being reverted already")
-    return transition.reverted(layout)
+    return transition.revert_change(layout)
 
 
 def maker(layout: Layout) -> NodeId:
@@ -159,13 +159,15 @@ def maker(layout: Layout) -> NodeId:
     """
     members = [member.node_id for member in layout.members]
     if layout.change is not None:
-        origins = {member.node_id for member in layout.change.origins}
-        staying = [m.node_id for m in layout.change.members if m.node_id in origins]
+        origins = {member.node_id for member in layout.change.original_members}
+        staying = [m.node_id for m in layout.change.target_members if m.node_id in origins]
         members = staying or members
     return min(members)
 
 
-def stillborn(layout: Layout, change: LayoutChange, away: Collection[NodeId]) -> Failure | None:
+def check_replicas_available(
+    layout: Layout, change: LayoutChange, away: Collection[NodeId]
+) -> Failure | None:
     """Return why the keyspace that this change has put into a layout could not work, or None.
 
     A group needs most of its replicas from the start. Who is away may come back with an empty disk,
@@ -183,14 +185,14 @@ def stillborn(layout: Layout, change: LayoutChange, away: Collection[NodeId]) ->
     if not missing:
         return None
     return Failure(
-        Kind.UNAVAILABLE,
-        f"nothing was done: members are down without whom shard groups of {what(change)} would have"
-        f" too few replicas: {', '.join(sorted(missing))}; start them, or remove them first"
-        " ('dynakv-admin remove')",
+        ErrorKind.UNAVAILABLE,
+        "nothing was done: members are down without whom shard groups of "
+        f"{describe_subject(change)} would have too few replicas: {', '.join(sorted(missing))}; "
+        "start them, or remove them first ('dynakv-admin remove')",
     )
 
 
-def still_served(layout: Layout, change: LayoutChange, away: Collection[NodeId]) -> bool:
+def may_still_be_served(layout: Layout, change: LayoutChange, away: Collection[NodeId]) -> bool:
     """Say whether these members alone could go on answering for a keyspace that a change drops.
 
     Whoever forces the drop says that they are lost for good, and answer nobody.
@@ -199,21 +201,21 @@ def still_served(layout: Layout, change: LayoutChange, away: Collection[NodeId])
         return False
     keyspace = layout.keyspace(change.keyspace)
     return keyspace is not None and any(
-        sum(node in away for node in replicas) >= _answering(keyspace, len(replicas))
+        sum(node in away for node in replicas) >= _replicas_needed_to_serve(keyspace, len(replicas))
         for replicas in keyspace.placement
     )
 
 
-def _answering(keyspace: Keyspace, size: int) -> int:
+def _replicas_needed_to_serve(keyspace: Keyspace, size: int) -> int:
     """Return how many replicas of a group can answer for it without the others.
 
     In Raft mode a majority, which may still be one of the members that the group had at rest.
     """
     raft = keyspace.settings.mode is Mode.RAFT
-    return min(keyspace.wq, majority(size)) if raft else keyspace.rq
+    return min(keyspace.write_quorum, majority(size)) if raft else keyspace.read_quorum
 
 
-def what(change: LayoutChange) -> str:
+def describe_subject(change: LayoutChange) -> str:
     """Return what a change is about, for people."""
     if isinstance(change, ChangeRing | RevertRing):
         return "the ring"
@@ -221,4 +223,4 @@ def what(change: LayoutChange) -> str:
 
 
 def _precondition(why: str) -> Failure:
-    return Failure(Kind.PRECONDITION, why)
+    return Failure(ErrorKind.PRECONDITION, why)

@@ -15,17 +15,17 @@ from dynakv import limits
 from dynakv.core.topology import layout as topology_layout
 from dynakv.core.topology.layout import (
     DEFAULT_KEYSPACE,
+    ConsistencyLevel,
     KeyspaceId,
     KeyspaceSettings,
     Layout,
-    Level,
     Mode,
 )
-from dynakv.errors import Failure, Kind
+from dynakv.errors import ErrorKind, Failure
 
 _NAME: Final = re.compile(r"[A-Za-z0-9][A-Za-z0-9._-]*")
 # What this version does not have: refused by name where a keyspace is made, and in configurations.
-LATER_MODES: Final = {
+UNSUPPORTED_MODES: Final = {
     Mode.ORDERED: "ordered keyspaces (linearizable by two rounds of a quorum)",
 }
 
@@ -42,7 +42,7 @@ class AlterKeyspace(Struct, frozen=True, gc=False):
     """Change what may change of a keyspace; what is None or UNSET stays as it is."""
 
     keyspace: str
-    default_level: Level | None = None
+    default_level: ConsistencyLevel | None = None
     default_ttl_ms: int | None = None
     redis_number: int | UnsetType | None = UNSET  # None takes it off
     if_epoch: int = 0
@@ -66,18 +66,18 @@ def name_of(change: KeyspaceChange) -> str:
     return change.settings.name if isinstance(change, CreateKeyspace) else change.keyspace
 
 
-def refusal(layout: Layout, change: KeyspaceChange) -> Failure | None:
+def validate_keyspace_change(layout: Layout, change: KeyspaceChange) -> Failure | None:
     """Return why a change cannot be made to this layout, or None."""
-    wrong = wrong_epoch(layout, change.if_epoch)
+    wrong = check_epoch(layout, change.if_epoch)
     if wrong is not None:
         return wrong
     if isinstance(change, CreateKeyspace):
-        return _creation_refusal(layout, change.settings)
+        return _validate_create(layout, change.settings)
     if layout.keyspace(change.keyspace) is None:
         known = ", ".join(k.settings.name for k in layout.keyspaces)
         return _invalid(f"keyspace {change.keyspace!r} does not exist; there are: {known}")
     if isinstance(change, AlterKeyspace):
-        return _alteration_refusal(layout, change)
+        return _validate_alter(layout, change)
     if change.keyspace == DEFAULT_KEYSPACE:
         return _precondition(
             f"keyspace {DEFAULT_KEYSPACE!r} cannot be dropped: it is the one that requests without"
@@ -86,7 +86,7 @@ def refusal(layout: Layout, change: KeyspaceChange) -> Failure | None:
     return None
 
 
-def wrong_epoch(layout: Layout, if_epoch: int) -> Failure | None:
+def check_epoch(layout: Layout, if_epoch: int) -> Failure | None:
     """Return why a change is not for this layout, or None."""
     if not if_epoch or if_epoch == layout.epoch:
         return None
@@ -96,28 +96,30 @@ def wrong_epoch(layout: Layout, if_epoch: int) -> Failure | None:
     )
 
 
-def changed(layout: Layout, change: KeyspaceChange, keyspace_id: KeyspaceId) -> Layout:
+def apply_keyspace_change(
+    layout: Layout, change: KeyspaceChange, keyspace_id: KeyspaceId
+) -> Layout:
     """Return the layout of the next epoch; `keyspace_id` is for a keyspace that is created.
 
-    The change must be one that `refusal` lets pass.
+    The change must be one that `validate_keyspace_change` lets pass.
     """
     epoch = layout.epoch + 1
     kept = {k.settings.name: k for k in layout.keyspaces}
     match change:
         case CreateKeyspace():
             settings = change.settings
-            kept[settings.name] = topology_layout.placed(
+            kept[settings.name] = topology_layout.place_keyspace(
                 layout.members, settings, keyspace_id, epoch
             )
         case AlterKeyspace():
             old = kept[change.keyspace]
-            kept[change.keyspace] = replace(old, settings=_altered(old.settings, change))
+            kept[change.keyspace] = replace(old, settings=_alter_settings(old.settings, change))
         case DropKeyspace():
             del kept[change.keyspace]
     return replace(layout, epoch=epoch, keyspaces=tuple(kept[name] for name in sorted(kept)))
 
 
-def too_large(layout: Layout) -> Failure | None:
+def check_layout_size(layout: Layout) -> Failure | None:
     """Return why a layout is more than a node may be asked to hold, or None."""
     size = len(topology_layout.encode(layout))
     if size <= limits.LAYOUT_BYTES_MAX:
@@ -129,7 +131,7 @@ def too_large(layout: Layout) -> Failure | None:
     )
 
 
-def _altered(settings: KeyspaceSettings, change: AlterKeyspace) -> KeyspaceSettings:
+def _alter_settings(settings: KeyspaceSettings, change: AlterKeyspace) -> KeyspaceSettings:
     level, ttl_ms, number = change.default_level, change.default_ttl_ms, change.redis_number
     return replace(
         settings,
@@ -139,19 +141,19 @@ def _altered(settings: KeyspaceSettings, change: AlterKeyspace) -> KeyspaceSetti
     )
 
 
-def _creation_refusal(layout: Layout, settings: KeyspaceSettings) -> Failure | None:
+def _validate_create(layout: Layout, settings: KeyspaceSettings) -> Failure | None:
     reason = (
-        wrong_name(settings.name)
-        or _outside("replicas", settings.replicas, 1, limits.REPLICAS_MAX)
-        or _wrong_groups(settings.groups)
-        or _wrong_defaults(settings.default_ttl_ms, settings.redis_number)
-        or _wrong_level(settings.mode, settings.default_level)
+        check_keyspace_name(settings.name)
+        or _check_range("replicas", settings.replicas, 1, limits.REPLICAS_MAX)
+        or _check_groups(settings.groups)
+        or _check_defaults(settings.default_ttl_ms, settings.redis_number)
+        or _check_level(settings.mode, settings.default_level)
     )
     if reason is not None:
         return _invalid(reason)
-    later = LATER_MODES.get(settings.mode)
+    later = UNSUPPORTED_MODES.get(settings.mode)
     if later is not None:
-        there = " and ".join(mode.value for mode in Mode if mode not in LATER_MODES)
+        there = " and ".join(mode.value for mode in Mode if mode not in UNSUPPORTED_MODES)
         return _precondition(
             f"mode is {settings.mode.value!r}: {later} are not there yet; {there} is"
         )
@@ -162,10 +164,10 @@ def _creation_refusal(layout: Layout, settings: KeyspaceSettings) -> Failure | N
         return _precondition(
             f"there are {count} keyspaces: at most {limits.KEYSPACES_MAX} are allowed"
         )
-    return _taken(layout, settings.name, settings.redis_number)
+    return _check_redis_db_free(layout, settings.name, settings.redis_number)
 
 
-def _alteration_refusal(layout: Layout, change: AlterKeyspace) -> Failure | None:
+def _validate_alter(layout: Layout, change: AlterKeyspace) -> Failure | None:
     level, ttl_ms, number = change.default_level, change.default_ttl_ms, change.redis_number
     if level is None and ttl_ms is None and number is UNSET:
         return _invalid(
@@ -181,11 +183,15 @@ def _alteration_refusal(layout: Layout, change: AlterKeyspace) -> Failure | None
         )
     keyspace = layout.keyspace(change.keyspace)
     assert keyspace is not None
-    reason = _wrong_defaults(ttl_ms or 0, number) or _wrong_level(keyspace.settings.mode, level)
-    return _invalid(reason) if reason is not None else _taken(layout, change.keyspace, number)
+    reason = _check_defaults(ttl_ms or 0, number) or _check_level(keyspace.settings.mode, level)
+    return (
+        _invalid(reason)
+        if reason is not None
+        else _check_redis_db_free(layout, change.keyspace, number)
+    )
 
 
-def wrong_name(name: str) -> str | None:
+def check_keyspace_name(name: str) -> str | None:
     """Return why a name cannot be that of a keyspace, or None."""
     size = len(name.encode(errors="surrogatepass"))
     if not 1 <= size <= limits.KEYSPACE_NAME_BYTES_MAX:
@@ -198,45 +204,45 @@ def wrong_name(name: str) -> str | None:
     return None
 
 
-def _wrong_groups(groups: int) -> str | None:
+def _check_groups(groups: int) -> str | None:
     if 1 <= groups <= limits.GROUPS_MAX and groups & (groups - 1) == 0:
         return None
     return f"groups is {groups}: a power of two from 1 to {limits.GROUPS_MAX} is allowed"
 
 
-def _wrong_defaults(ttl_ms: int, number: int | None) -> str | None:
-    reason = _outside("default_ttl_ms", ttl_ms, 0, limits.TTL_MS_MAX)
+def _check_defaults(ttl_ms: int, number: int | None) -> str | None:
+    reason = _check_range("default_ttl_ms", ttl_ms, 0, limits.TTL_MS_MAX)
     if reason is None and number is not None:
-        reason = _outside("redis_number", number, 1, limits.REDIS_NUMBER_MAX)
+        reason = _check_range("redis_number", number, 1, limits.REDIS_NUMBER_MAX)
         if reason is not None and number == 0:
             reason += f", 0 is that of keyspace {DEFAULT_KEYSPACE!r}"
     return reason
 
 
-def _wrong_level(mode: Mode, level: Level | None) -> str | None:
+def _check_level(mode: Mode, level: ConsistencyLevel | None) -> str | None:
     """Return why a keyspace cannot have this default level; `quorum` is what it has if none is set.
 
     Older layouts may hold another one of a Raft keyspace: nobody asks for it.
     """
-    if mode is not Mode.RAFT or level in (None, Level.QUORUM):
+    if mode is not Mode.RAFT or level in (None, ConsistencyLevel.QUORUM):
         return None
     return f"default_level is {level.value!r}: a keyspace in Raft mode has no levels"
 
 
-def _taken(layout: Layout, name: str, number: int | None) -> Failure | None:
-    holder = None if number is None else layout.numbered().get(number)
+def _check_redis_db_free(layout: Layout, name: str, number: int | None) -> Failure | None:
+    holder = None if number is None else layout.redis_databases().get(number)
     if holder is None or holder == name:
         return None
     return _precondition(f"redis_number is {number}: keyspace {holder!r} has it")
 
 
-def _outside(name: str, value: int, least: int, most: int) -> str | None:
+def _check_range(name: str, value: int, least: int, most: int) -> str | None:
     return None if least <= value <= most else f"{name} is {value}: {least} to {most} is allowed"
 
 
 def _invalid(reason: str) -> Failure:
-    return Failure(Kind.INVALID, reason)
+    return Failure(ErrorKind.INVALID, reason)
 
 
 def _precondition(reason: str) -> Failure:
-    return Failure(Kind.PRECONDITION, f"nothing was done: {reason}")
+    return Failure(ErrorKind.PRECONDITION, f"nothing was done: {reason}")

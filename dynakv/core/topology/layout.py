@@ -1,10 +1,11 @@
 """The layout: an epoch, the members, the keyspaces, and who holds each shard group.
 
-The replicas of every group are stored, not derived: the placement function (`core/topology/ring.py`) only
-proposes, so two versions of the code never disagree about where a record lives. Settings of a
-keyspace are fixed for life except its defaults and its Redis number; `core/topology/keyspace_changes.py` says how
-they come and go. Cluster id and ids of the first keyspaces are hashes of the member list and of the
-cluster's name, so that all members start with the same layout; later ids are random.
+The replicas of every group are stored, not derived: the placement function
+(`core/topology/ring.py`) only proposes, so two versions of the code never disagree about where a
+record lives. Settings of a keyspace are fixed for life except its defaults and its Redis number;
+`core/topology/keyspace_changes.py` says how they come and go. Cluster id and ids of the first
+keyspaces are hashes of the member list and of the cluster's name, so that all members start with
+the same layout; later ids are random.
 """
 
 from collections.abc import Collection, Iterable, Sequence
@@ -32,7 +33,7 @@ class Mode(Enum):
     RAFT = "raft"
 
 
-class Level(Enum):
+class ConsistencyLevel(Enum):
     """How many replicas a request waits for."""
 
     ONE = "one"
@@ -50,7 +51,7 @@ class Member(Struct, frozen=True):
     weight: int = 1  # share of the ring; 0 holds no data
     # The epoch that made it a member: who comes back under its name is another one. Not set for
     # those that the cluster began with, whose encoded list is the cluster's identity.
-    since: int | UnsetType = UNSET
+    joined_epoch: int | UnsetType = UNSET
 
 
 class Join(Struct, frozen=True, tag="join"):
@@ -104,7 +105,7 @@ class KeyspaceSettings(Struct, frozen=True):
     replicas: int = 3  # wanted N
     groups: int = 256  # a power of two
     hash_tags: bool = False  # the token is that of the {tag} where a key has one
-    default_level: Level = Level.QUORUM
+    default_level: ConsistencyLevel = ConsistencyLevel.QUORUM
     default_ttl_ms: int = 0  # 0: none
     redis_number: int | None = None  # what SELECT calls it; the keyspace `default` is always 0
 
@@ -115,16 +116,17 @@ def default_groups(mode: Mode) -> int:
     return limits.RAFT_KEYSPACE_GROUPS if mode is Mode.RAFT else KeyspaceSettings("").groups
 
 
-class Move(Struct, frozen=True, array_like=True):
+class ReplicaTransition(Struct, frozen=True, array_like=True):
     """A shard group between two placements (`core/topology/transition.py`).
 
     Its present replicas are those of the placement; reads and writes need a majority of them.
     """
 
     group: int
-    since: int  # the keyspace's epoch that gave it these replicas
-    before: tuple[NodeId, ...]  # its replicas until then; none where some were lost for good
-    reads_before: int  # how many of those a quorum read needed
+    since_epoch: int  # the keyspace's epoch that gave it these replicas
+    # its replicas until then; none where some were lost for good
+    previous_replicas: tuple[NodeId, ...]
+    previous_read_quorum: int  # how many of those a quorum read needed
 
 
 class Keyspace(Struct, frozen=True):
@@ -133,14 +135,15 @@ class Keyspace(Struct, frozen=True):
     keyspace_id: KeyspaceId
     settings: KeyspaceSettings
     n: int  # effective: min(wanted, members that hold data)
-    rq: int  # answers of a quorum read
-    wq: int  # durable copies of a quorum write
+    read_quorum: int  # answers of a quorum read
+    write_quorum: int  # durable copies of a quorum write
     placement: tuple[tuple[NodeId, ...], ...]  # replicas of each group
     epoch: int = 1  # of the layout that placed it last: what asks for its records carry
-    accepts: int = 1  # the oldest epoch whose asks its replicas serve: this one, or that before
-    moves: tuple[Move, ...] = ()  # sorted by group
+    # the oldest epoch whose asks its replicas serve: this one, or that before
+    oldest_accepted_epoch: int = 1
+    transitions: tuple[ReplicaTransition, ...] = ()  # sorted by group
     # Of a Raft keyspace whose groups have moved: where they began (`node/multiraft/startup.py`).
-    founders: tuple[tuple[NodeId, ...], ...] = ()
+    initial_members: tuple[tuple[NodeId, ...], ...] = ()
 
 
 class Destination(Struct, frozen=True, array_like=True):
@@ -150,21 +153,21 @@ class Destination(Struct, frozen=True, array_like=True):
     n: int
     groups: tuple[int, ...]  # those whose replicas change, rising
     replicas: tuple[tuple[NodeId, ...], ...]
-    origins: tuple[tuple[NodeId, ...], ...]  # their replicas before the change
+    original_replicas: tuple[tuple[NodeId, ...], ...]  # their replicas before the change
 
 
 class RingChange(Struct, frozen=True):
     """A change of the ring under way. Until it ends, old and new members are all members."""
 
-    began: int  # epoch of the first layout that has it
-    members: tuple[Member, ...]  # in the end, sorted by node_id
-    origins: tuple[Member, ...]  # before
+    start_epoch: int  # epoch of the first layout that has it
+    target_members: tuple[Member, ...]  # in the end, sorted by node_id
+    original_members: tuple[Member, ...]  # before
     destinations: tuple[Destination, ...]
-    reverts: bool = False  # it leads back to where it began
+    reverting: bool = False  # it leads back to where it began
     forced: bool = False  # who is down counts as if it knew of every step
     # Wall clock of its first layout, for people: nothing is decided by it. 0: not known, or it goes
     # elsewhere since, and how many groups have arrived says nothing of its pace.
-    began_ms: int = 0
+    started_ms: int = 0
 
 
 class Layout(Struct, frozen=True):
@@ -176,28 +179,29 @@ class Layout(Struct, frozen=True):
     keyspaces: tuple[Keyspace, ...]  # sorted by name
     change: RingChange | None = None
     staged: tuple[MemberChange, ...] = ()  # what the next change of the ring shall do
-    # Who decides layouts (`core/topology/meta_group.py`); None in data of before: the member with the smallest id.
+    # Who decides layouts (`core/topology/meta_group.py`); None in data of before: the member with
+    # the smallest id.
     meta: Keyspace | None = None
     name: str = ""  # what tells it from another cluster that began with the same members
     # The meta groups that were lost for good, each with the epoch of the newest layout that was
     # known when another one took its place.
-    lost_metas: tuple[tuple[KeyspaceId, int], ...] | UnsetType = UNSET
+    lost_meta_groups: tuple[tuple[KeyspaceId, int], ...] | UnsetType = UNSET
 
     def has_majority_without(self, away: Collection[NodeId]) -> bool:
         """Say whether most members are others than these.
 
         Those whom a change under way brings do not count: they may not run yet.
         """
-        present = self.members if self.change is None else self.change.origins
+        present = self.members if self.change is None else self.change.original_members
         return sum(member.node_id not in away for member in present) >= majority(len(present))
 
     @property
-    def all_placed(self) -> tuple[Keyspace, ...]:
+    def all_keyspaces(self) -> tuple[Keyspace, ...]:
         """All that has replicas: the keyspaces, and behind them the meta group if there is one."""
         return self.keyspaces if self.meta is None else (*self.keyspaces, self.meta)
 
-    def with_placed(self, placed: tuple[Keyspace, ...]) -> "Layout":
-        """Return the layout with another state of `all_placed`."""
+    def with_all_keyspaces(self, placed: tuple[Keyspace, ...]) -> "Layout":
+        """Return the layout with another state of `all_keyspaces`."""
         if self.meta is None:
             return replace(self, keyspaces=placed)
         return replace(self, keyspaces=placed[:-1], meta=placed[-1])
@@ -206,7 +210,7 @@ class Layout(Struct, frozen=True):
         """Return the keyspace of that name. O(keyspaces)."""
         return next((k for k in self.keyspaces if k.settings.name == name), None)
 
-    def numbered(self) -> dict[int, str]:
+    def redis_databases(self) -> dict[int, str]:
         """Return the names of the keyspaces that SELECT reaches, by their numbers, ascending."""
         numbers = {0: DEFAULT_KEYSPACE}
         for keyspace in self.keyspaces:
@@ -218,20 +222,21 @@ class Layout(Struct, frozen=True):
     def digest(self) -> int:
         """Return a uint64 that differs where two layouts differ.
 
-        But for `Member.since` and `lost_metas`: nobody is foreign for not knowing these yet.
+        But for `Member.joined_epoch` and `lost_meta_groups`: nobody is foreign for not knowing
+        these yet.
         """
         change = self.change
         if change is not None:
-            members, origins = _timeless(change.members), _timeless(change.origins)
-            change = replace(change, members=members, origins=origins)
+            members, origins = _timeless(change.target_members), _timeless(change.original_members)
+            change = replace(change, target_members=members, original_members=origins)
         members = _timeless(self.members)
         return xxh3_64_intdigest(
-            encode(replace(self, members=members, change=change, lost_metas=UNSET))
+            encode(replace(self, members=members, change=change, lost_meta_groups=UNSET))
         )
 
 
 def _timeless(members: tuple[Member, ...]) -> tuple[Member, ...]:
-    return tuple(replace(member, since=UNSET) for member in members)
+    return tuple(replace(member, joined_epoch=UNSET) for member in members)
 
 
 def first_layout(
@@ -251,39 +256,39 @@ def first_layout(
         cluster_id=xxh3_64_intdigest(identity),
         members=tuple(members),
         keyspaces=tuple(
-            placed(members, named[name], _first_id(named[name], identity), 1)
+            place_keyspace(members, named[name], _initial_keyspace_id(named[name], identity), 1)
             for name in sorted(named)
         ),
         name=name,
     )
 
 
-def _first_id(settings: KeyspaceSettings, identity: bytes) -> KeyspaceId:
+def _initial_keyspace_id(settings: KeyspaceSettings, identity: bytes) -> KeyspaceId:
     # What decides placement is part of the id: members whose configurations differ in it do not
     # know each other's keyspaces, so that no record can reach a node that places it elsewhere.
     fixed = (settings.name, settings.mode, settings.replicas, settings.groups, settings.hash_tags)
     return KeyspaceId(xxh3_64_intdigest(identity + msgpack.encode(fixed)))
 
 
-def placed(
+def place_keyspace(
     members: Sequence[Member], settings: KeyspaceSettings, keyspace_id: KeyspaceId, epoch: int
 ) -> Keyspace:
     """Return a keyspace whose groups are placed on these members; `epoch` is its layout's."""
     n = min(settings.replicas, sum(m.weight > 0 for m in members))
     rq, wq = quorums_of(n)
-    candidates = [ring.Candidate(m.node_id, m.zone, m.weight) for m in members]
+    candidates = [ring.NodeCapacity(m.node_id, m.zone, m.weight) for m in members]
     return Keyspace(
         keyspace_id=keyspace_id,
         settings=settings,
         n=n,
-        rq=rq,
-        wq=wq,
+        read_quorum=rq,
+        write_quorum=wq,
         placement=tuple(
             tuple(NodeId(node_id) for node_id in replicas)
-            for replicas in ring.propose(candidates, settings.groups, n)
+            for replicas in ring.propose_placement(candidates, settings.groups, n)
         ),
         epoch=epoch,
-        accepts=epoch,
+        oldest_accepted_epoch=epoch,
     )
 
 

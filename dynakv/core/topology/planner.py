@@ -34,20 +34,20 @@ from dynakv.core.topology.layout import (
 )
 
 
-class Refused(Struct, frozen=True):
-    """The changes make no layout; `why` names the first that does not fit, its limit and value."""
+class PlanRejected(Struct, frozen=True):
+    """The changes make no layout; `reason` names the first that does not fit, its limit and value."""
 
-    why: str
+    reason: str
 
 
-class Plan(Struct, frozen=True):
+class RingPlan(Struct, frozen=True):
     """Two layouts, the second one epoch later. Invariant: the same keyspaces in the same order."""
 
     before: Layout
     after: Layout
 
 
-class Move(Struct, frozen=True):
+class GroupMove(Struct, frozen=True):
     """One shard group of one keyspace whose replicas change."""
 
     group: int
@@ -55,7 +55,7 @@ class Move(Struct, frozen=True):
     lost: tuple[NodeId, ...]
 
 
-def plan(layout: Layout, changes: Sequence[MemberChange]) -> Plan | Refused:
+def plan_ring_change(layout: Layout, changes: Sequence[MemberChange]) -> RingPlan | PlanRejected:
     """Return the layout after all changes, placed near the present one.
 
     The changes are seen as one: nodes that come and go together move less than one after the other.
@@ -63,49 +63,51 @@ def plan(layout: Layout, changes: Sequence[MemberChange]) -> Plan | Refused:
     members = {member.node_id: member for member in layout.members}
     heirs: dict[NodeId, NodeId] = {}
     for change in changes:
-        why = _stranger(change, members, layout) or _apply(change, members, heirs)
+        why = _check_is_member(change, members, layout) or _apply_member_change(
+            change, members, heirs
+        )
         if why is not None:
-            return Refused(why)
+            return PlanRejected(why)
     if len(members) > limits.MEMBERS_MAX:
-        return Refused(f"{len(members)} members are more than {limits.MEMBERS_MAX}")
+        return PlanRejected(f"{len(members)} members are more than {limits.MEMBERS_MAX}")
     if not any(member.weight for member in members.values()):
-        return Refused("no member with a weight would be left to hold data")
+        return PlanRejected("no member with a weight would be left to hold data")
     epoch = layout.epoch + 1
     after = tuple(members[node_id] for node_id in sorted(members))
-    keyspaces = tuple(_placed(layout, k, after, heirs, epoch) for k in layout.keyspaces)
-    deciding = None if layout.meta is None else meta_group.moved(layout.meta, after, epoch)
+    keyspaces = tuple(_replan_keyspace(layout, k, after, heirs, epoch) for k in layout.keyspaces)
+    deciding = None if layout.meta is None else meta_group.replan(layout.meta, after, epoch)
     planned = replace(layout, epoch=epoch, members=after, keyspaces=keyspaces, meta=deciding)
-    return Plan(layout, planned)
+    return RingPlan(layout, planned)
 
 
-def moves(before: Keyspace, after: Keyspace) -> list[Move]:
+def list_moves(before: Keyspace, after: Keyspace) -> list[GroupMove]:
     """Return the groups whose replicas change, in order of the groups."""
     found = []
     for group, (old, new) in enumerate(zip(before.placement, after.placement, strict=True)):
         gained = tuple(node_id for node_id in new if node_id not in old)
         lost = tuple(node_id for node_id in old if node_id not in new)
         if gained or lost:
-            found.append(Move(group, gained, lost))
+            found.append(GroupMove(group, gained, lost))
     return found
 
 
-def copies(before: Keyspace, after: Keyspace) -> int:
+def count_copies(before: Keyspace, after: Keyspace) -> int:
     """Return how many replicas of groups have to be copied to a node that did not hold them."""
-    return sum(len(move.gained) for move in moves(before, after))
+    return sum(len(move.gained) for move in list_moves(before, after))
 
 
-def loads(keyspace: Keyspace) -> dict[NodeId, int]:
+def groups_per_node(keyspace: Keyspace) -> dict[NodeId, int]:
     """Return how many groups each node holds that holds any."""
     return dict(Counter(node_id for replicas in keyspace.placement for node_id in replicas))
 
 
 def ideal_loads(members: Sequence[Member], keyspace: Keyspace) -> dict[NodeId, Fraction]:
     """Return how many groups each member with a weight should hold, by weights and zones."""
-    shares = ring.shares_of(_candidates(members), keyspace.n)
+    shares = ring.shares_of(_capacities(members), keyspace.n)
     return {NodeId(k): share * len(keyspace.placement) for k, share in shares.items()}
 
 
-def ideal_copies(change: Plan, name: str) -> Fraction:
+def ideal_copies(change: RingPlan, name: str) -> Fraction:
     """Return how many groups of a keyspace would be copied if only rising shares moved any.
 
     For a join that is the share of who comes. What is copied can be less, where the nodes that gain
@@ -120,7 +122,9 @@ def ideal_copies(change: Plan, name: str) -> Fraction:
     return sum((rise for rise in rises if rise > 0), Fraction())
 
 
-def _stranger(change: MemberChange, members: Mapping[NodeId, Member], layout: Layout) -> str | None:
+def _check_is_member(
+    change: MemberChange, members: Mapping[NodeId, Member], layout: Layout
+) -> str | None:
     """Return why there is nobody to change, if so; `members` are those after earlier changes."""
     if isinstance(change, Join) or change.node_id in members:
         return None
@@ -130,7 +134,7 @@ def _stranger(change: MemberChange, members: Mapping[NodeId, Member], layout: La
     return f"{change.node_id!r} is no member; members are {', '.join(known)}"
 
 
-def _apply(
+def _apply_member_change(
     change: MemberChange, members: dict[NodeId, Member], heirs: dict[NodeId, NodeId]
 ) -> str | None:
     """Change the members; return why that is not possible, if so."""
@@ -145,19 +149,19 @@ def _apply(
         case Leave():
             comes = None
         case _:
-            comes = _altered(members[change.node_id], change)
+            comes = _alter_member(members[change.node_id], change)
     if not isinstance(change, Join):
         del members[change.node_id]
     if isinstance(change, Replace):
         heirs[change.node_id] = change.member.node_id
     if comes is None:
         return None
-    taken = _taken(comes, members) if isinstance(change, Join | Replace) else None
+    taken = _check_address_free(comes, members) if isinstance(change, Join | Replace) else None
     members[comes.node_id] = comes
-    return taken or _unfit(comes)
+    return taken or _check_member(comes)
 
 
-def _taken(comes: Member, members: Mapping[NodeId, Member]) -> str | None:
+def _check_address_free(comes: Member, members: Mapping[NodeId, Member]) -> str | None:
     """Return why a new node cannot have its address, if it is that of another one.
 
     Not for members that move: where many have, the one whose address that was says later that it
@@ -172,7 +176,7 @@ def _taken(comes: Member, members: Mapping[NodeId, Member]) -> str | None:
     return None
 
 
-def _altered(member: Member, change: SetWeight | SetZone | SetAddress) -> Member:
+def _alter_member(member: Member, change: SetWeight | SetZone | SetAddress) -> Member:
     match change:
         case SetWeight():
             return replace(member, weight=change.weight)
@@ -182,7 +186,7 @@ def _altered(member: Member, change: SetWeight | SetZone | SetAddress) -> Member
             return replace(member, address=change.address)
 
 
-def _unfit(member: Member) -> str | None:
+def _check_member(member: Member) -> str | None:
     if not 0 <= member.weight <= limits.WEIGHT_MAX:
         return f"{member.node_id!r}: weight {member.weight} is not from 0 to {limits.WEIGHT_MAX}"
     for what, text, most in (
@@ -194,7 +198,7 @@ def _unfit(member: Member) -> str | None:
     return None if member.node_id else "a node id must not be empty"
 
 
-def _placed(
+def _replan_keyspace(
     layout: Layout,
     keyspace: Keyspace,
     members: Sequence[Member],
@@ -205,27 +209,35 @@ def _placed(
     n = min(keyspace.settings.replicas, sum(member.weight > 0 for member in members))
     # Who is replaced is seen as if its heir held its groups: then those are what the heir keeps.
     # An heir may have been replaced by another one in its turn.
-    former = [replace(c, node_id=_heir(c.node_id, heirs)) for c in _candidates(layout.members)]
-    replicas = [[_heir(r, heirs) for r in replicas] for replicas in keyspace.placement]
-    proposed = ring.propose(
-        _candidates(members),
+    former = [
+        replace(c, node_id=_final_replacement(c.node_id, heirs))
+        for c in _capacities(layout.members)
+    ]
+    replicas = [[_final_replacement(r, heirs) for r in replicas] for replicas in keyspace.placement]
+    proposed = ring.propose_placement(
+        _capacities(members),
         len(keyspace.placement),
         n,
-        ring.Placed(former, keyspace.n, replicas),
+        ring.CurrentPlacement(former, keyspace.n, replicas),
     )
     placement = tuple(tuple(NodeId(r) for r in replicas) for replicas in proposed)
     rq, wq = quorums_of(n)
-    if (n, rq, wq, placement) == (keyspace.n, keyspace.rq, keyspace.wq, keyspace.placement):
+    if (n, rq, wq, placement) == (
+        keyspace.n,
+        keyspace.read_quorum,
+        keyspace.write_quorum,
+        keyspace.placement,
+    ):
         return keyspace
-    return replace(keyspace, n=n, rq=rq, wq=wq, placement=placement, epoch=epoch)
+    return replace(keyspace, n=n, read_quorum=rq, write_quorum=wq, placement=placement, epoch=epoch)
 
 
-def _heir(node_id: str, heirs: dict[NodeId, NodeId]) -> str:
+def _final_replacement(node_id: str, heirs: dict[NodeId, NodeId]) -> str:
     """Return who stands in a node's place in the end. No circle: nobody replaced is an heir."""
     while node_id in heirs:
         node_id = heirs[NodeId(node_id)]
     return node_id
 
 
-def _candidates(members: Sequence[Member]) -> list[ring.Candidate]:
-    return [ring.Candidate(m.node_id, m.zone, m.weight) for m in members]
+def _capacities(members: Sequence[Member]) -> list[ring.NodeCapacity]:
+    return [ring.NodeCapacity(m.node_id, m.zone, m.weight) for m in members]

@@ -43,7 +43,7 @@ from dynakv import limits
 CAP_PERCENT: Final = 110  # of a node's share; tighter moves more on a join, looser balances less
 
 
-class Candidate(Struct, frozen=True):
+class NodeCapacity(Struct, frozen=True):
     """A node that may hold data; weight 0 holds none."""
 
     node_id: str
@@ -51,15 +51,15 @@ class Candidate(Struct, frozen=True):
     weight: int
 
 
-class Placed(Struct, frozen=True):
+class CurrentPlacement(Struct, frozen=True):
     """Where the groups of a keyspace are now, and who shared them."""
 
-    candidates: Sequence[Candidate]
+    nodes: Sequence[NodeCapacity]
     n: int
     replicas: Sequence[Sequence[str]]  # of each group; some may be no candidates any more
 
 
-def caps_of(candidates: Sequence[Candidate], groups: int, n: int) -> dict[str, int]:
+def caps_of(candidates: Sequence[NodeCapacity], groups: int, n: int) -> dict[str, int]:
     """Return for each node with a weight the greatest number of groups it may be given."""
     return {
         node_id: min(groups, -(-share * groups * CAP_PERCENT // 100))
@@ -67,16 +67,16 @@ def caps_of(candidates: Sequence[Candidate], groups: int, n: int) -> dict[str, i
     }
 
 
-def shares_of(candidates: Sequence[Candidate], n: int) -> dict[str, Fraction]:
+def shares_of(candidates: Sequence[NodeCapacity], n: int) -> dict[str, Fraction]:
     """Return for each node with a weight the fraction of all groups it should hold: 0 < share <= 1.
 
     Shares follow the weights as far as the zones' quotas and "a group at most once per node" let
     them; they add up to `n`.
     """
     holders = [c for c in candidates if c.weight > 0]
-    zones = by_zone(holders)
-    quotas, _ = quotas_of(zones, n)
-    per_zone = _fill(
+    zones = _group_by_zone(holders)
+    quotas, _ = _zone_quotas(zones, n)
+    per_zone = _water_fill(
         {zone: sum(c.weight for c in members) for zone, members in zones.items()},
         quotas,
         {zone: min(quotas[zone] + 1, len(members)) for zone, members in zones.items()},
@@ -85,14 +85,14 @@ def shares_of(candidates: Sequence[Candidate], n: int) -> dict[str, Fraction]:
     shares: dict[str, Fraction] = {}
     for zone, members in zones.items():
         weights = {c.node_id: c.weight for c in members}
-        shares |= _fill(
+        shares |= _water_fill(
             weights, dict.fromkeys(weights, 0), dict.fromkeys(weights, 1), per_zone[zone]
         )
     return shares
 
 
 def targets_of(
-    candidates: Sequence[Candidate], groups: int, n: int, placed: Placed
+    candidates: Sequence[NodeCapacity], groups: int, n: int, placed: CurrentPlacement
 ) -> dict[str, int]:
     """Return for each node with a weight how many groups it shall hold, near what it holds.
 
@@ -103,22 +103,23 @@ def targets_of(
     Nodes that were below their share before are not brought up to it: a change moves no more than
     it must.
     """
-    zones = by_zone([c for c in candidates if c.weight > 0])
-    quotas, extras = quotas_of(zones, n)
+    zones = _group_by_zone([c for c in candidates if c.weight > 0])
+    quotas, extras = _zone_quotas(zones, n)
     caps = caps_of(candidates, groups, n)
     shares = {node_id: share * groups for node_id, share in shares_of(candidates, n).items()}
-    former = shares_of(placed.candidates, placed.n)
+    former = shares_of(placed.nodes, placed.n)
     held = Counter(node_id for replicas in placed.replicas for node_id in replicas)
     wanted = {
         node_id: min(
-            caps[node_id], _grown(held[node_id], share, share - former.get(node_id, 0) * groups)
+            caps[node_id],
+            _grow_target(held[node_id], share, share - former.get(node_id, 0) * groups),
         )
         for node_id, share in shares.items()
     }
     # First the zones: a zone's sum is bound by its quota, whatever its nodes hold.
     names = {zone: [c.node_id for c in members] for zone, members in zones.items()}
     most = {z: min(quotas[z] + bool(extras), len(members)) for z, members in zones.items()}
-    per_zone = _near(
+    per_zone = _apportion(
         {z: sum((shares[name] for name in names[z]), Fraction()) for z in zones},
         {z: sum(wanted[name] for name in names[z]) for z in zones},
         {z: quotas[z] * groups for z in zones},
@@ -127,7 +128,7 @@ def targets_of(
     )
     targets: dict[str, int] = {}
     for zone, members in names.items():
-        targets |= _near(
+        targets |= _apportion(
             {name: shares[name] for name in members},
             wanted,
             dict.fromkeys(members, 0),
@@ -137,14 +138,14 @@ def targets_of(
     return targets
 
 
-def _grown(held: int, share: Fraction, rise: Fraction) -> int:
+def _grow_target(held: int, share: Fraction, rise: Fraction) -> int:
     """Return what is held and what a rising share adds, to the nearest whole group."""
     if rise <= 0 or held >= share:
         return held
     return max(held, floor(min(share, held + rise) + Fraction(1, 2)))
 
 
-def _near(
+def _apportion(
     shares: Mapping[str, Fraction],
     wanted: Mapping[str, int],
     lows: Mapping[str, int],
@@ -171,14 +172,14 @@ def _near(
     return parts
 
 
-def by_zone(holders: Sequence[Candidate]) -> dict[str, list[Candidate]]:
-    zones: dict[str, list[Candidate]] = {}
+def _group_by_zone(holders: Sequence[NodeCapacity]) -> dict[str, list[NodeCapacity]]:
+    zones: dict[str, list[NodeCapacity]] = {}
     for candidate in sorted(holders, key=lambda c: (c.zone, c.node_id)):
         zones.setdefault(candidate.zone, []).append(candidate)
     return zones
 
 
-def quotas_of(zones: Mapping[str, Sequence[Candidate]], n: int) -> tuple[dict[str, int], int]:
+def _zone_quotas(zones: Mapping[str, Sequence[NodeCapacity]], n: int) -> tuple[dict[str, int], int]:
     """Return how many replicas of a group each zone holds at least, and how many hold one more."""
     quotas = dict.fromkeys(zones, 0)
     left = n
@@ -191,7 +192,7 @@ def quotas_of(zones: Mapping[str, Sequence[Candidate]], n: int) -> tuple[dict[st
         left -= len(growing)
 
 
-def _fill(
+def _water_fill(
     weights: Mapping[str, int],
     lows: Mapping[str, int],
     highs: Mapping[str, int],
@@ -218,7 +219,7 @@ def _fill(
 
 
 # A placement, what goes into it and what judges it.
-__all__ = ("Candidate", "Placed", "propose", "shares_of", "vnodes_of")
+__all__ = ("CurrentPlacement", "NodeCapacity", "propose_placement", "shares_of", "vnodes_of")
 
 
 def vnodes_of(node_id: str, weight: int) -> list[int]:
@@ -230,11 +231,11 @@ def vnodes_of(node_id: str, weight: int) -> list[int]:
     ]
 
 
-def propose(
-    candidates: Sequence[Candidate],
+def propose_placement(
+    candidates: Sequence[NodeCapacity],
     groups: int,
     n: int,
-    placed: Placed | None = None,
+    placed: CurrentPlacement | None = None,
 ) -> list[tuple[str, ...]]:
     """Return the `n` distinct nodes of each of the `groups` equal arcs of the ring.
 
@@ -251,33 +252,36 @@ def propose(
     assert placed is None or len(placed.replicas) == groups
     try:
         return _Placement(holders, groups, n, placed).run()
-    except _NoWayError:  # rare, with very few groups: what is kept leaves no place for the rest
+    # rare, with very few groups: what is kept leaves no place for the rest
+    except _NoAugmentingPathError:
         return _Placement(holders, groups, n, None).run()
 
 
-class _NoWayError(Exception):
+class _NoAugmentingPathError(Exception):
     """No chain of replicas handed on leads to a node with room."""
 
 
 class _Placement:
     """One run of the algorithm: keep, walk, complete what is short, level what is uneven.
 
-    `room` is how many more groups a node may take. Only `_keep` makes it negative, where a node
-    holds more than it shall; `_level` ends that.
+    `free_slots` is how many more groups a node may take. Only `_keep` makes it negative, where a
+    node holds more than it shall; `_rebalance` ends that.
     """
 
     def __init__(
-        self, holders: Sequence[Candidate], groups: int, n: int, placed: Placed | None
+        self, holders: Sequence[NodeCapacity], groups: int, n: int, placed: CurrentPlacement | None
     ) -> None:
-        zones = by_zone(holders)
+        zones = _group_by_zone(holders)
         self.n = n
         self.zone_of = {c.node_id: c.zone for c in holders}
-        self.quotas, self.extras = quotas_of(zones, n)
-        self.stored = placed.replicas if placed else ()
-        self.holding = frozenset(chain.from_iterable(self.stored))
+        self.quotas, self.extras = _zone_quotas(zones, n)
+        self.current = placed.replicas if placed else ()
+        self.current_nodes = frozenset(chain.from_iterable(self.current))
         caps = caps_of(holders, groups, n)
-        self.room = targets_of(holders, groups, n, placed) if placed else dict(caps)
-        self.spare = {node_id: caps[node_id] - self.room[node_id] for node_id in caps}
+        self.free_slots = targets_of(holders, groups, n, placed) if placed else dict(caps)
+        self.slots_below_cap = {
+            node_id: caps[node_id] - self.free_slots[node_id] for node_id in caps
+        }
         self.chosen: list[list[str]] = [[] for _ in range(groups)]
         self.ring = SortedList(
             # A token that two nodes share goes to the lesser id: never to who joined first.
@@ -288,17 +292,17 @@ class _Placement:
 
     def run(self) -> list[tuple[str, ...]]:
         """Return the replicas of every group; callable once."""
-        for group, replicas in enumerate(self.stored):
+        for group, replicas in enumerate(self.current):
             self._keep(group, replicas)
         for group in range(len(self.chosen)):
             self._walk(group)
         for group, chosen in enumerate(self.chosen):
             while len(chosen) < self.n:
                 self._complete(group)
-        self._level()
+        self._rebalance()
         return [tuple(chosen) for chosen in self.chosen]
 
-    def _from_arc(self, group: int) -> Iterator[str]:
+    def _nodes_clockwise(self, group: int) -> Iterator[str]:
         """Yield the owner of each vnode, clockwise from the start of the group's arc."""
         start = (group << 64) // len(self.chosen)
         for _, node_id in chain(self.ring.irange((start,)), self.ring.irange(maximum=(start,))):
@@ -307,10 +311,12 @@ class _Placement:
     def _keep(self, group: int, replicas: Sequence[str]) -> None:
         """Keep as many replicas as the zones allow; where some must go, those with least room."""
         kept: list[str] = []
-        for node_id in sorted((r for r in replicas if r in self.room), key=lambda r: -self.room[r]):
+        for node_id in sorted(
+            (r for r in replicas if r in self.free_slots), key=lambda r: -self.free_slots[r]
+        ):
             if len(kept) < self.n and self._fits(kept, node_id):
                 kept.append(node_id)
-                self.room[node_id] -= 1
+                self.free_slots[node_id] -= 1
         self.chosen[group] = [r for r in replicas if r in kept]
 
     def _walk(self, group: int) -> None:
@@ -322,13 +328,17 @@ class _Placement:
         chosen = self.chosen[group]
         if len(chosen) == self.n:
             return
-        met: Iterable[str] = self._from_arc(group)
-        if self.stored:
-            met = sorted(dict.fromkeys(met), key=lambda node_id: -self.room[node_id])
+        met: Iterable[str] = self._nodes_clockwise(group)
+        if self.current:
+            met = sorted(dict.fromkeys(met), key=lambda node_id: -self.free_slots[node_id])
         for node_id in met:
-            if self.room[node_id] > 0 and node_id not in chosen and self._fits(chosen, node_id):
+            if (
+                self.free_slots[node_id] > 0
+                and node_id not in chosen
+                and self._fits(chosen, node_id)
+            ):
                 chosen.append(node_id)
-                self.room[node_id] -= 1
+                self.free_slots[node_id] -= 1
                 if len(chosen) == self.n:
                     return
 
@@ -355,65 +365,66 @@ class _Placement:
         first = self.chosen[group]
         came: dict[str, tuple[str, int] | None] = {
             node_id: None
-            for node_id in dict.fromkeys(self._from_arc(group))
+            for node_id in dict.fromkeys(self._nodes_clockwise(group))
             if node_id not in first and self._fits(first, node_id)
         }
-        if not self._lent(first, came):
-            first.append(self._shift(came, group))
+        if not self._borrow_slot(first, came):
+            first.append(self._augment(came, group))
 
-    def _lent(self, chosen: list[str], fitting: Iterable[str]) -> bool:
+    def _borrow_slot(self, chosen: list[str], fitting: Iterable[str]) -> bool:
         """Let a node below its cap take what another one of its zone was meant to: that moves less.
 
         Say whether that was possible. Newcomers are not kept from what they were meant to get.
         """
-        for lender in sorted(chosen, key=lambda node_id: -self.room[node_id]):
-            if self.room[lender] <= 0 or lender not in self.holding:
+        for lender in sorted(chosen, key=lambda node_id: -self.free_slots[node_id]):
+            if self.free_slots[lender] <= 0 or lender not in self.current_nodes:
                 continue
             for taker in fitting:
-                if self.spare[taker] > 0 and self.zone_of[taker] == self.zone_of[lender]:
-                    self.spare[taker] -= 1
-                    self.spare[lender] += 1
-                    self.room[lender] -= 1
+                if self.slots_below_cap[taker] > 0 and self.zone_of[taker] == self.zone_of[lender]:
+                    self.slots_below_cap[taker] -= 1
+                    self.slots_below_cap[lender] += 1
+                    self.free_slots[lender] -= 1
                     chosen.append(taker)
                     return True
         return False
 
-    def _level(self) -> None:
+    def _rebalance(self) -> None:
         """Let nodes with room take groups from nodes that hold more than they shall."""
         for taker in self.zone_of:
-            if self.room[taker] > 0 and min(self.room.values()) < 0:
-                self._take(taker)
+            if self.free_slots[taker] > 0 and min(self.free_slots.values()) < 0:
+                self._take_groups(taker)
         for giver in self.zone_of:
-            while self.room[giver] < 0:  # only by way of a third: where zones leave no direct one
-                self._shift({giver: None}, None)
-                self.room[giver] += 1
+            # only by way of a third: where zones leave no direct one
+            while self.free_slots[giver] < 0:
+                self._augment({giver: None}, None)
+                self.free_slots[giver] += 1
 
-    def _take(self, taker: str) -> None:
+    def _take_groups(self, taker: str) -> None:
         """Take groups in the order in which a walk comes by the taker, each from the fullest."""
         ranks = sorted((self._rank(group, taker), group) for group in range(len(self.chosen)))
         for _, group in ranks:
             chosen = self.chosen[group]
             if taker in chosen:
                 continue
-            for giver in sorted(chosen, key=lambda node_id: (self.room[node_id], node_id)):
-                if self.room[giver] >= 0 or self.room[taker] <= 0:
+            for giver in sorted(chosen, key=lambda node_id: (self.free_slots[node_id], node_id)):
+                if self.free_slots[giver] >= 0 or self.free_slots[taker] <= 0:
                     break
                 if self._fits([c for c in chosen if c != giver], taker):
                     chosen[chosen.index(giver)] = taker
-                    self.room[giver] += 1
-                    self.room[taker] -= 1
+                    self.free_slots[giver] += 1
+                    self.free_slots[taker] -= 1
                     break
 
     def _rank(self, group: int, taker: str) -> int:
         """Return how many other nodes a walk from the group's arc meets before this one."""
         met: dict[str, None] = {}
-        for node_id in self._from_arc(group):
+        for node_id in self._nodes_clockwise(group):
             if node_id == taker:
                 break
             met[node_id] = None
         return len(met)
 
-    def _shift(self, came: dict[str, tuple[str, int] | None], short: int | None) -> str:
+    def _augment(self, came: dict[str, tuple[str, int] | None], short: int | None) -> str:
         """Hand groups on from one of the nodes in `came` to one with room; return the first one.
 
         A shortest augmenting path, as in matroid intersection (Edmonds 1970). The group `short` is
@@ -422,7 +433,7 @@ class _Placement:
         queue = deque(came)
         while queue:
             giver = queue.popleft()
-            if self.room[giver] > 0:
+            if self.free_slots[giver] > 0:
                 break
             for other, chosen in enumerate(self.chosen):
                 if giver in chosen and other != short:
@@ -432,8 +443,8 @@ class _Placement:
                             came[taker] = (giver, other)
                             queue.append(taker)
         else:
-            raise _NoWayError
-        self.room[giver] -= 1
+            raise _NoAugmentingPathError
+        self.free_slots[giver] -= 1
         while (step := came[giver]) is not None:
             before, other = step
             self.chosen[other][self.chosen[other].index(before)] = giver

@@ -11,8 +11,8 @@ from functools import partial
 from msgspec import Struct
 
 from dynakv.core.record import Record
-from dynakv.core.topology.layout import Level
-from dynakv.errors import Failure, Kind
+from dynakv.core.topology.layout import ConsistencyLevel
+from dynakv.errors import ErrorKind, Failure
 from dynakv.node.coordinator.read import QuorumRead
 from dynakv.node.coordinator.write import QuorumWrite
 from dynakv.node.replica.replica import Replica
@@ -26,7 +26,7 @@ Failed = Callable[[list[int], Failure], None]
 class Wanted(Struct, frozen=True, gc=False):
     """How many replicas a request waits for: a level, or a number that overrides it."""
 
-    level: Level
+    level: ConsistencyLevel
     explicit: int = 0
 
     def written(self, placement: Placement) -> int:
@@ -39,7 +39,7 @@ class Wanted(Struct, frozen=True, gc=False):
         quorum = placement.quorums.w
         if not self.explicit:
             return self._of(placement, quorum)
-        return max(self.explicit, quorum if self.explicit >= placement.keyspace.wq else 0)
+        return max(self.explicit, quorum if self.explicit >= placement.keyspace.write_quorum else 0)
 
     def read(self, placement: Placement) -> tuple[int, int]:
         """Return how many have to answer a read, and how many have to hold what it returns.
@@ -49,15 +49,17 @@ class Wanted(Struct, frozen=True, gc=False):
         quorums = placement.quorums
         if self.explicit:
             return min(self.explicit, quorums.n), 0
-        return self._of(placement, quorums.r), 0 if self.level is Level.ONE else quorums.w
+        return self._of(
+            placement, quorums.r
+        ), 0 if self.level is ConsistencyLevel.ONE else quorums.w
 
     def _of(self, placement: Placement, quorum: int) -> int:
         match self.level:
-            case Level.ONE:
+            case ConsistencyLevel.ONE:
                 return 1
-            case Level.QUORUM:
+            case ConsistencyLevel.QUORUM:
                 return quorum
-            case Level.ALL:
+            case ConsistencyLevel.ALL:
                 return placement.quorums.n
 
 
@@ -137,7 +139,7 @@ def of_a_write(failed: Failed) -> Failed:
     """Return what refuses entries of a write because what it had to read first was not found."""
 
     def refused(entries: list[int], why: Failure) -> None:
-        failed(entries, Failure(Kind.UNAVAILABLE, f"nothing was written: {why.reason}"))
+        failed(entries, Failure(ErrorKind.UNAVAILABLE, f"nothing was written: {why.reason}"))
 
     return refused
 

@@ -3,13 +3,14 @@
 Rq replicas of every shard group count on their disks. Where they counted the same records, that is
 what listing them at the same replicas would find. All other groups are named in the answer: they
 are being written to, a replica of them lacks something, or did not answer in time. Listing these
-gives their number, with all that a list does about replicas that differ (`node/coordinator/scan.py`).
+gives their number, with all that a list does about replicas that differ
+(`node/coordinator/scan.py`).
 """
 
 from functools import partial
 
 from dynakv import limits
-from dynakv.core.store.operations import CountLive, LiveCounted
+from dynakv.core.store.operations import CountLive, CountLiveResult
 from dynakv.core.topology.layout import NodeId
 from dynakv.node.coordinator.replica_selection import by_preference
 from dynakv.node.messages import STORE, Answer, CountKeys, Failed, KeysCounted, Reason
@@ -31,7 +32,7 @@ def count_groups(ctx: Context, message: CountGroups, reply: Reply) -> None:
     else:
 
         def counted(answer: object) -> None:
-            assert isinstance(answer, LiveCounted)
+            assert isinstance(answer, CountLiveResult)
             ctx.counting.end()
             whole = len(answer.counts) == len(message.groups)
             reply(answer if whole else Failed(Reason.OVERLOADED))
@@ -72,7 +73,7 @@ class QuorumCount:
             for replica in ordered[: placement.quorums_of(group).r]:
                 asked.setdefault(replica, []).append(group)
         self._missing = len(asked)
-        if not asked or not ctx.guard.trusted:
+        if not asked or not ctx.guard.in_sync:
             self._finish()
             return
         ctx.at(self._deadline_ms, self._finish)
@@ -96,7 +97,7 @@ class QuorumCount:
             self._calls.append(call)
 
     def _take(self, groups: list[int], reply: object) -> None:
-        if isinstance(reply, LiveCounted):
+        if isinstance(reply, CountLiveResult):
             for group, count, total in zip(groups, reply.counts, reply.sums, strict=True):
                 self._counted[group].append((count, total))
         elif not self._over:

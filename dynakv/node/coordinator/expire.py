@@ -6,9 +6,9 @@ other readers have already found expired.
 """
 
 from dynakv.core.hlc import wall_ms_of
-from dynakv.core.record import Record, live, with_expiry, written
-from dynakv.core.topology.layout import Level
-from dynakv.errors import Failure, Kind
+from dynakv.core.record import Record, is_live, make_expiry_record, make_record
+from dynakv.core.topology.layout import ConsistencyLevel
+from dynakv.errors import ErrorKind, Failure
 from dynakv.node.coordinator.consistency import Wanted, of_a_write, read, write
 from dynakv.node.messages import Expire, Expired
 from dynakv.node.replica.replica import Replica
@@ -62,7 +62,7 @@ class ExpireBatch:
             self._replica,
             self._placement,
             self._expire.keys,
-            Wanted(Level.QUORUM),
+            Wanted(ConsistencyLevel.QUORUM),
             self._deadline_ms,
             self._found,
             of_a_write(self._callers.refuse),
@@ -77,7 +77,7 @@ class ExpireBatch:
         for i in entries:
             record = records[i]
             wall_ms = wall_ms_of(self._first_time + i)
-            if record is None or not live(record, max(now_ms, wall_ms)):
+            if record is None or not is_live(record, max(now_ms, wall_ms)):
                 continue
             change = self._change(i, record.key)
             if not _newer(change, record):
@@ -92,7 +92,7 @@ class ExpireBatch:
             self._callers.refuse(
                 overtaken,
                 Failure(
-                    Kind.UNAVAILABLE,
+                    ErrorKind.UNAVAILABLE,
                     "nothing was written: whoever wrote the key had a clock ahead of this node's;"
                     " retry",
                 ),
@@ -128,8 +128,8 @@ class ExpireBatch:
         if not expiry_ms and ttl_ms:
             expiry_ms = wall_ms_of(time) + ttl_ms
         if 0 < expiry_ms <= wall_ms_of(time):
-            return written(key, None, 0, time, writer)
-        return with_expiry(key, expiry_ms, time, writer)
+            return make_record(key, None, 0, time, writer)
+        return make_expiry_record(key, expiry_ms, time, writer)
 
     def _answer(self, entries: list[int], *, applied: bool) -> None:
         self._callers.answer(entries, lambda own, _: Expired(own, [applied] * len(own)))

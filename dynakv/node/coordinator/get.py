@@ -1,7 +1,7 @@
 """Get: gets of one turn as one operation, and what a reader sees of a record."""
 
-from dynakv.core.record import Record, expired
-from dynakv.errors import Kind
+from dynakv.core.record import Record, is_expired
+from dynakv.errors import ErrorKind
 from dynakv.node.coordinator.consistency import Wanted, read
 from dynakv.node.messages import Found, Get
 from dynakv.node.replica.replica import Replica
@@ -52,9 +52,9 @@ class GetBatch:
 
     def start(self) -> None:
         """Read the entries."""
-        if not self._ctx.guard.trusted:
+        if not self._ctx.guard.in_sync:
             self._ctx.counters.clock_refusals += 1
-            self._callers.refuse_all(Kind.UNAVAILABLE, doubt(self._ctx))
+            self._callers.refuse_all(ErrorKind.UNAVAILABLE, doubt(self._ctx))
             return
         self._ctx.counters.gets += len(self._keys)
         read(
@@ -83,7 +83,7 @@ class GetBatch:
 
 def _seen(record: Record, now_ms: int) -> Record:
     """Return what a reader sees of a record with an expiry: an expired one as its tombstone."""
-    if not expired(record, now_ms):
+    if not is_expired(record, now_ms):
         return record
     return Record(
         record.key,

@@ -11,8 +11,8 @@ from typing import Final
 
 from dynakv import limits
 from dynakv.core.hlc import wall_ms_of
-from dynakv.core.record import Record, live, merge, with_value, written
-from dynakv.errors import Failure, Kind
+from dynakv.core.record import Record, is_live, make_record, make_value_record, merge
+from dynakv.errors import ErrorKind, Failure
 from dynakv.node.coordinator.consistency import Wanted, of_a_write, read, write
 from dynakv.node.messages import KEEP_EXPIRY, AnswerRoom, Put, Stored
 from dynakv.node.replica.replica import Replica
@@ -144,7 +144,7 @@ class PutBatch:
         def stamped(first: int) -> None:
             self._replace(before, range(first, first + len(entries)))
 
-        def refused(kind: Kind, reason: str) -> None:
+        def refused(kind: ErrorKind, reason: str) -> None:
             self._callers.refuse(entries, Failure(kind, reason))
 
         self._stamper.take(len(entries), self._deadline_ms, stamped, refused)
@@ -195,7 +195,7 @@ class PutBatch:
         if self._ttls_ms is None and self._expiries_ms is None and not default_ttl_ms:
             writers = self._writers or repeat(self._ctx.writer)
             return [  # as `_record` does where nothing expires: nearly all puts
-                written(key, value, 0, time, writer)
+                make_record(key, value, 0, time, writer)
                 for key, value, time, writer in zip(
                     self._keys, self._values, times, writers, strict=False
                 )
@@ -213,7 +213,7 @@ class PutBatch:
         def part(own: list[int], mine: list[int]) -> Stored:
             previous = None
             if self._previous:
-                previous = [seen[i] if live(seen[i], now_ms) else None for i in mine]
+                previous = [seen[i] if is_live(seen[i], now_ms) else None for i in mine]
             return Stored(
                 own,
                 [records[i].value_time for i in mine],
@@ -225,7 +225,7 @@ class PutBatch:
 
 
 _NO_ROOM: Final = Failure(
-    Kind.EXHAUSTED,
+    ErrorKind.EXHAUSTED,
     "nothing was written: the previous values of this request's other keys fill the answer"
     f" ({limits.REQUEST_BYTES_MAX} bytes at most); ask for fewer together",
 )
@@ -241,12 +241,12 @@ def _expiring(
 ) -> Record:
     """Return the record of one entry with its expiry; one that is over already is a delete."""
     if value is None:
-        return written(key, None, 0, time, writer)
+        return make_record(key, None, 0, time, writer)
     if expiry_ms == KEEP_EXPIRY:
-        return with_value(key, value, time, writer)
+        return make_value_record(key, value, time, writer)
     wall_ms = wall_ms_of(time)
     if expiry_ms == 0 and ttl_ms:
         expiry_ms = wall_ms + ttl_ms
     if 0 < expiry_ms <= wall_ms:
-        return written(key, None, 0, time, writer)
-    return written(key, value, expiry_ms, time, writer)
+        return make_record(key, None, 0, time, writer)
+    return make_record(key, value, expiry_ms, time, writer)

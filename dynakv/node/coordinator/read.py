@@ -1,8 +1,8 @@
 """Digests of large values, as a read sees them: it gets the value itself from one replica only.
 
 A read asks the first replica for values and lets the others answer with digests of those that are
-large (`core.record.digest_of`). What a digest stands for is known where the record in hand has the
-same one. The whole record is fetched only from a replica whose digest says something new.
+large (`core.record.make_digest`). What a digest stands for is known where the record in hand has
+the same one. The whole record is fetched only from a replica whose digest says something new.
 
 Reads keys from their replicas: as many answers as needed, merged, and written back.
 
@@ -10,7 +10,8 @@ A quorum read may answer only when n - rq + 1 replicas hold what it answers: oth
 quorum read could miss it and go backwards. Replicas that answered with the winner count; the others
 are written to first (Attiya, Bar-Noy and Dolev, 1995; the lesson of many a store's read repair).
 Whatever else turns out stale is repaired after the answer. Rows that a replica found damaged count
-as no answer and are healed from the others. `node/coordinator/read_repair.py` does all that writing.
+as no answer and are healed from the others. `node/coordinator/read_repair.py` does all that
+writing.
 
 Large values come from one replica only, the others send digests (`node/coordinator/read.py`).
 """
@@ -19,10 +20,10 @@ from collections.abc import Callable
 from functools import partial
 from itertools import repeat
 
-from dynakv.core.gc_watermark import merge_under
-from dynakv.core.record import Record, covers, digest_of, intact, merge
+from dynakv.core.gc_watermark import merge_with_watermarks
+from dynakv.core.record import Record, covers, is_intact, make_digest, merge
 from dynakv.core.topology.layout import NodeId
-from dynakv.errors import Failure, Kind
+from dynakv.errors import ErrorKind, Failure
 from dynakv.node.coordinator.read_repair import Findings, WriteBack
 from dynakv.node.coordinator.replica_selection import by_preference, patient_until_ms
 from dynakv.node.messages import Failed, Load, Loaded, Outcome, Reason
@@ -55,7 +56,7 @@ def recognised(
         same_floor = findings.tops[i] == (0 if floors is None else floors[place])
         if digest is None or known is None:
             unknown.append(place)
-        elif digest == digest_of(known):
+        elif digest == make_digest(known):
             records[place], outcomes[place] = known, Outcome.OK
         elif same_floor and _older(digest, known):
             outcomes[place] = Outcome.OK
@@ -331,7 +332,7 @@ class QuorumRead:
     def _answer_keys(self, records: list[Record | None]) -> bool:
         keys = self._findings.keys
         return all(
-            record is None or (record.key == key and intact(record))
+            record is None or (record.key == key and is_intact(record))
             for key, record in zip(keys, records, strict=True)
         )
 
@@ -344,7 +345,7 @@ class QuorumRead:
             self._writes.begin([i for i in ready if i in self._mixed] + late)
 
     def _answers_key(self, i: int, record: Record) -> bool:
-        return record.key == self._findings.keys[i] and intact(record)
+        return record.key == self._findings.keys[i] and is_intact(record)
 
     def _take(self, i: int, record: Record | None, floor: int) -> None:
         """Merge an answer that differs from what was known; the first is taken as it is."""
@@ -355,7 +356,7 @@ class QuorumRead:
         self._mixed.add(i)
         if floor or tops[i]:
             self._hear(i, max(floor, tops[i]))
-            best[i], tops[i] = merge_under(best[i], tops[i], record, floor)
+            best[i], tops[i] = merge_with_watermarks(best[i], tops[i], record, floor)
         elif record is not None:
             known = best[i]
             best[i] = record if known is None else merge(known, record)
@@ -419,7 +420,7 @@ class QuorumRead:
             self._fail(
                 [i for i, settled in enumerate(self._findings.settled) if not settled],
                 "too few replicas answered in time",
-                Kind.TIMEOUT,
+                ErrorKind.TIMEOUT,
             )
         self._release()
 
@@ -431,7 +432,7 @@ class QuorumRead:
         self._writes.release()
         self._found = self._failed = nobody
 
-    def _fail(self, entries: list[int], why: str, kind: Kind = Kind.UNAVAILABLE) -> None:
+    def _fail(self, entries: list[int], why: str, kind: ErrorKind = ErrorKind.UNAVAILABLE) -> None:
         for i in entries:
             self._findings.settled[i] = True
         self._open -= len(entries)

@@ -2,15 +2,16 @@
 
 One object per read. It knows which replica answered with what, and so who holds a winner already;
 sends it to the others; and counts, where an answer waits for that, who took it. Rows that a replica
-found damaged are overwritten with what was merged from enough others (`node/state/corrupt_rows.py` says when).
+found damaged are overwritten with what was merged from enough others (`node/state/corrupt_rows.py`
+says when).
 """
 
 from bisect import bisect_left
 from collections.abc import Callable
 from functools import partial
 
-from dynakv.core.gc_watermark import holds
-from dynakv.core.record import Record, with_value
+from dynakv.core.gc_watermark import replica_covers
+from dynakv.core.record import Record, make_value_record
 from dynakv.core.topology.layout import NodeId
 from dynakv.node.messages import Failed, Outcome, Save, Saved
 from dynakv.node.replica.apply import fitting
@@ -165,12 +166,12 @@ class WriteBack:
         """
         if not self._healable:
             return
-        findings, enough = self._findings, self._placement.quorums.covering
+        findings, enough = self._findings, self._placement.quorums.repair_sources
         for i in [i for i in self._healable if findings.answers[i] >= enough]:
             if not findings.settled[i] and i not in self._storing:
                 continue
             # Where no other replica holds anything, nothing, stamped 0.
-            record = findings.best[i] or with_value(findings.keys[i], None, 0, 0)
+            record = findings.best[i] or make_value_record(findings.keys[i], None, 0, 0)
             for replica in self._healable.pop(i):
                 if i in self._storing:  # may hold the winner in place of another
                     self._storing[i] += 1
@@ -192,7 +193,7 @@ class WriteBack:
             place = bisect_left(entries, i)
             if place < len(entries) and entries[place] == i:
                 floor = 0 if floors is None else floors[place]
-                if holds(records[place], floor, record):
+                if replica_covers(records[place], floor, record):
                     holding.append(replica)
         return holding
 

@@ -13,10 +13,10 @@ from functools import partial
 from itertools import islice, repeat
 
 from dynakv import limits
-from dynakv.core.gc_watermark import merge_under
-from dynakv.core.record import Record, covers, intact, live
+from dynakv.core.gc_watermark import merge_with_watermarks
+from dynakv.core.record import Record, covers, is_intact, is_live
 from dynakv.core.topology.layout import NodeId
-from dynakv.errors import Failure, Kind
+from dynakv.errors import ErrorKind, Failure
 from dynakv.node.coordinator.replica_selection import by_preference, patient_until_ms
 from dynakv.node.messages import Answer, Failed, List, Reason, Refused, Save, Scan, Scanned
 from dynakv.node.replica.apply import page_of
@@ -39,7 +39,7 @@ class _Held:
         winner, top = None, self.top
         for _, record, floor in self.records:
             if record != winner:
-                winner, top = merge_under(winner, top, record, floor)
+                winner, top = merge_with_watermarks(winner, top, record, floor)
         return winner
 
 
@@ -70,9 +70,9 @@ class QuorumScan:
     def start(self) -> None:
         """Ask rq replicas of every group."""
         ctx, quorums_of = self._ctx, self._placement.quorums_of
-        if not ctx.guard.trusted:
+        if not ctx.guard.in_sync:
             ctx.counters.clock_refusals += 1
-            self._refuse(Kind.UNAVAILABLE, doubt(ctx))
+            self._refuse(ErrorKind.UNAVAILABLE, doubt(ctx))
             return
         asked: dict[NodeId, list[int]] = {}
         named = self._message.groups
@@ -132,14 +132,14 @@ class QuorumScan:
         assert isinstance(reply, Scanned)
         if self._message.keys_only or replica == self._ctx.node_id:
             return True
-        return all(map(intact, reply.records))
+        return all(map(is_intact, reply.records))
 
     def _count_lost(self, groups: list[int]) -> None:
         """Do without a replica that failed; give up where too few are left."""
         for group in groups:
             self._dispensable[group] -= 1
             if self._needed[group] > 0 > self._dispensable[group]:
-                self._refuse(Kind.UNAVAILABLE, "too few replicas answered")
+                self._refuse(ErrorKind.UNAVAILABLE, "too few replicas answered")
                 return
         self._ask_spare(groups)
 
@@ -173,7 +173,7 @@ class QuorumScan:
         held = self._held(replies, end)
         now_ms = ctx.believed_ms()
         winners = (held[key].winner() for key in sorted(held))
-        shown = (winner for winner in winners if winner is not None and live(winner, now_ms))
+        shown = (winner for winner in winners if winner is not None and is_live(winner, now_ms))
         page = page_of(list(islice(shown, self._limit + 1)), self._limit, end)
         # Invariant: what has no values is never written. Two such rows may even merge to one whose
         # checksum fits its empty value, so that no replica would refuse it.
@@ -227,13 +227,13 @@ class QuorumScan:
         for call in self._calls:
             self._ctx.forget(call)
         if not self._over:
-            self._refuse(Kind.TIMEOUT, "too few replicas answered in time")
+            self._refuse(ErrorKind.TIMEOUT, "too few replicas answered in time")
 
-    def _refuse(self, kind: Kind, why: str) -> None:
+    def _refuse(self, kind: ErrorKind, why: str) -> None:
         self._end()
         self._ctx.counters.failed_entries += 1
         reason = (
-            f"{why}: a list needs {self._placement.keyspace.rq} of"
+            f"{why}: a list needs {self._placement.keyspace.read_quorum} of"
             f" {self._placement.keyspace.n} replicas of every shard group"
             f" (keyspace {self._placement.name}){told(self._damaged)}"
         )

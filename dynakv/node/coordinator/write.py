@@ -5,8 +5,9 @@ was refused if no replica can have taken it, and its outcome is unknown otherwis
 "Dynamo" (2007), section 4.5, without its sloppy quorum: only replicas of the key count.
 
 When every replica has answered, or at the deadline, what a replica did not take becomes a hint for
-it (`node/hints/service.py`), if any replica took it. That is so for all that was acknowledged and for what
-is unknown for good reason, never for what was refused: hints decide nothing, and count for nothing.
+it (`node/hints/service.py`), if any replica took it. That is so for all that was acknowledged and
+for what is unknown for good reason, never for what was refused: hints decide nothing, and count for
+nothing.
 """
 
 from collections.abc import Callable
@@ -15,7 +16,7 @@ from typing import Final
 
 from dynakv.core.record import Record, merge
 from dynakv.core.topology.layout import NodeId
-from dynakv.errors import Failure, Kind
+from dynakv.errors import ErrorKind, Failure
 from dynakv.node.messages import NOTHING_DONE, Failed, Outcome, Reason, Save, Saved
 from dynakv.node.replica.replica import Replica
 from dynakv.node.request.callers import nobody
@@ -101,7 +102,7 @@ class QuorumWrite:
         for replicas, entries in sets.items():
             up = sum(replica == own or ctx.members.up(replica) for replica in replicas)
             if up < self._w:
-                self._fail(entries, Kind.UNAVAILABLE, self._too_few("up", up, len(replicas)))
+                self._fail(entries, ErrorKind.UNAVAILABLE, self._too_few("up", up, len(replicas)))
                 continue
             for replica in replicas:
                 asked[replica] = asked[replica] + entries if replica in asked else entries
@@ -209,7 +210,7 @@ class QuorumWrite:
             self._undecided -= len(decided)
             self._stored(decided, self._previous)
         if unknown:
-            self._fail(unknown, Kind.UNKNOWN, self._no_quorum())
+            self._fail(unknown, ErrorKind.UNKNOWN, self._no_quorum())
 
     def _count_lost(self, entries: list[int], *, sure: bool) -> None:
         """Count replicas that will not acknowledge; decide entries that cannot reach w."""
@@ -231,9 +232,9 @@ class QuorumWrite:
         if refused:
             reason = self._too_few("able to take it", 0, n) + self._full_disks()
             reason += told(self._damaged)
-            self._fail(refused, Kind.UNAVAILABLE, reason)
+            self._fail(refused, ErrorKind.UNAVAILABLE, reason)
         if unknown:
-            self._fail(unknown, Kind.UNKNOWN, self._no_quorum())
+            self._fail(unknown, ErrorKind.UNKNOWN, self._no_quorum())
 
     def _observe(self, entries: list[int], before: list[Record | None]) -> None:
         for i, record in zip(entries, before, strict=True):
@@ -247,7 +248,7 @@ class QuorumWrite:
             self._ctx.forget(call)
         if self._undecided:
             open_ones = [i for i, acks in enumerate(self._acks) if 0 <= acks < self._w]
-            self._fail(open_ones, Kind.UNKNOWN, self._no_quorum())
+            self._fail(open_ones, ErrorKind.UNKNOWN, self._no_quorum())
         self._let_go_of_callers()
         # The own disk, if it is late, still takes the records, or this process ends.
         out = [(replica, e) for replica, e in self._asked.items() if replica != self._ctx.node_id]
@@ -255,7 +256,7 @@ class QuorumWrite:
         self._asked = {}
         self._finish()
 
-    def _fail(self, entries: list[int], kind: Kind, reason: str) -> None:
+    def _fail(self, entries: list[int], kind: ErrorKind, reason: str) -> None:
         self._even = None
         for i in entries:
             self._acks[i] += _SETTLED

@@ -15,7 +15,12 @@ from functools import partial
 
 from dynakv import limits
 from dynakv.core.record import Record
-from dynakv.core.store.operations import Dropped, DropRecords, Page, ScanRecords
+from dynakv.core.store.operations import (
+    PurgeRecords,
+    PurgeRecordsResult,
+    ScanRecords,
+    ScanRecordsResult,
+)
 from dynakv.node.hints.store import Shelf, Target, stamped_ms, weight
 from dynakv.node.messages import STORE, Failed, Outcome, Save, Saved
 from dynakv.node.replica.purge import drop_damaged
@@ -131,7 +136,7 @@ class HintDelivery:
     def _too_old_ms(self) -> int:
         """Return the wall clock before which a hint is too old; nothing is while in doubt."""
         ctx = self._ctx
-        return ctx.believed_ms() - ctx.config.hint_age_ms if ctx.guard.trusted else 0
+        return ctx.believed_ms() - ctx.config.hint_age_ms if ctx.guard.in_sync else 0
 
     # --- a page ------------------------------------------------------------------------------
 
@@ -155,13 +160,13 @@ class HintDelivery:
             limits.PAGE_ROWS_MAX,
             limits.PAGE_BYTES_MAX,
             keys_only=run.sweeps,
-            drops=True,
+            for_purge=True,
         )
         ctx.ask(STORE, scan, 0, partial(self._paged, run))
 
     def _paged(self, run: _Run, page: object) -> None:
         """Sort out a page: damaged, too old, to be sent."""
-        assert isinstance(page, Page)
+        assert isinstance(page, ScanRecordsResult)
         run.after = page.next
         if page.next is None:
             run.chunk = []
@@ -219,11 +224,11 @@ class HintDelivery:
         keys = [record.key for record in records]
         groups = run.placement.groups_of(keys)
         checksums = [record.checksum for record in records]
-        message = DropRecords(run.shelf.hidden, groups, keys, checksums)
+        message = PurgeRecords(run.shelf.hidden, groups, keys, checksums)
         self._ctx.ask(STORE, message, 0, partial(self._dropped, run, groups))
 
     def _dropped(self, run: _Run, groups: list[int], reply: object) -> None:
-        assert isinstance(reply, Dropped)
+        assert isinstance(reply, PurgeRecordsResult)
         for group, row, value_bytes in zip(groups, reply.rows, reply.value_bytes, strict=True):
             if row is None:  # a newer hint was merged into it, or it was damaged
                 run.groups_left[group] = None

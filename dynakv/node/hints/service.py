@@ -5,18 +5,24 @@ an addition to a write that was decided without it. It counts for nothing, is wr
 answer, and only where some replica took the record: what was refused never surfaces.
 
 A hint is kept where its write was coordinated and brought to its target when that is up again
-(`node/hints/delivery.py`). Bounded in bytes per target and in age, and none is written while the disk is
-full. What a bound turns away is marked in `Context.repair_wanted`, so that anti-entropy sees to it:
-a hint that is once on disk is delivered or handed over, never just gone. On the way to the disk it
-is in memory, and lost with the process; whoever starts again is compared with its peers anyway.
+(`node/hints/delivery.py`). Bounded in bytes per target and in age, and none is written while the
+disk is full. What a bound turns away is marked in `Context.repair_wanted`, so that anti-entropy
+sees to it: a hint that is once on disk is delivered or handed over, never just gone. On the way to
+the disk it is in memory, and lost with the process; whoever starts again is compared with its peers
+anyway.
 """
 
 from functools import partial
 
 from dynakv import limits
 from dynakv.core.record import Record
-from dynakv.core.store.metadata import DROPPED_HINTS, about_groups
-from dynakv.core.store.operations import Counted, CountRecords, Merged, MergeRecords
+from dynakv.core.store.metadata import DROPPED_HINTS, group_entries
+from dynakv.core.store.operations import (
+    CountRecords,
+    CountRecordsResult,
+    MergeRecords,
+    MergeRecordsResult,
+)
 from dynakv.core.topology.layout import NodeId
 from dynakv.node.hints.delivery import HintDelivery
 from dynakv.node.hints.store import HintClearing, HintFigures, Shelf, Target, stamped_ms, weight
@@ -48,7 +54,7 @@ class Hints:
                 self._shelf(placement, peer)
         ctx.missed = self.missed
         ctx.on_layout.append(self._forget_members)
-        for hidden, groups_count, _ in about_groups(ctx.remembered.facts, DROPPED_HINTS):
+        for hidden, groups_count, _ in group_entries(ctx.remembered.metadata, DROPPED_HINTS):
             self._clearing.go_on(hidden, groups_count)
         self._count()
 
@@ -194,13 +200,13 @@ class Hints:
         return groups, records
 
     def _written(self, shelf: Shelf, message: MergeRecords, reply: object) -> None:
-        assert isinstance(reply, Merged)
+        assert isinstance(reply, MergeRecordsResult)
         self._writing = False
         done, rest = cut(message, len(reply.after))
         if rest is not None and not shelf.gone:
             for group, record in zip(rest.groups, rest.records, strict=True):
                 self._wait(shelf, group, record)
-        shelf.account(0, -reply.left_out)
+        shelf.account(0, -reply.omitted_bytes)
         for group, before, after in zip(done.groups, reply.before, reply.after, strict=True):
             if isinstance(after, Record):
                 shelf.wrote(group, before, after)
@@ -247,7 +253,7 @@ class Hints:
             self._ctx.ask(STORE, message, 0, partial(self._counted, shelf))
 
     def _counted(self, shelf: Shelf, reply: object) -> None:
-        assert isinstance(reply, Counted)
+        assert isinstance(reply, CountRecordsResult)
         ctx = self._ctx
         if not shelf.gone:
             shelf.found(reply.rows, reply.bytes)

@@ -22,15 +22,15 @@ from xxhash import xxh3_64_intdigest
 from dynakv import limits
 from dynakv.core.hlc import wall_ms_of
 from dynakv.core.record import Record
-from dynakv.core.store.metadata import DROPPED_HINTS, group_name
+from dynakv.core.store.metadata import DROPPED_HINTS, group_key
 from dynakv.core.store.operations import (
-    Dropped,
-    DropRecords,
-    FactsKept,
-    Page,
-    Remember,
+    PurgeRecords,
+    PurgeRecordsResult,
+    PutMetadata,
+    PutMetadataResult,
     Row,
-    scan_to_drop,
+    ScanRecordsResult,
+    scan_for_purge,
 )
 from dynakv.core.topology.layout import NodeId
 from dynakv.node.messages import STORE
@@ -65,10 +65,10 @@ class HintClearing:
         if self.clears(hidden):  # nothing came since
             return
         self._busy[hidden] = None
-        message = Remember({group_name(DROPPED_HINTS, hidden, groups_count): b""})
+        message = PutMetadata({group_key(DROPPED_HINTS, hidden, groups_count): b""})
 
         def kept(reply: object) -> None:
-            assert isinstance(reply, FactsKept)
+            assert isinstance(reply, PutMetadataResult)
             self.go_on(hidden, groups_count)
 
         self._ctx.ask(STORE, message, 0, kept)
@@ -82,24 +82,24 @@ class HintClearing:
         """Remove the next page of a group, then go on with the next group."""
         ctx = self._ctx
         if group == groups_count:
-            done: dict[str, bytes | None] = {group_name(DROPPED_HINTS, hidden, groups_count): None}
-            ctx.ask(STORE, Remember(done), 0, _ignored)
+            done: dict[str, bytes | None] = {group_key(DROPPED_HINTS, hidden, groups_count): None}
+            ctx.ask(STORE, PutMetadata(done), 0, _ignored)
             del self._busy[hidden]  # what is written from now on comes after that
             return
-        scan = scan_to_drop(hidden, group, after)
+        scan = scan_for_purge(hidden, group, after)
 
         def read(reply: object) -> None:
-            assert isinstance(reply, Page)
+            assert isinstance(reply, ScanRecordsResult)
             if not reply.keys:  # of what was removed lately a page may be empty and yet go on
                 following = group if reply.next is not None else group + 1
                 self._group(hidden, groups_count, following, reply.next)
                 return
             checksums = [row.checksum if isinstance(row, Record) else 0 for row in reply.rows]
-            drop = DropRecords(hidden, [group] * len(reply.keys), reply.keys, checksums)
+            drop = PurgeRecords(hidden, [group] * len(reply.keys), reply.keys, checksums)
             ctx.ask(STORE, drop, 0, partial(dropped, reply))
 
-        def dropped(page: Page, reply: object) -> None:
-            assert isinstance(reply, Dropped)
+        def dropped(page: ScanRecordsResult, reply: object) -> None:
+            assert isinstance(reply, PurgeRecordsResult)
             stayed = [
                 key for key, row in zip(page.keys, reply.rows, strict=True) if row is None
             ]  # damaged

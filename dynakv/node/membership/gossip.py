@@ -1,9 +1,10 @@
-"""Gossip as a part of the node: what `core/gossip/swim.py` asks goes to peers, what they ask comes back.
+"""Gossip as a part of the node: what `core/gossip/swim.py` asks goes to peers, what they ask comes
+back.
 
-It stands beside the heartbeats (`node/membership/heartbeat.py`). Those sample clocks, compare layouts and say
-within a second who can be reached from here, which decides whom to ask first. Gossip says what the
-cluster as a whole believes of a member, at a cost that does not grow with the members; operators
-see it. Neither is ever counted towards a quorum.
+It stands beside the heartbeats (`node/membership/heartbeat.py`). Those sample clocks, compare
+layouts and say within a second who can be reached from here, which decides whom to ask first.
+Gossip says what the cluster as a whole believes of a member, at a cost that does not grow with the
+members; operators see it. Neither is ever counted towards a quorum.
 """
 
 from collections.abc import Callable
@@ -101,7 +102,7 @@ class Gossiping:
     def _describe(self) -> None:
         """Say how this node is: its clock against the median of its peers' clocks."""
         ctx = self._ctx
-        offsets = [ctx.guard.offset_ms(peer) for peer in ctx.peers]
+        offsets = [ctx.guard.peer_offset_ms(peer) for peer in ctx.peers]
         known = [offset for offset in offsets if offset is not None]
         median_ms = sorted(known)[len(known) // 2] if known else 0
         self._machine.describe(Vitals(version=__version__, clock_offset_ms=-median_ms))

@@ -44,7 +44,7 @@ class Heartbeat:
             ctx.layout_digest,
             ctx.now.wall_ms,
             ctx.config.client_address,
-            ctx.remembered.ceiling_ms,
+            ctx.remembered.hlc_upper_bound_ms,
             self._horizon.up_ms(),
             ctx.layout.epoch,
             self._lives.life,
@@ -91,7 +91,7 @@ class Heartbeat:
         )
 
         def beaten(reply: object) -> None:
-            if not (ctx.members.up(peer) and ctx.guard.trusted):
+            if not (ctx.members.up(peer) and ctx.guard.in_sync):
                 self._due_ms[peer] = ctx.now.mono_ms + interval_ms // limits.BEAT_CHECKS
             if isinstance(reply, Failed):
                 if reply.reason is Reason.FOREIGN:
@@ -126,9 +126,9 @@ class Heartbeat:
             ctx.full_peers[peer] = reply.fullness
         self._horizon.heard(peer, reply)
         ctx.peer_answered(peer)
-        if ctx.guard.sample(peer, reply.wall_ms, asked_ms, ctx.now.mono_ms):
-            event = "clock_trusted" if ctx.guard.trusted else "clock_doubted"
-            ctx.note(event, peer=peer, offset_ms=ctx.guard.offset_ms(peer) or 0)
+        if ctx.guard.add_sample(peer, reply.wall_ms, asked_ms, ctx.now.mono_ms):
+            event = "clock_trusted" if ctx.guard.in_sync else "clock_doubted"
+            ctx.note(event, peer=peer, offset_ms=ctx.guard.peer_offset_ms(peer) or 0)
 
     def _same(self, peer: str, theirs: Beat | Beaten) -> bool:
         """Say whether a peer means the same cluster, be its layout older or newer than this one."""

@@ -8,12 +8,12 @@ such as that of a cluster that was switched off, does not count. Wall clocks are
 which the clock bound makes good enough: a horizon is days.
 
 Where max(rq, n - wq + 1) other replicas of a group ran without this node for longer than the
-horizon, the group recovers (`node/repair/recovery.py`): that many are needed to do so. Nothing wrong was
-answered before: as long as the layout has this member, nothing that it missed is forgotten
-elsewhere (`node/repair/tombstone_gc.py` waits for it). The horizon is for operators: what is older is
-rebuilt from others rather than believed. So nothing is lost where a node has run for longer than
-the horizon before it hears a peer for the first time, and goes on: that peer was away then, and two
-replicas that both recover would wait for each other for ever.
+horizon, the group recovers (`node/repair/recovery.py`): that many are needed to do so. Nothing
+wrong was answered before: as long as the layout has this member, nothing that it missed is
+forgotten elsewhere (`node/repair/tombstone_gc.py` waits for it). The horizon is for operators: what
+is older is rebuilt from others rather than believed. So nothing is lost where a node has run for
+longer than the horizon before it hears a peer for the first time, and goes on: that peer was away
+then, and two replicas that both recover would wait for each other for ever.
 """
 
 from dynakv import limits
@@ -52,7 +52,7 @@ class Horizon:
     def heard(self, peer: NodeId, account: Beaten) -> None:
         """Take note of a peer's account: the end of its former life, and the age of this one."""
         ctx, up_ms, was_alive_ms = self._ctx, account.up_ms, account.was_alive_ms
-        alive_ms = ctx.remembered.ceiling_ms
+        alive_ms = ctx.remembered.hlc_upper_bound_ms
         own_ms = ctx.now.mono_ms - self._began_ms
         if peer in self._ran_ms or not up_ms or not alive_ms:  # a new node was never away
             return
@@ -73,7 +73,7 @@ class Horizon:
         for keyspace_id, placement in ctx.by_id.items():
             for group, held in enumerate(placement.held):
                 others = sum(replica in long for replica in placement.replicas[group])
-                if held and others >= placement.quorums_of(group).covering:
+                if held and others >= placement.quorums_of(group).repair_sources:
                     missed.append((keyspace_id, group))
         longest_ms = max(self._ran_ms.values())
         why = f"the others ran {longest_ms} ms without it, the horizon is {ctx.config.horizon_ms}"

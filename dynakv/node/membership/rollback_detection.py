@@ -6,16 +6,16 @@ the number of transactions that its disk has committed. Each node remembers of e
 and the highest number that it heard, durably once a second, and tells it in every heartbeat. Who
 hears a claim about itself knows from the list of its own lives, on its disk, whether it still has
 all that: a life that the list lacks, or a number beyond where that life ended, was forgotten. Then
-all groups here recover (`node/repair/recovery.py`), Raft members come back under other ids, and only when
-that is durable is the heartbeat answered.
+all groups here recover (`node/repair/recovery.py`), Raft members come back under other ids, and
+only when that is durable is the heartbeat answered.
 
 Until a new life has answered a claim, its answers count for nothing: it is *unsure*. That is one
 heartbeat, after which it counts as up anyway.
 
-A node that was removed and one that joins later under its name are two members (`Member.since`).
-What was heard of the first is nothing that the second could have forgotten: a claim goes when a
-layout comes in force that has another member of that name, and frames of who knows only an older
-layout neither make claims nor count as a life.
+A node that was removed and one that joins later under its name are two members
+(`Member.joined_epoch`). What was heard of the first is nothing that the second could have
+forgotten: a claim goes when a layout comes in force that has another member of that name, and
+frames of who knows only an older layout neither make claims nor count as a life.
 
 A life that ended commits nothing more. So where a peer hears one go on that is not this one, a
 second process runs under this node's name, on a copy of its directory or on an empty one: it has
@@ -38,7 +38,7 @@ from msgspec import UNSET, msgpack
 
 from dynakv import limits
 from dynakv.core.store import metadata
-from dynakv.core.store.operations import Remember, Remembered
+from dynakv.core.store.operations import PersistedState, PutMetadata
 from dynakv.node.messages import STORE, Halt, Header
 from dynakv.node.state.context import Context
 
@@ -58,7 +58,7 @@ class Lives:
         self._own = _with_one_more(remembered, self.life)  # with where they began
         self._reached = False  # by a peer, in this life
         self._made_up: list[int] = [
-            life for life, _ in _claims(remembered.facts.get(metadata.FORGOT))
+            life for life, _ in _claims(remembered.metadata.get(metadata.LOST_RUNS))
         ]
         self._admitting = False
         self._rises: dict[str, _Rise] = {}  # by peer, of lives that are not this one
@@ -66,19 +66,19 @@ class Lives:
         self._since = self._members()
         self._known: dict[str, Claim] = {
             peer: claim
-            for peer, fact in metadata.about_peers(remembered.facts, metadata.PEER)
+            for peer, fact in metadata.peer_entries(remembered.metadata, metadata.PEER)
             for claim, since in [_heard(fact)]
             if peer in ctx.peers and since == self._since[peer]
         }
         self._kept = dict(self._known)  # what of that is on disk
-        self._keep({metadata.LIVES: msgpack.encode(self._own)})
+        self._keep({metadata.RUNS: msgpack.encode(self._own)})
         ctx.on_layout.append(self._forget_members)
         ctx.at(ctx.now.mono_ms + limits.PEER_MEMORY_MS, self._remember)
 
     def _members(self) -> dict[str, int]:
         """Return since which epoch each name stands for the member that it stands for now."""
         members = self._ctx.layout.members
-        return {m.node_id: 0 if m.since is UNSET else m.since for m in members}
+        return {m.node_id: 0 if m.joined_epoch is UNSET else m.joined_epoch for m in members}
 
     # --- what is known of peers --------------------------------------------------------------
 
@@ -119,7 +119,7 @@ class Lives:
         if changed and not ctx.fullness:
             self._kept.update(changed)
             names = {
-                metadata.peer_name(metadata.PEER, peer): msgpack.encode(
+                metadata.peer_key(metadata.PEER, peer): msgpack.encode(
                     [(*claim, self._since[peer])]
                 )
                 for peer, claim in changed.items()
@@ -135,10 +135,10 @@ class Lives:
             self._kept.pop(peer, None)
             self._ctx.unsure.pop(peer, None)
         if gone:
-            self._keep(dict.fromkeys(metadata.peer_name(metadata.PEER, peer) for peer in gone))
+            self._keep(dict.fromkeys(metadata.peer_key(metadata.PEER, peer) for peer in gone))
 
     def _keep(self, named: dict[str, bytes] | dict[str, None]) -> None:
-        self._ctx.ask(STORE, Remember({**named}), 0, lambda _: None)
+        self._ctx.ask(STORE, PutMetadata({**named}), 0, lambda _: None)
 
     # --- what peers know of this node --------------------------------------------------------
 
@@ -149,7 +149,7 @@ class Lives:
         """
         if not self._reached:
             self._reached = True
-            self._keep({metadata.HEARD: msgpack.encode(self.life)})
+            self._keep({metadata.LAST_CONTACTED_RUN: msgpack.encode(self.life)})
         if epoch < self._since.get(self._ctx.node_id, 0):  # it was another one of this name
             return True
         if self._goes_on(sender, claim):
@@ -164,7 +164,9 @@ class Lives:
             self._forgot(f"{sender} knows of commit {sequence} in life {life:016x} of this node")
             made_up = [*self._made_up, life][-limits.LIVES_KEPT :]
             # Behind the marks of the groups, on the way to the disk as well.
-            message = Remember({metadata.FORGOT: msgpack.encode([(one, 0) for one in made_up])})
+            message = PutMetadata(
+                {metadata.LOST_RUNS: msgpack.encode([(one, 0) for one in made_up])}
+            )
 
             def durable(_: object) -> None:
                 self._admitting = False
@@ -204,14 +206,14 @@ class Lives:
         return any(sequence == began for _, began in self._own)
 
 
-def _with_one_more(remembered: Remembered, life: int) -> list[Claim]:
+def _with_one_more(remembered: PersistedState, life: int) -> list[Claim]:
     """Return the lives of a node that begins one; the last ones, if they are too many.
 
     Then the life before makes room where no peer is known to have reached the last two: else a node
     that is started again and again without being heard would lose the life that peers remember.
     """
-    own = _claims(remembered.facts.get(metadata.LIVES))
-    heard, began = remembered.facts.get(metadata.HEARD), remembered.commit_sequence
+    own = _claims(remembered.metadata.get(metadata.RUNS))
+    heard, began = remembered.metadata.get(metadata.LAST_CONTACTED_RUN), remembered.commit_sequence
     if len(own) == limits.LIVES_KEPT and heard is not None:
         last = msgpack.decode(heard)
         if last not in (own[-1][0], own[-2][0]):

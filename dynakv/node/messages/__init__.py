@@ -14,9 +14,10 @@ Messages carry lists of keys, parallel column by column: one operation, one dead
 peer serve many keys. Three families:
 
     clients  -> node   Put Get Expire List     answered by Stored Found Expired Listed, Refused
-                       Execute                 answered by Executed, Refused (`node/messages/raft.py`)
-                       CountKeys               answered by KeysCounted (`node/messages/__init__.py`)
-                       core.layout_changes.LayoutChange    answered by Changed, Refused
+                       Execute                 answered by Executed, Refused
+                       (`node/messages/raft.py`) CountKeys               answered by KeysCounted
+                       (`node/messages/__init__.py`) core.layout_changes.LayoutChange    answered by
+                       Changed, Refused
     node    <-> peers  Save Load Scan Beat     answered by Saved Loaded Scanned Beaten, Failed
                        Compare ScanLeaves      answered by Compared LeavesScanned, Failed
                        CountGroups             answered by LiveCounted, Failed
@@ -38,10 +39,10 @@ from msgspec import Struct
 from dynakv import limits
 from dynakv.core.gossip.messages import Probe, Probed, ProbedFor, ProbeFor, Question, Sync
 from dynakv.core.record import Record
-from dynakv.core.store.disk_space import Fullness
-from dynakv.core.store.operations import LiveCounted
+from dynakv.core.store.disk_space import DiskUsage
+from dynakv.core.store.operations import CountLiveResult
 from dynakv.core.topology.changes import LayoutChange
-from dynakv.core.topology.layout import Level
+from dynakv.core.topology.layout import ConsistencyLevel
 from dynakv.errors import Failure
 from dynakv.node.messages.raft import Execute, Executed, RaftMessage, RaftReply
 from dynakv.node.messages.repair import (
@@ -122,7 +123,7 @@ class Put(Struct, frozen=True, gc=False):
     expiries_ms: list[int] | None = None
     times: list[int] | None = None  # stamps the client chose, with `writers`; None: stamp here
     writers: list[int] | None = None
-    level: Level | None = None  # None: the keyspace's default
+    level: ConsistencyLevel | None = None  # None: the keyspace's default
     w: int = 0  # > 0 overrides the level
     previous: bool = False  # also answer the value as observed before
     timeout_ms: int = 0  # 0: the node's default
@@ -135,7 +136,7 @@ class Get(Struct, frozen=True, gc=False):
 
     keyspace: str
     keys: list[bytes]
-    level: Level | None = None
+    level: ConsistencyLevel | None = None
     r: int = 0  # > 0 overrides the level
     timeout_ms: int = 0
     # So old an answer of a Raft keyspace will do; None: a linearizable read. Refused elsewhere.
@@ -150,7 +151,7 @@ class Expire(Struct, frozen=True, gc=False):
     keys: list[bytes]
     ttls_ms: list[int] | None = None
     expiries_ms: list[int] | None = None
-    level: Level | None = None
+    level: ConsistencyLevel | None = None
     w: int = 0
     timeout_ms: int = 0
 
@@ -246,7 +247,7 @@ class Outcome(IntEnum):
     LATER = 6  # no room now, in the reply or on the disk: ask again
     FENCED = 7  # a register at or below the group's fence, which this node does not hold: refused
     RECOVERING = 8  # this node has forgotten what it held of the group: no answer
-    DIGEST = 9  # the value is large: this is the record's digest (`core.record.digest_of`)
+    DIGEST = 9  # the value is large: this is the record's digest (`core.record.make_digest`)
 
 
 class Save(Struct, frozen=True, gc=False):
@@ -257,7 +258,8 @@ class Save(Struct, frozen=True, gc=False):
     records: list[Record]
     previous: bool = False  # also answer what was there before, values left out
     heals: bool = False  # merged from enough other replicas to overwrite a damaged row
-    # Parallel: the floor under which each was read (`node/state/gc_watermarks.py`). None: fresh writes and hints.
+    # Parallel: the floor under which each was read (`node/state/gc_watermarks.py`). None: fresh
+    # writes and hints.
     floors: list[int] | None = None
     former: bool = False  # read from one who has left the groups
 
@@ -283,7 +285,7 @@ class Loaded(Struct, frozen=True, gc=False):
     """One record per key, None where absent; one outcome per key, None where all are OK.
 
     `floors`: that of each key's group, None where all are 0. An absent record counts as every
-    record that is droppable under its floor (`core.record.droppable`).
+    record that is droppable under its floor (`core.record.is_purgeable`).
     """
 
     outcomes: list[Outcome] | None
@@ -344,7 +346,7 @@ class Beaten(Struct, frozen=True, gc=False):
     life: int = 0
     known_life: int = 0  # as in a Beat
     known_sequence: int = 0
-    fullness: Fullness = Fullness.ROOMY  # of its disk
+    fullness: DiskUsage = DiskUsage.NORMAL  # of its disk
 
 
 class Reason(IntEnum):
@@ -374,14 +376,14 @@ class Failed(Struct, frozen=True, gc=False):
 LayoutMessage = ChangeLayout | AdoptLayout | FetchLayout | TellMoves
 LayoutReply = LayoutChanged | LayoutAdopted | LayoutFetched | MovesTold
 RepairMessage = Compare | ScanLeaves | Fence | RaiseFloor | CountGroups
-RepairReply = Compared | LeavesScanned | Fenced | FloorRaised | LiveCounted
+RepairReply = Compared | LeavesScanned | Fenced | FloorRaised | CountLiveResult
 GossipReply = Probed | ProbedFor | Sync
 PeerMessage = Save | Load | Scan | Beat | Question | RepairMessage | LayoutMessage | RaftMessage
 PeerReply = (
     Saved | Loaded | Scanned | Beaten | GossipReply | RepairReply | LayoutReply | RaftReply | Failed
 )
 # What a replica says of what it holds: from one that may have forgotten it counts for nothing.
-TELLING: Final = (Loaded, Scanned, LiveCounted, Compared, LeavesScanned, Fenced, FloorRaised)
+TELLING: Final = (Loaded, Scanned, CountLiveResult, Compared, LeavesScanned, Fenced, FloorRaised)
 # Few and small: they neither fill a queue nor find it full, since a busy node is not a dead one.
 CONTROL: Final = (Beat, Probe, ProbeFor, Sync)
 

@@ -1,13 +1,15 @@
 """What a node is asked of Raft keyspaces: by clients, and by peers on behalf of theirs.
 
-    clients  -> node   Execute                      answered by Executed, Refused (`node/messages/__init__.py`)
-    node    <-> peers  RaftStep                     answered by RaftStepped, Failed
+    clients  -> node   Execute                      answered by Executed, Refused
+    (`node/messages/__init__.py`) node    <-> peers  RaftStep                     answered by
+    RaftStepped, Failed
                        RaftJoin                     answered by RaftJoined, Failed
                        Forward ForwardRead ...      answered by Forwarded ReadForwarded ..., Failed
 
 The plain messages Put, Get, Expire and List serve Raft keyspaces as well; Execute is for what only
 such a keyspace offers: conditions, appends, increments, batches that happen as a whole, and request
-ids that make retries exactly once. Operations and their results are those of `core/statemachine/commands.py`.
+ids that make retries exactly once. Operations and their results are those of
+`core/statemachine/commands.py`.
 
 A peer's ask ends in exactly one reply, at once for RaftStep: the answers of Raft are messages of
 their own. A Forward is answered when the last of its commands is decided.
@@ -23,11 +25,11 @@ from dynakv.core.raft.messages import MemberId, Message
 from dynakv.core.record import Record
 from dynakv.core.statemachine.commands import Command, Operation, Result
 from dynakv.core.statemachine.schema import Replacement
-from dynakv.errors import Failure, Kind
+from dynakv.errors import ErrorKind, Failure
 
 # What a door says where a result is `core.commands.Forgotten`.
 FORGOTTEN: Final = Failure(
-    Kind.UNKNOWN,
+    ErrorKind.UNKNOWN,
     "the outcome is unknown: the request may have been done, but what came of it is not remembered",
 )
 

@@ -14,11 +14,11 @@ from functools import partial
 import msgspec
 
 from dynakv import limits
-from dynakv.core.hlc import reading, wall_ms_of
-from dynakv.core.record import Record, expired
+from dynakv.core.hlc import make_timestamp, wall_ms_of
+from dynakv.core.record import Record, is_expired
 from dynakv.core.statemachine import sessions
 from dynakv.core.statemachine.schema import data_keyspace, session_keyspace
-from dynakv.core.store.operations import DropRecords, Page, Row, ScanRecords
+from dynakv.core.store.operations import PurgeRecords, Row, ScanRecords, ScanRecordsResult
 from dynakv.node.messages import STORE
 from dynakv.node.multiraft.group import Group, Where
 from dynakv.node.multiraft.host import Consensus
@@ -71,7 +71,7 @@ class RaftSweep:
             limits.PAGE_ROWS_MAX,
             limits.PAGE_BYTES_MAX if self._sessions else limits.FOUND_BYTES_MAX,
             keys_only=not self._sessions,
-            drops=True,
+            for_purge=True,
         )
         ctx.ask(STORE, scan, 0, partial(self._page, group, keyspace, group.state.generation))
 
@@ -82,7 +82,7 @@ class RaftSweep:
         return (behind or wheres)[0]
 
     def _page(self, group: Group, keyspace: int, generation: int, reply: object) -> None:
-        assert isinstance(reply, Page)
+        assert isinstance(reply, ScanRecordsResult)
         ctx = self._ctx
         # A snapshot under way shows a moment at which rows lived that have expired since.
         time = min([group.state.time, *(offer.time for offer in group.offers.values())])
@@ -96,14 +96,14 @@ class RaftSweep:
         if dead and group.state.generation == generation and not group.broken:
             keys = [key for key, _ in dead]
             checksums = [checksum for _, checksum in dead]
-            drop = DropRecords(keyspace, [group.where[1]] * len(keys), keys, checksums)
+            drop = PurgeRecords(keyspace, [group.where[1]] * len(keys), keys, checksums)
             for key in keys:
-                ctx.cache.forget(keyspace, key)
+                ctx.cache.invalidate(keyspace, key)
             ctx.ask(STORE, drop, 0, _ignored)
         if not self._sessions and group.leads:
             late = late_in(ctx, reply.rows, group.state.time)
             if late:
-                group.pass_time(reading(max(late.values())), _ignored)
+                group.pass_time(make_timestamp(max(late.values())), _ignored)
                 self._consensus.busy(group.where)
         self._after = reply.next
         if reply.next is None:
@@ -118,7 +118,7 @@ class RaftSweep:
 
 
 def _expired(row: Row, time: int) -> bool:
-    return isinstance(row, Record) and expired(row, wall_ms_of(time))
+    return isinstance(row, Record) and is_expired(row, wall_ms_of(time))
 
 
 def _outdated(row: Row, time: int) -> bool:

@@ -35,7 +35,7 @@ from dynakv.core.raft.member import Role
 from dynakv.core.raft.messages import Message
 from dynakv.core.raft.tracker import ProgressState
 from dynakv.core.statemachine.commands import Command, Result, only_delete
-from dynakv.core.store.disk_space import Fullness
+from dynakv.core.store.disk_space import DiskUsage
 from dynakv.core.topology.layout import NodeId
 from dynakv.node.messages.raft import Verdict
 from dynakv.node.multiraft.group import Group, Where
@@ -104,13 +104,13 @@ class RaftLogs:
         ]
 
 
-def common_fullness(ctx: Context, group: Group) -> Fullness:
+def common_fullness(ctx: Context, group: Group) -> DiskUsage:
     """Return how full so many of a group's disks are that nothing is committed without them.
 
     Nodes that are down commit nothing, so with them fewer full disks are that many.
     """
     if not (ctx.fullness or ctx.full_peers):
-        return Fullness.ROOMY
+        return DiskUsage.NORMAL
     voters = group.state.membership.voters
     nodes = [group.nodes.get(member, NodeId("")) for member in voters]
     up = [node for node in nodes if node == ctx.node_id or ctx.members.up(node)]
@@ -118,11 +118,11 @@ def common_fullness(ctx: Context, group: Group) -> Fullness:
     return found[min(len(voters) // 2, len(found) - 1)]
 
 
-def disk_of(ctx: Context, group: Group, node: NodeId) -> Fullness:
+def disk_of(ctx: Context, group: Group, node: NodeId) -> DiskUsage:
     """Return how full a node's disk is for a group; there is always room for the meta group."""
     if ctx.is_meta(group.where[0]):
-        return Fullness.ROOMY
-    return ctx.fullness if node == ctx.node_id else ctx.full_peers.get(node, Fullness.ROOMY)
+        return DiskUsage.NORMAL
+    return ctx.fullness if node == ctx.node_id else ctx.full_peers.get(node, DiskUsage.NORMAL)
 
 
 def affordable(ctx: Context, group: Group, message: Message) -> Message:
@@ -153,7 +153,7 @@ def propose_all(
             group.propose(command, partial(decided, entry))
 
 
-def _refused(commands: Mapping[int, Command], full: Fullness) -> set[int]:
+def _refused(commands: Mapping[int, Command], full: DiskUsage) -> set[int]:
     """Return which commands disks so full do not take, and which have to wait for those.
 
     What was refused is tried again. A later command on one of its keys must not be done by then: it
@@ -163,7 +163,7 @@ def _refused(commands: Mapping[int, Command], full: Fullness) -> set[int]:
     keys: set[bytes] = set()  # of what is refused
     for entry, command in commands.items():
         own = {operation.key for operation in command.operations}
-        taken = full.takes(deletions=only_delete(command.operations))
+        taken = full.accepts_write(deletions=only_delete(command.operations))
         if not (taken and keys.isdisjoint(own)):
             refused.add(entry)
             keys |= own

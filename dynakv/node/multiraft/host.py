@@ -14,7 +14,7 @@ from collections.abc import Callable
 from functools import partial
 
 from dynakv import limits
-from dynakv.core.hlc import reading
+from dynakv.core.hlc import make_timestamp
 from dynakv.core.raft.messages import MemberId, Message, MessageType, Refusal
 from dynakv.core.statemachine.schema import data_keyspace
 from dynakv.core.statemachine.write_batch import GroupWrite, RaftWrite, RaftWritten
@@ -206,7 +206,7 @@ class Consensus:
 
     def _take_turns(self) -> None:
         ctx = self._ctx
-        time = reading(ctx.believed_ms()) if ctx.guard.proven else 0
+        time = make_timestamp(ctx.believed_ms()) if ctx.guard.ever_in_sync else 0
         writes: dict[Where, GroupWrite] = {}
         while self._busy:
             busy, self._busy = self._busy, {}
@@ -248,7 +248,7 @@ class Consensus:
             if not group.uncached:
                 place = data_keyspace(where[0], outcome.state.generation)
                 for key, row in outcome.rows.items():
-                    self._ctx.cache.stored(place, key, row)
+                    self._ctx.cache.apply_write(place, key, row)
             generation = group.state.generation
             group.written(outcome, self._frames.send)
             if group.state.generation != generation:

@@ -58,7 +58,7 @@ from dynakv.core.statemachine.schema import (
 )
 from dynakv.core.statemachine.write_batch import GroupWrite, RaftWrite
 from dynakv.core.store import metadata
-from dynakv.core.store.operations import Remember
+from dynakv.core.store.operations import PutMetadata
 from dynakv.core.topology.layout import NodeId, majority
 from dynakv.node.messages import STORE, PeerReply
 from dynakv.node.messages.raft import JoinOutcome, RaftJoin, RaftJoined
@@ -118,7 +118,7 @@ class RaftFollowing:
             unneeded = _unneeded(group)
             if unneeded is not None:
                 self._remove(group, unneeded)
-            elif placement.keyspace.founders:
+            elif placement.keyspace.initial_members:
                 self._lead(group, placement.replicas[group.where[1]])
 
     def _lead(self, group: Group, replicas: _Replicas) -> None:
@@ -351,7 +351,7 @@ class RaftJoining:
                 continue
             if group is not None and group.leader in (None, sender) and not group.leads:
                 self._find_leader(group)
-            elif group is not None and placement is not None and placement.keyspace.founders:
+            elif group is not None and placement is not None and placement.keyspace.initial_members:
                 self._consensus.wake(group.where)  # else a lost leader may not be missed
             if placement is None or group is None or not group.leads:
                 outcomes.append(JoinOutcome(admitted=False, replacements=()))
@@ -428,7 +428,9 @@ class RaftLeaving:
         self._joining = joining
         self.left: dict[Where, None] = {
             (keyspace, group): None
-            for keyspace, group, _ in metadata.about_groups(ctx.remembered.facts, metadata.LEFT)
+            for keyspace, group, _ in metadata.group_entries(
+                ctx.remembered.metadata, metadata.FORMER_GROUP
+            )
             if keyspace in ctx.by_id and ctx.by_id[keyspace].raft
         }
         self._emptying: dict[Where, None] = {}
@@ -495,7 +497,9 @@ class RaftLeaving:
         by_peer: dict[NodeId, list[Group]] = {}
         for group in groups:
             placement = ctx.by_id.get(group.where[0])
-            if placement is None or not (placement.keyspace.founders or group.leader is None):
+            if placement is None or not (
+                placement.keyspace.initial_members or group.leader is None
+            ):
                 continue
             for node in placement.replicas[group.where[1]]:
                 if node != ctx.node_id and ctx.members.up(node):
@@ -565,7 +569,12 @@ class RaftLeaving:
             if where in _groups_of(ctx):  # it came back meanwhile
                 self._consensus.loading.load(ctx.by_id[where[0]], [where[1]])
 
-        ctx.ask(STORE, Remember({metadata.group_name(metadata.LEFT, *where): None}), 0, forgotten)
+        ctx.ask(
+            STORE,
+            PutMetadata({metadata.group_key(metadata.FORMER_GROUP, *where): None}),
+            0,
+            forgotten,
+        )
 
 
 def _is_out(group: Group) -> bool:

@@ -21,11 +21,17 @@ from functools import partial
 from msgspec import Struct
 
 from dynakv import limits
-from dynakv.core.hlc import reading, wall_ms_of
-from dynakv.core.record import Record, expired
+from dynakv.core.hlc import make_timestamp, wall_ms_of
+from dynakv.core.record import Record, is_expired
 from dynakv.core.statemachine.schema import GroupState, data_keyspace
 from dynakv.core.store.cache import MISS
-from dynakv.core.store.operations import Page, ReadRecords, Row, Rows, ScanRecords
+from dynakv.core.store.operations import (
+    ReadRecords,
+    ReadRecordsResult,
+    Row,
+    ScanRecords,
+    ScanRecordsResult,
+)
 from dynakv.node.messages import STORE
 from dynakv.node.messages.raft import Verdict, Vouch
 from dynakv.node.multiraft.group import Group, Where
@@ -101,7 +107,7 @@ class RaftReads:
     def fresh_enough(self, group: Group, max_age_ms: int) -> bool:
         """Say whether what is applied here is at most so old; False where this node cannot tell."""
         ctx = self._ctx
-        if not ctx.guard.trusted or group.broken:
+        if not ctx.guard.in_sync or group.broken:
             return False
         age_ms = ctx.believed_ms() - wall_ms_of(group.state.time)
         apart_ms = 2 * ctx.config.clock_bound_ms  # of two clocks that a majority trusts
@@ -158,7 +164,7 @@ class RaftReads:
         return rows
 
     def _read(self, place: int, many: list[_Wanted], ticket: int, reply: object) -> None:
-        assert isinstance(reply, Rows)
+        assert isinstance(reply, ReadRecordsResult)
         cache = self._ctx.cache
         start = 0
         for one in many:
@@ -206,14 +212,14 @@ class RaftReads:
                 else:
                     one.found(verdict, [])
 
-            one.group.pass_time(reading(max(late.values())), passed)
+            one.group.pass_time(make_timestamp(max(late.values())), passed)
             self._consensus.busy(one.group.where)
             return
         now_ms = wall_ms_of(one.time)
         records: list[Record | None] = []
         for row in rows:
             if row is None or isinstance(row, Record):
-                records.append(None if row is None or expired(row, now_ms) else row)
+                records.append(None if row is None or is_expired(row, now_ms) else row)
             else:
                 one.found(Verdict.DAMAGED, [])
                 return
@@ -249,7 +255,7 @@ class RaftReads:
     def _page(
         self, group: Group, before: GroupState, scan: ScanRange, listed: Listed, reply: object
     ) -> None:
-        assert isinstance(reply, Page)
+        assert isinstance(reply, ScanRecordsResult)
         if group.broken:
             listed(Verdict.LOST, [], None)
             return
@@ -265,7 +271,7 @@ class RaftReads:
                 else:
                     listed(verdict, [], None)
 
-            group.pass_time(reading(max(late.values())), passed)
+            group.pass_time(make_timestamp(max(late.values())), passed)
             self._consensus.busy(group.where)
             return
         now_ms = wall_ms_of(before.time)
@@ -273,16 +279,16 @@ class RaftReads:
         if len(records) < len(reply.rows):
             listed(Verdict.DAMAGED, [], None)
             return
-        listed(Verdict.DONE, [row for row in records if not expired(row, now_ms)], reply.next)
+        listed(Verdict.DONE, [row for row in records if not is_expired(row, now_ms)], reply.next)
 
 
 def late_in(ctx: Context, rows: Sequence[Row], time: int) -> dict[int, int]:
     """Return by place the deadlines that the clock has passed and the group time `time` has not."""
-    if not ctx.guard.proven:
+    if not ctx.guard.ever_in_sync:
         return {}
     clock_ms, group_ms = ctx.believed_ms(), wall_ms_of(time)
     return {
         place: row.expiry_ms
         for place, row in enumerate(rows)
-        if isinstance(row, Record) and expired(row, clock_ms) and not expired(row, group_ms)
+        if isinstance(row, Record) and is_expired(row, clock_ms) and not is_expired(row, group_ms)
     }

@@ -2,7 +2,8 @@
 
 What a group is asked costs mostly what its messages cost, however many commands or keys are in
 them. So messages of one turn that share kind and deadline are one operation, as in leaderless mode
-(`node/coordinator/put.py`, `node/coordinator/get.py`); each caller is still answered for itself, as its groups decide.
+(`node/coordinator/put.py`, `node/coordinator/get.py`); each caller is still answered for itself, as
+its groups decide.
 
 Small plain puts that follow each other in a group and have no request id from their client are a
 *bundle*: one command under one id. None of them can fail, so none is the worse for the others, and
@@ -23,8 +24,8 @@ from typing import Final, cast
 from msgspec.structs import replace
 
 from dynakv import limits
-from dynakv.core.hlc import reading
-from dynakv.core.record import Record, with_value
+from dynakv.core.hlc import make_timestamp
+from dynakv.core.record import Record, make_value_record
 from dynakv.core.statemachine import commands
 from dynakv.core.statemachine.commands import (
     Command,
@@ -36,7 +37,7 @@ from dynakv.core.statemachine.commands import (
     only_delete,
 )
 from dynakv.core.statemachine.commands import Put as PutOperation
-from dynakv.errors import Failure, Kind
+from dynakv.errors import ErrorKind, Failure
 from dynakv.node.messages import (
     Answer,
     CountKeys,
@@ -166,7 +167,7 @@ class CommandBatch:
         if first and ahead_ms:
             issued_ms = max(issued_ms, ahead_ms)
         operations = tuple([one for entry in entries for one in self._batches[entry]])
-        time = reading(now_ms)  # the leader's clock may be in doubt, this one is not
+        time = make_timestamp(now_ms)  # the leader's clock may be in doubt, this one is not
         command = Command(time, 0, operations, client, sequence, settled, issued_ms, self._previous)
         self._commands[entries[0]] = command, entries
         return command
@@ -362,7 +363,7 @@ class RaftList:
             self._ctx.effects.append(Answer(self._call, Refused(entries, failure, leader)))
 
 
-_SOMETHING: Final = with_value(b"", b"", 0, 0)  # stands for a value that nobody asked to see
+_SOMETHING: Final = make_value_record(b"", b"", 0, 0)  # stands for a value that nobody asked to see
 # What must be equal for commands to go together: keyspace, deadline, kind, if records are shown.
 Shape = tuple[Placement, int, type, bool]
 
@@ -469,7 +470,7 @@ class RaftRequests:
         """Refuse ids from the future: they would be remembered until then."""
         ctx, allowed_ms = self._ctx, limits.REQUEST_WINDOW_MS
         now_ms = ctx.believed_ms()
-        if max(issued_ms) - now_ms <= allowed_ms or not ctx.guard.trusted:
+        if max(issued_ms) - now_ms <= allowed_ms or not ctx.guard.in_sync:
             return None
         groups = placement.groups_of([batch[0].key for batch in batches])
         for group, ms in zip(groups, issued_ms, strict=True):
@@ -477,7 +478,7 @@ class RaftRequests:
             ahead_ms = ms - max(now_ms, group_ms)
             if ahead_ms > allowed_ms:
                 return Failure(
-                    Kind.INVALID,
+                    ErrorKind.INVALID,
                     f"request id: issued_ms {ms} is {ahead_ms} ms ahead of node {ctx.node_id},"
                     f" at most {allowed_ms} are allowed",
                 )
@@ -486,12 +487,12 @@ class RaftRequests:
     def _refusal(self, batches: list[tuple[Operation, ...]]) -> Failure | None:
         """Say why this node gives no command an id now: it carries the clock's time."""
         ctx = self._ctx
-        if not ctx.guard.trusted:
+        if not ctx.guard.in_sync:
             ctx.counters.clock_refusals += 1
-            return Failure(Kind.UNAVAILABLE, f"nothing was done: {doubt(ctx)}")
-        if not ctx.fullness.takes(deletions=all(map(only_delete, batches))):
-            reason = f"nothing was done: the disk of node {ctx.node_id} {ctx.fullness.meaning}"
-            return Failure(Kind.EXHAUSTED, reason)
+            return Failure(ErrorKind.UNAVAILABLE, f"nothing was done: {doubt(ctx)}")
+        if not ctx.fullness.accepts_write(deletions=all(map(only_delete, batches))):
+            reason = f"nothing was done: the disk of node {ctx.node_id} {ctx.fullness.description}"
+            return Failure(ErrorKind.EXHAUSTED, reason)
         return None
 
     def _refuse(self, call: int, count: int, failure: Failure) -> None:

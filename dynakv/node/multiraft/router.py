@@ -2,19 +2,19 @@
 
 An errand is tried at whoever seems to lead. Where nobody does, or the attempt ended without a
 decision, it waits for a leader and is tried again: commands carry request ids, so another attempt
-never does a thing twice (`core/statemachine/apply.py`). A leader elsewhere that is too busy is asked
-less and less often, since each attempt carries the whole payload. At its deadline an errand fails:
-with an unknown outcome where some attempt may have put it into a log, else with the word that
-nothing was done.
+never does a thing twice (`core/statemachine/apply.py`). A leader elsewhere that is too busy is
+asked less and less often, since each attempt carries the whole payload. At its deadline an errand
+fails: with an unknown outcome where some attempt may have put it into a log, else with the word
+that nothing was done.
 
 The errands of a Raft group: commands to run, keys to read, a range to scan.
 
 Request ids of a node's own: for commands whose client gave none, so that retries run once.
 
 A state machine remembers the outcomes of a client's requests from the lowest one that is not
-settled on, up to a bound (`core/statemachine/apply.py`); an id below what is remembered would not be run
-any more. So ids come in lanes, each a client of its own: a lane gives out no id that is further
-above its oldest open one than half of that bound. One slow command holds up its lane only.
+settled on, up to a bound (`core/statemachine/apply.py`); an id below what is remembered would not
+be run any more. So ids come in lanes, each a client of its own: a lane gives out no id that is
+further above its oldest open one than half of that bound. One slow command holds up its lane only.
 """
 
 from collections.abc import Callable
@@ -27,7 +27,7 @@ from dynakv.core.hlc import wall_ms_of
 from dynakv.core.record import Record
 from dynakv.core.statemachine.commands import Command, Result
 from dynakv.core.topology.layout import NodeId
-from dynakv.errors import Failure, Kind
+from dynakv.errors import ErrorKind, Failure
 from dynakv.node.messages import NOTHING_DONE, Failed
 from dynakv.node.messages.raft import (
     NOTHING_DONE_VERDICTS,
@@ -358,17 +358,17 @@ class CommandErrand(Errand):
         entries = list(self._open)
         if self.perhaps:
             failure = Failure(
-                Kind.UNKNOWN,
+                ErrorKind.UNKNOWN,
                 f"the outcome is unknown: {_why(self)} did not answer in time, and may do it yet",
             )
         elif self.last_verdict is Verdict.BUSY:
             failure = Failure(
-                Kind.EXHAUSTED,
+                ErrorKind.EXHAUSTED,
                 f"nothing was done: {_why(self)} takes no more, since too much is waiting there,"
                 " or disks that it needs are nearly full",
             )
         else:
-            failure = Failure(Kind.UNAVAILABLE, _no_leader(self, "done"))
+            failure = Failure(ErrorKind.UNAVAILABLE, _no_leader(self, "done"))
         self._failed(entries, failure, leader)
 
 
@@ -423,7 +423,7 @@ class ReadErrand(Errand):
 
     def fail(self, leader: str) -> None:
         """Say that nobody could tell in time."""
-        kind = Kind.EXHAUSTED if self.last_verdict is Verdict.BUSY else Kind.TIMEOUT
+        kind = ErrorKind.EXHAUSTED if self.last_verdict is Verdict.BUSY else ErrorKind.TIMEOUT
         self._failed(self._entries, Failure(kind, _no_leader(self, "read")), leader)
 
 
@@ -484,7 +484,7 @@ class ScanErrand(Errand):
 
     def fail(self, leader: str) -> None:
         """Say that nobody could tell in time."""
-        self._failed([0], Failure(Kind.TIMEOUT, _no_leader(self, "read")), leader)
+        self._failed([0], Failure(ErrorKind.TIMEOUT, _no_leader(self, "read")), leader)
 
 
 Id = tuple[int, int, int]  # client, sequence, settled below

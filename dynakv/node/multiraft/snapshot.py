@@ -7,7 +7,8 @@ that changed only the key stays in memory for long. Where even that grows beyond
 ends, and the follower is offered a later one. So does too much that is kept for all the offers of a
 node, with the entries that follow them.
 
-What a Raft snapshot carries itself; its rows are fetched page by page (`node/multiraft/snapshot_transfer.py`).
+What a Raft snapshot carries itself; its rows are fetched page by page
+(`node/multiraft/snapshot_transfer.py`).
 """
 
 from collections.abc import Callable, Mapping
@@ -19,10 +20,10 @@ from sortedcontainers import SortedSet
 
 from dynakv import limits
 from dynakv.core.raft.messages import MemberId, Snapshot
-from dynakv.core.record import Damaged, Record, Row, first_rows
+from dynakv.core.record import Corrupt, Record, Row, take_rows
 from dynakv.core.statemachine.commands import Time
 from dynakv.core.statemachine.schema import GroupState, Replacement
-from dynakv.core.store.operations import Page
+from dynakv.core.store.operations import ScanRecordsResult
 from dynakv.node.messages import PeerReply
 from dynakv.node.messages.raft import SnapshotPage
 
@@ -63,14 +64,14 @@ class _Part:
                     self.shadow.append(row)
                     self._value_bytes += len(row.value or b"")
 
-    def take(self, page: Page) -> list[Record] | None:
+    def take(self, page: ScanRecordsResult) -> list[Record] | None:
         """Return the shadow, then the rows of a page that did not change; None: one is damaged.
 
         Together they may be more than a page: then its end is read again with the next one.
         """
         read = zip(page.keys, page.rows, strict=True)
         rows: list[Row] = [*self.shadow, *(None if k in self.skipped else row for k, row in read)]
-        shown = first_rows(rows[: limits.RAFT_PAGE_ROWS_MAX], limits.RAFT_PAGE_BYTES_MAX)
+        shown = take_rows(rows[: limits.RAFT_PAGE_ROWS_MAX], limits.RAFT_PAGE_BYTES_MAX)
         left, self.shadow = self.shadow[: len(shown)], self.shadow[len(shown) :]
         self._value_bytes -= sum(len(row.value or b"") for row in left)
         if len(shown) == len(rows):
@@ -80,7 +81,7 @@ class _Part:
         while self.skipped and not self._unread(self.skipped[0]):
             self._key_bytes -= _ROW_BYTES + len(self.skipped.pop(0))
         self.rows_max = max(2 * len(shown), limits.PAGE_ROWS_MAX)
-        if any(isinstance(row, Damaged) for row in shown):
+        if any(isinstance(row, Corrupt) for row in shown):
             return None
         return [row for row in shown if isinstance(row, Record)]
 
@@ -143,7 +144,7 @@ class Offer:
         """The rows whose turn it is: records first, then sessions."""
         return self.sessions if self.data.done else self.data
 
-    def take(self, page: Page) -> SnapshotPage | None:
+    def take(self, page: ScanRecordsResult) -> SnapshotPage | None:
         """Return the next page of the snapshot from what lies on disk; None: a row is damaged."""
         part = self.part
         rows = part.take(page)

@@ -3,9 +3,10 @@
 Fetches the snapshots that leaders offer, beside what is there, and lets the core take them.
 
 The offer is held back from the core until every page lies in the next generation of rows
-(`core/statemachine/schema.py`); the core's Ready then makes that generation the group's state in one
-transaction. Whatever happens before leaves the member as it was, with all that it has acknowledged.
-Pages of no use are removed at once, those that a crash left behind when the group is loaded.
+(`core/statemachine/schema.py`); the core's Ready then makes that generation the group's state in
+one transaction. Whatever happens before leaves the member as it was, with all that it has
+acknowledged. Pages of no use are removed at once, those that a crash left behind when the group is
+loaded.
 
 Gives followers the pages of the snapshots that this node's groups have offered them.
 
@@ -24,16 +25,16 @@ from msgspec import Struct
 
 from dynakv import limits
 from dynakv.core.raft.messages import MemberId, Message, Snapshot
-from dynakv.core.record import Record, intact
+from dynakv.core.record import Record, is_intact
 from dynakv.core.statemachine.schema import data_keyspace, session_keyspace, session_row
 from dynakv.core.store.operations import (
-    Dropped,
-    DropRecords,
     MergeRecords,
-    Page,
+    PurgeRecords,
+    PurgeRecordsResult,
     RemoveRows,
     ScanRecords,
-    scan_to_drop,
+    ScanRecordsResult,
+    scan_for_purge,
 )
 from dynakv.node.messages import STORE, PeerReply
 from dynakv.node.messages.raft import FetchSnapshot, SnapshotPage
@@ -69,24 +70,24 @@ class RaftClearing:
         self._page(place, None)
 
     def _page(self, place: _Place, after: bytes | None) -> None:
-        self._ctx.ask(STORE, scan_to_drop(*place, after), 0, partial(self._listed, place))
+        self._ctx.ask(STORE, scan_for_purge(*place, after), 0, partial(self._listed, place))
 
     def _listed(self, place: _Place, reply: object) -> None:
-        assert isinstance(reply, Page)
+        assert isinstance(reply, ScanRecordsResult)
         ctx, (keyspace, group) = self._ctx, place
         if reply.keys:
             groups = [group] * len(reply.keys)
             checksums = [row.checksum if isinstance(row, Record) else 0 for row in reply.rows]
 
             def dropped(found: object) -> None:
-                assert isinstance(found, Dropped)
+                assert isinstance(found, PurgeRecordsResult)
                 # What stayed is damaged: a scan of keys does not tell.
                 pairs = zip(reply.keys, found.rows, strict=True)
                 stayed = [key for key, row in pairs if row is None]
                 drop_damaged(ctx, keyspace, [group] * len(stayed), stayed)
                 self._go_on(place, reply.next)
 
-            ctx.ask(STORE, DropRecords(keyspace, groups, reply.keys, checksums), 0, dropped)
+            ctx.ask(STORE, PurgeRecords(keyspace, groups, reply.keys, checksums), 0, dropped)
         else:
             self._go_on(place, reply.next)
 
@@ -190,7 +191,7 @@ class RaftReceiving:
     def _fetched(self, receiving: _Receiving, reply: object) -> None:
         if receiving.over or self._dropped(receiving):
             return
-        if not isinstance(reply, SnapshotPage) or not all(map(intact, reply.records)):
+        if not isinstance(reply, SnapshotPage) or not all(map(is_intact, reply.records)):
             receiving.failures += 1
             if receiving.failures > limits.RAFT_FETCHES_MAX:
                 self._give_up(receiving)
@@ -214,7 +215,7 @@ class RaftReceiving:
         rows = [session_row(client, session) for client, session in page.sessions]
         then = partial(self._stored, receiving)
         writes = [
-            MergeRecords(place, [group] * len(records), records, heals=True)
+            MergeRecords(place, [group] * len(records), records, overwrite_corrupt=True)
             for place, records in ((data, page.records), (sessions, rows))
             if records
         ]
@@ -344,7 +345,7 @@ class RaftSending:
         self._ctx.ask(STORE, scan, 0, partial(self._have, group, member, offer))
 
     def _have(self, group: Group, member: MemberId, offer: Offer, found: object) -> None:
-        assert isinstance(found, Page)
+        assert isinstance(found, ScanRecordsResult)
         group.paused = False
         self._consensus.busy(group.where)
         offer.reading = False

@@ -29,7 +29,13 @@ from dynakv.core.statemachine.schema import (
     state_keyspace,
     state_of,
 )
-from dynakv.core.store.operations import Page, ReadRecords, Row, Rows, ScanRecords
+from dynakv.core.store.operations import (
+    ReadRecords,
+    ReadRecordsResult,
+    Row,
+    ScanRecords,
+    ScanRecordsResult,
+)
 from dynakv.core.topology.layout import NodeId
 from dynakv.node.messages import STORE
 from dynakv.node.multiraft.group import Group, Where
@@ -115,7 +121,7 @@ class RaftLoading:
         return given_up
 
     def _states(self, placement: Placement, groups: list[int], reply: object) -> None:
-        assert isinstance(reply, Rows)
+        assert isinstance(reply, ReadRecordsResult)
         if len(reply.rows) < len(groups):
             self._read_states(placement, groups[len(reply.rows) :])
         for group, row in zip(groups, reply.rows, strict=False):
@@ -125,7 +131,7 @@ class RaftLoading:
 
     def _begin(self, placement: Placement, where: Where, row: Row) -> None:
         """Go on with what the state row of a group says, or its absence."""
-        if row is None and placement.keyspace.founders:
+        if row is None and placement.keyspace.initial_members:
             self._stay_out(where, NEWCOMER)
         elif row is None and self._ctx.restored:
             self._stay_out(where, "its node has forgotten, and perhaps knew this group before")
@@ -179,7 +185,7 @@ class RaftLoading:
         )
 
         def page(reply: object) -> None:
-            assert isinstance(reply, Page)
+            assert isinstance(reply, ScanRecordsResult)
             if where not in self.under_way:
                 return
             rows.extend(reply.rows)
@@ -201,7 +207,7 @@ class RaftLoading:
         self.under_way.pop(where, None)
         if where[0] not in self._ctx.by_id:
             return  # dropped meanwhile
-        began = placement.keyspace.founders or placement.replicas
+        began = placement.keyspace.initial_members or placement.replicas
         founders: dict[MemberId, NodeId] = {
             member_id(where[0], node): node for node in began[where[1]]
         }

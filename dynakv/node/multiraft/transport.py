@@ -18,7 +18,7 @@ from dynakv import limits
 from dynakv.core.raft.member import Role
 from dynakv.core.raft.messages import MemberId, Message, MessageType
 from dynakv.core.store.metadata import RAFT_PEER
-from dynakv.core.store.operations import Remember
+from dynakv.core.store.operations import PutMetadata
 from dynakv.core.topology.layout import NodeId
 from dynakv.node.messages import STORE, Failed
 from dynakv.node.messages.raft import Outgoing, RaftStep, RaftStepped, parts_of
@@ -116,7 +116,7 @@ class RaftPeers:
     def __init__(self, ctx: Context) -> None:
         """Take up what the data directory remembers."""
         self._ctx = ctx
-        self._bound = _bound_in(ctx.remembered.facts)
+        self._bound = _bound_in(ctx.remembered.metadata)
         self._binding: dict[str, list[Callable[[], None]]] = {}
         self._strangers: dict[str, None] = {}
         self._misspoke: dict[str, None] = {}
@@ -138,7 +138,7 @@ class RaftPeers:
                 self._binding[name].append(partial(self._again, name, incarnation, then))
         else:
             self._binding[name] = [then]
-            fact = Remember({name: incarnation.to_bytes(8, "big")})
+            fact = PutMetadata({name: incarnation.to_bytes(8, "big")})
             self._ctx.ask(STORE, fact, 0, partial(self._durable, name, incarnation))
 
     def known(self, keyspace: int, node: str, incarnation: int) -> bool:
@@ -174,7 +174,7 @@ class RaftPeers:
         for name in gone:
             del self._bound[name]
         if gone:
-            self._ctx.ask(STORE, Remember(dict.fromkeys(gone)), 0, _ignored)
+            self._ctx.ask(STORE, PutMetadata(dict.fromkeys(gone)), 0, _ignored)
 
     def _durable(self, name: str, incarnation: int, _: object) -> None:
         self._bound[name] = incarnation

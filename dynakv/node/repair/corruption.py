@@ -1,8 +1,9 @@
 """Heals rows whose damage was seen, without waiting for a client to read them.
 
 A damaged row may be overwritten only after a while, and only with what was merged from enough other
-replicas (`node/state/corrupt_rows.py`, `node/coordinator/read_repair.py`). A read of its key does all of that; so this reads
-the keys whose time has come. It does not find damage: reads, lists, comparisons and scrubs do.
+replicas (`node/state/corrupt_rows.py`, `node/coordinator/read_repair.py`). A read of its key does
+all of that; so this reads the keys whose time has come. It does not find damage: reads, lists,
+comparisons and scrubs do.
 
 A group that has just gone down to two replicas has too few others: what was acknowledged before may
 lie here and on the one that left. That one gives nothing away that this row should hold
@@ -15,8 +16,8 @@ accepts the loss. Then it is healed from those that are up; without any the key 
 from typing import Final
 
 from dynakv import limits
-from dynakv.core.gc_watermark import merge_under
-from dynakv.core.record import Record, intact, with_value
+from dynakv.core.gc_watermark import merge_with_watermarks
+from dynakv.core.record import Record, is_intact, make_value_record
 from dynakv.core.topology.layout import NodeId
 from dynakv.errors import Failure
 from dynakv.node.coordinator.read import QuorumRead
@@ -66,7 +67,7 @@ class Healer:
         held = [key for key, rounds in others.items() if not rounds]
         deadline_ms = ctx.deadline(ctx.config.repair_attempt_ms)
         for part, places in placement.parts(held):
-            some, enough = [held[place] for place in places], part.quorums.covering
+            some, enough = [held[place] for place in places], part.quorums.repair_sources
             QuorumRead(
                 ctx, self._replica, part, some, enough, 0, deadline_ms, _found, _failed
             ).start()
@@ -84,7 +85,7 @@ class Healer:
             return [[r for r in others if r in accepted or ctx.members.up(r)]]
         if not placement.shrunk(group):
             return []
-        before = placement.moves[group].before
+        before = placement.moves[group].previous_replicas
         left = [node for node in before if node not in placement.replicas[group]]
         return [left, others] if left else []
 
@@ -126,9 +127,9 @@ class _Remains:
             return
         (record,), (floor,) = reply.records, reply.floors or [0]
         if reply.outcomes is None or reply.outcomes == [Outcome.OK]:
-            if record is not None and not (record.key == self._key and intact(record)):
+            if record is not None and not (record.key == self._key and is_intact(record)):
                 return
-            self._best, self._floor = merge_under(self._best, self._floor, record, floor)
+            self._best, self._floor = merge_with_watermarks(self._best, self._floor, record, floor)
         elif not (self._accepted and reply.outcomes[0] in _NOTHING_LEFT):
             return
         self._out -= 1
@@ -136,7 +137,7 @@ class _Remains:
             self.start()
 
     def _heal(self) -> None:
-        record = self._best or with_value(self._key, None, 0, 0)
+        record = self._best or make_value_record(self._key, None, 0, 0)
         keyspace, epoch = self._placement.keyspace_id, self._placement.epoch
         save = Save(keyspace, epoch, [record], heals=True, floors=[self._floor])
         self._replica.save(save, lambda _: None, own=True)

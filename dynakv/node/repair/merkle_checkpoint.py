@@ -1,9 +1,10 @@
 """Clean marks: the leaves of groups at rest, on disk, so that a restart need not read every row.
 
 The leaves of a hash tree live in memory. When a group was not written for a while its leaves are
-flushed as a fact (`core.facts.CLEAN`), which `node/state/pending_writes.py` removes before the group's next
-write; a node that is told to stop flushes all groups. So a mark that is found at start stands for
-exactly the rows on disk, whatever happened. Groups without one are unknown and are rebuilt.
+flushed as a fact (`core.facts.CLEAN`), which `node/state/pending_writes.py` removes before the
+group's next write; a node that is told to stop flushes all groups. So a mark that is found at start
+stands for exactly the rows on disk, whatever happened. Groups without one are unknown and are
+rebuilt.
 
 A flush is right only if nothing is on its way to the group: the leaves would lack what is durable
 before the mark is. It takes groups whose last change was reported. What is asked later comes behind
@@ -21,7 +22,7 @@ from msgspec import MsgspecError, msgpack
 
 from dynakv import limits
 from dynakv.core.store import merkle, metadata
-from dynakv.core.store.operations import Remember
+from dynakv.core.store.operations import PutMetadata
 from dynakv.node.messages import STORE
 from dynakv.node.state.context import Context
 
@@ -35,11 +36,13 @@ class CleanMarks:
         """Read the marks of the data directory, then look for groups at rest now and then."""
         self._ctx = ctx
         self._looked_at = 0  # the number of the last change at the last look
-        for keyspace, group, fact in metadata.about_groups(ctx.remembered.facts, metadata.CLEAN):
+        for keyspace, group, fact in metadata.group_entries(
+            ctx.remembered.metadata, metadata.MERKLE_CHECKPOINT
+        ):
             leaves = leaves_of(fact)
             ctx.writes.mark(keyspace, group)
             if leaves is not None:
-                ctx.trees.adopt(keyspace, group, leaves)
+                ctx.trees.load_checkpoint(keyspace, group, leaves)
         ctx.at(ctx.now.mono_ms + ctx.config.clean_after_ms, self._look)
 
     def drain(self, then: Callable[[], None]) -> None:
@@ -71,7 +74,7 @@ class CleanMarks:
         return [where for where in self._unmarked() if not writes.written_since(*where, looked_at)]
 
     def _unmarked(self) -> list[_Where]:
-        ctx, marked, known = self._ctx, self._ctx.writes.marked, self._ctx.trees.known
+        ctx, marked, known = self._ctx, self._ctx.writes.marked, self._ctx.trees.is_known
         damaged = ctx.damaged_rows.groups(ctx.by_id)
         return [
             (keyspace, group)
@@ -89,13 +92,15 @@ class CleanMarks:
         for keyspace, group in groups[: limits.CLEAN_MARKS_MAX]:
             leaves = None if (keyspace, group) in damaged else ctx.trees.leaves(keyspace, group)
             if leaves is not None and ctx.writes.reported(keyspace, group):
-                names[metadata.group_name(metadata.CLEAN, keyspace, group)] = fact_of(leaves)
+                names[metadata.group_key(metadata.MERKLE_CHECKPOINT, keyspace, group)] = fact_of(
+                    leaves
+                )
                 ctx.writes.mark(keyspace, group)
         rest = groups[limits.CLEAN_MARKS_MAX :]
         if names:
             ctx.counters.clean_marks += len(names)
             after = (lambda _: self._flush(rest, then)) if rest else (lambda _: then())
-            ctx.ask(STORE, Remember(names), 0, after)
+            ctx.ask(STORE, PutMetadata(names), 0, after)
         elif rest:
             self._flush(rest, then)
         else:

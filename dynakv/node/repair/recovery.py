@@ -7,9 +7,9 @@ is saved to it, but answers no read, list, comparison or fence: its coordinators
 
 It recovers by merging max(rq, n - wq + 1) other replicas completely. Of the wq that confirmed a
 write at least wq - 1 are others, so at most n - wq others lack it: one of those merged has it. What
-it holds and a peer has forgotten under its floor is void and dropped (`core/gc_watermark.py`); that is
-what `node/repair/session.py` does for such a group. Those who are on their way to the group come last:
-what they lack is no sign of anything, and what is void here they might take for good.
+it holds and a peer has forgotten under its floor is void and dropped (`core/gc_watermark.py`); that
+is what `node/repair/session.py` does for such a group. Those who are on their way to the group come
+last: what they lack is no sign of anything, and what is void here they might take for good.
 
 What this node acknowledged in its former life, others may still be counting: a write that one
 replica more will confirm, when that one has been merged already. So only comparisons count that
@@ -30,7 +30,7 @@ from functools import partial
 
 from dynakv import limits
 from dynakv.core.store import metadata
-from dynakv.core.store.operations import Remember
+from dynakv.core.store.operations import PutMetadata
 from dynakv.core.topology.layout import NodeId
 from dynakv.node.messages import STORE
 from dynakv.node.repair.anti_entropy import AntiEntropy
@@ -74,7 +74,7 @@ class Recovery:
         self._begin_to_look()
         ctx.note("recovering", groups=len(ctx.recovering), why=why, what_to_do=self._what_to_do)
         names: dict[str, bytes | None] = {_name(where): why.encode() for where in marked}
-        ctx.ask(STORE, Remember(names), 0, _kept)
+        ctx.ask(STORE, PutMetadata(names), 0, _kept)
 
     def accept_loss(self, keyspace_id: int | None = None) -> int:
         """Let groups answer with what they hold (None: of all keyspaces); return how many."""
@@ -120,7 +120,7 @@ class Recovery:
             self._end(where)
             return False
         merged = ctx.recovering[where]
-        if not ctx.trees.known(keyspace, group):
+        if not ctx.trees.is_known(keyspace, group):
             return False
         if _enough(merged, placement, group):  # the group has fewer replicas now
             self._end(where)
@@ -162,17 +162,17 @@ class Recovery:
                 if not ctx.recovering:
                     ctx.note("recovered")
 
-        ctx.ask(STORE, Remember({_name(where): None}), 0, durable)
+        ctx.ask(STORE, PutMetadata({_name(where): None}), 0, durable)
 
 
 def _enough(merged: Container[NodeId], placement: Placement, group: int) -> bool:
     """Say whether those of the group's replicas that were merged hold all that counts."""
     present = sum(peer in merged for peer in placement.replicas[group])
-    return present >= placement.quorums_of(group).covering
+    return present >= placement.quorums_of(group).repair_sources
 
 
 def _name(where: _Where) -> str:
-    return metadata.group_name(metadata.RECOVERING, *where)
+    return metadata.group_key(metadata.RECOVERING, *where)
 
 
 def _kept(_: object) -> None:

@@ -6,7 +6,7 @@ Nothing here changes a row or remembers who asked, so an ask may be lost or repe
 from dynakv import limits
 from dynakv.core.record import Record
 from dynakv.core.store.merkle import LEAVES, leaf_of
-from dynakv.core.store.operations import Page, ScanRecords
+from dynakv.core.store.operations import ScanRecords, ScanRecordsResult
 from dynakv.node.messages import STORE, Failed, Reason
 from dynakv.node.messages.repair import Compare, Compared, LeavesScanned, Likeness, ScanLeaves
 from dynakv.node.replica.purge import without_garbage
@@ -56,7 +56,7 @@ class Comparer:
         where = (placement.keyspace_id, message.group)
 
         def read(answer: object) -> None:
-            assert isinstance(answer, Page)
+            assert isinstance(answer, ScanRecordsResult)
             records = in_leaves(answer, leaves)
             records = without_garbage(self._ctx, *where, records)
             reply(LeavesScanned(records, answer.next, self._ctx.cuts.floor(*where)))
@@ -85,6 +85,6 @@ def leaf_scan(keyspace: int, group: int, after: bytes | None, rows_max: int) -> 
     return ScanRecords(keyspace, [group], b"", after, None, rows, limits.PAGE_BYTES_MAX, True)
 
 
-def in_leaves(page: Page, leaves: dict[int, None]) -> list[Record]:
+def in_leaves(page: ScanRecordsResult, leaves: dict[int, None]) -> list[Record]:
     """Return the rows of a page without values that belong to these leaves."""
     return [row for row in page.rows if isinstance(row, Record) and leaf_of(row.key) in leaves]

@@ -11,8 +11,8 @@ When this node compares itself with which peer.
 Every `repair_interval_ms` with each peer, begun by the node with the smaller id; at once when this
 node was started and first hears the peer; soon after a peer's return, unless the peer has begun a
 round meanwhile; when an operator asks; and single groups when somebody marked them
-(`node/state/tasks.py`). One round runs at a time (`node/repair/scheduler.py`); one that comes due while
-another with the same peer runs or waits begins after it.
+(`node/state/tasks.py`). One round runs at a time (`node/repair/scheduler.py`); one that comes due
+while another with the same peer runs or waits begins after it.
 """
 
 from collections import Counter
@@ -315,7 +315,7 @@ class Rounds:
             placement = ctx.by_id.get(keyspace)
             if placement is None or not {ctx.node_id, peer} <= set(placement.replicas[group]):
                 continue  # its own replicas compare it in their next round
-            if ctx.members.up(peer) and ctx.trees.known(keyspace, group):
+            if ctx.members.up(peer) and ctx.trees.is_known(keyspace, group):
                 room -= 1
                 self._anti_entropy.sync(keyspace, group, peer, partial(self._synced, mark))
             else:

@@ -3,14 +3,14 @@
 A group that became unknown is scanned without values, page by page with pauses; until the scan is
 complete it takes no part in anti-entropy, and then it is compared with every peer. The slow round
 over all groups (a scrub) reads the values as well: it finds damaged rows before anybody asks for
-them, and trees that no longer stand for the rows, which `HashTrees.drifts` counts.
+them, and trees that no longer stand for the rows, which `MerkleTrees.drifts` counts.
 """
 
 from collections.abc import Callable
 from functools import partial
 
 from dynakv import limits
-from dynakv.core.store.operations import DAMAGED, Page, Row, ScanRecords
+from dynakv.core.store.operations import CORRUPT, Row, ScanRecords, ScanRecordsResult
 from dynakv.node.messages import STORE
 from dynakv.node.state.context import Context
 from dynakv.node.state.tasks import Kind, Task
@@ -31,7 +31,7 @@ class Rebuilds:
         self._busy = False
         for keyspace, placement in ctx.by_id.items():
             for group, held in enumerate(placement.held):
-                if held and not ctx.trees.known(keyspace, group):
+                if held and not ctx.trees.is_known(keyspace, group):
                     self._waiting[keyspace, group] = None
         # Restarts must not let all nodes scrub in step, nor keep one from ever coming around.
         first_ms = int(ctx.random.random() * ctx.config.scrub_every_ms)
@@ -45,7 +45,7 @@ class Rebuilds:
     def _look(self) -> None:
         ctx = self._ctx
         ctx.at(ctx.now.mono_ms + ctx.config.look_ms, self._look)
-        for keyspace, group in ctx.trees.take_lost():
+        for keyspace, group in ctx.trees.take_invalidated():
             placement = ctx.by_id.get(keyspace)
             if placement is not None and placement.held[group]:
                 self._waiting.setdefault((keyspace, group))
@@ -109,25 +109,25 @@ class Rebuilds:
         self._ctx.ask(STORE, scan, 0, partial(self._was_read, where, scrub))
 
     def _was_read(self, where: _Where, scrub: bool, reply: object) -> None:
-        assert isinstance(reply, Page)
+        assert isinstance(reply, ScanRecordsResult)
         rows = self._verified(where, reply, scrub=scrub)
-        # A page may show writes that were not reported yet; see `HashTrees`.
+        # A page may show writes that were not reported yet; see `MerkleTrees`.
         self._ctx.writes.settled(partial(self._count, where, scrub, rows, reply.next))
 
-    def _verified(self, where: _Where, page: Page, *, scrub: bool) -> dict[bytes, Row]:
+    def _verified(self, where: _Where, page: ScanRecordsResult, *, scrub: bool) -> dict[bytes, Row]:
         """Return the rows of the page, those known to be damaged as such."""
         ctx, keyspace = self._ctx, where[0]
         rows = dict(zip(page.keys, page.rows, strict=True))
         for key, row in rows.items():
-            if row is DAMAGED:
+            if row is CORRUPT:
                 ctx.counters.damaged_rows += 1
                 ctx.damaged_rows.seen(keyspace, key, ctx.now.mono_ms)
-                ctx.cache.forget(keyspace, key)
+                ctx.cache.invalidate(keyspace, key)
             elif len(ctx.damaged_rows) and ctx.damaged_rows.known(keyspace, key):
                 if scrub:
                     ctx.damaged_rows.healed(keyspace, key)
                 else:
-                    rows[key] = DAMAGED
+                    rows[key] = CORRUPT
         return rows
 
     def _count(
@@ -135,7 +135,7 @@ class Rebuilds:
     ) -> None:
         ctx = self._ctx
         ctx.counters.rebuilt_rows += len(rows)
-        if not ctx.trees.add(*where, rows, through):
+        if not ctx.trees.add_page(*where, rows, through):
             # Begun anew behind the others: one that is disturbed often must not hold them up.
             queue = self._scrubs if scrub else self._waiting
             queue[where] = queue.pop(where)
@@ -148,7 +148,7 @@ class Rebuilds:
     def _finish(self, where: _Where, *, scrub: bool) -> None:
         ctx = self._ctx
         before = ctx.trees.leaves(*where)
-        finished = ctx.trees.finish(*where)
+        finished = ctx.trees.finish_rebuild(*where)
         assert finished
         if ctx.trees.leaves(*where) != before:
             # A mark may stand for what the tree was before.

@@ -27,9 +27,9 @@ from enum import Enum
 
 from msgspec import Struct
 
-from dynakv.core.gc_watermark import holds
-from dynakv.core.record import Record, above, covers, droppable, intact
-from dynakv.core.store.operations import Page
+from dynakv.core.gc_watermark import replica_covers
+from dynakv.core.record import Record, covers, is_intact, is_purgeable, keep_above
+from dynakv.core.store.operations import ScanRecordsResult
 from dynakv.core.topology.layout import NodeId
 from dynakv.node.messages import STORE, Failed, Load, Loaded, Outcome, Reason, Save, Saved
 from dynakv.node.messages.repair import Compare, Compared, LeavesScanned, Likeness, ScanLeaves
@@ -153,8 +153,8 @@ class Session:
     ) -> None:
         """Prepare; both nodes are replicas of the group.
 
-        `follow` is given where this replica recovers (`node/repair/recovery.py`): it puts the group here
-        under the peer's floor, and what is void there is dropped here.
+        `follow` is given where this replica recovers (`node/repair/recovery.py`): it puts the group
+        here under the peer's floor, and what is void there is dropped here.
         """
         self._follow = follow
         self._ctx = ctx
@@ -256,7 +256,7 @@ class Session:
             self._step()
 
     def _listed_here(self, reply: object) -> None:
-        assert isinstance(reply, Page)
+        assert isinstance(reply, ScanRecordsResult)
         records = in_leaves(reply, self._leaves)
         if self._follow is None:
             keyspace = self._placement.keyspace_id
@@ -282,8 +282,8 @@ class Session:
                 continue
             if self._follow is not None and own is not None:
                 own = self._without_void(own, other)
-            pull = other is not None and not holds(own, floor, other)
-            push = own is not None and not holds(other, self._theirs.floor, own)
+            pull = other is not None and not replica_covers(own, floor, other)
+            push = own is not None and not replica_covers(other, self._theirs.floor, own)
             # Equal stamps and different content: one of the two is damaged, and reading it whole
             # will show that; if it is not, `merge` chooses alike on both sides.
             strange = own is not None and other is not None and not (pull or push)
@@ -300,8 +300,8 @@ class Session:
         group has to be compared again.
         """
         floor = self._theirs.floor
-        rest = above(own, floor)
-        if rest is own or holds(other, floor, own):
+        rest = keep_above(own, floor)
+        if rest is own or replica_covers(other, floor, own):
             return own
         if rest is None or (other is not None and covers(other, rest)):
             self._voids[own.key] = own
@@ -367,7 +367,7 @@ class Session:
         records, floors = self._readable(keys, reply, self._pushes)
         if self._follow is not None:
             floor = self._theirs.floor
-            parts = [(above(r, floor) or r, f) for r, f in zip(records, floors, strict=True)]
+            parts = [(keep_above(r, floor) or r, f) for r, f in zip(records, floors, strict=True)]
             records, floors = [part for part, _ in parts], [f for _, f in parts]
         if not records:
             self._push()
@@ -417,9 +417,9 @@ class Session:
             if outcome is not Outcome.OK:
                 self._leave_open(key, f"it is {outcome.name.lower()} where it is newer")
             elif record is None:
-                if not droppable(outline, floor):
+                if not is_purgeable(outline, floor):
                     self._leave_open(key, "it vanished")
-            elif record.key != key or not intact(record):
+            elif record.key != key or not is_intact(record):
                 self._leave_open(key, "it arrived corrupt")
             else:
                 records.append(record)
@@ -435,7 +435,7 @@ class Session:
             return False
         assert isinstance(reply, Saved)
         for record, outcome in zip(records, reply.outcomes or (), strict=False):
-            dropped = outcome is Outcome.FENCED and droppable(record, floor)
+            dropped = outcome is Outcome.FENCED and is_purgeable(record, floor)
             if outcome is Outcome.LATER and may_refuse:  # as in `_push_refused`
                 continue
             if outcome is not Outcome.OK and not dropped:

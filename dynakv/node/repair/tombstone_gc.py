@@ -11,7 +11,8 @@ for a cut S that lies `cut_age_ms` back:
    at or below S to this node, the second takes it from here to all of them. One pass would not do:
    what the last replica brought, the first has not seen.
 3. Raise the floor to S everywhere. Each replica then drops what is droppable under it
-   (`node/replica/purge.py`). Whoever misses this hears of the floor later, and adopts it: it was proven.
+   (`node/replica/purge.py`). Whoever misses this hears of the floor later, and adopts it: it was
+   proven.
 
 All replicas must take part in 1 and 2. One that is down, recovers or refuses ends the attempt, and
 nothing is lost by that but time: fences stay, and a later attempt has a later cut. So deleted keys
@@ -27,9 +28,9 @@ from functools import partial
 from typing import Protocol
 
 from dynakv import limits
-from dynakv.core.hlc import reading
-from dynakv.core.record import Record, droppable
-from dynakv.core.store.operations import Page, ScanRecords
+from dynakv.core.hlc import make_timestamp
+from dynakv.core.record import Record, is_purgeable
+from dynakv.core.store.operations import ScanRecords, ScanRecordsResult
 from dynakv.core.topology.layout import NodeId
 from dynakv.node.messages import STORE
 from dynakv.node.messages.repair import Fence, Fenced, FloorRaised, RaiseFloor
@@ -153,7 +154,7 @@ class _Attempt:
         self._keyspace = keyspace
         self._group = group
         self._ended = ended
-        self._cut = reading(ctx.believed_ms() - ctx.config.cut_age_ms)
+        self._cut = make_timestamp(ctx.believed_ms() - ctx.config.cut_age_ms)
         self._count = 0
         self._out = 0
         self._missing: NodeId | None = None
@@ -162,7 +163,7 @@ class _Attempt:
 
     def start(self) -> None:
         """Count first what there is to collect."""
-        if self._placement() is None or not self._ctx.guard.trusted:
+        if self._placement() is None or not self._ctx.guard.in_sync:
             self._ended()
         else:
             self._look(None)
@@ -186,8 +187,8 @@ class _Attempt:
         self._ctx.ask(STORE, scan, 0, self._looked)
 
     def _looked(self, page: object) -> None:
-        assert isinstance(page, Page)
-        self._count += sum(isinstance(r, Record) and droppable(r, self._cut) for r in page.rows)
+        assert isinstance(page, ScanRecordsResult)
+        self._count += sum(isinstance(r, Record) and is_purgeable(r, self._cut) for r in page.rows)
         if page.next is not None:
             ctx = self._ctx
             ctx.at(ctx.now.mono_ms + ctx.config.collect_pause_ms, partial(self._look, page.next))

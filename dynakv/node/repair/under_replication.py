@@ -14,8 +14,8 @@ and then; none is made up. Not for groups that recover: they say themselves that
 """
 
 from dynakv import limits
-from dynakv.core.gc_watermark import holds
-from dynakv.core.hlc import reading, wall_ms_of
+from dynakv.core.gc_watermark import replica_covers
+from dynakv.core.hlc import make_timestamp, wall_ms_of
 from dynakv.core.record import Record, covers
 from dynakv.node.messages import Load, Loaded, Outcome
 from dynakv.node.state.context import Context, Differing
@@ -35,7 +35,7 @@ class Minorities:
     def look(self, found: Differing) -> None:
         """Ask the other replicas about versions of a page that are older than the horizon."""
         ctx = self._ctx
-        cut = reading(max(0, ctx.believed_ms() - ctx.config.horizon_ms))
+        cut = make_timestamp(max(0, ctx.believed_ms() - ctx.config.horizon_ms))
         old: list[Record] = []
         for newer, older in ((found.here, found.there), (found.there, found.here)):
             for key, record in newer.items():
@@ -105,7 +105,7 @@ class _Count:
             outcomes = reply.outcomes or [Outcome.OK] * count
             floors = reply.floors or [0] * count
             for i, (record, held) in enumerate(zip(self._records, reply.records, strict=True)):
-                if outcomes[i] is Outcome.OK and not holds(held, floors[i], record):
+                if outcomes[i] is Outcome.OK and not replica_covers(held, floors[i], record):
                     self._lacking[i] += 1
         self._out -= 1
         if not self._out:

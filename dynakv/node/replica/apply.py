@@ -14,17 +14,24 @@ from typing import Final, cast
 from msgspec.structs import replace
 
 from dynakv import limits
-from dynakv.core.gc_watermark import holds
-from dynakv.core.record import Record, digest_of
-from dynakv.core.store.operations import DAMAGED, Damaged, Merged, MergeRecords, Row, outlines
+from dynakv.core.gc_watermark import replica_covers
+from dynakv.core.record import Record, make_digest
+from dynakv.core.store.operations import (
+    CORRUPT,
+    Corrupt,
+    MergeRecords,
+    MergeRecordsResult,
+    Row,
+    strip_values,
+)
 from dynakv.node.messages import Failed, Listed, Loaded, Outcome, Saved
 from dynakv.node.state.context import Context
 
 
-def whole(answer: Merged) -> bool:
+def whole(answer: MergeRecordsResult) -> bool:
     """Say whether every row of the answer is whole and there now."""
     before, after = list(map(type, answer.before)), list(map(type, answer.after))
-    return after.count(Record) == len(after) and not before.count(Damaged)
+    return after.count(Record) == len(after) and not before.count(Corrupt)
 
 
 def fitting(sizes: Iterable[int]) -> int:
@@ -83,7 +90,7 @@ def _with_digests(loaded: Loaded, sizes: list[int], whole_max: int) -> Loaded:
     for i, size in enumerate(sizes):
         record = records[i]
         if size > whole_max and record is not None:
-            records[i], outcomes[i] = digest_of(record), Outcome.DIGEST
+            records[i], outcomes[i] = make_digest(record), Outcome.DIGEST
     return Loaded(outcomes, records, loaded.floors)
 
 
@@ -148,7 +155,7 @@ def merge(
 
     def merged(answer: object) -> MergeRecords | None:
         nonlocal asked
-        if not isinstance(answer, Merged):
+        if not isinstance(answer, MergeRecordsResult):
             then(cast("Failed", answer))
             return None
         assert asked is not None
@@ -167,23 +174,25 @@ def saw(ctx: Context, keyspace: int, group: int, key: bytes, row: Row) -> None:
 
     A tree is without the rows that are known to be damaged, so it is made anew only then.
     """
-    damaged = row is DAMAGED
+    damaged = row is CORRUPT
     if damaged:
-        ctx.cache.forget(keyspace, key)  # also where the cache was not asked
+        ctx.cache.invalidate(keyspace, key)  # also where the cache was not asked
     if damaged != ctx.damaged_rows.known(keyspace, key):
-        ctx.trees.forget(keyspace, group)
+        ctx.trees.invalidate(keyspace, group)
         if damaged:
             ctx.damaged_rows.seen(keyspace, key, ctx.now.mono_ms)
         else:
             ctx.damaged_rows.healed(keyspace, key)
 
 
-def _follow(ctx: Context, message: MergeRecords, answer: Merged, *, previous: bool) -> Saved:
+def _follow(
+    ctx: Context, message: MergeRecords, answer: MergeRecordsResult, *, previous: bool
+) -> Saved:
     """Bring cache and trees up to the disk, and say what became of each record."""
     plain = message.fences is None and not previous
     if plain and not len(ctx.damaged_rows) and whole(answer):
         after = cast("list[Record]", answer.after)
-        ctx.cache.stored_all(message.keyspace, after)
+        ctx.cache.apply_writes(message.keyspace, after)
         before = cast("list[Record | None]", answer.before)
         ctx.trees.update_all(message.keyspace, message.groups, before, after)
         return _SAVED
@@ -191,7 +200,7 @@ def _follow(ctx: Context, message: MergeRecords, answer: Merged, *, previous: bo
 
 
 def _follow_one_by_one(
-    ctx: Context, message: MergeRecords, answer: Merged, *, previous: bool
+    ctx: Context, message: MergeRecords, answer: MergeRecordsResult, *, previous: bool
 ) -> Saved:
     """Do the same where something is damaged, fenced, or wanted in return."""
     keyspace, fences = message.keyspace, message.fences
@@ -199,23 +208,23 @@ def _follow_one_by_one(
     for i, (group, record, old, new) in enumerate(
         zip(message.groups, message.records, answer.before, answer.after, strict=True)
     ):
-        if new is DAMAGED:
+        if new is CORRUPT:
             outcomes[i] = Outcome.DAMAGED
-        elif old is DAMAGED:
+        elif old is CORRUPT:
             # A healed row may be older than what was cached before the damage.
-            ctx.cache.forget(keyspace, record.key)
+            ctx.cache.invalidate(keyspace, record.key)
         saw(ctx, keyspace, group, record.key, new)
-        ctx.cache.stored(keyspace, record.key, new)
+        ctx.cache.apply_write(keyspace, record.key, new)
         if new is not old:
             ctx.trees.update(keyspace, group, record.key, old, new)
-        if fences is not None and fences[i] and new is not DAMAGED:
+        if fences is not None and fences[i] and new is not CORRUPT:
             floor = ctx.cuts.floor(keyspace, group)
-            if not holds(cast("Record | None", new), floor, record):
+            if not replica_covers(cast("Record | None", new), floor, record):
                 outcomes[i] = Outcome.FENCED
     ctx.counters.fenced_records += outcomes.count(Outcome.FENCED)
     ctx.counters.damaged_rows += outcomes.count(Outcome.DAMAGED)
     all_done = outcomes.count(Outcome.OK) == len(outcomes)
     before = None
     if previous:
-        before = [None if isinstance(row, Damaged) else row for row in outlines(answer.before)]
+        before = [None if isinstance(row, Corrupt) else row for row in strip_values(answer.before)]
     return Saved(None if all_done else outcomes, before)

@@ -8,9 +8,9 @@ refused where the own fence is below it: then this replica was no part of the pr
 from collections.abc import Callable
 
 from dynakv import limits
-from dynakv.core.hlc import reading
+from dynakv.core.hlc import make_timestamp
 from dynakv.core.store import metadata
-from dynakv.core.store.operations import Remember
+from dynakv.core.store.operations import PutMetadata
 from dynakv.core.topology.layout import NodeId
 from dynakv.node.messages import STORE
 from dynakv.node.messages.repair import Fence, Fenced, FloorRaised, RaiseFloor
@@ -35,7 +35,7 @@ class Fencing:
         if placement is None:
             return
         keyspace = placement.keyspace_id
-        newest = reading(ctx.believed_ms() - ctx.config.cut_age_ms // 2)
+        newest = make_timestamp(ctx.believed_ms() - ctx.config.cut_age_ms // 2)
         taken: list[bool] = []
         changed: dict[str, bytes | None] = {}
         for group in message.groups:
@@ -43,7 +43,7 @@ class Fencing:
             taken.append(able)
             fact = ctx.cuts.fence_up(keyspace, group, message.cut) if able else None
             if fact is not None:
-                changed[metadata.group_name(metadata.CUT, keyspace, group)] = fact
+                changed[metadata.group_key(metadata.GC_STATE, keyspace, group)] = fact
         # Also where nothing changed: the fact may have been asked for and not be durable yet.
         self._keep(changed, lambda: reply(Fenced(taken)))
 
@@ -69,7 +69,7 @@ class Fencing:
         for group in groups:
             fact = ctx.cuts.floor_asked(keyspace, group, floor)
             if fact is not None:
-                changed[metadata.group_name(metadata.CUT, keyspace, group)] = fact
+                changed[metadata.group_key(metadata.GC_STATE, keyspace, group)] = fact
 
         def durable() -> None:
             for group in groups:
@@ -82,7 +82,7 @@ class Fencing:
     def _keep(self, changed: dict[str, bytes | None], then: Callable[[], None]) -> None:
         """Make facts durable, then call `then`: what was taken before them is on disk by then."""
         ctx = self._ctx
-        ctx.ask(STORE, Remember(changed), 0, lambda _: ctx.writes.settled(then))
+        ctx.ask(STORE, PutMetadata(changed), 0, lambda _: ctx.writes.settled(then))
 
     def follow(
         self, placement: Placement, group: int, floor: int, then: Callable[[], None]
@@ -100,8 +100,8 @@ class Fencing:
             return
         fact = ctx.cuts.fence_up(keyspace, group, floor)
         if fact is not None:
-            name = metadata.group_name(metadata.CUT, keyspace, group)
-            ctx.ask(STORE, Remember({name: fact}), 0, lambda _: None)
+            name = metadata.group_key(metadata.GC_STATE, keyspace, group)
+            ctx.ask(STORE, PutMetadata({name: fact}), 0, lambda _: None)
         self._raise(keyspace, [group], floor, then)
 
     def _plan_to_adopt(self) -> None:

@@ -1,24 +1,24 @@
 """Drops what nobody needs any more: the end of a collection, on each replica by itself.
 
 A group whose floor rose is swept once: page by page in key order, without values, each row that is
-droppable under the floor (`core.record.droppable`) is removed, if it still is what the page showed.
-Cache and tree follow the reply, so that they never know less than the disk. One page or removal is
-out at a time, with a pause in between. How far a group was swept is durable at its end: a sweep
-that a restart ends early begins anew.
+droppable under the floor (`core.record.is_purgeable`) is removed, if it still is what the page
+showed. Cache and tree follow the reply, so that they never know less than the disk. One page or
+removal is out at a time, with a pause in between. How far a group was swept is durable at its end:
+a sweep that a restart ends early begins anew.
 """
 
 from collections.abc import Callable
 from functools import partial
 
-from dynakv.core.record import Record, droppable, with_value
+from dynakv.core.record import Record, is_purgeable, make_value_record
 from dynakv.core.store import metadata
 from dynakv.core.store.operations import (
-    Dropped,
-    DropRecords,
     MergeRecords,
-    Page,
-    Remember,
-    scan_to_drop,
+    PurgeRecords,
+    PurgeRecordsResult,
+    PutMetadata,
+    ScanRecordsResult,
+    scan_for_purge,
 )
 from dynakv.node.messages import STORE
 from dynakv.node.state.context import Context
@@ -71,12 +71,12 @@ class Dropping:
         if keyspace not in self._ctx.by_id:  # dropped as a whole meanwhile
             self._next()
             return
-        scan = scan_to_drop(keyspace, group, after)
+        scan = scan_for_purge(keyspace, group, after)
         self._ctx.ask(STORE, scan, 0, partial(self._looked_at, keyspace, group, floor))
 
     def _looked_at(self, keyspace: int, group: int, floor: int, page: object) -> None:
-        assert isinstance(page, Page)
-        rows = [row for row in page.rows if isinstance(row, Record) and droppable(row, floor)]
+        assert isinstance(page, ScanRecordsResult)
+        rows = [row for row in page.rows if isinstance(row, Record) and is_purgeable(row, floor)]
         if not rows:
             self._go_on(keyspace, group, floor, page.next)
             return
@@ -95,9 +95,9 @@ class Dropping:
         cuts = self._ctx.cuts
         # A group that was given away meanwhile has no floor any more.
         if keyspace in self._ctx.by_id and 0 < floor <= cuts.floor(keyspace, group):
-            name = metadata.group_name(metadata.CUT, keyspace, group)
+            name = metadata.group_key(metadata.GC_STATE, keyspace, group)
             fact = cuts.swept(keyspace, group, floor)
-            self._ctx.ask(STORE, Remember({name: fact}), 0, lambda _: None)
+            self._ctx.ask(STORE, PutMetadata({name: fact}), 0, lambda _: None)
         self._soon(self._next)
 
 
@@ -108,11 +108,11 @@ def without_garbage(ctx: Context, keyspace: int, group: int, records: list[Recor
     other replicas have none, the trees would differ for ever.
     """
     floor = ctx.cuts.floor(keyspace, group)
-    garbage = [record for record in records if droppable(record, floor)] if floor else []
+    garbage = [record for record in records if is_purgeable(record, floor)] if floor else []
     if not garbage:
         return records
     drop(ctx, keyspace, group, garbage, lambda _: None)
-    return [record for record in records if not droppable(record, floor)]
+    return [record for record in records if not is_purgeable(record, floor)]
 
 
 def drop(
@@ -129,17 +129,17 @@ def drop(
     """
     found: list[Record | None] = []
 
-    def rest() -> DropRecords:
+    def rest() -> PurgeRecords:
         some = seen[len(found) :]
         keys, checksums = [record.key for record in some], [record.checksum for record in some]
-        return DropRecords(keyspace, [group] * len(some), keys, checksums)
+        return PurgeRecords(keyspace, [group] * len(some), keys, checksums)
 
-    def dropped(reply: object) -> DropRecords | None:
-        assert isinstance(reply, Dropped)
+    def dropped(reply: object) -> PurgeRecords | None:
+        assert isinstance(reply, PurgeRecordsResult)
         for row in reply.rows:
             if row is not None:
                 ctx.counters.records_dropped += 1
-                ctx.cache.forget(keyspace, row.key)
+                ctx.cache.invalidate(keyspace, row.key)
                 ctx.trees.update(keyspace, group, row.key, row, None)
         found.extend(reply.rows)
         if len(found) < len(seen):
@@ -157,10 +157,10 @@ def drop_damaged(ctx: Context, hidden: int, groups: list[int], keys: list[bytes]
     that is whole keeps its place.
     """
     if keys:
-        nothing = [with_value(key, None, 0, 0) for key in keys]
-        ctx.ask(STORE, MergeRecords(hidden, groups, nothing, heals=True), 0, _ignored)
+        nothing = [make_value_record(key, None, 0, 0) for key in keys]
+        ctx.ask(STORE, MergeRecords(hidden, groups, nothing, overwrite_corrupt=True), 0, _ignored)
         checksums = [record.checksum for record in nothing]
-        ctx.ask(STORE, DropRecords(hidden, groups, keys, checksums), 0, _ignored)
+        ctx.ask(STORE, PurgeRecords(hidden, groups, keys, checksums), 0, _ignored)
 
 
 def _ignored(_: object) -> None:

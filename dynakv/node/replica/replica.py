@@ -2,8 +2,8 @@
 
 That is the floor of the group, but for groups on the move. Who is on its way to a group may hold
 what was deleted long ago, and lacks what was not copied yet: it stands under no floor. Where the
-replicas that are left of a group merge what they hold (`core/topology/unsafe_recovery.py`), each may lack what another
-one has, and only what is absent stands under none.
+replicas that are left of a group merge what they hold (`core/topology/unsafe_recovery.py`), each
+may lack what another one has, and only what is absent stands under none.
 
 What a node does as a replica: merge what it is sent, say what it holds.
 
@@ -18,17 +18,17 @@ from typing import cast
 from msgspec.structs import replace
 
 from dynakv import limits
-from dynakv.core.record import Record, expired, intact
+from dynakv.core.record import Record, is_expired, is_intact
 from dynakv.core.store.cache import MISS, RecordCache
 from dynakv.core.store.operations import (
-    DAMAGED,
-    Damaged,
+    CORRUPT,
+    Corrupt,
     MergeRecords,
-    Page,
     ReadRecords,
+    ReadRecordsResult,
     Row,
-    Rows,
     ScanRecords,
+    ScanRecordsResult,
 )
 from dynakv.node.messages import (
     STORE,
@@ -137,8 +137,8 @@ class Replica:
 
     def _has_room(self, record: Record) -> bool:
         """Say whether the disk takes it; if nearly full, what has expired, to get rid of it."""
-        deletes = record.value is None or expired(record, self._ctx.believed_ms())
-        return self._ctx.fullness.takes(deletions=deletes)
+        deletes = record.value is None or is_expired(record, self._ctx.believed_ms())
+        return self._ctx.fullness.accepts_write(deletions=deletes)
 
     def _fences(
         self,
@@ -207,10 +207,10 @@ class Replica:
         ticket = cache.begin_read()
 
         def read(answer: object) -> None:
-            assert isinstance(answer, Rows)
+            assert isinstance(answer, ReadRecordsResult)
             for i, group, row in zip(missing, groups, answer.rows, strict=False):
                 rows[i] = row
-                if row is DAMAGED or len(ctx.damaged_rows):
+                if row is CORRUPT or len(ctx.damaged_rows):
                     saw(ctx, keyspace, group, keys[i], row)
                 cache.fill(ticket, keyspace, keys[i], row)
             cache.end_read(ticket)
@@ -288,7 +288,7 @@ class Replica:
         message = ScanRecords(keyspace, groups, *span, *most, scan.keys_only)
 
         def read(answer: object) -> None:
-            if not isinstance(answer, Page):
+            if not isinstance(answer, ScanRecordsResult):
                 reply(cast("Failed", answer))  # it was too late
                 return
             records = [row for row in answer.rows if isinstance(row, Record)]
@@ -302,12 +302,12 @@ class Replica:
 
         ctx.ask(STORE, message, deadline_ms, read)
 
-    def _note_damage(self, placement: Placement, page: Page) -> None:
+    def _note_damage(self, placement: Placement, page: ScanRecordsResult) -> None:
         ctx, keyspace = self._ctx, placement.keyspace_id
-        keys = [key for key, row in zip(page.keys, page.rows, strict=True) if row is DAMAGED]
+        keys = [key for key, row in zip(page.keys, page.rows, strict=True) if row is CORRUPT]
         ctx.counters.damaged_rows += len(keys)
         for key, group in zip(keys, placement.groups_of(keys), strict=True):
-            saw(ctx, keyspace, group, key, DAMAGED)
+            saw(ctx, keyspace, group, key, CORRUPT)
 
     def _may_heal(self, keyspace: int, records: list[Record]) -> bool:
         # Only asked, not noted: the rows may be whole, and would count as long damaged later.
@@ -329,7 +329,7 @@ class Replica:
                 outcome = Outcome.MISPLACED
             elif full and not self._has_room(record):
                 outcome = Outcome.LATER
-            elif own or intact(record):
+            elif own or is_intact(record):
                 continue
             else:
                 outcome = Outcome.CORRUPT
@@ -341,8 +341,8 @@ class Replica:
     def _loaded(
         self, keyspace: int, keys: list[bytes], rows: list[Row], floors: list[int] | None
     ) -> Loaded:
-        damaged = [i for i, row in enumerate(rows) if isinstance(row, Damaged)]
-        records = [None if isinstance(row, Damaged) else row for row in rows]
+        damaged = [i for i, row in enumerate(rows) if isinstance(row, Corrupt)]
+        records = [None if isinstance(row, Corrupt) else row for row in rows]
         if not damaged:
             return Loaded(None, records, floors)
         self._ctx.counters.damaged_rows += len(damaged)
@@ -358,10 +358,10 @@ def placement_for(
 ) -> Placement | None:
     """Return the keyspace that an ask is about; None: refused, and the asker was told why.
 
-    Asks of the epoch before may be served (`core/topology/transition.py`), and so may those of one that this node
-    has not heard of yet; not where it must be `exact`. What a coming layout refuses is refused from
-    the moment at which it is on its way to the disk: once it is in force, all that was taken under
-    older ones is on disk and in the trees, where new replicas look for it.
+    Asks of the epoch before may be served (`core/topology/transition.py`), and so may those of one
+    that this node has not heard of yet; not where it must be `exact`. What a coming layout refuses
+    is refused from the moment at which it is on its way to the disk: once it is in force, all that
+    was taken under older ones is on disk and in the trees, where new replicas look for it.
     """
     placement = ctx.by_id.get(keyspace)
     if placement is None:

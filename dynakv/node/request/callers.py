@@ -5,7 +5,7 @@ from collections.abc import Callable, Iterator
 
 from msgspec import Struct
 
-from dynakv.errors import Failure, Kind
+from dynakv.errors import ErrorKind, Failure
 from dynakv.node.messages import Answer, Refused
 from dynakv.node.state.context import Context
 
@@ -47,7 +47,7 @@ class Callers:
         self._ctx.counters.failed_entries += len(entries)
         self.answer(entries, lambda own, _: Refused(own, failure, leader))
 
-    def refuse_all(self, kind: Kind, reason: str) -> None:
+    def refuse_all(self, kind: ErrorKind, reason: str) -> None:
         """Answer that every entry failed."""
         self.refuse(list(range(self.count)), Failure(kind, reason))
 

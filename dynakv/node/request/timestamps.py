@@ -10,13 +10,13 @@ from typing import Final
 
 from dynakv import limits
 from dynakv.core.hlc import wall_ms_of
-from dynakv.core.store.operations import CeilingRaised, RaiseCeiling
-from dynakv.errors import Failure, Kind
+from dynakv.core.store.operations import RaiseClockBound, RaiseClockBoundResult
+from dynakv.errors import ErrorKind, Failure
 from dynakv.node.messages import STORE
 from dynakv.node.state.context import Context
 
 # When it was asked for (believed wall clock), how many readings, and who gets them or a refusal.
-_Waiting = tuple[int, int, Callable[[int], None], Callable[[Kind, str], None]]
+_Waiting = tuple[int, int, Callable[[int], None], Callable[[ErrorKind, str], None]]
 
 _NAMED_MAX: Final = 5  # of the peers that did not answer
 
@@ -29,7 +29,7 @@ def doubt(ctx: Context) -> str:
     majority = (len(ctx.peers) + 1) // 2 + 1
     silent = [peer for peer in ctx.peers if peer not in ctx.beaten]
     missing = majority - (len(ctx.peers) + 1 - len(silent))
-    if ctx.guard.proven or missing <= 0:
+    if ctx.guard.ever_in_sync or missing <= 0:
         return (
             f"node {ctx.node_id} does not trust its clock: no majority of the"
             f" {len(ctx.peers) + 1} members has agreed with it within"
@@ -61,14 +61,14 @@ class Stamper:
     def refusal(self) -> Failure | None:
         """Say why this node may not coordinate now, or None."""
         ctx = self._ctx
-        if not ctx.guard.trusted:
+        if not ctx.guard.in_sync:
             ctx.counters.clock_refusals += 1
-            return Failure(Kind.UNAVAILABLE, doubt(ctx))
-        if not ctx.clock.within_bound(ctx.believed_ms()):
+            return Failure(ErrorKind.UNAVAILABLE, doubt(ctx))
+        if not ctx.clock.within_max_offset(ctx.believed_ms()):
             ctx.counters.clock_refusals += 1
             behind_ms = wall_ms_of(ctx.clock.last) - ctx.believed_ms()
             return Failure(
-                Kind.UNAVAILABLE,
+                ErrorKind.UNAVAILABLE,
                 f"node {ctx.node_id} waits for its wall clock, which stands {behind_ms:,} ms behind"
                 f" stamps issued before: at most {ctx.config.clock_bound_ms} ms are allowed. Where"
                 " that takes too long see 'Clocks' in docs/guarantees.md",
@@ -80,7 +80,7 @@ class Stamper:
         count: int,
         deadline_ms: int,
         then: Callable[[int], None],
-        refused: Callable[[Kind, str], None],
+        refused: Callable[[ErrorKind, str], None],
     ) -> None:
         """Call `then` with the first of `count` readings, now or when the ceiling is raised.
 
@@ -93,7 +93,7 @@ class Stamper:
             self._last += 1
             self._waiting[self._last] = (wall_ms, count, then, refused)
             self._ctx.at(deadline_ms, partial(self._expire, self._last))
-        if first is None or clock.ceiling_ms - wall_ms < limits.HLC_AHEAD_MS // 2:
+        if first is None or clock.upper_bound_ms - wall_ms < limits.HLC_AHEAD_MS // 2:
             self._raise(wall_ms)
         if first is not None:
             then(first)
@@ -101,7 +101,7 @@ class Stamper:
     def keep_alive(self) -> None:
         """Let the ceiling say that this node lives, where no write has raised it lately."""
         wall_ms = self._ctx.believed_ms()
-        if self._ctx.guard.trusted and self._ctx.clock.ceiling_ms < wall_ms:
+        if self._ctx.guard.in_sync and self._ctx.clock.upper_bound_ms < wall_ms:
             self._raise(wall_ms)
 
     def _expire(self, number: int) -> None:
@@ -109,19 +109,19 @@ class Stamper:
         if waiting is not None:
             _, _, _, refused = waiting
             reason = f"nothing was written: the disk of node {self._ctx.node_id} did not answer"
-            refused(Kind.UNAVAILABLE, reason)
+            refused(ErrorKind.UNAVAILABLE, reason)
 
     def _raise(self, wall_ms: int) -> None:
         if self._raising:
             return
         self._raising = True
-        message = RaiseCeiling(self._ctx.clock.wanted_ceiling_ms(wall_ms))
+        message = RaiseClockBound(self._ctx.clock.next_upper_bound_ms(wall_ms))
         self._ctx.ask(STORE, message, 0, self._raised)
 
     def _raised(self, reply: object) -> None:
-        assert isinstance(reply, CeilingRaised)
+        assert isinstance(reply, RaiseClockBoundResult)
         clock = self._ctx.clock
-        clock.raise_ceiling(reply.ceiling_ms)
+        clock.raise_upper_bound(reply.upper_bound_ms)
         self._raising = False
         waiting, self._waiting = self._waiting, {}
         refusal = self.refusal()  # the clock may have leapt while they waited
@@ -133,8 +133,8 @@ class Stamper:
             # clock rather than wait for ever, but never behind the moment it was asked for: who
             # came too late for this ceiling waits for the next, which is above all so far.
             first = None
-            if arrival_ms < clock.ceiling_ms:
-                first = clock.issue(min(self._ctx.believed_ms(), clock.ceiling_ms - 1), count)
+            if arrival_ms < clock.upper_bound_ms:
+                first = clock.issue(min(self._ctx.believed_ms(), clock.upper_bound_ms - 1), count)
             if first is None:
                 self._waiting[number] = (arrival_ms, count, then, refused)
                 self._raise(self._ctx.believed_ms())

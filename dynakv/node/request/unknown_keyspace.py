@@ -11,7 +11,7 @@ from functools import partial
 
 from dynakv import limits
 from dynakv.core.topology.layout import NodeId
-from dynakv.errors import Failure, Kind
+from dynakv.errors import ErrorKind, Failure
 from dynakv.node.messages import RecordsMessage
 from dynakv.node.messages.topology import MovesTold, TellMoves
 from dynakv.node.state.context import Context
@@ -38,11 +38,11 @@ class UnknownKeyspaces:
 
     def asked(self, call: int, message: RecordsMessage, failure: Failure) -> None:
         """Refuse a request with this failure, unless there is a keyspace of that name."""
-        if self._ctx.layout.meta is None or failure.kind is not Kind.INVALID:
+        if self._ctx.layout.meta is None or failure.kind is not ErrorKind.INVALID:
             self._refuse(call, message, failure)
         elif len(self._waiting) >= limits.UNKNOWN_KEYSPACES_MAX:
             why = f"nothing was done: {len(self._waiting)} requests ask for keyspaces that this"
-            self._refuse(call, message, Failure(Kind.EXHAUSTED, f"{why} node does not know"))
+            self._refuse(call, message, Failure(ErrorKind.EXHAUSTED, f"{why} node does not know"))
         else:
             self._waiting.append((call, message, failure))
             if not self._asking:
@@ -83,7 +83,7 @@ class UnknownKeyspaces:
             elif certain and not newer:
                 self._refuse(call, message, failure)
             else:
-                self._refuse(call, message, Failure(Kind.UNAVAILABLE, self._why(message)))
+                self._refuse(call, message, Failure(ErrorKind.UNAVAILABLE, self._why(message)))
         self._ask()
 
     def _why(self, message: RecordsMessage) -> str:

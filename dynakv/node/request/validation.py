@@ -5,7 +5,7 @@ Each refusal names the field, the value and the limit. Returns a value, raises n
 
 from dynakv import limits
 from dynakv.core.topology.layout import Mode
-from dynakv.errors import Failure, Kind
+from dynakv.errors import ErrorKind, Failure
 from dynakv.node.messages import KEEP_EXPIRY, CountKeys, Expire, Get, List, Put, RecordsMessage
 from dynakv.node.messages.raft import Execute
 from dynakv.node.request.batch_validation import batches_reason
@@ -49,7 +49,7 @@ def alone_after_restore(ctx: Context) -> Failure | None:
     if not ctx.restored or ctx.peers:
         return None
     return Failure(
-        Kind.UNAVAILABLE,
+        ErrorKind.UNAVAILABLE,
         f"nothing was done: member {ctx.node_id} was restored, and knows no other; if there is none"
         " let it go on with what it holds:"
         f" dynakv-admin recover --accept-loss --node {ctx.node_id}",
@@ -68,7 +68,7 @@ def _mode(message: RecordsMessage, placement: Placement) -> Failure | None:
         if what is None:
             return None
         reason = f"{what} a keyspace in Raft mode, {name} is {mode.value}"
-        return Failure(Kind.PRECONDITION, reason)
+        return Failure(ErrorKind.PRECONDITION, reason)
     asked: list[str] = []
     if isinstance(message, Put | Get | Expire) and message.level is not None:
         asked.append("level")
@@ -81,7 +81,7 @@ def _mode(message: RecordsMessage, placement: Placement) -> Failure | None:
     if not asked:
         return None
     reason = f"{' and '.join(asked)} cannot be chosen: keyspace {name} is in Raft mode"
-    return Failure(Kind.PRECONDITION, f"{reason}, where every operation is linearizable")
+    return Failure(ErrorKind.PRECONDITION, f"{reason}, where every operation is linearizable")
 
 
 def _unknown_keyspace(ctx: Context, name: str) -> Failure:
@@ -89,13 +89,13 @@ def _unknown_keyspace(ctx: Context, name: str) -> Failure:
     layout = ctx.layout
     if ctx.newest_epoch > layout.epoch:
         return Failure(
-            Kind.UNAVAILABLE,
+            ErrorKind.UNAVAILABLE,
             f"nothing was done: keyspace {name!r} is not known at node {ctx.node_id}, whose layout"
             f" has epoch {layout.epoch} while there is one of epoch {ctx.newest_epoch}; try again",
         )
-    if not ctx.guard.trusted:  # it was just started: others may know more
+    if not ctx.guard.in_sync:  # it was just started: others may know more
         return Failure(
-            Kind.UNAVAILABLE,
+            ErrorKind.UNAVAILABLE,
             f"nothing was done: keyspace {name!r} is not known at node {ctx.node_id}, which has"
             " not heard a majority of the members since its start; try again",
         )
@@ -217,4 +217,4 @@ def wrong_timeout(timeout_ms: int) -> str | None:
 
 
 def _invalid(reason: str) -> Failure:
-    return Failure(Kind.INVALID, reason)
+    return Failure(ErrorKind.INVALID, reason)

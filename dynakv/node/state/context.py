@@ -8,16 +8,16 @@ from msgspec import Struct
 from xxhash import xxh3_64_intdigest
 
 from dynakv import limits
-from dynakv.core.clock_monitor import ClockGuard
+from dynakv.core.clock_monitor import ClockMonitor
 from dynakv.core.gossip.reachability import Members, MemberView
 from dynakv.core.gossip.suspicion import State
 from dynakv.core.hlc import HybridClock
 from dynakv.core.record import Record
 from dynakv.core.store import metadata
 from dynakv.core.store.cache import RecordCache
-from dynakv.core.store.disk_space import Fullness
-from dynakv.core.store.merkle import HashTrees
-from dynakv.core.store.operations import Remembered
+from dynakv.core.store.disk_space import DiskUsage
+from dynakv.core.store.merkle import MerkleTrees
+from dynakv.core.store.operations import PersistedState
 from dynakv.core.topology.layout import Keyspace, Layout, NodeId, decode
 from dynakv.node.messages import STORE, TELLING, Ask, Effect, Failed, Note, Now, Outcome, Reason
 from dynakv.node.state.config import Config
@@ -56,7 +56,9 @@ class Context:
         bool  # a former layout may have had keyspaces that this one lacks (`node/topology/sync.py`)
     )
 
-    def __init__(self, remembered: Remembered, config: Config, random: Random, now: Now) -> None:
+    def __init__(
+        self, remembered: PersistedState, config: Config, random: Random, now: Now
+    ) -> None:
         """Begin a life of the node at the moment `now`, with the layout it remembers."""
         layout = decode(remembered.layout)
         self.config = config
@@ -65,18 +67,20 @@ class Context:
         self.now = now
         self.remembered = remembered
         self.writer = remembered.incarnation
-        self.clock = HybridClock(remembered.ceiling_ms, config.clock_bound_ms)
-        self.guard = ClockGuard(
+        self.clock = HybridClock(remembered.hlc_upper_bound_ms, config.clock_bound_ms)
+        self.guard = ClockMonitor(
             now.wall_ms, now.mono_ms, len(layout.members), config.clock_bound_ms
         )
         self.cache = RecordCache(config.cache_bytes_max)
-        self.trees = HashTrees(empty=remembered.empty)
-        self.cuts = Cuts(remembered.facts)
+        self.trees = MerkleTrees(empty=remembered.empty)
+        self.cuts = Cuts(remembered.metadata)
         self.counting = Turns()  # of counts on disk
         # Groups that forgot what they held answer nothing. With each the replicas merged since.
         self.recovering: dict[tuple[int, int], dict[NodeId, None]] = {
             (keyspace, group): {}
-            for keyspace, group, _ in metadata.about_groups(remembered.facts, metadata.RECOVERING)
+            for keyspace, group, _ in metadata.group_entries(
+                remembered.metadata, metadata.RECOVERING
+            )
         }
         self.left = LeftGroups(self.recovering)
         self.damaged_rows = DamagedRows(config.heal_after_ms)
@@ -96,8 +100,8 @@ class Context:
         self.accepts_next: dict[int, int] = {}
         self.peers = [m.node_id for m in layout.members if m.node_id != config.node_id]
         self.disk_behind = False  # too much waits for it: nothing more is saved here for now
-        self.fullness = Fullness.ROOMY  # of this node's disk
-        self.full_peers: dict[str, Fullness] = {}  # of the others' disks, where not ROOMY
+        self.fullness = DiskUsage.NORMAL  # of this node's disk
+        self.full_peers: dict[str, DiskUsage] = {}  # of the others' disks, where not ROOMY
         self.client_addresses: dict[str, str] = {}  # of the peers heard from
         self.foreign: dict[str, str] = {}  # peers that cannot be worked with, and why
         self.beliefs: Callable[[], dict[str, State]] = dict  # what gossip says of the peers
@@ -131,7 +135,7 @@ class Context:
         self._follow_members()
         for keyspace, placement in self.by_id.items():
             if keyspace not in before:
-                self.trees.created(keyspace)
+                self.trees.add_keyspace(keyspace)
             elif placement is not before[keyspace]:
                 self._find_trees(placement, before[keyspace])
         for keyspace in before:
@@ -147,17 +151,17 @@ class Context:
             self.peers = peers
             self.members.follow(peers, self.now.mono_ms)
             self.pace.follow([self.node_id, *peers])
-            self.guard.follow(peers)
+            self.guard.set_peers(peers)
 
     def _find_trees(self, placement: Placement, before: Placement) -> None:
         """Have the trees made of groups that came to this node and are not known to be empty."""
         for group, held in enumerate(placement.held):
             came = held and not before.held[group]
-            if came and not self.trees.known(placement.keyspace_id, group):
-                self.trees.forget(placement.keyspace_id, group)
+            if came and not self.trees.is_known(placement.keyspace_id, group):
+                self.trees.invalidate(placement.keyspace_id, group)
 
     def _place(self) -> None:
-        placements = [self._placement_of(keyspace) for keyspace in self.layout.all_placed]
+        placements = [self._placement_of(keyspace) for keyspace in self.layout.all_keyspaces]
         self.by_id = {placement.keyspace_id: placement for placement in placements}
         seen = placements[: len(self.layout.keyspaces)]  # by clients, who know no meta group
         self.by_name = {placement.name: placement for placement in seen}
@@ -178,7 +182,7 @@ class Context:
 
     def believed_ms(self) -> int:
         """Return the wall clock to judge by now."""
-        return self.guard.believed_ms(self.now.mono_ms)
+        return self.guard.wall_now_ms(self.now.mono_ms)
 
     def epoch_of(self, peer: str) -> int | None:
         """Return the epoch of the layout that a peer was heard to have in force."""
@@ -203,7 +207,7 @@ class Context:
         views = {str(self.node_id): MemberView(True, self.config.client_address, 0, State.ALIVE)}
         for peer in self.peers:
             address = self.client_addresses.get(peer, "")
-            offset_ms = self.guard.offset_ms(peer)
+            offset_ms = self.guard.peer_offset_ms(peer)
             views[peer] = MemberView(
                 self.members.up(peer), address, offset_ms, beliefs.get(peer, State.ALIVE)
             )
@@ -290,7 +294,7 @@ class Context:
         self.effects.append(Note(event, fields))
 
 
-def _life(remembered: Remembered, now: Now) -> int:
+def _life(remembered: PersistedState, now: Now) -> int:
     """Return a name for a life: another one each time, also on an old copy of the directory."""
     began = (remembered.incarnation, remembered.starts, now.wall_ms, now.mono_ms)
     return xxh3_64_intdigest(b"life\0%016x\0%d\0%d\0%d" % began) or 1

@@ -7,8 +7,8 @@ Both are readings, durable as facts (`core/store/metadata.py`, CUT), 0 at first,
   (`Save.floors`): what that one still holds is not void here either. A fence
   is up from the moment it is asked for, and promised once it is durable: what was asked of STORE
   before is on disk by then.
-* At or below the *floor* all replicas have been equal (`core/gc_watermark.py` says what follows). It is
-  in force once it is durable; only then is anything dropped.
+* At or below the *floor* all replicas have been equal (`core/gc_watermark.py` says what follows).
+  It is in force once it is durable; only then is anything dropped.
 
 State only; `node/replica/gc_fence.py` makes it durable, `node/replica/purge.py` drops.
 """
@@ -17,7 +17,7 @@ from collections.abc import Callable, Mapping
 
 from msgspec import Struct, msgpack
 
-from dynakv.core.record import Record, droppable
+from dynakv.core.record import Record, is_purgeable
 from dynakv.core.store import metadata
 
 Where = tuple[int, int]  # keyspace id, group
@@ -48,7 +48,7 @@ class Cuts:
         self._asked: dict[Where, CutFact] = {}  # what is durable, or will be next
         self._fences: dict[int, list[int]] = {}  # keyspace id -> fence of each group
         self._floors: dict[int, list[int]] = {}
-        for keyspace, group, fact in metadata.about_groups(remembered, metadata.CUT):
+        for keyspace, group, fact in metadata.group_entries(remembered, metadata.GC_STATE):
             cut = _decoder.decode(fact)
             self._asked[keyspace, group] = cut
             self._set(self._fences, keyspace, group, cut.fence)
@@ -107,7 +107,7 @@ class Cuts:
             if vouched is not None:
                 floor = self.floor(keyspace, group)
                 vouches = vouched[i] >= floor and (fence == floor or not former)
-                if vouches and not droppable(record, floor):
+                if vouches and not is_purgeable(record, floor):
                     continue
             if stopped is None:
                 stopped = [0] * len(records)
@@ -191,7 +191,7 @@ class Cuts:
             self.heard.pop(where, None)
         self._fences.pop(keyspace, None)
         self._floors.pop(keyspace, None)
-        return [metadata.group_name(metadata.CUT, keyspace, group) for _, group in gone]
+        return [metadata.group_key(metadata.GC_STATE, keyspace, group) for _, group in gone]
 
     def _ask(self, keyspace: int, group: int, cut: CutFact) -> bytes:
         self._asked[keyspace, group] = cut

@@ -1,9 +1,9 @@
 """The one way by which rows of shard groups are changed: what the hash trees' durability rests on.
 
-A group whose tree was flushed to disk carries a clean mark (`node/repair/merkle_checkpoint.py`), which must be
-gone, durably, before or with the group's next write. STORE applies operations in the order in which
-they were asked, so the mark's end is asked right before the write: one small operation per group
-and clean period, in the same transaction.
+A group whose tree was flushed to disk carries a clean mark (`node/repair/merkle_checkpoint.py`),
+which must be gone, durably, before or with the group's next write. STORE applies operations in the
+order in which they were asked, so the mark's end is asked right before the write: one small
+operation per group and clean period, in the same transaction.
 
 A change may take several transactions, and others have their turn in between. It is reported when
 its last part is: that is how it is known whether all that was asked before some moment has been
@@ -15,9 +15,9 @@ from collections.abc import Callable
 from functools import partial
 
 from dynakv.core.store import metadata
-from dynakv.core.store.operations import DropRecords, MergeRecords, Remember
+from dynakv.core.store.operations import MergeRecords, PurgeRecords, PutMetadata
 
-Change = MergeRecords | DropRecords
+Change = MergeRecords | PurgeRecords
 Then = Callable[[object], Change | None]  # gets the reply to a change, and returns what it left
 
 
@@ -93,8 +93,10 @@ class RowWrites:
         gone = [group for group in dict.fromkeys(groups) if marked and group in marked]
         if marked and gone:
             marked.difference_update(gone)
-            names = [metadata.group_name(metadata.CLEAN, keyspace, group) for group in gone]
-            self._ask(Remember(dict.fromkeys(names)), _ignore, 0)
+            names = [
+                metadata.group_key(metadata.MERKLE_CHECKPOINT, keyspace, group) for group in gone
+            ]
+            self._ask(PutMetadata(dict.fromkeys(names)), _ignore, 0)
 
     def drop(self, keyspace: int) -> None:
         """Forget a keyspace that is gone; its marks are removed with all facts about it."""

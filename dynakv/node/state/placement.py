@@ -1,24 +1,32 @@
 """One keyspace of the layout in force, in the form that requests need.
 
 Nearly always all its groups have as many replicas and the same quorums. While a change of the ring
-is under way (`core/topology/transition.py`) those on the move have others; `parts` then tells the keys of a
-request apart by their quorums, and hands each kind a placement whose `quorums` are theirs.
+is under way (`core/topology/transition.py`) those on the move have others; `parts` then tells the
+keys of a request apart by their quorums, and hands each kind a placement whose `quorums` are
+theirs.
 
 What a node can still say of the groups that it has left.
 
 A group that has just gone down to two replicas may need what this node held to heal one of them
-(`node/repair/corruption.py`). As long as rows are left they are shown. When they are gone, that nothing is
-here is an answer too: both replicas were seen to cover each row before it was removed
-(`node/topology/handoff.py`). It is none where this node had forgotten something of the group when it left,
-where it had to remove a row that it could not read, or after a restart, which forgets what was
-emptied before: then an operator may have to accept the loss.
+(`node/repair/corruption.py`). As long as rows are left they are shown. When they are gone, that
+nothing is here is an answer too: both replicas were seen to cover each row before it was removed
+(`node/topology/handoff.py`). It is none where this node had forgotten something of the group when
+it left, where it had to remove a row that it could not read, or after a restart, which forgets what
+was emptied before: then an operator may have to accept the loss.
 """
 
 from collections.abc import Container, Mapping
 
 from dynakv.core.store import metadata
-from dynakv.core.topology.layout import Keyspace, Mode, Move, NodeId, group_shift, tokens_of
-from dynakv.core.topology.transition import Quorums, quorums
+from dynakv.core.topology.layout import (
+    Keyspace,
+    Mode,
+    NodeId,
+    ReplicaTransition,
+    group_shift,
+    tokens_of,
+)
+from dynakv.core.topology.transition import Quorums, group_quorums
 
 
 class Placement:
@@ -49,7 +57,7 @@ class Placement:
         self.keyspace = keyspace
         self.keyspace_id = int(keyspace.keyspace_id)
         self.epoch = keyspace.epoch
-        self.accepts = keyspace.accepts
+        self.accepts = keyspace.oldest_accepted_epoch
         self.name = keyspace.settings.name
         self.hash_tags = keyspace.settings.hash_tags
         self.shift = group_shift(keyspace.settings.groups)
@@ -62,8 +70,11 @@ class Placement:
         # Groups whose replicas merge, compare and collect; those of a Raft keyspace have a log.
         self.held = [False] * len(mine) if self.raft else mine
         self.raft_groups = [i for i, here in enumerate(mine) if here] if self.raft else []
-        self.quorums = Quorums(keyspace.n, keyspace.rq, keyspace.wq)  # of the keys asked about
-        self.moves: dict[int, Move] = {move.group: move for move in keyspace.moves}
+        # of the keys asked about
+        self.quorums = Quorums(keyspace.n, keyspace.read_quorum, keyspace.write_quorum)
+        self.moves: dict[int, ReplicaTransition] = {
+            move.group: move for move in keyspace.transitions
+        }
         self._odd = self._differing()  # groups with other quorums
         self._others: dict[Quorums, Placement] = {}  # this one, as it is for the keys of those
 
@@ -72,7 +83,7 @@ class Placement:
         if not self.moves and all(len(replicas) == usual.n for replicas in set(self.replicas)):
             return {}
         found = {
-            group: quorums(keyspace, group, self.moves.get(group))
+            group: group_quorums(keyspace, group, self.moves.get(group))
             for group in range(len(self.replicas))
         }
         return {group: own for group, own in found.items() if own != usual}
@@ -115,12 +126,14 @@ class Placement:
     def comes(self, group: int, node: NodeId) -> bool:
         """Say whether a replica is on its way to a group: it may lack what the others hold."""
         move = self.moves.get(group)
-        return move is not None and bool(move.before) and node not in move.before
+        return (
+            move is not None and bool(move.previous_replicas) and node not in move.previous_replicas
+        )
 
     def merges(self, group: int) -> bool:
         """Say whether what is left of a group is being merged: no replica has all of it."""
         move = self.moves.get(group)
-        return move is not None and not move.before
+        return move is not None and not move.previous_replicas
 
     def shrunk(self, group: int) -> bool:
         """Say whether a group has just gone down to two replicas, or comes to rest with them."""
@@ -166,7 +179,7 @@ class LeftGroups:
 
     def fact(self, where: _Where) -> bytes:
         """Return what is to be known of a group that this node leaves now: the value of LEFT."""
-        return metadata.FORGETFUL if where in self._recovering else b""
+        return metadata.WAS_RECOVERING if where in self._recovering else b""
 
     def emptied(self, where: _Where) -> None:
         """Take note that nothing is left of a group."""

@@ -1,7 +1,8 @@
 """What waits to be written, and which of it forms the next transaction; the same in every shell.
 
 One transaction is under way; what comes meanwhile is the next one, up to its bounds. Writes keep
-their order, on which `node/state/pending_writes.py` counts, and so do the replies, with two exceptions:
+their order, on which `node/state/pending_writes.py` counts, and so do the replies, with two
+exceptions:
 
 * The ceiling of the node's clock goes first. It depends on no row, and all stamps wait for it: on a
   slow disk not behind what peers have sent, which others may acknowledge meanwhile.
@@ -14,7 +15,13 @@ from collections.abc import Iterable
 from typing import Final
 
 from dynakv import limits
-from dynakv.core.store.operations import Operation, RaiseCeiling, Reply, bytes_in, rows_in
+from dynakv.core.store.operations import (
+    RaiseClockBound,
+    WriteOperation,
+    WriteOperationResult,
+    operation_bytes,
+    operation_rows,
+)
 from dynakv.node.messages import Failed, Reason
 
 _ROW_BYTES: Final = 500  # of a record in memory, beside its key and value
@@ -32,32 +39,32 @@ class WriteQueue:
         self.taken_bytes = 0  # of the transaction under way
         self._took_ms = 0  # the last transaction; 0 after an empty one, else nothing might leave
         # Call, operation, its bytes, and its deadline, 0: none.
-        self._waiting: deque[tuple[int, Operation, int, int]] = deque()
+        self._waiting: deque[tuple[int, WriteOperation, int, int]] = deque()
         self._taken: list[tuple[int, bool]] = []  # calls, with whether it was too late for them
 
     def __len__(self) -> int:
         """Return how many wait."""
         return len(self._waiting)
 
-    def append(self, call: int, operation: Operation, deadline_ms: int) -> None:
+    def append(self, call: int, operation: WriteOperation, deadline_ms: int) -> None:
         """Let an operation wait."""
-        size = bytes_in(operation)
-        self.bytes += size + _ROW_BYTES * rows_in(operation)
-        first = isinstance(operation, RaiseCeiling)
+        size = operation_bytes(operation)
+        self.bytes += size + _ROW_BYTES * operation_rows(operation)
+        first = isinstance(operation, RaiseClockBound)
         append = self._waiting.appendleft if first else self._waiting.append
         append((call, operation, size, deadline_ms))
 
-    def take(self, now_ms: int) -> list[Operation]:
+    def take(self, now_ms: int) -> list[WriteOperation]:
         """Return the next transaction, which is empty where all that waited is too late.
 
         `answers` must follow before the next one is taken.
         """
         waiting, taken = self._waiting, self._taken
-        operations: list[Operation] = []
+        operations: list[WriteOperation] = []
         rows = size = 0
         while waiting:
             call, operation, more, deadline_ms = waiting[0]
-            more_rows = rows_in(operation)
+            more_rows = operation_rows(operation)
             late = 0 < deadline_ms < now_ms + self._took_ms
             if late:
                 self.bytes -= more + _ROW_BYTES * more_rows
@@ -76,7 +83,9 @@ class WriteQueue:
         self.taken_bytes = size + _ROW_BYTES * rows
         return operations
 
-    def answers(self, replies: Iterable[Reply], took_ms: int) -> list[tuple[int, Reply | Failed]]:
+    def answers(
+        self, replies: Iterable[WriteOperationResult], took_ms: int
+    ) -> list[tuple[int, WriteOperationResult | Failed]]:
         """Return every call that was taken with its reply; `replies` are those of the disk.
 
         What has less time left than these took will be left out; after one hang not everything.

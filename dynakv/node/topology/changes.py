@@ -1,17 +1,17 @@
 """Changes of the layout: one member makes them, all make them durable, nobody stops serving.
 
-One member at a time makes layouts (`node/topology/meta_group.py`). Whoever is asked hands the change to it. It
-has the layout of the next epoch decided, makes it durable at its own disk, sends it to every
-member, and answers when all who are up have it in force, which each has only when its disk does.
-Members that are down hear of it later; those that are up must be a majority, also of the replicas
-of every group of a keyspace that is made. A keyspace is not dropped while enough of its replicas
-are away to go on answering for it by themselves. A keyspace that was made is known wherever it is
-asked for, since nobody says that there is none before a majority has said so
+One member at a time makes layouts (`node/topology/meta_group.py`). Whoever is asked hands the
+change to it. It has the layout of the next epoch decided, makes it durable at its own disk, sends
+it to every member, and answers when all who are up have it in force, which each has only when its
+disk does. Members that are down hear of it later; those that are up must be a majority, also of the
+replicas of every group of a keyspace that is made. A keyspace is not dropped while enough of its
+replicas are away to go on answering for it by themselves. A keyspace that was made is known
+wherever it is asked for, since nobody says that there is none before a majority has said so
 (`node/request/unknown_keyspace.py`). Without a meta group that rests on all members being up: then
 keyspaces change only while they are.
 
-Whatever is interrupted finishes by itself (`node/topology/sync.py`): a layout once decided is never taken
-back. Who waits too long for the answer hears that the outcome is unknown.
+Whatever is interrupted finishes by itself (`node/topology/sync.py`): a layout once decided is never
+taken back. Who waits too long for the answer hears that the outcome is unknown.
 """
 
 from collections import deque
@@ -24,16 +24,16 @@ from msgspec.structs import replace
 from dynakv import limits
 from dynakv.core.topology.changes import (
     LayoutChange,
-    RingChange,
-    changed,
-    refusal,
-    still_served,
-    stillborn,
-    what,
+    RingRequest,
+    apply_layout_change,
+    check_replicas_available,
+    describe_subject,
+    may_still_be_served,
+    validate_layout_change,
 )
-from dynakv.core.topology.keyspace_changes import name_of, too_large
+from dynakv.core.topology.keyspace_changes import check_layout_size, name_of
 from dynakv.core.topology.layout import KeyspaceId, Layout, NodeId, encode
-from dynakv.errors import Failure, Kind
+from dynakv.errors import ErrorKind, Failure
 from dynakv.node.messages import NOTHING_DONE, Answer, Failed, PeerReply, Reason, Refused
 from dynakv.node.messages.topology import (
     AdoptLayout,
@@ -143,7 +143,7 @@ class Changes:
 
         reason = wrong_timeout(change.timeout_ms)
         if reason is not None:
-            answer(_refused(Kind.INVALID, reason))
+            answer(_refused(ErrorKind.INVALID, reason))
             return
         alone = alone_after_restore(ctx)
         if alone is not None:
@@ -152,7 +152,7 @@ class Changes:
         deadline_ms = ctx.deadline(change.timeout_ms)
 
         def not_found(why: str) -> None:
-            answer(_refused(Kind.UNAVAILABLE, f"nothing was done: {why}"))
+            answer(_refused(ErrorKind.UNAVAILABLE, f"nothing was done: {why}"))
 
         found = partial(self._hand_on, _Pending(change, deadline_ms, answer))
         self._deciding.find(deadline_ms, found, not_found)
@@ -183,17 +183,17 @@ class Changes:
             why = f"nothing was done: member {maker}, which makes the layouts, is down"
             if reply.reason is not Reason.UNREACHABLE:
                 why = f"nothing was done: member {maker} refused: {reply.reason.name.lower()}"
-            answer(_refused(Kind.UNAVAILABLE, why))
+            answer(_refused(ErrorKind.UNAVAILABLE, why))
         else:
             why = f"member {maker}, which makes the layouts, did not answer in time"
-            answer(_refused(Kind.UNKNOWN, _maybe(change, why)))
+            answer(_refused(ErrorKind.UNKNOWN, _maybe(change, why)))
 
     def _forwarded(self, change: LayoutChange, reply: Callable[[PeerReply], None]) -> None:
         """Serve a change that another member was asked for."""
         ctx = self._ctx
         if not self._deciding.leads:
             why = f"nothing was done: member {ctx.node_id} does not change the layout; try again"
-            reply(_refused(Kind.UNAVAILABLE, why))
+            reply(_refused(ErrorKind.UNAVAILABLE, why))
         else:
             self._submit(_Pending(change, ctx.deadline(change.timeout_ms), reply))
 
@@ -201,7 +201,7 @@ class Changes:
         if len(self._waiting) >= limits.KEYSPACE_CHANGES_MAX:
             pending.answer(
                 _refused(
-                    Kind.EXHAUSTED,
+                    ErrorKind.EXHAUSTED,
                     f"nothing was done: {len(self._waiting)} changes of the layout wait already,"
                     " the most that may; come back later",
                 )
@@ -234,18 +234,20 @@ class Changes:
                 f"member {ctx.node_id} has layout epoch {self._layouts.epoch} and fetches epoch"
                 f" {ctx.newest_epoch}; try again"
             )
-        failure = refusal(ctx.layout, change) or self._not_ready(change)
+        failure = validate_layout_change(ctx.layout, change) or self._not_ready(change)
         if failure is not None:
             return failure
         keyspace_id = self._new_id()
-        layout = changed(ctx.layout, change, keyspace_id)
-        if layout.change is not None and layout.change.began == layout.epoch:
-            layout = replace(layout, change=replace(layout.change, began_ms=ctx.now.wall_ms))
-        failure = too_large(layout) or stillborn(layout, change, self._down())
+        layout = apply_layout_change(ctx.layout, change, keyspace_id)
+        if layout.change is not None and layout.change.start_epoch == layout.epoch:
+            layout = replace(layout, change=replace(layout.change, started_ms=ctx.now.wall_ms))
+        failure = check_layout_size(layout) or check_replicas_available(
+            layout, change, self._down()
+        )
         if failure is not None:
             return failure
         pending.epoch, pending.before = layout.epoch, ctx.layout
-        if not isinstance(change, RingChange):
+        if not isinstance(change, RingRequest):
             known = ctx.layout.keyspace(name_of(change))
             pending.keyspace_id = int(keyspace_id if known is None else known.keyspace_id)
         self._current = pending
@@ -267,15 +269,15 @@ class Changes:
                 " which layout it has; try again"
             )
         down = self._down()
-        if down and ctx.layout.meta is None and not isinstance(change, RingChange):
+        if down and ctx.layout.meta is None and not isinstance(change, RingRequest):
             return _unavailable(
                 f"member {down[0]} is down, and keyspaces change only while every member is up"
             )
-        if still_served(ctx.layout, change, down):
+        if may_still_be_served(ctx.layout, change, down):
             return _unavailable(
-                f"members are down that could go on answering for {what(change)}: {', '.join(down)}"
-                "; start them, or if they are lost for good say so ('dynakv-admin keyspace drop"
-                " --force')"
+                f"members are down that could go on answering for {describe_subject(change)}: "
+                f"{', '.join(down)}; start them, or if they are lost for good say so "
+                "('dynakv-admin keyspace drop --force')"
             )
         if not ctx.layout.has_majority_without(down):
             members = len(ctx.peers) + 1
@@ -285,7 +287,7 @@ class Changes:
             )
         for late in self._layouts.behind():
             # Where the ring goes can be told at any time: its steps wait for those who are late.
-            if late not in down and not isinstance(change, RingChange):
+            if late not in down and not isinstance(change, RingRequest):
                 theirs = ctx.epoch_of(late) or "unknown"
                 return _unavailable(
                     f"member {late} has layout epoch {theirs}, not {self._layouts.epoch} yet;"
@@ -348,12 +350,12 @@ class Changes:
         """Return who has to have the layout of a change before it is answered, and has not yet."""
         ctx = self._ctx
         missing = [peer for peer in ctx.peers if not self._layouts.has(peer, current.epoch)]
-        if ctx.layout.meta is None and not isinstance(current.change, RingChange):
+        if ctx.layout.meta is None and not isinstance(current.change, RingRequest):
             return missing
         before = current.before
         assert before is not None
         enough = before.has_majority_without(missing)
-        if not enough or still_served(before, current.change, missing):
+        if not enough or may_still_be_served(before, current.change, missing):
             return missing
         return [peer for peer in missing if ctx.members.up(peer)]
 
@@ -364,26 +366,26 @@ class Changes:
         for pending in late:
             self._waiting.remove(pending)
             why = "nothing was done: others, or what they left behind, took until the deadline"
-            pending.answer(_refused(Kind.UNAVAILABLE, why))
+            pending.answer(_refused(ErrorKind.UNAVAILABLE, why))
         current = self._current
         if current is not None and current.deadline_ms <= now_ms:
             self._current = None
             missing = ", ".join(self._missing(current))
             why = f"layout epoch {current.epoch} is made, and not confirmed by {missing} yet"
-            current.answer(_refused(Kind.UNKNOWN, _maybe(current.change, why)))
+            current.answer(_refused(ErrorKind.UNKNOWN, _maybe(current.change, why)))
             self._next()
 
 
 def _maybe(change: LayoutChange, why: str) -> str:
     return (
-        f"the change of {what(change)} may have happened or happen still: {why}; the layout shows"
-        " what became of it"
+        f"the change of {describe_subject(change)} may have happened or happen still: {why}; the "
+        "layout shows what became of it"
     )
 
 
-def _refused(kind: Kind, why: str) -> LayoutChanged:
+def _refused(kind: ErrorKind, why: str) -> LayoutChanged:
     return LayoutChanged(0, 0, Failure(kind, why))
 
 
 def _unavailable(why: str) -> Failure:
-    return Failure(Kind.UNAVAILABLE, f"nothing was done: {why}")
+    return Failure(ErrorKind.UNAVAILABLE, f"nothing was done: {why}")

@@ -16,7 +16,8 @@ from dynakv.node.messages import STORE
 from dynakv.node.state.context import Context
 from dynakv.node.state.tasks import Kind, Task
 
-_KINDS = (metadata.CLEAN, metadata.CUT, metadata.RECOVERING, metadata.LEFT)  # of facts about groups
+# of facts about groups
+_KINDS = (metadata.MERKLE_CHECKPOINT, metadata.GC_STATE, metadata.RECOVERING, metadata.FORMER_GROUP)
 
 
 class Sweeper:
@@ -30,7 +31,7 @@ class Sweeper:
         self._task: Task | None = None  # for operators; None: nothing was found yet
         ctx.at(ctx.now.mono_ms, self._begin)
         for kind in _KINDS:
-            known = metadata.about_groups(ctx.remembered.facts, kind)
+            known = metadata.group_entries(ctx.remembered.metadata, kind)
             self._forget([(kind, k, group) for k, group, _ in known if k not in ctx.by_id])
 
     def clear(self, keyspace: int, groups: int) -> None:
@@ -42,8 +43,8 @@ class Sweeper:
     def _forget(self, gone: Sequence[tuple[str, int, int]]) -> None:
         most = limits.TRANSACTION_ROWS_MAX
         for start in range(0, len(gone), most):
-            names = [metadata.group_name(*which) for which in gone[start : start + most]]
-            self._ctx.ask(STORE, operations.Remember(dict.fromkeys(names)), 0, _ignored)
+            names = [metadata.group_key(*which) for which in gone[start : start + most]]
+            self._ctx.ask(STORE, operations.PutMetadata(dict.fromkeys(names)), 0, _ignored)
 
     def _begin(self) -> None:
         """Look for rows of keyspaces that the layout in force does not have."""
@@ -57,7 +58,7 @@ class Sweeper:
         self._ctx.ask(STORE, operations.RemoveRows(0, [], []), 0, lambda _: self._find())
 
     def _find(self) -> None:
-        request = operations.FindStrays(self._kept(), limits.SWEEP_ROWS_MAX)
+        request = operations.FindOrphanedRows(self._kept(), limits.SWEEP_ROWS_MAX)
         self._ctx.ask(STORE, request, 0, self._found)
 
     def _kept(self) -> list[int]:
@@ -68,7 +69,7 @@ class Sweeper:
         return [*ctx.by_id, *hints, *groups]
 
     def _found(self, reply: object) -> None:
-        assert isinstance(reply, operations.Strays)
+        assert isinstance(reply, operations.FindOrphanedRowsResult)
         ctx = self._ctx
         if reply.keyspace in self._kept():  # made while the disk looked
             self._find()

@@ -1,35 +1,35 @@
 """What a node still holds of shard groups of which it is no replica any more goes to who is.
 
-The quorums of a group never need a replica that left it (`core/topology/transition.py`). What it alone may hold
-is a write at level one that reached nobody else, or what it took while the others were away. So
-before a row is removed here one of the present replicas is known to cover it; what it lacks is sent
-there first, under the floor under which it was read, or under none where this node had forgotten
-something of the group when it left. Who is on its way to the group itself is not asked: it stands
-under no floor yet, and would take what was deleted long ago. Where a group has just gone down to
-two replicas both have to cover the row: either may find its own damaged still, and then needs what
-this node has (`node/repair/corruption.py`).
+The quorums of a group never need a replica that left it (`core/topology/transition.py`). What it
+alone may hold is a write at level one that reached nobody else, or what it took while the others
+were away. So before a row is removed here one of the present replicas is known to cover it; what it
+lacks is sent there first, under the floor under which it was read, or under none where this node
+had forgotten something of the group when it left. Who is on its way to the group itself is not
+asked: it stands under no floor yet, and would take what was deleted long ago. Where a group has
+just gone down to two replicas both have to cover the row: either may find its own damaged still,
+and then needs what this node has (`node/repair/corruption.py`).
 
 That a group is left is a fact that becomes durable with the layout that says so
-(`node/topology/sync.py`), and goes when no row is left and no fence or floor: who comes back to a group
-begins with nothing. Page by page, a page at a time, with pauses: requests go first.
+(`node/topology/sync.py`), and goes when no row is left and no fence or floor: who comes back to a
+group begins with nothing. Page by page, a page at a time, with pauses: requests go first.
 """
 
 from collections.abc import Callable
 from functools import partial
 
 from dynakv import limits
-from dynakv.core.gc_watermark import holds
+from dynakv.core.gc_watermark import replica_covers
 from dynakv.core.record import Record
 from dynakv.core.store import metadata
 from dynakv.core.store.merkle import LEAVES
 from dynakv.core.store.operations import (
-    DAMAGED,
-    Page,
+    CORRUPT,
+    PutMetadata,
     ReadRecords,
-    Remember,
+    ReadRecordsResult,
     RemoveRows,
-    Rows,
-    scan_to_drop,
+    ScanRecordsResult,
+    scan_for_purge,
 )
 from dynakv.core.topology.layout import NodeId
 from dynakv.node.messages import STORE, Failed, Outcome, Save, Saved
@@ -49,7 +49,9 @@ class Handover:
     def __init__(self, ctx: Context) -> None:
         """Go on with what a former life had not given away."""
         self._ctx = ctx
-        for keyspace, group, fact in metadata.about_groups(ctx.remembered.facts, metadata.LEFT):
+        for keyspace, group, fact in metadata.group_entries(
+            ctx.remembered.metadata, metadata.FORMER_GROUP
+        ):
             if self._is_no_replica(keyspace, group) and not ctx.by_id[keyspace].raft:
                 ctx.left.leaving[keyspace, group] = (
                     fact  # of the others see `node/multiraft/membership.py`
@@ -116,11 +118,11 @@ class Handover:
     def _page(self, where: _Where, after: bytes | None) -> None:
         """Look at what is left of a group behind a key."""
         rows_max = min(self._ctx.config.repair_page_rows, limits.PAGE_ROWS_MAX)
-        scan = scan_to_drop(*where, after, rows_max)
+        scan = scan_for_purge(*where, after, rows_max)
         self._ctx.ask(STORE, scan, 0, partial(self._listed, where))
 
     def _listed(self, where: _Where, page: object) -> None:
-        assert isinstance(page, Page)
+        assert isinstance(page, ScanRecordsResult)
         placement, leaving = self._ctx.by_id.get(where[0]), self._ctx.left.leaving
         if placement is None or where not in leaving:
             leaving.pop(where, None)
@@ -151,7 +153,9 @@ class Handover:
         """Forget all about a group in which nothing is left; only then may it come back."""
         ctx = self._ctx
         ctx.cuts.forget_group(*where)
-        names = [metadata.group_name(kind, *where) for kind in (metadata.LEFT, metadata.CUT)]
+        names = [
+            metadata.group_key(kind, *where) for kind in (metadata.FORMER_GROUP, metadata.GC_STATE)
+        ]
 
         def forgotten(_: object) -> None:
             ctx.left.emptied(where)
@@ -160,7 +164,7 @@ class Handover:
                 self._task.done += 1
             self._next()
 
-        ctx.ask(STORE, Remember(dict.fromkeys(names)), 0, forgotten)
+        ctx.ask(STORE, PutMetadata(dict.fromkeys(names)), 0, forgotten)
 
 
 class _PageToGive:
@@ -173,7 +177,7 @@ class _PageToGive:
         placement: Placement,
         group: int,
         peers: list[NodeId],
-        page: Page,
+        page: ScanRecordsResult,
     ) -> None:
         self._handover = handover
         self._ctx = ctx
@@ -219,7 +223,7 @@ class _PageToGive:
         lacking = [
             key
             for key, record in self._own.items()
-            if not holds(self._theirs.get(key), self._floor, record)
+            if not replica_covers(self._theirs.get(key), self._floor, record)
         ]
         if lacking:
             keyspace, groups = self._placement.keyspace_id, [self._group] * len(lacking)
@@ -229,7 +233,7 @@ class _PageToGive:
             self._go_on()
 
     def _read(self, lacking: list[bytes], reply: object) -> None:
-        assert isinstance(reply, Rows)
+        assert isinstance(reply, ReadRecordsResult)
         for key in lacking[len(reply.rows) :]:
             self._kept[key] = None  # it did not fit, and comes with the next page
         records = [row for row in reply.rows if isinstance(row, Record)]
@@ -237,7 +241,7 @@ class _PageToGive:
             self._go_on()
             return
         keyspace, epoch = self._placement.keyspace_id, self._placement.epoch
-        forgetful = self._ctx.left.leaving.get((keyspace, self._group)) == metadata.FORGETFUL
+        forgetful = self._ctx.left.leaving.get((keyspace, self._group)) == metadata.WAS_RECOVERING
         floor = 0 if forgetful else self._ctx.cuts.floor(keyspace, self._group)
         save = Save(keyspace, epoch, records, floors=[floor] * len(records), former=True)
         self._send(save, partial(self._saved, records))
@@ -280,20 +284,20 @@ class _PageToGive:
 
     def _stayed(self, keys: list[bytes], reply: object) -> None:
         """Remove what is damaged; all else that is there comes with a later page."""
-        assert isinstance(reply, Rows)
+        assert isinstance(reply, ReadRecordsResult)
         ctx, keyspace, leaving = self._ctx, self._placement.keyspace_id, self._ctx.left.leaving
         where = keyspace, self._group
-        damaged = [key for key, row in zip(keys, reply.rows, strict=False) if row is DAMAGED]
+        damaged = [key for key, row in zip(keys, reply.rows, strict=False) if row is CORRUPT]
         if damaged and where in leaving:
             # Nobody can say what it was; the others hold what was acknowledged.
             for key in damaged:
                 ctx.damaged_rows.healed(keyspace, key)
-                ctx.cache.forget(keyspace, key)
-            ctx.trees.forget(*where)
+                ctx.cache.invalidate(keyspace, key)
+            ctx.trees.invalidate(*where)
             if leaving[where] == b"":
-                leaving[where] = metadata.MAIMED
-                name = metadata.group_name(metadata.LEFT, *where)
-                ctx.ask(STORE, Remember({name: metadata.MAIMED}), 0, lambda _: None)
+                leaving[where] = metadata.LOST_CORRUPT_ROW
+                name = metadata.group_key(metadata.FORMER_GROUP, *where)
+                ctx.ask(STORE, PutMetadata({name: metadata.LOST_CORRUPT_ROW}), 0, lambda _: None)
             groups = [self._group] * len(damaged)
             ctx.ask(STORE, RemoveRows(keyspace, groups, damaged), 0, lambda _: None)
         self._handover.go_on()

@@ -1,9 +1,9 @@
 """Which node makes the next layout, and that what it makes is decided before anybody hears of it.
 
-That is the node whose member leads the meta group (`core/topology/meta_group.py`), once it has in force whatever
-the group decided before: a layout whose maker died at once is adopted here and, by the epoch that
-heads every frame, by everybody. Others find the leader as requests to Raft groups do. Without a
-majority of the group nothing is decided, and nothing else is affected.
+That is the node whose member leads the meta group (`core/topology/meta_group.py`), once it has in
+force whatever the group decided before: a layout whose maker died at once is adopted here and, by
+the epoch that heads every frame, by everybody. Others find the leader as requests to Raft groups
+do. Without a majority of the group nothing is decided, and nothing else is affected.
 
 A layout from before there was a meta group has none: there the member with the smallest id decides
 alone, which stops all changes while it is down.
@@ -11,11 +11,11 @@ alone, which stops all changes while it is down.
 A meta group most of whose members have forgotten is made anew: it can never decide again.
 
 That is so in a cluster that was restored from snapshots as a whole, and in one of a single node. A
-member that forgot (`node/multiraft/membership.py`) never votes again as who it was, and nobody can admit it
-without a majority. So where too few are left, no layout is decided any more, and none can have been
-since; the layout in force on the members is all there is. Then the replica with the smallest id
-makes a layout with another meta group, of an epoch so high that none of those stands for it that
-the old group may have decided and nobody remembers.
+member that forgot (`node/multiraft/membership.py`) never votes again as who it was, and nobody can
+admit it without a majority. So where too few are left, no layout is decided any more, and none can
+have been since; the layout in force on the members is all there is. Then the replica with the
+smallest id makes a layout with another meta group, of an epoch so high that none of those stands
+for it that the old group may have decided and nobody remembers.
 
 The members must have forgotten at one and the same time: one may have been admitted again before
 the next one forgot. So they are asked twice, and count if they say the same both times: who is
@@ -37,7 +37,7 @@ from dynakv.core.statemachine.commands import Command, Done, Result
 from dynakv.core.topology import meta_group
 from dynakv.core.topology.changes import maker
 from dynakv.core.topology.layout import Keyspace, KeyspaceId, Layout, NodeId, decode, majority
-from dynakv.errors import Failure, Kind
+from dynakv.errors import ErrorKind, Failure
 from dynakv.node.messages.raft import ForwardRead, ReadForwarded, Verdict
 from dynakv.node.messages.topology import MovesTold, TellMoves
 from dynakv.node.multiraft.group import Group, Where
@@ -115,7 +115,7 @@ class Deciding:
         ctx, group = self._ctx, self._group
         assert group is not None
         client, sequence, settled_below = self._ids.take()
-        operations = meta_group.decision(layout, self._decided)
+        operations = meta_group.commit_operations(layout, self._decided)
         issued_ms = self._raft.router.ahead_ms(group.where) or ctx.believed_ms()
         command = Command(
             0, ctx.writer, operations, client, sequence, settled_below, issued_ms, False
@@ -190,8 +190,10 @@ def _failure(outcome: tuple[Result, ...] | Verdict) -> Failure:
         why = (
             "this node ceased to lead those who decide layouts; the layout shows what became of it"
         )
-        return Failure(Kind.UNKNOWN, f"the change may have happened or happen still: {why}")
-    return Failure(Kind.UNAVAILABLE, "nothing was done: somebody else decides layouts; try again")
+        return Failure(ErrorKind.UNKNOWN, f"the change may have happened or happen still: {why}")
+    return Failure(
+        ErrorKind.UNAVAILABLE, "nothing was done: somebody else decides layouts; try again"
+    )
 
 
 class _Search(Errand):
@@ -308,11 +310,14 @@ class Refounding:
         if len(self._said) <= len(ctx.peers) or ctx.layout.meta != group:
             return
         # While it moves, either its present or its former replicas may be who decides.
-        for members in (group.placement[0], *(move.before for move in group.moves)):
+        for members in (
+            group.placement[0],
+            *(move.previous_replicas for move in group.transitions),
+        ):
             if sum(node not in gone for node in members) >= majority(len(members)):
                 return
         if self._is_due(group) and not self._layouts.keeping:
-            layout = meta_group.refounded(ctx.layout, KeyspaceId(1 + ctx.random.getrandbits(63)))
+            layout = meta_group.rebootstrap(ctx.layout, KeyspaceId(1 + ctx.random.getrandbits(63)))
             ctx.note("meta_group_made_anew", epoch=layout.epoch, forgot=", ".join(gone))
             self._layouts.keep(layout, _nothing)
 

@@ -1,8 +1,9 @@
 """Takes a change of the ring from layout to layout, on the node that makes the layouts.
 
 It asks every member which groups are settled there and which it still has to give away; with that
-`core/topology/transition.py` says what the next layout is, if anything can go on. All that a change is at lies in
-the layout, so a conductor that begins in the middle needs nothing from the one before.
+`core/topology/transition.py` says what the next layout is, if anything can go on. All that a change
+is at lies in the layout, so a conductor that begins in the middle needs nothing from the one
+before.
 """
 
 from functools import partial
@@ -10,7 +11,7 @@ from functools import partial
 from dynakv import limits
 from dynakv.core.topology import transition
 from dynakv.core.topology.layout import NodeId
-from dynakv.core.topology.transition import Seen
+from dynakv.core.topology.transition import ClusterObservation
 from dynakv.node.messages.topology import MovesTold, TellMoves
 from dynakv.node.multiraft.service import Raft
 from dynakv.node.repair.anti_entropy import AntiEntropy
@@ -50,7 +51,7 @@ class Conductor:
         ctx = self._ctx
         left = [*ctx.left.leaving, *self._raft.left()]
         damaged = ctx.damaged_rows.groups(ctx.by_id)
-        ready = ctx.guard.trusted and not ctx.recovering
+        ready = ctx.guard.in_sync and not ctx.recovering
         epoch = ctx.layout.epoch if ready else 0
         return MovesTold(
             epoch,
@@ -124,20 +125,20 @@ class Conductor:
         change = ctx.layout.change
         if change is None or not changes.idle:
             return
-        staying = {member.node_id for member in change.members}
+        staying = {member.node_id for member in change.target_members}
         leaving = [peer for peer in ctx.peers if peer not in staying and ctx.members.up(peer)]
         if any(peer not in self._told for peer in leaving):
             return  # it may only be slow, and hold what nobody else has; else it is soon down
-        layout = transition.advanced(ctx.layout, self._seen())
+        layout = transition.advance_change(ctx.layout, self._seen())
         if layout is not None and layout.change is None and self._late.intersection(leaving):
             return  # by the layout that it has, it gives nothing away yet
         if layout is not None:
-            done = sum(there for there, _ in transition.progress(layout).values())
+            done = sum(there for there, _ in transition.change_progress(layout).values())
             ctx.note("ring_step", epoch=layout.epoch, groups_arrived=done)
             self._published = ctx.courtesy.begin(ctx.now.mono_ms)
             changes.publish(layout)
 
-    def _seen(self) -> Seen:
+    def _seen(self) -> ClusterObservation:
         ctx, told = self._ctx, self._told
         epoch = ctx.layout.epoch
         adopted = frozenset(node for node, one in told.items() if one.epoch == epoch)
@@ -151,7 +152,7 @@ class Conductor:
                 _add(settled, node, one.settled_keyspaces, one.settled_groups)
             _add(holding, node, one.left_keyspaces, one.left_groups)
             _add(damaged, node, one.damaged_keyspaces, one.damaged_groups)
-        return Seen(frozenset(told), adopted, settled, holding, damaged)
+        return ClusterObservation(frozenset(told), adopted, settled, holding, damaged)
 
 
 def _add(

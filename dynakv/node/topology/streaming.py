@@ -1,16 +1,17 @@
 """Groups on the move: their new replicas merge the others, and say when they have.
 
-`core/topology/transition.py` says who has to be settled before a group takes its next step. A replica is settled
-when, itself included, a majority of the group is merged, or all of it where others were lost for
-good: it made itself equal with so many others (`node/repair/session.py`) since the group has these
-replicas, and since all of them refuse whoever knows only the former ones. The latter is so when the
-layout in force here accepts no older epoch, and the other has it as well, which its frames say.
+`core/topology/transition.py` says who has to be settled before a group takes its next step. A
+replica is settled when, itself included, a majority of the group is merged, or all of it where
+others were lost for good: it made itself equal with so many others (`node/repair/session.py`) since
+the group has these replicas, and since all of them refuse whoever knows only the former ones. The
+latter is so when the layout in force here accepts no older epoch, and the other has it as well,
+which its frames say.
 
 A new replica takes part from the first moment: it answers reads with what it has, which is right
-because a majority is asked. It has a fence from then on (`node/topology/sync.py`): what the others have
-deleted and forgotten must not come in by it. The floors that they stand under it adopts when it
-hears them (`node/state/gc_watermarks.py`): the proof behind them is older than the move, and what counts at or
-below them it can only have from who was part of that.
+because a majority is asked. It has a fence from then on (`node/topology/sync.py`): what the others
+have deleted and forgotten must not come in by it. The floors that they stand under it adopts when
+it hears them (`node/state/gc_watermarks.py`): the proof behind them is older than the move, and
+what counts at or below them it can only have from who was part of that.
 
 Nothing is remembered: who is started again compares again, which costs little where all is equal.
 """
@@ -19,8 +20,8 @@ from collections.abc import Iterable
 from functools import partial
 
 from dynakv import limits
-from dynakv.core.topology.layout import Move, NodeId, majority
-from dynakv.core.topology.transition import to_settle
+from dynakv.core.topology.layout import NodeId, ReplicaTransition, majority
+from dynakv.core.topology.transition import replicas_to_catch_up
 from dynakv.node.repair.anti_entropy import AntiEntropy
 from dynakv.node.repair.session import Ending, Synced
 from dynakv.node.state.context import Context
@@ -69,24 +70,24 @@ class Settling:
         wanted: dict[_Where, _Merging] = {}
         for where, move in self._mine():
             known = self._groups.get(where)
-            same = known is not None and known.since == move.since
+            same = known is not None and known.since == move.since_epoch
             if known is None or not same:
-                known = _Merging(move.since, self._ctx.by_id[where[0]].replicas[where[1]])
+                known = _Merging(move.since_epoch, self._ctx.by_id[where[0]].replicas[where[1]])
             wanted[where] = known
         self._groups = wanted
         if wanted and not self._looking:
             self._looking = True
             self._ctx.at(self._ctx.now.mono_ms, self._look)
 
-    def _mine(self) -> list[tuple[_Where, Move]]:
+    def _mine(self) -> list[tuple[_Where, ReplicaTransition]]:
         """Return the moves in which this node has to be settled, as far as that can begin."""
         return [
             ((keyspace, group), move)
             for keyspace, placement in self._ctx.by_id.items()
             for group, move in placement.moves.items()
             if placement.held[group]
-            and placement.accepts >= move.since
-            and self._ctx.node_id in to_settle(move, placement.keyspace.placement[group])
+            and placement.accepts >= move.since_epoch
+            and self._ctx.node_id in replicas_to_catch_up(move, placement.keyspace.placement[group])
         ]
 
     def _look(self) -> None:
@@ -107,7 +108,7 @@ class Settling:
     def _begin(self, where: _Where, merging: _Merging) -> bool:
         """Merge the next replica of a group; False where none can be asked now."""
         ctx, (keyspace, group) = self._ctx, where
-        if where in ctx.recovering or not ctx.trees.known(keyspace, group):
+        if where in ctx.recovering or not ctx.trees.is_known(keyspace, group):
             return False
         for peer in merging.order:
             ready = ctx.members.up(peer) and (ctx.epoch_of(peer) or 0) >= ctx.layout.epoch
@@ -131,7 +132,7 @@ class Settling:
         merging.merged[peer] = None
         placement = self._ctx.by_id[where[0]]
         size = len(placement.replicas[where[1]])
-        needed = majority(size) if placement.moves[where[1]].before else size
+        needed = majority(size) if placement.moves[where[1]].previous_replicas else size
         if len(merging.merged) + 1 >= needed:
             merging.settled = True
             self._ctx.counters.groups_settled += 1

@@ -6,13 +6,13 @@ interrupted elsewhere. Who makes new layouts is the business of `node/topology/c
 
 A directory that was restored may have forgotten a layout. So until enough members have answered in
 this life, and none with a newer one, a keyspace that comes is not taken for a new one: its groups
-here recover (`node/repair/recovery.py`). One that is alone in its layout has nobody to hear: there an
-operator's word counts, that the groups here shall answer with what they hold.
+here recover (`node/repair/recovery.py`). One that is alone in its layout has nobody to hear: there
+an operator's word counts, that the groups here shall answer with what they hold.
 
 Such a directory may also be older than all other members. They do not know it as a stranger, and
-bring it the layout (`node/membership/heartbeat.py`). Where it heard of nobody in time it has gone on without
-them, under another meta group (`node/topology/meta_group.py`): that layout is refused, however high its
-epoch, by everybody who knows of something that its makers had forgotten.
+bring it the layout (`node/membership/heartbeat.py`). Where it heard of nobody in time it has gone
+on without them, under another meta group (`node/topology/meta_group.py`): that layout is refused,
+however high its epoch, by everybody who knows of something that its makers had forgotten.
 """
 
 from collections import deque
@@ -23,7 +23,7 @@ from typing import Final
 import msgspec
 
 from dynakv import limits
-from dynakv.core.hlc import reading
+from dynakv.core.hlc import make_timestamp
 from dynakv.core.store import metadata, operations
 from dynakv.core.topology import layout as topology_layout
 from dynakv.core.topology import meta_group
@@ -53,7 +53,7 @@ class Layouts:
         whether it is settled what this node is in all Raft groups of the layout in force.
         """
         self._ctx = ctx
-        ctx.restored = metadata.RESTORED in ctx.remembered.facts
+        ctx.restored = metadata.RESTORED in ctx.remembered.metadata
         self.sweeper = Sweeper(ctx)
         self._forget = forget
         self._distrust = distrust
@@ -72,7 +72,7 @@ class Layouts:
         """Take nothing for new before all members were heard: the directory has forgotten."""
         if self._ctx.peers and not self._ctx.restored:
             self._ctx.restored = True
-            mark = operations.Remember({metadata.RESTORED: b"found out by peers"})
+            mark = operations.PutMetadata({metadata.RESTORED: b"found out by peers"})
             self._ctx.ask(STORE, mark, 0, lambda _: None)
 
     # --- what peers have ---------------------------------------------------------------------
@@ -127,7 +127,7 @@ class Layouts:
         newest = ctx.newest_epoch == self.epoch and not self.keeping
         if enough and newest and self._raft_loaded():
             ctx.restored = False
-            ctx.ask(STORE, operations.Remember({metadata.RESTORED: None}), 0, lambda _: None)
+            ctx.ask(STORE, operations.PutMetadata({metadata.RESTORED: None}), 0, lambda _: None)
 
     def _trust_if_alone(self) -> None:
         ctx = self._ctx
@@ -186,7 +186,9 @@ class Layouts:
         same = layout.cluster_id == ctx.layout.cluster_id
         if same and layout.epoch == self.epoch:
             same = layout.digest() == ctx.layout_digest
-        if not same or (layout.epoch > self.epoch and meta_group.forgets(layout, ctx.layout)):
+        if not same or (
+            layout.epoch > self.epoch and meta_group.conflicts_with(layout, ctx.layout)
+        ):
             reply(Failed(Reason.FOREIGN))
         elif layout.epoch <= self.epoch:
             reply(LayoutAdopted(self.epoch))
@@ -209,9 +211,11 @@ class Layouts:
                 kept()
                 continue
             self.keeping = True
-            self._ctx.accepts_next = {int(k.keyspace_id): k.accepts for k in layout.keyspaces}
+            self._ctx.accepts_next = {
+                int(k.keyspace_id): k.oldest_accepted_epoch for k in layout.keyspaces
+            }
             unknown = self._unknown_groups(layout)
-            message = operations.Remember(
+            message = operations.PutMetadata(
                 {
                     metadata.LAYOUT: topology_layout.encode(layout),
                     **dict.fromkeys(_names(metadata.RECOVERING, unknown), _UNKNOWN.encode()),
@@ -245,30 +249,31 @@ class Layouts:
         new replica has to from its first moment. As young as any fence of theirs can be.
         """
         ctx = self._ctx
-        fence = reading(ctx.believed_ms() - ctx.config.cut_age_ms * 3 // 4)
+        fence = make_timestamp(ctx.believed_ms() - ctx.config.cut_age_ms * 3 // 4)
         found: dict[str, bytes | None] = {}
         for keyspace in layout.keyspaces:
             where = int(keyspace.keyspace_id)
             known = ctx.by_id.get(where)
-            for move in keyspace.moves:
+            for move in keyspace.transitions:
                 new = ctx.node_id in keyspace.placement[move.group]
                 if new and known is not None and known.lacks(move.group):
                     fact = ctx.cuts.fence_up(where, move.group, fence)
                     if fact is not None:
-                        found[metadata.group_name(metadata.CUT, where, move.group)] = fact
+                        found[metadata.group_key(metadata.GC_STATE, where, move.group)] = fact
         return found
 
     def _left(self, layout: Layout) -> dict[str, bytes | None]:
         """Return the facts about the groups of which this node is no replica any more."""
         lost = [
             (int(keyspace.keyspace_id), group)
-            for keyspace in layout.all_placed
+            for keyspace in layout.all_keyspaces
             if (known := self._ctx.by_id.get(int(keyspace.keyspace_id))) is not None
             for group, replicas in enumerate(keyspace.placement)
             if known.mine[group] and self._ctx.node_id not in replicas
         ]
         return {
-            metadata.group_name(metadata.LEFT, *where): self._ctx.left.fact(where) for where in lost
+            metadata.group_key(metadata.FORMER_GROUP, *where): self._ctx.left.fact(where)
+            for where in lost
         }
 
     def _durable(
@@ -279,7 +284,7 @@ class Layouts:
         reply: object,
     ) -> None:
         """Wait for what was taken under older layouts: it may need several transactions."""
-        assert isinstance(reply, operations.FactsKept)
+        assert isinstance(reply, operations.PutMetadataResult)
         self._ctx.writes.settled(partial(self._put_in_force, layout, unknown, kept))
 
     def _put_in_force(
@@ -300,7 +305,7 @@ class Layouts:
 
 
 def _names(kind: str, groups: list[tuple[int, int]]) -> list[str]:
-    return [metadata.group_name(kind, *where) for where in groups]
+    return [metadata.group_key(kind, *where) for where in groups]
 
 
 def _nobody_waits() -> None:

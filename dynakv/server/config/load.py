@@ -29,7 +29,7 @@ from pydantic_settings import (
 
 from dynakv import limits
 from dynakv.core import address as addresses
-from dynakv.core.address import parsed, tells_more
+from dynakv.core.address import parse_address, prefer_listed_address
 from dynakv.core.topology.layout import (
     DEFAULT_KEYSPACE,
     KeyspaceSettings,
@@ -125,7 +125,7 @@ def wrong_listens(completed: "Config") -> Iterator[Wrong]:
     if completed.listen.redis is not None:
         listens["listen.redis"] = completed.listen.redis
     for name, text in listens.items():
-        if not (completed.insecure or addresses.is_loopback(addresses.parsed(text)[0])):
+        if not (completed.insecure or addresses.is_loopback(addresses.parse_address(text)[0])):
             yield name, text, _BEYOND_LOOPBACK
     for (earlier, taken), (name, text) in combinations(listens.items(), 2):
         if text == taken:
@@ -258,10 +258,10 @@ class Config(BaseSettings):
         """Return where peers reach this node, None where the configuration cannot know that."""
         (mine,) = [m for m in self.cluster.members if m.id == self.node.id]
         said = [self.listen.advertise, self.listen.peer, mine.address]
-        if self.listen.peer and tells_more(mine.address, self.listen.peer):
+        if self.listen.peer and prefer_listed_address(mine.address, self.listen.peer):
             said[1:] = [mine.address, self.listen.peer]
         everywhere = ("0.0.0.0", "::")  # noqa: S104 - compared, not bound
-        return next((a for a in said if a and parsed(a)[0] not in everywhere), None)
+        return next((a for a in said if a and parse_address(a)[0] not in everywhere), None)
 
     @property
     def snapshots(self) -> Path | None:

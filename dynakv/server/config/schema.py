@@ -6,8 +6,8 @@ into a complaint.
 
 The tables of a node's configuration, with the limits and defaults of each value.
 
-`server/config/load.py` says where the values come from and what follows from them; rules that need a sentence
-of their own are in `server/config/schema.py`.
+`server/config/load.py` says where the values come from and what follows from them; rules that need
+a sentence of their own are in `server/config/schema.py`.
 """
 
 import json
@@ -20,8 +20,8 @@ from pydantic_settings import NoDecode
 
 from dynakv import limits
 from dynakv.core import address as addresses
-from dynakv.core.topology.keyspace_changes import LATER_MODES
-from dynakv.core.topology.layout import Level, Mode
+from dynakv.core.topology.keyspace_changes import UNSUPPORTED_MODES
+from dynakv.core.topology.layout import ConsistencyLevel, Mode
 
 Wrong = tuple[str, object, str]  # dotted name, value (None: not given), sentence
 
@@ -73,10 +73,10 @@ def address(value: object) -> object:
     """Return `host:port` in its one spelling; refuse port 0: peers and clients dial it."""
     if not isinstance(value, str):
         return value
-    host, port = addresses.parsed(value)
+    host, port = addresses.parse_address(value)
     if port == 0:
         raise ValueError("must have a port between 1 and 65535: others have to know it")
-    return addresses.joined(host, port)
+    return addresses.format_address(host, port)
 
 
 def parse_groups(value: object) -> object:
@@ -90,7 +90,7 @@ def parse_groups(value: object) -> object:
 
 def parse_mode(value: object) -> object:
     """Refuse by name the modes that this version does not have."""
-    for later, what in LATER_MODES.items():
+    for later, what in UNSUPPORTED_MODES.items():
         if value in (later, later.value):
             raise ValueError(f"this version has no {what} yet; there are 'leaderless' and 'raft'")
     return value
@@ -306,6 +306,6 @@ class KeyspaceEntry(Section):
     replicas: Annotated[Int, Field(ge=1, le=limits.REPLICAS_MAX)] = 3
     groups: Annotated[Int, BeforeValidator(parse_groups)] = 256  # in Raft mode 16
     hash_tags: bool = False
-    default_level: Level = Level.QUORUM
+    default_level: ConsistencyLevel = ConsistencyLevel.QUORUM
     default_ttl_ms: Annotated[Int, Field(ge=0, le=limits.TTL_MS_MAX)] = 0
     redis_number: Annotated[Int, Field(ge=0, le=limits.REDIS_NUMBER_MAX)] | None = None

@@ -15,7 +15,7 @@ from collections.abc import Sequence
 
 from msgspec import msgpack
 
-from dynakv.core.record import Record, above, covers, droppable, intact
+from dynakv.core.record import Record, covers, is_intact, is_purgeable, keep_above
 from dynakv.core.store import metadata
 from dynakv.core.store.merkle import LEAVES, leaf_of
 from dynakv.core.store.operations import RowKey
@@ -41,7 +41,7 @@ class Drops:
 
     def cut(self, name: str, group: int) -> CutFact:
         """Return what is durable of a group's fence and floor at a process."""
-        fact_name = metadata.group_name(metadata.CUT, self._placing.keyspace_id, group)
+        fact_name = metadata.group_key(metadata.GC_STATE, self._placing.keyspace_id, group)
         fact = self._processes[name].disk.facts.get(fact_name)
         return CutFact(0, 0, 0) if fact is None else _decoder.decode(fact)
 
@@ -63,7 +63,7 @@ class Drops:
         if name not in replicas:
             self._judge_given(name, replicas, where, record)
             return
-        if not droppable(record, self.cut(name, group).floor):
+        if not is_purgeable(record, self.cut(name, group).floor):
             raise Violation("L4", f"{name} drops what its floor does not: {record_text(record)}")
         for replica in replicas:
             if replica != name:
@@ -75,11 +75,11 @@ class Drops:
         """Judge what a former replica removes: a present one holds it, or refuses it as void."""
         self.given_away += 1
         damaged = not (record.value_time or record.expiry_time)  # and overwritten before it goes
-        if damaged or droppable(record, self.cut(name, where[1]).floor):
+        if damaged or is_purgeable(record, self.cut(name, where[1]).floor):
             return
         for replica in replicas:
             row = self._processes[replica].disk.rows.get(where)
-            needed = above(record, self.cut(replica, where[1]).fence)
+            needed = keep_above(record, self.cut(replica, where[1]).fence)
             if needed is None or (row is not None and covers(row, needed)):
                 return
         raise Violation(
@@ -111,7 +111,7 @@ def _lacks(row: Record | None, record: Record, floor: int) -> str:
     """Say what a replica lacks of a record that another one drops; nothing: it needs no more."""
     if row is not None and covers(row, record):
         return ""
-    if not droppable(record, floor):
+    if not is_purgeable(record, floor):
         return f"holds {record_text(row)} and has not dropped it"
     if row is None:
         return ""
@@ -146,7 +146,7 @@ class Equality:
                 if mine != first:
                     keys = sorted({*mine.items()} ^ {*first.items()}, key=lambda item: item[0])
                     found.append(f"group {group} of {replicas[0]} and {name}: {keys[:2]}")
-                damaged = [row.key for row in mine.values() if not intact(row)]
+                damaged = [row.key for row in mine.values() if not is_intact(row)]
                 if self._recovers(name, group):
                     found.append(f"group {group} of {name} still recovers")
                 if damaged:

@@ -9,7 +9,7 @@ After healing no hint is left anywhere.
 from collections.abc import Sequence
 from functools import partial
 
-from dynakv.core.record import Record, above, covers
+from dynakv.core.record import Record, covers, keep_above
 from dynakv.core.store.operations import RowKey
 from dynakv.core.topology.layout import NodeId
 from dynakv.node.hints.store import hidden_keyspace
@@ -68,7 +68,7 @@ class HintJudge:
             disk = self._processes[target].disk
             held = disk.rows.get(where)
             marked = (self._keyspace_id, group, NodeId(target)) in self._marks[process.name].ever
-            needed = above(hint, Cuts(disk.facts).fence(self._keyspace_id, group))
+            needed = keep_above(hint, Cuts(disk.facts).fence(self._keyspace_id, group))
             covered = needed is None or (held is not None and covers(held, needed))
             forgot = disk.recovers(self._keyspace_id, group)
             stranger = not self._placing.takes_part(self._processes[target], group)

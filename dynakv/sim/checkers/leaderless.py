@@ -20,7 +20,7 @@ from collections.abc import Iterable, Sequence
 from typing import TypeVar
 
 from dynakv import limits
-from dynakv.core.hlc import reading, wall_ms_of
+from dynakv.core.hlc import make_timestamp, wall_ms_of
 from dynakv.core.record import Record
 from dynakv.sim.checkers.history import (
     NEVER,
@@ -208,7 +208,7 @@ class Checker:
 
     def _forgotten_by_age(self, time: int, now_us: int) -> bool:
         cut_ms = true_wall_ms(now_us) + self._error_ms - self._cut_age_ms
-        return time <= reading(cut_ms + 1)
+        return time <= make_timestamp(cut_ms + 1)
 
     def ended(self, key: bytes, record: Record | None, now_us: int) -> None:
         """All replicas hold this at the end of a run."""
@@ -307,11 +307,11 @@ class Checker:
             raise Violation("L9", f"accepted beyond the clock bound: {write}")
 
     def _latest_accepted(self, now_us: int) -> int:
-        return reading(true_wall_ms(now_us) + self._error_ms + _AHEAD_MS + 1)
+        return make_timestamp(true_wall_ms(now_us) + self._error_ms + _AHEAD_MS + 1)
 
     def _earliest(self, write: Write) -> int:
         """Return the least reading that a node may give to a write that names no stamp."""
-        return reading(true_wall_ms(write.started_us) - self._error_ms)
+        return make_timestamp(true_wall_ms(write.started_us) - self._error_ms)
 
     @staticmethod
     def _surface(write: Write, how: str) -> None:
@@ -395,4 +395,4 @@ class Checker:
         if not write.acknowledged:
             return (1 << 64, 0)  # its request may still wait somewhere, not yet stamped
         wall_ms = true_wall_ms(write.ended_us) + self._error_ms + _AHEAD_MS
-        return (reading(wall_ms + 1), 0)
+        return (make_timestamp(wall_ms + 1), 0)

@@ -10,7 +10,7 @@ from functools import partial
 
 from dynakv.core.topology import planner, transition
 from dynakv.core.topology.layout import Keyspace, Layout
-from dynakv.core.topology.planner import Plan
+from dynakv.core.topology.planner import RingPlan
 from dynakv.sim.checkers.history import Violation
 from dynakv.sim.env.placement import Placing
 
@@ -38,8 +38,8 @@ class RingJudge:
     def _judge_step(self, before: Layout, after: Layout) -> None:
         self.counts["ring steps"] += after.change is not None
         if before.change is not None and after.change is None:
-            self.counts["ring changes reverted" if before.change.reverts else "ring changes"] += 1
-        if after.change is not None and after.change.began == after.epoch:
+            self.counts["ring changes reverted" if before.change.reverting else "ring changes"] += 1
+        if after.change is not None and after.change.start_epoch == after.epoch:
             self._judge_plan(before, after)
         old, new = self._keyspace(before), self._keyspace(after)
         for group, (was, now) in enumerate(zip(old.placement, new.placement, strict=True)):
@@ -49,13 +49,13 @@ class RingJudge:
 
     def _judge_plan(self, before: Layout, after: Layout) -> None:
         """A change without leavers copies at most two groups more than 1.3 times what is ideal."""
-        plan = Plan(before, transition.arrived(after))
+        plan = RingPlan(before, transition.final_layout(after))
         stay = {member.node_id for member in plan.after.members}
         if any(member.node_id not in stay for member in before.members):
             return
         name = self._keyspace(before).settings.name
         ideal = planner.ideal_copies(plan, name)
-        copied = planner.copies(self._keyspace(before), self._keyspace(plan.after))
+        copied = planner.count_copies(self._keyspace(before), self._keyspace(plan.after))
         if copied > 1.3 * float(ideal) + 2:
             raise Violation("L11", f"epoch {after.epoch} copies {copied} groups, ideal is {ideal}")
 

@@ -1,10 +1,10 @@
 """A simulated disk: the storage rule over a dictionary that loses what was not synced.
 
-It runs the very functions of `core/store/operations.py` that the SQLite shell runs inside its transactions.
-One transaction is open at a time; it becomes durable in `sync`. A crash in between loses it, or
-finds it whole: both happen to real disks before the acknowledgement. One that may wait for its
-durability shows at once, and a crash undoes it unless another one was synced behind it. Latency
-and the order of replies are the process's business (`sim/env/process.py`).
+It runs the very functions of `core/store/operations.py` that the SQLite shell runs inside its
+transactions. One transaction is open at a time; it becomes durable in `sync`. A crash in between
+loses it, or finds it whole: both happen to real disks before the acknowledgement. One that may wait
+for its durability shows at once, and a crash undoes it unless another one was synced behind it.
+Latency and the order of replies are the process's business (`sim/env/process.py`).
 
 STORE of one simulated process: the disk, the time it takes, and the errors it reports.
 
@@ -20,35 +20,35 @@ from typing import Any, TypeVar
 from msgspec import Struct, structs
 
 from dynakv.core import record as records
-from dynakv.core.record import Record, first_rows
+from dynakv.core.record import Record, take_rows
 from dynakv.core.store import metadata
-from dynakv.core.store.disk_space import Fullness
+from dynakv.core.store.disk_space import DiskUsage
 from dynakv.core.store.operations import (
-    DAMAGED,
-    Counted,
+    CORRUPT,
     CountLive,
     CountRecords,
-    Dropped,
-    DropRecords,
-    FindStrays,
-    Operation,
-    Page,
-    RaiseCeiling,
-    Read,
-    ReadReply,
-    Remembered,
-    Reply,
+    CountRecordsResult,
+    FindOrphanedRows,
+    FindOrphanedRowsResult,
+    PersistedState,
+    PurgeRecords,
+    PurgeRecordsResult,
+    RaiseClockBound,
+    ReadOperation,
+    ReadOperationResult,
+    ReadRecordsResult,
     Row,
     RowKey,
-    Rows,
     ScanRecords,
-    Strays,
+    ScanRecordsResult,
+    WriteOperation,
+    WriteOperationResult,
     apply,
-    counted,
-    facts_in,
-    may_wait,
-    outlines,
+    can_defer_sync,
+    count_live,
+    metadata_changes,
     read_set,
+    strip_values,
 )
 from dynakv.node.messages import Failed
 from dynakv.node.state.write_queue import WriteQueue
@@ -68,7 +68,7 @@ class Transaction:
         writes: dict[RowKey, Record | None],
         facts: dict[str, bytes | None],
         ceiling_ms: int,
-        replies: list[Reply],
+        replies: list[WriteOperationResult],
     ) -> None:
         """Hold what `sync` makes durable, and the replies that may leave after it."""
         self.writes = writes
@@ -99,11 +99,11 @@ class Disk:
         self._keys: dict[tuple[int, int], dict[bytes, None]] = {}  # of `rows`, by group
         self.facts: dict[str, bytes] = {}
         self._written = False  # some row was, though all may have been removed
-        self._first = Remembered(
+        self._first = PersistedState(
             node_id=node_id,
             incarnation=incarnation,
             starts=0,
-            ceiling_ms=0,
+            hlc_upper_bound_ms=0,
             commit_sequence=0,
             layout=layout,
             empty=True,
@@ -128,7 +128,7 @@ class Disk:
         # Gets what a transaction writes (None: removes), when it is durable but before it shows.
         self.on_sync: Callable[[dict[RowKey, Record | None]], None] = lambda _: None
 
-    def start(self) -> Remembered:
+    def start(self) -> PersistedState:
         """Count a start durably and return what the directory remembers."""
         assert self._open is None
         self._follow_log()
@@ -136,11 +136,11 @@ class Disk:
         return structs.replace(
             self._first,
             starts=self._starts,
-            ceiling_ms=self._ceiling_ms,
+            hlc_upper_bound_ms=self._ceiling_ms,
             layout=self.layout,
             commit_sequence=self.commit_sequence,
             empty=not self._written,
-            facts={name: fact for name, fact in self.facts.items() if name != metadata.LAYOUT},
+            metadata={name: fact for name, fact in self.facts.items() if name != metadata.LAYOUT},
         )
 
     @property
@@ -153,17 +153,17 @@ class Disk:
         """The layout that the directory remembers."""
         return self.facts.get(metadata.LAYOUT, self._first.layout)
 
-    def begin(self, operations: Sequence[Operation]) -> None:
+    def begin(self, operations: Sequence[WriteOperation]) -> None:
         """Apply operations in a transaction that `sync` will make durable."""
         assert self._open is None, "one transaction is in flight at a time"
         fetched = {where: self._row(where) for where in read_set(operations)}
         writes, replies = apply(operations, fetched)
-        ceilings = [o.ceiling_ms for o in operations if isinstance(o, RaiseCeiling)]
+        ceilings = [o.upper_bound_ms for o in operations if isinstance(o, RaiseClockBound)]
         ceiling_ms = max(ceilings, default=0)
-        self._open = Transaction(writes, facts_in(operations), ceiling_ms, replies)
-        self._open.may_wait = may_wait(operations)
+        self._open = Transaction(writes, metadata_changes(operations), ceiling_ms, replies)
+        self._open.may_wait = can_defer_sync(operations)
         for operation, reply in zip(operations, replies, strict=True):
-            if isinstance(operation, DropRecords) and isinstance(reply, Dropped):
+            if isinstance(operation, PurgeRecords) and isinstance(reply, PurgeRecordsResult):
                 wheres = zip(operation.groups, operation.keys, reply.rows, strict=False)
                 self._open.dropped += [
                     ((operation.keyspace, group, key), row)
@@ -171,7 +171,7 @@ class Disk:
                     if row is not None
                 ]
 
-    def sync(self) -> list[Reply]:
+    def sync(self) -> list[WriteOperationResult]:
         """Make the open transaction durable and return its replies, one per operation."""
         transaction = self._open
         assert transaction is not None
@@ -234,7 +234,7 @@ class Disk:
         Nothing is open. Starts and the clock's ceiling stay: they are the higher ones.
         """
         self._put(image)
-        stale = (f"{metadata.CLEAN}/", f"{metadata.PEER}/")
+        stale = (f"{metadata.MERKLE_CHECKPOINT}/", f"{metadata.PEER}/")
         kept = {name: fact for name, fact in image.facts.items() if not name.startswith(stale)}
         self.facts = kept | marks
         self._first = structs.replace(self._first, incarnation=incarnation)
@@ -274,7 +274,7 @@ class Disk:
 
     def recovers(self, keyspace: int, group: int) -> bool:
         """Say whether a group is marked as recovering, or will be: its node has to learn of it."""
-        marked = metadata.group_name(metadata.RECOVERING, keyspace, group) in self.facts
+        marked = metadata.group_key(metadata.RECOVERING, keyspace, group) in self.facts
         return marked or self.unadmitted
 
     def open_rows(self) -> list[RowKey]:
@@ -291,24 +291,26 @@ class Disk:
         if undo:
             self._show(undo)
 
-    def read(self, message: Read) -> ReadReply:
+    def read(self, message: ReadOperation) -> ReadOperationResult:
         """Return the rows as of the last durable transaction."""
-        if isinstance(message, FindStrays):
+        if isinstance(message, FindOrphanedRows):
             return self._strays(message)
         keyspace = message.keyspace
         if isinstance(message, CountRecords):
             found = [row for (of, _, _), row in self.rows.items() if of == keyspace]
-            return Counted(len(found), sum(len(r.key) + len(r.value or b"") for r in found))
+            return CountRecordsResult(
+                len(found), sum(len(r.key) + len(r.value or b"") for r in found)
+            )
         if isinstance(message, CountLive):
             groups = [self._keys.get((keyspace, group), ()) for group in message.groups]
             rows = zip(message.groups, groups, strict=True)
             live = [[self.rows[keyspace, group, key] for key in keys] for group, keys in rows]
-            return counted(live, message.now_ms)
+            return count_live(live, message.now_ms)
         if isinstance(message, ScanRecords):
             return self._page(message)
         wheres = zip(message.groups, message.keys, strict=True)
         wanted = (self._row((keyspace, group, key)) for group, key in wheres)
-        return Rows(first_rows(wanted, message.bytes_max))
+        return ReadRecordsResult(take_rows(wanted, message.bytes_max))
 
     def damage(self, where: RowKey, bit: int) -> None:
         """Flip a bit of a stored row: in its value if it has one, else in its value's stamp."""
@@ -324,19 +326,21 @@ class Disk:
     def damaged(self, where: RowKey) -> bool:
         """Say whether the row is there and fails its checksum."""
         row = self.rows.get(where)
-        return row is not None and not records.intact(row)
+        return row is not None and not records.is_intact(row)
 
     def any_damaged(self) -> bool:
         """Say whether some row fails its checksum. O(rows)."""
-        return any(not records.intact(row) for row in self.rows.values())
+        return any(not records.is_intact(row) for row in self.rows.values())
 
-    def _strays(self, request: FindStrays) -> Strays:
+    def _strays(self, request: FindOrphanedRows) -> FindOrphanedRowsResult:
         others = [where for where in self.rows if where[0] not in request.keyspaces]
         found = [where for where in others if where[0] == others[0][0]][: request.rows_max]
         keyspace = found[0][0] if found else 0
-        return Strays(keyspace, [group for _, group, _ in found], [key for _, _, key in found])
+        return FindOrphanedRowsResult(
+            keyspace, [group for _, group, _ in found], [key for _, _, key in found]
+        )
 
-    def _page(self, scan: ScanRecords) -> Page:
+    def _page(self, scan: ScanRecords) -> ScanRecordsResult:
         """Return a page in key order. O(rows of the groups)."""
         begin = scan.start if scan.after is None else max(scan.start, scan.after + b"\0")
         found = sorted(
@@ -354,23 +358,23 @@ class Disk:
         for place, (key, group) in enumerate(found):
             where = (scan.keyspace, group, key)
             if place == scan.rows_max:
-                return Page(keys, rows, found[place - 1][0])
+                return ScanRecordsResult(keys, rows, found[place - 1][0])
             if where not in self.rows:
                 continue
-            row = outlines([self.rows[where]])[0] if scan.keys_only else self._row(where)
-            shown = self.rows[where] if scan.drops else row
+            row = strip_values([self.rows[where]])[0] if scan.keys_only else self._row(where)
+            shown = self.rows[where] if scan.for_purge else row
             size += len(key) + (len(shown.value or b"") if isinstance(shown, Record) else 0)
             if keys and size > scan.bytes_max:
-                return Page(keys, rows, keys[-1])
+                return ScanRecordsResult(keys, rows, keys[-1])
             keys.append(key)
             rows.append(row)
-        return Page(keys, rows, None)
+        return ScanRecordsResult(keys, rows, None)
 
     def _row(self, where: RowKey) -> Row:
         row = self.rows.get(where)
-        if row is None or records.intact(row):
+        if row is None or records.is_intact(row):
             return row
-        return DAMAGED
+        return CORRUPT
 
 
 _K = TypeVar("_K")
@@ -386,7 +390,9 @@ def _update(state: dict[_K, _V], changes: dict[_K, _V | None]) -> None:
             state[name] = value
 
 
-Stored = Callable[[list[int], Sequence[Reply | ReadReply | Failed], int | None], None]
+Stored = Callable[
+    [list[int], Sequence[WriteOperationResult | ReadOperationResult | Failed], int | None], None
+]
 
 
 class Store:
@@ -405,7 +411,7 @@ class Store:
         self.disk = disk
         self.slowness = 1  # of commits, a factor
         self.read_slowness = 1
-        self.fullness = Fullness.ROOMY
+        self.fullness = DiskUsage.NORMAL
         self.writes_to_fail = 0
         self.syncs_to_fail = 0
         self.on_commit: Callable[[list[RowKey]], None] | None = None  # gets what was written
@@ -426,15 +432,15 @@ class Store:
     def fill_up(self) -> None:
         """Let a full disk become brimful, unless it has room again."""
         if self.fullness:
-            self.fullness = Fullness.BRIMFUL
+            self.fullness = DiskUsage.FULL
 
     def make_room(self) -> None:
         """Let the disk take everything."""
-        self.fullness = Fullness.ROOMY
+        self.fullness = DiskUsage.NORMAL
 
     def ask(self, call: int, message: Any, deadline_ms: int = 0) -> None:
         """Take one operation, which waits for `commit`, or one read, which begins now."""
-        if isinstance(message, Read):
+        if isinstance(message, ReadOperation):
             self._read(call, message)
         else:
             self._writes.append(call, message, deadline_ms)
@@ -473,7 +479,9 @@ class Store:
             self.on_commit(wrote)
         self._answer(replies, took_ms, self.disk.commit_sequence)
 
-    def _answer(self, replies: Sequence[Reply], took_ms: int, sequence: int | None) -> None:
+    def _answer(
+        self, replies: Sequence[WriteOperationResult], took_ms: int, sequence: int | None
+    ) -> None:
         answers = self._writes.answers(replies, took_ms)
         self._stored([call for call, _ in answers], [reply for _, reply in answers], sequence)
 
@@ -488,13 +496,15 @@ class Store:
         if life == self._life:
             self._failed(f"disk {what} error")
 
-    def _read(self, call: int, message: Read) -> None:
+    def _read(self, call: int, message: ReadOperation) -> None:
         """Read now or at the end of the wait: writes may overtake a read either way."""
         delay_us = self._latency_us(self._knobs.read_ms) * self.read_slowness
         rows = self.disk.read(message) if self._random.random() < 0.5 else None
         self._timeline.after(delay_us, self._has_read, self._life, call, message, rows)
 
-    def _has_read(self, life: int, call: int, message: Read, rows: ReadReply | None) -> None:
+    def _has_read(
+        self, life: int, call: int, message: ReadOperation, rows: ReadOperationResult | None
+    ) -> None:
         if life == self._life:
             self._stored([call], [self.disk.read(message) if rows is None else rows], None)
 

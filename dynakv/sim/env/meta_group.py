@@ -73,7 +73,7 @@ def deciders_are_whole(processes: Sequence[Process]) -> bool:
 
 def ids_with_rows(layout: Layout) -> dict[int, None]:
     """Return the ids of all keyspaces that have rows on disks, but for hints."""
-    ids = dict.fromkeys(int(keyspace.keyspace_id) for keyspace in layout.all_placed)
+    ids = dict.fromkeys(int(keyspace.keyspace_id) for keyspace in layout.all_keyspaces)
     if layout.meta is not None:
         ids |= dict.fromkeys(hidden_keyspaces(int(layout.meta.keyspace_id)))
     return ids

@@ -44,8 +44,10 @@ class Placing:
     def _note_who_comes(self, layout: Layout) -> None:
         for keyspace in layout.keyspaces:
             if keyspace.keyspace_id == self.keyspace_id:
-                for move in keyspace.moves:
-                    new = [n for n in keyspace.placement[move.group] if n not in move.before]
+                for move in keyspace.transitions:
+                    new = [
+                        n for n in keyspace.placement[move.group] if n not in move.previous_replicas
+                    ]
                     self.came.update(((node, move.group), None) for node in new)
 
     @property
@@ -72,15 +74,15 @@ class Placing:
         mine = next(
             k for k in self.layout_of(process).keyspaces if k.keyspace_id == self.keyspace_id
         )
-        move = next((move for move in keyspace.moves if move.group == group), None)
-        comes = move is not None and process.name not in move.before
+        move = next((move for move in keyspace.transitions if move.group == group), None)
+        comes = move is not None and process.name not in move.previous_replicas
         here = process.name in keyspace.placement[group] and process.name in mine.placement[group]
         return here and not comes
 
     def damages_max(self, group: int) -> int:
         """Return on how many replicas a key may be lost at a time: fewer than Wq, and healable."""
         own = self._quorums(group)
-        return min(own.w - 1, own.n - own.covering)
+        return min(own.w - 1, own.n - own.repair_sources)
 
     def recoverable(self, name: str) -> bool:
         """Say whether the groups on the move of a process have enough others to recover from.
@@ -88,10 +90,10 @@ class Placing:
         Those with two replicas have not.
         """
         keyspace = self.keyspace
-        mine = [m.group for m in keyspace.moves if name in keyspace.placement[m.group]]
-        return all(own.n > own.covering for own in map(self._quorums, mine))
+        mine = [m.group for m in keyspace.transitions if name in keyspace.placement[m.group]]
+        return all(own.n > own.repair_sources for own in map(self._quorums, mine))
 
     def _quorums(self, group: int) -> transition.Quorums:
         keyspace = self.keyspace
-        move = next((move for move in keyspace.moves if move.group == group), None)
-        return transition.quorums(keyspace, group, move)
+        move = next((move for move in keyspace.transitions if move.group == group), None)
+        return transition.group_quorums(keyspace, group, move)

@@ -24,7 +24,7 @@ from typing import NamedTuple, Protocol
 
 from dynakv.core.record import Record
 from dynakv.core.statemachine.schema import hidden_keyspaces
-from dynakv.core.store.operations import MergeRecords, ReadReply, Reply
+from dynakv.core.store.operations import MergeRecords, ReadOperationResult, WriteOperationResult
 from dynakv.node.messages import (
     STORE,
     Answer,
@@ -304,7 +304,10 @@ class Process:
             self._plan_turn()
 
     def _stored(
-        self, calls: list[int], replies: Sequence[Reply | ReadReply | Failed], sequence: int | None
+        self,
+        calls: list[int],
+        replies: Sequence[WriteOperationResult | ReadOperationResult | Failed],
+        sequence: int | None,
     ) -> None:
         """Hear from STORE; a commit sequence comes with the replies of a transaction."""
         if sequence is not None:
@@ -312,7 +315,10 @@ class Process:
         self._soon(Rank.STORE, self._take_stored, calls, replies, sequence)
 
     def _take_stored(
-        self, calls: list[int], replies: Sequence[Reply | ReadReply | Failed], sequence: int | None
+        self,
+        calls: list[int],
+        replies: Sequence[WriteOperationResult | ReadOperationResult | Failed],
+        sequence: int | None,
     ) -> None:
         node, now = self._node, self.clock.now()
         if sequence is not None:

@@ -2,8 +2,9 @@
 
 In half of the cases that is what `dynakv restore` does where the old disk is lost: rows, facts and
 layout of then, a new incarnation, all groups marked. In the others somebody has put an old copy in
-place, or an empty directory, and the node has to find that out by itself (`node/membership/rollback_detection.py`). It can
-where a peer remembers more, which the budget sees to.
+place, or an empty directory, and the node has to find that out by itself
+(`node/membership/rollback_detection.py`). It can where a peer remembers more, which the budget sees
+to.
 
 A fault of Raft mode: a process loses its data directory, and comes back with an empty one.
 
@@ -49,7 +50,7 @@ class OlderImages:
     def strike(self, process: Process, span_us: int) -> bool:
         """Set a process back, in a while, to what is on its disk now."""
         keyspace = self._placing.keyspace
-        if keyspace.n - 1 < max(keyspace.rq, keyspace.n - keyspace.wq + 1):
+        if keyspace.n - 1 < max(keyspace.read_quorum, keyspace.n - keyspace.write_quorum + 1):
             return False  # nobody could recover
         disk = process.disk
         self._timeline.after(span_us, self._set_back, process, disk.image(), disk.wiped_times)
@@ -80,7 +81,7 @@ class OlderImages:
 
     def _restore(self, process: Process, image: Image) -> None:
         layout = topology_layout.decode(image.facts.get(metadata.LAYOUT, process.disk.first_layout))
-        marks = metadata.of_restored(layout, process.name, "restored")
+        marks = metadata.entries_for_restore(layout, process.name, "restored")
         # Above every client's writer, as that of a directory that is made.
         incarnation = self._random.getrandbits(64) | 1 << 63
         process.disk.set_back(image, incarnation, marks)
@@ -112,7 +113,7 @@ def wipe(
     """Kill a process and empty its disk, if the budget allows that; its death plans its return."""
     keyspace_id = int(keyspace.keyspace_id)
     # Who founded a cluster alone founds another one, with an id of its own, or joins.
-    alone = any((process.name,) == founders for founders in keyspace.founders)
+    alone = any((process.name,) == founders for founders in keyspace.initial_members)
     if alone or keyspace.n < 3 or not all(whole(p, keyspace_id, processes) for p in processes):
         return False
     process.crash("wiped")

@@ -9,7 +9,7 @@ held back is counted.
 from collections.abc import Callable, Sequence
 from random import Random
 
-from dynakv.core.store.disk_space import Fullness
+from dynakv.core.store.disk_space import DiskUsage
 from dynakv.core.store.operations import RowKey
 from dynakv.sim.env import network
 from dynakv.sim.env.disk import Store
@@ -316,7 +316,7 @@ class Faults:
     def _full_disk(self) -> bool:
         """A disk takes only deletions for a while, and at last nothing."""
         store = self._some().store
-        store.fullness = Fullness.FULL
+        store.fullness = DiskUsage.ALMOST_FULL
         span_us = self._span_us(2_000, _CUT_US_MAX)
         self._timeline.after(span_us // 2, store.fill_up)
         self._timeline.after(span_us, store.make_room)

@@ -54,11 +54,12 @@ def stall(
 def _has_grown(keyspace: Keyspace, epoch: int) -> bool:
     """Say whether a group has got another replica since that epoch."""
     return any(
-        move.since > epoch and len(keyspace.placement[move.group]) > len(move.before)
-        for move in keyspace.moves
+        move.since_epoch > epoch
+        and len(keyspace.placement[move.group]) > len(move.previous_replicas)
+        for move in keyspace.transitions
     )
 
 
 def _refuses(keyspace: Keyspace, epoch: int) -> bool:
     """Say whether replicas refuse who knows nothing newer than that epoch."""
-    return keyspace.accepts > epoch
+    return keyspace.oldest_accepted_epoch > epoch

@@ -6,7 +6,8 @@ anything. Then every key is read at the level `all`, at nodes whose caches are w
 process is killed and started again, so that the second round of reads comes from the disks. At last
 rows are compared once more, and every hash tree with one made from the rows of its disk.
 
-One run in which members come and go: all that `sim/scenarios/leaderless.py` does and judges, and L11.
+One run in which members come and go: all that `sim/scenarios/leaderless.py` does and judges, and
+L11.
 
     python -m dynakv.sim --ring --seed 7
 
@@ -19,8 +20,8 @@ from collections.abc import Callable, Iterable
 from functools import partial
 from random import Random
 
-from dynakv.core.record import Record, droppable
-from dynakv.core.topology.layout import Level, Mode, group_shift, majority, token_of
+from dynakv.core.record import Record, is_purgeable
+from dynakv.core.topology.layout import ConsistencyLevel, Mode, group_shift, majority, token_of
 from dynakv.node.messages import Save
 from dynakv.sim.checkers.convergence import Drops, Equality
 from dynakv.sim.checkers.hints import HintJudge
@@ -52,7 +53,7 @@ class Cluster(Universe):
         self.checker = Checker(knobs.clock_error_ms, knobs.cut_age_ms)
         super().__init__(knobs, random, Mode.LEADERLESS)
         self._shift = group_shift(knobs.groups)
-        quorums = (self.keyspace.n, self.keyspace.rq, self.keyspace.wq)
+        quorums = (self.keyspace.n, self.keyspace.read_quorum, self.keyspace.write_quorum)
         self.workload = Workload(
             self.timeline, random, self.trace, knobs, self.checker, self.processes, quorums
         )
@@ -194,7 +195,7 @@ class Cluster(Universe):
                 unwritten.pop(node, None)
 
         write = Write(key, self.workload.value())
-        self.workload.put([write], Level.ALL, node=node, then=written)
+        self.workload.put([write], ConsistencyLevel.ALL, node=node, then=written)
 
     def _ask_unread(self) -> None:
         keys = list(self._unread)
@@ -205,7 +206,10 @@ class Cluster(Universe):
 
         for start in range(0, len(keys), _READ_KEYS):
             self.workload.get(
-                keys[start : start + _READ_KEYS], Level.ALL, node=start // _READ_KEYS, then=read
+                keys[start : start + _READ_KEYS],
+                ConsistencyLevel.ALL,
+                node=start // _READ_KEYS,
+                then=read,
             )
 
     # --- the end -----------------------------------------------------------------------------
@@ -245,7 +249,7 @@ def simulate(knobs: Knobs) -> Result:
 
 def _kept(row: Record | None, floor: int) -> Record | None:
     """Return a row, but for one that may be dropped at any time: that counts as none."""
-    return None if row is None or droppable(row, floor) else row
+    return None if row is None or is_purgeable(row, floor) else row
 
 
 CHANGED_S_MAX = 60  # after healing no change is under way any more
@@ -285,11 +289,11 @@ class RingCluster(Cluster):
     def _under_way(self) -> str:
         layout, keyspace = self.placing.layout, self.placing.keyspace
         epochs = {p.name: self.placing.layout_of(p).epoch for p in self.processes}
-        first = keyspace.moves[0] if keyspace.moves else None
+        first = keyspace.transitions[0] if keyspace.transitions else None
         replicas = keyspace.placement[first.group] if first else ()
         return (
             f"epoch {layout.epoch}, members {[m.node_id for m in layout.members]}, on disks"
-            f" {epochs}, {len(keyspace.moves)} groups move, one is {first} to {replicas};"
+            f" {epochs}, {len(keyspace.transitions)} groups move, one is {first} to {replicas};"
             f" the change is {layout.change}"
         )
 

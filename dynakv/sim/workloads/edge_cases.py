@@ -8,8 +8,8 @@ writes touch, it can decide what a busy key leaves open.
 from collections.abc import Callable, Generator
 from typing import TYPE_CHECKING
 
-from dynakv.core.hlc import reading
-from dynakv.core.topology.layout import Level
+from dynakv.core.hlc import make_timestamp
+from dynakv.core.topology.layout import ConsistencyLevel
 from dynakv.sim.checkers.history import Write
 from dynakv.sim.env.time import MS
 from dynakv.sim.workloads.calls import Call
@@ -43,15 +43,15 @@ def tell(story: Story, workload: "Workload") -> None:
     go_on(None)
 
 
-def _put(workload: "Workload", *writes: Write, **how: Level | int) -> Step:
+def _put(workload: "Workload", *writes: Write, **how: ConsistencyLevel | int) -> Step:
     return lambda then: workload.put(list(writes), then=then, **how)  # type: ignore[arg-type]
 
 
-def _expire(workload: "Workload", write: Write, **how: Level | int) -> Step:
+def _expire(workload: "Workload", write: Write, **how: ConsistencyLevel | int) -> Step:
     return lambda then: workload.expire([write], then=then, **how)  # type: ignore[arg-type]
 
 
-def _get(workload: "Workload", key: bytes, **how: Level | int) -> Step:
+def _get(workload: "Workload", key: bytes, **how: ConsistencyLevel | int) -> Step:
     return lambda then: workload.get([key], then=then, **how)  # type: ignore[arg-type]
 
 
@@ -104,16 +104,20 @@ def around_expiry(workload: "Workload", key: bytes) -> Story:
     yield _put(workload, Write(key, workload.value(), ttl_ms=ttl_ms))
     for _ in range(3):
         yield ttl_ms // 2
-        yield _get(workload, key, level=workload.random.choice((Level.ONE, Level.QUORUM)))
+        yield _get(
+            workload,
+            key,
+            level=workload.random.choice((ConsistencyLevel.ONE, ConsistencyLevel.QUORUM)),
+        )
     yield _past(workload, 0)
-    yield _get(workload, key, level=Level.ONE)
+    yield _get(workload, key, level=ConsistencyLevel.ONE)
 
 
 def tie(workload: "Workload", key: bytes) -> Story:
     """Two clients stamp with one reading; their writers decide, everywhere alike."""
     random = workload.random
     writers = random.sample(range(1 << 20, 1 << 21), 2)
-    time = reading(workload.wall_ms(), random.randrange(4))
+    time = make_timestamp(workload.wall_ms(), random.randrange(4))
     writes = [Write(key, workload.value(), stamp=(time, writer)) for writer in writers]
     for write in writes:
         yield _put(workload, write)
@@ -126,7 +130,7 @@ def late_stamp(workload: "Workload", key: bytes) -> Story:
     writer = random.randrange(1 << 20, 1 << 21)
     wall_ms, counter = workload.wall_ms(), random.randrange(100)
     for step in (9, 3):
-        stamp = (reading(wall_ms, counter + step), writer)
+        stamp = (make_timestamp(wall_ms, counter + step), writer)
         yield _put(workload, Write(key, workload.value(), stamp=stamp))
     yield from _reads(workload, key, 2)
 
@@ -171,7 +175,7 @@ def overtaken(workload: "Workload", key: bytes) -> Story:
     node = random.randrange(len(workload.processes))
     yield _put(workload, Write(key, workload.value()))
     for _ in range(3):
-        workload.get([key], Level.ONE, node=node)
+        workload.get([key], ConsistencyLevel.ONE, node=node)
         yield _put(workload, Write(key, workload.value()), node=node)
         yield _get(workload, key, node=node)
 

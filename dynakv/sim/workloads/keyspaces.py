@@ -22,8 +22,8 @@ from dynakv.core.topology.keyspace_changes import (
     DropKeyspace,
     KeyspaceChange,
 )
-from dynakv.core.topology.layout import KeyspaceSettings, Layout, Level
-from dynakv.errors import Kind
+from dynakv.core.topology.layout import ConsistencyLevel, KeyspaceSettings, Layout
+from dynakv.errors import ErrorKind
 from dynakv.node.messages import ClientMessage, Found, Get, Put, Refused, Stored
 from dynakv.node.messages.topology import Changed
 from dynakv.sim.checkers.history import Violation
@@ -196,7 +196,7 @@ class KeyspaceLoad:
             self._get(name, key)
 
     def _alter(self, name: _Name) -> None:
-        level = self.random.choice((Level.QUORUM, Level.ALL))
+        level = self.random.choice((ConsistencyLevel.QUORUM, ConsistencyLevel.ALL))
         change = AlterKeyspace(name.name, level, if_epoch=self._epoch(), timeout_ms=_TIMEOUT_MS)
         self._ask(change, name, lambda: None)
 
@@ -323,5 +323,5 @@ class KeyspaceLoad:
 
 def _judge_known(name: _Name, reply: object) -> None:
     """Raise Violation where a node does not know a keyspace that is certainly there."""
-    if isinstance(reply, Refused) and reply.failure.kind is Kind.INVALID:
+    if isinstance(reply, Refused) and reply.failure.kind is ErrorKind.INVALID:
         raise Violation("K2", f"keyspace {name.name} is made, and refused: {reply.failure.reason}")

@@ -1,17 +1,17 @@
 """Clients: calls with many keys to any node, retries with the same stamp, and follow-up reads.
 
 A client learns of a call what a real one would: parts of an answer, a broken connection, or
-nothing. What it then knows goes to the checker. `sim/workloads/edge_cases.py` adds scripts that lead single keys
-into known corners; both begin here, in one stream of arrivals.
+nothing. What it then knows goes to the checker. `sim/workloads/edge_cases.py` adds scripts that
+lead single keys into known corners; both begin here, in one stream of arrivals.
 """
 
 from collections.abc import Callable, Sequence
 from random import Random
 
 from dynakv import limits
-from dynakv.core.hlc import reading
-from dynakv.core.topology.layout import Level
-from dynakv.errors import Kind
+from dynakv.core.hlc import make_timestamp
+from dynakv.core.topology.layout import ConsistencyLevel
+from dynakv.errors import ErrorKind
 from dynakv.node.messages import (
     KEEP_EXPIRY,
     Expire,
@@ -112,13 +112,13 @@ class Workload:
         count = 1 + int(random.random() * knobs.keys_per_call_max)
         return [b"key-%d" % int(random.random() * knobs.keys) for _ in range(count)]
 
-    def _some_level(self) -> tuple[Level | None, int]:
+    def _some_level(self) -> tuple[ConsistencyLevel | None, int]:
         """Return a level, or None and an explicit number of replicas."""
         random = self.random
         if random.random() >= self.knobs.weak_share:
-            return (Level.ALL if random.random() < 0.05 else Level.QUORUM), 0
+            return (ConsistencyLevel.ALL if random.random() < 0.05 else ConsistencyLevel.QUORUM), 0
         if random.random() < 0.5:
-            return Level.ONE, 0
+            return ConsistencyLevel.ONE, 0
         return None, 1 + random.randrange(self.n)
 
     def _some_put(self) -> None:
@@ -179,7 +179,7 @@ class Workload:
             wall_ms = self.wall_ms() + limits.CLOCK_BOUND_MS + 2 * error_ms + 300 + far_ms
         counter = 0 if random.random() < _TIE_SHARE else 1 + int(random.random() * 1_000)
         for i, write in enumerate(writes):
-            stamp = (reading(wall_ms, counter) + i, writer)
+            stamp = (make_timestamp(wall_ms, counter) + i, writer)
             while not self.checker.reserve(stamp):
                 stamp = (stamp[0], stamp[1] + _CLIENTS)
             write.stamp = stamp
@@ -189,13 +189,13 @@ class Workload:
     def get(
         self,
         keys: list[bytes],
-        level: Level | None = None,
+        level: ConsistencyLevel | None = None,
         r: int = 0,
         node: int | None = None,
         then: Callable[[Call], None] | None = None,
     ) -> None:
         """Read keys at a node (None: any)."""
-        strong = r >= self.rq if r else level is not Level.ONE
+        strong = r >= self.rq if r else level is not ConsistencyLevel.ONE
         raises = strong and not r
         now_us = self.timeline.now_us
         begin = self.checker.begin_read
@@ -207,7 +207,7 @@ class Workload:
     def put(
         self,
         writes: list[Write],
-        level: Level | None = None,
+        level: ConsistencyLevel | None = None,
         w: int = 0,
         node: int | None = None,
         then: Callable[[Call], None] | None = None,
@@ -241,7 +241,7 @@ class Workload:
     def expire(
         self,
         writes: list[Write],
-        level: Level | None = None,
+        level: ConsistencyLevel | None = None,
         w: int = 0,
         node: int | None = None,
         then: Callable[[Call], None] | None = None,
@@ -285,8 +285,8 @@ class Workload:
             return 0
         return 1 + int(self.random.random() * self.knobs.attempt_ms)
 
-    def _strong(self, level: Level | None, w: int) -> bool:
-        return w >= self.wq if w else level is not Level.ONE
+    def _strong(self, level: ConsistencyLevel | None, w: int) -> bool:
+        return w >= self.wq if w else level is not ConsistencyLevel.ONE
 
     def _send(self, asked: Asked, node: int | None) -> None:
         index = self.random.randrange(len(self.processes)) if node is None else node
@@ -335,7 +335,7 @@ class Workload:
                 self.count(f"failed {failure.kind.value}", len(entries))
                 self.trace.add(f"client refused {failure.kind.value} {entries}")
                 if asked.writes:
-                    self.ended(asked, entries, sure=failure.kind is not Kind.UNKNOWN)
+                    self.ended(asked, entries, sure=failure.kind is not ErrorKind.UNKNOWN)
             case _:
                 raise AssertionError(f"no answer to a client: {reply}")
 
@@ -370,7 +370,7 @@ class Workload:
             self.timeline.after(delay_us, self._retry, again, asked.attempt + 1)
 
     def _retry(self, writes: list[Write], attempt: int) -> None:
-        self.put(writes, Level.QUORUM, attempt=attempt)
+        self.put(writes, ConsistencyLevel.QUORUM, attempt=attempt)
 
 
 def _sketch(message: Keyed | List) -> str:

@@ -21,7 +21,7 @@ from dynakv.core.statemachine.commands import (
     Put,
     Unmet,
 )
-from dynakv.errors import Kind
+from dynakv.errors import ErrorKind
 from dynakv.node.messages import ClientMessage, Found, Get, Refused, Stored
 from dynakv.node.messages import Put as PutMessage
 from dynakv.node.messages.raft import Execute, Executed
@@ -36,7 +36,7 @@ CLIENTS = 8
 KEY_SECONDS = 4  # then other keys are used
 UNKNOWNS_MAX = 6  # outcomes of a key, then another is used: the search is exponential in them
 ATTEMPTS_MAX = 5
-NOTHING_DONE = (Kind.UNAVAILABLE, Kind.EXHAUSTED, Kind.TIMEOUT)
+NOTHING_DONE = (ErrorKind.UNAVAILABLE, ErrorKind.EXHAUSTED, ErrorKind.TIMEOUT)
 STALE_MS = (300, 1_000, 5_000)
 
 
@@ -163,7 +163,7 @@ class Client:
 
         def ended(reply: object | None) -> None:
             unheard = reply is None or (
-                isinstance(reply, Refused) and reply.failure.kind is Kind.UNKNOWN
+                isinstance(reply, Refused) and reply.failure.kind is ErrorKind.UNKNOWN
             )
             refused = isinstance(reply, Refused) and not unheard
             again = perhaps or unheard

@@ -199,7 +199,7 @@ class RingOperator:
     def _some_changes(self, layout: Layout) -> tuple[MemberChange, ...]:
         """Return one to three changes that fit together and to what the ring will be."""
         random = self._random
-        after = layout.members if layout.change is None else layout.change.members
+        after = layout.members if layout.change is None else layout.change.target_members
         there = [member.node_id for member in after]
         free = self._free(layout)
         changes: list[MemberChange] = []
@@ -231,7 +231,7 @@ class RingOperator:
         """Have a new member take the place of the lost machine; there may be none, or no need."""
         assert self._burnt is not None
         lost = NodeId(self._burnt.name)
-        after = layout.members if layout.change is None else layout.change.members
+        after = layout.members if layout.change is None else layout.change.target_members
         if all(member.node_id != lost for member in after):
             return
         if layout.staged:  # it may be about the same machines

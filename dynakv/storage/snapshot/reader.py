@@ -7,7 +7,7 @@ import sqlite3
 from pathlib import Path
 from typing import Final
 
-from dynakv.core.store.operations import DAMAGED
+from dynakv.core.store.operations import CORRUPT
 from dynakv.errors import StorageError
 from dynakv.storage import schema
 from dynakv.storage.directory import refuse_wrong_header
@@ -60,7 +60,7 @@ def damaged(connection: sqlite3.Connection) -> int:
     """
     found = 0
     for key, value, *stamps in connection.execute(_RECORDS):
-        found += key is None or None in stamps or verified(key, value, *stamps) is DAMAGED
+        found += key is None or None in stamps or verified(key, value, *stamps) is CORRUPT
     return found
 
 

@@ -2,9 +2,9 @@
 
 The node comes back as one that has forgotten: whatever it acknowledged after the snapshot is not
 there, and what was deleted since may be. So every shard group of every keyspace is marked as
-recovering (`core/store/metadata.py`): it answers nothing until it has merged enough other replicas. A new
-incarnation is drawn, because it is the writer in this node's stamps and part of its call ids, and
-the former life has issued stamps that nobody here remembers; the clock's ceiling is put above
+recovering (`core/store/metadata.py`): it answers nothing until it has merged enough other replicas.
+A new incarnation is drawn, because it is the writer in this node's stamps and part of its call ids,
+and the former life has issued stamps that nobody here remembers; the clock's ceiling is put above
 everything that snapshot, old directory and wall clock say. Of the two layouts the newer is kept,
 and that the node may have had a still newer one in force is remembered (`facts.RESTORED`). Groups
 that the node has left by that layout, but not by the snapshot's, are marked, so that their rows go.
@@ -122,7 +122,7 @@ def _restore(directory: Directory, source: Path, rows: int, *, discard: bool) ->
     )
     starts = max(new.starts, 0 if old is None else old.starts)
     _refuse_without_room(directory.path, source)
-    marks = metadata.of_restored(layout, new.node_id, WHY) | _left(new, layout)
+    marks = metadata.entries_for_restore(layout, new.node_id, WHY) | _left(new, layout)
     directory.prepare()
     try:
         shutil.copyfile(source, directory.unfinished)
@@ -139,7 +139,7 @@ def _restore(directory: Directory, source: Path, rows: int, *, discard: bool) ->
     if discard and kept is not None:
         shutil.rmtree(kept)
         kept = None
-    groups = sum(1 for _ in metadata.about_groups(marks, metadata.RECOVERING))
+    groups = sum(1 for _ in metadata.group_entries(marks, metadata.RECOVERING))
     return Restored(
         new.node_id,
         new.commit_sequence,
@@ -168,11 +168,11 @@ def _left(then: _Former, layout: Layout) -> dict[str, bytes]:
     values that the others have deleted and forgotten. The node may have been recovering when the
     snapshot was made, so the rows prove no floor.
     """
-    there = {int(keyspace.keyspace_id) for keyspace in layout.all_placed}
-    holds = metadata.held(layout.all_placed, then.node_id)
+    there = {int(keyspace.keyspace_id) for keyspace in layout.all_keyspaces}
+    holds = metadata.replicated_groups(layout.all_keyspaces, then.node_id)
     return {
-        metadata.group_name(metadata.LEFT, *where): metadata.FORGETFUL
-        for where in metadata.held(then.layout.all_placed, then.node_id)
+        metadata.group_key(metadata.FORMER_GROUP, *where): metadata.WAS_RECOVERING
+        for where in metadata.replicated_groups(then.layout.all_keyspaces, then.node_id)
         if where not in holds and where[0] in there  # what was dropped goes as a whole
     }
 
@@ -277,7 +277,7 @@ def _rewrite(
             "UPDATE identity SET starts = ?, layout = ?", (starts, topology_layout.encode(layout))
         )
         execute("UPDATE node_state SET ceiling_ms = ?", (ceiling_ms,))
-        for stale in (metadata.CLEAN, metadata.PEER):
+        for stale in (metadata.MERKLE_CHECKPOINT, metadata.PEER):
             execute("DELETE FROM facts WHERE name GLOB ?", (f"{stale}/*",))
         execute("DELETE FROM facts WHERE name = ?", (metadata.LAYOUT,))
         for name, fact in marks.items():

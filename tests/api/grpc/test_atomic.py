@@ -11,7 +11,7 @@ from google.rpc.status_pb2 import Status
 
 from dynakv.api.grpc.server import serve_clients
 from dynakv.core.statemachine.commands import Forgotten
-from dynakv.errors import Failure, Kind
+from dynakv.errors import ErrorKind, Failure
 from dynakv.node.messages import Refused
 from dynakv.node.messages.raft import Executed
 from dynakv.v1 import kvstore_pb2 as pb
@@ -211,7 +211,7 @@ def test_a_pipeline_runs_batches_in_order_with_reads(
 
 
 def test_the_leader_stands_in_the_error_of_an_entry(inbox: FakeInbox, run: Run) -> None:
-    failure = Failure(Kind.UNAVAILABLE, "no leader here")
+    failure = Failure(ErrorKind.UNAVAILABLE, "no leader here")
     inbox.client_reply = lambda message: [Refused([0], failure, "n3")]
 
     async def scenario() -> None:

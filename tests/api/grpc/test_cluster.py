@@ -7,8 +7,8 @@ from dynakv import limits
 from dynakv.api.grpc.cluster import CHANGE_MS, KeyspaceMethods
 from dynakv.api.grpc.handler import FULL
 from dynakv.core.topology.keyspace_changes import AlterKeyspace, CreateKeyspace, DropKeyspace
-from dynakv.core.topology.layout import KeyspaceSettings, Level
-from dynakv.errors import Failure, Kind
+from dynakv.core.topology.layout import ConsistencyLevel, KeyspaceSettings
+from dynakv.errors import ErrorKind, Failure
 from dynakv.node.messages import Refused
 from dynakv.node.messages.topology import Changed
 from dynakv.node.status import PeerFigures
@@ -47,13 +47,13 @@ def test_changes_reach_the_node_and_their_epoch_comes_back(inbox: Any, run: Any)
     run(scenario())
     assert inbox.asked == [
         CreateKeyspace(KeyspaceSettings("k", groups=16), 4, CHANGE_MS),
-        AlterKeyspace("k", Level.ONE, timeout_ms=CHANGE_MS),
+        AlterKeyspace("k", ConsistencyLevel.ONE, timeout_ms=CHANGE_MS),
         DropKeyspace("k", timeout_ms=2_970 - limits.ANSWER_MS),
     ]
 
 
 def test_a_refusal_is_handed_on_and_so_is_a_full_queue(inbox: Any, run: Any) -> None:
-    failure = Failure(Kind.UNAVAILABLE, "n3 is down")
+    failure = Failure(ErrorKind.UNAVAILABLE, "n3 is down")
     inbox.client_reply = lambda message: [Refused([0], failure)]
     methods = KeyspaceMethods(inbox)
 

@@ -5,7 +5,7 @@ from typing import Any
 from dynakv.api.grpc.cluster import CHANGE_MS, RingMethods
 from dynakv.codec.topology import changes_out
 from dynakv.core.topology.changes import ChangeRing, RevertRing
-from dynakv.errors import Failure, Kind
+from dynakv.errors import ErrorKind, Failure
 from dynakv.node.messages import Refused
 from dynakv.node.messages.topology import Changed
 from dynakv.v1 import ring_changes_pb2 as pb
@@ -35,7 +35,7 @@ def test_changes_reach_the_node_and_their_epoch_comes_back(inbox: Any, run: Any)
 
 
 def test_a_refusal_comes_back_as_it_is(inbox: Any, run: Any) -> None:
-    failure = Failure(Kind.PRECONDITION, "nothing is staged")
+    failure = Failure(ErrorKind.PRECONDITION, "nothing is staged")
     inbox.client_reply = lambda message: [Refused([0], failure)]
 
     async def scenario() -> None:

@@ -12,7 +12,7 @@ from hypothesis import strategies as st
 from dynakv import limits
 from dynakv.api.grpc import convert
 from dynakv.codec.topology import level_of
-from dynakv.core.record import with_value, written
+from dynakv.core.record import make_record, make_value_record
 from dynakv.core.statemachine.commands import (
     KEEP_EXPIRY,
     Append,
@@ -33,7 +33,7 @@ from dynakv.core.statemachine.commands import (
     When,
     Wrong,
 )
-from dynakv.core.topology.layout import Level
+from dynakv.core.topology.layout import ConsistencyLevel
 from dynakv.errors import UsageError
 from dynakv.v1 import kvstore_pb2 as pb
 
@@ -135,7 +135,7 @@ def test_what_contradicts_itself_is_refused_by_name(wire: pb.Operation, complain
 
 
 def test_results_say_what_became_of_each_operation() -> None:
-    record = written(b"k", b"old", 0, 7, 8)
+    record = make_record(b"k", b"old", 0, 7, 8)
     results = (
         Done(True, 5, 6, record, 3),
         Done(False, 5, 6),
@@ -163,7 +163,7 @@ short = st.binary(max_size=3)
 
 
 def test_every_level_is_known_and_no_other() -> None:
-    assert [level_of(wire) for wire in range(4)] == [None, *Level]
+    assert [level_of(wire) for wire in range(4)] == [None, *ConsistencyLevel]
     for wire in (-1, 4, 1 << 30):
         with pytest.raises(UsageError, match=f"level is {wire}"):
             level_of(wire)
@@ -199,13 +199,13 @@ def test_a_negative_time_never_reaches_the_node() -> None:
 
 
 def test_a_deadline_before_its_value_was_written_is_spent() -> None:
-    assert convert.deadline_ms(written(b"k", b"v", 10, 9 << 16, 1)) == 10
-    assert convert.deadline_ms(written(b"k", b"v", 9, 9 << 16, 1)) == 0
+    assert convert.deadline_ms(make_record(b"k", b"v", 10, 9 << 16, 1)) == 10
+    assert convert.deadline_ms(make_record(b"k", b"v", 9, 9 << 16, 1)) == 0
 
 
 def test_a_tombstone_is_observed_as_nothing() -> None:
     assert convert.observed(None) == pb.Observed()
-    assert convert.observed(written(b"k", None, 0, 1, 2)) == pb.Observed()
-    assert convert.observed(with_value(b"k", b"", 1, 2)) == pb.Observed(
+    assert convert.observed(make_record(b"k", None, 0, 1, 2)) == pb.Observed()
+    assert convert.observed(make_value_record(b"k", b"", 1, 2)) == pb.Observed(
         found=True, stamp=pb.Stamp(time=1, writer=2)
     )

@@ -16,12 +16,12 @@ from google.rpc.status_pb2 import Status
 from dynakv import limits
 from dynakv.api.grpc import handler
 from dynakv.api.grpc.handler import Collector, submit, timeout_ms
-from dynakv.errors import Failure, Kind
+from dynakv.errors import ErrorKind, Failure
 from dynakv.node.messages import Get, Refused, Stored
 from dynakv.v1 import kvstore_pb2 as pb
 
 FIRST = Stored([1, 2], [5, 6], [7, 8], None)
-SECOND = Refused([0], Failure(Kind.TIMEOUT, "late"))
+SECOND = Refused([0], Failure(ErrorKind.TIMEOUT, "late"))
 
 
 def test_an_answer_is_complete_when_every_entry_is_answered() -> None:
@@ -86,22 +86,22 @@ def test_the_node_ends_a_little_before_the_caller_within_bounds(
 
 
 TABLE = [
-    (Kind.INVALID, "INVALID_ARGUMENT", "never", pb.RETRY_NEVER),
-    (Kind.PRECONDITION, "FAILED_PRECONDITION", "never", pb.RETRY_NEVER),
-    (Kind.UNAVAILABLE, "UNAVAILABLE", "safe", pb.RETRY_SAFE),
-    (Kind.EXHAUSTED, "RESOURCE_EXHAUSTED", "safe", pb.RETRY_SAFE),
-    (Kind.TIMEOUT, "DEADLINE_EXCEEDED", "safe", pb.RETRY_SAFE),
-    (Kind.UNKNOWN, "UNKNOWN", "same-stamp", pb.RETRY_SAME_STAMP),
+    (ErrorKind.INVALID, "INVALID_ARGUMENT", "never", pb.RETRY_NEVER),
+    (ErrorKind.PRECONDITION, "FAILED_PRECONDITION", "never", pb.RETRY_NEVER),
+    (ErrorKind.UNAVAILABLE, "UNAVAILABLE", "safe", pb.RETRY_SAFE),
+    (ErrorKind.EXHAUSTED, "RESOURCE_EXHAUSTED", "safe", pb.RETRY_SAFE),
+    (ErrorKind.TIMEOUT, "DEADLINE_EXCEEDED", "safe", pb.RETRY_SAFE),
+    (ErrorKind.UNKNOWN, "UNKNOWN", "same-stamp", pb.RETRY_SAME_STAMP),
 ]
 
 
 def test_every_kind_is_in_the_table() -> None:
-    assert [kind for kind, *_ in TABLE] == list(Kind)
+    assert [kind for kind, *_ in TABLE] == list(ErrorKind)
 
 
 @pytest.mark.parametrize(("kind", "code", "word", "retry"), TABLE)
 def test_details_and_entry_errors_say_the_same(
-    kind: Kind, code: str, word: str, retry: pb.Retry
+    kind: ErrorKind, code: str, word: str, retry: pb.Retry
 ) -> None:
     failure = Failure(kind, "why")
     details = Status.FromString(handler.details_of(failure))

@@ -9,7 +9,7 @@ from dynakv import limits
 from dynakv.api.grpc.join import Candidates
 from dynakv.core.topology.changes import ChangeRing
 from dynakv.core.topology.layout import Join, Layout, Member, NodeId, decode
-from dynakv.errors import Failure, Kind, UsageError
+from dynakv.errors import ErrorKind, Failure, UsageError
 from dynakv.node.messages import PROTOCOL_VERSION, Refused
 from dynakv.node.messages.topology import Changed
 from dynakv.v1 import node_internal_pb2 as pb
@@ -52,12 +52,12 @@ def test_with_admit_the_node_becomes_a_member_and_nothing_else_is_applied(inbox:
 
 
 def test_what_keeps_it_waiting_is_told_and_what_never_works_is_refused(inbox: Any) -> None:
-    later = Failure(Kind.UNAVAILABLE, "member n1 is down")
+    later = Failure(ErrorKind.UNAVAILABLE, "member n1 is down")
     inbox.client_reply = lambda message: [Refused([0], later)]
     response = asked(Candidates(inbox), admit=True)
     assert isinstance(response, pb.AddNodeResponse)
     assert response.waits_for == "member n1 is down"
-    never = Failure(Kind.INVALID, "weight 99 is not from 0 to 64")
+    never = Failure(ErrorKind.INVALID, "weight 99 is not from 0 to 64")
     inbox.client_reply = lambda message: [Refused([0], never)]
     assert asked(Candidates(inbox), admit=True) == never
 
@@ -97,7 +97,7 @@ def test_a_node_that_could_not_talk_to_the_members_is_refused_with_both_versions
     candidates = Candidates(inbox)
     refused = asked(candidates, version=PROTOCOL_VERSION + 1, admit=True)
     assert isinstance(refused, Failure)
-    assert refused.kind is Kind.PRECONDITION
+    assert refused.kind is ErrorKind.PRECONDITION
     assert f"'n9' speaks version {PROTOCOL_VERSION + 1}" in refused.reason
     assert f"this cluster version {PROTOCOL_VERSION}" in refused.reason
     assert candidates.waiting() == []

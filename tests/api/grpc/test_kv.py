@@ -13,9 +13,9 @@ from google.rpc.status_pb2 import Status
 from dynakv import limits
 from dynakv.api.grpc import kv
 from dynakv.api.grpc.server import serve_clients
-from dynakv.core.record import Record, with_value, written
-from dynakv.core.topology.layout import Level
-from dynakv.errors import Failure, Kind
+from dynakv.core.record import Record, make_record, make_value_record
+from dynakv.core.topology.layout import ConsistencyLevel
+from dynakv.errors import ErrorKind, Failure
 from dynakv.node.messages import (
     KEEP_EXPIRY,
     ClientMessage,
@@ -90,7 +90,7 @@ def test_put_hands_all_its_options_to_the_node(inbox: Any, run: Run) -> None:
 
     run(scenario())
     assert inbox.asked == [
-        Put("ks", [b"\x00k"], [b""], [7], None, [1], [2], Level.ALL, 3, previous=True)
+        Put("ks", [b"\x00k"], [b""], [7], None, [1], [2], ConsistencyLevel.ALL, 3, previous=True)
     ]
 
 
@@ -143,18 +143,18 @@ STAMP = pb.Stamp(time=9 << 16, writer=2)
     ("record", "response"),
     [
         (None, pb.GetResponse(hlc=HLC)),
-        (written(b"k", None, 0, 9 << 16, 2), pb.GetResponse(hlc=HLC, stamp=STAMP)),
+        (make_record(b"k", None, 0, 9 << 16, 2), pb.GetResponse(hlc=HLC, stamp=STAMP)),
         (
-            written(b"k", b"v", 50, 9 << 16, 2),
+            make_record(b"k", b"v", 50, 9 << 16, 2),
             pb.GetResponse(hlc=HLC, found=True, value=b"v", stamp=STAMP, expires_at_ms=50),
         ),
         (
-            with_value(b"k", b"", 9 << 16, 2),
+            make_value_record(b"k", b"", 9 << 16, 2),
             pb.GetResponse(hlc=HLC, found=True, stamp=STAMP),
         ),
         # Written after the deadline of its expiry register: that deadline is spent.
         (
-            written(b"k", b"v", 8, 9 << 16, 2),
+            make_record(b"k", b"v", 8, 9 << 16, 2),
             pb.GetResponse(hlc=HLC, found=True, value=b"v", stamp=STAMP),
         ),
     ],
@@ -187,7 +187,7 @@ def test_list_goes_on_where_its_cursor_says(inbox: Any, run: Run) -> None:
 
     async def scenario() -> None:
         inbox.client_reply = lambda message: [
-            Listed([0], [written(b"b", b"v", 50, 9 << 16, 2)], pages[message.after])
+            Listed([0], [make_record(b"b", b"v", 50, 9 << 16, 2)], pages[message.after])
         ]
         async with door(inbox) as (stub, _):
             request = pb.ListRequest(start=b"a", end=b"c", limit=1)
@@ -209,16 +209,16 @@ def test_list_goes_on_where_its_cursor_says(inbox: Any, run: Run) -> None:
 @pytest.mark.parametrize(
     ("kind", "code", "retry"),
     [
-        (Kind.INVALID, grpc.StatusCode.INVALID_ARGUMENT, "never"),
-        (Kind.PRECONDITION, grpc.StatusCode.FAILED_PRECONDITION, "never"),
-        (Kind.UNAVAILABLE, grpc.StatusCode.UNAVAILABLE, "safe"),
-        (Kind.EXHAUSTED, grpc.StatusCode.RESOURCE_EXHAUSTED, "safe"),
-        (Kind.TIMEOUT, grpc.StatusCode.DEADLINE_EXCEEDED, "safe"),
-        (Kind.UNKNOWN, grpc.StatusCode.UNKNOWN, "same-stamp"),
+        (ErrorKind.INVALID, grpc.StatusCode.INVALID_ARGUMENT, "never"),
+        (ErrorKind.PRECONDITION, grpc.StatusCode.FAILED_PRECONDITION, "never"),
+        (ErrorKind.UNAVAILABLE, grpc.StatusCode.UNAVAILABLE, "safe"),
+        (ErrorKind.EXHAUSTED, grpc.StatusCode.RESOURCE_EXHAUSTED, "safe"),
+        (ErrorKind.TIMEOUT, grpc.StatusCode.DEADLINE_EXCEEDED, "safe"),
+        (ErrorKind.UNKNOWN, grpc.StatusCode.UNKNOWN, "same-stamp"),
     ],
 )
 def test_a_failure_shows_its_status_and_what_to_do_next(
-    inbox: Any, run: Run, kind: Kind, code: grpc.StatusCode, retry: str
+    inbox: Any, run: Run, kind: ErrorKind, code: grpc.StatusCode, retry: str
 ) -> None:
     async def scenario() -> None:
         inbox.client_reply = lambda message: [Refused([0], Failure(kind, "because ünd so"))]

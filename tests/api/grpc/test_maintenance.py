@@ -11,7 +11,7 @@ import pytest
 from dynakv import __version__
 from dynakv.api.grpc.maintenance import NodeStatus
 from dynakv.api.grpc.server import serve_clients
-from dynakv.core.record import with_expiry, written
+from dynakv.core.record import make_expiry_record, make_record
 from dynakv.core.topology.layout import token_of
 from dynakv.errors import StorageError
 from dynakv.node.hints.store import HintFigures
@@ -174,7 +174,7 @@ def inspected(inbox: Inbox, run: Run, reply: PeerReply, key: bytes = b"k") -> pb
 
 def test_inspect_asks_the_node_s_own_replica_and_nobody_else(run: Run) -> None:
     inbox = Inbox()
-    record = written(b"k", b"value", 60_000, 5 << 16, 6)
+    record = make_record(b"k", b"value", 60_000, 5 << 16, 6)
     found = inspected(inbox, run, Loaded(None, [record]))
     keyspace = inbox.the_layout.keyspaces[0]
     assert inbox.peer_asked == [("n1", Load(keyspace.keyspace_id, 1, [b"k"]))]
@@ -194,10 +194,10 @@ def test_inspect_asks_the_node_s_own_replica_and_nobody_else(run: Run) -> None:
     ("reply", "held"),
     [
         (Loaded(None, [None]), pb.HELD_NOTHING),
-        (Loaded(None, [written(b"k", None, 0, 5, 6)]), pb.HELD_TOMBSTONE),
-        (Loaded(None, [with_expiry(b"k", 60_000, 5, 6)]), pb.HELD_TOMBSTONE),
-        (Loaded(None, [written(b"k", b"", NOW_MS, 5, 6)]), pb.HELD_EXPIRED),
-        (Loaded(None, [written(b"k", b"", NOW_MS + 1, 5, 6)]), pb.HELD_VALUE),
+        (Loaded(None, [make_record(b"k", None, 0, 5, 6)]), pb.HELD_TOMBSTONE),
+        (Loaded(None, [make_expiry_record(b"k", 60_000, 5, 6)]), pb.HELD_TOMBSTONE),
+        (Loaded(None, [make_record(b"k", b"", NOW_MS, 5, 6)]), pb.HELD_EXPIRED),
+        (Loaded(None, [make_record(b"k", b"", NOW_MS + 1, 5, 6)]), pb.HELD_VALUE),
         (Loaded([Outcome.DAMAGED], [None]), pb.HELD_DAMAGED),
         (Loaded([Outcome.HEALABLE], [None]), pb.HELD_DAMAGED),
     ],

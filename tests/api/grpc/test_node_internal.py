@@ -12,7 +12,7 @@ from dynakv.api.grpc import node_internal
 from dynakv.api.grpc.node_internal import Replies
 from dynakv.api.grpc.server import serve_peers
 from dynakv.codec import frame as codec_frame
-from dynakv.core.record import written
+from dynakv.core.record import make_record
 from dynakv.node.messages import (
     PROTOCOL_VERSION,
     Beat,
@@ -34,7 +34,7 @@ from dynakv.v1 import node_internal_pb2_grpc
 
 Run = Callable[[Coroutine[Any, Any, None]], None]
 HEADER = Header(PROTOCOL_VERSION, "n2", 1, 2, 3, 4, 5)
-SAVE = Save(1, 2, [written(b"k", b"v", 0, 3, 4)])
+SAVE = Save(1, 2, [make_record(b"k", b"v", 0, 3, 4)])
 LOAD = Load(1, 2, [b"k"])
 UNBOUNDED = (("grpc.max_receive_message_length", -1),)
 METHOD = "/dynakv.v1.NodeInternal/Exchange"
@@ -204,7 +204,7 @@ def test_a_connection_lost_in_the_middle_of_a_reply_leaves_no_error(
     async def scenario() -> None:
         failures: list[dict[str, Any]] = []
         asyncio.get_running_loop().set_exception_handler(lambda _, what: failures.append(what))
-        big = Loaded(None, [written(b"k", bytes(8 << 20), 0, 1, 2)])
+        big = Loaded(None, [make_record(b"k", bytes(8 << 20), 0, 1, 2)])
         inbox.peer_reply = lambda message: big
         server = await serve_peers(inbox, "127.0.0.1:0")
         async with (
@@ -226,7 +226,7 @@ def test_a_connection_lost_in_the_middle_of_a_reply_leaves_no_error(
 
 def test_a_reply_too_large_for_a_message_is_broken(inbox: Any, run: Run) -> None:
     async def scenario() -> None:
-        big = written(b"k", bytes(8 << 20), 0, 1, 2)
+        big = make_record(b"k", bytes(8 << 20), 0, 1, 2)
         async with door(inbox) as (_, exchange):
             await exchange.write(asks(Load(1, 2, [b"k"] * 4)))
             await inbox.until(lambda: inbox.peer_answers)
@@ -238,7 +238,7 @@ def test_a_reply_too_large_for_a_message_is_broken(inbox: Any, run: Run) -> None
 
 def test_a_peer_that_reads_no_replies_is_heard_no_further(inbox: Any, run: Run) -> None:
     async def scenario() -> None:
-        big = Loaded(None, [written(b"k", bytes(8 << 20), 0, 1, 2)])
+        big = Loaded(None, [make_record(b"k", bytes(8 << 20), 0, 1, 2)])
         inbox.peer_reply = lambda message: big if isinstance(message, Load) else Beaten(1, 2, 3)
         async with door(inbox) as (stub, exchange):
             for call in range(10):

@@ -14,10 +14,10 @@ from dynakv import limits
 from dynakv.api.grpc import pipeline
 from dynakv.api.grpc.pipeline import Failed, Seen, keys_of, only
 from dynakv.api.grpc.server import serve_clients
-from dynakv.core.record import written
+from dynakv.core.record import make_record
 from dynakv.core.statemachine.commands import Done
 from dynakv.core.statemachine.commands import Put as PutOperation
-from dynakv.errors import Failure, Kind, UsageError
+from dynakv.errors import ErrorKind, Failure, UsageError
 from dynakv.node.messages import (
     KEEP_EXPIRY,
     ClientMessage,
@@ -154,7 +154,7 @@ def test_parts_in_any_order_make_one_result_per_step(inbox: Any, run: Run) -> No
 
 
 def test_found_values_stand_at_their_entries(inbox: Any, run: Run) -> None:
-    rows = [None, written(b"b", b"", 9, 1, 2), written(b"c", None, 0, 3, 4)]
+    rows = [None, make_record(b"b", b"", 9, 1, 2), make_record(b"c", None, 0, 3, 4)]
 
     async def scenario() -> None:
         inbox.client_reply = lambda message: [Found([0, 2], rows[::2]), Found([1], rows[1:2])]
@@ -173,7 +173,7 @@ def test_found_values_stand_at_their_entries(inbox: Any, run: Run) -> None:
 
 def test_failed_entries_are_named_beside_those_that_succeeded(inbox: Any, run: Run) -> None:
     async def scenario() -> None:
-        failure = Failure(Kind.UNKNOWN, "1 of 2 replicas answered")
+        failure = Failure(ErrorKind.UNKNOWN, "1 of 2 replicas answered")
         inbox.client_reply = lambda message: [Refused([1], failure), Stored([0], [5], [6], None)]
         async with door(inbox) as stub:
             reply = await stub.Pipeline(request(PUT))
@@ -195,7 +195,7 @@ def test_failed_entries_are_named_beside_those_that_succeeded(inbox: Any, run: R
 
 def test_observed_values_are_returned_where_asked_for(inbox: Any, run: Run) -> None:
     async def scenario() -> None:
-        old = written(b"a", b"old", 0, 1, 2)
+        old = make_record(b"a", b"old", 0, 1, 2)
         inbox.client_reply = lambda message: [Stored([0, 1], [5, 6], [7, 8], [old, None])]
         async with door(inbox) as stub:
             put = pb.PutStep(keys=[b"a", b"c"], values=[b"1", b"2"], previous=True)
@@ -316,9 +316,9 @@ def executes(*writes: tuple[bytes, int]) -> pb.Step:
     return step(execute=pb.ExecuteStep(batches=batches))
 
 
-@pytest.mark.parametrize("kind", [Kind.UNAVAILABLE, Kind.UNKNOWN])
+@pytest.mark.parametrize("kind", [ErrorKind.UNAVAILABLE, ErrorKind.UNKNOWN])
 def test_a_command_is_not_run_before_the_repetition_of_an_earlier_one_of_its_key(
-    inbox: Any, run: Run, kind: Kind
+    inbox: Any, run: Run, kind: ErrorKind
 ) -> None:
     def answer(message: ClientMessage) -> list[ClientReply]:
         assert isinstance(message, Execute)
@@ -385,26 +385,26 @@ def test_only_reads_of_one_key_run_side_by_side() -> None:
 def test_commands_behind_a_failure_of_their_key_are_held_back_and_others_behind_them() -> None:
     failed = Failed()
     assert failed.holds_back(execute(b"a")) == []
-    failed.note(execute(b"a", b"b"), [Refused([0], Failure(Kind.UNKNOWN, ""))])
+    failed.note(execute(b"a", b"b"), [Refused([0], Failure(ErrorKind.UNKNOWN, ""))])
     assert failed.holds_back(execute(b"b", b"ac", b"d", b"c")) == [1, 3]
     assert failed.holds_back(execute(b"c")) == [0]
 
 
 def test_a_command_behind_a_failed_read_is_held_back() -> None:
     failed = Failed()
-    failed.note(Get("r", [b"a", b"b"]), [Refused([1], Failure(Kind.TIMEOUT, ""))])
+    failed.note(Get("r", [b"a", b"b"]), [Refused([1], Failure(ErrorKind.TIMEOUT, ""))])
     assert failed.holds_back(execute(b"a", b"b")) == [1]
 
 
 def test_stamped_writes_and_reads_are_never_held_back() -> None:
     failed = Failed()
     put = Put("ks", [b"a"], [b""])
-    failed.note(put, [Refused([0], Failure(Kind.UNAVAILABLE, ""))])
+    failed.note(put, [Refused([0], Failure(ErrorKind.UNAVAILABLE, ""))])
     assert failed.holds_back(put) == failed.holds_back(Get("ks", [b"a"])) == []
 
 
-@pytest.mark.parametrize("kind", [Kind.INVALID, Kind.PRECONDITION])
-def test_what_can_never_succeed_holds_nothing_back(kind: Kind) -> None:
+@pytest.mark.parametrize("kind", [ErrorKind.INVALID, ErrorKind.PRECONDITION])
+def test_what_can_never_succeed_holds_nothing_back(kind: ErrorKind) -> None:
     failed = Failed()
     failed.note(execute(b"a"), [Refused([0], Failure(kind, ""))])
     failed.note(Put("r", [b"b"], [b""]), [Stored([0], [1], [1], None)])

@@ -10,7 +10,7 @@ import pytest
 from dynakv import limits
 from dynakv.api.grpc import pipeline
 from dynakv.api.grpc.pipeline import LATER, Held
-from dynakv.core.record import with_value
+from dynakv.core.record import make_value_record
 from dynakv.core.statemachine.commands import Delete, Done
 from dynakv.node.messages import ClientMessage, ClientReply, Found, Get, Put, Refused, Stored
 from dynakv.node.messages.raft import Execute, Executed
@@ -30,7 +30,7 @@ def removing(client: int = 7, keys: list[bytes] = KEYS) -> Execute:
 
 
 def removed(entry: int, key: bytes) -> Executed:
-    return Executed([entry], [(Done(True, 5, 9, with_value(key, LARGE, 1, 1)),)], "n1")
+    return Executed([entry], [(Done(True, 5, 9, make_value_record(key, LARGE, 1, 1)),)], "n1")
 
 
 def removal(sequences: dict[bytes, int]) -> pb.PipelineRequest:
@@ -67,7 +67,7 @@ def test_what_does_not_fit_is_given_once_to_whoever_asks_again() -> None:
 def test_values_that_can_be_read_again_go_first() -> None:
     async def scenario() -> None:
         held, parts = Held(), answer()
-        read = Found([0], [with_value(b"r", LARGE, 1, 1)])
+        read = Found([0], [make_value_record(b"r", LARGE, 1, 1)])
         held.fit([(removing(), parts), (Get("r", [b"r"]), [read])])
         assert parts[-1] == Refused([1, 2], LATER)
 
@@ -77,7 +77,7 @@ def test_values_that_can_be_read_again_go_first() -> None:
 def test_what_shows_no_value_is_answered_however_full_the_answer_is() -> None:
     async def scenario() -> None:
         held, done = Held(), [Executed([0], [(Done(True, 5, 9),)], "n1")]
-        read = Found([0, 1, 2], [with_value(b"r", LARGE, 1, 1)] * 3)
+        read = Found([0, 1, 2], [make_value_record(b"r", LARGE, 1, 1)] * 3)
         parts: list[ClientReply] = [*done]
         held.fit([(Get("r", [b"r"] * 3), [read]), (removing(keys=[b"a"]), parts)])
         assert parts == done
@@ -87,7 +87,7 @@ def test_what_shows_no_value_is_answered_however_full_the_answer_is() -> None:
 
 def test_reads_make_room_for_what_was_replaced() -> None:
     """An answer that is too large is thrown away: a read is repeated, a deletion finds nothing."""
-    large = with_value(b"r", LARGE, 1, 1)
+    large = make_value_record(b"r", LARGE, 1, 1)
     removal = Put("d", [b"a", b"b"], [None, None], previous=True)
     for others in ([], [Stored([0, 1], [5, 6], [7, 7], [large, large])]):
         stored: list[ClientReply] = [*others]
@@ -125,7 +125,7 @@ def test_what_was_fetched_takes_no_memory_any_more() -> None:
         held, value = Held(), bytes(limits.REQUEST_BYTES_MAX)
         before = sys.getrefcount(value)
         parts = answer()
-        done = Done(True, 5, 9, with_value(b"c", value, 1, 1))
+        done = Done(True, 5, 9, make_value_record(b"c", value, 1, 1))
         parts[2] = Executed([2], [(done,)], "n1")
         del done
         held.fit([(removing(), parts)])
@@ -145,7 +145,7 @@ def test_large_values_removed_by_any_client_are_fetched_from_the_same_node(
     def take_out(message: ClientMessage) -> list[ClientReply]:
         assert isinstance(message, Execute)
         keys = [operation.key for (operation,) in message.batches]
-        found = [with_value(key, values.pop(key), 1, 1) for key in keys]
+        found = [make_value_record(key, values.pop(key), 1, 1) for key in keys]
         return [Executed([*range(len(found))], [(Done(True, 5, 9, one),) for one in found])]
 
     async def scenario() -> None:

@@ -8,8 +8,8 @@ from msgspec.structs import replace
 from dynakv.api.grpc.ring_state import RingState
 from dynakv.codec.topology import LEVELS_OUT
 from dynakv.core.topology.layout import (
+    ConsistencyLevel,
     KeyspaceSettings,
-    Level,
     Member,
     Mode,
     NodeId,
@@ -64,7 +64,7 @@ def test_a_new_layout_is_shown_at_once(inbox: Any) -> None:
 def test_the_age_of_a_change_is_told_only_where_its_beginning_is_known(inbox: Any) -> None:
     layout = inbox.the_layout
     for began_ms, since_ms in ((0, 0), (40_000, 2_000)):
-        change = RingChange(1, layout.members, layout.members, (), began_ms=began_ms)
+        change = RingChange(1, layout.members, layout.members, (), started_ms=began_ms)
         inbox.the_layout = replace(layout, change=change)
         state = RingState(inbox, wall_ms=lambda: 42_000)
         ring = asyncio.run(state.get(pb.GetRingStateRequest(), None))
@@ -72,6 +72,6 @@ def test_the_age_of_a_change_is_told_only_where_its_beginning_is_known(inbox: An
 
 
 def test_wire_enums_have_the_names_of_ours() -> None:
-    assert pb.Level.keys()[1:] == [f"LEVEL_{level.name}" for level in Level]
+    assert pb.Level.keys()[1:] == [f"LEVEL_{level.name}" for level in ConsistencyLevel]
     assert pb.Mode.keys()[1:] == [f"MODE_{mode.name}" for mode in Mode]
-    assert set(LEVELS_OUT) == set(Level)
+    assert set(LEVELS_OUT) == set(ConsistencyLevel)

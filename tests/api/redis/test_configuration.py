@@ -51,7 +51,7 @@ def test_a_new_cluster_may_begin_with_numbered_keyspaces(tmp_path: Path) -> None
         '[[keyspaces]]\nname = "default"\nredis_number = 0\n[[keyspaces]]\nname = "other"\n',
         encoding="utf-8",
     )
-    assert load(file).config.layout().numbered() == {0: "default", 3: "cache"}
+    assert load(file).config.layout().redis_databases() == {0: "default", 3: "cache"}
 
 
 def test_demo_nodes_have_a_redis_port_each() -> None:

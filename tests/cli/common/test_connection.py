@@ -9,7 +9,7 @@ import grpc
 import pytest
 
 from dynakv.cli.common.connection import Connection, Reach, Value, Version
-from dynakv.core.topology.layout import Level
+from dynakv.core.topology.layout import ConsistencyLevel
 from dynakv.errors import (
     DynaKVError,
     RefusedError,
@@ -56,7 +56,7 @@ def test_a_value_is_written_read_and_deleted(store: FakeStore) -> None:
 def test_level_replicas_keyspace_and_ttl_reach_the_node(store: FakeStore) -> None:
     reach = Reach("ks", None, 2)
     run([store.endpoint], lambda c: c.put(b"k", b"v", reach, ttl_ms=7))
-    run([store.endpoint], lambda c: c.get(b"k", Reach("ks", Level.ALL)))
+    run([store.endpoint], lambda c: c.get(b"k", Reach("ks", ConsistencyLevel.ALL)))
     put, get = store.requests
     assert (put.keyspace, put.w, put.ttl_ms, put.level) == ("ks", 2, 7, ring_pb2.LEVEL_UNSPECIFIED)
     assert (get.keyspace, get.r, get.level) == ("ks", 0, ring_pb2.LEVEL_ALL)

@@ -8,8 +8,8 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from dynakv import limits
-from dynakv.core.hlc import reading
-from dynakv.core.record import Record, intact, live, written
+from dynakv.core.hlc import make_timestamp
+from dynakv.core.record import Record, is_intact, is_live, make_record
 from dynakv.core.statemachine.apply import INT64_MAX, apply, reads_rows
 from dynakv.core.statemachine.commands import (
     KEEP_EXPIRY,
@@ -50,7 +50,7 @@ class Group:
         self.sessions: dict[int, Session] = {}
 
     def run(self, *operations: Operation, **request: int) -> tuple[Result, ...]:
-        command = Command(reading(self.now_ms), WRITER, operations, **request)
+        command = Command(make_timestamp(self.now_ms), WRITER, operations, **request)
         applied = apply(command, self.time, self.rows, self.sessions.get(command.client))
         assert applied.time > self.time or not operations
         self.time = applied.time
@@ -58,7 +58,7 @@ class Group:
             if row is None:
                 self.rows.pop(key, None)
             else:
-                assert intact(row)
+                assert is_intact(row)
                 self.rows[key] = row
         if applied.session is not None:
             self.sessions[command.client] = session_of(session_bytes(applied.session))
@@ -70,7 +70,7 @@ class Group:
 
     def value(self, key: bytes) -> bytes | None:
         row = self.rows.get(key)
-        return row.value if row is not None and live(row, self.now_ms) else None
+        return row.value if row is not None and is_live(row, self.now_ms) else None
 
 
 def done(result: Result) -> Done:
@@ -115,10 +115,14 @@ def test_a_delete_removes_the_row_and_says_whether_there_was_a_value() -> None:
         (IfPresent(), True, False),
         (IfValue(b"v"), True, False),
         (IfValue(b"other"), False, False),
-        (IfStamp(reading(NOW_MS), WRITER), True, False),
-        (IfStamp(reading(NOW_MS), WRITER + 1), False, False),
-        (IfUnchanged(reading(NOW_MS), WRITER, reading(NOW_MS), WRITER), True, False),
-        (IfUnchanged(reading(NOW_MS), WRITER, reading(NOW_MS) + 1, WRITER), False, False),
+        (IfStamp(make_timestamp(NOW_MS), WRITER), True, False),
+        (IfStamp(make_timestamp(NOW_MS), WRITER + 1), False, False),
+        (IfUnchanged(make_timestamp(NOW_MS), WRITER, make_timestamp(NOW_MS), WRITER), True, False),
+        (
+            IfUnchanged(make_timestamp(NOW_MS), WRITER, make_timestamp(NOW_MS) + 1, WRITER),
+            False,
+            False,
+        ),
     ],
 )
 @pytest.mark.parametrize(
@@ -288,7 +292,7 @@ def test_stamps_rise_and_what_is_written_is_intact(batches: list[list[Operation]
     for batch in batches:
         group.run(*batch)
         for row in group.rows.values():
-            assert intact(row)
+            assert is_intact(row)
             assert row.value is not None
         assert group.time > last
         last = group.time
@@ -315,7 +319,7 @@ class Large:
     """Rows of a mebibyte each, made when they are asked for, as the disk reads them."""
 
     def get(self, key: bytes) -> Record:
-        return written(key, bytes(1 << 20), 0, 1, WRITER)
+        return make_record(key, bytes(1 << 20), 0, 1, WRITER)
 
 
 @pytest.mark.parametrize(
@@ -334,7 +338,7 @@ def test_a_batch_holds_no_more_than_it_may_leave_and_show(
     """A hundred small operations on a hundred mebibytes."""
     operations = tuple(make(b"%d" % i) for i in range(100))
     previous = expected is not Done
-    command = Command(reading(NOW_MS), WRITER, operations, 7, 1, 0, NOW_MS, previous)
+    command = Command(make_timestamp(NOW_MS), WRITER, operations, 7, 1, 0, NOW_MS, previous)
     tracemalloc.start()
     applied = apply(command, 0, Large(), None)
     _, peak = tracemalloc.get_traced_memory()
@@ -355,10 +359,13 @@ puts = st.builds(
 
 @given(st.lists(puts, min_size=1, max_size=4))
 def test_puts_leave_the_same_whether_or_not_rows_are_read_for_them(some: list[Put]) -> None:
-    rows = {b"a": written(b"a", b"v", NOW_MS + 7, 1, 1), b"b": written(b"b", b"expired", 5, 1, 1)}
+    rows = {
+        b"a": make_record(b"a", b"v", NOW_MS + 7, 1, 1),
+        b"b": make_record(b"b", b"expired", 5, 1, 1),
+    }
     left = []
     for previous in (True, False):
-        command = Command(reading(NOW_MS), WRITER, tuple(some), previous=previous)
+        command = Command(make_timestamp(NOW_MS), WRITER, tuple(some), previous=previous)
         done = apply(command, 0, rows if reads_rows(command) else {}, None)
         left.append((done.time, {key: row for key, row in (rows | done.writes).items() if row}))
     assert left[0] == left[1]

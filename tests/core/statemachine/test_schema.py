@@ -6,7 +6,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from dynakv.core.raft.messages import ConfState, Entry, EntryType, MemberId
-from dynakv.core.record import DAMAGED, intact
+from dynakv.core.record import CORRUPT, is_intact
 from dynakv.core.statemachine.schema import (
     GroupState,
     data_keyspace,
@@ -31,7 +31,7 @@ def test_an_entry_comes_back_as_it_was_and_is_checked(
 ) -> None:
     entry = Entry(term, index, kind, data)
     assert entry_of(entry_row(entry)) == entry
-    assert intact(entry_row(entry))
+    assert is_intact(entry_row(entry))
 
 
 def test_a_state_comes_back_as_it_was() -> None:
@@ -63,5 +63,5 @@ def test_a_range_of_the_log_names_each_of_its_rows() -> None:
 
 def test_only_an_intact_row_has_a_value() -> None:
     assert value_of(session_row(7, b"s")) == b"s"
-    assert value_of(DAMAGED) is None
+    assert value_of(CORRUPT) is None
     assert value_of(None) is None

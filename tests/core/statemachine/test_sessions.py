@@ -7,7 +7,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from dynakv import limits
-from dynakv.core.hlc import reading
+from dynakv.core.hlc import make_timestamp
 from dynakv.core.statemachine.apply import apply
 from dynakv.core.statemachine.commands import (
     Command,
@@ -221,7 +221,7 @@ def test_replicas_agree_whether_or_not_they_have_dropped_an_outdated_session() -
     group.one(Increment(b"k", 1), sequence=5, **REQUEST)
     group.now_ms += 2 * limits.REQUEST_WINDOW_MS + 60_000
     issued_anew = Command(
-        reading(group.now_ms), WRITER, (Increment(b"k", 1),), 7, 5, issued_ms=group.now_ms
+        make_timestamp(group.now_ms), WRITER, (Increment(b"k", 1),), 7, 5, issued_ms=group.now_ms
     )
     kept = apply(issued_anew, group.time, group.rows, group.sessions[7])
     assert kept == apply(issued_anew, group.time, group.rows, None)

@@ -5,9 +5,9 @@ from hypothesis import strategies as st
 from msgspec.structs import replace
 
 from dynakv import limits
-from dynakv.core.hlc import reading
+from dynakv.core.hlc import make_timestamp
 from dynakv.core.raft.messages import ConfState, Entry, MemberId
-from dynakv.core.record import Record, written
+from dynakv.core.record import Record, make_record
 from dynakv.core.statemachine.commands import (
     Append,
     Command,
@@ -45,7 +45,7 @@ from dynakv.core.store import operations
 
 KS = 77
 ME = MemberId(5)
-NOW = reading(1_700_000_000_000)
+NOW = make_timestamp(1_700_000_000_000)
 
 
 class Disk:
@@ -196,7 +196,7 @@ def test_groups_and_generations_keep_apart() -> None:
 
 def test_a_damaged_row_stops_the_write_of_its_group_only() -> None:
     disk = Disk()
-    disk.rows[KS, 0, b"k"] = operations.DAMAGED
+    disk.rows[KS, 0, b"k"] = operations.CORRUPT
     put = (command(Append(b"k", b"0")),)
     bad, good = disk.write(
         GroupWrite(KS, 0, state(1), (Entry(1, 2),), commands=put),
@@ -211,7 +211,7 @@ def test_a_damaged_row_stops_the_write_of_its_group_only() -> None:
 
 def test_a_damaged_session_counts_as_damage() -> None:
     disk = Disk()
-    disk.rows[session_keyspace(KS, 0), 0, number_key(3)] = operations.DAMAGED
+    disk.rows[session_keyspace(KS, 0), 0, number_key(3)] = operations.CORRUPT
     (written,) = disk.write(
         GroupWrite(KS, 0, state(1), commands=(command(Put(b"k", b"v"), sequence=1),))
     )
@@ -223,7 +223,7 @@ def test_what_commands_find_bounds_a_transaction_of_all_groups() -> None:
     disk = Disk()
     keys = [b"%d" % i for i in range(40)]
     for key in keys:
-        disk.rows[KS, 0, key] = written(key, bytes(1 << 20), 0, 1, 9)
+        disk.rows[KS, 0, key] = make_record(key, bytes(1 << 20), 0, 1, 9)
     commands = tuple(command(Expire(key, 60_000), sequence=i + 1) for i, key in enumerate(keys))
     before = state(0, last=2)
     large = GroupWrite(KS, 0, state(1), (Entry(1, 2),), commands=commands, unapplied=before)
@@ -285,8 +285,8 @@ def test_what_bounds_a_transaction_counts_entries_and_what_is_applied() -> None:
     write = GroupWrite(
         KS, 0, state(1), (Entry(1, 2, data=b"xyz"),), ((5, 6),), (command(Put(b"k", b"v")),)
     )
-    assert operations.rows_in(RaftWrite([write, write])) == 2 * (1 + 1 + 2 + 2)
-    assert operations.bytes_in(RaftWrite([write])) == 3 + 64
+    assert operations.operation_rows(RaftWrite([write, write])) == 2 * (1 + 1 + 2 + 2)
+    assert operations.operation_bytes(RaftWrite([write])) == 3 + 64
 
 
 def test_what_was_done_before_a_crash_is_not_done_again_though_its_request_was_forgotten() -> None:
@@ -313,9 +313,9 @@ def test_a_blind_write_replaces_a_damaged_row_unless_a_snapshot_needs_what_was_t
     disk = Disk()
     blind = Command(NOW, 1, (Put(b"k", b"v"),), previous=False)
     write = GroupWrite(KS, 0, blank_state(1, ME), commands=(blind,))
-    disk.rows[KS, 0, b"k"] = operations.DAMAGED
+    disk.rows[KS, 0, b"k"] = operations.CORRUPT
     assert disk.write(replace(write, shows_before=True))[0].damaged == b"k"
     assert not operations.read_set([RaftWrite([write])])
     assert disk.write(write)[0].damaged is None
     (shown,) = disk.write(replace(write, shows_before=True))
-    assert shown.rows_before == {b"k": written(b"k", b"v", 0, NOW, 1)}
+    assert shown.rows_before == {b"k": make_record(b"k", b"v", 0, NOW, 1)}

@@ -7,17 +7,17 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from dynakv import limits
-from dynakv.core.record import Record, merge, with_expiry, written
+from dynakv.core.record import Record, make_expiry_record, make_record, merge
 from dynakv.core.store import cache as store_cache
-from dynakv.core.store.cache import ENTRY_BYTES, ENTRY_SHARE, MISS, RecordCache
-from dynakv.core.store.operations import DAMAGED, Row
+from dynakv.core.store.cache import ENTRY_OVERHEAD_BYTES, ENTRY_SHARE, MISS, RecordCache
+from dynakv.core.store.operations import CORRUPT, Row
 
 KS = 7
 ROOMY = 1 << 20
 
 
 def version(time: int, key: bytes = b"k", size: int = 1) -> Record:
-    return written(key, b"v" * size, 0, time, 1)
+    return make_record(key, b"v" * size, 0, time, 1)
 
 
 def entries_of(cache: RecordCache) -> list[tuple[bytes, Record | None]]:
@@ -28,7 +28,7 @@ def entries_of(cache: RecordCache) -> list[tuple[bytes, Record | None]]:
 def test_what_was_stored_is_served_and_counted() -> None:
     cache = RecordCache(ROOMY)
     assert cache.get(KS, b"k") is MISS
-    cache.stored(KS, b"k", version(1))
+    cache.apply_write(KS, b"k", version(1))
     assert cache.get(KS, b"k") == version(1)
     assert cache.get(KS + 1, b"k") is MISS
     assert (cache.hits, cache.misses) == (1, 2)
@@ -45,11 +45,11 @@ def test_what_was_read_is_served_also_that_there_is_nothing() -> None:
 
 
 def test_a_read_that_a_write_overtook_is_not_cached_even_if_the_write_was_evicted() -> None:
-    cache = RecordCache(8 * (ENTRY_BYTES + 100))
+    cache = RecordCache(8 * (ENTRY_OVERHEAD_BYTES + 100))
     ticket = cache.begin_read()
-    cache.stored(KS, b"k", version(2))
+    cache.apply_write(KS, b"k", version(2))
     for i in range(20):
-        cache.stored(KS, b"other%d" % i, version(1))
+        cache.apply_write(KS, b"other%d" % i, version(1))
     assert cache.get(KS, b"k") is MISS
     cache.fill(ticket, KS, b"k", version(1))
     cache.fill(ticket, KS, b"untouched", None)
@@ -61,7 +61,7 @@ def test_a_read_that_a_write_overtook_is_not_cached_even_if_the_write_was_evicte
 def test_a_read_asked_after_the_write_is_cached_though_an_older_read_is_still_out() -> None:
     cache = RecordCache(ROOMY)
     old = cache.begin_read()
-    cache.stored(KS, b"k", DAMAGED)
+    cache.apply_write(KS, b"k", CORRUPT)
     new = cache.begin_read()
     cache.fill(new, KS, b"k", version(1))
     assert cache.get(KS, b"k") == version(1)
@@ -72,7 +72,7 @@ def test_a_read_asked_after_the_write_is_cached_though_an_older_read_is_still_ou
 def test_an_older_read_does_not_replace_an_entry() -> None:
     cache = RecordCache(ROOMY)
     ticket = cache.begin_read()
-    cache.stored(KS, b"k", version(2))
+    cache.apply_write(KS, b"k", version(2))
     cache.fill(ticket, KS, b"k", version(1))
     cache.fill(ticket, KS, b"k", None)
     assert cache.get(KS, b"k") == version(2)
@@ -83,33 +83,33 @@ def test_a_write_reported_late_does_not_set_an_entry_back_that_a_read_has_shown(
     ticket = cache.begin_read()
     cache.fill(ticket, KS, b"k", version(2))  # committed, its reply still under way
     cache.end_read(ticket)
-    cache.stored(KS, b"k", version(1))
+    cache.apply_write(KS, b"k", version(1))
     assert cache.get(KS, b"k") == version(2)
-    cache.stored(KS, b"k", version(3))
+    cache.apply_write(KS, b"k", version(3))
     assert cache.get(KS, b"k") == version(3)
 
 
 def test_a_read_that_shows_more_than_the_entry_ends_the_entry() -> None:
     cache = RecordCache(ROOMY)
     ticket = cache.begin_read()
-    cache.stored(KS, b"k", version(1))
+    cache.apply_write(KS, b"k", version(1))
     cache.fill(ticket, KS, b"k", version(2))
     assert cache.get(KS, b"k") is MISS
 
 
 def test_only_one_newer_register_is_enough_to_be_newer() -> None:
     cache = RecordCache(ROOMY)
-    cache.stored(KS, b"k", version(5))
-    slid = merge(version(5), with_expiry(b"k", 99, 6, 1))
-    cache.stored(KS, b"k", slid)
+    cache.apply_write(KS, b"k", version(5))
+    slid = merge(version(5), make_expiry_record(b"k", 99, 6, 1))
+    cache.apply_write(KS, b"k", slid)
     assert cache.get(KS, b"k") == slid
 
 
 def test_a_forgotten_key_does_not_come_back_by_a_read_asked_before() -> None:
     cache = RecordCache(ROOMY)
-    cache.stored(KS, b"k", version(1))
+    cache.apply_write(KS, b"k", version(1))
     before = cache.begin_read()
-    cache.forget(KS, b"k")
+    cache.invalidate(KS, b"k")
     after = cache.begin_read()
     cache.fill(before, KS, b"k", version(1))
     assert cache.get(KS, b"k") is MISS
@@ -123,31 +123,31 @@ def test_a_damaged_row_is_not_cached_and_ends_the_entry(known: Record | None) ->
     cache = RecordCache(ROOMY)
     ticket = cache.begin_read()
     cache.fill(ticket, KS, b"k", known)
-    cache.fill(ticket, KS, b"k", DAMAGED)
+    cache.fill(ticket, KS, b"k", CORRUPT)
     assert cache.get(KS, b"k") is MISS
     cache.fill(ticket, KS, b"k", known)
-    cache.stored(KS, b"k", DAMAGED)
+    cache.apply_write(KS, b"k", CORRUPT)
     assert cache.get(KS, b"k") is MISS
     assert cache.bytes_used == 0
 
 
 def test_an_entry_that_was_used_stays_as_long_as_there_is_one_that_was_not() -> None:
-    cache = RecordCache(8 * (ENTRY_BYTES + 2))
+    cache = RecordCache(8 * (ENTRY_OVERHEAD_BYTES + 2))
     for i in range(9):  # the last one ends the marks of the others
-        cache.stored(KS, b"%d" % i, version(1))
+        cache.apply_write(KS, b"%d" % i, version(1))
     cache.get(KS, b"1")
     cache.get_all(KS, [b"2"])
-    cache.stored(KS, b"3", version(2))
+    cache.apply_write(KS, b"3", version(2))
     for i in range(4):
-        cache.stored(KS + 1, b"%d" % i, version(1))
+        cache.apply_write(KS + 1, b"%d" % i, version(1))
     assert [key for key, _ in entries_of(cache)] == [b"8", b"1", b"2", b"3"]
 
 
 def test_an_unmarked_entry_is_replaced_forgotten_and_dropped_like_any() -> None:
-    cache = RecordCache(8 * (ENTRY_BYTES + 2))
-    cache.stored_all(KS, [*(version(1, b"%d" % i) for i in range(9)), version(2, b"1")])
+    cache = RecordCache(8 * (ENTRY_OVERHEAD_BYTES + 2))
+    cache.apply_writes(KS, [*(version(1, b"%d" % i) for i in range(9)), version(2, b"1")])
     assert entries_of(cache)[-1] == (b"1", version(2, b"1"))
-    cache.forget(KS, b"2")
+    cache.invalidate(KS, b"2")
     assert cache.get_all(KS, [b"1", b"2", b"3"]) == ([version(2, b"1"), MISS, version(1, b"3")], 1)
     cache.drop(KS)
     assert (len(cache), cache.bytes_used) == (0, 0)
@@ -155,16 +155,16 @@ def test_an_unmarked_entry_is_replaced_forgotten_and_dropped_like_any() -> None:
 
 def test_a_value_too_large_for_its_share_evicts_its_own_entry_and_no_other() -> None:
     cache = RecordCache(ROOMY)
-    cache.stored(KS, b"other", version(1))
-    cache.stored(KS, b"k", version(1))
-    cache.stored(KS, b"k", version(2, size=ROOMY // ENTRY_SHARE))
+    cache.apply_write(KS, b"other", version(1))
+    cache.apply_write(KS, b"k", version(1))
+    cache.apply_write(KS, b"k", version(2, size=ROOMY // ENTRY_SHARE))
     assert cache.get(KS, b"k") is MISS
     assert cache.get(KS, b"other") == version(1)
 
 
 def test_a_cache_of_no_bytes_keeps_nothing() -> None:
     cache = RecordCache(0)
-    cache.stored(KS, b"k", version(1))
+    cache.apply_write(KS, b"k", version(1))
     cache.fill(cache.begin_read(), KS, b"k", version(1))
     assert cache.get(KS, b"k") is MISS
     assert len(cache) == 0
@@ -174,7 +174,7 @@ def test_what_is_remembered_beside_slow_reads_is_bounded_and_forgotten_afterward
     cache = RecordCache(ROOMY)
     slow = cache.begin_read()
     for i in range(limits.WRITTEN_KEYS_MAX + 10):
-        cache.stored(KS, b"%d" % i, DAMAGED)
+        cache.apply_write(KS, b"%d" % i, CORRUPT)
     assert len(cache._written) <= limits.WRITTEN_KEYS_MAX
     late = cache.begin_read()
     cache.fill(slow, KS, b"k", version(1))  # can no longer be compared: not taken
@@ -188,7 +188,7 @@ def test_what_is_remembered_beside_slow_reads_is_bounded_and_forgotten_afterward
 
 def test_without_a_read_out_writes_are_not_remembered() -> None:
     cache = RecordCache(ROOMY)
-    cache.stored(KS, b"k", version(1))
+    cache.apply_write(KS, b"k", version(1))
     assert not cache._written
 
 
@@ -218,7 +218,7 @@ class Disk:
 
     def write(self, key: bytes, size: int, pick: int) -> None:
         self.time += 1
-        record = written(key, b"v" * size, 0, self.time, 1)
+        record = make_record(key, b"v" * size, 0, self.time, 1)
         self.rows[key] = record
         self.unreported.append((key, record))
 
@@ -229,7 +229,7 @@ class Disk:
     def report(self, key: bytes, size: int, pick: int) -> None:
         if self.unreported:
             done, row = self.unreported.pop(0)
-            self.cache.stored(KS, done, row)
+            self.cache.apply_write(KS, done, row)
             if isinstance(row, Record):
                 self.tell(done, row)
             else:
@@ -270,7 +270,7 @@ class Disk:
 def test_it_never_serves_older_than_what_was_reported_and_stays_in_its_bound(
     todo: list[tuple[str, bytes, int, int]],
 ) -> None:
-    cache = RecordCache(ENTRY_SHARE * (ENTRY_BYTES + 300))
+    cache = RecordCache(ENTRY_SHARE * (ENTRY_OVERHEAD_BYTES + 300))
     disk = Disk(cache)
     # Collection breaks the order of times; it happens only where nothing else is under way.
     for what, key, size, pick in todo:
@@ -302,16 +302,20 @@ batches = st.lists(
 )
 
 
-@given(batches, st.booleans(), st.sampled_from([0, 2 * (ENTRY_BYTES + 9) * ENTRY_SHARE, ROOMY]))
+@given(
+    batches,
+    st.booleans(),
+    st.sampled_from([0, 2 * (ENTRY_OVERHEAD_BYTES + 9) * ENTRY_SHARE, ROOMY]),
+)
 def test_taking_the_rows_of_a_write_at_once_is_taking_each(
     todo: list[list[Record]], reading: bool, bytes_max: int
 ) -> None:
     one, other = RecordCache(bytes_max), RecordCache(bytes_max)
     tickets = [cache.begin_read() if reading else 0 for cache in (one, other)]
     for rows in todo:
-        one.stored_all(KS, rows)
+        one.apply_writes(KS, rows)
         for row in rows:
-            other.stored(KS, row.key, row)
+            other.apply_write(KS, row.key, row)
         assert entries_of(one) == entries_of(other)
         assert one.bytes_used == other.bytes_used
     if reading:
@@ -325,7 +329,7 @@ def test_taking_the_rows_of_a_write_at_once_is_taking_each(
 def test_asking_for_keys_at_once_is_asking_for_each(keys: list[bytes]) -> None:
     one, other = RecordCache(ROOMY), RecordCache(ROOMY)
     for cache in (one, other):
-        cache.stored_all(KS, [version(1, b"a"), version(1, b"b")])
+        cache.apply_writes(KS, [version(1, b"a"), version(1, b"b")])
         ticket = cache.begin_read()
         cache.fill(ticket, KS, b"c", None)
         cache.end_read(ticket)
@@ -339,32 +343,32 @@ def test_asking_for_keys_at_once_is_asking_for_each(keys: list[bytes]) -> None:
 @pytest.mark.parametrize("read", [False, True])
 def test_of_two_records_with_one_stamp_the_disk_says_which_counts(read: bool) -> None:
     cache = RecordCache(ROOMY)
-    mine, other = written(b"k", b"a", 0, 1, 1), written(b"k", b"b", 0, 1, 1)
-    cache.stored(KS, b"k", mine)
+    mine, other = make_record(b"k", b"a", 0, 1, 1), make_record(b"k", b"b", 0, 1, 1)
+    cache.apply_write(KS, b"k", mine)
     if read:
         cache.fill(cache.begin_read(), KS, b"k", other)
     else:
-        cache.stored(KS, b"k", other)
+        cache.apply_write(KS, b"k", other)
     assert cache.get(KS, b"k") is MISS
-    cache.stored(KS, b"k", other)
-    cache.stored(KS, b"k", other)
+    cache.apply_write(KS, b"k", other)
+    cache.apply_write(KS, b"k", other)
     assert cache.get(KS, b"k") == other
 
 
 @pytest.mark.parametrize("cold", [KS, KS + 1])
 def test_hot_keys_outlast_a_stream_of_keys_that_are_written_once(cold: int) -> None:
-    cache = RecordCache(1_000 * (ENTRY_BYTES + 8))
+    cache = RecordCache(1_000 * (ENTRY_OVERHEAD_BYTES + 8))
     for i in range(10_000):
         if cache.get(KS, hot := b"hot%d" % (i % 200)) is MISS:
-            cache.stored(KS, hot, version(1))
-        cache.stored(cold, b"%d" % i, version(1))
+            cache.apply_write(KS, hot, version(1))
+        cache.apply_write(cold, b"%d" % i, version(1))
     assert cache.misses == 200
 
 
 def test_what_a_read_has_just_shown_outlasts_the_end_of_the_marks() -> None:
     for before in range(90, 110):
-        cache = RecordCache(100 * (ENTRY_BYTES + 4))
-        cache.stored_all(KS, [version(1, b"%03d" % i) for i in range(before)])
+        cache = RecordCache(100 * (ENTRY_OVERHEAD_BYTES + 4))
+        cache.apply_writes(KS, [version(1, b"%03d" % i) for i in range(before)])
         cache.fill(cache.begin_read(), KS, b"k", version(2))
-        cache.stored_all(KS, [*(version(1, b"n%02d" % i) for i in range(5)), version(1)])
+        cache.apply_writes(KS, [*(version(1, b"n%02d" % i) for i in range(5)), version(1)])
         assert cache.get(KS, b"k") == version(2)

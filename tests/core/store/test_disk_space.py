@@ -1,6 +1,8 @@
-"""Claims about `dynakv.core.store.disk_space`: what stays free of a disk, and what it takes without it."""
+"""Claims about `dynakv.core.store.disk_space`: what stays free of a disk, and what it takes without
+it.
+"""
 
-from dynakv.core.store.disk_space import Fullness, fullness_of, reserve_bytes
+from dynakv.core.store.disk_space import DiskUsage, classify_disk_usage, reserve_bytes
 
 GIB = 1 << 30
 
@@ -15,8 +17,8 @@ def test_below_the_reserve_only_deletions_are_taken_and_below_half_of_it_nothing
     reserve = reserve_bytes(10 * GIB)
     takes = {}
     for free in (reserve, reserve - 1, reserve // 2, reserve // 2 - 1, -1):
-        found = fullness_of(free, 10 * GIB)
-        takes[free] = (found.takes(deletions=False), found.takes(deletions=True))
+        found = classify_disk_usage(free, 10 * GIB)
+        takes[free] = (found.accepts_write(deletions=False), found.accepts_write(deletions=True))
     assert list(takes.values()) == [
         (True, True),
         (False, True),
@@ -27,15 +29,18 @@ def test_below_the_reserve_only_deletions_are_taken_and_below_half_of_it_nothing
 
 
 def test_what_is_refused_is_told_what_would_be_taken() -> None:
-    assert Fullness.FULL.meaning == "is nearly full and takes only deletions: make room there"
-    assert "not even deletions" in Fullness.BRIMFUL.meaning
+    assert (
+        DiskUsage.ALMOST_FULL.description
+        == "is nearly full and takes only deletions: make room there"
+    )
+    assert "not even deletions" in DiskUsage.FULL.description
 
 
 def test_who_was_full_gets_some_room_to_spare_first() -> None:
     """Logs come and go: writes would be taken and refused in turn."""
     whole = 10 * GIB
     reserve = reserve_bytes(whole)
-    assert fullness_of(reserve, whole, Fullness.FULL) is Fullness.FULL
-    assert fullness_of(reserve * 5 // 4, whole, Fullness.FULL) is Fullness.ROOMY
-    assert fullness_of(reserve // 2, whole, Fullness.BRIMFUL) is Fullness.BRIMFUL
-    assert fullness_of(reserve * 5 // 8, whole, Fullness.BRIMFUL) is Fullness.FULL
+    assert classify_disk_usage(reserve, whole, DiskUsage.ALMOST_FULL) is DiskUsage.ALMOST_FULL
+    assert classify_disk_usage(reserve * 5 // 4, whole, DiskUsage.ALMOST_FULL) is DiskUsage.NORMAL
+    assert classify_disk_usage(reserve // 2, whole, DiskUsage.FULL) is DiskUsage.FULL
+    assert classify_disk_usage(reserve * 5 // 8, whole, DiskUsage.FULL) is DiskUsage.ALMOST_FULL

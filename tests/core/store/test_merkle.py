@@ -6,9 +6,9 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from dynakv.core.record import Record, checksum_of, merge, with_expiry, written
-from dynakv.core.store.merkle import LEAVES, HashTrees, leaf_of, pack, root_of, unpack
-from dynakv.core.store.operations import DAMAGED, Row
+from dynakv.core.record import Record, compute_checksum, make_expiry_record, make_record, merge
+from dynakv.core.store.merkle import LEAVES, MerkleTrees, leaf_of, pack, root_of, unpack
+from dynakv.core.store.operations import CORRUPT, Row
 from dynakv.core.topology.layout import token_of
 
 KS, GROUP = 7, 3
@@ -26,7 +26,7 @@ class Replica:
     """A group's rows and its tree, which is told of every write."""
 
     def __init__(self, *, empty: bool = True) -> None:
-        self.trees = HashTrees(empty=empty)
+        self.trees = MerkleTrees(empty=empty)
         self.rows: dict[bytes, Row] = {}
 
     def write(self, record: Record) -> None:
@@ -46,7 +46,7 @@ class Replica:
 
 
 def record(key: bytes, value: bytes | None, time: int, expiry_ms: int, expiry_time: int) -> Record:
-    checksum = checksum_of(key, value, time, 1, expiry_ms, expiry_time, 1)
+    checksum = compute_checksum(key, value, time, 1, expiry_ms, expiry_time, 1)
     return Record(key, value, time, 1, expiry_ms, expiry_time, 1, checksum)
 
 
@@ -95,7 +95,7 @@ def test_roots_differ_where_one_record_differs_and_only_its_leaf_does(
         record(b"k", b"v", 1, 6, 2),
         record(b"k", b"v", 1, 5, 3),
         record(b"k", b"v", 2, 5, 1),  # the stamps swapped
-        written(b"k", b"v", 5, 1, 9),  # another writer
+        make_record(b"k", b"v", 5, 1, 9),  # another writer
     ],
 )
 def test_a_replica_that_differs_in_any_field_has_another_leaf(other: Record) -> None:
@@ -122,9 +122,9 @@ def test_the_keys_of_one_group_spread_over_the_leaves() -> None:
 
 
 def test_a_row_that_goes_leaves_nothing_behind() -> None:
-    trees = HashTrees(empty=True)
+    trees = MerkleTrees(empty=True)
     zero = trees.root(KS, GROUP)
-    row = written(b"k", b"v", 0, 1, 1)
+    row = make_record(b"k", b"v", 0, 1, 1)
     trees.update(KS, GROUP, b"k", None, row)
     assert trees.root(KS, GROUP) != zero
     trees.update(KS, GROUP, b"k", row, None)
@@ -132,68 +132,68 @@ def test_a_row_that_goes_leaves_nothing_behind() -> None:
 
 
 def test_groups_and_keyspaces_are_apart() -> None:
-    trees = HashTrees(empty=True)
-    trees.update(KS, GROUP, b"k", None, written(b"k", b"v", 0, 1, 1))
+    trees = MerkleTrees(empty=True)
+    trees.update(KS, GROUP, b"k", None, make_record(b"k", b"v", 0, 1, 1))
     zero = trees.root(KS, GROUP + 1)
     assert trees.root(KS + 1, GROUP) == zero != trees.root(KS, GROUP)
 
 
 def test_in_an_empty_directory_every_group_is_known_and_zero() -> None:
-    trees = HashTrees(empty=True)
-    assert trees.known(KS, GROUP)
+    trees = MerkleTrees(empty=True)
+    assert trees.is_known(KS, GROUP)
     assert trees.leaves(KS, GROUP) == [0] * LEAVES
 
 
 def test_after_a_restart_on_records_a_group_is_unknown_and_stays_so_under_writes() -> None:
     replica = Replica(empty=False)
-    replica.write(written(b"k", b"v", 0, 1, 1))
-    assert not replica.trees.known(KS, GROUP)
+    replica.write(make_record(b"k", b"v", 0, 1, 1))
+    assert not replica.trees.is_known(KS, GROUP)
     assert replica.trees.root(KS, GROUP) is None
     assert replica.trees.leaves(KS, GROUP) is None
 
 
-@pytest.mark.parametrize("after", [DAMAGED, written(b"k", b"healed", 0, 2, 1)])
+@pytest.mark.parametrize("after", [CORRUPT, make_record(b"k", b"healed", 0, 2, 1)])
 def test_a_damaged_row_makes_its_group_unknown(after: Row) -> None:
     replica = Replica()
-    replica.write(written(b"k", b"v", 0, 1, 1))
-    replica.trees.update(KS, GROUP, b"k", DAMAGED, after)
-    assert not replica.trees.known(KS, GROUP)
-    replica.write(written(b"other", b"v", 0, 1, 1))
-    assert not replica.trees.known(KS, GROUP)
-    assert replica.trees.known(KS, GROUP + 1)
+    replica.write(make_record(b"k", b"v", 0, 1, 1))
+    replica.trees.update(KS, GROUP, b"k", CORRUPT, after)
+    assert not replica.trees.is_known(KS, GROUP)
+    replica.write(make_record(b"other", b"v", 0, 1, 1))
+    assert not replica.trees.is_known(KS, GROUP)
+    assert replica.trees.is_known(KS, GROUP + 1)
 
 
 def test_a_forgotten_group_is_unknown_and_its_rebuild_ends() -> None:
-    trees = HashTrees(empty=True)
+    trees = MerkleTrees(empty=True)
     trees.begin_rebuild(KS, GROUP)
-    trees.forget(KS, GROUP)
-    assert not trees.known(KS, GROUP)
-    assert not trees.rebuilding(KS, GROUP)
-    assert not trees.add(KS, GROUP, {}, None)
-    assert not trees.finish(KS, GROUP)
+    trees.invalidate(KS, GROUP)
+    assert not trees.is_known(KS, GROUP)
+    assert not trees.is_rebuilding(KS, GROUP)
+    assert not trees.add_page(KS, GROUP, {}, None)
+    assert not trees.finish_rebuild(KS, GROUP)
 
 
 def test_a_group_that_becomes_unknown_is_told_once() -> None:
     replica = Replica()
-    replica.write(written(b"k", b"v", 0, 1, 1))
-    assert replica.trees.take_lost() == []
-    replica.trees.update(KS, GROUP, b"k", DAMAGED, DAMAGED)
-    replica.trees.forget(KS, GROUP + 1)
-    assert replica.trees.take_lost() == [(KS, GROUP), (KS, GROUP + 1)]
-    assert replica.trees.take_lost() == []
+    replica.write(make_record(b"k", b"v", 0, 1, 1))
+    assert replica.trees.take_invalidated() == []
+    replica.trees.update(KS, GROUP, b"k", CORRUPT, CORRUPT)
+    replica.trees.invalidate(KS, GROUP + 1)
+    assert replica.trees.take_invalidated() == [(KS, GROUP), (KS, GROUP + 1)]
+    assert replica.trees.take_invalidated() == []
 
 
 def test_adopted_leaves_are_known_and_follow_writes() -> None:
     before = Replica()
-    before.write(written(b"a", b"v", 0, 1, 1))
+    before.write(make_record(b"a", b"v", 0, 1, 1))
     leaves = before.trees.leaves(KS, GROUP)
     assert leaves is not None
     assert unpack(pack(leaves)) == leaves
     assert root_of(pack(leaves)) == before.trees.root(KS, GROUP)
     replica = Replica(empty=False)
     replica.rows = dict(before.rows)
-    replica.trees.adopt(KS, GROUP, leaves)
-    replica.write(written(b"b", b"v", 0, 1, 1))
+    replica.trees.load_checkpoint(KS, GROUP, leaves)
+    replica.write(make_record(b"b", b"v", 0, 1, 1))
     assert replica.trees.leaves(KS, GROUP) == scan(replica.intact())
 
 
@@ -202,10 +202,10 @@ def rebuilt(replica: Replica, size: int) -> None:
     through: bytes | None = None
     while True:
         rows, through = replica.page(through, size)
-        assert replica.trees.add(KS, GROUP, rows, through)
+        assert replica.trees.add_page(KS, GROUP, rows, through)
         if through is None:
             break
-    assert replica.trees.finish(KS, GROUP)
+    assert replica.trees.finish_rebuild(KS, GROUP)
 
 
 @given(st.lists(records, max_size=30), st.integers(1, 5))
@@ -220,10 +220,10 @@ def test_a_quiet_rebuild_equals_a_scan(writes: list[Record], size: int) -> None:
 
 def test_a_rebuild_of_a_known_group_counts_drift_and_corrects_it() -> None:
     replica = Replica()
-    replica.write(written(b"a", b"v", 0, 1, 1))
+    replica.write(make_record(b"a", b"v", 0, 1, 1))
     rebuilt(replica, 2)
     assert replica.trees.drifts == 0
-    replica.rows[b"b"] = written(b"b", b"behind our back", 0, 1, 1)
+    replica.rows[b"b"] = make_record(b"b", b"behind our back", 0, 1, 1)
     rebuilt(replica, 2)
     assert replica.trees.drifts == 1
     assert replica.trees.leaves(KS, GROUP) == scan(replica.intact())
@@ -231,8 +231,8 @@ def test_a_rebuild_of_a_known_group_counts_drift_and_corrects_it() -> None:
 
 def test_damage_that_a_rebuild_finds_is_no_drift() -> None:
     replica = Replica()
-    replica.write(written(b"a", b"v", 0, 1, 1))
-    replica.rows[b"a"] = DAMAGED
+    replica.write(make_record(b"a", b"v", 0, 1, 1))
+    replica.rows[b"a"] = CORRUPT
     rebuilt(replica, 2)
     assert replica.trees.drifts == 0
     assert replica.trees.leaves(KS, GROUP) == [0] * LEAVES
@@ -241,21 +241,21 @@ def test_damage_that_a_rebuild_finds_is_no_drift() -> None:
 def test_a_known_group_stays_in_use_while_it_is_rebuilt() -> None:
     replica = Replica()
     replica.trees.begin_rebuild(KS, GROUP)
-    replica.write(written(b"a", b"v", 0, 1, 1))
+    replica.write(make_record(b"a", b"v", 0, 1, 1))
     assert replica.trees.leaves(KS, GROUP) == scan(replica.intact())
 
 
 def test_a_damaged_row_in_the_scan_counts_nothing_and_one_met_later_ends_the_rebuild() -> None:
     replica = Replica(empty=False)
-    replica.write(written(b"a", b"v", 0, 1, 1))
-    replica.rows[b"b"] = DAMAGED
+    replica.write(make_record(b"a", b"v", 0, 1, 1))
+    replica.rows[b"b"] = CORRUPT
     rebuilt(replica, 5)
     assert replica.trees.leaves(KS, GROUP) == scan(replica.intact())
     replica.trees.begin_rebuild(KS, GROUP)
-    assert replica.trees.add(KS, GROUP, replica.rows, None)
-    replica.trees.update(KS, GROUP, b"b", DAMAGED, written(b"b", b"healed", 0, 2, 1))
-    assert not replica.trees.finish(KS, GROUP)
-    assert not replica.trees.known(KS, GROUP)
+    assert replica.trees.add_page(KS, GROUP, replica.rows, None)
+    replica.trees.update(KS, GROUP, b"b", CORRUPT, make_record(b"b", b"healed", 0, 2, 1))
+    assert not replica.trees.finish_rebuild(KS, GROUP)
+    assert not replica.trees.is_known(KS, GROUP)
 
 
 @given(
@@ -301,7 +301,7 @@ def test_a_rebuild_beside_writes_equals_a_scan_though_pages_show_writes_not_yet_
         else:
             page, through, pending = held
             report(max(0, len(unreported) - pending))
-            assert trees.add(KS, GROUP, page, through)
+            assert trees.add_page(KS, GROUP, page, through)
             held, done = None, through is None
 
     for what, incoming in steps:
@@ -315,7 +315,7 @@ def test_a_rebuild_beside_writes_equals_a_scan_though_pages_show_writes_not_yet_
             scan_on()
     while not done:
         scan_on()
-    assert trees.finish(KS, GROUP)
+    assert trees.finish_rebuild(KS, GROUP)
     report(0)
     assert trees.leaves(KS, GROUP) == scan(replica.intact())
     assert trees.drifts == 0
@@ -323,9 +323,9 @@ def test_a_rebuild_beside_writes_equals_a_scan_though_pages_show_writes_not_yet_
 
 def test_an_expiry_changes_the_leaf_when_it_is_set_but_not_when_it_passes() -> None:
     replica = Replica()
-    replica.write(written(b"k", b"v", 0, 1 << 16, 1))
+    replica.write(make_record(b"k", b"v", 0, 1 << 16, 1))
     before = replica.trees.leaves(KS, GROUP)
-    replica.write(with_expiry(b"k", 5000, 2 << 16, 1))
+    replica.write(make_expiry_record(b"k", 5000, 2 << 16, 1))
     # No clock is asked, so that passing changes nothing.
     assert replica.trees.leaves(KS, GROUP) != before
 
@@ -336,8 +336,8 @@ def test_following_the_rows_of_a_write_at_once_is_following_each(
 ) -> None:
     one, other = Replica(empty=empty), Replica(empty=empty)
     if rebuilding:
-        one.trees.forget(KS, GROUP)
-        other.trees.forget(KS, GROUP)
+        one.trees.invalidate(KS, GROUP)
+        other.trees.invalidate(KS, GROUP)
         one.trees.begin_rebuild(KS, GROUP)
         other.trees.begin_rebuild(KS, GROUP)
     for batch in writes:
@@ -355,6 +355,6 @@ def test_following_the_rows_of_a_write_at_once_is_following_each(
         assert one.trees.leaves(KS, GROUP) == other.trees.leaves(KS, GROUP)
     if rebuilding:
         for replica in (one, other):
-            replica.trees.add(KS, GROUP, *replica.page(None, 100))
-            replica.trees.finish(KS, GROUP)
+            replica.trees.add_page(KS, GROUP, *replica.page(None, 100))
+            replica.trees.finish_rebuild(KS, GROUP)
         assert one.trees.leaves(KS, GROUP) == other.trees.leaves(KS, GROUP)

@@ -7,10 +7,10 @@ from dynakv.core.topology.changes import (
     ChangeRing,
     LayoutChange,
     RevertRing,
-    changed,
+    apply_layout_change,
+    describe_subject,
     maker,
-    refusal,
-    what,
+    validate_layout_change,
 )
 from dynakv.core.topology.keyspace_changes import CreateKeyspace, DropKeyspace
 from dynakv.core.topology.layout import (
@@ -35,8 +35,8 @@ NEW = Join(Member(NodeId("d"), "d:1"))
 
 def after(layout: Layout, *changes: LayoutChange) -> Layout:
     for change in changes:
-        assert refusal(layout, change) is None
-        layout = changed(layout, change, KeyspaceId(7))
+        assert validate_layout_change(layout, change) is None
+        layout = apply_layout_change(layout, change, KeyspaceId(7))
     return layout
 
 
@@ -46,7 +46,7 @@ def test_staged_changes_move_nothing_until_they_are_applied() -> None:
     applied = after(staged, ChangeRing(apply=True))
     assert applied.staged == ()
     assert applied.change is not None
-    assert [m.node_id for m in applied.change.members] == ["a", "b", "c", "d"]
+    assert [m.node_id for m in applied.change.target_members] == ["a", "b", "c", "d"]
     assert applied.keyspaces == LAYOUT.keyspaces
 
 
@@ -54,8 +54,8 @@ def test_more_can_be_applied_while_a_change_is_under_way() -> None:
     first = after(LAYOUT, ChangeRing((NEW,), apply=True))
     second = after(first, ChangeRing((Leave(NodeId("d")),), apply=True))
     assert second.change is not None
-    assert [m.node_id for m in second.change.members] == ["a", "b", "c"]
-    assert transition.arrived(second).members == LAYOUT.members
+    assert [m.node_id for m in second.change.target_members] == ["a", "b", "c"]
+    assert transition.final_layout(second).members == LAYOUT.members
 
 
 def test_nothing_happens_but_what_was_meant_where_others_stage_and_apply_meanwhile() -> None:
@@ -70,8 +70,8 @@ def test_nothing_happens_but_what_was_meant_where_others_stage_and_apply_meanwhi
             ChangeRing((weight,)),
         ),
     ):
-        assert refusal(layout, meant) is None
-        failure = refusal(after(layout, others), meant)
+        assert validate_layout_change(layout, meant) is None
+        failure = validate_layout_change(after(layout, others), meant)
         assert failure is not None
         assert "meanwhile; look again" in failure.reason
 
@@ -81,7 +81,7 @@ def test_what_is_applied_alone_leaves_what_others_have_staged() -> None:
     applied = after(staged, ChangeRing((NEW,), apply=True, alone=True))
     assert applied.staged == (SetWeight(NodeId("a"), 2),)
     assert applied.change is not None
-    assert [m.weight for m in applied.change.members] == [1, 1, 1, 1]
+    assert [m.weight for m in applied.change.target_members] == [1, 1, 1, 1]
 
 
 def test_who_makes_layouts_neither_comes_nor_goes() -> None:
@@ -89,7 +89,7 @@ def test_who_makes_layouts_neither_comes_nor_goes() -> None:
     comes = Join(Member(NodeId("0"), "0:1"))
     changing = after(LAYOUT, ChangeRing((comes, Leave(NodeId("a"))), apply=True))
     assert maker(changing) == "b"
-    assert maker(transition.arrived(changing)) == "0"
+    assert maker(transition.final_layout(changing)) == "0"
     one = first_layout([Member(NodeId("a"), "a:1")], [])
     assert maker(after(one, ChangeRing((Leave(NodeId("a")), NEW), apply=True))) == "a"
 
@@ -117,7 +117,7 @@ def test_who_makes_layouts_neither_comes_nor_goes() -> None:
 def test_what_cannot_be_done_is_refused_with_the_reason(
     layout: Layout, change: LayoutChange, why: str
 ) -> None:
-    failure = refusal(layout, change)
+    failure = validate_layout_change(layout, change)
     assert failure is not None
     assert why in failure.reason
 
@@ -129,15 +129,17 @@ def test_a_keyspace_can_be_dropped_while_its_groups_move() -> None:
         places = {
             (int(k.keyspace_id), group): nodes for k in layout.keyspaces for group in range(4)
         }
-        found = transition.advanced(layout, transition.Seen(nodes, nodes, places, {}))
+        found = transition.advance_change(
+            layout, transition.ClusterObservation(nodes, nodes, places, {})
+        )
         assert found is not None
         layout = found
     assert [k.settings.name for k in layout.keyspaces] == ["default"]
 
 
 def test_a_change_says_what_it_is_about() -> None:
-    assert what(RevertRing()) == "the ring"
-    assert what(DropKeyspace("k")) == "keyspace 'k'"
+    assert describe_subject(RevertRing()) == "the ring"
+    assert describe_subject(DropKeyspace("k")) == "keyspace 'k'"
 
 
 def test_a_new_address_leaves_what_else_is_staged_of_its_member() -> None:

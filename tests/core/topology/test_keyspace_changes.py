@@ -1,4 +1,6 @@
-"""Claims about `dynakv.core.topology.keyspace_changes`: which changes a layout takes, and what they make of it."""
+"""Claims about `dynakv.core.topology.keyspace_changes`: which changes a layout takes, and what they
+make of it.
+"""
 
 import pytest
 from msgspec.structs import replace
@@ -9,21 +11,21 @@ from dynakv.core.topology.keyspace_changes import (
     CreateKeyspace,
     DropKeyspace,
     KeyspaceChange,
-    changed,
-    refusal,
-    too_large,
+    apply_keyspace_change,
+    check_layout_size,
+    validate_keyspace_change,
 )
 from dynakv.core.topology.layout import (
+    ConsistencyLevel,
     KeyspaceId,
     KeyspaceSettings,
     Layout,
-    Level,
     Member,
     Mode,
     NodeId,
     first_layout,
 )
-from dynakv.errors import Kind
+from dynakv.errors import ErrorKind
 
 MEMBERS = [Member(NodeId(f"n{i}"), f"127.0.0.1:{i}") for i in range(1, 4)]
 LAYOUT = first_layout(MEMBERS, [KeyspaceSettings("users", groups=16, redis_number=2)])
@@ -38,11 +40,11 @@ def create(name: str = "new", **settings: object) -> CreateKeyspace:
 
 
 def made(layout: Layout, change: KeyspaceChange, keyspace_id: int = 7) -> Layout:
-    assert refusal(layout, change) is None
-    return changed(layout, change, KeyspaceId(keyspace_id))
+    assert validate_keyspace_change(layout, change) is None
+    return apply_keyspace_change(layout, change, KeyspaceId(keyspace_id))
 
 
-INVALID, PRECONDITION = Kind.INVALID, Kind.PRECONDITION
+INVALID, PRECONDITION = ErrorKind.INVALID, ErrorKind.PRECONDITION
 
 
 @pytest.mark.parametrize(
@@ -65,11 +67,16 @@ INVALID, PRECONDITION = Kind.INVALID, Kind.PRECONDITION
         (LAYOUT, create(mode=Mode.ORDERED), PRECONDITION, "mode is 'ordered': ordered keyspaces"),
         (
             LAYOUT,
-            create(mode=Mode.RAFT, default_level=Level.ONE),
+            create(mode=Mode.RAFT, default_level=ConsistencyLevel.ONE),
             INVALID,
             "default_level is 'one': a keyspace in Raft mode has no levels",
         ),
-        (LOG, AlterKeyspace("log", Level.ALL), INVALID, "default_level is 'all': a keyspace in"),
+        (
+            LOG,
+            AlterKeyspace("log", ConsistencyLevel.ALL),
+            INVALID,
+            "default_level is 'all': a keyspace in",
+        ),
         (LAYOUT, create("users"), PRECONDITION, "keyspace 'users' exists already"),
         (FULL, create(), PRECONDITION, "there are 64 keyspaces: at most 64 are allowed"),
         (
@@ -88,9 +95,9 @@ INVALID, PRECONDITION = Kind.INVALID, Kind.PRECONDITION
     ],
 )
 def test_a_change_that_cannot_be_made_is_refused_with_field_value_and_limit(
-    layout: Layout, change: KeyspaceChange, kind: Kind, words: str
+    layout: Layout, change: KeyspaceChange, kind: ErrorKind, words: str
 ) -> None:
-    failure = refusal(layout, change)
+    failure = validate_keyspace_change(layout, change)
     assert failure is not None
     assert failure.kind is kind
     assert words in failure.reason
@@ -101,7 +108,7 @@ def test_a_new_keyspace_has_the_epoch_of_its_layout_and_the_others_keep_theirs()
     assert after.epoch == 2
     new = after.keyspace("new")
     assert new is not None
-    assert (new.keyspace_id, new.epoch, new.n, new.rq, new.wq) == (9, 2, 3, 2, 2)
+    assert (new.keyspace_id, new.epoch, new.n, new.read_quorum, new.write_quorum) == (9, 2, 3, 2, 2)
     assert len(new.placement) == 8
     assert [after.keyspace(k.settings.name) for k in LAYOUT.keyspaces] == list(LAYOUT.keyspaces)
     assert [k.settings.name for k in after.keyspaces] == ["default", "new", "users"]
@@ -110,18 +117,21 @@ def test_a_new_keyspace_has_the_epoch_of_its_layout_and_the_others_keep_theirs()
 def test_altering_changes_what_is_given_and_leaves_placement_and_epoch_of_the_keyspace() -> None:
     before = LAYOUT.keyspace("users")
     assert before is not None
-    after = made(LAYOUT, AlterKeyspace("users", Level.ONE, default_ttl_ms=5)).keyspace("users")
+    after = made(LAYOUT, AlterKeyspace("users", ConsistencyLevel.ONE, default_ttl_ms=5)).keyspace(
+        "users"
+    )
     assert after is not None
     assert after == replace(
-        before, settings=replace(before.settings, default_level=Level.ONE, default_ttl_ms=5)
+        before,
+        settings=replace(before.settings, default_level=ConsistencyLevel.ONE, default_ttl_ms=5),
     )
     gone = made(LAYOUT, AlterKeyspace("users", redis_number=None))
-    assert gone.numbered() == {0: "default"}
-    assert LAYOUT.numbered() == {0: "default", 2: "users"}
+    assert gone.redis_databases() == {0: "default"}
+    assert LAYOUT.redis_databases() == {0: "default", 2: "users"}
 
 
 def test_a_keyspace_may_keep_the_number_it_has() -> None:
-    assert refusal(LAYOUT, AlterKeyspace("users", redis_number=2)) is None
+    assert validate_keyspace_change(LAYOUT, AlterKeyspace("users", redis_number=2)) is None
 
 
 def test_a_name_may_be_used_again_and_means_another_keyspace() -> None:
@@ -136,12 +146,14 @@ def test_a_name_may_be_used_again_and_means_another_keyspace() -> None:
 
 
 def test_a_layout_that_no_node_should_hold_is_refused() -> None:
-    assert too_large(LAYOUT) is None
+    assert check_layout_size(LAYOUT) is None
     long_names = [Member(NodeId("n" * 60 + str(i)), f"127.0.0.1:{i}") for i in range(1, 10)]
     layout = first_layout(long_names, [])
     for i in range(4):
-        layout = changed(layout, create(f"k{i}", groups=4096, replicas=9), KeyspaceId(i + 1))
-    failure = too_large(layout)
+        layout = apply_keyspace_change(
+            layout, create(f"k{i}", groups=4096, replicas=9), KeyspaceId(i + 1)
+        )
+    failure = check_layout_size(layout)
     assert failure is not None
     assert failure.kind is PRECONDITION
     assert f"at most {limits.LAYOUT_BYTES_MAX} bytes are allowed" in failure.reason

@@ -13,9 +13,9 @@ from xxhash import xxh3_64_intdigest
 from dynakv import limits
 from dynakv.core.topology.layout import (
     DEFAULT_KEYSPACE,
+    ConsistencyLevel,
     KeyspaceSettings,
     Layout,
-    Level,
     Member,
     Mode,
     NodeId,
@@ -36,7 +36,13 @@ def layout(count: int = 3, *settings: KeyspaceSettings) -> Layout:
 
 
 SPECIAL = KeyspaceSettings(
-    "sessions", Mode.ORDERED, 5, 16, hash_tags=True, default_level=Level.ALL, default_ttl_ms=9
+    "sessions",
+    Mode.ORDERED,
+    5,
+    16,
+    hash_tags=True,
+    default_level=ConsistencyLevel.ALL,
+    default_ttl_ms=9,
 )
 
 
@@ -89,14 +95,14 @@ def test_a_group_count_that_is_no_power_of_two_or_too_great_is_our_mistake(group
 def test_read_and_write_quorums_overlap_for_every_n(n: int) -> None:
     keyspace = layout(n, KeyspaceSettings(DEFAULT_KEYSPACE, replicas=n, groups=4)).keyspaces[0]
     assert keyspace.n == n
-    assert keyspace.rq + keyspace.wq > n
-    assert 1 <= keyspace.rq <= keyspace.wq <= n
-    assert 2 * keyspace.wq > n  # two write quorums overlap, too
+    assert keyspace.read_quorum + keyspace.write_quorum > n
+    assert 1 <= keyspace.read_quorum <= keyspace.write_quorum <= n
+    assert 2 * keyspace.write_quorum > n  # two write quorums overlap, too
 
 
 def test_three_replicas_read_and_write_two() -> None:
     keyspace = layout(5).keyspaces[0]
-    assert (keyspace.n, keyspace.rq, keyspace.wq) == (3, 2, 2)
+    assert (keyspace.n, keyspace.read_quorum, keyspace.write_quorum) == (3, 2, 2)
 
 
 def test_n_is_no_more_than_the_members_that_hold_data() -> None:
@@ -205,6 +211,6 @@ def test_a_member_list_makes_the_cluster_that_it_always_made() -> None:
 def test_who_does_not_know_since_when_members_are_there_knows_the_same_layout() -> None:
     """As a node of an older version, which leaves out what it does not know."""
     layout = first_layout([Member(NodeId("a"), "a:1")], [])
-    newer = replace(layout, members=(replace(layout.members[0], since=7),))
+    newer = replace(layout, members=(replace(layout.members[0], joined_epoch=7),))
     assert newer.digest() == layout.digest()
     assert replace(newer, epoch=2).digest() != layout.digest()

@@ -20,7 +20,7 @@ from dynakv.core.topology.layout import (
     encode,
     first_layout,
 )
-from dynakv.core.topology.planner import Plan, plan
+from dynakv.core.topology.planner import RingPlan, plan_ring_change
 
 
 def members(*zones: str, weight: int = 1) -> list[Member]:
@@ -39,23 +39,23 @@ def layout_of(*zones: str) -> Layout:
     ("nodes", "deciding"), [(1, 1), (2, 1), (3, 3), (4, 3), (5, 5), (6, 5), (9, 5)]
 )
 def test_an_odd_number_of_members_decides(nodes: int, deciding: int) -> None:
-    assert len(meta_group.replicas(members(*[""] * nodes))) == deciding
+    assert len(meta_group.choose_replicas(members(*[""] * nodes))) == deciding
 
 
 def test_those_who_decide_stand_in_different_zones() -> None:
-    assert meta_group.replicas(members("a", "a", "a", "b", "c")[:5])[:1] == ("n1",)
-    assert meta_group.replicas(members("a", "a", "b", "c")) == ("n1", "n3", "n4")
+    assert meta_group.choose_replicas(members("a", "a", "a", "b", "c")[:5])[:1] == ("n1",)
+    assert meta_group.choose_replicas(members("a", "a", "b", "c")) == ("n1", "n3", "n4")
 
 
 def test_who_holds_no_data_decides_only_where_nobody_else_could() -> None:
     doors = members("a", "a", weight=0)
     others = [Member(NodeId(f"d{i}"), f"d{i}:1") for i in (1, 2, 3)]
-    assert meta_group.replicas([*doors, *others]) == ("d1", "d2", "d3")
-    assert meta_group.replicas(doors) == ("n1",)
+    assert meta_group.choose_replicas([*doors, *others]) == ("d1", "d2", "d3")
+    assert meta_group.choose_replicas(doors) == ("n1",)
 
 
 def test_as_few_change_as_possible() -> None:
-    assert meta_group.replicas(
+    assert meta_group.choose_replicas(
         members("", "", "", ""), [NodeId(n) for n in ("n2", "n3", "n4")]
     ) == (
         "n2",
@@ -68,20 +68,20 @@ def test_the_group_is_planned_and_moved_with_the_members() -> None:
     layout = layout_of("", "", "")
     assert layout.meta is not None
     joins = [Join(Member(NodeId(n), f"{n}:1")) for n in ("n4", "n5")]
-    grown = plan(layout, joins)
-    assert isinstance(grown, Plan)
+    grown = plan_ring_change(layout, joins)
+    assert isinstance(grown, RingPlan)
     assert grown.after.meta is not None
     assert len(grown.after.meta.placement[0]) == 5
-    begun = transition.begun(layout, grown.after)
+    begun = transition.begin_change(layout, grown.after)
     assert begun.meta == layout.meta
-    arrived = transition.arrived(begun)
+    arrived = transition.final_layout(begun)
     assert arrived.meta is not None
     assert arrived.meta.placement == grown.after.meta.placement
-    same = plan(layout, [Join(Member(NodeId("n4"), "n4:1"))])
-    assert isinstance(same, Plan)
+    same = plan_ring_change(layout, [Join(Member(NodeId("n4"), "n4:1"))])
+    assert isinstance(same, RingPlan)
     assert same.after.meta == layout.meta
-    fewer = plan(layout, [Leave(NodeId("n2"))])
-    assert isinstance(fewer, Plan)
+    fewer = plan_ring_change(layout, [Leave(NodeId("n2"))])
+    assert isinstance(fewer, RingPlan)
     assert fewer.after.meta is not None
     assert fewer.after.meta.placement == (("n1",),)
 
@@ -91,7 +91,7 @@ def test_an_epoch_is_decided_once() -> None:
     rows: dict[bytes, Record] = {}
 
     def run(layout: Layout, last_epoch: int) -> tuple[object, ...]:
-        done = apply(Command(1, 1, meta_group.decision(layout, last_epoch)), 0, rows, None)
+        done = apply(Command(1, 1, meta_group.commit_operations(layout, last_epoch)), 0, rows, None)
         rows.update({key: row for key, row in done.writes.items() if row is not None})
         return done.results
 
@@ -106,9 +106,9 @@ def test_an_epoch_is_decided_once() -> None:
 def test_a_layout_made_anew_forgets_what_its_makers_did_not_know() -> None:
     first = layout_of("", "", "")
     known, newer = replace(first, epoch=5), replace(first, epoch=6)
-    made = meta_group.refounded(known, KeyspaceId(1))
+    made = meta_group.rebootstrap(known, KeyspaceId(1))
     later = replace(made, epoch=made.epoch + 7)
-    again = meta_group.refounded(later, KeyspaceId(2))
+    again = meta_group.rebootstrap(later, KeyspaceId(2))
     assert decode(encode(again)) == again
     for then, before, forgets in (
         (newer, known, False),
@@ -121,12 +121,13 @@ def test_a_layout_made_anew_forgets_what_its_makers_did_not_know() -> None:
         (again, known, False),  # of the group before the last one: it may have come from a snapshot
         (again, newer, True),
         (again, replace(later, epoch=later.epoch + 1), True),
-        (meta_group.refounded(known, KeyspaceId(3)), made, True),  # two went on without each other
-        (replace(made, lost_metas=UNSET), newer, False),  # an older version does not say
+        # two went on without each other
+        (meta_group.rebootstrap(known, KeyspaceId(3)), made, True),
+        (replace(made, lost_meta_groups=UNSET), newer, False),  # an older version does not say
     ):
-        assert meta_group.forgets(then, before) is forgets
+        assert meta_group.conflicts_with(then, before) is forgets
 
 
 def test_who_does_not_know_which_meta_group_was_lost_is_not_foreign() -> None:
-    made = meta_group.refounded(layout_of(""), KeyspaceId(1))
-    assert made.digest() == replace(made, lost_metas=UNSET).digest()
+    made = meta_group.rebootstrap(layout_of(""), KeyspaceId(1))
+    assert made.digest() == replace(made, lost_meta_groups=UNSET).digest()

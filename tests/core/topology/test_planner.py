@@ -26,14 +26,14 @@ from dynakv.core.topology.layout import (
     quorums_of,
 )
 from dynakv.core.topology.planner import (
-    Plan,
-    Refused,
-    copies,
+    PlanRejected,
+    RingPlan,
+    count_copies,
+    groups_per_node,
     ideal_copies,
     ideal_loads,
-    loads,
-    moves,
-    plan,
+    list_moves,
+    plan_ring_change,
 )
 
 
@@ -46,9 +46,9 @@ def layout(count: int, zones: int = 1, groups: int = 64) -> Layout:
     return first_layout(members, [KeyspaceSettings("default", groups=groups)])
 
 
-def planned(before: Layout, *changes: MemberChange) -> Plan:
-    found = plan(before, changes)
-    assert isinstance(found, Plan), found
+def planned(before: Layout, *changes: MemberChange) -> RingPlan:
+    found = plan_ring_change(before, changes)
+    assert isinstance(found, RingPlan), found
     return found
 
 
@@ -58,7 +58,7 @@ def default(of: Layout) -> Keyspace:
 
 def test_effective_n_and_quorums_follow_the_members_from_1_to_3_to_5_to_3() -> None:
     at = layout(1)
-    seen = [(default(at).n, default(at).rq, default(at).wq)]
+    seen = [(default(at).n, default(at).read_quorum, default(at).write_quorum)]
     steps: list[list[MemberChange]] = [
         [Join(member(1))],
         [Join(member(2))],
@@ -70,7 +70,7 @@ def test_effective_n_and_quorums_follow_the_members_from_1_to_3_to_5_to_3() -> N
         at = planned(at, *changes).after
         keyspace = default(at)
         assert all(len(set(replicas)) == keyspace.n for replicas in keyspace.placement)
-        seen.append((keyspace.n, keyspace.rq, keyspace.wq))
+        seen.append((keyspace.n, keyspace.read_quorum, keyspace.write_quorum))
     assert seen == [(1, 1, 1), (2, 1, 2), (3, 2, 2), (3, 2, 2), (3, 2, 2), (2, 1, 2)]
     assert [m.node_id for m in at.members] == ["n3", "n4"]
 
@@ -87,17 +87,17 @@ def test_a_join_is_one_epoch_later_and_moves_the_share_of_who_comes() -> None:
     before, after = default(change.before), default(change.after)
     assert change.after.epoch == after.epoch == change.before.epoch + 1 == 2
     assert ideal_copies(change, "default") == Fraction(3 * 64, 5)
-    assert copies(before, after) == loads(after)[NodeId("n4")] == 38
-    assert sum(len(m.lost) for m in moves(before, after)) == 38
+    assert count_copies(before, after) == groups_per_node(after)[NodeId("n4")] == 38
+    assert sum(len(m.lost) for m in list_moves(before, after)) == 38
     assert ideal_loads(change.after.members, after)[NodeId("n4")] == Fraction(3 * 64, 5)
 
 
 def test_a_leave_moves_what_the_leaver_held_and_nothing_else() -> None:
     change = planned(layout(5), Leave(NodeId("n2")))
     before, after = default(change.before), default(change.after)
-    assert copies(before, after) == loads(before)[NodeId("n2")]
-    assert "n2" not in loads(after)
-    assert all(move.lost == ("n2",) for move in moves(before, after))
+    assert count_copies(before, after) == groups_per_node(before)[NodeId("n2")]
+    assert "n2" not in groups_per_node(after)
+    assert all(move.lost == ("n2",) for move in list_moves(before, after))
 
 
 def test_a_replacement_takes_exactly_the_groups_of_whom_it_replaces() -> None:
@@ -119,12 +119,15 @@ def test_a_replacement_takes_exactly_the_groups_of_whom_it_replaces() -> None:
 def test_a_weight_and_a_zone_move_shares() -> None:
     at = layout(6, zones=2)
     heavy = planned(at, SetWeight(NodeId("n0"), 2))
-    assert loads(default(heavy.after))[NodeId("n0")] > loads(default(at))[NodeId("n0")]
+    assert (
+        groups_per_node(default(heavy.after))[NodeId("n0")]
+        > groups_per_node(default(at))[NodeId("n0")]
+    )
     none = planned(at, SetWeight(NodeId("n0"), 0))
-    assert "n0" not in loads(default(none.after))
+    assert "n0" not in groups_per_node(default(none.after))
     assert len(none.after.members) == 6
     zoned = planned(at, SetZone(NodeId("n0"), "z9"))
-    assert loads(default(zoned.after))[NodeId("n0")] == 64  # one replica of each group
+    assert groups_per_node(default(zoned.after))[NodeId("n0")] == 64  # one replica of each group
     assert zoned.after.members[0].zone == "z9"
 
 
@@ -139,8 +142,8 @@ def test_changes_in_one_plan_move_less_than_one_after_the_other() -> None:
     together = planned(at, Leave(NodeId("n0")), Join(member(7)))
     first = planned(at, Leave(NodeId("n0")))
     second = planned(first.after, Join(member(7)))
-    apart = sum(copies(default(c.before), default(c.after)) for c in (first, second))
-    assert copies(default(together.before), default(together.after)) < apart
+    apart = sum(count_copies(default(c.before), default(c.after)) for c in (first, second))
+    assert count_copies(default(together.before), default(together.after)) < apart
 
 
 @pytest.mark.parametrize(
@@ -161,28 +164,32 @@ def test_changes_in_one_plan_move_less_than_one_after_the_other() -> None:
     ],
 )
 def test_what_does_not_fit_is_refused_with_its_reason(change: MemberChange, why: str) -> None:
-    assert plan(layout(3), [change]) == Refused(why)
+    assert plan_ring_change(layout(3), [change]) == PlanRejected(why)
 
 
 def test_a_node_that_comes_has_an_address_of_its_own() -> None:
     same = replace(member(7), address=member(1).address)
     why = "is the address of 'n1'; give 'n7' its own, or let it replace 'n1'"
-    assert plan(layout(3), [Join(same)]) == Refused(f"'n7': {same.address} {why}")
-    assert plan(layout(3), [Replace(NodeId("n0"), same)]) == Refused(f"'n7': {same.address} {why}")
+    assert plan_ring_change(layout(3), [Join(same)]) == PlanRejected(f"'n7': {same.address} {why}")
+    assert plan_ring_change(layout(3), [Replace(NodeId("n0"), same)]) == PlanRejected(
+        f"'n7': {same.address} {why}"
+    )
     planned(layout(3), Replace(NodeId("n1"), same))
     planned(layout(3), Leave(NodeId("n1")), Join(same))
     staged = Join(replace(member(8), address=same.address))
-    found = plan(layout(3), [Leave(NodeId("n1")), Join(same), staged])
-    assert isinstance(found, Refused)
-    assert "is the address of 'n7'" in found.why
+    found = plan_ring_change(layout(3), [Leave(NodeId("n1")), Join(same), staged])
+    assert isinstance(found, PlanRejected)
+    assert "is the address of 'n7'" in found.reason
 
 
 def test_who_left_with_the_same_changes_still_counts_among_the_members_named() -> None:
     leaves = Leave(NodeId("n0"))
-    assert plan(layout(2), [leaves, Leave(NodeId("n7"))]) == Refused(
+    assert plan_ring_change(layout(2), [leaves, Leave(NodeId("n7"))]) == PlanRejected(
         "'n7' is no member; members are n0, n1"
     )
-    assert plan(layout(2), [leaves, leaves]) == Refused("'n0' leaves or is replaced already")
+    assert plan_ring_change(layout(2), [leaves, leaves]) == PlanRejected(
+        "'n0' leaves or is replaced already"
+    )
 
 
 def test_members_may_exchange_their_addresses() -> None:
@@ -195,11 +202,13 @@ def test_members_may_exchange_their_addresses() -> None:
 
 def test_a_cluster_keeps_a_member_that_holds_data_and_has_an_end() -> None:
     gone = [Leave(NodeId(f"n{i}")) for i in range(3)]
-    assert plan(layout(3), gone) == Refused("no member with a weight would be left to hold data")
+    assert plan_ring_change(layout(3), gone) == PlanRejected(
+        "no member with a weight would be left to hold data"
+    )
     many = [Join(member(i)) for i in range(3, limits.MEMBERS_MAX + 1)]
-    assert plan(layout(3), many) == Refused("257 members are more than 256")
+    assert plan_ring_change(layout(3), many) == PlanRejected("257 members are more than 256")
     there_and_back = [Replace(NodeId("n0"), member(9)), Replace(NodeId("n9"), member(0))]
-    assert plan(layout(3), there_and_back) == Refused(
+    assert plan_ring_change(layout(3), there_and_back) == PlanRejected(
         "'n0' is a member already, or staged to join or to be replaced"
     )
 
@@ -221,17 +230,17 @@ def test_any_series_of_plans_keeps_the_rules_of_a_layout(
             SetWeight(name, number % 3),
             SetZone(name, f"z{number % 3}"),
         )[kind]
-        found = plan(at, [change])
-        if isinstance(found, Refused):
+        found = plan_ring_change(at, [change])
+        if isinstance(found, PlanRejected):
             continue
         at = found.after
         keyspace = default(at)
         weighted = [m.node_id for m in at.members if m.weight]
         assert keyspace.n == min(3, len(weighted))
-        assert (keyspace.rq, keyspace.wq) == quorums_of(keyspace.n)
+        assert (keyspace.read_quorum, keyspace.write_quorum) == quorums_of(keyspace.n)
         for replicas in keyspace.placement:
             assert len(set(replicas)) == len(replicas) == keyspace.n
             assert set(replicas) <= set(weighted)
         caps = planner.ideal_loads(at.members, keyspace)
-        held = loads(keyspace)
+        held = groups_per_node(keyspace)
         assert all(held.get(k, 0) <= -(-ideal * 110 // 100) for k, ideal in caps.items())

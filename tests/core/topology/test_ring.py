@@ -11,11 +11,11 @@ from msgspec.structs import replace
 
 from dynakv import limits
 from dynakv.core.topology.ring import (
-    Candidate,
-    Placed,
+    CurrentPlacement,
+    NodeCapacity,
     _Placement,
     caps_of,
-    propose,
+    propose_placement,
     shares_of,
     vnodes_of,
 )
@@ -23,12 +23,12 @@ from dynakv.core.topology.ring import (
 Placement = list[tuple[str, ...]]
 
 
-def nodes(count: int, zones: int = 1, weight: int = 1, name: str = "node") -> list[Candidate]:
-    return [Candidate(f"{name}-{i}", f"z{i % zones}", weight) for i in range(count)]
+def nodes(count: int, zones: int = 1, weight: int = 1, name: str = "node") -> list[NodeCapacity]:
+    return [NodeCapacity(f"{name}-{i}", f"z{i % zones}", weight) for i in range(count)]
 
 
 @st.composite
-def rings(draw: st.DrawFn) -> tuple[list[Candidate], int, int]:
+def rings(draw: st.DrawFn) -> tuple[list[NodeCapacity], int, int]:
     """Draw candidates (some without weight), a number of groups, and a possible N."""
     drawn = draw(
         st.lists(
@@ -38,7 +38,7 @@ def rings(draw: st.DrawFn) -> tuple[list[Candidate], int, int]:
             unique_by=lambda one: one[0],
         )
     )
-    candidates = [Candidate(f"n{number}", f"z{zone}", weight) for number, zone, weight in drawn]
+    candidates = [NodeCapacity(f"n{number}", f"z{zone}", weight) for number, zone, weight in drawn]
     holders = sum(c.weight > 0 for c in candidates)
     assume(holders)
     n = draw(st.integers(1, min(holders, 6)))
@@ -54,7 +54,7 @@ def moved(before: Placement, after: Placement) -> int:
     return sum(len(set(new) - set(old)) for old, new in zip(before, after, strict=True))
 
 
-def assert_spread(candidates: list[Candidate], placement: Placement, n: int) -> None:
+def assert_spread(candidates: list[NodeCapacity], placement: Placement, n: int) -> None:
     """Every group has n distinct nodes, as evenly over the zones as their sizes allow."""
     zone_of = {c.node_id: c.zone for c in candidates if c.weight}
     sizes = Counter(zone_of.values())
@@ -69,45 +69,47 @@ def assert_spread(candidates: list[Candidate], placement: Placement, n: int) -> 
 
 @given(rings())
 def test_every_group_gets_n_distinct_nodes_with_weight(
-    ring: tuple[list[Candidate], int, int],
+    ring: tuple[list[NodeCapacity], int, int],
 ) -> None:
     candidates, groups, n = ring
     weighted = {c.node_id for c in candidates if c.weight}
-    placement = propose(candidates, groups, n)
+    placement = propose_placement(candidates, groups, n)
     assert len(placement) == groups
     assert all(len(replicas) == len(set(replicas)) == n for replicas in placement)
     assert all(weighted.issuperset(replicas) for replicas in placement)
 
 
 @given(rings())
-def test_no_node_is_above_its_cap(ring: tuple[list[Candidate], int, int]) -> None:
+def test_no_node_is_above_its_cap(ring: tuple[list[NodeCapacity], int, int]) -> None:
     candidates, groups, n = ring
     caps = caps_of(candidates, groups, n)
     shares = shares_of(candidates, n)
-    for node_id, load in loads(propose(candidates, groups, n)).items():
+    for node_id, load in loads(propose_placement(candidates, groups, n)).items():
         assert load <= caps[node_id] <= ceil(Fraction(110, 100) * shares[node_id] * groups)
 
 
 @given(rings())
 def test_the_replicas_of_a_group_are_spread_over_the_zones_as_evenly_as_possible(
-    ring: tuple[list[Candidate], int, int],
+    ring: tuple[list[NodeCapacity], int, int],
 ) -> None:
     candidates, groups, n = ring
-    assert_spread(candidates, propose(candidates, groups, n), n)
+    assert_spread(candidates, propose_placement(candidates, groups, n), n)
 
 
 @given(rings())
 def test_the_order_of_the_candidates_does_not_matter(
-    ring: tuple[list[Candidate], int, int],
+    ring: tuple[list[NodeCapacity], int, int],
 ) -> None:
     candidates, groups, n = ring
-    assert propose(candidates[::-1], groups, n) == propose(candidates, groups, n)
-    assert propose(sorted(candidates, key=lambda c: c.zone), groups, n) == propose(
+    assert propose_placement(candidates[::-1], groups, n) == propose_placement(
         candidates, groups, n
     )
+    assert propose_placement(
+        sorted(candidates, key=lambda c: c.zone), groups, n
+    ) == propose_placement(candidates, groups, n)
 
 
-def naive(candidates: list[Candidate], groups: int) -> Placement:
+def naive(candidates: list[NodeCapacity], groups: int) -> Placement:
     """Return the placement of one replica, by a scan of all vnodes for every group."""
     caps = caps_of(candidates, groups, 1)
     points = [(token, c.node_id) for c in candidates for token in vnodes_of(c.node_id, c.weight)]
@@ -125,7 +127,7 @@ def naive(candidates: list[Candidate], groups: int) -> Placement:
     return placement
 
 
-def naive_replicas(candidates: list[Candidate], groups: int, n: int) -> Placement | None:
+def naive_replicas(candidates: list[NodeCapacity], groups: int, n: int) -> Placement | None:
     """Return the placement without zones; None where a group finds too few nodes with room."""
     caps = caps_of(candidates, groups, n)
     points = [(token, c.node_id) for c in candidates for token in vnodes_of(c.node_id, c.weight)]
@@ -147,8 +149,8 @@ def naive_replicas(candidates: list[Candidate], groups: int, n: int) -> Placemen
 @pytest.mark.parametrize("count", [1, 2, 5])
 @pytest.mark.parametrize("weight", [1, 2])
 def test_one_replica_is_where_a_scan_of_all_vnodes_puts_it(count: int, weight: int) -> None:
-    candidates = [*nodes(count, weight=weight), Candidate("other", "z0", 1)]
-    assert propose(candidates, 64, 1) == naive(candidates, 64)
+    candidates = [*nodes(count, weight=weight), NodeCapacity("other", "z0", 1)]
+    assert propose_placement(candidates, 64, 1) == naive(candidates, 64)
 
 
 @pytest.mark.parametrize("count", [3, 4, 6])
@@ -156,7 +158,7 @@ def test_one_replica_is_where_a_scan_of_all_vnodes_puts_it(count: int, weight: i
 def test_replicas_are_where_a_scan_of_all_vnodes_puts_them(count: int, n: int) -> None:
     expected = naive_replicas(nodes(count), 32, n)
     assert expected is not None
-    assert propose(nodes(count), 32, n) == expected
+    assert propose_placement(nodes(count), 32, n) == expected
 
 
 @pytest.mark.parametrize(
@@ -172,24 +174,24 @@ def test_replicas_are_where_a_scan_of_all_vnodes_puts_them(count: int, n: int) -
 def test_groups_left_short_by_the_walk_are_completed_within_the_caps(
     seed: int, weights: tuple[int, ...], groups: int, n: int
 ) -> None:
-    candidates = [Candidate(f"{seed}-{i}", "", weight) for i, weight in enumerate(weights)]
+    candidates = [NodeCapacity(f"{seed}-{i}", "", weight) for i, weight in enumerate(weights)]
     assert naive_replicas(candidates, groups, n) is None
     run = _Placement(candidates, groups, n, None)
     placement = run.run()
     assert all(len(set(replicas)) == n for replicas in placement)
     held = loads(placement)
-    assert run.room == {
+    assert run.free_slots == {
         node_id: cap - held[node_id] for node_id, cap in caps_of(candidates, groups, n).items()
     }
-    assert min(run.room.values()) >= 0
+    assert min(run.free_slots.values()) >= 0
 
 
 def after(
-    before: list[Candidate], changed: list[Candidate], groups: int, n: int
+    before: list[NodeCapacity], changed: list[NodeCapacity], groups: int, n: int
 ) -> tuple[Placement, Placement]:
     """Return a first placement, and that of the changed candidates near it."""
-    first = propose(before, groups, n)
-    return first, propose(changed, groups, n, Placed(before, n, first))
+    first = propose_placement(before, groups, n)
+    return first, propose_placement(changed, groups, n, CurrentPlacement(before, n, first))
 
 
 MOVEMENT_MAX = 1.3
@@ -202,29 +204,31 @@ def test_a_join_and_a_leave_move_at_most_1_3_times_the_ideal_share(count: int, z
     first, joined = after(large[:-1], large, 256, 3)
     ideal = shares_of(large, 3)[large[-1].node_id] * 256
     assert Fraction(9, 10) * ideal <= moved(first, joined) <= MOVEMENT_MAX * ideal
-    left = propose(large[1:], 256, 3, Placed(large, 3, joined))
+    left = propose_placement(large[1:], 256, 3, CurrentPlacement(large, 3, joined))
     assert moved(joined, left) <= MOVEMENT_MAX * loads(joined)[large[0].node_id]
 
 
 @given(rings(), rings())
 @settings(max_examples=30)
 def test_a_change_keeps_every_rule_of_a_first_placement(
-    ring: tuple[list[Candidate], int, int], other: tuple[list[Candidate], int, int]
+    ring: tuple[list[NodeCapacity], int, int], other: tuple[list[NodeCapacity], int, int]
 ) -> None:
     before, groups, n_before = ring
     changed, _, n = other
-    first = propose(before, groups, n_before)
-    placement = propose(changed, groups, n, Placed(before, n_before, first))
+    first = propose_placement(before, groups, n_before)
+    placement = propose_placement(changed, groups, n, CurrentPlacement(before, n_before, first))
     assert_spread(changed, placement, n)
     caps = caps_of(changed, groups, n)
     assert all(load <= caps[node_id] for node_id, load in loads(placement).items())
-    again = propose(changed[::-1], groups, n, Placed(before[::-1], n_before, first))
+    again = propose_placement(
+        changed[::-1], groups, n, CurrentPlacement(before[::-1], n_before, first)
+    )
     assert again == placement
 
 
 @given(rings())
 @settings(max_examples=25)
-def test_a_change_of_nothing_moves_nothing(ring: tuple[list[Candidate], int, int]) -> None:
+def test_a_change_of_nothing_moves_nothing(ring: tuple[list[NodeCapacity], int, int]) -> None:
     candidates, groups, n = ring
     first, again = after(candidates, candidates, groups, n)
     assert again == first
@@ -233,10 +237,10 @@ def test_a_change_of_nothing_moves_nothing(ring: tuple[list[Candidate], int, int
 @given(rings(), st.integers(0, 8), st.sampled_from([1, 2, 5]))
 @settings(max_examples=25)
 def test_hardly_more_is_copied_than_makes_loads_rise(
-    ring: tuple[list[Candidate], int, int], which: int, weight: int
+    ring: tuple[list[NodeCapacity], int, int], which: int, weight: int
 ) -> None:
     before, groups, n = [replace(c, zone="") for c in ring[0]], *ring[1:]
-    joined = [*before, Candidate("new", "", weight)]
+    joined = [*before, NodeCapacity("new", "", weight)]
     reweighed = [replace(c, weight=weight) if i == which else c for i, c in enumerate(before)]
     for changed in (joined, reweighed):
         first, placement = after(before, changed, groups, n)
@@ -248,20 +252,20 @@ def test_hardly_more_is_copied_than_makes_loads_rise(
 @pytest.mark.parametrize("heavy", [0, 1])
 def test_who_is_short_takes_a_node_below_its_cap_before_others_have_to_move(heavy: int) -> None:
     """A leave among few: those with most room hold the leaver's groups already."""
-    before = [Candidate(f"n{i}", "", 5 if i < heavy else 1) for i in range(5)]
+    before = [NodeCapacity(f"n{i}", "", 5 if i < heavy else 1) for i in range(5)]
     first, placement = after(before, before[1:], 64, 3)
     assert moved(first, placement) == loads(first)["n0"]
 
 
 def test_a_new_zone_takes_one_replica_of_every_group_and_nothing_else_moves() -> None:
     before = nodes(4, zones=2)
-    first, placement = after(before, [*before, Candidate("lone", "z2", 1)], 256, 3)
+    first, placement = after(before, [*before, NodeCapacity("lone", "z2", 1)], 256, 3)
     assert loads(placement)["lone"] == moved(first, placement) == 256
 
 
 def test_no_cap_is_exceeded_where_only_a_third_node_can_make_room() -> None:
     """A giver and a taker without a group in common that zones let them exchange."""
-    before = [Candidate(f"{z}{i}", z, 1) for z in "ab" for i in range(3)]
+    before = [NodeCapacity(f"{z}{i}", z, 1) for z in "ab" for i in range(3)]
     changed = [replace(c, weight=4) if c.node_id == "a0" else c for c in before]
     first, placement = after(before, changed, 64, 3)
     assert_spread(changed, placement, 3)
@@ -272,8 +276,8 @@ def test_no_cap_is_exceeded_where_only_a_third_node_can_make_room() -> None:
 
 def test_a_change_of_address_book_order_or_a_node_without_weight_moves_nothing() -> None:
     candidates = nodes(5)
-    idle = [*candidates, Candidate("idle", "z9", 0)]
-    assert propose(idle, 256, 3) == propose(candidates, 256, 3)
+    idle = [*candidates, NodeCapacity("idle", "z9", 0)]
+    assert propose_placement(idle, 256, 3) == propose_placement(candidates, 256, 3)
 
 
 def test_vnodes_are_in_proportion_to_weight_and_the_first_ones_stay() -> None:
@@ -287,14 +291,14 @@ def test_vnodes_are_in_proportion_to_weight_and_the_first_ones_stay() -> None:
 
 def test_more_replicas_than_nodes_with_weight_are_our_mistake() -> None:
     with pytest.raises(AssertionError):
-        propose([*nodes(2), Candidate("idle", "", 0)], 4, 3)
+        propose_placement([*nodes(2), NodeCapacity("idle", "", 0)], 4, 3)
     with pytest.raises(AssertionError):
-        propose([*nodes(2), replace(nodes(1)[0], zone="again")], 4, 1)
+        propose_placement([*nodes(2), replace(nodes(1)[0], zone="again")], 4, 1)
 
 
 def test_where_what_is_placed_leaves_no_way_all_is_placed_anew() -> None:
     zones = {"n1": "a", "n2": "a", "n3": "b", "n4": "b", "n5": "b", "n6": "a"}
-    before = [Candidate(node_id, zone, 1) for node_id, zone in zones.items()]
-    placed = Placed(before, 3, [("n2", "n6", "n5"), ("n4", "n1", "n3")])
+    before = [NodeCapacity(node_id, zone, 1) for node_id, zone in zones.items()]
+    placed = CurrentPlacement(before, 3, [("n2", "n6", "n5"), ("n4", "n1", "n3")])
     left = [candidate for candidate in before if candidate.node_id != "n5"]
-    assert propose(left, 2, 3, placed) == propose(left, 2, 3)
+    assert propose_placement(left, 2, 3, placed) == propose_placement(left, 2, 3)

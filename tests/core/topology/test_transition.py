@@ -19,8 +19,8 @@ from dynakv.core.topology.layout import (
     first_layout,
     majority,
 )
-from dynakv.core.topology.planner import Plan, plan
-from dynakv.core.topology.transition import Seen
+from dynakv.core.topology.planner import RingPlan, plan_ring_change
+from dynakv.core.topology.transition import ClusterObservation
 
 NOBODY: frozenset[NodeId] = frozenset()
 
@@ -32,27 +32,27 @@ def layout_of(nodes: str, *, replicas: int = 3, mode: Mode = Mode.LEADERLESS) ->
 
 
 def changed(layout: Layout, *changes: object) -> Layout:
-    planned = plan(layout, changes)  # type: ignore[arg-type]
-    assert isinstance(planned, Plan)
-    return transition.begun(layout, planned.after)
+    planned = plan_ring_change(layout, changes)  # type: ignore[arg-type]
+    assert isinstance(planned, RingPlan)
+    return transition.begin_change(layout, planned.after)
 
 
 def member(name: str) -> Member:
     return Member(NodeId(name), f"{name}:1")
 
 
-def all_seen(layout: Layout, *, settled: bool = True) -> Seen:
+def all_seen(layout: Layout, *, settled: bool = True) -> ClusterObservation:
     """Everybody is up and has done what it has to do."""
     nodes = frozenset(m.node_id for m in layout.members)
     where = {(int(k.keyspace_id), 0): nodes if settled else NOBODY for k in layout.keyspaces}
-    return Seen(nodes, nodes, where, {})
+    return ClusterObservation(nodes, nodes, where, {})
 
 
 def path(layout: Layout) -> list[str]:
     """Return the replicas of the one group, layout by layout, until the change has ended."""
     sets = []
     while layout.change is not None:
-        found = transition.advanced(layout, all_seen(layout))
+        found = transition.advance_change(layout, all_seen(layout))
         assert found is not None
         layout = found
         sets.append("".join(sorted(layout.keyspaces[0].placement[0])))
@@ -76,69 +76,75 @@ def test_the_members_are_old_and_new_ones_until_the_change_ends() -> None:
     layout = changed(layout_of("abc"), Replace(NodeId("c"), member("d")))
     assert [m.node_id for m in layout.members] == ["a", "b", "c", "d"]
     while layout.change is not None:
-        found = transition.advanced(layout, all_seen(layout))
+        found = transition.advance_change(layout, all_seen(layout))
         assert found is not None
         assert found.epoch == layout.epoch + 1
         layout = found
     assert [m.node_id for m in layout.members] == ["a", "b", "d"]
     (keyspace,) = layout.keyspaces
-    assert (keyspace.moves, keyspace.accepts) == ((), keyspace.epoch)
+    assert (keyspace.transitions, keyspace.oldest_accepted_epoch) == ((), keyspace.epoch)
 
 
 def test_nothing_goes_on_before_the_new_replica_is_settled() -> None:
     layout = changed(layout_of("abc"), Replace(NodeId("c"), member("d")))
     for _ in range(2):  # the step, and the epoch before it is refused
-        found = transition.advanced(layout, all_seen(layout, settled=False))
+        found = transition.advance_change(layout, all_seen(layout, settled=False))
         assert found is not None
         layout = found
-    assert transition.advanced(layout, all_seen(layout, settled=False)) is None
-    assert transition.advanced(layout, all_seen(layout)) is not None
+    assert transition.advance_change(layout, all_seen(layout, settled=False)) is None
+    assert transition.advance_change(layout, all_seen(layout)) is not None
 
 
 def test_a_node_that_holds_rows_of_a_group_is_not_added_to_it() -> None:
     layout = changed(layout_of("abc"), Replace(NodeId("c"), member("d")))
     seen = all_seen(layout)
     held = {(int(layout.keyspaces[0].keyspace_id), 0): frozenset({NodeId("d")})}
-    assert transition.advanced(layout, replace(seen, holding=held)) is None
+    assert transition.advance_change(layout, replace(seen, handoff_pending=held)) is None
 
 
 def test_a_node_that_has_not_the_present_layout_is_added_to_no_group() -> None:
     """It may have left the group without knowing it yet, and would take its old rows for good."""
     layout = changed(layout_of("abc"), Replace(NodeId("c"), member("d")))
     seen = all_seen(layout)
-    assert transition.advanced(layout, replace(seen, adopted=seen.adopted - {NodeId("d")})) is None
+    assert (
+        transition.advance_change(layout, replace(seen, has_layout=seen.has_layout - {NodeId("d")}))
+        is None
+    )
 
 
 def test_two_replicas_do_not_begin_to_move_while_one_of_them_is_away_or_recovers() -> None:
     """On the move both have to answer; one that has forgotten could never merge enough others."""
     layout = changed(layout_of("ab", replicas=2), Replace(NodeId("b"), member("c")))
     seen = all_seen(layout)
-    assert transition.advanced(layout, replace(seen, adopted=seen.adopted - {NodeId("b")})) is None
-    assert transition.advanced(layout, seen) is not None
+    assert (
+        transition.advance_change(layout, replace(seen, has_layout=seen.has_layout - {NodeId("b")}))
+        is None
+    )
+    assert transition.advance_change(layout, seen) is not None
 
 
 def test_a_dead_replica_is_replaced_and_a_dead_newcomer_can_be_taken_back() -> None:
     layout = changed(layout_of("abc"), Replace(NodeId("c"), member("d")))
     gone = NodeId("c")
 
-    def seen(of: Layout, settled: str) -> Seen:
+    def seen(of: Layout, settled: str) -> ClusterObservation:
         up = frozenset(m.node_id for m in of.members) - {gone}
         where = {(int(of.keyspaces[0].keyspace_id), 0): frozenset(map(NodeId, settled))}
-        return Seen(up, up, where, {})
+        return ClusterObservation(up, up, where, {})
 
     while layout.change is not None:
-        found = transition.advanced(layout, seen(layout, "d"))
+        found = transition.advance_change(layout, seen(layout, "d"))
         assert found is not None
         layout = found
     assert set(layout.keyspaces[0].placement[0]) == set("abd")
 
     layout = changed(layout, Replace(NodeId("b"), member("e")))
-    found = transition.advanced(layout, all_seen(layout))
+    found = transition.advance_change(layout, all_seen(layout))
     assert found is not None
     gone = NodeId("e")
-    layout = transition.reverted(found)
+    layout = transition.revert_change(found)
     while layout.change is not None:
-        found = transition.advanced(layout, seen(layout, ""))
+        found = transition.advance_change(layout, seen(layout, ""))
         assert found is not None
         layout = found
     assert set(layout.keyspaces[0].placement[0]) == set("abd")
@@ -148,12 +154,16 @@ def test_a_dead_replica_is_replaced_and_a_dead_newcomer_can_be_taken_back() -> N
 def test_a_change_that_goes_elsewhere_does_not_keep_the_time_of_its_beginning() -> None:
     layout = changed(layout_of("abc"), Replace(NodeId("c"), member("d")))
     assert layout.change is not None
-    layout = replace(layout, change=replace(layout.change, began_ms=40_000))
-    going_on = transition.advanced(layout, all_seen(layout))
-    elsewhere = plan(transition.arrived(layout), [Join(member("e"))])
-    assert isinstance(elsewhere, Plan)
-    after = (going_on, transition.reverted(layout), transition.begun(layout, elsewhere.after))
-    assert [one.change.began_ms for one in after if one and one.change] == [40_000, 0, 0]
+    layout = replace(layout, change=replace(layout.change, started_ms=40_000))
+    going_on = transition.advance_change(layout, all_seen(layout))
+    elsewhere = plan_ring_change(transition.final_layout(layout), [Join(member("e"))])
+    assert isinstance(elsewhere, RingPlan)
+    after = (
+        going_on,
+        transition.revert_change(layout),
+        transition.begin_change(layout, elsewhere.after),
+    )
+    assert [one.change.started_ms for one in after if one and one.change] == [40_000, 0, 0]
 
 
 @pytest.mark.parametrize("mode", [Mode.LEADERLESS, Mode.RAFT])
@@ -161,16 +171,16 @@ def test_a_newcomer_that_died_unsettled_gives_way_to_another_one(mode: Mode) -> 
     layout = layout_of("ab", replicas=3, mode=mode)
     layout = changed(layout, Join(member("c")))
     while len(layout.keyspaces[0].placement[0]) == 2:
-        found = transition.advanced(layout, all_seen(layout))
+        found = transition.advance_change(layout, all_seen(layout))
         assert found is not None
         layout = found
-    planned = plan(transition.arrived(layout), [Replace(NodeId("c"), member("d"))])
-    assert isinstance(planned, Plan)
-    layout = transition.begun(layout, planned.after)
+    planned = plan_ring_change(transition.final_layout(layout), [Replace(NodeId("c"), member("d"))])
+    assert isinstance(planned, RingPlan)
+    layout = transition.begin_change(layout, planned.after)
     while layout.change is not None:
         seen = all_seen(layout, settled="c" not in layout.keyspaces[0].placement[0])
         alive = seen.up - {NodeId("c")}
-        found = transition.advanced(layout, replace(seen, up=alive, adopted=alive))
+        found = transition.advance_change(layout, replace(seen, up=alive, has_layout=alive))
         assert found is not None, layout.keyspaces[0]
         layout = found
     assert set(layout.keyspaces[0].placement[0]) == set("abd")
@@ -179,34 +189,34 @@ def test_a_newcomer_that_died_unsettled_gives_way_to_another_one(mode: Mode) -> 
 def test_raft_groups_move_once_all_have_been_at_work_and_remember_where_they_began() -> None:
     before = layout_of("abc", mode=Mode.RAFT)
     layout = changed(before, Replace(NodeId("c"), member("d")))
-    assert transition.advanced(layout, all_seen(layout, settled=False)) is None
-    found = transition.advanced(layout, all_seen(layout))
+    assert transition.advance_change(layout, all_seen(layout, settled=False)) is None
+    found = transition.advance_change(layout, all_seen(layout))
     assert found is not None
-    assert found.keyspaces[0].founders == before.keyspaces[0].placement
+    assert found.keyspaces[0].initial_members == before.keyspaces[0].placement
     assert path(layout) == ["abcd", "abd"]
 
 
 def test_who_cannot_be_removed_since_another_member_died_counts_again() -> None:
     layout = changed(layout_of("abc", mode=Mode.RAFT), Leave(NodeId("c")))
     while len(layout.keyspaces[0].placement[0]) != 2:
-        found = transition.advanced(layout, all_seen(layout))
+        found = transition.advance_change(layout, all_seen(layout))
         assert found is not None
         layout = found
     stays, dies = layout.keyspaces[0].placement[0]
-    (move,) = layout.keyspaces[0].moves
-    followed = transition.advanced(layout, all_seen(layout, settled=False))
+    (move,) = layout.keyspaces[0].transitions
+    followed = transition.advance_change(layout, all_seen(layout, settled=False))
     assert followed is not None
     assert followed.keyspaces[0].placement == layout.keyspaces[0].placement
     seen = all_seen(followed, settled=False)
-    assert transition.advanced(followed, seen) is None
+    assert transition.advance_change(followed, seen) is None
     without = replace(seen, up=seen.up - {dies})
-    assert transition.advanced(followed, without) is None  # nobody has said yet that it goes
-    replaced = plan(transition.arrived(followed), [Replace(dies, member("e"))])
-    assert isinstance(replaced, Plan)
-    back = transition.advanced(transition.begun(followed, replaced.after), without)
+    assert transition.advance_change(followed, without) is None  # nobody has said yet that it goes
+    replaced = plan_ring_change(transition.final_layout(followed), [Replace(dies, member("e"))])
+    assert isinstance(replaced, RingPlan)
+    back = transition.advance_change(transition.begin_change(followed, replaced.after), without)
     assert back is not None
-    assert set(back.keyspaces[0].placement[0]) == set(move.before) > {stays, dies}
-    after = transition.advanced(back, replace(without, settled=all_seen(back).settled))
+    assert set(back.keyspaces[0].placement[0]) == set(move.previous_replicas) > {stays, dies}
+    after = transition.advance_change(back, replace(without, caught_up=all_seen(back).caught_up))
     assert after is not None
 
 
@@ -215,22 +225,24 @@ def test_who_leaves_stays_a_member_until_it_has_given_away_what_it_held() -> Non
     holding = {(int(layout.keyspaces[0].keyspace_id), 0): frozenset({NodeId("d")})}
     waiting = layout
     while (
-        found := transition.advanced(waiting, replace(all_seen(waiting), holding=holding))
+        found := transition.advance_change(
+            waiting, replace(all_seen(waiting), handoff_pending=holding)
+        )
     ) is not None:
         waiting = found
     assert waiting.change is not None
-    ended = transition.advanced(waiting, all_seen(waiting))
+    ended = transition.advance_change(waiting, all_seen(waiting))
     assert ended is not None
     assert ended.change is None
 
 
 def test_a_change_under_way_can_get_another_destination() -> None:
     layout = changed(layout_of("abc"), Replace(NodeId("c"), member("d")))
-    found = transition.advanced(layout, all_seen(layout))
+    found = transition.advance_change(layout, all_seen(layout))
     assert found is not None
-    planned = plan(transition.arrived(found), [Replace(NodeId("d"), member("e"))])
-    assert isinstance(planned, Plan)
-    layout = transition.begun(found, planned.after)
+    planned = plan_ring_change(transition.final_layout(found), [Replace(NodeId("d"), member("e"))])
+    assert isinstance(planned, RingPlan)
+    layout = transition.begin_change(found, planned.after)
     assert path(layout)[-1] == "abe"
 
 
@@ -272,11 +284,15 @@ class Cluster:
 
     def quorums(self, layout: Layout) -> transition.Quorums:
         (keyspace,) = layout.keyspaces
-        return transition.quorums(keyspace, 0, next(iter(keyspace.moves), None))
+        return transition.group_quorums(keyspace, 0, next(iter(keyspace.transitions), None))
 
     def serves(self, node: str, layout: Layout) -> bool:
         (own,), (asked,) = self.known[node].keyspaces, layout.keyspaces
-        return node != self.dead and node in own.placement[0] and asked.epoch >= own.accepts
+        return (
+            node != self.dead
+            and node in own.placement[0]
+            and asked.epoch >= own.oldest_accepted_epoch
+        )
 
     def begin(self) -> None:
         layout = self.known[self.random.choice(list(self.known))]
@@ -316,24 +332,24 @@ class Cluster:
         node = self.random.choice(list(self.known))
         layout = self.known[node]
         (keyspace,) = layout.keyspaces
-        for move in keyspace.moves:
-            if node not in transition.to_settle(move, keyspace.placement[0]):
+        for move in keyspace.transitions:
+            if node not in transition.replicas_to_catch_up(move, keyspace.placement[0]):
                 return
             others = [n for n in keyspace.placement[0] if n != node and n != self.dead]
             if not others:
                 return
             peer = self.random.choice(others)
-            over = keyspace.accepts >= move.since or not self.waits
+            over = keyspace.oldest_accepted_epoch >= move.since_epoch or not self.waits
             firm = over and self.known[peer].epoch >= layout.epoch
             if firm and node != self.dead and self.serves(peer, layout):
                 since, merged = self.settled.get(node, (0, set()))
-                merged = merged if since == move.since else set()
-                self.settled[node] = (move.since, merged | {peer})
+                merged = merged if since == move.since_epoch else set()
+                self.settled[node] = (move.since_epoch, merged | {peer})
                 self.held[node] = max(self.held[node], self.held[peer])
 
     def advance(self) -> None:
         (keyspace,) = self.newest.keyspaces
-        since = keyspace.moves[0].since if keyspace.moves else 0
+        since = keyspace.transitions[0].since_epoch if keyspace.transitions else 0
         enough = majority(len(keyspace.placement[0]))
         whole = [n for n, (e, m) in self.settled.items() if e == since and len(m) + 1 >= enough]
         up = frozenset(NodeId(n) for n in self.known if n != self.dead)
@@ -344,7 +360,9 @@ class Cluster:
             if self.random.random() < 0.5 and self.known[node] is self.newest:
                 self.held[node] = 0
         settled = {where: frozenset(map(NodeId, whole))}
-        found = transition.advanced(self.newest, Seen(up, adopted, settled, {where: left}))
+        found = transition.advance_change(
+            self.newest, ClusterObservation(up, adopted, settled, {where: left})
+        )
         if found is not None:
             self.newest = found
 
@@ -394,7 +412,7 @@ def play(story: str, seed: int) -> Cluster:
         if cluster.newest.change is None:
             break
         if random.random() < 0.03:
-            cluster.newest = transition.reverted(cluster.newest)
+            cluster.newest = transition.revert_change(cluster.newest)
         if len(nodes) > 2 and random.random() < 0.2:
             cluster.dead = None if cluster.dead else random.choice("abcde")
         if random.random() < 0.1:
@@ -424,9 +442,9 @@ def test_two_replicas_do_not_move_while_one_has_damaged_rows() -> None:
     layout = changed(layout_of("ab", replicas=2), Replace(NodeId("b"), member("c")))
     seen = all_seen(layout)
     where = (int(layout.keyspaces[0].keyspace_id), 0)
-    damaged = replace(seen, damaged={where: frozenset({NodeId("a")})})
-    first = transition.advanced(layout, seen)
+    damaged = replace(seen, corrupt={where: frozenset({NodeId("a")})})
+    first = transition.advance_change(layout, seen)
     assert first is not None
-    assert first.keyspaces[0].moves
-    waits = transition.advanced(layout, damaged)
-    assert waits is None or not waits.keyspaces[0].moves
+    assert first.keyspaces[0].transitions
+    waits = transition.advance_change(layout, damaged)
+    assert waits is None or not waits.keyspaces[0].transitions

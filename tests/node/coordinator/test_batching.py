@@ -2,7 +2,7 @@
 
 from dynakv import limits
 from dynakv.core.store.operations import MergeRecords
-from dynakv.core.topology.layout import Level
+from dynakv.core.topology.layout import ConsistencyLevel
 from dynakv.node.messages import Get, Load, Put, Refused, Save, Stored
 from tests.node.test_node import entries_of
 from tests.support.cluster import found_of, stored_of, value_of, values, warmed
@@ -65,7 +65,7 @@ def test_what_differs_in_shape_does_not_share_an_operation() -> None:
 
 def test_a_level_and_the_number_it_means_share_an_operation() -> None:
     cluster = warmed()
-    cluster.submit(Put("default", [b"a"], [b"1"], level=Level.QUORUM))
+    cluster.submit(Put("default", [b"a"], [b"1"], level=ConsistencyLevel.QUORUM))
     cluster.submit(Put("default", [b"b"], [b"1"], w=2))
     cluster.submit(Put("default", [b"c"], [b"1"]))
     cluster.run()

@@ -3,8 +3,8 @@
 from msgspec.structs import replace
 
 from dynakv.core.store import metadata
-from dynakv.core.topology.layout import Level, Move, NodeId, encode
-from dynakv.errors import Failure, Kind
+from dynakv.core.topology.layout import ConsistencyLevel, NodeId, ReplicaTransition, encode
+from dynakv.errors import ErrorKind, Failure
 from dynakv.node.coordinator.consistency import Wanted
 from dynakv.node.messages import Get
 from dynakv.node.state.placement import Placement
@@ -13,18 +13,18 @@ from tests.support.cluster import Cluster, failure_of, stored_of, value_of
 
 def test_an_explicit_number_overrides_the_level() -> None:
     placement = Cluster().nodes["n1"].context.by_name["default"]
-    assert Wanted(Level.ONE).written(placement) == 1
-    assert Wanted(Level.QUORUM).written(placement) == 2
-    assert Wanted(Level.ALL).written(placement) == 3
-    assert Wanted(Level.ALL, 1).written(placement) == 1
+    assert Wanted(ConsistencyLevel.ONE).written(placement) == 1
+    assert Wanted(ConsistencyLevel.QUORUM).written(placement) == 2
+    assert Wanted(ConsistencyLevel.ALL).written(placement) == 3
+    assert Wanted(ConsistencyLevel.ALL, 1).written(placement) == 1
 
 
 def test_only_quorum_and_all_want_holders_of_what_they_return() -> None:
     placement = Cluster().nodes["n1"].context.by_name["default"]
-    assert Wanted(Level.QUORUM).read(placement) == (2, 2)
-    assert Wanted(Level.ALL).read(placement) == (3, 2)
-    assert Wanted(Level.ONE).read(placement) == (1, 0)
-    assert Wanted(Level.QUORUM, 3).read(placement) == (3, 0)
+    assert Wanted(ConsistencyLevel.QUORUM).read(placement) == (2, 2)
+    assert Wanted(ConsistencyLevel.ALL).read(placement) == (3, 2)
+    assert Wanted(ConsistencyLevel.ONE).read(placement) == (1, 0)
+    assert Wanted(ConsistencyLevel.QUORUM, 3).read(placement) == (3, 0)
 
 
 def test_a_number_that_is_a_quorum_is_also_one_of_a_group_on_the_move() -> None:
@@ -34,10 +34,12 @@ def test_a_number_that_is_a_quorum_is_also_one_of_a_group_on_the_move() -> None:
     moving = replace(
         keyspace,
         placement=((*before, NodeId("n4")),) * len(keyspace.placement),
-        moves=tuple(Move(group, 2, before, 2) for group in range(len(keyspace.placement))),
+        transitions=tuple(
+            ReplicaTransition(group, 2, before, 2) for group in range(len(keyspace.placement))
+        ),
     )
     ((part, _),) = Placement(moving, NodeId("n1")).parts([b"k"])
-    assert [Wanted(Level.QUORUM, w).written(part) for w in (0, 1, 2, 3)] == [3, 1, 3, 3]
+    assert [Wanted(ConsistencyLevel.QUORUM, w).written(part) for w in (0, 1, 2, 3)] == [3, 1, 3, 3]
 
 
 def test_a_number_counts_copies_also_where_a_group_has_lost_replicas_for_good() -> None:
@@ -49,8 +51,8 @@ def test_a_number_counts_copies_also_where_a_group_has_lost_replicas_for_good() 
         cluster.restart(node)
     cluster.pass_ms(1_000)
     assert failure_of(cluster.put(b"k", b"v", w=3)) == Failure(
-        Kind.UNAVAILABLE,
+        ErrorKind.UNAVAILABLE,
         "nothing was written: 1 of 1 replicas are up, w=3 is needed (keyspace default)",
     )
-    assert stored_of(cluster.put(b"k", b"v", level=Level.ALL))
+    assert stored_of(cluster.put(b"k", b"v", level=ConsistencyLevel.ALL))
     assert value_of(cluster.ask(Get("default", [b"k"], r=3))) == b"v"

@@ -1,7 +1,9 @@
-"""Claims about `dynakv.node.coordinator.expire`: only the expiry register is written, only of live keys."""
+"""Claims about `dynakv.node.coordinator.expire`: only the expiry register is written, only of live
+keys.
+"""
 
 from dynakv.core.record import NO_EXPIRY, Record
-from dynakv.errors import Kind
+from dynakv.errors import ErrorKind
 from dynakv.node.messages import Expire, Expired, Get, Load, Refused, Save
 from tests.support.cluster import START, Cluster, failure_of, stored_of, value_of, values, warmed
 
@@ -64,7 +66,7 @@ def test_a_node_that_doubts_its_clock_refuses() -> None:
     cluster.skew_ms["n1"] = 3_600_000
     cluster.run()
     failure = failure_of(cluster.ask(Expire("default", [b"k"], [500])))
-    assert failure.kind is Kind.UNAVAILABLE
+    assert failure.kind is ErrorKind.UNAVAILABLE
 
 
 def test_a_read_that_fails_writes_nothing() -> None:
@@ -72,7 +74,7 @@ def test_a_read_that_fails_writes_nothing() -> None:
     cluster.put(b"k", b"v")
     cluster.unreachable |= {"n2", "n3"}
     cluster.sent.clear()
-    assert failure_of(cluster.ask(Expire("default", [b"k"], [500]))).kind is Kind.UNAVAILABLE
+    assert failure_of(cluster.ask(Expire("default", [b"k"], [500]))).kind is ErrorKind.UNAVAILABLE
     assert cluster.asked(Save) == []
 
 
@@ -85,7 +87,7 @@ def test_an_expiry_that_too_few_replicas_took_is_of_unknown_outcome() -> None:
     cluster.run()
     assert cluster.parts(call) == []
     cluster.pass_ms(2100)
-    assert failure_of(cluster.parts(call)).kind is Kind.UNKNOWN
+    assert failure_of(cluster.parts(call)).kind is ErrorKind.UNKNOWN
 
 
 def test_expire_is_answered_when_w_disks_have_it() -> None:
@@ -182,7 +184,7 @@ def test_an_expire_overtaken_by_a_newer_stamp_is_refused_and_its_retry_applies()
     cluster, key = overtaken()
     before = cluster.rows(key)
     failure = failure_of(cluster.ask(Expire("default", [key], [5_000]), "n5"))
-    assert failure.kind is Kind.UNAVAILABLE
+    assert failure.kind is ErrorKind.UNAVAILABLE
     assert failure.reason.startswith("nothing was written: whoever wrote the key had a clock ahead")
     assert cluster.rows(key) == before
     assert expire(cluster, key, ttl_ms=5_000, at="n5") == {0: True}
@@ -194,7 +196,7 @@ def test_an_expire_overtaken_by_a_newer_stamp_is_refused_and_its_retry_applies()
 def test_an_expire_into_the_past_that_says_applied_deletes() -> None:
     cluster, key = overtaken()
     message = Expire("default", [key], expiries_ms=[1])
-    assert failure_of(cluster.ask(message, "n5")).kind is Kind.UNAVAILABLE
+    assert failure_of(cluster.ask(message, "n5")).kind is ErrorKind.UNAVAILABLE
     assert applied_of(cluster.ask(message, "n5")) == {0: True}
     assert set(values(cluster, key).values()) == {None}
 
@@ -204,7 +206,10 @@ def test_the_retry_stands_above_what_overtook_it_though_no_node_remembers_that_c
     cluster.nodes = {node: cluster.start(node, starts=2) for node in cluster.nodes}  # all at once
     cluster.run()
     assert max(node.header().hlc for node in cluster.nodes.values()) < (START.wall_ms + 400) << 16
-    assert failure_of(cluster.ask(Expire("default", [key], [5_000]), "n5")).kind is Kind.UNAVAILABLE
+    assert (
+        failure_of(cluster.ask(Expire("default", [key], [5_000]), "n5")).kind
+        is ErrorKind.UNAVAILABLE
+    )
     assert expire(cluster, key, ttl_ms=5_000, at="n5") == {0: True}
 
 
@@ -215,7 +220,7 @@ def test_an_expire_into_the_past_overtaken_by_the_value_alone_is_refused() -> No
     ahead = [(START.wall_ms + 400) << 16]
     cluster.put(key, b"new", expiries_ms=[-1], times=ahead, writers=[77])
     message = Expire("default", [key], expiries_ms=[1])
-    assert failure_of(cluster.ask(message, "n5")).kind is Kind.UNAVAILABLE
+    assert failure_of(cluster.ask(message, "n5")).kind is ErrorKind.UNAVAILABLE
     assert set(values(cluster, key).values()) == {b"new"}
     assert applied_of(cluster.ask(message, "n5")) == {0: True}
     assert set(values(cluster, key).values()) == {None}

@@ -1,6 +1,6 @@
 """Claims about `dynakv.node.coordinator.get`: what a reader is shown."""
 
-from dynakv.core.topology.layout import Level
+from dynakv.core.topology.layout import ConsistencyLevel
 from dynakv.node.messages import Get, Load, Reason, Save
 from tests.support.cluster import found_of, split, stored_of, value_of, warmed
 
@@ -27,7 +27,13 @@ def test_an_expired_record_reads_as_a_tombstone_and_stays_as_it_is_on_disk() -> 
 
 
 def test_levels_and_r_say_how_many_replicas_are_asked() -> None:
-    cases = ((Level.ONE, 0, 0), (Level.QUORUM, 0, 1), (Level.ALL, 0, 2), (None, 0, 1), (None, 3, 2))
+    cases = (
+        (ConsistencyLevel.ONE, 0, 0),
+        (ConsistencyLevel.QUORUM, 0, 1),
+        (ConsistencyLevel.ALL, 0, 2),
+        (None, 0, 1),
+        (None, 3, 2),
+    )
     for level, r, others in cases:
         cluster = warmed()
         cluster.put(b"k", b"v")
@@ -38,13 +44,13 @@ def test_levels_and_r_say_how_many_replicas_are_asked() -> None:
 
 def test_level_one_may_answer_what_others_have_overwritten() -> None:
     cluster = split("n2")
-    assert value_of(cluster.ask(Get("default", [b"k"], Level.ONE))) == b"old"
-    assert value_of(cluster.ask(Get("default", [b"k"], Level.QUORUM), "n2")) == b"new"
+    assert value_of(cluster.ask(Get("default", [b"k"], ConsistencyLevel.ONE))) == b"old"
+    assert value_of(cluster.ask(Get("default", [b"k"], ConsistencyLevel.QUORUM), "n2")) == b"new"
 
 
 def test_level_all_reads_what_only_one_replica_has() -> None:
     cluster = split("n3")
-    assert value_of(cluster.ask(Get("default", [b"k"], Level.ALL))) == b"new"
+    assert value_of(cluster.ask(Get("default", [b"k"], ConsistencyLevel.ALL))) == b"new"
 
 
 def test_registers_of_different_replicas_are_merged_before_the_answer() -> None:
@@ -54,7 +60,7 @@ def test_registers_of_different_replicas_are_merged_before_the_answer() -> None:
         cluster.failing[node, Save] = Reason.BROKEN
     cluster.put(b"k", b"new", at="n2", w=1, expiries_ms=[-1])
     cluster.failing.clear()
-    (record,) = found_of(cluster.ask(Get("default", [b"k"], Level.ALL))).records
+    (record,) = found_of(cluster.ask(Get("default", [b"k"], ConsistencyLevel.ALL))).records
     assert record is not None
     assert record.value == b"new"
     assert record.expiry_ms > 0

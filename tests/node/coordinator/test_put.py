@@ -2,7 +2,7 @@
 
 from dynakv import limits
 from dynakv.core.record import NO_EXPIRY, Record
-from dynakv.errors import Kind
+from dynakv.errors import ErrorKind
 from dynakv.node.messages import (
     KEEP_EXPIRY,
     AnswerRoom,
@@ -47,7 +47,7 @@ def test_a_put_whose_former_value_nobody_tells_in_time_was_not_done() -> None:
         call = cluster.submit(write)
         cluster.pass_ms(3_000)
         failure = failure_of(cluster.parts(call))
-        assert failure.kind is Kind.UNAVAILABLE
+        assert failure.kind is ErrorKind.UNAVAILABLE
         assert failure.reason.startswith("nothing was written: too few replicas answered in time")
     assert cluster.rows(b"k") == {}
 
@@ -70,7 +70,7 @@ def test_values_that_an_answer_has_no_room_for_are_not_replaced() -> None:
     deletion = Put("default", keys, [None] * len(keys), previous=True)
     refused, stored = cluster.ask(deletion)
     assert isinstance(refused, Refused)
-    assert (refused.entries, refused.failure.kind) == ([16], Kind.EXHAUSTED)
+    assert (refused.entries, refused.failure.kind) == ([16], ErrorKind.EXHAUSTED)
     before = stored_of([stored]).previous
     assert before is not None
     assert [seen and seen.value and seen.value[:2] for seen in before] == keys[:16]

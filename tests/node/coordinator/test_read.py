@@ -6,10 +6,10 @@ import pytest
 from msgspec.structs import replace
 
 from dynakv import limits
-from dynakv.core.record import Record, written
+from dynakv.core.record import Record, make_record
 from dynakv.core.store.operations import ReadRecords
-from dynakv.core.topology.layout import Level
-from dynakv.errors import Kind
+from dynakv.core.topology.layout import ConsistencyLevel
+from dynakv.errors import ErrorKind
 from dynakv.node.messages import Found, Get, Load, Loaded, Reason, Refused, Save
 from tests.support.cluster import (
     START,
@@ -32,7 +32,7 @@ def test_a_quorum_read_fails_when_too_few_replicas_answer() -> None:
     cluster.put(b"k", b"v")
     cluster.unreachable |= {"n2", "n3"}
     failure = failure_of(cluster.ask(Get("default", [b"k"])))
-    assert failure.kind is Kind.UNAVAILABLE
+    assert failure.kind is ErrorKind.UNAVAILABLE
     assert failure.reason == "too few replicas answered: 2 of 3 are needed (keyspace default)"
 
 
@@ -45,7 +45,7 @@ def test_silence_until_the_deadline_is_a_timeout() -> None:
     cluster.pass_ms(250)
     assert cluster.parts(call) == []
     cluster.pass_ms(100)
-    assert failure_of(cluster.parts(call)).kind is Kind.TIMEOUT
+    assert failure_of(cluster.parts(call)).kind is ErrorKind.TIMEOUT
     cluster.release("n2")
     cluster.release("n3")
     assert len(cluster.parts(call)) == 1
@@ -54,13 +54,13 @@ def test_silence_until_the_deadline_is_a_timeout() -> None:
 def test_the_own_disk_after_the_deadline_changes_nothing() -> None:
     cluster = warmed(config={"cache_bytes_max": 0})
     cluster.hold_disk("n1")
-    call = cluster.submit(Get("default", [b"k"], Level.ONE, timeout_ms=300))
+    call = cluster.submit(Get("default", [b"k"], ConsistencyLevel.ONE, timeout_ms=300))
     cluster.hold("n2")
     cluster.hold("n3")
     cluster.run()
     cluster.pass_ms(400)
     cluster.release_disk("n1")
-    assert failure_of(cluster.parts(call)).kind is Kind.TIMEOUT
+    assert failure_of(cluster.parts(call)).kind is ErrorKind.TIMEOUT
 
 
 def test_keys_are_answered_and_refused_by_their_own_replicas() -> None:
@@ -78,7 +78,7 @@ def test_keys_are_answered_and_refused_by_their_own_replicas() -> None:
 def test_a_replica_of_another_epoch_does_not_count() -> None:
     cluster = warmed()
     cluster.failing["n2", Load] = cluster.failing["n3", Load] = Reason.WRONG_EPOCH
-    assert failure_of(cluster.ask(Get("default", [b"k"]))).kind is Kind.UNAVAILABLE
+    assert failure_of(cluster.ask(Get("default", [b"k"]))).kind is ErrorKind.UNAVAILABLE
 
 
 # --- whom to ask -----------------------------------------------------------------------------
@@ -203,14 +203,16 @@ def test_what_a_full_reply_left_out_is_asked_for_again_until_all_is_there() -> N
 
 def test_the_own_replica_gives_what_it_has_in_memory_at_once_since_nothing_travels() -> None:
     cluster, keys, _ = large(10, cache_bytes_max=1 << 30)
-    found = found_of(cluster.ask(Get("default", keys, Level.ONE)))
+    found = found_of(cluster.ask(Get("default", keys, ConsistencyLevel.ONE)))
     assert found.entries == list(range(10))
 
 
-@pytest.mark.parametrize(("level", "replicas"), [(Level.ONE, 1), (Level.QUORUM, 2)])
+@pytest.mark.parametrize(
+    ("level", "replicas"), [(ConsistencyLevel.ONE, 1), (ConsistencyLevel.QUORUM, 2)]
+)
 @pytest.mark.parametrize("whole_max", [limits.LOAD_BYTES_MAX, limits.WHOLE_VALUE_BYTES_MAX])
 def test_disks_read_as_much_at_once_as_a_reply_carries_and_nothing_twice(
-    level: Level, replicas: int, whole_max: int
+    level: ConsistencyLevel, replicas: int, whole_max: int
 ) -> None:
     cluster, keys, value = large(18, whole_max=whole_max)
     parts = [part for part in cluster.ask(Get("default", keys, level)) if isinstance(part, Found)]
@@ -238,7 +240,7 @@ def test_keys_of_a_full_reply_are_answered_before_the_rest_has_come() -> None:
     cluster.pass_ms(350)
     _, refused = cluster.parts(call)
     assert isinstance(refused, Refused)
-    assert (refused.entries, refused.failure.kind) == ([4], Kind.TIMEOUT)
+    assert (refused.entries, refused.failure.kind) == ([4], ErrorKind.TIMEOUT)
 
 
 def test_a_replica_that_fails_when_asked_for_the_rest_is_replaced() -> None:
@@ -300,11 +302,11 @@ def test_corrupt_answers_of_two_replicas_leave_too_few() -> None:
     cluster.put(b"k", b"good", w=3)
     both = [altered(lambda r: replace(r, value=b"evil"), node) for node in ("n2", "n3")]
     cluster.alter = lambda node, reply: both[1](node, both[0](node, reply))
-    assert failure_of(cluster.ask(Get("default", [b"k"]))).kind is Kind.UNAVAILABLE
+    assert failure_of(cluster.ask(Get("default", [b"k"]))).kind is ErrorKind.UNAVAILABLE
 
 
 def test_the_record_of_another_key_is_not_an_answer() -> None:
-    evil = written(b"other", b"evil", 0, (START.wall_ms + 100) << 16, 5)
+    evil = make_record(b"other", b"evil", 0, (START.wall_ms + 100) << 16, 5)
     for nodes, answered in ((("n2",), True), (("n2", "n3"), False)):
         cluster = warmed()
         cluster.put(b"k", b"good", w=3)
@@ -317,7 +319,7 @@ def test_the_record_of_another_key_is_not_an_answer() -> None:
         if answered:
             assert value_of(parts) == b"good"
         else:
-            assert failure_of(parts).kind is Kind.UNAVAILABLE
+            assert failure_of(parts).kind is ErrorKind.UNAVAILABLE
 
 
 def test_a_corrupted_answer_does_not_count_as_a_holder_of_the_winner() -> None:

@@ -2,8 +2,15 @@
 
 from msgspec.structs import replace
 
-from dynakv.core.record import Record, digest_of, intact, with_expiry, with_value, written
-from dynakv.core.topology.layout import Level
+from dynakv.core.record import (
+    Record,
+    is_intact,
+    make_digest,
+    make_expiry_record,
+    make_record,
+    make_value_record,
+)
+from dynakv.core.topology.layout import ConsistencyLevel
 from dynakv.node.coordinator.read import recognised
 from dynakv.node.coordinator.read_repair import Findings
 from dynakv.node.messages import Get, Load, Loaded, Outcome, Reason, Save
@@ -41,7 +48,7 @@ def test_a_large_value_stays_where_the_own_replica_has_it() -> None:
         cluster = warmed(config={"cache_bytes_max": cache_bytes_max})
         cluster.put(b"k", LARGE, w=3)
         sizes = travelled(cluster)
-        assert value_of(cluster.ask(Get("default", [b"k"], Level.ALL))) == LARGE
+        assert value_of(cluster.ask(Get("default", [b"k"], ConsistencyLevel.ALL))) == LARGE
         assert sizes == [8, 8]
 
 
@@ -58,7 +65,7 @@ def test_who_holds_nothing_gets_the_value_from_one_replica() -> None:
     key = cluster.key_on("n3", "n4", "n5")
     cluster.put(key, LARGE, w=3)
     sizes = travelled(cluster)
-    assert value_of(cluster.ask(Get("default", [key], Level.ALL))) == LARGE
+    assert value_of(cluster.ask(Get("default", [key], ConsistencyLevel.ALL))) == LARGE
     assert sorted(sizes) == [8, 8, len(LARGE)]
 
 
@@ -67,7 +74,7 @@ def test_small_and_large_values_are_read_together() -> None:
     for key, value in ((b"a", b"small"), (b"b", LARGE), (b"c", None)):
         cluster.put(key, value, w=3)
     cluster.hold_disk("n1")
-    cluster.nodes["n1"].context.cache.forget(cluster.keyspace_id, b"b")
+    cluster.nodes["n1"].context.cache.invalidate(cluster.keyspace_id, b"b")
     call = cluster.submit(Get("default", [b"a", b"b", b"c", b"d"]))
     cluster.run()
     assert cluster.parts(call) == []
@@ -102,7 +109,7 @@ def test_a_late_digest_of_something_newer_still_repairs() -> None:
     cluster = split("n3", config=ALL)
     cluster.nodes["n1"].context.members.broken("n3")
     cluster.hold("n3", Load)
-    call = cluster.submit(Get("default", [b"k"], Level.ALL))
+    call = cluster.submit(Get("default", [b"k"], ConsistencyLevel.ALL))
     cluster.run()
     cluster.release("n3")
     assert value_of(cluster.parts(call)) == b"new"
@@ -122,10 +129,10 @@ def test_digests_alone_heal_no_row_so_the_record_is_fetched() -> None:
     cluster = warmed(config={**ALL, "heal_after_ms": 60_000})  # longer than a sweep would take
     cluster.put(b"k", b"good", w=3)
     cluster.flip("n1", b"k")
-    cluster.ask(Get("default", [b"k"], Level.ALL))
+    cluster.ask(Get("default", [b"k"], ConsistencyLevel.ALL))
     assert set(values(cluster, b"k").values()) != {b"good"}
     cluster.nodes["n1"].context.damaged_rows = DamagedRows(0)
-    cluster.ask(Get("default", [b"k"], Level.ALL))
+    cluster.ask(Get("default", [b"k"], ConsistencyLevel.ALL))
     assert set(values(cluster, b"k").values()) == {b"good"}
 
 
@@ -190,7 +197,7 @@ def test_a_get_that_waited_for_its_own_disk_keeps_nothing() -> None:
 
 # --- what a digest says ----------------------------------------------------------------------
 
-KNOWN = written(b"k", b"known", 0, 50, 1)
+KNOWN = make_record(b"k", b"known", 0, 50, 1)
 
 
 def known_as(digest: Record, known: Record | None, floors: tuple[int, int] = (0, 0)) -> str:
@@ -207,28 +214,30 @@ def known_as(digest: Record, known: Record | None, floors: tuple[int, int] = (0,
 
 
 def test_a_digest_is_a_record_of_its_own_that_tells_records_apart() -> None:
-    digest = digest_of(KNOWN)
-    assert intact(digest)
+    digest = make_digest(KNOWN)
+    assert is_intact(digest)
     assert len(digest.value or b"") == 8
-    assert digest_of(written(b"k", b"other", 0, 50, 1)) != digest
+    assert make_digest(make_record(b"k", b"other", 0, 50, 1)) != digest
 
 
 def test_a_record_is_fetched_unless_it_is_the_same_or_adds_nothing() -> None:
-    older = written(b"k", b"older", 0, 40, 1)
-    assert known_as(digest_of(KNOWN), KNOWN) == "the same"
-    assert known_as(digest_of(older), KNOWN) == "older"
-    assert known_as(digest_of(written(b"k", b"newer", 0, 60, 1)), KNOWN) == "fetched"
-    assert known_as(digest_of(KNOWN), None) == "fetched"
+    older = make_record(b"k", b"older", 0, 40, 1)
+    assert known_as(make_digest(KNOWN), KNOWN) == "the same"
+    assert known_as(make_digest(older), KNOWN) == "older"
+    assert known_as(make_digest(make_record(b"k", b"newer", 0, 60, 1)), KNOWN) == "fetched"
+    assert known_as(make_digest(KNOWN), None) == "fetched"
     # Only one register is older, or the value's stamp is the same: its bytes would count.
-    kept = replace(with_value(b"k", b"v", 40, 1), expiry_ms=9, expiry_time=60, expiry_writer=1)
-    assert known_as(digest_of(kept), KNOWN) == "fetched"
-    assert known_as(digest_of(with_value(b"k", b"known", 50, 1)), KNOWN) == "fetched"
-    assert known_as(digest_of(with_expiry(b"k", 9, 60, 1)), KNOWN) == "fetched"
+    kept = replace(
+        make_value_record(b"k", b"v", 40, 1), expiry_ms=9, expiry_time=60, expiry_writer=1
+    )
+    assert known_as(make_digest(kept), KNOWN) == "fetched"
+    assert known_as(make_digest(make_value_record(b"k", b"known", 50, 1)), KNOWN) == "fetched"
+    assert known_as(make_digest(make_expiry_record(b"k", 9, 60, 1)), KNOWN) == "fetched"
 
 
 def test_under_another_floor_stamps_alone_do_not_say_what_is_void() -> None:
-    older = digest_of(written(b"k", b"older", 0, 40, 1))
+    older = make_digest(make_record(b"k", b"older", 0, 40, 1))
     assert known_as(older, KNOWN, (45, 45)) == "older"
     assert known_as(older, KNOWN, (45, 0)) == "fetched"
     assert known_as(older, KNOWN, (0, 45)) == "fetched"
-    assert known_as(digest_of(KNOWN), KNOWN, (45, 0)) == "the same"
+    assert known_as(make_digest(KNOWN), KNOWN, (45, 0)) == "the same"

@@ -1,10 +1,10 @@
 """Claims about reads, lists and expires of keys that some replicas have already forgotten."""
 
-from dynakv.core.hlc import reading
-from dynakv.core.record import Record, written
+from dynakv.core.hlc import make_timestamp
+from dynakv.core.record import Record, make_record
 from dynakv.core.topology.changes import ChangeRing
-from dynakv.core.topology.layout import Join, Level, Member, NodeId
-from dynakv.errors import Kind
+from dynakv.core.topology.layout import ConsistencyLevel, Join, Member, NodeId
+from dynakv.errors import ErrorKind
 from dynakv.node.messages import (
     Expire,
     Expired,
@@ -23,9 +23,9 @@ from dynakv.node.messages.repair import ScanLeaves
 from tests.support.cluster import START, Cluster, failure_of, found_of, stored_of
 from tests.support.tombstone_gc import CUT, OLD_MS, Cutter, old_cluster
 
-T_OLD = reading(OLD_MS)
-VALUE = written(b"k", b"v", 0, T_OLD - 5, 9)
-TOMBSTONE = written(b"k", None, 0, T_OLD, 9)
+T_OLD = make_timestamp(OLD_MS)
+VALUE = make_record(b"k", b"v", 0, T_OLD - 5, 9)
+TOMBSTONE = make_record(b"k", None, 0, T_OLD, 9)
 
 
 def some_forgot(*forgot: str, **config: object) -> Cutter:
@@ -51,7 +51,7 @@ def stale_answers(cutter: Cutter, node: str, record: Record) -> None:
 
 
 def test_a_tombstone_is_not_written_back_to_who_dropped_it() -> None:
-    for level in (Level.ALL, Level.QUORUM):
+    for level in (ConsistencyLevel.ALL, ConsistencyLevel.QUORUM):
         cutter = some_forgot("n2")
         for at in cutter.cluster.nodes:
             assert cutter.cluster.get(b"k", at, level) in {None, TOMBSTONE}
@@ -62,7 +62,7 @@ def test_a_tombstone_is_not_written_back_to_who_dropped_it() -> None:
 def test_absence_of_before_the_collection_holds_no_tombstone() -> None:
     cutter = Cutter(old_cluster(cache_bytes_max=0))
     cutter.save("n1", TOMBSTONE)
-    assert cutter.cluster.get(b"k", "n1", Level.ALL) == TOMBSTONE
+    assert cutter.cluster.get(b"k", "n1", ConsistencyLevel.ALL) == TOMBSTONE
     assert len(cutter.cluster.rows(b"k")) == 3
 
 
@@ -77,8 +77,8 @@ def test_an_answer_that_is_older_than_the_collection_does_not_bring_a_value_back
 def test_a_late_stale_answer_repairs_nothing() -> None:
     cutter = some_forgot("n1", "n2", "n3")
     stale_answers(cutter, "n3", VALUE)
-    assert cutter.cluster.get(b"k", "n1", Level.ALL) is None
-    assert cutter.cluster.get(b"k", "n1", Level.ONE) is None
+    assert cutter.cluster.get(b"k", "n1", ConsistencyLevel.ALL) is None
+    assert cutter.cluster.get(b"k", "n1", ConsistencyLevel.ONE) is None
     assert cutter.cluster.rows(b"k") == {}
 
 
@@ -86,7 +86,7 @@ def test_a_value_that_is_old_and_alive_is_written_back_under_its_floor() -> None
     cutter = Cutter(old_cluster(cache_bytes_max=0))
     cutter.collect()  # all stand under one floor
     cutter.save("n1", VALUE, floor=CUT)
-    found = cutter.cluster.get(b"k", "n1", Level.ALL)
+    found = cutter.cluster.get(b"k", "n1", ConsistencyLevel.ALL)
     assert found == VALUE
     assert len(cutter.cluster.rows(b"k")) == 3
 
@@ -96,7 +96,7 @@ def test_an_old_value_is_written_back_while_a_first_collection_is_under_way() ->
     cutter.save("n1", VALUE)
     for node in cutter.cluster.nodes:
         cutter.fence(node)
-    assert cutter.cluster.get(b"k", "n1", Level.ALL) == VALUE
+    assert cutter.cluster.get(b"k", "n1", ConsistencyLevel.ALL) == VALUE
     assert len(cutter.cluster.rows(b"k")) == 3
 
 
@@ -114,7 +114,7 @@ def test_a_needed_write_back_that_is_refused_fails_the_read_and_asks_for_repair(
     cluster.release("n2")
     (part,) = cluster.parts(call)
     assert isinstance(part, Refused)
-    assert part.failure.kind is Kind.UNAVAILABLE
+    assert part.failure.kind is ErrorKind.UNAVAILABLE
     assert (cutter.keyspace, cutter.group, "n2") in cluster.nodes["n1"].context.repair_wanted
     assert list(cluster.rows(b"k")) == ["n1"]
 
@@ -176,7 +176,7 @@ def test_a_list_neither_shows_nor_spreads_what_is_void() -> None:
 def test_a_list_vouches_for_its_repairs() -> None:
     cutter = Cutter(old_cluster(cache_bytes_max=0))
     cluster = cutter.cluster
-    cutter.save("n1", written(b"k", b"older", 0, T_OLD - 9, 9))
+    cutter.save("n1", make_record(b"k", b"older", 0, T_OLD - 9, 9))
     cutter.save("n2", VALUE)
     for node in cluster.nodes:
         cutter.fence(node)
@@ -193,20 +193,20 @@ def test_a_value_written_after_the_drop_is_read_as_ever() -> None:
     found = found_of(cluster.ask(Get("default", [b"k"])))
     assert found.records[0] is not None
     assert found.records[0].value == b"new"
-    assert found.records[0].value_time > reading(START.wall_ms)
+    assert found.records[0].value_time > make_timestamp(START.wall_ms)
 
 
 def test_a_read_that_too_few_answer_still_fails() -> None:
     cutter = some_forgot("n1", "n2", "n3")
     cutter.cluster.failing["n2", Load] = Reason.BROKEN
     cutter.cluster.failing["n3", Load] = Reason.BROKEN
-    assert failure_of(cutter.cluster.ask(Get("default", [b"k"]))).kind is Kind.UNAVAILABLE
+    assert failure_of(cutter.cluster.ask(Get("default", [b"k"]))).kind is ErrorKind.UNAVAILABLE
 
 
 def test_a_tombstone_that_is_not_swept_yet_is_not_sent_to_who_swept_already() -> None:
     cutter = some_forgot("n1", "n2", "n3")
     cutter.cluster.disks["n2"].rows[cutter.keyspace, cutter.group, b"k"] = TOMBSTONE
-    assert cutter.cluster.get(b"k", "n1", Level.ALL) == TOMBSTONE
+    assert cutter.cluster.get(b"k", "n1", ConsistencyLevel.ALL) == TOMBSTONE
     assert set(cutter.cluster.rows(b"k")) == {"n2"}
 
 

@@ -1,7 +1,7 @@
 """Claims about `dynakv.node.coordinator.read`: how a winner is written back."""
 
-from dynakv.core.topology.layout import Level
-from dynakv.errors import Kind
+from dynakv.core.topology.layout import ConsistencyLevel
+from dynakv.errors import ErrorKind
 from dynakv.node.messages import Found, Get, Load, Outcome, Put, Reason, Save, Saved
 from tests.support.cluster import failure_of, split, value_of, values, warmed
 
@@ -64,7 +64,7 @@ def test_replicas_that_answered_with_the_winner_count_without_a_write_back() -> 
     assert value_of(cluster.ask(Get("default", [b"k"]))) == b"new"  # n2 has it now
     cluster.failing.clear()
     cluster.hold("n3", Save)
-    parts = cluster.ask(Get("default", [b"k"], Level.ALL))
+    parts = cluster.ask(Get("default", [b"k"], ConsistencyLevel.ALL))
     assert value_of(parts) == b"new"  # though n3 was not repaired yet
     cluster.release("n3")
     assert set(values(cluster, b"k").values()) == {b"new"}
@@ -81,7 +81,7 @@ def test_a_read_fails_when_too_few_replicas_take_the_winner() -> None:
     cluster = split("n1")
     cluster.failing["n2", Save] = cluster.failing["n3", Save] = Reason.BROKEN
     failure = failure_of(cluster.ask(Get("default", [b"k"])))
-    assert failure.kind is Kind.UNAVAILABLE
+    assert failure.kind is ErrorKind.UNAVAILABLE
     assert failure.reason.startswith("too few replicas took the winner of differing answers")
 
 
@@ -92,7 +92,7 @@ def test_a_refused_write_back_does_not_count() -> None:
         return Saved([Outcome.AHEAD], None) if isinstance(reply, Saved) else reply
 
     cluster.alter = refuse
-    assert failure_of(cluster.ask(Get("default", [b"k"]))).kind is Kind.UNAVAILABLE
+    assert failure_of(cluster.ask(Get("default", [b"k"]))).kind is ErrorKind.UNAVAILABLE
 
 
 def test_a_read_with_an_explicit_r_answers_first_and_repairs_afterwards() -> None:

@@ -6,7 +6,7 @@ from msgspec.structs import replace
 
 from dynakv import limits
 from dynakv.core.record import Record
-from dynakv.errors import Kind
+from dynakv.errors import ErrorKind
 from dynakv.node.messages import KEEP_EXPIRY, Expire, List, Listed, Put, Reason, Save, Scan, Scanned
 from tests.support.cluster import Cluster, failure_of, kept_by, split, stored_of, values, warmed
 
@@ -67,7 +67,7 @@ def test_each_node_gets_one_ask_for_all_its_groups_and_every_group_rq() -> None:
     placement = cluster.nodes["n1"].context.by_name["default"]
     own = [group for group, held in enumerate(placement.held) if held]
     asked = own + [group for ask in asks for group in ask.message.groups]  # type: ignore[attr-defined]
-    assert sorted(asked) == sorted([*range(64)] * placement.keyspace.rq)
+    assert sorted(asked) == sorted([*range(64)] * placement.keyspace.read_quorum)
 
 
 def test_a_page_ends_at_its_limit_and_the_next_begins_behind_it() -> None:
@@ -280,7 +280,7 @@ def test_too_few_replicas_of_any_group_refuse_the_list() -> None:
     cluster, _ = filled(10)
     cluster.unreachable |= {"n4", "n5"}
     failure = failure_of(cluster.ask(List("default")))
-    assert failure.kind is Kind.UNAVAILABLE
+    assert failure.kind is ErrorKind.UNAVAILABLE
     assert failure.reason == (
         "too few replicas answered: a list needs 2 of 3 replicas of every shard group"
         " (keyspace default)"
@@ -301,7 +301,7 @@ def test_damaged_rows_of_two_replicas_leave_too_few() -> None:
     cluster, names = filled(20, nodes=3)
     cluster.flip("n1", names[3])
     cluster.flip("n2", names[9])
-    assert failure_of(cluster.ask(List("default"))).kind is Kind.UNAVAILABLE
+    assert failure_of(cluster.ask(List("default"))).kind is ErrorKind.UNAVAILABLE
 
 
 def altered(change: Callable[[Record], Record], node: str) -> Callable[[str, object], object]:
@@ -331,7 +331,7 @@ def test_a_node_that_doubts_its_clock_lists_nothing() -> None:
     cluster.run()
     cluster.sent.clear()
     failure = failure_of(cluster.ask(List("default")))
-    assert failure.kind is Kind.UNAVAILABLE
+    assert failure.kind is ErrorKind.UNAVAILABLE
     assert failure.reason.startswith("node n1 does not trust its clock")
     assert cluster.asked(Scan) == []
 
@@ -345,7 +345,7 @@ def test_silence_until_the_deadline_is_a_timeout_and_what_comes_later_is_dropped
     cluster.pass_ms(250)
     assert cluster.parts(call) == []
     cluster.pass_ms(100)
-    assert failure_of(cluster.parts(call)).kind is Kind.TIMEOUT
+    assert failure_of(cluster.parts(call)).kind is ErrorKind.TIMEOUT
     cluster.release("n3")
     cluster.release("n4")
     assert len(cluster.parts(call)) == 1

@@ -1,9 +1,9 @@
 """Claims about `dynakv.node.coordinator.write`: acknowledged, refused, or unknown."""
 
-from dynakv.core.store.disk_space import Fullness
-from dynakv.core.store.operations import DAMAGED
-from dynakv.core.topology.layout import Level
-from dynakv.errors import Failure, Kind
+from dynakv.core.store.disk_space import DiskUsage
+from dynakv.core.store.operations import CORRUPT
+from dynakv.core.topology.layout import ConsistencyLevel
+from dynakv.errors import ErrorKind, Failure
 from dynakv.node.messages import Put, Reason, Refused, Save, Stored
 from tests.support.cluster import failure_of, kept_by, stored_of, values, warmed
 
@@ -17,7 +17,7 @@ def test_a_put_is_refused_at_once_when_too_few_replicas_are_up() -> None:
     cluster.sent.clear()
     failure = failure_of(cluster.put(b"k", b"v"))
     assert failure == Failure(
-        Kind.UNAVAILABLE,
+        ErrorKind.UNAVAILABLE,
         "nothing was written: 1 of 3 replicas are up, w=2 is needed (keyspace default)",
     )
     assert cluster.asked(Save) == []
@@ -29,7 +29,7 @@ def test_a_put_that_no_replica_can_have_taken_is_refused() -> None:
     key = cluster.key_on("n2", "n3", "n4", absent=("n1",))
     cluster.unreachable |= {"n2", "n3", "n4"}
     failure = failure_of(cluster.put(key, b"v"))
-    assert failure.kind is Kind.UNAVAILABLE
+    assert failure.kind is ErrorKind.UNAVAILABLE
     assert failure.reason.startswith("nothing was written: 0 of 3 replicas are able to take it")
     assert cluster.rows(key) == {}
 
@@ -37,7 +37,7 @@ def test_a_put_that_no_replica_can_have_taken_is_refused() -> None:
 def test_a_put_that_no_disk_has_room_for_names_the_disks() -> None:
     cluster = warmed()
     for name in ("n1", "n3", "n2"):
-        cluster.nodes[name].disk_is(Fullness.FULL)
+        cluster.nodes[name].disk_is(DiskUsage.ALMOST_FULL)
     cluster.pass_ms(2_000)  # they hear of each other
     failure = failure_of(cluster.put(b"k", b"v"))
     assert failure.reason.endswith("; nearly full disks, where room must be made: n1, n2, n3")
@@ -46,7 +46,7 @@ def test_a_put_that_no_disk_has_room_for_names_the_disks() -> None:
 def test_beside_a_deletion_a_put_that_no_disk_has_room_for_names_them_as_well() -> None:
     cluster = warmed()
     for node in cluster.nodes.values():
-        node.disk_is(Fullness.FULL)
+        node.disk_is(DiskUsage.ALMOST_FULL)
     parts = cluster.ask(Put("default", [b"k", b"j"], [b"v", None]))
     assert [part.entries for part in parts if isinstance(part, Stored)] == [[1]]
     failure = failure_of([part for part in parts if isinstance(part, Refused)])
@@ -62,7 +62,7 @@ def test_a_put_that_only_the_own_replica_took_is_of_unknown_outcome() -> None:
     assert cluster.parts(call) == []  # the own disk decides
     cluster.release_disk("n1")
     failure = failure_of(cluster.parts(call))  # at once, and not only at the deadline
-    assert failure.kind is Kind.UNKNOWN
+    assert failure.kind is ErrorKind.UNKNOWN
     assert failure.reason == (
         "the write may have happened: fewer than w=2 of 3 replicas confirmed it (keyspace"
         " default); retry with the same stamp"
@@ -75,7 +75,7 @@ def test_one_broken_stream_makes_a_lost_quorum_unknown_and_not_refused() -> None
     key = cluster.key_on("n2", "n3", "n4", absent=("n1",))
     cluster.unreachable |= {"n2", "n3"}
     cluster.failing["n4", Save] = Reason.BROKEN
-    assert failure_of(cluster.put(key, b"v")).kind is Kind.UNKNOWN
+    assert failure_of(cluster.put(key, b"v")).kind is ErrorKind.UNKNOWN
 
 
 def test_each_refusal_of_a_whole_ask_counts_as_nothing_done() -> None:
@@ -84,7 +84,7 @@ def test_each_refusal_of_a_whole_ask_counts_as_nothing_done() -> None:
         key = cluster.key_on("n2", "n3", "n4", absent=("n1",))
         for node in ("n2", "n3", "n4"):
             cluster.failing[node, Save] = reason
-        assert failure_of(cluster.put(key, b"v")).kind is Kind.UNAVAILABLE
+        assert failure_of(cluster.put(key, b"v")).kind is ErrorKind.UNAVAILABLE
 
 
 def test_the_own_acknowledgement_after_the_others_failed_is_unknown_at_once() -> None:
@@ -92,7 +92,7 @@ def test_the_own_acknowledgement_after_the_others_failed_is_unknown_at_once() ->
     cluster.unreachable |= {"n2", "n3"}
     call = cluster.submit(Put("default", [b"k"], [b"v"]))
     cluster.run()
-    assert failure_of(cluster.parts(call)).kind is Kind.UNKNOWN
+    assert failure_of(cluster.parts(call)).kind is ErrorKind.UNKNOWN
 
 
 def test_silence_until_the_deadline_is_unknown() -> None:
@@ -104,7 +104,7 @@ def test_silence_until_the_deadline_is_unknown() -> None:
     cluster.pass_ms(250)
     assert cluster.parts(call) == []
     cluster.pass_ms(100)
-    assert failure_of(cluster.parts(call)).kind is Kind.UNKNOWN
+    assert failure_of(cluster.parts(call)).kind is ErrorKind.UNKNOWN
 
 
 def test_an_acknowledgement_after_the_deadline_changes_nothing() -> None:
@@ -116,7 +116,7 @@ def test_an_acknowledgement_after_the_deadline_changes_nothing() -> None:
     cluster.pass_ms(400)
     cluster.release("n2")
     cluster.release("n3")
-    assert failure_of(cluster.parts(call)).kind is Kind.UNKNOWN
+    assert failure_of(cluster.parts(call)).kind is ErrorKind.UNKNOWN
     assert values(cluster, b"k") == {"n1": b"v", "n2": b"v", "n3": b"v"}
 
 
@@ -130,7 +130,7 @@ def test_the_own_disk_after_the_deadline_changes_nothing() -> None:
         cluster.pass_ms(400)
         for node in ("n1", "n2", "n3"):
             cluster.release_disk(node)
-        assert failure_of(cluster.parts(call)).kind is Kind.UNKNOWN
+        assert failure_of(cluster.parts(call)).kind is ErrorKind.UNKNOWN
 
 
 def test_a_quorum_lost_after_one_replica_took_it_is_unknown_at_once() -> None:
@@ -142,7 +142,7 @@ def test_a_quorum_lost_after_one_replica_took_it_is_unknown_at_once() -> None:
     for node in ("n2", "n3"):
         assert cluster.parts(call) == []
         cluster.fail_held(node, Reason.UNREACHABLE)
-    assert failure_of(cluster.parts(call)).kind is Kind.UNKNOWN
+    assert failure_of(cluster.parts(call)).kind is ErrorKind.UNKNOWN
 
 
 # --- acknowledged ----------------------------------------------------------------------------
@@ -164,11 +164,11 @@ def test_a_put_is_acknowledged_only_when_w_disks_have_it() -> None:
 
 def test_level_one_waits_for_one_disk_and_level_all_for_every_one() -> None:
     for level, w, disks in (
-        (Level.ONE, 0, 1),
-        (Level.QUORUM, 0, 2),
-        (Level.ALL, 0, 3),
+        (ConsistencyLevel.ONE, 0, 1),
+        (ConsistencyLevel.QUORUM, 0, 2),
+        (ConsistencyLevel.ALL, 0, 3),
         (None, 1, 1),
-        (Level.ONE, 3, 3),
+        (ConsistencyLevel.ONE, 3, 3),
     ):
         cluster = warmed()
         for node in ("n1", "n2", "n3"):
@@ -202,7 +202,7 @@ def test_a_damaged_replica_does_not_count() -> None:
     cluster.release("n3")
     assert stored_of(cluster.parts(call)).entries == [0]
     disk = cluster.disks["n2"]
-    assert [disk.row(where) for where in disk.rows if where[2] == b"k"] == [DAMAGED]
+    assert [disk.row(where) for where in disk.rows if where[2] == b"k"] == [CORRUPT]
 
 
 # --- many keys -------------------------------------------------------------------------------
@@ -229,7 +229,7 @@ def test_keys_succeed_and_fail_by_their_own_replicas() -> None:
     parts = cluster.ask(Put("default", [bad, good, half, bad], [b"v"] * 4))
     failed = [part for part in parts if isinstance(part, Refused)]
     assert [part.entries for part in failed] == [[0, 3]]
-    assert failed[0].failure.kind is Kind.UNAVAILABLE
+    assert failed[0].failure.kind is ErrorKind.UNAVAILABLE
     done = sorted(i for part in parts if isinstance(part, Stored) for i in part.entries)
     assert done == [1, 2]
     assert set(values(cluster, good)) == {"n1", "n2", "n3"}
@@ -279,7 +279,7 @@ def test_a_put_that_was_refused_keeps_no_value_until_its_deadline() -> None:
         cluster.nodes["n1"].context.members.broken(node)
     value = b"v" * 1000
     failure = failure_of(cluster.put(b"k", value, timeout_ms=60_000))
-    assert failure.kind is Kind.UNAVAILABLE
+    assert failure.kind is ErrorKind.UNAVAILABLE
     assert value not in kept_by(cluster.nodes["n1"])
 
 
@@ -292,5 +292,5 @@ def test_an_undecided_put_keeps_its_value_and_gives_it_up_at_the_deadline() -> N
     cluster.run()
     assert value in kept_by(cluster.nodes["n1"])  # so that this test can find it at all
     cluster.pass_ms(1_100)
-    assert failure_of(cluster.parts(call)).kind is Kind.UNKNOWN
+    assert failure_of(cluster.parts(call)).kind is ErrorKind.UNKNOWN
     assert value not in kept_by(cluster.nodes["n1"])

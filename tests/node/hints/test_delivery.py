@@ -5,7 +5,7 @@ from msgspec.structs import replace
 
 from dynakv import limits
 from dynakv.core.record import Record
-from dynakv.core.store.disk_space import Fullness
+from dynakv.core.store.disk_space import DiskUsage
 from dynakv.core.store.operations import ScanRecords
 from dynakv.core.topology.layout import NodeId
 from dynakv.node.messages import Load, Outcome, Put, Reason, Save, Saved
@@ -224,7 +224,7 @@ def test_a_page_of_hints_has_as_long_as_one_of_repair() -> None:
 def test_a_target_without_room_takes_the_deletions_of_a_page() -> None:
     cluster = away("n3", keys=3, groups=1)
     cluster.put(b"key1", None)
-    cluster.nodes["n3"].disk_is(Fullness.FULL)
+    cluster.nodes["n3"].disk_is(DiskUsage.ALMOST_FULL)
     cluster.unreachable.clear()
     cluster.pass_ms(5 * SECOND)
     assert sorted(cluster.hints("n1", "n3")) == [b"key0", b"key2"]
@@ -268,7 +268,7 @@ def test_nothing_is_too_old_while_the_clock_is_in_doubt() -> None:
     cluster.unreachable.add("n2")
     cluster.skew_ms["n1"] = 3_600 * SECOND
     cluster.pass_ms(8 * SECOND)
-    assert not cluster.nodes["n1"].context.guard.trusted
+    assert not cluster.nodes["n1"].context.guard.in_sync
     assert len(cluster.hints("n1", "n3")) == 5
 
 

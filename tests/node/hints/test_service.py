@@ -3,10 +3,10 @@
 import pytest
 
 from dynakv import limits
-from dynakv.core.record import Record, written
-from dynakv.core.store.disk_space import Fullness
+from dynakv.core.record import Record, make_record
+from dynakv.core.store.disk_space import DiskUsage
 from dynakv.core.store.operations import CountRecords, MergeRecords
-from dynakv.core.topology.layout import Level, NodeId
+from dynakv.core.topology.layout import ConsistencyLevel, NodeId
 from dynakv.node.messages import Expire, Outcome, Put, Reason, Save, Saved
 from tests.support.cluster import Cluster, failure_of, stored_of, values, warmed
 
@@ -124,7 +124,7 @@ def test_what_no_replica_took_is_never_kept() -> None:
 
 def test_a_hint_counts_for_nothing() -> None:
     cluster = losing("n3")
-    failure_of(cluster.put(b"k", b"v", level=Level.ALL))
+    failure_of(cluster.put(b"k", b"v", level=ConsistencyLevel.ALL))
     cluster = losing("n3")
     cluster.failing["n2", Save] = Reason.BROKEN
     failure_of(cluster.put(b"k", b"v"))
@@ -217,7 +217,7 @@ def test_no_hint_is_written_to_a_full_disk() -> None:
     cluster = losing("n3")
     cluster.hold_disk("n2")
     call_parts = cluster.put(b"k", b"v", w=1)
-    cluster.nodes["n1"].disk_is(Fullness.FULL)
+    cluster.nodes["n1"].disk_is(DiskUsage.ALMOST_FULL)
     cluster.release_disk("n2")
     stored_of(call_parts)
     assert cluster.hints("n1", "n3") == {}
@@ -233,7 +233,7 @@ def test_hints_that_wait_when_the_disk_becomes_full_are_handed_over() -> None:
     for i in range(3):
         record = _record(cluster, b"k%d" % i)
         ctx.missed(ctx.by_name["default"], NodeId("n3"), [record], None)
-    cluster.nodes["n1"].disk_is(Fullness.FULL)
+    cluster.nodes["n1"].disk_is(DiskUsage.ALMOST_FULL)
     cluster.release_disk("n1")
     assert set(cluster.hints("n1", "n3")) == {b"k0"}
     assert wanted(cluster) == ["n3", "n3"]
@@ -278,7 +278,7 @@ def test_a_new_life_counts_what_former_ones_kept_before_it_writes_more() -> None
 
 
 def _record(cluster: Cluster, key: bytes) -> Record:
-    return written(key, b"v", 0, cluster.nodes["n1"].context.clock.last, 1)
+    return make_record(key, b"v", 0, cluster.nodes["n1"].context.clock.last, 1)
 
 
 def _fields(row: Record) -> tuple[int, int, int, int, int, int]:

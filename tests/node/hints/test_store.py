@@ -7,10 +7,10 @@ import pytest
 from msgspec.structs import replace
 
 from dynakv import limits
-from dynakv.core.hlc import reading
-from dynakv.core.record import Record, merge, with_expiry, with_value, written
+from dynakv.core.hlc import make_timestamp
+from dynakv.core.record import Record, make_expiry_record, make_record, make_value_record, merge
 from dynakv.core.store import metadata
-from dynakv.core.store.operations import DAMAGED, DropRecords, RemoveRows
+from dynakv.core.store.operations import CORRUPT, PurgeRecords, RemoveRows
 from dynakv.core.topology.layout import NodeId
 from dynakv.node.hints.store import Shelf, Target, hidden_keyspace, stamped_ms, weight
 from dynakv.node.messages import Put
@@ -84,7 +84,7 @@ def test_a_damaged_hint_is_removed_as_well_and_ends_nothing() -> None:
     forget(cluster)
     cluster.pass_ms(8 * SECOND)
     assert cluster.hints("n1", "n3") == {}
-    drops = [ask for _, ask in cluster.sent if isinstance(ask.message, DropRecords)]
+    drops = [ask for _, ask in cluster.sent if isinstance(ask.message, PurgeRecords)]
     assert len(drops) < 40
 
 
@@ -116,22 +116,22 @@ def test_the_hidden_keyspace_is_part_of_the_format_on_disk() -> None:
 
 
 def test_a_hint_is_as_young_as_its_youngest_register() -> None:
-    value = with_value(b"k", b"v", reading(1_000), 1)
-    expiry = with_expiry(b"k", 0, reading(9_000), 1)
+    value = make_value_record(b"k", b"v", make_timestamp(1_000), 1)
+    expiry = make_expiry_record(b"k", 0, make_timestamp(9_000), 1)
     assert stamped_ms(value) == 1_000
     assert stamped_ms(merge(value, expiry)) == 9_000
 
 
 def test_a_row_weighs_key_value_and_overhead_and_nothing_if_it_is_not_there() -> None:
-    assert weight(written(b"key", b"value", 0, 1, 1)) == 8 + limits.HINT_ROW_BYTES
-    assert weight(written(b"key", None, 0, 1, 1)) == 3 + limits.HINT_ROW_BYTES
-    assert weight(None) == weight(DAMAGED) == 0
+    assert weight(make_record(b"key", b"value", 0, 1, 1)) == 8 + limits.HINT_ROW_BYTES
+    assert weight(make_record(b"key", None, 0, 1, 1)) == 3 + limits.HINT_ROW_BYTES
+    assert weight(None) == weight(CORRUPT) == 0
 
 
 def test_counts_of_all_shelves_add_up_in_their_target() -> None:
     target = Target(N2)
     one, other = Shelf(target, 1, 4), Shelf(target, 2, 4)
-    record = written(b"k", b"v", 0, reading(5), 1)
+    record = make_record(b"k", b"v", 0, make_timestamp(5), 1)
     one.wrote(3, None, record)
     other.found(10, 100)
     assert (target.rows, target.bytes) == (11, 102 + 11 * limits.HINT_ROW_BYTES)

@@ -1,10 +1,12 @@
-"""Claims about `dynakv.node.membership.heartbeat`: who counts as up, and who belongs to another cluster."""
+"""Claims about `dynakv.node.membership.heartbeat`: who counts as up, and who belongs to another
+cluster.
+"""
 
 import pytest
 from msgspec.structs import replace
 
 from dynakv import limits
-from dynakv.core.topology.layout import Level
+from dynakv.core.topology.layout import ConsistencyLevel
 from dynakv.node.messages import PROTOCOL_VERSION, Beat, Beaten, Failed, Get, Now, Put, Reason
 from tests.support.cluster import START, Cluster, failure_of, found_of, stored_of
 
@@ -128,9 +130,9 @@ def test_any_good_answer_shows_that_a_peer_is_up_before_it_answers_a_heartbeat()
     for node in ("n2", "n3"):
         cluster.hold(node, Beat)
         cluster.nodes["n1"].context.members.broken(node)
-    found_of(cluster.ask(Get("default", [b"k"], Level.ALL)))
+    found_of(cluster.ask(Get("default", [b"k"], ConsistencyLevel.ALL)))
     assert up(cluster) == {"n2": True, "n3": True}
-    stored_of(cluster.ask(Put("default", [b"k"], [b"v"], level=Level.ALL)))
+    stored_of(cluster.ask(Put("default", [b"k"], [b"v"], level=ConsistencyLevel.ALL)))
 
 
 def test_no_answer_makes_a_foreign_peer_count_as_up() -> None:
@@ -138,7 +140,7 @@ def test_no_answer_makes_a_foreign_peer_count_as_up() -> None:
     wrong = Beat(cluster.nodes["n1"].context.layout.cluster_id, 1, START.wall_ms)
     cluster.nodes["n1"].asked(901, wrong, cluster.now, "n2")
     cluster.hold("n2", Beat)
-    cluster.ask(Get("default", [b"k"], Level.ALL))
+    cluster.ask(Get("default", [b"k"], ConsistencyLevel.ALL))
     assert not up(cluster)["n2"]
 
 
@@ -202,8 +204,8 @@ def test_a_beat_is_answered_with_the_own_wall_clock() -> None:
     cluster.skew_ms["n2"] = 120
     cluster.run()
     cluster.pass_ms(1_200)
-    assert cluster.nodes["n1"].context.guard.offset_ms("n2") == 120
-    assert cluster.nodes["n2"].context.guard.offset_ms("n1") == -120
+    assert cluster.nodes["n1"].context.guard.peer_offset_ms("n2") == 120
+    assert cluster.nodes["n2"].context.guard.peer_offset_ms("n1") == -120
 
 
 def test_a_setting_that_differs_and_has_to_be_alike_is_named_once_with_both_values() -> None:

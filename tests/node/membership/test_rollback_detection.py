@@ -1,7 +1,7 @@
 """A node that comes back without what it had acknowledged is found out, and makes up for it."""
 
 from dynakv import limits
-from dynakv.core.store.operations import Remember
+from dynakv.core.store.operations import PutMetadata
 from dynakv.node.messages import Beat, Load, Loaded
 from tests.support.cluster import Cluster, Disk, stored_of, warmed
 
@@ -96,7 +96,7 @@ def test_what_is_remembered_is_one_small_write_a_second() -> None:
     cluster = filled()
     cluster.sent.clear()
     cluster.pass_ms(3_000)
-    writes = [ask for node, ask in cluster.sent if isinstance(ask.message, Remember)]
+    writes = [ask for node, ask in cluster.sent if isinstance(ask.message, PutMetadata)]
     assert len(writes) <= 9
 
 

@@ -6,7 +6,7 @@ from collections.abc import Iterator
 from pathlib import Path
 
 from dynakv.core.gossip.suspicion import State
-from dynakv.core.store.disk_space import Fullness
+from dynakv.core.store.disk_space import DiskUsage
 from dynakv.node.messages.events import WARNINGS
 
 ROOT = Path(__file__).resolve().parents[3]
@@ -18,7 +18,7 @@ COMPUTED = {
     ("heartbeat", "event"): {"clock_trusted", "clock_doubted"},
     ("node", "'disk_has_room' if not fullness else f'disk_{fullness.name.lower()}'"): {
         "disk_has_room",
-        *(f"disk_{fullness.name.lower()}" for fullness in Fullness if fullness),
+        *(f"disk_{fullness.name.lower()}" for fullness in DiskUsage if fullness),
     },
 }
 

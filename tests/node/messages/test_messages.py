@@ -5,7 +5,7 @@ Claims about `dynakv.node.messages`: what the rules of a node rest on survives t
 
 from dynakv import limits
 from dynakv.codec import frame as codec_frame
-from dynakv.core.record import written
+from dynakv.core.record import make_record
 from dynakv.node.messages import PROTOCOL_VERSION, AnswerRoom, Header, Loaded, Outcome, Save
 
 
@@ -22,7 +22,7 @@ HEAD = Header(PROTOCOL_VERSION, "n2", 1, 2, 3, 4, 5)
 
 
 def test_a_heal_is_still_a_heal_and_a_plain_save_is_none() -> None:
-    record = written(b"k", b"v", 0, 1, 1)
+    record = make_record(b"k", b"v", 0, 1, 1)
     for heals in (True, False):
         save = Save(1, 1, [record], heals=heals)
         frame = codec_frame.decode_frame(

@@ -6,15 +6,15 @@ from dynakv import limits
 from dynakv.core.statemachine.commands import Done, IfAbsent, Increment, Put, Result, Unmet
 from dynakv.core.statemachine.schema import session_keyspace
 from dynakv.core.statemachine.write_batch import RaftWrite
-from dynakv.core.store.disk_space import Fullness
+from dynakv.core.store.disk_space import DiskUsage
 from dynakv.node.messages import Put as PutKeys
 from dynakv.node.messages.raft import Execute, Executed, FetchSnapshot, RaftStep
 from tests.support.raft_cluster import RaftNodes
 
 
-@pytest.mark.parametrize("fullness", Fullness)
+@pytest.mark.parametrize("fullness", DiskUsage)
 def test_expired_records_go_on_every_member_though_nobody_asks_for_anything(
-    fullness: Fullness,
+    fullness: DiskUsage,
 ) -> None:
     """Nor could write: time has to go on in a group whose disks are all full."""
     nodes = RaftNodes(config={"raft_sweep_ms": 10})
@@ -105,7 +105,7 @@ def test_expired_records_go_though_a_disk_is_full_and_a_follower_waits_for_a_sna
     config = {"raft_log_entries_max": 32, "raft_log_entries_kept": 8, "raft_sweep_ms": 20}
     nodes = RaftNodes(groups=1, config=config)
     leader, follower = nodes.leader(b"k"), nodes.others(b"k")[0]
-    nodes.nodes[follower].disk_is(Fullness.FULL)
+    nodes.nodes[follower].disk_is(DiskUsage.ALMOST_FULL)
     for i in range(600):
         nodes.put(b"%04d" % i, b"v", at=leader, ttls_ms=[1_000])
         nodes.pass_ms(50)

@@ -1,16 +1,18 @@
-"""Claims about `dynakv.node.multiraft.flow_control`: full disks stop a Raft group's growth, and nothing else."""
+"""Claims about `dynakv.node.multiraft.flow_control`: full disks stop a Raft group's growth, and
+nothing else.
+"""
 
 from dynakv.core.statemachine.commands import Delete, Put
-from dynakv.core.store.disk_space import Fullness
+from dynakv.core.store.disk_space import DiskUsage
 from dynakv.core.topology.changes import ChangeRing
 from dynakv.core.topology.layout import Join, Member, NodeId
-from dynakv.errors import Kind
+from dynakv.errors import ErrorKind
 from dynakv.node.messages.raft import Execute, Executed
 from tests.support.cluster import failure_of
 from tests.support.raft_cluster import RaftNodes
 
 
-def full(*names: str, fullness: Fullness = Fullness.FULL) -> RaftNodes:
+def full(*names: str, fullness: DiskUsage = DiskUsage.ALMOST_FULL) -> RaftNodes:
     nodes = RaftNodes(groups=4)
     nodes.put(b"k", b"v")
     nodes.pass_ms(3_000)
@@ -42,7 +44,7 @@ def test_a_group_moves_to_where_there_is_room_though_most_disks_are_full() -> No
 def test_most_disks_being_full_a_group_lets_clients_delete_and_no_more() -> None:
     nodes = full("n2", "n3")
     failure = failure_of([run(nodes, Put(b"k", b"more"), "n1")])
-    assert failure.kind is Kind.EXHAUSTED
+    assert failure.kind is ErrorKind.EXHAUSTED
     assert "disks that it needs are nearly full" in failure.reason
     assert isinstance(run(nodes, Delete(b"k"), "n1"), Executed)
     assert isinstance(run(nodes, Delete(b"j"), "n2"), Executed)
@@ -55,13 +57,13 @@ def test_a_delete_is_not_done_before_a_refused_put_of_its_key_that_came_first() 
         nodes = full()
         at = nodes.leader(b"k") if leads else nodes.others(b"k")[0]
         for name, node in nodes.nodes.items():
-            node.disk_is(Fullness.ROOMY if name == at else Fullness.FULL)
+            node.disk_is(DiskUsage.NORMAL if name == at else DiskUsage.ALMOST_FULL)
         nodes.pass_ms(3_000)
         both = [(Put(b"k", b"more"),), (Delete(b"k"),)]
         call = nodes.submit(Execute("default", both, timeout_ms=5_000), at)
         nodes.pass_ms(500)
         for node in nodes.nodes.values():
-            node.disk_is(Fullness.ROOMY)
+            node.disk_is(DiskUsage.NORMAL)
         nodes.pass_ms(3_000)
         assert all(isinstance(part, Executed) for part in nodes.parts(call))
         assert nodes.value(b"k") is None
@@ -69,9 +71,9 @@ def test_a_delete_is_not_done_before_a_refused_put_of_its_key_that_came_first() 
 
 def test_where_most_disks_are_brimful_clients_may_not_even_delete() -> None:
     for names in (("n1", "n2"), ("n2", "n3")):  # the leader of some group is among them, or none is
-        nodes = full(*names, fullness=Fullness.BRIMFUL)
+        nodes = full(*names, fullness=DiskUsage.FULL)
         for at in ("n1", "n2", "n3"):
-            assert failure_of([run(nodes, Delete(b"k"), at)]).kind is Kind.EXHAUSTED
+            assert failure_of([run(nodes, Delete(b"k"), at)]).kind is ErrorKind.EXHAUSTED
         assert nodes.value(b"k") == b"v"
 
 
@@ -85,7 +87,7 @@ def test_a_full_disk_takes_what_a_group_cannot_do_without_it() -> None:
     nodes = full("n2")
     nodes.cut_off("n3")
     nodes.pass_ms(10_000)
-    assert failure_of([run(nodes, Put(b"k", b"more"), "n1")]).kind is Kind.EXHAUSTED
+    assert failure_of([run(nodes, Put(b"k", b"more"), "n1")]).kind is ErrorKind.EXHAUSTED
     assert isinstance(run(nodes, Delete(b"k"), "n1"), Executed)
     assert nodes.value(b"k") is None
 

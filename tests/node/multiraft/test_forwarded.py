@@ -4,7 +4,7 @@ from msgspec.structs import replace
 
 from dynakv import limits
 from dynakv.core.statemachine.commands import Command, Delete, Done, Put
-from dynakv.core.store.disk_space import Fullness
+from dynakv.core.store.disk_space import DiskUsage
 from dynakv.node.messages import Failed, Reason
 from dynakv.node.messages.raft import (
     Forward,
@@ -79,7 +79,7 @@ def test_who_knows_only_a_former_placement_is_served() -> None:
 
 def test_disks_that_are_full_take_no_puts_and_a_leader_says_so() -> None:
     nodes = RaftNodes(nodes=1)
-    nodes.nodes["n1"].disk_is(Fullness.FULL)
+    nodes.nodes["n1"].disk_is(DiskUsage.ALMOST_FULL)
     command = Command(0, 0, (Put(b"k", b"v"),), 1, 1)
     forward = Forward(nodes.keyspace_id, 1, nodes.group_of(b"k"), [command])
     assert served(nodes, "n1", forward) == Forwarded([Verdict.BUSY], [()], "n1")

@@ -2,7 +2,7 @@
 
 from dynakv import limits
 from dynakv.core.statemachine.write_batch import RaftWrite
-from dynakv.core.store.disk_space import Fullness
+from dynakv.core.store.disk_space import DiskUsage
 from dynakv.core.topology.keyspace_changes import CreateKeyspace
 from dynakv.core.topology.layout import KeyspaceSettings, Mode
 from dynakv.node.messages import STORE, Put, Reason, Stored
@@ -170,7 +170,7 @@ def test_a_majority_of_full_disks_can_still_change_the_ring() -> None:
     """Only so can there be room again."""
     cluster = cluster_of()
     for name in ("n2", "n3"):
-        cluster.nodes[name].disk_is(Fullness.FULL)
+        cluster.nodes[name].disk_is(DiskUsage.ALMOST_FULL)
     cluster.pass_ms(2_000)
     (changed,) = cluster.ask(create("x"))
     assert isinstance(changed, Changed)

@@ -21,7 +21,7 @@ from dynakv.core.statemachine.schema import (
     state_row,
 )
 from dynakv.core.store import metadata
-from dynakv.core.store.operations import DropRecords
+from dynakv.core.store.operations import PurgeRecords
 from dynakv.core.topology.changes import RevertRing
 from dynakv.core.topology.layout import Join, Leave, NodeId
 from dynakv.node.messages import Ask, Put, Reason
@@ -439,7 +439,7 @@ def test_a_node_that_ends_while_it_empties_its_groups_goes_on_with_that() -> Non
     began: list[Ask] = []
     while not began:
         cluster.pass_ms(10)
-        began = [a for n, a in cluster.sent if n == "n2" and isinstance(a.message, DropRecords)]
+        began = [a for n, a in cluster.sent if n == "n2" and isinstance(a.message, PurgeRecords)]
     cluster.hold_disk("n2")
     cluster.pass_ms(300)
     cluster.restart("n2")
@@ -500,7 +500,7 @@ def test_a_group_that_is_held_is_not_taken_for_left_though_the_directory_says_so
     cluster = moved()
     held = [*cluster.nodes["n3"].raft.consensus.groups]
     for where in held:
-        cluster.disks["n3"].facts[metadata.group_name(metadata.LEFT, *where)] = b""
+        cluster.disks["n3"].facts[metadata.group_key(metadata.FORMER_GROUP, *where)] = b""
     cluster.restart("n3")
     assert cluster.nodes["n3"].raft.left() == []
     cluster.pass_ms(5_000)
@@ -519,7 +519,7 @@ def came_back() -> tuple[RaftNodes, str, Disk, Where]:
         while cluster.nodes["n1"].layout.change is not None:
             cluster.pass_ms(20)
             for node, disk in cluster.disks.items():
-                for _, group, _ in metadata.about_groups(disk.facts, metadata.LEFT):
+                for _, group, _ in metadata.group_entries(disk.facts, metadata.FORMER_GROUP):
                     if (node, group) not in disks and rows_of(cluster, disk, group):
                         disks[node, group] = deepcopy(disk)
     del cluster.nodes["n5"], cluster.disks["n5"]

@@ -1,4 +1,6 @@
-"""Claims about `dynakv.node.multiraft.reads`: what is read is confirmed, and expiry is group time's."""
+"""Claims about `dynakv.node.multiraft.reads`: what is read is confirmed, and expiry is group
+time's.
+"""
 
 import pytest
 from msgspec import structs
@@ -122,7 +124,7 @@ def test_what_expires_does_so_also_while_the_clock_of_its_leader_is_wrong() -> N
     nodes.ask(Expire("default", [b"k"], [5_000]), leader)
     nodes.skew_ms[leader] = 3_600_000
     nodes.pass_ms(4_000)
-    assert not nodes.nodes[leader].context.guard.trusted
+    assert not nodes.nodes[leader].context.guard.in_sync
     assert nodes.value(b"k", at=nodes.others(b"k")[0]) == b"v"
     nodes.pass_ms(2_000)
     assert nodes.value(b"k", at=nodes.others(b"k")[0]) is None

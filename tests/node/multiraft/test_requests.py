@@ -1,4 +1,5 @@
-"""Claims about `dynakv.node.multiraft.requests`: messages of a turn go together, answers come apart.
+"""Claims about `dynakv.node.multiraft.requests`: messages of a turn go together, answers come
+apart.
 
 Claims about `dynakv.node.multiraft.requests`: the plain messages keep their meaning in Raft mode.
 """
@@ -7,8 +8,8 @@ from dynakv import limits
 from dynakv.core.record import Record
 from dynakv.core.statemachine import commands
 from dynakv.core.statemachine.commands import Delete, Done
-from dynakv.core.store.disk_space import Fullness
-from dynakv.errors import Kind
+from dynakv.core.store.disk_space import DiskUsage
+from dynakv.errors import ErrorKind
 from dynakv.node.messages import KEEP_EXPIRY, Expire, Expired, Found, Get, Put, Refused, Stored
 from dynakv.node.messages.raft import Execute, Executed, Forward, ForwardRead
 from tests.support.raft_cluster import RaftNodes
@@ -19,7 +20,8 @@ def same_group(nodes: RaftNodes, count: int) -> list[bytes]:
     first = next(b"key%d" % i for i in range(100) if nodes.leader(b"key%d" % i) != "n1")
     keys = (b"key%d" % i for i in range(10_000))
     group = nodes.group_of(first)
-    return [key for key, _ in zip((k for k in keys if nodes.group_of(k) == group), range(count))]  # noqa: B905 - the keys do not end
+    # the keys do not end
+    return [key for key, _ in zip((k for k in keys if nodes.group_of(k) == group), range(count))]  # noqa: B905
 
 
 def test_clients_of_one_turn_share_a_message_and_each_gets_its_own_answer() -> None:
@@ -66,7 +68,7 @@ def test_a_failure_names_each_callers_own_entries() -> None:
         (refused,) = nodes.parts(call)
         assert isinstance(refused, Refused)
         assert refused.entries == list(range(count))
-        assert refused.failure.kind in (Kind.UNKNOWN, Kind.UNAVAILABLE)
+        assert refused.failure.kind in (ErrorKind.UNKNOWN, ErrorKind.UNAVAILABLE)
 
 
 def test_values_that_do_not_fit_one_reply_are_asked_for_again() -> None:
@@ -132,7 +134,7 @@ def test_group_time_goes_on_with_writes_where_nobody_confirms_the_leaders_clock(
     nodes.restart(leader)
     nodes.pass_ms(60_000)
     assert nodes.leader(b"k") == leader  # it was given back
-    assert not nodes.nodes[leader].context.guard.proven
+    assert not nodes.nodes[leader].context.guard.ever_in_sync
     nodes.ask(Put("default", [b"k"], [b"v"], [30_000]), other)
     nodes.skew_ms[leader] = 0
     nodes.pass_ms(3_000)
@@ -249,7 +251,7 @@ def test_a_node_that_doubts_its_clock_takes_no_command_and_still_reads() -> None
     nodes.run()
     (part,) = nodes.parts(call)
     assert isinstance(part, Refused)
-    assert part.failure.kind is Kind.UNAVAILABLE
+    assert part.failure.kind is ErrorKind.UNAVAILABLE
     nodes.unreachable.clear()
     assert nodes.value(b"k", at="n2") == b"v"
 
@@ -257,8 +259,8 @@ def test_a_node_that_doubts_its_clock_takes_no_command_and_still_reads() -> None
 def test_a_full_disk_refuses_and_nothing_is_done() -> None:
     nodes = RaftNodes()
     for node in nodes.nodes.values():
-        node.disk_is(Fullness.FULL)
+        node.disk_is(DiskUsage.ALMOST_FULL)
     (part,) = nodes.put(b"k", b"v")
     assert isinstance(part, Refused)
-    assert part.failure.kind is Kind.EXHAUSTED
+    assert part.failure.kind is ErrorKind.EXHAUSTED
     assert nodes.value(b"k") is None

@@ -12,7 +12,7 @@ from hypothesis import strategies as st
 
 from dynakv import limits
 from dynakv.core.statemachine.commands import Append, Forgotten
-from dynakv.errors import Kind
+from dynakv.errors import ErrorKind
 from dynakv.node.messages import Failed, Now, Put, Reason, Refused, Stored
 from dynakv.node.messages.raft import Execute, Executed, Forward, Forwarded, Verdict
 from dynakv.node.multiraft.group import Group
@@ -62,7 +62,7 @@ def test_nothing_was_done_where_no_leader_was_reached() -> None:
     nodes.pass_ms(2_500)
     (part,) = nodes.parts(call)
     assert isinstance(part, Refused)
-    assert part.failure.kind is Kind.UNAVAILABLE
+    assert part.failure.kind is ErrorKind.UNAVAILABLE
 
 
 def test_an_ask_that_may_have_arrived_leaves_the_outcome_unknown() -> None:
@@ -73,7 +73,7 @@ def test_an_ask_that_may_have_arrived_leaves_the_outcome_unknown() -> None:
     nodes.pass_ms(2_500)
     (part,) = nodes.parts(call)
     assert isinstance(part, Refused)
-    assert part.failure.kind is Kind.UNKNOWN
+    assert part.failure.kind is ErrorKind.UNKNOWN
     assert part.leader == leader
 
 
@@ -227,7 +227,7 @@ def test_a_node_without_a_member_learns_how_late_it_is_there() -> None:
     set_back(nodes, restart=True)
     (refused,) = nodes.put(key, b"w", at="n4")
     assert isinstance(refused, Refused)
-    assert refused.failure.kind is Kind.UNKNOWN
+    assert refused.failure.kind is ErrorKind.UNKNOWN
     (stored,) = nodes.put(key, b"w", at="n4")
     assert isinstance(stored, Stored)
 

@@ -1,7 +1,7 @@
 """Claims about `dynakv.node.multiraft.router`: what is decided is answered, what is left goes on."""
 
 from dynakv.core.statemachine.commands import Command, Put, Result
-from dynakv.errors import Failure, Kind
+from dynakv.errors import ErrorKind, Failure
 from dynakv.node.messages.raft import Forward, Forwarded, Verdict
 from dynakv.node.multiraft.router import CommandErrand
 from tests.support.raft_cluster import RaftNodes
@@ -13,7 +13,7 @@ PLACEMENT = CONTEXT.by_name["default"]
 class Caller:
     def __init__(self) -> None:
         self.ran: list[int] = []
-        self.failures: list[tuple[list[int], Kind]] = []
+        self.failures: list[tuple[list[int], ErrorKind]] = []
 
     def done(self, entries: list[int], results: list[tuple[Result, ...]]) -> None:
         assert len(results) == len(entries)
@@ -45,10 +45,10 @@ def test_only_what_was_not_decided_is_asked_again() -> None:
 
 def test_the_failure_says_whether_anything_may_have_been_done() -> None:
     for perhaps, last, kind in (
-        (True, Verdict.BUSY, Kind.UNKNOWN),
-        (False, Verdict.BUSY, Kind.EXHAUSTED),
-        (False, Verdict.NOT_LEADER, Kind.UNAVAILABLE),
-        (False, None, Kind.UNAVAILABLE),
+        (True, Verdict.BUSY, ErrorKind.UNKNOWN),
+        (False, Verdict.BUSY, ErrorKind.EXHAUSTED),
+        (False, Verdict.NOT_LEADER, ErrorKind.UNAVAILABLE),
+        (False, None, ErrorKind.UNAVAILABLE),
     ):
         caller = Caller()
         mine = errand(caller)

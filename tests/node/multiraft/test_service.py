@@ -7,7 +7,7 @@ from dynakv.core.statemachine.schema import hidden_keyspaces
 from dynakv.core.store.metadata import RAFT_PEER
 from dynakv.core.topology.keyspace_changes import CreateKeyspace, DropKeyspace
 from dynakv.core.topology.layout import KeyspaceSettings, Mode
-from dynakv.errors import Kind
+from dynakv.errors import ErrorKind
 from dynakv.node.messages import Refused
 from dynakv.node.messages.raft import Execute, Executed, FetchSnapshot, SnapshotPage
 from tests.support.cluster import warmed
@@ -38,7 +38,7 @@ def test_a_request_id_from_the_future_is_refused() -> None:
     execute = Execute("default", [(Append(b"k", b"x"),)], [7], [1], None, [issued_ms])
     (refused,) = nodes.ask(execute)
     assert isinstance(refused, Refused)
-    assert refused.failure.kind is Kind.INVALID
+    assert refused.failure.kind is ErrorKind.INVALID
     assert f"issued_ms {issued_ms} is" in refused.failure.reason
     assert nodes.value(b"k") is None
 

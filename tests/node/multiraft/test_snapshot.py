@@ -9,22 +9,24 @@ from msgspec.structs import replace
 
 from dynakv import limits
 from dynakv.core.raft.messages import ConfState, MemberId, Snapshot
-from dynakv.core.record import Record, written
+from dynakv.core.record import Record, make_record
 from dynakv.core.statemachine.schema import GroupState, number_key, session_row
-from dynakv.core.store.operations import DAMAGED, Page, Row
+from dynakv.core.store.operations import CORRUPT, Row, ScanRecordsResult
 from dynakv.node.multiraft.snapshot import Offer, outdated, snapshot_of, state_after, time_of
 
 KEYS = [b"%02d" % i for i in range(12)]
 
 
 def row(key: bytes, time: int) -> Record:
-    return written(key, b"v%d" % time, 0, time, 1)
+    return make_record(key, b"v%d" % time, 0, time, 1)
 
 
-def page_of(rows: dict[bytes, Row], after: bytes | None, count: int) -> Page:
+def page_of(rows: dict[bytes, Row], after: bytes | None, count: int) -> ScanRecordsResult:
     keys = sorted(key for key in rows if after is None or key > after)
     shown = keys[:count]
-    return Page(shown, [rows[k] for k in shown], shown[-1] if len(shown) < len(keys) else None)
+    return ScanRecordsResult(
+        shown, [rows[k] for k in shown], shown[-1] if len(shown) < len(keys) else None
+    )
 
 
 steps = st.lists(
@@ -68,13 +70,13 @@ def test_all_pages_together_are_the_state_at_the_beginning(
 
 def test_what_changed_is_shown_in_pages_that_fit_a_message() -> None:
     offer = Offer(5, 0, 0, 0)
-    large = {key: written(key, bytes(3 << 20), 0, 1, 1) for key in KEYS}
+    large = {key: make_record(key, bytes(3 << 20), 0, 1, 1) for key in KEYS}
     offer.changed(large, {})  # all of it was deleted
     small = [b"s%04d" % i for i in range(limits.RAFT_PAGE_ROWS_MAX + 9)]
     offer.changed({key: row(key, 1) for key in small}, {})
     shown: list[Record] = []
     while offer.part is offer.data:
-        page = offer.take(Page([], [], None))
+        page = offer.take(ScanRecordsResult([], [], None))
         assert page is not None
         assert sum(len(r.value or b"") for r in page.records) <= limits.RAFT_PAGE_BYTES_MAX
         assert len(page.records) <= limits.RAFT_PAGE_ROWS_MAX
@@ -85,11 +87,11 @@ def test_what_changed_is_shown_in_pages_that_fit_a_message() -> None:
 
 def test_sessions_follow_the_records_and_end_it() -> None:
     offer = Offer(5, 0, 0, 0)
-    data = offer.take(Page([], [], None))
+    data = offer.take(ScanRecordsResult([], [], None))
     assert data is not None
     assert not data.last
     session = session_row(7, b"s")
-    last = offer.take(Page([number_key(7)], [session], None))
+    last = offer.take(ScanRecordsResult([number_key(7)], [session], None))
     assert last is not None
     assert (last.sessions, last.last) == ([(7, b"s")], True)
     assert offer.give(data) is data
@@ -98,9 +100,9 @@ def test_sessions_follow_the_records_and_end_it() -> None:
 
 
 def test_a_damaged_row_ends_it_and_so_does_too_much_that_changed() -> None:
-    assert Offer(5, 0, 0, 0).take(Page([b"k"], [DAMAGED], None)) is None
+    assert Offer(5, 0, 0, 0).take(ScanRecordsResult([b"k"], [CORRUPT], None)) is None
     offer = Offer(5, 0, 0, 0)
-    big = written(b"k", b"x" * (8 << 20), 0, 1, 1)
+    big = make_record(b"k", b"x" * (8 << 20), 0, 1, 1)
     for i in range(limits.RAFT_SHADOW_BYTES_MAX // (8 << 20)):
         assert not offer.too_large
         offer.changed({b"%d" % i: big}, {})
@@ -114,7 +116,7 @@ def test_where_all_offers_of_a_node_hold_too_much_one_ends() -> None:
     for offer in offers.values():
         offer.log_bytes = limits.RAFT_LOGS_BYTES_MAX // 3
     assert outdated(offers, 0) == []
-    offers[second].changed({b"k": written(b"k", b"x", 0, 1, 1)}, {})
+    offers[second].changed({b"k": make_record(b"k", b"x", 0, 1, 1)}, {})
     assert outdated(offers, 0) == [second]
     del offers[second]
     assert outdated(offers, 0) == []
@@ -133,10 +135,10 @@ def test_the_offer_that_got_furthest_is_finished_though_it_holds_most() -> None:
 
 def test_what_was_given_out_counts_no_more() -> None:
     offer = Offer(5, 0, 0, 0)
-    large = written(b"b", bytes(limits.RAFT_SHADOW_BYTES_MAX), 0, 1, 1)
+    large = make_record(b"b", bytes(limits.RAFT_SHADOW_BYTES_MAX), 0, 1, 1)
     offer.changed({b"b": large}, {})
     assert offer.too_large
-    offer.take(Page([], [], b"b"))
+    offer.take(ScanRecordsResult([], [], b"b"))
     assert offer.held_bytes == 0  # nor does its key, though no page had it
 
 

@@ -12,10 +12,10 @@ from collections import deque
 
 from dynakv import limits
 from dynakv.core.raft.messages import Message, MessageType, Snapshot
-from dynakv.core.record import Record, written
+from dynakv.core.record import Record, make_record
 from dynakv.core.statemachine.schema import data_keyspace, state_of, state_row
 from dynakv.core.store import operations
-from dynakv.core.store.disk_space import Fullness
+from dynakv.core.store.disk_space import DiskUsage
 from dynakv.core.store.operations import MergeRecords, ScanRecords
 from dynakv.node.messages import STORE, Ask, Put
 from dynakv.node.messages.raft import FetchSnapshot, SnapshotPage
@@ -33,7 +33,7 @@ def test_every_row_of_the_places_goes_damaged_ones_too() -> None:
     for place in (PLACE, OTHER):
         for group in (0, 1):
             for i in range(300):
-                rows[place, group, b"%d" % i] = written(b"%d" % i, b"v", 0, 1, 1)
+                rows[place, group, b"%d" % i] = make_record(b"%d" % i, b"v", 0, 1, 1)
     rows[PLACE, 0, b"7"] = operations.Record(b"7", b"w", 1, 1, 0, 1, 1, 99)
     done: list[int] = []
     clearing = RaftClearing(nodes.nodes["n1"].context)
@@ -127,7 +127,7 @@ def test_nothing_is_left_of_a_snapshot_that_did_not_fit() -> None:
     def fill(node_id: str, reply: object) -> object:
         if isinstance(reply, SnapshotPage):
             seen.append(len(reply.records))
-            nodes.nodes[follower].disk_is(Fullness.FULL)
+            nodes.nodes[follower].disk_is(DiskUsage.ALMOST_FULL)
         return reply
 
     nodes.alter = fill
@@ -142,7 +142,7 @@ def test_what_a_crash_left_of_another_generation_is_removed_when_the_group_is_lo
     nodes.put(b"k", b"v")
     nodes.pass_ms(200)
     group = nodes.member("n1", b"k").where[1]
-    row = written(b"old", b"v", 0, 1, 1)
+    row = make_record(b"old", b"v", 0, 1, 1)
     nodes.disks["n1"].rows[data_keyspace(nodes.keyspace_id, 1), group, b"old"] = row
     assert unused(nodes, "n1") == [b"old"]
     nodes.restart("n1")
@@ -293,19 +293,19 @@ def test_a_snapshot_is_finished_on_a_slow_disk_while_writes_go_on() -> None:
 def test_a_full_disk_takes_neither_entries_nor_snapshots_until_it_has_room() -> None:
     nodes, leader, follower = behind()
     term = nodes.member(leader, b"k").raft.member.term
-    nodes.nodes[follower].disk_is(Fullness.FULL)
+    nodes.nodes[follower].disk_is(DiskUsage.ALMOST_FULL)
     nodes.join_again(follower)
     nodes.pass_ms(2_000)
     assert not received(nodes)
-    nodes.nodes[follower].disk_is(Fullness.ROOMY)
+    nodes.nodes[follower].disk_is(DiskUsage.NORMAL)
     for _ in range(60):  # until the leader gives the first offer up
         nodes.pass_ms(1_000)
     assert received(nodes)
-    nodes.nodes[follower].disk_is(Fullness.FULL)
+    nodes.nodes[follower].disk_is(DiskUsage.ALMOST_FULL)
     nodes.put(b"k", b"later", at=leader)
     nodes.pass_ms(500)
     assert values(nodes, follower)[b"k"] != b"later"
-    nodes.nodes[follower].disk_is(Fullness.ROOMY)
+    nodes.nodes[follower].disk_is(DiskUsage.NORMAL)
     nodes.put(b"k", b"last", at=leader)
     nodes.pass_ms(1_000)
     assert values(nodes, follower)[b"k"] == b"last"

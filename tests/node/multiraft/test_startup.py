@@ -79,7 +79,7 @@ def test_who_forgot_while_its_groups_were_being_loaded_is_nobody_in_its_next_lif
         for ask in asks:
             if not isinstance(ask.message, ReadRecords | ScanRecords):
                 nodes._serve("n3", ask)
-    assert metadata.FORGOT in image.facts
+    assert metadata.LOST_RUNS in image.facts
     nodes.cut_off("n3")
     nodes.restart("n3", starts=3)
     assert not nodes.nodes["n3"].raft.consensus.groups

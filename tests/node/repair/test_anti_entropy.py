@@ -40,7 +40,7 @@ def test_many_sessions_that_end_at_once_end() -> None:
     cluster.hold("n2", Compare)
     first = start(cluster, 0)
     for group in range(1, 64):
-        cluster.nodes["n1"].context.trees.forget(keyspace, group)
+        cluster.nodes["n1"].context.trees.invalidate(keyspace, group)
     ended = [start(cluster, group) for group in range(1, 64)]
     cluster.release("n2")
     assert first[0].ending is Ending.DONE

@@ -2,7 +2,7 @@
 
 import pytest
 
-from dynakv.core.record import Record, intact
+from dynakv.core.record import Record, is_intact
 from dynakv.core.topology.changes import ChangeRing
 from dynakv.core.topology.layout import Leave, NodeId
 from dynakv.node.messages import Get, List, Load, Reason
@@ -30,7 +30,7 @@ def test_a_row_seen_damaged_is_healed_after_the_wait() -> None:
     cluster.pass_ms(800)
     healed = row_of(cluster, "n2", key)
     assert isinstance(healed, Record)
-    assert intact(healed)
+    assert is_intact(healed)
     assert healed == row_of(cluster, "n1", key)
     assert cluster.nodes["n2"].context.counters.heals_tried == 1
 

@@ -3,7 +3,7 @@
 import pytest
 
 from dynakv.core.store.merkle import LEAVES
-from dynakv.core.store.operations import Remember
+from dynakv.core.store.operations import PutMetadata
 from dynakv.node.messages import Get, Save
 from dynakv.node.repair.merkle_checkpoint import fact_of, leaves_of
 from tests.support.cluster import Cluster
@@ -18,7 +18,7 @@ def name_of(cluster: Cluster, group: int) -> str:
 
 
 def known(cluster: Cluster, group: int) -> bool:
-    return cluster.nodes["n1"].context.trees.known(keyspace_of(cluster), group)
+    return cluster.nodes["n1"].context.trees.is_known(keyspace_of(cluster), group)
 
 
 def marks(cluster: Cluster) -> int:
@@ -60,8 +60,8 @@ def test_one_mark_costs_one_operation_however_many_writes_follow() -> None:
     cluster.sent.clear()
     for key in keys_of(cluster, GROUP, 9):
         give(cluster, "n1", record(key, ms=9))
-    cleared = [a.message for _, a in cluster.sent if isinstance(a.message, Remember)]
-    assert cleared == [Remember({name_of(cluster, GROUP): None})]
+    cleared = [a.message for _, a in cluster.sent if isinstance(a.message, PutMetadata)]
+    assert cleared == [PutMetadata({name_of(cluster, GROUP): None})]
 
 
 def test_a_group_with_a_write_on_its_way_is_not_flushed() -> None:
@@ -73,8 +73,8 @@ def test_a_group_with_a_write_on_its_way_is_not_flushed() -> None:
     keyspace = cluster.layout.keyspaces[0]
     cluster.ask(Save(int(keyspace.keyspace_id), keyspace.epoch, [save]), "n1")
     cluster.pass_ms(5_000)
-    flushed = [a.message for a in cluster.held_disks["n1"] if isinstance(a.message, Remember)]
-    assert not any(name_of(cluster, GROUP) in message.facts for message in flushed)
+    flushed = [a.message for a in cluster.held_disks["n1"] if isinstance(a.message, PutMetadata)]
+    assert not any(name_of(cluster, GROUP) in message.entries for message in flushed)
     cluster.release_disk("n1")
     cluster.pass_ms(3_000)
     assert name_of(cluster, GROUP) in cluster.disks["n1"].facts
@@ -145,7 +145,7 @@ def test_drain_flushes_what_a_late_write_touched_as_well() -> None:
 
 def test_a_group_that_is_unknown_is_not_flushed() -> None:
     cluster = alone()
-    cluster.nodes["n1"].context.trees.forget(keyspace_of(cluster), GROUP)
+    cluster.nodes["n1"].context.trees.invalidate(keyspace_of(cluster), GROUP)
     cluster.nodes["n1"].drain(lambda: None, cluster.now)
     cluster.run()
     assert name_of(cluster, GROUP) not in cluster.disks["n1"].facts

@@ -5,9 +5,9 @@ A recovery is shown to operators with its progress.
 
 from copy import deepcopy
 
-from dynakv.core.record import Record, merge, with_expiry, with_value, written
+from dynakv.core.record import Record, make_expiry_record, make_record, make_value_record, merge
 from dynakv.core.store import metadata
-from dynakv.core.topology.layout import Level, NodeId
+from dynakv.core.topology.layout import ConsistencyLevel, NodeId
 from dynakv.core.topology.transition import Quorums
 from dynakv.node.messages import (
     Failed,
@@ -41,7 +41,7 @@ def set_back(cluster: Cluster, disk: object) -> None:
     """Put an older image in place, mark its groups, and start the node on it."""
     cluster.disks[NODE] = disk  # type: ignore[assignment]
     names = [
-        metadata.group_name(metadata.RECOVERING, cluster.keyspace_id, group)
+        metadata.group_key(metadata.RECOVERING, cluster.keyspace_id, group)
         for group, replicas in enumerate(cluster.layout.keyspaces[0].placement)
         if NODE in replicas
     ]
@@ -86,7 +86,7 @@ def test_a_read_that_fails_names_who_answered_in_vain() -> None:
     cluster = forgetful("n3")
     cluster.pass_ms(2_000)  # n2 has compared its clock
     for at in ("n1", NODE):
-        why = failure_of(cluster.ask(Get("default", [b"k"], Level.QUORUM), at)).reason
+        why = failure_of(cluster.ask(Get("default", [b"k"], ConsistencyLevel.QUORUM), at)).reason
         assert "2 of 3 are needed" in why
         assert why.endswith("who recovers: n2 (dynakv-admin status)")
 
@@ -115,7 +115,7 @@ def test_its_own_coordinator_does_not_read_it_either() -> None:
     cluster.unreachable.add("n3")
     assert (
         "too few replicas"
-        in failure_of(cluster.ask(Get("default", [b"k"], Level.QUORUM), NODE)).reason
+        in failure_of(cluster.ask(Get("default", [b"k"], ConsistencyLevel.QUORUM), NODE)).reason
     )
 
 
@@ -123,7 +123,7 @@ def test_a_quorum_without_it_is_no_quorum_with_it() -> None:
     cluster = forgetful("n1", "n3")
     cluster.unreachable = {"n3"}
     cluster.nodes["n1"].context.members.broken("n3")
-    parts = cluster.ask(Get("default", [b"k"], Level.QUORUM), "n1")
+    parts = cluster.ask(Get("default", [b"k"], ConsistencyLevel.QUORUM), "n1")
     cluster.pass_ms(3000)
     assert parts == [] or not isinstance(parts[0], Found)
 
@@ -154,7 +154,7 @@ def test_a_mark_survives_until_the_recovery_is_durable() -> None:
 
 
 def old(value: bytes | None, second: int) -> Record:
-    return written(b"k", value, 0, (OLD_MS + second) << 16, 7)
+    return make_record(b"k", value, 0, (OLD_MS + second) << 16, 7)
 
 
 def test_what_was_deleted_and_forgotten_everywhere_does_not_come_back() -> None:
@@ -179,14 +179,16 @@ def test_what_was_deleted_and_forgotten_everywhere_does_not_come_back() -> None:
 def test_a_deadline_of_the_forgotten_life_does_not_end_a_newer_value() -> None:
     cluster = old_cluster()
     cutter = Cutter(cluster)
-    first = merge(old(b"zombie", 1), with_expiry(b"k", OLD_MS + 10**9, (OLD_MS + 1) << 16, 7))
+    first = merge(
+        old(b"zombie", 1), make_expiry_record(b"k", OLD_MS + 10**9, (OLD_MS + 1) << 16, 7)
+    )
     for node in ("n1", "n2", "n3"):
         cutter.save(node, first)
     before = image(cluster)
     for node in ("n1", "n2", "n3"):
         cutter.save(node, old(None, 2))
     cutter.collect()
-    newer = with_value(b"k", b"newer", CUT + 5, 7)
+    newer = make_value_record(b"k", b"newer", CUT + 5, 7)
     for node in ("n1", "n3"):
         cutter.save(node, newer)
     set_back(cluster, before)
@@ -198,7 +200,9 @@ def test_a_deadline_of_the_forgotten_life_does_not_end_a_newer_value() -> None:
 def test_what_it_took_while_recovering_is_not_dropped_with_what_is_void() -> None:
     cluster = old_cluster()
     cutter = Cutter(cluster)
-    first = merge(old(b"zombie", 1), with_expiry(b"k", OLD_MS + 10**9, (OLD_MS + 1) << 16, 7))
+    first = merge(
+        old(b"zombie", 1), make_expiry_record(b"k", OLD_MS + 10**9, (OLD_MS + 1) << 16, 7)
+    )
     for node in ("n1", "n2", "n3"):
         cutter.save(node, first)
     before = image(cluster)
@@ -207,7 +211,7 @@ def test_what_it_took_while_recovering_is_not_dropped_with_what_is_void() -> Non
     cutter.collect()
     cluster.unreachable.update(["n1", "n3"])
     set_back(cluster, before)
-    newer = with_value(b"k", b"only here", CUT + 5, 7)
+    newer = make_value_record(b"k", b"only here", CUT + 5, 7)
     cutter.save(NODE, newer)
     cluster.unreachable.clear()
     cluster.pass_ms(30_000)
@@ -275,7 +279,7 @@ def test_a_damaged_row_does_not_keep_a_group_from_recovering() -> None:
     cluster.flip(NODE, b"k")
     keyspace = cluster.keyspace_id
     cluster.nodes[NODE].context.damaged_rows.seen(keyspace, b"k", cluster.now.mono_ms)
-    cluster.nodes[NODE].context.trees.forget(keyspace, Cutter(cluster).group)
+    cluster.nodes[NODE].context.trees.invalidate(keyspace, Cutter(cluster).group)
     cluster.nodes[NODE].context.repair_paused = False  # else nothing heals
     epoch = cluster.layout.keyspaces[0].epoch
     (loaded,) = cluster.ask(Load(keyspace, epoch, [b"k"]), NODE)

@@ -57,7 +57,7 @@ def test_a_group_without_a_tree_or_that_is_not_held_here_is_unknown() -> None:
     keyspace, _ = placed(cluster)
     held = cluster.nodes["n1"].context.by_id[keyspace].held
     ours, strange = held.index(True), held.index(False)
-    cluster.nodes["n1"].context.trees.forget(keyspace, ours)
+    cluster.nodes["n1"].context.trees.invalidate(keyspace, ours)
     likenesses = compare(cluster, [ours, strange, 64], [0, 0, 0]).likenesses
     assert likenesses == [Likeness.UNKNOWN] * 3
 

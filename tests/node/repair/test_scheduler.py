@@ -65,7 +65,7 @@ def test_a_node_that_crashed_compares_itself_when_its_trees_are_known() -> None:
     give(cluster, "n1", record(keys_of(cluster, GROUP, 2)[0]))
     give(cluster, "n2", record(keys_of(cluster, GROUP, 2)[1]))
     cluster.restart("n1")
-    assert not cluster.nodes["n1"].context.trees.known(keyspace_of(cluster), GROUP)
+    assert not cluster.nodes["n1"].context.trees.is_known(keyspace_of(cluster), GROUP)
     cluster.pass_ms(6_000)
     assert equal(cluster)
 

@@ -34,8 +34,8 @@ def test_a_tree_that_is_unknown_here_or_there_fails_the_round_but_not_the_others
     for node in ("n1", "n2"):
         cluster = pair()
         trees = cluster.nodes[node].context.trees
-        trees.forget(keyspace_of(cluster), GROUP)
-        trees.take_lost()  # nobody rebuilds it
+        trees.invalidate(keyspace_of(cluster), GROUP)
+        trees.take_invalidated()  # nobody rebuilds it
         figures = repaired(cluster)
         assert (figures.state, figures.done) == ("failed", 63)
         assert "1 groups are unknown" in figures.why

@@ -4,7 +4,7 @@ import pytest
 
 from dynakv import limits
 from dynakv.core.record import Record
-from dynakv.core.store.operations import DAMAGED, ScanRecords
+from dynakv.core.store.operations import CORRUPT, ScanRecords
 from dynakv.core.topology.keyspace_changes import CreateKeyspace, DropKeyspace
 from dynakv.core.topology.layout import KeyspaceSettings
 from dynakv.node.messages import STORE, Get, Put
@@ -33,7 +33,7 @@ def scans(cluster: Cluster) -> list[ScanRecords]:
 def test_after_a_crash_every_group_is_rebuilt_from_its_rows() -> None:
     cluster, _ = crashed(20)
     trees = cluster.nodes["n1"].context.trees
-    assert not trees.known(keyspace_of(cluster), GROUP)
+    assert not trees.is_known(keyspace_of(cluster), GROUP)
     cluster.pass_ms(3_000)
     assert all(tree_fits(cluster, "n1", group) for group in range(64))
     counters = cluster.nodes["n1"].context.counters
@@ -75,7 +75,7 @@ def test_a_group_in_which_damage_was_seen_is_rebuilt_without_that_row() -> None:
     cluster.pass_ms(3_000)
     cluster.flip("n1", keys[1])
     cluster.ask(Get("default", [keys[1]]))
-    assert not cluster.nodes["n1"].context.trees.known(keyspace_of(cluster), GROUP)
+    assert not cluster.nodes["n1"].context.trees.is_known(keyspace_of(cluster), GROUP)
     cluster.pass_ms(3_000)
     assert tree_fits(cluster, "n1", GROUP)
     assert cluster.nodes["n1"].context.trees.drifts == 0
@@ -95,9 +95,9 @@ def test_a_group_that_is_disturbed_all_the_time_does_not_hold_up_the_others() ->
     cluster, _ = crashed(3, repair_pause_ms=20, repair_page_rows=1)
     trees, keyspace = cluster.nodes["n1"].context.trees, keyspace_of(cluster)
     for _ in range(300):
-        trees.forget(keyspace, GROUP)
+        trees.invalidate(keyspace, GROUP)
         cluster.pass_ms(10)
-    assert [group for group in range(64) if not trees.known(keyspace, group)] == [GROUP]
+    assert [group for group in range(64) if not trees.is_known(keyspace, group)] == [GROUP]
 
 
 @pytest.mark.parametrize("wants", [Get, Put])
@@ -120,7 +120,7 @@ def test_a_scrub_finds_damage_that_nobody_asked_for_and_it_is_healed() -> None:
     for node in cluster.nodes:
         give(cluster, node, record(key))
     cluster.flip("n2", key)
-    assert row_of(cluster, "n2", key) is DAMAGED
+    assert row_of(cluster, "n2", key) is CORRUPT
     cluster.pass_ms(9_000)
     assert isinstance(row_of(cluster, "n2", key), Record)
     assert cluster.nodes["n2"].context.trees.drifts == 0

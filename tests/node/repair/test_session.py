@@ -2,7 +2,8 @@
 
 A session makes one group equal on two replicas, and ships only what differs.
 
-Claims about `dynakv.node.repair.session`: what was shipped is counted by records and bytes, each way.
+Claims about `dynakv.node.repair.session`: what was shipped is counted by records and bytes, each
+way.
 """
 
 import pytest
@@ -11,7 +12,7 @@ from hypothesis import strategies as st
 from msgspec.structs import replace
 
 from dynakv import limits
-from dynakv.core.record import Record, merge, with_expiry, with_value, written
+from dynakv.core.record import Record, make_expiry_record, make_record, make_value_record, merge
 from dynakv.core.topology.layout import NodeId
 from dynakv.node.messages import Load, Loaded, Outcome, Reason, Save, Saved
 from dynakv.node.messages.repair import Compare, ScanLeaves
@@ -20,7 +21,7 @@ from tests.support.cluster import START, Cluster
 
 
 def row(key: bytes) -> Record:
-    return written(key, b"", 0, 1, 1)
+    return make_record(key, b"", 0, 1, 1)
 
 
 def test_what_lies_up_to_a_key_is_taken_once() -> None:
@@ -106,9 +107,9 @@ def test_what_each_side_lacks_travels_and_nothing_else() -> None:
     keys = keys_of(cluster, 8)
     for key in keys[:6]:
         cluster.put(key, b"both", w=2)
-    give(cluster, "n1", written(keys[6], b"mine", 0, stamped(0), 1))
-    give(cluster, "n2", written(keys[7], b"yours", 0, stamped(0), 1))
-    give(cluster, "n2", written(keys[0], None, 0, stamped(50), 1))
+    give(cluster, "n1", make_record(keys[6], b"mine", 0, stamped(0), 1))
+    give(cluster, "n2", make_record(keys[7], b"yours", 0, stamped(0), 1))
+    give(cluster, "n2", make_record(keys[0], None, 0, stamped(50), 1))
     cluster.sent.clear()
     synced = sync(cluster)
     assert synced.ending is Ending.DONE
@@ -124,8 +125,8 @@ def test_crosswise_registers_travel_both_ways() -> None:
     cluster = pair()
     (key,) = keys_of(cluster, 1)
     cluster.put(key, b"old", w=2)
-    give(cluster, "n1", with_value(key, b"new", stamped(40), 1))
-    give(cluster, "n2", with_expiry(key, START.wall_ms + 90_000, stamped(60), 1))
+    give(cluster, "n1", make_value_record(key, b"new", stamped(40), 1))
+    give(cluster, "n2", make_expiry_record(key, START.wall_ms + 90_000, stamped(60), 1))
     synced = sync(cluster)
     assert synced.ending is Ending.DONE
     assert rows(cluster, "n1") == rows(cluster, "n2")
@@ -137,8 +138,8 @@ def test_crosswise_registers_travel_both_ways() -> None:
 def test_a_key_absent_under_a_floor_needs_nothing_that_is_droppable_under_it() -> None:
     cluster = pair()
     gone, lives = keys_of(cluster, 2)
-    give(cluster, "n2", written(gone, None, 0, stamped(0), 1))
-    give(cluster, "n2", written(lives, b"v", 0, stamped(0), 1))
+    give(cluster, "n2", make_record(gone, None, 0, stamped(0), 1))
+    give(cluster, "n2", make_record(lives, b"v", 0, stamped(0), 1))
     cluster.nodes["n1"].context.cuts.floors[keyspace_of(cluster), GROUP] = stamped(1)
     synced = sync(cluster)
     assert synced.ending is Ending.DONE
@@ -153,7 +154,7 @@ def test_a_key_absent_under_a_floor_needs_nothing_that_is_droppable_under_it() -
 def test_a_save_carries_the_floor_under_which_its_record_was_read() -> None:
     cluster = pair()
     (key,) = keys_of(cluster, 1)
-    give(cluster, "n1", written(key, b"v", 0, stamped(0), 1))
+    give(cluster, "n1", make_record(key, b"v", 0, stamped(0), 1))
     sync(cluster)
     (save,) = [ask.message for _, ask in cluster.sent if isinstance(ask.message, Save)]
     assert save.floors == [0]
@@ -162,7 +163,7 @@ def test_a_save_carries_the_floor_under_which_its_record_was_read() -> None:
 def test_many_pages_are_compared_to_the_last_key() -> None:
     cluster = pair()
     keys = keys_of(cluster, 3 * limits.REPAIR_PAGE_ROWS_MAX + 20)
-    record = [written(key, b"v", 0, stamped(0, i), 1) for i, key in enumerate(keys)]
+    record = [make_record(key, b"v", 0, stamped(0, i), 1) for i, key in enumerate(keys)]
     for node, skipped in (("n1", 2), ("n2", 3)):
         give(cluster, node, *(r for i, r in enumerate(record) if i % skipped))
     give(cluster, "n1", *record[:300])  # so that pages end at different keys
@@ -179,7 +180,7 @@ def test_large_values_travel_in_bounded_replies() -> None:
     value = b"x" * (limits.LOAD_BYTES_MAX // 2)
     keys = keys_of(cluster, 5)
     for i, key in enumerate(keys):
-        give(cluster, "n2" if i < 3 else "n1", written(key, value, 0, stamped(0, i), 1))
+        give(cluster, "n2" if i < 3 else "n1", make_record(key, value, 0, stamped(0, i), 1))
     cluster.sent.clear()
     synced = sync(cluster)
     assert (synced.ending, synced.records_in, synced.records_out) == (Ending.DONE, 3, 2)
@@ -190,8 +191,8 @@ def test_large_values_travel_in_bounded_replies() -> None:
 def test_a_tree_that_is_unknown_on_either_side_makes_no_proof() -> None:
     for node in ("n1", "n2"):
         cluster = pair()
-        give(cluster, "n2", written(keys_of(cluster, 1)[0], b"v", 0, stamped(0), 1))
-        cluster.nodes[node].context.trees.forget(keyspace_of(cluster), GROUP)
+        give(cluster, "n2", make_record(keys_of(cluster, 1)[0], b"v", 0, stamped(0), 1))
+        cluster.nodes[node].context.trees.invalidate(keyspace_of(cluster), GROUP)
         assert sync(cluster).ending is Ending.NOT_READY
 
 
@@ -199,8 +200,8 @@ def test_a_tree_that_is_unknown_on_either_side_makes_no_proof() -> None:
 def test_an_ask_that_fails_ends_the_session(kind: type) -> None:
     cluster = pair()
     mine, yours = keys_of(cluster, 2)
-    give(cluster, "n1", written(mine, b"v", 0, stamped(0), 1))
-    give(cluster, "n2", written(yours, b"v", 0, stamped(0), 1))
+    give(cluster, "n1", make_record(mine, b"v", 0, stamped(0), 1))
+    give(cluster, "n2", make_record(yours, b"v", 0, stamped(0), 1))
     cluster.failing["n2", kind] = Reason.BROKEN
     synced = sync(cluster)
     assert synced.ending is Ending.FAILED
@@ -216,8 +217,8 @@ def test_an_ask_that_fails_ends_the_session(kind: type) -> None:
 def test_a_row_that_is_damaged_where_it_is_newer_stays_open(where: str) -> None:
     cluster = pair()
     key, other = keys_of(cluster, 2)
-    give(cluster, where, written(key, b"v", 0, stamped(0), 1))
-    give(cluster, where, written(other, b"v", 0, stamped(0), 1))
+    give(cluster, where, make_record(key, b"v", 0, stamped(0), 1))
+    give(cluster, where, make_record(other, b"v", 0, stamped(0), 1))
     cluster.flip(where, key)
     synced = sync(cluster)
     assert synced.ending is Ending.FAILED
@@ -230,7 +231,7 @@ def test_a_damaged_row_that_would_be_overwritten_stays_open() -> None:
     cluster = pair()
     (key,) = keys_of(cluster, 1)
     cluster.put(key, b"old", w=2)
-    give(cluster, "n2", written(key, b"new", 0, stamped(50), 1))
+    give(cluster, "n2", make_record(key, b"new", 0, stamped(50), 1))
     cluster.flip("n1", key)
     synced = sync(cluster)
     assert synced.ending is Ending.FAILED
@@ -240,7 +241,7 @@ def test_a_damaged_row_that_would_be_overwritten_stays_open() -> None:
 def test_a_record_that_arrives_corrupt_is_not_saved() -> None:
     cluster = pair()
     (key,) = keys_of(cluster, 1)
-    give(cluster, "n2", written(key, b"v", 0, stamped(0), 1))
+    give(cluster, "n2", make_record(key, b"v", 0, stamped(0), 1))
 
     def alter(node: str, reply: object) -> object:
         if isinstance(reply, Loaded):
@@ -257,7 +258,7 @@ def test_a_save_that_is_fenced_leaves_its_key_open_unless_it_may_be_dropped() ->
     for floor, ending in ((0, Ending.FAILED), (stamped(9), Ending.DONE)):
         cluster = pair()
         (key,) = keys_of(cluster, 1)
-        give(cluster, "n1", written(key, None, 0, stamped(0), 1))
+        give(cluster, "n1", make_record(key, None, 0, stamped(0), 1))
         cluster.nodes["n2"].context.cuts.floors[keyspace_of(cluster), GROUP] = 0
 
         def alter(node: str, reply: object) -> object:
@@ -272,9 +273,9 @@ def test_a_save_that_is_fenced_leaves_its_key_open_unless_it_may_be_dropped() ->
 times = st.integers(0, 3).map(stamped)
 values = st.sampled_from([None, b"x"])
 kinds = st.one_of(
-    st.builds(lambda v, t: with_value(b"", v, t, 1), values, times),
-    st.builds(lambda t: with_expiry(b"", START.wall_ms + 50_000, t, 1), times),
-    st.builds(lambda v, t: written(b"", v, 0, t, 1), values, times),
+    st.builds(lambda v, t: make_value_record(b"", v, t, 1), values, times),
+    st.builds(lambda t: make_expiry_record(b"", START.wall_ms + 50_000, t, 1), times),
+    st.builds(lambda v, t: make_record(b"", v, 0, t, 1), values, times),
 )
 
 
@@ -289,9 +290,9 @@ def test_both_sides_end_with_the_merge_of_both(
     for i, kind, node in writes:
         value = None if kind.value is None else b"%s %d" % (kind.value, kind.value_time)
         record = (
-            with_expiry(names[i], kind.expiry_ms, kind.expiry_time, 1)
+            make_expiry_record(names[i], kind.expiry_ms, kind.expiry_time, 1)
             if not kind.value_time
-            else with_value(names[i], value, kind.value_time, 1)
+            else make_value_record(names[i], value, kind.value_time, 1)
         )
         give(cluster, node, record)
         known = expected.get(names[i])
@@ -302,7 +303,7 @@ def test_both_sides_end_with_the_merge_of_both(
 
 def test_a_page_of_the_own_disk_that_comes_after_the_peers_failed_changes_nothing() -> None:
     cluster = pair()
-    give(cluster, "n1", written(keys_of(cluster, 1)[0], b"v", 0, stamped(0), 1))
+    give(cluster, "n1", make_record(keys_of(cluster, 1)[0], b"v", 0, stamped(0), 1))
     cluster.failing["n2", ScanLeaves] = Reason.BROKEN
     cluster.hold_disk("n1")
     ended: list[Synced] = []
@@ -317,7 +318,7 @@ def test_a_page_of_the_own_disk_that_comes_after_the_peers_failed_changes_nothin
 
 def test_both_sides_list_at_once() -> None:
     cluster = pair()
-    give(cluster, "n1", written(keys_of(cluster, 1)[0], b"v", 0, stamped(0), 1))
+    give(cluster, "n1", make_record(keys_of(cluster, 1)[0], b"v", 0, stamped(0), 1))
     cluster.hold_disk("n1")
     cluster.nodes["n1"].anti_entropy.sync(keyspace_of(cluster), GROUP, NodeId("n2"), lambda _: None)
     cluster.run()
@@ -330,8 +331,8 @@ def test_both_sides_list_at_once() -> None:
 def test_each_way_has_its_own_counts() -> None:
     tally = Tally()
     tally.keys_listed += 5
-    tally.took([written(b"key", b"value", 0, 1, 1), written(b"k", None, 0, 1, 1)])
-    tally.gave([written(b"k", b"v", 0, 1, 1)])
+    tally.took([make_record(b"key", b"value", 0, 1, 1), make_record(b"k", None, 0, 1, 1)])
+    tally.gave([make_record(b"k", b"v", 0, 1, 1)])
     assert tally.synced(Ending.DONE, "", differed=True) == Synced(
         Ending.DONE,
         differed=True,

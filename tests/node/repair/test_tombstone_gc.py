@@ -1,9 +1,11 @@
-"""Claims about `dynakv.node.repair.tombstone_gc`: who drives, what must agree, and what an end leaves."""
+"""Claims about `dynakv.node.repair.tombstone_gc`: who drives, what must agree, and what an end
+leaves.
+"""
 
 from collections.abc import Callable
 
-from dynakv.core.hlc import reading
-from dynakv.core.record import Record, written
+from dynakv.core.hlc import make_timestamp
+from dynakv.core.record import Record, make_record
 from dynakv.core.store.operations import ScanRecords
 from dynakv.node.messages import Reason
 from dynakv.node.messages.repair import Compare, Fence, RaiseFloor
@@ -21,9 +23,9 @@ CONFIG: dict[str, object] = {
     "collect_pause_ms": 0,
     "repair_pause_ms": 0,
 }
-OLD = reading(START.wall_ms - 100_000)
-VALUE = written(b"k", b"v", 0, OLD - 1, 9)
-TOMBSTONE = written(b"k", None, 0, OLD, 9)
+OLD = make_timestamp(START.wall_ms - 100_000)
+VALUE = make_record(b"k", b"v", 0, OLD - 1, 9)
+TOMBSTONE = make_record(b"k", None, 0, OLD, 9)
 
 
 def collecting(nodes: int = 3, **config: object) -> Cutter:
@@ -55,7 +57,7 @@ def test_a_tombstone_that_one_holds_is_brought_to_all_before_it_is_dropped() -> 
         cutter = collecting()
         cluster = cutter.cluster
         other = next(k for k in (b"o%d" % i for i in range(9_999)) if _group(cutter, k))
-        cutter.save("n1", written(other, None, 0, OLD, 9))  # so that the driver has to begin
+        cutter.save("n1", make_record(other, None, 0, OLD, 9))  # so that the driver has to begin
         for node in cluster.nodes:
             cutter.save(node, TOMBSTONE if node == holder else VALUE)
         round_over(cutter, 2)
@@ -232,11 +234,11 @@ def test_what_arrives_between_the_passes_is_refused() -> None:
         cutter.save(node, TOMBSTONE)
     cluster.hold("n3", Compare)
     round_over(cutter)
-    late: Record = written(b"k", b"late", 0, OLD - 50, 8)
+    late: Record = make_record(b"k", b"late", 0, OLD - 50, 8)
     assert cluster.asked(Fence) != []
     cutter.save("n2", late)
     assert cluster.rows(b"k")["n2"] == TOMBSTONE
-    other = written(b"k", b"late", 0, OLD + 50, 8)
+    other = make_record(b"k", b"late", 0, OLD + 50, 8)
     assert cutter.save("n2", other).outcomes is not None
     cluster.release("n3")
     round_over(cutter)

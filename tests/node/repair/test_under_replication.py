@@ -1,7 +1,7 @@
 """Repair that meets an old newest version on fewer than wq replicas says so."""
 
 from dynakv import limits
-from dynakv.core.record import Record, written
+from dynakv.core.record import Record, make_record
 from dynakv.node.messages import Load, Reason, Save
 from dynakv.node.repair.session import Ending, Synced
 from tests.support.cluster import Cluster
@@ -107,7 +107,7 @@ def test_who_cannot_say_may_hold_it() -> None:
 def test_who_dropped_a_tombstone_under_its_floor_lacks_nothing() -> None:
     cluster = trio()
     (key,) = keys_of(cluster, GROUP, 1)
-    give(cluster, "n1", written(key, None, 0, stamped(0), 1))
+    give(cluster, "n1", make_record(key, None, 0, stamped(0), 1))
     cuts = cluster.nodes["n3"].context.cuts
     cuts.fence_up(keyspace_of(cluster), GROUP, stamped(1))
     cuts.floor_asked(keyspace_of(cluster), GROUP, stamped(1))

@@ -6,9 +6,9 @@ Claims about `dynakv.node.replica.apply`.
 from msgspec.structs import replace
 
 from dynakv import limits
-from dynakv.core.hlc import reading
-from dynakv.core.record import Record, digest_of, written
-from dynakv.core.store.operations import DAMAGED, Merged, MergeRecords
+from dynakv.core.hlc import make_timestamp
+from dynakv.core.record import Record, make_digest, make_record
+from dynakv.core.store.operations import CORRUPT, MergeRecords, MergeRecordsResult
 from dynakv.node.messages import Listed, Loaded, Outcome, Save, Saved
 from dynakv.node.replica.apply import bounded, cut, joined, page_of, scattered, whole
 from tests.support.cluster import START, Cluster
@@ -17,7 +17,7 @@ KEYS = [b"%d" % i for i in range(7)]
 
 
 def stamped(key: bytes, value: bytes | None, ms: int) -> Record:
-    return written(key, value, 0, reading(START.wall_ms + ms), 7)
+    return make_record(key, value, 0, make_timestamp(START.wall_ms + ms), 7)
 
 
 def holding() -> tuple[Cluster, Save]:
@@ -95,15 +95,15 @@ def test_who_waits_for_all_writes_waits_for_every_part_but_not_for_later_ones() 
     assert seen_when_settled(first, second) == 1
 
 
-RECORD = written(b"k", b"value", 0, 1, 1)
-LARGE = written(b"l", bytes(limits.LOAD_BYTES_MAX // 2 + 1), 0, 1, 1)
+RECORD = make_record(b"k", b"value", 0, 1, 1)
+LARGE = make_record(b"l", bytes(limits.LOAD_BYTES_MAX // 2 + 1), 0, 1, 1)
 
 
 def test_an_answer_is_whole_only_where_every_row_is_there_and_was_never_damaged() -> None:
-    assert whole(Merged([None, RECORD], [RECORD, RECORD]))
-    assert not whole(Merged([DAMAGED, None], [RECORD, RECORD]))
-    assert not whole(Merged([DAMAGED], [DAMAGED]))
-    assert not whole(Merged([None, None], [RECORD, None]))
+    assert whole(MergeRecordsResult([None, RECORD], [RECORD, RECORD]))
+    assert not whole(MergeRecordsResult([CORRUPT, None], [RECORD, RECORD]))
+    assert not whole(MergeRecordsResult([CORRUPT], [CORRUPT]))
+    assert not whole(MergeRecordsResult([None, None], [RECORD, None]))
 
 
 def test_a_reply_is_cut_at_its_bytes_and_says_what_comes_later() -> None:
@@ -121,7 +121,7 @@ def test_large_values_are_answered_by_their_digests_where_that_will_do() -> None
     assert bounded(many, 5) is many
     mixed = bounded(Loaded(None, [LARGE, None, LARGE, RECORD], [1, 2, 3, 4]), 5)
     assert mixed.outcomes == [Outcome.DIGEST, Outcome.OK, Outcome.DIGEST, Outcome.OK]
-    assert mixed.records == [digest_of(LARGE), None, digest_of(LARGE), RECORD]
+    assert mixed.records == [make_digest(LARGE), None, make_digest(LARGE), RECORD]
     assert mixed.floors == [1, 2, 3, 4]
 
 

@@ -1,20 +1,22 @@
-"""Claims about `dynakv.node.replica.gc_fence`: fences and floors are durable before they are promised."""
+"""Claims about `dynakv.node.replica.gc_fence`: fences and floors are durable before they are
+promised.
+"""
 
 import pytest
 
 from dynakv import limits
-from dynakv.core.hlc import reading
-from dynakv.core.record import written
+from dynakv.core.hlc import make_timestamp
+from dynakv.core.record import make_record
 from dynakv.core.store import metadata
-from dynakv.core.store.disk_space import Fullness
-from dynakv.core.store.operations import Remember
-from dynakv.errors import Kind
+from dynakv.core.store.disk_space import DiskUsage
+from dynakv.core.store.operations import PutMetadata
+from dynakv.errors import ErrorKind
 from dynakv.node.messages import Failed, Outcome, Put, Reason, Save
 from dynakv.node.messages.repair import Fence, RaiseFloor
 from tests.support.cluster import START, failure_of
 from tests.support.tombstone_gc import CUT, LATER_CUT, OLD_MS, Cutter, old_cluster
 
-OLD = written(b"k", b"old", 0, reading(OLD_MS), 9)
+OLD = make_record(b"k", b"old", 0, make_timestamp(OLD_MS), 9)
 
 
 def test_a_fence_refuses_a_fresh_write_that_is_older_and_nothing_newer() -> None:
@@ -23,7 +25,7 @@ def test_a_fence_refuses_a_fresh_write_that_is_older_and_nothing_newer() -> None
     assert cutter.save("n1", OLD).outcomes == [Outcome.FENCED]
     assert cutter.cluster.rows(b"k") == {}
     assert cutter.cluster.nodes["n1"].context.counters.fenced_records == 1
-    newer = written(b"k", b"new", 0, reading(START.wall_ms), 9)
+    newer = make_record(b"k", b"new", 0, make_timestamp(START.wall_ms), 9)
     assert cutter.save("n1", newer).outcomes is None
 
 
@@ -52,7 +54,7 @@ def test_what_was_read_before_the_floor_rose_is_refused() -> None:
 def test_what_would_be_dropped_at_once_counts_as_held_and_is_not_stored() -> None:
     cutter = Cutter(old_cluster())
     cutter.collect("n1")
-    tombstone = written(b"k", None, 0, reading(OLD_MS), 9)
+    tombstone = make_record(b"k", None, 0, make_timestamp(OLD_MS), 9)
     for floor in (CUT, None):
         assert cutter.save("n1", tombstone, floor=floor).outcomes is None
     assert cutter.cluster.rows(b"k") == {}
@@ -82,8 +84,8 @@ def test_fence_and_floor_are_promised_when_what_was_begun_before_is_on_disk(
         cutter.fence("n1")
     large = bytes(limits.FOUND_BYTES_MAX // 3 + 1)
     for key in (b"0", b"1", b"2", b"3"):
-        cutter.save("n1", written(key, large, 0, reading(OLD_MS), 9), floor=0)
-    deletions = [written(b"%d" % i, None, 0, reading(OLD_MS + 1), 9) for i in range(4)]
+        cutter.save("n1", make_record(key, large, 0, make_timestamp(OLD_MS), 9), floor=0)
+    deletions = [make_record(b"%d" % i, None, 0, make_timestamp(OLD_MS + 1), 9) for i in range(4)]
     cluster.hold_disk("n1")
     save = cluster.submit(Save(cutter.keyspace, cutter.epoch, deletions, floors=[0] * 4))
     raised = cluster.submit(kind(cutter.keyspace, cutter.epoch, [cutter.group], CUT))
@@ -112,8 +114,8 @@ def test_a_floor_above_the_own_fence_is_refused() -> None:
 
 def test_a_cut_that_is_hardly_old_is_refused() -> None:
     cutter = Cutter(old_cluster())
-    assert not cutter.fence("n1", reading(START.wall_ms - 9_000))
-    assert cutter.fence("n1", reading(START.wall_ms - 11_000))
+    assert not cutter.fence("n1", make_timestamp(START.wall_ms - 9_000))
+    assert cutter.fence("n1", make_timestamp(START.wall_ms - 11_000))
 
 
 def test_a_replica_that_forgot_what_it_held_takes_part_in_nothing() -> None:
@@ -125,7 +127,7 @@ def test_a_replica_that_forgot_what_it_held_takes_part_in_nothing() -> None:
 
 def test_a_full_disk_takes_part_for_what_is_forgotten_makes_room() -> None:
     cutter = Cutter(old_cluster())
-    cutter.cluster.nodes["n1"].disk_is(Fullness.FULL)
+    cutter.cluster.nodes["n1"].disk_is(DiskUsage.ALMOST_FULL)
     assert cutter.fence("n1")
     assert cutter.raise_floor("n1")
 
@@ -144,7 +146,7 @@ def test_a_fenced_put_was_certainly_not_done() -> None:
     cutter.collect()
     put = Put("default", [b"k"], [b"old"], times=[OLD.value_time], writers=[9])
     failure = failure_of(cutter.cluster.ask(put))
-    assert failure.kind is Kind.UNAVAILABLE
+    assert failure.kind is ErrorKind.UNAVAILABLE
     assert "nothing was written" in failure.reason
     assert cutter.cluster.rows(b"k") == {}
 
@@ -191,7 +193,7 @@ def test_a_recovering_group_that_was_left_comes_under_no_floor() -> None:
     node._fencing.follow(placement, cutter.group, CUT, lambda: followed.append(None))
     cluster.run()
     assert followed
-    assert not [name for name in cluster.disks["n1"].facts if name.startswith(metadata.CUT)]
+    assert not [name for name in cluster.disks["n1"].facts if name.startswith(metadata.GC_STATE)]
 
 
 def test_a_fence_that_stands_already_is_promised_without_a_new_fact() -> None:
@@ -199,8 +201,8 @@ def test_a_fence_that_stands_already_is_promised_without_a_new_fact() -> None:
     cutter.fence("n1", LATER_CUT)
     cutter.cluster.sent.clear()
     assert cutter.fence("n1", CUT)
-    (ask,) = [a for n, a in cutter.cluster.sent if n == "n1" and isinstance(a.message, Remember)]
-    assert ask.message == Remember({})
+    (ask,) = [a for n, a in cutter.cluster.sent if n == "n1" and isinstance(a.message, PutMetadata)]
+    assert ask.message == PutMetadata({})
 
 
 def _save(cutter: Cutter) -> object:

@@ -1,22 +1,22 @@
 """Claims about `dynakv.node.replica.purge`: what is dropped, what stays, and who else forgets it."""
 
 from dynakv import limits
-from dynakv.core.hlc import reading
-from dynakv.core.record import Record, merge, with_expiry, with_value, written
-from dynakv.core.store.operations import DropRecords, ScanRecords
+from dynakv.core.hlc import make_timestamp
+from dynakv.core.record import Record, make_expiry_record, make_record, make_value_record, merge
+from dynakv.core.store.operations import PurgeRecords, ScanRecords
 from dynakv.core.topology.layout import NodeId
 from dynakv.node.replica.purge import Dropping, drop
 from tests.support.cluster import START, Cluster, warmed
 from tests.support.repair import give, keys_of, record
 from tests.support.tombstone_gc import CUT, LATER_CUT, OLD_MS, Cutter, old_cluster
 
-T_OLD = reading(OLD_MS)
+T_OLD = make_timestamp(OLD_MS)
 
 
 def test_an_old_tombstone_and_an_old_expired_value_are_dropped() -> None:
     for row in (
-        written(b"k", None, 0, T_OLD, 9),
-        written(b"k", b"v", OLD_MS + 1_000, T_OLD, 9),
+        make_record(b"k", None, 0, T_OLD, 9),
+        make_record(b"k", b"v", OLD_MS + 1_000, T_OLD, 9),
     ):
         cutter = Cutter(old_cluster())
         cutter.save("n1", row)
@@ -26,13 +26,13 @@ def test_an_old_tombstone_and_an_old_expired_value_are_dropped() -> None:
 
 
 def test_what_lives_or_is_young_stays() -> None:
-    tombstone = written(b"k", None, 0, T_OLD, 9)
+    tombstone = make_record(b"k", None, 0, T_OLD, 9)
     for row in (
-        written(b"k", b"v", 0, T_OLD, 9),
-        written(b"k", None, 0, CUT + 1, 9),
-        written(b"k", b"v", (CUT >> 16) + 1, T_OLD, 9),  # expires one millisecond later
-        merge(tombstone, with_expiry(b"k", 0, CUT + 1, 9)),
-        written(b"k", b"", 0, T_OLD, 9),  # an empty value is a value
+        make_record(b"k", b"v", 0, T_OLD, 9),
+        make_record(b"k", None, 0, CUT + 1, 9),
+        make_record(b"k", b"v", (CUT >> 16) + 1, T_OLD, 9),  # expires one millisecond later
+        merge(tombstone, make_expiry_record(b"k", 0, CUT + 1, 9)),
+        make_record(b"k", b"", 0, T_OLD, 9),  # an empty value is a value
     ):
         cutter = Cutter(old_cluster())
         cutter.save("n1", row)
@@ -44,7 +44,7 @@ def test_cache_and_tree_follow() -> None:
     cutter = Cutter(old_cluster())
     node = cutter.cluster.nodes["n1"]
     root = node.context.trees.root(cutter.keyspace, cutter.group)
-    cutter.save("n1", written(b"k", None, 0, T_OLD, 9))
+    cutter.save("n1", make_record(b"k", None, 0, T_OLD, 9))
     assert cutter.load("n1").records[0] is not None
     cutter.collect("n1")
     assert node.context.trees.root(cutter.keyspace, cutter.group) == root
@@ -55,20 +55,20 @@ def test_cache_and_tree_follow() -> None:
 def test_a_row_that_was_written_since_the_page_stays() -> None:
     cutter = Cutter(old_cluster())
     cluster = cutter.cluster
-    cutter.save("n1", written(b"k", None, 0, T_OLD, 9))
+    cutter.save("n1", make_record(b"k", None, 0, T_OLD, 9))
     cutter.fence("n1")
     cutter.raise_floor("n1")
     cluster.hold_disk("n1")
     cluster.pass_ms(100)  # the page is asked for
     (page,) = [ask for ask in cluster.held_disks["n1"] if isinstance(ask.message, ScanRecords)]
-    newer = written(b"k", b"new", 0, reading(START.wall_ms), 9)
+    newer = make_record(b"k", b"new", 0, make_timestamp(START.wall_ms), 9)
     reply = cluster.disks["n1"].serve(page.message)
     cluster.held_disks["n1"].remove(page)
     cluster.release_disk("n1")
     cutter.save("n1", newer)
     cluster.nodes["n1"].answered(page.call, reply, cluster.clock_of("n1"))
     cluster.pass_ms(100)
-    assert [a for _, a in cluster.sent if isinstance(a.message, DropRecords)]
+    assert [a for _, a in cluster.sent if isinstance(a.message, PurgeRecords)]
     assert cluster.rows(b"k") == {"n1": newer}
     assert cluster.nodes["n1"].context.counters.records_dropped == 0
 
@@ -83,10 +83,10 @@ def test_a_group_of_many_pages_is_swept_to_its_end() -> None:
 
 def test_large_values_are_dropped_a_few_at_a_time() -> None:
     value = bytes(limits.FOUND_BYTES_MAX // 3)
-    cutter = _holding([written(b"t%d" % i, value, OLD_MS + 1_000, T_OLD, 9) for i in range(7)])
+    cutter = _holding([make_record(b"t%d" % i, value, OLD_MS + 1_000, T_OLD, 9) for i in range(7)])
     cutter.collect("n1")
     assert _left(cutter.cluster) == []
-    drops = [a.message for _, a in cutter.cluster.sent if isinstance(a.message, DropRecords)]
+    drops = [a.message for _, a in cutter.cluster.sent if isinstance(a.message, PurgeRecords)]
     assert [len(drop.keys) for drop in drops] == [3, 3, 1]
 
 
@@ -102,7 +102,7 @@ def test_what_was_seen_without_its_size_is_dropped_a_few_rows_at_a_time() -> Non
     cluster.sent.clear()
     drop(context, cluster.keyspace_id, group, seen, replies.append)
     cluster.run()
-    asked = [ask.message for _, ask in cluster.sent if isinstance(ask.message, DropRecords)]
+    asked = [ask.message for _, ask in cluster.sent if isinstance(ask.message, PurgeRecords)]
     assert [len(message.keys) for message in asked] == [7, 4]
     assert [[row and row.key for row in rows] for rows in replies] == [[*keys[:5], None, keys[6]]]
     give(cluster, "n1", record(keys[5], None, ms=1))
@@ -133,7 +133,7 @@ def test_a_floor_that_rises_during_a_sweep_is_swept_as_well() -> None:
     cutter = Cutter(old_cluster())
     cutter.fence("n1", LATER_CUT)
     cutter.raise_floor("n1", CUT)
-    cutter.save("n1", written(b"k", None, 0, LATER_CUT, 9), floor=CUT)
+    cutter.save("n1", make_record(b"k", None, 0, LATER_CUT, 9), floor=CUT)
     cutter.raise_floor("n1", LATER_CUT)
     cutter.cluster.pass_ms(300)
     assert cutter.cluster.rows(b"k") == {}
@@ -142,7 +142,7 @@ def test_a_floor_that_rises_during_a_sweep_is_swept_as_well() -> None:
 
 def test_a_damaged_row_is_not_dropped() -> None:
     cutter = Cutter(old_cluster())
-    cutter.save("n1", written(b"k", b"v", OLD_MS + 10, T_OLD, 9))
+    cutter.save("n1", make_record(b"k", b"v", OLD_MS + 10, T_OLD, 9))
     cutter.cluster.flip("n1", b"k")
     cutter.collect("n1")
     assert list(cutter.cluster.rows(b"k")) == ["n1"]
@@ -151,7 +151,7 @@ def test_a_damaged_row_is_not_dropped() -> None:
 def _many() -> tuple[Cutter, int]:
     """Return a cluster whose node n1 holds three pages of tombstones in one group."""
     dead = 2 * limits.PAGE_ROWS_MAX + 10
-    return _holding([written(b"t%04d" % i, None, 0, T_OLD, 9) for i in range(dead)]), dead
+    return _holding([make_record(b"t%04d" % i, None, 0, T_OLD, 9) for i in range(dead)]), dead
 
 
 def _holding(rows: list[Record]) -> Cutter:
@@ -171,7 +171,7 @@ def test_what_is_droppable_and_came_after_the_sweep_is_dropped_when_it_is_compar
     cluster = old_cluster(cache_bytes_max=0)
     cutter = Cutter(cluster)
     cutter.collect()
-    nothing = with_value(b"k", None, 0, 0)  # as a heal leaves it where nobody holds anything
+    nothing = make_value_record(b"k", None, 0, 0)  # as a heal leaves it where nobody holds anything
     where = (cutter.keyspace, cutter.group, b"k")
     for holder, other in (("n1", "n3"), ("n3", "n1")):
         context = cluster.nodes[holder].context
@@ -226,7 +226,7 @@ def _collected_but_for(node: str) -> Cutter:
     """Return a cluster in which one node alone has not dropped a tombstone."""
     cutter = Cutter(old_cluster())
     for replica in ("n1", "n2", "n3"):
-        cutter.save(replica, written(b"k", None, 0, T_OLD, 9))
+        cutter.save(replica, make_record(b"k", None, 0, T_OLD, 9))
     cutter.collect(*(replica for replica in ("n1", "n2", "n3") if replica != node))
     assert list(cutter.cluster.rows(b"k")) == [node]
     return cutter
@@ -234,7 +234,7 @@ def _collected_but_for(node: str) -> Cutter:
 
 def test_a_group_that_is_given_away_before_its_sweep_ends_is_forgotten() -> None:
     cutter = Cutter(old_cluster())
-    cutter.save("n1", written(b"k", None, 0, T_OLD, 9))
+    cutter.save("n1", make_record(b"k", None, 0, T_OLD, 9))
     cutter.fence("n1")
     cutter.raise_floor("n1")
     cuts = cutter.cluster.nodes["n1"].context.cuts

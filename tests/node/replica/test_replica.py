@@ -3,10 +3,10 @@
 from msgspec.structs import replace
 
 from dynakv import limits
-from dynakv.core.hlc import reading
-from dynakv.core.record import Record, written
-from dynakv.core.store.disk_space import Fullness
-from dynakv.core.store.operations import DAMAGED
+from dynakv.core.hlc import make_timestamp
+from dynakv.core.record import Record, make_record
+from dynakv.core.store.disk_space import DiskUsage
+from dynakv.core.store.operations import CORRUPT
 from dynakv.node.messages import (
     Answer,
     Ask,
@@ -54,7 +54,7 @@ class Alone:
 
 
 def record(key: bytes = b"k", value: bytes | None = b"v", ahead_ms: int = 0) -> Record:
-    return written(key, value, 0, reading(START.wall_ms + ahead_ms), 77)
+    return make_record(key, value, 0, make_timestamp(START.wall_ms + ahead_ms), 77)
 
 
 # --- refused ---------------------------------------------------------------------------------
@@ -88,7 +88,7 @@ def test_a_stamp_beyond_the_clock_bound_never_reaches_the_disk() -> None:
 
 def test_an_expiry_stamp_beyond_the_clock_bound_is_refused_as_well() -> None:
     alone = Alone()
-    ahead = replace(record(), expiry_time=reading(START.wall_ms + 501))
+    ahead = replace(record(), expiry_time=make_timestamp(START.wall_ms + 501))
     assert alone.save(ahead).outcomes == [Outcome.AHEAD]
 
 
@@ -217,7 +217,7 @@ def test_an_ordinary_write_does_not_overwrite_a_damaged_row_and_a_late_heal_does
     assert alone.save(newer, heals=True).outcomes is None
     assert alone.load(b"k") == Loaded(None, [newer])
     (where,) = [w for w in alone.cluster.disks["n1"].rows if w[2] == b"k"]
-    assert alone.cluster.disks["n1"].row(where) is not DAMAGED
+    assert alone.cluster.disks["n1"].row(where) is not CORRUPT
 
 
 def test_a_heal_of_several_rows_overwrites_none_while_one_is_not_ready() -> None:
@@ -278,7 +278,7 @@ def test_a_page_with_a_damaged_row_fails_and_the_damage_is_noted() -> None:
     assert alone.ask(scan) == Failed(Reason.DAMAGED)
     assert alone.node.context.counters.damaged_rows == 1
     trees = alone.node.context.trees
-    assert [trees.known(alone.keyspace, group) for group in groups] == [False, True]
+    assert [trees.is_known(alone.keyspace, group) for group in groups] == [False, True]
     alone.cluster.pass_ms(500)
     assert alone.load(b"a").outcomes == [Outcome.HEALABLE]  # waits since the scan
 
@@ -341,29 +341,29 @@ def test_a_damaged_row_is_not_served_from_the_cache_once_it_was_seen() -> None:
 
 def test_nothing_is_saved_below_the_reserve_of_the_disk() -> None:
     cluster = Cluster()
-    cluster.nodes["n2"].disk_is(Fullness.FULL)
+    cluster.nodes["n2"].disk_is(DiskUsage.ALMOST_FULL)
     (stored,) = cluster.put(b"k", b"v")
     assert isinstance(stored, Stored)
     assert sorted(cluster.rows(b"k")) == ["n1", "n3"]
-    cluster.nodes["n2"].disk_is(Fullness.ROOMY)
+    cluster.nodes["n2"].disk_is(DiskUsage.NORMAL)
     cluster.put(b"k", b"w")
     assert sorted(cluster.rows(b"k")) == ["n1", "n2", "n3"]
 
 
 def test_a_disk_below_half_of_its_reserve_takes_no_deletions_either() -> None:
     cluster = Cluster()
-    cluster.nodes["n2"].disk_is(Fullness.FULL)
+    cluster.nodes["n2"].disk_is(DiskUsage.ALMOST_FULL)
     cluster.put(b"k", None)
     assert sorted(cluster.rows(b"k")) == ["n1", "n2", "n3"]
-    cluster.nodes["n2"].disk_is(Fullness.BRIMFUL)
+    cluster.nodes["n2"].disk_is(DiskUsage.FULL)
     cluster.put(b"j", None)
     assert sorted(cluster.rows(b"j")) == ["n1", "n3"]
 
 
 def test_a_nearly_full_disk_takes_what_has_expired_so_that_all_can_forget_it() -> None:
     alone = Alone()
-    alone.node.disk_is(Fullness.FULL)
-    spent = written(b"k", b"v", START.wall_ms - 1, reading(START.wall_ms - 2), 9)
+    alone.node.disk_is(DiskUsage.ALMOST_FULL)
+    spent = make_record(b"k", b"v", START.wall_ms - 1, make_timestamp(START.wall_ms - 2), 9)
     assert alone.save(spent).outcomes is None
     save = Save(alone.keyspace, alone.epoch, [record()])
     assert alone.ask(save) == Failed(Reason.NO_SPACE)
@@ -371,7 +371,7 @@ def test_a_nearly_full_disk_takes_what_has_expired_so_that_all_can_forget_it() -
 
 def test_a_nearly_full_disk_refuses_only_what_needs_room() -> None:
     alone = Alone()
-    alone.node.disk_is(Fullness.FULL)
+    alone.node.disk_is(DiskUsage.ALMOST_FULL)
     saved = alone.save(record(b"j"), record(b"k", None), previous=True)
     assert saved == Saved([Outcome.LATER, Outcome.OK], [None, None])
     assert alone.on_disk(b"j") is None

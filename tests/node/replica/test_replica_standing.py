@@ -2,11 +2,11 @@
 
 import pytest
 
-from dynakv.core.hlc import reading
-from dynakv.core.record import written
+from dynakv.core.hlc import make_timestamp
+from dynakv.core.record import make_record
 from dynakv.core.topology.changes import ChangeRing
 from dynakv.core.topology.layout import KeyspaceId, Member, NodeId, Replace
-from dynakv.core.topology.unsafe_recovery import Recovery, recovery
+from dynakv.core.topology.unsafe_recovery import UnsafeRecovery, plan_unsafe_recovery
 from dynakv.node.messages import Get, Refused, Save
 from dynakv.node.messages.repair import Fence, RaiseFloor
 from dynakv.node.state.placement import Placement
@@ -26,8 +26,8 @@ def collected(**config: object) -> Cluster:
     """Return a cluster whose keys are older than its floors, after which n3 died."""
     config = {"cut_age_ms": 20_000, "stamp_age_ms_max": 10_000_000, "cache_bytes_max": 0} | config
     cluster = warmed(config=config, groups=GROUPS)
-    old, cut = reading(START.wall_ms - 100_000), reading(START.wall_ms - 50_000)
-    records = [written(key, b"v", 0, old, 9) for key in KEYS]
+    old, cut = make_timestamp(START.wall_ms - 100_000), make_timestamp(START.wall_ms - 50_000)
+    records = [make_record(key, b"v", 0, old, 9) for key in KEYS]
     keyspace, epoch = placement(cluster).keyspace_id, placement(cluster).epoch
     for node in cluster.nodes:
         cluster.ask(Save(keyspace, epoch, records, floors=[0] * len(KEYS)), node)
@@ -64,8 +64,10 @@ def test_every_key_can_be_read_while_a_dead_node_is_replaced() -> None:
 def test_what_only_one_replica_is_left_with_is_read_and_copied_after_a_loss(after_ms: int) -> None:
     cluster = collected(repair_pause_ms=250, repair_page_rows=2, recover_after_ms=0, repair=True)
     cluster.pass_ms(after_ms)  # n4 has begun to copy
-    found = recovery(cluster.nodes["n1"].layout, [NodeId("n2"), NodeId("n3")], 777, KeyspaceId(888))
-    assert isinstance(found, Recovery)
+    found = plan_unsafe_recovery(
+        cluster.nodes["n1"].layout, [NodeId("n2"), NodeId("n3")], 777, KeyspaceId(888)
+    )
+    assert isinstance(found, UnsafeRecovery)
     for node in ("n2", "n3"):
         del cluster.nodes[node], cluster.disks[node]
     cluster.unreachable.clear()

@@ -14,7 +14,7 @@ from dynakv.core.statemachine.commands import (
     Put,
 )
 from dynakv.core.topology.layout import Mode
-from dynakv.errors import Failure, Kind
+from dynakv.errors import ErrorKind, Failure
 from dynakv.node.messages import ClientMessage, Get
 from dynakv.node.messages import Put as PutMessage
 from dynakv.node.messages.raft import Execute
@@ -86,7 +86,7 @@ REFUSED: list[tuple[Execute, str]] = [
 
 @pytest.mark.parametrize(("message", "reason"), REFUSED)
 def test_a_batch_beyond_a_limit_is_refused_by_name(message: Execute, reason: str) -> None:
-    assert refusal(CONTEXT, message) == Failure(Kind.INVALID, reason)
+    assert refusal(CONTEXT, message) == Failure(ErrorKind.INVALID, reason)
 
 
 def test_a_batch_at_its_limits_is_taken() -> None:
@@ -123,14 +123,14 @@ def test_values_together_are_bounded_as_those_of_a_put_are() -> None:
 )
 def test_a_leaderless_keyspace_names_raft_mode(message: ClientMessage, what: str) -> None:
     reason = f"{what} a keyspace in Raft mode, default is leaderless"
-    assert refusal(LEADERLESS, message) == Failure(Kind.PRECONDITION, reason)
+    assert refusal(LEADERLESS, message) == Failure(ErrorKind.PRECONDITION, reason)
 
 
 def test_a_raft_keyspace_lets_nobody_choose_a_stamp_or_a_quorum() -> None:
     put = PutMessage("default", [b"k"], [b"v"], times=[1], writers=[1], w=1)
     failure = refusal(CONTEXT, put)
     assert failure is not None
-    assert failure.kind is Kind.PRECONDITION
+    assert failure.kind is ErrorKind.PRECONDITION
     assert failure.reason.startswith("w and stamp cannot be chosen: keyspace default is in Raft")
 
 

@@ -3,7 +3,7 @@
 from hypothesis import given
 from hypothesis import strategies as st
 
-from dynakv.errors import Kind
+from dynakv.errors import ErrorKind
 from dynakv.node.messages import Answer, Found, Refused
 from dynakv.node.request.callers import Callers
 from tests.support.cluster import Cluster
@@ -20,7 +20,7 @@ def callers_of(counts: list[int]) -> tuple[Callers, list[Answer]]:
 
 def test_a_refusal_reaches_every_caller_with_its_own_entries() -> None:
     callers, effects = callers_of([2, 1, 3])
-    callers.refuse_all(Kind.UNKNOWN, "why")
+    callers.refuse_all(ErrorKind.UNKNOWN, "why")
     assert [(a.call, a.reply.entries) for a in effects] == [  # type: ignore[attr-defined]
         (100, [0, 1]),
         (101, [0]),
@@ -36,7 +36,7 @@ def test_an_entry_has_one_place_among_the_callers() -> None:
 
 def test_refused_entries_are_counted() -> None:
     callers, _ = callers_of([2, 1])
-    callers.refuse_all(Kind.UNKNOWN, "why")
+    callers.refuse_all(ErrorKind.UNKNOWN, "why")
     assert callers._ctx.counters.failed_entries == 3
 
 

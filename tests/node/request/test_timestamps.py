@@ -1,10 +1,12 @@
-"""Claims about `dynakv.node.request.timestamps`: stamps rise, below a durable ceiling, on a trusted clock."""
+"""Claims about `dynakv.node.request.timestamps`: stamps rise, below a durable ceiling, on a trusted
+clock.
+"""
 
 from dynakv import limits
 from dynakv.core.hlc import wall_ms_of
-from dynakv.core.record import written
-from dynakv.core.store.operations import RaiseCeiling
-from dynakv.errors import Kind
+from dynakv.core.record import make_record
+from dynakv.core.store.operations import RaiseClockBound
+from dynakv.errors import ErrorKind
 from dynakv.node.messages import Expire, Get, Put, Save, Saved
 from tests.support.cluster import START, Cluster, failure_of, stored_of, warmed
 
@@ -17,7 +19,7 @@ def test_no_stamp_is_issued_before_the_disk_confirmed_the_ceiling() -> None:
     call = cluster.submit(Put("default", [b"k"], [b"v"]))
     cluster.run()
     assert [ask.message for ask in cluster.held_disks["n1"]] == [
-        RaiseCeiling(START.wall_ms + limits.HLC_AHEAD_MS)
+        RaiseClockBound(START.wall_ms + limits.HLC_AHEAD_MS)
     ]
     assert cluster.asked(Save) == []
     assert cluster.nodes["n1"].header().hlc < START.wall_ms << 16
@@ -41,7 +43,7 @@ def test_a_busy_node_raises_the_ceiling_in_passing_without_letting_a_write_wait(
     cluster.run()
     assert stored_of(cluster.parts(call)).entries == [0]  # on the disks of n2 and n3
     kinds = [type(ask.message) for ask in cluster.held_disks["n1"]]
-    assert kinds.count(RaiseCeiling) == 1
+    assert kinds.count(RaiseClockBound) == 1
 
 
 def test_one_raise_is_under_way_at_a_time_and_serves_all_that_wait() -> None:
@@ -92,7 +94,7 @@ def test_a_put_that_waits_for_the_ceiling_is_refused_at_its_deadline_and_never_w
     assert cluster.parts(call) == []
     cluster.pass_ms(20)
     failure = failure_of(cluster.parts(call))
-    assert failure.kind is Kind.UNAVAILABLE
+    assert failure.kind is ErrorKind.UNAVAILABLE
     assert failure.reason == "nothing was written: the disk of node n1 did not answer"
     cluster.release_disk("n1")
     assert len(cluster.parts(call)) == 1
@@ -108,7 +110,7 @@ def test_an_expire_that_waits_for_the_ceiling_is_refused_at_its_deadline() -> No
     call = cluster.submit(Expire("default", [b"k"], [500], timeout_ms=300))
     cluster.run()
     cluster.pass_ms(310)
-    assert failure_of(cluster.parts(call)).kind is Kind.UNAVAILABLE
+    assert failure_of(cluster.parts(call)).kind is ErrorKind.UNAVAILABLE
 
 
 def test_after_a_restart_stamps_stand_above_all_of_the_former_life() -> None:
@@ -139,7 +141,7 @@ def test_after_a_restart_behind_the_bound_the_node_waits_for_its_clock() -> None
     cluster.restart("n1")
     behind_ms = cluster.disks["n1"].ceiling_ms - cluster.now.wall_ms
     failure = failure_of(cluster.put(b"k", b"v"))
-    assert failure.kind is Kind.UNAVAILABLE
+    assert failure.kind is ErrorKind.UNAVAILABLE
     assert failure.reason == (
         f"node n1 waits for its wall clock, which stands {behind_ms:,} ms behind stamps issued"
         " before: at most 500 ms are allowed. Where that takes too long see 'Clocks' in"
@@ -169,7 +171,7 @@ def test_a_node_without_a_majority_at_its_start_refuses_to_coordinate() -> None:
     cluster.unreachable |= {"n2", "n3"}
     cluster.run()
     failure = failure_of(cluster.put(b"k", b"v"))
-    assert failure.kind is Kind.UNAVAILABLE
+    assert failure.kind is ErrorKind.UNAVAILABLE
     assert failure.reason == (
         "node n1 takes no requests yet: n2, n3 did not answer since it started, and it needs 1 of"
         " them to check its clock; start them"
@@ -182,7 +184,7 @@ def test_a_node_whose_clock_the_others_contradict_at_its_start_says_so() -> None
     cluster.skew_ms["n1"] = HOUR_MS
     cluster.pass_ms(3_000)
     failure = failure_of(cluster.put(b"k", b"v"))
-    assert failure.kind is Kind.UNAVAILABLE
+    assert failure.kind is ErrorKind.UNAVAILABLE
     assert failure.reason.startswith("node n1 does not trust its clock: no majority of the 3")
 
 
@@ -193,8 +195,8 @@ def test_after_a_leap_the_node_neither_writes_nor_reads_and_its_clock_does_not_f
         cluster.skew_ms["n1"] = leap_ms
         cluster.run()
         cluster.sent.clear()
-        assert failure_of(cluster.put(b"k", b"v")).kind is Kind.UNAVAILABLE
-        assert failure_of(cluster.ask(Get("default", [b"k"]))).kind is Kind.UNAVAILABLE
+        assert failure_of(cluster.put(b"k", b"v")).kind is ErrorKind.UNAVAILABLE
+        assert failure_of(cluster.ask(Get("default", [b"k"]))).kind is ErrorKind.UNAVAILABLE
         assert cluster.asked(Save) == []
         assert cluster.nodes["n1"].header().hlc == hlc
         assert any(note.event == "clock_leapt" for note in cluster.notes)
@@ -208,7 +210,7 @@ def test_others_go_on_while_one_clock_is_wrong() -> None:
     record = cluster.get(b"k", at="n3")
     assert record is not None
     assert record.value == b"v"
-    assert cluster.nodes["n2"].context.guard.trusted
+    assert cluster.nodes["n2"].context.guard.in_sync
 
 
 def test_the_replica_of_a_leapt_node_judges_stamps_by_the_time_it_believed() -> None:
@@ -217,8 +219,8 @@ def test_the_replica_of_a_leapt_node_judges_stamps_by_the_time_it_believed() -> 
         cluster.skew_ms["n1"] = leap_ms
         cluster.pass_ms(100)
         placement = cluster.nodes["n1"].context.by_name["default"]
-        good = written(b"k", b"v", 0, (cluster.now.wall_ms + 500) << 16, 77)
-        bad = written(b"l", b"v", 0, (cluster.now.wall_ms + 501) << 16, 77)
+        good = make_record(b"k", b"v", 0, (cluster.now.wall_ms + 500) << 16, 77)
+        bad = make_record(b"l", b"v", 0, (cluster.now.wall_ms + 501) << 16, 77)
         (saved,) = cluster.ask(Save(placement.keyspace_id, 1, [good, bad]))
         assert isinstance(saved, Saved)
         assert saved.outcomes == [0, 1]

@@ -5,7 +5,7 @@ import pytest
 from dynakv import limits
 from dynakv.core.topology.keyspace_changes import CreateKeyspace, DropKeyspace
 from dynakv.core.topology.layout import KeyspaceSettings
-from dynakv.errors import Kind
+from dynakv.errors import ErrorKind
 from dynakv.node.messages import Put, Reason
 from dynakv.node.messages.topology import Changed, TellMoves
 from tests.node.topology.test_meta_group import cluster_of
@@ -23,7 +23,7 @@ def cut_off(cluster: Cluster, name: str) -> None:
 def test_what_no_majority_knows_does_not_exist() -> None:
     cluster = cluster_of()
     failure = failure_of(cluster.ask(PUT, "n2"))
-    assert failure.kind is Kind.INVALID
+    assert failure.kind is ErrorKind.INVALID
     assert "keyspace 'x' does not exist" in failure.reason
 
 
@@ -37,8 +37,8 @@ def test_who_missed_the_creation_does_not_deny_the_keyspace() -> None:
     cluster.pass_ms(12_000)
     (changed,) = cluster.parts(call)
     assert isinstance(changed, Changed), changed
-    assert failure_of(cluster.parts(denied)).kind is Kind.UNAVAILABLE
-    assert failure_of(cluster.ask(PUT, "n3")).kind is Kind.UNAVAILABLE
+    assert failure_of(cluster.parts(denied)).kind is ErrorKind.UNAVAILABLE
+    assert failure_of(cluster.ask(PUT, "n3")).kind is ErrorKind.UNAVAILABLE
     cluster.cut_pairs.clear()
     cluster.pass_ms(3_000)
     stored_of(cluster.ask(PUT, "n3"))
@@ -56,8 +56,8 @@ def test_a_request_that_comes_during_a_question_is_asked_about_anew() -> None:
     held = cluster.held["n2"]
     assert len(held) == 1
     cluster.release("n2")
-    assert failure_of(cluster.parts(first)).kind is Kind.INVALID
-    assert failure_of(cluster.parts(second)).kind is Kind.INVALID
+    assert failure_of(cluster.parts(first)).kind is ErrorKind.INVALID
+    assert failure_of(cluster.parts(second)).kind is ErrorKind.INVALID
     assert len([pair for pair in cluster.asked(TellMoves) if pair == ("n3", "n2")]) == 2
 
 
@@ -67,7 +67,7 @@ def test_more_than_may_wait_are_refused_at_once() -> None:
     cluster.hold("n2", TellMoves)
     calls = [cluster.submit(PUT, "n3") for _ in range(limits.UNKNOWN_KEYSPACES_MAX + 2)]
     cluster.run()
-    assert failure_of(cluster.parts(calls[-1])).kind is Kind.EXHAUSTED
+    assert failure_of(cluster.parts(calls[-1])).kind is ErrorKind.EXHAUSTED
     assert cluster.parts(calls[0]) == []
 
 
@@ -85,7 +85,7 @@ def test_a_keyspace_is_dropped_only_when_nobody_could_go_on_answering_for_it(awa
         assert isinstance(reply, Changed), reply
     else:
         failure = failure_of([reply])
-        assert failure.kind is Kind.UNAVAILABLE
+        assert failure.kind is ErrorKind.UNAVAILABLE
         assert "could go on answering for keyspace 'x': n4, n5" in failure.reason
 
 
@@ -93,6 +93,6 @@ def test_who_may_have_forgotten_a_keyspace_does_not_deny_it() -> None:
     cluster = cluster_of()
     cluster.unreachable.add("n1")
     for node in ("n2", "n3"):
-        assert isinstance(failure_of(cluster.ask(PUT, node)).kind, Kind)
+        assert isinstance(failure_of(cluster.ask(PUT, node)).kind, ErrorKind)
     cluster.nodes["n2"].context.recovering[0, 0] = None  # type: ignore[index]
-    assert failure_of(cluster.ask(PUT, "n3")).kind is not Kind.INVALID
+    assert failure_of(cluster.ask(PUT, "n3")).kind is not ErrorKind.INVALID

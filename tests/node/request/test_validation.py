@@ -3,7 +3,7 @@
 import pytest
 
 from dynakv import limits
-from dynakv.errors import Failure, Kind
+from dynakv.errors import ErrorKind, Failure
 from dynakv.node.messages import ClientMessage, Expire, Found, Get, Put, Stored
 from dynakv.node.request.validation import refusal
 from tests.support.cluster import START, Cluster
@@ -89,7 +89,7 @@ TAKEN: list[Put | Get] = [
 
 @pytest.mark.parametrize(("message", "reason"), REFUSED, ids=[reason for _, reason in REFUSED])
 def test_the_refusal_names_field_value_and_limit(message: ClientMessage, reason: str) -> None:
-    assert refusal(CONTEXT, message) == Failure(Kind.INVALID, reason)
+    assert refusal(CONTEXT, message) == Failure(ErrorKind.INVALID, reason)
 
 
 @pytest.mark.parametrize("message", TAKEN)

@@ -101,4 +101,4 @@ def test_deadlines_are_rounded_up_so_that_they_are_shared() -> None:
 def test_a_cluster_smaller_than_the_wanted_copies_has_as_many_as_members() -> None:
     for nodes, quorum in ((1, (1, 1, 1)), (2, (2, 1, 2)), (3, (3, 2, 2)), (5, (3, 2, 2))):
         keyspace = context(nodes).by_name["default"].keyspace
-        assert (keyspace.n, keyspace.rq, keyspace.wq) == quorum
+        assert (keyspace.n, keyspace.read_quorum, keyspace.write_quorum) == quorum

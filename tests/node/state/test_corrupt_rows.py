@@ -1,10 +1,12 @@
-"""Claims about `dynakv.node.state.corrupt_rows`: a damaged row is never served, and healed late enough."""
+"""Claims about `dynakv.node.state.corrupt_rows`: a damaged row is never served, and healed late
+enough.
+"""
 
 from dynakv import limits
 from dynakv.core.record import Record
-from dynakv.core.store.operations import DAMAGED
-from dynakv.core.topology.layout import Level
-from dynakv.errors import Kind
+from dynakv.core.store.operations import CORRUPT
+from dynakv.core.topology.layout import ConsistencyLevel
+from dynakv.errors import ErrorKind
 from dynakv.node.messages import Get, Load, Loaded, Outcome, Put, Reason, Save
 from dynakv.node.state.corrupt_rows import DamagedRows
 from tests.support.cluster import (
@@ -83,11 +85,11 @@ def test_what_is_known_of_damaged_rows_is_bounded_and_the_oldest_waits_anew() ->
 
 def test_a_damaged_row_is_never_served() -> None:
     for node in ("n1", "n2", "n3"):
-        for level in Level:
+        for level in ConsistencyLevel:
             for at in ("n1", "n2", "n3"):
                 parts = damaged(node).ask(Get("default", [b"k"], level), at)
-                if level is Level.ALL:
-                    assert failure_of(parts).kind is Kind.UNAVAILABLE
+                if level is ConsistencyLevel.ALL:
+                    assert failure_of(parts).kind is ErrorKind.UNAVAILABLE
                 else:
                     assert value_of(parts) == b"good"
 
@@ -96,7 +98,7 @@ def test_a_damaged_row_is_not_healed_before_its_time() -> None:
     cluster = damaged("n1")
     for _ in range(HEAL_AFTER_MS // 100):
         assert value_of(cluster.ask(Get("default", [b"k"]))) == b"good"
-        assert row_of(cluster, "n1", b"k") is DAMAGED
+        assert row_of(cluster, "n1", b"k") is CORRUPT
         cluster.pass_ms(100)
     assert value_of(cluster.ask(Get("default", [b"k"]))) == b"good"
     assert isinstance(row_of(cluster, "n1", b"k"), Record)
@@ -115,12 +117,12 @@ def test_a_heal_does_not_undo_an_acknowledgement_that_is_still_being_counted() -
     assert stored_of(cluster.parts(put)).entries == [0]  # acknowledged: n3 (then) and n1
     # n1 alone still has it. Had n3 been healed with `old`, n2 and n3 would now agree on it.
     cluster.unreachable.add("n1")
-    assert failure_of(cluster.ask(Get("default", [b"k"]), "n2")).kind is Kind.UNAVAILABLE
+    assert failure_of(cluster.ask(Get("default", [b"k"]), "n2")).kind is ErrorKind.UNAVAILABLE
     cluster.unreachable.clear()
     cluster.held.pop("n2")
     assert value_of(cluster.ask(Get("default", [b"k"]), "n2")) == b"new"
     cluster.unreachable.add("n1")
-    assert failure_of(cluster.ask(Get("default", [b"k"]), "n2")).kind is Kind.UNAVAILABLE
+    assert failure_of(cluster.ask(Get("default", [b"k"]), "n2")).kind is ErrorKind.UNAVAILABLE
 
 
 def test_the_wait_begins_anew_when_a_healed_row_is_damaged_again() -> None:
@@ -129,7 +131,7 @@ def test_the_wait_begins_anew_when_a_healed_row_is_damaged_again() -> None:
     cluster = noticed(damaged("n3"))
     cluster.hold("n3", Save)
     for at in ("n1", "n2"):
-        cluster.ask(Get("default", [b"k"], Level.ALL), at)
+        cluster.ask(Get("default", [b"k"], ConsistencyLevel.ALL), at)
     heals = [ask for _, ask in cluster.held["n3"] if ask.message.heals]  # type: ignore[attr-defined]
     assert len(heals) >= 2
     for sender, ask in cluster.held.pop("n3"):
@@ -140,7 +142,7 @@ def test_the_wait_begins_anew_when_a_healed_row_is_damaged_again() -> None:
     cluster.pass_ms(10 * HEAL_AFTER_MS)
     cluster.flip("n3", b"k")
     assert value_of(cluster.ask(Get("default", [b"k"]), "n3")) == b"good"
-    assert row_of(cluster, "n3", b"k") is DAMAGED
+    assert row_of(cluster, "n3", b"k") is CORRUPT
 
 
 # --- healed ----------------------------------------------------------------------------------
@@ -148,7 +150,7 @@ def test_the_wait_begins_anew_when_a_healed_row_is_damaged_again() -> None:
 
 def test_a_damaged_row_is_healed_by_a_quorum_read() -> None:
     cluster = noticed(damaged("n1"))
-    assert row_of(cluster, "n1", b"k") is DAMAGED
+    assert row_of(cluster, "n1", b"k") is CORRUPT
     assert value_of(cluster.ask(Get("default", [b"k"]))) == b"good"
     row = row_of(cluster, "n1", b"k")
     assert isinstance(row, Record)
@@ -157,23 +159,26 @@ def test_a_damaged_row_is_healed_by_a_quorum_read() -> None:
 
 def test_a_damaged_row_is_healed_also_by_a_read_at_level_one() -> None:
     cluster = noticed(damaged("n1"))
-    assert value_of(cluster.ask(Get("default", [b"k"], Level.ONE))) == b"good"
+    assert value_of(cluster.ask(Get("default", [b"k"], ConsistencyLevel.ONE))) == b"good"
     assert isinstance(row_of(cluster, "n1", b"k"), Record)
 
 
 def test_a_damaged_row_is_healed_also_where_the_read_itself_fails() -> None:
     cluster = noticed(damaged("n1"))
-    assert failure_of(cluster.ask(Get("default", [b"k"], Level.ALL))).kind is Kind.UNAVAILABLE
+    assert (
+        failure_of(cluster.ask(Get("default", [b"k"], ConsistencyLevel.ALL))).kind
+        is ErrorKind.UNAVAILABLE
+    )
     assert isinstance(row_of(cluster, "n1", b"k"), Record)
 
 
 def test_a_damaged_row_is_not_healed_by_what_too_few_replicas_answered() -> None:
     cluster = noticed(damaged("n1", "n2"))
     for _ in range(2):
-        assert value_of(cluster.ask(Get("default", [b"k"], Level.ONE))) == b"good"
-        assert row_of(cluster, "n1", b"k") is DAMAGED
-        assert row_of(cluster, "n2", b"k") is DAMAGED
-        assert failure_of(cluster.ask(Get("default", [b"k"]))).kind is Kind.UNAVAILABLE
+        assert value_of(cluster.ask(Get("default", [b"k"], ConsistencyLevel.ONE))) == b"good"
+        assert row_of(cluster, "n1", b"k") is CORRUPT
+        assert row_of(cluster, "n2", b"k") is CORRUPT
+        assert failure_of(cluster.ask(Get("default", [b"k"]))).kind is ErrorKind.UNAVAILABLE
         cluster.pass_ms(HEAL_AFTER_MS)
 
 
@@ -222,7 +227,7 @@ def test_an_absent_key_is_not_stored_anywhere_by_a_heal_but_where_the_damage_was
     cluster.flip("n1", b"k")
     noticed(cluster)
     cluster.hold("n5", Load)
-    assert found_of(cluster.ask(Get("default", [b"k"], Level.ONE))).records == [None]
+    assert found_of(cluster.ask(Get("default", [b"k"], ConsistencyLevel.ONE))).records == [None]
     assert values(cluster, b"k") == {"n1": None}
     cluster.release("n5")  # a late answer: absent, as all the others
     assert values(cluster, b"k") == {"n1": None}
@@ -233,7 +238,7 @@ def test_a_heal_sent_with_less_than_the_winner_does_not_count_as_its_holder() ->
     # then n4 answers `new`. n3 must not be healed with `old` and count as a holder of `new`.
     cluster = split("n4", replicas=4, config={"heal_after_ms": HEAL_AFTER_MS})
     keyspace = cluster.nodes["n1"].context.by_name["default"].keyspace
-    assert (keyspace.n, keyspace.rq, keyspace.wq) == (4, 2, 3)
+    assert (keyspace.n, keyspace.read_quorum, keyspace.write_quorum) == (4, 2, 3)
     cluster.flip("n3", b"k")
     noticed(cluster)
     cluster.hold("n4", Load)
@@ -276,7 +281,7 @@ def test_a_replica_counts_once_though_it_was_written_back_and_healed() -> None:
     cluster.hold("n2", Load)
     cluster.pass_ms(100)  # the hedge
     cluster.release("n2")  # answers HEALABLE, and is healed
-    assert row_of(cluster, "n2", b"k") is not DAMAGED
+    assert row_of(cluster, "n2", b"k") is not CORRUPT
     cluster._deliver(*write_back)
     cluster.run()
     assert cluster.parts(call) == []  # n1 and n2 hold it: three are needed
@@ -289,11 +294,11 @@ def test_damage_that_was_seen_makes_the_shard_group_unknown_to_repair() -> None:
     context = cluster.nodes["n1"].context
     placement = context.by_name["default"]
     (group,) = placement.groups_of([b"k"])
-    assert context.trees.known(placement.keyspace_id, group)
+    assert context.trees.is_known(placement.keyspace_id, group)
     (reply,) = cluster.ask(Load(placement.keyspace_id, 1, [b"k"]))
     assert isinstance(reply, Loaded)
     assert reply.outcomes == [Outcome.DAMAGED]
-    assert not context.trees.known(placement.keyspace_id, group)
+    assert not context.trees.is_known(placement.keyspace_id, group)
 
 
 def test_a_damaged_row_becomes_healable_to_its_readers_in_time() -> None:
@@ -310,7 +315,7 @@ def test_after_a_restart_the_wait_begins_anew() -> None:
     cluster = noticed(damaged("n1"))
     cluster.restart("n1")
     assert value_of(cluster.ask(Get("default", [b"k"]))) == b"good"
-    assert row_of(cluster, "n1", b"k") is DAMAGED
+    assert row_of(cluster, "n1", b"k") is CORRUPT
     cluster.pass_ms(HEAL_AFTER_MS)
     assert value_of(cluster.ask(Get("default", [b"k"]))) == b"good"
     assert isinstance(row_of(cluster, "n1", b"k"), Record)

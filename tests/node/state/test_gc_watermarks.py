@@ -1,16 +1,18 @@
-"""Claims about `dynakv.node.state.gc_watermarks`: what a fence lets in, and what is remembered of it."""
+"""Claims about `dynakv.node.state.gc_watermarks`: what a fence lets in, and what is remembered of
+it.
+"""
 
-from dynakv.core.hlc import reading
-from dynakv.core.record import Record, with_expiry, with_value, written
+from dynakv.core.hlc import make_timestamp
+from dynakv.core.record import Record, make_expiry_record, make_record, make_value_record
 from dynakv.core.store import metadata
 from dynakv.node.state.gc_watermarks import Cuts
 
 KS = 7
-S, F = reading(2_000), reading(1_000)
+S, F = make_timestamp(2_000), make_timestamp(1_000)
 
 
 def put(ms: int) -> Record:
-    return written(b"k", b"v", 0, reading(ms), 1)
+    return make_record(b"k", b"v", 0, make_timestamp(ms), 1)
 
 
 def fenced(*, floor: int = 0) -> Cuts:
@@ -51,10 +53,10 @@ def test_a_fence_stops_at_its_reading_and_below_and_in_its_group_only() -> None:
 
 def test_a_register_that_was_never_written_is_not_stopped() -> None:
     cuts = fenced()
-    assert not stops(cuts, with_value(b"k", b"v", reading(2_001), 1))
-    assert not stops(cuts, with_expiry(b"k", 9, reading(2_001), 1))
-    assert stops(cuts, with_value(b"k", b"v", reading(2_000), 1))
-    assert stops(cuts, with_expiry(b"k", 9, reading(2_000), 1))
+    assert not stops(cuts, make_value_record(b"k", b"v", make_timestamp(2_001), 1))
+    assert not stops(cuts, make_expiry_record(b"k", 9, make_timestamp(2_001), 1))
+    assert stops(cuts, make_value_record(b"k", b"v", make_timestamp(2_000), 1))
+    assert stops(cuts, make_expiry_record(b"k", 9, make_timestamp(2_000), 1))
 
 
 def test_what_was_read_under_the_own_floor_or_a_higher_one_passes() -> None:
@@ -95,7 +97,7 @@ def test_a_fence_asked_while_a_floor_is_on_its_way_does_not_undo_it() -> None:
     cuts.floor_asked(KS, 3, F)
     fact = cuts.fence_up(KS, 3, S + 1)
     assert fact is not None
-    again = Cuts({metadata.group_name(metadata.CUT, KS, 3): fact})
+    again = Cuts({metadata.group_key(metadata.GC_STATE, KS, 3): fact})
     assert (again.fence(KS, 3), again.floor(KS, 3)) == (S + 1, F)
 
 
@@ -104,10 +106,10 @@ def test_a_sweep_that_did_not_end_is_remembered() -> None:
     assert cuts.unswept() == [(KS, 3)]
     fact = cuts.swept(KS, 3, F)
     assert cuts.unswept() == []
-    assert Cuts({metadata.group_name(metadata.CUT, KS, 3): fact}).unswept() == []
+    assert Cuts({metadata.group_key(metadata.GC_STATE, KS, 3): fact}).unswept() == []
     fact = cuts.floor_asked(KS, 3, S)
     assert fact is not None
-    assert Cuts({metadata.group_name(metadata.CUT, KS, 3): fact}).unswept() == [(KS, 3)]
+    assert Cuts({metadata.group_key(metadata.GC_STATE, KS, 3): fact}).unswept() == [(KS, 3)]
 
 
 def test_a_floor_is_heard_only_where_the_own_fence_was_part_of_its_proof() -> None:
@@ -135,7 +137,7 @@ def test_a_floor_that_becomes_durable_after_its_group_was_left_is_not_in_force()
 
 def test_a_keyspace_that_is_no_more_leaves_nothing() -> None:
     cuts = fenced(floor=F)
-    assert cuts.forget_keyspace(KS) == [metadata.group_name(metadata.CUT, KS, 3)]
+    assert cuts.forget_keyspace(KS) == [metadata.group_key(metadata.GC_STATE, KS, 3)]
     assert not stops(cuts, put(1))
     assert cuts.floor(KS, 3) == 0
     assert cuts.unswept() == []

@@ -2,8 +2,8 @@
 
 from collections.abc import Callable
 
-from dynakv.core.record import written
-from dynakv.core.store.operations import DropRecords, MergeRecords, Remember
+from dynakv.core.record import make_record
+from dynakv.core.store.operations import MergeRecords, PurgeRecords, PutMetadata
 from dynakv.node.state.pending_writes import RowWrites
 
 KS = 0xAB
@@ -26,7 +26,7 @@ class Store:
 
 
 def write(*groups: int) -> MergeRecords:
-    records = [written(b"%d" % group, b"v", 0, 1, 1) for group in groups]
+    records = [make_record(b"%d" % group, b"v", 0, 1, 1) for group in groups]
     return MergeRecords(KS, list(groups), records)
 
 
@@ -43,11 +43,11 @@ def test_the_marks_of_written_groups_end_once_and_right_before_the_write() -> No
     writes.ask(write(3, 5, 3), ignore)
     writes.ask(write(3), ignore)
     names = [f"clean/{KS:016x}/3", f"clean/{KS:016x}/4"]
-    assert store.asked == [write(5), Remember({names[0]: None}), write(3, 5, 3), write(3)]
+    assert store.asked == [write(5), PutMetadata({names[0]: None}), write(3, 5, 3), write(3)]
     assert (writes.marked(KS, 3), writes.marked(KS, 4)) == (False, True)
-    drop = DropRecords(KS, [4], [b"k"], [1])
+    drop = PurgeRecords(KS, [4], [b"k"], [1])
     writes.ask(drop, ignore)
-    assert store.asked[4:] == [Remember({names[1]: None}), drop]
+    assert store.asked[4:] == [PutMetadata({names[1]: None}), drop]
 
 
 def test_marks_of_another_keyspace_stay() -> None:

@@ -7,11 +7,11 @@ from msgspec.structs import replace
 
 from dynakv.core.store import metadata
 from dynakv.core.topology.layout import (
+    ConsistencyLevel,
     KeyspaceSettings,
-    Level,
     Member,
-    Move,
     NodeId,
+    ReplicaTransition,
     first_layout,
     group_shift,
     quorums_of,
@@ -30,8 +30,8 @@ def placed(*replicas: NodeId, moving: bool = True) -> Placement:
     """Return a keyspace of one group as n3 sees it, which n3 has left or not."""
     members = [Member(node, "127.0.0.1:1") for node in (N1, N2, N3)]
     (keyspace,) = first_layout(members, [KeyspaceSettings("default", groups=1)]).keyspaces
-    moves = (Move(0, 2, (N1, N2, N3), 2),) if moving else ()
-    return Placement(replace(keyspace, placement=(replicas,), moves=moves), N3)
+    moves = (ReplicaTransition(0, 2, (N1, N2, N3), 2),) if moving else ()
+    return Placement(replace(keyspace, placement=(replicas,), transitions=moves), N3)
 
 
 def left(fact: bytes = b"") -> tuple[LeftGroups, tuple[int, int]]:
@@ -53,8 +53,8 @@ def test_a_group_of_two_is_answered_for_when_it_is_empty_until_it_has_come_to_re
 
 
 def test_who_forgot_something_of_a_group_never_answers_for_it() -> None:
-    assert LeftGroups({(1, 2): {}}).fact((1, 2)) == metadata.FORGETFUL
-    for fact in (metadata.FORGETFUL, metadata.MAIMED):
+    assert LeftGroups({(1, 2): {}}).fact((1, 2)) == metadata.WAS_RECOVERING
+    for fact in (metadata.WAS_RECOVERING, metadata.LOST_CORRUPT_ROW):
         groups, where = left(fact)
         assert not groups.known(placed(N1, N2), 0)
         groups.emptied(where)
@@ -97,7 +97,7 @@ def test_keys_of_groups_on_the_move_need_a_majority_of_their_replicas() -> None:
     moving = replace(
         keyspace,
         placement=(four, *keyspace.placement[1:]),
-        moves=(Move(0, 2, keyspace.placement[0], 2),),
+        transitions=(ReplicaTransition(0, 2, keyspace.placement[0], 2),),
     )
     placement = Placement(moving, NodeId("n1"))
     assert not placement.uniform
@@ -109,7 +109,7 @@ def test_keys_of_groups_on_the_move_need_a_majority_of_their_replicas() -> None:
     for part, entries in parts:
         groups = placement.groups_of([keys[i] for i in entries])
         assert {placement.quorums_of(group) for group in groups} == {part.quorums}
-        assert Wanted(Level.QUORUM).written(part) == part.quorums.w
+        assert Wanted(ConsistencyLevel.QUORUM).written(part) == part.quorums.w
 
 
 def test_a_group_that_has_not_grown_yet_has_the_quorums_of_its_size() -> None:

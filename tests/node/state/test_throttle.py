@@ -1,4 +1,5 @@
-"""Claims about `dynakv.node.state.throttle`: background work has its share, and only beside requests.
+"""Claims about `dynakv.node.state.throttle`: background work has its share, and only beside
+requests.
 
 Claims about `dynakv.node.state.throttle`: one at a time, in order, and a few wait.
 """
@@ -8,7 +9,7 @@ from functools import partial
 from msgspec.structs import replace
 
 from dynakv import limits
-from dynakv.core.record import written
+from dynakv.core.record import make_record
 from dynakv.core.topology.layout import NodeId
 from dynakv.node.messages import Load, Loaded
 from dynakv.node.state.throttle import Courtesy, Turns
@@ -43,7 +44,7 @@ def session_ms(*, requests: int) -> int:
     """Return how long after its last page a session ends that had to wait 100 ms for its peer."""
     cluster = Cluster(2, replicas=2, config={"cache_bytes_max": 0, "repair_share_percent": 20})
     (key,) = keys_of(cluster, GROUP, 1)
-    give(cluster, "n2", written(key, b"v", 0, stamped(0), 1))
+    give(cluster, "n2", make_record(key, b"v", 0, stamped(0), 1))
     ended: list[object] = []
     cluster.hold("n2", Load)
     cluster.nodes["n1"].anti_entropy.sync(keyspace_of(cluster), GROUP, NodeId("n2"), ended.append)
@@ -68,10 +69,10 @@ def test_a_damaged_row_that_only_repairs_have_read_is_healed() -> None:
     cluster = Cluster(config={"repair": True, "heal_after_ms": 1_000})
     (key,) = keys_of(cluster, GROUP, 1)
     for node in ("n2", "n3"):
-        give(cluster, node, written(key, b"v", 0, stamped(0), 1))
+        give(cluster, node, make_record(key, b"v", 0, stamped(0), 1))
     cached = cluster.get(key, "n2")
     cluster.flip("n2", key)
-    cluster.nodes["n2"].context.cache.stored(keyspace_of(cluster), key, cached)
+    cluster.nodes["n2"].context.cache.apply_write(keyspace_of(cluster), key, cached)
     cluster.nodes["n1"].anti_entropy.sync(keyspace_of(cluster), GROUP, NodeId("n2"), lambda _: None)
     cluster.run()
     cluster.pass_ms(10_000)
@@ -81,7 +82,7 @@ def test_a_damaged_row_that_only_repairs_have_read_is_healed() -> None:
 def test_what_repairs_read_leaves_the_cache_to_requests() -> None:
     cluster = Cluster(2, replicas=2)
     (key,) = keys_of(cluster, GROUP, 1)
-    give(cluster, "n2", written(key, b"v", 0, stamped(0), 1))
+    give(cluster, "n2", make_record(key, b"v", 0, stamped(0), 1))
     cluster.restart("n2")
     cache = cluster.nodes["n2"].context.cache
     keyspace = cluster.layout.keyspaces[0]

@@ -1,31 +1,38 @@
 """Claims about `dynakv.node.state.write_queue`: what is written next, and what is answered when."""
 
 from dynakv import limits
-from dynakv.core.record import written
+from dynakv.core.record import make_record
 from dynakv.core.store.operations import (
-    CeilingRaised,
-    FactsKept,
     MergeRecords,
-    RaiseCeiling,
-    Remember,
+    PutMetadata,
+    PutMetadataResult,
+    RaiseClockBound,
+    RaiseClockBoundResult,
 )
 from dynakv.node.messages import Failed, Reason
 from dynakv.node.state.write_queue import WriteQueue
 
 LATE = Failed(Reason.OVERLOADED)
-KEPT = FactsKept()
+KEPT = PutMetadataResult()
 
 
 def merging(rows: int = 1) -> MergeRecords:
-    return MergeRecords(7, [0] * rows, [written(b"%d" % i, b"v", 0, 1, 1) for i in range(rows)])
+    return MergeRecords(7, [0] * rows, [make_record(b"%d" % i, b"v", 0, 1, 1) for i in range(rows)])
 
 
 def test_the_clocks_ceiling_overtakes_all_that_waits() -> None:
-    queue, ceiling, rows = WriteQueue(), RaiseCeiling(5), merging(limits.TRANSACTION_ROWS_MAX - 1)
+    queue, ceiling, rows = (
+        WriteQueue(),
+        RaiseClockBound(5),
+        merging(limits.TRANSACTION_ROWS_MAX - 1),
+    )
     for call, operation in enumerate([rows, rows, ceiling]):
         queue.append(call, operation, 0)
     assert queue.take(0) == [ceiling, rows]
-    assert queue.answers([CeilingRaised(5), KEPT], 0) == [(2, CeilingRaised(5)), (0, KEPT)]
+    assert queue.answers([RaiseClockBoundResult(5), KEPT], 0) == [
+        (2, RaiseClockBoundResult(5)),
+        (0, KEPT),
+    ]
 
 
 def test_what_is_too_late_is_not_written_and_answered_in_its_place() -> None:
@@ -34,14 +41,14 @@ def test_what_is_too_late_is_not_written_and_answered_in_its_place() -> None:
     for call, deadline_ms in enumerate([0, 99, 100, 99, 0]):
         queue.append(call, some[call], deadline_ms)
     assert queue.take(100) == [some[0], some[2], some[4]]
-    replies = [FactsKept(), CeilingRaised(1), CeilingRaised(2)]
+    replies = [PutMetadataResult(), RaiseClockBoundResult(1), RaiseClockBoundResult(2)]
     answers = queue.answers(replies, 0)
     assert answers == [(0, replies[0]), (1, LATE), (2, replies[1]), (3, LATE), (4, replies[2])]
     assert (queue.bytes, len(queue)) == (0, 0)
 
 
 def test_late_writes_take_no_room_in_a_transaction() -> None:
-    queue, last = WriteQueue(), Remember({"a": b""})
+    queue, last = WriteQueue(), PutMetadata({"a": b""})
     for call in range(3):
         queue.append(call, merging(limits.TRANSACTION_ROWS_MAX), 99)
     queue.append(3, last, 0)

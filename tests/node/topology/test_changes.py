@@ -11,8 +11,8 @@ from dynakv.core.topology.keyspace_changes import (
     DropKeyspace,
     KeyspaceChange,
 )
-from dynakv.core.topology.layout import KeyspaceSettings, Layout, Level, encode
-from dynakv.errors import Failure, Kind
+from dynakv.core.topology.layout import ConsistencyLevel, KeyspaceSettings, Layout, encode
+from dynakv.errors import ErrorKind, Failure
 from dynakv.node.messages import Beat, Failed, Get, Put, Reason, Refused, Save
 from dynakv.node.messages.topology import AdoptLayout, Changed, ChangeLayout, LayoutAdopted
 from tests.support.cluster import Cluster, failure_of, stored_of, value_of, warmed
@@ -142,7 +142,7 @@ def test_while_a_member_is_down_nothing_is_done_and_it_is_named(at: str) -> None
     cluster.pass_ms(6_500)
     cluster.release("n1")
     failure = refused(cluster, create(), at)
-    assert failure.kind is Kind.UNAVAILABLE
+    assert failure.kind is ErrorKind.UNAVAILABLE
     assert "nothing was done" in failure.reason
     assert "n3" in failure.reason
     cluster.unreachable.clear()
@@ -157,7 +157,7 @@ def test_bad_input_is_named_even_while_a_member_is_down() -> None:
     cluster.pass_ms(1_200)
     failure = refused(cluster, create(replicas=0), "n2")
     assert (failure.kind, failure.reason) == (
-        Kind.INVALID,
+        ErrorKind.INVALID,
         "replicas is 0: 1 to 16 is allowed",
     )
 
@@ -166,7 +166,7 @@ def test_without_the_member_that_makes_changes_nothing_is_done() -> None:
     cluster = warmed()
     cluster.unreachable.add("n1")
     failure = refused(cluster, create(), "n2")
-    assert failure.kind is Kind.UNAVAILABLE
+    assert failure.kind is ErrorKind.UNAVAILABLE
     assert "member n1, which makes the layouts, is down" in failure.reason
 
 
@@ -176,10 +176,10 @@ def test_a_deadline_that_passes_leaves_an_unknown_outcome_and_the_change_goes_on
     call = cluster.submit(CreateKeyspace(KeyspaceSettings("x"), timeout_ms=1_000), "n2")
     cluster.pass_ms(1_200)
     failure = failure_of(cluster.parts(call))
-    assert failure.kind is Kind.UNKNOWN
+    assert failure.kind is ErrorKind.UNKNOWN
     assert "layout epoch 2 is made, and not confirmed by n3 yet" in failure.reason
     failure = refused(cluster, create("y"))
-    assert failure.kind is Kind.UNAVAILABLE
+    assert failure.kind is ErrorKind.UNAVAILABLE
     assert "member n3 has layout epoch 1, not 2 yet" in failure.reason
     cluster.release_disk("n3")
     cluster.pass_ms(1_200)
@@ -189,7 +189,7 @@ def test_a_deadline_that_passes_leaves_an_unknown_outcome_and_the_change_goes_on
 def test_an_answer_lost_on_the_way_is_an_unknown_outcome() -> None:
     cluster = warmed()
     cluster.failing["n1", ChangeLayout] = Reason.BROKEN
-    assert refused(cluster, create(), "n2").kind is Kind.UNKNOWN
+    assert refused(cluster, create(), "n2").kind is ErrorKind.UNKNOWN
 
 
 def test_changes_asked_for_at_once_are_made_one_after_the_other() -> None:
@@ -207,7 +207,7 @@ def test_only_one_of_two_changes_for_the_same_epoch_is_made() -> None:
     cluster.run()
     kinds = [type(cluster.parts(call)[0]) for call in calls]
     assert kinds == [Changed, Refused]
-    assert failure_of(cluster.parts(calls[1])).kind is Kind.PRECONDITION
+    assert failure_of(cluster.parts(calls[1])).kind is ErrorKind.PRECONDITION
     assert names(agreed(cluster)) == ["a", "default"]
 
 
@@ -217,10 +217,10 @@ def test_more_changes_than_may_wait_are_refused_at_once() -> None:
     calls = [cluster.submit(create(f"k{i}"), "n1") for i in range(18)]
     cluster.run()
     failure = failure_of(cluster.parts(calls[-1]))
-    assert failure.kind is Kind.EXHAUSTED
+    assert failure.kind is ErrorKind.EXHAUSTED
     cluster.pass_ms(2_200)
     kinds = [failure_of(cluster.parts(call)).kind for call in calls[:-1]]
-    assert kinds == [Kind.UNKNOWN] + [Kind.UNAVAILABLE] * 16
+    assert kinds == [ErrorKind.UNKNOWN] + [ErrorKind.UNAVAILABLE] * 16
 
 
 def test_a_recreated_keyspace_is_empty_and_the_old_rows_go() -> None:
@@ -230,8 +230,8 @@ def test_a_recreated_keyspace_is_empty_and_the_old_rows_go() -> None:
     assert value_of(cluster.ask(Get("x", [b"k"]), "n1")) == b"old"
     assert len(holders(cluster, b"k")) >= 2
     changed_of(cluster.ask(DropKeyspace("x"), "n3"))
-    assert refused(cluster, DropKeyspace("x")).kind is Kind.INVALID
-    assert failure_of(cluster.ask(Get("x", [b"k"]), "n2")).kind is Kind.INVALID
+    assert refused(cluster, DropKeyspace("x")).kind is ErrorKind.INVALID
+    assert failure_of(cluster.ask(Get("x", [b"k"]), "n2")).kind is ErrorKind.INVALID
     changed_of(cluster.ask(create(), "n2"))
     for node in NODES:
         assert value_of(cluster.ask(Get("x", [b"k"]), node)) is None
@@ -241,9 +241,11 @@ def test_a_recreated_keyspace_is_empty_and_the_old_rows_go() -> None:
 
 def test_altering_is_in_force_at_once_and_on_every_node() -> None:
     cluster = warmed()
-    changed_of(cluster.ask(AlterKeyspace("default", Level.ALL, default_ttl_ms=60_000), "n2"))
+    changed_of(
+        cluster.ask(AlterKeyspace("default", ConsistencyLevel.ALL, default_ttl_ms=60_000), "n2")
+    )
     cluster.unreachable.add("n3")
-    assert failure_of(cluster.put(b"k", b"v")).kind is not Kind.INVALID  # all are wanted now
+    assert failure_of(cluster.put(b"k", b"v")).kind is not ErrorKind.INVALID  # all are wanted now
     cluster.unreachable.clear()
     cluster.pass_ms(1_200)
     stored_of(cluster.put(b"k", b"v"))
@@ -254,7 +256,7 @@ def test_altering_is_in_force_at_once_and_on_every_node() -> None:
 
 def test_other_keyspaces_are_served_at_every_step_of_a_change() -> None:
     cluster = warmed()
-    for change in (create(), AlterKeyspace("x", Level.ONE), DropKeyspace("x")):
+    for change in (create(), AlterKeyspace("x", ConsistencyLevel.ONE), DropKeyspace("x")):
         for slow in NODES:
             cluster.hold_disk(slow)
         call = cluster.submit(change, "n2")
@@ -276,11 +278,11 @@ def test_a_node_that_is_behind_refuses_an_unknown_keyspace_for_now_only() -> Non
     cluster.submit(create(), "n1")
     cluster.run()
     failure = failure_of(cluster.ask(Put("x", [b"k"], [b"v"]), "n3"))
-    assert failure.kind is Kind.UNAVAILABLE
+    assert failure.kind is ErrorKind.UNAVAILABLE
     assert "whose layout has epoch 1 while there is one of epoch 2" in failure.reason
     cluster.release_disk("n3")
     stored_of(cluster.ask(Put("x", [b"k"], [b"v"]), "n3"))
-    assert failure_of(cluster.ask(Put("y", [b"k"], [b"v"]), "n3")).kind is Kind.INVALID
+    assert failure_of(cluster.ask(Put("y", [b"k"], [b"v"]), "n3")).kind is ErrorKind.INVALID
 
 
 def test_a_node_that_was_just_started_refuses_an_unknown_keyspace_for_now_only() -> None:
@@ -288,7 +290,7 @@ def test_a_node_that_was_just_started_refuses_an_unknown_keyspace_for_now_only()
     cluster.unreachable |= set(NODES)
     cluster.restart("n3")
     failure = failure_of(cluster.ask(Put("x", [b"k"], [b"v"]), "n3"))
-    assert failure.kind is Kind.UNAVAILABLE
+    assert failure.kind is ErrorKind.UNAVAILABLE
 
 
 def test_replicas_that_do_not_know_a_keyspace_yet_leave_nothing_behind() -> None:
@@ -298,7 +300,7 @@ def test_replicas_that_do_not_know_a_keyspace_yet_leave_nothing_behind() -> None
     cluster.submit(create(), "n1")
     cluster.run()
     failure = failure_of(cluster.ask(Put("x", [b"k"], [b"v"]), "n1"))
-    assert failure.kind in (Kind.UNAVAILABLE, Kind.UNKNOWN)
+    assert failure.kind in (ErrorKind.UNAVAILABLE, ErrorKind.UNKNOWN)
 
 
 def test_a_stray_layout_is_adopted_by_nobody() -> None:
@@ -406,5 +408,5 @@ def test_ids_of_keyspaces_are_random() -> None:
 def test_a_wrong_timeout_is_refused() -> None:
     cluster = warmed()
     failure = refused(cluster, CreateKeyspace(KeyspaceSettings("x"), timeout_ms=60_001))
-    assert failure.kind is Kind.INVALID
+    assert failure.kind is ErrorKind.INVALID
     assert failure.reason == "timeout is 60001 ms: 1 to 60000 is allowed"

@@ -1,7 +1,7 @@
 """Claims about `dynakv.node.topology.cleanup`: dropped rows go in small steps, across restarts."""
 
 from dynakv import limits
-from dynakv.core.record import written
+from dynakv.core.record import make_record
 from dynakv.core.statemachine.schema import hidden_keyspaces
 from dynakv.core.store import metadata, operations
 from dynakv.core.topology.keyspace_changes import CreateKeyspace, DropKeyspace
@@ -21,7 +21,7 @@ def filled() -> tuple[Cluster, int]:
     keyspace = cluster.nodes["n1"].context.by_name["x"].keyspace_id
     for disk in cluster.disks.values():
         for i in range(ROWS):
-            disk.rows[keyspace, i % 4, b"%d" % i] = written(b"%d" % i, b"v", 0, 1 << 40, 1)
+            disk.rows[keyspace, i % 4, b"%d" % i] = make_record(b"%d" % i, b"v", 0, 1 << 40, 1)
     return cluster, keyspace
 
 
@@ -72,7 +72,7 @@ def test_a_second_drop_during_the_first_is_not_missed() -> None:
     cluster.ask(CreateKeyspace(KeyspaceSettings("y", groups=4)))
     other = cluster.nodes["n1"].context.by_name["y"].keyspace_id
     for disk in cluster.disks.values():
-        disk.rows[other, 0, b"k"] = written(b"k", b"v", 0, 1 << 40, 1)
+        disk.rows[other, 0, b"k"] = make_record(b"k", b"v", 0, 1 << 40, 1)
     cluster.ask(DropKeyspace("x"))
     cluster.ask(DropKeyspace("y"))
     cluster.pass_ms(20 * limits.SWEEP_PAUSE_MS)
@@ -95,7 +95,7 @@ def test_rows_of_a_keyspace_that_was_made_while_the_disk_looked_stay() -> None:
     cluster.ask(Put("x", [b"k"], [b"v"], w=3))
     keyspace = cluster.nodes["n1"].context.by_name["x"].keyspace_id
     sweeper = cluster.nodes["n1"]._layouts.sweeper
-    sweeper._found(operations.Strays(keyspace, [0], [b"k"]))
+    sweeper._found(operations.FindOrphanedRowsResult(keyspace, [0], [b"k"]))
     cluster.pass_ms(1_000)
     assert [sum(w[2] == b"k" for w in disk.rows) for disk in cluster.disks.values()] == [1, 1, 1]
 
@@ -103,7 +103,7 @@ def test_rows_of_a_keyspace_that_was_made_while_the_disk_looked_stay() -> None:
 def test_facts_about_the_groups_of_a_dropped_keyspace_are_forgotten() -> None:
     cluster, keyspace = filled()
     for disk in cluster.disks.values():
-        disk.facts[metadata.group_name(metadata.CUT, keyspace, 2)] = b"\x93\x00\x00\x00"
+        disk.facts[metadata.group_key(metadata.GC_STATE, keyspace, 2)] = b"\x93\x00\x00\x00"
     cluster.ask(DropKeyspace("x"))
     known = [name for disk in cluster.disks.values() for name in disk.facts]
     assert not [name for name in known if f"{keyspace:016x}" in name]
@@ -114,7 +114,7 @@ def test_hints_of_living_keyspaces_are_no_strays() -> None:
     hidden = hidden_keyspace(
         NodeId("n2"), cluster.nodes["n1"].context.by_name["default"].keyspace_id
     )
-    cluster.disks["n1"].rows[hidden, 0, b"h"] = written(b"h", b"v", 0, 1 << 40, 1)
+    cluster.disks["n1"].rows[hidden, 0, b"h"] = make_record(b"h", b"v", 0, 1 << 40, 1)
     cluster.nodes["n1"]._layouts.sweeper._begin()
     cluster.pass_ms(10)
     assert (hidden, 0, b"h") in cluster.disks["n1"].rows
@@ -125,8 +125,8 @@ def test_the_rows_of_raft_groups_stay_as_long_as_their_keyspace() -> None:
     unloaded = 1_000  # a group removes its unused rows itself when it is loaded
     for disk in cluster.disks.values():
         for hidden in hidden_keyspaces(cluster.keyspace_id):
-            disk.rows[hidden, unloaded, b"kept"] = written(b"kept", b"v", 0, 1 << 40, 1)
-        disk.rows[7, 0, b"stray"] = written(b"stray", b"v", 0, 1 << 40, 1)
+            disk.rows[hidden, unloaded, b"kept"] = make_record(b"kept", b"v", 0, 1 << 40, 1)
+        disk.rows[7, 0, b"stray"] = make_record(b"stray", b"v", 0, 1 << 40, 1)
     for node in cluster.nodes:
         cluster.restart(node)
     cluster.pass_ms(5 * limits.SWEEP_PAUSE_MS)

@@ -3,10 +3,10 @@
 from collections import deque
 
 from dynakv import limits
-from dynakv.core.record import Record, written
+from dynakv.core.record import Record, make_record
 from dynakv.core.store import metadata
 from dynakv.core.store.cache import MISS
-from dynakv.core.store.operations import DAMAGED, MergeRecords, Remember, ScanRecords
+from dynakv.core.store.operations import CORRUPT, MergeRecords, PutMetadata, ScanRecords
 from dynakv.core.topology.changes import ChangeRing
 from dynakv.core.topology.layout import Member, NodeId, Replace, decode
 from dynakv.node.messages import Ask, Reason, Save
@@ -38,13 +38,16 @@ def finish(cluster: Cluster) -> None:
 
 
 def left(cluster: Cluster) -> list[str]:
-    return [name for name in cluster.disks["n3"].facts if name.startswith(metadata.LEFT)]
+    return [name for name in cluster.disks["n3"].facts if name.startswith(metadata.FORMER_GROUP)]
 
 
 def maimed(cluster: Cluster) -> bool:
     """Say whether n3 ever removed a row that nobody could read."""
     asked = [ask.message for node, ask in cluster.sent if node == "n3"]
-    return any(isinstance(m, Remember) and metadata.MAIMED in m.facts.values() for m in asked)
+    return any(
+        isinstance(m, PutMetadata) and metadata.LOST_CORRUPT_ROW in m.entries.values()
+        for m in asked
+    )
 
 
 def test_nothing_is_removed_and_nobody_goes_while_nobody_can_take_it() -> None:
@@ -64,7 +67,7 @@ def test_what_only_the_leaver_has_goes_to_the_others_first() -> None:
     key = next(where for where in cluster.disks["n3"].rows)[2]  # of a group that it has left
     placement = cluster.nodes["n3"].context.by_name["default"]
     (group,) = placement.groups_of([key])
-    newer = written(key, b"taken by n3 alone", 0, (START.wall_ms + 1_000) << 16, 1)
+    newer = make_record(key, b"taken by n3 alone", 0, (START.wall_ms + 1_000) << 16, 1)
     cluster.disks["n3"].rows[cluster.keyspace_id, group, key] = newer
     finish(cluster)
     cluster.pass_ms(1_000)
@@ -80,7 +83,7 @@ def test_what_is_large_goes_in_several_messages() -> None:
     (group,) = placement.groups_of([key])
     alike = [k for i in range(9_999) if placement.groups_of([k := b"%d" % i]) == [group]][:7]
     for large in alike:
-        row = written(large, bytes(1 << 20), 0, (START.wall_ms + 1_000) << 16, 1)
+        row = make_record(large, bytes(1 << 20), 0, (START.wall_ms + 1_000) << 16, 1)
         cluster.disks["n3"].rows[cluster.keyspace_id, group, large] = row
     cluster.sent.clear()
     cluster.disks["n3"].bytes_read = 0
@@ -113,7 +116,7 @@ def test_a_row_that_nobody_can_read_any_more_holds_nobody_up() -> None:
 def test_a_row_without_an_outline_holds_nobody_up() -> None:
     cluster = leaving()
     rows = cluster.disks["n3"].rows
-    rows[next(iter(rows))] = DAMAGED
+    rows[next(iter(rows))] = CORRUPT
     finish(cluster)
     assert not rows
 
@@ -154,7 +157,7 @@ def test_what_was_taken_at_the_last_moment_goes_with_the_rest() -> None:
     placement = cluster.nodes["n3"].context.by_name["default"]
     key = next(k for i in range(9_999) if placement.groups_of([k := b"%d" % i]) == [group])
     for i in (1, 2):
-        row = written(key, b"late", 0, i << 16, 1)
+        row = make_record(key, b"late", 0, i << 16, 1)
         save = Save(cluster.keyspace_id, placement.epoch, [row])
         cluster.nodes["n3"].asked(i << 30, save, cluster.now, "n2")
         cluster._peer_calls[i << 30] = "n2", 0
@@ -178,14 +181,18 @@ def test_what_was_taken_at_the_last_moment_goes_with_the_rest() -> None:
 
 
 def changed(ask: Ask) -> dict[str, bytes | None]:
-    return ask.message.facts if isinstance(ask.message, Remember) else {}
+    return ask.message.entries if isinstance(ask.message, PutMetadata) else {}
 
 
 def taken(raw: bytes | None) -> list[int]:
     """Return the groups that a layout has just taken from n3."""
     assert raw is not None
     (keyspace,) = decode(raw).keyspaces
-    moves = [m for m in keyspace.moves if m.since == keyspace.epoch and "n3" in m.before]
+    moves = [
+        m
+        for m in keyspace.transitions
+        if m.since_epoch == keyspace.epoch and "n3" in m.previous_replicas
+    ]
     return [m.group for m in moves if "n3" not in keyspace.placement[m.group]]
 
 
@@ -195,7 +202,7 @@ def test_a_group_that_came_back_is_not_emptied_though_the_directory_says_that_it
         stored_of(cluster.put(b"%d" % i, b"v"))
     before = dict(cluster.disks["n3"].rows)
     for group in range(4):
-        name = metadata.group_name(metadata.LEFT, cluster.keyspace_id, group)
+        name = metadata.group_key(metadata.FORMER_GROUP, cluster.keyspace_id, group)
         cluster.disks["n3"].facts[name] = b""
     cluster.restart("n3")
     cluster.pass_ms(5_000)
@@ -208,7 +215,7 @@ def test_a_page_that_shows_only_what_was_removed_is_no_end() -> None:
     own = {}
     for where, row in cluster.disks["n3"].rows.items():
         assert isinstance(row, Record)
-        own[where] = written(row.key, b"taken by n3 alone", 0, row.value_time + 1, 1)
+        own[where] = make_record(row.key, b"taken by n3 alone", 0, row.value_time + 1, 1)
     cluster.disks["n3"].rows.update(own)
     finish(cluster)
     assert not cluster.disks["n3"].rows
@@ -222,7 +229,7 @@ def test_a_row_that_was_damaged_only_on_disk_is_forgotten_by_the_cache_too() -> 
     where = next(w for w in rows if not context.by_id[w[0]].held[w[1]])
     row = rows[where]
     cluster.flip("n3", where[2])
-    context.cache.stored(where[0], where[2], row)
+    context.cache.apply_write(where[0], where[2], row)
     finish(cluster)
     assert where not in rows
     assert context.cache.get(where[0], where[2]) is MISS

@@ -5,8 +5,16 @@ from msgspec.structs import replace
 
 from dynakv.core.topology.changes import ChangeRing
 from dynakv.core.topology.keyspace_changes import CreateKeyspace, DropKeyspace
-from dynakv.core.topology.layout import Join, KeyspaceSettings, Leave, Level, Member, Mode, NodeId
-from dynakv.errors import Kind
+from dynakv.core.topology.layout import (
+    ConsistencyLevel,
+    Join,
+    KeyspaceSettings,
+    Leave,
+    Member,
+    Mode,
+    NodeId,
+)
+from dynakv.errors import ErrorKind
 from dynakv.node.messages import Now, Put
 from dynakv.node.messages.raft import ReadForwarded
 from dynakv.node.messages.topology import AdoptLayout, Changed, FetchLayout
@@ -56,7 +64,7 @@ def test_no_keyspace_shows_the_meta_group() -> None:
     cluster = cluster_of()
     assert [k.settings.name for k in cluster.nodes["n1"].layout.keyspaces] == ["default"]
     assert list(cluster.nodes["n1"].context.by_name) == ["default"]
-    assert failure_of(cluster.ask(create("(meta)"))).kind is Kind.INVALID
+    assert failure_of(cluster.ask(create("(meta)"))).kind is ErrorKind.INVALID
 
 
 def test_the_ring_changes_whoever_is_down() -> None:
@@ -150,10 +158,10 @@ def test_without_a_majority_nothing_changes_and_data_is_served() -> None:
     cluster.run()
     cluster.pass_ms(2_200)
     failure = failure_of(cluster.parts(call))
-    assert failure.kind is Kind.UNAVAILABLE
+    assert failure.kind is ErrorKind.UNAVAILABLE
     assert "nothing was done: no majority of the members that decide layouts" in failure.reason
     assert "'dynakv recover'" in failure.reason
-    record = cluster.get(b"warm", "n2", Level.ONE)
+    record = cluster.get(b"warm", "n2", ConsistencyLevel.ONE)
     assert record is not None
 
 
@@ -253,7 +261,7 @@ def test_a_leader_that_proves_itself_too_late_does_nothing_more() -> None:
     call = cluster.submit(CreateKeyspace(KeyspaceSettings("x"), timeout_ms=200), maker)
     cluster.run()
     cluster.pass_ms(300)
-    assert failure_of(cluster.parts(call)).kind is Kind.UNAVAILABLE
+    assert failure_of(cluster.parts(call)).kind is ErrorKind.UNAVAILABLE
     cluster.unreachable.clear()
     cluster.pass_ms(400)
     assert len(cluster.parts(call)) == 1
@@ -266,7 +274,7 @@ def test_no_keyspace_is_made_of_which_some_groups_could_not_work() -> None:
     lose(cluster, "n5")
     cluster.pass_ms(8_000)
     failure = failure_of(cluster.ask(CreateKeyspace(KeyspaceSettings("x", groups=16))))
-    assert failure.kind is Kind.UNAVAILABLE
+    assert failure.kind is ErrorKind.UNAVAILABLE
     assert "too few replicas: n4, n5; start them, or remove them first" in failure.reason
     assert epochs(cluster) == {1}
 

@@ -103,7 +103,7 @@ def test_a_keyspace_that_only_a_member_outside_the_group_remembers_stays() -> No
     stored_of(cluster.ask(Put("x", [key], [b"v"]), "n4"))
     cluster.nodes.clear()
     for name, image in images.items():
-        image.facts.update(metadata.of_restored(cluster.layout, name, "restored"))
+        image.facts.update(metadata.entries_for_restore(cluster.layout, name, "restored"))
         cluster.disks[name] = image
     cluster.restart("n1")
     forget(cluster, "n2", "n3")
@@ -158,8 +158,8 @@ def test_a_cluster_that_was_restored_while_its_meta_group_moved_decides_again(st
         cluster.pass_ms(10)
         meta = cluster.nodes["n1"].layout.meta
         assert meta is not None
-        if meta.moves and meta.moves not in seen:
-            seen.append(meta.moves)
+        if meta.transitions and meta.transitions not in seen:
+            seen.append(meta.transitions)
     forget(cluster, "n1", "n2", "n3")
     for node in cluster.nodes.values():
         node.recovery.accept_loss(None)
@@ -187,7 +187,7 @@ def restored_from_when_it_was_alone(cut: set[tuple[str, str]]) -> Cluster:
     created(cluster, "x", "n2")
     stored_of(cluster.ask(Put("x", [b"k"], [b"v"]), "n2"))
     cluster.cut_pairs |= cut
-    image.facts.update(metadata.of_restored(alone, "n1", "restored"))
+    image.facts.update(metadata.entries_for_restore(alone, "n1", "restored"))
     image.facts[metadata.LAYOUT] = encode(alone)
     cluster.disks["n1"] = image
     forget(cluster, "n1")
@@ -292,7 +292,7 @@ def test_who_was_refused_holds_nothing_up_when_it_is_removed() -> None:
 
 def test_a_cluster_of_one_that_was_restored_goes_on_when_its_operator_accepts_the_loss() -> None:
     cluster = cluster_of(1)
-    cluster.disks["n1"].facts.update(metadata.of_restored(cluster.layout, "n1", "restored"))
+    cluster.disks["n1"].facts.update(metadata.entries_for_restore(cluster.layout, "n1", "restored"))
     forget(cluster, "n1")
     cluster.pass_ms(LONG_MS)
     assert "--accept-loss --node n1" in failure_of(cluster.ask(create())).reason

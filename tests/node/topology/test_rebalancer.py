@@ -5,10 +5,10 @@ import pytest
 from dynakv.core.store import metadata
 from dynakv.core.topology.changes import ChangeRing, RevertRing
 from dynakv.core.topology.layout import (
+    ConsistencyLevel,
     Join,
     Layout,
     Leave,
-    Level,
     Member,
     NodeId,
     Replace,
@@ -257,10 +257,10 @@ def test_a_cluster_grows_from_one_node_to_three() -> None:
     cluster.admit("n3")
     layout = finish(cluster, 120)
     (keyspace,) = layout.keyspaces
-    assert (keyspace.n, keyspace.rq, keyspace.wq) == (3, 2, 2)
+    assert (keyspace.n, keyspace.read_quorum, keyspace.write_quorum) == (3, 2, 2)
     cluster.unreachable.add("n1")
     cluster.pass_ms(6_000)
-    assert cluster.get(KEYS[0], "n2", Level.QUORUM) is not None
+    assert cluster.get(KEYS[0], "n2", ConsistencyLevel.QUORUM) is not None
 
 
 def test_staged_changes_are_applied_together_or_forgotten() -> None:

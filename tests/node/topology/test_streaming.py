@@ -4,9 +4,9 @@ import pytest
 from msgspec.structs import replace
 
 from dynakv.core.store import metadata
-from dynakv.core.store.disk_space import Fullness
+from dynakv.core.store.disk_space import DiskUsage
 from dynakv.core.topology.changes import ChangeRing
-from dynakv.core.topology.layout import Join, Member, Move, NodeId, Replace, encode
+from dynakv.core.topology.layout import Join, Member, NodeId, Replace, ReplicaTransition, encode
 from dynakv.node.messages import Reason, Save
 from dynakv.node.messages.repair import Compare, ScanLeaves
 from dynakv.node.messages.topology import AdoptLayout
@@ -34,8 +34,12 @@ def lose_others(cluster: Cluster) -> None:
     """Let the replicas of group 0 be those that are left of more."""
     layout = cluster.nodes["n1"].layout
     epoch = layout.epoch + 1
-    keyspace = replace(layout.keyspaces[0], moves=(Move(0, epoch, (), 0),), epoch=epoch)
-    layout = replace(layout, epoch=epoch, keyspaces=(replace(keyspace, accepts=epoch),))
+    keyspace = replace(
+        layout.keyspaces[0], transitions=(ReplicaTransition(0, epoch, (), 0),), epoch=epoch
+    )
+    layout = replace(
+        layout, epoch=epoch, keyspaces=(replace(keyspace, oldest_accepted_epoch=epoch),)
+    )
     for node in cluster.nodes.values():
         node._layouts.take(encode(layout), lambda _: None)
 
@@ -70,7 +74,7 @@ def test_a_new_replica_refuses_from_the_first_moment_what_others_may_have_forgot
     held = [group for group, here in enumerate(context.by_name["default"].held) if here]
     fences = [context.cuts.fence(cluster.keyspace_id, group) for group in held]
     assert all(3_000 <= context.believed_ms() - (fence >> 16) <= 4_000 for fence in fences)
-    names = {metadata.group_name(metadata.CUT, cluster.keyspace_id, group) for group in held}
+    names = {metadata.group_key(metadata.GC_STATE, cluster.keyspace_id, group) for group in held}
     assert names <= cluster.disks["n4"].facts.keys()
 
 
@@ -112,7 +116,7 @@ def test_where_replicas_were_lost_for_good_one_settles_only_with_all_that_are_le
 def test_a_full_disk_does_not_keep_a_newcomer_from_taking_its_groups() -> None:
     """It may have been asked to come for that."""
     cluster = warmed(config={"repair_pause_ms": 0})
-    cluster.nodes["n2"].disk_is(Fullness.FULL)
+    cluster.nodes["n2"].disk_is(DiskUsage.ALMOST_FULL)
     for i in range(60):
         stored_of(cluster.put(b"%d" % i, b"v"))
     cluster.ask(ChangeRing((Join(NEW),), apply=True))
@@ -126,7 +130,7 @@ def test_a_replica_without_room_for_what_others_have_is_merged(values: list[byte
     cluster = warmed(config={"repair_pause_ms": 0})
     keys = keys_of(cluster, 0, len(values))
     give(cluster, "n1", *map(record, keys, values))
-    cluster.nodes["n2"].disk_is(Fullness.FULL)
+    cluster.nodes["n2"].disk_is(DiskUsage.ALMOST_FULL)
     lose_others(cluster)
     cluster.pass_ms(5_000)
     assert [settled(cluster, node) for node in ("n1", "n3")] == [1, 1]

@@ -4,7 +4,7 @@ from dynakv import limits
 from dynakv.core.store import metadata
 from dynakv.core.topology.changes import ChangeRing
 from dynakv.core.topology.layout import Join, Member, NodeId, Replace, decode, encode
-from dynakv.errors import Kind
+from dynakv.errors import ErrorKind
 from dynakv.node.messages import Beat, Failed, Get, Put, Reason, Save
 from dynakv.node.messages.repair import ScanLeaves
 from dynakv.node.messages.topology import AdoptLayout, FetchLayout
@@ -56,7 +56,7 @@ def set_back(cluster: Cluster, node: str, layout: bytes) -> None:
     disk = cluster.disks[node]
     disk.rows.clear()
     disk.facts.clear()
-    disk.facts.update(metadata.of_restored(decode(layout), node, "restored"))
+    disk.facts.update(metadata.entries_for_restore(decode(layout), node, "restored"))
     disk.facts[metadata.LAYOUT] = layout
     cluster.restart(node)
 
@@ -76,11 +76,11 @@ def test_a_restored_node_answers_nothing_of_a_keyspace_that_it_may_have_known_be
     assert epochs(cluster) == [2, 2, 2]
     assert recovering(cluster, "n2", keyspace_id) == 16
     names_ = {name for name in cluster.disks["n2"].facts if name.startswith(metadata.RECOVERING)}
-    assert metadata.group_name(metadata.RECOVERING, keyspace_id, 0) in names_
+    assert metadata.group_key(metadata.RECOVERING, keyspace_id, 0) in names_
     # n3 has not got the write, n2 has lost it: the two may not say together that it never was.
     cluster.unreachable = {"n1"}
     answers = cluster.ask(Get("x", [b"k"]), "n3")
-    assert failure_of(answers).kind is Kind.UNAVAILABLE
+    assert failure_of(answers).kind is ErrorKind.UNAVAILABLE
 
 
 def test_a_restored_node_trusts_new_keyspaces_once_all_members_have_answered() -> None:
@@ -107,7 +107,7 @@ def test_a_maker_that_was_restored_makes_nothing_before_all_members_have_answere
         context.peer_epochs[peer] = (int(peer[1:]) * 1000, 1)
         context.peer_answered(peer)
     failure = refused(cluster, create("y"))
-    assert failure.kind is Kind.UNAVAILABLE
+    assert failure.kind is ErrorKind.UNAVAILABLE
     assert "member n1 was restored, and has not heard yet from every member" in failure.reason
     cluster.failing.clear()
     cluster.pass_ms(3_000)
@@ -125,7 +125,7 @@ def test_the_trees_of_a_new_keyspace_are_known_from_the_beginning_on_nodes_with_
     roots = []
     for node in cluster.nodes.values():
         trees, group = node.context.trees, node.context.by_id[keyspace_id].groups_of([b"k"])[0]
-        assert all(trees.known(keyspace_id, any_group) for any_group in range(16))
+        assert all(trees.is_known(keyspace_id, any_group) for any_group in range(16))
         roots.append(trees.root(keyspace_id, group))
     assert len(set(roots)) == 1
     assert roots[0] != trees.root(keyspace_id, (group + 1) % 16)
@@ -136,7 +136,7 @@ def steps(cluster: Cluster) -> None:
     new = Member(NodeId("n4"), "127.0.0.1:4")
     changed_of(cluster.ask(ChangeRing((Replace(NodeId("n3"), new),), apply=True)))
     cluster.admit("n4")
-    while not cluster.nodes["n1"].layout.keyspaces[0].moves:
+    while not cluster.nodes["n1"].layout.keyspaces[0].transitions:
         cluster.pass_ms(10)
 
 
@@ -146,13 +146,13 @@ def test_what_a_coming_layout_refuses_is_refused_before_it_is_in_force() -> None
     steps(cluster)
     context = cluster.nodes["n2"].context
     (keyspace,) = context.layout.keyspaces
-    assert keyspace.accepts < keyspace.epoch
+    assert keyspace.oldest_accepted_epoch < keyspace.epoch
     cluster.hold_disk("n2")
     cluster.pass_ms(500)
     assert context.accepts_next[cluster.keyspace_id] == keyspace.epoch
     assert context.layout.keyspaces == (keyspace,)  # the coming one waits for the disk
     group = next(i for i, held in enumerate(context.by_name["default"].held) if held)
-    ask = ScanLeaves(cluster.keyspace_id, keyspace.accepts, group, [0], None, 1)
+    ask = ScanLeaves(cluster.keyspace_id, keyspace.oldest_accepted_epoch, group, [0], None, 1)
     replies: list[object] = []
     assert placement_for(context, ask.keyspace, ask.epoch, replies.append) is None
     assert replies == [Failed(Reason.WRONG_EPOCH)]

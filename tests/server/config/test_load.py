@@ -4,7 +4,7 @@ from pathlib import Path
 
 import pytest
 
-from dynakv.core.topology.layout import Level, Member, NodeId
+from dynakv.core.topology.layout import ConsistencyLevel, Member, NodeId
 from dynakv.errors import UsageError
 from dynakv.server.config.load import FLAGS, Loaded, load
 
@@ -65,7 +65,7 @@ def test_clusters_with_the_same_members_and_another_name_have_nothing_in_common(
     new = loaded(config_file, "", flags).config.layout()
     assert (old.name, new.name) == ("", "second")
     assert old.cluster_id != new.cluster_id
-    for one, other in zip(old.all_placed, new.all_placed, strict=True):
+    for one, other in zip(old.all_keyspaces, new.all_keyspaces, strict=True):
         assert one.keyspace_id != other.keyspace_id
 
 
@@ -196,7 +196,7 @@ def test_a_keyspace_of_the_file_becomes_settings(config_file: Path) -> None:
     (settings,) = loaded(config_file, text).config.keyspace_settings()
     assert (settings.name, settings.replicas, settings.groups) == ("a", 5, 8)
     assert settings.hash_tags
-    assert settings.default_level is Level.ALL
+    assert settings.default_level is ConsistencyLevel.ALL
     assert settings.default_ttl_ms == 60000
 
 

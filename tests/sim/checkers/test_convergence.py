@@ -1,12 +1,14 @@
-"""Claims about `dynakv.sim.checkers.convergence`: a drop that some replica did not confirm is found at once."""
+"""Claims about `dynakv.sim.checkers.convergence`: a drop that some replica did not confirm is found
+at once.
+"""
 
 from random import Random
 
 import pytest
 
-from dynakv.core.record import Record, with_value, written
+from dynakv.core.record import Record, make_record, make_value_record
 from dynakv.core.store import metadata
-from dynakv.core.store.operations import DropRecords, MergeRecords, Operation, Remember
+from dynakv.core.store.operations import MergeRecords, PurgeRecords, PutMetadata, WriteOperation
 from dynakv.core.topology.layout import KeyspaceSettings, Member, NodeId, encode, first_layout
 from dynakv.node.state.gc_watermarks import Cuts
 from dynakv.sim.checkers.convergence import Drops
@@ -19,8 +21,8 @@ from dynakv.sim.env.time import MachineClock, Timeline
 from dynakv.sim.env.trace import Trace
 
 CUT = 50 << 16
-TOMBSTONE = written(b"k", None, 0, 40 << 16, 1)
-VALUE = written(b"k", b"v", 0, 30 << 16, 1)
+TOMBSTONE = make_record(b"k", None, 0, 40 << 16, 1)
+VALUE = make_record(b"k", b"v", 0, 30 << 16, 1)
 
 
 class Disks:
@@ -48,7 +50,7 @@ class Disks:
         ]
         self.drops = Drops(Placing(processes, self.keyspace))
 
-    def commit(self, name: str, *operations: Operation) -> None:
+    def commit(self, name: str, *operations: WriteOperation) -> None:
         self.disks[name].begin(operations)
         self.disks[name].sync()
 
@@ -61,11 +63,11 @@ class Disks:
         fact = cuts.fence_up(keyspace, 0, CUT)
         if floor:
             fact = cuts.floor_asked(keyspace, 0, CUT)
-        self.commit(name, Remember({metadata.group_name(metadata.CUT, keyspace, 0): fact}))
+        self.commit(name, PutMetadata({metadata.group_key(metadata.GC_STATE, keyspace, 0): fact}))
 
     def drop(self, name: str, record: Record = TOMBSTONE) -> None:
         keyspace = int(self.keyspace.keyspace_id)
-        self.commit(name, DropRecords(keyspace, [0], [record.key], [record.checksum]))
+        self.commit(name, PurgeRecords(keyspace, [0], [record.key], [record.checksum]))
 
 
 def agreed(*, floors: str = "n1 n2 n3") -> Disks:
@@ -128,5 +130,5 @@ def test_a_value_that_is_back_below_the_floor_is_found() -> None:
 def test_a_value_written_after_the_drop_is_no_fault() -> None:
     disks = agreed()
     disks.drop("n3")
-    disks.hold("n3", with_value(b"k", b"new", 60 << 16, 1))
+    disks.hold("n3", make_value_record(b"k", b"new", 60 << 16, 1))
     disks.drop("n1")

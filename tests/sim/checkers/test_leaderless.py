@@ -2,8 +2,8 @@
 
 import pytest
 
-from dynakv.core.hlc import reading
-from dynakv.core.record import Record, merge, with_expiry, with_value, written
+from dynakv.core.hlc import make_timestamp
+from dynakv.core.record import Record, make_expiry_record, make_record, make_value_record, merge
 from dynakv.sim.checkers.history import Read, Stamp, Violation, Write
 from dynakv.sim.checkers.leaderless import Checker
 from dynakv.sim.env.time import EPOCH_MS, MS, SECOND
@@ -17,7 +17,7 @@ def at(second: float) -> int:
 
 
 def stamp(second: float, counter: int = 0, writer: int = 1) -> Stamp:
-    return reading(EPOCH_MS + int(second * 1_000), counter), writer
+    return make_timestamp(EPOCH_MS + int(second * 1_000), counter), writer
 
 
 def put(
@@ -31,7 +31,7 @@ def put(
 
 
 def record(value: bytes | None, second: float, expiry_ms: int = 0) -> Record:
-    return written(b"k", value, expiry_ms, *stamp(second))
+    return make_record(b"k", value, expiry_ms, *stamp(second))
 
 
 def begin(checker: Checker, second: float, *, strong: bool = True) -> Read:
@@ -60,7 +60,7 @@ def test_a_history_without_fault_passes() -> None:
     put(checker, b"b", 7, ttl_ms=500)
     expiring = record(b"b", 7, EPOCH_MS + 7_500)
     read(checker, 7.1, expiring)
-    read(checker, 9, written(b"k", None, expiring.expiry_ms, *stamp(7)))
+    read(checker, 9, make_record(b"k", None, expiring.expiry_ms, *stamp(7)))
     assert checker.checked_reads == 5
     assert checker.decided_expires == 1
 
@@ -143,7 +143,7 @@ def test_l7_a_quorum_read_below_an_earlier_one_is_found() -> None:
 def test_l7_an_expiry_that_went_back_is_found() -> None:
     checker = Checker(ERROR_MS)
     put(checker, b"a", 2)
-    moved = with_expiry(b"k", EPOCH_MS + 90_000, *stamp(3, writer=NODE))
+    moved = make_expiry_record(b"k", EPOCH_MS + 90_000, *stamp(3, writer=NODE))
     read(checker, 4, merge(record(b"a", 2), moved))
     with pytest.raises(Violation, match="L7"):
         read(checker, 5, record(b"a", 2))
@@ -180,9 +180,9 @@ def test_l5_a_value_hidden_by_a_spent_deadline_is_found() -> None:
     write = Write(b"k", b"b", keeps=True)
     checker.attempt(write, at(4))
     checker.acknowledged(write, stamp(4), at(4), strong=True)
-    kept = merge(record(b"a", 2, EPOCH_MS + 2_100), with_value(b"k", b"b", *stamp(4)))
+    kept = merge(record(b"a", 2, EPOCH_MS + 2_100), make_value_record(b"k", b"b", *stamp(4)))
     read(checker, 5, kept)
-    hidden = merge(record(None, 2, EPOCH_MS + 2_100), with_value(b"k", None, *stamp(4)))
+    hidden = merge(record(None, 2, EPOCH_MS + 2_100), make_value_record(b"k", None, *stamp(4)))
     with pytest.raises(Violation, match=r"L5: hidden although it lives"):
         read(checker, 6, hidden)
 
@@ -221,10 +221,10 @@ def test_l5_an_expire_beside_an_undecided_write_is_not_judged() -> None:
 
 def test_l8_a_stamp_below_an_earlier_one_of_the_node_is_found() -> None:
     checker = Checker(ERROR_MS)
-    checker.sent(NODE, [written(b"k", b"a", 0, *stamp(2, writer=NODE))], at(2))
-    checker.sent(NODE, [written(b"k", b"a", 0, *stamp(2, writer=NODE))], at(3))  # sent again
+    checker.sent(NODE, [make_record(b"k", b"a", 0, *stamp(2, writer=NODE))], at(2))
+    checker.sent(NODE, [make_record(b"k", b"a", 0, *stamp(2, writer=NODE))], at(3))  # sent again
     with pytest.raises(Violation, match="L8"):
-        checker.sent(NODE, [written(b"l", b"b", 0, *stamp(1, writer=NODE))], at(3))
+        checker.sent(NODE, [make_record(b"l", b"b", 0, *stamp(1, writer=NODE))], at(3))
 
 
 def test_l9_an_acknowledged_stamp_beyond_the_bound_is_found() -> None:
@@ -237,22 +237,22 @@ def test_l9_an_acknowledged_stamp_beyond_the_bound_is_found() -> None:
 
 def test_l9_a_stamp_beyond_the_bound_on_its_way_to_disks_is_found() -> None:
     with pytest.raises(Violation, match="L9"):
-        Checker(ERROR_MS).sent(NODE, [written(b"k", b"a", 0, *stamp(2.6))], at(2))
+        Checker(ERROR_MS).sent(NODE, [make_record(b"k", b"a", 0, *stamp(2.6))], at(2))
 
 
 def test_stamps_one_stamp_for_two_values_is_found() -> None:
     checker = Checker(ERROR_MS)
-    checker.sent(NODE, [written(b"k", b"a", 0, *stamp(2))], at(2))
-    for other in (written(b"k", b"b", 0, *stamp(2)), written(b"l", b"a", 0, *stamp(2))):
+    checker.sent(NODE, [make_record(b"k", b"a", 0, *stamp(2))], at(2))
+    for other in (make_record(b"k", b"b", 0, *stamp(2)), make_record(b"l", b"a", 0, *stamp(2))):
         with pytest.raises(Violation, match="stamps"):
             checker.observe(other, at(3))
 
 
 def test_stamps_one_stamp_for_two_expiries_is_found() -> None:
     checker = Checker(ERROR_MS)
-    checker.observe(with_expiry(b"k", EPOCH_MS + 1, *stamp(2)), at(2))
+    checker.observe(make_expiry_record(b"k", EPOCH_MS + 1, *stamp(2)), at(2))
     with pytest.raises(Violation, match="stamps"):
-        checker.observe(with_expiry(b"k", EPOCH_MS + 2, *stamp(2)), at(2))
+        checker.observe(make_expiry_record(b"k", EPOCH_MS + 2, *stamp(2)), at(2))
 
 
 def test_stamps_one_write_under_two_stamps_is_found() -> None:
@@ -282,7 +282,7 @@ def test_a_list_that_shows_something_old_is_found() -> None:
 
 
 def test_a_list_out_of_order_is_found() -> None:
-    first, second = written(b"a", b"1", 0, *stamp(1)), written(b"b", b"2", 0, *stamp(1, 1))
+    first, second = make_record(b"a", b"1", 0, *stamp(1)), make_record(b"b", b"2", 0, *stamp(1, 1))
     with pytest.raises(Violation, match="out of order"):
         Checker(ERROR_MS).listed([], [second, first], None, at(2))
 
@@ -360,7 +360,7 @@ def test_the_spent_expiry_of_a_forgotten_value_may_be_missing_from_a_newer_one()
     kept = Write(b"k", b"b", keeps=True)
     checker.attempt(kept, at(5))
     checker.acknowledged(kept, stamp(5), at(5) + 10 * MS, strong=True)
-    read(checker, 6, with_value(b"k", b"b", *stamp(5)))
+    read(checker, 6, make_value_record(b"k", b"b", *stamp(5)))
 
 
 def test_an_expiry_that_still_counts_is_not_forgotten() -> None:
@@ -371,4 +371,4 @@ def test_an_expiry_that_still_counts_is_not_forgotten() -> None:
     checker.attempt(kept, at(5))
     checker.acknowledged(kept, stamp(5), at(5) + 10 * MS, strong=True)
     with pytest.raises(Violation, match=r"L7"):
-        read(checker, 6, with_value(b"k", b"b", *stamp(5)))
+        read(checker, 6, make_value_record(b"k", b"b", *stamp(5)))

@@ -5,8 +5,8 @@ from msgspec.structs import replace
 
 from dynakv.core.topology import transition
 from dynakv.core.topology.layout import Join, Layout, NodeId
-from dynakv.core.topology.planner import Plan, plan
-from dynakv.core.topology.transition import Seen
+from dynakv.core.topology.planner import RingPlan, plan_ring_change
+from dynakv.core.topology.transition import ClusterObservation
 from dynakv.sim.checkers.history import Violation
 from dynakv.sim.checkers.topology import RingJudge
 from tests.sim.ring import keep, machines, member
@@ -14,13 +14,13 @@ from tests.sim.ring import keep, machines, member
 
 def joined(layout: Layout) -> list[Layout]:
     """Return the layouts by which n4 joins."""
-    planned = plan(layout, [Join(member("n4"))])
-    assert isinstance(planned, Plan)
-    layouts = [layout, transition.begun(layout, planned.after)]
+    planned = plan_ring_change(layout, [Join(member("n4"))])
+    assert isinstance(planned, RingPlan)
+    layouts = [layout, transition.begin_change(layout, planned.after)]
     nodes = frozenset(m.node_id for m in layouts[-1].members)
     where = {(int(k.keyspace_id), g): nodes for k in layout.keyspaces for g in range(4)}
     while layouts[-1].change is not None:
-        found = transition.advanced(layouts[-1], Seen(nodes, nodes, where, {}))
+        found = transition.advance_change(layouts[-1], ClusterObservation(nodes, nodes, where, {}))
         assert found is not None
         layouts.append(found)
     return layouts

@@ -3,23 +3,23 @@
 from random import Random
 
 from dynakv.core.raft.messages import MemberId
-from dynakv.core.record import Record, intact, with_expiry, with_value, written
+from dynakv.core.record import Record, is_intact, make_expiry_record, make_record, make_value_record
 from dynakv.core.statemachine.commands import Command, Put
 from dynakv.core.statemachine.schema import blank_state
 from dynakv.core.statemachine.write_batch import GroupWrite, RaftWrite
 from dynakv.core.store import metadata, operations
 from dynakv.core.store.operations import (
-    DAMAGED,
-    DropRecords,
+    CORRUPT,
     MergeRecords,
-    Operation,
-    RaiseCeiling,
+    PurgeRecords,
+    PutMetadata,
+    RaiseClockBound,
     ReadRecords,
-    Remember,
+    ReadRecordsResult,
     Row,
     RowKey,
-    Rows,
     ScanRecords,
+    WriteOperation,
 )
 from dynakv.sim.env.disk import Disk
 
@@ -30,7 +30,7 @@ def make() -> Disk:
     return Disk("n1", 99, b"layout")
 
 
-def commit(disk: Disk, *operations: Operation) -> list[operations.Reply]:
+def commit(disk: Disk, *operations: WriteOperation) -> list[operations.WriteOperationResult]:
     disk.begin(operations)
     return disk.sync()
 
@@ -41,7 +41,7 @@ def merging(*records: Record) -> MergeRecords:
 
 def read(disk: Disk, key: bytes) -> Row:
     rows = disk.read(ReadRecords(KEYSPACE, [0], [key]))
-    assert isinstance(rows, Rows)
+    assert isinstance(rows, ReadRecordsResult)
     return rows.rows[0]
 
 
@@ -50,17 +50,17 @@ def some_record(random: Random) -> Record:
     time, writer = random.randrange(1, 1_000), random.randrange(3)
     make_one = random.choice((0, 1, 2))
     if make_one == 0:
-        return written(key, random.choice((None, b"v%d" % time)), 0, time, writer)
+        return make_record(key, random.choice((None, b"v%d" % time)), 0, time, writer)
     if make_one == 1:
-        return with_value(key, b"w%d" % time, time, writer)
-    return with_expiry(key, time + 5, time, writer)
+        return make_value_record(key, b"w%d" % time, time, writer)
+    return make_expiry_record(key, time + 5, time, writer)
 
 
 def test_it_does_to_rows_what_the_storage_rule_says() -> None:
     random = Random(5)
     disk, twin = make(), dict[RowKey, Record]()
     for _ in range(300):
-        batch: list[Operation] = [
+        batch: list[WriteOperation] = [
             merging(*[some_record(random) for _ in range(random.randrange(1, 4))])
             for _ in range(random.randrange(1, 4))
         ]
@@ -72,36 +72,36 @@ def test_it_does_to_rows_what_the_storage_rule_says() -> None:
 
 def test_a_crash_loses_what_was_not_synced() -> None:
     disk = make()
-    commit(disk, merging(written(b"k", b"old", 0, 1, 1)))
-    disk.begin([merging(written(b"k", b"new", 0, 2, 1)), RaiseCeiling(500)])
+    commit(disk, merging(make_record(b"k", b"old", 0, 1, 1)))
+    disk.begin([merging(make_record(b"k", b"new", 0, 2, 1)), RaiseClockBound(500)])
     disk.crash(survives=False)
-    assert read(disk, b"k") == written(b"k", b"old", 0, 1, 1)
-    assert (disk.start().ceiling_ms, disk.commit_sequence) == (0, 1)
+    assert read(disk, b"k") == make_record(b"k", b"old", 0, 1, 1)
+    assert (disk.start().hlc_upper_bound_ms, disk.commit_sequence) == (0, 1)
 
 
 def test_a_transaction_in_flight_may_survive_a_crash_whole() -> None:
     disk = make()
-    disk.begin([merging(written(b"k", b"new", 0, 2, 1)), RaiseCeiling(500)])
+    disk.begin([merging(make_record(b"k", b"new", 0, 2, 1)), RaiseClockBound(500)])
     disk.crash(survives=True)
-    assert read(disk, b"k") == written(b"k", b"new", 0, 2, 1)
-    assert disk.start().ceiling_ms == 500
+    assert read(disk, b"k") == make_record(b"k", b"new", 0, 2, 1)
+    assert disk.start().hlc_upper_bound_ms == 500
 
 
 def test_reads_see_the_last_durable_state_only() -> None:
     disk = make()
-    disk.begin([merging(written(b"k", b"new", 0, 2, 1))])
+    disk.begin([merging(make_record(b"k", b"new", 0, 2, 1))])
     assert read(disk, b"k") is None
     disk.sync()
-    assert read(disk, b"k") == written(b"k", b"new", 0, 2, 1)
+    assert read(disk, b"k") == make_record(b"k", b"new", 0, 2, 1)
 
 
 def test_it_counts_starts_and_remembers_the_highest_ceiling() -> None:
     disk = make()
-    commit(disk, RaiseCeiling(900))
-    commit(disk, RaiseCeiling(700))
+    commit(disk, RaiseClockBound(900))
+    commit(disk, RaiseClockBound(700))
     first, second = disk.start(), disk.start()
     assert (first.starts, second.starts) == (1, 2)
-    assert second.ceiling_ms == 900
+    assert second.hlc_upper_bound_ms == 900
     assert second.commit_sequence == 2
     assert second.empty
 
@@ -110,79 +110,83 @@ def test_a_flipped_bit_makes_a_row_damaged_until_it_is_healed() -> None:
     disk = make()
     where = (KEYSPACE, 0, b"k")
     for value in (b"v", None):
-        commit(disk, merging(written(b"k", value, 0, 2, 1)))
+        commit(disk, merging(make_record(b"k", value, 0, 2, 1)))
         disk.damage(where, 12_345)
-        assert not intact(disk.rows[where])
+        assert not is_intact(disk.rows[where])
         assert disk.damaged(where)
-        assert read(disk, b"k") is DAMAGED
-        commit(disk, merging(written(b"k", b"newer", 0, 3, 1)))
-        assert read(disk, b"k") is DAMAGED
-        healing = MergeRecords(KEYSPACE, [0], [written(b"k", value, 0, 2, 1)], heals=True)
+        assert read(disk, b"k") is CORRUPT
+        commit(disk, merging(make_record(b"k", b"newer", 0, 3, 1)))
+        assert read(disk, b"k") is CORRUPT
+        healing = MergeRecords(
+            KEYSPACE, [0], [make_record(b"k", value, 0, 2, 1)], overwrite_corrupt=True
+        )
         commit(disk, healing)
-        assert read(disk, b"k") == written(b"k", value, 0, 2, 1)
+        assert read(disk, b"k") == make_record(b"k", value, 0, 2, 1)
 
 
 def test_a_scan_pages_through_the_groups_in_key_order() -> None:
     disk = make()
     for i, key in enumerate((b"b", b"a", b"d", b"c")):
-        commit(disk, MergeRecords(KEYSPACE, [i % 2], [written(key, b"v", 0, 1, 1)]))
+        commit(disk, MergeRecords(KEYSPACE, [i % 2], [make_record(key, b"v", 0, 1, 1)]))
     scan = ScanRecords(KEYSPACE, [0, 1], b"a", None, b"d", 2, 1_000)
     page = disk.read(scan)
-    assert isinstance(page, operations.Page)
+    assert isinstance(page, operations.ScanRecordsResult)
     assert (page.keys, page.next) == ([b"a", b"b"], b"b")
     page = disk.read(ScanRecords(KEYSPACE, [0, 1], b"a", b"b", b"d", 2, 1_000))
-    assert isinstance(page, operations.Page)
+    assert isinstance(page, operations.ScanRecordsResult)
     assert (page.keys, page.next) == ([b"c"], None)
 
 
 def test_a_scan_of_what_is_to_be_dropped_is_bounded_by_the_values() -> None:
     disk = make()
     for key in (b"a", b"b", b"c"):
-        commit(disk, merging(written(key, bytes(1_000), 0, 1, 1)))
+        commit(disk, merging(make_record(key, bytes(1_000), 0, 1, 1)))
     keys = []
     for drops in (False, True):
-        scan = ScanRecords(KEYSPACE, [0], b"", None, None, 9, 2_500, keys_only=True, drops=drops)
+        scan = ScanRecords(
+            KEYSPACE, [0], b"", None, None, 9, 2_500, keys_only=True, for_purge=drops
+        )
         page = disk.read(scan)
-        assert isinstance(page, operations.Page)
+        assert isinstance(page, operations.ScanRecordsResult)
         keys.append(page.keys)
     assert keys == [[b"a", b"b", b"c"], [b"a", b"b"]]
 
 
 def test_removed_rows_and_facts_are_durable_with_their_transaction() -> None:
     disk = make()
-    gone = written(b"k", None, 0, 1, 1)
-    commit(disk, merging(gone), Remember({"clean/1": b"a", "clean/2": b"b"}))
-    todo = [DropRecords(KEYSPACE, [0], [b"k"], [gone.checksum]), Remember({"clean/1": None})]
+    gone = make_record(b"k", None, 0, 1, 1)
+    commit(disk, merging(gone), PutMetadata({"clean/1": b"a", "clean/2": b"b"}))
+    todo = [PurgeRecords(KEYSPACE, [0], [b"k"], [gone.checksum]), PutMetadata({"clean/1": None})]
     disk.begin(todo)
     disk.crash(survives=False)
     assert list(disk.rows.values()) == [gone]
-    assert disk.start().facts == {"clean/1": b"a", "clean/2": b"b"}
+    assert disk.start().metadata == {"clean/1": b"a", "clean/2": b"b"}
     disk.begin(todo)
     disk.crash(survives=True)
     assert disk.rows == {}
     remembered = disk.start()
-    assert (remembered.facts, remembered.empty) == ({"clean/2": b"b"}, False)
+    assert (remembered.metadata, remembered.empty) == ({"clean/2": b"b"}, False)
 
 
 def test_a_disk_that_is_set_back_has_rows_and_facts_of_the_image_and_a_new_incarnation() -> None:
     disk = make()
-    old = Remember({"cut/1/0": b"old", "clean/1/0": b"leaves", "peer/n2": b"sequence"})
-    commit(disk, merging(written(b"k", b"1", 0, 1, 7)), old)
+    old = PutMetadata({"cut/1/0": b"old", "clean/1/0": b"leaves", "peer/n2": b"sequence"})
+    commit(disk, merging(make_record(b"k", b"1", 0, 1, 7)), old)
     image = disk.image()
-    new = Remember({"cut/1/0": b"new"})
-    both = merging(written(b"k", b"2", 0, 2, 7), written(b"more", b"2", 0, 2, 7))
-    commit(disk, both, new, RaiseCeiling(99))
+    new = PutMetadata({"cut/1/0": b"new"})
+    both = merging(make_record(b"k", b"2", 0, 2, 7), make_record(b"more", b"2", 0, 2, 7))
+    commit(disk, both, new, RaiseClockBound(99))
     before = disk.start()
-    mark = {metadata.group_name(metadata.RECOVERING, KEYSPACE, 0): b"restored"}
+    mark = {metadata.group_key(metadata.RECOVERING, KEYSPACE, 0): b"restored"}
     disk.set_back(image, 8, mark)
     after = disk.start()
     assert {key for _, _, key in disk.rows} == {b"k"}
-    assert after.facts == {"cut/1/0": b"old", **mark}
+    assert after.metadata == {"cut/1/0": b"old", **mark}
     assert disk.recovers(KEYSPACE, 0)
     assert not disk.recovers(KEYSPACE, 1)
     assert (after.incarnation, after.commit_sequence) == (8, 1)
-    assert (after.ceiling_ms, after.starts) == (99, before.starts + 1)
-    commit(disk, merging(written(b"later", b"3", 0, 3, 7)))
+    assert (after.hlc_upper_bound_ms, after.starts) == (99, before.starts + 1)
+    commit(disk, merging(make_record(b"later", b"3", 0, 3, 7)))
     assert len(image.rows) == 1, "an image does not change"
 
 
@@ -190,7 +194,7 @@ def test_what_becomes_durable_is_shown_and_what_is_lost_is_not() -> None:
     disk = make()
     seen: list[Record] = []
     disk.on_written = seen.extend
-    lost, kept = (written(b"k", value, 0, time, 1) for time, value in ((1, b"a"), (2, b"b")))
+    lost, kept = (make_record(b"k", value, 0, time, 1) for time, value in ((1, b"a"), (2, b"b")))
     disk.begin([merging(lost)])
     disk.crash(survives=False)
     assert seen == []
@@ -215,11 +219,11 @@ def test_a_crash_undoes_what_may_wait_unless_something_was_synced_behind_it() ->
     disk.crash(survives=True)
     assert disk.rows == {}
     commit(disk, applying(b"2", 2))
-    commit(disk, merging(written(b"other", b"v", 0, 1, 1)))
+    commit(disk, merging(make_record(b"other", b"v", 0, 1, 1)))
     commit(disk, applying(b"3", 3))
     commit(disk, applying(b"4", 4))
     disk.crash(survives=False)
     assert (value(disk), disk.commit_sequence) == (b"2", 1)
     assert isinstance(
-        disk.read(ScanRecords(KEYSPACE, [0], b"", None, None, 9, 99)), operations.Page
+        disk.read(ScanRecords(KEYSPACE, [0], b"", None, None, 9, 99)), operations.ScanRecordsResult
     )

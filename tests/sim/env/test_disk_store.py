@@ -5,15 +5,15 @@ from dataclasses import replace
 from random import Random
 
 from dynakv import limits
-from dynakv.core.record import written
+from dynakv.core.record import make_record
 from dynakv.core.store.operations import (
     MergeRecords,
-    Page,
-    RaiseCeiling,
+    RaiseClockBound,
     ReadRecords,
-    Reply,
+    ReadRecordsResult,
     RowKey,
-    Rows,
+    ScanRecordsResult,
+    WriteOperationResult,
 )
 from dynakv.node.messages import Failed, Reason
 from dynakv.sim.env.disk import Disk, Store
@@ -28,7 +28,9 @@ class Shell:
         self.timeline = Timeline()
         self.disk = Disk("n1", 99, b"layout")
         self.heard: list[tuple[list[int], int | None]] = []
-        self.replies: list[Reply | Rows | Page | Failed] = []
+        self.replies: list[
+            WriteOperationResult | ReadRecordsResult | ScanRecordsResult | Failed
+        ] = []
         self.failures: list[str] = []
         knobs = replace(draw(1, 10), commit_ms=5, read_ms=5)
         self.store = Store(
@@ -38,7 +40,7 @@ class Shell:
     def _stored(
         self,
         calls: list[int],
-        replies: Sequence[Reply | Rows | Page | Failed],
+        replies: Sequence[WriteOperationResult | ReadRecordsResult | ScanRecordsResult | Failed],
         sequence: int | None,
     ) -> None:
         self.heard.append((calls, sequence))
@@ -52,7 +54,7 @@ class Shell:
 
 
 def merging(key: bytes = b"k", size: int = 1) -> MergeRecords:
-    return MergeRecords(7, [0], [written(key, b"v" * size, 0, 1, 1)])
+    return MergeRecords(7, [0], [make_record(key, b"v" * size, 0, 1, 1)])
 
 
 def test_what_waits_for_a_transaction_is_the_next_one() -> None:
@@ -82,7 +84,7 @@ def test_a_read_beside_a_transaction_sees_it_whole_or_not_at_all() -> None:
         shell.store.commit()
         shell.store.ask(2, ReadRecords(7, [0], [b"k"]))
         shell.run()
-        rows = next(reply for reply in shell.replies if isinstance(reply, Rows))
+        rows = next(reply for reply in shell.replies if isinstance(reply, ReadRecordsResult))
         seen[rows.rows[0] is not None] = None
     assert set(seen) == {False, True}
 
@@ -91,7 +93,7 @@ def test_an_error_is_reported_once_and_nothing_is_durable() -> None:
     for what in ("write", "sync"):
         shell = Shell()
         setattr(shell.store, f"{what}s_to_fail", 1)
-        shell.store.ask(1, RaiseCeiling(9))
+        shell.store.ask(1, RaiseClockBound(9))
         shell.store.commit()
         shell.run()
         assert shell.failures == [f"disk {what} error"]

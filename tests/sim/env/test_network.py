@@ -8,7 +8,7 @@ from random import Random
 
 import pytest
 
-from dynakv.core.record import intact, with_expiry, written
+from dynakv.core.record import is_intact, make_expiry_record, make_record
 from dynakv.node.messages import (
     PROTOCOL_VERSION,
     Beat,
@@ -161,8 +161,8 @@ def test_a_refusing_door_takes_no_ask_but_every_reply() -> None:
 
 def test_corruption_breaks_a_checksum() -> None:
     pair = Pair(replace(QUIET, corrupt_share=1.0))
-    pair.send(Save(1, 1, [written(b"k", None, 0, 1, 1), written(b"k", b"v", 0, 2, 1)]))
-    pair.send(replies=(Loaded(None, [None, written(b"k", b"v", 0, 2, 1)]),))
+    pair.send(Save(1, 1, [make_record(b"k", None, 0, 1, 1), make_record(b"k", b"v", 0, 2, 1)]))
+    pair.send(replies=(Loaded(None, [None, make_record(b"k", b"v", 0, 2, 1)]),))
     pair.run()
     records = [
         record
@@ -171,7 +171,7 @@ def test_corruption_breaks_a_checksum() -> None:
         for record in message.records  # type: ignore[union-attr]
         if record is not None and record.value
     ]
-    assert [intact(record) for record in records] == [False, False]
+    assert [is_intact(record) for record in records] == [False, False]
 
 
 def test_healing_ends_every_cut_and_every_loss() -> None:
@@ -184,9 +184,9 @@ def test_healing_ends_every_cut_and_every_loss() -> None:
 
 
 def test_the_codec_changes_nothing() -> None:
-    record = written(b"k", b"v", 9, 2, 1)
+    record = make_record(b"k", b"v", 9, 2, 1)
     asks: list[tuple[int, PeerMessage]] = [
-        (1, Save(1, 1, [record, with_expiry(b"l", 4, 3, 2)], previous=True)),
+        (1, Save(1, 1, [record, make_expiry_record(b"l", 4, 3, 2)], previous=True)),
         (2, Save(1, 1, [record], heals=True)),
         (3, Load(1, 1, [b"k"])),
         (4, Beat(1, 2, 3)),

@@ -2,7 +2,7 @@
 
 from msgspec.structs import replace
 
-from dynakv.core.topology.layout import Move, NodeId
+from dynakv.core.topology.layout import NodeId, ReplicaTransition
 from tests.sim.ring import keep, machines
 
 
@@ -21,9 +21,10 @@ def test_three_replicas_spare_one_and_two_on_the_move_none() -> None:
     assert placing.recoverable("n1")
     layout, placing = machines("n1 n2")
     (keyspace,) = layout.keyspaces
-    move = Move(0, 2, keyspace.placement[0], 1)
+    move = ReplicaTransition(0, 2, keyspace.placement[0], 1)
     keep(
-        placing.machines[0], replace(layout, epoch=2, keyspaces=(replace(keyspace, moves=(move,)),))
+        placing.machines[0],
+        replace(layout, epoch=2, keyspaces=(replace(keyspace, transitions=(move,)),)),
     )
     assert placing.damages_max(0) == 0
     assert not placing.recoverable("n1")
@@ -45,8 +46,8 @@ def test_who_came_to_a_group_by_the_present_step_takes_no_part_yet() -> None:
     layout, placing = machines("n1 n2 n3 n4")
     (keyspace,) = layout.keyspaces
     both = (NodeId("n1"), NodeId("n2"))
-    move = Move(0, 2, both[:1], 1)
-    coming = replace(keyspace, placement=(both,) * 4, moves=(move,))
+    move = ReplicaTransition(0, 2, both[:1], 1)
+    coming = replace(keyspace, placement=(both,) * 4, transitions=(move,))
     for machine in placing.machines[:2]:
         keep(machine, replace(layout, epoch=2, keyspaces=(coming,)))
     assert [placing.takes_part(machine, 0) for machine in placing.machines[:2]] == [True, False]

@@ -7,11 +7,11 @@ from dataclasses import replace
 
 import pytest
 
-from dynakv.core.record import written
-from dynakv.core.store.disk_space import Fullness
+from dynakv.core.record import make_record
+from dynakv.core.store.disk_space import DiskUsage
 from dynakv.core.store.operations import MergeRecords
-from dynakv.core.topology.layout import Level
-from dynakv.errors import Failure, Kind
+from dynakv.core.topology.layout import ConsistencyLevel
+from dynakv.errors import ErrorKind, Failure
 from dynakv.node.messages import STORE, Answer, Ask, Beat, Effect, Refused, Save, Saved
 from dynakv.sim.checkers.history import Violation, Write
 from dynakv.sim.env.params import draw
@@ -20,7 +20,7 @@ from dynakv.sim.env.time import MS, SECOND
 from dynakv.sim.scenarios.leaderless import Cluster
 from dynakv.sim.workloads.calls import Call
 
-RECORD = written(b"k", b"v", 0, 1, 1)
+RECORD = make_record(b"k", b"v", 0, 1, 1)
 BEAT = Ask(1, "n2", Beat(1, 1, 1), 0)
 FRESH = [Ask(2 + i, f"n{i}", Save(1, 1, [RECORD]), 0) for i in range(3)]
 VOUCHED = Ask(8, "n2", Save(1, 1, [RECORD], floors=[5]), 0)
@@ -60,7 +60,7 @@ def quiet(nodes: int = 3, turn_ms: int = 0) -> Cluster:
 
 def put(cluster: Cluster, value: bytes, node: int = 0) -> list[Call]:
     over: list[Call] = []
-    cluster.workload.put([Write(b"k", value)], Level.QUORUM, node=node, then=over.append)
+    cluster.workload.put([Write(b"k", value)], ConsistencyLevel.QUORUM, node=node, then=over.append)
     return over
 
 
@@ -90,7 +90,7 @@ def test_a_write_is_on_disks_when_it_is_acknowledged() -> None:
         run(cluster, MS)
     assert over[0].ok
     copies = sum(map(bool, held(cluster)))
-    assert copies >= cluster.keyspace.wq
+    assert copies >= cluster.keyspace.write_quorum
 
 
 def test_a_crash_breaks_the_calls_and_the_disk_remembers() -> None:
@@ -187,7 +187,7 @@ def test_below_its_reserve_a_disk_takes_nothing_and_still_reads() -> None:
     put(cluster, b"v")
     run(cluster, SECOND)
     for process in cluster.processes[:2]:
-        process.store.fullness = Fullness.FULL
+        process.store.fullness = DiskUsage.ALMOST_FULL
     run(cluster, SECOND)
     rows = dict(cluster.processes[0].disk.rows)
     failed = put(cluster, b"w")
@@ -195,7 +195,7 @@ def test_below_its_reserve_a_disk_takes_nothing_and_still_reads() -> None:
     assert [call.ok for call in failed] == [False]
     assert cluster.processes[0].disk.rows == rows
     for process in cluster.processes:
-        process.store.fullness = Fullness.ROOMY
+        process.store.fullness = DiskUsage.NORMAL
     run(cluster, SECOND)
     assert [call.ok for call in put_and_run(cluster, b"x")] == [True]
 
@@ -205,7 +205,7 @@ def test_an_entry_answered_twice_is_a_violation() -> None:
     over = put(cluster, b"v")
     run(cluster, SECOND)
     with pytest.raises(Violation, match="twice"):
-        over[0].answered(Refused([0], Failure(Kind.UNAVAILABLE, "again")))
+        over[0].answered(Refused([0], Failure(ErrorKind.UNAVAILABLE, "again")))
 
 
 def test_an_entry_never_answered_is_a_violation() -> None:

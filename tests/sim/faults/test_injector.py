@@ -2,7 +2,7 @@
 
 from dataclasses import replace
 
-from dynakv.core.record import written
+from dynakv.core.record import make_record
 from dynakv.core.store.operations import MergeRecords, RowKey
 from dynakv.core.topology.layout import NodeId
 from dynakv.sim.env.params import FAULTS, Knobs, draw
@@ -23,7 +23,7 @@ def with_rows(nodes: int, replicas: int, copies: int) -> tuple[Cluster, list[Row
     for process in cluster.processes:
         for where in wheres:
             if NodeId(process.name) in keyspace.placement[where[1]][:copies]:
-                record = written(b"k", b"value", 0, 1, 1)
+                record = make_record(b"k", b"value", 0, 1, 1)
                 process.disk.begin([MergeRecords(where[0], [where[1]], [record])])
                 process.disk.sync()
     cluster.faults.run()

@@ -29,7 +29,7 @@ def test_writes_arrive_by_a_layout_that_is_no_longer_served() -> None:
     def watched(envelope: Envelope) -> bool:
         nonlocal late
         saves = [message for _, message in envelope.asks if isinstance(message, Save)]
-        late += sum(save.epoch < cluster.placing.keyspace.accepts for save in saves)
+        late += sum(save.epoch < cluster.placing.keyspace.oldest_accepted_epoch for save in saves)
         return arrive(envelope)
 
     cluster.network._deliver = watched

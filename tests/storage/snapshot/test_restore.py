@@ -11,8 +11,8 @@ import pytest
 from msgspec import structs
 
 from dynakv.core.store import metadata
-from dynakv.core.store.operations import MergeRecords, RaiseCeiling, ReadRecords, Remember
-from dynakv.core.topology.keyspace_changes import CreateKeyspace, changed
+from dynakv.core.store.operations import MergeRecords, PutMetadata, RaiseClockBound, ReadRecords
+from dynakv.core.topology.keyspace_changes import CreateKeyspace, apply_keyspace_change
 from dynakv.core.topology.layout import (
     KeyspaceId,
     KeyspaceSettings,
@@ -58,11 +58,11 @@ def snapshot_of(path: Path, node_id: str = "n1", value: bytes = b"old") -> Path:
 
     async def scenario(store: Store) -> None:
         kept: dict[str, bytes | None] = {
-            metadata.group_name(metadata.CLEAN, KEYSPACE, 0): b"leaves",
-            metadata.group_name(metadata.CUT, KEYSPACE, 0): b"cut",
-            metadata.peer_name(metadata.PEER, "n2"): b"sequence",
+            metadata.group_key(metadata.MERKLE_CHECKPOINT, KEYSPACE, 0): b"leaves",
+            metadata.group_key(metadata.GC_STATE, KEYSPACE, 0): b"cut",
+            metadata.peer_key(metadata.PEER, "n2"): b"sequence",
         }
-        await store.commit([put(b"k", value), Remember(kept), RaiseCeiling(1_000)])
+        await store.commit([put(b"k", value), PutMetadata(kept), RaiseClockBound(1_000)])
         snapshots = Snapshots(store)
         snapshots.begin("s")
         await snapshots.wait()
@@ -94,7 +94,7 @@ def test_a_restored_node_has_the_rows_of_the_snapshot_and_all_its_groups_recover
 
     store = with_store(tmp_path / "d", look)
     marked = [
-        (k, g) for k, g, _ in metadata.about_groups(store.remembered.facts, metadata.RECOVERING)
+        (k, g) for k, g, _ in metadata.group_entries(store.remembered.metadata, metadata.RECOVERING)
     ]
     assert sorted(marked) == [(KEYSPACE, group) for group in HELD]
     assert store.remembered.incarnation == done.incarnation
@@ -108,8 +108,8 @@ def test_what_the_snapshot_says_of_trees_and_peers_is_dropped_and_cuts_stay(
 ) -> None:
     source = snapshot_of(tmp_path / "d")
     restore(tmp_path / "d", source)
-    kinds = {n.split("/")[0] for n in with_store(tmp_path / "d", _nothing).remembered.facts}
-    assert kinds == {metadata.CUT, metadata.RECOVERING, metadata.RESTORED}
+    kinds = {n.split("/")[0] for n in with_store(tmp_path / "d", _nothing).remembered.metadata}
+    assert kinds == {metadata.GC_STATE, metadata.RECOVERING, metadata.RESTORED}
 
 
 @pytest.mark.parametrize("settled", [True, False])
@@ -120,27 +120,27 @@ def test_the_clock_goes_on_above_snapshot_old_directory_and_wall_clock(
     if settled:
 
         async def raised(store: Store) -> None:
-            await store.commit([RaiseCeiling(FAR_MS)])
+            await store.commit([RaiseClockBound(FAR_MS)])
 
         with_store(tmp_path / "d", raised)
     else:  # the ceiling lies in the batch log only: the node was killed
 
         async def killed() -> None:
             store = await Store.open(tmp_path / "d", "n1", encode(LAYOUT))
-            await store.commit([RaiseCeiling(FAR_MS)])
+            await store.commit([RaiseClockBound(FAR_MS)])
             store.fail(OSError("killed"))
             await store.close()
 
         asyncio.run(killed())
     restore(tmp_path / "d", source)
-    assert with_store(tmp_path / "d", _nothing).remembered.ceiling_ms == FAR_MS
+    assert with_store(tmp_path / "d", _nothing).remembered.hlc_upper_bound_ms == FAR_MS
 
 
 def test_the_clock_is_above_the_wall_clock_where_nothing_old_can_be_read(tmp_path: Path) -> None:
     source = snapshot_of(tmp_path / "d")
     restore(tmp_path / "elsewhere", source)
     store = with_store(tmp_path / "elsewhere", _nothing)
-    assert store.remembered.ceiling_ms > 1_700_000_000_000
+    assert store.remembered.hlc_upper_bound_ms > 1_700_000_000_000
 
 
 def test_the_old_database_is_kept_with_its_log_unless_it_is_to_go(tmp_path: Path) -> None:
@@ -194,7 +194,9 @@ def test_a_restore_that_is_killed_leaves_everything_or_what_no_node_starts_on(
     crashed = tmp_path / "crashed"
 
     async def under_load(store: Store) -> None:
-        await store.commit([Remember({metadata.LAYOUT: encode(layout)}), RaiseCeiling(FAR_MS)])
+        await store.commit(
+            [PutMetadata({metadata.LAYOUT: encode(layout)}), RaiseClockBound(FAR_MS)]
+        )
         shutil.copytree(tmp_path / "d", crashed)
 
     with_store(tmp_path / "d", under_load)
@@ -224,7 +226,7 @@ def test_a_restore_that_is_killed_leaves_everything_or_what_no_node_starts_on(
         restore(directory, source)
         store = with_store(directory, _nothing)
         assert decode(store.remembered.layout) == layout
-        assert store.remembered.ceiling_ms >= FAR_MS
+        assert store.remembered.hlc_upper_bound_ms >= FAR_MS
         assert not [*directory.glob("dynakv.db.unfinished*")]
 
 
@@ -328,7 +330,7 @@ def test_a_running_nodes_database_is_no_snapshot(tmp_path: Path) -> None:
 def later_layout(epoch: int, name: str) -> Layout:
     """Return a layout of the same members with one keyspace more."""
     created = CreateKeyspace(KeyspaceSettings(name, groups=4))
-    return structs.replace(changed(LAYOUT, created, KeyspaceId(77)), epoch=epoch)
+    return structs.replace(apply_keyspace_change(LAYOUT, created, KeyspaceId(77)), epoch=epoch)
 
 
 @pytest.mark.parametrize("where", ["database", "write-ahead log", "batch log"])
@@ -340,7 +342,7 @@ def test_the_newer_layout_of_snapshot_and_old_directory_is_kept_and_all_its_grou
 
     async def adopted() -> None:
         store = await Store.open(tmp_path / "d", "n1", encode(LAYOUT))
-        await store.commit([Remember({metadata.LAYOUT: encode(layout)})])
+        await store.commit([PutMetadata({metadata.LAYOUT: encode(layout)})])
         if where == "write-ahead log":
             await store._settled()
         if where != "database":
@@ -351,7 +353,9 @@ def test_the_newer_layout_of_snapshot_and_old_directory_is_kept_and_all_its_grou
     restore(tmp_path / "d", source)
     store = with_store(tmp_path / "d", _nothing)
     assert decode(store.remembered.layout) == layout
-    marked = {k for k, _, _ in metadata.about_groups(store.remembered.facts, metadata.RECOVERING)}
+    marked = {
+        k for k, _, _ in metadata.group_entries(store.remembered.metadata, metadata.RECOVERING)
+    }
     assert marked == {int(keyspace.keyspace_id) for keyspace in layout.keyspaces}
 
 
@@ -367,23 +371,23 @@ def test_groups_that_the_node_left_since_the_snapshot_are_marked_so_that_their_r
     layout = structs.replace(LAYOUT, epoch=5, keyspaces=(moved,))
 
     async def adopted(store: Store) -> None:
-        await store.commit([Remember({metadata.LAYOUT: encode(layout)})])
+        await store.commit([PutMetadata({metadata.LAYOUT: encode(layout)})])
 
     with_store(tmp_path / "d", adopted)
     restore(tmp_path / "d", source)
-    known = with_store(tmp_path / "d", _nothing).remembered.facts
+    known = with_store(tmp_path / "d", _nothing).remembered.metadata
     # Perhaps the node was recovering when the snapshot was made: it vouches for none of these rows.
-    assert list(metadata.about_groups(known, metadata.LEFT)) == [
-        (KEYSPACE, gone, metadata.FORGETFUL)
+    assert list(metadata.group_entries(known, metadata.FORMER_GROUP)) == [
+        (KEYSPACE, gone, metadata.WAS_RECOVERING)
     ]
-    assert gone not in {g for _, g, _ in metadata.about_groups(known, metadata.RECOVERING)}
+    assert gone not in {g for _, g, _ in metadata.group_entries(known, metadata.RECOVERING)}
 
 
 def test_a_snapshot_whose_old_disk_is_lost_brings_its_own_layout(tmp_path: Path) -> None:
     layout = later_layout(3, "x")
 
     async def scenario(store: Store) -> None:
-        await store.commit([Remember({metadata.LAYOUT: encode(layout)})])
+        await store.commit([PutMetadata({metadata.LAYOUT: encode(layout)})])
         snapshots = Snapshots(store)
         snapshots.begin("s")
         await snapshots.wait()
@@ -392,9 +396,9 @@ def test_a_snapshot_whose_old_disk_is_lost_brings_its_own_layout(tmp_path: Path)
     restore(tmp_path / "new", tmp_path / "d" / "snapshots" / "s.db")
     store = with_store(tmp_path / "new", _nothing)
     assert decode(store.remembered.layout) == layout
-    assert store.remembered.facts[metadata.RESTORED]
+    assert store.remembered.metadata[metadata.RESTORED]
     groups = {
-        (k, g) for k, g, _ in metadata.about_groups(store.remembered.facts, metadata.RECOVERING)
+        (k, g) for k, g, _ in metadata.group_entries(store.remembered.metadata, metadata.RECOVERING)
     }
     assert {g for k, g in groups if k == 77} <= set(range(4))
     assert {k for k, _ in groups} == {KEYSPACE, 77}
@@ -414,5 +418,5 @@ def test_a_copy_that_does_not_reach_the_disk_whole_replaces_nothing(
         with pytest.raises(StorageError, match="restore failed: disk I/O error"):
             restore(tmp_path / "d", source)
     assert not [*tmp_path.glob("d/*replaced*")]
-    known = with_store(tmp_path / "d", _nothing).remembered.facts
-    assert not [*metadata.about_groups(known, metadata.RECOVERING)]
+    known = with_store(tmp_path / "d", _nothing).remembered.metadata
+    assert not [*metadata.group_entries(known, metadata.RECOVERING)]

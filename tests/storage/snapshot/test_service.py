@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 
 from dynakv import limits
-from dynakv.core.store.operations import Remember
+from dynakv.core.store.operations import PutMetadata
 from dynakv.errors import RefusedError, StorageError, UsageError
 from dynakv.node.status import SnapshotFigures, SnapshotState
 from dynakv.storage.snapshot import reader
@@ -60,7 +60,7 @@ def test_a_snapshot_holds_what_was_committed_when_it_began_and_no_part_of_later_
 ) -> None:
     async def scenario(store: Store) -> None:
         snapshots = Snapshots(store)
-        await store.commit([puts(500, 2_000), Remember({"cut/1/0": b"fact"})])
+        await store.commit([puts(500, 2_000), PutMetadata({"cut/1/0": b"fact"})])
         begun = snapshots.begin("one")
         assert begun.state is SnapshotState.RUNNING
         later = 0

@@ -20,7 +20,7 @@ from dynakv.api.redis.protocol.replies import (
     number,
     text,
 )
-from dynakv.core.topology.layout import Level
+from dynakv.core.topology.layout import ConsistencyLevel
 
 # What clients read to decide which commands they may use; the dialect is that of this version.
 REDIS_VERSION: Final = "7.2.0"
@@ -144,7 +144,7 @@ def consistency(conn: Connection, request: Request) -> bytes:
         level = conn.scope.level
         return text("default" if level is None else level.value)
     word = request[1].decode(errors="replace").lower()
-    known = {level.value: level for level in Level}
+    known = {level.value: level for level in ConsistencyLevel}
     if word != "default" and word not in known:
         raise CommandError(
             f"ERR consistency is '{replies.shown(request[1])}': one, quorum, all or default"

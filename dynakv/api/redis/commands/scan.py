@@ -32,8 +32,8 @@ that gave up ask again, and each question would be worked on to its end.
 Commands that look at all keys: KEYS, SCAN, DBSIZE, RANDOMKEY.
 
 They list the keyspace page by page, over all nodes, at a read quorum of every shard group. Nothing
-is counted in advance. DBSIZE has replicas count on their disks (`node/coordinator/count.py`) and lists only
-the shard groups of which they do not count the same.
+is counted in advance. DBSIZE has replicas count on their disks (`node/coordinator/count.py`) and
+lists only the shard groups of which they do not count the same.
 """
 
 from collections import OrderedDict
@@ -53,12 +53,12 @@ from dynakv.api.redis.protocol.command import Command, Kind, Start
 from dynakv.api.redis.protocol.connection import Connection
 from dynakv.api.redis.protocol.parser import Request
 from dynakv.api.redis.protocol.replies import OK, SYNTAX_ERROR, CommandError, number
-from dynakv.core.hlc import reading, wall_ms_of
+from dynakv.core.hlc import make_timestamp, wall_ms_of
 from dynakv.core.record import Record
 from dynakv.core.statemachine.commands import Delete, IfStamp
-from dynakv.core.topology.layout import Level
+from dynakv.core.topology.layout import ConsistencyLevel
+from dynakv.errors import ErrorKind as Failed
 from dynakv.errors import Failure
-from dynakv.errors import Kind as Failed
 from dynakv.node.messages import CountKeys, KeysCounted, List, Listed, Put
 from dynakv.node.messages.raft import Execute
 
@@ -119,7 +119,7 @@ def flush(conn: Connection, scope: Scope, request: Request, slot: Slot) -> None:
     _Flush(conn, slot, scopes).next()
 
 
-def _scope_at(conn: Connection, keyspace: str, level: Level | None) -> Scope:
+def _scope_at(conn: Connection, keyspace: str, level: ConsistencyLevel | None) -> Scope:
     """Return the scope of a keyspace, at that level where it knows any."""
     return conn.door.scope(keyspace, None if conn.door.modes.of(keyspace).raft else level)
 
@@ -137,7 +137,7 @@ class _Flush:
         self._writer = conn.door.random.getrandbits(64)  # of the stamps
         self._apart_ms = 2 * conn.door.clock_bound_ms  # of two clocks that a majority trusts
         # What was acknowledged before now is below it, whosever clock stamped it.
-        self._end = reading(conn.door.wall_ms() + self._apart_ms)
+        self._end = make_timestamp(conn.door.wall_ms() + self._apart_ms)
 
     def next(self) -> None:
         """Begin with the next keyspace, or answer."""
@@ -152,13 +152,13 @@ class _Flush:
 
     def _page(self, scope: Scope, after: bytes | None) -> None:
         # No later write is stamped below it, whosever clock stamps it.
-        time = reading(self._conn.door.wall_ms() - self._apart_ms)
+        time = make_timestamp(self._conn.door.wall_ms() - self._apart_ms)
 
         def listed(page: Listed | Failure) -> None:
             if isinstance(page, Failure):
                 self._fail(page)
                 return
-            end = reading(self._conn.door.wall_ms() + self._apart_ms)
+            end = make_timestamp(self._conn.door.wall_ms() + self._apart_ms)
             self._ahead += sum(record.value_time >= end for record in page.records)
             if old := [record for record in page.records if record.value_time < self._end]:
                 self._delete(scope, old, time, page.next)

@@ -8,7 +8,8 @@ What all connections ask in one turn of the event loop, column by column.
 GET, SET and DEL of one key are what a store is judged by. They make no message, no future and no
 callback of their own: each adds its key and its reply slot to the open column of its scope, and
 once per turn every column becomes one message of the node. Its reply goes down the column, fills
-the slots, and each connection touched is flushed once. Everything rarer goes through `api/redis/protocol/node_requests.py`.
+the slots, and each connection touched is flushed once. Everything rarer goes through
+`api/redis/protocol/node_requests.py`.
 """
 
 from collections import deque
@@ -21,8 +22,8 @@ from dynakv import limits
 from dynakv.api.redis.protocol import replies
 from dynakv.api.redis.protocol.replies import OK, ONE, ZERO
 from dynakv.core.statemachine.commands import Forgotten, Operation, Result
-from dynakv.core.topology.layout import Level
-from dynakv.errors import Failure, Kind
+from dynakv.core.topology.layout import ConsistencyLevel
+from dynakv.errors import ErrorKind, Failure
 from dynakv.interfaces import Inbox
 from dynakv.node.messages import ClientMessage, ClientReply, Found, Get, Put, Refused, Stored
 from dynakv.node.messages.raft import FORGOTTEN, Execute, Executed
@@ -103,7 +104,7 @@ class Turn:
 
 
 FULL: Final = Failure(
-    Kind.EXHAUSTED,
+    ErrorKind.EXHAUSTED,
     "overloaded: this node has too many unfinished requests; nothing was done, come back later",
 )
 
@@ -338,7 +339,7 @@ class ExecuteColumn(Column):
     def take(self, part: ClientReply) -> None:
         """Hand the results on; what cannot be done because of a neighbour is sent again, alone."""
         if isinstance(part, Refused):
-            shared = part.failure.kind is Kind.INVALID and len(self._batches) > 1
+            shared = part.failure.kind is ErrorKind.INVALID and len(self._batches) > 1
             for i in part.entries:
                 if shared:
                     alone = ExecuteColumn(self.scope, self.turn, previous=self._previous)
@@ -356,7 +357,7 @@ class Scope:
 
     __slots__ = ("_executing", "_turn", "deletes", "expiring", "gets", "keyspace", "level", "puts")
 
-    def __init__(self, keyspace: str, level: Level | None, turn: Turn) -> None:
+    def __init__(self, keyspace: str, level: ConsistencyLevel | None, turn: Turn) -> None:
         """Begin without columns."""
         self.keyspace = keyspace
         self.level = level

@@ -13,7 +13,7 @@ from dynakv import limits
 from dynakv.api.redis.protocol.batching import FULL, Executing, Scope, Turn
 from dynakv.core.record import Record
 from dynakv.core.statemachine.commands import Forgotten, Operation
-from dynakv.errors import Failure, Kind
+from dynakv.errors import ErrorKind, Failure
 from dynakv.node.messages import (
     ClientMessage,
     ClientReply,
@@ -37,7 +37,7 @@ T = TypeVar("T")
 
 TRIES: Final = limits.ATTEMPT_MS // limits.RESP_PAUSE_MS  # of a command that is under way
 _FULL_MEANWHILE: Final = Failure(
-    Kind.EXHAUSTED, "overloaded: this node has too many unfinished requests; come back later"
+    ErrorKind.EXHAUSTED, "overloaded: this node has too many unfinished requests; come back later"
 )
 
 
@@ -265,7 +265,7 @@ class _Gathering(Generic[T]):
 
     def _fail(self, entries: int, failure: Failure) -> None:
         self._failed += entries
-        if self._failure is None or failure.kind is Kind.UNKNOWN:
+        if self._failure is None or failure.kind is ErrorKind.UNKNOWN:
             self._failure = failure
 
     def _verdict(self) -> list[T] | Failure:
@@ -282,8 +282,8 @@ class _Gathering(Generic[T]):
 
 def partly(failure: Failure) -> Failure:
     """Return the failure of a write that was done in part: no refusal, which says that none was."""
-    refused = failure.kind in (Kind.EXHAUSTED, Kind.UNAVAILABLE, Kind.TIMEOUT)
-    return Failure(Kind.UNKNOWN, failure.reason) if refused else failure
+    refused = failure.kind in (ErrorKind.EXHAUSTED, ErrorKind.UNAVAILABLE, ErrorKind.TIMEOUT)
+    return Failure(ErrorKind.UNKNOWN, failure.reason) if refused else failure
 
 
 def _parts(sizes: Sequence[int]) -> list[tuple[int, int]]:

@@ -8,7 +8,7 @@ from collections.abc import Iterable, Sequence
 from typing import Final
 
 from dynakv import limits
-from dynakv.errors import Failure, Kind, UsageError
+from dynakv.errors import ErrorKind, Failure, UsageError
 
 INT64_MIN: Final = -(1 << 63)
 CRLF: Final = b"\r\n"
@@ -25,12 +25,12 @@ _HEADS: Final = tuple(b"$%d\r\n" % length for length in range(1_024))
 _HEADS_COUNT: Final = len(_HEADS)
 
 _CODES: Final = {
-    Kind.INVALID: "ERR",
-    Kind.PRECONDITION: "ERR",
-    Kind.UNAVAILABLE: "UNAVAILABLE",
-    Kind.EXHAUSTED: "OVERLOADED",
-    Kind.TIMEOUT: "TIMEOUT",
-    Kind.UNKNOWN: "UNKNOWNOUTCOME",
+    ErrorKind.INVALID: "ERR",
+    ErrorKind.PRECONDITION: "ERR",
+    ErrorKind.UNAVAILABLE: "UNAVAILABLE",
+    ErrorKind.EXHAUSTED: "OVERLOADED",
+    ErrorKind.TIMEOUT: "TIMEOUT",
+    ErrorKind.UNKNOWN: "UNKNOWNOUTCOME",
 }
 
 

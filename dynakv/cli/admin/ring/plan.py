@@ -105,8 +105,8 @@ def with_bytes(shown: Change, sizes: Mapping[str, int]) -> Change:
     takes_ms = round(1000 * (copies / _GROUPS_PER_S + slowest / _BYTES_PER_S))
     total = round(copies * each)
     verdict = (
-        f"{shown.verdict}: about {formats.size(total)}, in {formats.lasting(takes_ms)} on idle nodes,"
-        " several times as long under load"
+        f"{shown.verdict}: about {formats.size(total)}, in {formats.lasting(takes_ms)} on idle "
+        "nodes, several times as long under load"
     )
     return replace(shown, verdict=verdict, nodes=nodes, bytes=total, takes_ms=takes_ms)
 
@@ -136,21 +136,21 @@ def changes_of(wanted: Wanted, state: ring_pb2.GetRingStateResponse) -> list[Mem
 def view(state: ring_pb2.GetRingStateResponse, changes: Sequence[MemberChange]) -> Change:
     """Return what the changes would move. Raises UsageError where they make no layout."""
     layout = _layout(state)
-    planned = planner.plan(layout, changes)
-    if isinstance(planned, planner.Refused):
-        raise UsageError(planned.why)
+    planned = planner.plan_ring_change(layout, changes)
+    if isinstance(planned, planner.PlanRejected):
+        raise UsageError(planned.reason)
     after = planned.after
     pairs = list(zip(layout.keyspaces, after.keyspaces, strict=True))
     moved = [
         Moved(
             old.settings.name,
             old.n,
-            old.rq,
-            old.wq,
+            old.read_quorum,
+            old.write_quorum,
             new.n,
-            new.rq,
-            new.wq,
-            planner.copies(old, new),
+            new.read_quorum,
+            new.write_quorum,
+            planner.count_copies(old, new),
             sum(map(len, new.placement)),
             round(float(planner.ideal_copies(planned, old.settings.name)), 2),
         )
@@ -200,13 +200,13 @@ def _nodes(before: Layout, after: Layout, pairs: Sequence[tuple[Keyspace, Keyspa
     holds, gains = dict(held), dict(held)
     ideal = dict.fromkeys(members, Fraction())
     for old, new in pairs:
-        for node_id, count in planner.loads(old).items():
+        for node_id, count in planner.groups_per_node(old).items():
             held[node_id] += count
-        for node_id, count in planner.loads(new).items():
+        for node_id, count in planner.groups_per_node(new).items():
             holds[node_id] += count
         for node_id, share in planner.ideal_loads(after.members, new).items():
             ideal[node_id] += share
-        for move in planner.moves(old, new):
+        for move in planner.list_moves(old, new):
             for node_id in move.gained:
                 gains[node_id] += 1
     return [

@@ -214,7 +214,7 @@ def _nodes(
 ) -> list[Node]:
     held = Counter(node for replicas in placement for node in replicas)
     copies = sum(held.values())
-    candidates = [ring.Candidate(m.node_id, m.zone, m.weight) for m in members]
+    candidates = [ring.NodeCapacity(m.node_id, m.zone, m.weight) for m in members]
     shares = ring.shares_of(candidates, n) if n else {}
     return [
         Node(

@@ -14,7 +14,7 @@ from dynakv.cli.admin.ring.progress import describe, progress_of
 from dynakv.cli.common import fanout, formats, terminal
 from dynakv.cli.common.connection import Connection
 from dynakv.codec.topology import changes_of, changes_out, member_of, staged_out
-from dynakv.core.address import joined, parsed
+from dynakv.core.address import format_address, parse_address
 from dynakv.core.topology.layout import Join, Leave, Member, MemberChange, NodeId, Replace
 from dynakv.errors import (
     DynaKVError,
@@ -136,7 +136,7 @@ def _new(new: NewNode, state: State, like: ring_pb2.Member | None) -> Member:
     waiting = next((member_of(c) for c in state.candidates if c.node_id == new.node_id), None)
     if new.address is not None:
         try:
-            address = joined(*parsed(new.address))
+            address = format_address(*parse_address(new.address))
         except ValueError as error:
             raise UsageError(f"--address = {new.address!r}: {error}") from None
     elif waiting is not None:

@@ -11,7 +11,7 @@ import hiredis
 import pytest
 
 from dynakv.core.statemachine import commands
-from dynakv.errors import Failure, Kind
+from dynakv.errors import ErrorKind, Failure
 from dynakv.node.messages import Expire, Put, Refused
 from dynakv.node.messages.raft import Execute
 from tests.support.raft_groups import keys_in_groups
@@ -139,7 +139,10 @@ def test_large_batches_do_not_share_a_message(raft: RaftWorld) -> None:
 
 def test_a_refusal_says_what_may_be_done_next(raft: RaftWorld) -> None:
     client = raft.client()
-    for kind, code in ((Kind.UNAVAILABLE, "UNAVAILABLE"), (Kind.UNKNOWN, "UNKNOWNOUTCOME")):
+    for kind, code in (
+        (ErrorKind.UNAVAILABLE, "UNAVAILABLE"),
+        (ErrorKind.UNKNOWN, "UNKNOWNOUTCOME"),
+    ):
         client.send_all("INCR a")
         raft.turns()
         _, answer = raft.node.waiting.popleft()

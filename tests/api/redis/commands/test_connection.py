@@ -1,7 +1,11 @@
 import pytest
 
-from dynakv.core.topology.keyspace_changes import AlterKeyspace, CreateKeyspace, changed
-from dynakv.core.topology.layout import KeyspaceId, KeyspaceSettings, Level
+from dynakv.core.topology.keyspace_changes import (
+    AlterKeyspace,
+    CreateKeyspace,
+    apply_keyspace_change,
+)
+from dynakv.core.topology.layout import ConsistencyLevel, KeyspaceId, KeyspaceSettings
 from tests.support.redis import Client, World
 
 
@@ -105,12 +109,16 @@ def test_a_keyspace_that_gets_a_number_can_be_selected_at_once(
     world: World, client: Client
 ) -> None:
     layout = world.node.layout()
-    later = changed(layout, CreateKeyspace(KeyspaceSettings("new", redis_number=2)), KeyspaceId(7))
+    later = apply_keyspace_change(
+        layout, CreateKeyspace(KeyspaceSettings("new", redis_number=2)), KeyspaceId(7)
+    )
     world.node.the_layout = later
     assert client.say("SELECT 2") == b"OK"
     client.say("GET a")
     assert [m.keyspace for m in world.asked()] == ["new"]
-    world.node.the_layout = changed(later, AlterKeyspace("new", redis_number=None), KeyspaceId(0))
+    world.node.the_layout = apply_keyspace_change(
+        later, AlterKeyspace("new", redis_number=None), KeyspaceId(0)
+    )
     assert client.error("SELECT 2").startswith("ERR DB index is out of range")
     client.say("GET a")  # who selected it before stays there
     assert [m.keyspace for m in world.asked()][-1] == "new"
@@ -129,7 +137,11 @@ def test_commands_of_the_whole_database_act_on_the_selected_one(
 
 def test_the_level_is_chosen_per_connection(world: World, client: Client) -> None:
     assert client.say("DYNAKV.CONSISTENCY") == b"default"
-    for word, level in (("one", Level.ONE), ("QUORUM", Level.QUORUM), ("all", Level.ALL)):
+    for word, level in (
+        ("one", ConsistencyLevel.ONE),
+        ("QUORUM", ConsistencyLevel.QUORUM),
+        ("all", ConsistencyLevel.ALL),
+    ):
         assert client.say(f"DYNAKV.CONSISTENCY {word}") == b"OK"
         client.say("SELECT 1")
         client.send_all("GET a", "SET b 1", "MGET a b", "DEL a", "EXPIRE a 5")

@@ -7,10 +7,10 @@ import pytest
 
 from dynakv import limits
 from dynakv.api.redis.commands.scan import Cursors, cursor_of, stands_behind
-from dynakv.core.hlc import reading
-from dynakv.core.record import written
-from dynakv.core.topology.layout import Level, Mode
-from dynakv.errors import Failure, Kind
+from dynakv.core.hlc import make_timestamp
+from dynakv.core.record import make_record
+from dynakv.core.topology.layout import ConsistencyLevel, Mode
+from dynakv.errors import ErrorKind, Failure
 from dynakv.node.messages import CountKeys, List, Listed, Put
 from tests.support.redis import Client, FakeNode, World, fill
 from tests.support.redis_raft import RaftWorld
@@ -76,7 +76,7 @@ def test_flushall_at_a_chosen_level_leaves_it_out_where_a_keyspace_knows_none() 
         assert client.say(command) == b"OK"
     world.asked()
     assert client.say("FLUSHALL") == b"OK"
-    assert [m.level for m in world.asked() if isinstance(m, Put)] == [Level.ALL]
+    assert [m.level for m in world.asked() if isinstance(m, Put)] == [ConsistencyLevel.ALL]
     assert client.say("GET a") is None
     assert client.say("DYNAKV.CONSISTENCY default") == b"OK"
     assert client.say("SELECT 1") == b"OK"
@@ -90,7 +90,7 @@ def test_a_flush_that_fails_says_how_far_it_came(world: World, client: Client) -
     def failing(message: object, entry: int) -> Failure | None:
         nonlocal lists
         lists += isinstance(message, List)
-        return Failure(Kind.UNAVAILABLE, "too few replicas") if lists == 2 else None
+        return Failure(ErrorKind.UNAVAILABLE, "too few replicas") if lists == 2 else None
 
     world.node.failing = failing
     text = client.error("FLUSHDB")
@@ -155,9 +155,9 @@ def test_a_flush_deletes_what_a_fast_clock_has_stamped_once_all_nodes_take_the_s
     slowest_ms = -bound_ms  # against the clock of the door
 
     def failing(message: object, entry: int) -> Failure | None:
-        latest = reading(world.now_ms + slowest_ms + bound_ms + 1)
+        latest = make_timestamp(world.now_ms + slowest_ms + bound_ms + 1)
         is_late = isinstance(message, Put) and message.times and message.times[entry] >= latest
-        return Failure(Kind.INVALID, "stamp stands ahead") if is_late else None
+        return Failure(ErrorKind.INVALID, "stamp stands ahead") if is_late else None
 
     world.node.failing = failing
     world.node.time += (2 * bound_ms - 100) << 16
@@ -324,7 +324,7 @@ class LargeNode(FakeNode):
     def _list(self, message: List) -> Listed:
         number = int(message.after or b"0") + 1
         key = b"%05d" % number
-        return Listed([0], [written(key, b"", 0, 1, 1)], key if number < 10_000 else None)
+        return Listed([0], [make_record(key, b"", 0, 1, 1)], key if number < 10_000 else None)
 
 
 def test_a_cursor_is_found_however_far_it_stands() -> None:
@@ -374,7 +374,7 @@ def test_dbsize_lists_only_what_replicas_count_differently(world: World, client:
 
 
 def test_dbsize_that_fails_says_why(world: World, client: Client) -> None:
-    world.node.failing = lambda message, entry: Failure(Kind.UNAVAILABLE, "no")
+    world.node.failing = lambda message, entry: Failure(ErrorKind.UNAVAILABLE, "no")
     assert "no" in client.error("DBSIZE")
 
 
@@ -403,7 +403,7 @@ def test_a_pattern_is_no_longer_than_a_key(client: Client, command: str) -> None
 
 @pytest.mark.parametrize("command", ["KEYS *", "SCAN 0", "SCAN 77", "DBSIZE", "RANDOMKEY"])
 def test_a_list_that_fails_is_an_error(world: World, client: Client, command: str) -> None:
-    world.node.failing = lambda message, i: Failure(Kind.TIMEOUT, "too slow")
+    world.node.failing = lambda message, i: Failure(ErrorKind.TIMEOUT, "too slow")
     assert client.error(command) == "TIMEOUT too slow"
 
 

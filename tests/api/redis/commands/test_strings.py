@@ -1,7 +1,7 @@
 import pytest
 
 from dynakv import limits
-from dynakv.errors import Failure, Kind
+from dynakv.errors import ErrorKind, Failure
 from dynakv.node.messages import KEEP_EXPIRY
 from tests.support.redis import WALL_MS, Client, World
 
@@ -179,13 +179,13 @@ def test_a_value_above_the_limit_is_refused_alone(world: World) -> None:
 
 
 def test_one_unknown_outcome_makes_that_of_all_unknown(world: World, client: Client) -> None:
-    kinds = [Kind.UNAVAILABLE, Kind.UNKNOWN, Kind.UNAVAILABLE]
+    kinds = [ErrorKind.UNAVAILABLE, ErrorKind.UNKNOWN, ErrorKind.UNAVAILABLE]
     world.node.failing = lambda message, i: Failure(kinds[i], kinds[i].value)
     assert client.error("MSET a 1 b 2 c 3") == "UNKNOWNOUTCOME unknown"
 
 
 def test_an_mset_says_how_much_of_it_failed(world: World, client: Client) -> None:
-    world.node.failing = lambda message, i: Failure(Kind.UNKNOWN, "who knows") if i else None
+    world.node.failing = lambda message, i: Failure(ErrorKind.UNKNOWN, "who knows") if i else None
     assert client.error("MSET a 1 b 2 c 3") == (
         "UNKNOWNOUTCOME 2 of 3 keys failed, the others did not: who knows"
     )

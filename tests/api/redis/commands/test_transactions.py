@@ -1,9 +1,11 @@
-"""WATCH, MULTI and EXEC in a Raft keyspace; their replies are compared in `tests/api/redis/commands/test_atomic.py`."""
+"""WATCH, MULTI and EXEC in a Raft keyspace; their replies are compared in
+`tests/api/redis/commands/test_atomic.py`.
+"""
 
 import pytest
 
 from dynakv.core.topology.layout import Mode
-from dynakv.errors import Failure, Kind
+from dynakv.errors import ErrorKind, Failure
 from dynakv.limits import VALUE_BYTES_MAX
 from dynakv.node.messages import Expire, Put, Refused
 from dynakv.node.messages.raft import Execute
@@ -127,7 +129,7 @@ def test_a_read_that_fails_watches_nothing(raft: RaftWorld) -> None:
     client.send_all("WATCH {t}a")
     raft.turns()
     _, answer = raft.node.waiting.popleft()
-    answer(Refused([0], Failure(Kind.UNAVAILABLE, "as told")))
+    answer(Refused([0], Failure(ErrorKind.UNAVAILABLE, "as told")))
     (reply,) = client.replies()
     assert str(reply) == "UNAVAILABLE as told"
     assert not client.connection.watched.conditions
@@ -138,7 +140,7 @@ def test_an_unknown_outcome_is_said_to_be(raft: RaftWorld) -> None:
     client.send_all("MULTI", "INCR {t}a", "EXEC")
     raft.turns()
     _, answer = raft.node.waiting.popleft()
-    answer(Refused([0], Failure(Kind.UNKNOWN, "as told")))
+    answer(Refused([0], Failure(ErrorKind.UNKNOWN, "as told")))
     assert str(client.replies()[-1]) == "UNKNOWNOUTCOME as told"
 
 

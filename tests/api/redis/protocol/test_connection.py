@@ -1,4 +1,5 @@
-"""Claims about `dynakv.api.redis.protocol.connection`: the short way keeps every order and bound of the long one.
+"""Claims about `dynakv.api.redis.protocol.connection`: the short way keeps every order and bound of
+the long one.
 
 A connection lets in as many commands as the replies of late say that memory can hold.
 """
@@ -8,7 +9,7 @@ from msgspec.structs import replace
 
 from dynakv import limits
 from dynakv.api.redis.protocol.connection import Window
-from dynakv.errors import Failure, Kind
+from dynakv.errors import ErrorKind, Failure
 from dynakv.node.messages import CountKeys, Expire, Get, Put
 from tests.support.redis import Client, World, encoded
 
@@ -178,14 +179,14 @@ def test_a_full_inbox_is_said_and_nothing_waits(world: World, client: Client) ->
 @pytest.mark.parametrize(
     ("kind", "code"),
     [
-        (Kind.UNAVAILABLE, "UNAVAILABLE"),
-        (Kind.UNKNOWN, "UNKNOWNOUTCOME"),
-        (Kind.TIMEOUT, "TIMEOUT"),
-        (Kind.INVALID, "ERR"),
+        (ErrorKind.UNAVAILABLE, "UNAVAILABLE"),
+        (ErrorKind.UNKNOWN, "UNKNOWNOUTCOME"),
+        (ErrorKind.TIMEOUT, "TIMEOUT"),
+        (ErrorKind.INVALID, "ERR"),
     ],
 )
 def test_a_failed_entry_fails_its_own_command_only(
-    world: World, client: Client, kind: Kind, code: str
+    world: World, client: Client, kind: ErrorKind, code: str
 ) -> None:
     world.node.failing = lambda message, i: (
         Failure(kind, "because") if getattr(message, "keys", [b""])[i] == b"bad" else None
@@ -203,7 +204,7 @@ def test_a_failed_entry_fails_its_own_command_only(
 
 def test_a_command_behind_a_failed_write_runs(world: World, client: Client) -> None:
     world.node.failing = lambda message, i: (
-        Failure(Kind.UNKNOWN, "x") if isinstance(message, Put) else None
+        Failure(ErrorKind.UNKNOWN, "x") if isinstance(message, Put) else None
     )
     client.send_all("SET a 1", "GET a")
     world.run()

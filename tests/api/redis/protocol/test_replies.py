@@ -2,7 +2,7 @@ import pytest
 
 from dynakv.api.redis.protocol import replies
 from dynakv.api.redis.protocol.replies import CommandError
-from dynakv.errors import Failure, Kind
+from dynakv.errors import ErrorKind, Failure
 
 
 @pytest.mark.parametrize("length", [0, 1, 1023, 1024, 70_000])
@@ -23,20 +23,20 @@ def test_maps_are_flat_arrays_in_version_2() -> None:
 @pytest.mark.parametrize(
     ("kind", "code"),
     [
-        (Kind.INVALID, b"-ERR "),
-        (Kind.PRECONDITION, b"-ERR "),
-        (Kind.UNAVAILABLE, b"-UNAVAILABLE "),
-        (Kind.EXHAUSTED, b"-OVERLOADED "),
-        (Kind.TIMEOUT, b"-TIMEOUT "),
-        (Kind.UNKNOWN, b"-UNKNOWNOUTCOME "),
+        (ErrorKind.INVALID, b"-ERR "),
+        (ErrorKind.PRECONDITION, b"-ERR "),
+        (ErrorKind.UNAVAILABLE, b"-UNAVAILABLE "),
+        (ErrorKind.EXHAUSTED, b"-OVERLOADED "),
+        (ErrorKind.TIMEOUT, b"-TIMEOUT "),
+        (ErrorKind.UNKNOWN, b"-UNKNOWNOUTCOME "),
     ],
 )
-def test_the_code_of_an_error_says_what_may_be_done_next(kind: Kind, code: bytes) -> None:
+def test_the_code_of_an_error_says_what_may_be_done_next(kind: ErrorKind, code: bytes) -> None:
     assert replies.failure(Failure(kind, "because")) == code + b"because\r\n"
 
 
 def test_every_kind_of_failure_has_a_code() -> None:
-    for kind in Kind:
+    for kind in ErrorKind:
         replies.failure(Failure(kind, ""))
 
 

@@ -42,8 +42,8 @@ def state_of(
                 mode=ring_pb2.MODE_LEADERLESS,
                 name=k.settings.name,
                 n=k.n,
-                rq=k.rq,
-                wq=k.wq,
+                rq=k.read_quorum,
+                wq=k.write_quorum,
                 groups=[
                     ring_pb2.ShardGroup(replicas=[names.index(r) for r in replicas])
                     for replicas in k.placement

@@ -17,16 +17,16 @@ from dynakv.cli.admin.status.outage import Loss, losses, members_named, percent,
 from dynakv.cli.common import terminal
 from dynakv.core.topology import transition
 from dynakv.core.topology.layout import (
+    ConsistencyLevel,
     Keyspace,
     KeyspaceSettings,
     Layout,
-    Level,
     Member,
     NodeId,
     Replace,
     first_layout,
 )
-from dynakv.core.topology.planner import Plan, plan
+from dynakv.core.topology.planner import RingPlan, plan_ring_change
 from dynakv.errors import UsageError
 from dynakv.node.coordinator.consistency import Wanted
 from dynakv.node.state.placement import Placement
@@ -49,11 +49,12 @@ def at_rest(nodes: str, replicas: int) -> Layout:
 def replacing_the_dead() -> Layout:
     """Return a, b and the dead c while some groups have taken d in, and none let c go."""
     before = at_rest("abc", 3)
-    planned = plan(before, [Replace(NodeId("c"), member("d"))])
-    assert isinstance(planned, Plan)
+    planned = plan_ring_change(before, [Replace(NodeId("c"), member("d"))])
+    assert isinstance(planned, RingPlan)
     alive = frozenset(map(NodeId, "abd"))
-    found = transition.advanced(
-        transition.begun(before, planned.after), transition.Seen(alive, alive, {}, {})
+    found = transition.advance_change(
+        transition.begin_change(before, planned.after),
+        transition.ClusterObservation(alive, alive, {}, {}),
     )
     assert found is not None
     return found
@@ -67,7 +68,7 @@ def seen_by_clients(layout: Layout) -> ring_pb2.GetRingStateResponse:
 
 def waited_for(keyspace: Keyspace) -> dict[int, tuple[int, int]]:
     """Return for each group how many replicas a quorum read and a quorum write wait for."""
-    placement, quorum = Placement(keyspace, NodeId("a")), Wanted(Level.QUORUM)
+    placement, quorum = Placement(keyspace, NodeId("a")), Wanted(ConsistencyLevel.QUORUM)
     return {
         group: (max(quorum.read(part)), quorum.written(part))
         for part, entries in placement.parts(KEYS)
