@@ -13,14 +13,15 @@ from msgspec import Struct
 from xxhash import xxh3_64_hexdigest
 
 from dynakv.core.raft.confchange import ConfChange
-from dynakv.core.statemachine.commands import Command
-from dynakv.core.statemachine.schema import GroupState, Replacement
-from dynakv.core.statemachine.sessions import Session
+from dynakv.core.statemachine.commands import RaftCommand
+from dynakv.core.statemachine.schema import GroupState, ReplacementMember
+from dynakv.core.statemachine.sessions import ClientSession
 from dynakv.core.topology.layout import Layout
 from dynakv.node.messages import PROTOCOL_VERSION, Header, PeerMessage, PeerReply
 from dynakv.storage.schema import FORMAT
 
-LOGGED: Final = (Command, ConfChange, Replacement, Layout)  # travels as bytes, and is on disk
+# travels as bytes, and is on disk
+LOGGED: Final = (RaftCommand, ConfChange, ReplacementMember, Layout)
 
 
 def described(*types: object) -> str:
@@ -51,7 +52,7 @@ def described(*types: object) -> str:
     ("number", "known", "types"),
     [
         ("PROTOCOL_VERSION", (2, "7bc11c7f2409b3ef"), (Header, PeerMessage, PeerReply, *LOGGED)),
-        ("FORMAT", (4, "065340a0dc075520"), (*LOGGED, GroupState, Session)),
+        ("FORMAT", (4, "065340a0dc075520"), (*LOGGED, GroupState, ClientSession)),
     ],
 )
 def test_who_changes_a_type_raises_the_number_that_tells(

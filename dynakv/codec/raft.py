@@ -27,9 +27,9 @@ from dynakv.core.raft.messages import (
 )
 from dynakv.core.raft.step import PEER_MESSAGE_TYPES, validate_message
 from dynakv.core.statemachine import commands
-from dynakv.core.statemachine.commands import Command, Result
-from dynakv.core.statemachine.schema import Replacement
-from dynakv.core.statemachine.sessions import session_of
+from dynakv.core.statemachine.commands import OperationResult, RaftCommand
+from dynakv.core.statemachine.schema import ReplacementMember
+from dynakv.core.statemachine.sessions import decode_session
 from dynakv.errors import PeerError
 from dynakv.node.messages.raft import (
     FetchSnapshot,
@@ -116,7 +116,7 @@ def page_of(wire: pb.RaftPage) -> SnapshotPage:
         raise PeerError(f"sessions has {len(wire.sessions)} entries for {len(wire.clients)}")
     for session in wire.sessions:
         try:
-            session_of(session)
+            decode_session(session)
         except DecodeError as error:  # who kept it would stop for good at the client's next command
             raise PeerError(f"a peer sent {len(session)} bytes that are no session") from error
     sessions = list(zip(wire.clients, wire.sessions, strict=True))
@@ -150,7 +150,7 @@ def _outcome_of(wire: pb.RaftJoinOutcome) -> JoinOutcome:
             f" {len(wire.incarnations)} incarnations"
         )
     known = zip(wire.members, wire.nodes, wire.incarnations, strict=True)
-    replacements = tuple(Replacement(MemberId(m), node, i) for m, node, i in known)
+    replacements = tuple(ReplacementMember(MemberId(m), node, i) for m, node, i in known)
     return JoinOutcome(wire.admitted, replacements, wire.removed)
 
 
@@ -534,7 +534,7 @@ def _verdict_of(verdict: int) -> Verdict:
     return _VERDICTS_IN.get(verdict, Verdict.LOST)
 
 
-def _forwarded(raw: bytes) -> Command:
+def _forwarded(raw: bytes) -> RaftCommand:
     """Return a command whose outcome can be waited for."""
     command = _decoded(commands.decode, raw)
     if not command.client:
@@ -542,7 +542,7 @@ def _forwarded(raw: bytes) -> Command:
     return command
 
 
-def _results_of(raw: bytes) -> tuple[Result, ...]:
+def _results_of(raw: bytes) -> tuple[OperationResult, ...]:
     return _decoded(commands.decode_results, raw)
 
 

@@ -30,15 +30,15 @@ from dynakv.core.record import Record
 from dynakv.core.statemachine.schema import (
     STATE_KEY,
     data_keyspace,
-    entry_of,
-    entry_row,
-    hidden_keyspaces,
+    entry_from_row,
+    entry_to_row,
     log_keyspace,
     number_key,
     session_keyspace,
+    state_from_row,
     state_keyspace,
-    state_of,
-    state_row,
+    state_to_row,
+    system_keyspaces,
 )
 from dynakv.core.store import metadata
 from dynakv.core.store.operations import Row, RowKey
@@ -215,7 +215,7 @@ def _forgotten(
 
 def _says_nothing(row: Row) -> bool:
     try:
-        return not isinstance(row, Record) or state_of(row).blank
+        return not isinstance(row, Record) or state_from_row(row).uninitialized
     except msgspec.DecodeError:
         return True
 
@@ -325,16 +325,17 @@ def _found(connection: sqlite3.Connection, stored: Stored, keyspace: Keyspace, g
     number, nodes = int(keyspace.keyspace_id), keyspace.placement[group]
     where = (state_keyspace(number), group, STATE_KEY)
     (row,) = rows.fetch(connection, [where])
-    state = state_of(row) if isinstance(row, Record) else None
+    state = state_from_row(row) if isinstance(row, Record) else None
     written: dict[RowKey, Record | None] = {}
-    if state is None or state.blank:  # it is damaged, or had not caught up: others know better
+    # it is damaged, or had not caught up: others know better
+    if state is None or state.uninitialized:
         generation, kept = 0, set[int]()
         if len(nodes) == 1:  # nobody does: it goes on with what lies here
             generation = 0 if state is None else state.generation
             if not _any_of(connection, data_keyspace(number, generation), group):
                 generation += 1  # a damaged state does not say, nor a blank one of an older version
             kept = {data_keyspace(number, generation), session_keyspace(number, generation)}
-        for place in {number, *hidden_keyspaces(number)} - kept:
+        for place in {number, *system_keyspaces(number)} - kept:
             connection.execute(f"DELETE {_OF_GROUP}", (schema.signed(place), group))
         state = first_state(stored.incarnation, number, stored.node_id, nodes)
         state = replace(state, generation=generation)
@@ -343,9 +344,9 @@ def _found(connection: sqlite3.Connection, stored: Stored, keyspace: Keyspace, g
         # Also those that this member has applied: another one may get them from its log.
         entries = [(log, group, number_key(i)) for i in range(state.offset + 1, state.last + 1)]
         for entry_at, row in zip(entries, rows.fetch(connection, entries), strict=True):
-            entry = entry_of(row) if isinstance(row, Record) else None
+            entry = entry_from_row(row) if isinstance(row, Record) else None
             if entry is not None and entry.kind is not EntryType.NORMAL:
-                written[entry_at] = entry_row(replace(entry, kind=EntryType.NORMAL, data=b""))
+                written[entry_at] = entry_to_row(replace(entry, kind=EntryType.NORMAL, data=b""))
         state = replace(
             state,
             incarnation=stored.incarnation,  # of a snapshot that was restored: what is left counts
@@ -355,5 +356,5 @@ def _found(connection: sqlite3.Connection, stored: Stored, keyspace: Keyspace, g
             membership=founding_membership(number, nodes),
             replacements=(),
         )
-    written[where] = state_row(state)
+    written[where] = state_to_row(state)
     rows.store(connection, written)

@@ -23,15 +23,15 @@ from dynakv.core.raft.messages import (
     Snapshot,
 )
 from dynakv.core.raft.step import NUMBER_MAX, PEER_MESSAGE_TYPES
-from dynakv.core.statemachine.commands import Command, Put, encode_all
-from dynakv.core.statemachine.schema import Replacement
+from dynakv.core.statemachine.commands import Put, RaftCommand, encode_all
+from dynakv.core.statemachine.schema import ReplacementMember
 from dynakv.errors import PeerError
 from dynakv.node.messages.raft import JoinOutcome, RaftJoin, RaftJoined, RaftStep, RaftStepped
 from dynakv.v1 import node_internal_pb2 as pb
 from tests.codec.test_raft_codec import HEAD, through
 
 JOIN = RaftJoin([7, 8], [0, 3], [MemberId(1 << 63), MemberId(5)], 77)
-KNOWN = (Replacement(MemberId(9), "n2", 1 << 63), Replacement(MemberId(10), "n3", 4))
+KNOWN = (ReplacementMember(MemberId(9), "n2", 1 << 63), ReplacementMember(MemberId(10), "n3", 4))
 ASKED = RaftJoin([7], [0], [MemberId(5)], 77, [1_000])
 JOINED = RaftJoined([JoinOutcome(True, KNOWN), JoinOutcome(False, (), removed=True)])
 
@@ -68,7 +68,7 @@ def test_columns_that_do_not_fit_are_the_peers_fault() -> None:
 ids = st.integers(1, APPLY_THREAD - 1).map(MemberId)
 numbers = st.integers(0, NUMBER_MAX)
 uint64s = st.integers(0, (1 << 64) - 1)
-COMMANDS = encode_all([Command(5, 6, (Put(b"k", b"v"),), 7, 8)])
+COMMANDS = encode_all([RaftCommand(5, 6, (Put(b"k", b"v"),), 7, 8)])
 REMOVAL = encode_change(ConfChange((ConfChangeSingle(ConfChangeType.REMOVE, MemberId(3)),)))
 CONTENTS = [
     (EntryType.NORMAL, b""),
@@ -183,9 +183,9 @@ def test_columns_that_do_not_fit_end_the_stream(columns: dict[str, object], word
     ("kind", "content"),
     [
         (EntryType.NORMAL, b"\xc1"),
-        (EntryType.NORMAL, encode_all([Command(-1, 0, ())])),
-        (EntryType.NORMAL, encode_all([Command(1 << 63, 0, ())])),
-        (EntryType.NORMAL, encode_all([Command(0, 0, (Put(b"k", b"v", ttl_ms=1 << 62),))])),
+        (EntryType.NORMAL, encode_all([RaftCommand(-1, 0, ())])),
+        (EntryType.NORMAL, encode_all([RaftCommand(1 << 63, 0, ())])),
+        (EntryType.NORMAL, encode_all([RaftCommand(0, 0, (Put(b"k", b"v", ttl_ms=1 << 62),))])),
         (EntryType.CONF_CHANGE, COMMANDS),
         (EntryType.CONF_CHANGE, encode_change(ConfChange(context=b"nobody"))),
     ],

@@ -6,8 +6,16 @@ from dynakv.codec import frame as codec_frame
 from dynakv.codec.raft import fits_raft
 from dynakv.core.raft.messages import MemberId
 from dynakv.core.record import make_record
-from dynakv.core.statemachine.commands import Append, Command, Done, Forgotten, IfStamp, Put, Unmet
-from dynakv.core.statemachine.sessions import Session, session_bytes
+from dynakv.core.statemachine.commands import (
+    Append,
+    Applied,
+    ConditionFailed,
+    IfStamp,
+    Put,
+    RaftCommand,
+    SessionExpired,
+)
+from dynakv.core.statemachine.sessions import ClientSession, encode_session
 from dynakv.errors import PeerError
 from dynakv.node.messages import PROTOCOL_VERSION, Header
 from dynakv.node.messages.raft import (
@@ -44,8 +52,8 @@ def back(reply: object) -> object:
 
 
 COMMANDS = [
-    Command(1, 2, (Put(b"k", b"v", 5, 6, IfStamp(7, 8)), Append(b"k", b"w")), 9, 10, 11, 12),
-    Command(0, 0, (), 1),
+    RaftCommand(1, 2, (Put(b"k", b"v", 5, 6, IfStamp(7, 8)), Append(b"k", b"w")), 9, 10, 11, 12),
+    RaftCommand(0, 0, (), 1),
 ]
 
 
@@ -59,13 +67,13 @@ def test_requests_and_replies_arrive_as_they_were_sent() -> None:
         FetchSnapshot(1, 2, 3, 4),
     ]
     replies = [
-        Forwarded([Verdict.DONE, Verdict.LOST], [(Done(True, 1, 2, RECORD, 3),), ()], "n1", 9),
+        Forwarded([Verdict.DONE, Verdict.LOST], [(Applied(True, 1, 2, RECORD, 3),), ()], "n1", 9),
         ReadForwarded(Verdict.DONE, [RECORD, None], "n1"),
         ScanForwarded(Verdict.BUSY, [RECORD], b"k", ""),
         ScanForwarded(Verdict.DONE, [], None, ""),
-        SnapshotPage(False, [RECORD], [(5, session_bytes(Session(1, 2, ())))], True),
+        SnapshotPage(False, [RECORD], [(5, encode_session(ClientSession(1, 2, ())))], True),
         RaftStepped(),
-        Forwarded([Verdict.DONE], [(Unmet(None), Forgotten())], ""),
+        Forwarded([Verdict.DONE], [(ConditionFailed(None), SessionExpired())], ""),
     ]
     for ask in asks:
         assert through(ask) == ask
@@ -84,7 +92,7 @@ def test_every_verdict_arrives_as_what_it_was() -> None:
 
 def test_a_reply_fits_only_its_own_ask() -> None:
     forward = Forward(1, 2, 3, COMMANDS)
-    done = Done(True, 1, 2)
+    done = Applied(True, 1, 2)
     assert fits_raft(forward, Forwarded([Verdict.DONE] * 2, [(done, done), ()]))
     assert fits_raft(forward, Forwarded([Verdict.HELD, Verdict.DONE], [(), ()]))
     assert not fits_raft(forward, Forwarded([Verdict.DONE] * 2, [(done,), ()]))
@@ -106,7 +114,7 @@ def test_bytes_that_are_no_command_end_the_stream() -> None:
 
 def test_a_command_without_a_client_is_not_passed_on() -> None:
     with pytest.raises(PeerError, match="without a client"):
-        through(Forward(1, 2, 3, [Command(1, 0, ())]))
+        through(Forward(1, 2, 3, [RaftCommand(1, 0, ())]))
 
 
 def test_a_page_with_bytes_that_are_no_session_ends_the_stream() -> None:

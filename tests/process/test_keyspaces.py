@@ -11,7 +11,7 @@ from typing import Any
 import grpc
 import pytest
 
-from dynakv.core.statemachine.schema import hidden_keyspaces
+from dynakv.core.statemachine.schema import system_keyspaces
 from dynakv.core.topology.layout import decode
 from dynakv.v1 import keyspaces_pb2, node_status_pb2, ring_pb2
 from dynakv.v1 import kvstore_pb2 as pb
@@ -186,7 +186,7 @@ def of_meta_group(cluster: Cluster) -> set[int]:
         connection.close()
     meta = decode(raw).meta
     assert meta is not None
-    return {int(meta.keyspace_id), *hidden_keyspaces(int(meta.keyspace_id))}
+    return {int(meta.keyspace_id), *system_keyspaces(int(meta.keyspace_id))}
 
 
 async def keyspaces_on_disk(cluster: Cluster, clients: Clients, place: int) -> set[int]:

@@ -15,7 +15,7 @@ from dynakv.core.raft import leader
 from dynakv.core.raft.messages import ConfState, MemberId, MessageType
 from dynakv.core.record import Record
 from dynakv.core.statemachine import write_batch
-from dynakv.core.statemachine.sessions import Session, session_bytes
+from dynakv.core.statemachine.sessions import ClientSession, encode_session
 from dynakv.core.store.metadata import RAFT_PEER
 from dynakv.node.membership import rollback_detection
 from dynakv.node.messages import Reason
@@ -26,16 +26,16 @@ from tests.sim.bugs import Patch, patched
 
 
 def _state_row(**fields: Any) -> list[Patch]:
-    original = write_batch.state_row
-    return [(write_batch, "state_row", lambda state: original(structs.replace(state, **fields)))]
+    original = write_batch.state_to_row
+    return [(write_batch, "state_to_row", lambda state: original(structs.replace(state, **fields)))]
 
 
 def _session_row(client: int, session: bytes) -> Record:
     del session
-    return raft_write_session_row(client, session_bytes(Session(0, 0, ())))
+    return raft_write_session_row(client, encode_session(ClientSession(0, 0, ())))
 
 
-raft_write_session_row = write_batch.session_row
+raft_write_session_row = write_batch.session_to_row
 
 
 def _without_sessions(
@@ -72,7 +72,7 @@ def _bugs() -> dict[str, list[Patch]]:
         ],
         "vote_not_persisted": _state_row(vote=MemberId(0)),
         "term_not_persisted": _state_row(term=1),
-        "outcomes_forgotten": [(write_batch, "session_row", _session_row)],
+        "outcomes_forgotten": [(write_batch, "session_to_row", _session_row)],
         "snapshot_of_two_moments": [(snapshot._Part, "changed", lambda self, before: 0)],
         "snapshot_without_sessions": [
             (

@@ -16,8 +16,8 @@ from msgspec.structs import replace
 from dynakv import limits
 from dynakv.core.raft.messages import MemberId
 from dynakv.core.record import Record, make_record
-from dynakv.core.statemachine.commands import Command, Delete, Put
-from dynakv.core.statemachine.schema import blank_state
+from dynakv.core.statemachine.commands import Delete, Put, RaftCommand
+from dynakv.core.statemachine.schema import uninitialized_state
 from dynakv.core.statemachine.write_batch import GroupWrite, RaftWrite
 from dynakv.core.store import operations as store_operations
 from dynakv.core.store.operations import (
@@ -230,9 +230,9 @@ def test_the_log_is_bounded_to_two_segments_and_goes_with_a_good_end(tmp_path: P
 
 def applying(value: bytes, index: int) -> RaftWrite:
     """Return the transaction of a group that applies one put and its state."""
-    state = replace(blank_state(1, MemberId(1)), applied=index, last=index)
-    command = Command(index, 7, (Put(b"k", value),))
-    return RaftWrite([GroupWrite(1, 0, state, commands=(command,), may_wait=True)])
+    state = replace(uninitialized_state(1, MemberId(1)), applied=index, last=index)
+    command = RaftCommand(index, 7, (Put(b"k", value),))
+    return RaftWrite([GroupWrite(1, 0, state, commands=(command,), can_defer_sync=True)])
 
 
 async def value_of(store: Store) -> bytes | None:
@@ -286,7 +286,9 @@ def test_what_is_removed_needs_no_room_in_memory(tmp_path: Path) -> None:
     seen = [make_record(key, bytes(size), 0, i + 1, 7) for i, key in enumerate(keys)]
     checksums = [record.checksum for record in seen]
     deleted = [make_record(key, None, 0, 1 << 20, 7) for key in keys[count : 2 * count]]
-    commands = tuple(Command(9, 7, (Delete(key),), previous=False) for key in keys[2 * count :])
+    commands = tuple(
+        RaftCommand(9, 7, (Delete(key),), return_previous=False) for key in keys[2 * count :]
+    )
 
     async def scenario(store: Store) -> None:
         for record in seen:
@@ -307,11 +309,11 @@ def test_what_is_removed_needs_no_room_in_memory(tmp_path: Path) -> None:
             (merged,) = await store.commit([MergeRecords(1, [0] * len(left), left)])
             assert isinstance(merged, store_operations.MergeRecordsResult)
             left = left[len(merged.after) :]
-        state = blank_state(1, MemberId(1))
-        write = GroupWrite(1, 0, state, commands=commands, unapplied=state)
+        state = uninitialized_state(1, MemberId(1))
+        write = GroupWrite(1, 0, state, commands=commands, state_before=state)
         while write.commands:
             (reply,) = await store.commit([RaftWrite([write])])
-            assert isinstance(reply, store_operations.RaftWritten)
+            assert isinstance(reply, store_operations.RaftWriteResult)
             write = replace(write, commands=write.commands[len(reply.groups[0].results) :])
         _, peak = tracemalloc.get_traced_memory()
         tracemalloc.stop()
@@ -329,11 +331,11 @@ def test_what_waits_is_logged_before_it_settles_and_is_bounded(tmp_path: Path) -
         assert await value_of(store) == b"v"
         await store.commit([put(b"a", 1)])
         assert store.commit_sequence == 2
-        state = blank_state(1, MemberId(1))
+        state = uninitialized_state(1, MemberId(1))
         commands = tuple(
-            Command(i + 2, 7, (Put(b"%d" % i, b"v"),)) for i in range(limits.DEFERRED_ROWS_MAX)
+            RaftCommand(i + 2, 7, (Put(b"%d" % i, b"v"),)) for i in range(limits.DEFERRED_ROWS_MAX)
         )
-        many = GroupWrite(1, 0, state, commands=commands, may_wait=True)
+        many = GroupWrite(1, 0, state, commands=commands, can_defer_sync=True)
         await store.commit([RaftWrite([many])])
         assert store.commit_sequence == 3
 

@@ -14,17 +14,17 @@ from dynakv.core.record import Record, make_record
 from dynakv.core.statemachine.schema import (
     STATE_KEY,
     GroupState,
-    Replacement,
-    blank_state,
+    ReplacementMember,
     data_keyspace,
-    entry_of,
-    entry_row,
+    entry_from_row,
+    entry_to_row,
     log_keyspace,
     number_key,
     session_keyspace,
+    state_from_row,
     state_keyspace,
-    state_of,
-    state_row,
+    state_to_row,
+    uninitialized_state,
 )
 from dynakv.core.statemachine.write_batch import GroupWrite, RaftWrite
 from dynakv.core.store import metadata
@@ -261,13 +261,13 @@ def raft_state(
     """
 
     async def write(store: Store) -> None:
-        rows = [entry_row(entry) for entry in entries]
+        rows = [entry_to_row(entry) for entry in entries]
         written = [
             MergeRecords(log_keyspace(LOG), [0] * len(rows), rows),
             put(b"key", b"data", keyspace=LOG),
         ]
         if state is not None:
-            written.append(MergeRecords(state_keyspace(LOG), [0], [state_row(state)]))
+            written.append(MergeRecords(state_keyspace(LOG), [0], [state_to_row(state)]))
         await store.commit(written)
 
     with_store(path, write)
@@ -283,8 +283,12 @@ def raft_state(
     own = with_store(path, look).remembered.incarnation
     row, data, *log = found
     assert isinstance(row, Record)
-    assert state_of(row).incarnation == own
-    return state_of(row), [entry_of(one) for one in log if isinstance(one, Record)], bool(data)
+    assert state_from_row(row).incarnation == own
+    return (
+        state_from_row(row),
+        [entry_from_row(one) for one in log if isinstance(one, Record)],
+        bool(data),
+    )
 
 
 def test_a_group_without_a_majority_is_founded_again_on_the_log_that_is_there(
@@ -293,7 +297,7 @@ def test_a_group_without_a_majority_is_founded_again_on_the_log_that_is_there(
     state = first_state(5, LOG, "n1", [m.node_id for m in MEMBERS])
     stranger = MemberId(99)
     state = replace(
-        state, term=7, vote=stranger, last=3, replacements=(Replacement(stranger, "n3", 4),)
+        state, term=7, vote=stranger, last=3, replacements=(ReplacementMember(stranger, "n3", 4),)
     )
     change = encode_change(
         ConfChange((ConfChangeSingle(ConfChangeType.REMOVE, member_id(LOG, "n2")),))
@@ -312,7 +316,7 @@ def test_a_group_without_a_majority_is_founded_again_on_the_log_that_is_there(
     assert log == [entries[0], Entry(7, 3, EntryType.NORMAL, b"")]
 
 
-@pytest.mark.parametrize("state", [None, blank_state(5, MemberId(3))])
+@pytest.mark.parametrize("state", [None, uninitialized_state(5, MemberId(3))])
 def test_a_member_that_knows_nothing_begins_anew_and_leaves_it_to_the_others(
     tmp_path: Path, state: GroupState | None
 ) -> None:
@@ -329,12 +333,12 @@ def test_the_last_copy_of_a_group_is_kept_by_a_member_that_waited_to_be_admitted
     lost = [NodeId(f"n{i}") for i in range(2, 6)]
     made = plan_unsafe_recovery(LAYOUT, lost, 7, KeyspaceId(8))
     assert isinstance(made, UnsafeRecovery)
-    state = blank_state(5, MemberId(3), told)
+    state = uninitialized_state(5, MemberId(3), told)
     data, sessions = data_keyspace(LOG, generation), session_keyspace(LOG, generation)
     stale = session_keyspace(LOG, generation + 1)
 
     async def write(store: Store) -> None:
-        states = MergeRecords(state_keyspace(LOG), [0], [state_row(state)])
+        states = MergeRecords(state_keyspace(LOG), [0], [state_to_row(state)])
         places = (data, sessions, stale)
         await store.commit([states, *(put(b"key", b"v", keyspace=place) for place in places)])
 
@@ -347,8 +351,8 @@ def test_the_last_copy_of_a_group_is_kept_by_a_member_that_waited_to_be_admitted
         found = [(await store.read(ReadRecords(*one))).rows[0] for one in _reads(where, keys)]
         row, *kept = found
         assert isinstance(row, Record)
-        assert state_of(row).generation % 2 == generation
-        assert not state_of(row).blank
+        assert state_from_row(row).generation % 2 == generation
+        assert not state_from_row(row).uninitialized
         assert [one is not None for one in kept] == [True, True, False]
 
     with_store(tmp_path / "d", look)
@@ -359,7 +363,7 @@ def _reads(places: list[int], keys: list[bytes]) -> list[tuple[int, list[int], l
 
 
 def test_a_directory_says_of_which_groups_its_member_knows_nothing(tmp_path: Path) -> None:
-    states = [blank_state(5, MemberId(3)), first_state(5, LOG, "n1", ["n1"])]
+    states = [uninitialized_state(5, MemberId(3)), first_state(5, LOG, "n1", ["n1"])]
     for killed in (False, True):
         path = tmp_path / f"{killed}"
         for state, forgot in zip(states, [((LOG, 0),), ()], strict=True):

@@ -23,8 +23,8 @@ from dynakv.core.raft.confchange import (
 )
 from dynakv.core.raft.messages import Entry, EntryType, MemberId, Message, MessageType
 from dynakv.core.raft.step import PEER_MESSAGE_TYPES
-from dynakv.core.statemachine.commands import Command, encode_all
 from dynakv.core.statemachine.commands import Put as PutOne
+from dynakv.core.statemachine.commands import RaftCommand, encode_all
 from dynakv.errors import PeerError
 from dynakv.node.messages import PROTOCOL_VERSION, Ask, Failed, Get, Header, List, Put, Reason
 from dynakv.node.messages.raft import RaftStep
@@ -213,7 +213,9 @@ def made_up(dice: Random, group: Group, sender: str) -> Message:
 def _entry(dice: Random, group: Group, term: int, index: int) -> Entry:
     if dice.random() < 0.5:
         put = PutOne(b"k", b"v", dice.choice([0, 5, 1 << 61, 1 << 63]))
-        command = Command(dice.choice([0, 1 << 50, 1 << 62, 1 << 63]), 5, (put,), dice.randrange(3))
+        command = RaftCommand(
+            dice.choice([0, 1 << 50, 1 << 62, 1 << 63]), 5, (put,), dice.randrange(3)
+        )
         return Entry(term, index, EntryType.NORMAL, encode_all([command]))
     members = [dice.choice([*group.nodes, MemberId(3)]) for _ in range(dice.randrange(4))]
     changes = tuple(ConfChangeSingle(dice.choice([*ConfChangeType]), one) for one in members)

@@ -10,10 +10,16 @@ from dynakv.core.hlc import make_timestamp
 from dynakv.core.record import Record, is_live
 from dynakv.core.statemachine.apply import apply
 from dynakv.core.statemachine.commands import KEEP_EXPIRY as KEEP
-from dynakv.core.statemachine.commands import Command, Delete, Done, Operation, Result
+from dynakv.core.statemachine.commands import (
+    Applied,
+    Delete,
+    Operation,
+    OperationResult,
+    RaftCommand,
+)
 from dynakv.core.statemachine.commands import Expire as ExpireOperation
 from dynakv.core.statemachine.commands import Put as PutOperation
-from dynakv.core.statemachine.sessions import Session
+from dynakv.core.statemachine.sessions import ClientSession
 from dynakv.core.topology.layout import (
     KeyspaceSettings,
     Layout,
@@ -75,9 +81,9 @@ class RaftGroups:
         self.now_ms = WALL_MS
         self.leader = "n2"
         self.rows: dict[tuple[str, bytes], Record] = {}
-        self.commands: list[Command] = []
+        self.commands: list[RaftCommand] = []
         self._times: dict[tuple[str, int], int] = {}
-        self._sessions: dict[tuple[str, int, int], Session] = {}
+        self._sessions: dict[tuple[str, int, int], ClientSession] = {}
 
     def group(self, keyspace: str, key: bytes) -> int:
         """Return the shard group of a key."""
@@ -107,7 +113,9 @@ class RaftGroups:
             case Expire():
                 done = [self._run(message.keyspace, (_expire(message, i),)) for i in entries]
                 results = [result for (result,) in done]
-                return [Expired(entries, [_done(result).before is not None for result in results])]
+                return [
+                    Expired(entries, [_done(result).previous is not None for result in results])
+                ]
             case List():
                 return [self._list(message)]
             case Execute():
@@ -122,7 +130,7 @@ class RaftGroups:
     def _put(self, put: Put, entries: list[int]) -> Stored:
         done = [_done(*self._run(put.keyspace, (_put(put, i),))) for i in entries]
         times, writers = [one.time for one in done], [one.writer for one in done]
-        before = [one.before for one in done] if put.previous else None
+        before = [one.previous for one in done] if put.previous else None
         return Stored(entries, times, writers, before)
 
     def _list(self, message: List) -> Listed:
@@ -147,9 +155,9 @@ class RaftGroups:
 
     def _run(
         self, keyspace: str, operations: tuple[Operation, ...], *ids: int
-    ) -> tuple[Result, ...]:
+    ) -> tuple[OperationResult, ...]:
         group = self.group(keyspace, operations[0].key)
-        command = Command(make_timestamp(self.now_ms), WRITER, operations, *ids)
+        command = RaftCommand(make_timestamp(self.now_ms), WRITER, operations, *ids)
         self.commands.append(command)
         rows = {key: row for (of, key), row in self.rows.items() if of == keyspace}
         session = self._sessions.get((keyspace, group, command.client))
@@ -199,9 +207,9 @@ def _expire(expire: Expire, i: int) -> Operation:
     )
 
 
-def _done(*results: Result) -> Done:
+def _done(*results: OperationResult) -> Applied:
     (result,) = results
-    assert isinstance(result, Done)
+    assert isinstance(result, Applied)
     return result
 
 

@@ -2,7 +2,7 @@
 
 from msgspec.structs import replace
 
-from dynakv.core.statemachine.commands import Forgotten
+from dynakv.core.statemachine.commands import SessionExpired
 from dynakv.node.messages.raft import Executed
 from tests.support.raft_groups import RaftGroups, raft_layout
 from tests.support.redis import FakeNode, World
@@ -20,7 +20,7 @@ class RaftNode(FakeNode):
     def told(self, part: object) -> object:
         if not (self.forgets and isinstance(part, Executed)):
             return part
-        return replace(part, results=[(Forgotten(),) * len(some) for some in part.results])
+        return replace(part, results=[(SessionExpired(),) * len(some) for some in part.results])
 
     def value(self, key: bytes) -> bytes | None:
         record = self.groups.find("default", key)

@@ -11,14 +11,14 @@ from dynakv.api.grpc.convert import observed
 from dynakv.api.grpc.handler import FULL, Context, Method, Refusal, submit, timeout_ms, unary
 from dynakv.core.statemachine.commands import (
     Append,
+    Applied,
+    ConditionFailed,
     Delete,
-    Done,
     Expire,
-    Forgotten,
     Increment,
+    InvalidOperation,
     Operation,
-    Unmet,
-    Wrong,
+    SessionExpired,
 )
 from dynakv.core.topology.layout import DEFAULT_KEYSPACE
 from dynakv.errors import ErrorKind, Failure, UsageError
@@ -94,7 +94,7 @@ class CommandMethods:
         if isinstance(found, Refusal):
             return found
         result, leader = found
-        assert isinstance(result, Done)
+        assert isinstance(result, Applied)
         stamp = pb.Stamp(time=result.time, writer=result.writer)
         return pb.AppendResponse(hlc=self._hlc(), stamp=stamp, length=result.number, leader=leader)
 
@@ -107,7 +107,7 @@ class CommandMethods:
         if isinstance(found, Refusal):
             return found
         result, leader = found
-        assert isinstance(result, Done)
+        assert isinstance(result, Applied)
         stamp = pb.Stamp(time=result.time, writer=result.writer)
         return pb.IncrementResponse(
             hlc=self._hlc(), stamp=stamp, number=result.number, leader=leader
@@ -151,13 +151,13 @@ class CommandMethods:
             return found
         result, leader = found
         said = response(hlc=self._hlc(), leader=leader)
-        if isinstance(result, Unmet):
+        if isinstance(result, ConditionFailed):
             said.unmet = True
-            seen = result.found
+            seen = result.current
         else:
             said.stamp.time = result.time
             said.stamp.writer = result.writer
-            seen = result.before
+            seen = result.previous
         if request.previous:
             said.previous.CopyFrom(observed(seen))
         return said
@@ -173,7 +173,7 @@ class CommandMethods:
         if isinstance(found, Refusal):
             return found
         result, leader = found
-        applied = isinstance(result, Done) and result.applied
+        applied = isinstance(result, Applied) and result.took_effect
         return response(hlc=self._hlc(), applied=applied, leader=leader)
 
     async def _one(
@@ -188,7 +188,7 @@ class CommandMethods:
         context: Context,
         *,
         previous: bool = False,
-    ) -> tuple[Done | Unmet, str] | Refusal:
+    ) -> tuple[Applied | ConditionFailed, str] | Refusal:
         """Return what became of the one operation, and the leader; else why nothing did."""
         request_id = request.request_id
         message = Execute(
@@ -207,11 +207,11 @@ class CommandMethods:
             return part
         result = part.results[0][0]
         match result:
-            case Done() | Unmet():
+            case Applied() | ConditionFailed():
                 return result, part.leader
-            case Wrong():
+            case InvalidOperation():
                 return Refused([0], Failure(ErrorKind.PRECONDITION, result.reason), part.leader)
-            case Forgotten():
+            case SessionExpired():
                 return Refused([0], FORGOTTEN, part.leader)
             case _:
                 raise AssertionError(result)

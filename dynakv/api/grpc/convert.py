@@ -15,25 +15,25 @@ from dynakv.core.statemachine import commands
 from dynakv.core.statemachine.commands import (
     KEEP_EXPIRY,
     Append,
+    Applied,
     Condition,
+    ConditionFailed,
     Delete,
-    Done,
     Expire,
-    Forgotten,
+    ExpireCondition,
     IfAbsent,
     IfPresent,
     IfStamp,
     IfValue,
     Increment,
+    InvalidOperation,
     Operation,
+    OperationResult,
     Overwrite,
     Put,
     Read,
-    Result,
+    SessionExpired,
     Skipped,
-    Unmet,
-    When,
-    Wrong,
 )
 from dynakv.core.topology.layout import DEFAULT_KEYSPACE
 from dynakv.errors import UsageError
@@ -217,7 +217,7 @@ def expire_of(name: str, key: bytes, times_ms: tuple[int, int], when: int) -> Ex
     if ttl_ms and expires_ms:
         raise UsageError(f"{name}: at most one of ttl_ms and expires_at_ms may be given")
     try:
-        return Expire(key, ttl_ms, expires_ms, When(when))
+        return Expire(key, ttl_ms, expires_ms, ExpireCondition(when))
     except ValueError:
         raise UsageError(f"{name}.when is {when}, which this node does not know") from None
 
@@ -280,28 +280,28 @@ def condition_of(
 # --- out -------------------------------------------------------------------------------------
 
 
-def result_of(results: Sequence[Result], *, previous: bool) -> pb.BatchResult:
+def result_of(results: Sequence[OperationResult], *, previous: bool) -> pb.BatchResult:
     """Return what became of a batch."""
     return pb.BatchResult(results=[_result(result, previous=previous) for result in results])
 
 
-def _result(result: commands.Result, *, previous: bool) -> pb.OperationResult:
+def _result(result: commands.OperationResult, *, previous: bool) -> pb.OperationResult:
     kinds = pb.OperationResult
     match result:
-        case Done():
+        case Applied():
             return pb.OperationResult(
                 kind=kinds.KIND_DONE,
-                applied=result.applied,
+                applied=result.took_effect,
                 stamp=pb.Stamp(time=result.time, writer=result.writer),
-                previous=observed(result.before) if previous else None,
+                previous=observed(result.previous) if previous else None,
                 number=result.number,
             )
-        case Unmet():
-            seen = observed(result.found) if previous else None
+        case ConditionFailed():
+            seen = observed(result.current) if previous else None
             return pb.OperationResult(kind=kinds.KIND_UNMET, previous=seen)
-        case Wrong():
+        case InvalidOperation():
             return pb.OperationResult(kind=kinds.KIND_WRONG, reason=result.reason)
         case Skipped():
             return pb.OperationResult(kind=kinds.KIND_SKIPPED)
-        case Forgotten():
+        case SessionExpired():
             return pb.OperationResult(kind=kinds.KIND_FORGOTTEN)

@@ -35,7 +35,7 @@ from dynakv.api.grpc.convert import check_times, deadline_ms, observed
 from dynakv.api.grpc.handler import FULL, Collector, submit
 from dynakv.codec.topology import level_of
 from dynakv.core.record import Record
-from dynakv.core.statemachine.sessions import HeldResults, shown_bytes
+from dynakv.core.statemachine.sessions import OverflowResults, returned_value_bytes
 from dynakv.core.topology.layout import DEFAULT_KEYSPACE, ConsistencyLevel
 from dynakv.errors import ErrorKind, Failure, UsageError
 from dynakv.interfaces import Inbox
@@ -76,7 +76,7 @@ class Held:
 
     def __init__(self) -> None:
         """Begin with none."""
-        self._results = HeldResults[Name, Executed]()
+        self._results = OverflowResults[Name, Executed]()
 
     def take(self, message: Execute, but: Sequence[int]) -> list[ClientReply]:
         """Return the answers to entries that are asked for again, but for some entries."""
@@ -104,12 +104,12 @@ class Held:
                 continue
             shown = Executed([], [], part.leader)
             for entry, results in zip(part.entries, part.results, strict=True):
-                size = sum(map(shown_bytes, results))
+                size = sum(map(returned_value_bytes, results))
                 has_id = bool(names[entry][2])
                 if size and size > left < _ROOM_BYTES and has_id:
                     late.append(entry)
                     one = Executed([entry], [results], part.leader)
-                    self._results.hold(names[entry], one, size)
+                    self._results.put(names[entry], one, size)
                 else:
                     left -= size
                     shown.entries.append(entry)
@@ -118,7 +118,7 @@ class Held:
         if late:
             parts.append(Refused(late, LATER))
             held, loop = self._results, asyncio.get_running_loop()
-            loop.call_later(limits.RAFT_HELD_MS / 1000, held.forget, held.last)
+            loop.call_later(limits.RAFT_HELD_MS / 1000, held.expire_up_to, held.last_serial)
         return left
 
 

@@ -1,9 +1,12 @@
-"""What a committed command makes of the records of a Raft group: the same on every replica.
+"""Apply a committed command to the records of a Raft group.
 
-Pure and deterministic: outcome = f(state, command). Group time is the greatest reading that any
-command brought so far; it alone decides expiry and gives the stamps, so a follower with a wrong
-clock comes to the same. A deleted or expired key needs no tombstone here, since all replicas apply
-the same log: its row goes.
+The outcome depends only on the stored state and the command, so it is the same on every replica. In
+particular, no local clock is used. The group's time is an HLC timestamp that advances to each
+command's timestamp, and by at least one per operation. It alone decides expiry and provides the
+stamps, so a follower with a wrong clock still computes the same result.
+
+Deleted and expired keys need no tombstones, because all replicas apply the same log. Their rows are
+simply removed.
 """
 
 from typing import Final, Protocol, cast
@@ -25,213 +28,241 @@ from dynakv.core.record import (
 from dynakv.core.statemachine.commands import (
     KEEP_EXPIRY,
     Append,
-    Command,
+    Applied,
     Condition,
+    ConditionFailed,
     Delete,
-    Done,
     Expire,
+    ExpireCondition,
     IfAbsent,
     IfPresent,
     IfStamp,
     IfUnchanged,
     IfValue,
     Increment,
+    InvalidOperation,
     Operation,
+    OperationResult,
     Overwrite,
     Put,
+    RaftCommand,
     Read,
-    Result,
     Skipped,
-    Unmet,
-    When,
-    Wrong,
-    blind,
-    unchanged,
+    if_unchanged,
+    is_blind_write,
 )
 from dynakv.core.statemachine.sessions import (
-    Session,
-    known_outcome,
-    outdated,
-    remember,
-    shown_bytes,
+    ClientSession,
+    is_session_expired,
+    lookup_results,
+    record_results,
+    returned_value_bytes,
 )
 
 INT64_MAX: Final = (1 << 63) - 1
 INT64_MIN: Final = -(1 << 63)
-_DIGITS_MAX: Final = 20  # of an int64, with its sign
+_DIGITS_MAX: Final = 20  # length of the longest decimal int64, including its sign
 
 
 class CommandOutcome(Struct, frozen=True):
-    """What a command did. `writes`: None removes the row; `session`: None leaves it as it is."""
+    """The effects and results of a command.
 
-    time: int  # group time from now on
+    A row of None in `writes` deletes the key. A `session` of None leaves the session unchanged.
+    """
+
+    time: int  # the group's time after the command
     writes: dict[bytes, Record | None]
-    results: tuple[Result, ...]
-    session: Session | None
+    results: tuple[OperationResult, ...]
+    session: ClientSession | None
 
 
-class Rows(Protocol):
-    """The rows of a group; each is asked for when its turn comes, so all of them need no memory."""
+class RowReader(Protocol):
+    """Read access to a group's rows. They are fetched one at a time to limit memory use."""
 
     def get(self, key: bytes, /) -> Record | None:
-        """Return the row of a key, None where there is none."""
+        """Return the row of a key, or None if it does not exist."""
 
 
-_Outcome = tuple[Result, Record | None]  # of one operation, and the row that it leaves behind
+# an operation's result and the key's new row
+_OperationOutcome = tuple[OperationResult, Record | None]
 _SKIPPED: Final = Skipped()
 
 
-def apply(command: Command, time: int, rows: Rows, session: Session | None) -> CommandOutcome:
-    """Return what a command does to a group whose time is `time`; `session` is the client's."""
-    first = max(time + 1, command.time)
-    last = first + len(command.operations) - 1
-    now_ms = wall_ms_of(first)
+def apply(
+    command: RaftCommand, time: int, rows: RowReader, session: ClientSession | None
+) -> CommandOutcome:
+    """Compute the effects and results of a command, without modifying any argument.
+
+    Args:
+        command: The committed command.
+        time: The group's time before the command, as an HLC timestamp.
+        rows: The group's current rows.
+        session: The stored session of `command.client`, or None if there is none.
+    """
+    first_time = max(time + 1, command.time)
+    last_time = first_time + len(command.operations) - 1
+    now_ms = wall_ms_of(first_time)
     if not command.client:
-        writes, results = _run(command, first, rows)
-        return CommandOutcome(last, writes, results, None)
-    if session is None or outdated(session, first):  # some members have removed it already
-        session = Session(0, 0, ())
-    known = known_outcome(command, now_ms, session)
-    if known is not None:
-        return CommandOutcome(last, {}, known, None)
-    writes, results = _run(command, first, rows)
-    return CommandOutcome(last, writes, results, remember(command, now_ms, session, results))
+        writes, results = _execute(command, first_time, rows)
+        return CommandOutcome(last_time, writes, results, None)
+    # Treat an expired session as absent, because other replicas may have deleted it already.
+    if session is None or is_session_expired(session, first_time):
+        session = ClientSession(0, 0, ())
+    stored_results = lookup_results(command, now_ms, session)
+    if stored_results is not None:
+        return CommandOutcome(last_time, {}, stored_results, None)
+    writes, results = _execute(command, first_time, rows)
+    return CommandOutcome(
+        last_time, writes, results, record_results(command, now_ms, session, results)
+    )
 
 
-def reads_rows(command: Command) -> bool:
-    """Say whether `apply` needs to know what lies under the keys of a command."""
-    if command.previous or not all(map(blind, command.operations)):
+def reads_rows(command: RaftCommand) -> bool:
+    """Return True if `apply` needs the current rows of the command's keys."""
+    if command.return_previous or not all(map(is_blind_write, command.operations)):
         return True
     puts = cast("tuple[Put, ...]", command.operations)
-    return sum([len(put.value) for put in puts]) > limits.REQUEST_BYTES_MAX  # `_Batch` refuses it
+    # An oversized batch must take the normal path, where `_BatchResults` rejects it.
+    return sum([len(put.value) for put in puts]) > limits.REQUEST_BYTES_MAX
 
 
-def _run(
-    command: Command, first: int, rows: Rows
-) -> tuple[dict[bytes, Record | None], tuple[Result, ...]]:
-    """Run the operations; all of them take place, or none.
+def _execute(
+    command: RaftCommand, first_time: int, rows: RowReader
+) -> tuple[dict[bytes, Record | None], tuple[OperationResult, ...]]:
+    """Execute the operations atomically, and return the rows to write and the results.
 
-    Key by key, which comes to the same: so of what is stored one value is held at a time.
+    The operations are processed key by key. That gives the same result as processing them in order,
+    and needs only one stored value in memory at a time.
     """
-    operations, now_ms = command.operations, wall_ms_of(first)
+    operations, now_ms = command.operations, wall_ms_of(first_time)
     if not reads_rows(command):
-        return _run_blind(cast("tuple[Put, ...]", operations), now_ms, first, command.writer)
+        return _execute_blind_writes(
+            cast("tuple[Put, ...]", operations), now_ms, first_time, command.writer
+        )
     if len(operations) == 1:
         (operation,) = operations
-        found = rows.get(operation.key)
-        old = found if is_live(found, now_ms) else None
-        result, new = _one(operation, old, now_ms, first, command.writer)
-        left = {operation.key: new} if isinstance(result, Done) and new is not found else {}
-        return left, (result if command.previous else _brief(result),)
-    batch = _Batch(len(operations), previous=command.previous)
+        stored = rows.get(operation.key)
+        old = stored if is_live(stored, now_ms) else None
+        result, new = _execute_operation(operation, old, now_ms, first_time, command.writer)
+        writes = {operation.key: new} if isinstance(result, Applied) and new is not stored else {}
+        return writes, (result if command.return_previous else _without_record(result),)
+    batch = _BatchResults(len(operations), return_previous=command.return_previous)
     by_key: dict[bytes, list[int]] = {}
-    for place, operation in enumerate(operations):
-        by_key.setdefault(operation.key, []).append(place)
-    for key, places in by_key.items():
-        found = row = rows.get(key)
-        for place in places:
+    for position, operation in enumerate(operations):
+        by_key.setdefault(operation.key, []).append(position)
+    for key, positions in by_key.items():
+        stored = row = rows.get(key)
+        for position in positions:
             old = row if is_live(row, now_ms) else None
-            result, new = _one(operations[place], old, now_ms, first + place, command.writer)
-            if isinstance(result, Done):
-                row = new  # an expired row goes with whatever is done to its key
-            batch.add(place, result)
-        if row is not found:
-            batch.leave(key, row)
+            result, new = _execute_operation(
+                operations[position], old, now_ms, first_time + position, command.writer
+            )
+            if isinstance(result, Applied):
+                row = new  # any successful operation also removes an expired row
+            batch.add_result(position, result)
+        if row is not stored:
+            batch.add_write(key, row)
     return batch.outcome()
 
 
-def _run_blind(
-    puts: tuple[Put, ...], now_ms: int, first: int, writer: int
-) -> tuple[dict[bytes, Record | None], tuple[Result, ...]]:
+def _execute_blind_writes(
+    puts: tuple[Put, ...], now_ms: int, first_time: int, writer: int
+) -> tuple[dict[bytes, Record | None], tuple[OperationResult, ...]]:
     writes: dict[bytes, Record | None] = {}
-    results: list[Result] = []
-    for time, put in enumerate(puts, first):
-        writes[put.key] = _put(put, None, now_ms, time, writer)
-        results.append(Done(True, time, writer))
+    results: list[OperationResult] = []
+    for time, put in enumerate(puts, first_time):
+        writes[put.key] = _row_for_put(put, None, now_ms, time, writer)
+        results.append(Applied(True, time, writer))
     return writes, tuple(results)
 
 
-class _Batch:
-    """What operations come to, and hardly more of it than a batch may leave and show."""
+class _BatchResults:
+    """Collects the results and writes of a batch, and stops storing them above the size limit."""
 
-    __slots__ = ("_failed", "_previous", "_results", "_size", "_writes")
+    __slots__ = ("_failed", "_results", "_return_previous", "_size_bytes", "_writes")
 
-    def __init__(self, count: int, *, previous: bool) -> None:
-        self._previous = previous
-        self._results: list[Result] = [_SKIPPED] * count
+    def __init__(self, count: int, *, return_previous: bool) -> None:
+        self._return_previous = return_previous
+        self._results: list[OperationResult] = [_SKIPPED] * count
         self._writes: dict[bytes, Record | None] = {}
         self._failed = False
-        self._size = 0  # of what is left and shown; once something failed, of what that shows
+        # Bytes of the values written and returned. After a failure, only the values that the failed
+        # operations return.
+        self._size_bytes = 0
 
-    def add(self, place: int, result: Result) -> None:
-        """Take the result of the operation in that place."""
-        if not isinstance(result, Done):
+    def add_result(self, position: int, result: OperationResult) -> None:
+        """Record the result of the operation at this position in the batch."""
+        if not isinstance(result, Applied):
             if not self._failed:
-                self._failed, self._size = True, 0
+                self._failed, self._size_bytes = True, 0
         elif self._failed:
             return
-        if self._size <= limits.REQUEST_BYTES_MAX:
-            self._results[place] = result if self._previous else _brief(result)
-        if self._previous:
-            self._size += shown_bytes(result)
+        if self._size_bytes <= limits.REQUEST_BYTES_MAX:
+            self._results[position] = result if self._return_previous else _without_record(result)
+        if self._return_previous:
+            self._size_bytes += returned_value_bytes(result)
 
-    def leave(self, key: bytes, row: Record | None) -> None:
-        """Take the row that the operations on a key leave behind."""
+    def add_write(self, key: bytes, row: Record | None) -> None:
+        """Record the final row of a key after all operations on it."""
         if not self._failed:
-            if self._size <= limits.REQUEST_BYTES_MAX:
+            if self._size_bytes <= limits.REQUEST_BYTES_MAX:
                 self._writes[key] = row
-            self._size += len(_value(row))
+            self._size_bytes += len(_value_or_empty(row))
 
-    def outcome(self) -> tuple[dict[bytes, Record | None], tuple[Result, ...]]:
-        """Return the rows to write, and the results."""
+    def outcome(self) -> tuple[dict[bytes, Record | None], tuple[OperationResult, ...]]:
+        """Return the rows to write and the results. A failed or oversized batch writes nothing."""
         results = self._results
         if self._failed:
-            return {}, tuple(_SKIPPED if isinstance(r, Done) else r for r in results)
-        if len(results) > 1 and self._size > limits.REQUEST_BYTES_MAX:
-            reason = f"values that the batch leaves and shows have {self._size} bytes together"
-            wrong = Wrong(f"{reason}: at most {limits.REQUEST_BYTES_MAX} are allowed", whole=True)
-            return {}, (*(_SKIPPED,) * (len(results) - 1), wrong)
+            return {}, tuple(_SKIPPED if isinstance(r, Applied) else r for r in results)
+        if len(results) > 1 and self._size_bytes > limits.REQUEST_BYTES_MAX:
+            reason = f"the values that the batch writes and returns total {self._size_bytes} bytes"
+            error = InvalidOperation(
+                f"{reason}: at most {limits.REQUEST_BYTES_MAX} are allowed", whole_batch=True
+            )
+            return {}, (*(_SKIPPED,) * (len(results) - 1), error)
         return self._writes, tuple(results)
 
 
-def _brief(result: Result) -> Result:
-    """Return the result without the record that it shows."""
-    if isinstance(result, Done):
-        return replace(result, before=None)
-    return Unmet(None) if isinstance(result, Unmet) else result
+def _without_record(result: OperationResult) -> OperationResult:
+    """Return the result without its record."""
+    if isinstance(result, Applied):
+        return replace(result, previous=None)
+    return ConditionFailed(None) if isinstance(result, ConditionFailed) else result
 
 
-def _one(operation: Operation, old: Record | None, now_ms: int, time: int, writer: int) -> _Outcome:
-    """Return the result of one operation, and the row that it leaves behind."""
+def _execute_operation(
+    operation: Operation, old: Record | None, now_ms: int, time: int, writer: int
+) -> _OperationOutcome:
+    """Execute one operation, and return its result and the key's new row."""
     match operation:
         case Put() | Delete() | Read():
-            return _conditional(operation, old, now_ms, time, writer)
+            return _execute_conditional(operation, old, now_ms, time, writer)
         case Append():
-            return _appended(operation, old, time, writer)
+            return _append(operation, old, time, writer)
         case Overwrite():
-            return _overwritten(operation, old, time, writer)
+            return _overwrite(operation, old, time, writer)
         case Increment():
-            return _incremented(operation, old, time, writer)
+            return _increment(operation, old, time, writer)
         case Expire():
-            return _expired(operation, old, now_ms, time, writer)
+            return _expire(operation, old, now_ms, time, writer)
 
 
-def _conditional(
+def _execute_conditional(
     operation: Put | Delete | Read, old: Record | None, now_ms: int, time: int, writer: int
-) -> _Outcome:
-    if not _holds(operation.condition, old):
-        return Unmet(old), old
+) -> _OperationOutcome:
+    if not _condition_holds(operation.condition, old):
+        return ConditionFailed(old), old
     match operation:
         case Put():
-            new = _put(operation, old, now_ms, time, writer)
+            new = _row_for_put(operation, old, now_ms, time, writer)
         case Delete():
             new = None
         case Read():
             new = old
-    return Done(isinstance(operation, Put) or old is not None, time, writer, old), new
+    return Applied(isinstance(operation, Put) or old is not None, time, writer, old), new
 
 
-def _holds(condition: Condition | None, old: Record | None) -> bool:
+def _condition_holds(condition: Condition | None, old: Record | None) -> bool:
     match condition:
         case None:
             return True
@@ -244,11 +275,13 @@ def _holds(condition: Condition | None, old: Record | None) -> bool:
         case IfStamp(time, writer):
             return old is not None and (old.value_time, old.value_writer) == (time, writer)
         case IfUnchanged():
-            return old is not None and unchanged(old) == condition
+            return old is not None and if_unchanged(old) == condition
 
 
-def _put(put: Put, old: Record | None, now_ms: int, time: int, writer: int) -> Record | None:
-    """Return the row of a put, None where its deadline lies in the past."""
+def _row_for_put(
+    put: Put, old: Record | None, now_ms: int, time: int, writer: int
+) -> Record | None:
+    """Return the row that a put writes, or None if its expiry is already in the past."""
     if put.expires_ms == KEEP_EXPIRY:
         if old is None:
             return make_record(put.key, put.value, 0, time, writer)
@@ -259,59 +292,63 @@ def _put(put: Put, old: Record | None, now_ms: int, time: int, writer: int) -> R
     return make_record(put.key, put.value, expires_ms, time, writer)
 
 
-def _changed(
+def _update_value(
     change: Append | Overwrite | Increment,
     old: Record | None,
     value: bytes,
     time: int,
     writer: int,
-) -> _Outcome:
-    """Return the outcome of an operation that sets a value and leaves the expiry as it is."""
+) -> _OperationOutcome:
+    """Store the new value of an append, overwrite or increment, and keep the key's expiry."""
     if len(value) > limits.VALUE_BYTES_HARD_MAX:
         reason = f"value would have {len(value)} bytes: at most {limits.VALUE_BYTES_HARD_MAX}"
-        return Wrong(f"{reason} are allowed"), old
+        return InvalidOperation(f"{reason} are allowed"), old
     if old is None:
         expires_ms = wall_ms_of(time) + change.ttl_ms if change.ttl_ms else NO_EXPIRY
         new = make_record(change.key, value, expires_ms, time, writer)
     else:
         new = merge(old, make_value_record(change.key, value, time, writer))
-    return Done(True, time, writer, old, len(value)), new
+    return Applied(True, time, writer, old, len(value)), new
 
 
-def _appended(append: Append, old: Record | None, time: int, writer: int) -> _Outcome:
-    return _changed(append, old, _value(old) + append.suffix, time, writer)
+def _append(append: Append, old: Record | None, time: int, writer: int) -> _OperationOutcome:
+    return _update_value(append, old, _value_or_empty(old) + append.suffix, time, writer)
 
 
-def _overwritten(overwrite: Overwrite, old: Record | None, time: int, writer: int) -> _Outcome:
-    offset, part, value = overwrite.offset, overwrite.part, _value(old)
+def _overwrite(
+    overwrite: Overwrite, old: Record | None, time: int, writer: int
+) -> _OperationOutcome:
+    offset, part, value = overwrite.offset, overwrite.part, _value_or_empty(old)
     if offset < 0 or offset + len(part) > limits.VALUE_BYTES_HARD_MAX:
-        return Wrong(
-            f"offset is {offset} for {len(part)} bytes: the value may end at"
-            f" {limits.VALUE_BYTES_HARD_MAX} at most"
+        return InvalidOperation(
+            f"cannot write {len(part)} bytes at offset {offset}: the offset must not be negative,"
+            f" and a value can have at most {limits.VALUE_BYTES_HARD_MAX} bytes"
         ), old
     if not part:
-        return Done(False, time, writer, old, len(value)), old
-    whole = value[:offset].ljust(offset, b"\0") + part + value[offset + len(part) :]
-    return _changed(overwrite, old, whole, time, writer)
+        return Applied(False, time, writer, old, len(value)), old
+    new_value = value[:offset].ljust(offset, b"\0") + part + value[offset + len(part) :]
+    return _update_value(overwrite, old, new_value, time, writer)
 
 
-def _incremented(increment: Increment, old: Record | None, time: int, writer: int) -> _Outcome:
-    number = _number(old)
+def _increment(
+    increment: Increment, old: Record | None, time: int, writer: int
+) -> _OperationOutcome:
+    number = _parse_int64(old)
     if number is None:
-        return Wrong("value is not an integer or out of range"), old
+        return InvalidOperation("value is not an integer or out of range"), old
     number += increment.amount
     if not INT64_MIN <= number <= INT64_MAX:
-        return Wrong("increment or decrement would overflow"), old
-    done, new = _changed(increment, old, b"%d" % number, time, writer)
-    assert isinstance(done, Done)
-    return replace(done, number=number), new
+        return InvalidOperation("increment or decrement would overflow"), old
+    result, new = _update_value(increment, old, b"%d" % number, time, writer)
+    assert isinstance(result, Applied)
+    return replace(result, number=number), new
 
 
-def _number(old: Record | None) -> int | None:
-    """Return the int64 that a value shows in its one canonical decimal form, None if none."""
+def _parse_int64(old: Record | None) -> int | None:
+    """Parse a value as an int64 in canonical decimal form, or return None. An absent key is 0."""
     if old is None:
         return 0
-    value = _value(old)
+    value = _value_or_empty(old)
     if len(value) > _DIGITS_MAX or not value.removeprefix(b"-").isdigit():
         return None
     number = int(value)
@@ -319,35 +356,40 @@ def _number(old: Record | None) -> int | None:
     return number if canonical and INT64_MIN <= number <= INT64_MAX else None
 
 
-def _expired(expire: Expire, old: Record | None, now_ms: int, time: int, writer: int) -> _Outcome:
+def _expire(
+    expire: Expire, old: Record | None, now_ms: int, time: int, writer: int
+) -> _OperationOutcome:
     if old is None:
-        return Done(False, time, writer), None
+        return Applied(False, time, writer), None
     expires_ms = expire.expires_ms or (now_ms + expire.ttl_ms if expire.ttl_ms else 0)
-    had_ms = old.expiry_ms
-    if not _meets(expire.when, had_ms, expires_ms) or had_ms == expires_ms == NO_EXPIRY:
-        return Done(False, time, writer, old), old
+    old_expiry_ms = old.expiry_ms
+    if (
+        not _expire_condition_holds(expire.when, old_expiry_ms, expires_ms)
+        or old_expiry_ms == expires_ms == NO_EXPIRY
+    ):
+        return Applied(False, time, writer, old), old
     if 0 < expires_ms <= now_ms:
-        return Done(True, time, writer, old), None
+        return Applied(True, time, writer, old), None
     return (
-        Done(True, time, writer, old),
+        Applied(True, time, writer, old),
         merge(old, make_expiry_record(expire.key, expires_ms, time, writer)),
     )
 
 
-def _meets(when: When, had_ms: int, new_ms: int) -> bool:
-    had, new = had_ms or INT64_MAX, new_ms or INT64_MAX
+def _expire_condition_holds(when: ExpireCondition, old_expiry_ms: int, new_expiry_ms: int) -> bool:
+    old, new = old_expiry_ms or INT64_MAX, new_expiry_ms or INT64_MAX
     match when:
-        case When.ALWAYS:
+        case ExpireCondition.ALWAYS:
             return True
-        case When.NONE:
-            return had_ms == NO_EXPIRY
-        case When.SOME:
-            return had_ms != NO_EXPIRY
-        case When.LATER:
-            return new > had
-        case When.EARLIER:
-            return new < had
+        case ExpireCondition.IF_NO_EXPIRY:
+            return old_expiry_ms == NO_EXPIRY
+        case ExpireCondition.IF_HAS_EXPIRY:
+            return old_expiry_ms != NO_EXPIRY
+        case ExpireCondition.IF_LATER:
+            return new > old
+        case ExpireCondition.IF_EARLIER:
+            return new < old
 
 
-def _value(old: Record | None) -> bytes:
+def _value_or_empty(old: Record | None) -> bytes:
     return b"" if old is None or old.value is None else old.value

@@ -1,10 +1,11 @@
-"""What an entry of a Raft group's log asks of its keys, and what applying it answers.
+"""The commands that are stored in a Raft group's log, and the results of applying them.
 
-A command is a batch of operations on keys of one shard group, done as a whole or not at all. It
-carries everything that the outcome depends on beside the state itself, so that every replica comes
-to the same: what time it is, and the request id by which a retry is recognised (Ongaro, "Consensus:
-Bridging Theory and Practice", 2014, section 6.3). `core/statemachine/apply.py` applies it;
-Raft itself carries it as bytes (`encode`, `decode`).
+A command is an atomic batch of operations on keys of one shard group. It contains every input other
+than the stored state, so that all replicas compute the same result. That includes the current time,
+and the request ID that identifies a retry (Ongaro, "Consensus: Bridging Theory and Practice", 2014,
+section 6.3).
+
+`core/statemachine/apply.py` executes commands. The Raft library sees them only as bytes.
 """
 
 from collections.abc import Sequence
@@ -17,36 +18,37 @@ from dynakv.core.record import Record
 
 KEEP_EXPIRY: Final = -1
 
-# Held to by whoever reads a command, since a replica that cannot apply it would stop for good.
-Uint64 = Annotated[int, Meta(ge=0)]  # MessagePack knows none above
-Time = Annotated[int, Meta(ge=0, le=(1 << 63) - 1)]  # can be counted on from, within 64 bits
+# The decoder enforces these ranges, because a committed command that a replica cannot apply would
+# stop that replica permanently.
+Uint64 = Annotated[int, Meta(ge=0)]  # MessagePack cannot encode larger integers
+Time = Annotated[int, Meta(ge=0, le=(1 << 63) - 1)]  # leaves room to increment within 64 bits
 Ms = Annotated[int, Meta(ge=0, le=(1 << 62) - 1)]
-MsOrKept = Annotated[int, Meta(ge=KEEP_EXPIRY, le=(1 << 62) - 1)]
+MsOrKeepExpiry = Annotated[int, Meta(ge=KEEP_EXPIRY, le=(1 << 62) - 1)]
 
 
 class IfAbsent(Struct, frozen=True, tag=0, array_like=True):
-    """Only where the key has no value."""
+    """The condition that the key has no value."""
 
 
 class IfPresent(Struct, frozen=True, tag=1, array_like=True):
-    """Only where the key has a value."""
+    """The condition that the key has a value."""
 
 
 class IfValue(Struct, frozen=True, tag=2, array_like=True):
-    """Only where the key has this value."""
+    """The condition that the key has exactly this value."""
 
     value: bytes
 
 
 class IfStamp(Struct, frozen=True, tag=3, array_like=True):
-    """Only where the key has a value, and under this stamp."""
+    """The condition that the key has a value with this stamp (HLC timestamp and writer ID)."""
 
     time: int
     writer: int
 
 
 class IfUnchanged(Struct, frozen=True, tag=4, array_like=True):
-    """Only where the key has a value, it and its expiry both under these stamps."""
+    """The condition that the key has a value, and that value and expiry still have these stamps."""
 
     time: int
     writer: int
@@ -57,76 +59,87 @@ class IfUnchanged(Struct, frozen=True, tag=4, array_like=True):
 Condition = IfAbsent | IfPresent | IfValue | IfStamp | IfUnchanged
 
 
-def unchanged(record: Record) -> IfUnchanged:
-    """Return the condition that a key is still as it was read."""
+def if_unchanged(record: Record) -> IfUnchanged:
+    """Build the condition that a key has not been modified since `record` was read."""
     return IfUnchanged(
         record.value_time, record.value_writer, record.expiry_time, record.expiry_writer
     )
 
 
 class Put(Struct, frozen=True, tag=0, array_like=True):
-    """Set a value. Expiry: absolute ms, KEEP_EXPIRY, or 0 and a TTL counted from group time."""
+    """An operation that sets the value of a key, if `condition` holds.
+
+    `expires_ms` is an absolute expiry in Unix milliseconds, or KEEP_EXPIRY to keep the current one.
+    If it is 0, the key expires `ttl_ms` after the group's current time, or never if that is 0 too.
+    """
 
     key: bytes
     value: bytes
     ttl_ms: Ms = 0
-    expires_ms: MsOrKept = 0
+    expires_ms: MsOrKeepExpiry = 0
     condition: Condition | None = None
 
 
 class Delete(Struct, frozen=True, tag=1, array_like=True):
-    """Remove a value; with an absent key that is done, and says so."""
+    """An operation that deletes a key. If the key is absent, it succeeds without any effect."""
 
     key: bytes
     condition: Condition | None = None
 
 
 class Append(Struct, frozen=True, tag=2, array_like=True):
-    """Put bytes behind the value; an absent key counts as empty. The expiry stays."""
+    """An operation that appends bytes to a value and keeps its expiry. An absent key is empty."""
 
     key: bytes
     suffix: bytes
-    ttl_ms: Ms = 0  # of a key that was absent
+    ttl_ms: Ms = 0  # used only if the operation creates the key
 
 
 class Overwrite(Struct, frozen=True, tag=3, array_like=True):
-    """Put bytes over the value from an offset on, filled up with zeros. The expiry stays."""
+    """An operation that overwrites a value from `offset` on and keeps its expiry (Redis SETRANGE).
+
+    A value that is shorter than `offset` is first padded with zero bytes.
+    """
 
     key: bytes
     offset: int
     part: bytes
-    ttl_ms: Ms = 0  # of a key that was absent
+    ttl_ms: Ms = 0  # used only if the operation creates the key
 
 
 class Increment(Struct, frozen=True, tag=4, array_like=True):
-    """Add to a decimal int64; an absent key counts as 0. The expiry stays."""
+    """An operation that adds to a decimal int64 value and keeps its expiry. An absent key is 0."""
 
     key: bytes
     amount: int
-    ttl_ms: Ms = 0  # of a key that was absent
+    ttl_ms: Ms = 0  # used only if the operation creates the key
 
 
-class When(IntEnum):
-    """Which expiry a changed one must meet (the options of Redis' EXPIRE)."""
+class ExpireCondition(IntEnum):
+    """The condition under which `Expire` changes an expiry, like the options of Redis EXPIRE."""
 
     ALWAYS = 0
-    NONE = 1  # NX: the key has no expiry
-    SOME = 2  # XX: it has one
-    LATER = 3  # GT: the new one is later; no expiry counts as never
-    EARLIER = 4  # LT: the new one is earlier
+    IF_NO_EXPIRY = 1  # NX: the key has no expiry
+    IF_HAS_EXPIRY = 2  # XX: the key has an expiry
+    IF_LATER = 3  # GT: the new expiry is later; no expiry counts as infinitely late
+    IF_EARLIER = 4  # LT: the new expiry is earlier
 
 
 class Expire(Struct, frozen=True, tag=5, array_like=True):
-    """Change the expiry of a key with a value; `expires_ms` 0 and `ttl_ms` 0 remove it."""
+    """An operation that changes the expiry of an existing key.
+
+    `expires_ms` is an absolute time and takes precedence over `ttl_ms`. If both are 0, the expiry
+    is removed.
+    """
 
     key: bytes
     ttl_ms: Ms = 0
     expires_ms: Ms = 0
-    when: When = When.ALWAYS
+    when: ExpireCondition = ExpireCondition.ALWAYS
 
 
 class Read(Struct, frozen=True, tag=6, array_like=True):
-    """Change nothing: show the record (`before`), and hold the batch to a condition on it."""
+    """An operation that returns a key's record. If `condition` fails, the whole batch fails."""
 
     key: bytes
     condition: Condition | None = None
@@ -135,13 +148,16 @@ class Read(Struct, frozen=True, tag=6, array_like=True):
 Operation = Put | Delete | Append | Overwrite | Increment | Expire | Read
 
 
-def only_delete(operations: Sequence[Operation]) -> bool:
-    """Say whether a batch needs no room on disk: a full one takes it, and so gets room again."""
-    return all(isinstance(one, Delete | Read) for one in operations)
+def only_deletes_or_reads(operations: Sequence[Operation]) -> bool:
+    """Return True if a batch only deletes or reads.
+
+    Such a batch is accepted even when the disk is full, so that users can free space.
+    """
+    return all(isinstance(operation, Delete | Read) for operation in operations)
 
 
-def blind(operation: Operation) -> bool:
-    """Say whether it is a blind write: it cannot fail, and leaves the same whatever was there."""
+def is_blind_write(operation: Operation) -> bool:
+    """Return True for a blind write: a put that cannot fail and ignores the key's current state."""
     return (
         type(operation) is Put
         and operation.condition is None
@@ -149,86 +165,103 @@ def blind(operation: Operation) -> bool:
     )
 
 
-class Command(Struct, frozen=True, array_like=True):
-    """One entry. `client` 0: no request id, the command is run whenever it is applied."""
+class RaftCommand(Struct, frozen=True, array_like=True):
+    """An atomic batch of operations, with the time and the request ID under which it is applied.
 
-    time: Time  # of the node that was asked, or of the leader at the proposal where that is later
-    writer: Uint64  # the leader's incarnation: the writer of the stamps
-    operations: tuple[Operation, ...]
-    client: Uint64 = 0
-    sequence: int = 0  # of the client's requests to this group, rising
-    settled_below: int = 0  # of the lower ones the client awaits no answer any more
-    issued_ms: int = 0  # the client's wall clock at the first attempt
-    previous: bool = True  # whether results show records; they are stored for retries
-
-
-class Done(Struct, frozen=True, tag=0, array_like=True):
-    """An operation took place, or found nothing to do (`applied` False: key or expiry absent).
-
-    `before` is the record with the value that was replaced, removed or read, None for no value;
-    `number` what an increment came to, or how long an append or overwrite made the value.
+    The request ID is (`client`, `sequence`). If `client` is 0, the command has no request ID and is
+    not deduplicated.
     """
 
-    applied: bool
+    # HLC timestamp of the node that received the request, or of the leader when it proposed the
+    # command if that is later.
+    time: Time
+    writer: Uint64  # the leader's incarnation, used as the writer ID in the stamps
+    operations: tuple[Operation, ...]
+    client: Uint64 = 0
+    sequence: int = 0  # increases with each request of this client to this group
+    settled_below: int = 0  # the client no longer waits for requests with a lower sequence
+    issued_ms: int = 0  # the client's wall clock at the first attempt
+    # Include records in the results. The session then stores those records for retries too.
+    return_previous: bool = True
+
+
+class Applied(Struct, frozen=True, tag=0, array_like=True):
+    """The result of an operation that succeeded.
+
+    Attributes:
+        took_effect: False if there was nothing to do, for example because the key was absent.
+        time: The HLC timestamp assigned to the operation.
+        writer: The writer ID that forms the operation's stamp together with `time`.
+        previous: The record that was replaced, deleted or read, or None if the key had no value.
+        number: The value after an increment, or the value's length after an append or overwrite.
+    """
+
+    took_effect: bool
     time: int
     writer: int
-    before: Record | None = None
+    previous: Record | None = None
     number: int = 0
 
 
-class Unmet(Struct, frozen=True, tag=1, array_like=True):
-    """The condition does not hold; `found` is the record with the value that is there."""
+class ConditionFailed(Struct, frozen=True, tag=1, array_like=True):
+    """The result of an operation whose condition was false. `current` is the key's record, if any."""
 
-    found: Record | None
+    current: Record | None
 
 
-class Wrong(Struct, frozen=True, tag=2, array_like=True):
-    """The operation cannot be done on what is there; a sentence for a person."""
+class InvalidOperation(Struct, frozen=True, tag=2, array_like=True):
+    """The result of an operation that cannot be applied to the stored value.
+
+    An example is incrementing a value that is not an integer. `reason` is a message for the user.
+    """
 
     reason: str
-    whole: bool = False  # nor can the batch, whatever stood in the place of this operation
+    whole_batch: bool = False  # the error concerns the batch as a whole, not this operation
 
 
 class Skipped(Struct, frozen=True, tag=3, array_like=True):
-    """Another operation of the batch could not be done, so this one was not either."""
+    """The result of an operation that was not applied because another one in its batch failed."""
 
 
-class Forgotten(Struct, frozen=True, tag=4, array_like=True):
-    """The request id is older than what is remembered: it may have been run, and is not again."""
+class SessionExpired(Struct, frozen=True, tag=4, array_like=True):
+    """The result of a request that is too old to be deduplicated.
+
+    An earlier attempt may have been applied, so the request is not applied again.
+    """
 
 
-Result = Done | Unmet | Wrong | Skipped | Forgotten
+OperationResult = Applied | ConditionFailed | InvalidOperation | Skipped | SessionExpired
 
-_decode_command: Final = msgpack.Decoder(Command).decode
-_decode_commands: Final = msgpack.Decoder(tuple[Command, ...]).decode
-_decode_results: Final = msgpack.Decoder(tuple[Result, ...]).decode
+_decode_command: Final = msgpack.Decoder(RaftCommand).decode
+_decode_commands: Final = msgpack.Decoder(tuple[RaftCommand, ...]).decode
+_decode_results: Final = msgpack.Decoder(tuple[OperationResult, ...]).decode
 
 
-def encode(command: Command) -> bytes:
-    """Return the command as MessagePack."""
+def encode(command: RaftCommand) -> bytes:
+    """Encode a command as MessagePack."""
     return msgpack.encode(command)
 
 
-def decode(raw: bytes) -> Command:
-    """Return the command of `encode`. Raises msgspec.DecodeError on anything else."""
+def decode(raw: bytes) -> RaftCommand:
+    """Decode the output of `encode`. Raises msgspec.DecodeError for other input."""
     return _decode_command(raw)
 
 
-def encode_all(commands: Sequence[Command]) -> bytes:
-    """Return commands that share a log entry, in order; each is still done by itself."""
+def encode_all(commands: Sequence[RaftCommand]) -> bytes:
+    """Encode several commands as one log entry. Each command still succeeds or fails separately."""
     return msgpack.encode(commands)
 
 
-def decode_all(raw: bytes) -> tuple[Command, ...]:
-    """Return the commands of `encode_all`. Raises msgspec.DecodeError on anything else."""
+def decode_all(raw: bytes) -> tuple[RaftCommand, ...]:
+    """Decode the output of `encode_all`. Raises msgspec.DecodeError for other input."""
     return _decode_commands(raw)
 
 
-def encode_results(results: tuple[Result, ...]) -> bytes:
-    """Return the results of one command as MessagePack."""
+def encode_results(results: tuple[OperationResult, ...]) -> bytes:
+    """Encode the results of one command as MessagePack."""
     return msgpack.encode(results)
 
 
-def decode_results(raw: bytes) -> tuple[Result, ...]:
-    """Return the results of `encode_results`. Raises msgspec.DecodeError on anything else."""
+def decode_results(raw: bytes) -> tuple[OperationResult, ...]:
+    """Decode the output of `encode_results`. Raises msgspec.DecodeError for other input."""
     return _decode_results(raw)

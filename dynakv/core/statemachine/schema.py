@@ -1,19 +1,21 @@
-"""How a Raft group lies on disk: log, state and sessions as rows in hidden keyspaces.
+"""The storage schema of a Raft group: its log, state and sessions are rows in system keyspaces.
 
-Everything of a group is a row like any record: found by (keyspace, group, key), checksummed,
-carried by the batch log, settled and removed by the same code, and durable in the transaction that
-wrote it. So one fsync covers the logs, the votes and the applied commands of all groups of a turn.
+These rows are handled like any other record. They are addressed by (keyspace, group, key), have a
+checksum, go through the commit log, and are flushed and deleted by the same code. A single fsync
+therefore covers the log entries, votes and applied commands of all groups in a transaction.
 
-    log        one row an entry, by its index
-    state      one row: term, vote, commit, what is applied, who takes part (`GroupState`)
-    sessions   one row a client: what exactly-once rests on (`sessions.Session`)
-    data       the records; of generation 0 in the keyspace itself, where tools look for them
+    log        one row per entry, keyed by its index
+    state      one row with the term, vote, commit and applied index, and members (`GroupState`)
+    sessions   one row per client, for deduplication (`sessions.ClientSession`)
+    data       the user's records; even generations are in the user's keyspace, where tools look
 
-Data and sessions have a generation: a snapshot is received into the next one beside what is there,
-and the state row then names it. So a follower that is being sent a snapshot keeps all that it has
-acknowledged until the very transaction that replaces it, and no reader sees half of it.
+Data and sessions belong to a generation. A follower writes an incoming snapshot into the next
+generation, next to its current data, and then switches the state row to that generation. It thus
+keeps everything that it has acknowledged until the transaction that replaces it, and readers never
+see a partial snapshot.
 
-No layout names a hidden keyspace: no client can ask for it, no hash tree covers it.
+System keyspaces do not appear in the layout, so clients cannot access them and no Merkle tree
+covers them.
 """
 
 from functools import lru_cache
@@ -27,83 +29,92 @@ from dynakv.core.raft.messages import EMPTY_CONF_STATE, ConfState, Entry, EntryT
 from dynakv.core.record import Record, Row, RowKey, make_record
 
 STATE_KEY: Final = b"state"
-_ENTRY: Final = Layout(">QB")
-_IDS_KEPT: Final = 256  # of hidden keyspaces: every write of a group needs them all
-_WRITER: Final = 1  # of the stamps of hidden rows, which nobody compares
+_ENTRY_HEADER: Final = Layout(">QB")
+_ID_CACHE_SIZE: Final = 256  # system keyspace IDs are cached because every write needs them
+_WRITER: Final = 1  # writer ID of system rows; their stamps are never compared
 
 
-class Replacement(Struct, frozen=True, array_like=True, gc=False):
-    """A member that a node has in place of one that forgot; founding members need no entry."""
+class ReplacementMember(Struct, frozen=True, array_like=True, gc=False):
+    """A Raft member that replaces an earlier member of the same node, which lost its state.
+
+    The initial members of a group need no such record.
+    """
 
     member: MemberId
     node: str
-    incarnation: int  # of the node's data directory: no other may speak in the member's name
+    incarnation: int  # only this incarnation of the node's data directory may act as the member
 
 
 class GroupState(Struct, frozen=True, array_like=True):
-    """What must survive a restart beside the log and the data.
+    """The state that a node persists for its member of a Raft group, besides the log and the data.
 
-    Invariant: offset <= applied <= commit, and the log holds all of (offset, last].
+    Invariant: offset <= applied <= commit, and the log contains all entries in (offset, last].
     """
 
-    incarnation: int  # of the data directory whose member this is: no other may vote in its name
+    incarnation: int  # only this incarnation of the data directory may vote as this member
     member_id: MemberId
     term: int
     vote: MemberId
     commit: int
     applied: int
-    time: int  # group time: of the last applied command
-    offset: int  # last compacted index, or the snapshot's, and its term
+    time: int  # the group's time: the HLC timestamp of the last applied operation
+    offset: int  # index of the last compacted entry, or of the snapshot
     offset_term: int
-    last: int  # newest index of the log
-    membership: ConfState  # in force at `applied`
-    generation: int  # of data and sessions
-    replacements: tuple[Replacement, ...] = ()  # of those in `membership`
-    ahead: int = 0  # commands behind `applied` that are done already; `time` is that of the last
+    last: int  # index of the last log entry
+    membership: ConfState  # the configuration at index `applied`
+    generation: int  # the current generation of the data and session rows
+    replacements: tuple[ReplacementMember, ...] = ()  # for the members in `membership`
+    # The number of commands after entry `applied` that are already applied, because a large write
+    # was split (see `write_batch.py`). `time` includes these commands.
+    commands_ahead: int = 0
 
     @property
-    def blank(self) -> bool:
-        """Whether this member knows nothing yet, not even who else takes part."""
+    def uninitialized(self) -> bool:
+        """True if this member has no state yet, not even the group's configuration."""
         return self.membership == EMPTY_CONF_STATE
 
 
-def blank_state(incarnation: int, member: MemberId, generation: int = 0) -> GroupState:
-    """Return the state of a member that begins with nothing: it waits for a snapshot.
+def uninitialized_state(incarnation: int, member: MemberId, generation: int = 0) -> GroupState:
+    """Return the state of a member that has nothing yet and waits for a snapshot.
 
-    What it held before, in that generation, stays until it is admitted: it may be the last copy.
+    The node's old rows in `generation` are kept until the member has joined the group, because they
+    may be the last copy of the data.
     """
-    nobody = MemberId(0)
+    no_vote = MemberId(0)
     return GroupState(
-        incarnation, member, 0, nobody, 0, 0, 0, 0, 0, 0, EMPTY_CONF_STATE, generation
+        incarnation, member, 0, no_vote, 0, 0, 0, 0, 0, 0, EMPTY_CONF_STATE, generation
     )
 
 
-@lru_cache(_IDS_KEPT)
+@lru_cache(_ID_CACHE_SIZE)
 def log_keyspace(keyspace: int) -> int:
-    """Return the id of the keyspace of the logs of a keyspace's groups."""
+    """Return the ID of the system keyspace that stores the Raft logs of `keyspace`."""
     return xxh3_64_intdigest(b"raft log\0%016x" % keyspace)
 
 
-@lru_cache(_IDS_KEPT)
+@lru_cache(_ID_CACHE_SIZE)
 def state_keyspace(keyspace: int) -> int:
-    """Return the id of the keyspace of the states of a keyspace's groups."""
+    """Return the ID of the system keyspace that stores the `GroupState` rows of `keyspace`."""
     return xxh3_64_intdigest(b"raft state\0%016x" % keyspace)
 
 
-@lru_cache(_IDS_KEPT)
+@lru_cache(_ID_CACHE_SIZE)
 def session_keyspace(keyspace: int, generation: int) -> int:
-    """Return the id of the keyspace of the sessions of a keyspace's groups."""
+    """Return the ID of the system keyspace that stores the client sessions of this generation."""
     return xxh3_64_intdigest(b"raft sessions\0%016x\0%d" % (keyspace, generation % 2))
 
 
-@lru_cache(_IDS_KEPT)
+@lru_cache(_ID_CACHE_SIZE)
 def data_keyspace(keyspace: int, generation: int) -> int:
-    """Return the id of the keyspace of a keyspace's records: its own, or the other one."""
+    """Return the ID of the keyspace that stores the records of this generation.
+
+    Even generations use `keyspace` itself, and odd generations use a system keyspace.
+    """
     return xxh3_64_intdigest(b"raft data\0%016x" % keyspace) if generation % 2 else keyspace
 
 
-def hidden_keyspaces(keyspace: int) -> tuple[int, ...]:
-    """Return all that must go with a dropped keyspace, beside its own rows."""
+def system_keyspaces(keyspace: int) -> tuple[int, ...]:
+    """Return the IDs of all system keyspaces of `keyspace`, which must be deleted along with it."""
     return (
         log_keyspace(keyspace),
         state_keyspace(keyspace),
@@ -114,48 +125,50 @@ def hidden_keyspaces(keyspace: int) -> tuple[int, ...]:
 
 
 def number_key(number: int) -> bytes:
-    """Return the key of an index or a client: in the order of the numbers."""
+    """Encode a log index or a client ID as a row key that sorts in numeric order."""
     return number.to_bytes(8, "big")
 
 
-def entry_row(entry: Entry) -> Record:
-    """Return a log entry as a row."""
-    value = _ENTRY.pack(entry.term, entry.kind) + entry.data
+def entry_to_row(entry: Entry) -> Record:
+    """Encode a log entry as a row."""
+    value = _ENTRY_HEADER.pack(entry.term, entry.kind) + entry.data
     return make_record(number_key(entry.index), value, 0, entry.index, _WRITER)
 
 
-def entry_of(row: Record) -> Entry:
-    """Return the log entry of `entry_row`."""
+def entry_from_row(row: Record) -> Entry:
+    """Decode a row that was written by `entry_to_row`."""
     assert row.value is not None
-    term, kind = _ENTRY.unpack_from(row.value)
-    return Entry(term, int.from_bytes(row.key, "big"), EntryType(kind), row.value[_ENTRY.size :])
+    term, kind = _ENTRY_HEADER.unpack_from(row.value)
+    return Entry(
+        term, int.from_bytes(row.key, "big"), EntryType(kind), row.value[_ENTRY_HEADER.size :]
+    )
 
 
-def state_row(state: GroupState) -> Record:
-    """Return a group's state as a row."""
+def state_to_row(state: GroupState) -> Record:
+    """Encode a group's state as a row."""
     return make_record(STATE_KEY, msgpack.encode(state), 0, state.applied, _WRITER)
 
 
 _decode_state: Final = msgpack.Decoder(GroupState).decode
 
 
-def state_of(row: Record) -> GroupState:
-    """Return the state of `state_row`. Raises msgspec.DecodeError on anything else."""
+def state_from_row(row: Record) -> GroupState:
+    """Decode a row that was written by `state_to_row`. Raises msgspec.DecodeError otherwise."""
     assert row.value is not None
     return _decode_state(row.value)
 
 
-def session_row(client: int, session: bytes) -> Record:
-    """Return a client's session (`sessions.session_bytes`) as a row."""
+def session_to_row(client: int, session: bytes) -> Record:
+    """Build the row for a client's session, which `sessions.encode_session` has encoded."""
     return make_record(number_key(client), session, 0, 1, _WRITER)
 
 
-def log_rows(keyspace: int, group: int, first: int, last: int) -> list[RowKey]:
-    """Return where the entries of [first, last] lie."""
-    hidden = log_keyspace(keyspace)
-    return [(hidden, group, number_key(index)) for index in range(first, last + 1)]
+def log_row_keys(keyspace: int, group: int, first: int, last: int) -> list[RowKey]:
+    """Return the row keys of the log entries from `first` to `last`, inclusive."""
+    log_keyspace_id = log_keyspace(keyspace)
+    return [(log_keyspace_id, group, number_key(index)) for index in range(first, last + 1)]
 
 
-def value_of(row: Row) -> bytes | None:
-    """Return what an intact row holds, None where there is none."""
+def row_value(row: Row) -> bytes | None:
+    """Return the value of a row, or None if the row is missing or corrupt."""
     return row.value if isinstance(row, Record) else None

@@ -1,17 +1,16 @@
-"""Results that did not fit an answer, until they are asked for again.
+"""Client sessions, which keep a Raft group from applying a retried request twice.
 
-Whoever holds them says how long, by numbers: so a timer keeps none of them alive, and nothing here
-needs a clock. Where they take too many bytes together the oldest go first.
+The results of each client's requests are part of the replicated state, and so also of snapshots.
+They are kept until the client reports that it no longer waits for them, within limits on their
+number, size and age. A request that is older than the stored results gets `SessionExpired` and is
+never applied (Ongaro, "Consensus: Bridging Theory and Practice", 2014, section 6.3).
 
-What is remembered of clients' requests to a Raft group, so that none is run twice.
-
-Exactly once: each client's outcomes are kept with the state (and so with its snapshots) until the
-client says that it settled them, within bounds in number, bytes and time. A request id from before
-what is kept is answered Forgotten and never run again. (Ongaro, 2014, section 6.3.)
-
-That rests on no clock. A session goes when group time is two windows past its last command and
-past what that says of when it was issued. What comes then is a window late and not run, as long as
-attempts of one id never say a later time once one of them may have run (`Router.ahead_ms`).
+This guarantee does not depend on accurate clocks. A request is applied only if the group's time is
+at most one window (`limits.REQUEST_WINDOW_MS`) past the request's issue time. A session is deleted
+only when the group's time is two windows past both its last command and that command's issue time.
+A retry that arrives after the deletion is therefore too old to be applied. The one requirement is
+that a retry never carries a later issue time than an attempt that may have been applied (see
+`node/multiraft/router.py`).
 """
 
 from bisect import insort
@@ -23,146 +22,169 @@ from msgspec import Struct, msgpack
 from dynakv import limits
 from dynakv.core.hlc import wall_ms_of
 from dynakv.core.record import Record
-from dynakv.core.statemachine.commands import Command, Done, Forgotten, Result, Unmet
+from dynakv.core.statemachine.commands import (
+    Applied,
+    ConditionFailed,
+    OperationResult,
+    RaftCommand,
+    SessionExpired,
+)
 
-Name = TypeVar("Name", bound=Hashable)
-Results = TypeVar("Results")
+KeyT = TypeVar("KeyT", bound=Hashable)
+ResultsT = TypeVar("ResultsT")
 
 
-class HeldResults(Generic[Name, Results]):
-    """Results by the name under which they are asked for."""
+class OverflowResults(Generic[KeyT, ResultsT]):
+    """A buffer of results that did not fit in a response, keyed by the request that fetches them."""
 
-    __slots__ = ("_bytes", "_held", "last")
+    __slots__ = ("_bytes", "_items", "last_serial")
 
     def __init__(self) -> None:
-        """Begin with none."""
-        self._held: dict[Name, tuple[int, int, Results]] = {}  # number, bytes; oldest first
+        """Create an empty buffer."""
+        # Each value is (serial number, size in bytes, results). The oldest item comes first.
+        self._items: dict[KeyT, tuple[int, int, ResultsT]] = {}
         self._bytes = 0
-        self.last = 0  # the number of what was held last
+        self.last_serial = 0  # the serial number of the newest item
 
     def __len__(self) -> int:
-        """Return how many are held."""
-        return len(self._held)
+        """Return the number of buffered items."""
+        return len(self._items)
 
-    def hold(self, name: Name, results: Results, size: int) -> None:
-        """Hold results of so many bytes, in place of what has the same name."""
-        self.take(name)
-        self.last += 1
-        self._held[name] = self.last, size, results
-        self._bytes += size
+    def put(self, key: KeyT, results: ResultsT, size_bytes: int) -> None:
+        """Store results under `key`, replacing earlier ones, and evict old items if over the limit."""
+        self.take(key)
+        self.last_serial += 1
+        self._items[key] = self.last_serial, size_bytes, results
+        self._bytes += size_bytes
         while self._bytes > limits.RAFT_HELD_BYTES_MAX:
-            self.take(next(iter(self._held)))
+            self.take(next(iter(self._items)))
 
-    def take(self, name: Name) -> Results | None:
-        """Return what is held under a name, and hold it no more."""
-        held = self._held.pop(name, None)
-        if held is None:
+    def take(self, key: KeyT) -> ResultsT | None:
+        """Remove and return the results stored under `key`, or None if there are none."""
+        item = self._items.pop(key, None)
+        if item is None:
             return None
-        _, size, results = held
-        self._bytes -= size
+        _, size_bytes, results = item
+        self._bytes -= size_bytes
         return results
 
-    def forget(self, last: int) -> None:
-        """Forget what was held up to that number. O(held)."""
-        for name in [name for name, held in self._held.items() if held[0] <= last]:
-            self.take(name)
+    def expire_up_to(self, serial: int) -> None:
+        """Remove all items with a serial number up to `serial`. This scans the whole buffer."""
+        for key in [key for key, item in self._items.items() if item[0] <= serial]:
+            self.take(key)
 
 
-Kept = tuple[int, tuple[Result, ...]]  # sequence, and what it came to; nothing: that is forgotten
-_RESULT_BYTES: Final = 256  # that one takes at most, beside the key and the value that it shows
+# A request's sequence number and its results. The results are empty if they were evicted.
+StoredOutcome = tuple[int, tuple[OperationResult, ...]]
+_RESULT_BYTES: Final = 256  # upper bound on a result's size, without its record's key and value
 
 
-class Session(Struct, frozen=True, array_like=True):
-    """What is remembered of one client's requests.
+class ClientSession(Struct, frozen=True, array_like=True):
+    """The stored results of one client's recent requests to one Raft group.
 
-    Invariant: `outcomes` is sorted by sequence, and every sequence in it is at least `floor`.
+    Invariant: `outcomes` is sorted by sequence number, and none is below `sequence_min`.
     """
 
-    floor: int  # lower sequences are settled or forgotten
-    used_ms: int  # group time of its last command, or when that was issued where it is later
-    outcomes: tuple[Kept, ...]
-    taken_bytes: int = 0  # by the outcomes, and by what was settled since they were counted
+    sequence_min: int  # lower sequence numbers were completed by the client or evicted
+    used_ms: int  # the latest group time or issue time of any command in this session
+    outcomes: tuple[StoredOutcome, ...]
+    # Upper bound on the size of `outcomes`. It includes results removed since the last recount.
+    size_bytes: int = 0
 
 
-_decode_session: Final = msgpack.Decoder(Session).decode
+_session_decoder: Final = msgpack.Decoder(ClientSession).decode
 
 
-def session_of(raw: bytes) -> Session:
-    """Return the session of `session_bytes`. Raises msgspec.DecodeError on anything else."""
-    return _decode_session(raw)
+def decode_session(raw: bytes) -> ClientSession:
+    """Decode the output of `encode_session`. Raises msgspec.DecodeError for other input."""
+    return _session_decoder(raw)
 
 
-def session_bytes(session: Session) -> bytes:
-    """Return a session as it is stored."""
+def encode_session(session: ClientSession) -> bytes:
+    """Encode a session for storage."""
     return msgpack.encode(session)
 
 
-def outdated(session: Session, time: int) -> bool:
-    """Say whether a session may be dropped: every id that it knows is too old to be run anyway."""
+def is_session_expired(session: ClientSession, time: int) -> bool:
+    """Return True if a session may be deleted at the group time `time`, an HLC timestamp.
+
+    All requests of such a session are too old to be applied, so it is no longer needed.
+    """
     return wall_ms_of(time) - session.used_ms > 2 * limits.REQUEST_WINDOW_MS
 
 
-def known_outcome(command: Command, now_ms: int, session: Session) -> tuple[Result, ...] | None:
-    """Return the outcome of a request that is not to be run, None for one that is new."""
+def lookup_results(
+    command: RaftCommand, now_ms: int, session: ClientSession
+) -> tuple[OperationResult, ...] | None:
+    """Return the results for a duplicate or expired request, or None if it should be applied."""
     for sequence, outcome in session.outcomes:
         if sequence == command.sequence:
-            return outcome or _forgotten(command)
-    late = now_ms - command.issued_ms > limits.REQUEST_WINDOW_MS
-    return _forgotten(command) if late or command.sequence < session.floor else None
+            return outcome or _expired_results(command)
+    too_old = now_ms - command.issued_ms > limits.REQUEST_WINDOW_MS
+    return _expired_results(command) if too_old or command.sequence < session.sequence_min else None
 
 
-def _forgotten(command: Command) -> tuple[Result, ...]:
-    return (Forgotten(),) * len(command.operations)
+def _expired_results(command: RaftCommand) -> tuple[OperationResult, ...]:
+    return (SessionExpired(),) * len(command.operations)
 
 
-def remember(
-    command: Command, now_ms: int, session: Session, results: tuple[Result, ...]
-) -> Session:
-    """Return the session with what a request came to."""
-    kept = [pair for pair in session.outcomes if pair[0] >= command.settled_below]
-    insort(kept, (command.sequence, results))  # a new sequence: results are never compared
-    floor = max(session.floor, command.settled_below)
-    if len(kept) > limits.REQUEST_OUTCOMES_MAX:
-        beyond = len(kept) - limits.REQUEST_OUTCOMES_MAX
-        floor = max(floor, kept[beyond - 1][0] + 1)
-        kept = kept[beyond:]
-    added = sum(map(_stored_bytes, results)) if command.previous else _RESULT_BYTES * len(results)
-    taken_bytes = session.taken_bytes + added
-    if taken_bytes > limits.REQUEST_OUTCOME_BYTES_MAX:
-        kept, taken_bytes = _within_bytes(kept)
-    # Group time may stand behind the clock by which the request was issued, and then leap.
+def record_results(
+    command: RaftCommand, now_ms: int, session: ClientSession, results: tuple[OperationResult, ...]
+) -> ClientSession:
+    """Return the session with a new request's results added and old results evicted."""
+    outcomes = [pair for pair in session.outcomes if pair[0] >= command.settled_below]
+    # The sequence number is new, so the tuple comparison never reaches the results.
+    insort(outcomes, (command.sequence, results))
+    sequence_min = max(session.sequence_min, command.settled_below)
+    if len(outcomes) > limits.REQUEST_OUTCOMES_MAX:
+        excess = len(outcomes) - limits.REQUEST_OUTCOMES_MAX
+        sequence_min = max(sequence_min, outcomes[excess - 1][0] + 1)
+        outcomes = outcomes[excess:]
+    added_bytes = (
+        sum(map(_stored_bytes, results))
+        if command.return_previous
+        else _RESULT_BYTES * len(results)
+    )
+    total_bytes = session.size_bytes + added_bytes
+    if total_bytes > limits.REQUEST_OUTCOME_BYTES_MAX:
+        outcomes, total_bytes = _evict_to_size_limit(outcomes)
+    # Include the issue time, because the group's time may lag behind the client's clock and then
+    # jump forward.
     used_ms = max(session.used_ms, now_ms, command.issued_ms)
-    return Session(floor, used_ms, tuple(kept), taken_bytes)
+    return ClientSession(sequence_min, used_ms, tuple(outcomes), total_bytes)
 
 
-def _within_bytes(kept: list[Kept]) -> tuple[list[Kept], int]:
-    """Return the outcomes without the oldest that take too much, and what the others take.
+def _evict_to_size_limit(outcomes: list[StoredOutcome]) -> tuple[list[StoredOutcome], int]:
+    """Evict the oldest results until the rest fit the size limit. Return the list and its size.
 
-    The requests of those are still known as done, and so are not run again.
+    The sequence numbers of evicted results stay in the list, so those requests are not applied
+    again.
     """
-    taken_bytes = 0
-    for place in range(len(kept) - 1, -1, -1):
-        size_bytes = sum(map(_stored_bytes, kept[place][1]))
-        if taken_bytes + size_bytes > limits.REQUEST_OUTCOME_BYTES_MAX:
-            forgotten: list[Kept] = [(sequence, ()) for sequence, _ in kept[: place + 1]]
-            return forgotten + kept[place + 1 :], taken_bytes
-        taken_bytes += size_bytes
-    return kept, taken_bytes
+    total_bytes = 0
+    for position in range(len(outcomes) - 1, -1, -1):
+        size_bytes = sum(map(_stored_bytes, outcomes[position][1]))
+        if total_bytes + size_bytes > limits.REQUEST_OUTCOME_BYTES_MAX:
+            evicted: list[StoredOutcome] = [
+                (sequence, ()) for sequence, _ in outcomes[: position + 1]
+            ]
+            return evicted + outcomes[position + 1 :], total_bytes
+        total_bytes += size_bytes
+    return outcomes, total_bytes
 
 
-def _stored_bytes(result: Result) -> int:
-    """Return how many bytes a result takes at most, where it is remembered."""
-    record = _shown(result)
+def _stored_bytes(result: OperationResult) -> int:
+    """Return an upper bound on the size of a result when it is stored in a session."""
+    record = _returned_record(result)
     return _RESULT_BYTES + (0 if record is None else len(record.key) + len(record.value or b""))
 
 
-def shown_bytes(result: Result) -> int:
-    """Return how many bytes the value has that a result shows."""
-    record = _shown(result)
+def returned_value_bytes(result: OperationResult) -> int:
+    """Return the size of the value that a result returns to the client, or 0 if it has none."""
+    record = _returned_record(result)
     return 0 if record is None else len(record.value or b"")
 
 
-def _shown(result: Result) -> Record | None:
-    if isinstance(result, Done):
-        return result.before
-    return result.found if isinstance(result, Unmet) else None
+def _returned_record(result: OperationResult) -> Record | None:
+    if isinstance(result, Applied):
+        return result.previous
+    return result.current if isinstance(result, ConditionFailed) else None

@@ -1,13 +1,15 @@
-"""What one turn of the Raft groups makes durable, and what applying committed commands answers.
+"""The storage operation that persists Raft state and applies committed commands.
 
-A part of `core/store/operations.py`: pure, the same on SQLite and on the simulator's disk. All busy
-groups of a turn are one operation, so one transaction holds their votes, their log entries, what
-their committed commands do to the records, and how far each group is applied, in that order.
+`RaftWrite` is one of the operations of `core/store/operations.py`. It is pure, so it behaves the
+same on SQLite and on the simulated disk. It combines all groups that had work in one iteration of
+the driver loop. One transaction thus contains their votes, their log entries, the effects of their
+committed commands, and their applied indexes.
 
-A command weighs a few bytes, and what it finds or leaves may weigh megabytes: so a transaction runs
-commands until that weighs too much. A group that is not through has to be asked for the rest
-(`rest_of`). Until then its state says that no entry more is applied, and how many commands behind
-that are done all the same (`GroupState.ahead`), so that a crash in between repeats none.
+A command of a few bytes can read or write megabytes, so each transaction has a byte budget and
+stops applying commands when that is used up. The caller must then submit the rest
+(`remaining_write`). Until the rest is written, the stored applied index does not advance, and
+`GroupState.commands_ahead` counts the commands that are already applied. After a crash, those
+commands are skipped instead of being applied twice.
 """
 
 from collections.abc import Iterator, Mapping
@@ -20,95 +22,101 @@ from dynakv.core.raft.log import payload_bytes
 from dynakv.core.raft.messages import Entry
 from dynakv.core.record import Corrupt, Record, Row, RowKey
 from dynakv.core.statemachine import apply, sessions
-from dynakv.core.statemachine.commands import Command, Result
+from dynakv.core.statemachine.commands import OperationResult, RaftCommand
 from dynakv.core.statemachine.schema import (
     STATE_KEY,
     GroupState,
     data_keyspace,
-    entry_row,
+    entry_to_row,
     log_keyspace,
-    log_rows,
+    log_row_keys,
     number_key,
+    row_value,
     session_keyspace,
-    session_row,
+    session_to_row,
     state_keyspace,
-    state_row,
-    value_of,
+    state_to_row,
 )
 
-_Rows = dict[bytes, Record | None]  # of one group; None: there is none
+_Rows = dict[bytes, Record | None]  # rows of one group by key; None means that the row is absent
 
 
 class GroupWrite(Struct, frozen=True, gc=False):
-    """What one group makes durable.
+    """The state, log entries and committed commands that one Raft group writes.
 
-    `state` is as it shall be, but for `time`, which the commands move. Log rows of
-    [remove_first, remove_last] go (compacted, or cut off); `entries` are written afterwards.
+    `state` is the state after the write, except for `time`, which the commands advance. The log
+    rows in `removed`, which were compacted or truncated, are deleted before `entries` are written.
     """
 
     keyspace: int
     group: int
     state: GroupState
     entries: tuple[Entry, ...] = ()
-    removed: tuple[tuple[int, int], ...] = ()  # ranges of indexes, first and last
-    commands: tuple[Command, ...] = ()  # of the entries up to `state.applied`, in order
-    shows_before: bool = False  # a snapshot is being read: what was there is asked for as well
-    # It only applies what the durable log holds: it may be lost again until something durable
-    # follows, and never without what came before it.
-    may_wait: bool = False
-    # What `state` is before the first command; there must be one where any are large.
-    unapplied: GroupState | None = None
+    removed: tuple[tuple[int, int], ...] = ()  # inclusive ranges of log indexes
+    commands: tuple[RaftCommand, ...] = ()  # from the entries up to `state.applied`, in order
+    # Also return the old contents of the changed rows. A snapshot that is being sent needs them.
+    return_old_rows: bool = False
+    # True if the write only applies entries that are already durable. It then needs no sync of its
+    # own. A crash may lose it until a later write is synced, but never keeps it while losing an
+    # earlier write.
+    can_defer_sync: bool = False
+    # The state before the first command. It is required if the commands may exceed the byte budget.
+    state_before: GroupState | None = None
 
 
-class GroupWritten(Struct, frozen=True, gc=False):
-    """What it came to. `damaged`: a row fails its checksum, and nothing at all was written."""
+class GroupWriteResult(Struct, frozen=True, gc=False):
+    """The result of a `GroupWrite`.
+
+    If `corrupt_key` is set, that row failed its checksum and nothing was written for this group.
+    """
 
     state: GroupState
-    results: list[tuple[Result, ...]]  # parallel to the commands; fewer: the rest is to be asked
-    rows: _Rows  # of the group's keys, as the commands left them
-    damaged: bytes | None = None  # the key
-    # Where it was asked for: what lay under the keys of `rows`, and under those of sessions.
-    # None: more than an offer of a snapshot may hold.
+    # One item per applied command. If there are fewer items than commands, see `remaining_write`.
+    results: list[tuple[OperationResult, ...]]
+    rows: _Rows  # the changed rows, after the commands
+    # With `return_old_rows`, the old contents of the changed data rows and session rows.
+    corrupt_key: bytes | None = None
+    # `rows_before` is None if they are larger than an outgoing snapshot may keep in memory.
     rows_before: _Rows | None = {}
     sessions_before: _Rows = {}
 
 
 class RaftWrite(Struct, frozen=True, gc=False):
-    """The writes of several groups, each group once."""
+    """A storage operation with the writes of several Raft groups, at most one per group."""
 
     writes: list[GroupWrite]
 
 
-class RaftWritten(Struct, frozen=True, gc=False):
-    """Parallel to the writes."""
+class RaftWriteResult(Struct, frozen=True, gc=False):
+    """The result of a `RaftWrite`, with one item per group in the same order."""
 
-    groups: list[GroupWritten]
+    groups: list[GroupWriteResult]
 
 
-def rest_of(write: GroupWrite, outcome: GroupWritten) -> GroupWrite | None:
-    """Return what one transaction left of a write; None: nothing."""
-    done = len(outcome.results)
-    if done == len(write.commands):
+def remaining_write(write: GroupWrite, result: GroupWriteResult) -> GroupWrite | None:
+    """Return the part of a write that did not fit in its transaction, or None if it is complete."""
+    applied_count = len(result.results)
+    if applied_count == len(write.commands):
         return None
     return replace(
         write,
-        state=outcome.state,
+        state=result.state,
         entries=(),
         removed=(),
-        commands=write.commands[done:],
-        unapplied=_ahead(write, outcome.state.time, done),
+        commands=write.commands[applied_count:],
+        state_before=_partially_applied_state(write, result.state.time, applied_count),
     )
 
 
-def _ahead(write: GroupWrite, time: int, done: int) -> GroupState:
-    """Return the state of a group of whose commands so many are done, and some are left."""
-    before = write.unapplied
+def _partially_applied_state(write: GroupWrite, time: int, applied_count: int) -> GroupState:
+    """Return the state to store when only the first `applied_count` commands have been applied."""
+    before = write.state_before
     assert before is not None
-    return replace(before, time=time, ahead=before.ahead + done)
+    return replace(before, time=time, commands_ahead=before.commands_ahead + applied_count)
 
 
 def raft_read_set(operation: RaftWrite) -> Iterator[RowKey]:
-    """Return the rows that the commands need."""
+    """Yield the keys of the data and session rows that the commands need to read."""
     for write in operation.writes:
         if not write.commands:
             continue
@@ -118,30 +126,42 @@ def raft_read_set(operation: RaftWrite) -> Iterator[RowKey]:
         for command in write.commands:
             if command.client:
                 yield sessions, write.group, number_key(command.client)
-            if write.shows_before or apply.reads_rows(command):
-                for one in command.operations:
-                    yield data, write.group, one.key
+            if write.return_old_rows or apply.reads_rows(command):
+                for key_operation in command.operations:
+                    yield data, write.group, key_operation.key
 
 
 def raft_apply(
-    operation: RaftWrite, rows: Mapping[RowKey, Row], writes: dict[RowKey, Record | None], room: int
-) -> tuple[RaftWritten, int]:
-    """Do the writes of all groups, as far as there is room for what their commands find and leave.
+    operation: RaftWrite,
+    rows: Mapping[RowKey, Row],
+    writes: dict[RowKey, Record | None],
+    budget_bytes: int,
+) -> tuple[RaftWriteResult, int]:
+    """Apply the writes of all groups, until their commands have used up the byte budget.
 
-    `room`: for so many bytes; also returned, as it is then. Whoever has little to do goes first.
+    Groups with fewer commands go first, so that a large write does not delay them.
+
+    Args:
+        operation: The writes of the groups.
+        rows: The stored rows for the keys of `raft_read_set`.
+        writes: The rows that this transaction has changed so far. New changes are added to it.
+        budget_bytes: The total size of the values that the commands may read and write.
+
+    Returns:
+        The results and the remaining budget, which can be negative.
     """
-    groups: dict[int, GroupWritten] = {}
+    groups: dict[int, GroupWriteResult] = {}
     numbered = enumerate(operation.writes)
-    for place, write in sorted(numbered, key=lambda one: len(one[1].commands)):
-        run = _Run(write, rows, writes, room)
-        run.go(write)
-        groups[place] = _write_group(write, run, writes)
-        room = run.room
-    return RaftWritten([groups[place] for place in range(len(groups))]), room
+    for position, write in sorted(numbered, key=lambda pair: len(pair[1].commands)):
+        run = _CommandRunner(write, rows, writes, budget_bytes)
+        run.apply_commands(write)
+        groups[position] = _write_group(write, run, writes)
+        budget_bytes = run.budget_bytes
+    return RaftWriteResult([groups[position] for position in range(len(groups))]), budget_bytes
 
 
-def raft_rows(operation: RaftWrite) -> int:
-    """Return how many rows an operation may write."""
+def raft_row_count(operation: RaftWrite) -> int:
+    """Return an upper bound on the number of rows that the operation writes."""
     rows = 0
     for write in operation.writes:
         rows += 1 + len(write.entries)
@@ -152,48 +172,53 @@ def raft_rows(operation: RaftWrite) -> int:
     return rows
 
 
-def raft_bytes(operation: RaftWrite) -> int:
-    """Return the bytes of entries; what is applied was an entry before, and counts the same."""
-    return sum([payload_bytes(one.entries) + 64 * len(one.commands) for one in operation.writes])
+def raft_size_bytes(operation: RaftWrite) -> int:
+    """Estimate the size of the operation: its entries' payloads, plus 64 bytes per command.
+
+    The payload of a command is not counted here, because it was counted as a log entry.
+    """
+    return sum(
+        [payload_bytes(write.entries) + 64 * len(write.commands) for write in operation.writes]
+    )
 
 
 def _write_group(
-    write: GroupWrite, run: "_Run", writes: dict[RowKey, Record | None]
-) -> GroupWritten:
-    if run.damaged is not None:
-        return GroupWritten(write.state, [], {}, run.damaged)
+    write: GroupWrite, run: "_CommandRunner", writes: dict[RowKey, Record | None]
+) -> GroupWriteResult:
+    if run.corrupt_key is not None:
+        return GroupWriteResult(write.state, [], {}, run.corrupt_key)
     keyspace, group, state = write.keyspace, write.group, write.state
     if write.commands:
         state = replace(state, time=run.time)
-    before = run.before() if write.shows_before else ({}, {})
-    outcome = GroupWritten(state, run.results, run.changed, None, *before)
-    writes.update(run.rows())
+    old_rows = run.old_rows() if write.return_old_rows else ({}, {})
+    result = GroupWriteResult(state, run.results, run.changed, None, *old_rows)
+    writes.update(run.rows_to_write())
     for first, last in write.removed:
-        writes.update(dict.fromkeys(log_rows(keyspace, group, first, last)))
-    hidden = log_keyspace(keyspace)
+        writes.update(dict.fromkeys(log_row_keys(keyspace, group, first, last)))
+    log_keyspace_id = log_keyspace(keyspace)
     for entry in write.entries:
-        writes[hidden, group, number_key(entry.index)] = entry_row(entry)
+        writes[log_keyspace_id, group, number_key(entry.index)] = entry_to_row(entry)
     if len(run.results) < len(write.commands):
-        state = _ahead(write, run.time, len(run.results))
-    writes[state_keyspace(keyspace), group, STATE_KEY] = state_row(state)
-    return outcome
+        state = _partially_applied_state(write, run.time, len(run.results))
+    writes[state_keyspace(keyspace), group, STATE_KEY] = state_to_row(state)
+    return result
 
 
-class _Run:
-    """The commands of a group, one after the other, each on what those before it left behind."""
+class _CommandRunner:
+    """Applies the commands of one group in order. Each command sees the writes of earlier ones."""
 
     __slots__ = (
-        "_data",
+        "_changed_sessions",
+        "_data_keyspace",
         "_group",
-        "_hidden",
-        "_known",
         "_rows",
-        "_sessions",
+        "_session_cache",
+        "_session_keyspace",
         "_writes",
+        "budget_bytes",
         "changed",
-        "damaged",
+        "corrupt_key",
         "results",
-        "room",
         "time",
     )
 
@@ -202,80 +227,83 @@ class _Run:
         write: GroupWrite,
         rows: Mapping[RowKey, Row],
         writes: Mapping[RowKey, Record | None],
-        room: int,
+        budget_bytes: int,
     ) -> None:
-        """Begin on what `writes` of the same transaction, and else `rows`, say."""
-        self._data = data_keyspace(write.keyspace, write.state.generation)
-        self._hidden = session_keyspace(write.keyspace, write.state.generation)
+        """Read rows from `writes`, the changes of the current transaction, and then from `rows`."""
+        self._data_keyspace = data_keyspace(write.keyspace, write.state.generation)
+        self._session_keyspace = session_keyspace(write.keyspace, write.state.generation)
         self._group = write.group
         self._rows = rows
         self._writes = writes
-        self._known: dict[int, sessions.Session | None] = {}  # by client
-        self._sessions: dict[int, sessions.Session] = {}  # those that changed
-        self.room = room  # for what is found and left
+        self._session_cache: dict[int, sessions.ClientSession | None] = {}  # by client
+        # the modified sessions, by client
+        self._changed_sessions: dict[int, sessions.ClientSession] = {}
+        self.budget_bytes = budget_bytes  # for the values that are read and written
         self.time = write.state.time
-        self.results: list[tuple[Result, ...]] = []
+        self.results: list[tuple[OperationResult, ...]] = []
         self.changed: dict[bytes, Record | None] = {}
-        self.damaged: bytes | None = None  # the key of such a row: nothing of all this counts
+        self.corrupt_key: bytes | None = None  # if set, the whole run is discarded
 
-    def go(self, write: GroupWrite) -> None:
-        """Run commands as long as there is room."""
+    def apply_commands(self, write: GroupWrite) -> None:
+        """Apply commands until the budget is used up or a corrupt row is found."""
         for command in write.commands:
-            if self.room <= 0:
+            if self.budget_bytes <= 0:
                 return
-            if write.shows_before and not apply.reads_rows(command):
-                for key in dict.fromkeys(one.key for one in command.operations):
-                    self.get(key)  # it is shown all the same: it takes room, and must be whole
+            if write.return_old_rows and not apply.reads_rows(command):
+                for key in dict.fromkeys(operation.key for operation in command.operations):
+                    # The old row is returned even for a blind write, so charge it to the budget and
+                    # check that it is not corrupt.
+                    self.get(key)
             client = command.client
             session = self._session(client) if client else None
-            done = apply.apply(command, self.time, self, session)
-            if self.damaged is not None:
+            outcome = apply.apply(command, self.time, self, session)
+            if self.corrupt_key is not None:
                 return
-            self.time = done.time
-            self.results.append(done.results)
-            self.changed.update(done.writes)
-            for row in done.writes.values():
+            self.time = outcome.time
+            self.results.append(outcome.results)
+            self.changed.update(outcome.writes)
+            for row in outcome.writes.values():
                 if row is not None:
-                    self.room -= len(row.value or b"")
-            if done.session is not None:
-                self._known[client] = self._sessions[client] = done.session
+                    self.budget_bytes -= len(row.value or b"")
+            if outcome.session is not None:
+                self._session_cache[client] = self._changed_sessions[client] = outcome.session
 
     def get(self, key: bytes) -> Record | None:
-        """Return the record that a command finds (`state_machine.Rows`)."""
-        row = self.changed[key] if key in self.changed else self._find(self._data, key)
+        """Return a key's current record and charge it to the budget. Implements `apply.RowReader`."""
+        row = self.changed[key] if key in self.changed else self._read_row(self._data_keyspace, key)
         if row is not None and row.value is not None:
-            self.room -= len(row.value)
+            self.budget_bytes -= len(row.value)
         return row
 
-    def _session(self, client: int) -> sessions.Session | None:
-        if client not in self._known:
-            raw = value_of(self._find(self._hidden, number_key(client)))
-            self._known[client] = None if raw is None else sessions.session_of(raw)
-            self.room -= len(raw or b"")
-        return self._known[client]
+    def _session(self, client: int) -> sessions.ClientSession | None:
+        if client not in self._session_cache:
+            raw = row_value(self._read_row(self._session_keyspace, number_key(client)))
+            self._session_cache[client] = None if raw is None else sessions.decode_session(raw)
+            self.budget_bytes -= len(raw or b"")
+        return self._session_cache[client]
 
-    def _find(self, place: int, key: bytes) -> Record | None:
-        where = (place, self._group, key)
-        row: Row = self._writes[where] if where in self._writes else self._rows.get(where)
+    def _read_row(self, keyspace: int, key: bytes) -> Record | None:
+        row_key = (keyspace, self._group, key)
+        row: Row = self._writes[row_key] if row_key in self._writes else self._rows.get(row_key)
         if isinstance(row, Corrupt):
-            self.damaged = key
+            self.corrupt_key = key
             return None
         return row
 
-    def before(self) -> tuple[_Rows | None, _Rows]:
-        """Return what lay under the keys of changed records and sessions; None: too much."""
-        if self.room < -limits.RAFT_SHADOW_BYTES_MAX:
+    def old_rows(self) -> tuple[_Rows | None, _Rows]:
+        """Return the old contents of the changed data rows (None if too large) and session rows."""
+        if self.budget_bytes < -limits.RAFT_SHADOW_BYTES_MAX:
             return None, {}
-        clients = map(number_key, self._sessions)
+        clients = map(number_key, self._changed_sessions)
         return (
-            {key: self._find(self._data, key) for key in self.changed},
-            {key: self._find(self._hidden, key) for key in clients},
+            {key: self._read_row(self._data_keyspace, key) for key in self.changed},
+            {key: self._read_row(self._session_keyspace, key) for key in clients},
         )
 
-    def rows(self) -> Iterator[tuple[RowKey, Record | None]]:
-        """Return the rows to write."""
+    def rows_to_write(self) -> Iterator[tuple[RowKey, Record | None]]:
+        """Yield the data rows and session rows to write."""
         for key, record in self.changed.items():
-            yield (self._data, self._group, key), record
-        for client, session in self._sessions.items():
-            row = session_row(client, sessions.session_bytes(session))
-            yield (self._hidden, self._group, row.key), row
+            yield (self._data_keyspace, self._group, key), record
+        for client, session in self._changed_sessions.items():
+            row = session_to_row(client, sessions.encode_session(session))
+            yield (self._session_keyspace, self._group, row.key), row

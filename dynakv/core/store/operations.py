@@ -25,11 +25,11 @@ from dynakv import limits
 from dynakv.core.record import CORRUPT, Corrupt, Record, Row, RowKey, is_live, keep_above, merge
 from dynakv.core.statemachine.write_batch import (
     RaftWrite,
-    RaftWritten,
+    RaftWriteResult,
     raft_apply,
-    raft_bytes,
     raft_read_set,
-    raft_rows,
+    raft_row_count,
+    raft_size_bytes,
 )
 
 # of a checksum: two billion of them fit a signed sum of 64 bits
@@ -61,7 +61,7 @@ def count_live(groups: Iterable[Iterable[Record]], now_ms: int) -> CountLiveResu
 
 
 # Of other modules; what is defined here can be had anyway.
-__all__ = ["CORRUPT", "Corrupt", "RaftWrite", "RaftWritten", "Row", "RowKey"]
+__all__ = ["CORRUPT", "Corrupt", "RaftWrite", "RaftWriteResult", "Row", "RowKey"]
 
 
 class MergeRecords(Struct, frozen=True, gc=False):
@@ -237,7 +237,7 @@ WriteOperationResult = (
     | PutMetadataResult
     | RemoveRowsResult
     | RaiseClockBoundResult
-    | RaftWritten
+    | RaftWriteResult
 )
 ReadOperationResult = (
     ReadRecordsResult
@@ -321,7 +321,7 @@ def metadata_changes(operations: Iterable[WriteOperation]) -> dict[str, bytes | 
 def can_defer_sync(operations: Iterable[WriteOperation]) -> bool:
     """Say whether a transaction of these operations need not be durable when it is answered."""
     return all(
-        isinstance(one, RaftWrite) and all(write.may_wait for write in one.writes)
+        isinstance(one, RaftWrite) and all(write.can_defer_sync for write in one.writes)
         for one in operations
     )
 
@@ -336,7 +336,7 @@ def operation_rows(operation: WriteOperation) -> int:
         case PutMetadata():
             return len(operation.entries)
         case RaftWrite():
-            return raft_rows(operation)
+            return raft_row_count(operation)
         case RaiseClockBound():
             return 1
 
@@ -351,7 +351,7 @@ def operation_bytes(operation: WriteOperation) -> int:
         case PutMetadata():
             return sum(len(name) + len(fact or b"") for name, fact in operation.entries.items())
         case RaftWrite():
-            return raft_bytes(operation)
+            return raft_size_bytes(operation)
         case RaiseClockBound():
             return 8
 

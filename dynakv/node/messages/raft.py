@@ -23,11 +23,11 @@ from msgspec import Struct
 from dynakv import limits
 from dynakv.core.raft.messages import MemberId, Message
 from dynakv.core.record import Record
-from dynakv.core.statemachine.commands import Command, Operation, Result
-from dynakv.core.statemachine.schema import Replacement
+from dynakv.core.statemachine.commands import Operation, OperationResult, RaftCommand
+from dynakv.core.statemachine.schema import ReplacementMember
 from dynakv.errors import ErrorKind, Failure
 
-# What a door says where a result is `core.commands.Forgotten`.
+# What a door says where a result is `core.commands.SessionExpired`.
 FORGOTTEN: Final = Failure(
     ErrorKind.UNKNOWN,
     "the outcome is unknown: the request may have been done, but what came of it is not remembered",
@@ -63,7 +63,7 @@ class Executed(Struct, frozen=True, gc=False):
     """
 
     entries: list[int]
-    results: list[tuple[Result, ...]]
+    results: list[tuple[OperationResult, ...]]
     leader: str = ""
 
 
@@ -113,7 +113,7 @@ class JoinOutcome(Struct, frozen=True, gc=False):
     """What the receiver knows of one group that a node wants to join."""
 
     admitted: bool  # the receiver leads it, and the member takes part, at least as a learner
-    replacements: tuple[Replacement, ...]  # so that the newcomer knows who speaks to it
+    replacements: tuple[ReplacementMember, ...]  # so that the newcomer knows who speaks to it
     removed: bool = False  # it was a member and is none any more
 
 
@@ -140,14 +140,14 @@ class Forward(Struct, frozen=True, gc=False):
     keyspace: int  # id
     epoch: int
     group: int
-    commands: list[Command]  # each with a request id
+    commands: list[RaftCommand]  # each with a request id
 
 
 class Forwarded(Struct, frozen=True, gc=False):
     """One verdict a command; results are empty where it is not DONE. `leader`: as far as known."""
 
     verdicts: list[Verdict]
-    results: list[tuple[Result, ...]]
+    results: list[tuple[OperationResult, ...]]
     leader: str = ""
     time: int = 0  # the group's
 
@@ -217,7 +217,7 @@ class SnapshotPage(Struct, frozen=True, gc=False):
 
     gone: bool
     records: list[Record]  # of the group's keys; each is in one page
-    sessions: list[tuple[int, bytes]]  # client, `sessions.session_bytes`
+    sessions: list[tuple[int, bytes]]  # client, `sessions.encode_session`
     last: bool
 
 

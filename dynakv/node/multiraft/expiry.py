@@ -124,10 +124,10 @@ def _expired(row: Row, time: int) -> bool:
 def _outdated(row: Row, time: int) -> bool:
     assert isinstance(row, Record)
     try:
-        session = sessions.session_of(row.value or b"")
+        session = sessions.decode_session(row.value or b"")
     except msgspec.DecodeError:
         return False
-    return sessions.outdated(session, time)
+    return sessions.is_session_expired(session, time)
 
 
 def _ignored(_: object) -> None:

@@ -34,7 +34,7 @@ from dynakv import limits
 from dynakv.core.raft.member import Role
 from dynakv.core.raft.messages import Message
 from dynakv.core.raft.tracker import ProgressState
-from dynakv.core.statemachine.commands import Command, Result, only_delete
+from dynakv.core.statemachine.commands import OperationResult, RaftCommand, only_deletes_or_reads
 from dynakv.core.store.disk_space import DiskUsage
 from dynakv.core.topology.layout import NodeId
 from dynakv.node.messages.raft import Verdict
@@ -139,8 +139,8 @@ def affordable(ctx: Context, group: Group, message: Message) -> Message:
 def propose_all(
     ctx: Context,
     group: Group,
-    commands: Mapping[int, Command],
-    decided: Callable[[int, tuple[Result, ...] | Verdict], None],
+    commands: Mapping[int, RaftCommand],
+    decided: Callable[[int, tuple[OperationResult, ...] | Verdict], None],
 ) -> None:
     """Run the commands of one message in their order, but for those that find no room."""
     # Its own disk counts until another one leads.
@@ -153,7 +153,7 @@ def propose_all(
             group.propose(command, partial(decided, entry))
 
 
-def _refused(commands: Mapping[int, Command], full: DiskUsage) -> set[int]:
+def _refused(commands: Mapping[int, RaftCommand], full: DiskUsage) -> set[int]:
     """Return which commands disks so full do not take, and which have to wait for those.
 
     What was refused is tried again. A later command on one of its keys must not be done by then: it
@@ -163,7 +163,7 @@ def _refused(commands: Mapping[int, Command], full: DiskUsage) -> set[int]:
     keys: set[bytes] = set()  # of what is refused
     for entry, command in commands.items():
         own = {operation.key for operation in command.operations}
-        taken = full.accepts_write(deletions=only_delete(command.operations))
+        taken = full.accepts_write(deletions=only_deletes_or_reads(command.operations))
         if not (taken and keys.isdisjoint(own)):
             refused.add(entry)
             keys |= own

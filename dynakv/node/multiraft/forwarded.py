@@ -5,8 +5,8 @@ from functools import partial
 
 from dynakv import limits
 from dynakv.core.record import Record
-from dynakv.core.statemachine.commands import Command, Result
-from dynakv.core.statemachine.sessions import HeldResults, shown_bytes
+from dynakv.core.statemachine.commands import OperationResult, RaftCommand
+from dynakv.core.statemachine.sessions import OverflowResults, returned_value_bytes
 from dynakv.node.messages import Failed, PeerReply, Reason
 from dynakv.node.messages.raft import (
     Forward,
@@ -25,7 +25,7 @@ from dynakv.node.replica.apply import fitting
 from dynakv.node.state.context import Context
 
 Reply = Callable[[PeerReply], None]
-Results = tuple[Result, ...]
+Results = tuple[OperationResult, ...]
 Name = tuple[Where, int, int]  # group, client and sequence of a command
 
 
@@ -37,7 +37,7 @@ class RaftServing:
         self._ctx = ctx
         self._consensus = consensus
         self._reads = reads
-        self._held = HeldResults[Name, Results]()  # decided, and still to be asked for
+        self._held = OverflowResults[Name, Results]()  # decided, and still to be asked for
 
     def forward(self, message: Forward, reply: Reply) -> None:
         """Run commands; answered when the last one is decided."""
@@ -90,18 +90,26 @@ class RaftServing:
         return group
 
     def _ran(
-        self, group: Group, commands: list[Command], reply: Reply, outcomes: list[Results | Verdict]
+        self,
+        group: Group,
+        commands: list[RaftCommand],
+        reply: Reply,
+        outcomes: list[Results | Verdict],
     ) -> None:
         """Reply with as many results as fit, and keep the others: what they show may be gone."""
-        sizes = [0 if isinstance(o, Verdict) else sum(map(shown_bytes, o)) for o in outcomes]
+        sizes = [
+            0 if isinstance(o, Verdict) else sum(map(returned_value_bytes, o)) for o in outcomes
+        ]
         for i in range(fitting(sizes), len(outcomes)):
             outcome = outcomes[i]
             if sizes[i] and not isinstance(outcome, Verdict):
-                self._held.hold(_name(group, commands[i]), outcome, sizes[i])
+                self._held.put(_name(group, commands[i]), outcome, sizes[i])
                 outcomes[i] = Verdict.HELD
         if Verdict.HELD in outcomes:
             ctx, held = self._ctx, self._held
-            ctx.at(ctx.now.mono_ms + limits.RAFT_HELD_MS, partial(held.forget, held.last))
+            ctx.at(
+                ctx.now.mono_ms + limits.RAFT_HELD_MS, partial(held.expire_up_to, held.last_serial)
+            )
         verdicts = [o if isinstance(o, Verdict) else Verdict.DONE for o in outcomes]
         results = [() if isinstance(o, Verdict) else o for o in outcomes]
         reply(Forwarded(verdicts, results, self._own_name(group), group.state.time))
@@ -127,7 +135,7 @@ class RaftServing:
         reply(ScanForwarded(verdict, records, further, self._own_name(group)))
 
 
-def _name(group: Group, command: Command) -> Name:
+def _name(group: Group, command: RaftCommand) -> Name:
     return group.where, command.client, command.sequence
 
 
@@ -138,8 +146,8 @@ class _Running:
         self,
         ctx: Context,
         group: Group,
-        commands: list[Command],
-        held: HeldResults[Name, Results],
+        commands: list[RaftCommand],
+        held: OverflowResults[Name, Results],
         then: Callable[[list[Results | Verdict]], None],
     ) -> None:
         self._ctx = ctx
@@ -153,7 +161,7 @@ class _Running:
     def start(self) -> None:
         if not self._commands:
             self._then([])
-        left: dict[int, Command] = {}
+        left: dict[int, RaftCommand] = {}
         for i, command in enumerate(self._commands):
             held = self._held.take(_name(self._group, command))
             if held is None:

@@ -35,23 +35,23 @@ from dynakv.core.raft.messages import (
     Snapshot,
 )
 from dynakv.core.raft.raw_node import InitialState, RawNode, Ready
-from dynakv.core.statemachine.commands import Command, Result, decode_all, encode_all
-from dynakv.core.statemachine.schema import GroupState, Replacement
-from dynakv.core.statemachine.write_batch import GroupWrite, GroupWritten, rest_of
+from dynakv.core.statemachine.commands import OperationResult, RaftCommand, decode_all, encode_all
+from dynakv.core.statemachine.schema import GroupState, ReplacementMember
+from dynakv.core.statemachine.write_batch import GroupWrite, GroupWriteResult, remaining_write
 from dynakv.core.topology.layout import NodeId
 from dynakv.node.messages.raft import Verdict, Vouch
 from dynakv.node.multiraft.snapshot import Offer, snapshot_of, state_after
 from dynakv.node.request.batch_validation import batches_bytes
 
-_replacement_of: Final = msgpack.Decoder(Replacement).decode
+_replacement_of: Final = msgpack.Decoder(ReplacementMember).decode
 
 
-def stamped(command: Command, time: int, writer: int) -> Command:
+def stamped(command: RaftCommand, time: int, writer: int) -> RaftCommand:
     """Return the command as its leader proposes it."""
     return replace(command, time=max(command.time, time), writer=writer)
 
 
-def commands_of(entry: Entry) -> tuple[Command, ...]:
+def commands_of(entry: Entry) -> tuple[RaftCommand, ...]:
     """Return the commands that an entry carries."""
     if entry.kind is not EntryType.NORMAL or not entry.data:
         return ()
@@ -71,7 +71,7 @@ def readable(entry: Entry) -> bool:
     return True
 
 
-Members = tuple[ConfState, tuple[Replacement, ...]]
+Members = tuple[ConfState, tuple[ReplacementMember, ...]]
 
 
 def members_after(members: Members, committed: tuple[Entry, ...]) -> Members:
@@ -128,7 +128,7 @@ def write_of(
         last=last,
     )
     commands = tuple(chain.from_iterable(map(commands_of, ready.committed)))
-    done = min(state.ahead, len(commands))  # before a crash
+    done = min(state.commands_ahead, len(commands))  # before a crash
     if ready.committed:
         members = members_after((state.membership, state.replacements), ready.committed)
         state = replace(
@@ -136,7 +136,7 @@ def write_of(
             applied=ready.committed[-1].index,
             membership=members[0],
             replacements=members[1],
-            ahead=state.ahead - done,
+            commands_ahead=state.commands_ahead - done,
         )
     return GroupWrite(
         *where,
@@ -146,13 +146,16 @@ def write_of(
         commands[done:],
         shows_before,
         # Who was removed believes whoever says so, and helps nobody to find it out again.
-        may_wait=not ready.must_sync and all(e.kind is EntryType.NORMAL for e in ready.committed),
-        unapplied=unapplied,
+        can_defer_sync=not ready.must_sync
+        and all(e.kind is EntryType.NORMAL for e in ready.committed),
+        state_before=unapplied,
     )
 
 
 def nodes_of(
-    membership: ConfState, founders: dict[MemberId, NodeId], replacements: Iterable[Replacement]
+    membership: ConfState,
+    founders: dict[MemberId, NodeId],
+    replacements: Iterable[ReplacementMember],
 ) -> dict[MemberId, NodeId]:
     """Return which node has each member; all founders where nobody is known yet."""
     present = members_of(membership) or tuple(founders)
@@ -160,14 +163,14 @@ def nodes_of(
     return nodes | {one.member: NodeId(one.node) for one in replacements}
 
 
-def context_of(replacement: Replacement) -> bytes:
+def context_of(replacement: ReplacementMember) -> bytes:
     """Return what a change carries that adds this member."""
     return msgpack.encode(replacement)
 
 
-def chunks(commands: list[Command]) -> list[list[Command]]:
+def chunks(commands: list[RaftCommand]) -> list[list[RaftCommand]]:
     """Return the commands in pieces of one log entry each."""
-    made: list[list[Command]] = [[]]
+    made: list[list[RaftCommand]] = [[]]
     size = 0
     for command in commands:
         weight = batches_bytes([command.operations])
@@ -181,7 +184,7 @@ def chunks(commands: list[Command]) -> list[list[Command]]:
 
 
 Where = tuple[int, int]  # keyspace id, group
-Decided = Callable[[tuple[Result, ...] | Verdict], None]
+Decided = Callable[[tuple[OperationResult, ...] | Verdict], None]
 Confirmed = Callable[[Verdict], None]  # DONE: what is applied now is current enough to be read
 
 _REFUSED = {Refusal.TOO_MUCH_UNCOMMITTED: Verdict.BUSY, Refusal.TOO_MANY_READS: Verdict.BUSY}
@@ -224,7 +227,7 @@ class Group:
         self.uncached = False  # a generation of rows was left behind: entries of it may be cached
         self.idle_ticks = 0
         self._led = False
-        self._pending: list[Command] = []
+        self._pending: list[RaftCommand] = []
         self._turned_away: set[tuple[int, int]] = set()  # request ids that found no room
         self._asked_reads: list[Confirmed] = []
         self._rounds: dict[bytes, list[Confirmed]] = {}
@@ -237,7 +240,7 @@ class Group:
         self._write: GroupWrite | None = None  # under way
         self._left: GroupWrite | None = None  # of one that was too much for one transaction
 
-    def know(self, replacements: Iterable[Replacement]) -> None:
+    def know(self, replacements: Iterable[ReplacementMember]) -> None:
         """Take note of which nodes have the members; a blank member is told by its leader."""
         self.incarnations = {one.member: one.incarnation for one in replacements}
         self.nodes = nodes_of(self.state.membership, self.founders, replacements)
@@ -279,7 +282,7 @@ class Group:
         """Whether a round of reads is unconfirmed."""
         return bool(self._rounds)
 
-    def propose(self, command: Command, then: Decided) -> None:
+    def propose(self, command: RaftCommand, then: Decided) -> None:
         """Run a command with a request id; asked for twice, it is proposed once while it waits."""
         assert command.client, "only a command with a request id can be waited for"
         if self.broken:
@@ -317,7 +320,7 @@ class Group:
             then(Verdict.LOST if self.broken else Verdict.DONE)
             return
         if not any(wanted >= time for wanted, _ in self._timed):
-            self._pending.append(Command(time + 1, 0, ()))
+            self._pending.append(RaftCommand(time + 1, 0, ()))
         self._timed.append((time, then))
 
     def propose_pending(self, time: int, writer: int) -> None:
@@ -343,7 +346,7 @@ class Group:
         else:
             _tell(reads, _REFUSED.get(refusal, Verdict.NOT_LEADER))
 
-    def _propose(self, commands: list[Command]) -> bool:
+    def _propose(self, commands: list[RaftCommand]) -> bool:
         verdict: Verdict | None = None if self.leads else Verdict.NOT_LEADER
         for chunk in chunks(commands):
             if verdict is None:
@@ -395,17 +398,17 @@ class Group:
         return None
 
     def written(
-        self, outcome: GroupWritten, send: Callable[["Group", tuple[Message, ...]], None]
+        self, outcome: GroupWriteResult, send: Callable[["Group", tuple[Message, ...]], None]
     ) -> None:
         """Take note of what is durable: send what waited for all of it, answer whoever waits."""
         write, self._write = self._write, None
         assert write is not None
-        if outcome.damaged is not None:
+        if outcome.corrupt_key is not None:
             self._in_flight = None
             self.broken = True
             self._lose(Verdict.LOST)
             return
-        self._left = rest_of(write, outcome)
+        self._left = remaining_write(write, outcome)
         if self._left is None:
             self._end_ready(outcome.state, send)
         self._keep_for_offers(write, outcome)
@@ -444,7 +447,7 @@ class Group:
 
     def _snapshot(self) -> Snapshot | None:
         """Return one of what is applied, if that is exactly what is on disk."""
-        if self._in_flight is not None or self.state.ahead:
+        if self._in_flight is not None or self.state.commands_ahead:
             self._wants_offer = True
             return None
         term = self.raft.member.log.term(self.state.applied)
@@ -472,7 +475,7 @@ class Group:
         if self.offers.pop(member, None) is not None and failed:
             self.raft.report_snapshot(member, failed=True)
 
-    def _keep_for_offers(self, write: GroupWrite, outcome: GroupWritten) -> None:
+    def _keep_for_offers(self, write: GroupWrite, outcome: GroupWriteResult) -> None:
         if outcome.rows_before is None:
             for member in list(self.offers):
                 self.end_offer(member, failed=True)
@@ -526,7 +529,7 @@ class Group:
         for _, then in timed:
             then(verdict)
 
-    def _settle(self, command: Command, outcome: tuple[Result, ...] | Verdict) -> None:
+    def _settle(self, command: RaftCommand, outcome: tuple[OperationResult, ...] | Verdict) -> None:
         for then in self._waiting.pop((command.client, command.sequence), ()):
             then(outcome)
 

@@ -17,7 +17,7 @@ from dynakv import limits
 from dynakv.core.hlc import make_timestamp
 from dynakv.core.raft.messages import MemberId, Message, MessageType, Refusal
 from dynakv.core.statemachine.schema import data_keyspace
-from dynakv.core.statemachine.write_batch import GroupWrite, RaftWrite, RaftWritten
+from dynakv.core.statemachine.write_batch import GroupWrite, RaftWrite, RaftWriteResult
 from dynakv.core.topology.layout import Layout, NodeId
 from dynakv.node.messages import STORE, Failed, Reason
 from dynakv.node.messages.raft import RaftReply, RaftStep, RaftStepped, Vouch
@@ -104,7 +104,7 @@ class Consensus:
         if member.id in group.state.membership.learners:
             self.on_learner(group)
         first = member.log.last == FIRST_INDEX and member.id == in_turn(group)[0]
-        if first or (len(group.nodes) == 1 and not group.state.blank):
+        if first or (len(group.nodes) == 1 and not group.state.uninitialized):
             group.raft.campaign()  # a new group need not wait for its first timeout
         self._busy[where] = None
 
@@ -240,7 +240,7 @@ class Consensus:
                 self._reads.wait(group.where)
 
     def _written(self, wheres: list[Where], reply: object) -> None:
-        assert isinstance(reply, RaftWritten)
+        assert isinstance(reply, RaftWriteResult)
         for where, outcome in zip(wheres, reply.groups, strict=True):
             group = self.groups.get(where)
             if group is None:
@@ -253,8 +253,10 @@ class Consensus:
             group.written(outcome, self._frames.send)
             if group.state.generation != generation:
                 self.on_installed(group)
-            if outcome.damaged is not None:
-                self._stop(group, f"the row of key {outcome.damaged!r} is damaged", forgot=False)
+            if outcome.corrupt_key is not None:
+                self._stop(
+                    group, f"the row of key {outcome.corrupt_key!r} is damaged", forgot=False
+                )
                 continue
             self._logs.compact(group)
             self._busy[where] = None
@@ -275,7 +277,7 @@ class Consensus:
         for where in self.loading.give_up():
             self._stays_out(where, why)
         for group in list(self.groups.values()):
-            if not group.state.blank:
+            if not group.state.uninitialized:
                 self._stop(group, why, forgot=True)
 
     def begin_blank(self, where: Where, member: MemberId) -> Group | None:

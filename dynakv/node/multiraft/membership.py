@@ -51,10 +51,10 @@ from dynakv import limits
 from dynakv.core.raft.confchange import ConfChange, ConfChangeSingle, ConfChangeType, members_of
 from dynakv.core.raft.messages import MemberId
 from dynakv.core.statemachine.schema import (
-    Replacement,
-    blank_state,
-    hidden_keyspaces,
+    ReplacementMember,
     state_keyspace,
+    system_keyspaces,
+    uninitialized_state,
 )
 from dynakv.core.statemachine.write_batch import GroupWrite, RaftWrite
 from dynakv.core.store import metadata
@@ -246,7 +246,7 @@ class RaftJoining:
 
     def _write_blank(self, where: Where, joining: _Joining, then: Callable[[object], None]) -> None:
         incarnation = self._ctx.remembered.incarnation
-        state = blank_state(incarnation, joining.member, joining.generation)
+        state = uninitialized_state(incarnation, joining.member, joining.generation)
         self._ctx.ask(STORE, RaftWrite([GroupWrite(*where, state)]), 0, then)
 
     def _goes_on(self, group: Group) -> None:
@@ -312,15 +312,15 @@ class RaftJoining:
             if not joining.begun:
                 joining.begun = True
                 self._empty(where, joining, outcome.replacements)
-            elif group is not None and group.state.blank:
+            elif group is not None and group.state.uninitialized:
                 group.know(outcome.replacements)
 
-    def _empty(self, where: Where, joining: _Joining, told: tuple[Replacement, ...]) -> None:
+    def _empty(self, where: Where, joining: _Joining, told: tuple[ReplacementMember, ...]) -> None:
         """Make the new id durable, which ends the old one, then remove what the group has here."""
         keyspace, group = where
 
         def written(_: object) -> None:
-            places = [place for place in hidden_keyspaces(keyspace) if place != states]
+            places = [place for place in system_keyspaces(keyspace) if place != states]
             self.clearing.clear([keyspace, *places], group, begin)
 
         def begin() -> None:
@@ -356,7 +356,7 @@ class RaftJoining:
             if placement is None or group is None or not group.leads:
                 outcomes.append(JoinOutcome(admitted=False, replacements=()))
                 continue
-            wanted = Replacement(member, sender, message.incarnation)
+            wanted = ReplacementMember(member, sender, message.incarnation)
             if sender in placement.replicas[number] and sender not in self._ctx.unsure:
                 self._admit(group, wanted)
             admitted = member in members_of(group.state.membership)
@@ -368,7 +368,7 @@ class RaftJoining:
         self._consensus.wake(group.where)
         group.raft.forget_leader()
 
-    def _admit(self, group: Group, wanted: Replacement) -> None:
+    def _admit(self, group: Group, wanted: ReplacementMember) -> None:
         """Propose what is due; where something is pending the core refuses, and is asked again."""
         change = _next_change(group, wanted)
         if change is not None:
@@ -377,7 +377,7 @@ class RaftJoining:
                 self._ctx.note("raft_member_replaced", group=group.where[1], node=wanted.node)
 
 
-def _next_change(group: Group, wanted: Replacement) -> ConfChange | None:
+def _next_change(group: Group, wanted: ReplacementMember) -> ConfChange | None:
     """Return the change that is due for a member that wants to take part; None: none, or not yet.
 
     A node has one voter at any time, and whatever else it had goes with the same change.
@@ -479,9 +479,9 @@ class RaftLeaving:
             # One that stopped is of no use to the others, if it has not come back meanwhile; what
             # is in neither is being loaded.
             group = groups.get(where)
-            if where in self._consensus.stopped if group is None else group.state.blank:
+            if where in self._consensus.stopped if group is None else group.state.uninitialized:
                 self._empty(where)
-        known = [group for group in groups.values() if not group.state.blank]
+        known = [group for group in groups.values() if not group.state.uninitialized]
         doubtful = [g for g in known if g.leader is None or g.where in self.left or _is_out(g)]
         self._ask(self._next(doubtful or known))
 
@@ -524,7 +524,7 @@ class RaftLeaving:
                 else:
                     self._meet((keyspace, group), member, outcome.replacements)
 
-    def _meet(self, where: Where, member: MemberId, told: tuple[Replacement, ...]) -> None:
+    def _meet(self, where: Where, member: MemberId, told: tuple[ReplacementMember, ...]) -> None:
         """Learn who the others are now: a leader whom this member does not know is not heard."""
         group = self._consensus.groups.get(where)
         if told and group is not None and group.leader is None and group.raft.member.id == member:
@@ -549,13 +549,13 @@ class RaftLeaving:
         self._joining.give_up(where)
         self._consensus.leave(where)
         states = state_keyspace(keyspace)
-        others = [place for place in hidden_keyspaces(keyspace) if place != states]
+        others = [place for place in system_keyspaces(keyspace) if place != states]
 
         def ended(_: object) -> None:
             places = [keyspace, *others, states]
             self._joining.clearing.clear(places, group, partial(self._emptied, where))
 
-        state = blank_state(self._ctx.remembered.incarnation, _NOBODY_ANY_MORE)
+        state = uninitialized_state(self._ctx.remembered.incarnation, _NOBODY_ANY_MORE)
         self._ctx.ask(STORE, RaftWrite([GroupWrite(*where, state)]), 0, ended)
 
     def _emptied(self, where: Where) -> None:

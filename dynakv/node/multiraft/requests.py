@@ -28,13 +28,13 @@ from dynakv.core.hlc import make_timestamp
 from dynakv.core.record import Record, make_value_record
 from dynakv.core.statemachine import commands
 from dynakv.core.statemachine.commands import (
-    Command,
+    Applied,
     Delete,
-    Done,
     Operation,
-    Result,
-    blind,
-    only_delete,
+    OperationResult,
+    RaftCommand,
+    is_blind_write,
+    only_deletes_or_reads,
 )
 from dynakv.core.statemachine.commands import Put as PutOperation
 from dynakv.errors import ErrorKind, Failure
@@ -66,7 +66,9 @@ from dynakv.node.state.placement import Placement
 # Client, sequence, settled below, issued at, and whether no earlier attempt can have been done.
 RequestId = tuple[int, int, int, int, bool]
 # Makes the answer to entries of what their commands came to, and who leads.
-Part = Callable[[list[int], list[tuple[Result, ...]], str], Stored | Expired | Executed | Refused]
+Part = Callable[
+    [list[int], list[tuple[OperationResult, ...]], str], Stored | Expired | Executed | Refused
+]
 
 _NO_ID: Final = (0, 0, 0, 0, True)
 
@@ -112,7 +114,7 @@ class CommandBatch:
         self._batches: list[tuple[Operation, ...]] = []
         self._given: list[RequestId] = []  # parallel
         # By its first entry: each command, and all the entries that it does.
-        self._commands: dict[int, tuple[Command, list[int]]] = {}
+        self._commands: dict[int, tuple[RaftCommand, list[int]]] = {}
         self.size_bytes = 0
 
     @property
@@ -157,7 +159,7 @@ class CommandBatch:
                 growing[group] = entries
         return by_group
 
-    def _command(self, entries: list[int], ahead_ms: int) -> Command:
+    def _command(self, entries: list[int], ahead_ms: int) -> RaftCommand:
         """Make the command that does these entries; `ahead_ms` as `Router.ahead_ms` says."""
         now_ms = self._ctx.believed_ms()
         client, sequence, settled, issued_ms, first = self._given[entries[0]]
@@ -168,13 +170,17 @@ class CommandBatch:
             issued_ms = max(issued_ms, ahead_ms)
         operations = tuple([one for entry in entries for one in self._batches[entry]])
         time = make_timestamp(now_ms)  # the leader's clock may be in doubt, this one is not
-        command = Command(time, 0, operations, client, sequence, settled, issued_ms, self._previous)
+        command = RaftCommand(
+            time, 0, operations, client, sequence, settled, issued_ms, self._previous
+        )
         self._commands[entries[0]] = command, entries
         return command
 
-    def _ran(self, where: Where, firsts: list[int], results: list[tuple[Result, ...]]) -> None:
+    def _ran(
+        self, where: Where, firsts: list[int], results: list[tuple[OperationResult, ...]]
+    ) -> None:
         leader = self._router.leader(where)
-        found: dict[int, tuple[Result, ...]] = {}
+        found: dict[int, tuple[OperationResult, ...]] = {}
         for first, outcome in zip(firsts, results, strict=True):
             entries = self._settle(first)
             each = [outcome] if len(entries) == 1 else [(result,) for result in outcome]
@@ -198,7 +204,7 @@ class CommandBatch:
 
 def _plain(batch: tuple[Operation, ...]) -> bool:
     """Say whether a batch is one blind write of a small value."""
-    if len(batch) > 1 or not blind(batch[0]):
+    if len(batch) > 1 or not is_blind_write(batch[0]):
         return False
     return len(cast(PutOperation, batch[0]).value) <= limits.RAFT_BUNDLE_VALUE_BYTES_MAX
 
@@ -490,7 +496,7 @@ class RaftRequests:
         if not ctx.guard.in_sync:
             ctx.counters.clock_refusals += 1
             return Failure(ErrorKind.UNAVAILABLE, f"nothing was done: {doubt(ctx)}")
-        if not ctx.fullness.accepts_write(deletions=all(map(only_delete, batches))):
+        if not ctx.fullness.accepts_write(deletions=all(map(only_deletes_or_reads, batches))):
             reason = f"nothing was done: the disk of node {ctx.node_id} {ctx.fullness.description}"
             return Failure(ErrorKind.EXHAUSTED, reason)
         return None
@@ -542,31 +548,31 @@ def _expires(expire: Expire) -> list[tuple[Operation, ...]]:
 
 
 def _stored(
-    entries: list[int], results: list[tuple[Result, ...]], leader: str, *, previous: bool
+    entries: list[int], results: list[tuple[OperationResult, ...]], leader: str, *, previous: bool
 ) -> Stored | Refused:
     """Return the answer to puts: each a command of one operation without a condition."""
-    done = [result[0] for result in results if isinstance(result[0], Done)]
+    done = [result[0] for result in results if isinstance(result[0], Applied)]
     if len(done) < len(results):
         return Refused(entries, FORGOTTEN, leader)
-    before = [one.before for one in done] if previous else None
+    before = [one.previous for one in done] if previous else None
     return Stored(entries, [one.time for one in done], [one.writer for one in done], before)
 
 
 def _deleted(
-    entries: list[int], results: list[tuple[Result, ...]], leader: str
+    entries: list[int], results: list[tuple[OperationResult, ...]], leader: str
 ) -> Stored | Refused:
     """Return the answer to deletions of which only is asked whether there was a value."""
     answer = _stored(entries, results, leader, previous=False)
     if isinstance(answer, Refused):
         return answer
-    there = [isinstance(result[0], Done) and result[0].applied for result in results]
+    there = [isinstance(result[0], Applied) and result[0].took_effect for result in results]
     return replace(answer, previous=[_SOMETHING if one else None for one in there])
 
 
 def _expired(
-    entries: list[int], results: list[tuple[Result, ...]], leader: str
+    entries: list[int], results: list[tuple[OperationResult, ...]], leader: str
 ) -> Expired | Refused:
-    applied = [result[0].applied for result in results if isinstance(result[0], Done)]
+    applied = [result[0].took_effect for result in results if isinstance(result[0], Applied)]
     if len(applied) < len(results):
         return Refused(entries, FORGOTTEN, leader)
     return Expired(entries, applied)

@@ -25,7 +25,7 @@ from xxhash import xxh3_64_intdigest
 from dynakv import limits
 from dynakv.core.hlc import wall_ms_of
 from dynakv.core.record import Record
-from dynakv.core.statemachine.commands import Command, Result
+from dynakv.core.statemachine.commands import OperationResult, RaftCommand
 from dynakv.core.topology.layout import NodeId
 from dynakv.errors import ErrorKind, Failure
 from dynakv.node.messages import NOTHING_DONE, Failed
@@ -128,7 +128,7 @@ class Router:
         group = self._consensus.groups.get(where)
         placement = self._ctx.by_id.get(where[0])
         staying = placement is not None and placement.mine[where[1]]
-        return group if group is not None and staying and not group.state.blank else None
+        return group if group is not None and staying and not group.state.uninitialized else None
 
     def ahead_ms(self, where: Where) -> int:
         """Return the time of a group that is known to be far ahead of this node's clock, else 0.
@@ -267,7 +267,7 @@ class Router:
             errand.fail(self.leader(errand.where))
 
 
-Ran = Callable[[list[int], list[tuple[Result, ...]]], None]  # entries, their results
+Ran = Callable[[list[int], list[tuple[OperationResult, ...]]], None]  # entries, their results
 OnFailure = Callable[[list[int], Failure, str], None]  # entries, why, and who leads
 
 
@@ -294,7 +294,7 @@ class CommandErrand(Errand):
         placement: Placement,
         group: int,
         deadline_ms: int,
-        commands: dict[int, Command],
+        commands: dict[int, RaftCommand],
         ran: Ran,
         failed: OnFailure,
     ) -> None:
@@ -305,7 +305,7 @@ class CommandErrand(Errand):
         self._ran = ran
         self._failed = failed
         self._asked: list[int] = []
-        self._done: list[tuple[int, tuple[Result, ...]]] = []
+        self._done: list[tuple[int, tuple[OperationResult, ...]]] = []
         self._left = 0
         self._worst = Verdict.DONE
 
@@ -315,7 +315,9 @@ class CommandErrand(Errand):
         self._worst = Verdict.DONE
         propose_all(self._ctx, group, dict(self._open), partial(self._decided, ended))
 
-    def _decided(self, ended: Ended, entry: int, outcome: tuple[Result, ...] | Verdict) -> None:
+    def _decided(
+        self, ended: Ended, entry: int, outcome: tuple[OperationResult, ...] | Verdict
+    ) -> None:
         if isinstance(outcome, Verdict):
             self._worst = max(self._worst, outcome)
         else:

@@ -22,7 +22,7 @@ from dynakv import limits
 from dynakv.core.raft.messages import MemberId, Snapshot
 from dynakv.core.record import Corrupt, Record, Row, take_rows
 from dynakv.core.statemachine.commands import Time
-from dynakv.core.statemachine.schema import GroupState, Replacement
+from dynakv.core.statemachine.schema import GroupState, ReplacementMember
 from dynakv.core.store.operations import ScanRecordsResult
 from dynakv.node.messages import PeerReply
 from dynakv.node.messages.raft import SnapshotPage
@@ -179,7 +179,7 @@ def outdated(offers: Mapping[_To, Offer], before_ms: int) -> list[_To]:
 
 
 _encode: Final = msgspec.msgpack.Encoder().encode
-_Data = tuple[Time, tuple[Replacement, ...]]  # group time, members that replaced others
+_Data = tuple[Time, tuple[ReplacementMember, ...]]  # group time, members that replaced others
 _decode: Final = msgspec.msgpack.Decoder(_Data).decode
 
 
@@ -220,5 +220,5 @@ def state_after(state: GroupState, snapshot: Snapshot) -> GroupState:
         membership=snapshot.membership,
         generation=state.generation + 1,
         replacements=replacements,
-        ahead=0,
+        commands_ahead=0,
     )

@@ -26,7 +26,7 @@ from msgspec import Struct
 from dynakv import limits
 from dynakv.core.raft.messages import MemberId, Message, Snapshot
 from dynakv.core.record import Record, is_intact
-from dynakv.core.statemachine.schema import data_keyspace, session_keyspace, session_row
+from dynakv.core.statemachine.schema import data_keyspace, session_keyspace, session_to_row
 from dynakv.core.store.operations import (
     MergeRecords,
     PurgeRecords,
@@ -212,7 +212,7 @@ class RaftReceiving:
         """Lay a page into the next generation; nobody merges anything else into it."""
         group = receiving.group.where[1]
         data, sessions = self._places(receiving.group)
-        rows = [session_row(client, session) for client, session in page.sessions]
+        rows = [session_to_row(client, session) for client, session in page.sessions]
         then = partial(self._stored, receiving)
         writes = [
             MergeRecords(place, [group] * len(records), records, overwrite_corrupt=True)

@@ -22,12 +22,12 @@ from dynakv.core.record import Record
 from dynakv.core.statemachine.schema import (
     STATE_KEY,
     GroupState,
-    blank_state,
-    entry_of,
+    entry_from_row,
     log_keyspace,
     number_key,
+    state_from_row,
     state_keyspace,
-    state_of,
+    uninitialized_state,
 )
 from dynakv.core.store.operations import (
     ReadRecords,
@@ -140,12 +140,12 @@ class RaftLoading:
         elif not isinstance(row, Record):
             self._stay_out(where, "its state is damaged")
         else:
-            state = state_of(row)
+            state = state_from_row(row)
             if state.incarnation != self._ctx.remembered.incarnation:
                 # Restored from a snapshot: what it has acknowledged since is forgotten here.
                 why = "its directory was restored from a snapshot"
                 self._stay_out(where, why, state.generation)
-            elif state.blank:
+            elif state.uninitialized:
                 why = "it had not caught up yet when its node ended"
                 self._stay_out(where, why, state.generation)
             else:
@@ -163,7 +163,7 @@ class RaftLoading:
         """Begin a group as a member that knows nothing; its state row says so already."""
         placement = self._ctx.by_id.get(where[0])
         if placement is not None:
-            state = blank_state(self._ctx.remembered.incarnation, member)
+            state = uninitialized_state(self._ctx.remembered.incarnation, member)
             self._make(placement, where, state, [])
 
     def _load_log(
@@ -192,7 +192,7 @@ class RaftLoading:
             if reply.next is not None:
                 self._load_log(placement, where, state, rows, reply.next)
                 return
-            entries = [entry_of(row) for row in rows if isinstance(row, Record)]
+            entries = [entry_from_row(row) for row in rows if isinstance(row, Record)]
             wanted = list(range(state.offset + 1, state.last + 1))
             if [entry.index for entry in entries] != wanted:
                 self._stay_out(where, "its log is damaged", state.generation)

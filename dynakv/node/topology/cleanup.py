@@ -9,7 +9,7 @@ the keyspace they are for, and so do the rows of Raft groups.
 from collections.abc import Sequence
 
 from dynakv import limits
-from dynakv.core.statemachine.schema import hidden_keyspaces
+from dynakv.core.statemachine.schema import system_keyspaces
 from dynakv.core.store import metadata, operations
 from dynakv.node.hints.store import hidden_keyspace
 from dynakv.node.messages import STORE
@@ -65,7 +65,7 @@ class Sweeper:
         ctx = self._ctx
         hints = [hidden_keyspace(peer, keyspace) for keyspace in ctx.by_id for peer in ctx.peers]
         rafts = [keyspace for keyspace, placement in ctx.by_id.items() if placement.raft]
-        groups = [hidden for keyspace in rafts for hidden in hidden_keyspaces(keyspace)]
+        groups = [hidden for keyspace in rafts for hidden in system_keyspaces(keyspace)]
         return [*ctx.by_id, *hints, *groups]
 
     def _found(self, reply: object) -> None:

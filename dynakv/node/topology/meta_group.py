@@ -33,7 +33,7 @@ from functools import partial
 
 from dynakv.core.raft.member import Role
 from dynakv.core.record import Record
-from dynakv.core.statemachine.commands import Command, Done, Result
+from dynakv.core.statemachine.commands import Applied, OperationResult, RaftCommand
 from dynakv.core.topology import meta_group
 from dynakv.core.topology.changes import maker
 from dynakv.core.topology.layout import Keyspace, KeyspaceId, Layout, NodeId, decode, majority
@@ -117,13 +117,13 @@ class Deciding:
         client, sequence, settled_below = self._ids.take()
         operations = meta_group.commit_operations(layout, self._decided)
         issued_ms = self._raft.router.ahead_ms(group.where) or ctx.believed_ms()
-        command = Command(
+        command = RaftCommand(
             0, ctx.writer, operations, client, sequence, settled_below, issued_ms, False
         )
 
-        def ended(outcome: tuple[Result, ...] | Verdict) -> None:
+        def ended(outcome: tuple[OperationResult, ...] | Verdict) -> None:
             self._ids.settle(client, sequence)
-            if isinstance(outcome, tuple) and all(isinstance(one, Done) for one in outcome):
+            if isinstance(outcome, tuple) and all(isinstance(one, Applied) for one in outcome):
                 self._decided = layout.epoch
                 then(None)
                 return
@@ -185,7 +185,7 @@ def _term_of(group: Group) -> _Term:
     return group.where[0], group.raft.member.term
 
 
-def _failure(outcome: tuple[Result, ...] | Verdict) -> Failure:
+def _failure(outcome: tuple[OperationResult, ...] | Verdict) -> Failure:
     if outcome is Verdict.LOST or outcome is Verdict.DAMAGED:
         why = (
             "this node ceased to lead those who decide layouts; the layout shows what became of it"

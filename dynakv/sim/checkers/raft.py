@@ -20,8 +20,8 @@ from dynakv.core.statemachine.schema import (
     log_keyspace,
     number_key,
     session_keyspace,
+    state_from_row,
     state_keyspace,
-    state_of,
 )
 from dynakv.core.store.operations import RowKey
 from dynakv.node.messages.raft import RaftStep
@@ -171,7 +171,7 @@ class RaftChecks:
 
     def _state(self, process: Process, where: Where) -> GroupState | None:
         row = process.disk.rows.get((state_keyspace(where[0]), where[1], STATE_KEY))
-        return None if row is None else state_of(row)
+        return None if row is None else state_from_row(row)
 
     def _holds(self, where: Where, member: int, index: int, term: int) -> bool:
         """Say whether a member's disk holds the entry of that index and term.
@@ -214,9 +214,9 @@ class RaftChecks:
                             mixed = one.checksum ^ hash_of(place, self._keyspace, name)
                             self._sums[known] = self._sums.get(known, 0) ^ mixed
                 elif place == states and row is not None:
-                    applied.append((where, state_of(row)))
+                    applied.append((where, state_from_row(row)))
             for where, state in applied:
-                if not state.blank:
+                if not state.uninitialized:
                     self._applied(process, where, state)
 
         return synced

@@ -6,7 +6,7 @@ Fault budget: its rows are not damaged, and one of its members may forget at a t
 
 from collections.abc import Sequence
 
-from dynakv.core.statemachine.schema import hidden_keyspaces
+from dynakv.core.statemachine.schema import system_keyspaces
 from dynakv.core.store.metadata import RAFT_PEER
 from dynakv.core.topology.layout import Layout
 from dynakv.node.multiraft.group import Group
@@ -75,7 +75,7 @@ def ids_with_rows(layout: Layout) -> dict[int, None]:
     """Return the ids of all keyspaces that have rows on disks, but for hints."""
     ids = dict.fromkeys(int(keyspace.keyspace_id) for keyspace in layout.all_keyspaces)
     if layout.meta is not None:
-        ids |= dict.fromkeys(hidden_keyspaces(int(layout.meta.keyspace_id)))
+        ids |= dict.fromkeys(system_keyspaces(int(layout.meta.keyspace_id)))
     return ids
 
 

@@ -23,7 +23,7 @@ from random import Random
 from typing import NamedTuple, Protocol
 
 from dynakv.core.record import Record
-from dynakv.core.statemachine.schema import hidden_keyspaces
+from dynakv.core.statemachine.schema import system_keyspaces
 from dynakv.core.store.operations import MergeRecords, ReadOperationResult, WriteOperationResult
 from dynakv.node.messages import (
     STORE,
@@ -446,4 +446,4 @@ class Process:
 @cache
 def _places(keyspace: int) -> frozenset[int]:
     """Return where the rows of a Raft keyspace lie."""
-    return frozenset((keyspace, *hidden_keyspaces(keyspace)))
+    return frozenset((keyspace, *system_keyspaces(keyspace)))

@@ -19,7 +19,12 @@ from dataclasses import replace
 from random import Random
 
 from dynakv.core.statemachine.commands import Put
-from dynakv.core.statemachine.schema import STATE_KEY, hidden_keyspaces, state_keyspace, state_of
+from dynakv.core.statemachine.schema import (
+    STATE_KEY,
+    state_from_row,
+    state_keyspace,
+    system_keyspaces,
+)
 from dynakv.core.topology.layout import Mode
 from dynakv.node.messages import Get
 from dynakv.node.messages.raft import Execute, Executed
@@ -170,7 +175,7 @@ class RaftCluster(Universe):
         applied: set[int] = set()
         for node in self.placing.replicas(group):
             row = self._by_name[node].disk.rows.get((state_keyspace(keyspace), group, STATE_KEY))
-            applied.add(0 if row is None else state_of(row).applied)
+            applied.add(0 if row is None else state_from_row(row).applied)
         return applied
 
     def result(self, violation: Violation | None) -> Result:
@@ -245,7 +250,7 @@ class RaftRingCluster(RaftCluster):
             nodes = sorted(str(group.nodes.get(member)) for member in voters)
             if nodes != sorted(keyspace.placement[group.where[1]]):
                 return f"group {group.where[1]} has the members {nodes}"
-        places = (int(keyspace.keyspace_id), *hidden_keyspaces(int(keyspace.keyspace_id)))
+        places = (int(keyspace.keyspace_id), *system_keyspaces(int(keyspace.keyspace_id)))
         for machine in self.machines:
             for place, number, key in machine.disk.rows:
                 if place in places and machine.name not in keyspace.placement[number]:

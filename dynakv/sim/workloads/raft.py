@@ -11,15 +11,15 @@ from random import Random
 
 from dynakv.core.statemachine.commands import (
     Append,
+    Applied,
+    ConditionFailed,
     Delete,
-    Done,
-    Forgotten,
     IfAbsent,
     IfValue,
     Increment,
     Operation,
     Put,
-    Unmet,
+    SessionExpired,
 )
 from dynakv.errors import ErrorKind
 from dynakv.node.messages import ClientMessage, Found, Get, Refused, Stored
@@ -218,13 +218,13 @@ class Client:
                 self._known[key] = value
             case Executed():
                 one = reply.results[0][0]
-                if isinstance(one, Forgotten):
+                if isinstance(one, SessionExpired):
                     self._unknown(key, f, value, started_us)
                     return
-                mismatch = isinstance(one, Unmet)
-                if not isinstance(one, Done) and not (mismatch and f == "cas"):
+                mismatch = isinstance(one, ConditionFailed)
+                if not isinstance(one, Applied) and not (mismatch and f == "cas"):
                     raise Violation("answers", f"{f} {key} came to {one}")
-                result = one.number if isinstance(one, Done) and f == "incr" else None
+                result = one.number if isinstance(one, Applied) and f == "incr" else None
                 if f in ("write", "cas") and not mismatch:
                     self._known[key] = value[1] if isinstance(value, tuple) else value
             case _:

@@ -10,7 +10,7 @@ from google.rpc.error_details_pb2 import ErrorInfo
 from google.rpc.status_pb2 import Status
 
 from dynakv.api.grpc.server import serve_clients
-from dynakv.core.statemachine.commands import Forgotten
+from dynakv.core.statemachine.commands import SessionExpired
 from dynakv.errors import ErrorKind, Failure
 from dynakv.node.messages import Refused
 from dynakv.node.messages.raft import Executed
@@ -260,7 +260,7 @@ def test_levels_and_stamps_are_refused_beside_conditions(
 
 
 def test_what_is_not_remembered_has_an_unknown_outcome(inbox: FakeInbox, run: Run) -> None:
-    inbox.client_reply = lambda message: [Executed([0], [(Forgotten(),)], "n1")]
+    inbox.client_reply = lambda message: [Executed([0], [(SessionExpired(),)], "n1")]
 
     async def scenario() -> None:
         async with door(inbox) as stub:

@@ -16,22 +16,22 @@ from dynakv.core.record import make_record, make_value_record
 from dynakv.core.statemachine.commands import (
     KEEP_EXPIRY,
     Append,
+    Applied,
+    ConditionFailed,
     Delete,
-    Done,
     Expire,
-    Forgotten,
+    ExpireCondition,
     IfAbsent,
     IfPresent,
     IfStamp,
     IfValue,
     Increment,
+    InvalidOperation,
     Overwrite,
     Put,
     Read,
+    SessionExpired,
     Skipped,
-    Unmet,
-    When,
-    Wrong,
 )
 from dynakv.core.topology.layout import ConsistencyLevel
 from dynakv.errors import UsageError
@@ -68,7 +68,7 @@ def one(wire: pb.Operation, ttl_ms: int = 0) -> Any:
         (operation(expire=pb.ExpireOperation(ttl_ms=4)), Expire(b"k", 4)),
         (
             operation(expire=pb.ExpireOperation(expires_at_ms=4, when=pb.WHEN_LATER)),
-            Expire(b"k", 0, 4, When.LATER),
+            Expire(b"k", 0, 4, ExpireCondition.IF_LATER),
         ),
         (operation(read=pb.ReadOperation()), Read(b"k")),
     ],
@@ -137,12 +137,12 @@ def test_what_contradicts_itself_is_refused_by_name(wire: pb.Operation, complain
 def test_results_say_what_became_of_each_operation() -> None:
     record = make_record(b"k", b"old", 0, 7, 8)
     results = (
-        Done(True, 5, 6, record, 3),
-        Done(False, 5, 6),
-        Unmet(record),
-        Wrong("no number"),
+        Applied(True, 5, 6, record, 3),
+        Applied(False, 5, 6),
+        ConditionFailed(record),
+        InvalidOperation("no number"),
         Skipped(),
-        Forgotten(),
+        SessionExpired(),
     )
     seen = pb.Observed(found=True, value=b"old", stamp=pb.Stamp(time=7, writer=8))
     stamp = pb.Stamp(time=5, writer=6)

@@ -15,7 +15,7 @@ from dynakv.api.grpc import pipeline
 from dynakv.api.grpc.pipeline import Failed, Seen, keys_of, only
 from dynakv.api.grpc.server import serve_clients
 from dynakv.core.record import make_record
-from dynakv.core.statemachine.commands import Done
+from dynakv.core.statemachine.commands import Applied
 from dynakv.core.statemachine.commands import Put as PutOperation
 from dynakv.errors import ErrorKind, Failure, UsageError
 from dynakv.node.messages import (
@@ -324,7 +324,7 @@ def test_a_command_is_not_run_before_the_repetition_of_an_earlier_one_of_its_key
         assert isinstance(message, Execute)
         assert message.sequences is not None
         done = [i for i, sequence in enumerate(message.sequences) if sequence != 1]
-        results = [(Done(True, message.sequences[i], 9, None),) for i in done]
+        results = [(Applied(True, message.sequences[i], 9, None),) for i in done]
         failed = [Refused([0], Failure(kind, "no leader"))] if message.sequences[0] == 1 else []
         return [*failed, Executed(done, results)]
 
@@ -355,7 +355,7 @@ def test_a_command_that_found_the_inbox_full_holds_back_later_ones_too(
     async def scenario() -> None:
         monkeypatch.setattr(inbox, "client", client)
         inbox.client_reply = lambda message: [
-            Executed([0], [(Done(True, message.sequences[0], 9, None),)])
+            Executed([0], [(Applied(True, message.sequences[0], 9, None),)])
         ]
         async with door(inbox) as stub:
             steps = [executes((b"k", sequence)) for sequence in (1, 2, 3)]

@@ -11,7 +11,7 @@ from dynakv import limits
 from dynakv.api.grpc import pipeline
 from dynakv.api.grpc.pipeline import LATER, Held
 from dynakv.core.record import make_value_record
-from dynakv.core.statemachine.commands import Delete, Done
+from dynakv.core.statemachine.commands import Applied, Delete
 from dynakv.node.messages import ClientMessage, ClientReply, Found, Get, Put, Refused, Stored
 from dynakv.node.messages.raft import Execute, Executed
 from dynakv.v1 import kvstore_pb2 as pb
@@ -30,7 +30,7 @@ def removing(client: int = 7, keys: list[bytes] = KEYS) -> Execute:
 
 
 def removed(entry: int, key: bytes) -> Executed:
-    return Executed([entry], [(Done(True, 5, 9, make_value_record(key, LARGE, 1, 1)),)], "n1")
+    return Executed([entry], [(Applied(True, 5, 9, make_value_record(key, LARGE, 1, 1)),)], "n1")
 
 
 def removal(sequences: dict[bytes, int]) -> pb.PipelineRequest:
@@ -76,7 +76,7 @@ def test_values_that_can_be_read_again_go_first() -> None:
 
 def test_what_shows_no_value_is_answered_however_full_the_answer_is() -> None:
     async def scenario() -> None:
-        held, done = Held(), [Executed([0], [(Done(True, 5, 9),)], "n1")]
+        held, done = Held(), [Executed([0], [(Applied(True, 5, 9),)], "n1")]
         read = Found([0, 1, 2], [make_value_record(b"r", LARGE, 1, 1)] * 3)
         parts: list[ClientReply] = [*done]
         held.fit([(Get("r", [b"r"] * 3), [read]), (removing(keys=[b"a"]), parts)])
@@ -125,7 +125,7 @@ def test_what_was_fetched_takes_no_memory_any_more() -> None:
         held, value = Held(), bytes(limits.REQUEST_BYTES_MAX)
         before = sys.getrefcount(value)
         parts = answer()
-        done = Done(True, 5, 9, make_value_record(b"c", value, 1, 1))
+        done = Applied(True, 5, 9, make_value_record(b"c", value, 1, 1))
         parts[2] = Executed([2], [(done,)], "n1")
         del done
         held.fit([(removing(), parts)])
@@ -146,7 +146,7 @@ def test_large_values_removed_by_any_client_are_fetched_from_the_same_node(
         assert isinstance(message, Execute)
         keys = [operation.key for (operation,) in message.batches]
         found = [make_value_record(key, values.pop(key), 1, 1) for key in keys]
-        return [Executed([*range(len(found))], [(Done(True, 5, 9, one),) for one in found])]
+        return [Executed([*range(len(found))], [(Applied(True, 5, 9, one),) for one in found])]
 
     async def scenario() -> None:
         inbox.client_reply = take_out

@@ -9,7 +9,7 @@ import pytest
 from dynakv.cli.common import terminal
 from dynakv.cli.kv import repl
 from dynakv.cli.kv.main import EXIT_CODES, app
-from dynakv.core.statemachine.commands import Forgotten
+from dynakv.core.statemachine.commands import SessionExpired
 from dynakv.errors import UnknownOutcomeError
 from dynakv.node.messages import Get
 from dynakv.node.messages.raft import Executed
@@ -94,7 +94,7 @@ def test_getdel_prints_the_value_that_it_deleted(world: RaftWorld, capsys: Captu
 
 
 def test_getdel_says_where_the_value_is_not_remembered(world: RaftWorld, capsys: Captured) -> None:
-    world.script.append(lambda *_: [Executed([0], [(Forgotten(),)])])
+    world.script.append(lambda *_: [Executed([0], [(SessionExpired(),)])])
     assert raft("getdel", "k") == EXIT_CODES[UnknownOutcomeError]
     assert "the key may have been deleted" in capsys.readouterr().err
 

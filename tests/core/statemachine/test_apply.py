@@ -14,27 +14,27 @@ from dynakv.core.statemachine.apply import INT64_MAX, apply, reads_rows
 from dynakv.core.statemachine.commands import (
     KEEP_EXPIRY,
     Append,
-    Command,
+    Applied,
+    ConditionFailed,
     Delete,
-    Done,
     Expire,
+    ExpireCondition,
     IfAbsent,
     IfPresent,
     IfStamp,
     IfUnchanged,
     IfValue,
     Increment,
+    InvalidOperation,
     Operation,
+    OperationResult,
     Overwrite,
     Put,
+    RaftCommand,
     Read,
-    Result,
     Skipped,
-    Unmet,
-    When,
-    Wrong,
 )
-from dynakv.core.statemachine.sessions import Session, session_bytes, session_of
+from dynakv.core.statemachine.sessions import ClientSession, decode_session, encode_session
 
 NOW_MS = 1_700_000_000_000
 WRITER = 9
@@ -47,10 +47,10 @@ class Group:
         self.time = 0
         self.now_ms = NOW_MS
         self.rows: dict[bytes, Record] = {}
-        self.sessions: dict[int, Session] = {}
+        self.sessions: dict[int, ClientSession] = {}
 
-    def run(self, *operations: Operation, **request: int) -> tuple[Result, ...]:
-        command = Command(make_timestamp(self.now_ms), WRITER, operations, **request)
+    def run(self, *operations: Operation, **request: int) -> tuple[OperationResult, ...]:
+        command = RaftCommand(make_timestamp(self.now_ms), WRITER, operations, **request)
         applied = apply(command, self.time, self.rows, self.sessions.get(command.client))
         assert applied.time > self.time or not operations
         self.time = applied.time
@@ -61,10 +61,10 @@ class Group:
                 assert is_intact(row)
                 self.rows[key] = row
         if applied.session is not None:
-            self.sessions[command.client] = session_of(session_bytes(applied.session))
+            self.sessions[command.client] = decode_session(encode_session(applied.session))
         return applied.results
 
-    def one(self, operation: Operation, **request: int) -> Result:
+    def one(self, operation: Operation, **request: int) -> OperationResult:
         (result,) = self.run(operation, **request)
         return result
 
@@ -73,8 +73,8 @@ class Group:
         return row.value if row is not None and is_live(row, self.now_ms) else None
 
 
-def done(result: Result) -> Done:
-    assert isinstance(result, Done)
+def done(result: OperationResult) -> Applied:
+    assert isinstance(result, Applied)
     return result
 
 
@@ -85,14 +85,14 @@ OPERATIONS = st.one_of(
     st.builds(Delete, KEYS),
     st.builds(Append, KEYS, st.just(b"3")),
     st.builds(Increment, KEYS, st.integers(-2, 2)),
-    st.builds(Expire, KEYS, st.sampled_from([0, 30]), st.just(0), st.sampled_from(When)),
+    st.builds(Expire, KEYS, st.sampled_from([0, 30]), st.just(0), st.sampled_from(ExpireCondition)),
 )
 
 
 def test_a_put_answers_what_it_replaced() -> None:
     group = Group()
-    assert done(group.one(Put(b"k", b"1"))).before is None
-    before = done(group.one(Put(b"k", b"2"))).before
+    assert done(group.one(Put(b"k", b"1"))).previous is None
+    before = done(group.one(Put(b"k", b"2"))).previous
     assert before is not None
     assert before.value == b"1"
     assert group.value(b"k") == b"2"
@@ -102,10 +102,10 @@ def test_a_delete_removes_the_row_and_says_whether_there_was_a_value() -> None:
     group = Group()
     group.one(Put(b"k", b"1"))
     gone = done(group.one(Delete(b"k")))
-    assert gone.applied
-    assert gone.before is not None
+    assert gone.took_effect
+    assert gone.previous is not None
     assert group.rows == {}
-    assert not done(group.one(Delete(b"k"))).applied
+    assert not done(group.one(Delete(b"k"))).took_effect
 
 
 @pytest.mark.parametrize(
@@ -132,14 +132,14 @@ def test_a_condition_decides(
     make: Callable[[object], Operation], condition: object, on_value: bool, on_nothing: bool
 ) -> None:
     group = Group()
-    assert isinstance(group.one(make(condition)), Done) is on_nothing
+    assert isinstance(group.one(make(condition)), Applied) is on_nothing
     group = Group()
     group.one(Put(b"k", b"v"))
     result = group.one(make(condition))
     if on_value:
-        assert isinstance(result, Done)
+        assert isinstance(result, Applied)
     else:
-        assert result == Unmet(group.rows[b"k"])
+        assert result == ConditionFailed(group.rows[b"k"])
         assert group.value(b"k") == b"v"
 
 
@@ -147,8 +147,8 @@ def test_an_expired_value_is_absent_for_conditions_and_its_row_goes() -> None:
     group = Group()
     group.one(Put(b"k", b"old", ttl_ms=100))
     group.now_ms += 100
-    assert group.one(Put(b"k", b"x", condition=IfPresent())) == Unmet(None)
-    assert done(group.one(Append(b"k", b"new"))).before is None
+    assert group.one(Put(b"k", b"x", condition=IfPresent())) == ConditionFailed(None)
+    assert done(group.one(Append(b"k", b"new"))).previous is None
     assert group.value(b"k") == b"new"
     assert group.rows[b"k"].expiry_ms == 0
 
@@ -159,7 +159,7 @@ def test_group_time_never_falls_whatever_a_leader_s_clock_says() -> None:
     group.now_ms += 100
     group.one(Put(b"other", b"v"))
     group.now_ms -= 1000  # the next leader's clock is behind
-    assert group.one(Put(b"k", b"x", condition=IfPresent())) == Unmet(None)
+    assert group.one(Put(b"k", b"x", condition=IfPresent())) == ConditionFailed(None)
     stamp = done(group.one(Put(b"k", b"y"))).time
     assert done(group.one(Put(b"k", b"z"))).time > stamp
 
@@ -183,17 +183,19 @@ def test_overwrite_fills_with_zeros_and_an_empty_part_changes_nothing() -> None:
     assert group.value(b"k") == b"\0\0\0ab"
     group.one(Overwrite(b"k", 1, b"x"))
     assert group.value(b"k") == b"\0x\0ab"
-    assert not done(group.one(Overwrite(b"absent", 9, b""))).applied
+    assert not done(group.one(Overwrite(b"absent", 9, b""))).took_effect
     assert b"absent" not in group.rows
-    assert isinstance(group.one(Overwrite(b"k", limits.VALUE_BYTES_HARD_MAX, b"x")), Wrong)
-    assert isinstance(group.one(Overwrite(b"k", -1, b"x")), Wrong)
+    assert isinstance(
+        group.one(Overwrite(b"k", limits.VALUE_BYTES_HARD_MAX, b"x")), InvalidOperation
+    )
+    assert isinstance(group.one(Overwrite(b"k", -1, b"x")), InvalidOperation)
 
 
 def test_a_value_may_not_grow_beyond_the_limit() -> None:
     group = Group()
     group.one(Put(b"k", bytes(limits.VALUE_BYTES_HARD_MAX)))
     result = group.one(Append(b"k", b"x"))
-    assert result == Wrong("value would have 8388609 bytes: at most 8388608 are allowed")
+    assert result == InvalidOperation("value would have 8388609 bytes: at most 8388608 are allowed")
 
 
 @pytest.mark.parametrize(
@@ -202,7 +204,7 @@ def test_a_value_may_not_grow_beyond_the_limit() -> None:
 def test_what_is_no_integer_is_not_incremented(value: bytes) -> None:
     group = Group()
     group.one(Put(b"k", value))
-    assert isinstance(group.one(Increment(b"k", 1)), Wrong)
+    assert isinstance(group.one(Increment(b"k", 1)), InvalidOperation)
     assert group.value(b"k") == value
 
 
@@ -211,35 +213,35 @@ def test_integers_count_and_do_not_overflow() -> None:
     assert done(group.one(Increment(b"k", 5))).number == 5
     assert done(group.one(Increment(b"k", -7))).number == -2
     group.one(Put(b"k", b"%d" % INT64_MAX))
-    assert isinstance(group.one(Increment(b"k", 1)), Wrong)
+    assert isinstance(group.one(Increment(b"k", 1)), InvalidOperation)
     assert done(group.one(Increment(b"k", -1))).number == INT64_MAX - 1
 
 
 @pytest.mark.parametrize(
     ("when", "had_ms", "new_ms", "applied"),
     [
-        (When.ALWAYS, 0, 500, True),
-        (When.ALWAYS, 500, 0, True),
-        (When.ALWAYS, 0, 0, False),
-        (When.NONE, 0, 500, True),
-        (When.NONE, 900, 500, False),
-        (When.SOME, 0, 500, False),
-        (When.SOME, 900, 500, True),
-        (When.LATER, 900, 901, True),
-        (When.LATER, 900, 900, False),
-        (When.LATER, 0, 500, False),
-        (When.EARLIER, 900, 899, True),
-        (When.EARLIER, 900, 900, False),
-        (When.EARLIER, 0, 500, True),
+        (ExpireCondition.ALWAYS, 0, 500, True),
+        (ExpireCondition.ALWAYS, 500, 0, True),
+        (ExpireCondition.ALWAYS, 0, 0, False),
+        (ExpireCondition.IF_NO_EXPIRY, 0, 500, True),
+        (ExpireCondition.IF_NO_EXPIRY, 900, 500, False),
+        (ExpireCondition.IF_HAS_EXPIRY, 0, 500, False),
+        (ExpireCondition.IF_HAS_EXPIRY, 900, 500, True),
+        (ExpireCondition.IF_LATER, 900, 901, True),
+        (ExpireCondition.IF_LATER, 900, 900, False),
+        (ExpireCondition.IF_LATER, 0, 500, False),
+        (ExpireCondition.IF_EARLIER, 900, 899, True),
+        (ExpireCondition.IF_EARLIER, 900, 900, False),
+        (ExpireCondition.IF_EARLIER, 0, 500, True),
     ],
 )
 def test_expiries_change_as_their_options_say(
-    when: When, had_ms: int, new_ms: int, applied: bool
+    when: ExpireCondition, had_ms: int, new_ms: int, applied: bool
 ) -> None:
     group = Group()
     group.one(Put(b"k", b"v", expires_ms=NOW_MS + had_ms if had_ms else 0))
     change = Expire(b"k", expires_ms=NOW_MS + new_ms if new_ms else 0, when=when)
-    assert done(group.one(change)).applied is applied
+    assert done(group.one(change)).took_effect is applied
     expected_ms = new_ms if applied else had_ms
     assert group.rows[b"k"].expiry_ms == (NOW_MS + expected_ms if expected_ms else 0)
     assert group.value(b"k") == b"v"
@@ -248,9 +250,9 @@ def test_expiries_change_as_their_options_say(
 def test_a_deadline_in_the_past_is_a_delete_and_an_absent_key_has_none() -> None:
     group = Group()
     group.one(Put(b"k", b"v"))
-    assert done(group.one(Expire(b"k", expires_ms=NOW_MS - 1))).applied
+    assert done(group.one(Expire(b"k", expires_ms=NOW_MS - 1))).took_effect
     assert group.rows == {}
-    assert not done(group.one(Expire(b"k", ttl_ms=100))).applied
+    assert not done(group.one(Expire(b"k", ttl_ms=100))).took_effect
     group.one(Put(b"k", b"v", expires_ms=1))
     assert group.rows == {}
 
@@ -258,10 +260,10 @@ def test_a_deadline_in_the_past_is_a_delete_and_an_absent_key_has_none() -> None
 def test_a_batch_is_done_as_a_whole_or_not_at_all() -> None:
     group = Group()
     results = group.run(Put(b"a", b"1"), Increment(b"a", 1), Put(b"b", b"2", condition=IfAbsent()))
-    assert all(isinstance(result, Done) for result in results)
+    assert all(isinstance(result, Applied) for result in results)
     assert (group.value(b"a"), group.value(b"b")) == (b"2", b"2")
     results = group.run(Delete(b"a"), Put(b"c", b"3"), Put(b"b", b"4", condition=IfAbsent()))
-    assert results == (Skipped(), Skipped(), Unmet(group.rows[b"b"]))
+    assert results == (Skipped(), Skipped(), ConditionFailed(group.rows[b"b"]))
     assert (group.value(b"a"), group.value(b"c")) == (b"2", None)
 
 
@@ -275,13 +277,13 @@ def test_a_read_shows_the_record_and_holds_its_batch_to_a_condition() -> None:
     increment = Increment(b"n", 1)
     stamp = IfStamp(row.value_time, row.value_writer)
     read, _ = group.run(Read(b"k", stamp), increment)
-    assert isinstance(read, Done)
-    assert (read.applied, read.before) == (True, row)
+    assert isinstance(read, Applied)
+    assert (read.took_effect, read.previous) == (True, row)
     assert group.rows[b"k"] == row
-    assert group.run(Read(b"k", IfAbsent()), increment) == (Unmet(row), Skipped())
+    assert group.run(Read(b"k", IfAbsent()), increment) == (ConditionFailed(row), Skipped())
     (absent,) = group.run(Read(b"none"))
-    assert isinstance(absent, Done)
-    assert (absent.applied, absent.before) == (False, None)
+    assert isinstance(absent, Applied)
+    assert (absent.took_effect, absent.previous) == (False, None)
     assert group.value(b"n") == b"1"
 
 
@@ -307,12 +309,12 @@ def test_a_batch_that_leaves_or_shows_too_much_is_not_done() -> None:
     for shown, batch in ((1, [Read(key) for key in keys]), (2, [Append(key, b"") for key in keys])):
         *others, last = group.run(*batch)
         assert others == [Skipped(), Skipped()]
-        assert last == Wrong(
+        assert last == InvalidOperation(
             f"values that the batch leaves and shows have {shown * 3 * size} bytes together:"
             f" at most {limits.REQUEST_BYTES_MAX} are allowed",
-            whole=True,
+            whole_batch=True,
         )
-    assert isinstance(group.run(*(Read(key) for key in keys[:2]))[0], Done)
+    assert isinstance(group.run(*(Read(key) for key in keys[:2]))[0], Applied)
 
 
 class Large:
@@ -325,11 +327,11 @@ class Large:
 @pytest.mark.parametrize(
     ("make", "expected"),
     [
-        (Delete, Done),
-        (lambda key: Put(key, b"new"), Done),
+        (Delete, Applied),
+        (lambda key: Put(key, b"new"), Applied),
         (lambda key: Expire(key, 1_000), Skipped),
         (Read, Skipped),
-        (lambda key: Put(key, b"new", condition=IfAbsent()), Unmet),
+        (lambda key: Put(key, b"new", condition=IfAbsent()), ConditionFailed),
     ],
 )
 def test_a_batch_holds_no_more_than_it_may_leave_and_show(
@@ -337,8 +339,8 @@ def test_a_batch_holds_no_more_than_it_may_leave_and_show(
 ) -> None:
     """A hundred small operations on a hundred mebibytes."""
     operations = tuple(make(b"%d" % i) for i in range(100))
-    previous = expected is not Done
-    command = Command(make_timestamp(NOW_MS), WRITER, operations, 7, 1, 0, NOW_MS, previous)
+    previous = expected is not Applied
+    command = RaftCommand(make_timestamp(NOW_MS), WRITER, operations, 7, 1, 0, NOW_MS, previous)
     tracemalloc.start()
     applied = apply(command, 0, Large(), None)
     _, peak = tracemalloc.get_traced_memory()
@@ -365,7 +367,7 @@ def test_puts_leave_the_same_whether_or_not_rows_are_read_for_them(some: list[Pu
     }
     left = []
     for previous in (True, False):
-        command = Command(make_timestamp(NOW_MS), WRITER, tuple(some), previous=previous)
+        command = RaftCommand(make_timestamp(NOW_MS), WRITER, tuple(some), return_previous=previous)
         done = apply(command, 0, rows if reads_rows(command) else {}, None)
         left.append((done.time, {key: row for key, row in (rows | done.writes).items() if row}))
     assert left[0] == left[1]

@@ -8,9 +8,9 @@ from msgspec import DecodeError
 from dynakv.core.statemachine.commands import (
     KEEP_EXPIRY,
     Append,
-    Command,
     Delete,
     Expire,
+    ExpireCondition,
     IfAbsent,
     IfPresent,
     IfStamp,
@@ -19,8 +19,8 @@ from dynakv.core.statemachine.commands import (
     Increment,
     Overwrite,
     Put,
+    RaftCommand,
     Read,
-    When,
     decode,
     encode,
 )
@@ -37,11 +37,11 @@ operations = st.one_of(
     st.builds(Append, blobs, blobs, times_ms),
     st.builds(Overwrite, blobs, int64s, blobs, times_ms),
     st.builds(Increment, blobs, int64s, times_ms),
-    st.builds(Expire, blobs, times_ms, times_ms, st.sampled_from(When)),
+    st.builds(Expire, blobs, times_ms, times_ms, st.sampled_from(ExpireCondition)),
     st.builds(Read, blobs, conditions),
 )
 commands = st.builds(
-    Command,
+    RaftCommand,
     time=st.integers(0, (1 << 63) - 1),
     writer=st.integers(0, (1 << 64) - 1),
     operations=st.lists(operations, max_size=4).map(tuple),
@@ -50,7 +50,7 @@ commands = st.builds(
 
 
 @given(commands)
-def test_a_command_is_what_it_was(command: Command) -> None:
+def test_a_command_is_what_it_was(command: RaftCommand) -> None:
     assert decode(encode(command)) == command
 
 
@@ -63,15 +63,15 @@ def test_what_is_no_command_is_refused(raw: bytes) -> None:
 @pytest.mark.parametrize(
     "command",
     [
-        Command(-1, 0, ()),
-        Command(1 << 63, 0, ()),
-        Command(0, -1, ()),
-        Command(0, 0, (), client=-1),
-        Command(0, 0, (Put(b"k", b"v", ttl_ms=1 << 62),)),
-        Command(0, 0, (Put(b"k", b"v", expires_ms=-2),)),
-        Command(0, 0, (Expire(b"k", expires_ms=-1),)),
+        RaftCommand(-1, 0, ()),
+        RaftCommand(1 << 63, 0, ()),
+        RaftCommand(0, -1, ()),
+        RaftCommand(0, 0, (), client=-1),
+        RaftCommand(0, 0, (Put(b"k", b"v", ttl_ms=1 << 62),)),
+        RaftCommand(0, 0, (Put(b"k", b"v", expires_ms=-2),)),
+        RaftCommand(0, 0, (Expire(b"k", expires_ms=-1),)),
     ],
 )
-def test_numbers_that_fit_no_record_are_refused(command: Command) -> None:
+def test_numbers_that_fit_no_record_are_refused(command: RaftCommand) -> None:
     with pytest.raises(DecodeError):
         decode(encode(command))

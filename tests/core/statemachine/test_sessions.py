@@ -10,48 +10,48 @@ from dynakv import limits
 from dynakv.core.hlc import make_timestamp
 from dynakv.core.statemachine.apply import apply
 from dynakv.core.statemachine.commands import (
-    Command,
+    Applied,
     Delete,
-    Done,
-    Forgotten,
     IfAbsent,
     Increment,
     Operation,
+    OperationResult,
     Put,
+    RaftCommand,
     Read,
-    Result,
+    SessionExpired,
 )
-from dynakv.core.statemachine.sessions import HeldResults, outdated, session_bytes
+from dynakv.core.statemachine.sessions import OverflowResults, encode_session, is_session_expired
 from tests.core.statemachine.test_apply import NOW_MS, OPERATIONS, REQUEST, WRITER, Group
 
 PART = limits.RAFT_HELD_BYTES_MAX // 4
 
 
 def test_each_is_given_once() -> None:
-    held = HeldResults[str, int]()
-    held.hold("a", 1, PART)
+    held = OverflowResults[str, int]()
+    held.put("a", 1, PART)
     assert (held.take("a"), held.take("a")) == (1, None)
 
 
 def test_what_is_held_anew_outlives_what_it_replaces() -> None:
-    held = HeldResults[str, int]()
-    held.hold("a", 1, PART)
-    held.hold("b", 2, PART)
-    last = held.last
-    held.hold("a", 3, PART)
-    held.forget(last)
+    held = OverflowResults[str, int]()
+    held.put("a", 1, PART)
+    held.put("b", 2, PART)
+    last = held.last_serial
+    held.put("a", 3, PART)
+    held.expire_up_to(last)
     assert (held.take("a"), held.take("b")) == (3, None)
 
 
 def test_the_oldest_go_where_there_are_too_many_bytes() -> None:
-    held = HeldResults[int, int]()
+    held = OverflowResults[int, int]()
     for name in range(5):
-        held.hold(name, name, PART)
+        held.put(name, name, PART)
     assert [held.take(name) for name in range(5)] == [None, 1, 2, 3, 4]
     for name in range(4):  # what was taken frees its room
-        held.hold(name, name, PART)
-    held.forget(held.last - 2)
-    held.hold(4, 4, 2 * PART)
+        held.put(name, name, PART)
+    held.expire_up_to(held.last_serial - 2)
+    held.put(4, 4, 2 * PART)
     assert [held.take(name) for name in range(5)] == [None, None, 2, 3, 4]
 
 
@@ -82,16 +82,16 @@ def test_what_is_settled_is_forgotten_and_never_run_again() -> None:
     group.one(Increment(b"k", 1), sequence=1, **REQUEST)
     group.one(Increment(b"k", 1), sequence=2, settled_below=2, **REQUEST)
     assert [sequence for sequence, _ in group.sessions[7].outcomes] == [2]
-    assert group.one(Increment(b"k", 1), sequence=1, **REQUEST) == Forgotten()
+    assert group.one(Increment(b"k", 1), sequence=1, **REQUEST) == SessionExpired()
     assert group.value(b"k") == b"2"
 
 
 def test_a_request_older_than_the_window_is_not_run() -> None:
     group = Group()
     group.now_ms += limits.REQUEST_WINDOW_MS
-    assert isinstance(group.one(Increment(b"k", 1), sequence=1, **REQUEST), Done)
+    assert isinstance(group.one(Increment(b"k", 1), sequence=1, **REQUEST), Applied)
     group.now_ms += 1
-    assert group.one(Increment(b"k", 1), sequence=2, **REQUEST) == Forgotten()
+    assert group.one(Increment(b"k", 1), sequence=2, **REQUEST) == SessionExpired()
 
 
 def test_a_session_may_be_dropped_only_when_its_requests_are_too_old_to_be_run() -> None:
@@ -100,12 +100,12 @@ def test_a_session_may_be_dropped_only_when_its_requests_are_too_old_to_be_run()
     session = group.sessions[7]
     group.now_ms += 2 * limits.REQUEST_WINDOW_MS
     group.one(Put(b"other", b""))
-    assert not outdated(session, group.time)
+    assert not is_session_expired(session, group.time)
     group.now_ms += 1
     group.one(Put(b"other", b""))
-    assert outdated(session, group.time)
+    assert is_session_expired(session, group.time)
     del group.sessions[7]
-    assert group.one(Increment(b"k", 1), sequence=1, **REQUEST) == Forgotten()
+    assert group.one(Increment(b"k", 1), sequence=1, **REQUEST) == SessionExpired()
 
 
 def test_a_session_from_when_group_time_stood_still_is_kept_as_long_as_any_other() -> None:
@@ -114,7 +114,7 @@ def test_a_session_from_when_group_time_stood_still_is_kept_as_long_as_any_other
     group.one(Increment(b"k", 1), sequence=1, **REQUEST)
     group.now_ms = NOW_MS
     group.one(Put(b"other", b""))
-    assert not outdated(group.sessions[7], group.time)
+    assert not is_session_expired(group.sessions[7], group.time)
 
 
 @given(st.integers(0, 8), st.lists(st.tuples(st.integers(0, 8), st.integers(0, 8)), max_size=12))
@@ -127,11 +127,11 @@ def test_no_clock_makes_a_request_run_twice(issued: int, attempts: list[tuple[in
     for leap, less in attempts:
         group.now_ms += leap * half_ms + leap % 2
         group.one(Put(b"other", b""))
-        if 7 in group.sessions and outdated(group.sessions[7], group.time):
+        if 7 in group.sessions and is_session_expired(group.sessions[7], group.time):
             del group.sessions[7]
         issued_ms -= less
         (result,) = group.run(Increment(b"k", 1), client=7, sequence=1, issued_ms=issued_ms)
-        applied += isinstance(result, Done)
+        applied += isinstance(result, Applied)
     assert group.value(b"k") == (b"1" if applied else None)
 
 
@@ -141,8 +141,8 @@ def test_the_outcomes_kept_of_one_client_are_bounded_and_the_oldest_go_first() -
     for sequence in range(1, count + 1):
         group.one(Increment(b"k", 1), sequence=sequence, **REQUEST)
     assert len(group.sessions[7].outcomes) == limits.REQUEST_OUTCOMES_MAX
-    assert group.one(Increment(b"k", 1), sequence=10, **REQUEST) == Forgotten()
-    assert isinstance(group.one(Increment(b"k", 1), sequence=11, **REQUEST), Done)
+    assert group.one(Increment(b"k", 1), sequence=10, **REQUEST) == SessionExpired()
+    assert isinstance(group.one(Increment(b"k", 1), sequence=11, **REQUEST), Applied)
     assert group.value(b"k") == b"%d" % count
 
 
@@ -157,7 +157,7 @@ def test_repeated_requests_leave_what_each_once_leaves(
 ) -> None:
     """Twin: the same log with every later copy of a request id left out, and time passing alike."""
     whole, once = Group(), Group()
-    seen: dict[int, tuple[Result, ...]] = {}
+    seen: dict[int, tuple[OperationResult, ...]] = {}
     for operations, sequence, passed_ms in requests:
         whole.now_ms += passed_ms
         once.now_ms = whole.now_ms
@@ -176,11 +176,11 @@ def test_outcomes_that_show_too_much_together_are_forgotten_and_still_not_run_ag
     values = [bytes([i]) * size for i in range(4)]
     for i, value in enumerate(values):
         group.run(Put(b"k", value), sequence=i + 1, **issued)
-    assert group.run(Put(b"k", b"again"), sequence=2, **issued) == (Forgotten(),)
+    assert group.run(Put(b"k", b"again"), sequence=2, **issued) == (SessionExpired(),)
     (newest,) = group.run(Put(b"k", b"again"), sequence=4, **issued)
-    assert isinstance(newest, Done)
-    assert newest.before is not None
-    assert newest.before.value == values[2]
+    assert isinstance(newest, Applied)
+    assert newest.previous is not None
+    assert newest.previous.value == values[2]
     assert group.rows[b"k"].value == values[3]
 
 
@@ -190,9 +190,9 @@ def test_the_newest_outcome_is_forgotten_too_where_it_alone_shows_too_much() -> 
     group.run(Put(b"k", value))
     reads = (Read(b"k"), Read(b"k"))
     shown = group.run(*reads, sequence=1, **REQUEST)
-    assert [isinstance(one, Done) and one.before is not None for one in shown] == [True, True]
-    assert group.run(*reads, sequence=1, **REQUEST) == (Forgotten(), Forgotten())
-    assert len(session_bytes(group.sessions[7])) < 1_000
+    assert [isinstance(one, Applied) and one.previous is not None for one in shown] == [True, True]
+    assert group.run(*reads, sequence=1, **REQUEST) == (SessionExpired(), SessionExpired())
+    assert len(encode_session(group.sessions[7])) < 1_000
 
 
 def test_what_is_remembered_of_one_client_is_bounded_though_it_shows_only_keys() -> None:
@@ -203,9 +203,9 @@ def test_what_is_remembered_of_one_client_is_bounded_though_it_shows_only_keys()
     count = 2 * limits.REQUEST_OUTCOME_BYTES_MAX // (len(keys) * limits.KEY_BYTES_MAX)
     for sequence in range(1, count + 1):
         shown = group.run(*reads, sequence=sequence, **REQUEST)
-    assert len(session_bytes(group.sessions[7])) <= limits.REQUEST_OUTCOME_BYTES_MAX
+    assert len(encode_session(group.sessions[7])) <= limits.REQUEST_OUTCOME_BYTES_MAX
     assert group.run(*reads, sequence=count, **REQUEST) == shown
-    assert set(group.run(*reads, sequence=1, **REQUEST)) == {Forgotten()}
+    assert set(group.run(*reads, sequence=1, **REQUEST)) == {SessionExpired()}
 
 
 def test_what_was_settled_takes_no_room_from_what_is_remembered() -> None:
@@ -220,7 +220,7 @@ def test_replicas_agree_whether_or_not_they_have_dropped_an_outdated_session() -
     group = Group()
     group.one(Increment(b"k", 1), sequence=5, **REQUEST)
     group.now_ms += 2 * limits.REQUEST_WINDOW_MS + 60_000
-    issued_anew = Command(
+    issued_anew = RaftCommand(
         make_timestamp(group.now_ms), WRITER, (Increment(b"k", 1),), 7, 5, issued_ms=group.now_ms
     )
     kept = apply(issued_anew, group.time, group.rows, group.sessions[7])

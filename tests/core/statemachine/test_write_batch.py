@@ -10,36 +10,36 @@ from dynakv.core.raft.messages import ConfState, Entry, MemberId
 from dynakv.core.record import Record, make_record
 from dynakv.core.statemachine.commands import (
     Append,
-    Command,
+    Applied,
+    ConditionFailed,
     Delete,
-    Done,
     Expire,
-    Forgotten,
     IfAbsent,
     Increment,
     Operation,
     Put,
-    Unmet,
+    RaftCommand,
+    SessionExpired,
 )
 from dynakv.core.statemachine.schema import (
     STATE_KEY,
     GroupState,
-    blank_state,
     data_keyspace,
-    log_rows,
+    log_row_keys,
     number_key,
     session_keyspace,
+    state_from_row,
     state_keyspace,
-    state_of,
-    state_row,
+    state_to_row,
+    uninitialized_state,
 )
 from dynakv.core.statemachine.write_batch import (
     GroupWrite,
-    GroupWritten,
+    GroupWriteResult,
     RaftWrite,
-    RaftWritten,
+    RaftWriteResult,
     raft_apply,
-    rest_of,
+    remaining_write,
 )
 from dynakv.core.store import operations
 
@@ -54,12 +54,12 @@ class Disk:
     def __init__(self) -> None:
         self.rows: dict[operations.RowKey, operations.Row] = {}
 
-    def write(self, *writes: GroupWrite) -> list[GroupWritten]:
+    def write(self, *writes: GroupWrite) -> list[GroupWriteResult]:
         operation = RaftWrite(list(writes))
         fetched = {where: self.rows.get(where) for where in operations.read_set([operation])}
         made, (reply,) = operations.apply([operation], fetched)
         self.take(made)
-        assert isinstance(reply, RaftWritten)
+        assert isinstance(reply, RaftWriteResult)
         return reply.groups
 
     def take(self, made: dict[operations.RowKey, Record | None]) -> None:
@@ -74,12 +74,12 @@ class Disk:
         made: dict[operations.RowKey, Record | None] = {}
         written, _ = raft_apply(RaftWrite([write]), self.rows, made, room)
         self.take(made)
-        return rest_of(write, written.groups[0])
+        return remaining_write(write, written.groups[0])
 
     def state(self) -> GroupState:
         row = self.rows[state_keyspace(KS), 0, STATE_KEY]
         assert isinstance(row, Record)
-        return state_of(row)
+        return state_from_row(row)
 
     def begin_again(self, write: GroupWrite) -> GroupWrite:
         """Return what is left of a write for who knows only what is on disk."""
@@ -87,7 +87,9 @@ class Disk:
             return write
         kept = self.state()
         state = replace(write.state, time=kept.time)
-        return replace(write, state=state, commands=write.commands[kept.ahead :], unapplied=kept)
+        return replace(
+            write, state=state, commands=write.commands[kept.commands_ahead :], state_before=kept
+        )
 
     def value(self, key: bytes, generation: int = 0, group: int = 0) -> bytes | None:
         row = self.rows.get((data_keyspace(KS, generation), group, key))
@@ -112,8 +114,8 @@ def state(applied: int = 0, **fields: int) -> GroupState:
     )
 
 
-def command(*operations: Operation, sequence: int = 0) -> Command:
-    return Command(NOW, 9, operations, 3 if sequence else 0, sequence, 0, NOW >> 16)
+def command(*operations: Operation, sequence: int = 0) -> RaftCommand:
+    return RaftCommand(NOW, 9, operations, 3 if sequence else 0, sequence, 0, NOW >> 16)
 
 
 def test_commands_of_a_turn_see_each_other_and_the_state_says_how_far_they_got() -> None:
@@ -121,10 +123,10 @@ def test_commands_of_a_turn_see_each_other_and_the_state_says_how_far_they_got()
     commands = (command(Append(b"k", b"a")), command(Append(b"k", b"b")))
     (written,) = disk.write(GroupWrite(KS, 0, state(2), commands=commands))
     assert disk.value(b"k") == b"ab"
-    assert [r[0].number for r in written.results if isinstance(r[0], Done)] == [1, 2]
+    assert [r[0].number for r in written.results if isinstance(r[0], Applied)] == [1, 2]
     row = disk.rows[state_keyspace(KS), 0, STATE_KEY]
     assert isinstance(row, Record)
-    assert state_of(row) == written.state
+    assert state_from_row(row) == written.state
     assert written.state.applied == 2
     assert written.state.time == NOW + 1
     assert written.rows[b"k"] == disk.rows[KS, 0, b"k"]
@@ -133,7 +135,7 @@ def test_commands_of_a_turn_see_each_other_and_the_state_says_how_far_they_got()
 def test_group_time_goes_on_from_write_to_write() -> None:
     disk = Disk()
     (first,) = disk.write(GroupWrite(KS, 0, state(1), commands=(command(Put(b"k", b"1")),)))
-    late = Command(5, 9, (Put(b"k", b"2"),))
+    late = RaftCommand(5, 9, (Put(b"k", b"2"),))
     moved = state(2, time=first.state.time)
     (second,) = disk.write(GroupWrite(KS, 0, moved, commands=(late,)))
     assert second.state.time == first.state.time + 1
@@ -146,25 +148,25 @@ def test_a_request_is_run_once_within_a_write_and_across_writes() -> None:
     disk.write(GroupWrite(KS, 0, state(2), commands=(again, again)))
     (written,) = disk.write(GroupWrite(KS, 0, state(3, time=NOW), commands=(again,)))
     assert disk.value(b"k") == b"x"
-    assert isinstance(written.results[0][0], Done)
+    assert isinstance(written.results[0][0], Applied)
     assert (session_keyspace(KS, 0), 0, number_key(3)) in disk.rows
 
 
 def test_an_old_request_is_not_run() -> None:
     disk = Disk()
-    old = Command(NOW, 9, (Append(b"k", b"x"),), 3, 1, 0, 1)
+    old = RaftCommand(NOW, 9, (Append(b"k", b"x"),), 3, 1, 0, 1)
     (written,) = disk.write(GroupWrite(KS, 0, state(1), commands=(old,)))
-    assert written.results == [(Forgotten(),)]
+    assert written.results == [(SessionExpired(),)]
     assert disk.value(b"k") is None
 
 
 def test_what_is_shown_of_the_past_is_left_out_where_nobody_wants_it() -> None:
     disk = Disk()
-    quiet = Command(NOW, 9, (Put(b"k", b"1"),), previous=False)
-    taken = Command(NOW, 9, (Put(b"k", b"2", condition=IfAbsent()),), previous=False)
+    quiet = RaftCommand(NOW, 9, (Put(b"k", b"1"),), return_previous=False)
+    taken = RaftCommand(NOW, 9, (Put(b"k", b"2", condition=IfAbsent()),), return_previous=False)
     (written,) = disk.write(GroupWrite(KS, 0, state(3), commands=(quiet, quiet, taken)))
-    assert [r[0].before for r in written.results[:2] if isinstance(r[0], Done)] == [None, None]
-    assert written.results[2] == (Unmet(None),)
+    assert [r[0].previous for r in written.results[:2] if isinstance(r[0], Applied)] == [None, None]
+    assert written.results[2] == (ConditionFailed(None),)
 
 
 def test_entries_replace_what_was_cut_off_and_compacted_rows_go() -> None:
@@ -173,9 +175,9 @@ def test_entries_replace_what_was_cut_off_and_compacted_rows_go() -> None:
     disk.write(GroupWrite(KS, 0, state(last=5), entries))
     newer = (Entry(2, 3, data=b"new"),)
     disk.write(GroupWrite(KS, 0, state(last=3), newer, removed=((1, 1), (3, 5))))
-    there = [where in disk.rows for where in log_rows(KS, 0, 1, 5)]
+    there = [where in disk.rows for where in log_row_keys(KS, 0, 1, 5)]
     assert there == [False, True, True, False, False]
-    row = disk.rows[log_rows(KS, 0, 3, 3)[0]]
+    row = disk.rows[log_row_keys(KS, 0, 3, 3)[0]]
     assert isinstance(row, Record)
     assert row.value is not None
     assert row.value.endswith(b"new")
@@ -202,10 +204,10 @@ def test_a_damaged_row_stops_the_write_of_its_group_only() -> None:
         GroupWrite(KS, 0, state(1), (Entry(1, 2),), commands=put),
         GroupWrite(KS, 1, state(1), commands=put),
     )
-    assert bad.damaged == b"k"
+    assert bad.corrupt_key == b"k"
     assert (state_keyspace(KS), 0, STATE_KEY) not in disk.rows
-    assert log_rows(KS, 0, 2, 2)[0] not in disk.rows
-    assert good.damaged is None
+    assert log_row_keys(KS, 0, 2, 2)[0] not in disk.rows
+    assert good.corrupt_key is None
     assert disk.value(b"k", group=1) == b"0"
 
 
@@ -215,7 +217,7 @@ def test_a_damaged_session_counts_as_damage() -> None:
     (written,) = disk.write(
         GroupWrite(KS, 0, state(1), commands=(command(Put(b"k", b"v"), sequence=1),))
     )
-    assert written.damaged == number_key(3)
+    assert written.corrupt_key == number_key(3)
 
 
 def test_what_commands_find_bounds_a_transaction_of_all_groups() -> None:
@@ -226,22 +228,22 @@ def test_what_commands_find_bounds_a_transaction_of_all_groups() -> None:
         disk.rows[KS, 0, key] = make_record(key, bytes(1 << 20), 0, 1, 9)
     commands = tuple(command(Expire(key, 60_000), sequence=i + 1) for i, key in enumerate(keys))
     before = state(0, last=2)
-    large = GroupWrite(KS, 0, state(1), (Entry(1, 2),), commands=commands, unapplied=before)
+    large = GroupWrite(KS, 0, state(1), (Entry(1, 2),), commands=commands, state_before=before)
     few = (command(Put(b"k", b"v"), sequence=1),)
-    small = GroupWrite(KS, 1, state(1), commands=few, unapplied=before)
+    small = GroupWrite(KS, 1, state(1), commands=few, state_before=before)
     first, whole = disk.write(large, small)
     assert len(first.results) == limits.FOUND_BYTES_MAX >> 21  # found, and left again
     assert len(whole.results) == 1  # whoever has little to do does not wait
-    assert log_rows(KS, 0, 2, 2)[0] in disk.rows
-    rest, done = rest_of(large, first), len(first.results)
+    assert log_row_keys(KS, 0, 2, 2)[0] in disk.rows
+    rest, done = remaining_write(large, first), len(first.results)
     assert rest is not None
-    assert not rest.may_wait  # what the whole write has to make durable is in its last part
+    assert not rest.can_defer_sync  # what the whole write has to make durable is in its last part
     while rest is not None:
         kept = disk.state()
-        assert (kept.applied, kept.ahead) == (before.applied, done)
+        assert (kept.applied, kept.commands_ahead) == (before.applied, done)
         (outcome,) = disk.write(rest)
-        rest, done = rest_of(rest, outcome), done + len(outcome.results)
-    assert disk.rows[state_keyspace(KS), 0, STATE_KEY] == state_row(outcome.state)
+        rest, done = remaining_write(rest, outcome), done + len(outcome.results)
+    assert disk.rows[state_keyspace(KS), 0, STATE_KEY] == state_to_row(outcome.state)
     rows = [disk.rows[KS, 0, key] for key in keys]
     assert all(isinstance(row, Record) and row.expiry_ms for row in rows)
 
@@ -253,7 +255,7 @@ OPERATIONS = st.one_of(
     st.builds(Delete, st.sampled_from([b"a", b"b"])),
 )
 COMMANDS = st.builds(
-    Command,
+    RaftCommand,
     st.integers(NOW, NOW + 3),
     st.just(9),
     st.lists(OPERATIONS, min_size=1, max_size=3).map(tuple),
@@ -266,11 +268,11 @@ COMMANDS = st.builds(
 
 @given(st.lists(COMMANDS, max_size=9).map(tuple), st.lists(st.integers(0, 5), max_size=9))
 def test_a_write_in_parts_leaves_what_one_in_one_piece_does_whatever_crashes_in_between(
-    commands: tuple[Command, ...], parts: list[int]
+    commands: tuple[RaftCommand, ...], parts: list[int]
 ) -> None:
     """`parts`: the room of each; 0: a crash, after which the state on disk says what is done."""
     whole, parted = Disk(), Disk()
-    write = GroupWrite(KS, 0, state(2), (Entry(1, 3),), commands=commands, unapplied=state(1))
+    write = GroupWrite(KS, 0, state(2), (Entry(1, 3),), commands=commands, state_before=state(1))
     whole.write(write)
     rest: GroupWrite | None = write
     for room in parts:
@@ -293,15 +295,17 @@ def test_what_was_done_before_a_crash_is_not_done_again_though_its_request_was_f
     """A client's session begins anew when it comes back after a long time."""
     minute = 60_000 << 16
 
-    def at(minutes: int, client: int, sequence: int, operation: Put) -> Command:
+    def at(minutes: int, client: int, sequence: int, operation: Put) -> RaftCommand:
         time = NOW + minutes * minute
-        return Command(time, 9, (operation,), client, sequence, 0, time >> 16, previous=False)
+        return RaftCommand(
+            time, 9, (operation,), client, sequence, 0, time >> 16, return_previous=False
+        )
 
     old, new = at(1, 3, 1, Put(b"k", b"old")), at(2, 4, 1, Put(b"k", b"new"))
     late = at(30, 3, 2, Put(b"other", b""))
     commands = (old, new, late, at(31, 4, 2, Put(b"other", b"")))
     disk = Disk()
-    write = GroupWrite(KS, 0, state(2), (Entry(1, 3),), commands=commands, unapplied=state(1))
+    write = GroupWrite(KS, 0, state(2), (Entry(1, 3),), commands=commands, state_before=state(1))
     first = disk.write_part(write, 1)
     while first is not None and len(first.commands) > 1:
         first = disk.write_part(first, 1)
@@ -311,11 +315,11 @@ def test_what_was_done_before_a_crash_is_not_done_again_though_its_request_was_f
 
 def test_a_blind_write_replaces_a_damaged_row_unless_a_snapshot_needs_what_was_there() -> None:
     disk = Disk()
-    blind = Command(NOW, 1, (Put(b"k", b"v"),), previous=False)
-    write = GroupWrite(KS, 0, blank_state(1, ME), commands=(blind,))
+    blind = RaftCommand(NOW, 1, (Put(b"k", b"v"),), return_previous=False)
+    write = GroupWrite(KS, 0, uninitialized_state(1, ME), commands=(blind,))
     disk.rows[KS, 0, b"k"] = operations.CORRUPT
-    assert disk.write(replace(write, shows_before=True))[0].damaged == b"k"
+    assert disk.write(replace(write, return_old_rows=True))[0].corrupt_key == b"k"
     assert not operations.read_set([RaftWrite([write])])
-    assert disk.write(write)[0].damaged is None
-    (shown,) = disk.write(replace(write, shows_before=True))
+    assert disk.write(write)[0].corrupt_key is None
+    (shown,) = disk.write(replace(write, return_old_rows=True))
     assert shown.rows_before == {b"k": make_record(b"k", b"v", 0, NOW, 1)}

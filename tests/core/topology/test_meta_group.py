@@ -6,7 +6,7 @@ from msgspec.structs import replace
 
 from dynakv.core.record import Record
 from dynakv.core.statemachine.apply import apply
-from dynakv.core.statemachine.commands import Command, Done, Unmet
+from dynakv.core.statemachine.commands import Applied, ConditionFailed, RaftCommand
 from dynakv.core.topology import meta_group, transition
 from dynakv.core.topology.layout import (
     Join,
@@ -91,16 +91,18 @@ def test_an_epoch_is_decided_once() -> None:
     rows: dict[bytes, Record] = {}
 
     def run(layout: Layout, last_epoch: int) -> tuple[object, ...]:
-        done = apply(Command(1, 1, meta_group.commit_operations(layout, last_epoch)), 0, rows, None)
+        done = apply(
+            RaftCommand(1, 1, meta_group.commit_operations(layout, last_epoch)), 0, rows, None
+        )
         rows.update({key: row for key, row in done.writes.items() if row is not None})
         return done.results
 
-    assert all(isinstance(result, Done) for result in run(first, 0))
-    assert isinstance(run(second, 0)[0], Unmet)
+    assert all(isinstance(result, Applied) for result in run(first, 0))
+    assert isinstance(run(second, 0)[0], ConditionFailed)
     raw = rows[meta_group.LAYOUT_KEY].value
     assert raw is not None
     assert decode(raw) == first
-    assert all(isinstance(result, Done) for result in run(second, first.epoch))
+    assert all(isinstance(result, Applied) for result in run(second, first.epoch))
 
 
 def test_a_layout_made_anew_forgets_what_its_makers_did_not_know() -> None:

@@ -3,7 +3,14 @@
 import pytest
 
 from dynakv import limits
-from dynakv.core.statemachine.commands import Done, IfAbsent, Increment, Put, Result, Unmet
+from dynakv.core.statemachine.commands import (
+    Applied,
+    ConditionFailed,
+    IfAbsent,
+    Increment,
+    OperationResult,
+    Put,
+)
 from dynakv.core.statemachine.schema import session_keyspace
 from dynakv.core.statemachine.write_batch import RaftWrite
 from dynakv.core.store.disk_space import DiskUsage
@@ -59,7 +66,7 @@ def test_nothing_is_swept_from_under_a_snapshot() -> None:
     )
     leader, follower = nodes.leader(b"k"), nodes.others(b"k")[0]
 
-    def lock(value: bytes, ttl_ms: int) -> Result:
+    def lock(value: bytes, ttl_ms: int) -> OperationResult:
         put = Put(b"lock", value, ttl_ms, 0, IfAbsent())
         (part,) = nodes.ask(Execute("default", [(put,)]), leader)
         assert isinstance(part, Executed)
@@ -68,18 +75,18 @@ def test_nothing_is_swept_from_under_a_snapshot() -> None:
     nodes.cut_off(follower)
     for i in range(40):
         nodes.put(b"k", b"%d" % i, at=leader)
-    assert isinstance(lock(b"a", 2_000), Done)
+    assert isinstance(lock(b"a", 2_000), Applied)
     nodes.hold(leader, FetchSnapshot)
     nodes.join_again(follower)
     while not nodes.held[leader]:
         nodes.pass_ms(10)
-    assert isinstance(lock(b"b", 60_000), Unmet)
+    assert isinstance(lock(b"b", 60_000), ConditionFailed)
     nodes.pass_ms(2_500)
     nodes.put(b"k", b"x", at=leader)  # group time goes on
     nodes.pass_ms(1_500)
     nodes.release(leader)
     nodes.pass_ms(2_000)
-    assert isinstance(lock(b"c", 60_000), Done)
+    assert isinstance(lock(b"c", 60_000), Applied)
     nodes.pass_ms(500)
     for disk in nodes.disks.values():
         held = {row.value for (*_, key), row in disk.rows.items() if key == b"lock"}  # type: ignore[union-attr]

@@ -3,7 +3,7 @@
 from msgspec.structs import replace
 
 from dynakv import limits
-from dynakv.core.statemachine.commands import Command, Delete, Done, Put
+from dynakv.core.statemachine.commands import Applied, Delete, Put, RaftCommand
 from dynakv.core.store.disk_space import DiskUsage
 from dynakv.node.messages import Failed, Reason
 from dynakv.node.messages.raft import (
@@ -33,7 +33,7 @@ def test_whoever_does_not_lead_names_who_does() -> None:
     nodes = RaftNodes()
     keyspace, group = nodes.keyspace_id, nodes.group_of(b"k")
     leader, follower = nodes.leader(b"k"), nodes.others(b"k")[0]
-    command = Command(0, 0, (Put(b"k", b"v"),), 1, 1)
+    command = RaftCommand(0, 0, (Put(b"k", b"v"),), 1, 1)
     assert served(nodes, follower, Forward(keyspace, 1, group, [command])) == Forwarded(
         [Verdict.NOT_LEADER], [()], leader
     )
@@ -47,11 +47,11 @@ def test_whoever_does_not_lead_names_who_does() -> None:
 def test_a_leader_runs_reads_and_scans() -> None:
     nodes = RaftNodes()
     keyspace, group, leader = nodes.keyspace_id, nodes.group_of(b"k"), nodes.leader(b"k")
-    command = Command(0, 0, (Put(b"k", b"v"),), 1, 1, 0, nodes.now.wall_ms)
+    command = RaftCommand(0, 0, (Put(b"k", b"v"),), 1, 1, 0, nodes.now.wall_ms)
     ran = served(nodes, leader, Forward(keyspace, 1, group, [command, command]))
     assert isinstance(ran, Forwarded)
     assert ran.verdicts == [Verdict.DONE] * 2
-    assert isinstance(ran.results[0][0], Done)
+    assert isinstance(ran.results[0][0], Applied)
     assert ran.results[0] == ran.results[1]
     found = served(nodes, leader, ForwardRead(keyspace, 1, group, [b"k", b"none"]))
     assert isinstance(found, ReadForwarded)
@@ -80,7 +80,7 @@ def test_who_knows_only_a_former_placement_is_served() -> None:
 def test_disks_that_are_full_take_no_puts_and_a_leader_says_so() -> None:
     nodes = RaftNodes(nodes=1)
     nodes.nodes["n1"].disk_is(DiskUsage.ALMOST_FULL)
-    command = Command(0, 0, (Put(b"k", b"v"),), 1, 1)
+    command = RaftCommand(0, 0, (Put(b"k", b"v"),), 1, 1)
     forward = Forward(nodes.keyspace_id, 1, nodes.group_of(b"k"), [command])
     assert served(nodes, "n1", forward) == Forwarded([Verdict.BUSY], [()], "n1")
 
@@ -142,10 +142,10 @@ def test_a_result_that_is_held_is_given_to_nobody_else() -> None:
     group, leader, now_ms = nodes.group_of(keys[0]), nodes.leader(keys[0]), nodes.now.wall_ms
     names = (b"other%d" % i for i in range(1_000))
     other = next(n for n in names if nodes.group_of(n) != group and nodes.leader(n) == leader)
-    removing = [Command(0, 0, (Delete(k),), 7, i, 1, now_ms) for i, k in enumerate(keys, 1)]
+    removing = [RaftCommand(0, 0, (Delete(k),), 7, i, 1, now_ms) for i, k in enumerate(keys, 1)]
     removed = served(nodes, leader, Forward(nodes.keyspace_id, 1, group, removing))
     assert isinstance(removed, Forwarded)
     assert removed.verdicts[-1] is Verdict.HELD
-    put = Command(0, 0, (Put(other, b"v"),), 7, len(keys), 1, now_ms)
+    put = RaftCommand(0, 0, (Put(other, b"v"),), 7, len(keys), 1, now_ms)
     served(nodes, leader, Forward(nodes.keyspace_id, 1, nodes.group_of(other), [put]))
     assert nodes.value(other) == b"v"

@@ -7,9 +7,9 @@ from msgspec.structs import replace
 
 from dynakv.core.raft.config import RaftConfig
 from dynakv.core.raft.messages import ConfState, MemberId, Message, MessageType
-from dynakv.core.statemachine.commands import Command, Put, Result
+from dynakv.core.statemachine.commands import OperationResult, Put, RaftCommand
 from dynakv.core.statemachine.schema import GroupState
-from dynakv.core.statemachine.write_batch import GroupWrite, GroupWritten
+from dynakv.core.statemachine.write_batch import GroupWrite, GroupWriteResult
 from dynakv.core.topology.layout import NodeId
 from dynakv.node.messages.raft import Verdict
 from dynakv.node.multiraft.group import Group
@@ -26,7 +26,7 @@ class Alone:
         config = RaftConfig(ME, forward_proposals=False, uncommitted_bytes_max=room_bytes)
         self.group = Group((7, 0), state, [], nodes, config, Random(1), lambda: 0)
         self.sent: list[Message] = []
-        self.decided: list[tuple[Result, ...] | Verdict] = []
+        self.decided: list[tuple[OperationResult, ...] | Verdict] = []
 
     def send(self, group: Group, messages: tuple[Message, ...]) -> None:
         assert group is self.group
@@ -42,8 +42,8 @@ class Alone:
     def settle(self) -> None:
         """Let the disk do everything until nothing is left."""
         while (write := self.write()) is not None:
-            results: list[tuple[Result, ...]] = [() for _ in write.commands]
-            self.group.written(GroupWritten(write.state, results, {}), self.send)
+            results: list[tuple[OperationResult, ...]] = [() for _ in write.commands]
+            self.group.written(GroupWriteResult(write.state, results, {}), self.send)
 
     def lead(self) -> None:
         self.group.raft.campaign()
@@ -63,8 +63,8 @@ class Alone:
         self.settle()
 
 
-def command(sequence: int) -> Command:
-    return Command(0, 0, (Put(b"k", b"v"),), 5, sequence)
+def command(sequence: int) -> RaftCommand:
+    return RaftCommand(0, 0, (Put(b"k", b"v"),), 5, sequence)
 
 
 def test_commands_of_one_turn_share_an_entry_and_carry_the_leaders_time() -> None:
@@ -75,7 +75,7 @@ def test_commands_of_one_turn_share_an_entry_and_carry_the_leaders_time() -> Non
     write = alone.write()
     assert write is not None
     assert len([entry for entry in write.entries if entry.data]) == 1
-    alone.group.written(GroupWritten(write.state, [()] * len(write.commands), {}), alone.send)
+    alone.group.written(GroupWriteResult(write.state, [()] * len(write.commands), {}), alone.send)
     applied = alone.write()
     assert applied is not None
     assert [c.sequence for c in applied.commands] == [1, 2]
@@ -157,7 +157,7 @@ def test_a_follower_takes_neither_commands_nor_reads() -> None:
 def test_a_command_without_a_request_id_cannot_be_waited_for() -> None:
     alone = Alone()
     with pytest.raises(AssertionError):
-        alone.group.propose(Command(0, 0, (Put(b"k", b"v"),)), alone.decided.append)
+        alone.group.propose(RaftCommand(0, 0, (Put(b"k", b"v"),)), alone.decided.append)
 
 
 def test_group_time_passes_by_a_command_that_does_nothing_else() -> None:
@@ -177,7 +177,7 @@ def test_a_member_with_a_damaged_row_is_out_of_it() -> None:
     alone.group.propose(command(1), alone.decided.append)
     write = alone.write()
     assert write is not None
-    alone.group.written(GroupWritten(write.state, [], {}, b"k"), alone.send)
+    alone.group.written(GroupWriteResult(write.state, [], {}, b"k"), alone.send)
     assert alone.decided == [Verdict.LOST]
     assert not alone.group.leads
     assert alone.write() is None
@@ -190,12 +190,12 @@ def test_what_one_transaction_left_is_asked_for_before_anything_else() -> None:
         alone.group.propose(command(sequence), alone.decided.append)
     logged = alone.write()
     assert logged is not None
-    alone.group.written(GroupWritten(logged.state, [], {}), alone.send)
+    alone.group.written(GroupWriteResult(logged.state, [], {}), alone.send)
     applying = alone.write()
     assert applying is not None
     before = alone.group.state
     later = replace(applying.state, time=applying.state.time + 1)
-    alone.group.written(GroupWritten(later, [()], {}), alone.send)
+    alone.group.written(GroupWriteResult(later, [()], {}), alone.send)
     assert alone.decided == [()]
     assert alone.group.state == before
     rest = alone.write()
@@ -203,7 +203,7 @@ def test_what_one_transaction_left_is_asked_for_before_anything_else() -> None:
     assert rest.state == later
     assert [one.sequence for one in rest.commands] == [2, 3]
     assert alone.write() is None  # it is under way
-    alone.group.written(GroupWritten(rest.state, [(), ()], {}), alone.send)
+    alone.group.written(GroupWriteResult(rest.state, [(), ()], {}), alone.send)
     assert alone.decided == [(), (), ()]
     assert alone.group.state == later
 
@@ -222,7 +222,7 @@ def test_reads_of_a_dropped_group_end_at_once() -> None:
     alone.group.propose(command(1), alone.decided.append)
     logged = alone.write()
     assert logged is not None
-    alone.group.written(GroupWritten(logged.state, [], {}), alone.send)
+    alone.group.written(GroupWriteResult(logged.state, [], {}), alone.send)
     confirmed: list[Verdict] = []
     alone.group.confirm(confirmed.append)
     applying = alone.write()

@@ -9,8 +9,8 @@ from dynakv.core.raft.confchange import (
     encode_change,
 )
 from dynakv.core.raft.messages import ConfState, Entry, EntryType, MemberId
-from dynakv.core.statemachine.commands import Command, Put, encode_all
-from dynakv.core.statemachine.schema import Replacement
+from dynakv.core.statemachine.commands import Put, RaftCommand, encode_all
+from dynakv.core.statemachine.schema import ReplacementMember
 from dynakv.core.topology.layout import NodeId
 from dynakv.node.multiraft.group import (
     chunks,
@@ -23,8 +23,8 @@ from dynakv.node.multiraft.group import (
 )
 
 
-def command(sequence: int, size: int = 1) -> Command:
-    return Command(0, 0, (Put(b"k", b"x" * size),), 1, sequence)
+def command(sequence: int, size: int = 1) -> RaftCommand:
+    return RaftCommand(0, 0, (Put(b"k", b"x" * size),), 1, sequence)
 
 
 def test_large_commands_take_entries_of_their_own_and_keep_their_order() -> None:
@@ -36,7 +36,7 @@ def test_large_commands_take_entries_of_their_own_and_keep_their_order() -> None
 
 
 def test_a_leader_stamps_but_never_turns_time_back() -> None:
-    later = Command(500, 0, ())
+    later = RaftCommand(500, 0, ())
     assert stamped(later, 400, 7).time == 500
     assert (stamped(command(1), 400, 7).time, stamped(command(1), 400, 7).writer) == (400, 7)
 
@@ -57,7 +57,7 @@ def test_the_membership_follows_the_changes_that_are_applied() -> None:
 def test_a_member_that_replaces_another_is_known_for_as_long_as_it_takes_part() -> None:
     one, two, new = MemberId(1), MemberId(2), MemberId(9)
     founders = {one: NodeId("n1"), two: NodeId("n2")}
-    wanted = Replacement(new, "n2", 77)
+    wanted = ReplacementMember(new, "n2", 77)
     learner = ConfChangeSingle(ConfChangeType.ADD_LEARNER, new)
     add = encode_change(ConfChange((learner,), context=context_of(wanted)))
     members = members_after((ConfState((one, two)), ()), (Entry(1, 4, EntryType.CONF_CHANGE, add),))
@@ -81,7 +81,7 @@ def test_a_member_that_replaces_another_is_known_for_as_long_as_it_takes_part() 
 
 def test_a_change_that_does_not_fit_changes_nobody_and_brings_nobody() -> None:
     before = ConfState((MemberId(1),)), ()
-    newcomer = context_of(Replacement(MemberId(2), "n2", 5))
+    newcomer = context_of(ReplacementMember(MemberId(2), "n2", 5))
     removal = ConfChange((ConfChangeSingle(ConfChangeType.REMOVE, MemberId(1)),), context=newcomer)
     for change in (LEAVE_JOINT, removal):
         entry = Entry(1, 2, EntryType.CONF_CHANGE, encode_change(change))

@@ -16,9 +16,9 @@ from dynakv.core.record import Record, RowKey
 from dynakv.core.statemachine.schema import (
     STATE_KEY,
     GroupState,
+    state_from_row,
     state_keyspace,
-    state_of,
-    state_row,
+    state_to_row,
 )
 from dynakv.core.store import metadata
 from dynakv.core.store.operations import PurgeRecords
@@ -140,7 +140,7 @@ def test_a_node_that_ends_on_its_way_back_draws_another_id_and_leaves_no_learner
         nodes.hold(other, FetchSnapshot)
     groups = nodes.nodes["n3"].raft.consensus.groups
     for _ in range(3_000):
-        blank = [group for group in groups.values() if group.state.blank]
+        blank = [group for group in groups.values() if group.state.uninitialized]
         if blank:
             break
         nodes.pass_ms(10)
@@ -202,21 +202,21 @@ def test_who_forgot_still_says_where_what_it_holds_lies() -> None:
     nodes.pass_ms(3_000)
     where = (state_keyspace(nodes.keyspace_id), nodes.group_of(KEY), STATE_KEY)
     disk = nodes.disks["n3"]
-    disk.rows[where] = state_row(replace(_state(disk, where), generation=3))
+    disk.rows[where] = state_to_row(replace(_state(disk, where), generation=3))
     nodes.cut_off("n1")
     nodes.cut_off("n2")
     nodes.incarnations["n3"] = 77
     for starts in (1, 2):
         nodes.restart("n3", starts=starts)
         nodes.pass_ms(1_000)
-        assert _state(disk, where).blank
+        assert _state(disk, where).uninitialized
         assert _state(disk, where).generation == 3
 
 
 def _state(disk: Disk, where: RowKey) -> GroupState:
     row = disk.rows[where]
     assert isinstance(row, Record)
-    return state_of(row)
+    return state_from_row(row)
 
 
 def test_a_keyspace_that_was_dropped_in_the_same_turn_admits_nobody() -> None:

@@ -2,7 +2,7 @@
 
 import pytest
 
-from dynakv.core.statemachine.schema import data_keyspace, hidden_keyspaces
+from dynakv.core.statemachine.schema import data_keyspace, system_keyspaces
 from dynakv.core.topology.changes import ChangeRing, RevertRing
 from dynakv.core.topology.layout import Join, Layout, Leave, Member, NodeId, Replace
 from dynakv.node.messages import Refused
@@ -78,7 +78,7 @@ def nodes_with(cluster: RaftNodes, key: bytes) -> set[str]:
 
 
 def nothing_left(cluster: RaftNodes, node_id: str) -> bool:
-    places = (cluster.keyspace_id, *hidden_keyspaces(cluster.keyspace_id))
+    places = (cluster.keyspace_id, *system_keyspaces(cluster.keyspace_id))
     return not any(where[0] in places for where in cluster.disks[node_id].rows)
 
 

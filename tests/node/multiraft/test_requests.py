@@ -7,7 +7,7 @@ Claims about `dynakv.node.multiraft.requests`: the plain messages keep their mea
 from dynakv import limits
 from dynakv.core.record import Record
 from dynakv.core.statemachine import commands
-from dynakv.core.statemachine.commands import Delete, Done
+from dynakv.core.statemachine.commands import Applied, Delete
 from dynakv.core.store.disk_space import DiskUsage
 from dynakv.errors import ErrorKind
 from dynakv.node.messages import KEEP_EXPIRY, Expire, Expired, Found, Get, Put, Refused, Stored
@@ -103,10 +103,10 @@ def test_removed_values_that_do_not_fit_one_reply_are_asked_for_again() -> None:
     for part in parts:
         assert isinstance(part, Executed)
         for entry, (result,) in zip(part.entries, part.results, strict=True):
-            assert isinstance(result, Done)
-            assert result.before is not None
-            assert result.before.value is not None
-            removed[entry] = result.before.value.rstrip(b"\0")
+            assert isinstance(result, Applied)
+            assert result.previous is not None
+            assert result.previous.value is not None
+            removed[entry] = result.previous.value.rstrip(b"\0")
     assert removed == {i: b"%d" % i for i in range(len(keys))}
 
 

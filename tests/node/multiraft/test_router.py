@@ -11,7 +11,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from dynakv import limits
-from dynakv.core.statemachine.commands import Append, Forgotten
+from dynakv.core.statemachine.commands import Append, SessionExpired
 from dynakv.errors import ErrorKind
 from dynakv.node.messages import Failed, Now, Put, Reason, Refused, Stored
 from dynakv.node.messages.raft import Execute, Executed, Forward, Forwarded, Verdict
@@ -216,7 +216,7 @@ def test_what_may_have_run_before_the_clocks_were_set_right_is_not_run_again() -
     set_back(nodes)
     (part,) = nodes.ask(append(nodes, 1, issued_ms, first=False))
     assert isinstance(part, Executed)
-    assert part.results == [(Forgotten(),)]
+    assert part.results == [(SessionExpired(),)]
     assert nodes.value(b"k") == b"new"
 
 

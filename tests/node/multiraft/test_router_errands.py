@@ -1,6 +1,6 @@
 """Claims about `dynakv.node.multiraft.router`: what is decided is answered, what is left goes on."""
 
-from dynakv.core.statemachine.commands import Command, Put, Result
+from dynakv.core.statemachine.commands import OperationResult, Put, RaftCommand
 from dynakv.errors import ErrorKind, Failure
 from dynakv.node.messages.raft import Forward, Forwarded, Verdict
 from dynakv.node.multiraft.router import CommandErrand
@@ -15,7 +15,7 @@ class Caller:
         self.ran: list[int] = []
         self.failures: list[tuple[list[int], ErrorKind]] = []
 
-    def done(self, entries: list[int], results: list[tuple[Result, ...]]) -> None:
+    def done(self, entries: list[int], results: list[tuple[OperationResult, ...]]) -> None:
         assert len(results) == len(entries)
         self.ran += entries
 
@@ -25,7 +25,7 @@ class Caller:
 
 
 def errand(caller: Caller) -> CommandErrand:
-    commands = {entry: Command(0, 0, (Put(b"k", b"v"),), 1, entry) for entry in (3, 5, 8)}
+    commands = {entry: RaftCommand(0, 0, (Put(b"k", b"v"),), 1, entry) for entry in (3, 5, 8)}
     return CommandErrand(CONTEXT, PLACEMENT, 4, 1_000, commands, caller.done, caller.failed)
 
 

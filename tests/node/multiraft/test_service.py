@@ -1,9 +1,9 @@
 """Claims about `dynakv.node.multiraft.service`: a whole keyspace in Raft mode, as clients see it."""
 
 from dynakv import limits
-from dynakv.core.statemachine.commands import Append, Done, IfAbsent, Increment, Unmet
+from dynakv.core.statemachine.commands import Append, Applied, ConditionFailed, IfAbsent, Increment
 from dynakv.core.statemachine.commands import Put as PutOne
-from dynakv.core.statemachine.schema import hidden_keyspaces
+from dynakv.core.statemachine.schema import system_keyspaces
 from dynakv.core.store.metadata import RAFT_PEER
 from dynakv.core.topology.keyspace_changes import CreateKeyspace, DropKeyspace
 from dynakv.core.topology.layout import KeyspaceSettings, Mode
@@ -48,7 +48,7 @@ def test_a_batch_takes_place_as_a_whole_or_not_at_all() -> None:
     batch = (Increment(b"k", 5), PutOne(b"k", b"w", condition=IfAbsent()))
     (part,) = nodes.ask(Execute("default", [batch]))
     assert isinstance(part, Executed)
-    assert isinstance(part.results[0][1], Unmet)
+    assert isinstance(part.results[0][1], ConditionFailed)
     assert nodes.value(b"k") is None
 
 
@@ -86,7 +86,7 @@ def test_the_leader_is_named_with_the_result() -> None:
     (part,) = nodes.ask(Execute("default", [(Increment(b"k", 1),)]), nodes.others(b"k")[0])
     assert isinstance(part, Executed)
     assert part.leader == nodes.leader(b"k")
-    assert isinstance(part.results[0][0], Done)
+    assert isinstance(part.results[0][0], Applied)
 
 
 def test_a_snapshot_that_nobody_offered_is_gone() -> None:
@@ -103,7 +103,7 @@ def test_a_keyspace_is_made_and_dropped_while_nodes_serve() -> None:
     (part,) = nodes.ask(Execute("r", [(Increment(b"k", 1),)]), "n3")
     assert isinstance(part, Executed)
     keyspace = nodes.nodes["n1"].context.by_name["r"].keyspace_id
-    places = (keyspace, *hidden_keyspaces(keyspace))
+    places = (keyspace, *system_keyspaces(keyspace))
     assert all(any(w[0] in places for w in disk.rows) for disk in nodes.disks.values())
     nodes.ask(DropKeyspace("r"), "n1")
     nodes.pass_ms(5_000)

@@ -10,7 +10,7 @@ from msgspec.structs import replace
 from dynakv import limits
 from dynakv.core.raft.messages import ConfState, MemberId, Snapshot
 from dynakv.core.record import Record, make_record
-from dynakv.core.statemachine.schema import GroupState, number_key, session_row
+from dynakv.core.statemachine.schema import GroupState, number_key, session_to_row
 from dynakv.core.store.operations import CORRUPT, Row, ScanRecordsResult
 from dynakv.node.multiraft.snapshot import Offer, outdated, snapshot_of, state_after, time_of
 
@@ -90,7 +90,7 @@ def test_sessions_follow_the_records_and_end_it() -> None:
     data = offer.take(ScanRecordsResult([], [], None))
     assert data is not None
     assert not data.last
-    session = session_row(7, b"s")
+    session = session_to_row(7, b"s")
     last = offer.take(ScanRecordsResult([number_key(7)], [session], None))
     assert last is not None
     assert (last.sessions, last.last) == ([(7, b"s")], True)

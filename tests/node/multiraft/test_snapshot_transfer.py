@@ -13,7 +13,7 @@ from collections import deque
 from dynakv import limits
 from dynakv.core.raft.messages import Message, MessageType, Snapshot
 from dynakv.core.record import Record, make_record
-from dynakv.core.statemachine.schema import data_keyspace, state_of, state_row
+from dynakv.core.statemachine.schema import data_keyspace, state_from_row, state_to_row
 from dynakv.core.store import operations
 from dynakv.core.store.disk_space import DiskUsage
 from dynakv.core.store.operations import MergeRecords, ScanRecords
@@ -187,7 +187,7 @@ def test_a_snapshot_of_many_pages_is_one_moment_while_writes_go_on() -> None:
 def test_states_as_rows_are_what_they_were() -> None:
     nodes = RaftNodes()
     state = nodes.member("n1", b"k").state
-    assert state_of(state_row(state)) == state
+    assert state_from_row(state_to_row(state)) == state
 
 
 def test_an_offer_is_ignored_while_another_one_becomes_the_state() -> None:

@@ -2,7 +2,7 @@
 
 from dynakv import limits
 from dynakv.core.record import make_record
-from dynakv.core.statemachine.schema import hidden_keyspaces
+from dynakv.core.statemachine.schema import system_keyspaces
 from dynakv.core.store import metadata, operations
 from dynakv.core.topology.keyspace_changes import CreateKeyspace, DropKeyspace
 from dynakv.core.topology.layout import KeyspaceSettings, Mode, NodeId
@@ -124,7 +124,7 @@ def test_the_rows_of_raft_groups_stay_as_long_as_their_keyspace() -> None:
     cluster = Cluster(mode=Mode.RAFT)
     unloaded = 1_000  # a group removes its unused rows itself when it is loaded
     for disk in cluster.disks.values():
-        for hidden in hidden_keyspaces(cluster.keyspace_id):
+        for hidden in system_keyspaces(cluster.keyspace_id):
             disk.rows[hidden, unloaded, b"kept"] = make_record(b"kept", b"v", 0, 1 << 40, 1)
         disk.rows[7, 0, b"stray"] = make_record(b"stray", b"v", 0, 1 << 40, 1)
     for node in cluster.nodes:
@@ -132,5 +132,5 @@ def test_the_rows_of_raft_groups_stay_as_long_as_their_keyspace() -> None:
     cluster.pass_ms(5 * limits.SWEEP_PAUSE_MS)
     for disk in cluster.disks.values():
         kept = {where[0] for where in disk.rows if where[2] == b"kept"}
-        assert kept == set(hidden_keyspaces(cluster.keyspace_id))
+        assert kept == set(system_keyspaces(cluster.keyspace_id))
         assert [where for where in disk.rows if where[2] == b"stray"] == []

@@ -4,8 +4,8 @@ from random import Random
 
 from dynakv.core.raft.messages import MemberId
 from dynakv.core.record import Record, is_intact, make_expiry_record, make_record, make_value_record
-from dynakv.core.statemachine.commands import Command, Put
-from dynakv.core.statemachine.schema import blank_state
+from dynakv.core.statemachine.commands import Put, RaftCommand
+from dynakv.core.statemachine.schema import uninitialized_state
 from dynakv.core.statemachine.write_batch import GroupWrite, RaftWrite
 from dynakv.core.store import metadata, operations
 from dynakv.core.store.operations import (
@@ -203,11 +203,11 @@ def test_what_becomes_durable_is_shown_and_what_is_lost_is_not() -> None:
 
 
 def test_a_crash_undoes_what_may_wait_unless_something_was_synced_behind_it() -> None:
-    state = blank_state(1, MemberId(1))
+    state = uninitialized_state(1, MemberId(1))
 
     def applying(value: bytes, time: int) -> RaftWrite:
-        command = Command(time, 7, (Put(b"k", value),))
-        return RaftWrite([GroupWrite(KEYSPACE, 0, state, commands=(command,), may_wait=True)])
+        command = RaftCommand(time, 7, (Put(b"k", value),))
+        return RaftWrite([GroupWrite(KEYSPACE, 0, state, commands=(command,), can_defer_sync=True)])
 
     def value(disk: Disk) -> bytes | None:
         row = read(disk, b"k")

@@ -3,7 +3,8 @@
 Commands as operations of a Raft group: what is to be done, and what to say of it.
 
 A plan serves a command alone (`atomic`), and the same command between MULTI and EXEC, where all
-plans become one batch (`api/redis/commands/transactions.py`). Its reply is made of the results of its own operations.
+plans become one batch (`api/redis/commands/transactions.py`). Its reply is made of the results of
+its own operations.
 """
 
 from collections.abc import Callable, Sequence
@@ -20,20 +21,20 @@ from dynakv.core.record import Record
 from dynakv.core.statemachine.commands import (
     KEEP_EXPIRY,
     Append,
+    Applied,
+    ConditionFailed,
     Delete,
-    Done,
     Expire,
+    ExpireCondition,
     IfAbsent,
     IfPresent,
     Increment,
+    InvalidOperation,
     Operation,
+    OperationResult,
     Overwrite,
     Put,
     Read,
-    Result,
-    Unmet,
-    When,
-    Wrong,
 )
 from dynakv.errors import Failure
 
@@ -96,7 +97,7 @@ TELLS: Final[dict[str, KeyInfoReply]] = {
 }
 
 
-Tell = Callable[[Connection, Sequence[Result]], bytes]
+Tell = Callable[[Connection, Sequence[OperationResult]], bytes]
 
 
 class Plan(NamedTuple):
@@ -136,7 +137,7 @@ def run(conn: Connection, scope: Scope, plan: Plan, slot: Slot) -> None:
     operations = plan.operations
     conn.door.modes.of(scope.keyspace).check_one_group([one.key for one in operations])
 
-    def then(results: Sequence[Result] | Failure) -> None:
+    def then(results: Sequence[OperationResult] | Failure) -> None:
         if isinstance(results, Failure):
             conn.fill(slot, replies.failure(results))
         else:
@@ -145,10 +146,10 @@ def run(conn: Connection, scope: Scope, plan: Plan, slot: Slot) -> None:
     node_requests.execute(scope, operations, then, previous=plan.previous)
 
 
-def told(conn: Connection, plan: Plan, results: Sequence[Result]) -> bytes:
+def told(conn: Connection, plan: Plan, results: Sequence[OperationResult]) -> bytes:
     """Return the reply of a plan."""
     for result in results:
-        if isinstance(result, Wrong):
+        if isinstance(result, InvalidOperation):
             return replies.error(f"ERR {result.reason}")
     return plan.tell(conn, results)
 
@@ -156,36 +157,36 @@ def told(conn: Connection, plan: Plan, results: Sequence[Result]) -> bytes:
 # --- replies ---------------------------------------------------------------------------------
 
 
-def seen(result: Result) -> Record | None:
+def seen(result: OperationResult) -> Record | None:
     """Return the record that was there before, or is in the way."""
-    if isinstance(result, Unmet):
-        return result.found
-    return result.before if isinstance(result, Done) else None
+    if isinstance(result, ConditionFailed):
+        return result.current
+    return result.previous if isinstance(result, Applied) else None
 
 
-def _ok(_: Connection, __: Sequence[Result]) -> bytes:
+def _ok(_: Connection, __: Sequence[OperationResult]) -> bytes:
     return OK
 
 
-def _number(_: Connection, results: Sequence[Result]) -> bytes:
+def _number(_: Connection, results: Sequence[OperationResult]) -> bytes:
     result = results[-1]
-    assert isinstance(result, Done)
+    assert isinstance(result, Applied)
     return replies.integer(result.number)
 
 
-def _whether_met(_: Connection, results: Sequence[Result]) -> bytes:
-    return ONE if all(isinstance(result, Done) for result in results) else ZERO
+def _whether_met(_: Connection, results: Sequence[OperationResult]) -> bytes:
+    return ONE if all(isinstance(result, Applied) for result in results) else ZERO
 
 
-def _count(_: Connection, results: Sequence[Result]) -> bytes:
-    return replies.integer(sum(isinstance(one, Done) and one.applied for one in results))
+def _count(_: Connection, results: Sequence[OperationResult]) -> bytes:
+    return replies.integer(sum(isinstance(one, Applied) and one.took_effect for one in results))
 
 
-def _value_before(conn: Connection, results: Sequence[Result]) -> bytes:
+def _value_before(conn: Connection, results: Sequence[OperationResult]) -> bytes:
     return _bulk(conn, seen(results[0]))
 
 
-def _values(conn: Connection, results: Sequence[Result]) -> bytes:
+def _values(conn: Connection, results: Sequence[OperationResult]) -> bytes:
     return replies.array([_bulk(conn, seen(result)) for result in results])
 
 
@@ -228,8 +229,8 @@ def set_(conn: Connection, scope: Scope, request: Request) -> Plan:
     if options.get:
         return Plan([operation], _value_before, previous=True)
 
-    def tell(conn: Connection, results: Sequence[Result]) -> bytes:
-        return OK if isinstance(results[0], Done) else conn.null
+    def tell(conn: Connection, results: Sequence[OperationResult]) -> bytes:
+        return OK if isinstance(results[0], Applied) else conn.null
 
     return Plan([operation], tell)
 
@@ -300,7 +301,7 @@ def _incr(conn: Connection, scope: Scope, request: Request) -> Plan:
 
 
 def _strlen(_: Connection, __: Scope, request: Request) -> Plan:
-    def tell(_: Connection, results: Sequence[Result]) -> bytes:
+    def tell(_: Connection, results: Sequence[OperationResult]) -> bytes:
         record = seen(results[0])
         return replies.integer(len(record.value or b"") if record is not None else 0)
 
@@ -310,7 +311,7 @@ def _strlen(_: Connection, __: Scope, request: Request) -> Plan:
 def _getrange(_: Connection, __: Scope, request: Request) -> Plan:
     start, end = number(request[2]), number(request[3])
 
-    def tell(_: Connection, results: Sequence[Result]) -> bytes:
+    def tell(_: Connection, results: Sequence[OperationResult]) -> bytes:
         record = seen(results[0])
         value = (record.value if record is not None else None) or b""
         return replies.bulk(cut(value, start, end))
@@ -344,13 +345,18 @@ def expire(_: Connection, __: Scope, request: Request) -> Plan:
     return Plan([Expire(check_key(request[1]), ttl_ms, expires_ms, when)], _count)
 
 
-def _when(options: Sequence[bytes]) -> When:
+def _when(options: Sequence[bytes]) -> ExpireCondition:
     given = set(options)
     if given == {b"XX", b"LT"}:
         raise CommandError("ERR XX and LT together are not offered; nothing was done")
     # A key without an expiry lives for ever, so nothing is later: GT implies XX.
-    order = ((b"GT", When.LATER), (b"LT", When.EARLIER), (b"XX", When.SOME), (b"NX", When.NONE))
-    return next((when for option, when in order if option in given), When.ALWAYS)
+    order = (
+        (b"GT", ExpireCondition.IF_LATER),
+        (b"LT", ExpireCondition.IF_EARLIER),
+        (b"XX", ExpireCondition.IF_HAS_EXPIRY),
+        (b"NX", ExpireCondition.IF_NO_EXPIRY),
+    )
+    return next((when for option, when in order if option in given), ExpireCondition.ALWAYS)
 
 
 def persist(_: Connection, __: Scope, request: Request) -> Plan:
@@ -359,7 +365,7 @@ def persist(_: Connection, __: Scope, request: Request) -> Plan:
 
 
 def _looking(tell_of: Callable[[Connection, Record | None], bytes]) -> Build:
-    def tell(conn: Connection, results: Sequence[Result]) -> bytes:
+    def tell(conn: Connection, results: Sequence[OperationResult]) -> bytes:
         return tell_of(conn, seen(results[0]))
 
     def build(_: Connection, __: Scope, request: Request) -> Plan:

@@ -29,15 +29,15 @@ from dynakv.api.redis.protocol.parser import Request
 from dynakv.api.redis.protocol.replies import OK, ONE, SYNTAX_ERROR, ZERO, CommandError
 from dynakv.core.record import Record
 from dynakv.core.statemachine.commands import (
+    Applied,
+    ConditionFailed,
     Delete,
-    Done,
     IfAbsent,
     Operation,
+    OperationResult,
     Put,
     Read,
-    Result,
-    Unmet,
-    unchanged,
+    if_unchanged,
 )
 from dynakv.errors import Failure
 from dynakv.node.messages.raft import Execute
@@ -91,17 +91,17 @@ class _Move:
             column.run(self._operations(record, record.value), self._written)
 
     def _operations(self, record: Record, value: bytes) -> Sequence[Operation]:
-        still = Read(record.key, unchanged(record))
+        still = Read(record.key, if_unchanged(record))
         condition = None if self._replaces else IfAbsent()
         put = Put(self._target, value, 0, arguments.deadline_ms(record), condition)
         return [still, put] if self._copies else [still, put, Delete(record.key)]
 
-    def _written(self, results: Sequence[Result] | Failure) -> None:
+    def _written(self, results: Sequence[OperationResult] | Failure) -> None:
         if isinstance(results, Failure):
             self._end(replies.failure(results))
-        elif all(isinstance(result, Done) for result in results):
+        elif all(isinstance(result, Applied) for result in results):
             self._end(self._done)
-        elif not isinstance(results[0], Unmet):
+        elif not isinstance(results[0], ConditionFailed):
             self._end(ZERO)  # the source is as it was, so the target is in the way
         elif self._attempts < limits.RESP_ATOMIC_ATTEMPTS_MAX:
             self.read()

@@ -31,16 +31,16 @@ from dynakv.api.redis.protocol.connection import Connection
 from dynakv.api.redis.protocol.parser import Request
 from dynakv.api.redis.protocol.replies import ONE, ZERO, CommandError, integer, number
 from dynakv.core.statemachine.commands import (
+    Applied,
+    ConditionFailed,
     Delete,
-    Done,
     Expire,
+    ExpireCondition,
     IfValue,
     Operation,
+    OperationResult,
     Read,
-    Result,
-    Unmet,
-    When,
-    unchanged,
+    if_unchanged,
 )
 from dynakv.errors import Failure
 
@@ -57,7 +57,7 @@ _UNKNOWN: Final = (
 
 def _told(_: Connection, results: object) -> bytes:
     assert isinstance(results, tuple | list)
-    return ONE if all(isinstance(one, Done) and one.applied for one in results) else ZERO
+    return ONE if all(isinstance(one, Applied) and one.took_effect for one in results) else ZERO
 
 
 def _release(
@@ -117,7 +117,7 @@ def _extend(
         times_ms = protocol_arguments.any_time(1, amount, "pexpire", absolute=False)
         operations: list[Operation] = [
             Read(key, IfValue(token)),
-            Expire(key, *times_ms, When.SOME),
+            Expire(key, *times_ms, ExpireCondition.IF_HAS_EXPIRY),
         ]
         atomic.run(conn, scope, Plan(operations, _told), slot)
         return
@@ -132,16 +132,20 @@ def _extend(
         if record is None or record.value != token or not deadline_ms:
             conn.fill(slot, ZERO)
             return
-        operations: list[Operation] = [Read(key, unchanged(record))]
+        operations: list[Operation] = [Read(key, if_unchanged(record))]
         later_ms = more_ms + (0 if replaced else deadline_ms)
         if ends or later_ms > conn.door.wall_ms():
-            operations.append(Expire(key, 0, max(later_ms, protocol_arguments.PAST_MS), When.SOME))
+            operations.append(
+                Expire(
+                    key, 0, max(later_ms, protocol_arguments.PAST_MS), ExpireCondition.IF_HAS_EXPIRY
+                )
+            )
         node_requests.execute(scope, operations, written)
 
-    def written(results: Sequence[Result] | Failure) -> None:
+    def written(results: Sequence[OperationResult] | Failure) -> None:
         if isinstance(results, Failure):
             reply = replies.failure(results)
-        elif not isinstance(results[0], Unmet):
+        elif not isinstance(results[0], ConditionFailed):
             reply = _told(conn, results)
         elif attempt < limits.RESP_ATOMIC_ATTEMPTS_MAX:
             _extend(conn, scope, key, arguments, slot, ends=ends, attempt=attempt + 1)

@@ -23,15 +23,15 @@ from dynakv.api.redis.protocol.connection import Connection
 from dynakv.api.redis.protocol.parser import Request
 from dynakv.api.redis.protocol.replies import OK, CommandError
 from dynakv.core.statemachine.commands import (
+    Applied,
     Condition,
-    Done,
+    ConditionFailed,
     IfAbsent,
     IfPresent,
+    InvalidOperation,
     Operation,
+    OperationResult,
     Read,
-    Result,
-    Unmet,
-    Wrong,
 )
 from dynakv.errors import Failure
 
@@ -167,30 +167,36 @@ class _Running:
         else:
             self._end(replies.array([plan.tell(self._conn, ()) for plan in self._sent]))
 
-    def _answered(self, results: Sequence[Result] | Failure) -> None:
+    def _answered(self, results: Sequence[OperationResult] | Failure) -> None:
         if isinstance(results, Failure):
             self._end(replies.failure(results))
             return
         count = len(self._guards)
-        if any(isinstance(result, Unmet) for result in results[:count]):
+        if any(isinstance(result, ConditionFailed) for result in results[:count]):
             self._end(NULL_ARRAYS[self._conn.protocol])
             return
-        refused = next((r for r in results if isinstance(r, Wrong) and r.whole), None)
+        refused = next(
+            (r for r in results if isinstance(r, InvalidOperation) and r.whole_batch), None
+        )
         if refused is not None:
             self._end(replies.error(f"ERR nothing was done: {refused.reason}"))
             return
-        parts: list[Sequence[Result]] = []
+        parts: list[Sequence[OperationResult]] = []
         for plan in self._sent:
             parts.append(results[count : count + len(plan.operations)])
             count += len(plan.operations)
-        if all(isinstance(result, Done) for result in results):
+        if all(isinstance(result, Applied) for result in results):
             tell = atomic.told
             pairs = zip(self._sent, parts, strict=True)
             self._end(replies.array([tell(self._conn, plan, part) for plan, part in pairs]))
         elif self._attempts < limits.RESP_ATOMIC_ATTEMPTS_MAX:
             # What follows an MSETNX that one key fails has seen its other values: so nothing counts
             # as wrong before all conditions hold.
-            failure = Unmet if any(isinstance(result, Unmet) for result in results) else Wrong
+            failure = (
+                ConditionFailed
+                if any(isinstance(result, ConditionFailed) for result in results)
+                else InvalidOperation
+            )
             self._sent = [
                 self._instead(i, part) if any(isinstance(one, failure) for one in part) else plan
                 for i, (plan, part) in enumerate(zip(self._sent, parts, strict=True))
@@ -199,12 +205,12 @@ class _Running:
         else:
             self._end(replies.error(replies.CHANGED_TOO_OFTEN))
 
-    def _instead(self, i: int, results: Sequence[Result]) -> Plan:
+    def _instead(self, i: int, results: Sequence[OperationResult]) -> Plan:
         """Return what stands for a command that could not be done."""
         wanted = self._wanted[i]
         if self._sent[i] is not wanted:
             return wanted  # what was in its way is gone
-        if any(isinstance(result, Wrong) for result in results):
+        if any(isinstance(result, InvalidOperation) for result in results):
             reply = atomic.told(self._conn, wanted, results)
             return _saying(reply, [Read(one.key) for one in wanted.operations])
         return _unmet(wanted, results)
@@ -217,16 +223,16 @@ def _conditional(plan: Plan) -> bool:
     return any(getattr(operation, "condition", None) is not None for operation in plan.operations)
 
 
-def _unmet(wanted: Plan, results: Sequence[Result]) -> Plan:
+def _unmet(wanted: Plan, results: Sequence[OperationResult]) -> Plan:
     """Return reads that hold to what a command's conditions found, and say what it would."""
     reads = [
         Read(operation.key, _opposite(result))
         for operation, result in zip(wanted.operations, results, strict=True)
     ]
 
-    def tell(conn: Connection, found: Sequence[Result]) -> bytes:
+    def tell(conn: Connection, found: Sequence[OperationResult]) -> bytes:
         seen = [
-            Unmet(atomic.seen(now)) if isinstance(before, Unmet) else now
+            ConditionFailed(atomic.seen(now)) if isinstance(before, ConditionFailed) else now
             for before, now in zip(results, found, strict=True)
         ]
         return wanted.tell(conn, seen)
@@ -234,10 +240,10 @@ def _unmet(wanted: Plan, results: Sequence[Result]) -> Plan:
     return Plan(reads, tell, previous=True)
 
 
-def _opposite(result: Result) -> Condition | None:
-    if not isinstance(result, Unmet):
+def _opposite(result: OperationResult) -> Condition | None:
+    if not isinstance(result, ConditionFailed):
         return None
-    return IfAbsent() if result.found is None else IfPresent()
+    return IfAbsent() if result.current is None else IfPresent()
 
 
 _EXEC: Final = Command(

@@ -21,7 +21,7 @@ from msgspec import Struct
 from dynakv import limits
 from dynakv.api.redis.protocol import replies
 from dynakv.api.redis.protocol.replies import OK, ONE, ZERO
-from dynakv.core.statemachine.commands import Forgotten, Operation, Result
+from dynakv.core.statemachine.commands import Operation, OperationResult, SessionExpired
 from dynakv.core.topology.layout import ConsistencyLevel
 from dynakv.errors import ErrorKind, Failure
 from dynakv.interfaces import Inbox
@@ -108,7 +108,7 @@ FULL: Final = Failure(
     "overloaded: this node has too many unfinished requests; nothing was done, come back later",
 )
 
-Executing = Callable[[Sequence[Result] | Failure], None]  # gets what became of a batch
+Executing = Callable[[Sequence[OperationResult] | Failure], None]  # gets what became of a batch
 
 
 class Slot(Struct, gc=False):
@@ -349,7 +349,7 @@ class ExecuteColumn(Column):
             return
         assert isinstance(part, Executed)
         for i, results in zip(part.entries, part.results, strict=True):
-            self._thens[i](FORGOTTEN if isinstance(results[0], Forgotten) else results)
+            self._thens[i](FORGOTTEN if isinstance(results[0], SessionExpired) else results)
 
 
 class Scope:

@@ -12,7 +12,7 @@ from typing import Final, Generic, TypeVar, cast
 from dynakv import limits
 from dynakv.api.redis.protocol.batching import FULL, Executing, Scope, Turn
 from dynakv.core.record import Record
-from dynakv.core.statemachine.commands import Forgotten, Operation
+from dynakv.core.statemachine.commands import Operation, SessionExpired
 from dynakv.errors import ErrorKind, Failure
 from dynakv.node.messages import (
     ClientMessage,
@@ -246,7 +246,7 @@ class _Gathering(Generic[T]):
                 results = part.applied
             case Executed():
                 results = part.results
-                if forgotten := sum(isinstance(one[0], Forgotten) for one in part.results):
+                if forgotten := sum(isinstance(one[0], SessionExpired) for one in part.results):
                     self._fail(forgotten, FORGOTTEN)
             case Refused():
                 results = ()
