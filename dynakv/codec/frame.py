@@ -38,7 +38,7 @@ from dynakv.codec.repair import (
     repair_message_of,
     repair_reply_of,
 )
-from dynakv.core.gossip.messages import Probe, ProbeFor, Sync
+from dynakv.core.gossip.messages import Ping, PingReq, PushPull
 from dynakv.errors import PeerError
 from dynakv.node.messages import (
     PROTOCOL_VERSION,
@@ -155,7 +155,7 @@ def ask_body(message: PeerMessage) -> bytes:
             _fill_scan(ask.scan, message)
         case Beat():
             membership.fill_beat(ask.beat, message)
-        case Probe() | ProbeFor() | Sync():
+        case Ping() | PingReq() | PushPull():
             membership.fill_gossip_ask(ask, message)
         case RaftStep() | RaftJoin() | Forward() | ForwardRead() | ForwardScan() | FetchSnapshot():
             fill_raft_ask(ask, message)

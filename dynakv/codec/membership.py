@@ -9,8 +9,16 @@ frame does that is not understood.
 from collections.abc import Iterable
 from typing import Final, assert_never
 
-from dynakv.core.gossip.messages import Probe, Probed, ProbedFor, ProbeFor, Question, Sync, Vitals
-from dynakv.core.gossip.suspicion import Claim, Rumor, State
+from dynakv.core.gossip.messages import (
+    Ack,
+    GossipRequest,
+    NodeMeta,
+    Ping,
+    PingReq,
+    PingReqAck,
+    PushPull,
+)
+from dynakv.core.gossip.suspicion import Liveness, MemberState, Rumor
 from dynakv.core.store.disk_space import DiskUsage
 from dynakv.errors import PeerError
 from dynakv.node.messages import Beat, Beaten, GossipReply
@@ -85,24 +93,24 @@ def _check_clock(wall_ms: int) -> None:
         raise PeerError(f"a peer's clock says {wall_ms} ms: at most {(1 << 48) - 1} is possible")
 
 
-STATES_OUT: Final[dict[State, ring_pb2.GossipState]] = {
-    state: getattr(ring_pb2, f"GOSSIP_STATE_{state.name}") for state in State
+STATES_OUT: Final[dict[Liveness, ring_pb2.GossipState]] = {
+    state: getattr(ring_pb2, f"GOSSIP_STATE_{state.name}") for state in Liveness
 }
 _STATES_IN: Final = {int(wire): state for state, wire in STATES_OUT.items()}
 
 
-def fill_gossip_ask(ask: pb.Ask, question: Question) -> None:
+def fill_gossip_ask(ask: pb.Ask, question: GossipRequest) -> None:
     """Write a question into an ask."""
     match question:
-        case Probe():
+        case Ping():
             ask.probe.cluster_id = question.cluster_id
-            _fill_vitals(ask.probe.vitals, question.vitals)
+            _fill_vitals(ask.probe.vitals, question.meta)
             _fill_rumors(ask.probe.rumors, question.rumors)
-        case ProbeFor():
+        case PingReq():
             ask.probe_for.cluster_id = question.cluster_id
             ask.probe_for.target = question.target
             _fill_rumors(ask.probe_for.rumors, question.rumors)
-        case Sync():
+        case PushPull():
             _fill_sync(ask.sync, question)
         case _:
             assert_never(question)
@@ -111,21 +119,21 @@ def fill_gossip_ask(ask: pb.Ask, question: Question) -> None:
 def fill_gossip_reply(out: pb.Reply, reply: GossipReply) -> None:
     """Write an answer into a reply."""
     match reply:
-        case Probed():
+        case Ack():
             out.probed.cluster_id = reply.cluster_id
-            _fill_vitals(out.probed.vitals, reply.vitals)
+            _fill_vitals(out.probed.vitals, reply.meta)
             _fill_rumors(out.probed.rumors, reply.rumors)
-        case ProbedFor():
+        case PingReqAck():
             out.probed_for.cluster_id = reply.cluster_id
             out.probed_for.reached = reply.reached
             _fill_rumors(out.probed_for.rumors, reply.rumors)
-        case Sync():
+        case PushPull():
             _fill_sync(out.synced, reply)
         case _:
             assert_never(reply)
 
 
-def gossip_message_of(kind: str | None, ask: pb.Ask) -> Question | None:
+def gossip_message_of(kind: str | None, ask: pb.Ask) -> GossipRequest | None:
     """Return the question of an ask of this kind; None if it is none of gossip.
 
     Raises PeerError where its columns do not fit together.
@@ -133,10 +141,10 @@ def gossip_message_of(kind: str | None, ask: pb.Ask) -> Question | None:
     match kind:
         case "probe":
             probe = ask.probe
-            return Probe(probe.cluster_id, _vitals_of(probe.vitals), _rumors_of(probe.rumors))
+            return Ping(probe.cluster_id, _vitals_of(probe.vitals), _rumors_of(probe.rumors))
         case "probe_for":
             wanted = ask.probe_for
-            return ProbeFor(wanted.cluster_id, wanted.target, _rumors_of(wanted.rumors))
+            return PingReq(wanted.cluster_id, wanted.target, _rumors_of(wanted.rumors))
         case "sync":
             return _sync_of(ask.sync)
         case _:
@@ -148,10 +156,10 @@ def gossip_reply_of(kind: str | None, reply: pb.Reply) -> GossipReply | None:
     match kind:
         case "probed":
             probed = reply.probed
-            return Probed(probed.cluster_id, _vitals_of(probed.vitals), _rumors_of(probed.rumors))
+            return Ack(probed.cluster_id, _vitals_of(probed.vitals), _rumors_of(probed.rumors))
         case "probed_for":
             tried = reply.probed_for
-            return ProbedFor(tried.cluster_id, tried.reached, _rumors_of(tried.rumors))
+            return PingReqAck(tried.cluster_id, tried.reached, _rumors_of(tried.rumors))
         case "synced":
             return _sync_of(reply.synced)
         case _:
@@ -161,14 +169,14 @@ def gossip_reply_of(kind: str | None, reply: pb.Reply) -> GossipReply | None:
 def fits_gossip(question: object, reply: object) -> bool:
     """Say whether a reply is of the question's kind."""
     match question, reply:
-        case (Probe(), Probed()) | (ProbeFor(), ProbedFor()) | (Sync(), Sync()):
+        case (Ping(), Ack()) | (PingReq(), PingReqAck()) | (PushPull(), PushPull()):
             return True
         case _:
             return False
 
 
-def _fill_vitals(out: pb.Vitals, vitals: Vitals) -> None:
-    out.beat = vitals.beat
+def _fill_vitals(out: pb.Vitals, vitals: NodeMeta) -> None:
+    out.beat = vitals.sequence
     out.version = vitals.version
     out.load = vitals.load
     out.clock_offset_ms = vitals.clock_offset_ms
@@ -177,8 +185,8 @@ def _fill_vitals(out: pb.Vitals, vitals: Vitals) -> None:
     out.SetInParent()
 
 
-def _vitals_of(vitals: pb.Vitals) -> Vitals:
-    return Vitals(
+def _vitals_of(vitals: pb.Vitals) -> NodeMeta:
+    return NodeMeta(
         vitals.beat,
         vitals.version,
         vitals.load,
@@ -190,8 +198,8 @@ def _vitals_of(vitals: pb.Vitals) -> Vitals:
 
 def _fill_rumors(out: pb.Claims, rumors: Iterable[Rumor]) -> None:
     for rumor in rumors:
-        _add_claim(out, rumor.node_id, rumor.claim)
-        out.accusers.append(rumor.accuser)
+        _add_claim(out, rumor.node_id, rumor.state)
+        out.accusers.append(rumor.reporter)
 
 
 def _rumors_of(claims: pb.Claims) -> tuple[Rumor, ...]:
@@ -202,23 +210,23 @@ def _rumors_of(claims: pb.Claims) -> tuple[Rumor, ...]:
     return tuple(Rumor(node_id, claim, accuser) for (node_id, claim), accuser in pairs)
 
 
-def _add_claim(out: pb.Claims, node_id: str, claim: Claim) -> None:
+def _add_claim(out: pb.Claims, node_id: str, claim: MemberState) -> None:
     out.node_ids.append(node_id)
-    out.states.append(STATES_OUT[claim.state])
+    out.states.append(STATES_OUT[claim.liveness])
     out.counters.append(claim.counter)
 
 
-def _claims_of(claims: pb.Claims) -> list[tuple[str, Claim]]:
+def _claims_of(claims: pb.Claims) -> list[tuple[str, MemberState]]:
     try:
         columns = zip(claims.node_ids, claims.states, claims.counters, strict=True)
-        return [(name, Claim(_STATES_IN[state], counter)) for name, state, counter in columns]
+        return [(name, MemberState(_STATES_IN[state], counter)) for name, state, counter in columns]
     except ValueError as error:
         raise PeerError("a peer sent claims whose columns differ in length") from error
     except KeyError as error:
         raise PeerError(f"a peer claims state {error}, which this node does not know") from error
 
 
-def _fill_sync(out: pb.Sync, sync: Sync) -> None:
+def _fill_sync(out: pb.Sync, sync: PushPull) -> None:
     out.cluster_id = sync.cluster_id
     for node_id, claim, vitals in sync.members:
         _add_claim(out.claims, node_id, claim)
@@ -226,12 +234,12 @@ def _fill_sync(out: pb.Sync, sync: Sync) -> None:
     out.SetInParent()
 
 
-def _sync_of(sync: pb.Sync) -> Sync:
+def _sync_of(sync: pb.Sync) -> PushPull:
     found = _claims_of(sync.claims)
     if len(sync.vitals) != len(found):
         raise PeerError(f"a peer sent {len(found)} claims and {len(sync.vitals)} vitals")
     pairs = zip(found, sync.vitals, strict=True)
-    return Sync(
+    return PushPull(
         sync.cluster_id,
         tuple((node_id, claim, _vitals_of(vitals)) for (node_id, claim), vitals in pairs),
     )

@@ -18,7 +18,7 @@ from functools import partial
 from random import Random
 from typing import assert_never
 
-from dynakv.core.gossip.messages import Probe, ProbeFor, Question, Sync
+from dynakv.core.gossip.messages import GossipRequest, Ping, PingReq, PushPull
 from dynakv.core.store.disk_space import DiskUsage
 from dynakv.core.store.operations import PersistedState
 from dynakv.core.topology.changes import ChangeRing, RevertRing
@@ -166,7 +166,7 @@ class Node:
             return False
         if not ctx.clock.observe(header.hlc, ctx.believed_ms()):
             ctx.counters.refused_stamps += 1
-        ctx.members.heard(header.node_id, now.mono_ms)
+        ctx.members.record_message(header.node_id, now.mono_ms)
         self.lives.heard(header)
         self._layouts.heard(header)
         return True
@@ -194,7 +194,7 @@ class Node:
                 self._replica.load(message, partial(self._reply, call), deadline_ms)
             case Scan():
                 self._replica.scan(message, partial(self._reply, call), deadline_ms)
-            case Beat() | Probe() | ProbeFor() | Sync():
+            case Beat() | Ping() | PingReq() | PushPull():
                 self._live(message, sender or "", partial(self._reply, call))
             case Compare() | ScanLeaves() | Fence() | RaiseFloor() | CountGroups():
                 self._repair(message, sender or "", partial(self._reply, call))
@@ -220,7 +220,7 @@ class Node:
             self._changes.asked(message, reply)
 
     def _live(
-        self, message: Beat | Question, sender: str, reply: Callable[[PeerReply], None]
+        self, message: Beat | GossipRequest, sender: str, reply: Callable[[PeerReply], None]
     ) -> None:
         """Answer a peer that says it lives, or asks who does."""
         if isinstance(message, Beat):

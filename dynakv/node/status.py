@@ -138,7 +138,7 @@ def node_figures(
         peers=[
             PeerFigures(
                 str(peer),
-                ctx.members.up(peer),
+                ctx.members.is_up(peer),
                 guard.peer_offset_ms(peer),
                 ctx.members.silent_ms(peer, ctx.now.mono_ms),
                 ctx.epoch_of(peer),

@@ -10,8 +10,16 @@ from hypothesis import strategies as st
 from dynakv.codec import frame as codec_frame
 from dynakv.codec import membership
 from dynakv.codec.membership import fits_gossip, gossip_message_of
-from dynakv.core.gossip.messages import Probe, Probed, ProbedFor, ProbeFor, Question, Sync, Vitals
-from dynakv.core.gossip.suspicion import Claim, Rumor, State
+from dynakv.core.gossip.messages import (
+    Ack,
+    GossipRequest,
+    NodeMeta,
+    Ping,
+    PingReq,
+    PingReqAck,
+    PushPull,
+)
+from dynakv.core.gossip.suspicion import Liveness, MemberState, Rumor
 from dynakv.core.store.disk_space import DiskUsage
 from dynakv.errors import PeerError
 from dynakv.node.messages import PROTOCOL_VERSION, Beat, Beaten, Header, PeerReply
@@ -53,9 +61,9 @@ HEADER = Header(PROTOCOL_VERSION, "n1", 7, 2, 3, 4, 5)
 
 counters = st.integers(0, 2**64 - 1)
 names = st.text(min_size=1, max_size=8)
-claims = st.builds(Claim, st.sampled_from(State), counters)
+claims = st.builds(MemberState, st.sampled_from(Liveness), counters)
 vitals = st.builds(
-    Vitals,
+    NodeMeta,
     counters,
     st.text(max_size=8),
     st.integers(0, 2**32 - 1),
@@ -66,20 +74,22 @@ vitals = st.builds(
 rumors = st.lists(st.builds(Rumor, names, claims, names), max_size=4).map(tuple)
 members = st.lists(st.tuples(names, claims, vitals), max_size=4).map(tuple)
 questions = st.one_of(
-    st.builds(Probe, counters, vitals, rumors),
-    st.builds(ProbeFor, counters, names, rumors),
-    st.builds(Sync, counters, members),
+    st.builds(Ping, counters, vitals, rumors),
+    st.builds(PingReq, counters, names, rumors),
+    st.builds(PushPull, counters, members),
 )
 replies = st.one_of(
-    st.builds(Probed, counters, vitals, rumors),
-    st.builds(ProbedFor, counters, st.booleans(), rumors),
-    st.builds(Sync, counters, members),
+    st.builds(Ack, counters, vitals, rumors),
+    st.builds(PingReqAck, counters, st.booleans(), rumors),
+    st.builds(PushPull, counters, members),
 )
 
 
 @given(questions, replies)
 @settings(max_examples=50)
-def test_messages_come_out_of_a_frame_as_they_went_in(question: Question, reply: PeerReply) -> None:
+def test_messages_come_out_of_a_frame_as_they_went_in(
+    question: GossipRequest, reply: PeerReply
+) -> None:
     parts = [codec_frame.ask_part(1, 500, question), codec_frame.reply_part(2, reply)]
     frame = codec_frame.decode_frame(codec_frame.frame(HEADER, parts))
     assert frame.asks == [(1, question)]
@@ -106,8 +116,8 @@ def test_columns_that_do_not_fit_together_and_unknown_states_are_refused() -> No
 
 
 def test_a_reply_fits_only_the_question_of_its_kind() -> None:
-    probe, wanted, sync = Probe(1, Vitals(), ()), ProbeFor(1, "a", ()), Sync(1, ())
-    probed, tried = Probed(1, Vitals(), ()), ProbedFor(1, True, ())
+    probe, wanted, sync = Ping(1, NodeMeta(), ()), PingReq(1, "a", ()), PushPull(1, ())
+    probed, tried = Ack(1, NodeMeta(), ()), PingReqAck(1, True, ())
     fitting = [(probe, probed), (wanted, tried), (sync, sync)]
     for question in (probe, wanted, sync):
         for reply in (probed, tried, sync):

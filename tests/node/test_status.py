@@ -23,7 +23,7 @@ def test_figures_are_those_of_the_state_they_are_read_from() -> None:
     node = Cluster().nodes["n1"]
     ctx = node.context
     ctx.cache.hits, ctx.cache.misses = 7, 5
-    ctx.members.broken("n2")
+    ctx.members.mark_down("n2")
     ctx.guard.jumps = 3
     ctx.fullness = DiskUsage.FULL
     node.committed(99)

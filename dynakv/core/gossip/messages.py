@@ -1,68 +1,72 @@
-"""What nodes say to each other in gossip. Each question gets one reply, or none in time.
+"""The messages of the gossip protocol, named as in the SWIM paper and in HashiCorp's memberlist.
 
-All carry the cluster id: nodes of another cluster learn nothing and count as silent.
+Each request gets one response or times out. Every message carries the cluster ID. A node of another
+cluster gets no information and is treated as if it had not responded.
 """
 
 from msgspec import Struct
 
-from dynakv.core.gossip.suspicion import Claim, Rumor
+from dynakv.core.gossip.suspicion import MemberState, Rumor
 
 
-class Vitals(Struct, frozen=True, array_like=True, gc=False):
-    """What a node says of itself; the greater `beat` is the newer."""
+class NodeMeta(Struct, frozen=True, array_like=True, gc=False):
+    """The metadata that a node publishes about itself. A higher `sequence` is newer."""
 
-    beat: int = 0
+    sequence: int = 0
     version: str = ""
-    load: int = 0  # thousandths of what it takes at once
+    load: int = 0  # in thousandths of the node's capacity for concurrent requests
     clock_offset_ms: int = 0
     disk_used_bytes: int = 0
     disk_free_bytes: int = 0
 
 
-class Probe(Struct, frozen=True, array_like=True, tag=True, gc=False):
-    """Are you there?"""
+class Ping(Struct, frozen=True, array_like=True, tag=True, gc=False):
+    """A direct probe, which checks that the receiver is alive and carries rumors to it."""
 
     cluster_id: int
-    vitals: Vitals
+    meta: NodeMeta
     rumors: tuple[Rumor, ...]
 
 
-class ProbeFor(Struct, frozen=True, array_like=True, tag=True, gc=False):
-    """Do you reach that one?"""
+class PingReq(Struct, frozen=True, array_like=True, tag=True, gc=False):
+    """An indirect probe, which asks the receiver to ping `target` on behalf of the sender."""
 
     cluster_id: int
     target: str
     rumors: tuple[Rumor, ...]
 
 
-class Sync(Struct, frozen=True, array_like=True, tag=True, gc=False):
-    """This is all I know; what do you know? Of each member its claim and vitals."""
+class PushPull(Struct, frozen=True, array_like=True, tag=True, gc=False):
+    """A full state exchange: the ID, state and metadata of every member that the sender knows.
+
+    The receiver responds with a `PushPull` of its own.
+    """
 
     cluster_id: int
-    members: tuple[tuple[str, Claim, Vitals], ...]
+    members: tuple[tuple[str, MemberState, NodeMeta], ...]
 
 
-class Probed(Struct, frozen=True, array_like=True, tag=True, gc=False):
-    """Here I am."""
+class Ack(Struct, frozen=True, array_like=True, tag=True, gc=False):
+    """The response to a `Ping`."""
 
     cluster_id: int
-    vitals: Vitals
+    meta: NodeMeta
     rumors: tuple[Rumor, ...]
 
 
-class ProbedFor(Struct, frozen=True, array_like=True, tag=True, gc=False):
-    """I tried: did it answer me?"""
+class PingReqAck(Struct, frozen=True, array_like=True, tag=True, gc=False):
+    """The response to a `PingReq`. `reached` is True if the target acknowledged the ping."""
 
     cluster_id: int
     reached: bool
     rumors: tuple[Rumor, ...]
 
 
-class Foreign(Struct, frozen=True, array_like=True, tag=True, gc=False):
-    """We do not belong to one cluster, or you are no member of it."""
+class NotAMember(Struct, frozen=True, array_like=True, tag=True, gc=False):
+    """The response to a sender that belongs to another cluster or is not a known member."""
 
     cluster_id: int
 
 
-Question = Probe | ProbeFor | Sync
-Reply = Probed | ProbedFor | Sync | Foreign  # a Sync is answered by a Sync
+GossipRequest = Ping | PingReq | PushPull
+GossipResponse = Ack | PingReqAck | PushPull | NotAMember

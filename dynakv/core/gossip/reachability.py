@@ -1,9 +1,14 @@
-"""Which peers this node believes up: an opinion, used to choose whom to ask, never whom to count.
+"""Track which peers this node can currently reach.
 
-A peer is up once it answered something, so that both ways are known to work, and while anything was
-heard from it within `suspect_ms`. A link that reports itself broken: down at once. A node that
-was paused itself (a long gap between two ticks) first gives its peers the time it missed, since the
-silence may be its own: Dadgar et al., "Lifeguard" (2018), section III.
+The result is used to choose which replicas to contact. It never changes how many responses a quorum
+needs.
+
+A peer is marked up when it responds to a request, which shows that both directions work. It stays
+up while any message arrives from it within the suspect timeout. It is marked down immediately when
+its connection breaks.
+
+If this node was paused, which shows as a long gap between two ticks, the gap is not counted as
+silence of its peers (Dadgar et al., "Lifeguard", 2018, section III).
 """
 
 from collections.abc import Iterable
@@ -11,87 +16,93 @@ from collections.abc import Iterable
 from msgspec import Struct
 
 from dynakv import limits
-from dynakv.core.gossip.suspicion import State
+from dynakv.core.gossip.suspicion import Liveness
 
 
 class MemberView(Struct, frozen=True, gc=False):
-    """What this node believes of a member, itself included."""
+    """This node's view of one cluster member, which may be the node itself."""
 
     up: bool
-    client_address: str  # of its KVStore; empty while it was not heard from
-    clock_offset_ms: int | None  # its clock minus ours; None before a sample
-    gossip: State = State.ALIVE  # what the members tell each other of it
+    client_address: str  # address of its KVStore service; empty until the member has reported it
+    clock_offset_ms: int | None  # its clock minus the local clock; None until measured
+    gossip: Liveness = Liveness.ALIVE  # its liveness according to gossip
 
 
-class Members:
-    """Last signs of life of the peers; times are monotonic milliseconds."""
+class Reachability:
+    """The up or down state of each peer, and when it was last heard from.
 
-    __slots__ = ("_heard_ms", "_returns", "_suspect_ms", "_ticked_ms", "_up")
+    All times are monotonic milliseconds.
+    """
 
-    def __init__(self, peers: Iterable[str], now_ms: int, suspect_ms: int) -> None:
-        """Begin with every peer down until it is heard from."""
-        self._heard_ms = dict.fromkeys(peers, now_ms)
-        self._up = dict.fromkeys(self._heard_ms, False)
-        self._returns = dict.fromkeys(self._heard_ms, 0)
-        self._suspect_ms = suspect_ms
-        self._ticked_ms = now_ms
+    __slots__ = ("_last_message_ms", "_last_tick_ms", "_suspect_timeout_ms", "_up", "_up_counts")
 
-    def follow(self, peers: Iterable[str], now_ms: int) -> None:
-        """Judge these peers from now on; one that is new is down until it answers."""
-        self._heard_ms = {peer: self._heard_ms.get(peer, now_ms) for peer in peers}
-        self._up = {peer: self._up.get(peer, False) for peer in self._heard_ms}
-        self._returns = {peer: self._returns.get(peer, 0) for peer in self._heard_ms}
+    def __init__(self, peers: Iterable[str], now_ms: int, suspect_timeout_ms: int) -> None:
+        """Start with every peer down until it responds."""
+        self._last_message_ms = dict.fromkeys(peers, now_ms)
+        self._up = dict.fromkeys(self._last_message_ms, False)
+        self._up_counts = dict.fromkeys(self._last_message_ms, 0)
+        self._suspect_timeout_ms = suspect_timeout_ms
+        self._last_tick_ms = now_ms
 
-    def heard(self, peer: str, now_ms: int) -> None:
-        """Take note of a sign of life; it does not show yet that the peer can be reached."""
-        if peer in self._heard_ms:
-            self._heard_ms[peer] = now_ms
+    def set_peers(self, peers: Iterable[str], now_ms: int) -> None:
+        """Replace the set of tracked peers. A new peer is down until it responds."""
+        self._last_message_ms = {peer: self._last_message_ms.get(peer, now_ms) for peer in peers}
+        self._up = {peer: self._up.get(peer, False) for peer in self._last_message_ms}
+        self._up_counts = {peer: self._up_counts.get(peer, 0) for peer in self._last_message_ms}
 
-    def answered(self, peer: str, now_ms: int) -> bool:
-        """Take note of an answer to an ask; True if the peer counted as down until now."""
-        if self._up.get(peer, True):  # or no peer any more
-            self.heard(peer, now_ms)
+    def record_message(self, peer: str, now_ms: int) -> None:
+        """Record a message from a peer. This keeps the peer up, but does not mark it up.
+
+        An incoming message does not show that this node's messages reach the peer.
+        """
+        if peer in self._last_message_ms:
+            self._last_message_ms[peer] = now_ms
+
+    def record_response(self, peer: str, now_ms: int) -> bool:
+        """Record a response from a peer and mark it up. Return True if it was down before."""
+        if self._up.get(peer, True):  # already up, or no longer a peer
+            self.record_message(peer, now_ms)
             return False
-        self._heard_ms[peer] = now_ms
+        self._last_message_ms[peer] = now_ms
         self._up[peer] = True
-        self._returns[peer] += 1
+        self._up_counts[peer] += 1
         return True
 
-    def broken(self, peer: str) -> bool:
-        """Take note that the link to the peer is cut; True if it counted as up until now."""
-        was_up = self.up(peer)
+    def mark_down(self, peer: str) -> bool:
+        """Mark a peer down because its connection broke. Return True if it was up before."""
+        was_up = self.is_up(peer)
         if was_up:
             self._up[peer] = False
         return was_up
 
     def tick(self, now_ms: int) -> list[str]:
-        """Return the peers that now count as down for their silence."""
-        gap_ms = now_ms - self._ticked_ms
-        self._ticked_ms = now_ms
+        """Mark down and return the peers that have been silent for longer than the timeout."""
+        gap_ms = now_ms - self._last_tick_ms
+        self._last_tick_ms = now_ms
         if gap_ms > limits.PAUSE_MS:
-            for peer in self._heard_ms:
-                self._heard_ms[peer] += gap_ms
+            for peer in self._last_message_ms:
+                self._last_message_ms[peer] += gap_ms
         silent = [
             peer
             for peer, up in self._up.items()
-            if up and now_ms - self._heard_ms[peer] > self._suspect_ms
+            if up and now_ms - self._last_message_ms[peer] > self._suspect_timeout_ms
         ]
         for peer in silent:
             self._up[peer] = False
         return silent
 
-    def up(self, peer: str) -> bool:
-        """Say whether the peer is believed up; who is no peer is not."""
+    def is_up(self, peer: str) -> bool:
+        """Return True if the peer is up. An unknown peer is down."""
         return self._up.get(peer, False)
 
     def silent_ms(self, peer: str, now_ms: int) -> int:
-        """Return for how long nothing was heard from the peer; at most since this life began."""
-        return max(0, now_ms - self._heard_ms[peer])
+        """Return the time since the peer's last message, or since this node began to track it."""
+        return max(0, now_ms - self._last_message_ms[peer])
 
-    def returns(self, peer: str) -> int:
-        """Return how often the peer came up; the first time counts."""
-        return self._returns[peer]
+    def up_count(self, peer: str) -> int:
+        """Return how many times the peer has gone from down to up, including the first time."""
+        return self._up_counts[peer]
 
     def states(self) -> dict[str, bool]:
-        """Return the opinion about every peer."""
+        """Return a mapping from each peer to True if it is up."""
         return dict(self._up)

@@ -1,18 +1,13 @@
-"""What is claimed of a member, which claim beats which, and how long a suspicion lasts.
+"""Member states and their precedence, suspicion timeouts, and the local health score.
 
-SWIM (Das, Gupta and Motivala, 2002, section 4.2): who does not answer is first only suspected, and
-may refute that with a higher counter, which nobody but the member itself raises. Lifeguard (Dadgar,
-Phillips and Currey, 2018): a suspicion that nobody confirms lasts longer (section III.B), and who
-finds itself slow gives everybody else more time (section III.A).
+In SWIM (Das, Gupta and Motivala, 2002, section 4.2), a member that does not respond is first only
+suspected. It can refute the suspicion with a higher counter, which only that member increments.
+Lifeguard (Dadgar, Phillips and Currey, 2018) adds two rules. A suspicion lasts longer if no other
+member confirms it (section III.B), and a node that finds itself slow lengthens its timeouts
+(section III.A).
 
-The refutation counter is what SWIM calls an incarnation number; here that word belongs to the data
-directory. Nothing in this module counts towards a quorum.
-
-Rumours: claims about members that ride on messages which are sent anyway.
-
-SWIM, section 4.1: each rumour is passed on a number of times that grows with the logarithm of the
-members, those told least often first, and a message takes as many as its budget of bytes holds. So
-news reaches all with high probability, and what a member sends does not grow with their number.
+SWIM calls the counter an incarnation number. DynaKV calls it the refutation counter, because
+"incarnation" already identifies a data directory.
 """
 
 from collections.abc import Iterable
@@ -23,178 +18,195 @@ from msgspec import Struct
 
 from dynakv import limits
 
-COUNTER_MAX: Final = (1 << 64) - 1  # the wire has no more; a claim that high is a defect
+COUNTER_MAX: Final = (1 << 64) - 1  # the wire format's limit; only a bug can reach it
 
 
-class State(Enum):
-    """What is believed of a member."""
+class Liveness(Enum):
+    """The liveness of a member according to gossip."""
 
     ALIVE = "alive"
-    SUSPECT = "suspect"  # did not answer; counts as alive until that has lasted
+    SUSPECT = "suspect"  # failed a probe; treated as alive until the suspicion times out
     DEAD = "dead"
-    LEFT = "left"  # said itself that it stops
+    LEFT = "left"  # announced that it is shutting down
 
 
-class Needs(Enum):
-    """Which counter a claim needs to replace the one that is held."""
+class Precedence(Enum):
+    """The counter that a received state needs in order to override the current state."""
 
-    SAME = "the same or a higher one"
+    SAME_OR_HIGHER = "the same or a higher one"
     HIGHER = "a higher one"
 
 
-# (held, heard) -> what the heard claim needs. Accusations need no higher counter than what they
-# accuse; taking one back does, so that only the accused can do it. Read as an order: a higher
-# counter wins, and of equal ones the later of alive, suspect, dead, left.
+# (current liveness, received liveness) -> the counter that the received state needs. Suspecting a
+# member or declaring it dead works with the same counter. Reverting that needs a higher counter, so
+# only the member itself can do it. The table defines a total order: the higher counter wins, and
+# equal counters are ordered ALIVE < SUSPECT < DEAD < LEFT.
 TRANSITIONS: Final = {
-    (State.ALIVE, State.ALIVE): Needs.HIGHER,
-    (State.ALIVE, State.SUSPECT): Needs.SAME,
-    (State.ALIVE, State.DEAD): Needs.SAME,
-    (State.ALIVE, State.LEFT): Needs.SAME,
-    (State.SUSPECT, State.ALIVE): Needs.HIGHER,
-    (State.SUSPECT, State.SUSPECT): Needs.HIGHER,
-    (State.SUSPECT, State.DEAD): Needs.SAME,
-    (State.SUSPECT, State.LEFT): Needs.SAME,
-    (State.DEAD, State.ALIVE): Needs.HIGHER,
-    (State.DEAD, State.SUSPECT): Needs.HIGHER,
-    (State.DEAD, State.DEAD): Needs.HIGHER,
-    (State.DEAD, State.LEFT): Needs.SAME,
-    (State.LEFT, State.ALIVE): Needs.HIGHER,
-    (State.LEFT, State.SUSPECT): Needs.HIGHER,
-    (State.LEFT, State.DEAD): Needs.HIGHER,
-    (State.LEFT, State.LEFT): Needs.HIGHER,
+    (Liveness.ALIVE, Liveness.ALIVE): Precedence.HIGHER,
+    (Liveness.ALIVE, Liveness.SUSPECT): Precedence.SAME_OR_HIGHER,
+    (Liveness.ALIVE, Liveness.DEAD): Precedence.SAME_OR_HIGHER,
+    (Liveness.ALIVE, Liveness.LEFT): Precedence.SAME_OR_HIGHER,
+    (Liveness.SUSPECT, Liveness.ALIVE): Precedence.HIGHER,
+    (Liveness.SUSPECT, Liveness.SUSPECT): Precedence.HIGHER,
+    (Liveness.SUSPECT, Liveness.DEAD): Precedence.SAME_OR_HIGHER,
+    (Liveness.SUSPECT, Liveness.LEFT): Precedence.SAME_OR_HIGHER,
+    (Liveness.DEAD, Liveness.ALIVE): Precedence.HIGHER,
+    (Liveness.DEAD, Liveness.SUSPECT): Precedence.HIGHER,
+    (Liveness.DEAD, Liveness.DEAD): Precedence.HIGHER,
+    (Liveness.DEAD, Liveness.LEFT): Precedence.SAME_OR_HIGHER,
+    (Liveness.LEFT, Liveness.ALIVE): Precedence.HIGHER,
+    (Liveness.LEFT, Liveness.SUSPECT): Precedence.HIGHER,
+    (Liveness.LEFT, Liveness.DEAD): Precedence.HIGHER,
+    (Liveness.LEFT, Liveness.LEFT): Precedence.HIGHER,
 }
 
 
-class Claim(Struct, frozen=True, array_like=True):
-    """What somebody says of a member; a member nobody has heard of starts alive with 0."""
+class MemberState(Struct, frozen=True, array_like=True):
+    """A member's liveness and refutation counter. Every member starts as ALIVE with counter 0."""
 
-    state: State
+    liveness: Liveness
     counter: int  # the member's refutation counter
 
 
-def beats(heard: Claim, held: Claim) -> bool:
-    """Say whether a heard claim replaces the one that is held."""
-    if TRANSITIONS[held.state, heard.state] is Needs.SAME:
-        return heard.counter >= held.counter
-    return heard.counter > held.counter
+def overrides(received: MemberState, current: MemberState) -> bool:
+    """Return True if a received member state takes precedence over the current one."""
+    if TRANSITIONS[current.liveness, received.liveness] is Precedence.SAME_OR_HIGHER:
+        return received.counter >= current.counter
+    return received.counter > current.counter
 
 
-# How much of the way from the longest to the shortest time n of k confirmations go, in thousandths:
-# log(n + 1) / log(k + 1).
-_WAY: Final = {0: (1000,), 1: (0, 1000), 2: (0, 631, 1000), 3: (0, 500, 792, 1000)}
-CONFIRMATIONS_MAX: Final = 3  # more make it no shorter
+# _TIMEOUT_REDUCTION[k][n] is log(n + 1) / log(k + 1) in thousandths. It is the fraction of the
+# distance from the longest to the shortest timeout that n of k expected confirmations remove.
+_TIMEOUT_REDUCTION: Final = {0: (1000,), 1: (0, 1000), 2: (0, 631, 1000), 3: (0, 500, 792, 1000)}
+CONFIRMATIONS_MAX: Final = 3  # further confirmations do not shorten the timeout
 
 
 class Suspicion:
-    """A member under suspicion: who accuses it, since when, and when it counts as dead."""
+    """The timer of a suspected member, which shortens as other members confirm the suspicion."""
 
-    __slots__ = ("_accusers", "_confirmations", "began_ms", "longest_ms", "shortest_ms")
+    __slots__ = ("_expected_confirmations", "_reporters", "longest_ms", "shortest_ms", "started_ms")
 
-    def __init__(self, accuser: str, others: int, now_ms: int, scale: tuple[int, int]) -> None:
-        """Begin with one accuser; `others` may confirm it; `scale` is the shortest and longest."""
-        self.began_ms = now_ms
-        self.shortest_ms, self.longest_ms = scale
-        self._confirmations = min(CONFIRMATIONS_MAX, max(0, others))
-        self._accusers = {accuser: None}
+    def __init__(
+        self, reporter: str, confirmers: int, now_ms: int, timeout_range_ms: tuple[int, int]
+    ) -> None:
+        """Start the timer.
 
-    def confirm(self, accuser: str) -> bool:
-        """Take note of one more accuser; True if that shortens the time."""
-        if accuser in self._accusers or len(self._accusers) > self._confirmations:
+        Args:
+            reporter: The node that first reported the suspicion.
+            confirmers: The number of other members that could confirm it.
+            now_ms: The current monotonic time.
+            timeout_range_ms: The shortest and the longest timeout.
+        """
+        self.started_ms = now_ms
+        self.shortest_ms, self.longest_ms = timeout_range_ms
+        self._expected_confirmations = min(CONFIRMATIONS_MAX, max(0, confirmers))
+        self._reporters = {reporter: None}
+
+    def confirm(self, reporter: str) -> bool:
+        """Record that another node suspects the member. Return True if the timeout got shorter."""
+        if reporter in self._reporters or len(self._reporters) > self._expected_confirmations:
             return False
-        self._accusers[accuser] = None
+        self._reporters[reporter] = None
         return True
 
     @property
-    def ends_ms(self) -> int:
-        """When the member counts as dead, unless it refutes before."""
-        way = _WAY[self._confirmations][len(self._accusers) - 1]
-        shorter_ms = (self.longest_ms - self.shortest_ms) * way // 1000
-        return self.began_ms + self.longest_ms - shorter_ms
+    def deadline_ms(self) -> int:
+        """The time at which the member is declared dead, unless it refutes the suspicion first."""
+        reduction = _TIMEOUT_REDUCTION[self._expected_confirmations][len(self._reporters) - 1]
+        reduction_ms = (self.longest_ms - self.shortest_ms) * reduction // 1000
+        return self.started_ms + self.longest_ms - reduction_ms
 
-    def forgive(self, gap_ms: int) -> None:
-        """Give the member the time during which nobody here could have heard it."""
-        self.began_ms += gap_ms
+    def extend(self, gap_ms: int) -> None:
+        """Extend the timeout by a local pause, during which no refutation could be received."""
+        self.started_ms += gap_ms
 
 
-class Health:
-    """How far this node believes its own eyes: 0 fully, up to a bound at which it waits longest."""
+class LocalHealth:
+    """Lifeguard's local health score, which lengthens timeouts when this node itself is slow.
+
+    The score ranges from 0 (healthy) to `limits.HEALTH_MAX`.
+    """
 
     __slots__ = ("score",)
 
     def __init__(self) -> None:
-        """Begin healthy."""
+        """Start with a score of 0."""
         self.score = 0
 
-    def worse(self, by: int) -> None:
-        """Take note of signs that this node itself is slow or cut off."""
-        self.score = min(limits.HEALTH_MAX, self.score + by)
+    def degrade(self, amount: int) -> None:
+        """Raise the score after signs that this node is slow or disconnected."""
+        self.score = min(limits.HEALTH_MAX, self.score + amount)
 
-    def better(self) -> None:
-        """Take note of an answer in time."""
+    def improve(self) -> None:
+        """Lower the score by one after a successful probe."""
         self.score = max(0, self.score - 1)
 
-    def scaled(self, ms: int) -> int:
-        """Return a time as this node should wait it."""
+    def scale(self, ms: int) -> int:
+        """Multiply a timeout or interval by the score plus one."""
         return ms * (self.score + 1)
 
 
 class Rumor(Struct, frozen=True, array_like=True):
-    """A claim about a member, and who made it: for suspicions, whose confirmations count."""
+    """An update about a member's state, and the node that reported it.
+
+    A suspicion is confirmed when different nodes report it.
+    """
 
     node_id: str
-    claim: Claim
-    accuser: str
+    state: MemberState
+    reporter: str
 
     @property
-    def size(self) -> int:
-        """How many bytes of a message's budget it takes, about."""
-        return len(self.node_id) + len(self.accuser) + limits.RUMOR_FRAME_BYTES
+    def size_bytes(self) -> int:
+        """The approximate number of bytes that this rumor adds to a message."""
+        return len(self.node_id) + len(self.reporter) + limits.RUMOR_FRAME_BYTES
 
 
-class Rumors:
-    """The rumours that this node still passes on; of each member only the last one."""
+class RumorQueue:
+    """The rumors that this node still has to spread, at most one (the newest) per member."""
 
-    __slots__ = ("_told",)
+    __slots__ = ("_queue",)
 
     def __init__(self) -> None:
-        """Begin with none."""
-        self._told: dict[str, tuple[Rumor, int]] = {}  # by member: and how often it was told
+        """Create an empty queue."""
+        self._queue: dict[str, tuple[Rumor, int]] = {}  # node ID -> (rumor, times sent)
 
     def __len__(self) -> int:
-        """Return how many there are."""
-        return len(self._told)
+        """Return the number of queued rumors."""
+        return len(self._queue)
 
     def add(self, rumor: Rumor) -> None:
-        """Pass a rumour on, instead of an earlier one about the same member."""
-        self._told.pop(rumor.node_id, None)
-        self._told[rumor.node_id] = (rumor, 0)
+        """Queue a rumor, replacing any earlier rumor about the same member."""
+        self._queue.pop(rumor.node_id, None)
+        self._queue[rumor.node_id] = (rumor, 0)
 
-    def forget(self, node_id: str) -> None:
-        """Tell nothing about a member any more."""
-        self._told.pop(node_id, None)
+    def remove(self, node_id: str) -> None:
+        """Remove the queued rumor about a member, if there is one."""
+        self._queue.pop(node_id, None)
 
-    def take(self, members: int, first: Iterable[Rumor] = ()) -> tuple[Rumor, ...]:
-        """Return what the next message carries, within its budget: `first`, then the least told.
+    def take(self, member_count: int, first: Iterable[Rumor] = ()) -> tuple[Rumor, ...]:
+        """Select the rumors for the next message, up to the size limit of a message.
 
-        Each one taken counts as told; those told often enough for so many members end here.
-        O(rumours log rumours).
+        The rumors in `first` come first, followed by the queued rumors that were sent least often.
+        A rumor leaves the queue once it has been sent often enough for a cluster of `member_count`
+        nodes. The cost is O(n log n) in the number of queued rumors.
         """
-        taken = list(first)
-        if not self._told:
-            return tuple(taken)
-        left = limits.RUMOR_BYTES_MAX - sum(rumor.size for rumor in taken)
-        named = [rumor.node_id for rumor in taken]
-        times_max = limits.RUMOR_TIMES * members.bit_length()
-        # Stable: of those told equally often the older news goes first.
-        for rumor, times in sorted(self._told.values(), key=lambda told: told[1]):
-            if rumor.size > left:
+        selected = list(first)
+        if not self._queue:
+            return tuple(selected)
+        remaining_bytes = limits.RUMOR_BYTES_MAX - sum(rumor.size_bytes for rumor in selected)
+        included_ids = [rumor.node_id for rumor in selected]
+        transmits_max = limits.RUMOR_TIMES * member_count.bit_length()
+        # The sort is stable, so older rumors go first among those sent equally often.
+        for rumor, transmits in sorted(self._queue.values(), key=lambda item: item[1]):
+            if rumor.size_bytes > remaining_bytes:
                 break
-            if rumor.node_id in named:
+            if rumor.node_id in included_ids:
                 continue
-            taken.append(rumor)
-            left -= rumor.size
-            if times + 1 >= times_max:
-                del self._told[rumor.node_id]
+            selected.append(rumor)
+            remaining_bytes -= rumor.size_bytes
+            if transmits + 1 >= transmits_max:
+                del self._queue[rumor.node_id]
             else:
-                self._told[rumor.node_id] = (rumor, times + 1)
-        return tuple(taken)
+                self._queue[rumor.node_id] = (rumor, transmits + 1)
+        return tuple(selected)

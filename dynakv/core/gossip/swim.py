@@ -1,25 +1,29 @@
-"""Failure detection by gossip: SWIM probes with Lifeguard's local health, rumours, and full syncs.
+"""The SWIM failure detector, with Lifeguard's local health awareness and full state exchanges.
 
-Each interval a node probes one other member, in an order shuffled anew each round, so that each
-one's turn comes within one round (SWIM, section 4.3). Who does not answer is probed again, directly
-and through a few others; if nobody reaches it, it is suspected, and that is told to all, itself
-included. A suspect refutes by a higher counter; if it does not in time, it counts as dead. The dead
-stay in the round: a probe tells them what they are believed to be, and they refute. So a partition
-heals.
+In each probe interval, a node pings one other member. It visits the members in an order that is
+reshuffled for every round, so each member is probed once per round (SWIM, section 4.3). If a member
+does not respond, the node pings it again, both directly and through a few other members. If all of
+these pings fail, the member becomes a suspect, and that rumor is spread to all members, including
+the suspect. The suspect can refute it by incrementing its counter. Otherwise it is declared dead
+after a timeout. Dead members are still probed, so after a partition ends they learn that they were
+declared dead and refute it.
 
-News rides on probes and their answers. While there is any, a few probes more are sent per interval,
-so that it reaches everybody within a second or two. All that a node knows is exchanged with one
-other member now and then: that reaches even who missed every rumour.
+Rumors are piggybacked on pings and acks. While rumors are queued, the node sends a few extra pings
+per interval, so that a rumor reaches all members within a second or two. Occasionally it also
+exchanges its full state with one random member (push-pull), which updates members that missed a
+rumor.
 
-A node that was paused distrusts itself first: probes that were under way show nothing, suspicions
-last longer by the gap, and its local health is worse, so that it gives others more time.
+A node that detects a pause of its own process does not blame its peers for it. It ignores the
+failures of probes that were in flight, extends all suspicions by the length of the pause, and
+degrades its local health, which lengthens its timeouts.
 
-What travels beside: of each member its `Vitals`, in every probe, answer and sync. They are for
-people and for choosing whom to ask, and as old as the last round. Not a word of all this decides
-where data lives, and none of it counts towards a quorum: members come and go by `admit` and
-`expel`, never by hearsay, so that who was removed cannot gossip itself back.
+Pings, acks and push-pulls also carry `NodeMeta`. It is meant for operators and for choosing which
+replica to contact, and can be one round old. Gossip never decides data placement and never counts
+towards a quorum. Only `add_member` and `remove_member` change the member list, so a removed node
+cannot rejoin through gossip.
 
-Pure: the shell passes the time and the dice, and `ask` sends.
+The module is pure. The caller supplies the time, the random number generator and a function that
+sends requests. `suspicion.py` cites the two papers.
 """
 
 from collections.abc import Callable, Iterable
@@ -31,378 +35,452 @@ from msgspec.structs import replace
 
 from dynakv import limits
 from dynakv.core.gossip.messages import (
-    Foreign,
-    Probe,
-    Probed,
-    ProbedFor,
-    ProbeFor,
-    Question,
-    Reply,
-    Sync,
-    Vitals,
+    Ack,
+    GossipRequest,
+    GossipResponse,
+    NodeMeta,
+    NotAMember,
+    Ping,
+    PingReq,
+    PingReqAck,
+    PushPull,
 )
 from dynakv.core.gossip.suspicion import (
     COUNTER_MAX,
-    Claim,
-    Health,
+    Liveness,
+    LocalHealth,
+    MemberState,
     Rumor,
-    Rumors,
-    State,
+    RumorQueue,
     Suspicion,
-    beats,
+    overrides,
 )
 
-Then = Callable[[Reply | None, int], None]  # the reply, None if none came in time, and the time
-Ask = Callable[[str, Question, int, Then], None]  # to whom, what, within how many ms
+# Called with the response (None after a timeout) and the current time in milliseconds.
+ResponseCallback = Callable[[GossipResponse | None, int], None]
+# Sends a request. The arguments are the node ID, request, timeout in milliseconds and callback.
+SendGossipRequest = Callable[[str, GossipRequest, int, ResponseCallback], None]
 
 
-class Times(Struct, frozen=True):
-    """The intervals, which a shell may scale together. Milliseconds."""
+class GossipIntervals(Struct, frozen=True):
+    """The intervals and timeouts of the protocol.
 
-    probe: int = limits.PROBE_MS
-    timeout: int = limits.PROBE_TIMEOUT_MS
-    suspicion_min: int = limits.SUSPICION_MS_MIN
-    suspicion_max: int = limits.SUSPICION_MS_MAX
-    tell: int = limits.TELL_MS
-    sync: int = limits.SYNC_MS
-    pause: int = limits.PAUSE_MS
+    Attributes:
+        probe_ms: The time between two probes by this node.
+        probe_timeout_ms: The time to wait for an ack before probing indirectly.
+        suspicion_min_ms: The suspicion timeout once enough other members have confirmed it.
+        suspicion_max_ms: The suspicion timeout without any confirmation.
+        gossip_ms: The time between the extra pings that spread queued rumors.
+        push_pull_ms: The time between two full state exchanges.
+        pause_ms: A wake-up that is late by more than this counts as a pause of this process.
+    """
+
+    probe_ms: int = limits.PROBE_MS
+    probe_timeout_ms: int = limits.PROBE_TIMEOUT_MS
+    suspicion_min_ms: int = limits.SUSPICION_MS_MIN
+    suspicion_max_ms: int = limits.SUSPICION_MS_MAX
+    gossip_ms: int = limits.TELL_MS
+    push_pull_ms: int = limits.SYNC_MS
+    pause_ms: int = limits.PAUSE_MS
 
 
-BORN: Final = Claim(State.ALIVE, 0)
-UNKNOWN: Final = Vitals()
+INITIAL_STATE: Final = MemberState(Liveness.ALIVE, 0)
+NO_META: Final = NodeMeta()
 
 
 class _Member:
-    """What is known of another member."""
+    """The last known state and metadata of another member."""
 
-    __slots__ = ("claim", "vitals")
+    __slots__ = ("meta", "state")
 
     def __init__(self) -> None:
-        self.claim = BORN
-        self.vitals = UNKNOWN
+        self.state = INITIAL_STATE
+        self.meta = NO_META
 
 
-class Gossip:
-    """One node's part in it. Times are monotonic milliseconds."""
+class Swim:
+    """The SWIM state machine of one node. All times are monotonic milliseconds."""
 
     def __init__(
         self,
         node_id: str,
         members: Iterable[str],
         cluster_id: int,
-        times: Times,
+        intervals: GossipIntervals,
         random: Random,
-        ask: Ask,
+        send_request: SendGossipRequest,
         now_ms: int,
     ) -> None:
-        """Begin with every other member alive until shown otherwise."""
+        """Start with all other members considered alive."""
         self.node_id = node_id
         self.cluster_id = cluster_id
-        self.health = Health()
-        self.vitals = UNKNOWN
-        self._own = BORN
-        self._times = times
+        self.health = LocalHealth()
+        self.meta = NO_META
+        self._local_state = INITIAL_STATE
+        self._intervals = intervals
         self._random = random
-        self._ask = ask
+        self._send_request = send_request
         self._now_ms = now_ms
         self._members = {m: _Member() for m in sorted(members) if m != node_id}
-        self._suspects: dict[str, Suspicion] = {}  # exactly those of whom that is the claim
-        self._rumors = Rumors()
-        self._round: list[str] = []  # who is still to be probed in this round, the next one last
-        self._life = 0  # rises with every pause: what was asked before shows nothing
-        self._probe_ms = now_ms + random.randrange(times.probe)  # not all nodes at once
-        self._tell_ms = now_ms
-        self._sync_ms = now_ms + random.randrange(times.probe)
-        self._changes: list[tuple[str, State]] = []
+        self._suspects: dict[str, Suspicion] = {}  # exactly the members in state SUSPECT
+        self._rumors = RumorQueue()
+        self._round: list[str] = []  # members still to probe in this round, in reverse order
+        # Counts the pauses of this process. A probe that spans a pause cannot cause a suspicion.
+        self._pause_count = 0
+        self._next_probe_ms = now_ms + random.randrange(intervals.probe_ms)  # stagger the nodes
+        self._next_gossip_ms = now_ms
+        self._next_push_pull_ms = now_ms + random.randrange(intervals.probe_ms)
+        self._changes: list[tuple[str, Liveness]] = []
 
-    def states(self) -> dict[str, State]:
-        """Return what is believed of every other member."""
-        return {node_id: member.claim.state for node_id, member in self._members.items()}
+    def states(self) -> dict[str, Liveness]:
+        """Return the liveness of every other member, by node ID."""
+        return {node_id: member.state.liveness for node_id, member in self._members.items()}
 
-    def vitals_of(self, node_id: str) -> Vitals:
-        """Return what a member last said of itself, as far as heard."""
-        return self._members[node_id].vitals
+    def meta_of(self, node_id: str) -> NodeMeta:
+        """Return the most recent metadata that this node has received for a member."""
+        return self._members[node_id].meta
 
-    def take_changes(self) -> list[tuple[str, State]]:
-        """Return whose state changed since the last call, in order."""
+    def take_changes(self) -> list[tuple[str, Liveness]]:
+        """Return the liveness changes since the last call, oldest first."""
         changes, self._changes = self._changes, []
         return changes
 
-    def describe(self, vitals: Vitals) -> None:
-        """Say what the others shall hear of this node from now on."""
-        self.vitals = replace(vitals, beat=self.vitals.beat + 1)
+    def set_meta(self, meta: NodeMeta) -> None:
+        """Set the metadata that this node publishes from now on."""
+        self.meta = replace(meta, sequence=self.meta.sequence + 1)
 
-    def admit(self, node_id: str) -> None:
-        """Count a new member in; probed at a random place of this round."""
+    def add_member(self, node_id: str) -> None:
+        """Add a member, and schedule its probe at a random position in the current round."""
         if node_id != self.node_id and node_id not in self._members:
             self._members[node_id] = _Member()
             self._round.insert(self._random.randrange(len(self._round) + 1), node_id)
 
-    def expel(self, node_id: str) -> None:
-        """Forget a member that was removed; what is still said of it is ignored."""
+    def remove_member(self, node_id: str) -> None:
+        """Remove a member. Later rumors about it are ignored."""
         self._members.pop(node_id, None)
         self._suspects.pop(node_id, None)
-        self._rumors.forget(node_id)
+        self._rumors.remove(node_id)
 
     def leave(self) -> None:
-        """Tell the others at the next tick that this node stops: they need not suspect it first."""
-        self._own = Claim(State.LEFT, self._own.counter)
-        self._rumors.add(Rumor(self.node_id, self._own, self.node_id))
-        self._tell_ms = self._now_ms
+        """Announce at the next tick that this node is shutting down, so peers need not detect it."""
+        self._local_state = MemberState(Liveness.LEFT, self._local_state.counter)
+        self._rumors.add(Rumor(self.node_id, self._local_state, self.node_id))
+        self._next_gossip_ms = self._now_ms
 
     def wake_at(self) -> int:
-        """Return when `tick` has something to do. O(suspects)."""
-        tell_ms = [self._tell_ms] if len(self._rumors) else []
-        ends_ms = [suspicion.ends_ms for suspicion in self._suspects.values()]
-        return min([self._probe_ms, self._sync_ms, *tell_ms, *ends_ms])
+        """Return the time at which `tick` must be called next. The cost is O(suspects)."""
+        gossip_times = [self._next_gossip_ms] if len(self._rumors) else []
+        suspicion_deadlines = [suspicion.deadline_ms for suspicion in self._suspects.values()]
+        return min(
+            [self._next_probe_ms, self._next_push_pull_ms, *gossip_times, *suspicion_deadlines]
+        )
 
     def tick(self, now_ms: int) -> None:
-        """Do what is due: probe, tell, sync, and give suspects up. O(members)."""
-        self._see(now_ms)
+        """Do the work that is due: expire suspicions, probe, spread rumors and push-pull.
+
+        The cost is O(members).
+        """
+        self._advance_time(now_ms)
         for node_id in [
-            n for n, suspicion in self._suspects.items() if now_ms >= suspicion.ends_ms
+            n for n, suspicion in self._suspects.items() if now_ms >= suspicion.deadline_ms
         ]:
-            claim = Claim(State.DEAD, self._members[node_id].claim.counter)
-            self._hear(Rumor(node_id, claim, self.node_id))
-        if now_ms >= self._probe_ms:
-            self._probe_ms = now_ms + self.health.scaled(self._times.probe)
+            state = MemberState(Liveness.DEAD, self._members[node_id].state.counter)
+            self._apply_rumor(Rumor(node_id, state, self.node_id))
+        if now_ms >= self._next_probe_ms:
+            self._next_probe_ms = now_ms + self.health.scale(self._intervals.probe_ms)
             self._probe_next()
-        if len(self._rumors) and now_ms >= self._tell_ms:
-            self._tell_ms = now_ms + self._times.tell
-            for node_id in self._some(limits.TELL_PEERS):
-                self._ask(node_id, self._probe(node_id), self._times.probe, self._told(node_id))
-        if now_ms >= self._sync_ms:
-            sync_ms = self._times.sync
-            self._sync_ms = now_ms + sync_ms - self._random.randrange(sync_ms // limits.SYNC_SPREAD)
-            for node_id in self._some(1):
-                self._ask(node_id, self._sync(), self._times.probe, self._told(node_id))
+        if len(self._rumors) and now_ms >= self._next_gossip_ms:
+            self._next_gossip_ms = now_ms + self._intervals.gossip_ms
+            for node_id in self._random_alive_members(limits.TELL_PEERS):
+                self._send_request(
+                    node_id,
+                    self._make_ping(node_id),
+                    self._intervals.probe_ms,
+                    self._gossip_callback(node_id),
+                )
+        if now_ms >= self._next_push_pull_ms:
+            interval_ms = self._intervals.push_pull_ms
+            self._next_push_pull_ms = (
+                now_ms + interval_ms - self._random.randrange(interval_ms // limits.SYNC_SPREAD)
+            )
+            for node_id in self._random_alive_members(1):
+                self._send_request(
+                    node_id,
+                    self._make_push_pull(),
+                    self._intervals.probe_ms,
+                    self._gossip_callback(node_id),
+                )
 
-    def asked(
-        self, sender: str, question: Question, now_ms: int, answer: Callable[[Reply], None]
+    def handle_request(
+        self,
+        sender: str,
+        request: GossipRequest,
+        now_ms: int,
+        respond: Callable[[GossipResponse], None],
     ) -> None:
-        """Take a message of another node; `answer` is called once, perhaps later."""
-        self._see(now_ms)
-        if question.cluster_id != self.cluster_id or sender not in self._members:
-            answer(Foreign(self.cluster_id))
+        """Handle a request from another node. `respond` is called exactly once, possibly later."""
+        self._advance_time(now_ms)
+        if request.cluster_id != self.cluster_id or sender not in self._members:
+            respond(NotAMember(self.cluster_id))
             return
-        match question:
-            case Probe(_, vitals, rumors):
-                self._learn(sender, vitals, rumors)
-                answer(Probed(self.cluster_id, self.vitals, self._take(sender)))
-            case ProbeFor(_, target, rumors):
-                self._learn(sender, UNKNOWN, rumors)
-                self._probe_for(sender, target, answer)
-            case Sync():
-                answer(self._sync())
-                self._merge(sender, question)
+        match request:
+            case Ping(_, meta, rumors):
+                self._apply_updates(sender, meta, rumors)
+                respond(Ack(self.cluster_id, self.meta, self._take_rumors(sender)))
+            case PingReq(_, target, rumors):
+                self._apply_updates(sender, NO_META, rumors)
+                self._handle_ping_req(sender, target, respond)
+            case PushPull():
+                respond(self._make_push_pull())
+                self._merge(sender, request)
 
-    def _see(self, now_ms: int) -> None:
-        """Notice a pause of this node: it was to wake, and did so much later."""
+    def _advance_time(self, now_ms: int) -> None:
+        """Update the current time. If this call is long overdue, treat the delay as a local pause."""
         gap_ms = now_ms - max(self._now_ms, min(self.wake_at(), now_ms))
         self._now_ms = now_ms
-        if gap_ms <= self._times.pause:
+        if gap_ms <= self._intervals.pause_ms:
             return
-        self._life += 1
-        self.health.worse(gap_ms // self._times.pause)
+        self._pause_count += 1
+        self.health.degrade(gap_ms // self._intervals.pause_ms)
         for suspicion in self._suspects.values():
-            suspicion.forgive(gap_ms)
-        self._probe_ms = self._sync_ms = now_ms  # what happened meanwhile?
+            suspicion.extend(gap_ms)
+        # catch up on changes missed during the pause
+        self._next_probe_ms = self._next_push_pull_ms = now_ms
 
-    # --- probes ---------------------------------------------------------------------------------
+    # --- Probes ---------------------------------------------------------------------------------
 
     def _probe_next(self) -> None:
-        """Probe the next member of the round; those that left are not probed."""
+        """Probe the next member of the round, skipping members that have left."""
         for _ in range(len(self._round) + len(self._members)):
             if not self._round:
                 self._round = list(self._members)
                 self._random.shuffle(self._round)
             node_id = self._round.pop()
-            if node_id in self._members and self._state(node_id) is not State.LEFT:
+            if node_id in self._members and self._liveness(node_id) is not Liveness.LEFT:
                 self._probe_one(node_id)
                 return
 
     def _probe_one(self, node_id: str) -> None:
-        life, timeout_ms = self._life, self.health.scaled(self._times.timeout)
-        ends_ms = self._now_ms + self.health.scaled(self._times.probe)
+        pause_count, timeout_ms = (
+            self._pause_count,
+            self.health.scale(self._intervals.probe_timeout_ms),
+        )
+        deadline_ms = self._now_ms + self.health.scale(self._intervals.probe_ms)
 
-        def probed(reply: Reply | None, now_ms: int) -> None:
-            self._see(now_ms)
-            if self._answered(node_id, reply):
-                self.health.better()
-            elif life == self._life and self._state(node_id) in (State.ALIVE, State.SUSPECT):
-                self._probe_again(node_id, max(1, ends_ms - now_ms))
+        def on_response(response: GossipResponse | None, now_ms: int) -> None:
+            self._advance_time(now_ms)
+            if self._handle_response(node_id, response):
+                self.health.improve()
+            elif pause_count == self._pause_count and self._liveness(node_id) in (
+                Liveness.ALIVE,
+                Liveness.SUSPECT,
+            ):
+                self._probe_indirectly(node_id, max(1, deadline_ms - now_ms))
 
-        self._ask(node_id, self._probe(node_id), timeout_ms, probed)
+        self._send_request(node_id, self._make_ping(node_id), timeout_ms, on_response)
 
-    def _probe_again(self, node_id: str, timeout_ms: int) -> None:
-        """Probe once more, directly and through some others; suspect whom nobody reaches."""
-        helpers = self._some(limits.PROBE_HELPERS, without=node_id)
-        life, waiting, silent, reached = self._life, len(helpers) + 1, int(not helpers), False
+    def _probe_indirectly(self, node_id: str, timeout_ms: int) -> None:
+        """Ping a member again, directly and through others, and suspect it if all pings fail."""
+        helpers = self._random_alive_members(limits.PROBE_HELPERS, exclude=node_id)
+        pause_count, pending, silent_helpers, reached = (
+            self._pause_count,
+            len(helpers) + 1,
+            int(not helpers),
+            False,
+        )
 
-        def tried(asked: str) -> Then:
-            def then(reply: Reply | None, now_ms: int) -> None:
-                nonlocal waiting, silent, reached
-                self._see(now_ms)
-                waiting -= 1
-                answered = self._answered(asked, reply)
-                silent += not answered and asked != node_id
-                reached |= answered and not (isinstance(reply, ProbedFor) and not reply.reached)
-                if not (waiting or reached) and life == self._life:
-                    # Helpers that do not even say "not reached" make this node doubt itself.
-                    self.health.worse(silent)
+        def callback_for(recipient: str) -> ResponseCallback:
+            def on_response(response: GossipResponse | None, now_ms: int) -> None:
+                nonlocal pending, silent_helpers, reached
+                self._advance_time(now_ms)
+                pending -= 1
+                responded = self._handle_response(recipient, response)
+                silent_helpers += not responded and recipient != node_id
+                reached |= responded and not (
+                    isinstance(response, PingReqAck) and not response.reached
+                )
+                if not (pending or reached) and pause_count == self._pause_count:
+                    # If the helpers do not respond either, the problem is probably at this node.
+                    self.health.degrade(silent_helpers)
                     self._suspect(node_id)
 
-            return then
+            return on_response
 
-        self._ask(node_id, self._probe(node_id), timeout_ms, tried(node_id))
+        self._send_request(node_id, self._make_ping(node_id), timeout_ms, callback_for(node_id))
         for helper in helpers:
-            question = ProbeFor(self.cluster_id, node_id, self._take(helper))
-            self._ask(helper, question, timeout_ms, tried(helper))
+            request = PingReq(self.cluster_id, node_id, self._take_rumors(helper))
+            self._send_request(helper, request, timeout_ms, callback_for(helper))
 
-    def _probe_for(self, sender: str, target: str, answer: Callable[[Reply], None]) -> None:
-        """Probe for another member, and tell it in time even what failed."""
+    def _handle_ping_req(
+        self, sender: str, target: str, respond: Callable[[GossipResponse], None]
+    ) -> None:
+        """Ping `target` on behalf of `sender`.
 
-        def probed(reply: Reply | None, now_ms: int) -> None:
-            self._see(now_ms)
-            reached = self._answered(target, reply)
-            answer(ProbedFor(self.cluster_id, reached, self._take(sender)))
+        The timeout is short, so that even a failure is reported before the sender stops waiting.
+        """
+
+        def on_response(response: GossipResponse | None, now_ms: int) -> None:
+            self._advance_time(now_ms)
+            reached = self._handle_response(target, response)
+            respond(PingReqAck(self.cluster_id, reached, self._take_rumors(sender)))
 
         if target == self.node_id or target not in self._members:
-            answer(ProbedFor(self.cluster_id, target == self.node_id, self._take(sender)))
+            respond(PingReqAck(self.cluster_id, target == self.node_id, self._take_rumors(sender)))
         else:
-            self._ask(target, self._probe(target), self._times.timeout // 2, probed)
+            self._send_request(
+                target, self._make_ping(target), self._intervals.probe_timeout_ms // 2, on_response
+            )
 
-    def _answered(self, node_id: str, reply: Reply | None) -> bool:
-        """Learn from a reply; False if it is none of a member of this cluster."""
-        if reply is None or reply.cluster_id != self.cluster_id or node_id not in self._members:
+    def _handle_response(self, node_id: str, response: GossipResponse | None) -> bool:
+        """Merge the contents of a response. Return False on a timeout, rejection or unknown sender."""
+        if (
+            response is None
+            or response.cluster_id != self.cluster_id
+            or node_id not in self._members
+        ):
             return False
-        match reply:
-            case Foreign():
+        match response:
+            case NotAMember():
                 return False
-            case Probed(_, vitals, rumors):
-                self._learn(node_id, vitals, rumors)
-            case ProbedFor(_, _, rumors):
-                self._learn(node_id, UNKNOWN, rumors)
-            case Sync():
-                self._merge(node_id, reply)
+            case Ack(_, meta, rumors):
+                self._apply_updates(node_id, meta, rumors)
+            case PingReqAck(_, _, rumors):
+                self._apply_updates(node_id, NO_META, rumors)
+            case PushPull():
+                self._merge(node_id, response)
         return True
 
-    def _told(self, node_id: str) -> Then:
-        """Learn from what comes back; silence shows nothing, since nobody else tried."""
+    def _gossip_callback(self, node_id: str) -> ResponseCallback:
+        """Return the callback for a request that only spreads state.
 
-        def then(reply: Reply | None, now_ms: int) -> None:
-            self._see(now_ms)
-            self._answered(node_id, reply)
+        A timeout is ignored, because without indirect probes it is no evidence of a failure.
+        """
 
-        return then
+        def on_response(response: GossipResponse | None, now_ms: int) -> None:
+            self._advance_time(now_ms)
+            self._handle_response(node_id, response)
 
-    # --- claims ---------------------------------------------------------------------------------
+        return on_response
+
+    # --- Member states --------------------------------------------------------------------------
 
     def _suspect(self, node_id: str) -> None:
         if node_id in self._members:
-            claim = Claim(State.SUSPECT, self._members[node_id].claim.counter)
-            self._hear(Rumor(node_id, claim, self.node_id))
+            state = MemberState(Liveness.SUSPECT, self._members[node_id].state.counter)
+            self._apply_rumor(Rumor(node_id, state, self.node_id))
 
-    def _learn(self, sender: str, vitals: Vitals, rumors: Iterable[Rumor]) -> None:
+    def _apply_updates(self, sender: str, meta: NodeMeta, rumors: Iterable[Rumor]) -> None:
         member = self._members[sender]
-        if vitals.beat > member.vitals.beat or self._restarted(vitals, member):
-            member.vitals = vitals
+        if meta.sequence > member.meta.sequence or self._has_restarted(meta, member):
+            member.meta = meta
         for rumor in rumors:
-            self._hear(rumor)
+            self._apply_rumor(rumor)
 
     @staticmethod
-    def _restarted(vitals: Vitals, member: _Member) -> bool:
-        """Say whether what a member says itself begins anew; 0 is no news."""
-        return 0 < vitals.beat < member.vitals.beat
+    def _has_restarted(meta: NodeMeta, member: _Member) -> bool:
+        """Return True if the metadata's sequence went backwards, which means the member restarted.
 
-    def _hear(self, rumor: Rumor) -> None:
-        """Believe a rumour if it is news, and pass it on."""
-        node_id, claim = rumor.node_id, rumor.claim
+        A sequence of 0 means that the message carried no metadata.
+        """
+        return 0 < meta.sequence < member.meta.sequence
+
+    def _apply_rumor(self, rumor: Rumor) -> None:
+        """Apply a rumor and queue it for other members, if it contains new information."""
+        node_id, state = rumor.node_id, rumor.state
         if node_id == self.node_id:
-            self._hear_of_self(claim)
+            self._handle_rumor_about_self(state)
             return
         member = self._members.get(node_id)
         if member is None:
             return
-        if beats(claim, member.claim):
-            before, member.claim = member.claim.state, claim
+        if overrides(state, member.state):
+            previous, member.state = member.state.liveness, state
             self._suspects.pop(node_id, None)
-            if claim.state is State.SUSPECT:
-                self._suspects[node_id] = self._suspicion(rumor)
-            if claim.state is not before:
-                self._changes.append((node_id, claim.state))
-            self._tell(rumor)
+            if state.liveness is Liveness.SUSPECT:
+                self._suspects[node_id] = self._new_suspicion(rumor)
+            if state.liveness is not previous:
+                self._changes.append((node_id, state.liveness))
+            self._queue_rumor(rumor)
         elif (
             node_id in self._suspects
-            and claim == member.claim
-            and self._suspects[node_id].confirm(rumor.accuser)
+            and state == member.state
+            and self._suspects[node_id].confirm(rumor.reporter)
         ):
-            self._tell(rumor)
+            self._queue_rumor(rumor)
 
-    def _suspicion(self, rumor: Rumor) -> Suspicion:
-        """Return a new suspicion; all who are not known to be gone may confirm it."""
-        gone = (State.DEAD, State.LEFT)
-        others = sum(m.claim.state not in gone for m in self._members.values()) - 1
-        scale = (self._times.suspicion_min, self._times.suspicion_max)
-        return Suspicion(rumor.accuser, others, self._now_ms, scale)
+    def _new_suspicion(self, rumor: Rumor) -> Suspicion:
+        """Create a suspicion, which any other member that is not dead or gone can confirm."""
+        gone = (Liveness.DEAD, Liveness.LEFT)
+        confirmers = sum(m.state.liveness not in gone for m in self._members.values()) - 1
+        timeout_range_ms = (self._intervals.suspicion_min_ms, self._intervals.suspicion_max_ms)
+        return Suspicion(rumor.reporter, confirmers, self._now_ms, timeout_range_ms)
 
-    def _hear_of_self(self, claim: Claim) -> None:
-        """Refute what is wrong, by a higher counter. A former life may have had one, too."""
-        if self._own.state is State.LEFT:
+    def _handle_rumor_about_self(self, state: MemberState) -> None:
+        """Handle a rumor about this node, and refute it with a higher counter unless it is ALIVE.
+
+        An ALIVE rumor with a higher counter dates from before a restart, so this node adopts that
+        counter.
+        """
+        if self._local_state.liveness is Liveness.LEFT:
             return
-        if claim.state is State.ALIVE:
-            if beats(claim, self._own):
-                self._own = claim
+        if state.liveness is Liveness.ALIVE:
+            if overrides(state, self._local_state):
+                self._local_state = state
             return
-        if beats(claim, self._own):
-            if claim.state is State.SUSPECT:
-                self.health.worse(1)
-            self._own = Claim(State.ALIVE, min(claim.counter + 1, COUNTER_MAX))
-        # Also against an old accusation: who still holds it has missed the refutation.
-        self._tell(Rumor(self.node_id, self._own, self.node_id))
+        if overrides(state, self._local_state):
+            if state.liveness is Liveness.SUSPECT:
+                self.health.degrade(1)
+            self._local_state = MemberState(Liveness.ALIVE, min(state.counter + 1, COUNTER_MAX))
+        # Spread the refutation even if the rumor is outdated, because its sender has missed it.
+        self._queue_rumor(Rumor(self.node_id, self._local_state, self.node_id))
 
-    def _merge(self, sender: str, sync: Sync) -> None:
-        """Learn all that another member knows. What it only heard confirms no suspicion."""
-        for node_id, claim, vitals in sync.members:
+    def _merge(self, sender: str, push_pull: PushPull) -> None:
+        """Merge a member's full state. It is second-hand, so it does not confirm any suspicion."""
+        for node_id, state, meta in push_pull.members:
             if node_id == sender:
-                self._learn(sender, vitals, ())
-            elif node_id in self._members and vitals.beat > self._members[node_id].vitals.beat:
-                self._members[node_id].vitals = vitals
-            held = self._members[node_id].claim if node_id in self._members else self._own
-            if beats(claim, held):
-                self._hear(Rumor(node_id, claim, sender))
+                self._apply_updates(sender, meta, ())
+            elif node_id in self._members and meta.sequence > self._members[node_id].meta.sequence:
+                self._members[node_id].meta = meta
+            current = (
+                self._members[node_id].state if node_id in self._members else self._local_state
+            )
+            if overrides(state, current):
+                self._apply_rumor(Rumor(node_id, state, sender))
 
-    # --- what is sent ---------------------------------------------------------------------------
+    # --- Outgoing messages ----------------------------------------------------------------------
 
-    def _probe(self, node_id: str) -> Probe:
-        return Probe(self.cluster_id, self.vitals, self._take(node_id))
+    def _make_ping(self, node_id: str) -> Ping:
+        return Ping(self.cluster_id, self.meta, self._take_rumors(node_id))
 
-    def _sync(self) -> Sync:
-        others = ((m, member.claim, member.vitals) for m, member in self._members.items())
-        return Sync(self.cluster_id, ((self.node_id, self._own, self.vitals), *others))
+    def _make_push_pull(self) -> PushPull:
+        others = ((m, member.state, member.meta) for m, member in self._members.items())
+        return PushPull(self.cluster_id, ((self.node_id, self._local_state, self.meta), *others))
 
-    def _take(self, to: str) -> tuple[Rumor, ...]:
-        """Return rumours for a message; to somebody accused, first of what."""
+    def _take_rumors(self, to: str) -> tuple[Rumor, ...]:
+        """Select the rumors to piggyback on a message.
+
+        If the recipient is not considered alive, that rumor goes first so that it can be refuted.
+        """
         first: list[Rumor] = []
-        member = self._members.get(to)  # who was removed meanwhile may still be answered
-        if member is not None and member.claim.state is not State.ALIVE:
-            first = [Rumor(to, member.claim, self.node_id)]
+        member = self._members.get(to)  # the recipient may have been removed since its request
+        if member is not None and member.state.liveness is not Liveness.ALIVE:
+            first = [Rumor(to, member.state, self.node_id)]
         return self._rumors.take(len(self._members) + 1, first)
 
-    def _tell(self, rumor: Rumor) -> None:
+    def _queue_rumor(self, rumor: Rumor) -> None:
         if not len(self._rumors):
-            self._tell_ms = self._now_ms + self._times.tell
+            self._next_gossip_ms = self._now_ms + self._intervals.gossip_ms
         self._rumors.add(rumor)
 
-    def _some(self, count: int, without: str = "") -> list[str]:
-        """Return up to so many other members that are alive, drawn by lot."""
+    def _random_alive_members(self, count: int, exclude: str = "") -> list[str]:
+        """Return up to `count` random members that are alive, other than `exclude`."""
         alive = [
             node_id
             for node_id, member in self._members.items()
-            if node_id != without and member.claim.state is State.ALIVE
+            if node_id != exclude and member.state.liveness is Liveness.ALIVE
         ]
         return self._random.sample(alive, min(count, len(alive)))
 
-    def _state(self, node_id: str) -> State:
+    def _liveness(self, node_id: str) -> Liveness:
         member = self._members.get(node_id)
-        return member.claim.state if member else State.LEFT
+        return member.state.liveness if member else Liveness.LEFT

@@ -100,7 +100,7 @@ class QuorumWrite:
         asked: dict[NodeId, list[int]] = {}
         sets = self._placement.split(keys)
         for replicas, entries in sets.items():
-            up = sum(replica == own or ctx.members.up(replica) for replica in replicas)
+            up = sum(replica == own or ctx.members.is_up(replica) for replica in replicas)
             if up < self._w:
                 self._fail(entries, ErrorKind.UNAVAILABLE, self._too_few("up", up, len(replicas)))
                 continue

@@ -93,7 +93,7 @@ class HintDelivery:
             self._rest(target)
         elif placement is None:  # about to be forgotten
             self._later(target, ctx.config.heartbeat_ms)
-        elif ctx.members.up(target.peer):
+        elif ctx.members.is_up(target.peer):
             self._show(target)
             run = _Run(shelf, placement, self._too_old_ms(), sweeps=False)
             shelf.groups = {}
@@ -147,7 +147,7 @@ class HintDelivery:
             count = shelf.target.groups_at_once
             run.chunk, run.todo = run.todo[:count], run.todo[count:]
             run.after = None
-        if not run.chunk or run.failed or ctx.members.up(shelf.target.peer) == run.sweeps:
+        if not run.chunk or run.failed or ctx.members.is_up(shelf.target.peer) == run.sweeps:
             self._end(run)
             return
         run.began_ms = ctx.now.mono_ms

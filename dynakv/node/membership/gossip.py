@@ -11,14 +11,22 @@ from collections.abc import Callable
 from typing import Final
 
 from dynakv import __version__
-from dynakv.core.gossip.messages import Foreign, Probed, ProbedFor, Question, Reply, Sync, Vitals
-from dynakv.core.gossip.swim import Gossip, Then, Times
+from dynakv.core.gossip.messages import (
+    Ack,
+    GossipRequest,
+    GossipResponse,
+    NodeMeta,
+    NotAMember,
+    PingReqAck,
+    PushPull,
+)
+from dynakv.core.gossip.swim import GossipIntervals, ResponseCallback, Swim
 from dynakv.core.topology.layout import NodeId
 from dynakv.node.messages import Failed, PeerReply, Reason
 from dynakv.node.state.context import Context
 
 # The times of gossip at the product's heartbeat; other heartbeats scale them.
-_TIMES: Final = Times()
+_TIMES: Final = GossipIntervals()
 
 
 class Gossiping:
@@ -27,7 +35,7 @@ class Gossiping:
     def __init__(self, ctx: Context) -> None:
         """Begin with every peer alive until shown otherwise."""
         self._ctx = ctx
-        self._machine = Gossip(
+        self._machine = Swim(
             ctx.node_id,
             [str(member.node_id) for member in ctx.layout.members],
             ctx.layout.cluster_id,
@@ -48,18 +56,20 @@ class Gossiping:
         """Count members in and out, as the layout says."""
         peers = dict.fromkeys(self._ctx.peers)
         for gone in [peer for peer in self._members if peer not in peers]:
-            self._machine.expel(gone)
+            self._machine.remove_member(gone)
         for peer in peers:
-            self._machine.admit(peer)
+            self._machine.add_member(peer)
         self._members = peers
 
-    def asked(self, sender: str, question: Question, reply: Callable[[PeerReply], None]) -> None:
+    def asked(
+        self, sender: str, question: GossipRequest, reply: Callable[[PeerReply], None]
+    ) -> None:
         """Take a peer's message; it is answered once, perhaps later."""
 
-        def answer(found: Reply) -> None:
-            reply(Failed(Reason.FOREIGN) if isinstance(found, Foreign) else found)
+        def answer(found: GossipResponse) -> None:
+            reply(Failed(Reason.FOREIGN) if isinstance(found, NotAMember) else found)
 
-        self._machine.asked(sender, question, self._ctx.now.mono_ms, answer)
+        self._machine.handle_request(sender, question, self._ctx.now.mono_ms, answer)
         self._done()
 
     def leave(self) -> None:
@@ -68,11 +78,13 @@ class Gossiping:
         self._machine.leave()
         self._done()
 
-    def _ask(self, to: str, question: Question, timeout_ms: int, then: Then) -> None:
+    def _ask(
+        self, to: str, question: GossipRequest, timeout_ms: int, then: ResponseCallback
+    ) -> None:
         ctx = self._ctx
 
         def answered(reply: object) -> None:
-            known = isinstance(reply, Probed | ProbedFor | Sync)
+            known = isinstance(reply, Ack | PingReqAck | PushPull)
             then(reply if known else None, ctx.now.mono_ms)  # type: ignore[arg-type]
             self._done()
 
@@ -105,22 +117,22 @@ class Gossiping:
         offsets = [ctx.guard.peer_offset_ms(peer) for peer in ctx.peers]
         known = [offset for offset in offsets if offset is not None]
         median_ms = sorted(known)[len(known) // 2] if known else 0
-        self._machine.describe(Vitals(version=__version__, clock_offset_ms=-median_ms))
+        self._machine.set_meta(NodeMeta(version=__version__, clock_offset_ms=-median_ms))
 
 
-def scaled(heartbeat_ms: int) -> Times:
+def scaled(heartbeat_ms: int) -> GossipIntervals:
     """Return the intervals of gossip for such a heartbeat: all of them in proportion."""
     t = _TIMES
 
     def scale(ms: int) -> int:
-        return max(1, ms * heartbeat_ms // t.probe)
+        return max(1, ms * heartbeat_ms // t.probe_ms)
 
-    return Times(
-        probe=scale(t.probe),
-        timeout=scale(t.timeout),
-        suspicion_min=scale(t.suspicion_min),
-        suspicion_max=scale(t.suspicion_max),
-        tell=scale(t.tell),
-        sync=scale(t.sync),
-        pause=t.pause,
+    return GossipIntervals(
+        probe_ms=scale(t.probe_ms),
+        probe_timeout_ms=scale(t.probe_timeout_ms),
+        suspicion_min_ms=scale(t.suspicion_min_ms),
+        suspicion_max_ms=scale(t.suspicion_max_ms),
+        gossip_ms=scale(t.gossip_ms),
+        push_pull_ms=scale(t.push_pull_ms),
+        pause_ms=t.pause_ms,
     )

@@ -91,7 +91,7 @@ class Heartbeat:
         )
 
         def beaten(reply: object) -> None:
-            if not (ctx.members.up(peer) and ctx.guard.in_sync):
+            if not (ctx.members.is_up(peer) and ctx.guard.in_sync):
                 self._due_ms[peer] = ctx.now.mono_ms + interval_ms // limits.BEAT_CHECKS
             if isinstance(reply, Failed):
                 if reply.reason is Reason.FOREIGN:
@@ -150,13 +150,13 @@ class Heartbeat:
         ctx, peer = self._ctx, header.node_id
         theirs, ours = header.version, PROTOCOL_VERSION
         is_member = header.cluster_id == ctx.layout.cluster_id and peer in ctx.peers
-        if is_member and theirs != ours and not (peer in ctx.beaten and ctx.members.up(peer)):
+        if is_member and theirs != ours and not (peer in ctx.beaten and ctx.members.is_up(peer)):
             why = f"it speaks version {theirs} of the nodes' protocol and this node version {ours}"
             self._distrust(peer, f"{why}: run the same DynaKV on all nodes")
 
     def _distrust(self, peer: str, why: str = "its members or keyspaces differ") -> None:
         """Say once why a peer cannot be worked with; it serves nobody here."""
-        self._ctx.members.broken(peer)
+        self._ctx.members.mark_down(peer)
         if self._ctx.foreign.get(peer) != why:
             self._ctx.foreign[peer] = why
             self._ctx.note("peer_foreign", peer=peer, why=why)

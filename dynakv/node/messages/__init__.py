@@ -37,7 +37,7 @@ from typing import Final
 from msgspec import Struct
 
 from dynakv import limits
-from dynakv.core.gossip.messages import Probe, Probed, ProbedFor, ProbeFor, Question, Sync
+from dynakv.core.gossip.messages import Ack, GossipRequest, Ping, PingReq, PingReqAck, PushPull
 from dynakv.core.record import Record
 from dynakv.core.store.disk_space import DiskUsage
 from dynakv.core.store.operations import CountLiveResult
@@ -377,15 +377,17 @@ LayoutMessage = ChangeLayout | AdoptLayout | FetchLayout | TellMoves
 LayoutReply = LayoutChanged | LayoutAdopted | LayoutFetched | MovesTold
 RepairMessage = Compare | ScanLeaves | Fence | RaiseFloor | CountGroups
 RepairReply = Compared | LeavesScanned | Fenced | FloorRaised | CountLiveResult
-GossipReply = Probed | ProbedFor | Sync
-PeerMessage = Save | Load | Scan | Beat | Question | RepairMessage | LayoutMessage | RaftMessage
+GossipReply = Ack | PingReqAck | PushPull
+PeerMessage = (
+    Save | Load | Scan | Beat | GossipRequest | RepairMessage | LayoutMessage | RaftMessage
+)
 PeerReply = (
     Saved | Loaded | Scanned | Beaten | GossipReply | RepairReply | LayoutReply | RaftReply | Failed
 )
 # What a replica says of what it holds: from one that may have forgotten it counts for nothing.
 TELLING: Final = (Loaded, Scanned, CountLiveResult, Compared, LeavesScanned, Fenced, FloorRaised)
 # Few and small: they neither fill a queue nor find it full, since a busy node is not a dead one.
-CONTROL: Final = (Beat, Probe, ProbeFor, Sync)
+CONTROL: Final = (Beat, Ping, PingReq, PushPull)
 
 PROTOCOL_VERSION: Final = 2  # two nodes with different ones take nothing from each other
 

@@ -100,7 +100,7 @@ class RaftLogs:
             progress.assumed_match
             for peer, progress in member.tracker.progress.items()
             if progress.state is not ProgressState.SNAPSHOT
-            and self._ctx.members.up(group.nodes.get(peer, ""))
+            and self._ctx.members.is_up(group.nodes.get(peer, ""))
         ]
 
 
@@ -113,7 +113,7 @@ def common_fullness(ctx: Context, group: Group) -> DiskUsage:
         return DiskUsage.NORMAL
     voters = group.state.membership.voters
     nodes = [group.nodes.get(member, NodeId("")) for member in voters]
-    up = [node for node in nodes if node == ctx.node_id or ctx.members.up(node)]
+    up = [node for node in nodes if node == ctx.node_id or ctx.members.is_up(node)]
     found = sorted(disk_of(ctx, group, node) for node in up or [ctx.node_id])
     return found[min(len(voters) // 2, len(found) - 1)]
 

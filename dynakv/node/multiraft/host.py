@@ -362,10 +362,10 @@ class Consensus:
         self._looking = False
         if any(placement.raft for placement in ctx.by_id.values()):
             self._look_around_later()
-        if not all(ctx.members.up(peer) for peer in ctx.peers):
+        if not all(ctx.members.is_up(peer) for peer in ctx.peers):
             for where, group in self.groups.items():
                 leader = group.leader
-                if leader != ctx.node_id and not (leader and ctx.members.up(leader)):
+                if leader != ctx.node_id and not (leader and ctx.members.is_up(leader)):
                     self.wake(where)
         if ctx.now.mono_ms >= self._balance_at_ms:
             self._balance_at_ms = ctx.now.mono_ms + ctx.config.raft_balance_ms

@@ -9,7 +9,7 @@ no turn, and keeps nothing.
 from collections.abc import Callable, Mapping
 
 from dynakv import limits
-from dynakv.core.gossip.suspicion import State
+from dynakv.core.gossip.suspicion import Liveness
 from dynakv.core.raft.member import Role
 from dynakv.core.raft.messages import NO_MEMBER, MemberId
 from dynakv.core.topology.layout import NodeId
@@ -62,7 +62,7 @@ class RaftLeadership:
 
         One member does: the first in turn whose node is up.
         """
-        member, up = group.raft.member, self._ctx.members.up
+        member, up = group.raft.member, self._ctx.members.is_up
         if member.lead != NO_MEMBER or member.role is Role.CANDIDATE or self._resigned:
             return False
         if not member.election_elapsed or member.election_elapsed % limits.RAFT_SEEK_TICKS:
@@ -123,11 +123,12 @@ class RaftLeadership:
         member = group.raft.member
         mine = [m for m in member.tracker.progress if group.nodes.get(m) == node]
         to = next((m for m in mine if m in group.state.membership.voters), None)
-        if to is None or to == member.id or not self._ctx.members.up(node):
+        if to is None or to == member.id or not self._ctx.members.is_up(node):
             return False
         if member.tracker.progress[to].match + behind_max < member.log.last:
             return False
-        if self._ctx.beliefs().get(node) is State.LEFT:  # it still serves peers, but not for long
+        # it still serves peers, but not for long
+        if self._ctx.beliefs().get(node) is Liveness.LEFT:
             return False
         self._busy(group.where)
         group.raft.transfer_leader(to)

@@ -286,7 +286,7 @@ class RaftJoining:
         by_peer: dict[NodeId, list[Where]] = {}
         for where in begun + others:
             for node in ctx.by_id[where[0]].replicas[where[1]]:
-                if node != ctx.node_id and ctx.members.up(node):
+                if node != ctx.node_id and ctx.members.is_up(node):
                     by_peer.setdefault(node, []).append(where)
         for node, wheres in by_peer.items():
             members = [self._joining[where].member for where in wheres]
@@ -502,7 +502,7 @@ class RaftLeaving:
             ):
                 continue
             for node in placement.replicas[group.where[1]]:
-                if node != ctx.node_id and ctx.members.up(node):
+                if node != ctx.node_id and ctx.members.is_up(node):
                     by_peer.setdefault(node, []).append(group)
         for node, some in by_peer.items():
             ask = RaftJoin(

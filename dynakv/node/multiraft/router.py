@@ -185,7 +185,9 @@ class Router:
             return None  # an election is under way, and its end will be heard
         placement = self._ctx.by_id.get(errand.where[0], errand.placement)  # it may have moved
         replicas = placement.replicas[errand.where[1]]
-        up = [node for node in replicas if node != self._ctx.node_id and self._ctx.members.up(node)]
+        up = [
+            node for node in replicas if node != self._ctx.node_id and self._ctx.members.is_up(node)
+        ]
         tried = self._tries[errand.where] = self._tries.get(errand.where, 0) + 1
         return up[tried % len(up)] if up else None
 

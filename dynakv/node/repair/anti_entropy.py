@@ -1,8 +1,8 @@
 """Anti-entropy: replicas compare their hash trees and ship what differs.
 
 `sync` compares one group with one peer; everything that makes replicas equal without a client's
-request goes through it. Sessions (`node/repair/session.py`) run a few at a time, in the order in which
-they were asked for.
+request goes through it. Sessions (`node/repair/session.py`) run a few at a time, in the order in
+which they were asked for.
 """
 
 from collections.abc import Callable
@@ -55,7 +55,7 @@ class AntiEntropy:
         elif not {ctx.node_id, peer} <= set(placement.replicas[group]) or peer == ctx.node_id:
             why = f"group {group} has no replicas on both {ctx.node_id} and {peer}"
             then(Synced(Ending.FAILED, why))
-        elif not ctx.members.up(peer):
+        elif not ctx.members.is_up(peer):
             then(Synced(Ending.FAILED, f"{peer} is down"))
         elif len(self._waiting) >= limits.REPAIR_WAITING_MAX:
             why = f"{len(self._waiting)} sessions wait already"

@@ -82,7 +82,7 @@ class Healer:
         others = [r for r in placement.replicas[group] if r != ctx.node_id]
         accepted = ctx.damaged_rows.released(placement.keyspace_id, key)
         if accepted is not None:
-            return [[r for r in others if r in accepted or ctx.members.up(r)]]
+            return [[r for r in others if r in accepted or ctx.members.is_up(r)]]
         if not placement.shrunk(group):
             return []
         before = placement.moves[group].previous_replicas

@@ -87,7 +87,7 @@ class Recovery:
 
     def accept_damage(self, keyspace_id: int | None = None) -> int:
         """Let damaged rows be healed from whoever is up (None: of all keyspaces); how many."""
-        up = frozenset(peer for peer in self._ctx.peers if self._ctx.members.up(peer))
+        up = frozenset(peer for peer in self._ctx.peers if self._ctx.members.is_up(peer))
         rows = self._ctx.damaged_rows.release(keyspace_id, up)
         if rows:
             self._ctx.note("loss_accepted", rows=rows)
@@ -126,7 +126,7 @@ class Recovery:
             self._end(where)
             return False
         for peer in sorted(placement.replicas[group], key=partial(placement.comes, group)):
-            if peer != ctx.node_id and peer not in merged and ctx.members.up(peer):
+            if peer != ctx.node_id and peer not in merged and ctx.members.is_up(peer):
                 self._busy[where] = None
                 then = partial(self._synced, where, merged, peer)
                 self._anti_entropy.sync(keyspace, group, peer, then)

@@ -239,7 +239,7 @@ class Rounds:
         for peer in ctx.peers:
             self._note_return(peer)
             plan = self._plans.get(peer)
-            if plan is None or now_ms < plan.due_ms or not ctx.members.up(peer):
+            if plan is None or now_ms < plan.due_ms or not ctx.members.is_up(peer):
                 continue
             if any(begun.peer == peer for begun in self._begun):
                 continue
@@ -253,7 +253,7 @@ class Rounds:
     def _note_return(self, peer: NodeId) -> None:
         """Plan a round with a peer that came back, or that this node hears for the first time."""
         ctx = self._ctx
-        returns, known = ctx.members.returns(peer), self._returns.get(peer, 0)
+        returns, known = ctx.members.up_count(peer), self._returns.get(peer, 0)
         if returns == known:
             return
         self._returns[peer] = returns
@@ -315,7 +315,7 @@ class Rounds:
             placement = ctx.by_id.get(keyspace)
             if placement is None or not {ctx.node_id, peer} <= set(placement.replicas[group]):
                 continue  # its own replicas compare it in their next round
-            if ctx.members.up(peer) and ctx.trees.is_known(keyspace, group):
+            if ctx.members.is_up(peer) and ctx.trees.is_known(keyspace, group):
                 room -= 1
                 self._anti_entropy.sync(keyspace, group, peer, partial(self._synced, mark))
             else:

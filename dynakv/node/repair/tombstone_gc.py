@@ -205,7 +205,7 @@ class _Attempt:
             self._ended()
             return
         for member in placement.replicas[self._group]:
-            if member != self._ctx.node_id and not self._ctx.members.up(member):
+            if member != self._ctx.node_id and not self._ctx.members.is_up(member):
                 self._end(member)
                 return
         fence = Fence(self._keyspace, placement.epoch, [self._group], self._cut)

@@ -87,7 +87,7 @@ class _Count:
         others = [
             replica
             for replica in placement.replicas[self._group]
-            if replica not in (ctx.node_id, self._peer) and ctx.members.up(replica)
+            if replica not in (ctx.node_id, self._peer) and ctx.members.is_up(replica)
         ]
         self._out = len(others)
         if not others:

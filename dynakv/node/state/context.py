@@ -9,8 +9,8 @@ from xxhash import xxh3_64_intdigest
 
 from dynakv import limits
 from dynakv.core.clock_monitor import ClockMonitor
-from dynakv.core.gossip.reachability import Members, MemberView
-from dynakv.core.gossip.suspicion import State
+from dynakv.core.gossip.reachability import MemberView, Reachability
+from dynakv.core.gossip.suspicion import Liveness
 from dynakv.core.hlc import HybridClock
 from dynakv.core.record import Record
 from dynakv.core.store import metadata
@@ -104,10 +104,10 @@ class Context:
         self.full_peers: dict[str, DiskUsage] = {}  # of the others' disks, where not ROOMY
         self.client_addresses: dict[str, str] = {}  # of the peers heard from
         self.foreign: dict[str, str] = {}  # peers that cannot be worked with, and why
-        self.beliefs: Callable[[], dict[str, State]] = dict  # what gossip says of the peers
+        self.beliefs: Callable[[], dict[str, Liveness]] = dict  # what gossip says of the peers
         self.pace = Pace([self.node_id, *self.peers], config.hedge_ms)
         self.courtesy = Courtesy(config.repair_share_percent)
-        self.members = Members(self.peers, now.mono_ms, config.suspect_ms)
+        self.members = Reachability(self.peers, now.mono_ms, config.suspect_ms)
         self.peer_epochs: dict[str, tuple[int, int]] = {}  # incarnation, epoch of its layout
         self.beaten: dict[str, None] = {}  # peers that answered a heartbeat of this life
         self.unsure: dict[str, None] = {}  # peers that may have forgotten what they held
@@ -149,7 +149,7 @@ class Context:
         peers = [m.node_id for m in self.layout.members if m.node_id != self.node_id]
         if peers != self.peers:
             self.peers = peers
-            self.members.follow(peers, self.now.mono_ms)
+            self.members.set_peers(peers, self.now.mono_ms)
             self.pace.follow([self.node_id, *peers])
             self.guard.set_peers(peers)
 
@@ -204,12 +204,12 @@ class Context:
     def member_views(self) -> dict[str, MemberView]:
         """Return what this node believes of each member."""
         beliefs = self.beliefs()
-        views = {str(self.node_id): MemberView(True, self.config.client_address, 0, State.ALIVE)}
+        views = {str(self.node_id): MemberView(True, self.config.client_address, 0, Liveness.ALIVE)}
         for peer in self.peers:
             address = self.client_addresses.get(peer, "")
             offset_ms = self.guard.peer_offset_ms(peer)
             views[peer] = MemberView(
-                self.members.up(peer), address, offset_ms, beliefs.get(peer, State.ALIVE)
+                self.members.is_up(peer), address, offset_ms, beliefs.get(peer, Liveness.ALIVE)
             )
         return views
 
@@ -246,15 +246,15 @@ class Context:
         if self.unsure and to in self.unsure and isinstance(reply, TELLING):
             reply = Failed(Reason.RECOVERING)
         failed = isinstance(reply, Failed)
-        if failed and reply.reason is Reason.UNREACHABLE and self.members.broken(to):  # type: ignore[attr-defined]
+        if failed and reply.reason is Reason.UNREACHABLE and self.members.mark_down(to):  # type: ignore[attr-defined]
             self.note("peer_down", peer=to, why="unreachable")
         then(reply)
-        if not failed and to != STORE and not self.members.up(to):
+        if not failed and to != STORE and not self.members.is_up(to):
             self.peer_answered(to)
 
     def peer_answered(self, peer: str) -> None:
         """Take note that a peer can be reached: it gave a good reply, to whatever it was asked."""
-        if peer not in self.foreign and self.members.answered(peer, self.now.mono_ms):
+        if peer not in self.foreign and self.members.record_response(peer, self.now.mono_ms):
             self.note("peer_up", peer=peer)
 
     def at(self, mono_ms: int, wake: Callable[[], None]) -> None:

@@ -296,7 +296,7 @@ class Changes:
         return None
 
     def _down(self) -> list[NodeId]:
-        return [peer for peer in self._ctx.peers if not self._ctx.members.up(peer)]
+        return [peer for peer in self._ctx.peers if not self._ctx.members.is_up(peer)]
 
     def _new_id(self) -> KeyspaceId:
         """Return an id that no keyspace has or had: 64 random bits do not come twice."""
@@ -357,7 +357,7 @@ class Changes:
         enough = before.has_majority_without(missing)
         if not enough or may_still_be_served(before, current.change, missing):
             return missing
-        return [peer for peer in missing if ctx.members.up(peer)]
+        return [peer for peer in missing if ctx.members.is_up(peer)]
 
     def _expire(self) -> None:
         """Answer what waited until its deadline; a change that was begun goes on without us."""

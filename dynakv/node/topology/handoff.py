@@ -140,7 +140,9 @@ class Handover:
             return
         before, self._after[where] = self._after.get(where), page.keys[-1]
         replicas = placement.replicas[where[1]]
-        up = [r for r in replicas if self._ctx.members.up(r) and not placement.comes(where[1], r)]
+        up = [
+            r for r in replicas if self._ctx.members.is_up(r) and not placement.comes(where[1], r)
+        ]
         both = placement.shrunk(where[1])
         if len(up) < 1 + both:
             self.go_on(failed=True)

@@ -87,7 +87,7 @@ class Conductor:
                 ctx.at(ctx.now.mono_ms + rest_ms, self._look)
                 return
         self._told, self._late = {ctx.node_id: self.tell()}, set()
-        up = [peer for peer in ctx.peers if ctx.members.up(peer)]
+        up = [peer for peer in ctx.peers if ctx.members.is_up(peer)]
         self._out = len(up)
         if not up:
             self._go_on()
@@ -99,7 +99,7 @@ class Conductor:
         """Say whether everybody who is up has the layout; who takes too long counts as down."""
         ctx = self._ctx
         now_ms = ctx.now.mono_ms
-        if not any(ctx.members.up(peer) and self._behind(peer) for peer in ctx.peers):
+        if not any(ctx.members.is_up(peer) and self._behind(peer) for peer in ctx.peers):
             self._waits_since_ms = None
             return True
         if self._waits_since_ms is None:
@@ -126,7 +126,7 @@ class Conductor:
         if change is None or not changes.idle:
             return
         staying = {member.node_id for member in change.target_members}
-        leaving = [peer for peer in ctx.peers if peer not in staying and ctx.members.up(peer)]
+        leaving = [peer for peer in ctx.peers if peer not in staying and ctx.members.is_up(peer)]
         if any(peer not in self._told for peer in leaving):
             return  # it may only be slow, and hold what nobody else has; else it is soon down
         layout = transition.advance_change(ctx.layout, self._seen())

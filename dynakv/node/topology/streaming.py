@@ -111,7 +111,7 @@ class Settling:
         if where in ctx.recovering or not ctx.trees.is_known(keyspace, group):
             return False
         for peer in merging.order:
-            ready = ctx.members.up(peer) and (ctx.epoch_of(peer) or 0) >= ctx.layout.epoch
+            ready = ctx.members.is_up(peer) and (ctx.epoch_of(peer) or 0) >= ctx.layout.epoch
             if ready and peer not in merging.merged:
                 merging.busy = True
                 then = partial(self._synced, where, merging, peer)

@@ -1,4 +1,5 @@
-"""Gossip among many members in one process: `python -m dynakv.sim.scenarios.gossip` prints its figures.
+"""Gossip among many members in one process: `python -m dynakv.sim.scenarios.gossip` prints its
+figures.
 
 Only the failure detector runs here, not the nodes around it: so 200 members fit. Messages are
 delayed and lost, members are killed, paused, started again and cut off from each other; one
@@ -16,9 +17,9 @@ from typing import Final
 import msgspec
 from msgspec import Struct
 
-from dynakv.core.gossip.messages import Question, Reply, Sync, Vitals
-from dynakv.core.gossip.suspicion import State
-from dynakv.core.gossip.swim import Gossip, Times
+from dynakv.core.gossip.messages import GossipRequest, GossipResponse, NodeMeta, PushPull
+from dynakv.core.gossip.suspicion import Liveness
+from dynakv.core.gossip.swim import GossipIntervals, Swim
 
 DELAY_MS_MAX: Final = 50
 LOSS_PERCENT: Final = 5
@@ -34,14 +35,14 @@ class Verdict(Struct, frozen=True):
     at_ms: int
     by: str
     of: str
-    state: State
+    state: Liveness
     wrong: bool
 
 
 class _Process:
     """One member as the world sees it."""
 
-    def __init__(self, gossip: Gossip) -> None:
+    def __init__(self, gossip: Swim) -> None:
         self.gossip = gossip
         self.life = 0  # rises with every start
         self.up = True
@@ -56,7 +57,11 @@ class World:
     """Members `m0`, `m1`, ... and the network between them."""
 
     def __init__(
-        self, count: int, seed: int, loss_percent: int = LOSS_PERCENT, times: Times | None = None
+        self,
+        count: int,
+        seed: int,
+        loss_percent: int = LOSS_PERCENT,
+        times: GossipIntervals | None = None,
     ) -> None:
         """Start them all at 0 ms."""
         self.now_ms = 0
@@ -64,7 +69,7 @@ class World:
         self.random = Random(seed)  # noqa: S311  not a secret: a universe that can be repeated
         self.loss_percent = loss_percent
         self.names = [f"m{i}" for i in range(count)]
-        self._times = times or Times()
+        self._times = times or GossipIntervals()
         self._events: list[tuple[int, int, Event]] = []
         self._sequence = 0
         self._cluster = dict.fromkeys(self.names, 7)
@@ -103,7 +108,7 @@ class World:
         for name, process in self.processes.items():
             process.side = int(name in chosen)
 
-    def states_of(self, name: str) -> list[State]:
+    def states_of(self, name: str) -> list[Liveness]:
         """Return what the running members believe of one of them."""
         return [
             process.gossip.states()[name]
@@ -111,8 +116,8 @@ class World:
             if other != name and process.up
         ]
 
-    def _gossip(self, name: str) -> Gossip:
-        gossip = Gossip(
+    def _gossip(self, name: str) -> Swim:
+        gossip = Swim(
             name,
             self.names,
             self._cluster[name],
@@ -121,7 +126,7 @@ class World:
             lambda to, question, timeout_ms, then: self._ask(name, to, question, timeout_ms, then),
             self.now_ms,
         )
-        gossip.describe(Vitals(version="0.1.0", load=100, disk_used_bytes=1 << 30))
+        gossip.set_meta(NodeMeta(version="0.1.0", load=100, disk_used_bytes=1 << 30))
         return gossip
 
     def _at(self, at_ms: int, name: str, event: Event) -> None:
@@ -158,38 +163,40 @@ class World:
         for of, state in self.processes[name].gossip.take_changes():
             other = self.processes[of]
             reachable = other.up and other.side == self.processes[name].side
-            wrong = reachable and other.paused_until_ms + self._times.probe < self.now_ms
+            wrong = reachable and other.paused_until_ms + self._times.probe_ms < self.now_ms
             self.verdicts.append(Verdict(self.now_ms, name, of, state, wrong))
 
     def _ask(
         self,
         name: str,
         to: str,
-        question: Question,
+        question: GossipRequest,
         timeout_ms: int,
-        then: Callable[[Reply | None, int], None],
+        then: Callable[[GossipResponse | None, int], None],
     ) -> None:
         ended = False
 
-        def end(reply: Reply | None) -> None:
+        def end(reply: GossipResponse | None) -> None:
             nonlocal ended
             if not ended:
                 ended = True
                 then(reply, self.now_ms)
 
-        def answer(reply: Reply) -> None:
+        def answer(reply: GossipResponse) -> None:
             self._send(to, name, reply, lambda: end(reply))
 
         def arrive() -> None:
-            self.processes[to].gossip.asked(name, question, self.now_ms, answer)
+            self.processes[to].gossip.handle_request(name, question, self.now_ms, answer)
 
         self._send(name, to, question, arrive)
         self._at(self.now_ms + timeout_ms, name, lambda: end(None))
 
-    def _send(self, name: str, to: str, message: Question | Reply, arrive: Event) -> None:
+    def _send(
+        self, name: str, to: str, message: GossipRequest | GossipResponse, arrive: Event
+    ) -> None:
         process = self.processes[name]
         size = len(_ENCODER.encode(message))
-        if isinstance(message, Sync):
+        if isinstance(message, PushPull):
             process.sync_bytes += size
         else:
             process.sent_bytes += size
@@ -220,8 +227,8 @@ def measure(count: int, seed: int, quiet_s: int, deaths: int) -> Figures:
     world.run(quiet_s * 1000)
     sent_bytes = sum(process.sent_bytes for process in world.processes.values())
     sync_bytes = sum(process.sync_bytes for process in world.processes.values())
-    suspected = sum(v.wrong and v.state is State.SUSPECT for v in world.verdicts)
-    declared = sum(v.wrong and v.state is State.DEAD for v in world.verdicts)
+    suspected = sum(v.wrong and v.state is Liveness.SUSPECT for v in world.verdicts)
+    declared = sum(v.wrong and v.state is Liveness.DEAD for v in world.verdicts)
     first_ms, all_ms = [], []
     for i in range(deaths):
         name = world.names[i % count]
@@ -231,7 +238,7 @@ def measure(count: int, seed: int, quiet_s: int, deaths: int) -> Figures:
         seen = [
             v.at_ms - died_ms
             for v in world.verdicts
-            if v.at_ms > died_ms and v.of == name and v.state is State.DEAD
+            if v.at_ms > died_ms and v.of == name and v.state is Liveness.DEAD
         ]
         if len(seen) >= count - 1:
             first_ms.append(min(seen))

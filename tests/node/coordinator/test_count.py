@@ -82,7 +82,7 @@ def test_as_many_other_keys_are_no_agreement() -> None:
             cluster.failing[silent, Save] = Reason.BROKEN
         cluster.put(key, b"v", at=node, w=1)
         cluster.failing.clear()
-    cluster.nodes["n1"].context.members.broken("n3")  # so that n2 is asked
+    cluster.nodes["n1"].context.members.mark_down("n3")  # so that n2 is asked
     assert group in total(cluster)[1]
 
 

@@ -152,7 +152,7 @@ def test_a_failed_replica_is_replaced_at_once() -> None:
 def test_a_replica_that_is_down_is_asked_last() -> None:
     cluster = warmed()
     cluster.put(b"k", b"v")
-    cluster.nodes["n1"].context.members.broken("n2")
+    cluster.nodes["n1"].context.members.mark_down("n2")
     cluster.sent.clear()
     for _ in range(6):
         cluster.ask(Get("default", [b"k"]))
@@ -330,7 +330,7 @@ def test_a_corrupted_answer_does_not_count_as_a_holder_of_the_winner() -> None:
         lambda r: replace(r, value_time=r.value_time + later, expiry_time=r.expiry_time + later),
         "n2",
     )
-    cluster.nodes["n1"].context.members.broken("n3")  # so that n2 is asked first
+    cluster.nodes["n1"].context.members.mark_down("n3")  # so that n2 is asked first
     cluster.hold("n2", Save)
     cluster.hold("n3", Save)
     call = cluster.submit(Get("default", [b"k"]))
@@ -407,7 +407,7 @@ def test_a_slow_replica_is_asked_before_one_that_is_down() -> None:
     cluster.pass_ms(8_000)  # it is down, and leaves heartbeats unanswered
     context = cluster.nodes["n1"].context
     context.pace.asked("n2", 1, cluster.now.mono_ms - limits.SLOW_MS)
-    assert not context.members.up("n3")
+    assert not context.members.is_up("n3")
     cluster.sent.clear()
     for _ in range(3):  # whoever's turn it is
         assert value_of(cluster.ask(Get("default", [b"k"]))) == b"v"

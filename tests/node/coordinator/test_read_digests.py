@@ -86,7 +86,7 @@ def test_small_and_large_values_are_read_together() -> None:
 
 def test_a_newer_record_is_fetched_and_written_back_before_the_answer() -> None:
     cluster = split("n2", config=ALL)
-    cluster.nodes["n1"].context.members.broken("n3")  # so that n2 is asked
+    cluster.nodes["n1"].context.members.mark_down("n3")  # so that n2 is asked
     cluster.hold("n3", Save)
     assert value_of(cluster.ask(Get("default", [b"k"]))) == b"new"
     assert cluster.asked(Load) == [("n1", "n2"), ("n1", "n2")]
@@ -107,7 +107,7 @@ def test_an_older_record_is_not_fetched_and_is_replaced_before_the_answer() -> N
 
 def test_a_late_digest_of_something_newer_still_repairs() -> None:
     cluster = split("n3", config=ALL)
-    cluster.nodes["n1"].context.members.broken("n3")
+    cluster.nodes["n1"].context.members.mark_down("n3")
     cluster.hold("n3", Load)
     call = cluster.submit(Get("default", [b"k"], ConsistencyLevel.ALL))
     cluster.run()
@@ -147,7 +147,7 @@ def newer_on_n2(*keys: bytes) -> Cluster:
         cluster.put(key, b"new " + key, at="n2", w=1)
     cluster.failing.clear()
     cluster.flip("n1", keys[0])
-    cluster.nodes["n1"].context.members.broken("n3")  # so that n2 is asked first
+    cluster.nodes["n1"].context.members.mark_down("n3")  # so that n2 is asked first
     return cluster
 
 
@@ -180,7 +180,7 @@ def test_a_corrupted_digest_is_no_answer() -> None:
 
         cluster.sent.clear()
         cluster.alter = corrupt
-        cluster.nodes["n1"].context.members.broken("n3")  # so that n2 is asked first
+        cluster.nodes["n1"].context.members.mark_down("n3")  # so that n2 is asked first
         assert value_of(cluster.ask(Get("default", [b"k"]))) == b"good"
         assert len(cluster.asked(Load)) == 2
         assert set(values(cluster, b"k").values()) == {b"good"}

@@ -129,7 +129,7 @@ def test_an_answer_that_comes_while_the_winner_is_written_back_is_not_counted() 
     for node in ("n2", "n3", "n4", "n5"):
         cluster.hold(node, Save)
     cluster.hold("n5")
-    cluster.nodes["n1"].context.members.broken("n5")  # so that it is asked last
+    cluster.nodes["n1"].context.members.mark_down("n5")  # so that it is asked last
     call = cluster.submit(Get("default", [b"k"]))
     cluster.run()
     cluster.pass_ms(120)

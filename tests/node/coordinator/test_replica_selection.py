@@ -1,4 +1,6 @@
-"""Claims about `dynakv.node.coordinator.replica_selection`: whom an operation asks first, and for how long alone."""
+"""Claims about `dynakv.node.coordinator.replica_selection`: whom an operation asks first, and for
+how long alone.
+"""
 
 from dynakv import limits
 from dynakv.core.topology.layout import NodeId
@@ -19,7 +21,7 @@ def test_the_own_replica_comes_first_and_the_others_take_turns() -> None:
 
 def test_slow_replicas_come_after_the_others_and_those_down_last() -> None:
     ctx = warmed(4).nodes["n1"].context
-    ctx.members.broken("n2")
+    ctx.members.mark_down("n2")
     ctx.pace.asked("n1", 1, ctx.now.mono_ms - limits.SLOW_MS)
     for ctx.counters.gets in range(4):
         first, second, *others = by_preference(ctx, REPLICAS)

@@ -362,7 +362,7 @@ def test_a_replica_that_is_silent_but_up_is_replaced_and_the_next_page_goes_arou
         assert cluster.parts(call) == []
         cluster.pass_ms(550)
         assert keys_of(listed_of(cluster.parts(call))) == names
-        assert cluster.nodes["n1"].context.members.up("n2")
+        assert cluster.nodes["n1"].context.members.is_up("n2")
         cluster.sent.clear()
         assert keys_of(page(cluster)) == names
         assert ("n1", "n2") not in cluster.asked(Scan)

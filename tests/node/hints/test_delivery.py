@@ -233,7 +233,7 @@ def test_a_target_without_room_takes_the_deletions_of_a_page() -> None:
 
 def test_hints_that_became_too_old_are_handed_over_instead_of_sent() -> None:
     cluster = away("n3", keys=5, hint_age_ms=5 * SECOND)
-    cluster.nodes["n1"].context.members.broken("n3")
+    cluster.nodes["n1"].context.members.mark_down("n3")
     cluster.sent.clear()
     cluster.pass_ms(6 * SECOND)
     cluster.unreachable.clear()

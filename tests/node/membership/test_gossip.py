@@ -1,40 +1,40 @@
 """Gossip inside nodes: what they come to believe of each other, and what does not disturb them."""
 
 from dynakv import limits
-from dynakv.core.gossip.messages import Probe, Probed, Sync, Vitals
-from dynakv.core.gossip.suspicion import Claim, Rumor, State
-from dynakv.core.gossip.swim import Times
+from dynakv.core.gossip.messages import Ack, NodeMeta, Ping, PushPull
+from dynakv.core.gossip.suspicion import Liveness, MemberState, Rumor
+from dynakv.core.gossip.swim import GossipIntervals
 from dynakv.node.membership.gossip import scaled
 from dynakv.node.messages import CONTROL, Ask, Failed, Reason
 from tests.support.cluster import Cluster
 
 
-def beliefs(cluster: Cluster, node: str) -> dict[str, State]:
+def beliefs(cluster: Cluster, node: str) -> dict[str, Liveness]:
     views = cluster.nodes[node].context.member_views()
     return {name: view.gossip for name, view in views.items()}
 
 
-def probe(cluster: Cluster, cluster_id: int | None = None, *rumors: Rumor) -> Probe:
+def probe(cluster: Cluster, cluster_id: int | None = None, *rumors: Rumor) -> Ping:
     own = cluster.nodes["n1"].layout.cluster_id
-    return Probe(own if cluster_id is None else cluster_id, Vitals(), rumors)
+    return Ping(own if cluster_id is None else cluster_id, NodeMeta(), rumors)
 
 
 def test_nodes_that_answer_each_other_are_alive() -> None:
     cluster = Cluster()
     cluster.pass_ms(8_000)
     for node in cluster.nodes:
-        assert set(beliefs(cluster, node).values()) == {State.ALIVE}
+        assert set(beliefs(cluster, node).values()) == {Liveness.ALIVE}
 
 
 def test_a_rumour_is_believed_noted_and_refuted_by_who_it_is_about() -> None:
     cluster = Cluster()
     cluster.pass_ms(100)
-    lie = Rumor("n2", Claim(State.DEAD, 0), "n3")
+    lie = Rumor("n2", MemberState(Liveness.DEAD, 0), "n3")
     cluster.nodes["n1"].asked(901, probe(cluster, None, lie), cluster.now, "n3")
     cluster.run()
-    assert beliefs(cluster, "n1")["n2"] is State.DEAD
+    assert beliefs(cluster, "n1")["n2"] is Liveness.DEAD
     cluster.pass_ms(4_000)
-    assert beliefs(cluster, "n1")["n2"] is State.ALIVE
+    assert beliefs(cluster, "n1")["n2"] is Liveness.ALIVE
     seen = [note.event for note in cluster.notes if note.fields.get("why") == "gossip"]
     assert seen[0] == "peer_dead"
     assert "peer_alive" in seen
@@ -43,10 +43,10 @@ def test_a_rumour_is_believed_noted_and_refuted_by_who_it_is_about() -> None:
 def test_what_is_believed_of_a_peer_does_not_say_whether_it_is_up() -> None:
     cluster = Cluster()
     cluster.pass_ms(1_500)
-    lie = Rumor("n2", Claim(State.DEAD, 0), "n3")
+    lie = Rumor("n2", MemberState(Liveness.DEAD, 0), "n3")
     cluster.nodes["n1"].asked(901, probe(cluster, None, lie), cluster.now, "n3")
-    assert beliefs(cluster, "n1")["n2"] is State.DEAD
-    assert cluster.nodes["n1"].context.members.up("n2")
+    assert beliefs(cluster, "n1")["n2"] is Liveness.DEAD
+    assert cluster.nodes["n1"].context.members.is_up("n2")
 
 
 def test_who_stops_in_good_order_has_left_until_it_is_started_again() -> None:
@@ -56,10 +56,13 @@ def test_who_stops_in_good_order_has_left_until_it_is_started_again() -> None:
     cluster.pass_ms(limits.REFUSING_MS)
     del cluster.nodes["n3"]
     cluster.pass_ms(20_000)
-    assert [beliefs(cluster, node)["n3"] for node in ("n1", "n2")] == [State.LEFT, State.LEFT]
+    assert [beliefs(cluster, node)["n3"] for node in ("n1", "n2")] == [Liveness.LEFT, Liveness.LEFT]
     cluster.restart("n3")
     cluster.pass_ms(2_000)
-    assert [beliefs(cluster, node)["n3"] for node in ("n1", "n2")] == [State.ALIVE, State.ALIVE]
+    assert [beliefs(cluster, node)["n3"] for node in ("n1", "n2")] == [
+        Liveness.ALIVE,
+        Liveness.ALIVE,
+    ]
     seen = [note.event for note in cluster.notes if note.fields.get("why") == "gossip"]
     assert seen == ["peer_left", "peer_left", "peer_alive", "peer_alive"]
 
@@ -77,13 +80,13 @@ def test_every_probe_and_sync_is_answered_by_its_kind() -> None:
     cluster = Cluster()
     node = cluster.nodes["n1"]
     node.asked(901, probe(cluster), cluster.now, "n2")
-    node.asked(902, Sync(node.layout.cluster_id, ()), cluster.now, "n2")
+    node.asked(902, PushPull(node.layout.cluster_id, ()), cluster.now, "n2")
     cluster.run()
     (probed,) = cluster.parts(901)
     (synced,) = cluster.parts(902)
-    assert isinstance(probed, Probed)
-    assert probed.vitals.version != ""
-    assert isinstance(synced, Sync)
+    assert isinstance(probed, Ack)
+    assert probed.meta.version != ""
+    assert isinstance(synced, PushPull)
     assert sorted(name for name, _, _ in synced.members) == ["n1", "n2", "n3"]
 
 
@@ -98,12 +101,12 @@ def test_a_slow_answer_to_gossip_makes_no_peer_slow() -> None:
 
 
 def test_other_heartbeats_scale_all_times_but_that_of_a_pause() -> None:
-    assert scaled(1_000) == Times()
-    assert scaled(100) == Times(
-        probe=100,
-        timeout=50,
-        suspicion_min=400,
-        suspicion_max=1_200,
-        tell=20,
-        sync=3_000,
+    assert scaled(1_000) == GossipIntervals()
+    assert scaled(100) == GossipIntervals(
+        probe_ms=100,
+        probe_timeout_ms=50,
+        suspicion_min_ms=400,
+        suspicion_max_ms=1_200,
+        gossip_ms=20,
+        push_pull_ms=3_000,
     )

@@ -96,7 +96,7 @@ def test_who_only_goes_by_the_name_of_a_peer_does_not_take_it_down() -> None:
     twin = replace(header, version=PROTOCOL_VERSION + 1)
     assert not node.heard(twin, cluster.now)
     assert up(cluster)["n2"]
-    node.context.members.broken("n2")
+    node.context.members.mark_down("n2")
     assert not node.heard(replace(twin, cluster_id=header.cluster_id + 1), cluster.now)
     assert not events(cluster, "peer_foreign")
     assert not node.heard(twin, cluster.now)
@@ -129,7 +129,7 @@ def test_any_good_answer_shows_that_a_peer_is_up_before_it_answers_a_heartbeat()
     cluster = Cluster()
     for node in ("n2", "n3"):
         cluster.hold(node, Beat)
-        cluster.nodes["n1"].context.members.broken(node)
+        cluster.nodes["n1"].context.members.mark_down(node)
     found_of(cluster.ask(Get("default", [b"k"], ConsistencyLevel.ALL)))
     assert up(cluster) == {"n2": True, "n3": True}
     stored_of(cluster.ask(Put("default", [b"k"], [b"v"], level=ConsistencyLevel.ALL)))

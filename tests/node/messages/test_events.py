@@ -5,7 +5,7 @@ import re
 from collections.abc import Iterator
 from pathlib import Path
 
-from dynakv.core.gossip.suspicion import State
+from dynakv.core.gossip.suspicion import Liveness
 from dynakv.core.store.disk_space import DiskUsage
 from dynakv.node.messages.events import WARNINGS
 
@@ -14,7 +14,7 @@ LEVELS = ("info", "warning", "critical")
 
 # Events whose names are put together, by the module that does, and how it does.
 COMPUTED = {
-    ("gossip", "'peer_' + state.value"): {f"peer_{state.value}" for state in State},
+    ("gossip", "'peer_' + state.value"): {f"peer_{state.value}" for state in Liveness},
     ("heartbeat", "event"): {"clock_trusted", "clock_doubted"},
     ("node", "'disk_has_room' if not fullness else f'disk_{fullness.name.lower()}'"): {
         "disk_has_room",

@@ -55,7 +55,7 @@ def test_what_cannot_be_compared_fails_with_a_reason() -> None:
     assert "there is no group 64" in start(cluster, 64)[0].why
     assert "no replicas on both" in start(cluster, strange)[0].why
     assert "no replicas on both" in start(cluster, shared, "n1")[0].why
-    cluster.nodes["n1"].context.members.broken("n2")
+    cluster.nodes["n1"].context.members.mark_down("n2")
     assert start(cluster, shared)[0] == Synced(Ending.FAILED, "n2 is down")
 
 

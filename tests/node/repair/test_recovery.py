@@ -122,7 +122,7 @@ def test_its_own_coordinator_does_not_read_it_either() -> None:
 def test_a_quorum_without_it_is_no_quorum_with_it() -> None:
     cluster = forgetful("n1", "n3")
     cluster.unreachable = {"n3"}
-    cluster.nodes["n1"].context.members.broken("n3")
+    cluster.nodes["n1"].context.members.mark_down("n3")
     parts = cluster.ask(Get("default", [b"k"], ConsistencyLevel.QUORUM), "n1")
     cluster.pass_ms(3000)
     assert parts == [] or not isinstance(parts[0], Found)

@@ -44,11 +44,11 @@ def test_calls_of_different_lives_differ() -> None:
 def test_an_unreachable_peer_counts_as_down_at_once() -> None:
     ctx = context()
     got: list[object] = []
-    assert ctx.members.up("n2")
+    assert ctx.members.is_up("n2")
     ctx.answered(ctx.ask("n2", "message", 6_000, got.append), Failed(Reason.BROKEN))
-    assert ctx.members.up("n2")  # may live: only this answer is lost
+    assert ctx.members.is_up("n2")  # may live: only this answer is lost
     ctx.answered(ctx.ask("n2", "message", 6_000, got.append), Failed(Reason.UNREACHABLE))
-    assert not ctx.members.up("n2")
+    assert not ctx.members.is_up("n2")
     assert len(got) == 2
 
 

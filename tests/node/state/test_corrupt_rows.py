@@ -269,7 +269,7 @@ def test_a_replica_counts_once_though_it_was_written_back_and_healed() -> None:
     cluster = split("n1", replicas=5, config={"heal_after_ms": HEAL_AFTER_MS})
     cluster.flip("n2", b"k")
     noticed(cluster)
-    cluster.nodes["n1"].context.members.broken("n2")  # so that it is asked last
+    cluster.nodes["n1"].context.members.mark_down("n2")  # so that it is asked last
     for node in ("n3", "n4", "n5"):
         cluster.hold(node, Save)
     cluster.hold("n2", Load, Save)

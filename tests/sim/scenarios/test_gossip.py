@@ -3,7 +3,7 @@
 import pytest
 
 from dynakv import limits
-from dynakv.core.gossip.suspicion import State
+from dynakv.core.gossip.suspicion import Liveness
 from dynakv.sim.env.params import draw
 from dynakv.sim.scenarios import gossip
 from dynakv.sim.scenarios.gossip import World
@@ -12,7 +12,7 @@ DETECTED_MS = limits.SUSPICION_MS_MAX + 10_000
 
 
 def dead(world: World) -> list[tuple[str, str]]:
-    return [(v.by, v.of) for v in world.verdicts if v.state is State.DEAD and v.wrong]
+    return [(v.by, v.of) for v in world.verdicts if v.state is Liveness.DEAD and v.wrong]
 
 
 @pytest.mark.parametrize(("count", "seed"), [(3, 1), (3, 2), (10, 3), (25, 4)])
@@ -21,10 +21,10 @@ def test_all_members_learn_of_a_death_and_of_the_return(count: int, seed: int) -
     world.run(5_000)
     world.kill("m1")
     world.run(DETECTED_MS)
-    assert world.states_of("m1") == [State.DEAD] * (count - 1)
+    assert world.states_of("m1") == [Liveness.DEAD] * (count - 1)
     world.start("m1")
     world.run(15_000)
-    assert world.states_of("m1") == [State.ALIVE] * (count - 1)
+    assert world.states_of("m1") == [Liveness.ALIVE] * (count - 1)
     assert dead(world) == []
 
 
@@ -40,10 +40,10 @@ def test_a_long_pause_kills_who_paused_in_the_eyes_of_others_only_and_only_until
     world.run(5_000)
     world.pause("m3", 30_000)
     world.run(28_000)
-    assert world.states_of("m3") == [State.DEAD] * 7
+    assert world.states_of("m3") == [Liveness.DEAD] * 7
     world.run(12_000)
-    assert world.states_of("m3") == [State.ALIVE] * 7
-    assert [v for v in world.verdicts if v.by == "m3" and v.state is State.DEAD] == []
+    assert world.states_of("m3") == [Liveness.ALIVE] * 7
+    assert [v for v in world.verdicts if v.by == "m3" and v.state is Liveness.DEAD] == []
 
 
 def test_a_partition_heals_although_both_sides_took_each_other_for_dead() -> None:
@@ -51,12 +51,12 @@ def test_a_partition_heals_although_both_sides_took_each_other_for_dead() -> Non
     world.run(5_000)
     world.split(["m0", "m1", "m2", "m3"])
     world.run(40_000)
-    assert world.states_of("m0") == [State.ALIVE] * 3 + [State.DEAD] * 5
-    assert world.states_of("m8") == [State.DEAD] * 4 + [State.ALIVE] * 4
+    assert world.states_of("m0") == [Liveness.ALIVE] * 3 + [Liveness.DEAD] * 5
+    assert world.states_of("m8") == [Liveness.DEAD] * 4 + [Liveness.ALIVE] * 4
     world.split([])
     world.run(20_000)
     for name in world.names:
-        assert world.states_of(name) == [State.ALIVE] * 8
+        assert world.states_of(name) == [Liveness.ALIVE] * 8
     assert dead(world) == []
 
 
@@ -67,7 +67,7 @@ def test_a_member_started_for_another_cluster_is_dead_here() -> None:
     world.start("m2", cluster_id=8)
     world.run(DETECTED_MS)
     others = [p.gossip.states()["m2"] for n, p in world.processes.items() if n != "m2"]
-    assert others == [State.DEAD] * 4
+    assert others == [Liveness.DEAD] * 4
 
 
 def test_bytes_per_member_do_not_grow_with_the_members_without_the_syncs() -> None:
