@@ -56,7 +56,7 @@ from dynakv.transport.peers import Peers
 
 STDIN_BYTES: Final = 4_096
 
-Door = TypeVar("Door", server.Server, redis_server.Server)
+Door = TypeVar("Door", server.Server, redis_server.RedisListener)
 
 log = structlog.get_logger()
 
@@ -127,7 +127,7 @@ def _refuse_taken(config: Config) -> None:
     if redis is not None:
         why = why_taken(*parse_address(redis))
         if why is not None:
-            raise RefusedError(str(redis_server.cannot_listen(redis, why)))
+            raise RefusedError(str(redis_server.listen_error(redis, why)))
 
 
 async def _serve_with(
@@ -204,7 +204,9 @@ def _exit_if_halted(driver: Driver) -> None:
         os._exit(EXIT_SOFTWARE)
 
 
-def _redis_door(driver: Driver, config: Config, address: str) -> Awaitable[redis_server.Server]:
+def _redis_door(
+    driver: Driver, config: Config, address: str
+) -> Awaitable[redis_server.RedisListener]:
     return redis_server.serve(
         driver,
         address,

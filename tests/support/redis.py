@@ -8,7 +8,7 @@ from typing import Any
 import hiredis
 
 from dynakv.api.redis.protocol.connection import Connection
-from dynakv.api.redis.server import Door
+from dynakv.api.redis.server import RedisServer
 from dynakv.core.gossip.reachability import MemberView
 from dynakv.core.record import Record, make_record, merge
 from dynakv.core.topology.layout import (
@@ -288,18 +288,18 @@ class World:
         self.now_ms = WALL_MS
         self._soon: deque[Callable[[], None]] = deque()
         self.later: list[tuple[float, Callable[[], None]]] = []  # what is to be done in how long
-        self.door = Door(
+        self.door = RedisServer(
             self.node,  # type: ignore[arg-type]
             wall_ms=lambda: self.now_ms,
             random=Random(1),
-            soon=self._soon.append,
-            later=lambda seconds, do: self.later.append((seconds, do)),
+            call_soon=self._soon.append,
+            call_later=lambda seconds, do: self.later.append((seconds, do)),
             **settings,
         )
 
     def client(self) -> Client:
         """Let a client connect."""
-        return Client(self, self.door.connection())
+        return Client(self, self.door.create_connection())
 
     def turns(self) -> None:
         """Run what is due, without the node answering anything."""

@@ -1,6 +1,7 @@
-"""What the door knows of a keyspace's mode: what it can do there, and in which group a key lies.
+"""The Redis server of a node: the listening socket and the state shared by all connections.
 
-The Redis door: listens, and holds what its connections share.
+The node's process calls `serve` if the setting `listen.redis` has an address. Each accepted client
+gets a `Connection` (`api/redis/protocol/connection.py`), which runs the client's commands.
 """
 
 import asyncio
@@ -14,8 +15,8 @@ from typing import Final
 
 from dynakv import limits
 from dynakv.api.redis.commands import table
-from dynakv.api.redis.commands.scan import Cursors
-from dynakv.api.redis.protocol.batching import Later, Scope, Soon, Turn
+from dynakv.api.redis.commands.scan import CursorCache
+from dynakv.api.redis.protocol.batching import BatchScheduler, CallLater, CallSoon, KeyspaceBatches
 from dynakv.api.redis.protocol.command import Command
 from dynakv.api.redis.protocol.connection import Connection
 from dynakv.api.redis.protocol.replies import CommandError
@@ -33,54 +34,56 @@ from dynakv.interfaces import Inbox
 
 
 @dataclass(frozen=True, slots=True)
-class Keyspace:
-    """Of one keyspace, as far as commands depend on it."""
+class KeyspaceInfo:
+    """The settings of one keyspace that affect how commands behave."""
 
     name: str
     raft: bool
     hash_tags: bool
-    shift: int
-    default_ttl_ms: int  # of commands that set a value and name no expiry; 0: none
+    shift: int  # a key's token, shifted right by this many bits, is its shard group
+    # For commands that write a value without giving an expiry. 0 means no default TTL.
+    default_ttl_ms: int
 
     def check_one_group(self, keys: Sequence[bytes]) -> None:
-        """Raise CommandError where keys that one step must change lie in several groups."""
+        """Raise CommandError (CROSSSLOT) unless all the keys belong to the same shard group."""
         if len(keys) < 2 or len({self._group(key) for key in keys}) == 1:
             return
         hint = (
-            "a {hash tag} brings them together"
+            "give the keys a common {hash tag}"
             if self.hash_tags
-            else "a keyspace with hash tags lets them share one"
+            else "use a keyspace with hash tags to keep keys together"
         )
         raise CommandError(
-            "CROSSSLOT Keys in request don't hash to the same slot: what is done in one step lies"
-            f" in one shard group of the Raft keyspace '{self.name}'; {hint}; nothing was done"
+            "CROSSSLOT Keys in request don't hash to the same slot: all keys of an atomic "
+            f"command must be in one shard group of the Raft keyspace '{self.name}'; {hint}; "
+            "nothing was done"
         )
 
     def _group(self, key: bytes) -> int:
         return token_of(key, hash_tags=self.hash_tags) >> self.shift
 
 
-_NONE: Final = Keyspace("", raft=False, hash_tags=False, shift=63, default_ttl_ms=0)
+_UNKNOWN_KEYSPACE: Final = KeyspaceInfo("", raft=False, hash_tags=False, shift=63, default_ttl_ms=0)
 
 
-class Modes:
-    """The keyspaces of the layout in force, looked at anew when it changes."""
+class KeyspaceCache:
+    """A cache of the settings of all keyspaces, which is rebuilt when the layout changes."""
 
     __slots__ = ("_inbox", "_keyspaces", "_layout")
 
     def __init__(self, inbox: Inbox) -> None:
-        """Follow the layout of `inbox`."""
+        """Create an empty cache that reads the layout from `node`."""
         self._inbox = inbox
         self._layout: Layout | None = None
-        self._keyspaces: dict[str, Keyspace] = {}
+        self._keyspaces: dict[str, KeyspaceInfo] = {}
 
-    def of(self, name: str) -> Keyspace:
-        """Return what is known of a keyspace; one that is not there counts as leaderless."""
+    def get(self, name: str) -> KeyspaceInfo:
+        """Return a keyspace's settings. An unknown keyspace is treated as leaderless."""
         layout = self._inbox.layout()
         if layout is not self._layout:
             self._layout = layout
             self._keyspaces = {
-                settings.name: Keyspace(
+                settings.name: KeyspaceInfo(
                     settings.name,
                     settings.mode is Mode.RAFT,
                     settings.hash_tags,
@@ -89,11 +92,15 @@ class Modes:
                 )
                 for settings in (keyspace.settings for keyspace in layout.keyspaces)
             }
-        return self._keyspaces.get(name, _NONE)
+        return self._keyspaces.get(name, _UNKNOWN_KEYSPACE)
 
 
-class Door:
-    """Serves Redis clients out of one node's inbox; connections are made by `serve` or by tests."""
+class RedisServer:
+    """The state shared by all Redis connections of one node.
+
+    It holds the command table, the open batches, the SCAN cursors and the statistics. It owns no
+    socket, so tests can create connections directly. `serve` attaches it to a listening socket.
+    """
 
     def __init__(
         self,
@@ -103,73 +110,90 @@ class Door:
         clock_bound_ms: int = limits.CLOCK_BOUND_MS,
         wall_ms: Callable[[], int] = lambda: time.time_ns() // 1_000_000,
         random: Random | None = None,
-        soon: Soon | None = None,
-        later: Later | None = None,
+        call_soon: CallSoon | None = None,
+        call_later: CallLater | None = None,
     ) -> None:
-        """Prepare; `soon` and `later` are by default those of the running event loop."""
+        """Create a server that has no connections yet.
+
+        Args:
+            node: The node that executes the requests.
+            value_bytes_max: Size of the largest value that a client may write.
+            clock_offset_ms_max: The cluster's maximum clock offset. FLUSHDB uses it to decide which
+                values were written before the flush began.
+            wall_ms: Returns the Unix time in milliseconds.
+            random: Random number generator for RANDOMKEY and for the writer IDs of FLUSHDB.
+            call_soon: Default: `call_soon` of the running event loop.
+            call_later: Default: `call_later` of the running event loop.
+        """
         self.inbox = inbox
-        self.modes = Modes(inbox)
-        self.turn = Turn(
+        self.keyspaces = KeyspaceCache(inbox)
+        self.turn = BatchScheduler(
             inbox,
-            soon or asyncio.get_running_loop().call_soon,
-            later or asyncio.get_running_loop().call_later,
+            call_soon or asyncio.get_running_loop().call_soon,
+            call_later or asyncio.get_running_loop().call_later,
         )
         self.catalog = table.CATALOG
-        self.commands = table.lookup()
-        self.cursors = Cursors()
-        self.searched = Cursors()  # how far the search for the key of an unknown one has come
+        self.commands = table.commands_by_name()
+        self.cursors = CursorCache()
+        # For each unknown cursor, the last key that the search for its position has examined.
+        self.cursor_searches = CursorCache()
         self._layout = inbox.layout()
         self._databases = self._layout.redis_databases()
         self.value_bytes_max = value_bytes_max
         self.clock_bound_ms = clock_bound_ms
         self.wall_ms = wall_ms
-        self.random = random or Random()  # noqa: S311 - a sample, not a secret
-        self.since_ms = wall_ms()
+        self.random = random or Random()  # noqa: S311  # not used for security
+        self.started_ms = wall_ms()
         self.address = ""
         self.port = 0
-        self.accepted = 0
-        self.rejected = 0
-        self.received = 0  # commands
-        self.errors = 0  # commands that were wrong in themselves
-        self._numbers = 0
-        self._scopes: dict[tuple[str, ConsistencyLevel | None], Scope] = {}
+        self.connections_accepted = 0
+        self.connections_rejected = 0
+        self.commands_received = 0  # commands
+        self.error_replies = 0  # requests rejected as invalid
+        self._last_client_id = 0
+        self._batches: dict[tuple[str, ConsistencyLevel | None], KeyspaceBatches] = {}
         self._connections: dict[int, Connection] = {}
-        self._empty: asyncio.Future[None] | None = None
+        self._all_closed: asyncio.Future[None] | None = None
 
-    def find(self, name: bytes) -> Command | None:
-        """Return the command of that name, however it is written."""
+    def find_command(self, name: bytes) -> Command | None:
+        """Look up a command by its name, ignoring case. Return None if it is unknown."""
         return self.commands.get(name) or self.commands.get(name.upper())
 
-    def connection(self) -> Connection:
-        """Return the protocol for the next client."""
-        self._numbers += 1
-        return Connection(self, self._numbers)
+    def create_connection(self) -> Connection:
+        """Create the asyncio protocol object for a new client."""
+        self._last_client_id += 1
+        return Connection(self, self._last_client_id)
 
     @property
     def databases(self) -> dict[int, str]:
-        """The keyspaces that have a number now, by it."""
+        """The current mapping from Redis database numbers to keyspace names."""
         layout = self.inbox.layout()
         if layout is not self._layout:
             self._layout, self._databases = layout, layout.redis_databases()
             names = {keyspace.settings.name for keyspace in layout.keyspaces}
-            # Connections that selected a keyspace which was dropped keep its scope, and are refused
-            # until it is there again; nobody else needs it.
-            self._scopes = {of: scope for of, scope in self._scopes.items() if of[0] in names}
+            # Release the batches of dropped keyspaces. A connection that has selected such a
+            # keyspace keeps its own reference, and its commands fail until the keyspace is created
+            # again.
+            self._batches = {
+                cache_key: scope
+                for cache_key, scope in self._batches.items()
+                if cache_key[0] in names
+            }
         return self._databases
 
-    def scope(
+    def batches_for(
         self, keyspace: str = DEFAULT_KEYSPACE, level: ConsistencyLevel | None = None
-    ) -> Scope:
-        """Return the scope of a keyspace and level, the same for all connections."""
-        which = (keyspace, level)
-        scope = self._scopes.get(which)
+    ) -> KeyspaceBatches:
+        """Return the shared open batches for a keyspace and consistency level."""
+        cache_key = (keyspace, level)
+        scope = self._batches.get(cache_key)
         if scope is None:
-            scope = self._scopes[which] = Scope(*which, self.turn)
+            scope = self._batches[cache_key] = KeyspaceBatches(*cache_key, self.turn)
         return scope
 
     @staticmethod
-    def tune(transport: asyncio.Transport) -> None:
-        """Bound what is unsent, and let the kernel notice a client that vanished without a word."""
+    def configure_transport(transport: asyncio.Transport) -> None:
+        """Limit the write buffer, and enable TCP keepalive to detect dead clients."""
         transport.set_write_buffer_limits(limits.RESP_OUTPUT_BYTES_MAX)
         sock = transport.get_extra_info("socket")
         if sock is None:
@@ -180,66 +204,68 @@ class Door:
             sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_KEEPINTVL, limits.RESP_KEEPALIVE_S // 3)
             sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_KEEPCNT, 3)
 
-    def admit(self, connection: Connection) -> bool:
-        """Count a new client; False where there are too many."""
-        self.accepted += 1
+    def register(self, connection: Connection) -> bool:
+        """Register a new connection. Return False if the connection limit has been reached."""
+        self.connections_accepted += 1
         if len(self._connections) >= self.connections_max:
-            self.rejected += 1
+            self.connections_rejected += 1
             return False
-        self._connections[connection.number] = connection
+        self._connections[connection.client_id] = connection
         return True
 
-    def leave(self, connection: Connection) -> None:
-        """Forget a client."""
-        self._connections.pop(connection.number, None)
-        if not self._connections and self._empty is not None and not self._empty.done():
-            self._empty.set_result(None)
+    def unregister(self, connection: Connection) -> None:
+        """Unregister a connection that has closed."""
+        self._connections.pop(connection.client_id, None)
+        if not self._connections and self._all_closed is not None and not self._all_closed.done():
+            self._all_closed.set_result(None)
 
     @property
     def connections_max(self) -> int:
-        """How many clients there may be; the process needs files for its disk and peers as well."""
+        """The connection limit, which leaves enough file descriptors for storage and peers."""
         files, _ = resource.getrlimit(resource.RLIMIT_NOFILE)
         if files == resource.RLIM_INFINITY:
             return limits.RESP_CONNECTIONS_MAX
         return max(1, min(limits.RESP_CONNECTIONS_MAX, files - limits.FILES_RESERVED))
 
     @property
-    def connected(self) -> int:
-        """How many clients there are."""
+    def connection_count(self) -> int:
+        """The number of open connections."""
         return len(self._connections)
 
     def connections(self) -> Iterable[Connection]:
-        """Return all clients, oldest first."""
+        """Return all open connections, oldest first."""
         return self._connections.values()
 
-    def reset_figures(self) -> None:
-        """Begin to count again."""
-        self.accepted = self.rejected = self.received = self.errors = 0
+    def reset_stats(self) -> None:
+        """Reset the counters that INFO reports (CONFIG RESETSTAT)."""
+        self.connections_accepted = self.connections_rejected = self.commands_received = (
+            self.error_replies
+        ) = 0
         self.turn.reads = self.turn.misses = 0
 
     async def drain(self, grace_s: float) -> None:
-        """Answer what was asked, then close all connections; those that linger are cut."""
-        self._empty = asyncio.get_running_loop().create_future()
+        """Close every connection after its pending replies, and abort the rest after `grace_s`."""
+        self._all_closed = asyncio.get_running_loop().create_future()
         for connection in list(self._connections.values()):
-            connection.end()
+            connection.close_after_replies()
         if self._connections:
-            await asyncio.wait([self._empty], timeout=grace_s)
+            await asyncio.wait([self._all_closed], timeout=grace_s)
         for connection in list(self._connections.values()):
             connection.abort()
 
 
-class Server:
-    """A door that listens."""
+class RedisListener:
+    """A listening socket together with the `RedisServer` that serves its clients."""
 
-    def __init__(self, door: Door, server: asyncio.Server) -> None:
-        """Wrap what `serve` has opened."""
+    def __init__(self, door: RedisServer, listener: asyncio.Server) -> None:
+        """Wrap the socket that `serve` has opened."""
         self.door = door
-        self._server = server
+        self._listener = listener
         self.port = door.port
 
     async def stop(self, grace_s: float = 0.0) -> None:
-        """Take no more clients, give the present ones `grace_s` seconds for their replies."""
-        self._server.close()
+        """Stop accepting clients, and give open connections `grace_s` seconds to finish."""
+        self._listener.close()
         await self.door.drain(grace_s)
 
 
@@ -249,26 +275,33 @@ async def serve(
     *,
     value_bytes_max: int = limits.VALUE_BYTES_MAX,
     clock_bound_ms: int = limits.CLOCK_BOUND_MS,
-) -> Server:
-    """Serve Redis clients on `address` (host:port; port 0: any free).
+) -> RedisListener:
+    """Start serving Redis clients.
 
-    Raises UsageError where the address cannot be bound.
+    Args:
+        node: The node that executes the requests.
+        address: The `host:port` to listen on. Port 0 selects any free port.
+        value_bytes_max: Size of the largest value that a client may write.
+        clock_offset_ms_max: The cluster's maximum clock offset.
+
+    Raises:
+        UsageError: The address cannot be bound.
     """
     host, port = parse_address(address)
-    door = Door(inbox, value_bytes_max=value_bytes_max, clock_bound_ms=clock_bound_ms)
+    door = RedisServer(inbox, value_bytes_max=value_bytes_max, clock_bound_ms=clock_bound_ms)
     loop = asyncio.get_running_loop()
     try:
-        server = await loop.create_server(door.connection, host, port, backlog=1_024)
+        listener = await loop.create_server(door.create_connection, host, port, backlog=1_024)
     except OSError as error:
-        raise cannot_listen(address, error) from error
-    door.port = server.sockets[0].getsockname()[1]
+        raise listen_error(address, error) from error
+    door.port = listener.sockets[0].getsockname()[1]
     door.address = format_address(host, door.port)
-    return Server(door, server)
+    return RedisListener(door, listener)
 
 
-def cannot_listen(address: str, error: OSError) -> UsageError:
-    """Return what to say where an address cannot be bound."""
+def listen_error(address: str, error: OSError) -> UsageError:
+    """Return the error that reports that the Redis address cannot be bound."""
     return UsageError(
-        f"cannot listen on {address} for Redis clients: {error.strerror or error}; choose"
-        " another with --listen-redis"
+        f"cannot listen on {address} for Redis clients: {error.strerror or error}. Choose"
+        " another address with --listen-redis"
     )

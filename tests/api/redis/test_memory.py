@@ -5,7 +5,7 @@ from collections.abc import Iterator
 
 import pytest
 
-from dynakv.api.redis.protocol.batching import Column
+from dynakv.api.redis.protocol.batching import Batch
 from dynakv.api.redis.protocol.connection import Connection
 from tests.support.redis import Client, World
 
@@ -23,16 +23,16 @@ def alive(kind: type) -> int:
 
 
 def test_answered_commands_keep_no_column_alive(world: World, client: Client) -> None:
-    before = alive(Column)
+    before = alive(Batch)
     for _ in range(50):
         client.send_all("SET a 1", "SET b 2", "SET a 3", "GET a", "GET a", "DEL b", "SET c 1 EX 9")
         world.run()
         world.node.asked.clear()
-    assert alive(Column) == before
+    assert alive(Batch) == before
 
 
 def test_reads_of_one_hot_key_form_no_endless_chain(world: World, client: Client) -> None:
-    before = alive(Column)
+    before = alive(Batch)
     # One read is always unanswered, so the books of the connection are never empty.
     for _ in range(300):
         client.send_all("GET hot")
@@ -41,7 +41,7 @@ def test_reads_of_one_hot_key_form_no_endless_chain(world: World, client: Client
             world.node.answer()
         world.turns()
         world.node.asked.clear()
-    assert alive(Column) <= before + 5
+    assert alive(Batch) <= before + 5
 
 
 @pytest.mark.parametrize("answered", [False, True])

@@ -9,7 +9,7 @@ from dynakv.api.redis import server as redis_server
 from dynakv.errors import UsageError
 from tests.support.redis import FakeNode, World, encoded
 
-Scenario = Callable[[redis_server.Server, FakeNode], Awaitable[None]]
+Scenario = Callable[[redis_server.RedisListener, FakeNode], Awaitable[None]]
 
 
 def run(scenario: Scenario) -> None:
@@ -32,7 +32,7 @@ async def asked(node: FakeNode) -> None:
 
 
 def test_a_client_is_served_over_a_socket() -> None:
-    async def scenario(server: redis_server.Server, node: FakeNode) -> None:
+    async def scenario(server: redis_server.RedisListener, node: FakeNode) -> None:
         reader, writer = await asyncio.open_connection("127.0.0.1", server.port)
         writer.write(encoded("SET a 1") + b"GET a\r\n")
         await asked(node)
@@ -50,7 +50,7 @@ def test_a_client_is_served_over_a_socket() -> None:
 def test_a_value_that_is_too_large_is_refused_with_a_reason_and_not_a_reset(
     value_bytes: int,
 ) -> None:
-    async def scenario(server: redis_server.Server, node: FakeNode) -> None:
+    async def scenario(server: redis_server.RedisListener, node: FakeNode) -> None:
         del node
         reader, writer = await asyncio.open_connection("127.0.0.1", server.port)
         writer.write(b"*3\r\n$3\r\nSET\r\n$1\r\na\r\n$%d\r\n" % value_bytes)
@@ -65,7 +65,7 @@ def test_a_value_that_is_too_large_is_refused_with_a_reason_and_not_a_reset(
 
 
 def test_stopping_answers_what_was_asked_and_takes_nobody_new() -> None:
-    async def scenario(server: redis_server.Server, node: FakeNode) -> None:
+    async def scenario(server: redis_server.RedisListener, node: FakeNode) -> None:
         reader, writer = await asyncio.open_connection("127.0.0.1", server.port)
         writer.write(encoded("SET a 1"))
         await asked(node)
@@ -82,7 +82,7 @@ def test_stopping_answers_what_was_asked_and_takes_nobody_new() -> None:
 
 
 def test_a_taken_port_is_named() -> None:
-    async def scenario(server: redis_server.Server, node: FakeNode) -> None:
+    async def scenario(server: redis_server.RedisListener, node: FakeNode) -> None:
         with pytest.raises(
             UsageError, match=f"cannot listen on 127.0.0.1:{server.port} for Redis.*--listen-redis"
         ):
@@ -97,7 +97,7 @@ def test_too_many_clients_are_turned_away_with_a_word(monkeypatch: pytest.Monkey
     first, _, third = world.client(), world.client(), world.client()
     assert third.taken() == b"-ERR max number of clients reached\r\n"
     assert third.transport.closed
-    assert (world.door.connected, world.door.rejected) == (2, 1)
+    assert (world.door.connection_count, world.door.connections_rejected) == (2, 1)
     first.connection.connection_lost(None)
     assert world.client().say("PING") == b"PONG"
 

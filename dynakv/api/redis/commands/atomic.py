@@ -1,10 +1,9 @@
-"""Replies about a key looked at from outside: made of its record, or of there being none.
+"""Translation of Redis commands into atomic operations of a Raft shard group.
 
-Commands as operations of a Raft group: what is to be done, and what to say of it.
-
-A plan serves a command alone (`atomic`), and the same command between MULTI and EXEC, where all
-plans become one batch (`api/redis/commands/transactions.py`). Its reply is made of the results of
-its own operations.
+A `CommandPlan` holds the state machine operations of one command and a function that turns their
+results into the reply. The same plan serves a command that runs alone (`atomic_handler`) and a
+command between MULTI and EXEC, where `transactions.py` joins all plans into one atomic list of
+operations.
 """
 
 from collections.abc import Callable, Sequence
@@ -12,11 +11,11 @@ from typing import Final, NamedTuple
 
 from dynakv.api.redis.protocol import arguments, node_requests, replies
 from dynakv.api.redis.protocol.arguments import check_key, check_value
-from dynakv.api.redis.protocol.batching import Scope, Slot
-from dynakv.api.redis.protocol.command import Start, needs_raft
+from dynakv.api.redis.protocol.batching import KeyspaceBatches, ReplySlot
+from dynakv.api.redis.protocol.command import AsyncHandler, needs_raft
 from dynakv.api.redis.protocol.connection import Connection
 from dynakv.api.redis.protocol.parser import Request
-from dynakv.api.redis.protocol.replies import INT64_MIN, OK, ONE, ZERO, CommandError, number
+from dynakv.api.redis.protocol.replies import INT64_MIN, OK, ONE, ZERO, CommandError, parse_integer
 from dynakv.core.record import Record
 from dynakv.core.statemachine.commands import (
     KEEP_EXPIRY,
@@ -41,45 +40,48 @@ from dynakv.errors import Failure
 KeyInfoReply = Callable[[Connection, Record | None], bytes]
 
 
-def kind(_: Connection, record: Record | None) -> bytes:
-    """TYPE"""
+def type_reply(_: Connection, record: Record | None) -> bytes:
+    """Return the reply to TYPE: "string", or "none" if the key has no value."""
     return b"+none\r\n" if record is None else b"+string\r\n"
 
 
-def _left_ms(conn: Connection, record: Record | None) -> int:
-    """Return the milliseconds left, -1 without an expiry, -2 without a value."""
+def _remaining_ms(conn: Connection, record: Record | None) -> int:
+    """Return the time to live, -1 if the key has no expiry, or -2 if it has no value."""
     if record is None:
         return -2
-    deadline_ms = arguments.deadline_ms(record)
-    return max(deadline_ms - conn.door.wall_ms(), 0) if deadline_ms else -1
+    expiry_ms = arguments.effective_expiry_ms(record)
+    return max(expiry_ms - conn.door.wall_ms(), 0) if expiry_ms else -1
 
 
-def ttl(conn: Connection, record: Record | None) -> bytes:
-    """TTL: seconds left"""
-    left_ms = _left_ms(conn, record)
-    return replies.integer(left_ms if left_ms < 0 else (left_ms + 500) // 1000)
+def ttl_reply(conn: Connection, record: Record | None) -> bytes:
+    """Return the reply to TTL: the remaining time to live, rounded to seconds."""
+    remaining_ms = _remaining_ms(conn, record)
+    return replies.integer(remaining_ms if remaining_ms < 0 else (remaining_ms + 500) // 1000)
 
 
-def pttl(conn: Connection, record: Record | None) -> bytes:
-    """PTTL: milliseconds left"""
-    return replies.integer(_left_ms(conn, record))
+def pttl_reply(conn: Connection, record: Record | None) -> bytes:
+    """Return the reply to PTTL: the remaining time to live in milliseconds."""
+    return replies.integer(_remaining_ms(conn, record))
 
 
-def pexpiretime(_: Connection, record: Record | None) -> bytes:
-    """PEXPIRETIME: the deadline in ms"""
-    return replies.integer(-2 if record is None else arguments.deadline_ms(record) or -1)
+def pexpiretime_reply(_: Connection, record: Record | None) -> bytes:
+    """Return the reply to PEXPIRETIME: the expiry as a Unix time in milliseconds."""
+    return replies.integer(-2 if record is None else arguments.effective_expiry_ms(record) or -1)
 
 
-def expiretime(_: Connection, record: Record | None) -> bytes:
-    """EXPIRETIME: the deadline in seconds"""
+def expiretime_reply(_: Connection, record: Record | None) -> bytes:
+    """Return the reply to EXPIRETIME: the expiry as a Unix time, rounded to seconds."""
     if record is None:
         return replies.integer(-2)
-    deadline_ms = arguments.deadline_ms(record)
-    return replies.integer((deadline_ms + 500) // 1000 if deadline_ms else -1)
+    expiry_ms = arguments.effective_expiry_ms(record)
+    return replies.integer((expiry_ms + 500) // 1000 if expiry_ms else -1)
 
 
-def cut(value: bytes, start: int, end: int) -> bytes:
-    """Return the part from start to end, both inclusive, negative from the end."""
+def slice_value(value: bytes, start: int, end: int) -> bytes:
+    """Slice a value as GETRANGE does.
+
+    Both offsets are inclusive, and negative ones count from the end.
+    """
     if start < 0 and end < 0 and start > end:
         return b""
     length = len(value)
@@ -88,109 +90,124 @@ def cut(value: bytes, start: int, end: int) -> bytes:
     return value[start : end + 1]
 
 
-TELLS: Final[dict[str, KeyInfoReply]] = {
-    "TYPE": kind,
-    "TTL": ttl,
-    "PTTL": pttl,
-    "EXPIRETIME": expiretime,
-    "PEXPIRETIME": pexpiretime,
+KEY_INFO_REPLIES: Final[dict[str, KeyInfoReply]] = {
+    "TYPE": type_reply,
+    "TTL": ttl_reply,
+    "PTTL": pttl_reply,
+    "EXPIRETIME": expiretime_reply,
+    "PEXPIRETIME": pexpiretime_reply,
 }
 
 
 Tell = Callable[[Connection, Sequence[OperationResult]], bytes]
 
 
-class Plan(NamedTuple):
-    """Operations of one command; `tell` gets as many results, of which none is Wrong."""
+class CommandPlan(NamedTuple):
+    """The operations that implement one command, and the function that builds its reply.
+
+    `format_reply` receives one result for each operation. It is not called if any result is an
+    `InvalidOperation`.
+    """
 
     operations: Sequence[Operation]
-    tell: Tell
-    previous: bool = False  # whether `tell` needs the records that were there before
+    format_reply: Tell
+    previous: bool = False  # True if `format_reply` needs the keys' previous records
 
 
-Build = Callable[[Connection, Scope, Request], Plan]
+PlanBuilder = Callable[[Connection, KeyspaceBatches, Request], CommandPlan]
 
 
-def atomic(build: Build) -> Start:
-    """Return the start of a command that one step of a Raft group does, refused elsewhere."""
+def atomic_handler(build: PlanBuilder) -> AsyncHandler:
+    """Return a handler that runs a command's plan, and fails outside Raft keyspaces."""
 
-    def start(conn: Connection, scope: Scope, request: Request, slot: Slot) -> None:
+    def start(conn: Connection, scope: KeyspaceBatches, request: Request, slot: ReplySlot) -> None:
         check_raft(conn, scope, request[0].decode(errors="replace").upper())
-        run(conn, scope, build(conn, scope, request), slot)
+        run_plan(conn, scope, build(conn, scope, request), slot)
 
     return start
 
 
-def check_raft(conn: Connection, scope: Scope, what: str) -> None:
-    """Raise CommandError where the keyspace cannot do this, or a level was chosen for it."""
-    if not conn.door.modes.of(scope.keyspace).raft:
-        raise needs_raft(what, scope.keyspace)
+def check_raft(conn: Connection, scope: KeyspaceBatches, operation: str) -> None:
+    """Raise CommandError unless the keyspace uses Raft and no consistency level is selected.
+
+    `operation` names the command in the error message.
+    """
+    if not conn.door.keyspaces.get(scope.keyspace).raft:
+        raise needs_raft(operation, scope.keyspace)
     if scope.level is not None:
         raise CommandError(
-            f"ERR the Raft keyspace '{scope.keyspace}' knows no levels: every command is"
-            " linearizable; DYNAKV.CONSISTENCY default"
+            f"ERR the Raft keyspace '{scope.keyspace}' has no consistency levels, because every"
+            " command is linearizable; run DYNAKV.CONSISTENCY default first"
         )
 
 
-def run(conn: Connection, scope: Scope, plan: Plan, slot: Slot) -> None:
-    """Do a plan and fill the slot with its reply. Raises CommandError for keys of two groups."""
+def run_plan(conn: Connection, scope: KeyspaceBatches, plan: CommandPlan, slot: ReplySlot) -> None:
+    """Execute a plan and store its reply in the slot.
+
+    Raises:
+        CommandError: The keys belong to more than one shard group.
+    """
     operations = plan.operations
-    conn.door.modes.of(scope.keyspace).check_one_group([one.key for one in operations])
+    conn.door.keyspaces.get(scope.keyspace).check_one_group(
+        [operation.key for operation in operations]
+    )
 
-    def then(results: Sequence[OperationResult] | Failure) -> None:
+    def on_results(results: Sequence[OperationResult] | Failure) -> None:
         if isinstance(results, Failure):
-            conn.fill(slot, replies.failure(results))
+            conn.set_reply(slot, replies.failure(results))
         else:
-            conn.fill(slot, told(conn, plan, results))
+            conn.set_reply(slot, plan_reply(conn, plan, results))
 
-    node_requests.execute(scope, operations, then, previous=plan.previous)
+    node_requests.execute(scope, operations, on_results, previous=plan.previous)
 
 
-def told(conn: Connection, plan: Plan, results: Sequence[OperationResult]) -> bytes:
-    """Return the reply of a plan."""
+def plan_reply(conn: Connection, plan: CommandPlan, results: Sequence[OperationResult]) -> bytes:
+    """Return the reply for a plan's results, or an error if any operation was invalid."""
     for result in results:
         if isinstance(result, InvalidOperation):
             return replies.error(f"ERR {result.reason}")
-    return plan.tell(conn, results)
+    return plan.format_reply(conn, results)
 
 
 # --- replies ---------------------------------------------------------------------------------
 
 
-def seen(result: OperationResult) -> Record | None:
-    """Return the record that was there before, or is in the way."""
+def previous_record(result: OperationResult) -> Record | None:
+    """Return the record that a key had before the operation, or that made its condition fail."""
     if isinstance(result, ConditionFailed):
         return result.current
     return result.previous if isinstance(result, Applied) else None
 
 
-def _ok(_: Connection, __: Sequence[OperationResult]) -> bytes:
+def _ok_reply(_: Connection, __: Sequence[OperationResult]) -> bytes:
     return OK
 
 
-def _number(_: Connection, results: Sequence[OperationResult]) -> bytes:
+def _number_reply(_: Connection, results: Sequence[OperationResult]) -> bytes:
     result = results[-1]
     assert isinstance(result, Applied)
     return replies.integer(result.number)
 
 
-def _whether_met(_: Connection, results: Sequence[OperationResult]) -> bytes:
+def _condition_reply(_: Connection, results: Sequence[OperationResult]) -> bytes:
     return ONE if all(isinstance(result, Applied) for result in results) else ZERO
 
 
-def _count(_: Connection, results: Sequence[OperationResult]) -> bytes:
-    return replies.integer(sum(isinstance(one, Applied) and one.took_effect for one in results))
+def _count_reply(_: Connection, results: Sequence[OperationResult]) -> bytes:
+    return replies.integer(
+        sum(isinstance(result, Applied) and result.took_effect for result in results)
+    )
 
 
-def _value_before(conn: Connection, results: Sequence[OperationResult]) -> bytes:
-    return _bulk(conn, seen(results[0]))
+def _previous_value_reply(conn: Connection, results: Sequence[OperationResult]) -> bytes:
+    return _bulk_reply(conn, previous_record(results[0]))
 
 
-def _values(conn: Connection, results: Sequence[OperationResult]) -> bytes:
-    return replies.array([_bulk(conn, seen(result)) for result in results])
+def _values_reply(conn: Connection, results: Sequence[OperationResult]) -> bytes:
+    return replies.array([_bulk_reply(conn, previous_record(result)) for result in results])
 
 
-def _bulk(conn: Connection, record: Record | None) -> bytes:
+def _bulk_reply(conn: Connection, record: Record | None) -> bytes:
     return conn.null if record is None or record.value is None else replies.bulk(record.value)
 
 
@@ -199,13 +216,16 @@ def _bulk(conn: Connection, record: Record | None) -> bytes:
 
 def put(
     conn: Connection,
-    scope: Scope,
+    scope: KeyspaceBatches,
     key: bytes,
     value: bytes,
     times_ms: tuple[int, int] = (0, 0),
     condition: IfAbsent | IfPresent | None = None,
 ) -> Put:
-    """Return a put of a checked key and value; without an expiry it takes the keyspace's own."""
+    """Validate a key and a value, and return the operation that writes them.
+
+    `times_ms` is (ttl_ms, expiry_ms). If both are 0, the keyspace's default TTL applies.
+    """
     check_key(key)
     check_value(conn, value)
     ttl_ms, expires_ms = times_ms
@@ -214,172 +234,178 @@ def put(
     return Put(key, value, ttl_ms, expires_ms, condition)
 
 
-def _default_ttl_ms(conn: Connection, scope: Scope) -> int:
-    return conn.door.modes.of(scope.keyspace).default_ttl_ms
+def _default_ttl_ms(conn: Connection, scope: KeyspaceBatches) -> int:
+    return conn.door.keyspaces.get(scope.keyspace).default_ttl_ms
 
 
-def set_(conn: Connection, scope: Scope, request: Request) -> Plan:
-    """SET with any of its options"""
+def set_(conn: Connection, scope: KeyspaceBatches, request: Request) -> CommandPlan:
+    """Return the plan for SET with any of its options."""
     options = arguments.set_options(request)
     conditions: dict[bytes, IfAbsent | IfPresent] = {b"NX": IfAbsent(), b"XX": IfPresent()}
     condition = conditions.get(options.condition)
-    expires_ms = KEEP_EXPIRY if options.keeps else options.expires_ms
+    expires_ms = KEEP_EXPIRY if options.keep_ttl else options.expires_ms
     times_ms = (options.ttl_ms, expires_ms)
     operation = put(conn, scope, request[1], request[2], times_ms, condition)
     if options.get:
-        return Plan([operation], _value_before, previous=True)
+        return CommandPlan([operation], _previous_value_reply, previous=True)
 
-    def tell(conn: Connection, results: Sequence[OperationResult]) -> bytes:
+    def format_reply(conn: Connection, results: Sequence[OperationResult]) -> bytes:
         return OK if isinstance(results[0], Applied) else conn.null
 
-    return Plan([operation], tell)
+    return CommandPlan([operation], format_reply)
 
 
-def _setex(conn: Connection, scope: Scope, request: Request) -> Plan:
+def _setex(conn: Connection, scope: KeyspaceBatches, request: Request) -> CommandPlan:
     name = request[0].upper()
     unit = b"PX" if name == b"PSETEX" else b"EX"
-    times_ms = arguments.positive(unit, request[2], name.decode().lower())
-    return Plan([put(conn, scope, request[1], request[3], times_ms)], _ok)
+    times_ms = arguments.parse_expiry_option(unit, request[2], name.decode().lower())
+    return CommandPlan([put(conn, scope, request[1], request[3], times_ms)], _ok_reply)
 
 
-def _setnx(conn: Connection, scope: Scope, request: Request) -> Plan:
+def _setnx(conn: Connection, scope: KeyspaceBatches, request: Request) -> CommandPlan:
     operation = put(conn, scope, request[1], request[2], condition=IfAbsent())
-    return Plan([operation], _whether_met)
+    return CommandPlan([operation], _condition_reply)
 
 
-def _getset(conn: Connection, scope: Scope, request: Request) -> Plan:
-    return Plan([put(conn, scope, request[1], request[2])], _value_before, previous=True)
+def _getset(conn: Connection, scope: KeyspaceBatches, request: Request) -> CommandPlan:
+    return CommandPlan(
+        [put(conn, scope, request[1], request[2])], _previous_value_reply, previous=True
+    )
 
 
-def _mset(conn: Connection, scope: Scope, request: Request) -> Plan:
-    return Plan([put(conn, scope, *pair) for pair in arguments.pairs("mset", request)], _ok)
+def _mset(conn: Connection, scope: KeyspaceBatches, request: Request) -> CommandPlan:
+    return CommandPlan(
+        [put(conn, scope, *pair) for pair in arguments.key_value_pairs("mset", request)], _ok_reply
+    )
 
 
-def _msetnx(conn: Connection, scope: Scope, request: Request) -> Plan:
-    # Of a key that is named twice the later value counts: the first must not be in its way.
-    pairs = dict(arguments.pairs("msetnx", request))
+def _msetnx(conn: Connection, scope: KeyspaceBatches, request: Request) -> CommandPlan:
+    # If a key is given twice, the later value wins. Writing both would fail the second condition.
+    pairs = dict(arguments.key_value_pairs("msetnx", request))
     operations = [put(conn, scope, *pair, condition=IfAbsent()) for pair in pairs.items()]
-    return Plan(operations, _whether_met)
+    return CommandPlan(operations, _condition_reply)
 
 
-def _getdel(_: Connection, __: Scope, request: Request) -> Plan:
-    return Plan([Delete(check_key(request[1]))], _value_before, previous=True)
+def _getdel(_: Connection, __: KeyspaceBatches, request: Request) -> CommandPlan:
+    return CommandPlan([Delete(check_key(request[1]))], _previous_value_reply, previous=True)
 
 
-def getex(_: Connection, __: Scope, request: Request) -> Plan:
-    """GETEX with any of its options"""
+def getex(_: Connection, __: KeyspaceBatches, request: Request) -> CommandPlan:
+    """Return the plan for GETEX with any of its options."""
     key = check_key(request[1])
     times_ms = arguments.getex_options(request)
     operation = Read(key) if times_ms is None else Expire(key, *times_ms)
-    return Plan([operation], _value_before, previous=True)
+    return CommandPlan([operation], _previous_value_reply, previous=True)
 
 
-def _append(conn: Connection, scope: Scope, request: Request) -> Plan:
+def _append(conn: Connection, scope: KeyspaceBatches, request: Request) -> CommandPlan:
     suffix = check_value(conn, request[2])
     key, ttl_ms = check_key(request[1]), _default_ttl_ms(conn, scope)
-    return Plan([Append(key, suffix, ttl_ms)], _number)
+    return CommandPlan([Append(key, suffix, ttl_ms)], _number_reply)
 
 
-def _setrange(conn: Connection, scope: Scope, request: Request) -> Plan:
-    offset = number(request[2])
+def _setrange(conn: Connection, scope: KeyspaceBatches, request: Request) -> CommandPlan:
+    offset = parse_integer(request[2])
     if offset < 0:
         raise CommandError("ERR offset is out of range")
     part = check_value(conn, request[3])
     key, ttl_ms = check_key(request[1]), _default_ttl_ms(conn, scope)
-    return Plan([Overwrite(key, offset, part, ttl_ms)], _number)
+    return CommandPlan([Overwrite(key, offset, part, ttl_ms)], _number_reply)
 
 
-def _incr(conn: Connection, scope: Scope, request: Request) -> Plan:
+def _incr(conn: Connection, scope: KeyspaceBatches, request: Request) -> CommandPlan:
     name = request[0].upper()
-    amount = number(request[2]) if len(request) > 2 else 1
+    amount = parse_integer(request[2]) if len(request) > 2 else 1
     if name.startswith(b"DECR"):
         amount = -amount
     key = check_key(request[1])
-    if amount == -INT64_MIN:  # DECRBY: one more than the positive ones
+    if amount == -INT64_MIN:  # DECRBY of the smallest int64, whose negation is too large
         raise CommandError("ERR decrement would overflow")
-    return Plan([Increment(key, amount, _default_ttl_ms(conn, scope))], _number)
+    return CommandPlan([Increment(key, amount, _default_ttl_ms(conn, scope))], _number_reply)
 
 
-def _strlen(_: Connection, __: Scope, request: Request) -> Plan:
-    def tell(_: Connection, results: Sequence[OperationResult]) -> bytes:
-        record = seen(results[0])
+def _strlen(_: Connection, __: KeyspaceBatches, request: Request) -> CommandPlan:
+    def format_reply(_: Connection, results: Sequence[OperationResult]) -> bytes:
+        record = previous_record(results[0])
         return replies.integer(len(record.value or b"") if record is not None else 0)
 
-    return _read([request[1]], tell)
+    return _read_plan([request[1]], format_reply)
 
 
-def _getrange(_: Connection, __: Scope, request: Request) -> Plan:
-    start, end = number(request[2]), number(request[3])
+def _getrange(_: Connection, __: KeyspaceBatches, request: Request) -> CommandPlan:
+    start, end = parse_integer(request[2]), parse_integer(request[3])
 
-    def tell(_: Connection, results: Sequence[OperationResult]) -> bytes:
-        record = seen(results[0])
+    def format_reply(_: Connection, results: Sequence[OperationResult]) -> bytes:
+        record = previous_record(results[0])
         value = (record.value if record is not None else None) or b""
-        return replies.bulk(cut(value, start, end))
+        return replies.bulk(slice_value(value, start, end))
 
-    return _read([request[1]], tell)
-
-
-def _get(_: Connection, __: Scope, request: Request) -> Plan:
-    return _read([request[1]], _value_before)
+    return _read_plan([request[1]], format_reply)
 
 
-def _mget(_: Connection, __: Scope, request: Request) -> Plan:
-    return _read(request[1:], _values)
+def _get(_: Connection, __: KeyspaceBatches, request: Request) -> CommandPlan:
+    return _read_plan([request[1]], _previous_value_reply)
+
+
+def _mget(_: Connection, __: KeyspaceBatches, request: Request) -> CommandPlan:
+    return _read_plan(request[1:], _values_reply)
 
 
 # --- keys ------------------------------------------------------------------------------------
 
 
-def _delete(_: Connection, __: Scope, request: Request) -> Plan:
-    return Plan([Delete(check_key(key)) for key in request[1:]], _count)
+def _delete(_: Connection, __: KeyspaceBatches, request: Request) -> CommandPlan:
+    return CommandPlan([Delete(check_key(key)) for key in request[1:]], _count_reply)
 
 
-def _exists(_: Connection, __: Scope, request: Request) -> Plan:
-    return Plan([Read(check_key(key)) for key in request[1:]], _count)
+def _exists(_: Connection, __: KeyspaceBatches, request: Request) -> CommandPlan:
+    return CommandPlan([Read(check_key(key)) for key in request[1:]], _count_reply)
 
 
-def expire(_: Connection, __: Scope, request: Request) -> Plan:
-    """EXPIRE and its like with any of their options"""
+def expire(_: Connection, __: KeyspaceBatches, request: Request) -> CommandPlan:
+    """Return the plan for EXPIRE, PEXPIRE, EXPIREAT or PEXPIREAT with any of their options."""
     ttl_ms, expires_ms = arguments.expire_times(request)
-    when = _when(arguments.expire_options(request))
-    return Plan([Expire(check_key(request[1]), ttl_ms, expires_ms, when)], _count)
+    condition = _expire_condition(arguments.expire_options(request))
+    return CommandPlan([Expire(check_key(request[1]), ttl_ms, expires_ms, condition)], _count_reply)
 
 
-def _when(options: Sequence[bytes]) -> ExpireCondition:
+def _expire_condition(options: Sequence[bytes]) -> ExpireCondition:
     given = set(options)
     if given == {b"XX", b"LT"}:
-        raise CommandError("ERR XX and LT together are not offered; nothing was done")
-    # A key without an expiry lives for ever, so nothing is later: GT implies XX.
+        raise CommandError("ERR XX and LT together are not supported; nothing was done")
+    # A key without an expiry counts as expiring infinitely late, so GT implies XX.
     order = (
         (b"GT", ExpireCondition.IF_LATER),
         (b"LT", ExpireCondition.IF_EARLIER),
         (b"XX", ExpireCondition.IF_HAS_EXPIRY),
         (b"NX", ExpireCondition.IF_NO_EXPIRY),
     )
-    return next((when for option, when in order if option in given), ExpireCondition.ALWAYS)
+    return next(
+        (condition for option, condition in order if option in given), ExpireCondition.ALWAYS
+    )
 
 
-def persist(_: Connection, __: Scope, request: Request) -> Plan:
-    """PERSIST key"""
-    return Plan([Expire(check_key(request[1]))], _count)
+def persist(_: Connection, __: KeyspaceBatches, request: Request) -> CommandPlan:
+    """Return the plan for PERSIST."""
+    return CommandPlan([Expire(check_key(request[1]))], _count_reply)
 
 
-def _looking(tell_of: Callable[[Connection, Record | None], bytes]) -> Build:
-    def tell(conn: Connection, results: Sequence[OperationResult]) -> bytes:
-        return tell_of(conn, seen(results[0]))
+def _key_info_builder(format_record: Callable[[Connection, Record | None], bytes]) -> PlanBuilder:
+    def format_reply(conn: Connection, results: Sequence[OperationResult]) -> bytes:
+        return format_record(conn, previous_record(results[0]))
 
-    def build(_: Connection, __: Scope, request: Request) -> Plan:
-        return _read([request[1]], tell)
+    def build(_: Connection, __: KeyspaceBatches, request: Request) -> CommandPlan:
+        return _read_plan([request[1]], format_reply)
 
     return build
 
 
-def _read(names: Sequence[bytes], tell: Tell) -> Plan:
-    return Plan([Read(check_key(key)) for key in names], tell, previous=True)
+def _read_plan(keys: Sequence[bytes], format_reply: Tell) -> CommandPlan:
+    return CommandPlan([Read(check_key(key)) for key in keys], format_reply, previous=True)
 
 
-# What only a Raft keyspace does, for the table of commands.
-RAFT_ONLY: Final[dict[str, Build]] = {
+# The string commands that work only in Raft keyspaces. `strings.py` adds them to the table.
+RAFT_ONLY: Final[dict[str, PlanBuilder]] = {
     "SETNX": _setnx,
     "MSETNX": _msetnx,
     "GETSET": _getset,
@@ -392,8 +418,8 @@ RAFT_ONLY: Final[dict[str, Build]] = {
     "DECRBY": _incr,
 }
 
-# What may stand between MULTI and EXEC there.
-PLANS: Final[dict[str, Build]] = {
+# The commands with keys that are allowed between MULTI and EXEC in a Raft keyspace.
+PLANS: Final[dict[str, PlanBuilder]] = {
     **RAFT_ONLY,
     "GET": _get,
     "SET": set_,
@@ -414,5 +440,5 @@ PLANS: Final[dict[str, Build]] = {
     "EXPIREAT": expire,
     "PEXPIREAT": expire,
     "PERSIST": persist,
-    **{name: _looking(tell) for name, tell in TELLS.items()},
+    **{name: _key_info_builder(format_reply) for name, format_reply in KEY_INFO_REPLIES.items()},
 }

@@ -1,4 +1,9 @@
-"""Commands about the connection itself: greeting, selecting, transactions, CLIENT."""
+"""Commands that read or change the state of the connection.
+
+These are the handshake (HELLO, AUTH), the choice of keyspace and consistency level, CLIENT, and the
+queueing of commands between MULTI and EXEC. In a Raft keyspace, EXEC passes the queue to
+`transactions.py`.
+"""
 
 from collections.abc import Callable
 from typing import Final
@@ -6,8 +11,15 @@ from typing import Final
 from dynakv import limits
 from dynakv.api.redis.commands import transactions
 from dynakv.api.redis.protocol import replies
-from dynakv.api.redis.protocol.batching import Scope, Slot
-from dynakv.api.redis.protocol.command import Command, Kind, Local, Queued, Support, wrong_arity
+from dynakv.api.redis.protocol.batching import KeyspaceBatches, ReplySlot
+from dynakv.api.redis.protocol.command import (
+    Command,
+    CommandKind,
+    LocalHandler,
+    QueuedCommands,
+    Support,
+    wrong_arity,
+)
 from dynakv.api.redis.protocol.connection import Connection
 from dynakv.api.redis.protocol.parser import Request
 from dynakv.api.redis.protocol.replies import (
@@ -17,57 +29,57 @@ from dynakv.api.redis.protocol.replies import (
     CommandError,
     bulk,
     integer,
-    number,
+    parse_integer,
     text,
 )
 from dynakv.core.topology.layout import ConsistencyLevel
 
-# What clients read to decide which commands they may use; the dialect is that of this version.
+# The Redis version that DynaKV imitates. Clients read it to decide which commands they can use.
 REDIS_VERSION: Final = "7.2.0"
 
 _USER: Final = b"default"
 _UNKNOWN_USER: Final = "WRONGPASS invalid username-password pair or user is disabled."
-_LIBRARY: Final = {b"LIB-NAME": "lib-name", b"LIB-VER": "lib-ver"}
+_SETINFO_OPTIONS: Final = {b"LIB-NAME": "lib-name", b"LIB-VER": "lib-ver"}
 
 
-# --- greeting --------------------------------------------------------------------------------
+# --- handshake -------------------------------------------------------------------------------
 
 
-def hello(conn: Connection, scope: Scope, request: Request, slot: Slot) -> None:
-    """HELLO [protover [AUTH user password] [SETNAME name]]"""
+def hello(conn: Connection, scope: KeyspaceBatches, request: Request, slot: ReplySlot) -> None:
+    """Handle `HELLO [protover [AUTH user password] [SETNAME name]]`."""
     del scope
     protocol = conn.protocol
     if len(request) > 1:
-        complaint = "ERR Protocol version is not an integer or out of range"
-        protocol = number(request[1], complaint)
+        error_message = "ERR Protocol version is not an integer or out of range"
+        protocol = parse_integer(request[1], error_message)
         if protocol not in replies.NULLS:
             raise CommandError("NOPROTO unsupported protocol version")
-    words = request[2:]
+    options = request[2:]
     name: bytes | None = None
-    while words:
-        option = words[0].upper()
-        if option == b"AUTH" and len(words) >= 3:
-            _authenticate(words[1])
-            words = words[3:]
-        elif option == b"SETNAME" and len(words) >= 2:
-            name = _checked_name(words[1])
-            words = words[2:]
+    while options:
+        option = options[0].upper()
+        if option == b"AUTH" and len(options) >= 3:
+            _authenticate(options[1])
+            options = options[3:]
+        elif option == b"SETNAME" and len(options) >= 2:
+            name = _checked_name(options[1])
+            options = options[2:]
         else:
-            shown = replies.shown(words[0])
-            raise CommandError(f"ERR Syntax error in HELLO option '{shown}'")
-    conn.speak(protocol)
+            bad_option = replies.printable(options[0])
+            raise CommandError(f"ERR Syntax error in HELLO option '{bad_option}'")
+    conn.set_protocol(protocol)
     if name is not None:
         conn.name = name
-    conn.fill(slot, _greeting(conn))
+    conn.set_reply(slot, _hello_reply(conn))
 
 
-def _greeting(conn: Connection) -> bytes:
+def _hello_reply(conn: Connection) -> bytes:
     return replies.mapping(
         (
             (text("server"), text("redis")),
             (text("version"), text(REDIS_VERSION)),
             (text("proto"), integer(conn.protocol)),
-            (text("id"), integer(conn.number)),
+            (text("id"), integer(conn.client_id)),
             (text("mode"), text("standalone")),
             (text("role"), text("master")),
             (text("modules"), replies.EMPTY_ARRAY),
@@ -77,7 +89,11 @@ def _greeting(conn: Connection) -> bytes:
 
 
 def auth(conn: Connection, request: Request) -> bytes:
-    """AUTH [user] password: there are no passwords yet, and every door listens on loopback only"""
+    """Handle `AUTH [user] password`.
+
+    DynaKV has no authentication yet, so any password is accepted for the user `default`. For that
+    reason, a node listens only on loopback addresses unless it is started with `--insecure`.
+    """
     del conn
     if len(request) == 2:
         raise CommandError(
@@ -96,7 +112,7 @@ def _authenticate(user: bytes) -> None:
 
 
 def ping(conn: Connection, request: Request) -> bytes:
-    """PING [message]"""
+    """Handle `PING [message]`."""
     del conn
     if len(request) > 2:
         raise wrong_arity("ping")
@@ -104,52 +120,57 @@ def ping(conn: Connection, request: Request) -> bytes:
 
 
 def echo(conn: Connection, request: Request) -> bytes:
-    """ECHO message"""
+    """Handle `ECHO message`."""
     del conn
     return bulk(request[1])
 
 
 def quit_(conn: Connection, request: Request) -> bytes:
-    """QUIT: what was sent before is answered, then the connection closes"""
+    """Handle `QUIT`, which closes the connection after the earlier commands have been answered."""
     del request
     conn.quit()
     return OK
 
 
-def reset(conn: Connection, scope: Scope, request: Request, slot: Slot) -> None:
-    """RESET: back to what a new connection has"""
+def reset(conn: Connection, scope: KeyspaceBatches, request: Request, slot: ReplySlot) -> None:
+    """Handle `RESET`, which restores the settings of a new connection."""
     del scope, request
     conn.reset()
-    conn.fill(slot, b"+RESET\r\n")
+    conn.set_reply(slot, b"+RESET\r\n")
 
 
-# --- where to work ---------------------------------------------------------------------------
+# --- keyspace and consistency level ----------------------------------------------------------
 
 
 def select(conn: Connection, request: Request) -> bytes:
-    """SELECT number of a keyspace"""
-    database = number(request[1])
+    """Handle `SELECT index`, which selects the keyspace with that Redis database number."""
+    database = parse_integer(request[1])
     name = conn.door.databases.get(database)
     if name is None:
         raise CommandError("ERR DB index is out of range")
-    conn.select(conn.door.scope(name, conn.scope.level), database)
+    conn.select(conn.door.batches_for(name, conn.scope.level), database)
     return OK
 
 
 def consistency(conn: Connection, request: Request) -> bytes:
-    """DYNAKV.CONSISTENCY [one | quorum | all | default]: the level of later commands"""
+    """Handle `DYNAKV.CONSISTENCY [one | quorum | all | default]`.
+
+    The command sets the consistency level of the connection's later commands. Without an argument,
+    it returns the current level.
+    """
     if len(request) > 2:
         raise wrong_arity("dynakv.consistency")
     if len(request) == 1:
         level = conn.scope.level
         return text("default" if level is None else level.value)
     word = request[1].decode(errors="replace").lower()
-    known = {level.value: level for level in ConsistencyLevel}
-    if word != "default" and word not in known:
+    levels = {level.value: level for level in ConsistencyLevel}
+    if word != "default" and word not in levels:
         raise CommandError(
-            f"ERR consistency is '{replies.shown(request[1])}': one, quorum, all or default"
+            f"ERR invalid consistency level '{replies.printable(request[1])}': use one, quorum, "
+            "all or default"
         )
-    conn.select(conn.door.scope(conn.scope.keyspace, known.get(word)), conn.database)
+    conn.select(conn.door.batches_for(conn.scope.keyspace, levels.get(word)), conn.database)
     return OK
 
 
@@ -157,19 +178,22 @@ def consistency(conn: Connection, request: Request) -> bytes:
 
 
 def multi(conn: Connection, request: Request) -> bytes:
-    """MULTI: queue what follows"""
+    """Handle `MULTI`, which starts queueing commands."""
     del request
     if conn.queued is not None:
         raise CommandError("ERR MULTI calls can not be nested")
-    conn.queued = Queued()
+    conn.queued = QueuedCommands()
     return OK
 
 
 def exec_(conn: Connection, request: Request) -> bytes:
-    """EXEC: run what was queued, as a pipeline; in a Raft keyspace as one batch
+    """Handle `EXEC`, which runs the queued commands.
 
-    The reply of a pipeline is the head of an array; the replies of the commands follow it as its
-    elements. That of a batch follows as a whole.
+    In a leaderless keyspace, they run as an ordinary pipeline. This function then returns only an
+    array header, and the replies of the commands follow as the elements of that array.
+
+    In a Raft keyspace, they run as one atomic transaction. This function then returns an empty
+    reply, and the transaction delivers the complete array in a reply slot of its own.
     """
     del request
     queued, conn.queued = conn.queued, None
@@ -178,17 +202,18 @@ def exec_(conn: Connection, request: Request) -> bytes:
     if queued.aborted:
         conn.watched.take()
         raise CommandError("EXECABORT Transaction discarded because of previous errors.")
-    if conn.door.modes.of(conn.scope.keyspace).raft:
+    if conn.door.keyspaces.get(conn.scope.keyspace).raft:
         transactions.begin(conn, queued)
         return b""
     if conn.watched.take():
-        raise CommandError(transactions.WATCHED_ELSEWHERE)  # there is no WATCH here
-    conn.execute(queued.requests)
+        # WATCH is rejected in this keyspace, so the watched keys belong to another one.
+        raise CommandError(transactions.WATCHED_IN_OTHER_KEYSPACE)
+    conn.run_next(queued.requests)
     return b"*%d\r\n" % len(queued.requests)
 
 
 def discard(conn: Connection, request: Request) -> bytes:
-    """DISCARD: forget what was queued"""
+    """Handle `DISCARD`, which drops the queued commands and stops watching all keys."""
     del request
     if conn.queued is None:
         raise CommandError("ERR DISCARD without MULTI")
@@ -198,7 +223,7 @@ def discard(conn: Connection, request: Request) -> bytes:
 
 
 def unwatch(conn: Connection, request: Request) -> bytes:
-    """UNWATCH"""
+    """Handle `UNWATCH`, which stops watching all keys."""
     del request
     conn.watched.take()
     return OK
@@ -208,16 +233,16 @@ def unwatch(conn: Connection, request: Request) -> bytes:
 
 
 def client(conn: Connection, request: Request) -> bytes:
-    """CLIENT subcommand"""
-    complaint = _CLIENT_COMMAND.complaint(request)
-    if complaint is not None:
-        raise complaint
-    return _CLIENT[request[1].upper()][1](conn, request)
+    """Handle `CLIENT subcommand [argument ...]`."""
+    error = _CLIENT_COMMAND.subcommand_error(request)
+    if error is not None:
+        raise error
+    return _CLIENT_SUBCOMMANDS[request[1].upper()][1](conn, request)
 
 
 def _client_id(conn: Connection, request: Request) -> bytes:
     del request
-    return integer(conn.number)
+    return integer(conn.client_id)
 
 
 def _client_setname(conn: Connection, request: Request) -> bytes:
@@ -230,17 +255,19 @@ def _checked_name(name: bytes) -> bytes:
     return name
 
 
-def _check_printable(value: bytes, what: str) -> None:
+def _check_printable(value: bytes, subject: str) -> None:
     if any(not 0x21 <= byte <= 0x7E for byte in value):
-        raise CommandError(f"ERR {what} cannot contain spaces, newlines or special characters.")
+        raise CommandError(f"ERR {subject} cannot contain spaces, newlines or special characters.")
     if len(value) > limits.RESP_NAME_BYTES_MAX:
-        raise CommandError(f"ERR {what} cannot be longer than {limits.RESP_NAME_BYTES_MAX} bytes")
+        raise CommandError(
+            f"ERR {subject} cannot be longer than {limits.RESP_NAME_BYTES_MAX} bytes"
+        )
 
 
 def _client_setinfo(conn: Connection, request: Request) -> bytes:
-    option = _LIBRARY.get(request[2].upper())
+    option = _SETINFO_OPTIONS.get(request[2].upper())
     if option is None:
-        raise CommandError(f"ERR Unrecognized option '{replies.shown(request[2])}'")
+        raise CommandError(f"ERR Unrecognized option '{replies.printable(request[2])}'")
     _check_printable(request[3], option)
     conn.client_info[option] = request[3].decode()
     return OK
@@ -253,32 +280,34 @@ def _client_getname(conn: Connection, request: Request) -> bytes:
 
 def _client_info(conn: Connection, request: Request) -> bytes:
     del request
-    return replies.verbatim(f"{_described(conn)}\n", conn.protocol)
+    return replies.verbatim(f"{_describe_client(conn)}\n", conn.protocol)
 
 
 def _client_list(conn: Connection, request: Request) -> bytes:
     if len(request) > 2 and [word.upper() for word in request[2:]] != [b"TYPE", b"NORMAL"]:
         raise CommandError(SYNTAX_ERROR)
-    lines = "".join(f"{_described(other)}\n" for other in conn.door.connections())
+    lines = "".join(f"{_describe_client(other)}\n" for other in conn.door.connections())
     return replies.verbatim(lines, conn.protocol)
 
 
 def _client_reply(conn: Connection, request: Request) -> bytes:
     del conn
     if request[2].upper() != b"ON":
-        raise CommandError("ERR replies cannot be switched off here: only CLIENT REPLY ON")
+        raise CommandError("ERR replies cannot be switched off: only CLIENT REPLY ON is supported")
     return OK
 
 
 def _client_tracking(conn: Connection, request: Request) -> bytes:
     del conn
     if request[2].upper() != b"OFF":
-        raise CommandError("ERR client-side caching is not offered: only CLIENT TRACKING OFF")
+        raise CommandError(
+            "ERR client-side caching is not supported: only CLIENT TRACKING OFF is accepted"
+        )
     return OK
 
 
-def _accepted(conn: Connection, request: Request) -> bytes:
-    """Accept a switch that changes nothing here: nothing is ever evicted."""
+def _client_ignored_switch(conn: Connection, request: Request) -> bytes:
+    """Accept CLIENT NO-EVICT and NO-TOUCH, which have no effect because DynaKV never evicts."""
     del conn
     if request[2].upper() not in (b"ON", b"OFF"):
         raise CommandError(SYNTAX_ERROR)
@@ -287,19 +316,19 @@ def _accepted(conn: Connection, request: Request) -> bytes:
 
 def _client_help(conn: Connection, request: Request) -> bytes:
     del conn, request
-    names = ", ".join(sorted(name.decode() for name in _CLIENT))
+    names = ", ".join(sorted(name.decode() for name in _CLIENT_SUBCOMMANDS))
     return replies.array([replies.simple(f"CLIENT <subcommand>, one of: {names}")])
 
 
-def _described(conn: Connection) -> str:
-    """Return the line of CLIENT LIST about a connection."""
+def _describe_client(conn: Connection) -> str:
+    """Format the line that describes a connection in CLIENT LIST and CLIENT INFO."""
     now_ms = conn.door.wall_ms()
     fields = {
-        "id": conn.number,
+        "id": conn.client_id,
         "addr": conn.peer,
         "laddr": conn.door.address,
         "name": conn.name.decode(),
-        "age": (now_ms - conn.since_ms) // 1000,
+        "age": (now_ms - conn.connected_ms) // 1000,
         "flags": "N" if conn.queued is None else "x",
         "db": conn.database,
         "multi": -1 if conn.queued is None else len(conn.queued.requests),
@@ -313,7 +342,7 @@ def _described(conn: Connection) -> str:
     return " ".join(f"{name}={value}" for name, value in fields.items())
 
 
-_CLIENT: Final[dict[bytes, tuple[int, Local]]] = {
+_CLIENT_SUBCOMMANDS: Final[dict[bytes, tuple[int, LocalHandler]]] = {
     b"ID": (2, _client_id),
     b"INFO": (2, _client_info),
     b"LIST": (-2, _client_list),
@@ -321,15 +350,15 @@ _CLIENT: Final[dict[bytes, tuple[int, Local]]] = {
     b"SETNAME": (3, _client_setname),
     b"SETINFO": (4, _client_setinfo),
     b"GETREDIR": (2, lambda _, __: integer(-1)),
-    b"NO-EVICT": (3, _accepted),
-    b"NO-TOUCH": (3, _accepted),
+    b"NO-EVICT": (3, _client_ignored_switch),
+    b"NO-TOUCH": (3, _client_ignored_switch),
     b"REPLY": (3, _client_reply),
     b"TRACKING": (-3, _client_tracking),
     b"HELP": (2, _client_help),
 }
 
 
-def _about(
+def _local_command(
     name: str,
     arity: int,
     run: Callable[[Connection, Request], bytes],
@@ -338,11 +367,13 @@ def _about(
     *,
     immediate: bool = False,
 ) -> Command:
-    return Command(name, arity, group, summary, Kind.LOCAL, local=run, immediate=immediate)
+    return Command(name, arity, group, summary, CommandKind.LOCAL, local=run, immediate=immediate)
 
 
-def _tx(name: str, arity: int, run: Local, summary: str) -> Command:
-    return Command(name, arity, "transactions", summary, Kind.LOCAL, local=run, immediate=True)
+def _transaction_command(name: str, arity: int, run: LocalHandler, summary: str) -> Command:
+    return Command(
+        name, arity, "transactions", summary, CommandKind.LOCAL, local=run, immediate=True
+    )
 
 
 _CLIENT_COMMAND: Final = Command(
@@ -350,42 +381,47 @@ _CLIENT_COMMAND: Final = Command(
     -2,
     "connection",
     "ID, INFO, LIST, GETNAME, SETNAME, SETINFO and harmless switches",
-    Kind.LOCAL,
+    CommandKind.LOCAL,
     local=client,
-    subcommands={name: arity for name, (arity, _) in _CLIENT.items()},
+    subcommands={name: arity for name, (arity, _) in _CLIENT_SUBCOMMANDS.items()},
 )
 
 COMMANDS: Final = (
-    Command("HELLO", -1, "connection", "protocol 2 or 3", Kind.BARRIER, start=hello),
-    _about("AUTH", -2, auth, "no passwords yet: the user default is let in"),
-    _about("PING", -1, ping, "PONG, or the message"),
-    _about("ECHO", 2, echo, "the message"),
-    _about("QUIT", -1, quit_, "answers what was sent, then closes", immediate=True),
+    Command("HELLO", -1, "connection", "protocol 2 or 3", CommandKind.BARRIER, start=hello),
+    _local_command("AUTH", -2, auth, "no passwords yet: the user default is let in"),
+    _local_command("PING", -1, ping, "PONG, or the message"),
+    _local_command("ECHO", 2, echo, "the message"),
+    _local_command("QUIT", -1, quit_, "answers what was sent, then closes", immediate=True),
     Command(
         "RESET",
         1,
         "connection",
         "back to what a new connection has",
-        Kind.BARRIER,
+        CommandKind.BARRIER,
         start=reset,
         immediate=True,
     ),
-    _about("SELECT", 2, select, "a keyspace by its number"),
+    _local_command("SELECT", 2, select, "a keyspace by its number"),
     _CLIENT_COMMAND,
-    _about("DYNAKV.CONSISTENCY", -1, consistency, "the level of later commands", "dynakv"),
-    _tx("MULTI", 1, multi, "queue commands: a batch in Raft keyspaces, else **not atomic**"),
-    _tx("EXEC", 1, exec_, "run them: as a whole in Raft keyspaces, else each on its own"),
-    _tx("DISCARD", 1, discard, "forget them"),
+    _local_command("DYNAKV.CONSISTENCY", -1, consistency, "the level of later commands", "dynakv"),
+    _transaction_command(
+        "MULTI", 1, multi, "queue commands: a batch in Raft keyspaces, else **not atomic**"
+    ),
+    _transaction_command(
+        "EXEC", 1, exec_, "run them: as a whole in Raft keyspaces, else each on its own"
+    ),
+    _transaction_command("DISCARD", 1, discard, "forget them"),
     Command(
         "WATCH",
         -2,
         "transactions",
         "EXEC only if these values were not written; does not see EXPIRE and PERSIST",
-        Kind.BARRIER,
+        CommandKind.BARRIER,
         start=transactions.watch,
         support=Support.RAFT,
         immediate=True,
     ),
-    # Not immediate: between MULTI and EXEC it comes too late to take the protection away.
-    _about("UNWATCH", 1, unwatch, "forget what is watched", "transactions"),
+    # As in Redis, UNWATCH is queued between MULTI and EXEC, so it cannot cancel the conditions of
+    # that transaction.
+    _local_command("UNWATCH", 1, unwatch, "forget what is watched", "transactions"),
 )

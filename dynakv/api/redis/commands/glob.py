@@ -1,85 +1,93 @@
-"""Glob patterns as Redis matches them (util.c, stringmatchlen), and the prefix they imply.
+"""Glob pattern matching for KEYS, SCAN and CONFIG GET, compatible with Redis.
 
-A pattern is matched at all its places at once, one bit each (Shift-And; Baeza-Yates and Gonnet, "A
-new approach to text searching", 1992). So nothing is tried twice: a key takes one step per byte,
-whatever stars the pattern has. Regular expressions are faster for short patterns, but compiled long
-ones for seconds, and tried all of a long one again at each byte of a key.
+The syntax is that of stringmatchlen in Redis (util.c). The algorithm is Shift-And (Baeza-Yates and
+Gonnet, "A new approach to text searching", 1992), which tracks all positions in the pattern at
+once, with one bit for each. It never backtracks, so a key takes one step per byte however many
+stars the pattern has.
+
+Regular expressions are faster for short patterns. They are not used because long patterns took
+seconds to compile, and were tried again in full at every byte of a key.
 """
 
 import re
 from collections.abc import Callable, Set
 from functools import lru_cache
 
-_SPECIAL = re.compile(rb"[*?\[\\]").search
+_find_special = re.compile(rb"[*?\[\\]").search
 _STAR, _ANY, _OPEN, _CLOSE, _ESCAPE = b"*?[]\\"
 _BYTES = frozenset(range(256))
-_CACHED = 64
+_CACHE_SIZE = 64
 
 
-@lru_cache(_CACHED)
+@lru_cache(_CACHE_SIZE)
 def matcher(pattern: bytes) -> Callable[[bytes], bool]:
-    """Return the function that says whether a key matches the pattern."""
+    """Compile a pattern into a function that returns True for the keys that match it."""
     prefix = prefix_of(pattern)
     if pattern == prefix:
         return pattern.__eq__
     if pattern == prefix + b"*":
         return lambda key: key.startswith(prefix)
-    taken, stars, end = _places(pattern)
+    accepting, stars, end = _compile(pattern)
 
     def matches(key: bytes) -> bool:
-        reached = 1  # bit i: what was read of the key matches the pattern up to its place i
+        reached = 1  # bit i: the bytes read so far match the pattern up to state i
         for byte in key:
-            reached = (reached & taken[byte]) << 1 | reached & stars
+            reached = (reached & accepting[byte]) << 1 | reached & stars
         return reached >> end == 1
 
     return matches
 
 
 def prefix_of(pattern: bytes) -> bytes:
-    """Return what every matching key begins with: a list needs to look no further."""
-    special = _SPECIAL(pattern)
+    """Return the literal prefix of a pattern, which limits the range of keys to list."""
+    special = _find_special(pattern)
     return pattern[: special.start()] if special else pattern
 
 
 def after_prefix(prefix: bytes) -> bytes | None:
-    """Return the first key above all that begin with the prefix; None where there is none."""
+    """Return the smallest key above all keys with this prefix, or None if there is no such key."""
     stem = prefix.rstrip(b"\xff")
     return stem[:-1] + bytes((stem[-1] + 1,)) if stem else None
 
 
-def _places(pattern: bytes) -> tuple[list[int], int, int]:
-    """Return for each byte the places that take it, the places with a star, and the end.
+def _compile(pattern: bytes) -> tuple[list[int], int, int]:
+    """Compile a pattern into the bit masks of Shift-And.
 
-    A place is what takes one byte of a key; a star stands at the place of what follows it.
+    Every element of the pattern that consumes exactly one byte is a state. A star belongs to the
+    state of the element that follows it.
+
+    Returns:
+        For each byte value the mask of the states that accept it, the mask of the states with a
+        star, and the number of the final state.
     """
-    taken = [0] * 256
-    anything = stars = 0
-    place = position = 0
+    accepting = [0] * 256
+    wildcards = stars = 0
+    state = position = 0
     while position < len(pattern):
         byte = pattern[position]
         position += 1
         if byte == _STAR:
-            stars |= 1 << place
+            stars |= 1 << state
             continue
         if byte == _ANY:
-            anything |= 1 << place
+            wildcards |= 1 << state
         elif byte == _OPEN:
-            allowed, position = _class(pattern, position)
-            for one in allowed:
-                taken[one] |= 1 << place
+            allowed, position = _parse_class(pattern, position)
+            for member in allowed:
+                accepting[member] |= 1 << state
         else:
             if byte == _ESCAPE and position < len(pattern):
                 byte = pattern[position]
                 position += 1
-            taken[byte] |= 1 << place
-        place += 1
-    return [places | anything for places in taken], stars, place
+            accepting[byte] |= 1 << state
+        state += 1
+    return [states | wildcards for states in accepting], stars, state
 
 
-def _class(pattern: bytes, position: int) -> tuple[Set[int], int]:
-    """Return the bytes that `[...]` allows, from behind its bracket, and where it ends.
+def _parse_class(pattern: bytes, position: int) -> tuple[Set[int], int]:
+    """Parse a character class, starting after its `[`. Return its bytes and the next position.
 
-    As in Redis a class that nobody closes ends with the pattern.
+    As in Redis, a class without a closing bracket extends to the end of the pattern.
     """
     negated = pattern[position : position + 1] == b"^"
     position += negated

@@ -1,9 +1,7 @@
-"""RENAME, RENAMENX and COPY: a value moves to another key of its shard group, in one step.
+"""Commands that work on a key regardless of its value.
 
-No operation of a group carries a value from key to key. So it is read, and then written on
-condition that it is still there with the deadline it had; where it is not, again.
-
-Keys whatever their values: deleting, expiring, looking at them from outside.
+They delete keys (DEL), change expiries (EXPIRE, PERSIST), report on keys (EXISTS, TTL, TYPE,
+OBJECT, MEMORY) and move values (RENAME, COPY).
 """
 
 from collections.abc import Callable, Mapping, Sequence
@@ -15,11 +13,11 @@ from dynakv import limits
 from dynakv.api.redis.commands import atomic
 from dynakv.api.redis.protocol import arguments, node_requests, replies
 from dynakv.api.redis.protocol.arguments import check_key
-from dynakv.api.redis.protocol.batching import ExecuteColumn, Scope, Slot
+from dynakv.api.redis.protocol.batching import ExecuteBatch, KeyspaceBatches, ReplySlot
 from dynakv.api.redis.protocol.command import (
+    AsyncHandler,
     Command,
-    Kind,
-    Start,
+    CommandKind,
     Support,
     unknown_subcommand,
     wrong_arity,
@@ -43,131 +41,155 @@ from dynakv.errors import Failure
 from dynakv.node.messages.raft import Execute
 
 
-class _MoveColumn(ExecuteColumn):
-    """One batch whose value was read from the keyspace, so that it may be as large as it is."""
+class _MoveBatch(ExecuteBatch):
+    """A batch for one RENAME or COPY, which is exempt from the size limit for written values.
+
+    The value was read from the same keyspace, where APPEND may have grown it beyond that limit.
+    """
 
     __slots__ = ()
 
-    def message(self) -> Execute:
-        """Return the one Execute."""
-        return replace(super().message(), moves=True)
+    def build_request(self) -> Execute:
+        """Build the request, marked as moving an existing value."""
+        return replace(super().build_request(), moves=True)
 
 
 class _Move:
-    """One command on its way."""
+    """A RENAME, RENAMENX or COPY in progress. Both keys must be in the same Raft shard group.
+
+    The state machine has no operation that copies a value from one key to another. The command
+    therefore reads the source first. It then writes the target atomically, on the condition that
+    the source still has the same value and expiry. If the source has changed, the command starts
+    again.
+    """
 
     def __init__(
-        self, conn: Connection, scope: Scope, request: Request, slot: Slot, *, replaces: bool
+        self,
+        conn: Connection,
+        scope: KeyspaceBatches,
+        request: Request,
+        slot: ReplySlot,
+        *,
+        replaces: bool,
     ) -> None:
-        """Check the request. Raises CommandError."""
+        """Validate the request, and raise CommandError if it is invalid."""
         self._conn = conn
         self._scope = scope
         self._slot = slot
         name = request[0].decode(errors="replace").upper()
         atomic.check_raft(conn, scope, name)
         self._source, self._target = map(check_key, request[1:3])
-        conn.door.modes.of(scope.keyspace).check_one_group([self._source, self._target])
+        conn.door.keyspaces.get(scope.keyspace).check_one_group([self._source, self._target])
         self._copies = name == "COPY"
         self._replaces = replaces
-        self._done = OK if name == "RENAME" else ONE
+        self._success_reply = OK if name == "RENAME" else ONE
         self._attempts = 0
 
     def read(self) -> None:
-        """Begin, or begin again."""
+        """Start an attempt by reading the source key."""
         self._attempts += 1
-        node_requests.read(self._conn.turn, self._scope, [self._source], self._found)
+        node_requests.read(self._conn.turn, self._scope, [self._source], self._handle_read)
 
-    def _found(self, result: node_requests.Records | Failure) -> None:
+    def _handle_read(self, result: node_requests.Records | Failure) -> None:
         if isinstance(result, Failure):
-            self._end(replies.failure(result))
+            self._finish(replies.failure(result))
             return
         record = result[0]
         if record is None or record.value is None:
-            self._end(ZERO if self._copies else replies.error("ERR no such key"))
+            self._finish(ZERO if self._copies else replies.error("ERR no such key"))
         elif self._source == self._target:
-            self._end(self._done if self._replaces else ZERO)
+            self._finish(self._success_reply if self._replaces else ZERO)
         else:
-            column = _MoveColumn(self._scope, self._conn.turn, previous=False)
-            column.run(self._operations(record, record.value), self._written)
+            column = _MoveBatch(self._scope, self._conn.turn, previous=False)
+            column.add(self._operations(record, record.value), self._handle_write)
 
     def _operations(self, record: Record, value: bytes) -> Sequence[Operation]:
-        still = Read(record.key, if_unchanged(record))
+        source_unchanged = Read(record.key, if_unchanged(record))
         condition = None if self._replaces else IfAbsent()
-        put = Put(self._target, value, 0, arguments.deadline_ms(record), condition)
-        return [still, put] if self._copies else [still, put, Delete(record.key)]
+        put = Put(self._target, value, 0, arguments.effective_expiry_ms(record), condition)
+        return (
+            [source_unchanged, put] if self._copies else [source_unchanged, put, Delete(record.key)]
+        )
 
-    def _written(self, results: Sequence[OperationResult] | Failure) -> None:
+    def _handle_write(self, results: Sequence[OperationResult] | Failure) -> None:
         if isinstance(results, Failure):
-            self._end(replies.failure(results))
+            self._finish(replies.failure(results))
         elif all(isinstance(result, Applied) for result in results):
-            self._end(self._done)
+            self._finish(self._success_reply)
         elif not isinstance(results[0], ConditionFailed):
-            self._end(ZERO)  # the source is as it was, so the target is in the way
+            self._finish(ZERO)  # the source is unchanged, so the target must exist already
         elif self._attempts < limits.RESP_ATOMIC_ATTEMPTS_MAX:
             self.read()
         else:
-            self._end(replies.error(replies.CHANGED_TOO_OFTEN))
+            self._finish(replies.error(replies.CHANGED_TOO_OFTEN))
 
-    def _end(self, reply: bytes) -> None:
-        self._conn.fill(self._slot, reply)
+    def _finish(self, reply: bytes) -> None:
+        self._conn.set_reply(self._slot, reply)
 
 
-def rename(conn: Connection, scope: Scope, request: Request, slot: Slot) -> None:
-    """RENAME key newkey"""
+def rename(conn: Connection, scope: KeyspaceBatches, request: Request, slot: ReplySlot) -> None:
+    """Handle `RENAME key newkey`."""
     _Move(conn, scope, request, slot, replaces=True).read()
 
 
-def renamenx(conn: Connection, scope: Scope, request: Request, slot: Slot) -> None:
-    """RENAMENX key newkey"""
+def renamenx(conn: Connection, scope: KeyspaceBatches, request: Request, slot: ReplySlot) -> None:
+    """Handle `RENAMENX key newkey`."""
     _Move(conn, scope, request, slot, replaces=False).read()
 
 
-def copy(conn: Connection, scope: Scope, request: Request, slot: Slot) -> None:
-    """COPY source destination [REPLACE]"""
+def copy(conn: Connection, scope: KeyspaceBatches, request: Request, slot: ReplySlot) -> None:
+    """Handle `COPY source destination [REPLACE]`."""
     options = [word.upper() for word in request[3:]]
     if options not in ([], [b"REPLACE"]):
-        raise CommandError(SYNTAX_ERROR if b"DB" not in options else _OTHER)
+        raise CommandError(SYNTAX_ERROR if b"DB" not in options else _COPY_TO_OTHER_DB)
     if request[1] == request[2]:
         raise CommandError("ERR source and destination objects are the same")
     _Move(conn, scope, request, slot, replaces=bool(options)).read()
 
 
-_OTHER: Final = "ERR COPY to another database is not offered: no step reaches over two keyspaces"
+_COPY_TO_OTHER_DB: Final = (
+    "ERR COPY to another database is not supported: an atomic command cannot span two keyspaces"
+)
 
-MOVE_COMMANDS: Final[dict[str, Start]] = {"RENAME": rename, "RENAMENX": renamenx, "COPY": copy}
+MOVE_COMMANDS: Final[dict[str, AsyncHandler]] = {
+    "RENAME": rename,
+    "RENAMENX": renamenx,
+    "COPY": copy,
+}
 
 
-_EMBEDDED_BYTES_MAX: Final = 44  # above it Redis calls a string raw
+_EMBEDDED_BYTES_MAX: Final = 44  # Redis reports longer strings as "raw" instead of "embstr"
 _INTEGER_CHARACTERS_MAX: Final = 20
-# What a row costs beside key and value: two registers, checksum, the entry of the index.
-_ROW_BYTES: Final = 72
+# The storage that a row needs in addition to its key and value: the stamps of the value and of the
+# expiry, a checksum and an index entry.
+_ROW_OVERHEAD_BYTES: Final = 72
 
 
-def delete(conn: Connection, scope: Scope, request: Request, slot: Slot) -> None:
-    """DEL key [key ...], which counts the values as observed"""
+def delete(conn: Connection, scope: KeyspaceBatches, request: Request, slot: ReplySlot) -> None:
+    """Handle `DEL key [key ...]`, which returns how many of the keys were seen to have a value."""
     if len(request) == 2:
         key = check_key(request[1])
         (scope.deletes or scope.open_deletes()).add(key, slot)
         return
     keys = list(map(check_key, request[1:]))
 
-    def stored(result: node_requests.Records | Failure) -> None:
-        conn.fill(slot, _counted(result))
+    def on_written(result: node_requests.Records | Failure) -> None:
+        conn.set_reply(slot, _count_reply(result))
 
-    nothing: list[bytes | None] = [None] * len(keys)
-    node_requests.write(conn.turn, scope, keys, nothing, stored, counts=True)
-
-
-def exists(conn: Connection, scope: Scope, request: Request, slot: Slot) -> None:
-    """EXISTS key [key ...], which counts a key as often as it is named"""
-
-    def found(result: node_requests.Records | Failure) -> None:
-        conn.fill(slot, _counted(result))
-
-    node_requests.read(conn.turn, scope, list(map(check_key, request[1:])), found)
+    tombstones: list[bytes | None] = [None] * len(keys)
+    node_requests.write(conn.turn, scope, keys, tombstones, on_written, counts=True)
 
 
-def _counted(result: node_requests.Records | Failure) -> bytes:
+def exists(conn: Connection, scope: KeyspaceBatches, request: Request, slot: ReplySlot) -> None:
+    """Handle `EXISTS key [key ...]`. A key that is given twice is counted twice."""
+
+    def on_read(result: node_requests.Records | Failure) -> None:
+        conn.set_reply(slot, _count_reply(result))
+
+    node_requests.read(conn.turn, scope, list(map(check_key, request[1:])), on_read)
+
+
+def _count_reply(result: node_requests.Records | Failure) -> bytes:
     if isinstance(result, Failure):
         return replies.failure(result)
     return replies.integer(sum(r is not None and r.value is not None for r in result))
@@ -176,67 +198,82 @@ def _counted(result: node_requests.Records | Failure) -> bytes:
 # --- expiry ----------------------------------------------------------------------------------
 
 
-def expire(conn: Connection, scope: Scope, request: Request, slot: Slot) -> None:
-    """EXPIRE key seconds [NX | XX | GT | LT] and its like: PEXPIRE, EXPIREAT, PEXPIREAT"""
+def expire(conn: Connection, scope: KeyspaceBatches, request: Request, slot: ReplySlot) -> None:
+    """Handle `EXPIRE key seconds [NX | XX | GT | LT]`, and PEXPIRE, EXPIREAT and PEXPIREAT."""
     key = check_key(request[1])
     ttl_ms, expiry_ms = arguments.expire_times(request)
     if len(request) > 3:
         option = arguments.expire_options(request)[0].decode()
         atomic.check_raft(conn, scope, f"{request[0].decode().upper()} with {option}")
-        atomic.run(conn, scope, atomic.expire(conn, scope, request), slot)
+        atomic.run_plan(conn, scope, atomic.expire(conn, scope, request), slot)
         return
-    _change(conn, scope, key, slot, ttl_ms, expiry_ms)
+    _change_expiry(conn, scope, key, slot, ttl_ms, expiry_ms)
 
 
-def persist(conn: Connection, scope: Scope, request: Request, slot: Slot) -> None:
-    """PERSIST key: a read, then a change of expiry; in a Raft keyspace one step"""
+def persist(conn: Connection, scope: KeyspaceBatches, request: Request, slot: ReplySlot) -> None:
+    """Handle `PERSIST key`.
+
+    In a leaderless keyspace, this is a read followed by a separate removal of the expiry. In a Raft
+    keyspace it is atomic.
+    """
     key = check_key(request[1])
-    if conn.door.modes.of(scope.keyspace).raft:
+    if conn.door.keyspaces.get(scope.keyspace).raft:
         atomic.check_raft(conn, scope, "PERSIST")
-        atomic.run(conn, scope, atomic.persist(conn, scope, request), slot)
+        atomic.run_plan(conn, scope, atomic.persist(conn, scope, request), slot)
         return
 
-    def found(result: node_requests.Records | Failure) -> None:
+    def on_read(result: node_requests.Records | Failure) -> None:
         if isinstance(result, Failure):
-            conn.fill(slot, replies.failure(result))
+            conn.set_reply(slot, replies.failure(result))
             return
         record = result[0]
-        if record is None or record.value is None or not arguments.deadline_ms(record):
-            conn.fill(slot, ZERO)
+        if record is None or record.value is None or not arguments.effective_expiry_ms(record):
+            conn.set_reply(slot, ZERO)
         else:
-            _change(conn, scope, key, slot, 0, 0)
+            _change_expiry(conn, scope, key, slot, 0, 0)
 
-    node_requests.read(conn.turn, scope, [key], found)
+    node_requests.read(conn.turn, scope, [key], on_read)
 
 
-def _change(
-    conn: Connection, scope: Scope, key: bytes, slot: Slot, ttl_ms: int, expiry_ms: int
+def _change_expiry(
+    conn: Connection,
+    scope: KeyspaceBatches,
+    key: bytes,
+    slot: ReplySlot,
+    ttl_ms: int,
+    expiry_ms: int,
 ) -> None:
-    def changed(result: list[bool] | Failure) -> None:
+    def on_expired(result: list[bool] | Failure) -> None:
         if isinstance(result, Failure):
-            conn.fill(slot, replies.failure(result))
+            conn.set_reply(slot, replies.failure(result))
         else:
-            conn.fill(slot, ONE if result[0] else ZERO)
+            conn.set_reply(slot, ONE if result[0] else ZERO)
 
-    node_requests.expire(conn.turn, scope, key, ttl_ms, expiry_ms, changed)
-
-
-# --- looking from outside --------------------------------------------------------------------
+    node_requests.expire(conn.turn, scope, key, ttl_ms, expiry_ms, on_expired)
 
 
-def _asking(tell: Callable[[Connection, Record | None], bytes], place: int = 1) -> Start:
-    """Return a command that reads one key and makes its reply of what is there."""
+# --- information about a key -----------------------------------------------------------------
 
-    def start(conn: Connection, scope: Scope, request: Request, slot: Slot) -> None:
-        def found(result: node_requests.Records | Failure) -> None:
+
+def _key_info_handler(
+    format_reply: Callable[[Connection, Record | None], bytes], key_index: int = 1
+) -> AsyncHandler:
+    """Return a handler that reads one key and replies with `format_reply` of its record.
+
+    The record is None if the key has no value. `key_index` is the position of the key among the
+    arguments.
+    """
+
+    def start(conn: Connection, scope: KeyspaceBatches, request: Request, slot: ReplySlot) -> None:
+        def on_read(result: node_requests.Records | Failure) -> None:
             if isinstance(result, Failure):
-                conn.fill(slot, replies.failure(result))
+                conn.set_reply(slot, replies.failure(result))
                 return
             record = result[0]
-            there = record is not None and record.value is not None
-            conn.fill(slot, tell(conn, record if there else None))
+            has_value = record is not None and record.value is not None
+            conn.set_reply(slot, format_reply(conn, record if has_value else None))
 
-        node_requests.read(conn.turn, scope, [check_key(request[place])], found)
+        node_requests.read(conn.turn, scope, [check_key(request[key_index])], on_read)
 
     return start
 
@@ -252,7 +289,7 @@ def _encoding(conn: Connection, record: Record | None) -> bytes:
 
 def _is_integer(value: bytes) -> bool:
     try:
-        replies.number(value)
+        replies.parse_integer(value)
     except CommandError:
         return False
     return True
@@ -276,107 +313,128 @@ def _absent(conn: Connection) -> bytes:
 def _usage(conn: Connection, record: Record | None) -> bytes:
     if record is None:
         return conn.null
-    return replies.integer(_ROW_BYTES + len(record.key) + len(record.value or b""))
+    return replies.integer(_ROW_OVERHEAD_BYTES + len(record.key) + len(record.value or b""))
 
 
-_ASPECTS: Final = {
-    b"ENCODING": _asking(_encoding, 2),
-    b"IDLETIME": _asking(_idletime, 2),
-    b"REFCOUNT": _asking(_refcount, 2),
+_OBJECT_HANDLERS: Final = {
+    b"ENCODING": _key_info_handler(_encoding, 2),
+    b"IDLETIME": _key_info_handler(_idletime, 2),
+    b"REFCOUNT": _key_info_handler(_refcount, 2),
 }
 
 
-def object_(conn: Connection, scope: Scope, request: Request, slot: Slot) -> None:
-    """OBJECT ENCODING | IDLETIME | REFCOUNT | FREQ key"""
+def object_(conn: Connection, scope: KeyspaceBatches, request: Request, slot: ReplySlot) -> None:
+    """Handle `OBJECT ENCODING | IDLETIME | REFCOUNT | FREQ key` and `OBJECT HELP`."""
     subcommand = request[1].upper()
     if subcommand == b"HELP":
         lines = ("ENCODING <key>", "IDLETIME <key>", "REFCOUNT <key>")
-        conn.fill(slot, replies.array([replies.simple(line) for line in lines]))
+        conn.set_reply(slot, replies.array([replies.simple(line) for line in lines]))
         return
-    if subcommand not in _ASPECTS and subcommand != b"FREQ":
+    if subcommand not in _OBJECT_HANDLERS and subcommand != b"FREQ":
         raise unknown_subcommand("OBJECT", request)
     if len(request) != 3:
         raise wrong_arity(f"object|{subcommand.decode()}")
     if subcommand == b"FREQ":
-        raise CommandError("ERR an access frequency is not tracked: nothing is ever evicted")
-    _ASPECTS[subcommand](conn, scope, request, slot)
+        raise CommandError("ERR access frequency is not tracked, because DynaKV never evicts keys")
+    _OBJECT_HANDLERS[subcommand](conn, scope, request, slot)
 
 
-_memory_usage: Final = _asking(_usage, 2)
+_memory_usage: Final = _key_info_handler(_usage, 2)
 
 
-def memory(conn: Connection, scope: Scope, request: Request, slot: Slot) -> None:
-    """MEMORY USAGE key [SAMPLES n]: the bytes of its row on each replica"""
+def memory(conn: Connection, scope: KeyspaceBatches, request: Request, slot: ReplySlot) -> None:
+    """Handle `MEMORY USAGE key [SAMPLES n]`, which returns the stored size of one row."""
     subcommand = request[1].upper()
     if subcommand != b"USAGE":
         raise unknown_subcommand("MEMORY", request)
     if len(request) not in (3, 5):
         raise wrong_arity("memory|usage")
-    if len(request) == 5 and (request[3].upper() != b"SAMPLES" or replies.number(request[4]) < 0):
+    if len(request) == 5 and (
+        request[3].upper() != b"SAMPLES" or replies.parse_integer(request[4]) < 0
+    ):
         raise CommandError(replies.SYNTAX_ERROR)
     _memory_usage(conn, scope, request, slot)
 
 
-def _keyed(
+def _keyed_command(
     name: str,
     arity: int,
-    start: Start,
+    start: AsyncHandler,
     summary: str,
     *,
     writes: bool = False,
-    of: Mapping[bytes, int] | None = None,
+    subcommands: Mapping[bytes, int] | None = None,
 ) -> Command:
-    """Return a command; `of` are its subcommands, behind which the key stands."""
-    place = 2 if of else 1
-    last = -1 if name in ("DEL", "UNLINK", "EXISTS", "TOUCH") else place
+    """Build the table entry of a command. If it has subcommands, the key follows the subcommand."""
+    key_index = 2 if subcommands else 1
+    last_key = -1 if name in ("DEL", "UNLINK", "EXISTS", "TOUCH") else key_index
     return Command(
         name,
         arity,
         "generic",
         summary,
-        Kind.KEYED,
+        CommandKind.KEYED,
         start=start,
         writes=writes,
-        first=place,
-        last=last,
-        step=1,
-        subcommands=of,
+        first_key=key_index,
+        last_key=last_key,
+        key_step=1,
+        subcommands=subcommands,
     )
 
 
-_MEMORY: Final = {b"USAGE": -3}
-_OBJECT: Final = {b"HELP": -2, b"FREQ": 3, **dict.fromkeys(_ASPECTS, 3)}
-_EXPIRE: Final = "NX, XX, GT and LT need a Raft keyspace"
+_MEMORY_ARITIES: Final = {b"USAGE": -3}
+_OBJECT_ARITIES: Final = {b"HELP": -2, b"FREQ": 3, **dict.fromkeys(_OBJECT_HANDLERS, 3)}
+_EXPIRE_SUMMARY: Final = "NX, XX, GT and LT need a Raft keyspace"
 
 COMMANDS: Final = (
-    _keyed("DEL", -2, delete, "delete keys; counts the values as observed", writes=True),
-    _keyed("UNLINK", -2, delete, "the same as DEL", writes=True),
-    _keyed("EXISTS", -2, exists, "how many of these keys have a value"),
-    _keyed("TOUCH", -2, exists, "the same as EXISTS: nothing is ever evicted"),
-    _keyed("TYPE", 2, _asking(atomic.kind), "string or none"),
-    _keyed("EXPIRE", -3, expire, _EXPIRE, writes=True),
-    _keyed("PEXPIRE", -3, expire, _EXPIRE, writes=True),
-    _keyed("EXPIREAT", -3, expire, _EXPIRE, writes=True),
-    _keyed("PEXPIREAT", -3, expire, _EXPIRE, writes=True),
-    _keyed("PERSIST", 2, persist, "remove the expiry", writes=True),
-    _keyed("TTL", 2, _asking(atomic.ttl), "seconds left"),
-    _keyed("PTTL", 2, _asking(atomic.pttl), "milliseconds left"),
-    _keyed("EXPIRETIME", 2, _asking(atomic.expiretime), "the deadline in seconds"),
-    _keyed("PEXPIRETIME", 2, _asking(atomic.pexpiretime), "the deadline in milliseconds"),
-    _keyed("OBJECT", -2, object_, "ENCODING, IDLETIME (since the write), REFCOUNT", of=_OBJECT),
-    _keyed("MEMORY", -2, memory, "USAGE: the bytes of a row on each replica", of=_MEMORY),
+    _keyed_command("DEL", -2, delete, "delete keys; counts the values as observed", writes=True),
+    _keyed_command("UNLINK", -2, delete, "the same as DEL", writes=True),
+    _keyed_command("EXISTS", -2, exists, "how many of these keys have a value"),
+    _keyed_command("TOUCH", -2, exists, "the same as EXISTS: nothing is ever evicted"),
+    _keyed_command("TYPE", 2, _key_info_handler(atomic.type_reply), "string or none"),
+    _keyed_command("EXPIRE", -3, expire, _EXPIRE_SUMMARY, writes=True),
+    _keyed_command("PEXPIRE", -3, expire, _EXPIRE_SUMMARY, writes=True),
+    _keyed_command("EXPIREAT", -3, expire, _EXPIRE_SUMMARY, writes=True),
+    _keyed_command("PEXPIREAT", -3, expire, _EXPIRE_SUMMARY, writes=True),
+    _keyed_command("PERSIST", 2, persist, "remove the expiry", writes=True),
+    _keyed_command("TTL", 2, _key_info_handler(atomic.ttl_reply), "seconds left"),
+    _keyed_command("PTTL", 2, _key_info_handler(atomic.pttl_reply), "milliseconds left"),
+    _keyed_command(
+        "EXPIRETIME", 2, _key_info_handler(atomic.expiretime_reply), "the deadline in seconds"
+    ),
+    _keyed_command(
+        "PEXPIRETIME",
+        2,
+        _key_info_handler(atomic.pexpiretime_reply),
+        "the deadline in milliseconds",
+    ),
+    _keyed_command(
+        "OBJECT",
+        -2,
+        object_,
+        "ENCODING, IDLETIME (since the write), REFCOUNT",
+        subcommands=_OBJECT_ARITIES,
+    ),
+    _keyed_command(
+        "MEMORY",
+        -2,
+        memory,
+        "USAGE: the bytes of a row on each replica",
+        subcommands=_MEMORY_ARITIES,
+    ),
     *(
         Command(
             name,
             arity,
             "generic",
             summary,
-            Kind.KEYED,
+            CommandKind.KEYED,
             start=MOVE_COMMANDS[name],
             writes=True,
-            first=1,
-            last=2,
-            step=1,
+            first_key=1,
+            last_key=2,
+            key_step=1,
             support=Support.RAFT,
         )
         for name, arity, summary in (

@@ -1,39 +1,8 @@
-"""SCAN cursors: 63 bits that stand for a key.
+"""Commands that read all keys of a keyspace: KEYS, SCAN, DBSIZE and RANDOMKEY.
 
-A list goes on behind a key, and any key does not fit the number that clients take for a cursor. So
-a cursor is the hash of keyspace and key, and the node remembers which key it stood for, newest
-first, up to a bound. The same position has the same cursor on every node and in every life of a
-node: one that this node does not remember (it was given by another node, or too long ago) is found
-again by looking for the key with that hash. So a scan survives restarts, changes of the ring and a
-load balancer, as long as the key it stands at exists; and using a cursor does not spend it. How far
-such a search came is remembered as well: a client that gives up and asks again gets further.
-
-A step that finds nothing but deleted keys for too long ends at one of them, which nobody can look
-for. Its cursor is that of the last key before it that exists, but for the low bits, which are the
-deleted key's own: this node remembers how far it came, and any other goes on behind the key that
-exists.
-
-Rejected: the first 64 bits of the key (keys often begin alike), a number into a table (worthless
-anywhere else), an order by token (storage keeps keys in their own order).
-
-FLUSHDB and FLUSHALL: delete whatever a list shows, page by page, and nothing that is newer.
-
-A large keyspace takes longer than many a client waits. He gives up, others load new data, and the
-flush is still under way. So what was written after it began stays, and a key is deleted as it was
-listed: in a leaderless keyspace under a stamp that a later write is above, in a Raft keyspace on
-the condition that its value is still the same.
-
-When to stop working on an answer that takes long.
-
-A client that gives up closes its connection, and then looks like one that has only said all it had
-to say, as in `printf ... | nc`. So that is no reason to stop at once, but one to stop soon: clients
-that gave up ask again, and each question would be worked on to its end.
-
-Commands that look at all keys: KEYS, SCAN, DBSIZE, RANDOMKEY.
-
-They list the keyspace page by page, over all nodes, at a read quorum of every shard group. Nothing
-is counted in advance. DBSIZE has replicas count on their disks (`node/coordinator/count.py`) and
-lists only the shard groups of which they do not count the same.
+They list the keyspace page by page, from a read quorum of every shard group. DynaKV keeps no
+running count of its keys. DBSIZE therefore makes the replicas count the keys on their disks, and
+lists only the shard groups whose replicas report different counts.
 """
 
 from collections import OrderedDict
@@ -48,11 +17,11 @@ from dynakv import limits
 from dynakv.api.redis.commands.glob import after_prefix, matcher, prefix_of
 from dynakv.api.redis.protocol import node_requests, replies
 from dynakv.api.redis.protocol.arguments import check_pattern
-from dynakv.api.redis.protocol.batching import Scope, Slot
-from dynakv.api.redis.protocol.command import Command, Kind, Start
+from dynakv.api.redis.protocol.batching import KeyspaceBatches, ReplySlot
+from dynakv.api.redis.protocol.command import AsyncHandler, Command, CommandKind
 from dynakv.api.redis.protocol.connection import Connection
 from dynakv.api.redis.protocol.parser import Request
-from dynakv.api.redis.protocol.replies import OK, SYNTAX_ERROR, CommandError, number
+from dynakv.api.redis.protocol.replies import OK, SYNTAX_ERROR, CommandError, parse_integer
 from dynakv.core.hlc import make_timestamp, wall_ms_of
 from dynakv.core.record import Record
 from dynakv.core.statemachine.commands import Delete, IfStamp
@@ -62,340 +31,394 @@ from dynakv.errors import Failure
 from dynakv.node.messages import CountKeys, KeysCounted, List, Listed, Put
 from dynakv.node.messages.raft import Execute
 
-END: Final = 0  # begins a scan, and ends it
-CURSOR_MAX: Final = (1 << 64) - 1  # of what Redis takes
-_BITS: Final = (1 << 63) - 1  # some clients parse a signed number
-_LOW: Final = (1 << 16) - 1  # of a cursor: they tell deleted keys behind one that exists apart
+END_CURSOR: Final = 0  # the cursor that starts a scan, and that is returned at its end
+CURSOR_MAX: Final = (1 << 64) - 1  # the largest cursor that Redis accepts
+# 63 bits, because some clients parse a cursor as a signed integer
+_CURSOR_MASK: Final = (1 << 63) - 1
+# These bits of a cursor distinguish the deleted keys that follow the same live key.
+_LOW_BITS: Final = (1 << 16) - 1
 
 
 def cursor_of(keyspace: str, key: bytes) -> int:
-    """Return the cursor that goes on behind a key; never END."""
-    return xxh3_64_intdigest(keyspace.encode() + b"\0" + key) & _BITS or 1
+    """Return the cursor that continues a scan after `key`. It is never `END_CURSOR`."""
+    return xxh3_64_intdigest(keyspace.encode() + b"\0" + key) & _CURSOR_MASK or 1
 
 
-def stands_behind(cursor: int, keyspace: str, key: bytes) -> bool:
-    """Say whether a cursor goes on behind a key, or behind deleted ones that follow it."""
-    return cursor | _LOW == cursor_of(keyspace, key) | _LOW
+def cursor_matches(cursor: int, keyspace: str, key: bytes) -> bool:
+    """Return True if a cursor belongs to `key`, or to one of the deleted keys that follow it."""
+    return cursor | _LOW_BITS == cursor_of(keyspace, key) | _LOW_BITS
 
 
-class Cursors:
-    """What one node remembers of cursors: a key for each of the newest."""
+class CursorCache:
+    """A bounded mapping from cursors to keys, which evicts its oldest entry first."""
 
-    def __init__(self, remembered_max: int = limits.RESP_CURSORS_MAX) -> None:
-        """Begin with none."""
+    def __init__(self, capacity: int = limits.RESP_CURSORS_MAX) -> None:
+        """Create an empty cache for at most `capacity` cursors."""
         self._keys: OrderedDict[int, bytes] = OrderedDict()
-        self._max = remembered_max
+        self._capacity = capacity
 
-    def give(self, keyspace: str, key: bytes, last: int | None = None) -> int:
-        """Return the cursor for a position, and remember it as the newest.
+    def issue(self, keyspace: str, key: bytes, last_live_cursor: int | None = None) -> int:
+        """Return the cursor for the position after `key`, and store it as the newest entry.
 
-        `last`: the key is deleted, and this the cursor of the last one before it that exists.
+        `last_live_cursor` is the cursor of the last key up to this position that has a value. It
+        provides the high bits of the result, so that other nodes can resume even if `key` is
+        deleted.
         """
         cursor = cursor_of(keyspace, key)
-        if last is not None:
-            cursor = (last & ~_LOW | cursor & _LOW) or 1
-        self.remember(cursor, key)
+        if last_live_cursor is not None:
+            cursor = (last_live_cursor & ~_LOW_BITS | cursor & _LOW_BITS) or 1
+        self.store(cursor, key)
         return cursor
 
-    def remember(self, cursor: int, key: bytes) -> None:
-        """Keep the key of a cursor as the newest."""
+    def store(self, cursor: int, key: bytes) -> None:
+        """Store the key of a cursor as the newest entry."""
         self._keys[cursor] = key
         self._keys.move_to_end(cursor)
-        if len(self._keys) > self._max:
+        if len(self._keys) > self._capacity:
             self._keys.popitem(last=False)
 
     def find(self, cursor: int) -> bytes | None:
-        """Return the key of a cursor, if it is remembered."""
+        """Return the key of a cursor, or None if the cursor is not in the cache."""
         return self._keys.get(cursor)
 
 
-def flush(conn: Connection, scope: Scope, request: Request, slot: Slot) -> None:
-    """FLUSHDB [ASYNC | SYNC]; FLUSHALL: the same for every keyspace with a number"""
+def flush(conn: Connection, scope: KeyspaceBatches, request: Request, slot: ReplySlot) -> None:
+    """Handle `FLUSHDB [ASYNC | SYNC]`, and FLUSHALL for all keyspaces with a database number."""
     if len(request) > 2 or (len(request) == 2 and request[1].upper() not in (b"ASYNC", b"SYNC")):
         raise CommandError(SYNTAX_ERROR)
     scopes = [scope]
     if request[0].upper() == b"FLUSHALL":
-        scopes = [_scope_at(conn, name, scope.level) for name in conn.door.databases.values()]
-    _Flush(conn, slot, scopes).next()
+        scopes = [
+            _batches_at_level(conn, name, scope.level) for name in conn.door.databases.values()
+        ]
+    _Flush(conn, slot, scopes).flush_next_keyspace()
 
 
-def _scope_at(conn: Connection, keyspace: str, level: ConsistencyLevel | None) -> Scope:
-    """Return the scope of a keyspace, at that level where it knows any."""
-    return conn.door.scope(keyspace, None if conn.door.modes.of(keyspace).raft else level)
+def _batches_at_level(
+    conn: Connection, keyspace: str, level: ConsistencyLevel | None
+) -> KeyspaceBatches:
+    """Return the batches for a keyspace at `level`. The level is ignored for a Raft keyspace."""
+    return conn.door.batches_for(
+        keyspace, None if conn.door.keyspaces.get(keyspace).raft else level
+    )
 
 
 class _Flush:
-    """Empties one keyspace after the other."""
+    """A FLUSHDB or FLUSHALL in progress, which empties one keyspace after the other."""
 
-    def __init__(self, conn: Connection, slot: Slot, scopes: list[Scope]) -> None:
+    def __init__(self, conn: Connection, slot: ReplySlot, scopes: list[KeyspaceBatches]) -> None:
         self._conn = conn
         self._slot = slot
-        self._scopes = scopes
-        self._tries = 1  # to find room for the next page
+        self._remaining = scopes
+        self._tries = 1  # attempts to submit the next page request to an overloaded node
         self._deleted = 0
-        self._ahead = 0  # keys stamped ahead of all clocks: nobody can tell when they were written
-        self._writer = conn.door.random.getrandbits(64)  # of the stamps
-        self._apart_ms = 2 * conn.door.clock_bound_ms  # of two clocks that a majority trusts
-        # What was acknowledged before now is below it, whosever clock stamped it.
-        self._end = make_timestamp(conn.door.wall_ms() + self._apart_ms)
+        # Keys with timestamps ahead of every clock. It is unknown when they were really written.
+        self._future_keys = 0
+        self._writer = conn.door.random.getrandbits(64)  # for the tombstones' stamps
+        # The largest possible difference between two clocks that are both in sync with the cluster.
+        self._clock_spread_ms = 2 * conn.door.clock_bound_ms
+        # Every write that has already been acknowledged has a lower timestamp than this, whichever
+        # node's clock assigned it.
+        self._cutoff = make_timestamp(conn.door.wall_ms() + self._clock_spread_ms)
 
-    def next(self) -> None:
-        """Begin with the next keyspace, or answer."""
-        if self._scopes:
-            self._page(self._scopes.pop(0), None)
-        elif self._ahead:
-            left = f"those stamped ahead of the clocks stay ({self._ahead})"
-            reason = f"{left}, as after a clock was set back; try again later"
+    def flush_next_keyspace(self) -> None:
+        """Start on the next keyspace, or send the reply if none is left."""
+        if self._remaining:
+            self._list_page(self._remaining.pop(0), None)
+        elif self._future_keys:
+            kept = f"keys with timestamps in the future were kept ({self._future_keys})"
+            reason = f"{kept}, which can happen after a clock was set back; try again later"
             self._fail(Failure(Failed.UNAVAILABLE, reason))
         else:
-            self._conn.fill(self._slot, OK)
+            self._conn.set_reply(self._slot, OK)
 
-    def _page(self, scope: Scope, after: bytes | None) -> None:
-        # No later write is stamped below it, whosever clock stamps it.
-        time = make_timestamp(self._conn.door.wall_ms() - self._apart_ms)
+    def _list_page(self, scope: KeyspaceBatches, after: bytes | None) -> None:
+        # Every future write gets at least this timestamp, whichever node's clock assigns it.
+        timestamp = make_timestamp(self._conn.door.wall_ms() - self._clock_spread_ms)
 
-        def listed(page: Listed | Failure) -> None:
+        def on_page(page: Listed | Failure) -> None:
             if isinstance(page, Failure):
                 self._fail(page)
                 return
-            end = make_timestamp(self._conn.door.wall_ms() + self._apart_ms)
-            self._ahead += sum(record.value_time >= end for record in page.records)
-            if old := [record for record in page.records if record.value_time < self._end]:
-                self._delete(scope, old, time, page.next)
+            future = make_timestamp(self._conn.door.wall_ms() + self._clock_spread_ms)
+            self._future_keys += sum(record.value_time >= future for record in page.records)
+            if old := [record for record in page.records if record.value_time < self._cutoff]:
+                self._delete(scope, old, timestamp, page.next)
             else:
-                self._behind(scope, page.next)
+                self._continue_after(scope, page.next)
 
         message = List(scope.keyspace, after=after, limit=limits.PAGE_ROWS_MAX, keys_only=True)
-        node_requests.page(self._conn.turn, message, listed, self._tries)
-        self._tries = node_requests.TRIES
+        node_requests.list_page(self._conn.turn, message, on_page, self._tries)
+        self._tries = node_requests.SUBMIT_TRIES
 
-    def _delete(self, scope: Scope, old: list[Record], time: int, after: bytes | None) -> None:
-        def deleted(result: list[object] | Failure) -> None:
+    def _delete(
+        self, scope: KeyspaceBatches, old: list[Record], timestamp: int, after: bytes | None
+    ) -> None:
+        def on_deleted(result: list[object] | Failure) -> None:
             if isinstance(result, Failure):
                 self._fail(result)
             else:
                 self._deleted += len(old)
-                self._behind(scope, after)
+                self._continue_after(scope, after)
 
-        raft = self._conn.door.modes.of(scope.keyspace).raft
-        message = _if_same(scope, old) if raft else _stamped(scope, old, time, self._writer)
-        nothing: list[object] = [None] * len(old)
+        raft = self._conn.door.keyspaces.get(scope.keyspace).raft
+        message = (
+            _conditional_deletes(scope, old)
+            if raft
+            else _timestamped_deletes(scope, old, timestamp, self._writer)
+        )
+        defaults: list[object] = [None] * len(old)
         send = partial(
-            node_requests.change, self._conn.turn, message, nothing, deleted, node_requests.TRIES
+            node_requests.send_write,
+            self._conn.turn,
+            message,
+            defaults,
+            on_deleted,
+            node_requests.SUBMIT_TRIES,
         )
         ahead_ms = 0
         if isinstance(message, Put) and message.times:
             ahead_ms = wall_ms_of(max(message.times)) - self._conn.door.wall_ms()
-        if ahead_ms > 0:  # nodes whose clocks are slower refuse such stamps
-            self._conn.turn.later(min(ahead_ms, self._apart_ms) / 1000, send)
+        if ahead_ms > 0:  # wait, because nodes with slower clocks would reject these timestamps
+            self._conn.turn.call_later(min(ahead_ms, self._clock_spread_ms) / 1000, send)
         else:
             send()
 
-    def _behind(self, scope: Scope, after: bytes | None) -> None:
+    def _continue_after(self, scope: KeyspaceBatches, after: bytes | None) -> None:
         if after is None:
-            self.next()
+            self.flush_next_keyspace()
         else:
-            self._page(scope, after)
+            self._list_page(scope, after)
 
     def _fail(self, failure: Failure) -> None:
         reason = f"stopped after {self._deleted} deleted keys: {failure.reason}"
         failure = Failure(failure.kind, reason)
-        self._conn.fill(
-            self._slot, replies.failure(node_requests.partly(failure) if self._deleted else failure)
+        self._conn.set_reply(
+            self._slot,
+            replies.failure(node_requests.as_partial_write(failure) if self._deleted else failure),
         )
 
 
-def _if_same(scope: Scope, records: list[Record]) -> Execute:
-    """Return what deletes these values, and no others that took their place."""
+def _conditional_deletes(scope: KeyspaceBatches, records: list[Record]) -> Execute:
+    """Build a Raft request that deletes each key only if it still has the listed value."""
     conditions = [IfStamp(record.value_time, record.value_writer) for record in records]
     pairs = zip(records, conditions, strict=True)
-    return Execute(scope.keyspace, [(Delete(record.key, same),) for record, same in pairs])
+    return Execute(
+        scope.keyspace, [(Delete(record.key, condition),) for record, condition in pairs]
+    )
 
 
-def _stamped(scope: Scope, records: list[Record], time: int, writer: int) -> Put:
-    """Return what deletes these records as of `time`, newer ones right behind their own stamps."""
+def _timestamped_deletes(
+    scope: KeyspaceBatches, records: list[Record], timestamp: int, writer: int
+) -> Put:
+    """Build a leaderless request that deletes the listed records without hiding later writes.
+
+    Each tombstone gets `timestamp`, or a timestamp just above that of its record if the record is
+    newer.
+    """
     return Put(
         scope.keyspace,
         [record.key for record in records],
         [None] * len(records),
-        times=[max(time, record.value_time + 1, record.expiry_time + 1) for record in records],
+        times=[max(timestamp, record.value_time + 1, record.expiry_time + 1) for record in records],
         writers=[writer] * len(records),
         level=scope.level,
     )
 
 
-def _flushing(name: str, summary: str) -> Command:
-    return Command(name, -1, "generic", summary, Kind.BARRIER, start=flush, writes=True)
+def _flush_command(name: str, summary: str) -> Command:
+    return Command(name, -1, "generic", summary, CommandKind.BARRIER, start=flush, writes=True)
 
 
 FLUSH_COMMANDS: Final = (
-    _flushing("FLUSHDB", "deletes every key that was there when it began; not atomic"),
-    _flushing("FLUSHALL", "FLUSHDB of every keyspace with a number"),
+    _flush_command("FLUSHDB", "deletes every key that was there when it began; not atomic"),
+    _flush_command("FLUSHALL", "FLUSHDB of every keyspace with a number"),
 )
 
 
-_OVER: Final = Failure(
-    Failed.TIMEOUT, "this takes longer: keep the connection open until the reply has come"
+_CLIENT_GONE: Final = Failure(
+    Failed.TIMEOUT,
+    "the command was stopped because the client closed its side of the connection; keep the"
+    " connection open until the reply arrives",
 )
 
 
-class Patience:
-    """That of one client with one command."""
+class TimeBudget:
+    """Limits how long a command keeps running after its client has closed the connection.
 
-    __slots__ = ("_conn", "_end_ms")
+    A client that gives up closes its connection. This looks the same as a client that has only
+    finished sending and still waits for its reply, as in `printf ... | nc`. The command therefore
+    continues for a short time. It must not continue indefinitely, because clients that give up
+    usually retry, and every abandoned command would run to its end.
+    """
+
+    __slots__ = ("_conn", "_deadline_ms")
 
     def __init__(self, conn: Connection) -> None:
-        """Begin to wait."""
+        """Create the budget for one command of this connection."""
         self._conn = conn
-        self._end_ms = 0  # 0: nothing was heard of an end
+        self._deadline_ms = 0  # 0 until the connection is seen to be closing
 
-    def over(self) -> Failure | None:
-        """Return why to stop, or None; to be asked before every further step."""
+    def check(self) -> Failure | None:
+        """Return the failure to stop with, or None to continue. Call it before each further
+        request.
+        """
         conn = self._conn
-        if not conn.ending:
+        if not conn.closing:
             return None
         now_ms = conn.door.wall_ms()
-        self._end_ms = self._end_ms or now_ms + limits.ATTEMPT_MS
-        return _OVER if conn.closed or now_ms >= self._end_ms else None
+        self._deadline_ms = self._deadline_ms or now_ms + limits.ATTEMPT_MS
+        return _CLIENT_GONE if conn.closed or now_ms >= self._deadline_ms else None
 
 
-_COUNT: Final = 10  # of SCAN without COUNT, as in Redis
-_SCAN_PAGES_MAX: Final = 16  # of one SCAN: it answers soon even among deleted keys
-_START: Final = b""  # before all keys: none is empty
+_DEFAULT_COUNT: Final = 10  # for SCAN without COUNT, as in Redis
+# Maximum number of pages per SCAN call, so that it returns promptly even among many tombstones.
+_SCAN_PAGES_MAX: Final = 16
+_START: Final = b""  # sorts before all keys, because no key is empty
 
 
-class Range(Struct, frozen=True):
-    """Keys from `start` on and below `end`, or behind `after`."""
+class KeyRange(Struct, frozen=True):
+    """The keys from `start` (inclusive) to `end` (exclusive), resuming after the key `after`."""
 
     start: bytes = b""
     end: bytes | None = None
     after: bytes | None = None
-    groups: list[int] | None = None  # only keys of these shard groups
+    groups: list[int] | None = None  # if set, only the keys in these shard groups
 
 
-class Walk:
-    """Lists keys page by page, one page under way.
+class KeyPager:
+    """Lists the keys of a range page by page, with one request in flight at a time.
 
-    `look` gets each page and says whether to go on; `done` gets None at the end or when `look` had
-    enough, or the Failure that ended the walk.
+    `on_page` receives each page and returns True to continue. `on_done` is called once, with the
+    failure that stopped the listing, or with None if the range ended or `on_page` returned False.
     """
 
     def __init__(
         self,
         conn: Connection,
         keyspace: str,
-        look: Callable[[Listed], bool],
-        done: Callable[[Failure | None], None],
+        on_page: Callable[[Listed], bool],
+        on_done: Callable[[Failure | None], None],
         limit: int = limits.PAGE_ROWS_MAX,
     ) -> None:
-        """Prepare; pages have at most `limit` keys."""
+        """Prepare a listing with at most `limit` keys per page."""
         self._turn = conn.turn
-        self._patience = Patience(conn)
+        self._budget = TimeBudget(conn)
         self._keyspace = keyspace
-        self._look = look
-        self._done = done
+        self._on_page = on_page
+        self._on_done = on_done
         self.limit = limit
-        self._range = Range()
+        self._range = KeyRange()
 
-    def over(self, keys: Range, tries: int = 1) -> None:
-        """Begin, or go on, with these keys; who goes on tries to find room more than once."""
-        self._range = keys
+    def start(self, key_range: KeyRange, tries: int = 1) -> None:
+        """Request a range's first page, trying up to `tries` times if the node is overloaded."""
+        self._range = key_range
         message = List(
             self._keyspace,
-            keys.start,
-            keys.end,
-            keys.after,
+            key_range.start,
+            key_range.end,
+            key_range.after,
             limit=self.limit,
             keys_only=True,
-            groups=keys.groups,
+            groups=key_range.groups,
         )
-        node_requests.page(self._turn, message, self._take, tries)
+        node_requests.list_page(self._turn, message, self._handle_page, tries)
 
-    def _take(self, listed: Listed | Failure) -> None:
-        if isinstance(listed, Failure):
-            self._done(listed)
-        elif not self._look(listed) or listed.next is None:
-            self._done(None)
-        elif (over := self._patience.over()) is not None:
-            self._done(over)
+    def _handle_page(self, page: Listed | Failure) -> None:
+        if isinstance(page, Failure):
+            self._on_done(page)
+        elif not self._on_page(page) or page.next is None:
+            self._on_done(None)
+        elif (failure := self._budget.check()) is not None:
+            self._on_done(failure)
         else:
-            self.over(structs.replace(self._range, after=listed.next), node_requests.TRIES)
+            self.start(structs.replace(self._range, after=page.next), node_requests.SUBMIT_TRIES)
 
 
-def matching(pattern: bytes) -> Range:
-    """Return the range that holds all keys a pattern can match."""
+def range_for_pattern(pattern: bytes) -> KeyRange:
+    """Return a range that contains all keys that a glob pattern can match."""
     prefix = prefix_of(pattern)
-    return Range(prefix, after_prefix(prefix))
+    return KeyRange(prefix, after_prefix(prefix))
 
 
-def keys(conn: Connection, scope: Scope, request: Request, slot: Slot) -> None:
-    """KEYS pattern"""
+def keys(conn: Connection, scope: KeyspaceBatches, request: Request, slot: ReplySlot) -> None:
+    """Handle `KEYS pattern`."""
     pattern = check_pattern(request[1])
     matches = matcher(pattern)
     found: list[bytes] = []
 
-    def look(page: Listed) -> bool:
+    def on_page(page: Listed) -> bool:
         found.extend(record.key for record in page.records if matches(record.key))
         return len(found) <= limits.RESP_KEYS_MAX
 
-    def done(failure: Failure | None) -> None:
+    def on_done(failure: Failure | None) -> None:
         if failure is not None:
-            conn.fill(slot, replies.failure(failure))
+            conn.set_reply(slot, replies.failure(failure))
         elif len(found) > limits.RESP_KEYS_MAX:
-            conn.fill(
+            conn.set_reply(
                 slot,
                 replies.error(f"ERR more than {limits.RESP_KEYS_MAX} keys match: use SCAN instead"),
             )
         else:
-            conn.fill(slot, replies.bulks(found))
+            conn.set_reply(slot, replies.bulks(found))
 
-    Walk(conn, scope.keyspace, look, done).over(matching(pattern))
+    KeyPager(conn, scope.keyspace, on_page, on_done).start(range_for_pattern(pattern))
 
 
-def dbsize(conn: Connection, scope: Scope, request: Request, slot: Slot) -> None:
-    """DBSIZE: counted on the replicas' disks, and listed where they differ"""
+def dbsize(conn: Connection, scope: KeyspaceBatches, request: Request, slot: ReplySlot) -> None:
+    """Handle `DBSIZE`, using the replicas' own counts, and listing the groups where they differ."""
     del request
     count = 0
-    unlike: list[int] = []
-    patience = Patience(conn)
+    differing_groups: list[int] = []
+    budget = TimeBudget(conn)
 
-    def counted(some: KeysCounted | Failure) -> None:
+    def on_counted(response: KeysCounted | Failure) -> None:
         nonlocal count
-        if isinstance(some, Failure):
-            done(some)
+        if isinstance(response, Failure):
+            on_done(response)
             return
-        count += some.keys
-        unlike.extend(some.unlike)
-        if some.next is not None:
-            if (over := patience.over()) is not None:
-                done(over)
+        count += response.keys
+        differing_groups.extend(response.unlike)
+        if response.next is not None:
+            if (failure := budget.check()) is not None:
+                on_done(failure)
             else:
-                node_requests.count(
-                    conn.turn, CountKeys(scope.keyspace, some.next), counted, node_requests.TRIES
+                node_requests.count_keys(
+                    conn.turn,
+                    CountKeys(scope.keyspace, response.next),
+                    on_counted,
+                    node_requests.SUBMIT_TRIES,
                 )
-        elif unlike:
-            Walk(conn, scope.keyspace, look, done).over(Range(groups=unlike), node_requests.TRIES)
+        elif differing_groups:
+            KeyPager(conn, scope.keyspace, on_page, on_done).start(
+                KeyRange(groups=differing_groups), node_requests.SUBMIT_TRIES
+            )
         else:
-            done(None)
+            on_done(None)
 
-    def look(page: Listed) -> bool:
+    def on_page(page: Listed) -> bool:
         nonlocal count
         count += len(page.records)
         return True
 
-    def done(failure: Failure | None) -> None:
-        conn.fill(slot, replies.integer(count) if failure is None else replies.failure(failure))
+    def on_done(failure: Failure | None) -> None:
+        conn.set_reply(
+            slot, replies.integer(count) if failure is None else replies.failure(failure)
+        )
 
-    node_requests.count(conn.turn, CountKeys(scope.keyspace), counted)
+    node_requests.count_keys(conn.turn, CountKeys(scope.keyspace), on_counted)
 
 
-def randomkey(conn: Connection, scope: Scope, request: Request, slot: Slot) -> None:
-    """RANDOMKEY: one of the first keys, each as likely (Vitter's reservoir of one)"""
+def randomkey(conn: Connection, scope: KeyspaceBatches, request: Request, slot: ReplySlot) -> None:
+    """Handle `RANDOMKEY`, which picks uniformly among the keys of the first pages.
+
+    It uses reservoir sampling with a reservoir of one key (Vitter, 1985).
+    """
     del request
     seen = pages = 0
     chosen: Record | None = None
 
-    def look(page: Listed) -> bool:
+    def on_page(page: Listed) -> bool:
         nonlocal seen, pages, chosen
         pages += 1
         for record in page.records:
@@ -404,43 +427,43 @@ def randomkey(conn: Connection, scope: Scope, request: Request, slot: Slot) -> N
                 chosen = record
         return pages < limits.RESP_SAMPLE_PAGES_MAX
 
-    def done(failure: Failure | None) -> None:
+    def on_done(failure: Failure | None) -> None:
         if failure is not None:
-            conn.fill(slot, replies.failure(failure))
+            conn.set_reply(slot, replies.failure(failure))
         else:
-            conn.fill(slot, conn.null if chosen is None else replies.bulk(chosen.key))
+            conn.set_reply(slot, conn.null if chosen is None else replies.bulk(chosen.key))
 
-    Walk(conn, scope.keyspace, look, done).over(Range())
+    KeyPager(conn, scope.keyspace, on_page, on_done).start(KeyRange())
 
 
 # --- SCAN ------------------------------------------------------------------------------------
 
 
-class _Options(Struct, frozen=True):
-    """What a SCAN asks for."""
+class _ScanOptions(Struct, frozen=True):
+    """The parsed arguments of a SCAN command."""
 
     cursor: int
     pattern: bytes
     count: int
-    strings: bool  # False: TYPE names another type, and there are none of it
+    strings: bool  # False if TYPE asks for another type than string, so no key matches
 
 
-def scan(conn: Connection, scope: Scope, request: Request, slot: Slot) -> None:
-    """SCAN cursor [MATCH pattern] [COUNT n] [TYPE type]"""
+def scan(conn: Connection, scope: KeyspaceBatches, request: Request, slot: ReplySlot) -> None:
+    """Handle `SCAN cursor [MATCH pattern] [COUNT n] [TYPE type]`."""
     cursor = request[1]
     if not cursor.isdigit() or len(cursor) > 20 or int(cursor) > CURSOR_MAX:
         raise CommandError("ERR invalid cursor")
-    options = _options(request)
-    after = _START if options.cursor == END else conn.door.cursors.find(options.cursor)
+    options = _parse_scan_options(request)
+    after = _START if options.cursor == END_CURSOR else conn.door.cursors.find(options.cursor)
     if after is not None:
-        _scan_behind(conn, scope, slot, options, after)
+        _scan_after(conn, scope, slot, options, after)
     else:
-        _search(conn, scope, slot, options)
+        _search_cursor(conn, scope, slot, options)
 
 
-def _options(request: Request) -> _Options:
+def _parse_scan_options(request: Request) -> _ScanOptions:
     words = request[2:]
-    pattern, count, strings = b"*", _COUNT, True
+    pattern, count, strings = b"*", _DEFAULT_COUNT, True
     if len(words) % 2:
         raise CommandError(SYNTAX_ERROR)
     for name, value in zip(words[::2], words[1::2], strict=True):
@@ -448,29 +471,30 @@ def _options(request: Request) -> _Options:
             case b"MATCH":
                 pattern = check_pattern(value)
             case b"COUNT":
-                count = number(value)
+                count = parse_integer(value)
                 if count < 1:
                     raise CommandError(SYNTAX_ERROR)
             case b"TYPE":
                 strings = value.lower() == b"string"
             case _:
                 raise CommandError(SYNTAX_ERROR)
-    return _Options(int(request[1]), pattern, count, strings)
+    return _ScanOptions(int(request[1]), pattern, count, strings)
 
 
-def _scan_behind(
-    conn: Connection, scope: Scope, slot: Slot, options: _Options, after: bytes
+def _scan_after(
+    conn: Connection, scope: KeyspaceBatches, slot: ReplySlot, options: _ScanOptions, after: bytes
 ) -> None:
-    """Answer the keys of one step of a scan."""
+    """Reply with the next keys after the key `after`, and with the cursor for the next call."""
     keyspace = scope.keyspace
     seen = pages = 0
     found: list[bytes] = []
     matches = matcher(options.pattern)
     position: bytes | None = None
-    last = options.cursor or cursor_of(keyspace, _START)  # of the last key that exists
+    # The cursor of the last key that had a value.
+    last_live_cursor = options.cursor or cursor_of(keyspace, _START)
 
-    def look(page: Listed) -> bool:
-        nonlocal seen, pages, position, last
+    def on_page(page: Listed) -> bool:
+        nonlocal seen, pages, position, last_live_cursor
         records = page.records[: options.count - seen]
         seen += len(records)
         pages += 1
@@ -478,79 +502,93 @@ def _scan_behind(
         position = page.next
         if records:
             position = records[-1].key
-            last = cursor_of(keyspace, position)
+            last_live_cursor = cursor_of(keyspace, position)
         if page.next is None and len(records) == len(page.records):
             position = None
             return False
-        walk.limit = limits.PAGE_ROWS_MAX  # most of the page was deleted: look further ahead
+        # Any further page is a full one, because a small page may hold mostly tombstones.
+        walk.limit = limits.PAGE_ROWS_MAX
         return seen < options.count and pages < _SCAN_PAGES_MAX
 
-    def done(failure: Failure | None) -> None:
+    def on_done(failure: Failure | None) -> None:
         if failure is not None:
-            conn.fill(slot, replies.failure(failure))
+            conn.set_reply(slot, replies.failure(failure))
             return
-        cursor = END if position is None else conn.door.cursors.give(keyspace, position, last)
+        cursor = (
+            END_CURSOR
+            if position is None
+            else conn.door.cursors.issue(keyspace, position, last_live_cursor)
+        )
         listed = found if options.strings else []
-        conn.fill(slot, replies.array([replies.bulk(b"%d" % cursor), replies.bulks(listed)]))
+        conn.set_reply(slot, replies.array([replies.bulk(b"%d" % cursor), replies.bulks(listed)]))
 
-    whole = matching(options.pattern)
+    key_range = range_for_pattern(options.pattern)
     limit = min(options.count, limits.PAGE_ROWS_MAX)
-    walk = Walk(conn, keyspace, look, done, limit)
-    walk.over(Range(whole.start, whole.end, after))
+    walk = KeyPager(conn, keyspace, on_page, on_done, limit)
+    walk.start(KeyRange(key_range.start, key_range.end, after))
 
 
-def _search(conn: Connection, scope: Scope, slot: Slot, options: _Options) -> None:
-    """Look for the key that a cursor stands for, then go on behind it.
+def _search_cursor(
+    conn: Connection, scope: KeyspaceBatches, slot: ReplySlot, options: _ScanOptions
+) -> None:
+    """Find the key of a cursor that is not in this node's cache, then continue the scan after it.
 
-    The step begins right before the next key that exists: else nodes that are asked in turn could
-    send a scan back and forth among deleted keys. Every page that was looked at is remembered: a
-    client that does not wait for the end, and asks again, gets there all the same.
+    The scan resumes just before the next key that has a value. Otherwise a client that alternates
+    between nodes could be sent back and forth among the same tombstones. The progress of the search
+    is saved after each page, so a client that times out and repeats the command eventually gets its
+    reply.
     """
     cursor, keyspace = options.cursor, scope.keyspace
-    cursors, searched = conn.door.cursors, conn.door.searched
-    position = _START if stands_behind(cursor, keyspace, _START) else None
+    cursors, searches = conn.door.cursors, conn.door.cursor_searches
+    position = _START if cursor_matches(cursor, keyspace, _START) else None
 
-    def look(page: Listed) -> bool:
+    def on_page(page: Listed) -> bool:
         nonlocal position
         for record in page.records:
             if position is not None:
                 return False
-            if stands_behind(cursor, keyspace, record.key):
+            if cursor_matches(cursor, keyspace, record.key):
                 position = record.key
         if position is not None and page.next is not None:
             position = page.next
         if position is None:
-            searched.remember(cursor, page.next or _START)
+            searches.store(cursor, page.next or _START)
         else:
-            cursors.remember(cursor, position)
+            cursors.store(cursor, position)
         return True
 
-    def done(failure: Failure | None) -> None:
+    def on_done(failure: Failure | None) -> None:
         if failure is not None:
-            conn.fill(slot, replies.failure(failure))
+            conn.set_reply(slot, replies.failure(failure))
         elif position is None:
-            conn.fill(
+            conn.set_reply(
                 slot,
                 replies.error(
-                    "ERR invalid cursor: this node did not give it, and no key stands there (any"
-                    " more); begin again at 0"
+                    "ERR invalid cursor: this node has no record of it, and no existing key "
+                    "matches it; restart the scan at 0"
                 ),
             )
         else:
-            _scan_behind(conn, scope, slot, options, position)
+            _scan_after(conn, scope, slot, options, position)
 
-    whole = matching(options.pattern)
-    after = searched.find(cursor)
-    Walk(conn, keyspace, look, done).over(Range(whole.start, whole.end, after))
+    key_range = range_for_pattern(options.pattern)
+    after = searches.find(cursor)
+    KeyPager(conn, keyspace, on_page, on_done).start(
+        KeyRange(key_range.start, key_range.end, after)
+    )
 
 
-def _keyless(name: str, arity: int, start: Start, summary: str) -> Command:
-    return Command(name, arity, "generic", summary, Kind.BARRIER, start=start)
+def _barrier_command(name: str, arity: int, start: AsyncHandler, summary: str) -> Command:
+    return Command(name, arity, "generic", summary, CommandKind.BARRIER, start=start)
 
 
 COMMANDS: Final = (
-    _keyless("KEYS", 2, keys, "all keys that match; lists the whole range of the pattern's prefix"),
-    _keyless("SCAN", -2, scan, "MATCH, COUNT, TYPE; in key order"),
-    _keyless("RANDOMKEY", 1, randomkey, "one of the first 16,384 keys, each as likely"),
-    _keyless("DBSIZE", 1, dbsize, "exact; counted on disk, and listed where replicas differ"),
+    _barrier_command(
+        "KEYS", 2, keys, "all keys that match; lists the whole range of the pattern's prefix"
+    ),
+    _barrier_command("SCAN", -2, scan, "MATCH, COUNT, TYPE; in key order"),
+    _barrier_command("RANDOMKEY", 1, randomkey, "one of the first 16,384 keys, each as likely"),
+    _barrier_command(
+        "DBSIZE", 1, dbsize, "exact; counted on disk, and listed where replicas differ"
+    ),
 )

@@ -1,12 +1,12 @@
-"""EVAL, EVALSHA and SCRIPT: only the scripts of redis-py's Lock, known by their SHA-1.
+"""EVAL, EVALSHA and SCRIPT, limited to the scripts of redis-py's Lock.
 
-Scripts do not run here. These three are what makes `redis.lock.Lock` and its asyncio twin work
-(redis-py 2.10 to 8), and each is one step of a shard group: release, extend, reacquire. The newer
-forms of the latter two, since redis-py 8.2, leave a lock as it is where no time would be left of
-it; the older ones end it.
+DynaKV does not run Lua. It recognises the release, extend and reacquire scripts of
+`redis.lock.Lock` and its asyncio version (redis-py 2.10 to 8) by their SHA-1, and implements each
+as an atomic step of a Raft shard group. If an extend or reacquire would leave no time to live, the
+scripts of redis-py 8.2 and later keep the lock unchanged, while the older scripts delete it.
 
-What a lock is worth: its keyspace is linearizable, so nobody else holds it before it was released
-or has expired by the time of its group.
+The keyspace is linearizable, so no other client can acquire a lock until it is released or has
+expired according to the clock of its shard group.
 """
 
 from collections.abc import Callable, Sequence
@@ -15,21 +15,21 @@ from typing import Final
 
 from dynakv import limits
 from dynakv.api.redis.commands import atomic
-from dynakv.api.redis.commands.atomic import Plan
+from dynakv.api.redis.commands.atomic import CommandPlan
 from dynakv.api.redis.protocol import arguments as protocol_arguments
 from dynakv.api.redis.protocol import node_requests, replies
 from dynakv.api.redis.protocol.arguments import check_key, check_value
-from dynakv.api.redis.protocol.batching import Scope, Slot
+from dynakv.api.redis.protocol.batching import KeyspaceBatches, ReplySlot
 from dynakv.api.redis.protocol.command import (
     Command,
-    Kind,
+    CommandKind,
     Support,
     unknown_subcommand,
     wrong_arity,
 )
 from dynakv.api.redis.protocol.connection import Connection
 from dynakv.api.redis.protocol.parser import Request
-from dynakv.api.redis.protocol.replies import ONE, ZERO, CommandError, integer, number
+from dynakv.api.redis.protocol.replies import ONE, ZERO, CommandError, integer, parse_integer
 from dynakv.core.statemachine.commands import (
     Applied,
     ConditionFailed,
@@ -50,120 +50,130 @@ REACQUIRE: Final = b"1cac51482acf5858da00f6d685d68f886cd6b6b2"
 NEWER_EXTEND: Final = b"f335028e570b0f7f958d558097d9857b8dd9b09b"
 NEWER_REACQUIRE: Final = b"86adac77e1e4eac7090cbbe12386ad98a2b4124c"
 
-_UNKNOWN: Final = (
-    "ERR scripts do not run here: only those of redis-py's Lock are known; nothing was done"
+_UNSUPPORTED_SCRIPT: Final = (
+    "ERR Lua scripts are not supported, except those of redis-py's Lock; nothing was done"
 )
 
 
-def _told(_: Connection, results: object) -> bytes:
+def _applied_reply(_: Connection, results: object) -> bytes:
     assert isinstance(results, tuple | list)
-    return ONE if all(isinstance(one, Applied) and one.took_effect for one in results) else ZERO
+    return (
+        ONE
+        if all(isinstance(result, Applied) and result.took_effect for result in results)
+        else ZERO
+    )
 
 
 def _release(
-    conn: Connection, scope: Scope, key: bytes, arguments: list[bytes], slot: Slot
+    conn: Connection, scope: KeyspaceBatches, key: bytes, arguments: list[bytes], slot: ReplySlot
 ) -> None:
-    (token,) = _exactly(1, arguments)
+    (token,) = _expect_arguments(1, arguments)
     operation = Delete(key, IfValue(check_value(conn, token)))
-    atomic.run(conn, scope, Plan([operation], _told), slot)
+    atomic.run_plan(conn, scope, CommandPlan([operation], _applied_reply), slot)
 
 
 def _reacquire(
-    conn: Connection, scope: Scope, key: bytes, arguments: list[bytes], slot: Slot
+    conn: Connection, scope: KeyspaceBatches, key: bytes, arguments: list[bytes], slot: ReplySlot
 ) -> None:
-    token, amount = _exactly(2, arguments)
-    times_ms = protocol_arguments.any_time(1, amount, "pexpire", absolute=False)
+    token, amount = _expect_arguments(2, arguments)
+    times_ms = protocol_arguments.parse_expire_time(1, amount, "pexpire", absolute=False)
     operations: list[Operation] = [
         Read(key, IfValue(check_value(conn, token))),
         Expire(key, *times_ms),
     ]
-    atomic.run(conn, scope, Plan(operations, _told), slot)
+    atomic.run_plan(conn, scope, CommandPlan(operations, _applied_reply), slot)
 
 
 def _newer_reacquire(
-    conn: Connection, scope: Scope, key: bytes, arguments: list[bytes], slot: Slot
+    conn: Connection, scope: KeyspaceBatches, key: bytes, arguments: list[bytes], slot: ReplySlot
 ) -> None:
-    token, amount = _exactly(2, arguments)
-    if number(amount) > 0:
+    token, amount = _expect_arguments(2, arguments)
+    if parse_integer(amount) > 0:
         _reacquire(conn, scope, key, arguments, slot)
     else:
-        still = Read(key, IfValue(check_value(conn, token)))
-        atomic.run(conn, scope, Plan([still], _told), slot)
+        still_owned = Read(key, IfValue(check_value(conn, token)))
+        atomic.run_plan(conn, scope, CommandPlan([still_owned], _applied_reply), slot)
 
 
 def _newer_extend(
-    conn: Connection, scope: Scope, key: bytes, arguments: list[bytes], slot: Slot
+    conn: Connection, scope: KeyspaceBatches, key: bytes, arguments: list[bytes], slot: ReplySlot
 ) -> None:
-    _extend(conn, scope, key, arguments, slot, ends=False)
+    _extend(conn, scope, key, arguments, slot, may_expire=False)
 
 
 def _extend(
     conn: Connection,
-    scope: Scope,
+    scope: KeyspaceBatches,
     key: bytes,
     arguments: list[bytes],
-    slot: Slot,
+    slot: ReplySlot,
     *,
-    ends: bool = True,
+    may_expire: bool = True,
     attempt: int = 1,
 ) -> None:
-    """Extend a lock; `ends`: where no time would be left of it, it is released.
+    """Extend a lock. If `may_expire` is true, a lock with no time left is deleted.
 
-    What depends on the deadline that it has reads that first, and again where it changed meanwhile.
+    If the result depends on the current expiry, the lock is read first, and the command starts
+    again if the lock changes before the write.
     """
-    token, amount, replaces = _exactly(3, arguments)
+    token, amount, replaces = _expect_arguments(3, arguments)
     check_value(conn, token)
-    if replaces != b"0" and (ends or number(amount) > 0):
-        times_ms = protocol_arguments.any_time(1, amount, "pexpire", absolute=False)
+    if replaces != b"0" and (may_expire or parse_integer(amount) > 0):
+        times_ms = protocol_arguments.parse_expire_time(1, amount, "pexpire", absolute=False)
         operations: list[Operation] = [
             Read(key, IfValue(token)),
             Expire(key, *times_ms, ExpireCondition.IF_HAS_EXPIRY),
         ]
-        atomic.run(conn, scope, Plan(operations, _told), slot)
+        atomic.run_plan(conn, scope, CommandPlan(operations, _applied_reply), slot)
         return
-    more_ms, replaced = number(amount), replaces != b"0"
+    extra_ms, replaced = parse_integer(amount), replaces != b"0"
 
-    def found(result: node_requests.Records | Failure) -> None:
+    def on_read(result: node_requests.Records | Failure) -> None:
         if isinstance(result, Failure):
-            conn.fill(slot, replies.failure(result))
+            conn.set_reply(slot, replies.failure(result))
             return
         record = result[0]
-        deadline_ms = 0 if record is None else protocol_arguments.deadline_ms(record)
-        if record is None or record.value != token or not deadline_ms:
-            conn.fill(slot, ZERO)
+        expiry_ms = 0 if record is None else protocol_arguments.effective_expiry_ms(record)
+        if record is None or record.value != token or not expiry_ms:
+            conn.set_reply(slot, ZERO)
             return
         operations: list[Operation] = [Read(key, if_unchanged(record))]
-        later_ms = more_ms + (0 if replaced else deadline_ms)
-        if ends or later_ms > conn.door.wall_ms():
+        new_expiry_ms = extra_ms + (0 if replaced else expiry_ms)
+        if may_expire or new_expiry_ms > conn.door.wall_ms():
             operations.append(
                 Expire(
-                    key, 0, max(later_ms, protocol_arguments.PAST_MS), ExpireCondition.IF_HAS_EXPIRY
+                    key,
+                    0,
+                    max(new_expiry_ms, protocol_arguments.PAST_EXPIRY_MS),
+                    ExpireCondition.IF_HAS_EXPIRY,
                 )
             )
-        node_requests.execute(scope, operations, written)
+        node_requests.execute(scope, operations, on_written)
 
-    def written(results: Sequence[OperationResult] | Failure) -> None:
+    def on_written(results: Sequence[OperationResult] | Failure) -> None:
         if isinstance(results, Failure):
             reply = replies.failure(results)
         elif not isinstance(results[0], ConditionFailed):
-            reply = _told(conn, results)
+            reply = _applied_reply(conn, results)
         elif attempt < limits.RESP_ATOMIC_ATTEMPTS_MAX:
-            _extend(conn, scope, key, arguments, slot, ends=ends, attempt=attempt + 1)
+            _extend(conn, scope, key, arguments, slot, may_expire=may_expire, attempt=attempt + 1)
             return
         else:
             reply = replies.error(replies.CHANGED_TOO_OFTEN)
-        conn.fill(slot, reply)
+        conn.set_reply(slot, reply)
 
-    node_requests.read(conn.turn, scope, [key], found)
+    node_requests.read(conn.turn, scope, [key], on_read)
 
 
-def _exactly(count: int, arguments: list[bytes]) -> list[bytes]:
+def _expect_arguments(count: int, arguments: list[bytes]) -> list[bytes]:
     if len(arguments) != count:
         raise CommandError(f"ERR this script takes {count} arguments, not {len(arguments)}")
     return arguments
 
 
-_SCRIPTS: Final[dict[bytes, Callable[[Connection, Scope, bytes, list[bytes], Slot], None]]] = {
+_SCRIPTS: Final[
+    dict[bytes, Callable[[Connection, KeyspaceBatches, bytes, list[bytes], ReplySlot], None]]
+] = {
     RELEASE: _release,
     EXTEND: _extend,
     REACQUIRE: _reacquire,
@@ -172,8 +182,8 @@ _SCRIPTS: Final[dict[bytes, Callable[[Connection, Scope, bytes, list[bytes], Slo
 }
 
 
-def evalsha(conn: Connection, scope: Scope, request: Request, slot: Slot) -> None:
-    """EVALSHA sha1 numkeys key [arg ...]"""
+def evalsha(conn: Connection, scope: KeyspaceBatches, request: Request, slot: ReplySlot) -> None:
+    """Handle `EVALSHA sha1 numkeys key [arg ...]`."""
     _check_count(request)
     run = _SCRIPTS.get(request[1].lower())
     if run is None:
@@ -181,21 +191,21 @@ def evalsha(conn: Connection, scope: Scope, request: Request, slot: Slot) -> Non
     _start(conn, scope, request, slot, run)
 
 
-def eval_(conn: Connection, scope: Scope, request: Request, slot: Slot) -> None:
-    """EVAL script numkeys key [arg ...]"""
+def eval_(conn: Connection, scope: KeyspaceBatches, request: Request, slot: ReplySlot) -> None:
+    """Handle `EVAL script numkeys key [arg ...]`."""
     _check_count(request)
     run = _SCRIPTS.get(_sha(request[1]))
     if run is None:
-        raise CommandError(_UNKNOWN)
+        raise CommandError(_UNSUPPORTED_SCRIPT)
     _start(conn, scope, request, slot, run)
 
 
 def _start(
     conn: Connection,
-    scope: Scope,
+    scope: KeyspaceBatches,
     request: Request,
-    slot: Slot,
-    run: Callable[[Connection, Scope, bytes, list[bytes], Slot], None],
+    slot: ReplySlot,
+    run: Callable[[Connection, KeyspaceBatches, bytes, list[bytes], ReplySlot], None],
 ) -> None:
     atomic.check_raft(conn, scope, "a script")
     if request[2] != b"1":
@@ -204,7 +214,7 @@ def _start(
 
 
 def _check_count(request: Request) -> None:
-    count = number(request[2])
+    count = parse_integer(request[2])
     if count > len(request) - 3:
         raise CommandError("ERR Number of keys can't be greater than number of args")
     if count < 0:
@@ -216,18 +226,18 @@ def _sha(script: bytes) -> bytes:
 
 
 def script(conn: Connection, request: Request) -> bytes:
-    """SCRIPT LOAD script | EXISTS sha1 [sha1 ...] | FLUSH"""
+    """Handle `SCRIPT LOAD script`, `SCRIPT EXISTS sha1 [sha1 ...]` and `SCRIPT FLUSH`."""
     del conn
     match [request[1].upper(), *request[2:]]:
         case [b"LOAD", text]:
             sha = _sha(text)
             if sha not in _SCRIPTS:
-                raise CommandError(_UNKNOWN)
+                raise CommandError(_UNSUPPORTED_SCRIPT)
             return replies.bulk(sha)
         case [b"EXISTS", _, *_]:
             return replies.array([integer(sha.lower() in _SCRIPTS) for sha in request[2:]])
         case [b"FLUSH"] | [b"FLUSH", _]:
-            return replies.OK  # they are known for ever
+            return replies.OK  # the built-in scripts cannot be removed
         case [b"LOAD" | b"EXISTS", *_]:
             raise wrong_arity(f"script|{request[1].decode().lower()}")
         case _:
@@ -241,12 +251,12 @@ COMMANDS: Final = (
             -3,
             "scripts",
             "only the scripts of redis-py's Lock",
-            Kind.KEYED,
+            CommandKind.KEYED,
             start=start,
             writes=True,
-            first=3,
-            last=3,
-            step=1,
+            first_key=3,
+            last_key=3,
+            key_step=1,
             support=Support.RAFT,
         )
         for name, start in (("EVAL", eval_), ("EVALSHA", evalsha))
@@ -256,7 +266,7 @@ COMMANDS: Final = (
         -2,
         "scripts",
         "LOAD, EXISTS and FLUSH, of these",
-        Kind.LOCAL,
+        CommandKind.LOCAL,
         local=script,
         subcommands={b"LOAD": 3, b"EXISTS": -3, b"FLUSH": -2},
         support=Support.RAFT,

@@ -1,4 +1,7 @@
-"""Commands about the node: INFO, CONFIG, COMMAND, TIME. Figures are real or left out."""
+"""Commands that report on the node: INFO, CONFIG, COMMAND and TIME.
+
+A statistic for which DynaKV has no real value is omitted rather than invented.
+"""
 
 import os
 import platform
@@ -12,7 +15,13 @@ from dynakv.api.redis.commands.connection import REDIS_VERSION
 from dynakv.api.redis.commands.glob import matcher
 from dynakv.api.redis.protocol import replies
 from dynakv.api.redis.protocol.arguments import check_pattern
-from dynakv.api.redis.protocol.command import Command, Kind, Local, unknown_subcommand, wrong_arity
+from dynakv.api.redis.protocol.command import (
+    Command,
+    CommandKind,
+    LocalHandler,
+    unknown_subcommand,
+    wrong_arity,
+)
 from dynakv.api.redis.protocol.connection import Connection
 from dynakv.api.redis.protocol.parser import Request
 from dynakv.api.redis.protocol.replies import OK, CommandError, integer, text
@@ -24,19 +33,19 @@ Fields = dict[str, object]
 
 
 def info(conn: Connection, request: Request) -> bytes:
-    """INFO [section ...]"""
-    wanted = {word.decode(errors="replace").lower() for word in request[1:]}
-    everything = not wanted or not wanted.isdisjoint(("all", "default", "everything"))
+    """Handle `INFO [section ...]`."""
+    requested = {word.decode(errors="replace").lower() for word in request[1:]}
+    all_sections = not requested or not requested.isdisjoint(("all", "default", "everything"))
     lines: list[str] = []
     for name, section in _SECTIONS.items():
-        if everything or name.lower() in wanted:
+        if all_sections or name.lower() in requested:
             lines += [f"# {name}", *(f"{k}:{v}" for k, v in section(conn).items()), ""]
     return replies.verbatim("\r\n".join(lines), conn.protocol)
 
 
-def _server(conn: Connection) -> Fields:
+def _server_section(conn: Connection) -> Fields:
     door = conn.door
-    up_s = (door.wall_ms() - door.since_ms) // 1000
+    uptime_s = (door.wall_ms() - door.started_ms) // 1000
     return {
         "redis_version": REDIS_VERSION,
         "redis_mode": "standalone",
@@ -46,54 +55,54 @@ def _server(conn: Connection) -> Fields:
         "process_id": os.getpid(),
         "run_id": f"{door.inbox.header().incarnation:040x}",
         "tcp_port": door.port,
-        "uptime_in_seconds": up_s,
-        "uptime_in_days": up_s // 86_400,
+        "uptime_in_seconds": uptime_s,
+        "uptime_in_days": uptime_s // 86_400,
     }
 
 
-def _clients(conn: Connection) -> Fields:
+def _clients_section(conn: Connection) -> Fields:
     return {
-        "connected_clients": conn.door.connected,
+        "connected_clients": conn.door.connection_count,
         "maxclients": conn.door.connections_max,
         "blocked_clients": 0,
     }
 
 
-def _memory(_: Connection) -> Fields:
+def _memory_section(_: Connection) -> Fields:
     peak = resource.getrusage(resource.RUSAGE_SELF).ru_maxrss * 1024
     return {"used_memory_peak": peak, "maxmemory": 0, "maxmemory_policy": "noeviction"}
 
 
-def _persistence(_: Connection) -> Fields:
+def _persistence_section(_: Connection) -> Fields:
     return {"loading": 0, "async_loading": 0, "aof_enabled": 1, "aof_last_write_status": "ok"}
 
 
-def _stats(conn: Connection) -> Fields:
+def _stats_section(conn: Connection) -> Fields:
     door = conn.door
     return {
-        "total_connections_received": door.accepted,
-        "total_commands_processed": door.received,
-        "total_error_replies": door.errors,
-        "rejected_connections": door.rejected,
+        "total_connections_received": door.connections_accepted,
+        "total_commands_processed": door.commands_received,
+        "total_error_replies": door.error_replies,
+        "rejected_connections": door.connections_rejected,
         "keyspace_hits": door.turn.reads - door.turn.misses,
         "keyspace_misses": door.turn.misses,
     }
 
 
-def _replication(_: Connection) -> Fields:
+def _replication_section(_: Connection) -> Fields:
     return {"role": "master", "connected_slaves": 0}
 
 
-def _cpu(_: Connection) -> Fields:
+def _cpu_section(_: Connection) -> Fields:
     usage = resource.getrusage(resource.RUSAGE_SELF)
     return {"used_cpu_sys": f"{usage.ru_stime:.6f}", "used_cpu_user": f"{usage.ru_utime:.6f}"}
 
 
-def _cluster(_: Connection) -> Fields:
+def _cluster_section(_: Connection) -> Fields:
     return {"cluster_enabled": 0}
 
 
-def _dynakv(conn: Connection) -> Fields:
+def _dynakv_section(conn: Connection) -> Fields:
     header, layout = conn.door.inbox.header(), conn.door.inbox.layout()
     views = conn.door.inbox.member_views()
     return {
@@ -108,15 +117,15 @@ def _dynakv(conn: Connection) -> Fields:
 
 
 _SECTIONS: Final[dict[str, Callable[[Connection], Fields]]] = {
-    "Server": _server,
-    "Clients": _clients,
-    "Memory": _memory,
-    "Persistence": _persistence,
-    "Stats": _stats,
-    "Replication": _replication,
-    "CPU": _cpu,
-    "Cluster": _cluster,
-    "DynaKV": _dynakv,
+    "Server": _server_section,
+    "Clients": _clients_section,
+    "Memory": _memory_section,
+    "Persistence": _persistence_section,
+    "Stats": _stats_section,
+    "Replication": _replication_section,
+    "CPU": _cpu_section,
+    "Cluster": _cluster_section,
+    "DynaKV": _dynakv_section,
 }
 
 
@@ -124,19 +133,19 @@ _SECTIONS: Final[dict[str, Callable[[Connection], Fields]]] = {
 
 
 def config(conn: Connection, request: Request) -> bytes:
-    """CONFIG GET pattern [pattern ...]; the rest belongs into the configuration file"""
+    """Handle `CONFIG GET pattern [pattern ...]` and `CONFIG RESETSTAT`, and reject changes."""
     subcommand = request[1].upper()
     if subcommand == b"GET":
         if len(request) < 3:
             raise wrong_arity("config|get")
         return _config_get(conn, request[2:])
     if subcommand == b"RESETSTAT":
-        conn.door.reset_figures()
+        conn.door.reset_stats()
         return OK
     if subcommand in (b"SET", b"REWRITE"):
         raise CommandError(
-            f"ERR CONFIG {subcommand.decode()} is not offered: a node is configured by its file,"
-            " environment and flags, see `dynakv start --help`"
+            f"ERR CONFIG {subcommand.decode()} is not supported: a node is configured by its file,"
+            " environment variables and flags; see `dynakv start --help`"
         )
     raise unknown_subcommand("CONFIG", request)
 
@@ -171,107 +180,123 @@ def _config_get(conn: Connection, patterns: Iterable[bytes]) -> bytes:
 
 
 def command(conn: Connection, request: Request) -> bytes:
-    """COMMAND [COUNT | LIST | INFO | DOCS | GETKEYS]"""
+    """Handle `COMMAND [COUNT | LIST | INFO | DOCS | GETKEYS]`."""
     known = conn.door.catalog
     if len(request) == 1:
-        return replies.array([_described(one) for one in known.values()])
+        return replies.array([_describe_command(entry) for entry in known.values()])
     subcommand = request[1].upper()
-    run = _COMMAND.get(subcommand)
+    run = _COMMAND_SUBCOMMANDS.get(subcommand)
     if run is None:
         raise unknown_subcommand("COMMAND", request)
     return run(conn, request)
 
 
-def _count(conn: Connection, request: Request) -> bytes:
+def _command_count(conn: Connection, request: Request) -> bytes:
     del request
     return integer(len(conn.door.catalog))
 
 
-def _list(conn: Connection, request: Request) -> bytes:
+def _command_list(conn: Connection, request: Request) -> bytes:
     if len(request) > 2:
         raise CommandError(replies.SYNTAX_ERROR)
     return replies.array([text(name.lower()) for name in conn.door.catalog])
 
 
-def _info(conn: Connection, request: Request) -> bytes:
-    chosen = _chosen(conn, request)
-    return replies.array([conn.null if one is None else _described(one) for one in chosen])
+def _command_info(conn: Connection, request: Request) -> bytes:
+    chosen = _requested_commands(conn, request)
+    return replies.array(
+        [conn.null if entry is None else _describe_command(entry) for entry in chosen]
+    )
 
 
-def _docs(conn: Connection, request: Request) -> bytes:
+def _command_docs(conn: Connection, request: Request) -> bytes:
     pairs = []
-    for one in _chosen(conn, request):
-        if one is not None:
-            entry = (("summary", one.summary), ("group", one.group))
-            fields = [(text(name), text(value)) for name, value in entry]
-            pairs.append((text(one.name.lower()), replies.mapping(fields, conn.protocol)))
+    for entry in _requested_commands(conn, request):
+        if entry is not None:
+            properties = (("summary", entry.summary), ("group", entry.group))
+            fields = [(text(name), text(value)) for name, value in properties]
+            pairs.append((text(entry.name.lower()), replies.mapping(fields, conn.protocol)))
     return replies.mapping(pairs, conn.protocol)
 
 
-def _getkeys(conn: Connection, request: Request) -> bytes:
+def _command_getkeys(conn: Connection, request: Request) -> bytes:
     if len(request) < 4:
         raise wrong_arity("command|getkeys")
-    words = request[2:]
-    one = conn.door.catalog.get(replies.shown(words[0]).upper())
-    if one is None:
+    inner_request = request[2:]
+    entry = conn.door.catalog.get(replies.printable(inner_request[0]).upper())
+    if entry is None:
         raise CommandError("ERR Invalid command specified")
-    if not one.first:
+    if not entry.first_key:
         raise CommandError("ERR The command has no key arguments")
-    if not one.fits(len(words)):
+    if not entry.accepts_arity(len(inner_request)):
         raise CommandError("ERR Invalid number of arguments specified for command")
-    return replies.bulks(one.keys(words))
+    return replies.bulks(entry.keys(inner_request))
 
 
-_COMMAND: Final[dict[bytes, Local]] = {
-    b"COUNT": _count,
-    b"LIST": _list,
-    b"INFO": _info,
-    b"DOCS": _docs,
-    b"GETKEYS": _getkeys,
+_COMMAND_SUBCOMMANDS: Final[dict[bytes, LocalHandler]] = {
+    b"COUNT": _command_count,
+    b"LIST": _command_list,
+    b"INFO": _command_info,
+    b"DOCS": _command_docs,
+    b"GETKEYS": _command_getkeys,
 }
 
 
-def _chosen(conn: Connection, request: Request) -> list[Command | None]:
+def _requested_commands(conn: Connection, request: Request) -> list[Command | None]:
     known = conn.door.catalog
     if len(request) == 2:
         return list(known.values())
-    return [known.get(replies.shown(name).upper()) for name in request[2:]]
+    return [known.get(replies.printable(name).upper()) for name in request[2:]]
 
 
-def _described(one: Command) -> bytes:
-    flags = ["write" if one.writes else "readonly"] if one.first else []
+def _describe_command(entry: Command) -> bytes:
+    flags = ["write" if entry.writes else "readonly"] if entry.first_key else []
     return replies.array(
         [
-            text(one.name.lower()),
-            integer(one.arity),
+            text(entry.name.lower()),
+            integer(entry.arity),
             replies.array([replies.simple(flag) for flag in flags]),
-            integer(one.first),
-            integer(one.last),
-            integer(one.step),
+            integer(entry.first_key),
+            integer(entry.last_key),
+            integer(entry.key_step),
             *(replies.EMPTY_ARRAY,) * 4,  # categories, tips, key specifications, subcommands
         ]
     )
 
 
 def time(conn: Connection, request: Request) -> bytes:
-    """TIME: seconds and microseconds of this node's clock"""
+    """Handle `TIME`, which returns this node's wall clock as seconds and microseconds."""
     del request
     ms = conn.door.wall_ms()
     return replies.bulks([b"%d" % (ms // 1000), b"%d" % (ms % 1000 * 1000)])
 
 
-_CONFIG: Final = {b"GET": -3, b"RESETSTAT": 2, b"SET": -2, b"REWRITE": -2}
+_CONFIG_ARITIES: Final = {b"GET": -3, b"RESETSTAT": 2, b"SET": -2, b"REWRITE": -2}
 
 
-def _about(
-    name: str, arity: int, run: Local, summary: str, subcommands: Mapping[bytes, int] | None = None
+def _local_command(
+    name: str,
+    arity: int,
+    run: LocalHandler,
+    summary: str,
+    subcommands: Mapping[bytes, int] | None = None,
 ) -> Command:
-    return Command(name, arity, "server", summary, Kind.LOCAL, local=run, subcommands=subcommands)
+    return Command(
+        name, arity, "server", summary, CommandKind.LOCAL, local=run, subcommands=subcommands
+    )
 
 
 COMMANDS: Final = (
-    _about("INFO", -1, info, "figures of this node; no section Keyspace: nothing counts keys"),
-    _about("CONFIG", -2, config, "GET; SET is refused, RESETSTAT works", _CONFIG),
-    _about("COMMAND", -1, command, "COUNT, LIST, INFO, DOCS, GETKEYS", dict.fromkeys(_COMMAND, -2)),
-    _about("TIME", 1, time, "this node's clock, to the millisecond"),
+    _local_command(
+        "INFO", -1, info, "figures of this node; no section Keyspace: nothing counts keys"
+    ),
+    _local_command("CONFIG", -2, config, "GET; SET is refused, RESETSTAT works", _CONFIG_ARITIES),
+    _local_command(
+        "COMMAND",
+        -1,
+        command,
+        "COUNT, LIST, INFO, DOCS, GETKEYS",
+        dict.fromkeys(_COMMAND_SUBCOMMANDS, -2),
+    ),
+    _local_command("TIME", 1, time, "this node's clock, to the millisecond"),
 )

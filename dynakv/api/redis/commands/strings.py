@@ -1,25 +1,36 @@
-"""Strings: GET, SET and what is built on them."""
+"""String commands: GET, SET and their variants.
+
+GET and SET join the shared batches of `api/redis/protocol/batching.py`. Read-modify-write commands,
+such as INCR and SET NX, need a Raft keyspace and are implemented in `atomic.py`.
+"""
 
 from typing import Final
 
 from dynakv import limits
 from dynakv.api.redis.commands import atomic
-from dynakv.api.redis.commands.atomic import cut
+from dynakv.api.redis.commands.atomic import slice_value
 from dynakv.api.redis.protocol import arguments, node_requests, replies
 from dynakv.api.redis.protocol.arguments import check_key, check_value
-from dynakv.api.redis.protocol.batching import Scope, Slot
-from dynakv.api.redis.protocol.command import Command, Kind, Start, Support, needs_raft, wrong_arity
+from dynakv.api.redis.protocol.batching import KeyspaceBatches, ReplySlot
+from dynakv.api.redis.protocol.command import (
+    AsyncHandler,
+    Command,
+    CommandKind,
+    Support,
+    needs_raft,
+    wrong_arity,
+)
 from dynakv.api.redis.protocol.connection import Connection
 from dynakv.api.redis.protocol.parser import Request
-from dynakv.api.redis.protocol.replies import OK, ZERO, CommandError, number
+from dynakv.api.redis.protocol.replies import OK, ZERO, CommandError, parse_integer
 from dynakv.errors import Failure
 from dynakv.node.messages import KEEP_EXPIRY
 
 _KEY_BYTES_MAX: Final = limits.KEY_BYTES_MAX
 
 
-def get(conn: Connection, scope: Scope, request: Request, slot: Slot) -> None:
-    """GET key"""
+def get(conn: Connection, scope: KeyspaceBatches, request: Request, slot: ReplySlot) -> None:
+    """Handle `GET key`."""
     del conn
     key = request[1]
     if not 0 < len(key) <= _KEY_BYTES_MAX:
@@ -27,8 +38,8 @@ def get(conn: Connection, scope: Scope, request: Request, slot: Slot) -> None:
     (scope.gets or scope.open_gets()).add(key, slot)
 
 
-def set_(conn: Connection, scope: Scope, request: Request, slot: Slot) -> None:
-    """SET key value [EX s | PX ms | EXAT s | PXAT ms | KEEPTTL] [NX | XX] [GET]"""
+def set_(conn: Connection, scope: KeyspaceBatches, request: Request, slot: ReplySlot) -> None:
+    """Handle `SET key value [EX s | PX ms | EXAT s | PXAT ms | KEEPTTL] [NX | XX] [GET]`."""
     key, value = request[1], request[2]
     if not 0 < len(key) <= _KEY_BYTES_MAX:
         check_key(key)
@@ -41,69 +52,74 @@ def set_(conn: Connection, scope: Scope, request: Request, slot: Slot) -> None:
     column.add(key, value, slot)
 
 
-def _set_with_options(conn: Connection, scope: Scope, request: Request, slot: Slot) -> None:
+def _set_with_options(
+    conn: Connection, scope: KeyspaceBatches, request: Request, slot: ReplySlot
+) -> None:
     options = arguments.set_options(request)
-    if options.atomic:
-        atomic.check_raft(conn, scope, f"SET with {options.atomic}")
-        atomic.run(conn, scope, atomic.set_(conn, scope, request), slot)
+    if options.raft_option:
+        atomic.check_raft(conn, scope, f"SET with {options.raft_option}")
+        atomic.run_plan(conn, scope, atomic.set_(conn, scope, request), slot)
         return
-    expiry_ms = KEEP_EXPIRY if options.keeps else options.expires_ms
+    expiry_ms = KEEP_EXPIRY if options.keep_ttl else options.expires_ms
     _set_expiring(scope, request, slot, options.ttl_ms, expiry_ms)
 
 
-def _set_expiring(scope: Scope, request: Request, slot: Slot, ttl_ms: int, expiry_ms: int) -> None:
+def _set_expiring(
+    scope: KeyspaceBatches, request: Request, slot: ReplySlot, ttl_ms: int, expiry_ms: int
+) -> None:
     column = scope.expiring or scope.open_expiring()
-    column.expire(ttl_ms, expiry_ms)
+    column.add_expiry(ttl_ms, expiry_ms)
     column.add(request[1], request[2], slot)
 
 
-def setex(conn: Connection, scope: Scope, request: Request, slot: Slot) -> None:
-    """SETEX key seconds value, PSETEX key milliseconds value"""
+def setex(conn: Connection, scope: KeyspaceBatches, request: Request, slot: ReplySlot) -> None:
+    """Handle `SETEX key seconds value` and `PSETEX key milliseconds value`."""
     name = request[0].upper()
     check_key(request[1])
     check_value(conn, request[3])
     unit = b"PX" if name == b"PSETEX" else b"EX"
-    ttl_ms, _ = arguments.positive(unit, request[2], name.decode().lower())
+    ttl_ms, _ = arguments.parse_expiry_option(unit, request[2], name.decode().lower())
     _set_expiring(scope, [b"", request[1], request[3]], slot, ttl_ms, 0)
 
 
-def getex(conn: Connection, scope: Scope, request: Request, slot: Slot) -> None:
-    """GETEX key [EX s | PX ms | EXAT s | PXAT ms | PERSIST]: a read, then a change of expiry
+def getex(conn: Connection, scope: KeyspaceBatches, request: Request, slot: ReplySlot) -> None:
+    """Handle `GETEX key [EX s | PX ms | EXAT s | PXAT ms | PERSIST]`.
 
-    In a Raft keyspace it is one step.
+    In a leaderless keyspace, this is a read followed by a separate change of the expiry. In a Raft
+    keyspace it is atomic.
     """
     key = check_key(request[1])
     times_ms = arguments.getex_options(request)
-    if times_ms is not None and conn.door.modes.of(scope.keyspace).raft:
+    if times_ms is not None and conn.door.keyspaces.get(scope.keyspace).raft:
         atomic.check_raft(conn, scope, "GETEX")
-        atomic.run(conn, scope, atomic.getex(conn, scope, request), slot)
+        atomic.run_plan(conn, scope, atomic.getex(conn, scope, request), slot)
         return
 
-    def found(result: node_requests.Records | Failure) -> None:
-        reply = _value_of(conn, result)
+    def on_read(result: node_requests.Records | Failure) -> None:
+        reply = _value_reply(conn, result)
         if times_ms is None or isinstance(result, Failure) or reply == conn.null:
-            conn.fill(slot, reply)
+            conn.set_reply(slot, reply)
         else:
-            node_requests.expire(conn.turn, scope, key, *times_ms, changed(reply))
+            node_requests.expire(conn.turn, scope, key, *times_ms, reply_after_expire(reply))
 
-    def changed(reply: bytes) -> node_requests.Applied:
-        def then(result: list[bool] | Failure) -> None:
-            conn.fill(slot, replies.failure(result) if isinstance(result, Failure) else reply)
+    def reply_after_expire(reply: bytes) -> node_requests.ExpireCallback:
+        def on_expired(result: list[bool] | Failure) -> None:
+            conn.set_reply(slot, replies.failure(result) if isinstance(result, Failure) else reply)
 
-        return then
+        return on_expired
 
-    node_requests.read(conn.turn, scope, [key], found)
+    node_requests.read(conn.turn, scope, [key], on_read)
 
 
-def mget(conn: Connection, scope: Scope, request: Request, slot: Slot) -> None:
-    """MGET key [key ...]"""
+def mget(conn: Connection, scope: KeyspaceBatches, request: Request, slot: ReplySlot) -> None:
+    """Handle `MGET key [key ...]`. The keys are read independently, not as a snapshot."""
 
-    def found(result: node_requests.Records | Failure) -> None:
+    def on_read(result: node_requests.Records | Failure) -> None:
         if isinstance(result, Failure):
-            conn.fill(slot, replies.failure(result))
+            conn.set_reply(slot, replies.failure(result))
             return
         null = conn.null
-        conn.fill(
+        conn.set_reply(
             slot,
             replies.array(
                 [
@@ -113,52 +129,52 @@ def mget(conn: Connection, scope: Scope, request: Request, slot: Slot) -> None:
             ),
         )
 
-    node_requests.read(conn.turn, scope, list(map(check_key, request[1:])), found)
+    node_requests.read(conn.turn, scope, list(map(check_key, request[1:])), on_read)
 
 
-def mset(conn: Connection, scope: Scope, request: Request, slot: Slot) -> None:
-    """MSET key value [key value ...]"""
+def mset(conn: Connection, scope: KeyspaceBatches, request: Request, slot: ReplySlot) -> None:
+    """Handle `MSET key value [key value ...]`. The keys are not written atomically."""
     if len(request) % 2 == 0:
         raise wrong_arity("mset")
     keys = list(map(check_key, request[1::2]))
     values: list[bytes | None] = [check_value(conn, value) for value in request[2::2]]
 
-    def stored(result: node_requests.Records | Failure) -> None:
-        conn.fill(slot, replies.failure(result) if isinstance(result, Failure) else OK)
+    def on_written(result: node_requests.Records | Failure) -> None:
+        conn.set_reply(slot, replies.failure(result) if isinstance(result, Failure) else OK)
 
-    node_requests.write(conn.turn, scope, keys, values, stored)
+    node_requests.write(conn.turn, scope, keys, values, on_written)
 
 
-def strlen(conn: Connection, scope: Scope, request: Request, slot: Slot) -> None:
-    """STRLEN key"""
+def strlen(conn: Connection, scope: KeyspaceBatches, request: Request, slot: ReplySlot) -> None:
+    """Handle `STRLEN key`."""
 
-    def found(result: node_requests.Records | Failure) -> None:
+    def on_read(result: node_requests.Records | Failure) -> None:
         if isinstance(result, Failure):
-            conn.fill(slot, replies.failure(result))
+            conn.set_reply(slot, replies.failure(result))
         else:
             record = result[0]
             value = None if record is None else record.value
-            conn.fill(slot, replies.integer(len(value)) if value else ZERO)
+            conn.set_reply(slot, replies.integer(len(value)) if value else ZERO)
 
-    node_requests.read(conn.turn, scope, [check_key(request[1])], found)
+    node_requests.read(conn.turn, scope, [check_key(request[1])], on_read)
 
 
-def getrange(conn: Connection, scope: Scope, request: Request, slot: Slot) -> None:
-    """GETRANGE key start end, both inclusive, negative from the end"""
-    key, start, end = check_key(request[1]), number(request[2]), number(request[3])
+def getrange(conn: Connection, scope: KeyspaceBatches, request: Request, slot: ReplySlot) -> None:
+    """Handle `GETRANGE key start end`, which returns a part of a value."""
+    key, start, end = check_key(request[1]), parse_integer(request[2]), parse_integer(request[3])
 
-    def found(result: node_requests.Records | Failure) -> None:
+    def on_read(result: node_requests.Records | Failure) -> None:
         if isinstance(result, Failure):
-            conn.fill(slot, replies.failure(result))
+            conn.set_reply(slot, replies.failure(result))
             return
         record = result[0]
         value = (record.value if record is not None else None) or b""
-        conn.fill(slot, replies.bulk(cut(value, start, end)))
+        conn.set_reply(slot, replies.bulk(slice_value(value, start, end)))
 
-    node_requests.read(conn.turn, scope, [key], found)
+    node_requests.read(conn.turn, scope, [key], on_read)
 
 
-def _value_of(conn: Connection, result: node_requests.Records | Failure) -> bytes:
+def _value_reply(conn: Connection, result: node_requests.Records | Failure) -> bytes:
     if isinstance(result, Failure):
         return replies.failure(result)
     record = result[0]
@@ -166,86 +182,100 @@ def _value_of(conn: Connection, result: node_requests.Records | Failure) -> byte
 
 
 def incrbyfloat(conn: Connection, request: Request) -> bytes:
-    """Refuse INCRBYFLOAT in either mode."""
-    if not conn.door.modes.of(conn.scope.keyspace).raft:
+    """Reject `INCRBYFLOAT`, which neither leaderless nor Raft keyspaces support."""
+    if not conn.door.keyspaces.get(conn.scope.keyspace).raft:
         raise needs_raft(request[0].decode(errors="replace").upper(), conn.scope.keyspace)
     raise CommandError(
-        "ERR INCRBYFLOAT is not offered: sums of binary fractions differ between machines; count in"
-        " the smallest unit with INCRBY; nothing was done"
+        "ERR INCRBYFLOAT is not supported because floating-point results can differ between "
+        "machines; store an integer in the smallest unit and use INCRBY; nothing was done"
     )
 
 
-def _raft(name: str, arity: int, summary: str, last: int = 1, step: int = 1) -> Command:
-    return Command(
-        name,
-        arity,
-        "string",
-        summary,
-        Kind.KEYED,
-        start=atomic.atomic(atomic.RAFT_ONLY[name]),
-        writes=True,
-        first=1,
-        last=last,
-        step=step,
-        support=Support.RAFT,
-    )
-
-
-def _read(name: str, arity: int, start: Start, summary: str, last: int = 1) -> Command:
-    return Command(
-        name, arity, "string", summary, Kind.KEYED, start=start, first=1, last=last, step=1
-    )
-
-
-def _write(
-    name: str, arity: int, start: Start, summary: str, last: int = 1, step: int = 1
+def _raft_command(
+    name: str, arity: int, summary: str, last_key: int = 1, key_step: int = 1
 ) -> Command:
     return Command(
         name,
         arity,
         "string",
         summary,
-        Kind.KEYED,
+        CommandKind.KEYED,
+        start=atomic.atomic_handler(atomic.RAFT_ONLY[name]),
+        writes=True,
+        first_key=1,
+        last_key=last_key,
+        key_step=key_step,
+        support=Support.RAFT,
+    )
+
+
+def _read_command(
+    name: str, arity: int, start: AsyncHandler, summary: str, last_key: int = 1
+) -> Command:
+    return Command(
+        name,
+        arity,
+        "string",
+        summary,
+        CommandKind.KEYED,
+        start=start,
+        first_key=1,
+        last_key=last_key,
+        key_step=1,
+    )
+
+
+def _write_command(
+    name: str, arity: int, start: AsyncHandler, summary: str, last_key: int = 1, key_step: int = 1
+) -> Command:
+    return Command(
+        name,
+        arity,
+        "string",
+        summary,
+        CommandKind.KEYED,
         start=start,
         writes=True,
-        first=1,
-        last=last,
-        step=step,
+        first_key=1,
+        last_key=last_key,
+        key_step=key_step,
     )
 
 
 COMMANDS: Final = (
-    _read("GET", 2, get, "the value of a key"),
-    _write("SET", -3, set_, "EX, PX, EXAT, PXAT, KEEPTTL; NX, XX and GET need a Raft keyspace"),
-    _write("SETEX", 4, setex, "SET with a time to live in seconds"),
-    _write("PSETEX", 4, setex, "SET with a time to live in milliseconds"),
-    _write("GETEX", -2, getex, "the value, then a change of its expiry; two steps"),
-    _read("MGET", -2, mget, "the values of several keys; not a snapshot", last=-1),
-    _write("MSET", -3, mset, "several keys; each on its own, not atomic together", -1, 2),
-    _read("STRLEN", 2, strlen, "the length of a value"),
-    _read("GETRANGE", 4, getrange, "a part of a value"),
-    _read("SUBSTR", 4, getrange, "the old name of GETRANGE"),
-    _raft("SETNX", 3, "SET where there is no value"),
-    _raft("MSETNX", -3, "MSET where none of the keys has a value", -1, 2),
-    _raft("GETSET", 3, "SET, answering the value before"),
-    _raft("GETDEL", 2, "DEL, answering the value before"),
-    _raft("APPEND", 3, "add to the end of a value"),
-    _raft("SETRANGE", 4, "overwrite a part of a value"),
-    _raft("INCR", 2, "add 1"),
-    _raft("DECR", 2, "subtract 1"),
-    _raft("INCRBY", 3, "add an integer"),
-    _raft("DECRBY", 3, "subtract an integer"),
+    _read_command("GET", 2, get, "the value of a key"),
+    _write_command(
+        "SET", -3, set_, "EX, PX, EXAT, PXAT, KEEPTTL; NX, XX and GET need a Raft keyspace"
+    ),
+    _write_command("SETEX", 4, setex, "SET with a time to live in seconds"),
+    _write_command("PSETEX", 4, setex, "SET with a time to live in milliseconds"),
+    _write_command("GETEX", -2, getex, "the value, then a change of its expiry; two steps"),
+    _read_command("MGET", -2, mget, "the values of several keys; not a snapshot", last_key=-1),
+    _write_command("MSET", -3, mset, "several keys; each on its own, not atomic together", -1, 2),
+    _read_command("STRLEN", 2, strlen, "the length of a value"),
+    _read_command("GETRANGE", 4, getrange, "a part of a value"),
+    _read_command("SUBSTR", 4, getrange, "the old name of GETRANGE"),
+    _raft_command("SETNX", 3, "SET where there is no value"),
+    _raft_command("MSETNX", -3, "MSET where none of the keys has a value", -1, 2),
+    _raft_command("GETSET", 3, "SET, answering the value before"),
+    _raft_command("GETDEL", 2, "DEL, answering the value before"),
+    _raft_command("APPEND", 3, "add to the end of a value"),
+    _raft_command("SETRANGE", 4, "overwrite a part of a value"),
+    _raft_command("INCR", 2, "add 1"),
+    _raft_command("DECR", 2, "subtract 1"),
+    _raft_command("INCRBY", 3, "add an integer"),
+    _raft_command("DECRBY", 3, "subtract an integer"),
     Command(
         "INCRBYFLOAT",
         3,
         "string",
         "sums of fractions differ between machines: count in the smallest unit",
-        Kind.LOCAL,
+        CommandKind.LOCAL,
         local=incrbyfloat,
         writes=True,
-        first=1,
-        last=1,
-        step=1,
+        first_key=1,
+        last_key=1,
+        key_step=1,
         support=Support.NO,
     ),
 )

@@ -1,4 +1,9 @@
-"""All commands, in one table: what the door looks up, what COMMAND answers, what the docs show."""
+"""The table of all supported Redis commands.
+
+The server looks up commands in this table, COMMAND reports it to clients, and the table in
+`docs/redis.md` is generated from it. To add a command, add it to `COMMANDS` in the module of its
+group, then update the page with the output of `as_markdown`.
+"""
 
 from typing import Final
 
@@ -21,8 +26,9 @@ CATALOG: Final[dict[str, Command]] = {
     )
 }
 
-# What clients of a Redis may miss here; they get the error of an unknown command.
-NOT_OFFERED: Final = {
+# Well-known Redis commands that DynaKV does not support, by group. This list is only used for the
+# documentation. Clients get the ordinary "unknown command" error for them.
+UNSUPPORTED: Final = {
     "lists": "LPUSH RPUSH LPOP RPOP LRANGE LLEN LINDEX LSET LREM LTRIM LMOVE BLPOP BRPOP",
     "hashes": "HSET HGET HDEL HGETALL HMGET HKEYS HVALS HLEN HEXISTS HINCRBY HSCAN",
     "sets": "SADD SREM SMEMBERS SISMEMBER SCARD SINTER SUNION SDIFF SPOP SSCAN",
@@ -37,8 +43,8 @@ NOT_OFFERED: Final = {
 }
 
 
-def lookup() -> dict[bytes, Command]:
-    """Return the table by name as clients send it: upper and lower case."""
+def commands_by_name() -> dict[bytes, Command]:
+    """Return the commands by their names in bytes, in both upper and lower case."""
     return {
         name.encode(): command
         for command in CATALOG.values()
@@ -47,12 +53,14 @@ def lookup() -> dict[bytes, Command]:
 
 
 def as_markdown() -> str:
-    """Return the table of `docs/redis.md`."""
-    lines = ["| command | works | remarks |", "|---|---|---|"]
+    """Format the command table for `docs/redis.md`."""
+    lines = ["| Command | Supported | Notes |", "|---|---|---|"]
     lines += [
         f"| {command.name} | {command.support.value} | {command.summary} |"
         for command in CATALOG.values()
     ]
-    for kind, names in NOT_OFFERED.items():
-        lines.append(f"| {', '.join(names.split())} and the rest of {kind} | no | |")
+    for group, names in UNSUPPORTED.items():
+        lines.append(
+            f"| {', '.join(names.split())} | no | nor any other {group} commands not listed above |"
+        )
     return "\n".join(lines) + "\n"

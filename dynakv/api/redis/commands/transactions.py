@@ -1,12 +1,15 @@
-"""WATCH, MULTI and EXEC in a Raft keyspace: everything queued is one batch of one shard group.
+"""WATCH and EXEC in a Raft keyspace, where a transaction is applied atomically.
 
-What was watched stands before it as conditions, so EXEC takes place only if nothing changed since.
+The operations of all queued commands are joined into one list for one shard group. The list starts
+with a conditional read of each watched key, so the transaction is applied only if those keys are
+unchanged. EXPIRE and PERSIST do not change the stamp of a value, so WATCH does not detect them.
 
-A command that cannot be done (SET NX where there is a value, INCR of a word) does not hold up the
-others in Redis; a batch takes place as a whole or not at all. So a batch that failed by such a
-command is sent again with reads in its place, which hold to what made it fail. (An operation that
-is wrong for the value is replaced by a read without a condition: its error is that of a moment
-before.) EXPIRE and PERSIST leave the stamp of a value alone, so WATCH does not see them.
+In Redis, a command that fails inside a transaction (SET NX of an existing key, INCR of a
+non-number) does not stop the other commands. The shard group, however, applies either all
+operations or none. If such a command makes the list fail, the list is therefore sent again with
+reads in place of that command. The reads check that the reason for the failure still holds. The
+exception is an operation that was invalid for the stored value. It is replaced by an unconditional
+read, so its error describes the value at the previous attempt.
 """
 
 from collections.abc import Sequence
@@ -14,11 +17,11 @@ from typing import Final
 
 from dynakv import limits
 from dynakv.api.redis.commands import atomic
-from dynakv.api.redis.commands.atomic import Plan
+from dynakv.api.redis.commands.atomic import CommandPlan
 from dynakv.api.redis.protocol import node_requests, replies
 from dynakv.api.redis.protocol.arguments import check_key
-from dynakv.api.redis.protocol.batching import Scope, Slot
-from dynakv.api.redis.protocol.command import Command, Kind, Queued
+from dynakv.api.redis.protocol.batching import KeyspaceBatches, ReplySlot
+from dynakv.api.redis.protocol.command import Command, CommandKind, QueuedCommands
 from dynakv.api.redis.protocol.connection import Connection
 from dynakv.api.redis.protocol.parser import Request
 from dynakv.api.redis.protocol.replies import OK, CommandError
@@ -36,79 +39,90 @@ from dynakv.core.statemachine.commands import (
 from dynakv.errors import Failure
 
 NULL_ARRAYS: Final = {2: b"*-1\r\n", 3: b"_\r\n"}
-WATCHED_ELSEWHERE: Final = "EXECABORT Transaction discarded: keys of another keyspace are watched"
-_ELSEWHERE: Final = frozenset({"SELECT", "DYNAKV.CONSISTENCY"})  # they would change the keyspace
+WATCHED_IN_OTHER_KEYSPACE: Final = (
+    "EXECABORT Transaction discarded: keys of another keyspace are watched"
+)
+# Not allowed in a transaction, because they would change its keyspace or consistency level.
+_FORBIDDEN: Final = frozenset({"SELECT", "DYNAKV.CONSISTENCY"})
 
 
 class Transaction(list[bytes]):
-    """What EXEC runs: as a request its words are the keys, so that it waits for what it must."""
+    """A transaction in the form of a request whose arguments are all the keys that it uses.
+
+    This form lets the connection order the transaction against other commands like any other write.
+    """
 
     def __init__(
         self, requests: Sequence[Request], watched: dict[bytes, Condition], keys: Sequence[bytes]
     ) -> None:
-        """Keep what was queued, and the conditions of what was watched."""
+        """Store the queued requests and the conditions of the watched keys."""
         super().__init__([b"EXEC", *watched, *keys])
         self.requests = requests
         self.watched = watched
 
 
-def watch(conn: Connection, scope: Scope, request: Request, slot: Slot) -> None:
-    """WATCH key [key ...]"""
+def watch(conn: Connection, scope: KeyspaceBatches, request: Request, slot: ReplySlot) -> None:
+    """Handle `WATCH key [key ...]`, which reads the keys and records their current stamps."""
     if conn.queued is not None:
         raise CommandError("ERR WATCH inside MULTI is not allowed")
     atomic.check_raft(conn, scope, "WATCH")
     keys = list(map(check_key, request[1:]))
     watched = conn.watched
-    if watched.elsewhere(scope.keyspace):
+    if watched.in_other_keyspace(scope.keyspace):
         raise CommandError(
-            f"ERR keys of keyspace '{watched.keyspace}' are watched: a transaction lies in one"
-            " keyspace; UNWATCH first"
+            f"ERR keys of keyspace '{watched.keyspace}' are watched, and a transaction cannot span"
+            " keyspaces; run UNWATCH first"
         )
 
-    def found(result: node_requests.Records | Failure) -> None:
+    def on_read(result: node_requests.Records | Failure) -> None:
         if isinstance(result, Failure):
-            conn.fill(slot, replies.failure(result))
+            conn.set_reply(slot, replies.failure(result))
         else:
             watched.add(scope.keyspace, keys, result)
-            conn.fill(slot, OK)
+            conn.set_reply(slot, OK)
 
-    node_requests.read(conn.turn, scope, keys, found)
+    node_requests.read(conn.turn, scope, keys, on_read)
 
 
-def begin(conn: Connection, queued: Queued) -> None:
-    """Run what EXEC found queued; its reply follows in a slot of its own.
+def begin(conn: Connection, queued: QueuedCommands) -> None:
+    """Start the transaction that EXEC has taken from the queue. Its reply gets a slot of its own.
 
-    Raises CommandError where it cannot be one batch.
+    Raises:
+        CommandError: A command is not allowed in a transaction, keys of another keyspace are
+            watched, or a consistency level is selected.
     """
-    is_elsewhere = conn.watched.elsewhere(conn.scope.keyspace)
+    watches_other_keyspace = conn.watched.in_other_keyspace(conn.scope.keyspace)
     watched = conn.watched.take()
     atomic.check_raft(conn, conn.scope, "EXEC")
-    if is_elsewhere:
-        raise CommandError(WATCHED_ELSEWHERE)
+    if watches_other_keyspace:
+        raise CommandError(WATCHED_IN_OTHER_KEYSPACE)
     keys: list[bytes] = []
     for request in queued.requests:
-        command = conn.door.find(request[0])
+        command = conn.door.find_command(request[0])
         assert command is not None  # it was looked up before it was queued
-        if command.name in _ELSEWHERE or not (
-            command.name in atomic.PLANS or command.kind is Kind.LOCAL
+        if command.name in _FORBIDDEN or not (
+            command.name in atomic.PLANS or command.kind is CommandKind.LOCAL
         ):
             raise CommandError(
-                f"EXECABORT Transaction discarded: in a Raft keyspace {command.name} cannot be part"
-                " of one"
+                f"EXECABORT Transaction discarded: in a Raft keyspace, {command.name} is not "
+                "allowed inside a transaction"
             )
         keys.extend(command.keys(request))
-    conn.keyed(_EXEC, Transaction(queued.requests, watched, keys), queued.held_bytes)
+    conn.run_keyed(_EXEC, Transaction(queued.requests, watched, keys), queued.size_bytes)
 
 
-def _run(conn: Connection, scope: Scope, request: Request, slot: Slot) -> None:
+def _run(conn: Connection, scope: KeyspaceBatches, request: Request, slot: ReplySlot) -> None:
     assert isinstance(request, Transaction)
-    parts = [_part(conn, scope, queued) for queued in request.requests]
-    _Running(conn, scope, slot, request.watched, parts).send()
+    command_plans = [_plan_for(conn, scope, queued) for queued in request.requests]
+    _RunningTransaction(conn, scope, slot, request.watched, command_plans).send()
 
 
-def _part(conn: Connection, scope: Scope, request: Request) -> Plan:
-    """Return the plan of a queued command; of one that is wrong in itself only the complaint."""
-    command = conn.door.find(request[0])
+def _plan_for(conn: Connection, scope: KeyspaceBatches, request: Request) -> CommandPlan:
+    """Return the plan of a queued command.
+
+    A local or invalid command gets a plan with no operations and a fixed reply.
+    """
+    command = conn.door.find_command(request[0])
     assert command is not None
     try:
         build = atomic.PLANS.get(command.name)
@@ -117,130 +131,159 @@ def _part(conn: Connection, scope: Scope, request: Request) -> Plan:
         assert command.local is not None
         reply = command.local(conn, request)
     except CommandError as error:
-        conn.door.errors += 1
+        conn.door.error_replies += 1
         reply = replies.error(str(error))
-    return _saying(reply)
+    return _fixed_reply_plan(reply)
 
 
-def _saying(reply: bytes, operations: Sequence[Operation] = ()) -> Plan:
-    return Plan(operations, lambda _, __: reply)
+def _fixed_reply_plan(reply: bytes, operations: Sequence[Operation] = ()) -> CommandPlan:
+    return CommandPlan(operations, lambda _, __: reply)
 
 
-class _Running:
-    """A transaction on its way."""
+class _RunningTransaction:
+    """A transaction in progress, which is retried until it is applied or has failed."""
 
     def __init__(
         self,
         conn: Connection,
-        scope: Scope,
-        slot: Slot,
+        scope: KeyspaceBatches,
+        slot: ReplySlot,
         watched: dict[bytes, Condition],
-        parts: Sequence[Plan],
+        command_plans: Sequence[CommandPlan],
     ) -> None:
-        """Check that it is one batch. Raises CommandError."""
+        """Prepare the transaction. Raise CommandError if it spans groups or is too large."""
         self._conn = conn
         self._scope = scope
         self._slot = slot
         self._guards = [Read(key, condition) for key, condition in watched.items()]
-        self._wanted = list(parts)
-        self._sent = list(parts)  # with reads in place of what could not be done
+        self._original = list(command_plans)
+        self._current = list(command_plans)  # the same, with failed commands replaced by reads
         self._attempts = 0
         operations = self._operations()
-        conn.door.modes.of(scope.keyspace).check_one_group([one.key for one in operations])
+        conn.door.keyspaces.get(scope.keyspace).check_one_group(
+            [operation.key for operation in operations]
+        )
         if len(operations) > limits.REQUEST_KEYS_MAX:
             raise CommandError(
-                f"ERR a transaction changes or reads {len(operations)} keys: in a Raft keyspace at"
-                f" most {limits.REQUEST_KEYS_MAX} are allowed"
+                f"ERR the transaction has {len(operations)} reads and writes, but in a Raft "
+                f"keyspace at most {limits.REQUEST_KEYS_MAX} are allowed"
             )
 
     def _operations(self) -> list[Operation]:
-        return [*self._guards, *(one for plan in self._sent for one in plan.operations)]
+        return [
+            *self._guards,
+            *(operation for plan in self._current for operation in plan.operations),
+        ]
 
     def send(self) -> None:
-        """Send the batch; where there is nothing to be done in the keyspace, answer."""
+        """Send the operations to the shard group, or reply immediately if there are none."""
         operations = self._operations()
         if operations:
             self._attempts += 1
-            # What is shown counts as size of the batch; conditions show what is in their way.
-            shown = any(plan.previous or _conditional(plan) for plan in self._sent)
-            node_requests.execute(self._scope, operations, self._answered, previous=shown)
+            # Previous records count towards the size limit, so request them only if a reply needs
+            # them or a condition may fail on them.
+            needs_previous = any(plan.previous or _has_condition(plan) for plan in self._current)
+            node_requests.execute(
+                self._scope, operations, self._handle_results, previous=needs_previous
+            )
         else:
-            self._end(replies.array([plan.tell(self._conn, ()) for plan in self._sent]))
+            self._finish(
+                replies.array([plan.format_reply(self._conn, ()) for plan in self._current])
+            )
 
-    def _answered(self, results: Sequence[OperationResult] | Failure) -> None:
+    def _handle_results(self, results: Sequence[OperationResult] | Failure) -> None:
         if isinstance(results, Failure):
-            self._end(replies.failure(results))
+            self._finish(replies.failure(results))
             return
-        count = len(self._guards)
-        if any(isinstance(result, ConditionFailed) for result in results[:count]):
-            self._end(NULL_ARRAYS[self._conn.protocol])
+        offset = len(self._guards)
+        if any(isinstance(result, ConditionFailed) for result in results[:offset]):
+            self._finish(NULL_ARRAYS[self._conn.protocol])
             return
-        refused = next(
+        rejection = next(
             (r for r in results if isinstance(r, InvalidOperation) and r.whole_batch), None
         )
-        if refused is not None:
-            self._end(replies.error(f"ERR nothing was done: {refused.reason}"))
+        if rejection is not None:
+            self._finish(replies.error(f"ERR nothing was done: {rejection.reason}"))
             return
-        parts: list[Sequence[OperationResult]] = []
-        for plan in self._sent:
-            parts.append(results[count : count + len(plan.operations)])
-            count += len(plan.operations)
+        results_by_plan: list[Sequence[OperationResult]] = []
+        for plan in self._current:
+            results_by_plan.append(results[offset : offset + len(plan.operations)])
+            offset += len(plan.operations)
         if all(isinstance(result, Applied) for result in results):
-            tell = atomic.told
-            pairs = zip(self._sent, parts, strict=True)
-            self._end(replies.array([tell(self._conn, plan, part) for plan, part in pairs]))
+            format_reply = atomic.plan_reply
+            pairs = zip(self._current, results_by_plan, strict=True)
+            self._finish(
+                replies.array(
+                    [format_reply(self._conn, plan, plan_results) for plan, plan_results in pairs]
+                )
+            )
         elif self._attempts < limits.RESP_ATOMIC_ATTEMPTS_MAX:
-            # What follows an MSETNX that one key fails has seen its other values: so nothing counts
-            # as wrong before all conditions hold.
+            # If one key makes an MSETNX fail, the later operations have still seen its other
+            # writes, and may be invalid only for that reason. So failed conditions are resolved
+            # first, and invalid operations are replaced only after all conditions hold.
             failure = (
                 ConditionFailed
                 if any(isinstance(result, ConditionFailed) for result in results)
                 else InvalidOperation
             )
-            self._sent = [
-                self._instead(i, part) if any(isinstance(one, failure) for one in part) else plan
-                for i, (plan, part) in enumerate(zip(self._sent, parts, strict=True))
+            self._current = [
+                self._replacement(i, plan_results)
+                if any(isinstance(result, failure) for result in plan_results)
+                else plan
+                for i, (plan, plan_results) in enumerate(
+                    zip(self._current, results_by_plan, strict=True)
+                )
             ]
             self.send()
         else:
-            self._end(replies.error(replies.CHANGED_TOO_OFTEN))
+            self._finish(replies.error(replies.CHANGED_TOO_OFTEN))
 
-    def _instead(self, i: int, results: Sequence[OperationResult]) -> Plan:
-        """Return what stands for a command that could not be done."""
-        wanted = self._wanted[i]
-        if self._sent[i] is not wanted:
-            return wanted  # what was in its way is gone
+    def _replacement(self, i: int, results: Sequence[OperationResult]) -> CommandPlan:
+        """Return the plan that replaces the failed command at index `i` in the next attempt."""
+        original = self._original[i]
+        if self._current[i] is not original:
+            return original  # the reason for its failure is gone, so try the command again
         if any(isinstance(result, InvalidOperation) for result in results):
-            reply = atomic.told(self._conn, wanted, results)
-            return _saying(reply, [Read(one.key) for one in wanted.operations])
-        return _unmet(wanted, results)
+            reply = atomic.plan_reply(self._conn, original, results)
+            return _fixed_reply_plan(
+                reply, [Read(operation.key) for operation in original.operations]
+            )
+        return _failed_condition_plan(original, results)
 
-    def _end(self, reply: bytes) -> None:
-        self._conn.fill(self._slot, reply)
+    def _finish(self, reply: bytes) -> None:
+        self._conn.set_reply(self._slot, reply)
 
 
-def _conditional(plan: Plan) -> bool:
+def _has_condition(plan: CommandPlan) -> bool:
     return any(getattr(operation, "condition", None) is not None for operation in plan.operations)
 
 
-def _unmet(wanted: Plan, results: Sequence[OperationResult]) -> Plan:
-    """Return reads that hold to what a command's conditions found, and say what it would."""
+def _failed_condition_plan(
+    original: CommandPlan, results: Sequence[OperationResult]
+) -> CommandPlan:
+    """Return the plan that replaces a command whose condition failed.
+
+    Its reads check that the condition would still fail, and its reply is that of the failed
+    command.
+    """
     reads = [
-        Read(operation.key, _opposite(result))
-        for operation, result in zip(wanted.operations, results, strict=True)
+        Read(operation.key, _failure_condition(result))
+        for operation, result in zip(original.operations, results, strict=True)
     ]
 
-    def tell(conn: Connection, found: Sequence[OperationResult]) -> bytes:
-        seen = [
-            ConditionFailed(atomic.seen(now)) if isinstance(before, ConditionFailed) else now
-            for before, now in zip(results, found, strict=True)
+    def format_reply(conn: Connection, read_results: Sequence[OperationResult]) -> bytes:
+        combined = [
+            ConditionFailed(atomic.previous_record(now))
+            if isinstance(before, ConditionFailed)
+            else now
+            for before, now in zip(results, read_results, strict=True)
         ]
-        return wanted.tell(conn, seen)
+        return original.format_reply(conn, combined)
 
-    return Plan(reads, tell, previous=True)
+    return CommandPlan(reads, format_reply, previous=True)
 
 
-def _opposite(result: OperationResult) -> Condition | None:
+def _failure_condition(result: OperationResult) -> Condition | None:
     if not isinstance(result, ConditionFailed):
         return None
     return IfAbsent() if result.current is None else IfPresent()
@@ -251,10 +294,10 @@ _EXEC: Final = Command(
     -1,
     "transactions",
     "the batch of a transaction",
-    Kind.KEYED,
+    CommandKind.KEYED,
     start=_run,
     writes=True,
-    first=1,
-    last=-1,
-    step=1,
+    first_key=1,
+    last_key=-1,
+    key_step=1,
 )

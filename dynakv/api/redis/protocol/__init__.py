@@ -1,1 +1,10 @@
-"""RESP parsing, connections, ordering and batching of commands."""
+"""The parts of the Redis API that do not depend on any particular command.
+
+Read `connection.py` first. A request passes through `parser.py` (bytes to arguments),
+`connection.py` and `ordering.py` (when it may run), its handler in `commands/`, and `batching.py`
+or `node_requests.py` (the message to the node). `replies.py` encodes the result. `command.py`
+defines a command and the state that its handler may use.
+
+This package may import `interfaces`, `node`, `core`, `errors` and `limits`. It must not import
+`api/redis/commands` or `api/redis/server.py`.
+"""

@@ -1,6 +1,10 @@
-"""Expiries as Redis writes them, and as records hold them.
+"""Validation and parsing of command arguments: keys, values, options and expiry times.
 
-What commands check of their words before anything is asked.
+Handlers call these functions before they send anything to the node. An invalid argument raises
+`CommandError`, with the wording of Redis where Redis has the same check.
+
+An expiry is represented as a pair (ttl_ms, expiry_ms), in which at most one element is not 0.
+`ttl_ms` is relative to the time of the write, and `expiry_ms` is a Unix time.
 """
 
 from collections.abc import Sequence
@@ -9,56 +13,66 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 from dynakv import limits
 from dynakv.api.redis.protocol import replies
 from dynakv.api.redis.protocol.parser import Request
-from dynakv.api.redis.protocol.replies import INT64_MIN, SYNTAX_ERROR, CommandError, number
+from dynakv.api.redis.protocol.replies import INT64_MIN, SYNTAX_ERROR, CommandError, parse_integer
 from dynakv.core.record import Record
 
 if TYPE_CHECKING:
     from dynakv.api.redis.protocol.connection import Connection
 
 
-# Option -> (milliseconds of its unit, whether it is absolute).
-UNITS: Final = {
+# For each expiry option: the length of its unit in milliseconds, and True for an absolute time.
+EXPIRY_UNITS: Final = {
     b"EX": (1000, False),
     b"PX": (1, False),
     b"EXAT": (1000, True),
     b"PXAT": (1, True),
 }
-PAST_MS: Final = 1  # the earliest absolute expiry: the node does it as a delete
+# The earliest possible absolute expiry. The node treats an expiry in the past as a delete.
+PAST_EXPIRY_MS: Final = 1
 
 
-def positive(unit: bytes, amount: bytes, command: str) -> tuple[int, int]:
-    """Return (ttl_ms, expiry_ms), one of them 0, of `EX 10` and its like in a SET or GETEX.
+def parse_expiry_option(unit: bytes, amount: bytes, command: str) -> tuple[int, int]:
+    """Parse an expiry option of SET or GETEX, such as `EX 10`, into (ttl_ms, expiry_ms).
 
-    Raises CommandError where the amount is not above 0, or so large that it must be a mistake.
+    Raises:
+        CommandError: The amount is not a positive integer, or is above the limit.
     """
-    ms, absolute = UNITS[unit]
-    value = number(amount) * ms
-    if value <= 0 or value > _highest(absolute=absolute):
-        raise _invalid(command)
+    unit_ms, absolute = EXPIRY_UNITS[unit]
+    value = parse_integer(amount) * unit_ms
+    if value <= 0 or value > _expiry_limit_ms(absolute=absolute):
+        raise _invalid_expiry(command)
     return (0, value) if absolute else (value, 0)
 
 
-def any_time(ms: int, amount: bytes, command: str, *, absolute: bool) -> tuple[int, int]:
-    """Return (ttl_ms, expiry_ms) of EXPIRE and its like, which may lie in the past."""
-    value = number(amount) * ms
-    if value > _highest(absolute=absolute) or value < INT64_MIN:
-        raise _invalid(command)
+def parse_expire_time(
+    unit_ms: int, amount: bytes, command: str, *, absolute: bool
+) -> tuple[int, int]:
+    """Parse the time argument of the EXPIRE commands into (ttl_ms, expiry_ms).
+
+    `unit_ms` is the length of the argument's unit. Unlike in SET, the time may be in the past.
+    """
+    value = parse_integer(amount) * unit_ms
+    if value > _expiry_limit_ms(absolute=absolute) or value < INT64_MIN:
+        raise _invalid_expiry(command)
     if value <= 0:
-        return 0, PAST_MS
+        return 0, PAST_EXPIRY_MS
     return (0, value) if absolute else (value, 0)
 
 
-def deadline_ms(record: Record) -> int:
-    """Return the absolute deadline in force, 0 for none: a value written after it has none."""
+def effective_expiry_ms(record: Record) -> int:
+    """Return the Unix time in milliseconds at which a record's value expires, or 0 for never.
+
+    A stored expiry does not apply to a value that was written after that time.
+    """
     expiry_ms = record.expiry_ms
     return expiry_ms if record.value_time >> 16 < expiry_ms else 0
 
 
-def _highest(*, absolute: bool) -> int:
+def _expiry_limit_ms(*, absolute: bool) -> int:
     return limits.EXPIRY_MS_MAX if absolute else limits.TTL_MS_MAX
 
 
-def _invalid(command: str) -> CommandError:
+def _invalid_expiry(command: str) -> CommandError:
     return CommandError(f"ERR invalid expire time in '{command}' command")
 
 
@@ -67,18 +81,18 @@ _EXPIRE_OPTIONS: Final = frozenset({b"NX", b"XX", b"GT", b"LT"})
 
 
 def check_key(key: bytes) -> bytes:
-    """Return the key. Raises CommandError for one that the node would refuse.
+    """Return the key, or raise CommandError if it is empty or too long.
 
-    Checked here, because one bad entry would refuse a whole column.
+    The key is checked here because the node would reject a whole batch for one invalid entry.
     """
     if not 0 < len(key) <= KEY_BYTES_MAX:
-        what = f"has {len(key)} bytes" if key else "is empty"
-        raise CommandError(f"ERR key {what}: 1 to {KEY_BYTES_MAX} bytes are allowed")
+        problem = f"has {len(key)} bytes" if key else "is empty"
+        raise CommandError(f"ERR key {problem}: 1 to {KEY_BYTES_MAX} bytes are allowed")
     return key
 
 
 def check_pattern(pattern: bytes) -> bytes:
-    """Return the glob pattern. Raises CommandError for one that would take long to match."""
+    """Return the glob pattern, or raise CommandError if it is too long to be matched quickly."""
     if len(pattern) > KEY_BYTES_MAX:
         raise CommandError(
             f"ERR pattern has {len(pattern)} bytes: at most {KEY_BYTES_MAX} are allowed"
@@ -87,7 +101,7 @@ def check_pattern(pattern: bytes) -> bytes:
 
 
 def check_value(conn: "Connection", value: bytes) -> bytes:
-    """Return the value. Raises CommandError for one that the node would refuse."""
+    """Return the value, or raise CommandError if it is larger than the node allows."""
     if len(value) > conn.door.value_bytes_max:
         raise CommandError(
             f"ERR value has {len(value)} bytes: at most {conn.door.value_bytes_max} are allowed"
@@ -97,34 +111,36 @@ def check_value(conn: "Connection", value: bytes) -> bytes:
 
 
 class SetOptions(NamedTuple):
-    """The options of a SET."""
+    """The parsed options of a SET command."""
 
     ttl_ms: int
     expires_ms: int
-    keeps: bool  # KEEPTTL
-    condition: bytes  # NX, XX or nothing
+    keep_ttl: bool  # KEEPTTL
+    condition: bytes  # NX, XX or empty
     get: bool
-    atomic: str  # the first option that needs a Raft keyspace; empty: none does
+    raft_option: str  # the first option that needs a Raft keyspace, or empty if there is none
 
 
 def set_options(request: Request) -> SetOptions:
-    """Return the options of SET key value [EX s | PX ms | EXAT s | PXAT ms | KEEPTTL] [NX | XX]
-    [GET]. Raises CommandError."""
+    """Parse the options of a SET command, or raise CommandError if they are invalid.
+
+    The syntax is `SET key value [EX s | PX ms | EXAT s | PXAT ms | KEEPTTL] [NX | XX] [GET]`.
+    """
     options = [option.upper() for option in request[3:]]
     ttl_ms = expires_ms = 0
     given: dict[bytes, bytes] = {}
-    atomic = ""
+    raft_option = ""
     position = 0
     while position < len(options):
         option = options[position]
         position += 1
         if option in (b"NX", b"XX", b"GET"):
-            atomic = atomic or option.decode()
+            raft_option = raft_option or option.decode()
             group = option if option == b"GET" else b"condition"
         elif option == b"KEEPTTL":
             group = b"expiry"
-        elif option in UNITS and position < len(options):
-            ttl_ms, expires_ms = positive(option, options[position], "set")
+        elif option in EXPIRY_UNITS and position < len(options):
+            ttl_ms, expires_ms = parse_expiry_option(option, options[position], "set")
             position += 1
             group = b"expiry"
         else:
@@ -132,41 +148,45 @@ def set_options(request: Request) -> SetOptions:
         if group in given and group != b"GET":
             raise CommandError(SYNTAX_ERROR)
         given[group] = option
-    keeps = given.get(b"expiry") == b"KEEPTTL"
+    keep_ttl = given.get(b"expiry") == b"KEEPTTL"
     condition = given.get(b"condition", b"")
-    return SetOptions(ttl_ms, expires_ms, keeps, condition, b"GET" in given, atomic)
+    return SetOptions(ttl_ms, expires_ms, keep_ttl, condition, b"GET" in given, raft_option)
 
 
 def getex_options(request: Request) -> tuple[int, int] | None:
-    """Return (ttl_ms, expiry_ms) of GETEX key [EX s | PX ms | EXAT s | PXAT ms | PERSIST].
+    """Parse the options of `GETEX key [EX s | PX ms | EXAT s | PXAT ms | PERSIST]`.
 
-    Two zeros remove the expiry, None leaves it. Raises CommandError.
+    Returns:
+        The new (ttl_ms, expiry_ms), (0, 0) to remove the expiry, or None to leave it unchanged.
+
+    Raises:
+        CommandError: The options are invalid.
     """
     match [option.upper() for option in request[2:]]:
         case []:
             return None
         case [b"PERSIST"]:
             return 0, 0
-        case [unit, amount] if unit in UNITS:
-            return positive(unit, amount, "getex")
+        case [unit, amount] if unit in EXPIRY_UNITS:
+            return parse_expiry_option(unit, amount, "getex")
         case _:
             raise CommandError(SYNTAX_ERROR)
 
 
 def expire_times(request: Request) -> tuple[int, int]:
-    """Return (ttl_ms, expiry_ms) of EXPIRE and its like: PEXPIRE, EXPIREAT, PEXPIREAT."""
+    """Return the (ttl_ms, expiry_ms) of an EXPIRE, PEXPIRE, EXPIREAT or PEXPIREAT command."""
     name = request[0].upper()
-    ms = 1 if name.startswith(b"P") else 1000
+    unit_ms = 1 if name.startswith(b"P") else 1000
     absolute = name.endswith(b"AT")
-    return any_time(ms, request[2], name.decode().lower(), absolute=absolute)
+    return parse_expire_time(unit_ms, request[2], name.decode().lower(), absolute=absolute)
 
 
 def expire_options(request: Request) -> Sequence[bytes]:
-    """Return the options NX, XX, GT and LT of an EXPIRE. Raises CommandError."""
+    """Return the NX, XX, GT and LT options of an EXPIRE. Raise CommandError if invalid."""
     options = [option.upper() for option in request[3:]]
     for option in request[3:]:
         if option.upper() not in _EXPIRE_OPTIONS:
-            raise CommandError(f"ERR Unsupported option {replies.shown(option)}")
+            raise CommandError(f"ERR Unsupported option {replies.printable(option)}")
     if b"NX" in options and len(set(options)) > 1:
         raise CommandError("ERR NX and XX, GT or LT options at the same time are not compatible")
     if b"GT" in options and b"LT" in options:
@@ -174,8 +194,8 @@ def expire_options(request: Request) -> Sequence[bytes]:
     return options
 
 
-def pairs(name: str, request: Request) -> list[tuple[bytes, bytes]]:
-    """Return the keys and values of an MSET or MSETNX. Raises CommandError for an odd number."""
+def key_value_pairs(name: str, request: Request) -> list[tuple[bytes, bytes]]:
+    """Return the (key, value) pairs of MSET or MSETNX. Raise CommandError if one is partial."""
     if len(request) % 2 == 0:
         raise CommandError(f"ERR wrong number of arguments for '{name}' command")
     return list(zip(request[1::2], request[2::2], strict=True))

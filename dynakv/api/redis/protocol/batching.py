@@ -1,15 +1,13 @@
-"""The turns of the event loop, as far as the door's work depends on them.
+"""Batching of the commands that all connections receive in one event loop iteration.
 
-What all connections ask in one turn goes to the node at its end, and each connection that got an
-answer is flushed once.
+GET, SET and single-key DEL determine the throughput of the store, so they allocate no message,
+future or callback of their own. Each of them appends its key and its reply slot to the open batch
+for its keyspace and consistency level. At the end of the iteration, `BatchScheduler` sends each
+batch to the node as one message. The response fills the reply slots, and each affected connection
+is flushed once.
 
-What all connections ask in one turn of the event loop, column by column.
-
-GET, SET and DEL of one key are what a store is judged by. They make no message, no future and no
-callback of their own: each adds its key and its reply slot to the open column of its scope, and
-once per turn every column becomes one message of the node. Its reply goes down the column, fills
-the slots, and each connection touched is flushed once. Everything rarer goes through
-`api/redis/protocol/node_requests.py`.
+Atomic commands in Raft keyspaces are batched too (`ExecuteBatch`). All other commands send their
+own messages through `node_requests.py`.
 """
 
 from collections import deque
@@ -29,168 +27,177 @@ from dynakv.node.messages import ClientMessage, ClientReply, Found, Get, Put, Re
 from dynakv.node.messages.raft import FORGOTTEN, Execute, Executed
 from dynakv.node.request.batch_validation import batches_bytes
 
-Soon = Callable[[Callable[[], None]], object]  # runs a callback in the loop's next turn
-Later = Callable[[float, Callable[[], None]], object]  # runs one after so many seconds
+CallSoon = Callable[[Callable[[], None]], object]  # like `loop.call_soon`
+CallLater = Callable[[float, Callable[[], None]], object]  # like `loop.call_later`
 
 
-class Receiver(Protocol):
-    """What a column needs of a connection."""
+class ReplyReceiver(Protocol):
+    """The part of a connection that a batch needs in order to deliver replies."""
 
-    dirty: bool  # flushed at the end of this turn
-    null: bytes  # the null of its protocol version
+    dirty: bool  # a flush is already scheduled
+    null: bytes  # the null reply in the connection's RESP version
 
     def flush(self) -> None:
-        """Send the replies that are complete and in order."""
+        """Send the replies that are ready, in order."""
 
 
-class Turn:
-    """The open columns of one turn, and the connections to flush at its end."""
+class BatchScheduler:
+    """Sends the open batches and flushes the connections, once per event loop iteration.
+
+    It also counts the hits and misses of GET for INFO.
+    """
 
     __slots__ = (
+        "_call_soon",
         "_dirty",
-        "_flushing",
+        "_flush_scheduled",
         "_inbox",
         "_open",
-        "_soon",
-        "_submitting",
-        "later",
+        "_submit_scheduled",
+        "call_later",
         "misses",
         "reads",
     )
 
-    def __init__(self, inbox: Inbox, soon: Soon, later: Later) -> None:
-        """Submit to `inbox`."""
+    def __init__(self, inbox: Inbox, call_soon: CallSoon, call_later: CallLater) -> None:
+        """Create a scheduler that sends its batches to `node`."""
         self._inbox = inbox
-        self._soon = soon
-        self.later = later
-        self._open: list[Column] = []
-        self._dirty: deque[Receiver] = deque()
-        self._submitting = False
-        self._flushing = False
+        self._call_soon = call_soon
+        self.call_later = call_later
+        self._open: list[Batch] = []
+        self._dirty: deque[ReplyReceiver] = deque()
+        self._submit_scheduled = False
+        self._flush_scheduled = False
         self.reads = 0  # keys read by GET
-        self.misses = 0  # of which had no value
+        self.misses = 0  # keys read by GET that had no value
 
-    def begin(self, column: "Column") -> None:
-        """Add a column that is submitted at the end of this turn."""
+    def add_batch(self, column: "Batch") -> None:
+        """Register a new batch, to be sent at the end of this iteration."""
         self._open.append(column)
-        if not self._submitting:
-            self._submitting = True
-            self._soon(self._submit)
+        if not self._submit_scheduled:
+            self._submit_scheduled = True
+            self._call_soon(self._submit)
 
-    def submit(self, message: ClientMessage, take: Callable[[ClientReply], None]) -> bool:
-        """Hand a message to the node; False: nothing was taken."""
-        return self._inbox.client(message, take)
+    def submit(self, message: ClientMessage, on_response: Callable[[ClientReply], None]) -> bool:
+        """Send a request to the node. Return False if the node rejects it due to overload."""
+        return self._inbox.client(message, on_response)
 
-    def answered(self, connection: Receiver) -> None:
-        """Flush the connection at the end of this turn."""
+    def schedule_flush(self, connection: ReplyReceiver) -> None:
+        """Schedule a flush of the connection for the end of this iteration."""
         if not connection.dirty:
             connection.dirty = True
             self._dirty.append(connection)
-            if not self._flushing:
-                self._flushing = True
-                self._soon(self._flush)
+            if not self._flush_scheduled:
+                self._flush_scheduled = True
+                self._call_soon(self._flush)
 
     def _submit(self) -> None:
-        self._submitting = False
+        self._submit_scheduled = False
         columns, self._open = self._open, []
         for column in columns:
             column.close()
 
     def _flush(self) -> None:
-        self._flushing = False
+        self._flush_scheduled = False
         dirty = self._dirty
-        for _ in range(len(dirty)):  # who gets dirty meanwhile is flushed in the next turn
+        # Connections that are added during this loop are flushed in the next iteration.
+        for _ in range(len(dirty)):
             dirty.popleft().flush()
 
 
-FULL: Final = Failure(
+OVERLOADED: Final = Failure(
     ErrorKind.EXHAUSTED,
-    "overloaded: this node has too many unfinished requests; nothing was done, come back later",
+    "overloaded: this node has too many unfinished requests; nothing was done, try again later",
 )
 
-Executing = Callable[[Sequence[OperationResult] | Failure], None]  # gets what became of a batch
+# Receives one result for each operation of an atomic list, or the failure of the whole list.
+ExecuteCallback = Callable[[Sequence[OperationResult] | Failure], None]
 
 
-class Slot(Struct, gc=False):
-    """The place of one reply in its connection's order; the command is unanswered while None.
+class ReplySlot(Struct, gc=False):
+    """The position of one reply in a connection's output. `reply` is None until it is answered.
 
-    `column` is that of a plain SET, so that a later one of the same key may follow in it.
+    `batch` is set only for a plain SET. It allows a later SET of the same key to join that batch
+    instead of waiting.
     """
 
     reply: bytes | None
-    connection: Receiver
-    column: "PutColumn | None" = None
+    connection: ReplyReceiver
+    column: "PutBatch | None" = None
 
 
-class Column:
-    """Keys of one scope and their slots, parallel; ends as one message."""
+class Batch:
+    """Base class for a batch of commands that is sent to the node as one message.
+
+    `keys` and `slots` are parallel lists with one entry for each command.
+    """
 
     __slots__ = ("closed", "keys", "scope", "slots", "turn")
 
-    def __init__(self, scope: "Scope", turn: Turn) -> None:
-        """Begin empty."""
+    def __init__(self, scope: "KeyspaceBatches", turn: BatchScheduler) -> None:
+        """Create an empty batch, which is sent at the end of this event loop iteration."""
         self.scope = scope
         self.turn = turn
         self.keys: list[bytes] = []
-        self.slots: list[Slot] = []
+        self.slots: list[ReplySlot] = []
         self.closed = False
-        turn.begin(self)
+        turn.add_batch(self)
 
     def close(self) -> None:
-        """Hand the column to the node; it takes no more keys. May be called again."""
+        """Send the batch to the node. It accepts no more entries, and later calls do nothing."""
         if self.closed:
             return
         self.closed = True
-        self.scope.forget(self)
+        self.scope.remove(self)
         if not self.keys:
             return  # The node must never get a request without keys.
-        if not self.turn.submit(self.message(), self.take):
-            self.take(Refused(list(range(len(self.keys))), FULL))
+        if not self.turn.submit(self.build_request(), self.handle_response):
+            self.handle_response(Refused(list(range(len(self.keys))), OVERLOADED))
 
-    def message(self) -> ClientMessage:
-        """Return the message that asks for all of it."""
+    def build_request(self) -> ClientMessage:
+        """Build the request to the node that contains all entries."""
         raise NotImplementedError
 
-    def take(self, part: ClientReply) -> None:
-        """Answer some of the entries."""
+    def handle_response(self, response: ClientReply) -> None:
+        """Answer the entries that a response covers, which may be only some of them."""
         raise NotImplementedError
 
-    def refuse(self, part: ClientReply) -> None:
-        """Answer entries that failed, all with one text."""
-        assert isinstance(part, Refused)
-        reply = replies.failure(part.failure)
-        slots, answered = self.slots, self.turn.answered
-        for i in part.entries:
+    def handle_error(self, response: ClientReply) -> None:
+        """Answer all entries of an error response with the same error."""
+        assert isinstance(response, Refused)
+        reply = replies.failure(response.failure)
+        slots, schedule_flush = self.slots, self.turn.schedule_flush
+        for i in response.entries:
             slot = slots[i]
             slot.reply = reply
-            answered(slot.connection)
+            schedule_flush(slot.connection)
 
 
-class GetColumn(Column):
-    """GET: reads of whole values."""
+class GetBatch(Batch):
+    """A batch of GET commands."""
 
     __slots__ = ()
 
-    def add(self, key: bytes, slot: Slot) -> None:
-        """Add a key whose length was checked."""
+    def add(self, key: bytes, slot: ReplySlot) -> None:
+        """Add a GET. The caller must have validated the key."""
         keys = self.keys
         keys.append(key)
         self.slots.append(slot)
         if len(keys) == limits.REQUEST_KEYS_MAX:
             self.close()
 
-    def message(self) -> Get:
-        """Return the one Get."""
+    def build_request(self) -> Get:
+        """Build the request that reads all keys."""
         return Get(self.scope.keyspace, self.keys, self.scope.level)
 
-    def take(self, part: ClientReply) -> None:
-        """Turn records into replies."""
-        if not isinstance(part, Found):
-            self.refuse(part)
+    def handle_response(self, response: ClientReply) -> None:
+        """Reply with each value, or with null if the key has none."""
+        if not isinstance(response, Found):
+            self.handle_error(response)
             return
         turn, slots, bulk = self.turn, self.slots, replies.bulk
-        answered, misses = turn.answered, 0
-        for i, record in zip(part.entries, part.records, strict=True):
+        schedule_flush, misses = turn.schedule_flush, 0
+        for i, record in zip(response.entries, response.records, strict=True):
             slot = slots[i]
             connection = slot.connection
             if record is None or record.value is None:
@@ -199,24 +206,24 @@ class GetColumn(Column):
             else:
                 slot.reply = bulk(record.value)
             if not connection.dirty:
-                answered(connection)
-        turn.reads += len(part.entries)
+                schedule_flush(connection)
+        turn.reads += len(response.entries)
         turn.misses += misses
 
 
-class PutColumn(Column):
-    """SET without an expiry."""
+class PutBatch(Batch):
+    """A batch of SET commands without options."""
 
     __slots__ = ("_bytes", "values")
 
-    def __init__(self, scope: "Scope", turn: Turn) -> None:
-        """Begin empty."""
+    def __init__(self, scope: "KeyspaceBatches", turn: BatchScheduler) -> None:
+        """Create an empty batch."""
         super().__init__(scope, turn)
         self.values: list[bytes | None] = []
         self._bytes = 0
 
-    def add(self, key: bytes, value: bytes, slot: Slot) -> None:
-        """Add a key and a value whose lengths were checked."""
+    def add(self, key: bytes, value: bytes, slot: ReplySlot) -> None:
+        """Add a SET. The caller must have validated the key and the value."""
         keys = self.keys
         keys.append(key)
         self.values.append(value)
@@ -225,41 +232,44 @@ class PutColumn(Column):
         if len(keys) == limits.REQUEST_KEYS_MAX or self._bytes > limits.RESP_COLUMN_BYTES_MAX:
             self.close()
 
-    def message(self) -> Put:
-        """Return the one Put."""
+    def build_request(self) -> Put:
+        """Build the request that writes all values."""
         return Put(self.scope.keyspace, self.keys, self.values, level=self.scope.level)
 
-    def take(self, part: ClientReply) -> None:
-        """Say OK."""
-        if not isinstance(part, Stored):
-            self.refuse(part)
+    def handle_response(self, response: ClientReply) -> None:
+        """Reply OK for each value that was written."""
+        if not isinstance(response, Stored):
+            self.handle_error(response)
             return
-        slots, answered = self.slots, self.turn.answered
-        for i in part.entries:
+        slots, schedule_flush = self.slots, self.turn.schedule_flush
+        for i in response.entries:
             slot = slots[i]
             slot.reply = OK
             if not slot.connection.dirty:
-                answered(slot.connection)
+                schedule_flush(slot.connection)
 
 
-class ExpiringColumn(PutColumn):
-    """SET with an expiry: both columns of `node.messages.Put`, of which one is 0."""
+class ExpiringPutBatch(PutBatch):
+    """A batch of SET commands with an expiry.
+
+    Each entry has a TTL and an absolute expiry, and one of the two is 0.
+    """
 
     __slots__ = ("_expiries_ms", "_ttls_ms")
 
-    def __init__(self, scope: "Scope", turn: Turn) -> None:
-        """Begin empty."""
+    def __init__(self, scope: "KeyspaceBatches", turn: BatchScheduler) -> None:
+        """Create an empty batch."""
         super().__init__(scope, turn)
         self._ttls_ms: list[int] = []
         self._expiries_ms: list[int] = []
 
-    def expire(self, ttl_ms: int, expiry_ms: int) -> None:
-        """Say when the key that is added next ends."""
+    def add_expiry(self, ttl_ms: int, expiry_ms: int) -> None:
+        """Set the expiry of the next entry. Call this method exactly once before each `add`."""
         self._ttls_ms.append(ttl_ms)
         self._expiries_ms.append(expiry_ms)
 
-    def message(self) -> Put:
-        """Return the one Put."""
+    def build_request(self) -> Put:
+        """Build the request that writes all values with their expiries."""
         scope = self.scope
         return Put(
             scope.keyspace,
@@ -271,132 +281,158 @@ class ExpiringColumn(PutColumn):
         )
 
 
-class DeleteColumn(Column):
-    """DEL of one key, which answers whether there was a value as observed."""
+class DeleteBatch(Batch):
+    """A batch of DEL commands that have one key each."""
 
     __slots__ = ()
 
-    def add(self, key: bytes, slot: Slot) -> None:
-        """Add a key whose length was checked."""
+    def add(self, key: bytes, slot: ReplySlot) -> None:
+        """Add a DEL. The caller must have validated the key."""
         self.keys.append(key)
         self.slots.append(slot)
         if len(self.keys) == limits.REQUEST_KEYS_MAX:
             self.close()
 
-    def message(self) -> Put:
-        """Return the one Put."""
+    def build_request(self) -> Put:
+        """Build the request that deletes all keys and reports which of them had a value."""
         scope = self.scope
-        nothing: list[bytes | None] = [None] * len(self.keys)
+        tombstones: list[bytes | None] = [None] * len(self.keys)
         return Put(
-            scope.keyspace, self.keys, nothing, level=scope.level, previous=True, counts=True
+            scope.keyspace, self.keys, tombstones, level=scope.level, previous=True, counts=True
         )
 
-    def take(self, part: ClientReply) -> None:
-        """Say 1 where there was something."""
-        if not isinstance(part, Stored):
-            self.refuse(part)
+    def handle_response(self, response: ClientReply) -> None:
+        """Reply 1 if the replicas that acknowledged the delete had a value, and 0 otherwise."""
+        if not isinstance(response, Stored):
+            self.handle_error(response)
             return
-        assert part.previous is not None
-        for i, previous in zip(part.entries, part.previous, strict=True):
+        assert response.previous is not None
+        for i, previous in zip(response.entries, response.previous, strict=True):
             slot = self.slots[i]
             slot.reply = ZERO if previous is None else ONE
-            self.turn.answered(slot.connection)
+            self.turn.schedule_flush(slot.connection)
 
 
-class ExecuteColumn(Column):
-    """Batches of operations, each of which one shard group of a Raft keyspace does as a whole."""
+class ExecuteBatch(Batch):
+    """A batch of commands and transactions for a Raft keyspace.
 
-    __slots__ = ("_batches", "_bytes", "_count", "_previous", "_thens")
+    Each entry is a list of operations that one shard group applies atomically. The entries are
+    independent of each other.
+    """
 
-    def __init__(self, scope: "Scope", turn: Turn, *, previous: bool) -> None:
-        """Begin empty; `previous`: the results show records."""
+    __slots__ = ("_bytes", "_callbacks", "_operation_count", "_operation_lists", "_previous")
+
+    def __init__(self, scope: "KeyspaceBatches", turn: BatchScheduler, *, previous: bool) -> None:
+        """Create an empty batch. With `previous`, the results include the previous records."""
         super().__init__(scope, turn)
         self._previous = previous
-        self._batches: list[tuple[Operation, ...]] = []
-        self._thens: list[Executing] = []
-        self._count = 0  # operations
+        self._operation_lists: list[tuple[Operation, ...]] = []
+        self._callbacks: list[ExecuteCallback] = []
+        self._operation_count = 0  # in all entries together
         self._bytes = 0
 
     def fits(self, operations: Sequence[Operation]) -> bool:
-        """Say whether a batch may go along; into an empty column any may."""
+        """Return True if the batch can take these operations. An empty batch accepts any list."""
         return not self.keys or (
-            self._count + len(operations) <= limits.REQUEST_KEYS_MAX
+            self._operation_count + len(operations) <= limits.REQUEST_KEYS_MAX
             and self._bytes + batches_bytes([tuple(operations)]) <= limits.RESP_COLUMN_BYTES_MAX
         )
 
-    def run(self, operations: Sequence[Operation], then: Executing) -> None:
-        """Add a batch of checked operations; `then` gets its results."""
+    def add(self, operations: Sequence[Operation], callback: ExecuteCallback) -> None:
+        """Add a list of validated operations. `callback` receives their results."""
         self.keys.append(operations[0].key)
-        self._batches.append(tuple(operations))
-        self._thens.append(then)
-        self._count += len(operations)
+        self._operation_lists.append(tuple(operations))
+        self._callbacks.append(callback)
+        self._operation_count += len(operations)
         self._bytes += batches_bytes([tuple(operations)])
 
-    def message(self) -> Execute:
-        """Return the one Execute."""
-        return Execute(self.scope.keyspace, self._batches, previous=self._previous)
+    def build_request(self) -> Execute:
+        """Build the request that executes all entries."""
+        return Execute(self.scope.keyspace, self._operation_lists, previous=self._previous)
 
-    def take(self, part: ClientReply) -> None:
-        """Hand the results on; what cannot be done because of a neighbour is sent again, alone."""
-        if isinstance(part, Refused):
-            shared = part.failure.kind is ErrorKind.INVALID and len(self._batches) > 1
-            for i in part.entries:
-                if shared:
-                    alone = ExecuteColumn(self.scope, self.turn, previous=self._previous)
-                    alone.run(self._batches[i], self._thens[i])
+    def handle_response(self, response: ClientReply) -> None:
+        """Pass each entry's results to its callback.
+
+        One invalid entry makes the node reject the whole request. In that case each entry is sent
+        again in a request of its own, so that only the invalid one fails.
+        """
+        if isinstance(response, Refused):
+            retry_separately = (
+                response.failure.kind is ErrorKind.INVALID and len(self._operation_lists) > 1
+            )
+            for i in response.entries:
+                if retry_separately:
+                    single = ExecuteBatch(self.scope, self.turn, previous=self._previous)
+                    single.add(self._operation_lists[i], self._callbacks[i])
                 else:
-                    self._thens[i](part.failure)
+                    self._callbacks[i](response.failure)
             return
-        assert isinstance(part, Executed)
-        for i, results in zip(part.entries, part.results, strict=True):
-            self._thens[i](FORGOTTEN if isinstance(results[0], SessionExpired) else results)
+        assert isinstance(response, Executed)
+        for i, results in zip(response.entries, response.results, strict=True):
+            self._callbacks[i](FORGOTTEN if isinstance(results[0], SessionExpired) else results)
 
 
-class Scope:
-    """A keyspace at a level (None: the keyspace's own), with its open columns of this turn."""
+class KeyspaceBatches:
+    """The open batches for one keyspace and consistency level, shared by all connections.
 
-    __slots__ = ("_executing", "_turn", "deletes", "expiring", "gets", "keyspace", "level", "puts")
+    A `level` of None means the keyspace's default. `gets`, `puts`, `expiring` and `deletes` are
+    None while no batch of that kind is open. Open a batch only after validating the command,
+    because the node rejects an empty batch.
+    """
 
-    def __init__(self, keyspace: str, level: ConsistencyLevel | None, turn: Turn) -> None:
-        """Begin without columns."""
+    __slots__ = (
+        "_execute_batches",
+        "_turn",
+        "deletes",
+        "expiring",
+        "gets",
+        "keyspace",
+        "level",
+        "puts",
+    )
+
+    def __init__(self, keyspace: str, level: ConsistencyLevel | None, turn: BatchScheduler) -> None:
+        """Start without open batches."""
         self.keyspace = keyspace
         self.level = level
         self._turn = turn
-        self.gets: GetColumn | None = None
-        self.puts: PutColumn | None = None
-        self.expiring: ExpiringColumn | None = None
-        self.deletes: DeleteColumn | None = None
-        self._executing: dict[bool, ExecuteColumn] = {}  # by whether records are shown
+        self.gets: GetBatch | None = None
+        self.puts: PutBatch | None = None
+        self.expiring: ExpiringPutBatch | None = None
+        self.deletes: DeleteBatch | None = None
+        self._execute_batches: dict[bool, ExecuteBatch] = {}  # keyed by the `previous` flag
 
-    def open_gets(self) -> GetColumn:
-        """Open the column of this turn's GETs."""
-        self.gets = column = GetColumn(self, self._turn)
+    def open_gets(self) -> GetBatch:
+        """Open a new batch for GET commands."""
+        self.gets = column = GetBatch(self, self._turn)
         return column
 
-    def open_puts(self) -> PutColumn:
-        """Open the column of this turn's plain SETs."""
-        self.puts = column = PutColumn(self, self._turn)
+    def open_puts(self) -> PutBatch:
+        """Open a new batch for SET commands without options."""
+        self.puts = column = PutBatch(self, self._turn)
         return column
 
-    def open_expiring(self) -> ExpiringColumn:
-        """Open the column of this turn's SETs with an expiry."""
-        self.expiring = column = ExpiringColumn(self, self._turn)
+    def open_expiring(self) -> ExpiringPutBatch:
+        """Open a new batch for SET commands with an expiry."""
+        self.expiring = column = ExpiringPutBatch(self, self._turn)
         return column
 
-    def open_deletes(self) -> DeleteColumn:
-        """Open the column of this turn's DELs of one key."""
-        self.deletes = column = DeleteColumn(self, self._turn)
+    def open_deletes(self) -> DeleteBatch:
+        """Open a new batch for single-key DEL commands."""
+        self.deletes = column = DeleteBatch(self, self._turn)
         return column
 
-    def executing(self, *, previous: bool) -> ExecuteColumn:
-        """Return the column of this turn's batches."""
-        column = self._executing.get(previous)
+    def execute_batch(self, *, previous: bool) -> ExecuteBatch:
+        """Return the open batch for atomic commands, and open one if there is none."""
+        column = self._execute_batches.get(previous)
         if column is None:
-            column = self._executing[previous] = ExecuteColumn(self, self._turn, previous=previous)
+            column = self._execute_batches[previous] = ExecuteBatch(
+                self, self._turn, previous=previous
+            )
         return column
 
-    def forget(self, column: Column) -> None:
-        """Let the next request open a new column."""
+    def remove(self, column: Batch) -> None:
+        """Remove a closed batch, so that the next command opens a new one."""
         if column is self.gets:
             self.gets = None
         elif column is self.puts:
@@ -406,4 +442,6 @@ class Scope:
         elif column is self.deletes:
             self.deletes = None
         else:
-            self._executing = {k: v for k, v in self._executing.items() if v is not column}
+            self._execute_batches = {
+                k: v for k, v in self._execute_batches.items() if v is not column
+            }

@@ -1,15 +1,11 @@
-"""What a command is: its name, its shape, where its keys stand, and what runs it.
+"""The description of a Redis command, and the state that a command's handler may use.
 
-Three kinds decide the order in which commands of one connection run (`api/redis/protocol/connection.py`):
+A `Command` gives the name, arity, key positions and handler of one command. Its `CommandKind`
+determines when it may run, relative to the other commands of the same connection. `connection.py`
+enforces that order.
 
-    LOCAL    needs only this process: runs at once
-    KEYED    names its keys: waits for earlier commands whose order against it could be seen
-    BARRIER  names none but may see or change anything: waits for all before it, and all later
-             ones wait for it
-
-What a client has queued since MULTI, for its EXEC.
-
-What a connection watches: the conditions that its next EXEC in a Raft keyspace holds to.
+Handlers see their connection as a `ClientState` and the server as a `ServerState`. Both are
+protocols, so that this module does not have to import the classes that implement them.
 """
 
 from collections.abc import Callable, Mapping, Sequence
@@ -18,9 +14,9 @@ from enum import Enum
 from typing import TYPE_CHECKING, Final
 
 from dynakv import limits
-from dynakv.api.redis.protocol.batching import Scope, Slot
+from dynakv.api.redis.protocol.batching import KeyspaceBatches, ReplySlot
 from dynakv.api.redis.protocol.parser import Request
-from dynakv.api.redis.protocol.replies import CommandError, shown
+from dynakv.api.redis.protocol.replies import CommandError, printable
 from dynakv.core.record import Record
 from dynakv.core.statemachine.commands import Condition, IfAbsent, IfStamp
 
@@ -28,14 +24,24 @@ if TYPE_CHECKING:
     from dynakv.api.redis.protocol.connection import Connection
 
 
-_ERROR_ARGUMENTS_CHARACTERS: Final = 128  # quoted of a command that nobody knows
+# Maximum length of the arguments that are quoted in the "unknown command" error.
+_ERROR_ARGUMENTS_CHARACTERS: Final = 128
 
-Local = Callable[["Connection", Request], bytes]
-Start = Callable[["Connection", Scope, Request, Slot], None]
+LocalHandler = Callable[["Connection", Request], bytes]
+AsyncHandler = Callable[["Connection", KeyspaceBatches, Request, ReplySlot], None]
 
 
-class Kind(Enum):
-    """When a command may run; see the module."""
+class CommandKind(Enum):
+    """The rule that orders a command against the other commands of its connection.
+
+    LOCAL: The command sends no request to the node, and runs immediately.
+
+    KEYED: The command names its keys, and waits for earlier commands that conflict with it on one
+    of them (`ordering.py`).
+
+    BARRIER: The command may read or change anything. It waits for all earlier commands, and all
+    later commands wait for it.
+    """
 
     LOCAL = "local"
     KEYED = "keyed"
@@ -43,7 +49,7 @@ class Kind(Enum):
 
 
 class Support(Enum):
-    """Where a command works."""
+    """The keyspaces in which a command works. The values appear in the table in `docs/redis.md`."""
 
     YES = "yes"
     RAFT = "Raft only"
@@ -52,118 +58,138 @@ class Support(Enum):
 
 @dataclass(frozen=True, slots=True)
 class Command:
-    """One command. `arity` counts its name; negative: at least that many words (as in Redis)."""
+    """An entry of the command table.
+
+    As in Redis, `arity` is the number of arguments including the command's name. A negative arity
+    -n means at least n arguments.
+    """
 
     name: str  # upper case
     arity: int
     group: str
-    summary: str  # one line for people; says where it differs from Redis
-    kind: Kind
-    local: Local | None = None  # of a LOCAL command
-    start: Start | None = None  # of the other kinds
+    # One line for COMMAND DOCS and the documentation. It names the differences from Redis.
+    summary: str
+    kind: CommandKind
+    local: LocalHandler | None = None  # the handler of a LOCAL command
+    start: AsyncHandler | None = None  # the handler of a KEYED or BARRIER command
     writes: bool = False
-    first: int = 0  # place of the first key, of the last (negative: from the end), and the step
-    last: int = 0
-    step: int = 0
+    # The positions of the keys among the arguments, as in Redis. `first_key` is 0 if there are no
+    # keys, and a negative `last_key` counts from the end.
+    first_key: int = 0
+    last_key: int = 0
+    key_step: int = 0
     support: Support = Support.YES
-    immediate: bool = False  # not queued between MULTI and EXEC
-    subcommands: Mapping[bytes, int] | None = None  # their arities, counted from the name
+    immediate: bool = False  # runs at once between MULTI and EXEC, and is not queued
+    # The arity of each subcommand, which includes the name of the command itself.
+    subcommands: Mapping[bytes, int] | None = None
 
     def keys(self, request: Request) -> Sequence[bytes]:
-        """Return the keys of a request whose arity was checked."""
-        if self.first == self.last:
-            # No keys at all, or one that a subcommand without keys (OBJECT HELP) leaves out.
-            return (request[self.first],) if 0 < self.first < len(request) else ()
-        end = self.last + 1 if self.last >= 0 else len(request) + self.last + 1
-        return request[self.first : end : self.step]
+        """Return the keys of a request. The caller must have checked the request's arity."""
+        if self.first_key == self.last_key:
+            # The command has at most one key, and some subcommands (OBJECT HELP) omit it.
+            return (request[self.first_key],) if 0 < self.first_key < len(request) else ()
+        end = self.last_key + 1 if self.last_key >= 0 else len(request) + self.last_key + 1
+        return request[self.first_key : end : self.key_step]
 
-    def fits(self, words: int) -> bool:
-        """Say whether a request of so many words, the name included, has the right length."""
-        return _fits(self.arity, words)
+    def accepts_arity(self, argument_count: int) -> bool:
+        """Return True if the command accepts this many arguments, including its name."""
+        return _arity_matches(self.arity, argument_count)
 
-    def complaint(self, request: Request) -> CommandError | None:
-        """Return what is wrong with a request's subcommand; Redis looks before it queues one."""
+    def subcommand_error(self, request: Request) -> CommandError | None:
+        """Return the error for an unknown subcommand or its wrong arity, or None if it is valid.
+
+        This check is separate from the handler because Redis makes it before it queues a command in
+        MULTI.
+        """
         if self.subcommands is None or len(request) < 2:
             return None
         arity = self.subcommands.get(request[1].upper())
         if arity is None:
             return unknown_subcommand(self.name, request)
-        if not _fits(arity, len(request)):
+        if not _arity_matches(arity, len(request)):
             return wrong_arity(f"{self.name}|{request[1].decode()}")
         return None
 
 
-def _fits(arity: int, words: int) -> bool:
-    return words == arity if arity > 0 else words >= -arity
+def _arity_matches(arity: int, argument_count: int) -> bool:
+    return argument_count == arity if arity > 0 else argument_count >= -arity
 
 
 def wrong_arity(name: str) -> CommandError:
-    """Return the complaint about a request's length; `client|setname` for a subcommand."""
+    """Return the "wrong number of arguments" error. Name a subcommand as in `client|setname`."""
     return CommandError(f"ERR wrong number of arguments for '{name.lower()}' command")
 
 
 def unknown_subcommand(name: str, request: Request) -> CommandError:
-    """Return the complaint about a subcommand that a command does not have."""
-    return CommandError(f"ERR unknown subcommand '{shown(request[1])}'. Try {name} HELP.")
+    """Return the error for a subcommand that the command `name` does not have."""
+    return CommandError(f"ERR unknown subcommand '{printable(request[1])}'. Try {name} HELP.")
 
 
-def needs_raft(what: str, keyspace: str) -> CommandError:
-    """Return the refusal of a read-modify-write: refused, never faked."""
+def needs_raft(operation: str, keyspace: str) -> CommandError:
+    """Return the error for a read-modify-write command in a leaderless keyspace.
+
+    Such a command is rejected rather than emulated with a read and a write, because the emulation
+    could silently overwrite concurrent writes.
+    """
     return CommandError(
-        f"ERR {what} would read and write in one step, which the leaderless keyspace"
-        f" '{keyspace}' cannot do without silently undoing concurrent writes; nothing was done;"
-        " it needs a Raft keyspace"
+        f"ERR {operation} is an atomic read-modify-write, which the leaderless keyspace "
+        f"'{keyspace}' does not support because concurrent writes could be lost; nothing was "
+        "done; it needs a Raft keyspace"
     )
 
 
-def unknown(request: Request) -> CommandError:
-    """Return the complaint about a name that is no command, with the beginning of its words."""
-    beginning = ""
+def unknown_command(request: Request) -> CommandError:
+    """Return the "unknown command" error, which quotes the first arguments as Redis does."""
+    quoted = ""
     for argument in request[1:]:
-        room = _ERROR_ARGUMENTS_CHARACTERS - len(beginning)
-        if room <= 0:
+        remaining = _ERROR_ARGUMENTS_CHARACTERS - len(quoted)
+        if remaining <= 0:
             break
-        beginning += f"'{shown(argument, room)}' "
-    name = shown(request[0])
-    return CommandError(f"ERR unknown command '{name}', with args beginning with: {beginning}")
+        quoted += f"'{printable(argument, remaining)}' "
+    name = printable(request[0])
+    return CommandError(f"ERR unknown command '{name}', with args beginning with: {quoted}")
 
 
-class Queued:
-    """Commands that were looked up, and whether all are such that EXEC may run them."""
+class QueuedCommands:
+    """The commands that a client has queued since MULTI, which EXEC will run."""
 
-    __slots__ = ("aborted", "held_bytes", "requests")
+    __slots__ = ("aborted", "requests", "size_bytes")
 
     def __init__(self) -> None:
-        """Begin with none."""
+        """Create an empty queue."""
         self.requests: list[Request] = []
-        self.held_bytes = 0
-        self.aborted = False  # EXEC will refuse
+        self.size_bytes = 0
+        self.aborted = False  # a command was rejected, so EXEC will fail with EXECABORT
 
     def add(self, command: Command, request: Request) -> CommandError | None:
-        """Keep a command, or return what is wrong with it."""
-        self.held_bytes += sum(map(len, request))
+        """Queue a command, or return an error if the queue is full or the subcommand is invalid."""
+        self.size_bytes += sum(map(len, request))
         is_full = len(self.requests) >= limits.RESP_QUEUED_MAX
-        if is_full or self.held_bytes > limits.RESP_QUEUED_BYTES_MAX:
-            most = f"{limits.RESP_QUEUED_MAX} commands of {limits.RESP_QUEUED_BYTES_MAX} bytes"
-            return CommandError(f"ERR a transaction holds at most {most} together")
-        complaint = command.complaint(request)
-        if complaint is None:
+        if is_full or self.size_bytes > limits.RESP_QUEUED_BYTES_MAX:
+            limit = f"{limits.RESP_QUEUED_MAX} commands and {limits.RESP_QUEUED_BYTES_MAX} bytes"
+            return CommandError(f"ERR a transaction holds at most {limit}")
+        error = command.subcommand_error(request)
+        if error is None:
             self.requests.append(request)
-        return complaint
+        return error
 
 
-class Watched:
-    """Keys of one keyspace, as they were when they were first watched."""
+class WatchedKeys:
+    """The keys that a connection watches (WATCH), as conditions for its next EXEC.
+
+    Each condition requires that a key is unchanged since it was first watched. All keys belong to
+    one Raft keyspace.
+    """
 
     __slots__ = ("conditions", "keyspace")
 
     def __init__(self) -> None:
-        """Watch nothing."""
-        self.keyspace = ""  # of the conditions
+        """Create an empty set of watched keys."""
+        self.keyspace = ""  # the keyspace of the watched keys
         self.conditions: dict[bytes, Condition] = {}
 
     def add(self, keyspace: str, keys: Sequence[bytes], records: Sequence[Record | None]) -> None:
-        """Watch keys; one that is watched already stays as it was then."""
+        """Watch keys, given their records. A key that is already watched keeps its condition."""
         self.keyspace = keyspace
         for key, record in zip(keys, records, strict=True):
             if record is None or record.value is None:
@@ -172,11 +198,11 @@ class Watched:
                 stamp = IfStamp(record.value_time, record.value_writer)
                 self.conditions.setdefault(key, stamp)
 
-    def elsewhere(self, keyspace: str) -> bool:
-        """Say whether keys of another keyspace are watched."""
+    def in_other_keyspace(self, keyspace: str) -> bool:
+        """Return True if the watched keys belong to a keyspace other than `keyspace`."""
         return bool(self.conditions) and self.keyspace != keyspace
 
     def take(self) -> dict[bytes, Condition]:
-        """Return the conditions, and watch nothing any more."""
-        found, self.conditions = self.conditions, {}
-        return found
+        """Return the conditions and stop watching all keys."""
+        conditions, self.conditions = self.conditions, {}
+        return conditions

@@ -1,30 +1,21 @@
-"""Runs of plain GETs, or of plain SETs, on a connection that has nothing unanswered.
+"""One client connection, which runs pipelined commands concurrently and replies in order.
 
-It is what most clients send most of the time, and none of such a run has to wait for another: reads
-never do, and the entries of one column apply in order. So a run goes straight into its column, and
-the books of `api/redis/protocol/ordering.py` hear of it only if another command comes before it is answered.
+Each accepted command gets a reply slot, and the replies are sent in the order of the slots.
+Commands run concurrently unless the client could observe that they were reordered. A command waits
+in these cases:
 
-How many commands of a connection may be unanswered, so that their replies fit into memory.
+* One of its keys has an earlier unanswered write. A plain SET that joins the same batch as the
+  earlier write does not wait, because the node applies the entries of one message in order.
+* It is a write, and one of its keys has earlier unanswered reads.
+* It is a barrier (`CommandKind.BARRIER`), or it follows an unanswered barrier.
 
-A thousand short requests may ask for a gigabyte, and how large a reply will be nobody knows before
-it is there. So the number follows the replies of late, as a congestion window does: few at first
-and after large ones, up to all of RESP_UNANSWERED_MAX after small ones. What it does not foresee
-are large replies right behind many small ones: those may once be as many as were let in.
+Equal keys in different keyspaces do not conflict.
 
-One client's connection: requests in, replies out in the same order, and what may overtake what.
-
-Every command takes a slot when it is accepted. Commands run side by side as far as nobody can see
-their order; replies leave in the order of the slots. Two commands of one connection are ordered
-
-* where a command's key has an earlier unanswered write (a write in the same column of the same turn
-  needs no wait: entries of one message apply in order);
-* where a write's key has earlier unanswered reads;
-* on both sides of a command that names no keys (`Kind.BARRIER`).
-
-The key includes the keyspace. What must wait keeps its slot, so the number of slots (`api/redis/protocol/connection.py`)
-and the bytes of what waits (`api/redis/protocol/ordering.py`) bound memory: beyond them, requests wait in the backlog
-and the socket is not read. Nor is it while the client does not take its replies. Behind a command
-that names no keys a little is read all the same: who waits for a long one may leave.
+A waiting command keeps its slot, so memory is bounded by the number of slots (`InflightLimit`) and
+by the total size of the waiting commands (`ordering.py`). Beyond these limits, parsed requests stay
+in a backlog and the connection stops reading from the socket. It also stops reading while the
+client does not read its replies. While a barrier runs, the connection does read a small amount, so
+that it notices if the client disconnects during a long command.
 """
 
 import asyncio
@@ -35,282 +26,323 @@ from typing import TYPE_CHECKING, Final, cast
 from dynakv import limits
 from dynakv.api.redis.protocol import replies
 from dynakv.api.redis.protocol.arguments import KEY_BYTES_MAX
-from dynakv.api.redis.protocol.batching import Scope, Slot
-from dynakv.api.redis.protocol.command import Command, Kind, Queued, Watched, unknown, wrong_arity
-from dynakv.api.redis.protocol.ordering import KeyOrder, Waiting, WaitingCommands
+from dynakv.api.redis.protocol.batching import KeyspaceBatches, ReplySlot
+from dynakv.api.redis.protocol.command import (
+    Command,
+    CommandKind,
+    QueuedCommands,
+    WatchedKeys,
+    unknown_command,
+    wrong_arity,
+)
+from dynakv.api.redis.protocol.ordering import KeyOrder, WaitingCommand, WaitingCommands
 from dynakv.api.redis.protocol.parser import Request, RequestReader
 from dynakv.api.redis.protocol.replies import CommandError
 
 if TYPE_CHECKING:
-    from dynakv.api.redis.server import Door
+    from dynakv.api.redis.server import RedisServer
 
 
 _GET: Final = (b"GET", b"get")
 _SET: Final = (b"SET", b"set")
 
 
-def start(conn: "Connection", requests: list[Request], slots: deque[Slot]) -> None:
-    """Start the run that `requests` begin with, if any; each of it adds one to the empty `slots`.
+def _start_fast_path(conn: "Connection", requests: list[Request], slots: deque[ReplySlot]) -> None:
+    """Start a leading run of plain GETs, or of plain SETs, without tracking their keys.
 
-    A request that has to be refused ends the run: its command has the words for that.
+    Most clients send such runs most of the time. If the connection has no unanswered commands, no
+    command of the run has to wait: reads do not conflict with each other, and the entries of one
+    batch are applied in order. The commands therefore go directly into their batch.
+    `_track_fast_path` records their keys only if another command arrives before the run has been
+    answered.
+
+    `slots` must be empty, and receives one slot for each request that was started. An invalid
+    request ends the run, so that its regular handler reports the error.
     """
-    scope, words = conn.scope, len(requests[0])
-    if not 2 <= words <= 3:
+    scope, argument_count = conn.scope, len(requests[0])
+    if not 2 <= argument_count <= 3:
         return
     for request in requests:
-        if len(request) != words or not 0 < len(request[1]) <= KEY_BYTES_MAX:
+        if len(request) != argument_count or not 0 < len(request[1]) <= KEY_BYTES_MAX:
             return
-        if words == 2 and request[0] in _GET:
+        if argument_count == 2 and request[0] in _GET:
             conn.last_command = "GET"
-            slots.append(slot := Slot(None, conn))
+            slots.append(slot := ReplySlot(None, conn))
             (scope.gets or scope.open_gets()).add(request[1], slot)
-        elif words == 3 and request[0] in _SET and len(request[2]) <= conn.door.value_bytes_max:
+        elif (
+            argument_count == 3
+            and request[0] in _SET
+            and len(request[2]) <= conn.door.value_bytes_max
+        ):
             conn.last_command = "SET"
             column = scope.puts or scope.open_puts()
-            slots.append(slot := Slot(None, conn, column))
+            slots.append(slot := ReplySlot(None, conn, column))
             column.add(request[1], request[2], slot)
             if column.closed:
-                return  # the next column might overtake it
+                return  # the next batch could overtake this one
         else:
             return
 
 
-def book(run: list[Request], slots: deque[Slot], order: KeyOrder) -> None:
-    """Tell `order` of the last requests of a run: those that still have their `slots`."""
+def _track_fast_path(run: list[Request], slots: deque[ReplySlot], order: KeyOrder) -> None:
+    """Record the keys of the fast-path requests whose replies have not been sent yet.
+
+    These are the last `len(slots)` requests of the run.
+    """
     for request, slot in zip(run[len(run) - len(slots) :], slots, strict=True):
         if len(request) == 2:
-            order.reading(slot, request[1:2])
+            order.add_read(slot, request[1:2])
         else:
-            order.writing(slot, request[1:2], slot.column)
+            order.add_write(slot, request[1:2], slot.column)
 
 
-class Window:
-    """The bound of one connection. Invariant: 1 <= slots <= RESP_UNANSWERED_MAX."""
+class InflightLimit:
+    """An adaptive limit on a connection's unanswered commands, which bounds its reply memory.
+
+    A thousand short requests can produce a gigabyte of replies, and the size of a reply is not
+    known in advance. The limit therefore follows the size of recent replies, like a congestion
+    window. It is low at first and after large replies, and rises to `RESP_UNANSWERED_MAX` after
+    small ones. It cannot predict large replies that directly follow many small ones. In that case,
+    every command that was already accepted may produce a large reply.
+
+    Invariant: 1 <= slots <= RESP_UNANSWERED_MAX.
+    """
 
     __slots__ = ("_reply_bytes", "slots")
 
     def __init__(self) -> None:
-        """Begin with a guess."""
+        """Start with a conservative estimate of the reply size."""
         self._reply_bytes = limits.RESP_REPLY_BYTES_GUESS
         self.slots = _slots_for(self._reply_bytes)
 
-    def sent(self, replies: int, size: int) -> None:
-        """Take note of replies, of so many bytes together, that left at once."""
-        mean = size // replies
+    def record_replies(self, reply_count: int, size_bytes: int) -> None:
+        """Update the limit after sending `reply_count` replies of `size_bytes` in total."""
+        mean = size_bytes // reply_count
         if mean < self._reply_bytes:
             if self.slots == limits.RESP_UNANSWERED_MAX:
-                return  # the usual case: small ones, as ever
+                return  # the common case: replies are small and the limit is at its maximum
             mean = (self._reply_bytes + mean) // 2
         self._reply_bytes = mean
         self.slots = _slots_for(mean)
 
 
 def _slots_for(reply_bytes: int) -> int:
-    room = limits.RESP_HELD_BYTES_MAX // max(1, reply_bytes)
-    return min(limits.RESP_UNANSWERED_MAX, max(1, room))
+    slots = limits.RESP_HELD_BYTES_MAX // max(1, reply_bytes)
+    return min(limits.RESP_UNANSWERED_MAX, max(1, slots))
 
 
-_SENT: Final = b""  # in a slot whose reply has left: answered, and holding no memory
+# Replaces a reply after it was sent. The slot still counts as answered, but frees the reply.
+_SENT: Final = b""
 
 
 class Connection(asyncio.Protocol):
-    """Runs one client's commands."""
+    """The asyncio protocol that parses and runs the commands of one Redis client."""
 
-    def __init__(self, door: "Door", number: int) -> None:
-        """Belong to `door`; `number` is what CLIENT ID says."""
+    def __init__(self, door: "RedisServer", client_id: int) -> None:
+        """Create a connection of `server`. `client_id` is the number that CLIENT ID returns."""
         self.door = door
         self.turn = door.turn
-        self.number = number
-        self.scope = door.scope()
+        self.client_id = client_id
+        self.scope = door.batches_for()
         self.protocol = 2
         self.null = replies.NULLS[2]
         self.name = b""
         self.client_info: dict[str, str] = {}
         self.database = 0
-        self.since_ms = door.wall_ms()
+        self.connected_ms = door.wall_ms()
         self.last_command = ""
-        self.queued: Queued | None = None  # between MULTI and EXEC
-        self.watched = Watched()
+        self.queued: QueuedCommands | None = None  # between MULTI and EXEC
+        self.watched = WatchedKeys()
         self.dirty = False
         self.peer = ""
         self._reader = RequestReader()
         self._find = door.commands.get
-        self._slots: deque[Slot] = deque()
-        self._unbooked: list[Request] | None = (
-            None  # the run that all slots are of (`api/redis/protocol/connection.py`)
+        self._slots: deque[ReplySlot] = deque()
+        self._untracked: list[Request] | None = (
+            # Requests that were started on the fast path and are not yet recorded in `_order`.
+            # While this is not None, every slot belongs to one of these requests.
+            None
         )
-        self._order = KeyOrder()  # of the selected keyspace
+        self._order = KeyOrder()  # for the selected keyspace
         self._orders = {self.scope.keyspace: self._order}
         self._waiting = WaitingCommands()
         self._backlog: deque[Request] = deque()
-        self._ahead_bytes = 0  # that came since there is one, and just before
-        self._barrier: Slot | None = None  # nothing is let in before this one is answered
-        self._barrier_command: Waiting | None = None
-        self._window = Window()
-        self.ending = False  # nothing more is read; closes with the last reply
-        self._last_words = b""  # sent then
-        self._unread = False  # the client does not take its replies
+        # Bytes received since the backlog was last empty, including the chunk that started it.
+        self._read_ahead_bytes = 0
+        # No further command is accepted until this slot has its reply.
+        self._barrier: ReplySlot | None = None
+        self._barrier_command: WaitingCommand | None = None
+        self._inflight = InflightLimit()
+        self.closing = False  # input is ignored, and the socket closes after the last reply
+        self._final_error = b""  # a protocol error to send just before closing
+        self._writing_paused = False  # the client is not reading its replies
         self._reading = True
         self._transport: asyncio.Transport | None = None
 
-    # --- the socket --------------------------------------------------------------------------
+    # --- socket events -----------------------------------------------------------------------
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
-        """Begin, or turn the client away."""
-        transport = cast("asyncio.Transport", transport)  # uvloop's has its methods, not its class
+        """Register the client, or reject it if the server has too many connections."""
+        # uvloop's transports have the methods of `asyncio.Transport`, but do not inherit from it.
+        transport = cast("asyncio.Transport", transport)
         self._transport = transport
         peer = transport.get_extra_info("peername")
         self.peer = f"{peer[0]}:{peer[1]}" if peer else ""
-        self.door.tune(transport)
-        if not self.door.admit(self):
-            self.ending = True
+        self.door.configure_transport(transport)
+        if not self.door.register(self):
+            self.closing = True
             transport.write(replies.error("ERR max number of clients reached"))
             transport.close()
 
     def connection_lost(self, exc: Exception | None) -> None:
-        """Let go of everything; what the node still answers reaches nobody."""
+        """Release all state. Responses that still arrive from the node are discarded."""
         del exc
         self._transport = None
-        self.ending = True
+        self.closing = True
         for slot in self._slots:
             slot.column = None
         for order in self._orders.values():
-            order.forget_all()
+            order.clear()
         self._slots.clear()
         self._waiting.clear()
         self._backlog.clear()
-        self._barrier = self._barrier_command = self._unbooked = None
-        self.door.leave(self)
+        self._barrier = self._barrier_command = self._untracked = None
+        self.door.unregister(self)
 
     def data_received(self, data: bytes) -> None:
-        """Run what is complete."""
-        if self.ending:
+        """Parse the data and run the requests that are now complete."""
+        if self.closing:
             return
         reader, slots, backlog = self._reader, self._slots, self._backlog
-        self._ahead_bytes = len(data) + (self._ahead_bytes if backlog else 0)
+        self._read_ahead_bytes = len(data) + (self._read_ahead_bytes if backlog else 0)
         requests = reader.feed(data)
         count, started = len(requests), 0
-        self.door.received += count
-        if not (slots or backlog) and self.queued is None and 0 < count <= self._window.slots:
-            start(self, requests, slots)
+        self.door.commands_received += count
+        if not (slots or backlog) and self.queued is None and 0 < count <= self._inflight.slots:
+            _start_fast_path(self, requests, slots)
             started = len(slots)
-            self._unbooked = requests[:started]
+            self._untracked = requests[:started]
         if started < count:
             self._run(requests[started:])
-        if reader.error is not None and not self.ending:
-            self.door.errors += 1
-            self._last_words = replies.error(f"ERR Protocol error: {reader.error}")
-            self.end()
+        if reader.error is not None and not self.closing:
+            self.door.error_replies += 1
+            self._final_error = replies.error(f"ERR Protocol error: {reader.error}")
+            self.close_after_replies()
 
     def eof_received(self) -> bool:
-        """Answer what was asked, then close."""
-        self.end()
+        """Keep the socket open until the pending replies have been sent, then close it."""
+        self.close_after_replies()
         return True
 
     def pause_writing(self) -> None:
-        """Hold replies back, and read nothing."""
-        self._unread = True
-        self._flow()
+        """Stop sending replies and reading requests, because the write buffer is full."""
+        self._writing_paused = True
+        self._update_reading()
 
     def resume_writing(self) -> None:
-        """Go on."""
-        self._unread = False
-        self.turn.answered(self)
+        """Resume sending replies and reading requests."""
+        self._writing_paused = False
+        self.turn.schedule_flush(self)
 
-    def end(self) -> None:
-        """Read nothing more; close as soon as every reply has left."""
-        self.ending = True
-        self.turn.answered(self)
+    def close_after_replies(self) -> None:
+        """Ignore further input, and close the socket after the last pending reply."""
+        self.closing = True
+        self.turn.schedule_flush(self)
 
     def abort(self) -> None:
-        """Close at once."""
+        """Close the socket immediately, discarding unsent replies."""
         if self._transport is not None:
             self._transport.abort()
 
     @property
     def closed(self) -> bool:
-        """Whether the client is gone: long work for it may stop."""
+        """True if the connection is lost, so that long-running commands can stop."""
         return self._transport is None
 
     @property
     def unanswered(self) -> int:
-        """How many commands wait for their reply to leave."""
+        """The number of received commands whose replies have not been sent yet."""
         return len(self._slots) + len(self._backlog)
 
     # --- replies -----------------------------------------------------------------------------
 
-    def fill(self, slot: Slot, reply: bytes) -> None:
-        """Answer a command."""
+    def set_reply(self, slot: ReplySlot, reply: bytes) -> None:
+        """Store the reply to a command, and schedule a flush of this connection."""
         slot.reply = reply
         if not self.dirty:
-            self.turn.answered(self)
+            self.turn.schedule_flush(self)
 
     def flush(self) -> None:
-        """Send the replies that are complete and in order; start what waited for them."""
+        """Send the ready replies in order, and start the commands that waited for them."""
         self.dirty = False
         slots = self._slots
         if self._transport is None:
             return
-        if not self._unread:
+        if not self._writing_paused:
             out: list[bytes] = []
             while slots and (reply := slots[0].reply) is not None:
                 slot = slots.popleft()
                 slot.reply = _SENT
-                slot.column = None  # it holds the slot, and the collector sees no slots
+                # The slot and its batch refer to each other. Python's garbage collector does not
+                # track slots, so it could not free this cycle.
+                slot.column = None
                 out.append(reply)
             if out:
-                whole = out[0] if len(out) == 1 else b"".join(out)
-                self._transport.write(whole)
-                self._window.sent(len(out), len(whole))
-        if self._unbooked is None:
-            self._keep_books()
+                data = out[0] if len(out) == 1 else b"".join(out)
+                self._transport.write(data)
+                self._inflight.record_replies(len(out), len(data))
+        if self._untracked is None:
+            self._start_unblocked()
         elif not slots:
-            self._unbooked = None
+            self._untracked = None
         if self._barrier_command is not None or self._backlog or not self._reading:
-            self._go_on()
-        if self.ending and not slots and not self._backlog:
+            self._resume()
+        if self.closing and not slots and not self._backlog:
             self._close(self._transport)
 
     def _close(self, transport: asyncio.Transport) -> None:
-        """Say the last words, and give the client time to take them.
+        """Close the socket, after giving the client time to read the final error if there is one.
 
-        One that is still sending would get a reset in their place if the socket were closed.
+        Closing immediately would send a TCP reset to a client that is still writing, and that
+        client would never see the error.
         """
-        words, self._last_words = self._last_words, b""
-        if words:
-            transport.write(words)
+        error, self._final_error = self._final_error, b""
+        if error:
+            transport.write(error)
             transport.write_eof()
-            self.turn.later(limits.RESP_LINGER_S, self.abort)
+            self.turn.call_later(limits.RESP_LINGER_S, self.abort)
         else:
             transport.close()
 
-    def _go_on(self) -> None:
-        """Start the barrier when all before it is answered, then what came behind it."""
+    def _resume(self) -> None:
+        """Start a waiting barrier if all earlier replies are sent, then run the backlog."""
         waiting = self._barrier_command
         if waiting is not None and self._slots and self._slots[0] is waiting.slot:
             self._barrier_command = None
             self._start(waiting.command, waiting.scope, waiting.request, waiting.slot)
-        if len(self._slots) <= self._window.slots // 2:
-            self._drain()
-        self._flow()
+        if len(self._slots) <= self._inflight.slots // 2:
+            self._drain_backlog()
+        self._update_reading()
 
-    def _drain(self) -> None:
+    def _drain_backlog(self) -> None:
         backlog = self._backlog
-        while backlog and not self._held():
+        while backlog and not self._is_blocked():
             self._accept(backlog.popleft())
 
-    def _held(self) -> bool:
-        """Say whether the next command must stay in the backlog."""
+    def _is_blocked(self) -> bool:
+        """Return True if the next command must stay in the backlog."""
         if self._barrier is not None:
             if self._barrier.reply is None:
                 return True
             self._barrier = None
-        return len(self._slots) >= self._window.slots
+        return len(self._slots) >= self._inflight.slots
 
-    def _flow(self) -> None:
-        """Read only while there is room for what comes."""
-        ahead = self._barrier is not None and self._ahead_bytes < limits.RESP_AHEAD_BYTES_MAX
-        reading = (ahead or not self._backlog) and not self._unread
+    def _update_reading(self) -> None:
+        """Pause or resume reading, depending on whether more requests can be accepted."""
+        reads_ahead = (
+            self._barrier is not None and self._read_ahead_bytes < limits.RESP_AHEAD_BYTES_MAX
+        )
+        reading = (reads_ahead or not self._backlog) and not self._writing_paused
         if reading is not self._reading and self._transport is not None:
             self._reading = reading
             if reading:
@@ -323,146 +355,154 @@ class Connection(asyncio.Protocol):
     def _run(self, requests: Iterable[Request]) -> None:
         rest: Iterator[Request] = iter(requests)
         backlog = self._backlog
-        if self._unbooked is not None:
-            book(self._unbooked, self._slots, self._order)
-            self._unbooked = None
-        if not backlog and not self._held():
+        if self._untracked is not None:
+            _track_fast_path(self._untracked, self._slots, self._order)
+            self._untracked = None
+        if not backlog and not self._is_blocked():
             for request in rest:
                 self._accept(request)
-                if self.ending:
-                    return  # it was QUIT
-                if backlog or self._held():
+                if self.closing:
+                    return  # the command was QUIT
+                if backlog or self._is_blocked():
                     break
         backlog.extend(rest)
         if backlog:
-            self._drain()
-            self._flow()
+            self._drain_backlog()
+            self._update_reading()
 
     def _accept(self, request: Request) -> None:
-        """Give the command its slot, and run it now or when its turn comes."""
+        """Look up and validate a command, then reject, queue or run it."""
         if not request:
             return
         command = self._find(request[0]) or self._find(request[0].upper())
         if command is None:
-            self._refuse(unknown(request))
-        elif not command.fits(len(request)):
-            self._refuse(wrong_arity(command.name))
+            self._reject(unknown_command(request))
+        elif not command.accepts_arity(len(request)):
+            self._reject(wrong_arity(command.name))
         elif self.queued is not None and not command.immediate:
-            complaint = self.queued.add(command, request)
-            if complaint is None:
+            error = self.queued.add(command, request)
+            if error is None:
                 self._reply(replies.QUEUED)
             else:
-                self._refuse(complaint)
-        elif command.kind is Kind.KEYED:
-            self.keyed(command, request)
-        elif command.kind is Kind.LOCAL:
-            self._local(command, request)
+                self._reject(error)
+        elif command.kind is CommandKind.KEYED:
+            self.run_keyed(command, request)
+        elif command.kind is CommandKind.LOCAL:
+            self._run_local(command, request)
         else:
-            self._all_or_nothing(command, request)
+            self._run_barrier(command, request)
 
-    def _refuse(self, complaint: CommandError) -> None:
+    def _reject(self, error: CommandError) -> None:
         if self.queued is not None:
             self.queued.aborted = True
-        self.door.errors += 1
-        self._reply(replies.error(str(complaint)))
+        self.door.error_replies += 1
+        self._reply(replies.error(str(error)))
 
     def _reply(self, reply: bytes) -> None:
-        """Answer a command of which nothing is run."""
-        slot = Slot(None, self)
+        """Reply to a command without running it."""
+        slot = ReplySlot(None, self)
         self._slots.append(slot)
-        self.fill(slot, reply)
+        self.set_reply(slot, reply)
 
-    def _local(self, command: Command, request: Request) -> None:
-        slot = Slot(None, self)
+    def _run_local(self, command: Command, request: Request) -> None:
+        slot = ReplySlot(None, self)
         self._slots.append(slot)
         self.last_command = command.name
         assert command.local is not None
         try:
             reply = command.local(self, request)
         except CommandError as error:
-            self.door.errors += 1
+            self.door.error_replies += 1
             reply = replies.error(str(error))
-        self.fill(slot, reply)
+        self.set_reply(slot, reply)
 
-    def _all_or_nothing(self, command: Command, request: Request) -> None:
-        """Run a barrier at the head of the slots; whatever comes later waits in the backlog."""
-        slot = Slot(None, self)
+    def _run_barrier(self, command: Command, request: Request) -> None:
+        """Run a barrier after all earlier replies are sent. Later commands wait in the backlog."""
+        slot = ReplySlot(None, self)
         self._slots.append(slot)
         self._barrier = slot
         if len(self._slots) == 1:
             self._start(command, self.scope, request, slot)
         else:
-            self._barrier_command = Waiting(command, self.scope, request, slot, [])
+            self._barrier_command = WaitingCommand(command, self.scope, request, slot, [])
 
-    def keyed(self, command: Command, request: Request, queued_bytes: int = 0) -> None:
-        """Run a command when those before it have been answered that its keys must wait for.
+    def run_keyed(self, command: Command, request: Request, queued_bytes: int = 0) -> None:
+        """Run a command as soon as the earlier commands that conflict with it have been answered.
 
-        `queued_bytes` is what it holds beside its arguments.
+        `queued_bytes` is the memory that the command holds in addition to its arguments. EXEC
+        passes the size of the queued commands.
         """
-        slot = Slot(None, self)
+        slot = ReplySlot(None, self)
         self._slots.append(slot)
         keys = command.keys(request)
         if command.writes:
-            # One that is refused joins nothing: answered early, it would hide the one before.
-            plain = command.name == "SET" and len(request) == 3
-            fits = plain and len(request[2]) <= self.door.value_bytes_max
-            joins = self.scope.puts if fits else None
-            blockers = self._order.writing(slot, keys, joins)
+            # Only a valid plain SET may skip waiting for an earlier SET in the same batch. An
+            # invalid one is rejected at once, and later commands on the key would then run although
+            # the earlier write is still unanswered.
+            is_plain_set = command.name == "SET" and len(request) == 3
+            is_valid_set = is_plain_set and len(request[2]) <= self.door.value_bytes_max
+            joined_batch = self.scope.puts if is_valid_set else None
+            blockers = self._order.add_write(slot, keys, joined_batch)
         else:
-            blockers = self._order.reading(slot, keys)
+            blockers = self._order.add_read(slot, keys)
         if blockers:
-            one = Waiting(command, self.scope, request, slot, blockers, queued_bytes)
-            if not self._waiting.add(one):
+            waiting = WaitingCommand(command, self.scope, request, slot, blockers, queued_bytes)
+            if not self._waiting.add(waiting):
                 self._barrier = slot
         else:
             self._start(command, self.scope, request, slot)
 
-    def _keep_books(self) -> None:
-        """Forget what is answered, and start the commands whose blockers all are by now."""
+    def _start_unblocked(self) -> None:
+        """Prune the key orders, and start the commands that are no longer blocked."""
         for order in self._orders.values():
             if self._slots:
                 order.prune()
             else:
-                order.forget_all()
-        for one in self._waiting.take_ready() if self._waiting else ():
-            self._start(one.command, one.scope, one.request, one.slot)
+                order.clear()
+        for waiting in self._waiting.take_ready() if self._waiting else ():
+            self._start(waiting.command, waiting.scope, waiting.request, waiting.slot)
 
-    def _start(self, command: Command, scope: Scope, request: Request, slot: Slot) -> None:
+    def _start(
+        self, command: Command, scope: KeyspaceBatches, request: Request, slot: ReplySlot
+    ) -> None:
         assert command.start is not None
         self.last_command = command.name
         try:
             command.start(self, scope, request, slot)
         except CommandError as error:
-            self.door.errors += 1
-            self.fill(slot, replies.error(str(error)))
+            self.door.error_replies += 1
+            self.set_reply(slot, replies.error(str(error)))
 
-    # --- what commands change ----------------------------------------------------------------
+    # --- methods for command handlers --------------------------------------------------------
 
-    def speak(self, protocol: int) -> None:
-        """Change the protocol version; only from a barrier: earlier replies are out."""
+    def set_protocol(self, protocol: int) -> None:
+        """Switch to RESP version 2 or 3.
+
+        Only a barrier may call this method, because all earlier replies must already be sent.
+        """
         self.protocol = protocol
         self.null = replies.NULLS[protocol]
 
-    def select(self, scope: Scope, database: int) -> None:
-        """Let later commands work in another keyspace or at another level."""
+    def select(self, scope: KeyspaceBatches, database: int) -> None:
+        """Use another keyspace or consistency level for later commands."""
         self.database = database
         self.scope = scope
         self._order = self._orders.setdefault(scope.keyspace, KeyOrder())
 
     def quit(self) -> None:
-        """Read nothing more, run nothing more, close with the last reply."""
+        """Discard the backlog and further input, and close the socket after the last reply."""
         self._backlog.clear()
-        self._last_words = b""  # a complaint about what came behind
-        self.end()
+        self._final_error = b""  # ignore a protocol error in the input after QUIT
+        self.close_after_replies()
 
-    def execute(self, requests: list[Request]) -> None:
-        """Run these before whatever else is waiting."""
+    def run_next(self, requests: list[Request]) -> None:
+        """Put requests at the front of the backlog, so that they run next."""
         self._backlog.extendleft(reversed(requests))
 
     def reset(self) -> None:
-        """Forget everything that a client may set, but its id."""
-        self.speak(2)
-        self.select(self.door.scope(), 0)
+        """Restore the settings of a new connection, but keep the client ID (RESET)."""
+        self.set_protocol(2)
+        self.select(self.door.batches_for(), 0)
         self.name = b""
         self.watched.take()
         self.queued = None

@@ -1,8 +1,9 @@
-"""Requests to the node that are rarer than GET, SET and DEL: messages of their own.
+"""Requests to the node for commands that are less frequent than GET, SET and DEL.
 
-Each ends in one callback, with one result per key or with the Failure of the worst key. A command
-with more keys than one message may hold becomes several messages, one after the other; they are not
-atomic together, as no messages are.
+Unlike the commands in `batching.py`, these commands send messages of their own. Each function calls
+its callback once, with one result per key or with the most serious failure of any key. A command
+with more keys than fit into one message is split into several messages, which are sent one after
+the other. The keys of such a command are not read or written atomically.
 """
 
 from collections.abc import Callable, Sequence
@@ -10,7 +11,12 @@ from functools import partial
 from typing import Final, Generic, TypeVar, cast
 
 from dynakv import limits
-from dynakv.api.redis.protocol.batching import FULL, Executing, Scope, Turn
+from dynakv.api.redis.protocol.batching import (
+    OVERLOADED,
+    BatchScheduler,
+    ExecuteCallback,
+    KeyspaceBatches,
+)
 from dynakv.core.record import Record
 from dynakv.core.statemachine.commands import Operation, SessionExpired
 from dynakv.errors import ErrorKind, Failure
@@ -32,39 +38,46 @@ from dynakv.node.messages import (
 from dynakv.node.messages.raft import FORGOTTEN, Execute, Executed
 
 Records = list[Record | None]
-Applied = Callable[[list[bool] | Failure], None]
+ExpireCallback = Callable[[list[bool] | Failure], None]
 T = TypeVar("T")
 
-TRIES: Final = limits.ATTEMPT_MS // limits.RESP_PAUSE_MS  # of a command that is under way
-_FULL_MEANWHILE: Final = Failure(
-    ErrorKind.EXHAUSTED, "overloaded: this node has too many unfinished requests; come back later"
+# Number of times that a command in progress tries to submit its next message to an overloaded node.
+SUBMIT_TRIES: Final = limits.ATTEMPT_MS // limits.RESP_PAUSE_MS
+_OVERLOADED_MIDWAY: Final = Failure(
+    ErrorKind.EXHAUSTED, "overloaded: this node has too many unfinished requests; try again later"
 )
 
 
 def read(
-    turn: Turn, scope: Scope, keys: Sequence[bytes], then: Callable[[Records | Failure], None]
+    turn: BatchScheduler,
+    scope: KeyspaceBatches,
+    keys: Sequence[bytes],
+    callback: Callable[[Records | Failure], None],
 ) -> None:
-    """Read keys of checked lengths; `then` gets what is visible, None where nothing is."""
+    """Read validated keys. `callback` receives each key's record, or None if it has no value."""
 
     def message(start: int, end: int) -> Get:
         return Get(scope.keyspace, list(keys[start:end]), scope.level)
 
-    nothing: Records = [None] * len(keys)
-    _Gathering(turn, _parts([len(key) for key in keys]), message, nothing, then).ask()
+    defaults: Records = [None] * len(keys)
+    _ChunkedRequest(
+        turn, _split_into_chunks([len(key) for key in keys]), message, defaults, callback
+    ).send_next()
 
 
 def write(
-    turn: Turn,
-    scope: Scope,
+    turn: BatchScheduler,
+    scope: KeyspaceBatches,
     keys: Sequence[bytes],
     values: Sequence[bytes | None],
-    then: Callable[[Records | Failure], None],
+    callback: Callable[[Records | Failure], None],
     *,
     counts: bool = False,
 ) -> None:
-    """Write or delete (value None) keys of checked lengths, in order.
+    """Write validated keys in order. A value of None deletes its key.
 
-    `then` gets None for each key; where it `counts`, a record (of sorts) if there was a value.
+    `callback` receives None for each key. If `counts` is true, it receives a placeholder record
+    instead for each key that had a value.
     """
 
     def message(start: int, end: int) -> Put:
@@ -78,19 +91,22 @@ def write(
         )
 
     sizes = [len(key) + len(value or b"") for key, value in zip(keys, values, strict=True)]
-    nothing: Records = [None] * len(keys)
-    _Gathering(turn, _parts(sizes), message, nothing, then).ask()
+    defaults: Records = [None] * len(keys)
+    _ChunkedRequest(turn, _split_into_chunks(sizes), message, defaults, callback).send_next()
 
 
 def expire(
-    turn: Turn,
-    scope: Scope,
+    turn: BatchScheduler,
+    scope: KeyspaceBatches,
     key: bytes,
     ttl_ms: int,
     expiry_ms: int,
-    then: Applied,
+    callback: ExpireCallback,
 ) -> None:
-    """Set a key's deadline, or with two zeros remove it; `then` gets whether there was a value."""
+    """Set a key's expiry, or remove it if `ttl_ms` and `expiry_ms` are both 0.
+
+    `callback` receives a list with one flag, which is true if the key had a value.
+    """
     message = Expire(
         scope.keyspace,
         [key],
@@ -98,202 +114,233 @@ def expire(
         [expiry_ms] if expiry_ms else None,
         scope.level,
     )
-    change(turn, message, [False], then)
+    send_write(turn, message, [False], callback)
 
 
-def change(
-    turn: Turn,
+def send_write(
+    turn: BatchScheduler,
     message: Put | Expire | Execute,
-    nothing: list[T],
-    then: Callable[[list[T] | Failure], None],
+    defaults: list[T],
+    callback: Callable[[list[T] | Failure], None],
     tries: int = 1,
 ) -> None:
-    """Send one message; `then` gets its results, those of `nothing` where it has none."""
-    _Gathering(turn, [(0, len(nothing))], lambda _, __: message, nothing, then).ask(tries)
+    """Send one write request and pass its results to `callback`.
+
+    `defaults` has one element for each entry of the request, and provides the result where the
+    response has none. If the node is overloaded, the request is submitted up to `tries` times.
+    """
+    _ChunkedRequest(
+        turn, [(0, len(defaults))], lambda _, __: message, defaults, callback
+    ).send_next(tries)
 
 
 def execute(
-    scope: Scope, operations: Sequence[Operation], then: Executing, *, previous: bool = False
+    scope: KeyspaceBatches,
+    operations: Sequence[Operation],
+    callback: ExecuteCallback,
+    *,
+    previous: bool = False,
 ) -> None:
-    """Run operations on keys of one shard group as a whole; `then` gets a result for each.
+    """Apply operations atomically in one Raft shard group. `callback` receives a result for each.
 
-    With `previous` the results show the records that were there before, or are in the way.
+    If `previous` is true, each result includes the record that the key had before the operation, or
+    the record that made its condition fail.
     """
-    column = scope.executing(previous=previous)
+    column = scope.execute_batch(previous=previous)
     if not column.fits(operations):
         column.close()
-        column = scope.executing(previous=previous)
-    column.run(operations, then)
+        column = scope.execute_batch(previous=previous)
+    column.add(operations, callback)
 
 
-def page(
-    turn: Turn, message: List, then: Callable[[Listed | Failure], None], tries: int = 1
+def list_page(
+    turn: BatchScheduler,
+    message: List,
+    callback: Callable[[Listed | Failure], None],
+    tries: int = 1,
 ) -> None:
-    """List one page."""
+    """Request one page of a key listing."""
 
-    def take(part: ClientReply) -> None:
-        if isinstance(part, Refused):
-            then(part.failure)
+    def on_response(response: ClientReply) -> None:
+        if isinstance(response, Refused):
+            callback(response.failure)
         else:
-            assert isinstance(part, Listed)
-            then(part)
+            assert isinstance(response, Listed)
+            callback(response)
 
-    _submit(turn, message, take, lambda: then(FULL), tries)
+    _submit(turn, message, on_response, lambda: callback(OVERLOADED), tries)
 
 
-def count(
-    turn: Turn, message: CountKeys, then: Callable[[KeysCounted | Failure], None], tries: int = 1
+def count_keys(
+    turn: BatchScheduler,
+    message: CountKeys,
+    callback: Callable[[KeysCounted | Failure], None],
+    tries: int = 1,
 ) -> None:
-    """Count the keys of some shard groups."""
+    """Request the number of keys in a range of shard groups."""
 
-    def take(part: ClientReply) -> None:
-        if isinstance(part, Refused):
-            then(part.failure)
+    def on_response(response: ClientReply) -> None:
+        if isinstance(response, Refused):
+            callback(response.failure)
         else:
-            assert isinstance(part, KeysCounted)
-            then(part)
+            assert isinstance(response, KeysCounted)
+            callback(response)
 
-    _submit(turn, message, take, lambda: then(FULL), tries)
+    _submit(turn, message, on_response, lambda: callback(OVERLOADED), tries)
 
 
 def _submit(
-    turn: Turn,
+    turn: BatchScheduler,
     message: ClientMessage,
-    take: Callable[[ClientReply], None],
-    full: Callable[[], None],
+    on_response: Callable[[ClientReply], None],
+    on_overload: Callable[[], None],
     tries: int,
 ) -> None:
-    """Hand a message to the node; `full` is called when it took none of so many tries.
+    """Submit a request to the node, and call `on_overload` if all `tries` attempts are rejected.
 
-    A command that begins is refused at once where the node has too much to do. One that is under
-    way waits for room: each of its parts has to find some, and what was done would be lost.
+    The first request of a command is tried only once, so an overloaded node rejects new commands
+    immediately. Later requests of the command are retried after a pause. Every one of them must be
+    accepted, and giving up would waste the work that is already done.
     """
-    if turn.submit(message, take):
+    if turn.submit(message, on_response):
         return
     if tries == 1:
-        full()
+        on_overload()
     else:
-        again = partial(_submit, turn, message, take, full, tries - 1)
-        turn.later(limits.RESP_PAUSE_MS / 1000, again)
+        retry = partial(_submit, turn, message, on_response, on_overload, tries - 1)
+        turn.call_later(limits.RESP_PAUSE_MS / 1000, retry)
 
 
-class _Gathering(Generic[T]):
-    """Asks for the entries of one command, a message at a time, and collects the answers.
+class _ChunkedRequest(Generic[T]):
+    """Sends the entries of one command in chunks, one message at a time, and collects the results.
 
-    A message leaves when the one before it is answered. All at once would be refused by a node that
-    has time for each, and a key that is named twice could get its first value last. After a message
-    that failed nothing more is asked.
+    A message is sent only after the previous one has been answered. Sending them all at once could
+    overload a node that is able to handle them one by one. It could also reorder the writes of a
+    key that occurs twice. No further message is sent after a failure.
     """
 
     __slots__ = (
+        "_build_request",
+        "_callback",
+        "_chunks",
         "_failed",
         "_failure",
-        "_message",
+        "_is_write",
         "_missing",
         "_next",
-        "_parts",
         "_results",
         "_start",
-        "_then",
         "_turn",
-        "_writes",
     )
 
     def __init__(
         self,
-        turn: Turn,
-        parts: Sequence[tuple[int, int]],
-        message: Callable[[int, int], Get | Put | Expire | Execute],
-        nothing: list[T],
-        then: Callable[[list[T] | Failure], None],
+        turn: BatchScheduler,
+        chunks: Sequence[tuple[int, int]],
+        build_request: Callable[[int, int], Get | Put | Expire | Execute],
+        defaults: list[T],
+        callback: Callable[[list[T] | Failure], None],
     ) -> None:
-        """Ask for each of `parts` what `message` makes of it; at least one entry."""
-        assert nothing
+        """Prepare the command, which must have at least one entry.
+
+        Each of `chunks` is a (start, end) range of entries, and `build_request` turns such a range
+        into a message. `defaults` has the initial result for each entry.
+        """
+        assert defaults
         self._turn = turn
-        self._parts = parts
-        self._next = 0  # of the parts
-        self._message = message
-        self._results = nothing
-        self._then = then
-        self._start = 0  # of the part under way
-        self._missing = 0  # of its entries
+        self._chunks = chunks
+        self._next = 0  # index of the next chunk
+        self._build_request = build_request
+        self._results = defaults
+        self._callback = callback
+        self._start = 0  # index of the first entry of the current chunk
+        self._missing = 0  # unanswered entries of the current chunk
         self._failed = 0
         self._failure: Failure | None = None
-        self._writes = False
+        self._is_write = False
 
-    def ask(self, tries: int = 1) -> None:
-        """Submit the next part."""
-        start, end = self._parts[self._next]
+    def send_next(self, tries: int = 1) -> None:
+        """Submit the next chunk."""
+        start, end = self._chunks[self._next]
         self._next += 1
         self._start = start
         self._missing = end - start
-        message = self._message(start, end)
-        self._writes = isinstance(message, Put | Execute)
-        _submit(self._turn, message, self._take, self._full, tries)
+        message = self._build_request(start, end)
+        self._is_write = isinstance(message, Put | Execute)
+        _submit(self._turn, message, self._handle_response, self._handle_overload, tries)
 
-    def _full(self) -> None:
-        failure = _FULL_MEANWHILE if self._start else FULL
-        self._take(Refused(list(range(self._missing)), failure))
+    def _handle_overload(self) -> None:
+        failure = _OVERLOADED_MIDWAY if self._start else OVERLOADED
+        self._handle_response(Refused(list(range(self._missing)), failure))
 
-    def _take(self, part: ClientReply) -> None:
+    def _handle_response(self, response: ClientReply) -> None:
         results: Sequence[object]
-        match part:
+        match response:
             case Found():
-                results = part.records
+                results = response.records
             case Stored():
-                results = part.previous or ()
+                results = response.previous or ()
             case Expired():
-                results = part.applied
+                results = response.applied
             case Executed():
-                results = part.results
-                if forgotten := sum(isinstance(one[0], SessionExpired) for one in part.results):
-                    self._fail(forgotten, FORGOTTEN)
+                results = response.results
+                if expired_count := sum(
+                    isinstance(entry_results[0], SessionExpired)
+                    for entry_results in response.results
+                ):
+                    self._record_failure(expired_count, FORGOTTEN)
             case Refused():
                 results = ()
-                self._fail(len(part.entries), part.failure)
+                self._record_failure(len(response.entries), response.failure)
             case _:
-                raise AssertionError(part)
-        for i, result in zip(part.entries, results, strict=False):
+                raise AssertionError(response)
+        for i, result in zip(response.entries, results, strict=False):
             self._results[self._start + i] = cast("T", result)
-        self._missing -= len(part.entries)
+        self._missing -= len(response.entries)
         if self._missing:
             return
-        if self._failure is None and self._next < len(self._parts):
-            self.ask(TRIES)
+        if self._failure is None and self._next < len(self._chunks):
+            self.send_next(SUBMIT_TRIES)
         else:
-            self._then(self._verdict())
+            self._callback(self._final_result())
 
-    def _fail(self, entries: int, failure: Failure) -> None:
+    def _record_failure(self, entries: int, failure: Failure) -> None:
         self._failed += entries
         if self._failure is None or failure.kind is ErrorKind.UNKNOWN:
             self._failure = failure
 
-    def _verdict(self) -> list[T] | Failure:
+    def _final_result(self) -> list[T] | Failure:
         failure, entries = self._failure, len(self._results)
         if failure is None or entries == 1:
             return failure or self._results
-        failed = self._failed + entries - self._parts[self._next - 1][1]
+        failed = self._failed + entries - self._chunks[self._next - 1][1]
         if failed == entries:
             return failure
-        reason = f"{failed} of {entries} keys failed, the others did not: {failure.reason}"
+        reason = f"{failed} of {entries} keys failed and the others succeeded: {failure.reason}"
         failure = Failure(failure.kind, reason)
-        return partly(failure) if self._writes else failure
+        return as_partial_write(failure) if self._is_write else failure
 
 
-def partly(failure: Failure) -> Failure:
-    """Return the failure of a write that was done in part: no refusal, which says that none was."""
+def as_partial_write(failure: Failure) -> Failure:
+    """Convert the failure of a partly applied write into an unknown outcome.
+
+    The original error code would promise the client that nothing was written.
+    """
     refused = failure.kind in (ErrorKind.EXHAUSTED, ErrorKind.UNAVAILABLE, ErrorKind.TIMEOUT)
     return Failure(ErrorKind.UNKNOWN, failure.reason) if refused else failure
 
 
-def _parts(sizes: Sequence[int]) -> list[tuple[int, int]]:
-    """Cut entries of these sizes into ranges that fit a message each."""
-    parts: list[tuple[int, int]] = []
-    start = held = 0
+def _split_into_chunks(sizes: Sequence[int]) -> list[tuple[int, int]]:
+    """Split entries of these byte sizes into (start, end) ranges that each fit one message."""
+    chunks: list[tuple[int, int]] = []
+    start = chunk_bytes = 0
     for i, size in enumerate(sizes):
-        full = held + size > limits.RESP_COLUMN_BYTES_MAX or i - start == limits.REQUEST_KEYS_MAX
-        if full and i > start:
-            parts.append((start, i))
-            start, held = i, 0
-        held += size
-    return [*parts, (start, len(sizes))]
+        is_full = (
+            chunk_bytes + size > limits.RESP_COLUMN_BYTES_MAX
+            or i - start == limits.REQUEST_KEYS_MAX
+        )
+        if is_full and i > start:
+            chunks.append((start, i))
+            start, chunk_bytes = i, 0
+        chunk_bytes += size
+    return [*chunks, (start, len(sizes))]

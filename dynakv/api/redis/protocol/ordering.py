@@ -1,14 +1,8 @@
-"""Which earlier commands of its connection a command must wait for, because of its keys.
+"""Ordering of the pipelined commands of one connection that use the same keys.
 
-A command waits for an earlier unanswered write of its key, and a write also for earlier unanswered
-reads. What came before a write need not be kept: whoever waits for the write waits for that, too.
-Nothing is removed when a reply comes: an answered slot is recognised as such, and all is forgotten
-whenever nothing is unanswered, which costs a tenth of keeping the books per reply.
-
-Commands that wait until earlier ones of their connection are answered (`api/redis/protocol/ordering.py`).
-
-They keep their requests in memory. A thousand of them would hold gigabytes where a client writes
-one key again and again, so their bytes are counted.
+A command waits for an earlier unanswered write of one of its keys. A write also waits for earlier
+unanswered reads. `KeyOrder` finds these earlier commands, called blockers, and `WaitingCommands`
+holds a command until all its blockers have been answered. `connection.py` uses both.
 """
 
 from collections import defaultdict
@@ -18,41 +12,53 @@ from sys import getsizeof
 from msgspec import Struct
 
 from dynakv import limits
-from dynakv.api.redis.protocol.batching import Column, Scope, Slot
+from dynakv.api.redis.protocol.batching import Batch, KeyspaceBatches, ReplySlot
 from dynakv.api.redis.protocol.command import Command
 from dynakv.api.redis.protocol.parser import Request
 
-_REMEMBERED_MAX = 4 * limits.RESP_UNANSWERED_MAX  # beyond it the answered ones are dropped
+# `KeyOrder.prune` removes the answered commands when it tracks more entries than this.
+_TRACKED_MAX = 4 * limits.RESP_UNANSWERED_MAX
 
 
 class KeyOrder:
-    """The keys of one keyspace that unanswered commands of one connection name."""
+    """Tracks which unanswered commands of one connection use which keys of one keyspace.
 
-    __slots__ = ("_earlier", "_earlier_reads", "_reads", "_remembered_max", "_writes")
+    Commands before the latest write of a key need not be tracked, because a command that waits for
+    that write also waits for them indirectly.
+
+    Nothing is removed when a reply arrives. Instead, a slot that has a reply is ignored, and
+    everything is cleared whenever the connection has no unanswered commands. This costs a tenth of
+    an update for each reply.
+    """
+
+    __slots__ = ("_earlier", "_earlier_count", "_reads", "_tracked_max", "_writes")
 
     def __init__(self) -> None:
-        """Begin with none."""
-        self._writes: dict[bytes, Slot] = {}  # the latest of each key
-        self._reads: dict[bytes, Slot] = {}  # the latest since then
-        # Those that were unanswered when a later read took their place, and how many at most.
-        self._earlier: defaultdict[bytes, list[Slot]] = defaultdict(list)
-        self._earlier_reads = 0
-        self._remembered_max = _REMEMBERED_MAX
+        """Start without tracked commands."""
+        self._writes: dict[bytes, ReplySlot] = {}  # the latest write of each key
+        self._reads: dict[bytes, ReplySlot] = {}  # the latest read after that write
+        # Reads that were still unanswered when a later read replaced them in `_reads`, and an upper
+        # bound on their number.
+        self._earlier: defaultdict[bytes, list[ReplySlot]] = defaultdict(list)
+        self._earlier_count = 0
+        self._tracked_max = _TRACKED_MAX
 
-    def writing(self, slot: Slot, keys: Sequence[bytes], joins: Column | None) -> list[Slot]:
-        """Return what a write must wait for.
+    def add_write(
+        self, slot: ReplySlot, keys: Sequence[bytes], joined_batch: Batch | None
+    ) -> list[ReplySlot]:
+        """Record a write, and return the slots of the commands that it must wait for.
 
-        A write that would become the next entry of the column `joins` need not wait for a write
-        that is an earlier entry of it.
+        `joined_batch` is the batch that the write would be appended to, if it is a plain SET. The
+        write does not have to wait for earlier writes in that same batch.
         """
-        blockers: list[Slot] = []
+        blockers: list[ReplySlot] = []
         for key in keys:
             write = self._writes.get(key)
             if (
                 write is not None
                 and write.reply is None
                 and write is not slot
-                and (joins is None or write.column is not joins)
+                and (joined_batch is None or write.column is not joined_batch)
             ):
                 blockers.append(write)
             self._writes[key] = slot
@@ -63,9 +69,9 @@ class KeyOrder:
                 blockers += [read for read in self._earlier.pop(key, ()) if read.reply is None]
         return blockers
 
-    def reading(self, slot: Slot, keys: Sequence[bytes]) -> list[Slot]:
-        """Return what a read must wait for."""
-        blockers: list[Slot] = []
+    def add_read(self, slot: ReplySlot, keys: Sequence[bytes]) -> list[ReplySlot]:
+        """Record a read, and return the slots of the writes that it must wait for."""
+        blockers: list[ReplySlot] = []
         for key in keys:
             write = self._writes.get(key)
             if write is not None and write.reply is None:
@@ -73,21 +79,25 @@ class KeyOrder:
             read = self._reads.get(key)
             if read is not None and read.reply is None and read is not slot:
                 self._earlier[key].append(read)
-                self._earlier_reads += 1
+                self._earlier_count += 1
             self._reads[key] = slot
         return blockers
 
-    def forget_all(self) -> None:
-        """Take note that nothing is unanswered."""
+    def clear(self) -> None:
+        """Discard all entries. Call this method when the connection has no unanswered commands."""
         self._writes.clear()
         self._reads.clear()
         self._earlier.clear()
-        self._earlier_reads = 0
-        self._remembered_max = _REMEMBERED_MAX
+        self._earlier_count = 0
+        self._tracked_max = _TRACKED_MAX
 
     def prune(self) -> None:
-        """Keep the books bounded on a connection that always has something unanswered."""
-        if self._remembered() <= self._remembered_max:
+        """Remove answered commands if too many have accumulated.
+
+        This bounds the memory of a connection that always has an unanswered command and is
+        therefore never cleared.
+        """
+        if self._tracked_count() <= self._tracked_max:
             return
         for latest in (self._writes, self._reads):
             for key in [key for key, slot in latest.items() if slot.reply is not None]:
@@ -96,63 +106,68 @@ class KeyOrder:
             reads[:] = [read for read in reads if read.reply is None]
             if not reads:
                 del self._earlier[key]
-        self._earlier_reads = sum(map(len, self._earlier.values()))
-        # Twice what is left: else many unanswered keys would be gone through with each reply.
-        self._remembered_max = max(_REMEMBERED_MAX, 2 * self._remembered())
+        self._earlier_count = sum(map(len, self._earlier.values()))
+        # Set the threshold to twice the remaining size. Otherwise a connection with many unanswered
+        # keys would scan all of them after every reply.
+        self._tracked_max = max(_TRACKED_MAX, 2 * self._tracked_count())
 
-    def _remembered(self) -> int:
-        return len(self._writes) + len(self._reads) + self._earlier_reads
+    def _tracked_count(self) -> int:
+        return len(self._writes) + len(self._reads) + self._earlier_count
 
 
-class Waiting(Struct):
-    """A command that may not run before its blockers are answered."""
+class WaitingCommand(Struct):
+    """A command that must not run until all its blockers have been answered."""
 
     command: Command
-    scope: Scope
+    scope: KeyspaceBatches
     request: Request
-    slot: Slot
-    blockers: list[Slot]
-    size: int = 0  # bytes that it holds in memory; its arguments are added once it waits
+    slot: ReplySlot
+    blockers: list[ReplySlot]
+    size_bytes: int = 0  # memory in use; `WaitingCommands.add` adds the size of the arguments
 
 
 class WaitingCommands:
-    """Those of one connection, in their order."""
+    """The blocked commands of one connection, in the order of their arrival.
+
+    A blocked command keeps its request in memory. If a client writes large values to one key
+    repeatedly, a thousand such commands could occupy gigabytes, so their total size is tracked.
+    """
 
     __slots__ = ("_bytes", "_commands")
 
     def __init__(self) -> None:
-        """Begin with none."""
-        self._commands: list[Waiting] = []
+        """Create an empty list."""
+        self._commands: list[WaitingCommand] = []
         self._bytes = 0
 
     def __len__(self) -> int:
-        """Return how many there are."""
+        """Return the number of waiting commands."""
         return len(self._commands)
 
-    def add(self, one: Waiting) -> bool:
-        """Let a command wait; return whether memory has room for more to wait beside it."""
-        # Keys that one earlier command named have the same blocker.
-        one.blockers = list({id(blocker): blocker for blocker in one.blockers}.values())
-        one.size += sum(map(getsizeof, one.request))
-        self._commands.append(one)
-        self._bytes += one.size
+    def add(self, command: WaitingCommand) -> bool:
+        """Add a command. Return False if the memory limit has now been reached."""
+        # Remove duplicates, which arise if an earlier command uses several of the same keys.
+        command.blockers = list({id(blocker): blocker for blocker in command.blockers}.values())
+        command.size_bytes += sum(map(getsizeof, command.request))
+        self._commands.append(command)
+        self._bytes += command.size_bytes
         return self._bytes < limits.RESP_WAITING_BYTES_MAX
 
-    def take_ready(self) -> list[Waiting]:
-        """Take out the commands whose blockers are all answered by now."""
-        ready: list[Waiting] = []
-        waiting: list[Waiting] = []
-        for one in self._commands:
-            one.blockers = [blocker for blocker in one.blockers if blocker.reply is None]
-            if one.blockers:
-                waiting.append(one)
+    def take_ready(self) -> list[WaitingCommand]:
+        """Remove and return the commands whose blockers have all been answered."""
+        ready: list[WaitingCommand] = []
+        waiting: list[WaitingCommand] = []
+        for command in self._commands:
+            command.blockers = [blocker for blocker in command.blockers if blocker.reply is None]
+            if command.blockers:
+                waiting.append(command)
             else:
-                ready.append(one)
-                self._bytes -= one.size
+                ready.append(command)
+                self._bytes -= command.size_bytes
         self._commands = waiting
         return ready
 
     def clear(self) -> None:
-        """Forget them all."""
+        """Discard all waiting commands."""
         self._commands.clear()
         self._bytes = 0

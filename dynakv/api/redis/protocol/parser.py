@@ -1,18 +1,20 @@
-"""Requests out of a stream of bytes: arrays of bulk strings, and lines typed by hand.
+"""Parser for Redis requests: RESP arrays of bulk strings, and inline commands typed by hand.
 
-Two readers share the work. `hiredis` (C) takes what is plain: a chunk of whole requests. It reads
-*replies*, though, and must not see what a stranger may send: it allocates whatever count a header
-names, knows no bounds, cannot read inline commands, and does not say where it stopped. Everything
-else goes to the exact reader below, which is incremental (a byte at a time costs no more than at
-once), bounded, and gives the complaints of Redis (networking.c, processMultibulkBuffer and
-processInlineBuffer) in its words.
+Two parsers share the work. The C library `hiredis` handles the common case, a chunk of complete
+requests. However, it was written to parse replies and is not safe for untrusted input: it allocates
+as many elements as a header announces and enforces no limits. It also cannot parse inline commands,
+and does not report where it stopped. All other input therefore goes to the strict parser in this
+module. That parser enforces limits, and is incremental, so input that arrives byte by byte is not
+parsed repeatedly. Its error messages are those of Redis (networking.c, processMultibulkBuffer and
+processInlineBuffer).
 
-One leniency remains: in a whole chunk an argument may also be a simple string (`+`), a big number
-or a verbatim string of version 3; Redis takes bulk strings only. Looking for them costs more than
-reading.
+To find out whether a chunk ended at a request boundary, the reader feeds `hiredis` a sentinel
+request of random bytes after the chunk. `hiredis` returns the sentinel as a separate request only
+if it was between two requests.
 
-How it is known that a chunk was whole: a request of random bytes is fed behind it, and only a
-reader that stood between two requests gives it back.
+There is one difference from Redis, which accepts only bulk strings as arguments. In a chunk that
+`hiredis` parses, an argument may also be a simple string (`+`), a RESP3 big number or a verbatim
+string. Detecting these would cost more than the parsing itself.
 """
 
 import re
@@ -25,18 +27,19 @@ from dynakv import limits
 
 Request = list[bytes]
 
-# A header with that many digits may cost memory before anything was sent. Most often it is part of
-# a value, and the exact reader finds that out.
-_SUSPICIOUS: Final = re.compile(rb"\*\d{6}").search
-# No client sends maps, sets, pushes or attributes, and hiredis allocates for them as well.
-_FOREIGN: Final = re.compile(rb"\r\n[%~>|]\d+\r\n").search
-_MARK: Final = secrets.token_bytes(8)
-_MARK_REQUEST: Final = b"*1\r\n$8\r\n" + _MARK + b"\r\n"
-_MARKED: Final = [_MARK]
+# An array header with six or more digits would make hiredis allocate a lot of memory before any
+# element has arrived. A match is usually just part of a value, which the strict parser handles.
+_find_large_array: Final = re.compile(rb"\*\d{6}").search
+# Headers of maps, sets, pushes and attributes. No client sends them, but hiredis would allocate
+# memory for them too.
+_find_other_aggregate: Final = re.compile(rb"\r\n[%~>|]\d+\r\n").search
+_SENTINEL: Final = secrets.token_bytes(8)
+_SENTINEL_REQUEST: Final = b"*1\r\n$8\r\n" + _SENTINEL + b"\r\n"
+_SENTINEL_PARSED: Final = [_SENTINEL]
 
 _ARRAY, _BULK = ord("*"), ord("$")
-_BULKS: Final = {size: b"$%d" % size for size in range(1_024)}  # headers of short arguments
-_TYPED = re.compile(rb"-?\d{1,19}\Z").match
+_BULK_HEADERS: Final = {size: b"$%d" % size for size in range(1_024)}  # headers of short arguments
+_match_integer = re.compile(rb"-?\d{1,19}\Z").match
 _SPACES: Final = b" \n\r\t\v\f\0"
 _ESCAPES: Final = {
     ord("n"): b"\n",
@@ -45,163 +48,180 @@ _ESCAPES: Final = {
     ord("b"): b"\b",
     ord("a"): b"\a",
 }
-_HEX: Final = re.compile(rb"[0-9a-fA-F]{2}").match
+_match_hex_byte: Final = re.compile(rb"[0-9a-fA-F]{2}").match
 
-# First words of lines that an HTTP request has before its body. A web page can have a browser send
-# one to any address that the browser reaches, with commands as its body.
+# Words that start a line in the head of an HTTP request. They are rejected because a web page can
+# make a browser send an HTTP request to any address it can reach, with Redis commands as the body.
 _HTTP: Final = frozenset({b"POST", b"HOST:"})
 
-_SHORT_BYTES: Final = 512  # what a client without a pipeline sends at a time
+_SHORT_BYTES: Final = 512  # chunks below this size probably hold a single request
 
 
-def _alone(data: bytes) -> Request | None:
-    """Return the request of two or three arguments that is all of a chunk, else None.
+def _parse_single_request(data: bytes) -> Request | None:
+    """Parse a chunk that is exactly one request with two or three arguments, or return None.
 
-    A quarter of what the readers take: without a pipeline, reading is the door's largest part.
+    This shortcut takes a quarter of the time of the general parsers. It matters because parsing is
+    the largest cost of the Redis API for clients that do not pipeline.
     """
     lines = data.split(b"\r\n")
     count = len(lines)
     if count == 6 and lines[0] == b"*2":  # GET key
         _, first, name, second, key, rest = lines
-        if first == _BULKS.get(len(name)) and second == _BULKS.get(len(key)) and not rest:
+        if (
+            first == _BULK_HEADERS.get(len(name))
+            and second == _BULK_HEADERS.get(len(key))
+            and not rest
+        ):
             return [name, key]
     elif count == 8 and lines[0] == b"*3":  # SET key value
         _, first, name, second, key, third, value, rest = lines
         if (
-            first == _BULKS.get(len(name))
-            and second == _BULKS.get(len(key))
-            and third == _BULKS.get(len(value))
+            first == _BULK_HEADERS.get(len(name))
+            and second == _BULK_HEADERS.get(len(key))
+            and third == _BULK_HEADERS.get(len(value))
             and not rest
         ):
             return [name, key, value]
     return None
 
 
-def _is_foreign(data: bytes) -> bool:
-    """Say whether a chunk may hold another aggregate than an array; most hold none of the bytes."""
-    seldom = b">" in data or b"%" in data or b"~" in data or b"|" in data
-    return seldom and _FOREIGN(data) is not None
+def _has_other_aggregate(data: bytes) -> bool:
+    """Return True if a chunk may contain a map, set, push or attribute header.
+
+    Most chunks contain none of the four type bytes, so a cheap test precedes the regular
+    expression.
+    """
+    has_type_byte = b">" in data or b"%" in data or b"~" in data or b"|" in data
+    return has_type_byte and _find_other_aggregate(data) is not None
 
 
 class RequestReader:
-    """Cuts one connection's bytes into requests.
+    """Splits the byte stream of one connection into requests.
 
-    After `error` is set the stream cannot be followed any more: say it and close.
+    Once `error` is set, the rest of the stream cannot be parsed. The caller must then send the
+    error and close the connection.
     """
 
     __slots__ = (
+        "_argument_bytes",
         "_arguments",
         "_buffer",
-        "_held",
         "_hiredis",
         "_length",
         "_missing",
-        "_needed",
+        "_needed_bytes",
         "error",
     )
 
     def __init__(self) -> None:
-        """Begin between two requests."""
+        """Create a reader that expects the start of a request."""
         self._hiredis = hiredis.Reader()
-        self._buffer = bytearray()  # not yet understood; begins with a header or a bulk's bytes
-        self._arguments: Request = []  # of the request under way
-        self._held = 0  # their bytes
-        self._missing = 0  # arguments it still lacks
-        self._length = -1  # of the bulk under way; -1: its header comes next
-        self._needed = 0  # bytes in the buffer below which nothing new can be understood
+        self._buffer = bytearray()  # unparsed input; starts with a header or with bulk data
+        self._arguments: Request = []  # of the incomplete request
+        self._argument_bytes = 0  # total size of that request's arguments
+        self._missing = 0  # number of arguments that are still to come
+        self._length = -1  # of the current bulk string, or -1 if its header comes next
+        self._needed_bytes = 0  # parsing cannot continue until the buffer has this size
         self.error: str | None = None
 
     def feed(self, data: bytes) -> list[Request]:
-        """Return the requests that are complete now, in order."""
+        """Add received bytes, and return the requests that are now complete, in order."""
         if self._missing or self._buffer:
-            return self._exact(data)
-        if len(data) < _SHORT_BYTES and (request := _alone(data)) is not None:
+            return self._parse_strictly(data)
+        if len(data) < _SHORT_BYTES and (request := _parse_single_request(data)) is not None:
             return [request]
-        if not data.startswith(b"*") or _SUSPICIOUS(data) or _is_foreign(data):
-            return self._exact(data)
-        cut = len(data)
+        if not data.startswith(b"*") or _find_large_array(data) or _has_other_aggregate(data):
+            return self._parse_strictly(data)
+        boundary = len(data)
         if not data.endswith(b"\r\n"):
-            cut = data.rfind(b"\r\n*") + 2
-        requests = self._plain(data if cut == len(data) else data[:cut]) if cut > 2 else None
+            boundary = data.rfind(b"\r\n*") + 2
+        requests = (
+            self._parse_with_hiredis(data if boundary == len(data) else data[:boundary])
+            if boundary > 2
+            else None
+        )
         if requests is None:
-            return self._exact(data)
-        if cut < len(data):
-            requests += self._exact(data[cut:])
+            return self._parse_strictly(data)
+        if boundary < len(data):
+            requests += self._parse_strictly(data[boundary:])
         return requests
 
-    def _plain(self, data: bytes) -> list[Request] | None:
-        """Return the requests of a chunk that is whole and well-formed, else None."""
+    def _parse_with_hiredis(self, data: bytes) -> list[Request] | None:
+        """Parse a chunk with hiredis. Return None unless it holds only complete, valid requests."""
         reader = self._hiredis
         reader.feed(data)
-        reader.feed(_MARK_REQUEST)
+        reader.feed(_SENTINEL_REQUEST)
         requests: list[Request] = []
         gets = reader.gets
         join = b"".join
         try:
             while (request := gets()) is not False:
                 requests.append(request)
-            if requests and requests.pop() == _MARKED:
-                join(map(join, requests))  # raises for whatever is no list of bytes
+            if requests and requests.pop() == _SENTINEL_PARSED:
+                join(map(join, requests))  # TypeError unless all are lists of bytes
                 return requests
         except (hiredis.ProtocolError, TypeError):
             pass
-        self._hiredis = hiredis.Reader()  # the old one stands somewhere inside
+        self._hiredis = hiredis.Reader()  # the old reader stopped in the middle of a request
         return None
 
-    # --- the exact reader --------------------------------------------------------------------
+    # --- the strict parser -------------------------------------------------------------------
 
-    def _exact(self, data: bytes) -> list[Request]:
+    def _parse_strictly(self, data: bytes) -> list[Request]:
         buffer = self._buffer
         buffer += data
         requests: list[Request] = []
-        if len(buffer) < self._needed:
+        if len(buffer) < self._needed_bytes:
             return requests
         position = 0
         while self.error is None:
             before = position
             if not self._missing:
-                position = self._begin(position, requests)
+                position = self._read_request_start(position, requests)
             elif self._length < 0:
-                position = self._header(position)
+                position = self._read_bulk_header(position)
             else:
-                position = self._bulk(position, requests)
+                position = self._read_bulk(position, requests)
             if position == before:
                 break
         del buffer[:position]
-        self._needed = max(self._needed - position, 0)
+        self._needed_bytes = max(self._needed_bytes - position, 0)
         return requests
 
-    def _line(self, position: int, bytes_max: int, complaint: str) -> bytes | None:
-        """Return the line up to a line feed, or None until it is whole."""
+    def _read_line(self, position: int, bytes_max: int, error_message: str) -> bytes | None:
+        """Return the line at `position` without its line feed, or None if it is incomplete.
+
+        If the line is too long, set `error` to `error_message`.
+        """
         end = self._buffer.find(b"\n", position, position + bytes_max)
         if end >= 0:
             return bytes(self._buffer[position:end])
         if len(self._buffer) - position >= bytes_max:
-            self.error = complaint
+            self.error = error_message
         return None
 
-    def _begin(self, position: int, requests: list[Request]) -> int:
-        """Read the header of an array, or a whole inline command."""
+    def _read_request_start(self, position: int, requests: list[Request]) -> int:
+        """Parse an array header or a complete inline command, and return the new position."""
         if position >= len(self._buffer):
-            self._needed = 0
+            self._needed_bytes = 0
             return position
         if self._buffer[position] != _ARRAY:
-            return self._inline(position, requests)
-        line = self._line(position, limits.RESP_HEADER_BYTES_MAX, "too big mbulk count string")
+            return self._read_inline(position, requests)
+        line = self._read_line(position, limits.RESP_HEADER_BYTES_MAX, "too big mbulk count string")
         if line is None:
             return position
-        count = _number(line[1:])
+        count = _parse_length(line[1:])
         if count is None or count > limits.RESP_ARGUMENTS_MAX:
             self.error = "invalid multibulk length"
             return position
         self._arguments = []
-        self._held = 0
+        self._argument_bytes = 0
         self._missing = max(count, 0)
         self._length = -1
         return position + len(line) + 1
 
-    def _inline(self, position: int, requests: list[Request]) -> int:
-        line = self._line(position, limits.RESP_INLINE_BYTES_MAX, "too big inline request")
+    def _read_inline(self, position: int, requests: list[Request]) -> int:
+        line = self._read_line(position, limits.RESP_INLINE_BYTES_MAX, "too big inline request")
         if line is None:
             return position
         arguments = split_inline(line.removesuffix(b"\r"))
@@ -215,33 +235,33 @@ class RequestReader:
             requests.append(arguments)
         return position + len(line) + 1
 
-    def _header(self, position: int) -> int:
-        """Read the length of a bulk string."""
+    def _read_bulk_header(self, position: int) -> int:
+        """Parse the header of a bulk string, and return the new position."""
         buffer = self._buffer
         if position >= len(buffer):
             return position
         if buffer[position] != _BULK:
-            self.error = f"expected '$', got '{_character(buffer[position])}'"
+            self.error = f"expected '$', got '{_format_byte(buffer[position])}'"
             return position
-        line = self._line(position, limits.RESP_HEADER_BYTES_MAX, "too big bulk count string")
+        line = self._read_line(position, limits.RESP_HEADER_BYTES_MAX, "too big bulk count string")
         if line is None:
             return position
-        length = _number(line[1:])
+        length = _parse_length(line[1:])
         if length is None or not 0 <= length <= limits.RESP_BULK_BYTES_MAX:
-            most = limits.RESP_BULK_BYTES_MAX
-            self.error = f"invalid bulk length: an argument has at most {most} bytes"
+            limit = limits.RESP_BULK_BYTES_MAX
+            self.error = f"invalid bulk length: an argument has at most {limit} bytes"
             return position
-        self._held += length
-        if self._held > limits.RESP_REQUEST_BYTES_MAX:
+        self._argument_bytes += length
+        if self._argument_bytes > limits.RESP_REQUEST_BYTES_MAX:
             self.error = f"request is larger than {limits.RESP_REQUEST_BYTES_MAX} bytes"
             return position
         self._length = length
         return position + len(line) + 1
 
-    def _bulk(self, position: int, requests: list[Request]) -> int:
+    def _read_bulk(self, position: int, requests: list[Request]) -> int:
         end = position + self._length
         if len(self._buffer) < end + 2:
-            self._needed = end + 2
+            self._needed_bytes = end + 2
             return position
         self._arguments.append(bytes(self._buffer[position:end]))
         self._length = -1
@@ -253,10 +273,11 @@ class RequestReader:
 
 
 def split_inline(line: bytes) -> Request | None:
-    """Return the arguments of a line as a shell would cut it; None where a quote does not end.
+    """Split an inline command into arguments. Return None if its quotes are unbalanced.
 
-    The rules of sdssplitargs in Redis: "..." knows backslash escapes, '...' only \\', and a
-    closing quote must be followed by a space or the end.
+    The rules are those of sdssplitargs in Redis. Double quotes allow backslash escapes, and single
+    quotes allow only an escaped single quote. A closing quote must be followed by a space or by the
+    end of the line.
     """
     arguments: Request = []
     position, end = 0, len(line)
@@ -265,14 +286,14 @@ def split_inline(line: bytes) -> Request | None:
             position += 1
         if position >= end:
             return arguments
-        taken = _argument(line, position)
-        if taken is None:
+        parsed = _parse_inline_argument(line, position)
+        if parsed is None:
             return None
-        argument, position = taken
+        argument, position = parsed
         arguments.append(argument)
 
 
-def _argument(line: bytes, position: int) -> tuple[bytes, int] | None:
+def _parse_inline_argument(line: bytes, position: int) -> tuple[bytes, int] | None:
     argument = bytearray()
     end = len(line)
     while position < end and line[position] not in _SPACES:
@@ -283,7 +304,7 @@ def _argument(line: bytes, position: int) -> tuple[bytes, int] | None:
             continue
         position += 1
         while position < end and line[position] != quote:
-            position += _quoted(line, position, quote, argument)
+            position += _append_quoted(line, position, quote, argument)
         position += 1
         if position > end or (position < end and line[position] not in _SPACES):
             return None
@@ -291,8 +312,8 @@ def _argument(line: bytes, position: int) -> tuple[bytes, int] | None:
     return bytes(argument), position
 
 
-def _quoted(line: bytes, position: int, quote: int, argument: bytearray) -> int:
-    """Append one character inside quotes; return how many bytes it took."""
+def _append_quoted(line: bytes, position: int, quote: int, argument: bytearray) -> int:
+    """Append one quoted, possibly escaped character, and return the number of bytes consumed."""
     if line[position] != ord("\\") or position + 1 >= len(line):
         argument.append(line[position])
         return 1
@@ -300,17 +321,17 @@ def _quoted(line: bytes, position: int, quote: int, argument: bytearray) -> int:
     if quote == ord("'"):
         argument.append(following if following == quote else line[position])
         return 2 if following == quote else 1
-    if following == ord("x") and _HEX(line, position + 2):
+    if following == ord("x") and _match_hex_byte(line, position + 2):
         argument.append(int(line[position + 2 : position + 4], 16))
         return 4
     argument += _ESCAPES.get(following, bytes((following,)))
     return 2
 
 
-def _number(line: bytes) -> int | None:
+def _parse_length(line: bytes) -> int | None:
     digits = line.removesuffix(b"\r")
-    return int(digits) if _TYPED(digits) else None
+    return int(digits) if _match_integer(digits) else None
 
 
-def _character(byte: int) -> str:
+def _format_byte(byte: int) -> str:
     return chr(byte) if 0x20 <= byte < 0x7F else f"\\x{byte:02x}"

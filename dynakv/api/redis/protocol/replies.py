@@ -1,7 +1,9 @@
-"""Replies in the Redis protocol, versions 2 and 3.
+"""Encoding of replies in the Redis protocol, RESP2 and RESP3.
 
-https://redis.io/docs/latest/develop/reference/protocol-spec/ - what differs between the versions
-(null, maps) takes the version as an argument; everything else is the same bytes in both.
+Nulls, maps and verbatim strings differ between the two versions, so their encoders take the version
+as an argument. All other replies are identical in both.
+
+Specification: https://redis.io/docs/latest/develop/reference/protocol-spec/
 """
 
 from collections.abc import Iterable, Sequence
@@ -20,9 +22,10 @@ ONE: Final = b":1\r\n"
 EMPTY_ARRAY: Final = b"*0\r\n"
 NULLS: Final = {2: b"$-1\r\n", 3: b"_\r\n"}
 
-# A look-up is a third of the time of formatting, and most values are short.
-_HEADS: Final = tuple(b"$%d\r\n" % length for length in range(1_024))
-_HEADS_COUNT: Final = len(_HEADS)
+# Precomputed headers for short bulk strings. Most values are short, and a lookup takes a third of
+# the time of formatting.
+_BULK_HEADERS: Final = tuple(b"$%d\r\n" % length for length in range(1_024))
+_BULK_HEADER_COUNT: Final = len(_BULK_HEADERS)
 
 _CODES: Final = {
     ErrorKind.INVALID: "ERR",
@@ -35,85 +38,90 @@ _CODES: Final = {
 
 
 class CommandError(UsageError):
-    """A command is wrong in itself; the text is the whole error reply, code included."""
+    """A command is invalid. The message is the complete error reply, including its code."""
 
 
 SYNTAX_ERROR: Final = "ERR syntax error"
 NOT_AN_INTEGER: Final = "ERR value is not an integer or out of range"
 CHANGED_TOO_OFTEN: Final = (
-    f"OVERLOADED the keys changed {limits.RESP_ATOMIC_ATTEMPTS_MAX} times while this was tried;"
-    " nothing was done, try again"
+    f"OVERLOADED the keys changed {limits.RESP_ATOMIC_ATTEMPTS_MAX} times while the command was"
+    " being retried; nothing was done, try again"
 )
 
 
 def bulk(value: bytes) -> bytes:
-    """Return a bulk string."""
+    """Encode bytes as a bulk string."""
     length = len(value)
-    head = _HEADS[length] if length < _HEADS_COUNT else b"$%d\r\n" % length
-    return head + value + CRLF
+    header = _BULK_HEADERS[length] if length < _BULK_HEADER_COUNT else b"$%d\r\n" % length
+    return header + value + CRLF
 
 
 def text(value: str) -> bytes:
-    """Return a bulk string of a text."""
+    """Encode text as a bulk string in UTF-8."""
     return bulk(value.encode())
 
 
 def verbatim(value: str, protocol: int) -> bytes:
-    """Return a text that clients should show as it is; in version 2 a bulk string."""
+    """Encode text that clients should display unchanged. In RESP2 this is a bulk string."""
     raw = value.encode()
     return b"=%d\r\ntxt:%b\r\n" % (len(raw) + 4, raw) if protocol == 3 else bulk(raw)
 
 
 def simple(value: str) -> bytes:
-    """Return a simple string, which must be one line."""
+    """Encode a simple string, which must not contain line breaks."""
     return b"+" + value.encode() + CRLF
 
 
 def integer(value: int) -> bytes:
-    """Return an integer."""
+    """Encode an integer."""
     return b":%d\r\n" % value
 
 
 def error(message: str) -> bytes:
-    """Return an error; the first word is its code. Line ends would break the protocol."""
+    """Encode an error, whose first word is its code.
+
+    Line breaks would end the reply early, so they are replaced with spaces.
+    """
     line = message.replace("\r", " ").replace("\n", " ")
     return b"-" + line.encode(errors="surrogateescape") + CRLF
 
 
-def failure(why: Failure) -> bytes:
-    """Return the error that tells the client what it may do next."""
-    return error(f"{_CODES[why.kind]} {why.reason}")
+def failure(cause: Failure) -> bytes:
+    """Encode a failure of the node as an error whose code shows whether a retry is safe."""
+    return error(f"{_CODES[cause.kind]} {cause.reason}")
 
 
 def array(items: Sequence[bytes]) -> bytes:
-    """Return an array of replies."""
-    return b"".join([b"*%d\r\n" % len(items), *items])  # copied once: it may be large
+    """Encode an array of replies that are already encoded."""
+    return b"".join([b"*%d\r\n" % len(items), *items])  # one copy only, as it may be large
 
 
 def bulks(values: Sequence[bytes]) -> bytes:
-    """Return an array of bulk strings."""
+    """Encode an array of bulk strings."""
     return array(list(map(bulk, values)))
 
 
 def mapping(pairs: Iterable[tuple[bytes, bytes]], protocol: int) -> bytes:
-    """Return a map of replies: in version 2 a flat array."""
+    """Encode a map of replies that are already encoded. In RESP2 this is a flat array."""
     flat = [item for pair in pairs for item in pair]
     if protocol == 3:
         return b"%%%d\r\n" % (len(flat) // 2) + b"".join(flat)
     return array(flat)
 
 
-def number(argument: bytes, complaint: str = NOT_AN_INTEGER) -> int:
-    """Return a signed 64-bit integer as Redis reads one. Raises CommandError with `complaint`."""
+def parse_integer(argument: bytes, error_message: str = NOT_AN_INTEGER) -> int:
+    """Parse a signed 64-bit integer by the rules of Redis, or raise CommandError(error_message)."""
     digits = argument[1:] if argument[:1] == b"-" else argument
-    plain = digits.isdigit() and len(digits) <= 19 and (digits[:1] != b"0" or argument == b"0")
-    if plain:
+    is_canonical = (
+        digits.isdigit() and len(digits) <= 19 and (digits[:1] != b"0" or argument == b"0")
+    )
+    if is_canonical:
         value = int(argument)
         if INT64_MIN <= value < -INT64_MIN:
             return value
-    raise CommandError(complaint)
+    raise CommandError(error_message)
 
 
-def shown(argument: bytes, length_max: int = 128) -> str:
-    """Return an argument as an error quotes it."""
+def printable(argument: bytes, length_max: int = 128) -> str:
+    """Decode and shorten an argument so that it can be quoted in an error message."""
     return argument[:length_max].decode(errors="backslashreplace")

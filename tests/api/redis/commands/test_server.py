@@ -49,7 +49,7 @@ def test_config_can_only_be_read(world: World, client: Client) -> None:
     assert client.error("CONFIG GET") == "ERR wrong number of arguments for 'config|get' command"
     assert client.error("CONFIG FOO") == "ERR unknown subcommand 'FOO'. Try CONFIG HELP."
     client.say("CONFIG RESETSTAT")
-    assert world.door.received == 0
+    assert world.door.commands_received == 0
 
 
 def test_command_describes_the_table(world: World, client: Client) -> None:

@@ -4,7 +4,7 @@ import pytest
 
 from dynakv import limits
 from dynakv.api.redis.commands import table
-from dynakv.api.redis.protocol.command import Kind
+from dynakv.api.redis.protocol.command import CommandKind
 from dynakv.node.messages.raft import Execute
 from tests.support.redis import Client, World
 from tests.support.redis_raft import RaftWorld
@@ -17,15 +17,15 @@ def test_the_page_shows_the_table_as_it_is() -> None:
 
 
 def test_nothing_is_both_offered_and_not() -> None:
-    refused = {name for names in table.NOT_OFFERED.values() for name in names.split()}
+    refused = {name for names in table.UNSUPPORTED.values() for name in names.split()}
     assert not refused & set(table.CATALOG)
 
 
 def test_each_command_has_what_its_kind_runs() -> None:
     for command in table.CATALOG.values():
         assert (command.local is None) is not (command.start is None)
-        assert (command.kind is Kind.LOCAL) is (command.local is not None), command.name
-        assert bool(command.first) is bool(command.step), command.name
+        assert (command.kind is CommandKind.LOCAL) is (command.local is not None), command.name
+        assert bool(command.first_key) is bool(command.key_step), command.name
 
 
 @pytest.mark.parametrize("name", [*table.CATALOG])
@@ -39,7 +39,9 @@ def test_no_number_of_arguments_breaks_the_connection(client: Client, name: str)
 
 
 @pytest.mark.parametrize("world_type", [World, RaftWorld])
-@pytest.mark.parametrize("name", [name for name, command in table.CATALOG.items() if command.first])
+@pytest.mark.parametrize(
+    "name", [name for name, command in table.CATALOG.items() if command.first_key]
+)
 def test_an_invalid_key_never_sends_an_empty_batch(world_type: type[World], name: str) -> None:
     """The node treats a request without keys as a broken invariant and exits."""
     world = world_type()

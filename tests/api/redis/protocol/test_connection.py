@@ -8,7 +8,7 @@ import pytest
 from msgspec.structs import replace
 
 from dynakv import limits
-from dynakv.api.redis.protocol.connection import Window
+from dynakv.api.redis.protocol.connection import InflightLimit
 from dynakv.errors import ErrorKind, Failure
 from dynakv.node.messages import CountKeys, Expire, Get, Put
 from tests.support.redis import Client, World, encoded
@@ -292,7 +292,7 @@ def test_half_closed_connections_get_their_replies_before_they_close(
 
 
 def test_quit_is_answered_last_and_nothing_behind_it_runs(world: World) -> None:
-    full = Window().slots
+    full = InflightLimit().slots
     for before in (1, full - 1, full, 3 * full):  # it fits, fills the window, waits in the backlog
         client = world.client()
         client.send_all(*["SET a 1"] * before, "QUIT", "SET b 1", b"*1\r\n$-5\r\n")
@@ -337,7 +337,7 @@ def test_a_lost_connection_leaves_nothing_behind(world: World, client: Client) -
     client.connection.connection_lost(None)
     world.run()
     assert client.replies() == []
-    assert world.door.connected == 0
+    assert world.door.connection_count == 0
     assert client.connection.unanswered == 0
 
 
@@ -462,20 +462,20 @@ def test_what_has_to_be_refused_gets_into_no_column(bad: list[bytes]) -> None:
 
 
 def test_it_opens_with_small_replies_and_stays_open() -> None:
-    window = Window()
+    window = InflightLimit()
     assert 1 < window.slots < limits.RESP_UNANSWERED_MAX
     for _ in range(4):
-        window.sent(10, 50)
+        window.record_replies(10, 50)
     assert window.slots == limits.RESP_UNANSWERED_MAX
-    window.sent(1, 5)
+    window.record_replies(1, 5)
     assert window.slots == limits.RESP_UNANSWERED_MAX
 
 
 def test_it_closes_at_once_with_large_replies_and_never_wholly() -> None:
-    window = Window()
-    window.sent(2, 2 << 20)
+    window = InflightLimit()
+    window.record_replies(2, 2 << 20)
     assert window.slots == limits.RESP_HELD_BYTES_MAX >> 20
-    window.sent(1, 2 * limits.RESP_HELD_BYTES_MAX)
+    window.record_replies(1, 2 * limits.RESP_HELD_BYTES_MAX)
     assert window.slots == 1
-    window.sent(1, 0)
+    window.record_replies(1, 0)
     assert 1 <= window.slots <= 2

@@ -8,14 +8,14 @@ from random import Random
 import pytest
 
 from dynakv import limits
-from dynakv.api.redis.protocol.batching import Slot
-from dynakv.api.redis.protocol.ordering import KeyOrder, Waiting, WaitingCommands
+from dynakv.api.redis.protocol.batching import ReplySlot
+from dynakv.api.redis.protocol.ordering import KeyOrder, WaitingCommand, WaitingCommands
 from dynakv.node.messages import Put
 from tests.support.redis import Client, World
 from tests.support.redis_raft import RaftWorld
 
 
-def told(blockers: list[Slot], slots: list[Slot]) -> set[int]:
+def told(blockers: list[ReplySlot], slots: list[ReplySlot]) -> set[int]:
     """Return the places of the blockers among the slots."""
     return {next(i for i, slot in enumerate(slots) if slot is one) for one in blockers}
 
@@ -25,14 +25,14 @@ def test_whoever_shares_a_key_with_a_write_waits(client: Client, seed: int) -> N
     """For it, or for one that waits for it."""
     dice = Random(seed)
     order = KeyOrder()
-    slots: list[Slot] = []
+    slots: list[ReplySlot] = []
     named: list[tuple[set[bytes], bool]] = []
     waits_for: list[set[int]] = []  # directly or not
     for _ in range(200):
-        slot = Slot(None, client.connection)
+        slot = ReplySlot(None, client.connection)
         keys = [b"%d" % dice.randrange(6) for _ in range(dice.choice((1, 1, 3)))]
         writes = dice.random() < 0.3
-        blockers = order.writing(slot, keys, None) if writes else order.reading(slot, keys)
+        blockers = order.add_write(slot, keys, None) if writes else order.add_read(slot, keys)
         direct = told(blockers, slots)
         slots.append(slot)
         wanted = {
@@ -66,39 +66,41 @@ def test_reads_of_several_keys_run_side_by_side(world: World, client: Client) ->
 
 def test_a_key_that_a_write_names_often_has_its_reads_in_the_way_once(client: Client) -> None:
     order = KeyOrder()
-    reads = [Slot(None, client.connection) for _ in range(100)]
+    reads = [ReplySlot(None, client.connection) for _ in range(100)]
     for read in reads:
-        order.reading(read, [b"a"])
-    assert len(order.writing(Slot(None, client.connection), [b"a"] * 100, None)) == len(reads)
+        order.add_read(read, [b"a"])
+    assert len(order.add_write(ReplySlot(None, client.connection), [b"a"] * 100, None)) == len(
+        reads
+    )
 
 
 def test_answered_commands_are_forgotten_while_others_are_not(client: Client) -> None:
     order = KeyOrder()
-    first = Slot(None, client.connection)
-    order.reading(first, [b"a"])
+    first = ReplySlot(None, client.connection)
+    order.add_read(first, [b"a"])
     for i in range(10 * limits.RESP_UNANSWERED_MAX):
-        slot = Slot(None, client.connection)
-        order.reading(slot, [b"a", b"%d" % i])
+        slot = ReplySlot(None, client.connection)
+        order.add_read(slot, [b"a", b"%d" % i])
         slot.reply = b""
         order.prune()
-    assert order._remembered() <= 4 * limits.RESP_UNANSWERED_MAX
-    assert order.writing(Slot(None, client.connection), [b"a"], None) == [first]
+    assert order._tracked_count() <= 4 * limits.RESP_UNANSWERED_MAX
+    assert order.add_write(ReplySlot(None, client.connection), [b"a"], None) == [first]
 
 
 def test_answered_reads_of_many_keys_are_forgotten_too(client: Client) -> None:
     order = KeyOrder()
-    last = Slot(None, client.connection)
-    order.reading(last, [b"a"])
+    last = ReplySlot(None, client.connection)
+    order.add_read(last, [b"a"])
     for i in range(20):
-        reads = [Slot(None, client.connection) for _ in range(limits.RESP_UNANSWERED_MAX)]
+        reads = [ReplySlot(None, client.connection) for _ in range(limits.RESP_UNANSWERED_MAX)]
         for read in reads:
-            order.reading(read, [b"%d" % i])
+            order.add_read(read, [b"%d" % i])
         last.reply, last = b"", reads.pop()  # something is unanswered always
         for read in reads:
             read.reply = b""
         order.prune()
     assert sum(map(len, order._earlier.values())) <= 4 * limits.RESP_UNANSWERED_MAX
-    assert order.writing(Slot(None, client.connection), [b"19"], None) == [last]
+    assert order.add_write(ReplySlot(None, client.connection), [b"19"], None) == [last]
 
 
 def test_a_set_that_is_refused_does_not_hide_an_unanswered_one_of_its_key() -> None:
@@ -115,16 +117,16 @@ def test_a_set_that_is_refused_does_not_hide_an_unanswered_one_of_its_key() -> N
 MIB = 1 << 20
 
 
-def waiting(client: Client, blockers: list[Slot], size: int = 0) -> Waiting:
+def waiting(client: Client, blockers: list[ReplySlot], size: int = 0) -> WaitingCommand:
     connection = client.connection
-    command = connection.door.find(b"SET")
+    command = connection.door.find_command(b"SET")
     assert command is not None
-    slot = Slot(None, connection)
-    return Waiting(command, connection.scope, [b"SET", b"a", b"1"], slot, blockers, size)
+    slot = ReplySlot(None, connection)
+    return WaitingCommand(command, connection.scope, [b"SET", b"a", b"1"], slot, blockers, size)
 
 
 def test_a_command_is_ready_when_all_its_blockers_are_answered(client: Client) -> None:
-    first, second = Slot(None, client.connection), Slot(None, client.connection)
+    first, second = ReplySlot(None, client.connection), ReplySlot(None, client.connection)
     one, other = waiting(client, [first, second]), waiting(client, [second])
     commands = WaitingCommands()
     assert commands.add(one)
@@ -138,14 +140,14 @@ def test_a_command_is_ready_when_all_its_blockers_are_answered(client: Client) -
 
 
 def test_one_blocker_of_many_keys_is_looked_at_once(client: Client) -> None:
-    first, second = Slot(None, client.connection), Slot(None, client.connection)
+    first, second = ReplySlot(None, client.connection), ReplySlot(None, client.connection)
     one = waiting(client, [first, second] * 1_000)
     WaitingCommands().add(one)
     assert one.blockers == [first, second]
 
 
 def test_room_comes_back_with_what_is_taken_out(client: Client) -> None:
-    blocker, stuck = Slot(None, client.connection), Slot(None, client.connection)
+    blocker, stuck = ReplySlot(None, client.connection), ReplySlot(None, client.connection)
     commands = WaitingCommands()
     half = limits.RESP_WAITING_BYTES_MAX // 2
     assert commands.add(waiting(client, [blocker], half))

@@ -42,7 +42,7 @@ def test_every_kind_of_failure_has_a_code() -> None:
 
 @pytest.mark.parametrize("good", ["0", "-1", "9223372036854775807", "-9223372036854775808"])
 def test_integers_of_64_bits_are_read(good: str) -> None:
-    assert replies.number(good.encode()) == int(good)
+    assert replies.parse_integer(good.encode()) == int(good)
 
 
 @pytest.mark.parametrize(
@@ -50,4 +50,4 @@ def test_integers_of_64_bits_are_read(good: str) -> None:
 )
 def test_what_redis_takes_for_no_integer_is_refused(bad: str) -> None:
     with pytest.raises(CommandError, match="value is not an integer or out of range"):
-        replies.number(bad.encode())
+        replies.parse_integer(bad.encode())
