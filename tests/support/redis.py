@@ -1,4 +1,4 @@
-"""A door without sockets, a node and a clock: everything happens when the test says so."""
+"""A Redis server with a fake node, sockets and clock, which tests drive step by step."""
 
 from collections import deque
 from collections.abc import Callable
@@ -47,59 +47,60 @@ WRITER = 7
 
 
 class FakeNode:
-    """An inbox with a dict behind it. Messages wait until the test has them answered.
+    """A node that stores records in a dict. Requests wait until the test calls `respond`.
 
-    Keyspace 0 is leaderless, keyspace 1 of this mode.
+    Database 0 (`default`) is leaderless, and database 1 (`cache`) has the given mode.
     """
 
     def __init__(self, mode: Mode = Mode.LEADERLESS) -> None:
         self.records: dict[tuple[str, bytes], Record] = {}
         self.waiting: deque[tuple[ClientMessage, Callable[[ClientReply], None]]] = deque()
-        self.asked: list[Any] = []
+        self.requests: list[Any] = []
         self.full = False
         self.page_keys = 256
         self.count_groups = 256
-        self.unlike: set[int] = set()  # groups whose replicas differ
+        # shard groups whose replicas report different counts
+        self.differing_groups: set[int] = set()
         self.failing: Callable[[Any, int], Failure | None] = lambda message, entry: None
         self.time = WALL_MS << 16
         members = [Member(NodeId(f"n{i}"), f"127.0.0.1:{i}") for i in (1, 2, 3)]
         cache = KeyspaceSettings("cache", mode=mode, groups=4, redis_number=1)
         keyspaces = [cache, KeyspaceSettings("default", groups=4)]
-        self.the_layout = first_layout(members, keyspaces)
-        self.groups = RaftGroups(self.the_layout)
+        self.current_layout = first_layout(members, keyspaces)
+        self.groups = RaftGroups(self.current_layout)
 
-    # --- what doors call ---------------------------------------------------------------------
+    # --- methods that the server calls -------------------------------------------------------
 
     def client(self, message: ClientMessage, answer: Callable[[ClientReply], None]) -> bool:
         if self.full:
             return False
-        self.asked.append(message)
+        self.requests.append(message)
         self.waiting.append((message, answer))
         return True
 
     def layout(self) -> Layout:
-        return self.the_layout
+        return self.current_layout
 
     def header(self) -> Header:
-        return Header(PROTOCOL_VERSION, "n1", self.the_layout.cluster_id, 77, 5, 1, self.time)
+        return Header(PROTOCOL_VERSION, "n1", self.current_layout.cluster_id, 77, 5, 1, self.time)
 
     def member_views(self) -> dict[str, MemberView]:
         return {"n1": MemberView(True, "", 0), "n2": MemberView(False, "", None)}
 
-    # --- what tests call ---------------------------------------------------------------------
+    # --- methods that tests call -------------------------------------------------------------
 
-    def told(self, part: object) -> object:
-        """Return what becomes of an answer of a Raft keyspace on its way."""
-        return part
+    def alter_response(self, response: object) -> object:
+        """Return a response of a Raft keyspace unchanged. Subclasses override this to alter it."""
+        return response
 
-    def answer(self, place: int = 0) -> None:
-        """Answer the message that waits at this place."""
-        self.waiting.rotate(-place)
+    def respond(self, index: int = 0) -> None:
+        """Respond to the waiting request at position `index`."""
+        self.waiting.rotate(-index)
         message, answer = self.waiting.popleft()
-        self.waiting.rotate(place)
+        self.waiting.rotate(index)
         if self.groups.is_raft(message.keyspace):
-            for part in self.groups.answer(message):
-                answer(self.told(part))
+            for response in self.groups.answer(message):
+                answer(self.alter_response(response))
             return
         if isinstance(message, List):
             failure = self.failing(message, 0)
@@ -117,9 +118,9 @@ class FakeNode:
             else:
                 answer(Refused([entry], failure))
         if good:
-            answer(self._do(message, good))
+            answer(self._execute(message, good))
 
-    def _do(self, message: Put | Get | Expire, entries: list[int]) -> ClientReply:
+    def _execute(self, message: Put | Get | Expire, entries: list[int]) -> ClientReply:
         if isinstance(message, Get):
             return Found(entries, [self._find(message.keyspace, message.keys[i]) for i in entries])
         if isinstance(message, Expire):
@@ -162,19 +163,19 @@ class FakeNode:
         return True
 
     def _count(self, message: CountKeys) -> KeysCounted:
-        """Count `count_groups` groups; of those in `unlike` it does not know."""
+        """Count the keys of the next `count_groups` shard groups, except differing ones."""
         placement = Placement(self._keyspace(message.keyspace), NodeId("n1"))
         end = min(message.first + self.count_groups, len(placement.replicas))
-        live = [where for where, record in self.records.items() if record.value is not None]
+        live = [row_id for row_id, record in self.records.items() if record.value is not None]
         keys = [key for keyspace, key in live if keyspace == message.keyspace]
-        asked = range(message.first, end)
-        unlike = [group for group in asked if group in self.unlike]
-        known = [g for g in placement.groups_of(keys) if g in asked and g not in unlike]
+        groups = range(message.first, end)
+        differing = [group for group in groups if group in self.differing_groups]
+        known = [g for g in placement.groups_of(keys) if g in groups and g not in differing]
         following = end if end < len(placement.replicas) else None
-        return KeysCounted([0], len(known), unlike, following)
+        return KeysCounted([0], len(known), differing, following)
 
     def _keyspace(self, name: str) -> Keyspace:
-        return next(k for k in self.the_layout.keyspaces if k.settings.name == name)
+        return next(k for k in self.current_layout.keyspaces if k.settings.name == name)
 
     def _list(self, message: List) -> Listed:
         placement = Placement(self._keyspace(message.keyspace), NodeId("n1"))
@@ -195,14 +196,14 @@ class FakeNode:
 
 
 class FakeTransport:
-    """Keeps what is written; a test may stop taking it."""
+    """A transport that records the written bytes and whether reading is paused."""
 
     def __init__(self) -> None:
         self.written = b""
         self.writes = 0
         self.reading = True
         self.closed = False
-        self.ended = False  # for the client, who may still send
+        self.ended = False  # `write_eof` was called, but the client may still send
 
     def write(self, data: bytes) -> None:
         assert not self.closed
@@ -234,111 +235,111 @@ class FakeTransport:
 
 
 class Client:
-    """One connection, from the client's side."""
+    """The client's side of one connection."""
 
-    def __init__(self, world: "World", connection: Connection) -> None:
-        self._world = world
+    def __init__(self, world: "Harness", connection: Connection) -> None:
+        self._harness = world
         self.connection = connection
         self.transport = FakeTransport()
         self._reader = hiredis.Reader(protocolError=AssertionError, replyError=Exception)
         connection.connection_made(self.transport)  # type: ignore[arg-type]
 
     def send(self, data: bytes) -> None:
-        """Let bytes arrive, without anything else happening."""
+        """Deliver bytes to the connection, without running any scheduled callbacks."""
         self.connection.data_received(data)
 
     def send_all(self, *commands: str | bytes | list[bytes]) -> None:
-        """Let commands arrive in one chunk."""
+        """Deliver several commands in one chunk."""
         self.send(b"".join(map(encoded, commands)))
 
-    def taken(self) -> bytes:
-        """Return the bytes that came since the last look."""
-        self._world.turns()
+    def take_bytes(self) -> bytes:
+        """Run the scheduled callbacks, and return the bytes received since the last call."""
+        self._harness.run_callbacks()
         data, self.transport.written = self.transport.written, b""
         return data
 
     def replies(self) -> list[Any]:
-        """Return the replies that came since the last look; errors as exceptions."""
-        self._reader.feed(self.taken())
+        """Return the replies received since the last call, with errors as exceptions."""
+        self._reader.feed(self.take_bytes())
         found = []
         while (reply := self._reader.gets()) is not False:
             found.append(reply)
         return found
 
-    def say(self, command: str | bytes | list[bytes]) -> Any:
-        """Send a command, let everything happen, return its only reply."""
+    def call(self, command: str | bytes | list[bytes]) -> Any:
+        """Send a command, let the node respond to everything, and return the single reply."""
         self.send_all(command)
-        self._world.run()
+        self._harness.run()
         found = self.replies()
         assert len(found) == 1, found
         return found[0]
 
     def error(self, command: str | bytes | list[bytes]) -> str:
-        """Return the text of the error that the command is answered with."""
-        reply = self.say(command)
+        """Send a command that must fail, and return the text of its error."""
+        reply = self.call(command)
         assert isinstance(reply, Exception), reply
         return str(reply)
 
 
-class World:
-    """A door on a fake node."""
+class Harness:
+    """A `RedisServer` connected to a fake node, with an event loop that the test runs by hand."""
 
     def __init__(self, node: FakeNode | None = None, **settings: Any) -> None:
         self.node = node or FakeNode()
         self.now_ms = WALL_MS
         self._soon: deque[Callable[[], None]] = deque()
-        self.later: list[tuple[float, Callable[[], None]]] = []  # what is to be done in how long
+        self.timers: list[tuple[float, Callable[[], None]]] = []  # (delay in seconds, callback)
         self.door = RedisServer(
             self.node,  # type: ignore[arg-type]
             wall_ms=lambda: self.now_ms,
             random=Random(1),
             call_soon=self._soon.append,
-            call_later=lambda seconds, do: self.later.append((seconds, do)),
+            call_later=lambda seconds, callback: self.timers.append((seconds, callback)),
             **settings,
         )
 
     def client(self) -> Client:
-        """Let a client connect."""
+        """Connect a new client."""
         return Client(self, self.door.create_connection())
 
-    def turns(self) -> None:
-        """Run what is due, without the node answering anything."""
+    def run_callbacks(self) -> None:
+        """Run the scheduled callbacks, without letting the node respond."""
         while self._soon:
             self._soon.popleft()()
 
-    def wait(self) -> None:
-        """Let the time come for what was to be done later."""
-        later, self.later = self.later, []
-        for _, do in later:
-            do()
-        self.turns()
+    def fire_timers(self) -> None:
+        """Fire all pending timers, then run the scheduled callbacks."""
+        timers, self.timers = self.timers, []
+        for _, callback in timers:
+            callback()
+        self.run_callbacks()
 
     def run(self) -> None:
-        """Run until nothing is left to do; the node answers at once."""
-        self.turns()
+        """Run callbacks and let the node respond until no work is left."""
+        self.run_callbacks()
         while self.node.waiting:
-            self.node.answer()
-            self.turns()
+            self.node.respond()
+            self.run_callbacks()
 
-    def asked(self) -> list[Any]:
-        """Return the messages that reached the node since the last look."""
-        self.turns()
-        asked, self.node.asked = self.node.asked, []
-        return asked
+    def take_requests(self) -> list[Any]:
+        """Return the requests that have reached the node since the last call."""
+        self.run_callbacks()
+        requests, self.node.requests = self.node.requests, []
+        return requests
 
 
 def encoded(command: str | bytes | list[bytes]) -> bytes:
-    """Return the request for words, split at spaces where it is a text."""
+    """Encode a command as a RESP request. A str is split at spaces, and bytes stay as is."""
     if isinstance(command, bytes):
         return command
     words = command.encode().split(b" ") if isinstance(command, str) else command
     return b"*%d\r\n" % len(words) + b"".join(b"$%d\r\n%b\r\n" % (len(w), w) for w in words)
 
 
-def fill(client: Client, count: int, prefix: str = "k") -> list[bytes]:
-    """Write so many keys, and return them in order."""
+def write_keys(client: Client, count: int, prefix: str = "k") -> list[bytes]:
+    """Write `count` keys, and return them in sorted order."""
     keys = [f"{prefix}{i:04}".encode() for i in range(count)]
     for start in range(0, count, 500):
         pairs = [word for key in keys[start : start + 500] for word in (key, b"v")]
-        assert client.say([b"MSET", *pairs]) == b"OK"
+        assert client.call([b"MSET", *pairs]) == b"OK"
     return keys

@@ -1,7 +1,8 @@
-"""What Redis answers, command by command: our door must, and `tests/api/redis/commands/test_atomic.py` asks both.
+"""Command sequences with the replies that Redis gives. DynaKV must give the same replies.
 
-Keys of one story lie in one shard group (the tag `{t}`). A reply is as redis-py's parser gives it;
-an error is its text in `Err`.
+The tests run each sequence against DynaKV and against a real redis-server. All keys of a sequence
+are in one shard group because they share the hash tag `{t}`. Replies are written as redis-py's
+parser returns them, and an error is its text wrapped in `Err`.
 """
 
 from typing import Any
@@ -18,9 +19,9 @@ NOT_INTEGER = Err("ERR value is not an integer or out of range")
 OVERFLOW = Err("ERR increment or decrement would overflow")
 MAX = 9223372036854775807
 
-Story = list[tuple[str, Any]]
+CommandSequence = list[tuple[str, Any]]
 
-STORIES: dict[str, Story] = {
+SEQUENCES: dict[str, CommandSequence] = {
     "set with a condition": [
         ("SET {t}k 1 NX", b"OK"),
         ("SET {t}k 2 NX", None),
@@ -43,7 +44,7 @@ STORIES: dict[str, Story] = {
         ("SET {t}m 9 NX XX", SYNTAX),
         ("SET {t}m 9 NX EX 0", Err("ERR invalid expire time in 'set' command")),
     ],
-    "the least integer": [
+    "the smallest integer": [
         ("SET {t}n 5", b"OK"),
         (f"INCRBY {{t}}n {-MAX - 1}", 4 - MAX),
         (f"INCRBY {{t}}n {-MAX - 1}", OVERFLOW),
@@ -54,7 +55,7 @@ STORIES: dict[str, Story] = {
         (f"PEXPIRE {{t}}n {-MAX - 1}", 1),
         ("EXISTS {t}n", 0),
     ],
-    "what failed in a transaction left nothing for what follows": [
+    "a failed command in a transaction has no effect on later ones": [
         ("SET {t}a 1", b"OK"),
         ("MULTI", b"OK"),
         ("MSETNX {t}w word {t}a 2", b"QUEUED"),
@@ -67,13 +68,13 @@ STORIES: dict[str, Story] = {
         ("EXEC", [OVERFLOW, -2]),
         ("MGET {t}a {t}w {t}n", [b"1", b"1", b"-2"]),
     ],
-    "a copy of itself": [
+    "copying a key onto itself": [
         ("COPY {t}a {t}a", Err("ERR source and destination objects are the same")),
         ("SET {t}a 1", b"OK"),
         ("COPY {t}a {t}a REPLACE", Err("ERR source and destination objects are the same")),
         ("RENAME {t}a {t}a", b"OK"),
     ],
-    "unwatch comes too late in a transaction": [
+    "unwatch has no effect inside a transaction": [
         ("WATCH {t}k", b"OK"),
         ("SET {t}k 1", b"OK"),
         ("MULTI", b"OK"),
@@ -241,7 +242,7 @@ STORIES: dict[str, Story] = {
         ("MULTI", b"OK"),
         ("EXEC", []),
     ],
-    "what cannot be done does not hold up the others": [
+    "a failed command does not stop the rest of a transaction": [
         ("SET {t}w word", b"OK"),
         ("MULTI", b"OK"),
         ("SET {t}a 1 NX", b"QUEUED"),

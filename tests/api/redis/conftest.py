@@ -1,15 +1,15 @@
-"""Fixtures of the Redis door's tests."""
+"""Fixtures for the tests of the Redis API."""
 
 import pytest
 
-from tests.support.redis import Client, World
+from tests.support.redis import Client, Harness
 
 
 @pytest.fixture
-def world() -> World:
-    return World()
+def world() -> Harness:
+    return Harness()
 
 
 @pytest.fixture
-def client(world: World) -> Client:
+def client(world: Harness) -> Client:
     return world.client()

@@ -1,4 +1,4 @@
-"""Real clients against a real cluster, and the same commands against a real Redis."""
+"""Tests with real Redis clients and a real cluster, and a comparison with redis-server."""
 
 import asyncio
 import shutil
@@ -14,14 +14,14 @@ import redis.asyncio
 
 from dynakv.server.ports import HOST, free_ports
 from tests.process.harness import Clients, Cluster, planned
-from tests.support.redis import World, encoded
+from tests.support.redis import Harness, encoded
 
 pytestmark = pytest.mark.slow
 
-WITHIN_S = 60
+TIMEOUT_S = 60
 
 
-def needs(tool: str) -> str:
+def require_tool(tool: str) -> str:
     path = shutil.which(tool)
     if path is None:
         pytest.skip(f"{tool} is not installed")
@@ -34,7 +34,7 @@ def run(*command: object, stdin: str = "") -> str:
         input=stdin,
         capture_output=True,
         text=True,
-        timeout=WITHIN_S,
+        timeout=TIMEOUT_S,
         check=True,
     )
     return done.stdout
@@ -42,7 +42,7 @@ def run(*command: object, stdin: str = "") -> str:
 
 @pytest.fixture(scope="module")
 def ports(tmp_path_factory: pytest.TempPathFactory) -> Iterator[list[int]]:
-    """The Redis ports of three nodes that serve."""
+    """Start a cluster of three nodes, and yield their Redis ports."""
     with planned(tmp_path_factory.mktemp("cluster")) as cluster:
         found = free_ports(3)
         for node, port in zip(cluster.nodes, found, strict=True):
@@ -52,7 +52,7 @@ def ports(tmp_path_factory: pytest.TempPathFactory) -> Iterator[list[int]]:
 
 
 async def serve(cluster: Cluster) -> None:
-    async with asyncio.timeout(WITHIN_S):
+    async with asyncio.timeout(TIMEOUT_S):
         await cluster.start()
         async with Clients(cluster) as clients:
             await clients.until_serving()
@@ -70,7 +70,7 @@ def connected(port: int, protocol: int = 3) -> Iterator[Any]:
 
 
 @pytest.mark.parametrize("protocol", [2, 3])
-def test_redis_py_works_as_its_users_know_it(ports: list[int], protocol: int) -> None:
+def test_common_redis_py_commands_work(ports: list[int], protocol: int) -> None:
     with connected(ports[0], protocol) as client:
         assert client.ping()
         assert client.set("a", "1")
@@ -117,7 +117,7 @@ def test_redis_py_pipelines_with_and_without_transactions(ports: list[int]) -> N
             assert "needs a Raft keyspace" in str(results[-1])
 
 
-def test_what_one_node_took_another_one_shows(ports: list[int]) -> None:
+def test_writes_and_scan_cursors_work_across_nodes(ports: list[int]) -> None:
     with connected(ports[0]) as one, connected(ports[2]) as other:
         assert one.set("a", "x" * 500_000)
         assert other.get("a") == "x" * 500_000
@@ -127,7 +127,7 @@ def test_what_one_node_took_another_one_shows(ports: list[int]) -> None:
         one.mset({f"k{i:03}": "v" for i in range(100)})
         cursor, first = one.scan(0, count=20)
         assert 20 <= len(first) < 101
-        while cursor:  # deleted keys may lie behind the last one
+        while cursor:  # tombstones may follow the last key
             cursor, more = other.scan(cursor, count=100)
             first += more
         assert len(first) == len(set(first)) == 101
@@ -145,27 +145,27 @@ def test_redis_py_asyncio_with_many_tasks(ports: list[int]) -> None:
 
 
 def test_redis_cli_works_interactively_and_in_bulk(ports: list[int]) -> None:
-    cli = needs("redis-cli")
+    cli = require_tool("redis-cli")
     assert run(cli, "-p", ports[0], "SET", "cli", "1").strip() == "OK"
     assert run(cli, "-3", "-p", ports[1], "GET", "cli").strip() == "1"
     script = "".join(f"SET bulk{i} {i}\n" for i in range(1_000))
     assert run(cli, "-p", ports[0], stdin=script).count("OK") == 1_000
     stream = b"".join(encoded(f"SET pipe{i} {i}") for i in range(5_000)).decode()
-    said = run(cli, "-p", ports[0], "--pipe", stdin=stream)
-    assert "errors: 0, replies: 5000" in said
+    output = run(cli, "-p", ports[0], "--pipe", stdin=stream)
+    assert "errors: 0, replies: 5000" in output
     listed = run(cli, "-p", ports[2], "--scan", "--pattern", "pipe*")
     assert len(set(listed.split())) == 5_000
 
 
 @pytest.mark.parametrize("pipeline", [1, 16])
 def test_redis_benchmark_runs_without_an_error(ports: list[int], pipeline: int) -> None:
-    tool = needs("redis-benchmark")
-    said = run(
+    tool = require_tool("redis-benchmark")
+    output = run(
         tool,
         *("-p", ports[0], "-t", "ping_inline,ping_mbulk,set,get,mset", "-c", 20),
         *("-n", 2_000, "-r", 1_000, "-P", pipeline, "--csv"),
     )
-    lines = said.splitlines()
+    lines = output.splitlines()
     assert [line.split('"')[1].split()[0] for line in lines[1:]] == [
         "PING_INLINE",
         "PING_MBULK",
@@ -175,10 +175,10 @@ def test_redis_benchmark_runs_without_an_error(ports: list[int], pipeline: int) 
     ]
 
 
-# --- the same to a real Redis ----------------------------------------------------------------
+# --- comparison with a real Redis ------------------------------------------------------------
 
-# Commands whose replies, errors included, must be the same bytes in both protocol versions.
-SAME = """
+# Commands whose replies, including errors, must be identical to those of Redis in RESP2 and RESP3.
+COMPARED_COMMANDS = """
 SET a Hello|GET a|get a|GET nope|GET|GET a b|SET a|SET a 1 FOO|SET a 1 EX|SET a 1 EX x
 SET a 1 EX 0|SET a 1 PX -5|SET a 1 EX 10 PX 10|SET a 1 NX XX|SET a 1 EX 10 KEEPTTL|SET a 1 EX 01
 SETEX a 0 v|SETEX a x v|PSETEX a -5 v|SETEX a 10 v|TTL a|SET a 12 KEEPTTL|TTL a|PERSIST a|PERSIST a
@@ -218,7 +218,7 @@ PROTOCOL_ERRORS = [
 
 @pytest.fixture(scope="module")
 def redis_port(tmp_path_factory: pytest.TempPathFactory) -> Iterator[int]:
-    server = needs("redis-server")
+    server = require_tool("redis-server")
     (port,) = free_ports(1)
     process = subprocess.Popen(
         [server, "--port", str(port), "--bind", HOST, "--save", ""],
@@ -226,7 +226,7 @@ def redis_port(tmp_path_factory: pytest.TempPathFactory) -> Iterator[int]:
         stdout=subprocess.DEVNULL,
     )
     client = redis.Redis(host=HOST, port=port)
-    end = time.monotonic() + WITHIN_S
+    end = time.monotonic() + TIMEOUT_S
     while True:
         try:
             client.ping()
@@ -240,10 +240,10 @@ def redis_port(tmp_path_factory: pytest.TempPathFactory) -> Iterator[int]:
 
 
 def exchange(port: int, data: bytes) -> bytes:
-    """Send bytes, end the sending, return all that comes back."""
+    """Send bytes, and return everything that the server sends until it closes the connection."""
 
     async def talk() -> bytes:
-        async with asyncio.timeout(WITHIN_S):
+        async with asyncio.timeout(TIMEOUT_S):
             reader, writer = await asyncio.open_connection(HOST, port)
             writer.write(data)
             answer = await reader.read()
@@ -255,43 +255,45 @@ def exchange(port: int, data: bytes) -> bytes:
 
 @pytest.mark.parametrize("protocol", [2, 3])
 def test_replies_are_the_same_bytes_as_those_of_redis(redis_port: int, protocol: int) -> None:
-    client = World().client()
+    client = Harness().client()
     hello = encoded(f"HELLO {protocol}")
-    client.say(hello)
+    client.call(hello)
     differing = []
-    commands = [command for line in SAME.split("\n") if line for command in line.split("|")]
-    theirs = stepwise(redis_port, hello, commands)
-    for command, reply in zip(commands, theirs, strict=True):
+    commands = [
+        command for line in COMPARED_COMMANDS.split("\n") if line for command in line.split("|")
+    ]
+    expected = replies_from_redis(redis_port, hello, commands)
+    for command, reply in zip(commands, expected, strict=True):
         client.send_all(command)
-        client._world.run()
-        mine = client.taken()
-        if mine != reply:
-            differing.append((command, mine, reply))
+        client._harness.run()
+        actual = client.take_bytes()
+        if actual != reply:
+            differing.append((command, actual, reply))
     assert not differing, "\n".join(f"{c}: {m!r} here, {t!r} there" for c, m, t in differing)
 
 
-def stepwise(port: int, hello: bytes, commands: list[str]) -> list[bytes]:
-    """Return Redis's reply to each command."""
+def replies_from_redis(port: int, hello: bytes, commands: list[str]) -> list[bytes]:
+    """Send the commands to Redis one at a time, and return each reply."""
 
     async def talk() -> list[bytes]:
         reader, writer = await asyncio.open_connection(HOST, port)
         replies = []
         for request in (encoded("FLUSHALL"), hello, *map(encoded, commands)):
             writer.write(request)
-            # Redis writes a reply with one call, and none is larger than what one read takes.
+            # Redis sends each reply with one write, and every reply fits into one read.
             replies.append(await reader.read(1 << 20))
         writer.close()
         return replies[2:]
 
-    return asyncio.run(asyncio.wait_for(talk(), WITHIN_S))
+    return asyncio.run(asyncio.wait_for(talk(), TIMEOUT_S))
 
 
 @pytest.mark.parametrize("data", PROTOCOL_ERRORS)
 def test_protocol_errors_are_those_of_redis(redis_port: int, data: bytes) -> None:
-    client = World().client()
+    client = Harness().client()
     client.send(data)
-    theirs = exchange(redis_port, data).removesuffix(b"\r\n")
-    assert client.taken().startswith(theirs)  # ours may go on to name a limit
+    expected = exchange(redis_port, data).removesuffix(b"\r\n")
+    assert client.take_bytes().startswith(expected)  # DynaKV's message may add the limit
     assert client.transport.ended
 
 

@@ -1,3 +1,5 @@
+"""Tests of the settings for the Redis listener and for Redis database numbers."""
+
 from pathlib import Path
 
 import pytest
@@ -7,7 +9,7 @@ from dynakv.errors import UsageError
 from dynakv.server.config.load import load
 
 
-def complaint(text: str, tmp_path: Path) -> str:
+def config_error(text: str, tmp_path: Path) -> str:
     file = tmp_path / "node.toml"
     file.write_text(text, encoding="utf-8")
     with pytest.raises(UsageError) as refusal:
@@ -15,28 +17,28 @@ def complaint(text: str, tmp_path: Path) -> str:
     return str(refusal.value)
 
 
-def test_the_door_is_closed_unless_it_has_an_address() -> None:
+def test_the_redis_api_is_disabled_unless_it_has_an_address() -> None:
     assert load().config.listen.redis is None
     flags = {"listen.redis": "127.0.0.1:6401"}
     assert load(flags=flags).config.listen.redis == "127.0.0.1:6401"
 
 
-def test_an_address_beyond_loopback_needs_the_word(tmp_path: Path) -> None:
-    text = complaint('[listen]\nredis = "0.0.0.0:6379"\n', tmp_path)
+def test_a_non_loopback_address_is_rejected_without_the_insecure_flag(tmp_path: Path) -> None:
+    text = config_error('[listen]\nredis = "0.0.0.0:6379"\n', tmp_path)
     assert text.startswith('listen.redis = "0.0.0.0:6379"')
     assert "listens beyond this machine" in text
 
 
-def test_two_doors_do_not_share_an_address(tmp_path: Path) -> None:
-    text = complaint('[listen]\nredis = "127.0.0.1:50051"\n', tmp_path)
+def test_the_redis_and_grpc_listeners_cannot_share_an_address(tmp_path: Path) -> None:
+    text = config_error('[listen]\nredis = "127.0.0.1:50051"\n', tmp_path)
     assert "listen.redis" in text
     assert "must differ from listen.client" in text
 
 
-def test_redis_numbers_are_each_keyspaces_own(tmp_path: Path) -> None:
+def test_redis_database_numbers_must_be_valid_and_unique(tmp_path: Path) -> None:
     tables = [("default", 3), ("a", 0), ("b", 2), ("c", 2)]
     text = "".join(f'[[keyspaces]]\nname = "{n}"\nredis_number = {i}\n' for n, i in tables)
-    first, second, third = complaint(text, tmp_path).splitlines()
+    first, second, third = config_error(text, tmp_path).splitlines()
     rule = "must be 0 for keyspace 'default' and above 0 for all others"
     assert (first[:29], first.endswith(rule)) == ("keyspaces[0].redis_number = 3", True)
     assert (second[:29], second.endswith(rule)) == ("keyspaces[1].redis_number = 0", True)
@@ -65,7 +67,7 @@ def test_demo_nodes_have_a_redis_port_each() -> None:
     assert len({p for n in free.nodes for p in (n.client_port, n.peer_port, n.redis_port)}) == 9
 
 
-def test_a_demo_kept_before_there_was_this_door_goes_on_without(tmp_path: Path) -> None:
+def test_a_saved_demo_without_redis_ports_still_loads(tmp_path: Path) -> None:
     (tmp_path / cluster.PLAN).write_text(
         '{"base_port": 0, "nodes": [{"node_id": "n1", "client_port": 1, "peer_port": 2}]}',
         encoding="utf-8",

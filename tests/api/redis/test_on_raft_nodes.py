@@ -1,48 +1,48 @@
-"""The same stories against real nodes in one process: doors and Raft fit together."""
+"""The command sequences of `redis_replies.py`, run against real Raft nodes in one process."""
 
 import pytest
 
 from dynakv.api.redis.commands.scripting import EXTEND
 from dynakv.core.topology.layout import Layout, Mode
 from dynakv.node.messages import entries_in
-from tests.api.redis.commands.test_atomic import plain
+from tests.api.redis.commands.test_atomic import comparable
 from tests.support.cluster import Cluster
 from tests.support.raft_cluster import RaftNodes
-from tests.support.redis import FakeNode, World
-from tests.support.redis_replies import STORIES, Err
+from tests.support.redis import FakeNode, Harness
+from tests.support.redis_replies import SEQUENCES, Err
 
-PATIENCE_MS = 10_000
-LONG = "9" * 18  # ms
+TIMEOUT_MS = 10_000
+HUGE_TTL = "9" * 18  # ms
 
 
-class Tagged(RaftNodes):
+class HashTagCluster(RaftNodes):
     """Three nodes whose Raft keyspace has hash tags."""
 
     def __init__(self) -> None:
         Cluster.__init__(self, 3, mode=Mode.RAFT, hash_tags=True)
 
 
-class Door(FakeNode):
-    """An inbox of one of these nodes, each message at the next one: most are no leader."""
+class RoundRobinNode(FakeNode):
+    """Forwards each request to the next node of the cluster, so most requests reach a follower."""
 
     def __init__(self) -> None:
         super().__init__()
-        self.cluster = Tagged()
-        self._asked = 0
+        self.cluster = HashTagCluster()
+        self._request_count = 0
 
     def layout(self) -> Layout:
         return self.cluster.layout
 
-    def answer(self, place: int = 0) -> None:
-        self.waiting.rotate(-place)
+    def respond(self, index: int = 0) -> None:
+        self.waiting.rotate(-index)
         message, answer = self.waiting.popleft()
-        self.waiting.rotate(place)
-        self._asked += 1
-        call = self.cluster.submit(message, f"n{self._asked % 3 + 1}")
+        self.waiting.rotate(index)
+        self._request_count += 1
+        call = self.cluster.submit(message, f"n{self._request_count % 3 + 1}")
         self.cluster.run()
         waited_ms = 0
         while sum(len(p.entries) for p in self.cluster.parts(call)) < entries_in(message):  # type: ignore[attr-defined]
-            assert waited_ms < PATIENCE_MS, message
+            assert waited_ms < TIMEOUT_MS, message
             self.cluster.pass_ms(50)
             waited_ms += 50
         for part in self.cluster.parts(call):
@@ -50,18 +50,18 @@ class Door(FakeNode):
 
 
 @pytest.fixture(scope="module")
-def door() -> Door:
-    return Door()
+def node() -> RoundRobinNode:
+    return RoundRobinNode()
 
 
-@pytest.mark.parametrize("name", [*STORIES])
-def test_the_replies_are_those_of_redis(door: Door, name: str) -> None:
-    world = World(door)
-    world.now_ms = door.cluster.now.wall_ms
+@pytest.mark.parametrize("name", [*SEQUENCES])
+def test_the_replies_are_those_of_redis(node: RoundRobinNode, name: str) -> None:
+    world = Harness(node)
+    world.now_ms = node.cluster.now.wall_ms
     client = world.client()
-    client.say("FLUSHDB")
-    for command, reply in STORIES[name]:
-        found = plain(client.say(command))
+    client.call("FLUSHDB")
+    for command, reply in SEQUENCES[name]:
+        found = comparable(client.call(command))
         assert found == reply, command
         assert isinstance(found, Err) is isinstance(reply, Err), command
 
@@ -71,20 +71,24 @@ def test_the_replies_are_those_of_redis(door: Door, name: str) -> None:
     [
         ("SETRANGE {t}a 1500000 x", "RENAME {t}a {t}b", b"OK"),
         ("SETRANGE {t}a 1500000 x", "COPY {t}a {t}b REPLACE", 1),
-        ("SET {t}a x PX 60000", f"EVALSHA {EXTEND.decode()} 1 {{t}}a x {LONG} 0", "expires_at_ms"),
+        (
+            "SET {t}a x PX 60000",
+            f"EVALSHA {EXTEND.decode()} 1 {{t}}a x {HUGE_TTL} 0",
+            "expires_at_ms",
+        ),
     ],
 )
-def test_what_a_neighbour_asks_fails_nobody(
-    door: Door, before: str, command: str, reply: object
+def test_an_oversized_or_invalid_command_does_not_fail_others_in_its_batch(
+    node: RoundRobinNode, before: str, command: str, reply: object
 ) -> None:
-    world = World(door)
-    world.now_ms = door.cluster.now.wall_ms
+    world = Harness(node)
+    world.now_ms = node.cluster.now.wall_ms
     one, other = world.client(), world.client()
-    one.say("FLUSHDB")
-    one.say(before)
+    one.call("FLUSHDB")
+    one.call(before)
     one.send_all(command)
-    world.turns()
-    door.answer()  # what it does next leaves together with the others' commands
+    world.run_callbacks()
+    node.respond()  # the command's next request shares a batch with the other client's
     other.send_all("INCR n", "INCR m")
     world.run()
     assert other.replies() == [1, 1]

@@ -1,3 +1,5 @@
+"""Tests of the Redis listener: serving over a socket, stopping, and the connection limit."""
+
 import asyncio
 import resource
 from collections.abc import Awaitable, Callable
@@ -7,7 +9,7 @@ import pytest
 from dynakv import limits
 from dynakv.api.redis import server as redis_server
 from dynakv.errors import UsageError
-from tests.support.redis import FakeNode, World, encoded
+from tests.support.redis import FakeNode, Harness, encoded
 
 Scenario = Callable[[redis_server.RedisListener, FakeNode], Awaitable[None]]
 
@@ -25,9 +27,9 @@ def run(scenario: Scenario) -> None:
     asyncio.run(bounded())
 
 
-async def asked(node: FakeNode) -> None:
-    """Wait until the door has handed a message to the node."""
-    while not node.waiting:  # noqa: ASYNC110 - the fake has no event, and time is not waited for
+async def wait_for_request(node: FakeNode) -> None:
+    """Wait until the server has sent a request to the node."""
+    while not node.waiting:  # noqa: ASYNC110  # the fake node has no event to wait on
         await asyncio.sleep(0)
 
 
@@ -35,11 +37,11 @@ def test_a_client_is_served_over_a_socket() -> None:
     async def scenario(server: redis_server.RedisListener, node: FakeNode) -> None:
         reader, writer = await asyncio.open_connection("127.0.0.1", server.port)
         writer.write(encoded("SET a 1") + b"GET a\r\n")
-        await asked(node)
-        node.answer()
+        await wait_for_request(node)
+        node.respond()
         assert await reader.readline() == b"+OK\r\n"
-        await asked(node)
-        node.answer()
+        await wait_for_request(node)
+        node.respond()
         assert await reader.readexactly(7) == b"$1\r\n1\r\n"
         writer.close()
 
@@ -47,7 +49,7 @@ def test_a_client_is_served_over_a_socket() -> None:
 
 
 @pytest.mark.parametrize("value_bytes", [9 << 20, 40 << 20])
-def test_a_value_that_is_too_large_is_refused_with_a_reason_and_not_a_reset(
+def test_an_oversized_value_gets_an_error_instead_of_a_connection_reset(
     value_bytes: int,
 ) -> None:
     async def scenario(server: redis_server.RedisListener, node: FakeNode) -> None:
@@ -64,14 +66,14 @@ def test_a_value_that_is_too_large_is_refused_with_a_reason_and_not_a_reset(
     run(scenario)
 
 
-def test_stopping_answers_what_was_asked_and_takes_nobody_new() -> None:
+def test_stopping_sends_pending_replies_and_accepts_no_new_clients() -> None:
     async def scenario(server: redis_server.RedisListener, node: FakeNode) -> None:
         reader, writer = await asyncio.open_connection("127.0.0.1", server.port)
         writer.write(encoded("SET a 1"))
-        await asked(node)
+        await wait_for_request(node)
         stopping = asyncio.create_task(server.stop(5))
         await asyncio.sleep(0)
-        node.answer()
+        node.respond()
         assert await reader.read() == b"+OK\r\n"
         await stopping
         with pytest.raises(ConnectionError):
@@ -81,7 +83,7 @@ def test_stopping_answers_what_was_asked_and_takes_nobody_new() -> None:
     run(scenario)
 
 
-def test_a_taken_port_is_named() -> None:
+def test_the_error_for_a_port_in_use_names_the_address() -> None:
     async def scenario(server: redis_server.RedisListener, node: FakeNode) -> None:
         with pytest.raises(
             UsageError, match=f"cannot listen on 127.0.0.1:{server.port} for Redis.*--listen-redis"
@@ -91,17 +93,17 @@ def test_a_taken_port_is_named() -> None:
     run(scenario)
 
 
-def test_too_many_clients_are_turned_away_with_a_word(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_clients_above_the_connection_limit_get_an_error(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(resource, "getrlimit", lambda _: (limits.FILES_RESERVED + 2, 9_999))
-    world = World()
+    world = Harness()
     first, _, third = world.client(), world.client(), world.client()
-    assert third.taken() == b"-ERR max number of clients reached\r\n"
+    assert third.take_bytes() == b"-ERR max number of clients reached\r\n"
     assert third.transport.closed
     assert (world.door.connection_count, world.door.connections_rejected) == (2, 1)
     first.connection.connection_lost(None)
-    assert world.client().say("PING") == b"PONG"
+    assert world.client().call("PING") == b"PONG"
 
 
 def test_the_default_keyspace_is_number_0() -> None:
-    world = World()
+    world = Harness()
     assert world.door.databases == {0: "default", 1: "cache"}

@@ -1,4 +1,4 @@
-"""Commands in a Raft keyspace: the replies of Redis, one by one, and what only DynaKV says."""
+"""Tests of single commands in a Raft keyspace, including a comparison with the replies of Redis."""
 
 import shutil
 import socket
@@ -16,29 +16,29 @@ from dynakv.node.messages import Expire, Put, Refused
 from dynakv.node.messages.raft import Execute
 from tests.support.raft_groups import keys_in_groups
 from tests.support.redis import Client, encoded
-from tests.support.redis_raft import RaftWorld
-from tests.support.redis_replies import STORIES, Err, Story
+from tests.support.redis_raft import RaftHarness
+from tests.support.redis_replies import SEQUENCES, CommandSequence, Err
 
 
 @pytest.fixture
-def raft() -> RaftWorld:
-    return RaftWorld()
+def raft() -> RaftHarness:
+    return RaftHarness()
 
 
-def plain(reply: Any) -> Any:
-    """Return a reply with its errors as comparable texts."""
+def comparable(reply: Any) -> Any:
+    """Return a reply with its exceptions converted to `Err` strings, which can be compared."""
     if isinstance(reply, list):
-        return [plain(one) for one in reply]
+        return [comparable(one) for one in reply]
     return Err(reply) if isinstance(reply, Exception) else reply
 
 
-@pytest.mark.parametrize("name", [*STORIES])
+@pytest.mark.parametrize("name", [*SEQUENCES])
 @pytest.mark.parametrize("protocol", [2, 3])
-def test_the_replies_are_those_of_redis(raft: RaftWorld, name: str, protocol: int) -> None:
+def test_the_replies_are_those_of_redis(raft: RaftHarness, name: str, protocol: int) -> None:
     client = raft.client()
-    client.say(f"HELLO {protocol}")
-    for command, reply in STORIES[name]:
-        found = plain(client.say(command))
+    client.call(f"HELLO {protocol}")
+    for command, reply in SEQUENCES[name]:
+        found = comparable(client.call(command))
         assert found == reply, command
         assert isinstance(found, Err) is isinstance(reply, Err), command
 
@@ -55,19 +55,19 @@ def test_the_same_commands_are_refused_in_leaderless_keyspaces(client: Client) -
         assert client.error(command).endswith("it needs a Raft keyspace")
 
 
-def test_what_one_step_cannot_do_says_so(raft: RaftWorld) -> None:
+def test_cross_group_and_unsupported_commands_explain_their_rejection(raft: RaftHarness) -> None:
     client = raft.client()
     one, other = keys_in_groups(raft.raft.groups, "default", 2)
     pair = [one, b"1", other, b"2"]
     for words in ([b"MSETNX", *pair], [b"RENAME", one, other], [b"COPY", one, other]):
         text = client.error(words)
         assert text.startswith("CROSSSLOT Keys in request don't hash to the same slot")
-        assert "a {hash tag} brings them together" in text
-    assert client.say([b"MSET", *pair]) == b"OK"  # each on its own
-    text = RaftWorld(hash_tags=False).client().error("MSETNX {t}a 1 {t}b 2 {t}c 3 {t}d 4")
-    assert "a keyspace with hash tags lets them share one" in text
-    assert client.error("INCRBYFLOAT a 1").startswith("ERR INCRBYFLOAT is not offered")
-    assert client.error("EXPIRE a 1 XX LT").startswith("ERR XX and LT together are not offered")
+        assert "give the keys a common {hash tag}" in text
+    assert client.call([b"MSET", *pair]) == b"OK"  # MSET is not atomic, so it may span groups
+    text = RaftHarness(hash_tags=False).client().error("MSETNX {t}a 1 {t}b 2 {t}c 3 {t}d 4")
+    assert "use a keyspace with hash tags" in text
+    assert client.error("INCRBYFLOAT a 1").startswith("ERR INCRBYFLOAT is not supported")
+    assert client.error("EXPIRE a 1 XX LT").startswith("ERR XX and LT together are not supported")
     assert client.error("COPY a b DB 1").startswith("ERR COPY to another database")
     assert client.error("DECRBY a -9223372036854775808").endswith("would overflow")
 
@@ -83,92 +83,102 @@ def test_what_one_step_cannot_do_says_so(raft: RaftWorld) -> None:
         "EVALSHA c3f8721cbb97f72bc19e972846bd7aaf91901658 1 {t}k v",
     ],
 )
-def test_what_is_not_remembered_has_an_unknown_outcome(raft: RaftWorld, command: str) -> None:
+def test_a_command_whose_result_is_lost_has_an_unknown_outcome(
+    raft: RaftHarness, command: str
+) -> None:
     client = raft.client()
-    client.say("SET {t}k v")
-    raft.raft.forgets = True
+    client.call("SET {t}k v")
+    raft.raft.loses_results = True
     assert client.error(command).startswith("UNKNOWNOUTCOME the outcome is unknown")
 
 
-def test_levels_are_refused_there(raft: RaftWorld) -> None:
+def test_consistency_levels_are_rejected_in_raft_keyspaces(raft: RaftHarness) -> None:
     client = raft.client()
-    client.say("DYNAKV.CONSISTENCY one")
-    assert client.error("INCR a").startswith("ERR the Raft keyspace 'default' knows no levels")
-    client.say("DYNAKV.CONSISTENCY default")
-    assert client.say("INCR a") == 1
+    client.call("DYNAKV.CONSISTENCY one")
+    assert client.error("INCR a").startswith("ERR the Raft keyspace 'default' has no consistency")
+    client.call("DYNAKV.CONSISTENCY default")
+    assert client.call("INCR a") == 1
 
 
-def test_values_without_an_expiry_take_that_of_the_keyspace() -> None:
-    world = RaftWorld(default_ttl_ms=60_000)
+def test_values_without_an_expiry_get_the_default_ttl() -> None:
+    world = RaftHarness(default_ttl_ms=60_000)
     client = world.client()
     for command in ("SETNX {t}a 1", "GETSET {t}a 1", "SET {t}a 1 XX", "MSETNX {t}b 1"):
-        client.say(command)
-        assert client.say("PTTL {t}" + command.split("}")[1][0]) == 60_000, command
+        client.call(command)
+        assert client.call("PTTL {t}" + command.split("}")[1][0]) == 60_000, command
     for command in ("INCR n", "APPEND n 1", "SETRANGE n 1 1"):
-        client.say("DEL n")
-        client.say(command)
-        assert client.say("PTTL n") == 60_000, command
-        client.say("PERSIST n")
-        client.say(command)
-        assert client.say("PTTL n") == -1, command
-    client.say("PERSIST {t}a")
-    client.say("SET {t}a 2 XX KEEPTTL")
-    assert client.say("PTTL {t}a") == -1
+        client.call("DEL n")
+        client.call(command)
+        assert client.call("PTTL n") == 60_000, command
+        client.call("PERSIST n")
+        client.call(command)
+        assert client.call("PTTL n") == -1, command
+    client.call("PERSIST {t}a")
+    client.call("SET {t}a 2 XX KEEPTTL")
+    assert client.call("PTTL {t}a") == -1
 
 
-def test_commands_of_one_turn_share_messages(raft: RaftWorld) -> None:
+def test_commands_of_one_iteration_share_messages(raft: RaftHarness) -> None:
     clients = [raft.client() for _ in range(5)]
     for client in clients:
         client.send_all("INCR n", "GETSET {k}a 1", "APPEND b x")
-    brief, shown = raft.asked()
-    assert (type(brief), len(brief.batches), brief.previous) == (Execute, 10, False)
-    assert (type(shown), len(shown.batches), shown.previous) == (Execute, 5, True)
+    without_previous, with_previous = raft.take_requests()
+    assert (type(without_previous), len(without_previous.batches), without_previous.previous) == (
+        Execute,
+        10,
+        False,
+    )
+    assert (type(with_previous), len(with_previous.batches), with_previous.previous) == (
+        Execute,
+        5,
+        True,
+    )
     raft.run()
     assert sorted(client.replies()[0] for client in clients) == [1, 2, 3, 4, 5]
 
 
-def test_large_batches_do_not_share_a_message(raft: RaftWorld) -> None:
+def test_large_batches_do_not_share_a_message(raft: RaftHarness) -> None:
     client = raft.client()
     keys = [b"{t}%d" % i for i in range(600)]
     client.send_all([b"MSETNX", *(word for key in keys for word in (key, b"1"))], "INCR n")
     client.send_all([b"MSETNX", *(word for key in keys for word in (key, b"2"))])
     raft.run()
-    assert [sum(map(len, message.batches)) for message in raft.asked()] == [601, 600]
+    assert [sum(map(len, message.batches)) for message in raft.take_requests()] == [601, 600]
     assert client.replies() == [1, 1, 0]
 
 
-def test_a_refusal_says_what_may_be_done_next(raft: RaftWorld) -> None:
+def test_a_failure_of_the_node_gets_the_matching_error_code(raft: RaftHarness) -> None:
     client = raft.client()
     for kind, code in (
         (ErrorKind.UNAVAILABLE, "UNAVAILABLE"),
         (ErrorKind.UNKNOWN, "UNKNOWNOUTCOME"),
     ):
         client.send_all("INCR a")
-        raft.turns()
+        raft.run_callbacks()
         _, answer = raft.node.waiting.popleft()
-        answer(Refused([0], Failure(kind, "as told")))
+        answer(Refused([0], Failure(kind, "injected")))
         (reply,) = client.replies()
-        assert str(reply) == f"{code} as told"
+        assert str(reply) == f"{code} injected"
     raft.node.full = True
     assert client.error("INCR a").startswith("OVERLOADED")
 
 
-def test_a_command_waits_for_earlier_ones_of_its_key(raft: RaftWorld) -> None:
+def test_a_command_waits_for_earlier_ones_of_its_key(raft: RaftHarness) -> None:
     client = raft.client()
     client.send_all("SET a 5", "INCR a", "GET a", "INCR b")
-    put, execute = raft.asked()
+    put, execute = raft.take_requests()
     assert [batch[0].key for batch in execute.batches] == [b"b"]
     assert put.keys == [b"a"]
     raft.run()
     assert client.replies() == [b"OK", 6, b"6", 1]
 
 
-def test_renaming_is_tried_again_where_the_value_changed(raft: RaftWorld) -> None:
+def test_rename_is_retried_if_the_value_changed(raft: RaftHarness) -> None:
     client = raft.client()
-    client.say("SET {t}a 1")
+    client.call("SET {t}a 1")
     client.send_all("RENAME {t}a {t}b")
-    raft.turns()
-    raft.node.answer()
+    raft.run_callbacks()
+    raft.node.respond()
     raft.raft.groups.answer(Put("default", [b"{t}a"], [b"2"]))
     raft.run()
     assert client.replies() == [b"OK"]
@@ -176,46 +186,46 @@ def test_renaming_is_tried_again_where_the_value_changed(raft: RaftWorld) -> Non
 
 
 @pytest.mark.parametrize(("command", "reply"), [("RENAME", b"OK"), ("COPY", 1)])
-def test_a_value_moves_with_the_deadline_that_it_has_by_then(
-    raft: RaftWorld, command: str, reply: object
+def test_rename_and_copy_use_the_latest_expiry(
+    raft: RaftHarness, command: str, reply: object
 ) -> None:
     client = raft.client()
-    client.say("SET {t}a 1 PX 60000")
+    client.call("SET {t}a 1 PX 60000")
     client.send_all(f"{command} {{t}}a {{t}}b")
-    raft.turns()
-    raft.node.answer()
+    raft.run_callbacks()
+    raft.node.respond()
     raft.raft.groups.answer(Expire("default", [b"{t}a"]))  # PERSIST
     raft.run()
     assert client.replies() == [reply]
-    assert client.say("PTTL {t}b") == -1
+    assert client.call("PTTL {t}b") == -1
 
 
-def test_renaming_gives_up_where_the_value_never_stands_still(raft: RaftWorld) -> None:
+def test_rename_gives_up_if_the_value_keeps_changing(raft: RaftHarness) -> None:
     client = raft.client()
-    client.say("SET {t}a 0")
+    client.call("SET {t}a 0")
     client.send_all("RENAME {t}a {t}b")
-    raft.turns()
+    raft.run_callbacks()
     while raft.node.waiting:
-        raft.node.answer()
+        raft.node.respond()
         raft.raft.groups.answer(Put("default", [b"{t}a"], [b"1"]))
-        raft.turns()
+        raft.run_callbacks()
     (reply,) = client.replies()
     assert str(reply).startswith("OVERLOADED the keys changed 8 times")
     assert raft.raft.value(b"{t}b") is None
 
 
-def test_conditions_are_checked_by_the_group_and_not_here(raft: RaftWorld) -> None:
+def test_conditions_are_checked_by_the_shard_group(raft: RaftHarness) -> None:
     client = raft.client()
     client.send_all("SETNX a 1")
-    (message,) = raft.asked()
+    (message,) = raft.take_requests()
     assert message.batches == [(commands.Put(b"a", b"1", condition=commands.IfAbsent()),)]
 
 
-# --- against a real one ----------------------------------------------------------------------
+# --- against a real Redis --------------------------------------------------------------------
 
 
 class Redis:
-    """A redis-server of its own."""
+    """A redis-server process with one connection to it."""
 
     def __init__(self, port: int, folder: Path) -> None:
         program = shutil.which("redis-server")
@@ -229,7 +239,7 @@ class Redis:
         self._socket = socket.create_connection(("127.0.0.1", port))
         self._reader = hiredis.Reader()
 
-    def say(self, command: str) -> Any:
+    def call(self, command: str) -> Any:
         self._socket.sendall(encoded(command))
         while (reply := self._reader.gets()) is False:
             self._reader.feed(self._socket.recv(65536))
@@ -255,12 +265,12 @@ def redis(tmp_path: Path) -> Iterator[Redis]:
     server.stop()
 
 
-def told(server: Redis, story: Story) -> list[tuple[str, Any]]:
-    server.say("FLUSHALL")
-    return [(command, plain(server.say(command))) for command, _ in story]
+def run_sequence(server: Redis, sequence: CommandSequence) -> list[tuple[str, Any]]:
+    server.call("FLUSHALL")
+    return [(command, comparable(server.call(command))) for command, _ in sequence]
 
 
 @pytest.mark.slow
-def test_redis_itself_says_the_same(redis: Redis) -> None:
-    for name, story in STORIES.items():
-        assert told(redis, story) == story, name
+def test_a_real_redis_gives_the_expected_replies(redis: Redis) -> None:
+    for name, sequence in SEQUENCES.items():
+        assert run_sequence(redis, sequence) == sequence, name

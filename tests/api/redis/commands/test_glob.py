@@ -1,3 +1,5 @@
+"""Tests of glob matching against a direct port of the matcher in Redis."""
+
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
@@ -7,8 +9,8 @@ from dynakv.api.redis.commands.glob import after_prefix, matcher, prefix_of
 letters = st.text("ab*?[]^-\\", max_size=8).map(str.encode)
 
 
-def twin(pattern: bytes, key: bytes) -> bool:
-    """stringmatchlen of Redis, word by word; slow on many stars."""
+def reference_match(pattern: bytes, key: bytes) -> bool:
+    """Match like stringmatchlen in Redis. This literal port is slow with many stars."""
     p = 0
     k = 0
     while p < len(pattern) and k < len(key):
@@ -18,7 +20,7 @@ def twin(pattern: bytes, key: bytes) -> bool:
                 p += 1
             if p + 1 == len(pattern):
                 return True
-            return any(twin(pattern[p + 1 :], key[i:]) for i in range(k, len(key) + 1))
+            return any(reference_match(pattern[p + 1 :], key[i:]) for i in range(k, len(key) + 1))
         if c == b"[":
             hit, p = in_class(pattern, p + 1, key[k])
             if not hit:
@@ -56,7 +58,7 @@ def in_class(pattern: bytes, p: int, byte: int) -> tuple[bool, int]:
 
 @given(letters, st.text("ab-^]", max_size=6).map(str.encode))
 def test_patterns_match_what_redis_matches(pattern: bytes, key: bytes) -> None:
-    assert matcher(pattern)(key) == twin(pattern, key), (pattern, key)
+    assert matcher(pattern)(key) == reference_match(pattern, key), (pattern, key)
 
 
 @pytest.mark.parametrize(
@@ -71,7 +73,9 @@ def test_patterns_match_what_redis_matches(pattern: bytes, key: bytes) -> None:
         (b"user:\xff*", b"user:\xff1", b"user:1"),
     ],
 )
-def test_the_examples_of_the_manual(pattern: bytes, matching: bytes, other: bytes | None) -> None:
+def test_the_examples_from_the_redis_documentation_match(
+    pattern: bytes, matching: bytes, other: bytes | None
+) -> None:
     assert matcher(pattern)(matching)
     assert other is None or not matcher(pattern)(other)
 

@@ -1,41 +1,43 @@
+"""Tests of DEL, EXISTS, the expiry commands, OBJECT and MEMORY in a leaderless keyspace."""
+
 import pytest
 
-from tests.support.redis import WALL_MS, Client, World
+from tests.support.redis import WALL_MS, Client, Harness
 
 
-def test_del_counts_what_it_observed(client: Client) -> None:
-    client.say("MSET a 1 b 2")
-    assert client.say("DEL a") == 1
-    assert client.say("DEL a") == 0
-    assert client.say("UNLINK a b b c") == 1
+def test_del_counts_the_keys_that_had_a_value(client: Client) -> None:
+    client.call("MSET a 1 b 2")
+    assert client.call("DEL a") == 1
+    assert client.call("DEL a") == 0
+    assert client.call("UNLINK a b b c") == 1
 
 
 def test_exists_counts_a_key_as_often_as_it_is_named(client: Client) -> None:
-    client.say("MSET a 1 b 2")
-    assert client.say("EXISTS a a b c") == 3
-    assert client.say("TOUCH a c") == 1
-    assert client.say("TYPE a") == b"string"
-    assert client.say("TYPE c") == b"none"
+    client.call("MSET a 1 b 2")
+    assert client.call("EXISTS a a b c") == 3
+    assert client.call("TOUCH a c") == 1
+    assert client.call("TYPE a") == b"string"
+    assert client.call("TYPE c") == b"none"
 
 
-def test_times_to_live(world: World, client: Client) -> None:
-    assert client.say("TTL a") == client.say("PTTL a") == client.say("EXPIRETIME a") == -2
-    client.say("SET a 1")
-    assert client.say("TTL a") == client.say("PTTL a") == client.say("PEXPIRETIME a") == -1
-    assert client.say("EXPIRE a 100") == 1
+def test_ttl_commands_report_and_remove_the_expiry(world: Harness, client: Client) -> None:
+    assert client.call("TTL a") == client.call("PTTL a") == client.call("EXPIRETIME a") == -2
+    client.call("SET a 1")
+    assert client.call("TTL a") == client.call("PTTL a") == client.call("PEXPIRETIME a") == -1
+    assert client.call("EXPIRE a 100") == 1
     world.now_ms += 600
-    assert client.say("PTTL a") == 99_400
-    assert client.say("TTL a") == 99
-    assert client.say("PEXPIRETIME a") == WALL_MS + 100_000
-    assert client.say("EXPIRETIME a") == WALL_MS // 1000 + 100
-    assert client.say("PERSIST a") == 1
-    assert client.say("PERSIST a") == 0
-    assert client.say("PERSIST b") == 0
-    assert client.say("TTL a") == -1
+    assert client.call("PTTL a") == 99_400
+    assert client.call("TTL a") == 99
+    assert client.call("PEXPIRETIME a") == WALL_MS + 100_000
+    assert client.call("EXPIRETIME a") == WALL_MS // 1000 + 100
+    assert client.call("PERSIST a") == 1
+    assert client.call("PERSIST a") == 0
+    assert client.call("PERSIST b") == 0
+    assert client.call("TTL a") == -1
 
 
 @pytest.mark.parametrize(
-    ("command", "left_ms"),
+    ("command", "remaining_ms"),
     [
         ("EXPIRE a 10", 10_000),
         ("PEXPIRE a 10", 10),
@@ -43,18 +45,20 @@ def test_times_to_live(world: World, client: Client) -> None:
         (f"PEXPIREAT a {WALL_MS + 7}", 7),
     ],
 )
-def test_each_way_to_say_when(client: Client, command: str, left_ms: int) -> None:
-    assert client.say(command) == 0
-    client.say("SET a 1")
-    assert client.say(command.lower()) == 1
-    assert client.say("PTTL a") == left_ms
+def test_every_expire_variant_sets_the_expiry(
+    client: Client, command: str, remaining_ms: int
+) -> None:
+    assert client.call(command) == 0
+    client.call("SET a 1")
+    assert client.call(command.lower()) == 1
+    assert client.call("PTTL a") == remaining_ms
 
 
 @pytest.mark.parametrize("command", ["EXPIRE a 0", "EXPIRE a -1", "PEXPIREAT a -5", "EXPIREAT a 1"])
 def test_an_expiry_in_the_past_deletes(client: Client, command: str) -> None:
-    client.say("SET a 1")
-    assert client.say(command) == 1
-    assert client.say("EXISTS a") == 0
+    client.call("SET a 1")
+    assert client.call(command) == 1
+    assert client.call("EXISTS a") == 0
 
 
 @pytest.mark.parametrize(
@@ -75,19 +79,19 @@ def test_an_expiry_in_the_past_deletes(client: Client, command: str) -> None:
         ("MEMORY USAGE a FOO 1", "ERR syntax error"),
     ],
 )
-def test_mistakes_are_named_in_the_words_of_redis(client: Client, command: str, text: str) -> None:
+def test_invalid_commands_get_the_errors_of_redis(client: Client, command: str, text: str) -> None:
     assert client.error(command) == text
 
 
-def test_a_value_from_outside(world: World, client: Client) -> None:
-    assert client.say("OBJECT ENCODING a") is None
-    assert client.say("MEMORY USAGE a") is None
+def test_object_and_memory_describe_a_value(world: Harness, client: Client) -> None:
+    assert client.call("OBJECT ENCODING a") is None
+    assert client.call("MEMORY USAGE a") is None
     for value, encoding in ((b"12", b"int"), (b"x" * 44, b"embstr"), (b"x" * 45, b"raw")):
-        client.say([b"SET", b"a", value])
-        assert client.say("OBJECT ENCODING a") == encoding
-    assert client.say("MEMORY USAGE a SAMPLES 0") == 72 + 1 + 45
-    assert client.say("OBJECT REFCOUNT a") == 1
+        client.call([b"SET", b"a", value])
+        assert client.call("OBJECT ENCODING a") == encoding
+    assert client.call("MEMORY USAGE a SAMPLES 0") == 72 + 1 + 45
+    assert client.call("OBJECT REFCOUNT a") == 1
     world.now_ms += 5_000
-    assert client.say("OBJECT IDLETIME a") == 5
-    assert isinstance(client.say("OBJECT HELP"), list)
+    assert client.call("OBJECT IDLETIME a") == 5
+    assert isinstance(client.call("OBJECT HELP"), list)
     assert "not tracked" in client.error("OBJECT FREQ a")

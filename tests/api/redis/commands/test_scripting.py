@@ -1,4 +1,4 @@
-"""The scripts of redis-py's Lock, and no others."""
+"""Tests of EVAL, EVALSHA and SCRIPT, which support only the scripts of redis-py's Lock."""
 
 import asyncio
 import hashlib
@@ -13,7 +13,7 @@ from dynakv.api.redis import server as redis_server
 from dynakv.api.redis.commands import scripting
 from dynakv.node.messages import ClientMessage, ClientReply, Expire
 from tests.support.redis import Client
-from tests.support.redis_raft import RaftNode, RaftWorld
+from tests.support.redis_raft import FakeRaftNode, RaftHarness
 
 RELEASE = scripting.RELEASE.decode()
 EXTEND = scripting.EXTEND.decode()
@@ -23,20 +23,20 @@ NEWER_REACQUIRE = scripting.NEWER_REACQUIRE.decode()
 
 
 @pytest.fixture
-def raft() -> RaftWorld:
-    return RaftWorld()
+def raft() -> RaftHarness:
+    return RaftHarness()
 
 
 @pytest.fixture
-def holder(raft: RaftWorld) -> Client:
+def holder(raft: RaftHarness) -> Client:
     """A client that holds a lock for 10 s, with the token `me`."""
     client = raft.client()
-    assert client.say("SET lock me NX PX 10000") == b"OK"
+    assert client.call("SET lock me NX PX 10000") == b"OK"
     return client
 
 
 @pytest.mark.parametrize("lock", [redis.lock.Lock, redis.asyncio.lock.Lock])
-def test_they_are_those_of_the_redis_py_installed_here(lock: type) -> None:
+def test_the_hashes_match_the_scripts_of_the_installed_redis_py(lock: type) -> None:
     texts = {
         "LUA_RELEASE_SCRIPT": [RELEASE],
         "LUA_EXTEND_SCRIPT": [EXTEND, NEWER_EXTEND],
@@ -46,100 +46,102 @@ def test_they_are_those_of_the_redis_py_installed_here(lock: type) -> None:
         assert hashlib.sha1(getattr(lock, name).encode()).hexdigest() in known, name
 
 
-def test_only_the_holder_releases_a_lock(raft: RaftWorld, holder: Client) -> None:
-    assert holder.say("SET lock other NX PX 10000") is None
-    assert holder.say(f"EVALSHA {RELEASE} 1 lock other") == 0
+def test_only_the_holder_releases_a_lock(raft: RaftHarness, holder: Client) -> None:
+    assert holder.call("SET lock other NX PX 10000") is None
+    assert holder.call(f"EVALSHA {RELEASE} 1 lock other") == 0
     assert raft.raft.value(b"lock") == b"me"
-    assert holder.say(f"evalsha {RELEASE.upper()} 1 lock me") == 1
+    assert holder.call(f"evalsha {RELEASE.upper()} 1 lock me") == 1
     assert raft.raft.value(b"lock") is None
-    assert holder.say(f"EVALSHA {RELEASE} 1 lock me") == 0
+    assert holder.call(f"EVALSHA {RELEASE} 1 lock me") == 0
 
 
-def test_only_the_holder_reacquires_a_lock(raft: RaftWorld, holder: Client) -> None:
+def test_only_the_holder_reacquires_a_lock(raft: RaftHarness, holder: Client) -> None:
     raft.sleep(9_000)
-    assert holder.say(f"EVALSHA {REACQUIRE} 1 lock other 10000") == 0
-    assert holder.say(f"EVALSHA {REACQUIRE} 1 lock me 10000") == 1
-    assert holder.say("PTTL lock") == 10_000
+    assert holder.call(f"EVALSHA {REACQUIRE} 1 lock other 10000") == 0
+    assert holder.call(f"EVALSHA {REACQUIRE} 1 lock me 10000") == 1
+    assert holder.call("PTTL lock") == 10_000
     raft.sleep(10_001)
-    assert holder.say(f"EVALSHA {REACQUIRE} 1 lock me 10000") == 0
+    assert holder.call(f"EVALSHA {REACQUIRE} 1 lock me 10000") == 0
 
 
-def test_a_lock_is_extended_from_now_or_from_its_deadline(raft: RaftWorld, holder: Client) -> None:
+def test_a_lock_is_extended_from_now_or_from_its_expiry(raft: RaftHarness, holder: Client) -> None:
     raft.sleep(1_000)
-    assert holder.say(f"EVALSHA {EXTEND} 1 lock me 5000 0") == 1
-    assert holder.say("PTTL lock") == 14_000
-    assert holder.say(f"EVALSHA {EXTEND} 1 lock me 5000 1") == 1
-    assert holder.say("PTTL lock") == 5_000
+    assert holder.call(f"EVALSHA {EXTEND} 1 lock me 5000 0") == 1
+    assert holder.call("PTTL lock") == 14_000
+    assert holder.call(f"EVALSHA {EXTEND} 1 lock me 5000 1") == 1
+    assert holder.call("PTTL lock") == 5_000
     for replaces in (0, 1):
-        assert holder.say(f"EVALSHA {EXTEND} 1 lock other 5000 {replaces}") == 0
-        assert holder.say(f"EVALSHA {EXTEND} 1 none me 5000 {replaces}") == 0
-    holder.say("PERSIST lock")
+        assert holder.call(f"EVALSHA {EXTEND} 1 lock other 5000 {replaces}") == 0
+        assert holder.call(f"EVALSHA {EXTEND} 1 none me 5000 {replaces}") == 0
+    holder.call("PERSIST lock")
     for replaces in (0, 1):
-        assert holder.say(f"EVALSHA {EXTEND} 1 lock me 5000 {replaces}") == 0
-    assert holder.say("PTTL lock") == -1
+        assert holder.call(f"EVALSHA {EXTEND} 1 lock me 5000 {replaces}") == 0
+    assert holder.call("PTTL lock") == -1
 
 
-def test_the_newer_scripts_do_the_same_but_never_end_a_lock(
-    raft: RaftWorld, holder: Client
+def test_the_newer_scripts_work_alike_but_never_delete_a_lock(
+    raft: RaftHarness, holder: Client
 ) -> None:
     raft.sleep(1_000)
     for command in ("{0} 1 lock me -9000 0", "{0} 1 lock me 0 1", "{1} 1 lock me 0"):
         script = command.format(NEWER_EXTEND, NEWER_REACQUIRE)
-        assert holder.say(f"EVALSHA {script}") == 1
-        assert holder.say("PTTL lock") == 9_000
-        assert holder.say(f"EVALSHA {script.replace(' me ', ' other ')}") == 0
-    assert holder.say(f"EVALSHA {NEWER_EXTEND} 1 lock me 5000 0") == 1
-    assert holder.say("PTTL lock") == 14_000
-    assert holder.say(f"EVALSHA {NEWER_EXTEND} 1 lock me 5000 1") == 1
-    assert holder.say(f"EVALSHA {NEWER_REACQUIRE} 1 lock me 6000") == 1
-    assert holder.say("PTTL lock") == 6_000
-    assert holder.say(f"EVALSHA {EXTEND} 1 lock me -6000 0") == 1  # the older one ends it
-    assert holder.say("EXISTS lock") == 0
+        assert holder.call(f"EVALSHA {script}") == 1
+        assert holder.call("PTTL lock") == 9_000
+        assert holder.call(f"EVALSHA {script.replace(' me ', ' other ')}") == 0
+    assert holder.call(f"EVALSHA {NEWER_EXTEND} 1 lock me 5000 0") == 1
+    assert holder.call("PTTL lock") == 14_000
+    assert holder.call(f"EVALSHA {NEWER_EXTEND} 1 lock me 5000 1") == 1
+    assert holder.call(f"EVALSHA {NEWER_REACQUIRE} 1 lock me 6000") == 1
+    assert holder.call("PTTL lock") == 6_000
+    assert holder.call(f"EVALSHA {EXTEND} 1 lock me -6000 0") == 1  # the older script deletes it
+    assert holder.call("EXISTS lock") == 0
 
 
-def test_a_lock_that_changed_hands_is_not_extended(raft: RaftWorld, holder: Client) -> None:
+def test_a_lock_that_another_client_acquired_is_not_extended(
+    raft: RaftHarness, holder: Client
+) -> None:
     other = raft.client()
     holder.send_all(f"EVALSHA {EXTEND} 1 lock me 5000 0")
-    raft.turns()
-    raft.node.answer()
+    raft.run_callbacks()
+    raft.node.respond()
     other.send_all("SET lock other PX 10000")
-    raft.turns()
+    raft.run_callbacks()
     while raft.node.waiting:
-        raft.node.answer(len(raft.node.waiting) - 1)  # the other one's write overtakes
-        raft.turns()
+        raft.node.respond(len(raft.node.waiting) - 1)  # the other client's write comes first
+        raft.run_callbacks()
     assert holder.replies() == [0]
     assert raft.raft.value(b"lock") == b"other"
 
 
-def test_a_lock_reacquired_meanwhile_is_extended_from_its_new_deadline(
-    raft: RaftWorld, holder: Client
+def test_a_lock_reacquired_concurrently_is_extended_from_its_new_expiry(
+    raft: RaftHarness, holder: Client
 ) -> None:
     holder.send_all(f"EVALSHA {EXTEND} 1 lock me 5000 0")
-    raft.turns()
-    raft.node.answer()
+    raft.run_callbacks()
+    raft.node.respond()
     raft.raft.groups.answer(Expire("default", [b"lock"], [60_000]))
     raft.run()
     assert holder.replies() == [1]
-    assert holder.say("PTTL lock") == 65_000
+    assert holder.call("PTTL lock") == 65_000
 
 
-def test_scripts_come_by_text_as_well(holder: Client) -> None:
+def test_scripts_are_recognised_by_their_source_too(holder: Client) -> None:
     text = redis.lock.Lock.LUA_RELEASE_SCRIPT.encode()
-    assert holder.say([b"SCRIPT", b"LOAD", text]) == scripting.RELEASE
-    assert holder.say([b"EVAL", text, b"1", b"lock", b"other"]) == 0
-    assert holder.say([b"EVAL", text, b"1", b"lock", b"me"]) == 1
-    assert holder.say([b"SCRIPT", b"EXISTS", scripting.EXTEND, b"x"]) == [1, 0]
-    assert holder.say("SCRIPT FLUSH") == b"OK"
-    assert holder.say([b"SCRIPT", b"EXISTS", scripting.EXTEND]) == [1]
+    assert holder.call([b"SCRIPT", b"LOAD", text]) == scripting.RELEASE
+    assert holder.call([b"EVAL", text, b"1", b"lock", b"other"]) == 0
+    assert holder.call([b"EVAL", text, b"1", b"lock", b"me"]) == 1
+    assert holder.call([b"SCRIPT", b"EXISTS", scripting.EXTEND, b"x"]) == [1, 0]
+    assert holder.call("SCRIPT FLUSH") == b"OK"
+    assert holder.call([b"SCRIPT", b"EXISTS", scripting.EXTEND]) == [1]
 
 
 @pytest.mark.parametrize(
     ("command", "text"),
     [
         ("EVAL return", "ERR wrong number of arguments for 'eval' command"),
-        ("EVAL return 0", "ERR scripts do not run here"),
+        ("EVAL return 0", "ERR Lua scripts are not supported"),
         ("EVALSHA abc 0", "NOSCRIPT No matching script. Please use EVAL."),
-        ("SCRIPT LOAD return", "ERR scripts do not run here"),
+        ("SCRIPT LOAD return", "ERR Lua scripts are not supported"),
         ("SCRIPT LOAD", "ERR wrong number of arguments for 'script|load' command"),
         ("SCRIPT EXISTS", "ERR wrong number of arguments for 'script|exists' command"),
         ("SCRIPT KILL", "ERR unknown subcommand 'KILL'"),
@@ -151,7 +153,9 @@ def test_scripts_come_by_text_as_well(holder: Client) -> None:
         (f"EVALSHA {REACQUIRE} 1 lock me x", "ERR value is not an integer or out of range"),
     ],
 )
-def test_what_is_no_such_script_is_refused(holder: Client, command: str, text: str) -> None:
+def test_unknown_scripts_and_invalid_arguments_are_rejected(
+    holder: Client, command: str, text: str
+) -> None:
     assert holder.error(command).startswith(text)
 
 
@@ -163,8 +167,8 @@ def test_leaderless_keyspaces_have_no_locks(client: Client) -> None:
 # --- redis-py itself -------------------------------------------------------------------------
 
 
-class AtOnce(RaftNode):
-    """A node that answers in the next turn of the loop."""
+class AutoRespondingNode(FakeRaftNode):
+    """A fake node that responds in the next event loop iteration."""
 
     def client(self, message: ClientMessage, answer: Callable[[ClientReply], None]) -> bool:
         asyncio.get_running_loop().call_soon(self._answer, message, answer)
@@ -175,10 +179,10 @@ class AtOnce(RaftNode):
             answer(part)
 
 
-def test_redis_py_locks_and_transacts() -> None:
+def test_redis_py_locks_and_transactions_work() -> None:
     async def scenario() -> None:
         async with asyncio.timeout(10):
-            server = await redis_server.serve(AtOnce(), "127.0.0.1:0")  # type: ignore[arg-type]
+            server = await redis_server.serve(AutoRespondingNode(), "127.0.0.1:0")  # type: ignore[arg-type]
             async with redis.asyncio.Redis(port=server.port) as one:
                 await locks(one)
                 await transacts(one)

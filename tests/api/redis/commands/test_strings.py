@@ -1,19 +1,21 @@
+"""Tests of the string commands in a leaderless keyspace, including commands with many keys."""
+
 import pytest
 
 from dynakv import limits
 from dynakv.errors import ErrorKind, Failure
 from dynakv.node.messages import KEEP_EXPIRY
-from tests.support.redis import WALL_MS, Client, World
+from tests.support.redis import WALL_MS, Client, Harness
 
 SECOND = WALL_MS // 1000
 
 
-def test_what_was_set_is_got(client: Client) -> None:
-    assert client.say("GET a") is None
-    assert client.say("SET a 1") == b"OK"
-    assert client.say("get a") == b"1"
-    assert client.say([b"SET", b"a", b""]) == b"OK"
-    assert client.say("GeT a") == b""
+def test_get_returns_the_value_that_was_set(client: Client) -> None:
+    assert client.call("GET a") is None
+    assert client.call("SET a 1") == b"OK"
+    assert client.call("get a") == b"1"
+    assert client.call([b"SET", b"a", b""]) == b"OK"
+    assert client.call("GeT a") == b""
 
 
 @pytest.mark.parametrize(
@@ -27,18 +29,18 @@ def test_what_was_set_is_got(client: Client) -> None:
     ],
 )
 def test_expiries_of_set_reach_the_node(
-    world: World, client: Client, options: str, ttl_ms: int, expiry_ms: int
+    world: Harness, client: Client, options: str, ttl_ms: int, expiry_ms: int
 ) -> None:
-    assert client.say(f"SET a 1 {options}") == b"OK"
-    (put,) = world.asked()
+    assert client.call(f"SET a 1 {options}") == b"OK"
+    (put,) = world.take_requests()
     assert (put.ttls_ms, put.expiries_ms) == ([ttl_ms], [expiry_ms])
 
 
 def test_setex_and_psetex_are_sets_with_an_expiry(client: Client) -> None:
-    assert client.say("SETEX a 10 v") == b"OK"
-    assert client.say("PTTL a") == 10_000
-    assert client.say("psetex a 500 w") == b"OK"
-    assert (client.say("GET a"), client.say("PTTL a")) == (b"w", 500)
+    assert client.call("SETEX a 10 v") == b"OK"
+    assert client.call("PTTL a") == 10_000
+    assert client.call("psetex a 500 w") == b"OK"
+    assert (client.call("GET a"), client.call("PTTL a")) == (b"w", 500)
 
 
 @pytest.mark.parametrize(
@@ -65,11 +67,11 @@ def test_setex_and_psetex_are_sets_with_an_expiry(client: Client) -> None:
         ("GETRANGE a x 1", "ERR value is not an integer or out of range"),
     ],
 )
-def test_mistakes_are_named_in_the_words_of_redis(
-    world: World, client: Client, command: str, text: str
+def test_invalid_commands_get_the_errors_of_redis(
+    world: Harness, client: Client, command: str, text: str
 ) -> None:
     assert client.error(command) == text
-    assert world.asked() == []
+    assert world.take_requests() == []
 
 
 @pytest.mark.parametrize(
@@ -97,47 +99,49 @@ def test_mistakes_are_named_in_the_words_of_redis(
         "WATCH a",
     ],
 )
-def test_what_reads_and_writes_in_one_step_is_refused_and_says_why(
-    world: World, client: Client, command: str
+def test_read_modify_write_commands_are_rejected_with_the_reason(
+    world: Harness, client: Client, command: str
 ) -> None:
     text = client.error(command)
     assert text.startswith(f"ERR {command.split(maxsplit=1)[0]}")
     assert "leaderless keyspace 'default'" in text
     assert text.endswith("it needs a Raft keyspace")
-    assert world.asked() == []
+    assert world.take_requests() == []
 
 
-def test_getex_changes_the_expiry_of_a_key_that_is_there(world: World, client: Client) -> None:
-    assert client.say("GETEX a EX 10") is None
-    client.say("SET a 1")
-    assert client.say("GETEX a") == b"1"
-    assert client.say("TTL a") == -1
-    assert client.say("GETEX a EX 10") == b"1"
-    assert client.say("TTL a") == 10
-    assert client.say("GETEX a PERSIST") == b"1"
-    assert client.say("TTL a") == -1
-    assert client.say("GETEX a PXAT 1") == b"1"
-    assert client.say("GET a") is None
+def test_getex_changes_the_expiry_of_an_existing_key(world: Harness, client: Client) -> None:
+    assert client.call("GETEX a EX 10") is None
+    client.call("SET a 1")
+    assert client.call("GETEX a") == b"1"
+    assert client.call("TTL a") == -1
+    assert client.call("GETEX a EX 10") == b"1"
+    assert client.call("TTL a") == 10
+    assert client.call("GETEX a PERSIST") == b"1"
+    assert client.call("TTL a") == -1
+    assert client.call("GETEX a PXAT 1") == b"1"
+    assert client.call("GET a") is None
 
 
-def test_many_keys_at_once(client: Client) -> None:
-    assert client.say("MSET a 1 b 2 a 3") == b"OK"
-    assert client.say("MGET a b c a") == [b"3", b"2", None, b"3"]
+def test_mset_and_mget_handle_repeated_and_missing_keys(client: Client) -> None:
+    assert client.call("MSET a 1 b 2 a 3") == b"OK"
+    assert client.call("MGET a b c a") == [b"3", b"2", None, b"3"]
 
 
-def test_more_keys_than_a_message_holds_become_several(world: World, client: Client) -> None:
+def test_a_command_with_many_keys_is_split_into_several_messages(
+    world: Harness, client: Client
+) -> None:
     keys = [b"k%d" % i for i in range(2_500)]
     pairs = [word for key in keys for word in (key, key)]
-    assert client.say([b"MSET", *pairs]) == b"OK"
-    assert client.say([b"MGET", *keys]) == keys
-    assert [len(m.keys) for m in world.asked()] == [1_000, 1_000, 500] * 2
-    assert client.say([b"DEL", *keys]) == 2_500
+    assert client.call([b"MSET", *pairs]) == b"OK"
+    assert client.call([b"MGET", *keys]) == keys
+    assert [len(m.keys) for m in world.take_requests()] == [1_000, 1_000, 500] * 2
+    assert client.call([b"DEL", *keys]) == 2_500
 
 
-def test_lengths_and_parts(client: Client) -> None:
-    client.say("SET a Hello")
-    assert client.say("STRLEN a") == 5
-    assert client.say("STRLEN b") == 0
+def test_strlen_and_getrange_return_lengths_and_slices(client: Client) -> None:
+    client.call("SET a Hello")
+    assert client.call("STRLEN a") == 5
+    assert client.call("STRLEN b") == 0
     for bounds, part in {
         "0 -1": b"Hello",
         "1 3": b"ell",
@@ -149,24 +153,24 @@ def test_lengths_and_parts(client: Client) -> None:
         "5 10": b"",
         "2 100": b"llo",
     }.items():
-        assert client.say(f"GETRANGE a {bounds}") == part, bounds
-    assert client.say("SUBSTR a 0 0") == b"H"
-    assert client.say("GETRANGE b 0 -1") == b""
+        assert client.call(f"GETRANGE a {bounds}") == part, bounds
+    assert client.call("SUBSTR a 0 0") == b"H"
+    assert client.call("GETRANGE b 0 -1") == b""
 
 
 @pytest.mark.parametrize("command", [[b"GET"], [b"DEL"], [b"TTL"], [b"EXISTS", b"a"], [b"MGET"]])
-def test_keys_outside_their_bounds_harm_nobody_else(
-    world: World, client: Client, command: list[bytes]
+def test_an_empty_or_oversized_key_does_not_affect_other_commands(
+    world: Harness, client: Client, command: list[bytes]
 ) -> None:
     world.client().send_all("GET fine")
-    for key, what in ((b"", "is empty"), (b"x" * 4_097, "has 4097 bytes")):
+    for key, problem in ((b"", "is empty"), (b"x" * 4_097, "has 4097 bytes")):
         text = client.error([*command, key])
-        assert text == f"ERR key {what}: 1 to 4096 bytes are allowed"
-    assert client.say([b"EXISTS", b"x" * 4_096]) == 0
+        assert text == f"ERR key {problem}: 1 to 4096 bytes are allowed"
+    assert client.call([b"EXISTS", b"x" * 4_096]) == 0
 
 
-def test_a_value_above_the_limit_is_refused_alone(world: World) -> None:
-    world = World(value_bytes_max=10)
+def test_an_oversized_value_fails_only_its_own_command(world: Harness) -> None:
+    world = Harness(value_bytes_max=10)
     client = world.client()
     client.send_all([b"SET", b"a", b"x" * 10], [b"SET", b"b", b"x" * 11], [b"SET", b"c", b""])
     world.run()
@@ -178,24 +182,26 @@ def test_a_value_above_the_limit_is_refused_alone(world: World) -> None:
     assert client.error([b"SETEX", b"a", b"1", b"x" * 11]) == f"ERR {text}"
 
 
-def test_one_unknown_outcome_makes_that_of_all_unknown(world: World, client: Client) -> None:
+def test_one_unknown_outcome_makes_the_outcome_of_the_command_unknown(
+    world: Harness, client: Client
+) -> None:
     kinds = [ErrorKind.UNAVAILABLE, ErrorKind.UNKNOWN, ErrorKind.UNAVAILABLE]
     world.node.failing = lambda message, i: Failure(kinds[i], kinds[i].value)
     assert client.error("MSET a 1 b 2 c 3") == "UNKNOWNOUTCOME unknown"
 
 
-def test_an_mset_says_how_much_of_it_failed(world: World, client: Client) -> None:
-    world.node.failing = lambda message, i: Failure(ErrorKind.UNKNOWN, "who knows") if i else None
+def test_mset_reports_how_many_keys_failed(world: Harness, client: Client) -> None:
+    world.node.failing = lambda message, i: Failure(ErrorKind.UNKNOWN, "no response") if i else None
     assert client.error("MSET a 1 b 2 c 3") == (
-        "UNKNOWNOUTCOME 2 of 3 keys failed, the others did not: who knows"
+        "UNKNOWNOUTCOME 2 of 3 keys failed and the others succeeded: no response"
     )
 
 
 MANY = 2 * limits.REQUEST_KEYS_MAX + 500
 
 
-def many(command: bytes) -> list[bytes]:
-    """Return a command with more keys than two messages hold."""
+def command_with_many_keys(command: bytes) -> list[bytes]:
+    """Return a command with more keys than fit into two messages."""
     names = [b"%d" % i for i in range(MANY)]
     if command == b"MSET":
         return [command, *(word for name in names for word in (name, name))]
@@ -203,63 +209,67 @@ def many(command: bytes) -> list[bytes]:
 
 
 @pytest.mark.parametrize("command", [b"MSET", b"MGET", b"DEL", b"EXISTS"])
-def test_many_keys_ask_the_node_for_one_message_at_a_time(
-    world: World, client: Client, command: bytes
+def test_the_messages_of_a_large_command_are_sent_one_at_a_time(
+    world: Harness, client: Client, command: bytes
 ) -> None:
-    client.say(many(b"MSET"))
-    world.asked()
-    client.send_all(many(command))
+    client.call(command_with_many_keys(b"MSET"))
+    world.take_requests()
+    client.send_all(command_with_many_keys(command))
     sizes = []
-    while asked := world.asked():
-        assert len(asked) == 1
-        sizes.append(len(asked[0].keys))
-        world.node.answer()
+    while requests := world.take_requests():
+        assert len(requests) == 1
+        sizes.append(len(requests[0].keys))
+        world.node.respond()
     assert sizes == [1_000, 1_000, 500]
-    whole: dict[bytes, object] = {
+    expected: dict[bytes, object] = {
         b"MSET": b"OK",
         b"MGET": [b"%d" % i for i in range(MANY)],
     }
-    assert client.replies() == [whole.get(command, MANY)]
+    assert client.replies() == [expected.get(command, MANY)]
 
 
 @pytest.mark.parametrize(("command", "code"), [(b"DEL", "UNKNOWNOUTCOME"), (b"MGET", "OVERLOADED")])
-def test_who_is_refused_in_the_middle_is_not_told_that_nothing_was_done(
-    world: World, client: Client, command: bytes, code: str
+def test_a_command_rejected_midway_does_not_report_that_nothing_was_done(
+    world: Harness, client: Client, command: bytes, code: str
 ) -> None:
-    client.send_all(many(command))
-    world.turns()
+    client.send_all(command_with_many_keys(command))
+    world.run_callbacks()
     world.node.full = True
-    world.node.answer()
-    world.turns()
+    world.node.respond()
+    world.run_callbacks()
     waited_s = 0.0
-    while world.later:
-        waited_s += world.later[0][0]
-        world.wait()
+    while world.timers:
+        waited_s += world.timers[0][0]
+        world.fire_timers()
     assert 1.9 < waited_s < 2
     (error,) = client.replies()
     assert str(error) == (
-        f"{code} 1500 of 2500 keys failed, the others did not: overloaded: this node has too many"
-        " unfinished requests; come back later"
+        f"{code} 1500 of 2500 keys failed and the others succeeded: overloaded: this node has too"
+        " many unfinished requests; try again later"
     )
     assert not world.node.waiting
-    assert client.error(many(command)).endswith("nothing was done, come back later")
+    assert client.error(command_with_many_keys(command)).endswith(
+        "nothing was done, try again later"
+    )
 
 
-def test_a_command_that_is_under_way_waits_for_room(world: World, client: Client) -> None:
+def test_a_command_in_progress_retries_while_the_node_is_overloaded(
+    world: Harness, client: Client
+) -> None:
     pairs = [word for i in range(2_500) for word in (b"k%04d" % i, b"v")]
-    world.node.unlike = {1}
+    world.node.differing_groups = {1}
     for command in ([b"MSET", *pairs], [b"KEYS", b"*"], [b"DBSIZE"], [b"FLUSHALL"]):
         client.send_all(command)
-        world.turns()
+        world.run_callbacks()
         while world.node.waiting:
             world.node.full = True
-            world.node.answer()
-            world.turns()
+            world.node.respond()
+            world.run_callbacks()
             world.node.full = False
-            world.wait()
+            world.fire_timers()
         (reply,) = client.replies()
         assert reply in (b"OK", 2_500) or len(reply) == 2_500
-    assert client.say("DBSIZE") == 0
+    assert client.call("DBSIZE") == 0
     world.node.full = True
     for command in ("KEYS *", "SCAN 0", "DBSIZE", "FLUSHALL"):
-        assert client.error(command).endswith("nothing was done, come back later")
+        assert client.error(command).endswith("nothing was done, try again later")

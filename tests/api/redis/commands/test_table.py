@@ -1,3 +1,5 @@
+"""Tests of the command table and of its copy in the documentation."""
+
 from pathlib import Path
 
 import pytest
@@ -6,22 +8,22 @@ from dynakv import limits
 from dynakv.api.redis.commands import table
 from dynakv.api.redis.protocol.command import CommandKind
 from dynakv.node.messages.raft import Execute
-from tests.support.redis import Client, World
-from tests.support.redis_raft import RaftWorld
+from tests.support.redis import Client, Harness
+from tests.support.redis_raft import RaftHarness
 
 DOCS = Path(__file__).resolve().parents[4] / "docs" / "redis.md"
 
 
-def test_the_page_shows_the_table_as_it_is() -> None:
+def test_the_documentation_contains_the_current_command_table() -> None:
     assert table.as_markdown() in DOCS.read_text(encoding="utf-8")
 
 
-def test_nothing_is_both_offered_and_not() -> None:
+def test_no_command_is_both_supported_and_unsupported() -> None:
     refused = {name for names in table.UNSUPPORTED.values() for name in names.split()}
     assert not refused & set(table.CATALOG)
 
 
-def test_each_command_has_what_its_kind_runs() -> None:
+def test_each_command_has_the_handler_that_its_kind_requires() -> None:
     for command in table.CATALOG.values():
         assert (command.local is None) is not (command.start is None)
         assert (command.kind is CommandKind.LOCAL) is (command.local is not None), command.name
@@ -34,21 +36,21 @@ def test_no_number_of_arguments_breaks_the_connection(client: Client, name: str)
         return
     for count in range(7):
         for word in (b"1", b"\xff\x00", b""):
-            client.say([name.encode(), *[word] * count])
-            client.say("RESET")
+            client.call([name.encode(), *[word] * count])
+            client.call("RESET")
 
 
-@pytest.mark.parametrize("world_type", [World, RaftWorld])
+@pytest.mark.parametrize("world_type", [Harness, RaftHarness])
 @pytest.mark.parametrize(
     "name", [name for name, command in table.CATALOG.items() if command.first_key]
 )
-def test_an_invalid_key_never_sends_an_empty_batch(world_type: type[World], name: str) -> None:
+def test_an_invalid_key_never_sends_an_empty_batch(world_type: type[Harness], name: str) -> None:
     """The node treats a request without keys as a broken invariant and exits."""
     world = world_type()
     client = world.client()
     for key in (b"", b"k" * (limits.KEY_BYTES_MAX + 1)):
         for count in range(4):
-            client.say([name.encode(), key, *[b"1"] * count])
-            client.say([name.encode(), b"k", key, *[b"1"] * count])
-    for message in world.asked():
+            client.call([name.encode(), key, *[b"1"] * count])
+            client.call([name.encode(), b"k", key, *[b"1"] * count])
+    for message in world.take_requests():
         assert message.batches if isinstance(message, Execute) else message.keys

@@ -1,8 +1,4 @@
-"""Claims about `dynakv.api.redis.protocol.connection`: the short way keeps every order and bound of
-the long one.
-
-A connection lets in as many commands as the replies of late say that memory can hold.
-"""
+"""Tests of one connection: command order, batching, flow control, closing and the fast path."""
 
 import pytest
 from msgspec.structs import replace
@@ -11,163 +7,165 @@ from dynakv import limits
 from dynakv.api.redis.protocol.connection import InflightLimit
 from dynakv.errors import ErrorKind, Failure
 from dynakv.node.messages import CountKeys, Expire, Get, Put
-from tests.support.redis import Client, World, encoded
+from tests.support.redis import Client, Harness, encoded
 
 
-def test_commands_of_one_chunk_that_touch_different_keys_run_side_by_side(
-    world: World, client: Client
+def test_pipelined_commands_on_different_keys_run_concurrently(
+    world: Harness, client: Client
 ) -> None:
     client.send_all("SET a 1", "SET b 2", "GET c", "GET d")
-    put, get = sorted(world.asked(), key=lambda m: isinstance(m, Get))
+    put, get = sorted(world.take_requests(), key=lambda m: isinstance(m, Get))
     assert (put.keys, get.keys) == ([b"a", b"b"], [b"c", b"d"])
 
 
-def test_replies_leave_in_the_order_of_the_commands(world: World, client: Client) -> None:
+def test_replies_are_sent_in_the_order_of_the_commands(world: Harness, client: Client) -> None:
     client.send_all("SET a 1", "GET b", "PING", "GET a")
-    world.turns()
-    world.node.answer(1)  # the get of b comes back before the put of a
+    world.run_callbacks()
+    world.node.respond(1)  # the GET of b completes before the SET of a
     assert client.replies() == []
     world.run()
     assert client.replies() == [b"OK", None, b"PONG", b"1"]
 
 
-def test_a_read_waits_for_the_write_of_its_key(world: World, client: Client) -> None:
+def test_a_read_waits_for_the_write_of_its_key(world: Harness, client: Client) -> None:
     client.send_all("SET a 1", "GET a", "GET b")
-    assert [(type(m), m.keys) for m in world.asked()] == [(Put, [b"a"]), (Get, [b"b"])]
-    world.node.answer()
-    assert [m.keys for m in world.asked()] == [[b"a"]]
+    assert [(type(m), m.keys) for m in world.take_requests()] == [(Put, [b"a"]), (Get, [b"b"])]
+    world.node.respond()
+    assert [m.keys for m in world.take_requests()] == [[b"a"]]
 
 
-def test_a_write_waits_for_all_reads_of_its_key(world: World, client: Client) -> None:
+def test_a_write_waits_for_all_reads_of_its_key(world: Harness, client: Client) -> None:
     client.send_all("GET a")
-    world.turns()
+    world.run_callbacks()
     client.send_all("GET a", "SET a 1")
-    world.asked()
-    world.node.answer(1)  # the later read first
-    assert world.asked() == []
-    world.node.answer()
-    assert [type(m) for m in world.asked()] == [Put]
+    world.take_requests()
+    world.node.respond(1)  # the later read completes first
+    assert world.take_requests() == []
+    world.node.respond()
+    assert [type(m) for m in world.take_requests()] == [Put]
 
 
 def test_a_write_waits_for_the_write_of_its_key_in_an_earlier_message(
-    world: World, client: Client
+    world: Harness, client: Client
 ) -> None:
     client.send_all("SET a 1")
-    world.asked()
+    world.take_requests()
     client.send_all("SET a 2", "SET a 3 EX 10")
-    assert world.asked() == []
+    assert world.take_requests() == []
     world.run()
     assert client.replies() == [b"OK"] * 3
-    assert [m.values for m in world.asked()] == [[b"2"], [b"3"]]
+    assert [m.values for m in world.take_requests()] == [[b"2"], [b"3"]]
 
 
-def test_writes_of_one_key_in_one_turn_share_a_message_in_their_order(
-    world: World, client: Client
+def test_sets_of_one_key_in_one_iteration_share_a_message_in_order(
+    world: Harness, client: Client
 ) -> None:
     client.send_all("SET a 1", "SET a 2", "SET a 3", "GET a")
-    (put,) = world.asked()
+    (put,) = world.take_requests()
     assert put.values == [b"1", b"2", b"3"]
     world.run()
     assert client.replies() == [b"OK"] * 3 + [b"3"]
 
 
 def test_a_write_that_goes_into_another_message_waits_for_the_one_before(
-    world: World, client: Client
+    world: Harness, client: Client
 ) -> None:
     client.send_all("SET a 1", "SET a 2 EX 10", "SET a 3", "DEL a")
-    assert [m.values for m in world.asked()] == [[b"1"]]
+    assert [m.values for m in world.take_requests()] == [[b"1"]]
     world.run()
     assert client.replies() == [b"OK", b"OK", b"OK", 1]
 
 
 def test_writes_of_one_key_do_not_overtake_a_read_between_them(
-    world: World, client: Client
+    world: Harness, client: Client
 ) -> None:
     client.send_all("SET a 1", "GET a", "SET a 2", "GET a")
-    assert [m.values for m in world.asked()] == [[b"1"]]
+    assert [m.values for m in world.take_requests()] == [[b"1"]]
     world.run()
     assert client.replies() == [b"OK", b"1", b"OK", b"2"]
 
 
-def test_several_keys_wait_for_each_of_theirs(world: World, client: Client) -> None:
+def test_a_multi_key_command_waits_for_each_of_its_keys(world: Harness, client: Client) -> None:
     client.send_all("SET a 1", "SET b 2 EX 9", "MGET a b c", "MSET c 1 a 2", "GET c")
-    assert len(world.asked()) == 2
-    world.node.answer()
-    assert world.asked() == []
-    world.node.answer()
-    assert [m.keys for m in world.asked()] == [[b"a", b"b", b"c"]]
+    assert len(world.take_requests()) == 2
+    world.node.respond()
+    assert world.take_requests() == []
+    world.node.respond()
+    assert [m.keys for m in world.take_requests()] == [[b"a", b"b", b"c"]]
     world.run()
     assert client.replies() == [b"OK", b"OK", [b"1", b"2", None], b"OK", b"1"]
 
 
-def test_other_connections_and_other_keyspaces_wait_for_nothing(
-    world: World, client: Client
+def test_commands_of_other_connections_and_keyspaces_do_not_wait(
+    world: Harness, client: Client
 ) -> None:
     other = world.client()
     client.send_all("SET a 1", "SELECT 1", "GET a")
     other.send_all("GET a")
-    assert len(world.asked()) == 3
+    assert len(world.take_requests()) == 3
     world.run()
     assert client.replies() == [b"OK", b"OK", None]
 
 
 def test_a_waiting_command_stays_in_the_keyspace_it_was_sent_for(
-    world: World, client: Client
+    world: Harness, client: Client
 ) -> None:
     client.send_all("SET a 1", "GET a", "SELECT 1", "GET a")
     world.run()
     assert client.replies() == [b"OK", b"1", b"OK", None]
 
 
-def test_keyless_commands_wait_for_all_earlier_ones_and_all_later_ones_for_them(
-    world: World, client: Client
+def test_a_barrier_waits_for_earlier_commands_and_blocks_later_ones(
+    world: Harness, client: Client
 ) -> None:
     client.send_all("SET a 1", "GET b", "DBSIZE", "SET c 1", "PING", "DBSIZE", "GET c")
-    assert [type(m) for m in world.asked()] == [Put, Get]
-    world.node.answer()
-    assert world.asked() == []
-    world.node.answer()
-    assert [type(m) for m in world.asked()] == [CountKeys]
+    assert [type(m) for m in world.take_requests()] == [Put, Get]
+    world.node.respond()
+    assert world.take_requests() == []
+    world.node.respond()
+    assert [type(m) for m in world.take_requests()] == [CountKeys]
     assert client.replies() == [b"OK", None]
-    world.node.answer()
-    assert [type(m) for m in world.asked()] == [Put]
+    world.node.respond()
+    assert [type(m) for m in world.take_requests()] == [Put]
     world.run()
     assert client.replies() == [1, b"OK", b"PONG", 2, b"1"]
 
 
-def test_requests_of_all_connections_in_one_turn_are_one_message_per_kind(world: World) -> None:
+def test_all_connections_share_one_message_per_kind_and_iteration(world: Harness) -> None:
     clients = [world.client() for _ in range(50)]
     for number, client in enumerate(clients):
         client.send_all(f"GET k{number}", f"SET k{number + 100} v")
-    assert sorted((type(m).__name__, len(m.keys)) for m in world.asked()) == [
+    assert sorted((type(m).__name__, len(m.keys)) for m in world.take_requests()) == [
         ("Get", 50),
         ("Put", 50),
     ]
-    world.node.answer()
-    world.node.answer()
+    world.node.respond()
+    world.node.respond()
     for client in clients:
         assert client.replies() == [None, b"OK"]
         assert client.transport.writes == 1
 
 
-def test_a_column_is_cut_where_a_message_is_full(world: World, client: Client) -> None:
+def test_a_batch_is_split_at_the_key_limit(world: Harness, client: Client) -> None:
     many = [world.client() for _ in range(3)]
     for one in many:
-        see_small_replies(world, one)
-    for place, one in enumerate(many):
-        one.send_all(*(f"GET k{place}:{i}" for i in range(500)))
-    assert [len(m.keys) for m in world.asked()] == [1_000, 500]
+        raise_inflight_limit(world, one)
+    for index, one in enumerate(many):
+        one.send_all(*(f"GET k{index}:{i}" for i in range(500)))
+    assert [len(m.keys) for m in world.take_requests()] == [1_000, 500]
     del client
 
 
-def test_a_column_of_large_values_is_cut_in_bytes(world: World) -> None:
+def test_a_batch_is_split_at_the_size_limit(world: Harness) -> None:
     value = bytes(1 << 20)
     for i in range(8):
         world.client().send_all([b"SET", b"k%d" % i, value])
-    assert [len(m.keys) for m in world.asked()] == [5, 3]
+    assert [len(m.keys) for m in world.take_requests()] == [5, 3]
 
 
-def test_a_full_inbox_is_said_and_nothing_waits(world: World, client: Client) -> None:
+def test_an_overloaded_node_rejects_every_command_immediately(
+    world: Harness, client: Client
+) -> None:
     world.node.full = True
     client.send_all("SET a 1", "GET b", "MGET a b", "DBSIZE", "DEL a", "EXPIRE a 1")
     world.run()
@@ -186,7 +184,7 @@ def test_a_full_inbox_is_said_and_nothing_waits(world: World, client: Client) ->
     ],
 )
 def test_a_failed_entry_fails_its_own_command_only(
-    world: World, client: Client, kind: ErrorKind, code: str
+    world: Harness, client: Client, kind: ErrorKind, code: str
 ) -> None:
     world.node.failing = lambda message, i: (
         Failure(kind, "because") if getattr(message, "keys", [b""])[i] == b"bad" else None
@@ -202,7 +200,7 @@ def test_a_failed_entry_fails_its_own_command_only(
     assert (replies[0], str(replies[1])) == (b"OK", f"{code} because")
 
 
-def test_a_command_behind_a_failed_write_runs(world: World, client: Client) -> None:
+def test_a_command_after_a_failed_write_still_runs(world: Harness, client: Client) -> None:
     world.node.failing = lambda message, i: (
         Failure(ErrorKind.UNKNOWN, "x") if isinstance(message, Put) else None
     )
@@ -211,19 +209,17 @@ def test_a_command_behind_a_failed_write_runs(world: World, client: Client) -> N
     assert [str(r) for r in client.replies()] == ["UNKNOWNOUTCOME x", "None"]
 
 
-# --- flow ------------------------------------------------------------------------------------
+# --- flow control ----------------------------------------------------------------------------
 
 
-def see_small_replies(world: World, client: Client) -> None:
-    """Let the connection learn that its replies are small."""
+def raise_inflight_limit(world: Harness, client: Client) -> None:
+    """Raise the connection's in-flight limit by giving it a few small replies."""
     for _ in range(4):
         client.send_all("PING")
         assert client.replies() == [b"PONG"]
 
 
-def test_a_burst_of_gets_of_large_values_does_not_hold_them_all(
-    world: World, client: Client
-) -> None:
+def test_large_replies_reduce_the_number_of_gets_in_flight(world: Harness, client: Client) -> None:
     client.send_all("SET large v")
     world.run()
     assert client.replies() == [b"OK"]
@@ -232,32 +228,30 @@ def test_a_burst_of_gets_of_large_values_does_not_hold_them_all(
     fresh = world.client()
     fresh.send_all(*["GET large"] * 1_024)
     found = 0
-    under_way = []
+    in_flight = []
     while found < 1_024:
-        world.turns()
-        under_way.append(sum(len(message.keys) for message, _ in world.node.waiting))
-        world.node.answer()
+        world.run_callbacks()
+        in_flight.append(sum(len(message.keys) for message, _ in world.node.waiting))
+        world.node.respond()
         found += len(fresh.replies())
     first = limits.RESP_HELD_BYTES_MAX // limits.RESP_REPLY_BYTES_GUESS
-    assert under_way[0] == first
-    assert max(under_way[1:]) <= limits.RESP_HELD_BYTES_MAX >> 20
+    assert in_flight[0] == first
+    assert max(in_flight[1:]) <= limits.RESP_HELD_BYTES_MAX >> 20
 
 
-def test_beyond_so_many_unanswered_commands_the_socket_is_not_read(
-    world: World, client: Client
-) -> None:
-    see_small_replies(world, client)
+def test_reading_pauses_at_the_limit_of_unanswered_commands(world: Harness, client: Client) -> None:
+    raise_inflight_limit(world, client)
     count = limits.RESP_UNANSWERED_MAX + 10
     client.send_all(*(f"GET k{i}" for i in range(count)))
-    assert sum(len(m.keys) for m in world.asked()) == limits.RESP_UNANSWERED_MAX
+    assert sum(len(m.keys) for m in world.take_requests()) == limits.RESP_UNANSWERED_MAX
     assert not client.transport.reading
     world.run()
     assert len(client.replies()) == count
     assert client.transport.reading
 
 
-def test_a_client_that_takes_no_replies_is_not_read_and_loses_nothing(
-    world: World, client: Client
+def test_reading_pauses_for_a_slow_client_and_no_reply_is_lost(
+    world: Harness, client: Client
 ) -> None:
     client.send_all("SET a 1")
     world.run()
@@ -272,8 +266,8 @@ def test_a_client_that_takes_no_replies_is_not_read_and_loses_nothing(
     assert client.transport.reading
 
 
-def test_what_waits_for_an_answer_runs_although_nobody_takes_replies(
-    world: World, client: Client
+def test_blocked_commands_run_while_the_client_reads_no_replies(
+    world: Harness, client: Client
 ) -> None:
     client.send_all("SET a 1", "GET a", "SET a 2")
     client.connection.pause_writing()
@@ -282,7 +276,7 @@ def test_what_waits_for_an_answer_runs_although_nobody_takes_replies(
 
 
 def test_half_closed_connections_get_their_replies_before_they_close(
-    world: World, client: Client
+    world: Harness, client: Client
 ) -> None:
     client.send_all("SET a 1", "GET a", "DBSIZE", "GET a")
     assert client.connection.eof_received()
@@ -291,9 +285,10 @@ def test_half_closed_connections_get_their_replies_before_they_close(
     assert client.transport.closed
 
 
-def test_quit_is_answered_last_and_nothing_behind_it_runs(world: World) -> None:
+def test_quit_is_answered_last_and_later_commands_do_not_run(world: Harness) -> None:
     full = InflightLimit().slots
-    for before in (1, full - 1, full, 3 * full):  # it fits, fills the window, waits in the backlog
+    # QUIT is within the in-flight limit, reaches it, or waits in the backlog.
+    for before in (1, full - 1, full, 3 * full):
         client = world.client()
         client.send_all(*["SET a 1"] * before, "QUIT", "SET b 1", b"*1\r\n$-5\r\n")
         world.run()
@@ -302,7 +297,9 @@ def test_quit_is_answered_last_and_nothing_behind_it_runs(world: World) -> None:
         assert ("default", b"b") not in world.node.records
 
 
-def test_a_protocol_error_is_said_last_and_closes(world: World, client: Client) -> None:
+def test_a_protocol_error_is_sent_last_and_closes_the_connection(
+    world: Harness, client: Client
+) -> None:
     client.send(encoded("SET a 1") + b"*1\r\n$-5\r\n" + encoded("SET b 1"))
     client.send(encoded("SET c 1"))
     world.run()
@@ -310,30 +307,30 @@ def test_a_protocol_error_is_said_last_and_closes(world: World, client: Client) 
     assert ok == b"OK"
     assert str(error).startswith("ERR Protocol error: invalid bulk length")
     assert client.transport.ended
-    ((_, close),) = world.later  # until then whoever is still sending can read it
+    ((_, close),) = world.timers  # until then, a client that is still sending can read the error
     assert not client.transport.closed
     close()
     assert client.transport.closed
-    assert world.client().say("MGET a b c") == [b"1", None, None]
+    assert world.client().call("MGET a b c") == [b"1", None, None]
 
 
 @pytest.mark.parametrize("method", [b"POST", b"PUT", b"GET"])
 def test_a_web_page_cannot_send_commands_in_the_body_of_a_request(
-    world: World, client: Client, method: bytes
+    world: Harness, client: Client, method: bytes
 ) -> None:
-    client.say("SET a 1")
+    client.call("SET a 1")
     page = world.client()
     page.send(method + b" / HTTP/1.1\r\nHost: localhost:6401\r\n\r\nFLUSHALL\r\n")
     page.send(b"FLUSHALL\r\n" + encoded("FLUSHALL"))
     world.run()
     assert str(page.replies()[-1]) == "ERR Protocol error: this is HTTP"
     assert page.transport.ended
-    assert client.say("GET a") == b"1"
+    assert client.call("GET a") == b"1"
 
 
-def test_a_lost_connection_leaves_nothing_behind(world: World, client: Client) -> None:
+def test_a_lost_connection_releases_its_state(world: Harness, client: Client) -> None:
     client.send_all("SET a 1", "GET a", "GET b", "DBSIZE")
-    world.turns()
+    world.run_callbacks()
     client.connection.connection_lost(None)
     world.run()
     assert client.replies() == []
@@ -341,16 +338,16 @@ def test_a_lost_connection_leaves_nothing_behind(world: World, client: Client) -
     assert client.connection.unanswered == 0
 
 
-def test_the_books_of_a_busy_connection_stay_bounded(world: World, client: Client) -> None:
+def test_key_tracking_stays_bounded_on_a_busy_connection(world: Harness, client: Client) -> None:
     keys = 0
     client.send_all("GET k0")
     for _ in range(20):
         client.send_all(*(f"GET k{keys + i}" for i in range(500)))
         keys += 500
-        world.turns()
-        while len(world.node.waiting) > 1:  # never everything: something stays unanswered
-            world.node.answer()
-            world.turns()
+        world.run_callbacks()
+        while len(world.node.waiting) > 1:  # always leave one request unanswered
+            world.node.respond()
+            world.run_callbacks()
     order = client.connection._order
     assert len(order._reads) <= 5 * limits.RESP_UNANSWERED_MAX
 
@@ -358,7 +355,7 @@ def test_the_books_of_a_busy_connection_stay_bounded(world: World, client: Clien
 # --- transactions ----------------------------------------------------------------------------
 
 
-def test_exec_answers_one_array_with_a_reply_per_command(world: World, client: Client) -> None:
+def test_exec_answers_one_array_with_a_reply_per_command(world: Harness, client: Client) -> None:
     client.send_all("MULTI", "SET a 1", "GET a", "DBSIZE", "LPUSH", "EXEC")
     world.run()
     replies = client.replies()
@@ -374,12 +371,12 @@ def test_exec_answers_one_array_with_a_reply_per_command(world: World, client: C
     assert replies[7] == b"1"
 
 
-def test_what_follows_exec_waits_for_its_keys(world: World, client: Client) -> None:
+def test_commands_after_exec_wait_only_for_their_own_keys(world: Harness, client: Client) -> None:
     client.send_all("MULTI", "SET a 1", "SET b 1", "EXEC", "GET b", "GET c")
-    assert [m.keys for m in world.asked()] == [[b"a", b"b"], [b"c"]]
+    assert [m.keys for m in world.take_requests()] == [[b"a", b"b"], [b"c"]]
 
 
-def test_a_transaction_is_bounded(world: World, client: Client) -> None:
+def test_a_transaction_is_bounded(world: Harness, client: Client) -> None:
     value = bytes(1 << 20)
     client.send_all("MULTI", *([b"SET", b"a", value] for _ in range(17)), "EXEC")
     world.run()
@@ -388,24 +385,24 @@ def test_a_transaction_is_bounded(world: World, client: Client) -> None:
     assert str(replies[18]).startswith("EXECABORT")
 
 
-def test_transactions_end_as_redis_ends_them(client: Client) -> None:
+def test_misplaced_transaction_commands_get_the_errors_of_redis(client: Client) -> None:
     assert client.error("EXEC") == "ERR EXEC without MULTI"
     assert client.error("DISCARD") == "ERR DISCARD without MULTI"
-    assert client.say("MULTI") == b"OK"
+    assert client.call("MULTI") == b"OK"
     assert client.error("MULTI") == "ERR MULTI calls can not be nested"
     assert client.error("WATCH a") == "ERR WATCH inside MULTI is not allowed"
-    assert client.say("DISCARD") == b"OK"
-    assert client.say("MULTI") == b"OK"
-    assert client.say("EXEC") == []
+    assert client.call("DISCARD") == b"OK"
+    assert client.call("MULTI") == b"OK"
+    assert client.call("EXEC") == []
     assert "needs a Raft keyspace" in client.error("WATCH a")
-    assert client.say("UNWATCH") == b"OK"
+    assert client.call("UNWATCH") == b"OK"
 
 
-def test_an_expiry_waits_like_any_write(world: World, client: Client) -> None:
+def test_an_expiry_waits_like_any_write(world: Harness, client: Client) -> None:
     client.send_all("SET a 1", "EXPIRE a 10", "TTL a")
-    assert [type(m) for m in world.asked()] == [Put]
-    world.node.answer()
-    assert [type(m) for m in world.asked()] == [Expire]
+    assert [type(m) for m in world.take_requests()] == [Put]
+    world.node.respond()
+    assert [type(m) for m in world.take_requests()] == [Expire]
     world.run()
     assert client.replies() == [b"OK", 1, 10]
 
@@ -414,36 +411,40 @@ def test_an_expiry_waits_like_any_write(world: World, client: Client) -> None:
     ("run", "later"),
     [(("SET a 1", "set b 1"), "GET a"), (("GET b", "get a", "GET c"), "SET a 1")],
 )
-def test_what_comes_later_waits_for_its_key_in_a_run(
-    world: World, client: Client, run: tuple[str, ...], later: str
+def test_a_later_command_waits_for_its_key_on_the_fast_path(
+    world: Harness, client: Client, run: tuple[str, ...], later: str
 ) -> None:
     client.send_all(*run)
-    assert len(world.asked()) == 1
+    assert len(world.take_requests()) == 1
     client.send_all(later)
-    assert world.asked() == []
+    assert world.take_requests() == []
     world.run()
     assert len(client.replies()) == len(run) + 1
 
 
-def test_a_run_that_is_half_answered_still_orders_its_rest(world: World, client: Client) -> None:
+def test_a_partly_answered_fast_path_run_still_blocks_its_remaining_keys(
+    world: Harness, client: Client
+) -> None:
     for _ in range(limits.REQUEST_KEYS_MAX - 1):
         world.client().send_all("GET other")
-    client.send_all("GET a", "GET b")  # the last of one column, the first of the next
-    assert len(world.asked()) == 2
-    world.node.answer()
-    world.turns()
+    client.send_all("GET a", "GET b")  # the last key of one batch and the first of the next
+    assert len(world.take_requests()) == 2
+    world.node.respond()
+    world.run_callbacks()
     client.send_all("SET a 1", "SET b 1")
-    assert [(type(m), m.keys) for m in world.asked()] == [(Put, [b"a"])]
+    assert [(type(m), m.keys) for m in world.take_requests()] == [(Put, [b"a"])]
 
 
-def test_writes_of_one_key_are_never_under_way_in_two_columns(world: World, client: Client) -> None:
+def test_writes_of_one_key_are_never_in_flight_in_two_batches(
+    world: Harness, client: Client
+) -> None:
     for _ in range(limits.REQUEST_KEYS_MAX - 1):
         world.client().send_all("SET other 0")
     client.send_all("SET a 1", "SET a 2")
-    assert [m.values[-1] for m in world.asked()] == [b"1"]
+    assert [m.values[-1] for m in world.take_requests()] == [b"1"]
     world.run()
     assert client.replies() == [b"OK", b"OK"]
-    assert client.say("GET a") == b"2"
+    assert client.call("GET a") == b"2"
 
 
 @pytest.mark.parametrize(
@@ -455,13 +456,13 @@ def test_writes_of_one_key_are_never_under_way_in_two_columns(world: World, clie
         [b"GET", b"k", b"v"],
     ],
 )
-def test_what_has_to_be_refused_gets_into_no_column(bad: list[bytes]) -> None:
-    world = World(value_bytes_max=10)
+def test_an_invalid_command_is_not_added_to_a_batch(bad: list[bytes]) -> None:
+    world = Harness(value_bytes_max=10)
     world.client().send_all("SET a 1", bad, "SET b 2")
-    assert [m.keys for m in world.asked()] == [[b"a", b"b"]]
+    assert [m.keys for m in world.take_requests()] == [[b"a", b"b"]]
 
 
-def test_it_opens_with_small_replies_and_stays_open() -> None:
+def test_the_inflight_limit_rises_with_small_replies_and_stays_high() -> None:
     window = InflightLimit()
     assert 1 < window.slots < limits.RESP_UNANSWERED_MAX
     for _ in range(4):
@@ -471,7 +472,7 @@ def test_it_opens_with_small_replies_and_stays_open() -> None:
     assert window.slots == limits.RESP_UNANSWERED_MAX
 
 
-def test_it_closes_at_once_with_large_replies_and_never_wholly() -> None:
+def test_the_inflight_limit_drops_with_large_replies_but_never_to_zero() -> None:
     window = InflightLimit()
     window.record_replies(2, 2 << 20)
     assert window.slots == limits.RESP_HELD_BYTES_MAX >> 20

@@ -1,7 +1,4 @@
-"""Who waits for whom because of a key, against a twin that remembers every command.
-
-What waits is taken out once nothing is in its way, and is counted in bytes until then.
-"""
+"""Tests of the ordering of commands by key, and of the memory limit for waiting commands."""
 
 from random import Random
 
@@ -11,60 +8,67 @@ from dynakv import limits
 from dynakv.api.redis.protocol.batching import ReplySlot
 from dynakv.api.redis.protocol.ordering import KeyOrder, WaitingCommand, WaitingCommands
 from dynakv.node.messages import Put
-from tests.support.redis import Client, World
-from tests.support.redis_raft import RaftWorld
+from tests.support.redis import Client, Harness
+from tests.support.redis_raft import RaftHarness
 
 
-def told(blockers: list[ReplySlot], slots: list[ReplySlot]) -> set[int]:
-    """Return the places of the blockers among the slots."""
+def blocker_indexes(blockers: list[ReplySlot], slots: list[ReplySlot]) -> set[int]:
+    """Return the indexes of the blockers in `slots`."""
     return {next(i for i, slot in enumerate(slots) if slot is one) for one in blockers}
 
 
 @pytest.mark.parametrize("seed", range(20))
-def test_whoever_shares_a_key_with_a_write_waits(client: Client, seed: int) -> None:
-    """For it, or for one that waits for it."""
-    dice = Random(seed)
+def test_a_command_waits_for_every_earlier_command_that_conflicts_with_it(
+    client: Client, seed: int
+) -> None:
+    """Compare with a model that keeps every command. A command may also wait indirectly."""
+    rng = Random(seed)
     order = KeyOrder()
     slots: list[ReplySlot] = []
     named: list[tuple[set[bytes], bool]] = []
-    waits_for: list[set[int]] = []  # directly or not
+    waits_for: list[set[int]] = []  # directly or indirectly
     for _ in range(200):
         slot = ReplySlot(None, client.connection)
-        keys = [b"%d" % dice.randrange(6) for _ in range(dice.choice((1, 1, 3)))]
-        writes = dice.random() < 0.3
+        keys = [b"%d" % rng.randrange(6) for _ in range(rng.choice((1, 1, 3)))]
+        writes = rng.random() < 0.3
         blockers = order.add_write(slot, keys, None) if writes else order.add_read(slot, keys)
-        direct = told(blockers, slots)
+        direct = blocker_indexes(blockers, slots)
         slots.append(slot)
-        wanted = {
+        conflicts = {
             i
             for i, (others, wrote) in enumerate(named)
             if slots[i].reply is None and (writes or wrote) and not others.isdisjoint(keys)
         }
-        assert direct <= wanted
+        assert direct <= conflicts
         waits_for.append(direct.union(*(waits_for[i] for i in direct)))
-        assert wanted <= waits_for[-1]
+        assert conflicts <= waits_for[-1]
         named.append((set(keys), writes))
         ready = [
             i
             for i, one in enumerate(slots)
             if one.reply is None and all(slots[j].reply is not None for j in waits_for[i])
         ]
-        for i in dice.sample(ready, dice.randrange(min(3, len(ready) + 1))):
+        for i in rng.sample(ready, rng.randrange(min(3, len(ready) + 1))):
             slots[i].reply = b""
         order.prune()
 
 
-def test_reads_of_several_keys_run_side_by_side(world: World, client: Client) -> None:
+def test_multi_key_reads_run_concurrently(world: Harness, client: Client) -> None:
     client.send_all("MGET a b", "MGET b c", "GET b", "MGET c b", "MSET b 1 c 1")
-    assert [m.keys for m in world.asked()] == [[b"a", b"b"], [b"b", b"c"], [b"c", b"b"], [b"b"]]
+    assert [m.keys for m in world.take_requests()] == [
+        [b"a", b"b"],
+        [b"b", b"c"],
+        [b"c", b"b"],
+        [b"b"],
+    ]
     for _ in range(3):
-        world.node.answer(-1)  # the latest first
-        assert world.asked() == []
-    world.node.answer()
-    assert [m.keys for m in world.asked()] == [[b"b", b"c"]]
+        world.node.respond(-1)  # respond to the latest request first
+        assert world.take_requests() == []
+    world.node.respond()
+    assert [m.keys for m in world.take_requests()] == [[b"b", b"c"]]
 
 
-def test_a_key_that_a_write_names_often_has_its_reads_in_the_way_once(client: Client) -> None:
+def test_a_write_that_repeats_a_key_waits_for_each_read_once(client: Client) -> None:
     order = KeyOrder()
     reads = [ReplySlot(None, client.connection) for _ in range(100)]
     for read in reads:
@@ -74,7 +78,7 @@ def test_a_key_that_a_write_names_often_has_its_reads_in_the_way_once(client: Cl
     )
 
 
-def test_answered_commands_are_forgotten_while_others_are_not(client: Client) -> None:
+def test_pruning_removes_answered_commands_and_keeps_unanswered_ones(client: Client) -> None:
     order = KeyOrder()
     first = ReplySlot(None, client.connection)
     order.add_read(first, [b"a"])
@@ -87,7 +91,7 @@ def test_answered_commands_are_forgotten_while_others_are_not(client: Client) ->
     assert order.add_write(ReplySlot(None, client.connection), [b"a"], None) == [first]
 
 
-def test_answered_reads_of_many_keys_are_forgotten_too(client: Client) -> None:
+def test_pruning_removes_answered_reads_of_many_keys(client: Client) -> None:
     order = KeyOrder()
     last = ReplySlot(None, client.connection)
     order.add_read(last, [b"a"])
@@ -95,7 +99,7 @@ def test_answered_reads_of_many_keys_are_forgotten_too(client: Client) -> None:
         reads = [ReplySlot(None, client.connection) for _ in range(limits.RESP_UNANSWERED_MAX)]
         for read in reads:
             order.add_read(read, [b"%d" % i])
-        last.reply, last = b"", reads.pop()  # something is unanswered always
+        last.reply, last = b"", reads.pop()  # one read always stays unanswered
         for read in reads:
             read.reply = b""
         order.prune()
@@ -103,11 +107,11 @@ def test_answered_reads_of_many_keys_are_forgotten_too(client: Client) -> None:
     assert order.add_write(ReplySlot(None, client.connection), [b"19"], None) == [last]
 
 
-def test_a_set_that_is_refused_does_not_hide_an_unanswered_one_of_its_key() -> None:
-    world = World(value_bytes_max=3)
+def test_a_rejected_set_does_not_hide_an_earlier_unanswered_set() -> None:
+    world = Harness(value_bytes_max=3)
     client = world.client()
     client.send_all("MULTI", "SET k new", "SET k large", "GET k", "EXEC")
-    assert [type(message) for message in world.asked()] == [Put]
+    assert [type(message) for message in world.take_requests()] == [Put]
     world.run()
     ok, refused, found = client.replies()[-1]
     assert (ok, found) == (b"OK", b"new")
@@ -139,14 +143,14 @@ def test_a_command_is_ready_when_all_its_blockers_are_answered(client: Client) -
     assert not commands
 
 
-def test_one_blocker_of_many_keys_is_looked_at_once(client: Client) -> None:
+def test_duplicate_blockers_are_removed(client: Client) -> None:
     first, second = ReplySlot(None, client.connection), ReplySlot(None, client.connection)
     one = waiting(client, [first, second] * 1_000)
     WaitingCommands().add(one)
     assert one.blockers == [first, second]
 
 
-def test_room_comes_back_with_what_is_taken_out(client: Client) -> None:
+def test_taking_ready_commands_frees_their_memory(client: Client) -> None:
     blocker, stuck = ReplySlot(None, client.connection), ReplySlot(None, client.connection)
     commands = WaitingCommands()
     half = limits.RESP_WAITING_BYTES_MAX // 2
@@ -158,7 +162,7 @@ def test_room_comes_back_with_what_is_taken_out(client: Client) -> None:
 
 
 def send_until_not_read(client: Client, *commands: str | list[bytes]) -> int:
-    """Send the same commands again and again; return how often the connection took them."""
+    """Send the same commands until the connection stops reading. Return the number of rounds."""
     times = 0
     while client.transport.reading:
         client.send_all(*commands)
@@ -166,15 +170,15 @@ def send_until_not_read(client: Client, *commands: str | list[bytes]) -> int:
     return times
 
 
-def see_small_replies(client: Client) -> None:
+def raise_inflight_limit(client: Client) -> None:
     for _ in range(4):
-        client.say("PING")
+        client.call("PING")
 
 
-def test_a_pipeline_of_large_writes_of_one_key_is_not_read_without_end(
-    world: World, client: Client
+def test_reading_pauses_for_a_pipeline_of_large_writes_of_one_key(
+    world: Harness, client: Client
 ) -> None:
-    see_small_replies(client)
+    raise_inflight_limit(client)
     sent = send_until_not_read(client, [b"SET", b"a", bytes(MIB)])
     started = limits.RESP_COLUMN_BYTES_MAX // MIB + 1
     assert sent <= started + limits.RESP_WAITING_BYTES_MAX // MIB + 1
@@ -183,10 +187,10 @@ def test_a_pipeline_of_large_writes_of_one_key_is_not_read_without_end(
     assert client.transport.reading
 
 
-def test_what_waits_between_multi_and_exec_counts_as_well() -> None:
-    world = RaftWorld()
+def test_waiting_transactions_count_towards_the_memory_limit() -> None:
+    world = RaftHarness()
     client = world.client()
-    see_small_replies(client)
+    raise_inflight_limit(client)
     transaction = ("MULTI", *[[b"SET", b"a", bytes(MIB)]] * 8, "EXEC")
     sent = send_until_not_read(client, *transaction)
     assert sent <= 1 + limits.RESP_WAITING_BYTES_MAX // (8 * MIB) + 1
@@ -195,12 +199,14 @@ def test_what_waits_between_multi_and_exec_counts_as_well() -> None:
     assert client.transport.reading
 
 
-def test_other_commands_go_on_once_a_large_one_is_answered(world: World, client: Client) -> None:
-    see_small_replies(client)
+def test_other_commands_resume_after_a_large_command_is_answered(
+    world: Harness, client: Client
+) -> None:
+    raise_inflight_limit(client)
     large = [bytes(MIB)] * (limits.RESP_WAITING_BYTES_MAX // MIB)
     pairs = [word for value in large for word in (b"a", value)]
     client.send_all("SET a 1", [b"MSET", *pairs], "GET b", "PING")
-    world.turns()
-    assert [message.keys for message in world.asked()] == [[b"a"]]
+    world.run_callbacks()
+    assert [message.keys for message in world.take_requests()] == [[b"a"]]
     world.run()
     assert client.replies() == [b"OK", b"OK", None, b"PONG"]

@@ -1,3 +1,5 @@
+"""Tests of the request parser, with input that is split anywhere, malformed or hostile."""
+
 import random
 import tracemalloc
 
@@ -24,31 +26,37 @@ def read(*chunks: bytes) -> tuple[list[Request], str | None]:
 
 
 @given(requests, st.randoms(use_true_random=False))
-def test_any_requests_come_out_as_they_were_sent_however_the_bytes_are_cut(
-    sent: list[Request], dice: random.Random
+def test_requests_are_parsed_correctly_however_the_stream_is_split(
+    sent: list[Request], rng: random.Random
 ) -> None:
     stream = b"".join(map(encoded, sent))
-    cuts = sorted(dice.randrange(len(stream) + 1) for _ in range(dice.randrange(6)))
-    chunks = [stream[a:b] for a, b in zip([0, *cuts], [*cuts, len(stream)], strict=True) if a < b]
+    boundaries = sorted(rng.randrange(len(stream) + 1) for _ in range(rng.randrange(6)))
+    chunks = [
+        stream[a:b]
+        for a, b in zip([0, *boundaries], [*boundaries, len(stream)], strict=True)
+        if a < b
+    ]
     assert read(*chunks) == (sent, None)
 
 
 @given(requests)
-def test_a_byte_at_a_time_is_as_good_as_all_at_once(sent: list[Request]) -> None:
+def test_requests_can_arrive_one_byte_at_a_time(sent: list[Request]) -> None:
     stream = b"".join(map(encoded, sent))
     assert read(*(stream[i : i + 1] for i in range(len(stream)))) == (sent, None)
 
 
-# Without the types that a whole chunk may use for arguments and a cut one may not.
+# Exclude the argument types that hiredis accepts and the strict parser rejects.
 noises = st.binary(max_size=200).filter(lambda noise: not set(noise) & set(b"+(="))
 
 
 @given(noises, st.integers(1, 50))
-def test_noise_never_raises_and_means_the_same_however_it_is_cut(noise: bytes, size: int) -> None:
+def test_random_bytes_never_raise_and_parse_the_same_however_they_are_split(
+    noise: bytes, size: int
+) -> None:
     chunks = [noise[i : i + size] for i in range(0, len(noise), size)]
     for prefix in (b"", b"*2\r\n$3\r\nGET\r\n", b"*1\r\n"):
-        whole = read(prefix + noise)
-        assert read(prefix, *chunks) == whole
+        unsplit = read(prefix + noise)
+        assert read(prefix, *chunks) == unsplit
 
 
 def test_values_may_look_like_headers() -> None:
@@ -56,13 +64,13 @@ def test_values_may_look_like_headers() -> None:
     assert read(b"".join(map(encoded, sent))) == (sent, None)
 
 
-def test_the_mark_behind_a_chunk_never_becomes_part_of_a_request() -> None:
+def test_the_sentinel_never_becomes_part_of_a_request() -> None:
     for cut in range(1, 40):
-        whole = encoded([b"SET", b"key", b"x" * 20])
-        assert read(whole[:cut], whole[cut:]) == ([[b"SET", b"key", b"x" * 20]], None)
+        unsplit = encoded([b"SET", b"key", b"x" * 20])
+        assert read(unsplit[:cut], unsplit[cut:]) == ([[b"SET", b"key", b"x" * 20]], None)
 
 
-def test_a_large_pipeline_cut_anywhere_goes_on_with_the_next_chunk() -> None:
+def test_a_large_pipeline_is_parsed_across_chunks() -> None:
     sent = [[b"SET", b"key:%d" % i, b"v" * (i % 300)] for i in range(2_000)]
     stream = b"".join(map(encoded, sent))
     assert read(*(stream[i : i + 65_536] for i in range(0, len(stream), 65_536))) == (sent, None)
@@ -80,7 +88,7 @@ def test_a_large_pipeline_cut_anywhere_goes_on_with_the_next_chunk() -> None:
         b"*2\r\n$3\r\nGET\r\n$01\r\nk\r\n",
     ],
 )
-def test_a_short_chunk_is_taken_for_one_request_only_where_all_its_lengths_fit(
+def test_the_single_request_shortcut_agrees_with_the_strict_parser(
     chunk: bytes,
 ) -> None:
     assert read(chunk) == read(*(chunk[i : i + 1] for i in range(len(chunk))))
@@ -97,7 +105,7 @@ def test_inline_and_arrays_mix_in_one_chunk() -> None:
 
 
 @pytest.mark.parametrize(
-    ("stream", "complaint"),
+    ("stream", "message"),
     [
         (b"*99999999\r\n", "invalid multibulk length"),
         (b"*4000000000\r\n", "invalid multibulk length"),
@@ -121,19 +129,19 @@ def test_inline_and_arrays_mix_in_one_chunk() -> None:
         (b"host: localhost:6401\r\n", "this is HTTP"),
     ],
 )
-def test_what_breaks_the_protocol_is_named_after_what_came_before(
-    stream: bytes, complaint: str
+def test_a_protocol_error_is_reported_after_the_valid_requests_before_it(
+    stream: bytes, message: str
 ) -> None:
     before = encoded("PING")
-    assert read(stream) == ([], complaint)
-    assert read(before + stream) == ([[b"PING"]], complaint)
+    assert read(stream) == ([], message)
+    assert read(before + stream) == ([[b"PING"]], message)
     assert read(before, *(stream[i : i + 1] for i in range(len(stream)))) == (
         [[b"PING"]],
-        complaint,
+        message,
     )
 
 
-def test_a_request_is_bounded_in_all_its_bytes_together() -> None:
+def test_the_total_size_of_a_request_is_limited() -> None:
     part = b"$%d\r\n%b\r\n" % (limits.RESP_BULK_BYTES_MAX, bytes(limits.RESP_BULK_BYTES_MAX))
     reader = RequestReader()
     reader.feed(b"*9\r\n")
@@ -144,28 +152,28 @@ def test_a_request_is_bounded_in_all_its_bytes_together() -> None:
     assert reader.error == f"request is larger than {limits.RESP_REQUEST_BYTES_MAX} bytes"
 
 
-def test_what_hiredis_takes_beyond_lists_of_bytes_reaches_nobody() -> None:
+def test_arguments_that_are_not_strings_are_rejected() -> None:
     for odd in (b":1\r\n", b",1.5\r\n", b"#t\r\n", b"_\r\n", b">1\r\n$1\r\na\r\n", b"-ERR\r\n"):
         found, error = read(encoded("PING") + b"*1\r\n" + odd + encoded("PING"))
         assert (found, error) == ([[b"PING"]], f"expected '$', got '{odd[:1].decode()}'")
 
 
 @pytest.mark.parametrize("kind", [b">", b"~", b"%", b"|"])
-def test_only_arrays_are_requests_and_nothing_is_held_for_what_a_header_names(kind: bytes) -> None:
+def test_headers_of_other_aggregates_are_inline_commands_and_allocate_nothing(kind: bytes) -> None:
     tracemalloc.start()
     try:
         found = read(encoded("PING") + kind + b"99999999\r\n")
         _, peak_bytes = tracemalloc.get_traced_memory()
     finally:
         tracemalloc.stop()
-    assert found == ([[b"PING"], [kind + b"99999999"]], None)  # a line typed by hand
+    assert found == ([[b"PING"], [kind + b"99999999"]], None)  # parsed as an inline command
     assert peak_bytes < 1 << 20
     small = kind + b"1\r\n+a\r\n+b\r\n"
     typed = [[kind + b"1"], [b"+a"], [b"+b"]]
     assert read(encoded("PING") + small + encoded("PING")) == ([[b"PING"], *typed, [b"PING"]], None)
 
 
-def test_as_many_arguments_as_are_allowed_pass() -> None:
+def test_the_number_of_arguments_is_limited() -> None:
     request = [b"x"] * limits.RESP_ARGUMENTS_MAX
     assert read(encoded(request)) == ([request], None)
     assert read(encoded([*request, b"x"]))[1] == "invalid multibulk length"
@@ -187,7 +195,5 @@ def test_as_many_arguments_as_are_allowed_pass() -> None:
         (b'"a"b', None),
     ],
 )
-def test_inline_commands_are_cut_as_redis_cuts_them(
-    line: bytes, arguments: list[bytes] | None
-) -> None:
+def test_inline_commands_are_split_as_in_redis(line: bytes, arguments: list[bytes] | None) -> None:
     assert split_inline(line) == arguments

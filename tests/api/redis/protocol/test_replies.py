@@ -1,3 +1,5 @@
+"""Tests of reply encoding and integer parsing."""
+
 import pytest
 
 from dynakv.api.redis.protocol import replies
@@ -6,7 +8,7 @@ from dynakv.errors import ErrorKind, Failure
 
 
 @pytest.mark.parametrize("length", [0, 1, 1023, 1024, 70_000])
-def test_a_bulk_string_says_its_length(length: int) -> None:
+def test_a_bulk_string_starts_with_its_length(length: int) -> None:
     assert replies.bulk(b"x" * length) == b"$%d\r\n" % length + b"x" * length + b"\r\n"
 
 
@@ -31,7 +33,7 @@ def test_maps_are_flat_arrays_in_version_2() -> None:
         (ErrorKind.UNKNOWN, b"-UNKNOWNOUTCOME "),
     ],
 )
-def test_the_code_of_an_error_says_what_may_be_done_next(kind: ErrorKind, code: bytes) -> None:
+def test_each_kind_of_failure_gets_its_error_code(kind: ErrorKind, code: bytes) -> None:
     assert replies.failure(Failure(kind, "because")) == code + b"because\r\n"
 
 
@@ -48,6 +50,6 @@ def test_integers_of_64_bits_are_read(good: str) -> None:
 @pytest.mark.parametrize(
     "bad", ["", "-", "+1", " 1", "1 ", "01", "-0", "1.0", "1_0", "9223372036854775808", "9" * 30]
 )
-def test_what_redis_takes_for_no_integer_is_refused(bad: str) -> None:
+def test_integers_that_redis_rejects_are_rejected(bad: str) -> None:
     with pytest.raises(CommandError, match="value is not an integer or out of range"):
         replies.parse_integer(bad.encode())
