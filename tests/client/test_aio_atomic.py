@@ -36,7 +36,7 @@ from tests.support.fake_raft_servers import (
     refuses_first,
     run_raft,
 )
-from tests.support.raft_groups import WALL_MS, WRITER, entries_of, keys_in_groups, raft_layout
+from tests.support.raft_groups import WALL_MS, WRITER, entry_count, keys_in_groups, raft_layout
 
 MINUTE = timedelta(minutes=1)
 NO_RAFT = "conditions, appends, ... need a keyspace in Raft mode, default is leaderless"
@@ -284,7 +284,7 @@ def test_writes_that_show_values_share_large_messages_only_after_small_answers()
         await client.get_many(["k"] * 100)  # how small these are says nothing of what is removed
         asked = len(world.asked)
         await asyncio.gather(*(client.get_and_delete(f"k{i}") for i in range(2_000)))
-        sizes = [entries_of(message) for _, message in world.asked[asked:]]
+        sizes = [entry_count(message) for _, message in world.asked[asked:]]
         most = REQUEST_BYTES_MAX // VALUE_BYTES_MAX
         assert max(sizes[: settings.IN_FLIGHT_MAX]) <= most
         assert max(sizes) > most
@@ -598,7 +598,9 @@ def test_a_keyspace_that_was_made_anew_without_raft_takes_plain_writes_at_once()
                 return [Expired([0], [True])]
             case Get():
                 return [Found([0], [None])]
-        return [Refused(list(range(entries_of(message))), Failure(ErrorKind.PRECONDITION, NO_RAFT))]
+        return [
+            Refused(list(range(entry_count(message))), Failure(ErrorKind.PRECONDITION, NO_RAFT))
+        ]
 
     async def bounded() -> None:
         async with asyncio.timeout(10), raft_world() as world:

@@ -20,7 +20,7 @@ from dynakv.core.topology.layout import Layout
 from dynakv.errors import ErrorKind, Failure
 from dynakv.node.messages import ClientMessage, ClientReply, Get, Refused
 from dynakv.node.messages.raft import Execute, Executed
-from tests.support.raft_groups import WALL_MS, RaftGroups, entries_of, raft_layout
+from tests.support.raft_groups import WALL_MS, RaftGroups, entry_count, raft_layout
 from tests.support.rpc import FakeInbox
 
 Script = Callable[["RaftWorld", ClientMessage], list[ClientReply] | None]
@@ -82,7 +82,7 @@ def refuses(kind: ErrorKind, leader: str = "", *, done: bool = False) -> Script:
     def script(world: RaftWorld, message: ClientMessage) -> list[ClientReply]:
         if done:
             world.groups.answer(message)
-        entries = list(range(entries_of(message)))
+        entries = list(range(entry_count(message)))
         return [Refused(entries, Failure(kind, "as told"), leader)]
 
     return script

@@ -1,7 +1,7 @@
-"""Raft keyspaces without Raft, for the tests of doors and clients: commands do what they do.
+"""Fake Raft keyspaces for tests of the APIs and clients, with a real state machine but no Raft.
 
-Each shard group is a state machine of `core/statemachine/apply.py` that applies what it is asked at
-once, so that doors are tested against the real meaning of commands and request ids.
+Each shard group applies commands immediately with `core/statemachine/apply.py`, so the tests see
+the real semantics of commands and request IDs.
 """
 
 from collections.abc import Sequence
@@ -54,9 +54,9 @@ WALL_MS = 1_700_000_000_000
 def raft_layout(
     *names: str, hash_tags: bool = True, groups: int = 4, default_ttl_ms: int = 0
 ) -> Layout:
-    """Return a layout of three nodes with these Raft keyspaces, and a leaderless `default`.
+    """Return a three-node layout with the named Raft keyspaces and a leaderless `default`.
 
-    Where `default` is among the names it is in Raft mode as well.
+    If `default` is one of the names, it is a Raft keyspace too.
     """
     members = [Member(NodeId(f"n{i}"), f"127.0.0.1:{i}") for i in (1, 2, 3)]
     default = KeyspaceSettings("default", groups=groups)
@@ -74,7 +74,7 @@ def raft_layout(
 
 
 class RaftGroups:
-    """All groups of the Raft keyspaces of a layout."""
+    """The state machines of all shard groups in a layout's Raft keyspaces."""
 
     def __init__(self, layout: Layout) -> None:
         self.layout = layout
@@ -97,12 +97,12 @@ class RaftGroups:
         return found is not None and found.settings.mode is Mode.RAFT
 
     def answer(self, message: ClientMessage) -> list[ClientReply]:
-        """Return the answer to a message about a keyspace of either mode."""
-        entries = list(range(entries_of(message)))
+        """Return the responses to a client request. A request for a leaderless keyspace fails."""
+        entries = list(range(entry_count(message)))
         if not self.is_raft(message.keyspace):
             reason = f"keyspace {message.keyspace} is leaderless"
             return [Refused(entries, Failure(ErrorKind.PRECONDITION, reason))]
-        if (refused := _refusal(message)) is not None:
+        if (refused := _unsupported_option(message)) is not None:
             return [Refused(entries, Failure(ErrorKind.PRECONDITION, refused))]
         match message:
             case Get():
@@ -114,7 +114,10 @@ class RaftGroups:
                 done = [self._run(message.keyspace, (_expire(message, i),)) for i in entries]
                 results = [result for (result,) in done]
                 return [
-                    Expired(entries, [_done(result).previous is not None for result in results])
+                    Expired(
+                        entries,
+                        [_single_applied(result).previous is not None for result in results],
+                    )
                 ]
             case List():
                 return [self._list(message)]
@@ -128,16 +131,16 @@ class RaftGroups:
         return record if is_live(record, self.now_ms) else None
 
     def _put(self, put: Put, entries: list[int]) -> Stored:
-        done = [_done(*self._run(put.keyspace, (_put(put, i),))) for i in entries]
-        times, writers = [one.time for one in done], [one.writer for one in done]
-        before = [one.previous for one in done] if put.previous else None
-        return Stored(entries, times, writers, before)
+        results = [_single_applied(*self._run(put.keyspace, (_put(put, i),))) for i in entries]
+        times, writers = [result.time for result in results], [result.writer for result in results]
+        previous = [result.previous for result in results] if put.previous else None
+        return Stored(entries, times, writers, previous)
 
     def _list(self, message: List) -> Listed:
         rows = [
-            self.rows[where]
-            for where in sorted(self.rows)
-            if where[0] == message.keyspace and self.find(*where) is not None
+            self.rows[row_key]
+            for row_key in sorted(self.rows)
+            if row_key[0] == message.keyspace and self.find(*row_key) is not None
         ]
         return Listed([0], rows, None)
 
@@ -159,21 +162,23 @@ class RaftGroups:
         group = self.group(keyspace, operations[0].key)
         command = RaftCommand(make_timestamp(self.now_ms), WRITER, operations, *ids)
         self.commands.append(command)
-        rows = {key: row for (of, key), row in self.rows.items() if of == keyspace}
+        rows = {
+            key: row for (row_keyspace, key), row in self.rows.items() if row_keyspace == keyspace
+        }
         session = self._sessions.get((keyspace, group, command.client))
-        applied = apply(command, self._times.get((keyspace, group), 0), rows, session)
-        self._times[keyspace, group] = applied.time
-        for key, row in applied.writes.items():
+        outcome = apply(command, self._times.get((keyspace, group), 0), rows, session)
+        self._times[keyspace, group] = outcome.time
+        for key, row in outcome.writes.items():
             if row is None:
                 self.rows.pop((keyspace, key), None)
             else:
                 self.rows[keyspace, key] = row
-        if applied.session is not None:
-            self._sessions[keyspace, group, command.client] = applied.session
-        return applied.results
+        if outcome.session is not None:
+            self._sessions[keyspace, group, command.client] = outcome.session
+        return outcome.results
 
 
-def entries_of(message: ClientMessage) -> int:
+def entry_count(message: ClientMessage) -> int:
     match message:
         case List():
             return 1
@@ -183,7 +188,7 @@ def entries_of(message: ClientMessage) -> int:
             return len(message.keys)
 
 
-def _refusal(message: ClientMessage) -> str | None:
+def _unsupported_option(message: ClientMessage) -> str | None:
     if isinstance(message, Put | Get | Expire) and message.level is not None:
         return "level cannot be chosen"
     if isinstance(message, Put) and message.times is not None:
@@ -207,14 +212,14 @@ def _expire(expire: Expire, i: int) -> Operation:
     )
 
 
-def _done(*results: OperationResult) -> Applied:
+def _single_applied(*results: OperationResult) -> Applied:
     (result,) = results
     assert isinstance(result, Applied)
     return result
 
 
 def keys_in_groups(groups: RaftGroups, keyspace: str, count: int) -> Sequence[bytes]:
-    """Return a key for each of so many different groups."""
+    """Return `count` keys that all belong to different shard groups."""
     found: dict[int, bytes] = {}
     for i in range(1_000):
         key = b"key%d" % i

@@ -1,6 +1,6 @@
-"""Rumours: told a bounded number of times, within a budget of bytes, the least told first.
+"""Tests of member state precedence, suspicion timeouts and local health.
 
-Claims, suspicions and local health: SWIM (2002) section 4.2, Lifeguard (2018) section III.
+See SWIM (2002), section 4.2, and Lifeguard (2018), section III.
 """
 
 import math
@@ -27,18 +27,18 @@ def rumor(name: str, counter: int = 0, state: Liveness = Liveness.SUSPECT) -> Ru
     return Rumor(name, MemberState(state, counter), "me")
 
 
-def test_a_rumour_is_told_in_proportion_to_the_logarithm_of_the_members() -> None:
+def test_the_number_of_transmits_grows_with_the_logarithm_of_the_cluster_size() -> None:
     for members, times in ((3, 2), (10, 4), (200, 8)):
         rumors = RumorQueue()
         rumors.add(rumor("a"))
-        told = 0
+        transmits = 0
         while rumors.take(members):
-            told += 1
-        assert told == limits.RUMOR_TIMES * times
+            transmits += 1
+        assert transmits == limits.RUMOR_TIMES * times
         assert len(rumors) == 0
 
 
-def test_newer_news_of_a_member_replaces_the_older_one_and_is_told_anew() -> None:
+def test_a_newer_rumor_replaces_the_older_one_and_resets_the_transmit_count() -> None:
     rumors = RumorQueue()
     rumors.add(rumor("a"))
     for _ in range(3):
@@ -48,28 +48,28 @@ def test_newer_news_of_a_member_replaces_the_older_one_and_is_told_anew() -> Non
     assert rumors.take(3) == ()
 
 
-def test_the_least_told_goes_first() -> None:
+def test_the_least_transmitted_rumor_goes_first() -> None:
     rumors = RumorQueue()
     rumors.add(rumor("old"))
     rumors.take(3)
     rumors.add(rumor("new"))
-    assert [one.node_id for one in rumors.take(3)] == ["new", "old"]
+    assert [item.node_id for item in rumors.take(3)] == ["new", "old"]
 
 
 @given(st.lists(st.text("ab", min_size=1, max_size=60), unique=True, max_size=40))
-def test_a_message_stays_within_its_budget_and_everything_is_told(names: list[str]) -> None:
+def test_messages_stay_within_the_size_limit_and_every_rumor_is_sent(names: list[str]) -> None:
     rumors = RumorQueue()
     for name in names:
         rumors.add(rumor(name))
-    told: dict[str, int] = dict.fromkeys(names, 0)
+    transmits: dict[str, int] = dict.fromkeys(names, 0)
     while taken := rumors.take(3):
-        assert sum(one.size_bytes for one in taken) <= limits.RUMOR_BYTES_MAX
-        for one in taken:
-            told[one.node_id] += 1
-    assert set(told.values()) <= {limits.RUMOR_TIMES * 2}
+        assert sum(item.size_bytes for item in taken) <= limits.RUMOR_BYTES_MAX
+        for item in taken:
+            transmits[item.node_id] += 1
+    assert set(transmits.values()) <= {limits.RUMOR_TIMES * 2}
 
 
-def test_what_must_be_said_goes_first_and_is_not_counted() -> None:
+def test_a_priority_rumor_goes_first_and_supersedes_the_queued_one() -> None:
     rumors = RumorQueue()
     rumors.add(rumor("a"))
     rumors.add(rumor("b"))
@@ -79,7 +79,7 @@ def test_what_must_be_said_goes_first_and_is_not_counted() -> None:
     assert RumorQueue().take(3, [accused]) == (accused,)
 
 
-def test_what_is_forgotten_is_told_no_more() -> None:
+def test_a_removed_rumor_is_not_sent() -> None:
     rumors = RumorQueue()
     rumors.add(rumor("a"))
     rumors.remove("a")
@@ -87,23 +87,26 @@ def test_what_is_forgotten_is_told_no_more() -> None:
     assert rumors.take(3) == ()
 
 
-CLAIMS = [MemberState(state, counter) for state in Liveness for counter in range(3)]
+MEMBER_STATES = [MemberState(state, counter) for state in Liveness for counter in range(3)]
 RANK = {state: rank for rank, state in enumerate(Liveness)}
 
 
-def test_the_table_names_every_pair_of_states() -> None:
+def test_the_precedence_table_covers_every_pair_of_states() -> None:
     assert set(TRANSITIONS) == set(product(Liveness, Liveness))
 
 
-@pytest.mark.parametrize("held", CLAIMS, ids=str)
-def test_a_higher_counter_wins_and_of_equal_ones_the_later_state(held: MemberState) -> None:
-    """So claims are totally ordered: all members that heard the same ones believe the same."""
-    for heard in CLAIMS:
-        later = (heard.counter, RANK[heard.liveness]) > (held.counter, RANK[held.liveness])
-        assert overrides(heard, held) is later
+@pytest.mark.parametrize("current", MEMBER_STATES, ids=str)
+def test_states_are_ordered_by_counter_and_then_by_liveness(current: MemberState) -> None:
+    """The order is total, so nodes that have received the same states agree on the result."""
+    for received in MEMBER_STATES:
+        later = (received.counter, RANK[received.liveness]) > (
+            current.counter,
+            RANK[current.liveness],
+        )
+        assert overrides(received, current) is later
 
 
-def test_only_a_higher_counter_takes_an_accusation_back() -> None:
+def test_only_a_higher_counter_makes_a_member_alive_again() -> None:
     for state in (Liveness.SUSPECT, Liveness.DEAD, Liveness.LEFT):
         assert overrides(MemberState(state, 4), MemberState(Liveness.ALIVE, 4))
         assert not overrides(MemberState(Liveness.ALIVE, 4), MemberState(state, 4))
@@ -111,28 +114,28 @@ def test_only_a_higher_counter_takes_an_accusation_back() -> None:
 
 
 @pytest.mark.parametrize("k", [1, 2, 3])
-def test_confirmations_shorten_a_suspicion_as_lifeguard_says(k: int) -> None:
+def test_confirmations_shorten_a_suspicion_by_lifeguards_formula(k: int) -> None:
     suspicion = Suspicion("a0", k, 1_000, (4_000, 12_000))
     for confirmations in range(k + 1):
         expected_ms = 12_000 - 8_000 * math.log(confirmations + 1) / math.log(k + 1)
         assert abs(suspicion.deadline_ms - 1_000 - expected_ms) <= 8
-        assert not suspicion.confirm("a0")  # the same one again
+        assert not suspicion.confirm("a0")  # a repeated reporter does not count
         assert suspicion.confirm(f"a{confirmations + 1}") is (confirmations < k)
 
 
-def test_where_nobody_else_could_confirm_a_suspicion_is_short() -> None:
+def test_a_suspicion_is_short_if_no_other_member_can_confirm_it() -> None:
     assert Suspicion("a", 0, 0, (4_000, 12_000)).deadline_ms == 4_000
     assert Suspicion("a", -1, 0, (4_000, 12_000)).deadline_ms == 4_000
     assert Suspicion("a", 100, 0, (4_000, 12_000)).deadline_ms == 12_000
 
 
-def test_time_in_which_nobody_listened_does_not_count() -> None:
+def test_a_local_pause_extends_a_suspicion() -> None:
     suspicion = Suspicion("a", 0, 0, (4_000, 12_000))
     suspicion.extend(30_000)
     assert suspicion.deadline_ms == 34_000
 
 
-def test_health_is_bounded_on_both_sides_and_stretches_times() -> None:
+def test_the_health_score_is_bounded_and_scales_timeouts() -> None:
     health = LocalHealth()
     health.improve()
     assert (health.score, health.scale(500)) == (0, 500)

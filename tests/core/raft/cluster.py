@@ -1,8 +1,8 @@
-"""A small random world for Raft members: their disks, a network that loses and reorders, one dice.
+"""A seeded random simulation of one Raft group, with disks and a lossy, reordering network.
 
-Every step is one event of one member: a tick, a message, half of a Ready, a crash. A Ready is
-taken, and finished later: in between the process may die, and what was not synced is gone; the
-messages that may leave early do so half of the time.
+Each step is one event on one member: a tick, a message, half of a Ready, or a crash. A Ready is
+taken in one step and completed in a later one. The process can crash in between, and then loses its
+unsynced writes. Messages that may be sent before the sync are sent early half of the time.
 """
 
 from collections.abc import Callable
@@ -35,18 +35,18 @@ from dynakv.core.raft.messages import (
     Snapshot,
 )
 from dynakv.core.raft.raw_node import InitialState, RawNode, Ready
-from tests.core.raft.checks import Checks, require
+from tests.core.raft.checks import InvariantChecker, require
 
-NOTHING = HardState()
-MEMBERS_MAX = 7  # of a whole run; ids are never used again
-START = ConfState((MemberId(1), MemberId(2), MemberId(3)))
+EMPTY_HARD_STATE = HardState()
+MEMBERS_MAX = 7  # in a whole run; IDs are never reused
+INITIAL_CONF_STATE = ConfState((MemberId(1), MemberId(2), MemberId(3)))
 
 
 @dataclass(frozen=True)
 class Disk:
-    """What a disk holds, as one value; `state` stands for all that was applied."""
+    """The contents of a member's disk. `state` is a hash of all applied entries."""
 
-    hard_state: HardState = NOTHING
+    hard_state: HardState = EMPTY_HARD_STATE
     membership: ConfState = EMPTY_CONF_STATE
     applied: int = 0
     applied_term: int = 0
@@ -61,10 +61,10 @@ class Disk:
 
     def holds(self, index: int, term: int) -> bool:
         if index <= self.offset:
-            return True  # it was applied: somebody has checked it
+            return True  # compacted entries were checked when they were applied
         return index <= self.last and self.entries[index - self.offset - 1].term == term
 
-    def remembered(self) -> InitialState:
+    def initial_state(self) -> InitialState:
         return InitialState(
             self.hard_state,
             self.membership,
@@ -75,13 +75,14 @@ class Disk:
         )
 
 
-# A group begins behind its first entry, so that a blank member, which knows no membership, can get
-# nothing but a snapshot.
-FIRST = Disk(HardState(1, commit=1), START, applied=1, applied_term=1, offset=1, offset_term=1)
+# The log starts after entry 1, so a new member, which has no configuration, must get a snapshot.
+INITIAL_DISK = Disk(
+    HardState(1, commit=1), INITIAL_CONF_STATE, applied=1, applied_term=1, offset=1, offset_term=1
+)
 
 
 class Process:
-    """One member on one disk, whose newest writes may not be synced yet."""
+    """A member and its disk. `written` includes unsynced writes, and `durable` does not."""
 
     def __init__(self, member: MemberId, disk: Disk) -> None:
         self.id = member
@@ -92,18 +93,18 @@ class Process:
 
 
 class Cluster:
-    """A run. The same seed is the same run."""
+    """One simulation run, which is fully determined by its seed."""
 
     def __init__(self, seed: int, persist: Callable[[Disk], Disk] = lambda disk: disk) -> None:
         self.random = random = Random(seed)
-        self.checks = Checks()
+        self.checks = InvariantChecker()
         self.network: list[Message] = []
-        self.cut: set[tuple[int, int]] = set()
+        self.blocked_links: set[tuple[int, int]] = set()
         self.loss = random.choice([0.0, 0.02, 0.1, 0.3])
-        self.copies = random.choice([0.0, 0.05])
+        self.duplicates = random.choice([0.0, 0.05])
         self.crashes = random.choice([0.0, 0.02, 0.06])
         self.sync_failures = random.choice([0.0, 0.1])
-        self.knobs = {
+        self.settings = {
             "election_ticks": random.choice([3, 6]),
             "pre_vote": random.random() < 0.8,
             "check_quorum": random.random() < 0.8,
@@ -112,55 +113,57 @@ class Cluster:
             "inflight_messages_max": random.choice([1, 2, 8]),
             "uncommitted_bytes_max": random.choice([200, 10_000]),
         }
-        self.wipes = False  # a planted bug: a crash may lose the whole disk
+        self.wipes = False  # set by a mutant: a crash can erase the whole disk
         self._persist = persist
         self._sequence = 0
-        self.processes = {m: Process(m, FIRST) for m in START.voters}
+        self.processes = {m: Process(m, INITIAL_DISK) for m in INITIAL_CONF_STATE.voters}
         for process in self.processes.values():
             self.start(process)
 
-    # --- life and death ----------------------------------------------------------------------
+    # --- Starting and crashing ---------------------------------------------------------------
 
     def start(self, process: Process) -> None:
         process.written = process.durable
-        config = RaftConfig(member_id=process.id, **self.knobs)
+        config = RaftConfig(member_id=process.id, **self.settings)
 
-        def newest() -> Snapshot | None:
+        def latest_snapshot() -> Snapshot | None:
             disk = process.written
             if not disk.applied or self.random.random() < 0.2:
                 return None
             data = disk.state.to_bytes(8)
             return Snapshot(disk.applied, disk.applied_term, disk.membership, data)
 
-        process.node = RawNode(config, process.durable.remembered(), self.random, newest)
-        self.checks.begins(process.node)
+        process.node = RawNode(
+            config, process.durable.initial_state(), self.random, latest_snapshot
+        )
+        self.checks.on_start(process.node)
 
     def crash(self, process: Process) -> None:
         process.node = process.ready = None
         if self.wipes and self.random.random() < 0.5:
-            process.durable = FIRST
+            process.durable = INITIAL_DISK
         process.written = process.durable
 
     def check(self, process: Process) -> None:
         if process.node is not None:
-            self.checks.member(process.node, self._holds)
+            self.checks.check_member(process.node, self._holds)
 
     def _holds(self, member: int, index: int, term: int) -> bool:
         process = self.processes.get(MemberId(member))
         return process is not None and process.durable.holds(index, term)
 
-    # --- a Ready, in two halves --------------------------------------------------------------
+    # --- Processing a Ready in two steps -----------------------------------------------------
 
-    def begin(self, process: Process) -> None:
+    def begin_ready(self, process: Process) -> None:
         assert process.node is not None
         ready = process.ready = process.node.ready()
         process.early_sent = self.random.random() < 0.5
         if process.early_sent:
             self._send(process, [m for m in ready.messages if m.kind in SEND_BEFORE_SYNC_TYPES])
         for read in ready.read_states:
-            self.checks.may_read(read.context, read.index)
+            self.checks.on_read_index(read.context, read.index)
 
-    def finish(self, process: Process) -> None:
+    def finish_ready(self, process: Process) -> None:
         node, ready = process.node, process.ready
         assert node is not None
         assert ready is not None
@@ -197,7 +200,9 @@ class Cluster:
                 offset_term=s.term,
                 entries=(),
             )
-            self.checks.applied(process.id, s.index, state, process.node.member.tracker.membership)
+            self.checks.on_applied(
+                process.id, s.index, state, process.node.member.tracker.membership
+            )
         if ready.entries:
             keep = ready.entries[0].index - 1 - disk.offset
             disk = replace(disk, entries=disk.entries[:keep] + ready.entries)
@@ -224,7 +229,7 @@ class Cluster:
                     self.start(self.processes[member])
         state = (disk.state * 1_000_003 + entry.index * 31 + len(entry.data)) % (1 << 61)
         state = (state + int.from_bytes(entry.data[-6:])) % (1 << 61)
-        self.checks.applied(process.id, entry.index, state, membership)
+        self.checks.on_applied(process.id, entry.index, state, membership)
         return replace(
             disk,
             membership=membership,
@@ -238,19 +243,19 @@ class Cluster:
         h = disk.hard_state
         for message in messages:
             if message.kind not in SEND_BEFORE_SYNC_TYPES:
-                self.checks.sends(message, h.term, h.vote, disk.last)
-            if (process.id, message.to) in self.cut or self.random.random() < self.loss:
+                self.checks.on_send(message, h.term, h.vote, disk.last)
+            if (process.id, message.to) in self.blocked_links or self.random.random() < self.loss:
                 continue
             self.network.append(message)
-            if self.random.random() < self.copies:
+            if self.random.random() < self.duplicates:
                 self.network.append(message)
 
-    # --- events ------------------------------------------------------------------------------
+    # --- Events ------------------------------------------------------------------------------
 
-    quiet = False  # the liveness phase: no faults
+    quiet = False  # set in the final phase, which checks liveness without faults
 
     def deliver(self) -> Process | None:
-        """Deliver one message: mostly an old one, sometimes any."""
+        """Deliver one message, usually one of the oldest. Return the process that received it."""
         if not self.network:
             return None
         span = len(self.network) if self.random.random() < 0.2 else min(4, len(self.network))
@@ -261,44 +266,46 @@ class Cluster:
         if (
             message.sender,
             message.to,
-        ) in self.cut and message.kind is not MessageType.TRANSFER_LEADER:
+        ) in self.blocked_links and message.kind is not MessageType.TRANSFER_LEADER:
             return None
         term = process.node.member.term
         refusal = process.node.step(message)
-        require(refusal is not Refusal.INVALID_MESSAGE, "members say what is possible", message)
+        require(
+            refusal is not Refusal.INVALID_MESSAGE, "no member sends an invalid message", message
+        )
         if message.kind is MessageType.PRE_VOTE:
             require(process.node.member.term == term, "a pre-vote raises no term", process.id)
         return process
 
     def step(self) -> None:
-        """Let one random thing happen, and look at whom it happened to."""
+        """Run one random event, and check the invariants of the affected member."""
         random = self.random
         process = random.choice(list(self.processes.values()))
-        dice = random.random()
+        roll = random.random()
         if process.node is None:
-            if dice < 0.2:
+            if roll < 0.2:
                 self.start(process)
-        elif dice < 0.42:
+        elif roll < 0.42:
             process = self.deliver() or process
-        elif dice < 0.72:
-            self.turn(process)
-        elif dice < 0.79:
+        elif roll < 0.72:
+            self.process_ready(process)
+        elif roll < 0.79:
             process.node.tick()
-        elif dice < 0.95:
-            self._request(process)
-        elif dice < 0.95 + self.crashes / 2:
+        elif roll < 0.95:
+            self._random_request(process)
+        elif roll < 0.95 + self.crashes / 2:
             self.crash(process)
-        elif dice > 0.995:
-            self._links()
+        elif roll > 0.995:
+            self._change_partition()
         self.check(process)
 
-    def turn(self, process: Process) -> None:
+    def process_ready(self, process: Process) -> None:
         if process.ready is not None:
-            self.finish(process)
+            self.finish_ready(process)
         elif process.node is not None and process.node.has_ready():
-            self.begin(process)
+            self.begin_ready(process)
 
-    def _request(self, process: Process) -> None:
+    def _random_request(self, process: Process) -> None:
         node, random = process.node, self.random
         assert node is not None
         self._sequence += 1
@@ -307,10 +314,10 @@ class Cluster:
             case 0:
                 node.propose([name * random.choice([1, 1, 8])])
             case 1:
-                self.checks.asks_to_read(name)
+                self.checks.on_read_requested(name)
                 node.read_index(name)
             case 2:
-                node.propose_conf_change(self._change(node))
+                node.propose_conf_change(self._random_conf_change(node))
             case 3:
                 node.transfer_leader(MemberId(random.randint(1, len(self.processes))))
             case 4:
@@ -320,7 +327,7 @@ class Cluster:
                 node.report_snapshot(peer, failed=random.random() < 0.5)
                 node.report_unreachable(peer)
 
-    def _change(self, node: RawNode) -> ConfChange:
+    def _random_conf_change(self, node: RawNode) -> ConfChange:
         random = self.random
         if node.member.tracker.membership.joint and random.random() < 0.8:
             return ConfChange()
@@ -332,15 +339,15 @@ class Cluster:
                 [ConfChangeType.ADD_VOTER, ConfChangeType.REMOVE, ConfChangeType.ADD_LEARNER]
             )
             changes.append(ConfChangeSingle(kind, member))
-        made = ConfChange(tuple(changes), random.choice(list(ConfChangeTransition)))
-        # What cannot be applied must not be proposed: that is the node's part of the contract.
+        conf_change = ConfChange(tuple(changes), random.choice(list(ConfChangeTransition)))
+        # The host must not propose a change that removes all voters.
         voters = set(node.member.tracker.membership.voters)
         for change in changes:
             if change.kind is ConfChangeType.ADD_VOTER:
                 voters.add(change.member)
             else:
                 voters.discard(change.member)
-        return made if voters else ConfChange()
+        return conf_change if voters else ConfChange()
 
     def _compact(self, process: Process) -> None:
         assert process.node is not None
@@ -355,43 +362,45 @@ class Cluster:
             kept = disk.entries[index - disk.offset :]
             setattr(process, name, replace(disk, offset=index, offset_term=term, entries=kept))
 
-    def _links(self) -> None:
+    def _change_partition(self) -> None:
         random = self.random
-        self.cut.clear()
+        self.blocked_links.clear()
         ids = list(self.processes)
         match random.randrange(4):
             case 0:
                 side = {i for i in ids if random.random() < 0.5}
-                self.cut = {(a, b) for a in ids for b in ids if (a in side) != (b in side)}
+                self.blocked_links = {
+                    (a, b) for a in ids for b in ids if (a in side) != (b in side)
+                }
             case 1:
-                leads = [
+                leaders = [
                     p.id
                     for p in self.processes.values()
                     if p.node is not None and p.node.member.role is Role.LEADER
                 ]
-                alone = random.choice(leads or ids)
-                self.cut = {(a, b) for a in ids for b in ids if alone in (a, b)}
+                isolated = random.choice(leaders or ids)
+                self.blocked_links = {(a, b) for a in ids for b in ids if isolated in (a, b)}
             case 2:
-                self.cut = {(a, b) for a in ids for b in ids if random.random() < 0.3}
+                self.blocked_links = {(a, b) for a in ids for b in ids if random.random() < 0.3}
             case _:
                 pass
 
-    # --- runs --------------------------------------------------------------------------------
+    # --- Complete runs -----------------------------------------------------------------------
 
     def run(self, steps: int) -> None:
-        """Let things happen, then heal everything: the group must serve again, and agree."""
+        """Run random events, then remove all faults and check that the group recovers and agrees."""
         for _ in range(steps):
             self.step()
         self.heal()
 
     def heal(self) -> None:
         self.quiet = True
-        self.cut.clear()
-        self.loss = self.crashes = self.copies = 0.0
+        self.blocked_links.clear()
+        self.loss = self.crashes = self.duplicates = 0.0
         for process in self.processes.values():
             if process.node is None:
                 self.start(process)
-        for i in range(60 * int(self.knobs["election_ticks"])):
+        for i in range(60 * int(self.settings["election_ticks"])):
             self._fair_round()
             if i % 20 == 19:
                 self._report_snapshots()
@@ -404,16 +413,16 @@ class Cluster:
             self._fair_round()
         members = members_of(leader.node.member.tracker.membership)
         behind = [m for m in members if goal is None or self.processes[m].written.applied < goal]
-        require(not behind, "everybody follows after healing", behind, goal, self.states())
+        require(not behind, "all members catch up after healing", behind, goal, self.states())
 
     def _report_snapshots(self) -> None:
-        """Tell every member that its snapshots got lost: only the node can know that."""
+        """Report all snapshot transfers as failed, because only the host can detect a lost one."""
         for process in self.processes.values():
             for peer in self.processes:
                 process.node.report_snapshot(peer, failed=True)
 
     def _fair_round(self) -> None:
-        """One tick for everybody, and all that follows from it."""
+        """Tick every member once, and process all resulting messages and Readys."""
         for process in self.processes.values():
             process.node.tick()
             self.check(process)
@@ -425,15 +434,15 @@ class Cluster:
                     self.check(process)
             for process in list(self.processes.values()):
                 if process.ready is not None or process.node.has_ready():
-                    self.turn(process)
+                    self.process_ready(process)
                     self.check(process)
                     busy = True
             if not busy:
                 return
 
     def _leader(self) -> Process | None:
-        leads = [p for p in self.processes.values() if p.node.member.role is Role.LEADER]
-        return max(leads, key=lambda p: p.node.member.term, default=None)
+        leaders = [p for p in self.processes.values() if p.node.member.role is Role.LEADER]
+        return max(leaders, key=lambda p: p.node.member.term, default=None)
 
     def states(self) -> list[str]:
         return [

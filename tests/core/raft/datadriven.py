@@ -1,7 +1,8 @@
-"""Scenario files in the format of etcd's `datadriven` tests: directive, input, `----`, output.
+"""A parser and runner for scenario files in the format of etcd's `datadriven` tests.
 
-A case is a line `command key key=value key=(a,b)`, input lines, a line `----`, and the expected
-output up to a blank line (or, between doubled `----` lines, with blank lines in it).
+A case consists of a line `command key key=value key=(a,b)`, optional input lines, a line `----`,
+and the expected output up to the next blank line. Output that contains blank lines is enclosed in
+doubled `----` lines.
 """
 
 import os
@@ -52,58 +53,60 @@ def parse_line(line: str) -> tuple[str, list[tuple[str, list[str]]]]:
 def cases(path: Path) -> Iterator[Case]:
     """Yield the cases of a file."""
     lines = path.read_text(encoding="utf-8").splitlines()
-    at = 0
-    while at < len(lines):
-        line = lines[at].strip()
-        at += 1
+    position = 0
+    while position < len(lines):
+        line = lines[position].strip()
+        position += 1
         if not line or line.startswith("#"):
             continue
-        first = at
+        first = position
         while line.endswith("\\"):
-            line = line[:-1] + " " + lines[at].strip()
-            at += 1
+            line = line[:-1] + " " + lines[position].strip()
+            position += 1
         command, arguments = parse_line(line)
-        taken = []
-        while lines[at] != "----":
-            taken.append(lines[at])
-            at += 1
-        at += 1
+        input_lines = []
+        while lines[position] != "----":
+            input_lines.append(lines[position])
+            position += 1
+        position += 1
         expected = []
-        if at < len(lines) and lines[at] == "----":
-            at += 1
-            while lines[at : at + 2] != ["----", "----"]:
-                expected.append(lines[at])
-                at += 1
-            at += 2
+        if position < len(lines) and lines[position] == "----":
+            position += 1
+            while lines[position : position + 2] != ["----", "----"]:
+                expected.append(lines[position])
+                position += 1
+            position += 2
         else:
-            while at < len(lines) and lines[at]:
-                expected.append(lines[at])
-                at += 1
-        yield Case(first, command, arguments, "\n".join(taken), "\n".join(expected))
+            while position < len(lines) and lines[position]:
+                expected.append(lines[position])
+                position += 1
+        yield Case(first, command, arguments, "\n".join(input_lines), "\n".join(expected))
 
 
-def foreign_folder() -> Path:
-    """Return where scenarios of etcd-io/raft are looked for."""
+def etcd_testdata_dir() -> Path:
+    """Return the directory that holds the scenarios of etcd-io/raft."""
     default = Path(__file__).resolve().parents[4] / "shared" / "raft-testdata"
     return Path(os.environ.get("DYNAKV_RAFT_TESTDATA") or default)
 
 
 def scenarios(kind: str) -> list[object]:
-    """Return the scenario files of that kind, ours and etcd's, as parameters of a test."""
-    found = [p for root in (OWN_SCENARIOS, foreign_folder()) for p in (root / kind).glob("*.txt")]
-    if any(foreign_folder().glob("*.txt")):  # etcd's own folders are flat: told by their content
-        found += [p for p in foreign_folder().glob("*.txt") if kind_of(p) == kind]
+    """Return our own and etcd's scenario files of one kind, as pytest parameters."""
+    found = [
+        p for root in (OWN_SCENARIOS, etcd_testdata_dir()) for p in (root / kind).glob("*.txt")
+    ]
+    if any(etcd_testdata_dir().glob("*.txt")):  # in a flat directory, classify files by content
+        found += [p for p in etcd_testdata_dir().glob("*.txt") if kind_of(p) == kind]
     parameters: list[object] = [
         pytest.param(p, id=f"{p.parent.parent.name}-{p.stem}") for p in sorted(found)
     ]
-    if not any(foreign_folder().rglob("*.txt")):
-        reason = f"no scenarios of etcd-io/raft in {foreign_folder()}"
+    if not any(etcd_testdata_dir().rglob("*.txt")):
+        reason = f"no scenarios of etcd-io/raft in {etcd_testdata_dir()}"
         parameters.append(pytest.param(None, marks=pytest.mark.skip(reason=reason)))
     return parameters
 
 
-def rewritten(path: Path, run: Callable[[Case], str]) -> str:
-    """Return the file with what `run` says in place of what is expected; for new scenarios."""
+def rewrite_expected(path: Path, run: Callable[[Case], str]) -> str:
+    """Return the file's text with the actual output as the expected output, for new scenarios."""
     lines = path.read_text(encoding="utf-8").splitlines()
     out: list[str] = []
     start = 0
@@ -115,7 +118,7 @@ def rewritten(path: Path, run: Callable[[Case], str]) -> str:
 
 
 def kind_of(path: Path) -> str:
-    """Return which interpreter a file is for, by its commands."""
+    """Return the name of the interpreter that a file needs, based on its commands."""
     commands = {case.command for case in cases(path)}
     if commands <= {"committed", "vote"}:
         return "quorum"
@@ -123,15 +126,18 @@ def kind_of(path: Path) -> str:
 
 
 def differences(
-    path: Path, run: Callable[[Case], str], same: Callable[[str], object] = str
+    path: Path, run: Callable[[Case], str], normalize: Callable[[str], object] = str
 ) -> list[str]:
-    """Run a file; return what differs, seen through `same`."""
-    wrong = []
+    """Run a file, and describe each case whose output differs from the expected one.
+
+    Both outputs are passed through `normalize` before they are compared.
+    """
+    mismatches = []
     for case in cases(path):
         actual = run(case)
-        if same(actual.rstrip("\n")) != same(case.expected.rstrip("\n")):
-            wrong.append(
+        if normalize(actual.rstrip("\n")) != normalize(case.expected.rstrip("\n")):
+            mismatches.append(
                 f"{path.name}:{case.line}: {case.command}\n--- expected\n{case.expected}\n"
                 f"--- actual\n{actual}"
             )
-    return wrong
+    return mismatches

@@ -1,4 +1,4 @@
-"""Messages, entries and Readies in the words of etcd's scenarios."""
+"""Format messages, entries and Readys in the notation of etcd's scenario files."""
 
 from collections.abc import Iterable
 
@@ -59,7 +59,7 @@ LETTERS = {kind: letter for letter, kind in CHANGE_LETTERS.items()}
 
 
 def parse_changes(text: str) -> tuple[ConfChangeSingle, ...]:
-    """Return the changes of `v1 l2 r3 u4`."""
+    """Parse etcd's notation for membership changes, such as `v1 l2 r3 u4`."""
     return tuple(ConfChangeSingle(CHANGE_LETTERS[t[0]], MemberId(int(t[1:]))) for t in text.split())
 
 
@@ -75,11 +75,11 @@ def quoted(data: bytes) -> str:
 
 def entry(e: Entry) -> str:
     if e.kind is EntryType.NORMAL:
-        shown = quoted(e.data)
+        formatted = quoted(e.data)
     else:
         change: ConfChange = decode_change(e.data)
-        shown = " ".join(f"{LETTERS[c.kind]}{c.member}" for c in change.changes)
-    return f"{e.term}/{e.index} {ENTRY_NAMES[e.kind]} {shown}".rstrip(" ")
+        formatted = " ".join(f"{LETTERS[c.kind]}{c.member}" for c in change.changes)
+    return f"{e.term}/{e.index} {ENTRY_NAMES[e.kind]} {formatted}".rstrip(" ")
 
 
 def entries(es: Iterable[Entry]) -> str:
@@ -140,8 +140,8 @@ def ready(r: Ready, *, must_sync: bool) -> str:
     if r.hard_state is not None:
         text += f"HardState {hard_state(r.hard_state)}\n"
     if r.read_states:
-        shown = " ".join(f"{{{s.index} {list(s.context)}}}" for s in r.read_states)
-        text += f"ReadStates [{shown}]\n"
+        formatted = " ".join(f"{{{s.index} {list(s.context)}}}" for s in r.read_states)
+        text += f"ReadStates [{formatted}]\n"
     if r.entries:
         text += "Entries:\n" + entries(r.entries)
     if r.snapshot is not None:

@@ -1,4 +1,4 @@
-"""A few members whose Readies are done at once, for examples that need no faults."""
+"""A simple Raft group for example-based tests. Each Ready is completed immediately."""
 
 from collections.abc import Sequence
 from dataclasses import dataclass, field
@@ -24,37 +24,40 @@ def ids(*numbers: int) -> tuple[MemberId, ...]:
     return tuple(MemberId(n) for n in numbers)
 
 
-def member(
-    number: int, voters: Sequence[int] = (1, 2, 3), learners: Sequence[int] = (), **knobs: object
+def make_node(
+    number: int, voters: Sequence[int] = (1, 2, 3), learners: Sequence[int] = (), **settings: object
 ) -> RawNode:
-    """Return a member of a group that begins behind entry 1 of term 1; a tick is a heartbeat."""
+    """Create a member whose log starts after entry 1 of term 1. A leader heartbeats on every tick."""
     membership = ConfState(ids(*voters), (), ids(*learners))
-    begun = InitialState(HardState(1, commit=1), membership, 1, 1, 1)
-    remembered = begun if voters else InitialState()  # a newcomer is blank
-    knobs = {"eager_heartbeats": True, **knobs}
-    config = RaftConfig(member_id=MemberId(number), **knobs)  # type: ignore[arg-type]
+    bootstrapped = InitialState(HardState(1, commit=1), membership, 1, 1, 1)
+    initial_state = bootstrapped if voters else InitialState()  # a new member starts with no state
+    settings = {"eager_heartbeats": True, **settings}
+    config = RaftConfig(member_id=MemberId(number), **settings)  # type: ignore[arg-type]
     node: RawNode
 
-    def newest() -> Snapshot:
+    def latest_snapshot() -> Snapshot:
         m = node.member
         return Snapshot(m.log.applied, m.log.term(m.log.applied) or 0, m.tracker.membership)
 
-    node = RawNode(config, remembered, Random(number), newest)
+    node = RawNode(config, initial_state, Random(number), latest_snapshot)
     return node
 
 
 @dataclass
 class Group:
-    """Members by id; `applied` and `reads` are what each was told to apply and to serve."""
+    """The members by ID, with the entries that each one applied and the reads that it may serve.
+
+    Messages from or to a member in `isolated` are dropped.
+    """
 
     nodes: dict[int, RawNode]
     applied: dict[int, list[Entry]] = field(default_factory=dict)
     reads: dict[int, list[ReadState]] = field(default_factory=dict)
-    away: set[int] = field(default_factory=set)
+    isolated: set[int] = field(default_factory=set)
     sent: list[Message] = field(default_factory=list)
 
-    def settle(self) -> None:
-        """Do all Readies and deliver all messages until nothing is left."""
+    def stabilize(self) -> None:
+        """Process all Readys and deliver all messages until no work is left."""
         for _ in range(1_000):
             messages: list[Message] = []
             for number, node in self.nodes.items():
@@ -63,9 +66,9 @@ class Group:
             if not messages:
                 return
             for message in messages:
-                if message.to not in self.away and message.sender not in self.away:
+                if message.to not in self.isolated and message.sender not in self.isolated:
                     self.nodes[message.to].step(message)
-        raise AssertionError("the group never settles")
+        raise AssertionError("the group did not stabilize")
 
     def _ready(self, number: int, node: RawNode) -> Sequence[Message]:
         ready = node.ready()
@@ -78,16 +81,16 @@ class Group:
         node.advance()
         return ready.messages
 
-    def kinds(self) -> list[MessageType]:
-        """Return what was sent since the last look."""
+    def take_sent_types(self) -> list[MessageType]:
+        """Return the types of the messages that were sent since the last call."""
         sent, self.sent = self.sent, []
         return [m.kind for m in sent]
 
 
-def group(*numbers: int, leader: int = 1, **knobs: object) -> Group:
-    """Return a settled group of voters with a leader."""
-    made = Group({n: member(n, numbers, **knobs) for n in numbers})
-    made.nodes[leader].campaign()
-    made.settle()
-    made.sent.clear()
-    return made
+def make_group(*numbers: int, leader: int = 1, **settings: object) -> Group:
+    """Create a stable group of voters with an elected leader."""
+    created = Group({n: make_node(n, numbers, **settings) for n in numbers})
+    created.nodes[leader].campaign()
+    created.stabilize()
+    created.sent.clear()
+    return created

@@ -1,4 +1,4 @@
-"""The interpreter of `interaction` scenarios: members, their disks, and messages in a list."""
+"""The interpreter for etcd's `interaction` scenarios: members, their disks and a message list."""
 
 import sys
 from collections.abc import Callable
@@ -32,7 +32,7 @@ TRANSITIONS = {
     "implicit": ConfChangeTransition.JOINT_IMPLICIT,
     "explicit": ConfChangeTransition.JOINT_EXPLICIT,
 }
-# etcd knows one error for all proposals; a refused change is only logged there.
+# etcd returns the same error for all dropped proposals, and only logs a rejected membership change.
 ERRORS = {
     Refusal.LOCAL_MESSAGE: "raft: cannot step raft local message",
     Refusal.UNKNOWN_PEER: "raft: cannot step as peer not found",
@@ -43,11 +43,11 @@ LOCAL_TARGETS = (APPEND_THREAD, APPLY_THREAD)
 
 
 class CommandError(Exception):
-    """A command ended in an error that the scenario shows."""
+    """A command failed with an error that is part of the scenario's expected output."""
 
 
 class Host:
-    """A member with its disk and its state machine, which appends what it is given."""
+    """A member with its disk and a state machine that concatenates the applied payloads."""
 
     def __init__(self, config: RaftConfig, bootstrap: Snapshot | None, random: Random) -> None:
         start = bootstrap or Snapshot(0, 0, ConfState())
@@ -57,10 +57,10 @@ class Host:
         self.append_work: list[Message] = []
         self.apply_work: list[Message] = []
         self.config = config
-        remembered = InitialState(
+        initial_state = InitialState(
             self.hard_state, start.membership, start.index, start.index, start.term
         )
-        self.raft = RawNode(config, remembered, random, lambda: self.history[-1])
+        self.raft = RawNode(config, initial_state, random, lambda: self.history[-1])
 
     def append(
         self, state: HardState | None, entries: tuple[Entry, ...], snap: Snapshot | None
@@ -125,7 +125,7 @@ class Interaction:
         }
 
     def run(self, case: Case) -> str:
-        """Run a case, and further commands that its input holds; return the output."""
+        """Run a case and any further commands in its input, and return the output."""
         self._out = []
         todo = [case]
         if case.command != "propose-conf-change":
@@ -227,7 +227,7 @@ class Interaction:
         before = host.raft._hard_state
         ready = host.raft.ready()
         after = ready.hard_state or before
-        # etcd counts a snapshot as durable by being installed; here it must be synced, too.
+        # etcd's MustSync ignores snapshots and ours does not, so compute etcd's value here.
         must_sync = bool(ready.entries) or (after.term, after.vote) != (before.term, before.vote)
         self._write(describe.ready(ready, must_sync=must_sync))
         if not host.config.async_storage:

@@ -1,6 +1,7 @@
-"""Planted bugs: each replaces one rule of the core, or of the node around it, from outside.
+"""Mutants of the Raft library: each one breaks a single rule of the library or of its host.
 
-`plant(name, monkeypatch)` returns a Cluster class in whose runs the bug is present.
+`MUTANTS[name](monkeypatch)` installs a mutant and returns a function that builds a `Cluster` from a
+seed.
 """
 
 from collections.abc import Callable
@@ -16,7 +17,7 @@ from dynakv.core.raft.messages import EMPTY_CONF_STATE, NO_MEMBER, Message, Mess
 from dynakv.core.raft.tracker import Progress, ProgressState
 from tests.core.raft.cluster import Cluster, Disk, replace
 
-Plant = Callable[[pytest.MonkeyPatch], Callable[[int], Cluster]]
+Mutant = Callable[[pytest.MonkeyPatch], Callable[[int], Cluster]]
 
 
 def vote_not_persisted(patch: pytest.MonkeyPatch) -> Callable[[int], Cluster]:
@@ -71,7 +72,7 @@ def committed_suffix_truncated(patch: pytest.MonkeyPatch) -> Callable[[int], Clu
         log: RaftLog, index: int, term: int, entries: object, commit: int
     ) -> int | None:
         last = original(log, index, term, entries, commit)  # type: ignore[arg-type]
-        if last is not None and last < log.last:  # a late message: what is behind it goes
+        if last is not None and last < log.last:  # truncate after a delayed append
             del log._entries[last - log.offset :]
             log.stable = min(log.stable, last)
             log.in_progress = min(log.in_progress, last)
@@ -99,8 +100,8 @@ def change_before_own_commit(patch: pytest.MonkeyPatch) -> Callable[[int], Clust
 
     patch.setattr(election.proposals, "begin_term", begin_term)
 
-    class Judged(Cluster):
-        """Judges by the rule itself, which the bug has replaced in the product."""
+    class CheckedCluster(Cluster):
+        """Restores the real `committed_in_term` while the invariants are checked."""
 
         def check(self, process: object) -> None:
             patch.setattr(
@@ -111,7 +112,7 @@ def change_before_own_commit(patch: pytest.MonkeyPatch) -> Callable[[int], Clust
             super().check(process)  # type: ignore[arg-type]
             patch.setattr(RaftState, "committed_in_term", property(lambda member: True))
 
-    return Judged
+    return CheckedCluster
 
 
 def two_pending_changes(patch: pytest.MonkeyPatch) -> Callable[[int], Cluster]:
@@ -133,12 +134,12 @@ def joint_with_the_new_half_only(patch: pytest.MonkeyPatch) -> Callable[[int], C
 
 
 def snapshot_without_configuration(patch: pytest.MonkeyPatch) -> Callable[[int], Cluster]:
-    patch.setattr(reconfigure, "restore", _keeps)
+    patch.setattr(reconfigure, "restore", _restore_only_at_startup)
     return Cluster
 
 
-def _keeps(member: RaftState, membership: object) -> None:
-    """Take a membership at the start of a life only; a snapshot's is ignored."""
+def _restore_only_at_startup(member: RaftState, membership: object) -> None:
+    """Load the configuration only at startup, and ignore the one in a snapshot."""
     if member.tracker.membership == EMPTY_CONF_STATE or member.log.snapshot is None:
         member.tracker.restore(membership, member.log.last)  # type: ignore[arg-type]
 
@@ -146,12 +147,12 @@ def _keeps(member: RaftState, membership: object) -> None:
 def pre_vote_raises_the_term(patch: pytest.MonkeyPatch) -> Callable[[int], Cluster]:
     original = step._handle_other_term
 
-    def settle_term(member: RaftState, message: Message) -> bool:
+    def handle_other_term(member: RaftState, message: Message) -> bool:
         if message.kind is MessageType.PRE_VOTE and message.term > member.term:
             member.become_follower(message.term, NO_MEMBER)
         return original(member, message)
 
-    patch.setattr(step, "_handle_other_term", settle_term)
+    patch.setattr(step, "_handle_other_term", handle_other_term)
     return Cluster
 
 
@@ -165,24 +166,24 @@ def wiped_member_votes_again(patch: pytest.MonkeyPatch) -> Callable[[int], Clust
     return Wiping
 
 
-def own_copy_counted_at_once(patch: pytest.MonkeyPatch) -> Callable[[int], Cluster]:
+def leader_counts_unsynced_entries(patch: pytest.MonkeyPatch) -> Callable[[int], Cluster]:
     original = leader.append_entries
 
     def append_own(member: RaftState, entries: object) -> bool:
-        done = original(member, entries)  # type: ignore[arg-type]
-        own = member.tracker.progress[member.id]
-        own.maybe_update(member.log.last)
-        if own.state is ProgressState.PROBE:
-            own.become_replicate()
-        return done
+        appended = original(member, entries)  # type: ignore[arg-type]
+        local_progress = member.tracker.progress[member.id]
+        local_progress.maybe_update(member.log.last)
+        if local_progress.state is ProgressState.PROBE:
+            local_progress.become_replicate()
+        return appended
 
     patch.setattr(leader, "append_entries", append_own)
     return Cluster
 
 
-BUGS: dict[str, Plant] = {
-    plant.__name__: plant
-    for plant in (
+MUTANTS: dict[str, Mutant] = {
+    mutant.__name__: mutant
+    for mutant in (
         vote_not_persisted,
         term_not_persisted,
         old_term_commit,
@@ -196,6 +197,6 @@ BUGS: dict[str, Plant] = {
         snapshot_without_configuration,
         pre_vote_raises_the_term,
         wiped_member_votes_again,
-        own_copy_counted_at_once,
+        leader_counts_unsynced_entries,
     )
 }

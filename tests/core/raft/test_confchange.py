@@ -1,4 +1,4 @@
-"""Membership changes as arithmetic; the confchange scenarios hold the rest."""
+"""Tests of computing configuration changes. The `confchange` scenarios cover further cases."""
 
 from hypothesis import given
 from hypothesis import strategies as st
@@ -26,23 +26,23 @@ CHANGES = st.lists(
 
 
 @given(st.lists(st.tuples(CHANGES, st.sampled_from(ConfChangeTransition)), max_size=8))
-def test_every_change_keeps_the_invariant_of_memberships(made) -> None:
-    now = ConfState(ids(1))
-    for changes, transition in made:
-        outcome = confchange.apply_change(now, ConfChange(changes, transition))
+def test_every_change_produces_a_valid_configuration(conf_changes) -> None:
+    current = ConfState(ids(1))
+    for changes, transition in conf_changes:
+        outcome = confchange.apply_change(current, ConfChange(changes, transition))
         if isinstance(outcome, InvalidConfChange):
             continue
-        before, now = now, outcome.membership
-        assert confchange.is_valid_conf_state(now)
-        assert now.voters
-        assert not {*now.learners} & {*now.voters, *now.voters_outgoing}
-        assert {*now.learners_next} <= {*now.voters_outgoing}
-        assert now.joint or not (now.learners_next or now.auto_leave)
-        if not (now.joint or before.joint):
-            assert len({*now.voters} ^ {*before.voters}) <= 1  # their majorities overlap
+        before, current = current, outcome.membership
+        assert confchange.is_valid_conf_state(current)
+        assert current.voters
+        assert not {*current.learners} & {*current.voters, *current.voters_outgoing}
+        assert {*current.learners_next} <= {*current.voters_outgoing}
+        assert current.joint or not (current.learners_next or current.auto_leave)
+        if not (current.joint or before.joint):
+            assert len({*current.voters} ^ {*before.voters}) <= 1  # so the majorities overlap
 
 
-def test_a_demoted_voter_waits_until_joint_ends() -> None:
+def test_a_demoted_voter_becomes_a_learner_when_the_joint_configuration_ends() -> None:
     entered = confchange.enter_joint(ConfState(ids(1, 2)), parse_changes("l2 v3"), auto_leave=True)
     assert isinstance(entered, ConfChangeResult)
     joint = ConfState(ids(1, 3), ids(1, 2), (), ids(2), auto_leave=True)
@@ -50,19 +50,19 @@ def test_a_demoted_voter_waits_until_joint_ends() -> None:
     assert confchange.leave_joint(joint) == ConfChangeResult(ConfState(ids(1, 3), (), ids(2)), ())
 
 
-def test_who_is_removed_and_added_at_once_is_fresh() -> None:
+def test_a_member_removed_and_added_by_one_change_counts_as_new() -> None:
     outcome = confchange.simple(ConfState(ids(1, 2)), parse_changes("r2 v2"))
     assert outcome == ConfChangeResult(ConfState(ids(1, 2)), ids(2))
 
 
-def test_a_change_survives_the_log() -> None:
+def test_conf_change_encoding_round_trips() -> None:
     change = ConfChange(parse_changes("v1 l2"), ConfChangeTransition.JOINT_EXPLICIT, b"why")
     assert decode_change(encode_change(change)) == change
     assert encode_change(LEAVE_JOINT) == b""
     assert decode_change(b"") == LEAVE_JOINT
 
 
-def test_a_membership_that_breaks_an_invariant_is_not_sound() -> None:
+def test_a_configuration_that_breaks_an_invariant_is_invalid() -> None:
     one, two = ids(1, 2)
     assert confchange.is_valid_conf_state(ConfState((one,), (two,), (), (two,), auto_leave=True))
     for broken in (

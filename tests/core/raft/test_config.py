@@ -1,4 +1,4 @@
-"""Knobs that cannot work together are refused."""
+"""Tests that `RaftConfig` rejects inconsistent settings."""
 
 import pytest
 
@@ -10,7 +10,7 @@ from tests.core.raft.group import ids
 
 
 @pytest.mark.parametrize(
-    "knobs",
+    "settings",
     [
         {"member_id": 0},
         {"member_id": APPEND_THREAD},
@@ -20,6 +20,6 @@ from tests.core.raft.group import ids
         {"read_leases": True, "check_quorum": False},
     ],
 )
-def test_what_cannot_work_is_refused(knobs: dict[str, object]) -> None:
+def test_invalid_settings_are_rejected(settings: dict[str, object]) -> None:
     with pytest.raises(AssertionError):
-        RaftConfig(**{"member_id": ONE, **knobs})  # type: ignore[arg-type]
+        RaftConfig(**{"member_id": ONE, **settings})  # type: ignore[arg-type]

@@ -1,19 +1,19 @@
-"""The random runs are not blind: every planted bug is found, and its seed is clean without it."""
+"""Mutation tests: the random runs detect every mutant, and the same seeds pass without it."""
 
 import pytest
 
-from tests.core.raft.mutants import BUGS
+from tests.core.raft.mutants import MUTANTS
 from tests.core.raft.test_random import STEPS, run
 
 SEEDS = 200
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("name", BUGS)
-def test_every_planted_bug_is_found(name: str, monkeypatch: pytest.MonkeyPatch) -> None:
+@pytest.mark.parametrize("name", MUTANTS)
+def test_every_mutant_is_detected(name: str, monkeypatch: pytest.MonkeyPatch) -> None:
     found = None
     with monkeypatch.context() as patch:
-        make = BUGS[name](patch)
+        make = MUTANTS[name](patch)
         for seed in range(1, SEEDS + 1):
             try:
                 make(seed).run(STEPS)

@@ -1,4 +1,4 @@
-"""Random runs of whole groups: no fault may break an invariant of `checks.py`."""
+"""Randomized runs of whole Raft groups. No fault may violate an invariant of `checks.py`."""
 
 from collections import Counter
 
@@ -19,11 +19,11 @@ def run(seed: int) -> Cluster:
     return cluster
 
 
-def test_nothing_breaks_a_group() -> None:
+def test_random_faults_violate_no_invariant() -> None:
     total: Counter[str] = Counter()
     for seed in range(48):
         total.update(run(seed).checks.counts)
-    # A run in which little happens proves little.
+    # Make sure that the runs exercised each feature often enough.
     assert total["elections"] > 100, total
     assert total["commits"] > 1_500, total
     assert total["changes"] > 40, total
@@ -31,11 +31,11 @@ def test_nothing_breaks_a_group() -> None:
     assert total["snapshots"] > 15, total
 
 
-def test_a_snapshot_that_comes_while_a_change_is_applied_is_left_as_it_is() -> None:
+def test_applying_a_conf_change_does_not_alter_a_newer_snapshots_configuration() -> None:
     run(1545)
 
 
-def test_one_seed_is_one_run() -> None:
+def test_the_same_seed_gives_the_same_run() -> None:
     first, second = run(3), run(3)
     assert first.states() == second.states()
     assert first.checks.counts == second.checks.counts
@@ -43,6 +43,6 @@ def test_one_seed_is_one_run() -> None:
 
 @pytest.mark.slow
 @pytest.mark.parametrize("start", range(1_000, 1_600, 50))
-def test_hundreds_of_seeds_break_nothing(start: int) -> None:
+def test_hundreds_of_seeds_violate_no_invariant(start: int) -> None:
     for seed in range(start, start + 50):
         run(seed)

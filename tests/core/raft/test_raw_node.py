@@ -1,7 +1,4 @@
-"""What a turn hands out and what it waits for.
-
-Asynchronous storage; the scenarios of etcd and ours hold the rest.
-"""
+"""Tests of `RawNode`: the contents of a Ready, quiescence, and asynchronous storage."""
 
 import pytest
 
@@ -14,18 +11,18 @@ from dynakv.core.raft.messages import (
     MessageType,
     Refusal,
 )
-from tests.core.raft.group import group, ids, member
+from tests.core.raft.group import ids, make_group, make_node
 
 ONE, TWO, NINE = ids(1, 2, 9)
 
 
-def test_an_idle_member_has_nothing_to_hand_out() -> None:
-    g = group(1, 2, 3)
+def test_an_idle_member_has_no_ready() -> None:
+    g = make_group(1, 2, 3)
     assert not any(node.has_ready() for node in g.nodes.values())
 
 
-def test_one_ready_is_in_flight() -> None:
-    node = member(1, pre_vote=False)
+def test_ready_and_advance_must_alternate() -> None:
+    node = make_node(1, pre_vote=False)
     node.campaign()
     node.ready()
     with pytest.raises(AssertionError):
@@ -36,7 +33,7 @@ def test_one_ready_is_in_flight() -> None:
 
 
 def test_a_leaders_own_copy_counts_when_it_is_durable() -> None:
-    g = group(1, 2, 3)
+    g = make_group(1, 2, 3)
     leader = g.nodes[1]
     own = leader.member.tracker.progress[ONE]
     match = own.match
@@ -48,7 +45,7 @@ def test_a_leaders_own_copy_counts_when_it_is_durable() -> None:
     assert own.match == match + 1
 
 
-def test_votes_and_followers_answers_wait_for_the_disk() -> None:
+def test_votes_and_follower_responses_are_not_sent_before_the_sync() -> None:
     late = {
         MessageType.VOTE,
         MessageType.PRE_VOTE,
@@ -60,8 +57,8 @@ def test_votes_and_followers_answers_wait_for_the_disk() -> None:
     assert MessageType.HEARTBEAT_RESPONSE not in SEND_BEFORE_SYNC_TYPES
 
 
-def test_what_can_be_learnt_again_needs_no_sync() -> None:
-    g = group(1, 2, 3)
+def test_a_ready_that_only_commits_entries_needs_no_sync() -> None:
+    g = make_group(1, 2, 3)
     g.nodes[1].propose([b"x"])
     first = g.nodes[1].ready()
     g.nodes[1].advance()
@@ -74,8 +71,8 @@ def test_what_can_be_learnt_again_needs_no_sync() -> None:
     assert not second.must_sync
 
 
-def test_strangers_and_false_locals_are_refused() -> None:
-    node = group(1, 2, 3).nodes[1]
+def test_responses_from_non_members_and_local_messages_from_peers_are_rejected() -> None:
+    node = make_group(1, 2, 3).nodes[1]
     term = node.member.term
     assert (
         node.step(Message(MessageType.APPEND_RESPONSE, ONE, NINE, term=term))
@@ -84,50 +81,50 @@ def test_strangers_and_false_locals_are_refused() -> None:
     assert node.step(Message(MessageType.CHECK_QUORUM, ONE, TWO)) is Refusal.LOCAL_MESSAGE
 
 
-def test_compaction_reaches_only_what_is_applied() -> None:
-    node = group(1, 2, 3).nodes[1]
+def test_compaction_stops_at_the_applied_index() -> None:
+    node = make_group(1, 2, 3).nodes[1]
     node.propose([b"x"])
     applied = node.member.log.applied
     node.compact(99)
     assert node.member.log.offset == applied
 
 
-def test_a_group_may_sleep_when_everybody_has_applied_everything() -> None:
-    g = group(1, 2, 3)
-    g.nodes[1].tick()  # its heartbeat says what is committed
-    g.settle()
+def test_a_group_can_quiesce_only_when_all_members_have_all_entries() -> None:
+    g = make_group(1, 2, 3)
+    g.nodes[1].tick()  # the heartbeat carries the commit index
+    g.stabilize()
     assert all(node.can_quiesce() for node in g.nodes.values())
-    g.away = {3}
+    g.isolated = {3}
     g.nodes[1].propose([b"x"])
     assert not g.nodes[1].can_quiesce()
-    g.settle()
+    g.stabilize()
     assert not g.nodes[1].can_quiesce()
-    g.away = set()
+    g.isolated = set()
     for _ in range(2):
         g.nodes[1].tick()
-        g.settle()
+        g.stabilize()
     assert g.nodes[1].can_quiesce()
-    assert not member(1).can_quiesce()
+    assert not make_node(1).can_quiesce()
 
 
-def test_who_wakes_keeps_no_lease_and_a_leader_is_not_deposed_by_its_sleep() -> None:
-    g = group(1, 2, 3)
+def test_unquiescing_ends_follower_leases_but_keeps_the_leader() -> None:
+    g = make_group(1, 2, 3)
     for node in g.nodes.values():
         for _ in range(3):
             node.tick()
         node.unquiesce()
     assert not g.nodes[2].member.in_lease
-    g.settle()
+    g.stabilize()
     for _ in range(30):
         for node in g.nodes.values():
             node.tick()
-        g.settle()
+        g.stabilize()
     assert g.nodes[1].member.lead == g.nodes[2].member.lead == ONE
     assert g.nodes[1].member.term == 2
 
 
-def test_the_word_of_one_member_decides_a_read_only_in_the_same_term_and_with_a_quorum() -> None:
-    g = group(1, 2, 3)
+def test_a_term_ack_confirms_a_read_only_in_the_same_term_and_with_a_quorum() -> None:
+    g = make_group(1, 2, 3)
     leader, term = g.nodes[1], g.nodes[1].member.term
     committed = leader.member.log.committed
     assert leader.read_index_from_term_ack(TWO, term) == committed
@@ -136,11 +133,11 @@ def test_the_word_of_one_member_decides_a_read_only_in_the_same_term_and_with_a_
     assert leader.read_index_from_term_ack(NINE, term) is None
     assert leader.read_index_from_term_ack(ONE, term) is None
     assert g.nodes[2].read_index_from_term_ack(ONE, term) is None
-    assert group(1, 2, 3, 4, 5).nodes[1].read_index_from_term_ack(TWO, term) is None
+    assert make_group(1, 2, 3, 4, 5).nodes[1].read_index_from_term_ack(TWO, term) is None
 
 
-def test_a_leader_that_has_committed_nothing_in_its_term_reads_nothing() -> None:
-    node = member(2, pre_vote=False)
+def test_a_term_ack_confirms_no_read_before_the_leaders_first_commit() -> None:
+    node = make_node(2, pre_vote=False)
     node.campaign()
     node.ready()
     node.advance()
@@ -149,37 +146,37 @@ def test_a_leader_that_has_committed_nothing_in_its_term_reads_nothing() -> None
     assert node.read_index_from_term_ack(ONE, node.member.term) is None
 
 
-def test_the_replies_of_storage_do_what_advance_does() -> None:
-    node = member(1, (1,), pre_vote=False, async_storage=True)
+def test_storage_responses_have_the_same_effect_as_advance() -> None:
+    node = make_node(1, (1,), pre_vote=False, async_storage=True)
     node.campaign()
-    (order,) = node.ready().messages
-    assert (order.kind, order.to, order.term, order.vote) == (
+    (request,) = node.ready().messages
+    assert (request.kind, request.to, request.term, request.vote) == (
         MessageType.STORAGE_APPEND,
         APPEND_THREAD,
         2,
         1,
     )
-    for reply in order.responses:
-        node.step(reply)
+    for response in request.responses:
+        node.step(response)
     assert node.member.role is Role.LEADER
-    (order,) = node.ready().messages
-    assert [r.kind for r in order.responses] == [
+    (request,) = node.ready().messages
+    assert [r.kind for r in request.responses] == [
         MessageType.APPEND_RESPONSE,
         MessageType.STORAGE_APPEND_RESPONSE,
     ]
-    for reply in order.responses:
-        node.step(reply)
+    for response in request.responses:
+        node.step(response)
     work = node.ready().messages[-1]
     assert (work.kind, work.to, len(work.entries)) == (MessageType.STORAGE_APPLY, APPLY_THREAD, 1)
     node.step(work.responses[0])
     assert node.member.log.applied == 2
 
 
-def test_a_reply_of_an_older_term_proves_nothing() -> None:
-    node = member(1, (1,), pre_vote=False, async_storage=True)
+def test_a_storage_response_from_an_older_term_is_ignored() -> None:
+    node = make_node(1, (1,), pre_vote=False, async_storage=True)
     node.campaign()
-    for reply in node.ready().messages[0].responses:
-        node.step(reply)
+    for response in node.ready().messages[0].responses:
+        node.step(response)
     late = node.ready().messages[0].responses[-1]
     node.member.become_follower(9, node.member.id)
     node.step(late)

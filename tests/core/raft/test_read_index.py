@@ -1,4 +1,4 @@
-"""Rounds of reads (section 6.4)."""
+"""Tests of the rounds of the ReadIndex queue (dissertation, section 6.4)."""
 
 from dynakv.core.raft.messages import Message, MessageType
 from dynakv.core.raft.read_index import ReadIndexQueue
@@ -11,7 +11,7 @@ def read(context: bytes) -> Message:
     return Message(MessageType.READ_INDEX, context=context)
 
 
-def test_reads_join_a_round_until_its_heartbeats_left() -> None:
+def test_reads_join_a_round_until_its_heartbeats_are_sent() -> None:
     reads = ReadIndexQueue()
     assert reads.add(read(b"a"), 5, ONE)
     assert not reads.add(read(b"b"), 6, ONE)
@@ -21,7 +21,7 @@ def test_reads_join_a_round_until_its_heartbeats_left() -> None:
     assert reads.newest_waiting_round() == 2
 
 
-def test_a_confirmed_round_confirms_all_before_it_and_none_after() -> None:
+def test_confirming_a_round_confirms_earlier_rounds_but_not_later_ones() -> None:
     reads = ReadIndexQueue()
     for context in (b"a", b"b", b"c"):
         reads.add(read(context), 5, ONE)
@@ -31,7 +31,7 @@ def test_a_confirmed_round_confirms_all_before_it_and_none_after() -> None:
     assert reads.confirm(2) == []
 
 
-def test_answers_never_go_back() -> None:
+def test_an_acknowledged_round_never_decreases() -> None:
     reads = ReadIndexQueue()
     reads.acknowledge(TWO, 5)
     assert reads.acknowledge(TWO, 3) == {TWO: 5}

@@ -20,11 +20,13 @@ from tests.core.raft.group import ids
 
 ONE, TWO = ids(1, 2)
 APPEND = Message(MessageType.APPEND, ONE, TWO, 5, 2, 9, (Entry(2, 10), Entry(5, 11)))
-OFFER = Message(MessageType.SNAPSHOT, ONE, TWO, 5, snapshot=Snapshot(9, 2, ConfState((ONE, TWO))))
+SNAPSHOT = Message(
+    MessageType.SNAPSHOT, ONE, TWO, 5, snapshot=Snapshot(9, 2, ConfState((ONE, TWO)))
+)
 
 
-class Heard(Cluster):
-    """Notes what is wrong with what its members say."""
+class ValidatingCluster(Cluster):
+    """A cluster that validates every message its members send, and records the message types."""
 
     def __init__(self, seed: int) -> None:
         self.kinds: dict[MessageType, None] = {}
@@ -42,14 +44,14 @@ class Heard(Cluster):
         super()._send(process, messages)  # type: ignore[arg-type]
 
 
-def test_nothing_is_wrong_with_what_members_say() -> None:
-    heard: set[MessageType] = set()
+def test_messages_from_correct_members_pass_validation() -> None:
+    sent_types: set[MessageType] = set()
     for seed in range(12):
-        cluster = Heard(seed)
+        cluster = ValidatingCluster(seed)
         for _ in range(1_500):
             cluster.step()
-        heard |= {*cluster.kinds}
-    assert heard == PEER_MESSAGE_TYPES
+        sent_types |= {*cluster.kinds}
+    assert sent_types == PEER_MESSAGE_TYPES
     assert not PEER_MESSAGE_TYPES & LOCAL_TYPES
 
 
@@ -57,25 +59,25 @@ def test_nothing_is_wrong_with_what_members_say() -> None:
     ("message", "words"),
     [
         (replace(APPEND, sender=NO_MEMBER), "from member 0 to 1"),
-        (replace(APPEND, to=APPLY_THREAD), "ids are 1 to"),
-        (replace(APPEND, term=NUMBER_MAX + 1), "at most 4611686018427387904"),
+        (replace(APPEND, to=APPLY_THREAD), "member IDs must be 1 to"),
+        (replace(APPEND, term=NUMBER_MAX + 1), "the maximum is 4611686018427387904"),
         (replace(APPEND, term=0), "without a term"),
-        (replace(APPEND, index=8), "entry 10 where 9 belongs"),
-        (replace(APPEND, entries=(Entry(2, 10), Entry(2, 12))), "entry 12 where 11 belongs"),
-        (replace(APPEND, entries=(Entry(3, 10), Entry(2, 11))), "term 2: 3 to 5 is possible"),
-        (replace(APPEND, term=4), "an entry of term 5: 2 to 4 is possible"),
-        (replace(APPEND, kind=MessageType.HEARTBEAT), "kind HEARTBEAT with 2 entries"),
-        (replace(APPEND, kind=MessageType.SNAPSHOT), "kind SNAPSHOT without a snapshot"),
-        (replace(OFFER, kind=MessageType.APPEND), "kind APPEND with a snapshot"),
-        (replace(OFFER, snapshot=Snapshot(0, 1, ConfState((ONE,)))), "snapshot at index 0"),
-        (replace(OFFER, snapshot=Snapshot(9, 6, ConfState((ONE,)))), "of term 6 in term 5"),
+        (replace(APPEND, index=8), "entry index 10 where 9 was"),
+        (replace(APPEND, entries=(Entry(2, 10), Entry(2, 12))), "index 12 where 11 was"),
+        (replace(APPEND, entries=(Entry(3, 10), Entry(2, 11))), "term 2: expected 3 to 5"),
+        (replace(APPEND, term=4), "an entry of term 5: expected 2 to 4"),
+        (replace(APPEND, kind=MessageType.HEARTBEAT), "type HEARTBEAT with 2 entries"),
+        (replace(APPEND, kind=MessageType.SNAPSHOT), "type SNAPSHOT without a snapshot"),
+        (replace(SNAPSHOT, kind=MessageType.APPEND), "type APPEND with a snapshot"),
+        (replace(SNAPSHOT, snapshot=Snapshot(0, 1, ConfState((ONE,)))), "snapshot at index 0"),
+        (replace(SNAPSHOT, snapshot=Snapshot(9, 6, ConfState((ONE,)))), "of term 6 in term 5"),
         (
-            replace(OFFER, snapshot=Snapshot(9, 2, ConfState((ONE,), (), (MemberId(1),)))),
-            "an impossible membership",
+            replace(SNAPSHOT, snapshot=Snapshot(9, 2, ConfState((ONE,), (), (MemberId(1),)))),
+            "an invalid configuration",
         ),
     ],
 )
-def test_what_is_wrong_is_named(message: Message, words: str) -> None:
+def test_validation_describes_the_defect(message: Message, words: str) -> None:
     assert validate_message(APPEND) is None
-    assert validate_message(OFFER) is None
+    assert validate_message(SNAPSHOT) is None
     assert words in (validate_message(message) or "")

@@ -1,7 +1,4 @@
-"""What a leader knows of a follower, and how freely it sends.
-
-The configuration in force and who is known in it.
-"""
+"""Tests of replication progress, flow control and the tracker of the current configuration."""
 
 import pytest
 
@@ -15,9 +12,9 @@ from tests.core.raft.group import ids
 def progress(
     match: int = 0, next_index: int = 1, sent_max: int = 2, bytes_max: int = 0
 ) -> Progress:
-    made = Progress(next_index, Inflights(sent_max, bytes_max), learner=False)
-    made.match = match
-    return made
+    created = Progress(next_index, Inflights(sent_max, bytes_max), learner=False)
+    created.match = match
+    return created
 
 
 def test_a_probe_sends_one_append_and_waits() -> None:
@@ -26,7 +23,7 @@ def test_a_probe_sends_one_append_and_waits() -> None:
     assert (p.next, p.paused) == (1, True)
 
 
-def test_replication_runs_ahead_until_the_flight_is_full() -> None:
+def test_appends_are_pipelined_until_the_inflight_window_is_full() -> None:
     p = progress()
     p.become_replicate()
     p.sent_entries(3, 30)
@@ -40,50 +37,50 @@ def test_replication_runs_ahead_until_the_flight_is_full() -> None:
     assert (p.match, p.next, p.paused, len(p.inflights)) == (3, 5, False, 1)
 
 
-def test_what_is_in_flight_may_be_lost_so_the_follower_holds_what_it_acknowledged() -> None:
+def test_assumed_match_excludes_entries_in_flight() -> None:
     p = progress()
     p.next = 8
-    assert p.assumed_match == 7  # to be probed there
+    assert p.assumed_match == 7  # the next probe checks index 7
     p.maybe_update(3)
     p.become_replicate()
     p.sent_entries(2, 20)
     assert (p.next, p.assumed_match) == (6, 3)
 
 
-def test_bytes_bound_the_flight_as_well() -> None:
-    flight = Inflights(10, 100)
-    flight.add(1, 99)
-    assert not flight.full
-    flight.add(2, 1)
-    assert flight.full
-    flight.free_up_to(1)
-    assert not flight.full
-    assert len(flight) == 1
+def test_the_inflight_window_is_also_limited_in_bytes() -> None:
+    inflights = Inflights(10, 100)
+    inflights.add(1, 99)
+    assert not inflights.full
+    inflights.add(2, 1)
+    assert inflights.full
+    inflights.free_up_to(1)
+    assert not inflights.full
+    assert len(inflights) == 1
 
 
-def test_old_answers_change_nothing() -> None:
+def test_stale_responses_are_ignored() -> None:
     p = progress(match=5, next_index=9)
     assert not p.maybe_update(4)
-    assert not p.maybe_decrease_to(7, 3)  # a probe asks about next - 1 only
+    assert not p.maybe_decrease_to(7, 3)  # stale: the outstanding probe follows next - 1
     p.become_replicate()
     assert not p.maybe_decrease_to(5, 3)
     assert (p.match, p.next) == (5, 6)
 
 
-def test_who_denies_what_it_acknowledged_is_not_asked_again_at_once() -> None:
+def test_rejecting_an_acknowledged_index_causes_no_immediate_retry() -> None:
     p = progress(match=5, next_index=6)
     p.sent_entries(1, 10)
     assert not p.maybe_decrease_to(5, 3)
     assert (p.next, p.paused) == (6, True)
 
 
-def test_a_rejection_never_leads_below_the_match() -> None:
+def test_a_rejection_never_moves_next_to_or_below_match() -> None:
     p = progress(match=5, next_index=9)
     assert p.maybe_decrease_to(8, 2)
     assert p.next == 6
 
 
-def test_after_a_snapshot_the_probe_starts_behind_it() -> None:
+def test_probing_resumes_after_the_snapshot_index() -> None:
     p = progress(match=2, next_index=9)
     p.become_snapshot(20)
     assert p.paused
@@ -91,7 +88,7 @@ def test_after_a_snapshot_the_probe_starts_behind_it() -> None:
     assert (p.state, p.next, p.pending_snapshot) == (ProgressState.PROBE, 21, 0)
 
 
-def test_a_commit_index_is_sent_early_only_where_it_can_help() -> None:
+def test_can_bump_commit_only_if_the_follower_could_advance() -> None:
     p = progress(match=5, next_index=9)
     assert p.can_bump_commit(6)
     p.sent_commit = 8
@@ -102,12 +99,12 @@ ONE, TWO, THREE, FOUR = ids(1, 2, 3, 4)
 
 
 def tracker(membership: ConfState) -> ProgressTracker:
-    made = ProgressTracker(4, 0)
-    made.restore(membership, 10)
-    return made
+    created = ProgressTracker(4, 0)
+    created.restore(membership, 10)
+    return created
 
 
-def test_who_stays_keeps_its_progress_and_who_is_fresh_begins_anew() -> None:
+def test_existing_members_keep_their_progress_and_new_members_start_from_zero() -> None:
     t = tracker(ConfState(ids(1, 2)))
     t.progress[ONE].match = t.progress[TWO].match = 7
     t.switch_config(ConfChangeResult(ConfState(ids(1, 2, 3)), ids(2, 3)), 12)
@@ -119,7 +116,7 @@ def test_who_stays_keeps_its_progress_and_who_is_fresh_begins_anew() -> None:
     assert t.progress[THREE].next == 12
 
 
-def test_learners_neither_commit_nor_count_as_active() -> None:
+def test_learners_count_towards_neither_commits_nor_the_active_quorum() -> None:
     t = tracker(ConfState(ids(1, 2, 3), (), ids(4)))
     for member in (ONE, FOUR):
         t.progress[member].match = 9
@@ -129,7 +126,7 @@ def test_learners_neither_commit_nor_count_as_active() -> None:
     assert not t.quorum_active()
 
 
-def test_the_first_vote_of_a_member_counts() -> None:
+def test_only_the_first_vote_of_a_member_counts() -> None:
     t = tracker(ConfState(ids(1, 2, 3)))
     t.record_vote(ONE, granted=True)
     t.record_vote(TWO, granted=False)
@@ -137,7 +134,7 @@ def test_the_first_vote_of_a_member_counts() -> None:
     assert t.vote_result() is VoteResult.PENDING
 
 
-def test_both_halves_vote_and_only_a_lone_voter_decides_alone() -> None:
+def test_a_joint_configuration_includes_outgoing_voters_and_is_no_singleton() -> None:
     t = tracker(ConfState(ids(1), ids(1, 2)))
     assert t.voters() == [1, 2]
     assert not t.is_singleton()

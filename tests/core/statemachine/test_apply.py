@@ -1,4 +1,4 @@
-"""What commands do to a Raft group's records, and how often: exactly once."""
+"""Tests of the effects and results of commands on the records of a Raft group."""
 
 import tracemalloc
 from collections.abc import Callable
@@ -41,7 +41,7 @@ WRITER = 9
 
 
 class Group:
-    """A group's state, and commands as its leader proposes them."""
+    """The state of one group, to which commands are applied as if its leader had proposed them."""
 
     def __init__(self) -> None:
         self.time = 0
@@ -64,7 +64,7 @@ class Group:
             self.sessions[command.client] = decode_session(encode_session(applied.session))
         return applied.results
 
-    def one(self, operation: Operation, **request: int) -> OperationResult:
+    def run_one(self, operation: Operation, **request: int) -> OperationResult:
         (result,) = self.run(operation, **request)
         return result
 
@@ -73,7 +73,7 @@ class Group:
         return row.value if row is not None and is_live(row, self.now_ms) else None
 
 
-def done(result: OperationResult) -> Applied:
+def expect_applied(result: OperationResult) -> Applied:
     assert isinstance(result, Applied)
     return result
 
@@ -89,23 +89,23 @@ OPERATIONS = st.one_of(
 )
 
 
-def test_a_put_answers_what_it_replaced() -> None:
+def test_a_put_returns_the_previous_record() -> None:
     group = Group()
-    assert done(group.one(Put(b"k", b"1"))).previous is None
-    before = done(group.one(Put(b"k", b"2"))).previous
+    assert expect_applied(group.run_one(Put(b"k", b"1"))).previous is None
+    before = expect_applied(group.run_one(Put(b"k", b"2"))).previous
     assert before is not None
     assert before.value == b"1"
     assert group.value(b"k") == b"2"
 
 
-def test_a_delete_removes_the_row_and_says_whether_there_was_a_value() -> None:
+def test_a_delete_removes_the_row_and_reports_whether_it_existed() -> None:
     group = Group()
-    group.one(Put(b"k", b"1"))
-    gone = done(group.one(Delete(b"k")))
+    group.run_one(Put(b"k", b"1"))
+    gone = expect_applied(group.run_one(Delete(b"k")))
     assert gone.took_effect
     assert gone.previous is not None
     assert group.rows == {}
-    assert not done(group.one(Delete(b"k"))).took_effect
+    assert not expect_applied(group.run_one(Delete(b"k"))).took_effect
 
 
 @pytest.mark.parametrize(
@@ -128,14 +128,14 @@ def test_a_delete_removes_the_row_and_says_whether_there_was_a_value() -> None:
 @pytest.mark.parametrize(
     "make", [lambda c: Put(b"k", b"new", condition=c), lambda c: Delete(b"k", c)]
 )
-def test_a_condition_decides(
+def test_an_operation_is_applied_only_if_its_condition_holds(
     make: Callable[[object], Operation], condition: object, on_value: bool, on_nothing: bool
 ) -> None:
     group = Group()
-    assert isinstance(group.one(make(condition)), Applied) is on_nothing
+    assert isinstance(group.run_one(make(condition)), Applied) is on_nothing
     group = Group()
-    group.one(Put(b"k", b"v"))
-    result = group.one(make(condition))
+    group.run_one(Put(b"k", b"v"))
+    result = group.run_one(make(condition))
     if on_value:
         assert isinstance(result, Applied)
     else:
@@ -143,78 +143,78 @@ def test_a_condition_decides(
         assert group.value(b"k") == b"v"
 
 
-def test_an_expired_value_is_absent_for_conditions_and_its_row_goes() -> None:
+def test_an_expired_value_counts_as_absent_and_its_row_is_replaced() -> None:
     group = Group()
-    group.one(Put(b"k", b"old", ttl_ms=100))
+    group.run_one(Put(b"k", b"old", ttl_ms=100))
     group.now_ms += 100
-    assert group.one(Put(b"k", b"x", condition=IfPresent())) == ConditionFailed(None)
-    assert done(group.one(Append(b"k", b"new"))).previous is None
+    assert group.run_one(Put(b"k", b"x", condition=IfPresent())) == ConditionFailed(None)
+    assert expect_applied(group.run_one(Append(b"k", b"new"))).previous is None
     assert group.value(b"k") == b"new"
     assert group.rows[b"k"].expiry_ms == 0
 
 
-def test_group_time_never_falls_whatever_a_leader_s_clock_says() -> None:
+def test_group_time_never_decreases_when_a_leaders_clock_is_behind() -> None:
     group = Group()
-    group.one(Put(b"k", b"v", ttl_ms=100))
+    group.run_one(Put(b"k", b"v", ttl_ms=100))
     group.now_ms += 100
-    group.one(Put(b"other", b"v"))
+    group.run_one(Put(b"other", b"v"))
     group.now_ms -= 1000  # the next leader's clock is behind
-    assert group.one(Put(b"k", b"x", condition=IfPresent())) == ConditionFailed(None)
-    stamp = done(group.one(Put(b"k", b"y"))).time
-    assert done(group.one(Put(b"k", b"z"))).time > stamp
+    assert group.run_one(Put(b"k", b"x", condition=IfPresent())) == ConditionFailed(None)
+    stamp = expect_applied(group.run_one(Put(b"k", b"y"))).time
+    assert expect_applied(group.run_one(Put(b"k", b"z"))).time > stamp
 
 
 def test_append_overwrite_and_increment_keep_the_expiry() -> None:
     group = Group()
-    group.one(Put(b"k", b"1", ttl_ms=5000))
+    group.run_one(Put(b"k", b"1", ttl_ms=5000))
     for operation in (Append(b"k", b"2"), Overwrite(b"k", 1, b"3"), Increment(b"k", 4)):
-        group.one(operation)
+        group.run_one(operation)
         assert group.rows[b"k"].expiry_ms == NOW_MS + 5000
     assert group.value(b"k") == b"17"
-    group.one(Put(b"k", b"kept", expires_ms=KEEP_EXPIRY))
+    group.run_one(Put(b"k", b"kept", expires_ms=KEEP_EXPIRY))
     assert group.rows[b"k"].expiry_ms == NOW_MS + 5000
-    group.one(Put(b"k", b"dropped"))
+    group.run_one(Put(b"k", b"dropped"))
     assert group.rows[b"k"].expiry_ms == 0
 
 
 def test_overwrite_fills_with_zeros_and_an_empty_part_changes_nothing() -> None:
     group = Group()
-    assert done(group.one(Overwrite(b"k", 3, b"ab"))).number == 5
+    assert expect_applied(group.run_one(Overwrite(b"k", 3, b"ab"))).number == 5
     assert group.value(b"k") == b"\0\0\0ab"
-    group.one(Overwrite(b"k", 1, b"x"))
+    group.run_one(Overwrite(b"k", 1, b"x"))
     assert group.value(b"k") == b"\0x\0ab"
-    assert not done(group.one(Overwrite(b"absent", 9, b""))).took_effect
+    assert not expect_applied(group.run_one(Overwrite(b"absent", 9, b""))).took_effect
     assert b"absent" not in group.rows
     assert isinstance(
-        group.one(Overwrite(b"k", limits.VALUE_BYTES_HARD_MAX, b"x")), InvalidOperation
+        group.run_one(Overwrite(b"k", limits.VALUE_BYTES_HARD_MAX, b"x")), InvalidOperation
     )
-    assert isinstance(group.one(Overwrite(b"k", -1, b"x")), InvalidOperation)
+    assert isinstance(group.run_one(Overwrite(b"k", -1, b"x")), InvalidOperation)
 
 
 def test_a_value_may_not_grow_beyond_the_limit() -> None:
     group = Group()
-    group.one(Put(b"k", bytes(limits.VALUE_BYTES_HARD_MAX)))
-    result = group.one(Append(b"k", b"x"))
+    group.run_one(Put(b"k", bytes(limits.VALUE_BYTES_HARD_MAX)))
+    result = group.run_one(Append(b"k", b"x"))
     assert result == InvalidOperation("value would have 8388609 bytes: at most 8388608 are allowed")
 
 
 @pytest.mark.parametrize(
     "value", [b"", b"x", b"1 ", b" 1", b"+1", b"01", b"-0", b"1.0", b"9223372036854775808"]
 )
-def test_what_is_no_integer_is_not_incremented(value: bytes) -> None:
+def test_incrementing_a_non_integer_value_fails(value: bytes) -> None:
     group = Group()
-    group.one(Put(b"k", value))
-    assert isinstance(group.one(Increment(b"k", 1)), InvalidOperation)
+    group.run_one(Put(b"k", value))
+    assert isinstance(group.run_one(Increment(b"k", 1)), InvalidOperation)
     assert group.value(b"k") == value
 
 
-def test_integers_count_and_do_not_overflow() -> None:
+def test_increment_adds_and_rejects_overflow() -> None:
     group = Group()
-    assert done(group.one(Increment(b"k", 5))).number == 5
-    assert done(group.one(Increment(b"k", -7))).number == -2
-    group.one(Put(b"k", b"%d" % INT64_MAX))
-    assert isinstance(group.one(Increment(b"k", 1)), InvalidOperation)
-    assert done(group.one(Increment(b"k", -1))).number == INT64_MAX - 1
+    assert expect_applied(group.run_one(Increment(b"k", 5))).number == 5
+    assert expect_applied(group.run_one(Increment(b"k", -7))).number == -2
+    group.run_one(Put(b"k", b"%d" % INT64_MAX))
+    assert isinstance(group.run_one(Increment(b"k", 1)), InvalidOperation)
+    assert expect_applied(group.run_one(Increment(b"k", -1))).number == INT64_MAX - 1
 
 
 @pytest.mark.parametrize(
@@ -235,29 +235,29 @@ def test_integers_count_and_do_not_overflow() -> None:
         (ExpireCondition.IF_EARLIER, 0, 500, True),
     ],
 )
-def test_expiries_change_as_their_options_say(
+def test_expire_follows_its_condition(
     when: ExpireCondition, had_ms: int, new_ms: int, applied: bool
 ) -> None:
     group = Group()
-    group.one(Put(b"k", b"v", expires_ms=NOW_MS + had_ms if had_ms else 0))
+    group.run_one(Put(b"k", b"v", expires_ms=NOW_MS + had_ms if had_ms else 0))
     change = Expire(b"k", expires_ms=NOW_MS + new_ms if new_ms else 0, when=when)
-    assert done(group.one(change)).took_effect is applied
+    assert expect_applied(group.run_one(change)).took_effect is applied
     expected_ms = new_ms if applied else had_ms
     assert group.rows[b"k"].expiry_ms == (NOW_MS + expected_ms if expected_ms else 0)
     assert group.value(b"k") == b"v"
 
 
-def test_a_deadline_in_the_past_is_a_delete_and_an_absent_key_has_none() -> None:
+def test_an_expiry_in_the_past_deletes_the_key_and_an_absent_key_is_unaffected() -> None:
     group = Group()
-    group.one(Put(b"k", b"v"))
-    assert done(group.one(Expire(b"k", expires_ms=NOW_MS - 1))).took_effect
+    group.run_one(Put(b"k", b"v"))
+    assert expect_applied(group.run_one(Expire(b"k", expires_ms=NOW_MS - 1))).took_effect
     assert group.rows == {}
-    assert not done(group.one(Expire(b"k", ttl_ms=100))).took_effect
-    group.one(Put(b"k", b"v", expires_ms=1))
+    assert not expect_applied(group.run_one(Expire(b"k", ttl_ms=100))).took_effect
+    group.run_one(Put(b"k", b"v", expires_ms=1))
     assert group.rows == {}
 
 
-def test_a_batch_is_done_as_a_whole_or_not_at_all() -> None:
+def test_a_batch_is_atomic() -> None:
     group = Group()
     results = group.run(Put(b"a", b"1"), Increment(b"a", 1), Put(b"b", b"2", condition=IfAbsent()))
     assert all(isinstance(result, Applied) for result in results)
@@ -270,7 +270,7 @@ def test_a_batch_is_done_as_a_whole_or_not_at_all() -> None:
 REQUEST = {"client": 7, "issued_ms": NOW_MS}
 
 
-def test_a_read_shows_the_record_and_holds_its_batch_to_a_condition() -> None:
+def test_a_read_returns_the_record_and_its_condition_guards_the_batch() -> None:
     group = Group()
     group.run(Put(b"k", b"1"))
     row = group.rows[b"k"]
@@ -288,7 +288,9 @@ def test_a_read_shows_the_record_and_holds_its_batch_to_a_condition() -> None:
 
 
 @given(st.lists(st.lists(OPERATIONS, min_size=1, max_size=3), max_size=12))
-def test_stamps_rise_and_what_is_written_is_intact(batches: list[list[Operation]]) -> None:
+def test_group_time_increases_and_written_rows_have_valid_checksums(
+    batches: list[list[Operation]],
+) -> None:
     group = Group()
     last = 0
     for batch in batches:
@@ -300,7 +302,7 @@ def test_stamps_rise_and_what_is_written_is_intact(batches: list[list[Operation]
         last = group.time
 
 
-def test_a_batch_that_leaves_or_shows_too_much_is_not_done() -> None:
+def test_a_batch_that_writes_or_returns_too_many_bytes_is_rejected() -> None:
     group = Group()
     size = limits.REQUEST_BYTES_MAX // 2
     keys = [b"a", b"b", b"c"]
@@ -310,15 +312,15 @@ def test_a_batch_that_leaves_or_shows_too_much_is_not_done() -> None:
         *others, last = group.run(*batch)
         assert others == [Skipped(), Skipped()]
         assert last == InvalidOperation(
-            f"values that the batch leaves and shows have {shown * 3 * size} bytes together:"
+            f"the values that the batch writes and returns total {shown * 3 * size} bytes:"
             f" at most {limits.REQUEST_BYTES_MAX} are allowed",
             whole_batch=True,
         )
     assert isinstance(group.run(*(Read(key) for key in keys[:2]))[0], Applied)
 
 
-class Large:
-    """Rows of a mebibyte each, made when they are asked for, as the disk reads them."""
+class LargeRows:
+    """Rows of 1 MiB each, which are created on demand as if they were read from disk."""
 
     def get(self, key: bytes) -> Record:
         return make_record(key, bytes(1 << 20), 0, 1, WRITER)
@@ -334,15 +336,15 @@ class Large:
         (lambda key: Put(key, b"new", condition=IfAbsent()), ConditionFailed),
     ],
 )
-def test_a_batch_holds_no_more_than_it_may_leave_and_show(
+def test_the_memory_use_of_a_batch_is_limited(
     make: Callable[[bytes], Operation], expected: type
 ) -> None:
-    """A hundred small operations on a hundred mebibytes."""
+    """Run 100 small operations on 100 MiB of stored values."""
     operations = tuple(make(b"%d" % i) for i in range(100))
     previous = expected is not Applied
     command = RaftCommand(make_timestamp(NOW_MS), WRITER, operations, 7, 1, 0, NOW_MS, previous)
     tracemalloc.start()
-    applied = apply(command, 0, Large(), None)
+    applied = apply(command, 0, LargeRows(), None)
     _, peak = tracemalloc.get_traced_memory()
     tracemalloc.stop()
     assert isinstance(applied.results[0], expected)
@@ -360,14 +362,16 @@ puts = st.builds(
 
 
 @given(st.lists(puts, min_size=1, max_size=4))
-def test_puts_leave_the_same_whether_or_not_rows_are_read_for_them(some: list[Put]) -> None:
+def test_blind_writes_have_the_same_effect_as_puts_that_read_the_row(some: list[Put]) -> None:
     rows = {
         b"a": make_record(b"a", b"v", NOW_MS + 7, 1, 1),
         b"b": make_record(b"b", b"expired", 5, 1, 1),
     }
-    left = []
+    states = []
     for previous in (True, False):
         command = RaftCommand(make_timestamp(NOW_MS), WRITER, tuple(some), return_previous=previous)
-        done = apply(command, 0, rows if reads_rows(command) else {}, None)
-        left.append((done.time, {key: row for key, row in (rows | done.writes).items() if row}))
-    assert left[0] == left[1]
+        outcome = apply(command, 0, rows if reads_rows(command) else {}, None)
+        states.append(
+            (outcome.time, {key: row for key, row in (rows | outcome.writes).items() if row})
+        )
+    assert states[0] == states[1]

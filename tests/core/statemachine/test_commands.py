@@ -1,4 +1,4 @@
-"""Commands survive their way through the log."""
+"""Tests of encoding and decoding the commands in a Raft log entry."""
 
 import pytest
 from hypothesis import given
@@ -50,12 +50,12 @@ commands = st.builds(
 
 
 @given(commands)
-def test_a_command_is_what_it_was(command: RaftCommand) -> None:
+def test_command_encoding_round_trips(command: RaftCommand) -> None:
     assert decode(encode(command)) == command
 
 
 @pytest.mark.parametrize("raw", [b"", b"\x00", b"\x93\x01\x02\x91\x92\x63\xa1k"])
-def test_what_is_no_command_is_refused(raw: bytes) -> None:
+def test_malformed_bytes_are_rejected(raw: bytes) -> None:
     with pytest.raises(DecodeError):
         decode(raw)
 
@@ -72,6 +72,6 @@ def test_what_is_no_command_is_refused(raw: bytes) -> None:
         RaftCommand(0, 0, (Expire(b"k", expires_ms=-1),)),
     ],
 )
-def test_numbers_that_fit_no_record_are_refused(command: RaftCommand) -> None:
+def test_out_of_range_numbers_are_rejected(command: RaftCommand) -> None:
     with pytest.raises(DecodeError):
         decode(encode(command))

@@ -1,6 +1,4 @@
-"""Claims about `dynakv.core.statemachine.schema`: what a group keeps comes back from its rows as it
-was.
-"""
+"""Tests of how a Raft group's log, state and sessions are stored as rows."""
 
 from hypothesis import given
 from hypothesis import strategies as st
@@ -26,7 +24,7 @@ numbers = st.integers(1, (1 << 63) - 1)
 
 
 @given(numbers, numbers, st.sampled_from(EntryType), st.binary(max_size=40))
-def test_an_entry_comes_back_as_it_was_and_is_checked(
+def test_an_entry_round_trips_and_has_a_valid_checksum(
     term: int, index: int, kind: EntryType, data: bytes
 ) -> None:
     entry = Entry(term, index, kind, data)
@@ -34,7 +32,7 @@ def test_an_entry_comes_back_as_it_was_and_is_checked(
     assert is_intact(entry_to_row(entry))
 
 
-def test_a_state_comes_back_as_it_was() -> None:
+def test_a_group_state_round_trips() -> None:
     voters = (MemberId(3), MemberId((1 << 64) - 5))
     state = GroupState(
         1 << 63, MemberId(3), 7, voters[1], 9, 8, 1 << 63, 4, 6, 12, ConfState(voters), 1
@@ -43,20 +41,24 @@ def test_a_state_comes_back_as_it_was() -> None:
 
 
 @given(numbers, numbers)
-def test_keys_of_numbers_are_in_the_order_of_the_numbers(a: int, b: int) -> None:
+def test_number_keys_sort_in_numeric_order(a: int, b: int) -> None:
     assert (number_key(a) < number_key(b)) == (a < b)
 
 
-def test_everything_hidden_goes_with_its_keyspace_and_nothing_shares_a_place() -> None:
-    every = [hidden for keyspace in (1, 2) for hidden in (keyspace, *system_keyspaces(keyspace))]
-    assert len(set(every)) == len(every)
+def test_system_keyspaces_are_distinct_and_cover_all_generations() -> None:
+    all_ids = [
+        keyspace_id
+        for keyspace in (1, 2)
+        for keyspace_id in (keyspace, *system_keyspaces(keyspace))
+    ]
+    assert len(set(all_ids)) == len(all_ids)
     for generation in range(4):
         assert session_keyspace(1, generation) in system_keyspaces(1)
         assert data_keyspace(1, generation) in (1, *system_keyspaces(1))
     assert data_keyspace(1, 0) == data_keyspace(1, 2) == 1
 
 
-def test_a_range_of_the_log_names_each_of_its_rows() -> None:
+def test_log_row_keys_cover_an_inclusive_range() -> None:
     assert [key for _, _, key in log_row_keys(1, 5, 3, 5)] == [number_key(i) for i in (3, 4, 5)]
     assert log_row_keys(1, 5, 3, 2) == []
 

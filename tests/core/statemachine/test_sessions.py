@@ -1,7 +1,4 @@
-"""Claims about `dynakv.core.statemachine.sessions`: each is given once, and none stays for ever.
-
-Claims about `dynakv.core.statemachine.sessions`: whatever clients repeat, it is done once.
-"""
+"""Tests of client sessions: a request is applied at most once, however often it is retried."""
 
 from hypothesis import given
 from hypothesis import strategies as st
@@ -24,125 +21,130 @@ from dynakv.core.statemachine.commands import (
 from dynakv.core.statemachine.sessions import OverflowResults, encode_session, is_session_expired
 from tests.core.statemachine.test_apply import NOW_MS, OPERATIONS, REQUEST, WRITER, Group
 
-PART = limits.RAFT_HELD_BYTES_MAX // 4
+QUARTER_BYTES = limits.RAFT_HELD_BYTES_MAX // 4
 
 
-def test_each_is_given_once() -> None:
-    held = OverflowResults[str, int]()
-    held.put("a", 1, PART)
-    assert (held.take("a"), held.take("a")) == (1, None)
+def test_a_result_can_be_taken_only_once() -> None:
+    buffer = OverflowResults[str, int]()
+    buffer.put("a", 1, QUARTER_BYTES)
+    assert (buffer.take("a"), buffer.take("a")) == (1, None)
 
 
-def test_what_is_held_anew_outlives_what_it_replaces() -> None:
-    held = OverflowResults[str, int]()
-    held.put("a", 1, PART)
-    held.put("b", 2, PART)
-    last = held.last_serial
-    held.put("a", 3, PART)
-    held.expire_up_to(last)
-    assert (held.take("a"), held.take("b")) == (3, None)
+def test_a_replaced_result_does_not_expire_with_the_original() -> None:
+    buffer = OverflowResults[str, int]()
+    buffer.put("a", 1, QUARTER_BYTES)
+    buffer.put("b", 2, QUARTER_BYTES)
+    last = buffer.last_serial
+    buffer.put("a", 3, QUARTER_BYTES)
+    buffer.expire_up_to(last)
+    assert (buffer.take("a"), buffer.take("b")) == (3, None)
 
 
-def test_the_oldest_go_where_there_are_too_many_bytes() -> None:
-    held = OverflowResults[int, int]()
+def test_the_oldest_results_are_evicted_above_the_size_limit() -> None:
+    buffer = OverflowResults[int, int]()
     for name in range(5):
-        held.put(name, name, PART)
-    assert [held.take(name) for name in range(5)] == [None, 1, 2, 3, 4]
-    for name in range(4):  # what was taken frees its room
-        held.put(name, name, PART)
-    held.expire_up_to(held.last_serial - 2)
-    held.put(4, 4, 2 * PART)
-    assert [held.take(name) for name in range(5)] == [None, None, 2, 3, 4]
+        buffer.put(name, name, QUARTER_BYTES)
+    assert [buffer.take(name) for name in range(5)] == [None, 1, 2, 3, 4]
+    for name in range(4):  # taking a result frees its space
+        buffer.put(name, name, QUARTER_BYTES)
+    buffer.expire_up_to(buffer.last_serial - 2)
+    buffer.put(4, 4, 2 * QUARTER_BYTES)
+    assert [buffer.take(name) for name in range(5)] == [None, None, 2, 3, 4]
 
 
-def test_a_retry_is_answered_as_the_first_time_and_done_once() -> None:
+def test_a_retry_gets_the_original_result_and_is_not_applied_again() -> None:
     group = Group()
-    first = group.one(Increment(b"k", 1), sequence=1, **REQUEST)
-    group.one(Increment(b"k", 10))
-    assert group.one(Increment(b"k", 1), sequence=1, **REQUEST) == first
+    first = group.run_one(Increment(b"k", 1), sequence=1, **REQUEST)
+    group.run_one(Increment(b"k", 10))
+    assert group.run_one(Increment(b"k", 1), sequence=1, **REQUEST) == first
     assert group.value(b"k") == b"11"
-    failed = group.one(Put(b"k", b"x", condition=IfAbsent()), sequence=2, **REQUEST)
-    group.one(Delete(b"k"))
-    assert group.one(Put(b"k", b"x", condition=IfAbsent()), sequence=2, **REQUEST) == failed
+    failed = group.run_one(Put(b"k", b"x", condition=IfAbsent()), sequence=2, **REQUEST)
+    group.run_one(Delete(b"k"))
+    assert group.run_one(Put(b"k", b"x", condition=IfAbsent()), sequence=2, **REQUEST) == failed
     assert group.value(b"k") is None
 
 
 def test_requests_of_one_client_may_arrive_in_any_order() -> None:
     group = Group()
-    group.one(Increment(b"k", 1), sequence=5, **REQUEST)
-    group.one(Increment(b"k", 1), sequence=3, **REQUEST)
-    group.one(Increment(b"k", 1), sequence=5, **REQUEST)
+    group.run_one(Increment(b"k", 1), sequence=5, **REQUEST)
+    group.run_one(Increment(b"k", 1), sequence=3, **REQUEST)
+    group.run_one(Increment(b"k", 1), sequence=5, **REQUEST)
     assert group.value(b"k") == b"2"
-    group.one(Increment(b"k", 1), client=8, sequence=5, issued_ms=NOW_MS)
+    group.run_one(Increment(b"k", 1), client=8, sequence=5, issued_ms=NOW_MS)
     assert group.value(b"k") == b"3"
 
 
-def test_what_is_settled_is_forgotten_and_never_run_again() -> None:
+def test_a_request_that_the_client_completed_is_evicted_and_never_applied_again() -> None:
     group = Group()
-    group.one(Increment(b"k", 1), sequence=1, **REQUEST)
-    group.one(Increment(b"k", 1), sequence=2, settled_below=2, **REQUEST)
+    group.run_one(Increment(b"k", 1), sequence=1, **REQUEST)
+    group.run_one(Increment(b"k", 1), sequence=2, settled_below=2, **REQUEST)
     assert [sequence for sequence, _ in group.sessions[7].outcomes] == [2]
-    assert group.one(Increment(b"k", 1), sequence=1, **REQUEST) == SessionExpired()
+    assert group.run_one(Increment(b"k", 1), sequence=1, **REQUEST) == SessionExpired()
     assert group.value(b"k") == b"2"
 
 
-def test_a_request_older_than_the_window_is_not_run() -> None:
+def test_a_request_older_than_the_window_is_not_applied() -> None:
     group = Group()
     group.now_ms += limits.REQUEST_WINDOW_MS
-    assert isinstance(group.one(Increment(b"k", 1), sequence=1, **REQUEST), Applied)
+    assert isinstance(group.run_one(Increment(b"k", 1), sequence=1, **REQUEST), Applied)
     group.now_ms += 1
-    assert group.one(Increment(b"k", 1), sequence=2, **REQUEST) == SessionExpired()
+    assert group.run_one(Increment(b"k", 1), sequence=2, **REQUEST) == SessionExpired()
 
 
-def test_a_session_may_be_dropped_only_when_its_requests_are_too_old_to_be_run() -> None:
+def test_a_session_expires_only_when_its_requests_are_too_old_to_be_applied() -> None:
     group = Group()
-    group.one(Increment(b"k", 1), sequence=1, **REQUEST)
+    group.run_one(Increment(b"k", 1), sequence=1, **REQUEST)
     session = group.sessions[7]
     group.now_ms += 2 * limits.REQUEST_WINDOW_MS
-    group.one(Put(b"other", b""))
+    group.run_one(Put(b"other", b""))
     assert not is_session_expired(session, group.time)
     group.now_ms += 1
-    group.one(Put(b"other", b""))
+    group.run_one(Put(b"other", b""))
     assert is_session_expired(session, group.time)
     del group.sessions[7]
-    assert group.one(Increment(b"k", 1), sequence=1, **REQUEST) == SessionExpired()
+    assert group.run_one(Increment(b"k", 1), sequence=1, **REQUEST) == SessionExpired()
 
 
-def test_a_session_from_when_group_time_stood_still_is_kept_as_long_as_any_other() -> None:
+def test_a_session_does_not_expire_when_lagging_group_time_catches_up() -> None:
     group = Group()
-    group.now_ms = 5  # a leader that doubts its clock, in a new group
-    group.one(Increment(b"k", 1), sequence=1, **REQUEST)
+    group.now_ms = 5  # a new group whose leader's clock is out of sync
+    group.run_one(Increment(b"k", 1), sequence=1, **REQUEST)
     group.now_ms = NOW_MS
-    group.one(Put(b"other", b""))
+    group.run_one(Put(b"other", b""))
     assert not is_session_expired(group.sessions[7], group.time)
 
 
 @given(st.integers(0, 8), st.lists(st.tuples(st.integers(0, 8), st.integers(0, 8)), max_size=12))
-def test_no_clock_makes_a_request_run_twice(issued: int, attempts: list[tuple[int, int]]) -> None:
-    """Half windows: when the first attempt says that it was issued; then for each how far group
-    time leaps before it, and how much less it says than the one before."""
+def test_clock_jumps_never_apply_a_request_twice(
+    issued: int, attempts: list[tuple[int, int]]
+) -> None:
+    """`issued` sets the first attempt's issue time, in half windows.
+
+    Each attempt is a pair: the number of half windows by which the group's time jumps before it,
+    and the milliseconds by which its issue time is earlier than that of the previous attempt.
+    """
     group = Group()
     half_ms, applied = limits.REQUEST_WINDOW_MS // 2, 0
     issued_ms = NOW_MS + (issued - 4) * half_ms
-    for leap, less in attempts:
-        group.now_ms += leap * half_ms + leap % 2
-        group.one(Put(b"other", b""))
+    for jump, earlier_ms in attempts:
+        group.now_ms += jump * half_ms + jump % 2
+        group.run_one(Put(b"other", b""))
         if 7 in group.sessions and is_session_expired(group.sessions[7], group.time):
             del group.sessions[7]
-        issued_ms -= less
+        issued_ms -= earlier_ms
         (result,) = group.run(Increment(b"k", 1), client=7, sequence=1, issued_ms=issued_ms)
         applied += isinstance(result, Applied)
     assert group.value(b"k") == (b"1" if applied else None)
 
 
-def test_the_outcomes_kept_of_one_client_are_bounded_and_the_oldest_go_first() -> None:
+def test_the_number_of_stored_results_is_limited_and_the_oldest_are_evicted() -> None:
     group = Group()
     count = limits.REQUEST_OUTCOMES_MAX + 10
     for sequence in range(1, count + 1):
-        group.one(Increment(b"k", 1), sequence=sequence, **REQUEST)
+        group.run_one(Increment(b"k", 1), sequence=sequence, **REQUEST)
     assert len(group.sessions[7].outcomes) == limits.REQUEST_OUTCOMES_MAX
-    assert group.one(Increment(b"k", 1), sequence=10, **REQUEST) == SessionExpired()
-    assert isinstance(group.one(Increment(b"k", 1), sequence=11, **REQUEST), Applied)
+    assert group.run_one(Increment(b"k", 1), sequence=10, **REQUEST) == SessionExpired()
+    assert isinstance(group.run_one(Increment(b"k", 1), sequence=11, **REQUEST), Applied)
     assert group.value(b"k") == b"%d" % count
 
 
@@ -152,24 +154,24 @@ REQUESTS = st.tuples(
 
 
 @given(st.lists(REQUESTS, max_size=12))
-def test_repeated_requests_leave_what_each_once_leaves(
+def test_retries_leave_the_same_state_as_single_requests(
     requests: list[tuple[list[Operation], int, int]],
 ) -> None:
-    """Twin: the same log with every later copy of a request id left out, and time passing alike."""
-    whole, once = Group(), Group()
+    """Compare with a second group that sees the same times but only each request's first copy."""
+    with_retries, without_retries = Group(), Group()
     seen: dict[int, tuple[OperationResult, ...]] = {}
     for operations, sequence, passed_ms in requests:
-        whole.now_ms += passed_ms
-        once.now_ms = whole.now_ms
-        answer = whole.run(*operations, client=7, sequence=sequence, issued_ms=NOW_MS)
+        with_retries.now_ms += passed_ms
+        without_retries.now_ms = with_retries.now_ms
+        results = with_retries.run(*operations, client=7, sequence=sequence, issued_ms=NOW_MS)
         if sequence not in seen:
-            once.time = max(once.time, whole.time - len(operations))
-            seen[sequence] = once.run(*operations)
-        assert answer == seen[sequence]
-        assert whole.rows == once.rows
+            without_retries.time = max(without_retries.time, with_retries.time - len(operations))
+            seen[sequence] = without_retries.run(*operations)
+        assert results == seen[sequence]
+        assert with_retries.rows == without_retries.rows
 
 
-def test_outcomes_that_show_too_much_together_are_forgotten_and_still_not_run_again() -> None:
+def test_requests_whose_results_were_evicted_for_size_are_not_applied_again() -> None:
     group = Group()
     size = limits.REQUEST_OUTCOME_BYTES_MAX // 2
     issued = {"client": 5, "issued_ms": NOW_MS}
@@ -184,31 +186,34 @@ def test_outcomes_that_show_too_much_together_are_forgotten_and_still_not_run_ag
     assert group.rows[b"k"].value == values[3]
 
 
-def test_the_newest_outcome_is_forgotten_too_where_it_alone_shows_too_much() -> None:
+def test_a_result_that_alone_exceeds_the_size_limit_is_not_stored() -> None:
     group = Group()
     value = bytes(limits.REQUEST_OUTCOME_BYTES_MAX // 2 + 1)
     group.run(Put(b"k", value))
     reads = (Read(b"k"), Read(b"k"))
-    shown = group.run(*reads, sequence=1, **REQUEST)
-    assert [isinstance(one, Applied) and one.previous is not None for one in shown] == [True, True]
+    results = group.run(*reads, sequence=1, **REQUEST)
+    assert [isinstance(one, Applied) and one.previous is not None for one in results] == [
+        True,
+        True,
+    ]
     assert group.run(*reads, sequence=1, **REQUEST) == (SessionExpired(), SessionExpired())
     assert len(encode_session(group.sessions[7])) < 1_000
 
 
-def test_what_is_remembered_of_one_client_is_bounded_though_it_shows_only_keys() -> None:
+def test_the_keys_in_results_count_towards_the_session_size_limit() -> None:
     group = Group()
     keys = [b"%d" % i * (limits.KEY_BYTES_MAX // 3) for i in range(100, 200)]
     group.run(*(Put(key, b"") for key in keys))
     reads = tuple(map(Read, keys))
     count = 2 * limits.REQUEST_OUTCOME_BYTES_MAX // (len(keys) * limits.KEY_BYTES_MAX)
     for sequence in range(1, count + 1):
-        shown = group.run(*reads, sequence=sequence, **REQUEST)
+        results = group.run(*reads, sequence=sequence, **REQUEST)
     assert len(encode_session(group.sessions[7])) <= limits.REQUEST_OUTCOME_BYTES_MAX
-    assert group.run(*reads, sequence=count, **REQUEST) == shown
+    assert group.run(*reads, sequence=count, **REQUEST) == results
     assert set(group.run(*reads, sequence=1, **REQUEST)) == {SessionExpired()}
 
 
-def test_what_was_settled_takes_no_room_from_what_is_remembered() -> None:
+def test_completed_requests_do_not_count_towards_the_session_size_limit() -> None:
     group = Group()
     group.run(Put(b"k", bytes(limits.REQUEST_OUTCOME_BYTES_MAX // 3)))
     for sequence in range(1, 9):
@@ -216,19 +221,19 @@ def test_what_was_settled_takes_no_room_from_what_is_remembered() -> None:
         assert all(outcome for _, outcome in group.sessions[7].outcomes)
 
 
-def test_replicas_agree_whether_or_not_they_have_dropped_an_outdated_session() -> None:
+def test_replicas_agree_whether_or_not_they_have_deleted_an_expired_session() -> None:
     group = Group()
-    group.one(Increment(b"k", 1), sequence=5, **REQUEST)
+    group.run_one(Increment(b"k", 1), sequence=5, **REQUEST)
     group.now_ms += 2 * limits.REQUEST_WINDOW_MS + 60_000
-    issued_anew = RaftCommand(
+    reissued = RaftCommand(
         make_timestamp(group.now_ms), WRITER, (Increment(b"k", 1),), 7, 5, issued_ms=group.now_ms
     )
-    kept = apply(issued_anew, group.time, group.rows, group.sessions[7])
-    assert kept == apply(issued_anew, group.time, group.rows, None)
+    with_session = apply(reissued, group.time, group.rows, group.sessions[7])
+    assert with_session == apply(reissued, group.time, group.rows, None)
 
 
-def test_an_older_request_that_comes_late_does_not_shorten_a_sessions_time() -> None:
-    """Group time stood still; the client's clock went on."""
+def test_a_delayed_older_request_does_not_make_the_session_expire_sooner() -> None:
+    """The group's time stands still while the client's clock advances."""
     group = Group()
     now_ms = group.now_ms
     later_ms = now_ms + 2 * limits.REQUEST_WINDOW_MS

@@ -1,4 +1,4 @@
-"""Claims about `dynakv.core.statemachine.write_batch`: one turn of many groups, whole and in order."""
+"""Tests of `RaftWrite`, which persists and applies the work of many groups in one transaction."""
 
 from hypothesis import given
 from hypothesis import strategies as st
@@ -49,31 +49,31 @@ NOW = make_timestamp(1_700_000_000_000)
 
 
 class Disk:
-    """Rows under `core.table`."""
+    """An in-memory store that executes storage operations."""
 
     def __init__(self) -> None:
         self.rows: dict[operations.RowKey, operations.Row] = {}
 
     def write(self, *writes: GroupWrite) -> list[GroupWriteResult]:
         operation = RaftWrite(list(writes))
-        fetched = {where: self.rows.get(where) for where in operations.read_set([operation])}
-        made, (reply,) = operations.apply([operation], fetched)
-        self.take(made)
+        fetched = {row_key: self.rows.get(row_key) for row_key in operations.read_set([operation])}
+        changes, (reply,) = operations.apply([operation], fetched)
+        self.store(changes)
         assert isinstance(reply, RaftWriteResult)
         return reply.groups
 
-    def take(self, made: dict[operations.RowKey, Record | None]) -> None:
-        for where, row in made.items():
+    def store(self, changes: dict[operations.RowKey, Record | None]) -> None:
+        for row_key, row in changes.items():
             if row is None:
-                self.rows.pop(where, None)
+                self.rows.pop(row_key, None)
             else:
-                self.rows[where] = row
+                self.rows[row_key] = row
 
-    def write_part(self, write: GroupWrite, room: int) -> GroupWrite | None:
-        """Do what there is room for; return what is left."""
-        made: dict[operations.RowKey, Record | None] = {}
-        written, _ = raft_apply(RaftWrite([write]), self.rows, made, room)
-        self.take(made)
+    def write_part(self, write: GroupWrite, budget_bytes: int) -> GroupWrite | None:
+        """Write as much as fits in the budget, and return the remaining write."""
+        changes: dict[operations.RowKey, Record | None] = {}
+        written, _ = raft_apply(RaftWrite([write]), self.rows, changes, budget_bytes)
+        self.store(changes)
         return remaining_write(write, written.groups[0])
 
     def state(self) -> GroupState:
@@ -81,14 +81,17 @@ class Disk:
         assert isinstance(row, Record)
         return state_from_row(row)
 
-    def begin_again(self, write: GroupWrite) -> GroupWrite:
-        """Return what is left of a write for who knows only what is on disk."""
+    def resume_after_crash(self, write: GroupWrite) -> GroupWrite:
+        """Rebuild the remaining write from the stored state, as a node does after a crash."""
         if (state_keyspace(KS), 0, STATE_KEY) not in self.rows:
             return write
-        kept = self.state()
-        state = replace(write.state, time=kept.time)
+        stored = self.state()
+        state = replace(write.state, time=stored.time)
         return replace(
-            write, state=state, commands=write.commands[kept.commands_ahead :], state_before=kept
+            write,
+            state=state,
+            commands=write.commands[stored.commands_ahead :],
+            state_before=stored,
         )
 
     def value(self, key: bytes, generation: int = 0, group: int = 0) -> bytes | None:
@@ -97,7 +100,7 @@ class Disk:
 
 
 def state(applied: int = 0, **fields: int) -> GroupState:
-    kept = {"generation": 0, "time": 0, "last": applied} | fields
+    stored = {"generation": 0, "time": 0, "last": applied} | fields
     return GroupState(
         1,
         ME,
@@ -105,12 +108,12 @@ def state(applied: int = 0, **fields: int) -> GroupState:
         ME,
         applied,
         applied,
-        kept["time"],
+        stored["time"],
         0,
         0,
-        kept["last"],
+        stored["last"],
         ConfState(),
-        kept["generation"],
+        stored["generation"],
     )
 
 
@@ -118,7 +121,7 @@ def command(*operations: Operation, sequence: int = 0) -> RaftCommand:
     return RaftCommand(NOW, 9, operations, 3 if sequence else 0, sequence, 0, NOW >> 16)
 
 
-def test_commands_of_a_turn_see_each_other_and_the_state_says_how_far_they_got() -> None:
+def test_commands_of_one_write_see_each_other_and_update_the_group_state() -> None:
     disk = Disk()
     commands = (command(Append(b"k", b"a")), command(Append(b"k", b"b")))
     (written,) = disk.write(GroupWrite(KS, 0, state(2), commands=commands))
@@ -132,7 +135,7 @@ def test_commands_of_a_turn_see_each_other_and_the_state_says_how_far_they_got()
     assert written.rows[b"k"] == disk.rows[KS, 0, b"k"]
 
 
-def test_group_time_goes_on_from_write_to_write() -> None:
+def test_group_time_advances_across_writes() -> None:
     disk = Disk()
     (first,) = disk.write(GroupWrite(KS, 0, state(1), commands=(command(Put(b"k", b"1")),)))
     late = RaftCommand(5, 9, (Put(b"k", b"2"),))
@@ -142,7 +145,7 @@ def test_group_time_goes_on_from_write_to_write() -> None:
     assert disk.value(b"k") == b"2"
 
 
-def test_a_request_is_run_once_within_a_write_and_across_writes() -> None:
+def test_a_request_is_applied_once_within_a_write_and_across_writes() -> None:
     disk = Disk()
     again = command(Append(b"k", b"x"), sequence=1)
     disk.write(GroupWrite(KS, 0, state(2), commands=(again, again)))
@@ -152,7 +155,7 @@ def test_a_request_is_run_once_within_a_write_and_across_writes() -> None:
     assert (session_keyspace(KS, 0), 0, number_key(3)) in disk.rows
 
 
-def test_an_old_request_is_not_run() -> None:
+def test_an_expired_request_is_not_applied() -> None:
     disk = Disk()
     old = RaftCommand(NOW, 9, (Append(b"k", b"x"),), 3, 1, 0, 1)
     (written,) = disk.write(GroupWrite(KS, 0, state(1), commands=(old,)))
@@ -160,7 +163,7 @@ def test_an_old_request_is_not_run() -> None:
     assert disk.value(b"k") is None
 
 
-def test_what_is_shown_of_the_past_is_left_out_where_nobody_wants_it() -> None:
+def test_results_omit_previous_records_unless_they_are_requested() -> None:
     disk = Disk()
     quiet = RaftCommand(NOW, 9, (Put(b"k", b"1"),), return_previous=False)
     taken = RaftCommand(NOW, 9, (Put(b"k", b"2", condition=IfAbsent()),), return_previous=False)
@@ -169,13 +172,13 @@ def test_what_is_shown_of_the_past_is_left_out_where_nobody_wants_it() -> None:
     assert written.results[2] == (ConditionFailed(None),)
 
 
-def test_entries_replace_what_was_cut_off_and_compacted_rows_go() -> None:
+def test_truncated_and_compacted_log_rows_are_deleted_before_entries_are_written() -> None:
     disk = Disk()
     entries = tuple(Entry(1, i, data=b"%d" % i) for i in range(1, 6))
     disk.write(GroupWrite(KS, 0, state(last=5), entries))
     newer = (Entry(2, 3, data=b"new"),)
     disk.write(GroupWrite(KS, 0, state(last=3), newer, removed=((1, 1), (3, 5))))
-    there = [where in disk.rows for where in log_row_keys(KS, 0, 1, 5)]
+    there = [row_key in disk.rows for row_key in log_row_keys(KS, 0, 1, 5)]
     assert there == [False, True, True, False, False]
     row = disk.rows[log_row_keys(KS, 0, 3, 3)[0]]
     assert isinstance(row, Record)
@@ -183,7 +186,7 @@ def test_entries_replace_what_was_cut_off_and_compacted_rows_go() -> None:
     assert row.value.endswith(b"new")
 
 
-def test_groups_and_generations_keep_apart() -> None:
+def test_groups_and_generations_are_stored_separately() -> None:
     disk = Disk()
     put = (command(Put(b"k", b"0")),)
     other = (command(Put(b"k", b"1")),)
@@ -196,7 +199,7 @@ def test_groups_and_generations_keep_apart() -> None:
     assert disk.value(b"k", group=1) is None
 
 
-def test_a_damaged_row_stops_the_write_of_its_group_only() -> None:
+def test_a_corrupt_row_fails_only_the_write_of_its_own_group() -> None:
     disk = Disk()
     disk.rows[KS, 0, b"k"] = operations.CORRUPT
     put = (command(Append(b"k", b"0")),)
@@ -211,7 +214,7 @@ def test_a_damaged_row_stops_the_write_of_its_group_only() -> None:
     assert disk.value(b"k", group=1) == b"0"
 
 
-def test_a_damaged_session_counts_as_damage() -> None:
+def test_a_corrupt_session_row_is_reported() -> None:
     disk = Disk()
     disk.rows[session_keyspace(KS, 0), 0, number_key(3)] = operations.CORRUPT
     (written,) = disk.write(
@@ -220,8 +223,8 @@ def test_a_damaged_session_counts_as_damage() -> None:
     assert written.corrupt_key == number_key(3)
 
 
-def test_what_commands_find_bounds_a_transaction_of_all_groups() -> None:
-    """Forty commands of some bytes each, on forty mebibytes."""
+def test_the_values_that_commands_access_limit_the_size_of_a_transaction() -> None:
+    """Run 40 commands of a few bytes each on 40 MiB of stored values."""
     disk = Disk()
     keys = [b"%d" % i for i in range(40)]
     for key in keys:
@@ -231,16 +234,16 @@ def test_what_commands_find_bounds_a_transaction_of_all_groups() -> None:
     large = GroupWrite(KS, 0, state(1), (Entry(1, 2),), commands=commands, state_before=before)
     few = (command(Put(b"k", b"v"), sequence=1),)
     small = GroupWrite(KS, 1, state(1), commands=few, state_before=before)
-    first, whole = disk.write(large, small)
-    assert len(first.results) == limits.FOUND_BYTES_MAX >> 21  # found, and left again
-    assert len(whole.results) == 1  # whoever has little to do does not wait
+    first, small_result = disk.write(large, small)
+    assert len(first.results) == limits.FOUND_BYTES_MAX >> 21  # each reads and writes 1 MiB
+    assert len(small_result.results) == 1  # the small write is not delayed
     assert log_row_keys(KS, 0, 2, 2)[0] in disk.rows
     rest, done = remaining_write(large, first), len(first.results)
     assert rest is not None
-    assert not rest.can_defer_sync  # what the whole write has to make durable is in its last part
+    assert not rest.can_defer_sync  # the last part must sync the whole write
     while rest is not None:
-        kept = disk.state()
-        assert (kept.applied, kept.commands_ahead) == (before.applied, done)
+        stored = disk.state()
+        assert (stored.applied, stored.commands_ahead) == (before.applied, done)
         (outcome,) = disk.write(rest)
         rest, done = remaining_write(rest, outcome), done + len(outcome.results)
     assert disk.rows[state_keyspace(KS), 0, STATE_KEY] == state_to_row(outcome.state)
@@ -267,23 +270,27 @@ COMMANDS = st.builds(
 
 
 @given(st.lists(COMMANDS, max_size=9).map(tuple), st.lists(st.integers(0, 5), max_size=9))
-def test_a_write_in_parts_leaves_what_one_in_one_piece_does_whatever_crashes_in_between(
+def test_a_split_write_has_the_same_effect_as_an_unsplit_one_despite_crashes(
     commands: tuple[RaftCommand, ...], parts: list[int]
 ) -> None:
-    """`parts`: the room of each; 0: a crash, after which the state on disk says what is done."""
-    whole, parted = Disk(), Disk()
+    """`parts` gives the byte budget of each transaction. A budget of 0 stands for a crash."""
+    unsplit, split = Disk(), Disk()
     write = GroupWrite(KS, 0, state(2), (Entry(1, 3),), commands=commands, state_before=state(1))
-    whole.write(write)
+    unsplit.write(write)
     rest: GroupWrite | None = write
-    for room in parts:
+    for budget_bytes in parts:
         if rest is not None:
-            rest = parted.write_part(rest, room) if room else parted.begin_again(write)
+            rest = (
+                split.write_part(rest, budget_bytes)
+                if budget_bytes
+                else split.resume_after_crash(write)
+            )
     if rest is not None:
-        parted.write(rest)
-    assert parted.rows == whole.rows
+        split.write(rest)
+    assert split.rows == unsplit.rows
 
 
-def test_what_bounds_a_transaction_counts_entries_and_what_is_applied() -> None:
+def test_row_and_byte_estimates_count_entries_and_commands() -> None:
     write = GroupWrite(
         KS, 0, state(1), (Entry(1, 2, data=b"xyz"),), ((5, 6),), (command(Put(b"k", b"v")),)
     )
@@ -291,8 +298,8 @@ def test_what_bounds_a_transaction_counts_entries_and_what_is_applied() -> None:
     assert operations.operation_bytes(RaftWrite([write])) == 3 + 64
 
 
-def test_what_was_done_before_a_crash_is_not_done_again_though_its_request_was_forgotten() -> None:
-    """A client's session begins anew when it comes back after a long time."""
+def test_commands_applied_before_a_crash_are_skipped_even_if_their_session_expired() -> None:
+    """A session is reset when its client returns much later, so it cannot deduplicate a replay."""
     minute = 60_000 << 16
 
     def at(minutes: int, client: int, sequence: int, operation: Put) -> RaftCommand:
@@ -309,11 +316,11 @@ def test_what_was_done_before_a_crash_is_not_done_again_though_its_request_was_f
     first = disk.write_part(write, 1)
     while first is not None and len(first.commands) > 1:
         first = disk.write_part(first, 1)
-    disk.write(disk.begin_again(write))
+    disk.write(disk.resume_after_crash(write))
     assert disk.value(b"k") == b"new"
 
 
-def test_a_blind_write_replaces_a_damaged_row_unless_a_snapshot_needs_what_was_there() -> None:
+def test_a_blind_write_replaces_a_corrupt_row_unless_a_snapshot_needs_the_old_row() -> None:
     disk = Disk()
     blind = RaftCommand(NOW, 1, (Put(b"k", b"v"),), return_previous=False)
     write = GroupWrite(KS, 0, uninitialized_state(1, ME), commands=(blind,))
