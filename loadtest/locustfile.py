@@ -34,7 +34,7 @@ from dynakv.client.settings import endpoints as endpoints_of
 from dynakv.errors import UsageError
 from dynakv.v1 import kvstore_pb2 as pb
 from dynakv.v1 import kvstore_pb2_grpc, ring_pb2
-from loadtest.harness import client_load
+from loadtest.harness import failures
 from loadtest.harness.workload import Distribution, Keys, Sizes, Values, name
 
 grpc.experimental.gevent.init_gevent()
@@ -129,7 +129,7 @@ class Target:
                 reply = stub.Pipeline(request, timeout=CALL_S)
                 why = "; ".join(errors.message for errors in reply.results[0].errors)
             except grpc.RpcError as error:
-                why = client_load.of_call(error, writes=True)
+                why = failures.of_call(error, writes=True)
             if not why:
                 return
             if time.monotonic() > end:
@@ -208,7 +208,7 @@ class KeyValueUser(User):
                 if self.target.filled and not reply.found:
                     failed = FailedError("lost: a key that was written is not found")
         except grpc.RpcError as error:
-            failed = FailedError(client_load.of_call(error, writes=operation == "put"))
+            failed = FailedError(failures.of_call(error, writes=operation == "put"))
             self.place += 1
         took_ms = (time.perf_counter() - began) * 1000
         self.environment.events.request.fire(
@@ -220,4 +220,4 @@ class KeyValueUser(User):
             context={},
         )
         if failed:
-            time.sleep(client_load.PAUSE_S)
+            time.sleep(failures.PAUSE_S)

@@ -1,1 +1,5 @@
-"""One runnable benchmark per module."""
+"""One benchmark per module. Run one with `python -m loadtest.benchmarks.NAME --help`.
+
+Read `throughput.py` first. Benchmarks may import `loadtest.harness`, `loadtest.report` and
+`dynakv`.
+"""

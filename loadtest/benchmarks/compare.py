@@ -40,154 +40,11 @@ from functools import partial
 from pathlib import Path
 from typing import Any, Final
 
-from loadtest.harness import raw_load, systems
+from loadtest.harness import raw_clients, raw_load, systems
 from loadtest.harness.raw_load import Shape
 from loadtest.harness.systems import NotThereError, Processes, System
 from loadtest.harness.workload import Distribution
-from loadtest.report import charts, markdown, results
-
-LOAD: Final = Shape(0.0, connections=200, pipeline=16)
-
-
-def measure(
-    sizes: Mapping[str, Sequence[int]], seconds: float, say: Callable[[str], None]
-) -> Iterator[dict[str, Any]]:
-    """Yield a row for each size and kind. Raises NotThereError, ValueError."""
-    for which, some in sizes.items():
-        if which == "keys":
-            with systems.dynakv() as (system, _):
-                for size in some:
-                    say(f"growth: {size:,} keys")
-                    shape = replace(LOAD, keys=size)
-                    yield from asyncio.run(_measured(system, shape, seconds, which, size))
-            continue
-        for size in some:
-            say(f"growth: {size} {which}")
-            cluster = systems.dynakv(size) if which == "nodes" else systems.dynakv(groups=size)
-            with cluster as (system, _):
-                yield from asyncio.run(_measured(system, LOAD, seconds, which, size))
-
-
-async def _measured(
-    system: System, shape: Shape, seconds: float, which: str, size: int
-) -> list[dict[str, Any]]:
-    rows = []
-    for kind in ("put", "get"):
-        opened = raw_load.connected(system.protocol, system.addresses, shape.connections)
-        async with opened as connected:
-            if kind == "put":
-                await raw_load.fill(connected, shape)
-            tally, (before, after) = await raw_load.closed(
-                connected,
-                replace(shape, read_share=float(kind == "get")),
-                seconds,
-                0.5,
-                lambda: systems.usage(system),
-            )
-        row = results.figures(tally, before, after)
-        row["resident_mb"] = systems.resident_mb(system)
-        rows.append({"grows": which, "size": size, "kind": kind, "round": 0, **row})
-    return rows
-
-
-OVERLOAD: Final = 3.0  # of what a closed loop reaches
-CALM: Final = 0.3
-BEFORE_S: Final = 3  # seconds of the calm load before the overload
-CALM_MS: Final = 100.0  # recovered: nothing fails, and p99 is below this ...
-CALM_TIMES: Final = 2.0  # ... or below so many times the worst of the seconds before ...
-CALM_MS_MAX: Final = 1_000.0  # ... which must not itself be a failure to serve the calm load
-
-
-async def at_rate(system: System, kind: str, rate: float, seconds: int) -> dict[str, Any]:
-    """Return latency at `rate` requests a second; the first second does not count."""
-    shape = Shape(read_share=float(kind == "get"), connections=50)
-    counted, late_ms = await _run(system, shape, [rate] * (seconds + 1))
-    kept = raw_load.Tally(seconds=float(seconds))
-    for second in counted[1:]:
-        kept.latencies.extend(second.latencies)
-        kept.errors.update(second.errors)
-    return {
-        "kind": kind,
-        "offered": rate,
-        "per_second": results.done_per_second(counted[1:]),
-        **{f"p{p:g}_ms": raw_load.percentile_ms(kept.latencies, p) for p in (50, 99, 99.9)},
-        "errors": dict(kept.errors),
-        "sent_late_p99_ms": late_ms,
-    }
-
-
-async def stopped(system: System, rate: float, seconds: int) -> dict[str, Any]:
-    """Return each second of a run of three parts: whole, one replica stopped, running again."""
-    replica = system.pids[-1]
-
-    def at_second(second: int) -> None:
-        if second == seconds:
-            os.kill(replica, signal.SIGSTOP)
-        elif second == 2 * seconds:
-            os.kill(replica, signal.SIGCONT)
-
-    result: dict[str, Any] = {"offered": rate, "stopped_from": seconds, "stopped_to": 2 * seconds}
-    asked = System(system.name, system.protocol, system.addresses[:-1])
-    try:
-        for kind in ("put", "get"):
-            shape = Shape(read_share=float(kind == "get"), connections=50)
-            counted, late_ms = await _run(asked, shape, [rate] * (3 * seconds), at_second)
-            result[kind] = results.seconds_rows(counted)
-            result[f"{kind}_sent_late_p99_ms"] = late_ms
-    finally:
-        os.kill(replica, signal.SIGCONT)
-    return result
-
-
-async def overload(system: System, seconds: int, calm_seconds: int) -> dict[str, Any]:
-    """Return what became of three times the load that the system can do, and the time after it.
-
-    What it can do is measured as it is asked afterwards, one request at a time on each connection:
-    of requests that come sixteen at once it does several times as many.
-    """
-    shape = Shape(read_share=0.0, connections=200)
-    async with raw_load.connected(
-        system.protocol, system.addresses, shape.connections
-    ) as connected:
-        most, _ = await raw_load.closed(connected, shape, 2.0, 0.5)
-    capacity = most.done / most.seconds
-    calm = capacity * CALM
-    rates = [calm] * BEFORE_S + [capacity * OVERLOAD] * seconds + [calm] * calm_seconds
-    counted, late_ms = await _run(system, shape, rates)
-    rows = results.seconds_rows(counted)
-    over = BEFORE_S + seconds
-    heavy, after = rows[BEFORE_S:over], rows[over:]
-    # The first second holds the connections' beginning.
-    before_ms = max(row["p99_ms"] for row in rows[1:BEFORE_S])
-    bound_ms = min(max(CALM_MS, CALM_TIMES * before_ms), CALM_MS_MAX)
-    return {
-        "capacity": capacity,
-        "offered": capacity * OVERLOAD,
-        "offered_of_capacity": OVERLOAD,
-        "seconds_of_overload": seconds,
-        "done_per_second": results.done_per_second(counted[BEFORE_S:over]),
-        "shed": _errors(heavy),
-        "failed_after": _errors(after),
-        "calm_p99_ms_max": bound_ms,
-        "recovered_s": results.recovered_s(rows, over, bound_ms),
-        "seconds": rows,
-        "sent_late_p99_ms": late_ms,
-    }
-
-
-def _errors(rows: Sequence[dict[str, Any]]) -> dict[str, int]:
-    total: Counter[str] = Counter()
-    for row in rows:
-        total.update(row["errors"])
-    return dict(total)
-
-
-async def _run(
-    system: System, shape: Shape, rates: Sequence[float], at_second: Any = raw_load.nothing
-) -> tuple[list[raw_load.Second], float]:
-    async with raw_load.connected(system.protocol, system.serving, shape.connections) as connected:
-        return await raw_load.opened(connected, shape, rates, at_second)
-
+from loadtest.report import bar_chart, markdown, results
 
 SECTIONS: Final = ("compare", "open", "grow")
 SYSTEMS: Final = ("dynakv", "raft", "redis", "etcd")
@@ -228,6 +85,15 @@ class Plan:
 
 STANDARD: Final = Plan(5, 1.0, 0.3, 5, 5, 4, (1, 3, 5), (10_000, 100_000, 1_000_000), (1, 16, 256))
 SHORT: Final = Plan(1, 0.7, 0.2, 3, 3, 2, (1, 3), (10_000, 50_000), (1, 256))
+
+LOAD: Final = Shape(0.0, connections=200, pipeline=16)
+
+OVERLOAD: Final = 3.0  # of what a closed loop reaches
+CALM: Final = 0.3
+BEFORE_S: Final = 3  # seconds of the calm load before the overload
+CALM_MS: Final = 100.0  # recovered: nothing fails, and p99 is below this ...
+CALM_TIMES: Final = 2.0  # ... or below so many times the worst of the seconds before ...
+CALM_MS_MAX: Final = 1_000.0  # ... which must not itself be a failure to serve the calm load
 
 
 def parser() -> argparse.ArgumentParser:
@@ -330,7 +196,7 @@ def write(result: dict[str, Any], output: Path, docs: Path | None) -> None:
     output.mkdir(parents=True, exist_ok=True)
     (output / "compare.json").write_text(json.dumps(result, indent=1) + "\n")
     for name, picture in markdown.pictures(result):
-        (output / f"{name}.svg").write_text(charts.bars_svg(*picture))
+        (output / f"{name}.svg").write_text(bar_chart.svg(*picture))
     lines = list(markdown.markdown(result))
     (output / "compare.md").write_text("\n".join(lines) + "\n")
     print("\n".join(lines))
@@ -393,7 +259,7 @@ async def _both_kinds(system: System, shape: Shape, plan: Plan) -> list[dict[str
     rows = []
     for kind in ("put", "get"):
         load = replace(shape, read_share=float(kind == "get"))
-        async with raw_load.connected(
+        async with raw_clients.connected(
             system.protocol, system.serving, shape.connections
         ) as connected:
             if kind == "put":
@@ -408,7 +274,7 @@ async def _both_kinds(system: System, shape: Shape, plan: Plan) -> list[dict[str
 
 def _open_loops(system: System, options: argparse.Namespace, plan: Plan) -> dict[str, Any]:
     async def run() -> dict[str, Any]:
-        async with raw_load.connected(system.protocol, system.addresses, 16) as connected:
+        async with raw_clients.connected(system.protocol, system.addresses, 16) as connected:
             await raw_load.fill(connected, BASE)
         made: dict[str, Any] = {"rate": []}
         for kind in ("put", "get"):
@@ -441,6 +307,146 @@ def _other(text: str) -> System:
         return systems.external(text)
     except ValueError as error:
         raise argparse.ArgumentTypeError(str(error)) from None
+
+
+# --- open loops ---
+
+
+async def at_rate(system: System, kind: str, rate: float, seconds: int) -> dict[str, Any]:
+    """Return latency at `rate` requests a second; the first second does not count."""
+    shape = Shape(read_share=float(kind == "get"), connections=50)
+    counted, late_ms = await _run(system, shape, [rate] * (seconds + 1))
+    kept = raw_load.Tally(seconds=float(seconds))
+    for second in counted[1:]:
+        kept.latencies.extend(second.latencies)
+        kept.errors.update(second.errors)
+    return {
+        "kind": kind,
+        "offered": rate,
+        "per_second": results.done_per_second(counted[1:]),
+        **{f"p{p:g}_ms": raw_load.percentile_ms(kept.latencies, p) for p in (50, 99, 99.9)},
+        "errors": dict(kept.errors),
+        "sent_late_p99_ms": late_ms,
+    }
+
+
+async def stopped(system: System, rate: float, seconds: int) -> dict[str, Any]:
+    """Return each second of a run of three parts: whole, one replica stopped, running again."""
+    replica = system.pids[-1]
+
+    def at_second(second: int) -> None:
+        if second == seconds:
+            os.kill(replica, signal.SIGSTOP)
+        elif second == 2 * seconds:
+            os.kill(replica, signal.SIGCONT)
+
+    result: dict[str, Any] = {"offered": rate, "stopped_from": seconds, "stopped_to": 2 * seconds}
+    asked = System(system.name, system.protocol, system.addresses[:-1])
+    try:
+        for kind in ("put", "get"):
+            shape = Shape(read_share=float(kind == "get"), connections=50)
+            counted, late_ms = await _run(asked, shape, [rate] * (3 * seconds), at_second)
+            result[kind] = results.seconds_rows(counted)
+            result[f"{kind}_sent_late_p99_ms"] = late_ms
+    finally:
+        os.kill(replica, signal.SIGCONT)
+    return result
+
+
+async def overload(system: System, seconds: int, calm_seconds: int) -> dict[str, Any]:
+    """Return what became of three times the load that the system can do, and the time after it.
+
+    What it can do is measured as it is asked afterwards, one request at a time on each connection:
+    of requests that come sixteen at once it does several times as many.
+    """
+    shape = Shape(read_share=0.0, connections=200)
+    async with raw_clients.connected(
+        system.protocol, system.addresses, shape.connections
+    ) as connected:
+        most, _ = await raw_load.closed(connected, shape, 2.0, 0.5)
+    capacity = most.done / most.seconds
+    calm = capacity * CALM
+    rates = [calm] * BEFORE_S + [capacity * OVERLOAD] * seconds + [calm] * calm_seconds
+    counted, late_ms = await _run(system, shape, rates)
+    rows = results.seconds_rows(counted)
+    over = BEFORE_S + seconds
+    heavy, after = rows[BEFORE_S:over], rows[over:]
+    # The first second holds the connections' beginning.
+    before_ms = max(row["p99_ms"] for row in rows[1:BEFORE_S])
+    bound_ms = min(max(CALM_MS, CALM_TIMES * before_ms), CALM_MS_MAX)
+    return {
+        "capacity": capacity,
+        "offered": capacity * OVERLOAD,
+        "offered_of_capacity": OVERLOAD,
+        "seconds_of_overload": seconds,
+        "done_per_second": results.done_per_second(counted[BEFORE_S:over]),
+        "shed": _errors(heavy),
+        "failed_after": _errors(after),
+        "calm_p99_ms_max": bound_ms,
+        "recovered_s": results.recovered_s(rows, over, bound_ms),
+        "seconds": rows,
+        "sent_late_p99_ms": late_ms,
+    }
+
+
+def _errors(rows: Sequence[dict[str, Any]]) -> dict[str, int]:
+    total: Counter[str] = Counter()
+    for row in rows:
+        total.update(row["errors"])
+    return dict(total)
+
+
+async def _run(
+    system: System, shape: Shape, rates: Sequence[float], at_second: Any = raw_load.nothing
+) -> tuple[list[raw_load.Second], float]:
+    async with raw_clients.connected(
+        system.protocol, system.serving, shape.connections
+    ) as connected:
+        return await raw_load.opened(connected, shape, rates, at_second)
+
+
+# --- scaling ---
+
+
+def measure(
+    sizes: Mapping[str, Sequence[int]], seconds: float, say: Callable[[str], None]
+) -> Iterator[dict[str, Any]]:
+    """Yield a row for each size and kind. Raises NotThereError, ValueError."""
+    for which, some in sizes.items():
+        if which == "keys":
+            with systems.dynakv() as (system, _):
+                for size in some:
+                    say(f"growth: {size:,} keys")
+                    shape = replace(LOAD, keys=size)
+                    yield from asyncio.run(_measured(system, shape, seconds, which, size))
+            continue
+        for size in some:
+            say(f"growth: {size} {which}")
+            cluster = systems.dynakv(size) if which == "nodes" else systems.dynakv(groups=size)
+            with cluster as (system, _):
+                yield from asyncio.run(_measured(system, LOAD, seconds, which, size))
+
+
+async def _measured(
+    system: System, shape: Shape, seconds: float, which: str, size: int
+) -> list[dict[str, Any]]:
+    rows = []
+    for kind in ("put", "get"):
+        opened = raw_clients.connected(system.protocol, system.addresses, shape.connections)
+        async with opened as connected:
+            if kind == "put":
+                await raw_load.fill(connected, shape)
+            tally, (before, after) = await raw_load.closed(
+                connected,
+                replace(shape, read_share=float(kind == "get")),
+                seconds,
+                0.5,
+                lambda: systems.usage(system),
+            )
+        row = results.figures(tally, before, after)
+        row["resident_mb"] = systems.resident_mb(system)
+        rows.append({"grows": which, "size": size, "kind": kind, "round": 0, **row})
+    return rows
 
 
 if __name__ == "__main__":

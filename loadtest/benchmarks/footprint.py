@@ -13,7 +13,7 @@ from contextlib import contextmanager
 import redis
 
 from loadtest.benchmarks.raft import say
-from loadtest.harness import raw_load, systems
+from loadtest.harness import raw_clients, raw_load, systems
 from loadtest.harness.raw_load import Shape
 from loadtest.harness.systems import System
 
@@ -28,7 +28,7 @@ def _measured(system: System, what: str) -> Iterator[dict[str, object]]:
 
 
 async def _fill(system: System, shape: Shape) -> None:
-    async with raw_load.connected(
+    async with raw_clients.connected(
         system.protocol, system.addresses, shape.connections
     ) as connected:
         await raw_load.fill(connected, shape)

@@ -22,7 +22,7 @@ from typing import Any, Final
 
 from dynakv.cli.common.connection import Connection
 from dynakv.v1 import tasks_pb2 as pb
-from loadtest.harness import raw_load, systems
+from loadtest.harness import raw_clients, raw_load, systems
 from loadtest.harness.raw_load import Shape
 from loadtest.harness.systems import System
 
@@ -41,7 +41,7 @@ async def compare_always(address: str, every_s: float, tasks: list[pb.Task]) -> 
     """Let a node compare itself again and again; `tasks` gets what ended."""
     async with Connection([address]) as connection:
         while True:
-            due = raw_load.clock() + every_s
+            due = raw_clients.clock() + every_s
             begun = set((await connection.start_repair("", None)).task_ids)
             while True:
                 await asyncio.sleep(LOOK_S)
@@ -50,7 +50,7 @@ async def compare_always(address: str, every_s: float, tasks: list[pb.Task]) -> 
                 if not any(task.state == pb.TASK_STATE_RUNNING for task in ours):
                     tasks += ours
                     break
-            await asyncio.sleep(max(0.0, due - raw_load.clock()))
+            await asyncio.sleep(max(0.0, due - raw_clients.clock()))
 
 
 async def window(
@@ -62,7 +62,7 @@ async def window(
     busy = []
     if mode == "comparing":
         busy = [asyncio.create_task(compare_always(a, every_s, tasks)) for a in system.clients]
-    async with raw_load.connected(
+    async with raw_clients.connected(
         system.protocol, system.addresses, shape.connections
     ) as connected:
         tally, (before, after) = await raw_load.closed(
@@ -89,7 +89,7 @@ def measure(rounds: int, seconds: float, every_s: float, shape: Shape) -> list[d
     with systems.dynakv() as (system, _):
 
         async def fill() -> None:
-            async with raw_load.connected(system.protocol, system.addresses, 16) as connected:
+            async with raw_clients.connected(system.protocol, system.addresses, 16) as connected:
                 await raw_load.fill(connected, shape)
 
         asyncio.run(fill())

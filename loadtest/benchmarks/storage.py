@@ -48,11 +48,106 @@ from dynakv.server.disk_queue import DiskQueue
 from dynakv.storage.store import Store
 from loadtest.harness.raw_load import percentile_ms
 
+KEYSPACE = 0xF00D_F00D_F00D_F00D
+SHIFT = group_shift(256)
+MIX_KEYS = 10_000
+LAYOUT = encode(first_layout([Member(NodeId("bench"), "127.0.0.1:1")], []))
 READ_SHARE: Final = 0.8
 TASKS: Final = 35
 GETS_A_TURN: Final = 256
 MADE_PER_S: Final = 400_000  # requests
 CACHE_BYTES: Final = 256 << 20
+
+
+class Keys:
+    """Makes batches of new rows, or rows that overwrite earlier ones."""
+
+    def __init__(self, value_bytes: int) -> None:
+        self.random = random.Random(7)
+        self.value_bytes = value_bytes
+        self.count = 0
+        self.time = 1 << 56
+        self.limit: int | None = None  # known and read keys lie below it
+
+    def _merge(self, numbers: list[int]) -> MergeRecords:
+        self.time += 1
+        keys = [b"key:%012d" % number for number in numbers]
+        return MergeRecords(KEYSPACE, [group_of(k) for k in keys], [self._record(k) for k in keys])
+
+    def _record(self, key: bytes) -> Record:
+        return make_record(key, self.random.randbytes(self.value_bytes), 0, self.time, 7)
+
+    def new(self, rows: int) -> MergeRecords:
+        self.count += rows
+        return self._merge(list(range(self.count - rows, self.count)))
+
+    def known(self, rows: int) -> MergeRecords:
+        return self._merge(self.random.sample(range(self.limit or self.count), rows))
+
+    def read(self, rows: int) -> ReadRecords:
+        keys = [b"key:%012d" % n for n in self.random.sample(range(self.limit or self.count), rows)]
+        return ReadRecords(KEYSPACE, [group_of(key) for key in keys], keys)
+
+
+def group_of(key: bytes) -> int:
+    return token_of(key, hash_tags=False) >> SHIFT
+
+
+def fsyncs(directory: Path, seconds: float) -> float:
+    """Return microseconds of one 4 KiB overwrite and fdatasync, as a WAL does them."""
+    descriptor = os.open(directory / "bare", os.O_RDWR | os.O_CREAT)
+    block = os.urandom(4096)
+    os.pwrite(descriptor, block * 256, 0)
+    os.fsync(descriptor)
+    count, start = 0, time.perf_counter()
+    while (elapsed := time.perf_counter() - start) < seconds:
+        os.pwrite(descriptor, block, 4096 * (count % 256))
+        os.fdatasync(descriptor)
+        count += 1
+    os.close(descriptor)
+    return elapsed / count * 1e6
+
+
+class BusyLoop:
+    """Keeps the event loop busy with short pieces of Python, and counts them."""
+
+    def __init__(self) -> None:
+        self.on = False
+        self.pieces = 0
+
+    def spin(self) -> None:
+        if self.on:
+            self.pieces += 1
+            for _ in range(1000):
+                pass
+            asyncio.get_running_loop().call_soon(self.spin)
+
+    def switch(self, *, on: bool) -> None:
+        self.on = on
+        self.spin()
+
+
+async def commits(store: Store, make: Callable[[int], MergeRecords], rows: int, s: float) -> float:
+    """Return durable rows a second, one transaction after the other; making them is not timed."""
+    elapsed, count = 0.0, 0
+    while elapsed < s:
+        batch = make(rows)
+        start = time.perf_counter()
+        await store.commit([batch])
+        elapsed += time.perf_counter() - start
+        count += rows
+    return count / elapsed
+
+
+async def reads(store: Store, keys: Keys, rows: int, seconds: float) -> float:
+    elapsed, count = 0.0, 0
+    while elapsed < seconds:
+        request = keys.read(rows)
+        start = time.perf_counter()
+        await store.read(request)
+        elapsed += time.perf_counter() - start
+        count += rows
+    return count / elapsed
 
 
 @dataclass(frozen=True, slots=True)
@@ -224,103 +319,6 @@ async def beside_gets(
     await asyncio.sleep(0)
     p50, p99 = percentile_ms(times, 50), percentile_ms(times, 99)
     return Mix(len(times) * rows / took, p50, p99, float(rows)), count / took
-
-
-KEYSPACE = 0xF00D_F00D_F00D_F00D
-SHIFT = group_shift(256)
-MIX_KEYS = 10_000
-LAYOUT = encode(first_layout([Member(NodeId("bench"), "127.0.0.1:1")], []))
-
-
-class Keys:
-    """Makes batches of new rows, or rows that overwrite earlier ones."""
-
-    def __init__(self, value_bytes: int) -> None:
-        self.random = random.Random(7)
-        self.value_bytes = value_bytes
-        self.count = 0
-        self.time = 1 << 56
-        self.limit: int | None = None  # known and read keys lie below it
-
-    def _merge(self, numbers: list[int]) -> MergeRecords:
-        self.time += 1
-        keys = [b"key:%012d" % number for number in numbers]
-        return MergeRecords(KEYSPACE, [group_of(k) for k in keys], [self._record(k) for k in keys])
-
-    def _record(self, key: bytes) -> Record:
-        return make_record(key, self.random.randbytes(self.value_bytes), 0, self.time, 7)
-
-    def new(self, rows: int) -> MergeRecords:
-        self.count += rows
-        return self._merge(list(range(self.count - rows, self.count)))
-
-    def known(self, rows: int) -> MergeRecords:
-        return self._merge(self.random.sample(range(self.limit or self.count), rows))
-
-    def read(self, rows: int) -> ReadRecords:
-        keys = [b"key:%012d" % n for n in self.random.sample(range(self.limit or self.count), rows)]
-        return ReadRecords(KEYSPACE, [group_of(key) for key in keys], keys)
-
-
-def group_of(key: bytes) -> int:
-    return token_of(key, hash_tags=False) >> SHIFT
-
-
-def fsyncs(directory: Path, seconds: float) -> float:
-    """Return microseconds of one 4 KiB overwrite and fdatasync, as a WAL does them."""
-    descriptor = os.open(directory / "bare", os.O_RDWR | os.O_CREAT)
-    block = os.urandom(4096)
-    os.pwrite(descriptor, block * 256, 0)
-    os.fsync(descriptor)
-    count, start = 0, time.perf_counter()
-    while (elapsed := time.perf_counter() - start) < seconds:
-        os.pwrite(descriptor, block, 4096 * (count % 256))
-        os.fdatasync(descriptor)
-        count += 1
-    os.close(descriptor)
-    return elapsed / count * 1e6
-
-
-class BusyLoop:
-    """Keeps the event loop busy with short pieces of Python, and counts them."""
-
-    def __init__(self) -> None:
-        self.on = False
-        self.pieces = 0
-
-    def spin(self) -> None:
-        if self.on:
-            self.pieces += 1
-            for _ in range(1000):
-                pass
-            asyncio.get_running_loop().call_soon(self.spin)
-
-    def switch(self, *, on: bool) -> None:
-        self.on = on
-        self.spin()
-
-
-async def commits(store: Store, make: Callable[[int], MergeRecords], rows: int, s: float) -> float:
-    """Return durable rows a second, one transaction after the other; making them is not timed."""
-    elapsed, count = 0.0, 0
-    while elapsed < s:
-        batch = make(rows)
-        start = time.perf_counter()
-        await store.commit([batch])
-        elapsed += time.perf_counter() - start
-        count += rows
-    return count / elapsed
-
-
-async def reads(store: Store, keys: Keys, rows: int, seconds: float) -> float:
-    elapsed, count = 0.0, 0
-    while elapsed < seconds:
-        request = keys.read(rows)
-        start = time.perf_counter()
-        await store.read(request)
-        elapsed += time.perf_counter() - start
-        count += rows
-    return count / elapsed
 
 
 async def bench(directory: Path, value_bytes: int, seconds: float, *, mix_only: bool) -> None:

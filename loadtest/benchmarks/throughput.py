@@ -36,7 +36,7 @@ from loadtest.harness.client_load import Load, Tally, fill
 from loadtest.harness.histogram import PERCENTILES
 from loadtest.harness.systems import cluster
 from loadtest.harness.workload import Distribution, Sizes
-from loadtest.report import charts
+from loadtest.report import latency_chart
 
 LEVELS = {
     "default": ring_pb2.LEVEL_UNSPECIFIED,
@@ -251,7 +251,7 @@ def _write(directory: Path, report: dict[str, Any]) -> None:
         for kind, values in m["latency_ms"].items()
     ]
     title = f"DynaKV, latency of a message by percentile, {report['date']}"
-    stem.with_suffix(".svg").write_text(charts.svg(title, curves))
+    stem.with_suffix(".svg").write_text(latency_chart.svg(title, curves))
     print(f"written: {stem}.json, {stem}.svg", file=sys.stderr)
 
 

@@ -34,57 +34,14 @@ from typing import Any, Final, Self
 
 import grpc
 import grpc.aio
-from google.rpc import code_pb2, error_details_pb2, status_pb2
 
 from dynakv import limits
 from dynakv.errors import RefusedError
 from dynakv.v1 import kvstore_pb2 as pb
 from dynakv.v1 import kvstore_pb2_grpc
+from loadtest.harness import failures
 from loadtest.harness.histogram import Latencies
 from loadtest.harness.workload import Distribution, Keys, Sizes, Values, name
-
-PAUSE_S: Final = 0.01  # after one: a refusal comes at once, and who spins on it counts only those
-
-_OF_RETRY: Final = {"never": "usage", "safe": "refused", "same-stamp": "unknown"}
-_OF_ENTRY: Final = {
-    pb.RETRY_NEVER: "usage",
-    pb.RETRY_SAFE: "refused",
-    pb.RETRY_SAME_STAMP: "unknown",
-}
-_USAGE: Final = (
-    grpc.StatusCode.INVALID_ARGUMENT,
-    grpc.StatusCode.FAILED_PRECONDITION,
-    grpc.StatusCode.UNIMPLEMENTED,
-)
-
-
-def of_call(error: grpc.RpcError, *, writes: bool) -> str:
-    """Return the class and the status of a call that failed, such as `refused UNAVAILABLE`."""
-    code: grpc.StatusCode = error.code()
-    said = _OF_RETRY.get(_retry_of(error))
-    if said is None:
-        said = "usage" if code in _USAGE else "unknown" if writes else "refused"
-        return f"{said} {code.name} (transport)"
-    return f"{said} {code.name}"
-
-
-def of_entries(errors: pb.EntryErrors) -> str:
-    """Return the same for entries of a pipeline."""
-    code = code_pb2.Code.Name(errors.code)
-    return f"{_OF_ENTRY.get(errors.retry, 'unknown')} {code}"
-
-
-def _retry_of(error: grpc.RpcError) -> str:
-    """Return `retry` of the status's ErrorInfo, empty where there is none."""
-    metadata: Any = error.trailing_metadata() or ()  # of the async and the blocking API alike
-    for header, raw in metadata:
-        if header == "grpc-status-details-bin":
-            for detail in status_pb2.Status.FromString(bytes(raw)).details:
-                info = error_details_pb2.ErrorInfo()
-                if detail.Unpack(info):
-                    return str(info.metadata.get("retry", ""))
-    return ""
-
 
 OPTIONS: Final = (
     ("grpc.use_local_subchannel_pool", 1),  # a channel is a connection of its own
@@ -98,6 +55,7 @@ LOAD_BYTES: Final = 1 << 20  # of one message while loading
 LOAD_AT_ONCE: Final = 16
 LOAD_S: Final = 30.0  # for one message to get through, however often it is sent
 LOAD_PAUSE_S: Final = 0.1
+START_S: Final = 60.0  # for all processes to import, prepare their tables and connect
 
 
 @dataclass(frozen=True, slots=True)
@@ -223,16 +181,16 @@ class Generator:
             reply = await method(request, timeout=CALL_S)
         except grpc.aio.AioRpcError as error:
             if counts:
-                said = of_call(error, writes=kind == "put")
+                said = failures.of_call(error, writes=kind == "put")
                 self.tally.failed[kind, said] += self.load.batch
-            await asyncio.sleep(PAUSE_S)
+            await asyncio.sleep(failures.PAUSE_S)
             return
         now = self._clock()
         bad = self._note_entries(kind, reply, counts=counts)
         if schedule.in_window(now):
             self.tally.done += self.load.batch - bad
         if bad == self.load.batch:
-            await asyncio.sleep(PAUSE_S)
+            await asyncio.sleep(failures.PAUSE_S)
         elif counts:
             self.tally.latencies[kind].record(now - due)
 
@@ -262,7 +220,7 @@ class Generator:
             for errors in result.errors:
                 here += len(errors.entries)
                 if counts:
-                    self.tally.failed[kind, of_entries(errors)] += len(errors.entries)
+                    self.tally.failed[kind, failures.of_entries(errors)] += len(errors.entries)
             bad += here
             if counts and kind == "get":
                 found = result.found.found
@@ -320,15 +278,12 @@ async def _written(stub: Any, request: pb.PipelineRequest) -> None:
             reply = await stub.Pipeline(request, timeout=CALL_S)
             why = "; ".join(errors.message for errors in reply.results[0].errors)
         except grpc.aio.AioRpcError as error:
-            why = of_call(error, writes=True)
+            why = failures.of_call(error, writes=True)
         if not why:
             return
         if loop.time() > end:
             raise RefusedError(f"the keys could not be loaded within {LOAD_S:.0f} s: {why}")
         await asyncio.sleep(LOAD_PAUSE_S)
-
-
-START_S: Final = 60.0  # for all processes to import, prepare their tables and connect
 
 
 def run(load: Load, count: int) -> Tally:

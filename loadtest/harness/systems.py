@@ -18,54 +18,14 @@ import subprocess
 import sys
 import tempfile
 from collections.abc import Iterable, Iterator, Mapping, Sequence
-from contextlib import contextmanager
 from dataclasses import dataclass, field
 from pathlib import Path
 from typing import IO, Final
 
 from dynakv.server.ports import HOST, free_ports
-from loadtest.harness import raw_load
-from loadtest.harness.raw_load import answered, clock
-
-
-@contextmanager
-def cluster(nodes: int = 3, environment: Mapping[str, str] | None = None) -> Iterator[list[str]]:
-    """Run `dynakv demo` on free ports and yield the client addresses of its nodes.
-
-    Its data lie where temporary files do (TMPDIR); `environment` reaches every node.
-    """
-    command = [sys.executable, "-m", "dynakv", "demo", "--nodes", str(nodes), "--base-port", "0"]
-    variables = {"NO_COLOR": "1", "PYTHONUNBUFFERED": "1", **(environment or {})}
-    with tempfile.TemporaryFile("w+") as errors:
-        demo = subprocess.Popen(
-            command,
-            stdin=subprocess.DEVNULL,
-            stdout=subprocess.PIPE,
-            stderr=errors,
-            text=True,
-            env={**os.environ, **variables},
-        )
-        try:
-            assert demo.stdout is not None
-            yield _endpoints(demo.stdout, errors)
-        finally:
-            demo.send_signal(signal.SIGTERM)
-            demo.wait(timeout=30)
-            assert demo.stdout is not None
-            demo.stdout.close()
-
-
-def _endpoints(lines: Iterable[str], errors: IO[str]) -> list[str]:
-    found: list[str] = []
-    for line in lines:
-        match = re.match(r"export DYNAKV_ENDPOINTS=(\S+)", line)
-        if match:
-            found = match[1].split(",")
-        if line.startswith("get "):  # the sample is written and read: the cluster serves
-            return found
-    errors.seek(0)
-    raise SystemExit(f"the demo cluster did not start:\n{errors.read()}")
-
+from loadtest.harness import raw_clients
+from loadtest.harness.raw_clients import clock
+from loadtest.harness.raw_load import answered
 
 START_S: Final = 60.0
 END_S: Final = 10.0
@@ -211,6 +171,45 @@ class Processes:
 
 
 @contextlib.contextmanager
+def cluster(nodes: int = 3, environment: Mapping[str, str] | None = None) -> Iterator[list[str]]:
+    """Run `dynakv demo` on free ports and yield the client addresses of its nodes.
+
+    Its data lie where temporary files do (TMPDIR); `environment` reaches every node.
+    """
+    command = [sys.executable, "-m", "dynakv", "demo", "--nodes", str(nodes), "--base-port", "0"]
+    variables = {"NO_COLOR": "1", "PYTHONUNBUFFERED": "1", **(environment or {})}
+    with tempfile.TemporaryFile("w+") as errors:
+        demo = subprocess.Popen(
+            command,
+            stdin=subprocess.DEVNULL,
+            stdout=subprocess.PIPE,
+            stderr=errors,
+            text=True,
+            env={**os.environ, **variables},
+        )
+        try:
+            assert demo.stdout is not None
+            yield _endpoints(demo.stdout, errors)
+        finally:
+            demo.send_signal(signal.SIGTERM)
+            demo.wait(timeout=30)
+            assert demo.stdout is not None
+            demo.stdout.close()
+
+
+def _endpoints(lines: Iterable[str], errors: IO[str]) -> list[str]:
+    found: list[str] = []
+    for line in lines:
+        match = re.match(r"export DYNAKV_ENDPOINTS=(\S+)", line)
+        if match:
+            found = match[1].split(",")
+        if line.startswith("get "):  # the sample is written and read: the cluster serves
+            return found
+    errors.seek(0)
+    raise SystemExit(f"the demo cluster did not start:\n{errors.read()}")
+
+
+@contextlib.contextmanager
 def dynakv(
     nodes: int = 3, groups: int | None = None, *, raft: bool = False, serves: bool = True
 ) -> Iterator[tuple[System, Processes]]:
@@ -304,7 +303,7 @@ async def until_writable(system: System, processes: Processes | None = None) -> 
                 raise NotThereError(f"{system.name} does not serve at {address}: {ended or said}")
             try:
                 async with (
-                    raw_load.connected(system.protocol, [address], 1) as (link,),
+                    raw_clients.connected(system.protocol, [address], 1) as (link,),
                     asyncio.timeout(5),
                 ):
                     (said,) = await answered(link, [("put", PROBE_KEY, b"x")])

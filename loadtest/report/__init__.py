@@ -1,1 +1,4 @@
-"""Result tables and charts."""
+"""Statistics, Markdown tables and SVG charts for benchmark results.
+
+Read `results.py` first. This package may import `loadtest.harness`.
+"""

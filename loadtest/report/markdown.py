@@ -3,7 +3,7 @@
 from collections.abc import Iterator, Sequence
 from typing import Any
 
-from loadtest.report.charts import Panel
+from loadtest.report.bar_chart import Panel
 from loadtest.report.results import COLUMNS, comparison_tables, panels, ratios, table
 
 Result = dict[str, Any]

@@ -7,7 +7,7 @@ from typing import Any, Final
 
 from loadtest.harness.raw_load import Second, Tally, percentile_ms
 from loadtest.harness.systems import Usage
-from loadtest.report.charts import Panel
+from loadtest.report.bar_chart import Panel
 
 Row = dict[str, Any]
 COLUMNS: Final = (

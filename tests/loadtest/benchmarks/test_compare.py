@@ -14,8 +14,8 @@ from loadtest.benchmarks import compare
 from loadtest.harness import systems
 from loadtest.harness.raw_load import Second, Tally
 from loadtest.harness.systems import System, Usage
-from loadtest.report import charts, markdown, results
-from loadtest.report.charts import Panel
+from loadtest.report import bar_chart, markdown, results
+from loadtest.report.bar_chart import Panel
 from loadtest.report.results import medians, ratios, recovered_s
 
 # --- the command line ------------------------------------------------------------------------
@@ -250,14 +250,14 @@ def test_pictures_are_valid_and_show_every_figure(tmp_path: Path) -> None:
 
 def test_bars_stand_on_the_axis_and_what_is_larger_is_higher() -> None:
     panel = Panel("title <&>", ["g1", "g2"], ["a", "b"], [[1.0, 1_000.0], [None, 0.0]])
-    root = ET.fromstring(charts.bars_svg("all", [panel]))
+    root = ET.fromstring(bar_chart.svg("all", [panel]))
     space = "{http://www.w3.org/2000/svg}"
     rects = [r for r in root.iter(f"{space}rect") if r.get("height") not in ("12", None)][1:]
     small, large = (float(r.get("height", 0)) for r in rects)
     assert 0 < small < large
     bottoms = {round(float(r.get("y", 0)) + float(r.get("height", 0))) for r in rects}
     assert len(bottoms) == 1
-    assert ET.fromstring(charts.bars_svg("empty", [Panel("t", [], [], [])])).tag.endswith("svg")
+    assert ET.fromstring(bar_chart.svg("empty", [Panel("t", [], [], [])])).tag.endswith("svg")
 
 
 @pytest.mark.slow

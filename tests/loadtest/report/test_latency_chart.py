@@ -4,7 +4,7 @@ from xml.etree import ElementTree as ET
 
 import pytest
 
-from loadtest.report.charts import BOTTOM, HEIGHT, LEFT, RIGHT, TOP, WIDTH, Curve, svg
+from loadtest.report.latency_chart import BOTTOM, HEIGHT, LEFT, RIGHT, TOP, WIDTH, Curve, svg
 
 NS = "{http://www.w3.org/2000/svg}"
 
