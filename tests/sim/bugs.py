@@ -510,7 +510,7 @@ def recovers_with_one_too_few() -> Any:
         if self._ctx.recovering.get(where) is not merged or placement is None:
             return
         keyspace = placement.keyspace
-        if len(merged) >= max(keyspace.rq, keyspace.n - keyspace.wq + 1) - 1:
+        if len(merged) >= max(keyspace.read_quorum, keyspace.n - keyspace.write_quorum + 1) - 1:
             self._end(where)
 
     return patched((recovery.Recovery, "_synced", synced))

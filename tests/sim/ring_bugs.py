@@ -51,8 +51,8 @@ def written_back_to_former_replicas() -> AbstractContextManager[None]:
 
     def begin(self: Any, ctx: Any, replica: Any, where: Any, findings: Any, *rest: Any) -> None:
         begun(self, ctx, replica, where, findings, *rest)
-        if self._holders > where.keyspace.wq:
-            self._holders = where.keyspace.wq
+        if self._holders > where.keyspace.write_quorum:
+            self._holders = where.keyspace.write_quorum
 
     def replicas_of(self: Any, i: int) -> Any:
         group = self._placement.groups_of([self._findings.keys[i]])[0]
@@ -105,7 +105,7 @@ def step_without_barrier() -> AbstractContextManager[None]:
     def advanced(keyspace: Any, way: Any, seen: Any, epoch: int) -> Any:
         if not keyspace.transitions:
             return original(keyspace, way, seen, epoch)
-        refused = structs.replace(keyspace, accepts=keyspace.epoch)
+        refused = structs.replace(keyspace, oldest_accepted_epoch=keyspace.epoch)
         after = original(refused, way, seen, epoch)
         return keyspace if after == refused else after
 

@@ -148,7 +148,7 @@ def test_an_idle_node_keeps_its_mark_young() -> None:
     marks_per_s = 1_000 / (HORIZON_MS / limits.HORIZON_MARKS)
     cluster.sent.clear()
     cluster.pass_ms(10_000)
-    raised = [ask for _, ask in cluster.sent if type(ask.message).__name__ == "RaiseCeiling"]
+    raised = [ask for _, ask in cluster.sent if type(ask.message).__name__ == "RaiseClockBound"]
     assert len(raised) <= 3 * 10 * marks_per_s
 
 

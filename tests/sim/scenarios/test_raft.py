@@ -24,7 +24,7 @@ def newcomer_founds() -> Any:
 
     def states(self: Any, placement: Any, groups: Any, reply: Any) -> None:
         shown = copy(placement)
-        shown.keyspace = structs.replace(placement.keyspace, founders=())
+        shown.keyspace = structs.replace(placement.keyspace, initial_members=())
         original(self, shown, groups, reply)
 
     return patched((startup.RaftLoading, "_states", states))
