@@ -1,15 +1,16 @@
-"""The one tree of errors that leave DynaKV, sorted by what the caller may do next.
+"""The exceptions that DynaKV raises, organised by what the caller may do next.
 
     DynaKVError
-    +-- UsageError            the request can never succeed: change it, do not retry
-    +-- RefusedError          nothing was done: a retry is safe
-    |   +-- UnreachableError  no node answered
-    +-- UnknownOutcomeError   it may have happened: retry only with the same stamp or request id
-    +-- PeerError             another node broke the protocol or belongs to another cluster
-    +-- StorageError          this node's disk can no longer be trusted: the process stops
+    +-- UsageError            The request is invalid. Change it; do not retry.
+    +-- RefusedError          Nothing was done. It is safe to retry.
+    |   +-- UnreachableError  No node could be reached.
+    +-- UnknownOutcomeError   The write may or may not have been applied.
+    +-- PeerError             Another node broke the protocol or belongs to another cluster.
+    +-- StorageError          This node's storage has failed, and the process stops.
 
-Inside the pure layers an expected failure is a value (`Failure`), not an exception; doors and
-clients turn one into the other. A message names the thing, the limit and the actual value.
+The pure layers (`core` and `node`) return an expected failure as a `Failure` value instead of
+raising it. The API layers and the clients convert between the two forms. An error message names
+what failed, the limit, and the actual value.
 """
 
 from enum import Enum
@@ -21,52 +22,62 @@ EXIT_SOFTWARE: Final = 70
 
 
 class DynaKVError(Exception):
-    """The root of the tree; never raised itself."""
+    """Base class of all DynaKV errors. Only its subclasses are raised."""
 
 
 class UsageError(DynaKVError):
-    """The request is wrong in itself."""
+    """The request is invalid and will fail again unless the caller changes it."""
 
 
 class RefusedError(DynaKVError):
-    """Nothing was done; the same request may succeed later or at another node."""
+    """Nothing was done. The same request may succeed later or on another node."""
 
 
 class UnreachableError(RefusedError):
-    """No endpoint could be connected to; nothing was sent."""
+    """The client could not connect to any endpoint, so the request was never sent."""
 
 
 class UnknownOutcomeError(DynaKVError):
-    """The write may exist now or appear later."""
+    """The write may have been applied, or may still be applied later.
+
+    A retry is safe only if it uses the same stamp or request ID as the first attempt.
+    """
 
 
 class PeerError(DynaKVError):
-    """A peer sent something that no member of this cluster sends."""
+    """Another node sent a message that breaks the protocol or is meant for another cluster."""
 
 
 class StorageError(DynaKVError):
-    """The data directory is foreign, newer, damaged or failing."""
+    """The data directory cannot be used.
+
+    It belongs to another node or cluster, has an unsupported format, is corrupt, or is on a failing
+    disk.
+    """
 
 
 class ErrorKind(Enum):
-    """What a failure allows the caller to do next, and the status a door shows."""
+    """The category of a `Failure`, which determines its exception class and API status code."""
 
-    INVALID = "invalid"  # usage: the request breaks a limit or names nothing real
-    PRECONDITION = "precondition"  # usage: needs a mode or state that is not given
-    UNAVAILABLE = "unavailable"  # refused: too few replicas, or the node's clock is doubted
-    EXHAUSTED = "exhausted"  # refused: a queue is full, come back later
-    TIMEOUT = "timeout"  # a read that found too few answers in time: nothing was changed
-    UNKNOWN = "unknown"  # a write that may have happened
+    # UsageError: the request exceeds a limit or names something that does not exist.
+    INVALID = "invalid"
+    # UsageError: the request needs another keyspace mode or cluster state.
+    PRECONDITION = "precondition"
+    # RefusedError: too few replicas are up, or the node's clock is out of sync.
+    UNAVAILABLE = "unavailable"
+    EXHAUSTED = "exhausted"  # RefusedError: a queue is full. Retry later.
+    TIMEOUT = "timeout"  # RefusedError: too few replicas responded to a read in time.
+    UNKNOWN = "unknown"  # UnknownOutcomeError: a write may have been applied.
 
 
 class Failure(Struct, frozen=True, gc=False):
-    """An expected failure as a value: what kind, and a sentence for a person."""
+    """An expected failure as a value: its category and a human-readable message."""
 
     kind: ErrorKind
     reason: str
 
     def to_exception(self) -> DynaKVError:
-        """Return the exception that says the same."""
+        """Return the exception that corresponds to this failure."""
         return _ERRORS[self.kind](self.reason)
 
 

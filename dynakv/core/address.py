@@ -1,16 +1,19 @@
-"""Addresses as people write them: `host:port`, with an IPv6 host in brackets."""
+"""Parse and format network addresses of the form `host:port`, with IPv6 hosts in brackets."""
 
 import ipaddress
 
 PORT_MAX = 65_535
-HOST_CHARACTERS_MAX = 253  # of a DNS name, RFC 1035 section 2.3.4
+HOST_CHARACTERS_MAX = 253  # the longest DNS name (RFC 1035, section 2.3.4)
 
 
 def parse_address(text: str) -> tuple[str, int]:
-    """Return host and port of `host:port`; brackets around an IPv6 host are taken off.
+    """Split `host:port` into host and port, and remove the brackets from an IPv6 host.
 
-    Port 0 is let through: whether it has a meaning is the caller's rule. Raises ValueError with a
-    sentence that begins with what the address must be.
+    Port 0 is accepted; the caller decides whether it is meaningful.
+
+    Raises:
+        ValueError: The address is malformed. The message starts with "must", so that the caller can
+            put the name of the setting in front of it.
     """
     if "://" in text:
         raise ValueError("must be host:port without a scheme, such as 127.0.0.1:50051")
@@ -29,23 +32,30 @@ def parse_address(text: str) -> tuple[str, int]:
 
 
 def format_address(host: str, port: int) -> str:
-    """Return the text of which `parse_address` makes this host and port."""
+    """Return `host:port`, with an IPv6 host in brackets. This is the inverse of `parse_address`."""
     return f"[{host}]:{port}" if ":" in host else f"{host}:{port}"
 
 
 def is_loopback(host: str) -> bool:
-    """Say whether a bind to this host is reachable from this machine only.
+    """Return True if a socket bound to this host is reachable only from this machine.
 
-    A name other than `localhost` counts as reachable: what it resolves to may change.
+    A host name other than `localhost` never counts as loopback, because the address that it
+    resolves to may change.
     """
     return host == "localhost" or (_is_ip(host) and ipaddress.ip_address(host).is_loopback)
 
 
 def prefer_listed_address(listed: str, bound: str) -> bool:
-    """Say whether others reach who listens at `bound` rather where a list has had him.
+    """Return True if a node should advertise its member-list address, not its listen address.
 
-    So it is where only this machine reaches `bound`, as at the end of a tunnel, and where the list
-    has a name for an IP address: that may change, and the name with it. Another port is a move.
+    The listed address is preferred in two cases. In the first, the node listens on a loopback
+    address and is listed under a public one, as at the end of a tunnel. In the second, the node
+    listens on an IP address and is listed under a host name with the same port, because the name
+    stays valid if the IP address changes. A different port means that the node has moved.
+
+    Args:
+        listed: The node's `host:port` in the configured member list.
+        bound: The `host:port` on which the node listens.
     """
     (listed_host, listed_port), (host, port) = parse_address(listed), parse_address(bound)
     if is_loopback(host) and not is_loopback(listed_host):

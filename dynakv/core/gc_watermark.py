@@ -1,43 +1,54 @@
-"""What answers of replicas mean once deleted keys may have been forgotten.
+"""Rules for interpreting read results from replicas that may have purged tombstones.
 
-A shard group's floor S (a reading of the Hybrid Logical Clock) at a replica says: every register at
-or below S that any replica held, all replicas held, or a newer one in its place; after that this
-replica may have dropped what is `droppable` under S. From that follow two rules.
+Each replica has a *GC watermark* per shard group, which is an HLC timestamp. A watermark S
+guarantees that every register at or below S that any replica had was present on all replicas, or
+had been replaced there by a newer one. After reaching S, the replica may have purged the records
+for which `is_purgeable(record, S)` is true. `node/repair/tombstone_gc.py` raises the watermarks.
+Two rules for reads follow from this.
 
-Absent counts. A key that is absent under S is held as far as anything droppable under S goes.
+1. An absent key counts as a purged tombstone. A replica that reports a key as absent with watermark
+   S already covers every record of that key that is purgeable at S.
 
-What a higher floor does not show is void. A register at or below S that was read from a replica
-under a lower floor, and that the replica with floor S neither holds nor covers, was covered there
-when S was proven and then dropped with what covered it: it stands for nothing any more. Without
-this rule an answer that is older than a collection, beside one that is younger, would bring a
-deleted value back. (The expiry register of a value that was written after the drop may be void,
-too: it was a tombstone's, or spent; neither means anything to a newer value.)
+2. Old data is obsolete if a replica with a higher watermark does not have it. Suppose one replica
+   returns a register at or below S together with a lower watermark, and a replica with watermark S
+   has neither that register nor a newer one. Then the register had been superseded when S was
+   established, and the newer record has been purged since. Without this rule, merging a response
+   from before a GC run with one from after it would resurrect a deleted value.
+
+Rule 2 can also discard the expiry register of a value that was written after the purge. That expiry
+belonged to a tombstone or had already passed, so it does not affect the newer value.
 """
 
 from dynakv.core.record import Record, covers, is_purgeable, keep_above, merge
 
 
-def replica_covers(theirs: Record | None, floor: int, record: Record) -> bool:
-    """Say whether a replica that showed `theirs` under `floor` needs no `record`.
+def replica_covers(replica_record: Record | None, watermark: int, record: Record) -> bool:
+    """Return True if a replica does not need to be sent `record`.
 
-    Under no floor at all even a row that says nothing (stamped 0, over damage) is to be alike.
+    Args:
+        replica_record: The record that the replica returned for the key, or None if it has none.
+        watermark: The GC watermark that the replica reported. If it is 0, a replica without the key
+            needs every record, even the empty one with stamp 0 that replaces a corrupt row.
+        record: The record that the replica should have.
     """
-    if theirs is not None:
-        return covers(theirs, record)
-    return floor > 0 and is_purgeable(record, floor)
+    if replica_record is not None:
+        return covers(replica_record, record)
+    return watermark > 0 and is_purgeable(record, watermark)
 
 
 def merge_with_watermarks(
-    a: Record | None, a_floor: int, b: Record | None, b_floor: int
+    a: Record | None, a_watermark: int, b: Record | None, b_watermark: int
 ) -> tuple[Record | None, int]:
-    """Return what two answers come to, and the floor it stands under: the higher one.
+    """Merge the read results of two replicas, dropping obsolete registers (rule 2 above).
 
-    Every register of the result that is at or below that floor was shown under it.
+    Returns the merged record (None if the key is absent) and the higher of the two watermarks.
+    Every register of the result that is at or below this watermark came from a replica that
+    reported this watermark.
     """
-    if a_floor < b_floor:
-        a, a_floor, b, b_floor = b, b_floor, a, a_floor
-    if b is not None and b_floor < a_floor:
-        b = keep_above(b, a_floor)
+    if a_watermark < b_watermark:
+        a, a_watermark, b, b_watermark = b, b_watermark, a, a_watermark
+    if b is not None and b_watermark < a_watermark:
+        b = keep_above(b, a_watermark)
     if a is None or b is None:
-        return (b if a is None else a), a_floor
-    return merge(a, b), a_floor
+        return (b if a is None else a), a_watermark
+    return merge(a, b), a_watermark

@@ -1,14 +1,18 @@
-"""The Hybrid Logical Clock that stamps writes.
+"""The hybrid logical clock (HLC) that assigns timestamps to writes.
 
-A reading is a uint64: 48 bits of wall-clock milliseconds above a 16-bit counter. It follows the
-wall clock where it can, and counts where the wall clock stands still or lags behind what was heard,
-so that a stamp is always above every stamp seen before. Kulkarni et al., "Logical Physical Clocks"
-(2014), with the counter folded into the low bits as section 6.2 there describes.
+An HLC timestamp is a uint64 with wall-clock milliseconds in the upper 48 bits and a counter in the
+lower 16. The clock follows the wall clock. It increments the counter instead when the wall clock
+has not advanced or is behind a timestamp received from another node, so a new timestamp is always
+greater than every timestamp seen before. See Kulkarni et al., "Logical Physical Clocks" (2014);
+section 6.2 describes the packed format.
 
-Two rules are ours. A reading more than the clock bound ahead of the wall clock is refused, never
-followed: one bad clock must not drag the others along. And a reading is issued only below a
-ceiling that the caller has made durable: after a crash the clock goes on above the ceiling, so that
-no stamp is issued twice whatever the wall clock did meanwhile.
+DynaKV adds two rules:
+
+* A received timestamp that is ahead of the wall clock by more than the maximum clock offset is
+  rejected. One node with a wrong clock therefore cannot advance the clocks of all others.
+* The clock issues timestamps only below an upper bound that the caller has persisted. After a crash
+  it resumes above that bound, so it never issues a timestamp twice, even if the wall clock was set
+  back in the meantime.
 """
 
 from dynakv import limits
@@ -18,34 +22,41 @@ COUNTER_MAX = (1 << COUNTER_BITS) - 1
 
 
 def make_timestamp(wall_ms: int, counter: int = 0) -> int:
-    """Return the uint64 of a wall clock in milliseconds and a counter."""
+    """Return the HLC timestamp for a Unix time in milliseconds and a counter."""
     return wall_ms << COUNTER_BITS | counter
 
 
-def wall_ms_of(time: int) -> int:
-    """Return the wall-clock milliseconds of a reading."""
-    return time >> COUNTER_BITS
+def wall_ms_of(timestamp: int) -> int:
+    """Return the wall-clock part of an HLC timestamp, as Unix time in milliseconds."""
+    return timestamp >> COUNTER_BITS
 
 
 class HybridClock:
-    """Issues readings that strictly rise; see the module for the two rules.
+    """A source of strictly increasing HLC timestamps.
 
-    Invariant: last < reading(ceiling_ms) for every reading issued here.
+    Invariant: every issued timestamp is below `make_timestamp(upper_bound_ms)`.
     """
 
     __slots__ = ("last", "offset_ms_max", "upper_bound_ms")
 
-    def __init__(self, ceiling_ms: int, bound_ms: int = limits.CLOCK_BOUND_MS) -> None:
-        """Go on above `upper_bound_ms`, the durable upper bound of every former life."""
-        self.last = make_timestamp(ceiling_ms)  # readings of former lives are all below
-        self.upper_bound_ms = ceiling_ms
-        self.offset_ms_max = bound_ms
+    def __init__(self, upper_bound_ms: int, offset_ms_max: int = limits.CLOCK_BOUND_MS) -> None:
+        """Start the clock above all timestamps that the node issued before it restarted.
+
+        Args:
+            upper_bound_ms: The upper bound that the node last persisted, as Unix time.
+            offset_ms_max: The maximum clock offset between nodes.
+        """
+        self.last = make_timestamp(upper_bound_ms)  # Earlier runs issued only smaller timestamps.
+        self.upper_bound_ms = upper_bound_ms
+        self.offset_ms_max = offset_ms_max
 
     def issue(self, wall_ms: int, count: int) -> int | None:
-        """Return the first of `count` consecutive readings, or None at the ceiling or the bound.
+        """Issue `count` consecutive timestamps and return the first one.
 
-        None means: nothing was issued; raise the ceiling to `next_upper_bound_ms` durably first. It
-        is also None while the clock stands further ahead of the wall than the bound.
+        Returns None and issues nothing in two cases. If the timestamps would reach the upper bound,
+        the caller must persist `next_upper_bound_ms` and call `raise_upper_bound`. If they would be
+        ahead of `wall_ms` by more than the maximum clock offset, the caller must wait for the wall
+        clock to catch up.
         """
         first = max(self.last + 1, wall_ms << COUNTER_BITS)
         last = first + count - 1
@@ -54,25 +65,29 @@ class HybridClock:
         self.last = last
         return first
 
-    def observe(self, time: int, wall_ms: int) -> bool:
-        """Follow a reading heard from elsewhere; False (and not followed) beyond the bound."""
-        if time > self.latest_accepted(wall_ms):
+    def observe(self, timestamp: int, wall_ms: int) -> bool:
+        """Advance the clock to a timestamp received from another node or a client.
+
+        Returns False and leaves the clock unchanged if the timestamp is ahead of `wall_ms` by more
+        than the maximum clock offset.
+        """
+        if timestamp > self.latest_accepted(wall_ms):
             return False
-        self.last = max(self.last, time)
+        self.last = max(self.last, timestamp)
         return True
 
     def latest_accepted(self, wall_ms: int) -> int:
-        """Return the greatest reading that a receiver with this wall clock accepts."""
+        """Return the greatest timestamp that a node accepts when its wall clock is `wall_ms`."""
         return (wall_ms + self.offset_ms_max) << COUNTER_BITS | COUNTER_MAX
 
     def within_max_offset(self, wall_ms: int) -> bool:
-        """Say whether the next reading would be accepted by a node with this wall clock."""
+        """Return True if a node whose wall clock is `wall_ms` would accept the next timestamp."""
         return self.last < self.latest_accepted(wall_ms)
 
     def next_upper_bound_ms(self, wall_ms: int) -> int:
-        """Return the ceiling to make durable now."""
+        """Return the upper bound that the caller should persist next, as Unix time."""
         return max(wall_ms, wall_ms_of(self.last) + 1) + limits.HLC_AHEAD_MS
 
-    def raise_upper_bound(self, ceiling_ms: int) -> None:
-        """Take note that `upper_bound_ms` is durable."""
-        self.upper_bound_ms = max(self.upper_bound_ms, ceiling_ms)
+    def raise_upper_bound(self, upper_bound_ms: int) -> None:
+        """Allow timestamps below `upper_bound_ms`, which the caller must already have persisted."""
+        self.upper_bound_ms = max(self.upper_bound_ms, upper_bound_ms)

@@ -1,19 +1,24 @@
-"""A record: a key and two last-writer-wins registers, and the one rule that merges them.
+"""The record, which is the stored state of one key, and the rule that merges two records.
 
-The first register is the value (or a tombstone), the second the expiry (or none). Each carries the
-stamp of the write that set it: `time`, a Hybrid Logical Clock reading (48 bits of wall-clock
-milliseconds above a 16-bit counter), and `writer`, 64 random bits of whoever stamped it. The pair
-is unique and totally ordered. Put and delete write both registers with one stamp; changing an
-expiry writes only the second, keeping a TTL only the first. A register never written has stamp 0.
+A record consists of a key and two last-writer-wins registers. The first register holds the value or
+a tombstone, and the second holds the optional expiry. See Shapiro et al., "A comprehensive study of
+CRDTs" (2011), section 3.2.1 (LWW-Register).
 
-Why two registers: a sliding TTL must neither rewrite the value nor bring an older value back over a
-newer one. Shapiro et al., "A comprehensive study of CRDTs" (2011), section 3.2.1 (LWW-Register).
+Each register carries the *stamp* of the write that set it. A stamp is the version of a write: an
+HLC timestamp (see `core/hlc.py`) plus a writer ID, which is a random 64-bit number that identifies
+the node or client that assigned the timestamp. Stamps are unique and totally ordered. A register
+that was never written has the stamp 0.
 
-Rows: where a record lies in a data directory, and what may be found there.
+Put and delete write both registers with the same stamp. Changing the expiry writes only the expiry
+register, and a put that keeps the TTL writes only the value register. The registers are separate
+because extending a TTL must neither rewrite the value nor replace a newer value with an older one.
+
+A *row* is the result of looking up a key in storage: a record, None if the key is absent, or
+`CORRUPT`.
 """
 
 from collections.abc import Iterable
-from struct import Struct as Layout
+from struct import Struct as BinaryFormat
 from typing import Final
 
 from msgspec import Struct
@@ -21,18 +26,18 @@ from xxhash import xxh3_64_intdigest
 
 NO_EXPIRY: Final = 0
 
-_pack_header = Layout("<QQQQQIB").pack
+_pack_header = BinaryFormat("<QQQQQIB").pack
 
 
 class Record(Struct, frozen=True, gc=False):
-    """One key's state on one replica. Equal stamps mean equal content."""
+    """The state of one key on one replica. Records with equal stamps have equal content."""
 
     key: bytes
-    value: bytes | None  # None: a tombstone
-    value_time: int  # uint64 HLC; 0: never written
+    value: bytes | None  # None is a tombstone.
+    value_time: int  # HLC timestamp (uint64), or 0 if the register was never written
     value_writer: int  # uint64
-    expiry_ms: int  # absolute, wall clock; 0: no expiry
-    expiry_time: int  # uint64 HLC; 0: never written
+    expiry_ms: int  # Unix time in milliseconds, or 0 if the key does not expire
+    expiry_time: int  # HLC timestamp (uint64), or 0 if the register was never written
     expiry_writer: int  # uint64
     checksum: int  # uint64, xxh3_64 over all of the above
 
@@ -46,38 +51,47 @@ def compute_checksum(
     expiry_time: int,
     expiry_writer: int,
 ) -> int:
-    """Return the xxh3_64 over a record's fields; lengths and the tombstone mark are part of it."""
+    """Return the xxh3_64 hash of a record's fields.
+
+    The hash also covers the length of the key and a tombstone flag, so that it distinguishes a
+    tombstone from an empty value and detects a shifted boundary between key and value.
+    """
     if value is None:
-        head = _pack_header(
+        header = _pack_header(
             value_time, value_writer, expiry_ms, expiry_time, expiry_writer, len(key), 0
         )
-        return xxh3_64_intdigest(head + key)
-    head = _pack_header(
+        return xxh3_64_intdigest(header + key)
+    header = _pack_header(
         value_time, value_writer, expiry_ms, expiry_time, expiry_writer, len(key), 1
     )
-    return xxh3_64_intdigest(head + key + value)
+    return xxh3_64_intdigest(header + key + value)
 
 
-def make_record(key: bytes, value: bytes | None, expiry_ms: int, time: int, writer: int) -> Record:
-    """Return a record whose two registers carry one stamp: what a put or a delete sends."""
-    checksum = compute_checksum(key, value, time, writer, expiry_ms, time, writer)
-    return Record(key, value, time, writer, expiry_ms, time, writer, checksum)
+def make_record(
+    key: bytes, value: bytes | None, expiry_ms: int, timestamp: int, writer: int
+) -> Record:
+    """Return the record of a put or a delete, which sets both registers with the same stamp."""
+    checksum = compute_checksum(key, value, timestamp, writer, expiry_ms, timestamp, writer)
+    return Record(key, value, timestamp, writer, expiry_ms, timestamp, writer, checksum)
 
 
-def make_value_record(key: bytes, value: bytes | None, time: int, writer: int) -> Record:
-    """Return a record with only its value register: what a put that keeps the TTL sends."""
-    checksum = compute_checksum(key, value, time, writer, 0, 0, 0)
-    return Record(key, value, time, writer, 0, 0, 0, checksum)
+def make_value_record(key: bytes, value: bytes | None, timestamp: int, writer: int) -> Record:
+    """Return the record of a put that keeps the TTL, which sets only the value register."""
+    checksum = compute_checksum(key, value, timestamp, writer, 0, 0, 0)
+    return Record(key, value, timestamp, writer, 0, 0, 0, checksum)
 
 
-def make_expiry_record(key: bytes, expiry_ms: int, time: int, writer: int) -> Record:
-    """Return a record with only its expiry register: what expire and persist send."""
-    checksum = compute_checksum(key, None, 0, 0, expiry_ms, time, writer)
-    return Record(key, None, 0, 0, expiry_ms, time, writer, checksum)
+def make_expiry_record(key: bytes, expiry_ms: int, timestamp: int, writer: int) -> Record:
+    """Return the record of an expire or persist request, which sets only the expiry register."""
+    checksum = compute_checksum(key, None, 0, 0, expiry_ms, timestamp, writer)
+    return Record(key, None, 0, 0, expiry_ms, timestamp, writer, checksum)
 
 
 def is_intact(record: Record) -> bool:
-    """Say whether the checksum fits the content; verified on arrival and on every disk read."""
+    """Return True if the record's checksum matches its content.
+
+    Nodes check this whenever they receive a record or read one from disk.
+    """
     return record.checksum == compute_checksum(
         record.key,
         record.value,
@@ -90,9 +104,10 @@ def is_intact(record: Record) -> bool:
 
 
 def make_digest(record: Record) -> Record:
-    """Return a record that says which one this is: its checksum stands in the value's place.
+    """Return a small record that identifies `record`, for use in a digest read.
 
-    It has the stamps of the other and a checksum of its own, so that it is verified like any.
+    The digest has the same key, stamps and expiry, but its value is the checksum of the original.
+    It has a valid checksum of its own, so it can be verified like any other record.
     """
     value = record.checksum.to_bytes(8, "little")
     value_stamp = record.value_time, record.value_writer
@@ -102,10 +117,13 @@ def make_digest(record: Record) -> Record:
 
 
 def merge(a: Record, b: Record) -> Record:
-    """Return each register at the newer stamp: commutative, associative, idempotent.
+    """Merge two records of the same key by taking each register from the one with the newer stamp.
 
-    Stamps are unique, so equal stamps with different content are somebody's bug; the greater
-    content then wins, so that the replicas still agree.
+    The merge is commutative, associative and idempotent. If the result equals one of the arguments,
+    that same object is returned.
+
+    Stamps are unique, so equal stamps with different content can only result from a bug in a
+    writer. In that case the greater content wins, so that the replicas still converge.
     """
     a_value = (a.value_time, a.value_writer)
     b_value = (b.value_time, b.value_writer)
@@ -142,7 +160,7 @@ def merge(a: Record, b: Record) -> Record:
 
 
 def covers(a: Record, b: Record) -> bool:
-    """Say whether `a` holds each register of `b` at its stamp or a newer one."""
+    """Return True if both registers of `a` are at least as new as those of `b`."""
     return (a.value_time, a.value_writer) >= (b.value_time, b.value_writer) and (
         a.expiry_time,
         a.expiry_writer,
@@ -150,9 +168,14 @@ def covers(a: Record, b: Record) -> bool:
 
 
 def keep_above(record: Record, fence: int) -> Record | None:
-    """Return the record without the registers whose time is at or below `fence` (a reading).
+    """Return the record with only those registers whose timestamp is above `fence`.
 
-    None where nothing is left of it.
+    Args:
+        record: The record to filter.
+        fence: An HLC timestamp, usually a GC fence or a GC watermark.
+
+    Returns:
+        The same object if no register had to be removed, and None if no register is left.
     """
     value_above, expiry_above = record.value_time > fence, record.expiry_time > fence
     if (value_above or not record.value_time) and (expiry_above or not record.expiry_time):
@@ -166,28 +189,32 @@ def keep_above(record: Record, fence: int) -> Record | None:
     return None
 
 
-def is_purgeable(record: Record, floor: int) -> bool:
-    """Say whether nobody needs the record any more once `floor` (a reading) holds on all replicas.
+def is_purgeable(record: Record, watermark: int) -> bool:
+    """Return True if tombstone GC may remove the record, given this GC watermark.
 
-    Both registers are at or below the floor, and it is a tombstone or expired by the floor's wall
-    clock: never a matter of when somebody looks.
+    A record is purgeable if both registers are at or below `watermark` (an HLC timestamp), and it
+    is a tombstone or had expired by the wall-clock time of the watermark. The result does not
+    depend on the current time, so it is the same on all replicas.
     """
-    if not floor or record.value_time > floor or record.expiry_time > floor:
-        return False  # without a floor (0) not even what was never written: replicas compare rows
-    return record.value is None or is_expired(record, floor >> 16)
+    if not watermark or record.value_time > watermark or record.expiry_time > watermark:
+        # Without a watermark, even a record with stamp 0 is kept, because replicas compare their
+        # rows.
+        return False
+    return record.value is None or is_expired(record, watermark >> 16)
 
 
 def is_expired(record: Record, now_ms: int) -> bool:
-    """Say whether the deadline has passed; a value written after its deadline has none.
+    """Return True if the record's expiry time has passed.
 
-    `now_ms` is the wall clock in milliseconds, trusted by the caller.
+    An expiry does not apply to a value that was written at or after the expiry time. `now_ms` is
+    the Unix time in milliseconds; the caller must take it from a clock that is in sync.
     """
     expiry_ms = record.expiry_ms
     return expiry_ms != NO_EXPIRY and record.value_time >> 16 < expiry_ms <= now_ms
 
 
 def is_live(record: Record | None, now_ms: int) -> bool:
-    """Say whether a reader may see the value: written, not a tombstone, not expired."""
+    """Return True if the record exists, is not a tombstone, and has not expired."""
     return record is not None and record.value is not None and not is_expired(record, now_ms)
 
 
@@ -199,7 +226,7 @@ RowKey = tuple[int, int, bytes]  # keyspace id, group, key
 
 
 class Corrupt(Struct, frozen=True):
-    """Stands for a row whose content fails its checksum."""
+    """Placeholder for a stored row that failed its checksum."""
 
 
 CORRUPT: Final = Corrupt()
@@ -207,14 +234,15 @@ Row = Record | Corrupt | None
 
 
 def take_rows(rows: Iterable[Row], bytes_max: int) -> list[Row]:
-    """Return the first rows whose values have so many bytes at most; one in any case.
+    """Return the leading rows whose values total at most `bytes_max`, but at least one row.
 
-    Takes no more of `rows` than one beyond them: each may have to be read.
+    This consumes at most one more item of `rows` than it returns, because producing an item may
+    require a disk read.
     """
-    found: list[Row] = []
+    taken: list[Row] = []
     for row in rows:
         bytes_max -= len(row.value or b"") if isinstance(row, Record) else 0
-        if found and bytes_max < 0:
+        if taken and bytes_max < 0:
             break
-        found.append(row)
-    return found
+        taken.append(row)
+    return taken

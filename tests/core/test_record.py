@@ -90,8 +90,8 @@ def test_merge_returns_an_argument_itself_where_one_holds_the_result(a: Record, 
 
 
 def test_greater_writer_wins_on_equal_time() -> None:
-    low = make_record(KEY, b"low", 0, time=5, writer=1)
-    high = make_record(KEY, b"high", 0, time=5, writer=2)
+    low = make_record(KEY, b"low", 0, timestamp=5, writer=1)
+    high = make_record(KEY, b"high", 0, timestamp=5, writer=2)
     assert merge(low, high).value == b"high"
 
 
@@ -104,16 +104,16 @@ def test_on_equal_stamps_a_value_beats_a_tombstone_and_greater_content_the_lesse
 
 
 def test_a_sliding_expiry_does_not_bring_an_older_value_back() -> None:
-    old = make_record(KEY, b"old", 1000, time=1, writer=1)
-    new = make_record(KEY, b"new", 0, time=2, writer=1)
-    slid = merge(old, make_expiry_record(KEY, 9000, time=3, writer=1))
+    old = make_record(KEY, b"old", 1000, timestamp=1, writer=1)
+    new = make_record(KEY, b"new", 0, timestamp=2, writer=1)
+    slid = merge(old, make_expiry_record(KEY, 9000, timestamp=3, writer=1))
     merged = merge(slid, new)
     assert (merged.value, merged.expiry_ms) == (b"new", 9000)
 
 
 def test_a_put_that_keeps_the_ttl_leaves_the_expiry_register_alone() -> None:
-    old = make_record(KEY, b"old", 1000, time=1, writer=1)
-    merged = merge(old, make_value_record(KEY, b"new", time=2, writer=1))
+    old = make_record(KEY, b"old", 1000, timestamp=1, writer=1)
+    merged = merge(old, make_value_record(KEY, b"new", timestamp=2, writer=1))
     assert (merged.value, merged.expiry_ms, merged.expiry_time) == (b"new", 1000, 1)
 
 

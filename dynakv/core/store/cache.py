@@ -1,29 +1,32 @@
-"""The record cache of a node: the newest rows that STORE has reported, bounded in bytes.
+"""A node's in-memory cache of recently used records, limited in bytes.
 
-It is filled only from STORE replies, so nothing is served from it that was not on disk. Also a key
-that is known to be absent is an entry.
+The cache is filled only from the results of storage operations, so it never serves data that has
+not been on disk. It also caches the absence of a key.
 
-Eviction is by marking (Borodin and El-Yaniv, "Online Computation and Competitive Analysis", 1998,
-chapter 3): an entry that is used is marked, only unmarked ones go, and when none of them is left
-the marks end, but for the newest. That approximates LRU, and a hit is one look into one table,
-where LRU also relinks a list that no cache of the processor holds. What is used often is marked
-early, so the unmarked go last one first, and of the keyspace that has most of them.
+Eviction uses a marking algorithm (Borodin and El-Yaniv, "Online Computation and Competitive
+Analysis", 1998, chapter 3). Using an entry marks it, and only unmarked entries are evicted. When no
+unmarked entry is left, all marks except the newest are cleared. This approximates LRU, but a hit
+costs a single dict lookup, whereas LRU also has to relink a list, which causes CPU cache misses.
+Frequently used entries are marked early, so entries are evicted in reverse order of marking, from
+the keyspace that has the most unmarked entries.
 
-What makes it hard is order. Reads and writes run beside each other, so a read reply may show a row
-older than a write that was reported before it, or newer than one that is reported after it. Three
-rules keep every entry at least as new as all that STORE has reported for its key:
+Storage reads and writes run concurrently. A read result may therefore be older than a write result
+that arrived before it, or newer than one that arrives after it. Three rules keep every entry at
+least as new as everything that storage has reported for its key:
 
-* Rows only grow (`record.merge`), so of two records of one key the one that covers the other is
-  the newer, whichever was reported first; an entry never goes back.
-* Where there is no entry to compare with, a read reply is not taken if a write of its key was
-  reported since the read was asked. For that, and only while reads are outstanding, writes are
-  numbered and the last number of each written key is remembered; a read knows the number at which
-  it was asked.
-* A row that was collected breaks the growth, so `invalidate` counts as a write, and a reply that is
-  newer than its entry but may be older than a write removes the entry rather than replace it.
+* Rows only move forward (`record.merge`). Of two records of one key, the one that covers the other
+  is the newer, regardless of which was reported first. An entry is never replaced by an older
+  record.
+* If there is no entry to compare with, a read result is cached only if no write of its key has
+  completed since the read started. To detect that, the cache numbers the writes while reads are in
+  flight and stores the last number for each written key. A read's *ticket* is the write number at
+  the time it started.
+* Purging a row breaks the first rule, so `invalidate` counts as a write. A read result that is
+  newer than the entry, but may be older than a write, evicts the entry instead of replacing it.
 
-Rejected: a version per key (costs memory for every key ever written), and dropping all replies
-when anything was written meanwhile (nothing would be cached under steady writes).
+Two alternatives were rejected. A version per key costs memory for every key ever written.
+Discarding every read result that overlapped any write would cache nothing under a steady write
+load.
 """
 
 from collections import defaultdict
@@ -38,28 +41,32 @@ from dynakv.core.store.operations import Corrupt, Row
 
 
 class Miss(Enum):
-    """The type of MISS."""
+    """The type of the `MISS` sentinel."""
 
     MISS = "miss"
 
 
-MISS: Final = Miss.MISS  # the cache does not know; None: it knows that there is no record
+# The key is not cached. In contrast, None means that the key is known to be absent.
+MISS: Final = Miss.MISS
 
 ENTRY_OVERHEAD_BYTES: Final = 640
-"""What an entry costs beside its key and value in CPython 3.11 on 64 bits: a Record and its five
-large integers, two bytes headers and its place in a dict, about 450 together; the rest is
-slack for tables that just grew or shrank. An entry without a record counts the same."""
+"""The memory that an entry uses in addition to its key and value, in 64-bit CPython 3.11.
 
-ENTRY_SHARE: Final = 8  # a larger part of the cache than 1/8 is no entry: it would evict thousands
+The Record, its five large integers, two bytes headers and the dict slot take about 450 bytes. The
+rest is slack for dicts that have just grown or shrunk. An entry for an absent key counts the same.
+"""
 
-_Entries = defaultdict[int, dict[bytes, Record | None]]  # by keyspace, as they were marked
+# An entry larger than 1/8 of the cache is not stored, because it would evict thousands of others.
+ENTRY_SHARE: Final = 8
+
+_Entries = defaultdict[int, dict[bytes, Record | None]]  # by keyspace, in order of marking
 
 
 class RecordCache:
-    """Records by keyspace id and key. `hits` and `misses` only ever rise.
+    """A cache of records by keyspace ID and key. `hits` and `misses` are cumulative counters.
 
-    Invariant: bytes_used <= bytes_max, counted with ENTRY_BYTES per entry; no key is both marked
-    and unmarked.
+    Invariants: `bytes_used <= bytes_max`, where each entry also counts `ENTRY_OVERHEAD_BYTES`. No
+    key is both marked and unmarked.
     """
 
     __slots__ = (
@@ -76,17 +83,17 @@ class RecordCache:
     )
 
     def __init__(self, bytes_max: int) -> None:
-        """Begin empty; with `bytes_max` 0 nothing is ever kept."""
+        """Create an empty cache. A `bytes_max` of 0 disables caching."""
         self.bytes_max = bytes_max
         self.bytes_used = 0
         self.hits = 0
         self.misses = 0
         self._marked: _Entries = defaultdict(dict)
         self._unmarked: _Entries = defaultdict(dict)
-        self._reads = 0  # reads asked and not yet ended
-        self._writes = 0  # number of the last write; counts on only while reads are outstanding
-        self._written: dict[tuple[int, bytes], int] = {}  # the last write of each key
-        # reads asked before this write can no longer be compared with `_written`
+        self._reads = 0  # the number of storage reads in flight
+        self._writes = 0  # the last write number; it advances only while reads are in flight
+        self._written: dict[tuple[int, bytes], int] = {}  # the last write number of each key
+        # Tickets below this number can no longer be checked against `_written`.
         self._ticket_min = 0
 
     def __len__(self) -> int:
@@ -94,7 +101,7 @@ class RecordCache:
         return sum(map(len, [*self._marked.values(), *self._unmarked.values()]))
 
     def get(self, keyspace: int, key: bytes) -> Record | Miss | None:
-        """Return the record, None where there certainly is none, or MISS."""
+        """Return the cached record, None if the key is known to be absent, or `MISS`."""
         row = self._touch(keyspace, key)
         if row is MISS:
             self.misses += 1
@@ -103,7 +110,7 @@ class RecordCache:
         return row
 
     def get_all(self, keyspace: int, keys: list[bytes]) -> tuple[list[Record | Miss | None], int]:
-        """Return what `get` says of each key, only faster, and how many are MISS."""
+        """Return the result of `get` for each key, and the number of misses."""
         rows = list(map(self._marked[keyspace].get, keys, repeat(MISS)))
         missed = 0
         for i in compress(count(), map(is_, rows, repeat(MISS))):
@@ -114,21 +121,24 @@ class RecordCache:
         return rows, missed
 
     def apply_write(self, keyspace: int, key: bytes, row: Row) -> None:
-        """Take the row that a completed write left behind; a damaged one is not kept."""
+        """Update the cache with the row that a completed write left on disk.
+
+        If the row was removed or is corrupt, the entry is evicted.
+        """
         if self._reads:
             self._record_write((keyspace, key))
         if not isinstance(row, Record):
             self._evict(keyspace, key)
             return
         old = self._touch(keyspace, key)
-        # A read may have shown what a write still unreported has made of the row.
+        # The entry may be newer than this row, if a read has already seen a later write.
         if old is MISS or old is None or old.value_time < row.value_time or not covers(old, row):
             self._insert(keyspace, key, old, row)
         elif _conflicts(old, row):
             self._evict(keyspace, key)
 
     def apply_writes(self, keyspace: int, rows: list[Record]) -> None:
-        """Take the rows that a completed write left behind; as `apply_write` for each, only faster."""
+        """Do the same as `apply_write` for each row, with a fast path for cached keys."""
         marked = self._marked[keyspace]
         for row in rows:
             old = None if self._reads else marked.get(row.key)
@@ -139,24 +149,30 @@ class RecordCache:
                     marked[row.key] = row
                     continue
             self.apply_write(keyspace, row.key, row)
-            marked = self._marked[keyspace]  # the marks may have ended
+            marked = self._marked[keyspace]  # Eviction may have cleared the marks.
 
     def invalidate(self, keyspace: int, key: bytes) -> None:
-        """Drop what is known of a key whose row was removed from the disk."""
+        """Evict the entry of a key whose row was removed from disk."""
         self.apply_write(keyspace, key, None)
 
     def drop(self, keyspace: int) -> None:
-        """Forget all keys of a keyspace whose id is never used again. O(entries)."""
+        """Evict all entries of a dropped keyspace, whose ID is never reused. Takes O(entries)."""
         for entries in (self._marked, self._unmarked):
             self.bytes_used -= sum(starmap(_size, entries.pop(keyspace, {}).items()))
 
     def begin_read(self) -> int:
-        """Return a ticket for a read that is asked now; each must be ended once."""
+        """Register the start of a storage read and return its ticket.
+
+        The caller must pass each ticket to `end_read` exactly once.
+        """
         self._reads += 1
         return self._writes
 
     def fill(self, ticket: int, keyspace: int, key: bytes, row: Row) -> None:
-        """Take a row that the read of this ticket found; call it before `end_read`."""
+        """Cache a row that the read with this ticket returned, unless it may be stale.
+
+        Call this before `end_read`.
+        """
         if isinstance(row, Corrupt):
             self._evict(keyspace, key)
             return
@@ -171,22 +187,22 @@ class RecordCache:
             self._evict(keyspace, key)
 
     def end_read(self, ticket: int) -> None:
-        """Take note that the read of this ticket has replied, whatever it replied."""
+        """Register that the read with this ticket has finished, successfully or not."""
         assert self._reads > 0
         assert ticket <= self._writes
         self._reads -= 1
         if not self._reads:
             self._written.clear()
 
-    def _record_write(self, where: tuple[int, bytes]) -> None:
+    def _record_write(self, cache_key: tuple[int, bytes]) -> None:
         self._writes += 1
-        self._written[where] = self._writes
+        self._written[cache_key] = self._writes
         if len(self._written) > limits.WRITTEN_KEYS_MAX:
             self._written.clear()
             self._ticket_min = self._writes
 
     def _touch(self, keyspace: int, key: bytes) -> Record | Miss | None:
-        """Return the entry of a key, which is marked from now on."""
+        """Mark the entry of a key as used and return it."""
         marked = self._marked[keyspace]
         row = marked.get(key, MISS)
         if row is MISS:
@@ -198,7 +214,10 @@ class RecordCache:
     def _insert(
         self, keyspace: int, key: bytes, old: Record | Miss | None, row: Record | None
     ) -> None:
-        """Set the entry, of which `_touch` just said `old`, and evict what is beyond the bound."""
+        """Set the entry of a key, and evict others until the cache is within its limit.
+
+        `old` is the value that `_touch` has just returned for this key.
+        """
         size = _size(key, row)
         if size * ENTRY_SHARE > self.bytes_max:
             self._evict(keyspace, key)
@@ -213,7 +232,11 @@ class RecordCache:
                 self.bytes_used -= _size(*entries.popitem())
 
     def _clear_marks(self) -> None:
-        """Unmark all but the newest entries: a write that they must outlast may be unreported."""
+        """Unmark all entries except the newest ones.
+
+        A new entry may be ahead of a write whose result has not arrived yet. It must stay cached
+        until then, or the older row of that write would take its place.
+        """
         self._unmarked, self._marked = self._marked, defaultdict(dict)
         for keyspace, entries in self._unmarked.items():
             spared = min(len(entries) // ENTRY_SHARE, limits.WRITTEN_KEYS_MAX)
@@ -225,9 +248,10 @@ class RecordCache:
 
 
 def _conflicts(old: Record, row: Record) -> bool:
-    """Say whether two records have the same stamps and are not the same: a client reused one.
+    """Return True if two records have equal stamps but different content.
 
-    The disk knows which of them counts; `old` covers `row`.
+    This happens when a client reuses a stamp, and only the disk can tell which of them won. The
+    caller has already checked that `old` covers `row`.
     """
     return old.checksum != row.checksum and covers(row, old)
 

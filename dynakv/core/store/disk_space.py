@@ -1,10 +1,13 @@
-"""How full a disk may become: the reserve that stays free, and what is taken where it does not.
+"""Decide which writes a node accepts when its disk is running out of space.
 
-A node needs room that no client fills: for two segments of the batch log, SQLite's write-ahead log,
-and what both bring into the database, also when it starts after a crash. That is so many bytes on
-any disk, so a small one keeps a larger share free. Below the reserve a node takes what only
-deletes, since that makes room. But each deletion of a key that was not there leaves a row, so below
-half of the reserve it takes nothing at all.
+A node keeps a reserve of free space that client writes cannot use. It needs that space for two
+segments of the commit log, for SQLite's write-ahead log, and for flushing both into the database,
+also when it restarts after a crash. This amount is the same on every disk, so a small disk reserves
+a larger fraction.
+
+With less free space than the reserve, the node accepts only deletes, because they free space.
+Deleting an absent key adds a tombstone, however, so with less than half of the reserve the node
+accepts no writes at all.
 """
 
 from enum import IntEnum
@@ -13,37 +16,42 @@ from dynakv import limits
 
 
 class DiskUsage(IntEnum):
-    """What a disk still takes."""
+    """The fill level of a node's disk, which determines the writes that the node accepts."""
 
-    NORMAL = 0  # everything
-    ALMOST_FULL = 1  # what only deletes
-    FULL = 2  # nothing
+    NORMAL = 0  # All writes are accepted.
+    ALMOST_FULL = 1  # Only deletes are accepted.
+    FULL = 2  # No writes are accepted.
 
     @property
     def description(self) -> str:
-        """What to tell whoever was refused."""
-        taken = "nothing, not even deletions" if self is DiskUsage.FULL else "only deletions"
-        return f"is nearly full and takes {taken}: make room there"
+        """The text that follows "the disk of node X" in the error for a rejected write."""
+        accepted = "no writes, not even deletes" if self is DiskUsage.FULL else "only deletes"
+        return f"is nearly full and accepts {accepted}. Free some disk space on that node."
 
-    def accepts_write(self, *, deletions: bool) -> bool:
-        """Say whether such a disk takes a write that only deletes, or one that does not."""
-        return self < (DiskUsage.FULL if deletions else DiskUsage.ALMOST_FULL)
-
-
-def reserve_bytes(whole: int) -> int:
-    """Return how much stays free of a disk with so many bytes."""
-    share = int(whole * limits.DISK_RESERVE_SHARE)
-    return min(max(share, limits.DISK_RESERVE_BYTES), int(whole * limits.DISK_RESERVE_SHARE_MAX))
+    def accepts_write(self, *, deletes_only: bool) -> bool:
+        """Return True if a write is accepted. `deletes_only` is True if the write only deletes."""
+        return self < (DiskUsage.FULL if deletes_only else DiskUsage.ALMOST_FULL)
 
 
-def classify_disk_usage(free: int, whole: int, before: DiskUsage = DiskUsage.NORMAL) -> DiskUsage:
-    """Return how full a disk is of whose `whole` bytes so many are free.
+def reserve_bytes(total_bytes: int) -> int:
+    """Return the number of bytes to keep free on a disk of this size."""
+    share = int(total_bytes * limits.DISK_RESERVE_SHARE)
+    return min(
+        max(share, limits.DISK_RESERVE_BYTES), int(total_bytes * limits.DISK_RESERVE_SHARE_MAX)
+    )
 
-    One that was fuller `before` has to get some room to spare: logs come and go.
+
+def classify_disk_usage(
+    free_bytes: int, total_bytes: int, previous: DiskUsage = DiskUsage.NORMAL
+) -> DiskUsage:
+    """Return the usage level of a disk, given its free and total bytes.
+
+    To return to a lower level than `previous`, the disk needs 25 % more free space than that
+    level's threshold. This keeps the level from flapping as log files are created and deleted.
     """
-    reserve = reserve_bytes(whole)
-    if free >= reserve + (reserve // 4 if before else 0):
+    reserve = reserve_bytes(total_bytes)
+    if free_bytes >= reserve + (reserve // 4 if previous else 0):
         return DiskUsage.NORMAL
     half = reserve // 2
-    enough = half + (half // 4 if before is DiskUsage.FULL else 0)
-    return DiskUsage.ALMOST_FULL if free >= enough else DiskUsage.FULL
+    threshold = half + (half // 4 if previous is DiskUsage.FULL else 0)
+    return DiskUsage.ALMOST_FULL if free_bytes >= threshold else DiskUsage.FULL

@@ -1,29 +1,33 @@
-"""Hash trees of a node's records, one per shard group, by which replicas find where they differ.
+"""Merkle trees over a node's records, one per shard group.
 
-A tree is two levels: LEAVES leaves and a root over them. A leaf is the xor of the digests of the
-records in its hash range, so one stored record changes one leaf, by what it was and what it is,
-and no order matters. Merkle (1987) with the set hash of Bellare and Micciancio (1997, section 5.1)
-at the leaves; xor is enough where nobody forges records, as replicas trust each other.
+Anti-entropy compares the trees of two replicas to find the records in which they differ.
 
-The digest of a record is its checksum: it covers key, value, both stamps and the expiry already,
-and was verified when the record arrived or was read. A hash over it and the stamps told no more
-records apart and cost 0.4 us of every write.
+A tree has two levels: `LEAVES` leaves and a root hash over them. A leaf is the XOR of the checksums
+of the records that hash to it. A write therefore updates one leaf from the old and the new record
+alone, and the order of writes does not matter. This is Merkle (1987) with the set hash of Bellare
+and Micciancio (1997, section 5.1) at the leaves. XOR is sufficient because replicas do not forge
+records.
 
-A record belongs to the leaf that the low bits of its key's own hash name. Not the bits of the token
-below those of the group: all keys of one hash tag share a token and would crowd one leaf. Without
-tags the hash is the token, whose top bits name the group, so the low bits are free.
+The checksum serves as the record's hash, because it already covers the key, the value, the expiry
+and both stamps, and was verified when the record was received or read. Hashing it again with the
+stamps distinguished no more records and cost 0.4 us per write.
 
-The leaves live in the node, not on disk (leaf rows in the transaction cost 31 % of write speed),
-and follow the before and after of every STORE reply. In an empty directory every group is known,
-and zero. After a restart on records a group is known if its leaves were flushed while it was at
-rest (`node/repair/merkle_checkpoint.py`); else it is unknown, has no root, and takes no part in
-anti-entropy until it was rebuilt from a scan (`node/repair/scrub.py`). A damaged row makes its
-group unknown, too: nobody can say what it last contributed.
+The low bits of the key's hash select the leaf. The token is not used for this, because all keys
+with the same hash tag share a token and would end up in one leaf. Without hash tags the hash equals
+the token, whose high bits select the group, so the low bits are independent of the group.
+
+The leaves are kept in memory and updated from the result of every storage write; storing them in
+each transaction reduced write throughput by 31 %. A group's tree is *known* if it matches the
+group's rows. In an empty data directory all trees are known and zero. After a restart, a tree is
+known only if it has a checkpoint (`node/repair/merkle_checkpoint.py`). Otherwise it has no root,
+and the group is left out of anti-entropy until a scan has rebuilt the tree
+(`node/repair/scrub.py`). A corrupt row also makes its tree unknown, because its contribution to the
+leaf can no longer be computed.
 """
 
 from array import array
 from collections.abc import Mapping
-from struct import Struct as Layout
+from struct import Struct as BinaryFormat
 from typing import Final, TypeAlias
 
 from xxhash import xxh3_64_intdigest
@@ -32,69 +36,72 @@ from dynakv.core.record import Record
 from dynakv.core.store.operations import CORRUPT, Row
 
 LEAVES: Final = 128
-"""Leaves of a group; a power of two and part of the protocol, since replicas compare leaves. A
-million keys in 256 groups are 32 keys a leaf; the leaves of a group are one message of 1 KiB, and
-those of a keyspace with 256 groups take 256 KiB of memory."""
+"""The number of leaves per shard group. It is a power of two and part of the peer protocol.
+
+With a million keys in 256 groups, a leaf covers about 32 keys. The leaves of one group make a 1 KiB
+message, and those of a keyspace with 256 groups take 256 KiB of memory.
+"""
 
 _LEAF_MASK = LEAVES - 1
 _ZERO = bytes(8 * LEAVES)
-_PACK = Layout(f"<{LEAVES}Q").pack
-_UNPACK = Layout(f"<{LEAVES}Q").unpack
+_PACK = BinaryFormat(f"<{LEAVES}Q").pack
+_UNPACK = BinaryFormat(f"<{LEAVES}Q").unpack
 
 Leaves: TypeAlias = "array[int]"
 
 
 def leaf_of(key: bytes) -> int:
-    """Return the leaf of a key within its group."""
+    """Return the index of the Merkle leaf that a key belongs to within its shard group."""
     return xxh3_64_intdigest(key) & _LEAF_MASK
 
 
 class MerkleTrees:
-    """The trees of all groups of all keyspaces, found by keyspace id and group.
+    """The Merkle trees of all shard groups on a node, by keyspace ID and group.
 
-    `drifts` counts groups whose leaves a rebuild found wrong although they counted as known.
+    `drifts` counts how often a rebuild found that a known tree did not match the rows.
     """
 
     __slots__ = ("_empty", "_invalidated", "_leaves", "_new_keyspaces", "_rebuilds", "drifts")
 
     def __init__(self, *, empty: bool) -> None:
-        """Begin on a directory in which no record was ever stored (`empty`), or on any other."""
+        """Create the trees. `empty` is True if no record was ever stored in the data directory."""
         self._empty = empty
-        # None: unknown. A group that was never touched is absent: zero if `_empty`, else unknown.
+        # None marks an unknown tree. A group without an entry has not been written since startup.
+        # Its tree is zero if the keyspace started empty, and unknown otherwise.
         self._leaves: dict[tuple[int, int], Leaves | None] = {}
         self._rebuilds: dict[tuple[int, int], _Rebuild] = {}
         self._invalidated: dict[tuple[int, int], None] = {}
-        # keyspaces of which no record can have been stored
+        # keyspaces created since startup, which had no rows before
         self._new_keyspaces: dict[int, None] = {}
         self.drifts = 0
 
     def update(self, keyspace: int, group: int, key: bytes, before: Row, after: Row) -> None:
-        """Follow one row of a STORE reply; rows in the order in which STORE wrote them."""
-        where = (keyspace, group)
-        leaves = self._leaves.get(where)
+        """Apply one row change to its tree. Calls must follow the order of the storage writes."""
+        group_id = (keyspace, group)
+        leaves = self._leaves.get(group_id)
         if leaves is None:
-            leaves = self._create_if_empty(where)
+            leaves = self._create_if_empty(group_id)
         if leaves is not None and before is not after:
-            if isinstance(after, Record) and before is None:  # by far the most frequent
+            if isinstance(after, Record) and before is None:  # by far the most common case
                 leaves[xxh3_64_intdigest(key) & _LEAF_MASK] ^= after.checksum
             else:
                 leaves[xxh3_64_intdigest(key) & _LEAF_MASK] ^= _leaf_delta(before, after)
         if before is CORRUPT or after is CORRUPT:
-            self._leaves[where] = None
-            self._invalidated[where] = None
-        if self._rebuilds and where in self._rebuilds:
-            self._update_rebuild(where, key, before, after)
+            self._leaves[group_id] = None
+            self._invalidated[group_id] = None
+        if self._rebuilds and group_id in self._rebuilds:
+            self._update_rebuild(group_id, key, before, after)
 
     def update_all(
         self, keyspace: int, groups: list[int], before: list[Record | None], after: list[Record]
     ) -> None:
-        """Follow intact rows of a STORE reply; as `update` for each, only faster."""
-        known = self._leaves.get
+        """Do the same as `update` for each row, but faster. None of the rows may be corrupt."""
+        get_leaves = self._leaves.get
         rebuilding = bool(self._rebuilds)
         for group, old, new in zip(groups, before, after, strict=True):
             if new is old:
                 continue
-            leaves = known((keyspace, group))
+            leaves = get_leaves((keyspace, group))
             if leaves is None or rebuilding:
                 self.update(keyspace, group, new.key, old, new)
             elif old is None:
@@ -103,68 +110,79 @@ class MerkleTrees:
                 leaves[xxh3_64_intdigest(new.key) & _LEAF_MASK] ^= old.checksum ^ new.checksum
 
     def invalidate(self, keyspace: int, group: int) -> None:
-        """Make a group unknown: its rows were found damaged, or changed behind our back."""
+        """Mark a tree as unknown, because its rows are corrupt or changed without `update`."""
         self._leaves[keyspace, group] = None
         self._invalidated[keyspace, group] = None
         self._rebuilds.pop((keyspace, group), None)
 
     def load_checkpoint(self, keyspace: int, group: int, leaves: list[int]) -> None:
-        """Make a group known by leaves that were flushed while nothing was written to it."""
+        """Set a group's tree from checkpointed leaves. The rows must not have changed since."""
         assert len(leaves) == LEAVES
         self._leaves[keyspace, group] = array("Q", leaves)
 
     def take_invalidated(self) -> list[tuple[int, int]]:
-        """Return the groups that became unknown since the last call."""
-        lost, self._invalidated = self._invalidated, {}
-        return list(lost)
+        """Return the groups whose trees have become unknown since the last call."""
+        invalidated, self._invalidated = self._invalidated, {}
+        return list(invalidated)
 
     def add_keyspace(self, keyspace: int) -> None:
-        """Take note of a new keyspace: none of its rows were stored before."""
+        """Register a newly created keyspace. It has no rows, so all its trees start as zero."""
         self._new_keyspaces[keyspace] = None
 
     def drop(self, keyspace: int) -> None:
-        """Let go of all groups of a keyspace whose id is never used again."""
+        """Discard the trees of a dropped keyspace, whose ID is never reused."""
         self._new_keyspaces.pop(keyspace, None)
         for trees in (self._leaves, self._rebuilds, self._invalidated):
-            for where in [where for where in trees if where[0] == keyspace]:
-                del trees[where]
+            for group_id in [group_id for group_id in trees if group_id[0] == keyspace]:
+                del trees[group_id]
 
     def is_known(self, keyspace: int, group: int) -> bool:
-        """Say whether the leaves stand for exactly the rows of the group."""
+        """Return True if the group's tree is known to match its stored rows."""
         return self._known_leaves(keyspace, group) is not None
 
     def root(self, keyspace: int, group: int) -> int | None:
-        """Return the hash over the group's leaves, alike on all replicas; None if unknown."""
+        """Return the group's root hash, or None if its tree is unknown.
+
+        Replicas with the same rows have the same root.
+        """
         leaves = self._known_leaves(keyspace, group)
         return None if leaves is None else xxh3_64_intdigest(_PACK(*leaves))
 
     def leaves(self, keyspace: int, group: int) -> list[int] | None:
-        """Return the group's LEAVES uint64 leaves as of now; None if unknown."""
+        """Return a copy of the `LEAVES` leaves of a group, or None if its tree is unknown."""
         leaves = self._known_leaves(keyspace, group)
         return None if leaves is None else leaves.tolist()
 
-    # --- rebuilding a group from a scan ------------------------------------------------------
+    # --- Rebuilding a tree from a scan -------------------------------------------------------
     #
-    # begin_rebuild; then pages in key order, each: ask STORE for the page, get its rows, wait for
-    # the replies of all writes asked before the page's reply (a write asked now that changes
-    # nothing serves as the mark, since writes are answered in order), add; at the end, finish.
-    # The wait is needed because a page, read beside the writer, may show a write before `update`
-    # reports it; counting that row now and its change later would count it twice.
+    # The caller calls `begin_rebuild`, scans the group in key order, and calls `finish_rebuild`.
+    # For each page of the scan, the caller must:
+    #
+    # 1. Read the page from storage.
+    # 2. Wait for the results of all writes that were submitted before the page arrived. Writes
+    #    complete in order, so an empty write can serve as a barrier.
+    # 3. Call `add_page`.
+    #
+    # Step 2 is needed because the scan runs concurrently with writes, so a page can contain a write
+    # that `update` has not seen yet. Without the wait, that write would be counted twice.
 
     def begin_rebuild(self, keyspace: int, group: int) -> None:
-        """Begin to compute the leaves of a group anew; what is known of it stays in use."""
+        """Start recomputing a group's tree from a scan. A known tree stays in use meanwhile."""
         self._rebuilds[keyspace, group] = _Rebuild()
 
     def is_rebuilding(self, keyspace: int, group: int) -> bool:
-        """Say whether a rebuild is under way; a damaged row or `invalidate` ends it."""
+        """Return True if a rebuild is in progress. A corrupt row or `invalidate` aborts it."""
         return (keyspace, group) in self._rebuilds
 
     def add_page(
         self, keyspace: int, group: int, rows: Mapping[bytes, Row], through: bytes | None
     ) -> bool:
-        """Count a page: all rows after the last page's `through` and up to this one (None: all).
+        """Add one page of the scan to a rebuild. The caller may then read the next page.
 
-        The next page may be asked from now on. False: the rebuild has ended early, begin again.
+        `rows` must hold all rows after the previous page's `through`, up to and including this
+        `through`. For the last page, `through` is None.
+
+        Returns False if the rebuild was aborted and must be started again.
         """
         rebuild = self._rebuilds.get((keyspace, group))
         if rebuild is None:
@@ -174,55 +192,60 @@ class MerkleTrees:
         return True
 
     def finish_rebuild(self, keyspace: int, group: int) -> bool:
-        """Use the new leaves from now on. False: the rebuild has ended early, begin again."""
-        where = (keyspace, group)
-        rebuild = self._rebuilds.pop(where, None)
+        """Replace the group's tree with the rebuilt one.
+
+        Returns False if the rebuild was aborted and must be started again.
+        """
+        group_id = (keyspace, group)
+        rebuild = self._rebuilds.pop(group_id, None)
         if rebuild is None:
             return False
         assert rebuild.complete
         old = self._known_leaves(keyspace, group)
-        # What is damaged is missing from the new leaves, and no drift.
+        # Corrupt rows are missing from the new leaves, so that difference is not a drift.
         self.drifts += old is not None and old != rebuild.leaves and not rebuild.found_corrupt
-        self._leaves[where] = rebuild.leaves
+        self._leaves[group_id] = rebuild.leaves
         return True
 
-    def _update_rebuild(self, where: tuple[int, int], key: bytes, before: Row, after: Row) -> None:
-        rebuild = self._rebuilds[where]
+    def _update_rebuild(
+        self, group_id: tuple[int, int], key: bytes, before: Row, after: Row
+    ) -> None:
+        rebuild = self._rebuilds[group_id]
         if not rebuild.is_counted(key):
             rebuild.changed[key] = after
         elif before is CORRUPT or after is CORRUPT:
-            del self._rebuilds[where]
+            del self._rebuilds[group_id]
         else:
             rebuild.leaves[leaf_of(key)] ^= _leaf_delta(before, after)
 
     def _known_leaves(self, keyspace: int, group: int) -> "Leaves | None":
-        where = (keyspace, group)
-        leaves = self._leaves.get(where)
-        if leaves is None and where not in self._leaves and self._starts_empty(keyspace):
+        group_id = (keyspace, group)
+        leaves = self._leaves.get(group_id)
+        if leaves is None and group_id not in self._leaves and self._starts_empty(keyspace):
             return _zero_leaves()
         return leaves
 
-    def _create_if_empty(self, where: tuple[int, int]) -> "Leaves | None":
-        if where not in self._leaves and self._starts_empty(where[0]):
-            self._leaves[where] = _zero_leaves()
-        return self._leaves.get(where)
+    def _create_if_empty(self, group_id: tuple[int, int]) -> "Leaves | None":
+        if group_id not in self._leaves and self._starts_empty(group_id[0]):
+            self._leaves[group_id] = _zero_leaves()
+        return self._leaves.get(group_id)
 
     def _starts_empty(self, keyspace: int) -> bool:
         return self._empty or keyspace in self._new_keyspaces
 
 
 class _Rebuild:
-    """A group's leaves in the making."""
+    """The partial leaves of a Merkle tree that is being rebuilt from a scan."""
 
     __slots__ = ("changed", "complete", "found_corrupt", "leaves", "through")
 
     def __init__(self) -> None:
         self.leaves = _zero_leaves()
-        self.through: bytes | None = None  # keys up to this one are counted; None: none yet
-        self.complete = False  # all keys are counted
-        self.found_corrupt = False  # some row was, and is not counted
-        # What became of keys not yet counted that were written since the last page was counted:
-        # at least as new as what the outstanding page shows of them.
+        self.through: bytes | None = None  # the last key counted so far, if any
+        self.complete = False  # True once all keys are counted
+        self.found_corrupt = False  # True if the scan skipped a corrupt row
+        # The latest rows of the uncounted keys that were written since the last page was added.
+        # They are at least as new as the rows in the page that is being read.
         self.changed: dict[bytes, Row] = {}
 
     def is_counted(self, key: bytes) -> bool:
@@ -233,25 +256,26 @@ class _Rebuild:
         self.complete = through is None
         changed = {key: row for key, row in self.changed.items() if self.is_counted(key)}
         for key, row in {**rows, **changed}.items():
-            if isinstance(row, Record):  # a damaged row counts nothing: the replicas shall differ
+            # Corrupt rows are left out, so that anti-entropy sees a difference.
+            if isinstance(row, Record):
                 self.leaves[leaf_of(key)] ^= row.checksum
             elif row is CORRUPT:
                 self.found_corrupt = True
-        self.changed = {}  # beyond `through` the next page, asked later, shows them
+        self.changed = {}  # The next page is read later, so it includes the remaining changes.
 
 
 def pack(leaves: list[int]) -> bytes:
-    """Return the leaves of a group as they are kept on disk."""
+    """Serialise a group's leaves for a checkpoint on disk."""
     return _PACK(*leaves)
 
 
 def unpack(packed: bytes) -> list[int]:
-    """Return the leaves of `pack`; 8 * LEAVES bytes."""
+    """Deserialise the `8 * LEAVES` bytes that `pack` returned."""
     return list(_UNPACK(packed))
 
 
 def root_of(packed: bytes) -> int:
-    """Return the root over packed leaves."""
+    """Return the Merkle root hash of leaves that were serialised with `pack`."""
     return xxh3_64_intdigest(packed)
 
 
@@ -260,6 +284,6 @@ def _zero_leaves() -> Leaves:
 
 
 def _leaf_delta(before: Row, after: Row) -> int:
-    """Return what a leaf is to be xored with; neither row is damaged."""
-    change = after.checksum if isinstance(after, Record) else 0
-    return change ^ before.checksum if isinstance(before, Record) else change
+    """Return the value to XOR into a leaf when a row changes from `before` to `after`."""
+    delta = after.checksum if isinstance(after, Record) else 0
+    return delta ^ before.checksum if isinstance(before, Record) else delta

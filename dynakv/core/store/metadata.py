@@ -1,9 +1,12 @@
-"""Names of facts: small durable values that a node keeps in memory as a whole
-(`PersistedState.metadata`).
+"""The keys of a node's metadata entries, which are small durable values outside any keyspace.
 
-A name is a kind and what it is about, joined by slashes; the value is MessagePack of whatever the
-sub-machine that owns the kind says. Facts are few (some per shard group, some per peer) and small
-(at most a few kibibytes): what is large or many is a record, or has a table of its own.
+A node loads all entries at startup (`PersistedState.metadata`) and writes them with the
+`PutMetadata` operation. A key consists of a kind and, where needed, a shard group or a peer, joined
+by slashes. The subsystem that owns a kind defines the format of its values, which is usually
+MessagePack.
+
+There are only a few entries per shard group and per peer, and each is at most a few KiB. Larger or
+more numerous data is stored in records or in a table of its own.
 """
 
 from collections.abc import Iterable, Iterator, Mapping
@@ -13,41 +16,55 @@ from msgspec import msgpack
 
 from dynakv.core.topology.layout import Keyspace, Layout
 
-# of a group: its hash tree's leaves, flushed while nothing was written
+# Per group: the leaves of its Merkle tree, saved while the group received no writes.
 MERKLE_CHECKPOINT: Final = "clean"
-GC_STATE: Final = "cut"  # of a group: its fence and its floor
-RECOVERING: Final = "recovering"  # of a group: what it must merge before it answers again
-# Of a hidden keyspace of hints whose keyspace was dropped, with how many groups it has in the place
-# of a group: its rows are being removed.
+GC_STATE: Final = "cut"  # Per group: its GC fence and GC watermark.
+# Per group: it must be repaired from other replicas before it serves reads again.
+RECOVERING: Final = "recovering"
+# Per system keyspace of hints: the keyspace that the hints were for has been dropped, and the hints
+# are being removed. The key contains the number of groups in place of a group.
 DROPPED_HINTS: Final = "dropped_hints"
-# of a group: the node is no replica any more, and has rows to give away
+# Per group: this node is no longer a replica, and still has rows to hand off.
 FORMER_GROUP: Final = "left"
-# a value of LEFT: it was recovering just then, and proves no floor
+# A value of FORMER_GROUP: the group was recovering when the node left it, so its rows do not
+# support a GC watermark.
 WAS_RECOVERING: Final = b"forgetful"
-LOST_CORRUPT_ROW: Final = b"maimed"  # another one: a row that nobody could read was removed
-RAFT_PEER: Final = "raft_peer"  # of a Raft keyspace's node: whose votes count in its name
-PEER: Final = "peer"  # of a peer: its last life, and the highest commit heard of it
-RUNS: Final = "lives"  # of this node, with the commits at which they began
-LAST_CONTACTED_RUN: Final = "heard"  # the last life of this node in which a peer reached it
-LOST_RUNS: Final = "forgot"  # lives of this node that its directory had forgotten, and made up for
-# ids and last epochs of the clusters that this one was recovered from
+# A value of FORMER_GROUP: a corrupt row of the group was removed during the handoff.
+LOST_CORRUPT_ROW: Final = b"maimed"
+# Per Raft keyspace and peer: the incarnation of the peer whose Raft messages are accepted.
+RAFT_PEER: Final = "raft_peer"
+# Per peer: its latest run ID, and the highest commit sequence number received from that run.
+PEER: Final = "peer"
+# This node's recent run IDs, each with the commit sequence number at which the run started.
+RUNS: Final = "lives"
+LAST_CONTACTED_RUN: Final = "heard"  # The latest run of this node in which a peer contacted it.
+# Runs of this node whose data was found to be lost, and for which recovery has been started.
+LOST_RUNS: Final = "forgot"
+# The IDs and last epochs of the clusters from which unsafe recovery created this one.
 FORMER_CLUSTERS: Final = "former"
 
-LAYOUT: Final = "layout"  # core.layout.encode of the one in force, since it is not the first one
-# The directory was restored, and perhaps had a newer layout in force before: until all members were
-# asked, what it learns of a keyspace that it does not know is not that this one is new.
+# The current layout, encoded, if it differs from the one with which the directory was created.
+LAYOUT: Final = "layout"
+# The directory was restored from a snapshot, so the node may have applied a newer layout before.
+# Until it has heard from all members, it must not assume that an unknown keyspace is new and empty.
 RESTORED: Final = "restored"
 
 
-def entries_for_restore(layout: Layout, node_id: str, why: str) -> dict[str, bytes]:
-    """Return what a directory that forgot has to remember: all its groups recover. O(groups)."""
+def entries_for_restore(layout: Layout, node_id: str, reason: str) -> dict[str, bytes]:
+    """Return the entries that mark a restored directory and all its groups as recovering.
+
+    `reason` is stored as the value of each entry. Takes O(groups).
+    """
     groups = replicated_groups(layout.keyspaces, node_id)
-    names = [RESTORED, *(group_key(RECOVERING, *where) for where in groups)]
-    return dict.fromkeys(names, why.encode())
+    keys = [RESTORED, *(group_key(RECOVERING, *group_id) for group_id in groups)]
+    return dict.fromkeys(keys, reason.encode())
 
 
 def replicated_groups(keyspaces: Iterable[Keyspace], node_id: str) -> dict[tuple[int, int], None]:
-    """Return the groups (keyspace id, group) of these keyspaces that a node holds. O(groups)."""
+    """Return the (keyspace ID, group) pairs that a node replicates, as an ordered set.
+
+    Takes O(groups).
+    """
     return {
         (int(keyspace.keyspace_id), group): None
         for keyspace in keyspaces
@@ -57,31 +74,31 @@ def replicated_groups(keyspaces: Iterable[Keyspace], node_id: str) -> dict[tuple
 
 
 def group_key(kind: str, keyspace: int, group: int) -> str:
-    """Return the name of a fact about a shard group."""
+    """Return the key of the metadata entry of this kind for a shard group."""
     return f"{kind}/{keyspace:016x}/{group}"
 
 
 def peer_key(kind: str, node_id: str) -> str:
-    """Return the name of a fact about a peer."""
+    """Return the key of the metadata entry of this kind for a peer."""
     return f"{kind}/{node_id}"
 
 
-def former_clusters(facts: Mapping[str, bytes]) -> dict[int, int]:
-    """Return the last epochs, by cluster id, of the clusters from which this one was recovered."""
-    fact = facts.get(FORMER_CLUSTERS)
-    return {} if fact is None else msgpack.decode(fact, type=dict[int, int])
+def former_clusters(entries: Mapping[str, bytes]) -> dict[int, int]:
+    """Return the last epoch, by cluster ID, of each cluster that this one was recovered from."""
+    value = entries.get(FORMER_CLUSTERS)
+    return {} if value is None else msgpack.decode(value, type=dict[int, int])
 
 
-def group_entries(facts: Mapping[str, bytes], kind: str) -> Iterator[tuple[int, int, bytes]]:
-    """Return (keyspace id, group, fact) of all facts of a kind about groups."""
-    for name, fact in facts.items():
-        if name.startswith(f"{kind}/"):
-            _, keyspace, group = name.split("/")
-            yield int(keyspace, 16), int(group), fact
+def group_entries(entries: Mapping[str, bytes], kind: str) -> Iterator[tuple[int, int, bytes]]:
+    """Yield (keyspace ID, group, value) for all per-group metadata entries of one kind."""
+    for key, value in entries.items():
+        if key.startswith(f"{kind}/"):
+            _, keyspace, group = key.split("/")
+            yield int(keyspace, 16), int(group), value
 
 
-def peer_entries(facts: Mapping[str, bytes], kind: str) -> Iterator[tuple[str, bytes]]:
-    """Return (node id, fact) of all facts of a kind about peers."""
-    for name, fact in facts.items():
-        if name.startswith(f"{kind}/"):
-            yield name.split("/", 1)[1], fact
+def peer_entries(entries: Mapping[str, bytes], kind: str) -> Iterator[tuple[str, bytes]]:
+    """Yield (node ID, value) for all per-peer metadata entries of one kind."""
+    for key, value in entries.items():
+        if key.startswith(f"{kind}/"):
+            yield key.split("/", 1)[1], value

@@ -1,18 +1,14 @@
-"""How many live records a shard group has, and whether two replicas count the same ones.
+"""The operations that a node sends to its storage engine, and their effect on rows.
 
-Two numbers tell nothing about the records behind them: one replica may lack what was just written,
-the other what was just deleted. So beside each count stands the sum of the low halves of the
-records' checksums. Replicas with the same count and the same sum hold the same live records.
+A row is identified by (keyspace ID, shard group, key). Write operations run in batches, with one
+transaction per batch: `read_set` lists the rows that the engine must fetch, and `apply` computes
+the rows to write and the result of each operation. Both functions are pure, so the real engine
+(`storage/store.py`) and the simulated disk run the same code. Read operations are only declared
+here; each engine implements them.
 
-The storage rule: what a batch of operations makes of the rows it touches.
-
-Pure, so that the SQLite shell (inside its transaction) and the simulator's disk run the very same
-function: `read_set` names the rows to fetch, `apply` says what to write and what to answer. A row
-is found by (keyspace, group, key).
-
-A row that fails its checksum comes in as DAMAGED. Nobody knows how new it was, so an ordinary write
-may not overwrite it: the replica would forget that it had acknowledged something newer. Only what
-was merged from enough other replicas heals it.
+A row that fails its checksum is passed in as `CORRUPT`. Its version is unknown, so an ordinary
+write must not overwrite it: the replica could lose a newer write that it has acknowledged. Only a
+record that was merged from enough other replicas may replace it.
 """
 
 from collections.abc import Iterable, Mapping
@@ -32,32 +28,37 @@ from dynakv.core.statemachine.write_batch import (
     raft_size_bytes,
 )
 
-# of a checksum: two billion of them fit a signed sum of 64 bits
+# Two billion masked checksums fit into a signed 64-bit sum.
 CHECKSUM_LOW_MASK: Final = (1 << 32) - 1
 
 
 class CountLive(Struct, frozen=True, gc=False):
-    """Count the live records of these groups. O(rows), without reading large values."""
+    """Count the live records of some shard groups. Takes O(rows), but reads no large values."""
 
     keyspace: int
     groups: list[int]
-    now_ms: int  # wall clock: what has expired by then is not live
+    now_ms: int  # Unix time; records that have expired by then are not counted
 
 
 class CountLiveResult(Struct, frozen=True, gc=False):
-    """Live records per group, and the sum of half of their checksums; parallel lists."""
+    """The number of live records in each group, and the sum of their checksums' low 32 bits.
+
+    Equal counts do not show that two replicas agree, because one may lack a recent write and the
+    other a recent delete. Replicas with the same count and the same sum hold the same live records.
+    Both lists are parallel to the groups of the request.
+    """
 
     counts: list[int]
     sums: list[int]
 
 
 def count_live(groups: Iterable[Iterable[Record]], now_ms: int) -> CountLiveResult:
-    """Return what there is to say of groups with these records."""
-    found = [
+    """Return the count and the checksum sum of the live records in each of these groups."""
+    checksums = [
         [row.checksum & CHECKSUM_LOW_MASK for row in rows if is_live(row, now_ms)]
         for rows in groups
     ]
-    return CountLiveResult(list(map(len, found)), list(map(sum, found)))
+    return CountLiveResult(list(map(len, checksums)), list(map(sum, checksums)))
 
 
 # Of other modules; what is defined here can be had anyway.
@@ -65,35 +66,43 @@ __all__ = ["CORRUPT", "Corrupt", "RaftWrite", "RaftWriteResult", "Row", "RowKey"
 
 
 class MergeRecords(Struct, frozen=True, gc=False):
-    """Merge each record into its row; parallel lists. A key may occur more than once."""
+    """Merge each record into its stored row.
+
+    `groups[i]` is the shard group of `records[i]`. A key may occur more than once.
+    """
 
     keyspace: int
     groups: list[int]
     records: list[Record]
-    overwrite_corrupt: bool = False  # merged from enough other replicas to overwrite a damaged row
-    # Parallel; of a record, a register that is not above its fence (`record.keep_above`) does not
-    # enter. The row may hold it, or a newer one, all the same. None: nothing is fenced.
+    # True if the records were merged from enough other replicas to replace a corrupt row.
+    overwrite_corrupt: bool = False
+    # The GC fence for each record, or None for no fences. A register at or below its fence is not
+    # written (see `record.keep_above`), although the row may already hold it or a newer one.
     fences: list[int] | None = None
 
 
 class MergeRecordsResult(Struct, frozen=True, gc=False):
-    """Each row before and after, parallel to the first records of the request.
+    """The state of each row before and after a merge, in the order of the request.
 
-    Fewer: what was there weighs too much for one transaction, and the rest is to be asked for anew.
-    `after[i] is before[i]` where the row already covered the record. A damaged row that was not
-    healed is DAMAGED in both.
+    The lists are shorter than the request if the existing values were too large to read in one
+    transaction. The caller must then send the remaining records again.
+
+    `after[i] is before[i]` if the row already covered the record. A corrupt row that was not
+    overwritten is `CORRUPT` in both lists.
     """
 
     before: list[Row]
     after: list[Row]
-    # bytes of large values that were replaced: `before` has their rows' outlines
+    # The total size of the large values that were replaced. `before` has those rows without their
+    # values (see `strip_values`).
     omitted_bytes: int = 0
 
 
 class PurgeRecords(Struct, frozen=True, gc=False):
-    """Remove rows that still are exactly what the caller saw; parallel lists.
+    """Remove rows from disk, provided that they have not changed since the caller read them.
 
-    A row whose checksum is another by now, or that is damaged, stays.
+    The three lists are parallel. A row is kept if its checksum differs from the given one, or if it
+    is corrupt.
     """
 
     keyspace: int
@@ -103,28 +112,28 @@ class PurgeRecords(Struct, frozen=True, gc=False):
 
 
 class PurgeRecordsResult(Struct, frozen=True, gc=False):
-    """The rows that were removed, as `strip_values`, None where none was; parallel to the first
-    keys.
+    """The purged rows without their values, in the order of the request; None for a kept row.
 
-    Fewer: they weigh more than a page that `for_purge`, and the rest is to be asked for anew.
+    The lists are shorter than the request if the values were larger in total than a page of
+    `scan_for_purge`. The caller must then send the remaining keys again.
     """
 
     rows: list[Record | None]
-    value_bytes: list[int]  # of each
+    value_bytes: list[int]  # the size of each purged value
 
 
 class PutMetadata(Struct, frozen=True, gc=False):
-    """Make facts durable; None forgets one. See `PersistedState.metadata`."""
+    """Write metadata entries durably (see `core/store/metadata.py`). None deletes an entry."""
 
     entries: dict[str, bytes | None]
 
 
 class PutMetadataResult(Struct, frozen=True, gc=False):
-    """The facts are durable."""
+    """Confirmation that the entries of a `PutMetadata` operation are durable."""
 
 
 class RemoveRows(Struct, frozen=True, gc=False):
-    """Remove rows whatever they hold, of a keyspace that is gone; parallel lists."""
+    """Remove rows of a dropped keyspace unconditionally. The two lists are parallel."""
 
     keyspace: int
     groups: list[int]
@@ -132,26 +141,34 @@ class RemoveRows(Struct, frozen=True, gc=False):
 
 
 class RemoveRowsResult(Struct, frozen=True, gc=False):
-    """The rows are gone."""
+    """Confirmation that the rows of a `RemoveRows` operation were removed."""
 
 
 class ReadRecords(Struct, frozen=True, gc=False):
-    """Read rows; parallel lists. Not part of a transaction."""
+    """Read rows by key, outside any transaction. `groups[i]` is the shard group of `keys[i]`."""
 
     keyspace: int
     groups: list[int]
     keys: list[bytes]
-    bytes_max: int = limits.LOAD_BYTES_MAX  # of values; one row is read in any case
+    # Limits the total size of the values. At least one row is always read.
+    bytes_max: int = limits.LOAD_BYTES_MAX
 
 
 class ReadRecordsResult(Struct, frozen=True, gc=False):
-    """The first rows of a read, parallel to its keys; None where there is none."""
+    """The rows that were read, in the order of the request's keys; None for an absent key.
+
+    The list is shorter than the request if the read reached its byte limit.
+    """
 
     rows: list[Row]
 
 
 class ScanRecords(Struct, frozen=True, gc=False):
-    """Read rows of several groups in key order, from `start` or behind `after`, below `end`."""
+    """Read one page of rows from several shard groups, in key order.
+
+    The scan begins at `start` (inclusive), or continues after the key `after` if that is given. It
+    stops before `end`, or at the row or byte limit.
+    """
 
     keyspace: int
     groups: list[int]
@@ -160,26 +177,32 @@ class ScanRecords(Struct, frozen=True, gc=False):
     end: bytes | None
     rows_max: int
     bytes_max: int
-    # Rows come as `strip_values`: without values, which are not read and therefore not verified.
+    # Return the rows without their values (see `strip_values`). The values are not read, so the
+    # checksums are not verified.
     keys_only: bool = False
-    for_purge: bool = False  # with `keys_only`: values count, since whoever removes a row reads it
+    # With `keys_only`, still count the values against `bytes_max`, because purging a row reads its
+    # value.
+    for_purge: bool = False
 
 
 def scan_for_purge(
     keyspace: int, group: int, after: bytes | None, rows_max: int = limits.PAGE_ROWS_MAX
 ) -> ScanRecords:
-    """Return how whoever removes rows of a group asks for the next ones, without their values.
+    """Return the scan that fetches the next rows of a group for purging, without their values.
 
-    One transaction can remove them all.
+    The page is small enough for one transaction to purge all its rows.
     """
-    most = rows_max, limits.FOUND_BYTES_MAX
-    return ScanRecords(keyspace, [group], b"", after, None, *most, keys_only=True, for_purge=True)
+    page_limits = rows_max, limits.FOUND_BYTES_MAX
+    return ScanRecords(
+        keyspace, [group], b"", after, None, *page_limits, keys_only=True, for_purge=True
+    )
 
 
 class ScanRecordsResult(Struct, frozen=True, gc=False):
-    """Rows of a scan, in key order over all its groups; parallel lists, no row is None.
+    """One page of a scan, in key order across all its groups.
 
-    `next` None: there is nothing further; else every key up to and including it was looked at.
+    `keys` and `rows` are parallel, and no row is None. `next` is the last key that the scan
+    examined, after which the next page continues. It is None if the scan is complete.
     """
 
     keys: list[bytes]
@@ -188,27 +211,30 @@ class ScanRecordsResult(Struct, frozen=True, gc=False):
 
 
 class CountRecords(Struct, frozen=True, gc=False):
-    """Count the rows of a keyspace, all groups together. O(rows), without reading large values."""
+    """Count all rows of a keyspace. Takes O(rows), but reads no large values."""
 
     keyspace: int
 
 
 class CountRecordsResult(Struct, frozen=True, gc=False):
-    """How many rows there are, and the bytes of their keys and values."""
+    """The number of rows in a keyspace, and the total size of their keys and values."""
 
     rows: int
     bytes: int
 
 
 class FindOrphanedRows(Struct, frozen=True, gc=False):
-    """Find rows of one keyspace that is none of these; not in any order."""
+    """Find rows that belong to none of the listed keyspaces, such as rows of a dropped one.
+
+    One call returns up to `rows_max` rows of a single keyspace, in no particular order.
+    """
 
     keyspaces: list[int]
     rows_max: int
 
 
 class FindOrphanedRowsResult(Struct, frozen=True, gc=False):
-    """Rows of one keyspace; parallel lists, empty where there are none."""
+    """The groups and keys of orphaned rows in one keyspace. The lists are empty if none exist."""
 
     keyspace: int
     groups: list[int]
@@ -216,13 +242,13 @@ class FindOrphanedRowsResult(Struct, frozen=True, gc=False):
 
 
 class RaiseClockBound(Struct, frozen=True, gc=False):
-    """Make an upper bound of the node's Hybrid Logical Clock durable."""
+    """Persist a new upper bound for the node's HLC timestamps (see `core/hlc.py`)."""
 
     upper_bound_ms: int
 
 
 class RaiseClockBoundResult(Struct, frozen=True, gc=False):
-    """The bound is durable."""
+    """Confirmation that a new HLC upper bound is durable."""
 
     upper_bound_ms: int
 
@@ -249,85 +275,90 @@ ReadOperationResult = (
 
 
 class PersistedState(Struct, frozen=True):
-    """What a data directory says when a node starts; every field is durable."""
+    """The durable state that a node loads from its data directory at startup."""
 
     node_id: str
-    incarnation: int  # uint64 drawn when the directory was made; also this node's writer
-    starts: int  # how often a node was started on it, this start included
-    hlc_upper_bound_ms: int  # no reading at or above it was ever issued
+    # A random uint64 chosen when the directory was created. It is also this node's writer ID.
+    incarnation: int
+    starts: int  # the number of starts on this directory, including this one
+    hlc_upper_bound_ms: int  # All HLC timestamps issued so far are below this Unix time.
     commit_sequence: int  # transactions committed so far
-    layout: bytes  # core.layout.encode
-    empty: bool  # no record was ever stored
-    # Small durable values that the node keeps in memory as a whole, by names of
-    # `core/store/metadata.py`: what it must know of groups, peers and unfinished work before it
-    # serves.
+    layout: bytes  # serialised by `encode` in `core/topology/layout.py`
+    empty: bool  # True if no record has ever been stored in this directory
+    # All metadata entries (see `core/store/metadata.py`). They hold the state of shard groups,
+    # peers and unfinished work that the node needs before it can serve requests.
     metadata: dict[str, bytes] = {}
 
 
 def read_set(operations: Iterable[WriteOperation]) -> dict[RowKey, None]:
-    """Return the rows that `apply` needs, each once, in first-use order."""
-    wanted: dict[RowKey, None] = {}
+    """Return the keys of the rows that `apply` needs, without duplicates, in order of first use."""
+    row_keys: dict[RowKey, None] = {}
     for operation in operations:
         if isinstance(operation, MergeRecords):
             keyspace = operation.keyspace
             for group, record in zip(operation.groups, operation.records, strict=True):
-                wanted[keyspace, group, record.key] = None
+                row_keys[keyspace, group, record.key] = None
         elif isinstance(operation, PurgeRecords):
             for group, key in zip(operation.groups, operation.keys, strict=True):
-                wanted[operation.keyspace, group, key] = None
+                row_keys[operation.keyspace, group, key] = None
         elif isinstance(operation, RaftWrite):
-            wanted.update(dict.fromkeys(raft_read_set(operation)))
-    return wanted
+            row_keys.update(dict.fromkeys(raft_read_set(operation)))
+    return row_keys
 
 
 def apply(
     operations: Iterable[WriteOperation], rows: Mapping[RowKey, Row]
 ) -> tuple[dict[RowKey, Record | None], list[WriteOperationResult]]:
-    """Return the rows to write (None: to remove) and one reply per operation.
+    """Compute the effect of a batch of operations. Later operations see earlier ones' writes.
 
-    Later operations see what earlier ones did.
+    Args:
+        operations: The operations of one transaction, in order.
+        rows: The stored rows for the keys in `read_set(operations)`.
+
+    Returns:
+        The rows to write, where None means that the row is removed, and one result per operation.
     """
     writes: dict[RowKey, Record | None] = {}
-    replies: list[WriteOperationResult] = []
-    room = limits.FOUND_BYTES_MAX
+    results: list[WriteOperationResult] = []
+    bytes_left = limits.FOUND_BYTES_MAX
     for operation in operations:
         if isinstance(operation, MergeRecords):
-            replies.append(_merge_records(operation, rows, writes))
+            results.append(_merge_records(operation, rows, writes))
         elif isinstance(operation, PurgeRecords):
-            replies.append(_purge_records(operation, rows, writes))
+            results.append(_purge_records(operation, rows, writes))
         elif isinstance(operation, PutMetadata):
-            replies.append(PutMetadataResult())
+            results.append(PutMetadataResult())
         elif isinstance(operation, RaftWrite):
-            written, room = raft_apply(operation, rows, writes, room)
-            replies.append(written)
+            raft_result, bytes_left = raft_apply(operation, rows, writes, bytes_left)
+            results.append(raft_result)
         elif isinstance(operation, RemoveRows):
             for group, key in zip(operation.groups, operation.keys, strict=True):
                 writes[operation.keyspace, group, key] = None
-            replies.append(RemoveRowsResult())
+            results.append(RemoveRowsResult())
         else:
-            replies.append(RaiseClockBoundResult(operation.upper_bound_ms))
-    return writes, replies
+            results.append(RaiseClockBoundResult(operation.upper_bound_ms))
+    return writes, results
 
 
 def metadata_changes(operations: Iterable[WriteOperation]) -> dict[str, bytes | None]:
-    """Return the facts that a transaction of these operations makes durable or forgets."""
-    facts: dict[str, bytes | None] = {}
+    """Return the metadata entries that these operations write. None marks a deleted entry."""
+    entries: dict[str, bytes | None] = {}
     for operation in operations:
         if isinstance(operation, PutMetadata):
-            facts.update(operation.entries)
-    return facts
+            entries.update(operation.entries)
+    return entries
 
 
 def can_defer_sync(operations: Iterable[WriteOperation]) -> bool:
-    """Say whether a transaction of these operations need not be durable when it is answered."""
+    """Return True if a transaction of these operations may be acknowledged before it is durable."""
     return all(
-        isinstance(one, RaftWrite) and all(write.can_defer_sync for write in one.writes)
-        for one in operations
+        isinstance(operation, RaftWrite) and all(write.can_defer_sync for write in operation.writes)
+        for operation in operations
     )
 
 
 def operation_rows(operation: WriteOperation) -> int:
-    """Return how many rows an operation may write: what bounds a transaction."""
+    """Return the most rows that an operation can write. This is used to limit a transaction."""
     match operation:
         case MergeRecords():
             return len(operation.records)
@@ -342,14 +373,14 @@ def operation_rows(operation: WriteOperation) -> int:
 
 
 def operation_bytes(operation: WriteOperation) -> int:
-    """Return how many bytes of keys and values an operation carries. O(records)."""
+    """Return the total size of the keys and values in an operation. Takes O(records)."""
     match operation:
         case MergeRecords():
             return sum([len(r.key) + len(r.value or b"") for r in operation.records])
         case PurgeRecords() | RemoveRows():
             return sum(map(len, operation.keys))
         case PutMetadata():
-            return sum(len(name) + len(fact or b"") for name, fact in operation.entries.items())
+            return sum(len(name) + len(value or b"") for name, value in operation.entries.items())
         case RaftWrite():
             return raft_size_bytes(operation)
         case RaiseClockBound():
@@ -357,9 +388,9 @@ def operation_bytes(operation: WriteOperation) -> int:
 
 
 def strip_values(rows: Iterable[Row]) -> list[Row]:
-    """Return the rows as a scan of keys shows them: the value's bytes are left out.
+    """Return the rows with their values replaced by empty ones, as a keys-only scan does.
 
-    The checksum stays that of the whole record, which therefore does not fit any more.
+    Each row keeps the checksum of the complete record, so it no longer passes `is_intact`.
     """
     return [_strip_value(row) if isinstance(row, Record) else row for row in rows]
 
@@ -376,34 +407,34 @@ def _merge_records(
     keyspace = operation.keyspace
     before: list[Row] = []
     after: list[Row] = []
-    room, left_out = limits.FOUND_BYTES_MAX, 0
+    bytes_left, omitted_bytes = limits.FOUND_BYTES_MAX, 0
     records: list[Record] | list[Record | None] = operation.records
     if operation.fences is not None:
         records = list(map(keep_above, operation.records, operation.fences))
-    for group, record, given in zip(operation.groups, records, operation.records, strict=True):
-        if room <= 0:
+    for group, record, unfenced in zip(operation.groups, records, operation.records, strict=True):
+        if bytes_left <= 0:
             break
-        where = (keyspace, group, given.key)
-        old: Row = writes[where] if where in writes else rows.get(where)
+        row_key = (keyspace, group, unfenced.key)
+        old: Row = writes[row_key] if row_key in writes else rows.get(row_key)
         new: Row
         if old is None or record is None:
             new = record or old
         elif isinstance(old, Corrupt):
             new = record if operation.overwrite_corrupt else old
         elif record.value_time > old.value_time and record.expiry_time > old.expiry_time:
-            new = record  # what `merge` would say: nearly every write is such a one
+            new = record  # Fast path for the common case; `merge` would return the same.
         else:
             new = merge(old, record)
         if new is not old and new is not None:
-            writes[where] = cast("Record", new)  # `old` is the only one that may be damaged
+            writes[row_key] = cast("Record", new)  # Only `old` can be corrupt.
         if isinstance(old, Record) and old.value and len(old.value) > limits.WHOLE_VALUE_BYTES_MAX:
-            room -= len(old.value)
+            bytes_left -= len(old.value)
             if new is not old:
-                left_out += len(old.value)
+                omitted_bytes += len(old.value)
                 old = _strip_value(old)
         before.append(old)
         after.append(new)
-    return MergeRecordsResult(before, after, left_out)
+    return MergeRecordsResult(before, after, omitted_bytes)
 
 
 def _purge_records(
@@ -411,24 +442,25 @@ def _purge_records(
     rows: Mapping[RowKey, Row],
     writes: dict[RowKey, Record | None],
 ) -> PurgeRecordsResult:
-    dropped = PurgeRecordsResult([], [])
-    room = limits.FOUND_BYTES_MAX
+    result = PurgeRecordsResult([], [])
+    bytes_left = limits.FOUND_BYTES_MAX
     for group, key, checksum in zip(
         operation.groups, operation.keys, operation.checksums, strict=True
     ):
-        if room < 0:
+        if bytes_left < 0:
             break
-        where = (operation.keyspace, group, key)
-        old: Row = writes[where] if where in writes else rows.get(where)
+        row_key = (operation.keyspace, group, key)
+        old: Row = writes[row_key] if row_key in writes else rows.get(row_key)
         if isinstance(old, Record) and old.checksum == checksum:
-            room -= len(old.value or b"")
-            writes[where] = None
-            dropped.rows.append(_strip_value(old))
-            dropped.value_bytes.append(len(old.value or b""))
+            bytes_left -= len(old.value or b"")
+            writes[row_key] = None
+            result.rows.append(_strip_value(old))
+            result.value_bytes.append(len(old.value or b""))
         else:
-            dropped.rows.append(None)
-            dropped.value_bytes.append(0)
-    return dropped
+            result.rows.append(None)
+            result.value_bytes.append(0)
+    return result
 
 
-assert limits.TRANSACTION_ROWS_MAX >= limits.REQUEST_KEYS_MAX  # any request fits one transaction
+# Every request must fit into one transaction.
+assert limits.TRANSACTION_ROWS_MAX >= limits.REQUEST_KEYS_MAX

@@ -163,7 +163,7 @@ def _refused(commands: Mapping[int, RaftCommand], full: DiskUsage) -> set[int]:
     keys: set[bytes] = set()  # of what is refused
     for entry, command in commands.items():
         own = {operation.key for operation in command.operations}
-        taken = full.accepts_write(deletions=only_deletes_or_reads(command.operations))
+        taken = full.accepts_write(deletes_only=only_deletes_or_reads(command.operations))
         if not (taken and keys.isdisjoint(own)):
             refused.add(entry)
             keys |= own

@@ -496,7 +496,7 @@ class RaftRequests:
         if not ctx.guard.in_sync:
             ctx.counters.clock_refusals += 1
             return Failure(ErrorKind.UNAVAILABLE, f"nothing was done: {doubt(ctx)}")
-        if not ctx.fullness.accepts_write(deletions=all(map(only_deletes_or_reads, batches))):
+        if not ctx.fullness.accepts_write(deletes_only=all(map(only_deletes_or_reads, batches))):
             reason = f"nothing was done: the disk of node {ctx.node_id} {ctx.fullness.description}"
             return Failure(ErrorKind.EXHAUSTED, reason)
         return None

@@ -138,7 +138,7 @@ class Replica:
     def _has_room(self, record: Record) -> bool:
         """Say whether the disk takes it; if nearly full, what has expired, to get rid of it."""
         deletes = record.value is None or is_expired(record, self._ctx.believed_ms())
-        return self._ctx.fullness.accepts_write(deletions=deletes)
+        return self._ctx.fullness.accepts_write(deletes_only=deletes)
 
     def _fences(
         self,

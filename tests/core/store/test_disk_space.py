@@ -18,7 +18,10 @@ def test_below_the_reserve_only_deletions_are_taken_and_below_half_of_it_nothing
     takes = {}
     for free in (reserve, reserve - 1, reserve // 2, reserve // 2 - 1, -1):
         found = classify_disk_usage(free, 10 * GIB)
-        takes[free] = (found.accepts_write(deletions=False), found.accepts_write(deletions=True))
+        takes[free] = (
+            found.accepts_write(deletes_only=False),
+            found.accepts_write(deletes_only=True),
+        )
     assert list(takes.values()) == [
         (True, True),
         (False, True),
