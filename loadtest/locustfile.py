@@ -1,19 +1,19 @@
-"""Locust users of a DynaKV cluster, over gRPC.
+r"""A Locust load test that sends puts and gets to a DynaKV cluster over gRPC.
 
     DYNAKV_ENDPOINTS=127.0.0.1:50051,127.0.0.1:50052,127.0.0.1:50053 \\
         locust -f loadtest/locustfile.py --headless -u 20 -r 20 -t 20s --distribution zipfian
 
-Without --headless Locust serves its page on port 8089. `--host host:port,...` overrides
-DYNAKV_ENDPOINTS. Before the users start all keys are written once (`--no-fill` leaves that out); a
-get that then finds nothing is a failure, for it is lost data.
+Without --headless, Locust serves its web UI on port 8089. `--host host:port,...` overrides
+DYNAKV_ENDPOINTS. All keys are written once before the users start, unless `--no-fill` is given. A
+get that then finds no value has detected data loss, and counts as a failure.
 
-Locust simulates users; it is no meter of capacity. One Python process with gevent does about a
-thousand calls a second; `python -m loadtest.benchmarks.throughput` is for what a cluster can do.
+Locust simulates users and does not measure capacity: one Locust process makes about a thousand
+calls per second. Use `python -m loadtest.benchmarks.throughput` to measure capacity.
 
-Every operation fires one event named put or get, so that figures and percentiles are by operation.
-Failures are counted by operation and by what they mean for the caller: refused (nothing was done),
-unknown (the write may have happened), usage (the request was wrong), lost. They have no response
-time. After a failure a user turns to the next endpoint, as a client library would.
+Every operation fires one event named `put` or `get`, so statistics are reported per operation.
+Failures have no response time, and are counted by category: `refused` (nothing was done), `unknown`
+(the write may have happened), `usage` (the request was invalid) and `lost` (a written key was not
+found). After a failed call, a user switches to the next endpoint, as a client library would.
 """
 
 import itertools
@@ -35,7 +35,13 @@ from dynakv.errors import UsageError
 from dynakv.v1 import kvstore_pb2 as pb
 from dynakv.v1 import kvstore_pb2_grpc, ring_pb2
 from loadtest.harness import failures
-from loadtest.harness.workload import Distribution, Keys, Sizes, Values, name
+from loadtest.harness.workload import (
+    Distribution,
+    KeyGenerator,
+    ValueGenerator,
+    ValueSizes,
+    key_name,
+)
 
 grpc.experimental.gevent.init_gevent()
 
@@ -45,11 +51,11 @@ LEVELS: Final = {
     "quorum": ring_pb2.LEVEL_QUORUM,
     "all": ring_pb2.LEVEL_ALL,
 }
-CALL_S: Final = 5.0
-FILL_BYTES: Final = 1 << 20  # of one message while filling
-FILL_S: Final = 10.0  # for one message to get through, however often it is sent
-FILL_PAUSE_S: Final = 0.1
-CHANNEL: Final = (
+CALL_TIMEOUT_S: Final = 5.0
+PRELOAD_MESSAGE_BYTES: Final = 1 << 20  # approximate size of one preload message
+PRELOAD_TIMEOUT_S: Final = 10.0  # time limit for one preload message, including retries
+PRELOAD_RETRY_PAUSE_S: Final = 0.1
+CHANNEL_OPTIONS: Final = (
     ("grpc.enable_http_proxy", 0),
     ("grpc.initial_reconnect_backoff_ms", limits.RECONNECT_MS),
     ("grpc.max_reconnect_backoff_ms", limits.RECONNECT_MS_MAX),
@@ -60,88 +66,96 @@ CHANNEL: Final = (
 
 @events.init_command_line_parser.add_listener  # type: ignore[untyped-decorator]
 def add_options(parser: ArgumentParser) -> None:
-    """Add our options to Locust's own, on the command line and on its page."""
+    """Add the DynaKV options to Locust's command line and web UI."""
     group = parser.add_argument_group("DynaKV")
     group.add_argument(
         "--distribution",
         choices=[d.value for d in Distribution],
         default="uniform",
-        help="popularity of keys; zipfian has theta 0.99",
+        help="distribution of key popularity; zipfian uses theta 0.99",
     )
-    group.add_argument("--read-share", type=float, default=0.9, help="gets of all operations, 0-1")
     group.add_argument(
-        "--value-bytes", default="1k", help="size of values, or a range such as 1k-1m"
+        "--read-share", type=float, default=0.9, help="fraction of operations that are gets, 0 to 1"
     )
-    group.add_argument("--keys", type=int, default=1_000, help="how many keys there are")
-    group.add_argument("--level", choices=[*LEVELS], default="default", help="of every operation")
     group.add_argument(
-        "--no-fill", action="store_true", default=False, help="do not write all keys first"
+        "--value-bytes", default="1k", help="value size in bytes, or a range such as 1k-1m"
+    )
+    group.add_argument("--keys", type=int, default=1_000, help="number of distinct keys")
+    group.add_argument(
+        "--level", choices=[*LEVELS], default="default", help="consistency level of every operation"
+    )
+    group.add_argument(
+        "--no-fill",
+        action="store_true",
+        default=False,
+        help="do not write every key before the test starts",
     )
 
 
 class FailedError(Exception):
-    """An operation failed. Locust counts failures by their repr: it is the class, nothing else."""
+    """A failed operation. Locust groups failures by `repr`, so that is only the message."""
 
     def __repr__(self) -> str:
-        """Return the class of the failure."""
+        """Return the failure category."""
         return str(self)
 
 
 class Target:
-    """The cluster and the load, as the options say; shared by the users of one process."""
+    """The connections and the workload of a run, shared by all users in one process."""
 
     def __init__(self, options: Any, host: str | None) -> None:
-        """Open a channel per endpoint. Raises ValueError and UsageError where options are wrong."""
+        """Open one channel per endpoint. Raises ValueError or UsageError for invalid options."""
         if not 0 <= options.read_share <= 1:
             raise ValueError(f"--read-share {options.read_share}: must be between 0 and 1")
         self.endpoints = endpoints_of(host or None)
         self.stubs = [
-            kvstore_pb2_grpc.KVStoreStub(grpc.insecure_channel(endpoint, options=CHANNEL))  # type: ignore[no-untyped-call]
+            kvstore_pb2_grpc.KVStoreStub(grpc.insecure_channel(endpoint, options=CHANNEL_OPTIONS))  # type: ignore[no-untyped-call]
             for endpoint in self.endpoints
         ]
         self.read_share: float = options.read_share
         self.level: Any = LEVELS[options.level]
-        self.filled = not options.no_fill
+        self.preload = not options.no_fill
         self.keys_count: int = options.keys
-        seed = random.randrange(1 << 32)  # processes of a distributed run must differ
-        self.keys = Keys(Distribution(options.distribution), options.keys, seed)
-        self.sizes = Sizes.parsed(options.value_bytes)
-        self.values = Values(self.sizes, seed)
-        self.turns = itertools.count()
+        seed = random.randrange(1 << 32)  # each process of a distributed run needs its own seed
+        self.keys = KeyGenerator(Distribution(options.distribution), options.keys, seed)
+        self.sizes = ValueSizes.parse(options.value_bytes)
+        self.values = ValueGenerator(self.sizes, seed)
+        self.round_robin = itertools.count()
 
-    def fill(self) -> None:
+    def preload_keys(self) -> None:
         """Write every key once."""
-        batch = max(min(FILL_BYTES // max(self.sizes.most, 1), 500), 1)
+        batch = max(min(PRELOAD_MESSAGE_BYTES // max(self.sizes.max_bytes, 1), 500), 1)
         for first in range(0, self.keys_count, batch):
-            keys = [name(i) for i in range(first, min(first + batch, self.keys_count))]
+            keys = [key_name(i) for i in range(first, min(first + batch, self.keys_count))]
             step = pb.Step(put=pb.PutStep(keys=keys, values=[self.values.next() for _ in keys]))
-            self._written(pb.PipelineRequest(steps=[step]))
+            self._write_with_retries(pb.PipelineRequest(steps=[step]))
 
-    def _written(self, request: pb.PipelineRequest) -> None:
-        """Send until nothing of it failed: nodes that have just started refuse for a moment.
+    def _write_with_retries(self, request: pb.PipelineRequest) -> None:
+        """Retry a pipeline until all entries succeed, since nodes reject writes just after startup.
 
-        Raises FailedError with what failed last, after FILL_S.
+        Raises:
+            FailedError: The pipeline still failed after PRELOAD_TIMEOUT_S.
         """
-        end = time.monotonic() + FILL_S
+        deadline = time.monotonic() + PRELOAD_TIMEOUT_S
         while True:
-            stub = self.stubs[next(self.turns) % len(self.stubs)]
+            stub = self.stubs[next(self.round_robin) % len(self.stubs)]
             try:
-                reply = stub.Pipeline(request, timeout=CALL_S)
-                why = "; ".join(errors.message for errors in reply.results[0].errors)
+                response = stub.Pipeline(request, timeout=CALL_TIMEOUT_S)
+                failure = "; ".join(errors.message for errors in response.results[0].errors)
             except grpc.RpcError as error:
-                why = failures.of_call(error, writes=True)
-            if not why:
+                failure = failures.classify_rpc_error(error, is_write=True)
+            if not failure:
                 return
-            if time.monotonic() > end:
-                raise FailedError(f"the keys could not be written: {why}")
-            time.sleep(FILL_PAUSE_S)
+            if time.monotonic() > deadline:
+                raise FailedError(f"the keys could not be written: {failure}")
+            time.sleep(PRELOAD_RETRY_PAUSE_S)
 
 
-_targets: dict[int, Target] = {}  # by environment: one in a process, several in tests
+_targets: dict[int, Target] = {}  # by id() of the Locust environment; tests have several
 
 
 def target_of(environment: Environment) -> Target:
-    """Return the target of this run, made on first use."""
+    """Return the `Target` of this run, creating it on first use."""
     key = id(environment)
     if key not in _targets:
         _targets[key] = Target(environment.parsed_options, environment.host)
@@ -150,33 +164,33 @@ def target_of(environment: Environment) -> Target:
 
 @events.test_start.add_listener  # type: ignore[untyped-decorator]
 def on_start(environment: Environment, **_: object) -> None:
-    """Read the options of this run and fill the cluster, before there are any users."""
+    """Read the options and preload the keys. Locust calls this before it starts any user."""
     _targets.pop(id(environment), None)
     try:
         target = target_of(environment)
-        # In a distributed run the master does it: its event comes before its workers start users.
-        if target.filled and not isinstance(environment.runner, WorkerRunner):
-            target.fill()
+        # In a distributed run only the master preloads. Its event fires before the workers start.
+        if target.preload and not isinstance(environment.runner, WorkerRunner):
+            target.preload_keys()
     except (FailedError, UsageError, ValueError) as error:
-        message = f"cannot begin: {error}"
+        message = f"cannot start the test: {error}"
         if environment.web_ui is None:
             sys.exit(message)
-        print(message, file=sys.stderr)  # the page shows the failures that follow
+        print(message, file=sys.stderr)  # the web UI shows the failures that follow
 
 
 class KeyValueUser(User):
-    """Sends one put or get after the other, without a pause."""
+    """A simulated user that sends one put or get after another, without pausing."""
 
     wait_time = constant(0)
 
     def on_start(self) -> None:
-        """Begin with an endpoint of its own: users are spread over all of them."""
+        """Choose the user's first endpoint round-robin, to spread users over all nodes."""
         self.target = target_of(self.environment)
-        self.place = next(self.target.turns)
+        self.endpoint_index = next(self.target.round_robin)
 
     @task
     def operate(self) -> None:
-        """Do one operation and report it."""
+        """Perform one put or get and report it to Locust."""
         key = self.target.keys.next()
         if random.random() < self.target.read_share:
             self.get(key)
@@ -193,31 +207,31 @@ class KeyValueUser(User):
         self._call("get", pb.GetRequest(key=key, level=self.target.level), 0)
 
     def _call(self, operation: str, request: Any, sent_bytes: int) -> None:
-        """Send to this user's endpoint and fire the event. The length is that of the value."""
+        """Send a request and fire Locust's event, with the value's size as the response length."""
         stubs = self.target.stubs
-        stub = stubs[self.place % len(stubs)]
-        failed: FailedError | None = None
+        stub = stubs[self.endpoint_index % len(stubs)]
+        failure: FailedError | None = None
         length = sent_bytes
-        began = time.perf_counter()
+        started = time.perf_counter()
         try:
             if operation == "put":
-                stub.Put(request, timeout=CALL_S)
+                stub.Put(request, timeout=CALL_TIMEOUT_S)
             else:
-                reply = stub.Get(request, timeout=CALL_S)
-                length = len(reply.value)
-                if self.target.filled and not reply.found:
-                    failed = FailedError("lost: a key that was written is not found")
+                response = stub.Get(request, timeout=CALL_TIMEOUT_S)
+                length = len(response.value)
+                if self.target.preload and not response.found:
+                    failure = FailedError("lost: a key that was written was not found")
         except grpc.RpcError as error:
-            failed = FailedError(failures.of_call(error, writes=operation == "put"))
-            self.place += 1
-        took_ms = (time.perf_counter() - began) * 1000
+            failure = FailedError(failures.classify_rpc_error(error, is_write=operation == "put"))
+            self.endpoint_index += 1
+        duration_ms = (time.perf_counter() - started) * 1000
         self.environment.events.request.fire(
             request_type="grpc",
             name=operation,
-            response_time=None if failed else took_ms,  # None: counted, and in no percentile
+            response_time=None if failure else duration_ms,  # None keeps it out of the percentiles
             response_length=length,
-            exception=failed,
+            exception=failure,
             context={},
         )
-        if failed:
+        if failure:
             time.sleep(failures.PAUSE_S)

@@ -1,9 +1,11 @@
-"""`python -m loadtest.benchmarks.client`: gets and puts a second of plain AsyncClient calls.
+"""Measure the throughput of single-key `AsyncClient` calls.
 
-`--callers` tasks call get, then put, one key at a time in a closed loop, for `--seconds` seconds
-each: with coalescing, without, and beside them a gRPC handler that does nothing (in a process of
-its own), which is what a call costs at least. Without `--endpoints` it runs a demo cluster of three
-nodes. The client shares the machine with the cluster: the figures are of the whole machine.
+`--callers` tasks call get, and then put, in a closed loop for `--seconds` seconds each. This is
+done with and without request coalescing. For comparison, the benchmark also calls an empty gRPC
+handler in a separate process, which shows the minimum cost of a gRPC call.
+
+Without `--endpoints`, it starts a three-node demo cluster. The client then shares the machine with
+the cluster, so the results include the cost of both.
 """
 
 import argparse
@@ -20,37 +22,37 @@ import grpc.aio
 
 from dynakv import AsyncClient
 from dynakv.errors import DynaKVError
-from loadtest.harness.systems import cluster
+from loadtest.harness.systems import demo_cluster
 
-EMPTY = "/empty.Empty/Nothing"
+EMPTY_METHOD = "/empty.Empty/Nothing"
 
 
-async def _measured(
+async def _measure(
     name: str, call: Callable[[], Awaitable[object]], options: argparse.Namespace
 ) -> None:
-    """Print how many calls a second so many callers get through, and how long one takes."""
+    """Run `call` in a closed loop from all callers, and print throughput and latency as JSON."""
     end = time.monotonic() + options.seconds
     latencies: list[float] = []
     failed = 0
 
     async def caller() -> None:
         nonlocal failed
-        while (began := time.monotonic()) < end:
+        while (started := time.monotonic()) < end:
             try:
                 await call()
             except DynaKVError as error:
                 failed += 1
                 print(f"{type(error).__name__}: {error}", file=sys.stderr)
             else:
-                latencies.append(time.monotonic() - began)
+                latencies.append(time.monotonic() - started)
 
     cpu = time.process_time()
-    began = time.monotonic()
+    started = time.monotonic()
     await asyncio.gather(*(caller() for _ in range(options.callers)))
-    seconds = time.monotonic() - began
+    seconds = time.monotonic() - started
     latencies.sort()
-    figures = {
-        "what": name,
+    summary = {
+        "measured": name,
         "callers": options.callers,
         "per_second": round(len(latencies) / seconds),
         "failed": failed,
@@ -58,25 +60,27 @@ async def _measured(
         "p99_ms": round(1000 * latencies[len(latencies) * 99 // 100], 2),
         "client_cpu_us": round(1e6 * (time.process_time() - cpu) / len(latencies), 1),
     }
-    print(json.dumps(figures), flush=True)
+    print(json.dumps(summary), flush=True)
 
 
-async def _with_client(endpoints: list[str], options: argparse.Namespace, coalesce: bool) -> None:
+async def _measure_client(
+    endpoints: list[str], options: argparse.Namespace, coalesce: bool
+) -> None:
     rng = random.Random(1)
     keys = [b"bench:%012d" % i for i in range(options.keys)]
     value = rng.randbytes(options.value_bytes)
-    word = "coalesced" if coalesce else "one by one"
+    label = "coalesced" if coalesce else "not coalesced"
     async with AsyncClient(endpoints, coalesce=coalesce) as client:
         if coalesce:
             await client.put_many([(key, value) for key in keys])
         if "get" in options.kinds:
-            await _measured(f"get, {word}", lambda: client.get(rng.choice(keys)), options)
+            await _measure(f"get, {label}", lambda: client.get(rng.choice(keys)), options)
         if "put" in options.kinds:
-            await _measured(f"put, {word}", lambda: client.put(rng.choice(keys), value), options)
+            await _measure(f"put, {label}", lambda: client.put(rng.choice(keys), value), options)
 
 
-async def _serve_nothing() -> None:
-    """Serve the empty handler until stdin ends; the first line says where."""
+async def _serve_empty_handler() -> None:
+    """Print a port number, and serve the empty handler on it until stdin is closed."""
     server = grpc.aio.server()
 
     async def nothing(_request: bytes, _context: object) -> bytes:
@@ -94,45 +98,49 @@ async def _serve_nothing() -> None:
     await server.stop(1)
 
 
-async def _with_nothing(options: argparse.Namespace) -> None:
+async def _measure_empty_handler(options: argparse.Namespace) -> None:
     command = [sys.executable, "-m", "loadtest.benchmarks.client", "--serve-nothing"]
     pipe = subprocess.PIPE
     with subprocess.Popen(command, stdin=pipe, stdout=pipe) as server:  # noqa: ASYNC220
         assert server.stdout is not None
         port = int(server.stdout.readline())
         async with grpc.aio.insecure_channel(f"127.0.0.1:{port}") as channel:
-            call: grpc.aio.UnaryUnaryMultiCallable[bytes, bytes] = channel.unary_unary(EMPTY)
-            await _measured("empty gRPC handler", lambda: call(b"x" * 20), options)
+            call: grpc.aio.UnaryUnaryMultiCallable[bytes, bytes] = channel.unary_unary(EMPTY_METHOD)
+            await _measure("empty gRPC handler", lambda: call(b"x" * 20), options)
         assert server.stdin is not None
         server.stdin.close()
 
 
-async def _all(endpoints: list[str], options: argparse.Namespace) -> None:
-    await _with_client(endpoints, options, coalesce=True)
+async def _measure_all(endpoints: list[str], options: argparse.Namespace) -> None:
+    await _measure_client(endpoints, options, coalesce=True)
     if not options.coalesced_only:
-        await _with_client(endpoints, options, coalesce=False)
-        await _with_nothing(options)
+        await _measure_client(endpoints, options, coalesce=False)
+        await _measure_empty_handler(options)
 
 
 def main() -> None:
-    """Measure and print one JSON object a line."""
+    """Run the benchmark and print one JSON object per measurement."""
     parser = argparse.ArgumentParser(description=__doc__)
-    parser.add_argument("--endpoints", help="host:port,... (default: a demo cluster of three)")
-    parser.add_argument("--callers", type=int, default=64)
-    parser.add_argument("--keys", type=int, default=10_000)
-    parser.add_argument("--value-bytes", type=int, default=100)
-    parser.add_argument("--seconds", type=float, default=5)
-    parser.add_argument("--kinds", default="get,put")
-    parser.add_argument("--coalesced-only", action="store_true")
+    parser.add_argument(
+        "--endpoints", help="host:port,... of a running cluster (default: start a demo cluster)"
+    )
+    parser.add_argument("--callers", type=int, default=64, help="number of concurrent tasks")
+    parser.add_argument("--keys", type=int, default=10_000, help="number of distinct keys")
+    parser.add_argument("--value-bytes", type=int, default=100, help="size of each value")
+    parser.add_argument("--seconds", type=float, default=5, help="duration of each measurement")
+    parser.add_argument("--kinds", default="get,put", help="operations to measure")
+    parser.add_argument(
+        "--coalesced-only", action="store_true", help="measure only coalesced calls"
+    )
     parser.add_argument("--serve-nothing", action="store_true", help=argparse.SUPPRESS)
     options = parser.parse_args()
     if options.serve_nothing:
-        asyncio.run(_serve_nothing())
+        asyncio.run(_serve_empty_handler())
     elif options.endpoints:
-        asyncio.run(_all(options.endpoints.split(","), options))
+        asyncio.run(_measure_all(options.endpoints.split(","), options))
     else:
-        with cluster() as endpoints:
-            asyncio.run(_all(endpoints, options))
+        with demo_cluster() as endpoints:
+            asyncio.run(_measure_all(endpoints, options))
 
 
 if __name__ == "__main__":

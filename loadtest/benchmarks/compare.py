@@ -1,26 +1,19 @@
-"""How the cost of DynaKV grows with its nodes, its keys and its shard groups.
+"""Compare DynaKV with redis-server and etcd, and measure how DynaKV scales.
 
-Each size is a fresh cluster (keys: one cluster that is filled further), the load is the same: 200
-connections, 16 requests deep, values of 100 bytes.
+The benchmark starts a three-node DynaKV cluster, a second one in Raft mode and, if they are
+installed, one redis-server and three etcd members. All of them make writes durable before they
+respond. DynaKV is driven through its Redis listener. There are three sections:
 
-Open loops: latency at a given rate, with a replica that stands still, and under overload.
+    open     latency at a fixed rate, with a stopped replica, and under overload
+    compare  throughput of all systems, which alternate within each round
+    grow     cost of a request as the number of nodes, keys or shard groups grows
 
-Requests are due at a fixed rate and their latency counts from then. Nodes 1 and 2 are asked in the
-run with the stopped replica, which is node 3: what is measured is how a quorum fares without it,
-and not that a stopped node does not answer its own clients.
+The results are written to `--output` as JSON, SVG and Markdown. The generator is written in Python
+and can be the bottleneck; read docs/performance.md before comparing systems.
 
-`python -m loadtest.benchmarks.compare`: DynaKV beside redis-server and etcd, in one go.
-
-Starts three DynaKV nodes, three more whose keyspace is in Raft mode, and where they are installed
-one redis-server and three etcd members, all with durable writes, and measures one after the other
-in each round, so that a machine that others use as well slows all alike. Then open loops at a given
-rate, a replica that stands still, overload, and how the cost of DynaKV grows with nodes, keys and
-shard groups. Writes JSON, SVG and Markdown to `--output`; `--docs FILE` puts the tables into a
-page, between its `<!-- compare -->` marks, if nothing failed.
-
-    python -m loadtest.benchmarks.compare                        about 16 minutes
-    python -m loadtest.benchmarks.compare --quick                about 2
-    python -m loadtest.benchmarks.compare --only compare --scenarios base,16 --with other=127.0.0.1:7100
+    python -m loadtest.benchmarks.compare             # about 16 minutes
+    python -m loadtest.benchmarks.compare --quick     # about 2 minutes
+    python -m loadtest.benchmarks.compare --only compare --with other=127.0.0.1:7100
     python -m loadtest.benchmarks.compare --only grow --grow keys
 """
 
@@ -41,18 +34,18 @@ from pathlib import Path
 from typing import Any, Final
 
 from loadtest.harness import raw_clients, raw_load, systems
-from loadtest.harness.raw_load import Shape
-from loadtest.harness.systems import NotThereError, Processes, System
+from loadtest.harness.raw_load import Workload
+from loadtest.harness.systems import ProcessSet, System, SystemUnavailableError
 from loadtest.harness.workload import Distribution
 from loadtest.report import bar_chart, markdown, results
 
 SECTIONS: Final = ("compare", "open", "grow")
 SYSTEMS: Final = ("dynakv", "raft", "redis", "etcd")
-GROWS: Final = ("nodes", "keys", "groups")
-KEYS_BYTES_MAX: Final = 64 << 20  # values of all keys of one load
-Running = tuple[System, Processes | None]
+SCALING_DIMENSIONS: Final = ("nodes", "keys", "groups")
+DATASET_BYTES_MAX: Final = 64 << 20  # limit on the total size of the values in one scenario
+RunningSystem = tuple[System, ProcessSet | None]
 
-BASE: Final = Shape(0.0)
+BASE: Final = Workload(0.0)
 SCENARIOS: Final = {
     "base": BASE,
     "zipfian": replace(BASE, distribution=Distribution.ZIPFIAN),
@@ -65,12 +58,12 @@ SCENARIOS: Final = {
     "200 x 16": replace(BASE, connections=200, pipeline=16),
     "node down": BASE,
 }
-QUICK: Final = ("base", "zipfian", "64 KB", "200 conns", "200 x 16", "node down")
+QUICK_SCENARIOS: Final = ("base", "zipfian", "64 KB", "200 conns", "200 x 16", "node down")
 
 
 @dataclass(frozen=True, slots=True)
-class Plan:
-    """How long everything takes."""
+class RunPlan:
+    """The durations of the measurements, and the sizes used in the scaling section."""
 
     rounds: int
     seconds: float
@@ -83,53 +76,90 @@ class Plan:
     groups: tuple[int, ...]
 
 
-STANDARD: Final = Plan(5, 1.0, 0.3, 5, 5, 4, (1, 3, 5), (10_000, 100_000, 1_000_000), (1, 16, 256))
-SHORT: Final = Plan(1, 0.7, 0.2, 3, 3, 2, (1, 3), (10_000, 50_000), (1, 256))
+STANDARD_PLAN: Final = RunPlan(
+    5, 1.0, 0.3, 5, 5, 4, (1, 3, 5), (10_000, 100_000, 1_000_000), (1, 16, 256)
+)
+QUICK_PLAN: Final = RunPlan(1, 0.7, 0.2, 3, 3, 2, (1, 3), (10_000, 50_000), (1, 256))
 
-LOAD: Final = Shape(0.0, connections=200, pipeline=16)
+SCALING_WORKLOAD: Final = Workload(0.0, connections=200, pipeline=16)
 
-OVERLOAD: Final = 3.0  # of what a closed loop reaches
-CALM: Final = 0.3
-BEFORE_S: Final = 3  # seconds of the calm load before the overload
-CALM_MS: Final = 100.0  # recovered: nothing fails, and p99 is below this ...
-CALM_TIMES: Final = 2.0  # ... or below so many times the worst of the seconds before ...
-CALM_MS_MAX: Final = 1_000.0  # ... which must not itself be a failure to serve the calm load
+OVERLOAD_FACTOR: Final = 3.0  # the overload rate, as a multiple of closed-loop throughput
+LIGHT_LOAD_FACTOR: Final = 0.3  # the rate before and after the overload, in the same unit
+LIGHT_LOAD_S: Final = 3  # duration of the light load before the overload
+# A system has recovered from overload when no request fails and p99 is below a bound. The bound is
+# a multiple of the worst p99 before the overload, clamped to a range. The upper limit keeps a
+# system that could not even serve the light load from counting as recovered.
+RECOVERED_P99_FACTOR: Final = 2.0
+RECOVERED_P99_MS_MIN: Final = 100.0
+RECOVERED_P99_MS_MAX: Final = 1_000.0
 
 
-def parser() -> argparse.ArgumentParser:
-    """Return the command line."""
-    made = argparse.ArgumentParser(
+def build_parser() -> argparse.ArgumentParser:
+    """Build the command-line parser."""
+    parser = argparse.ArgumentParser(
         prog="python -m loadtest.benchmarks.compare",
         description=__doc__,
         formatter_class=argparse.RawDescriptionHelpFormatter,
     )
-    add = made.add_argument
-    add("--quick", action="store_true")
-    add("--only", type=_among(SECTIONS), default=SECTIONS, metavar="SECTION,...")
-    add("--systems", type=_among(SYSTEMS), default=SYSTEMS, metavar="NAME,...")
+    add = parser.add_argument
+    add("--quick", action="store_true", help="run fewer and shorter measurements")
+    add(
+        "--only",
+        type=_choice_list_parser(SECTIONS),
+        default=SECTIONS,
+        metavar="SECTION,...",
+        help=f"sections to run (default: {','.join(SECTIONS)})",
+    )
+    add(
+        "--systems",
+        type=_choice_list_parser(SYSTEMS),
+        default=SYSTEMS,
+        metavar="NAME,...",
+        help=f"systems to start (default: {','.join(SYSTEMS)})",
+    )
     add(
         "--with",
         dest="others",
-        type=_other,
+        type=_parse_external,
         action="append",
         default=[],
         metavar="NAME=HOST:PORT,...[@PID,...]",
-        help="another RESP server, which runs already",
+        help="also measure a RESP server that is already running",
     )
-    add("--scenarios", type=_among(tuple(SCENARIOS)), metavar="NAME,...", help="default: all")
-    add("--grow", type=_among(GROWS), default=GROWS, metavar="nodes|keys|groups,...")
-    add("--rate", type=float, default=5_000.0, help="of the open loops, requests a second")
-    add("--rounds", type=int)
-    add("--seconds", type=float, help="of each measurement of the comparison")
-    add("--output", type=Path, default=Path("build/compare"), help="folder for what is written")
-    add("--docs", type=Path, help="a page whose tables are to be replaced")
-    return made
+    add(
+        "--scenarios",
+        type=_choice_list_parser(tuple(SCENARIOS)),
+        metavar="NAME,...",
+        help=f"scenarios of the comparison (default: {', '.join(SCENARIOS)})",
+    )
+    add(
+        "--grow",
+        type=_choice_list_parser(SCALING_DIMENSIONS),
+        default=SCALING_DIMENSIONS,
+        metavar="nodes|keys|groups,...",
+        help="dimensions to vary in the scaling section (default: all)",
+    )
+    add(
+        "--rate", type=float, default=5_000.0, help="rate of the open loops, in requests per second"
+    )
+    add("--rounds", type=int, help="number of rounds of the comparison")
+    add("--seconds", type=float, help="duration of each closed-loop measurement")
+    add("--output", type=Path, default=Path("build/compare"), help="directory for the result files")
+    add(
+        "--docs",
+        type=Path,
+        help=(
+            "Markdown file whose `<!-- compare -->` section is replaced by the report, if "
+            "nothing failed"
+        ),
+    )
+    return parser
 
 
-def main(arguments: Sequence[str] | None = None, plan: Plan | None = None) -> None:
-    """Measure, print and write; exit 1 with a sentence where that cannot be done."""
-    options = parser().parse_args(arguments)
-    plan = plan or (SHORT if options.quick else STANDARD)
+def main(arguments: Sequence[str] | None = None, plan: RunPlan | None = None) -> None:
+    """Run the selected sections and write the report. Exit with status 1 if any of them failed."""
+    options = build_parser().parse_args(arguments)
+    plan = plan or (QUICK_PLAN if options.quick else STANDARD_PLAN)
     plan = replace(
         plan, rounds=options.rounds or plan.rounds, seconds=options.seconds or plan.seconds
     )
@@ -143,168 +173,180 @@ def main(arguments: Sequence[str] | None = None, plan: Plan | None = None) -> No
         "load_before": os.getloadavg()[0],
     }
     failures: list[str] = []
-    with noted(failures):
-        _beside_others(result, options, plan, failures)
-    with noted(failures):
-        _growing(result, options, plan)
+    with record_errors(failures):
+        _run_comparison_sections(result, options, plan, failures)
+    with record_errors(failures):
+        _run_scaling_section(result, options, plan)
     if not {"open", "measurements", "growth"} & set(result):
         raise SystemExit(f"error: {'; '.join(failures)}")
     result["failures"] = failures
     result["load_after"] = os.getloadavg()[0]
-    write(result, options.output, None if failures else options.docs)
+    write_report(result, options.output, None if failures else options.docs)
     if failures:
         raise SystemExit(1)
 
 
 @contextlib.contextmanager
-def noted(failures: list[str]) -> Iterator[None]:
-    """Go on after an error, and note it: what was measured before took minutes."""
+def record_errors(failures: list[str]) -> Iterator[None]:
+    """Record an expected error and continue, so that earlier measurements are not lost."""
     try:
         yield
-    except (NotThereError, ValueError, OSError) as error:
+    except (SystemUnavailableError, ValueError, OSError) as error:
         failures.append(str(error))
-        say(f"error: {error}")
+        print_progress(f"error: {error}")
 
 
-def _beside_others(
-    result: dict[str, Any], options: argparse.Namespace, plan: Plan, failures: list[str]
+def _run_comparison_sections(
+    result: dict[str, Any], options: argparse.Namespace, plan: RunPlan, failures: list[str]
 ) -> None:
     if not {"compare", "open"} & set(options.only):
         return
     with contextlib.ExitStack() as stack:
-        running = list(_started(options, stack))
+        running = list(_start_systems(options, stack))
         if not running:
-            raise NotThereError(f"none of {', '.join(options.systems)} can be started here")
+            raise SystemUnavailableError(
+                f"none of {', '.join(options.systems)} can be started here"
+            )
         result["systems"] = {system.name: system.version for system, _ in running}
         if "open" in options.only:
-            with noted(failures):
-                result["open"] = _open_loops(running[0][0], options, plan)
+            with record_errors(failures):
+                result["open"] = _run_open_loops(running[0][0], options, plan)
         if "compare" in options.only:
             rows = result["measurements"] = []
-            rows.extend(_compared(running, options, plan))
+            rows.extend(_run_scenarios(running, options, plan))
 
 
-def _growing(result: dict[str, Any], options: argparse.Namespace, plan: Plan) -> None:
+def _run_scaling_section(
+    result: dict[str, Any], options: argparse.Namespace, plan: RunPlan
+) -> None:
     if "grow" in options.only:
-        sizes = {which: getattr(plan, which) for which in options.grow}
+        sizes = {dimension: getattr(plan, dimension) for dimension in options.grow}
         rows = result["growth"] = []
-        rows.extend(measure(sizes, plan.seconds, say))
+        rows.extend(measure_scaling(sizes, plan.seconds, print_progress))
 
 
-def write(result: dict[str, Any], output: Path, docs: Path | None) -> None:
-    """Write JSON, SVG and Markdown, and print the Markdown."""
+def write_report(result: dict[str, Any], output: Path, docs: Path | None) -> None:
+    """Write the JSON, SVG and Markdown files, print the report, and update `docs` if given."""
     output.mkdir(parents=True, exist_ok=True)
     (output / "compare.json").write_text(json.dumps(result, indent=1) + "\n")
-    for name, picture in markdown.pictures(result):
-        (output / f"{name}.svg").write_text(bar_chart.svg(*picture))
-    lines = list(markdown.markdown(result))
+    for name, chart in markdown.charts(result):
+        (output / f"{name}.svg").write_text(bar_chart.render_svg(*chart))
+    lines = list(markdown.render_report(result))
     (output / "compare.md").write_text("\n".join(lines) + "\n")
     print("\n".join(lines))
     if docs is not None:
-        results.replaced(docs, "compare", lines)
-    say(f"written: {output}/compare.json, compare.md, *.svg")
+        results.replace_marked_section(docs, "compare", lines)
+    print_progress(f"wrote compare.json, compare.md and the SVG charts to {output}")
 
 
-def say(text: str) -> None:
-    """Tell how far it is."""
+def print_progress(text: str) -> None:
+    """Print a progress message to stderr."""
     print(text, file=sys.stderr, flush=True)
 
 
-def _started(options: argparse.Namespace, stack: contextlib.ExitStack) -> Iterator[Running]:
+def _start_systems(
+    options: argparse.Namespace, stack: contextlib.ExitStack
+) -> Iterator[RunningSystem]:
     starts: dict[str, Any] = {
-        "dynakv": systems.dynakv,
-        "raft": partial(systems.dynakv, raft=True),
-        "redis": systems.redis,
-        "etcd": systems.etcd,
+        "dynakv": systems.run_dynakv,
+        "raft": partial(systems.run_dynakv, raft=True),
+        "redis": systems.run_redis,
+        "etcd": systems.run_etcd,
     }
     for name in options.systems:
         try:
             yield stack.enter_context(starts[name]())
-        except NotThereError as error:
+        except SystemUnavailableError as error:
             if name in {"dynakv", "raft"}:
                 raise
-            say(f"left out: {error}")
+            print_progress(f"skipped: {error}")
     for other in options.others:
-        asyncio.run(systems.until_writable(other))
+        asyncio.run(systems.wait_until_writable(other))
         yield other, None
 
 
-def _compared(
-    running: Sequence[Running], options: argparse.Namespace, plan: Plan
+def _run_scenarios(
+    running: Sequence[RunningSystem], options: argparse.Namespace, plan: RunPlan
 ) -> Iterator[dict[str, Any]]:
-    chosen = options.scenarios or (QUICK if options.quick else tuple(SCENARIOS))
-    # The one that ends nodes comes last: nobody starts them again.
+    chosen = options.scenarios or (QUICK_SCENARIOS if options.quick else tuple(SCENARIOS))
+    # "node down" runs last, because the nodes that it kills are not restarted.
     for scenario in sorted(chosen, key=lambda name: name == "node down"):
-        shape = SCENARIOS[scenario]
-        shape = replace(shape, keys=min(shape.keys, KEYS_BYTES_MAX // shape.value_bytes))
-        judged = list(running)
+        workload = SCENARIOS[scenario]
+        workload = replace(
+            workload, keys=min(workload.keys, DATASET_BYTES_MAX // workload.value_bytes)
+        )
+        measured_systems = list(running)
         if scenario == "node down":
-            judged = [(s, p) for s, p in running if p is not None and len(s.pids) > 1]
-            for system, processes in judged:
+            measured_systems = [(s, p) for s, p in running if p is not None and len(s.pids) > 1]
+            for system, processes in measured_systems:
                 assert processes is not None
-                systems.take_down(system, processes)
+                systems.kill_last_node(system, processes)
         for number in range(plan.rounds):
-            turn = number % max(len(judged), 1)
-            for system, _ in judged[turn:] + judged[:turn]:
-                for row in asyncio.run(_both_kinds(system, shape, plan)):
+            rotation = number % max(len(measured_systems), 1)
+            for system, _ in measured_systems[rotation:] + measured_systems[:rotation]:
+                for row in asyncio.run(_measure_puts_and_gets(system, workload, plan)):
                     row.update(scenario=scenario, system=system.name, round=number)
-                    say(
+                    print_progress(
                         f"{scenario:10} {system.name:11} {row['kind']}:"
                         f" {row['per_second']:10,.0f}/s, p99 {row['p99_ms']:.1f} ms"
                     )
                     yield row
 
 
-async def _both_kinds(system: System, shape: Shape, plan: Plan) -> list[dict[str, Any]]:
+async def _measure_puts_and_gets(
+    system: System, workload: Workload, plan: RunPlan
+) -> list[dict[str, Any]]:
     rows = []
     for kind in ("put", "get"):
-        load = replace(shape, read_share=float(kind == "get"))
-        async with raw_clients.connected(
-            system.protocol, system.serving, shape.connections
-        ) as connected:
+        load = replace(workload, read_share=float(kind == "get"))
+        async with raw_clients.open_clients(
+            system.protocol, system.live_addresses, workload.connections
+        ) as clients:
             if kind == "put":
-                await raw_load.fill(connected, load)
-            tally, (before, after) = await raw_load.closed(
-                connected, load, plan.seconds, plan.warmup_s, lambda: systems.usage(system)
+                await raw_load.preload_keys(clients, load)
+            result, (before, after) = await raw_load.run_closed_loop(
+                clients, load, plan.seconds, plan.warmup_s, lambda: systems.read_usage(system)
             )
-        row = results.figures(tally, before, after, measured=bool(system.pids))
+        row = results.summarize(result, before, after, has_usage=bool(system.pids))
         rows.append({"kind": kind, **row, "load_average": os.getloadavg()[0]})
     return rows
 
 
-def _open_loops(system: System, options: argparse.Namespace, plan: Plan) -> dict[str, Any]:
+def _run_open_loops(system: System, options: argparse.Namespace, plan: RunPlan) -> dict[str, Any]:
     async def run() -> dict[str, Any]:
-        async with raw_clients.connected(system.protocol, system.addresses, 16) as connected:
-            await raw_load.fill(connected, BASE)
-        made: dict[str, Any] = {"rate": []}
+        async with raw_clients.open_clients(system.protocol, system.addresses, 16) as clients:
+            await raw_load.preload_keys(clients, BASE)
+        results: dict[str, Any] = {"rate": []}
         for kind in ("put", "get"):
-            say(f"open loop: {kind}s at {options.rate:,.0f}/s")
-            row = await at_rate(system, kind, options.rate, plan.rate_seconds)
-            made["rate"].append(row)
-        say("open loop: a replica stands still")
+            print_progress(f"open loop: {kind}s at {options.rate:,.0f}/s")
+            row = await measure_fixed_rate(system, kind, options.rate, plan.rate_seconds)
+            results["rate"].append(row)
+        print_progress("open loop: one replica stopped")
         if len(system.pids) > 2:
-            made["stopped"] = await stopped(system, options.rate, plan.stop_seconds)
-        say("open loop: overload")
-        made["overload"] = await overload(system, plan.overload_seconds, 12)
-        return made
+            results["stopped"] = await measure_stopped_replica(
+                system, options.rate, plan.stop_seconds
+            )
+        print_progress("open loop: overload")
+        results["overload"] = await measure_overload(system, plan.overload_seconds, 12)
+        return results
 
     return asyncio.run(run())
 
 
-def _among(names: Sequence[str]) -> Any:
+def _choice_list_parser(names: Sequence[str]) -> Any:
     def parse(text: str) -> tuple[str, ...]:
         chosen = tuple(part.strip() for part in text.split(","))
         for name in chosen:
             if name not in names:
-                raise argparse.ArgumentTypeError(f"{name!r} is none of {', '.join(names)}")
+                raise argparse.ArgumentTypeError(f"{name!r} is not one of {', '.join(names)}")
         return chosen
 
     return parse
 
 
-def _other(text: str) -> System:
+def _parse_external(text: str) -> System:
     try:
-        return systems.external(text)
+        return systems.parse_external(text)
     except ValueError as error:
         raise argparse.ArgumentTypeError(str(error)) from None
 
@@ -312,140 +354,173 @@ def _other(text: str) -> System:
 # --- open loops ---
 
 
-async def at_rate(system: System, kind: str, rate: float, seconds: int) -> dict[str, Any]:
-    """Return latency at `rate` requests a second; the first second does not count."""
-    shape = Shape(read_share=float(kind == "get"), connections=50)
-    counted, late_ms = await _run(system, shape, [rate] * (seconds + 1))
-    kept = raw_load.Tally(seconds=float(seconds))
-    for second in counted[1:]:
-        kept.latencies.extend(second.latencies)
-        kept.errors.update(second.errors)
+async def measure_fixed_rate(
+    system: System, kind: str, rate: float, seconds: int
+) -> dict[str, Any]:
+    """Measure latency at `rate` requests per second, after one second of warm-up."""
+    workload = Workload(read_share=float(kind == "get"), connections=50)
+    second_results, send_delay_ms = await _run_open_loop(system, workload, [rate] * (seconds + 1))
+    total = raw_load.RawLoadResult(seconds=float(seconds))
+    for second in second_results[1:]:
+        total.latencies.extend(second.latencies)
+        total.errors.update(second.errors)
     return {
         "kind": kind,
         "offered": rate,
-        "per_second": results.done_per_second(counted[1:]),
-        **{f"p{p:g}_ms": raw_load.percentile_ms(kept.latencies, p) for p in (50, 99, 99.9)},
-        "errors": dict(kept.errors),
-        "sent_late_p99_ms": late_ms,
+        "per_second": results.done_per_second(second_results[1:]),
+        **{f"p{p:g}_ms": raw_load.percentile_ms(total.latencies, p) for p in (50, 99, 99.9)},
+        "errors": dict(total.errors),
+        "sent_late_p99_ms": send_delay_ms,
     }
 
 
-async def stopped(system: System, rate: float, seconds: int) -> dict[str, Any]:
-    """Return each second of a run of three parts: whole, one replica stopped, running again."""
+async def measure_stopped_replica(system: System, rate: float, seconds: int) -> dict[str, Any]:
+    """Measure latency per second before, while and after the last node is stopped with SIGSTOP.
+
+    Each of the three phases lasts `seconds`. Requests go only to the other nodes, because the aim
+    is to see how a quorum performs without one replica.
+    """
     replica = system.pids[-1]
 
-    def at_second(second: int) -> None:
+    def on_second(second: int) -> None:
         if second == seconds:
             os.kill(replica, signal.SIGSTOP)
         elif second == 2 * seconds:
             os.kill(replica, signal.SIGCONT)
 
     result: dict[str, Any] = {"offered": rate, "stopped_from": seconds, "stopped_to": 2 * seconds}
-    asked = System(system.name, system.protocol, system.addresses[:-1])
+    other_nodes = System(system.name, system.protocol, system.addresses[:-1])
     try:
         for kind in ("put", "get"):
-            shape = Shape(read_share=float(kind == "get"), connections=50)
-            counted, late_ms = await _run(asked, shape, [rate] * (3 * seconds), at_second)
-            result[kind] = results.seconds_rows(counted)
-            result[f"{kind}_sent_late_p99_ms"] = late_ms
+            workload = Workload(read_share=float(kind == "get"), connections=50)
+            second_results, send_delay_ms = await _run_open_loop(
+                other_nodes, workload, [rate] * (3 * seconds), on_second
+            )
+            result[kind] = results.per_second_rows(second_results)
+            result[f"{kind}_sent_late_p99_ms"] = send_delay_ms
     finally:
         os.kill(replica, signal.SIGCONT)
     return result
 
 
-async def overload(system: System, seconds: int, calm_seconds: int) -> dict[str, Any]:
-    """Return what became of three times the load that the system can do, and the time after it.
+async def measure_overload(system: System, seconds: int, recovery_seconds: int) -> dict[str, Any]:
+    """Offer three times the system's capacity for `seconds`, and measure how it recovers.
 
-    What it can do is measured as it is asked afterwards, one request at a time on each connection:
-    of requests that come sixteen at once it does several times as many.
+    Capacity is measured first, by a closed loop without pipelining, because the open loop does not
+    pipeline either. With pipelining, the capacity would be several times higher.
     """
-    shape = Shape(read_share=0.0, connections=200)
-    async with raw_clients.connected(
-        system.protocol, system.addresses, shape.connections
-    ) as connected:
-        most, _ = await raw_load.closed(connected, shape, 2.0, 0.5)
-    capacity = most.done / most.seconds
-    calm = capacity * CALM
-    rates = [calm] * BEFORE_S + [capacity * OVERLOAD] * seconds + [calm] * calm_seconds
-    counted, late_ms = await _run(system, shape, rates)
-    rows = results.seconds_rows(counted)
-    over = BEFORE_S + seconds
-    heavy, after = rows[BEFORE_S:over], rows[over:]
-    # The first second holds the connections' beginning.
-    before_ms = max(row["p99_ms"] for row in rows[1:BEFORE_S])
-    bound_ms = min(max(CALM_MS, CALM_TIMES * before_ms), CALM_MS_MAX)
+    workload = Workload(read_share=0.0, connections=200)
+    async with raw_clients.open_clients(
+        system.protocol, system.addresses, workload.connections
+    ) as clients:
+        closed_loop, _ = await raw_load.run_closed_loop(clients, workload, 2.0, 0.5)
+    capacity = closed_loop.done / closed_loop.seconds
+    light_rate = capacity * LIGHT_LOAD_FACTOR
+    rates = (
+        [light_rate] * LIGHT_LOAD_S
+        + [capacity * OVERLOAD_FACTOR] * seconds
+        + [light_rate] * recovery_seconds
+    )
+    second_results, send_delay_ms = await _run_open_loop(system, workload, rates)
+    rows = results.per_second_rows(second_results)
+    overload_end = LIGHT_LOAD_S + seconds
+    during, after = rows[LIGHT_LOAD_S:overload_end], rows[overload_end:]
+    # Skip the first second, which includes connection setup.
+    before_ms = max(row["p99_ms"] for row in rows[1:LIGHT_LOAD_S])
+    bound_ms = min(
+        max(RECOVERED_P99_MS_MIN, RECOVERED_P99_FACTOR * before_ms), RECOVERED_P99_MS_MAX
+    )
     return {
         "capacity": capacity,
-        "offered": capacity * OVERLOAD,
-        "offered_of_capacity": OVERLOAD,
+        "offered": capacity * OVERLOAD_FACTOR,
+        "offered_of_capacity": OVERLOAD_FACTOR,
         "seconds_of_overload": seconds,
-        "done_per_second": results.done_per_second(counted[BEFORE_S:over]),
-        "shed": _errors(heavy),
-        "failed_after": _errors(after),
-        "calm_p99_ms_max": bound_ms,
-        "recovered_s": results.recovered_s(rows, over, bound_ms),
+        "done_per_second": results.done_per_second(second_results[LIGHT_LOAD_S:overload_end]),
+        "shed": _sum_errors(during),
+        "failed_after": _sum_errors(after),
+        "recovered_p99_ms_max": bound_ms,
+        "recovered_s": results.recovery_time_s(rows, overload_end, bound_ms),
         "seconds": rows,
-        "sent_late_p99_ms": late_ms,
+        "sent_late_p99_ms": send_delay_ms,
     }
 
 
-def _errors(rows: Sequence[dict[str, Any]]) -> dict[str, int]:
+def _sum_errors(rows: Sequence[dict[str, Any]]) -> dict[str, int]:
     total: Counter[str] = Counter()
     for row in rows:
         total.update(row["errors"])
     return dict(total)
 
 
-async def _run(
-    system: System, shape: Shape, rates: Sequence[float], at_second: Any = raw_load.nothing
-) -> tuple[list[raw_load.Second], float]:
-    async with raw_clients.connected(
-        system.protocol, system.serving, shape.connections
-    ) as connected:
-        return await raw_load.opened(connected, shape, rates, at_second)
+async def _run_open_loop(
+    system: System,
+    workload: Workload,
+    rates: Sequence[float],
+    on_second: Any = raw_load.ignore_second,
+) -> tuple[list[raw_load.SecondResult], float]:
+    async with raw_clients.open_clients(
+        system.protocol, system.live_addresses, workload.connections
+    ) as clients:
+        return await raw_load.run_open_loop(clients, workload, rates, on_second)
 
 
 # --- scaling ---
 
 
-def measure(
-    sizes: Mapping[str, Sequence[int]], seconds: float, say: Callable[[str], None]
+def measure_scaling(
+    sizes: Mapping[str, Sequence[int]], seconds: float, report_progress: Callable[[str], None]
 ) -> Iterator[dict[str, Any]]:
-    """Yield a row for each size and kind. Raises NotThereError, ValueError."""
-    for which, some in sizes.items():
-        if which == "keys":
-            with systems.dynakv() as (system, _):
-                for size in some:
-                    say(f"growth: {size:,} keys")
-                    shape = replace(LOAD, keys=size)
-                    yield from asyncio.run(_measured(system, shape, seconds, which, size))
+    """Measure puts and gets at each size of each dimension, and yield one row for each.
+
+    Every number of nodes or shard groups gets a new cluster. For keys, one cluster is filled
+    further and further. The load is always SCALING_WORKLOAD.
+
+    Raises:
+        SystemUnavailableError: A cluster did not start.
+        ValueError: The keys could not be written.
+    """
+    for dimension, dimension_sizes in sizes.items():
+        if dimension == "keys":
+            with systems.run_dynakv() as (system, _):
+                for size in dimension_sizes:
+                    report_progress(f"growth: {size:,} keys")
+                    workload = replace(SCALING_WORKLOAD, keys=size)
+                    yield from asyncio.run(
+                        _measure_size(system, workload, seconds, dimension, size)
+                    )
             continue
-        for size in some:
-            say(f"growth: {size} {which}")
-            cluster = systems.dynakv(size) if which == "nodes" else systems.dynakv(groups=size)
+        for size in dimension_sizes:
+            report_progress(f"growth: {size} {dimension}")
+            cluster = (
+                systems.run_dynakv(size)
+                if dimension == "nodes"
+                else systems.run_dynakv(groups=size)
+            )
             with cluster as (system, _):
-                yield from asyncio.run(_measured(system, LOAD, seconds, which, size))
+                yield from asyncio.run(
+                    _measure_size(system, SCALING_WORKLOAD, seconds, dimension, size)
+                )
 
 
-async def _measured(
-    system: System, shape: Shape, seconds: float, which: str, size: int
+async def _measure_size(
+    system: System, workload: Workload, seconds: float, dimension: str, size: int
 ) -> list[dict[str, Any]]:
     rows = []
     for kind in ("put", "get"):
-        opened = raw_clients.connected(system.protocol, system.addresses, shape.connections)
-        async with opened as connected:
+        opened = raw_clients.open_clients(system.protocol, system.addresses, workload.connections)
+        async with opened as clients:
             if kind == "put":
-                await raw_load.fill(connected, shape)
-            tally, (before, after) = await raw_load.closed(
-                connected,
-                replace(shape, read_share=float(kind == "get")),
+                await raw_load.preload_keys(clients, workload)
+            result, (before, after) = await raw_load.run_closed_loop(
+                clients,
+                replace(workload, read_share=float(kind == "get")),
                 seconds,
                 0.5,
-                lambda: systems.usage(system),
+                lambda: systems.read_usage(system),
             )
-        row = results.figures(tally, before, after)
+        row = results.summarize(result, before, after)
         row["resident_mb"] = systems.resident_mb(system)
-        rows.append({"grows": which, "size": size, "kind": kind, "round": 0, **row})
+        rows.append({"grows": dimension, "size": size, "kind": kind, "round": 0, **row})
     return rows
 
 

@@ -1,7 +1,8 @@
-"""`python -m loadtest.benchmarks.footprint`: what a million keys of 1 KB take of three nodes.
+"""Measure the memory, disk space and time that three nodes need for a million 1 KB values.
 
-Fills them, lists all keys, kills one node and starts it again. Prints one JSON line for each: its
-seconds, and the most memory that any node has had so far. Needs five minutes and 5 GB of disk.
+The benchmark writes the keys, lists them with SCAN, and then kills and restarts one node. For each
+step it prints one JSON object with the duration and the highest peak memory of any node so far. It
+needs about five minutes and 5 GB of disk space.
 """
 
 import argparse
@@ -12,49 +13,49 @@ from contextlib import contextmanager
 
 import redis
 
-from loadtest.benchmarks.raft import say
+from loadtest.benchmarks.raft import print_json
 from loadtest.harness import raw_clients, raw_load, systems
-from loadtest.harness.raw_load import Shape
+from loadtest.harness.raw_load import Workload
 from loadtest.harness.systems import System
 
 
 @contextmanager
-def _measured(system: System, what: str) -> Iterator[dict[str, object]]:
-    """Print how long the block took, with what it notes."""
-    began, noted = time.monotonic(), dict[str, object]()
-    yield noted
+def _timed_step(system: System, step: str) -> Iterator[dict[str, object]]:
+    """Time the block, and print its duration with any fields that it adds to the yielded dict."""
+    started, fields = time.monotonic(), dict[str, object]()
+    yield fields
     peak_mb = round(systems.resident_mb(system, "VmHWM"))
-    say(measured=what, s=round(time.monotonic() - began, 1), peak_mb=peak_mb, **noted)
+    print_json(measured=step, s=round(time.monotonic() - started, 1), peak_mb=peak_mb, **fields)
 
 
-async def _fill(system: System, shape: Shape) -> None:
-    async with raw_clients.connected(
-        system.protocol, system.addresses, shape.connections
-    ) as connected:
-        await raw_load.fill(connected, shape)
+async def _preload(system: System, workload: Workload) -> None:
+    async with raw_clients.open_clients(
+        system.protocol, system.addresses, workload.connections
+    ) as clients:
+        await raw_load.preload_keys(clients, workload)
 
 
 def main(arguments: Sequence[str] | None = None) -> None:
-    """Measure and print."""
+    """Run the benchmark and print the results."""
     parser = argparse.ArgumentParser(
         prog="python -m loadtest.benchmarks.footprint", description=__doc__
     )
-    parser.add_argument("--keys", type=int, default=1_000_000)
-    parser.add_argument("--value-bytes", type=int, default=1 << 10)
+    parser.add_argument("--keys", type=int, default=1_000_000, help="number of keys")
+    parser.add_argument("--value-bytes", type=int, default=1 << 10, help="size of each value")
     options = parser.parse_args(arguments)
-    shape = Shape(0.0, value_bytes=options.value_bytes, keys=options.keys)
-    with systems.dynakv() as (system, processes):
-        with _measured(system, "fill") as noted:
-            asyncio.run(_fill(system, shape))
-            noted["on_disk_mb"] = systems.usage(system).stored_bytes // len(system.pids) >> 20
+    workload = Workload(0.0, value_bytes=options.value_bytes, keys=options.keys)
+    with systems.run_dynakv() as (system, processes):
+        with _timed_step(system, "fill") as fields:
+            asyncio.run(_preload(system, workload))
+            fields["on_disk_mb"] = systems.read_usage(system).stored_bytes // len(system.pids) >> 20
         with redis.Redis.from_url(f"redis://{system.addresses[0]}") as client:
             client.delete(systems.PROBE_KEY)
-            with _measured(system, "SCAN") as noted:
-                noted["keys"] = sum(1 for _ in client.scan_iter(count=1_000))
-        processes.stop(system.pids[0])
-        with _measured(system, "start after kill -9, until all nodes take writes"):
+            with _timed_step(system, "SCAN") as fields:
+                fields["keys"] = sum(1 for _ in client.scan_iter(count=1_000))
+        processes.kill(system.pids[0])
+        with _timed_step(system, "restart after kill -9, until all nodes accept writes"):
             system.pids[0] = processes.start("n0-again", system.commands[0], system.environment)
-            asyncio.run(systems.until_writable(system))
+            asyncio.run(systems.wait_until_writable(system))
 
 
 if __name__ == "__main__":

@@ -1,12 +1,16 @@
-"""What the node's own code costs a key: `python -m loadtest.benchmarks.node`.
+"""Measure the CPU time that the node's own code spends per key, without network or disk.
 
-CPU microseconds per key of a put and a get, without network and disk, apart for the coordinator
-(from `asked` to the last answer, its own replica included), for one more replica (a Save or a Load
-of a peer), and, as lines of their own, for the codec (one Save with its reply, one Load with its
-reply, encoded and decoded once each) and for what stands in for the disk. Values of 100 bytes, N=3,
-R=W=2: a put costs the cluster one coordinator and two replicas, a get of a warm cache one of each.
+The table gives microseconds per key for puts and gets, split into four parts:
 
-`--profile put:64` prints where the time of one line goes.
+* coordinator: from the client's request to the response, including the local replica.
+* replica: one remote replica that serves the write or read.
+* codec: encoding and decoding one replica request and its response.
+* disk: the in-memory stand-in for storage.
+
+Values have 100 bytes, and N=3, R=W=2. A put therefore costs the cluster one coordinator and two
+replicas. A get that hits the cache costs one coordinator and one replica.
+
+`--profile put:64` prints a profile of one row of the table.
 """
 
 import argparse
@@ -42,15 +46,15 @@ from dynakv.node.node import Config, Node
 SIZES = (1, 16, 64, 256)
 CALLERS = 64
 VALUE = bytes(100)
-KEYS = 4096  # distinct keys that the rounds go through
+KEYS = 4096  # number of distinct keys, which are used cyclically
 MEMBERS = [Member(NodeId(f"n{i}"), f"127.0.0.1:{i}") for i in (1, 2, 3)]
 LAYOUT = first_layout(MEMBERS, [KeyspaceSettings("default")])
-Reply = tuple[str, int, object]  # who replies, to which call, what
+PendingResponse = tuple[str, int, object]  # sender, call ID, response
 PARTS = ("coordinator", "replica", "codec", "disk")
 
 
-class Meter:
-    """CPU seconds by part; one part runs at a time."""
+class CpuMeter:
+    """Accumulates CPU seconds for each of PARTS. Measurements must not be nested."""
 
     def __init__(self) -> None:
         self.seconds = dict.fromkeys(PARTS, 0.0)
@@ -62,120 +66,124 @@ class Meter:
         return result
 
 
-class Nodes:
-    """Two of three nodes, n1 coordinating. What n3 is asked to save it acknowledges for nothing,
-    what it is asked to load n2 serves."""
+class InMemoryCluster:
+    """A three-node cluster in memory, in which n1 coordinates and only n1 and n2 exist.
+
+    Writes to n3 are acknowledged without doing any work. Reads from n3 are served by n2.
+    """
 
     def __init__(self) -> None:
         self.now = Now(1_700_000_000_000, 5_000)
         self.rows: dict[str, dict[operations.RowKey, operations.Row]] = {"n1": {}, "n2": {}}
-        self.nodes = {name: self._node(name) for name in self.rows}
-        self.meter = Meter()
-        self.answered = 0  # entries
+        self.nodes = {name: self._create_node(name) for name in self.rows}
+        self.meter = CpuMeter()
+        self.completed_keys = 0  # number of keys in all responses so far
         self._calls = 0
         for name, node in self.nodes.items():
             node.tick(self.now)
             for effect in node.take_effects():
                 if isinstance(effect, Ask) and isinstance(effect.message, Beat):
-                    beat = effect.message
+                    heartbeat = effect.message
                     node.heard(self._header(effect.to), self.now)
-                    beaten = Beaten(beat.cluster_id, beat.layout_digest, self.now.wall_ms)
-                    node.answered(effect.call, beaten, self.now)
+                    response = Beaten(
+                        heartbeat.cluster_id, heartbeat.layout_digest, self.now.wall_ms
+                    )
+                    node.answered(effect.call, response, self.now)
             assert node.context.guard.in_sync, name
 
-    def _node(self, name: str) -> Node:
-        remembered = operations.PersistedState(name, 7, 1, 0, 0, encode(LAYOUT), True)
-        return Node(remembered, Config(NodeId(name)), Random(7), self.now)
+    def _create_node(self, name: str) -> Node:
+        persisted = operations.PersistedState(name, 7, 1, 0, 0, encode(LAYOUT), True)
+        return Node(persisted, Config(NodeId(name)), Random(7), self.now)
 
-    def round(self, messages: list[Put] | list[Get]) -> None:
-        """Let n1 serve these messages of one turn to the end."""
+    def serve(self, messages: list[Put] | list[Get]) -> None:
+        """Pass the requests to n1 in one iteration, and run until all have been answered."""
         self.now = Now(self.now.wall_ms + 1, self.now.mono_ms + 1)
         node, now = self.nodes["n1"], self.now
 
-        def turn() -> object:
+        def submit() -> object:
             node.tick(now)
             for message in messages:
                 self._calls += 1
                 node.asked(self._calls, message, now)
             return node.take_effects()
 
-        effects = self.meter.run("coordinator", turn)
+        effects = self.meter.run("coordinator", submit)
         while effects:
             replies = [reply for effect in effects for reply in self._perform(effect)]  # type: ignore[attr-defined]
 
-            def go_on(replies: list[Reply] = replies) -> object:
+            def deliver_responses(replies: list[PendingResponse] = replies) -> object:
                 for sender, call, reply in replies:
                     if sender != STORE:
                         node.heard(self._header(sender), now)
                     node.answered(call, reply, now)
                 return node.take_effects()
 
-            effects = self.meter.run("coordinator", go_on)
+            effects = self.meter.run("coordinator", deliver_responses)
 
     def _header(self, node_id: str) -> Header:
         hlc = self.nodes["n2"].header().hlc
         return Header(PROTOCOL_VERSION, NodeId(node_id), LAYOUT.cluster_id, 1, 0, LAYOUT.epoch, hlc)
 
-    def _perform(self, effect: object) -> list[Reply]:
+    def _perform(self, effect: object) -> list[PendingResponse]:
         if isinstance(effect, Answer):
             assert isinstance(effect.reply, Stored | Found), effect.reply
-            self.answered += len(effect.reply.entries)
+            self.completed_keys += len(effect.reply.entries)
         elif isinstance(effect, Ask):
             if effect.to == STORE:
                 if not isinstance(
                     effect.message, operations.ReadRecords | operations.WriteOperation
                 ):
-                    return []  # what goes on beside requests may wait for ever
-                return [(STORE, effect.call, self._store("n1", effect.message))]
+                    return []  # background work is never answered
+                return [(STORE, effect.call, self._serve_from_storage("n1", effect.message))]
             if isinstance(effect.message, Save) and effect.to == "n3":
                 return [("n3", effect.call, Saved(None, None))]
             if isinstance(effect.message, Save | Load):
-                return [(effect.to, effect.call, self._peer(effect.message))]
+                return [(effect.to, effect.call, self._serve_on_replica(effect.message))]
         return []
 
-    def _peer(self, message: Save | Load) -> object:
-        """Let n2 serve an ask, both ways through the codec."""
+    def _serve_on_replica(self, message: Save | Load) -> object:
+        """Let n2 serve a replica request, passing request and response through the codec."""
         node, now = self.nodes["n2"], self.now
         header = self.nodes["n1"].header()
 
-        def there() -> object:
+        def transfer_request() -> object:
             raw = frame.frame(header, [frame.ask_part(1, 2_000, message)])
             return frame.decode_frame(raw).asks[0][1]
 
-        arrived = self.meter.run("codec", there)
-        assert isinstance(arrived, Save | Load)
+        request = self.meter.run("codec", transfer_request)
+        assert isinstance(request, Save | Load)
 
         def serve() -> object:
             node.heard(header, now)
-            node.asked(1, arrived, now, "n1")
+            node.asked(1, request, now, "n1")
             return node.take_effects()
 
         effects = self.meter.run("replica", serve)
-        while not isinstance(effect := _only(effects), Answer):
-            reply = self._store("n2", effect.message)
+        while not isinstance(effect := _request_effect(effects), Answer):
+            reply = self._serve_from_storage("n2", effect.message)
 
-            def stored(call: int = effect.call, reply: object = reply) -> object:
+            def deliver_storage_result(call: int = effect.call, reply: object = reply) -> object:
                 node.answered(call, reply, now)
                 return node.take_effects()
 
-            effects = self.meter.run("replica", stored)
-        answer = effect.reply
-        assert isinstance(answer, Saved | Loaded)
+            effects = self.meter.run("replica", deliver_storage_result)
+        response = effect.reply
+        assert isinstance(response, Saved | Loaded)
 
-        def back() -> object:
-            raw = frame.frame(node.header(), [frame.reply_part(1, answer)])
+        def transfer_response() -> object:
+            raw = frame.frame(node.header(), [frame.reply_part(1, response)])
             return frame.decode_frame(raw).replies[0][1]
 
-        return self.meter.run("codec", back)
+        return self.meter.run("codec", transfer_response)
 
-    def _store(self, name: str, message: object) -> object:
+    def _serve_from_storage(self, name: str, message: object) -> object:
         rows = self.rows[name]
 
         def serve() -> object:
             if isinstance(message, operations.ReadRecords):
-                wanted = zip(message.groups, message.keys, strict=True)
+                row_keys = zip(message.groups, message.keys, strict=True)
                 return operations.ReadRecordsResult(
-                    [rows.get((message.keyspace, g, k)) for g, k in wanted]
+                    [rows.get((message.keyspace, g, k)) for g, k in row_keys]
                 )
             assert isinstance(message, operations.WriteOperation)
             writes, replies = operations.apply([message], rows)
@@ -185,8 +193,8 @@ class Nodes:
         return self.meter.run("disk", serve)
 
 
-def _only(effects: object) -> Ask | Answer:
-    """Return the one effect that serves the ask; what goes on beside it may wait for ever."""
+def _request_effect(effects: object) -> Ask | Answer:
+    """Return the one effect that belongs to the request, ignoring background work."""
     assert isinstance(effects, list)
     (effect,) = [
         effect
@@ -200,30 +208,30 @@ def _only(effects: object) -> Ask | Answer:
     return effect
 
 
-def messages_of(kind: str, callers: int, keys: int, turn: int) -> list[Put] | list[Get]:
-    """Return what `callers` callers of `keys` keys each ask in one turn."""
-    first = turn * callers * keys
-    columns = [
+def build_requests(kind: str, callers: int, keys: int, iteration: int) -> list[Put] | list[Get]:
+    """Return the requests of one iteration: one per caller, each with `keys` keys."""
+    first = iteration * callers * keys
+    batches = [
         [b"key:%08d" % ((first + caller * keys + i) % KEYS) for i in range(keys)]
         for caller in range(callers)
     ]
     if kind == "put":
-        return [Put("default", column, [VALUE] * keys) for column in columns]
-    return [Get("default", column) for column in columns]
+        return [Put("default", batch, [VALUE] * keys) for batch in batches]
+    return [Get("default", batch) for batch in batches]
 
 
 def measure(kind: str, callers: int, keys: int, keys_total: int) -> dict[str, float]:
-    """Return CPU microseconds per key by part."""
-    nodes = Nodes()
-    for turn in range(KEYS // 256):
-        nodes.round(messages_of("put", 1, 256, turn))
+    """Return the CPU microseconds per key for each of PARTS."""
+    nodes = InMemoryCluster()
+    for iteration in range(KEYS // 256):
+        nodes.serve(build_requests("put", 1, 256, iteration))
     rounds = max(keys_total // (callers * keys), 1)
-    prepared = [messages_of(kind, callers, keys, turn) for turn in range(rounds)]
-    nodes.meter, nodes.answered = Meter(), 0
+    prepared = [build_requests(kind, callers, keys, iteration) for iteration in range(rounds)]
+    nodes.meter, nodes.completed_keys = CpuMeter(), 0
     for messages in prepared:
-        nodes.round(messages)
-    assert nodes.answered == rounds * callers * keys, nodes.answered
-    return {part: s * 1e6 / nodes.answered for part, s in nodes.meter.seconds.items()}
+        nodes.serve(messages)
+    assert nodes.completed_keys == rounds * callers * keys, nodes.completed_keys
+    return {part: s * 1e6 / nodes.completed_keys for part, s in nodes.meter.seconds.items()}
 
 
 def profile(kind: str, callers: int, keys: int, keys_total: int) -> None:
@@ -236,8 +244,12 @@ def profile(kind: str, callers: int, keys: int, keys_total: int) -> None:
 
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__.splitlines()[0])
-    parser.add_argument("--keys", type=int, default=60_000, help="keys per figure")
-    parser.add_argument("--profile", metavar="KIND:KEYS", help="for instance put:64 or get:1x64")
+    parser.add_argument("--keys", type=int, default=60_000, help="number of keys per measurement")
+    parser.add_argument(
+        "--profile",
+        metavar="KIND:KEYS",
+        help="profile one row: put:64 (64 keys per request) or get:1x64 (1 key, 64 callers)",
+    )
     arguments = parser.parse_args()
     if arguments.profile:
         kind, _, size = arguments.profile.partition(":")

@@ -1,13 +1,13 @@
-"""`python -m loadtest.benchmarks.raft`: what Raft mode takes where it is not asked for keys.
+"""Measure failover time, idle cost and log compaction of Raft keyspaces.
 
-    failover   how long groups have no leader after a start and after the kill -9 of one; the
-               increments that clients count meanwhile, and whether all of them are there afterwards
-    idle       what many groups cost a node that nobody asks for anything
-    log        a group that takes many times its size in writes: what stays of it on disk and in
-               memory, and how long a member with an empty directory needs to be whole again
-               while the writes go on
+    failover   Time until all groups have a leader, after startup and after a node is killed.
+               Clients increment counters meanwhile, to detect lost or duplicated writes.
+    idle       CPU and memory that many groups use on a node that receives no requests.
+    log        Disk and memory use of a group that receives many times its size in writes, and
+               the time that a wiped member needs to catch up while the writes continue.
 
-Three nodes with their defaults on 127.0.0.1. Prints one JSON line for each thing that was measured.
+Each benchmark starts three nodes with default settings on 127.0.0.1, and prints one JSON object per
+measurement.
 """
 
 import argparse
@@ -28,269 +28,306 @@ from dynakv.cli.common.connection import Connection
 from dynakv.errors import DynaKVError
 from dynakv.v1 import raft_pb2 as pb
 from loadtest.harness import systems
-from loadtest.harness.systems import Processes, System
+from loadtest.harness.systems import ProcessSet, System
 
-LOOK_S: Final = 0.02
-WITHIN_S: Final = 120.0
+POLL_INTERVAL_S: Final = 0.02
+WAIT_TIMEOUT_S: Final = 120.0
 WRITERS: Final = 8
-SETTLE_S: Final = 20.0  # until groups that nobody asks for anything sleep
+QUIESCE_S: Final = 20.0  # time for idle groups to quiesce
 
 
-def say(**figures: object) -> None:
-    """Print one line."""
-    figures["load"] = round(os.getloadavg()[0], 1)
-    print(json.dumps(figures), flush=True)
+def print_json(**fields: object) -> None:
+    """Print the fields and the current load average as one line of JSON."""
+    fields["load"] = round(os.getloadavg()[0], 1)
+    print(json.dumps(fields), flush=True)
 
 
-async def groups_of(address: str) -> list[pb.RaftGroup]:
-    """Return what a node says of its groups; nothing where it does not answer."""
+async def list_groups(address: str) -> list[pb.RaftGroup]:
+    """Return a node's Raft groups of the default keyspace, or [] if the node does not respond."""
     with contextlib.suppress(DynaKVError):
         async with Connection([address]) as connection:
             request = pb.ListRaftGroupsRequest()
-            told: pb.ListRaftGroupsResponse = await connection.administer(
+            response: pb.ListRaftGroupsResponse = await connection.administer(
                 "ListRaftGroups", request, 500
             )
-            return [one for one in told.groups if one.keyspace == "default"]
+            return [status for status in response.groups if status.keyspace == "default"]
     return []
 
 
-async def seconds_until(true: Callable[[], Any]) -> float:
-    """Return how long it takes until a look says yes. Raises TimeoutError."""
-    began = time.monotonic()
-    async with asyncio.timeout(WITHIN_S):
+async def seconds_until(condition: Callable[[], Any]) -> float:
+    """Poll an async condition and return the seconds until it held. Raises TimeoutError."""
+    started = time.monotonic()
+    async with asyncio.timeout(WAIT_TIMEOUT_S):
         while True:
-            if await true():
+            if await condition():
                 break
-            await asyncio.sleep(LOOK_S)
-    return time.monotonic() - began
+            await asyncio.sleep(POLL_INTERVAL_S)
+    return time.monotonic() - started
 
 
-async def all_led(addresses: Sequence[str], groups: int) -> bool:
-    """Say whether each group is led by one of these nodes."""
+async def all_groups_have_leader(addresses: Sequence[str], groups: int) -> bool:
+    """Return True if every group has its leader on one of these nodes."""
     led: dict[int, None] = {}
     for address in addresses:
-        for one in await groups_of(address):
-            if one.role == "leader":
-                led[one.group] = None
+        for status in await list_groups(address):
+            if status.role == "leader":
+                led[status.group] = None
     return len(led) == groups
 
 
 # --- leaders -------------------------------------------------------------------------------------
 
 
-async def _count(kv: AsyncClient, key: str, acknowledged: list[float], over: list[bool]) -> None:
-    """Increment a key again and again; `acknowledged` gets the moments."""
-    while not over:
+async def _increment_until_stopped(
+    kv: AsyncClient, key: str, acknowledged: list[float], stop: list[bool]
+) -> None:
+    """Increment a key until `stop` is non-empty, recording the time of each acknowledgement."""
+    while not stop:
         await kv.increment(key)
         acknowledged.append(time.monotonic())
 
 
-def seconds_to_go_on(acknowledged: Iterable[Sequence[float]], killed: float, now: float) -> float:
-    """Return how long after a kill the last writer went on; who has not yet counts until now."""
-    after = killed + 0.01  # what was under way
-    return max(next((t for t in at if t > after), now) - killed for at in acknowledged)
+def longest_write_outage_s(
+    acknowledged: Iterable[Sequence[float]], killed: float, now: float
+) -> float:
+    """Return the seconds from the kill until the slowest writer's next acknowledged write.
+
+    A writer that has had no acknowledgement since the kill counts as blocked until `now`.
+    """
+    after = killed + 0.01  # ignore responses that were already in flight
+    return max(next((t for t in times if t > after), now) - killed for times in acknowledged)
 
 
-def miscounted(counts: Iterable[tuple[int, int]]) -> tuple[int, int]:
-    """Return how many increments are lost and how many count twice, from what was acknowledged and
-    what was found of each key. One of each at the same key hide each other."""
+def count_lost_and_duplicated(counts: Iterable[tuple[int, int]]) -> tuple[int, int]:
+    """Return the numbers of lost and of duplicated increments.
+
+    `counts` has one (acknowledged increments, final value) pair per key. A lost and a duplicated
+    increment of the same key cancel out and are not detected.
+    """
     missing = [acknowledged - found for acknowledged, found in counts]
     return sum(m for m in missing if m > 0), -sum(m for m in missing if m < 0)
 
 
-async def _failovers(
-    system: System, processes: Processes, groups: int, rounds: int, began: float
+async def _measure_failovers(
+    system: System, processes: ProcessSet, groups: int, rounds: int, started: float
 ) -> None:
-    for address in system.clients:
-        await seconds_until(functools.partial(groups_of, address))
-    answer_s = time.monotonic() - began
-    await seconds_until(functools.partial(all_led, system.clients, groups))
-    led_s = time.monotonic() - began
-    say(
-        measured="first leaders", s_until_all_answer=round(answer_s, 2), s_until_led=round(led_s, 2)
+    for address in system.grpc_addresses:
+        await seconds_until(functools.partial(list_groups, address))
+    responding_s = time.monotonic() - started
+    await seconds_until(functools.partial(all_groups_have_leader, system.grpc_addresses, groups))
+    elected_s = time.monotonic() - started
+    print_json(
+        measured="first leaders",
+        all_responding_s=round(responding_s, 2),
+        leaders_elected_s=round(elected_s, 2),
     )
     elections, gaps = [], []
-    async with AsyncClient(system.clients, timeout=60) as kv:
+    async with AsyncClient(system.grpc_addresses, timeout=60) as kv:
         counts: dict[str, list[float]] = {f"counter-{i}": [] for i in range(WRITERS)}
-        over: list[bool] = []
-        tasks = [asyncio.create_task(_count(kv, key, at, over)) for key, at in counts.items()]
+        stop: list[bool] = []
+        tasks = [
+            asyncio.create_task(_increment_until_stopped(kv, key, times, stop))
+            for key, times in counts.items()
+        ]
         for number in range(rounds):
             await asyncio.sleep(3)
-            place = number % 3
-            others = [a for i, a in enumerate(system.clients) if i != place]
-            processes.stop(system.pids[place])
+            node_index = number % 3
+            others = [a for i, a in enumerate(system.grpc_addresses) if i != node_index]
+            processes.kill(system.pids[node_index])
             killed = time.monotonic()
-            elections.append(await seconds_until(functools.partial(all_led, others, groups)))
+            elections.append(
+                await seconds_until(functools.partial(all_groups_have_leader, others, groups))
+            )
             await asyncio.sleep(3)
-            gaps.append(seconds_to_go_on(counts.values(), killed, time.monotonic()))
-            name, command = f"n{place}-{number}", system.commands[place]
-            system.pids[place] = processes.start(name, command, system.environment)
-            await seconds_until(functools.partial(_whole, system.clients[place], groups))
-        over.append(True)
+            gaps.append(longest_write_outage_s(counts.values(), killed, time.monotonic()))
+            name, command = f"n{node_index}-{number}", system.commands[node_index]
+            system.pids[node_index] = processes.start(name, command, system.environment)
+            await seconds_until(
+                functools.partial(_is_healthy, system.grpc_addresses[node_index], groups)
+            )
+        stop.append(True)
         await asyncio.gather(*tasks)
-        found = [(len(at), int(await kv.get(key) or b"0")) for key, at in counts.items()]
-    lost, doubled = miscounted(found)
-    say(
+        totals = [(len(times), int(await kv.get(key) or b"0")) for key, times in counts.items()]
+    lost, duplicated = count_lost_and_duplicated(totals)
+    print_json(
         measured="failover",
         kills=rounds,
-        s_until_all_led=_spread(elections),
-        s_until_every_writer_went_on=_spread(gaps),
+        leaders_elected_s=_min_median_max(elections),
+        writes_resumed_s=_min_median_max(gaps),
         acknowledged=sum(map(len, counts.values())),
         lost=lost,
-        doubled=doubled,
+        duplicated=duplicated,
     )
 
 
-async def _whole(address: str, groups: int) -> bool:
-    """Say whether a node knows leaders of all its groups and is wanting in none."""
-    told = await groups_of(address)
-    return len(told) == groups and all(one.leader and not one.why for one in told)
+async def _is_healthy(address: str, groups: int) -> bool:
+    """Return True if a node knows the leader of every group and reports no problem in any."""
+    statuses = await list_groups(address)
+    return len(statuses) == groups and all(status.leader and not status.why for status in statuses)
 
 
-def _spread(values: list[float]) -> list[float]:
-    """Return the least, the median and the greatest."""
+def _min_median_max(values: list[float]) -> list[float]:
+    """Return the minimum, median and maximum."""
     return [round(v, 2) for v in (min(values), statistics.median(values), max(values))]
 
 
-def failover(options: argparse.Namespace) -> None:
-    """Measure leaders after a start, and after kills."""
+def run_failover(options: argparse.Namespace) -> None:
+    """Measure the time to elect leaders, after startup and after each kill."""
     groups = options.groups or 16
-    began = time.monotonic()
-    with systems.dynakv(3, groups, raft=True, serves=False) as (system, processes):
-        asyncio.run(_failovers(system, processes, groups, options.rounds, began))
+    started = time.monotonic()
+    with systems.run_dynakv(3, groups, raft=True, wait=False) as (system, processes):
+        asyncio.run(_measure_failovers(system, processes, groups, options.rounds, started))
 
 
 # --- idle groups ---------------------------------------------------------------------------------
 
 
-def idle(options: argparse.Namespace) -> None:
-    """Measure what groups cost that nobody asks for anything, beside one group."""
+def run_idle(options: argparse.Namespace) -> None:
+    """Measure the CPU and memory use of idle nodes, with one group and with many."""
     for groups in (1, options.groups or 1024):
-        with systems.dynakv(3, groups, raft=True) as (system, _):
-            led = functools.partial(all_led, system.clients, groups)
-            asyncio.run(seconds_until(led))
-            time.sleep(SETTLE_S)
+        with systems.run_dynakv(3, groups, raft=True) as (system, _):
+            have_leaders = functools.partial(all_groups_have_leader, system.grpc_addresses, groups)
+            asyncio.run(seconds_until(have_leaders))
+            time.sleep(QUIESCE_S)
             before = [_cpu_s(pid) for pid in system.pids]
             time.sleep(options.seconds)
             after = [_cpu_s(pid) for pid in system.pids]
-            shares = [(b - a) / options.seconds for a, b in zip(before, after, strict=True)]
-            awake = [sum(one.awake for one in asyncio.run(groups_of(a))) for a in system.clients]
-            say(
+            cores = [(b - a) / options.seconds for a, b in zip(before, after, strict=True)]
+            awake = [
+                sum(status.awake for status in asyncio.run(list_groups(a)))
+                for a in system.grpc_addresses
+            ]
+            print_json(
                 measured="idle",
                 groups=groups,
-                share_of_a_core=[round(share, 3) for share in shares],
+                cpu_cores=[round(used, 3) for used in cores],
                 awake=awake,
                 resident_mb=round(systems.resident_mb(system)),
             )
 
 
 def _cpu_s(pid: int) -> float:
-    return systems.cpu_ticks(Path(f"/proc/{pid}/stat").read_text()) / systems.TICKS
+    return systems.cpu_ticks(Path(f"/proc/{pid}/stat").read_text()) / systems.TICKS_PER_S
 
 
 # --- a long log ----------------------------------------------------------------------------------
 
 
-async def _written(
-    system: System, options: argparse.Namespace, total_bytes: int, *, told: bool
+async def _write_values(
+    system: System, options: argparse.Namespace, total_bytes: int, *, report_size: bool
 ) -> float:
-    """Write values until so many bytes went through; return the seconds."""
+    """Write `total_bytes` of values and return the elapsed seconds."""
     value = os.urandom(options.value_bytes)
     count = total_bytes // options.value_bytes
     numbers = iter(range(count))
-    began = time.monotonic()
+    started = time.monotonic()
 
-    async with AsyncClient(system.clients, timeout=60) as kv:
+    async with AsyncClient(system.grpc_addresses, timeout=60) as kv:
 
         async def write() -> None:
             for i in numbers:
                 await kv.put(f"key-{i % options.keys}", value)
-                if told and i % (count // 8) == 0:
-                    await _tell_size(system, i * options.value_bytes)
+                if report_size and i % (count // 8) == 0:
+                    await _print_size(system, i * options.value_bytes)
 
         await asyncio.gather(*(write() for _ in range(WRITERS)))
-    return time.monotonic() - began
+    return time.monotonic() - started
 
 
-async def _tell_size(system: System, written: int) -> None:
-    kept = [one for one in await groups_of(system.clients[0]) if not one.group]
-    say(
+async def _print_size(system: System, written: int) -> None:
+    first_group = [
+        status for status in await list_groups(system.grpc_addresses[0]) if not status.group
+    ]
+    print_json(
         measured="log",
         written_mb=written >> 20,
-        on_disk_mb=systems.usage(system).stored_bytes // len(system.pids) >> 20,
+        on_disk_mb=systems.read_usage(system).stored_bytes // len(system.pids) >> 20,
         resident_mb=round(systems.resident_mb(system)),
-        entries_kept=kept[0].entries if kept else None,
-        log_mb=kept[0].log_bytes >> 20 if kept else None,
+        entries_kept=first_group[0].entries if first_group else None,
+        log_mb=first_group[0].log_bytes >> 20 if first_group else None,
     )
 
 
-async def _log(system: System, processes: Processes, options: argparse.Namespace) -> None:
-    took_s = await _written(system, options, options.megabytes << 20, told=True)
-    await _tell_size(system, options.megabytes << 20)
+async def _measure_log(system: System, processes: ProcessSet, options: argparse.Namespace) -> None:
+    duration_s = await _write_values(system, options, options.megabytes << 20, report_size=True)
+    await _print_size(system, options.megabytes << 20)
     state_mb = options.keys * options.value_bytes >> 20
-    say(measured="written", mb=options.megabytes, s=round(took_s, 1), state_mb=state_mb)
-    place = 2
-    processes.stop(system.pids[place])
+    print_json(measured="written", mb=options.megabytes, s=round(duration_s, 1), state_mb=state_mb)
+    node_index = 2
+    processes.kill(system.pids[node_index])
     assert system.directory is not None
-    shutil.rmtree(system.directory / f"n{place}")
+    shutil.rmtree(system.directory / f"n{node_index}")
     writes = asyncio.create_task(
-        _written(system, options, options.more_megabytes << 20, told=False)
+        _write_values(system, options, options.more_megabytes << 20, report_size=False)
     )
-    system.pids[place] = processes.start("n2-again", system.commands[place], system.environment)
-    address = system.clients[place]
-    back_s = await seconds_until(lambda: _caught_up(system, address))
-    took_s = await writes
-    say(
+    system.pids[node_index] = processes.start(
+        "n2-again", system.commands[node_index], system.environment
+    )
+    address = system.grpc_addresses[node_index]
+    catch_up_s = await seconds_until(lambda: _has_caught_up(system, address))
+    duration_s = await writes
+    print_json(
         measured="wiped member",
         state_mb=state_mb,
-        s_until_a_voter_that_lags_under_100=round(back_s, 1),
-        mb_per_s=round(state_mb / back_s, 1),
+        caught_up_s=round(catch_up_s, 1),
+        mb_per_s=round(state_mb / catch_up_s, 1),
         written_meanwhile_mb=options.more_megabytes,
-        in_s=round(took_s, 1),
+        writing_s=round(duration_s, 1),
     )
 
 
-async def _caught_up(system: System, address: str) -> bool:
-    """Say whether a node's member votes, and has applied nearly all that is committed."""
-    mine = await groups_of(address)
-    if not mine or any(one.why or not one.leader for one in mine):
+async def _has_caught_up(system: System, address: str) -> bool:
+    """Return True if the node is a voter again and is at most 100 entries behind each leader."""
+    statuses = await list_groups(address)
+    if not statuses or any(status.why or not status.leader for status in statuses):
         return False
-    applied = {one.group: one.applied for one in mine}
-    for other in system.clients:
-        for one in await groups_of(other):
-            if one.role == "leader" and one.commit - applied.get(one.group, 0) > 100:
+    applied = {status.group: status.applied for status in statuses}
+    for other in system.grpc_addresses:
+        for status in await list_groups(other):
+            if status.role == "leader" and status.commit - applied.get(status.group, 0) > 100:
                 return False
-            if any(f.learner for f in one.followers):
+            if any(f.learner for f in status.followers):
                 return False
     return True
 
 
-def log(options: argparse.Namespace) -> None:
-    """Measure what a long log leaves, and how a member comes back that has nothing."""
-    with systems.dynakv(3, options.groups or 1, raft=True) as (system, processes):
-        asyncio.run(_log(system, processes, options))
+def run_log(options: argparse.Namespace) -> None:
+    """Measure disk and memory use under sustained writes, and the recovery of a wiped member."""
+    with systems.run_dynakv(3, options.groups or 1, raft=True) as (system, processes):
+        asyncio.run(_measure_log(system, processes, options))
 
 
 # --- the command line ----------------------------------------------------------------------------
 
 
 def main(arguments: Sequence[str] | None = None) -> None:
-    """Measure and print."""
+    """Run the selected benchmark."""
     parser = argparse.ArgumentParser(
         prog="python -m loadtest.benchmarks.raft",
         description=__doc__,
         formatter_class=argparse.RawDescriptionHelpFormatter,
     )
-    parser.add_argument("what", choices=("failover", "idle", "log"))
-    parser.add_argument("--groups", type=int, help="default: 16, 1024, 1")
-    parser.add_argument("--rounds", type=int, default=6, help="kills")
-    parser.add_argument("--seconds", type=float, default=20.0, help="of the idle window")
-    parser.add_argument("--megabytes", type=int, default=1024, help="written to the log")
-    parser.add_argument("--more-megabytes", type=int, default=128, help="while a member comes back")
-    parser.add_argument("--value-bytes", type=int, default=64 << 10)
-    parser.add_argument("--keys", type=int, default=1_000)
+    parser.add_argument("benchmark", choices=("failover", "idle", "log"))
+    parser.add_argument(
+        "--groups",
+        type=int,
+        help="number of shard groups (default: 16 for failover, 1024 for idle, 1 for log)",
+    )
+    parser.add_argument("--rounds", type=int, default=6, help="failover: number of kills")
+    parser.add_argument(
+        "--seconds", type=float, default=20.0, help="idle: duration of the measurement"
+    )
+    parser.add_argument("--megabytes", type=int, default=1024, help="log: MiB to write at first")
+    parser.add_argument(
+        "--more-megabytes",
+        type=int,
+        default=128,
+        help="log: MiB to write while the wiped member catches up",
+    )
+    parser.add_argument("--value-bytes", type=int, default=64 << 10, help="log: size of each value")
+    parser.add_argument("--keys", type=int, default=1_000, help="log: number of distinct keys")
     options = parser.parse_args(arguments)
-    {"failover": failover, "idle": idle, "log": log}[options.what](options)
+    {"failover": run_failover, "idle": run_idle, "log": run_log}[options.benchmark](options)
 
 
 if __name__ == "__main__":

@@ -1,11 +1,12 @@
-"""`python -m loadtest.benchmarks.repair_impact`: what comparing replicas all the time costs the clients.
+"""Measure how much throughput clients lose to frequent anti-entropy repair.
 
-Three DynaKV nodes under a closed loop of puts. In each round one window with repair paused
-(`dynakv-admin repair --pause`), and one in which every node compares itself with both peers every
-`--every` seconds; by themselves nodes do that every 10 minutes, and with half of the peers. The
-writes under way make replicas differ at any moment, so that there is something to list and ship.
-The windows of a round change places from round to round, and a machine that others use as well
-slows both alike. Prints the rates, their medians and the ratio.
+Three DynaKV nodes serve a closed loop of puts. Each round has one window with repair paused (as by
+`dynakv-admin repair --pause`), and one in which every node repairs against both peers every
+`--every` seconds. By default, nodes do that only every 10 minutes and with half of their peers.
+Writes in flight make the replicas differ at any moment, so repair always has keys to list and send.
+
+The order of the two windows alternates between rounds, so that other load on the machine affects
+both equally. The benchmark prints the throughput of each window, the medians and their ratio.
 """
 
 import argparse
@@ -23,113 +24,119 @@ from typing import Any, Final
 from dynakv.cli.common.connection import Connection
 from dynakv.v1 import tasks_pb2 as pb
 from loadtest.harness import raw_clients, raw_load, systems
-from loadtest.harness.raw_load import Shape
+from loadtest.harness.raw_load import Workload
 from loadtest.harness.systems import System
 
-LOOK_S: Final = 0.5  # between two looks whether a node's comparisons have ended
+POLL_INTERVAL_S: Final = 0.5  # interval between checks whether a node's repair has finished
 MODES: Final = ("paused", "comparing")
 
 
-async def pause(system: System, *, paused: bool) -> None:
-    """Pause or resume what all nodes compare by themselves."""
-    for address in system.clients:
+async def set_repair_paused(system: System, *, paused: bool) -> None:
+    """Pause or resume scheduled repair on all nodes."""
+    for address in system.grpc_addresses:
         async with Connection([address]) as connection:
             await connection.pause_repair(paused=paused)
 
 
-async def compare_always(address: str, every_s: float, tasks: list[pb.Task]) -> None:
-    """Let a node compare itself again and again; `tasks` gets what ended."""
+async def repair_repeatedly(address: str, every_s: float, tasks: list[pb.Task]) -> None:
+    """Start a repair on one node every `every_s` seconds, and collect the finished `tasks`."""
     async with Connection([address]) as connection:
         while True:
             due = raw_clients.clock() + every_s
-            begun = set((await connection.start_repair("", None)).task_ids)
+            task_ids = set((await connection.start_repair("", None)).task_ids)
             while True:
-                await asyncio.sleep(LOOK_S)
-                told = await connection.tasks()
-                ours = [task for task in told.tasks if task.task_id in begun]
-                if not any(task.state == pb.TASK_STATE_RUNNING for task in ours):
-                    tasks += ours
+                await asyncio.sleep(POLL_INTERVAL_S)
+                response = await connection.tasks()
+                started_tasks = [task for task in response.tasks if task.task_id in task_ids]
+                if not any(task.state == pb.TASK_STATE_RUNNING for task in started_tasks):
+                    tasks += started_tasks
                     break
             await asyncio.sleep(max(0.0, due - raw_clients.clock()))
 
 
-async def window(
-    system: System, shape: Shape, mode: str, seconds: float, every_s: float
+async def measure_window(
+    system: System, workload: Workload, mode: str, seconds: float, every_s: float
 ) -> dict[str, Any]:
-    """Measure one window; return its figures."""
-    await pause(system, paused=mode == "paused")
+    """Measure one window in the given mode and return its summary."""
+    await set_repair_paused(system, paused=mode == "paused")
     tasks: list[pb.Task] = []
-    busy = []
+    repair_loops = []
     if mode == "comparing":
-        busy = [asyncio.create_task(compare_always(a, every_s, tasks)) for a in system.clients]
-    async with raw_clients.connected(
-        system.protocol, system.addresses, shape.connections
-    ) as connected:
-        tally, (before, after) = await raw_load.closed(
-            connected, shape, seconds, min(1.0, seconds / 5), lambda: systems.usage(system)
+        repair_loops = [
+            asyncio.create_task(repair_repeatedly(a, every_s, tasks)) for a in system.grpc_addresses
+        ]
+    async with raw_clients.open_clients(
+        system.protocol, system.addresses, workload.connections
+    ) as clients:
+        result, (before, after) = await raw_load.run_closed_loop(
+            clients, workload, seconds, min(1.0, seconds / 5), lambda: systems.read_usage(system)
         )
-    for task in busy:
+    for task in repair_loops:
         task.cancel()
         with contextlib.suppress(asyncio.CancelledError):
             await task
     return {
         "mode": mode,
-        "per_second": round(tally.done / seconds),
-        "p99_ms": round(raw_load.percentile_ms(tally.latencies, 99), 1),
-        "errors": dict(tally.errors),
+        "per_second": round(result.done / seconds),
+        "p99_ms": round(raw_load.percentile_ms(result.latencies, 99), 1),
+        "errors": dict(result.errors),
         "comparisons": len(tasks),
         "shipped_bytes": sum(task.bytes for task in tasks),
         "node_cpus": round((after.cpu_s - before.cpu_s) / seconds, 2),
     }
 
 
-def measure(rounds: int, seconds: float, every_s: float, shape: Shape) -> list[dict[str, Any]]:
-    """Return the figures of all windows, as they were measured."""
-    found: list[dict[str, Any]] = []
-    with systems.dynakv() as (system, _):
+def measure(
+    rounds: int, seconds: float, every_s: float, workload: Workload
+) -> list[dict[str, Any]]:
+    """Run all rounds and return the summary of each window, in order."""
+    rows: list[dict[str, Any]] = []
+    with systems.run_dynakv() as (system, _):
 
-        async def fill() -> None:
-            async with raw_clients.connected(system.protocol, system.addresses, 16) as connected:
-                await raw_load.fill(connected, shape)
+        async def preload() -> None:
+            async with raw_clients.open_clients(system.protocol, system.addresses, 16) as clients:
+                await raw_load.preload_keys(clients, workload)
 
-        asyncio.run(fill())
+        asyncio.run(preload())
         for number in range(rounds):
             for mode in MODES if number % 2 == 0 else MODES[::-1]:
-                load = replace(shape, seed=number)
-                row = asyncio.run(window(system, load, mode, seconds, every_s))
+                load = replace(workload, seed=number)
+                row = asyncio.run(measure_window(system, load, mode, seconds, every_s))
                 row["round"] = number
                 print(json.dumps(row), file=sys.stderr, flush=True)
-                found.append(row)
-    return found
+                rows.append(row)
+    return rows
 
 
 def main(arguments: Sequence[str] | None = None) -> None:
-    """Measure and print."""
+    """Run the benchmark and print the results."""
     parser = argparse.ArgumentParser(
         prog="python -m loadtest.benchmarks.repair_impact", description=__doc__
     )
-    parser.add_argument("--rounds", type=int, default=7)
-    parser.add_argument("--seconds", type=float, default=5.0)
-    parser.add_argument("--every", type=float, default=1.0, help="0: without a break")
-    parser.add_argument("--connections", type=int, default=50)
-    parser.add_argument("--pipeline", type=int, default=1)
-    parser.add_argument("--read-share", type=float, default=0.0)
-    parser.add_argument("--keys", type=int, default=10_000)
-    given = parser.parse_args(arguments)
-    shape = Shape(
-        given.read_share,
-        keys=given.keys,
-        connections=given.connections,
-        pipeline=given.pipeline,
+    parser.add_argument("--rounds", type=int, default=7, help="number of rounds")
+    parser.add_argument("--seconds", type=float, default=5.0, help="duration of each window")
+    parser.add_argument(
+        "--every", type=float, default=1.0, help="seconds between repairs; 0 repairs continuously"
     )
-    rows = measure(given.rounds, given.seconds, given.every, shape)
+    parser.add_argument("--connections", type=int, default=50, help="number of connections")
+    parser.add_argument("--pipeline", type=int, default=1, help="requests in flight per connection")
+    parser.add_argument("--read-share", type=float, default=0.0, help="fraction of gets, 0 to 1")
+    parser.add_argument("--keys", type=int, default=10_000, help="number of distinct keys")
+    options = parser.parse_args(arguments)
+    workload = Workload(
+        options.read_share,
+        keys=options.keys,
+        connections=options.connections,
+        pipeline=options.pipeline,
+    )
+    rows = measure(options.rounds, options.seconds, options.every, workload)
     medians = {
         mode: statistics.median(row["per_second"] for row in rows if row["mode"] == mode)
         for mode in MODES
     }
     ratios = [
         comparing["per_second"] / paused["per_second"]
-        for number in range(given.rounds)
+        for number in range(options.rounds)
         for paused in rows
         for comparing in rows
         if (paused["round"], paused["mode"]) == (number, "paused")

@@ -1,16 +1,16 @@
-"""How even placement is and what a change moves: `python -m loadtest.benchmarks.ring_balance`.
+"""Compute how evenly replicas are placed, and how much data a join or a leave moves.
 
-Arithmetic only, no cluster. For each number of nodes and zones, the worst of several sets of names:
+This only runs the placement algorithm; no cluster is started. Each row is for one number of zones
+and nodes, and shows the worst result over several sets of node names. A balance is the range of
+replicas per node, relative to the node's ideal quota.
 
-* first: the balance of a first placement on so many nodes;
-* join: copies that one node more makes necessary, as a multiple of its ideal share, and the balance
-  after it;
-* leave: copies that one node fewer makes necessary, as a multiple of what that node held, and the
-  balance after it;
-* grown: the balance of a cluster that began with three nodes and grew by one join after the other,
-  and the greatest multiple that one of these joins moved.
-
-A balance is the least and the most that a node holds, as parts of its ideal share.
+* first: the balance of the initial placement.
+* join moves: the replicas copied when one node joins, relative to the ideal minimum. The next
+  column is the balance after the join.
+* leave moves: the replicas copied when one node leaves, relative to the number that it held. The
+  next column is the balance after the leave.
+* grown: the balance of a cluster that started with three nodes and grew one node at a time. The
+  next column is "join moves" for the last of those joins.
 """
 
 import argparse
@@ -35,23 +35,23 @@ from dynakv.core.topology.layout import (
 NODES: Final = (3, 4, 5, 6, 8, 10, 12, 16, 20, 30, 40, 50)
 ZONES: Final = (1, 2, 3)
 GROUPS: Final = 256
-NAMES: Final = ("n", "node-", "kv.example.org/")
-BEGUN: Final = 3
+NAME_PREFIXES: Final = ("n", "node-", "kv.example.org/")
+INITIAL_NODES: Final = 3
 
 
 class Balance(Struct, frozen=True):
-    """The least and the most that a node holds, as parts of its ideal share."""
+    """The smallest and largest number of replicas on a node, relative to its ideal quota."""
 
-    least: float
-    most: float
+    lowest: float
+    highest: float
 
     def __str__(self) -> str:
-        """Return it as a cell of a table."""
-        return f"{self.least:.2f} to {self.most:.2f}"
+        """Format the range for a table cell."""
+        return f"{self.lowest:.2f} to {self.highest:.2f}"
 
 
 class Row(Struct, frozen=True):
-    """The worst of all sets of names for one number of nodes and zones."""
+    """The worst results over all sets of node names, for one number of zones and nodes."""
 
     zones: int
     nodes: int
@@ -64,42 +64,48 @@ class Row(Struct, frozen=True):
     grown_join: float
 
 
-def table(nodes: Sequence[int], zones: Sequence[int], groups: int) -> Iterator[Row]:
-    """Yield the rows, those of each number of zones together."""
-    for spread in zones:
-        grown = [_grown(name, spread, groups, max(nodes)) for name in NAMES]
+def compute_rows(nodes: Sequence[int], zones: Sequence[int], groups: int) -> Iterator[Row]:
+    """Yield one row per number of zones and nodes, grouped by zones."""
+    for zone_count in zones:
+        grown = [_grow_cluster(name, zone_count, groups, max(nodes)) for name in NAME_PREFIXES]
         for count in nodes:
-            yield _row(count, spread, groups, [(g[count][0], g[count][1]) for g in grown])
+            yield _compute_row(
+                count, zone_count, groups, [(g[count][0], g[count][1]) for g in grown]
+            )
 
 
-def lines(rows: Sequence[Row]) -> list[str]:
-    """Return the rows as a table in Markdown."""
-    head = "zones | nodes | first | join moves | then | leave moves | then | grown | a join moved"
+def format_table(rows: Sequence[Row]) -> list[str]:
+    """Format the rows as a Markdown table."""
+    header = (
+        "zones | nodes | first | join moves | after join | leave moves | after leave | grown | "
+        "last join moved"
+    )
     cells = [
         f"{r.zones} | {r.nodes} | {r.first} | {r.join:.2f} | {r.joined}"
         f" | {r.leave:.2f} | {r.left} | {r.grown} | {r.grown_join:.2f}"
         for r in rows
     ]
-    return [f"| {line} |" for line in (head, " | ".join(["---"] * 9), *cells)]
+    return [f"| {line} |" for line in (header, " | ".join(["---"] * 9), *cells)]
 
 
-def _row(count: int, zones: int, groups: int, grown: Sequence[tuple[Layout, float]]) -> Row:
+def _compute_row(count: int, zones: int, groups: int, grown: Sequence[tuple[Layout, float]]) -> Row:
     firsts, joins, joined, leaves, left = [], [], [], [], []
-    for name in NAMES:
+    for name in NAME_PREFIXES:
         members = _members(name, zones, count + 1)
         settings = [KeyspaceSettings("default", groups=groups)]
         first = first_layout(members[:-1], settings)
-        change = _planned(first, Join(members[-1]))
+        change = _plan_change(first, Join(members[-1]))
         firsts.append(_balance(first))
-        joins.append(_multiple(change))
+        joins.append(_relative_movement(change))
         joined.append(_balance(change.after))
-        gone = change.after.members[0].node_id
-        back = _planned(change.after, Leave(gone))
-        held = planner.groups_per_node(back.before.keyspaces[0])[gone]
+        leaving_id = change.after.members[0].node_id
+        leave_plan = _plan_change(change.after, Leave(leaving_id))
+        replica_count = planner.groups_per_node(leave_plan.before.keyspaces[0])[leaving_id]
         leaves.append(
-            planner.count_copies(back.before.keyspaces[0], back.after.keyspaces[0]) / held
+            planner.count_copies(leave_plan.before.keyspaces[0], leave_plan.after.keyspaces[0])
+            / replica_count
         )
-        left.append(_balance(back.after))
+        left.append(_balance(leave_plan.after))
     return Row(
         zones,
         count,
@@ -113,16 +119,22 @@ def _row(count: int, zones: int, groups: int, grown: Sequence[tuple[Layout, floa
     )
 
 
-def _grown(name: str, zones: int, groups: int, count: int) -> dict[int, tuple[Layout, float]]:
-    """Return the layout at each size up to `count`, and what the last join moved (0: none yet)."""
+def _grow_cluster(
+    name: str, zones: int, groups: int, count: int
+) -> dict[int, tuple[Layout, float]]:
+    """Grow a cluster to `count` nodes, one join at a time.
+
+    Returns:
+        For each size, the layout and the relative movement of the last join (0 at the start).
+    """
     members = _members(name, zones, count)
-    at = first_layout(members[:BEGUN], [KeyspaceSettings("default", groups=groups)])
-    found = {len(at.members): (at, 0.0)}
-    for member in members[BEGUN:]:
-        change = _planned(at, Join(member))
-        at = change.after
-        found[len(at.members)] = (at, _multiple(change))
-    return found
+    layout = first_layout(members[:INITIAL_NODES], [KeyspaceSettings("default", groups=groups)])
+    by_size = {len(layout.members): (layout, 0.0)}
+    for member in members[INITIAL_NODES:]:
+        change = _plan_change(layout, Join(member))
+        layout = change.after
+        by_size[len(layout.members)] = (layout, _relative_movement(change))
+    return by_size
 
 
 def _members(name: str, zones: int, count: int) -> list[Member]:
@@ -130,14 +142,14 @@ def _members(name: str, zones: int, count: int) -> list[Member]:
     return [replace(m, zone=f"z{i % zones}") for i, m in enumerate(members)]
 
 
-def _planned(layout: Layout, change: MemberChange) -> planner.RingPlan:
-    found = planner.plan_ring_change(layout, [change])
-    assert isinstance(found, planner.RingPlan), found
-    return found
+def _plan_change(layout: Layout, change: MemberChange) -> planner.RingPlan:
+    plan = planner.plan_ring_change(layout, [change])
+    assert isinstance(plan, planner.RingPlan), plan
+    return plan
 
 
-def _multiple(change: planner.RingPlan) -> float:
-    """Return what is copied as a multiple of what only rising shares would copy."""
+def _relative_movement(change: planner.RingPlan) -> float:
+    """Return the replicas that a plan copies, relative to the sum of all quota increases."""
     copied = planner.count_copies(change.before.keyspaces[0], change.after.keyspaces[0])
     ideal = float(planner.ideal_copies(change, change.before.keyspaces[0].settings.name))
     return copied / ideal if ideal else 0.0
@@ -145,26 +157,28 @@ def _multiple(change: planner.RingPlan) -> float:
 
 def _balance(layout: Layout) -> Balance:
     keyspace = layout.keyspaces[0]
-    held = planner.groups_per_node(keyspace)
+    replica_counts = planner.groups_per_node(keyspace)
     ideal = planner.ideal_loads(layout.members, keyspace)
-    parts = [float(held.get(node_id, 0) / share) for node_id, share in ideal.items()]
-    return Balance(min(parts), max(parts))
+    fractions = [float(replica_counts.get(node_id, 0) / quota) for node_id, quota in ideal.items()]
+    return Balance(min(fractions), max(fractions))
 
 
-def _worst(found: Sequence[Balance]) -> Balance:
-    return Balance(min(b.least for b in found), max(b.most for b in found))
+def _worst(balances: Sequence[Balance]) -> Balance:
+    return Balance(min(b.lowest for b in balances), max(b.highest for b in balances))
 
 
 def main(arguments: Sequence[str] | None = None) -> None:
-    """Print the table."""
+    """Compute and print the table."""
     parser = argparse.ArgumentParser(
         prog="python -m loadtest.benchmarks.ring_balance", description=__doc__
     )
-    parser.add_argument("--groups", type=int, default=GROUPS, help=f"default {GROUPS}")
-    parser.add_argument("--nodes", type=int, nargs="+", default=NODES)
-    parser.add_argument("--zones", type=int, nargs="+", default=ZONES)
-    chosen = parser.parse_args(arguments)
-    print(*lines(list(table(chosen.nodes, chosen.zones, chosen.groups))), sep="\n")
+    parser.add_argument(
+        "--groups", type=int, default=GROUPS, help=f"number of shard groups (default: {GROUPS})"
+    )
+    parser.add_argument("--nodes", type=int, nargs="+", default=NODES, help="cluster sizes")
+    parser.add_argument("--zones", type=int, nargs="+", default=ZONES, help="numbers of zones")
+    options = parser.parse_args(arguments)
+    print(*format_table(list(compute_rows(options.nodes, options.zones, options.groups))), sep="\n")
 
 
 if __name__ == "__main__":

@@ -1,23 +1,15 @@
-"""What a failed request means for its caller, in words few enough to count by.
+"""A load generator that drives DynaKV's gRPC API with grpcio, from one or more processes.
 
-The classes are those of `dynakv.errors`: usage (change the request), refused (nothing was done),
-unknown (a write that may have happened). What the node says in its ErrorInfo decides; where a call
-failed on the way, a read was refused and a write is unknown.
+In a closed loop, each worker sends its next message when the previous one has been answered. This
+finds the maximum throughput, but hides how long the requests that were not sent would have waited.
 
-Sends one kind of load from one process, and counts what comes of it.
+In an open loop, message i is scheduled at i / rate, regardless of earlier responses. Its latency is
+measured from the scheduled time, not from the time at which it was sent. This avoids coordinated
+omission (Gil Tene, "How NOT to Measure Latency"). At most `workers` messages are in flight. If all
+workers are busy, a message waits, and the wait counts towards its latency.
 
-Closed loop: each worker sends its next message when the one before is answered. It finds the most
-that a system can do, and hides how long requests would have waited that were never sent.
-
-Open loop: message i is due at i / rate, whatever became of the ones before, and its latency counts
-from that moment, not from when a worker came to send it: no coordinated omission (Gil Tene, "How
-NOT to Measure Latency"). At most `workers` messages are under way at once; a message that is due
-while all are busy waits, and its waiting counts.
-
-Runs a load in several processes that begin together, and adds up what they counted.
-
-Python runs one thread at a time, so one process of the generator saturates one core: more
-processes, not more workers, find the limit of a cluster that is faster than that.
+One Python process can use only one core. To saturate a faster cluster, add processes
+(`run_in_processes`) rather than workers.
 """
 
 import asyncio
@@ -40,27 +32,33 @@ from dynakv.errors import RefusedError
 from dynakv.v1 import kvstore_pb2 as pb
 from dynakv.v1 import kvstore_pb2_grpc
 from loadtest.harness import failures
-from loadtest.harness.histogram import Latencies
-from loadtest.harness.workload import Distribution, Keys, Sizes, Values, name
+from loadtest.harness.histogram import LatencyHistogram
+from loadtest.harness.workload import (
+    Distribution,
+    KeyGenerator,
+    ValueGenerator,
+    ValueSizes,
+    key_name,
+)
 
-OPTIONS: Final = (
-    ("grpc.use_local_subchannel_pool", 1),  # a channel is a connection of its own
+CHANNEL_OPTIONS: Final = (
+    ("grpc.use_local_subchannel_pool", 1),  # give each channel its own TCP connection
     ("grpc.enable_http_proxy", 0),
     ("grpc.max_receive_message_length", limits.MESSAGE_BYTES_MAX),
     ("grpc.max_send_message_length", limits.MESSAGE_BYTES_MAX),
 )
-CALL_S: Final = 10.0  # for one message
-CONNECT_S: Final = 5.0
-LOAD_BYTES: Final = 1 << 20  # of one message while loading
-LOAD_AT_ONCE: Final = 16
-LOAD_S: Final = 30.0  # for one message to get through, however often it is sent
-LOAD_PAUSE_S: Final = 0.1
-START_S: Final = 60.0  # for all processes to import, prepare their tables and connect
+CALL_TIMEOUT_S: Final = 10.0
+CONNECT_TIMEOUT_S: Final = 5.0
+PRELOAD_MESSAGE_BYTES: Final = 1 << 20  # approximate size of one preload message
+PRELOAD_CONCURRENCY: Final = 16
+PRELOAD_TIMEOUT_S: Final = 30.0  # time limit for one preload message, including retries
+PRELOAD_RETRY_PAUSE_S: Final = 0.1
+START_TIMEOUT_S: Final = 60.0  # time for all processes to start, build their key tables and connect
 
 
 @dataclass(frozen=True, slots=True)
-class Load:
-    """What one process is to send."""
+class LoadSpec:
+    """The parameters of the load that one process generates."""
 
     endpoints: tuple[str, ...]
     connections: int  # spread over the endpoints
@@ -68,133 +66,144 @@ class Load:
     read_share: float  # 0: only puts, 1: only gets
     distribution: Distribution
     keys: int
-    sizes: Sizes
-    batch: int  # requests per message; 1: Put and Get, more: Pipeline
-    level: int  # of dynakv.v1.Level
+    sizes: ValueSizes
+    batch: int  # requests per message; 1 uses Put and Get, more uses Pipeline
+    level: int  # a consistency level, as its protobuf enum value
     seconds: float
     warmup_s: float
     seed: int
-    interval_s: float = 0.0  # between messages; 0: closed loop
-    offset_s: float = 0.0  # of this process's first message, so that processes take turns
+    interval_s: float = 0.0  # time between messages; 0 means a closed loop
+    offset_s: float = 0.0  # delay of the first message, to interleave several processes
 
 
 @dataclass(slots=True)
-class Tally:
-    """What came of it, after the warm-up. Requests are keys, messages are calls."""
+class LoadResult:
+    """The results of a load, excluding the warm-up.
 
-    done: int = 0  # requests completed inside the window: the throughput
-    missing: int = 0  # gets that found nothing
-    failed: Counter[tuple[str, str]] = field(default_factory=Counter)  # (kind, class) -> requests
-    unsent: int = 0  # requests due in the window that were given up unsent, long after its end
-    latencies: dict[str, Latencies] = field(
-        default_factory=lambda: {"put": Latencies(), "get": Latencies()}
-    )  # of messages due in the window of which not all requests failed
-    late: Latencies = field(default_factory=Latencies)  # open loop: from due to sent
-    cpu_s: float = 0.0  # that this process itself used
+    A request is an operation on one key. A message is one gRPC call, which carries `batch`
+    requests.
+    """
 
-    def add(self, other: Self) -> None:
-        """Take in another process's part."""
+    done: int = 0  # requests that succeeded within the measurement window
+    missing: int = 0  # gets that did not find their key
+    # The number of failed requests by (put or get, failure category).
+    failed: Counter[tuple[str, str]] = field(default_factory=Counter)
+    unsent: int = 0  # scheduled requests that were still unsent long after the window ended
+    latencies: dict[str, LatencyHistogram] = field(
+        default_factory=lambda: {"put": LatencyHistogram(), "get": LatencyHistogram()}
+    )  # of messages scheduled in the window in which at least one request succeeded
+    # Open loop only: the delay from the scheduled time to the actual send.
+    send_delay: LatencyHistogram = field(default_factory=LatencyHistogram)
+    cpu_s: float = 0.0  # CPU time used by the generator
+
+    def merge(self, other: Self) -> None:
+        """Add the results of another process or measurement to this one."""
         self.done += other.done
         self.missing += other.missing
         self.failed.update(other.failed)
         self.unsent += other.unsent
         for kind, latencies in other.latencies.items():
-            self.latencies[kind].add(latencies)
-        self.late.add(other.late)
+            self.latencies[kind].merge(latencies)
+        self.send_delay.merge(other.send_delay)
         self.cpu_s += other.cpu_s
 
 
 class Schedule:
-    """When messages are due, in seconds of a monotonic clock."""
+    """The times at which messages are to be sent, in seconds of a monotonic clock."""
 
-    def __init__(self, load: Load, began: float) -> None:
-        """Begin at `began`; the window opens after the warm-up."""
-        self.opens = began + load.warmup_s
-        self.ends = self.opens + load.seconds
-        self._first = began + load.offset_s
+    def __init__(self, load: LoadSpec, started: float) -> None:
+        """Start the schedule at `started`. The measurement window opens after the warm-up."""
+        self.window_start = started + load.warmup_s
+        self.window_end = self.window_start + load.seconds
+        self._first = started + load.offset_s
         self._interval = load.interval_s
-        self._given = 0  # messages; counted, since adding up an interval adds up its rounding
+        # Count messages instead of summing intervals, which would accumulate rounding errors.
+        self._taken = 0
 
     def next(self, now: float) -> float | None:
-        """Return when the next message is due, which may be long ago; None when all were given."""
+        """Return the scheduled time of the next message, or None if the schedule has ended.
+
+        In an open loop that has fallen behind, the time is in the past.
+        """
         due = now
         if self._interval:
-            due = self._first + self._given * self._interval
-            self._given += due < self.ends
-        return due if due < self.ends else None
+            due = self._first + self._taken * self._interval
+            self._taken += due < self.window_end
+        return due if due < self.window_end else None
 
-    def left(self) -> int:
-        """Return how many messages of an open loop are still due before the end."""
+    def remaining(self) -> int:
+        """Return the number of scheduled messages that no worker has taken; 0 in a closed loop."""
         if not self._interval:
             return 0
-        total = math.ceil((self.ends - self._first) / self._interval)
-        return max(total - self._given, 0)
+        total = math.ceil((self.window_end - self._first) / self._interval)
+        return max(total - self._taken, 0)
 
     def in_window(self, moment: float) -> bool:
-        """Say whether a moment counts."""
-        return self.opens <= moment < self.ends
+        """Return True if the time lies within the measurement window."""
+        return self.window_start <= moment < self.window_end
 
 
-class Generator:
-    """The workers of one process."""
+class LoadGenerator:
+    """Runs the workers of one process and collects their results."""
 
-    def __init__(self, load: Load, clock: Callable[[], float] = time.monotonic) -> None:
-        """Prepare keys and values; `run` sends."""
+    def __init__(self, load: LoadSpec, clock: Callable[[], float] = time.monotonic) -> None:
+        """Prepare the keys and values. Nothing is sent until `run` is called."""
         self.load = load
         self._clock = clock
-        self.tally = Tally()
+        self.result = LoadResult()
         self._random = random.Random(load.seed)
-        self._keys = Keys(load.distribution, load.keys, load.seed)
-        self._values = Values(load.sizes, load.seed)
+        self._keys = KeyGenerator(load.distribution, load.keys, load.seed)
+        self._values = ValueGenerator(load.sizes, load.seed)
 
-    async def run(self, stubs: list[Any]) -> Tally:
-        """Send until the window has ended and every message is answered."""
+    async def run(self, stubs: list[Any]) -> LoadResult:
+        """Send messages until the window has ended and all of them have been answered."""
         cpu_s = time.process_time()
         schedule = Schedule(self.load, self._clock())
         workers = [
-            self._work(stubs[i % len(stubs)], schedule) for i in range(max(self.load.workers, 1))
+            self._run_worker(stubs[i % len(stubs)], schedule)
+            for i in range(max(self.load.workers, 1))
         ]
         await asyncio.gather(*workers)
-        self.tally.unsent = schedule.left() * self.load.batch
-        self.tally.cpu_s = time.process_time() - cpu_s
-        return self.tally
+        self.result.unsent = schedule.remaining() * self.load.batch
+        self.result.cpu_s = time.process_time() - cpu_s
+        return self.result
 
-    async def _work(self, stub: Any, schedule: Schedule) -> None:
-        paced = self.load.interval_s > 0
-        while self._clock() < schedule.ends + CALL_S:
+    async def _run_worker(self, stub: Any, schedule: Schedule) -> None:
+        open_loop = self.load.interval_s > 0
+        while self._clock() < schedule.window_end + CALL_TIMEOUT_S:
             due = schedule.next(self._clock())
             if due is None:
                 return
-            if paced:
+            if open_loop:
                 wait_s = due - self._clock()
                 if wait_s > 0:
                     await asyncio.sleep(wait_s)
                 if schedule.in_window(due):
-                    self.tally.late.record(self._clock() - due)
+                    self.result.send_delay.record(self._clock() - due)
             await self._send(stub, due, schedule)
 
     async def _send(self, stub: Any, due: float, schedule: Schedule) -> None:
         kind = "get" if self._random.random() < self.load.read_share else "put"
-        method, request = self._request(stub, kind)
-        counts = schedule.in_window(due)
+        method, request = self._build_request(stub, kind)
+        in_window = schedule.in_window(due)
         try:
-            reply = await method(request, timeout=CALL_S)
+            response = await method(request, timeout=CALL_TIMEOUT_S)
         except grpc.aio.AioRpcError as error:
-            if counts:
-                said = failures.of_call(error, writes=kind == "put")
-                self.tally.failed[kind, said] += self.load.batch
+            if in_window:
+                category = failures.classify_rpc_error(error, is_write=kind == "put")
+                self.result.failed[kind, category] += self.load.batch
             await asyncio.sleep(failures.PAUSE_S)
             return
         now = self._clock()
-        bad = self._note_entries(kind, reply, counts=counts)
+        failed = self._count_entries(kind, response, in_window=in_window)
         if schedule.in_window(now):
-            self.tally.done += self.load.batch - bad
-        if bad == self.load.batch:
+            self.result.done += self.load.batch - failed
+        if failed == self.load.batch:
             await asyncio.sleep(failures.PAUSE_S)
-        elif counts:
-            self.tally.latencies[kind].record(now - due)
+        elif in_window:
+            self.result.latencies[kind].record(now - due)
 
-    def _request(self, stub: Any, kind: str) -> tuple[Any, Any]:
+    def _build_request(self, stub: Any, kind: str) -> tuple[Any, Any]:
         batch, level = self.load.batch, self.load.level
         if batch == 1:
             if kind == "get":
@@ -208,88 +217,103 @@ class Generator:
             step = pb.Step(put=pb.PutStep(keys=keys, values=[self._values.next() for _ in keys]))
         return stub.Pipeline, pb.PipelineRequest(level=level, steps=[step])  # type: ignore[arg-type]
 
-    def _note_entries(self, kind: str, reply: Any, *, counts: bool) -> int:
-        """Count entries of an answered message that failed or found nothing; return the failed."""
+    def _count_entries(self, kind: str, response: Any, *, in_window: bool) -> int:
+        """Count the failed and missing entries of a response, and return how many failed."""
         if self.load.batch == 1:
-            if counts and kind == "get" and not reply.found:
-                self.tally.missing += 1
+            if in_window and kind == "get" and not response.found:
+                self.result.missing += 1
             return 0
-        bad = 0
-        for result in reply.results:
-            here = 0
-            for errors in result.errors:
-                here += len(errors.entries)
-                if counts:
-                    self.tally.failed[kind, failures.of_entries(errors)] += len(errors.entries)
-            bad += here
-            if counts and kind == "get":
-                found = result.found.found
-                self.tally.missing += len(found) - sum(found) - here
-        return bad
+        failed = 0
+        for step_result in response.results:
+            step_failed = 0
+            for errors in step_result.errors:
+                step_failed += len(errors.entries)
+                if in_window:
+                    self.result.failed[kind, failures.classify_entry_errors(errors)] += len(
+                        errors.entries
+                    )
+            failed += step_failed
+            if in_window and kind == "get":
+                found = step_result.found.found
+                self.result.missing += len(found) - sum(found) - step_failed
+        return failed
 
 
-async def connected(load: Load) -> tuple[list[grpc.aio.Channel], list[Any]]:
-    """Return channels that are connected, and their stubs. Raises RefusedError."""
+async def connect(load: LoadSpec) -> tuple[list[grpc.aio.Channel], list[Any]]:
+    """Connect to the endpoints and return the channels and their stubs.
+
+    Raises:
+        RefusedError: An endpoint did not answer the handshake in time.
+    """
     channels = [
-        grpc.aio.insecure_channel(load.endpoints[i % len(load.endpoints)], options=OPTIONS)
+        grpc.aio.insecure_channel(load.endpoints[i % len(load.endpoints)], options=CHANNEL_OPTIONS)
         for i in range(load.connections)
     ]
     stubs = [kvstore_pb2_grpc.KVStoreStub(c) for c in channels]  # type: ignore[no-untyped-call]
     hello = pb.HandshakeRequest()
     for i, stub in enumerate(stubs):
         try:
-            await stub.Handshake(hello, wait_for_ready=True, timeout=CONNECT_S)
+            await stub.Handshake(hello, wait_for_ready=True, timeout=CONNECT_TIMEOUT_S)
         except grpc.aio.AioRpcError as error:
             endpoint = load.endpoints[i % len(load.endpoints)]
             raise RefusedError(
-                f"{endpoint} did not answer within {CONNECT_S:.0f} s: {error.code().name}"
+                f"{endpoint} did not answer within {CONNECT_TIMEOUT_S:.0f} s: {error.code().name}"
             ) from None
     return channels, stubs
 
 
-async def fill(load: Load) -> None:
-    """Write every key once, several messages at a time. Raises RefusedError if one cannot be.
+async def preload_keys(load: LoadSpec) -> None:
+    """Write every key once, with several messages in flight.
 
-    A message that fails is sent again, whatever became of it: nodes that have just started refuse
-    writes for a moment, and nobody else writes these keys yet.
+    A failed message is retried whatever its outcome was, because nodes reject writes for a moment
+    after they start. This is safe because no other client writes these keys yet.
+
+    Raises:
+        RefusedError: An endpoint is unreachable, or a message kept failing.
     """
-    channels, stubs = await connected(load)
-    values = Values(load.sizes, load.seed)
-    batch = max(min(LOAD_BYTES // max(load.sizes.most, 1), 500), 1)
-    firsts = iter(range(0, load.keys, batch))
+    channels, stubs = await connect(load)
+    values = ValueGenerator(load.sizes, load.seed)
+    batch = max(min(PRELOAD_MESSAGE_BYTES // max(load.sizes.max_bytes, 1), 500), 1)
+    batch_starts = iter(range(0, load.keys, batch))
 
     async def worker(stub: Any) -> None:
-        for first in firsts:
-            keys = [name(i) for i in range(first, min(first + batch, load.keys))]
+        for first in batch_starts:
+            keys = [key_name(i) for i in range(first, min(first + batch, load.keys))]
             step = pb.Step(put=pb.PutStep(keys=keys, values=[values.next() for _ in keys]))
-            await _written(stub, pb.PipelineRequest(steps=[step]))
+            await _write_with_retries(stub, pb.PipelineRequest(steps=[step]))
 
-    await asyncio.gather(*(worker(stubs[i % len(stubs)]) for i in range(LOAD_AT_ONCE)))
+    await asyncio.gather(*(worker(stubs[i % len(stubs)]) for i in range(PRELOAD_CONCURRENCY)))
     for channel in channels:
         await channel.close()
 
 
-async def _written(stub: Any, request: pb.PipelineRequest) -> None:
-    """Send until nothing of it failed. Raises RefusedError with what failed last, after LOAD_S."""
+async def _write_with_retries(stub: Any, request: pb.PipelineRequest) -> None:
+    """Retry a pipeline until all entries succeed. Raises RefusedError after PRELOAD_TIMEOUT_S."""
     loop = asyncio.get_running_loop()
-    end = loop.time() + LOAD_S
+    deadline = loop.time() + PRELOAD_TIMEOUT_S
     while True:
         try:
-            reply = await stub.Pipeline(request, timeout=CALL_S)
-            why = "; ".join(errors.message for errors in reply.results[0].errors)
+            response = await stub.Pipeline(request, timeout=CALL_TIMEOUT_S)
+            failure = "; ".join(errors.message for errors in response.results[0].errors)
         except grpc.aio.AioRpcError as error:
-            why = failures.of_call(error, writes=True)
-        if not why:
+            failure = failures.classify_rpc_error(error, is_write=True)
+        if not failure:
             return
-        if loop.time() > end:
-            raise RefusedError(f"the keys could not be loaded within {LOAD_S:.0f} s: {why}")
-        await asyncio.sleep(LOAD_PAUSE_S)
+        if loop.time() > deadline:
+            raise RefusedError(
+                f"the keys could not be loaded within {PRELOAD_TIMEOUT_S:.0f} s: {failure}"
+            )
+        await asyncio.sleep(PRELOAD_RETRY_PAUSE_S)
 
 
-def run(load: Load, count: int) -> Tally:
-    """Return what `count` processes counted, each sending what `load` says.
+def run_in_processes(load: LoadSpec, count: int) -> LoadResult:
+    """Run the load in `count` processes that start together, and return their merged results.
 
-    Their keys differ, and open loops take turns. Raises RefusedError where one of them fails.
+    Each process sends the full load described by `load`, with its own seed. In an open loop, the
+    schedules of the processes are interleaved.
+
+    Raises:
+        RefusedError: A process failed or did not finish in time.
     """
     context = multiprocessing.get_context("spawn")
     results: Any = context.Queue()
@@ -299,20 +323,21 @@ def run(load: Load, count: int) -> Tally:
         for i in range(count)
     ]
     children = [
-        context.Process(target=_child, args=(one, barrier, results), daemon=True) for one in loads
+        context.Process(target=_child_main, args=(child_load, barrier, results), daemon=True)
+        for child_load in loads
     ]
     for child in children:
         child.start()
-    total = Tally()
+    total = LoadResult()
     try:
-        within_s = START_S + load.warmup_s + load.seconds + 2 * CALL_S
+        timeout_s = START_TIMEOUT_S + load.warmup_s + load.seconds + 2 * CALL_TIMEOUT_S
         for _ in children:
-            why, counted = results.get(timeout=within_s)
-            if why:
-                raise RefusedError(f"a load generator failed: {why}")
-            total.add(_unpacked(counted))
+            failure, packed = results.get(timeout=timeout_s)
+            if failure:
+                raise RefusedError(f"a load generator failed: {failure}")
+            total.merge(_unpack(packed))
     except queue.Empty:
-        raise RefusedError(f"a load generator did not end within {within_s:.0f} s") from None
+        raise RefusedError(f"a load generator did not end within {timeout_s:.0f} s") from None
     finally:
         for child in children:
             child.join(timeout=5)
@@ -321,49 +346,51 @@ def run(load: Load, count: int) -> Tally:
     return total
 
 
-def _child(load: Load, barrier: Barrier, results: Any) -> None:
-    """Run one process's part and hand back its tally, or what went wrong."""
+def _child_main(load: LoadSpec, barrier: Barrier, results: Any) -> None:
+    """Run the load in a child process, and put its result or its error on the queue."""
     loop_factory = None
     try:
         import uvloop
 
         loop_factory = uvloop.new_event_loop
-    except ImportError:  # not on every platform: asyncio's own loop does
+    except ImportError:  # uvloop is not available on every platform; use asyncio's loop
         pass
     try:
         with asyncio.Runner(loop_factory=loop_factory) as runner:
-            tally = runner.run(_measured(load, barrier))
-    except Exception as error:  # noqa: BLE001 - the border of the process: the parent reports it
+            result = runner.run(_connect_and_run(load, barrier))
+    except Exception as error:  # noqa: BLE001  # the parent process reports the error
         barrier.abort()
         results.put((f"{type(error).__name__}: {error}", {}))
     else:
-        results.put(("", _packed(tally)))
+        results.put(("", _pack(result)))
 
 
-async def _measured(load: Load, barrier: Barrier) -> Tally:
-    generator = Generator(load)
-    channels, stubs = await connected(load)
-    await asyncio.to_thread(barrier.wait, START_S)
-    tally = await generator.run(stubs)
+async def _connect_and_run(load: LoadSpec, barrier: Barrier) -> LoadResult:
+    generator = LoadGenerator(load)
+    channels, stubs = await connect(load)
+    await asyncio.to_thread(barrier.wait, START_TIMEOUT_S)
+    result = await generator.run(stubs)
     for channel in channels:
         await channel.close()
-    return tally
+    return result
 
 
-def _packed(tally: Tally) -> dict[str, Any]:
-    """Return a tally in plain values: a histogram holds an array of C that cannot be pickled."""
+def _pack(result: LoadResult) -> dict[str, Any]:
+    """Convert a result to plain values, because a histogram's C array cannot be pickled."""
     return {
-        "done": tally.done,
-        "missing": tally.missing,
-        "failed": tally.failed,
-        "unsent": tally.unsent,
-        "cpu_s": tally.cpu_s,
-        "late": tally.late.encoded(),
-        "latencies": {kind: some.encoded() for kind, some in tally.latencies.items()},
+        "done": result.done,
+        "missing": result.missing,
+        "failed": result.failed,
+        "unsent": result.unsent,
+        "cpu_s": result.cpu_s,
+        "late": result.send_delay.encode(),
+        "latencies": {kind: histogram.encode() for kind, histogram in result.latencies.items()},
     }
 
 
-def _unpacked(packed: dict[str, Any]) -> Tally:
+def _unpack(packed: dict[str, Any]) -> LoadResult:
     plain = {name: packed[name] for name in ("done", "missing", "failed", "unsent", "cpu_s")}
-    latencies = {kind: Latencies.decoded(raw) for kind, raw in packed["latencies"].items()}
-    return Tally(latencies=latencies, late=Latencies.decoded(packed["late"]), **plain)
+    latencies = {kind: LatencyHistogram.decode(raw) for kind, raw in packed["latencies"].items()}
+    return LoadResult(
+        latencies=latencies, send_delay=LatencyHistogram.decode(packed["late"]), **plain
+    )

@@ -1,8 +1,9 @@
-"""What a failed request means for its caller, in words few enough to count by.
+"""Classify failed gRPC requests, so that load generators can count them by category.
 
-The classes are those of `dynakv.errors`: usage (change the request), refused (nothing was done),
-unknown (a write that may have happened). What the node says in its ErrorInfo decides; where a call
-failed on the way, a read was refused and a write is unknown.
+The categories match `dynakv/errors.py`: `usage` (the request is invalid), `refused` (nothing was
+done) and `unknown` (the write may have happened). The `retry` field of the node's ErrorInfo
+determines the category. A transport failure has no ErrorInfo; it counts as `refused` for a read and
+as `unknown` for a write.
 """
 
 from typing import Any, Final
@@ -13,40 +14,41 @@ from google.rpc import code_pb2, error_details_pb2, status_pb2
 
 from dynakv.v1 import kvstore_pb2 as pb
 
-PAUSE_S: Final = 0.01  # after one: a refusal comes at once, and who spins on it counts only those
+# The pause after a failure. Rejections are fast, so without a pause they would dominate the counts.
+PAUSE_S: Final = 0.01
 
-_OF_RETRY: Final = {"never": "usage", "safe": "refused", "same-stamp": "unknown"}
-_OF_ENTRY: Final = {
+_CATEGORY_BY_RETRY_FIELD: Final = {"never": "usage", "safe": "refused", "same-stamp": "unknown"}
+_CATEGORY_BY_ENTRY_RETRY: Final = {
     pb.RETRY_NEVER: "usage",
     pb.RETRY_SAFE: "refused",
     pb.RETRY_SAME_STAMP: "unknown",
 }
-_USAGE: Final = (
+_USAGE_CODES: Final = (
     grpc.StatusCode.INVALID_ARGUMENT,
     grpc.StatusCode.FAILED_PRECONDITION,
     grpc.StatusCode.UNIMPLEMENTED,
 )
 
 
-def of_call(error: grpc.RpcError, *, writes: bool) -> str:
-    """Return the class and the status of a call that failed, such as `refused UNAVAILABLE`."""
+def classify_rpc_error(error: grpc.RpcError, *, is_write: bool) -> str:
+    """Return the category and status code of a failed call, such as `refused UNAVAILABLE`."""
     code: grpc.StatusCode = error.code()
-    said = _OF_RETRY.get(_retry_of(error))
-    if said is None:
-        said = "usage" if code in _USAGE else "unknown" if writes else "refused"
-        return f"{said} {code.name} (transport)"
-    return f"{said} {code.name}"
+    category = _CATEGORY_BY_RETRY_FIELD.get(_retry_field(error))
+    if category is None:
+        category = "usage" if code in _USAGE_CODES else "unknown" if is_write else "refused"
+        return f"{category} {code.name} (transport)"
+    return f"{category} {code.name}"
 
 
-def of_entries(errors: pb.EntryErrors) -> str:
-    """Return the same for entries of a pipeline."""
+def classify_entry_errors(errors: pb.EntryErrors) -> str:
+    """Return the category and status code of failed entries in a pipeline response."""
     code = code_pb2.Code.Name(errors.code)
-    return f"{_OF_ENTRY.get(errors.retry, 'unknown')} {code}"
+    return f"{_CATEGORY_BY_ENTRY_RETRY.get(errors.retry, 'unknown')} {code}"
 
 
-def _retry_of(error: grpc.RpcError) -> str:
-    """Return `retry` of the status's ErrorInfo, empty where there is none."""
-    metadata: Any = error.trailing_metadata() or ()  # of the async and the blocking API alike
+def _retry_field(error: grpc.RpcError) -> str:
+    """Return the `retry` field of the error's ErrorInfo, or "" if there is none."""
+    metadata: Any = error.trailing_metadata() or ()  # works for both the async and the blocking API
     for header, raw in metadata:
         if header == "grpc-status-details-bin":
             for detail in status_pb2.Status.FromString(bytes(raw)).details:

@@ -1,18 +1,12 @@
-"""One load over plain links: what is sent, when, and what came of it.
+"""A load generator for comparing servers, built on `loadtest/harness/raw_clients.py`.
 
-Closed loop: each connection sends a batch when the batch before is answered. Open loop: requests
-are due at a fixed rate whatever became of the ones before, and latency counts from the moment that
-one was due (no coordinated omission). One process, one thread, callbacks instead of tasks: 3 to 20
-us of CPU a request, so that the servers are the limit. `Tally.generator_cpus` says if it is not so.
+In a closed loop, each connection sends its next batch when the previous one has been answered. In
+an open loop, requests are scheduled at a fixed rate regardless of earlier responses, and latency is
+measured from the scheduled time, which avoids coordinated omission.
 
-Connections that speak the Redis protocol or etcd's v3 gRPC, as cheap as Python can make them.
-
-A link takes puts and gets, writes each batch with one call, and hands every reply back with the
-tag of its request. Both protocols cost the generator about the same, so that servers are compared
-and not client libraries: RESP is parsed by hiredis; gRPC is HTTP/2 frames (RFC 9113) with one
-constant header block a method and two hand-encoded protobuf messages, since grpcio takes ten times
-the CPU of the request itself. Of HTTP/2 only what such a client needs is here: no TLS, no push, no
-decoding of headers (an answer without a message is a failed one).
+The generator runs in one thread and uses callbacks instead of tasks. It is still Python, and it can
+become the bottleneck before a fast server does. `RawLoadResult.generator_cpus` close to 1 shows
+that it has.
 """
 
 import asyncio
@@ -29,21 +23,28 @@ from typing import Any, Final
 
 import numpy as np
 
-from loadtest.harness.raw_clients import Link, clock
-from loadtest.harness.workload import Distribution, Keys, Sizes, Values, name
+from loadtest.harness.raw_clients import RawClient, clock
+from loadtest.harness.workload import (
+    Distribution,
+    KeyGenerator,
+    ValueGenerator,
+    ValueSizes,
+    key_name,
+)
 
-ANSWER_S: Final = 10.0  # for what is still open when a load ends
-FILL_BATCH_BYTES: Final = 1 << 20
-FILL_S: Final = 60.0  # for one batch, whatever others took: a busy disk refuses some now and then
-POOL: Final = 64  # different values
-TICK_S: Final = 0.002  # of an open loop: at 5,000 a second ten requests fall due at once
+DRAIN_TIMEOUT_S: Final = 10.0  # how long to wait for pending responses after a load ends
+PRELOAD_BATCH_BYTES: Final = 1 << 20
+# per batch, including retries; a node with a busy disk rejects some writes
+PRELOAD_TIMEOUT_S: Final = 60.0
+VALUE_POOL_SIZE: Final = 64  # number of distinct values
+TICK_S: Final = 0.002  # shortest sleep of an open loop; at 5,000 requests/s, ten are sent per tick
 
 
 @dataclass(frozen=True, slots=True)
-class Shape:
-    """What a load asks for."""
+class Workload:
+    """The parameters of a load: operation mix, keys, values and concurrency."""
 
-    read_share: float  # 0: only puts
+    read_share: float  # fraction of gets, from 0 (only puts) to 1
     distribution: Distribution = Distribution.UNIFORM
     value_bytes: int = 100
     keys: int = 10_000
@@ -53,8 +54,8 @@ class Shape:
 
 
 @dataclass(slots=True)
-class Tally:
-    """What came of it. Latencies in us, those of requests that were answered well only."""
+class RawLoadResult:
+    """The results of a load. `latencies` has one entry per successful request, in microseconds."""
 
     seconds: float = 0.0
     latencies: "array[int]" = field(default_factory=lambda: array("I"))
@@ -65,11 +66,11 @@ class Tally:
 
     @property
     def done(self) -> int:
-        """How many requests were answered well within the window."""
+        """The number of requests that succeeded within the measurement window."""
         return len(self.latencies)
 
-    def note(self, outcome: str, seconds: float) -> None:
-        """Count a reply."""
+    def record(self, outcome: str, seconds: float) -> None:
+        """Record the outcome and latency of one request."""
         if outcome in ("", "missing"):
             self.latencies.append(min(int(seconds * 1e6), 0xFFFFFFFF))
             if outcome:
@@ -79,251 +80,281 @@ class Tally:
 
 
 def percentile_ms(latencies_us: Sequence[int], percent: float) -> float:
-    """Return the smallest time that `percent` of all do not exceed; 0 where there is none."""
+    """Return a percentile (0 to 100) of the latencies in ms, or 0 if there are none."""
     if not len(latencies_us):
         return 0.0
     return float(np.percentile(latencies_us, percent, method="inverted_cdf")) / 1000
 
 
-class Source:
-    """An endless series of requests."""
+class RequestSource:
+    """An endless sequence of requests for a workload."""
 
-    def __init__(self, shape: Shape) -> None:
-        """Draw keys and values beforehand."""
-        self._shape = shape
-        self._keys = Keys(shape.distribution, shape.keys, shape.seed)
-        values = Values(Sizes(shape.value_bytes, shape.value_bytes), shape.seed)
-        self._values = [values.next() for _ in range(POOL)]
+    def __init__(self, workload: Workload) -> None:
+        """Prepare the key generator and a pool of values."""
+        self._workload = workload
+        self._keys = KeyGenerator(workload.distribution, workload.keys, workload.seed)
+        values = ValueGenerator(
+            ValueSizes(workload.value_bytes, workload.value_bytes), workload.seed
+        )
+        self._values = [values.next() for _ in range(VALUE_POOL_SIZE)]
         self._count = 0
         self._reads = 0.0
 
     def take(self, count: int) -> list[tuple[str, bytes, bytes]]:
-        """Return the next requests; puts and gets are mixed evenly."""
-        made, keys, values = [], self._keys, self._values
-        share = self._shape.read_share
+        """Return the next `count` requests, with puts and gets evenly interleaved."""
+        requests, keys, values = [], self._keys, self._values
+        read_share = self._workload.read_share
         for _ in range(count):
             self._count += 1
-            self._reads += share
+            self._reads += read_share
             if self._reads >= 1.0:
                 self._reads -= 1.0
-                made.append(("get", keys.next(), b""))
+                requests.append(("get", keys.next(), b""))
             else:
-                made.append(("put", keys.next(), values[self._count % POOL]))
-        return made
+                requests.append(("put", keys.next(), values[self._count % VALUE_POOL_SIZE]))
+        return requests
 
 
-async def closed(
-    links: Sequence[Link],
-    shape: Shape,
+async def run_closed_loop(
+    clients: Sequence[RawClient],
+    workload: Workload,
     seconds: float,
     warmup_s: float,
-    at_edge: Callable[[], Any] = lambda: None,
-    answer_s: float = ANSWER_S,
-) -> tuple[Tally, list[Any]]:
-    """Run a closed loop; return what was counted, and what `at_edge` said at the window's edges."""
+    sample: Callable[[], Any] = lambda: None,
+    drain_timeout_s: float = DRAIN_TIMEOUT_S,
+) -> tuple[RawLoadResult, list[Any]]:
+    """Run a closed loop.
+
+    Args:
+        clients: Open connections. Each keeps `workload.pipeline` requests in flight.
+        workload: The requests to send.
+        seconds: Length of the measurement window.
+        warmup_s: Time before the window, during which nothing is recorded.
+        sample: Called at the start and at the end of the window, for example to read CPU usage.
+        drain_timeout_s: How long to wait for pending responses after the window.
+
+    Returns:
+        The results, and the two values that `sample` returned.
+    """
     loop = asyncio.get_running_loop()
-    source, edges = Source(shape), list[Any]()
+    source, samples = RequestSource(workload), list[Any]()
     cpu_s = 0.0
 
-    def edge() -> None:
+    def take_sample() -> None:
         nonlocal cpu_s
-        edges.append(at_edge())
+        samples.append(sample())
         cpu_s = time.process_time() - cpu_s
 
     gc.collect()
     gc.disable()
     try:
-        running = _Closed(links, source, shape.pipeline, clock() + warmup_s, seconds)
-        loop.call_later(warmup_s, edge)
-        loop.call_later(warmup_s + seconds, edge)
-        running.start()
+        state = _ClosedLoop(clients, source, workload.pipeline, clock() + warmup_s, seconds)
+        loop.call_later(warmup_s, take_sample)
+        loop.call_later(warmup_s + seconds, take_sample)
+        state.start()
         try:
-            async with asyncio.timeout(warmup_s + seconds + answer_s):
-                await running.finished.wait()
+            async with asyncio.timeout(warmup_s + seconds + drain_timeout_s):
+                await state.finished.wait()
         except TimeoutError:
-            running.tally.unanswered = running.under_way
+            state.result.unanswered = state.in_flight
     finally:
         gc.enable()
-    while len(edges) < 2:  # every connection was lost
-        edge()
-    running.tally.generator_cpus = cpu_s / seconds
-    return running.tally, edges
+    while len(samples) < 2:  # every connection was lost
+        take_sample()
+    state.result.generator_cpus = cpu_s / seconds
+    return state.result, samples
 
 
-class _Closed:
-    """The state of a closed loop; a tag is [when it was sent, how many of the batch are open]."""
+class _ClosedLoop:
+    """The state of a closed loop. A batch's tag is [send time, number of pending requests]."""
 
     def __init__(
-        self, links: Sequence[Link], source: Source, pipeline: int, opens: float, seconds: float
+        self,
+        clients: Sequence[RawClient],
+        source: RequestSource,
+        pipeline: int,
+        window_start: float,
+        seconds: float,
     ) -> None:
-        self.tally = Tally(seconds)
+        self.result = RawLoadResult(seconds)
         self.finished = asyncio.Event()
-        self.under_way = 0
-        self._links = links
+        self.in_flight = 0
+        self._clients = clients
         self._source = source
         self._pipeline = pipeline
-        self._opens, self._ends = opens, opens + seconds
+        self._window_start, self._window_end = window_start, window_start + seconds
 
     def start(self) -> None:
-        for link in self._links:
-            link.on_reply = partial(self._reply, link)
-        for link in self._links:
-            self._go(link)
+        for client in self._clients:
+            client.on_reply = partial(self._on_reply, client)
+        for client in self._clients:
+            self._send_batch(client)
 
-    def _go(self, link: Link) -> None:
-        self.under_way += self._pipeline
-        link.send(self._source.take(self._pipeline), [clock(), self._pipeline])
+    def _send_batch(self, client: RawClient) -> None:
+        self.in_flight += self._pipeline
+        client.send(self._source.take(self._pipeline), [clock(), self._pipeline])
 
-    def _reply(self, link: Link, tag: list[Any], outcome: str, now: float) -> None:
-        if self._opens <= now < self._ends:
-            self.tally.note(outcome, now - tag[0])
-        self.under_way -= 1
+    def _on_reply(self, client: RawClient, tag: list[Any], outcome: str, now: float) -> None:
+        if self._window_start <= now < self._window_end:
+            self.result.record(outcome, now - tag[0])
+        self.in_flight -= 1
         tag[1] -= 1
         if not tag[1]:
-            if now < self._ends and link.open:
-                self._go(link)
-            elif not self.under_way:
+            if now < self._window_end and client.open:
+                self._send_batch(client)
+            elif not self.in_flight:
                 self.finished.set()
 
 
-def nothing(second: int) -> None:
-    """Do nothing when a second begins."""
+def ignore_second(second: int) -> None:
+    """Do nothing. This is the default `on_second` callback of `run_open_loop`."""
     del second
 
 
 @dataclass(slots=True)
-class Second:
-    """The requests that were due within one second of an open loop."""
+class SecondResult:
+    """The results of the requests that were scheduled within one second of an open loop."""
 
     latencies: "array[int]" = field(default_factory=lambda: array("I"))
     errors: Counter[str] = field(default_factory=Counter)
     sent: int = 0
-    done: int = 0  # good replies that came within this second, whenever their requests were due
+    done: int = 0  # successful responses received in this second, whenever they were scheduled
 
 
-async def opened(
-    links: Sequence[Link],
-    shape: Shape,
+async def run_open_loop(
+    clients: Sequence[RawClient],
+    workload: Workload,
     rates: Sequence[float],
-    at_second: Callable[[int], None] = nothing,
-    answer_s: float = ANSWER_S,
-) -> tuple[list[Second], float]:
-    """Send `rates[i]` requests due in second i; return the seconds and the p99 of lateness in ms.
+    on_second: Callable[[int], None] = ignore_second,
+    drain_timeout_s: float = DRAIN_TIMEOUT_S,
+) -> tuple[list[SecondResult], float]:
+    """Run an open loop.
 
-    `at_second` is called when a second begins. Puts and gets are told apart by nobody here: give a
-    shape of one kind.
+    Puts and gets are not recorded separately, so the workload should contain only one of them.
+
+    Args:
+        clients: Open connections, which are used round-robin.
+        workload: The requests to send.
+        rates: The number of requests to schedule in each second.
+        on_second: Called with the index of each second when it starts.
+        drain_timeout_s: How long to wait for pending responses at the end.
+
+    Returns:
+        The results of each second, and the p99 of the delay from schedule to send, in ms.
     """
-    running = _Open(links, Source(shape), len(rates))
-    dues, upcoming = _due(rates), list[float]()
-    entered = -1
+    state = _OpenLoop(clients, RequestSource(workload), len(rates))
+    schedule, upcoming = _schedule(rates), list[float]()
+    current_second = -1
     while True:
         if not upcoming:
-            upcoming = list(islice(dues, 1))
+            upcoming = list(islice(schedule, 1))
         if not upcoming:
             break
-        await asyncio.sleep(max(running.began + upcoming[0] - clock(), TICK_S))
-        now = clock() - running.began
-        if entered < int(now) < len(rates):
-            entered = int(now)
-            at_second(entered)
+        await asyncio.sleep(max(state.started + upcoming[0] - clock(), TICK_S))
+        now = clock() - state.started
+        if current_second < int(now) < len(rates):
+            current_second = int(now)
+            on_second(current_second)
         while upcoming and upcoming[0] <= now:
-            running.send(upcoming[0], now)
-            upcoming = list(islice(dues, 1))
-    await running.answered(answer_s)
-    return running.seconds, percentile_ms(running.late, 99)
+            state.send(upcoming[0], now)
+            upcoming = list(islice(schedule, 1))
+    await state.drain(drain_timeout_s)
+    return state.seconds, percentile_ms(state.send_delays_us, 99)
 
 
-class _Open:
-    """The state of an open loop; a tag is the moment at which its request was due."""
+class _OpenLoop:
+    """The state of an open loop. A request's tag is its scheduled time."""
 
-    def __init__(self, links: Sequence[Link], source: Source, seconds: int) -> None:
-        self.seconds = [Second() for _ in range(seconds)]
-        self.late = array("I")
-        self._links = links
+    def __init__(self, clients: Sequence[RawClient], source: RequestSource, seconds: int) -> None:
+        self.seconds = [SecondResult() for _ in range(seconds)]
+        self.send_delays_us = array("I")
+        self._clients = clients
         self._source = source
-        self._turn = 0
-        self._waiting = 0
+        self._sent_count = 0
+        self._in_flight = 0
         self._all_sent = False
         self._finished = asyncio.Event()
-        for link in links:
-            link.on_reply = self._reply
-        self.began = clock() + 0.05
+        for client in clients:
+            client.on_reply = self._on_reply
+        self.started = clock() + 0.05
 
     def send(self, due: float, now: float) -> None:
         """Send the next request on the next connection."""
-        self._turn += 1
-        self._waiting += 1
+        self._sent_count += 1
+        self._in_flight += 1
         self.seconds[int(due)].sent += 1
-        self.late.append(int((now - due) * 1e6))
-        link = self._links[self._turn % len(self._links)]
-        if link.open:
-            link.send(self._source.take(1), due)
+        self.send_delays_us.append(int((now - due) * 1e6))
+        client = self._clients[self._sent_count % len(self._clients)]
+        if client.open:
+            client.send(self._source.take(1), due)
         else:
-            self._reply(due, "CLOSED", clock())
+            self._on_reply(due, "CLOSED", clock())
 
-    def _reply(self, due: float, outcome: str, now: float) -> None:
-        self._waiting -= 1
+    def _on_reply(self, due: float, outcome: str, now: float) -> None:
+        self._in_flight -= 1
         second = self.seconds[int(due)]
         if outcome in ("", "missing"):
-            came = now - self.began
-            second.latencies.append(int((came - due) * 1e6))
-            if came < len(self.seconds):
-                self.seconds[int(came)].done += 1
+            received = now - self.started
+            second.latencies.append(int((received - due) * 1e6))
+            if received < len(self.seconds):
+                self.seconds[int(received)].done += 1
         else:
             second.errors[outcome] += 1
-        if self._all_sent and not self._waiting:
+        if self._all_sent and not self._in_flight:
             self._finished.set()
 
-    async def answered(self, within_s: float) -> None:
-        """Wait for the last replies; those that do not come are errors."""
+    async def drain(self, timeout_s: float) -> None:
+        """Wait for the pending responses, and count those that do not arrive as UNANSWERED."""
         self._all_sent = True
-        if self._waiting:
+        if self._in_flight:
             with contextlib.suppress(TimeoutError):
-                await asyncio.wait_for(self._finished.wait(), within_s)
+                await asyncio.wait_for(self._finished.wait(), timeout_s)
         for second in self.seconds:
             lost = second.sent - len(second.latencies) - sum(second.errors.values())
             if lost:
                 second.errors["UNANSWERED"] += lost
 
 
-def _due(rates: Sequence[float]) -> Iterator[float]:
+def _schedule(rates: Sequence[float]) -> Iterator[float]:
     for second, rate in enumerate(rates):
         for number in range(round(rate)):
             yield second + number / rate
 
 
-async def fill(links: Sequence[Link], shape: Shape) -> None:
-    """Write every key once, however long all together take.
+async def preload_keys(clients: Sequence[RawClient], workload: Workload) -> None:
+    """Write every key once, retrying failed batches. There is no limit on the total time.
 
-    What is refused is sent again, as a client would. Raises ValueError where a batch is not taken
-    within FILL_S.
+    Raises:
+        ValueError: A batch still failed after PRELOAD_TIMEOUT_S, or its connection was closed.
     """
-    values = Source(shape)
-    batch = max(min(FILL_BATCH_BYTES // shape.value_bytes, 64), 1)
-    firsts = iter(range(0, shape.keys, batch))
+    values = RequestSource(workload)
+    batch = max(min(PRELOAD_BATCH_BYTES // workload.value_bytes, 64), 1)
+    batch_starts = iter(range(0, workload.keys, batch))
 
-    async def work(link: Link) -> None:
-        for first in firsts:
-            keys = [name(i) for i in range(first, min(first + batch, shape.keys))]
-            end = clock() + FILL_S
+    async def work(client: RawClient) -> None:
+        for first in batch_starts:
+            keys = [key_name(i) for i in range(first, min(first + batch, workload.keys))]
+            deadline = clock() + PRELOAD_TIMEOUT_S
             while True:
                 puts = [
                     ("put", key, value)
                     for key, (_, _, value) in zip(keys, values.take(len(keys)), strict=True)
                 ]
-                outcomes = await answered(link, puts)
+                outcomes = await send_and_wait(client, puts)
                 failed = [o for o in outcomes if o]
                 if not failed:
                     break
-                if clock() > end or not link.open:
+                if clock() > deadline or not client.open:
                     raise ValueError(f"keys could not be written: {Counter(failed)}")
                 await asyncio.sleep(0.1)
 
-    await asyncio.gather(*(work(link) for link in links[:16]))
+    await asyncio.gather(*(work(client) for client in clients[:16]))
 
 
-async def answered(link: Link, requests: Sequence[tuple[str, bytes, bytes]]) -> list[str]:
-    """Send requests and return their outcomes."""
+async def send_and_wait(
+    client: RawClient, requests: Sequence[tuple[str, bytes, bytes]]
+) -> list[str]:
+    """Send the requests, wait for all responses, and return their outcomes."""
     done: asyncio.Future[list[str]] = asyncio.get_running_loop().create_future()
     outcomes: list[str] = []
 
@@ -333,6 +364,6 @@ async def answered(link: Link, requests: Sequence[tuple[str, bytes, bytes]]) -> 
         if len(outcomes) == len(requests) and not done.done():
             done.set_result(outcomes)
 
-    link.on_reply = reply
-    link.send(requests, None)
-    return await asyncio.wait_for(done, FILL_S)
+    client.on_reply = reply
+    client.send(requests, None)
+    return await asyncio.wait_for(done, PRELOAD_TIMEOUT_S)

@@ -1,10 +1,11 @@
-"""A demo cluster for the length of a measurement, started and ended by it.
+"""Start, observe and stop the systems under test: DynaKV, redis-server and etcd.
 
-The systems that are compared: started on 127.0.0.1 and free ports, ended by process id.
+Each system listens on free ports of 127.0.0.1, keeps its data in its own temporary directory, and
+is stopped by process ID. All of them make a write durable before they acknowledge it: DynaKV and
+etcd always do, and redis-server is started with `--appendonly yes --appendfsync always`. CPU time,
+memory and disk writes are read from /proc, so this module needs Linux.
 
-Each has its data in a temporary folder of its own and makes every write durable before it answers:
-DynaKV always does, redis-server with `--appendonly yes --appendfsync always`, etcd always does.
-What the servers used comes from /proc: CPU time, and bytes that they caused to be written.
+`demo_cluster` is a simpler alternative for benchmarks that only need gRPC endpoints.
 """
 
 import asyncio
@@ -25,86 +26,96 @@ from typing import IO, Final
 from dynakv.server.ports import HOST, free_ports
 from loadtest.harness import raw_clients
 from loadtest.harness.raw_clients import clock
-from loadtest.harness.raw_load import answered
+from loadtest.harness.raw_load import send_and_wait
 
-START_S: Final = 60.0
-END_S: Final = 10.0
+START_TIMEOUT_S: Final = 60.0
+STOP_TIMEOUT_S: Final = 10.0
 PROBE_KEY: Final = b"load:probe"
-TICKS: Final = os.sysconf("SC_CLK_TCK")
+TICKS_PER_S: Final = os.sysconf("SC_CLK_TCK")
 
 
-class NotThereError(Exception):
-    """A system cannot be started here; says why."""
+class SystemUnavailableError(Exception):
+    """A system under test is not installed, or does not serve requests."""
 
 
 @dataclass(slots=True)
 class System:
-    """A running system. `pids[i]` serves `addresses[i]`; one not started here may have none."""
+    """A running system under test.
+
+    Process `pids[i]` serves `addresses[i]`. For an external system, `pids` may be empty.
+    """
 
     name: str
     protocol: str  # resp or etcd
     addresses: list[str]
     pids: list[int] = field(default_factory=list)
     directory: Path | None = None
-    down: int | None = None  # the place of the node that was ended
+    killed_index: int | None = None  # index of the node that was killed
     version: str = ""
-    clients: list[str] = field(default_factory=list)  # of DynaKV: where gRPC is spoken
-    commands: list[list[str]] = field(default_factory=list)  # of DynaKV: what starts each node
+    grpc_addresses: list[str] = field(default_factory=list)  # DynaKV only
+    commands: list[list[str]] = field(default_factory=list)  # DynaKV only: one per node
     environment: dict[str, str] = field(default_factory=dict)
 
     @property
-    def serving(self) -> list[str]:
-        """The addresses of the nodes that were not ended."""
-        return [a for place, a in enumerate(self.addresses) if place != self.down]
+    def live_addresses(self) -> list[str]:
+        """The addresses of the nodes that have not been killed."""
+        return [a for place, a in enumerate(self.addresses) if place != self.killed_index]
 
 
 @dataclass(frozen=True, slots=True)
 class Usage:
-    """What a system's processes used since they began."""
+    """The resources that a system's processes have used since they started."""
 
     cpu_s: float = 0.0
     written_bytes: int = 0
     stored_bytes: int = 0
 
 
-def usage(system: System) -> Usage:
-    """Return the sums over a system's processes and files; ended processes count as zero."""
+def read_usage(system: System) -> Usage:
+    """Sum up the usage of a system's processes and files. Exited processes count as zero."""
     cpu = written = 0
     for pid in system.pids:
         with contextlib.suppress(FileNotFoundError, ProcessLookupError):
             cpu += cpu_ticks(Path(f"/proc/{pid}/stat").read_text())
         with contextlib.suppress(OSError):
             written += written_bytes(Path(f"/proc/{pid}/io").read_text())
-    return Usage(cpu / TICKS, written, stored_bytes(system.directory))
+    return Usage(cpu / TICKS_PER_S, written, stored_bytes(system.directory))
 
 
-def resident_mb(system: System, which: str = "VmRSS") -> float:
-    """Return the memory that the largest of a system's processes holds (VmHWM: held), in MiB."""
-    found = [0.0]
+def resident_mb(system: System, status_field: str = "VmRSS") -> float:
+    """Return the resident memory of a system's largest process, in MiB.
+
+    `status_field` is "VmRSS" for the current value, or "VmHWM" for the peak.
+    """
+    sizes_mb = [0.0]
     for pid in system.pids:
         with contextlib.suppress(OSError):
-            found.append(resident_kib(Path(f"/proc/{pid}/status").read_text(), which) / 1024)
-    return max(found)
+            sizes_mb.append(
+                resident_kib(Path(f"/proc/{pid}/status").read_text(), status_field) / 1024
+            )
+    return max(sizes_mb)
 
 
-def resident_kib(status: str, which: str = "VmRSS") -> int:
-    """Return a figure of /proc/PID/status."""
-    return next(int(line.split()[1]) for line in status.splitlines() if line.startswith(which))
+def resident_kib(status: str, status_field: str = "VmRSS") -> int:
+    """Extract a memory field, in KiB, from the text of /proc/PID/status."""
+    return next(
+        int(line.split()[1]) for line in status.splitlines() if line.startswith(status_field)
+    )
 
 
 def cpu_ticks(stat: str) -> int:
-    """Return user and system time of /proc/PID/stat, all threads of the process together."""
+    """Extract user plus system time of all threads, in clock ticks, from /proc/PID/stat."""
     after_name = stat.rpartition(")")[2].split()
     return int(after_name[11]) + int(after_name[12])
 
 
 def written_bytes(io: str) -> int:
-    """Return write_bytes of /proc/PID/io: what was sent, or will be, to a block device."""
+    """Extract from /proc/PID/io the bytes that were written, or will be, to a block device."""
     return next(int(line.split()[1]) for line in io.splitlines() if line.startswith("write_bytes"))
 
 
 def stored_bytes(directory: Path | None) -> int:
-    """Return what the files below a folder take on disk."""
+    """Return the disk space allocated to all files under a directory."""
     total = 0
     for path in directory.rglob("*") if directory else ():
         with contextlib.suppress(FileNotFoundError):
@@ -112,33 +123,35 @@ def stored_bytes(directory: Path | None) -> int:
     return total
 
 
-class Processes:
-    """Processes that end with the block, however it ends."""
+class ProcessSet:
+    """A context manager that starts child processes and stops all of them on exit."""
 
     def __init__(self, directory: Path) -> None:
-        """Logs go to `directory`."""
+        """Use `directory` as the processes' working directory and for their log files."""
         self._directory = directory
         self._started: list[subprocess.Popen[bytes]] = []
 
-    def __enter__(self) -> "Processes":
-        """Begin."""
+    def __enter__(self) -> "ProcessSet":
         return self
 
     def __exit__(self, *_: object) -> None:
-        """End all: politely, then at once. One that stands still is woken up first."""
+        """Terminate all processes, and kill those that do not exit in time.
+
+        Each gets SIGCONT first, because a stopped process cannot handle SIGTERM.
+        """
         for process in self._started:
             if process.poll() is None:
                 process.send_signal(signal.SIGCONT)
                 process.terminate()
         for process in self._started:
             try:
-                process.wait(END_S)
+                process.wait(STOP_TIMEOUT_S)
             except subprocess.TimeoutExpired:
                 process.kill()
                 process.wait()
 
     def start(self, name: str, command: Sequence[str], environment: dict[str, str]) -> int:
-        """Start a process and return its id."""
+        """Start a process that logs to `<name>.log`, and return its process ID."""
         with (self._directory / f"{name}.log").open("wb") as log:
             process = subprocess.Popen(
                 command,
@@ -151,30 +164,32 @@ class Processes:
         self._started.append(process)
         return process.pid
 
-    def ended(self) -> str:
-        """Return the end of the log of a process that has ended, or nothing."""
+    def exit_report(self) -> str:
+        """Return an exit code and the tails of the logs if any process has exited, else ""."""
         for process in self._started:
             if process.poll() is not None:
-                logs = [log.read_text(errors="replace")[-500:] for log in self.logs()]
-                return f"a process ended with {process.returncode}: " + "\n".join(logs)
+                logs = [log.read_text(errors="replace")[-500:] for log in self.log_files()]
+                return f"a process exited with code {process.returncode}: " + "\n".join(logs)
         return ""
 
-    def logs(self) -> list[Path]:
+    def log_files(self) -> list[Path]:
         """Return the log files."""
         return sorted(self._directory.glob("*.log"))
 
-    def stop(self, pid: int) -> None:
-        """Kill one of them and wait for its end."""
+    def kill(self, pid: int) -> None:
+        """Kill one process with SIGKILL and wait for it to exit."""
         process = next(p for p in self._started if p.pid == pid)
         process.kill()
         process.wait()
 
 
 @contextlib.contextmanager
-def cluster(nodes: int = 3, environment: Mapping[str, str] | None = None) -> Iterator[list[str]]:
-    """Run `dynakv demo` on free ports and yield the client addresses of its nodes.
+def demo_cluster(
+    nodes: int = 3, environment: Mapping[str, str] | None = None
+) -> Iterator[list[str]]:
+    """Run `dynakv demo` on free ports, and yield the gRPC addresses of its nodes.
 
-    Its data lie where temporary files do (TMPDIR); `environment` reaches every node.
+    The data is kept in the temporary directory (TMPDIR). `environment` is passed to every node.
     """
     command = [sys.executable, "-m", "dynakv", "demo", "--nodes", str(nodes), "--base-port", "0"]
     variables = {"NO_COLOR": "1", "PYTHONUNBUFFERED": "1", **(environment or {})}
@@ -189,7 +204,7 @@ def cluster(nodes: int = 3, environment: Mapping[str, str] | None = None) -> Ite
         )
         try:
             assert demo.stdout is not None
-            yield _endpoints(demo.stdout, errors)
+            yield _read_demo_endpoints(demo.stdout, errors)
         finally:
             demo.send_signal(signal.SIGTERM)
             demo.wait(timeout=30)
@@ -197,27 +212,31 @@ def cluster(nodes: int = 3, environment: Mapping[str, str] | None = None) -> Ite
             demo.stdout.close()
 
 
-def _endpoints(lines: Iterable[str], errors: IO[str]) -> list[str]:
-    found: list[str] = []
+def _read_demo_endpoints(lines: Iterable[str], errors: IO[str]) -> list[str]:
+    endpoints: list[str] = []
     for line in lines:
         match = re.match(r"export DYNAKV_ENDPOINTS=(\S+)", line)
         if match:
-            found = match[1].split(",")
-        if line.startswith("get "):  # the sample is written and read: the cluster serves
-            return found
+            endpoints = match[1].split(",")
+        if line.startswith("get "):  # the demo has read its sample key, so the cluster is ready
+            return endpoints
     errors.seek(0)
     raise SystemExit(f"the demo cluster did not start:\n{errors.read()}")
 
 
 @contextlib.contextmanager
-def dynakv(
-    nodes: int = 3, groups: int | None = None, *, raft: bool = False, serves: bool = True
-) -> Iterator[tuple[System, Processes]]:
-    """Run DynaKV nodes with a Redis door, else as they are without any settings.
+def run_dynakv(
+    nodes: int = 3, groups: int | None = None, *, raft: bool = False, wait: bool = True
+) -> Iterator[tuple[System, ProcessSet]]:
+    """Run a DynaKV cluster with the Redis listener enabled, and default settings otherwise.
 
-    With `raft` the default keyspace is in Raft mode; without `serves` the block begins at once.
+    Args:
+        nodes: Number of nodes.
+        groups: Number of shard groups of the default keyspace. None uses the server's default.
+        raft: Put the default keyspace in Raft mode.
+        wait: Wait until every node accepts writes before yielding.
     """
-    with _folder("dynakv") as folder, Processes(folder) as processes:
+    with _temporary_directory("dynakv") as directory, ProcessSet(directory) as processes:
         ports = free_ports(3 * nodes)
         members = ",".join(f"n{i}={HOST}:{ports[3 * i]}" for i in range(nodes))
         keyspace: dict[str, object] = {"name": "default"}
@@ -225,119 +244,133 @@ def dynakv(
             keyspace["mode"] = "raft"
         if groups is not None:
             keyspace["groups"] = groups
-        system = System("DynaKV Raft" if raft else "DynaKV", "resp", [], directory=folder)
+        system = System("DynaKV Raft" if raft else "DynaKV", "resp", [], directory=directory)
         system.environment = {"DYNAKV__KEYSPACES": json.dumps([keyspace])}
         for i in range(nodes):
-            words = ["start", "--node-id", f"n{i}", "--data-dir", str(folder / f"n{i}")]
-            words += ["--cluster", members, "--listen-client", f"{HOST}:{ports[3 * i + 1]}"]
-            words += ["--listen-redis", f"{HOST}:{ports[3 * i + 2]}"]
-            system.commands.append([sys.executable, "-m", "dynakv", *words])
+            args = ["start", "--node-id", f"n{i}", "--data-dir", str(directory / f"n{i}")]
+            args += ["--cluster", members, "--listen-client", f"{HOST}:{ports[3 * i + 1]}"]
+            args += ["--listen-redis", f"{HOST}:{ports[3 * i + 2]}"]
+            system.commands.append([sys.executable, "-m", "dynakv", *args])
             system.addresses.append(f"{HOST}:{ports[3 * i + 2]}")
-            system.clients.append(f"{HOST}:{ports[3 * i + 1]}")
+            system.grpc_addresses.append(f"{HOST}:{ports[3 * i + 1]}")
         for i in range(nodes):
             system.pids.append(processes.start(f"n{i}", system.commands[i], system.environment))
-        if serves:
-            asyncio.run(until_writable(system, processes))
+        if wait:
+            asyncio.run(wait_until_writable(system, processes))
         system.version = "this revision"
         yield system, processes
 
 
 @contextlib.contextmanager
-def redis() -> Iterator[tuple[System, Processes]]:
+def run_redis() -> Iterator[tuple[System, ProcessSet]]:
     """Run one redis-server, without a replica."""
-    program = installed("redis-server")
-    with _folder("redis") as folder, Processes(folder) as processes:
+    program = find_program("redis-server")
+    with _temporary_directory("redis") as directory, ProcessSet(directory) as processes:
         (port,) = free_ports(1)
-        words = ["--port", str(port), "--bind", HOST, "--dir", str(folder), "--save", ""]
-        words += ["--appendonly", "yes", "--appendfsync", "always"]
-        pid = processes.start("redis", [program, *words], {})
-        system = System("Redis", "resp", [f"{HOST}:{port}"], [pid], folder)
-        system.version = _version([program, "--version"])
-        asyncio.run(until_writable(system, processes))
+        args = ["--port", str(port), "--bind", HOST, "--dir", str(directory), "--save", ""]
+        args += ["--appendonly", "yes", "--appendfsync", "always"]
+        pid = processes.start("redis", [program, *args], {})
+        system = System("Redis", "resp", [f"{HOST}:{port}"], [pid], directory)
+        system.version = _read_version([program, "--version"])
+        asyncio.run(wait_until_writable(system, processes))
         yield system, processes
 
 
 @contextlib.contextmanager
-def etcd(nodes: int = 3) -> Iterator[tuple[System, Processes]]:
+def run_etcd(nodes: int = 3) -> Iterator[tuple[System, ProcessSet]]:
     """Run an etcd cluster."""
-    program = installed("etcd")
-    with _folder("etcd") as folder, Processes(folder) as processes:
+    program = find_program("etcd")
+    with _temporary_directory("etcd") as directory, ProcessSet(directory) as processes:
         ports = free_ports(2 * nodes)
         peers = ",".join(f"e{i}=http://{HOST}:{ports[2 * i]}" for i in range(nodes))
-        system = System("etcd", "etcd", [], directory=folder)
+        system = System("etcd", "etcd", [], directory=directory)
         for i in range(nodes):
             peer, client = (f"http://{HOST}:{port}" for port in ports[2 * i : 2 * i + 2])
-            words = ["--name", f"e{i}", "--data-dir", str(folder / f"e{i}")]
-            words += ["--listen-peer-urls", peer, "--initial-advertise-peer-urls", peer]
-            words += ["--listen-client-urls", client, "--advertise-client-urls", client]
-            words += ["--initial-cluster", peers, "--quota-backend-bytes", str(8 << 30)]
-            words += ["--logger", "zap", "--log-level", "error"]
-            system.pids.append(processes.start(f"e{i}", [program, *words], {}))
+            args = ["--name", f"e{i}", "--data-dir", str(directory / f"e{i}")]
+            args += ["--listen-peer-urls", peer, "--initial-advertise-peer-urls", peer]
+            args += ["--listen-client-urls", client, "--advertise-client-urls", client]
+            args += ["--initial-cluster", peers, "--quota-backend-bytes", str(8 << 30)]
+            args += ["--logger", "zap", "--log-level", "error"]
+            system.pids.append(processes.start(f"e{i}", [program, *args], {}))
             system.addresses.append(f"{HOST}:{ports[2 * i + 1]}")
-        system.version = _version([program, "--version"])
-        asyncio.run(until_writable(system, processes))
+        system.version = _read_version([program, "--version"])
+        asyncio.run(wait_until_writable(system, processes))
         yield system, processes
 
 
-def external(text: str) -> System:
-    """Return the RESP system of `NAME=HOST:PORT[,HOST:PORT...][@PID[,PID...]]`, which runs already.
+def parse_external(text: str) -> System:
+    """Describe a RESP server that is already running.
 
-    Without process ids there are no figures of CPU and disk. Raises ValueError.
+    Args:
+        text: `NAME=HOST:PORT[,HOST:PORT...][@PID[,PID...]]`. Without process IDs, CPU time and disk
+            writes are not measured.
+
+    Raises:
+        ValueError: The text does not have this form.
     """
     name, equals, rest = text.partition("=")
-    places, _, pids = rest.partition("@")
-    addresses = places.split(",")
+    address_list, _, pids = rest.partition("@")
+    addresses = address_list.split(",")
     if not equals or not name or not all(a.rpartition(":")[2].isdigit() for a in addresses):
-        raise ValueError(f"{text!r} is not NAME=HOST:PORT[,HOST:PORT...][@PID,...]")
+        raise ValueError(f"{text!r} does not have the form NAME=HOST:PORT[,HOST:PORT...][@PID,...]")
     return System(name, "resp", addresses, [int(p) for p in pids.split(",") if p], version="?")
 
 
-async def until_writable(system: System, processes: Processes | None = None) -> None:
-    """Wait until every node takes a write three times in a row. Raises NotThereError."""
-    end = clock() + START_S
-    for address in system.serving:
-        good, said = 0, "nothing"
-        while good < 3:
-            ended = processes.ended() if processes and system.down is None else ""
-            if ended or clock() > end:
-                raise NotThereError(f"{system.name} does not serve at {address}: {ended or said}")
+async def wait_until_writable(system: System, processes: ProcessSet | None = None) -> None:
+    """Wait until every live node has accepted three writes in a row.
+
+    Raises:
+        SystemUnavailableError: A process exited, or START_TIMEOUT_S has passed.
+    """
+    deadline = clock() + START_TIMEOUT_S
+    for address in system.live_addresses:
+        successes, last_error = 0, "no response"
+        while successes < 3:
+            exit_report = (
+                processes.exit_report() if processes and system.killed_index is None else ""
+            )
+            if exit_report or clock() > deadline:
+                raise SystemUnavailableError(
+                    f"{system.name} does not accept writes at {address}: "
+                    f"{exit_report or last_error}"
+                )
             try:
                 async with (
-                    raw_clients.connected(system.protocol, [address], 1) as (link,),
+                    raw_clients.open_clients(system.protocol, [address], 1) as (client,),
                     asyncio.timeout(5),
                 ):
-                    (said,) = await answered(link, [("put", PROBE_KEY, b"x")])
-                good = 0 if said else good + 1
+                    (last_error,) = await send_and_wait(client, [("put", PROBE_KEY, b"x")])
+                successes = 0 if last_error else successes + 1
             except (OSError, TimeoutError) as error:
-                good, said = 0, str(error)
+                successes, last_error = 0, str(error)
             await asyncio.sleep(0.1)
 
 
-def take_down(system: System, processes: Processes) -> None:
-    """Kill a system's last node and wait until the others serve. Raises NotThereError."""
-    system.down = len(system.addresses) - 1
-    processes.stop(system.pids[system.down])
-    asyncio.run(until_writable(system, processes))
+def kill_last_node(system: System, processes: ProcessSet) -> None:
+    """Kill the last node of a system, and wait until the other nodes accept writes."""
+    system.killed_index = len(system.addresses) - 1
+    processes.kill(system.pids[system.killed_index])
+    asyncio.run(wait_until_writable(system, processes))
 
 
 @contextlib.contextmanager
-def _folder(name: str) -> Iterator[Path]:
-    folder = Path(tempfile.mkdtemp(prefix=f"bench-{name}-"))
+def _temporary_directory(name: str) -> Iterator[Path]:
+    directory = Path(tempfile.mkdtemp(prefix=f"bench-{name}-"))
     try:
-        yield folder
+        yield directory
     finally:
-        shutil.rmtree(folder, ignore_errors=True)
+        shutil.rmtree(directory, ignore_errors=True)
 
 
-def installed(name: str) -> str:
-    """Return where a program is. Raises NotThereError."""
-    found = shutil.which(name)
-    if found is None:
-        raise NotThereError(f"{name} is not installed")
-    return found
+def find_program(name: str) -> str:
+    """Return the path of a program. Raises SystemUnavailableError if it is not on PATH."""
+    path = shutil.which(name)
+    if path is None:
+        raise SystemUnavailableError(f"{name} is not installed")
+    return path
 
 
-def _version(command: Sequence[str]) -> str:
-    said = subprocess.run(command, capture_output=True, text=True, check=False, timeout=20).stdout
-    words = said.split()
-    return next((w.removeprefix("v=") for w in words if w.removeprefix("v=")[:1].isdigit()), "?")
+def _read_version(command: Sequence[str]) -> str:
+    output = subprocess.run(command, capture_output=True, text=True, check=False, timeout=20).stdout
+    args = output.split()
+    return next((w.removeprefix("v=") for w in args if w.removeprefix("v=")[:1].isdigit()), "?")

@@ -1,8 +1,8 @@
-"""Latency by percentile as SVG: one curve a measurement, both axes logarithmic.
+"""Draw latency by percentile as SVG, with one curve per measurement and logarithmic axes.
 
-Written by hand: a curve, a grid and a legend are not worth a plotting library. The x axis is that
-of HdrHistogram's plotter: each nine of the percentile takes the same room, since the tail is what
-one looks for.
+The x axis is the same as in HdrHistogram's plotter: 90 %, 99 % and 99.9 % are evenly spaced,
+because the tail is the interesting part. The SVG is written directly, since a few lines and a
+legend do not justify a plotting library.
 """
 
 import math
@@ -10,7 +10,7 @@ from collections.abc import Iterator, Sequence
 from html import escape
 from typing import Final
 
-Curve = tuple[str, Sequence[tuple[float, float]]]  # label; (percentile, ms), rising
+Curve = tuple[str, Sequence[tuple[float, float]]]  # a label, and ascending (percentile, ms) points
 
 WIDTH, HEIGHT = 900, 480
 LEFT, RIGHT, TOP, BOTTOM = 70, 250, 46, 50
@@ -28,8 +28,8 @@ TICKS: Final = (
 )
 
 
-def svg(title: str, curves: Sequence[Curve]) -> str:
-    """Return the picture as text."""
+def render_svg(title: str, curves: Sequence[Curve]) -> str:
+    """Return the SVG document for the curves."""
     all_ms = [max(ms, MS_MIN) for _, points in curves for _, ms in points] or [1.0]
     low = 10 ** math.floor(math.log10(min(all_ms)))
     high = 10 ** max(math.ceil(math.log10(max(all_ms))), math.log10(low) + 1)
@@ -43,25 +43,25 @@ def svg(title: str, curves: Sequence[Curve]) -> str:
         *axes.grid(),
     ]
     for index, (label, points) in enumerate(curves):
-        lines += _drawn(axes, label, points, index)
+        lines += _render_curve(axes, label, points, index)
     return "\n".join([*lines, "</svg>"]) + "\n"
 
 
 def _nines(percentile: float) -> float:
-    """Return 0 for 0 %, 1 for 90 %, 2 for 99 %."""
+    """Return the number of nines in a percentile: 0 for 0 %, 1 for 90 %, 2 for 99 %."""
     return -math.log10(1 - percentile / 100) if percentile < 100 else math.inf
 
 
 class _Axes:
     def __init__(self, nines: float, low: float, high: float) -> None:
-        self.nines, self.low, self.high = nines, low, high  # the last two: log10 of ms
+        self.nines, self.low, self.high = nines, low, high  # low and high are log10(ms)
 
     def x(self, percentile: float) -> float:
         return LEFT + _nines(percentile) / self.nines * (WIDTH - LEFT - RIGHT)
 
     def y(self, ms: float) -> float:
-        share = (math.log10(max(ms, MS_MIN)) - self.low) / (self.high - self.low)
-        return HEIGHT - BOTTOM - share * (HEIGHT - TOP - BOTTOM)
+        fraction = (math.log10(max(ms, MS_MIN)) - self.low) / (self.high - self.low)
+        return HEIGHT - BOTTOM - fraction * (HEIGHT - TOP - BOTTOM)
 
     def grid(self) -> Iterator[str]:
         bottom, right = HEIGHT - BOTTOM, WIDTH - RIGHT
@@ -81,7 +81,7 @@ class _Axes:
         yield f'transform="rotate(-90 18 {middle:.0f})">latency, ms</text>'
 
 
-def _drawn(
+def _render_curve(
     axes: _Axes, label: str, points: Sequence[tuple[float, float]], index: int
 ) -> Iterator[str]:
     color = COLORS[index % len(COLORS)]

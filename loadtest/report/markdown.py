@@ -1,16 +1,22 @@
-"""What the comparison found, as Markdown and as pictures."""
+"""Render the result of `loadtest/benchmarks/compare.py` as Markdown and as bar charts."""
 
 from collections.abc import Iterator, Sequence
 from typing import Any
 
 from loadtest.report.bar_chart import Panel
-from loadtest.report.results import COLUMNS, comparison_tables, panels, ratios, table
+from loadtest.report.results import (
+    COLUMNS,
+    chart_panels,
+    comparison_tables,
+    markdown_table,
+    throughput_ratios,
+)
 
 Result = dict[str, Any]
 
 
-def markdown(result: Result) -> Iterator[str]:
-    """Yield the lines of the report."""
+def render_report(result: Result) -> Iterator[str]:
+    """Yield the lines of the Markdown report."""
     yield f"`{result['command']}`, {result['date'].replace('T', ' ').removesuffix('+00:00')} UTC,"
     yield (
         f"{result['cpus']} CPUs shared by all servers and the generator, Python"
@@ -20,33 +26,39 @@ def markdown(result: Result) -> Iterator[str]:
     if "systems" in result:
         yield "Systems: " + ", ".join(f"{n} ({v})" for n, v in result["systems"].items()) + "."
     if "measurements" in result:
-        yield from _comparison(result["measurements"], list(result["systems"]))
+        yield from _render_comparison(result["measurements"], list(result["systems"]))
     if "open" in result:
-        yield from _open(result["open"])
+        yield from _render_open_loops(result["open"])
     if "growth" in result:
-        yield from _growth(result["growth"])
-    for why in result.get("failures", ()):
-        yield from ("", f"**Not measured** because of an error: {why}")
+        yield from _render_scaling(result["growth"])
+    for error in result.get("failures", ()):
+        yield from ("", f"**Not measured** because of an error: {error}")
 
 
-def _comparison(rows: Sequence[dict[str, Any]], names: Sequence[str]) -> Iterator[str]:
+def _render_comparison(rows: Sequence[dict[str, Any]], names: Sequence[str]) -> Iterator[str]:
     yield from comparison_tables(rows)
     for other in names[1:]:
-        yield from ("", f"**{names[0]} in {other}** (throughput; median, least and most of rounds)")
-        yield ""
-        found = ratios(rows, names[0], other)
-        yield from table(
-            ("load", "kind", "ratio", "least", "most"),
-            ([r["scenario"], r["kind"], r["ratio"], r["least"], r["most"]] for r in found),
+        yield from (
+            "",
+            (
+                f"**Throughput of {names[0]} relative to {other}** (median, minimum and maximum "
+                "of the rounds)"
+            ),
         )
-    most = max((row["generator_cpus"] for row in rows), default=0.0)
-    yield from ("", f"The generator used at most {most:.2f} of one CPU.")
+        yield ""
+        ratio_rows = throughput_ratios(rows, names[0], other)
+        yield from markdown_table(
+            ("load", "kind", "ratio", "min", "max"),
+            ([r["scenario"], r["kind"], r["ratio"], r["min"], r["max"]] for r in ratio_rows),
+        )
+    generator_cpus = max((row["generator_cpus"] for row in rows), default=0.0)
+    yield from ("", f"The generator used at most {generator_cpus:.2f} of one CPU.")
 
 
-def _open(found: dict[str, Any]) -> Iterator[str]:
-    yield from ("", "**Open loop** (latency from the moment a request was due, ms)", "")
-    yield from table(
-        ("kind", "offered/s", "done/s", "p50", "p99", "p99.9", "failed", "sent late, p99"),
+def _render_open_loops(results: dict[str, Any]) -> Iterator[str]:
+    yield from ("", "**Open loop** (latency in ms, measured from the scheduled send time)", "")
+    yield from markdown_table(
+        ("kind", "offered/s", "done/s", "p50", "p99", "p99.9", "failed", "send delay p99"),
         (
             [
                 r["kind"],
@@ -58,18 +70,18 @@ def _open(found: dict[str, Any]) -> Iterator[str]:
                 sum(r["errors"].values()),
                 r["sent_late_p99_ms"],
             ]
-            for r in found["rate"]
+            for r in results["rate"]
         ),
     )
-    if "stopped" in found:
-        stopped = found["stopped"]
+    if "stopped" in results:
+        stopped = results["stopped"]
         yield ""
         yield (
-            f"**A replica stands still** from second {stopped['stopped_from']} to"
-            f" {stopped['stopped_to']}, {stopped['offered']:,.0f} requests a second"
+            f"**One replica stopped** (SIGSTOP) from second {stopped['stopped_from']} to"
+            f" {stopped['stopped_to']}, at {stopped['offered']:,.0f} requests per second"
         )
         yield ""
-        yield from table(
+        yield from markdown_table(
             ("second", "put p99 ms", "puts failed", "get p99 ms", "gets failed"),
             (
                 [
@@ -82,62 +94,77 @@ def _open(found: dict[str, Any]) -> Iterator[str]:
                 for p, g in zip(stopped["put"], stopped["get"], strict=True)
             ),
         )
-    over = found["overload"]
-    after = over["recovered_s"]
+    overload = results["overload"]
+    recovery_s = overload["recovered_s"]
     yield ""
-    yield f"**Overload**: {over['offered']:,.0f} puts a second were offered for"
-    yield f"{over['seconds_of_overload']} s, {over['offered_of_capacity']:g} times what a closed"
-    yield f"loop reached, sent up to {over['sent_late_p99_ms']:,.0f} ms late (p99);"
-    yield f"{over['done_per_second']:,.0f} a second were done in that time; failed:"
-    yield f"{_counts(over['shed'])}. Of the calm load afterwards failed:"
-    yield f"{_counts(over['failed_after'])}. p99 of a calm second was below"
-    yield f"{over['calm_p99_ms_max']:.0f} ms, without a failure, " + (
-        f"{after} s after the overload and from then on." if after is not None else "never again."
+    yield "**Overload**"
+    yield ""
+    yield (
+        f"* Offered: {overload['offered']:,.0f} puts per second for "
+        f"{overload['seconds_of_overload']} s, {overload['offered_of_capacity']:g} times the "
+        "throughput of a closed loop."
+    )
+    yield f"* Send delay of the generator (p99): {overload['sent_late_p99_ms']:,.0f} ms."
+    yield f"* Completed during the overload: {overload['done_per_second']:,.0f} per second."
+    yield f"* Failed during the overload: {_format_errors(overload['shed'])}."
+    yield f"* Failed under the light load that followed: {_format_errors(overload['failed_after'])}."
+    yield f"* Recovered (no failures, p99 below {overload['recovered_p99_ms_max']:.0f} ms): " + (
+        f"{recovery_s} s after the overload." if recovery_s is not None else "not within the run."
     )
 
 
-def _counts(errors: dict[str, int]) -> str:
-    return ", ".join(f"{count:,} {said}" for said, count in errors.items()) or "nothing"
+def _format_errors(errors: dict[str, int]) -> str:
+    return ", ".join(f"{count:,} {code}" for code, count in errors.items()) or "none"
 
 
-def _growth(rows: Sequence[dict[str, Any]]) -> Iterator[str]:
-    for which in dict.fromkeys(row["grows"] for row in rows):
-        yield from ("", f"**Growth with {which}** (200 connections, 16 deep)", "")
-        yield from table(
-            (which, "kind", *(title for _, title in COLUMNS), "MiB of the largest node"),
+def _render_scaling(rows: Sequence[dict[str, Any]]) -> Iterator[str]:
+    for dimension in dict.fromkeys(row["grows"] for row in rows):
+        yield from (
+            "",
+            f"**Scaling with the number of {dimension}** (200 connections, pipeline depth 16)",
+            "",
+        )
+        yield from markdown_table(
+            (dimension, "kind", *(title for _, title in COLUMNS), "MiB of the largest node"),
             (
                 [r["size"], r["kind"], *(r[name] for name, _ in COLUMNS), r.get("resident_mb")]
                 for r in rows
-                if r["grows"] == which
+                if r["grows"] == dimension
             ),
         )
 
 
-def pictures(result: Result) -> Iterator[tuple[str, tuple[str, list[Panel]]]]:
-    """Yield file names and what `bars.svg` takes."""
+def charts(result: Result) -> Iterator[tuple[str, tuple[str, list[Panel]]]]:
+    """Yield each chart's file name (without suffix) and its arguments for `render_svg`."""
     date = result["date"]
     for kind in ("put", "get"):
         rows = [row for row in result.get("measurements", ()) if row["kind"] == kind]
         if rows:
-            yield f"{kind}s", (f"{kind}s, {date}", panels(rows))
+            yield f"{kind}s", (f"{kind}s, {date}", chart_panels(rows))
     growth = result.get("growth", ())
-    for which in dict.fromkeys(row["grows"] for row in growth):
-        some = [row for row in growth if row["grows"] == which]
-        yield f"grow-{which}", (f"DynaKV by {which}, {date}", panels(some, "size", "kind"))
+    for dimension in dict.fromkeys(row["grows"] for row in growth):
+        rows_of_dimension = [row for row in growth if row["grows"] == dimension]
+        yield (
+            f"grow-{dimension}",
+            (f"DynaKV by {dimension}, {date}", chart_panels(rows_of_dimension, "size", "kind")),
+        )
     if "open" in result:
-        yield "open", (f"DynaKV, open loop, p99 of each second, {date}", _seconds(result["open"]))
+        yield (
+            "open",
+            (f"DynaKV, open loop, p99 of each second, {date}", _per_second_panels(result["open"])),
+        )
 
 
-def _seconds(found: dict[str, Any]) -> list[Panel]:
-    made = []
-    if "stopped" in found:
-        put, get = found["stopped"]["put"], found["stopped"]["get"]
+def _per_second_panels(results: dict[str, Any]) -> list[Panel]:
+    result_panels = []
+    if "stopped" in results:
+        put, get = results["stopped"]["put"], results["stopped"]["get"]
         rows = [[p["p99_ms"], g["p99_ms"]] for p, g in zip(put, get, strict=True)]
         names = [str(row["second"]) for row in put]
-        title = "a replica stands still in the middle third, p99 ms"
-        made.append(Panel(title, names, ("put", "get"), rows))
-    seconds = found["overload"]["seconds"]
-    title = "three calm seconds, overload, calm again: p99 ms"
+        title = "p99 in ms; one replica is stopped during the middle third"
+        result_panels.append(Panel(title, names, ("put", "get"), rows))
+    seconds = results["overload"]["seconds"]
+    title = "p99 in ms; three seconds of light load, then overload, then light load"
     names = [str(row["second"]) for row in seconds]
-    made.append(Panel(title, names, ("put",), [[row["p99_ms"]] for row in seconds]))
-    return made
+    result_panels.append(Panel(title, names, ("put",), [[row["p99_ms"]] for row in seconds]))
+    return result_panels

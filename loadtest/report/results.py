@@ -1,11 +1,14 @@
-"""From counts to figures, from figures to tables: the arithmetic of the comparison."""
+"""Turn raw benchmark results into summary rows, medians, ratios and Markdown tables.
+
+A row is a dict that can be written as JSON. `COLUMNS` lists its main metrics.
+"""
 
 import statistics
 from collections.abc import Iterable, Iterator, Sequence
 from pathlib import Path
 from typing import Any, Final
 
-from loadtest.harness.raw_load import Second, Tally, percentile_ms
+from loadtest.harness.raw_load import RawLoadResult, SecondResult, percentile_ms
 from loadtest.harness.systems import Usage
 from loadtest.report.bar_chart import Panel
 
@@ -21,23 +24,30 @@ COLUMNS: Final = (
 )
 
 
-def figures(tally: Tally, before: Usage, after: Usage, *, measured: bool = True) -> Row:
-    """Return the figures of one measurement; without process ids (`measured`) no usage."""
-    done = tally.done
+def summarize(result: RawLoadResult, before: Usage, after: Usage, *, has_usage: bool = True) -> Row:
+    """Summarize one measurement as a row.
+
+    Args:
+        result: The results of the load generator.
+        before: Resource usage of the servers at the start of the measurement window.
+        after: The same at the end of the window.
+        has_usage: False if the servers' process IDs are unknown. The usage metrics are then None.
+    """
+    done = result.done
     row: Row = {
-        "per_second": round(done / tally.seconds, 1),
-        "p50_ms": percentile_ms(tally.latencies, 50),
-        "p99_ms": percentile_ms(tally.latencies, 99),
-        "p999_ms": percentile_ms(tally.latencies, 99.9),
+        "per_second": round(done / result.seconds, 1),
+        "p50_ms": percentile_ms(result.latencies, 50),
+        "p99_ms": percentile_ms(result.latencies, 99),
+        "p999_ms": percentile_ms(result.latencies, 99.9),
         "cpu_s_per_million": None,
         "written_bytes_per_op": None,
         "stored_bytes_per_op": None,
-        "missing": tally.missing,
-        "errors": dict(tally.errors),
-        "unanswered": tally.unanswered,
-        "generator_cpus": round(tally.generator_cpus, 2),
+        "missing": result.missing,
+        "errors": dict(result.errors),
+        "unanswered": result.unanswered,
+        "generator_cpus": round(result.generator_cpus, 2),
     }
-    if done and measured:
+    if done and has_usage:
         row["cpu_s_per_million"] = round((after.cpu_s - before.cpu_s) / done * 1e6, 1)
         written = after.written_bytes - before.written_bytes
         row["written_bytes_per_op"] = round(written / done, 1)
@@ -46,61 +56,63 @@ def figures(tally: Tally, before: Usage, after: Usage, *, measured: bool = True)
 
 
 def medians(rows: Iterable[Row], by: Sequence[str]) -> list[Row]:
-    """Return one row for each combination of `by`, with the medians over its rounds."""
+    """Group the rows by the fields in `by`, and return each group's median of every metric."""
     groups: dict[tuple[Any, ...], list[Row]] = {}
     for row in rows:
         groups.setdefault(tuple(row[name] for name in by), []).append(row)
-    made = []
-    for which, some in groups.items():
-        row = dict(zip(by, which, strict=True))
+    summaries = []
+    for group_key, group_rows in groups.items():
+        row = dict(zip(by, group_key, strict=True))
         for name, _ in COLUMNS:
-            known = [one[name] for one in some if one[name] is not None]
-            row[name] = statistics.median(known) if known else None
-        row["rounds"] = len(some)
-        row["wrong"] = sum(bad(one) for one in some)
-        made.append(row)
-    return made
+            values = [member[name] for member in group_rows if member[name] is not None]
+            row[name] = statistics.median(values) if values else None
+        row["rounds"] = len(group_rows)
+        row["failed"] = sum(count_failures(member) for member in group_rows)
+        summaries.append(row)
+    return summaries
 
 
-def bad(row: Row) -> int:
-    """Return how many requests of a measurement failed, found nothing or were not answered."""
+def count_failures(row: Row) -> int:
+    """Count the requests of a row that failed, missed their key or got no response."""
     return int(sum(row["errors"].values()) + row["missing"] + row["unanswered"])
 
 
-def ratios(rows: Sequence[Row], of: str, to: str) -> list[Row]:
-    """Return throughput of one system in throughput of another: the median of the rounds' ratios.
+def throughput_ratios(rows: Sequence[Row], of: str, to: str) -> list[Row]:
+    """Return the throughput of system `of` relative to system `to`, per scenario and operation.
 
-    Both were measured in each round, minutes at most apart, so a slow hour is in both.
+    The ratio is computed within each round, and the median, minimum and maximum are reported. Both
+    systems are measured within minutes of each other in a round, so changes in the speed of the
+    machine mostly cancel out.
     """
-    found: dict[tuple[str, str], dict[int, dict[str, float]]] = {}
+    throughput: dict[tuple[str, str], dict[int, dict[str, float]]] = {}
     for row in rows:
-        rounds = found.setdefault((row["scenario"], row["kind"]), {})
+        rounds = throughput.setdefault((row["scenario"], row["kind"]), {})
         rounds.setdefault(row["round"], {})[row["system"]] = row["per_second"]
-    made = []
-    for (scenario, kind), rounds in found.items():
-        each = [r[of] / r[to] for r in rounds.values() if of in r and r.get(to)]
-        if each:
-            made.append(
+    summaries = []
+    for (scenario, kind), rounds in throughput.items():
+        round_ratios = [r[of] / r[to] for r in rounds.values() if of in r and r.get(to)]
+        if round_ratios:
+            summaries.append(
                 {
                     "scenario": scenario,
                     "kind": kind,
                     "of": of,
                     "to": to,
-                    "ratio": round(statistics.median(each), 3),
-                    "least": round(min(each), 3),
-                    "most": round(max(each), 3),
+                    "ratio": round(statistics.median(round_ratios), 3),
+                    "min": round(min(round_ratios), 3),
+                    "max": round(max(round_ratios), 3),
                 }
             )
-    return made
+    return summaries
 
 
-def done_per_second(seconds: Sequence[Second]) -> float:
-    """Return at which rate requests were done in these seconds, late ones of earlier included."""
+def done_per_second(seconds: Sequence[SecondResult]) -> float:
+    """Return the rate of successful responses in these seconds, whenever they were scheduled."""
     return sum(second.done for second in seconds) / len(seconds)
 
 
-def seconds_rows(seconds: Sequence[Second]) -> list[Row]:
-    """Return what became of the requests that were due in each second of an open loop."""
+def per_second_rows(seconds: Sequence[SecondResult]) -> list[Row]:
+    """Return one row per second of an open loop, for the requests scheduled in that second."""
     return [
         {
             "second": number,
@@ -114,34 +126,35 @@ def seconds_rows(seconds: Sequence[Second]) -> list[Row]:
     ]
 
 
-def recovered_s(rows: Sequence[Row], calm_from: int, p99_ms_max: float) -> int | None:
-    """Return how many seconds after second `calm_from` all is well for good; None: never.
+def recovery_time_s(rows: Sequence[Row], overload_end: int, p99_ms_max: float) -> int | None:
+    """Return the seconds from `overload_end` until the system stayed healthy, or None.
 
-    Well: nothing failed and p99 is within the bound.
+    A second is healthy if it has successful requests, no errors, and a p99 of at most `p99_ms_max`.
+    None means that the last second was not healthy.
     """
-    well_from = None
-    for row in rows[calm_from:]:
-        well = not row["errors"] and row["done"] and row["p99_ms"] <= p99_ms_max
-        if not well:
-            well_from = None
-        elif well_from is None:
-            well_from = row["second"]
-    return None if well_from is None else well_from - calm_from
+    healthy_since = None
+    for row in rows[overload_end:]:
+        healthy = not row["errors"] and row["done"] and row["p99_ms"] <= p99_ms_max
+        if not healthy:
+            healthy_since = None
+        elif healthy_since is None:
+            healthy_since = row["second"]
+    return None if healthy_since is None else healthy_since - overload_end
 
 
 # --- tables ----------------------------------------------------------------------------------
 
 
-def table(head: Sequence[str], rows: Iterable[Sequence[Any]]) -> Iterator[str]:
-    """Yield the lines of a table in Markdown."""
-    yield "| " + " | ".join(head) + " |"
-    yield "|" + "---|" * len(head)
+def markdown_table(header: Sequence[str], rows: Iterable[Sequence[Any]]) -> Iterator[str]:
+    """Yield the lines of a Markdown table."""
+    yield "| " + " | ".join(header) + " |"
+    yield "|" + "---|" * len(header)
     for row in rows:
-        yield "| " + " | ".join(cell(value) for value in row) + " |"
+        yield "| " + " | ".join(format_cell(value) for value in row) + " |"
 
 
-def cell(value: Any) -> str:
-    """Return a figure with as many digits as mean something."""
+def format_cell(value: Any) -> str:
+    """Format a table cell, without insignificant digits."""
     if value is None:
         return "-"
     if isinstance(value, float):
@@ -150,26 +163,31 @@ def cell(value: Any) -> str:
 
 
 def comparison_tables(rows: Sequence[Row]) -> Iterator[str]:
-    """Yield a table of puts and one of gets."""
+    """Yield the lines of one table for puts and one for gets."""
     for kind in dict.fromkeys(row["kind"] for row in rows):
         yield from ("", f"**{kind}s**", "")
-        middle = medians([r for r in rows if r["kind"] == kind], ("scenario", "system"))
-        head = ["load", "system", *(title for _, title in COLUMNS), "wrong"]
-        yield from table(
-            head,
+        median_rows = medians([r for r in rows if r["kind"] == kind], ("scenario", "system"))
+        header = ["load", "system", *(title for _, title in COLUMNS), "failed"]
+        yield from markdown_table(
+            header,
             (
-                [r["scenario"], r["system"], *(r[name] for name, _ in COLUMNS), r["wrong"]]
-                for r in middle
+                [r["scenario"], r["system"], *(r[name] for name, _ in COLUMNS), r["failed"]]
+                for r in median_rows
             ),
         )
 
 
-def panels(rows: Sequence[Row], group: str = "scenario", series: str = "system") -> list[Panel]:
-    """Return one panel per column: groups and series as the rows have them, medians as bars."""
-    middle = medians(rows, (group, series))
-    groups = list(dict.fromkeys(str(row[group]) for row in middle))
-    names = list(dict.fromkeys(str(row[series]) for row in middle))
-    values = {(str(row[group]), str(row[series])): row for row in middle}
+def chart_panels(
+    rows: Sequence[Row], group: str = "scenario", series: str = "system"
+) -> list[Panel]:
+    """Return one bar chart panel per metric, with the medians of the rows as bars.
+
+    `group` and `series` name the row fields that select a bar's group and its colour.
+    """
+    median_rows = medians(rows, (group, series))
+    groups = list(dict.fromkeys(str(row[group]) for row in median_rows))
+    names = list(dict.fromkeys(str(row[series]) for row in median_rows))
+    values = {(str(row[group]), str(row[series])): row for row in median_rows}
     return [
         Panel(
             title,
@@ -181,12 +199,16 @@ def panels(rows: Sequence[Row], group: str = "scenario", series: str = "system")
     ]
 
 
-def replaced(path: Path, mark: str, lines: Iterable[str]) -> None:
-    """Put lines between `<!-- MARK -->` and `<!-- /MARK -->` of a page. Raises ValueError."""
+def replace_marked_section(path: Path, marker: str, lines: Iterable[str]) -> None:
+    """Replace the text between `<!-- MARKER -->` and `<!-- /MARKER -->` in a Markdown file.
+
+    Raises:
+        ValueError: The file does not contain each marker exactly once, in this order.
+    """
     text = path.read_text(encoding="utf-8")
-    begin, end = f"<!-- {mark} -->", f"<!-- /{mark} -->"
+    begin, end = f"<!-- {marker} -->", f"<!-- /{marker} -->"
     if text.count(begin) != 1 or text.count(end) != 1 or text.index(begin) > text.index(end):
-        raise ValueError(f"{path} must have {begin} and then {end}, each once")
+        raise ValueError(f"{path} must contain {begin} followed by {end}, each once")
     before, _, rest = text.partition(begin)
     after = rest.partition(end)[2]
     body = "\n".join(lines).strip("\n")

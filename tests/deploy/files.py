@@ -1,4 +1,4 @@
-"""What the files of deploy/ say, in plain values."""
+"""Parsers for the files in `deploy/`, shared by the tests."""
 
 import shlex
 from collections import defaultdict
@@ -9,11 +9,11 @@ import yaml
 
 ROOT = Path(__file__).resolve().parents[2]
 DEPLOY = ROOT / "deploy"
-Instruction = tuple[str, str]  # word in capitals, the rest
+Instruction = tuple[str, str]  # the upper-case keyword, and its arguments
 
 
 def instructions() -> list[Instruction]:
-    """Return the instructions of the Dockerfile, continued lines joined, comments left out."""
+    """Return the Dockerfile's instructions, with continuation lines joined and no comments."""
     lines = (DEPLOY / "Dockerfile").read_text().splitlines()
     text = "\n".join(line for line in lines if not line.lstrip().startswith("#"))
     joined = text.replace("\\\n", " ").splitlines()
@@ -22,20 +22,20 @@ def instructions() -> list[Instruction]:
 
 
 def image_environment() -> dict[str, str]:
-    """Return what ENV of the Dockerfile sets."""
+    """Return the variables that the Dockerfile sets with ENV."""
     words = [w for word, rest in instructions() if word == "ENV" for w in shlex.split(rest)]
     return dict(word.split("=", 1) for word in words)
 
 
 def compose() -> dict[str, Any]:
-    """Return compose.yaml, merge keys resolved."""
+    """Return the contents of compose.yaml, with YAML merge keys resolved."""
     loaded = yaml.safe_load((DEPLOY / "compose.yaml").read_text())
     assert isinstance(loaded, dict)
     return loaded
 
 
 def unit() -> dict[str, dict[str, list[str]]]:
-    """Return section -> key -> values of the systemd unit."""
+    """Return the systemd unit as {section: {key: values}}."""
     found: dict[str, dict[str, list[str]]] = defaultdict(lambda: defaultdict(list))
     section = ""
     for line in (DEPLOY / "dynakv@.service").read_text().splitlines():

@@ -1,4 +1,4 @@
-"""Three containers that find each other: checked without an engine, by their very settings."""
+"""Tests of compose.yaml. They check its settings directly and need no container engine."""
 
 import json
 import os
@@ -22,7 +22,7 @@ SERVICES = ("n1", "n2", "n3")
 
 
 def environment(service: str) -> dict[str, str]:
-    """Return all of DynaKV's variables in a container."""
+    """Return the DYNAKV__ variables that are set in a service's container."""
     given = {**image_environment(), **compose()["services"][service]["environment"]}
     return {name: value for name, value in given.items() if name.startswith("DYNAKV__")}
 
@@ -33,7 +33,7 @@ def config(service: str, monkeypatch: pytest.MonkeyPatch) -> Config:
     return load().config
 
 
-def test_the_services_are_the_members() -> None:
+def test_every_service_is_in_the_shared_member_list() -> None:
     assert tuple(compose()["services"]) == SERVICES
     lists = {environment(service)["DYNAKV__CLUSTER__MEMBERS"] for service in SERVICES}
     assert len(lists) == 1
@@ -41,17 +41,17 @@ def test_the_services_are_the_members() -> None:
 
 
 @pytest.mark.parametrize("service", SERVICES)
-def test_each_service_is_a_right_node_under_its_own_name(
+def test_each_service_has_a_valid_config_with_its_own_node_id(
     service: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    made = config(service, monkeypatch)
-    assert made.node_id == service == compose()["services"][service]["hostname"]
-    assert made.peer_address == f"{service}:50151"
-    assert len(made.members()) == 3
+    settings = config(service, monkeypatch)
+    assert settings.node_id == service == compose()["services"][service]["hostname"]
+    assert settings.peer_address == f"{service}:50151"
+    assert len(settings.members()) == 3
 
 
 @pytest.mark.parametrize("service", SERVICES)
-def test_the_port_told_to_clients_is_the_one_published_on_loopback(
+def test_advertised_client_port_is_published_on_loopback(
     service: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     (published,) = compose()["services"][service]["ports"]
@@ -62,19 +62,19 @@ def test_the_port_told_to_clients_is_the_one_published_on_loopback(
 
 
 @pytest.mark.parametrize("service", SERVICES)
-def test_a_node_comes_back_after_a_reboot_although_it_ended_in_good_order(service: str) -> None:
+def test_restart_policy_starts_the_node_after_a_reboot(service: str) -> None:
     assert compose()["services"][service]["restart"] == "unless-stopped"
 
 
-def test_every_node_has_a_volume_of_its_own_where_its_data_are() -> None:
+def test_every_node_has_its_own_data_volume() -> None:
     volumes = [compose()["services"][service]["volumes"] for service in SERVICES]
-    where = image_environment()["DYNAKV__NODE__DATA_DIR"]
-    assert volumes == [[f"{service}:{where}"] for service in SERVICES]
+    data_dir = image_environment()["DYNAKV__NODE__DATA_DIR"]
+    assert volumes == [[f"{service}:{data_dir}"] for service in SERVICES]
     assert set(compose()["volumes"]) == set(SERVICES)
 
 
 @pytest.mark.parametrize("service", SERVICES)
-def test_health_is_asked_with_the_script_that_the_image_holds(service: str) -> None:
+def test_health_check_script_is_part_of_the_image(service: str) -> None:
     check = compose()["services"][service]["healthcheck"]["test"]
     copied = [rest.split()[-1] for word, rest in instructions() if word == "COPY"]
     assert check[0] == "CMD"
@@ -82,18 +82,18 @@ def test_health_is_asked_with_the_script_that_the_image_holds(service: str) -> N
 
 
 @pytest.mark.parametrize("service", SERVICES)
-def test_a_container_may_do_no_more_than_it_needs(service: str) -> None:
-    made = compose()["services"][service]
-    assert made["read_only"] is True
-    assert made["cap_drop"] == ["ALL"]
-    assert "no-new-privileges:true" in made["security_opt"]
-    assert made["build"]["dockerfile"] == "deploy/Dockerfile"
-    assert int(made["stop_grace_period"].rstrip("s")) > limits.DRAIN_MS / 1000
+def test_container_has_minimal_privileges_and_time_to_drain(service: str) -> None:
+    settings = compose()["services"][service]
+    assert settings["read_only"] is True
+    assert settings["cap_drop"] == ["ALL"]
+    assert "no-new-privileges:true" in settings["security_opt"]
+    assert settings["build"]["dockerfile"] == "deploy/Dockerfile"
+    assert int(settings["stop_grace_period"].rstrip("s")) > limits.DRAIN_MS / 1000
 
 
-def run(words: list[str], variables: Mapping[str, str]) -> subprocess.CompletedProcess[str]:
+def run(args: list[str], variables: Mapping[str, str]) -> subprocess.CompletedProcess[str]:
     return subprocess.run(
-        [sys.executable, *words],
+        [sys.executable, *args],
         env={**os.environ, **variables},
         capture_output=True,
         text=True,
@@ -103,7 +103,7 @@ def run(words: list[str], variables: Mapping[str, str]) -> subprocess.CompletedP
 
 
 @pytest.mark.slow
-def test_the_entry_command_serves_with_the_settings_of_the_services(tmp_path: Path) -> None:
+def test_entry_point_starts_a_healthy_cluster_with_the_services_settings(tmp_path: Path) -> None:
     plan = cluster.plan(3, 0, None)
     entry = json.loads(next(rest for word, rest in instructions() if word == "ENTRYPOINT"))
     command = json.loads(next(rest for word, rest in instructions() if word == "CMD"))
@@ -112,7 +112,7 @@ def test_the_entry_command_serves_with_the_settings_of_the_services(tmp_path: Pa
     variables = []
     try:
         for service, node in zip(SERVICES, plan.nodes, strict=True):
-            # The names of the containers' network are replaced by free ports of this machine.
+            # Use free local ports instead of the host names of the container network.
             variables.append(
                 {
                     **environment(service),
@@ -124,22 +124,22 @@ def test_the_entry_command_serves_with_the_settings_of_the_services(tmp_path: Pa
             checked = run(["-m", "dynakv", "config", "check"], variables[-1])
             assert checked.returncode == 0, checked.stderr
             with (tmp_path / f"{service}.log").open("wb") as log:
-                words = [sys.executable, "-m", "dynakv", *command]
+                args = [sys.executable, "-m", "dynakv", *command]
                 running.append(
-                    subprocess.Popen(words, env={**os.environ, **variables[-1]}, stderr=log)
+                    subprocess.Popen(args, env={**os.environ, **variables[-1]}, stderr=log)
                 )
         for given in variables:
-            until_healthy(given)
+            wait_until_healthy(given)
         running[0].send_signal(signal.SIGTERM)
         assert running[0].wait(30) == 0
         assert run([str(DEPLOY / "healthcheck.py")], variables[0]).returncode == 1
     finally:
-        for one in running:
-            one.kill()
-            one.wait()
+        for child in running:
+            child.kill()
+            child.wait()
 
 
-def until_healthy(variables: Mapping[str, str]) -> None:
-    end = time.monotonic() + 30
-    while (done := run([str(DEPLOY / "healthcheck.py")], variables)).returncode:
-        assert time.monotonic() < end, done.stdout + done.stderr
+def wait_until_healthy(variables: Mapping[str, str]) -> None:
+    deadline = time.monotonic() + 30
+    while (completed := run([str(DEPLOY / "healthcheck.py")], variables)).returncode:
+        assert time.monotonic() < deadline, completed.stdout + completed.stderr

@@ -1,4 +1,4 @@
-"""The check that containers are asked with, against a real health service."""
+"""Tests of the container health check script against a real gRPC health service."""
 
 import importlib.util
 import subprocess
@@ -20,7 +20,7 @@ from tests.deploy.files import DEPLOY
 States = health_pb2.HealthCheckResponse
 
 
-def script() -> ModuleType:
+def load_script() -> ModuleType:
     spec = importlib.util.spec_from_file_location("healthcheck", DEPLOY / "healthcheck.py")
     assert spec is not None
     assert spec.loader is not None
@@ -30,7 +30,7 @@ def script() -> ModuleType:
 
 
 @pytest.fixture
-def served() -> Iterator[tuple[health.HealthServicer, int]]:
+def health_server() -> Iterator[tuple[health.HealthServicer, int]]:
     server = grpc.server(ThreadPoolExecutor(2))
     servicer = health.HealthServicer()
     health_pb2_grpc.add_HealthServicer_to_server(servicer, server)
@@ -40,34 +40,34 @@ def served() -> Iterator[tuple[health.HealthServicer, int]]:
     server.stop(None).wait()
 
 
-def code(monkeypatch: pytest.MonkeyPatch, *words: str) -> int:
-    monkeypatch.setattr(sys, "argv", ["healthcheck.py", *words])
-    return int(script().main())
+def run_healthcheck(monkeypatch: pytest.MonkeyPatch, *args: str) -> int:
+    monkeypatch.setattr(sys, "argv", ["healthcheck.py", *args])
+    return int(load_script().main())
 
 
 @pytest.mark.parametrize(("state", "expected"), [(States.SERVING, 0), (States.NOT_SERVING, 1)])
-def test_only_a_node_that_serves_is_healthy(
-    served: tuple[health.HealthServicer, int],
+def test_node_is_healthy_only_while_serving(
+    health_server: tuple[health.HealthServicer, int],
     state: int,
     expected: int,
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    servicer, port = served
+    servicer, port = health_server
     servicer.set(SERVICE.full_name, state)
-    assert code(monkeypatch, f"127.0.0.1:{port}") == expected
+    assert run_healthcheck(monkeypatch, f"127.0.0.1:{port}") == expected
 
 
-def test_an_address_of_every_interface_is_asked_on_loopback(
-    served: tuple[health.HealthServicer, int], monkeypatch: pytest.MonkeyPatch
+def test_wildcard_address_is_checked_on_loopback(
+    health_server: tuple[health.HealthServicer, int], monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    servicer, port = served
+    servicer, port = health_server
     servicer.set(SERVICE.full_name, States.SERVING)
     monkeypatch.setenv("DYNAKV__LISTEN__CLIENT", f"0.0.0.0:{port}")
-    assert code(monkeypatch) == 0
+    assert run_healthcheck(monkeypatch) == 0
 
 
 @pytest.mark.slow
-def test_a_node_is_asked_where_its_file_says(
+def test_address_comes_from_config_file_unless_the_variable_is_set(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
     node = cluster.plan(1, 0, None).nodes[0]
@@ -80,19 +80,19 @@ def test_a_node_is_asked_where_its_file_says(
     command = [sys.executable, "-m", "dynakv", "start"]
     with subprocess.Popen(command, stderr=subprocess.DEVNULL) as running:
         try:
-            end = time.monotonic() + 30
-            while code(monkeypatch):
-                assert time.monotonic() < end
+            deadline = time.monotonic() + 30
+            while run_healthcheck(monkeypatch):
+                assert time.monotonic() < deadline
                 time.sleep(0.1)
             assert f"{node.client}: SERVING" in capsys.readouterr().out
-            monkeypatch.setenv("DYNAKV__LISTEN__CLIENT", "127.0.0.1:1")  # weighs more, as there
-            assert code(monkeypatch) == 1
+            monkeypatch.setenv("DYNAKV__LISTEN__CLIENT", "127.0.0.1:1")  # overrides the file
+            assert run_healthcheck(monkeypatch) == 1
         finally:
             running.kill()
 
 
-def test_a_node_that_is_gone_is_not_healthy(
+def test_unreachable_node_is_unhealthy(
     monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    assert code(monkeypatch, "127.0.0.1:1") == 1
+    assert run_healthcheck(monkeypatch, "127.0.0.1:1") == 1
     assert "127.0.0.1:1: UNAVAILABLE" in capsys.readouterr().out

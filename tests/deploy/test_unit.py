@@ -1,4 +1,4 @@
-"""The systemd unit and the configuration file that it starts with."""
+"""Tests of the systemd unit and of the example configuration file."""
 
 import re
 import shlex
@@ -24,15 +24,15 @@ def service(key: str) -> str:
     return value
 
 
-def start_words(instance: str) -> list[str]:
-    words = shlex.split(service("ExecStart").replace("%i", instance))
-    assert words[:2] == ["/opt/dynakv/bin/dynakv", "start"]
-    return words[2:]
+def start_arguments(instance: str) -> list[str]:
+    args = shlex.split(service("ExecStart").replace("%i", instance))
+    assert args[:2] == ["/opt/dynakv/bin/dynakv", "start"]
+    return args[2:]
 
 
-def test_the_start_command_fits_the_example_configuration() -> None:
-    words = start_words("n1")
-    flags = dict(zip(words[::2], words[1::2], strict=True))
+def test_start_command_works_with_the_example_configuration() -> None:
+    args = start_arguments("n1")
+    flags = dict(zip(args[::2], args[1::2], strict=True))
     assert flags.pop("--config") == "/etc/dynakv/n1.toml"
     named = {"--node-id": "node.id", "--data-dir": "node.data_dir"}
     config = load(DEPLOY / "dynakv.toml", {named[flag]: flags[flag] for flag in flags}).config
@@ -41,28 +41,28 @@ def test_the_start_command_fits_the_example_configuration() -> None:
     assert "dynakv/%i" in service("StateDirectory").split()
 
 
-def test_the_node_says_itself_when_it_is_ready() -> None:
+def test_unit_waits_for_the_readiness_notification() -> None:
     assert service("Type") == "notify"
     assert service("NotifyAccess") == "main"
 
 
-def test_a_node_that_gave_up_for_good_is_not_started_again() -> None:
+def test_node_is_not_restarted_after_a_permanent_error() -> None:
     prevented = {int(code) for code in service("RestartPreventExitStatus").split()}
     assert prevented == {EXIT_USAGE, EXIT_SOFTWARE}
 
 
-def test_a_node_that_cannot_start_yet_is_started_again_for_as_long_as_it_takes() -> None:
+def test_node_is_restarted_without_limit_after_other_failures() -> None:
     assert service("Restart") == "on-failure"
     assert unit()["Unit"]["StartLimitIntervalSec"] == ["0"]
 
 
-def test_there_is_time_to_drain_and_room_for_all_connections() -> None:
+def test_stop_timeout_and_file_limit_are_large_enough() -> None:
     assert int(service("TimeoutStopSec")) > limits.DRAIN_MS / 1000
     assert int(service("LimitNOFILE")) > 2 * limits.OPERATIONS_MAX
 
 
 def local_copy(directory: Path) -> Path:
-    """Return the unit as an instance, with an executable that this machine has."""
+    """Write a copy of the unit that uses a local executable, and return its path."""
     copy = directory / "dynakv@n1.service"
     text = (DEPLOY / "dynakv@.service").read_text()
     copy.write_text(text.replace("/opt/dynakv/bin/dynakv", sys.executable))
@@ -70,29 +70,29 @@ def local_copy(directory: Path) -> Path:
 
 
 @needs_systemd
-def test_systemd_takes_the_unit(tmp_path: Path) -> None:
+def test_systemd_analyze_accepts_the_unit(tmp_path: Path) -> None:
     assert ANALYZE is not None
     command = [ANALYZE, "verify", "--recursive-errors=no", str(local_copy(tmp_path))]
-    done = subprocess.run(command, capture_output=True, text=True, timeout=60, check=False)
-    assert done.returncode == 0, done.stderr
-    assert "dynakv@n1.service" not in done.stderr
+    completed = subprocess.run(command, capture_output=True, text=True, timeout=60, check=False)
+    assert completed.returncode == 0, completed.stderr
+    assert "dynakv@n1.service" not in completed.stderr
 
 
 @needs_systemd
-def test_the_unit_leaves_an_attacker_little(tmp_path: Path) -> None:
+def test_unit_has_a_low_security_exposure_score(tmp_path: Path) -> None:
     assert ANALYZE is not None
     command = [ANALYZE, "security", "--offline=true", "--threshold=20", "--no-pager"]
-    done = subprocess.run(
+    completed = subprocess.run(
         [*command, str(local_copy(tmp_path))],
         capture_output=True,
         text=True,
         timeout=60,
         check=False,
     )
-    assert done.returncode == 0, done.stdout[-300:] + done.stderr
+    assert completed.returncode == 0, completed.stdout[-300:] + completed.stderr
 
 
-def test_what_the_example_shows_as_defaults_are_the_defaults(tmp_path: Path) -> None:
+def test_commented_values_in_the_example_are_the_defaults(tmp_path: Path) -> None:
     example = DEPLOY / "dynakv.toml"
     text, shown = re.subn(r"(?m)^# (\w+ = |\[\[)", r"\1", example.read_text())
     assert shown > 8

@@ -1,4 +1,4 @@
-"""`loadtest.benchmarks.footprint` runs, and finds the keys that it wrote."""
+"""A smoke test of the footprint benchmark."""
 
 import json
 
@@ -8,7 +8,7 @@ from loadtest.benchmarks import footprint
 
 
 @pytest.mark.slow
-def test_every_step_is_told_and_every_key_listed(capsys: pytest.CaptureFixture[str]) -> None:
+def test_reports_every_step_and_scans_every_key(capsys: pytest.CaptureFixture[str]) -> None:
     footprint.main(["--keys", "700"])
     fill, scan, start = map(json.loads, capsys.readouterr().out.splitlines())
     assert scan["keys"] == 700

@@ -1,12 +1,12 @@
-"""Lone requests against an fsync and a round trip."""
+"""Tests of the single-request latency benchmark."""
 
 import pytest
 
-from loadtest.benchmarks.latency import PER_TURN, as_lines, compared, main, measure
+from loadtest.benchmarks.latency import SAMPLES_PER_ROUND, format_report, main, measure, summarize
 
 
 class FakeClock:
-    """Time passes only while requests run."""
+    """A clock that advances only while a request runs."""
 
     def __init__(self) -> None:
         self.now = 0.0
@@ -20,20 +20,20 @@ class FakeClock:
         self.now += seconds
 
 
-def test_kinds_take_turns_and_the_first_round_is_thrown_away() -> None:
+def test_operations_alternate_and_the_first_round_is_discarded() -> None:
     clock = FakeClock()
     requests = {
         "get": lambda: clock.request("get", 9.0 if clock.now < 5 else 0.001),
         "put": lambda: clock.request("put", 0.002),
     }
     samples = measure(requests, 2, clock)
-    assert clock.ran == (["get"] * PER_TURN + ["put"] * PER_TURN) * 3
-    assert samples["get"] == pytest.approx([0.001] * 2 * PER_TURN)
-    assert samples["put"] == pytest.approx([0.002] * 2 * PER_TURN)
+    assert clock.ran == (["get"] * SAMPLES_PER_ROUND + ["put"] * SAMPLES_PER_ROUND) * 3
+    assert samples["get"] == pytest.approx([0.001] * 2 * SAMPLES_PER_ROUND)
+    assert samples["put"] == pytest.approx([0.002] * 2 * SAMPLES_PER_ROUND)
 
 
-def test_medians_are_compared_with_fsync_and_round_trip_together() -> None:
-    report = compared(
+def test_medians_are_compared_with_fsync_plus_round_trip() -> None:
+    report = summarize(
         {
             "handshake": [0.0002, 0.0002, 9.0],
             "get": [0.0005, 0.0005, 9.0],
@@ -41,14 +41,14 @@ def test_medians_are_compared_with_fsync_and_round_trip_together() -> None:
             "put": [0.0015, 0.0015, 9.0],
         }
     )
-    assert report["floor_us"] == 1000
-    assert (report["get_of_floor"], report["put_of_floor"]) == (0.5, 1.5)
-    assert any("p50 of a lone put" in line and "1.50" in line for line in as_lines(report))
+    assert report["baseline_us"] == 1000
+    assert (report["get_to_baseline"], report["put_to_baseline"]) == (0.5, 1.5)
+    assert any("p50 of a single put" in line and "1.50" in line for line in format_report(report))
 
 
 @pytest.mark.slow
-def test_it_measures_a_demo_cluster(capfd: pytest.CaptureFixture[str]) -> None:
+def test_measures_a_demo_cluster(capfd: pytest.CaptureFixture[str]) -> None:
     main(["--rounds", "2", "--keys", "10"])
     out = capfd.readouterr().out
-    for title in ("fsync of 4 KiB", "empty gRPC round trip", "lone get", "lone put"):
+    for title in ("fsync of 4 KiB", "empty gRPC round trip", "single get", "single put"):
         assert title in out

@@ -1,19 +1,20 @@
-"""The table of balance and movement, on few nodes."""
+"""Tests of the ring balance table, with small clusters."""
 
 import pytest
 
 from loadtest.benchmarks import ring_balance
 
 
-def test_a_join_moves_no_more_than_its_share_and_the_cap_holds() -> None:
-    rows = list(ring_balance.table([3, 5], [1, 3], 64))
+def test_movement_and_imbalance_stay_within_their_bounds() -> None:
+    rows = list(ring_balance.compute_rows([3, 5], [1, 3], 64))
     assert [(r.zones, r.nodes) for r in rows] == [(1, 3), (1, 5), (3, 3), (3, 5)]
     for row in rows:
         assert 0.9 <= row.join <= 1.1
         assert 1 <= row.leave <= 1.1
         for balance in (row.first, row.joined, row.left, row.grown):
-            assert balance.least <= 1 <= balance.most <= 1.13  # ceil(1.10 x 38.4) = 43
-    assert rows[0].first == ring_balance.Balance(1, 1)  # every node has everything
+            assert balance.lowest <= 1 <= balance.highest <= 1.13  # ceil(1.10 x 38.4) = 43
+    # with three nodes, every node replicates every group
+    assert rows[0].first == ring_balance.Balance(1, 1)
 
 
 def test_the_command_prints_a_row_for_each_number_of_nodes_and_zones(

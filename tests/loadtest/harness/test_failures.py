@@ -1,7 +1,4 @@
-"""The classes that failures are counted by.
-
-Open and closed loops on a clock that jumps, against a server that answers when it is told to.
-"""
+"""Tests of how failed requests are classified."""
 
 import grpc
 import pytest
@@ -9,7 +6,7 @@ from google.protobuf import any_pb2
 from google.rpc import code_pb2, error_details_pb2, status_pb2
 
 from dynakv.v1 import kvstore_pb2 as pb
-from loadtest.harness.failures import of_call, of_entries
+from loadtest.harness.failures import classify_entry_errors, classify_rpc_error
 
 Code = grpc.StatusCode
 
@@ -42,14 +39,14 @@ class FakeError(grpc.RpcError):
         (Code.UNIMPLEMENTED, None, True, "usage UNIMPLEMENTED (transport)"),
     ],
 )
-def test_what_the_node_says_decides_and_else_whether_it_was_a_write(
+def test_category_comes_from_error_info_or_else_from_the_operation(
     code: Code, retry: str | None, writes: bool, expected: str
 ) -> None:
-    assert of_call(FakeError(code, retry), writes=writes) == expected
+    assert classify_rpc_error(FakeError(code, retry), is_write=writes) == expected
 
 
-def test_entries_of_a_pipeline_have_the_same_classes() -> None:
+def test_pipeline_entries_have_the_same_categories() -> None:
     safe = pb.EntryErrors(code=code_pb2.UNAVAILABLE, retry=pb.RETRY_SAFE)
-    assert of_entries(safe) == "refused UNAVAILABLE"
+    assert classify_entry_errors(safe) == "refused UNAVAILABLE"
     unknown = pb.EntryErrors(code=code_pb2.UNKNOWN, retry=pb.RETRY_SAME_STAMP)
-    assert of_entries(unknown) == "unknown UNKNOWN"
+    assert classify_entry_errors(unknown) == "unknown UNKNOWN"

@@ -1,7 +1,4 @@
-"""Both protocols, byte by byte, against servers that answer what the test says.
-
-Loads: what is asked for, counted and timed, against links without a network.
-"""
+"""Tests of the minimal RESP and etcd clients against fake servers."""
 
 import asyncio
 import struct
@@ -11,14 +8,14 @@ import hiredis
 import pytest
 
 from loadtest.harness import raw_clients
-from loadtest.harness.raw_clients import GET, PUT, EtcdLink, Link, RespLink, clock
-from loadtest.harness.raw_load import answered
+from loadtest.harness.raw_clients import GET, PUT, EtcdClient, RawClient, RespClient, clock
+from loadtest.harness.raw_load import send_and_wait
 
-BOUND_S = 20
+TIMEOUT_S = 20
 
 
 class FakeRedis(asyncio.Protocol):
-    """SET and GET in a dict; a key `bad` is refused, `cut` ends the connection."""
+    """Serves SET and GET from a dict. The key `bad` is rejected, and `cut` drops the connection."""
 
     def __init__(self, data: dict[bytes, bytes]) -> None:
         self.data = data
@@ -46,8 +43,8 @@ class FakeRedis(asyncio.Protocol):
         self.transport.write(b"".join(out))  # type: ignore[attr-defined]
 
 
-def served(
-    make: Callable[[], asyncio.Protocol], kind: str, use: Callable[[Link], Awaitable[None]]
+def run_with_server(
+    make: Callable[[], asyncio.Protocol], kind: str, use: Callable[[RawClient], Awaitable[None]]
 ) -> None:
     async def run() -> None:
         loop = asyncio.get_running_loop()
@@ -55,10 +52,10 @@ def served(
         address = f"127.0.0.1:{server.sockets[0].getsockname()[1]}"
         try:
             async with (
-                raw_clients.connected(kind, [address], 1) as (link,),
-                asyncio.timeout(BOUND_S),
+                raw_clients.open_clients(kind, [address], 1) as (client,),
+                asyncio.timeout(TIMEOUT_S),
             ):
-                await use(link)
+                await use(client)
         finally:
             server.close()
             await server.wait_closed()
@@ -66,44 +63,49 @@ def served(
     asyncio.run(run())
 
 
-def test_the_redis_protocol_is_spoken_and_every_reply_is_told_apart() -> None:
+def test_resp_client_reports_the_outcome_of_each_command() -> None:
     data: dict[bytes, bytes] = {}
 
-    async def use(link: Link) -> None:
-        assert await answered(
-            link, [(PUT, b"a", b"1\r\n"), (GET, b"a", b""), (GET, b"b", b"")]
+    async def use(client: RawClient) -> None:
+        assert await send_and_wait(
+            client, [(PUT, b"a", b"1\r\n"), (GET, b"a", b""), (GET, b"b", b"")]
         ) == [
             "",
             "",
             "missing",
         ]
-        assert await answered(link, [(PUT, b"bad", b"1"), (GET, b"a", b"")]) == ["OVERLOADED", ""]
+        assert await send_and_wait(client, [(PUT, b"bad", b"1"), (GET, b"a", b"")]) == [
+            "OVERLOADED",
+            "",
+        ]
 
-    served(lambda: FakeRedis(data), "resp", use)
+    run_with_server(lambda: FakeRedis(data), "resp", use)
     assert data == {b"a": b"1\r\n"}
 
 
-def test_what_is_unanswered_when_a_connection_ends_has_failed() -> None:
-    async def use(link: Link) -> None:
-        outcomes = await answered(link, [(PUT, b"a", b"1"), (GET, b"cut", b""), (GET, b"a", b"")])
+def test_pending_resp_commands_fail_when_the_connection_is_lost() -> None:
+    async def use(client: RawClient) -> None:
+        outcomes = await send_and_wait(
+            client, [(PUT, b"a", b"1"), (GET, b"cut", b""), (GET, b"a", b"")]
+        )
         assert outcomes[-2:] == ["CLOSED", "CLOSED"]
-        assert not link.open
+        assert not client.open
 
-    served(lambda: FakeRedis({}), "resp", use)
+    run_with_server(lambda: FakeRedis({}), "resp", use)
 
 
-def test_a_batch_is_one_write() -> None:
-    class Wire:
+def test_batch_is_sent_with_one_write() -> None:
+    class FakeTransport:
         def __init__(self) -> None:
             self.writes: list[bytes] = []
 
         def write(self, data: bytes) -> None:
             self.writes.append(data)
 
-    link, wire = RespLink(), Wire()
-    link.connection_made(wire)  # type: ignore[arg-type]
-    link.send([(PUT, b"k", b"v"), (GET, b"k", b"")], clock())
-    assert wire.writes == [
+    client, transport = RespClient(), FakeTransport()
+    client.connection_made(transport)  # type: ignore[arg-type]
+    client.send([(PUT, b"k", b"v"), (GET, b"k", b"")], clock())
+    assert transport.writes == [
         b"*3\r\n$3\r\nSET\r\n$1\r\nk\r\n$1\r\nv\r\n*2\r\n$3\r\nGET\r\n$1\r\nk\r\n"
     ]
 
@@ -112,9 +114,9 @@ def test_a_batch_is_one_write() -> None:
 
 
 class FakeEtcd(asyncio.Protocol):
-    """Reads frames, holds the client to its windows, and answers calls that are complete.
+    """Serves Put and Range over HTTP/2, and asserts that the client obeys flow control.
 
-    The windows are tiny; each is opened again only when it is used up.
+    Its windows are small, and it reopens a window only when it is used up.
     """
 
     WINDOW = 65_535
@@ -134,7 +136,7 @@ class FakeEtcd(asyncio.Protocol):
         self._send(6, 0, 0, b"12345678")
 
     def _send(self, kind: int, flags: int, stream: int, payload: bytes) -> None:
-        self.transport.write(raw_clients.frame(kind, flags, stream, payload))  # type: ignore[attr-defined]
+        self.transport.write(raw_clients.encode_frame(kind, flags, stream, payload))  # type: ignore[attr-defined]
 
     def data_received(self, data: bytes) -> None:
         self._in += data
@@ -170,7 +172,7 @@ class FakeEtcd(asyncio.Protocol):
 
     def _call(self, stream: int, raw: bytes) -> None:
         assert int.from_bytes(raw[1:5]) == len(raw) - 5
-        key, value = fields(raw[5:])
+        key, value = parse_key_and_value(raw[5:])
         if key == b"bad":
             self._send(1, 5, stream, b"\x88")  # trailers only: an error
             return
@@ -182,13 +184,13 @@ class FakeEtcd(asyncio.Protocol):
             found = self.data.get(key)
             reply = header if found is None else header + b"\x12\x01\x00"
         self._send(1, 4, stream, b"\x88")
-        whole = b"\x00" + struct.pack(">I", len(reply)) + reply
-        self._send(0, 0, stream, whole[:6])  # a reply may come in pieces
-        self._send(0, 0, stream, whole[6:])
+        prefixed = b"\x00" + struct.pack(">I", len(reply)) + reply
+        self._send(0, 0, stream, prefixed[:6])  # split the response over two frames
+        self._send(0, 0, stream, prefixed[6:])
         self._send(1, 5, stream, b"\x88")
 
 
-def fields(raw: bytes) -> tuple[bytes, bytes]:
+def parse_key_and_value(raw: bytes) -> tuple[bytes, bytes]:
     found = {1: b"", 2: b""}
     while raw:
         number, at, size, shift = raw[0] >> 3, 1, 0, 0
@@ -201,32 +203,32 @@ def fields(raw: bytes) -> tuple[bytes, bytes]:
     return found[1], found[2]
 
 
-def test_etcds_protocol_is_spoken_within_its_windows() -> None:
+def test_etcd_client_obeys_flow_control_and_reports_outcomes() -> None:
     data: dict[bytes, bytes] = {}
     large = bytes(range(256)) * 2_000
 
-    async def use(link: Link) -> None:
+    async def use(client: RawClient) -> None:
         puts = [(PUT, b"a", b"1"), (PUT, b"large", large), (PUT, b"c", b"3")]
-        assert await answered(link, puts) == ["", "", ""]
+        assert await send_and_wait(client, puts) == ["", "", ""]
         gets = [(GET, b"a", b""), (GET, b"nothing", b""), (PUT, b"bad", b"x")]
-        assert await answered(link, gets) == ["", "missing", "FAILED"]
+        assert await send_and_wait(client, gets) == ["", "missing", "FAILED"]
 
-    served(lambda: FakeEtcd(data), "etcd", use)
+    run_with_server(lambda: FakeEtcd(data), "etcd", use)
     assert data == {b"a": b"1", b"large": large, b"c": b"3"}
 
 
-def test_calls_of_a_lost_connection_have_failed() -> None:
-    link = EtcdLink()
+def test_pending_etcd_calls_fail_when_the_connection_is_lost() -> None:
+    client = EtcdClient()
     seen: list[tuple[object, str]] = []
-    link.on_reply = lambda tag, outcome, now: seen.append((tag, outcome))
+    client.on_reply = lambda tag, outcome, now: seen.append((tag, outcome))
 
-    class Wire:
+    class FakeTransport:
         def write(self, data: bytes) -> None:
             pass
 
-    link.connection_made(Wire())  # type: ignore[arg-type]
-    link.send([(PUT, b"k", b"v"), (GET, b"k", b"")], 7)
-    link.connection_lost(None)
+    client.connection_made(FakeTransport())  # type: ignore[arg-type]
+    client.send([(PUT, b"k", b"v"), (GET, b"k", b"")], 7)
+    client.connection_lost(None)
     assert seen == [(7, "CLOSED"), (7, "CLOSED")]
 
 
@@ -234,10 +236,10 @@ def test_calls_of_a_lost_connection_have_failed() -> None:
     ("number", "raw"),
     [(0, b"\x00"), (127, b"\x7f"), (300, b"\xac\x02"), (1 << 20, b"\x80\x80\x40")],
 )
-def test_numbers_are_written_as_protobuf_writes_them(number: int, raw: bytes) -> None:
-    assert raw_clients.varint(number) == raw
+def test_varint_encoding(number: int, raw: bytes) -> None:
+    assert raw_clients.encode_varint(number) == raw
 
 
-def test_etcds_messages_are_those_of_protobuf() -> None:
-    assert raw_clients.message(b"k", b"v") == b"\x00\x00\x00\x00\x06\x0a\x01k\x12\x01v"
-    assert raw_clients.message(b"k", b"") == b"\x00\x00\x00\x00\x03\x0a\x01k"
+def test_etcd_request_encoding() -> None:
+    assert raw_clients.encode_etcd_request(b"k", b"v") == b"\x00\x00\x00\x00\x06\x0a\x01k\x12\x01v"
+    assert raw_clients.encode_etcd_request(b"k", b"") == b"\x00\x00\x00\x00\x03\x0a\x01k"

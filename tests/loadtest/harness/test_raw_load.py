@@ -1,7 +1,4 @@
-"""Both protocols, byte by byte, against servers that answer what the test says.
-
-Loads: what is asked for, counted and timed, against links without a network.
-"""
+"""Tests of the raw load generator's scheduling and counting, with fake clients."""
 
 import asyncio
 from array import array
@@ -11,14 +8,14 @@ from typing import Any
 import pytest
 
 from loadtest.harness import raw_load
-from loadtest.harness.raw_clients import GET, PUT, Link, Requests, clock
-from loadtest.harness.raw_load import Shape, Source, Tally, percentile_ms
+from loadtest.harness.raw_clients import GET, PUT, RawClient, Requests, clock
+from loadtest.harness.raw_load import RawLoadResult, RequestSource, Workload, percentile_ms
 from loadtest.harness.workload import Distribution
 from loadtest.report import results
 
 
-class Echo(Link):
-    """Answers everything in the next turn, with what `outcome` says of a key."""
+class FakeClient(RawClient):
+    """A client that answers in the next loop iteration, with the result of `outcome(kind, key)`."""
 
     def __init__(self, outcome: Callable[[str, bytes], str] = lambda kind, key: "") -> None:
         super().__init__()
@@ -36,26 +33,28 @@ class Echo(Link):
         for kind, key, _ in requests:
             self.on_reply(tag, self._outcome(kind, key), clock())
 
-    def _forgotten(self) -> list[Any]:
+    def _take_pending_tags(self) -> list[Any]:
         return []
 
 
 @pytest.mark.parametrize(("share", "gets"), [(0.0, 0), (1.0, 1_000), (0.8, 800), (0.5, 500)])
-def test_puts_and_gets_come_in_the_share_asked_for(share: float, gets: int) -> None:
-    made = Source(Shape(share, value_bytes=10, keys=100)).take(1_000)
-    assert abs(sum(kind == GET for kind, _, _ in made) - gets) <= 1
-    assert all(len(value) == (0 if kind == GET else 10) for kind, _, value in made)
+def test_fraction_of_gets_matches_read_share(share: float, gets: int) -> None:
+    requests = RequestSource(Workload(share, value_bytes=10, keys=100)).take(1_000)
+    assert abs(sum(kind == GET for kind, _, _ in requests) - gets) <= 1
+    assert all(len(value) == (0 if kind == GET else 10) for kind, _, value in requests)
 
 
-def test_a_zipfian_load_has_popular_keys_and_a_uniform_one_has_not() -> None:
-    def most(distribution: Distribution) -> int:
-        keys = [key for _, key, _ in Source(Shape(0.0, distribution, keys=1_000)).take(10_000)]
+def test_zipfian_workload_is_more_skewed_than_uniform() -> None:
+    def highest_count(distribution: Distribution) -> int:
+        keys = [
+            key for _, key, _ in RequestSource(Workload(0.0, distribution, keys=1_000)).take(10_000)
+        ]
         return max(keys.count(key) for key in set(keys))
 
-    assert most(Distribution.ZIPFIAN) > 5 * most(Distribution.UNIFORM)
+    assert highest_count(Distribution.ZIPFIAN) > 5 * highest_count(Distribution.UNIFORM)
 
 
-def test_percentiles_are_times_that_were_measured() -> None:
+def test_percentiles_are_not_interpolated() -> None:
     times = array("I", range(1_000, 101_000, 1_000))  # 1 to 100 ms
     assert percentile_ms(times, 50) == 50
     assert percentile_ms(times, 99) == 99
@@ -63,86 +62,97 @@ def test_percentiles_are_times_that_were_measured() -> None:
     assert percentile_ms(array("I"), 50) == 0
 
 
-def test_replies_are_counted_by_what_they_say() -> None:
-    tally = Tally(seconds=1.0)
+def test_responses_are_counted_by_outcome() -> None:
+    result = RawLoadResult(seconds=1.0)
     for outcome in ("", "missing", "OVERLOADED", "OVERLOADED"):
-        tally.note(outcome, 0.002)
-    assert (tally.done, tally.missing, tally.errors) == (2, 1, {"OVERLOADED": 2})
-    assert list(tally.latencies) == [2_000, 2_000]
+        result.record(outcome, 0.002)
+    assert (result.done, result.missing, result.errors) == (2, 1, {"OVERLOADED": 2})
+    assert list(result.latencies) == [2_000, 2_000]
 
 
-def test_a_closed_loop_keeps_as_many_under_way_as_asked_for() -> None:
-    some = [Echo(), Echo()]
+def test_closed_loop_sends_batches_of_the_pipeline_depth() -> None:
+    clients = [FakeClient(), FakeClient()]
     edges = iter((1, 2))
-    tally, seen = asyncio.run(
-        raw_load.closed(some, Shape(0.0, keys=100, pipeline=4), 0.05, 0.01, lambda: next(edges))
+    result, seen = asyncio.run(
+        raw_load.run_closed_loop(
+            clients, Workload(0.0, keys=100, pipeline=4), 0.05, 0.01, lambda: next(edges)
+        )
     )
-    assert all(set(link.batches) == {4} for link in some)
-    assert 0 < tally.done < sum(len(link.sent) for link in some)  # the warm-up does not count
-    assert (seen, tally.unanswered) == ([1, 2], 0)
+    assert all(set(client.batches) == {4} for client in clients)
+    # the warm-up is not recorded
+    assert 0 < result.done < sum(len(client.sent) for client in clients)
+    assert (seen, result.unanswered) == ([1, 2], 0)
 
 
-def test_a_link_that_never_answers_is_given_up() -> None:
-    class Silent(Echo):
+def test_closed_loop_times_out_on_a_silent_connection() -> None:
+    class Silent(FakeClient):
         def _answer(self, requests: Requests, tag: Any) -> None:
             pass
 
-    some = [Silent(), Echo()]
-    tally, _ = asyncio.run(raw_load.closed(some, Shape(0.0, pipeline=4), 0.05, 0.0, answer_s=0.05))
-    assert tally.unanswered == 4
-    assert tally.done
+    clients = [Silent(), FakeClient()]
+    result, _ = asyncio.run(
+        raw_load.run_closed_loop(
+            clients, Workload(0.0, pipeline=4), 0.05, 0.0, drain_timeout_s=0.05
+        )
+    )
+    assert result.unanswered == 4
+    assert result.done
 
 
-def test_an_open_loop_sends_what_is_due_and_counts_from_then() -> None:
-    link = Echo(lambda kind, key: "")
-    begun: list[int] = []
-    seconds, _ = asyncio.run(raw_load.opened([link], Shape(0.0), [100, 50], begun.append))
+def test_open_loop_sends_the_scheduled_number_in_each_second() -> None:
+    client = FakeClient(lambda kind, key: "")
+    started_seconds: list[int] = []
+    seconds, _ = asyncio.run(
+        raw_load.run_open_loop([client], Workload(0.0), [100, 50], started_seconds.append)
+    )
     assert [second.sent for second in seconds] == [100, 50]
     assert [len(second.latencies) for second in seconds] == [100, 50]
-    assert begun == [0, 1]
-    assert set(link.batches) == {1}
+    assert started_seconds == [0, 1]
+    assert set(client.batches) == {1}
 
 
-def test_latency_of_an_open_loop_counts_from_when_a_request_was_due() -> None:
+def test_open_loop_latency_is_measured_from_the_scheduled_time() -> None:
     async def run() -> None:
-        running = raw_load._Open([], Source(Shape(0.0)), 2)
-        running.began = 100.0
-        running._reply(1.5, "", 101.75)
-        assert not running.seconds[0].latencies
-        assert list(running.seconds[1].latencies) == [250_000]
+        state = raw_load._OpenLoop([], RequestSource(Workload(0.0)), 2)
+        state.started = 100.0
+        state._on_reply(1.5, "", 101.75)
+        assert not state.seconds[0].latencies
+        assert list(state.seconds[1].latencies) == [250_000]
 
     asyncio.run(run())
 
 
-def test_the_rate_done_is_that_of_replies_however_many_were_due() -> None:
+def test_completion_rate_counts_responses_when_they_arrive() -> None:
     async def run() -> None:
-        running = raw_load._Open([], Source(Shape(0.0)), 3)
-        running.began = 100.0
-        for number in range(6_000):  # 3,000 a second are due for 2 s, 1,000 a second answered
-            running._reply(number / 3_000, "", 100.0 + (number + 0.5) / 1_000)
-        assert [len(second.latencies) for second in running.seconds] == [3_000, 3_000, 0]
-        assert results.done_per_second(running.seconds[:2]) == 1_000
-        assert results.done_per_second(running.seconds) == 1_000
+        state = raw_load._OpenLoop([], RequestSource(Workload(0.0)), 3)
+        state.started = 100.0
+        for number in range(6_000):  # 3,000/s are scheduled for 2 s, and 1,000/s are answered
+            state._on_reply(number / 3_000, "", 100.0 + (number + 0.5) / 1_000)
+        assert [len(second.latencies) for second in state.seconds] == [3_000, 3_000, 0]
+        assert results.done_per_second(state.seconds[:2]) == 1_000
+        assert results.done_per_second(state.seconds) == 1_000
 
     asyncio.run(run())
 
 
-def test_an_open_loop_counts_failures_and_what_is_never_answered() -> None:
-    class Half(Echo):
+def test_open_loop_counts_failed_and_unanswered_requests() -> None:
+    class AnswersEveryOther(FakeClient):
         def _answer(self, requests: Requests, tag: Any) -> None:
             if len(self.sent) % 2:
                 super()._answer(requests, tag)
 
-    closed = Echo()
+    closed = FakeClient()
     closed.open = False
-    some = [Half(lambda kind, key: "OVERLOADED"), closed]
-    (second,), _ = asyncio.run(raw_load.opened(some, Shape(0.0), [100], answer_s=0.05))
+    clients = [AnswersEveryOther(lambda kind, key: "OVERLOADED"), closed]
+    (second,), _ = asyncio.run(
+        raw_load.run_open_loop(clients, Workload(0.0), [100], drain_timeout_s=0.05)
+    )
     assert second.errors["CLOSED"] == 50
     assert second.errors["OVERLOADED"] + second.errors["UNANSWERED"] == 50
     assert not second.latencies
 
 
-def test_every_key_is_written_once_and_again_where_it_was_refused() -> None:
+def test_preload_writes_every_key_and_retries_rejected_ones() -> None:
     refused: list[bytes] = []
 
     def outcome(kind: str, key: bytes) -> str:
@@ -152,9 +162,9 @@ def test_every_key_is_written_once_and_again_where_it_was_refused() -> None:
             return "UNAVAILABLE"
         return ""
 
-    link = Echo(outcome)
-    asyncio.run(raw_load.fill([link], Shape(0.0, keys=100)))
-    assert len({key for _, key, _ in link.sent}) == 100
+    client = FakeClient(outcome)
+    asyncio.run(raw_load.preload_keys([client], Workload(0.0, keys=100)))
+    assert len({key for _, key, _ in client.sent}) == 100
     assert len(refused) == 10
-    sent = [key for _, key, _ in link.sent]
+    sent = [key for _, key, _ in client.sent]
     assert all(sent.count(key) > 1 for key in refused)

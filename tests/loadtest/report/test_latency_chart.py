@@ -1,16 +1,16 @@
-"""The picture of latencies by percentile."""
+"""Tests of the chart of latency by percentile."""
 
 from xml.etree import ElementTree as ET
 
 import pytest
 
-from loadtest.report.latency_chart import BOTTOM, HEIGHT, LEFT, RIGHT, TOP, WIDTH, Curve, svg
+from loadtest.report.latency_chart import BOTTOM, HEIGHT, LEFT, RIGHT, TOP, WIDTH, Curve, render_svg
 
 NS = "{http://www.w3.org/2000/svg}"
 
 
 def polylines(curves: list[Curve]) -> list[list[tuple[float, float]]]:
-    root = ET.fromstring(svg("title", curves))
+    root = ET.fromstring(render_svg("title", curves))
     return [
         [(float(x), float(y)) for x, y in (p.split(",") for p in line.get("points", "").split())]
         for line in root.iter(f"{NS}polyline")
@@ -33,7 +33,7 @@ def test_every_curve_stays_inside_the_axes(points: list[tuple[float, float]]) ->
             assert TOP - 0.1 <= y <= HEIGHT - BOTTOM + 0.1
 
 
-def test_each_nine_takes_the_same_room_and_more_time_is_higher() -> None:
+def test_both_axes_are_logarithmic() -> None:
     ((zero, one, two),) = polylines([("a", [(0.0, 1.0), (90.0, 10.0), (99.0, 100.0)])])
     assert one[0] - zero[0] == pytest.approx(two[0] - one[0], abs=0.2)
     assert zero[1] - one[1] == pytest.approx(one[1] - two[1], abs=0.2)
@@ -41,7 +41,7 @@ def test_each_nine_takes_the_same_room_and_more_time_is_higher() -> None:
 
 
 def test_labels_are_escaped() -> None:
-    text = svg("<title>", [("a & b", [(0.0, 1.0)])])
+    text = render_svg("<title>", [("a & b", [(0.0, 1.0)])])
     assert "&lt;title&gt;" in text
     assert "a &amp; b" in text
     ET.fromstring(text)
