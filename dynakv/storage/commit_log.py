@@ -31,8 +31,7 @@ from msgspec import Struct
 from msgspec.structs import astuple
 from xxhash import xxh3_64_intdigest
 
-from dynakv.core.record import Record
-from dynakv.core.store.operations import RowKey
+from dynakv.core.record import Record, RowKey
 from dynakv.errors import StorageError
 from dynakv.storage.directory import advice
 

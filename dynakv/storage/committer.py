@@ -18,15 +18,9 @@ from functools import partial
 from pathlib import Path
 
 from dynakv import limits
-from dynakv.core.record import Record
+from dynakv.core.record import Record, Row, RowKey
 from dynakv.core.store import operations as store_operations
-from dynakv.core.store.operations import (
-    PersistedState,
-    Row,
-    RowKey,
-    WriteOperation,
-    WriteOperationResult,
-)
+from dynakv.core.store.operations import PersistedState, WriteOperation, WriteOperationResult
 from dynakv.errors import StorageError
 from dynakv.storage import rows
 from dynakv.storage.commit_log import Batch, Segment

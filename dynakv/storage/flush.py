@@ -15,8 +15,7 @@ from collections.abc import Iterator, Mapping
 from pathlib import Path
 
 from dynakv import limits
-from dynakv.core.record import Record
-from dynakv.core.store.operations import RowKey
+from dynakv.core.record import Record, RowKey
 from dynakv.errors import StorageError
 from dynakv.storage import commit_log, rows
 from dynakv.storage.commit_log import Batch

@@ -14,8 +14,8 @@ import threading
 from collections.abc import Iterable
 
 from dynakv import limits
-from dynakv.core.record import Record
-from dynakv.core.store.operations import Row, RowKey, ScanRecords
+from dynakv.core.record import Record, Row, RowKey
+from dynakv.core.store.operations import ScanRecords
 from dynakv.errors import StorageError
 from dynakv.storage.commit_log import Batch, Segment
 

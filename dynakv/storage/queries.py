@@ -33,7 +33,7 @@ from typing import Final
 import msgspec
 
 from dynakv import limits
-from dynakv.core.record import Record
+from dynakv.core.record import Record, Row, RowKey
 from dynakv.core.store.operations import (
     CHECKSUM_LOW_MASK,
     CountLive,
@@ -41,8 +41,6 @@ from dynakv.core.store.operations import (
     CountRecordsResult,
     FindOrphanedRows,
     FindOrphanedRowsResult,
-    Row,
-    RowKey,
     ScanRecords,
     ScanRecordsResult,
     strip_values,

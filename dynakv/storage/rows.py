@@ -32,8 +32,7 @@ from typing import Final, TypeVar
 import msgspec
 
 from dynakv import limits
-from dynakv.core.record import Record, is_intact
-from dynakv.core.store.operations import CORRUPT, Row, RowKey
+from dynakv.core.record import CORRUPT, Record, Row, RowKey, is_intact
 from dynakv.storage.schema import UINT64_MAX, signed
 
 T = TypeVar("T")

@@ -26,7 +26,7 @@ from msgspec.structs import replace
 from xxhash import xxh3_64_intdigest
 
 from dynakv.core.raft.messages import EntryType, MemberId
-from dynakv.core.record import Record
+from dynakv.core.record import Record, Row, RowKey
 from dynakv.core.statemachine.schema import (
     STATE_KEY,
     data_keyspace,
@@ -41,7 +41,6 @@ from dynakv.core.statemachine.schema import (
     system_keyspaces,
 )
 from dynakv.core.store import metadata
-from dynakv.core.store.operations import Row, RowKey
 from dynakv.core.topology import layout as topology_layout
 from dynakv.core.topology.layout import Keyspace, Layout, Mode, NodeId
 from dynakv.core.topology.unsafe_recovery import UnsafeRecovery

@@ -21,6 +21,7 @@ from collections.abc import Callable
 from random import Random
 
 from dynakv.codec import frame
+from dynakv.core.record import Row, RowKey
 from dynakv.core.store import operations
 from dynakv.core.topology.layout import KeyspaceSettings, Member, NodeId, encode, first_layout
 from dynakv.node.messages import (
@@ -74,7 +75,7 @@ class InMemoryCluster:
 
     def __init__(self) -> None:
         self.now = Now(1_700_000_000_000, 5_000)
-        self.rows: dict[str, dict[operations.RowKey, operations.Row]] = {"n1": {}, "n2": {}}
+        self.rows: dict[str, dict[RowKey, Row]] = {"n1": {}, "n2": {}}
         self.nodes = {name: self._create_node(name) for name in self.rows}
         self.meter = CpuMeter()
         self.completed_keys = 0  # number of keys in all responses so far

@@ -13,9 +13,8 @@ from msgspec import structs
 
 from dynakv.core import hlc, record
 from dynakv.core.hlc import wall_ms_of
-from dynakv.core.record import NO_EXPIRY, Record
+from dynakv.core.record import NO_EXPIRY, Corrupt, Record
 from dynakv.core.store import cache, merkle, operations
-from dynakv.core.store.operations import Corrupt
 from dynakv.node.coordinator import expire, read, read_repair, write
 from dynakv.node.hints import delivery, store
 from dynakv.node.membership import rollback_detection

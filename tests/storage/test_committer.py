@@ -15,10 +15,10 @@ from msgspec.structs import replace
 
 from dynakv import limits
 from dynakv.core.raft.messages import MemberId
-from dynakv.core.record import Record, make_record
+from dynakv.core.record import Record, Row, RowKey, make_record
 from dynakv.core.statemachine.commands import Delete, Put, RaftCommand
 from dynakv.core.statemachine.schema import uninitialized_state
-from dynakv.core.statemachine.write_batch import GroupWrite, RaftWrite
+from dynakv.core.statemachine.write_batch import GroupWrite, RaftWrite, RaftWriteResult
 from dynakv.core.store import operations as store_operations
 from dynakv.core.store.operations import (
     CountLive,
@@ -28,8 +28,6 @@ from dynakv.core.store.operations import (
     PurgeRecords,
     PutMetadata,
     ReadRecords,
-    Row,
-    RowKey,
     ScanRecords,
     WriteOperation,
     count_live,
@@ -313,7 +311,7 @@ def test_what_is_removed_needs_no_room_in_memory(tmp_path: Path) -> None:
         write = GroupWrite(1, 0, state, commands=commands, state_before=state)
         while write.commands:
             (reply,) = await store.commit([RaftWrite([write])])
-            assert isinstance(reply, store_operations.RaftWriteResult)
+            assert isinstance(reply, RaftWriteResult)
             write = replace(write, commands=write.commands[len(reply.groups[0].results) :])
         _, peak = tracemalloc.get_traced_memory()
         tracemalloc.stop()

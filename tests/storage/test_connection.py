@@ -11,8 +11,8 @@ from pathlib import Path
 import pytest
 
 from dynakv import limits
-from dynakv.core.record import Record, make_record
-from dynakv.core.store.operations import MergeRecords, ReadRecords, Row, ScanRecords
+from dynakv.core.record import Record, Row, make_record
+from dynakv.core.store.operations import MergeRecords, ReadRecords, ScanRecords
 from dynakv.core.topology.layout import Member, NodeId, encode, first_layout
 from dynakv.errors import StorageError
 from dynakv.storage.store import Store

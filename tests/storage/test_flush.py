@@ -10,8 +10,7 @@ from pathlib import Path
 import pytest
 
 from dynakv import limits
-from dynakv.core.record import make_record
-from dynakv.core.store.operations import RowKey
+from dynakv.core.record import RowKey, make_record
 from dynakv.errors import StorageError
 from dynakv.storage import commit_log, flush, rows, schema
 from dynakv.storage.commit_log import Batch, Segment

@@ -5,8 +5,8 @@ from pathlib import Path
 import pytest
 
 from dynakv import limits
-from dynakv.core.record import Record, make_record
-from dynakv.core.store.operations import RowKey, ScanRecords
+from dynakv.core.record import Record, RowKey, make_record
+from dynakv.core.store.operations import ScanRecords
 from dynakv.errors import StorageError
 from dynakv.storage.commit_log import Batch, Segment
 from dynakv.storage.memtable import Overlay

@@ -14,10 +14,9 @@ import pytest
 from msgspec.structs import replace
 
 from dynakv import limits
-from dynakv.core.record import make_record
+from dynakv.core.record import CORRUPT, make_record
 from dynakv.core.store import metadata
 from dynakv.core.store.operations import (
-    CORRUPT,
     FindOrphanedRows,
     FindOrphanedRowsResult,
     MergeRecords,

@@ -8,8 +8,8 @@ from pathlib import Path
 
 import pytest
 
-from dynakv.core.record import make_record
-from dynakv.core.store.operations import ReadRecords, Row, ScanRecords, strip_values
+from dynakv.core.record import Row, make_record
+from dynakv.core.store.operations import ReadRecords, ScanRecords, strip_values
 from dynakv.storage import queries, rows, schema
 from dynakv.storage.store import Store
 from tests.storage.test_store import put, refused, with_store

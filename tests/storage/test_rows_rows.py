@@ -8,8 +8,14 @@ from pathlib import Path
 import pytest
 
 from dynakv import limits
-from dynakv.core.record import Record, make_expiry_record, make_record, make_value_record
-from dynakv.core.store.operations import CORRUPT, RowKey
+from dynakv.core.record import (
+    CORRUPT,
+    Record,
+    RowKey,
+    make_expiry_record,
+    make_record,
+    make_value_record,
+)
 from dynakv.storage import rows, schema
 
 KEYSPACE = (1 << 64) - 2  # beyond the signed range

@@ -12,10 +12,17 @@ from pathlib import Path
 import pytest
 
 from dynakv import limits
-from dynakv.core.record import Record, make_expiry_record, make_record, make_value_record
+from dynakv.core.record import (
+    CORRUPT,
+    Record,
+    Row,
+    RowKey,
+    make_expiry_record,
+    make_record,
+    make_value_record,
+)
 from dynakv.core.store import operations as store_operations
 from dynakv.core.store.operations import (
-    CORRUPT,
     CountRecords,
     CountRecordsResult,
     MergeRecords,
@@ -24,8 +31,6 @@ from dynakv.core.store.operations import (
     RaiseClockBoundResult,
     ReadRecords,
     ReadRecordsResult,
-    Row,
-    RowKey,
     ScanRecords,
     WriteOperation,
     WriteOperationResult,

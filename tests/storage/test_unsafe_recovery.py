@@ -10,7 +10,7 @@ from msgspec.structs import replace
 
 from dynakv.core.raft.confchange import ConfChange, ConfChangeSingle, ConfChangeType, encode_change
 from dynakv.core.raft.messages import Entry, EntryType, MemberId
-from dynakv.core.record import Record, make_record
+from dynakv.core.record import Record, Row, make_record
 from dynakv.core.statemachine.schema import (
     STATE_KEY,
     GroupState,
@@ -28,7 +28,7 @@ from dynakv.core.statemachine.schema import (
 )
 from dynakv.core.statemachine.write_batch import GroupWrite, RaftWrite
 from dynakv.core.store import metadata
-from dynakv.core.store.operations import MergeRecords, PutMetadata, ReadRecords, Row
+from dynakv.core.store.operations import MergeRecords, PutMetadata, ReadRecords
 from dynakv.core.topology.layout import (
     KeyspaceId,
     KeyspaceSettings,

@@ -14,7 +14,7 @@ from types import FunctionType, ModuleType
 from msgspec import Struct
 from msgspec.structs import replace
 
-from dynakv.core.record import Record, is_intact, take_rows
+from dynakv.core.record import CORRUPT, Record, Row, RowKey, is_intact, take_rows
 from dynakv.core.store import metadata, operations
 from dynakv.core.store.operations import CountLive, count_live
 from dynakv.core.topology.layout import (
@@ -54,8 +54,8 @@ class Disk:
     """Rows of one node."""
 
     def __init__(self) -> None:
-        self.rows: dict[operations.RowKey, operations.Row] = {}
-        self.removed: dict[operations.RowKey, None] = {}
+        self.rows: dict[RowKey, Row] = {}
+        self.removed: dict[RowKey, None] = {}
         self.facts: dict[str, bytes] = {}
         self.ceiling_ms = 0
         self.commits = 0
@@ -134,9 +134,9 @@ class Disk:
         end = shown[-1][0] if len(shown) < len(keys) else None
         return operations.ScanRecordsResult([key for _, _, key in where], rows, end)
 
-    def row(self, where: operations.RowKey) -> operations.Row:
+    def row(self, where: RowKey) -> Row:
         row = self.rows.get(where)
-        return operations.CORRUPT if isinstance(row, Record) and not is_intact(row) else row
+        return CORRUPT if isinstance(row, Record) and not is_intact(row) else row
 
 
 class Cluster:
@@ -292,7 +292,7 @@ class Cluster:
         (found,) = self.ask(Get("default", [key], level), at)
         return found.records[0]  # type: ignore[attr-defined, no-any-return]
 
-    def rows(self, key: bytes) -> dict[str, operations.Row]:
+    def rows(self, key: bytes) -> dict[str, Row]:
         """Return what lies on each node's disk under a key."""
         return {
             node_id: row
@@ -301,7 +301,7 @@ class Cluster:
             if k == key and keyspace == self.keyspace_id
         }
 
-    def hints(self, node_id: str, peer: str) -> dict[bytes, operations.Row]:
+    def hints(self, node_id: str, peer: str) -> dict[bytes, Row]:
         """Return the hints on the disk of a node for a peer, by key."""
         hidden = hidden_keyspace(NodeId(peer), self.keyspace_id)
         disk = self.disks[node_id]
@@ -427,7 +427,7 @@ def split(newest_on: str, *, replicas: int = 3, config: dict[str, object] | None
     return cluster
 
 
-def row_of(cluster: Cluster, node: str, key: bytes) -> operations.Row:
+def row_of(cluster: Cluster, node: str, key: bytes) -> Row:
     """Return what a node reads from its disk under a key that it has a row for."""
     disk = cluster.disks[node]
     (where,) = [where for where in disk.rows if where[2] == key]

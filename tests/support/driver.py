@@ -5,7 +5,7 @@ from collections import deque
 from collections.abc import Callable, Coroutine
 from typing import Any
 
-from dynakv.core.record import make_record
+from dynakv.core.record import Row, RowKey, make_record
 from dynakv.core.store import operations as store_operations
 from dynakv.core.store.disk_space import DiskUsage
 from dynakv.core.store.operations import MergeRecords, ReadRecords, ReadRecordsResult
@@ -57,7 +57,7 @@ class FakeDisk:
     """A dict behind the storage rule; what it was handed waits until the test finishes it."""
 
     def __init__(self) -> None:
-        self.rows: dict[store_operations.RowKey, store_operations.Row] = {}
+        self.rows: dict[RowKey, Row] = {}
         self.commits: deque[tuple[list[Any], Callable[[Any], None]]] = deque()
         self.reads: deque[tuple[list[Any], Callable[[Any], None]]] = deque()
         self.commit_sequence = 0

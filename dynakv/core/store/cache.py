@@ -36,8 +36,7 @@ from operator import is_
 from typing import Final
 
 from dynakv import limits
-from dynakv.core.record import Record, covers
-from dynakv.core.store.operations import Corrupt, Row
+from dynakv.core.record import Corrupt, Record, Row, covers
 
 
 class Miss(Enum):

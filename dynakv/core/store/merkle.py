@@ -32,8 +32,7 @@ from typing import Final, TypeAlias
 
 from xxhash import xxh3_64_intdigest
 
-from dynakv.core.record import Record
-from dynakv.core.store.operations import CORRUPT, Row
+from dynakv.core.record import CORRUPT, Record, Row
 
 LEAVES: Final = 128
 """The number of leaves per shard group. It is a power of two and part of the peer protocol.

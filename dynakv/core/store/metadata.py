@@ -17,31 +17,33 @@ from msgspec import msgpack
 from dynakv.core.topology.layout import Keyspace, Layout
 
 # Per group: the leaves of its Merkle tree, saved while the group received no writes.
-MERKLE_CHECKPOINT: Final = "clean"
-GC_STATE: Final = "cut"  # Per group: its GC fence and GC watermark.
+MERKLE_CHECKPOINT: Final = "merkle_checkpoint"
+# Per group: its GC fence and GC watermark.
+GC_STATE: Final = "gc_state"
 # Per group: it must be repaired from other replicas before it serves reads again.
 RECOVERING: Final = "recovering"
 # Per system keyspace of hints: the keyspace that the hints were for has been dropped, and the hints
 # are being removed. The key contains the number of groups in place of a group.
 DROPPED_HINTS: Final = "dropped_hints"
 # Per group: this node is no longer a replica, and still has rows to hand off.
-FORMER_GROUP: Final = "left"
+FORMER_GROUP: Final = "former_group"
 # A value of FORMER_GROUP: the group was recovering when the node left it, so its rows do not
 # support a GC watermark.
-WAS_RECOVERING: Final = b"forgetful"
+WAS_RECOVERING: Final = b"was_recovering"
 # A value of FORMER_GROUP: a corrupt row of the group was removed during the handoff.
-LOST_CORRUPT_ROW: Final = b"maimed"
+LOST_CORRUPT_ROW: Final = b"lost_corrupt_row"
 # Per Raft keyspace and peer: the incarnation of the peer whose Raft messages are accepted.
 RAFT_PEER: Final = "raft_peer"
 # Per peer: its latest run ID, and the highest commit sequence number received from that run.
 PEER: Final = "peer"
 # This node's recent run IDs, each with the commit sequence number at which the run started.
-RUNS: Final = "lives"
-LAST_CONTACTED_RUN: Final = "heard"  # The latest run of this node in which a peer contacted it.
+RUNS: Final = "runs"
+# The latest run of this node in which a peer contacted it.
+LAST_CONTACTED_RUN: Final = "last_contacted_run"
 # Runs of this node whose data was found to be lost, and for which recovery has been started.
-LOST_RUNS: Final = "forgot"
+LOST_RUNS: Final = "lost_runs"
 # The IDs and last epochs of the clusters from which unsafe recovery created this one.
-FORMER_CLUSTERS: Final = "former"
+FORMER_CLUSTERS: Final = "former_clusters"
 
 # The current layout, encoded, if it differs from the one with which the directory was created.
 LAYOUT: Final = "layout"

@@ -18,7 +18,7 @@ from msgspec import Struct
 from msgspec.structs import replace
 
 from dynakv import limits
-from dynakv.core.record import CORRUPT, Corrupt, Record, Row, RowKey, is_live, keep_above, merge
+from dynakv.core.record import Corrupt, Record, Row, RowKey, is_live, keep_above, merge
 from dynakv.core.statemachine.write_batch import (
     RaftWrite,
     RaftWriteResult,
@@ -32,37 +32,7 @@ from dynakv.core.statemachine.write_batch import (
 CHECKSUM_LOW_MASK: Final = (1 << 32) - 1
 
 
-class CountLive(Struct, frozen=True, gc=False):
-    """Count the live records of some shard groups. Takes O(rows), but reads no large values."""
-
-    keyspace: int
-    groups: list[int]
-    now_ms: int  # Unix time; records that have expired by then are not counted
-
-
-class CountLiveResult(Struct, frozen=True, gc=False):
-    """The number of live records in each group, and the sum of their checksums' low 32 bits.
-
-    Equal counts do not show that two replicas agree, because one may lack a recent write and the
-    other a recent delete. Replicas with the same count and the same sum hold the same live records.
-    Both lists are parallel to the groups of the request.
-    """
-
-    counts: list[int]
-    sums: list[int]
-
-
-def count_live(groups: Iterable[Iterable[Record]], now_ms: int) -> CountLiveResult:
-    """Return the count and the checksum sum of the live records in each of these groups."""
-    checksums = [
-        [row.checksum & CHECKSUM_LOW_MASK for row in rows if is_live(row, now_ms)]
-        for rows in groups
-    ]
-    return CountLiveResult(list(map(len, checksums)), list(map(sum, checksums)))
-
-
-# Of other modules; what is defined here can be had anyway.
-__all__ = ["CORRUPT", "Corrupt", "RaftWrite", "RaftWriteResult", "Row", "RowKey"]
+# --- Write operations ----------------------------------------------------------------------
 
 
 class MergeRecords(Struct, frozen=True, gc=False):
@@ -144,6 +114,21 @@ class RemoveRowsResult(Struct, frozen=True, gc=False):
     """Confirmation that the rows of a `RemoveRows` operation were removed."""
 
 
+class RaiseClockBound(Struct, frozen=True, gc=False):
+    """Persist a new upper bound for the node's HLC timestamps (see `core/hlc.py`)."""
+
+    upper_bound_ms: int
+
+
+class RaiseClockBoundResult(Struct, frozen=True, gc=False):
+    """Confirmation that a new HLC upper bound is durable."""
+
+    upper_bound_ms: int
+
+
+# --- Read operations -----------------------------------------------------------------------
+
+
 class ReadRecords(Struct, frozen=True, gc=False):
     """Read rows by key, outside any transaction. `groups[i]` is the shard group of `keys[i]`."""
 
@@ -223,6 +208,35 @@ class CountRecordsResult(Struct, frozen=True, gc=False):
     bytes: int
 
 
+class CountLive(Struct, frozen=True, gc=False):
+    """Count the live records of some shard groups. Takes O(rows), but reads no large values."""
+
+    keyspace: int
+    groups: list[int]
+    now_ms: int  # Unix time; records that have expired by then are not counted
+
+
+class CountLiveResult(Struct, frozen=True, gc=False):
+    """The number of live records in each group, and the sum of their checksums' low 32 bits.
+
+    Equal counts do not show that two replicas agree, because one may lack a recent write and the
+    other a recent delete. Replicas with the same count and the same sum hold the same live records.
+    Both lists are parallel to the groups of the request.
+    """
+
+    counts: list[int]
+    sums: list[int]
+
+
+def count_live(groups: Iterable[Iterable[Record]], now_ms: int) -> CountLiveResult:
+    """Return the count and the checksum sum of the live records in each of these groups."""
+    checksums = [
+        [row.checksum & CHECKSUM_LOW_MASK for row in rows if is_live(row, now_ms)]
+        for rows in groups
+    ]
+    return CountLiveResult(list(map(len, checksums)), list(map(sum, checksums)))
+
+
 class FindOrphanedRows(Struct, frozen=True, gc=False):
     """Find rows that belong to none of the listed keyspaces, such as rows of a dropped one.
 
@@ -241,16 +255,7 @@ class FindOrphanedRowsResult(Struct, frozen=True, gc=False):
     keys: list[bytes]
 
 
-class RaiseClockBound(Struct, frozen=True, gc=False):
-    """Persist a new upper bound for the node's HLC timestamps (see `core/hlc.py`)."""
-
-    upper_bound_ms: int
-
-
-class RaiseClockBoundResult(Struct, frozen=True, gc=False):
-    """Confirmation that a new HLC upper bound is durable."""
-
-    upper_bound_ms: int
+# --- Unions, and the state at startup ------------------------------------------------------
 
 
 WriteOperation = (
@@ -288,6 +293,9 @@ class PersistedState(Struct, frozen=True):
     # All metadata entries (see `core/store/metadata.py`). They hold the state of shard groups,
     # peers and unfinished work that the node needs before it can serve requests.
     metadata: dict[str, bytes] = {}
+
+
+# --- Applying a batch of writes ------------------------------------------------------------
 
 
 def read_set(operations: Iterable[WriteOperation]) -> dict[RowKey, None]:

@@ -21,14 +21,13 @@ from xxhash import xxh3_64_intdigest
 
 from dynakv import limits
 from dynakv.core.hlc import wall_ms_of
-from dynakv.core.record import Record
+from dynakv.core.record import Record, Row
 from dynakv.core.store.metadata import DROPPED_HINTS, group_key
 from dynakv.core.store.operations import (
     PurgeRecords,
     PurgeRecordsResult,
     PutMetadata,
     PutMetadataResult,
-    Row,
     ScanRecordsResult,
     scan_for_purge,
 )

@@ -15,10 +15,10 @@ import msgspec
 
 from dynakv import limits
 from dynakv.core.hlc import make_timestamp, wall_ms_of
-from dynakv.core.record import Record, is_expired
+from dynakv.core.record import Record, Row, is_expired
 from dynakv.core.statemachine import sessions
 from dynakv.core.statemachine.schema import data_keyspace, session_keyspace
-from dynakv.core.store.operations import PurgeRecords, Row, ScanRecords, ScanRecordsResult
+from dynakv.core.store.operations import PurgeRecords, ScanRecords, ScanRecordsResult
 from dynakv.node.messages import STORE
 from dynakv.node.multiraft.group import Group, Where
 from dynakv.node.multiraft.host import Consensus

@@ -22,13 +22,12 @@ from msgspec import Struct
 
 from dynakv import limits
 from dynakv.core.hlc import make_timestamp, wall_ms_of
-from dynakv.core.record import Record, is_expired
+from dynakv.core.record import Record, Row, is_expired
 from dynakv.core.statemachine.schema import GroupState, data_keyspace
 from dynakv.core.store.cache import MISS
 from dynakv.core.store.operations import (
     ReadRecords,
     ReadRecordsResult,
-    Row,
     ScanRecords,
     ScanRecordsResult,
 )

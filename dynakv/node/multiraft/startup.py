@@ -18,7 +18,7 @@ from xxhash import xxh3_64_intdigest
 from dynakv import limits
 from dynakv.core.raft.config import RaftConfig
 from dynakv.core.raft.messages import ConfState, Entry, MemberId
-from dynakv.core.record import Record
+from dynakv.core.record import Record, Row
 from dynakv.core.statemachine.schema import (
     STATE_KEY,
     GroupState,
@@ -32,7 +32,6 @@ from dynakv.core.statemachine.schema import (
 from dynakv.core.store.operations import (
     ReadRecords,
     ReadRecordsResult,
-    Row,
     ScanRecords,
     ScanRecordsResult,
 )

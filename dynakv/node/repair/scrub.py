@@ -10,7 +10,8 @@ from collections.abc import Callable
 from functools import partial
 
 from dynakv import limits
-from dynakv.core.store.operations import CORRUPT, Row, ScanRecords, ScanRecordsResult
+from dynakv.core.record import CORRUPT, Row
+from dynakv.core.store.operations import ScanRecords, ScanRecordsResult
 from dynakv.node.messages import STORE
 from dynakv.node.state.context import Context
 from dynakv.node.state.tasks import Kind, Task

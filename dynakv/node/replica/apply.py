@@ -15,15 +15,8 @@ from msgspec.structs import replace
 
 from dynakv import limits
 from dynakv.core.gc_watermark import replica_covers
-from dynakv.core.record import Record, make_digest
-from dynakv.core.store.operations import (
-    CORRUPT,
-    Corrupt,
-    MergeRecords,
-    MergeRecordsResult,
-    Row,
-    strip_values,
-)
+from dynakv.core.record import CORRUPT, Corrupt, Record, Row, make_digest
+from dynakv.core.store.operations import MergeRecords, MergeRecordsResult, strip_values
 from dynakv.node.messages import Failed, Listed, Loaded, Outcome, Saved
 from dynakv.node.state.context import Context
 

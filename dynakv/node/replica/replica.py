@@ -18,15 +18,12 @@ from typing import cast
 from msgspec.structs import replace
 
 from dynakv import limits
-from dynakv.core.record import Record, is_expired, is_intact
+from dynakv.core.record import CORRUPT, Corrupt, Record, Row, is_expired, is_intact
 from dynakv.core.store.cache import MISS, RecordCache
 from dynakv.core.store.operations import (
-    CORRUPT,
-    Corrupt,
     MergeRecords,
     ReadRecords,
     ReadRecordsResult,
-    Row,
     ScanRecords,
     ScanRecordsResult,
 )

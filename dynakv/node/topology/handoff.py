@@ -19,11 +19,10 @@ from functools import partial
 
 from dynakv import limits
 from dynakv.core.gc_watermark import replica_covers
-from dynakv.core.record import Record
+from dynakv.core.record import CORRUPT, Record
 from dynakv.core.store import metadata
 from dynakv.core.store.merkle import LEAVES
 from dynakv.core.store.operations import (
-    CORRUPT,
     PutMetadata,
     ReadRecords,
     ReadRecordsResult,

@@ -15,10 +15,9 @@ from collections.abc import Sequence
 
 from msgspec import msgpack
 
-from dynakv.core.record import Record, covers, is_intact, is_purgeable, keep_above
+from dynakv.core.record import Record, RowKey, covers, is_intact, is_purgeable, keep_above
 from dynakv.core.store import metadata
 from dynakv.core.store.merkle import LEAVES, leaf_of
-from dynakv.core.store.operations import RowKey
 from dynakv.node.state.gc_watermarks import CutFact
 from dynakv.sim.checkers.history import Violation, expiry_stamp, record_text, value_stamp
 from dynakv.sim.env.placement import Placing

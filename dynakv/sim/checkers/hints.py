@@ -9,8 +9,7 @@ After healing no hint is left anywhere.
 from collections.abc import Sequence
 from functools import partial
 
-from dynakv.core.record import Record, covers, keep_above
-from dynakv.core.store.operations import RowKey
+from dynakv.core.record import Record, RowKey, covers, keep_above
 from dynakv.core.topology.layout import NodeId
 from dynakv.node.hints.store import hidden_keyspace
 from dynakv.node.state.gc_watermarks import Cuts

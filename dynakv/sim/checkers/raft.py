@@ -12,7 +12,7 @@ from dataclasses import dataclass
 from dynakv.core.raft.log import RaftLog
 from dynakv.core.raft.member import RaftState, Role
 from dynakv.core.raft.messages import Entry, EntryType, Message, MessageType
-from dynakv.core.record import Record
+from dynakv.core.record import Record, RowKey
 from dynakv.core.statemachine.schema import (
     STATE_KEY,
     GroupState,
@@ -23,7 +23,6 @@ from dynakv.core.statemachine.schema import (
     state_from_row,
     state_keyspace,
 )
-from dynakv.core.store.operations import RowKey
 from dynakv.node.messages.raft import RaftStep
 from dynakv.node.multiraft.group import Group, Where
 from dynakv.sim.checkers.history import Violation

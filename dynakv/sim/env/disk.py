@@ -20,11 +20,10 @@ from typing import Any, TypeVar
 from msgspec import Struct, structs
 
 from dynakv.core import record as records
-from dynakv.core.record import Record, take_rows
+from dynakv.core.record import CORRUPT, Record, Row, RowKey, take_rows
 from dynakv.core.store import metadata
 from dynakv.core.store.disk_space import DiskUsage
 from dynakv.core.store.operations import (
-    CORRUPT,
     CountLive,
     CountRecords,
     CountRecordsResult,
@@ -37,8 +36,6 @@ from dynakv.core.store.operations import (
     ReadOperation,
     ReadOperationResult,
     ReadRecordsResult,
-    Row,
-    RowKey,
     ScanRecords,
     ScanRecordsResult,
     WriteOperation,

@@ -9,8 +9,8 @@ held back is counted.
 from collections.abc import Callable, Sequence
 from random import Random
 
+from dynakv.core.record import RowKey
 from dynakv.core.store.disk_space import DiskUsage
-from dynakv.core.store.operations import RowKey
 from dynakv.sim.env import network
 from dynakv.sim.env.disk import Store
 from dynakv.sim.env.meta_group import deciders_are_whole

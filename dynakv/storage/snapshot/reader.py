@@ -7,7 +7,7 @@ import sqlite3
 from pathlib import Path
 from typing import Final
 
-from dynakv.core.store.operations import CORRUPT
+from dynakv.core.record import CORRUPT
 from dynakv.errors import StorageError
 from dynakv.storage import schema
 from dynakv.storage.directory import refuse_wrong_header

@@ -7,7 +7,7 @@ from msgspec.structs import replace
 from dynakv import limits
 from dynakv.core.hlc import make_timestamp
 from dynakv.core.raft.messages import ConfState, Entry, MemberId
-from dynakv.core.record import Record, make_record
+from dynakv.core.record import CORRUPT, Record, Row, RowKey, make_record
 from dynakv.core.statemachine.commands import (
     Append,
     Applied,
@@ -52,7 +52,7 @@ class Disk:
     """An in-memory store that executes storage operations."""
 
     def __init__(self) -> None:
-        self.rows: dict[operations.RowKey, operations.Row] = {}
+        self.rows: dict[RowKey, Row] = {}
 
     def write(self, *writes: GroupWrite) -> list[GroupWriteResult]:
         operation = RaftWrite(list(writes))
@@ -62,7 +62,7 @@ class Disk:
         assert isinstance(reply, RaftWriteResult)
         return reply.groups
 
-    def store(self, changes: dict[operations.RowKey, Record | None]) -> None:
+    def store(self, changes: dict[RowKey, Record | None]) -> None:
         for row_key, row in changes.items():
             if row is None:
                 self.rows.pop(row_key, None)
@@ -71,7 +71,7 @@ class Disk:
 
     def write_part(self, write: GroupWrite, budget_bytes: int) -> GroupWrite | None:
         """Write as much as fits in the budget, and return the remaining write."""
-        changes: dict[operations.RowKey, Record | None] = {}
+        changes: dict[RowKey, Record | None] = {}
         written, _ = raft_apply(RaftWrite([write]), self.rows, changes, budget_bytes)
         self.store(changes)
         return remaining_write(write, written.groups[0])
@@ -201,7 +201,7 @@ def test_groups_and_generations_are_stored_separately() -> None:
 
 def test_a_corrupt_row_fails_only_the_write_of_its_own_group() -> None:
     disk = Disk()
-    disk.rows[KS, 0, b"k"] = operations.CORRUPT
+    disk.rows[KS, 0, b"k"] = CORRUPT
     put = (command(Append(b"k", b"0")),)
     bad, good = disk.write(
         GroupWrite(KS, 0, state(1), (Entry(1, 2),), commands=put),
@@ -216,7 +216,7 @@ def test_a_corrupt_row_fails_only_the_write_of_its_own_group() -> None:
 
 def test_a_corrupt_session_row_is_reported() -> None:
     disk = Disk()
-    disk.rows[session_keyspace(KS, 0), 0, number_key(3)] = operations.CORRUPT
+    disk.rows[session_keyspace(KS, 0), 0, number_key(3)] = CORRUPT
     (written,) = disk.write(
         GroupWrite(KS, 0, state(1), commands=(command(Put(b"k", b"v"), sequence=1),))
     )
@@ -324,7 +324,7 @@ def test_a_blind_write_replaces_a_corrupt_row_unless_a_snapshot_needs_the_old_ro
     disk = Disk()
     blind = RaftCommand(NOW, 1, (Put(b"k", b"v"),), return_previous=False)
     write = GroupWrite(KS, 0, uninitialized_state(1, ME), commands=(blind,))
-    disk.rows[KS, 0, b"k"] = operations.CORRUPT
+    disk.rows[KS, 0, b"k"] = CORRUPT
     assert disk.write(replace(write, return_old_rows=True))[0].corrupt_key == b"k"
     assert not operations.read_set([RaftWrite([write])])
     assert disk.write(write)[0].corrupt_key is None

@@ -7,10 +7,9 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from dynakv import limits
-from dynakv.core.record import Record, make_expiry_record, make_record, merge
+from dynakv.core.record import CORRUPT, Record, Row, make_expiry_record, make_record, merge
 from dynakv.core.store import cache as store_cache
 from dynakv.core.store.cache import ENTRY_OVERHEAD_BYTES, ENTRY_SHARE, MISS, RecordCache
-from dynakv.core.store.operations import CORRUPT, Row
 
 KS = 7
 ROOMY = 1 << 20

@@ -6,9 +6,16 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from dynakv.core.record import Record, compute_checksum, make_expiry_record, make_record, merge
+from dynakv.core.record import (
+    CORRUPT,
+    Record,
+    Row,
+    compute_checksum,
+    make_expiry_record,
+    make_record,
+    merge,
+)
 from dynakv.core.store.merkle import LEAVES, MerkleTrees, leaf_of, pack, root_of, unpack
-from dynakv.core.store.operations import CORRUPT, Row
 from dynakv.core.topology.layout import token_of
 
 KS, GROUP = 7, 3

@@ -8,7 +8,11 @@ from hypothesis import strategies as st
 
 from dynakv import limits
 from dynakv.core.record import (
+    CORRUPT,
+    Corrupt,
     Record,
+    Row,
+    RowKey,
     compute_checksum,
     covers,
     is_intact,
@@ -19,8 +23,6 @@ from dynakv.core.record import (
 )
 from dynakv.core.store.operations import (
     CHECKSUM_LOW_MASK,
-    CORRUPT,
-    Corrupt,
     CountLiveResult,
     MergeRecords,
     MergeRecordsResult,
@@ -30,8 +32,6 @@ from dynakv.core.store.operations import (
     PutMetadataResult,
     RaiseClockBound,
     RaiseClockBoundResult,
-    Row,
-    RowKey,
     WriteOperation,
     WriteOperationResult,
     apply,

@@ -1,7 +1,7 @@
 """Claims about `dynakv.node.coordinator.write`: acknowledged, refused, or unknown."""
 
+from dynakv.core.record import CORRUPT
 from dynakv.core.store.disk_space import DiskUsage
-from dynakv.core.store.operations import CORRUPT
 from dynakv.core.topology.layout import ConsistencyLevel
 from dynakv.errors import ErrorKind, Failure
 from dynakv.node.messages import Put, Reason, Refused, Save, Stored

@@ -8,9 +8,16 @@ from msgspec.structs import replace
 
 from dynakv import limits
 from dynakv.core.hlc import make_timestamp
-from dynakv.core.record import Record, make_expiry_record, make_record, make_value_record, merge
+from dynakv.core.record import (
+    CORRUPT,
+    Record,
+    make_expiry_record,
+    make_record,
+    make_value_record,
+    merge,
+)
 from dynakv.core.store import metadata
-from dynakv.core.store.operations import CORRUPT, PurgeRecords, RemoveRows
+from dynakv.core.store.operations import PurgeRecords, RemoveRows
 from dynakv.core.topology.layout import NodeId
 from dynakv.node.hints.store import Shelf, Target, hidden_keyspace, stamped_ms, weight
 from dynakv.node.messages import Put

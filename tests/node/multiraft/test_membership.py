@@ -445,7 +445,7 @@ def test_a_node_that_ends_while_it_empties_its_groups_goes_on_with_that() -> Non
     cluster.restart("n2")
     finish(cluster)
     assert nothing_left(cluster, "n2")
-    assert not any(name.startswith("left/") for name in cluster.disks["n2"].facts)
+    assert not any(name.startswith("former_group/") for name in cluster.disks["n2"].facts)
 
 
 def test_a_member_that_was_removed_by_mistake_comes_back() -> None:

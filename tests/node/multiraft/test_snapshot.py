@@ -9,9 +9,9 @@ from msgspec.structs import replace
 
 from dynakv import limits
 from dynakv.core.raft.messages import ConfState, MemberId, Snapshot
-from dynakv.core.record import Record, make_record
+from dynakv.core.record import CORRUPT, Record, Row, make_record
 from dynakv.core.statemachine.schema import GroupState, number_key, session_to_row
-from dynakv.core.store.operations import CORRUPT, Row, ScanRecordsResult
+from dynakv.core.store.operations import ScanRecordsResult
 from dynakv.node.multiraft.snapshot import Offer, outdated, snapshot_of, state_after, time_of
 
 KEYS = [b"%02d" % i for i in range(12)]

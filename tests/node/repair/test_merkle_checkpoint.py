@@ -14,7 +14,7 @@ QUIET: dict[str, object] = {"clean_after_ms": 1_000, "repair_pause_ms": 60_000}
 
 
 def name_of(cluster: Cluster, group: int) -> str:
-    return f"clean/{keyspace_of(cluster):016x}/{group}"
+    return f"merkle_checkpoint/{keyspace_of(cluster):016x}/{group}"
 
 
 def known(cluster: Cluster, group: int) -> bool:
@@ -22,7 +22,7 @@ def known(cluster: Cluster, group: int) -> bool:
 
 
 def marks(cluster: Cluster) -> int:
-    return sum(name.startswith("clean/") for name in cluster.disks["n1"].facts)
+    return sum(name.startswith("merkle_checkpoint/") for name in cluster.disks["n1"].facts)
 
 
 def alone() -> Cluster:

@@ -3,8 +3,8 @@
 import pytest
 
 from dynakv import limits
-from dynakv.core.record import Record
-from dynakv.core.store.operations import CORRUPT, ScanRecords
+from dynakv.core.record import CORRUPT, Record
+from dynakv.core.store.operations import ScanRecords
 from dynakv.core.topology.keyspace_changes import CreateKeyspace, DropKeyspace
 from dynakv.core.topology.layout import KeyspaceSettings
 from dynakv.node.messages import STORE, Get, Put

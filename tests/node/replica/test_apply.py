@@ -7,8 +7,8 @@ from msgspec.structs import replace
 
 from dynakv import limits
 from dynakv.core.hlc import make_timestamp
-from dynakv.core.record import Record, make_digest, make_record
-from dynakv.core.store.operations import CORRUPT, MergeRecords, MergeRecordsResult
+from dynakv.core.record import CORRUPT, Record, make_digest, make_record
+from dynakv.core.store.operations import MergeRecords, MergeRecordsResult
 from dynakv.node.messages import Listed, Loaded, Outcome, Save, Saved
 from dynakv.node.replica.apply import bounded, cut, joined, page_of, scattered, whole
 from tests.support.cluster import START, Cluster

@@ -4,9 +4,8 @@ from msgspec.structs import replace
 
 from dynakv import limits
 from dynakv.core.hlc import make_timestamp
-from dynakv.core.record import Record, make_record
+from dynakv.core.record import CORRUPT, Record, make_record
 from dynakv.core.store.disk_space import DiskUsage
-from dynakv.core.store.operations import CORRUPT
 from dynakv.node.messages import (
     Answer,
     Ask,

@@ -3,8 +3,7 @@ enough.
 """
 
 from dynakv import limits
-from dynakv.core.record import Record
-from dynakv.core.store.operations import CORRUPT
+from dynakv.core.record import CORRUPT, Record
 from dynakv.core.topology.layout import ConsistencyLevel
 from dynakv.errors import ErrorKind
 from dynakv.node.messages import Get, Load, Loaded, Outcome, Put, Reason, Save

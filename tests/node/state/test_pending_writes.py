@@ -42,7 +42,7 @@ def test_the_marks_of_written_groups_end_once_and_right_before_the_write() -> No
     writes.ask(write(5), ignore)
     writes.ask(write(3, 5, 3), ignore)
     writes.ask(write(3), ignore)
-    names = [f"clean/{KS:016x}/3", f"clean/{KS:016x}/4"]
+    names = [f"merkle_checkpoint/{KS:016x}/3", f"merkle_checkpoint/{KS:016x}/4"]
     assert store.asked == [write(5), PutMetadata({names[0]: None}), write(3, 5, 3), write(3)]
     assert (writes.marked(KS, 3), writes.marked(KS, 4)) == (False, True)
     drop = PurgeRecords(KS, [4], [b"k"], [1])

@@ -3,10 +3,10 @@
 from collections import deque
 
 from dynakv import limits
-from dynakv.core.record import Record, make_record
+from dynakv.core.record import CORRUPT, Record, make_record
 from dynakv.core.store import metadata
 from dynakv.core.store.cache import MISS
-from dynakv.core.store.operations import CORRUPT, MergeRecords, PutMetadata, ScanRecords
+from dynakv.core.store.operations import MergeRecords, PutMetadata, ScanRecords
 from dynakv.core.topology.changes import ChangeRing
 from dynakv.core.topology.layout import Member, NodeId, Replace, decode
 from dynakv.node.messages import Ask, Reason, Save

@@ -3,21 +3,27 @@
 from random import Random
 
 from dynakv.core.raft.messages import MemberId
-from dynakv.core.record import Record, is_intact, make_expiry_record, make_record, make_value_record
+from dynakv.core.record import (
+    CORRUPT,
+    Record,
+    Row,
+    RowKey,
+    is_intact,
+    make_expiry_record,
+    make_record,
+    make_value_record,
+)
 from dynakv.core.statemachine.commands import Put, RaftCommand
 from dynakv.core.statemachine.schema import uninitialized_state
 from dynakv.core.statemachine.write_batch import GroupWrite, RaftWrite
 from dynakv.core.store import metadata, operations
 from dynakv.core.store.operations import (
-    CORRUPT,
     MergeRecords,
     PurgeRecords,
     PutMetadata,
     RaiseClockBound,
     ReadRecords,
     ReadRecordsResult,
-    Row,
-    RowKey,
     ScanRecords,
     WriteOperation,
 )
@@ -155,25 +161,32 @@ def test_a_scan_of_what_is_to_be_dropped_is_bounded_by_the_values() -> None:
 def test_removed_rows_and_facts_are_durable_with_their_transaction() -> None:
     disk = make()
     gone = make_record(b"k", None, 0, 1, 1)
-    commit(disk, merging(gone), PutMetadata({"clean/1": b"a", "clean/2": b"b"}))
-    todo = [PurgeRecords(KEYSPACE, [0], [b"k"], [gone.checksum]), PutMetadata({"clean/1": None})]
+    commit(
+        disk, merging(gone), PutMetadata({"merkle_checkpoint/1": b"a", "merkle_checkpoint/2": b"b"})
+    )
+    todo = [
+        PurgeRecords(KEYSPACE, [0], [b"k"], [gone.checksum]),
+        PutMetadata({"merkle_checkpoint/1": None}),
+    ]
     disk.begin(todo)
     disk.crash(survives=False)
     assert list(disk.rows.values()) == [gone]
-    assert disk.start().metadata == {"clean/1": b"a", "clean/2": b"b"}
+    assert disk.start().metadata == {"merkle_checkpoint/1": b"a", "merkle_checkpoint/2": b"b"}
     disk.begin(todo)
     disk.crash(survives=True)
     assert disk.rows == {}
     remembered = disk.start()
-    assert (remembered.metadata, remembered.empty) == ({"clean/2": b"b"}, False)
+    assert (remembered.metadata, remembered.empty) == ({"merkle_checkpoint/2": b"b"}, False)
 
 
 def test_a_disk_that_is_set_back_has_rows_and_facts_of_the_image_and_a_new_incarnation() -> None:
     disk = make()
-    old = PutMetadata({"cut/1/0": b"old", "clean/1/0": b"leaves", "peer/n2": b"sequence"})
+    old = PutMetadata(
+        {"gc_state/1/0": b"old", "merkle_checkpoint/1/0": b"leaves", "peer/n2": b"sequence"}
+    )
     commit(disk, merging(make_record(b"k", b"1", 0, 1, 7)), old)
     image = disk.image()
-    new = PutMetadata({"cut/1/0": b"new"})
+    new = PutMetadata({"gc_state/1/0": b"new"})
     both = merging(make_record(b"k", b"2", 0, 2, 7), make_record(b"more", b"2", 0, 2, 7))
     commit(disk, both, new, RaiseClockBound(99))
     before = disk.start()
@@ -181,7 +194,7 @@ def test_a_disk_that_is_set_back_has_rows_and_facts_of_the_image_and_a_new_incar
     disk.set_back(image, 8, mark)
     after = disk.start()
     assert {key for _, _, key in disk.rows} == {b"k"}
-    assert after.metadata == {"cut/1/0": b"old", **mark}
+    assert after.metadata == {"gc_state/1/0": b"old", **mark}
     assert disk.recovers(KEYSPACE, 0)
     assert not disk.recovers(KEYSPACE, 1)
     assert (after.incarnation, after.commit_sequence) == (8, 1)

@@ -5,13 +5,12 @@ from dataclasses import replace
 from random import Random
 
 from dynakv import limits
-from dynakv.core.record import make_record
+from dynakv.core.record import RowKey, make_record
 from dynakv.core.store.operations import (
     MergeRecords,
     RaiseClockBound,
     ReadRecords,
     ReadRecordsResult,
-    RowKey,
     ScanRecordsResult,
     WriteOperationResult,
 )

@@ -2,8 +2,8 @@
 
 from dataclasses import replace
 
-from dynakv.core.record import make_record
-from dynakv.core.store.operations import MergeRecords, RowKey
+from dynakv.core.record import RowKey, make_record
+from dynakv.core.store.operations import MergeRecords
 from dynakv.core.topology.layout import NodeId
 from dynakv.sim.env.params import FAULTS, Knobs, draw
 from dynakv.sim.env.time import SECOND

@@ -60,7 +60,7 @@ def test_a_snapshot_holds_what_was_committed_when_it_began_and_no_part_of_later_
 ) -> None:
     async def scenario(store: Store) -> None:
         snapshots = Snapshots(store)
-        await store.commit([puts(500, 2_000), PutMetadata({"cut/1/0": b"fact"})])
+        await store.commit([puts(500, 2_000), PutMetadata({"gc_state/1/0": b"fact"})])
         begun = snapshots.begin("one")
         assert begun.state is SnapshotState.RUNNING
         later = 0
@@ -79,7 +79,7 @@ def test_a_snapshot_holds_what_was_committed_when_it_began_and_no_part_of_later_
         assert 0 <= extra <= 2 * later
         assert {b"%06d" % i for i in range(500)} <= set(keys)
         assert sequence == done.commit_sequence == 1 + extra // 2
-        assert facts == {"cut/1/0": b"fact"}
+        assert facts == {"gc_state/1/0": b"fact"}
         assert done.bytes_done == path.stat().st_size
         assert verified(path) == len(keys)
 
