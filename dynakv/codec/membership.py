@@ -18,7 +18,8 @@ from dynakv.core.gossip.messages import (
     PingReqAck,
     PushPull,
 )
-from dynakv.core.gossip.suspicion import Liveness, MemberState, Rumor
+from dynakv.core.gossip.rumors import Rumor
+from dynakv.core.gossip.suspicion import Liveness, MemberState
 from dynakv.core.store.disk_space import DiskUsage
 from dynakv.errors import PeerError
 from dynakv.node.messages import Beat, Beaten, GossipReply

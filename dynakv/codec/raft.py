@@ -25,7 +25,7 @@ from dynakv.core.raft.messages import (
     MessageType,
     Snapshot,
 )
-from dynakv.core.raft.step import PEER_MESSAGE_TYPES, validate_message
+from dynakv.core.raft.validation import PEER_MESSAGE_TYPES, validate_message
 from dynakv.core.statemachine import commands
 from dynakv.core.statemachine.commands import OperationResult, RaftCommand
 from dynakv.core.statemachine.schema import ReplacementMember

@@ -22,7 +22,7 @@ from dynakv.core.raft.messages import (
     MessageType,
     Snapshot,
 )
-from dynakv.core.raft.step import NUMBER_MAX, PEER_MESSAGE_TYPES
+from dynakv.core.raft.validation import NUMBER_MAX, PEER_MESSAGE_TYPES
 from dynakv.core.statemachine.commands import Put, RaftCommand, encode_all
 from dynakv.core.statemachine.schema import ReplacementMember
 from dynakv.errors import PeerError

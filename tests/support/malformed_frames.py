@@ -22,7 +22,7 @@ from dynakv.core.raft.confchange import (
     encode_change,
 )
 from dynakv.core.raft.messages import Entry, EntryType, MemberId, Message, MessageType
-from dynakv.core.raft.step import PEER_MESSAGE_TYPES
+from dynakv.core.raft.validation import PEER_MESSAGE_TYPES
 from dynakv.core.statemachine.commands import Put as PutOne
 from dynakv.core.statemachine.commands import RaftCommand, encode_all
 from dynakv.errors import PeerError

@@ -35,7 +35,8 @@ from dynakv.api.grpc.convert import check_times, deadline_ms, observed
 from dynakv.api.grpc.handler import FULL, Collector, submit
 from dynakv.codec.topology import level_of
 from dynakv.core.record import Record
-from dynakv.core.statemachine.sessions import OverflowResults, returned_value_bytes
+from dynakv.core.statemachine.overflow import OverflowResults
+from dynakv.core.statemachine.sessions import returned_value_bytes
 from dynakv.core.topology.layout import DEFAULT_KEYSPACE, ConsistencyLevel
 from dynakv.errors import ErrorKind, Failure, UsageError
 from dynakv.interfaces import Inbox

@@ -6,7 +6,8 @@ cluster gets no information and is treated as if it had not responded.
 
 from msgspec import Struct
 
-from dynakv.core.gossip.suspicion import MemberState, Rumor
+from dynakv.core.gossip.rumors import Rumor
+from dynakv.core.gossip.suspicion import MemberState
 
 
 class NodeMeta(Struct, frozen=True, array_like=True, gc=False):

@@ -45,13 +45,12 @@ from dynakv.core.gossip.messages import (
     PingReqAck,
     PushPull,
 )
+from dynakv.core.gossip.rumors import Rumor, RumorQueue
 from dynakv.core.gossip.suspicion import (
     COUNTER_MAX,
     Liveness,
     LocalHealth,
     MemberState,
-    Rumor,
-    RumorQueue,
     Suspicion,
     overrides,
 )

@@ -23,6 +23,102 @@ from dynakv.core.raft.messages import (
 )
 from dynakv.core.raft.tracker import Progress, ProgressState
 
+# --- Proposals -----------------------------------------------------------------------------------
+
+
+def begin_term(member: RaftState) -> None:
+    """Append a new leader's no-op entry. Once it commits, the leader's commit index is up to date."""
+    appended = append_entries(member, (Entry(),))
+    assert appended, "an empty entry must never exceed the limit on uncommitted bytes"
+    broadcast_append(member)
+
+
+def propose(member: RaftState, message: Message) -> Refusal | None:
+    """Append proposed entries to the leader's log and send them to the followers.
+
+    A membership change that is not allowed now is replaced by a no-op entry, so the other entries
+    of the proposal keep their indexes. The result is then CHANGE_REFUSED, although the other
+    entries were appended. With any other refusal, nothing was appended.
+    """
+    assert message.entries, "a proposal must contain at least one entry"
+    if member.id not in member.tracker.progress:
+        return Refusal.NOT_A_MEMBER
+    if member.transferee != NO_MEMBER:
+        return Refusal.TRANSFERRING
+    entries, pending, refused = _filter_conf_changes(member, message.entries)
+    if not append_entries(member, entries):
+        return Refusal.TOO_MUCH_UNCOMMITTED
+    member.pending_conf_index = pending
+    broadcast_append(member)
+    return Refusal.CHANGE_REFUSED if refused else None
+
+
+def append_entries(member: RaftState, entries: Sequence[Entry]) -> bool:
+    """Append entries to the leader's log. Return False if they exceed `uncommitted_bytes_max`.
+
+    Empty entries are always accepted, and so is a proposal of any size if no other payload is
+    uncommitted.
+    """
+    size_bytes = payload_bytes(entries)
+    total_bytes = member.uncommitted_bytes + size_bytes
+    fits = total_bytes <= member.config.uncommitted_bytes_max
+    if not fits and size_bytes and member.uncommitted_bytes:
+        return False
+    member.uncommitted_bytes = total_bytes
+    start = member.log.last + 1
+    last = member.log.append(
+        [Entry(member.term, start + i, e.kind, e.data) for i, e in enumerate(entries)]
+    )
+    # This message is delivered back to the leader once the entries are durable. Only then does the
+    # leader's own copy count towards the quorum.
+    member.send(MessageType.APPEND_RESPONSE, member.id, index=last)
+    return True
+
+
+def reduce_uncommitted_bytes(member: RaftState, entries: Sequence[Entry]) -> None:
+    """Subtract applied entries from the leader's count of uncommitted bytes."""
+    member.uncommitted_bytes = max(0, member.uncommitted_bytes - payload_bytes(entries))
+
+
+def _filter_conf_changes(
+    member: RaftState, entries: Sequence[Entry]
+) -> tuple[list[Entry], int, bool]:
+    """Replace each membership change that is not allowed now by a no-op entry.
+
+    Returns:
+        The resulting entries, the index of the newest pending change, and True if any change was
+        replaced.
+    """
+    allowed = []
+    pending = member.pending_conf_index
+    refused = False
+    for i, entry in enumerate(entries):
+        if entry.kind is not EntryType.NORMAL:
+            if is_conf_change_allowed(member, decode_change(entry.data), pending):
+                pending = member.log.last + i + 1
+            else:
+                refused = True
+                entry = Entry()  # noqa: PLW2901  # replaced by a no-op
+        allowed.append(entry)
+    return allowed, pending, refused
+
+
+def is_conf_change_allowed(member: RaftState, change: ConfChange, pending: int) -> bool:
+    """Return True if the leader may append this membership change now.
+
+    `pending` is the log index of the previous membership change.
+    """
+    if not member.config.validate_changes:
+        return True
+    if pending > member.log.applied:
+        return False
+    if member.config.changes_need_own_commit and not member.committed_in_term:
+        return False
+    return member.tracker.membership.joint == (not change.changes)
+
+
+# --- Appends and heartbeats ----------------------------------------------------------------------
+
 
 def broadcast_append(member: RaftState) -> None:
     """Send each follower its missing entries, or an empty append with the commit index."""
@@ -309,94 +405,3 @@ def _release_deferred_reads(member: RaftState) -> None:
     if member.reads is not None and member.reads.deferred:
         for message in member.reads.take_deferred():
             read_index(member, message)
-
-
-def begin_term(member: RaftState) -> None:
-    """Append a new leader's no-op entry. Once it commits, the leader's commit index is up to date."""
-    appended = append_entries(member, (Entry(),))
-    assert appended, "an empty entry must never exceed the limit on uncommitted bytes"
-    broadcast_append(member)
-
-
-def propose(member: RaftState, message: Message) -> Refusal | None:
-    """Append proposed entries to the leader's log and send them to the followers.
-
-    A membership change that is not allowed now is replaced by a no-op entry, so the other entries
-    of the proposal keep their indexes. The result is then CHANGE_REFUSED, although the other
-    entries were appended. With any other refusal, nothing was appended.
-    """
-    assert message.entries, "a proposal must contain at least one entry"
-    if member.id not in member.tracker.progress:
-        return Refusal.NOT_A_MEMBER
-    if member.transferee != NO_MEMBER:
-        return Refusal.TRANSFERRING
-    entries, pending, refused = _filter_conf_changes(member, message.entries)
-    if not append_entries(member, entries):
-        return Refusal.TOO_MUCH_UNCOMMITTED
-    member.pending_conf_index = pending
-    broadcast_append(member)
-    return Refusal.CHANGE_REFUSED if refused else None
-
-
-def append_entries(member: RaftState, entries: Sequence[Entry]) -> bool:
-    """Append entries to the leader's log. Return False if they exceed `uncommitted_bytes_max`.
-
-    Empty entries are always accepted, and so is a proposal of any size if no other payload is
-    uncommitted.
-    """
-    size_bytes = payload_bytes(entries)
-    total_bytes = member.uncommitted_bytes + size_bytes
-    fits = total_bytes <= member.config.uncommitted_bytes_max
-    if not fits and size_bytes and member.uncommitted_bytes:
-        return False
-    member.uncommitted_bytes = total_bytes
-    start = member.log.last + 1
-    last = member.log.append(
-        [Entry(member.term, start + i, e.kind, e.data) for i, e in enumerate(entries)]
-    )
-    # This message is delivered back to the leader once the entries are durable. Only then does the
-    # leader's own copy count towards the quorum.
-    member.send(MessageType.APPEND_RESPONSE, member.id, index=last)
-    return True
-
-
-def reduce_uncommitted_bytes(member: RaftState, entries: Sequence[Entry]) -> None:
-    """Subtract applied entries from the leader's count of uncommitted bytes."""
-    member.uncommitted_bytes = max(0, member.uncommitted_bytes - payload_bytes(entries))
-
-
-def _filter_conf_changes(
-    member: RaftState, entries: Sequence[Entry]
-) -> tuple[list[Entry], int, bool]:
-    """Replace each membership change that is not allowed now by a no-op entry.
-
-    Returns:
-        The resulting entries, the index of the newest pending change, and True if any change was
-        replaced.
-    """
-    allowed = []
-    pending = member.pending_conf_index
-    refused = False
-    for i, entry in enumerate(entries):
-        if entry.kind is not EntryType.NORMAL:
-            if is_conf_change_allowed(member, decode_change(entry.data), pending):
-                pending = member.log.last + i + 1
-            else:
-                refused = True
-                entry = Entry()  # noqa: PLW2901  # replaced by a no-op
-        allowed.append(entry)
-    return allowed, pending, refused
-
-
-def is_conf_change_allowed(member: RaftState, change: ConfChange, pending: int) -> bool:
-    """Return True if the leader may append this membership change now.
-
-    `pending` is the log index of the previous membership change.
-    """
-    if not member.config.validate_changes:
-        return True
-    if pending > member.log.applied:
-        return False
-    if member.config.changes_need_own_commit and not member.committed_in_term:
-        return False
-    return member.tracker.membership.joint == (not change.changes)

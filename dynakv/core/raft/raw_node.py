@@ -50,76 +50,6 @@ from dynakv.core.raft.messages import (
 )
 
 
-def _storage_append_message(
-    member: RaftState,
-    entries: tuple[Entry, ...],
-    hard_state: HardState | None,
-    snapshot: Snapshot | None,
-) -> Message | None:
-    """Build the STORAGE_APPEND message that persists this state, or None if none is needed."""
-    responses = tuple(member.messages_after_append)
-    if not (entries or hard_state or snapshot or responses):
-        return None
-    local_response = _storage_append_response(member, snapshot)
-    return Message(
-        kind=MessageType.STORAGE_APPEND,
-        to=APPEND_THREAD,
-        sender=member.id,
-        term=hard_state.term if hard_state else 0,
-        vote=hard_state.vote if hard_state else NO_MEMBER,
-        commit=hard_state.commit if hard_state else 0,
-        entries=entries,
-        snapshot=snapshot,
-        responses=(*responses, local_response) if local_response else responses,
-    )
-
-
-def _storage_append_response(member: RaftState, snapshot: Snapshot | None) -> Message | None:
-    """Build the message that the member must receive once its current log is durable.
-
-    The message names the last log entry and the current term, and is ignored if the term has
-    changed when it arrives. A matching index and term would prove nothing in that case, because the
-    entries may have been replaced and then restored while older writes were in progress (the ABA
-    problem).
-
-    While any entry is unstable, this response is attached to every STORAGE_APPEND, even one without
-    entries. A term change always causes another STORAGE_APPEND, whose response replaces the ignored
-    one.
-
-    Return None if there are no unstable entries and no snapshot.
-    """
-    log = member.log
-    if not log.has_unstable and snapshot is None:
-        return None
-    return Message(
-        kind=MessageType.STORAGE_APPEND_RESPONSE,
-        to=member.id,
-        sender=APPEND_THREAD,
-        term=member.term,
-        index=log.last if log.has_unstable else 0,
-        log_term=log.last_term if log.has_unstable else 0,
-        snapshot=snapshot,
-    )
-
-
-def _storage_apply_message(member: RaftState, entries: tuple[Entry, ...]) -> Message:
-    """Build the STORAGE_APPLY message that asks the host to apply committed entries."""
-    return Message(
-        kind=MessageType.STORAGE_APPLY,
-        to=APPLY_THREAD,
-        sender=member.id,
-        entries=entries,
-        responses=(_storage_apply_response(member, entries),),
-    )
-
-
-def _storage_apply_response(member: RaftState, entries: tuple[Entry, ...]) -> Message:
-    """Build the message that the member must receive once these entries are applied."""
-    return Message(
-        kind=MessageType.STORAGE_APPLY_RESPONSE, to=member.id, sender=APPLY_THREAD, entries=entries
-    )
-
-
 class InitialState(Struct, frozen=True):
     """The persisted state from which a member starts."""
 
@@ -464,3 +394,76 @@ class RawNode:
             or member.vote != previous.vote
             or member.log.committed != previous.commit
         )
+
+
+# --- Storage messages ----------------------------------------------------------------------------
+
+
+def _storage_append_message(
+    member: RaftState,
+    entries: tuple[Entry, ...],
+    hard_state: HardState | None,
+    snapshot: Snapshot | None,
+) -> Message | None:
+    """Build the STORAGE_APPEND message that persists this state, or None if none is needed."""
+    responses = tuple(member.messages_after_append)
+    if not (entries or hard_state or snapshot or responses):
+        return None
+    local_response = _storage_append_response(member, snapshot)
+    return Message(
+        kind=MessageType.STORAGE_APPEND,
+        to=APPEND_THREAD,
+        sender=member.id,
+        term=hard_state.term if hard_state else 0,
+        vote=hard_state.vote if hard_state else NO_MEMBER,
+        commit=hard_state.commit if hard_state else 0,
+        entries=entries,
+        snapshot=snapshot,
+        responses=(*responses, local_response) if local_response else responses,
+    )
+
+
+def _storage_append_response(member: RaftState, snapshot: Snapshot | None) -> Message | None:
+    """Build the message that the member must receive once its current log is durable.
+
+    The message names the last log entry and the current term, and is ignored if the term has
+    changed when it arrives. A matching index and term would prove nothing in that case, because the
+    entries may have been replaced and then restored while older writes were in progress (the ABA
+    problem).
+
+    While any entry is unstable, this response is attached to every STORAGE_APPEND, even one without
+    entries. A term change always causes another STORAGE_APPEND, whose response replaces the ignored
+    one.
+
+    Return None if there are no unstable entries and no snapshot.
+    """
+    log = member.log
+    if not log.has_unstable and snapshot is None:
+        return None
+    return Message(
+        kind=MessageType.STORAGE_APPEND_RESPONSE,
+        to=member.id,
+        sender=APPEND_THREAD,
+        term=member.term,
+        index=log.last if log.has_unstable else 0,
+        log_term=log.last_term if log.has_unstable else 0,
+        snapshot=snapshot,
+    )
+
+
+def _storage_apply_message(member: RaftState, entries: tuple[Entry, ...]) -> Message:
+    """Build the STORAGE_APPLY message that asks the host to apply committed entries."""
+    return Message(
+        kind=MessageType.STORAGE_APPLY,
+        to=APPLY_THREAD,
+        sender=member.id,
+        entries=entries,
+        responses=(_storage_apply_response(member, entries),),
+    )
+
+
+def _storage_apply_response(member: RaftState, entries: tuple[Entry, ...]) -> Message:
+    """Build the message that the member must receive once these entries are applied."""
+    return Message(
+        kind=MessageType.STORAGE_APPLY_RESPONSE, to=member.id, sender=APPLY_THREAD, entries=entries
+    )

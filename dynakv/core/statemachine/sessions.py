@@ -14,8 +14,7 @@ that a retry never carries a later issue time than an attempt that may have been
 """
 
 from bisect import insort
-from collections.abc import Hashable
-from typing import Final, Generic, TypeVar
+from typing import Final
 
 from msgspec import Struct, msgpack
 
@@ -29,50 +28,6 @@ from dynakv.core.statemachine.commands import (
     RaftCommand,
     SessionExpired,
 )
-
-KeyT = TypeVar("KeyT", bound=Hashable)
-ResultsT = TypeVar("ResultsT")
-
-
-class OverflowResults(Generic[KeyT, ResultsT]):
-    """A buffer of results that did not fit in a response, keyed by the request that fetches them."""
-
-    __slots__ = ("_bytes", "_items", "last_serial")
-
-    def __init__(self) -> None:
-        """Create an empty buffer."""
-        # Each value is (serial number, size in bytes, results). The oldest item comes first.
-        self._items: dict[KeyT, tuple[int, int, ResultsT]] = {}
-        self._bytes = 0
-        self.last_serial = 0  # the serial number of the newest item
-
-    def __len__(self) -> int:
-        """Return the number of buffered items."""
-        return len(self._items)
-
-    def put(self, key: KeyT, results: ResultsT, size_bytes: int) -> None:
-        """Store results under `key`, replacing earlier ones, and evict old items if over the limit."""
-        self.take(key)
-        self.last_serial += 1
-        self._items[key] = self.last_serial, size_bytes, results
-        self._bytes += size_bytes
-        while self._bytes > limits.RAFT_HELD_BYTES_MAX:
-            self.take(next(iter(self._items)))
-
-    def take(self, key: KeyT) -> ResultsT | None:
-        """Remove and return the results stored under `key`, or None if there are none."""
-        item = self._items.pop(key, None)
-        if item is None:
-            return None
-        _, size_bytes, results = item
-        self._bytes -= size_bytes
-        return results
-
-    def expire_up_to(self, serial: int) -> None:
-        """Remove all items with a serial number up to `serial`. This scans the whole buffer."""
-        for key in [key for key, item in self._items.items() if item[0] <= serial]:
-            self.take(key)
-
 
 # A request's sequence number and its results. The results are empty if they were evicted.
 StoredOutcome = tuple[int, tuple[OperationResult, ...]]

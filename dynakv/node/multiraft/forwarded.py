@@ -6,7 +6,8 @@ from functools import partial
 from dynakv import limits
 from dynakv.core.record import Record
 from dynakv.core.statemachine.commands import OperationResult, RaftCommand
-from dynakv.core.statemachine.sessions import OverflowResults, returned_value_bytes
+from dynakv.core.statemachine.overflow import OverflowResults
+from dynakv.core.statemachine.sessions import returned_value_bytes
 from dynakv.node.messages import Failed, PeerReply, Reason
 from dynakv.node.messages.raft import (
     Forward,

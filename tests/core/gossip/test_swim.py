@@ -19,7 +19,8 @@ from dynakv.core.gossip.messages import (
     PingReqAck,
     PushPull,
 )
-from dynakv.core.gossip.suspicion import Liveness, MemberState, Rumor
+from dynakv.core.gossip.rumors import Rumor
+from dynakv.core.gossip.suspicion import Liveness, MemberState
 from dynakv.core.gossip.swim import GossipIntervals, ResponseCallback, Swim
 
 CLUSTER = 7

@@ -10,7 +10,7 @@ from functools import partial
 import pytest
 from msgspec import structs
 
-from dynakv.core.raft import election, leader, quorum, reconfigure, step
+from dynakv.core.raft import leader, quorum, reconfigure, step
 from dynakv.core.raft.log import RaftLog
 from dynakv.core.raft.member import RaftState
 from dynakv.core.raft.messages import EMPTY_CONF_STATE, NO_MEMBER, Message, MessageType
@@ -98,7 +98,7 @@ def change_before_own_commit(patch: pytest.MonkeyPatch) -> Callable[[int], Clust
         member.pending_conf_index = 0
         original(member)
 
-    patch.setattr(election.proposals, "begin_term", begin_term)
+    patch.setattr(leader, "begin_term", begin_term)
 
     class CheckedCluster(Cluster):
         """Restores the real `committed_in_term` while the invariants are checked."""

@@ -1,83 +1,79 @@
-"""Messages that no member says are told from those that members do say."""
+"""Tests of term comparison and message dispatch (dissertation, section 3.3)."""
 
 import pytest
-from msgspec.structs import replace
 
-from dynakv.core.raft.messages import (
-    APPLY_THREAD,
-    LOCAL_TYPES,
-    NO_MEMBER,
-    ConfState,
-    Entry,
-    MemberId,
-    Message,
-    MessageType,
-    Snapshot,
-)
-from dynakv.core.raft.step import NUMBER_MAX, PEER_MESSAGE_TYPES, validate_message
-from tests.core.raft.cluster import Cluster
-from tests.core.raft.group import ids
+from dynakv.core.raft.member import Role
+from dynakv.core.raft.messages import Message, MessageType
+from tests.core.raft.group import ids, make_group, make_node
 
-ONE, TWO = ids(1, 2)
-APPEND = Message(MessageType.APPEND, ONE, TWO, 5, 2, 9, (Entry(2, 10), Entry(5, 11)))
-SNAPSHOT = Message(
-    MessageType.SNAPSHOT, ONE, TWO, 5, snapshot=Snapshot(9, 2, ConfState((ONE, TWO)))
-)
+ONE, TWO, THREE = ids(1, 2, 3)
 
 
-class ValidatingCluster(Cluster):
-    """A cluster that validates every message its members send, and records the message types."""
-
-    def __init__(self, seed: int) -> None:
-        self.kinds: dict[MessageType, None] = {}
-        super().__init__(seed)
-
-    def _send(self, process: object, messages: list[Message]) -> None:
-        for message in messages:
-            if message.kind not in (
-                MessageType.PROPOSE,
-                MessageType.READ_INDEX,
-                MessageType.READ_INDEX_RESPONSE,
-            ):
-                self.kinds[message.kind] = None
-                assert validate_message(message) is None, message
-        super()._send(process, messages)  # type: ignore[arg-type]
+@pytest.mark.parametrize("kind", [MessageType.APPEND, MessageType.HEARTBEAT])
+def test_a_leader_follows_the_leader_of_a_higher_term(kind: MessageType) -> None:
+    node = make_group(1, 2, 3).nodes[1]
+    node.step(Message(kind, ONE, TWO, term=9))
+    assert (node.member.term, node.member.role, node.member.lead) == (9, Role.FOLLOWER, TWO)
 
 
-def test_messages_from_correct_members_pass_validation() -> None:
-    sent_types: set[MessageType] = set()
-    for seed in range(12):
-        cluster = ValidatingCluster(seed)
-        for _ in range(1_500):
-            cluster.step()
-        sent_types |= {*cluster.kinds}
-    assert sent_types == PEER_MESSAGE_TYPES
-    assert not PEER_MESSAGE_TYPES & LOCAL_TYPES
+def test_an_old_leader_learns_of_the_term_from_a_follower() -> None:
+    node = make_node(2)
+    node.step(Message(MessageType.HEARTBEAT, TWO, ONE, term=5))
+    node.ready()
+    node.advance()
+    node.step(Message(MessageType.APPEND, TWO, THREE, term=3))
+    (reply,) = node.ready().messages
+    assert (reply.kind, reply.to, reply.term, reply.index) == (
+        MessageType.APPEND_RESPONSE,
+        THREE,
+        5,
+        0,
+    )
+    assert node.member.lead == ONE
 
 
-@pytest.mark.parametrize(
-    ("message", "words"),
-    [
-        (replace(APPEND, sender=NO_MEMBER), "from member 0 to 1"),
-        (replace(APPEND, to=APPLY_THREAD), "member IDs must be 1 to"),
-        (replace(APPEND, term=NUMBER_MAX + 1), "the maximum is 4611686018427387904"),
-        (replace(APPEND, term=0), "without a term"),
-        (replace(APPEND, index=8), "entry index 10 where 9 was"),
-        (replace(APPEND, entries=(Entry(2, 10), Entry(2, 12))), "index 12 where 11 was"),
-        (replace(APPEND, entries=(Entry(3, 10), Entry(2, 11))), "term 2: expected 3 to 5"),
-        (replace(APPEND, term=4), "an entry of term 5: expected 2 to 4"),
-        (replace(APPEND, kind=MessageType.HEARTBEAT), "type HEARTBEAT with 2 entries"),
-        (replace(APPEND, kind=MessageType.SNAPSHOT), "type SNAPSHOT without a snapshot"),
-        (replace(SNAPSHOT, kind=MessageType.APPEND), "type APPEND with a snapshot"),
-        (replace(SNAPSHOT, snapshot=Snapshot(0, 1, ConfState((ONE,)))), "snapshot at index 0"),
-        (replace(SNAPSHOT, snapshot=Snapshot(9, 6, ConfState((ONE,)))), "of term 6 in term 5"),
-        (
-            replace(SNAPSHOT, snapshot=Snapshot(9, 2, ConfState((ONE,), (), (MemberId(1),)))),
-            "an invalid configuration",
-        ),
-    ],
-)
-def test_validation_describes_the_defect(message: Message, words: str) -> None:
-    assert validate_message(APPEND) is None
-    assert validate_message(SNAPSHOT) is None
-    assert words in (validate_message(message) or "")
+def test_votes_and_responses_from_an_old_term_are_ignored() -> None:
+    node = make_group(1, 2, 3).nodes[1]
+    for kind in (
+        MessageType.VOTE,
+        MessageType.APPEND_RESPONSE,
+        MessageType.HEARTBEAT_RESPONSE,
+        MessageType.SNAPSHOT,
+    ):
+        node.step(Message(kind, ONE, TWO, term=1, index=99))
+    assert not node.has_ready()
+
+
+def test_a_pre_vote_from_an_old_term_gets_a_rejection() -> None:
+    node = make_group(1, 2, 3).nodes[2]
+    node.step(Message(MessageType.PRE_VOTE, TWO, THREE, term=1))
+    (reply,) = node.ready().messages
+    assert (reply.kind, reply.reject, reply.term) == (MessageType.PRE_VOTE_RESPONSE, True, 2)
+
+
+def test_a_candidate_yields_to_the_leader_of_its_term() -> None:
+    node = make_node(1, pre_vote=False)
+    node.campaign()
+    node.step(Message(MessageType.APPEND, ONE, TWO, term=2, index=1, log_term=1))
+    assert (node.member.role, node.member.lead) == (Role.FOLLOWER, TWO)
+
+
+def test_ticks_trigger_elections_and_heartbeats() -> None:
+    node = make_node(1, (1,))
+    for _ in range(20):
+        node.tick()
+        while node.has_ready():
+            node.ready()
+            node.advance()
+    assert node.member.role is Role.LEADER
+    g = make_group(1, 2)
+    g.nodes[1].tick()
+    g.stabilize()
+    assert MessageType.HEARTBEAT in g.take_sent_types()
+
+
+def test_forget_leader_ends_the_lease() -> None:
+    node = make_group(1, 2, 3).nodes[2]
+    assert node.member.in_lease
+    node.forget_leader()
+    assert not node.member.in_lease

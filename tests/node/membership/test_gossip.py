@@ -2,7 +2,8 @@
 
 from dynakv import limits
 from dynakv.core.gossip.messages import Ack, NodeMeta, Ping, PushPull
-from dynakv.core.gossip.suspicion import Liveness, MemberState, Rumor
+from dynakv.core.gossip.rumors import Rumor
+from dynakv.core.gossip.suspicion import Liveness, MemberState
 from dynakv.core.gossip.swim import GossipIntervals
 from dynakv.node.membership.gossip import scaled
 from dynakv.node.messages import CONTROL, Ask, Failed, Reason
