@@ -10,22 +10,22 @@ from typing import Protocol
 
 from dynakv.core.gossip.reachability import MemberView
 from dynakv.core.topology.layout import Layout
-from dynakv.node.messages import ClientMessage, ClientReply, Header, PeerMessage, PeerReply
-from dynakv.node.state.tasks import TaskFigures
-from dynakv.node.status import Figures, RaftFigures, SnapshotFigures, StoreFigures
+from dynakv.node.messages import ClientRequest, ClientResponse, Header, PeerRequest, PeerResponse
+from dynakv.node.state.tasks import TaskStatus
+from dynakv.node.status import RaftStatus, ServerStatus, SnapshotStatus, StoreStats
 
 
 class Inbox(Protocol):
     """Where messages enter the node."""
 
-    def client(self, message: ClientMessage, answer: Callable[[ClientReply], None]) -> bool:
+    def client(self, message: ClientRequest, answer: Callable[[ClientResponse], None]) -> bool:
         """Queue a client's message; `answer` gets each part of the reply. False: queue full."""
 
     def peer(
         self,
         sender: str,
-        message: PeerMessage,
-        answer: Callable[[PeerReply], None],
+        message: PeerRequest,
+        answer: Callable[[PeerResponse], None],
         timeout_ms: int = 0,
     ) -> bool:
         """Queue a peer's ask; `answer` gets exactly one reply. False: queue full.
@@ -39,7 +39,7 @@ class Inbox(Protocol):
         False: the sender is no member of this cluster; nothing of the frame may be used.
         """
 
-    def replied(self, call: int, reply: PeerReply) -> None:
+    def replied(self, call: int, reply: PeerResponse) -> None:
         """Queue the one reply to an ask that the node had handed out under `call`."""
 
     def header(self) -> Header:
@@ -54,7 +54,7 @@ class Inbox(Protocol):
     def member_views(self) -> dict[str, MemberView]:
         """Return what this node believes of each member, itself included."""
 
-    def tasks(self) -> tuple[list[TaskFigures], bool]:
+    def tasks(self) -> tuple[list[TaskStatus], bool]:
         """Return what the node works on beside its requests, and whether repair is paused."""
 
     def repair(self, keyspace_id: int | None, group: int | None) -> list[int]:
@@ -66,10 +66,10 @@ class Inbox(Protocol):
     def pause_repair(self, *, paused: bool) -> None:
         """Stop or resume what is compared in the background."""
 
-    def figures(self) -> Figures:
+    def figures(self) -> ServerStatus:
         """Return what the node knows of itself."""
 
-    def raft_figures(self) -> list[RaftFigures]:
+    def raft_figures(self) -> list[RaftStatus]:
         """Return what the node knows of its Raft groups, sorted by keyspace and group."""
 
     def take_leadership(self, keyspace_id: int, group: int) -> str:
@@ -78,17 +78,17 @@ class Inbox(Protocol):
     def rebalance_leaders(self, keyspace_id: int | None) -> int:
         """Hand over the Raft groups that others should lead; how many they are."""
 
-    async def store_figures(self) -> StoreFigures:
+    async def store_figures(self) -> StoreStats:
         """Return how much lies on disk; a disk may hang. Raises StorageError."""
 
 
 class SnapshotKeeper(Protocol):
     """The snapshots of this node (`storage/snapshot/service.py`)."""
 
-    def begin(self, name: str) -> SnapshotFigures:
+    def begin(self, name: str) -> SnapshotStatus:
         """Begin one. Raises UsageError, RefusedError, StorageError."""
 
-    async def listed(self) -> list[SnapshotFigures]:
+    async def listed(self) -> list[SnapshotStatus]:
         """Return all. Raises StorageError."""
 
     async def delete(self, name: str) -> None:

@@ -251,7 +251,7 @@ SCRUB_EVERY_MS: Final = 30 * 24 * 3600 * 1000  # every row is read and verified 
 MINORITY_KEYS_MAX: Final = 64  # of a page that other replicas are asked about: each with its value
 ALARM_MS: Final = 60_000  # between two reports of the same trouble; what comes between is counted
 ALARM_KEY_BYTES_MAX: Final = 64  # of a key, in such a report or a refusal
-HEAL_LOOKS: Final = 8  # for damaged rows that may be healed, per `heal_after_ms`
+HEAL_LOOKS: Final = 8  # for damaged rows that may be healed, per `corruption_repair_delay_ms`
 HEALED_KEYS_MAX: Final = 64  # of one look
 TASKS_ENDED_MAX: Final = 64  # of a kind are still shown
 

@@ -17,7 +17,7 @@ from dynakv.core.statemachine.commands import RaftCommand
 from dynakv.core.statemachine.schema import GroupState, ReplacementMember
 from dynakv.core.statemachine.sessions import ClientSession
 from dynakv.core.topology.layout import Layout
-from dynakv.node.messages import PROTOCOL_VERSION, Header, PeerMessage, PeerReply
+from dynakv.node.messages import PROTOCOL_VERSION, Header, PeerRequest, PeerResponse
 from dynakv.storage.schema import FORMAT
 
 # travels as bytes, and is on disk
@@ -51,7 +51,7 @@ def described(*types: object) -> str:
 @pytest.mark.parametrize(
     ("number", "known", "types"),
     [
-        ("PROTOCOL_VERSION", (2, "7bc11c7f2409b3ef"), (Header, PeerMessage, PeerReply, *LOGGED)),
+        ("PROTOCOL_VERSION", (2, "7bc11c7f2409b3ef"), (Header, PeerRequest, PeerResponse, *LOGGED)),
         ("FORMAT", (4, "065340a0dc075520"), (*LOGGED, GroupState, ClientSession)),
     ],
 )

@@ -42,41 +42,41 @@ from dynakv.core.gossip.messages import Ping, PingReq, PushPull
 from dynakv.errors import PeerError
 from dynakv.node.messages import (
     PROTOCOL_VERSION,
-    Beat,
-    Beaten,
-    Failed,
-    GossipReply,
+    FailureReason,
+    GossipResponse,
     Header,
-    LayoutReply,
-    Load,
-    Loaded,
-    Outcome,
-    PeerMessage,
-    PeerReply,
-    Reason,
-    Save,
-    Saved,
-    Scan,
-    Scanned,
+    KeyStatus,
+    PeerFailure,
+    PeerHeartbeatRequest,
+    PeerHeartbeatResponse,
+    PeerRequest,
+    PeerResponse,
+    ReplicaReadRequest,
+    ReplicaReadResponse,
+    ReplicaScanRequest,
+    ReplicaScanResponse,
+    ReplicaWriteRequest,
+    ReplicaWriteResponse,
+    TopologyResponse,
 )
 from dynakv.node.messages.raft import (
-    FetchSnapshot,
-    Forward,
-    ForwardRead,
-    ForwardScan,
-    RaftJoin,
-    RaftReply,
-    RaftStep,
+    ForwardProposeRequest,
+    ForwardReadRequest,
+    ForwardScanRequest,
+    RaftBatchRequest,
+    RaftJoinRequest,
+    RaftResponse,
+    SnapshotChunkRequest,
 )
 from dynakv.node.messages.topology import (
-    AdoptLayout,
-    ChangeLayout,
-    FetchLayout,
-    LayoutAdopted,
-    LayoutChanged,
-    LayoutFetched,
-    MovesTold,
-    TellMoves,
+    FetchLayoutRequest,
+    FetchLayoutResponse,
+    ProposeLayoutRequest,
+    ProposeLayoutResponse,
+    PushLayoutRequest,
+    PushLayoutResponse,
+    RebalanceStatusRequest,
+    RebalanceStatusResponse,
 )
 from dynakv.v1 import node_internal_pb2 as pb
 
@@ -86,12 +86,12 @@ _REPLIES: Final = bytes([pb.Frame.REPLIES_FIELD_NUMBER << 3 | 2])
 _CALL: Final = bytes([pb.Reply.CALL_FIELD_NUMBER << 3])  # ... a number
 _SAVED: Final = pb.Reply(saved=pb.Saved()).SerializeToString()
 
-_OUTCOMES_OUT: Final[dict[Outcome, pb.Outcome]] = {
-    outcome: getattr(pb, f"OUTCOME_{outcome.name}") for outcome in Outcome
+_OUTCOMES_OUT: Final[dict[KeyStatus, pb.Outcome]] = {
+    outcome: getattr(pb, f"OUTCOME_{outcome.name}") for outcome in KeyStatus
 }
 _OUTCOMES_IN: Final = {int(wire): outcome for outcome, wire in _OUTCOMES_OUT.items()}
-_REASONS_OUT: Final[dict[Reason, pb.Reason]] = {
-    reason: getattr(pb, f"REASON_{reason.name}") for reason in Reason
+_REASONS_OUT: Final[dict[FailureReason, pb.Reason]] = {
+    reason: getattr(pb, f"REASON_{reason.name}") for reason in FailureReason
 }
 _REASONS_IN: Final = {int(wire): reason for reason, wire in _REASONS_OUT.items()}
 
@@ -103,8 +103,8 @@ class Frame(Struct, frozen=True, gc=False):
     """
 
     header: Header
-    asks: list[tuple[int, PeerMessage | None]]
-    replies: list[tuple[int, PeerReply]]
+    asks: list[tuple[int, PeerRequest | None]]
+    replies: list[tuple[int, PeerResponse]]
     timeouts_ms: list[int]  # what the sender gives each ask
 
 
@@ -117,7 +117,7 @@ def frame(header: Header, parts: Iterable[bytes] = ()) -> bytes:
     return b"".join((head, *parts))
 
 
-def ask_part(call: int, timeout_ms: int, message: PeerMessage) -> bytes:
+def ask_part(call: int, timeout_ms: int, message: PeerRequest) -> bytes:
     """Return an ask as a part of a frame. About 0.2 us per record."""
     return ask_part_of(call, timeout_ms, ask_body(message))
 
@@ -128,38 +128,50 @@ def ask_part_of(call: int, timeout_ms: int, body: bytes) -> bytes:
     return b"".join((_ASKS, _varint(len(head) + len(body)), head, body))
 
 
-def ask_body(message: PeerMessage) -> bytes:
+def ask_body(message: PeerRequest) -> bytes:
     """Return the part of an ask that says what is asked, the same for every peer."""
     ask = pb.Ask()
     match message:
-        case Save():
+        case ReplicaWriteRequest():
             save = ask.save
             save.keyspace = message.keyspace
             save.epoch = message.epoch
             save.previous = message.previous
-            save.heals = message.heals
-            save.former = message.former
+            save.heals = message.repairs_corruption
+            save.former = message.from_former_replica
             save.SetInParent()
-            if message.floors is not None:
-                save.floors.extend(message.floors)
+            if message.watermarks is not None:
+                save.floors.extend(message.watermarks)
             fill_records(save.records, message.records)
-        case Load():
+        case ReplicaReadRequest():
             load = ask.load
             load.keyspace = message.keyspace
             load.epoch = message.epoch
             load.keys.extend(message.keys)
             load.digests = message.digests
-            load.repairs = message.repairs
+            load.repairs = message.for_repair
             load.SetInParent()
-        case Scan():
+        case ReplicaScanRequest():
             _fill_scan(ask.scan, message)
-        case Beat():
+        case PeerHeartbeatRequest():
             membership.fill_beat(ask.beat, message)
         case Ping() | PingReq() | PushPull():
             membership.fill_gossip_ask(ask, message)
-        case RaftStep() | RaftJoin() | Forward() | ForwardRead() | ForwardScan() | FetchSnapshot():
+        case (
+            RaftBatchRequest()
+            | RaftJoinRequest()
+            | ForwardProposeRequest()
+            | ForwardReadRequest()
+            | ForwardScanRequest()
+            | SnapshotChunkRequest()
+        ):
             fill_raft_ask(ask, message)
-        case ChangeLayout() | AdoptLayout() | FetchLayout() | TellMoves():
+        case (
+            ProposeLayoutRequest()
+            | PushLayoutRequest()
+            | FetchLayoutRequest()
+            | RebalanceStatusRequest()
+        ):
             topology.fill_layout_ask(ask, message)
         case _:
             fill_repair_ask(ask, message)
@@ -178,38 +190,42 @@ def _varint(number: int) -> bytes:
     return bytes(out)
 
 
-def reply_part(call: int, reply: PeerReply) -> bytes:
+def reply_part(call: int, reply: PeerResponse) -> bytes:
     """Return a reply as a part of a frame. About 0.2 us per record."""
-    if isinstance(reply, Saved) and reply.outcomes is None and reply.before is None:
+    if (
+        isinstance(reply, ReplicaWriteResponse)
+        and reply.statuses is None
+        and reply.previous is None
+    ):
         head = _CALL + _varint(call)  # what most replies are
         return b"".join((_REPLIES, _varint(len(head) + len(_SAVED)), head, _SAVED))
     return _reply_part(call, reply)
 
 
-def _reply_part(call: int, reply: PeerReply) -> bytes:
+def _reply_part(call: int, reply: PeerResponse) -> bytes:
     whole = pb.Frame()
     out = whole.replies.add(call=call)
     match reply:
-        case Saved():
+        case ReplicaWriteResponse():
             out.saved.SetInParent()
             fill_saved(out.saved, reply)
-        case Loaded():
+        case ReplicaReadResponse():
             out.loaded.SetInParent()
-            if reply.outcomes is not None:
-                out.loaded.outcomes.extend([_OUTCOMES_OUT[outcome] for outcome in reply.outcomes])
-            if reply.floors is not None:
-                out.loaded.floors.extend(reply.floors)
+            if reply.statuses is not None:
+                out.loaded.outcomes.extend([_OUTCOMES_OUT[outcome] for outcome in reply.statuses])
+            if reply.watermarks is not None:
+                out.loaded.floors.extend(reply.watermarks)
             fill_records(out.loaded.records, reply.records)
-        case Beaten():
+        case PeerHeartbeatResponse():
             membership.fill_beaten(out.beaten, reply)
-        case Scanned():
+        case ReplicaScanResponse():
             out.scanned.SetInParent()
             fill_records(out.scanned.records, reply.records)
             if reply.next is not None:
                 out.scanned.next = reply.next
-            if reply.floors is not None:
-                out.scanned.floors.extend(reply.floors)
-        case Failed():
+            if reply.watermarks is not None:
+                out.scanned.floors.extend(reply.watermarks)
+        case PeerFailure():
             out.failed.reason = to_reason(reply)
         case _:
             _fill_further(out, reply)
@@ -217,14 +233,14 @@ def _reply_part(call: int, reply: PeerReply) -> bytes:
 
 
 def _fill_further(
-    out: pb.Reply, reply: GossipReply | RepairReply | LayoutReply | RaftReply
+    out: pb.Reply, reply: GossipResponse | RepairReply | TopologyResponse | RaftResponse
 ) -> None:
     """Write a reply whose kind has a file of its own."""
-    if isinstance(reply, LayoutReply):
+    if isinstance(reply, TopologyResponse):
         topology.fill_layout_reply(out, reply)
     elif isinstance(reply, RepairReply):
         fill_repair_reply(out, reply)
-    elif isinstance(reply, GossipReply):
+    elif isinstance(reply, GossipResponse):
         membership.fill_gossip_reply(out, reply)
     else:
         fill_raft_reply(out, reply)
@@ -240,25 +256,25 @@ def to_header(header: Header) -> pb.Header:
         commit_sequence=header.commit_sequence,
         epoch=header.epoch,
         hlc=header.hlc,
-        life=header.life,
+        life=header.run_id,
     )
 
 
-def fill_saved(out: pb.Saved, saved: Saved) -> None:
+def fill_saved(out: pb.Saved, saved: ReplicaWriteResponse) -> None:
     """Write a reply to a Save into its wire form."""
-    if saved.outcomes is not None:
-        out.outcomes.extend([_OUTCOMES_OUT[outcome] for outcome in saved.outcomes])
-    if saved.before is not None:
+    if saved.statuses is not None:
+        out.outcomes.extend([_OUTCOMES_OUT[outcome] for outcome in saved.statuses])
+    if saved.previous is not None:
         out.before.SetInParent()
-        fill_records(out.before, saved.before)
+        fill_records(out.before, saved.previous)
 
 
-def to_reason(failed: Failed) -> pb.Reason:
+def to_reason(failed: PeerFailure) -> pb.Reason:
     """Return the wire form of why an ask failed."""
     return _REASONS_OUT[failed.reason]
 
 
-def _fill_scan(out: pb.Scan, scan: Scan) -> None:
+def _fill_scan(out: pb.Scan, scan: ReplicaScanRequest) -> None:
     out.keyspace = scan.keyspace
     out.epoch = scan.epoch
     out.groups.extend(scan.groups)
@@ -286,7 +302,7 @@ def decode_frame(raw: bytes) -> Frame:
         return Frame(
             header,
             [(ask.call, None) for ask in whole.asks],
-            [(reply.call, Failed(Reason.BROKEN)) for reply in whole.replies],
+            [(reply.call, PeerFailure(FailureReason.CONNECTION_LOST)) for reply in whole.replies],
             [ask.timeout_ms for ask in whole.asks],
         )
     return Frame(
@@ -319,21 +335,23 @@ def header_of(header: pb.Header) -> Header:
     )
 
 
-def save_of(save: pb.Save) -> Save:
+def save_of(save: pb.Save) -> ReplicaWriteRequest:
     """Return a Save. Raises PeerError where its columns do not fit together."""
     records = present_of(save.records)
     floors = floors_of(save.floors, len(records))
     flags = save.previous, save.heals, floors, save.former
-    return Save(save.keyspace, save.epoch, records, *flags)
+    return ReplicaWriteRequest(save.keyspace, save.epoch, records, *flags)
 
 
-def _message_of(ask: pb.Ask) -> PeerMessage | None:
+def _message_of(ask: pb.Ask) -> PeerRequest | None:
     match ask.WhichOneof("kind"):
         case "save":
             return save_of(ask.save)
         case "load":
             load = ask.load
-            return Load(load.keyspace, load.epoch, load.keys[:], load.digests, load.repairs)
+            return ReplicaReadRequest(
+                load.keyspace, load.epoch, load.keys[:], load.digests, load.repairs
+            )
         case "scan":
             return _scan_of(ask.scan)
         case "beat":
@@ -343,34 +361,36 @@ def _message_of(ask: pb.Ask) -> PeerMessage | None:
             return found or raft_message_of(kind, ask) or membership.gossip_message_of(kind, ask)
 
 
-def _reply_of(reply: pb.Reply) -> PeerReply:
+def _reply_of(reply: pb.Reply) -> PeerResponse:
     match reply.WhichOneof("kind"):
         case "saved":
             saved = reply.saved
             before = records_of(saved.before) if saved.HasField("before") else None
-            return Saved(_outcomes_of(saved.outcomes), before)
+            return ReplicaWriteResponse(_outcomes_of(saved.outcomes), before)
         case "loaded":
             loaded = reply.loaded
             records = records_of(loaded.records)
             floors = floors_of(loaded.floors, len(records))
-            return Loaded(_outcomes_of(loaded.outcomes), records, floors)
+            return ReplicaReadResponse(_outcomes_of(loaded.outcomes), records, floors)
         case "scanned":
             scanned = reply.scanned
             further = scanned.next if scanned.HasField("next") else None
-            return Scanned(present_of(scanned.records), further, scanned.floors[:] or None)
+            return ReplicaScanResponse(
+                present_of(scanned.records), further, scanned.floors[:] or None
+            )
         case "beaten":
             return membership.beaten_of(reply.beaten)
         case "failed":
             # A reason newer than this node promises nothing.
-            return Failed(_REASONS_IN.get(reply.failed.reason, Reason.BROKEN))
+            return PeerFailure(_REASONS_IN.get(reply.failed.reason, FailureReason.CONNECTION_LOST))
         case kind:
             kept = repair_reply_of(kind, reply) or topology.layout_reply_of(kind, reply)
             said = raft_reply_of(kind, reply) or membership.gossip_reply_of(kind, reply)
-            return kept or said or Failed(Reason.BROKEN)
+            return kept or said or PeerFailure(FailureReason.CONNECTION_LOST)
 
 
-def _scan_of(scan: pb.Scan) -> Scan:
-    return Scan(
+def _scan_of(scan: pb.Scan) -> ReplicaScanRequest:
+    return ReplicaScanRequest(
         scan.keyspace,
         scan.epoch,
         scan.groups[:],
@@ -382,27 +402,37 @@ def _scan_of(scan: pb.Scan) -> Scan:
     )
 
 
-def _outcomes_of(outcomes: Iterable[int]) -> list[Outcome] | None:
+def _outcomes_of(outcomes: Iterable[int]) -> list[KeyStatus] | None:
     try:
         return [_OUTCOMES_IN[outcome] for outcome in outcomes] or None
     except KeyError as error:
         raise PeerError(f"a peer answers outcome {error}, which this node does not know") from error
 
 
-def fits(message: object, reply: PeerReply) -> bool:
+def fits(message: object, reply: PeerResponse) -> bool:
     """Say whether the reply is of the ask's kind and has as many entries as it."""
     match message, reply:
-        case Save(), Saved():
+        case ReplicaWriteRequest(), ReplicaWriteResponse():
             count = len(message.records)
-            return _parallel(reply.outcomes, count) and _parallel(reply.before, count)
-        case Load(), Loaded():
+            return _parallel(reply.statuses, count) and _parallel(reply.previous, count)
+        case ReplicaReadRequest(), ReplicaReadResponse():
             count = len(message.keys)
-            return _parallel(reply.outcomes, count) and len(reply.records) == count
-        case (Scan(), Scanned()) | (Beat(), Beaten()) | (_, Failed()):
+            return _parallel(reply.statuses, count) and len(reply.records) == count
+        case (
+            (ReplicaScanRequest(), ReplicaScanResponse())
+            | (PeerHeartbeatRequest(), PeerHeartbeatResponse())
+            | (_, PeerFailure())
+        ):
             return True
-        case (ChangeLayout(), LayoutChanged()) | (AdoptLayout(), LayoutAdopted()):
+        case (ProposeLayoutRequest(), ProposeLayoutResponse()) | (
+            PushLayoutRequest(),
+            PushLayoutResponse(),
+        ):
             return True
-        case (FetchLayout(), LayoutFetched()) | (TellMoves(), MovesTold()):
+        case (FetchLayoutRequest(), FetchLayoutResponse()) | (
+            RebalanceStatusRequest(),
+            RebalanceStatusResponse(),
+        ):
             return True
         case _:
             return any(kind(message, reply) for kind in (fits_repair, fits_raft, fits_gossip))

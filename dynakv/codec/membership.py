@@ -22,28 +22,28 @@ from dynakv.core.gossip.rumors import Rumor
 from dynakv.core.gossip.suspicion import Liveness, MemberState
 from dynakv.core.store.disk_space import DiskUsage
 from dynakv.errors import PeerError
-from dynakv.node.messages import Beat, Beaten, GossipReply
+from dynakv.node.messages import GossipResponse, PeerHeartbeatRequest, PeerHeartbeatResponse
 from dynakv.v1 import node_internal_pb2 as pb
 from dynakv.v1 import ring_pb2
 
 
-def fill_beat(out: pb.Beat, beat: Beat) -> None:
+def fill_beat(out: pb.Beat, beat: PeerHeartbeatRequest) -> None:
     """Write a Beat into its wire form."""
     out.cluster_id = beat.cluster_id
     out.layout_digest = beat.layout_digest
     out.wall_ms = beat.wall_ms
     out.client_address = beat.client_address
     out.epoch = beat.epoch
-    out.known_life = beat.known_life
+    out.known_life = beat.known_run_id
     out.known_sequence = beat.known_sequence
-    out.alike.update(beat.alike)
+    out.alike.update(beat.shared_settings)
     out.SetInParent()
 
 
-def beat_of(beat: pb.Beat) -> Beat:
+def beat_of(beat: pb.Beat) -> PeerHeartbeatRequest:
     """Return a Beat. Raises PeerError where its clock is none."""
     _check_clock(beat.wall_ms)
-    return Beat(
+    return PeerHeartbeatRequest(
         beat.cluster_id,
         beat.layout_digest,
         beat.wall_ms,
@@ -55,26 +55,26 @@ def beat_of(beat: pb.Beat) -> Beat:
     )
 
 
-def fill_beaten(out: pb.Beaten, beaten: Beaten) -> None:
+def fill_beaten(out: pb.Beaten, beaten: PeerHeartbeatResponse) -> None:
     """Write a reply to a Beat into its wire form."""
     out.cluster_id = beaten.cluster_id
     out.layout_digest = beaten.layout_digest
     out.wall_ms = beaten.wall_ms
     out.client_address = beaten.client_address
-    out.was_alive_ms = beaten.was_alive_ms
-    out.up_ms = beaten.up_ms
+    out.was_alive_ms = beaten.last_alive_ms
+    out.up_ms = beaten.uptime_ms
     out.epoch = beaten.epoch
-    out.life = beaten.life
-    out.known_life = beaten.known_life
+    out.life = beaten.run_id
+    out.known_life = beaten.known_run_id
     out.known_sequence = beaten.known_sequence
-    out.fullness = beaten.fullness
+    out.fullness = beaten.disk_usage
     out.SetInParent()
 
 
-def beaten_of(beaten: pb.Beaten) -> Beaten:
+def beaten_of(beaten: pb.Beaten) -> PeerHeartbeatResponse:
     """Return a reply to a Beat. Raises PeerError where its clock is none."""
     _check_clock(beaten.wall_ms)
-    return Beaten(
+    return PeerHeartbeatResponse(
         beaten.cluster_id,
         beaten.layout_digest,
         beaten.wall_ms,
@@ -117,7 +117,7 @@ def fill_gossip_ask(ask: pb.Ask, question: GossipRequest) -> None:
             assert_never(question)
 
 
-def fill_gossip_reply(out: pb.Reply, reply: GossipReply) -> None:
+def fill_gossip_reply(out: pb.Reply, reply: GossipResponse) -> None:
     """Write an answer into a reply."""
     match reply:
         case Ack():
@@ -152,7 +152,7 @@ def gossip_message_of(kind: str | None, ask: pb.Ask) -> GossipRequest | None:
             return None
 
 
-def gossip_reply_of(kind: str | None, reply: pb.Reply) -> GossipReply | None:
+def gossip_reply_of(kind: str | None, reply: pb.Reply) -> GossipResponse | None:
     """Return the answer in a reply of this kind; None if it is none of gossip."""
     match kind:
         case "probed":

@@ -32,30 +32,30 @@ from dynakv.core.statemachine.schema import ReplacementMember
 from dynakv.core.statemachine.sessions import decode_session
 from dynakv.errors import PeerError
 from dynakv.node.messages.raft import (
-    FetchSnapshot,
-    Forward,
-    Forwarded,
-    ForwardRead,
-    ForwardScan,
-    JoinOutcome,
-    RaftJoin,
-    RaftJoined,
-    RaftMessage,
-    RaftReply,
-    RaftStep,
-    RaftStepped,
-    ReadForwarded,
-    ScanForwarded,
-    SnapshotPage,
-    Verdict,
-    Vouch,
+    ForwardProposeRequest,
+    ForwardProposeResponse,
+    ForwardReadRequest,
+    ForwardReadResponse,
+    ForwardScanRequest,
+    ForwardScanResponse,
+    RaftBatchRequest,
+    RaftBatchResponse,
+    RaftJoinRequest,
+    RaftJoinResponse,
+    RaftJoinResult,
+    RaftRequest,
+    RaftResponse,
+    RaftResult,
+    SnapshotChunkRequest,
+    SnapshotChunkResponse,
+    TermAck,
 )
 from dynakv.node.multiraft.group import readable
 from dynakv.node.multiraft.snapshot import time_of
 from dynakv.v1 import node_internal_pb2 as pb
 
 
-def fill_join(out: pb.RaftJoin, join: RaftJoin) -> None:
+def fill_join(out: pb.RaftJoin, join: RaftJoinRequest) -> None:
     """Write who wants to join."""
     out.SetInParent()
     out.keyspaces.extend(join.keyspaces)
@@ -65,10 +65,10 @@ def fill_join(out: pb.RaftJoin, join: RaftJoin) -> None:
     out.applied.extend(join.applied)
 
 
-def fill_joined(out: pb.RaftJoined, joined: RaftJoined) -> None:
+def fill_joined(out: pb.RaftJoined, joined: RaftJoinResponse) -> None:
     """Write what became of it."""
     out.SetInParent()
-    for outcome in joined.outcomes:
+    for outcome in joined.results:
         known = outcome.replacements
         out.outcomes.add(
             admitted=outcome.admitted,
@@ -79,29 +79,29 @@ def fill_joined(out: pb.RaftJoined, joined: RaftJoined) -> None:
         )
 
 
-def fill_stepped(out: pb.RaftStepped, stepped: RaftStepped) -> None:
+def fill_stepped(out: pb.RaftStepped, stepped: RaftBatchResponse) -> None:
     """Write that messages were taken."""
     out.SetInParent()
-    for keyspace, group, member in stepped.strangers:
+    for keyspace, group, member in stepped.stale_members:
         out.keyspaces.append(keyspace)
         out.groups.append(group)
         out.members.append(member)
 
 
-def stepped_of(wire: pb.RaftStepped) -> RaftStepped:
+def stepped_of(wire: pb.RaftStepped) -> RaftBatchResponse:
     """Return what `fill_stepped` wrote. Raises PeerError where its columns do not fit together."""
     if not wire.keyspaces:
-        return RaftStepped()
+        return RaftBatchResponse()
     if not len(wire.keyspaces) == len(wire.groups) == len(wire.members):
         raise PeerError(
             f"a RaftStepped of {len(wire.keyspaces)} keyspaces, {len(wire.groups)} groups and"
             f" {len(wire.members)} members"
         )
     members = map(MemberId, wire.members)
-    return RaftStepped(list(zip(wire.keyspaces, wire.groups, members, strict=True)))
+    return RaftBatchResponse(list(zip(wire.keyspaces, wire.groups, members, strict=True)))
 
 
-def fill_page(out: pb.RaftPage, page: SnapshotPage) -> None:
+def fill_page(out: pb.RaftPage, page: SnapshotChunkResponse) -> None:
     """Write a page of a snapshot."""
     out.SetInParent()
     out.gone, out.last = page.gone, page.last
@@ -110,7 +110,7 @@ def fill_page(out: pb.RaftPage, page: SnapshotPage) -> None:
     out.sessions.extend([session for _, session in page.sessions])
 
 
-def page_of(wire: pb.RaftPage) -> SnapshotPage:
+def page_of(wire: pb.RaftPage) -> SnapshotChunkResponse:
     """Return what `fill_page` wrote. Raises PeerError where its columns do not fit together."""
     if len(wire.sessions) != len(wire.clients):
         raise PeerError(f"sessions has {len(wire.sessions)} entries for {len(wire.clients)}")
@@ -120,10 +120,10 @@ def page_of(wire: pb.RaftPage) -> SnapshotPage:
         except DecodeError as error:  # who kept it would stop for good at the client's next command
             raise PeerError(f"a peer sent {len(session)} bytes that are no session") from error
     sessions = list(zip(wire.clients, wire.sessions, strict=True))
-    return SnapshotPage(wire.gone, present_of(wire.records), sessions, wire.last)
+    return SnapshotChunkResponse(wire.gone, present_of(wire.records), sessions, wire.last)
 
 
-def join_of(wire: pb.RaftJoin) -> RaftJoin:
+def join_of(wire: pb.RaftJoin) -> RaftJoinRequest:
     """Return what `fill_join` wrote. Raises PeerError where its columns do not fit together."""
     if not len(wire.keyspaces) == len(wire.groups) == len(wire.members):
         raise PeerError(
@@ -135,15 +135,17 @@ def join_of(wire: pb.RaftJoin) -> RaftJoin:
     if not all(NO_MEMBER < member < APPLY_THREAD for member in wire.members):
         raise PeerError(f"a RaftJoin of members {wire.members}: ids are 1 to {APPLY_THREAD - 1}")
     members = [MemberId(member) for member in wire.members]
-    return RaftJoin(wire.keyspaces[:], wire.groups[:], members, wire.incarnation, wire.applied[:])
+    return RaftJoinRequest(
+        wire.keyspaces[:], wire.groups[:], members, wire.incarnation, wire.applied[:]
+    )
 
 
-def joined_of(wire: pb.RaftJoined) -> RaftJoined:
+def joined_of(wire: pb.RaftJoined) -> RaftJoinResponse:
     """Return what `fill_joined` wrote. Raises PeerError where its columns do not fit together."""
-    return RaftJoined([_outcome_of(outcome) for outcome in wire.outcomes])
+    return RaftJoinResponse([_outcome_of(outcome) for outcome in wire.outcomes])
 
 
-def _outcome_of(wire: pb.RaftJoinOutcome) -> JoinOutcome:
+def _outcome_of(wire: pb.RaftJoinOutcome) -> RaftJoinResult:
     if not len(wire.members) == len(wire.nodes) == len(wire.incarnations):
         raise PeerError(
             f"a RaftJoined of {len(wire.members)} members, {len(wire.nodes)} nodes and"
@@ -151,23 +153,23 @@ def _outcome_of(wire: pb.RaftJoinOutcome) -> JoinOutcome:
         )
     known = zip(wire.members, wire.nodes, wire.incarnations, strict=True)
     replacements = tuple(ReplacementMember(MemberId(m), node, i) for m, node, i in known)
-    return JoinOutcome(wire.admitted, replacements, wire.removed)
+    return RaftJoinResult(wire.admitted, replacements, wire.removed)
 
 
-def fill_read(out: pb.RaftRead, read: ForwardRead) -> None:
+def fill_read(out: pb.RaftRead, read: ForwardReadRequest) -> None:
     """Write which keys are to be read, and what the sender knows of the term."""
     out.SetInParent()
     out.keyspace, out.epoch, out.group = read.keyspace, read.epoch, read.group
     out.keys.extend(read.keys)
-    if read.vouch is not None:
-        out.member, out.term = read.vouch.member, read.vouch.term
-        out.incarnation = read.vouch.incarnation
+    if read.term_ack is not None:
+        out.member, out.term = read.term_ack.member, read.term_ack.term
+        out.incarnation = read.term_ack.incarnation
 
 
-def read_of(read: pb.RaftRead) -> ForwardRead:
+def read_of(read: pb.RaftRead) -> ForwardReadRequest:
     """Return the message of `fill_read`."""
-    vouch = Vouch(MemberId(read.member), read.term, read.incarnation) if read.member else None
-    return ForwardRead(read.keyspace, read.epoch, read.group, read.keys[:], vouch)
+    vouch = TermAck(MemberId(read.member), read.term, read.incarnation) if read.member else None
+    return ForwardReadRequest(read.keyspace, read.epoch, read.group, read.keys[:], vouch)
 
 
 T = TypeVar("T")
@@ -176,7 +178,7 @@ _KINDS: Final = {int(kind): kind for kind in MessageType if kind in PEER_MESSAGE
 _ENTRY_KINDS: Final = {int(kind): kind for kind in EntryType}
 
 
-def fill_step(out: pb.RaftStep, step: RaftStep) -> None:
+def fill_step(out: pb.RaftStep, step: RaftBatchRequest) -> None:
     """Write what the groups of a node have to say."""
     messages = step.messages
     out.incarnation = step.incarnation
@@ -208,7 +210,7 @@ def fill_step(out: pb.RaftStep, step: RaftStep) -> None:
         if message.snapshot is not None:
             out.snapshot_places.append(place)
             _fill_snapshot(out.snapshots.add(), message.snapshot)
-    for keyspace, group, term in step.sleeping:
+    for keyspace, group, term in step.quiesced:
         out.sleeping_keyspaces.append(keyspace)
         out.sleeping_groups.append(group)
         out.sleeping_terms.append(term)
@@ -224,7 +226,7 @@ def _fill_snapshot(out: pb.RaftSnapshot, snapshot: Snapshot) -> None:
     out.auto_leave = membership.auto_leave
 
 
-def step_of(step: pb.RaftStep) -> RaftStep:
+def step_of(step: pb.RaftStep) -> RaftBatchRequest:
     """Return what `fill_step` wrote.
 
     Raises PeerError where its columns do not fit together, and where no member can have said so.
@@ -272,7 +274,9 @@ def step_of(step: pb.RaftStep) -> RaftStep:
     same_length("sleeping_groups", len(step.sleeping_groups), sleeping)
     same_length("sleeping_terms", len(step.sleeping_terms), sleeping)
     asleep = zip(step.sleeping_keyspaces, step.sleeping_groups, step.sleeping_terms, strict=True)
-    return RaftStep(step.keyspaces[:], step.groups[:], messages, list(asleep), step.incarnation)
+    return RaftBatchRequest(
+        step.keyspaces[:], step.groups[:], messages, list(asleep), step.incarnation
+    )
 
 
 def _refuse_flaw(message: Message) -> None:
@@ -353,8 +357,8 @@ def _known(known: dict[int, T], wire: int, what: str) -> T:
     return value
 
 
-_VERDICTS_OUT: Final[dict[Verdict, pb.RaftVerdict]] = {
-    verdict: getattr(pb, f"RAFT_VERDICT_{verdict.name}") for verdict in Verdict
+_VERDICTS_OUT: Final[dict[RaftResult, pb.RaftVerdict]] = {
+    verdict: getattr(pb, f"RAFT_VERDICT_{verdict.name}") for verdict in RaftResult
 }
 _VERDICTS_IN: Final = {int(wire): verdict for verdict, wire in _VERDICTS_OUT.items()}
 
@@ -362,65 +366,65 @@ _VERDICTS_IN: Final = {int(wire): verdict for verdict, wire in _VERDICTS_OUT.ite
 # --- out -------------------------------------------------------------------------------------
 
 
-def fill_raft_ask(ask: pb.Ask, message: RaftMessage) -> None:
+def fill_raft_ask(ask: pb.Ask, message: RaftRequest) -> None:
     """Write a message into an ask."""
     match message:
-        case RaftStep():
+        case RaftBatchRequest():
             ask.raft_step.SetInParent()
             fill_step(ask.raft_step, message)
-        case Forward():
+        case ForwardProposeRequest():
             forward = ask.raft_forward
             forward.keyspace, forward.epoch = message.keyspace, message.epoch
             forward.group = message.group
             forward.commands.extend([commands.encode(command) for command in message.commands])
             forward.SetInParent()
-        case ForwardRead():
+        case ForwardReadRequest():
             fill_read(ask.raft_read, message)
-        case ForwardScan():
+        case ForwardScanRequest():
             _fill_scan(ask.raft_scan, message)
-        case RaftJoin():
+        case RaftJoinRequest():
             fill_join(ask.raft_join, message)
-        case FetchSnapshot():
+        case SnapshotChunkRequest():
             fetch = ask.raft_fetch
             fetch.keyspace, fetch.group = message.keyspace, message.group
-            fetch.index, fetch.page = message.index, message.page
+            fetch.index, fetch.page = message.index, message.chunk
             fetch.SetInParent()
         case _:
             assert_never(message)
 
 
-def fill_raft_reply(out: pb.Reply, reply: RaftReply) -> None:
+def fill_raft_reply(out: pb.Reply, reply: RaftResponse) -> None:
     """Write a reply."""
     match reply:
-        case RaftStepped():
+        case RaftBatchResponse():
             fill_stepped(out.raft_stepped, reply)
-        case RaftJoined():
+        case RaftJoinResponse():
             fill_joined(out.raft_joined, reply)
-        case Forwarded():
+        case ForwardProposeResponse():
             out.raft_forwarded.SetInParent()
-            out.raft_forwarded.verdicts.extend([_VERDICTS_OUT[v] for v in reply.verdicts])
+            out.raft_forwarded.verdicts.extend([_VERDICTS_OUT[v] for v in reply.statuses])
             out.raft_forwarded.results.extend(
                 [commands.encode_results(results) for results in reply.results]
             )
             out.raft_forwarded.leader = reply.leader
             out.raft_forwarded.time = reply.time
-        case ReadForwarded():
-            out.raft_found.verdict = _VERDICTS_OUT[reply.verdict]
+        case ForwardReadResponse():
+            out.raft_found.verdict = _VERDICTS_OUT[reply.status]
             fill_records(out.raft_found.records, reply.records)
             out.raft_found.leader = reply.leader
-        case ScanForwarded():
-            out.raft_listed.verdict = _VERDICTS_OUT[reply.verdict]
+        case ForwardScanResponse():
+            out.raft_listed.verdict = _VERDICTS_OUT[reply.status]
             fill_records(out.raft_listed.records, reply.records)
             if reply.next is not None:
                 out.raft_listed.next = reply.next
             out.raft_listed.leader = reply.leader
-        case SnapshotPage():
+        case SnapshotChunkResponse():
             fill_page(out.raft_page, reply)
         case _:
             assert_never(reply)
 
 
-def _fill_scan(out: pb.RaftScan, scan: ForwardScan) -> None:
+def _fill_scan(out: pb.RaftScan, scan: ForwardScanRequest) -> None:
     out.keyspace, out.epoch, out.group = scan.keyspace, scan.epoch, scan.group
     out.start = scan.start
     if scan.after is not None:
@@ -434,7 +438,7 @@ def _fill_scan(out: pb.RaftScan, scan: ForwardScan) -> None:
 # --- in --------------------------------------------------------------------------------------
 
 
-def raft_message_of(kind: str | None, ask: pb.Ask) -> RaftMessage | None:
+def raft_message_of(kind: str | None, ask: pb.Ask) -> RaftRequest | None:
     """Return the message of an ask of this kind; None: not one of Raft, or newer than this node.
 
     Raises PeerError where its columns do not fit together.
@@ -445,12 +449,12 @@ def raft_message_of(kind: str | None, ask: pb.Ask) -> RaftMessage | None:
         case "raft_forward":
             forward = ask.raft_forward
             some = [_forwarded(raw) for raw in forward.commands]
-            return Forward(forward.keyspace, forward.epoch, forward.group, some)
+            return ForwardProposeRequest(forward.keyspace, forward.epoch, forward.group, some)
         case "raft_read":
             return read_of(ask.raft_read)
         case "raft_scan":
             scan = ask.raft_scan
-            return ForwardScan(
+            return ForwardScanRequest(
                 scan.keyspace,
                 scan.epoch,
                 scan.group,
@@ -464,16 +468,16 @@ def raft_message_of(kind: str | None, ask: pb.Ask) -> RaftMessage | None:
             return _other_message_of(kind, ask)
 
 
-def _other_message_of(kind: str | None, ask: pb.Ask) -> RaftMessage | None:
+def _other_message_of(kind: str | None, ask: pb.Ask) -> RaftRequest | None:
     if kind == "raft_join":
         return join_of(ask.raft_join)
     if kind == "raft_fetch":
         fetch = ask.raft_fetch
-        return FetchSnapshot(fetch.keyspace, fetch.group, fetch.index, fetch.page)
+        return SnapshotChunkRequest(fetch.keyspace, fetch.group, fetch.index, fetch.page)
     return None
 
 
-def raft_reply_of(kind: str | None, reply: pb.Reply) -> RaftReply | None:
+def raft_reply_of(kind: str | None, reply: pb.Reply) -> RaftResponse | None:
     """Return the reply of this kind; None: not one of Raft, or newer than this node."""
     match kind:
         case "raft_stepped":
@@ -483,22 +487,22 @@ def raft_reply_of(kind: str | None, reply: pb.Reply) -> RaftReply | None:
             results = [_results_of(raw) for raw in forwarded.results]
             verdicts = [_verdict_of(verdict) for verdict in forwarded.verdicts]
             same_length("results", len(results), len(verdicts))
-            return Forwarded(verdicts, results, forwarded.leader, forwarded.time)
+            return ForwardProposeResponse(verdicts, results, forwarded.leader, forwarded.time)
         case "raft_found":
             found = reply.raft_found
-            return ReadForwarded(
+            return ForwardReadResponse(
                 _verdict_of(found.verdict), records_of(found.records), found.leader
             )
         case "raft_listed":
             listed = reply.raft_listed
             further = listed.next if listed.HasField("next") else None
             records = present_of(listed.records)
-            return ScanForwarded(_verdict_of(listed.verdict), records, further, listed.leader)
+            return ForwardScanResponse(_verdict_of(listed.verdict), records, further, listed.leader)
         case _:
             return _other_reply_of(kind, reply)
 
 
-def _other_reply_of(kind: str | None, reply: pb.Reply) -> RaftReply | None:
+def _other_reply_of(kind: str | None, reply: pb.Reply) -> RaftResponse | None:
     if kind == "raft_joined":
         return joined_of(reply.raft_joined)
     if kind != "raft_page":
@@ -509,29 +513,32 @@ def _other_reply_of(kind: str | None, reply: pb.Reply) -> RaftReply | None:
 def fits_raft(message: object, reply: object) -> bool:
     """Say whether the reply is of the ask's kind and has as many entries as it."""
     match message, reply:
-        case RaftJoin(), RaftJoined():
-            return len(message.groups) == len(reply.outcomes)
-        case RaftStep(), RaftStepped():
+        case RaftJoinRequest(), RaftJoinResponse():
+            return len(message.groups) == len(reply.results)
+        case RaftBatchRequest(), RaftBatchResponse():
             return True
-        case Forward(), Forwarded():
-            return len(reply.verdicts) == len(message.commands) and all(
-                verdict is not Verdict.DONE or len(results) == len(command.operations)
+        case ForwardProposeRequest(), ForwardProposeResponse():
+            return len(reply.statuses) == len(message.commands) and all(
+                verdict is not RaftResult.OK or len(results) == len(command.operations)
                 for verdict, results, command in zip(
-                    reply.verdicts, reply.results, message.commands, strict=True
+                    reply.statuses, reply.results, message.commands, strict=True
                 )
             )
-        case ForwardRead(), ReadForwarded():
-            done = reply.verdict is Verdict.DONE
+        case ForwardReadRequest(), ForwardReadResponse():
+            done = reply.status is RaftResult.OK
             return min(len(message.keys), 1) <= len(reply.records) <= len(message.keys) or not done
-        case (ForwardScan(), ScanForwarded()) | (FetchSnapshot(), SnapshotPage()):
+        case (ForwardScanRequest(), ForwardScanResponse()) | (
+            SnapshotChunkRequest(),
+            SnapshotChunkResponse(),
+        ):
             return True
         case _:
             return False
 
 
-def _verdict_of(verdict: int) -> Verdict:
+def _verdict_of(verdict: int) -> RaftResult:
     # A verdict newer than this node promises nothing.
-    return _VERDICTS_IN.get(verdict, Verdict.LOST)
+    return _VERDICTS_IN.get(verdict, RaftResult.UNKNOWN)
 
 
 def _forwarded(raw: bytes) -> RaftCommand:

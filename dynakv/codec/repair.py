@@ -7,24 +7,36 @@ from dynakv.core.store.merkle import LEAVES
 from dynakv.core.store.operations import CountLiveResult
 from dynakv.errors import PeerError
 from dynakv.node.messages.repair import (
-    Compare,
-    Compared,
-    CountGroups,
-    Fence,
-    Fenced,
-    FloorRaised,
-    LeavesScanned,
-    Likeness,
-    RaiseFloor,
-    ScanLeaves,
+    GCFenceRequest,
+    GCFenceResponse,
+    GCWatermarkRequest,
+    GCWatermarkResponse,
+    KeyDigestsRequest,
+    KeyDigestsResponse,
+    MerkleCompareRequest,
+    MerkleCompareResponse,
+    ReplicaCountRequest,
+    TreeComparison,
 )
 from dynakv.v1 import node_internal_pb2 as pb
 
-RepairMessage = Compare | ScanLeaves | Fence | RaiseFloor | CountGroups
-RepairReply = Compared | LeavesScanned | Fenced | FloorRaised | CountLiveResult
+RepairMessage = (
+    MerkleCompareRequest
+    | KeyDigestsRequest
+    | GCFenceRequest
+    | GCWatermarkRequest
+    | ReplicaCountRequest
+)
+RepairReply = (
+    MerkleCompareResponse
+    | KeyDigestsResponse
+    | GCFenceResponse
+    | GCWatermarkResponse
+    | CountLiveResult
+)
 
-_LIKENESSES_OUT: Final[dict[Likeness, pb.Likeness]] = {
-    likeness: getattr(pb, f"LIKENESS_{likeness.name}") for likeness in Likeness
+_LIKENESSES_OUT: Final[dict[TreeComparison, pb.Likeness]] = {
+    likeness: getattr(pb, f"LIKENESS_{likeness.name}") for likeness in TreeComparison
 }
 _LIKENESSES_IN: Final = {int(wire): likeness for likeness, wire in _LIKENESSES_OUT.items()}
 
@@ -32,13 +44,13 @@ _LIKENESSES_IN: Final = {int(wire): likeness for likeness, wire in _LIKENESSES_O
 def fill_repair_ask(ask: pb.Ask, message: RepairMessage) -> None:
     """Write a message into an ask."""
     match message:
-        case Compare():
+        case MerkleCompareRequest():
             ask.compare.keyspace = message.keyspace
             ask.compare.epoch = message.epoch
             ask.compare.groups.extend(message.groups)
             ask.compare.roots.extend(message.roots)
             ask.compare.SetInParent()
-        case ScanLeaves():
+        case KeyDigestsRequest():
             scan = ask.scan_leaves
             scan.keyspace = message.keyspace
             scan.epoch = message.epoch
@@ -48,19 +60,19 @@ def fill_repair_ask(ask: pb.Ask, message: RepairMessage) -> None:
                 scan.after = message.after
             scan.rows_max = message.rows_max
             scan.SetInParent()
-        case Fence():
+        case GCFenceRequest():
             ask.fence.keyspace = message.keyspace
             ask.fence.epoch = message.epoch
             ask.fence.groups.extend(message.groups)
-            ask.fence.cut = message.cut
+            ask.fence.cut = message.cutoff
             ask.fence.SetInParent()
-        case RaiseFloor():
+        case GCWatermarkRequest():
             ask.raise_floor.keyspace = message.keyspace
             ask.raise_floor.epoch = message.epoch
             ask.raise_floor.groups.extend(message.groups)
-            ask.raise_floor.floor = message.floor
+            ask.raise_floor.floor = message.watermark
             ask.raise_floor.SetInParent()
-        case CountGroups():
+        case ReplicaCountRequest():
             ask.count_groups.keyspace = message.keyspace
             ask.count_groups.epoch = message.epoch
             ask.count_groups.groups.extend(message.groups)
@@ -73,23 +85,23 @@ def fill_repair_ask(ask: pb.Ask, message: RepairMessage) -> None:
 def fill_repair_reply(out: pb.Reply, reply: RepairReply) -> None:
     """Write a reply."""
     match reply:
-        case Compared():
+        case MerkleCompareResponse():
             out.compared.SetInParent()
-            out.compared.likenesses.extend([_LIKENESSES_OUT[like] for like in reply.likenesses])
-            out.compared.floors.extend(reply.floors)
+            out.compared.likenesses.extend([_LIKENESSES_OUT[like] for like in reply.comparisons])
+            out.compared.floors.extend(reply.watermarks)
             out.compared.leaves.extend(reply.leaves)
-        case LeavesScanned():
+        case KeyDigestsResponse():
             out.leaves_scanned.SetInParent()
             fill_records(out.leaves_scanned.records, reply.records)
             if reply.next is not None:
                 out.leaves_scanned.next = reply.next
-            out.leaves_scanned.floor = reply.floor
-        case Fenced():
+            out.leaves_scanned.floor = reply.watermark
+        case GCFenceResponse():
             out.fenced.SetInParent()
-            out.fenced.taken.extend(reply.taken)
-        case FloorRaised():
+            out.fenced.taken.extend(reply.accepted)
+        case GCWatermarkResponse():
             out.floor_raised.SetInParent()
-            out.floor_raised.taken.extend(reply.taken)
+            out.floor_raised.taken.extend(reply.accepted)
         case CountLiveResult():
             out.live_counted.SetInParent()
             out.live_counted.counts.extend(reply.counts)
@@ -107,22 +119,24 @@ def repair_message_of(kind: str | None, ask: pb.Ask) -> RepairMessage | None:
                 raise PeerError(
                     f"a peer sent {len(compare.roots)} roots for {len(compare.groups)} groups"
                 )
-            return Compare(compare.keyspace, compare.epoch, compare.groups[:], compare.roots[:])
+            return MerkleCompareRequest(
+                compare.keyspace, compare.epoch, compare.groups[:], compare.roots[:]
+            )
         case "scan_leaves":
             scan = ask.scan_leaves
             after = scan.after if scan.HasField("after") else None
-            return ScanLeaves(
+            return KeyDigestsRequest(
                 scan.keyspace, scan.epoch, scan.group, scan.leaves[:], after, scan.rows_max
             )
         case "fence":
             fence = ask.fence
-            return Fence(fence.keyspace, fence.epoch, fence.groups[:], fence.cut)
+            return GCFenceRequest(fence.keyspace, fence.epoch, fence.groups[:], fence.cut)
         case "raise_floor":
             raised = ask.raise_floor
-            return RaiseFloor(raised.keyspace, raised.epoch, raised.groups[:], raised.floor)
+            return GCWatermarkRequest(raised.keyspace, raised.epoch, raised.groups[:], raised.floor)
         case "count_groups":
             count = ask.count_groups
-            return CountGroups(count.keyspace, count.epoch, count.groups[:], count.now_ms)
+            return ReplicaCountRequest(count.keyspace, count.epoch, count.groups[:], count.now_ms)
         case _:
             return None
 
@@ -133,17 +147,18 @@ def repair_reply_of(kind: str | None, reply: pb.Reply) -> RepairReply | None:
         case "compared":
             compared = reply.compared
             likenesses = [
-                _LIKENESSES_IN.get(likeness, Likeness.UNKNOWN) for likeness in compared.likenesses
+                _LIKENESSES_IN.get(likeness, TreeComparison.UNKNOWN)
+                for likeness in compared.likenesses
             ]
-            return Compared(likenesses, compared.floors[:], compared.leaves[:])
+            return MerkleCompareResponse(likenesses, compared.floors[:], compared.leaves[:])
         case "leaves_scanned":
             scanned = reply.leaves_scanned
             further = scanned.next if scanned.HasField("next") else None
-            return LeavesScanned(present_of(scanned.records), further, scanned.floor)
+            return KeyDigestsResponse(present_of(scanned.records), further, scanned.floor)
         case "fenced":
-            return Fenced(reply.fenced.taken[:])
+            return GCFenceResponse(reply.fenced.taken[:])
         case "floor_raised":
-            return FloorRaised(reply.floor_raised.taken[:])
+            return GCWatermarkResponse(reply.floor_raised.taken[:])
         case "live_counted":
             return CountLiveResult(reply.live_counted.counts[:], reply.live_counted.sums[:])
         case _:
@@ -153,20 +168,20 @@ def repair_reply_of(kind: str | None, reply: pb.Reply) -> RepairReply | None:
 def fits_repair(message: object, reply: object) -> bool:
     """Say whether the reply is of the ask's kind and has as many entries as it."""
     match message, reply:
-        case Compare(), Compared():
+        case MerkleCompareRequest(), MerkleCompareResponse():
             count = len(message.groups)
-            differing = sum(likeness is Likeness.DIFFERS for likeness in reply.likenesses)
+            differing = sum(likeness is TreeComparison.DIFFERS for likeness in reply.comparisons)
             return (
-                len(reply.likenesses) == len(reply.floors) == count
+                len(reply.comparisons) == len(reply.watermarks) == count
                 and len(reply.leaves) == differing * LEAVES
             )
-        case Fence(), Fenced():
-            return len(reply.taken) == len(message.groups)
-        case RaiseFloor(), FloorRaised():
-            return len(reply.taken) == len(message.groups)
-        case CountGroups(), CountLiveResult():
+        case GCFenceRequest(), GCFenceResponse():
+            return len(reply.accepted) == len(message.groups)
+        case GCWatermarkRequest(), GCWatermarkResponse():
+            return len(reply.accepted) == len(message.groups)
+        case ReplicaCountRequest(), CountLiveResult():
             return len(reply.counts) == len(reply.sums) == len(message.groups)
-        case ScanLeaves(), LeavesScanned():
+        case KeyDigestsRequest(), KeyDigestsResponse():
             return True
         case _:
             return False

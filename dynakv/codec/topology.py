@@ -32,14 +32,14 @@ from dynakv.core.topology.layout import (
 )
 from dynakv.errors import ErrorKind, Failure, PeerError, UsageError
 from dynakv.node.messages.topology import (
-    AdoptLayout,
-    ChangeLayout,
-    FetchLayout,
-    LayoutAdopted,
-    LayoutChanged,
-    LayoutFetched,
-    MovesTold,
-    TellMoves,
+    FetchLayoutRequest,
+    FetchLayoutResponse,
+    ProposeLayoutRequest,
+    ProposeLayoutResponse,
+    PushLayoutRequest,
+    PushLayoutResponse,
+    RebalanceStatusRequest,
+    RebalanceStatusResponse,
 )
 from dynakv.v1 import keyspaces_pb2, node_internal_pb2, ring_changes_pb2, ring_pb2
 
@@ -207,8 +207,12 @@ def _staged_of(
     return changes_of(request.if_staged.changes) if request.HasField("if_staged") else None
 
 
-LayoutMessage = ChangeLayout | AdoptLayout | FetchLayout | TellMoves
-LayoutReply = LayoutChanged | LayoutAdopted | LayoutFetched | MovesTold
+LayoutMessage = (
+    ProposeLayoutRequest | PushLayoutRequest | FetchLayoutRequest | RebalanceStatusRequest
+)
+LayoutReply = (
+    ProposeLayoutResponse | PushLayoutResponse | FetchLayoutResponse | RebalanceStatusResponse
+)
 
 _MODES_IN: Final = {
     int(ring_pb2.MODE_UNSPECIFIED): Mode.LEADERLESS,
@@ -220,7 +224,7 @@ _KINDS_IN: Final = {kind.name: kind for kind in ErrorKind}
 def fill_layout_ask(ask: node_internal_pb2.Ask, message: LayoutMessage) -> None:
     """Write a message into an ask."""
     match message:
-        case ChangeLayout():
+        case ProposeLayoutRequest():
             out = ask.change_layout
             change = message.change
             out.timeout_ms = change.timeout_ms
@@ -238,11 +242,11 @@ def fill_layout_ask(ask: node_internal_pb2.Ask, message: LayoutMessage) -> None:
                     out.revert.CopyFrom(revert_request(change))
                 case _:
                     assert_never(change)
-        case AdoptLayout():
+        case PushLayoutRequest():
             ask.adopt_layout.layout = message.layout
-        case FetchLayout():
+        case FetchLayoutRequest():
             ask.fetch_layout.SetInParent()
-        case TellMoves():
+        case RebalanceStatusRequest():
             ask.tell_moves.SetInParent()
         case _:
             assert_never(message)
@@ -251,27 +255,27 @@ def fill_layout_ask(ask: node_internal_pb2.Ask, message: LayoutMessage) -> None:
 def fill_layout_reply(out: node_internal_pb2.Reply, reply: LayoutReply) -> None:
     """Write a reply."""
     match reply:
-        case LayoutChanged():
+        case ProposeLayoutResponse():
             out.layout_changed.SetInParent()
             out.layout_changed.epoch = reply.epoch
             out.layout_changed.keyspace_id = reply.keyspace_id
             if reply.failure is not None:
                 out.layout_changed.kind = reply.failure.kind.name
                 out.layout_changed.reason = reply.failure.reason
-        case LayoutAdopted():
+        case PushLayoutResponse():
             out.layout_adopted.epoch = reply.epoch
             out.layout_adopted.SetInParent()
-        case LayoutFetched():
+        case FetchLayoutResponse():
             out.layout_fetched.layout = reply.layout
-        case MovesTold():
+        case RebalanceStatusResponse():
             out.moves_told.epoch = reply.epoch
-            out.moves_told.settled_keyspaces.extend(reply.settled_keyspaces)
-            out.moves_told.settled_groups.extend(reply.settled_groups)
-            out.moves_told.left_keyspaces.extend(reply.left_keyspaces)
-            out.moves_told.left_groups.extend(reply.left_groups)
-            out.moves_told.wants_in = reply.wants_in
-            out.moves_told.damaged_keyspaces.extend(reply.damaged_keyspaces)
-            out.moves_told.damaged_groups.extend(reply.damaged_groups)
+            out.moves_told.settled_keyspaces.extend(reply.caught_up_keyspaces)
+            out.moves_told.settled_groups.extend(reply.caught_up_groups)
+            out.moves_told.left_keyspaces.extend(reply.handoff_keyspaces)
+            out.moves_told.left_groups.extend(reply.handoff_groups)
+            out.moves_told.wants_in = reply.new_meta_member
+            out.moves_told.damaged_keyspaces.extend(reply.corrupt_keyspaces)
+            out.moves_told.damaged_groups.extend(reply.corrupt_groups)
             out.moves_told.SetInParent()
         case _:
             assert_never(reply)
@@ -283,11 +287,11 @@ def layout_message_of(kind: str | None, ask: node_internal_pb2.Ask) -> LayoutMes
         case "change_layout":
             return _change_of(ask.change_layout)
         case "adopt_layout":
-            return AdoptLayout(ask.adopt_layout.layout)
+            return PushLayoutRequest(ask.adopt_layout.layout)
         case "fetch_layout":
-            return FetchLayout()
+            return FetchLayoutRequest()
         case "tell_moves":
-            return TellMoves()
+            return RebalanceStatusRequest()
         case _:
             return None
 
@@ -301,24 +305,24 @@ def layout_reply_of(kind: str | None, reply: node_internal_pb2.Reply) -> LayoutR
             if changed.kind:
                 # A kind newer than this node promises nothing.
                 failure = Failure(_KINDS_IN.get(changed.kind, ErrorKind.UNKNOWN), changed.reason)
-            return LayoutChanged(changed.epoch, changed.keyspace_id, failure)
+            return ProposeLayoutResponse(changed.epoch, changed.keyspace_id, failure)
         case "layout_adopted":
-            return LayoutAdopted(reply.layout_adopted.epoch)
+            return PushLayoutResponse(reply.layout_adopted.epoch)
         case "layout_fetched":
-            return LayoutFetched(reply.layout_fetched.layout)
+            return FetchLayoutResponse(reply.layout_fetched.layout)
         case "moves_told":
             return _moves_told_of(reply.moves_told)
         case _:
             return None
 
 
-def _moves_told_of(told: node_internal_pb2.MovesTold) -> MovesTold:
+def _moves_told_of(told: node_internal_pb2.MovesTold) -> RebalanceStatusResponse:
     """Return how far a node is. Raises PeerError where its columns do not fit together."""
     groups = (told.settled_groups, told.left_groups, told.damaged_groups)
     keyspaces = (told.settled_keyspaces, told.left_keyspaces, told.damaged_keyspaces)
     if any(len(g) != len(k) for g, k in zip(groups, keyspaces, strict=True)):
         raise PeerError("a peer tells of shard groups without saying of which keyspace")
-    return MovesTold(
+    return RebalanceStatusResponse(
         told.epoch,
         told.settled_keyspaces[:],
         told.settled_groups[:],
@@ -330,7 +334,7 @@ def _moves_told_of(told: node_internal_pb2.MovesTold) -> MovesTold:
     )
 
 
-def _change_of(given: node_internal_pb2.ChangeLayout) -> ChangeLayout | None:
+def _change_of(given: node_internal_pb2.ChangeLayout) -> ProposeLayoutRequest | None:
     """Return a change; None where it says something that only a newer node understands."""
     change: LayoutChange
     try:
@@ -349,7 +353,7 @@ def _change_of(given: node_internal_pb2.ChangeLayout) -> ChangeLayout | None:
                 return None
     except UsageError:
         return None
-    return ChangeLayout(change)
+    return ProposeLayoutRequest(change)
 
 
 # --- a change --------------------------------------------------------------------------------

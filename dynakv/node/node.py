@@ -37,41 +37,52 @@ from dynakv.node.membership.max_downtime import Horizon
 from dynakv.node.membership.rollback_detection import Lives
 from dynakv.node.messages import (
     PROTOCOL_VERSION,
-    Answer,
-    Beat,
-    ClientMessage,
-    CountKeys,
+    ClientRequest,
+    CountRequest,
+    DataRequest,
     Effect,
-    Expire,
-    Failed,
-    Get,
+    ErrorResponse,
+    ExpireRequest,
+    FailureReason,
+    GetRequest,
     Header,
-    LayoutMessage,
-    List,
-    Load,
+    ListRequest,
     Now,
-    PeerMessage,
-    PeerReply,
-    Put,
-    Reason,
-    RecordsMessage,
-    Refused,
-    RepairMessage,
-    Save,
-    Scan,
-    entries_in,
+    PeerFailure,
+    PeerHeartbeatRequest,
+    PeerRequest,
+    PeerResponse,
+    PutRequest,
+    RepairRequest,
+    ReplicaReadRequest,
+    ReplicaScanRequest,
+    ReplicaWriteRequest,
+    SendResponse,
+    TopologyRequest,
+    count_entries,
 )
 from dynakv.node.messages.raft import (
-    Execute,
-    FetchSnapshot,
-    Forward,
-    ForwardRead,
-    ForwardScan,
-    RaftJoin,
-    RaftStep,
+    ExecuteRequest,
+    ForwardProposeRequest,
+    ForwardReadRequest,
+    ForwardScanRequest,
+    RaftBatchRequest,
+    RaftJoinRequest,
+    SnapshotChunkRequest,
 )
-from dynakv.node.messages.repair import Compare, CountGroups, Fence, RaiseFloor, ScanLeaves
-from dynakv.node.messages.topology import AdoptLayout, ChangeLayout, FetchLayout, TellMoves
+from dynakv.node.messages.repair import (
+    GCFenceRequest,
+    GCWatermarkRequest,
+    KeyDigestsRequest,
+    MerkleCompareRequest,
+    ReplicaCountRequest,
+)
+from dynakv.node.messages.topology import (
+    FetchLayoutRequest,
+    ProposeLayoutRequest,
+    PushLayoutRequest,
+    RebalanceStatusRequest,
+)
 from dynakv.node.multiraft.service import Raft
 from dynakv.node.repair.anti_entropy import AntiEntropy
 from dynakv.node.repair.corruption import Healer
@@ -85,26 +96,26 @@ from dynakv.node.repair.under_replication import Minorities
 from dynakv.node.replica.gc_fence import Fencing
 from dynakv.node.replica.purge import Dropping
 from dynakv.node.replica.replica import Replica
-from dynakv.node.request.timestamps import Stamper
-from dynakv.node.request.unknown_keyspace import UnknownKeyspaces
-from dynakv.node.request.validation import refusal
-from dynakv.node.state.config import Config
+from dynakv.node.request.timestamps import TimestampAllocator
+from dynakv.node.request.unknown_keyspace import UnknownKeyspaceResolver
+from dynakv.node.request.validation import validate_request
+from dynakv.node.state.config import NodeConfig
 from dynakv.node.state.context import Context
-from dynakv.node.status import NodeFigures, RaftFigures, node_figures, raft_figures
+from dynakv.node.status import NodeStatus, RaftStatus, build_node_status, build_raft_status
 from dynakv.node.topology.changes import Changes
 from dynakv.node.topology.handoff import Handover
 from dynakv.node.topology.meta_group import Deciding, Refounding
 from dynakv.node.topology.rebalancer import Conductor
 from dynakv.node.topology.sync import Layouts
 
-__all__ = ["Config", "Node"]
+__all__ = ["Node", "NodeConfig"]
 
 
 class Node:
     """One member of the cluster, as a deterministic machine."""
 
     def __init__(
-        self, remembered: PersistedState, config: Config, random: Random, now: Now
+        self, remembered: PersistedState, config: NodeConfig, random: Random, now: Now
     ) -> None:
         """Begin a life on what the data directory remembers."""
         self._ctx = Context(remembered, config, random, now)
@@ -113,20 +124,20 @@ class Node:
         self._clean_marks = CleanMarks(self._ctx)
         self._rebuilds = Rebuilds(self._ctx)
         Healer(self._ctx, self._replica)
-        self._stamper = Stamper(self._ctx)
+        self._stamper = TimestampAllocator(self._ctx)
         self._dropping = Dropping(self._ctx)
         self._fencing = Fencing(self._ctx, self._dropping.floor_raised)
         self.anti_entropy = AntiEntropy(self._ctx, self._replica, self._fencing.follow)
-        self.rounds = Rounds(self._ctx, self.anti_entropy)
+        self.repair_scheduler = Rounds(self._ctx, self.anti_entropy)
         self.recovery = Recovery(self._ctx, self.anti_entropy)
         RecoveryTask(self._ctx)
         horizon = Horizon(self._ctx, self.recovery, self._stamper)
-        self.lives = Lives(self._ctx, self._forgot)
-        self._heartbeat = Heartbeat(self._ctx, horizon, self.lives)
+        self.rollback_detector = Lives(self._ctx, self._on_data_loss)
+        self._heartbeat = Heartbeat(self._ctx, horizon, self.rollback_detector)
         self._gossip = Gossiping(self._ctx) if config.gossip else None
         self._hints = Hints(self._ctx)
         Minorities(self._ctx)
-        self.collection = Collection(self._ctx, self._fencing, self.anti_entropy.sync)
+        self.tombstone_gc = Collection(self._ctx, self._fencing, self.anti_entropy.sync)
         self.raft = Raft(self._ctx)
         forget, distrust = self._hints.forget_keyspace, self.recovery.mark
         self._layouts = Layouts(self._ctx, forget, distrust, self.raft.consensus.loaded)
@@ -135,7 +146,7 @@ class Node:
         Refounding(self._ctx, self.raft, self._layouts)
         Handover(self._ctx)
         self._conductor = Conductor(self._ctx, self._changes, self.anti_entropy, self.raft)
-        self._unknown = UnknownKeyspaces(self._ctx, self._serve, self._refuse)
+        self._unknown = UnknownKeyspaceResolver(self._ctx, self._serve, self._refuse)
         self._coalescing = Coalescing(self._ctx, self._replica, self._stamper)
         self._commit_sequence = remembered.commit_sequence
 
@@ -154,27 +165,27 @@ class Node:
         """The layout in force."""
         return self._ctx.layout
 
-    def heard(self, header: Header, now: Now) -> bool:
+    def handle_header(self, header: Header, now: Now) -> bool:
         """Take note of a frame's header; False: not of this cluster, use nothing of the frame."""
         self._at(now)
         ctx = self._ctx
         known = header.cluster_id == ctx.layout.cluster_id and header.node_id in ctx.peers
         if not known or header.version != PROTOCOL_VERSION:
-            ctx.counters.foreign_frames += 1
+            ctx.metrics.rejected_frames += 1
             self._layouts.heard_stranger(header)
             self._heartbeat.heard_stranger(header)
             return False
-        if not ctx.clock.observe(header.hlc, ctx.believed_ms()):
-            ctx.counters.refused_stamps += 1
-        ctx.members.record_message(header.node_id, now.mono_ms)
-        self.lives.heard(header)
+        if not ctx.clock.observe(header.hlc, ctx.wall_now_ms()):
+            ctx.metrics.rejected_timestamps += 1
+        ctx.reachability.record_message(header.node_id, now.mono_ms)
+        self.rollback_detector.heard(header)
         self._layouts.heard(header)
         return True
 
-    def asked(
+    def handle_request(
         self,
         call: int,
-        message: ClientMessage | PeerMessage,
+        message: ClientRequest | PeerRequest,
         now: Now,
         sender: str | None = None,
         deadline_ms: int = 0,
@@ -182,91 +193,116 @@ class Node:
         """Serve a client's message (no sender) or a peer's, which waits until `deadline_ms`."""
         self._at(now)
         match message:
-            case Put() | Get() | Expire() | List() | CountKeys() | Execute():
+            case (
+                PutRequest()
+                | GetRequest()
+                | ExpireRequest()
+                | ListRequest()
+                | CountRequest()
+                | ExecuteRequest()
+            ):
                 self._serve(call, message)
             case CreateKeyspace() | AlterKeyspace() | DropKeyspace() | ChangeRing() | RevertRing():
                 self._changes.change(call, message)
-            case Save():
-                self._ctx.courtesy.requests += message.floors is None  # else it repairs
+            case ReplicaWriteRequest():
+                self._ctx.throttle.requests += message.watermarks is None  # else it repairs
                 self._replica.save(message, partial(self._reply, call), deadline_ms, own=False)
-            case Load():
-                self._ctx.courtesy.requests += not message.repairs
+            case ReplicaReadRequest():
+                self._ctx.throttle.requests += not message.for_repair
                 self._replica.load(message, partial(self._reply, call), deadline_ms)
-            case Scan():
+            case ReplicaScanRequest():
                 self._replica.scan(message, partial(self._reply, call), deadline_ms)
-            case Beat() | Ping() | PingReq() | PushPull():
+            case PeerHeartbeatRequest() | Ping() | PingReq() | PushPull():
                 self._live(message, sender or "", partial(self._reply, call))
-            case Compare() | ScanLeaves() | Fence() | RaiseFloor() | CountGroups():
+            case (
+                MerkleCompareRequest()
+                | KeyDigestsRequest()
+                | GCFenceRequest()
+                | GCWatermarkRequest()
+                | ReplicaCountRequest()
+            ):
                 self._repair(message, sender or "", partial(self._reply, call))
             case (
-                RaftStep()
-                | RaftJoin()
-                | Forward()
-                | ForwardRead()
-                | ForwardScan()
-                | FetchSnapshot()
+                RaftBatchRequest()
+                | RaftJoinRequest()
+                | ForwardProposeRequest()
+                | ForwardReadRequest()
+                | ForwardScanRequest()
+                | SnapshotChunkRequest()
             ):
                 self.raft.asked(sender or "", message, partial(self._reply, call))
-            case ChangeLayout() | AdoptLayout() | FetchLayout() | TellMoves():
+            case (
+                ProposeLayoutRequest()
+                | PushLayoutRequest()
+                | FetchLayoutRequest()
+                | RebalanceStatusRequest()
+            ):
                 self._tell_of_layout(message, partial(self._reply, call))
             case _:
                 assert_never(message)
 
-    def _tell_of_layout(self, message: LayoutMessage, reply: Callable[[PeerReply], None]) -> None:
+    def _tell_of_layout(
+        self, message: TopologyRequest, reply: Callable[[PeerResponse], None]
+    ) -> None:
         """Serve a peer that changes the layout, or hears of it."""
-        if isinstance(message, TellMoves):
+        if isinstance(message, RebalanceStatusRequest):
             reply(self._conductor.tell())
         else:
             self._changes.asked(message, reply)
 
     def _live(
-        self, message: Beat | GossipRequest, sender: str, reply: Callable[[PeerReply], None]
+        self,
+        message: PeerHeartbeatRequest | GossipRequest,
+        sender: str,
+        reply: Callable[[PeerResponse], None],
     ) -> None:
         """Answer a peer that says it lives, or asks who does."""
-        if isinstance(message, Beat):
+        if isinstance(message, PeerHeartbeatRequest):
             reply(self._heartbeat.answer(sender, message))
         elif self._gossip is None:
-            reply(Failed(Reason.UNSUPPORTED))
+            reply(PeerFailure(FailureReason.UNSUPPORTED))
         else:
             self._gossip.asked(sender, message, reply)
 
     def _repair(
-        self, message: RepairMessage, sender: str, reply: Callable[[PeerReply], None]
+        self, message: RepairRequest, sender: str, reply: Callable[[PeerResponse], None]
     ) -> None:
         """Serve a peer that compares, counts or collects."""
         match message:
-            case Compare():
-                self.rounds.asked_by(sender, message)
+            case MerkleCompareRequest():
+                self.repair_scheduler.asked_by(sender, message)
                 self._comparer.compare(message, reply)
-            case ScanLeaves():
+            case KeyDigestsRequest():
                 self._comparer.scan_leaves(message, reply)
-            case Fence():
+            case GCFenceRequest():
                 self._fencing.fence(message, reply)
-            case RaiseFloor():
+            case GCWatermarkRequest():
                 self._fencing.raise_floor(message, reply)
-            case CountGroups():
+            case ReplicaCountRequest():
                 count_groups(self._ctx, message, reply)
             case _:
                 assert_never(message)
 
-    def answered(self, call: int, reply: object, now: Now) -> None:
+    def handle_response(self, call: int, reply: object, now: Now) -> None:
         """Take the one reply to an ask; one that came too late is dropped."""
         self._at(now)
-        self._ctx.answered(call, reply)
+        self._ctx.handle_response(call, reply)
 
-    def committed(self, sequence: int) -> None:
+    def set_commit_sequence(self, sequence: int) -> None:
         """Take note of the durable commit sequence, before the replies of that transaction."""
         self._commit_sequence = sequence
 
-    def disk_behind(self, *, behind: bool) -> None:
+    def set_disk_backlogged(self, *, behind: bool) -> None:
         """Take note whether so much waits for the disk that nothing more may be saved here."""
-        self._ctx.disk_behind = behind
+        self._ctx.disk_backlogged = behind
 
-    def disk_is(self, fullness: DiskUsage) -> None:
+    def set_disk_usage(self, fullness: DiskUsage) -> None:
         """Take note of how full the disk is."""
-        if fullness is not self._ctx.fullness:
-            self._ctx.fullness = fullness
-            self._ctx.note("disk_has_room" if not fullness else f"disk_{fullness.name.lower()}")
+        if fullness is not self._ctx.disk_usage:
+            self._ctx.disk_usage = fullness
+            self._ctx.log_event(
+                "disk_has_room" if not fullness else f"disk_{fullness.name.lower()}"
+            )
             self.raft.consensus.leadership.balance()
 
     def drain(self, then: Callable[[], None], now: Now) -> None:
@@ -300,17 +336,17 @@ class Node:
     def repair(self, keyspace_id: int | None, group: int | None, now: Now) -> list[int]:
         """Compare with every peer: all, a keyspace or a group; return the ids of the tasks."""
         self._at(now)
-        return self.rounds.repair(keyspace_id, group)
+        return self.repair_scheduler.repair(keyspace_id, group)
 
-    def figures(self) -> NodeFigures:
+    def status(self) -> NodeStatus:
         """Return what the node knows of itself, for operators."""
-        return node_figures(
-            self._ctx, self._commit_sequence, self._hints.pending(), self.collection
+        return build_node_status(
+            self._ctx, self._commit_sequence, self._hints.pending(), self.tombstone_gc
         )
 
-    def raft_figures(self) -> list[RaftFigures]:
+    def raft_status(self) -> list[RaftStatus]:
         """Return what the node knows of its Raft groups."""
-        return raft_figures(self._ctx, self.raft.consensus)
+        return build_raft_status(self._ctx, self.raft.consensus)
 
     def take_leadership(self, keyspace_id: int, group: int, now: Now) -> str:
         """Ask for the leadership of a Raft group; return why that is not possible, or nothing."""
@@ -329,19 +365,20 @@ class Node:
             PROTOCOL_VERSION,
             ctx.node_id,
             ctx.layout.cluster_id,
-            ctx.remembered.incarnation,
+            ctx.persisted.incarnation,
             self._commit_sequence,
             ctx.layout.epoch,
             ctx.clock.last,
-            self.lives.life,
+            self.rollback_detector.life,
         )
 
-    def _forgot(self, why: str) -> None:
+    def _on_data_loss(self, why: str) -> None:
         """Believe nothing of what is here before it was compared with what others hold."""
-        self._ctx.note("directory_forgot", why=why)
-        self._ctx.writer = self.lives.life  # its stamps must not be those of what was forgotten
+        self._ctx.log_event("data_loss_detected", why=why)
+        # its stamps must not be those of what was forgotten
+        self._ctx.writer = self.rollback_detector.life
         self._layouts.distrust()
-        self.recovery.mark(self._ctx.held_groups(), why)
+        self.recovery.mark(self._ctx.leaderless_groups(), why)
         self.raft.consensus.forget(why)
 
     def _at(self, now: Now) -> None:
@@ -350,18 +387,18 @@ class Node:
             return
         ctx.now = now
         if ctx.guard.check_for_jump(now.wall_ms, now.mono_ms):
-            ctx.note("clock_leapt", wall_ms=now.wall_ms)
+            ctx.log_event("clock_jumped", wall_ms=now.wall_ms)
             self._heartbeat.hurry()
 
-    def _reply(self, call: int, reply: PeerReply) -> None:
-        self._ctx.effects.append(Answer(call, reply))
+    def _reply(self, call: int, reply: PeerResponse) -> None:
+        self._ctx.effects.append(SendResponse(call, reply))
 
-    def _serve(self, call: int, message: RecordsMessage) -> None:
-        self._ctx.courtesy.requests += 1
-        failure = refusal(self._ctx, message)
+    def _serve(self, call: int, message: DataRequest) -> None:
+        self._ctx.throttle.requests += 1
+        failure = validate_request(self._ctx, message)
         if failure is not None:
             known = message.keyspace in self._ctx.by_name
-            (self._refuse if known else self._unknown.asked)(call, message, failure)
+            (self._refuse if known else self._unknown.resolve)(call, message, failure)
             return
         placement = self._ctx.by_name[message.keyspace]
         deadline_ms = self._ctx.deadline(message.timeout_ms)
@@ -370,29 +407,29 @@ class Node:
             return
         level = placement.keyspace.settings.default_level
         match message:
-            case Put():
+            case PutRequest():
                 self._coalescing.put(
                     call, message, Wanted(message.level or level, message.w), deadline_ms
                 )
-            case Get():
+            case GetRequest():
                 self._coalescing.get(
                     call, message, Wanted(message.level or level, message.r), deadline_ms
                 )
-            case Expire():
+            case ExpireRequest():
                 ctx, wanted = self._ctx, Wanted(message.level or level, message.w)
                 ExpireBatch(
                     ctx, self._replica, self._stamper, call, message, wanted, deadline_ms
                 ).start()
-            case List():
+            case ListRequest():
                 QuorumScan(self._ctx, self._replica, call, message, deadline_ms).start()
-            case CountKeys():
+            case CountRequest():
                 QuorumCount(self._ctx, call, message, deadline_ms).start()
-            case Execute():
+            case ExecuteRequest():
                 raise AssertionError("`refusal` lets none pass")
             case _:
                 assert_never(message)
 
-    def _refuse(self, call: int, message: ClientMessage, failure: Failure) -> None:
-        count = entries_in(message)
-        self._ctx.counters.failed_entries += count
-        self._ctx.effects.append(Answer(call, Refused(list(range(count)), failure)))
+    def _refuse(self, call: int, message: ClientRequest, failure: Failure) -> None:
+        count = count_entries(message)
+        self._ctx.metrics.failed_entries += count
+        self._ctx.effects.append(SendResponse(call, ErrorResponse(list(range(count)), failure)))

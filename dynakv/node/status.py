@@ -17,10 +17,10 @@ from dynakv.node.multiraft.group import Group
 from dynakv.node.multiraft.host import Consensus
 from dynakv.node.repair.tombstone_gc import Collection
 from dynakv.node.state.context import Context
-from dynakv.node.state.metrics import Counters
+from dynakv.node.state.metrics import Metrics
 
 
-class PeerFigures(Struct, frozen=True):
+class PeerStatus(Struct, frozen=True):
     """What the node believes of another one."""
 
     node_id: str
@@ -30,26 +30,26 @@ class PeerFigures(Struct, frozen=True):
     epoch: int | None = None  # of the layout in force there; None: not heard from yet
 
 
-class RoundFigures(Struct, frozen=True):
+class ExchangeStatus(Struct, frozen=True):
     """When all that a peer shares of a keyspace was last found or made equal, from here."""
 
     keyspace: str
     node_id: str
     age_ms: int
-    took_ms: int
+    duration_ms: int
 
 
-class NodeFigures(Struct, frozen=True):
+class NodeStatus(Struct, frozen=True):
     """What the node itself knows; counts are since the start of the process."""
 
     starts: int  # of the data directory, this one included
     commit_sequence: int
     layout_digest: int
     newest_epoch: int  # of any layout of this cluster that was heard of
-    clock_trusted: bool
-    clock_leaps: int
+    clock_in_sync: bool
+    clock_jumps: int
     disk_full: bool  # below its reserve: only deletions are taken here, or nothing
-    peers: list[PeerFigures]  # sorted by node id
+    peers: list[PeerStatus]  # sorted by node id
     cache_bytes: int
     cache_bytes_max: int
     cache_entries: int
@@ -59,16 +59,16 @@ class NodeFigures(Struct, frozen=True):
     hints: list[HintFigures] = []  # of peers for which there are any, sorted by node id
     # Of shard groups whose collection this node drives (`node/repair/tombstone_gc.py`):
     tombstones_waiting: dict[str, int] = {}  # keyspace -> records not yet dropped
-    collection_waits_for: dict[str, int] = {}  # node id -> groups that could not go on without it
+    gc_waits_for: dict[str, int] = {}  # node id -> groups that could not go on without it
     recovering_groups: int = 0  # forgotten: they answer nothing until enough others are merged
-    damaged_rows: int = 0  # seen and not healed yet
-    rounds: list[RoundFigures] = []  # in this life of the node; by keyspace, then node id
+    corrupt_rows: int = 0  # seen and not healed yet
+    exchanges: list[ExchangeStatus] = []  # in this life of the node; by keyspace, then node id
     tree_drifts: int = 0  # hash trees that did not stand for the rows, since the start
-    horizon_ms: int = 0  # a member that was away for longer rebuilds
-    alike: dict[str, int] = {}  # settings that have to be the same on all nodes
+    downtime_ms_max: int = 0  # a member that was away for longer rebuilds
+    shared_settings: dict[str, int] = {}  # settings that have to be the same on all nodes
 
 
-class QueueFigures(Struct, frozen=True):
+class QueueStats(Struct, frozen=True):
     """What waits in the shell."""
 
     client_keys: int  # keys of clients that are not answered yet
@@ -76,7 +76,7 @@ class QueueFigures(Struct, frozen=True):
     client_keys_max: int
 
 
-class StoreFigures(Struct, frozen=True):
+class StoreStats(Struct, frozen=True):
     """What lies on disk. Not how many rows: only reading the whole index would tell."""
 
     rows_written: int  # since the data directory was made
@@ -93,7 +93,7 @@ class SnapshotState(IntEnum):
     FAILED = 3
 
 
-class SnapshotFigures(Struct, frozen=True):
+class SnapshotStatus(Struct, frozen=True):
     """A snapshot of this node's database."""
 
     name: str
@@ -101,46 +101,46 @@ class SnapshotFigures(Struct, frozen=True):
     state: SnapshotState
     bytes_done: int
     bytes_estimated: int  # of the whole; a guess while it is being made
-    began_ms: int  # Unix time; of a complete one when it was finished
-    took_ms: int = 0  # so far; 0 where it is not known any more
+    started_ms: int  # Unix time; of a complete one when it was finished
+    duration_ms: int = 0  # so far; 0 where it is not known any more
     commit_sequence: int = 0  # of the node when it was made; 0 where it is not complete
     error: str = ""
 
 
-class Figures(Struct, frozen=True):
+class ServerStatus(Struct, frozen=True):
     """All of it but what the disk says."""
 
-    node: NodeFigures
+    node: NodeStatus
     uptime_ms: int
-    queues: QueueFigures
+    queues: QueueStats
 
 
-def node_figures(
+def build_node_status(
     ctx: Context,
     commit_sequence: int,
     hints: Sequence[HintFigures] = (),
     collection: Collection | None = None,
-) -> NodeFigures:
+) -> NodeStatus:
     """Return the figures of the node with this state. O(peers)."""
     cache, guard = ctx.cache, ctx.guard
     waiting = {} if collection is None else collection.waiting()
     waits_for = {} if collection is None else collection.waits_for()
-    return NodeFigures(
-        starts=ctx.remembered.starts,
+    return NodeStatus(
+        starts=ctx.persisted.starts,
         commit_sequence=commit_sequence,
         layout_digest=ctx.layout_digest,
         newest_epoch=ctx.newest_epoch,
-        clock_trusted=guard.in_sync,
-        clock_leaps=guard.jumps,
-        disk_full=bool(ctx.fullness),
+        clock_in_sync=guard.in_sync,
+        clock_jumps=guard.jumps,
+        disk_full=bool(ctx.disk_usage),
         recovering_groups=len(ctx.recovering),
-        damaged_rows=len(ctx.damaged_rows),
+        corrupt_rows=len(ctx.corrupt_rows),
         peers=[
-            PeerFigures(
+            PeerStatus(
                 str(peer),
-                ctx.members.is_up(peer),
+                ctx.reachability.is_up(peer),
                 guard.peer_offset_ms(peer),
-                ctx.members.silent_ms(peer, ctx.now.mono_ms),
+                ctx.reachability.silent_ms(peer, ctx.now.mono_ms),
                 ctx.epoch_of(peer),
             )
             for peer in sorted(ctx.peers)
@@ -150,41 +150,41 @@ def node_figures(
         cache_entries=len(cache),
         cache_hits=cache.hits,
         cache_misses=cache.misses,
-        counters={name: getattr(ctx.counters, name) for name in sorted(Counters.__slots__)},
+        counters={name: getattr(ctx.metrics, name) for name in sorted(Metrics.__slots__)},
         hints=list(hints),
         tombstones_waiting={
             ctx.by_id[keyspace].name: count
             for keyspace, count in sorted(waiting.items())
             if keyspace in ctx.by_id
         },
-        collection_waits_for=dict(sorted(waits_for.items())),
-        rounds=_rounds(ctx),
+        gc_waits_for=dict(sorted(waits_for.items())),
+        exchanges=_rounds(ctx),
         tree_drifts=ctx.trees.drifts,
-        horizon_ms=ctx.config.horizon_ms,
-        alike=ctx.config.alike,
+        downtime_ms_max=ctx.config.downtime_ms_max,
+        shared_settings=ctx.config.shared_settings,
     )
 
 
-def _rounds(ctx: Context) -> list[RoundFigures]:
+def _rounds(ctx: Context) -> list[ExchangeStatus]:
     now_ms = ctx.now.mono_ms
     found = [
-        RoundFigures(ctx.by_id[keyspace].name, peer, now_ms - last.ended_ms, last.took_ms)
-        for (keyspace, peer), last in ctx.tasks.rounds.items()
+        ExchangeStatus(ctx.by_id[keyspace].name, peer, now_ms - last.ended_ms, last.duration_ms)
+        for (keyspace, peer), last in ctx.tasks.last_exchanges.items()
         if keyspace in ctx.by_id
     ]
     return sorted(found, key=lambda figures: (figures.keyspace, figures.node_id))
 
 
-class FollowerFigures(Struct, frozen=True):
+class FollowerStatus(Struct, frozen=True):
     """What a leader knows of another member."""
 
     node_id: str
     match: int  # newest entry that it is known to hold
-    flow: str  # how it is sent to: probe, replicate, snapshot
+    state: str  # how it is sent to: probe, replicate, snapshot
     learner: bool  # it does not vote
 
 
-class RaftFigures(Struct, frozen=True):
+class RaftStatus(Struct, frozen=True):
     """One group that this node has a member of. Indexes count log entries, not commands."""
 
     keyspace: str
@@ -197,19 +197,19 @@ class RaftFigures(Struct, frozen=True):
     last: int  # newest entry of the log
     entries: int  # of the log that are kept
     log_bytes: int  # of the commands in them
-    awake: bool  # something goes on, or did lately
-    followers: tuple[FollowerFigures, ...] = ()  # where this node leads
-    why: str = ""  # it takes part in nothing, or is on its way back from that
+    active: bool  # something goes on, or did lately
+    followers: tuple[FollowerStatus, ...] = ()  # where this node leads
+    reason: str = ""  # it takes part in nothing, or is on its way back from that
 
 
-def raft_figures(ctx: Context, consensus: Consensus) -> list[RaftFigures]:
+def build_raft_status(ctx: Context, consensus: Consensus) -> list[RaftStatus]:
     """Return the figures of every group, sorted by keyspace and group."""
     figures = []
     for (keyspace, number), group in consensus.groups.items():
         member = group.raft.member
         log = member.log
         figures.append(
-            RaftFigures(
+            RaftStatus(
                 ctx.by_id[keyspace].name,
                 number,
                 member.role.value.lower(),
@@ -232,16 +232,16 @@ def raft_figures(ctx: Context, consensus: Consensus) -> list[RaftFigures]:
     return sorted(figures, key=lambda one: (one.keyspace, one.group))
 
 
-def _followers(group: Group) -> tuple[FollowerFigures, ...]:
+def _followers(group: Group) -> tuple[FollowerStatus, ...]:
     if not group.leads:
         return ()
     member = group.raft.member
     return tuple(
-        FollowerFigures(str(group.nodes.get(one, "")), p.match, p.state.value, p.learner)
+        FollowerStatus(str(group.nodes.get(one, "")), p.match, p.state.value, p.learner)
         for one, p in member.tracker.progress.items()
         if one != member.id
     )
 
 
-def _stopped(keyspace: str, group: int, why: str) -> RaftFigures:
-    return RaftFigures(keyspace, group, "stopped", 0, "", 0, 0, 0, 0, 0, awake=False, why=why)
+def _stopped(keyspace: str, group: int, why: str) -> RaftStatus:
+    return RaftStatus(keyspace, group, "stopped", 0, "", 0, 0, 0, 0, 0, active=False, reason=why)

@@ -26,8 +26,8 @@ from dynakv.core.store.operations import (
     WriteOperationResult,
 )
 from dynakv.errors import StorageError
-from dynakv.node.state.write_queue import LATE, WriteQueue
-from dynakv.node.status import StoreFigures
+from dynakv.node.state.write_queue import DEADLINE_MISSED, WriteQueue
+from dynakv.node.status import StoreStats
 
 
 class Disk(Protocol):
@@ -54,7 +54,7 @@ class Disk(Protocol):
     def free_bytes(self) -> tuple[int, int]:
         """Return how much of the disk is free, and all of it: the same object until a new look."""
 
-    async def figures(self) -> StoreFigures:
+    async def figures(self) -> StoreStats:
         """Return how much lies on disk. Raises StorageError."""
 
 
@@ -128,7 +128,12 @@ class DiskQueue:
         late: list[tuple[int, object]] = []
         while self._reads and 0 < self._reads[0][2] < now_ms:
             call, request, _ = self._reads.popleft()
-            late.append((call, ReadRecordsResult([]) if isinstance(request, ReadRecords) else LATE))
+            late.append(
+                (
+                    call,
+                    ReadRecordsResult([]) if isinstance(request, ReadRecords) else DEADLINE_MISSED,
+                )
+            )
         if late:
             self._replied(late)
         return bool(self._reads)
@@ -140,7 +145,7 @@ class DiskQueue:
             self._writing = True
             self._disk.commit_soon(operations, self._written)
         else:
-            self._replied(self._writes.answers([], 0))
+            self._replied(self._writes.complete([], 0))
 
     def _written(self, replies: list[WriteOperationResult] | StorageError) -> None:
         self._writing = False
@@ -149,7 +154,7 @@ class DiskQueue:
             return
         self._bytes_since += self._writes.taken_bytes
         self._committed(self._disk.commit_sequence)
-        self._replied(self._writes.answers(replies, self._mono_ms() - self._began_ms))
+        self._replied(self._writes.complete(replies, self._mono_ms() - self._began_ms))
         self.pump()
 
     def _read(self, now_ms: int) -> None:

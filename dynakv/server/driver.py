@@ -23,26 +23,26 @@ from dynakv.core.topology.layout import Layout
 from dynakv.errors import ErrorKind, Failure
 from dynakv.node.messages import (
     STORE,
-    Answer,
-    Ask,
-    ClientMessage,
-    ClientReply,
+    ClientRequest,
+    ClientResponse,
     Effect,
-    Failed,
+    ErrorResponse,
+    FailureReason,
     Halt,
     Header,
-    Note,
+    LogEvent,
     Now,
-    PeerMessage,
-    PeerReply,
-    Reason,
-    Refused,
-    entries_in,
+    PeerFailure,
+    PeerRequest,
+    PeerResponse,
+    SendRequest,
+    SendResponse,
+    count_entries,
 )
 from dynakv.node.messages.events import WARNINGS
 from dynakv.node.node import Node
-from dynakv.node.state.tasks import TaskFigures
-from dynakv.node.status import Figures, QueueFigures, RaftFigures, StoreFigures
+from dynakv.node.state.tasks import TaskStatus
+from dynakv.node.status import QueueStats, RaftStatus, ServerStatus, StoreStats
 from dynakv.server.disk_queue import Disk, DiskQueue
 from dynakv.server.inbox import Clients, PeerAsks, Waiting
 
@@ -52,7 +52,7 @@ log = structlog.get_logger()
 class Links(Protocol):
     """What the driver needs of the links to the peers (`transport/peers.py`)."""
 
-    def send(self, ask: Ask) -> None:
+    def send(self, ask: SendRequest) -> None:
         """Hand over an ask; exactly one reply comes back through `Driver.replied`."""
 
     def flush(self) -> None:
@@ -81,12 +81,12 @@ class Driver:
         self._loop = asyncio.get_running_loop()
         self._links: Links | None = None
         self._store_replies: deque[tuple[int, object]] = deque()
-        self._peer_replies: deque[tuple[int, PeerReply]] = deque()
+        self._peer_replies: deque[tuple[int, PeerResponse]] = deque()
         self._peers = PeerAsks()
         self._clients = Clients(self._began_ms)
         self._calls = 0
         self._queue = DiskQueue(
-            disk, self._stored, node.committed, self._halt, lambda: clocks().mono_ms
+            disk, self._stored, node.set_commit_sequence, self._halt, lambda: clocks().mono_ms
         )
         self._scheduled = False
         self._draining = False
@@ -104,11 +104,13 @@ class Driver:
 
     # --- Inbox -------------------------------------------------------------------------------
 
-    def client(self, message: ClientMessage, answer: Callable[[ClientReply], None]) -> bool:
+    def client(self, message: ClientRequest, answer: Callable[[ClientResponse], None]) -> bool:
         """Queue a client's message; False if too many keys wait for their answer."""
         if self._draining:
             failure = Failure(ErrorKind.UNAVAILABLE, "nothing was done: the node is shutting down")
-            self._loop.call_soon(answer, Refused(list(range(entries_in(message))), failure))
+            self._loop.call_soon(
+                answer, ErrorResponse(list(range(count_entries(message))), failure)
+            )
             return True
         call = self._calls + 1
         if self.halted.done() or not self._clients.let_in(call, message, answer, self._loop.time()):
@@ -129,8 +131,8 @@ class Driver:
     def peer(
         self,
         sender: str,
-        message: PeerMessage,
-        answer: Callable[[PeerReply], None],
+        message: PeerRequest,
+        answer: Callable[[PeerResponse], None],
         timeout_ms: int = 0,
     ) -> bool:
         """Queue a peer's ask; False if too much of the peers' work waits."""
@@ -146,9 +148,9 @@ class Driver:
 
     def heard(self, header: Header) -> bool:
         """Take note of a frame's header; False: use nothing of the frame."""
-        return self._node.heard(header, self._clocks())
+        return self._node.handle_header(header, self._clocks())
 
-    def replied(self, call: int, reply: PeerReply) -> None:
+    def replied(self, call: int, reply: PeerResponse) -> None:
         """Queue the reply to an ask."""
         self._peer_replies.append((call, reply))
         self._schedule()
@@ -163,16 +165,16 @@ class Driver:
 
     def former_clusters(self) -> Collection[int]:
         """Return the ids that this cluster had before majorities of it were lost."""
-        return metadata.former_clusters(self._node.context.remembered.metadata)
+        return metadata.former_clusters(self._node.context.persisted.metadata)
 
     def member_views(self) -> dict[str, MemberView]:
         """Return what this node believes of each member, itself included."""
         return self._node.context.member_views()
 
-    def tasks(self) -> tuple[list[TaskFigures], bool]:
+    def tasks(self) -> tuple[list[TaskStatus], bool]:
         """Return what the node works on beside its requests, and whether repair is paused."""
         context = self._node.context
-        return context.tasks.figures(self._clocks().mono_ms), context.repair_paused
+        return context.tasks.statuses(self._clocks().mono_ms), context.repair_paused
 
     def repair(self, keyspace_id: int | None, group: int | None) -> list[int]:
         """Begin to compare with every peer; return the ids of the tasks."""
@@ -211,15 +213,15 @@ class Driver:
         )
         flushed.cancel()
 
-    def figures(self) -> Figures:
+    def figures(self) -> ServerStatus:
         """Return what the node knows of itself."""
         peers_keys = self._peers.unanswered()
-        queues = QueueFigures(self.unanswered(), peers_keys, limits.INBOX_CLIENT_KEYS_MAX)
-        return Figures(self._node.figures(), self._clocks().mono_ms - self._began_ms, queues)
+        queues = QueueStats(self.unanswered(), peers_keys, limits.INBOX_CLIENT_KEYS_MAX)
+        return ServerStatus(self._node.status(), self._clocks().mono_ms - self._began_ms, queues)
 
-    def raft_figures(self) -> list[RaftFigures]:
+    def raft_figures(self) -> list[RaftStatus]:
         """Return what the node knows of its Raft groups."""
-        return self._node.raft_figures()
+        return self._node.raft_status()
 
     def take_leadership(self, keyspace_id: int, group: int) -> str:
         """Ask for the leadership of a Raft group; return why that is not possible, or nothing."""
@@ -233,7 +235,7 @@ class Driver:
         self._schedule()
         return groups
 
-    async def store_figures(self) -> StoreFigures:
+    async def store_figures(self) -> StoreStats:
         """Return how much lies on disk. Raises StorageError."""
         return await self._disk.figures()
 
@@ -265,8 +267,8 @@ class Driver:
         """Take a share of every queue, then perform what the node wants done."""
         node = self._node
         now = self._clocks()
-        node.disk_is(self._queue.fullness)
-        node.disk_behind(behind=self._queue.behind)
+        node.set_disk_usage(self._queue.fullness)
+        node.set_disk_backlogged(behind=self._queue.behind)
         wake_ms = node.wake_at()
         if wake_ms is not None and wake_ms <= now.mono_ms:
             node.tick(now)
@@ -275,7 +277,7 @@ class Driver:
             if queue:
                 for _ in range(min(len(queue), limits.TURN_MESSAGES_MAX)):
                     call, reply = queue.popleft()
-                    node.answered(call, reply, now)
+                    node.handle_response(call, reply, now)
         for asks in (self._peers.beats, self._peers.others):
             if asks:
                 self._take_asks(_taken(asks), now, end_ns)
@@ -301,7 +303,9 @@ class Driver:
                 self._answer(call, _too_late(message))
             else:
                 left_s = min(until_s - now_s, limits.DEADLINE_MS_MAX / 1000)
-                self._node.asked(call, message, now, sender, now.mono_ms + int(left_s * 1000))
+                self._node.handle_request(
+                    call, message, now, sender, now.mono_ms + int(left_s * 1000)
+                )
 
     def _wait_for_clients(self) -> None:
         """Take another turn when more of the clients' messages may leave."""
@@ -336,14 +340,14 @@ class Driver:
     def _perform(self, effects: list[Effect]) -> None:
         assert self._links is not None
         for effect in effects:
-            if isinstance(effect, Ask):
+            if isinstance(effect, SendRequest):
                 if effect.to != STORE:
                     self._links.send(effect)
                 else:
-                    self._queue.append(effect.call, effect.message, effect.deadline_ms)
-            elif isinstance(effect, Answer):
-                self._answer(effect.call, effect.reply)
-            elif isinstance(effect, Note):
+                    self._queue.append(effect.call_id, effect.message, effect.deadline_ms)
+            elif isinstance(effect, SendResponse):
+                self._answer(effect.call_id, effect.response)
+            elif isinstance(effect, LogEvent):
                 say = log.warning if effect.event in WARNINGS else log.info
                 say(effect.event, **effect.fields)
             else:
@@ -374,9 +378,9 @@ def _taken(queue: deque[Waiting]) -> Iterator[Waiting]:
         yield queue.popleft()
 
 
-def _too_late(message: ClientMessage | PeerMessage) -> ClientReply | PeerReply:
+def _too_late(message: ClientRequest | PeerRequest) -> ClientResponse | PeerResponse:
     """Return the refusal of a message that waited until its deadline; nothing was done for it."""
-    if isinstance(message, ClientMessage):
+    if isinstance(message, ClientRequest):
         failure = Failure(ErrorKind.EXHAUSTED, "overloaded: the request waited until its deadline")
-        return Refused(list(range(entries_in(message))), failure)
-    return Failed(Reason.OVERLOADED)
+        return ErrorResponse(list(range(count_entries(message))), failure)
+    return PeerFailure(FailureReason.OVERLOADED)

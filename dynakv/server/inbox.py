@@ -12,28 +12,28 @@ from msgspec.structs import replace
 from dynakv import limits
 from dynakv.node.coordinator.put import put_bytes
 from dynakv.node.messages import (
-    CONTROL,
-    ClientMessage,
-    ClientReply,
-    CountKeys,
-    Get,
-    List,
-    Load,
-    PeerMessage,
-    PeerReply,
-    Put,
-    Save,
-    Scan,
-    entries_in,
+    CONTROL_REQUESTS,
+    ClientRequest,
+    ClientResponse,
+    CountRequest,
+    GetRequest,
+    ListRequest,
+    PeerRequest,
+    PeerResponse,
+    PutRequest,
+    ReplicaReadRequest,
+    ReplicaScanRequest,
+    ReplicaWriteRequest,
+    count_entries,
 )
-from dynakv.node.messages.raft import Execute
-from dynakv.node.messages.repair import ScanLeaves
+from dynakv.node.messages.raft import ExecuteRequest
+from dynakv.node.messages.repair import KeyDigestsRequest
 from dynakv.node.request.batch_validation import batches_bytes
 from dynakv.server.admission import bytes_weight
 from dynakv.server.batching import Waves
 
 # Call, message, sender (None: a client), and when, by the loop's clock, it is too late.
-Waiting = tuple[int, ClientMessage | PeerMessage, str | None, float]
+Waiting = tuple[int, ClientRequest | PeerRequest, str | None, float]
 
 
 class _Caller:
@@ -42,7 +42,7 @@ class _Caller:
     __slots__ = ("answer", "extra", "extra_at_door", "left", "left_s", "wave", "waves")
 
     def __init__(
-        self, answer: Callable[[ClientReply], None], left: int, extra: int, waves: Waves[Waiting]
+        self, answer: Callable[[ClientResponse], None], left: int, extra: int, waves: Waves[Waiting]
     ) -> None:
         self.answer = answer
         self.left = left  # entries unanswered
@@ -71,14 +71,18 @@ class Clients:
     def let_in(
         self,
         call: int,
-        message: ClientMessage,
-        answer: Callable[[ClientReply], None],
+        message: ClientRequest,
+        answer: Callable[[ClientResponse], None],
         now_s: float,
     ) -> bool:
         """Queue a message, or refuse it where too much waits already."""
-        count = entries_in(message)
+        count = count_entries(message)
         extra = _value_bytes(message) // limits.BYTES_PER_KEY
-        waves = self._reads if isinstance(message, Get | List | CountKeys) else self._writes
+        waves = (
+            self._reads
+            if isinstance(message, GetRequest | ListRequest | CountRequest)
+            else self._writes
+        )
         timeout_ms = message.timeout_ms or limits.ATTEMPT_MS
         if self._unanswered + count + extra > limits.INBOX_CLIENT_KEYS_MAX:
             return False
@@ -109,10 +113,10 @@ class Clients:
             call, message, sender, until_s = waves.take()
             caller = self._callers[call]
             caller.wave, caller.left_s = number, now_s
-            message = _with_time_left(cast("ClientMessage", message), until_s - now_s)
+            message = _with_time_left(cast("ClientRequest", message), until_s - now_s)
             yield call, message, sender, until_s
 
-    def answer(self, call: int, reply: ClientReply, now_s: float) -> bool:
+    def answer(self, call: int, reply: ClientResponse, now_s: float) -> bool:
         """Take a reply, which may be a part, to whoever asked; False: `call` is none of theirs."""
         caller = self._callers.get(call)
         if caller is None:
@@ -132,7 +136,7 @@ class Clients:
         return True
 
 
-def _with_time_left(message: ClientMessage, left_s: float) -> ClientMessage:
+def _with_time_left(message: ClientRequest, left_s: float) -> ClientRequest:
     """Return the message as it would be if it had come now: its caller does not wait for longer.
 
     A short wait does not count: requests that leave together shall share a deadline, and
@@ -144,13 +148,13 @@ def _with_time_left(message: ClientMessage, left_s: float) -> ClientMessage:
     return replace(message, timeout_ms=max(left_ms, 1))
 
 
-def _value_bytes(message: ClientMessage) -> int:
-    if isinstance(message, Put):
+def _value_bytes(message: ClientRequest) -> int:
+    if isinstance(message, PutRequest):
         return put_bytes(message)
-    return batches_bytes(message.batches) if isinstance(message, Execute) else 0
+    return batches_bytes(message.batches) if isinstance(message, ExecuteRequest) else 0
 
 
-Answer = Callable[[PeerReply], None]
+Answer = Callable[[PeerResponse], None]
 
 
 class PeerAsks:
@@ -172,29 +176,29 @@ class PeerAsks:
         return sum(self._keys.values())
 
     def let_in(
-        self, call: int, message: PeerMessage, sender: str, until_s: float, answer: Answer
+        self, call: int, message: PeerRequest, sender: str, until_s: float, answer: Answer
     ) -> bool:
         """Queue an ask, or refuse it where too much of its kind waits already."""
         # A busy node is not a dead one: heartbeats neither fill the queue nor find it full.
-        count, writes = _keys_in(message), isinstance(message, Save)
+        count, writes = _keys_in(message), isinstance(message, ReplicaWriteRequest)
         if count and self._keys[writes] + count > limits.INBOX_PEER_KEYS_MAX:
             return False
         self._keys[writes] += count
         self._callers[call] = (answer, writes, count)
-        queue = self.beats if isinstance(message, CONTROL) else self.others
+        queue = self.beats if isinstance(message, CONTROL_REQUESTS) else self.others
         queue.append((call, message, sender, until_s))
         return True
 
-    def answer(self, call: int, reply: PeerReply) -> None:
+    def answer(self, call: int, reply: PeerResponse) -> None:
         """Take the one reply to whoever asked."""
         answer, writes, count = self._callers.pop(call)
         self._keys[writes] -= count
         answer(reply)
 
 
-def _keys_in(message: PeerMessage) -> int:
-    if isinstance(message, Save):
+def _keys_in(message: PeerRequest) -> int:
+    if isinstance(message, ReplicaWriteRequest):
         return len(message.records)
-    if isinstance(message, Load):
+    if isinstance(message, ReplicaReadRequest):
         return len(message.keys)
-    return message.rows_max if isinstance(message, Scan | ScanLeaves) else 0
+    return message.rows_max if isinstance(message, ReplicaScanRequest | KeyDigestsRequest) else 0

@@ -11,7 +11,8 @@ Members may have moved all at once, and then nobody hears of any new address. So
 reached is also dialled where today's `--cluster` has it, by turns; who answers says its name.
 
 Who is removed hears the layout that says so, from its maker or from any member that it still
-reaches. It then drains and ends; its directory refuses to be started again (`storage/directory.py`).
+reaches. It then drains and ends; its directory refuses to be started again
+(`storage/directory.py`).
 """
 
 import asyncio
@@ -147,7 +148,9 @@ class Membership:
         seen = False  # another process, at the last look
         while self._address() not in (None, new):
             try:
-                await refuse_twin(self._config, self._node.layout, self._node.lives.life)
+                await refuse_twin(
+                    self._config, self._node.layout, self._node.rollback_detector.life
+                )
             except RefusedError as error:
                 if seen:
                     log.critical("runs_elsewhere", node_id=node_id, why=str(error))

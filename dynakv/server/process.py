@@ -39,9 +39,8 @@ from dynakv.core.address import format_address, parse_address
 from dynakv.core.topology import layout as topology_layout
 from dynakv.core.topology.layout import Layout
 from dynakv.errors import EXIT_SOFTWARE, RefusedError, StorageError, UsageError
-from dynakv.node.messages.topology import AdoptLayout
-from dynakv.node.node import Config as NodeConfig
-from dynakv.node.node import Node
+from dynakv.node.messages.topology import PushLayoutRequest
+from dynakv.node.node import Node, NodeConfig
 from dynakv.server import join, systemd
 from dynakv.server.config.load import Config
 from dynakv.server.driver import Driver, read_clocks
@@ -152,7 +151,9 @@ async def _serve_with(
         ending.push_async_callback(peers.close)
         driver.start(peers)
         if newer is not None:
-            driver.peer(config.node_id, AdoptLayout(topology_layout.encode(newer)), lambda _: None)
+            driver.peer(
+                config.node_id, PushLayoutRequest(topology_layout.encode(newer)), lambda _: None
+            )
         membership = Membership(config, node, driver, stop.set)
         ending.push_async_callback(membership.stop)
         membership.follow(peers)
@@ -211,7 +212,7 @@ def _redis_door(
         driver,
         address,
         value_bytes_max=config.limits.value_bytes_max,
-        clock_bound_ms=config.timing.clock_bound_ms,
+        clock_offset_ms_max=config.timing.clock_offset_ms_max,
     )
 
 
@@ -230,26 +231,26 @@ def _node_config(config: Config) -> NodeConfig:
         client_address=_reachable(config),
         value_bytes_max=config.limits.value_bytes_max,
         cache_bytes_max=config.storage.cache_bytes_max,
-        clock_bound_ms=timing.clock_bound_ms,
+        clock_offset_ms_max=timing.clock_offset_ms_max,
         attempt_ms=timing.attempt_ms,
-        hedge_ms=timing.hedge_ms,
-        heartbeat_ms=timing.heartbeat_ms,
-        suspect_ms=timing.suspect_ms,
-        horizon_ms=timing.horizon_ms,
+        hedge_delay_ms=timing.hedge_delay_ms,
+        heartbeat_interval_ms=timing.heartbeat_interval_ms,
+        suspect_timeout_ms=timing.suspect_timeout_ms,
+        downtime_ms_max=timing.downtime_ms_max,
         recover_after_ms=timing.recover_after_ms,
         hint_bytes_max=config.hints.bytes_max,
         hint_age_ms=config.hints.age_ms,
         hint_pause_ms=config.hints.pause_ms,
-        cut_age_ms=config.collection.cut_age_ms,
-        collect_every_ms=config.collection.every_ms,
-        collect_pause_ms=config.collection.pause_ms,
+        gc_grace_ms=config.collection.gc_grace_ms,
+        gc_interval_ms=config.collection.every_ms,
+        gc_pause_ms=config.collection.pause_ms,
         repair=config.repair.enabled,
         repair_interval_ms=config.repair.interval_ms,
         repair_pause_ms=config.repair.pause_ms,
-        repair_share_percent=config.repair.share_percent,
+        repair_duty_cycle_percent=config.repair.duty_cycle_percent,
         repair_sessions=config.repair.sessions,
-        clean_after_ms=config.repair.clean_after_ms,
-        scrub_every_ms=config.repair.scrub_every_ms,
+        merkle_checkpoint_delay_ms=config.repair.merkle_checkpoint_delay_ms,
+        scrub_interval_ms=config.repair.scrub_interval_ms,
     )
 
 

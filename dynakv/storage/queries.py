@@ -45,7 +45,7 @@ from dynakv.core.store.operations import (
     ScanRecordsResult,
     strip_values,
 )
-from dynakv.node.status import StoreFigures
+from dynakv.node.status import StoreStats
 from dynakv.storage.rows import (
     ENTRY,
     INTEGERS,
@@ -102,14 +102,14 @@ def count_live(connection: sqlite3.Connection, request: CountLive) -> CountLiveR
 _WRITTEN = "SELECT rows_written FROM node_state"
 
 
-def measure(connection: sqlite3.Connection, database: Path, disk_free_share: float) -> StoreFigures:
+def measure(connection: sqlite3.Connection, database: Path, disk_free_share: float) -> StoreStats:
     """Return the figures of an open database. Raises sqlite3.Error and OSError."""
     (rows_written,) = connection.execute(_WRITTEN).fetchone()
     (pages,) = connection.execute("PRAGMA page_count").fetchone()
     (page_bytes,) = connection.execute("PRAGMA page_size").fetchone()
     wal = Path(f"{database}-wal")
     wal_bytes = wal.stat().st_size if wal.exists() else 0
-    return StoreFigures(rows_written, pages * page_bytes, wal_bytes, disk_free_share)
+    return StoreStats(rows_written, pages * page_bytes, wal_bytes, disk_free_share)
 
 
 _NONE: Final[Mapping[RowKey, Record | None]] = {}

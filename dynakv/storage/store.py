@@ -40,7 +40,7 @@ from dynakv.core.store.operations import (
 from dynakv.core.topology import layout as topology_layout
 from dynakv.core.topology.layout import Layout
 from dynakv.errors import StorageError
-from dynakv.node.status import StoreFigures
+from dynakv.node.status import StoreStats
 from dynakv.storage import directory as directories
 from dynakv.storage import directory as storage_directory
 from dynakv.storage import flush, schema
@@ -244,7 +244,7 @@ class Store:
         self.read_soon([request], partial(_settle, future))
         return (await future)[0]
 
-    async def figures(self) -> StoreFigures:
+    async def figures(self) -> StoreStats:
         """Return how much lies in the database. Raises StorageError.
 
         The last few ten thousand rows may be missing: to wait for them would take long. They are on

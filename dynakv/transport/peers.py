@@ -24,8 +24,15 @@ from dynakv.codec.frame import fits
 from dynakv.core.address import parse_address
 from dynakv.errors import PeerError
 from dynakv.interfaces import Inbox
-from dynakv.node.messages import CONTROL, Ask, Failed, PeerMessage, PeerReply, Reason
-from dynakv.node.messages.raft import RaftStep
+from dynakv.node.messages import (
+    CONTROL_REQUESTS,
+    FailureReason,
+    PeerFailure,
+    PeerRequest,
+    PeerResponse,
+    SendRequest,
+)
+from dynakv.node.messages.raft import RaftBatchRequest
 from dynakv.transport.connection import Wire, start
 from dynakv.transport.http2 import OPENING
 from dynakv.transport.resolver import Lookup
@@ -98,12 +105,12 @@ class Peers:
         if link is not None:
             start(link.close())
 
-    def send(self, ask: Ask) -> None:
+    def send(self, ask: SendRequest) -> None:
         """Take an ask to a peer; its one reply comes by `inbox.replied`, never from in here."""
         link = self._links.get(ask.to)
-        match Reason.UNREACHABLE if link is None else link.send(ask):
-            case Reason() as reason:
-                self._loop.call_soon(self._inbox.replied, ask.call, Failed(reason))
+        match FailureReason.UNREACHABLE if link is None else link.send(ask):
+            case FailureReason() as reason:
+                self._loop.call_soon(self._inbox.replied, ask.call_id, PeerFailure(reason))
             case lane:
                 if not self._leaving:
                     self._loop.call_soon(self.flush)
@@ -126,10 +133,10 @@ class _Bodies:
     __slots__ = ("_body", "_message")
 
     def __init__(self) -> None:
-        self._message: PeerMessage | None = None
+        self._message: PeerRequest | None = None
         self._body = b""
 
-    def of(self, message: PeerMessage) -> bytes:
+    def of(self, message: PeerRequest) -> bytes:
         if message is not self._message:
             self._message, self._body = message, frame.ask_body(message)
         return self._body
@@ -166,18 +173,18 @@ class _Link:
         self._data = _Lane(self)
         self._bulk = _Lane(self)
 
-    def send(self, ask: Ask) -> "_Lane | Reason":
+    def send(self, ask: SendRequest) -> "_Lane | FailureReason":
         """Append an ask to its lane and return that, or why not."""
         timeout_ms = ask.deadline_ms - self._mono_ms()
         message = ask.message
-        assert isinstance(message, PeerMessage)
+        assert isinstance(message, PeerRequest)
         lane = self._control if _is_control(message) else self._data
         # A peer counts as up by its heartbeats: none before everything else can reach it, too.
         is_open = self._control.is_open and self._data.is_open and self._bulk.is_open
         if not is_open:
-            return Reason.UNREACHABLE
+            return FailureReason.UNREACHABLE
         if timeout_ms <= 0:
-            return Reason.OVERLOADED
+            return FailureReason.OVERLOADED
         self._calls += 1
         part = frame.ask_part_of(self._calls, timeout_ms, self._bodies.of(message))
         size = len(part)
@@ -187,7 +194,7 @@ class _Link:
             size = 0  # a busy peer is not a dead one: heartbeats neither fill nor find it full
         elif not self._has_room(size):
             self.counters.overloaded += 1
-            return Reason.OVERLOADED
+            return FailureReason.OVERLOADED
         self._asks += 1
         self._bytes += size
         lane.append(self._calls, part, ask, size)
@@ -241,12 +248,12 @@ class _Lane:
         self._jitter = SystemRandom()
         self._written = 0  # the last number handed to the wire; a lane's numbers rise
         self._pending: deque[tuple[int, bytes]] = deque()
-        self.waiting: dict[int, tuple[Ask, int]] = {}  # unanswered asks with their sizes
+        self.waiting: dict[int, tuple[SendRequest, int]] = {}  # unanswered asks with their sizes
         self.is_open = False
         self._wire = Wire(self, OPENING)
         self._task = start(self._run())
 
-    def append(self, wire_call: int, part: bytes, ask: Ask, size: int) -> None:
+    def append(self, wire_call: int, part: bytes, ask: SendRequest, size: int) -> None:
         """Keep an ask for the next frame; `size` is what it counts for."""
         self.waiting[wire_call] = (ask, size)
         self._pending.append((wire_call, part))
@@ -256,13 +263,13 @@ class _Lane:
         if not wire_calls:
             return
         # Who reads slowly is not down: whoever takes it for that repairs it as one that came back.
-        unsent = Reason.OVERLOADED if self.is_open else Reason.UNREACHABLE
+        unsent = FailureReason.OVERLOADED if self.is_open else FailureReason.UNREACHABLE
         for wire_call in wire_calls:
             ask, size = self.waiting.pop(wire_call)
             self._link.release(size)
             written = wire_call <= self._written
-            reason = Reason.BROKEN if written else unsent
-            self._link.inbox.replied(ask.call, Failed(reason))
+            reason = FailureReason.CONNECTION_LOST if written else unsent
+            self._link.inbox.replied(ask.call_id, PeerFailure(reason))
         # What is not counted any more must not wait for a slow peer.
         self._pending = deque(part for part in self._pending if part[0] in self.waiting)
 
@@ -365,7 +372,7 @@ class _Lane:
         for wire_call, reply in frame.replies:
             self._replied(wire_call, reply, heard=heard)
 
-    def _replied(self, wire_call: int, reply: PeerReply, *, heard: bool) -> None:
+    def _replied(self, wire_call: int, reply: PeerResponse, *, heard: bool) -> None:
         if wire_call not in self.waiting:
             self._link.counters.late_replies += 1
             return
@@ -374,9 +381,10 @@ class _Lane:
             raise PeerError(f"{self._link.node_id} answered {ask.message!r:.40} with {reply!r:.40}")
         del self.waiting[wire_call]
         self._link.release(size)
-        if not heard and not isinstance(reply, Failed):
-            reply = Failed(Reason.BROKEN)  # a stranger has it: that is no replica's answer
-        self._link.inbox.replied(ask.call, reply)
+        if not heard and not isinstance(reply, PeerFailure):
+            # a stranger has it: that is no replica's answer
+            reply = PeerFailure(FailureReason.CONNECTION_LOST)
+        self._link.inbox.replied(ask.call_id, reply)
 
 
 def _same(wire: Wire) -> Wire:
@@ -385,6 +393,6 @@ def _same(wire: Wire) -> Wire:
 
 def _is_control(message: object) -> bool:
     """Say whether a message must not wait behind data: a sign of life, votes, Raft's heartbeats."""
-    if isinstance(message, RaftStep):
+    if isinstance(message, RaftBatchRequest):
         return not any(one.entries for one in message.messages)
-    return isinstance(message, CONTROL)
+    return isinstance(message, CONTROL_REQUESTS)

@@ -27,22 +27,22 @@ from dynakv.core.topology.layout import KeyspaceSettings, Member, NodeId, encode
 from dynakv.node.messages import (
     PROTOCOL_VERSION,
     STORE,
-    Answer,
-    Ask,
-    Beat,
-    Beaten,
-    Found,
-    Get,
+    GetRequest,
+    GetResponse,
     Header,
-    Load,
-    Loaded,
     Now,
-    Put,
-    Save,
-    Saved,
-    Stored,
+    PeerHeartbeatRequest,
+    PeerHeartbeatResponse,
+    PutRequest,
+    PutResponse,
+    ReplicaReadRequest,
+    ReplicaReadResponse,
+    ReplicaWriteRequest,
+    ReplicaWriteResponse,
+    SendRequest,
+    SendResponse,
 )
-from dynakv.node.node import Config, Node
+from dynakv.node.node import Node, NodeConfig
 
 SIZES = (1, 16, 64, 256)
 CALLERS = 64
@@ -83,20 +83,22 @@ class InMemoryCluster:
         for name, node in self.nodes.items():
             node.tick(self.now)
             for effect in node.take_effects():
-                if isinstance(effect, Ask) and isinstance(effect.message, Beat):
+                if isinstance(effect, SendRequest) and isinstance(
+                    effect.message, PeerHeartbeatRequest
+                ):
                     heartbeat = effect.message
-                    node.heard(self._header(effect.to), self.now)
-                    response = Beaten(
+                    node.handle_header(self._header(effect.to), self.now)
+                    response = PeerHeartbeatResponse(
                         heartbeat.cluster_id, heartbeat.layout_digest, self.now.wall_ms
                     )
-                    node.answered(effect.call, response, self.now)
+                    node.handle_response(effect.call_id, response, self.now)
             assert node.context.guard.in_sync, name
 
     def _create_node(self, name: str) -> Node:
         persisted = operations.PersistedState(name, 7, 1, 0, 0, encode(LAYOUT), True)
-        return Node(persisted, Config(NodeId(name)), Random(7), self.now)
+        return Node(persisted, NodeConfig(NodeId(name)), Random(7), self.now)
 
-    def serve(self, messages: list[Put] | list[Get]) -> None:
+    def serve(self, messages: list[PutRequest] | list[GetRequest]) -> None:
         """Pass the requests to n1 in one iteration, and run until all have been answered."""
         self.now = Now(self.now.wall_ms + 1, self.now.mono_ms + 1)
         node, now = self.nodes["n1"], self.now
@@ -105,7 +107,7 @@ class InMemoryCluster:
             node.tick(now)
             for message in messages:
                 self._calls += 1
-                node.asked(self._calls, message, now)
+                node.handle_request(self._calls, message, now)
             return node.take_effects()
 
         effects = self.meter.run("coordinator", submit)
@@ -115,8 +117,8 @@ class InMemoryCluster:
             def deliver_responses(replies: list[PendingResponse] = replies) -> object:
                 for sender, call, reply in replies:
                     if sender != STORE:
-                        node.heard(self._header(sender), now)
-                    node.answered(call, reply, now)
+                        node.handle_header(self._header(sender), now)
+                    node.handle_response(call, reply, now)
                 return node.take_effects()
 
             effects = self.meter.run("coordinator", deliver_responses)
@@ -126,23 +128,23 @@ class InMemoryCluster:
         return Header(PROTOCOL_VERSION, NodeId(node_id), LAYOUT.cluster_id, 1, 0, LAYOUT.epoch, hlc)
 
     def _perform(self, effect: object) -> list[PendingResponse]:
-        if isinstance(effect, Answer):
-            assert isinstance(effect.reply, Stored | Found), effect.reply
-            self.completed_keys += len(effect.reply.entries)
-        elif isinstance(effect, Ask):
+        if isinstance(effect, SendResponse):
+            assert isinstance(effect.response, PutResponse | GetResponse), effect.response
+            self.completed_keys += len(effect.response.entries)
+        elif isinstance(effect, SendRequest):
             if effect.to == STORE:
                 if not isinstance(
                     effect.message, operations.ReadRecords | operations.WriteOperation
                 ):
                     return []  # background work is never answered
-                return [(STORE, effect.call, self._serve_from_storage("n1", effect.message))]
-            if isinstance(effect.message, Save) and effect.to == "n3":
-                return [("n3", effect.call, Saved(None, None))]
-            if isinstance(effect.message, Save | Load):
-                return [(effect.to, effect.call, self._serve_on_replica(effect.message))]
+                return [(STORE, effect.call_id, self._serve_from_storage("n1", effect.message))]
+            if isinstance(effect.message, ReplicaWriteRequest) and effect.to == "n3":
+                return [("n3", effect.call_id, ReplicaWriteResponse(None, None))]
+            if isinstance(effect.message, ReplicaWriteRequest | ReplicaReadRequest):
+                return [(effect.to, effect.call_id, self._serve_on_replica(effect.message))]
         return []
 
-    def _serve_on_replica(self, message: Save | Load) -> object:
+    def _serve_on_replica(self, message: ReplicaWriteRequest | ReplicaReadRequest) -> object:
         """Let n2 serve a replica request, passing request and response through the codec."""
         node, now = self.nodes["n2"], self.now
         header = self.nodes["n1"].header()
@@ -152,24 +154,24 @@ class InMemoryCluster:
             return frame.decode_frame(raw).asks[0][1]
 
         request = self.meter.run("codec", transfer_request)
-        assert isinstance(request, Save | Load)
+        assert isinstance(request, ReplicaWriteRequest | ReplicaReadRequest)
 
         def serve() -> object:
-            node.heard(header, now)
-            node.asked(1, request, now, "n1")
+            node.handle_header(header, now)
+            node.handle_request(1, request, now, "n1")
             return node.take_effects()
 
         effects = self.meter.run("replica", serve)
-        while not isinstance(effect := _request_effect(effects), Answer):
+        while not isinstance(effect := _request_effect(effects), SendResponse):
             reply = self._serve_from_storage("n2", effect.message)
 
-            def deliver_storage_result(call: int = effect.call, reply: object = reply) -> object:
-                node.answered(call, reply, now)
+            def deliver_storage_result(call: int = effect.call_id, reply: object = reply) -> object:
+                node.handle_response(call, reply, now)
                 return node.take_effects()
 
             effects = self.meter.run("replica", deliver_storage_result)
-        response = effect.reply
-        assert isinstance(response, Saved | Loaded)
+        response = effect.response
+        assert isinstance(response, ReplicaWriteResponse | ReplicaReadResponse)
 
         def transfer_response() -> object:
             raw = frame.frame(node.header(), [frame.reply_part(1, response)])
@@ -194,22 +196,24 @@ class InMemoryCluster:
         return self.meter.run("disk", serve)
 
 
-def _request_effect(effects: object) -> Ask | Answer:
+def _request_effect(effects: object) -> SendRequest | SendResponse:
     """Return the one effect that belongs to the request, ignoring background work."""
     assert isinstance(effects, list)
     (effect,) = [
         effect
         for effect in effects
-        if isinstance(effect, Answer)
+        if isinstance(effect, SendResponse)
         or (
-            isinstance(effect, Ask)
+            isinstance(effect, SendRequest)
             and isinstance(effect.message, operations.ReadRecords | operations.MergeRecords)
         )
     ]
     return effect
 
 
-def build_requests(kind: str, callers: int, keys: int, iteration: int) -> list[Put] | list[Get]:
+def build_requests(
+    kind: str, callers: int, keys: int, iteration: int
+) -> list[PutRequest] | list[GetRequest]:
     """Return the requests of one iteration: one per caller, each with `keys` keys."""
     first = iteration * callers * keys
     batches = [
@@ -217,8 +221,8 @@ def build_requests(kind: str, callers: int, keys: int, iteration: int) -> list[P
         for caller in range(callers)
     ]
     if kind == "put":
-        return [Put("default", batch, [VALUE] * keys) for batch in batches]
-    return [Get("default", batch) for batch in batches]
+        return [PutRequest("default", batch, [VALUE] * keys) for batch in batches]
+    return [GetRequest("default", batch) for batch in batches]
 
 
 def measure(kind: str, callers: int, keys: int, keys_total: int) -> dict[str, float]:

@@ -21,8 +21,8 @@ from dynakv.core.record import make_record
 from dynakv.core.store.operations import MergeRecords
 from dynakv.core.topology import layout as topology_layout
 from dynakv.core.topology.layout import KeyspaceSettings, Member, NodeId, first_layout
-from dynakv.node.messages import Ask, Failed, Reason
-from dynakv.node.node import Config, Node
+from dynakv.node.messages import FailureReason, PeerFailure, SendRequest
+from dynakv.node.node import Node, NodeConfig
 from dynakv.server.driver import Driver, read_clocks
 from dynakv.storage.store import Store
 
@@ -50,11 +50,11 @@ class InProcessTransport:
     def flush(self) -> None:
         """Do nothing, because `send` delivers immediately."""
 
-    def send(self, request: Ask) -> None:
+    def send(self, request: SendRequest) -> None:
         network, source = self._network, self._network.drivers[self._sender]
         raw = codec_frame.frame(
             source.header(),
-            [codec_frame.ask_part(request.call, 10_000, request.message)],  # type: ignore[arg-type]
+            [codec_frame.ask_part(request.call_id, 10_000, request.message)],  # type: ignore[arg-type]
         )
         network.bytes += len(raw)
         frame = codec_frame.decode_frame(raw)
@@ -62,7 +62,7 @@ class InProcessTransport:
 
         def on_response(reply: object) -> None:
             raw_response = codec_frame.frame(
-                target.header(), [codec_frame.reply_part(request.call, reply)]
+                target.header(), [codec_frame.reply_part(request.call_id, reply)]
             )  # type: ignore[arg-type]
             network.bytes += len(raw_response)
             decoded = codec_frame.decode_frame(raw_response)
@@ -72,9 +72,9 @@ class InProcessTransport:
 
         message = frame.asks[0][1]
         if message is None or not target.heard(frame.header):
-            source.replied(request.call, Failed(Reason.FOREIGN))
+            source.replied(request.call_id, PeerFailure(FailureReason.CLUSTER_MISMATCH))
         elif not target.peer(self._sender, message, on_response):
-            source.replied(request.call, Failed(Reason.OVERLOADED))
+            source.replied(request.call_id, PeerFailure(FailureReason.OVERLOADED))
 
 
 async def run(keys: int, value_bytes: int, differing: int, pause_ms: int, directory: Path) -> None:
@@ -103,7 +103,7 @@ async def run(keys: int, value_bytes: int, differing: int, pause_ms: int, direct
     network = InProcessNetwork()
     nodes: dict[NodeId, Node] = {}
     for name, store in stores.items():
-        config = Config(name, repair=False, collect_every_ms=0, repair_pause_ms=pause_ms)
+        config = NodeConfig(name, repair=False, gc_interval_ms=0, repair_pause_ms=pause_ms)
         nodes[name] = Node(store.remembered, config, Random(2), read_clocks())
         network.drivers[name] = Driver(nodes[name], store)
     started = time.perf_counter()
@@ -120,7 +120,7 @@ async def run(keys: int, value_bytes: int, differing: int, pause_ms: int, direct
         await asyncio.sleep(0.005)
     duration_s, cpu_s = time.perf_counter() - started, time.process_time() - cpu
     (task,) = [t for t in network.drivers["n1"].tasks()[0] if t.kind == "repair"]
-    counters = nodes[NodeId("n1")].context.counters
+    counters = nodes[NodeId("n1")].context.metrics
     print(
         f"{keys} keys of {value_bytes} bytes, {differing} missing, pause {pause_ms} ms:"
         f" Merkle rebuild {rebuilt_s:.1f} s; repair {task.state} {duration_s:.2f} s, {cpu_s:.2f} "

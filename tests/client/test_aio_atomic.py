@@ -13,17 +13,17 @@ from dynakv.client.results import BatchError, ConditionError, Entry
 from dynakv.errors import ErrorKind, Failure, RefusedError, UnknownOutcomeError, UsageError
 from dynakv.limits import REQUEST_BYTES_MAX, VALUE_BYTES_HARD_MAX, VALUE_BYTES_MAX
 from dynakv.node.messages import (
-    ClientMessage,
-    ClientReply,
-    Expire,
-    Expired,
-    Found,
-    Get,
-    Put,
-    Refused,
-    Stored,
+    ClientRequest,
+    ClientResponse,
+    ErrorResponse,
+    ExpireRequest,
+    ExpireResponse,
+    GetRequest,
+    GetResponse,
+    PutRequest,
+    PutResponse,
 )
-from dynakv.node.messages.raft import Execute
+from dynakv.node.messages.raft import ExecuteRequest
 from tests.support.fake_raft_servers import (
     RaftWorld,
     Script,
@@ -66,8 +66,10 @@ def test_plain_writes_go_without_a_stamp_and_with_a_request_id() -> None:
         assert (await client.delete("k")).stamp > written.stamp
         assert await client.get("k") is None
         assert not await client.expire("k", MINUTE)
-        messages = [message for _, message in world.asked if not isinstance(message, Execute)]
-        assert not any(isinstance(message, Put) for message in messages)
+        messages = [
+            message for _, message in world.asked if not isinstance(message, ExecuteRequest)
+        ]
+        assert not any(isinstance(message, PutRequest) for message in messages)
         clients, sequences = zip(*world.ids, strict=True)
         assert len(set(clients)) == 1
         assert sequences == tuple(range(1, 8))
@@ -225,10 +227,12 @@ def test_an_increment_is_done_once_however_often_it_is_sent(kind: ErrorKind) -> 
         assert await client.increment("n") == 1
         assert len(world.ids) == 4
         assert len(set(world.ids)) == 1
-        issued = {m.issued_ms[0] for _, m in world.asked if isinstance(m, Execute) and m.issued_ms}
+        issued = {
+            m.issued_ms[0] for _, m in world.asked if isinstance(m, ExecuteRequest) and m.issued_ms
+        }
         assert len(issued) == 1
         assert abs(issued.pop() - WALL_MS) < 60_000
-        first = [m.first == [True] for _, m in world.asked if isinstance(m, Execute)]
+        first = [m.first_attempt == [True] for _, m in world.asked if isinstance(m, ExecuteRequest)]
         assert first == [True, *[not done] * 3]  # a refusal did nothing
         assert await client.get("n") == b"1"
 
@@ -245,7 +249,7 @@ def test_an_answer_that_was_lost_is_fetched_by_asking_again_elsewhere() -> None:
                 assert await client.append("n", "x") == 1
                 assert len(world.ids) == 2
                 assert len(set(world.ids)) == 1
-                nodes = [node for node, m in world.asked if isinstance(m, Execute)]
+                nodes = [node for node, m in world.asked if isinstance(m, ExecuteRequest)]
                 assert nodes[0] != nodes[1]
 
     asyncio.run(bounded())
@@ -296,7 +300,7 @@ def test_an_answer_that_a_node_holds_is_fetched_there_and_an_error_names_no_othe
     async def scenario(world: RaftWorld, client: AsyncClient) -> None:
         await client.put("k", "v")
         world.asked.clear()
-        world.script.append(lambda world, message: [Refused([0], LATER)])
+        world.script.append(lambda world, message: [ErrorResponse([0], LATER)])
         world.script.append(refuses(ErrorKind.INVALID))
         with pytest.raises(UnknownOutcomeError) as raised:
             await client.get_and_delete("k")
@@ -334,7 +338,7 @@ def test_what_was_settled_is_said_with_the_next_request() -> None:
     async def scenario(world: RaftWorld, client: AsyncClient) -> None:
         for _ in range(3):
             await client.increment("n")
-        settled = [m.settled_below for _, m in world.asked if isinstance(m, Execute)]
+        settled = [m.settled_below for _, m in world.asked if isinstance(m, ExecuteRequest)]
         assert settled == [[1], [2], [3]]
 
     run_raft(scenario)
@@ -368,7 +372,7 @@ def test_a_long_pipeline_is_sent_in_parts_that_a_group_remembers() -> None:
         last = pipe.get("k")
         assert len(await pipe.execute()) == 11
         assert last.result() == b"9"
-        sizes = [len(m.batches) for _, m in world.asked if isinstance(m, Execute)]
+        sizes = [len(m.batches) for _, m in world.asked if isinstance(m, ExecuteRequest)]
         assert sizes == [4, 4, 2]
 
     run_raft(scenario)
@@ -568,7 +572,7 @@ def test_a_keyspace_that_was_made_anew_in_raft_mode_takes_no_stamps_any_more() -
     async def bounded() -> None:
         async with asyncio.timeout(10), raft_world() as world:
             for inbox in world.inboxes.values():
-                inbox.client_reply = lambda message: [Stored([0], [5], [6], None)]
+                inbox.client_reply = lambda message: [PutResponse([0], [5], [6], None)]
             async with AsyncClient(world.endpoints) as client:
                 assert (await client.put("k", "v")).stamp.writer == 6
                 world.renew(raft_layout("default"))
@@ -577,7 +581,7 @@ def test_a_keyspace_that_was_made_anew_in_raft_mode_takes_no_stamps_any_more() -
             async with AsyncClient(world.endpoints) as client:
                 world.renew(world.layout)
                 for inbox in world.inboxes.values():
-                    inbox.client_reply = lambda message: [Found([0], [None])]
+                    inbox.client_reply = lambda message: [GetResponse([0], [None])]
                 await client.get("k")
                 world.renew(raft_layout("default"))
                 async with client.pipeline() as pipe:
@@ -589,17 +593,19 @@ def test_a_keyspace_that_was_made_anew_in_raft_mode_takes_no_stamps_any_more() -
 
 
 def test_a_keyspace_that_was_made_anew_without_raft_takes_plain_writes_at_once() -> None:
-    def answer(message: ClientMessage) -> list[ClientReply]:
+    def answer(message: ClientRequest) -> list[ClientResponse]:
         match message:
-            case Put():
+            case PutRequest():
                 entries = list(range(len(message.keys)))
-                return [Stored(entries, [5] * len(entries), [6] * len(entries), None)]
-            case Expire():
-                return [Expired([0], [True])]
-            case Get():
-                return [Found([0], [None])]
+                return [PutResponse(entries, [5] * len(entries), [6] * len(entries), None)]
+            case ExpireRequest():
+                return [ExpireResponse([0], [True])]
+            case GetRequest():
+                return [GetResponse([0], [None])]
         return [
-            Refused(list(range(entry_count(message))), Failure(ErrorKind.PRECONDITION, NO_RAFT))
+            ErrorResponse(
+                list(range(entry_count(message))), Failure(ErrorKind.PRECONDITION, NO_RAFT)
+            )
         ]
 
     async def bounded() -> None:

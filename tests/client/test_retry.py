@@ -14,9 +14,9 @@ from dynakv.client.operation import Kind, Op, Terms
 from dynakv.client.retry import Cause, Next, Trouble
 from dynakv.core.topology.layout import Mode
 from dynakv.errors import Failure, RefusedError, UnknownOutcomeError, UsageError
-from dynakv.node.messages import Put
-from dynakv.node.messages.raft import Execute
-from dynakv.node.request.validation import refusal
+from dynakv.node.messages import PutRequest
+from dynakv.node.messages.raft import ExecuteRequest
+from dynakv.node.request.validation import validate_request
 from dynakv.v1 import kvstore_pb2 as pb
 
 C, N = Cause, Next
@@ -133,27 +133,27 @@ def test_the_last_attempt_is_cut_to_what_is_left_in_whole_buckets() -> None:
 NOW_MS = 1_700_000_000_000
 
 
-def servers_failure(message: Put | Execute) -> Failure:
+def servers_failure(message: PutRequest | ExecuteRequest) -> Failure:
     """Return what the node's own check says of a write in a leaderless keyspace."""
     keyspace = SimpleNamespace(n=3, settings=SimpleNamespace(mode=Mode.LEADERLESS))
     ctx: Any = SimpleNamespace(
         by_name={"default": SimpleNamespace(keyspace=keyspace, name="default")},
         restored=False,
-        believed_ms=lambda: NOW_MS,
+        wall_now_ms=lambda: NOW_MS,
         clock=SimpleNamespace(latest_accepted=lambda now: (now + limits.CLOCK_BOUND_MS) << 16),
-        counters=SimpleNamespace(refused_stamps=0),
+        counters=SimpleNamespace(rejected_timestamps=0),
         config=SimpleNamespace(
             value_bytes_max=limits.VALUE_BYTES_MAX,
-            clock_bound_ms=limits.CLOCK_BOUND_MS,
+            clock_offset_ms_max=limits.CLOCK_BOUND_MS,
             stamp_age_ms_max=limits.STAMP_AGE_MS_MAX,
         ),
     )
-    failure = refusal(ctx, message)
+    failure = validate_request(ctx, message)
     assert failure is not None
     return failure
 
 
-def cause_of(message: Put | Execute) -> Cause:
+def cause_of(message: PutRequest | ExecuteRequest) -> Cause:
     errors = handler.entry_errors([0], servers_failure(message))
     (trouble,) = troubles_of(pb.StepResult(errors=[errors]), "n1").values()
     return trouble.cause
@@ -162,8 +162,8 @@ def cause_of(message: Put | Execute) -> Cause:
 @pytest.mark.parametrize("off_ms", [-70_000, 5_000])
 def test_the_nodes_complaints_about_stamps_are_recognised(off_ms: int) -> None:
     times = [(NOW_MS + off_ms) << 16]
-    assert cause_of(Put("default", [b"k"], [b"v"], times=times, writers=[1])) is C.STAMP
+    assert cause_of(PutRequest("default", [b"k"], [b"v"], times=times, writers=[1])) is C.STAMP
 
 
 def test_the_nodes_complaint_about_a_batch_outside_of_raft_is_recognised() -> None:
-    assert cause_of(Execute("default", [])) is C.STAMP
+    assert cause_of(ExecuteRequest("default", [])) is C.STAMP

@@ -16,34 +16,38 @@ from dynakv.core.store.operations import CountLiveResult
 from dynakv.errors import PeerError
 from dynakv.node.messages import (
     PROTOCOL_VERSION,
-    Beat,
-    Beaten,
-    Failed,
+    FailureReason,
     Header,
-    Load,
-    Loaded,
-    Outcome,
-    PeerMessage,
-    PeerReply,
-    Reason,
-    Save,
-    Saved,
-    Scan,
-    Scanned,
+    KeyStatus,
+    PeerFailure,
+    PeerHeartbeatRequest,
+    PeerHeartbeatResponse,
+    PeerRequest,
+    PeerResponse,
+    ReplicaReadRequest,
+    ReplicaReadResponse,
+    ReplicaScanRequest,
+    ReplicaScanResponse,
+    ReplicaWriteRequest,
+    ReplicaWriteResponse,
 )
 from dynakv.node.messages.repair import (
-    Compare,
-    Compared,
-    CountGroups,
-    Fence,
-    Fenced,
-    FloorRaised,
-    LeavesScanned,
-    Likeness,
-    RaiseFloor,
-    ScanLeaves,
+    GCFenceRequest,
+    GCFenceResponse,
+    GCWatermarkRequest,
+    GCWatermarkResponse,
+    KeyDigestsRequest,
+    KeyDigestsResponse,
+    MerkleCompareRequest,
+    MerkleCompareResponse,
+    ReplicaCountRequest,
+    TreeComparison,
 )
-from dynakv.node.messages.topology import FetchLayout, LayoutAdopted, LayoutFetched
+from dynakv.node.messages.topology import (
+    FetchLayoutRequest,
+    FetchLayoutResponse,
+    PushLayoutResponse,
+)
 from dynakv.v1 import node_internal_pb2 as pb
 
 MAX = (1 << 64) - 1
@@ -59,7 +63,7 @@ records = st.builds(
 ) | st.builds(make_record, st.binary(max_size=20), values, st.just(0), uint64s, uint64s)
 record_lists = st.lists(records, max_size=8)
 rows = st.lists(st.none() | records, max_size=8)
-outcomes = st.none() | st.lists(st.sampled_from(Outcome), min_size=1, max_size=8)
+outcomes = st.none() | st.lists(st.sampled_from(KeyStatus), min_size=1, max_size=8)
 floors = st.lists(uint64s, max_size=8).map(lambda column: column or None)
 
 
@@ -70,14 +74,14 @@ def or_none(column: list[int]) -> list[int] | None:
 
 compares = st.lists(st.tuples(uint32s, uint64s)).flatmap(
     lambda pairs: st.builds(
-        Compare,
+        MerkleCompareRequest,
         *(uint64s, uint64s, st.just([g for g, _ in pairs]), st.just([r for _, r in pairs])),
     )
 )
 messages = st.one_of(
     record_lists.flatmap(
         lambda saved: st.builds(
-            Save,
+            ReplicaWriteRequest,
             *(uint64s, uint64s, st.just(saved), st.booleans(), st.booleans()),
             st.none() | st.lists(uint64s, min_size=len(saved), max_size=len(saved)).map(or_none),
             st.booleans(),
@@ -85,42 +89,53 @@ messages = st.one_of(
     ),
     compares,
     st.builds(
-        ScanLeaves,
+        KeyDigestsRequest,
         *(uint64s, uint64s, uint32s, st.lists(uint32s), keys_or_none, uint32s),
     ),
-    st.builds(Fence, uint64s, uint64s, st.lists(uint32s), uint64s),
-    st.builds(RaiseFloor, uint64s, uint64s, st.lists(uint32s), uint64s),
-    st.builds(Load, uint64s, uint64s, st.lists(st.binary(max_size=20), max_size=8), st.booleans()),
+    st.builds(GCFenceRequest, uint64s, uint64s, st.lists(uint32s), uint64s),
+    st.builds(GCWatermarkRequest, uint64s, uint64s, st.lists(uint32s), uint64s),
     st.builds(
-        Scan,
+        ReplicaReadRequest,
+        uint64s,
+        uint64s,
+        st.lists(st.binary(max_size=20), max_size=8),
+        st.booleans(),
+    ),
+    st.builds(
+        ReplicaScanRequest,
         *(uint64s, uint64s, st.lists(uint32s), st.binary(max_size=9)),
         *(keys_or_none, keys_or_none, uint32s, st.booleans()),
     ),
-    st.builds(CountGroups, uint64s, uint64s, st.lists(uint32s), uint64s),
-    st.builds(Beat, uint64s, uint64s, clocks, st.text(max_size=9)),
+    st.builds(ReplicaCountRequest, uint64s, uint64s, st.lists(uint32s), uint64s),
+    st.builds(PeerHeartbeatRequest, uint64s, uint64s, clocks, st.text(max_size=9)),
 )
 replies = st.one_of(
-    st.builds(Saved, outcomes, st.none() | rows),
+    st.builds(ReplicaWriteResponse, outcomes, st.none() | rows),
     rows.flatmap(
         lambda loaded: st.builds(
-            Loaded,
+            ReplicaReadResponse,
             *(outcomes, st.just(loaded)),
             st.none() | st.lists(uint64s, min_size=len(loaded), max_size=len(loaded)).map(or_none),
         )
     ),
-    st.builds(Scanned, record_lists, keys_or_none, floors),
+    st.builds(ReplicaScanResponse, record_lists, keys_or_none, floors),
     st.builds(CountLiveResult, st.lists(uint64s), st.lists(uint64s)),
-    st.builds(Compared, st.lists(st.sampled_from(Likeness)), st.lists(uint64s), st.lists(uint64s)),
-    st.builds(LeavesScanned, record_lists, keys_or_none, uint64s),
-    st.builds(Fenced, st.lists(st.booleans())),
-    st.builds(FloorRaised, st.lists(st.booleans())),
-    st.builds(Beaten, uint64s, uint64s, clocks, st.text(max_size=9)),
-    st.builds(Failed, st.sampled_from(Reason)),
+    st.builds(
+        MerkleCompareResponse,
+        st.lists(st.sampled_from(TreeComparison)),
+        st.lists(uint64s),
+        st.lists(uint64s),
+    ),
+    st.builds(KeyDigestsResponse, record_lists, keys_or_none, uint64s),
+    st.builds(GCFenceResponse, st.lists(st.booleans())),
+    st.builds(GCWatermarkResponse, st.lists(st.booleans())),
+    st.builds(PeerHeartbeatResponse, uint64s, uint64s, clocks, st.text(max_size=9)),
+    st.builds(PeerFailure, st.sampled_from(FailureReason)),
 )
 
 
 def save(*records: Record) -> bytes:
-    return frame.frame(HEADER, [frame.ask_part(1, 2, Save(3, 4, list(records)))])
+    return frame.frame(HEADER, [frame.ask_part(1, 2, ReplicaWriteRequest(3, 4, list(records)))])
 
 
 def damaged_save(**columns: list[object]) -> bytes:
@@ -136,7 +151,7 @@ def damaged_save(**columns: list[object]) -> bytes:
 @given(st.lists(st.tuples(uint64s, messages), max_size=4), st.lists(st.tuples(uint64s, replies)))
 @settings(max_examples=200, deadline=None)
 def test_what_a_frame_says_survives_the_wire(
-    asks: list[tuple[int, PeerMessage]], answers: list[tuple[int, PeerReply]]
+    asks: list[tuple[int, PeerRequest]], answers: list[tuple[int, PeerResponse]]
 ) -> None:
     parts = [frame.ask_part(call, 5, message) for call, message in asks]
     parts += [frame.reply_part(call, reply) for call, reply in answers]
@@ -166,7 +181,7 @@ def test_a_frame_with_flipped_bytes_is_a_frame_or_a_peer_error(data: st.DataObje
 def test_an_empty_value_is_not_a_tombstone() -> None:
     sent = [make_record(b"a", b"", 0, 1, 2), make_record(b"b", None, 0, 3, 4)]
     ((_, message),) = frame.decode_frame(save(*sent)).asks
-    assert isinstance(message, Save)
+    assert isinstance(message, ReplicaWriteRequest)
     assert [record.value for record in message.records] == [b"", None]
 
 
@@ -219,7 +234,7 @@ def test_a_tombstone_beyond_the_records_is_refused() -> None:
 @pytest.mark.parametrize("absent", [[5], [1, 1], [2, 0], [(1 << 32) - 1]])
 def test_absent_entries_that_do_not_rise_or_fit_are_refused(absent: list[int]) -> None:
     raw = frame.frame(
-        HEADER, [frame.reply_part(1, Loaded(None, [make_record(b"a", b"", 0, 1, 2)]))]
+        HEADER, [frame.reply_part(1, ReplicaReadResponse(None, [make_record(b"a", b"", 0, 1, 2)]))]
     )
     whole = pb.Frame.FromString(raw)
     whole.replies[0].loaded.records.absent.extend(absent)
@@ -234,11 +249,13 @@ def test_a_save_of_absent_records_is_refused() -> None:
 
 def test_a_frame_without_a_header_is_refused() -> None:
     with pytest.raises(PeerError, match="header"):
-        frame.decode_frame(frame.ask_part(1, 2, Beat(1, 2, 3)))
+        frame.decode_frame(frame.ask_part(1, 2, PeerHeartbeatRequest(1, 2, 3)))
 
 
 def test_an_outcome_of_a_newer_node_is_refused() -> None:
-    whole = pb.Frame.FromString(frame.frame(HEADER, [frame.reply_part(1, Saved(None, None))]))
+    whole = pb.Frame.FromString(
+        frame.frame(HEADER, [frame.reply_part(1, ReplicaWriteResponse(None, None))])
+    )
     whole.replies[0].saved.outcomes.append(99)
     with pytest.raises(PeerError, match="99"):
         frame.decode_frame(whole.SerializeToString())
@@ -252,31 +269,33 @@ def test_an_ask_of_an_unknown_kind_has_no_message() -> None:
 @pytest.mark.parametrize("version", [PROTOCOL_VERSION - 1, PROTOCOL_VERSION + 1])
 def test_asks_of_another_version_have_no_message(version: int) -> None:
     header = Header(version, "n1", 1, 2, 3, 4, 5)
-    raw = frame.frame(header, [frame.ask_part(5, 1, Beat(1, 2, 3))])
+    raw = frame.frame(header, [frame.ask_part(5, 1, PeerHeartbeatRequest(1, 2, 3))])
     assert frame.decode_frame(raw).asks == [(5, None)]
 
 
 @pytest.mark.parametrize("reply", [pb.Reply(call=5), pb.Reply(call=5, failed=pb.Failed())])
 def test_a_reply_that_is_not_understood_promises_nothing(reply: pb.Reply) -> None:
     raw = frame.frame(HEADER, [pb.Frame(replies=[reply]).SerializeToString()])
-    assert frame.decode_frame(raw).replies == [(5, Failed(Reason.BROKEN))]
+    assert frame.decode_frame(raw).replies == [(5, PeerFailure(FailureReason.CONNECTION_LOST))]
 
 
 def test_wire_enums_have_the_names_of_ours() -> None:
-    assert pb.Outcome.keys()[1:] == [f"OUTCOME_{outcome.name}" for outcome in Outcome]
-    assert pb.Reason.keys()[1:] == [f"REASON_{reason.name}" for reason in Reason]
+    assert pb.Outcome.keys()[1:] == [f"OUTCOME_{outcome.name}" for outcome in KeyStatus]
+    assert pb.Reason.keys()[1:] == [f"REASON_{reason.name}" for reason in FailureReason]
 
 
 @pytest.mark.parametrize(
     ("message", "reply", "fitting"),
     [
-        (Load(1, 2, [b"a", b"b"]), Loaded(None, [None, None]), True),
-        (Load(1, 2, [b"a", b"b"]), Loaded(None, [None]), False),
-        (Load(1, 2, [b"a"]), Saved(None, None), False),
-        (FetchLayout(), LayoutFetched(b""), True),
-        (FetchLayout(), LayoutAdopted(1), False),
-        (FetchLayout(), Failed(Reason.FOREIGN), True),
+        (ReplicaReadRequest(1, 2, [b"a", b"b"]), ReplicaReadResponse(None, [None, None]), True),
+        (ReplicaReadRequest(1, 2, [b"a", b"b"]), ReplicaReadResponse(None, [None]), False),
+        (ReplicaReadRequest(1, 2, [b"a"]), ReplicaWriteResponse(None, None), False),
+        (FetchLayoutRequest(), FetchLayoutResponse(b""), True),
+        (FetchLayoutRequest(), PushLayoutResponse(1), False),
+        (FetchLayoutRequest(), PeerFailure(FailureReason.CLUSTER_MISMATCH), True),
     ],
 )
-def test_a_reply_fits_an_ask_of_its_kind(message: object, reply: PeerReply, fitting: bool) -> None:
+def test_a_reply_fits_an_ask_of_its_kind(
+    message: object, reply: PeerResponse, fitting: bool
+) -> None:
     assert fits(message, reply) is fitting

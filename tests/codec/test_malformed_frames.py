@@ -13,11 +13,11 @@ from tests.support.malformed_frames import MeddledRaft, Meddler
 REPAIRS = {
     "repair": True,
     "repair_interval_ms": 200,
-    "heartbeat_ms": 100,
+    "heartbeat_interval_ms": 100,
     "repair_pause_ms": 10,
-    "collect_every_ms": 500,
-    "collect_pause_ms": 10,
-    "cut_age_ms": 100,
+    "gc_interval_ms": 500,
+    "gc_pause_ms": 10,
+    "gc_grace_ms": 100,
     "cache_bytes_max": 0,
 }
 FEW = {"raft_log_entries_max": 4, "raft_log_entries_kept": 2}  # so that snapshots are needed
@@ -59,7 +59,12 @@ def test_no_frame_of_a_peer_ends_a_node(run: Callable[[int], Meddler], seeds: in
         (raft, codec_raft, "validate_message", lambda message: None),
         (raft, codec_raft, "readable", lambda entry: True),
         (raft, leader, "is_invalid_response", lambda member, message: False),
-        (leaderless, Placement, "holds", lambda placement, group: placement.held[group]),
+        (
+            leaderless,
+            Placement,
+            "replicates",
+            lambda placement, group: placement.is_leaderless_replica[group],
+        ),
     ],
 )
 def test_a_check_that_is_missing_is_found(

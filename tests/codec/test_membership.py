@@ -23,7 +23,13 @@ from dynakv.core.gossip.rumors import Rumor
 from dynakv.core.gossip.suspicion import Liveness, MemberState
 from dynakv.core.store.disk_space import DiskUsage
 from dynakv.errors import PeerError
-from dynakv.node.messages import PROTOCOL_VERSION, Beat, Beaten, Header, PeerReply
+from dynakv.node.messages import (
+    PROTOCOL_VERSION,
+    Header,
+    PeerHeartbeatRequest,
+    PeerHeartbeatResponse,
+    PeerResponse,
+)
 from dynakv.v1 import node_internal_pb2 as pb
 
 uint64s = st.integers(0, (1 << 64) - 1)
@@ -34,18 +40,20 @@ fullnesses = st.sampled_from(DiskUsage)
 
 @given(
     st.builds(
-        *(Beat, uint64s, uint64s, clocks, texts, uint64s, uint64s, uint64s),
+        *(PeerHeartbeatRequest, uint64s, uint64s, clocks, texts, uint64s, uint64s, uint64s),
         alike=st.dictionaries(texts, uint64s, max_size=3),
     )
 )
-def test_a_beat_survives(beat: Beat) -> None:
+def test_a_beat_survives(beat: PeerHeartbeatRequest) -> None:
     wire = pb.Beat()
     membership.fill_beat(wire, beat)
     assert membership.beat_of(pb.Beat.FromString(wire.SerializeToString())) == beat
 
 
-@given(st.builds(Beaten, uint64s, uint64s, clocks, texts, *[uint64s] * 6, fullnesses))
-def test_its_answer_survives(beaten: Beaten) -> None:
+@given(
+    st.builds(PeerHeartbeatResponse, uint64s, uint64s, clocks, texts, *[uint64s] * 6, fullnesses)
+)
+def test_its_answer_survives(beaten: PeerHeartbeatResponse) -> None:
     wire = pb.Beaten()
     membership.fill_beaten(wire, beaten)
     assert membership.beaten_of(pb.Beaten.FromString(wire.SerializeToString())) == beaten
@@ -89,7 +97,7 @@ replies = st.one_of(
 @given(questions, replies)
 @settings(max_examples=50)
 def test_messages_come_out_of_a_frame_as_they_went_in(
-    question: GossipRequest, reply: PeerReply
+    question: GossipRequest, reply: PeerResponse
 ) -> None:
     parts = [codec_frame.ask_part(1, 500, question), codec_frame.reply_part(2, reply)]
     frame = codec_frame.decode_frame(codec_frame.frame(HEADER, parts))

@@ -26,14 +26,20 @@ from dynakv.core.raft.validation import NUMBER_MAX, PEER_MESSAGE_TYPES
 from dynakv.core.statemachine.commands import Put, RaftCommand, encode_all
 from dynakv.core.statemachine.schema import ReplacementMember
 from dynakv.errors import PeerError
-from dynakv.node.messages.raft import JoinOutcome, RaftJoin, RaftJoined, RaftStep, RaftStepped
+from dynakv.node.messages.raft import (
+    RaftBatchRequest,
+    RaftBatchResponse,
+    RaftJoinRequest,
+    RaftJoinResponse,
+    RaftJoinResult,
+)
 from dynakv.v1 import node_internal_pb2 as pb
 from tests.codec.test_raft_codec import HEAD, through
 
-JOIN = RaftJoin([7, 8], [0, 3], [MemberId(1 << 63), MemberId(5)], 77)
+JOIN = RaftJoinRequest([7, 8], [0, 3], [MemberId(1 << 63), MemberId(5)], 77)
 KNOWN = (ReplacementMember(MemberId(9), "n2", 1 << 63), ReplacementMember(MemberId(10), "n3", 4))
-ASKED = RaftJoin([7], [0], [MemberId(5)], 77, [1_000])
-JOINED = RaftJoined([JoinOutcome(True, KNOWN), JoinOutcome(False, (), removed=True)])
+ASKED = RaftJoinRequest([7], [0], [MemberId(5)], 77, [1_000])
+JOINED = RaftJoinResponse([RaftJoinResult(True, KNOWN), RaftJoinResult(False, (), removed=True)])
 
 
 def test_both_arrive_as_they_were_sent() -> None:
@@ -47,7 +53,10 @@ def test_both_arrive_as_they_were_sent() -> None:
 
 
 def test_members_that_are_no_more_arrive_as_they_were_told() -> None:
-    for stepped in (RaftStepped(), RaftStepped([(7, 0, MemberId(5)), (8, 2, MemberId(6))])):
+    for stepped in (
+        RaftBatchResponse(),
+        RaftBatchResponse([(7, 0, MemberId(5)), (8, 2, MemberId(6))]),
+    ):
         wire = pb.RaftStepped()
         fill_stepped(wire, stepped)
         assert stepped_of(pb.RaftStepped.FromString(wire.SerializeToString())) == stepped
@@ -128,7 +137,7 @@ messages = (
 def test_messages_of_many_groups_arrive_as_they_were_sent(
     rows: list[tuple[int, int, Message]], asleep: bool
 ) -> None:
-    step = RaftStep(
+    step = RaftBatchRequest(
         [keyspace for keyspace, _, _ in rows],
         [group for _, group, _ in rows],
         [message for _, _, message in rows],
@@ -195,11 +204,11 @@ def test_an_entry_that_nobody_could_apply_ends_the_stream(kind: EntryType, conte
         MessageType.APPEND, MemberId(1), MemberId(2), 1, 1, 1, (Entry(1, 2, kind, content),)
     )
     with pytest.raises(PeerError, match="neither commands nor a change of members"):
-        through(RaftStep([1], [1], [message]))
+        through(RaftBatchRequest([1], [1], [message]))
 
 
 def test_a_snapshot_without_its_time_ends_the_stream() -> None:
     snapshot = Snapshot(1, 1, ConfState((MemberId(1),)), b"\xc1")
     message = Message(MessageType.SNAPSHOT, MemberId(1), MemberId(2), 1, snapshot=snapshot)
     with pytest.raises(PeerError, match="does not say its time"):
-        through(RaftStep([1], [1], [message]))
+        through(RaftBatchRequest([1], [1], [message]))

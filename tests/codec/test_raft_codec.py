@@ -19,18 +19,18 @@ from dynakv.core.statemachine.sessions import ClientSession, encode_session
 from dynakv.errors import PeerError
 from dynakv.node.messages import PROTOCOL_VERSION, Header
 from dynakv.node.messages.raft import (
-    FetchSnapshot,
-    Forward,
-    Forwarded,
-    ForwardRead,
-    ForwardScan,
-    RaftStep,
-    RaftStepped,
-    ReadForwarded,
-    ScanForwarded,
-    SnapshotPage,
-    Verdict,
-    Vouch,
+    ForwardProposeRequest,
+    ForwardProposeResponse,
+    ForwardReadRequest,
+    ForwardReadResponse,
+    ForwardScanRequest,
+    ForwardScanResponse,
+    RaftBatchRequest,
+    RaftBatchResponse,
+    RaftResult,
+    SnapshotChunkRequest,
+    SnapshotChunkResponse,
+    TermAck,
 )
 from dynakv.v1 import node_internal_pb2 as pb
 
@@ -59,21 +59,25 @@ COMMANDS = [
 
 def test_requests_and_replies_arrive_as_they_were_sent() -> None:
     asks = [
-        Forward(1, 2, 3, COMMANDS),
-        ForwardRead(1, 2, 3, [b"k"]),
-        ForwardRead(1, 2, 3, [b"k"], Vouch(MemberId(4), 5, 6)),
-        ForwardScan(1, 2, 3, b"a", b"b", None, 10, True),
-        ForwardScan(1, 2, 3, b"a", None, b"c", 10, False),
-        FetchSnapshot(1, 2, 3, 4),
+        ForwardProposeRequest(1, 2, 3, COMMANDS),
+        ForwardReadRequest(1, 2, 3, [b"k"]),
+        ForwardReadRequest(1, 2, 3, [b"k"], TermAck(MemberId(4), 5, 6)),
+        ForwardScanRequest(1, 2, 3, b"a", b"b", None, 10, True),
+        ForwardScanRequest(1, 2, 3, b"a", None, b"c", 10, False),
+        SnapshotChunkRequest(1, 2, 3, 4),
     ]
     replies = [
-        Forwarded([Verdict.DONE, Verdict.LOST], [(Applied(True, 1, 2, RECORD, 3),), ()], "n1", 9),
-        ReadForwarded(Verdict.DONE, [RECORD, None], "n1"),
-        ScanForwarded(Verdict.BUSY, [RECORD], b"k", ""),
-        ScanForwarded(Verdict.DONE, [], None, ""),
-        SnapshotPage(False, [RECORD], [(5, encode_session(ClientSession(1, 2, ())))], True),
-        RaftStepped(),
-        Forwarded([Verdict.DONE], [(ConditionFailed(None), SessionExpired())], ""),
+        ForwardProposeResponse(
+            [RaftResult.OK, RaftResult.UNKNOWN], [(Applied(True, 1, 2, RECORD, 3),), ()], "n1", 9
+        ),
+        ForwardReadResponse(RaftResult.OK, [RECORD, None], "n1"),
+        ForwardScanResponse(RaftResult.BUSY, [RECORD], b"k", ""),
+        ForwardScanResponse(RaftResult.OK, [], None, ""),
+        SnapshotChunkResponse(
+            False, [RECORD], [(5, encode_session(ClientSession(1, 2, ())))], True
+        ),
+        RaftBatchResponse(),
+        ForwardProposeResponse([RaftResult.OK], [(ConditionFailed(None), SessionExpired())], ""),
     ]
     for ask in asks:
         assert through(ask) == ask
@@ -82,27 +86,29 @@ def test_requests_and_replies_arrive_as_they_were_sent() -> None:
 
 
 def test_every_verdict_arrives_as_what_it_was() -> None:
-    verdicts = list(Verdict)
-    reply = Forwarded(verdicts, [()] * len(verdicts))
+    verdicts = list(RaftResult)
+    reply = ForwardProposeResponse(verdicts, [()] * len(verdicts))
     out = back(reply)
-    assert isinstance(out, Forwarded)
-    assert out.verdicts == verdicts
-    assert all(mine is sent for mine, sent in zip(out.verdicts, verdicts, strict=True))
+    assert isinstance(out, ForwardProposeResponse)
+    assert out.statuses == verdicts
+    assert all(mine is sent for mine, sent in zip(out.statuses, verdicts, strict=True))
 
 
 def test_a_reply_fits_only_its_own_ask() -> None:
-    forward = Forward(1, 2, 3, COMMANDS)
+    forward = ForwardProposeRequest(1, 2, 3, COMMANDS)
     done = Applied(True, 1, 2)
-    assert fits_raft(forward, Forwarded([Verdict.DONE] * 2, [(done, done), ()]))
-    assert fits_raft(forward, Forwarded([Verdict.HELD, Verdict.DONE], [(), ()]))
-    assert not fits_raft(forward, Forwarded([Verdict.DONE] * 2, [(done,), ()]))
-    assert not fits_raft(forward, Forwarded([Verdict.DONE], [()]))
-    assert not fits_raft(forward, RaftStepped())
-    read = ForwardRead(1, 2, 3, [b"k"])
-    assert fits_raft(read, ReadForwarded(Verdict.NOT_LEADER, []))
-    assert not fits_raft(read, ReadForwarded(Verdict.DONE, []))
-    assert fits_raft(RaftStep([], [], []), RaftStepped())
-    assert fits_raft(FetchSnapshot(1, 2, 3, 4), SnapshotPage(True, [], [], False))
+    assert fits_raft(forward, ForwardProposeResponse([RaftResult.OK] * 2, [(done, done), ()]))
+    assert fits_raft(
+        forward, ForwardProposeResponse([RaftResult.RESULT_TOO_LARGE, RaftResult.OK], [(), ()])
+    )
+    assert not fits_raft(forward, ForwardProposeResponse([RaftResult.OK] * 2, [(done,), ()]))
+    assert not fits_raft(forward, ForwardProposeResponse([RaftResult.OK], [()]))
+    assert not fits_raft(forward, RaftBatchResponse())
+    read = ForwardReadRequest(1, 2, 3, [b"k"])
+    assert fits_raft(read, ForwardReadResponse(RaftResult.NOT_LEADER, []))
+    assert not fits_raft(read, ForwardReadResponse(RaftResult.OK, []))
+    assert fits_raft(RaftBatchRequest([], [], []), RaftBatchResponse())
+    assert fits_raft(SnapshotChunkRequest(1, 2, 3, 4), SnapshotChunkResponse(True, [], [], False))
 
 
 def test_bytes_that_are_no_command_end_the_stream() -> None:
@@ -114,9 +120,9 @@ def test_bytes_that_are_no_command_end_the_stream() -> None:
 
 def test_a_command_without_a_client_is_not_passed_on() -> None:
     with pytest.raises(PeerError, match="without a client"):
-        through(Forward(1, 2, 3, [RaftCommand(1, 0, ())]))
+        through(ForwardProposeRequest(1, 2, 3, [RaftCommand(1, 0, ())]))
 
 
 def test_a_page_with_bytes_that_are_no_session_ends_the_stream() -> None:
     with pytest.raises(PeerError, match="no session"):
-        back(SnapshotPage(False, [], [(5, b"\xc1")], True))
+        back(SnapshotChunkResponse(False, [], [(5, b"\xc1")], True))

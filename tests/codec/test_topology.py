@@ -8,16 +8,23 @@ from dynakv.core.topology.changes import ChangeRing, RevertRing
 from dynakv.core.topology.keyspace_changes import AlterKeyspace, CreateKeyspace, DropKeyspace
 from dynakv.core.topology.layout import ConsistencyLevel, KeyspaceSettings, Mode
 from dynakv.errors import ErrorKind, Failure, UsageError
-from dynakv.node.messages import PROTOCOL_VERSION, Failed, Header, PeerMessage, PeerReply, Reason
+from dynakv.node.messages import (
+    PROTOCOL_VERSION,
+    FailureReason,
+    Header,
+    PeerFailure,
+    PeerRequest,
+    PeerResponse,
+)
 from dynakv.node.messages.topology import (
-    AdoptLayout,
-    ChangeLayout,
-    FetchLayout,
-    LayoutAdopted,
-    LayoutChanged,
-    LayoutFetched,
-    MovesTold,
-    TellMoves,
+    FetchLayoutRequest,
+    FetchLayoutResponse,
+    ProposeLayoutRequest,
+    ProposeLayoutResponse,
+    PushLayoutRequest,
+    PushLayoutResponse,
+    RebalanceStatusRequest,
+    RebalanceStatusResponse,
 )
 from dynakv.v1 import keyspaces_pb2
 from dynakv.v1 import node_internal_pb2 as pb
@@ -39,26 +46,26 @@ EVERYTHING = KeyspaceSettings(
 @pytest.mark.parametrize(
     "message",
     [
-        ChangeLayout(CreateKeyspace(EVERYTHING, 7, 1_000)),
-        ChangeLayout(CreateKeyspace(KeyspaceSettings(""))),
-        ChangeLayout(CreateKeyspace(KeyspaceSettings("k", replicas=0, groups=0))),
-        ChangeLayout(AlterKeyspace("k")),
-        ChangeLayout(AlterKeyspace("k", ConsistencyLevel.ONE, 0, 5, 2, 3)),
-        ChangeLayout(AlterKeyspace("k", redis_number=None)),
-        ChangeLayout(AlterKeyspace("k", redis_number=0)),
-        ChangeLayout(DropKeyspace("k", 4, 5)),
-        ChangeLayout(DropKeyspace("k", force=True)),
-        AdoptLayout(b"layout"),
-        FetchLayout(),
-        TellMoves(),
-        ChangeLayout(ChangeRing(CHANGES, apply=True, force=True, if_epoch=3, timeout_ms=9)),
-        ChangeLayout(ChangeRing(apply=True, if_staged=CHANGES)),
-        ChangeLayout(RevertRing(3, 9)),
-        ChangeLayout(RevertRing()),
-        ChangeLayout(RevertRing(if_staged=())),
+        ProposeLayoutRequest(CreateKeyspace(EVERYTHING, 7, 1_000)),
+        ProposeLayoutRequest(CreateKeyspace(KeyspaceSettings(""))),
+        ProposeLayoutRequest(CreateKeyspace(KeyspaceSettings("k", replicas=0, groups=0))),
+        ProposeLayoutRequest(AlterKeyspace("k")),
+        ProposeLayoutRequest(AlterKeyspace("k", ConsistencyLevel.ONE, 0, 5, 2, 3)),
+        ProposeLayoutRequest(AlterKeyspace("k", redis_number=None)),
+        ProposeLayoutRequest(AlterKeyspace("k", redis_number=0)),
+        ProposeLayoutRequest(DropKeyspace("k", 4, 5)),
+        ProposeLayoutRequest(DropKeyspace("k", force=True)),
+        PushLayoutRequest(b"layout"),
+        FetchLayoutRequest(),
+        RebalanceStatusRequest(),
+        ProposeLayoutRequest(ChangeRing(CHANGES, apply=True, force=True, if_epoch=3, timeout_ms=9)),
+        ProposeLayoutRequest(ChangeRing(apply=True, if_staged=CHANGES)),
+        ProposeLayoutRequest(RevertRing(3, 9)),
+        ProposeLayoutRequest(RevertRing()),
+        ProposeLayoutRequest(RevertRing(if_staged=())),
     ],
 )
-def test_a_message_survives_the_way(message: PeerMessage) -> None:
+def test_a_message_survives_the_way(message: PeerRequest) -> None:
     raw = frame.frame(HEADER, [frame.ask_part(1, 500, message)])
     assert frame.decode_frame(raw).asks == [(1, message)]
 
@@ -66,14 +73,14 @@ def test_a_message_survives_the_way(message: PeerMessage) -> None:
 @pytest.mark.parametrize(
     "reply",
     [
-        LayoutChanged(2, 3),
-        LayoutChanged(0, 0, Failure(ErrorKind.UNAVAILABLE, "n3 is down")),
-        LayoutAdopted(7),
-        LayoutFetched(b"layout"),
-        MovesTold(7, [1 << 63, 2], [0, 9], [3], [4]),
+        ProposeLayoutResponse(2, 3),
+        ProposeLayoutResponse(0, 0, Failure(ErrorKind.UNAVAILABLE, "n3 is down")),
+        PushLayoutResponse(7),
+        FetchLayoutResponse(b"layout"),
+        RebalanceStatusResponse(7, [1 << 63, 2], [0, 9], [3], [4]),
     ],
 )
-def test_a_reply_survives_the_way(reply: PeerReply) -> None:
+def test_a_reply_survives_the_way(reply: PeerResponse) -> None:
     raw = frame.frame(HEADER, [frame.reply_part(1, reply)])
     assert frame.decode_frame(raw).replies == [(1, reply)]
 
@@ -89,9 +96,9 @@ def test_a_failure_of_a_kind_that_only_a_newer_node_knows_promises_nothing() -> 
     whole = pb.Frame(header=frame.to_header(HEADER))
     whole.replies.add(call=1).layout_changed.kind = "NEWER"
     ((_, reply),) = frame.decode_frame(whole.SerializeToString()).replies
-    assert reply == LayoutChanged(0, 0, Failure(ErrorKind.UNKNOWN, ""))
-    assert not isinstance(reply, Failed)
-    assert Reason.BROKEN is not None
+    assert reply == ProposeLayoutResponse(0, 0, Failure(ErrorKind.UNKNOWN, ""))
+    assert not isinstance(reply, PeerFailure)
+    assert FailureReason.CONNECTION_LOST is not None
 
 
 def test_fields_left_out_are_the_defaults() -> None:

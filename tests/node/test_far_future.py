@@ -8,7 +8,7 @@ import pytest
 from dynakv import limits
 from dynakv.core.hlc import make_timestamp
 from dynakv.core.record import Record
-from dynakv.node.messages import Expire, Expired, Get, Now
+from dynakv.node.messages import ExpireRequest, ExpireResponse, GetRequest, Now
 from tests.support.cluster import Cluster, found_of, stored_of
 
 YEAR_2038_MS = 2**31 * 1000
@@ -16,9 +16,9 @@ YEAR_2106_MS = 2**32 * 1000
 YEAR_6000_MS = 127_174_492_800_000
 STARTS = [YEAR_2038_MS - 5_000, YEAR_2106_MS - 5_000, YEAR_6000_MS]
 CONFIG: dict[str, object] = {
-    "cut_age_ms": 2_000,
-    "collect_every_ms": 500,
-    "collect_pause_ms": 0,
+    "gc_grace_ms": 2_000,
+    "gc_interval_ms": 500,
+    "gc_pause_ms": 0,
 }
 
 
@@ -42,11 +42,11 @@ def test_a_ttl_that_ends_beyond_the_end_of_a_32_bit_clock_lives_until_then(start
     assert start_ms <= stamp_ms < start_ms + 1_000
     assert record_of(cluster, b"k").expiry_ms == stamp_ms + 10_000
     cluster.pass_ms(9_000)
-    (found,) = found_of(cluster.ask(Get("default", [b"k"]))).records
+    (found,) = found_of(cluster.ask(GetRequest("default", [b"k"]))).records
     assert found is not None
     assert found.value == b"v"
     cluster.pass_ms(2_000)
-    (found,) = found_of(cluster.ask(Get("default", [b"k"]))).records
+    (found,) = found_of(cluster.ask(GetRequest("default", [b"k"]))).records
     assert found is None or found.value is None
 
 
@@ -54,12 +54,12 @@ def test_a_ttl_that_ends_beyond_the_end_of_a_32_bit_clock_lives_until_then(start
 def test_a_far_expiry_is_kept_to_the_millisecond_and_hides_nothing(expiry_ms: int) -> None:
     cluster = Cluster(config=CONFIG)
     stored_of(cluster.put(b"k", b"v", expiries_ms=[expiry_ms]))
-    assert cluster.ask(Expire("default", [b"k"], expiries_ms=[expiry_ms - 1])) == [
-        Expired([0], [True])
+    assert cluster.ask(ExpireRequest("default", [b"k"], expiries_ms=[expiry_ms - 1])) == [
+        ExpireResponse([0], [True])
     ]
     cluster.pass_ms(6_000)
     assert record_of(cluster, b"k").expiry_ms == expiry_ms - 1
-    (found,) = found_of(cluster.ask(Get("default", [b"k"]))).records
+    (found,) = found_of(cluster.ask(GetRequest("default", [b"k"]))).records
     assert found is not None
     assert found.value == b"v"
 
@@ -82,10 +82,10 @@ def test_deleted_and_expired_records_are_collected_in_every_year(start_ms: int) 
     cluster.pass_ms(8_000)
     assert cluster.rows(b"deleted") == cluster.rows(b"short") == {}
     assert len(cluster.rows(b"long")) == 3
-    floors = list(cluster.nodes["n1"].context.cuts.floors.values())
+    floors = list(cluster.nodes["n1"].context.gc_watermarks.watermarks.values())
     assert floors
     assert all(
         make_timestamp(start_ms) < floor < make_timestamp(start_ms + 8_000) for floor in floors
     )
     cluster.restart("n1")
-    assert list(cluster.nodes["n1"].context.cuts.floors.values()) == floors
+    assert list(cluster.nodes["n1"].context.gc_watermarks.watermarks.values()) == floors

@@ -13,17 +13,17 @@ from dynakv.core.topology.layout import ConsistencyLevel
 from dynakv.errors import ErrorKind
 from dynakv.node.messages import (
     KEEP_EXPIRY,
-    Ask,
-    Expire,
-    Expired,
-    Failed,
-    Found,
-    Get,
-    Load,
-    Put,
-    Reason,
-    Refused,
-    Stored,
+    ErrorResponse,
+    ExpireRequest,
+    ExpireResponse,
+    FailureReason,
+    GetRequest,
+    GetResponse,
+    PeerFailure,
+    PutRequest,
+    PutResponse,
+    ReplicaReadRequest,
+    SendRequest,
 )
 from tests.support.cluster import warmed
 
@@ -33,7 +33,7 @@ KEYS = (b"a", b"b", b"c")
 ATTEMPT_MS = 200
 HEAL_AFTER_MS = 500  # two attempts, each rounded up to its bucket
 
-Message = Put | Get | Expire
+Message = PutRequest | GetRequest | ExpireRequest
 
 
 class Asked:
@@ -59,9 +59,9 @@ class Universe:
             replicas=random.choice([3, nodes]),
             config={
                 "cache_bytes_max": random.choice([0, 1 << 20]),
-                "whole_value_bytes_max": (0, 1 << 20)[seed % 2],
+                "digest_threshold_bytes": (0, 1 << 20)[seed % 2],
                 "attempt_ms": ATTEMPT_MS,
-                "heal_after_ms": HEAL_AFTER_MS,
+                "corruption_repair_delay_ms": HEAL_AFTER_MS,
             },
         )
         self.nodes = list(cluster.nodes)
@@ -69,7 +69,7 @@ class Universe:
         self.loss = random.choice([0, 0.05, 0.2])
         self.delay = random.choice([0.3, 0.6, 0.9])
         self.delayed: list[Callable[[], None]] = []
-        self.disks: dict[str, list[Ask]] = {node: [] for node in self.nodes}
+        self.disks: dict[str, list[SendRequest]] = {node: [] for node in self.nodes}
         self.asked: dict[int, Asked] = {}
         self.promised: dict[bytes, Record] = {}  # stamps only: what every later read must cover
         self.refused: set[tuple[bytes, bytes | None]] = set()
@@ -125,10 +125,10 @@ class Universe:
             keeps = ttls_ms is None and random.random() < 0.2
             expiries_ms = [KEEP_EXPIRY] * len(keys) if keeps else None
             previous = random.random() < 0.3
-            return Put("default", keys, values, ttls_ms, expiries_ms, previous=previous)
+            return PutRequest("default", keys, values, ttls_ms, expiries_ms, previous=previous)
         if dice < 0.9:
-            return Get("default", keys)
-        return Expire("default", keys, [random.choice([0, 100_000]) for _ in keys])
+            return GetRequest("default", keys)
+        return ExpireRequest("default", keys, [random.choice([0, 100_000]) for _ in keys])
 
     # --- faults ------------------------------------------------------------------------------
 
@@ -138,17 +138,21 @@ class Universe:
         else:
             event()
 
-    def _deliver(self, sender: str, ask: Ask) -> None:
+    def _deliver(self, sender: str, ask: SendRequest) -> None:
         cluster = self.cluster
 
         def arrive() -> None:
             if cluster.now.mono_ms <= ask.deadline_ms:
                 self.reliable[0](sender, ask)
             else:
-                cluster._fail(sender, ask, Reason.BROKEN)
+                cluster._fail(sender, ask, FailureReason.CONNECTION_LOST)
 
         if self.random.random() < self.loss:
-            reasons = [Reason.BROKEN, Reason.UNREACHABLE, Reason.OVERLOADED]
+            reasons = [
+                FailureReason.CONNECTION_LOST,
+                FailureReason.UNREACHABLE,
+                FailureReason.OVERLOADED,
+            ]
             cluster._fail(sender, ask, self.random.choice(reasons))
         else:
             self._later(arrive)
@@ -156,9 +160,13 @@ class Universe:
     def _reply(self, node_id: str, peer: tuple[str, int], reply: object) -> None:
         deliver = self.reliable[1]
         lost = self.random.random() < self.loss
-        self._later(lambda: deliver(node_id, peer, Failed(Reason.BROKEN) if lost else reply))
+        self._later(
+            lambda: deliver(
+                node_id, peer, PeerFailure(FailureReason.CONNECTION_LOST) if lost else reply
+            )
+        )
 
-    def _queue(self, node_id: str, ask: Ask) -> None:
+    def _queue(self, node_id: str, ask: SendRequest) -> None:
         self.disks[node_id].append(ask)
 
     def _serve(self, node: str) -> None:
@@ -208,7 +216,9 @@ class Universe:
             if call not in self.asked:
                 continue
             asked = self.asked[call]
-            assert isinstance(reply, Stored | Found | Expired | Refused), reply
+            assert isinstance(reply, PutResponse | GetResponse | ExpireResponse | ErrorResponse), (
+                reply
+            )
             for position, entry in enumerate(reply.entries):
                 assert entry not in asked.answered, ("answered twice", asked.message, reply)
                 asked.answered.add(entry)
@@ -222,7 +232,7 @@ class Universe:
     def _promise(self, asked: Asked, entry: int, reply: object, position: int) -> Record | None:
         """Check one entry of an answer; return what every later read has to cover."""
         message, key = asked.message, asked.message.keys[entry]
-        if isinstance(reply, Found):
+        if isinstance(reply, GetResponse):
             record = reply.records[position]
             floor = asked.promised.get(key)
             if floor is not None:
@@ -231,12 +241,12 @@ class Universe:
             if record is not None:
                 assert (key, record.value) not in self.refused, ("refused, yet there", record)
             return record
-        if isinstance(message, Put) and isinstance(reply, Stored):
+        if isinstance(message, PutRequest) and isinstance(reply, PutResponse):
             time, writer = reply.times[position], reply.writers[position]
             keeps = message.expiries_ms is not None and message.values[entry] is not None
             stamp = (0, 0) if keeps else (time, writer)
             return Record(key, b"", time, writer, 0, *stamp, 0)
-        if isinstance(message, Put) and isinstance(reply, Refused):
+        if isinstance(message, PutRequest) and isinstance(reply, ErrorResponse):
             value = message.values[entry]
             if value is not None and reply.failure.kind is not ErrorKind.UNKNOWN:
                 self.refused.add((key, value))
@@ -259,15 +269,16 @@ class Universe:
         keyspace = cluster.nodes["n1"].context.by_name["default"].keyspace_id
         for key in KEYS:
             for node in cluster.replicas_of(key):
-                cluster.ask(Load(keyspace, 1, [key]), node)  # so that damage is noticed
+                # so that damage is noticed
+                cluster.ask(ReplicaReadRequest(keyspace, 1, [key]), node)
         cluster.pass_ms(HEAL_AFTER_MS)
 
     def _compare(self, key: bytes) -> None:
         cluster = self.cluster
         # heals; damaged rows are no answers yet
-        cluster.ask(Get("default", [key], ConsistencyLevel.ALL))
-        (found,) = cluster.ask(Get("default", [key], ConsistencyLevel.ALL))
-        assert isinstance(found, Found), found
+        cluster.ask(GetRequest("default", [key], ConsistencyLevel.ALL))
+        (found,) = cluster.ask(GetRequest("default", [key], ConsistencyLevel.ALL))
+        assert isinstance(found, GetResponse), found
         (record,) = found.records
         promised = self.promised.get(key)
         if promised is not None:

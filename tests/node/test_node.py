@@ -6,7 +6,16 @@ import pytest
 
 from dynakv.node.coordinator.read import QuorumRead
 from dynakv.node.coordinator.write import QuorumWrite
-from dynakv.node.messages import Expired, Found, Get, Load, Put, Refused, Save, Stored
+from dynakv.node.messages import (
+    ErrorResponse,
+    ExpireResponse,
+    GetRequest,
+    GetResponse,
+    PutRequest,
+    PutResponse,
+    ReplicaReadRequest,
+    ReplicaWriteRequest,
+)
 from tests.support.cluster import Cluster, stored_of, warmed
 from tests.support.raft_cluster import RaftNodes
 
@@ -32,8 +41,8 @@ def test_every_entry_is_answered_exactly_once_whatever_fails() -> None:
             cluster.submit(kind)
             for chunk in (keys[:1], keys[1:9], keys)
             for kind in (
-                Put("default", chunk, [b"v"] * len(chunk), timeout_ms=400),
-                Get("default", chunk, timeout_ms=400),
+                PutRequest("default", chunk, [b"v"] * len(chunk), timeout_ms=400),
+                GetRequest("default", chunk, timeout_ms=400),
             )
         ]
         cluster.pass_ms(1_000)
@@ -44,17 +53,18 @@ def test_every_entry_is_answered_exactly_once_whatever_fails() -> None:
         for call, count in zip(calls, (1, 1, 8, 8, 24, 24), strict=True):
             assert entries_of(cluster, call) == list(range(count))
             assert all(
-                isinstance(p, Stored | Found | Expired | Refused) for p in cluster.parts(call)
+                isinstance(p, PutResponse | GetResponse | ExpireResponse | ErrorResponse)
+                for p in cluster.parts(call)
             )
 
 
 def test_nothing_of_an_operation_stays_behind_after_its_deadline() -> None:
     cluster = warmed()
-    cluster.hold("n2", Save, Load)
-    cluster.hold("n3", Save, Load)
+    cluster.hold("n2", ReplicaWriteRequest, ReplicaReadRequest)
+    cluster.hold("n3", ReplicaWriteRequest, ReplicaReadRequest)
     for i in range(20):
         cluster.put(b"k%d" % i, b"v")
-        cluster.ask(Get("default", [b"k%d" % i]))
+        cluster.ask(GetRequest("default", [b"k%d" % i]))
     context = cluster.nodes["n1"].context
     assert len(context._asks) >= 60
     cluster.pass_ms(2_200)
@@ -69,7 +79,7 @@ def test_the_header_carries_the_commit_sequence_and_the_clock() -> None:
     cluster = warmed()
     node = cluster.nodes["n1"]
     time = stored_of(cluster.put(b"k", b"v")).times[0]
-    node.committed(17)
+    node.set_commit_sequence(17)
     header = node.header()
     assert (header.node_id, header.incarnation, header.epoch) == ("n1", 1000, 1)
     assert (header.commit_sequence, header.hlc) == (17, time)
@@ -84,7 +94,7 @@ def test_what_is_answered_leaves_nothing_to_the_garbage_collector(make: type[Clu
     try:
         for i in range(20):
             cluster.put(b"k%d" % i, b"v")
-            cluster.submit(Get("default", [b"k%d" % i, b"absent%d" % i]), "n1")
+            cluster.submit(GetRequest("default", [b"k%d" % i, b"absent%d" % i]), "n1")
         cluster.pass_ms(100)  # long before their deadlines
         mine = cluster.nodes["n1"].context
         operations = [o for o in gc.get_objects() if type(o) in (QuorumRead, QuorumWrite)]

@@ -9,7 +9,7 @@ from dynakv.core.hlc import make_timestamp
 from dynakv.core.store import metadata
 from dynakv.core.topology.changes import ChangeRing
 from dynakv.core.topology.layout import Join, Member, NodeId, Replace, SetWeight, encode
-from dynakv.node.messages import Found, Get
+from dynakv.node.messages import GetRequest, GetResponse
 from tests.support.cluster import Cluster, Disk, stored_of, warmed
 from tests.support.repair import keys_of
 from tests.support.tombstone_gc import CONFIG, Cutter
@@ -68,8 +68,8 @@ def finish(cluster: Cluster) -> None:
 
 
 def found(cluster: Cluster, keys: list[bytes], at: str) -> int:
-    parts = cluster.ask(Get("default", keys), at)
-    assert all(isinstance(part, Found) for part in parts), parts
+    parts = cluster.ask(GetRequest("default", keys), at)
+    assert all(isinstance(part, GetResponse) for part in parts), parts
     records = [record for part in parts for record in part.records]  # type: ignore[attr-defined]
     assert len(records) == len(keys)
     return sum(record is not None and record.value is not None for record in records)
@@ -87,7 +87,7 @@ def test_what_a_newcomer_has_not_got_yet_is_not_void_for_who_recovers() -> None:
     while "n3" not in cluster.nodes["n1"].context.by_name["default"].replicas[0]:
         cluster.pass_ms(10)
     cluster.pass_ms(1_500)
-    assert cluster.nodes["n3"].context.cuts.floor(cluster.keyspace_id, 0)
+    assert cluster.nodes["n3"].context.gc_watermarks.watermark(cluster.keyspace_id, 0)
     cluster.cut_pairs = {("n2", "n3"), ("n3", "n2")}  # so it goes on lacking most
     forget(cluster, "n1", Disk())
     while cluster.nodes["n1"].context.recovering:
@@ -105,7 +105,7 @@ def test_who_leaves_a_group_while_it_recovers_brings_nothing_back() -> None:
     put_all(cluster, keys, None, w=3)
     collect(cluster)
     forget(cluster, "n3", image)
-    while not cluster.nodes["n3"].context.cuts.floor(cluster.keyspace_id, 3):
+    while not cluster.nodes["n3"].context.gc_watermarks.watermark(cluster.keyspace_id, 3):
         cluster.pass_ms(10)
     change(cluster, Join(member("n4")))
     cluster.admit("n4")

@@ -4,69 +4,69 @@ Claims about `dynakv.node.status`: who leads what, and which members are out of 
 """
 
 from dynakv.core.store.disk_space import DiskUsage
-from dynakv.node.state.metrics import Counters
-from dynakv.node.status import node_figures
+from dynakv.node.state.metrics import Metrics
+from dynakv.node.status import build_node_status
 from tests.support.cluster import Cluster
 from tests.support.raft_cluster import RaftNodes
 
 
 def test_every_counter_of_the_node_has_its_figure() -> None:
     ctx = Cluster().nodes["n1"].context
-    for i, name in enumerate(Counters.__slots__, 1):
-        setattr(ctx.counters, name, i)
-    counters = node_figures(ctx, 0).counters
-    assert list(counters) == sorted(Counters.__slots__)
-    assert all(counters[name] == i for i, name in enumerate(Counters.__slots__, 1))
+    for i, name in enumerate(Metrics.__slots__, 1):
+        setattr(ctx.metrics, name, i)
+    counters = build_node_status(ctx, 0).counters
+    assert list(counters) == sorted(Metrics.__slots__)
+    assert all(counters[name] == i for i, name in enumerate(Metrics.__slots__, 1))
 
 
 def test_figures_are_those_of_the_state_they_are_read_from() -> None:
     node = Cluster().nodes["n1"]
     ctx = node.context
     ctx.cache.hits, ctx.cache.misses = 7, 5
-    ctx.members.mark_down("n2")
+    ctx.reachability.mark_down("n2")
     ctx.guard.jumps = 3
-    ctx.fullness = DiskUsage.FULL
-    node.committed(99)
-    figures = node.figures()
+    ctx.disk_usage = DiskUsage.FULL
+    node.set_commit_sequence(99)
+    figures = node.status()
     assert (figures.cache_hits, figures.cache_misses) == (7, 5)
     assert figures.cache_bytes_max == ctx.cache.bytes_max
     assert [(p.node_id, p.up) for p in figures.peers] == [("n2", False), ("n3", True)]
-    assert (figures.clock_leaps, figures.disk_full, figures.commit_sequence) == (3, True, 99)
+    assert (figures.clock_jumps, figures.disk_full, figures.commit_sequence) == (3, True, 99)
     assert figures.layout_digest == node.layout.digest()
-    assert figures.starts == ctx.remembered.starts
+    assert figures.starts == ctx.persisted.starts
 
 
 def test_a_clock_that_nobody_sampled_has_no_offset() -> None:
     ctx = Cluster().nodes["n1"].context
     ctx.guard.in_sync = False
     ctx.guard._samples_ms.clear()
-    figures = node_figures(ctx, 0)
+    figures = build_node_status(ctx, 0)
     assert [peer.clock_offset_ms for peer in figures.peers] == [None, None]
-    assert not figures.clock_trusted
+    assert not figures.clock_in_sync
 
 
 def test_it_is_told_for_how_long_a_peer_has_been_silent_and_how_long_it_may_be() -> None:
-    cluster = Cluster(config={"horizon_ms": 60_000})
+    cluster = Cluster(config={"downtime_ms_max": 60_000})
     cluster.unreachable.add("n2")
     cluster.hold("n1")
     cluster.pass_ms(4_000)
-    figures = cluster.nodes["n1"].figures()
+    figures = cluster.nodes["n1"].status()
     silent_ms = {peer.node_id: peer.silent_ms for peer in figures.peers}
     assert 3_900 <= silent_ms["n2"] <= 4_000
     assert silent_ms["n3"] <= 1_100
-    assert figures.horizon_ms == 60_000
+    assert figures.downtime_ms_max == 60_000
 
 
 def test_trees_that_drifted_are_counted() -> None:
     ctx = Cluster().nodes["n1"].context
     ctx.trees.drifts = 3
-    assert node_figures(ctx, 0).tree_drifts == 3
+    assert build_node_status(ctx, 0).tree_drifts == 3
 
 
 def test_every_group_is_shown_with_its_leader_and_how_far_it_is() -> None:
     nodes = RaftNodes()
     nodes.put(b"k", b"v")
-    shown = {node_id: node.raft_figures() for node_id, node in nodes.nodes.items()}
+    shown = {node_id: node.raft_status() for node_id, node in nodes.nodes.items()}
     number = nodes.group_of(b"k")
     for node_id, figures in shown.items():
         assert [one.group for one in figures] == list(range(64))
@@ -74,7 +74,7 @@ def test_every_group_is_shown_with_its_leader_and_how_far_it_is() -> None:
         assert mine.leader == nodes.leader(b"k")
         assert (mine.role == "leader") == (mine.leader == node_id)
         assert mine.keyspace == "default"
-        assert mine.awake
+        assert mine.active
         assert 1 < mine.applied <= mine.commit <= mine.last
 
 
@@ -86,5 +86,5 @@ def test_a_stopped_member_says_why() -> None:
     nodes.flip(follower, b"k")
     nodes.put(b"k", b"w", at=nodes.leader(b"k"), previous=True)
     nodes.pass_ms(500)
-    mine = nodes.nodes[follower].raft_figures()[nodes.group_of(b"k")]
-    assert (mine.role, mine.why) == ("stopped", "the row of key b'k' is damaged")
+    mine = nodes.nodes[follower].raft_status()[nodes.group_of(b"k")]
+    assert (mine.role, mine.reason) == ("stopped", "the row of key b'k' is damaged")

@@ -120,7 +120,7 @@ async def test_a_leaping_clock_stops_its_node_from_coordinating_and_poisons_noth
                 await load.until_acknowledged(100)
                 clock.set(off_s)
                 await until(
-                    lambda: "clock_leapt" in cluster[VICTIM].events(), "n3 says that it leapt"
+                    lambda: "clock_jumped" in cluster[VICTIM].events(), "n3 says that it leapt"
                 )
                 for _ in range(20):
                     await assert_refuses_to_coordinate(clients)

@@ -64,7 +64,7 @@ async def until_quiet(clients: Clients) -> None:
     before: list[int] = []
     while True:
         counters = [(await status_of(clients, place)).counters for place in range(3)]
-        dropped = [int(counts["records_dropped"]) for counts in counters]
+        dropped = [int(counts["gc_purged_records"]) for counts in counters]
         enough = min(dropped[:2]) >= len(DELETED) + len(SHORT) + len(DELETED_LATER)
         if enough and dropped == before:
             return

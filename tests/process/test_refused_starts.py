@@ -218,7 +218,10 @@ async def test_a_wrong_configuration_is_exit_code_64_with_a_hint(tmp_path: Path)
         node = cluster[0]
         file = tmp_path / "node.toml"
         for text, sentence in (
-            ("[timing]\nheartbeatms = 5", r"unknown key; did you mean 'timing.heartbeat_ms'\?"),
+            (
+                "[timing]\nheartbeatms = 5",
+                r"unknown key; did you mean 'timing.heartbeat_interval_ms'\?",
+            ),
             ("[nod]\nid = 'n1'", r"unknown key; did you mean 'node'\?"),
             ('[[keyspaces]]\nname = "a"\nreplicas = 17', "must be at most 16"),
             ('[[keyspaces]]\nname = "a"\nreplicas = 0', "must be at least 1"),

@@ -1,7 +1,7 @@
 """Claims about `dynakv.server.admission`: what a node refuses at the door, and what it never."""
 
 from dynakv import limits
-from dynakv.node.messages import Put
+from dynakv.node.messages import PutRequest
 from dynakv.server.admission import Admission
 from dynakv.server.inbox import Clients
 
@@ -184,11 +184,13 @@ def test_a_message_of_many_keys_gets_in_among_single_ones_under_overload() -> No
 
 
 def test_one_large_value_shuts_out_no_small_one() -> None:
-    one = Put("default", [b"k"], [bytes(limits.REQUEST_BYTES_MAX)])
-    many = Put("default", [b"k"] * 1_000, [bytes(16_000)] * 1_000)
+    one = PutRequest("default", [b"k"], [bytes(limits.REQUEST_BYTES_MAX)])
+    many = PutRequest("default", [b"k"] * 1_000, [bytes(16_000)] * 1_000)
     for large in (one, many):
         clients = Clients(0)
         assert clients.let_in(1, large, lambda _: None, 0.0)
         assert clients.unanswered() > 2 * limits.ADMITTED_KEYS_MIN  # of memory it takes its share
         for call in range(2, 100):
-            assert clients.let_in(call, Put("default", [b"k"], [b"v"]), lambda _: None, call * 0.15)
+            assert clients.let_in(
+                call, PutRequest("default", [b"k"], [b"v"]), lambda _: None, call * 0.15
+            )

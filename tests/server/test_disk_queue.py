@@ -4,10 +4,10 @@ import asyncio
 
 from dynakv import limits
 from dynakv.core.store.operations import RaiseClockBound, ScanRecords
-from dynakv.node.messages import STORE, Ask, Failed, Reason
+from dynakv.node.messages import STORE, FailureReason, PeerFailure, SendRequest
 from tests.support.driver import FastLoop, Shell, merge, read, run, turns
 
-LATE = Failed(Reason.OVERLOADED)
+LATE = PeerFailure(FailureReason.OVERLOADED)
 
 
 def test_the_clocks_ceiling_does_not_wait_behind_rows() -> None:
@@ -15,7 +15,7 @@ def test_the_clocks_ceiling_does_not_wait_behind_rows() -> None:
         shell, ceiling = Shell(), RaiseClockBound(5)
         await shell.wants(merge(1))
         await shell.wants(*(merge(call, limits.TRANSACTION_ROWS_MAX // 2) for call in range(2, 9)))
-        await shell.wants(Ask(9, STORE, ceiling, 0))
+        await shell.wants(SendRequest(9, STORE, ceiling, 0))
         assert ceiling not in shell.disk.commit()
         assert ceiling in shell.disk.commit()
 
@@ -29,7 +29,7 @@ def test_pages_that_nobody_waits_for_are_not_read_and_keys_behind_them_are() -> 
         soon_ms = loop.now().mono_ms + 1_000
         await shell.wants(*(read(call, limits.READ_KEYS_MAX) for call in range(limits.READERS)))
         page = ScanRecords(1, [0], b"", None, None, limits.PAGE_ROWS_MAX, limits.PAGE_BYTES_MAX)
-        await shell.wants(*(Ask(call, STORE, page, soon_ms) for call in range(10, 20)))
+        await shell.wants(*(SendRequest(call, STORE, page, soon_ms) for call in range(10, 20)))
         loop.seconds += 1.1
         await shell.wants(read(20, 1, soon_ms + 1_000))
         await turns()
@@ -47,8 +47,8 @@ def test_writes_that_nobody_waits_for_are_not_done_before_live_ones() -> None:
         soon_ms = loop.now().mono_ms + 1_000
         await shell.wants(merge(1))
         rows = merge(0, limits.TRANSACTION_ROWS_MAX).message
-        await shell.wants(*(Ask(call, STORE, rows, soon_ms) for call in range(2, 12)))
-        await shell.wants(Ask(12, STORE, rows, soon_ms + 9_000))
+        await shell.wants(*(SendRequest(call, STORE, rows, soon_ms) for call in range(2, 12)))
+        await shell.wants(SendRequest(12, STORE, rows, soon_ms + 9_000))
         loop.seconds += 5
         shell.disk.commit()
         shell.disk.commit()

@@ -16,26 +16,26 @@ from dynakv.core.topology.layout import KeyspaceSettings, Member, NodeId, encode
 from dynakv.errors import ErrorKind, StorageError
 from dynakv.node.messages import (
     PROTOCOL_VERSION,
-    Answer,
-    Ask,
-    Beat,
-    Failed,
-    Found,
-    Get,
+    ErrorResponse,
+    FailureReason,
+    GetRequest,
+    GetResponse,
     Halt,
     Header,
-    Load,
-    Loaded,
-    Note,
-    Outcome,
-    Put,
-    Reason,
-    Refused,
-    Save,
-    Saved,
-    Stored,
+    KeyStatus,
+    LogEvent,
+    PeerFailure,
+    PeerHeartbeatRequest,
+    PutRequest,
+    PutResponse,
+    ReplicaReadRequest,
+    ReplicaReadResponse,
+    ReplicaWriteRequest,
+    ReplicaWriteResponse,
+    SendRequest,
+    SendResponse,
 )
-from dynakv.node.node import Config, Node
+from dynakv.node.node import Node, NodeConfig
 from dynakv.server.driver import read_clocks
 from tests.support.driver import (
     HEADER,
@@ -50,8 +50,12 @@ from tests.support.driver import (
     turns,
 )
 
-BEAT, SAVE, LOAD = Beat(1, 2, 3), Save(1, 1, []), Load(1, 1, [b"k"])
-SAVED = Saved(None, None)
+BEAT, SAVE, LOAD = (
+    PeerHeartbeatRequest(1, 2, 3),
+    ReplicaWriteRequest(1, 1, []),
+    ReplicaReadRequest(1, 1, [b"k"]),
+)
+SAVED = ReplicaWriteResponse(None, None)
 
 
 # --- bounds ----------------------------------------------------------------------------------
@@ -67,7 +71,7 @@ def test_clients_are_refused_while_too_many_of_their_keys_wait() -> None:
         assert driver.unanswered() == limits.INBOX_CLIENT_KEYS_MAX
         await turns()  # the node has taken them all, but answered none
         assert not driver.client(get(), ignore)
-        await shell.wants(Answer(1, Found(list(range(1000)), [])))
+        await shell.wants(SendResponse(1, GetResponse(list(range(1000)), [])))
         assert driver.client(get(1000), ignore)
         assert not driver.client(get(), ignore)
 
@@ -79,12 +83,12 @@ def test_a_client_is_refused_whose_keys_would_wait_too_long_but_not_reads_for_sl
         shell = Shell()
         driver, loop = shell.driver, asyncio.get_running_loop()
         assert isinstance(loop, FastLoop)
-        put = Put("default", [b"k"] * 1000, [b"v"] * 1000)
+        put = PutRequest("default", [b"k"] * 1000, [b"v"] * 1000)
         for call in range(1, 51):  # a message is answered every 500 ms, two are asked for
             driver.client(put, ignore)
             driver.client(put, ignore)
             loop.seconds += 0.5
-            await shell.wants(Answer(call, Stored(list(range(1000)), [], [], None)))
+            await shell.wants(SendResponse(call, PutResponse(list(range(1000)), [], [], None)))
         driver.client(put, ignore)
         assert driver.unanswered() == 2_000  # the bound is 1,536: one was below it, two are not
         assert not driver.client(put, ignore)
@@ -96,11 +100,11 @@ def test_a_client_is_refused_whose_keys_would_wait_too_long_but_not_reads_for_sl
 def test_large_values_count_as_more_keys_until_they_are_answered() -> None:
     async def test() -> None:
         shell = Shell()
-        shell.driver.client(Put("default", [b"a", b"b"], [b"", bytes(8192)]), ignore)
+        shell.driver.client(PutRequest("default", [b"a", b"b"], [b"", bytes(8192)]), ignore)
         assert shell.driver.unanswered() == 4
-        await shell.wants(Answer(1, Stored([0], [], [], None)))
+        await shell.wants(SendResponse(1, PutResponse([0], [], [], None)))
         assert shell.driver.unanswered() == 3
-        await shell.wants(Answer(1, Stored([1], [], [], None)))
+        await shell.wants(SendResponse(1, PutResponse([1], [], [], None)))
         assert shell.driver.unanswered() == 0
 
     run(test)
@@ -111,10 +115,10 @@ def test_answers_in_parts_release_what_they_answer() -> None:
         shell = Shell()
         got: list[object] = []
         shell.driver.client(get(5), got.append)
-        first, second = Found([1, 3], []), Found([0, 2, 4], [])
-        await shell.wants(Answer(1, first))
+        first, second = GetResponse([1, 3], []), GetResponse([0, 2, 4], [])
+        await shell.wants(SendResponse(1, first))
         assert shell.driver.unanswered() == 3
-        await shell.wants(Answer(1, second))
+        await shell.wants(SendResponse(1, second))
         assert shell.driver.unanswered() == 0
         assert got == [first, second]
         assert shell.driver._clients._callers == {}
@@ -125,9 +129,9 @@ def test_answers_in_parts_release_what_they_answer() -> None:
 def test_a_message_without_keys_counts_as_one() -> None:
     async def test() -> None:
         shell = Shell()
-        shell.driver.client(Get("default", []), ignore)
+        shell.driver.client(GetRequest("default", []), ignore)
         assert shell.driver.unanswered() == 1
-        await shell.wants(Answer(1, Found([0], [])))
+        await shell.wants(SendResponse(1, GetResponse([0], [])))
         assert shell.driver.unanswered() == 0
 
     run(test)
@@ -204,8 +208,8 @@ def test_an_answer_to_a_peer_goes_to_its_callback_once_and_is_forgotten() -> Non
         got: list[tuple[str, object]] = []
         shell.driver.peer("n2", SAVE, lambda reply: got.append(("save", reply)))
         shell.driver.peer("n3", LOAD, lambda reply: got.append(("load", reply)))
-        loaded = Loaded(None, [None])
-        await shell.wants(Answer(2, loaded), Answer(1, SAVED))
+        loaded = ReplicaReadResponse(None, [None])
+        await shell.wants(SendResponse(2, loaded), SendResponse(1, SAVED))
         assert got == [("load", loaded), ("save", SAVED)]
         assert shell.driver._peers._callers == {}
 
@@ -215,9 +219,9 @@ def test_an_answer_to_a_peer_goes_to_its_callback_once_and_is_forgotten() -> Non
 def test_asks_go_to_the_links_and_notes_to_the_log() -> None:
     async def test() -> None:
         shell = Shell()
-        ask = Ask(7, "n2", LOAD, 1234)
+        ask = SendRequest(7, "n2", LOAD, 1234)
         with capture_logs() as logs:
-            await shell.wants(ask, Note("peer_up", {"peer": "n2"}), Note("disk_full", {}))
+            await shell.wants(ask, LogEvent("peer_up", {"peer": "n2"}), LogEvent("disk_full", {}))
         assert shell.links.sent == [ask]
         assert logs == [
             {"event": "peer_up", "log_level": "info", "peer": "n2"},
@@ -347,7 +351,7 @@ def test_a_disk_that_fails_a_write_halts_and_nothing_is_answered_any_more() -> N
         done(StorageError("the disk is gone"))
         assert shell.driver.halted.result() == "the disk is gone"
         shell.driver.replied(9, SAVED)
-        await shell.wants(Answer(1, Found([0], [])))
+        await shell.wants(SendResponse(1, GetResponse([0], [])))
         assert (shell.fake.told, got) == ([], [])
         assert not shell.driver.client(get(), ignore)
         assert not shell.driver.peer("n2", SAVE, ignore)
@@ -403,25 +407,25 @@ def real_node(members: int) -> Node:
     keyspace = KeyspaceSettings("default", groups=8)
     layout = first_layout([Member(name, "127.0.0.1:1") for name in names], [keyspace])
     remembered = operations.PersistedState("n1", 1000, 1, 0, 0, encode(layout), True)
-    return Node(remembered, Config(NodeId("n1")), Random(1), clocks())
+    return Node(remembered, NodeConfig(NodeId("n1")), Random(1), clocks())
 
 
 def test_a_put_is_answered_after_its_transaction_and_read_back() -> None:
     async def test() -> None:
         shell = Shell(real_node(1))
         got: list[Any] = []
-        shell.driver.client(Put("default", [b"k"], [b"v"]), got.append)
+        shell.driver.client(PutRequest("default", [b"k"], [b"v"]), got.append)
         await turns(3)
         shell.disk.commit()  # the clock's ceiling
         await turns(3)
         assert got == []
         shell.disk.commit()
         await turns(3)
-        assert isinstance(got[0], Stored)
+        assert isinstance(got[0], PutResponse)
         assert shell.driver.header().commit_sequence == 2
-        shell.driver.client(Get("default", [b"k"]), got.append)
+        shell.driver.client(GetRequest("default", [b"k"]), got.append)
         await turns(3)
-        assert isinstance(got[1], Found)
+        assert isinstance(got[1], GetResponse)
         record = got[1].records[0]
         assert isinstance(record, Record)
         assert record.value == b"v"
@@ -439,9 +443,9 @@ def test_disk_reads_wait_as_long_as_the_client_or_peer_that_asked() -> None:
         got: list[Any] = []
 
         async def ask(key: bytes, timeout_ms: int) -> None:
-            load = Load(placement.keyspace_id, placement.epoch, [b"peer " + key])
+            load = ReplicaReadRequest(placement.keyspace_id, placement.epoch, [b"peer " + key])
             assert shell.driver.peer("n2", load, got.append, timeout_ms)
-            shell.driver.client(Get("default", [key], timeout_ms=timeout_ms), got.append)
+            shell.driver.client(GetRequest("default", [key], timeout_ms=timeout_ms), got.append)
             await asyncio.sleep(0.1)
 
         for _ in range(limits.READERS):  # and none is free for what follows
@@ -449,9 +453,9 @@ def test_disk_reads_wait_as_long_as_the_client_or_peer_that_asked() -> None:
         await ask(b"late", 300)
         await asyncio.sleep(0.5)
         refused, later = got
-        assert isinstance(refused, Refused)
+        assert isinstance(refused, ErrorResponse)
         assert refused.failure.kind is ErrorKind.TIMEOUT
-        assert later == Loaded([Outcome.LATER], [None])
+        assert later == ReplicaReadResponse([KeyStatus.RETRY], [None])
         await ask(b"last", 9_000)
         read = []
         while shell.disk.reads:
@@ -468,7 +472,9 @@ def test_the_nodes_timers_fire_without_any_message() -> None:
         shell = Shell(real_node(3))
 
         def beaten() -> list[str]:
-            return [ask.to for ask in shell.links.sent if isinstance(ask.message, Beat)]
+            return [
+                ask.to for ask in shell.links.sent if isinstance(ask.message, PeerHeartbeatRequest)
+            ]
 
         await asyncio.sleep(0.05)
         assert beaten() == ["n2", "n3"]
@@ -484,7 +490,7 @@ def test_an_operation_ends_at_its_deadline_without_any_message() -> None:
     async def test() -> None:
         shell = Shell(real_node(1))
         got: list[object] = []
-        shell.driver.client(Get("default", [b"k"], timeout_ms=300), got.append)
+        shell.driver.client(GetRequest("default", [b"k"], timeout_ms=300), got.append)
         await asyncio.sleep(0.25)
         assert got == []
         await asyncio.sleep(0.12)
@@ -510,15 +516,15 @@ def test_what_waited_past_its_deadline_is_refused_unserved() -> None:
         loop = asyncio.get_running_loop()
         assert isinstance(loop, FastLoop)
         got: list[object] = []
-        shell.driver.client(Get("default", [b"k"], timeout_ms=100), got.append)
+        shell.driver.client(GetRequest("default", [b"k"], timeout_ms=100), got.append)
         shell.driver.peer("n2", LOAD, got.append, timeout_ms=100)
         shell.driver.peer("n2", SAVE, ignore)  # without a bound it is served
         loop.seconds += 1
         await turns()
         refused, failed = got[::-1]
-        assert isinstance(refused, Refused)
+        assert isinstance(refused, ErrorResponse)
         assert refused.failure.kind is ErrorKind.EXHAUSTED
-        assert failed == Failed(Reason.OVERLOADED)
+        assert failed == PeerFailure(FailureReason.OVERLOADED)
         assert [told for told in shell.fake.told if told[0] in {"client", "n2"}] == [("n2", SAVE)]
         assert shell.driver.unanswered() == 0
 
@@ -531,7 +537,7 @@ def test_what_a_client_waited_at_the_door_is_taken_off_its_time() -> None:
         assert isinstance(loop, FastLoop)
         await turns(1)
         for timeout_ms, waited_ms in ((0, 300), (400, 300), (0, limits.WAVE_HOLD_MS_MAX // 2)):
-            shell.driver.client(Get("default", [b"k"] * 64, timeout_ms=timeout_ms), ignore)
+            shell.driver.client(GetRequest("default", [b"k"] * 64, timeout_ms=timeout_ms), ignore)
             loop.seconds += waited_ms / 1000
             await turns(2)
         left_ms = [message.timeout_ms for _, message in shell.fake.told]  # type: ignore[attr-defined]
@@ -584,7 +590,7 @@ def test_turn_that_fails_halts_the_node() -> None:
             raise KeyError("a callback of a door")
 
         shell.driver.client(get(), broken)
-        await shell.wants(Answer(1, Found([0], [])))
+        await shell.wants(SendResponse(1, GetResponse([0], [])))
         assert shell.driver.halted.done()
         assert errors
 
@@ -594,12 +600,12 @@ def test_turn_that_fails_halts_the_node() -> None:
 def test_large_values_weigh_as_much_as_many_keys() -> None:
     async def test() -> None:
         shell = Shell()
-        megabyte = Put("default", [b"k"], [b"v" * (1 << 20)])
+        megabyte = PutRequest("default", [b"k"], [b"v" * (1 << 20)])
         taken = 0
         while shell.driver.client(megabyte, ignore):
             taken += 1
         assert 50 < taken < 100
-        await shell.wants(Answer(1, Stored([0], [1], [1], None)))
+        await shell.wants(SendResponse(1, PutResponse([0], [1], [1], None)))
         assert shell.driver.client(megabyte, ignore)
         assert not shell.driver.client(megabyte, ignore)
 
@@ -615,10 +621,10 @@ def test_draining_driver_refuses_new_clients_and_serves_the_others() -> None:
         await turns()
         shell.driver.drain()
         assert shell.driver.client(get(2), second.append)
-        await shell.wants(Answer(1, Found([0], [])))
-        assert first == [Found([0], [])]
+        await shell.wants(SendResponse(1, GetResponse([0], [])))
+        assert first == [GetResponse([0], [])]
         (refused,) = second
-        assert isinstance(refused, Refused)
+        assert isinstance(refused, ErrorResponse)
         assert refused.entries == [0, 1]
         assert refused.failure.kind is ErrorKind.UNAVAILABLE
 
@@ -640,7 +646,7 @@ def test_clients_leave_together_once_those_before_them_are_answered() -> None:
         shell.driver.client(get(), ignore)
         await asyncio.sleep(0)
         assert shell.fake.told == []
-        await shell.wants(Answer(1, Found([0], [])))
+        await shell.wants(SendResponse(1, GetResponse([0], [])))
         assert [what for what, _ in shell.fake.told] == ["client", "client"]
 
     run(test)
@@ -650,7 +656,7 @@ def test_clients_leave_when_nothing_is_answered_and_reads_not_behind_writes() ->
     async def test() -> None:
         shell = Shell()
         await turns(1)
-        shell.driver.client(Put("default", [b"k"], [b"v"]), ignore)
+        shell.driver.client(PutRequest("default", [b"k"], [b"v"]), ignore)
         shell.driver.client(get(), ignore)
         await asyncio.sleep(0)
         assert [what for what, _ in shell.fake.told] == ["client", "client"]
@@ -669,12 +675,12 @@ def test_reads_do_not_wait_as_long_as_writes_that_wait_already() -> None:
         shell, loop = Shell(), asyncio.get_running_loop()
         assert isinstance(loop, FastLoop)
         keys = limits.WAVE_TYPICAL_KEYS
-        shell.driver.client(Put("default", [b"k"] * keys, [b"v"] * keys), ignore)
+        shell.driver.client(PutRequest("default", [b"k"] * keys, [b"v"] * keys), ignore)
         await turns(2)
         loop.seconds += 1
         # So long do writes take.
-        await shell.wants(Answer(1, Stored(list(range(keys)), [], [], None)))
-        for message in (Put("default", [b"k"], [b"v"]), get()):
+        await shell.wants(SendResponse(1, PutResponse(list(range(keys)), [], [], None)))
+        for message in (PutRequest("default", [b"k"], [b"v"]), get()):
             shell.driver.client(message, ignore)
             await turns(2)
             shell.driver.client(message, ignore)

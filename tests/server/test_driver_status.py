@@ -6,16 +6,16 @@ from typing import Any
 import pytest
 
 from dynakv.errors import StorageError
-from dynakv.node.status import NodeFigures, StoreFigures
+from dynakv.node.status import NodeStatus, StoreStats
 from tests.support.driver import FakeNode, Shell, get, ignore, run, turns
 
-NODE = NodeFigures(
+NODE = NodeStatus(
     starts=1,
     commit_sequence=2,
     layout_digest=3,
     newest_epoch=1,
-    clock_trusted=True,
-    clock_leaps=0,
+    clock_in_sync=True,
+    clock_jumps=0,
     disk_full=False,
     peers=[],
     cache_bytes=0,
@@ -26,11 +26,11 @@ NODE = NodeFigures(
     hints=[],
     counters={},
 )
-STORE = StoreFigures(1, 2, 3, 0.5)
+STORE = StoreStats(1, 2, 3, 0.5)
 
 
 class Node(FakeNode):
-    def figures(self) -> NodeFigures:
+    def figures(self) -> NodeStatus:
         return NODE
 
 
@@ -54,10 +54,10 @@ def test_the_disk_s_part_is_the_disk_s_to_say() -> None:
         shell = Shell(Node())
         disk: Any = shell.disk
 
-        async def measured() -> StoreFigures:
+        async def measured() -> StoreStats:
             return STORE
 
-        async def failed() -> StoreFigures:
+        async def failed() -> StoreStats:
             raise StorageError("gone")
 
         disk.figures = measured

@@ -6,24 +6,33 @@ import pytest
 
 from dynakv import limits
 from dynakv.core.record import make_record
-from dynakv.node.messages import Beat, Failed, Load, PeerMessage, PeerReply, Reason, Save, Scan
+from dynakv.node.messages import (
+    FailureReason,
+    PeerFailure,
+    PeerHeartbeatRequest,
+    PeerRequest,
+    PeerResponse,
+    ReplicaReadRequest,
+    ReplicaScanRequest,
+    ReplicaWriteRequest,
+)
 from dynakv.server.inbox import PeerAsks
 from tests.support.driver import ignore
 
-BEAT, LOAD = Beat(1, 2, 3), Load(1, 1, [b"k"] * 1000)
-SAVE = Save(1, 1, [make_record(b"k", b"v", 0, 1, 1)] * 1000)
-SCAN = Scan(1, 1, [0], b"", None, None, 1000, keys_only=False)
+BEAT, LOAD = PeerHeartbeatRequest(1, 2, 3), ReplicaReadRequest(1, 1, [b"k"] * 1000)
+SAVE = ReplicaWriteRequest(1, 1, [make_record(b"k", b"v", 0, 1, 1)] * 1000)
+SCAN = ReplicaScanRequest(1, 1, [0], b"", None, None, 1000, keys_only=False)
 
 
 @pytest.mark.parametrize(
     ("stuck", "others"), [([SAVE], [LOAD, SCAN]), ([LOAD, SCAN], [SAVE])], ids=["writes", "reads"]
 )
 def test_a_disk_that_is_stuck_at_one_thing_is_asked_for_the_other(
-    stuck: list[PeerMessage], others: list[PeerMessage]
+    stuck: list[PeerRequest], others: list[PeerRequest]
 ) -> None:
     asks, calls = PeerAsks(), iter(range(1_000))
 
-    def let_in(message: PeerMessage) -> bool:
+    def let_in(message: PeerRequest) -> bool:
         return asks.let_in(next(calls), message, "n2", inf, ignore)
 
     for nth in range(limits.INBOX_PEER_KEYS_MAX // 1000):
@@ -31,18 +40,18 @@ def test_a_disk_that_is_stuck_at_one_thing_is_asked_for_the_other(
     assert not any(map(let_in, stuck))
     assert all(map(let_in, others))
     assert let_in(BEAT)  # a busy node is not a dead one
-    asks.answer(0, Failed(Reason.OVERLOADED))
+    asks.answer(0, PeerFailure(FailureReason.OVERLOADED))
     assert let_in(stuck[0])
     assert not let_in(stuck[0])
 
 
 def test_a_reply_goes_to_whoever_asked_and_both_are_forgotten() -> None:
     asks = PeerAsks()
-    got: list[PeerReply] = []
+    got: list[PeerResponse] = []
     assert asks.let_in(1, LOAD, "n2", inf, ignore)
     assert asks.let_in(2, SAVE, "n2", inf, got.append)
     assert asks.unanswered() == 2_000
-    reply = Failed(Reason.OVERLOADED)
+    reply = PeerFailure(FailureReason.OVERLOADED)
     asks.answer(2, reply)
     assert got == [reply]
     assert asks.unanswered() == 1_000

@@ -68,7 +68,7 @@ def test_a_node_whose_place_a_copy_took_while_it_was_paused_ends(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     async def test() -> None:
-        moved = Moved(monkeypatch, there=77)
+        moved = Moved(monkeypatch, remote=77)
         await moved.follow()
         assert moved.ended
         assert moved.proposed == []
@@ -80,7 +80,7 @@ def test_a_node_outlives_a_copy_that_saw_it_and_is_about_to_end(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     async def test() -> None:
-        moved = Moved(monkeypatch, there=77)
+        moved = Moved(monkeypatch, remote=77)
         asyncio.get_running_loop().call_later(0.5, moved.lives.clear)
         await moved.follow()
         assert not moved.ended

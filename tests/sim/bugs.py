@@ -18,7 +18,7 @@ from dynakv.core.store import cache, merkle, operations
 from dynakv.node.coordinator import expire, read, read_repair, write
 from dynakv.node.hints import delivery, store
 from dynakv.node.membership import rollback_detection
-from dynakv.node.messages import STORE, Failed, Outcome, Saved, repair
+from dynakv.node.messages import STORE, KeyStatus, PeerFailure, ReplicaWriteResponse, repair
 from dynakv.node.repair import corruption, recovery, responder, scheduler, session, tombstone_gc
 from dynakv.node.replica import gc_fence, purge, replica
 from dynakv.node.request import timestamps
@@ -70,7 +70,9 @@ def ack_before_sync() -> Any:
     original = replica.Replica.save
 
     def save(self: Any, message: Any, reply: Any, *rest: Any, own: bool) -> None:
-        reply(Saved(None, [None] * len(message.records) if message.previous else None))
+        reply(
+            ReplicaWriteResponse(None, [None] * len(message.records) if message.previous else None)
+        )
         original(self, message, lambda _: None, *rest, own=own)
 
     return patched((replica.Replica, "save", save))
@@ -182,13 +184,13 @@ def ceiling_not_persisted() -> Any:
 
 def stamp_before_request() -> Any:
     """Whoever waits for a slow disk is stamped below the ceiling asked for before it came."""
-    original = timestamps.Stamper._raised
+    original = timestamps.TimestampAllocator._raised
 
     def raised(self: Any, reply: Any) -> None:
         self._waiting = {number: (0, *rest) for number, (_, *rest) in self._waiting.items()}
         original(self, reply)
 
-    return patched((timestamps.Stamper, "_raised", raised))
+    return patched((timestamps.TimestampAllocator, "_raised", raised))
 
 
 def ttl_from_receipt() -> Any:
@@ -203,7 +205,7 @@ def ttl_from_receipt() -> Any:
         left_ms = r.expiry_ms - wall_ms_of(r.expiry_time)
         if not r.expiry_ms or left_ms <= 0:
             return r
-        return _with_expiry_ms(r, self._ctx.believed_ms() + left_ms)
+        return _with_expiry_ms(r, self._ctx.wall_now_ms() + left_ms)
 
     return patched((replica.Replica, "save", save))
 
@@ -249,7 +251,7 @@ def digest_taken_for_the_value() -> Any:
     """What a replica says in place of a large value passes for the record."""
 
     def recognised(_: Any, reply: Any, __: Any) -> Any:
-        return structs.replace(reply, outcomes=[Outcome.OK] * len(reply.records)), [], []
+        return structs.replace(reply, outcomes=[KeyStatus.OK] * len(reply.records)), [], []
 
     return patched((read, "recognised", recognised))
 
@@ -260,18 +262,18 @@ def newer_digest_ignored() -> Any:
 
     def recognised(entries: list[int], reply: Any, findings: Any) -> Any:
         taken, early, unknown = original(entries, reply, findings)
-        outcomes, records = list(taken.outcomes), list(taken.records)
+        outcomes, records = list(taken.statuses), list(taken.records)
         for place in unknown:
-            outcomes[place], records[place] = Outcome.OK, findings.best[entries[place]]
-        return structs.replace(taken, outcomes=outcomes, records=records), early, []
+            outcomes[place], records[place] = KeyStatus.OK, findings.best[entries[place]]
+        return structs.replace(taken, statuses=outcomes, records=records), early, []
 
     return patched((read, "recognised", recognised))
 
 
 def heal_at_once() -> Any:
     """A damaged row is overwritten while a write that it acknowledged is still being counted."""
-    original = corrupt_rows.DamagedRows.__init__
-    return patched((corrupt_rows.DamagedRows, "__init__", lambda self, _: original(self, 0)))
+    original = corrupt_rows.CorruptRows.__init__
+    return patched((corrupt_rows.CorruptRows, "__init__", lambda self, _: original(self, 0)))
 
 
 def checksum_not_checked() -> Any:
@@ -281,7 +283,7 @@ def checksum_not_checked() -> Any:
 
 def dropped_without_fence() -> Any:
     """Replicas agree to a collection and go on taking what is older than the cut."""
-    return patched((gc_watermarks.Cuts, "fences_for", lambda *_, **__: None))
+    return patched((gc_watermarks.GCWatermarks, "fences_for", lambda *_, **__: None))
 
 
 def dropped_without_fence_fact() -> Any:
@@ -289,8 +291,8 @@ def dropped_without_fence_fact() -> Any:
 
     def fence(self: Any, message: Any, reply: Any) -> None:
         for group in message.groups:
-            self._ctx.cuts.fence_up(message.keyspace, group, message.cut)
-        reply(repair.Fenced([True] * len(message.groups)))
+            self._ctx.gc_watermarks.raise_fence(message.keyspace, group, message.cutoff)
+        reply(repair.GCFenceResponse([True] * len(message.groups)))
 
     return patched((gc_fence.Fencing, "fence", fence))
 
@@ -334,21 +336,21 @@ def young_tombstone_dropped() -> Any:
 
 def fresh_writes_vouched() -> Any:
     """Puts pass the fence like write-backs."""
-    original = gc_watermarks.Cuts.fences_for
+    original = gc_watermarks.GCWatermarks.fences_for
 
     def fences_for(
         self: Any, keyspace: int, groups: Any, records: Any, vouched: Any, **known: Any
     ) -> Any:
         if vouched is None:
-            vouched = [self.floor(keyspace, group) for group in groups]
+            vouched = [self.watermark(keyspace, group) for group in groups]
         return original(self, keyspace, groups, records, vouched, **known)
 
-    return patched((gc_watermarks.Cuts, "fences_for", fences_for))
+    return patched((gc_watermarks.GCWatermarks, "fences_for", fences_for))
 
 
 def floors_not_told() -> Any:
     """Absence is told without its floor."""
-    return patched((gc_watermarks.Cuts, "floors_of", lambda *_: None))
+    return patched((gc_watermarks.GCWatermarks, "watermarks_of", lambda *_: None))
 
 
 def drop_ignores_changes() -> Any:
@@ -370,8 +372,8 @@ def drop_ignores_changes() -> Any:
 
 def fences_forgotten() -> Any:
     """A restart forgets fences and floors."""
-    original = gc_watermarks.Cuts.__init__
-    return patched((gc_watermarks.Cuts, "__init__", lambda self, _: original(self, {})))
+    original = gc_watermarks.GCWatermarks.__init__
+    return patched((gc_watermarks.GCWatermarks, "__init__", lambda self, _: original(self, {})))
 
 
 def sync_error_swallowed() -> Any:
@@ -401,7 +403,7 @@ def hint_counted_as_w() -> Any:
     original = write.QuorumWrite._take
 
     def take(self: Any, replica: str, entries: list[int], reply: Any) -> None:
-        if isinstance(reply, Failed):
+        if isinstance(reply, PeerFailure):
             self._missed.append((replica, entries, None))
             self._count(entries)
         else:
@@ -417,7 +419,7 @@ def hint_of_a_refused_write() -> Any:
 
 def hint_done_when_sent() -> Any:
     """A hint is removed whatever its target said."""
-    done = tuple(Outcome)
+    done = tuple(KeyStatus)
     return patched((delivery, "_DONE", done))
 
 
@@ -465,7 +467,7 @@ def anti_entropy_writes_older() -> Any:
 
 def clean_mark_not_cleared() -> Any:
     """A group's flushed leaves stay valid although the group is written."""
-    return patched((pending_writes.RowWrites, "clear", lambda *_: None))
+    return patched((pending_writes.PendingWrites, "invalidate_checkpoints", lambda *_: None))
 
 
 def damage_waits_for_readers() -> Any:
@@ -523,7 +525,7 @@ def recovering_mark_not_durable() -> Any:
         original(self, ctx, anti_entropy)
         names: dict[str, bytes | None] = {recovery._name(where): None for where in ctx.recovering}
         if names:
-            ctx.ask(STORE, operations.PutMetadata(names), 0, lambda _: None)
+            ctx.send_request(STORE, operations.PutMetadata(names), 0, lambda _: None)
 
     return patched((recovery.Recovery, "__init__", init))
 

@@ -18,8 +18,8 @@ from dynakv.core.statemachine import write_batch
 from dynakv.core.statemachine.sessions import ClientSession, encode_session
 from dynakv.core.store.metadata import RAFT_PEER
 from dynakv.node.membership import rollback_detection
-from dynakv.node.messages import Reason
-from dynakv.node.messages.raft import SnapshotPage, Verdict
+from dynakv.node.messages import FailureReason
+from dynakv.node.messages.raft import RaftResult, SnapshotChunkResponse
 from dynakv.node.multiraft import group as multiraft_group
 from dynakv.node.multiraft import reads, router, snapshot, transport
 from tests.sim.bugs import Patch, patched
@@ -39,8 +39,8 @@ raft_write_session_row = write_batch.session_to_row
 
 
 def _without_sessions(
-    self: snapshot.Offer, page: Any, of: Callable[..., SnapshotPage | None]
-) -> SnapshotPage | None:
+    self: snapshot.Offer, page: Any, of: Callable[..., SnapshotChunkResponse | None]
+) -> SnapshotChunkResponse | None:
     made = of(self, page)
     return None if made is None else structs.replace(made, sessions=[])
 
@@ -97,9 +97,9 @@ def _bugs() -> dict[str, list[Patch]]:
                 lambda self, of=router.CommandErrand.message: _new_ids(of, self),
             )
         ],
-        "broken_means_nothing_done": [(router, "NOTHING_DONE", frozenset(Reason))],
+        "broken_means_nothing_done": [(router, "NOT_EXECUTED_REASONS", frozenset(FailureReason))],
         "lost_means_nothing_done": [
-            (router, "NOTHING_DONE_VERDICTS", frozenset(Verdict)),
+            (router, "NOT_EXECUTED_RESULTS", frozenset(RaftResult)),
         ],
         # Who lost its directory takes part as the member that it was.
         "wiped_member_votes": [

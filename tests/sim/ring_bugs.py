@@ -8,7 +8,7 @@ from msgspec import structs
 
 from dynakv.core.topology import transition
 from dynakv.node.coordinator import read_repair
-from dynakv.node.messages import Failed, Reason, Save
+from dynakv.node.messages import FailureReason, PeerFailure, ReplicaWriteRequest
 from dynakv.node.repair import responder, session
 from dynakv.node.repair.session import Ending
 from dynakv.node.replica import replica
@@ -23,7 +23,7 @@ def _any_epoch(ctx: Any, keyspace: int, epoch: int, reply: Any, *, exact: bool =
     del epoch, exact
     found = ctx.by_id.get(keyspace)
     if found is None:
-        reply(Failed(Reason.UNKNOWN_KEYSPACE))
+        reply(PeerFailure(FailureReason.UNKNOWN_KEYSPACE))
     return found
 
 
@@ -37,7 +37,7 @@ def old_write_backs_pass() -> AbstractContextManager[None]:
     original = replica.Replica.save
 
     def save(self: Any, message: Any, *rest: Any, own: bool) -> None:
-        if message.floors is not None:
+        if message.watermarks is not None:
             known = self._ctx.by_id.get(message.keyspace)
             message = structs.replace(message, epoch=known.epoch if known else message.epoch)
         original(self, message, *rest, own=own)
@@ -56,7 +56,7 @@ def written_back_to_former_replicas() -> AbstractContextManager[None]:
 
     def replicas_of(self: Any, i: int) -> Any:
         group = self._placement.groups_of([self._findings.keys[i]])[0]
-        move = self._placement.moves.get(group)
+        move = self._placement.transitions.get(group)
         return (
             move.previous_replicas
             if move and move.previous_replicas
@@ -113,8 +113,8 @@ def step_without_barrier() -> AbstractContextManager[None]:
         return [
             ((keyspace, group), move)
             for keyspace, placement in self._ctx.by_id.items()
-            for group, move in placement.moves.items()
-            if placement.held[group]
+            for group, move in placement.transitions.items()
+            if placement.is_leaderless_replica[group]
             and self._ctx.node_id
             in transition.replicas_to_catch_up(move, placement.keyspace.placement[group])
         ]
@@ -127,7 +127,7 @@ def transfer_misses_the_last_page() -> AbstractContextManager[None]:
     original = session.Session._pause
 
     def pause(self: Any) -> None:
-        if self._group in self._placement.moves:
+        if self._group in self._placement.transitions:
             self._end(Ending.DONE)
         else:
             original(self)
@@ -165,9 +165,9 @@ def old_rows_vouched_for() -> AbstractContextManager[None]:
     original = handoff._PageToGive._send
 
     def send(self: Any, message: Any, then: Any) -> None:
-        if isinstance(message, Save):
+        if isinstance(message, ReplicaWriteRequest):
             floors = [self._floor] * len(message.records)  # theirs, not that of the rows
-            message = structs.replace(message, floors=floors)
+            message = structs.replace(message, watermarks=floors)
         original(self, message, then)
 
     return patched((handoff._PageToGive, "_send", send))

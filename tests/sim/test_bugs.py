@@ -94,8 +94,8 @@ _UNREPAIRED: dict[str, Any] = {
     "hint_bytes_max": 2_000,
     "hint_age_ms": 1_000,
     "repair_interval_ms": 60_000,
-    "cut_age_ms": 1_500,
-    "collect_every_ms": 500,
+    "gc_grace_ms": 1_500,
+    "gc_interval_ms": 500,
     "weak_share": 0.5,
     "keys": 200,
     "put_weight": 5,
@@ -142,7 +142,8 @@ FOCUS: dict[str, dict[str, Any]] = {
 
 def knobs(seed: int, name: str) -> Knobs:
     """Return the universe of a seed in which a bug is looked for."""
-    # None of these is about who decides layouts; `tests/sim/env/test_meta_group.py` has those that are.
+    # None of these is about who decides layouts; `tests/sim/env/test_meta_group.py` has those that
+    # are.
     return replace(draw(seed, SECONDS), **{"meta": False, **FOCUS.get(name, {})})
 
 

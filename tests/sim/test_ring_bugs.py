@@ -25,7 +25,8 @@ FOUND = {
     "transfer_misses_the_last_page": 8,
     "written_back_to_former_replicas": 22,
 }
-# Not found in the seeds that were tried; `tests/node/replica/test_replica.py` and a model show them.
+# Not found in the seeds that were tried; `tests/node/replica/test_replica.py` and a model show
+# them.
 NOT_FOUND = {"old_write_backs_pass", "step_without_barrier"}
 # Many changes of few groups; the seed decides all other knobs.
 _BUSY: dict[str, Any] = {"codec": False, "groups": 4, "ring_changes_per_s": 1.0}
@@ -59,7 +60,7 @@ _LATE: dict[str, Any] = {
     "faults": ("pause", "pause_in_turn", "one_way"),
     "faults_per_s": 1.0,
     "attempt_ms": 2_000,
-    "cut_age_ms": 1_500,
+    "gc_grace_ms": 1_500,
 }
 # Deleted keys are forgotten as soon as may be, on a network that is well.
 _FORGETFUL: dict[str, Any] = {
@@ -70,11 +71,11 @@ _FORGETFUL: dict[str, Any] = {
     "turn_ms": 0,
     "loss_share": 0.0,
     "tail_share": 0.0,
-    "heartbeat_ms": 300,
-    "suspect_ms": 1_500,
-    "cut_age_ms": 1_500,
-    "collect_every_ms": 500,
-    "collect_pause_ms": 0,
+    "heartbeat_interval_ms": 300,
+    "suspect_timeout_ms": 1_500,
+    "gc_grace_ms": 1_500,
+    "gc_interval_ms": 500,
+    "gc_pause_ms": 0,
     "repair_pause_ms": 0,
     "changes_per_s": 0.0,
     "follow_share": 0.1,
@@ -104,8 +105,8 @@ _WELL: dict[str, Any] = {
     "story_share": 1.0,
     "commit_ms": 2,
     "delay_ms": 5,
-    "heartbeat_ms": 300,
-    "suspect_ms": 1_500,
+    "heartbeat_interval_ms": 300,
+    "suspect_timeout_ms": 1_500,
     "tail_share": 0.0,
     "loss_share": 0.0,
     "corrupt_share": 0.0,
@@ -146,7 +147,7 @@ FOCUS: dict[str, dict[str, Any]] = {
         "read_ms": 5,
         "repair_interval_ms": 10_000,
         "offset_ms": 0,
-        "scrub_every_ms": 60_000,
+        "scrub_interval_ms": 60_000,
     },
     "old_rows_vouched_for": _RETURNING,
     "returns_with_old_rows": _RETURNING,

@@ -57,8 +57,8 @@ RARE = (
 FREQUENT: dict[str, Any] = {
     "faults": ("pause_in_turn",),
     "faults_per_s": 0.5,
-    "cut_age_ms": 1_500,
-    "collect_every_ms": 500,
+    "gc_grace_ms": 1_500,
+    "gc_interval_ms": 500,
     "calls_per_s": 100,
     "codec": False,
     "delay_ms": 1,

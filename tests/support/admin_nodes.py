@@ -107,7 +107,7 @@ class Node(kvstore_pb2_grpc.KVStoreServicer):
 
     def GetNodeStatus(self, request: Any, context: Any) -> pb.GetNodeStatusResponse:
         self._wait()
-        return status(self.name, recovering_groups=self.recovering, damaged_rows=self.damaged)
+        return status(self.name, recovering_groups=self.recovering, corrupt_rows=self.damaged)
 
     def InspectKey(self, request: Any, context: Any) -> pb.InspectKeyResponse:
         self._wait()
@@ -128,7 +128,7 @@ class Node(kvstore_pb2_grpc.KVStoreServicer):
         self._wait()
         self.accepted.append(request.keyspace)
         return tasks_pb2.AcceptLossResponse(
-            node_id=self.name, groups=self.recovering, damaged_rows=self.damaged
+            node_id=self.name, groups=self.recovering, corrupt_rows=self.damaged
         )
 
     def PauseRepair(self, request: Any, context: Any) -> tasks_pb2.PauseRepairResponse:

@@ -30,22 +30,22 @@ from dynakv.errors import Failure
 from dynakv.node.hints.store import hidden_keyspace
 from dynakv.node.messages import (
     STORE,
-    Answer,
-    Ask,
-    Failed,
-    Found,
-    Get,
+    ErrorResponse,
+    FailureReason,
+    GetRequest,
+    GetResponse,
     Halt,
-    Note,
+    LogEvent,
     Now,
-    Put,
-    Reason,
-    Refused,
-    Save,
-    Stored,
+    PeerFailure,
+    PutRequest,
+    PutResponse,
+    ReplicaWriteRequest,
+    SendRequest,
+    SendResponse,
 )
-from dynakv.node.messages.topology import AdoptLayout, FetchLayout
-from dynakv.node.node import Config, Node
+from dynakv.node.messages.topology import FetchLayoutRequest, PushLayoutRequest
+from dynakv.node.node import Node, NodeConfig
 
 START = Now(1_700_000_000_000, 5_000)
 
@@ -167,18 +167,21 @@ class Cluster:
         self.config = {"hint_bytes_max": 0, **(config or {})}
         self.disks: dict[str, Disk] = {m.node_id: Disk() for m in members}
         self.nodes: dict[str, Node] = {m.node_id: self.start(m.node_id) for m in members}
-        self.held: dict[str, deque[tuple[str, Ask]]] = {}  # node -> asks held back, with sender
+        # node -> asks held back, with sender
+        self.held: dict[str, deque[tuple[str, SendRequest]]] = {}
         self.held_kinds: dict[str, tuple[type, ...]] = {}  # node -> what of that is held back
-        self.held_disks: dict[str, deque[Ask]] = {}  # node -> what its disk has not done yet
+        # node -> what its disk has not done yet
+        self.held_disks: dict[str, deque[SendRequest]] = {}
         self.unreachable: set[str] = set()  # nothing reaches these nodes
         self.cut_pairs: set[tuple[str, str]] = set()  # nothing goes from the first to the second
-        self.failing: dict[tuple[str, type], Reason] = {}  # (node, kind of ask) -> how it fails
+        # (node, kind of ask) -> how it fails
+        self.failing: dict[tuple[str, type], FailureReason] = {}
         # A test may alter a reply under way: gets the replying node and the reply.
         self.alter: Callable[[str, object], object] = lambda node_id, reply: reply
         self.answers: list[tuple[int, object]] = []
-        self.notes: list[Note] = []
+        self.notes: list[LogEvent] = []
         self.halted: dict[str, str] = {}  # node -> why it wants to end
-        self.sent: list[tuple[str, Ask]] = []
+        self.sent: list[tuple[str, SendRequest]] = []
         self._calls = 0
         self._peer_calls: dict[int, tuple[str, int]] = {}
         if settled:
@@ -199,8 +202,8 @@ class Cluster:
             metadata={k: v for k, v in disk.facts.items() if k != metadata.LAYOUT},
         )
         # Nothing is collected, and replicas compare themselves, only where a test is about that.
-        knobs = {"collect_every_ms": 0, "repair": False, **self.config}
-        config = Config(NodeId(node_id), **knobs)  # type: ignore[arg-type]
+        knobs = {"gc_interval_ms": 0, "repair": False, **self.config}
+        config = NodeConfig(NodeId(node_id), **knobs)  # type: ignore[arg-type]
         return Node(remembered, config, Random(int(node_id[1:])), self.clock_of(node_id))
 
     def clock_of(self, node_id: str) -> Now:
@@ -231,7 +234,7 @@ class Cluster:
             self._deliver(sender, ask)
         self.run()
 
-    def fail_held(self, node_id: str, reason: Reason) -> None:
+    def fail_held(self, node_id: str, reason: FailureReason) -> None:
         """Let what was held back end without being delivered."""
         for sender, ask in self.held.pop(node_id):
             self._fail(sender, ask, reason)
@@ -274,7 +277,7 @@ class Cluster:
     def submit(self, message: object, at: str = "n1") -> int:
         """Let a client ask one node in a turn that goes on; `run` ends it. Return the call."""
         self._calls += 1
-        self.nodes[at].asked(self._calls, message, self.clock_of(at))  # type: ignore[arg-type]
+        self.nodes[at].handle_request(self._calls, message, self.clock_of(at))  # type: ignore[arg-type]
         return self._calls
 
     def parts(self, call: int) -> list[object]:
@@ -284,12 +287,12 @@ class Cluster:
     def put(
         self, key: bytes, value: bytes | None, at: str = "n1", **options: object
     ) -> list[object]:
-        return self.ask(Put("default", [key], [value], **options), at)  # type: ignore[arg-type]
+        return self.ask(PutRequest("default", [key], [value], **options), at)  # type: ignore[arg-type]
 
     def get(
         self, key: bytes, at: str = "n1", level: ConsistencyLevel | None = None
     ) -> Record | None:
-        (found,) = self.ask(Get("default", [key], level), at)
+        (found,) = self.ask(GetRequest("default", [key], level), at)
         return found.records[0]  # type: ignore[attr-defined, no-any-return]
 
     def rows(self, key: bytes) -> dict[str, Row]:
@@ -338,17 +341,17 @@ class Cluster:
         return [(sender, ask.to) for sender, ask in self.sent if isinstance(ask.message, kind)]
 
     def _perform(self, node_id: str, effect: object) -> None:
-        if isinstance(effect, Note):
+        if isinstance(effect, LogEvent):
             self.notes.append(effect)
         elif isinstance(effect, Halt):
             self.halted[node_id] = effect.reason
-        elif isinstance(effect, Answer):
-            peer = self._peer_calls.pop(effect.call, None)
+        elif isinstance(effect, SendResponse):
+            peer = self._peer_calls.pop(effect.call_id, None)
             if peer is None:
-                self.answers.append((effect.call, effect.reply))
+                self.answers.append((effect.call_id, effect.response))
             else:
-                self._reply(node_id, peer, effect.reply)
-        elif isinstance(effect, Ask):
+                self._reply(node_id, peer, effect.response)
+        elif isinstance(effect, SendRequest):
             self.sent.append((node_id, effect))
             if effect.to == STORE:
                 if node_id in self.held_disks:
@@ -356,7 +359,7 @@ class Cluster:
                 else:
                     self._serve(node_id, effect)
             elif self._cut(node_id, effect.to):
-                self._fail(node_id, effect, Reason.UNREACHABLE)
+                self._fail(node_id, effect, FailureReason.UNREACHABLE)
             elif (effect.to, type(effect.message)) in self.failing:
                 self._fail(node_id, effect, self.failing[effect.to, type(effect.message)])
             elif effect.to in self.held and self._holds(effect):
@@ -368,37 +371,39 @@ class Cluster:
         gone = to in self.unreachable or to not in self.nodes
         return gone or (sender, to) in self.cut_pairs
 
-    def _holds(self, ask: Ask) -> bool:
+    def _holds(self, ask: SendRequest) -> bool:
         kinds = self.held_kinds[ask.to]
         return not kinds or isinstance(ask.message, kinds)
 
-    def _serve(self, node_id: str, ask: Ask) -> None:
+    def _serve(self, node_id: str, ask: SendRequest) -> None:
         reply = self.disks[node_id].serve(ask.message)
-        self.nodes[node_id].committed(self.disks[node_id].commits)
-        self.nodes[node_id].answered(ask.call, reply, self.clock_of(node_id))
+        self.nodes[node_id].set_commit_sequence(self.disks[node_id].commits)
+        self.nodes[node_id].handle_response(ask.call_id, reply, self.clock_of(node_id))
 
-    def _fail(self, node_id: str, ask: Ask, reason: Reason) -> None:
-        self.nodes[node_id].answered(ask.call, Failed(reason), self.clock_of(node_id))
+    def _fail(self, node_id: str, ask: SendRequest, reason: FailureReason) -> None:
+        self.nodes[node_id].handle_response(
+            ask.call_id, PeerFailure(reason), self.clock_of(node_id)
+        )
 
-    def _deliver(self, sender: str, ask: Ask) -> None:
+    def _deliver(self, sender: str, ask: SendRequest) -> None:
         self._calls += 1
-        self._peer_calls[self._calls] = (sender, ask.call)
+        self._peer_calls[self._calls] = (sender, ask.call_id)
         target, now = self.nodes[ask.to], self.clock_of(ask.to)
-        heard = target.heard(self.nodes[sender].header(), now)
+        heard = target.handle_header(self.nodes[sender].header(), now)
         if heard or isinstance(
-            ask.message, FetchLayout | AdoptLayout
+            ask.message, FetchLayoutRequest | PushLayoutRequest
         ):  # as `api/grpc/node_internal.py` does
-            target.asked(self._calls, ask.message, now, sender)  # type: ignore[arg-type]
+            target.handle_request(self._calls, ask.message, now, sender)  # type: ignore[arg-type]
         else:
-            self.nodes[sender].heard(target.header(), self.clock_of(sender))
-            self._fail(sender, ask, Reason.FOREIGN)
+            self.nodes[sender].handle_header(target.header(), self.clock_of(sender))
+            self._fail(sender, ask, FailureReason.CLUSTER_MISMATCH)
 
     def _reply(self, node_id: str, peer: tuple[str, int], reply: object) -> None:
         sender, call = peer
         now = self.clock_of(sender)
-        if not self.nodes[sender].heard(self.nodes[node_id].header(), now):
-            reply = Failed(Reason.FOREIGN)
-        self.nodes[sender].answered(call, self.alter(node_id, reply), now)
+        if not self.nodes[sender].handle_header(self.nodes[node_id].header(), now):
+            reply = PeerFailure(FailureReason.CLUSTER_MISMATCH)
+        self.nodes[sender].handle_response(call, self.alter(node_id, reply), now)
 
 
 def warmed(
@@ -419,7 +424,7 @@ def split(newest_on: str, *, replicas: int = 3, config: dict[str, object] | None
     cluster.put(b"k", b"old", w=replicas)
     others = [node for node in cluster.nodes if node != newest_on]
     for node in others:
-        cluster.failing[node, Save] = Reason.BROKEN
+        cluster.failing[node, ReplicaWriteRequest] = FailureReason.CONNECTION_LOST
     cluster.put(b"k", b"new", at=newest_on, w=1)
     cluster.failing.clear()
     cluster.sent.clear()
@@ -437,21 +442,21 @@ def row_of(cluster: Cluster, node: str, key: bytes) -> Row:
 def failure_of(parts: list[object]) -> Failure:
     """Return why all entries of an answer in one part failed."""
     (part,) = parts
-    assert isinstance(part, Refused)
+    assert isinstance(part, ErrorResponse)
     return part.failure
 
 
-def stored_of(parts: list[object]) -> Stored:
+def stored_of(parts: list[object]) -> PutResponse:
     """Return the one part of a put that succeeded as a whole."""
     (part,) = parts
-    assert isinstance(part, Stored)
+    assert isinstance(part, PutResponse)
     return part
 
 
-def found_of(parts: list[object]) -> Found:
+def found_of(parts: list[object]) -> GetResponse:
     """Return the one part of a get that succeeded as a whole."""
     (part,) = parts
-    assert isinstance(part, Found)
+    assert isinstance(part, GetResponse)
     return part
 
 

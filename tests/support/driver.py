@@ -9,7 +9,15 @@ from dynakv.core.record import Row, RowKey, make_record
 from dynakv.core.store import operations as store_operations
 from dynakv.core.store.disk_space import DiskUsage
 from dynakv.core.store.operations import MergeRecords, ReadRecords, ReadRecordsResult
-from dynakv.node.messages import PROTOCOL_VERSION, STORE, Ask, Effect, Get, Header, Now
+from dynakv.node.messages import (
+    PROTOCOL_VERSION,
+    STORE,
+    Effect,
+    GetRequest,
+    Header,
+    Now,
+    SendRequest,
+)
 from dynakv.server.driver import Driver
 
 WALL_MS = 1_700_000_000_000
@@ -94,10 +102,10 @@ class FakeDisk:
 
 class FakeLinks:
     def __init__(self) -> None:
-        self.sent: list[Ask] = []
-        self._waiting: list[Ask] = []
+        self.sent: list[SendRequest] = []
+        self._waiting: list[SendRequest] = []
 
-    def send(self, ask: Ask) -> None:
+    def send(self, ask: SendRequest) -> None:
         self._waiting.append(ask)
 
     def flush(self) -> None:
@@ -172,17 +180,17 @@ class Shell:
         await turns(2)
 
 
-def get(keys: int = 1) -> Get:
-    return Get("default", [b"k"] * keys)
+def get(keys: int = 1) -> GetRequest:
+    return GetRequest("default", [b"k"] * keys)
 
 
-def merge(call: int, rows: int = 1, value: bytes = b"v") -> Ask:
+def merge(call: int, rows: int = 1, value: bytes = b"v") -> SendRequest:
     records = [make_record(b"%d" % i, value, 0, 1, 1) for i in range(rows)]
-    return Ask(call, STORE, MergeRecords(1, [0] * rows, records), 0)
+    return SendRequest(call, STORE, MergeRecords(1, [0] * rows, records), 0)
 
 
-def read(call: int, keys: int, deadline_ms: int = 0) -> Ask:
-    return Ask(call, STORE, ReadRecords(1, [0] * keys, [b"k"] * keys), deadline_ms)
+def read(call: int, keys: int, deadline_ms: int = 0) -> SendRequest:
+    return SendRequest(call, STORE, ReadRecords(1, [0] * keys, [b"k"] * keys), deadline_ms)
 
 
 def ignore(_: object) -> None:

@@ -18,12 +18,12 @@ from dynakv import AsyncClient
 from dynakv.api.grpc.server import Server, serve_clients
 from dynakv.core.topology.layout import Layout
 from dynakv.errors import ErrorKind, Failure
-from dynakv.node.messages import ClientMessage, ClientReply, Get, Refused
-from dynakv.node.messages.raft import Execute, Executed
+from dynakv.node.messages import ClientRequest, ClientResponse, ErrorResponse, GetRequest
+from dynakv.node.messages.raft import ExecuteRequest, ExecuteResponse
 from tests.support.raft_groups import WALL_MS, RaftGroups, entry_count, raft_layout
 from tests.support.rpc import FakeInbox
 
-Script = Callable[["RaftWorld", ClientMessage], list[ClientReply] | None]
+Script = Callable[["RaftWorld", ClientRequest], list[ClientResponse] | None]
 
 
 class RaftWorld:
@@ -33,7 +33,7 @@ class RaftWorld:
         self.layout = raft_layout("r")
         self.groups = RaftGroups(self.layout)
         self.script: deque[Script] = deque()
-        self.asked: list[tuple[str, ClientMessage]] = []
+        self.asked: list[tuple[str, ClientRequest]] = []
         self.inboxes = {f"n{i}": FakeInbox(f"n{i}") for i in (1, 2, 3)}
         self.servers: list[Server] = []
         self._epoch = 1
@@ -52,7 +52,7 @@ class RaftWorld:
         return [
             request_id
             for _, message in self.asked
-            if isinstance(message, Execute)
+            if isinstance(message, ExecuteRequest)
             for request_id in zip(message.clients or (), message.sequences or (), strict=True)
         ]
 
@@ -65,8 +65,8 @@ class RaftWorld:
             inbox.epoch = self._epoch
             inbox.client_reply = self._answering(node_id)
 
-    def _answering(self, node_id: str) -> Callable[[ClientMessage], list[ClientReply]]:
-        def answer(message: ClientMessage) -> list[ClientReply]:
+    def _answering(self, node_id: str) -> Callable[[ClientRequest], list[ClientResponse]]:
+        def answer(message: ClientRequest) -> list[ClientResponse]:
             self.asked.append((node_id, message))
             if self.script:
                 found = self.script.popleft()(self, message)
@@ -79,11 +79,11 @@ class RaftWorld:
 def refuses(kind: ErrorKind, leader: str = "", *, done: bool = False) -> Script:
     """Refuse all entries; with `done` they are done all the same."""
 
-    def script(world: RaftWorld, message: ClientMessage) -> list[ClientReply]:
+    def script(world: RaftWorld, message: ClientRequest) -> list[ClientResponse]:
         if done:
             world.groups.answer(message)
         entries = list(range(entry_count(message)))
-        return [Refused(entries, Failure(kind, "as told"), leader)]
+        return [ErrorResponse(entries, Failure(kind, "as told"), leader)]
 
     return script
 
@@ -91,14 +91,14 @@ def refuses(kind: ErrorKind, leader: str = "", *, done: bool = False) -> Script:
 def refuses_first(kind: ErrorKind) -> Script:
     """Refuse the first entry, which is not done, and serve the others."""
 
-    def script(world: RaftWorld, message: ClientMessage) -> list[ClientReply]:
-        assert isinstance(message, Execute)
-        first = Refused([0], Failure(kind, "as told"))
-        rest = Execute(message.keyspace, message.batches[1:])
+    def script(world: RaftWorld, message: ClientRequest) -> list[ClientResponse]:
+        assert isinstance(message, ExecuteRequest)
+        first = ErrorResponse([0], Failure(kind, "as told"))
+        rest = ExecuteRequest(message.keyspace, message.batches[1:])
         parts = world.groups.answer(rest)
         return [
             first,
-            *(Executed([i + 1], part.results, part.leader) for i, part in enumerate(parts)),
+            *(ExecuteResponse([i + 1], part.results, part.leader) for i, part in enumerate(parts)),
         ]  # type: ignore[union-attr]
 
     return script
@@ -107,7 +107,7 @@ def refuses_first(kind: ErrorKind) -> Script:
 def is_silent() -> Script:
     """Do it and never answer."""
 
-    def script(world: RaftWorld, message: ClientMessage) -> None:
+    def script(world: RaftWorld, message: ClientRequest) -> None:
         world.groups.answer(message)
 
     return script
@@ -116,7 +116,7 @@ def is_silent() -> Script:
 def keeps(answers: list[Callable[[], None]]) -> Script:
     """Do it, and answer when the test calls what is put into `answers`."""
 
-    def script(world: RaftWorld, message: ClientMessage) -> None:
+    def script(world: RaftWorld, message: ClientRequest) -> None:
         parts = world.groups.answer(message)
         take = next(
             inbox.answers[-1] for inbox in world.inboxes.values() if inbox.asked[-1:] == [message]
@@ -170,6 +170,6 @@ def run_raft(scenario: Callable[[RaftWorld, AsyncClient], Coroutine[Any, Any, No
     asyncio.run(bounded())
 
 
-def reads_of(world: RaftWorld) -> list[tuple[str, Get]]:
+def reads_of(world: RaftWorld) -> list[tuple[str, GetRequest]]:
     """The reads that arrived."""
-    return [(node, message) for node, message in world.asked if isinstance(message, Get)]
+    return [(node, message) for node, message in world.asked if isinstance(message, GetRequest)]

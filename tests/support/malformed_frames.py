@@ -26,8 +26,17 @@ from dynakv.core.raft.validation import PEER_MESSAGE_TYPES
 from dynakv.core.statemachine.commands import Put as PutOne
 from dynakv.core.statemachine.commands import RaftCommand, encode_all
 from dynakv.errors import PeerError
-from dynakv.node.messages import PROTOCOL_VERSION, Ask, Failed, Get, Header, List, Put, Reason
-from dynakv.node.messages.raft import RaftStep
+from dynakv.node.messages import (
+    PROTOCOL_VERSION,
+    FailureReason,
+    GetRequest,
+    Header,
+    ListRequest,
+    PeerFailure,
+    PutRequest,
+    SendRequest,
+)
+from dynakv.node.messages.raft import RaftBatchRequest
 from dynakv.node.multiraft.group import Group
 from dynakv.node.multiraft.snapshot import snapshot_of
 from dynakv.v1 import node_internal_pb2 as pb
@@ -53,7 +62,7 @@ class Meddler(Cluster):
     refused = 0
     done = ""  # last, for whoever looks for the cause
 
-    def _deliver(self, sender: str, ask: Ask) -> None:
+    def _deliver(self, sender: str, ask: SendRequest) -> None:
         dice = self.dice
         if dice is None or dice.random() >= self.share:
             super()._deliver(sender, ask)
@@ -65,7 +74,7 @@ class Meddler(Cluster):
             ((_, message),) = frame.decode_frame(frame.frame(HEAD, [part])).asks
         except PeerError:
             self.refused += 1
-            self._fail(sender, ask, Reason.BROKEN)
+            self._fail(sender, ask, FailureReason.CONNECTION_LOST)
             return
         assert message is not None
         super()._deliver(sender, replace(ask, message=message))
@@ -73,14 +82,14 @@ class Meddler(Cluster):
     def _reply(self, node_id: str, peer: tuple[str, int], reply: object) -> None:
         dice = self.dice
         if dice is not None and dice.random() < self.share:
-            asked = next((a.message for n, a in self.sent[::-1] if (n, a.call) == peer), None)
+            asked = next((a.message for n, a in self.sent[::-1] if (n, a.call_id) == peer), None)
             whole = pb.Frame.FromString(frame.frame(HEAD, [frame.reply_part(1, reply)]))  # type: ignore[arg-type]
             self._note(f"{node_id} replies {type(reply).__name__}", change(dice, whole.replies[0]))
             try:
                 ((_, found),) = frame.decode_frame(whole.SerializeToString()).replies
             except PeerError:
-                found = Failed(Reason.BROKEN)
-            reply = found if fits(asked, found) else Failed(Reason.BROKEN)
+                found = PeerFailure(FailureReason.CONNECTION_LOST)
+            reply = found if fits(asked, found) else PeerFailure(FailureReason.CONNECTION_LOST)
         super()._reply(node_id, peer, reply)
 
     def _note(self, what: str, how: str) -> None:
@@ -94,7 +103,11 @@ class Meddler(Cluster):
         for i in range(10):
             key = b"%d" % dice.randrange(9)
             asked = dice.choice(
-                [Put("default", [key], [b"v%d" % i]), Get("default", [key]), List("default")]
+                [
+                    PutRequest("default", [key], [b"v%d" % i]),
+                    GetRequest("default", [key]),
+                    ListRequest("default"),
+                ]
             )
             self.submit(replace(asked, timeout_ms=500), dice.choice([*self.nodes]))
             self.disturb(dice, i)
@@ -124,15 +137,15 @@ class MeddledRaft(Meddler, RaftNodes):
 
     def _say(self, dice: Random, sender: str, to: str, group: Group) -> None:
         message = made_up(dice, group, sender)
-        incarnation = self.nodes[sender].context.remembered.incarnation
-        step = RaftStep([group.where[0]], [group.where[1]], [message], [], incarnation)
+        incarnation = self.nodes[sender].context.persisted.incarnation
+        step = RaftBatchRequest([group.where[0]], [group.where[1]], [message], [], incarnation)
         self._note(f"{sender} to {to}", repr(message))
         try:
             ((_, out),) = frame.decode_frame(frame.frame(HEAD, [frame.ask_part(1, 9, step)])).asks
         except PeerError:
             self.refused += 1
             return
-        Cluster._deliver(self, sender, Ask(0, to, out, 0))
+        Cluster._deliver(self, sender, SendRequest(0, to, out, 0))
 
 
 def change(dice: Random, wire: Wire) -> str:

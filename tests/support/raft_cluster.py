@@ -1,7 +1,7 @@
 """Real nodes with a Raft keyspace `default`: what tests of Raft mode run on."""
 
 from dynakv.core.topology.layout import Mode
-from dynakv.node.messages import Get, Put
+from dynakv.node.messages import GetRequest, PutRequest
 from dynakv.node.multiraft.group import Group
 from tests.support.cluster import Cluster, stored_of
 
@@ -35,7 +35,7 @@ class RaftNodes(Cluster):
 
     def value(self, key: bytes, at: str = "n1") -> bytes | None:
         """Return what a linearizable read at a node finds."""
-        call = self.submit(Get("default", [key], timeout_ms=8_000), at)
+        call = self.submit(GetRequest("default", [key], timeout_ms=8_000), at)
         self.run()
         for _ in range(80):
             if not self.parts(call):
@@ -46,7 +46,7 @@ class RaftNodes(Cluster):
 
     def submit_until_done(self, key: bytes, value: bytes, at: str) -> None:
         """Write under a key, and let time pass until that is answered."""
-        call = self.submit(Put("default", [key], [value], timeout_ms=8_000), at)
+        call = self.submit(PutRequest("default", [key], [value], timeout_ms=8_000), at)
         self.run()
         for _ in range(80):
             if not self.parts(call):

@@ -33,19 +33,19 @@ from dynakv.core.topology.layout import (
 from dynakv.errors import ErrorKind, Failure
 from dynakv.node.messages import (
     KEEP_EXPIRY,
-    ClientMessage,
-    ClientReply,
-    Expire,
-    Expired,
-    Found,
-    Get,
-    List,
-    Listed,
-    Put,
-    Refused,
-    Stored,
+    ClientRequest,
+    ClientResponse,
+    ErrorResponse,
+    ExpireRequest,
+    ExpireResponse,
+    GetRequest,
+    GetResponse,
+    ListRequest,
+    ListResponse,
+    PutRequest,
+    PutResponse,
 )
-from dynakv.node.messages.raft import Execute, Executed
+from dynakv.node.messages.raft import ExecuteRequest, ExecuteResponse
 
 WRITER = 11
 WALL_MS = 1_700_000_000_000
@@ -96,32 +96,32 @@ class RaftGroups:
         found = self.layout.keyspace(keyspace)
         return found is not None and found.settings.mode is Mode.RAFT
 
-    def answer(self, message: ClientMessage) -> list[ClientReply]:
+    def answer(self, message: ClientRequest) -> list[ClientResponse]:
         """Return the responses to a client request. A request for a leaderless keyspace fails."""
         entries = list(range(entry_count(message)))
         if not self.is_raft(message.keyspace):
             reason = f"keyspace {message.keyspace} is leaderless"
-            return [Refused(entries, Failure(ErrorKind.PRECONDITION, reason))]
+            return [ErrorResponse(entries, Failure(ErrorKind.PRECONDITION, reason))]
         if (refused := _unsupported_option(message)) is not None:
-            return [Refused(entries, Failure(ErrorKind.PRECONDITION, refused))]
+            return [ErrorResponse(entries, Failure(ErrorKind.PRECONDITION, refused))]
         match message:
-            case Get():
+            case GetRequest():
                 found = [self.find(message.keyspace, key) for key in message.keys]
-                return [Found(entries, found, self.leader)]
-            case Put():
+                return [GetResponse(entries, found, self.leader)]
+            case PutRequest():
                 return [self._put(message, entries)]
-            case Expire():
+            case ExpireRequest():
                 done = [self._run(message.keyspace, (_expire(message, i),)) for i in entries]
                 results = [result for (result,) in done]
                 return [
-                    Expired(
+                    ExpireResponse(
                         entries,
                         [_single_applied(result).previous is not None for result in results],
                     )
                 ]
-            case List():
+            case ListRequest():
                 return [self._list(message)]
-            case Execute():
+            case ExecuteRequest():
                 return [self._execute(message, i) for i in entries]
             case _:
                 raise AssertionError(message)
@@ -130,31 +130,31 @@ class RaftGroups:
         record = self.rows.get((keyspace, key))
         return record if is_live(record, self.now_ms) else None
 
-    def _put(self, put: Put, entries: list[int]) -> Stored:
+    def _put(self, put: PutRequest, entries: list[int]) -> PutResponse:
         results = [_single_applied(*self._run(put.keyspace, (_put(put, i),))) for i in entries]
         times, writers = [result.time for result in results], [result.writer for result in results]
         previous = [result.previous for result in results] if put.previous else None
-        return Stored(entries, times, writers, previous)
+        return PutResponse(entries, times, writers, previous)
 
-    def _list(self, message: List) -> Listed:
+    def _list(self, message: ListRequest) -> ListResponse:
         rows = [
             self.rows[row_key]
             for row_key in sorted(self.rows)
             if row_key[0] == message.keyspace and self.find(*row_key) is not None
         ]
-        return Listed([0], rows, None)
+        return ListResponse([0], rows, None)
 
-    def _execute(self, message: Execute, i: int) -> ClientReply:
+    def _execute(self, message: ExecuteRequest, i: int) -> ClientResponse:
         batch = message.batches[i]
         groups = {self.group(message.keyspace, operation.key) for operation in batch}
         if len(groups) > 1:
-            return Refused(
+            return ErrorResponse(
                 [i], Failure(ErrorKind.INVALID, "a batch spans shard groups"), self.leader
             )
         columns = (message.clients, message.sequences, message.settled_below, message.issued_ms)
         ids = [0 if column is None else column[i] for column in columns]
         results = self._run(message.keyspace, batch, *ids, message.previous)
-        return Executed([i], [results], self.leader)
+        return ExecuteResponse([i], [results], self.leader)
 
     def _run(
         self, keyspace: str, operations: tuple[Operation, ...], *ids: int
@@ -178,25 +178,25 @@ class RaftGroups:
         return outcome.results
 
 
-def entry_count(message: ClientMessage) -> int:
+def entry_count(message: ClientRequest) -> int:
     match message:
-        case List():
+        case ListRequest():
             return 1
-        case Execute():
+        case ExecuteRequest():
             return len(message.batches)
         case _:
             return len(message.keys)
 
 
-def _unsupported_option(message: ClientMessage) -> str | None:
-    if isinstance(message, Put | Get | Expire) and message.level is not None:
+def _unsupported_option(message: ClientRequest) -> str | None:
+    if isinstance(message, PutRequest | GetRequest | ExpireRequest) and message.level is not None:
         return "level cannot be chosen"
-    if isinstance(message, Put) and message.times is not None:
+    if isinstance(message, PutRequest) and message.times is not None:
         return "stamp cannot be chosen"
     return None
 
 
-def _put(put: Put, i: int) -> Operation:
+def _put(put: PutRequest, i: int) -> Operation:
     key, value = put.keys[i], put.values[i]
     if value is None:
         return Delete(key)
@@ -205,7 +205,7 @@ def _put(put: Put, i: int) -> Operation:
     return PutOperation(key, value, ttl_ms, KEEP if expires_ms == KEEP_EXPIRY else expires_ms)
 
 
-def _expire(expire: Expire, i: int) -> Operation:
+def _expire(expire: ExpireRequest, i: int) -> Operation:
     ttl_ms = expire.ttls_ms[i] if expire.ttls_ms else 0
     return ExpireOperation(
         expire.keys[i], ttl_ms, expire.expiries_ms[i] if expire.expiries_ms else 0

@@ -24,20 +24,20 @@ from dynakv.errors import Failure
 from dynakv.node.messages import (
     KEEP_EXPIRY,
     PROTOCOL_VERSION,
-    ClientMessage,
-    ClientReply,
-    CountKeys,
-    Expire,
-    Expired,
-    Found,
-    Get,
+    ClientRequest,
+    ClientResponse,
+    CountRequest,
+    CountResponse,
+    ErrorResponse,
+    ExpireRequest,
+    ExpireResponse,
+    GetRequest,
+    GetResponse,
     Header,
-    KeysCounted,
-    List,
-    Listed,
-    Put,
-    Refused,
-    Stored,
+    ListRequest,
+    ListResponse,
+    PutRequest,
+    PutResponse,
 )
 from dynakv.node.state.placement import Placement
 from tests.support.raft_groups import RaftGroups
@@ -54,7 +54,7 @@ class FakeNode:
 
     def __init__(self, mode: Mode = Mode.LEADERLESS) -> None:
         self.records: dict[tuple[str, bytes], Record] = {}
-        self.waiting: deque[tuple[ClientMessage, Callable[[ClientReply], None]]] = deque()
+        self.waiting: deque[tuple[ClientRequest, Callable[[ClientResponse], None]]] = deque()
         self.requests: list[Any] = []
         self.full = False
         self.page_keys = 256
@@ -71,7 +71,7 @@ class FakeNode:
 
     # --- methods that the server calls -------------------------------------------------------
 
-    def client(self, message: ClientMessage, answer: Callable[[ClientReply], None]) -> bool:
+    def client(self, message: ClientRequest, answer: Callable[[ClientResponse], None]) -> bool:
         if self.full:
             return False
         self.requests.append(message)
@@ -102,13 +102,13 @@ class FakeNode:
             for response in self.groups.answer(message):
                 answer(self.alter_response(response))
             return
-        if isinstance(message, List):
+        if isinstance(message, ListRequest):
             failure = self.failing(message, 0)
-            answer(self._list(message) if failure is None else Refused([0], failure))
+            answer(self._list(message) if failure is None else ErrorResponse([0], failure))
             return
-        if isinstance(message, CountKeys):
+        if isinstance(message, CountRequest):
             failure = self.failing(message, 0)
-            answer(self._count(message) if failure is None else Refused([0], failure))
+            answer(self._count(message) if failure is None else ErrorResponse([0], failure))
             return
         good = []
         for entry in range(len(message.keys)):
@@ -116,24 +116,28 @@ class FakeNode:
             if failure is None:
                 good.append(entry)
             else:
-                answer(Refused([entry], failure))
+                answer(ErrorResponse([entry], failure))
         if good:
             answer(self._execute(message, good))
 
-    def _execute(self, message: Put | Get | Expire, entries: list[int]) -> ClientReply:
-        if isinstance(message, Get):
-            return Found(entries, [self._find(message.keyspace, message.keys[i]) for i in entries])
-        if isinstance(message, Expire):
-            return Expired(entries, [self._expire(message, i) for i in entries])
+    def _execute(
+        self, message: PutRequest | GetRequest | ExpireRequest, entries: list[int]
+    ) -> ClientResponse:
+        if isinstance(message, GetRequest):
+            return GetResponse(
+                entries, [self._find(message.keyspace, message.keys[i]) for i in entries]
+            )
+        if isinstance(message, ExpireRequest):
+            return ExpireResponse(entries, [self._expire(message, i) for i in entries])
         previous = [self._put(message, i) for i in entries]
         times = [self.time] * len(entries)
         writers = [WRITER] * len(entries)
-        return Stored(entries, times, writers, previous if message.previous else None)
+        return PutResponse(entries, times, writers, previous if message.previous else None)
 
     def _find(self, keyspace: str, key: bytes) -> Record | None:
         return self.records.get((keyspace, key))
 
-    def _put(self, put: Put, i: int) -> Record | None:
+    def _put(self, put: PutRequest, i: int) -> Record | None:
         key, value = put.keys[i], put.values[i]
         before = self._find(put.keyspace, key)
         self.time += 1
@@ -149,7 +153,7 @@ class FakeNode:
         self.records[put.keyspace, key] = merge(before, record) if before else record
         return before if before is not None and before.value is not None else None
 
-    def _expire(self, expire: Expire, i: int) -> bool:
+    def _expire(self, expire: ExpireRequest, i: int) -> bool:
         before = self._find(expire.keyspace, expire.keys[i])
         if before is None or before.value is None:
             return False
@@ -162,22 +166,22 @@ class FakeNode:
         )
         return True
 
-    def _count(self, message: CountKeys) -> KeysCounted:
+    def _count(self, message: CountRequest) -> CountResponse:
         """Count the keys of the next `count_groups` shard groups, except differing ones."""
         placement = Placement(self._keyspace(message.keyspace), NodeId("n1"))
-        end = min(message.first + self.count_groups, len(placement.replicas))
+        end = min(message.first_group + self.count_groups, len(placement.replicas))
         live = [row_id for row_id, record in self.records.items() if record.value is not None]
         keys = [key for keyspace, key in live if keyspace == message.keyspace]
-        groups = range(message.first, end)
+        groups = range(message.first_group, end)
         differing = [group for group in groups if group in self.differing_groups]
         known = [g for g in placement.groups_of(keys) if g in groups and g not in differing]
         following = end if end < len(placement.replicas) else None
-        return KeysCounted([0], len(known), differing, following)
+        return CountResponse([0], len(known), differing, following)
 
     def _keyspace(self, name: str) -> Keyspace:
         return next(k for k in self.current_layout.keyspaces if k.settings.name == name)
 
-    def _list(self, message: List) -> Listed:
+    def _list(self, message: ListRequest) -> ListResponse:
         placement = Placement(self._keyspace(message.keyspace), NodeId("n1"))
         rows = sorted(
             (key, record)
@@ -192,7 +196,7 @@ class FakeNode:
         page = [record for _, record in rows[:rows_max]]
         more = len(rows) > rows_max
         live = [record for record in page if record.value is not None]
-        return Listed([0], live, page[-1].key if more else None)
+        return ListResponse([0], live, page[-1].key if more else None)
 
 
 class FakeTransport:

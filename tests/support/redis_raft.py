@@ -3,7 +3,7 @@
 from msgspec.structs import replace
 
 from dynakv.core.statemachine.commands import SessionExpired
-from dynakv.node.messages.raft import Executed
+from dynakv.node.messages.raft import ExecuteResponse
 from tests.support.raft_groups import RaftGroups, raft_layout
 from tests.support.redis import FakeNode, Harness
 
@@ -22,7 +22,7 @@ class FakeRaftNode(FakeNode):
         self.loses_results = False
 
     def alter_response(self, response: object) -> object:
-        if not (self.loses_results and isinstance(response, Executed)):
+        if not (self.loses_results and isinstance(response, ExecuteResponse)):
             return response
         return replace(
             response, results=[(SessionExpired(),) * len(results) for results in response.results]

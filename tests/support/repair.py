@@ -2,7 +2,7 @@
 
 from dynakv.core.record import Record, is_intact, make_record
 from dynakv.core.store.merkle import LEAVES, leaf_of
-from dynakv.node.messages import Save, Saved
+from dynakv.node.messages import ReplicaWriteRequest, ReplicaWriteResponse
 from tests.support.cluster import START, Cluster
 
 
@@ -30,9 +30,11 @@ def give(cluster: Cluster, node: str, *records: Record) -> None:
     """Let a replica save records behind the others' back."""
     keyspace = cluster.layout.keyspaces[0]
     for each in records:
-        save = Save(int(keyspace.keyspace_id), keyspace.epoch, [each], floors=[0])
+        save = ReplicaWriteRequest(
+            int(keyspace.keyspace_id), keyspace.epoch, [each], watermarks=[0]
+        )
         (reply,) = cluster.ask(save, node)
-        assert reply == Saved(None, None)
+        assert reply == ReplicaWriteResponse(None, None)
 
 
 def rows(cluster: Cluster, node: str, group: int) -> dict[bytes, object]:

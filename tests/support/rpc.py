@@ -11,13 +11,13 @@ from dynakv.core.gossip.reachability import MemberView
 from dynakv.core.topology.layout import KeyspaceSettings, Layout, Member, NodeId, first_layout
 from dynakv.node.messages import (
     PROTOCOL_VERSION,
-    ClientMessage,
-    ClientReply,
-    Failed,
+    ClientRequest,
+    ClientResponse,
+    FailureReason,
     Header,
-    PeerMessage,
-    PeerReply,
-    Reason,
+    PeerFailure,
+    PeerRequest,
+    PeerResponse,
 )
 
 
@@ -30,14 +30,14 @@ class FakeInbox:
         self.known = True  # what `heard` says
         self.version = PROTOCOL_VERSION
         self.epoch = 1
-        self.asked: list[ClientMessage] = []
-        self.answers: list[Callable[[ClientReply], None]] = []
-        self.client_reply: Callable[[ClientMessage], list[ClientReply]] = lambda message: []
-        self.peer_asked: list[tuple[str, PeerMessage]] = []
-        self.peer_answers: list[Callable[[PeerReply], None]] = []
-        self.peer_reply: Callable[[PeerMessage], PeerReply | None] = lambda message: None
+        self.asked: list[ClientRequest] = []
+        self.answers: list[Callable[[ClientResponse], None]] = []
+        self.client_reply: Callable[[ClientRequest], list[ClientResponse]] = lambda message: []
+        self.peer_asked: list[tuple[str, PeerRequest]] = []
+        self.peer_answers: list[Callable[[PeerResponse], None]] = []
+        self.peer_reply: Callable[[PeerRequest], PeerResponse | None] = lambda message: None
         self.headers: list[Header] = []
-        self.replies: dict[int, PeerReply] = {}
+        self.replies: dict[int, PeerResponse] = {}
         self.up = {"n1": True, "n2": False}
         members = [Member(NodeId(f"n{i}"), f"127.0.0.1:{i}", zone=f"z{i}") for i in (1, 2, 3)]
         self.the_layout = first_layout(members, [KeyspaceSettings("default", groups=4)])
@@ -45,7 +45,7 @@ class FakeInbox:
         self.timeouts_ms: list[int] = []
         self._changed = asyncio.Event()
 
-    def client(self, message: ClientMessage, answer: Callable[[ClientReply], None]) -> bool:
+    def client(self, message: ClientRequest, answer: Callable[[ClientResponse], None]) -> bool:
         if self.full:
             return False
         self.asked.append(message)
@@ -59,8 +59,8 @@ class FakeInbox:
     def peer(
         self,
         sender: str,
-        message: PeerMessage,
-        answer: Callable[[PeerReply], None],
+        message: PeerRequest,
+        answer: Callable[[PeerResponse], None],
         timeout_ms: int = 0,
     ) -> bool:
         self.timeouts_ms.append(timeout_ms)
@@ -79,14 +79,14 @@ class FakeInbox:
         self._changed.set()
         return self.known
 
-    def replied(self, call: int, reply: PeerReply) -> None:
+    def replied(self, call: int, reply: PeerResponse) -> None:
         assert call not in self.replies, "an ask has exactly one reply"
         self.replies[call] = reply
         self._changed.set()
 
-    def reason(self, call: int) -> Reason:
+    def reason(self, call: int) -> FailureReason:
         reply = self.replies[call]
-        assert isinstance(reply, Failed)
+        assert isinstance(reply, PeerFailure)
         return reply.reason
 
     def header(self) -> Header:

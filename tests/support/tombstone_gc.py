@@ -2,15 +2,25 @@
 
 from dynakv.core.hlc import make_timestamp
 from dynakv.core.record import Record
-from dynakv.node.messages import Load, Loaded, Save, Saved
-from dynakv.node.messages.repair import Fence, Fenced, FloorRaised, RaiseFloor
+from dynakv.node.messages import (
+    ReplicaReadRequest,
+    ReplicaReadResponse,
+    ReplicaWriteRequest,
+    ReplicaWriteResponse,
+)
+from dynakv.node.messages.repair import (
+    GCFenceRequest,
+    GCFenceResponse,
+    GCWatermarkRequest,
+    GCWatermarkResponse,
+)
 from tests.support.cluster import START, Cluster, warmed
 
 OLD_MS = START.wall_ms - 100_000  # older than the cut
 CUT = make_timestamp(START.wall_ms - 50_000)
 LATER_CUT = make_timestamp(START.wall_ms - 40_000)
 CONFIG: dict[str, object] = {
-    "cut_age_ms": 20_000,
+    "gc_grace_ms": 20_000,
     "stamp_age_ms_max": 10_000_000,
     "recover_after_ms": 0,
 }
@@ -32,16 +42,18 @@ class Cutter:
         self.key = key
 
     def fence(self, node: str, cut: int = CUT) -> bool:
-        (reply,) = self.cluster.ask(Fence(self.keyspace, self.epoch, [self.group], cut), node)
-        assert isinstance(reply, Fenced)
-        return reply.taken[0]
+        (reply,) = self.cluster.ask(
+            GCFenceRequest(self.keyspace, self.epoch, [self.group], cut), node
+        )
+        assert isinstance(reply, GCFenceResponse)
+        return reply.accepted[0]
 
     def raise_floor(self, node: str, floor: int = CUT) -> bool:
         (reply,) = self.cluster.ask(
-            RaiseFloor(self.keyspace, self.epoch, [self.group], floor), node
+            GCWatermarkRequest(self.keyspace, self.epoch, [self.group], floor), node
         )
-        assert isinstance(reply, FloorRaised)
-        return reply.taken[0]
+        assert isinstance(reply, GCWatermarkResponse)
+        return reply.accepted[0]
 
     def collect(self, *nodes: str, cut: int = CUT) -> None:
         """Fence everywhere, then raise the floor of these nodes (none: all) and let them drop."""
@@ -50,14 +62,14 @@ class Cutter:
         assert all(self.raise_floor(node, cut) for node in nodes or replicas)
         self.cluster.pass_ms(200)
 
-    def save(self, node: str, record: Record, floor: int | None = None) -> Saved:
+    def save(self, node: str, record: Record, floor: int | None = None) -> ReplicaWriteResponse:
         floors = None if floor is None else [floor]
-        save = Save(self.keyspace, self.epoch, [record], floors=floors)
+        save = ReplicaWriteRequest(self.keyspace, self.epoch, [record], watermarks=floors)
         (reply,) = self.cluster.ask(save, node)
-        assert isinstance(reply, Saved)
+        assert isinstance(reply, ReplicaWriteResponse)
         return reply
 
-    def load(self, node: str) -> Loaded:
-        (reply,) = self.cluster.ask(Load(self.keyspace, self.epoch, [self.key]), node)
-        assert isinstance(reply, Loaded)
+    def load(self, node: str) -> ReplicaReadResponse:
+        (reply,) = self.cluster.ask(ReplicaReadRequest(self.keyspace, self.epoch, [self.key]), node)
+        assert isinstance(reply, ReplicaReadResponse)
         return reply

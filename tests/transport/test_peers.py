@@ -11,28 +11,28 @@ from dynakv import limits
 from dynakv.api.grpc.server import serve_peers
 from dynakv.core.record import make_record
 from dynakv.node.messages import (
-    Ask,
-    Beat,
-    Beaten,
-    Failed,
-    Load,
-    Loaded,
-    PeerMessage,
-    PeerReply,
-    Reason,
-    Save,
-    Saved,
-    Scan,
-    Scanned,
+    FailureReason,
+    PeerFailure,
+    PeerHeartbeatRequest,
+    PeerHeartbeatResponse,
+    PeerRequest,
+    PeerResponse,
+    ReplicaReadRequest,
+    ReplicaReadResponse,
+    ReplicaScanRequest,
+    ReplicaScanResponse,
+    ReplicaWriteRequest,
+    ReplicaWriteResponse,
+    SendRequest,
 )
 from dynakv.transport.peers import Peers
 
 Run = Callable[[Coroutine[Any, Any, None]], None]
 RECORD = make_record(b"k", b"v", 0, 3, 4)
-SAVE = Save(1, 2, [RECORD])
-LOAD = Load(1, 2, [b"k"])
-SCAN = Scan(1, 2, [3], b"", None, None, 10, keys_only=False)
-BEAT = Beat(1, 2, 3)
+SAVE = ReplicaWriteRequest(1, 2, [RECORD])
+LOAD = ReplicaReadRequest(1, 2, [b"k"])
+SCAN = ReplicaScanRequest(1, 2, [3], b"", None, None, 10, keys_only=False)
+BEAT = PeerHeartbeatRequest(1, 2, 3)
 
 
 class Clock:
@@ -45,12 +45,12 @@ class Clock:
         return self.mono_ms
 
 
-def ask(call: int, message: PeerMessage = SAVE, to: str = "n2") -> Ask:
-    return Ask(call, to, message, 60_000)
+def ask(call: int, message: PeerRequest = SAVE, to: str = "n2") -> SendRequest:
+    return SendRequest(call, to, message, 60_000)
 
 
-def save_of_bytes(size: int) -> Save:
-    return Save(1, 2, [make_record(b"k", bytes(size), 0, 3, 4)])
+def save_of_bytes(size: int) -> ReplicaWriteRequest:
+    return ReplicaWriteRequest(1, 2, [make_record(b"k", bytes(size), 0, 3, 4)])
 
 
 @contextlib.asynccontextmanager
@@ -68,15 +68,15 @@ async def linked(inbox: Any, peer_inbox: Any) -> AsyncIterator[tuple[Peers, Cloc
 @pytest.mark.parametrize(
     ("message", "reply"),
     [
-        (SAVE, Saved(None, [RECORD])),
-        (LOAD, Loaded(None, [RECORD])),
-        (SCAN, Scanned([RECORD], b"k")),
-        (BEAT, Beaten(4, 5, 6)),
-        (SAVE, Failed(Reason.WRONG_EPOCH)),
+        (SAVE, ReplicaWriteResponse(None, [RECORD])),
+        (LOAD, ReplicaReadResponse(None, [RECORD])),
+        (SCAN, ReplicaScanResponse([RECORD], b"k")),
+        (BEAT, PeerHeartbeatResponse(4, 5, 6)),
+        (SAVE, PeerFailure(FailureReason.WRONG_EPOCH)),
     ],
 )
 def test_an_ask_ends_in_its_reply(
-    inbox: Any, peer_inbox: Any, run: Run, message: PeerMessage, reply: PeerReply
+    inbox: Any, peer_inbox: Any, run: Run, message: PeerRequest, reply: PeerResponse
 ) -> None:
     async def scenario() -> None:
         peer_inbox.peer_reply = lambda message: reply
@@ -92,7 +92,7 @@ def test_an_ask_ends_in_its_reply(
 
 def test_asks_of_one_turn_leave_in_one_frame(inbox: Any, peer_inbox: Any, run: Run) -> None:
     async def scenario() -> None:
-        peer_inbox.peer_reply = lambda message: Saved(None, None)
+        peer_inbox.peer_reply = lambda message: ReplicaWriteResponse(None, None)
         async with linked(inbox, peer_inbox) as (peers, _, _):
             for call in range(100):
                 peers.send(ask(call))
@@ -105,7 +105,7 @@ def test_asks_of_one_turn_leave_in_one_frame(inbox: Any, peer_inbox: Any, run: R
 
 def test_a_flush_sends_at_once_and_only_once(inbox: Any, peer_inbox: Any, run: Run) -> None:
     async def scenario() -> None:
-        peer_inbox.peer_reply = lambda message: Saved(None, None)
+        peer_inbox.peer_reply = lambda message: ReplicaWriteResponse(None, None)
         async with linked(inbox, peer_inbox) as (peers, _, _):
             peers.send(ask(1))
             peers.flush()
@@ -118,7 +118,7 @@ def test_a_flush_sends_at_once_and_only_once(inbox: Any, peer_inbox: Any, run: R
 
 def test_a_frame_of_the_data_lane_keeps_to_its_size(inbox: Any, peer_inbox: Any, run: Run) -> None:
     async def scenario() -> None:
-        peer_inbox.peer_reply = lambda message: Saved(None, None)
+        peer_inbox.peer_reply = lambda message: ReplicaWriteResponse(None, None)
         async with linked(inbox, peer_inbox) as (peers, _, _):
             for call in range(8):
                 peers.send(ask(call, save_of_bytes(limits.FRAME_BYTES_MAX // 3)))
@@ -132,17 +132,23 @@ def test_heartbeats_pass_a_large_value_and_a_full_window(
     inbox: Any, peer_inbox: Any, run: Run
 ) -> None:
     async def scenario() -> None:
-        peer_inbox.peer_reply = lambda m: Beaten(1, 2, 3) if isinstance(m, Beat) else None
+        peer_inbox.peer_reply = lambda m: (
+            PeerHeartbeatResponse(1, 2, 3) if isinstance(m, PeerHeartbeatRequest) else None
+        )
         async with linked(inbox, peer_inbox) as (peers, _, _):
             peers.send(ask(1, save_of_bytes(limits.OUTSTANDING_BYTES_MAX + 1)))
             peers.send(ask(2, save_of_bytes(1)))
             peers.send(ask(3, BEAT))
             await inbox.until(lambda: 3 in inbox.replies)
-            assert inbox.replies == {2: Failed(Reason.OVERLOADED), 3: Beaten(1, 2, 3)}
+            assert inbox.replies == {
+                2: PeerFailure(FailureReason.OVERLOADED),
+                3: PeerHeartbeatResponse(1, 2, 3),
+            }
             await peer_inbox.until(lambda: len(peer_inbox.peer_asked) == 2)
 
     run(scenario())
-    assert inbox.reason(1) == Reason.BROKEN  # the links were closed before its reply came
+    # the links were closed before its reply came
+    assert inbox.reason(1) == FailureReason.CONNECTION_LOST
 
 
 def test_a_refusal_is_never_reported_from_within_send(
@@ -155,7 +161,7 @@ def test_a_refusal_is_never_reported_from_within_send(
             await inbox.until(lambda: inbox.replies)
 
     run(scenario())
-    assert inbox.reason(1) == Reason.UNREACHABLE
+    assert inbox.reason(1) == FailureReason.UNREACHABLE
 
 
 def test_more_unanswered_asks_than_allowed_fail_at_once_and_count_again_when_answered(
@@ -168,10 +174,10 @@ def test_more_unanswered_asks_than_allowed_fail_at_once_and_count_again_when_ans
             for call in range(count + 1):
                 peers.send(ask(call, LOAD))
             await inbox.until(lambda: inbox.replies)
-            assert inbox.replies == {count: Failed(Reason.OVERLOADED)}
+            assert inbox.replies == {count: PeerFailure(FailureReason.OVERLOADED)}
             assert peers.counters.overloaded == 1
             await peer_inbox.until(lambda: peer_inbox.peer_answers)
-            peer_inbox.peer_answers[0](Loaded(None, [None]))
+            peer_inbox.peer_answers[0](ReplicaReadResponse(None, [None]))
             await inbox.until(lambda: 0 in inbox.replies)
             peers.send(ask(count + 1, LOAD))
             await peer_inbox.until(lambda: len(peer_inbox.peer_asked) == count + 1)
@@ -187,9 +193,9 @@ def test_answered_bytes_count_no_longer(inbox: Any, peer_inbox: Any, run: Run) -
             for call in (1, 2, 3):
                 peers.send(ask(call, half))
             await inbox.until(lambda: inbox.replies)
-            assert inbox.replies == {3: Failed(Reason.OVERLOADED)}
+            assert inbox.replies == {3: PeerFailure(FailureReason.OVERLOADED)}
             await peer_inbox.until(lambda: len(peer_inbox.peer_answers) == 2)
-            peer_inbox.peer_answers[0](Saved(None, None))
+            peer_inbox.peer_answers[0](ReplicaWriteResponse(None, None))
             await inbox.until(lambda: 1 in inbox.replies)
             peers.send(ask(4, half))
             await peer_inbox.until(lambda: len(peer_inbox.peer_answers) == 3)
@@ -199,7 +205,7 @@ def test_answered_bytes_count_no_longer(inbox: Any, peer_inbox: Any, run: Run) -
 
 @pytest.mark.parametrize("unanswered", [BEAT, save_of_bytes(1)])
 def test_what_else_is_unanswered_leaves_room_for_the_largest_request(
-    inbox: Any, peer_inbox: Any, run: Run, unanswered: PeerMessage
+    inbox: Any, peer_inbox: Any, run: Run, unanswered: PeerRequest
 ) -> None:
     async def scenario() -> None:
         async with linked(inbox, peer_inbox) as (peers, _, _):
@@ -217,7 +223,7 @@ def test_an_ask_too_large_for_any_message_is_refused(inbox: Any, peer_inbox: Any
             await inbox.until(lambda: inbox.replies)
 
     run(scenario())
-    assert inbox.reason(1) == Reason.OVERLOADED
+    assert inbox.reason(1) == FailureReason.OVERLOADED
 
 
 def test_a_peer_that_does_not_answer_the_phone_is_unreachable_at_once(inbox: Any, run: Run) -> None:
@@ -229,7 +235,7 @@ def test_a_peer_that_does_not_answer_the_phone_is_unreachable_at_once(inbox: Any
         await peers.close()
 
     run(scenario())
-    assert set(inbox.replies.values()) == {Failed(Reason.UNREACHABLE)}
+    assert set(inbox.replies.values()) == {PeerFailure(FailureReason.UNREACHABLE)}
 
 
 def test_a_broken_stream_breaks_its_asks_and_is_opened_again(
@@ -242,19 +248,19 @@ def test_a_broken_stream_breaks_its_asks_and_is_opened_again(
             inbox.headers.clear()
             await server.stop()
             await inbox.until(lambda: inbox.replies)
-            assert inbox.reason(1) == Reason.BROKEN
+            assert inbox.reason(1) == FailureReason.CONNECTION_LOST
             peers.send(ask(2))
             await inbox.until(lambda: 2 in inbox.replies)
-            assert inbox.reason(2) == Reason.UNREACHABLE
+            assert inbox.reason(2) == FailureReason.UNREACHABLE
             again = await serve_peers(peer_inbox, f"127.0.0.1:{server.port}")
             await inbox.until(lambda: len(inbox.headers) >= 3)
-            peer_inbox.peer_reply = lambda message: Saved(None, None)
+            peer_inbox.peer_reply = lambda message: ReplicaWriteResponse(None, None)
             peers.send(ask(3))
             await inbox.until(lambda: 3 in inbox.replies)
             await again.stop()
 
     run(scenario())
-    assert inbox.replies[3] == Saved(None, None)
+    assert inbox.replies[3] == ReplicaWriteResponse(None, None)
 
 
 def test_what_was_never_written_is_unreachable_when_the_links_close(
@@ -272,8 +278,10 @@ def test_what_was_never_written_is_unreachable_when_the_links_close(
 
     frames: list[int] = []
     run(scenario())
-    assert inbox.reason(1) == Reason.BROKEN
-    assert inbox.reason(2) == (Reason.UNREACHABLE if frames == [1] else Reason.BROKEN)
+    assert inbox.reason(1) == FailureReason.CONNECTION_LOST
+    assert inbox.reason(2) == (
+        FailureReason.UNREACHABLE if frames == [1] else FailureReason.CONNECTION_LOST
+    )
 
 
 def test_an_ask_past_its_deadline_is_forgotten_and_its_reply_is_late(
@@ -285,11 +293,11 @@ def test_an_ask_past_its_deadline_is_forgotten_and_its_reply_is_late(
             await peer_inbox.until(lambda: peer_inbox.peer_answers)
             clock.mono_ms = 60_001
             await inbox.until(lambda: inbox.replies)
-            assert inbox.reason(1) == Reason.BROKEN
-            peer_inbox.peer_answers[0](Saved(None, None))
-            peers.send(Ask(2, "n2", LOAD, 99_000))
+            assert inbox.reason(1) == FailureReason.CONNECTION_LOST
+            peer_inbox.peer_answers[0](ReplicaWriteResponse(None, None))
+            peers.send(SendRequest(2, "n2", LOAD, 99_000))
             await peer_inbox.until(lambda: len(peer_inbox.peer_answers) == 2)
-            peer_inbox.peer_answers[1](Loaded(None, [None]))
+            peer_inbox.peer_answers[1](ReplicaReadResponse(None, [None]))
             await inbox.until(lambda: 2 in inbox.replies)
             assert peers.counters.late_replies == 1
 
@@ -306,7 +314,7 @@ def test_an_ask_whose_deadline_has_passed_is_not_sent(
             await inbox.until(lambda: inbox.replies)
 
     run(scenario())
-    assert inbox.reason(1) == Reason.OVERLOADED  # the link is up
+    assert inbox.reason(1) == FailureReason.OVERLOADED  # the link is up
 
 
 def test_a_link_that_is_too_slow_for_an_ask_is_not_down(
@@ -322,22 +330,22 @@ def test_a_link_that_is_too_slow_for_an_ask_is_not_down(
             await inbox.until(lambda: len(inbox.replies) == 2)
 
     run(scenario())
-    assert inbox.reason(1) == Reason.BROKEN
-    assert inbox.reason(2) == Reason.OVERLOADED
+    assert inbox.reason(1) == FailureReason.CONNECTION_LOST
+    assert inbox.reason(2) == FailureReason.OVERLOADED
 
 
 @pytest.mark.parametrize(
     ("message", "reply"),
     [
-        (SAVE, Loaded(None, [None])),
-        (LOAD, Loaded(None, [])),
-        (LOAD, Beaten(1, 2, 3)),
-        (SAVE, Saved(None, [None, None])),
-        (BEAT, Scanned([], None)),
+        (SAVE, ReplicaReadResponse(None, [None])),
+        (LOAD, ReplicaReadResponse(None, [])),
+        (LOAD, PeerHeartbeatResponse(1, 2, 3)),
+        (SAVE, ReplicaWriteResponse(None, [None, None])),
+        (BEAT, ReplicaScanResponse([], None)),
     ],
 )
 def test_a_reply_that_does_not_fit_its_ask_breaks_the_stream(
-    inbox: Any, peer_inbox: Any, run: Run, message: PeerMessage, reply: PeerReply
+    inbox: Any, peer_inbox: Any, run: Run, message: PeerRequest, reply: PeerResponse
 ) -> None:
     async def scenario() -> None:
         peer_inbox.peer_reply = lambda message: reply
@@ -348,19 +356,19 @@ def test_a_reply_that_does_not_fit_its_ask_breaks_the_stream(
             assert peers.counters.peer_errors == 1
 
     run(scenario())
-    assert inbox.reason(1) == Reason.BROKEN
+    assert inbox.reason(1) == FailureReason.CONNECTION_LOST
 
 
 def test_a_stranger_s_reply_counts_for_nothing(inbox: Any, peer_inbox: Any, run: Run) -> None:
     async def scenario() -> None:
-        peer_inbox.peer_reply = lambda message: Saved(None, None)
+        peer_inbox.peer_reply = lambda message: ReplicaWriteResponse(None, None)
         async with linked(inbox, peer_inbox) as (peers, _, _):
             inbox.known = False
             peers.send(ask(1))
             await inbox.until(lambda: inbox.replies)
 
     run(scenario())
-    assert inbox.reason(1) == Reason.BROKEN
+    assert inbox.reason(1) == FailureReason.CONNECTION_LOST
 
 
 def test_a_stranger_s_refusal_is_believed(inbox: Any, peer_inbox: Any, run: Run) -> None:
@@ -372,7 +380,7 @@ def test_a_stranger_s_refusal_is_believed(inbox: Any, peer_inbox: Any, run: Run)
             await inbox.until(lambda: inbox.replies)
 
     run(scenario())
-    assert inbox.reason(1) == Reason.FOREIGN
+    assert inbox.reason(1) == FailureReason.CLUSTER_MISMATCH
 
 
 def test_an_address_that_leads_to_another_node_is_never_used(
@@ -389,7 +397,7 @@ def test_an_address_that_leads_to_another_node_is_never_used(
         await server.stop()
 
     run(scenario())
-    assert inbox.reason(1) == Reason.UNREACHABLE
+    assert inbox.reason(1) == FailureReason.UNREACHABLE
     assert inbox.headers == []
     assert peer_inbox.peer_asked == []
 
@@ -400,7 +408,7 @@ def test_links_follow_the_members_and_say_farewell(
     monkeypatch.setattr(limits, "FAREWELL_MS", 100)
 
     async def scenario() -> None:
-        peer_inbox.peer_reply = lambda message: Saved(None, None)
+        peer_inbox.peer_reply = lambda message: ReplicaWriteResponse(None, None)
         async with linked(inbox, peer_inbox) as (peers, _, server):
             peers.follow({})
             peers.send(ask(1))
@@ -418,9 +426,9 @@ def test_links_follow_the_members_and_say_farewell(
             await inbox.until(lambda: 4 in inbox.replies)
 
     run(scenario())
-    assert isinstance(inbox.replies[1], Saved)
-    assert isinstance(inbox.replies[3], Saved)
-    assert inbox.reason(2) == inbox.reason(4) == Reason.UNREACHABLE
+    assert isinstance(inbox.replies[1], ReplicaWriteResponse)
+    assert isinstance(inbox.replies[3], ReplicaWriteResponse)
+    assert inbox.reason(2) == inbox.reason(4) == FailureReason.UNREACHABLE
 
 
 @pytest.mark.slow
@@ -436,7 +444,7 @@ def test_a_peer_that_falls_silent_is_noticed_before_it_would_be_suspected(
             peers.send(ask(1))
             async with asyncio.timeout(limits.SUSPECT_MS / 1000):
                 await inbox.until(lambda: inbox.replies)
-            assert inbox.reason(1) == Reason.BROKEN
+            assert inbox.reason(1) == FailureReason.CONNECTION_LOST
             await peers.close()
         await server.stop()
 

@@ -23,8 +23,8 @@ from dynakv.core.statemachine.commands import (
 from dynakv.core.topology.layout import DEFAULT_KEYSPACE
 from dynakv.errors import ErrorKind, Failure, UsageError
 from dynakv.interfaces import Inbox
-from dynakv.node.messages import Refused
-from dynakv.node.messages.raft import FORGOTTEN, Execute, Executed
+from dynakv.node.messages import ErrorResponse
+from dynakv.node.messages.raft import SESSION_EXPIRED, ExecuteRequest, ExecuteResponse
 from dynakv.v1 import kvstore_pb2 as pb
 
 _Written = TypeVar("_Written", pb.PutResponse, pb.DeleteResponse)
@@ -191,7 +191,7 @@ class CommandMethods:
     ) -> tuple[Applied | ConditionFailed, str] | Refusal:
         """Return what became of the one operation, and the leader; else why nothing did."""
         request_id = request.request_id
-        message = Execute(
+        message = ExecuteRequest(
             request.keyspace or DEFAULT_KEYSPACE,
             [(operation,)],
             [request_id.client],
@@ -210,18 +210,20 @@ class CommandMethods:
             case Applied() | ConditionFailed():
                 return result, part.leader
             case InvalidOperation():
-                return Refused([0], Failure(ErrorKind.PRECONDITION, result.reason), part.leader)
+                return ErrorResponse(
+                    [0], Failure(ErrorKind.PRECONDITION, result.reason), part.leader
+                )
             case SessionExpired():
-                return Refused([0], FORGOTTEN, part.leader)
+                return ErrorResponse([0], SESSION_EXPIRED, part.leader)
             case _:
                 raise AssertionError(result)
 
-    async def _run(self, message: Execute) -> Executed | Refusal:
+    async def _run(self, message: ExecuteRequest) -> ExecuteResponse | Refusal:
         collector = submit(self._inbox, message)
         if collector is None:
             return FULL
         part = (await collector.parts())[0]
-        assert isinstance(part, Executed | Refused)
+        assert isinstance(part, ExecuteResponse | ErrorResponse)
         return part
 
 

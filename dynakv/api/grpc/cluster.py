@@ -19,22 +19,22 @@ from dynakv.core.topology.changes import LayoutChange
 from dynakv.core.topology.keyspace_changes import KeyspaceChange
 from dynakv.errors import Failure
 from dynakv.interfaces import Inbox
-from dynakv.node.messages import Refused
-from dynakv.node.messages.topology import Changed
+from dynakv.node.messages import ErrorResponse
+from dynakv.node.messages.topology import ChangeResponse
 from dynakv.v1 import keyspaces_pb2, ring_changes_pb2
 
 CHANGE_MS = 10_000  # without a deadline of the caller: several disks have to answer
 
 
-async def change_layout(inbox: Inbox, change: LayoutChange) -> Changed | Failure:
+async def change_layout(inbox: Inbox, change: LayoutChange) -> ChangeResponse | Failure:
     """Hand a change of the layout to the node; return what became of it."""
     collector = submit(inbox, change)
     if collector is None:
         return FULL
     (part,) = await collector.parts()
-    if isinstance(part, Refused):
+    if isinstance(part, ErrorResponse):
         return part.failure
-    assert isinstance(part, Changed)
+    assert isinstance(part, ChangeResponse)
     return part
 
 

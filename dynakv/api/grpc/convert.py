@@ -38,7 +38,7 @@ from dynakv.core.statemachine.commands import (
 from dynakv.core.topology.layout import DEFAULT_KEYSPACE
 from dynakv.errors import UsageError
 from dynakv.interfaces import Inbox
-from dynakv.node.messages.raft import Execute
+from dynakv.node.messages.raft import ExecuteRequest
 from dynakv.v1 import kvstore_pb2 as pb
 
 _CURSOR_MARK: Final = b"\x01"  # the form of the cursor, so that it can change
@@ -133,7 +133,7 @@ def execute_of(
     *,
     previous: bool,
     timeout_ms: int = 0,
-) -> Execute:
+) -> ExecuteRequest:
     """Return the message that runs these batches; `name` is what complaints call them.
 
     Raises UsageError where one contradicts itself.
@@ -141,7 +141,7 @@ def execute_of(
     keyspace = keyspace or DEFAULT_KEYSPACE
     ttl_ms = default_ttl_ms(inbox, keyspace)
     ids = [batch.request_id for batch in batches]
-    return Execute(
+    return ExecuteRequest(
         keyspace,
         [batch_of(f"{name}[{i}]", batch, ttl_ms) for i, batch in enumerate(batches)],
         [request_id.client for request_id in ids],

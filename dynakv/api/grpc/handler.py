@@ -28,7 +28,7 @@ from grpc.aio import ServicerContext
 from dynakv import limits
 from dynakv.errors import ErrorKind, Failure, PeerError, UsageError
 from dynakv.interfaces import Inbox
-from dynakv.node.messages import ClientMessage, ClientReply, Refused
+from dynakv.node.messages import ClientRequest, ClientResponse, ErrorResponse
 from dynakv.v1 import kvstore_pb2 as pb
 
 FULL = Failure(ErrorKind.EXHAUSTED, "this node has too many unfinished requests; come back later")
@@ -47,22 +47,24 @@ class Collector:
         """Wait for so many entries; at least one."""
         assert entries > 0
         self._missing = entries
-        self._parts: list[ClientReply] = []
-        self._whole: asyncio.Future[list[ClientReply]] = asyncio.get_running_loop().create_future()
+        self._parts: list[ClientResponse] = []
+        self._whole: asyncio.Future[list[ClientResponse]] = (
+            asyncio.get_running_loop().create_future()
+        )
 
-    def take(self, part: ClientReply) -> None:
+    def take(self, part: ClientResponse) -> None:
         """Add a part; called by the node."""
         self._parts.append(part)
         self._missing -= len(part.entries)
         if self._missing <= 0 and not self._whole.done():  # done: the caller has gone away
             self._whole.set_result(self._parts)
 
-    async def parts(self) -> list[ClientReply]:
+    async def parts(self) -> list[ClientResponse]:
         """Return the answer once it is complete."""
         return await self._whole
 
 
-def submit(inbox: Inbox, message: ClientMessage, entries: int = 1) -> Collector | None:
+def submit(inbox: Inbox, message: ClientRequest, entries: int = 1) -> Collector | None:
     """Hand a message of so many entries to the node; None where its queue is full."""
     collector = Collector(entries)
     return collector if inbox.client(message, collector.take) else None
@@ -144,7 +146,7 @@ def _number(code: StatusCode) -> int:
 Context = ServicerContext[Any, Any]
 Method: TypeAlias = "RpcMethodHandler[Any, Any]"  # generic for the type checker only
 Request = TypeVar("Request", bound=Message)
-Refusal = Failure | Refused
+Refusal = Failure | ErrorResponse
 Serve = Callable[[Request, Context], Awaitable[Message | Refusal]]
 
 
@@ -162,7 +164,7 @@ def unary(method: Serve[Request], request_type: type[Request]) -> Method:
             response = await method(request, context)
         except (UsageError, PeerError) as error:
             response = Failure(ErrorKind.INVALID, str(error))
-        if isinstance(response, Refused):
+        if isinstance(response, ErrorResponse):
             await abort(context, response.failure, response.leader)
         if isinstance(response, Failure):
             await abort(context, response)

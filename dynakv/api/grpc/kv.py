@@ -41,23 +41,31 @@ from dynakv.errors import UsageError
 from dynakv.interfaces import Inbox, SnapshotKeeper
 from dynakv.node.messages import (
     KEEP_EXPIRY,
-    ClientMessage,
-    Expire,
-    Expired,
-    Found,
-    Get,
-    KeysCounted,
-    List,
-    Listed,
-    Put,
-    Stored,
+    ClientRequest,
+    CountResponse,
+    ExpireRequest,
+    ExpireResponse,
+    GetRequest,
+    GetResponse,
+    ListRequest,
+    ListResponse,
+    PutRequest,
+    PutResponse,
 )
-from dynakv.node.messages.raft import Executed
-from dynakv.node.messages.topology import Changed
+from dynakv.node.messages.raft import ExecuteResponse
+from dynakv.node.messages.topology import ChangeResponse
 from dynakv.v1 import kvstore_pb2 as pb
 from dynakv.v1 import node_status_pb2, ring_pb2, snapshots_pb2, tasks_pb2
 
-ClientPart = Stored | Found | Expired | Listed | KeysCounted | Executed | Changed
+ClientPart = (
+    PutResponse
+    | GetResponse
+    | ExpireResponse
+    | ListResponse
+    | CountResponse
+    | ExecuteResponse
+    | ChangeResponse
+)
 
 SERVICE: Final = pb.DESCRIPTOR.services_by_name["KVStore"]
 
@@ -130,7 +138,7 @@ class KVStore:
             expiry_ms = KEEP_EXPIRY if request.keep_ttl else expiry_ms
         stamped = request.HasField("stamp")
         part = await self._ask(
-            Put(
+            PutRequest(
                 request.keyspace or DEFAULT_KEYSPACE,
                 [request.key],
                 [request.value],
@@ -146,7 +154,7 @@ class KVStore:
         )
         if isinstance(part, Refusal):
             return part
-        assert isinstance(part, Stored)
+        assert isinstance(part, PutResponse)
         return pb.PutResponse(
             hlc=self._hlc(),
             stamp=pb.Stamp(time=part.times[0], writer=part.writers[0]),
@@ -156,7 +164,7 @@ class KVStore:
     async def get(self, request: pb.GetRequest, context: Context) -> pb.GetResponse | Refusal:
         """Read one key."""
         part = await self._ask(
-            Get(
+            GetRequest(
                 request.keyspace or DEFAULT_KEYSPACE,
                 [request.key],
                 level_of(request.level),
@@ -167,7 +175,7 @@ class KVStore:
         )
         if isinstance(part, Refusal):
             return part
-        assert isinstance(part, Found)
+        assert isinstance(part, GetResponse)
         return _found(self._hlc(), part.records[0], part.leader)
 
     async def delete(
@@ -178,7 +186,7 @@ class KVStore:
             return await self._commands.delete(request, context)
         stamped = request.HasField("stamp")
         part = await self._ask(
-            Put(
+            PutRequest(
                 request.keyspace or DEFAULT_KEYSPACE,
                 [request.key],
                 [None],
@@ -192,7 +200,7 @@ class KVStore:
         )
         if isinstance(part, Refusal):
             return part
-        assert isinstance(part, Stored)
+        assert isinstance(part, PutResponse)
         return pb.DeleteResponse(
             hlc=self._hlc(),
             stamp=pb.Stamp(time=part.times[0], writer=part.writers[0]),
@@ -210,7 +218,7 @@ class KVStore:
         if request.when or request.HasField("request_id"):
             return await self._commands.expire(request, context)
         part = await self._ask(
-            Expire(
+            ExpireRequest(
                 request.keyspace or DEFAULT_KEYSPACE,
                 [request.key],
                 [ttl_ms] if ttl_ms else None,
@@ -222,7 +230,7 @@ class KVStore:
         )
         if isinstance(part, Refusal):
             return part
-        assert isinstance(part, Expired)
+        assert isinstance(part, ExpireResponse)
         return pb.ExpireResponse(hlc=self._hlc(), applied=part.applied[0])
 
     async def persist(
@@ -232,7 +240,7 @@ class KVStore:
         if request.HasField("request_id"):
             return await self._commands.persist(request, context)
         part = await self._ask(
-            Expire(
+            ExpireRequest(
                 request.keyspace or DEFAULT_KEYSPACE,
                 [request.key],
                 level=level_of(request.level),
@@ -242,14 +250,14 @@ class KVStore:
         )
         if isinstance(part, Refusal):
             return part
-        assert isinstance(part, Expired)
+        assert isinstance(part, ExpireResponse)
         return pb.PersistResponse(hlc=self._hlc(), applied=part.applied[0])
 
     async def list(self, request: pb.ListRequest, context: Context) -> pb.ListResponse | Refusal:
         """List a page of keys."""
         start, end = range_of(request)
         part = await self._ask(
-            List(
+            ListRequest(
                 request.keyspace or DEFAULT_KEYSPACE,
                 start,
                 end,
@@ -261,7 +269,7 @@ class KVStore:
         )
         if isinstance(part, Refusal):
             return part
-        assert isinstance(part, Listed)
+        assert isinstance(part, ListResponse)
         return pb.ListResponse(
             hlc=self._hlc(),
             entries=[
@@ -300,7 +308,7 @@ class KVStore:
             former_cluster_ids=self._inbox.former_clusters(),
         )
 
-    async def _ask(self, message: ClientMessage) -> ClientPart | Refusal:
+    async def _ask(self, message: ClientRequest) -> ClientPart | Refusal:
         collector = submit(self._inbox, message)
         if collector is None:
             return FULL
@@ -317,7 +325,7 @@ def _check_expiry(ttl_ms: int, expires_at_ms: int, *, keep: bool) -> None:
         raise UsageError("at most one of ttl_ms, expires_at_ms and keep_ttl may be given")
 
 
-def _previous(part: Stored) -> pb.Observed | None:
+def _previous(part: PutResponse) -> pb.Observed | None:
     return None if part.previous is None else observed(part.previous[0])
 
 

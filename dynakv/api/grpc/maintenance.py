@@ -29,16 +29,23 @@ from dynakv.core.topology.layout import (
 )
 from dynakv.errors import ErrorKind, Failure, RefusedError, StorageError, UsageError
 from dynakv.interfaces import Inbox, SnapshotKeeper
-from dynakv.node.messages import Failed, Header, Load, Loaded, Outcome, PeerReply
-from dynakv.node.state.tasks import State, TaskFigures
-from dynakv.node.status import Figures, RaftFigures, SnapshotFigures, SnapshotState, StoreFigures
+from dynakv.node.messages import (
+    Header,
+    KeyStatus,
+    PeerFailure,
+    PeerResponse,
+    ReplicaReadRequest,
+    ReplicaReadResponse,
+)
+from dynakv.node.state.tasks import TaskState, TaskStatus
+from dynakv.node.status import RaftStatus, ServerStatus, SnapshotState, SnapshotStatus, StoreStats
 from dynakv.v1 import node_status_pb2 as pb
 from dynakv.v1 import raft_pb2, snapshots_pb2, tasks_pb2
 
 _TASK_STATES: Final = {
-    State.RUNNING.value: tasks_pb2.TASK_STATE_RUNNING,
-    State.DONE.value: tasks_pb2.TASK_STATE_DONE,
-    State.FAILED.value: tasks_pb2.TASK_STATE_FAILED,
+    TaskState.RUNNING.value: tasks_pb2.TASK_STATE_RUNNING,
+    TaskState.DONE.value: tasks_pb2.TASK_STATE_DONE,
+    TaskState.FAILED.value: tasks_pb2.TASK_STATE_FAILED,
 }
 
 
@@ -88,7 +95,7 @@ class NodeTasks:
             keyspace_id_of(self._inbox.layout(), request.keyspace, None)
         )
         node_id = self._inbox.header().node_id
-        return tasks_pb2.AcceptLossResponse(node_id=node_id, groups=groups, damaged_rows=rows)
+        return tasks_pb2.AcceptLossResponse(node_id=node_id, groups=groups, corrupt_rows=rows)
 
 
 def keyspace_id_of(layout: Layout, name: str, group: int | None) -> int | None:
@@ -107,19 +114,19 @@ def keyspace_id_of(layout: Layout, name: str, group: int | None) -> int | None:
     return int(keyspace.keyspace_id)
 
 
-def _task(figures: TaskFigures) -> tasks_pb2.Task:
+def _task(figures: TaskStatus) -> tasks_pb2.Task:
     return tasks_pb2.Task(
         task_id=figures.task_id,
         kind=figures.kind,
-        about=figures.about,
+        about=figures.subject,
         state=_TASK_STATES[figures.state],
         done=figures.done,
         total=figures.total,
         bytes=figures.bytes,
         age_ms=figures.age_ms,
-        took_ms=figures.took_ms,
-        left_ms=figures.left_ms,
-        why=figures.why,
+        took_ms=figures.duration_ms,
+        left_ms=figures.remaining_ms,
+        why=figures.reason,
     )
 
 
@@ -189,9 +196,9 @@ class NodeRaft:
         return keyspace_id
 
 
-def _group(figures: RaftFigures) -> raft_pb2.RaftGroup:
+def _group(figures: RaftStatus) -> raft_pb2.RaftGroup:
     followers = [
-        raft_pb2.RaftFollower(node_id=f.node_id, match=f.match, flow=f.flow, learner=f.learner)
+        raft_pb2.RaftFollower(node_id=f.node_id, match=f.match, flow=f.state, learner=f.learner)
         for f in figures.followers
     ]
     fields: dict[str, Any] = {
@@ -200,7 +207,7 @@ def _group(figures: RaftFigures) -> raft_pb2.RaftGroup:
     return raft_pb2.RaftGroup(**fields, followers=followers)
 
 
-_DAMAGED: Final = (Outcome.DAMAGED, Outcome.HEALABLE)
+_DAMAGED: Final = (KeyStatus.CORRUPT, KeyStatus.CORRUPT_REPAIRABLE)
 
 
 class NodeStatus:
@@ -237,10 +244,12 @@ class NodeStatus:
                 f"key has {len(key)} bytes: 1 to {limits.KEY_BYTES_MAX} bytes are allowed"
             )
         header = self._inbox.header()
-        reply = await self._own(header, Load(keyspace.keyspace_id, keyspace.epoch, [key]), context)
+        reply = await self._own(
+            header, ReplicaReadRequest(keyspace.keyspace_id, keyspace.epoch, [key]), context
+        )
         if isinstance(reply, Failure):
             return reply
-        if reply.outcomes is not None and reply.outcomes[0] is Outcome.LATER:
+        if reply.statuses is not None and reply.statuses[0] is KeyStatus.RETRY:
             why = f"node {header.node_id} cannot say now what it holds; try again"
             return Failure(ErrorKind.UNAVAILABLE, why)
         token = token_of(key, hash_tags=keyspace.settings.hash_tags)
@@ -252,28 +261,31 @@ class NodeStatus:
             group=group,
             replica=header.node_id in keyspace.placement[group],
         )
-        if reply.outcomes is not None and reply.outcomes[0] in _DAMAGED:
+        if reply.statuses is not None and reply.statuses[0] in _DAMAGED:
             response.held = pb.HELD_DAMAGED
         else:
             _fill(response, reply.records[0], self._wall_ms())
         return response
 
-    async def _own(self, header: Header, load: Load, context: Context) -> Loaded | Failure:
+    async def _own(
+        self, header: Header, load: ReplicaReadRequest, context: Context
+    ) -> ReplicaReadResponse | Failure:
         """Return the answer of this node's own replica."""
-        answered: asyncio.Future[PeerReply] = asyncio.get_running_loop().create_future()
+        answered: asyncio.Future[PeerResponse] = asyncio.get_running_loop().create_future()
 
-        def take(reply: PeerReply) -> None:
+        def take(reply: PeerResponse) -> None:
             if not answered.done():  # done: the caller has gone away
                 answered.set_result(reply)
 
         if not self._inbox.peer(header.node_id, load, take, timeout_ms(context)):
             return FULL
         reply = await answered
-        if isinstance(reply, Failed):  # the layout changed since we looked, or it waited too long
+        # the layout changed since we looked, or it waited too long
+        if isinstance(reply, PeerFailure):
             return Failure(
                 ErrorKind.UNAVAILABLE, f"this node's replica refused: {reply.reason.name}"
             )
-        assert isinstance(reply, Loaded)
+        assert isinstance(reply, ReplicaReadResponse)
         return reply
 
 
@@ -302,7 +314,7 @@ def _fill(response: pb.InspectKeyResponse, record: Record | None, now_ms: int) -
     response.checksum = record.checksum
 
 
-def _status_of(figures: Figures, header: Header, wall_ms: int) -> pb.GetNodeStatusResponse:
+def _status_of(figures: ServerStatus, header: Header, wall_ms: int) -> pb.GetNodeStatusResponse:
     node, queues = figures.node, figures.queues
     return pb.GetNodeStatusResponse(
         node_id=header.node_id,
@@ -316,7 +328,7 @@ def _status_of(figures: Figures, header: Header, wall_ms: int) -> pb.GetNodeStat
         starts=node.starts,
         uptime_ms=figures.uptime_ms,
         commit_sequence=node.commit_sequence,
-        clock=pb.ClockStatus(trusted=node.clock_trusted, leaps=node.clock_leaps),
+        clock=pb.ClockStatus(trusted=node.clock_in_sync, leaps=node.clock_jumps),
         peers=[
             pb.PeerStatus(
                 node_id=p.node_id,
@@ -341,27 +353,27 @@ def _status_of(figures: Figures, header: Header, wall_ms: int) -> pb.GetNodeStat
         counters=node.counters,
         disk_full=node.disk_full,
         recovering_groups=node.recovering_groups,
-        damaged_rows=node.damaged_rows,
-        alike={"protocol version": header.version, **node.alike},
+        corrupt_rows=node.corrupt_rows,
+        alike={"protocol version": header.version, **node.shared_settings},
         hints=[
             pb.HintStatus(node_id=h.node_id, rows=h.rows, bytes=h.bytes, age_ms=h.age_ms)
             for h in node.hints
         ],
         rounds=[
             pb.RoundStatus(
-                keyspace=r.keyspace, node_id=r.node_id, age_ms=r.age_ms, took_ms=r.took_ms
+                keyspace=r.keyspace, node_id=r.node_id, age_ms=r.age_ms, took_ms=r.duration_ms
             )
-            for r in node.rounds
+            for r in node.exchanges
         ],
         tree_drifts=node.tree_drifts,
-        horizon_ms=node.horizon_ms,
+        downtime_ms_max=node.downtime_ms_max,
         collection=pb.CollectionStatus(
-            waiting=node.tombstones_waiting, waits_for=node.collection_waits_for
+            waiting=node.tombstones_waiting, waits_for=node.gc_waits_for
         ),
     )
 
 
-def _store_status_of(store: StoreFigures) -> pb.StoreStatus:
+def _store_status_of(store: StoreStats) -> pb.StoreStatus:
     return pb.StoreStatus(
         rows_written=store.rows_written,
         database_bytes=store.database_bytes,
@@ -426,15 +438,15 @@ class SnapshotMethods:
         return snapshots_pb2.DeleteSnapshotResponse()
 
 
-def _shown(figures: SnapshotFigures) -> snapshots_pb2.Snapshot:
+def _shown(figures: SnapshotStatus) -> snapshots_pb2.Snapshot:
     return snapshots_pb2.Snapshot(
         name=figures.name,
         path=figures.path,
         state=_SNAPSHOT_STATES[figures.state],
         bytes_done=figures.bytes_done,
         bytes_estimated=figures.bytes_estimated,
-        began_ms=figures.began_ms,
-        took_ms=figures.took_ms,
+        began_ms=figures.started_ms,
+        took_ms=figures.duration_ms,
         commit_sequence=figures.commit_sequence,
         error=figures.error,
     )

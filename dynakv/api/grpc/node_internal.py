@@ -25,9 +25,17 @@ from dynakv.codec import frame as codec_frame
 from dynakv.codec import membership
 from dynakv.errors import ErrorKind, Failure, PeerError
 from dynakv.interfaces import Inbox
-from dynakv.node.messages import Beaten, Failed, Header, PeerMessage, PeerReply, Reason, Saved
-from dynakv.node.messages.raft import RaftStepped
-from dynakv.node.messages.topology import AdoptLayout, FetchLayout
+from dynakv.node.messages import (
+    FailureReason,
+    Header,
+    PeerFailure,
+    PeerHeartbeatResponse,
+    PeerRequest,
+    PeerResponse,
+    ReplicaWriteResponse,
+)
+from dynakv.node.messages.raft import RaftBatchResponse
+from dynakv.node.messages.topology import FetchLayoutRequest, PushLayoutRequest
 from dynakv.transport.connection import Wire, start
 from dynakv.transport.http2 import ACCEPTING
 from dynakv.v1 import node_internal_pb2 as pb
@@ -66,10 +74,10 @@ class NodeInternal:
             codec_frame.header_of(request.header), codec_frame.save_of(request.save)
         )
         response = pb.ReplicateResponse(header=codec_frame.to_header(self._inbox.header()))
-        if isinstance(reply, Failed):
+        if isinstance(reply, PeerFailure):
             response.failed.reason = codec_frame.to_reason(reply)
         else:
-            assert isinstance(reply, Saved)
+            assert isinstance(reply, ReplicaWriteResponse)
             response.saved.SetInParent()
             codec_frame.fill_saved(response.saved, reply)
         return response
@@ -83,10 +91,10 @@ class NodeInternal:
             codec_frame.header_of(request.header), membership.beat_of(request.beat)
         )
         response = pb.HeartbeatResponse(header=codec_frame.to_header(self._inbox.header()))
-        if isinstance(reply, Failed):
+        if isinstance(reply, PeerFailure):
             response.failed.reason = codec_frame.to_reason(reply)
         else:
-            assert isinstance(reply, Beaten)
+            assert isinstance(reply, PeerHeartbeatResponse)
             response.beaten.SetInParent()
             membership.fill_beaten(response.beaten, reply)
         return response
@@ -128,17 +136,17 @@ class NodeInternal:
         """Return the wire for a peer that speaks gRPC as this node does."""
         return _Peer(self, self._inbox).wire
 
-    async def _ask(self, header: Header, message: PeerMessage) -> PeerReply:
+    async def _ask(self, header: Header, message: PeerRequest) -> PeerResponse:
         if not self._inbox.heard(header):
-            return Failed(Reason.FOREIGN)
-        whole: asyncio.Future[PeerReply] = asyncio.get_running_loop().create_future()
+            return PeerFailure(FailureReason.CLUSTER_MISMATCH)
+        whole: asyncio.Future[PeerResponse] = asyncio.get_running_loop().create_future()
 
-        def answer(reply: PeerReply) -> None:
+        def answer(reply: PeerResponse) -> None:
             if not whole.done():  # the caller has gone away
                 whole.set_result(reply)
 
         if not self._inbox.peer(header.node_id, message, answer):
-            return Failed(Reason.OVERLOADED)
+            return PeerFailure(FailureReason.OVERLOADED)
         return await whole
 
 
@@ -166,15 +174,15 @@ class Replies:
         heard = self._inbox.heard(header)
         for (call, message), timeout_ms in zip(frame.asks, frame.timeouts_ms, strict=True):
             if message is None:
-                self._answer(call, Failed(Reason.UNSUPPORTED))
-            elif not heard and not isinstance(message, FetchLayout | AdoptLayout):
+                self._answer(call, PeerFailure(FailureReason.UNSUPPORTED))
+            elif not heard and not isinstance(message, FetchLayoutRequest | PushLayoutRequest):
                 # But a member that was removed while it was away may learn that, and one that was
                 # set back to a time before its peers came may be told of them.
-                self._answer(call, Failed(Reason.FOREIGN))
+                self._answer(call, PeerFailure(FailureReason.CLUSTER_MISMATCH))
             else:
                 answer = partial(self._answer, call, timeout_s=timeout_ms / 1000)
                 if not self._inbox.peer(header.node_id, message, answer, timeout_ms):
-                    answer(Failed(Reason.OVERLOADED))
+                    answer(PeerFailure(FailureReason.OVERLOADED))
 
     def frame(self) -> bytes:
         """Return the next frame to send, or nothing."""
@@ -200,7 +208,7 @@ class Replies:
         self._closed = True
         self._replies.clear()
 
-    def _answer(self, call: int, reply: PeerReply, timeout_s: float = 0.0) -> None:
+    def _answer(self, call: int, reply: PeerResponse, timeout_s: float = 0.0) -> None:
         """Let a reply leave; not after half of its ask's time, which a slow link takes up.
 
         Else such a link would carry nothing but replies that come too late.
@@ -210,11 +218,11 @@ class Replies:
         part = codec_frame.reply_part(call, reply)
         if len(part) > limits.PART_BYTES_MAX:
             self._door.oversize_replies += 1
-            part = codec_frame.reply_part(call, Failed(Reason.BROKEN))
+            part = codec_frame.reply_part(call, PeerFailure(FailureReason.CONNECTION_LOST))
         until_s = self._loop.time() + timeout_s / 2 if timeout_s else inf
         self._replies.append((part, until_s))
         self.size += len(part)
-        if isinstance(reply, RaftStepped) and not reply.strangers:
+        if isinstance(reply, RaftBatchResponse) and not reply.stale_members:
             self._answer_later()
         else:
             self._wake()

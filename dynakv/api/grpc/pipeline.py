@@ -42,17 +42,17 @@ from dynakv.errors import ErrorKind, Failure, UsageError
 from dynakv.interfaces import Inbox
 from dynakv.node.messages import (
     KEEP_EXPIRY,
-    AnswerRoom,
-    ClientReply,
-    Expire,
-    Expired,
-    Found,
-    Get,
-    Put,
-    Refused,
-    Stored,
+    ClientResponse,
+    ErrorResponse,
+    ExpireRequest,
+    ExpireResponse,
+    GetRequest,
+    GetResponse,
+    PutRequest,
+    PutResponse,
+    ResponseBudget,
 )
-from dynakv.node.messages.raft import Execute, Executed
+from dynakv.node.messages.raft import ExecuteRequest, ExecuteResponse
 from dynakv.v1 import kvstore_pb2 as pb
 
 LATER: Final = Failure(
@@ -77,9 +77,9 @@ class Held:
 
     def __init__(self) -> None:
         """Begin with none."""
-        self._results = OverflowResults[Name, Executed]()
+        self._results = OverflowResults[Name, ExecuteResponse]()
 
-    def take(self, message: Execute, but: Sequence[int]) -> list[ClientReply]:
+    def take(self, message: ExecuteRequest, but: Sequence[int]) -> list[ClientResponse]:
         """Return the answers to entries that are asked for again, but for some entries."""
         if not self._results:
             return []
@@ -87,29 +87,31 @@ class Held:
         for entry in but:
             del names[entry]
         found = [(entry, self._results.take(name)) for entry, name in names.items()]
-        return [Executed([i], one.results, one.leader) for i, one in found if one is not None]
+        return [
+            ExecuteResponse([i], one.results, one.leader) for i, one in found if one is not None
+        ]
 
-    def fit(self, steps: Sequence[tuple[object, list[ClientReply]]]) -> None:
+    def fit(self, steps: Sequence[tuple[object, list[ClientResponse]]]) -> None:
         """Cut the answers to the steps of one request to what fits one message."""
         _cut_reads([parts for _, parts in steps])
         left = _ROOM_BYTES - sum(_bytes_beside(part) for _, parts in steps for part in parts)
         for message, parts in steps:
-            if isinstance(message, Execute):
+            if isinstance(message, ExecuteRequest):
                 left = self._cut(_names(message), parts, left)
 
-    def _cut(self, names: list[Name], parts: list[ClientReply], left: int) -> int:
+    def _cut(self, names: list[Name], parts: list[ClientResponse], left: int) -> int:
         """Cut the answer to one step to what is left of the room; return what is left then."""
         late: list[int] = []
         for place, part in enumerate(parts):
-            if not isinstance(part, Executed):
+            if not isinstance(part, ExecuteResponse):
                 continue
-            shown = Executed([], [], part.leader)
+            shown = ExecuteResponse([], [], part.leader)
             for entry, results in zip(part.entries, part.results, strict=True):
                 size = sum(map(returned_value_bytes, results))
                 has_id = bool(names[entry][2])
                 if size and size > left < _ROOM_BYTES and has_id:
                     late.append(entry)
-                    one = Executed([entry], [results], part.leader)
+                    one = ExecuteResponse([entry], [results], part.leader)
                     self._results.put(names[entry], one, size)
                 else:
                     left -= size
@@ -117,27 +119,29 @@ class Held:
                     shown.results.append(results)
             parts[place] = shown
         if late:
-            parts.append(Refused(late, LATER))
+            parts.append(ErrorResponse(late, LATER))
             held, loop = self._results, asyncio.get_running_loop()
             loop.call_later(limits.RAFT_HELD_MS / 1000, held.expire_up_to, held.last_serial)
         return left
 
 
-def _cut_reads(answers: Sequence[list[ClientReply]]) -> None:
+def _cut_reads(answers: Sequence[list[ClientResponse]]) -> None:
     """Refuse reads that would not fit beside what was replaced, if anything was."""
-    replaced = sum(_bytes_beside(p) for parts in answers for p in parts if isinstance(p, Stored))
+    replaced = sum(
+        _bytes_beside(p) for parts in answers for p in parts if isinstance(p, PutResponse)
+    )
     left = _VALUES_BYTES_MAX - replaced
     for parts in answers if replaced else ():
         for place, part in enumerate(parts):
-            if isinstance(part, Found):
+            if isinstance(part, GetResponse):
                 size = _bytes_beside(part)
                 if size > left:
-                    parts[place] = Refused(part.entries, _READ_AGAIN)
+                    parts[place] = ErrorResponse(part.entries, _READ_AGAIN)
                 else:
                     left -= size
 
 
-def _names(message: Execute) -> list[Name]:
+def _names(message: ExecuteRequest) -> list[Name]:
     """Return what its entries are held under; without a request id the client is 0."""
     count = len(message.batches)
     clients, sequences = message.clients or [0] * count, message.sequences or [0] * count
@@ -145,20 +149,20 @@ def _names(message: Execute) -> list[Name]:
     return [(message.keyspace, *name) for name in zip(keys, clients, sequences, strict=True)]
 
 
-def _bytes_beside(part: ClientReply) -> int:
+def _bytes_beside(part: ClientResponse) -> int:
     """Return how many bytes of values a part has that is not cut."""
-    records = part.records if isinstance(part, Found) else ()
-    if isinstance(part, Stored):
+    records = part.records if isinstance(part, GetResponse) else ()
+    if isinstance(part, PutResponse):
         records = part.previous or ()
     return sum(len(record.value or b"") for record in records if record is not None)
 
 
-StepMessage = Put | Get | Expire | Execute
+StepMessage = PutRequest | GetRequest | ExpireRequest | ExecuteRequest
 
 
 def keys_of(message: StepMessage) -> list[bytes]:
     """Return the keys of all entries."""
-    if isinstance(message, Execute):
+    if isinstance(message, ExecuteRequest):
         return [operation.key for batch in message.batches for operation in batch]
     return message.keys
 
@@ -177,11 +181,11 @@ class Seen:
         """Say whether the message's order against those steps can be seen."""
         if not self._written.isdisjoint(keys):
             return True
-        return not isinstance(message, Get) and not self._read.isdisjoint(keys)
+        return not isinstance(message, GetRequest) and not self._read.isdisjoint(keys)
 
     def add(self, message: StepMessage, keys: list[bytes]) -> None:
         """Take note that this step runs as well."""
-        (self._read if isinstance(message, Get) else self._written).update(keys)
+        (self._read if isinstance(message, GetRequest) else self._written).update(keys)
 
 
 class Failed:
@@ -193,10 +197,10 @@ class Failed:
         """Begin with none."""
         self._keys: set[bytes] = set()
 
-    def note(self, message: StepMessage, parts: Iterable[ClientReply]) -> None:
+    def note(self, message: StepMessage, parts: Iterable[ClientResponse]) -> None:
         """Take note of what became of a step. What can never succeed is not asked for again."""
         for part in parts:
-            if isinstance(part, Refused) and not isinstance(
+            if isinstance(part, ErrorResponse) and not isinstance(
                 part.failure.to_exception(), UsageError
             ):
                 self._keys.update(keys_of(only(message, part.entries)))
@@ -204,7 +208,7 @@ class Failed:
     def holds_back(self, message: StepMessage) -> list[int]:
         """Return the entries that must not run; nothing may run before them either."""
         held: list[int] = []
-        if self._keys and isinstance(message, Execute):
+        if self._keys and isinstance(message, ExecuteRequest):
             for entry, batch in enumerate(message.batches):
                 keys = [operation.key for operation in batch]
                 if not self._keys.isdisjoint(keys):
@@ -239,9 +243,9 @@ async def run(
     many keys.
     """
     messages = messages_of(inbox, request)
-    answers: list[list[ClientReply]] = [[] for _ in messages]
+    answers: list[list[ClientResponse]] = [[] for _ in messages]
     running: list[tuple[int, Collector]] = []
-    seen, failed, room = Seen(), Failed(), AnswerRoom()
+    seen, failed, room = Seen(), Failed(), ResponseBudget()
     started = False
 
     async def finish() -> None:
@@ -260,23 +264,25 @@ async def run(
             seen = Seen()
         seen.add(message, keys)
         ready = replace(message, timeout_ms=timeout_ms())
-        if isinstance(ready, Put) and ready.previous:
-            ready = replace(ready, room=room)
+        if isinstance(ready, PutRequest) and ready.previous:
+            ready = replace(ready, budget=room)
         back = failed.holds_back(message)
-        known: list[ClientReply] = [Refused(back, _HELD_BACK)] if back else []
-        if isinstance(message, Execute):
+        known: list[ClientResponse] = [ErrorResponse(back, _HELD_BACK)] if back else []
+        if isinstance(message, ExecuteRequest):
             known += results.take(message, back)
         collector = _submit(inbox, ready, known)
         if collector is None and not started:
             return FULL
         started = True
-        running.append((place, collector or _answered(entries, [Refused([*range(entries)], FULL)])))
+        running.append(
+            (place, collector or _answered(entries, [ErrorResponse([*range(entries)], FULL)]))
+        )
     await finish()
     results.fit(list(zip(messages, answers, strict=True)))
     return [_result_of(message, parts) for message, parts in zip(messages, answers, strict=True)]
 
 
-def _submit(inbox: Inbox, message: StepMessage, known: list[ClientReply]) -> Collector | None:
+def _submit(inbox: Inbox, message: StepMessage, known: list[ClientResponse]) -> Collector | None:
     """Hand a step to the node without what `known` answers.
 
     None where its queue is full and nothing is known: what is, is known only once.
@@ -287,15 +293,15 @@ def _submit(inbox: Inbox, message: StepMessage, known: list[ClientReply]) -> Col
     collector = _answered(entries, known)
     rest = sorted({*range(entries)}.difference(*(part.entries for part in known)))
 
-    def take(part: ClientReply) -> None:
+    def take(part: ClientResponse) -> None:
         collector.take(replace(part, entries=[rest[entry] for entry in part.entries]))
 
     if rest and not inbox.client(only(message, rest), take):
-        collector.take(Refused(rest, FULL))
+        collector.take(ErrorResponse(rest, FULL))
     return collector
 
 
-def _answered(entries: int, known: list[ClientReply]) -> Collector:
+def _answered(entries: int, known: list[ClientResponse]) -> Collector:
     """Return the answer to a step of which these parts are known before the node has it."""
     collector = Collector(entries)
     for part in known:
@@ -304,7 +310,7 @@ def _answered(entries: int, known: list[ClientReply]) -> Collector:
 
 
 def _entries_in(message: StepMessage) -> int:
-    return len(message.batches) if isinstance(message, Execute) else len(message.keys)
+    return len(message.batches) if isinstance(message, ExecuteRequest) else len(message.keys)
 
 
 # --- in --------------------------------------------------------------------------------------
@@ -340,7 +346,7 @@ def messages_of(inbox: Inbox, request: pb.PipelineRequest) -> list[StepMessage]:
 
 def _execute_of(
     inbox: Inbox, name: str, step: pb.ExecuteStep, request: pb.PipelineRequest
-) -> Execute:
+) -> ExecuteRequest:
     if request.level or request.w:
         raise UsageError(f"{name}: a keyspace in Raft mode knows no level and no w; leave them out")
     return convert.execute_of(
@@ -357,12 +363,12 @@ def _message_of(
             return _put_of(f"{name}.put", step.put, request, level)
         case "get":
             age_ms = request.max_age_ms if request.HasField("max_age_ms") else None
-            return Get(keyspace, step.get.keys[:], level, request.r, max_age_ms=age_ms)
+            return GetRequest(keyspace, step.get.keys[:], level, request.r, max_age_ms=age_ms)
         case "delete":
             delete = step.delete
             keys: list[bytes] = delete.keys[:]
             times, writers = _stamps(f"{name}.delete", delete, len(keys))
-            return Put(
+            return PutRequest(
                 keyspace,
                 keys,
                 [None] * len(keys),
@@ -375,14 +381,14 @@ def _message_of(
         case "expire":
             return _expire_of(f"{name}.expire", step.expire, request, level)
         case "persist":
-            return Expire(keyspace, step.persist.keys[:], level=level, w=request.w)
+            return ExpireRequest(keyspace, step.persist.keys[:], level=level, w=request.w)
         case _:
             raise UsageError(f"{name} is of no kind that this node knows; nothing was done")
 
 
 def _put_of(
     name: str, put: pb.PutStep, request: pb.PipelineRequest, level: ConsistencyLevel | None
-) -> Put:
+) -> PutRequest:
     keys: list[bytes] = put.keys[:]
     values: list[bytes | None] = list(put.values)
     if len(values) != len(keys):
@@ -393,7 +399,7 @@ def _put_of(
             raise UsageError(f"{name}.keep_ttl excludes ttls_ms and expires_at_ms")
         expiries_ms = [KEEP_EXPIRY] * len(keys)
     times, writers = _stamps(name, put, len(keys))
-    return Put(
+    return PutRequest(
         request.keyspace or DEFAULT_KEYSPACE,
         keys,
         values,
@@ -409,7 +415,7 @@ def _put_of(
 
 def _expire_of(
     name: str, expire: pb.ExpireStep, request: pb.PipelineRequest, level: ConsistencyLevel | None
-) -> Expire:
+) -> ExpireRequest:
     keys: list[bytes] = expire.keys[:]
     ttls_ms, expiries_ms = _expiries(name, expire, len(keys))
     given = zip(ttls_ms or [0] * len(keys), expiries_ms or [0] * len(keys), strict=True)
@@ -418,7 +424,7 @@ def _expire_of(
             raise UsageError(
                 f"{name} entry {entry} needs a ttl or an expiry above 0; persist removes both"
             )
-    return Expire(
+    return ExpireRequest(
         request.keyspace or DEFAULT_KEYSPACE, keys, ttls_ms, expiries_ms, level, request.w
     )
 
@@ -466,32 +472,34 @@ def _column(name: str, given: Sequence[int], count: int) -> list[int] | None:
 # --- out -------------------------------------------------------------------------------------
 
 
-def _result_of(message: StepMessage, parts: Sequence[ClientReply]) -> pb.StepResult:
+def _result_of(message: StepMessage, parts: Sequence[ClientResponse]) -> pb.StepResult:
     result = pb.StepResult()
     count = _entries_in(message)
     for part in parts:
-        if isinstance(part, Refused):
+        if isinstance(part, ErrorResponse):
             errors = handler.entry_errors(part.entries, part.failure, part.leader)
             if part.failure is LATER:
                 errors.retry = pb.RETRY_SAME_NODE
             result.errors.append(errors)
-        elif isinstance(part, Found | Executed) and part.leader:
+        elif isinstance(part, GetResponse | ExecuteResponse) and part.leader:
             result.leaders.add(entries=part.entries, leader=part.leader)
     match message:
-        case Put():
+        case PutRequest():
             result.stored.SetInParent()
-            stored = [part for part in parts if isinstance(part, Stored)]
+            stored = [part for part in parts if isinstance(part, PutResponse)]
             _fill_stored(result.stored, stored, count, previous=message.previous)
-        case Get():
+        case GetRequest():
             result.found.SetInParent()
-            _fill_found(result.found, [part for part in parts if isinstance(part, Found)], count)
-        case Expire():
+            _fill_found(
+                result.found, [part for part in parts if isinstance(part, GetResponse)], count
+            )
+        case ExpireRequest():
             result.applied.SetInParent()
-            expired = [part for part in parts if isinstance(part, Expired)]
+            expired = [part for part in parts if isinstance(part, ExpireResponse)]
             _fill_applied(result.applied, expired, count)
-        case Execute():
+        case ExecuteRequest():
             result.executed.SetInParent()
-            executed = [part for part in parts if isinstance(part, Executed)]
+            executed = [part for part in parts if isinstance(part, ExecuteResponse)]
             _fill_executed(result.executed, executed, count, previous=message.previous)
         case _:
             assert_never(message)
@@ -499,7 +507,7 @@ def _result_of(message: StepMessage, parts: Sequence[ClientReply]) -> pb.StepRes
 
 
 def _fill_executed(
-    out: pb.ExecutedEntries, parts: Iterable[Executed], count: int, *, previous: bool
+    out: pb.ExecutedEntries, parts: Iterable[ExecuteResponse], count: int, *, previous: bool
 ) -> None:
     results = [pb.BatchResult()] * count
     for part in parts:
@@ -509,7 +517,7 @@ def _fill_executed(
 
 
 def _fill_stored(
-    out: pb.StoredEntries, parts: Iterable[Stored], count: int, *, previous: bool
+    out: pb.StoredEntries, parts: Iterable[PutResponse], count: int, *, previous: bool
 ) -> None:
     times, writers = [0] * count, [0] * count
     before: list[Record | None] = [None] * count
@@ -527,7 +535,7 @@ def _fill_stored(
         out.previous.extend([observed(record) for record in before])
 
 
-def _fill_found(out: pb.FoundEntries, parts: Iterable[Found], count: int) -> None:
+def _fill_found(out: pb.FoundEntries, parts: Iterable[GetResponse], count: int) -> None:
     values, found = [b""] * count, [False] * count
     times, writers, deadlines = [0] * count, [0] * count, [0] * count
     for part in parts:
@@ -549,7 +557,7 @@ def _fill_found(out: pb.FoundEntries, parts: Iterable[Found], count: int) -> Non
         out.expires_at_ms.extend(deadlines)
 
 
-def _fill_applied(out: pb.AppliedEntries, parts: Iterable[Expired], count: int) -> None:
+def _fill_applied(out: pb.AppliedEntries, parts: Iterable[ExpireResponse], count: int) -> None:
     applied = [False] * count
     for part in parts:
         for entry, is_applied in zip(part.entries, part.applied, strict=True):

@@ -107,7 +107,7 @@ class RedisServer:
         inbox: Inbox,
         *,
         value_bytes_max: int = limits.VALUE_BYTES_MAX,
-        clock_bound_ms: int = limits.CLOCK_BOUND_MS,
+        clock_offset_ms_max: int = limits.CLOCK_BOUND_MS,
         wall_ms: Callable[[], int] = lambda: time.time_ns() // 1_000_000,
         random: Random | None = None,
         call_soon: CallSoon | None = None,
@@ -140,7 +140,7 @@ class RedisServer:
         self._layout = inbox.layout()
         self._databases = self._layout.redis_databases()
         self.value_bytes_max = value_bytes_max
-        self.clock_bound_ms = clock_bound_ms
+        self.clock_offset_ms_max = clock_offset_ms_max
         self.wall_ms = wall_ms
         self.random = random or Random()  # noqa: S311  # not used for security
         self.started_ms = wall_ms()
@@ -274,7 +274,7 @@ async def serve(
     address: str,
     *,
     value_bytes_max: int = limits.VALUE_BYTES_MAX,
-    clock_bound_ms: int = limits.CLOCK_BOUND_MS,
+    clock_offset_ms_max: int = limits.CLOCK_BOUND_MS,
 ) -> RedisListener:
     """Start serving Redis clients.
 
@@ -288,7 +288,9 @@ async def serve(
         UsageError: The address cannot be bound.
     """
     host, port = parse_address(address)
-    door = RedisServer(inbox, value_bytes_max=value_bytes_max, clock_bound_ms=clock_bound_ms)
+    door = RedisServer(
+        inbox, value_bytes_max=value_bytes_max, clock_offset_ms_max=clock_offset_ms_max
+    )
     loop = asyncio.get_running_loop()
     try:
         listener = await loop.create_server(door.create_connection, host, port, backlog=1_024)

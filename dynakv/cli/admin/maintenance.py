@@ -78,12 +78,12 @@ async def accept(endpoints: list[str], node: str, keyspace: str, *, yes: bool) -
     status = (await fanout.each(where, look, RECOVER_TIMEOUT_MS))[node]
     if isinstance(status, str):
         return _silent(node, status)
-    if not (status.recovering_groups or status.damaged_rows):
+    if not (status.recovering_groups or status.corrupt_rows):
         terminal.say(
             f"{node} recovers nothing and knows no damaged row: there is nothing to accept"
         )
         return 0
-    for said in statements(node, keyspace, status.recovering_groups, status.damaged_rows):
+    for said in statements(node, keyspace, status.recovering_groups, status.corrupt_rows):
         terminal.say(said)
     if not yes:
         raise UsageError("nothing was done: say --yes to accept that")
@@ -92,8 +92,8 @@ async def accept(endpoints: list[str], node: str, keyspace: str, *, yes: bool) -
         return _silent(node, accepted)
     if status.recovering_groups:
         terminal.say(f"{node}: {accepted.groups:,} shard groups answer with what they hold")
-    if status.damaged_rows:
-        rows = _count(accepted.damaged_rows, "damaged row")
+    if status.corrupt_rows:
+        rows = _count(accepted.corrupt_rows, "damaged row")
         terminal.say(f"{node}: {rows} will be healed within minutes (dynakv-admin status)")
     return 0
 

@@ -1,23 +1,23 @@
 """Requests of one turn that fit together become one operation of the node.
 
-One stamp run, one deadline and one ask per peer serve them all (`node/coordinator/put.py`, `node/coordinator/get.py`); each caller is
-still answered for itself.
+One stamp run, one deadline and one ask per peer serve them all (`node/coordinator/put.py`,
+`node/coordinator/get.py`); each caller is still answered for itself.
 """
 
 from dynakv import limits
 from dynakv.node.coordinator.consistency import Wanted
 from dynakv.node.coordinator.get import GetBatch
 from dynakv.node.coordinator.put import PutBatch, put_bytes
-from dynakv.node.messages import Get, Put
+from dynakv.node.messages import GetRequest, PutRequest
 from dynakv.node.replica.replica import Replica
-from dynakv.node.request.timestamps import Stamper
+from dynakv.node.request.timestamps import TimestampAllocator
 from dynakv.node.state.context import Context
 
 
 class Coalescing:
     """The operations that begin when the turn ends, by what their requests have in common."""
 
-    def __init__(self, ctx: Context, replica: Replica, stamper: Stamper) -> None:
+    def __init__(self, ctx: Context, replica: Replica, stamper: TimestampAllocator) -> None:
         """Begin without any."""
         self._ctx = ctx
         self._replica = replica
@@ -25,14 +25,14 @@ class Coalescing:
         self._puts: dict[object, PutBatch] = {}
         self._gets: dict[object, GetBatch] = {}
 
-    def put(self, call: int, put: Put, wanted: Wanted, deadline_ms: int) -> None:
+    def put(self, call: int, put: PutRequest, wanted: Wanted, deadline_ms: int) -> None:
         """Take a put for the end of the turn."""
         placement = self._ctx.by_name[put.keyspace]
         shape = (
             put.keyspace,
             wanted.written(placement) if placement.uniform else wanted,
             deadline_ms,
-            (put.previous, put.counts),
+            (put.previous, put.existence_only),
             put.ttls_ms is None,
             put.expiries_ms is None,
             put.times is None,
@@ -49,7 +49,7 @@ class Coalescing:
             self._puts[shape] = batch
         batch.add(call, put)
 
-    def get(self, call: int, get: Get, wanted: Wanted, deadline_ms: int) -> None:
+    def get(self, call: int, get: GetRequest, wanted: Wanted, deadline_ms: int) -> None:
         """Take a get for the end of the turn."""
         placement = self._ctx.by_name[get.keyspace]
         kind = wanted.read(placement) if placement.uniform else wanted

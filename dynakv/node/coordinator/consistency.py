@@ -90,7 +90,7 @@ def write(
         ).start()
         return
     seen: list[Record | None] = [None] * len(records) if previous else []
-    for part, entries in placement.parts([record.key for record in records]):
+    for part, entries in placement.split_by_quorums([record.key for record in records]):
         QuorumWrite(
             ctx,
             replica,
@@ -120,7 +120,7 @@ def read(
         QuorumRead(ctx, replica, placement, keys, r, holders, deadline_ms, found, failed).start()
         return
     records: list[Record | None] = [None] * len(keys)
-    for part, entries in placement.parts(keys):
+    for part, entries in placement.split_by_quorums(keys):
         r, holders = wanted.read(part)
         QuorumRead(
             ctx,

@@ -13,50 +13,57 @@ from dynakv import limits
 from dynakv.core.store.operations import CountLive, CountLiveResult
 from dynakv.core.topology.layout import NodeId
 from dynakv.node.coordinator.replica_selection import by_preference
-from dynakv.node.messages import STORE, Answer, CountKeys, Failed, KeysCounted, Reason
-from dynakv.node.messages.repair import CountGroups
+from dynakv.node.messages import (
+    STORE,
+    CountRequest,
+    CountResponse,
+    FailureReason,
+    PeerFailure,
+    SendResponse,
+)
+from dynakv.node.messages.repair import ReplicaCountRequest
 from dynakv.node.replica.replica import Reply, placement_for
 from dynakv.node.state.context import Context
 
 
-def count_groups(ctx: Context, message: CountGroups, reply: Reply) -> None:
+def count_groups(ctx: Context, message: ReplicaCountRequest, reply: Reply) -> None:
     """Reply what this replica counts on its disk."""
     placement = placement_for(ctx, message.keyspace, message.epoch, reply)
     if placement is None:
         return
     keyspace = placement.keyspace_id
-    if not all(placement.holds(group) for group in message.groups):
-        reply(Failed(Reason.WRONG_EPOCH))
+    if not all(placement.replicates(group) for group in message.groups):
+        reply(PeerFailure(FailureReason.WRONG_EPOCH))
     elif any((keyspace, group) in ctx.recovering for group in message.groups):
-        reply(Failed(Reason.RECOVERING))
+        reply(PeerFailure(FailureReason.RECOVERING))
     else:
 
         def counted(answer: object) -> None:
             assert isinstance(answer, CountLiveResult)
-            ctx.counting.end()
+            ctx.count_queue.finish()
             whole = len(answer.counts) == len(message.groups)
-            reply(answer if whole else Failed(Reason.OVERLOADED))
+            reply(answer if whole else PeerFailure(FailureReason.OVERLOADED))
 
         count = CountLive(keyspace, message.groups, message.now_ms)
-        if not ctx.counting.take(lambda: ctx.ask(STORE, count, 0, counted)):
-            reply(Failed(Reason.OVERLOADED))
+        if not ctx.count_queue.submit(lambda: ctx.send_request(STORE, count, 0, counted)):
+            reply(PeerFailure(FailureReason.OVERLOADED))
 
 
 class QuorumCount:
     """Serves one CountKeys."""
 
-    def __init__(self, ctx: Context, call: int, message: CountKeys, deadline_ms: int) -> None:
+    def __init__(self, ctx: Context, call: int, message: CountRequest, deadline_ms: int) -> None:
         """Prepare the message that came under `call`."""
         self._ctx = ctx
         self._call = call
         self._placement = ctx.by_name[message.keyspace]
         self._deadline_ms = deadline_ms
         groups = len(self._placement.replicas)
-        end = min(message.first + limits.COUNT_GROUPS_MAX, groups)
+        end = min(message.first_group + limits.COUNT_GROUPS_MAX, groups)
         self._next = end if end < groups else None
         # What replicas counted, by group: records and sum.
         self._counted: dict[int, list[tuple[int, int]]] = {
-            group: [] for group in range(message.first, end)
+            group: [] for group in range(message.first_group, end)
         }
         self._asked: dict[int, list[NodeId]] = {group: [] for group in self._counted}
         self._missing = 0  # replies
@@ -76,16 +83,16 @@ class QuorumCount:
         if not asked or not ctx.guard.in_sync:
             self._finish()
             return
-        ctx.at(self._deadline_ms, self._finish)
-        ctx.at(ctx.now.mono_ms + limits.COUNT_MS, self._hedge)
-        self._now_ms = ctx.believed_ms()
+        ctx.call_at(self._deadline_ms, self._finish)
+        ctx.call_at(ctx.now.mono_ms + limits.COUNT_MS, self._hedge)
+        self._now_ms = ctx.wall_now_ms()
         # The own one last: the others are further away.
         for replica in sorted(asked, key=lambda replica: replica == ctx.node_id):
             self._ask(replica, asked[replica])
 
     def _ask(self, replica: NodeId, groups: list[int]) -> None:
         ctx, placement = self._ctx, self._placement
-        message = CountGroups(placement.keyspace_id, placement.epoch, groups, self._now_ms)
+        message = ReplicaCountRequest(placement.keyspace_id, placement.epoch, groups, self._now_ms)
         for group in groups:
             self._asked[group].append(replica)
         then = partial(self._take, groups)
@@ -93,7 +100,7 @@ class QuorumCount:
             count_groups(ctx, message, then)
         else:
             # Counting takes its time, which says nothing of how fast the peer is.
-            call = ctx.ask(replica, message, self._deadline_ms, then, paced=False)
+            call = ctx.send_request(replica, message, self._deadline_ms, then, timed=False)
             self._calls.append(call)
 
     def _take(self, groups: list[int], reply: object) -> None:
@@ -135,7 +142,7 @@ class QuorumCount:
             return
         self._over = True
         for call in self._calls:
-            self._ctx.forget(call)
+            self._ctx.cancel_request(call)
         keys = 0
         unlike: list[int] = []
         for group, shown in self._counted.items():
@@ -143,4 +150,6 @@ class QuorumCount:
                 keys += shown[0][0]
             else:
                 unlike.append(group)
-        self._ctx.effects.append(Answer(self._call, KeysCounted([0], keys, unlike, self._next)))
+        self._ctx.effects.append(
+            SendResponse(self._call, CountResponse([0], keys, unlike, self._next))
+        )

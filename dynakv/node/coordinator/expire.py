@@ -10,10 +10,10 @@ from dynakv.core.record import Record, is_live, make_expiry_record, make_record
 from dynakv.core.topology.layout import ConsistencyLevel
 from dynakv.errors import ErrorKind, Failure
 from dynakv.node.coordinator.consistency import Wanted, of_a_write, read, write
-from dynakv.node.messages import Expire, Expired
+from dynakv.node.messages import ExpireRequest, ExpireResponse
 from dynakv.node.replica.replica import Replica
-from dynakv.node.request.callers import Callers
-from dynakv.node.request.timestamps import Stamper
+from dynakv.node.request.callers import ResponseRouter
+from dynakv.node.request.timestamps import TimestampAllocator
 from dynakv.node.state.context import Context
 
 
@@ -24,9 +24,9 @@ class ExpireBatch:
         self,
         ctx: Context,
         replica: Replica,
-        stamper: Stamper,
+        stamper: TimestampAllocator,
         call: int,
-        expire: Expire,
+        expire: ExpireRequest,
         wanted: Wanted,
         deadline_ms: int,
     ) -> None:
@@ -38,21 +38,21 @@ class ExpireBatch:
         self._placement = ctx.by_name[expire.keyspace]
         self._wanted = wanted
         self._deadline_ms = deadline_ms
-        self._callers = Callers(ctx)
+        self._callers = ResponseRouter(ctx)
         self._callers.add(call, len(expire.keys))
         self._first_time = 0
 
     def start(self) -> None:
         """Stamp, then read."""
-        refusal = self._stamper.refusal()
+        refusal = self._stamper.check_clock()
         if refusal is not None:
-            self._callers.refuse_all(refusal.kind, refusal.reason)
+            self._callers.fail_all(refusal.kind, refusal.reason)
         else:
-            self._stamper.take(
+            self._stamper.allocate(
                 len(self._expire.keys),
                 self._deadline_ms,
                 self._stamped,
-                self._callers.refuse_all,
+                self._callers.fail_all,
             )
 
     def _stamped(self, first: int) -> None:
@@ -65,12 +65,12 @@ class ExpireBatch:
             Wanted(ConsistencyLevel.QUORUM),
             self._deadline_ms,
             self._found,
-            of_a_write(self._callers.refuse),
+            of_a_write(self._callers.fail),
         )
 
     def _found(self, entries: list[int], records: list[Record | None]) -> None:
         """Write the expiry of the live ones among the entries read."""
-        now_ms = self._ctx.believed_ms()
+        now_ms = self._ctx.wall_now_ms()
         written_entries: list[int] = []
         changes: list[Record] = []
         overtaken: list[int] = []
@@ -83,13 +83,13 @@ class ExpireBatch:
             if not _newer(change, record):
                 # So that the retry stands above it.
                 newest = max(record.value_time, record.expiry_time)
-                self._ctx.clock.observe(newest, self._ctx.believed_ms())
+                self._ctx.clock.observe(newest, self._ctx.wall_now_ms())
                 overtaken.append(i)
                 continue
             written_entries.append(i)
             changes.append(change)
         if overtaken:
-            self._callers.refuse(
+            self._callers.fail(
                 overtaken,
                 Failure(
                     ErrorKind.UNAVAILABLE,
@@ -108,7 +108,7 @@ class ExpireBatch:
             self._answer([written_entries[p] for p in positions], applied=True)
 
         def failed(positions: list[int], failure: Failure) -> None:
-            self._callers.refuse([written_entries[p] for p in positions], failure)
+            self._callers.fail([written_entries[p] for p in positions], failure)
 
         write(
             self._ctx,
@@ -132,7 +132,7 @@ class ExpireBatch:
         return make_expiry_record(key, expiry_ms, time, writer)
 
     def _answer(self, entries: list[int], *, applied: bool) -> None:
-        self._callers.answer(entries, lambda own, _: Expired(own, [applied] * len(own)))
+        self._callers.respond(entries, lambda own, _: ExpireResponse(own, [applied] * len(own)))
 
 
 def _newer(change: Record, record: Record) -> bool:

@@ -3,10 +3,10 @@
 from dynakv.core.record import Record, is_expired
 from dynakv.errors import ErrorKind
 from dynakv.node.coordinator.consistency import Wanted, read
-from dynakv.node.messages import Found, Get
+from dynakv.node.messages import GetRequest, GetResponse
 from dynakv.node.replica.replica import Replica
-from dynakv.node.request.callers import Callers
-from dynakv.node.request.timestamps import doubt
+from dynakv.node.request.callers import ResponseRouter
+from dynakv.node.request.timestamps import describe_clock_problem
 from dynakv.node.state.context import Context
 
 
@@ -27,7 +27,7 @@ class GetBatch:
         self,
         ctx: Context,
         replica: Replica,
-        first: Get,
+        first: GetRequest,
         wanted: Wanted,
         deadline_ms: int,
     ) -> None:
@@ -37,7 +37,7 @@ class GetBatch:
         self._placement = ctx.by_name[first.keyspace]
         self._wanted = wanted
         self._deadline_ms = deadline_ms
-        self._callers = Callers(ctx)
+        self._callers = ResponseRouter(ctx)
         self._keys: list[bytes] = []
 
     @property
@@ -45,7 +45,7 @@ class GetBatch:
         """How many entries the batch has."""
         return len(self._keys)
 
-    def add(self, call: int, get: Get) -> None:
+    def add(self, call: int, get: GetRequest) -> None:
         """Append a message's entries."""
         self._callers.add(call, len(get.keys))
         self._keys += get.keys
@@ -53,10 +53,10 @@ class GetBatch:
     def start(self) -> None:
         """Read the entries."""
         if not self._ctx.guard.in_sync:
-            self._ctx.counters.clock_refusals += 1
-            self._callers.refuse_all(ErrorKind.UNAVAILABLE, doubt(self._ctx))
+            self._ctx.metrics.clock_refusals += 1
+            self._callers.fail_all(ErrorKind.UNAVAILABLE, describe_clock_problem(self._ctx))
             return
-        self._ctx.counters.gets += len(self._keys)
+        self._ctx.metrics.gets += len(self._keys)
         read(
             self._ctx,
             self._replica,
@@ -65,20 +65,20 @@ class GetBatch:
             self._wanted,
             self._deadline_ms,
             self._found,
-            self._callers.refuse,
+            self._callers.fail,
         )
 
     def _found(self, entries: list[int], records: list[Record | None]) -> None:
-        now_ms = self._ctx.believed_ms()
+        now_ms = self._ctx.wall_now_ms()
 
-        def part(own: list[int], mine: list[int]) -> Found:
+        def part(own: list[int], mine: list[int]) -> GetResponse:
             seen = [records[i] for i in mine]
-            return Found(
+            return GetResponse(
                 own,
                 [r if r is None or not r.expiry_ms else _seen(r, now_ms) for r in seen],
             )
 
-        self._callers.answer(entries, part)
+        self._callers.respond(entries, part)
 
 
 def _seen(record: Record, now_ms: int) -> Record:

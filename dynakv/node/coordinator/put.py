@@ -14,10 +14,10 @@ from dynakv.core.hlc import wall_ms_of
 from dynakv.core.record import Record, is_live, make_record, make_value_record, merge
 from dynakv.errors import ErrorKind, Failure
 from dynakv.node.coordinator.consistency import Wanted, of_a_write, read, write
-from dynakv.node.messages import KEEP_EXPIRY, AnswerRoom, Put, Stored
+from dynakv.node.messages import KEEP_EXPIRY, PutRequest, PutResponse, ResponseBudget
 from dynakv.node.replica.replica import Replica
-from dynakv.node.request.callers import Callers
-from dynakv.node.request.timestamps import Stamper
+from dynakv.node.request.callers import ResponseRouter
+from dynakv.node.request.timestamps import TimestampAllocator
 from dynakv.node.state.context import Context
 
 
@@ -48,8 +48,8 @@ class PutBatch:
         self,
         ctx: Context,
         replica: Replica,
-        stamper: Stamper,
-        first: Put,
+        stamper: TimestampAllocator,
+        first: PutRequest,
         wanted: Wanted,
         deadline_ms: int,
     ) -> None:
@@ -61,15 +61,15 @@ class PutBatch:
         self._wanted = wanted
         self._deadline_ms = deadline_ms
         self._previous = first.previous
-        self._counts = first.counts
-        self._callers = Callers(ctx)
+        self._counts = first.existence_only
+        self._callers = ResponseRouter(ctx)
         self._keys: list[bytes] = []
         self._values: list[bytes | None] = []
         self._ttls_ms: list[int] | None = None if first.ttls_ms is None else []
         self._expiries_ms: list[int] | None = None if first.expiries_ms is None else []
         self._times: list[int] | None = None if first.times is None else []
         self._writers: list[int] | None = None if first.times is None else []
-        self._rooms: list[AnswerRoom] = []  # by caller, for former values in his answer
+        self._rooms: list[ResponseBudget] = []  # by caller, for former values in his answer
         self.value_bytes = 0
 
     @property
@@ -77,11 +77,11 @@ class PutBatch:
         """How many entries the batch has."""
         return len(self._keys)
 
-    def add(self, call: int, put: Put) -> None:
+    def add(self, call: int, put: PutRequest) -> None:
         """Append a message's entries; it has the same columns as the first."""
         self._callers.add(call, len(put.keys))
         if self._previous:
-            self._rooms.append(put.room or AnswerRoom())
+            self._rooms.append(put.budget or ResponseBudget())
         self._keys += put.keys
         self._values += put.values
         self.value_bytes += put_bytes(put)
@@ -95,21 +95,21 @@ class PutBatch:
 
     def start(self) -> None:
         """Stamp the entries, now or when the clock allows it, and write them."""
-        refusal = self._stamper.refusal()
+        refusal = self._stamper.check_clock()
         if refusal is not None:
-            self._callers.refuse_all(refusal.kind, refusal.reason)
+            self._callers.fail_all(refusal.kind, refusal.reason)
             return
-        self._ctx.counters.puts += len(self._keys)
+        self._ctx.metrics.puts += len(self._keys)
         if self._times is not None:
             # The clock follows what clients stamp, so that later writes stand above theirs.
-            self._ctx.clock.observe(max(self._times), self._ctx.believed_ms())
+            self._ctx.clock.observe(max(self._times), self._ctx.wall_now_ms())
         if self._previous and not self._counts:
             where, how = (self._ctx, self._replica, self._placement), self._wanted
-            found, refuse = self._found, of_a_write(self._callers.refuse)
+            found, refuse = self._found, of_a_write(self._callers.fail)
             read(*where, self._keys, how, self._deadline_ms, found, refuse)
         elif self._times is None:
-            self._stamper.take(
-                len(self._keys), self._deadline_ms, self._stamped, self._callers.refuse_all
+            self._stamper.allocate(
+                len(self._keys), self._deadline_ms, self._stamped, self._callers.fail_all
             )
         else:
             self._write()
@@ -128,7 +128,7 @@ class PutBatch:
             self._wanted,
             self._deadline_ms,
             partial(self._stored, records),
-            self._callers.refuse,
+            self._callers.fail,
             previous=self._previous,
         )
 
@@ -145,9 +145,9 @@ class PutBatch:
             self._replace(before, range(first, first + len(entries)))
 
         def refused(kind: ErrorKind, reason: str) -> None:
-            self._callers.refuse(entries, Failure(kind, reason))
+            self._callers.fail(entries, Failure(kind, reason))
 
-        self._stamper.take(len(entries), self._deadline_ms, stamped, refused)
+        self._stamper.allocate(len(entries), self._deadline_ms, stamped, refused)
 
     def _replace(self, before: dict[int, Record | None], times: Sequence[int]) -> None:
         """Write entries under these times, if the answer has room for what was there before."""
@@ -157,14 +157,14 @@ class PutBatch:
         for i, time in zip(before, times, strict=True):
             record = self._record(i, time)
             old = before[i] = there.get(record.key, before[i])
-            room = self._rooms[self._callers.place(i)]
-            if old is not None and not room.take(len(old.value or b"")):
+            room = self._rooms[self._callers.call_index(i)]
+            if old is not None and not room.reserve(len(old.value or b"")):
                 refused.append(i)
                 continue
             there[record.key] = record if old is None else merge(old, record)
             records[i] = record
         if refused:
-            self._callers.refuse(refused, _NO_ROOM)
+            self._callers.fail(refused, _NO_ROOM)
         entries = list(records)
         write(
             self._ctx,
@@ -174,7 +174,7 @@ class PutBatch:
             self._wanted,
             self._deadline_ms,
             lambda places, _: self._stored(records, [entries[p] for p in places], before),
-            lambda places, why: self._callers.refuse([entries[p] for p in places], why),
+            lambda places, why: self._callers.fail([entries[p] for p in places], why),
         )
 
     def _record(self, i: int, time: int) -> Record:
@@ -208,20 +208,20 @@ class PutBatch:
         entries: list[int],
         seen: list[Record | None] | dict[int, Record | None],
     ) -> None:
-        now_ms = self._ctx.believed_ms()
+        now_ms = self._ctx.wall_now_ms()
 
-        def part(own: list[int], mine: list[int]) -> Stored:
+        def part(own: list[int], mine: list[int]) -> PutResponse:
             previous = None
             if self._previous:
                 previous = [seen[i] if is_live(seen[i], now_ms) else None for i in mine]
-            return Stored(
+            return PutResponse(
                 own,
                 [records[i].value_time for i in mine],
                 [records[i].value_writer for i in mine],
                 previous,
             )
 
-        self._callers.answer(entries, part)
+        self._callers.respond(entries, part)
 
 
 _NO_ROOM: Final = Failure(
@@ -231,7 +231,7 @@ _NO_ROOM: Final = Failure(
 )
 
 
-def put_bytes(put: Put) -> int:
+def put_bytes(put: PutRequest) -> int:
     """Return the bytes of a put's values. O(entries)."""
     return sum(map(len, filter(None, put.values)))
 

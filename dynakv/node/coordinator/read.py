@@ -26,28 +26,34 @@ from dynakv.core.topology.layout import NodeId
 from dynakv.errors import ErrorKind, Failure
 from dynakv.node.coordinator.read_repair import Findings, WriteBack
 from dynakv.node.coordinator.replica_selection import by_preference, patient_until_ms
-from dynakv.node.messages import Failed, Load, Loaded, Outcome, Reason
+from dynakv.node.messages import (
+    FailureReason,
+    KeyStatus,
+    PeerFailure,
+    ReplicaReadRequest,
+    ReplicaReadResponse,
+)
 from dynakv.node.replica.replica import Replica
-from dynakv.node.request.callers import nobody
+from dynakv.node.request.callers import expect_no_entries
 from dynakv.node.state.context import Context
-from dynakv.node.state.corrupt_rows import told
+from dynakv.node.state.corrupt_rows import format_corruption_hint
 from dynakv.node.state.placement import Placement
 
 
 def recognised(
-    entries: list[int], reply: Loaded, findings: Findings
-) -> tuple[Loaded, list[int], list[int]]:
+    entries: list[int], reply: ReplicaReadResponse, findings: Findings
+) -> tuple[ReplicaReadResponse, list[int], list[int]]:
     """Return the reply with records for its digests, as far as what was found says them.
 
     Also the places of digests that came before any record of their key, and of those whose record
     has to be fetched; in the reply both keep the outcome DIGEST.
     """
-    assert reply.outcomes is not None
-    outcomes, records, floors = list(reply.outcomes), list(reply.records), reply.floors
+    assert reply.statuses is not None
+    outcomes, records, floors = list(reply.statuses), list(reply.records), reply.watermarks
     early: list[int] = []
     unknown: list[int] = []
     for place, i in enumerate(entries):
-        if outcomes[place] is not Outcome.DIGEST:
+        if outcomes[place] is not KeyStatus.DIGEST:
             continue
         if not findings.answers[i]:
             early.append(place)
@@ -57,20 +63,22 @@ def recognised(
         if digest is None or known is None:
             unknown.append(place)
         elif digest == make_digest(known):
-            records[place], outcomes[place] = known, Outcome.OK
+            records[place], outcomes[place] = known, KeyStatus.OK
         elif same_floor and _older(digest, known):
-            outcomes[place] = Outcome.OK
+            outcomes[place] = KeyStatus.OK
         else:
             unknown.append(place)
-    return Loaded(outcomes, records, floors), early, unknown
+    return ReplicaReadResponse(outcomes, records, floors), early, unknown
 
 
-def part(entries: list[int], reply: Loaded, places: list[int]) -> tuple[list[int], Loaded]:
+def part(
+    entries: list[int], reply: ReplicaReadResponse, places: list[int]
+) -> tuple[list[int], ReplicaReadResponse]:
     """Return some of the entries, and the reply as if only they had been asked for."""
-    outcomes, floors = reply.outcomes, reply.floors
+    outcomes, floors = reply.statuses, reply.watermarks
     kept = None if outcomes is None else [outcomes[place] for place in places]
-    some = Loaded(
-        None if kept is None or kept.count(Outcome.OK) == len(kept) else kept,
+    some = ReplicaReadResponse(
+        None if kept is None or kept.count(KeyStatus.OK) == len(kept) else kept,
         [reply.records[place] for place in places],
         None if floors is None else [floors[place] for place in places],
     )
@@ -136,7 +144,7 @@ class QuorumRead:
         self._mixed: set[int] = set()  # entries whose answers differ
         self._spare: dict[NodeId, list[int]] = {}  # replica -> entries it was not asked about yet
         # Digests that came before any record of their key: replica, entries, reply.
-        self._early: list[tuple[NodeId, list[int], Loaded]] = []
+        self._early: list[tuple[NodeId, list[int], ReplicaReadResponse]] = []
         self._calls: list[int] = []
         self._out = 0  # loads not answered yet
         self._over = False  # past the deadline
@@ -147,7 +155,7 @@ class QuorumRead:
         needed, own = self._needed, ctx.node_id
         asked: dict[NodeId, list[int]] = {}
         firsts: set[NodeId] = set()  # of whose values at least one is needed
-        sets = self._placement.split(self._findings.keys)
+        sets = self._placement.split_by_replicas(self._findings.keys)
         for replicas, entries in sets.items():
             ordered = by_preference(ctx, replicas)
             firsts.add(ordered[0])
@@ -157,10 +165,10 @@ class QuorumRead:
                     chosen[replica] = chosen[replica] + entries
                 else:
                     chosen[replica] = entries
-        ctx.at(self._deadline_ms, self._expire)
+        ctx.call_at(self._deadline_ms, self._expire)
         if self._spare:
-            ctx.pace.read(len(self._findings.keys))
-            ctx.at(ctx.now.mono_ms + ctx.pace.hedge_after_ms(), self._hedge)
+            ctx.latency.earn_hedge_budget(len(self._findings.keys))
+            ctx.call_at(ctx.now.mono_ms + ctx.latency.hedge_after_ms(), self._hedge)
         if len(sets) > 1:
             asked = {replica: sorted(entries) for replica, entries in asked.items()}
         for replica, entries in asked.items():
@@ -173,25 +181,25 @@ class QuorumRead:
         ctx, keys = self._ctx, self._findings.keys
         if len(entries) < len(keys):
             keys = [keys[i] for i in entries]
-        load = Load(self._placement.keyspace_id, self._placement.epoch, keys, digests)
+        load = ReplicaReadRequest(self._placement.keyspace_id, self._placement.epoch, keys, digests)
         then = partial(self._loaded, replica, entries, ctx.now.mono_ms)
         self._out += 1
         if replica == ctx.node_id:
             self._replica.load(load, then, self._deadline_ms, own=True)
         else:
-            self._calls.append(ctx.ask(replica, load, self._deadline_ms, then))
+            self._calls.append(ctx.send_request(replica, load, self._deadline_ms, then))
 
     def _loaded(self, replica: NodeId, entries: list[int], asked_ms: int, reply: object) -> None:
         if replica != self._ctx.node_id:
-            self._ctx.pace.loaded(self._ctx.now.mono_ms - asked_ms)
+            self._ctx.latency.record_read_latency(self._ctx.now.mono_ms - asked_ms)
         if self._over:
             return
-        if isinstance(reply, Failed):
-            if reply.reason is Reason.RECOVERING:
+        if isinstance(reply, PeerFailure):
+            if reply.reason is FailureReason.RECOVERING:
                 self._recovering.add(replica)
             self._count_lost(entries)
         else:
-            assert isinstance(reply, Loaded)
+            assert isinstance(reply, ReplicaReadResponse)
             self._take_all(replica, entries, reply)
         if self._early:
             early, self._early = self._early, []
@@ -206,21 +214,23 @@ class QuorumRead:
         if not (self._out or self._writes.out or self._open):
             self._release()
 
-    def _take_all(self, replica: NodeId, entries: list[int], reply: Loaded) -> None:
-        records, floors, outcomes = reply.records, reply.floors, reply.outcomes
+    def _take_all(self, replica: NodeId, entries: list[int], reply: ReplicaReadResponse) -> None:
+        records, floors, outcomes = reply.records, reply.watermarks, reply.statuses
         if outcomes is None:
             self._merge(replica, entries, records, floors)
             return
-        if Outcome.DIGEST in outcomes:
+        if KeyStatus.DIGEST in outcomes:
             self._take_digests(replica, entries, reply)
             return
-        good = [place for place, outcome in enumerate(outcomes) if outcome is Outcome.OK]
+        good = [place for place, outcome in enumerate(outcomes) if outcome is KeyStatus.OK]
         answered, some = part(entries, reply, good)
-        self._merge(replica, answered, some.records, some.floors)
+        self._merge(replica, answered, some.records, some.watermarks)
         pairs = zip(entries, outcomes, strict=True)
-        self._sort_out(replica, [(i, o) for i, o in pairs if o is not Outcome.OK])
+        self._sort_out(replica, [(i, o) for i, o in pairs if o is not KeyStatus.OK])
 
-    def _take_digests(self, replica: NodeId, entries: list[int], reply: Loaded) -> None:
+    def _take_digests(
+        self, replica: NodeId, entries: list[int], reply: ReplicaReadResponse
+    ) -> None:
         """Take what digests stand for where that is known; else wait for a record, or fetch it.
 
         Where a replica was lost it may be the one that should have given the record.
@@ -232,7 +242,7 @@ class QuorumRead:
             self._early.append((replica, *part(entries, reply, early)))
         if unknown:
             self._load(replica, [entries[place] for place in unknown])
-        later = [place for place, o in enumerate(reply.outcomes or ()) if o is Outcome.LATER]
+        later = [place for place, o in enumerate(reply.statuses or ()) if o is KeyStatus.RETRY]
         wanted = [entries[place] for place in later if self._of_use(entries[place])]
         if wanted:
             self._load(replica, wanted, digests=True)
@@ -241,17 +251,17 @@ class QuorumRead:
         if others:
             self._take_all(replica, *part(entries, reply, others))
 
-    def _sort_out(self, replica: NodeId, outcomes: list[tuple[int, Outcome]]) -> None:
+    def _sort_out(self, replica: NodeId, outcomes: list[tuple[int, KeyStatus]]) -> None:
         """Deal with entries that came without an answer."""
-        later = [i for i, outcome in outcomes if outcome is Outcome.LATER]
+        later = [i for i, outcome in outcomes if outcome is KeyStatus.RETRY]
         wanted = [i for i in later if self._of_use(i)]
         if wanted:
             self._load(replica, wanted)
         for i, outcome in outcomes:
             self._writes.note_damage(replica, i, outcome)
-            if outcome is Outcome.RECOVERING:
+            if outcome is KeyStatus.RECOVERING:
                 self._recovering.add(replica)
-        self._count_lost([i for i, outcome in outcomes if outcome is not Outcome.LATER])
+        self._count_lost([i for i, outcome in outcomes if outcome is not KeyStatus.RETRY])
 
     def _of_use(self, i: int) -> bool:
         """Say whether a further answer is of use: to the caller, or to heal a damaged row."""
@@ -364,7 +374,7 @@ class QuorumRead:
     def _hear(self, i: int, floor: int) -> None:
         """Let the own replica adopt a higher floor that another stands under."""
         group = self._placement.groups_of([self._findings.keys[i]])[0]
-        self._ctx.cuts.hear(self._placement.keyspace_id, group, floor)
+        self._ctx.gc_watermarks.observe_peer_watermark(self._placement.keyspace_id, group, floor)
 
     def _settle(self, entries: list[int]) -> None:
         settled = self._findings.settled
@@ -402,18 +412,18 @@ class QuorumRead:
         """Ask the remaining replicas too, or look again later whether that may be."""
         if not self._open or self._over:
             return
-        ctx, pace, now_ms = self._ctx, self._ctx.pace, self._ctx.now.mono_ms
+        ctx, pace, now_ms = self._ctx, self._ctx.latency, self._ctx.now.mono_ms
         # What may be hedged grows by other reads, and these may wait for this one.
         impatient = now_ms >= self._patient_until_ms
-        if pace.may_hedge(self._open) or (impatient and pace.may_insist(now_ms)):
-            ctx.counters.hedged_reads += 1
+        if pace.try_hedge(self._open) or (impatient and pace.try_forced_hedge(now_ms)):
+            ctx.metrics.hedged_reads += 1
             self._ask_spare()
         else:
-            ctx.at(now_ms + ctx.config.hedge_ms, self._hedge)
+            ctx.call_at(now_ms + ctx.config.hedge_delay_ms, self._hedge)
 
     def _expire(self) -> None:
         for call in self._calls:
-            self._ctx.forget(call)
+            self._ctx.cancel_request(call)
         self._writes.forget()
         self._over = True
         if self._open:
@@ -426,11 +436,11 @@ class QuorumRead:
 
     def _release(self) -> None:
         """Let go of values and callers: a late disk or the timer of a hedge may keep this."""
-        self._ctx.cancel(self._deadline_ms, self._expire)
+        self._ctx.cancel_timer(self._deadline_ms, self._expire)
         self._over = True
         self._findings.release()
         self._writes.release()
-        self._found = self._failed = nobody
+        self._found = self._failed = expect_no_entries
 
     def _fail(self, entries: list[int], why: str, kind: ErrorKind = ErrorKind.UNAVAILABLE) -> None:
         for i in entries:
@@ -438,7 +448,8 @@ class QuorumRead:
         self._open -= len(entries)
         reason = (
             f"{why}: {self._needed} of {self._placement.quorums.n} are needed"
-            f" (keyspace {self._placement.name}){told(self._writes.damaged_on(entries))}"
+            " (keyspace "
+            f"{self._placement.name}){format_corruption_hint(self._writes.damaged_on(entries))}"
         )
         if self._recovering:
             names = ", ".join(sorted(self._recovering))

@@ -13,7 +13,7 @@ from functools import partial
 from dynakv.core.gc_watermark import replica_covers
 from dynakv.core.record import Record, make_value_record
 from dynakv.core.topology.layout import NodeId
-from dynakv.node.messages import Failed, Outcome, Save, Saved
+from dynakv.node.messages import KeyStatus, PeerFailure, ReplicaWriteRequest, ReplicaWriteResponse
 from dynakv.node.replica.apply import fitting
 from dynakv.node.replica.replica import Replica
 from dynakv.node.state.context import Context
@@ -112,11 +112,11 @@ class WriteBack:
             floors = None if floors is None else [floors[p] for p in good]
         self._seen.append((replica, entries, records, floors))
 
-    def note_damage(self, replica: NodeId, i: int, outcome: Outcome) -> None:
+    def note_damage(self, replica: NodeId, i: int, outcome: KeyStatus) -> None:
         """Remember whose row is damaged, and whether it may be overwritten."""
-        if outcome in {Outcome.DAMAGED, Outcome.HEALABLE}:
+        if outcome in {KeyStatus.CORRUPT, KeyStatus.CORRUPT_REPAIRABLE}:
             self._damaged.setdefault(i, []).append(replica)
-        if outcome is Outcome.HEALABLE:
+        if outcome is KeyStatus.CORRUPT_REPAIRABLE:
             self._healable.setdefault(i, []).append(replica)
 
     def damaged(self, i: int) -> bool:
@@ -150,8 +150,8 @@ class WriteBack:
             else:
                 self._held[i] = set(holding)
                 self._storing[i] = len(targets)
-        ctx.counters.read_repairs += len(entries)
-        ctx.counters.write_backs += len(entries) - len(enough)
+        ctx.metrics.read_repairs += len(entries)
+        ctx.metrics.blocking_read_repairs += len(entries) - len(enough)
         if enough:
             self._settle(enough)
         for replica in sorted(stale):
@@ -180,7 +180,7 @@ class WriteBack:
     def forget(self) -> None:
         """Ignore the replies to the saves that are still out: the deadline has come."""
         for call in self._calls:
-            self._ctx.forget(call)
+            self._ctx.cancel_request(call)
 
     def release(self) -> None:
         """Let go of values, and of the read."""
@@ -205,19 +205,21 @@ class WriteBack:
         count = fitting(len(record.value or b"") for record in records)
         floors = [self._findings.tops[i] for i in entries[:count]]
         keyspace, epoch = self._placement.keyspace_id, self._placement.epoch
-        save = Save(keyspace, epoch, records[:count], heals=heals, floors=floors)
+        save = ReplicaWriteRequest(
+            keyspace, epoch, records[:count], repairs_corruption=heals, watermarks=floors
+        )
         then = partial(self._saved, replica, entries, records[count:])
         self.out += 1
         if replica == ctx.node_id:
             self._replica.save(save, then, own=False)
         else:
-            self._calls.append(ctx.ask(replica, save, self._deadline_ms, then))
+            self._calls.append(ctx.send_request(replica, save, self._deadline_ms, then))
 
     def _saved(
         self, replica: NodeId, entries: list[int], rest: list[Record], reply: object
     ) -> None:
         count = len(entries) - len(rest)
-        if rest and not isinstance(reply, Failed):
+        if rest and not isinstance(reply, PeerFailure):
             self._save(replica, entries[count:], rest, heals=False)
             entries = entries[:count]
         self._count_saved(replica, entries, reply)
@@ -226,17 +228,17 @@ class WriteBack:
 
     def _count_saved(self, replica: NodeId, entries: list[int], reply: object) -> None:
         """Count a write-back; settle the entries that enough replicas hold now."""
-        outcomes = reply.outcomes if isinstance(reply, Saved) else None
-        failed = isinstance(reply, Failed)
+        outcomes = reply.statuses if isinstance(reply, ReplicaWriteResponse) else None
+        failed = isinstance(reply, PeerFailure)
         done, hopeless = [], []
         for position, i in enumerate(entries):
             if self._findings.settled[i] or i not in self._held:
                 continue
             self._storing[i] -= 1
-            outcome = Outcome.OK if outcomes is None else outcomes[position]
-            if not failed and outcome is Outcome.OK:
+            outcome = KeyStatus.OK if outcomes is None else outcomes[position]
+            if not failed and outcome is KeyStatus.OK:
                 self._held[i].add(replica)  # once, whether by a write-back, a heal or both
-            elif outcome is Outcome.FENCED:
+            elif outcome is KeyStatus.GC_FENCED:
                 # Old, and read under another floor: only a comparison can bring it there.
                 self._want_repair(i, replica)
             if len(self._held[i]) >= self._holders:
@@ -252,12 +254,12 @@ class WriteBack:
         """Have the group compared: here with that replica, or where this is none with any."""
         group = self._placement.groups_of([self._findings.keys[i]])[0]
         keyspace, own = self._placement.keyspace_id, self._ctx.node_id
-        if self._placement.held[group] and replica != own:
-            self._ctx.repair_wanted.add(keyspace, group, replica)
+        if self._placement.is_leaderless_replica[group] and replica != own:
+            self._ctx.repair_queue.add(keyspace, group, replica)
             return
         for peer in self._placement.replicas[group]:
             if peer != own:
-                self._ctx.repair_wanted.add(keyspace, group, peer)
+                self._ctx.repair_queue.add(keyspace, group, peer)
 
     def _replicas_of(self, i: int) -> tuple[NodeId, ...]:
         group = self._placement.groups_of([self._findings.keys[i]])[0]

@@ -7,10 +7,10 @@ from dynakv.node.state.context import Context
 
 def by_preference(ctx: Context, replicas: tuple[NodeId, ...]) -> list[NodeId]:
     """Return the own replica, then live ones in turn, then slow ones, and last those down."""
-    turn = ctx.counters.gets % len(replicas)  # spreads the work over equal candidates
+    turn = ctx.metrics.gets % len(replicas)  # spreads the work over equal candidates
     rotated = replicas[turn:] + replicas[:turn]
     own = ctx.node_id
-    now_ms, up, slow = ctx.now.mono_ms, ctx.members.is_up, ctx.pace.slow
+    now_ms, up, slow = ctx.now.mono_ms, ctx.reachability.is_up, ctx.latency.is_slow
     ranks = [
         3 if r != own and not up(r) else 2 if slow(r, now_ms) else int(r != own) for r in rotated
     ]

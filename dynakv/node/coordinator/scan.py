@@ -18,12 +18,21 @@ from dynakv.core.record import Record, covers, is_intact, is_live
 from dynakv.core.topology.layout import NodeId
 from dynakv.errors import ErrorKind, Failure
 from dynakv.node.coordinator.replica_selection import by_preference, patient_until_ms
-from dynakv.node.messages import Answer, Failed, List, Reason, Refused, Save, Scan, Scanned
+from dynakv.node.messages import (
+    ErrorResponse,
+    FailureReason,
+    ListRequest,
+    PeerFailure,
+    ReplicaScanRequest,
+    ReplicaScanResponse,
+    ReplicaWriteRequest,
+    SendResponse,
+)
 from dynakv.node.replica.apply import page_of
 from dynakv.node.replica.replica import Replica
-from dynakv.node.request.timestamps import doubt
+from dynakv.node.request.timestamps import describe_clock_problem
 from dynakv.node.state.context import Context
-from dynakv.node.state.corrupt_rows import told
+from dynakv.node.state.corrupt_rows import format_corruption_hint
 
 
 class _Held:
@@ -47,7 +56,7 @@ class QuorumScan:
     """Serves one List."""
 
     def __init__(
-        self, ctx: Context, replica: Replica, call: int, message: List, deadline_ms: int
+        self, ctx: Context, replica: Replica, call: int, message: ListRequest, deadline_ms: int
     ) -> None:
         """Prepare the message that came under `call`."""
         self._ctx = ctx
@@ -62,7 +71,8 @@ class QuorumScan:
         self._needed = [0] * groups  # answers still needed; below 0 where more came
         self._spare: list[list[NodeId]] = [[] for _ in range(groups)]  # replicas not asked yet
         self._dispensable = [0] * groups  # replicas that may still fail
-        self._replies: list[tuple[str, list[int], Scanned]] = []  # replica, groups, reply
+        # replica, groups, reply
+        self._replies: list[tuple[str, list[int], ReplicaScanResponse]] = []
         self._damaged: list[str] = []  # replicas that came upon damaged rows
         self._calls: list[int] = []
         self._over = False
@@ -71,8 +81,8 @@ class QuorumScan:
         """Ask rq replicas of every group."""
         ctx, quorums_of = self._ctx, self._placement.quorums_of
         if not ctx.guard.in_sync:
-            ctx.counters.clock_refusals += 1
-            self._refuse(ErrorKind.UNAVAILABLE, doubt(ctx))
+            ctx.metrics.clock_refusals += 1
+            self._refuse(ErrorKind.UNAVAILABLE, describe_clock_problem(ctx))
             return
         asked: dict[NodeId, list[int]] = {}
         named = self._message.groups
@@ -89,14 +99,14 @@ class QuorumScan:
         if not asked:  # groups that there are not hold no keys
             self._finish()
             return
-        ctx.at(self._deadline_ms, self._expire)
-        ctx.at(patient_until_ms(ctx, self._deadline_ms), self._hedge)
+        ctx.call_at(self._deadline_ms, self._expire)
+        ctx.call_at(patient_until_ms(ctx, self._deadline_ms), self._hedge)
         for replica in sorted(asked, key=lambda replica: replica == ctx.node_id):
             self._ask(replica, asked[replica])
 
     def _ask(self, replica: NodeId, groups: list[int]) -> None:
         ctx, message = self._ctx, self._message
-        scan = Scan(
+        scan = ReplicaScanRequest(
             self._placement.keyspace_id,
             self._placement.epoch,
             groups,
@@ -110,17 +120,17 @@ class QuorumScan:
         if replica == ctx.node_id:
             self._replica.scan(scan, then, self._deadline_ms)
         else:
-            self._calls.append(ctx.ask(replica, scan, self._deadline_ms, then))
+            self._calls.append(ctx.send_request(replica, scan, self._deadline_ms, then))
 
     def _scanned(self, replica: str, groups: list[int], reply: object) -> None:
         if self._over:
             return
-        if isinstance(reply, Failed) and reply.reason is Reason.DAMAGED:
+        if isinstance(reply, PeerFailure) and reply.reason is FailureReason.CORRUPT:
             self._damaged.append(replica)
-        if isinstance(reply, Failed) or not self._acceptable(replica, reply):
+        if isinstance(reply, PeerFailure) or not self._acceptable(replica, reply):
             self._count_lost(groups)
             return
-        assert isinstance(reply, Scanned)
+        assert isinstance(reply, ReplicaScanResponse)
         self._replies.append((replica, groups, reply))
         for group in groups:
             self._needed[group] -= 1
@@ -129,7 +139,7 @@ class QuorumScan:
 
     def _acceptable(self, replica: str, reply: object) -> bool:
         """Verify what came from another node; without its values nothing can be verified."""
-        assert isinstance(reply, Scanned)
+        assert isinstance(reply, ReplicaScanResponse)
         if self._message.keys_only or replica == self._ctx.node_id:
             return True
         return all(map(is_intact, reply.records))
@@ -148,10 +158,10 @@ class QuorumScan:
         if self._over or not any(self._spare):
             return
         ctx = self._ctx
-        if ctx.pace.may_insist(ctx.now.mono_ms):
+        if ctx.latency.try_forced_hedge(ctx.now.mono_ms):
             self._ask_spare(range(len(self._spare)))
         else:
-            ctx.at(ctx.now.mono_ms + ctx.config.hedge_ms, self._hedge)
+            ctx.call_at(ctx.now.mono_ms + ctx.config.hedge_delay_ms, self._hedge)
 
     def _ask_spare(self, groups: Iterable[int]) -> None:
         """Ask the replicas not asked yet of those of these groups that lack an answer."""
@@ -171,7 +181,7 @@ class QuorumScan:
         ends = [reply.next for _, _, reply in replies if reply.next is not None]
         end = min(ends, default=None)
         held = self._held(replies, end)
-        now_ms = ctx.believed_ms()
+        now_ms = ctx.wall_now_ms()
         winners = (held[key].winner() for key in sorted(held))
         shown = (winner for winner in winners if winner is not None and is_live(winner, now_ms))
         page = page_of(list(islice(shown, self._limit + 1)), self._limit, end)
@@ -179,22 +189,22 @@ class QuorumScan:
         # checksum fits its empty value, so that no replica would refuse it.
         if not self._message.keys_only:
             self._repair(held)
-        ctx.effects.append(Answer(self._call, page))
+        ctx.effects.append(SendResponse(self._call, page))
 
     def _held(
-        self, replies: list[tuple[str, list[int], Scanned]], end: bytes | None
+        self, replies: list[tuple[str, list[int], ReplicaScanResponse]], end: bytes | None
     ) -> dict[bytes, _Held]:
         """Return what all replies together show up to `end`, by key."""
         tops: dict[int, int] = {}  # group -> highest floor, where one is not 0
         for _, groups, reply in replies:
-            for group, floor in zip(groups, reply.floors or (), strict=False):
+            for group, floor in zip(groups, reply.watermarks or (), strict=False):
                 tops[group] = max(floor, tops.get(group, 0))
         held: dict[bytes, _Held] = {}
         for replica, groups, reply in replies:
             records = reply.records
             if end is not None:
                 records = [record for record in records if record.key <= end]
-            floors = dict(zip(groups, reply.floors or (), strict=False))
+            floors = dict(zip(groups, reply.watermarks or (), strict=False))
             places = self._placement.groups_of([r.key for r in records]) if tops else repeat(0)
             for record, group in zip(records, places, strict=False):
                 if record.key not in held:
@@ -213,31 +223,37 @@ class QuorumScan:
                     stale.setdefault(replica, []).append((winner, shown.top))
         keyspace, epoch = self._placement.keyspace_id, self._placement.epoch
         for replica in sorted(stale):
-            ctx.counters.read_repairs += len(stale[replica])
+            ctx.metrics.read_repairs += len(stale[replica])
             records = [record for record, _ in stale[replica]]
-            save = Save(keyspace, epoch, records, floors=[floor for _, floor in stale[replica]])
+            save = ReplicaWriteRequest(
+                keyspace, epoch, records, watermarks=[floor for _, floor in stale[replica]]
+            )
             if replica == ctx.node_id:
                 self._replica.save(save, lambda _: None, own=False)
             else:
-                self._calls.append(ctx.ask(replica, save, self._deadline_ms, lambda _: None))
+                self._calls.append(
+                    ctx.send_request(replica, save, self._deadline_ms, lambda _: None)
+                )
 
     def _expire(self) -> None:
         # Not before: who leaves an ask unanswered counts as slow, and the next page is asked of
         # others at once.
         for call in self._calls:
-            self._ctx.forget(call)
+            self._ctx.cancel_request(call)
         if not self._over:
             self._refuse(ErrorKind.TIMEOUT, "too few replicas answered in time")
 
     def _refuse(self, kind: ErrorKind, why: str) -> None:
         self._end()
-        self._ctx.counters.failed_entries += 1
+        self._ctx.metrics.failed_entries += 1
         reason = (
             f"{why}: a list needs {self._placement.keyspace.read_quorum} of"
             f" {self._placement.keyspace.n} replicas of every shard group"
-            f" (keyspace {self._placement.name}){told(self._damaged)}"
+            f" (keyspace {self._placement.name}){format_corruption_hint(self._damaged)}"
         )
-        self._ctx.effects.append(Answer(self._call, Refused([0], Failure(kind, reason))))
+        self._ctx.effects.append(
+            SendResponse(self._call, ErrorResponse([0], Failure(kind, reason)))
+        )
 
     def _end(self) -> None:
         self._over = True

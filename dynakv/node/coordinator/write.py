@@ -17,11 +17,18 @@ from typing import Final
 from dynakv.core.record import Record, merge
 from dynakv.core.topology.layout import NodeId
 from dynakv.errors import ErrorKind, Failure
-from dynakv.node.messages import NOTHING_DONE, Failed, Outcome, Reason, Save, Saved
+from dynakv.node.messages import (
+    NOT_EXECUTED_REASONS,
+    FailureReason,
+    KeyStatus,
+    PeerFailure,
+    ReplicaWriteRequest,
+    ReplicaWriteResponse,
+)
 from dynakv.node.replica.replica import Replica
-from dynakv.node.request.callers import nobody
+from dynakv.node.request.callers import expect_no_entries
 from dynakv.node.state.context import Context
-from dynakv.node.state.corrupt_rows import told
+from dynakv.node.state.corrupt_rows import format_corruption_hint
 from dynakv.node.state.placement import Placement
 
 _SETTLED: Final = -(1 << 20)  # added to a count of acknowledgements: answered as failed
@@ -91,16 +98,16 @@ class QuorumWrite:
         self._calls: list[int] = []
         self._asked: dict[NodeId, list[int]] = {}  # replicas that have not answered yet
         # What did not reach whom; the outcome where the replica said it.
-        self._missed: list[tuple[NodeId, list[int], Outcome | None]] = []
+        self._missed: list[tuple[NodeId, list[int], KeyStatus | None]] = []
 
     def start(self) -> None:
         """Ask all replicas of all entries, the own one last: the others are further away."""
         ctx, own = self._ctx, self._ctx.node_id
         keys = [record.key for record in self._records]
         asked: dict[NodeId, list[int]] = {}
-        sets = self._placement.split(keys)
+        sets = self._placement.split_by_replicas(keys)
         for replicas, entries in sets.items():
-            up = sum(replica == own or ctx.members.is_up(replica) for replica in replicas)
+            up = sum(replica == own or ctx.reachability.is_up(replica) for replica in replicas)
             if up < self._w:
                 self._fail(entries, ErrorKind.UNAVAILABLE, self._too_few("up", up, len(replicas)))
                 continue
@@ -111,18 +118,20 @@ class QuorumWrite:
         if len(sets) > 1:
             asked = {replica: sorted(entries) for replica, entries in asked.items()}
         self._asked = asked
-        ctx.at(self._deadline_ms, self._expire)
+        ctx.call_at(self._deadline_ms, self._expire)
         whole = self._save(self._records)
         for replica in [replica for replica in asked if replica != own]:
             self._ask(replica, asked[replica], whole)
         if own in asked:
             self._ask(own, asked[own], whole)
 
-    def _save(self, records: list[Record]) -> Save:
+    def _save(self, records: list[Record]) -> ReplicaWriteRequest:
         placement = self._placement
-        return Save(placement.keyspace_id, placement.epoch, records, self._wants_previous)
+        return ReplicaWriteRequest(
+            placement.keyspace_id, placement.epoch, records, self._wants_previous
+        )
 
-    def _ask(self, replica: NodeId, entries: list[int], whole: Save) -> None:
+    def _ask(self, replica: NodeId, entries: list[int], whole: ReplicaWriteRequest) -> None:
         """Ask for these entries; whoever gets all of them gets one and the same message."""
         ctx = self._ctx
         save = whole
@@ -132,7 +141,7 @@ class QuorumWrite:
         if replica == ctx.node_id:
             self._replica.save(save, then, own=True)
         else:
-            self._calls.append(ctx.ask(replica, save, self._deadline_ms, then))
+            self._calls.append(ctx.send_request(replica, save, self._deadline_ms, then))
 
     def _saved(self, replica: NodeId, entries: list[int], reply: object) -> None:
         if self._asked.pop(replica, None) is None:
@@ -146,7 +155,7 @@ class QuorumWrite:
     def _let_go_of_callers(self) -> None:
         """All is answered: what follows concerns only replicas that are still out."""
         self._previous = []
-        self._stored = self._failed = nobody
+        self._stored = self._failed = expect_no_entries
 
     def _finish(self) -> None:
         """Nobody is out any more: keep hints, then let go of values and of the deadline."""
@@ -157,32 +166,32 @@ class QuorumWrite:
         self._missed = []
         self._records = []
         if not self._undecided:
-            self._ctx.cancel(self._deadline_ms, self._expire)
+            self._ctx.cancel_timer(self._deadline_ms, self._expire)
 
     def _has_acks(self, i: int) -> bool:
         acks = self._acks[i]
         return (acks if acks >= 0 else acks - _SETTLED) > 0
 
     def _take(self, replica: NodeId, entries: list[int], reply: object) -> None:
-        if isinstance(reply, Failed):
+        if isinstance(reply, PeerFailure):
             self._missed.append((replica, entries, None))
-            if reply.reason is Reason.NO_SPACE:
+            if reply.reason is FailureReason.NO_SPACE:
                 self._full.append(replica)
-            self._count_lost(entries, sure=reply.reason in NOTHING_DONE)
+            self._count_lost(entries, sure=reply.reason in NOT_EXECUTED_REASONS)
             return
-        assert isinstance(reply, Saved)
-        if self._previous and reply.before is not None:
-            self._observe(entries, reply.before)
-        if reply.outcomes is None:
+        assert isinstance(reply, ReplicaWriteResponse)
+        if self._previous and reply.previous is not None:
+            self._observe(entries, reply.previous)
+        if reply.statuses is None:
             self._count(entries)
             return
-        by_outcome: dict[Outcome, list[int]] = {}
-        for i, outcome in zip(entries, reply.outcomes, strict=True):
+        by_outcome: dict[KeyStatus, list[int]] = {}
+        for i, outcome in zip(entries, reply.statuses, strict=True):
             by_outcome.setdefault(outcome, []).append(i)
-        self._count(by_outcome.pop(Outcome.OK, []))
-        if Outcome.LATER in by_outcome:
+        self._count(by_outcome.pop(KeyStatus.OK, []))
+        if KeyStatus.RETRY in by_outcome:
             self._full.append(replica)
-        if Outcome.DAMAGED in by_outcome:
+        if KeyStatus.CORRUPT in by_outcome:
             self._damaged.append(replica)
         for outcome, lost in by_outcome.items():
             self._missed.append((replica, lost, outcome))
@@ -231,7 +240,7 @@ class QuorumWrite:
             # else: replicas that are still out decide whether it was refused or is unknown
         if refused:
             reason = self._too_few("able to take it", 0, n) + self._full_disks()
-            reason += told(self._damaged)
+            reason += format_corruption_hint(self._damaged)
             self._fail(refused, ErrorKind.UNAVAILABLE, reason)
         if unknown:
             self._fail(unknown, ErrorKind.UNKNOWN, self._no_quorum())
@@ -245,7 +254,7 @@ class QuorumWrite:
     def _expire(self) -> None:
         """End at the deadline: what is undecided may have happened."""
         for call in self._calls:
-            self._ctx.forget(call)
+            self._ctx.cancel_request(call)
         if self._undecided:
             open_ones = [i for i, acks in enumerate(self._acks) if 0 <= acks < self._w]
             self._fail(open_ones, ErrorKind.UNKNOWN, self._no_quorum())
@@ -278,5 +287,5 @@ class QuorumWrite:
         return (
             f"the write may have happened: fewer than w={self._w} of {self._placement.quorums.n}"
             f" replicas confirmed it (keyspace {self._placement.name});"
-            f" retry with the same stamp{told(self._damaged)}"
+            f" retry with the same stamp{format_corruption_hint(self._damaged)}"
         )

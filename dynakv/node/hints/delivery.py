@@ -1,11 +1,11 @@
 """Brings hints to their targets, and looks for those that have become too old to bring.
 
 One run per target at a time. It takes the groups that may have hints, a few to a page; reads a page
-from disk, sends it as an ordinary `Save`, and removes what the target has now: each row only if it
-still is what was sent, for a newer hint of its key may have been merged into it meanwhile. Then it
-pauses, for as long as the page took and a little more (a page that hung counts as a second), so
-that the target's own clients have at least half of it. What the target would not take now is tried
-again later, and later each time, after all the others.
+from disk, sends it as an ordinary `ReplicaWriteRequest`, and removes what the target has now: each
+row only if it still is what was sent, for a newer hint of its key may have been merged into it
+meanwhile. Then it pauses, for as long as the page took and a little more (a page that hung counts
+as a second), so that the target's own clients have at least half of it. What the target would not
+take now is tried again later, and later each time, after all the others.
 
 While a target stays away its hints are looked through a few times per age; those too old are handed
 to anti-entropy.
@@ -22,15 +22,21 @@ from dynakv.core.store.operations import (
     ScanRecordsResult,
 )
 from dynakv.node.hints.store import Shelf, Target, stamped_ms, weight
-from dynakv.node.messages import STORE, Failed, Outcome, Save, Saved
+from dynakv.node.messages import (
+    STORE,
+    KeyStatus,
+    PeerFailure,
+    ReplicaWriteRequest,
+    ReplicaWriteResponse,
+)
 from dynakv.node.replica.purge import drop_damaged
 from dynakv.node.state.context import Context
 from dynakv.node.state.placement import Placement
-from dynakv.node.state.tasks import Kind
+from dynakv.node.state.tasks import TaskKind
 
 # The target has it, or will never need it: it holds the group no more, or all replicas agreed that
 # nothing so old enters any more (it was settled without this record, or holds it already).
-_DONE = (Outcome.OK, Outcome.FENCED, Outcome.MISPLACED)
+_DONE = (KeyStatus.OK, KeyStatus.GC_FENCED, KeyStatus.NOT_REPLICA)
 
 
 class _Run:
@@ -82,7 +88,7 @@ class HintDelivery:
             self._later(target, 0)
 
     def _later(self, target: Target, delay_ms: int) -> None:
-        self._ctx.at(self._ctx.now.mono_ms + delay_ms, partial(self._step, target))
+        self._ctx.call_at(self._ctx.now.mono_ms + delay_ms, partial(self._step, target))
 
     def _step(self, target: Target) -> None:
         """Begin a run, if there is anything to do now."""
@@ -92,8 +98,8 @@ class HintDelivery:
         if shelf is None:
             self._rest(target)
         elif placement is None:  # about to be forgotten
-            self._later(target, ctx.config.heartbeat_ms)
-        elif ctx.members.is_up(target.peer):
+            self._later(target, ctx.config.heartbeat_interval_ms)
+        elif ctx.reachability.is_up(target.peer):
             self._show(target)
             run = _Run(shelf, placement, self._too_old_ms(), sweeps=False)
             shelf.groups = {}
@@ -104,12 +110,12 @@ class HintDelivery:
             if self._sweep_due(shelf):
                 self._read(_Run(shelf, placement, self._too_old_ms(), sweeps=True))
             else:
-                self._later(target, ctx.config.heartbeat_ms)
+                self._later(target, ctx.config.heartbeat_interval_ms)
 
     def _rest(self, target: Target) -> None:
         """There are no hints for the target any more."""
         if target.delivered:
-            self._ctx.note("hints_delivered", peer=target.peer, rows=target.delivered)
+            self._ctx.log_event("hints_delivered", peer=target.peer, rows=target.delivered)
         self._end_task(target)
         target.busy = target.shedding = False
         target.delivered = target.failures = 0
@@ -119,7 +125,7 @@ class HintDelivery:
         ctx = self._ctx
         if target.task is None:
             about, now_ms = f"for {target.peer}", ctx.now.mono_ms
-            target.task = ctx.tasks.begin(Kind.HINTS, about, target.rows, now_ms)
+            target.task = ctx.tasks.begin(TaskKind.HINTS, about, target.rows, now_ms)
         target.task.total = target.task.done + target.rows
 
     def _end_task(self, target: Target, why: str = "") -> None:
@@ -136,7 +142,7 @@ class HintDelivery:
     def _too_old_ms(self) -> int:
         """Return the wall clock before which a hint is too old; nothing is while in doubt."""
         ctx = self._ctx
-        return ctx.believed_ms() - ctx.config.hint_age_ms if ctx.guard.in_sync else 0
+        return ctx.wall_now_ms() - ctx.config.hint_age_ms if ctx.guard.in_sync else 0
 
     # --- a page ------------------------------------------------------------------------------
 
@@ -147,7 +153,7 @@ class HintDelivery:
             count = shelf.target.groups_at_once
             run.chunk, run.todo = run.todo[:count], run.todo[count:]
             run.after = None
-        if not run.chunk or run.failed or ctx.members.is_up(shelf.target.peer) == run.sweeps:
+        if not run.chunk or run.failed or ctx.reachability.is_up(shelf.target.peer) == run.sweeps:
             self._end(run)
             return
         run.began_ms = ctx.now.mono_ms
@@ -162,7 +168,7 @@ class HintDelivery:
             keys_only=run.sweeps,
             for_purge=True,
         )
-        ctx.ask(STORE, scan, 0, partial(self._paged, run))
+        ctx.send_request(STORE, scan, 0, partial(self._paged, run))
 
     def _paged(self, run: _Run, page: object) -> None:
         """Sort out a page: damaged, too old, to be sent."""
@@ -179,7 +185,7 @@ class HintDelivery:
         old = [record for record in records if stamped_ms(record) < run.too_old_ms]
         if old:
             records = [record for record in records if stamped_ms(record) >= run.too_old_ms]
-            self._ctx.counters.hints_dropped_for_age += len(old)
+            self._ctx.metrics.hints_dropped_for_age += len(old)
             self._hand_over(run, [record.key for record in old])
         if not page.keys:
             self._read(run)  # that took no time worth a pause
@@ -187,10 +193,10 @@ class HintDelivery:
         if run.sweeps or not records:
             self._drop(run, old)
             return
-        save = Save(run.placement.keyspace_id, run.placement.epoch, records)
+        save = ReplicaWriteRequest(run.placement.keyspace_id, run.placement.epoch, records)
         then = partial(self._saved, run, records, old)
-        deadline_ms = self._ctx.deadline(self._ctx.config.repair_attempt_ms)  # as large, as patient
-        self._ctx.ask(run.shelf.target.peer, save, deadline_ms, then)
+        deadline_ms = self._ctx.deadline(self._ctx.config.repair_timeout_ms)  # as large, as patient
+        self._ctx.send_request(run.shelf.target.peer, save, deadline_ms, then)
 
     def _saved(self, run: _Run, records: list[Record], old: list[Record], reply: object) -> None:
         """Remove what the target took; what it did not take stays for a later run.
@@ -199,15 +205,15 @@ class HintDelivery:
         alone, and holds up its own group only.
         """
         target = run.shelf.target
-        if isinstance(reply, Failed):
+        if isinstance(reply, PeerFailure):
             run.failed = True
             target.groups_at_once = max(1, target.groups_at_once // 2)
             done = []
         else:
-            assert isinstance(reply, Saved)
-            outcomes = reply.outcomes or [Outcome.OK] * len(records)
+            assert isinstance(reply, ReplicaWriteResponse)
+            outcomes = reply.statuses or [KeyStatus.OK] * len(records)
             done = [r for r, outcome in zip(records, outcomes, strict=True) if outcome in _DONE]
-            self._ctx.counters.hints_delivered += sum(o is Outcome.OK for o in outcomes)
+            self._ctx.metrics.hints_delivered += sum(o is KeyStatus.OK for o in outcomes)
             run.delivered += len(done)
             target.groups_at_once = min(limits.HINT_GROUPS, target.groups_at_once + 1)
         if len(done) < len(records):
@@ -225,7 +231,7 @@ class HintDelivery:
         groups = run.placement.groups_of(keys)
         checksums = [record.checksum for record in records]
         message = PurgeRecords(run.shelf.hidden, groups, keys, checksums)
-        self._ctx.ask(STORE, message, 0, partial(self._dropped, run, groups))
+        self._ctx.send_request(STORE, message, 0, partial(self._dropped, run, groups))
 
     def _dropped(self, run: _Run, groups: list[int], reply: object) -> None:
         assert isinstance(reply, PurgeRecordsResult)
@@ -250,7 +256,9 @@ class HintDelivery:
         """Read the next page, after a pause as long as this one took and a little more."""
         now_ms = self._ctx.now.mono_ms
         took_ms = min(now_ms - run.began_ms, limits.HINT_PAUSE_MS_MAX)
-        self._ctx.at(now_ms + self._ctx.config.hint_pause_ms + took_ms, partial(self._read, run))
+        self._ctx.call_at(
+            now_ms + self._ctx.config.hint_pause_ms + took_ms, partial(self._read, run)
+        )
 
     def _end(self, run: _Run) -> None:
         """Leave the shelf as the run found it, but for what is gone; plan the next run."""
@@ -261,7 +269,7 @@ class HintDelivery:
             if over:
                 shelf.oldest_ms = run.too_old_ms  # what is left was stamped later
                 shelf.sweep_at_ms = ctx.now.mono_ms + ctx.config.hint_age_ms // limits.HINT_SWEEPS
-            self._later(target, 0 if not over else ctx.config.heartbeat_ms)
+            self._later(target, 0 if not over else ctx.config.heartbeat_interval_ms)
             return
         # What was not taken comes last.
         left = [group for group in (*run.chunk, *run.todo) if group not in run.groups_left]
@@ -270,7 +278,7 @@ class HintDelivery:
         if run.failed or (run.groups_left and not run.delivered and not run.damaged):
             backoff = min(target.failures, limits.HINT_BACKOFFS)
             target.failures += 1
-            self._later(target, ctx.config.heartbeat_ms << backoff)
+            self._later(target, ctx.config.heartbeat_interval_ms << backoff)
             return
         target.failures = 0
         if not shelf.groups:
@@ -281,12 +289,12 @@ class HintDelivery:
 
     def _hand_over(self, run: _Run, keys: list[bytes]) -> None:
         for group in run.placement.groups_of(keys):
-            self._ctx.repair_wanted.add(run.shelf.keyspace_id, group, run.shelf.target.peer)
+            self._ctx.repair_queue.add(run.shelf.keyspace_id, group, run.shelf.target.peer)
 
     def _drop_damaged(self, run: _Run, keys: list[bytes]) -> None:
         """A damaged hint cannot be delivered any more, which is no failure of the target."""
         run.damaged = True
-        self._ctx.counters.damaged_rows += len(keys)
+        self._ctx.metrics.corrupt_rows += len(keys)
         self._hand_over(run, keys)
         groups = run.placement.groups_of(keys)
         drop_damaged(self._ctx, run.shelf.hidden, groups, keys)

@@ -6,7 +6,7 @@ answer, and only where some replica took the record: what was refused never surf
 
 A hint is kept where its write was coordinated and brought to its target when that is up again
 (`node/hints/delivery.py`). Bounded in bytes per target and in age, and none is written while the
-disk is full. What a bound turns away is marked in `Context.repair_wanted`, so that anti-entropy
+disk is full. What a bound turns away is marked in `Context.repair_queue`, so that anti-entropy
 sees to it: a hint that is once on disk is delivered or handed over, never just gone. On the way to
 the disk it is in memory, and lost with the process; whoever starts again is compared with its peers
 anyway.
@@ -26,7 +26,7 @@ from dynakv.core.store.operations import (
 from dynakv.core.topology.layout import NodeId
 from dynakv.node.hints.delivery import HintDelivery
 from dynakv.node.hints.store import HintClearing, HintFigures, Shelf, Target, stamped_ms, weight
-from dynakv.node.messages import STORE, Outcome
+from dynakv.node.messages import STORE, KeyStatus
 from dynakv.node.replica.apply import cut
 from dynakv.node.state.context import Context
 from dynakv.node.state.placement import Placement
@@ -54,7 +54,7 @@ class Hints:
                 self._shelf(placement, peer)
         ctx.missed = self.missed
         ctx.on_layout.append(self._forget_members)
-        for hidden, groups_count, _ in group_entries(ctx.remembered.metadata, DROPPED_HINTS):
+        for hidden, groups_count, _ in group_entries(ctx.persisted.metadata, DROPPED_HINTS):
             self._clearing.go_on(hidden, groups_count)
         self._count()
 
@@ -67,27 +67,27 @@ class Hints:
 
     def _age_ms(self, target: Target) -> int | None:
         oldest_ms = target.oldest_ms()
-        return None if oldest_ms is None else max(0, self._ctx.believed_ms() - oldest_ms)
+        return None if oldest_ms is None else max(0, self._ctx.wall_now_ms() - oldest_ms)
 
     def missed(
-        self, placement: Placement, peer: NodeId, records: list[Record], outcome: Outcome | None
+        self, placement: Placement, peer: NodeId, records: list[Record], outcome: KeyStatus | None
     ) -> None:
         """Keep what a replica did not take, or perhaps not, of writes that others took."""
         groups = placement.groups_of([record.key for record in records])
-        if outcome is Outcome.MISPLACED or placement.keyspace_id not in self._ctx.by_id:
+        if outcome is KeyStatus.NOT_REPLICA or placement.keyspace_id not in self._ctx.by_id:
             return  # it holds the group no more, or nobody does, and so lacks nothing
         if peer != self._ctx.node_id and peer not in self._ctx.peers:
             return  # it has left the cluster meanwhile
         if peer == self._ctx.node_id:
             self._missed_here(placement, groups)
-        elif outcome is Outcome.FENCED:  # as it would refuse the hint
+        elif outcome is KeyStatus.GC_FENCED:  # as it would refuse the hint
             self._hand_over(placement.keyspace_id, groups, peer)
         else:
             self._keep(self._shelf(placement, peer), groups, records)
 
     def forget_keyspace(self, keyspace_id: int) -> None:
         """Remove all hints of a keyspace that was dropped, also across restarts."""
-        self._ctx.repair_wanted.forget_keyspace(keyspace_id)
+        self._ctx.repair_queue.remove_keyspace(keyspace_id)
         self._forget([key for key in self._shelves if key[1] == keyspace_id])
 
     def _forget_members(self) -> None:
@@ -113,25 +113,25 @@ class Hints:
         for group in groups:
             for peer in placement.replicas[group]:
                 if peer != self._ctx.node_id:
-                    self._ctx.repair_wanted.add(placement.keyspace_id, group, peer)
+                    self._ctx.repair_queue.add(placement.keyspace_id, group, peer)
 
     def _keep(self, shelf: Shelf, groups: list[int], records: list[Record]) -> None:
         ctx, target = self._ctx, shelf.target
         if self._clearing.clears(shelf.hidden):
             self._hand_over(shelf.keyspace_id, groups, target.peer)
             return
-        oldest_ms = ctx.believed_ms() - ctx.config.hint_age_ms
+        oldest_ms = ctx.wall_now_ms() - ctx.config.hint_age_ms
         room = min(
             ctx.config.hint_bytes_max - target.bytes - target.waiting_bytes(),
             limits.HINT_WAITING_BYTES_MAX - self._waiting_bytes,
         )
-        if ctx.fullness:
+        if ctx.disk_usage:
             room = 0
         no_room: list[int] = []
         for group, record in zip(groups, records, strict=True):
             size = weight(record)
             if stamped_ms(record) < oldest_ms:
-                ctx.counters.hints_dropped_for_age += 1
+                ctx.metrics.hints_dropped_for_age += 1
                 self._hand_over(shelf.keyspace_id, [group], target.peer)
             elif size > room:
                 no_room.append(group)
@@ -153,15 +153,15 @@ class Hints:
     def _shed(self, shelf: Shelf, groups: list[int]) -> None:
         """There is no room for hints of these groups: hand them over, and say so once."""
         target = shelf.target
-        self._ctx.counters.hints_dropped_for_space += len(groups)
+        self._ctx.metrics.hints_dropped_for_space += len(groups)
         self._hand_over(shelf.keyspace_id, groups, target.peer)
         if not target.shedding:
             target.shedding = True
-            self._ctx.note("hints_have_no_room", peer=target.peer, bytes=target.bytes)
+            self._ctx.log_event("hints_have_no_room", peer=target.peer, bytes=target.bytes)
 
     def _hand_over(self, keyspace_id: int, groups: list[int], peer: NodeId) -> None:
         for group in groups:
-            self._ctx.repair_wanted.add(keyspace_id, group, peer)
+            self._ctx.repair_queue.add(keyspace_id, group, peer)
 
     def _write(self) -> None:
         """Write what waits on one shelf: one transaction's share at a time, foreground work has
@@ -172,7 +172,7 @@ class Hints:
         if key is None:
             return
         shelf = self._shelves[key]
-        if self._ctx.fullness:
+        if self._ctx.disk_usage:
             self._shed(shelf, self._unqueue(key, shelf))
             self._write()
             return
@@ -182,7 +182,7 @@ class Hints:
             self._queue[key] = None
         self._writing = True
         message = MergeRecords(shelf.hidden, groups, records)
-        self._ctx.ask(STORE, message, 0, partial(self._written, shelf, message))
+        self._ctx.send_request(STORE, message, 0, partial(self._written, shelf, message))
 
     def _taken(self, shelf: Shelf) -> tuple[list[int], list[Record]]:
         groups: list[int] = []
@@ -210,7 +210,7 @@ class Hints:
         for group, before, after in zip(done.groups, reply.before, reply.after, strict=True):
             if isinstance(after, Record):
                 shelf.wrote(group, before, after)
-                self._ctx.counters.hints_kept += 1
+                self._ctx.metrics.hints_stored += 1
             else:  # a damaged hint of the same key took its place; the delivery removes it
                 shelf.groups[group] = None
                 self._hand_over(shelf.keyspace_id, [group], shelf.target.peer)
@@ -250,7 +250,7 @@ class Hints:
             del self._uncounted[key]
             shelf = self._shelves[key]
             message = CountRecords(shelf.hidden)
-            self._ctx.ask(STORE, message, 0, partial(self._counted, shelf))
+            self._ctx.send_request(STORE, message, 0, partial(self._counted, shelf))
 
     def _counted(self, shelf: Shelf, reply: object) -> None:
         assert isinstance(reply, CountRecordsResult)
@@ -264,4 +264,4 @@ class Hints:
         if not shelf.gone:
             self._delivery.wake(shelf.target)
         # Counting many rows takes a reader's time: it shall not take all of it.
-        ctx.at(ctx.now.mono_ms + ctx.config.hint_pause_ms, self._count)
+        ctx.call_at(ctx.now.mono_ms + ctx.config.hint_pause_ms, self._count)

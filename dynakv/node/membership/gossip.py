@@ -22,7 +22,7 @@ from dynakv.core.gossip.messages import (
 )
 from dynakv.core.gossip.swim import GossipIntervals, ResponseCallback, Swim
 from dynakv.core.topology.layout import NodeId
-from dynakv.node.messages import Failed, PeerReply, Reason
+from dynakv.node.messages import FailureReason, PeerFailure, PeerResponse
 from dynakv.node.state.context import Context
 
 # The times of gossip at the product's heartbeat; other heartbeats scale them.
@@ -39,7 +39,7 @@ class Gossiping:
             ctx.node_id,
             [str(member.node_id) for member in ctx.layout.members],
             ctx.layout.cluster_id,
-            scaled(ctx.config.heartbeat_ms),
+            scaled(ctx.config.heartbeat_interval_ms),
             ctx.random,
             self._ask,
             ctx.now.mono_ms,
@@ -62,12 +62,16 @@ class Gossiping:
         self._members = peers
 
     def asked(
-        self, sender: str, question: GossipRequest, reply: Callable[[PeerReply], None]
+        self, sender: str, question: GossipRequest, reply: Callable[[PeerResponse], None]
     ) -> None:
         """Take a peer's message; it is answered once, perhaps later."""
 
         def answer(found: GossipResponse) -> None:
-            reply(Failed(Reason.FOREIGN) if isinstance(found, NotAMember) else found)
+            reply(
+                PeerFailure(FailureReason.CLUSTER_MISMATCH)
+                if isinstance(found, NotAMember)
+                else found
+            )
 
         self._machine.handle_request(sender, question, self._ctx.now.mono_ms, answer)
         self._done()
@@ -88,24 +92,24 @@ class Gossiping:
             then(reply if known else None, ctx.now.mono_ms)  # type: ignore[arg-type]
             self._done()
 
-        ctx.ask(NodeId(to), question, ctx.now.mono_ms + timeout_ms, answered, paced=False)
+        ctx.send_request(NodeId(to), question, ctx.now.mono_ms + timeout_ms, answered, timed=False)
 
     def _done(self) -> None:
         """End a turn of the machine: report what it changed its mind about, and sleep."""
         for node_id, state in self._machine.take_changes():
-            self._ctx.note("peer_" + state.value, peer=node_id, why="gossip")
+            self._ctx.log_event("peer_" + state.value, peer=node_id, why="gossip")
         self._sleep()
 
     def _sleep(self) -> None:
         due_ms = self._machine.wake_at()
         if self._wakes_ms < 0 or due_ms < self._wakes_ms:
             self._wakes_ms = due_ms
-            self._ctx.at(due_ms, self._wake)
+            self._ctx.call_at(due_ms, self._wake)
 
     def _wake(self) -> None:
         now_ms = self._ctx.now.mono_ms
         self._wakes_ms = -1
-        if now_ms - self._described_ms >= self._ctx.config.heartbeat_ms:
+        if now_ms - self._described_ms >= self._ctx.config.heartbeat_interval_ms:
             self._described_ms = now_ms
             self._describe()
         self._machine.tick(now_ms)
@@ -120,12 +124,12 @@ class Gossiping:
         self._machine.set_meta(NodeMeta(version=__version__, clock_offset_ms=-median_ms))
 
 
-def scaled(heartbeat_ms: int) -> GossipIntervals:
+def scaled(heartbeat_interval_ms: int) -> GossipIntervals:
     """Return the intervals of gossip for such a heartbeat: all of them in proportion."""
     t = _TIMES
 
     def scale(ms: int) -> int:
-        return max(1, ms * heartbeat_ms // t.probe_ms)
+        return max(1, ms * heartbeat_interval_ms // t.probe_ms)
 
     return GossipIntervals(
         probe_ms=scale(t.probe_ms),

@@ -4,8 +4,16 @@ from dynakv import limits
 from dynakv.core.topology.layout import NodeId, encode
 from dynakv.node.membership.max_downtime import Horizon
 from dynakv.node.membership.rollback_detection import Lives
-from dynakv.node.messages import PROTOCOL_VERSION, Beat, Beaten, Failed, Header, PeerReply, Reason
-from dynakv.node.messages.topology import AdoptLayout
+from dynakv.node.messages import (
+    PROTOCOL_VERSION,
+    FailureReason,
+    Header,
+    PeerFailure,
+    PeerHeartbeatRequest,
+    PeerHeartbeatResponse,
+    PeerResponse,
+)
+from dynakv.node.messages.topology import PushLayoutRequest
 from dynakv.node.state.context import Context
 
 
@@ -20,7 +28,7 @@ class Heartbeat:
         lives.on_unsure = self._ask_soon
         self._due_ms = dict.fromkeys(ctx.peers, 0)
         self._settings: dict[tuple[str, str], int] = {}  # by peer and name, where once not alike
-        ctx.at(ctx.now.mono_ms, self._round)
+        ctx.call_at(ctx.now.mono_ms, self._round)
 
     def hurry(self) -> None:
         """Ask every peer at the next look: this node's clock leapt."""
@@ -29,82 +37,82 @@ class Heartbeat:
     def _ask_soon(self, peer: str) -> None:
         self._due_ms[NodeId(peer)] = 0
 
-    def answer(self, sender: str, beat: Beat) -> PeerReply:
+    def answer(self, sender: str, beat: PeerHeartbeatRequest) -> PeerResponse:
         """Reply to a peer's heartbeat."""
         ctx = self._ctx
         if not self._same(sender, beat):
-            return Failed(Reason.FOREIGN)
-        if not self._lives.whole(sender, (beat.known_life, beat.known_sequence), beat.epoch):
-            return Failed(Reason.RECOVERING)
+            return PeerFailure(FailureReason.CLUSTER_MISMATCH)
+        if not self._lives.whole(sender, (beat.known_run_id, beat.known_sequence), beat.epoch):
+            return PeerFailure(FailureReason.RECOVERING)
         ctx.client_addresses[sender] = beat.client_address
-        if beat.alike:
-            self._compare(sender, beat.alike)
-        return Beaten(
+        if beat.shared_settings:
+            self._compare(sender, beat.shared_settings)
+        return PeerHeartbeatResponse(
             ctx.layout.cluster_id,
             ctx.layout_digest,
             ctx.now.wall_ms,
             ctx.config.client_address,
-            ctx.remembered.hlc_upper_bound_ms,
+            ctx.persisted.hlc_upper_bound_ms,
             self._horizon.up_ms(),
             ctx.layout.epoch,
             self._lives.life,
             *self._lives.claim(sender),
-            fullness=ctx.fullness,
+            disk_usage=ctx.disk_usage,
         )
 
     def _compare(self, peer: str, settings: dict[str, int]) -> None:
         """Say once where a peer has another value of what has to be the same on all nodes."""
-        for setting, here in self._ctx.config.alike.items():
+        for setting, here in self._ctx.config.shared_settings.items():
             there = settings.get(setting, here)
             if there != self._settings.get((peer, setting), here):
                 self._settings[peer, setting] = there
                 if there != here:
-                    self._ctx.note(
+                    self._ctx.log_event(
                         "setting_differs", setting=setting, here=here, peer=peer, there=there
                     )
 
     def _round(self) -> None:
         ctx = self._ctx
         now_ms = ctx.now.mono_ms
-        interval_ms = ctx.config.heartbeat_ms
-        ctx.at(now_ms + interval_ms // limits.BEAT_CHECKS, self._round)
-        for silent in ctx.members.tick(now_ms):
-            ctx.note("peer_down", peer=silent, why="silent")
+        interval_ms = ctx.config.heartbeat_interval_ms
+        ctx.call_at(now_ms + interval_ms // limits.BEAT_CHECKS, self._round)
+        for silent in ctx.reachability.tick(now_ms):
+            ctx.log_event("peer_down", peer=silent, why="silent")
         for peer in ctx.peers:
             if now_ms >= self._due_ms.get(peer, 0):
                 self._beat(peer)
 
     def _beat(self, peer: NodeId) -> None:
         ctx = self._ctx
-        interval_ms = ctx.config.heartbeat_ms
+        interval_ms = ctx.config.heartbeat_interval_ms
         asked_ms = ctx.now.mono_ms
         self._due_ms[peer] = asked_ms + interval_ms
         claim = self._lives.claim(peer)
-        beat = Beat(
+        beat = PeerHeartbeatRequest(
             ctx.layout.cluster_id,
             ctx.layout_digest,
             ctx.now.wall_ms,
             ctx.config.client_address,
             ctx.layout.epoch,
             *claim,
-            alike={} if peer in ctx.beaten else ctx.config.alike,
+            shared_settings={} if peer in ctx.beaten else ctx.config.shared_settings,
         )
 
         def beaten(reply: object) -> None:
-            if not (ctx.members.is_up(peer) and ctx.guard.in_sync):
+            if not (ctx.reachability.is_up(peer) and ctx.guard.in_sync):
                 self._due_ms[peer] = ctx.now.mono_ms + interval_ms // limits.BEAT_CHECKS
-            if isinstance(reply, Failed):
-                if reply.reason is Reason.FOREIGN:
+            if isinstance(reply, PeerFailure):
+                if reply.reason is FailureReason.CLUSTER_MISMATCH:
                     self._bring_layout(peer)
                     self._distrust(peer)
-            elif isinstance(reply, Beaten) and self._same(peer, reply):
-                self._lives.answered(peer, claim, reply.life)
+            elif isinstance(reply, PeerHeartbeatResponse) and self._same(peer, reply):
+                self._lives.answered(peer, claim, reply.run_id)
                 # Before this node believes its clock, and so before it serves anybody, a majority
                 # has said what it knows of it.
-                if self._lives.whole(peer, (reply.known_life, reply.known_sequence), reply.epoch):
+                if self._lives.whole(peer, (reply.known_run_id, reply.known_sequence), reply.epoch):
                     self._beaten(peer, reply, asked_ms)
 
-        ctx.ask(peer, beat, asked_ms + interval_ms, beaten)
+        ctx.send_request(peer, beat, asked_ms + interval_ms, beaten)
 
     def _bring_layout(self, peer: NodeId) -> None:
         """Tell a member its layout that has none with this node: it asks nobody whom it has not.
@@ -114,23 +122,23 @@ class Heartbeat:
         """
         ctx = self._ctx
         if peer in ctx.foreign and (ctx.epoch_of(peer) or ctx.layout.epoch) < ctx.layout.epoch:
-            until_ms = ctx.now.mono_ms + ctx.config.heartbeat_ms
-            ctx.ask(peer, AdoptLayout(encode(ctx.layout)), until_ms, lambda _: None)
+            until_ms = ctx.now.mono_ms + ctx.config.heartbeat_interval_ms
+            ctx.send_request(peer, PushLayoutRequest(encode(ctx.layout)), until_ms, lambda _: None)
 
-    def _beaten(self, peer: NodeId, reply: Beaten, asked_ms: int) -> None:
+    def _beaten(self, peer: NodeId, reply: PeerHeartbeatResponse, asked_ms: int) -> None:
         ctx = self._ctx
         ctx.beaten[peer] = None
         ctx.client_addresses[peer] = reply.client_address
         ctx.full_peers.pop(peer, None)
-        if reply.fullness:
-            ctx.full_peers[peer] = reply.fullness
+        if reply.disk_usage:
+            ctx.full_peers[peer] = reply.disk_usage
         self._horizon.heard(peer, reply)
         ctx.peer_answered(peer)
         if ctx.guard.add_sample(peer, reply.wall_ms, asked_ms, ctx.now.mono_ms):
-            event = "clock_trusted" if ctx.guard.in_sync else "clock_doubted"
-            ctx.note(event, peer=peer, offset_ms=ctx.guard.peer_offset_ms(peer) or 0)
+            event = "clock_in_sync" if ctx.guard.in_sync else "clock_doubted"
+            ctx.log_event(event, peer=peer, offset_ms=ctx.guard.peer_offset_ms(peer) or 0)
 
-    def _same(self, peer: str, theirs: Beat | Beaten) -> bool:
+    def _same(self, peer: str, theirs: PeerHeartbeatRequest | PeerHeartbeatResponse) -> bool:
         """Say whether a peer means the same cluster, be its layout older or newer than this one."""
         layout = self._ctx.layout
         same = theirs.cluster_id == layout.cluster_id
@@ -150,13 +158,17 @@ class Heartbeat:
         ctx, peer = self._ctx, header.node_id
         theirs, ours = header.version, PROTOCOL_VERSION
         is_member = header.cluster_id == ctx.layout.cluster_id and peer in ctx.peers
-        if is_member and theirs != ours and not (peer in ctx.beaten and ctx.members.is_up(peer)):
+        if (
+            is_member
+            and theirs != ours
+            and not (peer in ctx.beaten and ctx.reachability.is_up(peer))
+        ):
             why = f"it speaks version {theirs} of the nodes' protocol and this node version {ours}"
             self._distrust(peer, f"{why}: run the same DynaKV on all nodes")
 
     def _distrust(self, peer: str, why: str = "its members or keyspaces differ") -> None:
         """Say once why a peer cannot be worked with; it serves nobody here."""
-        self._ctx.members.mark_down(peer)
+        self._ctx.reachability.mark_down(peer)
         if self._ctx.foreign.get(peer) != why:
             self._ctx.foreign[peer] = why
-            self._ctx.note("peer_foreign", peer=peer, why=why)
+            self._ctx.log_event("peer_foreign", peer=peer, why=why)

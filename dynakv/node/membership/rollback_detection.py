@@ -54,7 +54,7 @@ class Lives:
         """Begin a life; `forgot(why)` is called when a peer knows of more than is here."""
         self._ctx = ctx
         self._forgot = forgot
-        remembered, self.life = ctx.remembered, ctx.life
+        remembered, self.life = ctx.persisted, ctx.run_id
         self._own = _with_one_more(remembered, self.life)  # with where they began
         self._reached = False  # by a peer, in this life
         self._made_up: list[int] = [
@@ -73,7 +73,7 @@ class Lives:
         self._kept = dict(self._known)  # what of that is on disk
         self._keep({metadata.RUNS: msgpack.encode(self._own)})
         ctx.on_layout.append(self._forget_members)
-        ctx.at(ctx.now.mono_ms + limits.PEER_MEMORY_MS, self._remember)
+        ctx.call_at(ctx.now.mono_ms + limits.PEER_MEMORY_MS, self._remember)
 
     def _members(self) -> dict[str, int]:
         """Return since which epoch each name stands for the member that it stands for now."""
@@ -84,7 +84,7 @@ class Lives:
 
     def heard(self, header: Header) -> None:
         """Take note of a frame; called for every one."""
-        peer, life, sequence = header.node_id, header.life, header.commit_sequence
+        peer, life, sequence = header.node_id, header.run_id, header.commit_sequence
         if header.epoch < self._since.get(peer, 0):
             return
         known = self._known.get(peer)
@@ -114,9 +114,9 @@ class Lives:
     def _remember(self) -> None:
         """Make durable what changed; one small operation for all peers."""
         ctx = self._ctx
-        ctx.at(ctx.now.mono_ms + limits.PEER_MEMORY_MS, self._remember)
+        ctx.call_at(ctx.now.mono_ms + limits.PEER_MEMORY_MS, self._remember)
         changed = {p: claim for p, claim in self._known.items() if self._kept.get(p) != claim}
-        if changed and not ctx.fullness:
+        if changed and not ctx.disk_usage:
             self._kept.update(changed)
             names = {
                 metadata.peer_key(metadata.PEER, peer): msgpack.encode(
@@ -138,7 +138,7 @@ class Lives:
             self._keep(dict.fromkeys(metadata.peer_key(metadata.PEER, peer) for peer in gone))
 
     def _keep(self, named: dict[str, bytes] | dict[str, None]) -> None:
-        self._ctx.ask(STORE, PutMetadata({**named}), 0, lambda _: None)
+        self._ctx.send_request(STORE, PutMetadata({**named}), 0, lambda _: None)
 
     # --- what peers know of this node --------------------------------------------------------
 
@@ -172,7 +172,7 @@ class Lives:
                 self._admitting = False
                 self._made_up = made_up
 
-            self._ctx.ask(STORE, message, 0, durable)
+            self._ctx.send_request(STORE, message, 0, durable)
         return False
 
     def _goes_on(self, sender: str, claim: Claim) -> bool:

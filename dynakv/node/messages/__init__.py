@@ -44,61 +44,63 @@ from dynakv.core.store.operations import CountLiveResult
 from dynakv.core.topology.changes import LayoutChange
 from dynakv.core.topology.layout import ConsistencyLevel
 from dynakv.errors import Failure
-from dynakv.node.messages.raft import Execute, Executed, RaftMessage, RaftReply
+from dynakv.node.messages.raft import ExecuteRequest, ExecuteResponse, RaftRequest, RaftResponse
 from dynakv.node.messages.repair import (
-    Compare,
-    Compared,
-    CountGroups,
-    Fence,
-    Fenced,
-    FloorRaised,
-    LeavesScanned,
-    RaiseFloor,
-    ScanLeaves,
+    GCFenceRequest,
+    GCFenceResponse,
+    GCWatermarkRequest,
+    GCWatermarkResponse,
+    KeyDigestsRequest,
+    KeyDigestsResponse,
+    MerkleCompareRequest,
+    MerkleCompareResponse,
+    ReplicaCountRequest,
 )
 from dynakv.node.messages.topology import (
-    AdoptLayout,
-    Changed,
-    ChangeLayout,
-    FetchLayout,
-    LayoutAdopted,
-    LayoutChanged,
-    LayoutFetched,
-    MovesTold,
-    TellMoves,
+    ChangeResponse,
+    FetchLayoutRequest,
+    FetchLayoutResponse,
+    ProposeLayoutRequest,
+    ProposeLayoutResponse,
+    PushLayoutRequest,
+    PushLayoutResponse,
+    RebalanceStatusRequest,
+    RebalanceStatusResponse,
 )
 
 
-class AnswerRoom(Struct, gc=False):
+class ResponseBudget(Struct, gc=False):
     """The room of one answer."""
 
-    bytes_left: int = limits.REQUEST_BYTES_MAX  # half of a message: the rest of it needs room too
+    # half of a message: the rest of it needs room too
+    remaining_bytes: int = limits.REQUEST_BYTES_MAX
 
-    def take(self, size: int) -> bool:
+    def reserve(self, size: int) -> bool:
         """Take room for a value, if there is as much."""
-        fits = size <= self.bytes_left
+        fits = size <= self.remaining_bytes
         if fits:
-            self.bytes_left -= size
+            self.remaining_bytes -= size
         return fits
 
 
-class CountKeys(Struct, frozen=True, gc=False):
+class CountRequest(Struct, frozen=True, gc=False):
     """Count the live keys of a keyspace, some shard groups at a time. It answers as entry 0."""
 
     keyspace: str
-    first: int = 0  # the group to begin with: the `next` of the answer before
+    first_group: int = 0  # the group to begin with: the `next` of the answer before
     timeout_ms: int = 0
 
 
-class KeysCounted(Struct, frozen=True, gc=False):
-    """How many keys there are in the groups whose replicas agree; `unlike` names the others.
+class CountResponse(Struct, frozen=True, gc=False):
+    """How many keys there are in the groups whose replicas agree; `diverged_groups` names the
+    others.
 
     `next` None: these were the last groups; else go on with that one.
     """
 
     entries: list[int]
     keys: int
-    unlike: list[int]
+    diverged_groups: list[int]
     next: int | None
 
 
@@ -109,7 +111,7 @@ KEEP_EXPIRY: Final = -1  # in the column `expiries_ms` of a Put
 # --- clients ---------------------------------------------------------------------------------
 
 
-class Put(Struct, frozen=True, gc=False):
+class PutRequest(Struct, frozen=True, gc=False):
     """Write or delete (value None) keys; parallel lists. A key may occur more than once.
 
     Expiry of entry i, in this order: `expiries_ms[i]` > 0 is an absolute deadline; KEEP_EXPIRY
@@ -127,11 +129,12 @@ class Put(Struct, frozen=True, gc=False):
     w: int = 0  # > 0 overrides the level
     previous: bool = False  # also answer the value as observed before
     timeout_ms: int = 0  # 0: the node's default
-    counts: bool = False  # with `previous`, of deletions: whether there was a value will do
-    room: AnswerRoom | None = None  # for `previous`, shared with other messages; None: its own
+    existence_only: bool = False  # with `previous`, of deletions: whether there was a value will do
+    # for `previous`, shared with other messages; None: its own
+    budget: ResponseBudget | None = None
 
 
-class Get(Struct, frozen=True, gc=False):
+class GetRequest(Struct, frozen=True, gc=False):
     """Read keys."""
 
     keyspace: str
@@ -143,7 +146,7 @@ class Get(Struct, frozen=True, gc=False):
     max_age_ms: int | None = None
 
 
-class Expire(Struct, frozen=True, gc=False):
+class ExpireRequest(Struct, frozen=True, gc=False):
     """Change the expiry of existing keys: `expiries_ms[i]` > 0 absolute, else `ttls_ms[i]` > 0
     from now, else the expiry is removed (persist)."""
 
@@ -156,7 +159,7 @@ class Expire(Struct, frozen=True, gc=False):
     timeout_ms: int = 0
 
 
-class List(Struct, frozen=True, gc=False):
+class ListRequest(Struct, frozen=True, gc=False):
     """List live keys in order, from `start` on and below `end` (None: to the last).
 
     Not a snapshot: each key is read at some moment between question and answer. It answers as the
@@ -173,22 +176,22 @@ class List(Struct, frozen=True, gc=False):
     groups: list[int] | None = None  # only of these shard groups
 
 
-RecordsMessage = Put | Get | Expire | List | CountKeys | Execute
-ClientMessage = RecordsMessage | LayoutChange
+DataRequest = PutRequest | GetRequest | ExpireRequest | ListRequest | CountRequest | ExecuteRequest
+ClientRequest = DataRequest | LayoutChange
 
 
-def entries_in(message: ClientMessage) -> int:
+def count_entries(message: ClientRequest) -> int:
     """Return how many entries the answer to a message has; one without keys is refused as one."""
     match message:
-        case Put() | Get() | Expire():
+        case PutRequest() | GetRequest() | ExpireRequest():
             return max(len(message.keys), 1)
-        case Execute():
+        case ExecuteRequest():
             return max(len(message.batches), 1)
         case _:
             return 1
 
 
-class Stored(Struct, frozen=True, gc=False):
+class PutResponse(Struct, frozen=True, gc=False):
     """These entries of a Put are on w disks. `previous` holds live records only, else None."""
 
     entries: list[int]
@@ -197,7 +200,7 @@ class Stored(Struct, frozen=True, gc=False):
     previous: list[Record | None] | None
 
 
-class Found(Struct, frozen=True, gc=False):
+class GetResponse(Struct, frozen=True, gc=False):
     """What these entries of a Get read: None or a tombstone where there is no value."""
 
     entries: list[int]
@@ -205,14 +208,14 @@ class Found(Struct, frozen=True, gc=False):
     leader: str = ""  # of a Raft keyspace: the node that leads the entries' groups, if known
 
 
-class Expired(Struct, frozen=True, gc=False):
+class ExpireResponse(Struct, frozen=True, gc=False):
     """Whether each of these entries had a live value whose expiry now is the one asked for."""
 
     entries: list[int]
     applied: list[bool]
 
 
-class Listed(Struct, frozen=True, gc=False):
+class ListResponse(Struct, frozen=True, gc=False):
     """One page of live records in key order. `next` is None on the last page; else go on behind
     it. A page may be empty and still not the last: what it passed was deleted or expired."""
 
@@ -221,7 +224,7 @@ class Listed(Struct, frozen=True, gc=False):
     next: bytes | None
 
 
-class Refused(Struct, frozen=True, gc=False):
+class ErrorResponse(Struct, frozen=True, gc=False):
     """These entries failed, all for one reason."""
 
     entries: list[int]
@@ -229,71 +232,82 @@ class Refused(Struct, frozen=True, gc=False):
     leader: str = ""  # of a Raft keyspace: the node that leads the entries' groups, if known
 
 
-ClientReply = Stored | Found | Expired | Listed | KeysCounted | Executed | Changed | Refused
+ClientResponse = (
+    PutResponse
+    | GetResponse
+    | ExpireResponse
+    | ListResponse
+    | CountResponse
+    | ExecuteResponse
+    | ChangeResponse
+    | ErrorResponse
+)
 
 
 # --- peers -----------------------------------------------------------------------------------
 
 
-class Outcome(IntEnum):
+class KeyStatus(IntEnum):
     """What became of one key at one replica."""
 
     OK = 0
-    AHEAD = 1  # the stamp is beyond the clock bound: refused
-    CORRUPT = 2  # the checksum did not fit on arrival: refused
-    DAMAGED = 3  # the row on disk fails its checksum; it may not be overwritten yet
-    MISPLACED = 4  # this node is no replica of the group
-    HEALABLE = 5  # as DAMAGED, for so long that nothing it acknowledged is still under way
-    LATER = 6  # no room now, in the reply or on the disk: ask again
-    FENCED = 7  # a register at or below the group's fence, which this node does not hold: refused
+    TIMESTAMP_IN_FUTURE = 1  # the stamp is beyond the clock bound: refused
+    CHECKSUM_MISMATCH = 2  # the checksum did not fit on arrival: refused
+    CORRUPT = 3  # the row on disk fails its checksum; it may not be overwritten yet
+    NOT_REPLICA = 4  # this node is no replica of the group
+    # as DAMAGED, for so long that nothing it acknowledged is still under way
+    CORRUPT_REPAIRABLE = 5
+    RETRY = 6  # no room now, in the reply or on the disk: ask again
+    # a register at or below the group's fence, which this node does not hold: refused
+    GC_FENCED = 7
     RECOVERING = 8  # this node has forgotten what it held of the group: no answer
     DIGEST = 9  # the value is large: this is the record's digest (`core.record.make_digest`)
 
 
-class Save(Struct, frozen=True, gc=False):
+class ReplicaWriteRequest(Struct, frozen=True, gc=False):
     """Merge these records into yours and make them durable."""
 
     keyspace: int
     epoch: int
     records: list[Record]
     previous: bool = False  # also answer what was there before, values left out
-    heals: bool = False  # merged from enough other replicas to overwrite a damaged row
+    repairs_corruption: bool = False  # merged from enough other replicas to overwrite a damaged row
     # Parallel: the floor under which each was read (`node/state/gc_watermarks.py`). None: fresh
     # writes and hints.
-    floors: list[int] | None = None
-    former: bool = False  # read from one who has left the groups
+    watermarks: list[int] | None = None
+    from_former_replica: bool = False  # read from one who has left the groups
 
 
-class Saved(Struct, frozen=True, gc=False):
-    """One outcome per record, None where all are OK; `before` where it was asked for."""
+class ReplicaWriteResponse(Struct, frozen=True, gc=False):
+    """One outcome per record, None where all are OK; `previous` where it was asked for."""
 
-    outcomes: list[Outcome] | None
-    before: list[Record | None] | None
+    statuses: list[KeyStatus] | None
+    previous: list[Record | None] | None
 
 
-class Load(Struct, frozen=True, gc=False):
+class ReplicaReadRequest(Struct, frozen=True, gc=False):
     """Say what you hold under these keys."""
 
     keyspace: int
     epoch: int
     keys: list[bytes]
     digests: bool = False  # of a large value its digest will do
-    repairs: bool = False  # no client waits for it: cache nothing
+    for_repair: bool = False  # no client waits for it: cache nothing
 
 
-class Loaded(Struct, frozen=True, gc=False):
+class ReplicaReadResponse(Struct, frozen=True, gc=False):
     """One record per key, None where absent; one outcome per key, None where all are OK.
 
     `floors`: that of each key's group, None where all are 0. An absent record counts as every
     record that is droppable under its floor (`core.record.is_purgeable`).
     """
 
-    outcomes: list[Outcome] | None
+    statuses: list[KeyStatus] | None
     records: list[Record | None]
-    floors: list[int] | None = None
+    watermarks: list[int] | None = None
 
 
-class Scan(Struct, frozen=True, gc=False):
+class ReplicaScanRequest(Struct, frozen=True, gc=False):
     """Say what you hold in these shard groups, in key order over all of them."""
 
     keyspace: int
@@ -306,7 +320,7 @@ class Scan(Struct, frozen=True, gc=False):
     keys_only: bool
 
 
-class Scanned(Struct, frozen=True, gc=False):
+class ReplicaScanResponse(Struct, frozen=True, gc=False):
     """A page of records in key order, tombstones included.
 
     `next` None: the groups hold nothing further; else everything up to and including `next` was
@@ -316,10 +330,10 @@ class Scanned(Struct, frozen=True, gc=False):
 
     records: list[Record]
     next: bytes | None
-    floors: list[int] | None = None
+    watermarks: list[int] | None = None
 
 
-class Beat(Struct, frozen=True, gc=False):
+class PeerHeartbeatRequest(Struct, frozen=True, gc=False):
     """A heartbeat: who I am, what I believe the layout to be, what my clock says."""
 
     cluster_id: int
@@ -328,66 +342,106 @@ class Beat(Struct, frozen=True, gc=False):
     client_address: str = ""
     epoch: int = 1  # of the layout
     # The last life of the receiver that the sender knows, and the highest commit it heard of.
-    known_life: int = 0
+    known_run_id: int = 0
     known_sequence: int = 0
-    alike: dict[str, int] = {}  # settings that have to be; told until one beat was answered
+    # settings that have to be; told until one beat was answered
+    shared_settings: dict[str, int] = {}
 
 
-class Beaten(Struct, frozen=True, gc=False):
+class PeerHeartbeatResponse(Struct, frozen=True, gc=False):
     """The answer to a heartbeat, with the answering node's own view."""
 
     cluster_id: int
     layout_digest: int
     wall_ms: int
     client_address: str = ""
-    was_alive_ms: int = 0  # wall clock, when its former life ended; 0: it had none
-    up_ms: int = 0  # since its present life began
+    last_alive_ms: int = 0  # wall clock, when its former life ended; 0: it had none
+    uptime_ms: int = 0  # since its present life began
     epoch: int = 1  # of the layout
-    life: int = 0
-    known_life: int = 0  # as in a Beat
+    run_id: int = 0
+    known_run_id: int = 0  # as in a Beat
     known_sequence: int = 0
-    fullness: DiskUsage = DiskUsage.NORMAL  # of its disk
+    disk_usage: DiskUsage = DiskUsage.NORMAL  # of its disk
 
 
-class Reason(IntEnum):
+class FailureReason(IntEnum):
     """Why a whole ask failed."""
 
     UNREACHABLE = 0  # the link is down, and it was never handed over: nothing was done
-    BROKEN = 1  # the stream broke or time ran out: anything may have happened
+    CONNECTION_LOST = 1  # the stream broke or time ran out: anything may have happened
     WRONG_EPOCH = 2
     UNKNOWN_KEYSPACE = 3
     OVERLOADED = 4  # refused at the peer's door, or too late before it could leave for it
     UNSUPPORTED = 5
-    FOREIGN = 6  # another cluster, or another layout of the same epoch
+    CLUSTER_MISMATCH = 6  # another cluster, or another layout of the same epoch
     NO_SPACE = 7  # the disk is nearly full
-    DAMAGED = 8  # a row of the page fails its checksum
+    CORRUPT = 8  # a row of the page fails its checksum
     RECOVERING = 9  # this node has forgotten what it held of a group
 
 
-NOTHING_DONE: Final = frozenset(set(Reason) - {Reason.BROKEN})
+NOT_EXECUTED_REASONS: Final = frozenset(set(FailureReason) - {FailureReason.CONNECTION_LOST})
 
 
-class Failed(Struct, frozen=True, gc=False):
+class PeerFailure(Struct, frozen=True, gc=False):
     """The ask failed as a whole."""
 
-    reason: Reason
+    reason: FailureReason
 
 
-LayoutMessage = ChangeLayout | AdoptLayout | FetchLayout | TellMoves
-LayoutReply = LayoutChanged | LayoutAdopted | LayoutFetched | MovesTold
-RepairMessage = Compare | ScanLeaves | Fence | RaiseFloor | CountGroups
-RepairReply = Compared | LeavesScanned | Fenced | FloorRaised | CountLiveResult
-GossipReply = Ack | PingReqAck | PushPull
-PeerMessage = (
-    Save | Load | Scan | Beat | GossipRequest | RepairMessage | LayoutMessage | RaftMessage
+TopologyRequest = (
+    ProposeLayoutRequest | PushLayoutRequest | FetchLayoutRequest | RebalanceStatusRequest
 )
-PeerReply = (
-    Saved | Loaded | Scanned | Beaten | GossipReply | RepairReply | LayoutReply | RaftReply | Failed
+TopologyResponse = (
+    ProposeLayoutResponse | PushLayoutResponse | FetchLayoutResponse | RebalanceStatusResponse
+)
+RepairRequest = (
+    MerkleCompareRequest
+    | KeyDigestsRequest
+    | GCFenceRequest
+    | GCWatermarkRequest
+    | ReplicaCountRequest
+)
+RepairResponse = (
+    MerkleCompareResponse
+    | KeyDigestsResponse
+    | GCFenceResponse
+    | GCWatermarkResponse
+    | CountLiveResult
+)
+GossipResponse = Ack | PingReqAck | PushPull
+PeerRequest = (
+    ReplicaWriteRequest
+    | ReplicaReadRequest
+    | ReplicaScanRequest
+    | PeerHeartbeatRequest
+    | GossipRequest
+    | RepairRequest
+    | TopologyRequest
+    | RaftRequest
+)
+PeerResponse = (
+    ReplicaWriteResponse
+    | ReplicaReadResponse
+    | ReplicaScanResponse
+    | PeerHeartbeatResponse
+    | GossipResponse
+    | RepairResponse
+    | TopologyResponse
+    | RaftResponse
+    | PeerFailure
 )
 # What a replica says of what it holds: from one that may have forgotten it counts for nothing.
-TELLING: Final = (Loaded, Scanned, CountLiveResult, Compared, LeavesScanned, Fenced, FloorRaised)
+REPLICA_DATA_RESPONSES: Final = (
+    ReplicaReadResponse,
+    ReplicaScanResponse,
+    CountLiveResult,
+    MerkleCompareResponse,
+    KeyDigestsResponse,
+    GCFenceResponse,
+    GCWatermarkResponse,
+)
 # Few and small: they neither fill a queue nor find it full, since a busy node is not a dead one.
-CONTROL: Final = (Beat, Ping, PingReq, PushPull)
+CONTROL_REQUESTS: Final = (PeerHeartbeatRequest, Ping, PingReq, PushPull)
 
 PROTOCOL_VERSION: Final = 2  # two nodes with different ones take nothing from each other
 
@@ -402,7 +456,7 @@ class Header(Struct, frozen=True, gc=False):
     commit_sequence: int
     epoch: int
     hlc: int
-    life: int = 0  # named anew at every start
+    run_id: int = 0  # named anew at every start
 
 
 # --- effects ---------------------------------------------------------------------------------
@@ -415,23 +469,23 @@ class Now(Struct, frozen=True, gc=False):
     mono_ms: int
 
 
-class Ask(Struct, frozen=True, gc=False):
+class SendRequest(Struct, frozen=True, gc=False):
     """Hand `message` to the peer `to`, or to STORE, and report its reply under `call`."""
 
-    call: int
+    call_id: int
     to: str
     message: object  # PeerMessage, or core.table.Operation or Read
     deadline_ms: int  # monotonic; a reply after it is of no use. 0 for STORE: no deadline
 
 
-class Answer(Struct, frozen=True, gc=False):
-    """Hand `reply` to whoever asked under `call`: a part for a client, or a peer's reply."""
+class SendResponse(Struct, frozen=True, gc=False):
+    """Hand `response` to whoever asked under `call`: a part for a client, or a peer's reply."""
 
-    call: int
-    reply: object  # ClientReply or PeerReply
+    call_id: int
+    response: object  # ClientReply or PeerReply
 
 
-class Note(Struct, frozen=True, gc=False):
+class LogEvent(Struct, frozen=True, gc=False):
     """A rare change of state, for the log: a name in snake_case and its fields."""
 
     event: str
@@ -444,4 +498,4 @@ class Halt(Struct, frozen=True, gc=False):
     reason: str
 
 
-Effect = Ask | Answer | Note | Halt
+Effect = SendRequest | SendResponse | LogEvent | Halt

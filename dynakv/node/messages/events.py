@@ -1,4 +1,4 @@
-"""Which of the events that a node reports (`Note`) somebody should look into.
+"""Which of the events that a node reports (`LogEvent`) somebody should look into.
 
 docs/events.md says what each of them means.
 """
@@ -10,8 +10,8 @@ from typing import Final
 WARNINGS: Final = frozenset(
     {
         "clock_doubted",
-        "clock_leapt",
-        "directory_forgot",
+        "clock_jumped",
+        "data_loss_detected",
         "disk_brimful",
         "disk_full",
         "hints_have_no_room",

@@ -28,13 +28,13 @@ from dynakv.core.statemachine.schema import ReplacementMember
 from dynakv.errors import ErrorKind, Failure
 
 # What a door says where a result is `core.commands.SessionExpired`.
-FORGOTTEN: Final = Failure(
+SESSION_EXPIRED: Final = Failure(
     ErrorKind.UNKNOWN,
     "the outcome is unknown: the request may have been done, but what came of it is not remembered",
 )
 
 
-class Execute(Struct, frozen=True, gc=False):
+class ExecuteRequest(Struct, frozen=True, gc=False):
     """Run batches of operations; one entry is one batch. Parallel lists.
 
     All keys of a batch belong to one shard group (a hash tag sees to that). A batch takes place as
@@ -51,11 +51,12 @@ class Execute(Struct, frozen=True, gc=False):
     issued_ms: list[int] | None = None  # the client's wall clock at the first attempt of the entry
     previous: bool = False  # also answer the records that were replaced, removed, or in the way
     timeout_ms: int = 0  # 0: the node's default
-    first: list[bool] | None = None  # no earlier attempt of the entry can have been done
-    moves: bool = False  # values were read here, and may have grown past what a client may send
+    first_attempt: list[bool] | None = None  # no earlier attempt of the entry can have been done
+    # values were read here, and may have grown past what a client may send
+    copies_values: bool = False
 
 
-class Executed(Struct, frozen=True, gc=False):
+class ExecuteResponse(Struct, frozen=True, gc=False):
     """What became of these entries of an Execute; all of them were applied by a quorum.
 
     `results[i]`: one result per operation of the batch. `leader`: the node that leads their groups,
@@ -70,32 +71,32 @@ class Executed(Struct, frozen=True, gc=False):
 # --- peers -----------------------------------------------------------------------------------
 
 
-class RaftStep(Struct, frozen=True, gc=False):
+class RaftBatchRequest(Struct, frozen=True, gc=False):
     """Messages of Raft groups for the receiver; parallel lists. One a peer and turn.
 
     `incarnation` is that of the sender's data directory: a node that lost it votes no more.
-    `sleeping`: of the groups that the sender leads, those in which nothing is going on: who agrees
+    `quiesced`: of the groups that the sender leads, those in which nothing is going on: who agrees
     stops their ticks (keyspace id, group, term).
     """
 
     keyspaces: list[int]  # ids
     groups: list[int]
     messages: list[Message]
-    sleeping: list[tuple[int, int, int]] = []
+    quiesced: list[tuple[int, int, int]] = []
     incarnation: int = 0
 
 
-class RaftStepped(Struct, frozen=True, gc=False):
+class RaftBatchResponse(Struct, frozen=True, gc=False):
     """The messages were taken; what comes of them is told by messages of their own.
 
-    `strangers`: of the sender's members, those that count no more (keyspace id, group, member):
+    `stale_members`: of the sender's members, those that count no more (keyspace id, group, member):
     another incarnation of its data directory spoke for them before, or they were replaced.
     """
 
-    strangers: list[tuple[int, int, MemberId]] = []
+    stale_members: list[tuple[int, int, MemberId]] = []
 
 
-class RaftJoin(Struct, frozen=True, gc=False):
+class RaftJoinRequest(Struct, frozen=True, gc=False):
     """Admit these members in place of the sender's former ones, if any; parallel lists.
 
     With `applied` the members are no new ones: they took part at these indexes, and the sender
@@ -109,7 +110,7 @@ class RaftJoin(Struct, frozen=True, gc=False):
     applied: list[int] = []
 
 
-class JoinOutcome(Struct, frozen=True, gc=False):
+class RaftJoinResult(Struct, frozen=True, gc=False):
     """What the receiver knows of one group that a node wants to join."""
 
     admitted: bool  # the receiver leads it, and the member takes part, at least as a learner
@@ -117,24 +118,25 @@ class JoinOutcome(Struct, frozen=True, gc=False):
     removed: bool = False  # it was a member and is none any more
 
 
-class RaftJoined(Struct, frozen=True, gc=False):
+class RaftJoinResponse(Struct, frozen=True, gc=False):
     """Parallel to the groups asked for; a member becomes a voter once it has caught up."""
 
-    outcomes: list[JoinOutcome]
+    results: list[RaftJoinResult]
 
 
-class Verdict(IntEnum):
+class RaftResult(IntEnum):
     """What became of one forwarded command or read. The numbers are part of the wire format."""
 
-    DONE = 0
+    OK = 0
     NOT_LEADER = 1  # nothing was done here: ask `leader`, or wait until there is one
     BUSY = 2  # nothing was done here: too much waits in this group, or its disks are too full
-    LOST = 3  # leadership ended meanwhile: the command may be done yet; the id tells when retried
-    DAMAGED = 4  # the row fails its checksum
-    HELD = 5  # it is done, but its results did not fit the same reply: ask again
+    # leadership ended meanwhile: the command may be done yet; the id tells when retried
+    UNKNOWN = 3
+    CORRUPT = 4  # the row fails its checksum
+    RESULT_TOO_LARGE = 5  # it is done, but its results did not fit the same reply: ask again
 
 
-class Forward(Struct, frozen=True, gc=False):
+class ForwardProposeRequest(Struct, frozen=True, gc=False):
     """Propose these commands to the group that you lead; their times are still to be set."""
 
     keyspace: int  # id
@@ -143,16 +145,16 @@ class Forward(Struct, frozen=True, gc=False):
     commands: list[RaftCommand]  # each with a request id
 
 
-class Forwarded(Struct, frozen=True, gc=False):
+class ForwardProposeResponse(Struct, frozen=True, gc=False):
     """One verdict a command; results are empty where it is not DONE. `leader`: as far as known."""
 
-    verdicts: list[Verdict]
+    statuses: list[RaftResult]
     results: list[tuple[OperationResult, ...]]
     leader: str = ""
     time: int = 0  # the group's
 
 
-class Vouch(Struct, frozen=True, gc=False):
+class TermAck(Struct, frozen=True, gc=False):
     """The sender's own member of a group, and its term: what an answer to a heartbeat says."""
 
     member: MemberId
@@ -160,28 +162,28 @@ class Vouch(Struct, frozen=True, gc=False):
     incarnation: int  # of the sender's data directory
 
 
-class ForwardRead(Struct, frozen=True, gc=False):
+class ForwardReadRequest(Struct, frozen=True, gc=False):
     """Say what the group that you lead holds under these keys, once you know that you lead it."""
 
     keyspace: int
     epoch: int
     group: int
     keys: list[bytes]
-    vouch: Vouch | None = None  # spares the leader of three a round of heartbeats
+    term_ack: TermAck | None = None  # spares the leader of three a round of heartbeats
 
 
-class ReadForwarded(Struct, frozen=True, gc=False):
+class ForwardReadResponse(Struct, frozen=True, gc=False):
     """Live records only, None where there is none; empty unless the verdict is DONE.
 
     Fewer than were asked for are those of the first keys: the others did not fit.
     """
 
-    verdict: Verdict
+    status: RaftResult
     records: list[Record | None]
     leader: str = ""
 
 
-class ForwardScan(Struct, frozen=True, gc=False):
+class ForwardScanRequest(Struct, frozen=True, gc=False):
     """Say what a group that you lead holds in this range, in key order."""
 
     keyspace: int
@@ -194,25 +196,25 @@ class ForwardScan(Struct, frozen=True, gc=False):
     keys_only: bool
 
 
-class ScanForwarded(Struct, frozen=True, gc=False):
+class ForwardScanResponse(Struct, frozen=True, gc=False):
     """A page of live records; `next` None: nothing further, else all up to it was looked at."""
 
-    verdict: Verdict
+    status: RaftResult
     records: list[Record]
     next: bytes | None
     leader: str = ""
 
 
-class FetchSnapshot(Struct, frozen=True, gc=False):
+class SnapshotChunkRequest(Struct, frozen=True, gc=False):
     """Give the next page of the snapshot at `index` of this group that you told me of."""
 
     keyspace: int
     group: int
     index: int
-    page: int  # 0, 1, ...: the same page may be asked for again, an earlier one not
+    chunk: int  # 0, 1, ...: the same page may be asked for again, an earlier one not
 
 
-class SnapshotPage(Struct, frozen=True, gc=False):
+class SnapshotChunkResponse(Struct, frozen=True, gc=False):
     """A page; `gone`: there is no such snapshot (any more), wait to be told of another one."""
 
     gone: bool
@@ -221,15 +223,29 @@ class SnapshotPage(Struct, frozen=True, gc=False):
     last: bool
 
 
-RaftMessage = RaftStep | RaftJoin | Forward | ForwardRead | ForwardScan | FetchSnapshot
-RaftReply = RaftStepped | RaftJoined | Forwarded | ReadForwarded | ScanForwarded | SnapshotPage
+RaftRequest = (
+    RaftBatchRequest
+    | RaftJoinRequest
+    | ForwardProposeRequest
+    | ForwardReadRequest
+    | ForwardScanRequest
+    | SnapshotChunkRequest
+)
+RaftResponse = (
+    RaftBatchResponse
+    | RaftJoinResponse
+    | ForwardProposeResponse
+    | ForwardReadResponse
+    | ForwardScanResponse
+    | SnapshotChunkResponse
+)
 
-Outgoing = list[tuple[tuple[int, int], Message]]  # with keyspace id and group
+OutgoingMessages = list[tuple[tuple[int, int], Message]]  # with keyspace id and group
 
-NOTHING_DONE_VERDICTS: Final = frozenset({Verdict.NOT_LEADER, Verdict.BUSY})
+NOT_EXECUTED_RESULTS: Final = frozenset({RaftResult.NOT_LEADER, RaftResult.BUSY})
 
 
-def parts_of(outgoing: Outgoing) -> list[Outgoing]:
+def split_into_batches(outgoing: OutgoingMessages) -> list[OutgoingMessages]:
     """Return the messages in pieces of one ask each; one piece at least.
 
     Where there are many bytes of entries, groups that send none come first, in a piece of their
@@ -240,8 +256,8 @@ def parts_of(outgoing: Outgoing) -> list[Outgoing]:
         heavy = {where for where, message in outgoing if message.entries}
         light = [one for one in outgoing if one[0] not in heavy]
         if light:
-            return [light, *parts_of([one for one in outgoing if one[0] in heavy])]
-    parts: list[Outgoing] = [[]]
+            return [light, *split_into_batches([one for one in outgoing if one[0] in heavy])]
+    parts: list[OutgoingMessages] = [[]]
     size = 0
     for (where, message), weight in zip(outgoing, weights, strict=True):
         if parts[-1] and size + weight > limits.RAFT_FRAME_BYTES_MAX:

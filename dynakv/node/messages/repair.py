@@ -1,6 +1,7 @@
 """What replicas say to each other to become equal, and to agree that deleted keys may be forgotten.
 
-Part of the language of `node/messages/__init__.py`; each ask ends in exactly one reply, or in Failed.
+Part of the language of `node/messages/__init__.py`; each ask ends in exactly one reply, or in
+Failed.
 
     Compare     answered by Compared        whose hash trees differ, and where
     ScanLeaves  answered by LeavesScanned   what lies in leaves that differ, without the values
@@ -18,7 +19,7 @@ from msgspec import Struct
 from dynakv.core.record import Record
 
 
-class Compare(Struct, frozen=True, gc=False):
+class MerkleCompareRequest(Struct, frozen=True, gc=False):
     """Say in which of these shard groups your hash tree differs from mine."""
 
     keyspace: int
@@ -27,25 +28,25 @@ class Compare(Struct, frozen=True, gc=False):
     roots: list[int]  # parallel
 
 
-class Likeness(IntEnum):
+class TreeComparison(IntEnum):
     """How a group of a Compare stands."""
 
     EQUAL = 0
     DIFFERS = 1  # its leaves follow
     UNKNOWN = 2  # the tree is being rebuilt, or the group recovers: ask later
-    LATER = 3  # differs, but the reply is full: ask again
+    RETRY = 3  # differs, but the reply is full: ask again
 
 
-class Compared(Struct, frozen=True, gc=False):
+class MerkleCompareResponse(Struct, frozen=True, gc=False):
     """One likeness and one floor per group; the leaves of those that differ, one after the other
     (`core.hashtree.LEAVES` each)."""
 
-    likenesses: list[Likeness]
-    floors: list[int]
+    comparisons: list[TreeComparison]
+    watermarks: list[int]
     leaves: list[int]
 
 
-class ScanLeaves(Struct, frozen=True, gc=False):
+class KeyDigestsRequest(Struct, frozen=True, gc=False):
     """List what you hold in these leaves of a group's hash tree, in key order behind `after`."""
 
     keyspace: int
@@ -56,7 +57,7 @@ class ScanLeaves(Struct, frozen=True, gc=False):
     rows_max: int  # looked at, whatever leaf they belong to
 
 
-class LeavesScanned(Struct, frozen=True, gc=False):
+class KeyDigestsResponse(Struct, frozen=True, gc=False):
     """A page of records without their values (their checksums stay), tombstones included.
 
     `next` None: there is nothing further; else everything up to and including it was looked at.
@@ -64,43 +65,44 @@ class LeavesScanned(Struct, frozen=True, gc=False):
 
     records: list[Record]
     next: bytes | None
-    floor: int
+    watermark: int
 
 
-class Fence(Struct, frozen=True, gc=False):
-    """From now on refuse registers at or below `cut` that you do not hold; durably.
+class GCFenceRequest(Struct, frozen=True, gc=False):
+    """From now on refuse registers at or below `cutoff` that you do not hold; durably.
 
-    They enter then only from a replica with the same floor as yours (`Save.floors`).
+    They enter then only from a replica with the same floor as yours
+    (`ReplicaWriteRequest.watermarks`).
     """
 
     keyspace: int
     epoch: int
     groups: list[int]
-    cut: int  # a reading
+    cutoff: int  # a reading
 
 
-class Fenced(Struct, frozen=True, gc=False):
+class GCFenceResponse(Struct, frozen=True, gc=False):
     """Whether the fence of each group stands at the cut now, durably; parallel to the Fence."""
 
-    taken: list[bool]
+    accepted: list[bool]
 
 
-class RaiseFloor(Struct, frozen=True, gc=False):
+class GCWatermarkRequest(Struct, frozen=True, gc=False):
     """All replicas hold every register at or below `floor`: drop what nobody needs; durably."""
 
     keyspace: int
     epoch: int
     groups: list[int]
-    floor: int  # a reading
+    watermark: int  # a reading
 
 
-class FloorRaised(Struct, frozen=True, gc=False):
+class GCWatermarkResponse(Struct, frozen=True, gc=False):
     """Whether the floor of each group stands there now, durably; parallel to the RaiseFloor."""
 
-    taken: list[bool]
+    accepted: list[bool]
 
 
-class CountGroups(Struct, frozen=True, gc=False):
+class ReplicaCountRequest(Struct, frozen=True, gc=False):
     """Say how many live records you hold in these groups; `core.counts.LiveCounted` replies."""
 
     keyspace: int

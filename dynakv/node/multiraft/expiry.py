@@ -44,11 +44,11 @@ class RaftSweep:
         """Go on, now that there are groups; may be called again."""
         if not self._running and self._consensus.groups:
             self._running = True
-            pause_ms = self._ctx.config.raft_sweep_ms // (10 if self._hurries else 1)
+            pause_ms = self._ctx.config.raft_expiry_interval_ms // (10 if self._hurries else 1)
             if self._rests and not self._hurries:
                 pause_ms *= limits.RAFT_SWEEP_RESTS
                 self._rests = False
-            self._ctx.at(self._ctx.now.mono_ms + pause_ms, self._look)
+            self._ctx.call_at(self._ctx.now.mono_ms + pause_ms, self._look)
 
     def _look(self) -> None:
         self._running = False
@@ -73,7 +73,9 @@ class RaftSweep:
             keys_only=not self._sessions,
             for_purge=True,
         )
-        ctx.ask(STORE, scan, 0, partial(self._page, group, keyspace, group.state.generation))
+        ctx.send_request(
+            STORE, scan, 0, partial(self._page, group, keyspace, group.state.generation)
+        )
 
     def _next_behind(self, last: Where | None) -> Where:
         """Return the group behind the one whose turn it was, round and round."""
@@ -99,7 +101,7 @@ class RaftSweep:
             drop = PurgeRecords(keyspace, [group.where[1]] * len(keys), keys, checksums)
             for key in keys:
                 ctx.cache.invalidate(keyspace, key)
-            ctx.ask(STORE, drop, 0, _ignored)
+            ctx.send_request(STORE, drop, 0, _ignored)
         if not self._sessions and group.leads:
             late = late_in(ctx, reply.rows, group.state.time)
             if late:

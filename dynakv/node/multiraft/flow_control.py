@@ -37,7 +37,7 @@ from dynakv.core.raft.tracker import ProgressState
 from dynakv.core.statemachine.commands import OperationResult, RaftCommand, only_deletes_or_reads
 from dynakv.core.store.disk_space import DiskUsage
 from dynakv.core.topology.layout import NodeId
-from dynakv.node.messages.raft import Verdict
+from dynakv.node.messages.raft import RaftResult
 from dynakv.node.multiraft.group import Group, Where
 from dynakv.node.state.context import Context
 
@@ -100,7 +100,7 @@ class RaftLogs:
             progress.assumed_match
             for peer, progress in member.tracker.progress.items()
             if progress.state is not ProgressState.SNAPSHOT
-            and self._ctx.members.is_up(group.nodes.get(peer, ""))
+            and self._ctx.reachability.is_up(group.nodes.get(peer, ""))
         ]
 
 
@@ -109,11 +109,11 @@ def common_fullness(ctx: Context, group: Group) -> DiskUsage:
 
     Nodes that are down commit nothing, so with them fewer full disks are that many.
     """
-    if not (ctx.fullness or ctx.full_peers):
+    if not (ctx.disk_usage or ctx.full_peers):
         return DiskUsage.NORMAL
     voters = group.state.membership.voters
     nodes = [group.nodes.get(member, NodeId("")) for member in voters]
-    up = [node for node in nodes if node == ctx.node_id or ctx.members.is_up(node)]
+    up = [node for node in nodes if node == ctx.node_id or ctx.reachability.is_up(node)]
     found = sorted(disk_of(ctx, group, node) for node in up or [ctx.node_id])
     return found[min(len(voters) // 2, len(found) - 1)]
 
@@ -122,7 +122,7 @@ def disk_of(ctx: Context, group: Group, node: NodeId) -> DiskUsage:
     """Return how full a node's disk is for a group; there is always room for the meta group."""
     if ctx.is_meta(group.where[0]):
         return DiskUsage.NORMAL
-    return ctx.fullness if node == ctx.node_id else ctx.full_peers.get(node, DiskUsage.NORMAL)
+    return ctx.disk_usage if node == ctx.node_id else ctx.full_peers.get(node, DiskUsage.NORMAL)
 
 
 def affordable(ctx: Context, group: Group, message: Message) -> Message:
@@ -130,7 +130,7 @@ def affordable(ctx: Context, group: Group, message: Message) -> Message:
 
     So whoever cannot save them still hears its leader.
     """
-    full = message.entries and ctx.full_for(group.where[0])
+    full = message.entries and ctx.is_full_for(group.where[0])
     if not full or common_fullness(ctx, group):
         return message
     return structs.replace(message, entries=())
@@ -140,7 +140,7 @@ def propose_all(
     ctx: Context,
     group: Group,
     commands: Mapping[int, RaftCommand],
-    decided: Callable[[int, tuple[OperationResult, ...] | Verdict], None],
+    decided: Callable[[int, tuple[OperationResult, ...] | RaftResult], None],
 ) -> None:
     """Run the commands of one message in their order, but for those that find no room."""
     # Its own disk counts until another one leads.
@@ -148,7 +148,7 @@ def propose_all(
     refused = _refused(commands, full) if full else ()
     for entry, command in commands.items():
         if entry in refused:
-            decided(entry, Verdict.BUSY)
+            decided(entry, RaftResult.BUSY)
         else:
             group.propose(command, partial(decided, entry))
 
@@ -229,7 +229,7 @@ class RaftWaves:
             tick_ms = self._ctx.config.raft_tick_ms
             hold_ms = min(max(2 * self._typical_ms, tick_ms), limits.RAFT_WAVE_TICKS * tick_ms)
             self._began_ms, self._until_ms = now_ms, now_ms + hold_ms
-            self._ctx.at(self._until_ms, _nothing)
+            self._ctx.call_at(self._until_ms, _nothing)
         self._left[where] = None
 
 

@@ -8,15 +8,15 @@ from dynakv.core.record import Record
 from dynakv.core.statemachine.commands import OperationResult, RaftCommand
 from dynakv.core.statemachine.overflow import OverflowResults
 from dynakv.core.statemachine.sessions import returned_value_bytes
-from dynakv.node.messages import Failed, PeerReply, Reason
+from dynakv.node.messages import FailureReason, PeerFailure, PeerResponse
 from dynakv.node.messages.raft import (
-    Forward,
-    Forwarded,
-    ForwardRead,
-    ForwardScan,
-    ReadForwarded,
-    ScanForwarded,
-    Verdict,
+    ForwardProposeRequest,
+    ForwardProposeResponse,
+    ForwardReadRequest,
+    ForwardReadResponse,
+    ForwardScanRequest,
+    ForwardScanResponse,
+    RaftResult,
 )
 from dynakv.node.multiraft.flow_control import propose_all
 from dynakv.node.multiraft.group import Group, Where
@@ -25,7 +25,7 @@ from dynakv.node.multiraft.reads import RaftReads, ScanRange
 from dynakv.node.replica.apply import fitting
 from dynakv.node.state.context import Context
 
-Reply = Callable[[PeerReply], None]
+Reply = Callable[[PeerResponse], None]
 Results = tuple[OperationResult, ...]
 Name = tuple[Where, int, int]  # group, client and sequence of a command
 
@@ -40,34 +40,34 @@ class RaftServing:
         self._reads = reads
         self._held = OverflowResults[Name, Results]()  # decided, and still to be asked for
 
-    def forward(self, message: Forward, reply: Reply) -> None:
+    def forward(self, message: ForwardProposeRequest, reply: Reply) -> None:
         """Run commands; answered when the last one is decided."""
         group = self._led(message, reply)
         if isinstance(group, str):
             count = len(message.commands)
-            reply(Forwarded([Verdict.NOT_LEADER] * count, [()] * count, group))
+            reply(ForwardProposeResponse([RaftResult.NOT_LEADER] * count, [()] * count, group))
         elif group is not None:
             then = partial(self._ran, group, message.commands, reply)
             _Running(self._ctx, group, message.commands, self._held, then).start()
             self._consensus.busy(group.where)
 
-    def read(self, sender: str, message: ForwardRead, reply: Reply) -> None:
+    def read(self, sender: str, message: ForwardReadRequest, reply: Reply) -> None:
         """Read keys."""
         group = self._led(message, reply)
         if isinstance(group, str):
-            reply(ReadForwarded(Verdict.NOT_LEADER, [], group))
+            reply(ForwardReadResponse(RaftResult.NOT_LEADER, [], group))
         elif group is not None:
-            vouch = message.vouch
+            vouch = message.term_ack
             if vouch is not None and not self._consensus.believes(sender, group, vouch):
                 vouch = None
             found = partial(self._found, group, reply)
             self._reads.read(group, message.keys, found, vouch, part=True)
 
-    def scan(self, message: ForwardScan, reply: Reply) -> None:
+    def scan(self, message: ForwardScanRequest, reply: Reply) -> None:
         """Read a page of a range."""
         group = self._led(message, reply)
         if isinstance(group, str):
-            reply(ScanForwarded(Verdict.NOT_LEADER, [], None, group))
+            reply(ForwardScanResponse(RaftResult.NOT_LEADER, [], None, group))
         elif group is not None:
             wanted = ScanRange(
                 message.start, message.after, message.end, message.rows_max, message.keys_only
@@ -75,12 +75,12 @@ class RaftServing:
             self._reads.scan(group, wanted, partial(self._listed, group, reply))
 
     def _led(
-        self, message: Forward | ForwardRead | ForwardScan, reply: Reply
+        self, message: ForwardProposeRequest | ForwardReadRequest | ForwardScanRequest, reply: Reply
     ) -> Group | str | None:
         """Return the group, or who leads it; None: the ask was refused as a whole."""
         placement = self._consensus.placement(message.keyspace)
         if placement is None:
-            reply(Failed(Reason.UNKNOWN_KEYSPACE))
+            reply(PeerFailure(FailureReason.UNKNOWN_KEYSPACE))
             return None
         group = self._consensus.groups.get((message.keyspace, message.group))
         if group is None:
@@ -95,45 +95,45 @@ class RaftServing:
         group: Group,
         commands: list[RaftCommand],
         reply: Reply,
-        outcomes: list[Results | Verdict],
+        outcomes: list[Results | RaftResult],
     ) -> None:
         """Reply with as many results as fit, and keep the others: what they show may be gone."""
         sizes = [
-            0 if isinstance(o, Verdict) else sum(map(returned_value_bytes, o)) for o in outcomes
+            0 if isinstance(o, RaftResult) else sum(map(returned_value_bytes, o)) for o in outcomes
         ]
         for i in range(fitting(sizes), len(outcomes)):
             outcome = outcomes[i]
-            if sizes[i] and not isinstance(outcome, Verdict):
+            if sizes[i] and not isinstance(outcome, RaftResult):
                 self._held.put(_name(group, commands[i]), outcome, sizes[i])
-                outcomes[i] = Verdict.HELD
-        if Verdict.HELD in outcomes:
+                outcomes[i] = RaftResult.RESULT_TOO_LARGE
+        if RaftResult.RESULT_TOO_LARGE in outcomes:
             ctx, held = self._ctx, self._held
-            ctx.at(
+            ctx.call_at(
                 ctx.now.mono_ms + limits.RAFT_HELD_MS, partial(held.expire_up_to, held.last_serial)
             )
-        verdicts = [o if isinstance(o, Verdict) else Verdict.DONE for o in outcomes]
-        results = [() if isinstance(o, Verdict) else o for o in outcomes]
-        reply(Forwarded(verdicts, results, self._own_name(group), group.state.time))
+        verdicts = [o if isinstance(o, RaftResult) else RaftResult.OK for o in outcomes]
+        results = [() if isinstance(o, RaftResult) else o for o in outcomes]
+        reply(ForwardProposeResponse(verdicts, results, self._own_name(group), group.state.time))
 
     def _own_name(self, group: Group) -> str:
         leader = group.leader or ""
         return str(leader)
 
     def _found(
-        self, group: Group, reply: Reply, verdict: Verdict, records: list[Record | None]
+        self, group: Group, reply: Reply, verdict: RaftResult, records: list[Record | None]
     ) -> None:
         fit = fitting(0 if r is None else len(r.value or b"") for r in records)
-        reply(ReadForwarded(verdict, records[:fit], self._own_name(group)))
+        reply(ForwardReadResponse(verdict, records[:fit], self._own_name(group)))
 
     def _listed(
         self,
         group: Group,
         reply: Reply,
-        verdict: Verdict,
+        verdict: RaftResult,
         records: list[Record],
         further: bytes | None,
     ) -> None:
-        reply(ScanForwarded(verdict, records, further, self._own_name(group)))
+        reply(ForwardScanResponse(verdict, records, further, self._own_name(group)))
 
 
 def _name(group: Group, command: RaftCommand) -> Name:
@@ -149,7 +149,7 @@ class _Running:
         group: Group,
         commands: list[RaftCommand],
         held: OverflowResults[Name, Results],
-        then: Callable[[list[Results | Verdict]], None],
+        then: Callable[[list[Results | RaftResult]], None],
     ) -> None:
         self._ctx = ctx
         self._group = group
@@ -157,7 +157,7 @@ class _Running:
         self._held = held
         self._then = then
         self._left = len(commands)
-        self._outcomes: list[Results | Verdict] = [Verdict.LOST] * len(commands)
+        self._outcomes: list[Results | RaftResult] = [RaftResult.UNKNOWN] * len(commands)
 
     def start(self) -> None:
         if not self._commands:
@@ -171,7 +171,7 @@ class _Running:
                 self._decided(i, held)
         propose_all(self._ctx, self._group, left, self._decided)
 
-    def _decided(self, i: int, outcome: Results | Verdict) -> None:
+    def _decided(self, i: int, outcome: Results | RaftResult) -> None:
         self._outcomes[i] = outcome
         self._left -= 1
         if not self._left:

@@ -39,7 +39,7 @@ from dynakv.core.statemachine.commands import OperationResult, RaftCommand, deco
 from dynakv.core.statemachine.schema import GroupState, ReplacementMember
 from dynakv.core.statemachine.write_batch import GroupWrite, GroupWriteResult, remaining_write
 from dynakv.core.topology.layout import NodeId
-from dynakv.node.messages.raft import Verdict, Vouch
+from dynakv.node.messages.raft import RaftResult, TermAck
 from dynakv.node.multiraft.snapshot import Offer, snapshot_of, state_after
 from dynakv.node.request.batch_validation import batches_bytes
 
@@ -184,10 +184,10 @@ def chunks(commands: list[RaftCommand]) -> list[list[RaftCommand]]:
 
 
 Where = tuple[int, int]  # keyspace id, group
-Decided = Callable[[tuple[OperationResult, ...] | Verdict], None]
-Confirmed = Callable[[Verdict], None]  # DONE: what is applied now is current enough to be read
+Decided = Callable[[tuple[OperationResult, ...] | RaftResult], None]
+Confirmed = Callable[[RaftResult], None]  # DONE: what is applied now is current enough to be read
 
-_REFUSED = {Refusal.TOO_MUCH_UNCOMMITTED: Verdict.BUSY, Refusal.TOO_MANY_READS: Verdict.BUSY}
+_REFUSED = {Refusal.TOO_MUCH_UNCOMMITTED: RaftResult.BUSY, Refusal.TOO_MANY_READS: RaftResult.BUSY}
 
 
 class Group:
@@ -286,7 +286,7 @@ class Group:
         """Run a command with a request id; asked for twice, it is proposed once while it waits."""
         assert command.client, "only a command with a request id can be waited for"
         if self.broken:
-            then(Verdict.LOST)
+            then(RaftResult.UNKNOWN)
             return
         name = (command.client, command.sequence)
         waiting = self._waiting.get(name)
@@ -296,13 +296,13 @@ class Group:
         self._waiting[name] = [then]
         self._pending.append(command)
 
-    def confirm(self, then: Confirmed, vouch: Vouch | None = None) -> None:
+    def confirm(self, then: Confirmed, vouch: TermAck | None = None) -> None:
         """Learn when what is applied here includes all that was committed before now.
 
         `vouch`: of another member, given after the read was asked for.
         """
         if self.broken:
-            then(Verdict.LOST)
+            then(RaftResult.UNKNOWN)
             return
         index = None
         if vouch is not None and self.leads:
@@ -310,14 +310,14 @@ class Group:
         if index is None:
             self._asked_reads.append(then)
         elif index <= self.state.applied:
-            then(Verdict.DONE)
+            then(RaftResult.OK)
         else:
             self._confirmed.append((index, [then]))
 
     def pass_time(self, time: int, then: Confirmed) -> None:
         """Let group time reach `time`: a command that does nothing else carries it."""
         if self.state.time >= time or self.broken:
-            then(Verdict.LOST if self.broken else Verdict.DONE)
+            then(RaftResult.UNKNOWN if self.broken else RaftResult.OK)
             return
         if not any(wanted >= time for wanted, _ in self._timed):
             self._pending.append(RaftCommand(time + 1, 0, ()))
@@ -344,17 +344,17 @@ class Group:
         if refusal is None:
             self._rounds[context] = reads
         else:
-            _tell(reads, _REFUSED.get(refusal, Verdict.NOT_LEADER))
+            _tell(reads, _REFUSED.get(refusal, RaftResult.NOT_LEADER))
 
     def _propose(self, commands: list[RaftCommand]) -> bool:
-        verdict: Verdict | None = None if self.leads else Verdict.NOT_LEADER
+        verdict: RaftResult | None = None if self.leads else RaftResult.NOT_LEADER
         for chunk in chunks(commands):
             if verdict is None:
                 refusal = self.raft.propose([encode_all(chunk)])
                 if refusal is None:
                     continue
-                verdict = _REFUSED.get(refusal, Verdict.NOT_LEADER)
-            if verdict is Verdict.BUSY:
+                verdict = _REFUSED.get(refusal, RaftResult.NOT_LEADER)
+            if verdict is RaftResult.BUSY:
                 self._turned_away |= {(command.client, command.sequence) for command in chunk}
             for command in chunk:
                 self._settle(command, verdict)
@@ -406,7 +406,7 @@ class Group:
         if outcome.corrupt_key is not None:
             self._in_flight = None
             self.broken = True
-            self._lose(Verdict.LOST)
+            self._lose(RaftResult.UNKNOWN)
             return
         self._left = remaining_write(write, outcome)
         if self._left is None:
@@ -417,7 +417,7 @@ class Group:
                 self._settle(command, results)
         for time, then in [t for t in self._timed if t[0] <= self.state.time]:
             self._timed.remove((time, then))
-            then(Verdict.DONE)
+            then(RaftResult.OK)
         self._serve_confirmed()
 
     def _end_ready(
@@ -493,16 +493,16 @@ class Group:
         """Tell those who wait for what is lost with leadership."""
         leads = self.raft.member.role is Role.LEADER
         if self._led and not leads:
-            self._lose(Verdict.LOST)
+            self._lose(RaftResult.UNKNOWN)
         self._led = leads
 
-    def _lose(self, verdict: Verdict) -> None:
+    def _lose(self, verdict: RaftResult) -> None:
         self._turned_away.clear()  # what came before them may come again
         pending, self._pending = self._pending, []
         for command in pending:
-            self._settle(command, Verdict.NOT_LEADER)
+            self._settle(command, RaftResult.NOT_LEADER)
         asked, self._asked_reads = self._asked_reads, []
-        _tell(asked, Verdict.NOT_LEADER)
+        _tell(asked, RaftResult.NOT_LEADER)
         waiting, self._waiting = self._waiting, {}
         for thens in waiting.values():
             for decided in thens:
@@ -516,20 +516,22 @@ class Group:
     def drop(self) -> None:
         """Tell whoever waits that the member takes part no more: dropped, or damaged."""
         self.broken = True
-        self._lose(Verdict.LOST)
+        self._lose(RaftResult.UNKNOWN)
         # With leadership alone these are not lost: what they wait for is committed.
         confirmed, self._confirmed = self._confirmed, []
         for _, reads in confirmed:
-            _tell(reads, Verdict.LOST)
+            _tell(reads, RaftResult.UNKNOWN)
         while self._quiet:
             self._quiet.pop(0)()
 
-    def _end_timed(self, verdict: Verdict) -> None:
+    def _end_timed(self, verdict: RaftResult) -> None:
         timed, self._timed = self._timed, []
         for _, then in timed:
             then(verdict)
 
-    def _settle(self, command: RaftCommand, outcome: tuple[OperationResult, ...] | Verdict) -> None:
+    def _settle(
+        self, command: RaftCommand, outcome: tuple[OperationResult, ...] | RaftResult
+    ) -> None:
         for then in self._waiting.pop((command.client, command.sequence), ()):
             then(outcome)
 
@@ -539,9 +541,9 @@ class Group:
             self._confirmed = [one for one in confirmed if one[0] > applied]
             for index, reads in confirmed:
                 if index <= applied:
-                    _tell(reads, Verdict.DONE)
+                    _tell(reads, RaftResult.OK)
 
 
-def _tell(reads: list[Confirmed], verdict: Verdict) -> None:
+def _tell(reads: list[Confirmed], verdict: RaftResult) -> None:
     for then in reads:
         then(verdict)

@@ -19,8 +19,8 @@ from dynakv.core.raft.messages import MemberId, Message, MessageType, Refusal
 from dynakv.core.statemachine.schema import data_keyspace
 from dynakv.core.statemachine.write_batch import GroupWrite, RaftWrite, RaftWriteResult
 from dynakv.core.topology.layout import Layout, NodeId
-from dynakv.node.messages import STORE, Failed, Reason
-from dynakv.node.messages.raft import RaftReply, RaftStep, RaftStepped, Vouch
+from dynakv.node.messages import STORE, FailureReason, PeerFailure
+from dynakv.node.messages.raft import RaftBatchRequest, RaftBatchResponse, RaftResponse, TermAck
 from dynakv.node.multiraft.flow_control import RaftLogs, RaftWaves, affordable
 from dynakv.node.multiraft.group import Group, Where
 from dynakv.node.multiraft.leadership import RaftLeadership, in_turn
@@ -111,11 +111,14 @@ class Consensus:
     # --- peers -------------------------------------------------------------------------------
 
     def step(
-        self, sender: str, step: RaftStep, reply: Callable[[RaftReply | Failed], None]
+        self,
+        sender: str,
+        step: RaftBatchRequest,
+        reply: Callable[[RaftResponse | PeerFailure], None],
     ) -> None:
         """Take a peer's messages for all groups of this node."""
         if sender in self._ctx.unsure:
-            reply(Failed(Reason.RECOVERING))
+            reply(PeerFailure(FailureReason.RECOVERING))
             return
         founding, strangers = self._sort_out(sender, step)
         for keyspace, places in founding.items():
@@ -123,12 +126,14 @@ class Consensus:
                 strangers += places
             take = partial(self._take, sender, step, places)
             self._peers.when_known(keyspace, sender, step.incarnation, take)
-        for keyspace, number, term in step.sleeping:
+        for keyspace, number, term in step.quiesced:
             self._told_to_sleep[keyspace, number] = (sender, term)
         told = [(step.keyspaces[i], step.groups[i], step.messages[i].sender) for i in strangers]
-        reply(RaftStepped(told))
+        reply(RaftBatchResponse(told))
 
-    def _sort_out(self, sender: str, step: RaftStep) -> tuple[dict[int, list[int]], list[int]]:
+    def _sort_out(
+        self, sender: str, step: RaftBatchRequest
+    ) -> tuple[dict[int, list[int]], list[int]]:
         """Take what replacements say; return what founders say, by keyspace, and who was one."""
         founding: dict[int, list[int]] = {}
         replaced: list[int] = []
@@ -147,15 +152,15 @@ class Consensus:
         self._take(sender, step, replaced)
         return founding, former
 
-    def vouch(self, where: Where) -> Vouch | None:
+    def vouch(self, where: Where) -> TermAck | None:
         """Return what this node can say of a group's term, None where it has no member of it."""
         group = self.groups.get(where)
         if group is None or group.broken:
             return None
         member = group.raft.member
-        return Vouch(member.id, member.term, self._ctx.remembered.incarnation)
+        return TermAck(member.id, member.term, self._ctx.persisted.incarnation)
 
-    def believes(self, sender: str, group: Group, vouch: Vouch) -> bool:
+    def believes(self, sender: str, group: Group, vouch: TermAck) -> bool:
         """Say whether a node has that member, and has not forgotten what it voted."""
         if group.nodes.get(vouch.member) != sender or sender in self._ctx.unsure:
             return False
@@ -163,7 +168,7 @@ class Consensus:
             return group.incarnations[vouch.member] == vouch.incarnation
         return self._peers.known(group.where[0], sender, vouch.incarnation)
 
-    def _take(self, sender: str, step: RaftStep, places: list[int]) -> None:
+    def _take(self, sender: str, step: RaftBatchRequest, places: list[int]) -> None:
         """Take some of the messages."""
         for place in places:
             group = self.groups.get((step.keyspaces[place], step.groups[place]))
@@ -206,7 +211,7 @@ class Consensus:
 
     def _take_turns(self) -> None:
         ctx = self._ctx
-        time = make_timestamp(ctx.believed_ms()) if ctx.guard.ever_in_sync else 0
+        time = make_timestamp(ctx.wall_now_ms()) if ctx.guard.ever_in_sync else 0
         writes: dict[Where, GroupWrite] = {}
         while self._busy:
             busy, self._busy = self._busy, {}
@@ -220,7 +225,7 @@ class Consensus:
                 self._see_leader(group)
         if writes:
             written = partial(self._written, list(writes))
-            ctx.ask(STORE, RaftWrite(list(writes.values())), 0, written)
+            ctx.send_request(STORE, RaftWrite(list(writes.values())), 0, written)
 
     def _take_wave(self, group: Group, time: int) -> None:
         """Hand what a group was asked to its core, or let it wait for the others."""
@@ -269,7 +274,7 @@ class Consensus:
     def _stays_out(self, where: Where, why: str, held: int = 0, *, forgot: bool = True) -> None:
         self.stopped[where] = why
         if why != NEWCOMER:
-            self._ctx.note("raft_group_stopped", group=where[1], why=why)
+            self._ctx.log_event("raft_group_stopped", group=where[1], why=why)
         self.on_stopped(where, forgot, held)
 
     def forget(self, why: str) -> None:
@@ -320,7 +325,7 @@ class Consensus:
         if not self._ticking:
             self._ticking = True
             ctx = self._ctx
-            ctx.at(ctx.now.mono_ms + ctx.config.raft_tick_ms, self._tick)
+            ctx.call_at(ctx.now.mono_ms + ctx.config.raft_tick_ms, self._tick)
 
     def _tick(self) -> None:
         self._ticking = False
@@ -354,7 +359,7 @@ class Consensus:
             ctx = self._ctx
             soon_ms = limits.RAFT_LOOK_TICKS * ctx.config.raft_tick_ms
             wait_ms = min(soon_ms, ctx.config.raft_balance_ms)
-            ctx.at(ctx.now.mono_ms + wait_ms, self._look_around)
+            ctx.call_at(ctx.now.mono_ms + wait_ms, self._look_around)
 
     def _look_around(self) -> None:
         """Wake the groups whose leader's node seems lost; now and then balance."""
@@ -362,10 +367,10 @@ class Consensus:
         self._looking = False
         if any(placement.raft for placement in ctx.by_id.values()):
             self._look_around_later()
-        if not all(ctx.members.is_up(peer) for peer in ctx.peers):
+        if not all(ctx.reachability.is_up(peer) for peer in ctx.peers):
             for where, group in self.groups.items():
                 leader = group.leader
-                if leader != ctx.node_id and not (leader and ctx.members.is_up(leader)):
+                if leader != ctx.node_id and not (leader and ctx.reachability.is_up(leader)):
                     self.wake(where)
         if ctx.now.mono_ms >= self._balance_at_ms:
             self._balance_at_ms = ctx.now.mono_ms + ctx.config.raft_balance_ms

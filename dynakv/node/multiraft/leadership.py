@@ -62,7 +62,7 @@ class RaftLeadership:
 
         One member does: the first in turn whose node is up.
         """
-        member, up = group.raft.member, self._ctx.members.is_up
+        member, up = group.raft.member, self._ctx.reachability.is_up
         if member.lead != NO_MEMBER or member.role is Role.CANDIDATE or self._resigned:
             return False
         if not member.election_elapsed or member.election_elapsed % limits.RAFT_SEEK_TICKS:
@@ -123,7 +123,7 @@ class RaftLeadership:
         member = group.raft.member
         mine = [m for m in member.tracker.progress if group.nodes.get(m) == node]
         to = next((m for m in mine if m in group.state.membership.voters), None)
-        if to is None or to == member.id or not self._ctx.members.is_up(node):
+        if to is None or to == member.id or not self._ctx.reachability.is_up(node):
             return False
         if member.tracker.progress[to].match + behind_max < member.log.last:
             return False

@@ -60,8 +60,8 @@ from dynakv.core.statemachine.write_batch import GroupWrite, RaftWrite
 from dynakv.core.store import metadata
 from dynakv.core.store.operations import PutMetadata
 from dynakv.core.topology.layout import NodeId, majority
-from dynakv.node.messages import STORE, PeerReply
-from dynakv.node.messages.raft import JoinOutcome, RaftJoin, RaftJoined
+from dynakv.node.messages import STORE, PeerResponse
+from dynakv.node.messages.raft import RaftJoinRequest, RaftJoinResponse, RaftJoinResult
 from dynakv.node.multiraft.group import Group, Where, context_of
 from dynakv.node.multiraft.host import Consensus
 from dynakv.node.multiraft.snapshot_transfer import RaftClearing
@@ -107,7 +107,7 @@ class RaftFollowing:
         ctx = self._ctx
         # Two looks for each check of the quorum, after which nobody counts as heard for a moment.
         ticks = limits.RAFT_LOOK_TICKS if ctx.layout.change is None else limits.RAFT_FOLLOW_TICKS
-        ctx.at(ctx.now.mono_ms + ticks * ctx.config.raft_tick_ms, self._look)
+        ctx.call_at(ctx.now.mono_ms + ticks * ctx.config.raft_tick_ms, self._look)
 
     def _look(self) -> None:
         if not _has_groups(self._ctx):
@@ -136,7 +136,7 @@ class RaftFollowing:
         change = ConfChange((ConfChangeSingle(ConfChangeType.REMOVE, leaver),))
         if group.raft.propose_conf_change(change) is None:
             node = group.nodes.get(leaver, NodeId(""))
-            self._ctx.note("raft_member_removed", group=group.where[1], node=node)
+            self._ctx.log_event("raft_member_removed", group=group.where[1], node=node)
 
     def _others_hold(self, group: Group, leaver: MemberId) -> bool:
         """Say whether a majority of those who stay hold an entry made for the purpose."""
@@ -245,9 +245,9 @@ class RaftJoining:
         self._ask_later()
 
     def _write_blank(self, where: Where, joining: _Joining, then: Callable[[object], None]) -> None:
-        incarnation = self._ctx.remembered.incarnation
+        incarnation = self._ctx.persisted.incarnation
         state = uninitialized_state(incarnation, joining.member, joining.generation)
-        self._ctx.ask(STORE, RaftWrite([GroupWrite(*where, state)]), 0, then)
+        self._ctx.send_request(STORE, RaftWrite([GroupWrite(*where, state)]), 0, then)
 
     def _goes_on(self, group: Group) -> None:
         """Take note of a learner that a former life of this node had begun to be."""
@@ -258,7 +258,9 @@ class RaftJoining:
         if not self._asking:
             self._asking = True
             ctx = self._ctx
-            ctx.at(ctx.now.mono_ms + limits.RAFT_JOIN_TICKS * ctx.config.raft_tick_ms, self._ask)
+            ctx.call_at(
+                ctx.now.mono_ms + limits.RAFT_JOIN_TICKS * ctx.config.raft_tick_ms, self._ask
+            )
 
     def _ask(self) -> None:
         """Ask the other nodes of some groups; who is a voter has what it wanted.
@@ -274,7 +276,7 @@ class RaftJoining:
             if whole or placement is None:
                 del self._joining[where]
                 self._consensus.stopped.pop(where, None)
-            elif placement.mine[where[1]]:
+            elif placement.is_replica[where[1]]:
                 wanted.append(where)
         # Those that come need their turn until they are there, the others one after the other: some
         # may wait for nodes that never return.
@@ -286,25 +288,25 @@ class RaftJoining:
         by_peer: dict[NodeId, list[Where]] = {}
         for where in begun + others:
             for node in ctx.by_id[where[0]].replicas[where[1]]:
-                if node != ctx.node_id and ctx.members.is_up(node):
+                if node != ctx.node_id and ctx.reachability.is_up(node):
                     by_peer.setdefault(node, []).append(where)
         for node, wheres in by_peer.items():
             members = [self._joining[where].member for where in wheres]
-            join = RaftJoin(
+            join = RaftJoinRequest(
                 [keyspace for keyspace, _ in wheres],
                 [group for _, group in wheres],
                 members,
-                ctx.remembered.incarnation,
+                ctx.persisted.incarnation,
             )
-            until_ms = ctx.now.mono_ms + ctx.config.raft_attempt_ms
-            ctx.ask(node, join, until_ms, partial(self._answered, wheres, members))
+            until_ms = ctx.now.mono_ms + ctx.config.raft_request_timeout_ms
+            ctx.send_request(node, join, until_ms, partial(self._answered, wheres, members))
         if self._joining:
             self._ask_later()
 
     def _answered(self, wheres: list[Where], members: list[MemberId], reply: object) -> None:
-        if not isinstance(reply, RaftJoined):
+        if not isinstance(reply, RaftJoinResponse):
             return
-        for where, member, outcome in zip(wheres, members, reply.outcomes, strict=True):
+        for where, member, outcome in zip(wheres, members, reply.results, strict=True):
             joining = self._joining.get(where)
             if joining is None or joining.member != member or not outcome.admitted:
                 continue
@@ -335,7 +337,9 @@ class RaftJoining:
 
     # --- who admits --------------------------------------------------------------------------
 
-    def asked(self, sender: str, message: RaftJoin, reply: Callable[[PeerReply], None]) -> None:
+    def asked(
+        self, sender: str, message: RaftJoinRequest, reply: Callable[[PeerResponse], None]
+    ) -> None:
         """Take a step towards the admission of each member, where this node leads."""
         outcomes = []
         applied = message.applied or [0] * len(message.groups)
@@ -347,21 +351,21 @@ class RaftJoining:
                 removed = group is not None and _removed(group, member, known)
                 newer = group is not None and group.state.applied > known
                 told = group.state.replacements if group is not None and newer else ()
-                outcomes.append(JoinOutcome(admitted=False, replacements=told, removed=removed))
+                outcomes.append(RaftJoinResult(admitted=False, replacements=told, removed=removed))
                 continue
             if group is not None and group.leader in (None, sender) and not group.leads:
                 self._find_leader(group)
             elif group is not None and placement is not None and placement.keyspace.initial_members:
                 self._consensus.wake(group.where)  # else a lost leader may not be missed
             if placement is None or group is None or not group.leads:
-                outcomes.append(JoinOutcome(admitted=False, replacements=()))
+                outcomes.append(RaftJoinResult(admitted=False, replacements=()))
                 continue
             wanted = ReplacementMember(member, sender, message.incarnation)
             if sender in placement.replicas[number] and sender not in self._ctx.unsure:
                 self._admit(group, wanted)
             admitted = member in members_of(group.state.membership)
-            outcomes.append(JoinOutcome(admitted, group.state.replacements))
-        reply(RaftJoined(outcomes))
+            outcomes.append(RaftJoinResult(admitted, group.state.replacements))
+        reply(RaftJoinResponse(outcomes))
 
     def _find_leader(self, group: Group) -> None:
         """Let time go on in a group that may sleep in the belief that the newcomer leads it."""
@@ -374,7 +378,7 @@ class RaftJoining:
         if change is not None:
             self._consensus.busy(group.where)
             if group.raft.propose_conf_change(change) is None:
-                self._ctx.note("raft_member_replaced", group=group.where[1], node=wanted.node)
+                self._ctx.log_event("raft_member_replaced", group=group.where[1], node=wanted.node)
 
 
 def _next_change(group: Group, wanted: ReplacementMember) -> ConfChange | None:
@@ -429,7 +433,7 @@ class RaftLeaving:
         self.left: dict[Where, None] = {
             (keyspace, group): None
             for keyspace, group, _ in metadata.group_entries(
-                ctx.remembered.metadata, metadata.FORMER_GROUP
+                ctx.persisted.metadata, metadata.FORMER_GROUP
             )
             if keyspace in ctx.by_id and ctx.by_id[keyspace].raft
         }
@@ -467,7 +471,7 @@ class RaftLeaving:
         ctx = self._ctx
         soon_ms = limits.RAFT_JOIN_TICKS * ctx.config.raft_tick_ms
         busy = self.left or ctx.layout.change is not None
-        ctx.at(ctx.now.mono_ms + (soon_ms if busy else ctx.config.raft_balance_ms), self._look)
+        ctx.call_at(ctx.now.mono_ms + (soon_ms if busy else ctx.config.raft_balance_ms), self._look)
 
     def _look(self) -> None:
         if not _has_groups(self._ctx):
@@ -502,22 +506,22 @@ class RaftLeaving:
             ):
                 continue
             for node in placement.replicas[group.where[1]]:
-                if node != ctx.node_id and ctx.members.is_up(node):
+                if node != ctx.node_id and ctx.reachability.is_up(node):
                     by_peer.setdefault(node, []).append(group)
         for node, some in by_peer.items():
-            ask = RaftJoin(
+            ask = RaftJoinRequest(
                 [group.where[0] for group in some],
                 [group.where[1] for group in some],
                 [group.raft.member.id for group in some],
-                ctx.remembered.incarnation,
+                ctx.persisted.incarnation,
                 [group.state.applied for group in some],
             )
-            until_ms = ctx.now.mono_ms + ctx.config.raft_attempt_ms
-            ctx.ask(node, ask, until_ms, partial(self._answered, ask))
+            until_ms = ctx.now.mono_ms + ctx.config.raft_request_timeout_ms
+            ctx.send_request(node, ask, until_ms, partial(self._answered, ask))
 
-    def _answered(self, ask: RaftJoin, reply: object) -> None:
-        if isinstance(reply, RaftJoined):
-            columns = zip(ask.keyspaces, ask.groups, ask.members, reply.outcomes, strict=True)
+    def _answered(self, ask: RaftJoinRequest, reply: object) -> None:
+        if isinstance(reply, RaftJoinResponse):
+            columns = zip(ask.keyspaces, ask.groups, ask.members, reply.results, strict=True)
             for keyspace, group, member, outcome in columns:
                 if outcome.removed:
                     self._out((keyspace, group), member)
@@ -555,8 +559,8 @@ class RaftLeaving:
             places = [keyspace, *others, states]
             self._joining.clearing.clear(places, group, partial(self._emptied, where))
 
-        state = uninitialized_state(self._ctx.remembered.incarnation, _NOBODY_ANY_MORE)
-        self._ctx.ask(STORE, RaftWrite([GroupWrite(*where, state)]), 0, ended)
+        state = uninitialized_state(self._ctx.persisted.incarnation, _NOBODY_ANY_MORE)
+        self._ctx.send_request(STORE, RaftWrite([GroupWrite(*where, state)]), 0, ended)
 
     def _emptied(self, where: Where) -> None:
         ctx = self._ctx
@@ -565,11 +569,11 @@ class RaftLeaving:
             del self._emptying[where]
             self.left.pop(where, None)
             self._consensus.loading.forget(where)  # not before: nothing may begin in between
-            ctx.counters.groups_left += 1
+            ctx.metrics.groups_handed_off += 1
             if where in _groups_of(ctx):  # it came back meanwhile
                 self._consensus.loading.load(ctx.by_id[where[0]], [where[1]])
 
-        ctx.ask(
+        ctx.send_request(
             STORE,
             PutMetadata({metadata.group_key(metadata.FORMER_GROUP, *where): None}),
             0,

@@ -32,13 +32,13 @@ from dynakv.core.store.operations import (
     ScanRecordsResult,
 )
 from dynakv.node.messages import STORE
-from dynakv.node.messages.raft import Verdict, Vouch
+from dynakv.node.messages.raft import RaftResult, TermAck
 from dynakv.node.multiraft.group import Group, Where
 from dynakv.node.multiraft.host import Consensus
 from dynakv.node.state.context import Context
 
-Found = Callable[[Verdict, list[Record | None]], None]
-Listed = Callable[[Verdict, list[Record], bytes | None], None]
+Found = Callable[[RaftResult, list[Record | None]], None]
+Listed = Callable[[RaftResult, list[Record], bytes | None], None]
 
 
 class ScanRange(Struct, frozen=True, gc=False):
@@ -80,7 +80,7 @@ class RaftReads:
         group: Group,
         keys: list[bytes],
         found: Found,
-        vouch: Vouch | None = None,
+        vouch: TermAck | None = None,
         *,
         part: bool = False,
     ) -> None:
@@ -90,8 +90,8 @@ class RaftReads:
         will do, as many as fit one message.
         """
 
-        def confirmed(verdict: Verdict) -> None:
-            if verdict is Verdict.DONE:
+        def confirmed(verdict: RaftResult) -> None:
+            if verdict is RaftResult.OK:
                 self._want(group, keys, found, part=part)
             else:
                 found(verdict, [])
@@ -99,7 +99,7 @@ class RaftReads:
         group.confirm(confirmed, vouch)
         self._consensus.busy(group.where)
 
-    def vouch(self, where: Where) -> Vouch | None:
+    def vouch(self, where: Where) -> TermAck | None:
         """Return what this node can say of the term of a group that another one leads."""
         return self._consensus.vouch(where)
 
@@ -108,8 +108,8 @@ class RaftReads:
         ctx = self._ctx
         if not ctx.guard.in_sync or group.broken:
             return False
-        age_ms = ctx.believed_ms() - wall_ms_of(group.state.time)
-        apart_ms = 2 * ctx.config.clock_bound_ms  # of two clocks that a majority trusts
+        age_ms = ctx.wall_now_ms() - wall_ms_of(group.state.time)
+        apart_ms = 2 * ctx.config.clock_offset_ms_max  # of two clocks that a majority trusts
         # Group time ahead of that was given by clocks that were wrong, and says nothing.
         return -apart_ms <= age_ms <= max_age_ms - apart_ms
 
@@ -151,7 +151,7 @@ class RaftReads:
             groups = [one.group.where[1] for one in many for _ in one.unread]
             ticket = self._ctx.cache.begin_read()
             then = partial(self._read, place, many, ticket)
-            self._ctx.ask(STORE, ReadRecords(place, groups, keys), 0, then)
+            self._ctx.send_request(STORE, ReadRecords(place, groups, keys), 0, then)
 
     def _cached(self, place: int, keys: list[bytes]) -> list[Row] | None:
         rows: list[Row] = []
@@ -190,21 +190,21 @@ class RaftReads:
         What is past them by then is read again: it may have been given longer meanwhile.
         """
         if one.group.broken:  # its rows may have been removed before the last were read
-            one.found(Verdict.LOST, [])
+            one.found(RaftResult.UNKNOWN, [])
             return
         late = {} if one.lags else late_in(self._ctx, rows, one.time)
         if late:
             keys = [one.keys[place] for place in late]
 
-            def passed(verdict: Verdict) -> None:
-                if verdict is Verdict.DONE:
+            def passed(verdict: RaftResult) -> None:
+                if verdict is RaftResult.OK:
                     self._want(one.group, keys, found)
                     self._consensus.busy(one.group.where)
                 else:
                     one.found(verdict, [])
 
-            def found(verdict: Verdict, records: list[Record | None]) -> None:
-                if verdict is Verdict.DONE:
+            def found(verdict: RaftResult, records: list[Record | None]) -> None:
+                if verdict is RaftResult.OK:
                     for place, record in zip(late, records, strict=True):
                         rows[place] = record
                     self._judge(one, rows)
@@ -220,17 +220,17 @@ class RaftReads:
             if row is None or isinstance(row, Record):
                 records.append(None if row is None or is_expired(row, now_ms) else row)
             else:
-                one.found(Verdict.DAMAGED, [])
+                one.found(RaftResult.CORRUPT, [])
                 return
-        one.found(Verdict.DONE, records)
+        one.found(RaftResult.OK, records)
 
     # --- ranges ------------------------------------------------------------------------------
 
     def scan(self, group: Group, scan: ScanRange, listed: Listed) -> None:
         """Read a page as the leader of a group; live records only."""
 
-        def confirmed(verdict: Verdict) -> None:
-            if verdict is Verdict.DONE:
+        def confirmed(verdict: RaftResult) -> None:
+            if verdict is RaftResult.OK:
                 self._scan(group, scan, listed)
             else:
                 listed(verdict, [], None)
@@ -249,14 +249,16 @@ class RaftReads:
             limits.PAGE_BYTES_MAX,
             scan.keys_only,
         )
-        self._ctx.ask(STORE, request, 0, partial(self._page, group, group.state, scan, listed))
+        self._ctx.send_request(
+            STORE, request, 0, partial(self._page, group, group.state, scan, listed)
+        )
 
     def _page(
         self, group: Group, before: GroupState, scan: ScanRange, listed: Listed, reply: object
     ) -> None:
         assert isinstance(reply, ScanRecordsResult)
         if group.broken:
-            listed(Verdict.LOST, [], None)
+            listed(RaftResult.UNKNOWN, [], None)
             return
         if group.state.generation != before.generation:
             self._scan(group, scan, listed)  # a snapshot has replaced the rows meanwhile
@@ -264,8 +266,8 @@ class RaftReads:
         late = late_in(self._ctx, reply.rows, before.time)
         if late:
 
-            def passed(verdict: Verdict) -> None:
-                if verdict is Verdict.DONE:
+            def passed(verdict: RaftResult) -> None:
+                if verdict is RaftResult.OK:
                     self._scan(group, scan, listed)
                 else:
                     listed(verdict, [], None)
@@ -276,16 +278,16 @@ class RaftReads:
         now_ms = wall_ms_of(before.time)
         records = [row for row in reply.rows if isinstance(row, Record)]
         if len(records) < len(reply.rows):
-            listed(Verdict.DAMAGED, [], None)
+            listed(RaftResult.CORRUPT, [], None)
             return
-        listed(Verdict.DONE, [row for row in records if not is_expired(row, now_ms)], reply.next)
+        listed(RaftResult.OK, [row for row in records if not is_expired(row, now_ms)], reply.next)
 
 
 def late_in(ctx: Context, rows: Sequence[Row], time: int) -> dict[int, int]:
     """Return by place the deadlines that the clock has passed and the group time `time` has not."""
     if not ctx.guard.ever_in_sync:
         return {}
-    clock_ms, group_ms = ctx.believed_ms(), wall_ms_of(time)
+    clock_ms, group_ms = ctx.wall_now_ms(), wall_ms_of(time)
     return {
         place: row.expiry_ms
         for place, row in enumerate(rows)

@@ -39,27 +39,27 @@ from dynakv.core.statemachine.commands import (
 from dynakv.core.statemachine.commands import Put as PutOperation
 from dynakv.errors import ErrorKind, Failure
 from dynakv.node.messages import (
-    Answer,
-    CountKeys,
-    Expire,
-    Expired,
-    Found,
-    Get,
-    KeysCounted,
-    List,
-    Put,
-    RecordsMessage,
-    Refused,
-    Stored,
+    CountRequest,
+    CountResponse,
+    DataRequest,
+    ErrorResponse,
+    ExpireRequest,
+    ExpireResponse,
+    GetRequest,
+    GetResponse,
+    ListRequest,
+    PutRequest,
+    PutResponse,
+    SendResponse,
 )
-from dynakv.node.messages.raft import FORGOTTEN, Execute, Executed, Verdict
+from dynakv.node.messages.raft import SESSION_EXPIRED, ExecuteRequest, ExecuteResponse, RaftResult
 from dynakv.node.multiraft.group import Where
 from dynakv.node.multiraft.reads import RaftReads, ScanRange
 from dynakv.node.multiraft.router import CommandErrand, ReadErrand, RequestIds, Router, ScanErrand
 from dynakv.node.replica.apply import page_of
 from dynakv.node.request.batch_validation import batches_bytes
-from dynakv.node.request.callers import Callers
-from dynakv.node.request.timestamps import doubt
+from dynakv.node.request.callers import ResponseRouter
+from dynakv.node.request.timestamps import describe_clock_problem
 from dynakv.node.state.context import Context
 from dynakv.node.state.placement import Placement
 
@@ -67,7 +67,8 @@ from dynakv.node.state.placement import Placement
 RequestId = tuple[int, int, int, int, bool]
 # Makes the answer to entries of what their commands came to, and who leads.
 Part = Callable[
-    [list[int], list[tuple[OperationResult, ...]], str], Stored | Expired | Executed | Refused
+    [list[int], list[tuple[OperationResult, ...]], str],
+    PutResponse | ExpireResponse | ExecuteResponse | ErrorResponse,
 ]
 
 _NO_ID: Final = (0, 0, 0, 0, True)
@@ -110,7 +111,7 @@ class CommandBatch:
         self._deadline_ms = deadline_ms
         self._part = part
         self._previous = previous
-        self._callers = Callers(ctx)
+        self._callers = ResponseRouter(ctx)
         self._batches: list[tuple[Operation, ...]] = []
         self._given: list[RequestId] = []  # parallel
         # By its first entry: each command, and all the entries that it does.
@@ -161,7 +162,7 @@ class CommandBatch:
 
     def _command(self, entries: list[int], ahead_ms: int) -> RaftCommand:
         """Make the command that does these entries; `ahead_ms` as `Router.ahead_ms` says."""
-        now_ms = self._ctx.believed_ms()
+        now_ms = self._ctx.wall_now_ms()
         client, sequence, settled, issued_ms, first = self._given[entries[0]]
         if not client:
             client, sequence, settled = self._ids.take()
@@ -186,14 +187,16 @@ class CommandBatch:
             each = [outcome] if len(entries) == 1 else [(result,) for result in outcome]
             found.update(zip(entries, each, strict=True))
 
-        def reply(own: list[int], mine: list[int]) -> Stored | Expired | Executed | Refused:
+        def reply(
+            own: list[int], mine: list[int]
+        ) -> PutResponse | ExpireResponse | ExecuteResponse | ErrorResponse:
             return self._part(own, [found[entry] for entry in mine], leader)
 
-        self._callers.answer(sorted(found), reply)
+        self._callers.respond(sorted(found), reply)
 
     def _failed(self, firsts: list[int], failure: Failure, leader: str) -> None:
         entries = [entry for first in firsts for entry in self._settle(first)]
-        self._callers.refuse(sorted(entries), failure, leader)
+        self._callers.fail(sorted(entries), failure, leader)
 
     def _settle(self, first: int) -> list[int]:
         """Take note that nobody waits for a command any more; return its entries."""
@@ -237,7 +240,7 @@ class ReadBatch:
         self._placement = placement
         self._deadline_ms = deadline_ms
         self._max_age_ms = max_age_ms
-        self._callers = Callers(ctx)
+        self._callers = ResponseRouter(ctx)
         self._keys: list[bytes] = []
 
     @property
@@ -274,24 +277,24 @@ class ReadBatch:
         leader = self._router.leader(where)
         found = dict(zip(entries, records, strict=True))
 
-        def reply(own: list[int], mine: list[int]) -> Found:
-            return Found(own, [found[entry] for entry in mine], leader)
+        def reply(own: list[int], mine: list[int]) -> GetResponse:
+            return GetResponse(own, [found[entry] for entry in mine], leader)
 
-        self._callers.answer(entries, reply)
+        self._callers.respond(entries, reply)
 
     def _failed(self, entries: list[int], failure: Failure, leader: str) -> None:
-        self._callers.refuse(entries, failure, leader)
+        self._callers.fail(entries, failure, leader)
 
     def _found_stale(
         self,
         errand: ReadErrand,
         found: Callable[[list[int], list[Record | None]], None],
         entries: list[int],
-        verdict: Verdict,
+        verdict: RaftResult,
         records: list[Record | None],
     ) -> None:
         """Answer with what this replica holds; what it cannot read the leader is asked for."""
-        if verdict is Verdict.DONE:
+        if verdict is RaftResult.OK:
             found(entries, records)
         else:
             self._router.go(errand)
@@ -306,7 +309,7 @@ class RaftList:
         router: Router,
         reads: RaftReads,
         call: int,
-        message: List,
+        message: ListRequest,
         placement: Placement,
         deadline_ms: int,
     ) -> None:
@@ -360,13 +363,15 @@ class RaftList:
         end = min(self._ends, default=None)
         found = sorted(self._records, key=lambda record: record.key)
         shown = [record for record in found if end is None or record.key <= end]
-        self._ctx.effects.append(Answer(self._call, page_of(shown, self._limit, end)))
+        self._ctx.effects.append(SendResponse(self._call, page_of(shown, self._limit, end)))
 
     def _failed(self, entries: list[int], failure: Failure, leader: str) -> None:
         if not self._over:
             self._over = True
-            self._ctx.counters.failed_entries += 1
-            self._ctx.effects.append(Answer(self._call, Refused(entries, failure, leader)))
+            self._ctx.metrics.failed_entries += 1
+            self._ctx.effects.append(
+                SendResponse(self._call, ErrorResponse(entries, failure, leader))
+            )
 
 
 _SOMETHING: Final = make_value_record(b"", b"", 0, 0)  # stands for a value that nobody asked to see
@@ -382,38 +387,41 @@ class RaftRequests:
         self._ctx = ctx
         self._router = router
         self._reads = reads
-        self._ids = RequestIds(ctx.life)
+        self._ids = RequestIds(ctx.run_id)
         # What this turn has gathered, by what must be equal for messages to go together.
         self._commands: dict[Shape, CommandBatch] = {}
         self._gets: dict[tuple[Placement, int, int], ReadBatch] = {}
 
     def serve(
-        self, call: int, message: RecordsMessage, placement: Placement, deadline_ms: int
+        self, call: int, message: DataRequest, placement: Placement, deadline_ms: int
     ) -> None:
         """Begin to serve a valid message."""
         match message:
-            case Get():
+            case GetRequest():
                 self._get(call, message, placement, deadline_ms)
-            case List():
+            case ListRequest():
                 RaftList(
                     self._ctx, self._router, self._reads, call, message, placement, deadline_ms
                 ).start()
-            case CountKeys():  # leaders list, but nobody counts
+            case CountRequest():  # leaders list, but nobody counts
                 every = list(range(len(placement.replicas)))
-                self._ctx.effects.append(Answer(call, KeysCounted([0], 0, every, None)))
-            case Put(counts=True):  # no value need be shown, nor remembered for a retry
+                self._ctx.effects.append(SendResponse(call, CountResponse([0], 0, every, None)))
+            # no value need be shown, nor remembered for a retry
+            case PutRequest(existence_only=True):
                 self._run(
                     call, (placement, deadline_ms, Delete, False), _puts(message, 0), _deleted
                 )
-            case Put():
+            case PutRequest():
                 batches = _puts(message, placement.keyspace.settings.default_ttl_ms)
-                puts = (placement, deadline_ms, Put, message.previous)
+                puts = (placement, deadline_ms, PutRequest, message.previous)
                 self._run(call, puts, batches, partial(_stored, previous=message.previous))
-            case Expire():
-                expires = (placement, deadline_ms, Expire, False)
+            case ExpireRequest():
+                expires = (placement, deadline_ms, ExpireRequest, False)
                 self._run(call, expires, _expires(message), _expired)
-            case Execute():
-                self._execute(call, message, (placement, deadline_ms, Execute, message.previous))
+            case ExecuteRequest():
+                self._execute(
+                    call, message, (placement, deadline_ms, ExecuteRequest, message.previous)
+                )
 
     def flush(self) -> None:
         """Begin with what the turn has gathered."""
@@ -426,7 +434,7 @@ class RaftRequests:
 
     # --- commands ----------------------------------------------------------------------------
 
-    def _execute(self, call: int, message: Execute, shape: Shape) -> None:
+    def _execute(self, call: int, message: ExecuteRequest, shape: Shape) -> None:
         ids: list[RequestId] | None = None
         if message.clients is not None:
             assert message.sequences is not None
@@ -436,10 +444,13 @@ class RaftRequests:
                 self._refuse(call, len(message.batches), failure)
                 return
             count = len(message.clients)
-            settled, first = message.settled_below or [0] * count, message.first or [False] * count
+            settled, first = (
+                message.settled_below or [0] * count,
+                message.first_attempt or [False] * count,
+            )
             columns = message.clients, message.sequences, settled, message.issued_ms, first
             ids = list(zip(*columns, strict=True))
-        self._run(call, shape, message.batches, Executed, ids)
+        self._run(call, shape, message.batches, ExecuteResponse, ids)
 
     def _run(
         self,
@@ -449,7 +460,7 @@ class RaftRequests:
         part: Part,
         ids: list[RequestId] | None = None,
     ) -> None:
-        self._ctx.counters.puts += len(batches)
+        self._ctx.metrics.puts += len(batches)
         failure = self._refusal(batches)
         if failure is not None:
             self._refuse(call, len(batches), failure)
@@ -475,7 +486,7 @@ class RaftRequests:
     ) -> Failure | None:
         """Refuse ids from the future: they would be remembered until then."""
         ctx, allowed_ms = self._ctx, limits.REQUEST_WINDOW_MS
-        now_ms = ctx.believed_ms()
+        now_ms = ctx.wall_now_ms()
         if max(issued_ms) - now_ms <= allowed_ms or not ctx.guard.in_sync:
             return None
         groups = placement.groups_of([batch[0].key for batch in batches])
@@ -494,21 +505,25 @@ class RaftRequests:
         """Say why this node gives no command an id now: it carries the clock's time."""
         ctx = self._ctx
         if not ctx.guard.in_sync:
-            ctx.counters.clock_refusals += 1
-            return Failure(ErrorKind.UNAVAILABLE, f"nothing was done: {doubt(ctx)}")
-        if not ctx.fullness.accepts_write(deletes_only=all(map(only_deletes_or_reads, batches))):
-            reason = f"nothing was done: the disk of node {ctx.node_id} {ctx.fullness.description}"
+            ctx.metrics.clock_refusals += 1
+            return Failure(
+                ErrorKind.UNAVAILABLE, f"nothing was done: {describe_clock_problem(ctx)}"
+            )
+        if not ctx.disk_usage.accepts_write(deletes_only=all(map(only_deletes_or_reads, batches))):
+            reason = (
+                f"nothing was done: the disk of node {ctx.node_id} {ctx.disk_usage.description}"
+            )
             return Failure(ErrorKind.EXHAUSTED, reason)
         return None
 
     def _refuse(self, call: int, count: int, failure: Failure) -> None:
-        self._ctx.counters.failed_entries += count
-        self._ctx.effects.append(Answer(call, Refused(list(range(count)), failure)))
+        self._ctx.metrics.failed_entries += count
+        self._ctx.effects.append(SendResponse(call, ErrorResponse(list(range(count)), failure)))
 
     # --- reads -------------------------------------------------------------------------------
 
-    def _get(self, call: int, get: Get, placement: Placement, deadline_ms: int) -> None:
-        self._ctx.counters.gets += len(get.keys)
+    def _get(self, call: int, get: GetRequest, placement: Placement, deadline_ms: int) -> None:
+        self._ctx.metrics.gets += len(get.keys)
         shape = (placement, deadline_ms, get.max_age_ms or 0)
         together = self._gets.get(shape)
         if together is not None and together.size + len(get.keys) > limits.COALESCED_KEYS_MAX:
@@ -521,7 +536,7 @@ class RaftRequests:
         together.add(call, get.keys)
 
 
-def _puts(put: Put, default_ttl_ms: int) -> list[tuple[Operation, ...]]:
+def _puts(put: PutRequest, default_ttl_ms: int) -> list[tuple[Operation, ...]]:
     count = len(put.keys)
     ttls_ms = put.ttls_ms or [0] * count
     expiries_ms = put.expiries_ms or [0] * count
@@ -537,7 +552,7 @@ def _puts(put: Put, default_ttl_ms: int) -> list[tuple[Operation, ...]]:
     return batches
 
 
-def _expires(expire: Expire) -> list[tuple[Operation, ...]]:
+def _expires(expire: ExpireRequest) -> list[tuple[Operation, ...]]:
     count = len(expire.keys)
     ttls_ms = expire.ttls_ms or [0] * count
     expiries_ms = expire.expiries_ms or [0] * count
@@ -549,21 +564,21 @@ def _expires(expire: Expire) -> list[tuple[Operation, ...]]:
 
 def _stored(
     entries: list[int], results: list[tuple[OperationResult, ...]], leader: str, *, previous: bool
-) -> Stored | Refused:
+) -> PutResponse | ErrorResponse:
     """Return the answer to puts: each a command of one operation without a condition."""
     done = [result[0] for result in results if isinstance(result[0], Applied)]
     if len(done) < len(results):
-        return Refused(entries, FORGOTTEN, leader)
+        return ErrorResponse(entries, SESSION_EXPIRED, leader)
     before = [one.previous for one in done] if previous else None
-    return Stored(entries, [one.time for one in done], [one.writer for one in done], before)
+    return PutResponse(entries, [one.time for one in done], [one.writer for one in done], before)
 
 
 def _deleted(
     entries: list[int], results: list[tuple[OperationResult, ...]], leader: str
-) -> Stored | Refused:
+) -> PutResponse | ErrorResponse:
     """Return the answer to deletions of which only is asked whether there was a value."""
     answer = _stored(entries, results, leader, previous=False)
-    if isinstance(answer, Refused):
+    if isinstance(answer, ErrorResponse):
         return answer
     there = [isinstance(result[0], Applied) and result[0].took_effect for result in results]
     return replace(answer, previous=[_SOMETHING if one else None for one in there])
@@ -571,8 +586,8 @@ def _deleted(
 
 def _expired(
     entries: list[int], results: list[tuple[OperationResult, ...]], leader: str
-) -> Expired | Refused:
+) -> ExpireResponse | ErrorResponse:
     applied = [result[0].took_effect for result in results if isinstance(result[0], Applied)]
     if len(applied) < len(results):
-        return Refused(entries, FORGOTTEN, leader)
-    return Expired(entries, applied)
+        return ErrorResponse(entries, SESSION_EXPIRED, leader)
+    return ExpireResponse(entries, applied)

@@ -28,17 +28,17 @@ from dynakv.core.record import Record
 from dynakv.core.statemachine.commands import OperationResult, RaftCommand
 from dynakv.core.topology.layout import NodeId
 from dynakv.errors import ErrorKind, Failure
-from dynakv.node.messages import NOTHING_DONE, Failed
+from dynakv.node.messages import NOT_EXECUTED_REASONS, PeerFailure
 from dynakv.node.messages.raft import (
-    NOTHING_DONE_VERDICTS,
-    Forward,
-    Forwarded,
-    ForwardRead,
-    ForwardScan,
-    RaftMessage,
-    ReadForwarded,
-    ScanForwarded,
-    Verdict,
+    NOT_EXECUTED_RESULTS,
+    ForwardProposeRequest,
+    ForwardProposeResponse,
+    ForwardReadRequest,
+    ForwardReadResponse,
+    ForwardScanRequest,
+    ForwardScanResponse,
+    RaftRequest,
+    RaftResult,
 )
 from dynakv.node.multiraft.flow_control import propose_all
 from dynakv.node.multiraft.group import Group, Where
@@ -48,7 +48,7 @@ from dynakv.node.state.context import Context
 from dynakv.node.state.placement import Placement
 
 _HOPS_MAX = 2  # then it waits a little: two members may each think that the other one leads
-Ended = Callable[[Verdict], None]  # an attempt is over; DONE: nothing is left to do
+Ended = Callable[[RaftResult], None]  # an attempt is over; DONE: nothing is left to do
 
 
 class Errand:
@@ -79,7 +79,7 @@ class Errand:
         self.perhaps = False  # some attempt may have left something behind
         self.lost = 0  # attempts that may only have been too short: each has twice as long
         self.hops = 0  # attempts at leaders that others had named, in a row
-        self.last_verdict: Verdict | None = None  # of an attempt that ended
+        self.last_verdict: RaftResult | None = None  # of an attempt that ended
         self.more = False  # a part is done, and the rest did not fit the same reply
         self.again_ms = 0  # a busy leader elsewhere is not asked before
         self.pause_ms = 0  # after the next attempt that finds the leader busy
@@ -88,11 +88,11 @@ class Errand:
         """Try with the own member, which leads."""
         raise NotImplementedError
 
-    def message(self) -> RaftMessage:
+    def message(self) -> RaftRequest:
         """Return what asks another node's member to do it."""
         raise NotImplementedError
 
-    def took(self, reply: object) -> tuple[Verdict, str]:
+    def took(self, reply: object) -> tuple[RaftResult, str]:
         """Take what the other node answered; return the verdict on what is left, and who leads."""
         raise NotImplementedError
 
@@ -127,7 +127,7 @@ class Router:
         """Return this node's member if it hears who leads; one that comes or goes need not."""
         group = self._consensus.groups.get(where)
         placement = self._ctx.by_id.get(where[0])
-        staying = placement is not None and placement.mine[where[1]]
+        staying = placement is not None and placement.is_replica[where[1]]
         return group if group is not None and staying and not group.state.uninitialized else None
 
     def ahead_ms(self, where: Where) -> int:
@@ -141,7 +141,7 @@ class Router:
         return wall_ms_of(time) if self._far_ahead(time) else 0
 
     def _far_ahead(self, time: int) -> bool:
-        return wall_ms_of(time) - self._ctx.believed_ms() > limits.REQUEST_WINDOW_MS // 2
+        return wall_ms_of(time) - self._ctx.wall_now_ms() > limits.REQUEST_WINDOW_MS // 2
 
     def member(self, where: Where) -> Group | None:
         """Return this node's own member of a group, None where it has none."""
@@ -151,7 +151,7 @@ class Router:
         """Begin with an errand that is not over."""
         if errand.deadline_ms not in self._deadlines:
             self._deadlines[errand.deadline_ms] = {}
-            self._ctx.at(errand.deadline_ms, partial(self._expire, errand.deadline_ms))
+            self._ctx.call_at(errand.deadline_ms, partial(self._expire, errand.deadline_ms))
         self._deadlines[errand.deadline_ms][errand] = None
         self._try(errand)
 
@@ -169,10 +169,10 @@ class Router:
             return
         errand.busy = True
         ctx = self._ctx
-        attempt_ms = ctx.config.raft_attempt_ms << errand.lost
+        attempt_ms = ctx.config.raft_request_timeout_ms << errand.lost
         until_ms = min(errand.deadline_ms, ctx.now.mono_ms + attempt_ms)
         then = partial(self._answered, errand, leader)
-        ctx.ask(leader, errand.message(), until_ms, then)
+        ctx.send_request(leader, errand.message(), until_ms, then)
 
     def _guess(self, errand: Errand, group: Group | None) -> NodeId | None:
         """Return whom to ask: the leader, or without a member here somebody who may know it."""
@@ -186,49 +186,51 @@ class Router:
         placement = self._ctx.by_id.get(errand.where[0], errand.placement)  # it may have moved
         replicas = placement.replicas[errand.where[1]]
         up = [
-            node for node in replicas if node != self._ctx.node_id and self._ctx.members.is_up(node)
+            node
+            for node in replicas
+            if node != self._ctx.node_id and self._ctx.reachability.is_up(node)
         ]
         tried = self._tries[errand.where] = self._tries.get(errand.where, 0) + 1
         return up[tried % len(up)] if up else None
 
     def _answered(self, errand: Errand, asked: NodeId, reply: object) -> None:
-        if isinstance(reply, Failed):
+        if isinstance(reply, PeerFailure):
             self._hints.pop(errand.where, None)
             # A group that sleeps has not missed its leader yet.
             self._consensus.busy(errand.where)
-            if reply.reason not in NOTHING_DONE:
+            if reply.reason not in NOT_EXECUTED_REASONS:
                 errand.perhaps = True
                 errand.lost += 1
-            self._ended(errand, "", Verdict.NOT_LEADER)
+            self._ended(errand, "", RaftResult.NOT_LEADER)
             return
-        if isinstance(reply, Forwarded) and self._far_ahead(reply.time):
+        if isinstance(reply, ForwardProposeResponse) and self._far_ahead(reply.time):
             self._ahead[errand.where] = reply.time
         verdict, leader = errand.took(reply)
-        if verdict is Verdict.DONE and errand.more:
+        if verdict is RaftResult.OK and errand.more:
             self._try(errand)
             return
-        if verdict is Verdict.BUSY:
+        if verdict is RaftResult.BUSY:
             errand.again_ms = self._ctx.now.mono_ms + errand.pause_ms
             longer_ms = 2 * max(errand.pause_ms, limits.RAFT_RETRY_MS)
             errand.pause_ms = min(longer_ms, limits.RAFT_BUSY_MS_MAX)
-        if verdict is Verdict.NOT_LEADER:
+        if verdict is RaftResult.NOT_LEADER:
             self._hints.pop(errand.where, None)
         elif not leader:
             leader = asked
-        self._ended(errand, leader if leader != asked or verdict is Verdict.DONE else "", verdict)
+        self._ended(errand, leader if leader != asked or verdict is RaftResult.OK else "", verdict)
 
-    def _ended(self, errand: Errand, leader: str, verdict: Verdict) -> None:
+    def _ended(self, errand: Errand, leader: str, verdict: RaftResult) -> None:
         """Take note that an attempt is over; try again, at once where a leader was named."""
         errand.busy = False
         if leader and self._knowing(errand.where) is None:
             self._hints[errand.where] = NodeId(leader)
         if errand.over:
             return
-        if verdict is Verdict.DONE:
+        if verdict is RaftResult.OK:
             errand.over = True
             del self._deadlines[errand.deadline_ms][errand]
             return
-        if verdict not in NOTHING_DONE_VERDICTS:
+        if verdict not in NOT_EXECUTED_RESULTS:
             errand.perhaps = True
         errand.last_verdict = verdict
         if leader and errand.hops < _HOPS_MAX:
@@ -241,7 +243,7 @@ class Router:
         self._parked.setdefault(errand.where, []).append(errand)
         if not self._looking:
             self._looking = True
-            self._ctx.at(self._ctx.now.mono_ms + limits.RAFT_RETRY_MS, self._look)
+            self._ctx.call_at(self._ctx.now.mono_ms + limits.RAFT_RETRY_MS, self._look)
 
     def _look(self) -> None:
         self._looking = False
@@ -309,18 +311,18 @@ class CommandErrand(Errand):
         self._asked: list[int] = []
         self._done: list[tuple[int, tuple[OperationResult, ...]]] = []
         self._left = 0
-        self._worst = Verdict.DONE
+        self._worst = RaftResult.OK
 
     def run_here(self, group: Group, ended: Ended) -> None:
         """Propose what is open."""
         self._left = len(self._open)
-        self._worst = Verdict.DONE
+        self._worst = RaftResult.OK
         propose_all(self._ctx, group, dict(self._open), partial(self._decided, ended))
 
     def _decided(
-        self, ended: Ended, entry: int, outcome: tuple[OperationResult, ...] | Verdict
+        self, ended: Ended, entry: int, outcome: tuple[OperationResult, ...] | RaftResult
     ) -> None:
-        if isinstance(outcome, Verdict):
+        if isinstance(outcome, RaftResult):
             self._worst = max(self._worst, outcome)
         else:
             self._done.append((entry, outcome))
@@ -336,21 +338,23 @@ class CommandErrand(Errand):
                 del self._open[entry]
             self._ran([entry for entry, _ in done], [results for _, results in done])
 
-    def message(self) -> Forward:
+    def message(self) -> ForwardProposeRequest:
         """Ask for what is open."""
         keyspace, group = self.where
         self._asked = list(self._open)
-        return Forward(keyspace, self.placement.epoch, group, list(self._open.values()))
+        return ForwardProposeRequest(
+            keyspace, self.placement.epoch, group, list(self._open.values())
+        )
 
-    def took(self, reply: object) -> tuple[Verdict, str]:
+    def took(self, reply: object) -> tuple[RaftResult, str]:
         """Take one verdict a command; results that did not fit the reply are asked for again."""
-        assert isinstance(reply, Forwarded)
-        worst = Verdict.DONE
+        assert isinstance(reply, ForwardProposeResponse)
+        worst = RaftResult.OK
         self.more = False
-        for entry, verdict, results in zip(self._asked, reply.verdicts, reply.results, strict=True):
-            if verdict is Verdict.DONE:
+        for entry, verdict, results in zip(self._asked, reply.statuses, reply.results, strict=True):
+            if verdict is RaftResult.OK:
                 self._done.append((entry, results))
-            elif verdict is Verdict.HELD:
+            elif verdict is RaftResult.RESULT_TOO_LARGE:
                 self.more = self.perhaps = True
             else:
                 worst = max(worst, verdict)
@@ -365,7 +369,7 @@ class CommandErrand(Errand):
                 ErrorKind.UNKNOWN,
                 f"the outcome is unknown: {_why(self)} did not answer in time, and may do it yet",
             )
-        elif self.last_verdict is Verdict.BUSY:
+        elif self.last_verdict is RaftResult.BUSY:
             failure = Failure(
                 ErrorKind.EXHAUSTED,
                 f"nothing was done: {_why(self)} takes no more, since too much is waiting there,"
@@ -403,31 +407,31 @@ class ReadErrand(Errand):
         """Read as leader."""
         self._reads.read(group, self._keys, partial(self._done, ended))
 
-    def _done(self, ended: Ended, verdict: Verdict, records: list[Record | None]) -> None:
-        if verdict is Verdict.DONE and not self.over:
+    def _done(self, ended: Ended, verdict: RaftResult, records: list[Record | None]) -> None:
+        if verdict is RaftResult.OK and not self.over:
             self._found(self._entries, records)
         ended(verdict)
 
-    def message(self) -> ForwardRead:
+    def message(self) -> ForwardReadRequest:
         """Ask for the keys."""
         keyspace, group = self.where
         vouch = self._reads.vouch(self.where)
-        return ForwardRead(keyspace, self.placement.epoch, group, self._keys, vouch)
+        return ForwardReadRequest(keyspace, self.placement.epoch, group, self._keys, vouch)
 
-    def took(self, reply: object) -> tuple[Verdict, str]:
+    def took(self, reply: object) -> tuple[RaftResult, str]:
         """Take the records; those beyond what fits one reply are asked for again."""
-        assert isinstance(reply, ReadForwarded)
-        if reply.verdict is Verdict.DONE and not self.over:
+        assert isinstance(reply, ForwardReadResponse)
+        if reply.status is RaftResult.OK and not self.over:
             count = len(reply.records)
             entries, self._entries = self._entries[:count], self._entries[count:]
             self._keys = self._keys[count:]
             self._found(entries, reply.records)
             self.more = bool(self._keys)
-        return reply.verdict, reply.leader
+        return reply.status, reply.leader
 
     def fail(self, leader: str) -> None:
         """Say that nobody could tell in time."""
-        kind = ErrorKind.EXHAUSTED if self.last_verdict is Verdict.BUSY else ErrorKind.TIMEOUT
+        kind = ErrorKind.EXHAUSTED if self.last_verdict is RaftResult.BUSY else ErrorKind.TIMEOUT
         self._failed(self._entries, Failure(kind, _no_leader(self, "read")), leader)
 
 
@@ -458,17 +462,17 @@ class ScanErrand(Errand):
         self._reads.scan(group, self._range, partial(self._done, ended))
 
     def _done(
-        self, ended: Ended, verdict: Verdict, records: list[Record], further: bytes | None
+        self, ended: Ended, verdict: RaftResult, records: list[Record], further: bytes | None
     ) -> None:
-        if verdict is Verdict.DONE and not self.over:
+        if verdict is RaftResult.OK and not self.over:
             self._listed(records, further)
         ended(verdict)
 
-    def message(self) -> ForwardScan:
+    def message(self) -> ForwardScanRequest:
         """Ask for the range."""
         keyspace, group = self.where
         scan = self._range
-        return ForwardScan(
+        return ForwardScanRequest(
             keyspace,
             self.placement.epoch,
             group,
@@ -479,12 +483,12 @@ class ScanErrand(Errand):
             scan.keys_only,
         )
 
-    def took(self, reply: object) -> tuple[Verdict, str]:
+    def took(self, reply: object) -> tuple[RaftResult, str]:
         """Take the page."""
-        assert isinstance(reply, ScanForwarded)
-        if reply.verdict is Verdict.DONE and not self.over:
+        assert isinstance(reply, ForwardScanResponse)
+        if reply.status is RaftResult.OK and not self.over:
             self._listed(reply.records, reply.next)
-        return reply.verdict, reply.leader
+        return reply.status, reply.leader
 
     def fail(self, leader: str) -> None:
         """Say that nobody could tell in time."""

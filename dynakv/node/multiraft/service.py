@@ -3,15 +3,15 @@
 from collections.abc import Callable
 from typing import assert_never
 
-from dynakv.node.messages import PeerReply, RecordsMessage
+from dynakv.node.messages import DataRequest, PeerResponse
 from dynakv.node.messages.raft import (
-    FetchSnapshot,
-    Forward,
-    ForwardRead,
-    ForwardScan,
-    RaftJoin,
-    RaftMessage,
-    RaftStep,
+    ForwardProposeRequest,
+    ForwardReadRequest,
+    ForwardScanRequest,
+    RaftBatchRequest,
+    RaftJoinRequest,
+    RaftRequest,
+    SnapshotChunkRequest,
 )
 from dynakv.node.multiraft.expiry import RaftSweep
 from dynakv.node.multiraft.forwarded import RaftServing
@@ -65,25 +65,27 @@ class Raft:
         return list(self._leaving.left)
 
     def serve(
-        self, call: int, message: RecordsMessage, placement: Placement, deadline_ms: int
+        self, call: int, message: DataRequest, placement: Placement, deadline_ms: int
     ) -> None:
         """Serve a client's valid message to a Raft keyspace."""
         self._requests.serve(call, message, placement, deadline_ms)
 
-    def asked(self, sender: str, message: RaftMessage, reply: Callable[[PeerReply], None]) -> None:
+    def asked(
+        self, sender: str, message: RaftRequest, reply: Callable[[PeerResponse], None]
+    ) -> None:
         """Serve a peer."""
         match message:
-            case RaftStep():
+            case RaftBatchRequest():
                 self.consensus.step(sender, message, reply)
-            case RaftJoin():
+            case RaftJoinRequest():
                 self._joining.asked(sender, message, reply)
-            case Forward():
+            case ForwardProposeRequest():
                 self._serving.forward(message, reply)
-            case ForwardRead():
+            case ForwardReadRequest():
                 self._serving.read(sender, message, reply)
-            case ForwardScan():
+            case ForwardScanRequest():
                 self._serving.scan(message, reply)
-            case FetchSnapshot():
+            case SnapshotChunkRequest():
                 self._sending.fetch(sender, message, reply)
             case _:
                 assert_never(message)

@@ -24,8 +24,8 @@ from dynakv.core.record import Corrupt, Record, Row, take_rows
 from dynakv.core.statemachine.commands import Time
 from dynakv.core.statemachine.schema import GroupState, ReplacementMember
 from dynakv.core.store.operations import ScanRecordsResult
-from dynakv.node.messages import PeerReply
-from dynakv.node.messages.raft import SnapshotPage
+from dynakv.node.messages import PeerResponse
+from dynakv.node.messages.raft import SnapshotChunkResponse
 
 _ROW_BYTES: Final = 64
 _To = tuple[tuple[int, int], MemberId]  # keyspace and group, and its member
@@ -117,10 +117,11 @@ class Offer:
         self.sessions = _Part()
         self.log_bytes = 0  # of the entries since: the follower goes on with them, so they are kept
         self.pages = 0  # given out so far
-        self.last_page: SnapshotPage | None = None  # asked for again where the answer was lost
-        self.ahead: SnapshotPage | None = None  # read while the one before was on its way
+        # asked for again where the answer was lost
+        self.last_page: SnapshotChunkResponse | None = None
+        self.ahead: SnapshotChunkResponse | None = None  # read while the one before was on its way
         self.reading = False
-        self.waiting: list[Callable[[PeerReply], None]] = []  # for the page that is being read
+        self.waiting: list[Callable[[PeerResponse], None]] = []  # for the page that is being read
 
     def changed(
         self, rows: Mapping[bytes, Record | None], sessions: Mapping[bytes, Record | None]
@@ -144,18 +145,18 @@ class Offer:
         """The rows whose turn it is: records first, then sessions."""
         return self.sessions if self.data.done else self.data
 
-    def take(self, page: ScanRecordsResult) -> SnapshotPage | None:
+    def take(self, page: ScanRecordsResult) -> SnapshotChunkResponse | None:
         """Return the next page of the snapshot from what lies on disk; None: a row is damaged."""
         part = self.part
         rows = part.take(page)
         if rows is None:
             return None
         if part is self.data:
-            return SnapshotPage(False, rows, [], last=False)
+            return SnapshotChunkResponse(False, rows, [], last=False)
         sessions = [(int.from_bytes(r.key, "big"), r.value or b"") for r in rows]
-        return SnapshotPage(False, [], sessions, last=part.done)
+        return SnapshotChunkResponse(False, [], sessions, last=part.done)
 
-    def give(self, page: SnapshotPage) -> SnapshotPage:
+    def give(self, page: SnapshotChunkResponse) -> SnapshotChunkResponse:
         """Take note that the next page leaves, and return it."""
         self.pages += 1
         self.last_page, self.ahead = page, None

@@ -36,8 +36,8 @@ from dynakv.core.store.operations import (
     ScanRecordsResult,
     scan_for_purge,
 )
-from dynakv.node.messages import STORE, PeerReply
-from dynakv.node.messages.raft import FetchSnapshot, SnapshotPage
+from dynakv.node.messages import STORE, PeerResponse
+from dynakv.node.messages.raft import SnapshotChunkRequest, SnapshotChunkResponse
 from dynakv.node.multiraft.group import Group, Where
 from dynakv.node.multiraft.host import Consensus
 from dynakv.node.multiraft.snapshot import Offer
@@ -70,7 +70,9 @@ class RaftClearing:
         self._page(place, None)
 
     def _page(self, place: _Place, after: bytes | None) -> None:
-        self._ctx.ask(STORE, scan_for_purge(*place, after), 0, partial(self._listed, place))
+        self._ctx.send_request(
+            STORE, scan_for_purge(*place, after), 0, partial(self._listed, place)
+        )
 
     def _listed(self, place: _Place, reply: object) -> None:
         assert isinstance(reply, ScanRecordsResult)
@@ -87,7 +89,9 @@ class RaftClearing:
                 drop_damaged(ctx, keyspace, [group] * len(stayed), stayed)
                 self._go_on(place, reply.next)
 
-            ctx.ask(STORE, PurgeRecords(keyspace, groups, reply.keys, checksums), 0, dropped)
+            ctx.send_request(
+                STORE, PurgeRecords(keyspace, groups, reply.keys, checksums), 0, dropped
+            )
         else:
             self._go_on(place, reply.next)
 
@@ -163,7 +167,7 @@ class RaftReceiving:
             if not self._dropped(receiving):
                 self._remove_unused(receiving.group, then)
 
-        self._ctx.ask(STORE, RemoveRows(0, [], []), 0, written)
+        self._ctx.send_request(STORE, RemoveRows(0, [], []), 0, written)
 
     def _remove_unused(self, group: Group, then: Callable[[], None] = _nothing) -> None:
         """Empty the generation that is not the group's state."""
@@ -176,14 +180,14 @@ class RaftReceiving:
     def _fetch(self, receiving: _Receiving) -> None:
         if receiving.over or self._dropped(receiving):
             return
-        if self._ctx.full_for(receiving.group.where[0]):
+        if self._ctx.is_full_for(receiving.group.where[0]):
             self._give_up(receiving)  # it is offered again
             return
         receiving.fetching = True
         ctx, (keyspace, group) = self._ctx, receiving.group.where
-        fetch = FetchSnapshot(keyspace, group, receiving.snapshot.index, receiving.page)
-        until_ms = ctx.now.mono_ms + ctx.config.repair_attempt_ms
-        ctx.ask(receiving.sender, fetch, until_ms, partial(self._fetched, receiving))
+        fetch = SnapshotChunkRequest(keyspace, group, receiving.snapshot.index, receiving.page)
+        until_ms = ctx.now.mono_ms + ctx.config.repair_timeout_ms
+        ctx.send_request(receiving.sender, fetch, until_ms, partial(self._fetched, receiving))
 
     def _dropped(self, receiving: _Receiving) -> bool:
         return self._consensus.groups.get(receiving.group.where) is not receiving.group
@@ -191,13 +195,13 @@ class RaftReceiving:
     def _fetched(self, receiving: _Receiving, reply: object) -> None:
         if receiving.over or self._dropped(receiving):
             return
-        if not isinstance(reply, SnapshotPage) or not all(map(is_intact, reply.records)):
+        if not isinstance(reply, SnapshotChunkResponse) or not all(map(is_intact, reply.records)):
             receiving.failures += 1
             if receiving.failures > limits.RAFT_FETCHES_MAX:
                 self._give_up(receiving)
             else:
                 again_ms = self._ctx.now.mono_ms + limits.RAFT_RETRY_MS * receiving.failures
-                self._ctx.at(again_ms, partial(self._fetch, receiving))
+                self._ctx.call_at(again_ms, partial(self._fetch, receiving))
         elif reply.gone:
             self._give_up(receiving)
         else:
@@ -208,7 +212,7 @@ class RaftReceiving:
             self._store(receiving, reply)
             self._go_on(receiving)
 
-    def _store(self, receiving: _Receiving, page: SnapshotPage) -> None:
+    def _store(self, receiving: _Receiving, page: SnapshotChunkResponse) -> None:
         """Lay a page into the next generation; nobody merges anything else into it."""
         group = receiving.group.where[1]
         data, sessions = self._places(receiving.group)
@@ -220,10 +224,10 @@ class RaftReceiving:
             if records
         ]
         for write in writes[:-1]:
-            self._ctx.ask(STORE, write, 0, _ignored)
+            self._ctx.send_request(STORE, write, 0, _ignored)
         if writes:
             receiving.storing += 1
-            self._ctx.ask(STORE, writes[-1], 0, then)
+            self._ctx.send_request(STORE, writes[-1], 0, then)
 
     def _stored(self, receiving: _Receiving, reply: object) -> None:
         del reply
@@ -270,15 +274,17 @@ class RaftReceiving:
         if known is not None:
             self._end(known)
         self._remove_unused(group)
-        self._ctx.note("raft_snapshot_received", group=group.where[1], index=group.state.applied)
+        self._ctx.log_event(
+            "raft_snapshot_received", group=group.where[1], index=group.state.applied
+        )
 
 
 def _ignored(_: object) -> None:
     """STORE works in order: the reply to what is asked next is all that matters."""
 
 
-GONE = SnapshotPage(True, [], [], last=False)
-Reply = Callable[[PeerReply], None]
+GONE = SnapshotChunkResponse(True, [], [], last=False)
+Reply = Callable[[PeerResponse], None]
 
 
 class RaftSending:
@@ -289,7 +295,7 @@ class RaftSending:
         self._ctx = ctx
         self._consensus = consensus
 
-    def fetch(self, sender: str, message: FetchSnapshot, reply: Reply) -> None:
+    def fetch(self, sender: str, message: SnapshotChunkRequest, reply: Reply) -> None:
         """Answer with the page asked for: the next one, or the last one again."""
         group = self._consensus.groups.get((message.keyspace, message.group))
         member = None if group is None else _offered_to(group, sender, message.index)
@@ -298,9 +304,9 @@ class RaftSending:
             reply(GONE)
             return
         offer.used_ms = self._ctx.now.mono_ms
-        if message.page != offer.pages:
+        if message.chunk != offer.pages:
             # Only the last one can be given again: what it came from may have changed.
-            again = offer.last_page if message.page == offer.pages - 1 else None
+            again = offer.last_page if message.chunk == offer.pages - 1 else None
             reply(again or GONE)
         elif offer.ahead is not None:
             self._give(group, member, offer, offer.ahead, [reply])
@@ -309,7 +315,12 @@ class RaftSending:
             self._read_next(group, member, offer)
 
     def _give(
-        self, group: Group, member: MemberId, offer: Offer, page: SnapshotPage, to: list[Reply]
+        self,
+        group: Group,
+        member: MemberId,
+        offer: Offer,
+        page: SnapshotChunkResponse,
+        to: list[Reply],
     ) -> None:
         """Let a page leave, and read the next one meanwhile."""
         offer.give(page)
@@ -342,7 +353,7 @@ class RaftSending:
             min(offer.part.rows_max, self._ctx.config.raft_page_rows),
             offer.part.room_bytes,
         )
-        self._ctx.ask(STORE, scan, 0, partial(self._have, group, member, offer))
+        self._ctx.send_request(STORE, scan, 0, partial(self._have, group, member, offer))
 
     def _have(self, group: Group, member: MemberId, offer: Offer, found: object) -> None:
         assert isinstance(found, ScanRecordsResult)
@@ -351,7 +362,7 @@ class RaftSending:
         offer.reading = False
         page = offer.take(found)
         if page is None:
-            self._ctx.note("raft_snapshot_damaged", group=group.where[1])
+            self._ctx.log_event("raft_snapshot_damaged", group=group.where[1])
             if group.offers.get(member) is offer:
                 group.end_offer(member, failed=True)
                 self._let_another_lead(group, member)

@@ -108,7 +108,7 @@ class RaftLoading:
     def _read_states(self, placement: Placement, groups: list[int]) -> None:
         keyspace = placement.keyspace_id
         read = ReadRecords(state_keyspace(keyspace), groups, [STATE_KEY] * len(groups))
-        self._ctx.ask(STORE, read, 0, partial(self._states, placement, groups))
+        self._ctx.send_request(STORE, read, 0, partial(self._states, placement, groups))
 
     def forget(self, where: Where) -> None:
         """Let a group be loaded again: this node had left it, and may come back."""
@@ -140,7 +140,7 @@ class RaftLoading:
             self._stay_out(where, "its state is damaged")
         else:
             state = state_from_row(row)
-            if state.incarnation != self._ctx.remembered.incarnation:
+            if state.incarnation != self._ctx.persisted.incarnation:
                 # Restored from a snapshot: what it has acknowledged since is forgotten here.
                 why = "its directory was restored from a snapshot"
                 self._stay_out(where, why, state.generation)
@@ -155,14 +155,14 @@ class RaftLoading:
         self._stopped(where, why, generation)
 
     def _first_state(self, placement: Placement, group: int) -> GroupState:
-        incarnation, node_id = self._ctx.remembered.incarnation, self._ctx.node_id
+        incarnation, node_id = self._ctx.persisted.incarnation, self._ctx.node_id
         return first_state(incarnation, placement.keyspace_id, node_id, placement.replicas[group])
 
     def begin_blank(self, where: Where, member: MemberId) -> None:
         """Begin a group as a member that knows nothing; its state row says so already."""
         placement = self._ctx.by_id.get(where[0])
         if placement is not None:
-            state = uninitialized_state(self._ctx.remembered.incarnation, member)
+            state = uninitialized_state(self._ctx.persisted.incarnation, member)
             self._make(placement, where, state, [])
 
     def _load_log(
@@ -198,7 +198,7 @@ class RaftLoading:
             else:
                 self._make(placement, where, state, entries)
 
-        self._ctx.ask(STORE, scan, 0, page)
+        self._ctx.send_request(STORE, scan, 0, page)
 
     def _make(
         self, placement: Placement, where: Where, state: GroupState, entries: list[Entry]

@@ -20,8 +20,13 @@ from dynakv.core.raft.messages import MemberId, Message, MessageType
 from dynakv.core.store.metadata import RAFT_PEER
 from dynakv.core.store.operations import PutMetadata
 from dynakv.core.topology.layout import NodeId
-from dynakv.node.messages import STORE, Failed
-from dynakv.node.messages.raft import Outgoing, RaftStep, RaftStepped, parts_of
+from dynakv.node.messages import STORE, PeerFailure
+from dynakv.node.messages.raft import (
+    OutgoingMessages,
+    RaftBatchRequest,
+    RaftBatchResponse,
+    split_into_batches,
+)
 from dynakv.node.multiraft.group import Group, Where
 from dynakv.node.state.context import Context
 
@@ -45,7 +50,7 @@ class RaftFrames:
         self._groups = groups
         self._busy = busy
         self._strangers = strangers
-        self._outbox: dict[NodeId, Outgoing] = {}
+        self._outbox: dict[NodeId, OutgoingMessages] = {}
         self._sleeping: dict[NodeId, list[tuple[int, int, int]]] = {}
 
     def send(self, group: Group, messages: tuple[Message, ...]) -> None:
@@ -69,33 +74,35 @@ class RaftFrames:
         outbox, self._outbox = self._outbox, {}
         sleeping, self._sleeping = self._sleeping, {}
         for peer in outbox | sleeping:
-            parts = parts_of(outbox.get(peer, []))
+            parts = split_into_batches(outbox.get(peer, []))
             asleep = sleeping.get(peer, [])
             for part in parts[:-1]:
                 self._ask(peer, part, [])
             self._ask(peer, parts[-1], asleep)
 
-    def _ask(self, peer: NodeId, part: Outgoing, asleep: list[tuple[int, int, int]]) -> None:
+    def _ask(
+        self, peer: NodeId, part: OutgoingMessages, asleep: list[tuple[int, int, int]]
+    ) -> None:
         ctx = self._ctx
-        step = RaftStep(
+        step = RaftBatchRequest(
             [where[0] for where, _ in part],
             [where[1] for where, _ in part],
             [message for _, message in part],
             asleep,
-            ctx.remembered.incarnation,
+            ctx.persisted.incarnation,
         )
 
         def stepped(reply: object) -> None:
-            if isinstance(reply, Failed):
+            if isinstance(reply, PeerFailure):
                 self._unreachable(part)
-            elif isinstance(reply, RaftStepped) and reply.strangers:
-                self._strangers(reply.strangers, "its directory was lost")
+            elif isinstance(reply, RaftBatchResponse) and reply.stale_members:
+                self._strangers(reply.stale_members, "its directory was lost")
 
         election_ms = limits.RAFT_ELECTION_TICKS * ctx.config.raft_tick_ms
         # The reply may wait for others to travel with, and so says nothing of the peer's pace.
-        ctx.ask(peer, step, ctx.now.mono_ms + election_ms, stepped, paced=False)
+        ctx.send_request(peer, step, ctx.now.mono_ms + election_ms, stepped, timed=False)
 
-    def _unreachable(self, part: Outgoing) -> None:
+    def _unreachable(self, part: OutgoingMessages) -> None:
         """Let the leaders among the senders stop sending ahead to a peer that hears nothing."""
         for where, message in part:
             group = self._groups.get(where)
@@ -116,7 +123,7 @@ class RaftPeers:
     def __init__(self, ctx: Context) -> None:
         """Take up what the data directory remembers."""
         self._ctx = ctx
-        self._bound = _bound_in(ctx.remembered.metadata)
+        self._bound = _bound_in(ctx.persisted.metadata)
         self._binding: dict[str, list[Callable[[], None]]] = {}
         self._strangers: dict[str, None] = {}
         self._misspoke: dict[str, None] = {}
@@ -132,14 +139,16 @@ class RaftPeers:
         elif bound is not None:
             if name not in self._strangers:
                 self._strangers[name] = None
-                self._ctx.note("raft_member_forgot", peer=node, incarnation=f"{incarnation:016x}")
+                self._ctx.log_event(
+                    "raft_member_forgot", peer=node, incarnation=f"{incarnation:016x}"
+                )
         elif name in self._binding:
             if len(self._binding[name]) < limits.RAFT_UNBOUND_MAX:
                 self._binding[name].append(partial(self._again, name, incarnation, then))
         else:
             self._binding[name] = [then]
             fact = PutMetadata({name: incarnation.to_bytes(8, "big")})
-            self._ctx.ask(STORE, fact, 0, partial(self._durable, name, incarnation))
+            self._ctx.send_request(STORE, fact, 0, partial(self._durable, name, incarnation))
 
     def known(self, keyspace: int, node: str, incarnation: int) -> bool:
         """Say whether this incarnation's word is known to count."""
@@ -165,7 +174,7 @@ class RaftPeers:
         """Report, once, that a peer's member said what no member can: one of the two is defect."""
         if node not in self._misspoke:
             self._misspoke[node] = None
-            self._ctx.note("raft_message_impossible", peer=node)
+            self._ctx.log_event("raft_message_impossible", peer=node)
 
     def forget_dropped(self) -> None:
         """Forget the peers of keyspaces that the layout does not have any more."""
@@ -174,7 +183,7 @@ class RaftPeers:
         for name in gone:
             del self._bound[name]
         if gone:
-            self._ctx.ask(STORE, PutMetadata(dict.fromkeys(gone)), 0, _ignored)
+            self._ctx.send_request(STORE, PutMetadata(dict.fromkeys(gone)), 0, _ignored)
 
     def _durable(self, name: str, incarnation: int, _: object) -> None:
         self._bound[name] = incarnation

@@ -55,7 +55,7 @@ class AntiEntropy:
         elif not {ctx.node_id, peer} <= set(placement.replicas[group]) or peer == ctx.node_id:
             why = f"group {group} has no replicas on both {ctx.node_id} and {peer}"
             then(Synced(Ending.FAILED, why))
-        elif not ctx.members.is_up(peer):
+        elif not ctx.reachability.is_up(peer):
             then(Synced(Ending.FAILED, f"{peer} is down"))
         elif len(self._waiting) >= limits.REPAIR_WAITING_MAX:
             why = f"{len(self._waiting)} sessions wait already"
@@ -85,7 +85,7 @@ class AntiEntropy:
             ended = partial(self._ended, thens)
             merged = self._ctx.recovering.get((keyspace_id, group))
             follow = None if merged is None else self._follow
-            if follow is not None and placement.comes(group, peer):
+            if follow is not None and placement.is_joining(group, peer):
                 if not merged:
                     why = "a replica that recovers merges first who was there before"
                     self._ended(thens, Synced(Ending.NOT_READY, why))
@@ -97,7 +97,7 @@ class AntiEntropy:
 
     def _ended(self, thens: list[Then], synced: Synced) -> None:
         self._running -= 1
-        counters = self._ctx.counters
+        counters = self._ctx.metrics
         counters.groups_compared += synced.ending is Ending.DONE
         counters.groups_differing += synced.differed
         counters.repair_keys_listed += synced.keys_listed

@@ -21,13 +21,18 @@ from dynakv.core.record import Record, is_intact, make_value_record
 from dynakv.core.topology.layout import NodeId
 from dynakv.errors import Failure
 from dynakv.node.coordinator.read import QuorumRead
-from dynakv.node.messages import Load, Loaded, Outcome, Save
+from dynakv.node.messages import (
+    KeyStatus,
+    ReplicaReadRequest,
+    ReplicaReadResponse,
+    ReplicaWriteRequest,
+)
 from dynakv.node.replica.replica import Replica
 from dynakv.node.state.context import Context
 from dynakv.node.state.placement import Placement
 
 # What a replica says that has nothing to heal others with.
-_NOTHING_LEFT: Final = (Outcome.DAMAGED, Outcome.HEALABLE, Outcome.RECOVERING)
+_NOTHING_LEFT: Final = (KeyStatus.CORRUPT, KeyStatus.CORRUPT_REPAIRABLE, KeyStatus.RECOVERING)
 
 
 class Healer:
@@ -37,18 +42,20 @@ class Healer:
         """Look now and then."""
         self._ctx = ctx
         self._replica = replica
-        ctx.at(ctx.now.mono_ms + self._pause_ms(), self._look)
+        ctx.call_at(ctx.now.mono_ms + self._pause_ms(), self._look)
 
     def _pause_ms(self) -> int:
-        return self._ctx.config.heal_after_ms // limits.HEAL_LOOKS
+        return self._ctx.config.corruption_repair_delay_ms // limits.HEAL_LOOKS
 
     def _look(self) -> None:
         ctx = self._ctx
-        ctx.at(ctx.now.mono_ms + self._pause_ms(), self._look)
-        if ctx.repair_paused or not len(ctx.damaged_rows):
+        ctx.call_at(ctx.now.mono_ms + self._pause_ms(), self._look)
+        if ctx.repair_paused or not len(ctx.corrupt_rows):
             return
         due: dict[int, list[bytes]] = {}
-        for keyspace, key in ctx.damaged_rows.due(ctx.now.mono_ms, limits.HEALED_KEYS_MAX):
+        for keyspace, key in ctx.corrupt_rows.next_repairable(
+            ctx.now.mono_ms, limits.HEALED_KEYS_MAX
+        ):
             due.setdefault(keyspace, []).append(key)
         for keyspace, keys in due.items():
             placement = ctx.by_id.get(keyspace)
@@ -58,15 +65,19 @@ class Healer:
     def _heal(self, placement: Placement, keys: list[bytes]) -> None:
         ctx = self._ctx
         groups = placement.groups_of(keys)
-        held = [key for key, group in zip(keys, groups, strict=True) if placement.held[group]]
-        ctx.counters.heals_tried += len(held)
+        held = [
+            key
+            for key, group in zip(keys, groups, strict=True)
+            if placement.is_leaderless_replica[group]
+        ]
+        ctx.metrics.corruption_repairs += len(held)
         others = {key: self._others(placement, key) for key in held}
         for key, rounds in others.items():
             if rounds:
                 _Remains(ctx, self._replica, placement, key, rounds).start()
         held = [key for key, rounds in others.items() if not rounds]
-        deadline_ms = ctx.deadline(ctx.config.repair_attempt_ms)
-        for part, places in placement.parts(held):
+        deadline_ms = ctx.deadline(ctx.config.repair_timeout_ms)
+        for part, places in placement.split_by_quorums(held):
             some, enough = [held[place] for place in places], part.quorums.repair_sources
             QuorumRead(
                 ctx, self._replica, part, some, enough, 0, deadline_ms, _found, _failed
@@ -80,12 +91,12 @@ class Healer:
         ctx = self._ctx
         (group,) = placement.groups_of([key])
         others = [r for r in placement.replicas[group] if r != ctx.node_id]
-        accepted = ctx.damaged_rows.released(placement.keyspace_id, key)
+        accepted = ctx.corrupt_rows.accepted_sources(placement.keyspace_id, key)
         if accepted is not None:
-            return [[r for r in others if r in accepted or ctx.members.is_up(r)]]
-        if not placement.shrunk(group):
+            return [[r for r in others if r in accepted or ctx.reachability.is_up(r)]]
+        if not placement.has_shrunk_to_two(group):
             return []
-        before = placement.moves[group].previous_replicas
+        before = placement.transitions[group].previous_replicas
         left = [node for node in before if node not in placement.replicas[group]]
         return [left, others] if left else []
 
@@ -101,7 +112,7 @@ class _Remains:
         key: bytes,
         rounds: list[list[NodeId]],
     ) -> None:
-        self._accepted = ctx.damaged_rows.released(placement.keyspace_id, key) is not None
+        self._accepted = ctx.corrupt_rows.accepted_sources(placement.keyspace_id, key) is not None
         self._ctx = ctx
         self._replica = replica
         self._placement = placement
@@ -116,21 +127,23 @@ class _Remains:
         ctx, placement = self._ctx, self._placement
         nodes = self._rounds.pop(0) if self._rounds else []
         self._out = len(nodes)
-        load = Load(placement.keyspace_id, placement.epoch, [self._key], repairs=True)
+        load = ReplicaReadRequest(
+            placement.keyspace_id, placement.epoch, [self._key], for_repair=True
+        )
         for node in nodes:
-            ctx.ask(node, load, ctx.deadline(ctx.config.repair_attempt_ms), self._loaded)
+            ctx.send_request(node, load, ctx.deadline(ctx.config.repair_timeout_ms), self._loaded)
         if not nodes:
             self._heal()
 
     def _loaded(self, reply: object) -> None:
-        if not isinstance(reply, Loaded):
+        if not isinstance(reply, ReplicaReadResponse):
             return
-        (record,), (floor,) = reply.records, reply.floors or [0]
-        if reply.outcomes is None or reply.outcomes == [Outcome.OK]:
+        (record,), (floor,) = reply.records, reply.watermarks or [0]
+        if reply.statuses is None or reply.statuses == [KeyStatus.OK]:
             if record is not None and not (record.key == self._key and is_intact(record)):
                 return
             self._best, self._floor = merge_with_watermarks(self._best, self._floor, record, floor)
-        elif not (self._accepted and reply.outcomes[0] in _NOTHING_LEFT):
+        elif not (self._accepted and reply.statuses[0] in _NOTHING_LEFT):
             return
         self._out -= 1
         if not self._out:
@@ -139,7 +152,9 @@ class _Remains:
     def _heal(self) -> None:
         record = self._best or make_value_record(self._key, None, 0, 0)
         keyspace, epoch = self._placement.keyspace_id, self._placement.epoch
-        save = Save(keyspace, epoch, [record], heals=True, floors=[self._floor])
+        save = ReplicaWriteRequest(
+            keyspace, epoch, [record], repairs_corruption=True, watermarks=[self._floor]
+        )
         self._replica.save(save, lambda _: None, own=True)
 
 

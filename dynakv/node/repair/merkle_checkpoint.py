@@ -37,13 +37,13 @@ class CleanMarks:
         self._ctx = ctx
         self._looked_at = 0  # the number of the last change at the last look
         for keyspace, group, fact in metadata.group_entries(
-            ctx.remembered.metadata, metadata.MERKLE_CHECKPOINT
+            ctx.persisted.metadata, metadata.MERKLE_CHECKPOINT
         ):
             leaves = leaves_of(fact)
-            ctx.writes.mark(keyspace, group)
+            ctx.pending_writes.record_checkpoint(keyspace, group)
             if leaves is not None:
                 ctx.trees.load_checkpoint(keyspace, group, leaves)
-        ctx.at(ctx.now.mono_ms + ctx.config.clean_after_ms, self._look)
+        ctx.call_at(ctx.now.mono_ms + ctx.config.merkle_checkpoint_delay_ms, self._look)
 
     def drain(self, then: Callable[[], None]) -> None:
         """Flush until every known group carries its mark, then call `then`.
@@ -51,7 +51,7 @@ class CleanMarks:
         Nobody is listened to any more, but what had come in, or what this node does by itself, may
         still write to a group while others are flushed: pass after pass, until none is left.
         """
-        self._ctx.writes.settled(partial(self._drained, then))
+        self._ctx.pending_writes.after_pending(partial(self._drained, then))
 
     def _drained(self, then: Callable[[], None]) -> None:
         unmarked = self._unmarked()
@@ -62,24 +62,28 @@ class CleanMarks:
 
     def _look(self) -> None:
         ctx = self._ctx
-        ctx.at(ctx.now.mono_ms + ctx.config.clean_after_ms, self._look)
+        ctx.call_at(ctx.now.mono_ms + ctx.config.merkle_checkpoint_delay_ms, self._look)
         quiet = self._at_rest()
-        self._looked_at = ctx.writes.asked
-        if quiet and not ctx.fullness:
+        self._looked_at = ctx.pending_writes.submitted
+        if quiet and not ctx.disk_usage:
             self._flush(quiet, _nothing)
 
     def _at_rest(self) -> list[_Where]:
         """Return the known groups without a mark that were not written since the last look."""
-        writes, looked_at = self._ctx.writes, self._looked_at
+        writes, looked_at = self._ctx.pending_writes, self._looked_at
         return [where for where in self._unmarked() if not writes.written_since(*where, looked_at)]
 
     def _unmarked(self) -> list[_Where]:
-        ctx, marked, known = self._ctx, self._ctx.writes.marked, self._ctx.trees.is_known
-        damaged = ctx.damaged_rows.groups(ctx.by_id)
+        ctx, marked, known = (
+            self._ctx,
+            self._ctx.pending_writes.has_checkpoint,
+            self._ctx.trees.is_known,
+        )
+        damaged = ctx.corrupt_rows.groups(ctx.by_id)
         return [
             (keyspace, group)
             for keyspace, placement in ctx.by_id.items()
-            for group, held in enumerate(placement.held)
+            for group, held in enumerate(placement.is_leaderless_replica)
             if held and not marked(keyspace, group) and known(keyspace, group)
             if (keyspace, group) not in damaged
         ]
@@ -88,19 +92,19 @@ class CleanMarks:
         """Flush a bounded number of groups, and the rest when those are durable."""
         ctx = self._ctx
         names: dict[str, bytes | None] = {}
-        damaged = ctx.damaged_rows.groups(ctx.by_id)  # maybe since they were chosen
+        damaged = ctx.corrupt_rows.groups(ctx.by_id)  # maybe since they were chosen
         for keyspace, group in groups[: limits.CLEAN_MARKS_MAX]:
             leaves = None if (keyspace, group) in damaged else ctx.trees.leaves(keyspace, group)
-            if leaves is not None and ctx.writes.reported(keyspace, group):
+            if leaves is not None and ctx.pending_writes.is_idle(keyspace, group):
                 names[metadata.group_key(metadata.MERKLE_CHECKPOINT, keyspace, group)] = fact_of(
                     leaves
                 )
-                ctx.writes.mark(keyspace, group)
+                ctx.pending_writes.record_checkpoint(keyspace, group)
         rest = groups[limits.CLEAN_MARKS_MAX :]
         if names:
-            ctx.counters.clean_marks += len(names)
+            ctx.metrics.merkle_checkpoints += len(names)
             after = (lambda _: self._flush(rest, then)) if rest else (lambda _: then())
-            ctx.ask(STORE, PutMetadata(names), 0, after)
+            ctx.send_request(STORE, PutMetadata(names), 0, after)
         elif rest:
             self._flush(rest, then)
         else:

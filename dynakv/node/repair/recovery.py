@@ -37,7 +37,7 @@ from dynakv.node.repair.anti_entropy import AntiEntropy
 from dynakv.node.repair.session import Ending, Synced
 from dynakv.node.state.context import Context
 from dynakv.node.state.placement import Placement
-from dynakv.node.state.tasks import Kind, Task
+from dynakv.node.state.tasks import Task, TaskKind
 
 _Where = tuple[int, int]  # keyspace id, group
 
@@ -58,7 +58,7 @@ class Recovery:
             f" will ever return: dynakv-admin recover --accept-loss --node {ctx.node_id}"
         )
         if ctx.recovering:
-            ctx.note("recovering", groups=len(ctx.recovering), what_to_do=self._what_to_do)
+            ctx.log_event("recovering", groups=len(ctx.recovering), what_to_do=self._what_to_do)
             self._begin_to_look()
 
     def mark(self, groups: list[tuple[int, int]], why: str) -> None:
@@ -72,9 +72,11 @@ class Recovery:
             ctx.recovering[where] = {}
             self._ending.pop(where, None)
         self._begin_to_look()
-        ctx.note("recovering", groups=len(ctx.recovering), why=why, what_to_do=self._what_to_do)
+        ctx.log_event(
+            "recovering", groups=len(ctx.recovering), why=why, what_to_do=self._what_to_do
+        )
         names: dict[str, bytes | None] = {_name(where): why.encode() for where in marked}
-        ctx.ask(STORE, PutMetadata(names), 0, _kept)
+        ctx.send_request(STORE, PutMetadata(names), 0, _kept)
 
     def accept_loss(self, keyspace_id: int | None = None) -> int:
         """Let groups answer with what they hold (None: of all keyspaces); return how many."""
@@ -82,28 +84,28 @@ class Recovery:
         for where in wanted:
             self._end(where)
         if wanted:
-            self._ctx.note("loss_accepted", groups=len(wanted))
+            self._ctx.log_event("loss_accepted", groups=len(wanted))
         return len(wanted)
 
     def accept_damage(self, keyspace_id: int | None = None) -> int:
         """Let damaged rows be healed from whoever is up (None: of all keyspaces); how many."""
-        up = frozenset(peer for peer in self._ctx.peers if self._ctx.members.is_up(peer))
-        rows = self._ctx.damaged_rows.release(keyspace_id, up)
+        up = frozenset(peer for peer in self._ctx.peers if self._ctx.reachability.is_up(peer))
+        rows = self._ctx.corrupt_rows.accept_loss(keyspace_id, up)
         if rows:
-            self._ctx.note("loss_accepted", rows=rows)
+            self._ctx.log_event("loss_accepted", rows=rows)
         return rows
 
     def _begin_to_look(self) -> None:
         if not self._looking:
             self._looking = True
-            self._ctx.at(max(self._from_ms, self._ctx.now.mono_ms), self._look)
+            self._ctx.call_at(max(self._from_ms, self._ctx.now.mono_ms), self._look)
 
     def _look(self) -> None:
         ctx = self._ctx
         if not ctx.recovering:
             self._looking = False
             return
-        ctx.at(ctx.now.mono_ms + ctx.config.recover_pause_ms, self._look)
+        ctx.call_at(ctx.now.mono_ms + ctx.config.recover_pause_ms, self._look)
         room = limits.RECOVERING_AT_ONCE - len(self._busy)
         for where in list(ctx.recovering):
             if room <= 0:
@@ -116,7 +118,7 @@ class Recovery:
         ctx = self._ctx
         keyspace, group = where
         placement = ctx.by_id.get(keyspace)
-        if placement is None or not placement.holds(group):
+        if placement is None or not placement.replicates(group):
             self._end(where)
             return False
         merged = ctx.recovering[where]
@@ -125,8 +127,8 @@ class Recovery:
         if _enough(merged, placement, group):  # the group has fewer replicas now
             self._end(where)
             return False
-        for peer in sorted(placement.replicas[group], key=partial(placement.comes, group)):
-            if peer != ctx.node_id and peer not in merged and ctx.members.is_up(peer):
+        for peer in sorted(placement.replicas[group], key=partial(placement.is_joining, group)):
+            if peer != ctx.node_id and peer not in merged and ctx.reachability.is_up(peer):
                 self._busy[where] = None
                 then = partial(self._synced, where, merged, peer)
                 self._anti_entropy.sync(keyspace, group, peer, then)
@@ -160,9 +162,9 @@ class Recovery:
                 del self._ending[where]
                 del ctx.recovering[where]
                 if not ctx.recovering:
-                    ctx.note("recovered")
+                    ctx.log_event("recovered")
 
-        ctx.ask(STORE, PutMetadata({_name(where): None}), 0, durable)
+        ctx.send_request(STORE, PutMetadata({_name(where): None}), 0, durable)
 
 
 def _enough(merged: Container[NodeId], placement: Placement, group: int) -> bool:
@@ -187,15 +189,15 @@ class RecoveryTask:
         self._ctx = ctx
         self._task: Task | None = None
         self._left: dict[tuple[int, int], None] = {}
-        ctx.at(ctx.now.mono_ms, self._look)
+        ctx.call_at(ctx.now.mono_ms, self._look)
 
     def _look(self) -> None:
         ctx = self._ctx
         now_ms = ctx.now.mono_ms
-        ctx.at(now_ms + ctx.config.look_ms, self._look)
+        ctx.call_at(now_ms + ctx.config.repair_poll_ms, self._look)
         left = dict.fromkeys(ctx.recovering)
         if left and self._task is None:
-            self._task = ctx.tasks.begin(Kind.RECOVERY, "groups it forgot", 0, now_ms)
+            self._task = ctx.tasks.begin(TaskKind.RECOVERY, "groups it forgot", 0, now_ms)
         task = self._task
         if task is None:
             return

@@ -7,8 +7,14 @@ from dynakv import limits
 from dynakv.core.record import Record
 from dynakv.core.store.merkle import LEAVES, leaf_of
 from dynakv.core.store.operations import ScanRecords, ScanRecordsResult
-from dynakv.node.messages import STORE, Failed, Reason
-from dynakv.node.messages.repair import Compare, Compared, LeavesScanned, Likeness, ScanLeaves
+from dynakv.node.messages import STORE, FailureReason, PeerFailure
+from dynakv.node.messages.repair import (
+    KeyDigestsRequest,
+    KeyDigestsResponse,
+    MerkleCompareRequest,
+    MerkleCompareResponse,
+    TreeComparison,
+)
 from dynakv.node.replica.purge import without_garbage
 from dynakv.node.replica.replica import Reply, placement_for
 from dynakv.node.state.context import Context
@@ -22,34 +28,36 @@ class Comparer:
         """Serve on the node of this context."""
         self._ctx = ctx
 
-    def compare(self, message: Compare, reply: Reply) -> None:
+    def compare(self, message: MerkleCompareRequest, reply: Reply) -> None:
         """Reply which groups differ, with the leaves of the first COMPARED_LEAVES_MAX of them."""
         placement = placement_for(self._ctx, message.keyspace, message.epoch, reply)
         if placement is None:
             return
-        likenesses: list[Likeness] = []
+        likenesses: list[TreeComparison] = []
         leaves: list[int] = []
         for group, root in zip(message.groups, message.roots, strict=True):
             likeness = self._likeness(placement, group, root)
-            if likeness is Likeness.DIFFERS:
+            if likeness is TreeComparison.DIFFERS:
                 if len(leaves) < limits.COMPARED_LEAVES_MAX * LEAVES:
                     leaves += self._ctx.trees.leaves(placement.keyspace_id, group) or []
                 else:
-                    likeness = Likeness.LATER
+                    likeness = TreeComparison.RETRY
             likenesses.append(likeness)
-        floors = [self._ctx.cuts.floor(placement.keyspace_id, g) for g in message.groups]
-        reply(Compared(likenesses, floors, leaves))
+        floors = [
+            self._ctx.gc_watermarks.watermark(placement.keyspace_id, g) for g in message.groups
+        ]
+        reply(MerkleCompareResponse(likenesses, floors, leaves))
 
-    def scan_leaves(self, message: ScanLeaves, reply: Reply) -> None:
+    def scan_leaves(self, message: KeyDigestsRequest, reply: Reply) -> None:
         """Reply with what a page of the group holds in the leaves, as outlines."""
         placement = placement_for(self._ctx, message.keyspace, message.epoch, reply)
         if placement is None:
             return
-        if not placement.holds(message.group):
-            reply(Failed(Reason.WRONG_EPOCH))
+        if not placement.replicates(message.group):
+            reply(PeerFailure(FailureReason.WRONG_EPOCH))
             return
         if (placement.keyspace_id, message.group) in self._ctx.recovering:
-            reply(Failed(Reason.RECOVERING))
+            reply(PeerFailure(FailureReason.RECOVERING))
             return
         scan = leaf_scan(placement.keyspace_id, message.group, message.after, message.rows_max)
         leaves = dict.fromkeys(message.leaves)
@@ -59,18 +67,20 @@ class Comparer:
             assert isinstance(answer, ScanRecordsResult)
             records = in_leaves(answer, leaves)
             records = without_garbage(self._ctx, *where, records)
-            reply(LeavesScanned(records, answer.next, self._ctx.cuts.floor(*where)))
+            reply(
+                KeyDigestsResponse(records, answer.next, self._ctx.gc_watermarks.watermark(*where))
+            )
 
-        self._ctx.ask(STORE, scan, 0, read)
+        self._ctx.send_request(STORE, scan, 0, read)
 
-    def _likeness(self, placement: Placement, group: int, root: int) -> Likeness:
+    def _likeness(self, placement: Placement, group: int, root: int) -> TreeComparison:
         own = None
         recovering = (placement.keyspace_id, group) in self._ctx.recovering
-        if placement.holds(group) and not recovering:
+        if placement.replicates(group) and not recovering:
             own = self._ctx.trees.root(placement.keyspace_id, group)
         if own is None:
-            return Likeness.UNKNOWN
-        return Likeness.EQUAL if own == root else Likeness.DIFFERS
+            return TreeComparison.UNKNOWN
+        return TreeComparison.EQUAL if own == root else TreeComparison.DIFFERS
 
 
 def unlike(ours: list[int], theirs: list[int]) -> dict[int, None]:

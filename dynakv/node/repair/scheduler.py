@@ -3,7 +3,7 @@
 One Compare asks about many groups at once, and its reply brings the leaves of a bounded number of
 those that differ. Under load most groups differ at any moment, by writes that have reached one of
 the two and not yet the other; a session would read all their keys for nothing. So everything is
-looked at first, and after `repair_settle_ms` once more what differed: a group gets a session for
+looked at first, and after `repair_recheck_ms` once more what differed: a group gets a session for
 the leaves that differed both times. A leaf that was equal once was equal.
 
 When this node compares itself with which peer.
@@ -24,13 +24,13 @@ from msgspec import Struct
 from dynakv import limits
 from dynakv.core.store.merkle import LEAVES
 from dynakv.core.topology.layout import NodeId
-from dynakv.node.messages import Failed
-from dynakv.node.messages.repair import Compare, Compared, Likeness
+from dynakv.node.messages import PeerFailure
+from dynakv.node.messages.repair import MerkleCompareRequest, MerkleCompareResponse, TreeComparison
 from dynakv.node.repair.anti_entropy import AntiEntropy
 from dynakv.node.repair.responder import unlike
 from dynakv.node.repair.session import Ending, Synced
 from dynakv.node.state.context import Context
-from dynakv.node.state.tasks import Kind, LastRound, Task
+from dynakv.node.state.tasks import LastExchange, Task, TaskKind
 
 Groups = list[tuple[int, int]]  # (keyspace id, group)
 
@@ -55,7 +55,8 @@ class Round:
         self._task = task
         self._then = then
         self._differed: dict[tuple[int, int], dict[int, None]] = {}  # leaves, at the first look
-        self._again = not ctx.config.repair_settle_ms  # this is the look after which sessions begin
+        # this is the look after which sessions begin
+        self._again = not ctx.config.repair_recheck_ms
         self._sessions = 0
         self._not_ready = 0
         self._why = ""  # of the first group that stays different
@@ -73,9 +74,11 @@ class Round:
         keyspace = asked[0][0]
         self._began_ms.setdefault(keyspace, ctx.now.mono_ms)
         placement = ctx.by_id[keyspace]
-        compare = Compare(keyspace, placement.epoch, [group for _, group in asked], roots)
-        deadline_ms = ctx.deadline(ctx.config.repair_attempt_ms)
-        ctx.ask(self.peer, compare, deadline_ms, partial(self._compared, asked))
+        compare = MerkleCompareRequest(
+            keyspace, placement.epoch, [group for _, group in asked], roots
+        )
+        deadline_ms = ctx.deadline(ctx.config.repair_timeout_ms)
+        ctx.send_request(self.peer, compare, deadline_ms, partial(self._compared, asked))
 
     def _take(self) -> tuple[Groups, list[int]]:
         """Take groups of one keyspace off the list, with their roots; unknown ones are left out."""
@@ -96,20 +99,20 @@ class Round:
         return asked, roots
 
     def _compared(self, asked: Groups, reply: object) -> None:
-        if isinstance(reply, Failed):
+        if isinstance(reply, PeerFailure):
             self._why = self._why or f"an ask failed: {reply.reason.name.lower()}"
             self._end()
             return
-        assert isinstance(reply, Compared)
+        assert isinstance(reply, MerkleCompareResponse)
         later: Groups = []
         differing: dict[tuple[int, int], list[int]] = {}  # with the peer's leaves
-        for where, likeness in zip(asked, reply.likenesses, strict=True):
-            if likeness is Likeness.EQUAL:
+        for where, likeness in zip(asked, reply.comparisons, strict=True):
+            if likeness is TreeComparison.EQUAL:
                 self._equal(where[0])
-            elif likeness is Likeness.DIFFERS:
+            elif likeness is TreeComparison.DIFFERS:
                 start = len(differing) * LEAVES
                 differing[where] = reply.leaves[start : start + LEAVES]
-            elif likeness is Likeness.LATER:
+            elif likeness is TreeComparison.RETRY:
                 later.append(where)
             else:
                 self._not_ready += 1
@@ -149,17 +152,17 @@ class Round:
             return
         self._again = True
         self._groups = list(self._differed)
-        self._ctx.at(self._ctx.now.mono_ms + self._ctx.config.repair_settle_ms, self.start)
+        self._ctx.call_at(self._ctx.now.mono_ms + self._ctx.config.repair_recheck_ms, self.start)
 
     def _equal(self, keyspace: int, counted: int = 1) -> None:
         """Take note of one more group that is equal; with the last the keyspace is compared."""
         now_ms = self._ctx.now.mono_ms
-        self._ctx.counters.groups_compared += counted
+        self._ctx.metrics.groups_compared += counted
         self._task.done += 1
         self._left[keyspace] -= 1
         if self.whole and not self._left[keyspace] and keyspace in self._ctx.by_id:
-            last = LastRound(now_ms, now_ms - self._began_ms[keyspace])
-            self._ctx.tasks.rounds[keyspace, self.peer] = last
+            last = LastExchange(now_ms, now_ms - self._began_ms[keyspace])
+            self._ctx.tasks.last_exchanges[keyspace, self.peer] = last
 
     def _synced(self, keyspace: int, synced: Synced) -> None:
         self._task.bytes += synced.bytes_in + synced.bytes_out
@@ -177,7 +180,7 @@ class Round:
             self._later()
 
     def _later(self) -> None:
-        self._ctx.at(self._ctx.now.mono_ms + self._ctx.config.repair_pause_ms, self.start)
+        self._ctx.call_at(self._ctx.now.mono_ms + self._ctx.config.repair_pause_ms, self.start)
 
     def _end(self) -> None:
         why = self._why
@@ -207,9 +210,9 @@ class Rounds:
         self._returns = dict.fromkeys(ctx.peers, 0)
         self._plans: dict[NodeId, _Plan] = {}
         self._asked_ms: dict[str, int] = {}  # when a peer last began a round with this node
-        ctx.at(ctx.now.mono_ms, self._look)
+        ctx.call_at(ctx.now.mono_ms, self._look)
 
-    def asked_by(self, peer: str, compare: Compare) -> None:
+    def asked_by(self, peer: str, compare: MerkleCompareRequest) -> None:
         """Take note that a peer compares everything with this node; a session has one group."""
         if len(compare.groups) > 1:
             self._asked_ms[peer] = self._ctx.now.mono_ms
@@ -227,19 +230,19 @@ class Rounds:
                 if keyspace_id in (None, where[0]) and group in (None, where[1])
             ]
             if groups:
-                tasks.append(self._begin(peer, groups, Kind.REPAIR, whole=group is None))
+                tasks.append(self._begin(peer, groups, TaskKind.REPAIR, whole=group is None))
         return tasks
 
     def _look(self) -> None:
         ctx = self._ctx
         now_ms = ctx.now.mono_ms
-        ctx.at(now_ms + ctx.config.look_ms, self._look)
+        ctx.call_at(now_ms + ctx.config.repair_poll_ms, self._look)
         if ctx.repair_paused:
             return
         for peer in ctx.peers:
             self._note_return(peer)
             plan = self._plans.get(peer)
-            if plan is None or now_ms < plan.due_ms or not ctx.members.is_up(peer):
+            if plan is None or now_ms < plan.due_ms or not ctx.reachability.is_up(peer):
                 continue
             if any(begun.peer == peer for begun in self._begun):
                 continue
@@ -247,13 +250,13 @@ class Rounds:
             if self._asked_ms.get(peer, -1) < plan.since_ms:
                 groups = self._shared(peer)
                 if groups:
-                    self._begin(peer, groups, Kind.ROUND)
+                    self._begin(peer, groups, TaskKind.ANTI_ENTROPY)
         self._take_wanted()
 
     def _note_return(self, peer: NodeId) -> None:
         """Plan a round with a peer that came back, or that this node hears for the first time."""
         ctx = self._ctx
-        returns, known = ctx.members.up_count(peer), self._returns.get(peer, 0)
+        returns, known = ctx.reachability.up_count(peer), self._returns.get(peer, 0)
         if returns == known:
             return
         self._returns[peer] = returns
@@ -264,7 +267,7 @@ class Rounds:
         # Whoever was started begins at once; where only the link was cut, the smaller id does.
         turns = 1 if ctx.node_id < peer else 2
         config = ctx.config
-        turn_ms = max(config.repair_interval_ms // limits.RETURN_SHARE, 2 * config.look_ms)
+        turn_ms = max(config.repair_interval_ms // limits.RETURN_SHARE, 2 * config.repair_poll_ms)
         self._plans[peer] = _Plan(now_ms + turns * turn_ms, now_ms)
 
     def _plan_routine(self, peer: NodeId) -> None:
@@ -282,11 +285,11 @@ class Rounds:
         return [
             (keyspace, group)
             for keyspace, placement in self._ctx.by_id.items()
-            for group, held in enumerate(placement.held)
+            for group, held in enumerate(placement.is_leaderless_replica)
             if held and peer in placement.replicas[group]
         ]
 
-    def _begin(self, peer: NodeId, groups: Groups, kind: Kind, *, whole: bool = True) -> int:
+    def _begin(self, peer: NodeId, groups: Groups, kind: TaskKind, *, whole: bool = True) -> int:
         ctx = self._ctx
         task = ctx.tasks.begin(kind, f"with {peer}", len(groups), ctx.now.mono_ms)
         begun = Round(ctx, self._anti_entropy, peer, groups, task, self._ended)
@@ -297,7 +300,7 @@ class Rounds:
         return task.task_id
 
     def _ended(self) -> None:
-        self._ctx.counters.repair_rounds += 1
+        self._ctx.metrics.repair_rounds += 1
         del self._begun[0]
         if self._begun:
             self._begun[0].start()
@@ -306,30 +309,30 @@ class Rounds:
         """Begin with groups that somebody marked, a few at a time."""
         ctx = self._ctx
         room = limits.REPAIR_WANTED_AT_ONCE - self._anti_entropy.pending()
-        for _ in range(min(len(ctx.repair_wanted), limits.REPAIR_WANTED_LOOKED_AT)):
+        for _ in range(min(len(ctx.repair_queue), limits.REPAIR_WANTED_LOOKED_AT)):
             if room <= 0:
                 return
-            mark = ctx.repair_wanted.take()
+            mark = ctx.repair_queue.take()
             assert mark is not None
             keyspace, group, peer = mark
             placement = ctx.by_id.get(keyspace)
             if placement is None or not {ctx.node_id, peer} <= set(placement.replicas[group]):
                 continue  # its own replicas compare it in their next round
-            if ctx.members.is_up(peer) and ctx.trees.is_known(keyspace, group):
+            if ctx.reachability.is_up(peer) and ctx.trees.is_known(keyspace, group):
                 room -= 1
                 self._anti_entropy.sync(keyspace, group, peer, partial(self._synced, mark))
             else:
-                ctx.repair_wanted.add(*mark)
+                ctx.repair_queue.add(*mark)
 
     def _synced(self, mark: tuple[int, int, NodeId], synced: Synced) -> None:
         # A peer whose tree is unknown compares the group itself when it is known again.
         ctx = self._ctx
         if synced.ending is Ending.FAILED:
             self._plan_again(mark)
-        if len(ctx.repair_wanted) and not self._taking:
+        if len(ctx.repair_queue) and not self._taking:
             # Not only at the next look: after a crash of all nodes every group is marked.
             self._taking = True
-            ctx.at(ctx.now.mono_ms + ctx.config.repair_pause_ms, self._take_more)
+            ctx.call_at(ctx.now.mono_ms + ctx.config.repair_pause_ms, self._take_more)
 
     def _plan_again(self, mark: tuple[int, int, NodeId]) -> None:
         """Mark a group again after a while; once, however often it fails until then."""
@@ -340,9 +343,11 @@ class Rounds:
 
         def again() -> None:
             self._again.discard(mark)
-            ctx.repair_wanted.add(*mark)
+            ctx.repair_queue.add(*mark)
 
-        ctx.at(ctx.now.mono_ms + ctx.config.repair_interval_ms // limits.REPAIR_AGAIN_SHARE, again)
+        ctx.call_at(
+            ctx.now.mono_ms + ctx.config.repair_interval_ms // limits.REPAIR_AGAIN_SHARE, again
+        )
 
     def _take_more(self) -> None:
         self._taking = False

@@ -14,7 +14,7 @@ from dynakv.core.record import CORRUPT, Row
 from dynakv.core.store.operations import ScanRecords, ScanRecordsResult
 from dynakv.node.messages import STORE
 from dynakv.node.state.context import Context
-from dynakv.node.state.tasks import Kind, Task
+from dynakv.node.state.tasks import Task, TaskKind
 
 _Where = tuple[int, int]  # keyspace id, group
 
@@ -31,13 +31,13 @@ class Rebuilds:
         self._scrub_task: Task | None = None
         self._busy = False
         for keyspace, placement in ctx.by_id.items():
-            for group, held in enumerate(placement.held):
+            for group, held in enumerate(placement.is_leaderless_replica):
                 if held and not ctx.trees.is_known(keyspace, group):
                     self._waiting[keyspace, group] = None
         # Restarts must not let all nodes scrub in step, nor keep one from ever coming around.
-        first_ms = int(ctx.random.random() * ctx.config.scrub_every_ms)
-        ctx.at(ctx.now.mono_ms + first_ms, self._scrub)
-        ctx.at(ctx.now.mono_ms, self._look)
+        first_ms = int(ctx.random.random() * ctx.config.scrub_interval_ms)
+        ctx.call_at(ctx.now.mono_ms + first_ms, self._scrub)
+        ctx.call_at(ctx.now.mono_ms, self._look)
 
     def pending(self) -> int:
         """Return how many groups are unknown and wait for their rebuild, or are under way."""
@@ -45,10 +45,10 @@ class Rebuilds:
 
     def _look(self) -> None:
         ctx = self._ctx
-        ctx.at(ctx.now.mono_ms + ctx.config.look_ms, self._look)
+        ctx.call_at(ctx.now.mono_ms + ctx.config.repair_poll_ms, self._look)
         for keyspace, group in ctx.trees.take_invalidated():
             placement = ctx.by_id.get(keyspace)
-            if placement is not None and placement.held[group]:
+            if placement is not None and placement.is_leaderless_replica[group]:
                 self._waiting.setdefault((keyspace, group))
                 if self._task is not None:
                     self._task.total += 1
@@ -57,17 +57,17 @@ class Rebuilds:
     def _scrub(self) -> None:
         """Begin a slow round over all groups."""
         ctx = self._ctx
-        ctx.at(ctx.now.mono_ms + ctx.config.scrub_every_ms, self._scrub)
+        ctx.call_at(ctx.now.mono_ms + ctx.config.scrub_interval_ms, self._scrub)
         if self._scrubs:
             return
         for keyspace, placement in ctx.by_id.items():
-            for group, held in enumerate(placement.held):
+            for group, held in enumerate(placement.is_leaderless_replica):
                 if held:
                     self._scrubs[keyspace, group] = None
         total = len(self._scrubs)
         if total:
             about = "all groups"
-            self._scrub_task = ctx.tasks.begin(Kind.SCRUB, about, total, ctx.now.mono_ms)
+            self._scrub_task = ctx.tasks.begin(TaskKind.SCRUB, about, total, ctx.now.mono_ms)
         self._go_on()
 
     def _go_on(self) -> None:
@@ -78,7 +78,9 @@ class Rebuilds:
         if self._waiting:
             if self._task is None:
                 total, now_ms = len(self._waiting), ctx.now.mono_ms
-                self._task = ctx.tasks.begin(Kind.REBUILD, "unknown groups", total, now_ms)
+                self._task = ctx.tasks.begin(
+                    TaskKind.MERKLE_REBUILD, "unknown groups", total, now_ms
+                )
             self._begin(next(iter(self._waiting)), scrub=False)
             return
         if self._task is not None:
@@ -107,13 +109,13 @@ class Rebuilds:
         scan = ScanRecords(
             keyspace, [group], b"", after, None, rows_max, bytes_max, keys_only=not scrub
         )
-        self._ctx.ask(STORE, scan, 0, partial(self._was_read, where, scrub))
+        self._ctx.send_request(STORE, scan, 0, partial(self._was_read, where, scrub))
 
     def _was_read(self, where: _Where, scrub: bool, reply: object) -> None:
         assert isinstance(reply, ScanRecordsResult)
         rows = self._verified(where, reply, scrub=scrub)
         # A page may show writes that were not reported yet; see `MerkleTrees`.
-        self._ctx.writes.settled(partial(self._count, where, scrub, rows, reply.next))
+        self._ctx.pending_writes.after_pending(partial(self._count, where, scrub, rows, reply.next))
 
     def _verified(self, where: _Where, page: ScanRecordsResult, *, scrub: bool) -> dict[bytes, Row]:
         """Return the rows of the page, those known to be damaged as such."""
@@ -121,12 +123,12 @@ class Rebuilds:
         rows = dict(zip(page.keys, page.rows, strict=True))
         for key, row in rows.items():
             if row is CORRUPT:
-                ctx.counters.damaged_rows += 1
-                ctx.damaged_rows.seen(keyspace, key, ctx.now.mono_ms)
+                ctx.metrics.corrupt_rows += 1
+                ctx.corrupt_rows.record(keyspace, key, ctx.now.mono_ms)
                 ctx.cache.invalidate(keyspace, key)
-            elif len(ctx.damaged_rows) and ctx.damaged_rows.known(keyspace, key):
+            elif len(ctx.corrupt_rows) and ctx.corrupt_rows.is_corrupt(keyspace, key):
                 if scrub:
-                    ctx.damaged_rows.healed(keyspace, key)
+                    ctx.corrupt_rows.remove(keyspace, key)
                 else:
                     rows[key] = CORRUPT
         return rows
@@ -135,7 +137,7 @@ class Rebuilds:
         self, where: _Where, scrub: bool, rows: dict[bytes, Row], through: bytes | None
     ) -> None:
         ctx = self._ctx
-        ctx.counters.rebuilt_rows += len(rows)
+        ctx.metrics.rebuilt_rows += len(rows)
         if not ctx.trees.add_page(*where, rows, through):
             # Begun anew behind the others: one that is disturbed often must not hold them up.
             queue = self._scrubs if scrub else self._waiting
@@ -153,14 +155,14 @@ class Rebuilds:
         assert finished
         if ctx.trees.leaves(*where) != before:
             # A mark may stand for what the tree was before.
-            ctx.writes.clear(where[0], [where[1]])
+            ctx.pending_writes.invalidate_checkpoints(where[0], [where[1]])
         waited = where in self._waiting
         self._waiting.pop(where, None)
         if scrub:
             self._scrubs.pop(where, None)
-            ctx.counters.scrubbed_groups += 1
+            ctx.metrics.scrubbed_groups += 1
         else:
-            ctx.counters.rebuilds += 1
+            ctx.metrics.rebuilds += 1
         self._count_done(scrub=scrub)
         if waited or ctx.trees.leaves(*where) != before:
             self._want_comparison(where)
@@ -181,7 +183,7 @@ class Rebuilds:
         placement = self._ctx.by_id.get(keyspace)
         for peer in placement.replicas[group] if placement is not None else ():
             if peer != self._ctx.node_id:
-                self._ctx.repair_wanted.add(keyspace, group, peer)
+                self._ctx.repair_queue.add(keyspace, group, peer)
 
     def _later(self, then: Callable[[], None]) -> None:
-        self._ctx.at(self._ctx.now.mono_ms + self._ctx.config.repair_pause_ms, then)
+        self._ctx.call_at(self._ctx.now.mono_ms + self._ctx.config.repair_pause_ms, then)

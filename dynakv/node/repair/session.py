@@ -15,7 +15,8 @@ One comparison of one shard group with one peer, from the roots to equal rows.
 A session that ends DONE has seen, for everything that either side held in a leaf that differed, the
 other side cover it (`core.record.covers`); leaves that were equal were equal. A key that is absent
 under a floor covers whatever is droppable under it. Every record is saved with the floor under
-which it was read, so that the fence of a collection lets it pass where it may (`Save.floors`).
+which it was read, so that the fence of a collection lets it pass where it may
+(`ReplicaWriteRequest.watermarks`).
 
 Merkle trees as in DeCandia et al., "Dynamo" (2007), section 4.7; records instead of ranges are
 shipped because of what over-streaming cost others. Both sides list at once; else one ask is
@@ -31,13 +32,28 @@ from dynakv.core.gc_watermark import replica_covers
 from dynakv.core.record import Record, covers, is_intact, is_purgeable, keep_above
 from dynakv.core.store.operations import ScanRecordsResult
 from dynakv.core.topology.layout import NodeId
-from dynakv.node.messages import STORE, Failed, Load, Loaded, Outcome, Reason, Save, Saved
-from dynakv.node.messages.repair import Compare, Compared, LeavesScanned, Likeness, ScanLeaves
+from dynakv.node.messages import (
+    STORE,
+    FailureReason,
+    KeyStatus,
+    PeerFailure,
+    ReplicaReadRequest,
+    ReplicaReadResponse,
+    ReplicaWriteRequest,
+    ReplicaWriteResponse,
+)
+from dynakv.node.messages.repair import (
+    KeyDigestsRequest,
+    KeyDigestsResponse,
+    MerkleCompareRequest,
+    MerkleCompareResponse,
+    TreeComparison,
+)
 from dynakv.node.repair.responder import in_leaves, leaf_scan, unlike
 from dynakv.node.replica.gc_fence import tell_floor
 from dynakv.node.replica.purge import drop, without_garbage
 from dynakv.node.replica.replica import Replica
-from dynakv.node.state.context import Context, Differing
+from dynakv.node.state.context import Context, RepairDiff
 from dynakv.node.state.placement import Placement
 
 
@@ -171,7 +187,7 @@ class Session:
         self._voids: dict[bytes, Record] = {}  # outlines of own rows that are void there
         self._open: list[bytes] = []  # keys that could not be made equal; the first is told
         self._why = ""
-        self._piece = ctx.courtesy.begin(ctx.now.mono_ms)  # of work: the page under way
+        self._piece = ctx.throttle.begin(ctx.now.mono_ms)  # of work: the page under way
         self._listing = 0  # pages asked for; one that failed ended the session, and stays asked for
         self._tally = Tally()
 
@@ -187,22 +203,24 @@ class Session:
             self._step()
         else:
             keyspace, epoch = self._placement.keyspace_id, self._placement.epoch
-            self._ask(Compare(keyspace, epoch, [self._group], [root]), self._compared)
+            self._ask(MerkleCompareRequest(keyspace, epoch, [self._group], [root]), self._compared)
 
     def _compared(self, reply: object) -> None:
-        assert isinstance(reply, Compared)
-        (floor,) = reply.floors
+        assert isinstance(reply, MerkleCompareResponse)
+        (floor,) = reply.watermarks
         if self._follow is not None and floor > self._floor():
             self._follow(self._placement, self._group, floor, lambda: self._likened(reply))
         else:
             self._likened(reply)
 
-    def _likened(self, reply: Compared) -> None:
-        (likeness,) = reply.likenesses
-        self._ctx.cuts.hear(self._placement.keyspace_id, self._group, reply.floors[0])
-        if likeness is Likeness.EQUAL:
+    def _likened(self, reply: MerkleCompareResponse) -> None:
+        (likeness,) = reply.comparisons
+        self._ctx.gc_watermarks.observe_peer_watermark(
+            self._placement.keyspace_id, self._group, reply.watermarks[0]
+        )
+        if likeness is TreeComparison.EQUAL:
             self._end(Ending.DONE)
-        elif likeness is Likeness.DIFFERS:
+        elif likeness is TreeComparison.DIFFERS:
             self._compare_leaves(reply.leaves)
         else:
             self._end(Ending.NOT_READY, f"the tree of {self._peer} is unknown")
@@ -233,20 +251,20 @@ class Session:
             self._cursor = min(ends, default=None)
             self._sort(self._ours.take(self._cursor), self._theirs.take(self._cursor))
             # Whoever comes to a group lacks all of it: nothing to be alarmed at.
-            if self._follow is None and self._group not in self._placement.moves:
+            if self._follow is None and self._group not in self._placement.transitions:
                 pages = dict(self._pushes), dict(self._pulls)
-                self._ctx.differing(Differing(self._placement, self._group, self._peer, *pages))
+                self._ctx.differing(RepairDiff(self._placement, self._group, self._peer, *pages))
             self._pull()
 
     def _list_here(self) -> None:
         after, rows_max = self._ours.through, self._ctx.config.repair_page_rows
         scan = leaf_scan(self._placement.keyspace_id, self._group, after, rows_max)
-        self._ctx.ask(STORE, scan, 0, self._listed_here)
+        self._ctx.send_request(STORE, scan, 0, self._listed_here)
 
     def _list_there(self) -> None:
         keyspace, epoch = self._placement.keyspace_id, self._placement.epoch
         after, rows_max = self._theirs.through, self._ctx.config.repair_page_rows
-        ask = ScanLeaves(keyspace, epoch, self._group, list(self._leaves), after, rows_max)
+        ask = KeyDigestsRequest(keyspace, epoch, self._group, list(self._leaves), after, rows_max)
         self._ask(ask, self._listed_there)
 
     def _listed(self, records: int) -> None:
@@ -265,12 +283,14 @@ class Session:
         self._listed(len(records))
 
     def _listed_there(self, reply: object) -> None:
-        assert isinstance(reply, LeavesScanned)
+        assert isinstance(reply, KeyDigestsResponse)
         self._theirs.add(reply.records, reply.next)
-        self._theirs.floor = reply.floor
-        if reply.floor < self._floor():
+        self._theirs.floor = reply.watermark
+        if reply.watermark < self._floor():
             tell_floor(self._ctx, self._placement, self._group, self._peer)
-        self._ctx.cuts.hear(self._placement.keyspace_id, self._group, reply.floor)
+        self._ctx.gc_watermarks.observe_peer_watermark(
+            self._placement.keyspace_id, self._group, reply.watermark
+        )
         self._listed(len(reply.records))
 
     def _sort(self, ours: dict[bytes, Record], theirs: dict[bytes, Record]) -> None:
@@ -331,17 +351,21 @@ class Session:
             self._push()
             return
         keys = list(self._pulls)
-        load = Load(self._placement.keyspace_id, self._placement.epoch, keys, repairs=True)
+        load = ReplicaReadRequest(
+            self._placement.keyspace_id, self._placement.epoch, keys, for_repair=True
+        )
         self._ask(load, lambda reply: self._pulled(keys, reply))
 
     def _pulled(self, keys: list[bytes], reply: object) -> None:
-        assert isinstance(reply, Loaded)
+        assert isinstance(reply, ReplicaReadResponse)
         records, floors = self._readable(keys, reply, self._pulls)
         if not records:
             self._pull()
             return
         self._tally.took(records)
-        save = Save(self._placement.keyspace_id, self._placement.epoch, records, floors=floors)
+        save = ReplicaWriteRequest(
+            self._placement.keyspace_id, self._placement.epoch, records, watermarks=floors
+        )
 
         def saved(answer: object) -> None:
             if self._settle(records, answer, self._floor()):
@@ -356,14 +380,16 @@ class Session:
             self._pause()
             return
         keys = list(self._pushes)
-        load = Load(self._placement.keyspace_id, self._placement.epoch, keys, repairs=True)
+        load = ReplicaReadRequest(
+            self._placement.keyspace_id, self._placement.epoch, keys, for_repair=True
+        )
         self._replica.load(load, lambda reply: self._push_loaded(keys, reply), repairs=True)
 
     def _push_loaded(self, keys: list[bytes], reply: object) -> None:
-        if isinstance(reply, Failed):
+        if isinstance(reply, PeerFailure):
             self._fail(reply.reason)
             return
-        assert isinstance(reply, Loaded)
+        assert isinstance(reply, ReplicaReadResponse)
         records, floors = self._readable(keys, reply, self._pushes)
         if self._follow is not None:
             floor = self._theirs.floor
@@ -373,7 +399,9 @@ class Session:
             self._push()
             return
         self._tally.gave(records)
-        save = Save(self._placement.keyspace_id, self._placement.epoch, records, floors=floors)
+        save = ReplicaWriteRequest(
+            self._placement.keyspace_id, self._placement.epoch, records, watermarks=floors
+        )
 
         def saved(answer: object) -> None:
             if self._settle(records, answer, self._theirs.floor, may_refuse=self._comes):
@@ -381,12 +409,12 @@ class Session:
 
         self._ask(save, saved, self._push_refused)
 
-    def _push_refused(self, reason: Reason) -> None:
+    def _push_refused(self, reason: FailureReason) -> None:
         """Go on without a peer whose disk is full, where only what this node lacks counts.
 
         Who comes to a group, or recovers, may be what gives the others room again.
         """
-        if reason is Reason.NO_SPACE and self._comes:
+        if reason is FailureReason.NO_SPACE and self._comes:
             self._pushes.clear()
             self._pause()
         else:
@@ -394,12 +422,12 @@ class Session:
 
     @property
     def _comes(self) -> bool:
-        return self._follow is not None or self._group in self._placement.moves
+        return self._follow is not None or self._group in self._placement.transitions
 
     # --- both ways ---------------------------------------------------------------------------
 
     def _readable(
-        self, keys: list[bytes], loaded: Loaded, wanted: dict[bytes, Record]
+        self, keys: list[bytes], loaded: ReplicaReadResponse, wanted: dict[bytes, Record]
     ) -> tuple[list[Record], list[int]]:
         """Return what may be saved on the other side, with its floors.
 
@@ -408,13 +436,13 @@ class Session:
         """
         records: list[Record] = []
         kept: list[int] = []
-        floors = loaded.floors or [0] * len(keys)
-        outcomes = loaded.outcomes or [Outcome.OK] * len(keys)
+        floors = loaded.watermarks or [0] * len(keys)
+        outcomes = loaded.statuses or [KeyStatus.OK] * len(keys)
         for key, record, floor, outcome in zip(keys, loaded.records, floors, outcomes, strict=True):
-            if outcome is Outcome.LATER:
+            if outcome is KeyStatus.RETRY:
                 continue
             outline = wanted.pop(key)
-            if outcome is not Outcome.OK:
+            if outcome is not KeyStatus.OK:
                 self._leave_open(key, f"it is {outcome.name.lower()} where it is newer")
             elif record is None:
                 if not is_purgeable(outline, floor):
@@ -430,15 +458,15 @@ class Session:
         self, records: list[Record], reply: object, floor: int, *, may_refuse: bool = False
     ) -> bool:
         """Take note of what became of a Save; False: the session has ended."""
-        if isinstance(reply, Failed):
+        if isinstance(reply, PeerFailure):
             self._fail(reply.reason)
             return False
-        assert isinstance(reply, Saved)
-        for record, outcome in zip(records, reply.outcomes or (), strict=False):
-            dropped = outcome is Outcome.FENCED and is_purgeable(record, floor)
-            if outcome is Outcome.LATER and may_refuse:  # as in `_push_refused`
+        assert isinstance(reply, ReplicaWriteResponse)
+        for record, outcome in zip(records, reply.statuses or (), strict=False):
+            dropped = outcome is KeyStatus.GC_FENCED and is_purgeable(record, floor)
+            if outcome is KeyStatus.RETRY and may_refuse:  # as in `_push_refused`
                 continue
-            if outcome is not Outcome.OK and not dropped:
+            if outcome is not KeyStatus.OK and not dropped:
                 self._leave_open(record.key, f"a save of it was refused: {outcome.name.lower()}")
         return True
 
@@ -447,18 +475,18 @@ class Session:
         ctx = self._ctx
         rest_ms = 0  # who recovers answers no reads: it makes haste
         if self._follow is None:
-            rest_ms = ctx.courtesy.rest_ms(self._piece, ctx.now.mono_ms)
+            rest_ms = ctx.throttle.pause_ms(self._piece, ctx.now.mono_ms)
         if self._cursor is not None:
             rest_ms = max(rest_ms, ctx.config.repair_pause_ms)
         if rest_ms:
-            ctx.at(ctx.now.mono_ms + rest_ms, self._go_on)
+            ctx.call_at(ctx.now.mono_ms + rest_ms, self._go_on)
         else:
             self._go_on()
 
     def _go_on(self) -> None:
         """Go on behind the cursor, or end behind the last page."""
         if self._cursor is not None:
-            self._piece = self._ctx.courtesy.begin(self._ctx.now.mono_ms)
+            self._piece = self._ctx.throttle.begin(self._ctx.now.mono_ms)
             self._step()
         elif self._open:
             self._end(Ending.FAILED, f"{len(self._open)} keys stay different; {self._why}")
@@ -469,22 +497,23 @@ class Session:
         self,
         message: object,
         then: Callable[[object], None],
-        failed: Callable[[Reason], None] | None = None,
+        failed: Callable[[FailureReason], None] | None = None,
     ) -> None:
         """Ask the peer; where that fails the session ends, if `failed` does not say otherwise."""
         ctx = self._ctx
 
         def answered(reply: object) -> None:
-            if isinstance(reply, Failed):
+            if isinstance(reply, PeerFailure):
                 (failed or self._fail)(reply.reason)
             else:
                 then(reply)
 
-        deadline_ms = ctx.deadline(ctx.config.repair_attempt_ms)
-        ctx.ask(self._peer, message, deadline_ms, answered, paced=False)  # it takes long by itself
+        deadline_ms = ctx.deadline(ctx.config.repair_timeout_ms)
+        # it takes long by itself
+        ctx.send_request(self._peer, message, deadline_ms, answered, timed=False)
 
-    def _fail(self, reason: Reason) -> None:
-        not_ready = reason is Reason.RECOVERING
+    def _fail(self, reason: FailureReason) -> None:
+        not_ready = reason is FailureReason.RECOVERING
         ending = Ending.NOT_READY if not_ready else Ending.FAILED
         self._end(ending, f"an ask failed: {reason.name.lower()}")
 
@@ -493,7 +522,7 @@ class Session:
         self._why = self._why or f"the first is {key!r}: {why}"
 
     def _floor(self) -> int:
-        return self._ctx.cuts.floor(self._placement.keyspace_id, self._group)
+        return self._ctx.gc_watermarks.watermark(self._placement.keyspace_id, self._group)
 
     def _end(self, ending: Ending, why: str = "") -> None:
         self._then(self._tally.synced(ending, why, differed=bool(self._leaves)))

@@ -2,7 +2,7 @@
 
 Of the replicas of a group the one with the smallest id drives. In every round it looks through the
 groups that it drives, one after the other; where nothing is old enough to go it does no more. Else,
-for a cut S that lies `cut_age_ms` back:
+for a cut S that lies `gc_grace_ms` back:
 
 1. Fence: every replica durably refuses registers at or below S that it does not hold, unless they
    come from a replica under the same floor. From now on whatever exists at or below S lies on some
@@ -33,7 +33,12 @@ from dynakv.core.record import Record, is_purgeable
 from dynakv.core.store.operations import ScanRecords, ScanRecordsResult
 from dynakv.core.topology.layout import NodeId
 from dynakv.node.messages import STORE
-from dynakv.node.messages.repair import Fence, Fenced, FloorRaised, RaiseFloor
+from dynakv.node.messages.repair import (
+    GCFenceRequest,
+    GCFenceResponse,
+    GCWatermarkRequest,
+    GCWatermarkResponse,
+)
 from dynakv.node.repair.session import Ending, Synced
 from dynakv.node.replica.gc_fence import Fencing
 from dynakv.node.state.context import Context
@@ -62,9 +67,9 @@ class Collection:
         # By (keyspace id, group), for groups that this node drives, as of their last look:
         self._waiting: dict[tuple[int, int], int] = {}  # droppable records, not yet dropped
         self._waits_for: dict[tuple[int, int], NodeId] = {}  # who was missing
-        every_ms = ctx.config.collect_every_ms
+        every_ms = ctx.config.gc_interval_ms
         if every_ms:
-            ctx.at(ctx.now.mono_ms + 1 + ctx.random.randrange(every_ms), self._round)
+            ctx.call_at(ctx.now.mono_ms + 1 + ctx.random.randrange(every_ms), self._round)
 
     def waiting(self) -> dict[int, int]:
         """Return how many deleted and expired records wait, by keyspace id; as of the last look."""
@@ -95,20 +100,20 @@ class Collection:
         for kept in (self._waiting, self._waits_for):
             for where in [where for where in kept if where not in known]:
                 del kept[where]
-        ends_ms = ctx.now.mono_ms + ctx.config.collect_every_ms
+        ends_ms = ctx.now.mono_ms + ctx.config.gc_interval_ms
         self._next(driven, 0, ends_ms)
 
     def _next(self, driven: list[tuple[int, int]], index: int, ends_ms: int) -> None:
         ctx = self._ctx
         if index == len(driven):
-            ctx.at(max(ends_ms, ctx.now.mono_ms + ctx.config.collect_pause_ms), self._round)
+            ctx.call_at(max(ends_ms, ctx.now.mono_ms + ctx.config.gc_pause_ms), self._round)
             return
         keyspace, group = driven[index]
         go_on = partial(self._next, driven, index + 1, ends_ms)
         _Attempt(self, ctx, keyspace, group, partial(self._soon, go_on)).start()
 
     def _soon(self, what: Callable[[], None]) -> None:
-        self._ctx.at(self._ctx.now.mono_ms + self._ctx.config.collect_pause_ms, what)
+        self._ctx.call_at(self._ctx.now.mono_ms + self._ctx.config.gc_pause_ms, what)
 
     # --- what attempts use -------------------------------------------------------------------
 
@@ -127,12 +132,17 @@ class Collection:
         """Make a group equal here and on a peer."""
         self._sync(keyspace, group, peer, then)
 
-    def ask(self, to: NodeId, message: Fence | RaiseFloor, then: Callable[[object], None]) -> None:
+    def ask(
+        self,
+        to: NodeId,
+        message: GCFenceRequest | GCWatermarkRequest,
+        then: Callable[[object], None],
+    ) -> None:
         """Ask a replica, which may be this node."""
         ctx = self._ctx
         if to != ctx.node_id:
-            ctx.ask(to, message, ctx.deadline(limits.COLLECT_ATTEMPT_MS), then)
-        elif isinstance(message, Fence):
+            ctx.send_request(to, message, ctx.deadline(limits.COLLECT_ATTEMPT_MS), then)
+        elif isinstance(message, GCFenceRequest):
             self._fencing.fence(message, then)
         else:
             self._fencing.raise_floor(message, then)
@@ -154,7 +164,7 @@ class _Attempt:
         self._keyspace = keyspace
         self._group = group
         self._ended = ended
-        self._cut = make_timestamp(ctx.believed_ms() - ctx.config.cut_age_ms)
+        self._cut = make_timestamp(ctx.wall_now_ms() - ctx.config.gc_grace_ms)
         self._count = 0
         self._out = 0
         self._missing: NodeId | None = None
@@ -173,7 +183,7 @@ class _Attempt:
         placement = self._ctx.by_id.get(self._keyspace)
         if placement is None or (self._keyspace, self._group) in self._ctx.recovering:
             return None
-        if self._group in placement.moves or placement.epoch != self._epoch:
+        if self._group in placement.transitions or placement.epoch != self._epoch:
             return None
         replicas = placement.replicas
         driven = self._group < len(replicas) and replicas[self._group][0] == self._ctx.node_id
@@ -184,14 +194,14 @@ class _Attempt:
         scan = ScanRecords(
             self._keyspace, [self._group], b"", after, None, rows, size, keys_only=True
         )
-        self._ctx.ask(STORE, scan, 0, self._looked)
+        self._ctx.send_request(STORE, scan, 0, self._looked)
 
     def _looked(self, page: object) -> None:
         assert isinstance(page, ScanRecordsResult)
         self._count += sum(isinstance(r, Record) and is_purgeable(r, self._cut) for r in page.rows)
         if page.next is not None:
             ctx = self._ctx
-            ctx.at(ctx.now.mono_ms + ctx.config.collect_pause_ms, partial(self._look, page.next))
+            ctx.call_at(ctx.now.mono_ms + ctx.config.gc_pause_ms, partial(self._look, page.next))
             return
         self._collection.found(self._keyspace, self._group, self._count)
         if self._count:
@@ -205,10 +215,10 @@ class _Attempt:
             self._ended()
             return
         for member in placement.replicas[self._group]:
-            if member != self._ctx.node_id and not self._ctx.members.is_up(member):
+            if member != self._ctx.node_id and not self._ctx.reachability.is_up(member):
                 self._end(member)
                 return
-        fence = Fence(self._keyspace, placement.epoch, [self._group], self._cut)
+        fence = GCFenceRequest(self._keyspace, placement.epoch, [self._group], self._cut)
         self._ask_all(placement, fence, partial(self._make_equal, 0))
 
     def _make_equal(self, step: int) -> None:
@@ -219,7 +229,7 @@ class _Attempt:
             return
         others = [r for r in placement.replicas[self._group] if r != self._ctx.node_id]
         if step == _PASSES * len(others):
-            floor = RaiseFloor(self._keyspace, placement.epoch, [self._group], self._cut)
+            floor = GCWatermarkRequest(self._keyspace, placement.epoch, [self._group], self._cut)
             self._ask_all(placement, floor, self._collected)
             return
         peer = others[step % len(others)]
@@ -233,7 +243,10 @@ class _Attempt:
         self._collection.sync(self._keyspace, self._group, peer, synced)
 
     def _ask_all(
-        self, placement: Placement, message: Fence | RaiseFloor, then: Callable[[], None]
+        self,
+        placement: Placement,
+        message: GCFenceRequest | GCWatermarkRequest,
+        then: Callable[[], None],
     ) -> None:
         """Ask every replica; go on if all agree, else the attempt ends."""
         replicas = placement.replicas[self._group]
@@ -241,7 +254,9 @@ class _Attempt:
 
         def answered(replica: NodeId, reply: object) -> None:
             self._out -= 1
-            if not (isinstance(reply, Fenced | FloorRaised) and all(reply.taken)):
+            if not (
+                isinstance(reply, GCFenceResponse | GCWatermarkResponse) and all(reply.accepted)
+            ):
                 self._missing = replica
             if not self._out:
                 if self._missing is None:
@@ -253,7 +268,7 @@ class _Attempt:
             self._collection.ask(replica, message, partial(answered, replica))
 
     def _collected(self) -> None:
-        self._ctx.counters.groups_collected += 1
+        self._ctx.metrics.gc_groups += 1
         self._collection.found(self._keyspace, self._group, 0)
         self._end(None)
 

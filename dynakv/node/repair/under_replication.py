@@ -17,8 +17,8 @@ from dynakv import limits
 from dynakv.core.gc_watermark import replica_covers
 from dynakv.core.hlc import make_timestamp, wall_ms_of
 from dynakv.core.record import Record, covers
-from dynakv.node.messages import Load, Loaded, Outcome
-from dynakv.node.state.context import Context, Differing
+from dynakv.node.messages import KeyStatus, ReplicaReadRequest, ReplicaReadResponse
+from dynakv.node.state.context import Context, RepairDiff
 from dynakv.node.state.placement import Placement
 
 
@@ -32,12 +32,12 @@ class Minorities:
         self._untold = 0  # found since then
         ctx.differing = self.look
 
-    def look(self, found: Differing) -> None:
+    def look(self, found: RepairDiff) -> None:
         """Ask the other replicas about versions of a page that are older than the horizon."""
         ctx = self._ctx
-        cut = make_timestamp(max(0, ctx.believed_ms() - ctx.config.horizon_ms))
+        cut = make_timestamp(max(0, ctx.wall_now_ms() - ctx.config.downtime_ms_max))
         old: list[Record] = []
-        for newer, older in ((found.here, found.there), (found.there, found.here)):
+        for newer, older in ((found.local, found.remote), (found.remote, found.local)):
             for key, record in newer.items():
                 beside = older.get(key)  # the other side has the newer of one register
                 alike = beside is not None and covers(beside, record)  # one of them is damaged
@@ -49,17 +49,17 @@ class Minorities:
     def alarm(self, placement: Placement, group: int, record: Record, holders: int) -> None:
         """Count a version that at most `holders` replicas hold; tell now and then of it."""
         ctx = self._ctx
-        ctx.counters.old_minorities += 1
+        ctx.metrics.under_replicated_versions += 1
         self._untold += 1
         now_ms = ctx.now.mono_ms
         if self._told_ms is not None and now_ms - self._told_ms < limits.ALARM_MS:
             return
-        ctx.note(
+        ctx.log_event(
             "old_version_on_minority",
             keyspace=placement.name,
             group=group,
             key=repr(record.key[: limits.ALARM_KEY_BYTES_MAX]),
-            age_ms=ctx.believed_ms() - wall_ms_of(max(record.value_time, record.expiry_time)),
+            age_ms=ctx.wall_now_ms() - wall_ms_of(max(record.value_time, record.expiry_time)),
             holders_max=holders,
             replicas=len(placement.replicas[group]),
             found=self._untold,
@@ -71,7 +71,7 @@ class _Count:
     """How many replicas lack each of some versions of one group."""
 
     def __init__(
-        self, minorities: Minorities, ctx: Context, found: Differing, records: list[Record]
+        self, minorities: Minorities, ctx: Context, found: RepairDiff, records: list[Record]
     ) -> None:
         self._minorities = minorities
         self._ctx = ctx
@@ -87,25 +87,25 @@ class _Count:
         others = [
             replica
             for replica in placement.replicas[self._group]
-            if replica not in (ctx.node_id, self._peer) and ctx.members.is_up(replica)
+            if replica not in (ctx.node_id, self._peer) and ctx.reachability.is_up(replica)
         ]
         self._out = len(others)
         if not others:
             self._judge()
             return
         keys = [record.key for record in self._records]
-        load = Load(placement.keyspace_id, placement.epoch, keys)
-        deadline_ms = ctx.deadline(ctx.config.repair_attempt_ms)
+        load = ReplicaReadRequest(placement.keyspace_id, placement.epoch, keys)
+        deadline_ms = ctx.deadline(ctx.config.repair_timeout_ms)
         for replica in others:
-            ctx.ask(replica, load, deadline_ms, self._loaded)
+            ctx.send_request(replica, load, deadline_ms, self._loaded)
 
     def _loaded(self, reply: object) -> None:
-        if isinstance(reply, Loaded):
+        if isinstance(reply, ReplicaReadResponse):
             count = len(self._records)
-            outcomes = reply.outcomes or [Outcome.OK] * count
-            floors = reply.floors or [0] * count
+            outcomes = reply.statuses or [KeyStatus.OK] * count
+            floors = reply.watermarks or [0] * count
             for i, (record, held) in enumerate(zip(self._records, reply.records, strict=True)):
-                if outcomes[i] is Outcome.OK and not replica_covers(held, floors[i], record):
+                if outcomes[i] is KeyStatus.OK and not replica_covers(held, floors[i], record):
                     self._lacking[i] += 1
         self._out -= 1
         if not self._out:

@@ -17,7 +17,13 @@ from dynakv import limits
 from dynakv.core.gc_watermark import replica_covers
 from dynakv.core.record import CORRUPT, Corrupt, Record, Row, make_digest
 from dynakv.core.store.operations import MergeRecords, MergeRecordsResult, strip_values
-from dynakv.node.messages import Failed, Listed, Loaded, Outcome, Saved
+from dynakv.node.messages import (
+    KeyStatus,
+    ListResponse,
+    PeerFailure,
+    ReplicaReadResponse,
+    ReplicaWriteResponse,
+)
 from dynakv.node.state.context import Context
 
 
@@ -32,7 +38,7 @@ def fitting(sizes: Iterable[int]) -> int:
     return max(1, sum(size <= limits.LOAD_BYTES_MAX for size in accumulate(sizes)))
 
 
-def page_of(records: list[Record], limit: int, end: bytes | None) -> Listed:
+def page_of(records: list[Record], limit: int, end: bytes | None) -> ListResponse:
     """Return the first records as a page: at most `limit`, and no more than one message may carry.
 
     `end` is where the next page begins if these are all shown.
@@ -40,10 +46,12 @@ def page_of(records: list[Record], limit: int, end: bytes | None) -> Listed:
     count = min(limit, fitting(len(record.value or b"") for record in records))
     if count < len(records):
         end = records[count - 1].key
-    return Listed([0], records[:count], end)
+    return ListResponse([0], records[:count], end)
 
 
-def bounded(loaded: Loaded, whole_max: int = limits.LOAD_BYTES_MAX) -> Loaded:
+def bounded(
+    loaded: ReplicaReadResponse, whole_max: int = limits.LOAD_BYTES_MAX
+) -> ReplicaReadResponse:
     """Return the reply cut to LOAD_BYTES_MAX bytes of values, the first in any case.
 
     Below that, `whole_max` says of how large values there are only digests.
@@ -57,37 +65,39 @@ def bounded(loaded: Loaded, whole_max: int = limits.LOAD_BYTES_MAX) -> Loaded:
     if sum(sizes) <= limits.LOAD_BYTES_MAX:
         return loaded
     records = loaded.records
-    outcomes = list(loaded.outcomes or [Outcome.OK] * len(records))
+    outcomes = list(loaded.statuses or [KeyStatus.OK] * len(records))
     room = limits.LOAD_BYTES_MAX - sizes[0]
     for i in range(1, len(records)):
         room -= sizes[i]
-        if room < 0 and outcomes[i] is Outcome.OK:
-            outcomes[i] = Outcome.LATER
-    kept = [r if o is not Outcome.LATER else None for r, o in zip(records, outcomes, strict=True)]
-    return Loaded(outcomes, kept, loaded.floors)
+        if room < 0 and outcomes[i] is KeyStatus.OK:
+            outcomes[i] = KeyStatus.RETRY
+    kept = [r if o is not KeyStatus.RETRY else None for r, o in zip(records, outcomes, strict=True)]
+    return ReplicaReadResponse(outcomes, kept, loaded.watermarks)
 
 
-def without(places: list[int], loaded: Loaded) -> Loaded:
+def without(places: list[int], loaded: ReplicaReadResponse) -> ReplicaReadResponse:
     """Return the reply with some places left for another ask."""
     if not places:
         return loaded
-    outcomes = list(loaded.outcomes or [Outcome.OK] * len(loaded.records))
+    outcomes = list(loaded.statuses or [KeyStatus.OK] * len(loaded.records))
     for place in places:
-        outcomes[place] = Outcome.LATER
-    return Loaded(outcomes, loaded.records, loaded.floors)
+        outcomes[place] = KeyStatus.RETRY
+    return ReplicaReadResponse(outcomes, loaded.records, loaded.watermarks)
 
 
-def _with_digests(loaded: Loaded, sizes: list[int], whole_max: int) -> Loaded:
-    outcomes = list(loaded.outcomes or [Outcome.OK] * len(sizes))
+def _with_digests(
+    loaded: ReplicaReadResponse, sizes: list[int], whole_max: int
+) -> ReplicaReadResponse:
+    outcomes = list(loaded.statuses or [KeyStatus.OK] * len(sizes))
     records = list(loaded.records)
     for i, size in enumerate(sizes):
         record = records[i]
         if size > whole_max and record is not None:
-            records[i], outcomes[i] = make_digest(record), Outcome.DIGEST
-    return Loaded(outcomes, records, loaded.floors)
+            records[i], outcomes[i] = make_digest(record), KeyStatus.DIGEST
+    return ReplicaReadResponse(outcomes, records, loaded.watermarks)
 
 
-def _sizes(loaded: Loaded) -> list[int]:
+def _sizes(loaded: ReplicaReadResponse) -> list[int]:
     return [0 if r is None or r.value is None else len(r.value) for r in loaded.records]
 
 
@@ -104,37 +114,41 @@ def cut(message: MergeRecords, count: int) -> tuple[MergeRecords, MergeRecords |
     return part(slice(count)), part(slice(count, None))
 
 
-def joined(parts: list[tuple[int, Saved]]) -> Saved:
+def joined(parts: list[tuple[int, ReplicaWriteResponse]]) -> ReplicaWriteResponse:
     """Return the replies about parts of a Save, each with how many records it had, as one."""
     (_, first), *others = parts
     if not others:
         return first
-    outcomes = [o for count, part in parts for o in part.outcomes or [Outcome.OK] * count]
-    before = None if first.before is None else [r for _, part in parts for r in part.before or ()]
-    return Saved(None if outcomes.count(Outcome.OK) == len(outcomes) else outcomes, before)
+    outcomes = [o for count, part in parts for o in part.statuses or [KeyStatus.OK] * count]
+    before = (
+        None if first.previous is None else [r for _, part in parts for r in part.previous or ()]
+    )
+    return ReplicaWriteResponse(
+        None if outcomes.count(KeyStatus.OK) == len(outcomes) else outcomes, before
+    )
 
 
-def scattered(outcomes: list[Outcome], saved: Saved) -> Saved:
+def scattered(outcomes: list[KeyStatus], saved: ReplicaWriteResponse) -> ReplicaWriteResponse:
     """Put the results of the records that reached the disk, those that are OK, to their places."""
-    taken = [i for i, outcome in enumerate(outcomes) if outcome is Outcome.OK]
+    taken = [i for i, outcome in enumerate(outcomes) if outcome is KeyStatus.OK]
     everything = list(outcomes)
-    for i, outcome in zip(taken, saved.outcomes or (), strict=False):
+    for i, outcome in zip(taken, saved.statuses or (), strict=False):
         everything[i] = outcome
-    if saved.before is None:
-        return Saved(everything, None)
+    if saved.previous is None:
+        return ReplicaWriteResponse(everything, None)
     before: list[Record | None] = [None] * len(outcomes)
-    for i, record in zip(taken, saved.before, strict=True):
+    for i, record in zip(taken, saved.previous, strict=True):
         before[i] = record
-    return Saved(everything, before)
+    return ReplicaWriteResponse(everything, before)
 
 
-_SAVED: Final = Saved(None, None)  # all of it, with nothing wanted in return
+_SAVED: Final = ReplicaWriteResponse(None, None)  # all of it, with nothing wanted in return
 
 
 def merge(
     ctx: Context,
     message: MergeRecords,
-    then: Callable[[Saved | Failed], None],
+    then: Callable[[ReplicaWriteResponse | PeerFailure], None],
     deadline_ms: int,
     *,
     previous: bool,
@@ -143,13 +157,13 @@ def merge(
 
     With `previous`, also what was there before, values left out: it has to fit one message.
     """
-    parts: list[tuple[int, Saved]] = []
+    parts: list[tuple[int, ReplicaWriteResponse]] = []
     asked: MergeRecords | None = message
 
     def merged(answer: object) -> MergeRecords | None:
         nonlocal asked
         if not isinstance(answer, MergeRecordsResult):
-            then(cast("Failed", answer))
+            then(cast("PeerFailure", answer))
             return None
         assert asked is not None
         count = len(answer.after)
@@ -159,7 +173,7 @@ def merge(
             then(joined(parts))
         return asked
 
-    ctx.writes.ask(message, merged, deadline_ms)
+    ctx.pending_writes.submit(message, merged, deadline_ms)
 
 
 def saw(ctx: Context, keyspace: int, group: int, key: bytes, row: Row) -> None:
@@ -170,20 +184,20 @@ def saw(ctx: Context, keyspace: int, group: int, key: bytes, row: Row) -> None:
     damaged = row is CORRUPT
     if damaged:
         ctx.cache.invalidate(keyspace, key)  # also where the cache was not asked
-    if damaged != ctx.damaged_rows.known(keyspace, key):
+    if damaged != ctx.corrupt_rows.is_corrupt(keyspace, key):
         ctx.trees.invalidate(keyspace, group)
         if damaged:
-            ctx.damaged_rows.seen(keyspace, key, ctx.now.mono_ms)
+            ctx.corrupt_rows.record(keyspace, key, ctx.now.mono_ms)
         else:
-            ctx.damaged_rows.healed(keyspace, key)
+            ctx.corrupt_rows.remove(keyspace, key)
 
 
 def _follow(
     ctx: Context, message: MergeRecords, answer: MergeRecordsResult, *, previous: bool
-) -> Saved:
+) -> ReplicaWriteResponse:
     """Bring cache and trees up to the disk, and say what became of each record."""
     plain = message.fences is None and not previous
-    if plain and not len(ctx.damaged_rows) and whole(answer):
+    if plain and not len(ctx.corrupt_rows) and whole(answer):
         after = cast("list[Record]", answer.after)
         ctx.cache.apply_writes(message.keyspace, after)
         before = cast("list[Record | None]", answer.before)
@@ -194,15 +208,15 @@ def _follow(
 
 def _follow_one_by_one(
     ctx: Context, message: MergeRecords, answer: MergeRecordsResult, *, previous: bool
-) -> Saved:
+) -> ReplicaWriteResponse:
     """Do the same where something is damaged, fenced, or wanted in return."""
     keyspace, fences = message.keyspace, message.fences
-    outcomes = [Outcome.OK] * len(answer.after)
+    outcomes = [KeyStatus.OK] * len(answer.after)
     for i, (group, record, old, new) in enumerate(
         zip(message.groups, message.records, answer.before, answer.after, strict=True)
     ):
         if new is CORRUPT:
-            outcomes[i] = Outcome.DAMAGED
+            outcomes[i] = KeyStatus.CORRUPT
         elif old is CORRUPT:
             # A healed row may be older than what was cached before the damage.
             ctx.cache.invalidate(keyspace, record.key)
@@ -211,13 +225,13 @@ def _follow_one_by_one(
         if new is not old:
             ctx.trees.update(keyspace, group, record.key, old, new)
         if fences is not None and fences[i] and new is not CORRUPT:
-            floor = ctx.cuts.floor(keyspace, group)
+            floor = ctx.gc_watermarks.watermark(keyspace, group)
             if not replica_covers(cast("Record | None", new), floor, record):
-                outcomes[i] = Outcome.FENCED
-    ctx.counters.fenced_records += outcomes.count(Outcome.FENCED)
-    ctx.counters.damaged_rows += outcomes.count(Outcome.DAMAGED)
-    all_done = outcomes.count(Outcome.OK) == len(outcomes)
+                outcomes[i] = KeyStatus.GC_FENCED
+    ctx.metrics.gc_rejected_writes += outcomes.count(KeyStatus.GC_FENCED)
+    ctx.metrics.corrupt_rows += outcomes.count(KeyStatus.CORRUPT)
+    all_done = outcomes.count(KeyStatus.OK) == len(outcomes)
     before = None
     if previous:
         before = [None if isinstance(row, Corrupt) else row for row in strip_values(answer.before)]
-    return Saved(None if all_done else outcomes, before)
+    return ReplicaWriteResponse(None if all_done else outcomes, before)

@@ -13,7 +13,12 @@ from dynakv.core.store import metadata
 from dynakv.core.store.operations import PutMetadata
 from dynakv.core.topology.layout import NodeId
 from dynakv.node.messages import STORE
-from dynakv.node.messages.repair import Fence, Fenced, FloorRaised, RaiseFloor
+from dynakv.node.messages.repair import (
+    GCFenceRequest,
+    GCFenceResponse,
+    GCWatermarkRequest,
+    GCWatermarkResponse,
+)
 from dynakv.node.replica.replica import Reply, placement_for
 from dynakv.node.state.context import Context
 from dynakv.node.state.placement import Placement
@@ -26,40 +31,40 @@ class Fencing:
         """Serve on the node of this context; `raised(keyspace id, group)` hears of each floor."""
         self._ctx = ctx
         self._raised = raised
-        ctx.cuts.on_heard = self._plan_to_adopt
+        ctx.gc_watermarks.on_peer_watermark = self._plan_to_adopt
 
-    def fence(self, message: Fence, reply: Reply) -> None:
+    def fence(self, message: GCFenceRequest, reply: Reply) -> None:
         """Raise fences, then reply; they stop registers at once, before they are durable."""
         ctx = self._ctx
         placement = placement_for(ctx, message.keyspace, message.epoch, reply, exact=True)
         if placement is None:
             return
         keyspace = placement.keyspace_id
-        newest = make_timestamp(ctx.believed_ms() - ctx.config.cut_age_ms // 2)
+        newest = make_timestamp(ctx.wall_now_ms() - ctx.config.gc_grace_ms // 2)
         taken: list[bool] = []
         changed: dict[str, bytes | None] = {}
         for group in message.groups:
-            able = self._able(placement, group) and message.cut <= newest
+            able = self._able(placement, group) and message.cutoff <= newest
             taken.append(able)
-            fact = ctx.cuts.fence_up(keyspace, group, message.cut) if able else None
+            fact = ctx.gc_watermarks.raise_fence(keyspace, group, message.cutoff) if able else None
             if fact is not None:
                 changed[metadata.group_key(metadata.GC_STATE, keyspace, group)] = fact
         # Also where nothing changed: the fact may have been asked for and not be durable yet.
-        self._keep(changed, lambda: reply(Fenced(taken)))
+        self._keep(changed, lambda: reply(GCFenceResponse(taken)))
 
-    def raise_floor(self, message: RaiseFloor, reply: Reply) -> None:
+    def raise_floor(self, message: GCWatermarkRequest, reply: Reply) -> None:
         """Raise floors, then reply."""
         ctx = self._ctx
         placement = placement_for(ctx, message.keyspace, message.epoch, reply, exact=True)
         if placement is None:
             return
-        keyspace, floor = placement.keyspace_id, message.floor
+        keyspace, floor = placement.keyspace_id, message.watermark
         taken = [
-            self._able(placement, group) and ctx.cuts.fence(keyspace, group) >= floor
+            self._able(placement, group) and ctx.gc_watermarks.fence(keyspace, group) >= floor
             for group in message.groups
         ]
         raised = [group for group, able in zip(message.groups, taken, strict=True) if able]
-        self._raise(keyspace, raised, floor, lambda: reply(FloorRaised(taken)))
+        self._raise(keyspace, raised, floor, lambda: reply(GCWatermarkResponse(taken)))
 
     def _raise(
         self, keyspace: int, groups: list[int], floor: int, then: Callable[[], None]
@@ -67,13 +72,13 @@ class Fencing:
         ctx = self._ctx
         changed: dict[str, bytes | None] = {}
         for group in groups:
-            fact = ctx.cuts.floor_asked(keyspace, group, floor)
+            fact = ctx.gc_watermarks.request_watermark(keyspace, group, floor)
             if fact is not None:
                 changed[metadata.group_key(metadata.GC_STATE, keyspace, group)] = fact
 
         def durable() -> None:
             for group in groups:
-                ctx.cuts.floor_raised(keyspace, group, floor)
+                ctx.gc_watermarks.activate_watermark(keyspace, group, floor)
                 self._raised(keyspace, group)
             then()
 
@@ -82,7 +87,9 @@ class Fencing:
     def _keep(self, changed: dict[str, bytes | None], then: Callable[[], None]) -> None:
         """Make facts durable, then call `then`: what was taken before them is on disk by then."""
         ctx = self._ctx
-        ctx.ask(STORE, PutMetadata(changed), 0, lambda _: ctx.writes.settled(then))
+        ctx.send_request(
+            STORE, PutMetadata(changed), 0, lambda _: ctx.pending_writes.after_pending(then)
+        )
 
     def follow(
         self, placement: Placement, group: int, floor: int, then: Callable[[], None]
@@ -94,35 +101,35 @@ class Fencing:
         """
         ctx, keyspace = self._ctx, placement.keyspace_id
         today = ctx.by_id.get(keyspace)
-        held = today is not None and today.holds(group)
+        held = today is not None and today.replicates(group)
         if not held or (keyspace, group) not in ctx.recovering:  # an operator may have ended it
             then()
             return
-        fact = ctx.cuts.fence_up(keyspace, group, floor)
+        fact = ctx.gc_watermarks.raise_fence(keyspace, group, floor)
         if fact is not None:
             name = metadata.group_key(metadata.GC_STATE, keyspace, group)
-            ctx.ask(STORE, PutMetadata({name: fact}), 0, lambda _: None)
+            ctx.send_request(STORE, PutMetadata({name: fact}), 0, lambda _: None)
         self._raise(keyspace, [group], floor, then)
 
     def _plan_to_adopt(self) -> None:
-        self._ctx.at(self._ctx.now.mono_ms + limits.ADOPT_MS, self._adopt)
+        self._ctx.call_at(self._ctx.now.mono_ms + limits.ADOPT_MS, self._adopt)
 
     def _adopt(self) -> None:
         """Put in force what peers were heard to stand under."""
         ctx = self._ctx
-        heard = ctx.cuts.heard
+        heard = ctx.gc_watermarks.peer_watermarks
         for keyspace, group in list(heard)[: limits.FLOORS_ADOPTED_MAX]:
             floor = heard.pop((keyspace, group))
             placement = ctx.by_id.get(keyspace)
             if placement is not None and self._able(placement, group):
-                ctx.counters.floors_adopted += 1
+                ctx.metrics.gc_watermark_updates += 1
                 self._raise(keyspace, [group], floor, lambda: None)
         if heard:
             self._plan_to_adopt()
 
     def _able(self, placement: Placement, group: int) -> bool:
         ctx = self._ctx
-        held = placement.holds(group)
+        held = placement.replicates(group)
         return held and (placement.keyspace_id, group) not in ctx.recovering
 
 
@@ -133,5 +140,7 @@ def tell_floor(ctx: Context, placement: Placement, group: int, peer: NodeId) -> 
     by itself it learns the floor only when it asks.
     """
     keyspace = placement.keyspace_id
-    message = RaiseFloor(keyspace, placement.epoch, [group], ctx.cuts.floor(keyspace, group))
-    ctx.ask(peer, message, ctx.deadline(ctx.config.repair_attempt_ms), lambda _: None)
+    message = GCWatermarkRequest(
+        keyspace, placement.epoch, [group], ctx.gc_watermarks.watermark(keyspace, group)
+    )
+    ctx.send_request(peer, message, ctx.deadline(ctx.config.repair_timeout_ms), lambda _: None)

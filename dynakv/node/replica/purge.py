@@ -22,7 +22,7 @@ from dynakv.core.store.operations import (
 )
 from dynakv.node.messages import STORE
 from dynakv.node.state.context import Context
-from dynakv.node.state.tasks import Kind, Task
+from dynakv.node.state.tasks import Task, TaskKind
 
 
 class Dropping:
@@ -31,7 +31,9 @@ class Dropping:
     def __init__(self, ctx: Context) -> None:
         """Go on with what a former life left unfinished."""
         self._ctx = ctx
-        self._waiting: dict[tuple[int, int], None] = dict.fromkeys(ctx.cuts.unswept())
+        self._waiting: dict[tuple[int, int], None] = dict.fromkeys(
+            ctx.gc_watermarks.groups_to_purge()
+        )
         self._busy = False
         self._task: Task | None = None  # for operators; None: no group is being swept
         if self._waiting:
@@ -46,7 +48,7 @@ class Dropping:
     def _soon(self, what: Callable[[], None]) -> None:
         self._busy = True
         ctx = self._ctx
-        ctx.at(ctx.now.mono_ms + ctx.config.collect_pause_ms, what)
+        ctx.call_at(ctx.now.mono_ms + ctx.config.gc_pause_ms, what)
 
     def _next(self) -> None:
         """Begin with the group that waited longest; the one before it is done."""
@@ -58,9 +60,9 @@ class Dropping:
             if where[0] not in ctx.by_id:  # dropped as a whole meanwhile
                 continue
             about = "groups whose floor rose"
-            self._task = task = task or ctx.tasks.begin(Kind.SWEEP, about, 0, ctx.now.mono_ms)
+            self._task = task = task or ctx.tasks.begin(TaskKind.CLEANUP, about, 0, ctx.now.mono_ms)
             task.total = task.done + 1 + len(self._waiting)
-            self._page(*where, ctx.cuts.floor(*where), None)
+            self._page(*where, ctx.gc_watermarks.watermark(*where), None)
             return
         self._busy = False
         if task is not None:
@@ -72,7 +74,7 @@ class Dropping:
             self._next()
             return
         scan = scan_for_purge(keyspace, group, after)
-        self._ctx.ask(STORE, scan, 0, partial(self._looked_at, keyspace, group, floor))
+        self._ctx.send_request(STORE, scan, 0, partial(self._looked_at, keyspace, group, floor))
 
     def _looked_at(self, keyspace: int, group: int, floor: int, page: object) -> None:
         assert isinstance(page, ScanRecordsResult)
@@ -92,12 +94,12 @@ class Dropping:
         if after is not None:
             self._soon(partial(self._page, keyspace, group, floor, after))
             return
-        cuts = self._ctx.cuts
+        cuts = self._ctx.gc_watermarks
         # A group that was given away meanwhile has no floor any more.
-        if keyspace in self._ctx.by_id and 0 < floor <= cuts.floor(keyspace, group):
+        if keyspace in self._ctx.by_id and 0 < floor <= cuts.watermark(keyspace, group):
             name = metadata.group_key(metadata.GC_STATE, keyspace, group)
-            fact = cuts.swept(keyspace, group, floor)
-            self._ctx.ask(STORE, PutMetadata({name: fact}), 0, lambda _: None)
+            fact = cuts.record_purge(keyspace, group, floor)
+            self._ctx.send_request(STORE, PutMetadata({name: fact}), 0, lambda _: None)
         self._soon(self._next)
 
 
@@ -107,7 +109,7 @@ def without_garbage(ctx: Context, keyspace: int, group: int, records: list[Recor
     The sweep has passed, and a heal or a late save has brought such a row all the same: where the
     other replicas have none, the trees would differ for ever.
     """
-    floor = ctx.cuts.floor(keyspace, group)
+    floor = ctx.gc_watermarks.watermark(keyspace, group)
     garbage = [record for record in records if is_purgeable(record, floor)] if floor else []
     if not garbage:
         return records
@@ -138,7 +140,7 @@ def drop(
         assert isinstance(reply, PurgeRecordsResult)
         for row in reply.rows:
             if row is not None:
-                ctx.counters.records_dropped += 1
+                ctx.metrics.gc_purged_records += 1
                 ctx.cache.invalidate(keyspace, row.key)
                 ctx.trees.update(keyspace, group, row.key, row, None)
         found.extend(reply.rows)
@@ -147,7 +149,7 @@ def drop(
         then(found)
         return None
 
-    ctx.writes.ask(rest(), dropped)
+    ctx.pending_writes.submit(rest(), dropped)
 
 
 def drop_damaged(ctx: Context, hidden: int, groups: list[int], keys: list[bytes]) -> None:
@@ -158,9 +160,11 @@ def drop_damaged(ctx: Context, hidden: int, groups: list[int], keys: list[bytes]
     """
     if keys:
         nothing = [make_value_record(key, None, 0, 0) for key in keys]
-        ctx.ask(STORE, MergeRecords(hidden, groups, nothing, overwrite_corrupt=True), 0, _ignored)
+        ctx.send_request(
+            STORE, MergeRecords(hidden, groups, nothing, overwrite_corrupt=True), 0, _ignored
+        )
         checksums = [record.checksum for record in nothing]
-        ctx.ask(STORE, PurgeRecords(hidden, groups, keys, checksums), 0, _ignored)
+        ctx.send_request(STORE, PurgeRecords(hidden, groups, keys, checksums), 0, _ignored)
 
 
 def _ignored(_: object) -> None:

@@ -29,16 +29,16 @@ from dynakv.core.store.operations import (
 )
 from dynakv.node.messages import (
     STORE,
-    Failed,
-    Load,
-    Loaded,
-    Outcome,
-    PeerReply,
-    Reason,
-    Save,
-    Saved,
-    Scan,
-    Scanned,
+    FailureReason,
+    KeyStatus,
+    PeerFailure,
+    PeerResponse,
+    ReplicaReadRequest,
+    ReplicaReadResponse,
+    ReplicaScanRequest,
+    ReplicaScanResponse,
+    ReplicaWriteRequest,
+    ReplicaWriteResponse,
 )
 from dynakv.node.replica.apply import bounded, merge, saw, scattered, without
 from dynakv.node.state.context import Context
@@ -47,14 +47,14 @@ from dynakv.node.state.placement import Placement
 
 def floors_of(ctx: Context, placement: Placement, keys: list[bytes]) -> list[int] | None:
     """Return the floor under which a row of each key is shown; None where all are 0."""
-    if not ctx.cuts.any_floor(placement.keyspace_id):
+    if not ctx.gc_watermarks.has_watermark(placement.keyspace_id):
         return None
     groups = placement.groups_of(keys)
-    floors = ctx.cuts.floors_of(placement.keyspace_id, groups)
-    if floors is None or not placement.moves:
+    floors = ctx.gc_watermarks.watermarks_of(placement.keyspace_id, groups)
+    if floors is None or not placement.transitions:
         return floors
     return _unless_all_0(
-        0 if placement.comes(group, ctx.node_id) else floor
+        0 if placement.is_joining(group, ctx.node_id) else floor
         for group, floor in zip(groups, floors, strict=True)
     )
 
@@ -63,22 +63,22 @@ def with_absent(
     placement: Placement, keys: list[bytes], rows: Sequence[object], floors: list[int] | None
 ) -> list[int] | None:
     """Return `floors_of` the keys with what goes for the rows that are None; None: all are 0."""
-    if floors is None or not placement.moves:
+    if floors is None or not placement.transitions:
         return floors
     groups = placement.groups_of(keys)
     return _unless_all_0(
-        0 if row is None and placement.merges(group) else floor
+        0 if row is None and placement.is_merging(group) else floor
         for group, row, floor in zip(groups, rows, floors, strict=True)
     )
 
 
 def floors_of_groups(ctx: Context, placement: Placement, groups: list[int]) -> list[int] | None:
     """Return the floor that goes for all of each group, shown or not; None where all are 0."""
-    floors = ctx.cuts.floors_of(placement.keyspace_id, groups)
-    if floors is None or not placement.moves:
+    floors = ctx.gc_watermarks.watermarks_of(placement.keyspace_id, groups)
+    if floors is None or not placement.transitions:
         return floors
     return _unless_all_0(
-        0 if placement.comes(group, ctx.node_id) or placement.merges(group) else floor
+        0 if placement.is_joining(group, ctx.node_id) or placement.is_merging(group) else floor
         for group, floor in zip(groups, floors, strict=True)
     )
 
@@ -88,7 +88,7 @@ def _unless_all_0(floors: Iterable[int]) -> list[int] | None:
     return listed if any(listed) else None
 
 
-Reply = Callable[[PeerReply], None]
+Reply = Callable[[PeerResponse], None]
 
 
 class Replica:
@@ -99,34 +99,38 @@ class Replica:
         self._ctx = ctx
         self._no_cache = RecordCache(0)
 
-    def save(self, save: Save, reply: Reply, deadline_ms: int = 0, *, own: bool) -> None:
+    def save(
+        self, save: ReplicaWriteRequest, reply: Reply, deadline_ms: int = 0, *, own: bool
+    ) -> None:
         """Merge records durably, unless `deadline_ms` is over before; `own`: they are from here."""
         placement = placement_for(self._ctx, save.keyspace, save.epoch, reply)
         if placement is None:
             return
-        if self._ctx.fullness and not any(map(self._has_room, save.records)):
-            reply(Failed(Reason.NO_SPACE))
+        if self._ctx.disk_usage and not any(map(self._has_room, save.records)):
+            reply(PeerFailure(FailureReason.NO_SPACE))
             return
-        if self._ctx.disk_behind:
-            reply(Failed(Reason.OVERLOADED))
+        if self._ctx.disk_backlogged:
+            reply(PeerFailure(FailureReason.OVERLOADED))
             return
         records = save.records
         groups = placement.groups_of([record.key for record in records])
         outcomes = self._check(placement, records, groups, own=own)
         if outcomes is not None:
-            taken = [i for i, outcome in enumerate(outcomes) if outcome is Outcome.OK]
+            taken = [i for i, outcome in enumerate(outcomes) if outcome is KeyStatus.OK]
             if not taken:
-                reply(Saved(outcomes, [None] * len(records) if save.previous else None))
+                reply(
+                    ReplicaWriteResponse(outcomes, [None] * len(records) if save.previous else None)
+                )
                 return
             records = [records[i] for i in taken]
             groups = [groups[i] for i in taken]
-        heals = save.heals and self._may_heal(placement.keyspace_id, records)
+        heals = save.repairs_corruption and self._may_heal(placement.keyspace_id, records)
         fences = self._fences(placement.keyspace_id, groups, records, save, outcomes)
         heals = heals and fences is None
         message = MergeRecords(placement.keyspace_id, groups, records, heals, fences)
 
-        def merged(saved: Saved | Failed) -> None:
-            if outcomes is not None and isinstance(saved, Saved):
+        def merged(saved: ReplicaWriteResponse | PeerFailure) -> None:
+            if outcomes is not None and isinstance(saved, ReplicaWriteResponse):
                 saved = scattered(outcomes, saved)
             reply(saved)
 
@@ -134,27 +138,29 @@ class Replica:
 
     def _has_room(self, record: Record) -> bool:
         """Say whether the disk takes it; if nearly full, what has expired, to get rid of it."""
-        deletes = record.value is None or is_expired(record, self._ctx.believed_ms())
-        return self._ctx.fullness.accepts_write(deletes_only=deletes)
+        deletes = record.value is None or is_expired(record, self._ctx.wall_now_ms())
+        return self._ctx.disk_usage.accepts_write(deletes_only=deletes)
 
     def _fences(
         self,
         keyspace: int,
         groups: list[int],
         records: list[Record],
-        save: Save,
-        outcomes: list[Outcome] | None,
+        save: ReplicaWriteRequest,
+        outcomes: list[KeyStatus] | None,
     ) -> list[int] | None:
         """Return the fence that each record has to pass; None where none is in the way."""
-        vouched = save.floors
+        vouched = save.watermarks
         if vouched is not None and outcomes is not None:
             pairs = zip(vouched, outcomes, strict=True)
-            vouched = [floor for floor, outcome in pairs if outcome is Outcome.OK]
-        return self._ctx.cuts.fences_for(keyspace, groups, records, vouched, former=save.former)
+            vouched = [floor for floor, outcome in pairs if outcome is KeyStatus.OK]
+        return self._ctx.gc_watermarks.fences_for(
+            keyspace, groups, records, vouched, from_former_replica=save.from_former_replica
+        )
 
     def load(
         self,
-        load: Load,
+        load: ReplicaReadRequest,
         reply: Reply,
         deadline_ms: int = 0,
         *,
@@ -177,17 +183,23 @@ class Replica:
         self._load(placement, load, reply, deadline_ms, own=own)
 
     def _load(
-        self, placement: Placement, load: Load, reply: Reply, deadline_ms: int, *, own: bool
+        self,
+        placement: Placement,
+        load: ReplicaReadRequest,
+        reply: Reply,
+        deadline_ms: int,
+        *,
+        own: bool,
     ) -> None:
         ctx = self._ctx
         keyspace, keys = placement.keyspace_id, load.keys
-        whole_max = ctx.config.whole_value_bytes_max if load.digests else limits.LOAD_BYTES_MAX
-        cache = self._no_cache if load.repairs else ctx.cache
+        whole_max = ctx.config.digest_threshold_bytes if load.digests else limits.LOAD_BYTES_MAX
+        cache = self._no_cache if load.for_repair else ctx.cache
         cached, missed = cache.get_all(keyspace, keys)
         if not missed:
             records = cast("list[Record | None]", cached)
             floors = with_absent(placement, keys, records, floors_of(ctx, placement, keys))
-            loaded = Loaded(None, records, floors)
+            loaded = ReplicaReadResponse(None, records, floors)
             reply(loaded if own else bounded(loaded, whole_max))
             return
         missing = [i for i, row in enumerate(cached) if row is MISS]
@@ -195,10 +207,11 @@ class Replica:
         wanted = [keys[i] for i in missing]
         groups = placement.groups_of(wanted)
         if not all(
-            placement.held[group] or (load.repairs and ctx.left.known(placement, group))
+            placement.is_leaderless_replica[group]
+            or (load.for_repair and ctx.former_groups.can_serve(placement, group))
             for group in groups
         ):
-            reply(Loaded([Outcome.MISPLACED] * len(keys), [None] * len(keys)))
+            reply(ReplicaReadResponse([KeyStatus.NOT_REPLICA] * len(keys), [None] * len(keys)))
             return
         floors = floors_of(ctx, placement, keys)
         ticket = cache.begin_read()
@@ -207,11 +220,11 @@ class Replica:
             assert isinstance(answer, ReadRecordsResult)
             for i, group, row in zip(missing, groups, answer.rows, strict=False):
                 rows[i] = row
-                if row is CORRUPT or len(ctx.damaged_rows):
+                if row is CORRUPT or len(ctx.corrupt_rows):
                     saw(ctx, keyspace, group, keys[i], row)
                 cache.fill(ticket, keyspace, keys[i], row)
             cache.end_read(ticket)
-            ctx.pace.ended(ctx.node_id, call)
+            ctx.latency.end_request(ctx.node_id, call)
             if floors_of(ctx, placement, keys) != floors:
                 # Rows of before a collection must not be shown under its floor, and what it
                 # dropped not under the floor of before.
@@ -221,9 +234,9 @@ class Replica:
             found = without(missing[len(answer.rows) :], found)
             reply(found if own else bounded(found, whole_max))
 
-        call = ctx.ask(STORE, ReadRecords(keyspace, groups, wanted), deadline_ms, read)
-        if not load.repairs:
-            ctx.pace.asked(ctx.node_id, call, ctx.now.mono_ms)
+        call = ctx.send_request(STORE, ReadRecords(keyspace, groups, wanted), deadline_ms, read)
+        if not load.for_repair:
+            ctx.latency.start_request(ctx.node_id, call, ctx.now.mono_ms)
 
     def _answerable(self, placement: Placement, keys: list[bytes]) -> list[int]:
         """Return the places of the keys whose groups do not recover."""
@@ -232,7 +245,13 @@ class Replica:
         return [i for i, group in enumerate(groups) if (keyspace, group) not in recovering]
 
     def _load_some(
-        self, load: Load, places: list[int], reply: Reply, deadline_ms: int, *, own: bool
+        self,
+        load: ReplicaReadRequest,
+        places: list[int],
+        reply: Reply,
+        deadline_ms: int,
+        *,
+        own: bool,
     ) -> None:
         """Load the keys at these places; the others are answered as recovering, or as damaged.
 
@@ -241,43 +260,43 @@ class Replica:
         count = len(load.keys)
         forgotten = [self._forgotten(load.keyspace, key) for key in load.keys]
         if not places:
-            reply(Loaded(forgotten, [None] * count))
+            reply(ReplicaReadResponse(forgotten, [None] * count))
             return
 
-        def loaded(some: PeerReply) -> None:
-            if not isinstance(some, Loaded):
+        def loaded(some: PeerResponse) -> None:
+            if not isinstance(some, ReplicaReadResponse):
                 reply(some)
                 return
             outcomes = list(forgotten)
             records: list[Record | None] = [None] * count
             floors = [0] * count
-            found = some.outcomes or repeat(Outcome.OK), some.floors or repeat(0)
+            found = some.statuses or repeat(KeyStatus.OK), some.watermarks or repeat(0)
             for place, record, outcome, floor in zip(places, some.records, *found, strict=False):
                 records[place], outcomes[place], floors[place] = record, outcome, floor
-            reply(Loaded(outcomes, records, floors if any(floors) else None))
+            reply(ReplicaReadResponse(outcomes, records, floors if any(floors) else None))
 
         keys = [load.keys[place] for place in places]
         self.load(replace(load, keys=keys), loaded, deadline_ms, own=own)
 
-    def _forgotten(self, keyspace: int, key: bytes) -> Outcome:
-        damaged_rows = self._ctx.damaged_rows
-        if not len(damaged_rows) or not damaged_rows.known(keyspace, key):
-            return Outcome.RECOVERING
-        healable = damaged_rows.healable(keyspace, key, self._ctx.now.mono_ms)
-        return Outcome.HEALABLE if healable else Outcome.DAMAGED
+    def _forgotten(self, keyspace: int, key: bytes) -> KeyStatus:
+        corrupt_rows = self._ctx.corrupt_rows
+        if not len(corrupt_rows) or not corrupt_rows.is_corrupt(keyspace, key):
+            return KeyStatus.RECOVERING
+        healable = corrupt_rows.is_repairable(keyspace, key, self._ctx.now.mono_ms)
+        return KeyStatus.CORRUPT_REPAIRABLE if healable else KeyStatus.CORRUPT
 
-    def scan(self, scan: Scan, reply: Reply, deadline_ms: int = 0) -> None:
+    def scan(self, scan: ReplicaScanRequest, reply: Reply, deadline_ms: int = 0) -> None:
         """Reply with a page of what lies on disk, read by `deadline_ms`; a damaged row fails it."""
         ctx, groups = self._ctx, scan.groups
         placement = placement_for(ctx, scan.keyspace, scan.epoch, reply)
         if placement is None:
             return
-        if not (groups and all(map(placement.holds, groups))):
-            reply(Failed(Reason.WRONG_EPOCH))
+        if not (groups and all(map(placement.replicates, groups))):
+            reply(PeerFailure(FailureReason.WRONG_EPOCH))
             return
         recovering, keyspace = ctx.recovering, placement.keyspace_id
         if recovering and any((keyspace, group) in recovering for group in groups):
-            reply(Failed(Reason.RECOVERING))
+            reply(PeerFailure(FailureReason.RECOVERING))
             return
         floors = floors_of_groups(ctx, placement, groups)
         most = max(1, min(scan.rows_max, limits.PAGE_ROWS_MAX)), limits.PAGE_BYTES_MAX
@@ -286,68 +305,68 @@ class Replica:
 
         def read(answer: object) -> None:
             if not isinstance(answer, ScanRecordsResult):
-                reply(cast("Failed", answer))  # it was too late
+                reply(cast("PeerFailure", answer))  # it was too late
                 return
             records = [row for row in answer.rows if isinstance(row, Record)]
             if len(records) < len(answer.rows):
                 self._note_damage(placement, answer)
-                reply(Failed(Reason.DAMAGED))
+                reply(PeerFailure(FailureReason.CORRUPT))
             elif floors_of_groups(ctx, placement, groups) != floors:
                 self.scan(scan, reply, deadline_ms)  # as in `load`
             else:
-                reply(Scanned(records, answer.next, floors))
+                reply(ReplicaScanResponse(records, answer.next, floors))
 
-        ctx.ask(STORE, message, deadline_ms, read)
+        ctx.send_request(STORE, message, deadline_ms, read)
 
     def _note_damage(self, placement: Placement, page: ScanRecordsResult) -> None:
         ctx, keyspace = self._ctx, placement.keyspace_id
         keys = [key for key, row in zip(page.keys, page.rows, strict=True) if row is CORRUPT]
-        ctx.counters.damaged_rows += len(keys)
+        ctx.metrics.corrupt_rows += len(keys)
         for key, group in zip(keys, placement.groups_of(keys), strict=True):
             saw(ctx, keyspace, group, key, CORRUPT)
 
     def _may_heal(self, keyspace: int, records: list[Record]) -> bool:
         # Only asked, not noted: the rows may be whole, and would count as long damaged later.
-        healable, now_ms = self._ctx.damaged_rows.healable, self._ctx.now.mono_ms
+        healable, now_ms = self._ctx.corrupt_rows.is_repairable, self._ctx.now.mono_ms
         return all(healable(keyspace, record.key, now_ms) for record in records)
 
     def _check(
         self, placement: Placement, records: list[Record], groups: list[int], *, own: bool
-    ) -> list[Outcome] | None:
+    ) -> list[KeyStatus] | None:
         """Return the outcome of each record before it reaches the disk; None if all may."""
-        latest = self._ctx.clock.latest_accepted(self._ctx.believed_ms())
-        held, full = placement.held, bool(self._ctx.fullness)
-        outcomes: list[Outcome] | None = None
+        latest = self._ctx.clock.latest_accepted(self._ctx.wall_now_ms())
+        held, full = placement.is_leaderless_replica, bool(self._ctx.disk_usage)
+        outcomes: list[KeyStatus] | None = None
         for i, (record, group) in enumerate(zip(records, groups, strict=True)):
             if record.value_time > latest or record.expiry_time > latest:
-                outcome = Outcome.AHEAD
-                self._ctx.counters.refused_stamps += 1
+                outcome = KeyStatus.TIMESTAMP_IN_FUTURE
+                self._ctx.metrics.rejected_timestamps += 1
             elif not held[group]:
-                outcome = Outcome.MISPLACED
+                outcome = KeyStatus.NOT_REPLICA
             elif full and not self._has_room(record):
-                outcome = Outcome.LATER
+                outcome = KeyStatus.RETRY
             elif own or is_intact(record):
                 continue
             else:
-                outcome = Outcome.CORRUPT
+                outcome = KeyStatus.CHECKSUM_MISMATCH
             if outcomes is None:
-                outcomes = [Outcome.OK] * len(records)
+                outcomes = [KeyStatus.OK] * len(records)
             outcomes[i] = outcome
         return outcomes
 
     def _loaded(
         self, keyspace: int, keys: list[bytes], rows: list[Row], floors: list[int] | None
-    ) -> Loaded:
+    ) -> ReplicaReadResponse:
         damaged = [i for i, row in enumerate(rows) if isinstance(row, Corrupt)]
         records = [None if isinstance(row, Corrupt) else row for row in rows]
         if not damaged:
-            return Loaded(None, records, floors)
-        self._ctx.counters.damaged_rows += len(damaged)
-        outcomes = [Outcome.OK] * len(rows)
+            return ReplicaReadResponse(None, records, floors)
+        self._ctx.metrics.corrupt_rows += len(damaged)
+        outcomes = [KeyStatus.OK] * len(rows)
         for i in damaged:
-            healable = self._ctx.damaged_rows.seen(keyspace, keys[i], self._ctx.now.mono_ms)
-            outcomes[i] = Outcome.HEALABLE if healable else Outcome.DAMAGED
-        return Loaded(outcomes, records, floors)
+            healable = self._ctx.corrupt_rows.record(keyspace, keys[i], self._ctx.now.mono_ms)
+            outcomes[i] = KeyStatus.CORRUPT_REPAIRABLE if healable else KeyStatus.CORRUPT
+        return ReplicaReadResponse(outcomes, records, floors)
 
 
 def placement_for(
@@ -362,11 +381,11 @@ def placement_for(
     """
     placement = ctx.by_id.get(keyspace)
     if placement is None:
-        reply(Failed(Reason.UNKNOWN_KEYSPACE))
-    elif epoch < max(placement.accepts, ctx.accepts_next.get(keyspace, 0)) or (
+        reply(PeerFailure(FailureReason.UNKNOWN_KEYSPACE))
+    elif epoch < max(placement.oldest_accepted_epoch, ctx.accepts_next.get(keyspace, 0)) or (
         exact and epoch != placement.epoch
     ):
-        reply(Failed(Reason.WRONG_EPOCH))
+        reply(PeerFailure(FailureReason.WRONG_EPOCH))
     else:
         return placement
     return None

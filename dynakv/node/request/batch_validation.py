@@ -1,4 +1,6 @@
-"""What an Execute must satisfy; a part of `node/request/validation.py`. Each refusal names field, value, limit."""
+"""What an Execute must satisfy; a part of `node/request/validation.py`. Each refusal names field,
+value, limit.
+"""
 
 from collections.abc import Iterable
 
@@ -16,14 +18,14 @@ from dynakv.core.statemachine.commands import (
     Put,
     Read,
 )
-from dynakv.node.messages.raft import Execute
+from dynakv.node.messages.raft import ExecuteRequest
 from dynakv.node.state.context import Context
 from dynakv.node.state.placement import Placement
 
 _UINT64_MAX = (1 << 64) - 1
 
 
-def batches_reason(ctx: Context, placement: Placement, execute: Execute) -> str | None:
+def check_batches(ctx: Context, placement: Placement, execute: ExecuteRequest) -> str | None:
     """Return why the message can never be served as it is, or None."""
     batches = execute.batches
     if not batches or not all(batches):
@@ -32,7 +34,7 @@ def batches_reason(ctx: Context, placement: Placement, execute: Execute) -> str 
     if count > limits.REQUEST_KEYS_MAX:
         return f"a request has {count} operations: 1 to {limits.REQUEST_KEYS_MAX} are allowed"
     reason = _ids(execute)
-    value_max = limits.VALUE_BYTES_HARD_MAX if execute.moves else ctx.config.value_bytes_max
+    value_max = limits.VALUE_BYTES_HARD_MAX if execute.copies_values else ctx.config.value_bytes_max
     for batch in batches:
         for operation in batch:
             reason = reason or _operation(operation, value_max)
@@ -79,9 +81,9 @@ def _content(operation: Operation) -> bytes:
             return b""
 
 
-def _ids(execute: Execute) -> str | None:
+def _ids(execute: ExecuteRequest) -> str | None:
     ids = (execute.clients, execute.sequences, execute.settled_below, execute.issued_ms)
-    columns = (*ids, execute.first)
+    columns = (*ids, execute.first_attempt)
     count = len(execute.batches)
     if any(column is not None and len(column) != count for column in columns):
         return f"columns of the request differ in length from its {count} batches"

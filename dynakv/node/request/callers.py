@@ -6,11 +6,11 @@ from collections.abc import Callable, Iterator
 from msgspec import Struct
 
 from dynakv.errors import ErrorKind, Failure
-from dynakv.node.messages import Answer, Refused
+from dynakv.node.messages import ErrorResponse, SendResponse
 from dynakv.node.state.context import Context
 
 
-class Callers:
+class ResponseRouter:
     """Maps entries of one operation back to (call, entry of that call's own message)."""
 
     __slots__ = ("_calls", "_ctx", "_firsts", "count")
@@ -28,11 +28,11 @@ class Callers:
         self._firsts.append(self.count)
         self.count += count
 
-    def place(self, entry: int) -> int:
+    def call_index(self, entry: int) -> int:
         """Return which of the calls an entry is of, counted from 0."""
         return bisect_right(self._firsts, entry) - 1
 
-    def answer(self, entries: list[int], reply: Callable[[list[int], list[int]], Struct]) -> None:
+    def respond(self, entries: list[int], reply: Callable[[list[int], list[int]], Struct]) -> None:
         """Answer ascending `entries`: `reply(own, mine)` makes the part of each call.
 
         `own` are indices into the call's message, `mine` the same entries of the operation.
@@ -40,16 +40,16 @@ class Callers:
         effects = self._ctx.effects
         for call, first, mine in self._split(entries):
             own = [entry - first for entry in mine] if first else mine
-            effects.append(Answer(call, reply(own, mine)))
+            effects.append(SendResponse(call, reply(own, mine)))
 
-    def refuse(self, entries: list[int], failure: Failure, leader: str = "") -> None:
+    def fail(self, entries: list[int], failure: Failure, leader: str = "") -> None:
         """Answer that these entries failed."""
-        self._ctx.counters.failed_entries += len(entries)
-        self.answer(entries, lambda own, _: Refused(own, failure, leader))
+        self._ctx.metrics.failed_entries += len(entries)
+        self.respond(entries, lambda own, _: ErrorResponse(own, failure, leader))
 
-    def refuse_all(self, kind: ErrorKind, reason: str) -> None:
+    def fail_all(self, kind: ErrorKind, reason: str) -> None:
         """Answer that every entry failed."""
-        self.refuse(list(range(self.count)), Failure(kind, reason))
+        self.fail(list(range(self.count)), Failure(kind, reason))
 
     def _split(self, entries: list[int]) -> Iterator[tuple[int, int, list[int]]]:
         firsts = self._firsts
@@ -58,13 +58,13 @@ class Callers:
             return
         start = 0
         while start < len(entries):
-            index = self.place(entries[start])
+            index = self.call_index(entries[start])
             last = firsts[index + 1] if index + 1 < len(firsts) else self.count
             end = bisect_left(entries, last, start + 1)
             yield self._calls[index], firsts[index], entries[start:end]
             start = end
 
 
-def nobody(entries: list[int], _: object) -> None:
+def expect_no_entries(entries: list[int], _: object) -> None:
     """Stand for the callers of an operation that is over: there is nothing left to tell them."""
     assert not entries

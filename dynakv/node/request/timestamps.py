@@ -21,7 +21,7 @@ _Waiting = tuple[int, int, Callable[[int], None], Callable[[ErrorKind, str], Non
 _NAMED_MAX: Final = 5  # of the peers that did not answer
 
 
-def doubt(ctx: Context) -> str:
+def describe_clock_problem(ctx: Context) -> str:
     """Return why a node whose clock is not trusted takes no requests.
 
     Right after its start that is mostly no fault of its clock: the others are not there yet.
@@ -33,7 +33,7 @@ def doubt(ctx: Context) -> str:
         return (
             f"node {ctx.node_id} does not trust its clock: no majority of the"
             f" {len(ctx.peers) + 1} members has agreed with it within"
-            f" {ctx.config.clock_bound_ms} ms since its start or its last leap"
+            f" {ctx.config.clock_offset_ms_max} ms since its start or its last leap"
         )
     for peer in silent:
         if peer in ctx.foreign:
@@ -48,7 +48,7 @@ def doubt(ctx: Context) -> str:
     )
 
 
-class Stamper:
+class TimestampAllocator:
     """Issues runs of consecutive readings; the writer is the node's incarnation."""
 
     def __init__(self, ctx: Context) -> None:
@@ -58,24 +58,24 @@ class Stamper:
         self._waiting: dict[int, _Waiting] = {}  # in the order they came
         self._last = 0
 
-    def refusal(self) -> Failure | None:
+    def check_clock(self) -> Failure | None:
         """Say why this node may not coordinate now, or None."""
         ctx = self._ctx
         if not ctx.guard.in_sync:
-            ctx.counters.clock_refusals += 1
-            return Failure(ErrorKind.UNAVAILABLE, doubt(ctx))
-        if not ctx.clock.within_max_offset(ctx.believed_ms()):
-            ctx.counters.clock_refusals += 1
-            behind_ms = wall_ms_of(ctx.clock.last) - ctx.believed_ms()
+            ctx.metrics.clock_refusals += 1
+            return Failure(ErrorKind.UNAVAILABLE, describe_clock_problem(ctx))
+        if not ctx.clock.within_max_offset(ctx.wall_now_ms()):
+            ctx.metrics.clock_refusals += 1
+            behind_ms = wall_ms_of(ctx.clock.last) - ctx.wall_now_ms()
             return Failure(
                 ErrorKind.UNAVAILABLE,
-                f"node {ctx.node_id} waits for its wall clock, which stands {behind_ms:,} ms behind"
-                f" stamps issued before: at most {ctx.config.clock_bound_ms} ms are allowed. Where"
-                " that takes too long see 'Clocks' in docs/guarantees.md",
+                f"node {ctx.node_id} waits for its wall clock, which stands {behind_ms:,} ms "
+                f"behind stamps issued before: at most {ctx.config.clock_offset_ms_max} ms are "
+                "allowed. Where that takes too long see 'Clocks' in docs/guarantees.md",
             )
         return None
 
-    def take(
+    def allocate(
         self,
         count: int,
         deadline_ms: int,
@@ -87,12 +87,12 @@ class Stamper:
         If the disk does not confirm it before the deadline (monotonic), `refused` is called.
         """
         clock = self._ctx.clock
-        wall_ms = self._ctx.believed_ms()
+        wall_ms = self._ctx.wall_now_ms()
         first = clock.issue(wall_ms, count)
         if first is None:
             self._last += 1
             self._waiting[self._last] = (wall_ms, count, then, refused)
-            self._ctx.at(deadline_ms, partial(self._expire, self._last))
+            self._ctx.call_at(deadline_ms, partial(self._expire, self._last))
         if first is None or clock.upper_bound_ms - wall_ms < limits.HLC_AHEAD_MS // 2:
             self._raise(wall_ms)
         if first is not None:
@@ -100,7 +100,7 @@ class Stamper:
 
     def keep_alive(self) -> None:
         """Let the ceiling say that this node lives, where no write has raised it lately."""
-        wall_ms = self._ctx.believed_ms()
+        wall_ms = self._ctx.wall_now_ms()
         if self._ctx.guard.in_sync and self._ctx.clock.upper_bound_ms < wall_ms:
             self._raise(wall_ms)
 
@@ -116,7 +116,7 @@ class Stamper:
             return
         self._raising = True
         message = RaiseClockBound(self._ctx.clock.next_upper_bound_ms(wall_ms))
-        self._ctx.ask(STORE, message, 0, self._raised)
+        self._ctx.send_request(STORE, message, 0, self._raised)
 
     def _raised(self, reply: object) -> None:
         assert isinstance(reply, RaiseClockBoundResult)
@@ -124,7 +124,7 @@ class Stamper:
         clock.raise_upper_bound(reply.upper_bound_ms)
         self._raising = False
         waiting, self._waiting = self._waiting, {}
-        refusal = self.refusal()  # the clock may have leapt while they waited
+        refusal = self.check_clock()  # the clock may have leapt while they waited
         for number, (arrival_ms, count, then, refused) in waiting.items():
             if refusal is not None:
                 refused(refusal.kind, refusal.reason)
@@ -134,9 +134,9 @@ class Stamper:
             # came too late for this ceiling waits for the next, which is above all so far.
             first = None
             if arrival_ms < clock.upper_bound_ms:
-                first = clock.issue(min(self._ctx.believed_ms(), clock.upper_bound_ms - 1), count)
+                first = clock.issue(min(self._ctx.wall_now_ms(), clock.upper_bound_ms - 1), count)
             if first is None:
                 self._waiting[number] = (arrival_ms, count, then, refused)
-                self._raise(self._ctx.believed_ms())
+                self._raise(self._ctx.wall_now_ms())
             else:
                 then(first)

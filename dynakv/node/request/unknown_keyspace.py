@@ -12,19 +12,19 @@ from functools import partial
 from dynakv import limits
 from dynakv.core.topology.layout import NodeId
 from dynakv.errors import ErrorKind, Failure
-from dynakv.node.messages import RecordsMessage
-from dynakv.node.messages.topology import MovesTold, TellMoves
+from dynakv.node.messages import DataRequest
+from dynakv.node.messages.topology import RebalanceStatusRequest, RebalanceStatusResponse
 from dynakv.node.state.context import Context
 
-_Request = tuple[int, RecordsMessage, Failure]  # call, message, why it would be refused
-_Refuse = Callable[[int, RecordsMessage, Failure], None]
+_Request = tuple[int, DataRequest, Failure]  # call, message, why it would be refused
+_Refuse = Callable[[int, DataRequest, Failure], None]
 
 
-class UnknownKeyspaces:
+class UnknownKeyspaceResolver:
     """Asks for many requests at once, one question at a time."""
 
     def __init__(
-        self, ctx: Context, serve: Callable[[int, RecordsMessage], None], refuse: _Refuse
+        self, ctx: Context, serve: Callable[[int, DataRequest], None], refuse: _Refuse
     ) -> None:
         """`serve` gets what may be served after all, `refuse` the rest."""
         self._ctx = ctx
@@ -36,7 +36,7 @@ class UnknownKeyspaces:
         self._out = 0  # answers to it that are still to come
         self._unsure: dict[NodeId, None] = {}  # members that may have a newer layout
 
-    def asked(self, call: int, message: RecordsMessage, failure: Failure) -> None:
+    def resolve(self, call: int, message: DataRequest, failure: Failure) -> None:
         """Refuse a request with this failure, unless there is a keyspace of that name."""
         if self._ctx.layout.meta is None or failure.kind is not ErrorKind.INVALID:
             self._refuse(call, message, failure)
@@ -56,16 +56,24 @@ class UnknownKeyspaces:
             return
         self._question += 1
         self._out, self._unsure = len(ctx.peers), dict.fromkeys(ctx.peers)
-        deadline_ms = ctx.deadline(ctx.config.heartbeat_ms)
+        deadline_ms = ctx.deadline(ctx.config.heartbeat_interval_ms)
         for peer in ctx.peers:
-            ctx.ask(peer, TellMoves(), deadline_ms, partial(self._heard, self._question, peer))
+            ctx.send_request(
+                peer,
+                RebalanceStatusRequest(),
+                deadline_ms,
+                partial(self._heard, self._question, peer),
+            )
         self._decide()
 
     def _heard(self, question: int, peer: NodeId, reply: object) -> None:
         if question == self._question and self._asking:
             self._out -= 1
             # Epoch 0 is said by who has perhaps forgotten the newest layout.
-            if isinstance(reply, MovesTold) and 0 < reply.epoch <= self._ctx.layout.epoch:
+            if (
+                isinstance(reply, RebalanceStatusResponse)
+                and 0 < reply.epoch <= self._ctx.layout.epoch
+            ):
                 self._unsure.pop(peer, None)
             self._decide()
 
@@ -86,7 +94,7 @@ class UnknownKeyspaces:
                 self._refuse(call, message, Failure(ErrorKind.UNAVAILABLE, self._why(message)))
         self._ask()
 
-    def _why(self, message: RecordsMessage) -> str:
+    def _why(self, message: DataRequest) -> str:
         return (
             f"nothing was done: keyspace {message.keyspace!r} is not known at node"
             f" {self._ctx.node_id}, and no majority of the members says that there is none;"

@@ -6,14 +6,22 @@ Each refusal names the field, the value and the limit. Returns a value, raises n
 from dynakv import limits
 from dynakv.core.topology.layout import Mode
 from dynakv.errors import ErrorKind, Failure
-from dynakv.node.messages import KEEP_EXPIRY, CountKeys, Expire, Get, List, Put, RecordsMessage
-from dynakv.node.messages.raft import Execute
-from dynakv.node.request.batch_validation import batches_reason
+from dynakv.node.messages import (
+    KEEP_EXPIRY,
+    CountRequest,
+    DataRequest,
+    ExpireRequest,
+    GetRequest,
+    ListRequest,
+    PutRequest,
+)
+from dynakv.node.messages.raft import ExecuteRequest
+from dynakv.node.request.batch_validation import check_batches
 from dynakv.node.state.context import Context
 from dynakv.node.state.placement import Placement
 
 
-def refusal(ctx: Context, message: RecordsMessage) -> Failure | None:
+def validate_request(ctx: Context, message: DataRequest) -> Failure | None:
     """Return why the message can never be served as it is, or not now, or None."""
     placement = ctx.by_name.get(message.keyspace)
     if placement is None:
@@ -21,29 +29,29 @@ def refusal(ctx: Context, message: RecordsMessage) -> Failure | None:
     mismatch = _mode(message, placement)
     if mismatch is not None:
         return mismatch
-    alone = alone_after_restore(ctx) if isinstance(message, Put | Expire) else None
+    alone = check_restored_alone(ctx) if isinstance(message, PutRequest | ExpireRequest) else None
     if alone is not None:
         return alone
-    reason = wrong_timeout(message.timeout_ms)
+    reason = check_timeout(message.timeout_ms)
     match message:
-        case Execute():
-            reason = reason or batches_reason(ctx, placement, message)
-        case List():
+        case ExecuteRequest():
+            reason = reason or check_batches(ctx, placement, message)
+        case ListRequest():
             reason = reason or _range(message)
-        case Get():
+        case GetRequest():
             reason = reason or _keys(message.keys) or _count("r", message.r, placement)
             reason = reason or _age(message.max_age_ms)
-        case Put() | Expire():
+        case PutRequest() | ExpireRequest():
             reason = reason or _keys(message.keys) or _count("w", message.w, placement)
             reason = reason or _times(message)
-            if reason is None and isinstance(message, Put):
+            if reason is None and isinstance(message, PutRequest):
                 reason = _values(ctx, message) or _stamps(ctx, message)
-        case CountKeys():
+        case CountRequest():
             pass  # a group that there is not holds no keys
     return None if reason is None else _invalid(reason)
 
 
-def alone_after_restore(ctx: Context) -> Failure | None:
+def check_restored_alone(ctx: Context) -> Failure | None:
     """Return why a node must change nothing yet that may have been restored from a time before all
     others came: they would not know of it."""
     if not ctx.restored or ctx.peers:
@@ -56,27 +64,27 @@ def alone_after_restore(ctx: Context) -> Failure | None:
     )
 
 
-def _mode(message: RecordsMessage, placement: Placement) -> Failure | None:
+def _mode(message: DataRequest, placement: Placement) -> Failure | None:
     """Return why a keyspace of that mode does not serve the message, or None."""
     name, mode = placement.name, placement.keyspace.settings.mode
     if mode is not Mode.RAFT:
         what = None
-        if isinstance(message, Execute):
+        if isinstance(message, ExecuteRequest):
             what = "conditions, appends, increments, batches and request ids need"
-        elif isinstance(message, Get) and message.max_age_ms is not None:
+        elif isinstance(message, GetRequest) and message.max_age_ms is not None:
             what = "max_age_ms needs"
         if what is None:
             return None
         reason = f"{what} a keyspace in Raft mode, {name} is {mode.value}"
         return Failure(ErrorKind.PRECONDITION, reason)
     asked: list[str] = []
-    if isinstance(message, Put | Get | Expire) and message.level is not None:
+    if isinstance(message, PutRequest | GetRequest | ExpireRequest) and message.level is not None:
         asked.append("level")
-    if isinstance(message, Put | Expire) and message.w:
+    if isinstance(message, PutRequest | ExpireRequest) and message.w:
         asked.append("w")
-    if isinstance(message, Get) and message.r:
+    if isinstance(message, GetRequest) and message.r:
         asked.append("r")
-    if isinstance(message, Put) and message.times is not None:
+    if isinstance(message, PutRequest) and message.times is not None:
         asked.append("stamp")
     if not asked:
         return None
@@ -118,7 +126,7 @@ def _keys(keys: list[bytes]) -> str | None:
     return None
 
 
-def _range(message: List) -> str | None:
+def _range(message: ListRequest) -> str | None:
     for name, key in (("start", message.start), ("end", message.end), ("after", message.after)):
         if key is not None and len(key) > limits.KEY_BYTES_MAX:
             return f"{name} has {len(key)} bytes: at most {limits.KEY_BYTES_MAX} are allowed"
@@ -130,7 +138,7 @@ def _range(message: List) -> str | None:
     return None
 
 
-def _values(ctx: Context, put: Put) -> str | None:
+def _values(ctx: Context, put: PutRequest) -> str | None:
     columns = (put.values, put.times, put.writers)
     if any(column is not None and len(column) != len(put.keys) for column in columns):
         return f"columns of the request differ in length from its {len(put.keys)} keys"
@@ -159,7 +167,7 @@ def _age(max_age_ms: int | None) -> str | None:
     return f"max_age_ms is {max_age_ms}: 0 to {limits.STALE_MS_MAX} is allowed"
 
 
-def _times(message: Put | Expire) -> str | None:
+def _times(message: PutRequest | ExpireRequest) -> str | None:
     ttls_ms, expiries_ms, count = message.ttls_ms, message.expiries_ms, len(message.keys)
     if ttls_ms is not None:
         if len(ttls_ms) != count:
@@ -170,7 +178,7 @@ def _times(message: Put | Expire) -> str | None:
     if expiries_ms is not None:
         if len(expiries_ms) != count:
             return f"columns of the request differ in length from its {count} keys"
-        lowest = KEEP_EXPIRY if isinstance(message, Put) else 0
+        lowest = KEEP_EXPIRY if isinstance(message, PutRequest) else 0
         bad = _outside(expiries_ms, lowest, limits.EXPIRY_MS_MAX)
         if bad is not None:
             return f"expires_at_ms is {bad}: 1 to {limits.EXPIRY_MS_MAX} is allowed, 0 means none"
@@ -184,17 +192,17 @@ def _outside(column: list[int], lowest: int, highest: int) -> int | None:
     return max(column) if max(column) > highest else None
 
 
-def _stamps(ctx: Context, put: Put) -> str | None:
+def _stamps(ctx: Context, put: PutRequest) -> str | None:
     if put.times is None:
         return None
-    now_ms = ctx.believed_ms()
+    now_ms = ctx.wall_now_ms()
     latest = ctx.clock.latest_accepted(now_ms)
     newest = max(put.times)
     if newest > latest:
-        ctx.counters.refused_stamps += 1
+        ctx.metrics.rejected_timestamps += 1
         return (
             f"stamp stands {(newest >> 16) - now_ms} ms ahead of this node's clock:"
-            f" at most {ctx.config.clock_bound_ms} ms are allowed"
+            f" at most {ctx.config.clock_offset_ms_max} ms are allowed"
         )
     age_ms = now_ms - (min(put.times) >> 16)
     if age_ms > ctx.config.stamp_age_ms_max:
@@ -209,7 +217,7 @@ def _count(name: str, replicas: int, placement: Placement) -> str | None:
     return f"{name} is {replicas}: 1 to {n} is allowed (keyspace {placement.name} has n={n})"
 
 
-def wrong_timeout(timeout_ms: int) -> str | None:
+def check_timeout(timeout_ms: int) -> str | None:
     """Return why a timeout cannot be kept, or None; 0 is the node's default."""
     if 0 <= timeout_ms <= limits.DEADLINE_MS_MAX:
         return None

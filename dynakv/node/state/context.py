@@ -19,33 +19,43 @@ from dynakv.core.store.disk_space import DiskUsage
 from dynakv.core.store.merkle import MerkleTrees
 from dynakv.core.store.operations import PersistedState
 from dynakv.core.topology.layout import Keyspace, Layout, NodeId, decode
-from dynakv.node.messages import STORE, TELLING, Ask, Effect, Failed, Note, Now, Outcome, Reason
-from dynakv.node.state.config import Config
-from dynakv.node.state.corrupt_rows import DamagedRows
-from dynakv.node.state.gc_watermarks import Cuts
-from dynakv.node.state.metrics import Counters
-from dynakv.node.state.peer_latency import Pace
-from dynakv.node.state.pending_writes import RowWrites
-from dynakv.node.state.placement import LeftGroups, Placement
-from dynakv.node.state.tasks import RepairWanted, Tasks
-from dynakv.node.state.throttle import Courtesy, Turns
+from dynakv.node.messages import (
+    REPLICA_DATA_RESPONSES,
+    STORE,
+    Effect,
+    FailureReason,
+    KeyStatus,
+    LogEvent,
+    Now,
+    PeerFailure,
+    SendRequest,
+)
+from dynakv.node.state.config import NodeConfig
+from dynakv.node.state.corrupt_rows import CorruptRows
+from dynakv.node.state.gc_watermarks import GCWatermarks
+from dynakv.node.state.metrics import Metrics
+from dynakv.node.state.peer_latency import PeerLatency
+from dynakv.node.state.pending_writes import PendingWrites
+from dynakv.node.state.placement import FormerGroups, Placement
+from dynakv.node.state.tasks import RepairQueue, Tasks
+from dynakv.node.state.throttle import BackgroundThrottle, SerialQueue
 
-Then = Callable[[object], None]  # gets the reply to an ask
+ResponseCallback = Callable[[object], None]  # gets the reply to an ask
 
 
 # Gets a keyspace, a replica, records of it that some other replica took and this one perhaps not,
 # and what the replica said to them (None: nothing).
-Missed = Callable[[Placement, NodeId, list[Record], Outcome | None], None]
+MissedWriteCallback = Callable[[Placement, NodeId, list[Record], KeyStatus | None], None]
 
 
-class Differing(Struct, frozen=True):
+class RepairDiff(Struct, frozen=True):
     """Outlines by key that one replica of a group has and the other one lacks: a session's page."""
 
     placement: Placement
     group: int
     peer: NodeId
-    here: dict[bytes, Record]
-    there: dict[bytes, Record]
+    local: dict[bytes, Record]
+    remote: dict[bytes, Record]
 
 
 class Context:
@@ -57,7 +67,7 @@ class Context:
     )
 
     def __init__(
-        self, remembered: PersistedState, config: Config, random: Random, now: Now
+        self, remembered: PersistedState, config: NodeConfig, random: Random, now: Now
     ) -> None:
         """Begin a life of the node at the moment `now`, with the layout it remembers."""
         layout = decode(remembered.layout)
@@ -65,16 +75,16 @@ class Context:
         self.node_id = config.node_id
         self.random = random
         self.now = now
-        self.remembered = remembered
+        self.persisted = remembered
         self.writer = remembered.incarnation
-        self.clock = HybridClock(remembered.hlc_upper_bound_ms, config.clock_bound_ms)
+        self.clock = HybridClock(remembered.hlc_upper_bound_ms, config.clock_offset_ms_max)
         self.guard = ClockMonitor(
-            now.wall_ms, now.mono_ms, len(layout.members), config.clock_bound_ms
+            now.wall_ms, now.mono_ms, len(layout.members), config.clock_offset_ms_max
         )
         self.cache = RecordCache(config.cache_bytes_max)
         self.trees = MerkleTrees(empty=remembered.empty)
-        self.cuts = Cuts(remembered.metadata)
-        self.counting = Turns()  # of counts on disk
+        self.gc_watermarks = GCWatermarks(remembered.metadata)
+        self.count_queue = SerialQueue()  # of counts on disk
         # Groups that forgot what they held answer nothing. With each the replicas merged since.
         self.recovering: dict[tuple[int, int], dict[NodeId, None]] = {
             (keyspace, group): {}
@@ -82,16 +92,16 @@ class Context:
                 remembered.metadata, metadata.RECOVERING
             )
         }
-        self.left = LeftGroups(self.recovering)
-        self.damaged_rows = DamagedRows(config.heal_after_ms)
-        self.repair_wanted = RepairWanted()
-        self.missed: Missed = _nobody_keeps  # what a replica did not take of a write
-        self.differing: Callable[[Differing], None] = _nobody_looks  # what sessions find
+        self.former_groups = FormerGroups(self.recovering)
+        self.corrupt_rows = CorruptRows(config.corruption_repair_delay_ms)
+        self.repair_queue = RepairQueue()
+        self.missed: MissedWriteCallback = _nobody_keeps  # what a replica did not take of a write
+        self.differing: Callable[[RepairDiff], None] = _nobody_looks  # what sessions find
         self.on_layout: list[Callable[[], None]] = []  # called after each that came in force
-        self.writes = RowWrites(self._ask_store)
+        self.pending_writes = PendingWrites(self._ask_store)
         self.tasks = Tasks()
         self.repair_paused = not config.repair  # operators may pause and resume it
-        self.counters = Counters()
+        self.metrics = Metrics()
         self.effects: list[Effect] = []
         self.layout = layout
         self.layout_digest = layout.digest()
@@ -99,28 +109,28 @@ class Context:
         # Keyspace id -> the oldest epoch served by the layout that is being made durable.
         self.accepts_next: dict[int, int] = {}
         self.peers = [m.node_id for m in layout.members if m.node_id != config.node_id]
-        self.disk_behind = False  # too much waits for it: nothing more is saved here for now
-        self.fullness = DiskUsage.NORMAL  # of this node's disk
+        self.disk_backlogged = False  # too much waits for it: nothing more is saved here for now
+        self.disk_usage = DiskUsage.NORMAL  # of this node's disk
         self.full_peers: dict[str, DiskUsage] = {}  # of the others' disks, where not ROOMY
         self.client_addresses: dict[str, str] = {}  # of the peers heard from
         self.foreign: dict[str, str] = {}  # peers that cannot be worked with, and why
         self.beliefs: Callable[[], dict[str, Liveness]] = dict  # what gossip says of the peers
-        self.pace = Pace([self.node_id, *self.peers], config.hedge_ms)
-        self.courtesy = Courtesy(config.repair_share_percent)
-        self.members = Reachability(self.peers, now.mono_ms, config.suspect_ms)
+        self.latency = PeerLatency([self.node_id, *self.peers], config.hedge_delay_ms)
+        self.throttle = BackgroundThrottle(config.repair_duty_cycle_percent)
+        self.reachability = Reachability(self.peers, now.mono_ms, config.suspect_timeout_ms)
         self.peer_epochs: dict[str, tuple[int, int]] = {}  # incarnation, epoch of its layout
         self.beaten: dict[str, None] = {}  # peers that answered a heartbeat of this life
         self.unsure: dict[str, None] = {}  # peers that may have forgotten what they held
         self.by_id: dict[int, Placement] = {}
         self._place()
-        self.life = _life(remembered, now)
-        self._calls = self.life % (1 << 24) << 40  # so a reply to a former life matches nothing
-        self._asks: dict[int, tuple[Then, str]] = {}
+        self.run_id = _life(remembered, now)
+        self._calls = self.run_id % (1 << 24) << 40  # so a reply to a former life matches nothing
+        self._asks: dict[int, tuple[ResponseCallback, str]] = {}
         # What waits for each moment, and these moments as a heap.
         self._timers: dict[int, list[Callable[[], None]]] = {}
         self._due: list[int] = []
 
-    def adopt(self, layout: Layout) -> None:
+    def apply_layout(self, layout: Layout) -> None:
         """Put a durable layout in force.
 
         What is under way goes on with the placement it began with. What memory holds of dropped
@@ -140,7 +150,13 @@ class Context:
                 self._find_trees(placement, before[keyspace])
         for keyspace in before:
             if keyspace not in self.by_id:
-                for memory in (self.cache, self.trees, self.damaged_rows, self.writes, self.tasks):
+                for memory in (
+                    self.cache,
+                    self.trees,
+                    self.corrupt_rows,
+                    self.pending_writes,
+                    self.tasks,
+                ):
                     memory.drop(keyspace)
         for hear in self.on_layout:
             hear()
@@ -149,14 +165,14 @@ class Context:
         peers = [m.node_id for m in self.layout.members if m.node_id != self.node_id]
         if peers != self.peers:
             self.peers = peers
-            self.members.set_peers(peers, self.now.mono_ms)
-            self.pace.follow([self.node_id, *peers])
+            self.reachability.set_peers(peers, self.now.mono_ms)
+            self.latency.set_peers([self.node_id, *peers])
             self.guard.set_peers(peers)
 
     def _find_trees(self, placement: Placement, before: Placement) -> None:
         """Have the trees made of groups that came to this node and are not known to be empty."""
-        for group, held in enumerate(placement.held):
-            came = held and not before.held[group]
+        for group, held in enumerate(placement.is_leaderless_replica):
+            came = held and not before.is_leaderless_replica[group]
             if came and not self.trees.is_known(placement.keyspace_id, group):
                 self.trees.invalidate(placement.keyspace_id, group)
 
@@ -171,16 +187,16 @@ class Context:
         same = known is not None and known.keyspace == keyspace
         return known if known is not None and same else Placement(keyspace, self.config.node_id)
 
-    def held_groups(self) -> list[tuple[int, int]]:
+    def leaderless_groups(self) -> list[tuple[int, int]]:
         """Return the groups (keyspace id, group) of which this node is a replica. O(groups)."""
         return [
             (keyspace, group)
             for keyspace, placement in self.by_id.items()
-            for group, held in enumerate(placement.held)
+            for group, held in enumerate(placement.is_leaderless_replica)
             if held
         ]
 
-    def believed_ms(self) -> int:
+    def wall_now_ms(self) -> int:
         """Return the wall clock to judge by now."""
         return self.guard.wall_now_ms(self.now.mono_ms)
 
@@ -189,12 +205,12 @@ class Context:
         known = self.peer_epochs.get(peer)
         return None if known is None else known[1]
 
-    def full_for(self, keyspace_id: int) -> bool:
+    def is_full_for(self, keyspace_id: int) -> bool:
         """Say whether the disk has no room for more of a keyspace.
 
         There always is some for the meta group: what it decides may make room again.
         """
-        return bool(self.fullness) and not self.is_meta(keyspace_id)
+        return bool(self.disk_usage) and not self.is_meta(keyspace_id)
 
     def is_meta(self, keyspace_id: int) -> bool:
         """Say whether a keyspace is that of the group that decides the layouts."""
@@ -209,55 +225,61 @@ class Context:
             address = self.client_addresses.get(peer, "")
             offset_ms = self.guard.peer_offset_ms(peer)
             views[peer] = MemberView(
-                self.members.is_up(peer), address, offset_ms, beliefs.get(peer, Liveness.ALIVE)
+                self.reachability.is_up(peer), address, offset_ms, beliefs.get(peer, Liveness.ALIVE)
             )
         return views
 
-    def ask(
-        self, to: str, message: object, deadline_ms: int, then: Then, *, paced: bool = True
+    def send_request(
+        self,
+        to: str,
+        message: object,
+        deadline_ms: int,
+        on_response: ResponseCallback,
+        *,
+        timed: bool = True,
     ) -> int:
-        """Hand a message to a peer or STORE; `then` gets the one reply. Return the call id.
+        """Hand a message to a peer or STORE; `on_response` gets the one reply. Return the call id.
 
-        `paced`: how long the reply takes says how fast the peer is.
+        `timed`: how long the reply takes says how fast the peer is.
         """
         self._calls = call = self._calls + 1
-        self._asks[call] = (then, to)
-        if paced:
-            self.pace.asked(to, call, self.now.mono_ms)
-        self.effects.append(Ask(call, to, message, deadline_ms))
+        self._asks[call] = (on_response, to)
+        if timed:
+            self.latency.start_request(to, call, self.now.mono_ms)
+        self.effects.append(SendRequest(call, to, message, deadline_ms))
         return call
 
-    def _ask_store(self, message: object, then: Then, deadline_ms: int) -> None:
-        self.ask(STORE, message, deadline_ms, then)
+    def _ask_store(self, message: object, then: ResponseCallback, deadline_ms: int) -> None:
+        self.send_request(STORE, message, deadline_ms, then)
 
-    def forget(self, call: int) -> None:
+    def cancel_request(self, call: int) -> None:
         """Ignore the reply to this call, if it still comes."""
         waiting = self._asks.pop(call, None)
         if waiting is not None:
-            self.pace.ended(waiting[1], call)
+            self.latency.end_request(waiting[1], call)
 
-    def answered(self, call: int, reply: object) -> None:
+    def handle_response(self, call: int, reply: object) -> None:
         """Give a reply to whoever waits for it; one that nobody waits for is dropped."""
         waiting = self._asks.pop(call, None)
         if waiting is None:
             return
         then, to = waiting
-        self.pace.ended(to, call)
-        if self.unsure and to in self.unsure and isinstance(reply, TELLING):
-            reply = Failed(Reason.RECOVERING)
-        failed = isinstance(reply, Failed)
-        if failed and reply.reason is Reason.UNREACHABLE and self.members.mark_down(to):  # type: ignore[attr-defined]
-            self.note("peer_down", peer=to, why="unreachable")
+        self.latency.end_request(to, call)
+        if self.unsure and to in self.unsure and isinstance(reply, REPLICA_DATA_RESPONSES):
+            reply = PeerFailure(FailureReason.RECOVERING)
+        failed = isinstance(reply, PeerFailure)
+        if failed and reply.reason is FailureReason.UNREACHABLE and self.reachability.mark_down(to):  # type: ignore[attr-defined]
+            self.log_event("peer_down", peer=to, why="unreachable")
         then(reply)
-        if not failed and to != STORE and not self.members.is_up(to):
+        if not failed and to != STORE and not self.reachability.is_up(to):
             self.peer_answered(to)
 
     def peer_answered(self, peer: str) -> None:
         """Take note that a peer can be reached: it gave a good reply, to whatever it was asked."""
-        if peer not in self.foreign and self.members.record_response(peer, self.now.mono_ms):
-            self.note("peer_up", peer=peer)
+        if peer not in self.foreign and self.reachability.record_response(peer, self.now.mono_ms):
+            self.log_event("peer_up", peer=peer)
 
-    def at(self, mono_ms: int, wake: Callable[[], None]) -> None:
+    def call_at(self, mono_ms: int, wake: Callable[[], None]) -> None:
         """Call `wake` in the first tick at or after this monotonic moment, in coarse buckets."""
         bucket = _rounded_up(mono_ms, limits.TIMER_BUCKET_MS)
         waiting = self._timers.get(bucket)
@@ -267,8 +289,10 @@ class Context:
         else:
             waiting.append(wake)
 
-    def cancel(self, mono_ms: int, wake: Callable[[], None]) -> None:
-        """Let go of what was given to `at`, unless its tick has begun. O(timers of its bucket)."""
+    def cancel_timer(self, mono_ms: int, wake: Callable[[], None]) -> None:
+        """Let go of what was given to `call_at`, unless its tick has begun. O(timers of its
+        bucket).
+        """
         waiting = self._timers.get(_rounded_up(mono_ms, limits.TIMER_BUCKET_MS), [])
         if wake in waiting:
             waiting.remove(wake)
@@ -289,9 +313,9 @@ class Context:
         end_ms = self.now.mono_ms + (timeout_ms or self.config.attempt_ms)
         return _rounded_up(end_ms, limits.DEADLINE_BUCKET_MS)
 
-    def note(self, event: str, **fields: str | int) -> None:
+    def log_event(self, event: str, **fields: str | int) -> None:
         """Report a rare change of state."""
-        self.effects.append(Note(event, fields))
+        self.effects.append(LogEvent(event, fields))
 
 
 def _life(remembered: PersistedState, now: Now) -> int:
@@ -301,12 +325,12 @@ def _life(remembered: PersistedState, now: Now) -> int:
 
 
 def _nobody_keeps(
-    placement: Placement, peer: NodeId, records: list[Record], outcome: Outcome | None
+    placement: Placement, peer: NodeId, records: list[Record], outcome: KeyStatus | None
 ) -> None:
     """Keep no hints, as long as nobody offers to (`node/hints/service.py`)."""
 
 
-def _nobody_looks(found: Differing) -> None:
+def _nobody_looks(found: RepairDiff) -> None:
     """Raise no alarm, as long as nobody offers to (`node/repair/under_replication.py`)."""
 
 

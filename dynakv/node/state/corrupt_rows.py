@@ -5,7 +5,8 @@ counting: healing it at once with what the other replicas hold could undo that a
 row is healed only when every write acknowledged before the damage was seen is over, and so is every
 read that began before that. Forgotten at a restart, which only makes the wait begin anew.
 
-Where too few other replicas will ever answer an operator releases the rows (`node/repair/corruption.py`).
+Where too few other replicas will ever answer an operator releases the rows
+(`node/repair/corruption.py`).
 """
 
 from collections.abc import Iterable, Mapping
@@ -15,7 +16,7 @@ from dynakv.core.topology.layout import NodeId
 from dynakv.node.state.placement import Placement
 
 
-def told(nodes: Iterable[str]) -> str:
+def format_corruption_hint(nodes: Iterable[str]) -> str:
     """Say whose rows are damaged and what to do, as the end of a client's error; maybe nothing."""
     names = sorted(set(nodes))
     if not names:
@@ -26,14 +27,14 @@ def told(nodes: Iterable[str]) -> str:
     )
 
 
-class DamagedRows:
+class CorruptRows:
     """When the damage of each row was first seen; moments are monotonic milliseconds."""
 
     __slots__ = ("_heal_after_ms", "_released", "_since_ms")
 
-    def __init__(self, heal_after_ms: int) -> None:
+    def __init__(self, corruption_repair_delay_ms: int) -> None:
         """Begin with none."""
-        self._heal_after_ms = heal_after_ms
+        self._heal_after_ms = corruption_repair_delay_ms
         self._since_ms: dict[tuple[int, bytes], int] = {}
         # Some of them, with the nodes that were up then.
         self._released: dict[tuple[int, bytes], frozenset[NodeId]] = {}
@@ -42,19 +43,19 @@ class DamagedRows:
         """Return how many rows are known to be damaged."""
         return len(self._since_ms)
 
-    def seen(self, keyspace: int, key: bytes, now_ms: int) -> bool:
+    def record(self, keyspace: int, key: bytes, now_ms: int) -> bool:
         """Take note of a damaged row; say whether it may be healed now."""
         since_ms = self._since_ms.setdefault((keyspace, key), now_ms)
         if len(self._since_ms) > limits.DAMAGED_ROWS_MAX:
-            self.healed(*next(iter(self._since_ms)))
+            self.remove(*next(iter(self._since_ms)))
         return now_ms - since_ms >= self._heal_after_ms
 
-    def healable(self, keyspace: int, key: bytes, now_ms: int) -> bool:
+    def is_repairable(self, keyspace: int, key: bytes, now_ms: int) -> bool:
         """Say whether the row was seen damaged long enough ago; takes note of nothing."""
         since_ms = self._since_ms.get((keyspace, key))
         return since_ms is not None and now_ms - since_ms >= self._heal_after_ms
 
-    def known(self, keyspace: int, key: bytes) -> bool:
+    def is_corrupt(self, keyspace: int, key: bytes) -> bool:
         """Say whether the row was seen damaged and not whole since."""
         return (keyspace, key) in self._since_ms
 
@@ -70,7 +71,7 @@ class DamagedRows:
             for group in placements[keyspace].groups_of(keys)
         }
 
-    def due(self, now_ms: int, most: int) -> list[tuple[int, bytes]]:
+    def next_repairable(self, now_ms: int, most: int) -> list[tuple[int, bytes]]:
         """Return up to `most` (keyspace id, key) that may be healed now. O(damaged rows).
 
         They go behind the others: those that nobody can heal now must not hold up the rest.
@@ -81,22 +82,22 @@ class DamagedRows:
             self._since_ms[where] = self._since_ms.pop(where)
         return due
 
-    def release(self, keyspace: int | None, up: frozenset[NodeId]) -> int:
+    def accept_loss(self, keyspace: int | None, up: frozenset[NodeId]) -> int:
         """Let the rows of a keyspace (None: of all) be healed by these nodes; return how many."""
         wanted = [where for where in self._since_ms if keyspace in (None, where[0])]
         self._released.update(dict.fromkeys(wanted, up))
         return len(wanted)
 
-    def released(self, keyspace: int, key: bytes) -> frozenset[NodeId] | None:
+    def accepted_sources(self, keyspace: int, key: bytes) -> frozenset[NodeId] | None:
         """Return the nodes that were up when an operator accepted the loss of all others."""
         return self._released.get((keyspace, key))
 
     def drop(self, keyspace: int) -> None:
         """Forget all rows of a keyspace that is gone. O(damaged rows)."""
         for where in [where for where in self._since_ms if where[0] == keyspace]:
-            self.healed(*where)
+            self.remove(*where)
 
-    def healed(self, keyspace: int, key: bytes) -> None:
+    def remove(self, keyspace: int, key: bytes) -> None:
         """Forget a row that is whole again."""
         self._since_ms.pop((keyspace, key), None)
         self._released.pop((keyspace, key), None)

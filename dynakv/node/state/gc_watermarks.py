@@ -4,7 +4,7 @@ Both are readings, durable as facts (`core/store/metadata.py`, CUT), 0 at first,
 
 * A register at or below the *fence* does not enter this replica any more, unless it holds it
   already or a newer one, or it comes from a replica under the same floor or a higher one
-  (`Save.floors`): what that one still holds is not void here either. A fence
+  (`ReplicaWriteRequest.watermarks`): what that one still holds is not void here either. A fence
   is up from the moment it is asked for, and promised once it is durable: what was asked of STORE
   before is on disk by then.
 * At or below the *floor* all replicas have been equal (`core/gc_watermark.py` says what follows).
@@ -20,47 +20,56 @@ from msgspec import Struct, msgpack
 from dynakv.core.record import Record, is_purgeable
 from dynakv.core.store import metadata
 
-Where = tuple[int, int]  # keyspace id, group
+GroupId = tuple[int, int]  # keyspace id, group
 
 
-class CutFact(Struct, frozen=True, array_like=True):
+class GCState(Struct, frozen=True, array_like=True):
     """What is durable of one group. Invariant: swept <= floor <= fence."""
 
     fence: int
-    floor: int
-    swept: int  # everything droppable under this floor was dropped
+    watermark: int
+    purged: int  # everything droppable under this floor was dropped
 
 
-_NONE = CutFact(0, 0, 0)
-_decoder = msgpack.Decoder(CutFact)
+_NONE = GCState(0, 0, 0)
+_decoder = msgpack.Decoder(GCState)
 
 
-class Cuts:
+class GCWatermarks:
     """Fences and floors of all groups; nothing is looked up while no group has one."""
 
-    __slots__ = ("_asked", "_fences", "_floors", "floors", "heard", "on_heard")
+    __slots__ = (
+        "_asked",
+        "_fences",
+        "_floors",
+        "on_peer_watermark",
+        "peer_watermarks",
+        "watermarks",
+    )
 
     def __init__(self, remembered: Mapping[str, bytes]) -> None:
         """Begin with the facts of a data directory."""
-        self.floors: dict[Where, int] = {}  # in force; a group without one is absent
-        self.heard: dict[Where, int] = {}  # higher floors that peers stand under, not yet adopted
-        self.on_heard: Callable[[], None] = lambda: None  # called at the first of `heard`
-        self._asked: dict[Where, CutFact] = {}  # what is durable, or will be next
+        self.watermarks: dict[GroupId, int] = {}  # in force; a group without one is absent
+        # higher floors that peers stand under, not yet adopted
+        self.peer_watermarks: dict[GroupId, int] = {}
+        # called at the first of `peer_watermarks`
+        self.on_peer_watermark: Callable[[], None] = lambda: None
+        self._asked: dict[GroupId, GCState] = {}  # what is durable, or will be next
         self._fences: dict[int, list[int]] = {}  # keyspace id -> fence of each group
         self._floors: dict[int, list[int]] = {}
         for keyspace, group, fact in metadata.group_entries(remembered, metadata.GC_STATE):
             cut = _decoder.decode(fact)
             self._asked[keyspace, group] = cut
             self._set(self._fences, keyspace, group, cut.fence)
-            self._set_floor(keyspace, group, cut.floor)
+            self._set_floor(keyspace, group, cut.watermark)
 
     # --- what requests look at ---------------------------------------------------------------
 
-    def any_floor(self, keyspace: int) -> bool:
+    def has_watermark(self, keyspace: int) -> bool:
         """Say whether a group of the keyspace has a floor."""
         return keyspace in self._floors
 
-    def floors_of(self, keyspace: int, groups: list[int]) -> list[int] | None:
+    def watermarks_of(self, keyspace: int, groups: list[int]) -> list[int] | None:
         """Return the floors of these groups in a list of its own; None where all are 0."""
         floors = self._floors.get(keyspace)
         if floors is None:
@@ -73,25 +82,25 @@ class Cuts:
         """Return the fence of a group, durable or about to be."""
         return self._asked.get((keyspace, group), _NONE).fence
 
-    def floor(self, keyspace: int, group: int) -> int:
+    def watermark(self, keyspace: int, group: int) -> int:
         """Return the floor of a group that is in force."""
-        return self.floors.get((keyspace, group), 0)
+        return self.watermarks.get((keyspace, group), 0)
 
     def fences_for(
         self,
         keyspace: int,
         groups: list[int],
         records: list[Record],
-        vouched: list[int] | None,
+        source_watermarks: list[int] | None,
         *,
-        former: bool = False,
+        from_former_replica: bool = False,
     ) -> list[int] | None:
         """Return the fence that each record has to pass, None where none stands in the way.
 
-        `vouched`: the floors under which the records were read (`Save.floors`). What would be
-        dropped at once passes no fence, whoever vouches for it. Nor does what a `former` replica
-        held, while a fence is above its floor: a collection may be under way that counts on what
-        lies on the replicas.
+        `source_watermarks`: the floors under which the records were read
+        (`ReplicaWriteRequest.watermarks`). What would be dropped at once passes no fence, whoever
+        vouches for it. Nor does what a `from_former_replica` replica held, while a fence is above
+        its floor: a collection may be under way that counts on what lies on the replicas.
         """
         fences = self._fences.get(keyspace)
         if fences is None:
@@ -104,9 +113,11 @@ class Cuts:
                 continue
             if not (0 < record.value_time <= fence or 0 < record.expiry_time <= fence):
                 continue  # the one register that it has is above
-            if vouched is not None:
-                floor = self.floor(keyspace, group)
-                vouches = vouched[i] >= floor and (fence == floor or not former)
+            if source_watermarks is not None:
+                floor = self.watermark(keyspace, group)
+                vouches = source_watermarks[i] >= floor and (
+                    fence == floor or not from_former_replica
+                )
                 if vouches and not is_purgeable(record, floor):
                     continue
             if stopped is None:
@@ -114,92 +125,92 @@ class Cuts:
             stopped[i] = fence
         return stopped
 
-    def hear(self, keyspace: int, group: int, floor: int) -> None:
+    def observe_peer_watermark(self, keyspace: int, group: int, floor: int) -> None:
         """Take note of the floor under which a peer stands.
 
         It was proven on all replicas, so it holds here as well; unless this replica has no fence
         there, which means that it forgot what the proof was about.
         """
         where = keyspace, group
-        if floor > self.floors.get(where, 0) and floor <= self.fence(keyspace, group):
-            if not self.heard:
-                self.on_heard()
-            self.heard[where] = max(floor, self.heard.get(where, 0))
+        if floor > self.watermarks.get(where, 0) and floor <= self.fence(keyspace, group):
+            if not self.peer_watermarks:
+                self.on_peer_watermark()
+            self.peer_watermarks[where] = max(floor, self.peer_watermarks.get(where, 0))
 
-    def adopting(self, keyspace: int, group: int) -> bool:
+    def is_update_pending(self, keyspace: int, group: int) -> bool:
         """Say whether a floor that was heard of, or asked for, is not in force yet."""
         where = keyspace, group
-        asked = self._asked.get(where, _NONE).floor
-        return where in self.heard or asked > self.floors.get(where, 0)
+        asked = self._asked.get(where, _NONE).watermark
+        return where in self.peer_watermarks or asked > self.watermarks.get(where, 0)
 
     # --- changes -----------------------------------------------------------------------------
 
-    def fence_up(self, keyspace: int, group: int, fence: int) -> bytes | None:
+    def raise_fence(self, keyspace: int, group: int, fence: int) -> bytes | None:
         """Raise a fence at once; return the fact to make durable, None if it stood there."""
         cut = self._asked.get((keyspace, group), _NONE)
         if fence <= cut.fence:
             return None
         self._set(self._fences, keyspace, group, fence)
-        return self._ask(keyspace, group, CutFact(fence, cut.floor, cut.swept))
+        return self._ask(keyspace, group, GCState(fence, cut.watermark, cut.purged))
 
-    def floor_asked(self, keyspace: int, group: int, floor: int) -> bytes | None:
+    def request_watermark(self, keyspace: int, group: int, floor: int) -> bytes | None:
         """Return the fact that makes a floor durable, None if it is or will be.
 
-        It is in force after `floor_raised`. Not above the fence.
+        It is in force after `activate_watermark`. Not above the fence.
         """
         cut = self._asked.get((keyspace, group), _NONE)
-        if floor <= cut.floor:
+        if floor <= cut.watermark:
             return None
         assert floor <= cut.fence, "a floor above its fence was never proven"
-        return self._ask(keyspace, group, CutFact(cut.fence, floor, cut.swept))
+        return self._ask(keyspace, group, GCState(cut.fence, floor, cut.purged))
 
-    def floor_raised(self, keyspace: int, group: int, floor: int) -> None:
+    def activate_watermark(self, keyspace: int, group: int, floor: int) -> None:
         """Put a floor in force that is durable now; not where the group was forgotten meanwhile."""
-        asked = self._asked.get((keyspace, group), _NONE).floor
-        if self.floor(keyspace, group) < floor <= asked:
+        asked = self._asked.get((keyspace, group), _NONE).watermark
+        if self.watermark(keyspace, group) < floor <= asked:
             self._set_floor(keyspace, group, floor)
 
-    def swept(self, keyspace: int, group: int, floor: int) -> bytes:
+    def record_purge(self, keyspace: int, group: int, floor: int) -> bytes:
         """Take note that what is droppable under `floor` was dropped; return the fact."""
         cut = self._asked[keyspace, group]
-        return self._ask(keyspace, group, CutFact(cut.fence, cut.floor, max(cut.swept, floor)))
+        return self._ask(keyspace, group, GCState(cut.fence, cut.watermark, max(cut.purged, floor)))
 
-    def unswept(self) -> list[Where]:
+    def groups_to_purge(self) -> list[GroupId]:
         """Return the groups under whose floor something may be left to drop, in order."""
         return [
             where
             for where, cut in sorted(self._asked.items())
-            if cut.swept < self.floors.get(where, 0)
+            if cut.purged < self.watermarks.get(where, 0)
         ]
 
-    def forget_group(self, keyspace: int, group: int) -> None:
+    def remove_group(self, keyspace: int, group: int) -> None:
         """Drop fence and floor of a group that this node has left."""
         where = keyspace, group
         self._asked.pop(where, None)
-        self.floors.pop(where, None)
-        self.heard.pop(where, None)
+        self.watermarks.pop(where, None)
+        self.peer_watermarks.pop(where, None)
         for lists in (self._fences, self._floors):
             if group < len(lists.get(keyspace, ())):
                 lists[keyspace][group] = 0
 
-    def forget_keyspace(self, keyspace: int) -> list[str]:
+    def remove_keyspace(self, keyspace: int) -> list[str]:
         """Drop everything about a keyspace that is no more; return the names of its facts."""
         gone = [where for where in self._asked if where[0] == keyspace]
         for where in gone:
             del self._asked[where]
-            self.floors.pop(where, None)
-            self.heard.pop(where, None)
+            self.watermarks.pop(where, None)
+            self.peer_watermarks.pop(where, None)
         self._fences.pop(keyspace, None)
         self._floors.pop(keyspace, None)
         return [metadata.group_key(metadata.GC_STATE, keyspace, group) for _, group in gone]
 
-    def _ask(self, keyspace: int, group: int, cut: CutFact) -> bytes:
+    def _ask(self, keyspace: int, group: int, cut: GCState) -> bytes:
         self._asked[keyspace, group] = cut
         return msgpack.encode(cut)
 
     def _set_floor(self, keyspace: int, group: int, floor: int) -> None:
         if floor:
-            self.floors[keyspace, group] = floor
+            self.watermarks[keyspace, group] = floor
             self._set(self._floors, keyspace, group, floor)
 
     @staticmethod

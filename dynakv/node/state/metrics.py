@@ -1,36 +1,36 @@
 """What a node counts."""
 
 
-class Counters:
+class Metrics:
     """How often what happened since the start; plain integers that the shell reads."""
 
     __slots__ = (
-        "clean_marks",
+        "blocking_read_repairs",
         "clock_refusals",
-        "damaged_rows",
+        "corrupt_rows",
+        "corruption_repairs",
         "failed_entries",
-        "fenced_records",
-        "floors_adopted",
-        "foreign_frames",
+        "gc_groups",
+        "gc_purged_records",
+        "gc_rejected_writes",
+        "gc_watermark_updates",
         "gets",
-        "groups_collected",
         "groups_compared",
         "groups_differing",
-        "groups_left",
-        "groups_settled",
-        "heals_tried",
+        "groups_handed_off",
+        "groups_streamed",
         "hedged_reads",
         "hints_delivered",
         "hints_dropped_for_age",
         "hints_dropped_for_space",
-        "hints_kept",
-        "old_minorities",
+        "hints_stored",
+        "merkle_checkpoints",
         "puts",
         "read_repairs",
         "rebuilds",
         "rebuilt_rows",
-        "records_dropped",
-        "refused_stamps",
+        "rejected_frames",
+        "rejected_timestamps",
         "repair_bytes_in",
         "repair_bytes_out",
         "repair_keys_listed",
@@ -39,7 +39,7 @@ class Counters:
         "repair_rounds",
         "repairs_failed",
         "scrubbed_groups",
-        "write_backs",
+        "under_replicated_versions",
     )
 
     def __init__(self) -> None:
@@ -47,32 +47,32 @@ class Counters:
         for name in self.__slots__:
             setattr(self, name, 0)
 
-    clean_marks: int
+    merkle_checkpoints: int
     clock_refusals: int
-    damaged_rows: int
+    corrupt_rows: int
     failed_entries: int
-    fenced_records: int
-    floors_adopted: int
-    foreign_frames: int
+    gc_rejected_writes: int
+    gc_watermark_updates: int
+    rejected_frames: int
     gets: int
-    groups_collected: int
+    gc_groups: int
     groups_compared: int
     groups_differing: int
-    groups_left: int
-    groups_settled: int
-    heals_tried: int
+    groups_handed_off: int
+    groups_streamed: int
+    corruption_repairs: int
     hedged_reads: int
     hints_delivered: int
     hints_dropped_for_age: int
     hints_dropped_for_space: int
-    hints_kept: int
-    old_minorities: int
+    hints_stored: int
+    under_replicated_versions: int
     puts: int
     read_repairs: int
     rebuilds: int
     rebuilt_rows: int
-    records_dropped: int
-    refused_stamps: int
+    gc_purged_records: int
+    rejected_timestamps: int
     repair_bytes_in: int
     repair_bytes_out: int
     repair_keys_listed: int
@@ -81,4 +81,4 @@ class Counters:
     repair_rounds: int
     repairs_failed: int
     scrubbed_groups: int
-    write_backs: int
+    blocking_read_repairs: int

@@ -1,13 +1,13 @@
 """How fast the peers answer: when a read asks a second replica, and whom it asks last.
 
-A read that waits for its answers asks the remaining replicas after MIN(p99, `hedge_ms`), where p99
-is that of the loads of late. Chasing the percentile alone would chase a slow node (Cassandra's
-speculative retry), and hedges for everybody double the load of those that are slow because of
-their load (Dean and Barroso, "The tail at scale", 2013): at most a tenth of the reads is hedged,
-counted in keys, with a burst for the moment in which a replica stops; beyond it a read waits for
-others to pay, but not until its deadline: ten a second ask unpaid when their patience has ended. A
-peer that leaves an ask unanswered for SLOW_MS is asked after the others until it has answered or
-the ask is given up; so is the own replica, whose asks are the reads of its disk.
+A read that waits for its answers asks the remaining replicas after MIN(p99, `hedge_delay_ms`),
+where p99 is that of the loads of late. Chasing the percentile alone would chase a slow node
+(Cassandra's speculative retry), and hedges for everybody double the load of those that are slow
+because of their load (Dean and Barroso, "The tail at scale", 2013): at most a tenth of the reads is
+hedged, counted in keys, with a burst for the moment in which a replica stops; beyond it a read
+waits for others to pay, but not until its deadline: ten a second ask unpaid when their patience has
+ended. A peer that leaves an ask unanswered for SLOW_MS is asked after the others until it has
+answered or the ask is given up; so is the own replica, whose asks are the reads of its disk.
 """
 
 from collections import Counter
@@ -19,46 +19,46 @@ from dynakv import limits
 _FEW: Final = 100  # loads: below, their 99th percentile says nothing
 
 
-class Pace:
+class PeerLatency:
     """What one node knows of all members' speed. Times in monotonic milliseconds."""
 
     __slots__ = ("_asked", "_counts", "_delay_ms", "_hedge_ms", "_insist_ms", "_noted", "_tenths")
 
-    def __init__(self, peers: Iterable[str], hedge_ms: int) -> None:
-        """Begin without knowledge; `hedge_ms` is the longest delay of a hedge."""
-        self._hedge_ms = hedge_ms
-        self._delay_ms = hedge_ms
+    def __init__(self, peers: Iterable[str], hedge_delay_ms: int) -> None:
+        """Begin without knowledge; `hedge_delay_ms` is the longest delay of a hedge."""
+        self._hedge_ms = hedge_delay_ms
+        self._delay_ms = hedge_delay_ms
         self._asked: dict[str, dict[int, int]] = {peer: {} for peer in peers}
-        # Loads by their milliseconds, `hedge_ms` for all that took longer. Only what was seen: the
-        # bound may be a minute.
+        # Loads by their milliseconds, `hedge_delay_ms` for all that took longer. Only what was
+        # seen: the bound may be a minute.
         self._counts = Counter[int]()
         self._noted = 0
         # Hedges that may be made, in tenths of a key. Invariant: 0 .. 10 * HEDGE_BURST_KEYS.
         self._tenths = 10 * limits.HEDGE_BURST_KEYS
         self._insist_ms = 0  # when the next read may ask that nobody paid for
 
-    def follow(self, peers: Iterable[str]) -> None:
+    def set_peers(self, peers: Iterable[str]) -> None:
         """Time these peers from now on."""
         self._asked = {peer: self._asked.get(peer, {}) for peer in peers}
 
-    def asked(self, peer: str, call: int, now_ms: int) -> None:
+    def start_request(self, peer: str, call: int, now_ms: int) -> None:
         """Take note of an ask to a peer; STORE is none, and not looked at."""
         asked = self._asked.get(peer)
         if asked is not None:
             asked[call] = now_ms
 
-    def ended(self, peer: str, call: int) -> None:
+    def end_request(self, peer: str, call: int) -> None:
         """Take note that an ask was answered or given up."""
         asked = self._asked.get(peer)
         if asked is not None:
             asked.pop(call, None)
 
-    def slow(self, peer: str, now_ms: int) -> bool:
+    def is_slow(self, peer: str, now_ms: int) -> bool:
         """Say whether the peer has left an ask unanswered for SLOW_MS."""
         oldest_ms = next(iter(self._asked.get(peer, {}).values()), None)
         return oldest_ms is not None and now_ms - oldest_ms >= limits.SLOW_MS
 
-    def loaded(self, took_ms: int) -> None:
+    def record_read_latency(self, took_ms: int) -> None:
         """Take note how long a load of a peer took."""
         self._counts[min(took_ms, self._hedge_ms)] += 1
         self._noted += 1
@@ -73,18 +73,18 @@ class Pace:
         """Return after how long a read that begins now should be hedged."""
         return self._delay_ms
 
-    def read(self, keys: int) -> None:
+    def earn_hedge_budget(self, keys: int) -> None:
         """Take note that so many keys are read: a tenth of it may be hedged."""
         self._tenths = min(self._tenths + keys, 10 * limits.HEDGE_BURST_KEYS)
 
-    def may_hedge(self, keys: int) -> bool:
+    def try_hedge(self, keys: int) -> bool:
         """Take so many keys from what may be hedged; False: nothing taken, try again later."""
         if self._tenths < 10 * keys:
             return False
         self._tenths -= 10 * keys
         return True
 
-    def may_insist(self, now_ms: int) -> bool:
+    def try_forced_hedge(self, now_ms: int) -> bool:
         """Say whether a read that has lost its patience may ask all replicas unpaid."""
         if now_ms < self._insist_ms:
             return False

@@ -7,7 +7,7 @@ operation per group and clean period, in the same transaction.
 
 A change may take several transactions, and others have their turn in between. It is reported when
 its last part is: that is how it is known whether all that was asked before some moment has been
-reported (`settled`), and all of one group (`reported`).
+reported (`after_pending`), and all of one group (`is_idle`).
 """
 
 from collections import deque
@@ -17,22 +17,23 @@ from functools import partial
 from dynakv.core.store import metadata
 from dynakv.core.store.operations import MergeRecords, PurgeRecords, PutMetadata
 
-Change = MergeRecords | PurgeRecords
-Then = Callable[[object], Change | None]  # gets the reply to a change, and returns what it left
+RowChange = MergeRecords | PurgeRecords
+# gets the reply to a change, and returns what it left
+ChangeCallback = Callable[[object], RowChange | None]
 
 
-class RowWrites:
+class PendingWrites:
     """Asks STORE for changes of rows; knows which groups are marked clean, and written when.
 
     Changes are numbered in the order in which they are asked, from 1.
     """
 
-    __slots__ = ("_ask", "_last", "_marked", "_under_way", "_waiting", "asked")
+    __slots__ = ("_ask", "_last", "_marked", "_under_way", "_waiting", "submitted")
 
     def __init__(self, ask: Callable[[object, Callable[[object], None], int], object]) -> None:
         """Begin with nothing under way; `ask(operation, then, deadline_ms)` asks STORE."""
         self._ask = ask
-        self.asked = 0  # changes so far
+        self.submitted = 0  # changes so far
         self._under_way: dict[int, None] = {}  # those not reported yet, ascending
         self._waiting: deque[tuple[int, Callable[[], None]]] = deque()
         # Keyspace id -> groups; only ever asked for membership.
@@ -40,24 +41,24 @@ class RowWrites:
         # Keyspace id -> group -> the number of its last change.
         self._last: dict[int, dict[int, int]] = {}
 
-    def ask(self, operation: Change, then: Then, deadline_ms: int = 0) -> None:
+    def submit(self, operation: RowChange, then: ChangeCallback, deadline_ms: int = 0) -> None:
         """Ask STORE for a change of rows, and for what `then` returns as left, until nothing is.
 
         The reply is Failed, and nothing was changed, if it was not begun by the deadline, if any.
         """
         keyspace, groups = operation.keyspace, operation.groups
-        self.asked = number = self.asked + 1
+        self.submitted = number = self.submitted + 1
         self._under_way[number] = None
         last = self._last.get(keyspace)
         if last is None:
             last = self._last[keyspace] = {}
-        last.update(dict.fromkeys(groups, self.asked))
+        last.update(dict.fromkeys(groups, self.submitted))
         marked = self._marked.get(keyspace)
         if marked and not marked.isdisjoint(groups):
-            self.clear(keyspace, groups)
+            self.invalidate_checkpoints(keyspace, groups)
         self._ask(operation, partial(self._answered, number, then), deadline_ms)
 
-    def _answered(self, number: int, then: Then, reply: object) -> None:
+    def _answered(self, number: int, then: ChangeCallback, reply: object) -> None:
         rest = then(reply)
         if rest is not None:  # no group of it carries a mark: it was not reported
             self._ask(rest, partial(self._answered, number, then), 0)
@@ -68,26 +69,26 @@ class RowWrites:
 
     def _reported(self) -> int:
         """Return the number up to which all changes were reported."""
-        return next(iter(self._under_way), self.asked + 1) - 1
+        return next(iter(self._under_way), self.submitted + 1) - 1
 
-    def settled(self, then: Callable[[], None]) -> None:
+    def after_pending(self, then: Callable[[], None]) -> None:
         """Call `then` once every change asked for so far was reported; at once if all were."""
         if not self._under_way:
             then()
         else:
-            self._waiting.append((self.asked, then))
+            self._waiting.append((self.submitted, then))
 
     # --- clean marks -------------------------------------------------------------------------
 
-    def mark(self, keyspace: int, group: int) -> None:
+    def record_checkpoint(self, keyspace: int, group: int) -> None:
         """Take note that the group's clean mark is durable, or asked for."""
         self._marked.setdefault(keyspace, set()).add(group)
 
-    def marked(self, keyspace: int, group: int) -> bool:
+    def has_checkpoint(self, keyspace: int, group: int) -> bool:
         """Say whether the group carries a clean mark."""
         return group in self._marked.get(keyspace, ())
 
-    def clear(self, keyspace: int, groups: list[int]) -> None:
+    def invalidate_checkpoints(self, keyspace: int, groups: list[int]) -> None:
         """Remove the clean marks of these groups, in order before whatever is asked for next."""
         marked = self._marked.get(keyspace)
         gone = [group for group in dict.fromkeys(groups) if marked and group in marked]
@@ -109,7 +110,7 @@ class RowWrites:
         """Say whether a change of the group was asked for after that number."""
         return self._last_of(keyspace, group) > number
 
-    def reported(self, keyspace: int, group: int) -> bool:
+    def is_idle(self, keyspace: int, group: int) -> bool:
         """Say whether nothing is on its way to the group: all its changes were reported."""
         return self._last_of(keyspace, group) <= self._reported()
 

@@ -1,9 +1,9 @@
 """One keyspace of the layout in force, in the form that requests need.
 
 Nearly always all its groups have as many replicas and the same quorums. While a change of the ring
-is under way (`core/topology/transition.py`) those on the move have others; `parts` then tells the
-keys of a request apart by their quorums, and hands each kind a placement whose `quorums` are
-theirs.
+is under way (`core/topology/transition.py`) those on the move have others; `split_by_quorums` then
+tells the keys of a request apart by their quorums, and hands each kind a placement whose `quorums`
+are theirs.
 
 What a node can still say of the groups that it has left.
 
@@ -36,20 +36,20 @@ class Placement:
         "_everywhere",
         "_odd",
         "_others",
-        "accepts",
         "epoch",
         "hash_tags",
-        "held",
+        "is_leaderless_replica",
+        "is_replica",
         "keyspace",
         "keyspace_id",
-        "mine",
-        "moves",
         "name",
+        "oldest_accepted_epoch",
         "quorums",
         "raft",
         "raft_groups",
         "replicas",
         "shift",
+        "transitions",
     )
 
     def __init__(self, keyspace: Keyspace, node_id: NodeId) -> None:
@@ -57,7 +57,7 @@ class Placement:
         self.keyspace = keyspace
         self.keyspace_id = int(keyspace.keyspace_id)
         self.epoch = keyspace.epoch
-        self.accepts = keyspace.oldest_accepted_epoch
+        self.oldest_accepted_epoch = keyspace.oldest_accepted_epoch
         self.name = keyspace.settings.name
         self.hash_tags = keyspace.settings.hash_tags
         self.shift = group_shift(keyspace.settings.groups)
@@ -65,14 +65,14 @@ class Placement:
         distinct: dict[tuple[NodeId, ...], tuple[NodeId, ...]] = {}
         self.replicas = [distinct.setdefault(r, r) for r in map(_in_order, keyspace.placement)]
         self._everywhere = next(iter(distinct)) if len(distinct) == 1 else None
-        self.mine = mine = [node_id in replicas for replicas in self.replicas]
+        self.is_replica = mine = [node_id in replicas for replicas in self.replicas]
         self.raft = keyspace.settings.mode is Mode.RAFT
         # Groups whose replicas merge, compare and collect; those of a Raft keyspace have a log.
-        self.held = [False] * len(mine) if self.raft else mine
+        self.is_leaderless_replica = [False] * len(mine) if self.raft else mine
         self.raft_groups = [i for i, here in enumerate(mine) if here] if self.raft else []
         # of the keys asked about
         self.quorums = Quorums(keyspace.n, keyspace.read_quorum, keyspace.write_quorum)
-        self.moves: dict[int, ReplicaTransition] = {
+        self.transitions: dict[int, ReplicaTransition] = {
             move.group: move for move in keyspace.transitions
         }
         self._odd = self._differing()  # groups with other quorums
@@ -80,10 +80,12 @@ class Placement:
 
     def _differing(self) -> dict[int, Quorums]:
         keyspace, usual = self.keyspace, self.quorums
-        if not self.moves and all(len(replicas) == usual.n for replicas in set(self.replicas)):
+        if not self.transitions and all(
+            len(replicas) == usual.n for replicas in set(self.replicas)
+        ):
             return {}
         found = {
-            group: group_quorums(keyspace, group, self.moves.get(group))
+            group: group_quorums(keyspace, group, self.transitions.get(group))
             for group in range(len(self.replicas))
         }
         return {group: own for group, own in found.items() if own != usual}
@@ -97,7 +99,7 @@ class Placement:
         """Return the quorums of a group."""
         return self._odd.get(group, self.quorums)
 
-    def parts(self, keys: list[bytes]) -> list[tuple["Placement", list[int]]]:
+    def split_by_quorums(self, keys: list[bytes]) -> list[tuple["Placement", list[int]]]:
         """Return the indices of the keys by their quorums, with the placement for each."""
         by_quorums: dict[Quorums, list[int]] = {}
         for i, group in enumerate(self.groups_of(keys)):
@@ -115,36 +117,36 @@ class Placement:
             other.quorums = own
         return other
 
-    def holds(self, group: int) -> bool:
+    def replicates(self, group: int) -> bool:
         """Say whether there is such a group and this node is a replica of it."""
-        return 0 <= group < len(self.held) and self.held[group]
+        return 0 <= group < len(self.is_leaderless_replica) and self.is_leaderless_replica[group]
 
-    def lacks(self, group: int) -> bool:
+    def is_replicated_elsewhere(self, group: int) -> bool:
         """Say whether replicas of this group merge and compare, and this node is none of them."""
-        return not (self.raft or self.held[group])
+        return not (self.raft or self.is_leaderless_replica[group])
 
-    def comes(self, group: int, node: NodeId) -> bool:
+    def is_joining(self, group: int, node: NodeId) -> bool:
         """Say whether a replica is on its way to a group: it may lack what the others hold."""
-        move = self.moves.get(group)
+        move = self.transitions.get(group)
         return (
             move is not None and bool(move.previous_replicas) and node not in move.previous_replicas
         )
 
-    def merges(self, group: int) -> bool:
+    def is_merging(self, group: int) -> bool:
         """Say whether what is left of a group is being merged: no replica has all of it."""
-        move = self.moves.get(group)
+        move = self.transitions.get(group)
         return move is not None and not move.previous_replicas
 
-    def shrunk(self, group: int) -> bool:
+    def has_shrunk_to_two(self, group: int) -> bool:
         """Say whether a group has just gone down to two replicas, or comes to rest with them."""
-        return group in self.moves and len(self.replicas[group]) == 2
+        return group in self.transitions and len(self.replicas[group]) == 2
 
     def groups_of(self, keys: list[bytes]) -> list[int]:
         """Return the shard group of each key."""
         shift = self.shift
         return [token >> shift for token in tokens_of(keys, hash_tags=self.hash_tags)]
 
-    def split(self, keys: list[bytes]) -> dict[tuple[NodeId, ...], list[int]]:
+    def split_by_replicas(self, keys: list[bytes]) -> dict[tuple[NodeId, ...], list[int]]:
         """Return for each distinct set of replicas the indices of its keys, ascending."""
         if self._everywhere is not None:  # as many nodes as replicas: no need to look
             return {self._everywhere: list(range(len(keys)))} if keys else {}
@@ -166,36 +168,36 @@ def _in_order(replicas: tuple[NodeId, ...]) -> tuple[NodeId, ...]:
 _Where = tuple[int, int]  # keyspace id, group
 
 
-class LeftGroups:
+class FormerGroups:
     """The groups of one node that are to be emptied, or were in this life."""
 
-    __slots__ = ("_emptied", "_recovering", "leaving")
+    __slots__ = ("_emptied", "_recovering", "pending")
 
     def __init__(self, recovering: Container[_Where]) -> None:
         """Begin with none; `recovering` are the groups that forgot what they held."""
         self._recovering = recovering
-        self.leaving: dict[_Where, bytes] = {}  # not yet empty; with the values of LEFT
+        self.pending: dict[_Where, bytes] = {}  # not yet empty; with the values of LEFT
         self._emptied: dict[_Where, None] = {}  # those of which nothing was lost
 
-    def fact(self, where: _Where) -> bytes:
+    def initial_marker(self, where: _Where) -> bytes:
         """Return what is to be known of a group that this node leaves now: the value of LEFT."""
         return metadata.WAS_RECOVERING if where in self._recovering else b""
 
-    def emptied(self, where: _Where) -> None:
+    def mark_emptied(self, where: _Where) -> None:
         """Take note that nothing is left of a group."""
-        if self.leaving.pop(where, None) == b"":
+        if self.pending.pop(where, None) == b"":
             self._emptied[where] = None
 
-    def follow(self, placements: Mapping[int, Placement]) -> None:
+    def prune(self, placements: Mapping[int, Placement]) -> None:
         """Forget the groups about which nobody asks any more."""
         for where in list(self._emptied):
             placement = placements.get(where[0])
-            if placement is None or not placement.shrunk(where[1]):
+            if placement is None or not placement.has_shrunk_to_two(where[1]):
                 del self._emptied[where]
 
-    def known(self, placement: Placement, group: int) -> bool:
+    def can_serve(self, placement: Placement, group: int) -> bool:
         """Say whether what lies here of a group, or does not, says what this node held of it."""
         where = placement.keyspace_id, group
-        return self.leaving.get(where) == b"" or (
-            where in self._emptied and placement.shrunk(group)
+        return self.pending.get(where) == b"" or (
+            where in self._emptied and placement.has_shrunk_to_two(group)
         )

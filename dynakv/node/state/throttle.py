@@ -14,27 +14,27 @@ from typing import Final
 
 from dynakv import limits
 
-Piece = tuple[int, int]  # when it began, and how many requests had come by then
+WorkUnit = tuple[int, int]  # when it began, and how many requests had come by then
 
 _PERCENT: Final = 100
 _S_MS: Final = 1_000
 
 
-class Courtesy:
+class BackgroundThrottle:
     """What one node knows of its requests. Times in monotonic milliseconds."""
 
     __slots__ = ("_share_percent", "requests")
 
-    def __init__(self, share_percent: int) -> None:
+    def __init__(self, duty_cycle_percent: int) -> None:
         """Let one piece after the other have this share of the time: 1 to 100."""
-        self._share_percent = share_percent
+        self._share_percent = duty_cycle_percent
         self.requests = 0  # messages of clients, and of other nodes on behalf of theirs
 
-    def begin(self, now_ms: int) -> Piece:
+    def begin(self, now_ms: int) -> WorkUnit:
         """Begin a piece of work."""
         return now_ms, self.requests
 
-    def rest_ms(self, piece: Piece, now_ms: int) -> int:
+    def pause_ms(self, piece: WorkUnit, now_ms: int) -> int:
         """Return how long to rest after a piece that ends now."""
         since_ms, requests = piece
         took_ms = now_ms - since_ms
@@ -44,7 +44,7 @@ class Courtesy:
         return min(rest_ms, limits.REPAIR_REST_MS_MAX)
 
 
-class Turns:
+class SerialQueue:
     """Counts on disk: each keeps one of the readers busy."""
 
     __slots__ = ("_busy", "_waiting")
@@ -54,8 +54,8 @@ class Turns:
         self._busy = False
         self._waiting: deque[Callable[[], object]] = deque()
 
-    def take(self, work: Callable[[], object]) -> bool:
-        """Begin `work` now or when its turn comes; False where too much waits. It ends in `end`."""
+    def submit(self, work: Callable[[], object]) -> bool:
+        """Begin `work` now or when its turn comes; False where too much waits. It ends in `finish`."""
         if self._busy:
             if len(self._waiting) >= limits.COUNTS_WAITING_MAX:
                 return False
@@ -65,7 +65,7 @@ class Turns:
         work()
         return True
 
-    def end(self) -> None:
+    def finish(self) -> None:
         """Let the next one begin."""
         self._busy = bool(self._waiting)
         if self._waiting:

@@ -22,10 +22,11 @@ from dynakv.core.store.operations import (
     operation_bytes,
     operation_rows,
 )
-from dynakv.node.messages import Failed, Reason
+from dynakv.node.messages import FailureReason, PeerFailure
 
 _ROW_BYTES: Final = 500  # of a record in memory, beside its key and value
-LATE: Final = Failed(Reason.OVERLOADED)  # of what was not begun in time: nothing was done
+# of what was not begun in time: nothing was done
+DEADLINE_MISSED: Final = PeerFailure(FailureReason.OVERLOADED)
 
 
 class WriteQueue:
@@ -57,7 +58,7 @@ class WriteQueue:
     def take(self, now_ms: int) -> list[WriteOperation]:
         """Return the next transaction, which is empty where all that waited is too late.
 
-        `answers` must follow before the next one is taken.
+        `complete` must follow before the next one is taken.
         """
         waiting, taken = self._waiting, self._taken
         operations: list[WriteOperation] = []
@@ -83,9 +84,9 @@ class WriteQueue:
         self.taken_bytes = size + _ROW_BYTES * rows
         return operations
 
-    def answers(
+    def complete(
         self, replies: Iterable[WriteOperationResult], took_ms: int
-    ) -> list[tuple[int, WriteOperationResult | Failed]]:
+    ) -> list[tuple[int, WriteOperationResult | PeerFailure]]:
         """Return every call that was taken with its reply; `replies` are those of the disk.
 
         What has less time left than these took will be left out; after one hang not everything.
@@ -94,4 +95,4 @@ class WriteQueue:
         self.bytes -= self.taken_bytes
         taken, self._taken = self._taken, []
         each = iter(replies)
-        return [(call, LATE if late else next(each)) for call, late in taken]
+        return [(call, DEADLINE_MISSED if late else next(each)) for call, late in taken]

@@ -34,17 +34,24 @@ from dynakv.core.topology.changes import (
 from dynakv.core.topology.keyspace_changes import check_layout_size, name_of
 from dynakv.core.topology.layout import KeyspaceId, Layout, NodeId, encode
 from dynakv.errors import ErrorKind, Failure
-from dynakv.node.messages import NOTHING_DONE, Answer, Failed, PeerReply, Reason, Refused
-from dynakv.node.messages.topology import (
-    AdoptLayout,
-    Changed,
-    ChangeLayout,
-    FetchLayout,
-    LayoutAdopted,
-    LayoutChanged,
-    LayoutFetched,
+from dynakv.node.messages import (
+    NOT_EXECUTED_REASONS,
+    ErrorResponse,
+    FailureReason,
+    PeerFailure,
+    PeerResponse,
+    SendResponse,
 )
-from dynakv.node.request.validation import alone_after_restore, wrong_timeout
+from dynakv.node.messages.topology import (
+    ChangeResponse,
+    FetchLayoutRequest,
+    FetchLayoutResponse,
+    ProposeLayoutRequest,
+    ProposeLayoutResponse,
+    PushLayoutRequest,
+    PushLayoutResponse,
+)
+from dynakv.node.request.validation import check_restored_alone, check_timeout
 from dynakv.node.state.context import Context
 from dynakv.node.topology.meta_group import Deciding
 from dynakv.node.topology.sync import Layouts
@@ -63,7 +70,7 @@ class _Pending:
         self,
         change: LayoutChange,
         deadline_ms: int,
-        answer: Callable[[LayoutChanged], None],
+        answer: Callable[[ProposeLayoutResponse], None],
     ) -> None:
         self.change = change
         self.deadline_ms = deadline_ms
@@ -116,17 +123,17 @@ class Changes:
 
     def asked(
         self,
-        message: ChangeLayout | AdoptLayout | FetchLayout,
-        reply: Callable[[PeerReply], None],
+        message: ProposeLayoutRequest | PushLayoutRequest | FetchLayoutRequest,
+        reply: Callable[[PeerResponse], None],
     ) -> None:
         """Serve a peer."""
         match message:
-            case ChangeLayout():
+            case ProposeLayoutRequest():
                 self._forwarded(message.change, reply)
-            case AdoptLayout():
+            case PushLayoutRequest():
                 self._layouts.take(message.layout, reply)
-            case FetchLayout():
-                reply(LayoutFetched(encode(self._ctx.layout)))
+            case FetchLayoutRequest():
+                reply(FetchLayoutResponse(encode(self._ctx.layout)))
 
     # --- changing ----------------------------------------------------------------------------
 
@@ -134,20 +141,22 @@ class Changes:
         """Serve a client's change: here, or by the member that makes changes."""
         ctx = self._ctx
 
-        def answer(reply: LayoutChanged) -> None:
+        def answer(reply: ProposeLayoutResponse) -> None:
             if reply.failure is None:
-                ctx.effects.append(Answer(call, Changed([0], reply.epoch, reply.keyspace_id)))
+                ctx.effects.append(
+                    SendResponse(call, ChangeResponse([0], reply.epoch, reply.keyspace_id))
+                )
             else:
-                ctx.counters.failed_entries += 1
-                ctx.effects.append(Answer(call, Refused([0], reply.failure)))
+                ctx.metrics.failed_entries += 1
+                ctx.effects.append(SendResponse(call, ErrorResponse([0], reply.failure)))
 
-        reason = wrong_timeout(change.timeout_ms)
+        reason = check_timeout(change.timeout_ms)
         if reason is not None:
             answer(_refused(ErrorKind.INVALID, reason))
             return
-        alone = alone_after_restore(ctx)
+        alone = check_restored_alone(ctx)
         if alone is not None:
-            answer(LayoutChanged(0, 0, alone))
+            answer(ProposeLayoutResponse(0, 0, alone))
             return
         deadline_ms = ctx.deadline(change.timeout_ms)
 
@@ -164,31 +173,33 @@ class Changes:
             self._submit(pending)
             return
         left_ms = max(pending.deadline_ms - ctx.now.mono_ms - _ON_THE_WAY_MS, 1)
-        message = ChangeLayout(replace(change, timeout_ms=min(left_ms, limits.DEADLINE_MS_MAX)))
+        message = ProposeLayoutRequest(
+            replace(change, timeout_ms=min(left_ms, limits.DEADLINE_MS_MAX))
+        )
         then = partial(self._handed_on, maker, change, pending.answer)
-        ctx.ask(maker, message, pending.deadline_ms, then)
+        ctx.send_request(maker, message, pending.deadline_ms, then)
 
     def _handed_on(
         self,
         maker: NodeId,
         change: LayoutChange,
-        answer: Callable[[LayoutChanged], None],
+        answer: Callable[[ProposeLayoutResponse], None],
         reply: object,
     ) -> None:
-        if isinstance(reply, LayoutChanged):
+        if isinstance(reply, ProposeLayoutResponse):
             answer(reply)
             return
-        assert isinstance(reply, Failed)
-        if reply.reason in NOTHING_DONE:
+        assert isinstance(reply, PeerFailure)
+        if reply.reason in NOT_EXECUTED_REASONS:
             why = f"nothing was done: member {maker}, which makes the layouts, is down"
-            if reply.reason is not Reason.UNREACHABLE:
+            if reply.reason is not FailureReason.UNREACHABLE:
                 why = f"nothing was done: member {maker} refused: {reply.reason.name.lower()}"
             answer(_refused(ErrorKind.UNAVAILABLE, why))
         else:
             why = f"member {maker}, which makes the layouts, did not answer in time"
             answer(_refused(ErrorKind.UNKNOWN, _maybe(change, why)))
 
-    def _forwarded(self, change: LayoutChange, reply: Callable[[PeerReply], None]) -> None:
+    def _forwarded(self, change: LayoutChange, reply: Callable[[PeerResponse], None]) -> None:
         """Serve a change that another member was asked for."""
         ctx = self._ctx
         if not self._deciding.leads:
@@ -208,13 +219,13 @@ class Changes:
             )
             return
         self._waiting.append(pending)
-        self._ctx.at(pending.deadline_ms, self._expire)
+        self._ctx.call_at(pending.deadline_ms, self._expire)
         self._next()
 
     def _go_on(self) -> None:
         """Take up a change that came while a step of the ring was on its way to the disk."""
         if self._waiting:
-            self._ctx.at(self._ctx.now.mono_ms, self._next)
+            self._ctx.call_at(self._ctx.now.mono_ms, self._next)
 
     def _next(self) -> None:
         while self._waiting and self._current is None and self._deciding.here:
@@ -223,7 +234,7 @@ class Changes:
             pending = self._waiting.popleft()
             failure = self._begin(pending)
             if failure is not None:
-                pending.answer(LayoutChanged(self._layouts.epoch, 0, failure))
+                pending.answer(ProposeLayoutResponse(self._layouts.epoch, 0, failure))
 
     def _begin(self, pending: _Pending) -> Failure | None:
         """Make the layout that a change asks for; return why not, if so."""
@@ -257,7 +268,7 @@ class Changes:
     def _not_decided(self, pending: _Pending, failure: Failure) -> None:
         if self._current is pending:
             self._current = None
-            pending.answer(LayoutChanged(self._layouts.epoch, 0, failure))
+            pending.answer(ProposeLayoutResponse(self._layouts.epoch, 0, failure))
             self._next()
 
     def _not_ready(self, change: LayoutChange) -> Failure | None:
@@ -296,7 +307,7 @@ class Changes:
         return None
 
     def _down(self) -> list[NodeId]:
-        return [peer for peer in self._ctx.peers if not self._ctx.members.is_up(peer)]
+        return [peer for peer in self._ctx.peers if not self._ctx.reachability.is_up(peer)]
 
     def _new_id(self) -> KeyspaceId:
         """Return an id that no keyspace has or had: 64 random bits do not come twice."""
@@ -311,10 +322,10 @@ class Changes:
         `gone` are those that it has removed: they hear it, too, and stop.
         """
         ctx = self._ctx
-        message = AdoptLayout(encode(layout))
+        message = PushLayoutRequest(encode(layout))
         until_ms = max(deadline_ms, ctx.now.mono_ms + ctx.config.attempt_ms)
         for peer in (*ctx.peers, *gone):
-            ctx.ask(peer, message, until_ms, partial(self._adopted, peer))
+            ctx.send_request(peer, message, until_ms, partial(self._adopted, peer))
         self._answer_if_all_have_it()
         if layout.meta is not None and self._current is not None:
             self._look_later()
@@ -328,10 +339,10 @@ class Changes:
             if self._current is not None:
                 self._look_later()
 
-        ctx.at(ctx.now.mono_ms + ctx.config.heartbeat_ms, look)
+        ctx.call_at(ctx.now.mono_ms + ctx.config.heartbeat_interval_ms, look)
 
     def _adopted(self, peer: NodeId, reply: object) -> None:
-        if isinstance(reply, LayoutAdopted):
+        if isinstance(reply, PushLayoutResponse):
             epochs = self._ctx.peer_epochs
             incarnation, epoch = epochs.get(peer, (0, 0))
             epochs[peer] = (incarnation, max(epoch, reply.epoch))
@@ -343,7 +354,7 @@ class Changes:
             return
         if not self._missing(current):
             self._current = None
-            current.answer(LayoutChanged(current.epoch, current.keyspace_id))
+            current.answer(ProposeLayoutResponse(current.epoch, current.keyspace_id))
             self._next()
 
     def _missing(self, current: _Pending) -> list[NodeId]:
@@ -357,7 +368,7 @@ class Changes:
         enough = before.has_majority_without(missing)
         if not enough or may_still_be_served(before, current.change, missing):
             return missing
-        return [peer for peer in missing if ctx.members.is_up(peer)]
+        return [peer for peer in missing if ctx.reachability.is_up(peer)]
 
     def _expire(self) -> None:
         """Answer what waited until its deadline; a change that was begun goes on without us."""
@@ -383,8 +394,8 @@ def _maybe(change: LayoutChange, why: str) -> str:
     )
 
 
-def _refused(kind: ErrorKind, why: str) -> LayoutChanged:
-    return LayoutChanged(0, 0, Failure(kind, why))
+def _refused(kind: ErrorKind, why: str) -> ProposeLayoutResponse:
+    return ProposeLayoutResponse(0, 0, Failure(kind, why))
 
 
 def _unavailable(why: str) -> Failure:

@@ -14,7 +14,7 @@ from dynakv.core.store import metadata, operations
 from dynakv.node.hints.store import hidden_keyspace
 from dynakv.node.messages import STORE
 from dynakv.node.state.context import Context
-from dynakv.node.state.tasks import Kind, Task
+from dynakv.node.state.tasks import Task, TaskKind
 
 # of facts about groups
 _KINDS = (metadata.MERKLE_CHECKPOINT, metadata.GC_STATE, metadata.RECOVERING, metadata.FORMER_GROUP)
@@ -29,14 +29,14 @@ class Sweeper:
         self._running = False
         self._again = False
         self._task: Task | None = None  # for operators; None: nothing was found yet
-        ctx.at(ctx.now.mono_ms, self._begin)
+        ctx.call_at(ctx.now.mono_ms, self._begin)
         for kind in _KINDS:
-            known = metadata.group_entries(ctx.remembered.metadata, kind)
+            known = metadata.group_entries(ctx.persisted.metadata, kind)
             self._forget([(kind, k, group) for k, group, _ in known if k not in ctx.by_id])
 
     def clear(self, keyspace: int, groups: int) -> None:
         """Remove a dropped keyspace: the facts about its groups now, its rows step by step."""
-        self._ctx.cuts.forget_keyspace(keyspace)
+        self._ctx.gc_watermarks.remove_keyspace(keyspace)
         self._forget([(kind, keyspace, group) for group in range(groups) for kind in _KINDS])
         self._begin()
 
@@ -44,7 +44,7 @@ class Sweeper:
         most = limits.TRANSACTION_ROWS_MAX
         for start in range(0, len(gone), most):
             names = [metadata.group_key(*which) for which in gone[start : start + most]]
-            self._ctx.ask(STORE, operations.PutMetadata(dict.fromkeys(names)), 0, _ignored)
+            self._ctx.send_request(STORE, operations.PutMetadata(dict.fromkeys(names)), 0, _ignored)
 
     def _begin(self) -> None:
         """Look for rows of keyspaces that the layout in force does not have."""
@@ -55,11 +55,11 @@ class Sweeper:
         self._again = False
         # Writes that were taken before the drop may still wait for the disk. It does what it is
         # told in order: when this empty removal is done, so are they, and the search sees them.
-        self._ctx.ask(STORE, operations.RemoveRows(0, [], []), 0, lambda _: self._find())
+        self._ctx.send_request(STORE, operations.RemoveRows(0, [], []), 0, lambda _: self._find())
 
     def _find(self) -> None:
         request = operations.FindOrphanedRows(self._kept(), limits.SWEEP_ROWS_MAX)
-        self._ctx.ask(STORE, request, 0, self._found)
+        self._ctx.send_request(STORE, request, 0, self._found)
 
     def _kept(self) -> list[int]:
         ctx = self._ctx
@@ -77,12 +77,14 @@ class Sweeper:
         task = self._task
         if reply.keys:
             about, now_ms = "rows of dropped keyspaces", ctx.now.mono_ms
-            self._task = task = task or ctx.tasks.begin(Kind.SWEEP, about, 0, now_ms)
+            self._task = task = task or ctx.tasks.begin(TaskKind.CLEANUP, about, 0, now_ms)
             task.done += len(reply.keys)
             task.total = task.done
             step = operations.RemoveRows(reply.keyspace, reply.groups, reply.keys)
             pause_ms = limits.SWEEP_PAUSE_MS
-            ctx.ask(STORE, step, 0, lambda _: ctx.at(ctx.now.mono_ms + pause_ms, self._find))
+            ctx.send_request(
+                STORE, step, 0, lambda _: ctx.call_at(ctx.now.mono_ms + pause_ms, self._find)
+            )
             return
         self._running = False
         if task is not None:

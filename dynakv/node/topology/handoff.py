@@ -31,12 +31,18 @@ from dynakv.core.store.operations import (
     scan_for_purge,
 )
 from dynakv.core.topology.layout import NodeId
-from dynakv.node.messages import STORE, Failed, Outcome, Save, Saved
-from dynakv.node.messages.repair import LeavesScanned, ScanLeaves
+from dynakv.node.messages import (
+    STORE,
+    KeyStatus,
+    PeerFailure,
+    ReplicaWriteRequest,
+    ReplicaWriteResponse,
+)
+from dynakv.node.messages.repair import KeyDigestsRequest, KeyDigestsResponse
 from dynakv.node.replica.purge import drop
 from dynakv.node.state.context import Context
 from dynakv.node.state.placement import Placement
-from dynakv.node.state.tasks import Kind, Task
+from dynakv.node.state.tasks import Task, TaskKind
 
 _Where = tuple[int, int]  # keyspace id, group
 _ALL_LEAVES = list(range(LEAVES))
@@ -49,13 +55,13 @@ class Handover:
         """Go on with what a former life had not given away."""
         self._ctx = ctx
         for keyspace, group, fact in metadata.group_entries(
-            ctx.remembered.metadata, metadata.FORMER_GROUP
+            ctx.persisted.metadata, metadata.FORMER_GROUP
         ):
             if self._is_no_replica(keyspace, group) and not ctx.by_id[keyspace].raft:
-                ctx.left.leaving[keyspace, group] = (
+                ctx.former_groups.pending[keyspace, group] = (
                     fact  # of the others see `node/multiraft/membership.py`
                 )
-        self._held = dict.fromkeys(ctx.held_groups())
+        self._held = dict.fromkeys(ctx.leaderless_groups())
         self._busy = False
         # The last key looked at of a group; absent: its look begins, and has found nothing yet.
         self._after: dict[_Where, bytes] = {}
@@ -67,13 +73,13 @@ class Handover:
     def _follow(self) -> None:
         """Take note of the groups that the layout in force has taken from this node."""
         ctx = self._ctx
-        held, leaving = dict.fromkeys(ctx.held_groups()), ctx.left.leaving
+        held, leaving = dict.fromkeys(ctx.leaderless_groups()), ctx.former_groups.pending
         for where in [where for where in leaving if not self._is_no_replica(*where)]:
             del leaving[where]
         for where in self._held:
             if where not in held and where[0] in ctx.by_id:
-                leaving[where] = ctx.left.fact(where)
-        ctx.left.follow(ctx.by_id)
+                leaving[where] = ctx.former_groups.initial_marker(where)
+        ctx.former_groups.prune(ctx.by_id)
         self._held = held
         if not self._busy:
             self._next()
@@ -84,11 +90,11 @@ class Handover:
         A directory that was set back may say that a group was left to which the node has come back.
         """
         placement = self._ctx.by_id.get(keyspace)
-        return placement is not None and not placement.held[group]
+        return placement is not None and not placement.is_leaderless_replica[group]
 
     def _next(self) -> None:
         """Begin with the group that waits longest; who cannot be emptied now goes to the end."""
-        ctx, leaving = self._ctx, self._ctx.left.leaving
+        ctx, leaving = self._ctx, self._ctx.former_groups.pending
         where = next(iter(leaving), None)
         self._busy = where is not None
         if where is None:
@@ -98,31 +104,33 @@ class Handover:
             return
         if self._task is None:
             about = "groups that this node left"
-            self._task = ctx.tasks.begin(Kind.HANDOVER, about, 0, ctx.now.mono_ms)
+            self._task = ctx.tasks.begin(TaskKind.HANDOFF, about, 0, ctx.now.mono_ms)
         self._task.total = self._task.done + len(leaving)
         leaving[where] = leaving.pop(where)
-        self._piece = ctx.courtesy.begin(ctx.now.mono_ms)
+        self._piece = ctx.throttle.begin(ctx.now.mono_ms)
         # What was taken before the layout came in force may be on its way to the disk still.
         after = self._after.get(where)
-        self._ctx.writes.settled(partial(self._page, where, after))
+        self._ctx.pending_writes.after_pending(partial(self._page, where, after))
 
     def go_on(self, *, failed: bool = False) -> None:
         """Go on after a page, or a while after one that nobody took."""
         self._failures += failed
         config, now_ms = self._ctx.config, self._ctx.now.mono_ms
-        rest_ms = self._ctx.courtesy.rest_ms(self._piece, now_ms)
-        pause_ms = config.heartbeat_ms if failed else max(config.repair_pause_ms, rest_ms, 1)
-        self._ctx.at(now_ms + pause_ms, self._next)
+        rest_ms = self._ctx.throttle.pause_ms(self._piece, now_ms)
+        pause_ms = (
+            config.heartbeat_interval_ms if failed else max(config.repair_pause_ms, rest_ms, 1)
+        )
+        self._ctx.call_at(now_ms + pause_ms, self._next)
 
     def _page(self, where: _Where, after: bytes | None) -> None:
         """Look at what is left of a group behind a key."""
         rows_max = min(self._ctx.config.repair_page_rows, limits.PAGE_ROWS_MAX)
         scan = scan_for_purge(*where, after, rows_max)
-        self._ctx.ask(STORE, scan, 0, partial(self._listed, where))
+        self._ctx.send_request(STORE, scan, 0, partial(self._listed, where))
 
     def _listed(self, where: _Where, page: object) -> None:
         assert isinstance(page, ScanRecordsResult)
-        placement, leaving = self._ctx.by_id.get(where[0]), self._ctx.left.leaving
+        placement, leaving = self._ctx.by_id.get(where[0]), self._ctx.former_groups.pending
         if placement is None or where not in leaving:
             leaving.pop(where, None)
             self._after.pop(where, None)
@@ -140,32 +148,34 @@ class Handover:
         before, self._after[where] = self._after.get(where), page.keys[-1]
         replicas = placement.replicas[where[1]]
         up = [
-            r for r in replicas if self._ctx.members.is_up(r) and not placement.comes(where[1], r)
+            r
+            for r in replicas
+            if self._ctx.reachability.is_up(r) and not placement.is_joining(where[1], r)
         ]
-        both = placement.shrunk(where[1])
+        both = placement.has_shrunk_to_two(where[1])
         if len(up) < 1 + both:
             self.go_on(failed=True)
             return
-        first = (self._ctx.counters.groups_left + self._failures) % len(up)
+        first = (self._ctx.metrics.groups_handed_off + self._failures) % len(up)
         peers = up if both else [up[first]]
         _PageToGive(self, self._ctx, placement, where[1], peers, page).start(before)
 
     def _end(self, where: _Where) -> None:
         """Forget all about a group in which nothing is left; only then may it come back."""
         ctx = self._ctx
-        ctx.cuts.forget_group(*where)
+        ctx.gc_watermarks.remove_group(*where)
         names = [
             metadata.group_key(kind, *where) for kind in (metadata.FORMER_GROUP, metadata.GC_STATE)
         ]
 
         def forgotten(_: object) -> None:
-            ctx.left.emptied(where)
-            ctx.counters.groups_left += 1
+            ctx.former_groups.mark_emptied(where)
+            ctx.metrics.groups_handed_off += 1
             if self._task is not None:
                 self._task.done += 1
             self._next()
 
-        ctx.ask(STORE, PutMetadata(dict.fromkeys(names)), 0, forgotten)
+        ctx.send_request(STORE, PutMetadata(dict.fromkeys(names)), 0, forgotten)
 
 
 class _PageToGive:
@@ -203,20 +213,20 @@ class _PageToGive:
         keyspace, epoch = self._placement.keyspace_id, self._placement.epoch
         # It holds about the same rows: what it lists behind the last one would be listed again.
         rows_max = min(self._ctx.config.repair_page_rows, self._keys_listed * 5 // 4 + 1)
-        ask = ScanLeaves(keyspace, epoch, self._group, _ALL_LEAVES, after, rows_max)
+        ask = KeyDigestsRequest(keyspace, epoch, self._group, _ALL_LEAVES, after, rows_max)
         self._send(ask, self._scanned)
 
     def _send(self, message: object, then: Callable[[object], None]) -> None:
         ctx = self._ctx
-        deadline_ms = ctx.deadline(ctx.config.repair_attempt_ms)
-        ctx.ask(self._peer, message, deadline_ms, then, paced=False)
+        deadline_ms = ctx.deadline(ctx.config.repair_timeout_ms)
+        ctx.send_request(self._peer, message, deadline_ms, then, timed=False)
 
     def _scanned(self, reply: object) -> None:
-        if isinstance(reply, Failed):
+        if isinstance(reply, PeerFailure):
             self._handover.go_on(failed=True)
             return
-        assert isinstance(reply, LeavesScanned)
-        self._floor = reply.floor
+        assert isinstance(reply, KeyDigestsResponse)
+        self._floor = reply.watermark
         self._theirs.update((record.key, record) for record in reply.records)
         if reply.next is not None and reply.next < self._last:
             self._ask(reply.next)
@@ -229,7 +239,7 @@ class _PageToGive:
         if lacking:
             keyspace, groups = self._placement.keyspace_id, [self._group] * len(lacking)
             read = ReadRecords(keyspace, groups, lacking)
-            self._ctx.ask(STORE, read, 0, partial(self._read, lacking))
+            self._ctx.send_request(STORE, read, 0, partial(self._read, lacking))
         else:
             self._go_on()
 
@@ -242,20 +252,24 @@ class _PageToGive:
             self._go_on()
             return
         keyspace, epoch = self._placement.keyspace_id, self._placement.epoch
-        forgetful = self._ctx.left.leaving.get((keyspace, self._group)) == metadata.WAS_RECOVERING
-        floor = 0 if forgetful else self._ctx.cuts.floor(keyspace, self._group)
-        save = Save(keyspace, epoch, records, floors=[floor] * len(records), former=True)
+        forgetful = (
+            self._ctx.former_groups.pending.get((keyspace, self._group)) == metadata.WAS_RECOVERING
+        )
+        floor = 0 if forgetful else self._ctx.gc_watermarks.watermark(keyspace, self._group)
+        save = ReplicaWriteRequest(
+            keyspace, epoch, records, watermarks=[floor] * len(records), from_former_replica=True
+        )
         self._send(save, partial(self._saved, records))
 
     def _saved(self, records: list[Record], reply: object) -> None:
         """Keep what the replica could not take now; what its fence refuses is void."""
-        if isinstance(reply, Failed):
+        if isinstance(reply, PeerFailure):
             self._handover.go_on(failed=True)
             return
-        assert isinstance(reply, Saved)
-        outcomes = reply.outcomes or [Outcome.OK] * len(records)
+        assert isinstance(reply, ReplicaWriteResponse)
+        outcomes = reply.statuses or [KeyStatus.OK] * len(records)
         for record, outcome in zip(records, outcomes, strict=True):
-            if outcome not in (Outcome.OK, Outcome.FENCED):
+            if outcome not in (KeyStatus.OK, KeyStatus.GC_FENCED):
                 self._kept[record.key] = None
         self._go_on()
 
@@ -264,7 +278,7 @@ class _PageToGive:
         if self._peers:
             self.start(self._after)
             return
-        if (self._placement.keyspace_id, self._group) not in self._ctx.left.leaving:
+        if (self._placement.keyspace_id, self._group) not in self._ctx.former_groups.pending:
             self._handover.go_on()  # it has come back meanwhile
             return
         own = [record for key, record in self._own.items() if key not in self._kept]
@@ -279,26 +293,32 @@ class _PageToGive:
         stayed += self._unreadable
         if stayed:
             read = ReadRecords(self._placement.keyspace_id, [self._group] * len(stayed), stayed)
-            self._ctx.ask(STORE, read, 0, partial(self._stayed, stayed))
+            self._ctx.send_request(STORE, read, 0, partial(self._stayed, stayed))
         else:
             self._handover.go_on()
 
     def _stayed(self, keys: list[bytes], reply: object) -> None:
         """Remove what is damaged; all else that is there comes with a later page."""
         assert isinstance(reply, ReadRecordsResult)
-        ctx, keyspace, leaving = self._ctx, self._placement.keyspace_id, self._ctx.left.leaving
+        ctx, keyspace, leaving = (
+            self._ctx,
+            self._placement.keyspace_id,
+            self._ctx.former_groups.pending,
+        )
         where = keyspace, self._group
         damaged = [key for key, row in zip(keys, reply.rows, strict=False) if row is CORRUPT]
         if damaged and where in leaving:
             # Nobody can say what it was; the others hold what was acknowledged.
             for key in damaged:
-                ctx.damaged_rows.healed(keyspace, key)
+                ctx.corrupt_rows.remove(keyspace, key)
                 ctx.cache.invalidate(keyspace, key)
             ctx.trees.invalidate(*where)
             if leaving[where] == b"":
                 leaving[where] = metadata.LOST_CORRUPT_ROW
                 name = metadata.group_key(metadata.FORMER_GROUP, *where)
-                ctx.ask(STORE, PutMetadata({name: metadata.LOST_CORRUPT_ROW}), 0, lambda _: None)
+                ctx.send_request(
+                    STORE, PutMetadata({name: metadata.LOST_CORRUPT_ROW}), 0, lambda _: None
+                )
             groups = [self._group] * len(damaged)
-            ctx.ask(STORE, RemoveRows(keyspace, groups, damaged), 0, lambda _: None)
+            ctx.send_request(STORE, RemoveRows(keyspace, groups, damaged), 0, lambda _: None)
         self._handover.go_on()

@@ -38,8 +38,8 @@ from dynakv.core.topology import meta_group
 from dynakv.core.topology.changes import maker
 from dynakv.core.topology.layout import Keyspace, KeyspaceId, Layout, NodeId, decode, majority
 from dynakv.errors import ErrorKind, Failure
-from dynakv.node.messages.raft import ForwardRead, ReadForwarded, Verdict
-from dynakv.node.messages.topology import MovesTold, TellMoves
+from dynakv.node.messages.raft import ForwardReadRequest, ForwardReadResponse, RaftResult
+from dynakv.node.messages.topology import RebalanceStatusRequest, RebalanceStatusResponse
 from dynakv.node.multiraft.group import Group, Where
 from dynakv.node.multiraft.router import Ended, Errand, RequestIds
 from dynakv.node.multiraft.service import Raft
@@ -58,7 +58,7 @@ class Deciding:
         self._ctx = ctx
         self._raft = raft
         self._layouts = layouts
-        self._ids = RequestIds(ctx.life)
+        self._ids = RequestIds(ctx.run_id)
         self._known: _Term = (0, 0)  # in which all that was decided before is in force here
         self._decided = 0  # epoch of the last layout that was decided, as far as this node knows
         self._reading = False
@@ -116,12 +116,12 @@ class Deciding:
         assert group is not None
         client, sequence, settled_below = self._ids.take()
         operations = meta_group.commit_operations(layout, self._decided)
-        issued_ms = self._raft.router.ahead_ms(group.where) or ctx.believed_ms()
+        issued_ms = self._raft.router.ahead_ms(group.where) or ctx.wall_now_ms()
         command = RaftCommand(
             0, ctx.writer, operations, client, sequence, settled_below, issued_ms, False
         )
 
-        def ended(outcome: tuple[OperationResult, ...] | Verdict) -> None:
+        def ended(outcome: tuple[OperationResult, ...] | RaftResult) -> None:
             self._ids.settle(client, sequence)
             if isinstance(outcome, tuple) and all(isinstance(one, Applied) for one in outcome):
                 self._decided = layout.epoch
@@ -156,10 +156,10 @@ class Deciding:
 
     def _look_later(self) -> None:
         ctx = self._ctx
-        ctx.at(ctx.now.mono_ms + ctx.config.heartbeat_ms, self._look)
+        ctx.call_at(ctx.now.mono_ms + ctx.config.heartbeat_interval_ms, self._look)
 
-    def _found(self, term: _Term, verdict: Verdict, records: list[Record | None]) -> None:
-        if verdict is not Verdict.DONE:
+    def _found(self, term: _Term, verdict: RaftResult, records: list[Record | None]) -> None:
+        if verdict is not RaftResult.OK:
             self._reading = False
             self._look_later()
             return
@@ -185,8 +185,8 @@ def _term_of(group: Group) -> _Term:
     return group.where[0], group.raft.member.term
 
 
-def _failure(outcome: tuple[OperationResult, ...] | Verdict) -> Failure:
-    if outcome is Verdict.LOST or outcome is Verdict.DAMAGED:
+def _failure(outcome: tuple[OperationResult, ...] | RaftResult) -> Failure:
+    if outcome is RaftResult.UNKNOWN or outcome is RaftResult.CORRUPT:
         why = (
             "this node ceased to lead those who decide layouts; the layout shows what became of it"
         )
@@ -215,25 +215,25 @@ class _Search(Errand):
         self._failed = failed
 
     def run_here(self, group: Group, ended: Ended) -> None:
-        def confirmed(verdict: Verdict) -> None:
+        def confirmed(verdict: RaftResult) -> None:
             late = self.over
             ended(verdict)
-            if verdict is Verdict.DONE and not late:
+            if verdict is RaftResult.OK and not late:
                 self._found(self._node_id)
 
         group.confirm(confirmed)
 
-    def message(self) -> ForwardRead:
+    def message(self) -> ForwardReadRequest:
         keyspace, group = self.where
-        return ForwardRead(keyspace, self.placement.epoch, group, [meta_group.EPOCH_KEY])
+        return ForwardReadRequest(keyspace, self.placement.epoch, group, [meta_group.EPOCH_KEY])
 
-    def took(self, reply: object) -> tuple[Verdict, str]:
-        assert isinstance(reply, ReadForwarded)
-        if reply.verdict is Verdict.DONE and not reply.leader:
-            return Verdict.NOT_LEADER, ""  # it ceased to lead while it read
-        if reply.verdict is Verdict.DONE and not self.over:
+    def took(self, reply: object) -> tuple[RaftResult, str]:
+        assert isinstance(reply, ForwardReadResponse)
+        if reply.status is RaftResult.OK and not reply.leader:
+            return RaftResult.NOT_LEADER, ""  # it ceased to lead while it read
+        if reply.status is RaftResult.OK and not self.over:
             self._found(NodeId(reply.leader))
-        return reply.verdict, reply.leader
+        return reply.status, reply.leader
 
     def fail(self, leader: str) -> None:
         del leader
@@ -269,7 +269,7 @@ class Refounding:
             self._later()
 
     def _later(self) -> None:
-        self._ctx.at(self._ctx.now.mono_ms + self._ctx.config.raft_balance_ms, self._look)
+        self._ctx.call_at(self._ctx.now.mono_ms + self._ctx.config.raft_balance_ms, self._look)
 
     def _look(self) -> None:
         ctx = self._ctx
@@ -281,9 +281,11 @@ class Refounding:
         self._said, self._out = {ctx.node_id: self._raft.wants_in()}, len(ctx.peers)
         if not ctx.peers:
             self._judge(group)
-        deadline_ms = ctx.deadline(ctx.config.heartbeat_ms)
+        deadline_ms = ctx.deadline(ctx.config.heartbeat_interval_ms)
         for node in ctx.peers:
-            ctx.ask(node, TellMoves(), deadline_ms, partial(self._heard, group, node))
+            ctx.send_request(
+                node, RebalanceStatusRequest(), deadline_ms, partial(self._heard, group, node)
+            )
 
     def _is_due(self, group: Keyspace) -> bool:
         """Say whether this node would make the group anew, and nobody seems to lead it."""
@@ -296,8 +298,8 @@ class Refounding:
         return newest and not led
 
     def _heard(self, group: Keyspace, node: NodeId, reply: object) -> None:
-        if isinstance(reply, MovesTold):
-            self._said[node] = reply.wants_in
+        if isinstance(reply, RebalanceStatusResponse):
+            self._said[node] = reply.new_meta_member
         self._out -= 1
         if not self._out:
             self._judge(group)
@@ -318,7 +320,7 @@ class Refounding:
                 return
         if self._is_due(group) and not self._layouts.keeping:
             layout = meta_group.rebootstrap(ctx.layout, KeyspaceId(1 + ctx.random.getrandbits(63)))
-            ctx.note("meta_group_made_anew", epoch=layout.epoch, forgot=", ".join(gone))
+            ctx.log_event("meta_group_made_anew", epoch=layout.epoch, forgot=", ".join(gone))
             self._layouts.keep(layout, _nothing)
 
 

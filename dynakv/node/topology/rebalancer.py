@@ -12,11 +12,11 @@ from dynakv import limits
 from dynakv.core.topology import transition
 from dynakv.core.topology.layout import NodeId
 from dynakv.core.topology.transition import ClusterObservation
-from dynakv.node.messages.topology import MovesTold, TellMoves
+from dynakv.node.messages.topology import RebalanceStatusRequest, RebalanceStatusResponse
 from dynakv.node.multiraft.service import Raft
 from dynakv.node.repair.anti_entropy import AntiEntropy
 from dynakv.node.state.context import Context
-from dynakv.node.state.throttle import Piece
+from dynakv.node.state.throttle import WorkUnit
 from dynakv.node.topology.changes import Changes
 from dynakv.node.topology.streaming import Settling
 
@@ -35,25 +35,25 @@ class Conductor:
         self._settling = Settling(ctx, anti_entropy)
         self._raft = raft
         self._looking = False
-        self._told: dict[NodeId, MovesTold] = {}
+        self._told: dict[NodeId, RebalanceStatusResponse] = {}
         self._late: set[NodeId] = set()  # who told that by an older layout
         self._out = 0
-        self._published: Piece | None = None  # the last layout, until all have it
+        self._published: WorkUnit | None = None  # the last layout, until all have it
         self._waits_since_ms: int | None = None  # for members that have not the newest layout
         ctx.on_layout.append(self._follow)
         self._follow()
 
-    def tell(self) -> MovesTold:
+    def tell(self) -> RebalanceStatusResponse:
         """Return how far this node is with the groups that come and go."""
         settled = [*self._settling.settled(), *self._raft.settled()]
         # Who doubts its clock can put up no fence, and so can come to no group. Who recovers needs
         # the other replicas where they are.
         ctx = self._ctx
-        left = [*ctx.left.leaving, *self._raft.left()]
-        damaged = ctx.damaged_rows.groups(ctx.by_id)
+        left = [*ctx.former_groups.pending, *self._raft.left()]
+        damaged = ctx.corrupt_rows.groups(ctx.by_id)
         ready = ctx.guard.in_sync and not ctx.recovering
         epoch = ctx.layout.epoch if ready else 0
-        return MovesTold(
+        return RebalanceStatusResponse(
             epoch,
             [keyspace for keyspace, _ in settled],
             [group for _, group in settled],
@@ -70,7 +70,7 @@ class Conductor:
             self._later()
 
     def _later(self) -> None:
-        self._ctx.at(self._ctx.now.mono_ms + limits.CONDUCT_MS, self._look)
+        self._ctx.call_at(self._ctx.now.mono_ms + limits.CONDUCT_MS, self._look)
 
     def _look(self) -> None:
         ctx = self._ctx
@@ -81,37 +81,39 @@ class Conductor:
             self._later()
             return
         if self._published is not None:  # each layout costs every member something
-            rest_ms = ctx.courtesy.rest_ms(self._published, ctx.now.mono_ms)
+            rest_ms = ctx.throttle.pause_ms(self._published, ctx.now.mono_ms)
             self._published = None
             if rest_ms:
-                ctx.at(ctx.now.mono_ms + rest_ms, self._look)
+                ctx.call_at(ctx.now.mono_ms + rest_ms, self._look)
                 return
         self._told, self._late = {ctx.node_id: self.tell()}, set()
-        up = [peer for peer in ctx.peers if ctx.members.is_up(peer)]
+        up = [peer for peer in ctx.peers if ctx.reachability.is_up(peer)]
         self._out = len(up)
         if not up:
             self._go_on()
-        deadline_ms = ctx.deadline(ctx.config.heartbeat_ms)
+        deadline_ms = ctx.deadline(ctx.config.heartbeat_interval_ms)
         for peer in up:
-            ctx.ask(peer, TellMoves(), deadline_ms, partial(self._heard, peer))
+            ctx.send_request(
+                peer, RebalanceStatusRequest(), deadline_ms, partial(self._heard, peer)
+            )
 
     def _all_follow(self) -> bool:
         """Say whether everybody who is up has the layout; who takes too long counts as down."""
         ctx = self._ctx
         now_ms = ctx.now.mono_ms
-        if not any(ctx.members.is_up(peer) and self._behind(peer) for peer in ctx.peers):
+        if not any(ctx.reachability.is_up(peer) and self._behind(peer) for peer in ctx.peers):
             self._waits_since_ms = None
             return True
         if self._waits_since_ms is None:
             self._waits_since_ms = now_ms
-        return now_ms - self._waits_since_ms > ctx.config.suspect_ms
+        return now_ms - self._waits_since_ms > ctx.config.suspect_timeout_ms
 
     def _behind(self, peer: NodeId) -> bool:
         """Say whether a member was not heard yet to have the present layout."""
         return (self._ctx.epoch_of(peer) or 0) < self._ctx.layout.epoch
 
     def _heard(self, peer: NodeId, reply: object) -> None:
-        if isinstance(reply, MovesTold):
+        if isinstance(reply, RebalanceStatusResponse):
             self._told[peer] = reply
             if self._behind(peer):
                 self._late.add(peer)
@@ -126,7 +128,9 @@ class Conductor:
         if change is None or not changes.idle:
             return
         staying = {member.node_id for member in change.target_members}
-        leaving = [peer for peer in ctx.peers if peer not in staying and ctx.members.is_up(peer)]
+        leaving = [
+            peer for peer in ctx.peers if peer not in staying and ctx.reachability.is_up(peer)
+        ]
         if any(peer not in self._told for peer in leaving):
             return  # it may only be slow, and hold what nobody else has; else it is soon down
         layout = transition.advance_change(ctx.layout, self._seen())
@@ -134,8 +138,8 @@ class Conductor:
             return  # by the layout that it has, it gives nothing away yet
         if layout is not None:
             done = sum(there for there, _ in transition.change_progress(layout).values())
-            ctx.note("ring_step", epoch=layout.epoch, groups_arrived=done)
-            self._published = ctx.courtesy.begin(ctx.now.mono_ms)
+            ctx.log_event("ring_step", epoch=layout.epoch, groups_arrived=done)
+            self._published = ctx.throttle.begin(ctx.now.mono_ms)
             changes.publish(layout)
 
     def _seen(self) -> ClusterObservation:
@@ -149,9 +153,9 @@ class Conductor:
         damaged: dict[_Where, frozenset[NodeId]] = {}
         for node, one in told.items():
             if one.epoch == epoch:
-                _add(settled, node, one.settled_keyspaces, one.settled_groups)
-            _add(holding, node, one.left_keyspaces, one.left_groups)
-            _add(damaged, node, one.damaged_keyspaces, one.damaged_groups)
+                _add(settled, node, one.caught_up_keyspaces, one.caught_up_groups)
+            _add(holding, node, one.handoff_keyspaces, one.handoff_groups)
+            _add(damaged, node, one.corrupt_keyspaces, one.corrupt_groups)
         return ClusterObservation(frozenset(told), adopted, settled, holding, damaged)
 
 

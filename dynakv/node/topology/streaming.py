@@ -25,7 +25,7 @@ from dynakv.core.topology.transition import replicas_to_catch_up
 from dynakv.node.repair.anti_entropy import AntiEntropy
 from dynakv.node.repair.session import Ending, Synced
 from dynakv.node.state.context import Context
-from dynakv.node.state.tasks import Kind, Task
+from dynakv.node.state.tasks import Task, TaskKind
 
 _Where = tuple[int, int]  # keyspace id, group
 
@@ -63,7 +63,7 @@ class Settling:
         is forgotten there.
         """
         settled = [where for where, merging in self._groups.items() if merging.settled]
-        return [where for where in settled if not self._ctx.cuts.adopting(*where)]
+        return [where for where in settled if not self._ctx.gc_watermarks.is_update_pending(*where)]
 
     def _follow(self) -> None:
         """Take up the groups of the layout in force; what was merged for a former step is void."""
@@ -77,16 +77,16 @@ class Settling:
         self._groups = wanted
         if wanted and not self._looking:
             self._looking = True
-            self._ctx.at(self._ctx.now.mono_ms, self._look)
+            self._ctx.call_at(self._ctx.now.mono_ms, self._look)
 
     def _mine(self) -> list[tuple[_Where, ReplicaTransition]]:
         """Return the moves in which this node has to be settled, as far as that can begin."""
         return [
             ((keyspace, group), move)
             for keyspace, placement in self._ctx.by_id.items()
-            for group, move in placement.moves.items()
-            if placement.held[group]
-            and placement.accepts >= move.since_epoch
+            for group, move in placement.transitions.items()
+            if placement.is_leaderless_replica[group]
+            and placement.oldest_accepted_epoch >= move.since_epoch
             and self._ctx.node_id in replicas_to_catch_up(move, placement.keyspace.placement[group])
         ]
 
@@ -97,7 +97,7 @@ class Settling:
         if not open_ones:
             self._looking = False
             return
-        ctx.at(ctx.now.mono_ms + limits.SETTLE_LOOK_MS, self._look)
+        ctx.call_at(ctx.now.mono_ms + limits.SETTLE_LOOK_MS, self._look)
         room = limits.SETTLING_AT_ONCE - sum(merging.busy for merging in open_ones.values())
         for where, merging in open_ones.items():
             if room <= 0:
@@ -111,7 +111,7 @@ class Settling:
         if where in ctx.recovering or not ctx.trees.is_known(keyspace, group):
             return False
         for peer in merging.order:
-            ready = ctx.members.is_up(peer) and (ctx.epoch_of(peer) or 0) >= ctx.layout.epoch
+            ready = ctx.reachability.is_up(peer) and (ctx.epoch_of(peer) or 0) >= ctx.layout.epoch
             if ready and peer not in merging.merged:
                 merging.busy = True
                 then = partial(self._synced, where, merging, peer)
@@ -132,17 +132,17 @@ class Settling:
         merging.merged[peer] = None
         placement = self._ctx.by_id[where[0]]
         size = len(placement.replicas[where[1]])
-        needed = majority(size) if placement.moves[where[1]].previous_replicas else size
+        needed = majority(size) if placement.transitions[where[1]].previous_replicas else size
         if len(merging.merged) + 1 >= needed:
             merging.settled = True
-            self._ctx.counters.groups_settled += 1
+            self._ctx.metrics.groups_streamed += 1
 
     def _show(self, left: int) -> None:
         """Show operators how far it is."""
         ctx, task = self._ctx, self._task
         if left and task is None:
             about = "groups that come to this node"
-            task = self._task = ctx.tasks.begin(Kind.SETTLING, about, 0, ctx.now.mono_ms)
+            task = self._task = ctx.tasks.begin(TaskKind.STREAMING, about, 0, ctx.now.mono_ms)
         if task is not None:
             task.total = max(task.total, len(self._groups))
             task.done = task.total - left

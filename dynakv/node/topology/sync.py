@@ -28,8 +28,12 @@ from dynakv.core.store import metadata, operations
 from dynakv.core.topology import layout as topology_layout
 from dynakv.core.topology import meta_group
 from dynakv.core.topology.layout import Layout, NodeId
-from dynakv.node.messages import STORE, Failed, Header, PeerReply, Reason
-from dynakv.node.messages.topology import FetchLayout, LayoutAdopted, LayoutFetched
+from dynakv.node.messages import STORE, FailureReason, Header, PeerFailure, PeerResponse
+from dynakv.node.messages.topology import (
+    FetchLayoutRequest,
+    FetchLayoutResponse,
+    PushLayoutResponse,
+)
 from dynakv.node.state.context import Context
 from dynakv.node.topology.cleanup import Sweeper
 
@@ -53,7 +57,7 @@ class Layouts:
         whether it is settled what this node is in all Raft groups of the layout in force.
         """
         self._ctx = ctx
-        ctx.restored = metadata.RESTORED in ctx.remembered.metadata
+        ctx.restored = metadata.RESTORED in ctx.persisted.metadata
         self.sweeper = Sweeper(ctx)
         self._forget = forget
         self._distrust = distrust
@@ -66,14 +70,14 @@ class Layouts:
         self._fetching = False
         self._astray: dict[str, int] = {}  # peers with a layout that is refused: their incarnations
         if ctx.restored:
-            ctx.at(ctx.now.mono_ms, self._trust_if_alone)
+            ctx.call_at(ctx.now.mono_ms, self._trust_if_alone)
 
     def distrust(self) -> None:
         """Take nothing for new before all members were heard: the directory has forgotten."""
         if self._ctx.peers and not self._ctx.restored:
             self._ctx.restored = True
             mark = operations.PutMetadata({metadata.RESTORED: b"found out by peers"})
-            self._ctx.ask(STORE, mark, 0, lambda _: None)
+            self._ctx.send_request(STORE, mark, 0, lambda _: None)
 
     # --- what peers have ---------------------------------------------------------------------
 
@@ -127,13 +131,15 @@ class Layouts:
         newest = ctx.newest_epoch == self.epoch and not self.keeping
         if enough and newest and self._raft_loaded():
             ctx.restored = False
-            ctx.ask(STORE, operations.PutMetadata({metadata.RESTORED: None}), 0, lambda _: None)
+            ctx.send_request(
+                STORE, operations.PutMetadata({metadata.RESTORED: None}), 0, lambda _: None
+            )
 
     def _trust_if_alone(self) -> None:
         ctx = self._ctx
         if not ctx.restored:
             return
-        ctx.at(ctx.now.mono_ms + ctx.config.heartbeat_ms, self._trust_if_alone)
+        ctx.call_at(ctx.now.mono_ms + ctx.config.heartbeat_interval_ms, self._trust_if_alone)
         if not ctx.peers and not ctx.recovering:
             self._trust_if_enough_are_heard()
 
@@ -154,19 +160,21 @@ class Layouts:
 
         def fetched(reply: object) -> None:
             self._fetching = False
-            if isinstance(reply, LayoutFetched):
+            if isinstance(reply, FetchLayoutResponse):
                 self.take(reply.layout, partial(self._taken, peer))
 
-        ctx.ask(peer, FetchLayout(), ctx.now.mono_ms + ctx.config.heartbeat_ms, fetched)
+        ctx.send_request(
+            peer, FetchLayoutRequest(), ctx.now.mono_ms + ctx.config.heartbeat_interval_ms, fetched
+        )
 
-    def _taken(self, peer: str, reply: PeerReply) -> None:
+    def _taken(self, peer: str, reply: PeerResponse) -> None:
         """Listen to no epoch of a peer whose layout was refused, as long as it is the same one."""
         ctx = self._ctx
-        if reply != Failed(Reason.FOREIGN) or peer not in ctx.peer_epochs:
+        if reply != PeerFailure(FailureReason.CLUSTER_MISMATCH) or peer not in ctx.peer_epochs:
             return
         self._astray[peer] = ctx.peer_epochs.pop(peer)[0]
         ctx.newest_epoch = max([self.epoch, *(epoch for _, epoch in ctx.peer_epochs.values())])
-        ctx.note(
+        ctx.log_event(
             "layout_refused",
             peer=peer,
             why=f"it was made where layout {self.epoch} had been forgotten",
@@ -175,13 +183,13 @@ class Layouts:
 
     # --- adopting ----------------------------------------------------------------------------
 
-    def take(self, raw: bytes, reply: Callable[[PeerReply], None]) -> None:
+    def take(self, raw: bytes, reply: Callable[[PeerResponse], None]) -> None:
         """Make a layout durable, put it in force, and only then say so."""
         ctx = self._ctx
         try:
             layout = topology_layout.decode(raw)
         except msgspec.DecodeError:
-            reply(Failed(Reason.UNSUPPORTED))
+            reply(PeerFailure(FailureReason.UNSUPPORTED))
             return
         same = layout.cluster_id == ctx.layout.cluster_id
         if same and layout.epoch == self.epoch:
@@ -189,13 +197,13 @@ class Layouts:
         if not same or (
             layout.epoch > self.epoch and meta_group.conflicts_with(layout, ctx.layout)
         ):
-            reply(Failed(Reason.FOREIGN))
+            reply(PeerFailure(FailureReason.CLUSTER_MISMATCH))
         elif layout.epoch <= self.epoch:
-            reply(LayoutAdopted(self.epoch))
+            reply(PushLayoutResponse(self.epoch))
         elif len(self._to_keep) >= limits.KEYSPACE_CHANGES_MAX:
-            reply(Failed(Reason.OVERLOADED))
+            reply(PeerFailure(FailureReason.OVERLOADED))
         else:
-            self.keep(layout, lambda: reply(LayoutAdopted(self.epoch)))
+            self.keep(layout, lambda: reply(PushLayoutResponse(self.epoch)))
 
     def keep(self, layout: Layout, kept: Callable[[], None]) -> None:
         """Make a layout durable and put it in force, unless a newer one is by then."""
@@ -223,7 +231,7 @@ class Layouts:
                     **self._fences(layout),
                 }
             )
-            self._ctx.ask(STORE, message, 0, partial(self._durable, layout, unknown, kept))
+            self._ctx.send_request(STORE, message, 0, partial(self._durable, layout, unknown, kept))
             return
 
     def _unknown_groups(self, layout: Layout) -> list[tuple[int, int]]:
@@ -239,7 +247,10 @@ class Layouts:
             for keyspace in layout.keyspaces
             for group, replicas in enumerate(keyspace.placement)
             if self._ctx.node_id in replicas
-            and ((known := by_id.get(int(keyspace.keyspace_id))) is None or known.lacks(group))
+            and (
+                (known := by_id.get(int(keyspace.keyspace_id))) is None
+                or known.is_replicated_elsewhere(group)
+            )
         ]
 
     def _fences(self, layout: Layout) -> dict[str, bytes | None]:
@@ -249,15 +260,15 @@ class Layouts:
         new replica has to from its first moment. As young as any fence of theirs can be.
         """
         ctx = self._ctx
-        fence = make_timestamp(ctx.believed_ms() - ctx.config.cut_age_ms * 3 // 4)
+        fence = make_timestamp(ctx.wall_now_ms() - ctx.config.gc_grace_ms * 3 // 4)
         found: dict[str, bytes | None] = {}
         for keyspace in layout.keyspaces:
             where = int(keyspace.keyspace_id)
             known = ctx.by_id.get(where)
             for move in keyspace.transitions:
                 new = ctx.node_id in keyspace.placement[move.group]
-                if new and known is not None and known.lacks(move.group):
-                    fact = ctx.cuts.fence_up(where, move.group, fence)
+                if new and known is not None and known.is_replicated_elsewhere(move.group):
+                    fact = ctx.gc_watermarks.raise_fence(where, move.group, fence)
                     if fact is not None:
                         found[metadata.group_key(metadata.GC_STATE, where, move.group)] = fact
         return found
@@ -269,10 +280,12 @@ class Layouts:
             for keyspace in layout.all_keyspaces
             if (known := self._ctx.by_id.get(int(keyspace.keyspace_id))) is not None
             for group, replicas in enumerate(keyspace.placement)
-            if known.mine[group] and self._ctx.node_id not in replicas
+            if known.is_replica[group] and self._ctx.node_id not in replicas
         ]
         return {
-            metadata.group_key(metadata.FORMER_GROUP, *where): self._ctx.left.fact(where)
+            metadata.group_key(
+                metadata.FORMER_GROUP, *where
+            ): self._ctx.former_groups.initial_marker(where)
             for where in lost
         }
 
@@ -285,16 +298,16 @@ class Layouts:
     ) -> None:
         """Wait for what was taken under older layouts: it may need several transactions."""
         assert isinstance(reply, operations.PutMetadataResult)
-        self._ctx.writes.settled(partial(self._put_in_force, layout, unknown, kept))
+        self._ctx.pending_writes.after_pending(partial(self._put_in_force, layout, unknown, kept))
 
     def _put_in_force(
         self, layout: Layout, unknown: list[tuple[int, int]], kept: Callable[[], None]
     ) -> None:
         ctx = self._ctx
         before = ctx.by_id
-        ctx.adopt(layout)
+        ctx.apply_layout(layout)
         self._distrust(unknown, _UNKNOWN)
-        ctx.note("layout_adopted", epoch=layout.epoch, keyspaces=len(layout.keyspaces))
+        ctx.log_event("layout_adopted", epoch=layout.epoch, keyspaces=len(layout.keyspaces))
         for keyspace, placement in before.items():
             if keyspace not in ctx.by_id:
                 self._forget(keyspace)

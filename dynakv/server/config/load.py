@@ -63,9 +63,11 @@ from dynakv.server.config.schema import (
 def contradictions(config: "Config") -> Iterator[Wrong]:
     """Yield what is wrong only together with something else."""
     timing = config.timing
-    if timing.suspect_ms < 2 * timing.heartbeat_ms:
-        least = f"must be at least twice timing.heartbeat_ms = {timing.heartbeat_ms}"
-        yield "timing.suspect_ms", timing.suspect_ms, least
+    if timing.suspect_timeout_ms < 2 * timing.heartbeat_interval_ms:
+        least = (
+            f"must be at least twice timing.heartbeat_interval_ms = {timing.heartbeat_interval_ms}"
+        )
+        yield "timing.suspect_timeout_ms", timing.suspect_timeout_ms, least
     if timing.recover_after_ms < timing.attempt_ms + 1_000:
         least = f"must exceed timing.attempt_ms = {timing.attempt_ms} by 1000"
         yield "timing.recover_after_ms", timing.recover_after_ms, least

@@ -257,12 +257,12 @@ class TimingSection(Section):
     """How long a node waits, in milliseconds."""
 
     attempt_ms: Annotated[Int, Field(ge=1, le=limits.DEADLINE_MS_MAX)] = limits.ATTEMPT_MS
-    heartbeat_ms: Annotated[Int, Field(ge=10, le=60_000)] = limits.HEARTBEAT_MS
-    suspect_ms: Annotated[Int, Field(ge=20, le=600_000)] = limits.SUSPECT_MS
-    clock_bound_ms: Annotated[Int, Field(ge=1, le=60_000)] = limits.CLOCK_BOUND_MS
-    hedge_ms: Annotated[Int, Field(ge=1, le=limits.DEADLINE_MS_MAX)] = limits.HEDGE_MS
+    heartbeat_interval_ms: Annotated[Int, Field(ge=10, le=60_000)] = limits.HEARTBEAT_MS
+    suspect_timeout_ms: Annotated[Int, Field(ge=20, le=600_000)] = limits.SUSPECT_MS
+    clock_offset_ms_max: Annotated[Int, Field(ge=1, le=60_000)] = limits.CLOCK_BOUND_MS
+    hedge_delay_ms: Annotated[Int, Field(ge=1, le=limits.DEADLINE_MS_MAX)] = limits.HEDGE_MS
     # A member that the others ran without for longer rebuilds, which begins so long after a start.
-    horizon_ms: Annotated[Int, Field(ge=1_000, le=limits.TTL_MS_MAX)] = limits.HORIZON_MS
+    downtime_ms_max: Annotated[Int, Field(ge=1_000, le=limits.TTL_MS_MAX)] = limits.HORIZON_MS
     recover_after_ms: Annotated[Int, Field(ge=100, le=600_000)] = limits.RECOVER_AFTER_MS
 
 
@@ -277,7 +277,7 @@ class HintsSection(Section):
 class CollectionSection(Section):
     """When deleted and expired records are dropped; `every_ms` 0: never."""
 
-    cut_age_ms: Annotated[Int, Field(ge=100, le=limits.TTL_MS_MAX)] = limits.CUT_AGE_MS
+    gc_grace_ms: Annotated[Int, Field(ge=100, le=limits.TTL_MS_MAX)] = limits.CUT_AGE_MS
     every_ms: Annotated[Int, Field(ge=0, le=limits.TTL_MS_MAX)] = limits.COLLECT_EVERY_MS
     pause_ms: Annotated[Int, Field(ge=0, le=60_000)] = limits.COLLECT_PAUSE_MS
 
@@ -290,10 +290,10 @@ class RepairSection(Section):
         limits.REPAIR_INTERVAL_MS
     )
     pause_ms: Annotated[Int, Field(ge=0, le=60_000)] = limits.REPAIR_PAUSE_MS
-    share_percent: Annotated[Int, Field(ge=1, le=100)] = limits.REPAIR_SHARE_PERCENT
+    duty_cycle_percent: Annotated[Int, Field(ge=1, le=100)] = limits.REPAIR_SHARE_PERCENT
     sessions: Annotated[Int, Field(ge=1, le=64)] = limits.REPAIR_SESSIONS
-    clean_after_ms: Annotated[Int, Field(ge=100, le=3_600_000)] = limits.CLEAN_AFTER_MS
-    scrub_every_ms: Annotated[Int, Field(ge=1_000, le=12 * limits.SCRUB_EVERY_MS)] = (
+    merkle_checkpoint_delay_ms: Annotated[Int, Field(ge=100, le=3_600_000)] = limits.CLEAN_AFTER_MS
+    scrub_interval_ms: Annotated[Int, Field(ge=1_000, le=12 * limits.SCRUB_EVERY_MS)] = (
         limits.SCRUB_EVERY_MS
     )
 

@@ -18,12 +18,12 @@ from msgspec import msgpack
 from dynakv.core.record import Record, RowKey, covers, is_intact, is_purgeable, keep_above
 from dynakv.core.store import metadata
 from dynakv.core.store.merkle import LEAVES, leaf_of
-from dynakv.node.state.gc_watermarks import CutFact
+from dynakv.node.state.gc_watermarks import GCState
 from dynakv.sim.checkers.history import Violation, expiry_stamp, record_text, value_stamp
 from dynakv.sim.env.placement import Placing
 from dynakv.sim.env.process import Process
 
-_decoder = msgpack.Decoder(CutFact)
+_decoder = msgpack.Decoder(GCState)
 
 
 class Drops:
@@ -38,15 +38,15 @@ class Drops:
         for process in placing.machines:
             process.disk.on_drop = lambda rows, name=process.name: self._judge_all(name, rows)  # type: ignore[misc]
 
-    def cut(self, name: str, group: int) -> CutFact:
+    def cut(self, name: str, group: int) -> GCState:
         """Return what is durable of a group's fence and floor at a process."""
         fact_name = metadata.group_key(metadata.GC_STATE, self._placing.keyspace_id, group)
         fact = self._processes[name].disk.facts.get(fact_name)
-        return CutFact(0, 0, 0) if fact is None else _decoder.decode(fact)
+        return GCState(0, 0, 0) if fact is None else _decoder.decode(fact)
 
     def floor(self, group: int) -> int:
         """Return the highest floor under which a replica of the group stands."""
-        return max(self.cut(name, group).floor for name in self._placing.replicas(group))
+        return max(self.cut(name, group).watermark for name in self._placing.replicas(group))
 
     def _judge_all(self, name: str, rows: list[tuple[RowKey, Record]]) -> None:
         for where, record in rows:
@@ -62,7 +62,7 @@ class Drops:
         if name not in replicas:
             self._judge_given(name, replicas, where, record)
             return
-        if not is_purgeable(record, self.cut(name, group).floor):
+        if not is_purgeable(record, self.cut(name, group).watermark):
             raise Violation("L4", f"{name} drops what its floor does not: {record_text(record)}")
         for replica in replicas:
             if replica != name:
@@ -74,7 +74,7 @@ class Drops:
         """Judge what a former replica removes: a present one holds it, or refuses it as void."""
         self.given_away += 1
         damaged = not (record.value_time or record.expiry_time)  # and overwritten before it goes
-        if damaged or is_purgeable(record, self.cut(name, where[1]).floor):
+        if damaged or is_purgeable(record, self.cut(name, where[1]).watermark):
             return
         for replica in replicas:
             row = self._processes[replica].disk.rows.get(where)
@@ -94,12 +94,12 @@ class Drops:
         time = max(record.value_time, record.expiry_time)
         if (replica, where[1]) in self._placing.came:
             # It merged others when they had dropped this already.
-            floor = self.cut(name, where[1]).floor
+            floor = self.cut(name, where[1]).watermark
             why = "" if disk.damaged(where) else _lacks(disk.rows.get(where), record, floor)
         elif not disk.set_back_times and cut.fence < time:
             why = "has no fence there"
         elif not disk.damaged(where):
-            why = _lacks(disk.rows.get(where), record, cut.floor)
+            why = _lacks(disk.rows.get(where), record, cut.watermark)
         if why:
             raise Violation(
                 "L4", f"{name} drops {where[2]!r} {record_text(record)}, and {replica} {why}"

@@ -12,15 +12,15 @@ from functools import partial
 from dynakv.core.record import Record, RowKey, covers, keep_above
 from dynakv.core.topology.layout import NodeId
 from dynakv.node.hints.store import hidden_keyspace
-from dynakv.node.state.gc_watermarks import Cuts
-from dynakv.node.state.tasks import RepairWanted
+from dynakv.node.state.gc_watermarks import GCWatermarks
+from dynakv.node.state.tasks import RepairQueue
 from dynakv.sim.checkers.history import Violation, record_text
 from dynakv.sim.env.meta_group import ids_with_rows
 from dynakv.sim.env.placement import Placing
 from dynakv.sim.env.process import Process
 
 
-class WatchedRepairWanted(RepairWanted):
+class WatchedRepairWanted(RepairQueue):
     """Marks for anti-entropy, and all that were ever made."""
 
     def __init__(self) -> None:
@@ -55,7 +55,7 @@ class HintJudge:
         """A node begins a life: it marks where the judge can see it."""
         assert process.node is not None
         self._marks[process.name] = marks = WatchedRepairWanted()
-        process.node.context.repair_wanted = marks
+        process.node.context.repair_queue = marks
 
     def _removed(self, process: Process, rows: Sequence[tuple[RowKey, Record]]) -> None:
         for (keyspace, group, key), hint in rows:
@@ -67,7 +67,7 @@ class HintJudge:
             disk = self._processes[target].disk
             held = disk.rows.get(where)
             marked = (self._keyspace_id, group, NodeId(target)) in self._marks[process.name].ever
-            needed = keep_above(hint, Cuts(disk.facts).fence(self._keyspace_id, group))
+            needed = keep_above(hint, GCWatermarks(disk.facts).fence(self._keyspace_id, group))
             covered = needed is None or (held is not None and covers(held, needed))
             forgot = disk.recovers(self._keyspace_id, group)
             stranger = not self._placing.takes_part(self._processes[target], group)

@@ -12,8 +12,8 @@ rise, and none is older than the request it was given to; L9 stamps beyond the c
 refused; "stamps": one stamp stands for one content.
 
 L3 a deleted key does not come back. A replica may forget a key that was deleted or has expired, but
-not before `cut_age_ms` have passed since: from then on "nothing" is a lawful answer in place of the
-tombstone, and an older value still is none.
+not before `gc_grace_ms` have passed since: from then on "nothing" is a lawful answer in place of
+the tombstone, and an older value still is none.
 """
 
 from collections.abc import Iterable, Sequence
@@ -45,13 +45,13 @@ _WRITES_KEPT = 64  # beyond this, writes that cannot matter any more are dropped
 class Checker:
     """Judges every observation; raises Violation at the first that breaks a rule."""
 
-    def __init__(self, clock_error_ms: int, cut_age_ms: int = 1 << 40) -> None:
+    def __init__(self, clock_error_ms: int, gc_grace_ms: int = 1 << 40) -> None:
         """`clock_error_ms`: how far a trusted clock can stand from true time.
 
-        `cut_age_ms`: how long deleted records are kept at least.
+        `gc_grace_ms`: how long deleted records are kept at least.
         """
         self._error_ms = clock_error_ms
-        self._cut_age_ms = cut_age_ms
+        self._cut_age_ms = gc_grace_ms
         self.keys: dict[bytes, KeyState] = {}
         self._by_value: dict[bytes, Write] = {}
         self._values: dict[Stamp, tuple[bytes, bytes | None]] = {}

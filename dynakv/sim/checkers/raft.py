@@ -23,7 +23,7 @@ from dynakv.core.statemachine.schema import (
     state_from_row,
     state_keyspace,
 )
-from dynakv.node.messages.raft import RaftStep
+from dynakv.node.messages.raft import RaftBatchRequest
 from dynakv.node.multiraft.group import Group, Where
 from dynakv.sim.checkers.history import Violation
 from dynakv.sim.env.network import Envelope
@@ -234,7 +234,7 @@ class RaftChecks:
         """Persisted before sent: judge a frame by the disk of its sender."""
         process = self._by_name[envelope.sender]
         for _, message in envelope.asks:
-            if not isinstance(message, RaftStep):
+            if not isinstance(message, RaftBatchRequest):
                 continue
             columns = zip(message.keyspaces, message.groups, message.messages, strict=True)
             for keyspace, group, one in columns:

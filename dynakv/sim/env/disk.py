@@ -47,7 +47,7 @@ from dynakv.core.store.operations import (
     read_set,
     strip_values,
 )
-from dynakv.node.messages import Failed
+from dynakv.node.messages import PeerFailure
 from dynakv.node.state.write_queue import WriteQueue
 from dynakv.sim.env.params import COMMIT_MS_MAX, Knobs
 from dynakv.sim.env.time import MS, Timeline
@@ -388,7 +388,8 @@ def _update(state: dict[_K, _V], changes: dict[_K, _V | None]) -> None:
 
 
 Stored = Callable[
-    [list[int], Sequence[WriteOperationResult | ReadOperationResult | Failed], int | None], None
+    [list[int], Sequence[WriteOperationResult | ReadOperationResult | PeerFailure], int | None],
+    None,
 ]
 
 
@@ -479,7 +480,7 @@ class Store:
     def _answer(
         self, replies: Sequence[WriteOperationResult], took_ms: int, sequence: int | None
     ) -> None:
-        answers = self._writes.answers(replies, took_ms)
+        answers = self._writes.complete(replies, took_ms)
         self._stored([call for call, _ in answers], [reply for _, reply in answers], sequence)
 
     def _left_out(self, life: int) -> None:

@@ -15,7 +15,14 @@ from msgspec import structs
 
 from dynakv.codec import frame as codec_frame
 from dynakv.core.record import Record
-from dynakv.node.messages import Header, Loaded, PeerMessage, PeerReply, Reason, Save
+from dynakv.node.messages import (
+    FailureReason,
+    Header,
+    PeerRequest,
+    PeerResponse,
+    ReplicaReadResponse,
+    ReplicaWriteRequest,
+)
 from dynakv.sim.env.params import Knobs
 from dynakv.sim.env.time import MS, SECOND, Timeline
 
@@ -33,8 +40,8 @@ class Envelope:
         sender: str,
         target: str,
         header: Header,
-        asks: list[tuple[int, PeerMessage]],
-        replies: list[tuple[int, PeerReply]],
+        asks: list[tuple[int, PeerRequest]],
+        replies: list[tuple[int, PeerResponse]],
     ) -> None:
         """Hold (call, message) and (call, reply) pairs."""
         self.sender = sender
@@ -71,7 +78,7 @@ class Network:
         knobs: Knobs,
         names: Sequence[str],
         deliver: Callable[[Envelope], bool],
-        fail: Callable[[str, list[int], Reason], None],
+        fail: Callable[[str, list[int], FailureReason], None],
     ) -> None:
         """Connect every process with every other."""
         self._timeline = timeline
@@ -94,7 +101,7 @@ class Network:
         self.on_send(envelope)
         if link.cuts:
             counts["cut"] += 1
-            self._report(envelope, Reason.UNREACHABLE)
+            self._report(envelope, FailureReason.UNREACHABLE)
             return
         if self.calm:
             self._timeline.after(self._delay_us(link), self._arrive, envelope)
@@ -102,7 +109,7 @@ class Network:
         if random.random() < knobs.loss_share:
             counts["lost"] += 1
             if random.random() < 0.2:
-                self._report(envelope, Reason.BROKEN)
+                self._report(envelope, FailureReason.CONNECTION_LOST)
             return
         if random.random() < knobs.corrupt_share:
             envelope = self._corrupted(envelope)
@@ -136,27 +143,29 @@ class Network:
 
     def _arrive(self, envelope: Envelope) -> None:
         link = self.links[envelope.sender, envelope.target]
-        if link.held is not None and any(isinstance(m, Save) for _, m in envelope.asks):
+        if link.held is not None and any(
+            isinstance(m, ReplicaWriteRequest) for _, m in envelope.asks
+        ):
             link.held.append(envelope)
             return
         if link.cuts:  # cut while it was on its way
             self.counts["cut"] += 1
-            self._report(envelope, Reason.BROKEN)
+            self._report(envelope, FailureReason.CONNECTION_LOST)
             return
         refused = not self.calm and self._random.random() < self._knobs.overload_share
         if refused and envelope.asks and not envelope.copied:
             self.counts["overloaded"] += 1
-            self._tell(envelope, Reason.OVERLOADED)
+            self._tell(envelope, FailureReason.OVERLOADED)
             envelope.asks = []
         if not self._deliver(envelope):
-            self._report(envelope, Reason.UNREACHABLE)
+            self._report(envelope, FailureReason.UNREACHABLE)
 
-    def _report(self, envelope: Envelope, reason: Reason) -> None:
+    def _report(self, envelope: Envelope, reason: FailureReason) -> None:
         """Tell the sender, where this run's transport notices such things."""
         if self._knobs.loud and envelope.asks:
-            self._tell(envelope, Reason.BROKEN if envelope.copied else reason)
+            self._tell(envelope, FailureReason.CONNECTION_LOST if envelope.copied else reason)
 
-    def _tell(self, envelope: Envelope, reason: Reason) -> None:
+    def _tell(self, envelope: Envelope, reason: FailureReason) -> None:
         calls = [call for call, _ in envelope.asks]
         delay_us = 1 + int(self._random.random() * 5 * MS)
         self._timeline.after(delay_us, self._fail, envelope.sender, calls, reason)
@@ -174,12 +183,18 @@ class Network:
         """Return the frame with a flipped bit in the first record that has a value."""
         asks, replies = list(envelope.asks), list(envelope.replies)
         for i, (call, message) in enumerate(asks):
-            if isinstance(message, Save) and (bad := _flipped(message.records)) is not None:
+            if (
+                isinstance(message, ReplicaWriteRequest)
+                and (bad := _flipped(message.records)) is not None
+            ):
                 asks[i] = (call, structs.replace(message, records=bad))
                 break
         else:
             for i, (call, reply) in enumerate(replies):
-                if isinstance(reply, Loaded) and (bad := _flipped(reply.records)) is not None:
+                if (
+                    isinstance(reply, ReplicaReadResponse)
+                    and (bad := _flipped(reply.records)) is not None
+                ):
                     replies[i] = (call, structs.replace(reply, records=bad))
                     break
             else:
@@ -193,7 +208,7 @@ def through_codec(envelope: Envelope) -> Envelope:
     parts = [codec_frame.ask_part(call, 0, message) for call, message in envelope.asks]
     parts += [codec_frame.reply_part(call, reply) for call, reply in envelope.replies]
     frame = codec_frame.decode_frame(codec_frame.frame(envelope.header, parts))
-    asks: list[tuple[int, PeerMessage]] = []
+    asks: list[tuple[int, PeerRequest]] = []
     for call, message in frame.asks:
         assert message is not None, "the codec does not know its own message"
         asks.append((call, message))

@@ -13,7 +13,7 @@ from dataclasses import dataclass, fields, replace
 from random import Random
 
 from dynakv.core.topology.layout import NodeId
-from dynakv.node.node import Config
+from dynakv.node.node import NodeConfig
 
 GOSSIP_EVERY = 4  # seeds: in one of so many universes nodes gossip
 WITHOUT_META_EVERY = 8  # seeds: layouts from before there was a meta group
@@ -63,9 +63,9 @@ class Knobs:
     groups: int
     cache_bytes_max: int
     attempt_ms: int
-    hedge_ms: int
-    heartbeat_ms: int
-    suspect_ms: int
+    hedge_delay_ms: int
+    heartbeat_interval_ms: int
+    suspect_timeout_ms: int
     hint_bytes_max: int  # per target
     hint_age_ms: int
     hint_pause_ms: int
@@ -104,30 +104,31 @@ class Knobs:
     expire_weight: int
     list_weight: int
     # --- collection of deleted records
-    cut_age_ms: int
+    gc_grace_ms: int
     stamp_age_ms: int  # the oldest stamp of a client's write that is not refused at the door
-    collect_every_ms: int
-    collect_pause_ms: int
+    gc_interval_ms: int
+    gc_pause_ms: int
     # --- repair
     repair_interval_ms: int
     repair_pause_ms: int
-    clean_after_ms: int
-    scrub_every_ms: int
+    merkle_checkpoint_delay_ms: int
+    scrub_interval_ms: int
     changes_per_s: float  # of keyspaces, created and dropped beside the one under load
     # --- Raft mode, drawn apart (`sim/env/params.py`)
     raft_tick_ms: int = 100
-    raft_attempt_ms: int = 1_000
+    raft_request_timeout_ms: int = 1_000
     raft_log_entries_max: int = 4_096
     raft_log_entries_kept: int = 1_024
     raft_log_bytes_max: int = 16 << 20
     raft_page_rows: int = 256
-    # --- whether a meta group decides layouts (`sim/env/meta_group.py`), or the member with the smallest id
+    # --- whether a meta group decides layouts (`sim/env/meta_group.py`), or the member with the
+    # smallest id
     meta: bool = False
     # --- drawn by `_with_extras`
     repair_page_rows: int = 1_024
-    repair_share_percent: int = 100
-    repair_settle_ms: int = 1_000
-    whole_value_bytes_max: int = 8 << 10  # larger values are read once, and compared by digest
+    repair_duty_cycle_percent: int = 100
+    repair_recheck_ms: int = 1_000
+    digest_threshold_bytes: int = 8 << 10  # larger values are read once, and compared by digest
     stories: tuple[str, ...] = ()  # which are told; none named: all but the rare ones
     # --- of universes whose members change, drawn apart (`sim/env/params.py`)
     spares: int = 0  # machines that are no members at first
@@ -140,7 +141,7 @@ class Knobs:
         return HORIZON_MS * _scale(self.seconds)
 
     @property
-    def horizon_ms(self) -> int:
+    def downtime_ms_max(self) -> int:
         """Return after which absence a node rebuilds.
 
         In runs that damage rows no absence is that long: a replica that rebuilds and a damaged row
@@ -155,7 +156,7 @@ class Knobs:
         return self.offset_ms + self.seconds * 1000 * self.drift_ppm // 1_000_000 + 20
 
     @property
-    def heal_after_ms(self) -> int:
+    def corruption_repair_delay_ms(self) -> int:
         """How long a row stays damaged: twice the longest deadline, and 500 ms for its bucket."""
         return 2 * self.attempt_ms + 500
 
@@ -164,36 +165,36 @@ class Knobs:
         """How long after a start nothing counts as recovered: the longest deadline, and 500 ms."""
         return self.attempt_ms + 500
 
-    def config(self, name: str) -> Config:
+    def config(self, name: str) -> NodeConfig:
         """Return the knobs of the node `name`."""
-        return Config(
+        return NodeConfig(
             node_id=NodeId(name),
             cache_bytes_max=self.cache_bytes_max,
-            whole_value_bytes_max=self.whole_value_bytes_max,
+            digest_threshold_bytes=self.digest_threshold_bytes,
             attempt_ms=self.attempt_ms,
-            hedge_ms=self.hedge_ms,
-            heartbeat_ms=self.heartbeat_ms,
-            suspect_ms=self.suspect_ms,
-            horizon_ms=self.horizon_ms,
-            heal_after_ms=self.heal_after_ms,
+            hedge_delay_ms=self.hedge_delay_ms,
+            heartbeat_interval_ms=self.heartbeat_interval_ms,
+            suspect_timeout_ms=self.suspect_timeout_ms,
+            downtime_ms_max=self.downtime_ms_max,
+            corruption_repair_delay_ms=self.corruption_repair_delay_ms,
             recover_after_ms=self.recover_after_ms,
             hint_bytes_max=self.hint_bytes_max,
             hint_age_ms=self.hint_age_ms,
             hint_pause_ms=self.hint_pause_ms,
-            cut_age_ms=self.cut_age_ms,
+            gc_grace_ms=self.gc_grace_ms,
             stamp_age_ms_max=self.stamp_age_ms,
-            collect_every_ms=self.collect_every_ms,
-            collect_pause_ms=self.collect_pause_ms,
+            gc_interval_ms=self.gc_interval_ms,
+            gc_pause_ms=self.gc_pause_ms,
             repair_page_rows=self.repair_page_rows,
-            repair_settle_ms=self.repair_settle_ms,
+            repair_recheck_ms=self.repair_recheck_ms,
             repair_interval_ms=self.repair_interval_ms,
             repair_pause_ms=self.repair_pause_ms,
-            repair_share_percent=self.repair_share_percent,
-            repair_attempt_ms=self.attempt_ms,
-            clean_after_ms=self.clean_after_ms,
-            scrub_every_ms=self.scrub_every_ms,
+            repair_duty_cycle_percent=self.repair_duty_cycle_percent,
+            repair_timeout_ms=self.attempt_ms,
+            merkle_checkpoint_delay_ms=self.merkle_checkpoint_delay_ms,
+            scrub_interval_ms=self.scrub_interval_ms,
             raft_tick_ms=self.raft_tick_ms,
-            raft_attempt_ms=self.raft_attempt_ms,
+            raft_request_timeout_ms=self.raft_request_timeout_ms,
             raft_log_entries_max=self.raft_log_entries_max,
             raft_log_entries_kept=self.raft_log_entries_kept,
             raft_log_bytes_max=self.raft_log_bytes_max,
@@ -225,9 +226,9 @@ def _drawn(seed: int, seconds: int, nodes: int | None) -> Knobs:
         groups=random.choice((4, 16, 64)),
         cache_bytes_max=random.choice((0, 8_000, 20_000, 1 << 20)),
         attempt_ms=random.choice((500, 1_000, 2_000)),
-        hedge_ms=random.choice((5, 20, 50, 200)),
-        heartbeat_ms=random.choice((300, 1_000)),
-        suspect_ms=random.choice((1_500, 5_000)),
+        hedge_delay_ms=random.choice((5, 20, 50, 200)),
+        heartbeat_interval_ms=random.choice((300, 1_000)),
+        suspect_timeout_ms=random.choice((1_500, 5_000)),
         turn_ms=random.choice((0, 0, 4, 15)),
         codec=random.random() < 0.25,
         # Not drawn, so that the universes of the other seeds stay as they are.
@@ -261,14 +262,14 @@ def _drawn(seed: int, seconds: int, nodes: int | None) -> Knobs:
         hint_bytes_max=random.choice((2_000, 20_000, 1 << 30)),
         hint_age_ms=scale * random.choice((1_000, 6_000, 20_000)),
         hint_pause_ms=random.choice((10, 50, 300)),
-        cut_age_ms=scale * random.choice((1_500, 3_000, 6_000)),
+        gc_grace_ms=scale * random.choice((1_500, 3_000, 6_000)),
         stamp_age_ms=scale * random.choice((1_000, 60_000)),
-        collect_every_ms=random.choice((500, 2_000)),
-        collect_pause_ms=random.choice((0, 0, 10)),
+        gc_interval_ms=random.choice((500, 2_000)),
+        gc_pause_ms=random.choice((0, 0, 10)),
         repair_interval_ms=random.choice((2_000, 5_000, 10_000)),
         repair_pause_ms=random.choice((0, 10, 50)),
-        clean_after_ms=random.choice((100, 500, 3_000)),
-        scrub_every_ms=random.choice((5_000, 8_000)),
+        merkle_checkpoint_delay_ms=random.choice((100, 500, 3_000)),
+        scrub_interval_ms=random.choice((5_000, 8_000)),
         changes_per_s=random.choice((0.0, 0.5, 1.0, 2.0)),
     )
 
@@ -288,9 +289,9 @@ def _with_extras(knobs: Knobs) -> Knobs:
         knobs,
         faults=faults,
         repair_page_rows=rows,
-        repair_share_percent=15 if knobs.seed % 4 == 3 else 100,
-        repair_settle_ms=settle_ms,
-        whole_value_bytes_max=whole_max,
+        repair_duty_cycle_percent=15 if knobs.seed % 4 == 3 else 100,
+        repair_recheck_ms=settle_ms,
+        digest_threshold_bytes=whole_max,
         meta=knobs.seed % WITHOUT_META_EVERY != 0,
     )
 
@@ -321,7 +322,7 @@ def draw_raft(seed: int, seconds: int, nodes: int | None = None) -> Knobs:
         faults=faults,
         corrupt_share=0.0,
         raft_tick_ms=random.choice((20, 50, 100)),
-        raft_attempt_ms=random.choice((200, 500, 1_000)),
+        raft_request_timeout_ms=random.choice((200, 500, 1_000)),
         raft_log_entries_max=kept_max,
         raft_log_entries_kept=kept_max // random.choice((2, 4)),
     )

@@ -27,17 +27,17 @@ from dynakv.core.statemachine.schema import system_keyspaces
 from dynakv.core.store.operations import MergeRecords, ReadOperationResult, WriteOperationResult
 from dynakv.node.messages import (
     STORE,
-    Answer,
-    Ask,
-    ClientMessage,
+    ClientRequest,
     Effect,
-    Failed,
+    FailureReason,
     Halt,
-    Note,
-    PeerMessage,
-    PeerReply,
-    Reason,
-    Save,
+    LogEvent,
+    PeerFailure,
+    PeerRequest,
+    PeerResponse,
+    ReplicaWriteRequest,
+    SendRequest,
+    SendResponse,
 )
 from dynakv.node.node import Node
 from dynakv.sim.env.disk import Disk, Store
@@ -68,21 +68,23 @@ class Hold(NamedTuple):
 def left_of(effects: Sequence[Effect], hold: Hold) -> int | None:
     """Return how many effects of a turn leave before the pause; None: it waits for another turn."""
     fresh = [i for i, effect in enumerate(effects) if _fresh(effect) is not None]
-    own = any(isinstance(e, Ask) and isinstance(e.message, MergeRecords) for e in effects)
+    own = any(isinstance(e, SendRequest) and isinstance(e.message, MergeRecords) for e in effects)
     if not fresh or (own and hold.stranger):
         return None
     return fresh[min(hold.saves, len(fresh) - 1)]
 
 
-def saves_in(effects: Sequence[Effect]) -> Iterator[Save]:
+def saves_in(effects: Sequence[Effect]) -> Iterator[ReplicaWriteRequest]:
     """Yield what clients wrote, of what is left of a turn."""
     return (save for save in map(_fresh, effects) if save is not None)
 
 
-def _fresh(effect: Effect) -> Save | None:
+def _fresh(effect: Effect) -> ReplicaWriteRequest | None:
     """Return the Save that an effect sends, unless it vouches for what it read from a replica."""
-    message = effect.message if isinstance(effect, Ask) else None
-    return message if isinstance(message, Save) and message.floors is None else None
+    message = effect.message if isinstance(effect, SendRequest) else None
+    return (
+        message if isinstance(message, ReplicaWriteRequest) and message.watermarks is None else None
+    )
 
 
 Watch = Callable[[str, list[Record]], None]  # (node, records that it sends out to be saved)
@@ -124,7 +126,8 @@ class Process:
         self.pauses = 0
         self.crash_after: int | None = None  # effects of a coming turn that still happen
         self.hold: Hold | None = None  # a pause in the middle of a coming turn
-        self.on_late: Callable[[Save], None] = lambda _: None  # of a client, held up by a pause
+        # of a client, held up by a pause
+        self.on_late: Callable[[ReplicaWriteRequest], None] = lambda _: None
         self.on_death: Callable[[Process], None] = lambda _: None
         self.on_start: Callable[[Process], None] = lambda _: None
         self.on_turn: Callable[[Process], None] = lambda _: None  # after what it sent is on its way
@@ -200,7 +203,7 @@ class Process:
 
     # --- what comes in -----------------------------------------------------------------------
 
-    def client(self, message: ClientMessage, caller: Caller) -> None:
+    def client(self, message: ClientRequest, caller: Caller) -> None:
         """Take a client's message; a dead process breaks the call."""
         if self.node is None:
             caller.broken()
@@ -214,7 +217,7 @@ class Process:
         self._soon(Rank.FRAME, self._receive, envelope)
         return True
 
-    def fail(self, calls: list[int], reason: Reason) -> None:
+    def fail(self, calls: list[int], reason: FailureReason) -> None:
         """Learn from the transport that asks failed."""
         if self.node is not None:
             self._soon(Rank.FRAME, self._failed, calls, reason)
@@ -257,7 +260,7 @@ class Process:
         node, now = self._node, self.clock.now()
         wake_ms = node.wake_at()
         if wake_ms is not None and wake_ms <= now.mono_ms:
-            node.disk_is(self.store.fullness)
+            node.set_disk_usage(self.store.fullness)
             node.tick(now)
         acts.sort(key=itemgetter(0))
         for _, act, arguments in acts:
@@ -265,38 +268,38 @@ class Process:
         self.gathered += sum(act[0] is Rank.CLIENT for act in acts) > 1
         self._flush()
 
-    def _client(self, message: ClientMessage, caller: Caller) -> None:
+    def _client(self, message: ClientRequest, caller: Caller) -> None:
         self._calls += 1
         self._callers[self._calls] = caller
-        self._node.asked(self._calls, message, self.clock.now(), None)
+        self._node.handle_request(self._calls, message, self.clock.now(), None)
 
     def _receive(self, envelope: Envelope) -> None:
         node, now = self._node, self.clock.now()
         if self._knobs.codec:
             envelope = through_codec(envelope)
-        if not node.heard(envelope.header, now):
+        if not node.handle_header(envelope.header, now):
             self._trace.add(f"{self.name} foreign {envelope.sender}")
             return
         for call, reply in envelope.replies:
             if call in self._asks:
                 del self._asks[call]
-                node.answered(call, reply, now)
+                node.handle_response(call, reply, now)
         for call, message in envelope.asks:
             self._calls += 1
             self._callers[self._calls] = (envelope.sender, call)
             until_ms = node.context.deadline(0)  # by then its sender has given it up
-            node.asked(self._calls, message, now, envelope.sender, until_ms)
+            node.handle_request(self._calls, message, now, envelope.sender, until_ms)
 
-    def _failed(self, calls: list[int], reason: Reason) -> None:
+    def _failed(self, calls: list[int], reason: FailureReason) -> None:
         now = self.clock.now()
         for call in calls:
             if call in self._asks:
                 del self._asks[call]
-                self._node.answered(call, Failed(reason), now)
+                self._node.handle_response(call, PeerFailure(reason), now)
 
     def _expire(self, life: int, deadline_ms: int) -> None:
         if life == self.life and self.node is not None:
-            self.fail(self._deadlines.pop(deadline_ms), Reason.BROKEN)
+            self.fail(self._deadlines.pop(deadline_ms), FailureReason.CONNECTION_LOST)
 
     def _wake(self, life: int, wake_ms: int) -> None:
         if life == self.life and self.node is not None and wake_ms == self._wake_ms:
@@ -306,7 +309,7 @@ class Process:
     def _stored(
         self,
         calls: list[int],
-        replies: Sequence[WriteOperationResult | ReadOperationResult | Failed],
+        replies: Sequence[WriteOperationResult | ReadOperationResult | PeerFailure],
         sequence: int | None,
     ) -> None:
         """Hear from STORE; a commit sequence comes with the replies of a transaction."""
@@ -317,15 +320,15 @@ class Process:
     def _take_stored(
         self,
         calls: list[int],
-        replies: Sequence[WriteOperationResult | ReadOperationResult | Failed],
+        replies: Sequence[WriteOperationResult | ReadOperationResult | PeerFailure],
         sequence: int | None,
     ) -> None:
         node, now = self._node, self.clock.now()
         if sequence is not None:
             self.store.committed()
-            node.committed(sequence)
+            node.set_commit_sequence(sequence)
         for call, reply in zip(calls, replies, strict=True):
-            node.answered(call, reply, now)
+            node.handle_response(call, reply, now)
 
     @property
     def _node(self) -> Node:
@@ -350,8 +353,8 @@ class Process:
         self._do(effects, fatal=fatal)
 
     def _do(self, effects: list[Effect], *, fatal: bool) -> None:
-        asks: dict[str, list[tuple[int, PeerMessage]]] = {}
-        replies: dict[str, list[tuple[int, PeerReply]]] = {}
+        asks: dict[str, list[tuple[int, PeerRequest]]] = {}
+        replies: dict[str, list[tuple[int, PeerResponse]]] = {}
         halted = self._sort(effects, asks, replies)
         self._send(asks, replies)
         if fatal or halted is not None:
@@ -364,20 +367,20 @@ class Process:
     def _sort(
         self,
         effects: list[Effect],
-        asks: dict[str, list[tuple[int, PeerMessage]]],
-        replies: dict[str, list[tuple[int, PeerReply]]],
+        asks: dict[str, list[tuple[int, PeerRequest]]],
+        replies: dict[str, list[tuple[int, PeerResponse]]],
     ) -> str | None:
         """Hand effects to disk and clients, gather those for peers; the reason of a Halt."""
         for effect in effects:
-            if isinstance(effect, Ask):
+            if isinstance(effect, SendRequest):
                 if effect.to == STORE:
-                    self.store.ask(effect.call, effect.message, effect.deadline_ms)
+                    self.store.ask(effect.call_id, effect.message, effect.deadline_ms)
                 else:
-                    asks.setdefault(effect.to, []).append((effect.call, effect.message))  # type: ignore[arg-type]
+                    asks.setdefault(effect.to, []).append((effect.call_id, effect.message))  # type: ignore[arg-type]
                     self._await(effect)
-            elif isinstance(effect, Answer):
+            elif isinstance(effect, SendResponse):
                 self._answer(effect, replies)
-            elif isinstance(effect, Note):
+            elif isinstance(effect, LogEvent):
                 self.notes[effect.event] = self.notes.get(effect.event, 0) + 1
                 self._trace.add(f"{self.name} note {effect.event} {effect.fields}")
             elif isinstance(effect, Halt):
@@ -393,35 +396,38 @@ class Process:
         return [
             record
             for effect in effects
-            if isinstance(effect, Ask) and isinstance(effect.message, Save | MergeRecords)
+            if isinstance(effect, SendRequest)
+            and isinstance(effect.message, ReplicaWriteRequest | MergeRecords)
             if effect.message.keyspace not in others
             for record in effect.message.records
         ]
 
-    def _await(self, ask: Ask) -> None:
-        self._asks[ask.call] = None
+    def _await(self, ask: SendRequest) -> None:
+        self._asks[ask.call_id] = None
         calls = self._deadlines.get(ask.deadline_ms)
         if calls is not None:
-            calls.append(ask.call)
+            calls.append(ask.call_id)
             return
-        self._deadlines[ask.deadline_ms] = [ask.call]
+        self._deadlines[ask.deadline_ms] = [ask.call_id]
         delay_us = self.clock.delay_until_us(ask.deadline_ms)
         self._timeline.after(delay_us, self._expire, self.life, ask.deadline_ms)
 
-    def _answer(self, answer: Answer, replies: dict[str, list[tuple[int, PeerReply]]]) -> None:
-        caller = self._callers.get(answer.call)
-        assert caller is not None, f"{self.name} answers call {answer.call} once too often"
+    def _answer(
+        self, answer: SendResponse, replies: dict[str, list[tuple[int, PeerResponse]]]
+    ) -> None:
+        caller = self._callers.get(answer.call_id)
+        assert caller is not None, f"{self.name} answers call {answer.call_id} once too often"
         if isinstance(caller, tuple):
-            del self._callers[answer.call]
+            del self._callers[answer.call_id]
             sender, call = caller
-            replies.setdefault(sender, []).append((call, answer.reply))  # type: ignore[arg-type]
-        elif caller.answered(answer.reply):
-            del self._callers[answer.call]
+            replies.setdefault(sender, []).append((call, answer.response))  # type: ignore[arg-type]
+        elif caller.answered(answer.response):
+            del self._callers[answer.call_id]
 
     def _send(
         self,
-        asks: dict[str, list[tuple[int, PeerMessage]]],
-        replies: dict[str, list[tuple[int, PeerReply]]],
+        asks: dict[str, list[tuple[int, PeerRequest]]],
+        replies: dict[str, list[tuple[int, PeerResponse]]],
     ) -> None:
         if not asks and not replies:
             return

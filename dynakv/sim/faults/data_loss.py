@@ -76,7 +76,9 @@ class OlderImages:
     def _remembered(self, process: Process, image: Image) -> bool:
         """Say whether some other process knows of what will be forgotten."""
         machines = self._placing.machines
-        known = [p.node.lives.claim(process.name) for p in machines if p.node is not None]
+        known = [
+            p.node.rollback_detector.claim(process.name) for p in machines if p.node is not None
+        ]
         return any(sequence > image.commit_sequence for _, sequence in known)
 
     def _restore(self, process: Process, image: Image) -> None:
@@ -92,7 +94,7 @@ def forgetful(process: Process) -> bool:
     if process.node is None:
         return process.life > 0
     context, disk = process.node.context, process.disk
-    if disk.unadmitted and (context.recovering or not context.held_groups()):
+    if disk.unadmitted and (context.recovering or not context.leaderless_groups()):
         disk.unadmitted = False
     return bool(context.recovering) or disk.unadmitted
 

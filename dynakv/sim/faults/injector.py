@@ -243,7 +243,7 @@ class Faults:
     def _pause_in_turn(self) -> bool:
         """A coordinator stands still before all that it stamped has left: for longer than a cut."""
         process = self._some()
-        cut_ms = self._knobs.cut_age_ms
+        cut_ms = self._knobs.gc_grace_ms
         span_us = cut_ms * MS + self._span_us(cut_ms, _PAUSE_US_MAX)
         stranger = len(self._processes) > self._placing.keyspace.n and self._random.random() < 0.7
         process.hold = Hold(self._random.randrange(4), span_us, stranger)
@@ -264,7 +264,7 @@ class Faults:
             halves = 1
         away_us = halves * self._knobs.away_ms // 2 * MS
         self._timeline.after(away_us, self._restart, process)
-        if self._knobs.horizon_ms == self._knobs.away_ms:
+        if self._knobs.downtime_ms_max == self._knobs.away_ms:
             self._count(f"away for {halves / 2:g} horizons")
         return True
 

@@ -10,7 +10,7 @@ from random import Random
 from dynakv.core.record import Record
 from dynakv.core.topology.layout import KeyspaceSettings, Member, Mode, NodeId, encode, first_layout
 from dynakv.core.topology.meta_group import with_meta
-from dynakv.node.messages import Reason
+from dynakv.node.messages import FailureReason
 from dynakv.sim.checkers.history import Violation
 from dynakv.sim.env.disk import Disk
 from dynakv.sim.env.network import Envelope, Network
@@ -107,7 +107,7 @@ class Universe:
     def _deliver(self, envelope: Envelope) -> bool:
         return self._by_name[envelope.target].receive(envelope)
 
-    def _report_failed(self, sender: str, calls: list[int], reason: Reason) -> None:
+    def _report_failed(self, sender: str, calls: list[int], reason: FailureReason) -> None:
         self._by_name[sender].fail(calls, reason)
 
     def _run_for(self, span_us: int) -> None:

@@ -22,7 +22,7 @@ from random import Random
 
 from dynakv.core.record import Record, is_purgeable
 from dynakv.core.topology.layout import ConsistencyLevel, Mode, group_shift, majority, token_of
-from dynakv.node.messages import Save
+from dynakv.node.messages import ReplicaWriteRequest
 from dynakv.sim.checkers.convergence import Drops, Equality
 from dynakv.sim.checkers.hints import HintJudge
 from dynakv.sim.checkers.history import Violation, Write, record_text
@@ -50,7 +50,7 @@ class Cluster(Universe):
         """Build the universe of these knobs."""
         random = Random(knobs.seed)  # noqa: S311 - a seed decides, nothing is secret
         random.random()  # the knobs were drawn from the same seed
-        self.checker = Checker(knobs.clock_error_ms, knobs.cut_age_ms)
+        self.checker = Checker(knobs.clock_error_ms, knobs.gc_grace_ms)
         super().__init__(knobs, random, Mode.LEADERLESS)
         self._shift = group_shift(knobs.groups)
         quorums = (self.keyspace.n, self.keyspace.read_quorum, self.keyspace.write_quorum)
@@ -73,7 +73,7 @@ class Cluster(Universe):
         """Say whether a stamp of a key is as old as what its group has collected."""
         return time <= self.drops.floor(token_of(key, hash_tags=False) >> self._shift)
 
-    def _late(self, save: Save) -> None:
+    def _late(self, save: ReplicaWriteRequest) -> None:
         """A coordinator that had been paused sends what it had stamped before."""
         late = sum(self.collected(r.key, max(r.value_time, r.expiry_time)) for r in save.records)
         self.workload.count("coordinators' stamps sent after a collection", late)

@@ -26,8 +26,8 @@ from dynakv.core.statemachine.schema import (
     system_keyspaces,
 )
 from dynakv.core.topology.layout import Mode
-from dynakv.node.messages import Get
-from dynakv.node.messages.raft import Execute, Executed
+from dynakv.node.messages import GetRequest
+from dynakv.node.messages.raft import ExecuteRequest, ExecuteResponse
 from dynakv.node.multiraft.group import Group
 from dynakv.sim.checkers.history import Violation
 from dynakv.sim.checkers.raft import RaftChecks
@@ -113,15 +113,15 @@ class RaftCluster(Universe):
         key = b"probe-%d-%d" % (node, probe)
 
         def written(reply: object) -> None:
-            if isinstance(reply, Executed):
-                self.workload.send(Get("default", [key]), Attempt(read), node)
+            if isinstance(reply, ExecuteResponse):
+                self.workload.send(GetRequest("default", [key]), Attempt(read), node)
 
         def read(reply: object) -> None:
             records = getattr(reply, "records", None)
             if records and records[0] is not None:
                 left.pop((node, probe), None)
 
-        message = Execute("default", [(Put(key, b"v"),)])
+        message = ExecuteRequest("default", [(Put(key, b"v"),)])
         self.workload.send(message, Attempt(written), node)
 
     # --- the end -----------------------------------------------------------------------------

@@ -4,7 +4,17 @@ from collections.abc import Callable, Sequence
 from typing import TYPE_CHECKING
 
 from dynakv.core.record import Record
-from dynakv.node.messages import Expire, Expired, Found, Get, List, Listed, Put, Refused, Stored
+from dynakv.node.messages import (
+    ErrorResponse,
+    ExpireRequest,
+    ExpireResponse,
+    GetRequest,
+    GetResponse,
+    ListRequest,
+    ListResponse,
+    PutRequest,
+    PutResponse,
+)
 from dynakv.sim.checkers.history import Read, Violation, Write
 from dynakv.sim.env.process import Process
 
@@ -12,7 +22,7 @@ if TYPE_CHECKING:
     from dynakv.sim.workloads.leaderless import Workload
 
 
-Keyed = Put | Get | Expire  # a list has no keys and one entry
+Keyed = PutRequest | GetRequest | ExpireRequest  # a list has no keys and one entry
 
 
 class Asked:
@@ -37,7 +47,7 @@ class Asked:
     def __init__(
         self,
         kind: str,
-        message: Keyed | List,
+        message: Keyed | ListRequest,
         *,
         writes: Sequence[Write] = (),
         reads: Sequence[Read] = (),
@@ -55,7 +65,7 @@ class Asked:
         self.retried = False  # after an unknown outcome, with the same stamps
         self.succeeded = 0  # entries
         self.found: dict[int, Record | None] = {}
-        self.keys = [] if isinstance(message, List) else message.keys
+        self.keys = [] if isinstance(message, ListRequest) else message.keys
         self.entries = len(self.keys) or 1
         self.applied: dict[int, bool] = {}
 
@@ -91,7 +101,9 @@ class Call:
 
     def answered(self, reply: object) -> bool:
         """Take a part of the answer at the door; the client may hear of it."""
-        assert isinstance(reply, Stored | Found | Expired | Listed | Refused)
+        assert isinstance(
+            reply, PutResponse | GetResponse | ExpireResponse | ListResponse | ErrorResponse
+        )
         for entry in reply.entries:
             if entry not in self._owed:
                 raise Violation(
@@ -130,7 +142,9 @@ class Call:
                 self.workload.ended(self.asked, entries, sure=False)
             self._over()
 
-    def _hear(self, reply: Stored | Found | Expired | Listed | Refused) -> None:
+    def _hear(
+        self, reply: PutResponse | GetResponse | ExpireResponse | ListResponse | ErrorResponse
+    ) -> None:
         if not self._open:
             return  # the client has given up
         for entry in reply.entries:

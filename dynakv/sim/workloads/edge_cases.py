@@ -225,7 +225,7 @@ def gone(workload: "Workload", key: bytes) -> Story:
 def _collected(workload: "Workload") -> int:
     """Return a pause after which what was written before it may have been collected."""
     knobs = workload.knobs
-    return knobs.cut_age_ms + knobs.clock_error_ms + 3 * knobs.collect_every_ms
+    return knobs.gc_grace_ms + knobs.clock_error_ms + 3 * knobs.gc_interval_ms
 
 
 def forgotten(workload: "Workload", key: bytes) -> Story:
@@ -268,7 +268,7 @@ def around_collection(workload: "Workload", key: bytes) -> Story:
     random, nodes = workload.random, len(workload.processes)
     yield _put(workload, Write(key, workload.value()))
     yield _put(workload, Write(key))
-    yield workload.knobs.cut_age_ms
+    yield workload.knobs.gc_grace_ms
     for _ in range(12):
         yield random.randrange(300)
         workload.get([key], node=random.randrange(nodes))

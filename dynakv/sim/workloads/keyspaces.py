@@ -24,8 +24,15 @@ from dynakv.core.topology.keyspace_changes import (
 )
 from dynakv.core.topology.layout import ConsistencyLevel, KeyspaceSettings, Layout
 from dynakv.errors import ErrorKind
-from dynakv.node.messages import ClientMessage, Found, Get, Put, Refused, Stored
-from dynakv.node.messages.topology import Changed
+from dynakv.node.messages import (
+    ClientRequest,
+    ErrorResponse,
+    GetRequest,
+    GetResponse,
+    PutRequest,
+    PutResponse,
+)
+from dynakv.node.messages.topology import ChangeResponse
 from dynakv.sim.checkers.history import Violation
 from dynakv.sim.env.meta_group import ids_with_rows, maker_of_layouts
 from dynakv.sim.env.process import Process
@@ -63,7 +70,7 @@ class _Call:
     """One message on its way, and the one answer to it."""
 
     def __init__(
-        self, load: "KeyspaceLoad", message: ClientMessage, heard: Callable[[object], None]
+        self, load: "KeyspaceLoad", message: ClientRequest, heard: Callable[[object], None]
     ) -> None:
         self._load = load
         self._message = message
@@ -124,7 +131,7 @@ class KeyspaceLoad:
     def _pause_us(self, per_s: float) -> int:
         return int(self.random.expovariate(per_s / SECOND))
 
-    def _send(self, message: ClientMessage, heard: Callable[[object], None]) -> None:
+    def _send(self, message: ClientRequest, heard: Callable[[object], None]) -> None:
         call = _Call(self, message, heard)
         process = self.random.choice(self._processes)
         self.timeline.after(self.workload.way_us(), call.arrive, process)
@@ -207,7 +214,7 @@ class KeyspaceLoad:
             what = type(reply).__name__ if reply is not None else "unheard"
             self.workload.count(f"changes {what.lower()}")
             self._trace.add(f"operator {kind} {name.name} {what}")
-            if isinstance(reply, Changed):
+            if isinstance(reply, ChangeResponse):
                 done()
 
         self._trace.add(f"operator asks {kind} {name.name}")
@@ -237,11 +244,11 @@ class KeyspaceLoad:
         def heard(reply: object) -> None:
             if made and name.drops == drops:
                 _judge_known(name, reply)
-            if isinstance(reply, Stored):
+            if isinstance(reply, PutResponse):
                 name.written[key] = (asked_us, self.timeline.now_us, drops)
                 self.workload.count("churn puts ok")
 
-        self._send(Put(name.name, [key], [key], timeout_ms=_TIMEOUT_MS), heard)
+        self._send(PutRequest(name.name, [key], [key], timeout_ms=_TIMEOUT_MS), heard)
 
     def _get(self, name: _Name, key: bytes) -> None:
         asked_us = self.timeline.now_us
@@ -253,7 +260,7 @@ class KeyspaceLoad:
             there = made_by_us > 0 and name.drops == drops
             if there:
                 _judge_known(name, reply)
-            if not isinstance(reply, Found):
+            if not isinstance(reply, GetResponse):
                 return
             self.workload.count("churn gets ok")
             (record,) = reply.records
@@ -271,7 +278,7 @@ class KeyspaceLoad:
             if there and mine and value != key:
                 raise Violation("K2", f"{key!r} of keyspace {name.name} is lost: {value!r}")
 
-        self._send(Get(name.name, [key], timeout_ms=_TIMEOUT_MS), heard)
+        self._send(GetRequest(name.name, [key], timeout_ms=_TIMEOUT_MS), heard)
 
     # --- the judge ---------------------------------------------------------------------------
 
@@ -323,5 +330,5 @@ class KeyspaceLoad:
 
 def _judge_known(name: _Name, reply: object) -> None:
     """Raise Violation where a node does not know a keyspace that is certainly there."""
-    if isinstance(reply, Refused) and reply.failure.kind is ErrorKind.INVALID:
+    if isinstance(reply, ErrorResponse) and reply.failure.kind is ErrorKind.INVALID:
         raise Violation("K2", f"keyspace {name.name} is made, and refused: {reply.failure.reason}")

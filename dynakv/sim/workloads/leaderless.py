@@ -14,15 +14,15 @@ from dynakv.core.topology.layout import ConsistencyLevel
 from dynakv.errors import ErrorKind
 from dynakv.node.messages import (
     KEEP_EXPIRY,
-    Expire,
-    Expired,
-    Found,
-    Get,
-    List,
-    Listed,
-    Put,
-    Refused,
-    Stored,
+    ErrorResponse,
+    ExpireRequest,
+    ExpireResponse,
+    GetRequest,
+    GetResponse,
+    ListRequest,
+    ListResponse,
+    PutRequest,
+    PutResponse,
 )
 from dynakv.sim.checkers.history import Stamp, Write
 from dynakv.sim.checkers.leaderless import Checker
@@ -200,7 +200,7 @@ class Workload:
         now_us = self.timeline.now_us
         begin = self.checker.begin_read
         reads = [begin(key, now_us, strong=strong, raises=raises) for key in keys]
-        message = Get("default", keys, level, r, self._timeout_ms())
+        message = GetRequest("default", keys, level, r, self._timeout_ms())
         asked = Asked("get", message, reads=reads, strong=strong, then=then)
         self._send(asked, node)
 
@@ -220,7 +220,7 @@ class Workload:
         assert len(stamps) in {0, len(writes)}
         ttls_ms = [write.ttl_ms for write in writes]
         expiries_ms = [KEEP_EXPIRY if write.keeps else write.expiry_ms for write in writes]
-        message = Put(
+        message = PutRequest(
             "default",
             [write.key for write in writes],
             [write.value for write in writes],
@@ -253,7 +253,7 @@ class Workload:
         reads = [begin(write.key, now_us, strong=True, raises=strong) for write in writes]
         ttls_ms = [write.ttl_ms for write in writes]
         expiries_ms = [write.expiry_ms for write in writes]
-        message = Expire(
+        message = ExpireRequest(
             "default",
             [write.key for write in writes],
             ttls_ms if any(ttls_ms) else None,
@@ -270,11 +270,13 @@ class Workload:
         now_us, checker = self.timeline.now_us, self.checker
         keys = sorted(k for k in checker.keys if k.startswith(b"key-") and k > (after or b""))
         reads = [checker.begin_read(key, now_us, strong=True, raises=False) for key in keys]
-        message = List("default", b"key-", b"key.", after, limit, timeout_ms=self._timeout_ms())
+        message = ListRequest(
+            "default", b"key-", b"key.", after, limit, timeout_ms=self._timeout_ms()
+        )
         self._send(Asked("list", message, reads=reads, strong=False, then=None), None)
 
-    def _learn_listed(self, asked: Asked, listed: Listed) -> None:
-        assert isinstance(asked.message, List)
+    def _learn_listed(self, asked: Asked, listed: ListResponse) -> None:
+        assert isinstance(asked.message, ListRequest)
         now_us = self.timeline.now_us
         self.checker.listed(asked.reads, listed.records, listed.next, now_us)
         if listed.next is not None:
@@ -315,23 +317,23 @@ class Workload:
         """Judge one part of an answer that reached its client."""
         now_us, checker = self.timeline.now_us, self.checker
         match reply:
-            case Stored(entries):
+            case PutResponse(entries):
                 self._learn_stored(asked, reply)
                 self._succeeded(asked, entries)
-            case Found(entries, records):
+            case GetResponse(entries, records):
                 for i, record in zip(entries, records, strict=True):
                     asked.found[i] = record
                     checker.found(asked.reads[i], record, now_us)
                 self._succeeded(asked, entries)
-            case Expired(entries, applied):
+            case ExpireResponse(entries, applied):
                 for i, done in zip(entries, applied, strict=True):
                     asked.applied[i] = done
                     checker.expired(asked.writes[i], asked.reads[i], now_us, applied=done)
                 self._succeeded(asked, entries)
-            case Listed(entries):
+            case ListResponse(entries):
                 self._learn_listed(asked, reply)
                 self._succeeded(asked, entries)
-            case Refused(entries, failure):
+            case ErrorResponse(entries, failure):
                 self.count(f"failed {failure.kind.value}", len(entries))
                 self.trace.add(f"client refused {failure.kind.value} {entries}")
                 if asked.writes:
@@ -339,7 +341,7 @@ class Workload:
             case _:
                 raise AssertionError(f"no answer to a client: {reply}")
 
-    def _learn_stored(self, asked: Asked, stored: Stored) -> None:
+    def _learn_stored(self, asked: Asked, stored: PutResponse) -> None:
         now_us, checker = self.timeline.now_us, self.checker
         for i, time, writer in zip(stored.entries, stored.times, stored.writers, strict=True):
             stamp: Stamp = (time, writer)
@@ -373,8 +375,8 @@ class Workload:
         self.put(writes, ConsistencyLevel.QUORUM, attempt=attempt)
 
 
-def _sketch(message: Keyed | List) -> str:
-    if isinstance(message, List):
+def _sketch(message: Keyed | ListRequest) -> str:
+    if isinstance(message, ListRequest):
         return f"List {message.after!r} {message.limit}"
-    stamps = message.times if isinstance(message, Put) else None
+    stamps = message.times if isinstance(message, PutRequest) else None
     return f"{type(message).__name__} {message.keys} {message.level} {stamps}"

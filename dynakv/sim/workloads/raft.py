@@ -22,9 +22,9 @@ from dynakv.core.statemachine.commands import (
     SessionExpired,
 )
 from dynakv.errors import ErrorKind
-from dynakv.node.messages import ClientMessage, Found, Get, Refused, Stored
-from dynakv.node.messages import Put as PutMessage
-from dynakv.node.messages.raft import Execute, Executed
+from dynakv.node.messages import ClientRequest, ErrorResponse, GetRequest, GetResponse, PutResponse
+from dynakv.node.messages import PutRequest as PutMessage
+from dynakv.node.messages.raft import ExecuteRequest, ExecuteResponse
 from dynakv.sim.checkers.history import Violation
 from dynakv.sim.env.params import Knobs
 from dynakv.sim.env.process import Process
@@ -104,7 +104,7 @@ class Client:
             if random.random() < 0.2:
                 self._stale(key)
             else:
-                self._do(key, "read", None, Get("default", [key.encode()]))
+                self._do(key, "read", None, GetRequest("default", [key.encode()]))
         elif kind == "r":
             self._write_register(key)
         elif kind == "a":
@@ -134,7 +134,7 @@ class Client:
 
     def _execute(self, key: str, f: str, value: object, operation: Operation) -> None:
         self._sequence += 1
-        message = Execute(
+        message = ExecuteRequest(
             "default",
             [(operation,)],
             [self._client],
@@ -144,7 +144,7 @@ class Client:
         )
         self._do(key, f, value, message)
 
-    def _do(self, key: str, f: str, value: object, message: ClientMessage) -> None:
+    def _do(self, key: str, f: str, value: object, message: ClientRequest) -> None:
         started_us = self._workload.timeline.now_us
         self._attempt(1, key, f, value, message, started_us, perhaps=False)
 
@@ -154,7 +154,7 @@ class Client:
         key: str,
         f: str,
         value: object,
-        message: ClientMessage,
+        message: ClientRequest,
         started_us: int,
         *,
         perhaps: bool,
@@ -163,9 +163,9 @@ class Client:
 
         def ended(reply: object | None) -> None:
             unheard = reply is None or (
-                isinstance(reply, Refused) and reply.failure.kind is ErrorKind.UNKNOWN
+                isinstance(reply, ErrorResponse) and reply.failure.kind is ErrorKind.UNKNOWN
             )
-            refused = isinstance(reply, Refused) and not unheard
+            refused = isinstance(reply, ErrorResponse) and not unheard
             again = perhaps or unheard
             if (unheard or refused) and self._tries_again(attempt, message, refused=refused):
                 workload.count("retries")
@@ -177,7 +177,7 @@ class Client:
                 )
                 return
             if refused and not perhaps:
-                assert isinstance(reply, Refused)
+                assert isinstance(reply, ErrorResponse)
                 if reply.failure.kind not in NOTHING_DONE:
                     raise Violation("answers", f"{f} {key} was refused: {reply.failure}")
                 workload.count(f"failed {reply.failure.kind.value}")
@@ -189,8 +189,12 @@ class Client:
 
         workload.send(message, Attempt(ended))
 
-    def _tries_again(self, attempt: int, message: ClientMessage, *, refused: bool) -> bool:
-        if attempt >= ATTEMPTS_MAX or not isinstance(message, Execute) or self._workload.over:
+    def _tries_again(self, attempt: int, message: ClientRequest, *, refused: bool) -> bool:
+        if (
+            attempt >= ATTEMPTS_MAX
+            or not isinstance(message, ExecuteRequest)
+            or self._workload.over
+        ):
             return False
         return self._workload.random.random() < (0.3 if refused else 0.8)
 
@@ -208,15 +212,15 @@ class Client:
         result: object = None
         mismatch = False
         match reply:
-            case Found():
+            case GetResponse():
                 record = reply.records[0]
                 result = None if record is None else (record.value or b"").decode()
                 if key[0] == "c" and isinstance(result, str):
                     result = int(result)
                 self._known[key] = result
-            case Stored():
+            case PutResponse():
                 self._known[key] = value
-            case Executed():
+            case ExecuteResponse():
                 one = reply.results[0][0]
                 if isinstance(one, SessionExpired):
                     self._unknown(key, f, value, started_us)
@@ -240,7 +244,7 @@ class Client:
         stale = Stale(key, max_age_ms, workload.timeline.now_us)
 
         def ended(reply: object | None) -> None:
-            if isinstance(reply, Found):
+            if isinstance(reply, GetResponse):
                 record = reply.records[0]
                 stale.value = None if record is None else (record.value or b"").decode()
                 stale.ended_us = workload.timeline.now_us
@@ -248,7 +252,7 @@ class Client:
                 workload.count("ok")
             workload.later(self.ask)
 
-        workload.send(Get("default", [key.encode()], max_age_ms=max_age_ms), Attempt(ended))
+        workload.send(GetRequest("default", [key.encode()], max_age_ms=max_age_ms), Attempt(ended))
 
 
 class RaftWorkload:
@@ -304,12 +308,12 @@ class RaftWorkload:
         """Add a number to the summary."""
         self.counts[what] = self.counts.get(what, 0) + number
 
-    def send(self, message: ClientMessage, attempt: Attempt, node: int | None = None) -> None:
+    def send(self, message: ClientRequest, attempt: Attempt, node: int | None = None) -> None:
         """Hand a message to some process; at last the attempt ends with nothing heard."""
         process = self.random.choice(self.processes)
         if node is not None:
             process = self.processes[node]
-        elif isinstance(message, Get) and self.random.random() < 0.4:
+        elif isinstance(message, GetRequest) and self.random.random() < 0.4:
             process = self._eldest_leader() or process
         self.timeline.after(self.way_us(), process.client, message, _Door(self, attempt))
         patience_us = (self.knobs.attempt_ms + 500) * MS + SECOND

@@ -30,8 +30,8 @@ from dynakv.core.topology.layout import (
     Replace,
     SetWeight,
 )
-from dynakv.node.messages import Refused
-from dynakv.node.messages.topology import Changed
+from dynakv.node.messages import ErrorResponse
+from dynakv.node.messages.topology import ChangeResponse
 from dynakv.sim.env.params import Knobs
 from dynakv.sim.env.placement import Placing
 from dynakv.sim.env.process import Process
@@ -261,10 +261,10 @@ class _Asked:
     def answered(self, reply: object) -> bool:
         """Count what the operator was told."""
         what = type(reply).__name__.lower()
-        if isinstance(reply, Refused):
+        if isinstance(reply, ErrorResponse):
             what = reply.failure.kind.value
             self._workload.trace.add(f"operator refused: {reply.failure.reason}")
-        assert isinstance(reply, Changed | Refused)
+        assert isinstance(reply, ChangeResponse | ErrorResponse)
         self._workload.count(f"{self._kind} {what}")
         return True
 

@@ -1,8 +1,8 @@
 """Snapshots of one node while it serves: a second database file, whole, consistent and verified.
 
-How one is made, and what bounds its cost, is in `storage/snapshot/writer.py`. A snapshot gets its name only when it
-is durable and was read back, so a file with the suffix `.db` is complete. What an interrupted one
-left behind is removed when the next begins.
+How one is made, and what bounds its cost, is in `storage/snapshot/writer.py`. A snapshot gets its
+name only when it is durable and was read back, so a file with the suffix `.db` is complete. What an
+interrupted one left behind is removed when the next begins.
 
 The folder may lie on a network mount that hangs: the event loop touches it never, and whoever asks
 for a snapshot waits for it only for a moment. So does the end of the node.
@@ -22,7 +22,7 @@ from msgspec.structs import replace
 
 from dynakv import limits
 from dynakv.errors import DynaKVError, RefusedError, StorageError, UsageError
-from dynakv.node.status import SnapshotFigures, SnapshotState
+from dynakv.node.status import SnapshotState, SnapshotStatus
 from dynakv.storage.directory import SNAPSHOTS, free_bytes
 from dynakv.storage.snapshot import reader
 from dynakv.storage.snapshot.writer import (
@@ -57,11 +57,11 @@ class Snapshots:
         self._costs = costs
         self._copying: Copying | None = None
         self._task: asyncio.Task[None] | None = None
-        self._latest: SnapshotFigures | None = None
+        self._latest: SnapshotStatus | None = None
         self._began_s = 0.0
         self._asked: list[Future[Any]] = []  # of the folder, which may not have answered yet
 
-    def begin(self, name: str) -> SnapshotFigures:
+    def begin(self, name: str) -> SnapshotStatus:
         """Begin to make the snapshot `name` ("": one is given); return how it stands.
 
         Raises UsageError for a bad name or one that is taken, RefusedError while another is being
@@ -80,7 +80,7 @@ class Snapshots:
         if prepared.done():
             prepared.result()
         self._began_s = time.monotonic()
-        self._latest = SnapshotFigures(
+        self._latest = SnapshotStatus(
             name, str(target), SnapshotState.RUNNING, 0, estimate, int(time.time() * 1000)
         )
         self._copying = Copying(self._source, target, self._costs)
@@ -89,12 +89,12 @@ class Snapshots:
         self._task = asyncio.get_running_loop().create_task(making)
         return self._latest
 
-    def running(self) -> SnapshotFigures | None:
+    def running(self) -> SnapshotStatus | None:
         """Return the one that is being made, as it was when it began, or None."""
         latest = self._latest
         return latest if latest is not None and latest.state is SnapshotState.RUNNING else None
 
-    async def listed(self) -> list[SnapshotFigures]:
+    async def listed(self) -> list[SnapshotStatus]:
         """Return all that are complete, oldest first, then the one being made or the last failed.
 
         Raises StorageError.
@@ -110,7 +110,10 @@ class Snapshots:
             return await self.listed()
         took_ms = int((time.monotonic() - self._began_s) * 1000)
         whole = max(running.bytes_estimated, done)
-        return [*found, replace(running, bytes_done=done, bytes_estimated=whole, took_ms=took_ms)]
+        return [
+            *found,
+            replace(running, bytes_done=done, bytes_estimated=whole, duration_ms=took_ms),
+        ]
 
     async def delete(self, name: str) -> None:
         """Remove a complete snapshot. Raises UsageError where there is none, StorageError."""
@@ -180,7 +183,7 @@ class Snapshots:
                 f"{max(room, 0):,} are free above the reserve"
             )
 
-    async def _make(self, begun: SnapshotFigures, prepared: Future[None], copying: Copying) -> None:
+    async def _make(self, begun: SnapshotStatus, prepared: Future[None], copying: Copying) -> None:
         why, size = "it broke off", 0
         try:
             await asyncio.wrap_future(prepared)
@@ -194,11 +197,11 @@ class Snapshots:
                 begun,
                 state=SnapshotState.FAILED if why else SnapshotState.COMPLETE,
                 bytes_done=size,
-                took_ms=int((time.monotonic() - self._began_s) * 1000),
+                duration_ms=int((time.monotonic() - self._began_s) * 1000),
                 error=why,
             )
 
-    def _look(self, running: SnapshotFigures | None) -> tuple[list[SnapshotFigures], int]:
+    def _look(self, running: SnapshotStatus | None) -> tuple[list[SnapshotStatus], int]:
         """Return all that are complete, and how many bytes the one being made has."""
         try:
             done = 0 if running is None else size_of(unfinished(self._path(running.name)))
@@ -210,7 +213,7 @@ class Snapshots:
             ) from error
 
 
-def _complete(path: Path) -> SnapshotFigures:
+def _complete(path: Path) -> SnapshotStatus:
     """Return what a complete snapshot says, or what is wrong with it. Raises OSError."""
     stat = path.stat()
     sequence, error = 0, ""
@@ -218,7 +221,7 @@ def _complete(path: Path) -> SnapshotFigures:
         sequence = reader.commit_sequence(path)
     except (sqlite3.Error, StorageError) as broken:
         error = str(broken)
-    return SnapshotFigures(
+    return SnapshotStatus(
         path.name.removesuffix(SUFFIX),
         str(path),
         SnapshotState.FAILED if error else SnapshotState.COMPLETE,

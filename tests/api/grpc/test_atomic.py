@@ -12,8 +12,8 @@ from google.rpc.status_pb2 import Status
 from dynakv.api.grpc.server import serve_clients
 from dynakv.core.statemachine.commands import SessionExpired
 from dynakv.errors import ErrorKind, Failure
-from dynakv.node.messages import Refused
-from dynakv.node.messages.raft import Executed
+from dynakv.node.messages import ErrorResponse
+from dynakv.node.messages.raft import ExecuteResponse
 from dynakv.v1 import kvstore_pb2 as pb
 from dynakv.v1 import kvstore_pb2_grpc
 from tests.support.raft_groups import WALL_MS, RaftGroups, keys_in_groups, raft_layout
@@ -212,7 +212,7 @@ def test_a_pipeline_runs_batches_in_order_with_reads(
 
 def test_the_leader_stands_in_the_error_of_an_entry(inbox: FakeInbox, run: Run) -> None:
     failure = Failure(ErrorKind.UNAVAILABLE, "no leader here")
-    inbox.client_reply = lambda message: [Refused([0], failure, "n3")]
+    inbox.client_reply = lambda message: [ErrorResponse([0], failure, "n3")]
 
     async def scenario() -> None:
         async with door(inbox) as stub:
@@ -260,7 +260,7 @@ def test_levels_and_stamps_are_refused_beside_conditions(
 
 
 def test_what_is_not_remembered_has_an_unknown_outcome(inbox: FakeInbox, run: Run) -> None:
-    inbox.client_reply = lambda message: [Executed([0], [(SessionExpired(),)], "n1")]
+    inbox.client_reply = lambda message: [ExecuteResponse([0], [(SessionExpired(),)], "n1")]
 
     async def scenario() -> None:
         async with door(inbox) as stub:

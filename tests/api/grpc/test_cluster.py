@@ -9,9 +9,9 @@ from dynakv.api.grpc.handler import FULL
 from dynakv.core.topology.keyspace_changes import AlterKeyspace, CreateKeyspace, DropKeyspace
 from dynakv.core.topology.layout import ConsistencyLevel, KeyspaceSettings
 from dynakv.errors import ErrorKind, Failure
-from dynakv.node.messages import Refused
-from dynakv.node.messages.topology import Changed
-from dynakv.node.status import PeerFigures
+from dynakv.node.messages import ErrorResponse
+from dynakv.node.messages.topology import ChangeResponse
+from dynakv.node.status import PeerStatus
 from dynakv.v1 import keyspaces_pb2 as pb
 from dynakv.v1 import ring_pb2
 
@@ -27,7 +27,7 @@ class Context:
 
 
 def test_changes_reach_the_node_and_their_epoch_comes_back(inbox: Any, run: Any) -> None:
-    inbox.client_reply = lambda message: [Changed([0], 5, 99)]
+    inbox.client_reply = lambda message: [ChangeResponse([0], 5, 99)]
     methods = KeyspaceMethods(inbox)
 
     async def scenario() -> None:
@@ -54,7 +54,7 @@ def test_changes_reach_the_node_and_their_epoch_comes_back(inbox: Any, run: Any)
 
 def test_a_refusal_is_handed_on_and_so_is_a_full_queue(inbox: Any, run: Any) -> None:
     failure = Failure(ErrorKind.UNAVAILABLE, "n3 is down")
-    inbox.client_reply = lambda message: [Refused([0], failure)]
+    inbox.client_reply = lambda message: [ErrorResponse([0], failure)]
     methods = KeyspaceMethods(inbox)
 
     async def scenario() -> None:
@@ -68,8 +68,8 @@ def test_a_refusal_is_handed_on_and_so_is_a_full_queue(inbox: Any, run: Any) -> 
 
 def test_the_list_says_who_is_behind_and_leaves_the_groups_out(inbox: Any, run: Any) -> None:
     peers = [
-        PeerFigures("n2", True, 0, epoch=1),
-        PeerFigures("n3", False, None),
+        PeerStatus("n2", True, 0, epoch=1),
+        PeerStatus("n3", False, None),
     ]
     inbox.figures = lambda: SimpleNamespace(node=SimpleNamespace(newest_epoch=2, peers=peers))
 

@@ -6,15 +6,15 @@ from dynakv.api.grpc.cluster import CHANGE_MS, RingMethods
 from dynakv.codec.topology import changes_out
 from dynakv.core.topology.changes import ChangeRing, RevertRing
 from dynakv.errors import ErrorKind, Failure
-from dynakv.node.messages import Refused
-from dynakv.node.messages.topology import Changed
+from dynakv.node.messages import ErrorResponse
+from dynakv.node.messages.topology import ChangeResponse
 from dynakv.v1 import ring_changes_pb2 as pb
 from tests.api.grpc.test_cluster import Context
 from tests.codec.test_topology_ring_codec import CHANGES
 
 
 def test_changes_reach_the_node_and_their_epoch_comes_back(inbox: Any, run: Any) -> None:
-    inbox.client_reply = lambda message: [Changed([0], 5, 0)]
+    inbox.client_reply = lambda message: [ChangeResponse([0], 5, 0)]
     methods = RingMethods(inbox)
 
     async def scenario() -> None:
@@ -36,7 +36,7 @@ def test_changes_reach_the_node_and_their_epoch_comes_back(inbox: Any, run: Any)
 
 def test_a_refusal_comes_back_as_it_is(inbox: Any, run: Any) -> None:
     failure = Failure(ErrorKind.PRECONDITION, "nothing is staged")
-    inbox.client_reply = lambda message: [Refused([0], failure)]
+    inbox.client_reply = lambda message: [ErrorResponse([0], failure)]
 
     async def scenario() -> None:
         context: Any = Context()

@@ -17,11 +17,11 @@ from dynakv import limits
 from dynakv.api.grpc import handler
 from dynakv.api.grpc.handler import Collector, submit, timeout_ms
 from dynakv.errors import ErrorKind, Failure
-from dynakv.node.messages import Get, Refused, Stored
+from dynakv.node.messages import ErrorResponse, GetRequest, PutResponse
 from dynakv.v1 import kvstore_pb2 as pb
 
-FIRST = Stored([1, 2], [5, 6], [7, 8], None)
-SECOND = Refused([0], Failure(ErrorKind.TIMEOUT, "late"))
+FIRST = PutResponse([1, 2], [5, 6], [7, 8], None)
+SECOND = ErrorResponse([0], Failure(ErrorKind.TIMEOUT, "late"))
 
 
 def test_an_answer_is_complete_when_every_entry_is_answered() -> None:
@@ -52,7 +52,7 @@ def test_parts_for_a_caller_who_went_away_are_dropped() -> None:
 def test_a_full_inbox_gives_nothing_to_wait_for(inbox: Any) -> None:
     async def scenario() -> None:
         inbox.full = True
-        assert submit(inbox, Get("default", [b"k"])) is None
+        assert submit(inbox, GetRequest("default", [b"k"])) is None
 
     asyncio.run(scenario())
 

@@ -10,8 +10,8 @@ from dynakv.api.grpc.join import Candidates
 from dynakv.core.topology.changes import ChangeRing
 from dynakv.core.topology.layout import Join, Layout, Member, NodeId, decode
 from dynakv.errors import ErrorKind, Failure, UsageError
-from dynakv.node.messages import PROTOCOL_VERSION, Refused
-from dynakv.node.messages.topology import Changed
+from dynakv.node.messages import PROTOCOL_VERSION, ErrorResponse
+from dynakv.node.messages.topology import ChangeResponse
 from dynakv.v1 import node_internal_pb2 as pb
 
 NEW = Member(NodeId("n9"), "10.0.0.9:1", "z9", weight=2)
@@ -42,7 +42,7 @@ def test_a_candidate_is_shown_until_it_falls_silent(inbox: Any) -> None:
 
 
 def test_with_admit_the_node_becomes_a_member_and_nothing_else_is_applied(inbox: Any) -> None:
-    inbox.client_reply = lambda message: [Changed([0], 2, 0)]
+    inbox.client_reply = lambda message: [ChangeResponse([0], 2, 0)]
     response = asked(Candidates(inbox), admit=True)
     assert isinstance(response, pb.AddNodeResponse)
     assert response.waits_for == ""
@@ -53,12 +53,12 @@ def test_with_admit_the_node_becomes_a_member_and_nothing_else_is_applied(inbox:
 
 def test_what_keeps_it_waiting_is_told_and_what_never_works_is_refused(inbox: Any) -> None:
     later = Failure(ErrorKind.UNAVAILABLE, "member n1 is down")
-    inbox.client_reply = lambda message: [Refused([0], later)]
+    inbox.client_reply = lambda message: [ErrorResponse([0], later)]
     response = asked(Candidates(inbox), admit=True)
     assert isinstance(response, pb.AddNodeResponse)
     assert response.waits_for == "member n1 is down"
     never = Failure(ErrorKind.INVALID, "weight 99 is not from 0 to 64")
-    inbox.client_reply = lambda message: [Refused([0], never)]
+    inbox.client_reply = lambda message: [ErrorResponse([0], never)]
     assert asked(Candidates(inbox), admit=True) == never
 
 
@@ -80,7 +80,7 @@ def test_name_and_address_of_another_member_are_taken_but_not_those_of_a_dead_on
     taken = asked(Candidates(inbox), address="127.0.0.1:2")
     assert isinstance(taken, Failure)
     assert "127.0.0.1:2 is where member 'n2' is reached" in taken.reason
-    inbox.client_reply = lambda message: [Changed([0], 2, 0)]
+    inbox.client_reply = lambda message: [ChangeResponse([0], 2, 0)]
     heir = asked(Candidates(inbox), address="127.0.0.1:3", admit=True)
     assert isinstance(heir, pb.AddNodeResponse)
     assert heir.waits_for == "an operator: n3 had its address; replace n3, or remove it"

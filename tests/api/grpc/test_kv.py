@@ -18,17 +18,17 @@ from dynakv.core.topology.layout import ConsistencyLevel
 from dynakv.errors import ErrorKind, Failure
 from dynakv.node.messages import (
     KEEP_EXPIRY,
-    ClientMessage,
-    ClientReply,
-    Expire,
-    Expired,
-    Found,
-    Get,
-    List,
-    Listed,
-    Put,
-    Refused,
-    Stored,
+    ClientRequest,
+    ClientResponse,
+    ErrorResponse,
+    ExpireRequest,
+    ExpireResponse,
+    GetRequest,
+    GetResponse,
+    ListRequest,
+    ListResponse,
+    PutRequest,
+    PutResponse,
 )
 from dynakv.v1 import keyspaces_pb2, kvstore_pb2_grpc, ring_pb2
 from dynakv.v1 import kvstore_pb2 as pb
@@ -46,9 +46,11 @@ async def door(inbox: Any) -> AsyncIterator[tuple[Any, grpc.aio.Channel]]:
     await server.stop()
 
 
-def stored(message: ClientMessage) -> list[ClientReply]:
+def stored(message: ClientRequest) -> list[ClientResponse]:
     return [
-        Stored([0], [5], [6], [None] if isinstance(message, Put) and message.previous else None)
+        PutResponse(
+            [0], [5], [6], [None] if isinstance(message, PutRequest) and message.previous else None
+        )
     ]
 
 
@@ -90,7 +92,9 @@ def test_put_hands_all_its_options_to_the_node(inbox: Any, run: Run) -> None:
 
     run(scenario())
     assert inbox.asked == [
-        Put("ks", [b"\x00k"], [b""], [7], None, [1], [2], ConsistencyLevel.ALL, 3, previous=True)
+        PutRequest(
+            "ks", [b"\x00k"], [b""], [7], None, [1], [2], ConsistencyLevel.ALL, 3, previous=True
+        )
     ]
 
 
@@ -102,7 +106,7 @@ def test_a_plain_put_leaves_everything_to_the_node(inbox: Any, run: Run) -> None
         assert not reply.HasField("previous")
 
     run(scenario())
-    assert inbox.asked == [Put("default", [b"k"], [b"v"])]
+    assert inbox.asked == [PutRequest("default", [b"k"], [b"v"])]
 
 
 def test_the_largest_numbers_reach_the_node_as_they_are(inbox: Any, run: Run) -> None:
@@ -112,7 +116,7 @@ def test_the_largest_numbers_reach_the_node_as_they_are(inbox: Any, run: Run) ->
             await stub.Put(pb.PutRequest(key=b"k", ttl_ms=(1 << 63) - 1, w=(1 << 32) - 1))
 
     run(scenario())
-    assert inbox.asked == [Put("default", [b"k"], [b""], [(1 << 63) - 1], w=(1 << 32) - 1)]
+    assert inbox.asked == [PutRequest("default", [b"k"], [b""], [(1 << 63) - 1], w=(1 << 32) - 1)]
 
 
 def test_keep_ttl_is_the_node_s_keep_expiry(inbox: Any, run: Run) -> None:
@@ -133,7 +137,7 @@ def test_delete_is_a_put_of_no_value(inbox: Any, run: Run) -> None:
         assert reply == pb.DeleteResponse(hlc=HLC, stamp=pb.Stamp(time=5, writer=6))
 
     run(scenario())
-    assert inbox.asked == [Put("default", [b"k"], [None], w=2)]
+    assert inbox.asked == [PutRequest("default", [b"k"], [None], w=2)]
 
 
 STAMP = pb.Stamp(time=9 << 16, writer=2)
@@ -163,23 +167,23 @@ def test_get_answers_what_was_found(
     inbox: Any, run: Run, record: Record | None, response: pb.GetResponse
 ) -> None:
     async def scenario() -> None:
-        inbox.client_reply = lambda message: [Found([0], [record])]
+        inbox.client_reply = lambda message: [GetResponse([0], [record])]
         async with door(inbox) as (stub, _):
             assert await stub.Get(pb.GetRequest(key=b"k", r=1)) == response
 
     run(scenario())
-    assert inbox.asked == [Get("default", [b"k"], None, 1)]
+    assert inbox.asked == [GetRequest("default", [b"k"], None, 1)]
 
 
 def test_expire_and_persist_say_whether_they_applied(inbox: Any, run: Run) -> None:
     async def scenario() -> None:
-        inbox.client_reply = lambda message: [Expired([0], [message.ttls_ms is not None])]
+        inbox.client_reply = lambda message: [ExpireResponse([0], [message.ttls_ms is not None])]
         async with door(inbox) as (stub, _):
             assert (await stub.Expire(pb.ExpireRequest(key=b"k", ttl_ms=5))).applied
             assert not (await stub.Persist(pb.PersistRequest(key=b"k"))).applied
 
     run(scenario())
-    assert inbox.asked == [Expire("default", [b"k"], [5]), Expire("default", [b"k"])]
+    assert inbox.asked == [ExpireRequest("default", [b"k"], [5]), ExpireRequest("default", [b"k"])]
 
 
 def test_list_goes_on_where_its_cursor_says(inbox: Any, run: Run) -> None:
@@ -187,7 +191,7 @@ def test_list_goes_on_where_its_cursor_says(inbox: Any, run: Run) -> None:
 
     async def scenario() -> None:
         inbox.client_reply = lambda message: [
-            Listed([0], [make_record(b"b", b"v", 50, 9 << 16, 2)], pages[message.after])
+            ListResponse([0], [make_record(b"b", b"v", 50, 9 << 16, 2)], pages[message.after])
         ]
         async with door(inbox) as (stub, _):
             request = pb.ListRequest(start=b"a", end=b"c", limit=1)
@@ -201,8 +205,8 @@ def test_list_goes_on_where_its_cursor_says(inbox: Any, run: Run) -> None:
 
     run(scenario())
     assert inbox.asked == [
-        List("default", b"a", b"c", None, 1),
-        List("default", b"a", b"c", b"b\xff", 1),
+        ListRequest("default", b"a", b"c", None, 1),
+        ListRequest("default", b"a", b"c", b"b\xff", 1),
     ]
 
 
@@ -221,7 +225,7 @@ def test_a_failure_shows_its_status_and_what_to_do_next(
     inbox: Any, run: Run, kind: ErrorKind, code: grpc.StatusCode, retry: str
 ) -> None:
     async def scenario() -> None:
-        inbox.client_reply = lambda message: [Refused([0], Failure(kind, "because ünd so"))]
+        inbox.client_reply = lambda message: [ErrorResponse([0], Failure(kind, "because ünd so"))]
         async with door(inbox) as (stub, _):
             with pytest.raises(grpc.aio.AioRpcError) as caught:
                 await stub.Get(pb.GetRequest(key=b"k"))
@@ -331,9 +335,9 @@ def test_an_answer_to_a_caller_who_went_away_is_dropped(inbox: Any, run: Run) ->
             call.cancel()
             with pytest.raises(asyncio.CancelledError):
                 await call
-            inbox.client_reply = lambda message: [Found([0], [None])]
+            inbox.client_reply = lambda message: [GetResponse([0], [None])]
             await stub.Get(pb.GetRequest(key=b"k"))  # by now the server knows of the cancellation
-            inbox.answers[0](Found([0], [None]))
+            inbox.answers[0](GetResponse([0], [None]))
         assert failures == []
 
     run(scenario())

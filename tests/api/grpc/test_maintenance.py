@@ -15,31 +15,38 @@ from dynakv.core.record import make_expiry_record, make_record
 from dynakv.core.topology.layout import token_of
 from dynakv.errors import StorageError
 from dynakv.node.hints.store import HintFigures
-from dynakv.node.messages import Failed, Load, Loaded, Outcome, PeerReply, Reason
-from dynakv.node.status import (
-    Figures,
-    NodeFigures,
-    PeerFigures,
-    QueueFigures,
-    RoundFigures,
-    StoreFigures,
+from dynakv.node.messages import (
+    FailureReason,
+    KeyStatus,
+    PeerFailure,
+    PeerResponse,
+    ReplicaReadRequest,
+    ReplicaReadResponse,
 )
+from dynakv.node.status import (
+    ExchangeStatus,
+    PeerStatus,
+    QueueStats,
+    ServerStatus,
+    StoreStats,
+)
+from dynakv.node.status import NodeStatus as NodeFigures
 from dynakv.v1 import kvstore_pb2_grpc
 from dynakv.v1 import node_status_pb2 as pb
 from tests.support.rpc import FakeInbox
 
 Run = Callable[[Coroutine[Any, Any, None]], None]
 NOW_MS = 50_000
-FIGURES = Figures(
+FIGURES = ServerStatus(
     NodeFigures(
         starts=4,
         commit_sequence=9,
         layout_digest=(1 << 64) - 1,
         newest_epoch=1,
-        clock_trusted=True,
-        clock_leaps=1,
+        clock_in_sync=True,
+        clock_jumps=1,
         disk_full=True,
-        peers=[PeerFigures("n2", True, -3), PeerFigures("n3", False, None, 4_000)],
+        peers=[PeerStatus("n2", True, -3), PeerStatus("n3", False, None, 4_000)],
         cache_bytes=1,
         cache_bytes_max=2,
         cache_entries=3,
@@ -48,13 +55,13 @@ FIGURES = Figures(
         counters={"puts": 6, "gets": 7},
         hints=[HintFigures("n2", 1, 70), HintFigures("n3", 1_284, 99_000, 5_000)],
         tombstones_waiting={"default": 31},
-        collection_waits_for={"n3": 2},
-        rounds=[RoundFigures("default", "n2", 61_000, 730)],
+        gc_waits_for={"n3": 2},
+        exchanges=[ExchangeStatus("default", "n2", 61_000, 730)],
         tree_drifts=13,
-        horizon_ms=14,
+        downtime_ms_max=14,
     ),
     uptime_ms=8,
-    queues=QueueFigures(10, 11, 12),
+    queues=QueueStats(10, 11, 12),
 )
 
 
@@ -63,16 +70,16 @@ class Inbox(FakeInbox):
 
     def __init__(self) -> None:
         super().__init__()
-        self.store: Callable[[], Awaitable[StoreFigures]] = self._measured
+        self.store: Callable[[], Awaitable[StoreStats]] = self._measured
 
-    def figures(self) -> Figures:
+    def figures(self) -> ServerStatus:
         return FIGURES
 
-    async def store_figures(self) -> StoreFigures:
+    async def store_figures(self) -> StoreStats:
         return await self.store()
 
-    async def _measured(self) -> StoreFigures:
-        return StoreFigures(21, 22, 23, 0.25)
+    async def _measured(self) -> StoreStats:
+        return StoreStats(21, 22, 23, 0.25)
 
 
 @contextlib.asynccontextmanager
@@ -126,7 +133,7 @@ def test_all_figures_reach_the_caller(run: Run) -> None:
         ],
         rounds=[pb.RoundStatus(keyspace="default", node_id="n2", age_ms=61_000, took_ms=730)],
         tree_drifts=13,
-        horizon_ms=14,
+        downtime_ms_max=14,
         alike={"protocol version": header.version},
         collection=pb.CollectionStatus(waiting={"default": 31}, waits_for={"n3": 2}),
         disk_full=True,
@@ -134,7 +141,7 @@ def test_all_figures_reach_the_caller(run: Run) -> None:
 
 
 def test_a_disk_that_failed_leaves_only_its_own_part_out(run: Run) -> None:
-    async def failed() -> StoreFigures:
+    async def failed() -> StoreStats:
         raise StorageError("gone")
 
     inbox = Inbox()
@@ -145,7 +152,7 @@ def test_a_disk_that_failed_leaves_only_its_own_part_out(run: Run) -> None:
 
 
 def test_a_disk_that_hangs_leaves_only_its_own_part_out(run: Run) -> None:
-    async def hanging() -> StoreFigures:
+    async def hanging() -> StoreStats:
         await asyncio.Event().wait()
         raise AssertionError
 
@@ -160,7 +167,9 @@ def test_a_disk_that_hangs_leaves_only_its_own_part_out(run: Run) -> None:
     run(scenario())
 
 
-def inspected(inbox: Inbox, run: Run, reply: PeerReply, key: bytes = b"k") -> pb.InspectKeyResponse:
+def inspected(
+    inbox: Inbox, run: Run, reply: PeerResponse, key: bytes = b"k"
+) -> pb.InspectKeyResponse:
     found: list[pb.InspectKeyResponse] = []
     inbox.peer_reply = lambda message: reply
 
@@ -175,9 +184,9 @@ def inspected(inbox: Inbox, run: Run, reply: PeerReply, key: bytes = b"k") -> pb
 def test_inspect_asks_the_node_s_own_replica_and_nobody_else(run: Run) -> None:
     inbox = Inbox()
     record = make_record(b"k", b"value", 60_000, 5 << 16, 6)
-    found = inspected(inbox, run, Loaded(None, [record]))
+    found = inspected(inbox, run, ReplicaReadResponse(None, [record]))
     keyspace = inbox.the_layout.keyspaces[0]
-    assert inbox.peer_asked == [("n1", Load(keyspace.keyspace_id, 1, [b"k"]))]
+    assert inbox.peer_asked == [("n1", ReplicaReadRequest(keyspace.keyspace_id, 1, [b"k"]))]
     assert inbox.asked == []
     # The caller's own deadline of 8 s; on the wire gRPC rounds it up by up to a hundredth.
     assert 0 < inbox.timeouts_ms[0] <= 8_080
@@ -193,22 +202,22 @@ def test_inspect_asks_the_node_s_own_replica_and_nobody_else(run: Run) -> None:
 @pytest.mark.parametrize(
     ("reply", "held"),
     [
-        (Loaded(None, [None]), pb.HELD_NOTHING),
-        (Loaded(None, [make_record(b"k", None, 0, 5, 6)]), pb.HELD_TOMBSTONE),
-        (Loaded(None, [make_expiry_record(b"k", 60_000, 5, 6)]), pb.HELD_TOMBSTONE),
-        (Loaded(None, [make_record(b"k", b"", NOW_MS, 5, 6)]), pb.HELD_EXPIRED),
-        (Loaded(None, [make_record(b"k", b"", NOW_MS + 1, 5, 6)]), pb.HELD_VALUE),
-        (Loaded([Outcome.DAMAGED], [None]), pb.HELD_DAMAGED),
-        (Loaded([Outcome.HEALABLE], [None]), pb.HELD_DAMAGED),
+        (ReplicaReadResponse(None, [None]), pb.HELD_NOTHING),
+        (ReplicaReadResponse(None, [make_record(b"k", None, 0, 5, 6)]), pb.HELD_TOMBSTONE),
+        (ReplicaReadResponse(None, [make_expiry_record(b"k", 60_000, 5, 6)]), pb.HELD_TOMBSTONE),
+        (ReplicaReadResponse(None, [make_record(b"k", b"", NOW_MS, 5, 6)]), pb.HELD_EXPIRED),
+        (ReplicaReadResponse(None, [make_record(b"k", b"", NOW_MS + 1, 5, 6)]), pb.HELD_VALUE),
+        (ReplicaReadResponse([KeyStatus.CORRUPT], [None]), pb.HELD_DAMAGED),
+        (ReplicaReadResponse([KeyStatus.CORRUPT_REPAIRABLE], [None]), pb.HELD_DAMAGED),
     ],
 )
-def test_what_is_held_is_told_apart(run: Run, reply: PeerReply, held: int) -> None:
+def test_what_is_held_is_told_apart(run: Run, reply: PeerResponse, held: int) -> None:
     assert inspected(Inbox(), run, reply).held == held
 
 
 def test_what_the_disk_could_not_read_in_time_does_not_pass_for_absent(run: Run) -> None:
     with pytest.raises(grpc.aio.AioRpcError, match="cannot say now"):
-        inspected(Inbox(), run, Loaded([Outcome.LATER], [None]))
+        inspected(Inbox(), run, ReplicaReadResponse([KeyStatus.RETRY], [None]))
 
 
 @pytest.mark.parametrize(
@@ -244,7 +253,7 @@ def test_a_replica_that_is_full_or_refuses_is_no_internal_error(run: Run) -> Non
                 await stub.InspectKey(pb.InspectKeyRequest(key=b"k"))
             assert caught.value.code() is grpc.StatusCode.RESOURCE_EXHAUSTED
             inbox.full = False
-            inbox.peer_reply = lambda message: Failed(Reason.WRONG_EPOCH)
+            inbox.peer_reply = lambda message: PeerFailure(FailureReason.WRONG_EPOCH)
             with pytest.raises(grpc.aio.AioRpcError, match="WRONG_EPOCH") as caught:
                 await stub.InspectKey(pb.InspectKeyRequest(key=b"k"))
             assert caught.value.code() is grpc.StatusCode.UNAVAILABLE

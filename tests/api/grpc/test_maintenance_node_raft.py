@@ -7,11 +7,11 @@ import pytest
 from dynakv.api.grpc.maintenance import NodeRaft
 from dynakv.core.topology.layout import KeyspaceSettings, Member, Mode, NodeId, first_layout
 from dynakv.errors import RefusedError, UsageError
-from dynakv.node.status import FollowerFigures, RaftFigures
+from dynakv.node.status import FollowerStatus, RaftStatus
 from dynakv.v1 import raft_pb2 as pb
 from tests.support.rpc import FakeInbox
 
-FOLLOWER = FollowerFigures("n2", 8, "replicate", learner=False)
+FOLLOWER = FollowerStatus("n2", 8, "replicate", learner=False)
 
 
 class Inbox(FakeInbox):
@@ -26,11 +26,11 @@ class Inbox(FakeInbox):
         self.why = ""
         self.rebalanced: list[int | None] = []
 
-    def raft_figures(self) -> list[RaftFigures]:
-        first = RaftFigures(
-            "a", 1, "leader", 3, "n1", 7, 6, 9, 5, 99, awake=True, followers=(FOLLOWER,)
+    def raft_figures(self) -> list[RaftStatus]:
+        first = RaftStatus(
+            "a", 1, "leader", 3, "n1", 7, 6, 9, 5, 99, active=True, followers=(FOLLOWER,)
         )
-        second = RaftFigures("b", 0, "stopped", 0, "", 0, 0, 0, 0, 0, awake=False, why="damaged")
+        second = RaftStatus("b", 0, "stopped", 0, "", 0, 0, 0, 0, 0, active=False, reason="damaged")
         return [first, second]
 
     def take_leadership(self, keyspace_id: int, group: int) -> str:

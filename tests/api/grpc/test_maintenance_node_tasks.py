@@ -6,7 +6,7 @@ import pytest
 
 from dynakv.api.grpc.maintenance import NodeTasks
 from dynakv.errors import UsageError
-from dynakv.node.state.tasks import TaskFigures
+from dynakv.node.state.tasks import TaskStatus
 from dynakv.v1 import tasks_pb2 as pb
 from tests.support.rpc import FakeInbox
 
@@ -19,10 +19,10 @@ class Inbox(FakeInbox):
         self.repairs: list[tuple[int | None, int | None]] = []
         self.paused = False
 
-    def tasks(self) -> tuple[list[TaskFigures], bool]:
+    def tasks(self) -> tuple[list[TaskStatus], bool]:
         states = ("done", "failed", "running")
         figures = [
-            TaskFigures(i, "repair", "with n2", state, i, 9, 77, 1_000, 500, 250, "why")
+            TaskStatus(i, "repair", "with n2", state, i, 9, 77, 1_000, 500, 250, "why")
             for i, state in enumerate(states)
         ]
         return figures, self.paused
@@ -94,7 +94,7 @@ def test_a_loss_is_accepted_in_all_keyspaces_or_in_one() -> None:
     keyspace_id = int(inbox.the_layout.keyspaces[0].keyspace_id)
     for request in (pb.AcceptLossRequest(), pb.AcceptLossRequest(keyspace="default")):
         told = asyncio.run(tasks.accept_loss(request, None))
-        assert (told.node_id, told.groups, told.damaged_rows) == ("n1", 37, 2)
+        assert (told.node_id, told.groups, told.corrupt_rows) == ("n1", 37, 2)
     assert inbox.repairs == [(None, None), (keyspace_id, None)]
     with pytest.raises(UsageError, match="keyspace 'x' does not exist"):
         asyncio.run(tasks.accept_loss(pb.AcceptLossRequest(keyspace="x"), None))

@@ -8,12 +8,12 @@ import pytest
 
 from dynakv.api.grpc.server import serve_clients
 from dynakv.errors import DynaKVError, RefusedError, StorageError, UsageError
-from dynakv.node.status import SnapshotFigures, SnapshotState
+from dynakv.node.status import SnapshotState, SnapshotStatus
 from dynakv.v1 import kvstore_pb2_grpc
 from dynakv.v1 import snapshots_pb2 as pb
 from tests.support.rpc import FakeInbox
 
-FIGURES = SnapshotFigures("a", "/p/a.db", SnapshotState.COMPLETE, 1, 2, 3, 4, 5, "why")
+FIGURES = SnapshotStatus("a", "/p/a.db", SnapshotState.COMPLETE, 1, 2, 3, 4, 5, "why")
 
 
 class Keeper:
@@ -23,11 +23,11 @@ class Keeper:
         self.asked: list[str] = []
         self.error: DynaKVError | None = None
 
-    def begin(self, name: str) -> SnapshotFigures:
+    def begin(self, name: str) -> SnapshotStatus:
         self._ask(f"begin {name}")
         return FIGURES
 
-    async def listed(self) -> list[SnapshotFigures]:
+    async def listed(self) -> list[SnapshotStatus]:
         self._ask("list")
         return [FIGURES]
 

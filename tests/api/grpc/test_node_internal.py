@@ -15,27 +15,27 @@ from dynakv.codec import frame as codec_frame
 from dynakv.core.record import make_record
 from dynakv.node.messages import (
     PROTOCOL_VERSION,
-    Beat,
-    Beaten,
-    Failed,
+    FailureReason,
     Header,
-    Load,
-    Loaded,
-    Outcome,
-    PeerMessage,
-    PeerReply,
-    Reason,
-    Save,
-    Saved,
+    KeyStatus,
+    PeerFailure,
+    PeerHeartbeatRequest,
+    PeerHeartbeatResponse,
+    PeerRequest,
+    PeerResponse,
+    ReplicaReadRequest,
+    ReplicaReadResponse,
+    ReplicaWriteRequest,
+    ReplicaWriteResponse,
 )
-from dynakv.node.messages.topology import FetchLayout, LayoutFetched
+from dynakv.node.messages.topology import FetchLayoutRequest, FetchLayoutResponse
 from dynakv.v1 import node_internal_pb2 as pb
 from dynakv.v1 import node_internal_pb2_grpc
 
 Run = Callable[[Coroutine[Any, Any, None]], None]
 HEADER = Header(PROTOCOL_VERSION, "n2", 1, 2, 3, 4, 5)
-SAVE = Save(1, 2, [make_record(b"k", b"v", 0, 3, 4)])
-LOAD = Load(1, 2, [b"k"])
+SAVE = ReplicaWriteRequest(1, 2, [make_record(b"k", b"v", 0, 3, 4)])
+LOAD = ReplicaReadRequest(1, 2, [b"k"])
 UNBOUNDED = (("grpc.max_receive_message_length", -1),)
 METHOD = "/dynakv.v1.NodeInternal/Exchange"
 
@@ -53,15 +53,15 @@ async def door(inbox: Any) -> AsyncIterator[tuple[Any, Any]]:
     await server.stop()
 
 
-def asks(*messages: PeerMessage, header: Header = HEADER) -> bytes:
+def asks(*messages: PeerRequest, header: Header = HEADER) -> bytes:
     """Return a frame with these asks, called 0, 1, ..."""
     return codec_frame.frame(
         header, [codec_frame.ask_part(i, 60_000, m) for i, m in enumerate(messages)]
     )
 
 
-async def replies(exchange: Any, count: int) -> dict[int, PeerReply]:
-    found: dict[int, PeerReply] = {}
+async def replies(exchange: Any, count: int) -> dict[int, PeerResponse]:
+    found: dict[int, PeerResponse] = {}
     while len(found) < count:
         found.update(codec_frame.decode_frame(await exchange.read()).replies)
     return found
@@ -78,10 +78,10 @@ def test_replies_find_their_asks_in_any_order(inbox: Any, run: Run) -> None:
         async with door(inbox) as (_, exchange):
             await exchange.write(asks(SAVE, LOAD))
             await inbox.until(lambda: len(inbox.peer_answers) == 2)
-            inbox.peer_answers[1](Loaded(None, [None]))
-            assert await replies(exchange, 1) == {1: Loaded(None, [None])}
-            inbox.peer_answers[0](Saved(None, None))
-            assert await replies(exchange, 1) == {0: Saved(None, None)}
+            inbox.peer_answers[1](ReplicaReadResponse(None, [None]))
+            assert await replies(exchange, 1) == {1: ReplicaReadResponse(None, [None])}
+            inbox.peer_answers[0](ReplicaWriteResponse(None, None))
+            assert await replies(exchange, 1) == {0: ReplicaWriteResponse(None, None)}
 
     run(scenario())
     assert inbox.peer_asked == [("n2", SAVE), ("n2", LOAD)]
@@ -94,7 +94,7 @@ def test_replies_of_one_turn_leave_in_one_frame(inbox: Any, run: Run) -> None:
             await exchange.write(asks(*[SAVE] * 100))
             await inbox.until(lambda: len(inbox.peer_answers) == 100)
             for answer in inbox.peer_answers:
-                answer(Saved(None, None))
+                answer(ReplicaWriteResponse(None, None))
             assert len(codec_frame.decode_frame(await exchange.read()).replies) == 100
 
     run(scenario())
@@ -105,7 +105,7 @@ def test_a_kind_this_node_does_not_know_is_unsupported(inbox: Any, run: Run) -> 
         unknown = pb.Frame(asks=[pb.Ask(call=7)]).SerializeToString()
         async with door(inbox) as (_, exchange):
             await exchange.write(codec_frame.frame(HEADER, [unknown]))
-            assert await replies(exchange, 1) == {7: Failed(Reason.UNSUPPORTED)}
+            assert await replies(exchange, 1) == {7: PeerFailure(FailureReason.UNSUPPORTED)}
 
     run(scenario())
 
@@ -119,7 +119,7 @@ def test_nothing_of_another_version_is_used_but_the_node_hears_of_it(
     async def scenario() -> None:
         async with door(inbox) as (_, exchange):
             await exchange.write(asks(SAVE, header=header))
-            assert await replies(exchange, 1) == {0: Failed(Reason.UNSUPPORTED)}
+            assert await replies(exchange, 1) == {0: PeerFailure(FailureReason.UNSUPPORTED)}
 
     run(scenario())
     assert inbox.peer_asked == []
@@ -130,8 +130,8 @@ def test_nothing_of_a_stranger_is_used(inbox: Any, run: Run) -> None:
     async def scenario() -> None:
         inbox.known = False
         async with door(inbox) as (_, exchange):
-            await exchange.write(asks(SAVE, Beat(1, 2, 3)))
-            foreign = Failed(Reason.FOREIGN)
+            await exchange.write(asks(SAVE, PeerHeartbeatRequest(1, 2, 3)))
+            foreign = PeerFailure(FailureReason.CLUSTER_MISMATCH)
             assert await replies(exchange, 2) == {0: foreign, 1: foreign}
 
     run(scenario())
@@ -141,10 +141,10 @@ def test_nothing_of_a_stranger_is_used(inbox: Any, run: Run) -> None:
 def test_a_stranger_may_learn_the_layout_that_made_it_one(inbox: Any, run: Run) -> None:
     async def scenario() -> None:
         inbox.known = False
-        inbox.peer_reply = lambda message: LayoutFetched(b"layout")
+        inbox.peer_reply = lambda message: FetchLayoutResponse(b"layout")
         async with door(inbox) as (_, exchange):
-            await exchange.write(asks(FetchLayout()))
-            assert await replies(exchange, 1) == {0: LayoutFetched(b"layout")}
+            await exchange.write(asks(FetchLayoutRequest()))
+            assert await replies(exchange, 1) == {0: FetchLayoutResponse(b"layout")}
 
     run(scenario())
 
@@ -154,7 +154,7 @@ def test_a_full_inbox_is_overloaded(inbox: Any, run: Run) -> None:
         inbox.full = True
         async with door(inbox) as (_, exchange):
             await exchange.write(asks(SAVE))
-            assert await replies(exchange, 1) == {0: Failed(Reason.OVERLOADED)}
+            assert await replies(exchange, 1) == {0: PeerFailure(FailureReason.OVERLOADED)}
 
     run(scenario())
 
@@ -164,7 +164,12 @@ def test_a_full_inbox_is_overloaded(inbox: Any, run: Run) -> None:
     [
         (b"\xff\xff", "no frame"),
         (b"", "header"),
-        (codec_frame.frame(HEADER, [codec_frame.reply_part(1, Saved(None, None))]), "replies"),
+        (
+            codec_frame.frame(
+                HEADER, [codec_frame.reply_part(1, ReplicaWriteResponse(None, None))]
+            ),
+            "replies",
+        ),
     ],
 )
 def test_a_malformed_frame_ends_its_stream_and_no_other(
@@ -191,8 +196,8 @@ def test_an_answer_after_its_stream_has_ended_is_dropped(inbox: Any, run: Run) -
             await inbox.until(lambda: inbox.peer_answers)
             exchange.cancel()
             await stub.GetRingState(node_internal.ring_pb2.GetRingStateRequest())
-            inbox.peer_answers[0](Saved(None, None))
-        inbox.peer_answers[0](Saved(None, None))
+            inbox.peer_answers[0](ReplicaWriteResponse(None, None))
+        inbox.peer_answers[0](ReplicaWriteResponse(None, None))
         assert failures == []
 
     run(scenario())
@@ -204,7 +209,7 @@ def test_a_connection_lost_in_the_middle_of_a_reply_leaves_no_error(
     async def scenario() -> None:
         failures: list[dict[str, Any]] = []
         asyncio.get_running_loop().set_exception_handler(lambda _, what: failures.append(what))
-        big = Loaded(None, [make_record(b"k", bytes(8 << 20), 0, 1, 2)])
+        big = ReplicaReadResponse(None, [make_record(b"k", bytes(8 << 20), 0, 1, 2)])
         inbox.peer_reply = lambda message: big
         server = await serve_peers(inbox, "127.0.0.1:0")
         async with (
@@ -228,18 +233,20 @@ def test_a_reply_too_large_for_a_message_is_broken(inbox: Any, run: Run) -> None
     async def scenario() -> None:
         big = make_record(b"k", bytes(8 << 20), 0, 1, 2)
         async with door(inbox) as (_, exchange):
-            await exchange.write(asks(Load(1, 2, [b"k"] * 4)))
+            await exchange.write(asks(ReplicaReadRequest(1, 2, [b"k"] * 4)))
             await inbox.until(lambda: inbox.peer_answers)
-            inbox.peer_answers[0](Loaded(None, [big] * 4))
-            assert await replies(exchange, 1) == {0: Failed(Reason.BROKEN)}
+            inbox.peer_answers[0](ReplicaReadResponse(None, [big] * 4))
+            assert await replies(exchange, 1) == {0: PeerFailure(FailureReason.CONNECTION_LOST)}
 
     run(scenario())
 
 
 def test_a_peer_that_reads_no_replies_is_heard_no_further(inbox: Any, run: Run) -> None:
     async def scenario() -> None:
-        big = Loaded(None, [make_record(b"k", bytes(8 << 20), 0, 1, 2)])
-        inbox.peer_reply = lambda message: big if isinstance(message, Load) else Beaten(1, 2, 3)
+        big = ReplicaReadResponse(None, [make_record(b"k", bytes(8 << 20), 0, 1, 2)])
+        inbox.peer_reply = lambda message: (
+            big if isinstance(message, ReplicaReadRequest) else PeerHeartbeatResponse(1, 2, 3)
+        )
         async with door(inbox) as (stub, exchange):
             for call in range(10):
                 part = codec_frame.ask_part(call, 60_000, LOAD)
@@ -248,7 +255,7 @@ def test_a_peer_that_reads_no_replies_is_heard_no_further(inbox: Any, run: Run) 
             for _ in range(20):
                 request = pb.HeartbeatRequest(header=codec_frame.to_header(HEADER))
                 await stub.Heartbeat(request)
-            assert len([m for _, m in inbox.peer_asked if isinstance(m, Load)]) < 10
+            assert len([m for _, m in inbox.peer_asked if isinstance(m, ReplicaReadRequest)]) < 10
             assert len(await replies(exchange, 10)) == 10
 
     run(scenario())
@@ -266,13 +273,15 @@ def test_a_reply_that_waited_for_too_long_does_not_leave(inbox: Any, run: Run) -
         assert [call for call, _ in frame.replies] == [60_000, 0]
         assert replies.size == 0
 
-    inbox.peer_reply = lambda _: Loaded(None, [None])
+    inbox.peer_reply = lambda _: ReplicaReadResponse(None, [None])
     run(scenario())
 
 
 def test_replicate_saves_one_message(inbox: Any, run: Run) -> None:
     async def scenario() -> None:
-        inbox.peer_reply = lambda message: Saved([Outcome.AHEAD], [None])
+        inbox.peer_reply = lambda message: ReplicaWriteResponse(
+            [KeyStatus.TIMESTAMP_IN_FUTURE], [None]
+        )
         ask = pb.Frame.FromString(codec_frame.ask_part(1, 2, SAVE)).asks[0]
         request = pb.ReplicateRequest(header=codec_frame.to_header(HEADER), save=ask.save)
         async with door(inbox) as (stub, _):
@@ -291,7 +300,7 @@ def test_replicate_saves_one_message(inbox: Any, run: Run) -> None:
 
 def test_heartbeat_answers_with_the_node_s_own_view(inbox: Any, run: Run) -> None:
     async def scenario() -> None:
-        inbox.peer_reply = lambda message: Beaten(4, 5, 6, epoch=8)
+        inbox.peer_reply = lambda message: PeerHeartbeatResponse(4, 5, 6, epoch=8)
         beat = pb.Beat(cluster_id=1, layout_digest=2, wall_ms=3, epoch=7)
         async with door(inbox) as (stub, _):
             request = pb.HeartbeatRequest(header=codec_frame.to_header(HEADER), beat=beat)
@@ -299,7 +308,7 @@ def test_heartbeat_answers_with_the_node_s_own_view(inbox: Any, run: Run) -> Non
         assert reply.beaten == pb.Beaten(cluster_id=4, layout_digest=5, wall_ms=6, epoch=8)
 
     run(scenario())
-    assert inbox.peer_asked == [("n2", Beat(1, 2, 3, epoch=7))]
+    assert inbox.peer_asked == [("n2", PeerHeartbeatRequest(1, 2, 3, epoch=7))]
 
 
 def test_a_unary_request_without_a_header_is_an_invalid_argument(inbox: Any, run: Run) -> None:

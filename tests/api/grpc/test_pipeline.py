@@ -20,17 +20,17 @@ from dynakv.core.statemachine.commands import Put as PutOperation
 from dynakv.errors import ErrorKind, Failure, UsageError
 from dynakv.node.messages import (
     KEEP_EXPIRY,
-    ClientMessage,
-    ClientReply,
-    Expire,
-    Expired,
-    Found,
-    Get,
-    Put,
-    Refused,
-    Stored,
+    ClientRequest,
+    ClientResponse,
+    ErrorResponse,
+    ExpireRequest,
+    ExpireResponse,
+    GetRequest,
+    GetResponse,
+    PutRequest,
+    PutResponse,
 )
-from dynakv.node.messages.raft import Execute, Executed
+from dynakv.node.messages.raft import ExecuteRequest, ExecuteResponse
 from dynakv.v1 import kvstore_pb2 as pb
 from dynakv.v1 import kvstore_pb2_grpc
 from tests.support.rpc import FakeInbox
@@ -47,16 +47,16 @@ async def door(inbox: Any, answer_bytes_max: int = 4 << 20) -> AsyncIterator[Any
     await server.stop()
 
 
-def answered(message: ClientMessage) -> list[ClientReply]:
+def answered(message: ClientRequest) -> list[ClientResponse]:
     """Answer each entry in a part of its own, last one first."""
     entries = reversed(range(len(message.keys)))
     match message:
-        case Put():
-            return [Stored([i], [10 + i], [20 + i], None) for i in entries]
-        case Get():
-            return [Found([i], [None]) for i in entries]
-        case Expire():
-            return [Expired([i], [i == 0]) for i in entries]
+        case PutRequest():
+            return [PutResponse([i], [10 + i], [20 + i], None) for i in entries]
+        case GetRequest():
+            return [GetResponse([i], [None]) for i in entries]
+        case ExpireRequest():
+            return [ExpireResponse([i], [i == 0]) for i in entries]
 
 
 def step(**kind: Any) -> pb.Step:
@@ -83,11 +83,11 @@ def test_each_kind_becomes_one_message() -> None:
         w=2,
     )
     assert pipeline.messages_of(FakeInbox(), whole) == [
-        Put("ks", [b"a", b"c"], [b"1", b"2"], w=2),
-        Get("ks", [b"a", b"b"], r=1),
-        Put("ks", [b"d"], [None], w=2, previous=True),
-        Expire("ks", [b"e", b"f"], [5, 5], w=2),
-        Expire("ks", [b"g"], w=2),
+        PutRequest("ks", [b"a", b"c"], [b"1", b"2"], w=2),
+        GetRequest("ks", [b"a", b"b"], r=1),
+        PutRequest("ks", [b"d"], [None], w=2, previous=True),
+        ExpireRequest("ks", [b"e", b"f"], [5, 5], w=2),
+        ExpireRequest("ks", [b"g"], w=2),
     ]
 
 
@@ -95,13 +95,13 @@ def test_a_column_of_one_holds_for_all_keys() -> None:
     keys, values = [b"a", b"b"], [b"1", b"2"]
     put = pb.PutStep(keys=keys, values=values, ttls_ms=[7], times=[1, 2], writers=[9])
     (message,) = pipeline.messages_of(FakeInbox(), request(step(put=put)))
-    assert message == Put("default", keys, values, [7, 7], None, [1, 2], [9, 9])
+    assert message == PutRequest("default", keys, values, [7, 7], None, [1, 2], [9, 9])
 
 
 def test_keep_ttl_holds_for_all_keys() -> None:
     put = pb.PutStep(keys=[b"a", b"b"], values=[b"1", b"2"], keep_ttl=True)
     (message,) = pipeline.messages_of(FakeInbox(), request(step(put=put)))
-    assert isinstance(message, Put)
+    assert isinstance(message, PutRequest)
     assert message.expiries_ms == [KEEP_EXPIRY] * 2
 
 
@@ -157,7 +157,10 @@ def test_found_values_stand_at_their_entries(inbox: Any, run: Run) -> None:
     rows = [None, make_record(b"b", b"", 9, 1, 2), make_record(b"c", None, 0, 3, 4)]
 
     async def scenario() -> None:
-        inbox.client_reply = lambda message: [Found([0, 2], rows[::2]), Found([1], rows[1:2])]
+        inbox.client_reply = lambda message: [
+            GetResponse([0, 2], rows[::2]),
+            GetResponse([1], rows[1:2]),
+        ]
         async with door(inbox) as stub:
             reply = await stub.Pipeline(request(step(get=pb.GetStep(keys=K))))
         assert reply.results[0].found == pb.FoundEntries(
@@ -174,7 +177,10 @@ def test_found_values_stand_at_their_entries(inbox: Any, run: Run) -> None:
 def test_failed_entries_are_named_beside_those_that_succeeded(inbox: Any, run: Run) -> None:
     async def scenario() -> None:
         failure = Failure(ErrorKind.UNKNOWN, "1 of 2 replicas answered")
-        inbox.client_reply = lambda message: [Refused([1], failure), Stored([0], [5], [6], None)]
+        inbox.client_reply = lambda message: [
+            ErrorResponse([1], failure),
+            PutResponse([0], [5], [6], None),
+        ]
         async with door(inbox) as stub:
             reply = await stub.Pipeline(request(PUT))
         assert reply.results[0] == pb.StepResult(
@@ -196,7 +202,7 @@ def test_failed_entries_are_named_beside_those_that_succeeded(inbox: Any, run: R
 def test_observed_values_are_returned_where_asked_for(inbox: Any, run: Run) -> None:
     async def scenario() -> None:
         old = make_record(b"a", b"old", 0, 1, 2)
-        inbox.client_reply = lambda message: [Stored([0, 1], [5, 6], [7, 8], [old, None])]
+        inbox.client_reply = lambda message: [PutResponse([0, 1], [5, 6], [7, 8], [old, None])]
         async with door(inbox) as stub:
             put = pb.PutStep(keys=[b"a", b"c"], values=[b"1", b"2"], previous=True)
             reply = await stub.Pipeline(request(step(put=put)))
@@ -256,12 +262,12 @@ def test_a_write_waits_for_reads_of_its_keys_and_reads_do_not(inbox: Any, run: R
         async with door(inbox) as stub:
             call = stub.Pipeline(request(GET, GET, PUT))
             await inbox.until(lambda: inbox.asked)
-            assert [type(message) for message in inbox.asked] == [Get, Get]
+            assert [type(message) for message in inbox.asked] == [GetRequest, GetRequest]
             inbox.client_reply = answered
             for answer in list(inbox.answers):
-                answer(Found([0, 1], [None, None]))
+                answer(GetResponse([0, 1], [None, None]))
             await call
-        assert [type(message) for message in inbox.asked] == [Get, Get, Put]
+        assert [type(message) for message in inbox.asked] == [GetRequest, GetRequest, PutRequest]
 
     run(scenario())
 
@@ -288,7 +294,7 @@ def test_a_full_inbox_refuses_the_whole_call_where_nothing_was_done(inbox: Any, 
 
 
 def test_an_inbox_that_fills_up_fails_the_later_steps_only(inbox: Any, run: Run) -> None:
-    def answer_and_fill(message: ClientMessage) -> list[ClientReply]:
+    def answer_and_fill(message: ClientRequest) -> list[ClientResponse]:
         inbox.full = True
         return answered(message)
 
@@ -320,13 +326,15 @@ def executes(*writes: tuple[bytes, int]) -> pb.Step:
 def test_a_command_is_not_run_before_the_repetition_of_an_earlier_one_of_its_key(
     inbox: Any, run: Run, kind: ErrorKind
 ) -> None:
-    def answer(message: ClientMessage) -> list[ClientReply]:
-        assert isinstance(message, Execute)
+    def answer(message: ClientRequest) -> list[ClientResponse]:
+        assert isinstance(message, ExecuteRequest)
         assert message.sequences is not None
         done = [i for i, sequence in enumerate(message.sequences) if sequence != 1]
         results = [(Applied(True, message.sequences[i], 9, None),) for i in done]
-        failed = [Refused([0], Failure(kind, "no leader"))] if message.sequences[0] == 1 else []
-        return [*failed, Executed(done, results)]
+        failed = (
+            [ErrorResponse([0], Failure(kind, "no leader"))] if message.sequences[0] == 1 else []
+        )
+        return [*failed, ExecuteResponse(done, results)]
 
     async def scenario() -> None:
         inbox.client_reply = answer
@@ -349,13 +357,13 @@ def test_a_command_that_found_the_inbox_full_holds_back_later_ones_too(
 ) -> None:
     take = inbox.client
 
-    def client(message: Any, answer: Callable[[ClientReply], None]) -> bool:
+    def client(message: Any, answer: Callable[[ClientResponse], None]) -> bool:
         return message.sequences != [2] and take(message, answer)
 
     async def scenario() -> None:
         monkeypatch.setattr(inbox, "client", client)
         inbox.client_reply = lambda message: [
-            Executed([0], [(Applied(True, message.sequences[0], 9, None),)])
+            ExecuteResponse([0], [(Applied(True, message.sequences[0], 9, None),)])
         ]
         async with door(inbox) as stub:
             steps = [executes((b"k", sequence)) for sequence in (1, 2, 3)]
@@ -366,52 +374,52 @@ def test_a_command_that_found_the_inbox_full_holds_back_later_ones_too(
     run(scenario())
 
 
-def execute(*batches: bytes) -> Execute:
+def execute(*batches: bytes) -> ExecuteRequest:
     """Return batches that each write keys of one letter."""
     operations = [tuple(PutOperation(b"%c" % key, b"") for key in batch) for batch in batches]
-    return Execute("r", operations, sequences=[*range(len(batches))])
+    return ExecuteRequest("r", operations, sequences=[*range(len(batches))])
 
 
 def test_only_reads_of_one_key_run_side_by_side() -> None:
     seen = Seen()
-    seen.add(Get("ks", [b"r"]), [b"r"])
-    seen.add(Put("ks", [b"w"], [b""]), [b"w"])
-    assert not seen.conflicts(Get("ks", [b"r"]), [b"r"])
-    assert seen.conflicts(Put("ks", [b"r"], [b""]), [b"r"])
-    assert seen.conflicts(Get("ks", [b"w"]), [b"w"])
+    seen.add(GetRequest("ks", [b"r"]), [b"r"])
+    seen.add(PutRequest("ks", [b"w"], [b""]), [b"w"])
+    assert not seen.conflicts(GetRequest("ks", [b"r"]), [b"r"])
+    assert seen.conflicts(PutRequest("ks", [b"r"], [b""]), [b"r"])
+    assert seen.conflicts(GetRequest("ks", [b"w"]), [b"w"])
     assert not seen.conflicts(execute(b"z"), [b"z"])
 
 
 def test_commands_behind_a_failure_of_their_key_are_held_back_and_others_behind_them() -> None:
     failed = Failed()
     assert failed.holds_back(execute(b"a")) == []
-    failed.note(execute(b"a", b"b"), [Refused([0], Failure(ErrorKind.UNKNOWN, ""))])
+    failed.note(execute(b"a", b"b"), [ErrorResponse([0], Failure(ErrorKind.UNKNOWN, ""))])
     assert failed.holds_back(execute(b"b", b"ac", b"d", b"c")) == [1, 3]
     assert failed.holds_back(execute(b"c")) == [0]
 
 
 def test_a_command_behind_a_failed_read_is_held_back() -> None:
     failed = Failed()
-    failed.note(Get("r", [b"a", b"b"]), [Refused([1], Failure(ErrorKind.TIMEOUT, ""))])
+    failed.note(GetRequest("r", [b"a", b"b"]), [ErrorResponse([1], Failure(ErrorKind.TIMEOUT, ""))])
     assert failed.holds_back(execute(b"a", b"b")) == [1]
 
 
 def test_stamped_writes_and_reads_are_never_held_back() -> None:
     failed = Failed()
-    put = Put("ks", [b"a"], [b""])
-    failed.note(put, [Refused([0], Failure(ErrorKind.UNAVAILABLE, ""))])
-    assert failed.holds_back(put) == failed.holds_back(Get("ks", [b"a"])) == []
+    put = PutRequest("ks", [b"a"], [b""])
+    failed.note(put, [ErrorResponse([0], Failure(ErrorKind.UNAVAILABLE, ""))])
+    assert failed.holds_back(put) == failed.holds_back(GetRequest("ks", [b"a"])) == []
 
 
 @pytest.mark.parametrize("kind", [ErrorKind.INVALID, ErrorKind.PRECONDITION])
 def test_what_can_never_succeed_holds_nothing_back(kind: ErrorKind) -> None:
     failed = Failed()
-    failed.note(execute(b"a"), [Refused([0], Failure(kind, ""))])
-    failed.note(Put("r", [b"b"], [b""]), [Stored([0], [1], [1], None)])
+    failed.note(execute(b"a"), [ErrorResponse([0], Failure(kind, ""))])
+    failed.note(PutRequest("r", [b"b"], [b""]), [PutResponse([0], [1], [1], None)])
     assert failed.holds_back(execute(b"a", b"b")) == []
 
 
 def test_a_part_of_a_message_keeps_its_columns_parallel() -> None:
     part = only(execute(b"a", b"b", b"c"), [0, 2])
-    assert isinstance(part, Execute)
+    assert isinstance(part, ExecuteRequest)
     assert (keys_of(part), part.sequences, part.clients) == ([b"a", b"c"], [0, 2], None)

@@ -12,8 +12,16 @@ from dynakv.api.grpc import pipeline
 from dynakv.api.grpc.pipeline import LATER, Held
 from dynakv.core.record import make_value_record
 from dynakv.core.statemachine.commands import Applied, Delete
-from dynakv.node.messages import ClientMessage, ClientReply, Found, Get, Put, Refused, Stored
-from dynakv.node.messages.raft import Execute, Executed
+from dynakv.node.messages import (
+    ClientRequest,
+    ClientResponse,
+    ErrorResponse,
+    GetRequest,
+    GetResponse,
+    PutRequest,
+    PutResponse,
+)
+from dynakv.node.messages.raft import ExecuteRequest, ExecuteResponse
 from dynakv.v1 import kvstore_pb2 as pb
 from tests.api.grpc.test_pipeline import door, request, step
 
@@ -23,14 +31,16 @@ LARGE = bytes(limits.REQUEST_BYTES_MAX // 2)
 KEYS = [b"a", b"b", b"c"]
 
 
-def removing(client: int = 7, keys: list[bytes] = KEYS) -> Execute:
+def removing(client: int = 7, keys: list[bytes] = KEYS) -> ExecuteRequest:
     sequences = [KEYS.index(key) + 1 for key in keys]
     batches = [(Delete(key),) for key in keys]
-    return Execute("r", batches, [client] * len(keys), sequences, previous=True)
+    return ExecuteRequest("r", batches, [client] * len(keys), sequences, previous=True)
 
 
-def removed(entry: int, key: bytes) -> Executed:
-    return Executed([entry], [(Applied(True, 5, 9, make_value_record(key, LARGE, 1, 1)),)], "n1")
+def removed(entry: int, key: bytes) -> ExecuteResponse:
+    return ExecuteResponse(
+        [entry], [(Applied(True, 5, 9, make_value_record(key, LARGE, 1, 1)),)], "n1"
+    )
 
 
 def removal(sequences: dict[bytes, int]) -> pb.PipelineRequest:
@@ -45,7 +55,7 @@ def removal(sequences: dict[bytes, int]) -> pb.PipelineRequest:
     return request(step(execute=pb.ExecuteStep(batches=batches, previous=True)), keyspace="r")
 
 
-def answer() -> list[ClientReply]:
+def answer() -> list[ClientResponse]:
     return [removed(entry, key) for entry, key in enumerate(KEYS)]
 
 
@@ -54,7 +64,7 @@ def test_what_does_not_fit_is_given_once_to_whoever_asks_again() -> None:
         held, message, parts = Held(), removing(), answer()
         held.fit([(message, parts)])
         assert parts[:2] == answer()[:2]
-        assert parts[-1] == Refused([2], LATER)
+        assert parts[-1] == ErrorResponse([2], LATER)
         assert held.take(removing(client=8), []) == []
         assert held.take(message, [2]) == []
         again = removing(keys=[b"c"])
@@ -67,19 +77,19 @@ def test_what_does_not_fit_is_given_once_to_whoever_asks_again() -> None:
 def test_values_that_can_be_read_again_go_first() -> None:
     async def scenario() -> None:
         held, parts = Held(), answer()
-        read = Found([0], [make_value_record(b"r", LARGE, 1, 1)])
-        held.fit([(removing(), parts), (Get("r", [b"r"]), [read])])
-        assert parts[-1] == Refused([1, 2], LATER)
+        read = GetResponse([0], [make_value_record(b"r", LARGE, 1, 1)])
+        held.fit([(removing(), parts), (GetRequest("r", [b"r"]), [read])])
+        assert parts[-1] == ErrorResponse([1, 2], LATER)
 
     asyncio.run(scenario())
 
 
 def test_what_shows_no_value_is_answered_however_full_the_answer_is() -> None:
     async def scenario() -> None:
-        held, done = Held(), [Executed([0], [(Applied(True, 5, 9),)], "n1")]
-        read = Found([0, 1, 2], [make_value_record(b"r", LARGE, 1, 1)] * 3)
-        parts: list[ClientReply] = [*done]
-        held.fit([(Get("r", [b"r"] * 3), [read]), (removing(keys=[b"a"]), parts)])
+        held, done = Held(), [ExecuteResponse([0], [(Applied(True, 5, 9),)], "n1")]
+        read = GetResponse([0, 1, 2], [make_value_record(b"r", LARGE, 1, 1)] * 3)
+        parts: list[ClientResponse] = [*done]
+        held.fit([(GetRequest("r", [b"r"] * 3), [read]), (removing(keys=[b"a"]), parts)])
         assert parts == done
 
     asyncio.run(scenario())
@@ -88,14 +98,14 @@ def test_what_shows_no_value_is_answered_however_full_the_answer_is() -> None:
 def test_reads_make_room_for_what_was_replaced() -> None:
     """An answer that is too large is thrown away: a read is repeated, a deletion finds nothing."""
     large = make_value_record(b"r", LARGE, 1, 1)
-    removal = Put("d", [b"a", b"b"], [None, None], previous=True)
-    for others in ([], [Stored([0, 1], [5, 6], [7, 7], [large, large])]):
-        stored: list[ClientReply] = [*others]
-        reads: list[ClientReply] = [Found([0], [large]), Found([1, 2], [large] * 2)]
-        Held().fit([(Get("d", [b"r"] * 3), reads), (removal, stored)])
+    removal = PutRequest("d", [b"a", b"b"], [None, None], previous=True)
+    for others in ([], [PutResponse([0, 1], [5, 6], [7, 7], [large, large])]):
+        stored: list[ClientResponse] = [*others]
+        reads: list[ClientResponse] = [GetResponse([0], [large]), GetResponse([1, 2], [large] * 2)]
+        Held().fit([(GetRequest("d", [b"r"] * 3), reads), (removal, stored)])
         assert stored == others
-        assert reads[0] == Found([0], [large])
-        assert isinstance(reads[1], Refused if others else Found)
+        assert reads[0] == GetResponse([0], [large])
+        assert isinstance(reads[1], ErrorResponse if others else GetResponse)
         assert reads[1].entries == [1, 2]
 
 
@@ -126,7 +136,7 @@ def test_what_was_fetched_takes_no_memory_any_more() -> None:
         before = sys.getrefcount(value)
         parts = answer()
         done = Applied(True, 5, 9, make_value_record(b"c", value, 1, 1))
-        parts[2] = Executed([2], [(done,)], "n1")
+        parts[2] = ExecuteResponse([2], [(done,)], "n1")
         del done
         held.fit([(removing(), parts)])
         assert sys.getrefcount(value) > before
@@ -142,11 +152,13 @@ def test_large_values_removed_by_any_client_are_fetched_from_the_same_node(
     """Together they are more than gRPC takes, and no group would remember them."""
     values = {b"%d" % i: bytes([i]) * limits.VALUE_BYTES_HARD_MAX for i in range(5)}
 
-    def take_out(message: ClientMessage) -> list[ClientReply]:
-        assert isinstance(message, Execute)
+    def take_out(message: ClientRequest) -> list[ClientResponse]:
+        assert isinstance(message, ExecuteRequest)
         keys = [operation.key for (operation,) in message.batches]
         found = [make_value_record(key, values.pop(key), 1, 1) for key in keys]
-        return [Executed([*range(len(found))], [(Applied(True, 5, 9, one),) for one in found])]
+        return [
+            ExecuteResponse([*range(len(found))], [(Applied(True, 5, 9, one),) for one in found])
+        ]
 
     async def scenario() -> None:
         inbox.client_reply = take_out

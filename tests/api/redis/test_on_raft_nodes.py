@@ -4,7 +4,7 @@ import pytest
 
 from dynakv.api.redis.commands.scripting import EXTEND
 from dynakv.core.topology.layout import Layout, Mode
-from dynakv.node.messages import entries_in
+from dynakv.node.messages import count_entries
 from tests.api.redis.commands.test_atomic import comparable
 from tests.support.cluster import Cluster
 from tests.support.raft_cluster import RaftNodes
@@ -41,7 +41,7 @@ class RoundRobinNode(FakeNode):
         call = self.cluster.submit(message, f"n{self._request_count % 3 + 1}")
         self.cluster.run()
         waited_ms = 0
-        while sum(len(p.entries) for p in self.cluster.parts(call)) < entries_in(message):  # type: ignore[attr-defined]
+        while sum(len(p.entries) for p in self.cluster.parts(call)) < count_entries(message):  # type: ignore[attr-defined]
             assert waited_ms < TIMEOUT_MS, message
             self.cluster.pass_ms(50)
             waited_ms += 50

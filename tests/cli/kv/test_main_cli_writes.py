@@ -11,8 +11,8 @@ from dynakv.cli.kv import repl
 from dynakv.cli.kv.main import EXIT_CODES, app
 from dynakv.core.statemachine.commands import SessionExpired
 from dynakv.errors import UnknownOutcomeError
-from dynakv.node.messages import Get
-from dynakv.node.messages.raft import Executed
+from dynakv.node.messages import GetRequest
+from dynakv.node.messages.raft import ExecuteResponse
 from tests.support.fake_raft_servers import RaftWorld, raft_world_beside
 
 
@@ -94,7 +94,7 @@ def test_getdel_prints_the_value_that_it_deleted(world: RaftWorld, capsys: Captu
 
 
 def test_getdel_says_where_the_value_is_not_remembered(world: RaftWorld, capsys: Captured) -> None:
-    world.script.append(lambda *_: [Executed([0], [(SessionExpired(),)])])
+    world.script.append(lambda *_: [ExecuteResponse([0], [(SessionExpired(),)])])
     assert raft("getdel", "k") == EXIT_CODES[UnknownOutcomeError]
     assert "the key may have been deleted" in capsys.readouterr().err
 
@@ -105,7 +105,7 @@ def test_get_may_take_an_older_answer(world: RaftWorld, capsys: Captured) -> Non
     assert raft("get", "k", "--max-age", "1500ms") == 0
     assert capsys.readouterr().out == "v\n"
     message = world.asked[-1][1]
-    assert isinstance(message, Get)
+    assert isinstance(message, GetRequest)
     assert message.max_age_ms == 1_500
 
 

@@ -35,7 +35,7 @@ def test_config_check_makes_every_complaint(
     assert capsys.readouterr().err == (
         f"dynakv: limits.value_byte_max = 1 ({file}): unknown key; did you mean "
         "'limits.value_bytes_max'?\n"
-        f"dynakv: timing.hedge_ms = 0 ({file}): must be at least 1\n"
+        f"dynakv: timing.hedge_delay_ms = 0 ({file}): must be at least 1\n"
     )
 
 

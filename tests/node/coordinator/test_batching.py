@@ -3,16 +3,23 @@
 from dynakv import limits
 from dynakv.core.store.operations import MergeRecords
 from dynakv.core.topology.layout import ConsistencyLevel
-from dynakv.node.messages import Get, Load, Put, Refused, Save, Stored
+from dynakv.node.messages import (
+    ErrorResponse,
+    GetRequest,
+    PutRequest,
+    PutResponse,
+    ReplicaReadRequest,
+    ReplicaWriteRequest,
+)
 from tests.node.test_node import entries_of
 from tests.support.cluster import found_of, stored_of, value_of, values, warmed
 
 
 def test_puts_of_one_turn_become_one_operation_with_an_ask_per_peer() -> None:
     cluster = warmed()
-    calls = [cluster.submit(Put("default", [b"k%d" % i], [b"%d" % i])) for i in range(64)]
+    calls = [cluster.submit(PutRequest("default", [b"k%d" % i], [b"%d" % i])) for i in range(64)]
     cluster.run()
-    assert sorted(cluster.asked(Save)) == [("n1", "n2"), ("n1", "n3")]
+    assert sorted(cluster.asked(ReplicaWriteRequest)) == [("n1", "n2"), ("n1", "n3")]
     assert len(cluster.asked(MergeRecords)) == 3
     times = [stored_of(cluster.parts(call)).times for call in calls]
     assert times == sorted(times)
@@ -22,13 +29,13 @@ def test_puts_of_one_turn_become_one_operation_with_an_ask_per_peer() -> None:
 
 def test_gets_of_one_turn_become_one_operation_and_each_gets_its_own() -> None:
     cluster = warmed()
-    cluster.ask(Put("default", [b"a", b"b", b"c"], [b"1", b"2", b"3"]))
+    cluster.ask(PutRequest("default", [b"a", b"b", b"c"], [b"1", b"2", b"3"]))
     cluster.sent.clear()
-    two = cluster.submit(Get("default", [b"c", b"a"]))
-    one = cluster.submit(Get("default", [b"b"]))
-    none = cluster.submit(Get("default", [b"x"]))
+    two = cluster.submit(GetRequest("default", [b"c", b"a"]))
+    one = cluster.submit(GetRequest("default", [b"b"]))
+    none = cluster.submit(GetRequest("default", [b"x"]))
     cluster.run()
-    assert len(cluster.asked(Load)) == 1
+    assert len(cluster.asked(ReplicaReadRequest)) == 1
     assert [r and r.value for r in found_of(cluster.parts(two)).records] == [b"3", b"1"]
     assert value_of(cluster.parts(one)) == b"2"
     assert found_of(cluster.parts(none)).records == [None]
@@ -36,7 +43,7 @@ def test_gets_of_one_turn_become_one_operation_and_each_gets_its_own() -> None:
 
 def test_puts_of_one_key_in_one_turn_apply_in_the_order_they_came() -> None:
     cluster = warmed()
-    calls = [cluster.submit(Put("default", [b"k"], [b"%d" % i])) for i in range(10)]
+    calls = [cluster.submit(PutRequest("default", [b"k"], [b"%d" % i])) for i in range(10)]
     cluster.run()
     times = [stored_of(cluster.parts(call)).times[0] for call in calls]
     assert times == sorted(set(times))
@@ -46,16 +53,16 @@ def test_puts_of_one_key_in_one_turn_apply_in_the_order_they_came() -> None:
 def test_what_differs_in_shape_does_not_share_an_operation() -> None:
     cluster = warmed()
     messages = [
-        Put("default", [b"a"], [b"1"]),
-        Put("default", [b"b"], [b"1"], ttls_ms=[5_000]),
-        Put("default", [b"c"], [b"1"], expiries_ms=[-1]),
-        Put("default", [b"d"], [b"1"], w=1),
-        Put("default", [b"e"], [b"1"], previous=True),
-        Put("default", [b"f"], [b"1"], timeout_ms=700),
+        PutRequest("default", [b"a"], [b"1"]),
+        PutRequest("default", [b"b"], [b"1"], ttls_ms=[5_000]),
+        PutRequest("default", [b"c"], [b"1"], expiries_ms=[-1]),
+        PutRequest("default", [b"d"], [b"1"], w=1),
+        PutRequest("default", [b"e"], [b"1"], previous=True),
+        PutRequest("default", [b"f"], [b"1"], timeout_ms=700),
     ]
     calls = [cluster.submit(message) for message in messages]
     cluster.run()
-    assert cluster.asked(Save).count(("n1", "n2")) == len(messages)
+    assert cluster.asked(ReplicaWriteRequest).count(("n1", "n2")) == len(messages)
     assert [stored_of(cluster.parts(call)).previous for call in calls] == [
         *[None] * 4,
         [None],
@@ -65,32 +72,32 @@ def test_what_differs_in_shape_does_not_share_an_operation() -> None:
 
 def test_a_level_and_the_number_it_means_share_an_operation() -> None:
     cluster = warmed()
-    cluster.submit(Put("default", [b"a"], [b"1"], level=ConsistencyLevel.QUORUM))
-    cluster.submit(Put("default", [b"b"], [b"1"], w=2))
-    cluster.submit(Put("default", [b"c"], [b"1"]))
+    cluster.submit(PutRequest("default", [b"a"], [b"1"], level=ConsistencyLevel.QUORUM))
+    cluster.submit(PutRequest("default", [b"b"], [b"1"], w=2))
+    cluster.submit(PutRequest("default", [b"c"], [b"1"]))
     cluster.run()
-    assert cluster.asked(Save).count(("n1", "n2")) == 1
+    assert cluster.asked(ReplicaWriteRequest).count(("n1", "n2")) == 1
 
 
 def test_an_explicit_r_does_not_share_with_a_quorum_read_that_promises_more() -> None:
     cluster = warmed()
-    cluster.submit(Get("default", [b"a"]))
-    cluster.submit(Get("default", [b"b"], r=2))
+    cluster.submit(GetRequest("default", [b"a"]))
+    cluster.submit(GetRequest("default", [b"b"], r=2))
     cluster.run()
-    assert len(cluster.asked(Load)) == 2
+    assert len(cluster.asked(ReplicaReadRequest)) == 2
 
 
 def test_an_operation_is_bounded_in_keys() -> None:
     cluster = warmed()
     calls = [
-        cluster.submit(Put("default", [b"%d/%d" % (c, i) for i in range(100)], [b"v"] * 100))
+        cluster.submit(PutRequest("default", [b"%d/%d" % (c, i) for i in range(100)], [b"v"] * 100))
         for c in range(12)
     ]
     cluster.run()
     sizes = [
         len(ask.message.records)
         for _, ask in cluster.sent
-        if isinstance(ask.message, Save) and ask.to == "n2"
+        if isinstance(ask.message, ReplicaWriteRequest) and ask.to == "n2"
     ]
     assert sizes == [500, 500, 200]
     assert max(sizes) <= limits.COALESCED_KEYS_MAX
@@ -101,13 +108,15 @@ def test_an_operation_is_bounded_in_keys() -> None:
 def test_an_operation_is_bounded_in_bytes() -> None:
     cluster = warmed()
     third = b"x" * (limits.COALESCED_BYTES_MAX // 3)
-    calls = [cluster.submit(Put("default", [b"k%d" % i], [third])) for i in range(8)]
-    large = cluster.submit(Put("default", [b"large"], [b"x" * (limits.COALESCED_BYTES_MAX + 1)]))
+    calls = [cluster.submit(PutRequest("default", [b"k%d" % i], [third])) for i in range(8)]
+    large = cluster.submit(
+        PutRequest("default", [b"large"], [b"x" * (limits.COALESCED_BYTES_MAX + 1)])
+    )
     cluster.run()
     sizes = [
         len(ask.message.records)
         for _, ask in cluster.sent
-        if isinstance(ask.message, Save) and ask.to == "n2"
+        if isinstance(ask.message, ReplicaWriteRequest) and ask.to == "n2"
     ]
     assert sizes == [3, 3, 2, 1]
     for call in (*calls, large):
@@ -116,8 +125,8 @@ def test_an_operation_is_bounded_in_bytes() -> None:
 
 def test_puts_of_different_shape_in_one_turn_are_stamped_in_the_order_they_came() -> None:
     cluster = warmed()
-    first = cluster.submit(Put("default", [b"k"], [b"first"]))
-    second = cluster.submit(Put("default", [b"k"], [b"second"], ttls_ms=[60_000]))
+    first = cluster.submit(PutRequest("default", [b"k"], [b"first"]))
+    second = cluster.submit(PutRequest("default", [b"k"], [b"second"], ttls_ms=[60_000]))
     cluster.run()
     assert stored_of(cluster.parts(first)).times < stored_of(cluster.parts(second)).times
     assert set(values(cluster, b"k").values()) == {b"second"}
@@ -125,12 +134,12 @@ def test_puts_of_different_shape_in_one_turn_are_stamped_in_the_order_they_came(
 
 def test_a_refused_message_does_not_touch_those_it_came_with() -> None:
     cluster = warmed()
-    good = cluster.submit(Put("default", [b"k"], [b"v"]))
-    bad = cluster.submit(Put("default", [b""], [b"v"]))
+    good = cluster.submit(PutRequest("default", [b"k"], [b"v"]))
+    bad = cluster.submit(PutRequest("default", [b""], [b"v"]))
     cluster.run()
     assert stored_of(cluster.parts(good)).entries == [0]
     (refused,) = cluster.parts(bad)
-    assert isinstance(refused, Refused)
+    assert isinstance(refused, ErrorResponse)
 
 
 def test_callers_of_one_operation_are_answered_by_the_replicas_of_their_own_keys() -> None:
@@ -138,12 +147,12 @@ def test_callers_of_one_operation_are_answered_by_the_replicas_of_their_own_keys
     good, bad = cluster.key_on("n1", absent=("n4", "n5")), cluster.key_on("n4", "n5")
     cluster.unreachable |= {"n4", "n5"}
     cluster.pass_ms(1_200)
-    first = cluster.submit(Put("default", [bad, good], [b"1", b"1"]))
-    second = cluster.submit(Put("default", [good], [b"2"]))
-    third = cluster.submit(Put("default", [good, bad, good], [b"3"] * 3))
+    first = cluster.submit(PutRequest("default", [bad, good], [b"1", b"1"]))
+    second = cluster.submit(PutRequest("default", [good], [b"2"]))
+    third = cluster.submit(PutRequest("default", [good, bad, good], [b"3"] * 3))
     cluster.run()
     expected = {first: ([1], [0]), second: ([0], []), third: ([0, 2], [1])}
     for call, (done, failed) in expected.items():
         parts = cluster.parts(call)
-        assert [p.entries for p in parts if isinstance(p, Stored)] == [done]
-        assert [i for p in parts if isinstance(p, Refused) for i in p.entries] == failed
+        assert [p.entries for p in parts if isinstance(p, PutResponse)] == [done]
+        assert [i for p in parts if isinstance(p, ErrorResponse) for i in p.entries] == failed

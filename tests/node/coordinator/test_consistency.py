@@ -6,7 +6,7 @@ from dynakv.core.store import metadata
 from dynakv.core.topology.layout import ConsistencyLevel, NodeId, ReplicaTransition, encode
 from dynakv.errors import ErrorKind, Failure
 from dynakv.node.coordinator.consistency import Wanted
-from dynakv.node.messages import Get
+from dynakv.node.messages import GetRequest
 from dynakv.node.state.placement import Placement
 from tests.support.cluster import Cluster, failure_of, stored_of, value_of
 
@@ -38,7 +38,7 @@ def test_a_number_that_is_a_quorum_is_also_one_of_a_group_on_the_move() -> None:
             ReplicaTransition(group, 2, before, 2) for group in range(len(keyspace.placement))
         ),
     )
-    ((part, _),) = Placement(moving, NodeId("n1")).parts([b"k"])
+    ((part, _),) = Placement(moving, NodeId("n1")).split_by_quorums([b"k"])
     assert [Wanted(ConsistencyLevel.QUORUM, w).written(part) for w in (0, 1, 2, 3)] == [3, 1, 3, 3]
 
 
@@ -55,4 +55,4 @@ def test_a_number_counts_copies_also_where_a_group_has_lost_replicas_for_good() 
         "nothing was written: 1 of 1 replicas are up, w=3 is needed (keyspace default)",
     )
     assert stored_of(cluster.put(b"k", b"v", level=ConsistencyLevel.ALL))
-    assert value_of(cluster.ask(Get("default", [b"k"], r=3))) == b"v"
+    assert value_of(cluster.ask(GetRequest("default", [b"k"], r=3))) == b"v"

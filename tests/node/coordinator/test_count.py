@@ -1,15 +1,24 @@
 """Claims about `dynakv.node.coordinator.count`: when replicas' counts are the number of keys."""
 
 from dynakv.core.topology.layout import Mode
-from dynakv.node.messages import CountKeys, KeysCounted, List, Listed, Put, Reason, Save, Stored
-from dynakv.node.messages.repair import CountGroups
+from dynakv.node.messages import (
+    CountRequest,
+    CountResponse,
+    FailureReason,
+    ListRequest,
+    ListResponse,
+    PutRequest,
+    PutResponse,
+    ReplicaWriteRequest,
+)
+from dynakv.node.messages.repair import ReplicaCountRequest
 from tests.support.cluster import Cluster, warmed
 
 
-def count(cluster: Cluster, at: str = "n1", first: int = 0) -> KeysCounted:
+def count(cluster: Cluster, at: str = "n1", first: int = 0) -> CountResponse:
     """Return the answer to one message."""
-    (part,) = cluster.ask(CountKeys("default", first), at)
-    assert isinstance(part, KeysCounted)
+    (part,) = cluster.ask(CountRequest("default", first), at)
+    assert isinstance(part, CountResponse)
     return part
 
 
@@ -19,7 +28,7 @@ def total(cluster: Cluster, at: str = "n1") -> tuple[int, list[int]]:
     while True:
         part = count(cluster, at, first)
         keys += part.keys
-        unlike += part.unlike
+        unlike += part.diverged_groups
         if part.next is None:
             return keys, unlike
         assert part.next == first + 32
@@ -28,8 +37,8 @@ def total(cluster: Cluster, at: str = "n1") -> tuple[int, list[int]]:
 
 def listed(cluster: Cluster, groups: list[int]) -> list[bytes]:
     """Return the keys of some groups."""
-    (part,) = cluster.ask(List("default", groups=groups, keys_only=True))
-    assert isinstance(part, Listed)
+    (part,) = cluster.ask(ListRequest("default", groups=groups, keys_only=True))
+    assert isinstance(part, ListResponse)
     return [record.key for record in part.records]
 
 
@@ -37,7 +46,10 @@ def filled(nodes: int = 3) -> Cluster:
     """Return a cluster with 100 keys, and `warm`."""
     cluster = warmed(nodes)
     keys = [b"k%d" % i for i in range(100)]
-    assert all(isinstance(part, Stored) for part in cluster.ask(Put("default", keys, [b"v"] * 100)))
+    assert all(
+        isinstance(part, PutResponse)
+        for part in cluster.ask(PutRequest("default", keys, [b"v"] * 100))
+    )
     return cluster
 
 
@@ -57,14 +69,16 @@ def test_no_key_travels() -> None:
     cluster.sent.clear()
     total(cluster)
     peers = [ask.message for sender, ask in cluster.sent if ask.to not in ("", sender)]
-    assert {type(message) for message in peers} == {CountGroups}
+    assert {type(message) for message in peers} == {ReplicaCountRequest}
     assert len(peers) == 2  # 64 groups, two times 32
 
 
 def test_a_group_whose_replicas_differ_is_named_and_can_be_listed() -> None:
     cluster = filled()
     (group,) = cluster.nodes["n1"].context.by_name["default"].groups_of([b"new"])
-    cluster.failing["n2", Save] = cluster.failing["n3", Save] = Reason.BROKEN
+    cluster.failing["n2", ReplicaWriteRequest] = cluster.failing["n3", ReplicaWriteRequest] = (
+        FailureReason.CONNECTION_LOST
+    )
     cluster.put(b"new", b"v", w=1)
     keys, unlike = total(cluster)
     assert unlike == [group]
@@ -79,25 +93,27 @@ def test_as_many_other_keys_are_no_agreement() -> None:
     other = next(k for i in range(9_999) if placement.groups_of([k := b"b%d" % i]) == [group])
     for node, key in (("n1", b"a"), ("n2", other)):
         for silent in {"n1", "n2", "n3"} - {node}:
-            cluster.failing[silent, Save] = Reason.BROKEN
+            cluster.failing[silent, ReplicaWriteRequest] = FailureReason.CONNECTION_LOST
         cluster.put(key, b"v", at=node, w=1)
         cluster.failing.clear()
-    cluster.nodes["n1"].context.members.mark_down("n3")  # so that n2 is asked
+    cluster.nodes["n1"].context.reachability.mark_down("n3")  # so that n2 is asked
     assert group in total(cluster)[1]
 
 
 def test_groups_of_a_replica_that_fails_or_is_silent_are_left_to_a_list() -> None:
     cluster = filled()
-    cluster.failing["n2", CountGroups] = cluster.failing["n3", CountGroups] = Reason.UNSUPPORTED
+    cluster.failing["n2", ReplicaCountRequest] = cluster.failing["n3", ReplicaCountRequest] = (
+        FailureReason.UNSUPPORTED
+    )
     assert total(cluster) == (0, list(range(64)))
     cluster.failing.clear()
     cluster.hold("n2")
     cluster.hold("n3")
-    call = cluster.submit(CountKeys("default", timeout_ms=300))
+    call = cluster.submit(CountRequest("default", timeout_ms=300))
     cluster.run()
     assert cluster.parts(call) == []
     cluster.pass_ms(400)
-    assert cluster.parts(call) == [KeysCounted([0], 0, list(range(32)), 32)]
+    assert cluster.parts(call) == [CountResponse([0], 0, list(range(32)), 32)]
 
 
 def test_of_a_raft_keyspace_all_groups_are_left_to_a_list() -> None:
@@ -120,8 +136,8 @@ def test_in_place_of_a_replica_that_has_just_gone_the_third_counts() -> None:
 def test_in_place_of_a_replica_that_is_silent_but_up_the_third_counts() -> None:
     cluster = filled()
     whole = count(cluster)
-    cluster.hold("n2", CountGroups)
-    call = cluster.submit(CountKeys("default", timeout_ms=2_000))
+    cluster.hold("n2", ReplicaCountRequest)
+    call = cluster.submit(CountRequest("default", timeout_ms=2_000))
     cluster.run()
     assert cluster.held["n2"]
     assert cluster.parts(call) == []

@@ -4,14 +4,21 @@ keys.
 
 from dynakv.core.record import NO_EXPIRY, Record
 from dynakv.errors import ErrorKind
-from dynakv.node.messages import Expire, Expired, Get, Load, Refused, Save
+from dynakv.node.messages import (
+    ErrorResponse,
+    ExpireRequest,
+    ExpireResponse,
+    GetRequest,
+    ReplicaReadRequest,
+    ReplicaWriteRequest,
+)
 from tests.support.cluster import START, Cluster, failure_of, stored_of, value_of, values, warmed
 
 
 def applied_of(parts: list[object]) -> dict[int, bool]:
     result: dict[int, bool] = {}
     for part in parts:
-        assert isinstance(part, Expired)
+        assert isinstance(part, ExpireResponse)
         for entry, applied in zip(part.entries, part.applied, strict=True):
             assert entry not in result
             result[entry] = applied
@@ -20,7 +27,7 @@ def applied_of(parts: list[object]) -> dict[int, bool]:
 
 def expire(cluster: Cluster, *keys: bytes, ttl_ms: int = 0, at: str = "n1") -> dict[int, bool]:
     ttls_ms = [ttl_ms] * len(keys) if ttl_ms else None
-    return applied_of(cluster.ask(Expire("default", list(keys), ttls_ms), at))
+    return applied_of(cluster.ask(ExpireRequest("default", list(keys), ttls_ms), at))
 
 
 def persist(cluster: Cluster, key: bytes, at: str = "n1") -> bool:
@@ -65,7 +72,7 @@ def test_a_node_that_doubts_its_clock_refuses() -> None:
     cluster.put(b"k", b"v")
     cluster.skew_ms["n1"] = 3_600_000
     cluster.run()
-    failure = failure_of(cluster.ask(Expire("default", [b"k"], [500])))
+    failure = failure_of(cluster.ask(ExpireRequest("default", [b"k"], [500])))
     assert failure.kind is ErrorKind.UNAVAILABLE
 
 
@@ -74,16 +81,19 @@ def test_a_read_that_fails_writes_nothing() -> None:
     cluster.put(b"k", b"v")
     cluster.unreachable |= {"n2", "n3"}
     cluster.sent.clear()
-    assert failure_of(cluster.ask(Expire("default", [b"k"], [500]))).kind is ErrorKind.UNAVAILABLE
-    assert cluster.asked(Save) == []
+    assert (
+        failure_of(cluster.ask(ExpireRequest("default", [b"k"], [500]))).kind
+        is ErrorKind.UNAVAILABLE
+    )
+    assert cluster.asked(ReplicaWriteRequest) == []
 
 
 def test_an_expiry_that_too_few_replicas_took_is_of_unknown_outcome() -> None:
     cluster = warmed()
     cluster.put(b"k", b"v")
-    cluster.hold("n2", Save)
-    cluster.hold("n3", Save)
-    call = cluster.submit(Expire("default", [b"k"], [5000]))
+    cluster.hold("n2", ReplicaWriteRequest)
+    cluster.hold("n3", ReplicaWriteRequest)
+    call = cluster.submit(ExpireRequest("default", [b"k"], [5000]))
     cluster.run()
     assert cluster.parts(call) == []
     cluster.pass_ms(2100)
@@ -93,9 +103,9 @@ def test_an_expiry_that_too_few_replicas_took_is_of_unknown_outcome() -> None:
 def test_expire_is_answered_when_w_disks_have_it() -> None:
     cluster = warmed()
     cluster.put(b"k", b"v")
-    cluster.hold("n2", Save)
-    cluster.hold("n3", Save)
-    call = cluster.submit(Expire("default", [b"k"], [5000]))
+    cluster.hold("n2", ReplicaWriteRequest)
+    cluster.hold("n3", ReplicaWriteRequest)
+    call = cluster.submit(ExpireRequest("default", [b"k"], [5000]))
     cluster.run()
     assert cluster.parts(call) == []
     cluster.release("n2")
@@ -116,12 +126,12 @@ def test_expire_writes_only_the_expiry() -> None:
 def test_a_sliding_ttl_never_brings_an_older_value_back() -> None:
     cluster = warmed(config={"cache_bytes_max": 0})
     cluster.put(b"k", b"old", w=3)
-    cluster.hold("n1", Save)
+    cluster.hold("n1", ReplicaWriteRequest)
     stored_of(cluster.put(b"k", b"new", at="n2"))
     cluster.pass_ms(10)
     expire(cluster, b"k", ttl_ms=5000, at="n1")  # n1 itself holds the old value still
     cluster.release("n1")
-    assert value_of(cluster.ask(Get("default", [b"k"]))) == b"new"
+    assert value_of(cluster.ask(GetRequest("default", [b"k"]))) == b"new"
     assert set(values(cluster, b"k").values()) == {b"new"}
     assert all(isinstance(r, Record) and r.expiry_ms for r in cluster.rows(b"k").values())
 
@@ -157,7 +167,7 @@ def test_a_value_that_outlived_a_spent_deadline_can_be_given_a_new_one() -> None
 def test_an_expiry_in_the_past_deletes() -> None:
     cluster = warmed()
     cluster.put(b"k", b"v")
-    parts = cluster.ask(Expire("default", [b"k"], expiries_ms=[START.wall_ms - 1]))
+    parts = cluster.ask(ExpireRequest("default", [b"k"], expiries_ms=[START.wall_ms - 1]))
     assert applied_of(parts) == {0: True}
     assert set(values(cluster, b"k").values()) == {None}
 
@@ -165,7 +175,7 @@ def test_an_expiry_in_the_past_deletes() -> None:
 def test_an_absolute_expiry_goes_before_a_ttl() -> None:
     cluster = warmed()
     cluster.put(b"k", b"v")
-    cluster.ask(Expire("default", [b"k"], [500], [START.wall_ms + 60_000]))
+    cluster.ask(ExpireRequest("default", [b"k"], [500], [START.wall_ms + 60_000]))
     record = cluster.get(b"k")
     assert record is not None
     assert record.expiry_ms == START.wall_ms + 60_000
@@ -183,7 +193,7 @@ def overtaken() -> tuple[Cluster, bytes]:
 def test_an_expire_overtaken_by_a_newer_stamp_is_refused_and_its_retry_applies() -> None:
     cluster, key = overtaken()
     before = cluster.rows(key)
-    failure = failure_of(cluster.ask(Expire("default", [key], [5_000]), "n5"))
+    failure = failure_of(cluster.ask(ExpireRequest("default", [key], [5_000]), "n5"))
     assert failure.kind is ErrorKind.UNAVAILABLE
     assert failure.reason.startswith("nothing was written: whoever wrote the key had a clock ahead")
     assert cluster.rows(key) == before
@@ -195,7 +205,7 @@ def test_an_expire_overtaken_by_a_newer_stamp_is_refused_and_its_retry_applies()
 
 def test_an_expire_into_the_past_that_says_applied_deletes() -> None:
     cluster, key = overtaken()
-    message = Expire("default", [key], expiries_ms=[1])
+    message = ExpireRequest("default", [key], expiries_ms=[1])
     assert failure_of(cluster.ask(message, "n5")).kind is ErrorKind.UNAVAILABLE
     assert applied_of(cluster.ask(message, "n5")) == {0: True}
     assert set(values(cluster, key).values()) == {None}
@@ -207,7 +217,7 @@ def test_the_retry_stands_above_what_overtook_it_though_no_node_remembers_that_c
     cluster.run()
     assert max(node.header().hlc for node in cluster.nodes.values()) < (START.wall_ms + 400) << 16
     assert (
-        failure_of(cluster.ask(Expire("default", [key], [5_000]), "n5")).kind
+        failure_of(cluster.ask(ExpireRequest("default", [key], [5_000]), "n5")).kind
         is ErrorKind.UNAVAILABLE
     )
     assert expire(cluster, key, ttl_ms=5_000, at="n5") == {0: True}
@@ -219,7 +229,7 @@ def test_an_expire_into_the_past_overtaken_by_the_value_alone_is_refused() -> No
     cluster.put(key, b"old")
     ahead = [(START.wall_ms + 400) << 16]
     cluster.put(key, b"new", expiries_ms=[-1], times=ahead, writers=[77])
-    message = Expire("default", [key], expiries_ms=[1])
+    message = ExpireRequest("default", [key], expiries_ms=[1])
     assert failure_of(cluster.ask(message, "n5")).kind is ErrorKind.UNAVAILABLE
     assert set(values(cluster, key).values()) == {b"new"}
     assert applied_of(cluster.ask(message, "n5")) == {0: True}
@@ -228,9 +238,9 @@ def test_an_expire_into_the_past_overtaken_by_the_value_alone_is_refused() -> No
 
 def test_only_the_overtaken_keys_of_an_expire_are_refused() -> None:
     cluster, key = overtaken()
-    parts = cluster.ask(Expire("default", [b"absent", key, b"other"], [5_000] * 3), "n5")
-    assert [part.entries for part in parts if isinstance(part, Refused)] == [[1]]
-    rest = [part for part in parts if isinstance(part, Expired)]
+    parts = cluster.ask(ExpireRequest("default", [b"absent", key, b"other"], [5_000] * 3), "n5")
+    assert [part.entries for part in parts if isinstance(part, ErrorResponse)] == [[1]]
+    rest = [part for part in parts if isinstance(part, ExpireResponse)]
     assert applied_of(list(rest)) == {0: False, 2: True}
 
 
@@ -243,10 +253,10 @@ def test_each_key_is_answered_once_for_itself() -> None:
     cluster.put(there, b"v")
     cluster.unreachable |= {"n4", "n5"}
     cluster.pass_ms(1200)
-    parts = cluster.ask(Expire("default", [absent, there, lost, there], [500] * 4))
-    refused = [part for part in parts if isinstance(part, Refused)]
+    parts = cluster.ask(ExpireRequest("default", [absent, there, lost, there], [500] * 4))
+    refused = [part for part in parts if isinstance(part, ErrorResponse)]
     assert [part.entries for part in refused] == [[2]]
-    rest = [part for part in parts if isinstance(part, Expired)]
+    rest = [part for part in parts if isinstance(part, ExpireResponse)]
     assert applied_of(list(rest)) == {0: False, 1: True, 3: True}
 
 
@@ -254,5 +264,5 @@ def test_expire_reads_at_a_quorum_whatever_its_own_level() -> None:
     cluster = warmed()
     cluster.put(b"k", b"v")
     cluster.sent.clear()
-    cluster.ask(Expire("default", [b"k"], [500], w=1))
-    assert len(cluster.asked(Load)) == 1  # and the own replica
+    cluster.ask(ExpireRequest("default", [b"k"], [500], w=1))
+    assert len(cluster.asked(ReplicaReadRequest)) == 1  # and the own replica

@@ -1,7 +1,7 @@
 """Claims about `dynakv.node.coordinator.get`: what a reader is shown."""
 
 from dynakv.core.topology.layout import ConsistencyLevel
-from dynakv.node.messages import Get, Load, Reason, Save
+from dynakv.node.messages import FailureReason, GetRequest, ReplicaReadRequest, ReplicaWriteRequest
 from tests.support.cluster import found_of, split, stored_of, value_of, warmed
 
 
@@ -38,29 +38,32 @@ def test_levels_and_r_say_how_many_replicas_are_asked() -> None:
         cluster = warmed()
         cluster.put(b"k", b"v")
         cluster.sent.clear()
-        assert value_of(cluster.ask(Get("default", [b"k"], level, r))) == b"v"
-        assert len(cluster.asked(Load)) == others
+        assert value_of(cluster.ask(GetRequest("default", [b"k"], level, r))) == b"v"
+        assert len(cluster.asked(ReplicaReadRequest)) == others
 
 
 def test_level_one_may_answer_what_others_have_overwritten() -> None:
     cluster = split("n2")
-    assert value_of(cluster.ask(Get("default", [b"k"], ConsistencyLevel.ONE))) == b"old"
-    assert value_of(cluster.ask(Get("default", [b"k"], ConsistencyLevel.QUORUM), "n2")) == b"new"
+    assert value_of(cluster.ask(GetRequest("default", [b"k"], ConsistencyLevel.ONE))) == b"old"
+    assert (
+        value_of(cluster.ask(GetRequest("default", [b"k"], ConsistencyLevel.QUORUM), "n2"))
+        == b"new"
+    )
 
 
 def test_level_all_reads_what_only_one_replica_has() -> None:
     cluster = split("n3")
-    assert value_of(cluster.ask(Get("default", [b"k"], ConsistencyLevel.ALL))) == b"new"
+    assert value_of(cluster.ask(GetRequest("default", [b"k"], ConsistencyLevel.ALL))) == b"new"
 
 
 def test_registers_of_different_replicas_are_merged_before_the_answer() -> None:
     cluster = warmed(config={"cache_bytes_max": 0})
     cluster.put(b"k", b"old", w=3, ttls_ms=[60_000])
     for node in ("n1", "n3"):
-        cluster.failing[node, Save] = Reason.BROKEN
+        cluster.failing[node, ReplicaWriteRequest] = FailureReason.CONNECTION_LOST
     cluster.put(b"k", b"new", at="n2", w=1, expiries_ms=[-1])
     cluster.failing.clear()
-    (record,) = found_of(cluster.ask(Get("default", [b"k"], ConsistencyLevel.ALL))).records
+    (record,) = found_of(cluster.ask(GetRequest("default", [b"k"], ConsistencyLevel.ALL))).records
     assert record is not None
     assert record.value == b"new"
     assert record.expiry_ms > 0

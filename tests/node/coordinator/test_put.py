@@ -5,16 +5,16 @@ from dynakv.core.record import NO_EXPIRY, Record
 from dynakv.errors import ErrorKind
 from dynakv.node.messages import (
     KEEP_EXPIRY,
-    AnswerRoom,
-    Expire,
-    Found,
-    Get,
-    Load,
-    Put,
-    Refused,
-    Save,
-    Saved,
-    Stored,
+    ErrorResponse,
+    ExpireRequest,
+    GetRequest,
+    GetResponse,
+    PutRequest,
+    PutResponse,
+    ReplicaReadRequest,
+    ReplicaWriteRequest,
+    ReplicaWriteResponse,
+    ResponseBudget,
 )
 from tests.support.cluster import START, failure_of, stored_of, values, warmed
 
@@ -24,11 +24,11 @@ from tests.support.cluster import START, failure_of, stored_of, values, warmed
 def test_previous_is_the_newest_value_observed_before() -> None:
     cluster = warmed()
     cluster.put(b"k", b"1")
-    cluster.hold("n3", Save)
+    cluster.hold("n3", ReplicaWriteRequest)
     cluster.put(b"k", b"2")  # n3 has 1 still
-    cluster.hold("n2", Save)
+    cluster.hold("n2", ReplicaWriteRequest)
     cluster.held.pop("n3")
-    call = cluster.submit(Put("default", [b"k"], [b"3"], previous=True))
+    call = cluster.submit(PutRequest("default", [b"k"], [b"3"], previous=True))
     cluster.run()
     previous = stored_of(cluster.parts(call)).previous
     assert previous is not None
@@ -39,10 +39,10 @@ def test_previous_is_the_newest_value_observed_before() -> None:
 def test_a_put_whose_former_value_nobody_tells_in_time_was_not_done() -> None:
     cluster = warmed()
     for node in ("n2", "n3"):
-        cluster.hold(node, Load)
+        cluster.hold(node, ReplicaReadRequest)
     for write in (
-        Put("default", [b"k"], [b"v"], previous=True),
-        Expire("default", [b"k"], ttls_ms=[50]),
+        PutRequest("default", [b"k"], [b"v"], previous=True),
+        ExpireRequest("default", [b"k"], ttls_ms=[50]),
     ):
         call = cluster.submit(write)
         cluster.pass_ms(3_000)
@@ -67,9 +67,9 @@ def test_values_that_an_answer_has_no_room_for_are_not_replaced() -> None:
     keys = [b"%02d" % i for i in range(17)]
     for key in keys:
         cluster.put(key, key + bytes((1 << 20) - 2))
-    deletion = Put("default", keys, [None] * len(keys), previous=True)
+    deletion = PutRequest("default", keys, [None] * len(keys), previous=True)
     refused, stored = cluster.ask(deletion)
-    assert isinstance(refused, Refused)
+    assert isinstance(refused, ErrorResponse)
     assert (refused.entries, refused.failure.kind) == ([16], ErrorKind.EXHAUSTED)
     before = stored_of([stored]).previous
     assert before is not None
@@ -84,7 +84,7 @@ def test_values_that_others_are_shown_take_no_room() -> None:
     keys = [b"%02d" % i for i in range(17)]
     for key in keys:
         cluster.put(key, key + bytes((1 << 20) - 2))
-    calls = [cluster.submit(Put("default", [key], [None], previous=True)) for key in keys]
+    calls = [cluster.submit(PutRequest("default", [key], [None], previous=True)) for key in keys]
     cluster.run()
     for key, call in zip(keys, calls, strict=True):
         (before,) = stored_of(cluster.parts(call)).previous or ()
@@ -97,26 +97,32 @@ def test_messages_that_share_an_answer_share_its_room() -> None:
     keys = [b"%02d" % i for i in range(18)]
     for key in keys:
         cluster.put(key, key + bytes((1 << 20) - 2))
-    room = AnswerRoom()
-    gone = [Put("default", keys[i::2], [None] * 9, previous=True, room=room) for i in range(2)]
+    room = ResponseBudget()
+    gone = [
+        PutRequest("default", keys[i::2], [None] * 9, previous=True, budget=room) for i in range(2)
+    ]
     calls = [cluster.submit(put) for put in gone]
     cluster.run()
     parts = [part for call in calls for part in cluster.parts(call)]
-    assert sum(len(part.entries) for part in parts if isinstance(part, Stored)) == 16
-    assert sum(len(part.entries) for part in parts if isinstance(part, Refused)) == 2
+    assert sum(len(part.entries) for part in parts if isinstance(part, PutResponse)) == 16
+    assert sum(len(part.entries) for part in parts if isinstance(part, ErrorResponse)) == 2
 
 
 def test_deletions_are_counted_without_the_large_values_that_they_removed() -> None:
     cluster = warmed()
     cluster.put(b"k", bytes(limits.WHOLE_VALUE_BYTES_MAX + 1))
-    replies: list[Saved] = []
+    replies: list[ReplicaWriteResponse] = []
     cluster.alter = lambda _, reply: replies.append(reply) or reply  # type: ignore[func-returns-value, arg-type]
     for there in (True, False):
         counted = cluster.put(b"k", None, previous=True, counts=True)
         previous = stored_of(counted).previous
         assert previous is not None
         assert (previous[0] is not None) is there
-    before = [reply.before[0] for reply in replies if isinstance(reply, Saved) and reply.before]
+    before = [
+        reply.previous[0]
+        for reply in replies
+        if isinstance(reply, ReplicaWriteResponse) and reply.previous
+    ]
     assert [record.value for record in before if record is not None and record.value] == []
 
 
@@ -230,8 +236,8 @@ def test_a_write_after_a_clients_stamp_stands_above_it() -> None:
     cluster.put(b"k", b"client", times=[time], writers=[77])
     stored = stored_of(cluster.put(b"k", b"node"))
     assert stored.times[0] > time
-    found = cluster.ask(Get("default", [b"k"]))[0]
-    assert isinstance(found, Found)
+    found = cluster.ask(GetRequest("default", [b"k"]))[0]
+    assert isinstance(found, GetResponse)
     assert found.records[0] is not None
     assert found.records[0].value == b"node"
 
@@ -243,4 +249,4 @@ def test_a_clients_stamp_that_a_lagging_replica_refuses_reaches_the_others() -> 
     time = (START.wall_ms + 450) << 16
     stored_of(cluster.put(b"k", b"v", times=[time], writers=[77]))
     assert set(values(cluster, b"k")) == {"n1", "n2"}
-    assert cluster.nodes["n3"].context.counters.refused_stamps > 0
+    assert cluster.nodes["n3"].context.metrics.rejected_timestamps > 0

@@ -10,7 +10,15 @@ from dynakv.core.record import Record, make_record
 from dynakv.core.store.operations import ReadRecords
 from dynakv.core.topology.layout import ConsistencyLevel
 from dynakv.errors import ErrorKind
-from dynakv.node.messages import Found, Get, Load, Loaded, Reason, Refused, Save
+from dynakv.node.messages import (
+    ErrorResponse,
+    FailureReason,
+    GetRequest,
+    GetResponse,
+    ReplicaReadRequest,
+    ReplicaReadResponse,
+    ReplicaWriteRequest,
+)
 from tests.support.cluster import (
     START,
     Cluster,
@@ -31,7 +39,7 @@ def test_a_quorum_read_fails_when_too_few_replicas_answer() -> None:
     cluster = warmed()
     cluster.put(b"k", b"v")
     cluster.unreachable |= {"n2", "n3"}
-    failure = failure_of(cluster.ask(Get("default", [b"k"])))
+    failure = failure_of(cluster.ask(GetRequest("default", [b"k"])))
     assert failure.kind is ErrorKind.UNAVAILABLE
     assert failure.reason == "too few replicas answered: 2 of 3 are needed (keyspace default)"
 
@@ -40,7 +48,7 @@ def test_silence_until_the_deadline_is_a_timeout() -> None:
     cluster = warmed()
     cluster.hold("n2")
     cluster.hold("n3")
-    call = cluster.submit(Get("default", [b"k"], timeout_ms=300))
+    call = cluster.submit(GetRequest("default", [b"k"], timeout_ms=300))
     cluster.run()
     cluster.pass_ms(250)
     assert cluster.parts(call) == []
@@ -54,7 +62,7 @@ def test_silence_until_the_deadline_is_a_timeout() -> None:
 def test_the_own_disk_after_the_deadline_changes_nothing() -> None:
     cluster = warmed(config={"cache_bytes_max": 0})
     cluster.hold_disk("n1")
-    call = cluster.submit(Get("default", [b"k"], ConsistencyLevel.ONE, timeout_ms=300))
+    call = cluster.submit(GetRequest("default", [b"k"], ConsistencyLevel.ONE, timeout_ms=300))
     cluster.hold("n2")
     cluster.hold("n3")
     cluster.run()
@@ -68,17 +76,19 @@ def test_keys_are_answered_and_refused_by_their_own_replicas() -> None:
     good, bad = cluster.key_on("n1", absent=("n4", "n5")), cluster.key_on("n4", "n5")
     cluster.put(good, b"v")
     cluster.unreachable |= {"n4", "n5"}
-    parts = cluster.ask(Get("default", [bad, good, bad]))
-    (found,) = [part for part in parts if isinstance(part, Found)]
-    refused = [i for part in parts if isinstance(part, Refused) for i in part.entries]
+    parts = cluster.ask(GetRequest("default", [bad, good, bad]))
+    (found,) = [part for part in parts if isinstance(part, GetResponse)]
+    refused = [i for part in parts if isinstance(part, ErrorResponse) for i in part.entries]
     assert found.entries == [1]
     assert sorted(refused) == [0, 2]
 
 
 def test_a_replica_of_another_epoch_does_not_count() -> None:
     cluster = warmed()
-    cluster.failing["n2", Load] = cluster.failing["n3", Load] = Reason.WRONG_EPOCH
-    assert failure_of(cluster.ask(Get("default", [b"k"]))).kind is ErrorKind.UNAVAILABLE
+    cluster.failing["n2", ReplicaReadRequest] = cluster.failing["n3", ReplicaReadRequest] = (
+        FailureReason.WRONG_EPOCH
+    )
+    assert failure_of(cluster.ask(GetRequest("default", [b"k"]))).kind is ErrorKind.UNAVAILABLE
 
 
 # --- whom to ask -----------------------------------------------------------------------------
@@ -89,37 +99,37 @@ def test_a_silent_replica_is_hedged_and_50_ms_after_the_question() -> None:
     cluster.pass_ms(10)  # off the grid of the deadlines
     cluster.put(b"k", b"v")
     cluster.sent.clear()
-    cluster.hold("n2", Load)
-    cluster.hold("n3", Load)
-    call = cluster.submit(Get("default", [b"k"]))
+    cluster.hold("n2", ReplicaReadRequest)
+    cluster.hold("n3", ReplicaReadRequest)
+    call = cluster.submit(GetRequest("default", [b"k"]))
     cluster.run()
     cluster.pass_ms(40)
-    assert len(cluster.asked(Load)) == 1
+    assert len(cluster.asked(ReplicaReadRequest)) == 1
     cluster.pass_ms(10)
-    assert sorted(cluster.asked(Load)) == [("n1", "n2"), ("n1", "n3")]
+    assert sorted(cluster.asked(ReplicaReadRequest)) == [("n1", "n2"), ("n1", "n3")]
     cluster.release("n3")
     assert value_of(cluster.parts(call)) == b"v"
-    assert cluster.nodes["n1"].context.counters.hedged_reads == 1
+    assert cluster.nodes["n1"].context.metrics.hedged_reads == 1
 
 
 def without_hedges() -> Cluster:
     """Return a cluster whose replicas are silent when n1 has no hedge left."""
     cluster = warmed()
     cluster.put(b"k", b"v")
-    assert cluster.nodes["n1"].context.pace.may_hedge(limits.HEDGE_BURST_KEYS)
-    cluster.hold("n2", Load)
-    cluster.hold("n3", Load)
+    assert cluster.nodes["n1"].context.latency.try_hedge(limits.HEDGE_BURST_KEYS)
+    cluster.hold("n2", ReplicaReadRequest)
+    cluster.hold("n3", ReplicaReadRequest)
     return cluster
 
 
 def test_a_read_without_a_hedge_left_asks_all_replicas_after_a_quarter_of_its_time() -> None:
     cluster = without_hedges()  # nobody else reads, and so nobody pays for another one
-    call = cluster.submit(Get("default", [b"k"], timeout_ms=2_000))
+    call = cluster.submit(GetRequest("default", [b"k"], timeout_ms=2_000))
     cluster.run()
     cluster.pass_ms(450)
-    assert len(cluster.asked(Load)) == 1
+    assert len(cluster.asked(ReplicaReadRequest)) == 1
     cluster.pass_ms(150)
-    assert sorted(cluster.asked(Load)) == [("n1", "n2"), ("n1", "n3")]
+    assert sorted(cluster.asked(ReplicaReadRequest)) == [("n1", "n2"), ("n1", "n3")]
     cluster.release("n3")
     assert value_of(cluster.parts(call)) == b"v"
 
@@ -127,36 +137,36 @@ def test_a_read_without_a_hedge_left_asks_all_replicas_after_a_quarter_of_its_ti
 def test_when_all_answers_are_late_few_reads_ask_all_replicas_unpaid() -> None:
     cluster = without_hedges()
     for _ in range(100):
-        cluster.submit(Get("default", [b"k"], timeout_ms=2_000))
+        cluster.submit(GetRequest("default", [b"k"], timeout_ms=2_000))
         cluster.run()
     cluster.pass_ms(1_000)
-    assert 1 <= cluster.nodes["n1"].context.counters.hedged_reads <= 30
+    assert 1 <= cluster.nodes["n1"].context.metrics.hedged_reads <= 30
 
 
 def test_a_read_that_was_answered_is_not_hedged() -> None:
     cluster = warmed()
     cluster.get(b"k")
     cluster.pass_ms(200)
-    assert len(cluster.asked(Load)) == 1
-    assert cluster.nodes["n1"].context.counters.hedged_reads == 0
+    assert len(cluster.asked(ReplicaReadRequest)) == 1
+    assert cluster.nodes["n1"].context.metrics.hedged_reads == 0
 
 
 def test_a_failed_replica_is_replaced_at_once() -> None:
     cluster = warmed()
     cluster.put(b"k", b"v")
     for node in ("n2", "n3"):
-        cluster.failing = {(node, Load): Reason.BROKEN}
-        assert value_of(cluster.ask(Get("default", [b"k"]))) == b"v"
+        cluster.failing = {(node, ReplicaReadRequest): FailureReason.CONNECTION_LOST}
+        assert value_of(cluster.ask(GetRequest("default", [b"k"]))) == b"v"
 
 
 def test_a_replica_that_is_down_is_asked_last() -> None:
     cluster = warmed()
     cluster.put(b"k", b"v")
-    cluster.nodes["n1"].context.members.mark_down("n2")
+    cluster.nodes["n1"].context.reachability.mark_down("n2")
     cluster.sent.clear()
     for _ in range(6):
-        cluster.ask(Get("default", [b"k"]))
-    assert set(cluster.asked(Load)) == {("n1", "n3")}
+        cluster.ask(GetRequest("default", [b"k"]))
+    assert set(cluster.asked(ReplicaReadRequest)) == {("n1", "n3")}
 
 
 # --- more than one reply can carry -----------------------------------------------------------
@@ -169,7 +179,7 @@ def large(
     cluster = warmed(
         config={
             "cache_bytes_max": cache_bytes_max,
-            "whole_value_bytes_max": whole_max,  # no digests, if it is that of a reply
+            "digest_threshold_bytes": whole_max,  # no digests, if it is that of a reply
         }
     )
     value = b"x" * (limits.LOAD_BYTES_MAX // 4)
@@ -185,25 +195,27 @@ def test_what_a_full_reply_left_out_is_asked_for_again_until_all_is_there() -> N
     sizes = []
 
     def measure(_: str, reply: object) -> object:
-        if isinstance(reply, Loaded):
+        if isinstance(reply, ReplicaReadResponse):
             sizes.append(sum(len(r.value or b"") for r in reply.records if r is not None))
         return reply
 
     cluster.alter = measure
-    parts = cluster.ask(Get("default", keys))
-    assert [part.entries for part in parts if isinstance(part, Found)] == [
+    parts = cluster.ask(GetRequest("default", keys))
+    assert [part.entries for part in parts if isinstance(part, GetResponse)] == [
         [0, 1, 2, 3],
         [4, 5, 6, 7],
         [8, 9],
     ]
-    assert {r and r.value for p in parts if isinstance(p, Found) for r in p.records} == {value}
+    assert {r and r.value for p in parts if isinstance(p, GetResponse) for r in p.records} == {
+        value
+    }
     assert [size // len(value) for size in sizes] == [4, 4, 2]
     assert max(sizes) <= limits.LOAD_BYTES_MAX
 
 
 def test_the_own_replica_gives_what_it_has_in_memory_at_once_since_nothing_travels() -> None:
     cluster, keys, _ = large(10, cache_bytes_max=1 << 30)
-    found = found_of(cluster.ask(Get("default", keys, ConsistencyLevel.ONE)))
+    found = found_of(cluster.ask(GetRequest("default", keys, ConsistencyLevel.ONE)))
     assert found.entries == list(range(10))
 
 
@@ -215,7 +227,11 @@ def test_disks_read_as_much_at_once_as_a_reply_carries_and_nothing_twice(
     level: ConsistencyLevel, replicas: int, whole_max: int
 ) -> None:
     cluster, keys, value = large(18, whole_max=whole_max)
-    parts = [part for part in cluster.ask(Get("default", keys, level)) if isinstance(part, Found)]
+    parts = [
+        part
+        for part in cluster.ask(GetRequest("default", keys, level))
+        if isinstance(part, GetResponse)
+    ]
     assert [entry for part in parts for entry in part.entries] == list(range(18))
     read = [disk.bytes_read // len(value) for disk in cluster.disks.values()]
     assert sum(read) == 18 * replicas
@@ -227,19 +243,19 @@ def test_keys_of_a_full_reply_are_answered_before_the_rest_has_come() -> None:
     held: list[object] = []
 
     def hold_back(_: str, reply: object) -> object:
-        if isinstance(reply, Loaded) and reply.outcomes is not None and not held:
+        if isinstance(reply, ReplicaReadResponse) and reply.statuses is not None and not held:
             held.append(reply)
             for node in ("n2", "n3"):
-                cluster.hold(node, Load)
+                cluster.hold(node, ReplicaReadRequest)
         return reply
 
     cluster.alter = hold_back
-    call = cluster.submit(Get("default", keys, timeout_ms=300))
+    call = cluster.submit(GetRequest("default", keys, timeout_ms=300))
     cluster.run()
     assert found_of(cluster.parts(call)).entries == [0, 1, 2, 3]
     cluster.pass_ms(350)
     _, refused = cluster.parts(call)
-    assert isinstance(refused, Refused)
+    assert isinstance(refused, ErrorResponse)
     assert (refused.entries, refused.failure.kind) == ([4], ErrorKind.TIMEOUT)
 
 
@@ -247,31 +263,31 @@ def test_a_replica_that_fails_when_asked_for_the_rest_is_replaced() -> None:
     cluster, keys, _ = large(5)
 
     def fail_after_first(node: str, reply: object) -> object:
-        if isinstance(reply, Loaded) and reply.outcomes is not None:
-            cluster.failing[node, Load] = Reason.BROKEN
+        if isinstance(reply, ReplicaReadResponse) and reply.statuses is not None:
+            cluster.failing[node, ReplicaReadRequest] = FailureReason.CONNECTION_LOST
         return reply
 
     cluster.alter = fail_after_first
-    first, second = cluster.ask(Get("default", keys))
-    assert isinstance(first, Found)
-    assert isinstance(second, Found)
+    first, second = cluster.ask(GetRequest("default", keys))
+    assert isinstance(first, GetResponse)
+    assert isinstance(second, GetResponse)
     assert (first.entries, second.entries) == ([0, 1, 2, 3], [4])
-    assert len({to for _, to in cluster.asked(Load)}) == 2
+    assert len({to for _, to in cluster.asked(ReplicaReadRequest)}) == 2
 
 
 def test_a_late_full_reply_is_not_asked_about_what_was_answered_meanwhile() -> None:
     cluster, keys, _ = large(5)
-    cluster.hold("n2", Load)
-    cluster.hold("n3", Load)
-    call = cluster.submit(Get("default", keys))
+    cluster.hold("n2", ReplicaReadRequest)
+    cluster.hold("n3", ReplicaReadRequest)
+    call = cluster.submit(GetRequest("default", keys))
     cluster.run()
     cluster.pass_ms(100)  # the hedge
     cluster.release("n3")
     assert found_of([cluster.parts(call)[0]]).entries == [0, 1, 2, 3]
     assert len(cluster.parts(call)) == 2
-    asked = len(cluster.asked(Load))
+    asked = len(cluster.asked(ReplicaReadRequest))
     cluster.release("n2")
-    assert len(cluster.asked(Load)) == asked
+    assert len(cluster.asked(ReplicaReadRequest)) == asked
 
 
 # --- corrupted under way ---------------------------------------------------------------------
@@ -281,9 +297,9 @@ def altered(change: Callable[[Record], Record], node: str) -> Callable[[str, obj
     """Return an `alter` that changes the records that this node answers."""
 
     def alter(replying: str, reply: object) -> object:
-        if replying != node or not isinstance(reply, Loaded):
+        if replying != node or not isinstance(reply, ReplicaReadResponse):
             return reply
-        return Loaded(reply.outcomes, [r and change(r) for r in reply.records])
+        return ReplicaReadResponse(reply.statuses, [r and change(r) for r in reply.records])
 
     return alter
 
@@ -293,7 +309,7 @@ def test_a_record_corrupted_under_way_is_neither_merged_nor_counted() -> None:
         cluster = warmed()
         cluster.put(b"k", b"good", w=3)
         cluster.alter = altered(lambda r: replace(r, value_time=r.value_time + 1), node)
-        assert value_of(cluster.ask(Get("default", [b"k"]))) == b"good"
+        assert value_of(cluster.ask(GetRequest("default", [b"k"]))) == b"good"
         assert set(values(cluster, b"k").values()) == {b"good"}
 
 
@@ -302,7 +318,7 @@ def test_corrupt_answers_of_two_replicas_leave_too_few() -> None:
     cluster.put(b"k", b"good", w=3)
     both = [altered(lambda r: replace(r, value=b"evil"), node) for node in ("n2", "n3")]
     cluster.alter = lambda node, reply: both[1](node, both[0](node, reply))
-    assert failure_of(cluster.ask(Get("default", [b"k"]))).kind is ErrorKind.UNAVAILABLE
+    assert failure_of(cluster.ask(GetRequest("default", [b"k"]))).kind is ErrorKind.UNAVAILABLE
 
 
 def test_the_record_of_another_key_is_not_an_answer() -> None:
@@ -311,11 +327,11 @@ def test_the_record_of_another_key_is_not_an_answer() -> None:
         cluster = warmed()
         cluster.put(b"k", b"good", w=3)
         cluster.alter = lambda node, reply, nodes=nodes: (
-            Loaded(None, [evil])  # type: ignore[misc]
-            if isinstance(reply, Loaded) and node in nodes
+            ReplicaReadResponse(None, [evil])  # type: ignore[misc]
+            if isinstance(reply, ReplicaReadResponse) and node in nodes
             else reply
         )
-        parts = cluster.ask(Get("default", [b"k"]))
+        parts = cluster.ask(GetRequest("default", [b"k"]))
         if answered:
             assert value_of(parts) == b"good"
         else:
@@ -330,10 +346,10 @@ def test_a_corrupted_answer_does_not_count_as_a_holder_of_the_winner() -> None:
         lambda r: replace(r, value_time=r.value_time + later, expiry_time=r.expiry_time + later),
         "n2",
     )
-    cluster.nodes["n1"].context.members.mark_down("n3")  # so that n2 is asked first
-    cluster.hold("n2", Save)
-    cluster.hold("n3", Save)
-    call = cluster.submit(Get("default", [b"k"]))
+    cluster.nodes["n1"].context.reachability.mark_down("n3")  # so that n2 is asked first
+    cluster.hold("n2", ReplicaWriteRequest)
+    cluster.hold("n3", ReplicaWriteRequest)
+    call = cluster.submit(GetRequest("default", [b"k"]))
     cluster.run()
     assert cluster.parts(call) == []
     cluster.release("n3")
@@ -348,17 +364,23 @@ def test_a_finished_get_keeps_no_value_until_its_deadline() -> None:
     value = b"v" * 1000
     cluster.put(b"k", value)
     cluster.pass_ms(3_000)
-    assert value_of(cluster.ask(Get("default", [b"k"], timeout_ms=60_000))) == value
+    assert value_of(cluster.ask(GetRequest("default", [b"k"], timeout_ms=60_000))) == value
     assert value not in kept_by(cluster.nodes["n1"])
 
 
 def test_a_get_that_wrote_back_or_lost_a_replica_keeps_no_value_either() -> None:
-    for failing in (None, ("n2", Load), ("n3", Load), ("n2", Save), ("n3", Save)):
+    for failing in (
+        None,
+        ("n2", ReplicaReadRequest),
+        ("n3", ReplicaReadRequest),
+        ("n2", ReplicaWriteRequest),
+        ("n3", ReplicaWriteRequest),
+    ):
         cluster = split("n1")
         if failing is not None:
-            cluster.failing[failing] = Reason.BROKEN
+            cluster.failing[failing] = FailureReason.CONNECTION_LOST
         cluster.pass_ms(3_000)
-        value = value_of(cluster.ask(Get("default", [b"k"], timeout_ms=60_000)))
+        value = value_of(cluster.ask(GetRequest("default", [b"k"], timeout_ms=60_000)))
         assert value == b"new"
         assert value not in kept_by(cluster.nodes["n1"])
 
@@ -368,9 +390,9 @@ def test_an_unfinished_get_keeps_what_it_has_and_gives_it_up_at_the_deadline() -
     value = b"v" * 1000
     cluster.put(b"k", value)
     cluster.pass_ms(3_000)
-    cluster.hold("n2", Load)
-    cluster.hold("n3", Load)
-    cluster.ask(Get("default", [b"k"], timeout_ms=1_000))
+    cluster.hold("n2", ReplicaReadRequest)
+    cluster.hold("n3", ReplicaReadRequest)
+    cluster.ask(GetRequest("default", [b"k"], timeout_ms=1_000))
     assert value in kept_by(cluster.nodes["n1"])  # so that this test can find it at all
     cluster.pass_ms(1_100)
     assert value not in kept_by(cluster.nodes["n1"])
@@ -380,22 +402,22 @@ def test_reads_go_around_an_own_disk_that_stopped_and_return_to_it() -> None:
     cluster = warmed(config={"cache_bytes_max": 0})
     cluster.put(b"k", b"v", w=3)
     cluster.hold_disk("n1")
-    cluster.submit(Get("default", [b"k"]))
+    cluster.submit(GetRequest("default", [b"k"]))
     cluster.pass_ms(2 * limits.SLOW_MS)
     for _ in range(10 * limits.HEDGE_BURST_KEYS):
-        assert value_of(cluster.ask(Get("default", [b"k"]))) == b"v"
+        assert value_of(cluster.ask(GetRequest("default", [b"k"]))) == b"v"
     cluster.release_disk("n1")
     cluster.sent.clear()
-    assert value_of(cluster.ask(Get("default", [b"k"]))) == b"v"
+    assert value_of(cluster.ask(GetRequest("default", [b"k"]))) == b"v"
     assert any(isinstance(ask.message, ReadRecords) for name, ask in cluster.sent if name == "n1")
 
 
 def test_a_replica_whose_disk_is_behind_takes_nothing_more() -> None:
     cluster = warmed()
-    cluster.nodes["n1"].disk_behind(behind=True)
+    cluster.nodes["n1"].set_disk_backlogged(behind=True)
     stored_of(cluster.put(b"k", b"v"))
     assert "n1" not in cluster.rows(b"k")
-    cluster.nodes["n1"].disk_behind(behind=False)
+    cluster.nodes["n1"].set_disk_backlogged(behind=False)
     stored_of(cluster.put(b"k", b"v", w=3))
 
 
@@ -406,9 +428,9 @@ def test_a_slow_replica_is_asked_before_one_that_is_down() -> None:
     cluster.cut_pairs = {("n3", "n1"), ("n3", "n2")}
     cluster.pass_ms(8_000)  # it is down, and leaves heartbeats unanswered
     context = cluster.nodes["n1"].context
-    context.pace.asked("n2", 1, cluster.now.mono_ms - limits.SLOW_MS)
-    assert not context.members.is_up("n3")
+    context.latency.start_request("n2", 1, cluster.now.mono_ms - limits.SLOW_MS)
+    assert not context.reachability.is_up("n3")
     cluster.sent.clear()
     for _ in range(3):  # whoever's turn it is
-        assert value_of(cluster.ask(Get("default", [b"k"]))) == b"v"
-    assert cluster.asked(Load) == 3 * [("n1", "n2")]
+        assert value_of(cluster.ask(GetRequest("default", [b"k"]))) == b"v"
+    assert cluster.asked(ReplicaReadRequest) == 3 * [("n1", "n2")]

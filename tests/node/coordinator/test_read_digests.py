@@ -13,12 +13,19 @@ from dynakv.core.record import (
 from dynakv.core.topology.layout import ConsistencyLevel
 from dynakv.node.coordinator.read import recognised
 from dynakv.node.coordinator.read_repair import Findings
-from dynakv.node.messages import Get, Load, Loaded, Outcome, Reason, Save
-from dynakv.node.state.corrupt_rows import DamagedRows
+from dynakv.node.messages import (
+    FailureReason,
+    GetRequest,
+    KeyStatus,
+    ReplicaReadRequest,
+    ReplicaReadResponse,
+    ReplicaWriteRequest,
+)
+from dynakv.node.state.corrupt_rows import CorruptRows
 from tests.support.cluster import Cluster, kept_by, split, stored_of, value_of, values, warmed
 
 LARGE = b"v" * 20_000
-ALL = {"whole_value_bytes_max": 0}  # of every value there are digests
+ALL = {"digest_threshold_bytes": 0}  # of every value there are digests
 
 
 def travelled(cluster: Cluster) -> list[int]:
@@ -26,7 +33,7 @@ def travelled(cluster: Cluster) -> list[int]:
     sizes: list[int] = []
 
     def note(_: str, reply: object) -> object:
-        if isinstance(reply, Loaded):
+        if isinstance(reply, ReplicaReadResponse):
             sizes.append(sum(len(r.value or b"") for r in reply.records if r is not None))
         return reply
 
@@ -48,7 +55,7 @@ def test_a_large_value_stays_where_the_own_replica_has_it() -> None:
         cluster = warmed(config={"cache_bytes_max": cache_bytes_max})
         cluster.put(b"k", LARGE, w=3)
         sizes = travelled(cluster)
-        assert value_of(cluster.ask(Get("default", [b"k"], ConsistencyLevel.ALL))) == LARGE
+        assert value_of(cluster.ask(GetRequest("default", [b"k"], ConsistencyLevel.ALL))) == LARGE
         assert sizes == [8, 8]
 
 
@@ -56,7 +63,7 @@ def test_a_small_value_travels_whole() -> None:
     cluster = warmed()
     cluster.put(b"k", b"small", w=3)
     sizes = travelled(cluster)
-    assert value_of(cluster.ask(Get("default", [b"k"]))) == b"small"
+    assert value_of(cluster.ask(GetRequest("default", [b"k"]))) == b"small"
     assert sizes == [5]
 
 
@@ -65,7 +72,7 @@ def test_who_holds_nothing_gets_the_value_from_one_replica() -> None:
     key = cluster.key_on("n3", "n4", "n5")
     cluster.put(key, LARGE, w=3)
     sizes = travelled(cluster)
-    assert value_of(cluster.ask(Get("default", [key], ConsistencyLevel.ALL))) == LARGE
+    assert value_of(cluster.ask(GetRequest("default", [key], ConsistencyLevel.ALL))) == LARGE
     assert sorted(sizes) == [8, 8, len(LARGE)]
 
 
@@ -75,41 +82,41 @@ def test_small_and_large_values_are_read_together() -> None:
         cluster.put(key, value, w=3)
     cluster.hold_disk("n1")
     cluster.nodes["n1"].context.cache.invalidate(cluster.keyspace_id, b"b")
-    call = cluster.submit(Get("default", [b"a", b"b", b"c", b"d"]))
+    call = cluster.submit(GetRequest("default", [b"a", b"b", b"c", b"d"]))
     cluster.run()
     assert cluster.parts(call) == []
     cluster.release_disk("n1")
     found = by_entry(cluster.parts(call))
     assert found == {0: b"small", 1: LARGE, 2: None, 3: None}
-    assert len(cluster.asked(Load)) == 1
+    assert len(cluster.asked(ReplicaReadRequest)) == 1
 
 
 def test_a_newer_record_is_fetched_and_written_back_before_the_answer() -> None:
     cluster = split("n2", config=ALL)
-    cluster.nodes["n1"].context.members.mark_down("n3")  # so that n2 is asked
-    cluster.hold("n3", Save)
-    assert value_of(cluster.ask(Get("default", [b"k"]))) == b"new"
-    assert cluster.asked(Load) == [("n1", "n2"), ("n1", "n2")]
+    cluster.nodes["n1"].context.reachability.mark_down("n3")  # so that n2 is asked
+    cluster.hold("n3", ReplicaWriteRequest)
+    assert value_of(cluster.ask(GetRequest("default", [b"k"]))) == b"new"
+    assert cluster.asked(ReplicaReadRequest) == [("n1", "n2"), ("n1", "n2")]
     assert values(cluster, b"k") == {"n1": b"new", "n2": b"new", "n3": b"old"}
 
 
 def test_an_older_record_is_not_fetched_and_is_replaced_before_the_answer() -> None:
     cluster = split("n1", config=ALL)
-    cluster.hold("n2", Save)
-    cluster.hold("n3", Save)
-    call = cluster.submit(Get("default", [b"k"]))
+    cluster.hold("n2", ReplicaWriteRequest)
+    cluster.hold("n3", ReplicaWriteRequest)
+    call = cluster.submit(GetRequest("default", [b"k"]))
     cluster.run()
     assert cluster.parts(call) == []
-    assert len(cluster.asked(Load)) == 1
+    assert len(cluster.asked(ReplicaReadRequest)) == 1
     cluster.release("n2")
     assert value_of(cluster.parts(call)) == b"new"
 
 
 def test_a_late_digest_of_something_newer_still_repairs() -> None:
     cluster = split("n3", config=ALL)
-    cluster.nodes["n1"].context.members.mark_down("n3")
-    cluster.hold("n3", Load)
-    call = cluster.submit(Get("default", [b"k"], ConsistencyLevel.ALL))
+    cluster.nodes["n1"].context.reachability.mark_down("n3")
+    cluster.hold("n3", ReplicaReadRequest)
+    call = cluster.submit(GetRequest("default", [b"k"], ConsistencyLevel.ALL))
     cluster.run()
     cluster.release("n3")
     assert value_of(cluster.parts(call)) == b"new"
@@ -121,18 +128,19 @@ def test_where_the_own_row_is_damaged_another_replica_gives_the_value() -> None:
     cluster.put(b"k", b"good", w=3)
     cluster.flip("n1", b"k")
     sizes = travelled(cluster)
-    assert value_of(cluster.ask(Get("default", [b"k"]))) == b"good"
+    assert value_of(cluster.ask(GetRequest("default", [b"k"]))) == b"good"
     assert sizes == [8, 4, 4]  # the first did not know that another one would be asked
 
 
 def test_digests_alone_heal_no_row_so_the_record_is_fetched() -> None:
-    cluster = warmed(config={**ALL, "heal_after_ms": 60_000})  # longer than a sweep would take
+    # longer than a sweep would take
+    cluster = warmed(config={**ALL, "corruption_repair_delay_ms": 60_000})
     cluster.put(b"k", b"good", w=3)
     cluster.flip("n1", b"k")
-    cluster.ask(Get("default", [b"k"], ConsistencyLevel.ALL))
+    cluster.ask(GetRequest("default", [b"k"], ConsistencyLevel.ALL))
     assert set(values(cluster, b"k").values()) != {b"good"}
-    cluster.nodes["n1"].context.damaged_rows = DamagedRows(0)
-    cluster.ask(Get("default", [b"k"], ConsistencyLevel.ALL))
+    cluster.nodes["n1"].context.corrupt_rows = CorruptRows(0)
+    cluster.ask(GetRequest("default", [b"k"], ConsistencyLevel.ALL))
     assert set(values(cluster, b"k").values()) == {b"good"}
 
 
@@ -142,24 +150,24 @@ def newer_on_n2(*keys: bytes) -> Cluster:
     for key in keys:
         cluster.put(key, b"old " + key, w=3)
     for node in ("n1", "n3"):
-        cluster.failing[node, Save] = Reason.BROKEN
+        cluster.failing[node, ReplicaWriteRequest] = FailureReason.CONNECTION_LOST
     for key in keys:
         cluster.put(key, b"new " + key, at="n2", w=1)
     cluster.failing.clear()
     cluster.flip("n1", keys[0])
-    cluster.nodes["n1"].context.members.mark_down("n3")  # so that n2 is asked first
+    cluster.nodes["n1"].context.reachability.mark_down("n3")  # so that n2 is asked first
     return cluster
 
 
 def test_a_record_fetched_for_a_lost_one_does_not_change_places_with_another() -> None:
     cluster = newer_on_n2(b"a", b"b")
-    found = by_entry(cluster.ask(Get("default", [b"a", b"b"])))
+    found = by_entry(cluster.ask(GetRequest("default", [b"a", b"b"])))
     assert found == {0: b"new a", 1: b"new b"}
 
 
 def test_each_caller_gets_its_own_key_where_one_was_lost() -> None:
     cluster = newer_on_n2(b"a", b"b")
-    calls = [cluster.submit(Get("default", keys, r=2)) for keys in ([b"a"], [b"b", b"c"])]
+    calls = [cluster.submit(GetRequest("default", keys, r=2)) for keys in ([b"a"], [b"b", b"c"])]
     cluster.run()
     assert value_of(cluster.parts(calls[0])) == b"new a"
     assert by_entry(cluster.parts(calls[1])) == {0: b"new b", 1: None}
@@ -174,24 +182,24 @@ def test_a_corrupted_digest_is_no_answer() -> None:
         stored_of(cluster.put(b"k", b"good", w=3))
 
         def corrupt(node: str, reply: object, change: dict[str, object] = change) -> object:
-            if node != "n2" or not isinstance(reply, Loaded) or reply.outcomes is None:
+            if node != "n2" or not isinstance(reply, ReplicaReadResponse) or reply.statuses is None:
                 return reply
             return replace(reply, records=[r and replace(r, **change) for r in reply.records])
 
         cluster.sent.clear()
         cluster.alter = corrupt
-        cluster.nodes["n1"].context.members.mark_down("n3")  # so that n2 is asked first
-        assert value_of(cluster.ask(Get("default", [b"k"]))) == b"good"
-        assert len(cluster.asked(Load)) == 2
+        cluster.nodes["n1"].context.reachability.mark_down("n3")  # so that n2 is asked first
+        assert value_of(cluster.ask(GetRequest("default", [b"k"]))) == b"good"
+        assert len(cluster.asked(ReplicaReadRequest)) == 2
         assert set(values(cluster, b"k").values()) == {b"good"}
-        assert cluster.asked(Save) == []
+        assert cluster.asked(ReplicaWriteRequest) == []
 
 
 def test_a_get_that_waited_for_its_own_disk_keeps_nothing() -> None:
     cluster = warmed(config={"cache_bytes_max": 0})
     cluster.put(b"k", LARGE, w=3)
     cluster.pass_ms(3_000)
-    assert value_of(cluster.ask(Get("default", [b"k"], timeout_ms=60_000))) == LARGE
+    assert value_of(cluster.ask(GetRequest("default", [b"k"], timeout_ms=60_000))) == LARGE
     assert LARGE not in kept_by(cluster.nodes["n1"])
 
 
@@ -204,12 +212,12 @@ def known_as(digest: Record, known: Record | None, floors: tuple[int, int] = (0,
     """Return what becomes of a digest: taken, fetched, or early where nothing was answered."""
     findings = Findings([b"k"])
     findings.best, findings.answers, findings.tops = [known], [1], [floors[1]]
-    reply = Loaded([Outcome.DIGEST], [digest], [floors[0]] if floors[0] else None)
+    reply = ReplicaReadResponse([KeyStatus.DIGEST], [digest], [floors[0]] if floors[0] else None)
     taken, early, unknown = recognised([0], reply, findings)
     assert early == []
     if unknown:
         return "fetched"
-    assert taken.outcomes == [Outcome.OK]
+    assert taken.statuses == [KeyStatus.OK]
     return "the same" if taken.records == [known] else "older"
 
 

@@ -6,20 +6,20 @@ from dynakv.core.topology.changes import ChangeRing
 from dynakv.core.topology.layout import ConsistencyLevel, Join, Member, NodeId
 from dynakv.errors import ErrorKind
 from dynakv.node.messages import (
-    Expire,
-    Expired,
-    Get,
-    List,
-    Listed,
-    Load,
-    Loaded,
-    Reason,
-    Refused,
-    Save,
-    Scan,
-    Scanned,
+    ErrorResponse,
+    ExpireRequest,
+    ExpireResponse,
+    FailureReason,
+    GetRequest,
+    ListRequest,
+    ListResponse,
+    ReplicaReadRequest,
+    ReplicaReadResponse,
+    ReplicaScanRequest,
+    ReplicaScanResponse,
+    ReplicaWriteRequest,
 )
-from dynakv.node.messages.repair import ScanLeaves
+from dynakv.node.messages.repair import KeyDigestsRequest
 from tests.support.cluster import START, Cluster, failure_of, found_of, stored_of
 from tests.support.tombstone_gc import CUT, OLD_MS, Cutter, old_cluster
 
@@ -43,8 +43,8 @@ def stale_answers(cutter: Cutter, node: str, record: Record) -> None:
     """Let a node's answers be those of before the collection."""
 
     def alter(node_id: str, reply: object) -> object:
-        if node_id == node and isinstance(reply, Loaded):
-            return Loaded(None, [record], None)
+        if node_id == node and isinstance(reply, ReplicaReadResponse):
+            return ReplicaReadResponse(None, [record], None)
         return reply
 
     cutter.cluster.alter = alter
@@ -55,7 +55,7 @@ def test_a_tombstone_is_not_written_back_to_who_dropped_it() -> None:
         cutter = some_forgot("n2")
         for at in cutter.cluster.nodes:
             assert cutter.cluster.get(b"k", at, level) in {None, TOMBSTONE}
-        assert cutter.cluster.asked(Save) == []
+        assert cutter.cluster.asked(ReplicaWriteRequest) == []
         assert "n2" not in cutter.cluster.rows(b"k")
 
 
@@ -106,16 +106,16 @@ def test_a_needed_write_back_that_is_refused_fails_the_read_and_asks_for_repair(
     cluster = cutter.cluster
     cutter.save("n1", VALUE)
     cluster.unreachable.add("n3")
-    cluster.hold("n2", Save)
-    call = cluster.submit(Get("default", [b"k"]))
+    cluster.hold("n2", ReplicaWriteRequest)
+    call = cluster.submit(GetRequest("default", [b"k"]))
     cluster.run()
     cutter.fence("n2")
     cutter.raise_floor("n2")
     cluster.release("n2")
     (part,) = cluster.parts(call)
-    assert isinstance(part, Refused)
+    assert isinstance(part, ErrorResponse)
     assert part.failure.kind is ErrorKind.UNAVAILABLE
-    assert (cutter.keyspace, cutter.group, "n2") in cluster.nodes["n1"].context.repair_wanted
+    assert (cutter.keyspace, cutter.group, "n2") in cluster.nodes["n1"].context.repair_queue
     assert list(cluster.rows(b"k")) == ["n1"]
 
 
@@ -125,7 +125,7 @@ def test_a_row_read_before_the_floor_rose_is_not_shown_under_it() -> None:
     cutter.save("n1", VALUE)
     cutter.fence("n1")
     cluster.hold_disk("n1")
-    call = cluster.submit(Load(cutter.keyspace, cutter.epoch, [b"k"]))
+    call = cluster.submit(ReplicaReadRequest(cutter.keyspace, cutter.epoch, [b"k"]))
     cluster.run()
     (read,) = cluster.held_disks["n1"]
     reply = cluster.disks["n1"].serve(read.message)
@@ -133,31 +133,31 @@ def test_a_row_read_before_the_floor_rose_is_not_shown_under_it() -> None:
     cluster.release_disk("n1")
     cutter.save("n1", TOMBSTONE, floor=0)
     cutter.raise_floor("n1")
-    cluster.nodes["n1"].answered(read.call, reply, cluster.clock_of("n1"))
+    cluster.nodes["n1"].handle_response(read.call_id, reply, cluster.clock_of("n1"))
     cluster.run()
     (loaded,) = cluster.parts(call)
-    assert isinstance(loaded, Loaded)
-    assert loaded.floors == [CUT]
+    assert isinstance(loaded, ReplicaReadResponse)
+    assert loaded.watermarks == [CUT]
     assert loaded.records != [VALUE]
 
 
 def test_expire_of_a_forgotten_key_applies_to_nothing() -> None:
     cutter = some_forgot("n1", "n2", "n3")
-    parts = cutter.cluster.ask(Expire("default", [b"k"], [60_000]))
-    assert parts == [Expired([0], [False])]
+    parts = cutter.cluster.ask(ExpireRequest("default", [b"k"], [60_000]))
+    assert parts == [ExpireResponse([0], [False])]
     assert cutter.cluster.rows(b"k") == {}
 
 
 def test_a_scan_tells_the_floors_of_its_groups() -> None:
     cutter = some_forgot("n1")
     groups = [cutter.group, (cutter.group + 1) % 64]
-    scan = Scan(cutter.keyspace, cutter.epoch, groups, b"", None, None, 10, False)
+    scan = ReplicaScanRequest(cutter.keyspace, cutter.epoch, groups, b"", None, None, 10, False)
     (page,) = cutter.cluster.ask(scan)
-    assert isinstance(page, Scanned)
-    assert page.floors == [CUT, 0]
+    assert isinstance(page, ReplicaScanResponse)
+    assert page.watermarks == [CUT, 0]
     (page,) = cutter.cluster.ask(scan, "n2")
-    assert isinstance(page, Scanned)
-    assert page.floors is None
+    assert isinstance(page, ReplicaScanResponse)
+    assert page.watermarks is None
 
 
 def test_a_list_neither_shows_nor_spreads_what_is_void() -> None:
@@ -167,10 +167,10 @@ def test_a_list_neither_shows_nor_spreads_what_is_void() -> None:
     where = (cutter.keyspace, cutter.group, b"k")
     cluster.disks["n2"].rows[where] = cluster.disks["n3"].rows[where] = VALUE
     for keys_only in (False, True):
-        (listed,) = cluster.ask(List("default", b"k", b"l", keys_only=keys_only))
-        assert isinstance(listed, Listed)
+        (listed,) = cluster.ask(ListRequest("default", b"k", b"l", keys_only=keys_only))
+        assert isinstance(listed, ListResponse)
         assert listed.records == []
-    assert cluster.asked(Save) == []
+    assert cluster.asked(ReplicaWriteRequest) == []
 
 
 def test_a_list_vouches_for_its_repairs() -> None:
@@ -181,8 +181,8 @@ def test_a_list_vouches_for_its_repairs() -> None:
     for node in cluster.nodes:
         cutter.fence(node)
     cluster.unreachable.add("n3")
-    (listed,) = cluster.ask(List("default", b"k", b"l"))
-    assert isinstance(listed, Listed)
+    (listed,) = cluster.ask(ListRequest("default", b"k", b"l"))
+    assert isinstance(listed, ListResponse)
     assert cluster.rows(b"k") == {"n1": VALUE, "n2": VALUE}
 
 
@@ -190,7 +190,7 @@ def test_a_value_written_after_the_drop_is_read_as_ever() -> None:
     cutter = some_forgot("n1", "n2")
     cluster: Cluster = cutter.cluster
     cluster.put(b"k", b"new")
-    found = found_of(cluster.ask(Get("default", [b"k"])))
+    found = found_of(cluster.ask(GetRequest("default", [b"k"])))
     assert found.records[0] is not None
     assert found.records[0].value == b"new"
     assert found.records[0].value_time > make_timestamp(START.wall_ms)
@@ -198,9 +198,11 @@ def test_a_value_written_after_the_drop_is_read_as_ever() -> None:
 
 def test_a_read_that_too_few_answer_still_fails() -> None:
     cutter = some_forgot("n1", "n2", "n3")
-    cutter.cluster.failing["n2", Load] = Reason.BROKEN
-    cutter.cluster.failing["n3", Load] = Reason.BROKEN
-    assert failure_of(cutter.cluster.ask(Get("default", [b"k"]))).kind is ErrorKind.UNAVAILABLE
+    cutter.cluster.failing["n2", ReplicaReadRequest] = FailureReason.CONNECTION_LOST
+    cutter.cluster.failing["n3", ReplicaReadRequest] = FailureReason.CONNECTION_LOST
+    assert (
+        failure_of(cutter.cluster.ask(GetRequest("default", [b"k"]))).kind is ErrorKind.UNAVAILABLE
+    )
 
 
 def test_a_tombstone_that_is_not_swept_yet_is_not_sent_to_who_swept_already() -> None:
@@ -216,7 +218,9 @@ def test_a_page_read_before_the_floor_rose_is_not_shown_under_it() -> None:
     cutter.save("n1", TOMBSTONE)
     cutter.fence("n1")
     cluster.hold_disk("n1")
-    scan = Scan(cutter.keyspace, cutter.epoch, [cutter.group], b"", None, None, 10, False)
+    scan = ReplicaScanRequest(
+        cutter.keyspace, cutter.epoch, [cutter.group], b"", None, None, 10, False
+    )
     call = cluster.submit(scan)
     cluster.run()
     (read,) = cluster.held_disks["n1"]
@@ -225,9 +229,9 @@ def test_a_page_read_before_the_floor_rose_is_not_shown_under_it() -> None:
     cluster.release_disk("n1")
     cutter.raise_floor("n1")
     cluster.pass_ms(100)
-    cluster.nodes["n1"].answered(read.call, reply, cluster.clock_of("n1"))
+    cluster.nodes["n1"].handle_response(read.call_id, reply, cluster.clock_of("n1"))
     cluster.run()
-    assert cluster.parts(call) == [Scanned([], None, [CUT])]
+    assert cluster.parts(call) == [ReplicaScanResponse([], None, [CUT])]
 
 
 def test_what_a_new_replica_lacks_does_not_count_as_deleted() -> None:
@@ -235,20 +239,23 @@ def test_what_a_new_replica_lacks_does_not_count_as_deleted() -> None:
     cluster = old_cluster(cache_bytes_max=0)
     stored_of(cluster.put(b"k", b"v"))
     for node in ("n1", "n2", "n3"):
-        cluster.failing[node, ScanLeaves] = Reason.BROKEN  # nothing is copied
+        # nothing is copied
+        cluster.failing[node, KeyDigestsRequest] = FailureReason.CONNECTION_LOST
     new = Member(NodeId("n4"), "127.0.0.1:4")
     cluster.ask(ChangeRing((Join(new),), apply=True))
     cluster.admit("n4")
     cluster.pass_ms(1_000)
     placement = cluster.nodes["n4"].context.by_name["default"]
-    group = next(group for group in placement.moves if placement.held[group])
+    group = next(group for group in placement.transitions if placement.is_leaderless_replica[group])
     key = next(k for i in range(99_999) if placement.groups_of([k := b"%d" % i]) == [group])
-    cuts = cluster.nodes["n4"].context.cuts
-    cuts.floor_asked(placement.keyspace_id, group, CUT)
-    cuts.floor_raised(placement.keyspace_id, group, CUT)
-    load = Load(placement.keyspace_id, placement.epoch, [key])
-    assert cluster.ask(load, "n4") == [Loaded(None, [None], None)]
-    scan = Scan(placement.keyspace_id, placement.epoch, [group], b"", None, None, 10, False)
+    cuts = cluster.nodes["n4"].context.gc_watermarks
+    cuts.request_watermark(placement.keyspace_id, group, CUT)
+    cuts.activate_watermark(placement.keyspace_id, group, CUT)
+    load = ReplicaReadRequest(placement.keyspace_id, placement.epoch, [key])
+    assert cluster.ask(load, "n4") == [ReplicaReadResponse(None, [None], None)]
+    scan = ReplicaScanRequest(
+        placement.keyspace_id, placement.epoch, [group], b"", None, None, 10, False
+    )
     (page,) = cluster.ask(scan, "n4")
-    assert isinstance(page, Scanned)
-    assert page.floors is None
+    assert isinstance(page, ReplicaScanResponse)
+    assert page.watermarks is None

@@ -2,18 +2,27 @@
 
 from dynakv.core.topology.layout import ConsistencyLevel
 from dynakv.errors import ErrorKind
-from dynakv.node.messages import Found, Get, Load, Outcome, Put, Reason, Save, Saved
+from dynakv.node.messages import (
+    FailureReason,
+    GetRequest,
+    GetResponse,
+    KeyStatus,
+    PutRequest,
+    ReplicaReadRequest,
+    ReplicaWriteRequest,
+    ReplicaWriteResponse,
+)
 from tests.support.cluster import failure_of, split, value_of, values, warmed
 
 
 def test_the_winner_is_written_back_before_the_answer_leaves() -> None:
     cluster = split("n1")
-    cluster.hold("n2", Save)
-    cluster.hold("n3", Save)
-    call = cluster.submit(Get("default", [b"k"]))
+    cluster.hold("n2", ReplicaWriteRequest)
+    cluster.hold("n3", ReplicaWriteRequest)
+    call = cluster.submit(GetRequest("default", [b"k"]))
     cluster.run()
     assert cluster.parts(call) == []
-    assert cluster.asked(Save) == [("n1", "n2"), ("n1", "n3")]
+    assert cluster.asked(ReplicaWriteRequest) == [("n1", "n2"), ("n1", "n3")]
     cluster.release("n3")
     assert value_of(cluster.parts(call)) == b"new"
     cluster.release("n2")
@@ -24,32 +33,36 @@ def test_the_winner_is_written_back_before_the_answer_leaves() -> None:
 def test_winners_are_written_back_in_messages_of_bounded_size() -> None:
     cluster = warmed()
     keys = [b"%d" % i for i in range(9)]
-    cluster.failing["n3", Save] = Reason.BROKEN
-    cluster.ask(Put("default", keys, [bytes(1 << 20)] * len(keys)))
+    cluster.failing["n3", ReplicaWriteRequest] = FailureReason.CONNECTION_LOST
+    cluster.ask(PutRequest("default", keys, [bytes(1 << 20)] * len(keys)))
     cluster.failing.clear()
     cluster.sent.clear()
-    cluster.hold("n2", Load)
-    call = cluster.submit(Get("default", keys))
+    cluster.hold("n2", ReplicaReadRequest)
+    call = cluster.submit(GetRequest("default", keys))
     cluster.pass_ms(120)
-    found = [part for part in cluster.parts(call) if isinstance(part, Found)]
+    found = [part for part in cluster.parts(call) if isinstance(part, GetResponse)]
     assert sorted(i for part in found for i in part.entries) == list(range(9))
-    saves = [a.message for _, a in cluster.sent if a.to == "n3" and isinstance(a.message, Save)]
+    saves = [
+        a.message
+        for _, a in cluster.sent
+        if a.to == "n3" and isinstance(a.message, ReplicaWriteRequest)
+    ]
     assert [len(save.records) for save in saves] == [4, 4, 1]
     assert all(len(cluster.rows(key)) == 3 for key in keys)
 
 
 def test_a_quorum_read_never_goes_back_to_what_a_partial_write_replaced() -> None:
     cluster = split("n1")
-    assert value_of(cluster.ask(Get("default", [b"k"]))) == b"new"
+    assert value_of(cluster.ask(GetRequest("default", [b"k"]))) == b"new"
     cluster.unreachable.add("n1")
-    assert value_of(cluster.ask(Get("default", [b"k"]), "n2")) == b"new"
+    assert value_of(cluster.ask(GetRequest("default", [b"k"]), "n2")) == b"new"
 
 
 def test_a_write_back_counts_only_when_it_is_on_disk() -> None:
     cluster = split("n1")
-    call = cluster.submit(Get("default", [b"k"]))
-    cluster.hold("n2", Save)
-    cluster.hold("n3", Save)
+    call = cluster.submit(GetRequest("default", [b"k"]))
+    cluster.hold("n2", ReplicaWriteRequest)
+    cluster.hold("n3", ReplicaWriteRequest)
     cluster.run()
     cluster.hold_disk("n2")
     cluster.release("n2")
@@ -60,11 +73,11 @@ def test_a_write_back_counts_only_when_it_is_on_disk() -> None:
 
 def test_replicas_that_answered_with_the_winner_count_without_a_write_back() -> None:
     cluster = split("n1")
-    cluster.failing["n3", Save] = Reason.BROKEN
-    assert value_of(cluster.ask(Get("default", [b"k"]))) == b"new"  # n2 has it now
+    cluster.failing["n3", ReplicaWriteRequest] = FailureReason.CONNECTION_LOST
+    assert value_of(cluster.ask(GetRequest("default", [b"k"]))) == b"new"  # n2 has it now
     cluster.failing.clear()
-    cluster.hold("n3", Save)
-    parts = cluster.ask(Get("default", [b"k"], ConsistencyLevel.ALL))
+    cluster.hold("n3", ReplicaWriteRequest)
+    parts = cluster.ask(GetRequest("default", [b"k"], ConsistencyLevel.ALL))
     assert value_of(parts) == b"new"  # though n3 was not repaired yet
     cluster.release("n3")
     assert set(values(cluster, b"k").values()) == {b"new"}
@@ -72,15 +85,17 @@ def test_replicas_that_answered_with_the_winner_count_without_a_write_back() -> 
 
 def test_a_failed_write_back_does_not_fail_the_read_when_others_suffice() -> None:
     cluster = split("n1")
-    cluster.failing["n2", Save] = Reason.BROKEN
-    assert value_of(cluster.ask(Get("default", [b"k"]))) == b"new"
+    cluster.failing["n2", ReplicaWriteRequest] = FailureReason.CONNECTION_LOST
+    assert value_of(cluster.ask(GetRequest("default", [b"k"]))) == b"new"
     assert values(cluster, b"k") == {"n1": b"new", "n2": b"old", "n3": b"new"}
 
 
 def test_a_read_fails_when_too_few_replicas_take_the_winner() -> None:
     cluster = split("n1")
-    cluster.failing["n2", Save] = cluster.failing["n3", Save] = Reason.BROKEN
-    failure = failure_of(cluster.ask(Get("default", [b"k"])))
+    cluster.failing["n2", ReplicaWriteRequest] = cluster.failing["n3", ReplicaWriteRequest] = (
+        FailureReason.CONNECTION_LOST
+    )
+    failure = failure_of(cluster.ask(GetRequest("default", [b"k"])))
     assert failure.kind is ErrorKind.UNAVAILABLE
     assert failure.reason.startswith("too few replicas took the winner of differing answers")
 
@@ -89,17 +104,21 @@ def test_a_refused_write_back_does_not_count() -> None:
     cluster = split("n1")
 
     def refuse(node: str, reply: object) -> object:
-        return Saved([Outcome.AHEAD], None) if isinstance(reply, Saved) else reply
+        return (
+            ReplicaWriteResponse([KeyStatus.TIMESTAMP_IN_FUTURE], None)
+            if isinstance(reply, ReplicaWriteResponse)
+            else reply
+        )
 
     cluster.alter = refuse
-    assert failure_of(cluster.ask(Get("default", [b"k"]))).kind is ErrorKind.UNAVAILABLE
+    assert failure_of(cluster.ask(GetRequest("default", [b"k"]))).kind is ErrorKind.UNAVAILABLE
 
 
 def test_a_read_with_an_explicit_r_answers_first_and_repairs_afterwards() -> None:
     cluster = split("n1")
-    cluster.hold("n2", Save)
-    cluster.hold("n3", Save)
-    assert value_of(cluster.ask(Get("default", [b"k"], r=2))) == b"new"
+    cluster.hold("n2", ReplicaWriteRequest)
+    cluster.hold("n3", ReplicaWriteRequest)
+    assert value_of(cluster.ask(GetRequest("default", [b"k"], r=2))) == b"new"
     cluster.release("n2")
     cluster.release("n3")
     assert set(values(cluster, b"k").values()) == {b"new"}
@@ -107,9 +126,9 @@ def test_a_read_with_an_explicit_r_answers_first_and_repairs_afterwards() -> Non
 
 def test_a_late_answer_repairs_what_it_shows_to_be_stale_and_answers_nothing() -> None:
     cluster = split("n3")
-    cluster.hold("n2", Load)
-    cluster.hold("n3", Load)
-    call = cluster.submit(Get("default", [b"k"]))
+    cluster.hold("n2", ReplicaReadRequest)
+    cluster.hold("n3", ReplicaReadRequest)
+    call = cluster.submit(GetRequest("default", [b"k"]))
     cluster.pass_ms(120)  # the hedge asks the third replica
     cluster.release("n2")
     assert value_of(cluster.parts(call)) == b"old"
@@ -123,18 +142,18 @@ def test_an_answer_that_comes_while_the_winner_is_written_back_is_not_counted() 
     # `new` is being counted, three holders of `new` would pass for holders of `newest`.
     cluster = split("n1", replicas=5)
     for node in ("n1", "n2", "n3", "n4"):
-        cluster.failing[node, Save] = Reason.BROKEN
+        cluster.failing[node, ReplicaWriteRequest] = FailureReason.CONNECTION_LOST
     cluster.put(b"k", b"newest", at="n5", w=1)
     cluster.failing.clear()
     for node in ("n2", "n3", "n4", "n5"):
-        cluster.hold(node, Save)
+        cluster.hold(node, ReplicaWriteRequest)
     cluster.hold("n5")
-    cluster.nodes["n1"].context.members.mark_down("n5")  # so that it is asked last
-    call = cluster.submit(Get("default", [b"k"]))
+    cluster.nodes["n1"].context.reachability.mark_down("n5")  # so that it is asked last
+    call = cluster.submit(GetRequest("default", [b"k"]))
     cluster.run()
     cluster.pass_ms(120)
     assert cluster.parts(call) == []
-    assert ("n1", "n5") in cluster.asked(Load)
+    assert ("n1", "n5") in cluster.asked(ReplicaReadRequest)
     cluster.release("n5")
     assert cluster.parts(call) == []
     for node in ("n2", "n3", "n4"):

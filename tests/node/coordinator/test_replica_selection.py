@@ -13,7 +13,7 @@ REPLICAS = (NodeId("n2"), NodeId("n1"), NodeId("n4"), NodeId("n3"))
 def test_the_own_replica_comes_first_and_the_others_take_turns() -> None:
     ctx = warmed(4).nodes["n1"].context
     orders = []
-    for ctx.counters.gets in range(4):
+    for ctx.metrics.gets in range(4):
         orders.append(by_preference(ctx, REPLICAS))
     assert {order[0] for order in orders} == {"n1"}
     assert {order[1] for order in orders} == {"n2", "n3", "n4"}
@@ -21,9 +21,9 @@ def test_the_own_replica_comes_first_and_the_others_take_turns() -> None:
 
 def test_slow_replicas_come_after_the_others_and_those_down_last() -> None:
     ctx = warmed(4).nodes["n1"].context
-    ctx.members.mark_down("n2")
-    ctx.pace.asked("n1", 1, ctx.now.mono_ms - limits.SLOW_MS)
-    for ctx.counters.gets in range(4):
+    ctx.reachability.mark_down("n2")
+    ctx.latency.start_request("n1", 1, ctx.now.mono_ms - limits.SLOW_MS)
+    for ctx.metrics.gets in range(4):
         first, second, *others = by_preference(ctx, REPLICAS)
         assert {first, second} == {"n3", "n4"}
         assert others == ["n1", "n2"]

@@ -7,7 +7,17 @@ from msgspec.structs import replace
 from dynakv import limits
 from dynakv.core.record import Record
 from dynakv.errors import ErrorKind
-from dynakv.node.messages import KEEP_EXPIRY, Expire, List, Listed, Put, Reason, Save, Scan, Scanned
+from dynakv.node.messages import (
+    KEEP_EXPIRY,
+    ExpireRequest,
+    FailureReason,
+    ListRequest,
+    ListResponse,
+    PutRequest,
+    ReplicaScanRequest,
+    ReplicaScanResponse,
+    ReplicaWriteRequest,
+)
 from tests.support.cluster import Cluster, failure_of, kept_by, split, stored_of, values, warmed
 
 
@@ -21,22 +31,22 @@ def filled(keys: int, nodes: int = 5) -> tuple[Cluster, list[bytes]]:
     return cluster, names
 
 
-def listed_of(parts: list[object]) -> Listed:
+def listed_of(parts: list[object]) -> ListResponse:
     (part,) = parts
-    assert isinstance(part, Listed)
+    assert isinstance(part, ListResponse)
     assert part.entries == [0]
     return part
 
 
-def page(cluster: Cluster, at: str = "n1", **options: object) -> Listed:
-    return listed_of(cluster.ask(List("default", **options), at))  # type: ignore[arg-type]
+def page(cluster: Cluster, at: str = "n1", **options: object) -> ListResponse:
+    return listed_of(cluster.ask(ListRequest("default", **options), at))  # type: ignore[arg-type]
 
 
-def keys_of(listed: Listed) -> list[bytes]:
+def keys_of(listed: ListResponse) -> list[bytes]:
     return [record.key for record in listed.records]
 
 
-def pages(cluster: Cluster, at: str = "n1", **options: object) -> list[Listed]:
+def pages(cluster: Cluster, at: str = "n1", **options: object) -> list[ListResponse]:
     """Read page by page to the end."""
     result = [page(cluster, at, **options)]
     while result[-1].next is not None:
@@ -62,10 +72,10 @@ def test_pages_hold_every_key_of_all_groups_and_nodes_once_and_in_order() -> Non
 def test_each_node_gets_one_ask_for_all_its_groups_and_every_group_rq() -> None:
     cluster, _ = filled(3)
     page(cluster)
-    asks = [ask for _, ask in cluster.sent if isinstance(ask.message, Scan)]
+    asks = [ask for _, ask in cluster.sent if isinstance(ask.message, ReplicaScanRequest)]
     assert len({ask.to for ask in asks}) == len(asks)
     placement = cluster.nodes["n1"].context.by_name["default"]
-    own = [group for group, held in enumerate(placement.held) if held]
+    own = [group for group, held in enumerate(placement.is_leaderless_replica) if held]
     asked = own + [group for ask in asks for group in ask.message.groups]  # type: ignore[attr-defined]
     assert sorted(asked) == sorted([*range(64)] * placement.keyspace.read_quorum)
 
@@ -86,11 +96,11 @@ def test_the_last_page_has_no_next_even_if_it_is_full() -> None:
 
 
 def test_an_empty_keyspace_is_one_empty_last_page() -> None:
-    assert page(Cluster()) == Listed([0], [], None)
+    assert page(Cluster()) == ListResponse([0], [], None)
 
 
 def test_groups_that_do_not_exist_are_one_empty_last_page() -> None:
-    assert page(filled(3)[0], groups=[64, 99]) == Listed([0], [], None)
+    assert page(filled(3)[0], groups=[64, 99]) == ListResponse([0], [], None)
 
 
 def test_a_page_ends_where_any_replica_was_not_heard_further() -> None:
@@ -99,10 +109,10 @@ def test_a_page_ends_where_any_replica_was_not_heard_further() -> None:
     cuts = {"n2": names[40], "n3": names[20]}
 
     def shorten(node: str, reply: object) -> object:
-        if node not in cuts or not isinstance(reply, Scanned):
+        if node not in cuts or not isinstance(reply, ReplicaScanResponse):
             return reply
         cut = cuts[node]
-        return Scanned([record for record in reply.records if record.key <= cut], cut)
+        return ReplicaScanResponse([record for record in reply.records if record.key <= cut], cut)
 
     cluster.alter = shorten
     listed = page(cluster)
@@ -180,7 +190,7 @@ def partly_written(value: bytes | None, on: str, **options: object) -> Cluster:
     cluster.put(b"warm", None, w=3)
     others = [node for node in cluster.nodes if node != on]
     for node in others:
-        cluster.failing[node, Save] = Reason.BROKEN
+        cluster.failing[node, ReplicaWriteRequest] = FailureReason.CONNECTION_LOST
     cluster.put(b"k", value, at=on, w=1, **options)
     cluster.failing.clear()
     cluster.sent.clear()
@@ -205,7 +215,7 @@ def test_registers_of_different_replicas_are_merged() -> None:
     cluster.put(b"warm", None, w=3)
     cluster.put(b"k", b"old", w=3, ttls_ms=[60_000])
     for node in ("n1", "n3"):
-        cluster.failing[node, Save] = Reason.BROKEN
+        cluster.failing[node, ReplicaWriteRequest] = FailureReason.CONNECTION_LOST
     cluster.put(b"k", b"new", at="n2", w=1, expiries_ms=[-1])
     cluster.failing.clear()
     (record,) = page(cluster).records
@@ -219,8 +229,8 @@ def test_stale_copies_are_repaired_after_the_answer() -> None:
         cluster = split(newest)
         stale = "n2" if newest == "n1" else "n1"
         if stale == "n2":
-            cluster.hold("n2", Save)
-        call = cluster.submit(List("default", start=b"k", end=b"l"))
+            cluster.hold("n2", ReplicaWriteRequest)
+        call = cluster.submit(ListRequest("default", start=b"k", end=b"l"))
         cluster.run()
         (record,) = listed_of(cluster.parts(call)).records
         assert record.value == b"new"
@@ -228,17 +238,21 @@ def test_stale_copies_are_repaired_after_the_answer() -> None:
             assert values(cluster, b"k")["n2"] == b"old"  # the answer did not wait for it
             cluster.release("n2")
         assert values(cluster, b"k") == {"n1": b"new", "n2": b"new", "n3": b"old"}
-        assert cluster.nodes["n1"].context.counters.read_repairs == 1
+        assert cluster.nodes["n1"].context.metrics.read_repairs == 1
 
 
 def with_registers_apart() -> Cluster:
     """A cluster where n1 alone has the newest deadline of b"k", and n2 alone its newest value."""
     cluster = warmed(config={"cache_bytes_max": 0})
     cluster.put(b"k", b"old", w=3)
-    deadline = Expire("default", [b"k"], [60_000], w=1)
-    value = Put("default", [b"k"], [b"new"], expiries_ms=[KEEP_EXPIRY], w=1)
+    deadline = ExpireRequest("default", [b"k"], [60_000], w=1)
+    value = PutRequest("default", [b"k"], [b"new"], expiries_ms=[KEEP_EXPIRY], w=1)
     for alone, write in (("n1", deadline), ("n2", value)):
-        cluster.failing = {(node, Save): Reason.BROKEN for node in cluster.nodes if node != alone}
+        cluster.failing = {
+            (node, ReplicaWriteRequest): FailureReason.CONNECTION_LOST
+            for node in cluster.nodes
+            if node != alone
+        }
         cluster.ask(write, alone)
     cluster.failing.clear()
     cluster.sent.clear()
@@ -251,7 +265,7 @@ def test_a_list_of_keys_repairs_nothing_since_it_has_no_values() -> None:
         for at in cluster.nodes:
             assert b"k" in keys_of(page(cluster, at, keys_only=True))
         cluster.pass_ms(100)
-        assert cluster.asked(Save) == []
+        assert cluster.asked(ReplicaWriteRequest) == []
         assert cluster.rows(b"k") == before
 
 
@@ -266,20 +280,20 @@ def test_with_one_node_down_the_spare_replicas_serve_its_groups() -> None:
         cluster.pass_ms(1_200)  # the heartbeats have noticed
         cluster.sent.clear()
         assert all_keys(cluster, limit=11) == names
-        assert down not in [to for _, to in cluster.asked(Scan)]
+        assert down not in [to for _, to in cluster.asked(ReplicaScanRequest)]
 
 
 def test_every_way_to_fail_makes_the_spare_replicas_serve() -> None:
-    for reason in Reason:
+    for reason in FailureReason:
         cluster, names = filled(40)
-        cluster.failing["n4", Scan] = reason
+        cluster.failing["n4", ReplicaScanRequest] = reason
         assert all_keys(cluster) == names
 
 
 def test_too_few_replicas_of_any_group_refuse_the_list() -> None:
     cluster, _ = filled(10)
     cluster.unreachable |= {"n4", "n5"}
-    failure = failure_of(cluster.ask(List("default")))
+    failure = failure_of(cluster.ask(ListRequest("default")))
     assert failure.kind is ErrorKind.UNAVAILABLE
     assert failure.reason == (
         "too few replicas answered: a list needs 2 of 3 replicas of every shard group"
@@ -301,14 +315,14 @@ def test_damaged_rows_of_two_replicas_leave_too_few() -> None:
     cluster, names = filled(20, nodes=3)
     cluster.flip("n1", names[3])
     cluster.flip("n2", names[9])
-    assert failure_of(cluster.ask(List("default"))).kind is ErrorKind.UNAVAILABLE
+    assert failure_of(cluster.ask(ListRequest("default"))).kind is ErrorKind.UNAVAILABLE
 
 
 def altered(change: Callable[[Record], Record], node: str) -> Callable[[str, object], object]:
     def alter(replying: str, reply: object) -> object:
-        if replying != node or not isinstance(reply, Scanned):
+        if replying != node or not isinstance(reply, ReplicaScanResponse):
             return reply
-        return Scanned([change(record) for record in reply.records], reply.next)
+        return ReplicaScanResponse([change(record) for record in reply.records], reply.next)
 
     return alter
 
@@ -330,17 +344,17 @@ def test_a_node_that_doubts_its_clock_lists_nothing() -> None:
     cluster.skew_ms["n1"] = 3_600_000
     cluster.run()
     cluster.sent.clear()
-    failure = failure_of(cluster.ask(List("default")))
+    failure = failure_of(cluster.ask(ListRequest("default")))
     assert failure.kind is ErrorKind.UNAVAILABLE
     assert failure.reason.startswith("node n1 does not trust its clock")
-    assert cluster.asked(Scan) == []
+    assert cluster.asked(ReplicaScanRequest) == []
 
 
 def test_silence_until_the_deadline_is_a_timeout_and_what_comes_later_is_dropped() -> None:
     cluster, _ = filled(10)
-    cluster.hold("n3", Scan)
-    cluster.hold("n4", Scan)  # there are groups that both hold
-    call = cluster.submit(List("default", timeout_ms=300))
+    cluster.hold("n3", ReplicaScanRequest)
+    cluster.hold("n4", ReplicaScanRequest)  # there are groups that both hold
+    call = cluster.submit(ListRequest("default", timeout_ms=300))
     cluster.run()
     cluster.pass_ms(250)
     assert cluster.parts(call) == []
@@ -355,26 +369,26 @@ def test_silence_until_the_deadline_is_a_timeout_and_what_comes_later_is_dropped
 def test_a_replica_that_is_silent_but_up_is_replaced_and_the_next_page_goes_around_it() -> None:
     for nodes in (3, 5):
         cluster, names = filled(40, nodes)
-        cluster.hold("n2", Scan)
-        call = cluster.submit(List("default", timeout_ms=2_000))
+        cluster.hold("n2", ReplicaScanRequest)
+        call = cluster.submit(ListRequest("default", timeout_ms=2_000))
         cluster.run()
         assert cluster.held["n2"]
         assert cluster.parts(call) == []
         cluster.pass_ms(550)
         assert keys_of(listed_of(cluster.parts(call))) == names
-        assert cluster.nodes["n1"].context.members.is_up("n2")
+        assert cluster.nodes["n1"].context.reachability.is_up("n2")
         cluster.sent.clear()
         assert keys_of(page(cluster)) == names
-        assert ("n1", "n2") not in cluster.asked(Scan)
+        assert ("n1", "n2") not in cluster.asked(ReplicaScanRequest)
 
 
 def test_a_silent_replica_that_fails_after_it_was_replaced_is_not_missed() -> None:
     cluster, names = filled(10, nodes=3)
-    cluster.hold("n2", Scan)
-    cluster.hold("n3", Scan)
-    call = cluster.submit(List("default", timeout_ms=2_000))
+    cluster.hold("n2", ReplicaScanRequest)
+    cluster.hold("n3", ReplicaScanRequest)
+    call = cluster.submit(ListRequest("default", timeout_ms=2_000))
     cluster.pass_ms(550)
-    cluster.fail_held("n2", Reason.BROKEN)
+    cluster.fail_held("n2", FailureReason.CONNECTION_LOST)
     assert cluster.parts(call) == []
     cluster.release("n3")
     assert keys_of(listed_of(cluster.parts(call))) == names
@@ -383,7 +397,7 @@ def test_a_silent_replica_that_fails_after_it_was_replaced_is_not_missed() -> No
 def test_a_finished_list_keeps_no_values_and_no_repairs_behind_its_deadline() -> None:
     cluster = split("n1")
     cluster.pass_ms(3_000)
-    cluster.hold("n2", Save)
+    cluster.hold("n2", ReplicaWriteRequest)
     (record,) = page(cluster, start=b"k", end=b"l", timeout_ms=1_000).records
     assert record.value is not None
     cluster.pass_ms(10)

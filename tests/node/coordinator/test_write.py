@@ -4,7 +4,13 @@ from dynakv.core.record import CORRUPT
 from dynakv.core.store.disk_space import DiskUsage
 from dynakv.core.topology.layout import ConsistencyLevel
 from dynakv.errors import ErrorKind, Failure
-from dynakv.node.messages import Put, Reason, Refused, Save, Stored
+from dynakv.node.messages import (
+    ErrorResponse,
+    FailureReason,
+    PutRequest,
+    PutResponse,
+    ReplicaWriteRequest,
+)
 from tests.support.cluster import failure_of, kept_by, stored_of, values, warmed
 
 # --- refused, or unknown ---------------------------------------------------------------------
@@ -20,7 +26,7 @@ def test_a_put_is_refused_at_once_when_too_few_replicas_are_up() -> None:
         ErrorKind.UNAVAILABLE,
         "nothing was written: 1 of 3 replicas are up, w=2 is needed (keyspace default)",
     )
-    assert cluster.asked(Save) == []
+    assert cluster.asked(ReplicaWriteRequest) == []
     assert cluster.rows(b"k") == {}
 
 
@@ -37,7 +43,7 @@ def test_a_put_that_no_replica_can_have_taken_is_refused() -> None:
 def test_a_put_that_no_disk_has_room_for_names_the_disks() -> None:
     cluster = warmed()
     for name in ("n1", "n3", "n2"):
-        cluster.nodes[name].disk_is(DiskUsage.ALMOST_FULL)
+        cluster.nodes[name].set_disk_usage(DiskUsage.ALMOST_FULL)
     cluster.pass_ms(2_000)  # they hear of each other
     failure = failure_of(cluster.put(b"k", b"v"))
     assert failure.reason.endswith("; nearly full disks, where room must be made: n1, n2, n3")
@@ -46,10 +52,10 @@ def test_a_put_that_no_disk_has_room_for_names_the_disks() -> None:
 def test_beside_a_deletion_a_put_that_no_disk_has_room_for_names_them_as_well() -> None:
     cluster = warmed()
     for node in cluster.nodes.values():
-        node.disk_is(DiskUsage.ALMOST_FULL)
-    parts = cluster.ask(Put("default", [b"k", b"j"], [b"v", None]))
-    assert [part.entries for part in parts if isinstance(part, Stored)] == [[1]]
-    failure = failure_of([part for part in parts if isinstance(part, Refused)])
+        node.set_disk_usage(DiskUsage.ALMOST_FULL)
+    parts = cluster.ask(PutRequest("default", [b"k", b"j"], [b"v", None]))
+    assert [part.entries for part in parts if isinstance(part, PutResponse)] == [[1]]
+    failure = failure_of([part for part in parts if isinstance(part, ErrorResponse)])
     assert failure.reason.endswith("; nearly full disks, where room must be made: n1, n2, n3")
 
 
@@ -57,7 +63,7 @@ def test_a_put_that_only_the_own_replica_took_is_of_unknown_outcome() -> None:
     cluster = warmed()
     cluster.hold_disk("n1")
     cluster.unreachable |= {"n2", "n3"}
-    call = cluster.submit(Put("default", [b"k"], [b"v"]))
+    call = cluster.submit(PutRequest("default", [b"k"], [b"v"]))
     cluster.run()
     assert cluster.parts(call) == []  # the own disk decides
     cluster.release_disk("n1")
@@ -74,23 +80,28 @@ def test_one_broken_stream_makes_a_lost_quorum_unknown_and_not_refused() -> None
     cluster = warmed(5)
     key = cluster.key_on("n2", "n3", "n4", absent=("n1",))
     cluster.unreachable |= {"n2", "n3"}
-    cluster.failing["n4", Save] = Reason.BROKEN
+    cluster.failing["n4", ReplicaWriteRequest] = FailureReason.CONNECTION_LOST
     assert failure_of(cluster.put(key, b"v")).kind is ErrorKind.UNKNOWN
 
 
 def test_each_refusal_of_a_whole_ask_counts_as_nothing_done() -> None:
-    for reason in (Reason.OVERLOADED, Reason.WRONG_EPOCH, Reason.UNKNOWN_KEYSPACE, Reason.FOREIGN):
+    for reason in (
+        FailureReason.OVERLOADED,
+        FailureReason.WRONG_EPOCH,
+        FailureReason.UNKNOWN_KEYSPACE,
+        FailureReason.CLUSTER_MISMATCH,
+    ):
         cluster = warmed(5)
         key = cluster.key_on("n2", "n3", "n4", absent=("n1",))
         for node in ("n2", "n3", "n4"):
-            cluster.failing[node, Save] = reason
+            cluster.failing[node, ReplicaWriteRequest] = reason
         assert failure_of(cluster.put(key, b"v")).kind is ErrorKind.UNAVAILABLE
 
 
 def test_the_own_acknowledgement_after_the_others_failed_is_unknown_at_once() -> None:
     cluster = warmed()
     cluster.unreachable |= {"n2", "n3"}
-    call = cluster.submit(Put("default", [b"k"], [b"v"]))
+    call = cluster.submit(PutRequest("default", [b"k"], [b"v"]))
     cluster.run()
     assert failure_of(cluster.parts(call)).kind is ErrorKind.UNKNOWN
 
@@ -99,7 +110,7 @@ def test_silence_until_the_deadline_is_unknown() -> None:
     cluster = warmed()
     cluster.hold("n2")
     cluster.hold("n3")
-    call = cluster.submit(Put("default", [b"k"], [b"v"], timeout_ms=300))
+    call = cluster.submit(PutRequest("default", [b"k"], [b"v"], timeout_ms=300))
     cluster.run()
     cluster.pass_ms(250)
     assert cluster.parts(call) == []
@@ -109,9 +120,9 @@ def test_silence_until_the_deadline_is_unknown() -> None:
 
 def test_an_acknowledgement_after_the_deadline_changes_nothing() -> None:
     cluster = warmed()
-    cluster.hold("n2", Save)
-    cluster.hold("n3", Save)
-    call = cluster.submit(Put("default", [b"k"], [b"v"], timeout_ms=300))
+    cluster.hold("n2", ReplicaWriteRequest)
+    cluster.hold("n3", ReplicaWriteRequest)
+    call = cluster.submit(PutRequest("default", [b"k"], [b"v"], timeout_ms=300))
     cluster.run()
     cluster.pass_ms(400)
     cluster.release("n2")
@@ -125,7 +136,7 @@ def test_the_own_disk_after_the_deadline_changes_nothing() -> None:
         cluster = warmed()
         for node in ("n1", "n2", "n3"):
             cluster.hold_disk(node)
-        call = cluster.submit(Put("default", [b"k"], [b"v"], w=w, timeout_ms=300))
+        call = cluster.submit(PutRequest("default", [b"k"], [b"v"], w=w, timeout_ms=300))
         cluster.run()
         cluster.pass_ms(400)
         for node in ("n1", "n2", "n3"):
@@ -136,12 +147,12 @@ def test_the_own_disk_after_the_deadline_changes_nothing() -> None:
 def test_a_quorum_lost_after_one_replica_took_it_is_unknown_at_once() -> None:
     cluster = warmed()
     for node in ("n2", "n3"):
-        cluster.hold(node, Save)
-    call = cluster.submit(Put("default", [b"k"], [b"v"]))
+        cluster.hold(node, ReplicaWriteRequest)
+    call = cluster.submit(PutRequest("default", [b"k"], [b"v"]))
     cluster.run()
     for node in ("n2", "n3"):
         assert cluster.parts(call) == []
-        cluster.fail_held(node, Reason.UNREACHABLE)
+        cluster.fail_held(node, FailureReason.UNREACHABLE)
     assert failure_of(cluster.parts(call)).kind is ErrorKind.UNKNOWN
 
 
@@ -152,7 +163,7 @@ def test_a_put_is_acknowledged_only_when_w_disks_have_it() -> None:
     cluster = warmed()
     for node in ("n1", "n2", "n3"):
         cluster.hold_disk(node)
-    call = cluster.submit(Put("default", [b"k"], [b"v"]))
+    call = cluster.submit(PutRequest("default", [b"k"], [b"v"]))
     cluster.run()
     assert cluster.parts(call) == []
     cluster.release_disk("n3")
@@ -173,7 +184,7 @@ def test_level_one_waits_for_one_disk_and_level_all_for_every_one() -> None:
         cluster = warmed()
         for node in ("n1", "n2", "n3"):
             cluster.hold_disk(node)
-        call = cluster.submit(Put("default", [b"k"], [b"v"], level=level, w=w))
+        call = cluster.submit(PutRequest("default", [b"k"], [b"v"], level=level, w=w))
         cluster.run()
         for released in (1, 2, 3):
             cluster.release_disk(f"n{released}")
@@ -182,8 +193,8 @@ def test_level_one_waits_for_one_disk_and_level_all_for_every_one() -> None:
 
 def test_the_third_acknowledgement_is_not_answered_again() -> None:
     cluster = warmed()
-    cluster.hold("n3", Save)
-    call = cluster.submit(Put("default", [b"k"], [b"v"]))
+    cluster.hold("n3", ReplicaWriteRequest)
+    call = cluster.submit(PutRequest("default", [b"k"], [b"v"]))
     cluster.run()
     assert stored_of(cluster.parts(call)).entries == [0]
     cluster.release("n3")
@@ -195,8 +206,8 @@ def test_a_damaged_replica_does_not_count() -> None:
     cluster = warmed(config={"cache_bytes_max": 0})
     cluster.put(b"k", b"old")
     cluster.flip("n2", b"k")
-    cluster.hold("n3", Save)
-    call = cluster.submit(Put("default", [b"k"], [b"new"]))
+    cluster.hold("n3", ReplicaWriteRequest)
+    call = cluster.submit(PutRequest("default", [b"k"], [b"new"]))
     cluster.run()
     assert cluster.parts(call) == []
     cluster.release("n3")
@@ -210,7 +221,7 @@ def test_a_damaged_replica_does_not_count() -> None:
 
 def test_duplicate_keys_of_one_message_apply_in_order() -> None:
     cluster = warmed()
-    message = Put("default", [b"k", b"k", b"k"], [b"1", None, b"3"], previous=True)
+    message = PutRequest("default", [b"k", b"k", b"k"], [b"1", None, b"3"], previous=True)
     stored = stored_of(cluster.ask(message))
     assert stored.entries == [0, 1, 2]
     assert stored.times == sorted(set(stored.times))
@@ -226,11 +237,11 @@ def test_keys_succeed_and_fail_by_their_own_replicas() -> None:
     half = cluster.key_on("n1", "n4", absent=("n5",))
     cluster.unreachable |= {"n4", "n5"}
     cluster.pass_ms(1200)
-    parts = cluster.ask(Put("default", [bad, good, half, bad], [b"v"] * 4))
-    failed = [part for part in parts if isinstance(part, Refused)]
+    parts = cluster.ask(PutRequest("default", [bad, good, half, bad], [b"v"] * 4))
+    failed = [part for part in parts if isinstance(part, ErrorResponse)]
     assert [part.entries for part in failed] == [[0, 3]]
     assert failed[0].failure.kind is ErrorKind.UNAVAILABLE
-    done = sorted(i for part in parts if isinstance(part, Stored) for i in part.entries)
+    done = sorted(i for part in parts if isinstance(part, PutResponse) for i in part.entries)
     assert done == [1, 2]
     assert set(values(cluster, good)) == {"n1", "n2", "n3"}
     assert len(values(cluster, half)) == 2
@@ -240,11 +251,11 @@ def test_keys_succeed_and_fail_by_their_own_replicas() -> None:
 def test_each_replica_gets_one_ask_with_only_its_keys() -> None:
     cluster = warmed(5)
     keys = [b"key%d" % i for i in range(40)]
-    cluster.ask(Put("default", keys, [b"v"] * 40))
-    saves = [ask for _, ask in cluster.sent if isinstance(ask.message, Save)]
+    cluster.ask(PutRequest("default", keys, [b"v"] * 40))
+    saves = [ask for _, ask in cluster.sent if isinstance(ask.message, ReplicaWriteRequest)]
     assert sorted(ask.to for ask in saves) == ["n2", "n3", "n4", "n5"]
     for ask in saves:
-        assert isinstance(ask.message, Save)
+        assert isinstance(ask.message, ReplicaWriteRequest)
         held = [key for key in keys if ask.to in cluster.replicas_of(key)]
         assert [record.key for record in ask.message.records] == held
 
@@ -262,7 +273,7 @@ def test_a_decided_put_keeps_no_value_until_its_deadline() -> None:
 def test_a_decided_put_keeps_its_values_while_a_replica_may_come_to_need_a_hint() -> None:
     cluster = warmed(config={"cache_bytes_max": 0})
     value = b"v" * 1000
-    cluster.hold("n3", Save)
+    cluster.hold("n3", ReplicaWriteRequest)
     stored_of(cluster.put(b"k", value, previous=True, timeout_ms=1_000))
     assert value in kept_by(cluster.nodes["n1"])
     cluster.pass_ms(1_100)
@@ -276,7 +287,7 @@ def test_a_decided_put_keeps_its_values_while_a_replica_may_come_to_need_a_hint(
 def test_a_put_that_was_refused_keeps_no_value_until_its_deadline() -> None:
     cluster = warmed(config={"cache_bytes_max": 0})
     for node in ("n2", "n3"):
-        cluster.nodes["n1"].context.members.mark_down(node)
+        cluster.nodes["n1"].context.reachability.mark_down(node)
     value = b"v" * 1000
     failure = failure_of(cluster.put(b"k", value, timeout_ms=60_000))
     assert failure.kind is ErrorKind.UNAVAILABLE
@@ -286,9 +297,9 @@ def test_a_put_that_was_refused_keeps_no_value_until_its_deadline() -> None:
 def test_an_undecided_put_keeps_its_value_and_gives_it_up_at_the_deadline() -> None:
     cluster = warmed(config={"cache_bytes_max": 0})
     for node in ("n2", "n3"):
-        cluster.hold(node, Save)
+        cluster.hold(node, ReplicaWriteRequest)
     value = b"v" * 1000
-    call = cluster.submit(Put("default", [b"k"], [value], timeout_ms=1_000))
+    call = cluster.submit(PutRequest("default", [b"k"], [value], timeout_ms=1_000))
     cluster.run()
     assert value in kept_by(cluster.nodes["n1"])  # so that this test can find it at all
     cluster.pass_ms(1_100)

@@ -8,8 +8,15 @@ from dynakv.core.record import Record
 from dynakv.core.store.disk_space import DiskUsage
 from dynakv.core.store.operations import ScanRecords
 from dynakv.core.topology.layout import NodeId
-from dynakv.node.messages import Load, Outcome, Put, Reason, Save, Saved
-from dynakv.node.state.tasks import TaskFigures
+from dynakv.node.messages import (
+    FailureReason,
+    KeyStatus,
+    PutRequest,
+    ReplicaReadRequest,
+    ReplicaWriteRequest,
+    ReplicaWriteResponse,
+)
+from dynakv.node.state.tasks import TaskStatus
 from tests.node.hints.test_service import counter, wanted
 from tests.support.cluster import Cluster, stored_of, values, warmed
 
@@ -24,7 +31,7 @@ def away(peer: str, keys: int = 1, nodes: int = 3, groups: int = 64, **config: o
     names = [b"key%d" % i for i in range(keys)]
     for start in range(0, keys, 500):
         some = names[start : start + 500]
-        cluster.ask(Put("default", some, [b"v"] * len(some)))
+        cluster.ask(PutRequest("default", some, [b"v"] * len(some)))
     cluster.sent.clear()
     return cluster
 
@@ -43,9 +50,13 @@ def held_by(cluster: Cluster, node: str) -> int:
     )
 
 
-def pages(cluster: Cluster, peer: str = "n3") -> list[Save]:
+def pages(cluster: Cluster, peer: str = "n3") -> list[ReplicaWriteRequest]:
     """Return what was sent to a peer to be saved."""
-    return [a.message for _, a in cluster.sent if a.to == peer and isinstance(a.message, Save)]
+    return [
+        a.message
+        for _, a in cluster.sent
+        if a.to == peer and isinstance(a.message, ReplicaWriteRequest)
+    ]
 
 
 def test_a_target_that_is_back_gets_its_hints_without_any_read() -> None:
@@ -57,7 +68,7 @@ def test_a_target_that_is_back_gets_its_hints_without_any_read() -> None:
     assert held_by(cluster, "n3") == 40
     assert cluster.hints("n1", "n3") == {}
     assert cluster.nodes["n1"].hints.pending() == []
-    assert cluster.asked(Load) == []
+    assert cluster.asked(ReplicaReadRequest) == []
     assert counter(cluster, "hints_delivered") == 40
     assert wanted(cluster) == []
     (note,) = [note for note in cluster.notes if note.event == "hints_delivered"]
@@ -69,14 +80,14 @@ def test_a_hint_is_sent_as_an_ordinary_save_that_nobody_vouches_for() -> None:
     cluster.unreachable.clear()
     cluster.pass_ms(4 * SECOND)
     (save,) = pages(cluster)
-    assert (save.floors, save.heals, save.previous) == (None, False, False)
+    assert (save.watermarks, save.repairs_corruption, save.previous) == (None, False, False)
     assert save.keyspace == cluster.keyspace_id
 
 
 def test_hints_come_in_bounded_pages_one_at_a_time() -> None:
     cluster = away("n3", keys=1_000)
     cluster.unreachable.clear()
-    cluster.hold("n3", Save)
+    cluster.hold("n3", ReplicaWriteRequest)
     cluster.pass_ms(1_500)
     assert len(pages(cluster)) == 1
     cluster.release("n3")
@@ -89,10 +100,10 @@ def test_hints_come_in_bounded_pages_one_at_a_time() -> None:
 def test_between_two_pages_there_is_a_pause_as_long_as_the_page_took_and_more() -> None:
     cluster = away("n3", keys=1_000, hint_pause_ms=200)
     cluster.unreachable.clear()
-    cluster.hold("n3", Save)
+    cluster.hold("n3", ReplicaWriteRequest)
     cluster.pass_ms(1_500)
     cluster.release("n3")  # the page took some hundred milliseconds
-    cluster.hold("n3", Save)
+    cluster.hold("n3", ReplicaWriteRequest)
     cluster.pass_ms(200)
     assert len(pages(cluster)) == 1
     cluster.pass_ms(1_500)
@@ -102,7 +113,7 @@ def test_between_two_pages_there_is_a_pause_as_long_as_the_page_took_and_more() 
 def test_the_pause_after_a_page_that_hung_is_short() -> None:
     cluster = away("n3", keys=1_000)
     cluster.unreachable.clear()
-    cluster.hold("n3", Save)
+    cluster.hold("n3", ReplicaWriteRequest)
     cluster.pass_ms(3_000)
     cluster.release("n3")
     cluster.pass_ms(limits.HINT_PAUSE_MS_MAX + 100)
@@ -122,7 +133,7 @@ def test_a_new_life_delivers_what_former_ones_kept() -> None:
 def test_a_hint_merged_while_an_older_one_travels_stays_for_the_next_page() -> None:
     cluster = away("n3")
     cluster.unreachable.clear()
-    cluster.hold("n3", Save)
+    cluster.hold("n3", ReplicaWriteRequest)
     cluster.pass_ms(1_500)
     assert len(pages(cluster)) == 1
     stored_of(cluster.put(b"key0", b"newer", timeout_ms=100))
@@ -137,26 +148,36 @@ def test_a_hint_merged_while_an_older_one_travels_stays_for_the_next_page() -> N
     assert cluster.nodes["n1"].hints.pending() == []
 
 
-@pytest.mark.parametrize("outcome", [Outcome.OK, Outcome.FENCED, Outcome.MISPLACED])
-def test_what_the_target_will_never_need_is_done(outcome: Outcome) -> None:
+@pytest.mark.parametrize("outcome", [KeyStatus.OK, KeyStatus.GC_FENCED, KeyStatus.NOT_REPLICA])
+def test_what_the_target_will_never_need_is_done(outcome: KeyStatus) -> None:
     cluster = away("n3")
     cluster.unreachable.clear()
     cluster.alter = lambda node, reply: (
-        Saved([outcome], None) if node == "n3" and isinstance(reply, Saved) else reply
+        ReplicaWriteResponse([outcome], None)
+        if node == "n3" and isinstance(reply, ReplicaWriteResponse)
+        else reply
     )
     cluster.pass_ms(4 * SECOND)
     assert cluster.hints("n1", "n3") == {}
-    assert counter(cluster, "hints_delivered") == (outcome is Outcome.OK)
+    assert counter(cluster, "hints_delivered") == (outcome is KeyStatus.OK)
 
 
 @pytest.mark.parametrize(
-    "outcome", [Outcome.AHEAD, Outcome.DAMAGED, Outcome.RECOVERING, Outcome.CORRUPT]
+    "outcome",
+    [
+        KeyStatus.TIMESTAMP_IN_FUTURE,
+        KeyStatus.CORRUPT,
+        KeyStatus.RECOVERING,
+        KeyStatus.CHECKSUM_MISMATCH,
+    ],
 )
-def test_what_the_target_cannot_take_now_is_tried_again_and_more_rarely(outcome: Outcome) -> None:
+def test_what_the_target_cannot_take_now_is_tried_again_and_more_rarely(outcome: KeyStatus) -> None:
     cluster = away("n3")
     cluster.unreachable.clear()
     cluster.alter = lambda node, reply: (
-        Saved([outcome], None) if node == "n3" and isinstance(reply, Saved) else reply
+        ReplicaWriteResponse([outcome], None)
+        if node == "n3" and isinstance(reply, ReplicaWriteResponse)
+        else reply
     )
     cluster.pass_ms(20 * SECOND)
     assert 3 <= len(pages(cluster)) <= 6
@@ -166,11 +187,13 @@ def test_what_the_target_cannot_take_now_is_tried_again_and_more_rarely(outcome:
     assert held_by(cluster, "n3") == 1
 
 
-@pytest.mark.parametrize("reason", [Reason.NO_SPACE, Reason.BROKEN, Reason.WRONG_EPOCH])
-def test_an_ask_that_fails_as_a_whole_is_tried_again(reason: Reason) -> None:
+@pytest.mark.parametrize(
+    "reason", [FailureReason.NO_SPACE, FailureReason.CONNECTION_LOST, FailureReason.WRONG_EPOCH]
+)
+def test_an_ask_that_fails_as_a_whole_is_tried_again(reason: FailureReason) -> None:
     cluster = away("n3", keys=30)
     cluster.unreachable.clear()
-    cluster.failing["n3", Save] = reason
+    cluster.failing["n3", ReplicaWriteRequest] = reason
     cluster.pass_ms(6 * SECOND)
     assert len(cluster.hints("n1", "n3")) == 30
     cluster.failing.clear()
@@ -184,10 +207,12 @@ def test_a_hint_that_cannot_be_taken_does_not_hold_up_the_others() -> None:
     cluster.unreachable.clear()
 
     def alter(node: str, reply: object) -> object:
-        if node != "n3" or not isinstance(reply, Saved):
+        if node != "n3" or not isinstance(reply, ReplicaWriteResponse):
             return reply
         count = len(pages(cluster)[-1].records)
-        return Saved([Outcome.AHEAD] + [Outcome.OK] * (count - 1), None)
+        return ReplicaWriteResponse(
+            [KeyStatus.TIMESTAMP_IN_FUTURE] + [KeyStatus.OK] * (count - 1), None
+        )
 
     cluster.alter = alter
     cluster.pass_ms(10 * SECOND)
@@ -201,11 +226,11 @@ def test_a_hint_too_large_for_the_way_does_not_hold_up_the_others() -> None:
     )  # the first of its groups, and a page of its own
     cluster.unreachable.clear()
     for _ in range(30):
-        cluster.hold("n3", Save)
+        cluster.hold("n3", ReplicaWriteRequest)
         cluster.pass_ms(1_000)
         large = pages(cluster) and pages(cluster)[-1].records[0].key == b"a"
         if large:
-            cluster.fail_held("n3", Reason.BROKEN)
+            cluster.fail_held("n3", FailureReason.CONNECTION_LOST)
         else:
             cluster.release("n3")
     assert list(cluster.hints("n1", "n3")) == [b"a"]
@@ -215,7 +240,7 @@ def test_a_hint_too_large_for_the_way_does_not_hold_up_the_others() -> None:
 def test_a_page_of_hints_has_as_long_as_one_of_repair() -> None:
     cluster = away("n3")
     cluster.unreachable.clear()
-    cluster.hold("n3", Save)
+    cluster.hold("n3", ReplicaWriteRequest)
     cluster.pass_ms(1_500)
     ((_, ask),) = cluster.held["n3"]
     assert ask.deadline_ms - cluster.now.mono_ms > limits.REPAIR_ATTEMPT_MS - 1_500
@@ -224,7 +249,7 @@ def test_a_page_of_hints_has_as_long_as_one_of_repair() -> None:
 def test_a_target_without_room_takes_the_deletions_of_a_page() -> None:
     cluster = away("n3", keys=3, groups=1)
     cluster.put(b"key1", None)
-    cluster.nodes["n3"].disk_is(DiskUsage.ALMOST_FULL)
+    cluster.nodes["n3"].set_disk_usage(DiskUsage.ALMOST_FULL)
     cluster.unreachable.clear()
     cluster.pass_ms(5 * SECOND)
     assert sorted(cluster.hints("n1", "n3")) == [b"key0", b"key2"]
@@ -233,7 +258,7 @@ def test_a_target_without_room_takes_the_deletions_of_a_page() -> None:
 
 def test_hints_that_became_too_old_are_handed_over_instead_of_sent() -> None:
     cluster = away("n3", keys=5, hint_age_ms=5 * SECOND)
-    cluster.nodes["n1"].context.members.mark_down("n3")
+    cluster.nodes["n1"].context.reachability.mark_down("n3")
     cluster.sent.clear()
     cluster.pass_ms(6 * SECOND)
     cluster.unreachable.clear()
@@ -304,7 +329,7 @@ def test_hints_that_were_all_damaged_are_counted_as_gone_as_soon_as_they_are() -
 def test_targets_are_served_independently() -> None:
     cluster = away("n5", keys=60, nodes=5)
     leave(cluster, "n4")
-    cluster.ask(Put("default", [b"key%d" % i for i in range(60)], [b"w"] * 60))
+    cluster.ask(PutRequest("default", [b"key%d" % i for i in range(60)], [b"w"] * 60))
     assert cluster.hints("n1", "n4")
     cluster.unreachable.discard("n5")
     cluster.pass_ms(4 * SECOND)
@@ -330,19 +355,19 @@ def test_nobody_can_ask_for_the_hints_of_a_node() -> None:
     assert NodeId("n3") in cluster.nodes["n1"].context.peers
 
 
-def deliveries(cluster: Cluster) -> list[TaskFigures]:
-    tasks = cluster.nodes["n1"].context.tasks.figures(cluster.now.mono_ms)
+def deliveries(cluster: Cluster) -> list[TaskStatus]:
+    tasks = cluster.nodes["n1"].context.tasks.statuses(cluster.now.mono_ms)
     return [task for task in tasks if task.kind == "hints"]
 
 
 def test_a_delivery_is_a_task_that_counts_hints_and_bytes() -> None:
     cluster = away("n3", keys=600)
     assert deliveries(cluster) == []  # nobody works on them while their target is away
-    cluster.hold("n3", Save)
+    cluster.hold("n3", ReplicaWriteRequest)
     cluster.unreachable.clear()
     cluster.pass_ms(1_500)
     (task,) = deliveries(cluster)
-    assert (task.about, task.state, task.done, task.total) == ("for n3", "running", 0, 600)
+    assert (task.subject, task.state, task.done, task.total) == ("for n3", "running", 0, 600)
     cluster.release("n3")
     cluster.pass_ms(8 * SECOND)
     (task,) = deliveries(cluster)
@@ -352,13 +377,13 @@ def test_a_delivery_is_a_task_that_counts_hints_and_bytes() -> None:
 
 def test_a_target_that_leaves_again_ends_the_task_and_says_so() -> None:
     cluster = away("n3", keys=600)
-    cluster.failing["n3", Save] = Reason.BROKEN
+    cluster.failing["n3", ReplicaWriteRequest] = FailureReason.CONNECTION_LOST
     cluster.unreachable.clear()
     cluster.pass_ms(2 * SECOND)
     leave(cluster, "n3")
     cluster.pass_ms(20 * SECOND)
     (task,) = deliveries(cluster)
-    assert (task.state, task.why, task.total) == ("failed", "n3 went away", 600)
+    assert (task.state, task.reason, task.total) == ("failed", "n3 went away", 600)
 
 
 def test_the_age_of_hints_is_that_of_the_oldest_and_unknown_after_a_restart() -> None:

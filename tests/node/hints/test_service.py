@@ -7,7 +7,14 @@ from dynakv.core.record import Record, make_record
 from dynakv.core.store.disk_space import DiskUsage
 from dynakv.core.store.operations import CountRecords, MergeRecords
 from dynakv.core.topology.layout import ConsistencyLevel, NodeId
-from dynakv.node.messages import Expire, Outcome, Put, Reason, Save, Saved
+from dynakv.node.messages import (
+    ExpireRequest,
+    FailureReason,
+    KeyStatus,
+    PutRequest,
+    ReplicaWriteRequest,
+    ReplicaWriteResponse,
+)
 from tests.support.cluster import Cluster, failure_of, stored_of, values, warmed
 
 ROOM = 1 << 20
@@ -19,20 +26,22 @@ def hinting(nodes: int = 3, **config: object) -> Cluster:
     return warmed(nodes, config=config)
 
 
-def losing(peer: str, reason: Reason = Reason.BROKEN, **config: object) -> Cluster:
+def losing(
+    peer: str, reason: FailureReason = FailureReason.CONNECTION_LOST, **config: object
+) -> Cluster:
     """Return a cluster in which one node takes nothing that is to be saved."""
     cluster = hinting(**config)
-    cluster.failing[peer, Save] = reason
+    cluster.failing[peer, ReplicaWriteRequest] = reason
     return cluster
 
 
 def counter(cluster: Cluster, name: str, node: str = "n1") -> int:
-    return int(getattr(cluster.nodes[node].context.counters, name))
+    return int(getattr(cluster.nodes[node].context.metrics, name))
 
 
 def wanted(cluster: Cluster, node: str = "n1") -> list[str]:
     """Return the peers with which groups are marked for anti-entropy, and forget the marks."""
-    marks = cluster.nodes[node].context.repair_wanted
+    marks = cluster.nodes[node].context.repair_queue
     found = []
     while (mark := marks.take()) is not None:
         found.append(str(mark[2]))
@@ -42,15 +51,17 @@ def wanted(cluster: Cluster, node: str = "n1") -> list[str]:
 # --- what is kept ----------------------------------------------------------------------------
 
 
-@pytest.mark.parametrize("reason", [Reason.BROKEN, Reason.UNREACHABLE, Reason.NO_SPACE])
-def test_what_a_replica_missed_of_an_acknowledged_put_is_kept_for_it(reason: Reason) -> None:
+@pytest.mark.parametrize(
+    "reason", [FailureReason.CONNECTION_LOST, FailureReason.UNREACHABLE, FailureReason.NO_SPACE]
+)
+def test_what_a_replica_missed_of_an_acknowledged_put_is_kept_for_it(reason: FailureReason) -> None:
     cluster = losing("n3", reason)
     stored_of(cluster.put(b"k", b"v"))
     (row,) = cluster.hints("n1", "n3").values()
     assert row == cluster.disks["n1"].rows[_where(cluster, b"k")]
     assert cluster.hints("n1", "n2") == {}
     assert cluster.hints("n2", "n3") == {}
-    assert counter(cluster, "hints_kept") == 1
+    assert counter(cluster, "hints_stored") == 1
     (figures,) = cluster.nodes["n1"].hints.pending()
     assert (figures.node_id, figures.rows) == ("n3", 1)
     assert figures.bytes == 2 + limits.HINT_ROW_BYTES
@@ -60,8 +71,8 @@ def test_deletes_and_changes_of_expiry_are_kept_as_well() -> None:
     cluster = hinting()
     stored_of(cluster.put(b"k", b"v"))
     stored_of(cluster.put(b"d", b"v"))
-    cluster.failing["n3", Save] = Reason.BROKEN
-    cluster.ask(Expire("default", [b"k"], ttls_ms=[60_000]))
+    cluster.failing["n3", ReplicaWriteRequest] = FailureReason.CONNECTION_LOST
+    cluster.ask(ExpireRequest("default", [b"k"], ttls_ms=[60_000]))
     stored_of(cluster.put(b"d", None))
     hints = cluster.hints("n1", "n3")
     assert isinstance(hints[b"k"], Record)
@@ -72,7 +83,7 @@ def test_deletes_and_changes_of_expiry_are_kept_as_well() -> None:
 
 def test_a_replica_that_says_nothing_until_the_deadline_gets_a_hint() -> None:
     cluster = hinting()
-    cluster.hold("n3", Save)
+    cluster.hold("n3", ReplicaWriteRequest)
     stored_of(cluster.put(b"k", b"v", timeout_ms=300))
     assert cluster.hints("n1", "n3") == {}
     cluster.pass_ms(400)
@@ -80,24 +91,29 @@ def test_a_replica_that_says_nothing_until_the_deadline_gets_a_hint() -> None:
 
 
 def test_each_outcome_but_misplaced_and_fenced_makes_a_hint() -> None:
-    for outcome in (Outcome.AHEAD, Outcome.CORRUPT, Outcome.DAMAGED, Outcome.RECOVERING):
+    for outcome in (
+        KeyStatus.TIMESTAMP_IN_FUTURE,
+        KeyStatus.CHECKSUM_MISMATCH,
+        KeyStatus.CORRUPT,
+        KeyStatus.RECOVERING,
+    ):
         cluster = answering("n3", outcome)
         stored_of(cluster.put(b"k", b"v"))
         assert set(cluster.hints("n1", "n3")) == {b"k"}, outcome
-    cluster = answering("n3", Outcome.MISPLACED)
+    cluster = answering("n3", KeyStatus.NOT_REPLICA)
     stored_of(cluster.put(b"k", b"v"))
     assert (cluster.hints("n1", "n3"), wanted(cluster)) == ({}, [])
-    cluster = answering("n3", Outcome.FENCED)
+    cluster = answering("n3", KeyStatus.GC_FENCED)
     stored_of(cluster.put(b"k", b"v"))
     assert (cluster.hints("n1", "n3"), wanted(cluster)) == ({}, ["n3"])
 
 
-def answering(peer: str, outcome: Outcome) -> Cluster:
+def answering(peer: str, outcome: KeyStatus) -> Cluster:
     cluster = hinting()
 
     def alter(node: str, reply: object) -> object:
-        refused = node == peer and isinstance(reply, Saved)
-        return Saved([outcome], None) if refused else reply
+        refused = node == peer and isinstance(reply, ReplicaWriteResponse)
+        return ReplicaWriteResponse([outcome], None) if refused else reply
 
     cluster.alter = alter
     return cluster
@@ -105,17 +121,18 @@ def answering(peer: str, outcome: Outcome) -> Cluster:
 
 def test_an_unknown_outcome_with_one_acknowledgement_makes_hints() -> None:
     cluster = losing("n2")
-    cluster.failing["n3", Save] = Reason.UNREACHABLE
+    cluster.failing["n3", ReplicaWriteRequest] = FailureReason.UNREACHABLE
     failure_of(cluster.put(b"k", b"v"))
     assert set(cluster.hints("n1", "n2")) == set(cluster.hints("n1", "n3")) == {b"k"}
 
 
 def test_what_no_replica_took_is_never_kept() -> None:
-    for reason in (Reason.UNREACHABLE, Reason.BROKEN):  # refused, and unknown
+    # refused, and unknown
+    for reason in (FailureReason.UNREACHABLE, FailureReason.CONNECTION_LOST):
         cluster = hinting(5)
         key = cluster.key_on("n2", "n3", "n4", absent=("n1",))
         for node in ("n2", "n3", "n4"):
-            cluster.failing[node, Save] = reason
+            cluster.failing[node, ReplicaWriteRequest] = reason
         failure_of(cluster.put(key, b"v"))
         cluster.pass_ms(3_000)
         assert all(not cluster.hints("n1", node) for node in cluster.nodes)
@@ -126,13 +143,13 @@ def test_a_hint_counts_for_nothing() -> None:
     cluster = losing("n3")
     failure_of(cluster.put(b"k", b"v", level=ConsistencyLevel.ALL))
     cluster = losing("n3")
-    cluster.failing["n2", Save] = Reason.BROKEN
+    cluster.failing["n2", ReplicaWriteRequest] = FailureReason.CONNECTION_LOST
     failure_of(cluster.put(b"k", b"v"))
 
 
 def test_the_answer_does_not_wait_for_the_hint() -> None:
     cluster = hinting()
-    cluster.hold("n3", Save)
+    cluster.hold("n3", ReplicaWriteRequest)
     parts = cluster.put(b"k", b"v", timeout_ms=300)
     cluster.hold_disk("n1")
     cluster.pass_ms(400)
@@ -159,7 +176,7 @@ def test_hints_that_replace_large_ones_are_written_in_parts_and_weigh_what_is_le
     for key in keys:
         cluster.put(key, bytes(1 << 20))
     cluster.sent.clear()
-    cluster.ask(Put("default", keys, [None] * len(keys)))
+    cluster.ask(PutRequest("default", keys, [None] * len(keys)))
     merges = [a.message for _, a in cluster.sent if isinstance(a.message, MergeRecords)]
     sizes = [len(m.records) for m in merges if m.keyspace != cluster.keyspace_id]
     assert sizes == [20, 4]
@@ -169,7 +186,7 @@ def test_hints_that_replace_large_ones_are_written_in_parts_and_weigh_what_is_le
 
 def test_one_transaction_of_hints_is_under_way_at_a_time_and_what_waits_is_the_next() -> None:
     cluster = losing("n3")
-    cluster.hold("n3", Save)
+    cluster.hold("n3", ReplicaWriteRequest)
     cluster.hold_disk("n1")
     for i in range(5):
         cluster.nodes["n1"].context.missed(
@@ -217,7 +234,7 @@ def test_no_hint_is_written_to_a_full_disk() -> None:
     cluster = losing("n3")
     cluster.hold_disk("n2")
     call_parts = cluster.put(b"k", b"v", w=1)
-    cluster.nodes["n1"].disk_is(DiskUsage.ALMOST_FULL)
+    cluster.nodes["n1"].set_disk_usage(DiskUsage.ALMOST_FULL)
     cluster.release_disk("n2")
     stored_of(call_parts)
     assert cluster.hints("n1", "n3") == {}
@@ -227,13 +244,13 @@ def test_no_hint_is_written_to_a_full_disk() -> None:
 
 def test_hints_that_wait_when_the_disk_becomes_full_are_handed_over() -> None:
     cluster = losing("n3")
-    cluster.hold("n3", Save)
+    cluster.hold("n3", ReplicaWriteRequest)
     ctx = cluster.nodes["n1"].context
     cluster.hold_disk("n1")
     for i in range(3):
         record = _record(cluster, b"k%d" % i)
         ctx.missed(ctx.by_name["default"], NodeId("n3"), [record], None)
-    cluster.nodes["n1"].disk_is(DiskUsage.ALMOST_FULL)
+    cluster.nodes["n1"].set_disk_usage(DiskUsage.ALMOST_FULL)
     cluster.release_disk("n1")
     assert set(cluster.hints("n1", "n3")) == {b"k0"}
     assert wanted(cluster) == ["n3", "n3"]
@@ -249,7 +266,7 @@ def test_what_is_too_old_already_is_not_kept() -> None:
 
 
 def test_a_damaged_hint_that_takes_no_other_is_handed_over() -> None:
-    cluster = losing("n3", heartbeat_ms=100_000)
+    cluster = losing("n3", heartbeat_interval_ms=100_000)
     cluster.hold("n3")
     stored_of(cluster.put(b"k", b"1"))
     disk = cluster.disks["n1"]

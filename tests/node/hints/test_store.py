@@ -20,7 +20,7 @@ from dynakv.core.store import metadata
 from dynakv.core.store.operations import PurgeRecords, RemoveRows
 from dynakv.core.topology.layout import NodeId
 from dynakv.node.hints.store import Shelf, Target, hidden_keyspace, stamped_ms, weight
-from dynakv.node.messages import Put
+from dynakv.node.messages import PutRequest
 from tests.node.hints.test_delivery import SECOND, away, held_by
 from tests.support.cluster import Cluster
 
@@ -47,9 +47,9 @@ def test_the_hints_of_a_dropped_keyspace_are_removed_and_never_delivered() -> No
 
 def test_marks_of_a_dropped_keyspace_are_forgotten_as_well() -> None:
     cluster = away("n3")
-    cluster.nodes["n1"].context.repair_wanted.add(cluster.keyspace_id, 1, "n3")  # type: ignore[arg-type]
+    cluster.nodes["n1"].context.repair_queue.add(cluster.keyspace_id, 1, "n3")  # type: ignore[arg-type]
     forget(cluster)
-    assert len(cluster.nodes["n1"].context.repair_wanted) == 0
+    assert len(cluster.nodes["n1"].context.repair_queue) == 0
 
 
 def test_a_new_member_of_a_name_loses_no_hint_to_the_clearing_of_the_one_before() -> None:
@@ -60,10 +60,10 @@ def test_a_new_member_of_a_name_loses_no_hint_to_the_clearing_of_the_one_before(
     assert dropped(cluster) != []
     names = [b"new%d" % i for i in range(20)]
     groups = node.context.by_name["default"].groups_of(names)
-    cluster.ask(Put("default", names, [b"v"] * len(names)))
+    cluster.ask(PutRequest("default", names, [b"v"] * len(names)))
     cluster.pass_ms(8 * SECOND)
     assert dropped(cluster) == []
-    marks = node.context.repair_wanted
+    marks = node.context.repair_queue
     assert all((cluster.keyspace_id, group, NodeId("n3")) in marks for group in groups)
     cluster.put(b"later", b"v")
     cluster.pass_ms(SECOND)

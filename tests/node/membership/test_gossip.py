@@ -6,7 +6,7 @@ from dynakv.core.gossip.rumors import Rumor
 from dynakv.core.gossip.suspicion import Liveness, MemberState
 from dynakv.core.gossip.swim import GossipIntervals
 from dynakv.node.membership.gossip import scaled
-from dynakv.node.messages import CONTROL, Ask, Failed, Reason
+from dynakv.node.messages import CONTROL_REQUESTS, FailureReason, PeerFailure, SendRequest
 from tests.support.cluster import Cluster
 
 
@@ -31,7 +31,7 @@ def test_a_rumour_is_believed_noted_and_refuted_by_who_it_is_about() -> None:
     cluster = Cluster()
     cluster.pass_ms(100)
     lie = Rumor("n2", MemberState(Liveness.DEAD, 0), "n3")
-    cluster.nodes["n1"].asked(901, probe(cluster, None, lie), cluster.now, "n3")
+    cluster.nodes["n1"].handle_request(901, probe(cluster, None, lie), cluster.now, "n3")
     cluster.run()
     assert beliefs(cluster, "n1")["n2"] is Liveness.DEAD
     cluster.pass_ms(4_000)
@@ -45,9 +45,9 @@ def test_what_is_believed_of_a_peer_does_not_say_whether_it_is_up() -> None:
     cluster = Cluster()
     cluster.pass_ms(1_500)
     lie = Rumor("n2", MemberState(Liveness.DEAD, 0), "n3")
-    cluster.nodes["n1"].asked(901, probe(cluster, None, lie), cluster.now, "n3")
+    cluster.nodes["n1"].handle_request(901, probe(cluster, None, lie), cluster.now, "n3")
     assert beliefs(cluster, "n1")["n2"] is Liveness.DEAD
-    assert cluster.nodes["n1"].context.members.is_up("n2")
+    assert cluster.nodes["n1"].context.reachability.is_up("n2")
 
 
 def test_who_stops_in_good_order_has_left_until_it_is_started_again() -> None:
@@ -72,16 +72,16 @@ def test_members_of_another_cluster_and_strangers_are_refused() -> None:
     cluster = Cluster()
     own = cluster.nodes["n1"].layout.cluster_id
     for call, (cluster_id, sender) in enumerate([(own + 1, "n2"), (own, "n9")], 901):
-        cluster.nodes["n1"].asked(call, probe(cluster, cluster_id), cluster.now, sender)
+        cluster.nodes["n1"].handle_request(call, probe(cluster, cluster_id), cluster.now, sender)
         cluster.run()
-        assert cluster.parts(call) == [Failed(Reason.FOREIGN)]
+        assert cluster.parts(call) == [PeerFailure(FailureReason.CLUSTER_MISMATCH)]
 
 
 def test_every_probe_and_sync_is_answered_by_its_kind() -> None:
     cluster = Cluster()
     node = cluster.nodes["n1"]
-    node.asked(901, probe(cluster), cluster.now, "n2")
-    node.asked(902, PushPull(node.layout.cluster_id, ()), cluster.now, "n2")
+    node.handle_request(901, probe(cluster), cluster.now, "n2")
+    node.handle_request(902, PushPull(node.layout.cluster_id, ()), cluster.now, "n2")
     cluster.run()
     (probed,) = cluster.parts(901)
     (synced,) = cluster.parts(902)
@@ -95,10 +95,12 @@ def test_a_slow_answer_to_gossip_makes_no_peer_slow() -> None:
     """A helper answers only when it has tried."""
     cluster = Cluster()
     node, context = cluster.nodes["n1"], cluster.nodes["n1"].context
-    context.ask("n2", probe(cluster), cluster.now.mono_ms + 500, lambda reply: None, paced=False)
-    (ask,) = [e for e in node.take_effects() if isinstance(e, Ask) and e.to == "n2"][-1:]
-    assert isinstance(ask.message, CONTROL)
-    assert not context.pace.slow("n2", cluster.now.mono_ms + 400)
+    context.send_request(
+        "n2", probe(cluster), cluster.now.mono_ms + 500, lambda reply: None, timed=False
+    )
+    (ask,) = [e for e in node.take_effects() if isinstance(e, SendRequest) and e.to == "n2"][-1:]
+    assert isinstance(ask.message, CONTROL_REQUESTS)
+    assert not context.latency.is_slow("n2", cluster.now.mono_ms + 400)
 
 
 def test_other_heartbeats_scale_all_times_but_that_of_a_pause() -> None:

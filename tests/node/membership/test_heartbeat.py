@@ -7,7 +7,16 @@ from msgspec.structs import replace
 
 from dynakv import limits
 from dynakv.core.topology.layout import ConsistencyLevel
-from dynakv.node.messages import PROTOCOL_VERSION, Beat, Beaten, Failed, Get, Now, Put, Reason
+from dynakv.node.messages import (
+    PROTOCOL_VERSION,
+    FailureReason,
+    GetRequest,
+    Now,
+    PeerFailure,
+    PeerHeartbeatRequest,
+    PeerHeartbeatResponse,
+    PutRequest,
+)
 from tests.support.cluster import START, Cluster, failure_of, found_of, stored_of
 
 
@@ -16,20 +25,20 @@ def events(cluster: Cluster, name: str) -> list[str | int]:
 
 
 def up(cluster: Cluster, node: str = "n1") -> dict[str, bool]:
-    return cluster.nodes[node].context.members.states()
+    return cluster.nodes[node].context.reachability.states()
 
 
 def test_a_beat_of_another_cluster_or_layout_is_refused() -> None:
     cluster = Cluster()
     context = cluster.nodes["n1"].context
-    right = Beat(context.layout.cluster_id, context.layout_digest, START.wall_ms)
+    right = PeerHeartbeatRequest(context.layout.cluster_id, context.layout_digest, START.wall_ms)
     for wrong in (
-        Beat(right.cluster_id + 1, right.layout_digest, START.wall_ms),
-        Beat(right.cluster_id, right.layout_digest + 1, START.wall_ms),
+        PeerHeartbeatRequest(right.cluster_id + 1, right.layout_digest, START.wall_ms),
+        PeerHeartbeatRequest(right.cluster_id, right.layout_digest + 1, START.wall_ms),
     ):
-        cluster.nodes["n1"].asked(901, wrong, cluster.now, "n2")
+        cluster.nodes["n1"].handle_request(901, wrong, cluster.now, "n2")
         cluster.run()
-        assert cluster.parts(901) == [Failed(Reason.FOREIGN)]
+        assert cluster.parts(901) == [PeerFailure(FailureReason.CLUSTER_MISMATCH)]
         cluster.answers.clear()
     assert events(cluster, "peer_foreign") == ["n2"]  # said once
 
@@ -37,10 +46,10 @@ def test_a_beat_of_another_cluster_or_layout_is_refused() -> None:
 def test_a_foreign_peer_is_down_until_it_follows_the_same_layout() -> None:
     cluster = Cluster()
     node, context = cluster.nodes["n1"], cluster.nodes["n1"].context
-    wrong = Beat(context.layout.cluster_id, 1, START.wall_ms)
-    node.asked(901, wrong, cluster.now, "n2")
+    wrong = PeerHeartbeatRequest(context.layout.cluster_id, 1, START.wall_ms)
+    node.handle_request(901, wrong, cluster.now, "n2")
     assert not up(cluster)["n2"]
-    node.heard(cluster.nodes["n2"].header(), cluster.now)
+    node.handle_header(cluster.nodes["n2"].header(), cluster.now)
     assert not up(cluster)["n2"]
     cluster.pass_ms(1_200)  # its true beats arrive
     assert up(cluster)["n2"]
@@ -49,7 +58,9 @@ def test_a_foreign_peer_is_down_until_it_follows_the_same_layout() -> None:
 def test_a_peer_that_calls_this_node_foreign_is_foreign() -> None:
     cluster = Cluster()
     cluster.alter = lambda node, reply: (
-        Failed(Reason.FOREIGN) if node == "n2" and isinstance(reply, Beaten) else reply
+        PeerFailure(FailureReason.CLUSTER_MISMATCH)
+        if node == "n2" and isinstance(reply, PeerHeartbeatResponse)
+        else reply
     )
     cluster.pass_ms(1_200)
     assert "n2" in events(cluster, "peer_foreign")
@@ -64,9 +75,9 @@ def test_a_frame_of_a_stranger_is_not_used() -> None:
         replace(good, cluster_id=good.cluster_id + 1),
         replace(good, version=PROTOCOL_VERSION + 1),
     ):
-        assert not node.heard(bad, cluster.now)
-    assert node.context.counters.foreign_frames == 3
-    assert node.heard(good, cluster.now)
+        assert not node.handle_header(bad, cluster.now)
+    assert node.context.metrics.rejected_frames == 3
+    assert node.handle_header(good, cluster.now)
 
 
 @pytest.mark.parametrize("version", [PROTOCOL_VERSION - 1, PROTOCOL_VERSION + 1])
@@ -76,7 +87,7 @@ def test_a_peer_of_another_version_is_down_and_named_once_with_both_versions(ver
     node = cluster.nodes["n1"]
     other = replace(cluster.nodes["n2"].header(), version=version)
     for _ in range(3):
-        assert not node.heard(other, cluster.now)
+        assert not node.handle_header(other, cluster.now)
     cluster.run()
     (why,) = [note.fields["why"] for note in cluster.notes if note.event == "peer_foreign"]
     assert f"speaks version {version} of the nodes' protocol" in str(why)
@@ -94,12 +105,12 @@ def test_who_only_goes_by_the_name_of_a_peer_does_not_take_it_down() -> None:
     cluster = Cluster()
     node, header = cluster.nodes["n1"], cluster.nodes["n2"].header()
     twin = replace(header, version=PROTOCOL_VERSION + 1)
-    assert not node.heard(twin, cluster.now)
+    assert not node.handle_header(twin, cluster.now)
     assert up(cluster)["n2"]
-    node.context.members.mark_down("n2")
-    assert not node.heard(replace(twin, cluster_id=header.cluster_id + 1), cluster.now)
+    node.context.reachability.mark_down("n2")
+    assert not node.handle_header(replace(twin, cluster_id=header.cluster_id + 1), cluster.now)
     assert not events(cluster, "peer_foreign")
-    assert not node.heard(twin, cluster.now)
+    assert not node.handle_header(twin, cluster.now)
     cluster.run()
     assert events(cluster, "peer_foreign") == ["n2"]
 
@@ -110,11 +121,11 @@ def test_a_frame_from_beyond_the_clock_bound_does_not_drag_the_clock_along() -> 
     good = cluster.nodes["n2"].header()
     before = node.header().hlc
     ahead = (START.wall_ms + 501) << 16
-    assert node.heard(replace(good, hlc=ahead), cluster.now)
+    assert node.handle_header(replace(good, hlc=ahead), cluster.now)
     assert node.header().hlc == before
-    assert node.context.counters.refused_stamps == 1
+    assert node.context.metrics.rejected_timestamps == 1
     inside = (START.wall_ms + 500) << 16
-    node.heard(replace(good, hlc=inside), cluster.now)
+    node.handle_header(replace(good, hlc=inside), cluster.now)
     assert node.header().hlc == inside
 
 
@@ -128,19 +139,19 @@ def test_peers_are_down_until_they_are_heard_from() -> None:
 def test_any_good_answer_shows_that_a_peer_is_up_before_it_answers_a_heartbeat() -> None:
     cluster = Cluster()
     for node in ("n2", "n3"):
-        cluster.hold(node, Beat)
-        cluster.nodes["n1"].context.members.mark_down(node)
-    found_of(cluster.ask(Get("default", [b"k"], ConsistencyLevel.ALL)))
+        cluster.hold(node, PeerHeartbeatRequest)
+        cluster.nodes["n1"].context.reachability.mark_down(node)
+    found_of(cluster.ask(GetRequest("default", [b"k"], ConsistencyLevel.ALL)))
     assert up(cluster) == {"n2": True, "n3": True}
-    stored_of(cluster.ask(Put("default", [b"k"], [b"v"], level=ConsistencyLevel.ALL)))
+    stored_of(cluster.ask(PutRequest("default", [b"k"], [b"v"], level=ConsistencyLevel.ALL)))
 
 
 def test_no_answer_makes_a_foreign_peer_count_as_up() -> None:
     cluster = Cluster()
-    wrong = Beat(cluster.nodes["n1"].context.layout.cluster_id, 1, START.wall_ms)
-    cluster.nodes["n1"].asked(901, wrong, cluster.now, "n2")
-    cluster.hold("n2", Beat)
-    cluster.ask(Get("default", [b"k"], ConsistencyLevel.ALL))
+    wrong = PeerHeartbeatRequest(cluster.nodes["n1"].context.layout.cluster_id, 1, START.wall_ms)
+    cluster.nodes["n1"].handle_request(901, wrong, cluster.now, "n2")
+    cluster.hold("n2", PeerHeartbeatRequest)
+    cluster.ask(GetRequest("default", [b"k"], ConsistencyLevel.ALL))
     assert not up(cluster)["n2"]
 
 
@@ -188,7 +199,7 @@ def test_a_node_that_paused_itself_does_not_call_its_peers_silent() -> None:
 def test_a_healthy_peer_is_asked_once_per_interval() -> None:
     cluster = Cluster()
     cluster.pass_ms(10_000)
-    beats = cluster.asked(Beat)
+    beats = cluster.asked(PeerHeartbeatRequest)
     assert 9 <= beats.count(("n1", "n2")) <= 10
 
 
@@ -196,7 +207,7 @@ def test_a_node_that_doubts_its_clock_asks_ten_times_as_often() -> None:
     cluster = Cluster()
     cluster.skew_ms["n1"] = 3_600_000
     cluster.pass_ms(1_000)
-    assert cluster.asked(Beat).count(("n1", "n2")) >= 8
+    assert cluster.asked(PeerHeartbeatRequest).count(("n1", "n2")) >= 8
 
 
 def test_a_beat_is_answered_with_the_own_wall_clock() -> None:
@@ -210,15 +221,17 @@ def test_a_beat_is_answered_with_the_own_wall_clock() -> None:
 
 def test_a_setting_that_differs_and_has_to_be_alike_is_named_once_with_both_values() -> None:
     cluster = Cluster(settled=False)
-    cluster.config["cut_age_ms"] = 7_200_000
+    cluster.config["gc_grace_ms"] = 7_200_000
     cluster.nodes["n2"] = cluster.start("n2")
     cluster.alter = lambda node, reply: (
-        Failed(Reason.BROKEN) if node == "n1" and isinstance(reply, Beaten) else reply
+        PeerFailure(FailureReason.CONNECTION_LOST)
+        if node == "n1" and isinstance(reply, PeerHeartbeatResponse)
+        else reply
     )  # n2 tells n1 again and again
     cluster.run()
     cluster.pass_ms(5_000)
     found = [note.fields for note in cluster.notes if note.event == "setting_differs"]
-    name, ours, theirs = "collection.cut_age_ms", limits.CUT_AGE_MS, 7_200_000
+    name, ours, theirs = "collection.gc_grace_ms", limits.CUT_AGE_MS, 7_200_000
     by_others = {"setting": name, "here": ours, "peer": "n2", "there": theirs}
     by_itself = [
         {"setting": name, "here": theirs, "peer": peer, "there": ours} for peer in ("n1", "n3")

@@ -3,12 +3,12 @@
 import pytest
 
 from dynakv import limits
-from dynakv.node.messages import Now, Reason
-from dynakv.node.messages.repair import Compare
+from dynakv.node.messages import FailureReason, Now
+from dynakv.node.messages.repair import MerkleCompareRequest
 from tests.support.cluster import Cluster, stored_of, warmed
 
 HORIZON_MS = 20_000
-CONFIG: dict[str, object] = {"horizon_ms": HORIZON_MS, "recover_after_ms": 0}
+CONFIG: dict[str, object] = {"downtime_ms_max": HORIZON_MS, "recover_after_ms": 0}
 
 
 def let_run(cluster: Cluster, node: str, ms: int) -> None:
@@ -94,7 +94,7 @@ def test_one_long_runner_is_not_enough_to_rebuild_from() -> None:
 def test_nobody_rebuilds_from_a_node_that_rebuilds_itself() -> None:
     cluster = warmed(config=CONFIG)
     cluster.pass_ms(1_000)
-    cluster.failing["n3", Compare] = Reason.OVERLOADED
+    cluster.failing["n3", MerkleCompareRequest] = FailureReason.OVERLOADED
     let_run(cluster, "n2", HORIZON_MS + 2_000)
     let_run(cluster, "n1", HORIZON_MS + 2_000)
     cluster.pass_ms(1_000)

@@ -2,7 +2,7 @@
 
 from dynakv import limits
 from dynakv.core.store.operations import PutMetadata
-from dynakv.node.messages import Beat, Load, Loaded
+from dynakv.node.messages import PeerHeartbeatRequest, ReplicaReadRequest, ReplicaReadResponse
 from tests.support.cluster import Cluster, Disk, stored_of, warmed
 
 KNOBS = {"recover_after_ms": 500, "repair_pause_ms": 0, "cache_bytes_max": 0}
@@ -84,12 +84,12 @@ def test_answers_of_a_new_life_count_only_when_it_has_answered_for_the_last() ->
     assert "n2" in context.unsure
     heard: list[object] = []
     placement = context.by_name["default"]
-    load = Load(placement.keyspace_id, placement.epoch, [b"1"])
+    load = ReplicaReadRequest(placement.keyspace_id, placement.epoch, [b"1"])
     cluster.held_disks.pop("n2")
-    context.ask("n2", load, cluster.now.mono_ms + 1_000, heard.append)
+    context.send_request("n2", load, cluster.now.mono_ms + 1_000, heard.append)
     cluster.run()
     assert heard
-    assert not isinstance(heard[0], Loaded)
+    assert not isinstance(heard[0], ReplicaReadResponse)
 
 
 def test_what_is_remembered_is_one_small_write_a_second() -> None:
@@ -162,8 +162,10 @@ def tell(cluster: Cluster, sender: str, *sequences: int) -> None:
     context = cluster.nodes[sender].context
     layout, now = context.layout, cluster.now
     for sequence in sequences:
-        beat = Beat(layout.cluster_id, layout.digest(), now.wall_ms, "", layout.epoch, 77, sequence)
-        context.ask("n2", beat, now.mono_ms + 1_000, lambda _: None)
+        beat = PeerHeartbeatRequest(
+            layout.cluster_id, layout.digest(), now.wall_ms, "", layout.epoch, 77, sequence
+        )
+        context.send_request("n2", beat, now.mono_ms + 1_000, lambda _: None)
     cluster.run()
     cluster.pass_ms(limits.TWIN_STEP_MS)
 

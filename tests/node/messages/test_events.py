@@ -15,7 +15,7 @@ LEVELS = ("info", "warning", "critical")
 # Events whose names are put together, by the module that does, and how it does.
 COMPUTED = {
     ("gossip", "'peer_' + state.value"): {f"peer_{state.value}" for state in Liveness},
-    ("heartbeat", "event"): {"clock_trusted", "clock_doubted"},
+    ("heartbeat", "event"): {"clock_in_sync", "clock_doubted"},
     ("node", "'disk_has_room' if not fullness else f'disk_{fullness.name.lower()}'"): {
         "disk_has_room",
         *(f"disk_{fullness.name.lower()}" for fullness in DiskUsage if fullness),

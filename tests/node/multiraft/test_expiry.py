@@ -14,8 +14,13 @@ from dynakv.core.statemachine.commands import (
 from dynakv.core.statemachine.schema import session_keyspace
 from dynakv.core.statemachine.write_batch import RaftWrite
 from dynakv.core.store.disk_space import DiskUsage
-from dynakv.node.messages import Put as PutKeys
-from dynakv.node.messages.raft import Execute, Executed, FetchSnapshot, RaftStep
+from dynakv.node.messages import PutRequest as PutKeys
+from dynakv.node.messages.raft import (
+    ExecuteRequest,
+    ExecuteResponse,
+    RaftBatchRequest,
+    SnapshotChunkRequest,
+)
 from tests.support.raft_cluster import RaftNodes
 
 
@@ -24,23 +29,25 @@ def test_expired_records_go_on_every_member_though_nobody_asks_for_anything(
     fullness: DiskUsage,
 ) -> None:
     """Nor could write: time has to go on in a group whose disks are all full."""
-    nodes = RaftNodes(config={"raft_sweep_ms": 10})
+    nodes = RaftNodes(config={"raft_expiry_interval_ms": 10})
     nodes.put(b"kept", b"v", ttls_ms=[600_000])
     nodes.put(b"k", b"v", ttls_ms=[500])
     for node in nodes.nodes.values():
-        node.disk_is(fullness)
+        node.set_disk_usage(fullness)
     nodes.pass_ms(8_000)
     assert nodes.rows(b"k") == {}
     assert len(nodes.rows(b"kept")) == 3
     nodes.sent.clear()
     nodes.pass_ms(8_000)  # what is left gives nobody any work
-    assert not [ask for _, ask in nodes.sent if isinstance(ask.message, RaftWrite | RaftStep)]
+    assert not [
+        ask for _, ask in nodes.sent if isinstance(ask.message, RaftWrite | RaftBatchRequest)
+    ]
 
 
 def test_sessions_go_when_nothing_that_they_know_could_be_run_any_more() -> None:
-    nodes = RaftNodes(config={"raft_sweep_ms": 10})
+    nodes = RaftNodes(config={"raft_expiry_interval_ms": 10})
     now_ms = nodes.now.wall_ms
-    old = Execute("default", [(Increment(b"k", 1),)], [7], [1], [1], [now_ms])
+    old = ExecuteRequest("default", [(Increment(b"k", 1),)], [7], [1], [1], [now_ms])
     nodes.ask(old)
     place = session_keyspace(nodes.keyspace_id, 0)
     where = (place, nodes.group_of(b"k"), (7).to_bytes(8, "big"))
@@ -62,21 +69,25 @@ def test_nothing_is_swept_from_under_a_snapshot() -> None:
     """At the moment that the pages show, the row may still have lived, and refused a command."""
     nodes = RaftNodes(
         groups=1,
-        config={"raft_log_entries_max": 10, "raft_log_entries_kept": 2, "raft_sweep_ms": 5},
+        config={
+            "raft_log_entries_max": 10,
+            "raft_log_entries_kept": 2,
+            "raft_expiry_interval_ms": 5,
+        },
     )
     leader, follower = nodes.leader(b"k"), nodes.others(b"k")[0]
 
     def lock(value: bytes, ttl_ms: int) -> OperationResult:
         put = Put(b"lock", value, ttl_ms, 0, IfAbsent())
-        (part,) = nodes.ask(Execute("default", [(put,)]), leader)
-        assert isinstance(part, Executed)
+        (part,) = nodes.ask(ExecuteRequest("default", [(put,)]), leader)
+        assert isinstance(part, ExecuteResponse)
         return part.results[0][0]
 
     nodes.cut_off(follower)
     for i in range(40):
         nodes.put(b"k", b"%d" % i, at=leader)
     assert isinstance(lock(b"a", 2_000), Applied)
-    nodes.hold(leader, FetchSnapshot)
+    nodes.hold(leader, SnapshotChunkRequest)
     nodes.join_again(follower)
     while not nodes.held[leader]:
         nodes.pass_ms(10)
@@ -94,7 +105,7 @@ def test_nothing_is_swept_from_under_a_snapshot() -> None:
 
 
 def test_where_much_expires_the_sweep_hurries() -> None:
-    nodes = RaftNodes(groups=1, config={"raft_sweep_ms": 100})
+    nodes = RaftNodes(groups=1, config={"raft_expiry_interval_ms": 100})
     keys = [b"%04d" % i for i in range(10 * limits.PAGE_ROWS_MAX)]
     for start in range(0, len(keys), 500):
         some = keys[start : start + 500]
@@ -109,10 +120,10 @@ def test_where_much_expires_the_sweep_hurries() -> None:
 
 
 def test_expired_records_go_though_a_disk_is_full_and_a_follower_waits_for_a_snapshot() -> None:
-    config = {"raft_log_entries_max": 32, "raft_log_entries_kept": 8, "raft_sweep_ms": 20}
+    config = {"raft_log_entries_max": 32, "raft_log_entries_kept": 8, "raft_expiry_interval_ms": 20}
     nodes = RaftNodes(groups=1, config=config)
     leader, follower = nodes.leader(b"k"), nodes.others(b"k")[0]
-    nodes.nodes[follower].disk_is(DiskUsage.ALMOST_FULL)
+    nodes.nodes[follower].set_disk_usage(DiskUsage.ALMOST_FULL)
     for i in range(600):
         nodes.put(b"%04d" % i, b"v", at=leader, ttls_ms=[1_000])
         nodes.pass_ms(50)

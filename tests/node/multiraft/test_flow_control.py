@@ -1,6 +1,8 @@
-"""Claims about `dynakv.node.multiraft.flow_control`: logs are bounded together, and the largest shrink first.
+"""Claims about `dynakv.node.multiraft.flow_control`: logs are bounded together, and the largest
+shrink first.
 
-Claims about `dynakv.node.multiraft.flow_control`: all groups go on together, and none waits for long.
+Claims about `dynakv.node.multiraft.flow_control`: all groups go on together, and none waits for
+long.
 """
 
 from hypothesis import given
@@ -9,8 +11,8 @@ from hypothesis import strategies as st
 from dynakv import limits
 from dynakv.core.statemachine.schema import log_keyspace
 from dynakv.core.statemachine.write_batch import RaftWrite
-from dynakv.node.messages import STORE, Get, Put
-from dynakv.node.messages.raft import FetchSnapshot, ForwardRead, RaftStep
+from dynakv.node.messages import STORE, GetRequest, PutRequest
+from dynakv.node.messages.raft import ForwardReadRequest, RaftBatchRequest, SnapshotChunkRequest
 from dynakv.node.multiraft.flow_control import fair_share
 from tests.support.raft_cluster import RaftNodes
 
@@ -29,12 +31,12 @@ def test_a_fair_share_is_the_largest_with_which_all_fit(sizes: list[int], togeth
 def test_a_follower_that_lags_a_little_needs_no_snapshot_however_many_groups_there_are() -> None:
     nodes = RaftNodes(groups=256)
     leader, slow = nodes.leader(b"k"), nodes.others(b"k")[0]
-    nodes.hold(slow, RaftStep)
+    nodes.hold(slow, RaftBatchRequest)
     for _ in range(32):  # 8 MiB, of which the half is on its way to `slow`
         nodes.put(b"k", LARGE, at=leader)
     nodes.release(slow)
     nodes.pass_ms(1_000)
-    assert not nodes.asked(FetchSnapshot)
+    assert not nodes.asked(SnapshotChunkRequest)
     applied = [nodes.member(node, b"k").state.applied for node in (leader, slow)]
     assert applied[0] == applied[1]
 
@@ -44,7 +46,7 @@ def test_entries_that_a_follower_lacks_are_kept_beyond_what_is_kept_otherwise() 
     leader, slow = nodes.leader(b"k"), nodes.others(b"k")[0]
     log = nodes.member(leader, b"k").raft.member.log
     held = log.applied
-    nodes.hold(slow, RaftStep)
+    nodes.hold(slow, RaftBatchRequest)
     for _ in range(19):
         nodes.put(b"k", b"v", at=leader)
     assert log.offset <= held
@@ -83,7 +85,7 @@ def test_what_followers_lack_goes_last_where_all_logs_are_too_large() -> None:
     for _ in range(10):
         nodes.put(b"k", b"v", at=leader)
     held = log.applied
-    nodes.hold(slow, RaftStep)
+    nodes.hold(slow, RaftBatchRequest)
     for _ in range(10):
         nodes.put(b"k", b"v", at=leader)
     log.bytes += limits.RAFT_LOGS_BYTES_MAX * 7 // 8
@@ -116,12 +118,12 @@ def entries(nodes: RaftNodes) -> int:
 def test_commands_of_one_group_wait_for_those_of_another_and_leave_together() -> None:
     nodes = RaftNodes()
     first, second, third = led_keys(nodes, "n1", 3)
-    nodes.hold("n2", RaftStep)
-    nodes.hold("n3", RaftStep)
-    early = nodes.submit(Put("default", [first], [b"v"]), "n1")
+    nodes.hold("n2", RaftBatchRequest)
+    nodes.hold("n3", RaftBatchRequest)
+    early = nodes.submit(PutRequest("default", [first], [b"v"]), "n1")
     nodes.run()
     nodes.sent.clear()
-    late = [nodes.submit(Put("default", [key], [b"v"]), "n1") for key in (second, third)]
+    late = [nodes.submit(PutRequest("default", [key], [b"v"]), "n1") for key in (second, third)]
     nodes.run()
     assert entries(nodes) == 0
     nodes.release("n2")
@@ -133,11 +135,11 @@ def test_commands_of_one_group_wait_for_those_of_another_and_leave_together() ->
 def test_a_group_that_takes_too_long_is_not_waited_for() -> None:
     nodes = RaftNodes()
     first, second = led_keys(nodes, "n1", 2)
-    nodes.hold("n2", RaftStep)
-    nodes.hold("n3", RaftStep)
-    nodes.submit(Put("default", [first], [b"v"]), "n1")
+    nodes.hold("n2", RaftBatchRequest)
+    nodes.hold("n3", RaftBatchRequest)
+    nodes.submit(PutRequest("default", [first], [b"v"]), "n1")
     nodes.run()
-    nodes.submit(Put("default", [second], [b"v"]), "n1")
+    nodes.submit(PutRequest("default", [second], [b"v"]), "n1")
     nodes.run()
     nodes.sent.clear()
     nodes.pass_ms(limits.RAFT_TICK_MS + 10)
@@ -150,18 +152,18 @@ def test_where_waves_are_slow_they_are_waited_for_longer_and_not_for_ever() -> N
     tick_ms = limits.RAFT_TICK_MS
     for _ in range(8):  # each takes four ticks
         for peer in ("n2", "n3"):
-            nodes.hold(peer, RaftStep)
-        call = nodes.submit(Put("default", [first], [b"v"]), "n1")
+            nodes.hold(peer, RaftBatchRequest)
+        call = nodes.submit(PutRequest("default", [first], [b"v"]), "n1")
         nodes.run()
         nodes.pass_ms(4 * tick_ms)
         for peer in ("n2", "n3"):
             nodes.release(peer)
         assert nodes.parts(call)
     for peer in ("n2", "n3"):
-        nodes.hold(peer, RaftStep)
-    nodes.submit(Put("default", [first], [b"w"]), "n1")
+        nodes.hold(peer, RaftBatchRequest)
+    nodes.submit(PutRequest("default", [first], [b"w"]), "n1")
     nodes.run()
-    nodes.submit(Put("default", [second], [b"w"]), "n1")
+    nodes.submit(PutRequest("default", [second], [b"w"]), "n1")
     nodes.run()
     nodes.sent.clear()
     nodes.pass_ms(3 * tick_ms)
@@ -175,14 +177,14 @@ def test_reads_wait_for_reads_and_not_for_commands() -> None:
     first, second, third = led_keys(nodes, "n1", 3)
     for key in (first, second, third):
         nodes.put(key, b"v")
-    nodes.hold("n2", RaftStep)
-    nodes.hold("n3", RaftStep)
-    nodes.submit(Put("default", [first], [b"w"]), "n1")
+    nodes.hold("n2", RaftBatchRequest)
+    nodes.hold("n3", RaftBatchRequest)
+    nodes.submit(PutRequest("default", [first], [b"w"]), "n1")
     nodes.run()
     nodes.sent.clear()
-    reads = [nodes.submit(Get("default", [key]), "n1") for key in (second, third)]
+    reads = [nodes.submit(GetRequest("default", [key]), "n1") for key in (second, third)]
     nodes.run()
-    asked = [a.message for _, a in nodes.sent if isinstance(a.message, RaftStep)]
+    asked = [a.message for _, a in nodes.sent if isinstance(a.message, RaftBatchRequest)]
     assert [len(step.messages) for step in asked if step.messages[0].read_round] == [2, 2]
     nodes.release("n2")
     assert all(nodes.parts(call) for call in reads)
@@ -194,5 +196,5 @@ def test_a_read_that_is_passed_on_needs_no_round() -> None:
     nodes.put(key, b"v")
     nodes.sent.clear()
     assert nodes.value(key, at="n2") == b"v"
-    assert nodes.asked(ForwardRead) == [("n2", "n1")]
-    assert nodes.asked(RaftStep) == []
+    assert nodes.asked(ForwardReadRequest) == [("n2", "n1")]
+    assert nodes.asked(RaftBatchRequest) == []

@@ -7,7 +7,7 @@ from dynakv.core.store.disk_space import DiskUsage
 from dynakv.core.topology.changes import ChangeRing
 from dynakv.core.topology.layout import Join, Member, NodeId
 from dynakv.errors import ErrorKind
-from dynakv.node.messages.raft import Execute, Executed
+from dynakv.node.messages.raft import ExecuteRequest, ExecuteResponse
 from tests.support.cluster import failure_of
 from tests.support.raft_cluster import RaftNodes
 
@@ -17,13 +17,13 @@ def full(*names: str, fullness: DiskUsage = DiskUsage.ALMOST_FULL) -> RaftNodes:
     nodes.put(b"k", b"v")
     nodes.pass_ms(3_000)
     for name in names:
-        nodes.nodes[name].disk_is(fullness)
+        nodes.nodes[name].set_disk_usage(fullness)
     nodes.pass_ms(3_000)
     return nodes
 
 
 def run(nodes: RaftNodes, operation: Put | Delete, at: str) -> object:
-    call = nodes.submit(Execute("default", [(operation,)], timeout_ms=2_000), at)
+    call = nodes.submit(ExecuteRequest("default", [(operation,)], timeout_ms=2_000), at)
     nodes.pass_ms(3_000)
     (part,) = nodes.parts(call)
     return part
@@ -46,8 +46,8 @@ def test_most_disks_being_full_a_group_lets_clients_delete_and_no_more() -> None
     failure = failure_of([run(nodes, Put(b"k", b"more"), "n1")])
     assert failure.kind is ErrorKind.EXHAUSTED
     assert "disks that it needs are nearly full" in failure.reason
-    assert isinstance(run(nodes, Delete(b"k"), "n1"), Executed)
-    assert isinstance(run(nodes, Delete(b"j"), "n2"), Executed)
+    assert isinstance(run(nodes, Delete(b"k"), "n1"), ExecuteResponse)
+    assert isinstance(run(nodes, Delete(b"j"), "n2"), ExecuteResponse)
     assert nodes.value(b"k") is None
 
 
@@ -57,15 +57,15 @@ def test_a_delete_is_not_done_before_a_refused_put_of_its_key_that_came_first() 
         nodes = full()
         at = nodes.leader(b"k") if leads else nodes.others(b"k")[0]
         for name, node in nodes.nodes.items():
-            node.disk_is(DiskUsage.NORMAL if name == at else DiskUsage.ALMOST_FULL)
+            node.set_disk_usage(DiskUsage.NORMAL if name == at else DiskUsage.ALMOST_FULL)
         nodes.pass_ms(3_000)
         both = [(Put(b"k", b"more"),), (Delete(b"k"),)]
-        call = nodes.submit(Execute("default", both, timeout_ms=5_000), at)
+        call = nodes.submit(ExecuteRequest("default", both, timeout_ms=5_000), at)
         nodes.pass_ms(500)
         for node in nodes.nodes.values():
-            node.disk_is(DiskUsage.NORMAL)
+            node.set_disk_usage(DiskUsage.NORMAL)
         nodes.pass_ms(3_000)
-        assert all(isinstance(part, Executed) for part in nodes.parts(call))
+        assert all(isinstance(part, ExecuteResponse) for part in nodes.parts(call))
         assert nodes.value(b"k") is None
 
 
@@ -79,7 +79,7 @@ def test_where_most_disks_are_brimful_clients_may_not_even_delete() -> None:
 
 def test_one_full_disk_does_not_stop_its_group() -> None:
     nodes = full("n3")
-    assert isinstance(run(nodes, Put(b"k", b"more"), "n1"), Executed)
+    assert isinstance(run(nodes, Put(b"k", b"more"), "n1"), ExecuteResponse)
 
 
 def test_a_full_disk_takes_what_a_group_cannot_do_without_it() -> None:
@@ -88,7 +88,7 @@ def test_a_full_disk_takes_what_a_group_cannot_do_without_it() -> None:
     nodes.cut_off("n3")
     nodes.pass_ms(10_000)
     assert failure_of([run(nodes, Put(b"k", b"more"), "n1")]).kind is ErrorKind.EXHAUSTED
-    assert isinstance(run(nodes, Delete(b"k"), "n1"), Executed)
+    assert isinstance(run(nodes, Delete(b"k"), "n1"), ExecuteResponse)
     assert nodes.value(b"k") is None
 
 

@@ -5,17 +5,17 @@ from msgspec.structs import replace
 from dynakv import limits
 from dynakv.core.statemachine.commands import Applied, Delete, Put, RaftCommand
 from dynakv.core.store.disk_space import DiskUsage
-from dynakv.node.messages import Failed, Reason
+from dynakv.node.messages import FailureReason, PeerFailure
 from dynakv.node.messages.raft import (
-    Forward,
-    Forwarded,
-    ForwardRead,
-    ForwardScan,
-    RaftStep,
-    ReadForwarded,
-    ScanForwarded,
-    Verdict,
-    Vouch,
+    ForwardProposeRequest,
+    ForwardProposeResponse,
+    ForwardReadRequest,
+    ForwardReadResponse,
+    ForwardScanRequest,
+    ForwardScanResponse,
+    RaftBatchRequest,
+    RaftResult,
+    TermAck,
 )
 from tests.node.multiraft.test_requests import same_group
 from tests.support.raft_cluster import RaftNodes
@@ -34,70 +34,76 @@ def test_whoever_does_not_lead_names_who_does() -> None:
     keyspace, group = nodes.keyspace_id, nodes.group_of(b"k")
     leader, follower = nodes.leader(b"k"), nodes.others(b"k")[0]
     command = RaftCommand(0, 0, (Put(b"k", b"v"),), 1, 1)
-    assert served(nodes, follower, Forward(keyspace, 1, group, [command])) == Forwarded(
-        [Verdict.NOT_LEADER], [()], leader
+    assert served(
+        nodes, follower, ForwardProposeRequest(keyspace, 1, group, [command])
+    ) == ForwardProposeResponse([RaftResult.NOT_LEADER], [()], leader)
+    assert served(
+        nodes, follower, ForwardReadRequest(keyspace, 1, group, [b"k"])
+    ) == ForwardReadResponse(RaftResult.NOT_LEADER, [], leader)
+    scan = ForwardScanRequest(keyspace, 1, group, b"", None, None, 10, False)
+    assert served(nodes, follower, scan) == ForwardScanResponse(
+        RaftResult.NOT_LEADER, [], None, leader
     )
-    assert served(nodes, follower, ForwardRead(keyspace, 1, group, [b"k"])) == ReadForwarded(
-        Verdict.NOT_LEADER, [], leader
-    )
-    scan = ForwardScan(keyspace, 1, group, b"", None, None, 10, False)
-    assert served(nodes, follower, scan) == ScanForwarded(Verdict.NOT_LEADER, [], None, leader)
 
 
 def test_a_leader_runs_reads_and_scans() -> None:
     nodes = RaftNodes()
     keyspace, group, leader = nodes.keyspace_id, nodes.group_of(b"k"), nodes.leader(b"k")
     command = RaftCommand(0, 0, (Put(b"k", b"v"),), 1, 1, 0, nodes.now.wall_ms)
-    ran = served(nodes, leader, Forward(keyspace, 1, group, [command, command]))
-    assert isinstance(ran, Forwarded)
-    assert ran.verdicts == [Verdict.DONE] * 2
+    ran = served(nodes, leader, ForwardProposeRequest(keyspace, 1, group, [command, command]))
+    assert isinstance(ran, ForwardProposeResponse)
+    assert ran.statuses == [RaftResult.OK] * 2
     assert isinstance(ran.results[0][0], Applied)
     assert ran.results[0] == ran.results[1]
-    found = served(nodes, leader, ForwardRead(keyspace, 1, group, [b"k", b"none"]))
-    assert isinstance(found, ReadForwarded)
+    found = served(nodes, leader, ForwardReadRequest(keyspace, 1, group, [b"k", b"none"]))
+    assert isinstance(found, ForwardReadResponse)
     assert [r and r.value for r in found.records] == [b"v", None]
-    listed = served(nodes, leader, ForwardScan(keyspace, 1, group, b"", None, None, 10, False))
-    assert isinstance(listed, ScanForwarded)
+    listed = served(
+        nodes, leader, ForwardScanRequest(keyspace, 1, group, b"", None, None, 10, False)
+    )
+    assert isinstance(listed, ForwardScanResponse)
     assert [r.key for r in listed.records] == [b"k"]
 
 
 def test_strangers_to_the_layout_are_refused() -> None:
     nodes = RaftNodes()
     keyspace, group, leader = nodes.keyspace_id, nodes.group_of(b"k"), nodes.leader(b"k")
-    assert served(nodes, leader, ForwardRead(5, 1, group, [b"k"])) == Failed(
-        Reason.UNKNOWN_KEYSPACE
+    assert served(nodes, leader, ForwardReadRequest(5, 1, group, [b"k"])) == PeerFailure(
+        FailureReason.UNKNOWN_KEYSPACE
     )
-    assert served(nodes, leader, Forward(keyspace, 1, group, [])) == Forwarded([], [], leader)
+    assert served(
+        nodes, leader, ForwardProposeRequest(keyspace, 1, group, [])
+    ) == ForwardProposeResponse([], [], leader)
 
 
 def test_who_knows_only_a_former_placement_is_served() -> None:
     nodes = RaftNodes()
     keyspace, group, leader = nodes.keyspace_id, nodes.group_of(b"k"), nodes.leader(b"k")
-    found = served(nodes, leader, ForwardRead(keyspace, 9, group, [b"k"]))
-    assert found == ReadForwarded(Verdict.DONE, [None], leader)
+    found = served(nodes, leader, ForwardReadRequest(keyspace, 9, group, [b"k"]))
+    assert found == ForwardReadResponse(RaftResult.OK, [None], leader)
 
 
 def test_disks_that_are_full_take_no_puts_and_a_leader_says_so() -> None:
     nodes = RaftNodes(nodes=1)
-    nodes.nodes["n1"].disk_is(DiskUsage.ALMOST_FULL)
+    nodes.nodes["n1"].set_disk_usage(DiskUsage.ALMOST_FULL)
     command = RaftCommand(0, 0, (Put(b"k", b"v"),), 1, 1)
-    forward = Forward(nodes.keyspace_id, 1, nodes.group_of(b"k"), [command])
-    assert served(nodes, "n1", forward) == Forwarded([Verdict.BUSY], [()], "n1")
+    forward = ForwardProposeRequest(nodes.keyspace_id, 1, nodes.group_of(b"k"), [command])
+    assert served(nodes, "n1", forward) == ForwardProposeResponse([RaftResult.BUSY], [()], "n1")
 
 
-def asked_rounds(nodes: RaftNodes, vouch: Vouch | None, sender: str) -> int:
+def asked_rounds(nodes: RaftNodes, vouch: TermAck | None, sender: str) -> int:
     """Return how many heartbeats a leader sends for a read that comes with this vouch."""
     nodes.sent.clear()
     leader = nodes.leader(b"k")
-    read = ForwardRead(nodes.keyspace_id, 1, nodes.group_of(b"k"), [b"k"], vouch)
+    read = ForwardReadRequest(nodes.keyspace_id, 1, nodes.group_of(b"k"), [b"k"], vouch)
     replies: list[object] = []
     nodes.nodes[leader].raft.asked(sender, read, replies.append)  # type: ignore[arg-type]
     nodes.run()
     (found,) = replies
-    assert isinstance(found, ReadForwarded)
+    assert isinstance(found, ForwardReadResponse)
     assert [r and r.value for r in found.records] == [b"v"]
     steps = [a.message for who, a in nodes.sent if who == leader]
-    return sum(len(one.messages) for one in steps if isinstance(one, RaftStep))
+    return sum(len(one.messages) for one in steps if isinstance(one, RaftBatchRequest))
 
 
 def test_only_the_word_of_a_member_that_remembers_its_votes_spares_a_round() -> None:
@@ -127,10 +133,10 @@ def test_a_leader_without_a_majority_is_believed_by_nobody() -> None:
     assert nodes.leader(b"k") != old
     follower = next(n for n in nodes.others(b"k") if n != old)
     vouch = nodes.nodes[follower].raft.consensus.vouch((nodes.keyspace_id, nodes.group_of(b"k")))
-    read = ForwardRead(nodes.keyspace_id, 1, nodes.group_of(b"k"), [b"k"], vouch)
+    read = ForwardReadRequest(nodes.keyspace_id, 1, nodes.group_of(b"k"), [b"k"], vouch)
     replies: list[object] = []
     nodes.nodes[old].raft.asked(follower, read, replies.append)  # type: ignore[arg-type]
-    assert not any(isinstance(r, ReadForwarded) and r.records for r in replies)
+    assert not any(isinstance(r, ForwardReadResponse) and r.records for r in replies)
 
 
 def test_a_result_that_is_held_is_given_to_nobody_else() -> None:
@@ -143,9 +149,9 @@ def test_a_result_that_is_held_is_given_to_nobody_else() -> None:
     names = (b"other%d" % i for i in range(1_000))
     other = next(n for n in names if nodes.group_of(n) != group and nodes.leader(n) == leader)
     removing = [RaftCommand(0, 0, (Delete(k),), 7, i, 1, now_ms) for i, k in enumerate(keys, 1)]
-    removed = served(nodes, leader, Forward(nodes.keyspace_id, 1, group, removing))
-    assert isinstance(removed, Forwarded)
-    assert removed.verdicts[-1] is Verdict.HELD
+    removed = served(nodes, leader, ForwardProposeRequest(nodes.keyspace_id, 1, group, removing))
+    assert isinstance(removed, ForwardProposeResponse)
+    assert removed.statuses[-1] is RaftResult.RESULT_TOO_LARGE
     put = RaftCommand(0, 0, (Put(other, b"v"),), 7, len(keys), 1, now_ms)
-    served(nodes, leader, Forward(nodes.keyspace_id, 1, nodes.group_of(other), [put]))
+    served(nodes, leader, ForwardProposeRequest(nodes.keyspace_id, 1, nodes.group_of(other), [put]))
     assert nodes.value(other) == b"v"

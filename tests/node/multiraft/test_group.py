@@ -11,7 +11,7 @@ from dynakv.core.statemachine.commands import OperationResult, Put, RaftCommand
 from dynakv.core.statemachine.schema import GroupState
 from dynakv.core.statemachine.write_batch import GroupWrite, GroupWriteResult
 from dynakv.core.topology.layout import NodeId
-from dynakv.node.messages.raft import Verdict
+from dynakv.node.messages.raft import RaftResult
 from dynakv.node.multiraft.group import Group
 
 ME, OTHER = MemberId(1), MemberId(2)
@@ -26,7 +26,7 @@ class Alone:
         config = RaftConfig(ME, forward_proposals=False, uncommitted_bytes_max=room_bytes)
         self.group = Group((7, 0), state, [], nodes, config, Random(1), lambda: 0)
         self.sent: list[Message] = []
-        self.decided: list[tuple[OperationResult, ...] | Verdict] = []
+        self.decided: list[tuple[OperationResult, ...] | RaftResult] = []
 
     def send(self, group: Group, messages: tuple[Message, ...]) -> None:
         assert group is self.group
@@ -95,15 +95,15 @@ def test_what_waits_is_lost_with_leadership() -> None:
     alone = Alone(ME, OTHER)
     alone.lead()
     alone.group.propose(command(1), alone.decided.append)
-    reads: list[Verdict] = []
+    reads: list[RaftResult] = []
     alone.group.confirm(reads.append)
     alone.settle()
     assert alone.decided == []
     newer = alone.group.raft.member.term + 1
     alone.group.raft.step(Message(MessageType.HEARTBEAT, ME, OTHER, newer, commit=1))
     alone.settle()
-    assert alone.decided == [Verdict.LOST]
-    assert reads == [Verdict.LOST]
+    assert alone.decided == [RaftResult.UNKNOWN]
+    assert reads == [RaftResult.UNKNOWN]
 
 
 def done_of(alone: Alone, *sequences: int) -> list[int]:
@@ -124,7 +124,7 @@ def test_what_found_no_room_goes_before_what_came_later(refused: int) -> None:
     for sequence in range(1, 2 + refused):
         alone.group.propose(command(sequence), alone.decided.append)
         alone.settle()
-    assert alone.decided == [Verdict.BUSY] * refused
+    assert alone.decided == [RaftResult.BUSY] * refused
     alone.acknowledge()
     assert done_of(alone, 4, 2) == [2, 4]
 
@@ -138,7 +138,7 @@ def test_what_found_no_room_does_not_overtake_what_was_lost_with_leadership() ->
     newer = alone.group.raft.member.term + 1
     alone.group.raft.step(Message(MessageType.HEARTBEAT, ME, OTHER, newer, commit=1))
     alone.settle()
-    assert alone.decided == [Verdict.BUSY, Verdict.LOST]
+    assert alone.decided == [RaftResult.BUSY, RaftResult.UNKNOWN]
     alone.lead()
     alone.acknowledge()
     assert done_of(alone, 1, 2) == [1, 2]
@@ -146,12 +146,12 @@ def test_what_found_no_room_does_not_overtake_what_was_lost_with_leadership() ->
 
 def test_a_follower_takes_neither_commands_nor_reads() -> None:
     alone = Alone(ME, OTHER)
-    reads: list[Verdict] = []
+    reads: list[RaftResult] = []
     alone.group.propose(command(1), alone.decided.append)
     alone.group.confirm(reads.append)
     alone.settle()
-    assert alone.decided == [Verdict.NOT_LEADER]
-    assert reads == [Verdict.NOT_LEADER]
+    assert alone.decided == [RaftResult.NOT_LEADER]
+    assert reads == [RaftResult.NOT_LEADER]
 
 
 def test_a_command_without_a_request_id_cannot_be_waited_for() -> None:
@@ -163,12 +163,12 @@ def test_a_command_without_a_request_id_cannot_be_waited_for() -> None:
 def test_group_time_passes_by_a_command_that_does_nothing_else() -> None:
     alone = Alone()
     alone.lead()
-    verdicts: list[Verdict] = []
+    verdicts: list[RaftResult] = []
     alone.group.pass_time(5, verdicts.append)
     alone.write()
     assert verdicts == []
     alone.group.drop()
-    assert verdicts == [Verdict.LOST]
+    assert verdicts == [RaftResult.UNKNOWN]
 
 
 def test_a_member_with_a_damaged_row_is_out_of_it() -> None:
@@ -178,7 +178,7 @@ def test_a_member_with_a_damaged_row_is_out_of_it() -> None:
     write = alone.write()
     assert write is not None
     alone.group.written(GroupWriteResult(write.state, [], {}, b"k"), alone.send)
-    assert alone.decided == [Verdict.LOST]
+    assert alone.decided == [RaftResult.UNKNOWN]
     assert not alone.group.leads
     assert alone.write() is None
 
@@ -223,13 +223,13 @@ def test_reads_of_a_dropped_group_end_at_once() -> None:
     logged = alone.write()
     assert logged is not None
     alone.group.written(GroupWriteResult(logged.state, [], {}), alone.send)
-    confirmed: list[Verdict] = []
+    confirmed: list[RaftResult] = []
     alone.group.confirm(confirmed.append)
     applying = alone.write()
     assert applying is not None
     assert applying.commands
-    asked: list[Verdict] = []
+    asked: list[RaftResult] = []
     alone.group.confirm(asked.append)
     assert (confirmed, asked) == ([], [])
     alone.group.drop()
-    assert (confirmed, asked) == ([Verdict.LOST], [Verdict.NOT_LEADER])
+    assert (confirmed, asked) == ([RaftResult.UNKNOWN], [RaftResult.NOT_LEADER])

@@ -5,9 +5,9 @@ from dynakv.core.statemachine.write_batch import RaftWrite
 from dynakv.core.store.disk_space import DiskUsage
 from dynakv.core.topology.keyspace_changes import CreateKeyspace
 from dynakv.core.topology.layout import KeyspaceSettings, Mode
-from dynakv.node.messages import STORE, Put, Reason, Stored
-from dynakv.node.messages.raft import RaftStep
-from dynakv.node.messages.topology import Changed
+from dynakv.node.messages import STORE, FailureReason, PutRequest, PutResponse
+from dynakv.node.messages.raft import RaftBatchRequest
+from dynakv.node.messages.topology import ChangeResponse
 from tests.node.multiraft.test_membership import until_back, wipe
 from tests.node.topology.test_meta_group import cluster_of, create
 from tests.support.cluster import stored_of
@@ -19,7 +19,7 @@ KEYS = [b"key%d" % i for i in range(40)]
 def test_all_busy_groups_of_a_turn_share_one_transaction_and_one_frame_a_peer() -> None:
     nodes = RaftNodes()
     nodes.sent.clear()
-    nodes.submit(Put("default", KEYS, [b"v"] * len(KEYS)), "n1")
+    nodes.submit(PutRequest("default", KEYS, [b"v"] * len(KEYS)), "n1")
     effects = nodes.nodes["n1"].take_effects()
     asks = [effect for effect in effects if hasattr(effect, "to")]
     writes = [ask.message for ask in asks if ask.to == STORE]
@@ -29,7 +29,9 @@ def test_all_busy_groups_of_a_turn_share_one_transaction_and_one_frame_a_peer() 
     (write,) = [w for w in writes if isinstance(w, RaftWrite)]
     assert {(one.keyspace, one.group) for one in write.writes} == touched
     for peer in ("n2", "n3"):
-        steps = [a.message for a in asks if a.to == peer and isinstance(a.message, RaftStep)]
+        steps = [
+            a.message for a in asks if a.to == peer and isinstance(a.message, RaftBatchRequest)
+        ]
         assert len(steps) == 1
         assert len(steps[0].messages) == len(touched)
 
@@ -40,7 +42,7 @@ def test_an_answer_of_a_follower_waits_for_its_disk() -> None:
     follower, other = nodes.others(b"k")
     nodes.hold_disk(follower)
     nodes.hold(other)
-    call = nodes.submit(Put("default", [b"k"], [b"v"]), leader)
+    call = nodes.submit(PutRequest("default", [b"k"], [b"v"]), leader)
     nodes.run()
     assert nodes.parts(call) == []
     nodes.release_disk(follower)
@@ -51,7 +53,7 @@ def test_a_leader_does_not_count_its_own_copy_before_it_is_durable() -> None:
     nodes = RaftNodes()
     leader = nodes.leader(b"k")
     nodes.hold_disk(leader)
-    call = nodes.submit(Put("default", [b"k"], [b"v"]), leader)
+    call = nodes.submit(PutRequest("default", [b"k"], [b"v"]), leader)
     nodes.run()
     assert nodes.parts(call) == []
     nodes.release_disk(leader)
@@ -66,7 +68,7 @@ def test_groups_sleep_when_nothing_goes_on_and_wake_for_a_request() -> None:
     assert all(node.raft.consensus.asleep(where) for node in nodes.nodes.values())
     nodes.sent.clear()
     nodes.pass_ms(1_000)
-    assert nodes.asked(RaftStep) == []
+    assert nodes.asked(RaftBatchRequest) == []
     nodes.put(b"k", b"v", at="n2")
     assert nodes.value(b"k", at="n3") == b"v"
     leader = nodes.leader(b"k")
@@ -83,7 +85,7 @@ def test_a_sleeping_group_finds_a_new_leader_when_its_leader_is_lost() -> None:
 
 
 def test_a_request_to_a_sleeping_group_need_not_wait_until_its_leader_counts_as_lost() -> None:
-    nodes = RaftNodes(config={"raft_balance_ms": 60_000, "suspect_ms": 60_000})
+    nodes = RaftNodes(config={"raft_balance_ms": 60_000, "suspect_timeout_ms": 60_000})
     nodes.pass_ms(limits.RAFT_IDLE_TICKS * limits.RAFT_TICK_MS + 8_000)
     leader, (follower, _) = nodes.leader(b"k"), nodes.others(b"k")
     assert nodes.nodes[follower].raft.consensus.asleep((nodes.keyspace_id, nodes.group_of(b"k")))
@@ -91,9 +93,9 @@ def test_a_request_to_a_sleeping_group_need_not_wait_until_its_leader_counts_as_
     nodes.put(b"k", b"v", at=follower, timeout_ms=5_000)
     for _ in range(4):
         nodes.pass_ms(700)
-        nodes.fail_held(leader, Reason.BROKEN)
+        nodes.fail_held(leader, FailureReason.CONNECTION_LOST)
         nodes.hold(leader)
-    assert nodes.nodes[follower].context.members.is_up(leader)
+    assert nodes.nodes[follower].context.reachability.is_up(leader)
     assert nodes.member(follower, b"k").leader not in {None, leader}
 
 
@@ -170,10 +172,10 @@ def test_a_majority_of_full_disks_can_still_change_the_ring() -> None:
     """Only so can there be room again."""
     cluster = cluster_of()
     for name in ("n2", "n3"):
-        cluster.nodes[name].disk_is(DiskUsage.ALMOST_FULL)
+        cluster.nodes[name].set_disk_usage(DiskUsage.ALMOST_FULL)
     cluster.pass_ms(2_000)
     (changed,) = cluster.ask(create("x"))
-    assert isinstance(changed, Changed)
+    assert isinstance(changed, ChangeResponse)
 
 
 def test_a_leader_whose_disk_hangs_lets_go_of_its_clients_when_another_one_leads() -> None:
@@ -182,10 +184,10 @@ def test_a_leader_whose_disk_hangs_lets_go_of_its_clients_when_another_one_leads
     nodes.pass_ms(3_000)
     leader = nodes.leader(b"k")
     nodes.hold_disk(leader)
-    call = nodes.submit(Put("default", [b"k"], [b"w"], timeout_ms=20_000), leader)
+    call = nodes.submit(PutRequest("default", [b"k"], [b"w"], timeout_ms=20_000), leader)
     nodes.pass_ms(5_000)
     (stored,) = nodes.parts(call)
-    assert isinstance(stored, Stored)
+    assert isinstance(stored, PutResponse)
 
 
 def test_a_keyspace_made_after_two_nodes_forgot_is_served() -> None:
@@ -198,10 +200,10 @@ def test_a_keyspace_made_after_two_nodes_forgot_is_served() -> None:
     nodes.pass_ms(2_000)
     settings = KeyspaceSettings("later", mode=Mode.RAFT, groups=4)
     (changed,) = nodes.ask(CreateKeyspace(settings))
-    assert isinstance(changed, Changed), changed
+    assert isinstance(changed, ChangeResponse), changed
     nodes.pass_ms(3_000)
     for name in nodes.nodes:
-        stored_of(nodes.ask(Put("later", [b"k"], [b"v"]), name))
+        stored_of(nodes.ask(PutRequest("later", [b"k"], [b"v"]), name))
 
 
 def test_a_clock_that_was_ahead_in_a_former_life_does_not_take_group_time_along() -> None:
@@ -210,7 +212,7 @@ def test_a_clock_that_was_ahead_in_a_former_life_does_not_take_group_time_along(
     leader, other = nodes.leader(b"k"), nodes.others(b"k")[0]
     nodes.cut_off(leader)
     nodes.pass_ms(5_000)
-    nodes.ask(Put("default", [b"k"], [b"v"], [3_600_000]), other)
+    nodes.ask(PutRequest("default", [b"k"], [b"v"], [3_600_000]), other)
     nodes.disks[leader].ceiling_ms = nodes.now.wall_ms + 7_200_000
     nodes.restart(leader)
     nodes.join_again(leader)

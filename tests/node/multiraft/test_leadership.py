@@ -105,12 +105,12 @@ def test_who_has_a_full_disk_leads_nothing_until_there_is_room(by_hand: bool) ->
         leader, other = other, leader
         take(nodes, leader)
     node = nodes.nodes[leader]
-    node.disk_is(DiskUsage.ALMOST_FULL)
+    node.set_disk_usage(DiskUsage.ALMOST_FULL)
     nodes.submit_until_done(KEY, b"w", at=other)
     assert not any(group.leads for group in groups_of(node))
     nodes.pass_ms(BALANCED_MS)
     assert not any(group.leads for group in groups_of(node))
-    node.disk_is(DiskUsage.NORMAL)
+    node.set_disk_usage(DiskUsage.NORMAL)
     nodes.pass_ms(BALANCED_MS)
     assert any(group.leads for group in groups_of(node))
 
@@ -119,10 +119,10 @@ def test_who_has_a_fuller_disk_lets_another_lead_though_the_roomiest_is_down() -
     nodes = settled()
     leader, (down, other) = nodes.leader(KEY), nodes.others(KEY)
     nodes.cut_off(down)
-    nodes.nodes[other].disk_is(DiskUsage.ALMOST_FULL)
+    nodes.nodes[other].set_disk_usage(DiskUsage.ALMOST_FULL)
     nodes.pass_ms(BALANCED_MS)
     take(nodes, leader)
-    nodes.nodes[leader].disk_is(DiskUsage.FULL)
+    nodes.nodes[leader].set_disk_usage(DiskUsage.FULL)
     nodes.pass_ms(1_000)
     assert nodes.leader(KEY) == other
 
@@ -132,9 +132,9 @@ def test_who_has_a_full_disk_gives_no_group_to_a_node_that_is_to_leave_it() -> N
     leader, (leaves, other) = nodes.leader(KEY), nodes.others(KEY)
     placement = nodes.nodes[leader].context.by_id[nodes.keyspace_id]
     placement.replicas[nodes.group_of(KEY)] = (NodeId(leader), NodeId(other))
-    nodes.nodes[other].disk_is(DiskUsage.ALMOST_FULL)
+    nodes.nodes[other].set_disk_usage(DiskUsage.ALMOST_FULL)
     nodes.pass_ms(3_000)
-    nodes.nodes[leader].disk_is(DiskUsage.ALMOST_FULL)
+    nodes.nodes[leader].set_disk_usage(DiskUsage.ALMOST_FULL)
     nodes.pass_ms(BALANCED_MS)
     assert nodes.leader(KEY) != leaves
 

@@ -24,9 +24,15 @@ from dynakv.core.store import metadata
 from dynakv.core.store.operations import PurgeRecords
 from dynakv.core.topology.changes import RevertRing
 from dynakv.core.topology.layout import Join, Leave, NodeId
-from dynakv.node.messages import Ask, Put, Reason
-from dynakv.node.messages.raft import FetchSnapshot, JoinOutcome, RaftJoin, RaftJoined, RaftStep
-from dynakv.node.messages.topology import Changed, FetchLayout
+from dynakv.node.messages import FailureReason, PutRequest, SendRequest
+from dynakv.node.messages.raft import (
+    RaftBatchRequest,
+    RaftJoinRequest,
+    RaftJoinResponse,
+    RaftJoinResult,
+    SnapshotChunkRequest,
+)
+from dynakv.node.messages.topology import ChangeResponse, FetchLayoutRequest
 from dynakv.node.multiraft.group import Where
 from tests.node.multiraft.test_membership_following import (
     apply,
@@ -123,7 +129,7 @@ def test_without_a_majority_nobody_is_admitted_and_nothing_is_removed() -> None:
     nodes.flip(rest[0], KEY)
     rows = len(nodes.disks[rest[0]].rows)
     nodes.cut_off(rest[1])
-    nodes.submit(Put("default", [KEY], [b"w"], previous=True, timeout_ms=8_000), leader)
+    nodes.submit(PutRequest("default", [KEY], [b"w"], previous=True, timeout_ms=8_000), leader)
     nodes.pass_ms(20_000)
     assert not is_back(nodes, rest[0])
     assert len(nodes.disks[rest[0]].rows) >= rows
@@ -137,7 +143,7 @@ def test_a_node_that_ends_on_its_way_back_draws_another_id_and_leaves_no_learner
     nodes.pass_ms(3_000)
     wipe(nodes, "n3")
     for other in ("n1", "n2"):
-        nodes.hold(other, FetchSnapshot)
+        nodes.hold(other, SnapshotChunkRequest)
     groups = nodes.nodes["n3"].raft.consensus.groups
     for _ in range(3_000):
         blank = [group for group in groups.values() if group.state.uninitialized]
@@ -149,7 +155,7 @@ def test_a_node_that_ends_on_its_way_back_draws_another_id_and_leaves_no_learner
     group = blank[0]
     first = group.raft.member.id
     for other in ("n1", "n2"):
-        nodes.fail_held(other, Reason.BROKEN)
+        nodes.fail_held(other, FailureReason.CONNECTION_LOST)
     nodes.restart("n3")
     until_back(nodes, "n3")
     nodes.pass_ms(10_000)
@@ -182,8 +188,8 @@ def test_who_forgot_is_not_who_it_was_even_if_nobody_ever_admits_it() -> None:
     nodes = RaftNodes()
     nodes.put(KEY, b"v")
     nodes.pass_ms(3_000)
-    nodes.hold("n1", RaftJoin)
-    nodes.hold("n2", RaftJoin)
+    nodes.hold("n1", RaftJoinRequest)
+    nodes.hold("n2", RaftJoinRequest)
     wipe(nodes, "n3")
     nodes.pass_ms(3_000)
     nodes.cut_off("n3")
@@ -223,12 +229,12 @@ def test_a_keyspace_that_was_dropped_in_the_same_turn_admits_nobody() -> None:
     nodes = RaftNodes()
     node = nodes.nodes["n1"]
     layout = replace(node.layout, epoch=node.layout.epoch + 1, keyspaces=())
-    node.context.adopt(layout)
+    node.context.apply_layout(layout)
     replies: list[object] = []
     for applied in ([], [5]):
-        join = RaftJoin([nodes.keyspace_id], [0], [MemberId(99)], 5, applied)
+        join = RaftJoinRequest([nodes.keyspace_id], [0], [MemberId(99)], 5, applied)
         node.raft.asked("n2", join, replies.append)
-    assert replies == [RaftJoined([JoinOutcome(admitted=False, replacements=())])] * 2
+    assert replies == [RaftJoinResponse([RaftJoinResult(admitted=False, replacements=())])] * 2
 
 
 def test_only_a_node_of_the_group_is_admitted() -> None:
@@ -236,7 +242,7 @@ def test_only_a_node_of_the_group_is_admitted() -> None:
     nodes.put(KEY, b"v")
     nodes.pass_ms(3_000)
     leader = nodes.leader(KEY)
-    join = RaftJoin([nodes.keyspace_id], [nodes.group_of(KEY)], [99], 5)  # type: ignore[list-item]
+    join = RaftJoinRequest([nodes.keyspace_id], [nodes.group_of(KEY)], [99], 5)  # type: ignore[list-item]
     replies: list[object] = []
     nodes.nodes[leader].raft.asked("n9", join, replies.append)  # type: ignore[arg-type]
     nodes.run()
@@ -253,7 +259,7 @@ def test_a_learner_that_another_process_asked_for_in_the_name_of_a_healthy_node_
     where, learner = (nodes.keyspace_id, nodes.group_of(KEY)), MemberId(99)
     before = voters(nodes, leader)
     asked = nodes.nodes[leader].raft.asked
-    asked(NodeId(follower), RaftJoin([where[0]], [where[1]], [learner], 5), lambda _: None)
+    asked(NodeId(follower), RaftJoinRequest([where[0]], [where[1]], [learner], 5), lambda _: None)
     nodes.run()
     nodes.pass_ms(500)
     assert nodes.member(leader, KEY).state.membership.learners == (learner,)
@@ -268,7 +274,7 @@ def test_nobody_is_admitted_before_it_is_known_whether_its_node_forgot() -> None
     nodes.pass_ms(3_000)
     leader, follower = nodes.leader(KEY), nodes.others(KEY)[0]
     node, learner = nodes.nodes[leader], MemberId(99)
-    join = RaftJoin([nodes.keyspace_id], [nodes.group_of(KEY)], [learner], 5)
+    join = RaftJoinRequest([nodes.keyspace_id], [nodes.group_of(KEY)], [learner], 5)
     for unsure in (True, False):
         node.context.unsure = {follower: None} if unsure else {}
         node.raft.asked(NodeId(follower), join, lambda _: None)
@@ -366,12 +372,12 @@ def moved() -> RaftNodes:
     return cluster
 
 
-def outcome_at(cluster: RaftNodes, node_id: str, ask: RaftJoin) -> JoinOutcome:
+def outcome_at(cluster: RaftNodes, node_id: str, ask: RaftJoinRequest) -> RaftJoinResult:
     replies: list[object] = []
     cluster.nodes[node_id].raft.asked("n9", ask, replies.append)  # type: ignore[arg-type]
     (reply,) = replies
-    assert isinstance(reply, RaftJoined)
-    return reply.outcomes[0]
+    assert isinstance(reply, RaftJoinResponse)
+    return reply.results[0]
 
 
 def test_only_who_has_applied_as_much_can_say_that_a_member_is_out() -> None:
@@ -380,7 +386,7 @@ def test_only_who_has_applied_as_much_can_say_that_a_member_is_out() -> None:
     applied, nobody = group.state.applied, MemberId(99)
 
     def removed(member: MemberId, index: int) -> bool:
-        ask = RaftJoin([cluster.keyspace_id], [0], [member], 5, [index])
+        ask = RaftJoinRequest([cluster.keyspace_id], [0], [member], 5, [index])
         return outcome_at(cluster, str(group.leader), ask).removed
 
     assert removed(nobody, applied)
@@ -402,7 +408,7 @@ def test_who_was_set_back_says_of_no_later_member_that_it_is_out() -> None:
         witnesses[where].state = old[where]
         me, applied = later[where].raft.member.id, later[where].state.applied
         assert me not in old[where].membership.voters
-        ask = RaftJoin([where[0]], [where[1]], [me], 5, [applied])
+        ask = RaftJoinRequest([where[0]], [where[1]], [me], 5, [applied])
         assert not outcome_at(cluster, "n1", ask).removed
 
 
@@ -416,15 +422,15 @@ def test_a_member_without_a_leader_learns_who_the_others_are_now() -> None:
     strangers = [m for m in group.nodes if m not in behind.nodes]
     assert strangers
     me = behind.raft.member.id
-    ask = RaftJoin([group.where[0]], [group.where[1]], [me], 5, [1])
+    ask = RaftJoinRequest([group.where[0]], [group.where[1]], [me], 5, [1])
     outcome = outcome_at(cluster, str(group.leader), ask)
-    cluster.nodes[name].raft._leaving._answered(ask, RaftJoined([outcome]))
+    cluster.nodes[name].raft._leaving._answered(ask, RaftJoinResponse([outcome]))
     assert behind.nodes == group.nodes
 
 
 def test_a_member_that_hears_nothing_of_its_removal_asks_and_then_empties_its_groups() -> None:
     cluster = moved()
-    cluster.hold("n2", RaftStep)  # so it is not told by the log
+    cluster.hold("n2", RaftBatchRequest)  # so it is not told by the log
     apply(cluster, Leave(NodeId("n2")))
     finish(cluster)
     assert nothing_left(cluster, "n2")
@@ -436,7 +442,7 @@ def test_a_member_that_hears_nothing_of_its_removal_asks_and_then_empties_its_gr
 def test_a_node_that_ends_while_it_empties_its_groups_goes_on_with_that() -> None:
     cluster = moved()
     apply(cluster, Leave(NodeId("n2")))
-    began: list[Ask] = []
+    began: list[SendRequest] = []
     while not began:
         cluster.pass_ms(10)
         began = [a for n, a in cluster.sent if n == "n2" and isinstance(a.message, PurgeRecords)]
@@ -469,12 +475,12 @@ def test_a_newcomer_that_nobody_has_admitted_yet_can_go_again() -> None:
     apply(cluster, Join(new("n4")))
     cluster.admit("n4")
     for node in ("n1", "n2", "n3"):
-        cluster.hold(node, RaftJoin)
+        cluster.hold(node, RaftJoinRequest)
     while not cluster.nodes["n4"].raft.consensus.stopped:
         cluster.pass_ms(10)
     cluster.pass_ms(500)
     (changed,) = cluster.ask(RevertRing())
-    assert isinstance(changed, Changed)
+    assert isinstance(changed, ChangeResponse)
     raft = cluster.nodes["n4"].raft
     while not raft.left():
         cluster.pass_ms(10)
@@ -545,13 +551,13 @@ def test_a_directory_that_was_set_back_empties_no_group_before_its_leader_has_ad
     cluster.disks[node] = disk
     others = [other for other in cluster.nodes if other != node]
     for other in others:
-        cluster.hold(other, RaftJoin, FetchLayout)
+        cluster.hold(other, RaftJoinRequest, FetchLayoutRequest)
     cluster.restart(node)
     cluster.pass_ms(2_000)  # by its own layout the group is still somebody else's
     assert rows_of(cluster, disk, where[1]) == kept
     for other in others:
         cluster.release(other)
-        cluster.hold(other, RaftJoin)
+        cluster.hold(other, RaftJoinRequest)
     cluster.pass_ms(3_000)
     assert cluster.nodes[node].layout.epoch == cluster.nodes[others[0]].layout.epoch
     assert rows_of(cluster, disk, where[1]) == kept
@@ -581,7 +587,7 @@ def test_a_group_that_comes_back_while_it_is_emptied_begins_afterwards() -> None
                 cluster._serve(node, ask)
             cluster.run()
         if i > 60 and where in raft.left():
-            looks += cluster.nodes[node].context.by_id[where[0]].mine[where[1]]
+            looks += cluster.nodes[node].context.by_id[where[0]].is_replica[where[1]]
             assert where not in raft.consensus.stopped
             assert where not in raft.consensus.groups
     assert looks

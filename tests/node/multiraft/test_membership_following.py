@@ -5,9 +5,9 @@ import pytest
 from dynakv.core.statemachine.schema import data_keyspace, system_keyspaces
 from dynakv.core.topology.changes import ChangeRing, RevertRing
 from dynakv.core.topology.layout import Join, Layout, Leave, Member, NodeId, Replace
-from dynakv.node.messages import Refused
-from dynakv.node.messages.raft import FetchSnapshot
-from dynakv.node.messages.topology import Changed
+from dynakv.node.messages import ErrorResponse
+from dynakv.node.messages.raft import SnapshotChunkRequest
+from dynakv.node.messages.topology import ChangeResponse
 from dynakv.node.multiraft.group import Group
 from tests.support.cluster import Disk, stored_of
 from tests.support.raft_cluster import RaftNodes
@@ -30,7 +30,7 @@ def filled(nodes: int = 3) -> RaftNodes:
 
 def apply(cluster: RaftNodes, *changes: object, at: str = "n1") -> None:
     (changed,) = cluster.ask(ChangeRing(changes, apply=True), at)  # type: ignore[arg-type]
-    assert isinstance(changed, Changed), changed
+    assert isinstance(changed, ChangeResponse), changed
 
 
 def finish(cluster: RaftNodes, at: str = "n1", seconds: int = 90) -> Layout:
@@ -129,7 +129,7 @@ def test_a_change_is_reverted_half_way() -> None:
         cluster.pass_ms(100)
     cluster.pass_ms(700)
     (changed,) = cluster.ask(RevertRing())
-    assert isinstance(changed, Changed)
+    assert isinstance(changed, ChangeResponse)
     layout = finish(cluster)
     assert [m.node_id for m in layout.members] == ["n1", "n2", "n3"]
     assert nothing_left(cluster, "n4")
@@ -142,7 +142,7 @@ def test_a_newcomer_that_dies_before_it_votes_is_taken_back() -> None:
     apply(cluster, Join(new("n4")))
     cluster.admit("n4")
     for node in ("n1", "n2", "n3"):
-        cluster.hold(node, FetchSnapshot)
+        cluster.hold(node, SnapshotChunkRequest)
     while not any(group.state.membership.learners for group in leaders(cluster).values()):
         cluster.pass_ms(100)
     cluster.nodes.pop("n4")
@@ -150,7 +150,7 @@ def test_a_newcomer_that_dies_before_it_votes_is_taken_back() -> None:
     cluster.pass_ms(20_000)
     assert cluster.nodes["n1"].layout.change is not None
     (changed,) = cluster.ask(RevertRing())
-    assert isinstance(changed, Changed)
+    assert isinstance(changed, ChangeResponse)
     layout = finish(cluster)
     assert [m.node_id for m in layout.members] == ["n1", "n2", "n3"]
     cluster.pass_ms(2_000)
@@ -190,7 +190,7 @@ def test_a_growth_that_is_reverted_at_any_moment_leaves_every_group_with_a_leade
     cluster.pass_ms(late_ms)
     call = cluster.submit(RevertRing())
     cluster.pass_ms(2_000)
-    assert isinstance(cluster.parts(call)[0], Changed | Refused)  # it may be over
+    assert isinstance(cluster.parts(call)[0], ChangeResponse | ErrorResponse)  # it may be over
     finish(cluster)
     for key in KEYS:
         assert cluster.value(key) == b"v" + key
@@ -202,7 +202,7 @@ def test_a_dead_node_that_had_begun_to_come_back_can_be_replaced() -> None:
     cluster.pass_ms(6_000)
     cluster.disks["n3"], cluster.incarnations["n3"] = Disk(), 4711
     for node in ("n1", "n2"):
-        cluster.hold(node, FetchSnapshot)
+        cluster.hold(node, SnapshotChunkRequest)
     cluster.restart("n3")
     while not any(group.state.membership.learners for group in leaders(cluster).values()):
         cluster.pass_ms(10)

@@ -8,8 +8,17 @@ from msgspec import structs
 from dynakv import limits
 from dynakv.core.statemachine.write_batch import RaftWrite
 from dynakv.core.store.operations import ReadRecords
-from dynakv.node.messages import STORE, Expire, Expired, Found, Get, List, Listed, Refused
-from dynakv.node.messages.raft import ForwardRead, RaftStep
+from dynakv.node.messages import (
+    STORE,
+    ErrorResponse,
+    ExpireRequest,
+    ExpireResponse,
+    GetRequest,
+    GetResponse,
+    ListRequest,
+    ListResponse,
+)
+from dynakv.node.messages.raft import ForwardReadRequest, RaftBatchRequest
 from tests.node.multiraft.test_requests import same_group
 from tests.support.raft_cluster import RaftNodes
 
@@ -20,7 +29,7 @@ def test_a_leader_that_nobody_confirms_answers_no_read() -> None:
     leader = nodes.leader(b"k")
     for other in nodes.others(b"k"):
         nodes.hold(other)
-    call = nodes.submit(Get("default", [b"k"]), leader)
+    call = nodes.submit(GetRequest("default", [b"k"]), leader)
     nodes.run()
     assert nodes.parts(call) == []
 
@@ -31,9 +40,9 @@ def test_reads_of_a_turn_share_one_round_and_one_look_at_the_disk() -> None:
     leader = nodes.leader(b"k")
     nodes.sent.clear()
     for _ in range(20):
-        nodes.submit(Get("default", [b"k"]), leader)
+        nodes.submit(GetRequest("default", [b"k"]), leader)
     nodes.run()
-    steps = [to for _, to in nodes.asked(RaftStep)]
+    steps = [to for _, to in nodes.asked(RaftBatchRequest)]
     assert len(steps) == 4  # a heartbeat to each of the others, and their answers
     reads = [a for _, a in nodes.sent if a.to == STORE and isinstance(a.message, ReadRecords)]
     assert len(reads) == 1
@@ -49,10 +58,12 @@ def test_large_values_are_read_a_reply_at_a_time_and_each_once(*, via_leader: bo
     leader, (other, _) = nodes.leader(keys[0]), nodes.others(keys[0])
     disk = nodes.disks[leader]
     disk.bytes_read = 0
-    calls = [nodes.submit(Get("default", keys), leader if via_leader else other) for _ in range(2)]
+    calls = [
+        nodes.submit(GetRequest("default", keys), leader if via_leader else other) for _ in range(2)
+    ]
     nodes.run()
     for call in calls:
-        parts = [part for part in nodes.parts(call) if isinstance(part, Found)]
+        parts = [part for part in nodes.parts(call) if isinstance(part, GetResponse)]
         found = [record and record.value for part in parts for record in part.records]
         assert found == [value] * 10
     assert disk.bytes_read == 20 * len(value)
@@ -70,7 +81,7 @@ def test_what_was_written_lately_is_read_from_memory() -> None:
 def test_a_key_past_its_deadline_is_gone_once_group_time_says_so_and_for_good() -> None:
     nodes = RaftNodes()
     nodes.put(b"k", b"v")
-    nodes.ask(Expire("default", [b"k"], [500]))
+    nodes.ask(ExpireRequest("default", [b"k"], [500]))
     nodes.pass_ms(400)
     assert nodes.value(b"k") == b"v"
     nodes.pass_ms(200)
@@ -88,10 +99,10 @@ def test_a_stale_read_is_served_by_any_replica_that_is_fresh_enough() -> None:
     follower = nodes.others(b"k")[0]
     nodes.pass_ms(200)
     nodes.sent.clear()
-    (found,) = nodes.ask(Get("default", [b"k"], max_age_ms=2_000), follower)
-    assert isinstance(found, Found)
+    (found,) = nodes.ask(GetRequest("default", [b"k"], max_age_ms=2_000), follower)
+    assert isinstance(found, GetResponse)
     assert found.records[0] is not None
-    assert nodes.asked(ForwardRead) == []
+    assert nodes.asked(ForwardReadRequest) == []
 
 
 def test_a_replica_that_may_be_too_old_asks_the_leader() -> None:
@@ -100,9 +111,9 @@ def test_a_replica_that_may_be_too_old_asks_the_leader() -> None:
     follower = nodes.others(b"k")[0]
     nodes.pass_ms(2_000)
     nodes.sent.clear()
-    (found,) = nodes.ask(Get("default", [b"k"], max_age_ms=2_000), follower)
-    assert isinstance(found, Found)
-    assert nodes.asked(ForwardRead) == [(follower, nodes.leader(b"k"))]
+    (found,) = nodes.ask(GetRequest("default", [b"k"], max_age_ms=2_000), follower)
+    assert isinstance(found, GetResponse)
+    assert nodes.asked(ForwardReadRequest) == [(follower, nodes.leader(b"k"))]
 
 
 def test_a_damaged_row_is_never_answered() -> None:
@@ -110,10 +121,10 @@ def test_a_damaged_row_is_never_answered() -> None:
     nodes.put(b"k", b"v")
     leader = nodes.leader(b"k")
     nodes.flip(leader, b"k")
-    call = nodes.submit(Get("default", [b"k"]), leader)
+    call = nodes.submit(GetRequest("default", [b"k"]), leader)
     nodes.pass_ms(2_500)
     (part,) = nodes.parts(call)
-    assert isinstance(part, Refused)
+    assert isinstance(part, ErrorResponse)
 
 
 def test_what_expires_does_so_also_while_the_clock_of_its_leader_is_wrong() -> None:
@@ -121,7 +132,7 @@ def test_what_expires_does_so_also_while_the_clock_of_its_leader_is_wrong() -> N
     nodes.put(b"k", b"v")
     nodes.pass_ms(6_000)
     leader = nodes.leader(b"k")
-    nodes.ask(Expire("default", [b"k"], [5_000]), leader)
+    nodes.ask(ExpireRequest("default", [b"k"], [5_000]), leader)
     nodes.skew_ms[leader] = 3_600_000
     nodes.pass_ms(4_000)
     assert not nodes.nodes[leader].context.guard.in_sync
@@ -134,23 +145,23 @@ def test_who_was_given_longer_in_time_is_never_read_as_gone() -> None:
     nodes = RaftNodes(groups=1)
     nodes.put(b"k", b"v")
     leader, others = nodes.leader(b"k"), nodes.others(b"k")
-    nodes.ask(Expire("default", [b"k"], [500]), leader)
+    nodes.ask(ExpireRequest("default", [b"k"], [500]), leader)
     nodes.pass_ms(480)
     for other in others:
         nodes.hold_disk(other)
-    renewed = nodes.submit(Expire("default", [b"k"], [60_000], timeout_ms=8_000), leader)
+    renewed = nodes.submit(ExpireRequest("default", [b"k"], [60_000], timeout_ms=8_000), leader)
     nodes.run()
     nodes.pass_ms(50)  # the former deadline passes before the renewal is decided
-    call = nodes.submit(Get("default", [b"k"], timeout_ms=8_000), leader)
+    call = nodes.submit(GetRequest("default", [b"k"], timeout_ms=8_000), leader)
     nodes.run()
     for other in others:
         nodes.release_disk(other)
     nodes.pass_ms(500)
     (part,) = nodes.parts(renewed)
-    assert isinstance(part, Expired)
+    assert isinstance(part, ExpireResponse)
     assert part.applied == [True]
     (found,) = nodes.parts(call)
-    assert isinstance(found, Found)
+    assert isinstance(found, GetResponse)
     assert found.records[0] is not None
 
 
@@ -161,7 +172,7 @@ def test_who_was_given_longer_while_another_key_is_read_again_is_not_gone() -> N
     nodes.pass_ms(550)
     leader = nodes.leader(b"a")
     nodes.hold_disk(leader)
-    call = nodes.submit(Get("default", [b"a", b"b"], timeout_ms=8_000), leader)
+    call = nodes.submit(GetRequest("default", [b"a", b"b"], timeout_ms=8_000), leader)
     nodes.run()
     held, reads = nodes.held_disks[leader], 0
     while True:
@@ -172,14 +183,14 @@ def test_who_was_given_longer_while_another_key_is_read_again_is_not_gone() -> N
         nodes._serve(leader, ask)
         nodes.run()
     nodes.release_disk(leader)
-    (renewed,) = nodes.ask(Expire("default", [b"b"], [60_000]), leader)
-    assert isinstance(renewed, Expired)
+    (renewed,) = nodes.ask(ExpireRequest("default", [b"b"], [60_000]), leader)
+    assert isinstance(renewed, ExpireResponse)
     nodes.pass_ms(200)
     nodes.put(b"c", b"v")  # group time passes the former deadline
     nodes._serve(leader, ask)
     nodes.pass_ms(100)
     (found,) = nodes.parts(call)
-    assert isinstance(found, Found)
+    assert isinstance(found, GetResponse)
     assert [record and record.value for record in found.records] == [None, b"v"]
 
 
@@ -193,8 +204,8 @@ def test_a_group_time_far_ahead_proves_no_freshness() -> None:
     nodes.pass_ms(6_000)
     follower = nodes.others(b"k")[0]
     nodes.sent.clear()
-    nodes.ask(Get("default", [b"k"], max_age_ms=2_000), follower)
-    assert nodes.asked(ForwardRead) == [(follower, nodes.leader(b"k"))]
+    nodes.ask(GetRequest("default", [b"k"], max_age_ms=2_000), follower)
+    assert nodes.asked(ForwardReadRequest) == [(follower, nodes.leader(b"k"))]
 
 
 def test_what_expires_meanwhile_is_read_once_more() -> None:
@@ -203,12 +214,12 @@ def test_what_expires_meanwhile_is_read_once_more() -> None:
     for key in keys:
         nodes.put(key, value)
     for i, key in enumerate(keys):
-        nodes.ask(Expire("default", [key], [10 + 10 * i]))
+        nodes.ask(ExpireRequest("default", [key], [10 + 10 * i]))
     leader = nodes.leader(keys[0])
     disk = nodes.disks[leader]
     disk.bytes_read = 0
     nodes.hold_disk(leader)
-    call = nodes.submit(Get("default", keys, timeout_ms=8_000), leader)
+    call = nodes.submit(GetRequest("default", keys, timeout_ms=8_000), leader)
     while not nodes.parts(call):
         held = nodes.held_disks[leader]
         for _ in range(len(held)):
@@ -225,11 +236,11 @@ def test_a_large_read_does_not_keep_a_small_one_waiting() -> None:
     nodes.put(small_key, b"small")
     leader, others = nodes.leader(small_key), nodes.others(small_key)
     nodes.hold_disk(leader)
-    nodes.submit(Get("default", large, timeout_ms=60_000), leader)
+    nodes.submit(GetRequest("default", large, timeout_ms=60_000), leader)
     nodes.run()
     for other in others:
         nodes.hold(other)
-    small = nodes.submit(Get("default", [small_key], timeout_ms=60_000), leader)
+    small = nodes.submit(GetRequest("default", [small_key], timeout_ms=60_000), leader)
     nodes.run()
     nodes._serve(leader, nodes.held_disks[leader].popleft())
     for other in others:  # it is confirmed in the turn in which a part of the large one came
@@ -253,7 +264,7 @@ def test_what_a_member_held_is_not_read_as_gone_when_it_stops_meanwhile(*, lists
         nodes.put(key, b"v" if lists else bytes(limits.LOAD_BYTES_MAX // 4))
     leader = nodes.leader(b"k")
     nodes.hold_disk(leader)
-    message = List("default") if lists else Get("default", keys)
+    message = ListRequest("default") if lists else GetRequest("default", keys)
     call = nodes.submit(structs.replace(message, timeout_ms=60_000), leader)
     nodes.run()
     if not lists:
@@ -265,6 +276,6 @@ def test_what_a_member_held_is_not_read_as_gone_when_it_stops_meanwhile(*, lists
         del rows[where]
     nodes.release_disk(leader)
     nodes.pass_ms(8_000)
-    parts = [part for part in nodes.parts(call) if isinstance(part, Found | Listed)]
+    parts = [part for part in nodes.parts(call) if isinstance(part, GetResponse | ListResponse)]
     found = [record and record.key for part in parts for record in part.records]
     assert found == keys

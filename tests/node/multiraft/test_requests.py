@@ -10,8 +10,22 @@ from dynakv.core.statemachine import commands
 from dynakv.core.statemachine.commands import Applied, Delete
 from dynakv.core.store.disk_space import DiskUsage
 from dynakv.errors import ErrorKind
-from dynakv.node.messages import KEEP_EXPIRY, Expire, Expired, Found, Get, Put, Refused, Stored
-from dynakv.node.messages.raft import Execute, Executed, Forward, ForwardRead
+from dynakv.node.messages import (
+    KEEP_EXPIRY,
+    ErrorResponse,
+    ExpireRequest,
+    ExpireResponse,
+    GetRequest,
+    GetResponse,
+    PutRequest,
+    PutResponse,
+)
+from dynakv.node.messages.raft import (
+    ExecuteRequest,
+    ExecuteResponse,
+    ForwardProposeRequest,
+    ForwardReadRequest,
+)
 from tests.support.raft_cluster import RaftNodes
 
 
@@ -28,20 +42,20 @@ def test_clients_of_one_turn_share_a_message_and_each_gets_its_own_answer() -> N
     nodes = RaftNodes()
     keys = same_group(nodes, 4)
     nodes.sent.clear()
-    one = nodes.submit(Put("default", keys[:2], [b"0", b"1"]), "n1")
-    other = nodes.submit(Put("default", keys[2:], [b"2", b"3"]), "n1")
+    one = nodes.submit(PutRequest("default", keys[:2], [b"0", b"1"]), "n1")
+    other = nodes.submit(PutRequest("default", keys[2:], [b"2", b"3"]), "n1")
     nodes.run()
-    assert len(nodes.asked(Forward)) == 1
+    assert len(nodes.asked(ForwardProposeRequest)) == 1
     for call in (one, other):
         (stored,) = nodes.parts(call)
-        assert isinstance(stored, Stored)
+        assert isinstance(stored, PutResponse)
         assert stored.entries == [0, 1]
-    reads = [nodes.submit(Get("default", [key]), "n1") for key in keys]
+    reads = [nodes.submit(GetRequest("default", [key]), "n1") for key in keys]
     nodes.run()
-    assert len(nodes.asked(ForwardRead)) == 1
+    assert len(nodes.asked(ForwardReadRequest)) == 1
     for call, value in zip(reads, (b"0", b"1", b"2", b"3"), strict=True):
         (found,) = nodes.parts(call)
-        assert isinstance(found, Found)
+        assert isinstance(found, GetResponse)
         assert [r and r.value for r in found.records] == [value]
 
 
@@ -51,9 +65,9 @@ def test_too_much_for_one_message_becomes_several() -> None:
     half = b"x" * (limits.COALESCED_BYTES_MAX // 2)
     nodes.sent.clear()
     for key in keys:
-        nodes.submit(Put("default", [key], [half]), "n1")
+        nodes.submit(PutRequest("default", [key], [half]), "n1")
     nodes.run()
-    assert len(nodes.asked(Forward)) == 3
+    assert len(nodes.asked(ForwardProposeRequest)) == 3
 
 
 def test_a_failure_names_each_callers_own_entries() -> None:
@@ -61,12 +75,13 @@ def test_a_failure_names_each_callers_own_entries() -> None:
     keys = same_group(nodes, 3)
     nodes.cut_off("n1")
     calls = [
-        nodes.submit(Put("default", some, [b"v"] * len(some)), "n1") for some in (keys[:1], keys)
+        nodes.submit(PutRequest("default", some, [b"v"] * len(some)), "n1")
+        for some in (keys[:1], keys)
     ]
     nodes.pass_ms(limits.ATTEMPT_MS + 2_000)
     for call, count in zip(calls, (1, 3), strict=True):
         (refused,) = nodes.parts(call)
-        assert isinstance(refused, Refused)
+        assert isinstance(refused, ErrorResponse)
         assert refused.entries == list(range(count))
         assert refused.failure.kind in (ErrorKind.UNKNOWN, ErrorKind.UNAVAILABLE)
 
@@ -77,12 +92,12 @@ def test_values_that_do_not_fit_one_reply_are_asked_for_again() -> None:
     for key in keys:
         nodes.put(key, bytes(limits.VALUE_BYTES_MAX))
     nodes.sent.clear()
-    parts = nodes.ask(Get("default", keys))
-    assert len(nodes.asked(ForwardRead)) == 2
+    parts = nodes.ask(GetRequest("default", keys))
+    assert len(nodes.asked(ForwardReadRequest)) == 2
     found = [
         (entry, record.key)
         for part in parts
-        if isinstance(part, Found)
+        if isinstance(part, GetResponse)
         for entry, record in zip(part.entries, part.records, strict=True)
         if record is not None
     ]
@@ -97,11 +112,14 @@ def test_removed_values_that_do_not_fit_one_reply_are_asked_for_again() -> None:
     for i, key in enumerate(keys):
         nodes.put(key, (b"%d" % i).ljust(limits.VALUE_BYTES_MAX, b"\0"))
     nodes.sent.clear()
-    parts = nodes.ask(Execute("default", [(Delete(key),) for key in keys], previous=True))
-    assert len(nodes.asked(Forward)) > limits.REQUEST_OUTCOME_BYTES_MAX // limits.LOAD_BYTES_MAX
+    parts = nodes.ask(ExecuteRequest("default", [(Delete(key),) for key in keys], previous=True))
+    assert (
+        len(nodes.asked(ForwardProposeRequest))
+        > limits.REQUEST_OUTCOME_BYTES_MAX // limits.LOAD_BYTES_MAX
+    )
     removed = {}
     for part in parts:
-        assert isinstance(part, Executed)
+        assert isinstance(part, ExecuteResponse)
         for entry, (result,) in zip(part.entries, part.results, strict=True):
             assert isinstance(result, Applied)
             assert result.previous is not None
@@ -116,7 +134,7 @@ def test_a_wave_that_finds_more_than_one_transaction_may_is_applied_in_several()
     keys = same_group(nodes, 2 * limits.FOUND_BYTES_MAX // size + 5)
     for key in keys:
         nodes.put(key, bytes(size))
-    parts = nodes.ask(Expire("default", keys, [100_000] * len(keys)))
+    parts = nodes.ask(ExpireRequest("default", keys, [100_000] * len(keys)))
     assert [one for part in parts for one in part.applied] == [True] * len(keys)  # type: ignore[attr-defined]
     nodes.pass_ms(1_000)  # followers hear that it is decided
     for key in keys:
@@ -135,7 +153,7 @@ def test_group_time_goes_on_with_writes_where_nobody_confirms_the_leaders_clock(
     nodes.pass_ms(60_000)
     assert nodes.leader(b"k") == leader  # it was given back
     assert not nodes.nodes[leader].context.guard.ever_in_sync
-    nodes.ask(Put("default", [b"k"], [b"v"], [30_000]), other)
+    nodes.ask(PutRequest("default", [b"k"], [b"v"], [30_000]), other)
     nodes.skew_ms[leader] = 0
     nodes.pass_ms(3_000)
     nodes.put(b"other", b"v", at=other)
@@ -144,12 +162,14 @@ def test_group_time_goes_on_with_writes_where_nobody_confirms_the_leaders_clock(
     assert nodes.value(b"k") is None
 
 
-def commands_for(nodes: RaftNodes, message: Put | Execute) -> list[int]:
+def commands_for(nodes: RaftNodes, message: PutRequest | ExecuteRequest) -> list[int]:
     """Return how many operations each of the commands has that n1 makes of a message."""
     nodes.sent.clear()
     nodes.submit(message, "n1")
     nodes.run()
-    (forward,) = [ask.message for _, ask in nodes.sent if isinstance(ask.message, Forward)]
+    (forward,) = [
+        ask.message for _, ask in nodes.sent if isinstance(ask.message, ForwardProposeRequest)
+    ]
     return [len(command.operations) for command in forward.commands]
 
 
@@ -158,26 +178,36 @@ def test_small_plain_puts_are_bundled_and_overtake_nothing() -> None:
     (key,) = same_group(nodes, 1)
     large, most = bytes(limits.RAFT_BUNDLE_VALUE_BYTES_MAX + 1), limits.RAFT_BUNDLE_PUTS_MAX
     values = [b"a", b"b", None, b"c", large, *[b"d"] * most, b"e", b"last"]
-    assert commands_for(nodes, Put("default", [key] * len(values), values)) == [2, 1, 1, 1, most, 2]
+    assert commands_for(nodes, PutRequest("default", [key] * len(values), values)) == [
+        2,
+        1,
+        1,
+        1,
+        most,
+        2,
+    ]
     assert nodes.value(key) == b"last"
 
 
 def test_puts_that_show_records_may_fail_or_have_a_request_id_stay_apart() -> None:
     nodes = RaftNodes()
     (key,) = same_group(nodes, 1)
-    assert commands_for(nodes, Put("default", [key] * 2, [b"a", b"b"], previous=True)) == [1, 1]
+    assert commands_for(nodes, PutRequest("default", [key] * 2, [b"a", b"b"], previous=True)) == [
+        1,
+        1,
+    ]
     plain, unmet = commands.Put(key, b"c"), commands.Put(key, b"d", condition=commands.IfAbsent())
-    assert commands_for(nodes, Execute("default", [(plain,), (unmet,)])) == [1, 1]
-    ids = [7, 8], [1, 1], [1, 1], [nodes.nodes["n1"].context.believed_ms()] * 2
-    assert commands_for(nodes, Execute("default", [(plain,)] * 2, *ids)) == [1, 1]
+    assert commands_for(nodes, ExecuteRequest("default", [(plain,), (unmet,)])) == [1, 1]
+    ids = [7, 8], [1, 1], [1, 1], [nodes.nodes["n1"].context.wall_now_ms()] * 2
+    assert commands_for(nodes, ExecuteRequest("default", [(plain,)] * 2, *ids)) == [1, 1]
 
 
 def test_each_put_of_a_bundle_is_told_its_own_stamp() -> None:
     nodes = RaftNodes()
     keys = same_group(nodes, 3)
-    put = nodes.submit(Put("default", keys, [b"v"] * 3), "n1")
+    put = nodes.submit(PutRequest("default", keys, [b"v"] * 3), "n1")
     nodes.run()
-    get = nodes.submit(Get("default", keys), "n1")
+    get = nodes.submit(GetRequest("default", keys), "n1")
     nodes.run()
     (stored,), (found,) = nodes.parts(put), nodes.parts(get)
     assert stored.times == [record.value_time for record in found.records]
@@ -189,10 +219,14 @@ KEYS = [b"a", b"b", b"c", b"d"]
 
 def test_every_entry_is_answered_once_whatever_group_it_is_of() -> None:
     nodes = RaftNodes()
-    parts = nodes.ask(Put("default", KEYS, [b"1", b"2", b"3", None]))
-    stored = [part for part in parts if isinstance(part, Stored)]
+    parts = nodes.ask(PutRequest("default", KEYS, [b"1", b"2", b"3", None]))
+    stored = [part for part in parts if isinstance(part, PutResponse)]
     assert sorted(entry for part in stored for entry in part.entries) == [0, 1, 2, 3]
-    found = [part for part in nodes.ask(Get("default", KEYS), "n2") if isinstance(part, Found)]
+    found = [
+        part
+        for part in nodes.ask(GetRequest("default", KEYS), "n2")
+        if isinstance(part, GetResponse)
+    ]
     values = {e: r for part in found for e, r in zip(part.entries, part.records, strict=True)}
     assert [values[i] and values[i].value for i in range(4)] == [b"1", b"2", b"3", None]  # type: ignore[union-attr]
 
@@ -201,42 +235,42 @@ def test_the_value_before_is_shown_where_it_is_wanted_and_is_exact() -> None:
     nodes = RaftNodes()
     nodes.put(b"k", b"old")
     (shown,) = nodes.put(b"k", b"new", at="n2", previous=True)
-    assert isinstance(shown, Stored)
+    assert isinstance(shown, PutResponse)
     assert shown.previous is not None
     assert shown.previous[0] is not None
     assert shown.previous[0].value == b"old"
     (hidden,) = nodes.put(b"k", None)
-    assert isinstance(hidden, Stored)
+    assert isinstance(hidden, PutResponse)
     assert hidden.previous is None
 
 
 def test_deletions_are_counted_without_what_they_removed() -> None:
     nodes = RaftNodes()
     nodes.put(b"k", b"old")
-    (part,) = nodes.ask(Put("default", [b"k"], [None], previous=True, counts=True))
-    assert isinstance(part, Stored)
+    (part,) = nodes.ask(PutRequest("default", [b"k"], [None], previous=True, existence_only=True))
+    assert isinstance(part, PutResponse)
     assert part.previous is not None
     assert part.previous[0] is not None
     assert part.previous[0].value == b""
-    (part,) = nodes.ask(Put("default", [b"k"], [None], previous=True, counts=True))
-    assert isinstance(part, Stored)
+    (part,) = nodes.ask(PutRequest("default", [b"k"], [None], previous=True, existence_only=True))
+    assert isinstance(part, PutResponse)
     assert part.previous == [None]
 
 
 def test_entries_of_one_key_apply_in_order() -> None:
     nodes = RaftNodes()
-    nodes.ask(Put("default", [b"k", b"k", b"k"], [b"1", None, b"3"]))
+    nodes.ask(PutRequest("default", [b"k", b"k", b"k"], [b"1", None, b"3"]))
     assert nodes.value(b"k") == b"3"
 
 
 def test_expiry_is_set_kept_and_removed() -> None:
     nodes = RaftNodes()
-    nodes.ask(Put("default", [b"k"], [b"v"], ttls_ms=[1_000]))
-    nodes.ask(Put("default", [b"k"], [b"w"], expiries_ms=[KEEP_EXPIRY]))
-    (part,) = nodes.ask(Expire("default", [b"k"]))
-    assert part == Expired([0], [True])
-    (part,) = nodes.ask(Expire("default", [b"none"], [5]))
-    assert part == Expired([0], [False])
+    nodes.ask(PutRequest("default", [b"k"], [b"v"], ttls_ms=[1_000]))
+    nodes.ask(PutRequest("default", [b"k"], [b"w"], expiries_ms=[KEEP_EXPIRY]))
+    (part,) = nodes.ask(ExpireRequest("default", [b"k"]))
+    assert part == ExpireResponse([0], [True])
+    (part,) = nodes.ask(ExpireRequest("default", [b"none"], [5]))
+    assert part == ExpireResponse([0], [False])
     nodes.pass_ms(2_000)
     assert nodes.value(b"k") == b"w"
 
@@ -247,10 +281,10 @@ def test_a_node_that_doubts_its_clock_takes_no_command_and_still_reads() -> None
     nodes.skew_ms["n2"] = 3_600_000
     nodes.unreachable.update(("n1", "n3"))
     nodes.pass_ms(50)
-    call = nodes.submit(Put("default", [b"k"], [b"w"]), "n2")
+    call = nodes.submit(PutRequest("default", [b"k"], [b"w"]), "n2")
     nodes.run()
     (part,) = nodes.parts(call)
-    assert isinstance(part, Refused)
+    assert isinstance(part, ErrorResponse)
     assert part.failure.kind is ErrorKind.UNAVAILABLE
     nodes.unreachable.clear()
     assert nodes.value(b"k", at="n2") == b"v"
@@ -259,8 +293,8 @@ def test_a_node_that_doubts_its_clock_takes_no_command_and_still_reads() -> None
 def test_a_full_disk_refuses_and_nothing_is_done() -> None:
     nodes = RaftNodes()
     for node in nodes.nodes.values():
-        node.disk_is(DiskUsage.ALMOST_FULL)
+        node.set_disk_usage(DiskUsage.ALMOST_FULL)
     (part,) = nodes.put(b"k", b"v")
-    assert isinstance(part, Refused)
+    assert isinstance(part, ErrorResponse)
     assert part.failure.kind is ErrorKind.EXHAUSTED
     assert nodes.value(b"k") is None

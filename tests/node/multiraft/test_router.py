@@ -13,8 +13,21 @@ from hypothesis import strategies as st
 from dynakv import limits
 from dynakv.core.statemachine.commands import Append, SessionExpired
 from dynakv.errors import ErrorKind
-from dynakv.node.messages import Failed, Now, Put, Reason, Refused, Stored
-from dynakv.node.messages.raft import Execute, Executed, Forward, Forwarded, Verdict
+from dynakv.node.messages import (
+    ErrorResponse,
+    FailureReason,
+    Now,
+    PeerFailure,
+    PutRequest,
+    PutResponse,
+)
+from dynakv.node.messages.raft import (
+    ExecuteRequest,
+    ExecuteResponse,
+    ForwardProposeRequest,
+    ForwardProposeResponse,
+    RaftResult,
+)
 from dynakv.node.multiraft.group import Group
 from dynakv.node.multiraft.router import Ended, Errand, RequestIds
 from tests.support.raft_cluster import RaftNodes
@@ -25,19 +38,19 @@ def test_a_follower_forwards_in_one_ask() -> None:
     follower = nodes.others(b"k")[0]
     nodes.sent.clear()
     nodes.put(b"k", b"v", at=follower)
-    assert nodes.asked(Forward) == [(follower, nodes.leader(b"k"))]
+    assert nodes.asked(ForwardProposeRequest) == [(follower, nodes.leader(b"k"))]
 
 
 def test_a_node_without_a_member_finds_the_leader_and_remembers_it() -> None:
     nodes = RaftNodes(nodes=4)
     key = nodes.key_on(absent=("n4",))
-    call = nodes.submit(Put("default", [key], [b"v"]), "n4")
+    call = nodes.submit(PutRequest("default", [key], [b"v"]), "n4")
     nodes.pass_ms(500)
     assert len(nodes.parts(call)) == 1
     nodes.sent.clear()
     nodes.put(key, b"w", at="n4")
     holders = [n for n in ("n1", "n2", "n3") if nodes.member(n, key).leads]
-    assert nodes.asked(Forward) == [("n4", holders[0])]
+    assert nodes.asked(ForwardProposeRequest) == [("n4", holders[0])]
 
 
 def test_a_request_waits_for_a_new_leader() -> None:
@@ -45,11 +58,11 @@ def test_a_request_waits_for_a_new_leader() -> None:
     leader = nodes.leader(b"k")
     other = nodes.others(b"k")[0]
     nodes.cut_off(leader)
-    execute = Execute("default", [(Append(b"k", b"x"),)], timeout_ms=10_000)
+    execute = ExecuteRequest("default", [(Append(b"k", b"x"),)], timeout_ms=10_000)
     call = nodes.submit(execute, other)
     nodes.pass_ms(6_000)
     (part,) = nodes.parts(call)
-    assert isinstance(part, Executed)
+    assert isinstance(part, ExecuteResponse)
     assert nodes.value(b"k", at=other) == b"x"
 
 
@@ -58,21 +71,21 @@ def test_nothing_was_done_where_no_leader_was_reached() -> None:
     nodes.unreachable.update(("n2", "n3"))
     nodes.pass_ms(6_000)
     key = next(k for k in (b"a%d" % i for i in range(99)) if not nodes.member("n1", k).leads)
-    call = nodes.submit(Put("default", [key], [b"v"]), "n1")
+    call = nodes.submit(PutRequest("default", [key], [b"v"]), "n1")
     nodes.pass_ms(2_500)
     (part,) = nodes.parts(call)
-    assert isinstance(part, Refused)
+    assert isinstance(part, ErrorResponse)
     assert part.failure.kind is ErrorKind.UNAVAILABLE
 
 
 def test_an_ask_that_may_have_arrived_leaves_the_outcome_unknown() -> None:
     nodes = RaftNodes()
     leader, follower = nodes.leader(b"k"), nodes.others(b"k")[0]
-    nodes.failing[leader, Forward] = Reason.BROKEN
-    call = nodes.submit(Put("default", [b"k"], [b"v"]), follower)
+    nodes.failing[leader, ForwardProposeRequest] = FailureReason.CONNECTION_LOST
+    call = nodes.submit(PutRequest("default", [b"k"], [b"v"]), follower)
     nodes.pass_ms(2_500)
     (part,) = nodes.parts(call)
-    assert isinstance(part, Refused)
+    assert isinstance(part, ErrorResponse)
     assert part.failure.kind is ErrorKind.UNKNOWN
     assert part.leader == leader
 
@@ -80,12 +93,12 @@ def test_an_ask_that_may_have_arrived_leaves_the_outcome_unknown() -> None:
 def test_after_an_attempt_without_an_answer_the_next_has_twice_as_long() -> None:
     nodes = RaftNodes()
     leader, follower = nodes.leader(b"k"), nodes.others(b"k")[0]
-    nodes.failing[leader, Forward] = Reason.BROKEN
+    nodes.failing[leader, ForwardProposeRequest] = FailureReason.CONNECTION_LOST
     nodes.sent.clear()
     begin_ms = nodes.now.mono_ms
-    nodes.submit(Put("default", [b"k"], [b"v"], timeout_ms=10_000), follower)
+    nodes.submit(PutRequest("default", [b"k"], [b"v"], timeout_ms=10_000), follower)
     nodes.pass_ms(1_000)
-    forwards = [ask for _, ask in nodes.sent if isinstance(ask.message, Forward)]
+    forwards = [ask for _, ask in nodes.sent if isinstance(ask.message, ForwardProposeRequest)]
     assert [(ask.deadline_ms - begin_ms) // 1_000 for ask in forwards[:5]] == [1, 2, 4, 8, 10]
 
 
@@ -95,16 +108,16 @@ def test_an_answer_lost_on_its_way_is_asked_for_again_and_done_once() -> None:
     lost = [True]
 
     def lose(node_id: str, reply: object) -> object:
-        if isinstance(reply, Forwarded) and lost and node_id == leader:
+        if isinstance(reply, ForwardProposeResponse) and lost and node_id == leader:
             lost.clear()
-            return Failed(Reason.BROKEN)
+            return PeerFailure(FailureReason.CONNECTION_LOST)
         return reply
 
     nodes.alter = lose
-    call = nodes.submit(Execute("default", [(Append(b"k", b"x"),)]), follower)
+    call = nodes.submit(ExecuteRequest("default", [(Append(b"k", b"x"),)]), follower)
     nodes.pass_ms(1_000)
     (part,) = nodes.parts(call)
-    assert isinstance(part, Executed)
+    assert isinstance(part, ExecuteResponse)
     assert nodes.value(b"k") == b"x"
 
 
@@ -113,19 +126,21 @@ def test_a_busy_leader_is_asked_less_and_less_often() -> None:
     leader, follower = nodes.leader(b"k"), nodes.others(b"k")[0]
 
     def busy(node_id: str, reply: object) -> object:
-        if isinstance(reply, Forwarded) and node_id == leader:
-            return Forwarded([Verdict.BUSY], [()], leader)
+        if isinstance(reply, ForwardProposeResponse) and node_id == leader:
+            return ForwardProposeResponse([RaftResult.BUSY], [()], leader)
         return reply
 
     nodes.alter = busy
     nodes.sent.clear()
-    call = nodes.submit(Execute("default", [(Append(b"k", b"x"),)], timeout_ms=10_000), follower)
+    call = nodes.submit(
+        ExecuteRequest("default", [(Append(b"k", b"x"),)], timeout_ms=10_000), follower
+    )
     nodes.pass_ms(2_000)
-    assert 10 <= len(nodes.asked(Forward)) <= 12
+    assert 10 <= len(nodes.asked(ForwardProposeRequest)) <= 12
     nodes.alter = lambda _, reply: reply
     nodes.pass_ms(limits.RAFT_BUSY_MS_MAX + limits.RAFT_RETRY_MS)
     (part,) = nodes.parts(call)
-    assert isinstance(part, Executed)
+    assert isinstance(part, ExecuteResponse)
 
 
 E = TypeVar("E", bound=Errand)
@@ -147,7 +162,7 @@ class NoRoom(Errand):
 
     def run_here(self, group: Group, ended: Ended) -> None:
         self.tries += 1
-        ended(Verdict.BUSY)
+        ended(RaftResult.BUSY)
 
 
 def test_where_no_payload_travels_a_busy_leader_is_asked_at_every_look() -> None:
@@ -161,7 +176,7 @@ class Easy(Errand):
     """What its leader does at once."""
 
     def run_here(self, group: Group, ended: Ended) -> None:
-        ended(Verdict.DONE)
+        ended(RaftResult.OK)
 
 
 def test_what_is_done_is_not_kept_until_its_deadline() -> None:
@@ -182,9 +197,11 @@ def set_back(nodes: RaftNodes, *, restart: bool = False) -> None:
     nodes.pass_ms(4_000)
 
 
-def append(nodes: RaftNodes, sequence: int, issued_ms: int, *, first: bool) -> Execute:
+def append(nodes: RaftNodes, sequence: int, issued_ms: int, *, first: bool) -> ExecuteRequest:
     batches = [(Append(b"k", b"x"),)]
-    return Execute("default", batches, [7], [sequence], None, [issued_ms], first=[first])
+    return ExecuteRequest(
+        "default", batches, [7], [sequence], None, [issued_ms], first_attempt=[first]
+    )
 
 
 @pytest.mark.parametrize("restart", [False, True])
@@ -195,13 +212,13 @@ def test_new_requests_are_run_though_all_clocks_were_ahead(restart: bool) -> Non
     set_back(nodes, restart=restart)
     for at in nodes.nodes:
         (stored,) = nodes.put(b"k", b"", at=at)
-        assert isinstance(stored, Stored)
+        assert isinstance(stored, PutResponse)
     for sequence, issued_ms in enumerate((early_ms, nodes.now.wall_ms, ahead_ms), 1):
         request = append(nodes, sequence, issued_ms, first=True)
         (part,) = nodes.ask(request)
-        assert isinstance(part, Executed)
+        assert isinstance(part, ExecuteResponse)
         (again,) = nodes.ask(append(nodes, sequence, issued_ms, first=False), "n2")
-        assert isinstance(again, Executed)
+        assert isinstance(again, ExecuteResponse)
         assert again.results == part.results
     assert nodes.value(b"k") == b"xxx"
 
@@ -215,7 +232,7 @@ def test_what_may_have_run_before_the_clocks_were_set_right_is_not_run_again() -
     nodes.put(b"k", b"new")  # group time follows, and the session is forgotten
     set_back(nodes)
     (part,) = nodes.ask(append(nodes, 1, issued_ms, first=False))
-    assert isinstance(part, Executed)
+    assert isinstance(part, ExecuteResponse)
     assert part.results == [(SessionExpired(),)]
     assert nodes.value(b"k") == b"new"
 
@@ -226,10 +243,10 @@ def test_a_node_without_a_member_learns_how_late_it_is_there() -> None:
     nodes.put(key, b"v")
     set_back(nodes, restart=True)
     (refused,) = nodes.put(key, b"w", at="n4")
-    assert isinstance(refused, Refused)
+    assert isinstance(refused, ErrorResponse)
     assert refused.failure.kind is ErrorKind.UNKNOWN
     (stored,) = nodes.put(key, b"w", at="n4")
-    assert isinstance(stored, Stored)
+    assert isinstance(stored, PutResponse)
 
 
 @given(st.lists(st.integers(0, 9), max_size=600))

@@ -2,7 +2,7 @@
 
 from dynakv.core.statemachine.commands import OperationResult, Put, RaftCommand
 from dynakv.errors import ErrorKind, Failure
-from dynakv.node.messages.raft import Forward, Forwarded, Verdict
+from dynakv.node.messages.raft import ForwardProposeRequest, ForwardProposeResponse, RaftResult
 from dynakv.node.multiraft.router import CommandErrand
 from tests.support.raft_cluster import RaftNodes
 
@@ -33,21 +33,26 @@ def test_only_what_was_not_decided_is_asked_again() -> None:
     caller = Caller()
     mine = errand(caller)
     assert len(mine.message().commands) == 3
-    verdicts = [Verdict.DONE, Verdict.BUSY, Verdict.LOST]
-    assert mine.took(Forwarded(verdicts, [(), (), ()], "n2")) == (Verdict.LOST, "n2")
+    verdicts = [RaftResult.OK, RaftResult.BUSY, RaftResult.UNKNOWN]
+    assert mine.took(ForwardProposeResponse(verdicts, [(), (), ()], "n2")) == (
+        RaftResult.UNKNOWN,
+        "n2",
+    )
     assert caller.ran == [3]
     again = mine.message()
-    assert isinstance(again, Forward)
+    assert isinstance(again, ForwardProposeRequest)
     assert [command.sequence for command in again.commands] == [5, 8]
-    assert mine.took(Forwarded([Verdict.DONE] * 2, [(), ()], "n2"))[0] is Verdict.DONE
+    assert (
+        mine.took(ForwardProposeResponse([RaftResult.OK] * 2, [(), ()], "n2"))[0] is RaftResult.OK
+    )
     assert caller.ran == [3, 5, 8]
 
 
 def test_the_failure_says_whether_anything_may_have_been_done() -> None:
     for perhaps, last, kind in (
-        (True, Verdict.BUSY, ErrorKind.UNKNOWN),
-        (False, Verdict.BUSY, ErrorKind.EXHAUSTED),
-        (False, Verdict.NOT_LEADER, ErrorKind.UNAVAILABLE),
+        (True, RaftResult.BUSY, ErrorKind.UNKNOWN),
+        (False, RaftResult.BUSY, ErrorKind.EXHAUSTED),
+        (False, RaftResult.NOT_LEADER, ErrorKind.UNAVAILABLE),
         (False, None, ErrorKind.UNAVAILABLE),
     ):
         caller = Caller()
@@ -62,5 +67,5 @@ def test_what_is_decided_after_the_deadline_is_told_to_nobody() -> None:
     mine = errand(caller)
     mine.message()
     mine.over = True
-    mine.took(Forwarded([Verdict.DONE] * 3, [(), (), ()], ""))
+    mine.took(ForwardProposeResponse([RaftResult.OK] * 3, [(), (), ()], ""))
     assert caller.ran == []

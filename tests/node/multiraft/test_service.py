@@ -8,8 +8,13 @@ from dynakv.core.store.metadata import RAFT_PEER
 from dynakv.core.topology.keyspace_changes import CreateKeyspace, DropKeyspace
 from dynakv.core.topology.layout import KeyspaceSettings, Mode
 from dynakv.errors import ErrorKind
-from dynakv.node.messages import Refused
-from dynakv.node.messages.raft import Execute, Executed, FetchSnapshot, SnapshotPage
+from dynakv.node.messages import ErrorResponse
+from dynakv.node.messages.raft import (
+    ExecuteRequest,
+    ExecuteResponse,
+    SnapshotChunkRequest,
+    SnapshotChunkResponse,
+)
 from tests.support.cluster import warmed
 from tests.support.raft_cluster import RaftNodes
 
@@ -24,10 +29,10 @@ def test_what_one_node_confirms_every_node_reads() -> None:
 def test_a_request_is_done_once_however_often_and_wherever_it_is_asked() -> None:
     nodes = RaftNodes()
     ids = {"clients": [7], "sequences": [1], "issued_ms": [nodes.now.wall_ms]}
-    execute = Execute("default", [(Append(b"k", b"x"),)], **ids)  # type: ignore[arg-type]
+    execute = ExecuteRequest("default", [(Append(b"k", b"x"),)], **ids)  # type: ignore[arg-type]
     results = [nodes.ask(execute, at)[0] for at in ("n1", "n2", "n3")]
     assert nodes.value(b"k") == b"x"
-    assert {part.results[0] for part in results if isinstance(part, Executed)} == {
+    assert {part.results[0] for part in results if isinstance(part, ExecuteResponse)} == {
         results[0].results[0]  # type: ignore[attr-defined]
     }
 
@@ -35,9 +40,9 @@ def test_a_request_is_done_once_however_often_and_wherever_it_is_asked() -> None
 def test_a_request_id_from_the_future_is_refused() -> None:
     nodes = RaftNodes()
     issued_ms = nodes.now.wall_ms + limits.REQUEST_WINDOW_MS + 10
-    execute = Execute("default", [(Append(b"k", b"x"),)], [7], [1], None, [issued_ms])
+    execute = ExecuteRequest("default", [(Append(b"k", b"x"),)], [7], [1], None, [issued_ms])
     (refused,) = nodes.ask(execute)
-    assert isinstance(refused, Refused)
+    assert isinstance(refused, ErrorResponse)
     assert refused.failure.kind is ErrorKind.INVALID
     assert f"issued_ms {issued_ms} is" in refused.failure.reason
     assert nodes.value(b"k") is None
@@ -46,8 +51,8 @@ def test_a_request_id_from_the_future_is_refused() -> None:
 def test_a_batch_takes_place_as_a_whole_or_not_at_all() -> None:
     nodes = RaftNodes()
     batch = (Increment(b"k", 5), PutOne(b"k", b"w", condition=IfAbsent()))
-    (part,) = nodes.ask(Execute("default", [batch]))
-    assert isinstance(part, Executed)
+    (part,) = nodes.ask(ExecuteRequest("default", [batch]))
+    assert isinstance(part, ExecuteResponse)
     assert isinstance(part.results[0][1], ConditionFailed)
     assert nodes.value(b"k") is None
 
@@ -72,10 +77,10 @@ def test_a_minority_answers_nothing_and_the_majority_goes_on() -> None:
     other = other if other != leader else nodes.others(b"k")[1]
     nodes.put(b"k", b"new", at=other)
     assert nodes.value(b"k", at=other) == b"new"
-    call = nodes.submit(Execute("default", [(Append(b"k", b"!"),)]), leader)
+    call = nodes.submit(ExecuteRequest("default", [(Append(b"k", b"!"),)]), leader)
     nodes.pass_ms(3_000)
     (part,) = nodes.parts(call)
-    assert isinstance(part, Refused)
+    assert isinstance(part, ErrorResponse)
     nodes.join_again(leader)
     nodes.pass_ms(3_000)
     assert nodes.value(b"k", at=leader) == b"new"
@@ -83,8 +88,8 @@ def test_a_minority_answers_nothing_and_the_majority_goes_on() -> None:
 
 def test_the_leader_is_named_with_the_result() -> None:
     nodes = RaftNodes()
-    (part,) = nodes.ask(Execute("default", [(Increment(b"k", 1),)]), nodes.others(b"k")[0])
-    assert isinstance(part, Executed)
+    (part,) = nodes.ask(ExecuteRequest("default", [(Increment(b"k", 1),)]), nodes.others(b"k")[0])
+    assert isinstance(part, ExecuteResponse)
     assert part.leader == nodes.leader(b"k")
     assert isinstance(part.results[0][0], Applied)
 
@@ -92,16 +97,18 @@ def test_the_leader_is_named_with_the_result() -> None:
 def test_a_snapshot_that_nobody_offered_is_gone() -> None:
     nodes = RaftNodes()
     replies: list[object] = []
-    nodes.nodes["n1"].raft.asked("n2", FetchSnapshot(nodes.keyspace_id, 0, 5, 0), replies.append)
-    assert replies == [SnapshotPage(True, [], [], last=False)]
+    nodes.nodes["n1"].raft.asked(
+        "n2", SnapshotChunkRequest(nodes.keyspace_id, 0, 5, 0), replies.append
+    )
+    assert replies == [SnapshotChunkResponse(True, [], [], last=False)]
 
 
 def test_a_keyspace_is_made_and_dropped_while_nodes_serve() -> None:
     nodes = warmed()
     nodes.ask(CreateKeyspace(KeyspaceSettings("r", mode=Mode.RAFT, groups=2)), "n2")
     nodes.pass_ms(3_000)
-    (part,) = nodes.ask(Execute("r", [(Increment(b"k", 1),)]), "n3")
-    assert isinstance(part, Executed)
+    (part,) = nodes.ask(ExecuteRequest("r", [(Increment(b"k", 1),)]), "n3")
+    assert isinstance(part, ExecuteResponse)
     keyspace = nodes.nodes["n1"].context.by_name["r"].keyspace_id
     places = (keyspace, *system_keyspaces(keyspace))
     assert all(any(w[0] in places for w in disk.rows) for disk in nodes.disks.values())

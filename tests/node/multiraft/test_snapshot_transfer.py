@@ -17,8 +17,8 @@ from dynakv.core.statemachine.schema import data_keyspace, state_from_row, state
 from dynakv.core.store import operations
 from dynakv.core.store.disk_space import DiskUsage
 from dynakv.core.store.operations import MergeRecords, ScanRecords
-from dynakv.node.messages import STORE, Ask, Put
-from dynakv.node.messages.raft import FetchSnapshot, SnapshotPage
+from dynakv.node.messages import STORE, PutRequest, SendRequest
+from dynakv.node.messages.raft import SnapshotChunkRequest, SnapshotChunkResponse
 from dynakv.node.multiraft.snapshot import Offer, snapshot_of
 from dynakv.node.multiraft.snapshot_transfer import GONE, RaftClearing
 from tests.node.multiraft.test_membership import until_back, wipe
@@ -82,7 +82,7 @@ def test_a_follower_behind_the_log_receives_what_the_others_have() -> None:
     nodes, leader, follower = behind()
     nodes.join_again(follower)
     nodes.pass_ms(3_000)
-    assert nodes.asked(FetchSnapshot)
+    assert nodes.asked(SnapshotChunkRequest)
     assert values(nodes, follower) == values(nodes, leader)
     mine, theirs = nodes.member(follower, b"k").state, nodes.member(leader, b"k").state
     assert (mine.applied, mine.time) == (theirs.applied, theirs.time)
@@ -125,9 +125,9 @@ def test_nothing_is_left_of_a_snapshot_that_did_not_fit() -> None:
     seen: list[int] = []
 
     def fill(node_id: str, reply: object) -> object:
-        if isinstance(reply, SnapshotPage):
+        if isinstance(reply, SnapshotChunkResponse):
             seen.append(len(reply.records))
-            nodes.nodes[follower].disk_is(DiskUsage.ALMOST_FULL)
+            nodes.nodes[follower].set_disk_usage(DiskUsage.ALMOST_FULL)
         return reply
 
     nodes.alter = fill
@@ -153,7 +153,7 @@ def test_what_a_crash_left_of_another_generation_is_removed_when_the_group_is_lo
 def test_a_member_that_dies_while_it_receives_is_as_it_was() -> None:
     nodes, leader, follower = behind()
     before = nodes.member(follower, b"k").state
-    nodes.hold(leader, FetchSnapshot)
+    nodes.hold(leader, SnapshotChunkRequest)
     nodes.join_again(follower)
     nodes.pass_ms(1_000)
     assert nodes.held[leader]
@@ -174,13 +174,13 @@ def test_a_snapshot_of_many_pages_is_one_moment_while_writes_go_on() -> None:
     mine = [k for k in (b"key%d" % i for i in range(60_000)) if nodes.group_of(k) == group][:700]
     for start in range(0, len(mine), 100):
         part = mine[start : start + 100]
-        nodes.ask(Put("default", part, [b"v"] * len(part)), leader)
+        nodes.ask(PutRequest("default", part, [b"v"] * len(part)), leader)
     nodes.join_again(follower)
     for i in range(300):
         nodes.pass_ms(10)
         nodes.put(mine[i], b"new%d" % i, at=leader)
     nodes.pass_ms(2_000)
-    assert len([1 for _, to in nodes.asked(FetchSnapshot) if to == leader]) >= 3
+    assert len([1 for _, to in nodes.asked(SnapshotChunkRequest) if to == leader]) >= 3
     assert values(nodes, follower) == values(nodes, leader)
 
 
@@ -213,8 +213,8 @@ def test_the_offer_of_a_later_leader_replaces_one_of_more() -> None:
     leader, (follower, later) = nodes.leader(b"k"), nodes.others(b"k")
     group = nodes.member(follower, b"k")
     state, member = group.state, group.raft.member
-    nodes.hold(leader, FetchSnapshot)
-    nodes.hold(later, FetchSnapshot)
+    nodes.hold(leader, SnapshotChunkRequest)
+    nodes.hold(later, SnapshotChunkRequest)
 
     def offer(sender: str, term: int, index: int) -> None:
         data = snapshot_of(state, 1).data
@@ -226,15 +226,15 @@ def test_the_offer_of_a_later_leader_replaces_one_of_more() -> None:
     offer(leader, member.term, 50)
     offer(later, member.term + 1, 40)
     offer(leader, member.term, 60)
-    assert nodes.asked(FetchSnapshot) == [(follower, leader), (follower, later)]
+    assert nodes.asked(SnapshotChunkRequest) == [(follower, leader), (follower, later)]
 
 
 def test_nothing_is_left_of_a_snapshot_whose_leader_was_replaced_meanwhile() -> None:
     nodes, _, follower = behind()
-    seen: list[SnapshotPage] = []
+    seen: list[SnapshotChunkResponse] = []
 
     def replace_leader(node_id: str, reply: object) -> object:
-        if isinstance(reply, SnapshotPage):
+        if isinstance(reply, SnapshotChunkResponse):
             seen.append(reply)
             nodes.member(follower, b"k").raft.member.term += reply.last
         return reply
@@ -253,11 +253,11 @@ class SlowDisk(RaftNodes):
     def __init__(self, **settings: object) -> None:
         self.slow = ""
         self._free_ms = 0
-        self._queue: deque[tuple[int, Ask]] = deque()
+        self._queue: deque[tuple[int, SendRequest]] = deque()
         super().__init__(**settings)  # type: ignore[arg-type]
 
     def _perform(self, node_id: str, effect: object) -> None:
-        if node_id != self.slow or not isinstance(effect, Ask) or effect.to != STORE:
+        if node_id != self.slow or not isinstance(effect, SendRequest) or effect.to != STORE:
             super()._perform(node_id, effect)
             return
         took_ms = 200 if isinstance(effect.message, MergeRecords) else 1
@@ -283,7 +283,7 @@ def test_a_snapshot_is_finished_on_a_slow_disk_while_writes_go_on() -> None:
     nodes.join_again(follower)
     nodes.slow = follower
     for i in range(500):
-        nodes.submit(Put("default", [b"%d" % (i % 200)], [b"w"]), leader)
+        nodes.submit(PutRequest("default", [b"%d" % (i % 200)], [b"w"]), leader)
         nodes.pass_ms(10)
         if received(nodes):
             return
@@ -293,36 +293,36 @@ def test_a_snapshot_is_finished_on_a_slow_disk_while_writes_go_on() -> None:
 def test_a_full_disk_takes_neither_entries_nor_snapshots_until_it_has_room() -> None:
     nodes, leader, follower = behind()
     term = nodes.member(leader, b"k").raft.member.term
-    nodes.nodes[follower].disk_is(DiskUsage.ALMOST_FULL)
+    nodes.nodes[follower].set_disk_usage(DiskUsage.ALMOST_FULL)
     nodes.join_again(follower)
     nodes.pass_ms(2_000)
     assert not received(nodes)
-    nodes.nodes[follower].disk_is(DiskUsage.NORMAL)
+    nodes.nodes[follower].set_disk_usage(DiskUsage.NORMAL)
     for _ in range(60):  # until the leader gives the first offer up
         nodes.pass_ms(1_000)
     assert received(nodes)
-    nodes.nodes[follower].disk_is(DiskUsage.ALMOST_FULL)
+    nodes.nodes[follower].set_disk_usage(DiskUsage.ALMOST_FULL)
     nodes.put(b"k", b"later", at=leader)
     nodes.pass_ms(500)
     assert values(nodes, follower)[b"k"] != b"later"
-    nodes.nodes[follower].disk_is(DiskUsage.NORMAL)
+    nodes.nodes[follower].set_disk_usage(DiskUsage.NORMAL)
     nodes.put(b"k", b"last", at=leader)
     nodes.pass_ms(1_000)
     assert values(nodes, follower)[b"k"] == b"last"
     assert nodes.member(leader, b"k").raft.member.term == term
 
 
-def offered() -> tuple[RaftNodes, str, str, FetchSnapshot]:
+def offered() -> tuple[RaftNodes, str, str, SnapshotChunkRequest]:
     nodes = RaftNodes()
     nodes.put(b"k", b"v")
     leader, follower = nodes.leader(b"k"), nodes.others(b"k")[0]
     group = nodes.member(leader, b"k")
     member = next(m for m, node in group.nodes.items() if node == follower)
     group.offers[member] = Offer(group.state.applied, 0, 0, nodes.now.mono_ms)
-    return nodes, leader, follower, FetchSnapshot(*group.where, group.state.applied, 0)
+    return nodes, leader, follower, SnapshotChunkRequest(*group.where, group.state.applied, 0)
 
 
-def fetch(nodes: RaftNodes, at: str, sender: str, message: FetchSnapshot) -> object:
+def fetch(nodes: RaftNodes, at: str, sender: str, message: SnapshotChunkRequest) -> object:
     replies: list[object] = []
     nodes.nodes[at].raft.asked(sender, message, replies.append)
     nodes.run()
@@ -333,12 +333,12 @@ def fetch(nodes: RaftNodes, at: str, sender: str, message: FetchSnapshot) -> obj
 def test_pages_come_in_order_and_the_last_one_again() -> None:
     nodes, leader, follower, first = offered()
     page = fetch(nodes, leader, follower, first)
-    assert isinstance(page, SnapshotPage)
+    assert isinstance(page, SnapshotChunkResponse)
     assert [record.key for record in page.records] == [b"k"]
     assert fetch(nodes, leader, follower, first) == page
-    second = FetchSnapshot(first.keyspace, first.group, first.index, 1)
+    second = SnapshotChunkRequest(first.keyspace, first.group, first.index, 1)
     last = fetch(nodes, leader, follower, second)
-    assert isinstance(last, SnapshotPage)
+    assert isinstance(last, SnapshotChunkResponse)
     assert last.last
     assert len(last.sessions) == 1
     assert fetch(nodes, leader, follower, first) == GONE
@@ -347,7 +347,7 @@ def test_pages_come_in_order_and_the_last_one_again() -> None:
 def test_a_page_that_is_asked_for_twice_at_once_is_read_once() -> None:
     nodes, leader, follower, first = offered()
     fetch(nodes, leader, follower, first)
-    sessions = FetchSnapshot(first.keyspace, first.group, first.index, 1)
+    sessions = SnapshotChunkRequest(first.keyspace, first.group, first.index, 1)
     replies: list[object] = []
     nodes.put(b"k", b"w", at=leader)  # what was before is kept for the snapshot, and given once
     for _ in range(2):
@@ -362,7 +362,7 @@ def test_nobody_else_and_no_other_snapshot_is_served() -> None:
     other = next(n for n in nodes.nodes if n not in (leader, follower))
     assert fetch(nodes, leader, other, first) == GONE
     assert fetch(nodes, leader, "n9", first) == GONE
-    wrong = FetchSnapshot(first.keyspace, first.group, first.index + 1, 0)
+    wrong = SnapshotChunkRequest(first.keyspace, first.group, first.index + 1, 0)
     assert fetch(nodes, leader, follower, wrong) == GONE
 
 
@@ -430,8 +430,8 @@ def test_the_next_page_is_read_before_it_is_asked_for_and_shows_the_same_moment(
     assert sum(isinstance(scan, ScanRecords) for scan in scans) == 2
     nodes.put(b"other", b"w", at=leader)
     nodes.sent.clear()
-    second = FetchSnapshot(first.keyspace, first.group, first.index, 1)
+    second = SnapshotChunkRequest(first.keyspace, first.group, first.index, 1)
     page = fetch(nodes, leader, follower, second)
-    assert isinstance(page, SnapshotPage)
+    assert isinstance(page, SnapshotChunkResponse)
     assert page.last
     assert not any(isinstance(a.message, ScanRecords) for _, a in nodes.sent)

@@ -10,8 +10,8 @@ from dynakv.core.store import metadata
 from dynakv.core.store.operations import ReadRecords, ScanRecords
 from dynakv.core.topology.keyspace_changes import CreateKeyspace
 from dynakv.core.topology.layout import KeyspaceSettings, Mode
-from dynakv.node.messages import Reason
-from dynakv.node.messages.topology import FetchLayout
+from dynakv.node.messages import FailureReason
+from dynakv.node.messages.topology import FetchLayoutRequest
 from dynakv.node.multiraft.startup import member_id
 from tests.node.membership.test_rollback_detection import copy_of
 from tests.node.topology.test_changes import changed_of
@@ -94,7 +94,7 @@ def test_who_forgot_founds_no_group_that_it_may_have_known() -> None:
     nodes.pass_ms(1_500)
     nodes.disks["n3"] = image
     for peer in ("n1", "n2"):
-        nodes.failing[peer, FetchLayout] = Reason.BROKEN
+        nodes.failing[peer, FetchLayoutRequest] = FailureReason.CONNECTION_LOST
     nodes.restart("n3")
     nodes.pass_ms(500)
     nodes.restart("n3", starts=3)  # in this life nobody tells it again that it has forgotten

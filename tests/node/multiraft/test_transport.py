@@ -7,8 +7,8 @@ name.
 from dynakv.core.raft.messages import Entry, Message, MessageType
 from dynakv.core.raft.tracker import ProgressState
 from dynakv.core.store.metadata import RAFT_PEER
-from dynakv.node.messages import Ask, Failed, Put, Reason
-from dynakv.node.messages.raft import RaftJoin, RaftStep
+from dynakv.node.messages import FailureReason, PeerFailure, PutRequest, SendRequest
+from dynakv.node.messages.raft import RaftBatchRequest, RaftJoinRequest
 from dynakv.node.multiraft.snapshot import Offer
 from dynakv.node.multiraft.startup import member_id
 from dynakv.node.multiraft.transport import RaftFrames
@@ -23,8 +23,8 @@ def test_a_leader_stops_sending_ahead_to_a_peer_that_hears_nothing() -> None:
     group = nodes.member(leader, b"k")
     (member,) = [m for m, node in group.nodes.items() if node == lost]
     assert group.raft.member.tracker.progress[member].state is ProgressState.REPLICATE
-    nodes.failing[lost, RaftStep] = Reason.BROKEN
-    nodes.submit(Put("default", [b"k"], [b"w"]), leader)
+    nodes.failing[lost, RaftBatchRequest] = FailureReason.CONNECTION_LOST
+    nodes.submit(PutRequest("default", [b"k"], [b"w"]), leader)
     nodes.run()
     assert group.raft.member.tracker.progress[member].state is ProgressState.PROBE
     nodes.failing.clear()
@@ -50,8 +50,10 @@ def test_a_snapshot_that_is_being_fetched_is_not_offered_anew_when_an_answer_is_
         frames.send(group, (message,))
         frames.flush()
         ask = nodes.nodes[leader].context.effects.pop()
-        assert isinstance(ask, Ask)
-        nodes.nodes[leader].context.answered(ask.call, Failed(Reason.BROKEN))
+        assert isinstance(ask, SendRequest)
+        nodes.nodes[leader].context.handle_response(
+            ask.call_id, PeerFailure(FailureReason.CONNECTION_LOST)
+        )
         assert progress.state is flow
 
 
@@ -75,19 +77,21 @@ def test_heartbeats_do_not_travel_with_many_bytes_of_another_group() -> None:
             frames.send(group, (Message(kind, to, entries=entries),))
         ctx.effects.clear()
         frames.flush()
-        sent = [effect.message for effect in ctx.effects if isinstance(effect, Ask)]
-        assert [[m.kind for m in s.messages] for s in sent if isinstance(s, RaftStep)] == steps
+        sent = [effect.message for effect in ctx.effects if isinstance(effect, SendRequest)]
+        assert [
+            [m.kind for m in s.messages] for s in sent if isinstance(s, RaftBatchRequest)
+        ] == steps
 
 
 def test_everybody_is_told_that_a_group_sleeps() -> None:
     nodes = RaftNodes()
     nodes.pass_ms(10_000)
-    told = [a.message for _, a in nodes.sent if isinstance(a.message, RaftStep)]
+    told = [a.message for _, a in nodes.sent if isinstance(a.message, RaftBatchRequest)]
     slept = {
         (to.to, where[:2])
         for _, to in nodes.sent
-        if isinstance(to.message, RaftStep)
-        for where in to.message.sleeping
+        if isinstance(to.message, RaftBatchRequest)
+        for where in to.message.quiesced
     }
     assert told
     groups = len(nodes.nodes["n1"].raft.consensus.groups)
@@ -106,11 +110,11 @@ def test_a_node_that_comes_back_empty_is_no_member_and_nothing_is_lost() -> None
     nodes.put(b"k", b"v")
     nodes.disks["n3"] = Disk()
     nodes.incarnations["n3"] = 77
-    nodes.hold("n1", RaftJoin)
-    nodes.hold("n2", RaftJoin)  # so it stays out, for as long as this test takes
+    nodes.hold("n1", RaftJoinRequest)
+    nodes.hold("n2", RaftJoinRequest)  # so it stays out, for as long as this test takes
     nodes.restart("n3", starts=1)
     nodes.pass_ms(4_000)
-    assert any(note.event == "directory_forgot" for note in nodes.notes)
+    assert any(note.event == "data_loss_detected" for note in nodes.notes)
     leader = nodes.leader(b"k")
     assert leader != "n3"
     assert nodes.value(b"k", at="n3") == b"v"
@@ -130,7 +134,7 @@ def test_what_a_peer_says_before_it_is_bound_waits_for_that() -> None:
     replies: list[object] = []
     sender = member_id(nodes.keyspace_id, "n2")
     message = Message(MessageType.HEARTBEAT, sender=sender, term=9)
-    step = RaftStep([nodes.keyspace_id], [0], [message], [], 5)
+    step = RaftBatchRequest([nodes.keyspace_id], [0], [message], [], 5)
     consensus.step("n2", step, replies.append)
     assert len(replies) == 1
 
@@ -144,7 +148,9 @@ def test_who_says_the_impossible_is_reported_once_and_not_believed() -> None:
     more = Message(
         MessageType.APPEND_RESPONSE, member.id, sender, member.term, index=member.log.last + 1
     )
-    step = RaftStep([group.where[0]], [group.where[1]], [more], [], int(follower[1:]) * 1_000)
+    step = RaftBatchRequest(
+        [group.where[0]], [group.where[1]], [more], [], int(follower[1:]) * 1_000
+    )
     for _ in range(2):
         nodes.nodes[leader].raft.consensus.step(follower, step, lambda _: None)
     nodes.run()

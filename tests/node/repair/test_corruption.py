@@ -5,11 +5,15 @@ import pytest
 from dynakv.core.record import Record, is_intact
 from dynakv.core.topology.changes import ChangeRing
 from dynakv.core.topology.layout import Leave, NodeId
-from dynakv.node.messages import Get, List, Load, Reason
+from dynakv.node.messages import FailureReason, GetRequest, ListRequest, ReplicaReadRequest
 from tests.support.cluster import Cluster, failure_of, found_of, row_of, value_of, values, warmed
 from tests.support.repair import give, keys_of, record
 
-CONFIG: dict[str, object] = {"repair": True, "heal_after_ms": 1_000, "cache_bytes_max": 0}
+CONFIG: dict[str, object] = {
+    "repair": True,
+    "corruption_repair_delay_ms": 1_000,
+    "cache_bytes_max": 0,
+}
 
 
 def damaged() -> tuple[Cluster, bytes]:
@@ -32,7 +36,7 @@ def test_a_row_seen_damaged_is_healed_after_the_wait() -> None:
     assert isinstance(healed, Record)
     assert is_intact(healed)
     assert healed == row_of(cluster, "n1", key)
-    assert cluster.nodes["n2"].context.counters.heals_tried == 1
+    assert cluster.nodes["n2"].context.metrics.corruption_repairs == 1
 
 
 def test_a_heal_waits_for_enough_other_replicas() -> None:
@@ -48,7 +52,7 @@ def test_a_heal_waits_for_enough_other_replicas() -> None:
 def test_a_node_without_damage_asks_nobody() -> None:
     cluster = Cluster(config={**CONFIG, "repair": False})
     cluster.pass_ms(3_000)
-    assert cluster.nodes["n1"].context.counters.heals_tried == 0
+    assert cluster.nodes["n1"].context.metrics.corruption_repairs == 0
 
 
 # --- too few others will ever answer ---------------------------------------------------------
@@ -61,17 +65,17 @@ def test_the_only_copy_of_a_key_is_given_up_when_an_operator_accepts_the_loss() 
     way_out = "damaged on n1: other replicas heal it (if too few will ever answer: dynakv-admin"
     for _ in range(2):
         for parts in (
-            cluster.ask(Get("default", [b"k"])),
+            cluster.ask(GetRequest("default", [b"k"])),
             cluster.put(b"k", b"w"),
-            cluster.ask(List("default")),
+            cluster.ask(ListRequest("default")),
         ):
             assert way_out in failure_of(parts).reason
         cluster.pass_ms(3_000)
     assert cluster.nodes["n1"].recovery.accept_damage() == 1
     cluster.pass_ms(500)
-    assert value_of(cluster.ask(Get("default", [b"k"]))) is None
+    assert value_of(cluster.ask(GetRequest("default", [b"k"]))) is None
     cluster.put(b"k", b"w")
-    assert value_of(cluster.ask(Get("default", [b"k"]))) == b"w"
+    assert value_of(cluster.ask(GetRequest("default", [b"k"]))) == b"w"
     assert cluster.nodes["n1"].recovery.accept_damage() == 0
 
 
@@ -81,7 +85,8 @@ def test_an_accepted_loss_is_no_greater_than_what_is_down() -> None:
     cluster.pass_ms(3_000)
     assert cluster.nodes["n2"].recovery.accept_damage(cluster.keyspace_id + 1) == 0
     assert cluster.nodes["n2"].recovery.accept_damage(cluster.keyspace_id) == 1
-    cluster.failing["n1", Load] = Reason.OVERLOADED  # for a moment: what it has is not given up
+    # for a moment: what it has is not given up
+    cluster.failing["n1", ReplicaReadRequest] = FailureReason.OVERLOADED
     cluster.pass_ms(1_000)
     assert not isinstance(row_of(cluster, "n2", key), Record)
     cluster.failing.clear()
@@ -107,7 +112,7 @@ def test_an_accepted_loss_waits_like_any_heal_and_is_not_for_later_damage() -> N
     cluster.put(b"k", b"v")
     for accepts in (True, False):
         cluster.flip("n1", b"k")
-        cluster.ask(Get("default", [b"k"]))
+        cluster.ask(GetRequest("default", [b"k"]))
         if accepts:
             cluster.nodes["n1"].recovery.accept_damage()
         cluster.pass_ms(800)
@@ -123,10 +128,10 @@ def test_where_all_copies_are_damaged_the_key_was_never_written() -> None:
     for node in ("n1", "n3"):
         cluster.flip(node, key)
     for node in cluster.nodes:
-        cluster.ask(Get("default", [key]), node)
+        cluster.ask(GetRequest("default", [key]), node)
         cluster.nodes[node].recovery.accept_damage()
     cluster.pass_ms(3_000)
-    assert found_of(cluster.ask(Get("default", [key]))).records[0].value is None  # type: ignore[union-attr]
+    assert found_of(cluster.ask(GetRequest("default", [key]))).records[0].value is None  # type: ignore[union-attr]
 
 
 # --- a group that has just gone down to two replicas -----------------------------------------
@@ -150,8 +155,8 @@ def shrunk(holders: tuple[str, ...]) -> tuple[Cluster, list[bytes]]:
     while len(cluster.nodes["n1"].context.by_name["default"].replicas[0]) == 3:
         cluster.pass_ms(10)
     for key in keys:
-        failure_of(cluster.ask(Get("default", [key])))
-    assert len(cluster.nodes["n1"].context.damaged_rows) == len(keys)
+        failure_of(cluster.ask(GetRequest("default", [key])))
+    assert len(cluster.nodes["n1"].context.corrupt_rows) == len(keys)
     return cluster, keys
 
 
@@ -181,7 +186,7 @@ def emptied(damaged: tuple[str, ...]) -> tuple[Cluster, list[bytes]]:
     cluster.ask(ChangeRing((Leave(NodeId("n3")),), apply=True))
     while any("n3" in cluster.rows(key) for key in keys):
         cluster.pass_ms(10)
-    assert len(cluster.nodes["n1"].context.by_name["default"].moves) == len(keys)
+    assert len(cluster.nodes["n1"].context.by_name["default"].transitions) == len(keys)
     return cluster, keys
 
 
@@ -189,7 +194,7 @@ def test_damage_seen_when_the_leaver_has_emptied_the_group_is_healed() -> None:
     cluster, keys = emptied(damaged=("n1",))
     for key in keys:
         cluster.put(key, b"later")
-    assert len(cluster.nodes["n1"].context.damaged_rows) == len(keys)
+    assert len(cluster.nodes["n1"].context.corrupt_rows) == len(keys)
     cluster.pass_ms(30_000)
     assert cluster.nodes["n1"].layout.change is None
     for key in keys:
@@ -201,7 +206,8 @@ def test_what_the_leaver_could_not_read_either_is_lost_only_when_an_operator_say
     for key in keys:
         cluster.put(key, b"later")
     cluster.pass_ms(10_000)
-    moving = cluster.nodes["n1"].context.by_name["default"].moves  # not settled before the damage
+    # not settled before the damage
+    moving = cluster.nodes["n1"].context.by_name["default"].transitions
     assert moving
     for group in moving:
         assert not isinstance(row_of(cluster, "n1", keys[group]), Record)

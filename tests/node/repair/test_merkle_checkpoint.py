@@ -4,13 +4,13 @@ import pytest
 
 from dynakv.core.store.merkle import LEAVES
 from dynakv.core.store.operations import PutMetadata
-from dynakv.node.messages import Get, Save
+from dynakv.node.messages import GetRequest, ReplicaWriteRequest
 from dynakv.node.repair.merkle_checkpoint import fact_of, leaves_of
 from tests.support.cluster import Cluster
 from tests.support.repair import give, keys_of, keyspace_of, record, tree_fits
 
 GROUP = 5
-QUIET: dict[str, object] = {"clean_after_ms": 1_000, "repair_pause_ms": 60_000}
+QUIET: dict[str, object] = {"merkle_checkpoint_delay_ms": 1_000, "repair_pause_ms": 60_000}
 
 
 def name_of(cluster: Cluster, group: int) -> str:
@@ -39,7 +39,7 @@ def test_a_quiet_group_is_flushed_and_known_at_once_after_a_crash() -> None:
     cluster.restart("n1")
     assert all(known(cluster, group) for group in range(64))
     assert tree_fits(cluster, "n1", GROUP)
-    assert cluster.nodes["n1"].context.counters.rebuilds == 0
+    assert cluster.nodes["n1"].context.metrics.rebuilds == 0
 
 
 def test_a_group_written_since_its_flush_is_unknown_after_a_crash() -> None:
@@ -71,7 +71,7 @@ def test_a_group_with_a_write_on_its_way_is_not_flushed() -> None:
     cluster.hold_disk("n1")
     save = record(keys_of(cluster, GROUP, 3)[2])
     keyspace = cluster.layout.keyspaces[0]
-    cluster.ask(Save(int(keyspace.keyspace_id), keyspace.epoch, [save]), "n1")
+    cluster.ask(ReplicaWriteRequest(int(keyspace.keyspace_id), keyspace.epoch, [save]), "n1")
     cluster.pass_ms(5_000)
     flushed = [a.message for a in cluster.held_disks["n1"] if isinstance(a.message, PutMetadata)]
     assert not any(name_of(cluster, GROUP) in message.entries for message in flushed)
@@ -88,9 +88,9 @@ def test_a_disk_slower_than_the_looks_leaves_no_mark_of_what_a_write_on_its_way_
     late = record(keys_of(cluster, GROUP, 2)[1])
     other = record(keys_of(cluster, GROUP + 1, 1)[0])
     cluster.hold_disk("n1")
-    cluster.ask(Save(int(keyspace.keyspace_id), keyspace.epoch, [other]), "n1")
+    cluster.ask(ReplicaWriteRequest(int(keyspace.keyspace_id), keyspace.epoch, [other]), "n1")
     cluster.pass_ms(2_500)  # a look finds the group at rest
-    cluster.ask(Save(int(keyspace.keyspace_id), keyspace.epoch, [late]), "n1")
+    cluster.ask(ReplicaWriteRequest(int(keyspace.keyspace_id), keyspace.epoch, [late]), "n1")
     cluster.pass_ms(1_000)  # another look passes
     cluster.release_disk("n1")
     cluster.restart("n1")
@@ -113,7 +113,7 @@ def test_drain_waits_for_writes_on_their_way() -> None:
     cluster.hold_disk("n1")
     keyspace = cluster.layout.keyspaces[0]
     late = record(keys_of(cluster, GROUP, 2)[1])
-    cluster.ask(Save(int(keyspace.keyspace_id), keyspace.epoch, [late]), "n1")
+    cluster.ask(ReplicaWriteRequest(int(keyspace.keyspace_id), keyspace.epoch, [late]), "n1")
     drained: list[bool] = []
     cluster.nodes["n1"].drain(lambda: drained.append(True), cluster.now)
     cluster.run()
@@ -131,10 +131,10 @@ def test_drain_flushes_what_a_late_write_touched_as_well() -> None:
     keyspace = cluster.layout.keyspaces[0]
     late = [record(key) for key in keys_of(cluster, GROUP, 3)[1:]]
     cluster.hold_disk("n1")
-    cluster.ask(Save(int(keyspace.keyspace_id), keyspace.epoch, late[:1]), "n1")
+    cluster.ask(ReplicaWriteRequest(int(keyspace.keyspace_id), keyspace.epoch, late[:1]), "n1")
     drained: list[bool] = []
     cluster.nodes["n1"].drain(lambda: drained.append(True), cluster.now)
-    cluster.ask(Save(int(keyspace.keyspace_id), keyspace.epoch, late[1:]), "n1")
+    cluster.ask(ReplicaWriteRequest(int(keyspace.keyspace_id), keyspace.epoch, late[1:]), "n1")
     cluster.release_disk("n1")
     cluster.run()
     assert drained == [True]
@@ -152,13 +152,13 @@ def test_a_group_that_is_unknown_is_not_flushed() -> None:
 
 
 def test_no_mark_hides_a_damaged_row_from_the_next_life() -> None:
-    cluster = Cluster(1, config={"clean_after_ms": 1_000, "cache_bytes_max": 0})
+    cluster = Cluster(1, config={"merkle_checkpoint_delay_ms": 1_000, "cache_bytes_max": 0})
     (key,) = keys_of(cluster, GROUP, 1)
     give(cluster, "n1", record(key))
     cluster.pass_ms(3_000)
     with_it = cluster.nodes["n1"].context.trees.leaves(keyspace_of(cluster), GROUP)
     cluster.flip("n1", key)
-    cluster.ask(Get("default", [key]))
+    cluster.ask(GetRequest("default", [key]))
     cluster.pass_ms(5_000)
     assert tree_fits(cluster, "n1", GROUP)  # it is known, without the row
     drained: list[bool] = []

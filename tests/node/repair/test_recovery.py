@@ -10,21 +10,26 @@ from dynakv.core.store import metadata
 from dynakv.core.topology.layout import ConsistencyLevel, NodeId
 from dynakv.core.topology.transition import Quorums
 from dynakv.node.messages import (
-    Failed,
-    Found,
-    Get,
-    List,
-    Listed,
-    Load,
-    Loaded,
-    Outcome,
-    Put,
-    Reason,
-    Save,
-    Scan,
+    FailureReason,
+    GetRequest,
+    GetResponse,
+    KeyStatus,
+    ListRequest,
+    ListResponse,
+    PeerFailure,
+    PutRequest,
+    ReplicaReadRequest,
+    ReplicaReadResponse,
+    ReplicaScanRequest,
+    ReplicaWriteRequest,
 )
-from dynakv.node.messages.repair import Compare, Compared, Likeness, ScanLeaves
-from dynakv.node.state.tasks import TaskFigures
+from dynakv.node.messages.repair import (
+    KeyDigestsRequest,
+    MerkleCompareRequest,
+    MerkleCompareResponse,
+    TreeComparison,
+)
+from dynakv.node.state.tasks import TaskStatus
 from tests.support.cluster import Cluster, failure_of, stored_of
 from tests.support.repair import keyspace_of
 from tests.support.tombstone_gc import CUT, OLD_MS, Cutter, old_cluster
@@ -68,16 +73,16 @@ def test_a_recovering_replica_answers_nothing_and_says_why() -> None:
     cluster = forgetful("n1", "n3")
     epoch = cluster.layout.keyspaces[0].epoch
     keyspace, (group,) = cluster.keyspace_id, (Cutter(cluster).group,)
-    assert cluster.ask(Load(keyspace, epoch, [b"k"]), NODE) == [
-        Loaded([Outcome.RECOVERING], [None])
+    assert cluster.ask(ReplicaReadRequest(keyspace, epoch, [b"k"]), NODE) == [
+        ReplicaReadResponse([KeyStatus.RECOVERING], [None])
     ]
-    scan = Scan(keyspace, epoch, [group], b"", None, None, 10, keys_only=False)
-    assert cluster.ask(scan, NODE) == [Failed(Reason.RECOVERING)]
-    (compared,) = cluster.ask(Compare(keyspace, epoch, [group], [0]), NODE)
-    assert isinstance(compared, Compared)
-    assert compared.likenesses == [Likeness.UNKNOWN]
-    leaves = ScanLeaves(keyspace, epoch, group, [0], None, 10)
-    assert cluster.ask(leaves, NODE) == [Failed(Reason.RECOVERING)]
+    scan = ReplicaScanRequest(keyspace, epoch, [group], b"", None, None, 10, keys_only=False)
+    assert cluster.ask(scan, NODE) == [PeerFailure(FailureReason.RECOVERING)]
+    (compared,) = cluster.ask(MerkleCompareRequest(keyspace, epoch, [group], [0]), NODE)
+    assert isinstance(compared, MerkleCompareResponse)
+    assert compared.comparisons == [TreeComparison.UNKNOWN]
+    leaves = KeyDigestsRequest(keyspace, epoch, group, [0], None, 10)
+    assert cluster.ask(leaves, NODE) == [PeerFailure(FailureReason.RECOVERING)]
     assert not Cutter(cluster).fence(NODE)
 
 
@@ -86,7 +91,9 @@ def test_a_read_that_fails_names_who_answered_in_vain() -> None:
     cluster = forgetful("n3")
     cluster.pass_ms(2_000)  # n2 has compared its clock
     for at in ("n1", NODE):
-        why = failure_of(cluster.ask(Get("default", [b"k"], ConsistencyLevel.QUORUM), at)).reason
+        why = failure_of(
+            cluster.ask(GetRequest("default", [b"k"], ConsistencyLevel.QUORUM), at)
+        ).reason
         assert "2 of 3 are needed" in why
         assert why.endswith("who recovers: n2 (dynakv-admin status)")
 
@@ -99,33 +106,35 @@ def test_only_the_keys_of_recovering_groups_go_unanswered() -> None:
     other = next(
         key for key in (b"%d" % i for i in range(1000)) if placement.groups_of([key]) != [group]
     )
-    load = Load(cluster.keyspace_id, placement.epoch, [other, b"k", other])
+    load = ReplicaReadRequest(cluster.keyspace_id, placement.epoch, [other, b"k", other])
     (loaded,) = cluster.ask(load, NODE)
-    assert isinstance(loaded, Loaded)
-    assert loaded.outcomes == [Outcome.RECOVERING, Outcome.OK, Outcome.RECOVERING]
+    assert isinstance(loaded, ReplicaReadResponse)
+    assert loaded.statuses == [KeyStatus.RECOVERING, KeyStatus.OK, KeyStatus.RECOVERING]
     assert [None if r is None else r.value for r in loaded.records] == [None, b"old", None]
 
 
 def test_its_own_coordinator_does_not_read_it_either() -> None:
     cluster = forgetful()
     assert cluster.get(b"k", at=NODE).value == b"new"  # type: ignore[union-attr]
-    (listed,) = cluster.ask(List("default", b"k", b"l"), NODE)
-    assert isinstance(listed, Listed)
+    (listed,) = cluster.ask(ListRequest("default", b"k", b"l"), NODE)
+    assert isinstance(listed, ListResponse)
     assert [record.value for record in listed.records] == [b"new"]
     cluster.unreachable.add("n3")
     assert (
         "too few replicas"
-        in failure_of(cluster.ask(Get("default", [b"k"], ConsistencyLevel.QUORUM), NODE)).reason
+        in failure_of(
+            cluster.ask(GetRequest("default", [b"k"], ConsistencyLevel.QUORUM), NODE)
+        ).reason
     )
 
 
 def test_a_quorum_without_it_is_no_quorum_with_it() -> None:
     cluster = forgetful("n1", "n3")
     cluster.unreachable = {"n3"}
-    cluster.nodes["n1"].context.members.mark_down("n3")
-    parts = cluster.ask(Get("default", [b"k"], ConsistencyLevel.QUORUM), "n1")
+    cluster.nodes["n1"].context.reachability.mark_down("n3")
+    parts = cluster.ask(GetRequest("default", [b"k"], ConsistencyLevel.QUORUM), "n1")
     cluster.pass_ms(3000)
-    assert parts == [] or not isinstance(parts[0], Found)
+    assert parts == [] or not isinstance(parts[0], GetResponse)
 
 
 def test_it_takes_writes_and_answers_after_it_merged_both_others() -> None:
@@ -141,9 +150,9 @@ def test_it_takes_writes_and_answers_after_it_merged_both_others() -> None:
     assert not any(name.startswith("recovering/") for name in cluster.disks[NODE].facts)
     assert {row.value for row in cluster.rows(b"k").values()} == {b"new"}  # type: ignore[union-attr]
     epoch = cluster.layout.keyspaces[0].epoch
-    (loaded,) = cluster.ask(Load(cluster.keyspace_id, epoch, [b"k"]), NODE)
-    assert isinstance(loaded, Loaded)
-    assert loaded.outcomes is None
+    (loaded,) = cluster.ask(ReplicaReadRequest(cluster.keyspace_id, epoch, [b"k"]), NODE)
+    assert isinstance(loaded, ReplicaReadResponse)
+    assert loaded.statuses is None
 
 
 def test_a_mark_survives_until_the_recovery_is_durable() -> None:
@@ -172,7 +181,7 @@ def test_what_was_deleted_and_forgotten_everywhere_does_not_come_back() -> None:
     cluster.pass_ms(20_000)
     assert recovering(cluster) == 0
     assert cluster.rows(b"k") == {}
-    assert cluster.nodes[NODE].context.cuts.floor(cutter.keyspace, cutter.group) == CUT
+    assert cluster.nodes[NODE].context.gc_watermarks.watermark(cutter.keyspace, cutter.group) == CUT
     assert cluster.get(b"k", at=NODE) is None
 
 
@@ -253,9 +262,9 @@ def test_a_write_that_its_former_life_acknowledged_and_that_is_still_counted_is_
     key = cluster.key_on(NODE, absent=("n1",))
     _, third, fourth = sorted(cluster.replicas_of(key), key=lambda node: node != NODE)
     before = image(cluster)
-    cluster.hold(fourth, Save)
-    cluster.failing[third, Save] = Reason.BROKEN
-    call = cluster.submit(Put("default", [key], [b"v"]), "n1")
+    cluster.hold(fourth, ReplicaWriteRequest)
+    cluster.failing[third, ReplicaWriteRequest] = FailureReason.CONNECTION_LOST
+    call = cluster.submit(PutRequest("default", [key], [b"v"]), "n1")
     cluster.run()
     assert list(cluster.rows(key)) == [NODE], "its acknowledgement is counted, one is missing"
     set_back(cluster, before)
@@ -270,7 +279,7 @@ def test_a_write_that_its_former_life_acknowledged_and_that_is_still_counted_is_
 
 
 def test_a_damaged_row_does_not_keep_a_group_from_recovering() -> None:
-    cluster = old_cluster(heal_after_ms=1_000, cache_bytes_max=0)
+    cluster = old_cluster(corruption_repair_delay_ms=1_000, cache_bytes_max=0)
     stored_of(cluster.put(b"k", b"old", w=3))
     before = image(cluster)
     stored_of(cluster.put(b"k", b"new", w=3))
@@ -278,13 +287,13 @@ def test_a_damaged_row_does_not_keep_a_group_from_recovering() -> None:
     set_back(cluster, before)
     cluster.flip(NODE, b"k")
     keyspace = cluster.keyspace_id
-    cluster.nodes[NODE].context.damaged_rows.seen(keyspace, b"k", cluster.now.mono_ms)
+    cluster.nodes[NODE].context.corrupt_rows.record(keyspace, b"k", cluster.now.mono_ms)
     cluster.nodes[NODE].context.trees.invalidate(keyspace, Cutter(cluster).group)
     cluster.nodes[NODE].context.repair_paused = False  # else nothing heals
     epoch = cluster.layout.keyspaces[0].epoch
-    (loaded,) = cluster.ask(Load(keyspace, epoch, [b"k"]), NODE)
-    assert isinstance(loaded, Loaded)
-    assert loaded.outcomes == [Outcome.DAMAGED]
+    (loaded,) = cluster.ask(ReplicaReadRequest(keyspace, epoch, [b"k"]), NODE)
+    assert isinstance(loaded, ReplicaReadResponse)
+    assert loaded.statuses == [KeyStatus.CORRUPT]
     cluster.unreachable.clear()
     cluster.pass_ms(20_000)
     assert recovering(cluster) == 0
@@ -295,9 +304,9 @@ def test_a_loss_may_be_accepted_while_a_replica_is_being_merged() -> None:
     cluster = forgetful("n1", "n3")
     cluster.unreachable.clear()
     for peer in ("n1", "n3"):
-        cluster.hold(peer, Compare)
+        cluster.hold(peer, MerkleCompareRequest)
     cluster.pass_ms(500)
-    assert any(isinstance(ask.message, Compare) for _, ask in cluster.held["n1"])
+    assert any(isinstance(ask.message, MerkleCompareRequest) for _, ask in cluster.held["n1"])
     cluster.nodes[NODE].recovery.accept_loss()
     cluster.run()
     assert recovering(cluster) == 0
@@ -330,15 +339,15 @@ def test_a_group_that_needs_fewer_meanwhile_is_not_waiting_for_more() -> None:
     assert recovering(cluster) == 0
 
 
-def recoveries(cluster: Cluster) -> list[TaskFigures]:
-    tasks = cluster.nodes["n1"].context.tasks.figures(cluster.now.mono_ms)
+def recoveries(cluster: Cluster) -> list[TaskStatus]:
+    tasks = cluster.nodes["n1"].context.tasks.statuses(cluster.now.mono_ms)
     return [task for task in tasks if task.kind == "recovery"]
 
 
 def test_groups_that_recover_are_a_task_until_the_last_one_answers() -> None:
     cluster = Cluster(3, replicas=3, config={"recover_after_ms": 0})
     for peer in ("n2", "n3"):
-        cluster.failing[peer, Compare] = Reason.BROKEN
+        cluster.failing[peer, MerkleCompareRequest] = FailureReason.CONNECTION_LOST
     cluster.pass_ms(1_000)
     assert recoveries(cluster) == []
     where = [(keyspace_of(cluster), group) for group in range(4)]
@@ -356,7 +365,7 @@ def test_groups_marked_later_belong_to_the_same_task() -> None:
     cluster = Cluster(3, replicas=3)
     peers = [NodeId("n2"), NodeId("n3")]
     for peer in peers:
-        cluster.failing[peer, Compare] = Reason.BROKEN
+        cluster.failing[peer, MerkleCompareRequest] = FailureReason.CONNECTION_LOST
     for group in (1, 2):
         cluster.nodes["n1"].recovery.mark([(keyspace_of(cluster), group)], "a test")
         cluster.pass_ms(1_500)

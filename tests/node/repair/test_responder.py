@@ -2,8 +2,14 @@
 
 from dynakv import limits
 from dynakv.core.store.merkle import LEAVES, leaf_of
-from dynakv.node.messages import Failed, Reason
-from dynakv.node.messages.repair import Compare, Compared, LeavesScanned, Likeness, ScanLeaves
+from dynakv.node.messages import FailureReason, PeerFailure
+from dynakv.node.messages.repair import (
+    KeyDigestsRequest,
+    KeyDigestsResponse,
+    MerkleCompareRequest,
+    MerkleCompareResponse,
+    TreeComparison,
+)
 from tests.support.cluster import Cluster
 
 
@@ -18,9 +24,11 @@ def placed(cluster: Cluster) -> tuple[int, int]:
     return int(keyspace.keyspace_id), keyspace.epoch
 
 
-def compare(cluster: Cluster, groups: list[int], roots: list[int], at: str = "n1") -> Compared:
-    reply = asked(cluster, Compare(*placed(cluster), groups, roots), at)
-    assert isinstance(reply, Compared)
+def compare(
+    cluster: Cluster, groups: list[int], roots: list[int], at: str = "n1"
+) -> MerkleCompareResponse:
+    reply = asked(cluster, MerkleCompareRequest(*placed(cluster), groups, roots), at)
+    assert isinstance(reply, MerkleCompareResponse)
     return reply
 
 
@@ -36,11 +44,11 @@ def test_equal_roots_are_equal_and_others_bring_their_leaves() -> None:
     keyspace, _ = placed(cluster)
     groups = list(range(64))
     roots = roots_of(cluster, "n2", groups)
-    assert compare(cluster, groups, roots).likenesses == [Likeness.EQUAL] * 64
+    assert compare(cluster, groups, roots).comparisons == [TreeComparison.EQUAL] * 64
     (group,) = cluster.nodes["n1"].context.by_id[keyspace].groups_of([b"k"])
     roots[group] += 1
     compared = compare(cluster, groups, roots)
-    assert [g for g in groups if compared.likenesses[g] is Likeness.DIFFERS] == [group]
+    assert [g for g in groups if compared.comparisons[g] is TreeComparison.DIFFERS] == [group]
     assert compared.leaves == cluster.nodes["n1"].context.trees.leaves(keyspace, group)
 
 
@@ -48,25 +56,27 @@ def test_a_reply_brings_the_leaves_of_a_bounded_number_of_groups() -> None:
     cluster = Cluster()
     compared = compare(cluster, list(range(64)), [1] * 64)
     fit = limits.COMPARED_LEAVES_MAX
-    assert compared.likenesses == [Likeness.DIFFERS] * fit + [Likeness.LATER] * (64 - fit)
+    assert compared.comparisons == [TreeComparison.DIFFERS] * fit + [TreeComparison.RETRY] * (
+        64 - fit
+    )
     assert len(compared.leaves) == fit * LEAVES
 
 
 def test_a_group_without_a_tree_or_that_is_not_held_here_is_unknown() -> None:
     cluster = Cluster(4)
     keyspace, _ = placed(cluster)
-    held = cluster.nodes["n1"].context.by_id[keyspace].held
+    held = cluster.nodes["n1"].context.by_id[keyspace].is_leaderless_replica
     ours, strange = held.index(True), held.index(False)
     cluster.nodes["n1"].context.trees.invalidate(keyspace, ours)
-    likenesses = compare(cluster, [ours, strange, 64], [0, 0, 0]).likenesses
-    assert likenesses == [Likeness.UNKNOWN] * 3
+    likenesses = compare(cluster, [ours, strange, 64], [0, 0, 0]).comparisons
+    assert likenesses == [TreeComparison.UNKNOWN] * 3
 
 
 def test_a_compare_says_the_floor_of_each_group() -> None:
     cluster = Cluster()
     keyspace, _ = placed(cluster)
-    cluster.nodes["n1"].context.cuts.floors[keyspace, 3] = 77
-    assert compare(cluster, [2, 3], [0, 0]).floors == [0, 77]
+    cluster.nodes["n1"].context.gc_watermarks.watermarks[keyspace, 3] = 77
+    assert compare(cluster, [2, 3], [0, 0]).watermarks == [0, 77]
 
 
 def test_a_page_shows_the_records_of_the_asked_leaves_without_values_and_looks_at_few_rows() -> (
@@ -84,8 +94,8 @@ def test_a_page_shows_the_records_of_the_asked_leaves_without_values_and_looks_a
     seen: list[bytes] = []
     after = None
     for _ in range(100):
-        reply = asked(cluster, ScanLeaves(keyspace, epoch, 5, [leaf], after, 10))
-        assert isinstance(reply, LeavesScanned)
+        reply = asked(cluster, KeyDigestsRequest(keyspace, epoch, 5, [leaf], after, 10))
+        assert isinstance(reply, KeyDigestsResponse)
         assert {record.value for record in reply.records} <= {b""}
         seen += [record.key for record in reply.records]
         after = reply.next
@@ -98,14 +108,16 @@ def test_a_page_shows_the_records_of_the_asked_leaves_without_values_and_looks_a
 def test_what_is_not_here_is_refused() -> None:
     cluster = Cluster(4)
     keyspace, epoch = placed(cluster)
-    strange = cluster.nodes["n1"].context.by_id[keyspace].held.index(False)
+    strange = cluster.nodes["n1"].context.by_id[keyspace].is_leaderless_replica.index(False)
     refusals = {
-        Reason.UNKNOWN_KEYSPACE: ScanLeaves(keyspace + 1, epoch, 0, [0], None, 10),
-        Reason.WRONG_EPOCH: ScanLeaves(keyspace, epoch - 1, 0, [0], None, 10),
+        FailureReason.UNKNOWN_KEYSPACE: KeyDigestsRequest(keyspace + 1, epoch, 0, [0], None, 10),
+        FailureReason.WRONG_EPOCH: KeyDigestsRequest(keyspace, epoch - 1, 0, [0], None, 10),
     }
     for reason, message in refusals.items():
-        assert asked(cluster, message) == Failed(reason)
+        assert asked(cluster, message) == PeerFailure(reason)
     for group in (strange, 64):
-        message = ScanLeaves(keyspace, epoch, group, [0], None, 10)
-        assert asked(cluster, message) == Failed(Reason.WRONG_EPOCH)
-    assert asked(cluster, Compare(keyspace, epoch - 1, [0], [0])) == Failed(Reason.WRONG_EPOCH)
+        message = KeyDigestsRequest(keyspace, epoch, group, [0], None, 10)
+        assert asked(cluster, message) == PeerFailure(FailureReason.WRONG_EPOCH)
+    assert asked(cluster, MerkleCompareRequest(keyspace, epoch - 1, [0], [0])) == PeerFailure(
+        FailureReason.WRONG_EPOCH
+    )

@@ -7,8 +7,8 @@ from dynakv.core.record import CORRUPT, Record
 from dynakv.core.store.operations import ScanRecords
 from dynakv.core.topology.keyspace_changes import CreateKeyspace, DropKeyspace
 from dynakv.core.topology.layout import KeyspaceSettings
-from dynakv.node.messages import STORE, Get, Put
-from dynakv.node.state.tasks import State
+from dynakv.node.messages import STORE, GetRequest, PutRequest
+from dynakv.node.state.tasks import TaskState
 from tests.support.cluster import Cluster, row_of, warmed
 from tests.support.repair import give, keys_of, keyspace_of, record, tree_fits
 
@@ -18,7 +18,9 @@ NEVER = 10**9
 
 def crashed(count: int, **config: object) -> tuple[Cluster, list[bytes]]:
     """Return one node that died with `count` records in the group, at the start of its new life."""
-    cluster = Cluster(1, config={"clean_after_ms": NEVER, "cache_bytes_max": 0, **config})
+    cluster = Cluster(
+        1, config={"merkle_checkpoint_delay_ms": NEVER, "cache_bytes_max": 0, **config}
+    )
     keys = keys_of(cluster, GROUP, count)
     give(cluster, "n1", *map(record, keys))
     cluster.restart("n1")
@@ -36,7 +38,7 @@ def test_after_a_crash_every_group_is_rebuilt_from_its_rows() -> None:
     assert not trees.is_known(keyspace_of(cluster), GROUP)
     cluster.pass_ms(3_000)
     assert all(tree_fits(cluster, "n1", group) for group in range(64))
-    counters = cluster.nodes["n1"].context.counters
+    counters = cluster.nodes["n1"].context.metrics
     assert (counters.rebuilds, counters.rebuilt_rows) == (64, 20)
     assert all(scan.keys_only for scan in scans(cluster))
 
@@ -48,7 +50,7 @@ def test_a_large_group_is_read_in_pages_with_pauses() -> None:
     of_group = [scan for scan in scans(cluster) if scan.groups == [GROUP]]
     assert len(of_group) == 3
     assert tree_fits(cluster, "n1", GROUP)
-    running = [t for t in cluster.nodes["n1"].context.tasks.figures(0) if t.kind == "rebuild"]
+    running = [t for t in cluster.nodes["n1"].context.tasks.statuses(0) if t.kind == "rebuild"]
     assert [(t.done, t.total, t.state) for t in running] == [(64, 64, "done")]
 
 
@@ -61,11 +63,11 @@ def test_a_rebuild_beside_writes_ends_with_what_lies_on_disk() -> None:
 
 
 def test_a_rebuilt_group_is_to_be_compared_with_every_peer() -> None:
-    cluster = Cluster(3, config={"clean_after_ms": NEVER})
+    cluster = Cluster(3, config={"merkle_checkpoint_delay_ms": NEVER})
     give(cluster, "n1", record(keys_of(cluster, GROUP, 1)[0]))
     cluster.restart("n1")
     cluster.pass_ms(3_000)
-    wanted = cluster.nodes["n1"].context.repair_wanted
+    wanted = cluster.nodes["n1"].context.repair_queue
     assert (keyspace_of(cluster), GROUP, "n2") in wanted
     assert (keyspace_of(cluster), GROUP, "n3") in wanted
 
@@ -74,19 +76,19 @@ def test_a_group_in_which_damage_was_seen_is_rebuilt_without_that_row() -> None:
     cluster, keys = crashed(3)
     cluster.pass_ms(3_000)
     cluster.flip("n1", keys[1])
-    cluster.ask(Get("default", [keys[1]]))
+    cluster.ask(GetRequest("default", [keys[1]]))
     assert not cluster.nodes["n1"].context.trees.is_known(keyspace_of(cluster), GROUP)
     cluster.pass_ms(3_000)
     assert tree_fits(cluster, "n1", GROUP)
     assert cluster.nodes["n1"].context.trees.drifts == 0
 
 
-@pytest.mark.parametrize("wants", [Get, Put])
+@pytest.mark.parametrize("wants", [GetRequest, PutRequest])
 def test_a_damaged_row_that_is_asked_for_all_the_time_holds_up_no_rebuild(wants: type) -> None:
     cluster, keys = crashed(3, repair_pause_ms=20, repair_page_rows=1)
     cluster.flip("n1", keys[1])
     for _ in range(300):
-        cluster.ask(wants("default", [keys[1]], *([[b"w"]] if wants is Put else [])))
+        cluster.ask(wants("default", [keys[1]], *([[b"w"]] if wants is PutRequest else [])))
         cluster.pass_ms(10)
     assert all(tree_fits(cluster, "n1", group) for group in range(64))
 
@@ -100,21 +102,21 @@ def test_a_group_that_is_disturbed_all_the_time_does_not_hold_up_the_others() ->
     assert [group for group in range(64) if not trees.is_known(keyspace, group)] == [GROUP]
 
 
-@pytest.mark.parametrize("wants", [Get, Put])
+@pytest.mark.parametrize("wants", [GetRequest, PutRequest])
 def test_a_row_that_was_only_misread_once_counts_again(wants: type) -> None:
     cluster, keys = crashed(3)
     cluster.pass_ms(3_000)
     cluster.flip("n1", keys[1])
-    cluster.ask(Get("default", [keys[1]]))
+    cluster.ask(GetRequest("default", [keys[1]]))
     cluster.pass_ms(3_000)
     cluster.flip("n1", keys[1])  # back: the disk read it wrong, it did not lie wrong
-    cluster.ask(wants("default", [keys[1]], *([[b"w"]] if wants is Put else [])))
+    cluster.ask(wants("default", [keys[1]], *([[b"w"]] if wants is PutRequest else [])))
     cluster.pass_ms(3_000)
     assert tree_fits(cluster, "n1", GROUP)
 
 
 def test_a_scrub_finds_damage_that_nobody_asked_for_and_it_is_healed() -> None:
-    config = {"repair": True, "scrub_every_ms": 2_000, "heal_after_ms": 1_000}
+    config = {"repair": True, "scrub_interval_ms": 2_000, "corruption_repair_delay_ms": 1_000}
     cluster = Cluster(3, config={"cache_bytes_max": 0, **config})
     (key,) = keys_of(cluster, GROUP, 1)
     for node in cluster.nodes:
@@ -125,11 +127,11 @@ def test_a_scrub_finds_damage_that_nobody_asked_for_and_it_is_healed() -> None:
     assert isinstance(row_of(cluster, "n2", key), Record)
     assert cluster.nodes["n2"].context.trees.drifts == 0
     assert tree_fits(cluster, "n2", GROUP)
-    assert cluster.nodes["n2"].context.counters.scrubbed_groups >= 64
+    assert cluster.nodes["n2"].context.metrics.scrubbed_groups >= 64
 
 
 def test_a_scrub_counts_a_tree_that_drifted_and_sets_it_right_on_disk_as_well() -> None:
-    cluster = Cluster(1, config={"scrub_every_ms": 4_000, "clean_after_ms": 500})
+    cluster = Cluster(1, config={"scrub_interval_ms": 4_000, "merkle_checkpoint_delay_ms": 500})
     (key,) = keys_of(cluster, GROUP, 1)
     give(cluster, "n1", record(key))
     cluster.pass_ms(1_500)
@@ -143,17 +145,17 @@ def test_a_scrub_counts_a_tree_that_drifted_and_sets_it_right_on_disk_as_well() 
 
 
 def test_a_keyspace_that_is_dropped_during_a_scrub_is_no_drift() -> None:
-    config = {"scrub_every_ms": 1_000, "repair_pause_ms": 50}
+    config = {"scrub_interval_ms": 1_000, "repair_pause_ms": 50}
     cluster = warmed(config=config)
     cluster.ask(CreateKeyspace(KeyspaceSettings("a", groups=16)))
     for start in (0, 1_000):  # more than one step of the sweep removes
         keys = [b"%d" % i for i in range(start, start + 1_000)]
-        cluster.ask(Put("a", keys, keys))
+        cluster.ask(PutRequest("a", keys, keys))
     rebuilds = [node._rebuilds for node in cluster.nodes.values()]
     while not all(rebuild._scrubs for rebuild in rebuilds):
         cluster.pass_ms(10)
     cluster.ask(DropKeyspace("a"))
     cluster.pass_ms(10_000)
     assert [node.context.trees.drifts for node in cluster.nodes.values()] == [0, 0, 0]
-    tasks = cluster.nodes["n1"].context.tasks.figures(0)
-    assert all(task.done == task.total for task in tasks if task.state == State.DONE.value)
+    tasks = cluster.nodes["n1"].context.tasks.statuses(0)
+    assert all(task.done == task.total for task in tasks if task.state == TaskState.DONE.value)

@@ -14,8 +14,15 @@ from msgspec.structs import replace
 from dynakv import limits
 from dynakv.core.record import Record, make_expiry_record, make_record, make_value_record, merge
 from dynakv.core.topology.layout import NodeId
-from dynakv.node.messages import Load, Loaded, Outcome, Reason, Save, Saved
-from dynakv.node.messages.repair import Compare, ScanLeaves
+from dynakv.node.messages import (
+    FailureReason,
+    KeyStatus,
+    ReplicaReadRequest,
+    ReplicaReadResponse,
+    ReplicaWriteRequest,
+    ReplicaWriteResponse,
+)
+from dynakv.node.messages.repair import KeyDigestsRequest, MerkleCompareRequest
 from dynakv.node.repair.session import Ending, Outlines, Synced, Tally
 from tests.support.cluster import START, Cluster
 
@@ -67,9 +74,11 @@ def give(cluster: Cluster, node: str, *records: Record) -> None:
     """Let a replica save records behind the other's back."""
     keyspace = cluster.layout.keyspaces[0]
     for record in records:
-        save = Save(int(keyspace.keyspace_id), keyspace.epoch, [record], floors=[0])
+        save = ReplicaWriteRequest(
+            int(keyspace.keyspace_id), keyspace.epoch, [record], watermarks=[0]
+        )
         (reply,) = cluster.ask(save, node)
-        assert reply == Saved(None, None)
+        assert reply == ReplicaWriteResponse(None, None)
 
 
 def sync(cluster: Cluster, at: str = "n1", peer: str = "n2", *, within_ms: int = 20_000) -> Synced:
@@ -98,8 +107,8 @@ def test_equal_groups_cost_one_ask() -> None:
     cluster.put(keys_of(cluster, 1)[0], b"v", w=2)
     cluster.sent.clear()
     assert sync(cluster) == Synced(Ending.DONE)
-    assert len(cluster.asked(Compare)) == 1
-    assert not cluster.asked(ScanLeaves)
+    assert len(cluster.asked(MerkleCompareRequest)) == 1
+    assert not cluster.asked(KeyDigestsRequest)
 
 
 def test_what_each_side_lacks_travels_and_nothing_else() -> None:
@@ -117,7 +126,7 @@ def test_what_each_side_lacks_travels_and_nothing_else() -> None:
     assert synced.bytes_out == len(keys[6] + b"mine")
     assert synced.bytes_in == len(keys[7] + b"yours" + keys[0])
     assert rows(cluster, "n1") == rows(cluster, "n2")
-    saved = [ask.message for _, ask in cluster.sent if isinstance(ask.message, Save)]
+    saved = [ask.message for _, ask in cluster.sent if isinstance(ask.message, ReplicaWriteRequest)]
     assert [[r.key for r in save.records] for save in saved] == [[keys[6]]]
 
 
@@ -140,7 +149,7 @@ def test_a_key_absent_under_a_floor_needs_nothing_that_is_droppable_under_it() -
     gone, lives = keys_of(cluster, 2)
     give(cluster, "n2", make_record(gone, None, 0, stamped(0), 1))
     give(cluster, "n2", make_record(lives, b"v", 0, stamped(0), 1))
-    cluster.nodes["n1"].context.cuts.floors[keyspace_of(cluster), GROUP] = stamped(1)
+    cluster.nodes["n1"].context.gc_watermarks.watermarks[keyspace_of(cluster), GROUP] = stamped(1)
     synced = sync(cluster)
     assert synced.ending is Ending.DONE
     assert set(rows(cluster, "n1")) == {lives}
@@ -156,8 +165,10 @@ def test_a_save_carries_the_floor_under_which_its_record_was_read() -> None:
     (key,) = keys_of(cluster, 1)
     give(cluster, "n1", make_record(key, b"v", 0, stamped(0), 1))
     sync(cluster)
-    (save,) = [ask.message for _, ask in cluster.sent if isinstance(ask.message, Save)]
-    assert save.floors == [0]
+    (save,) = [
+        ask.message for _, ask in cluster.sent if isinstance(ask.message, ReplicaWriteRequest)
+    ]
+    assert save.watermarks == [0]
 
 
 def test_many_pages_are_compared_to_the_last_key() -> None:
@@ -184,7 +195,7 @@ def test_large_values_travel_in_bounded_replies() -> None:
     cluster.sent.clear()
     synced = sync(cluster)
     assert (synced.ending, synced.records_in, synced.records_out) == (Ending.DONE, 3, 2)
-    assert len(cluster.asked(Load)) == 2
+    assert len(cluster.asked(ReplicaReadRequest)) == 2
     assert rows(cluster, "n1") == rows(cluster, "n2")
 
 
@@ -196,17 +207,19 @@ def test_a_tree_that_is_unknown_on_either_side_makes_no_proof() -> None:
         assert sync(cluster).ending is Ending.NOT_READY
 
 
-@pytest.mark.parametrize("kind", [Compare, ScanLeaves, Load, Save])
+@pytest.mark.parametrize(
+    "kind", [MerkleCompareRequest, KeyDigestsRequest, ReplicaReadRequest, ReplicaWriteRequest]
+)
 def test_an_ask_that_fails_ends_the_session(kind: type) -> None:
     cluster = pair()
     mine, yours = keys_of(cluster, 2)
     give(cluster, "n1", make_record(mine, b"v", 0, stamped(0), 1))
     give(cluster, "n2", make_record(yours, b"v", 0, stamped(0), 1))
-    cluster.failing["n2", kind] = Reason.BROKEN
+    cluster.failing["n2", kind] = FailureReason.CONNECTION_LOST
     synced = sync(cluster)
     assert synced.ending is Ending.FAILED
     assert "broken" in synced.why
-    cluster.failing["n2", kind] = Reason.RECOVERING
+    cluster.failing["n2", kind] = FailureReason.RECOVERING
     assert sync(cluster).ending is Ending.NOT_READY
     cluster.failing.clear()
     assert sync(cluster).ending is Ending.DONE
@@ -244,8 +257,10 @@ def test_a_record_that_arrives_corrupt_is_not_saved() -> None:
     give(cluster, "n2", make_record(key, b"v", 0, stamped(0), 1))
 
     def alter(node: str, reply: object) -> object:
-        if isinstance(reply, Loaded):
-            return Loaded(None, [replace(r, value=b"w") if r else r for r in reply.records])
+        if isinstance(reply, ReplicaReadResponse):
+            return ReplicaReadResponse(
+                None, [replace(r, value=b"w") if r else r for r in reply.records]
+            )
         return reply
 
     cluster.alter = alter
@@ -259,14 +274,20 @@ def test_a_save_that_is_fenced_leaves_its_key_open_unless_it_may_be_dropped() ->
         cluster = pair()
         (key,) = keys_of(cluster, 1)
         give(cluster, "n1", make_record(key, None, 0, stamped(0), 1))
-        cluster.nodes["n2"].context.cuts.floors[keyspace_of(cluster), GROUP] = 0
+        cluster.nodes["n2"].context.gc_watermarks.watermarks[keyspace_of(cluster), GROUP] = 0
 
         def alter(node: str, reply: object) -> object:
-            return Saved([Outcome.FENCED], None) if isinstance(reply, Saved) else reply
+            return (
+                ReplicaWriteResponse([KeyStatus.GC_FENCED], None)
+                if isinstance(reply, ReplicaWriteResponse)
+                else reply
+            )
 
         cluster.alter = alter
         if floor:
-            cluster.nodes["n2"].context.cuts.floors[keyspace_of(cluster), GROUP] = floor
+            cluster.nodes["n2"].context.gc_watermarks.watermarks[keyspace_of(cluster), GROUP] = (
+                floor
+            )
         assert sync(cluster).ending is ending
 
 
@@ -304,7 +325,7 @@ def test_both_sides_end_with_the_merge_of_both(
 def test_a_page_of_the_own_disk_that_comes_after_the_peers_failed_changes_nothing() -> None:
     cluster = pair()
     give(cluster, "n1", make_record(keys_of(cluster, 1)[0], b"v", 0, stamped(0), 1))
-    cluster.failing["n2", ScanLeaves] = Reason.BROKEN
+    cluster.failing["n2", KeyDigestsRequest] = FailureReason.CONNECTION_LOST
     cluster.hold_disk("n1")
     ended: list[Synced] = []
     cluster.nodes["n1"].anti_entropy.sync(keyspace_of(cluster), GROUP, NodeId("n2"), ended.append)
@@ -313,7 +334,7 @@ def test_a_page_of_the_own_disk_that_comes_after_the_peers_failed_changes_nothin
     cluster.release_disk("n1")
     cluster.pass_ms(100)
     assert len(ended) == 1
-    assert not cluster.asked(Save)
+    assert not cluster.asked(ReplicaWriteRequest)
 
 
 def test_both_sides_list_at_once() -> None:
@@ -322,7 +343,7 @@ def test_both_sides_list_at_once() -> None:
     cluster.hold_disk("n1")
     cluster.nodes["n1"].anti_entropy.sync(keyspace_of(cluster), GROUP, NodeId("n2"), lambda _: None)
     cluster.run()
-    assert len(cluster.asked(ScanLeaves)) == 1  # though the own disk has not answered
+    assert len(cluster.asked(KeyDigestsRequest)) == 1  # though the own disk has not answered
     cluster.release_disk("n1")
     cluster.pass_ms(50)
     assert rows(cluster, "n1") == rows(cluster, "n2")

@@ -7,8 +7,8 @@ from collections.abc import Callable
 from dynakv.core.hlc import make_timestamp
 from dynakv.core.record import Record, make_record
 from dynakv.core.store.operations import ScanRecords
-from dynakv.node.messages import Reason
-from dynakv.node.messages.repair import Compare, Fence, RaiseFloor
+from dynakv.node.messages import FailureReason
+from dynakv.node.messages.repair import GCFenceRequest, GCWatermarkRequest, MerkleCompareRequest
 from dynakv.node.repair.session import Ending, Synced
 from dynakv.node.repair.tombstone_gc import Collection
 from dynakv.node.replica.gc_fence import Fencing
@@ -17,10 +17,10 @@ from tests.support.tombstone_gc import Cutter
 
 EVERY_MS = 1_000
 CONFIG: dict[str, object] = {
-    "cut_age_ms": 20_000,
+    "gc_grace_ms": 20_000,
     "stamp_age_ms_max": 10_000_000,
-    "collect_every_ms": EVERY_MS,
-    "collect_pause_ms": 0,
+    "gc_interval_ms": EVERY_MS,
+    "gc_pause_ms": 0,
     "repair_pause_ms": 0,
 }
 OLD = make_timestamp(START.wall_ms - 100_000)
@@ -39,7 +39,7 @@ def round_over(cutter: Cutter, rounds: int = 1) -> None:
 
 def collected(cluster: Cluster) -> dict[str, int]:
     """Return the rows that each node has dropped."""
-    return {name: n.context.counters.records_dropped for name, n in cluster.nodes.items()}
+    return {name: n.context.metrics.gc_purged_records for name, n in cluster.nodes.items()}
 
 
 def test_a_tombstone_that_all_hold_is_gone_everywhere() -> None:
@@ -76,7 +76,7 @@ def test_a_fresh_tombstone_waits_for_its_age() -> None:
     cluster.put(b"k", None)
     round_over(cutter)
     assert len(cluster.rows(b"k")) == 3
-    assert cluster.asked(Fence) == []
+    assert cluster.asked(GCFenceRequest) == []
     cluster.pass_ms(20_000)
     round_over(cutter)
     assert cluster.rows(b"k") == {}
@@ -86,7 +86,7 @@ def test_a_group_without_anything_to_collect_is_only_looked_at() -> None:
     cutter = collecting()
     cutter.cluster.put(b"k", b"v")
     round_over(cutter, 20)
-    assert cutter.cluster.asked(Fence) == []
+    assert cutter.cluster.asked(GCFenceRequest) == []
     assert len(cutter.cluster.rows(b"k")) == 3
 
 
@@ -108,12 +108,12 @@ def test_while_a_replica_is_down_nothing_is_fenced_and_it_is_told_who_is_missing
     cluster.unreachable.add("n3")
     cluster.pass_ms(6_000)
     assert set(cluster.rows(b"k")) == {"n1", "n2", "n3"}
-    collection = cluster.nodes["n1"].collection
+    collection = cluster.nodes["n1"].tombstone_gc
     assert collection.waits_for() == {"n3": 1}
     assert collection.waiting() == {cutter.keyspace: 1}
-    figures = cluster.nodes["n1"].figures()
+    figures = cluster.nodes["n1"].status()
     assert figures.tombstones_waiting == {"default": 1}
-    assert figures.collection_waits_for == {"n3": 1}
+    assert figures.gc_waits_for == {"n3": 1}
     cluster.unreachable.clear()
     cluster.pass_ms(6_000)
     assert cluster.rows(b"k") == {}
@@ -129,8 +129,8 @@ def test_a_replica_that_refuses_ends_the_attempt() -> None:
     cluster.nodes["n2"].context.recovering[cutter.keyspace, cutter.group] = None
     round_over(cutter)
     assert len(cluster.rows(b"k")) == 3
-    assert cluster.asked(RaiseFloor) == []
-    assert cluster.nodes["n1"].collection.waits_for() == {"n2": 1}
+    assert cluster.asked(GCWatermarkRequest) == []
+    assert cluster.nodes["n1"].tombstone_gc.waits_for() == {"n2": 1}
 
 
 def test_a_comparison_that_fails_ends_the_attempt() -> None:
@@ -138,10 +138,10 @@ def test_a_comparison_that_fails_ends_the_attempt() -> None:
     cluster = cutter.cluster
     for node in cluster.nodes:
         cutter.save(node, TOMBSTONE)
-    cluster.failing["n3", Compare] = Reason.BROKEN
+    cluster.failing["n3", MerkleCompareRequest] = FailureReason.CONNECTION_LOST
     round_over(cutter)
     assert len(cluster.rows(b"k")) == 3
-    assert cluster.asked(RaiseFloor) == []
+    assert cluster.asked(GCWatermarkRequest) == []
     cluster.failing.clear()
     round_over(cutter)
     assert cluster.rows(b"k") == {}
@@ -152,7 +152,7 @@ def test_a_replica_that_missed_the_floor_adopts_it_from_a_later_comparison() -> 
     cluster = cutter.cluster
     for node in cluster.nodes:
         cutter.save(node, TOMBSTONE)
-    cluster.failing["n3", RaiseFloor] = Reason.BROKEN
+    cluster.failing["n3", GCWatermarkRequest] = FailureReason.CONNECTION_LOST
     round_over(cutter)
     assert list(cluster.rows(b"k")) == ["n3"]
     ended: list[Synced] = []
@@ -169,7 +169,7 @@ def test_only_the_replica_with_the_smallest_id_drives() -> None:
         cutter.save(node, TOMBSTONE)
     round_over(cutter)
     assert cluster.rows(b"k") == {}
-    drivers = {sender for sender, _ in cluster.asked(Fence)}
+    drivers = {sender for sender, _ in cluster.asked(GCFenceRequest)}
     assert drivers == {min(cluster.replicas_of(b"k"))}
 
 
@@ -180,7 +180,7 @@ def test_a_node_that_does_not_trust_its_clock_collects_nothing() -> None:
         cutter.save(node, TOMBSTONE)
     cluster.skew_ms["n1"] = 3_600_000
     round_over(cutter)
-    assert cluster.asked(Fence) == []
+    assert cluster.asked(GCFenceRequest) == []
     assert len(cluster.rows(b"k")) == 3
 
 
@@ -192,7 +192,7 @@ def test_alone_a_node_collects_by_itself() -> None:
 
 
 def test_looking_is_paced() -> None:
-    cutter = collecting(collect_pause_ms=100)
+    cutter = collecting(gc_pause_ms=100)
     cutter.cluster.sent.clear()
     cutter.cluster.pass_ms(2_000)
     looks = [a for n, a in cutter.cluster.sent if n == "n1" and isinstance(a.message, ScanRecords)]
@@ -201,7 +201,7 @@ def test_looking_is_paced() -> None:
 
 def test_both_passes_go_over_all_others_between_fence_and_floor() -> None:
     """The order of steps, against a comparison that the test answers."""
-    cutter = collecting(collect_every_ms=0)
+    cutter = collecting(gc_interval_ms=0)
     cluster = cutter.cluster
     for node in cluster.nodes:
         cutter.save(node, TOMBSTONE)
@@ -211,20 +211,20 @@ def test_both_passes_go_over_all_others_between_fence_and_floor() -> None:
 
     def sync(keyspace: int, group: int, peer: str, then: Callable[[Synced], None]) -> None:
         assert (keyspace, group) == (cutter.keyspace, cutter.group)
-        assert [to for _, to in cluster.asked(Fence)] == ["n2", "n3"]
-        assert cluster.asked(RaiseFloor) == []
+        assert [to for _, to in cluster.asked(GCFenceRequest)] == ["n2", "n3"]
+        assert cluster.asked(GCWatermarkRequest) == []
         steps.append(peer)
         open_.append(then)
 
     config = ctx.config
-    ctx.config = type(config)(config.node_id, **{**CONFIG, "collect_every_ms": 10})  # type: ignore[arg-type]
+    ctx.config = type(config)(config.node_id, **{**CONFIG, "gc_interval_ms": 10})  # type: ignore[arg-type]
     Collection(ctx, Fencing(ctx, lambda *_: None), sync)
     cluster.pass_ms(3_000)
     while open_:
         open_.pop()(Synced(Ending.DONE))
         cluster.run()
     assert steps == ["n2", "n3", "n2", "n3"]
-    assert [to for _, to in cluster.asked(RaiseFloor)] == ["n2", "n3"]
+    assert [to for _, to in cluster.asked(GCWatermarkRequest)] == ["n2", "n3"]
 
 
 def test_what_arrives_between_the_passes_is_refused() -> None:
@@ -232,14 +232,14 @@ def test_what_arrives_between_the_passes_is_refused() -> None:
     cluster = cutter.cluster
     for node in cluster.nodes:
         cutter.save(node, TOMBSTONE)
-    cluster.hold("n3", Compare)
+    cluster.hold("n3", MerkleCompareRequest)
     round_over(cutter)
     late: Record = make_record(b"k", b"late", 0, OLD - 50, 8)
-    assert cluster.asked(Fence) != []
+    assert cluster.asked(GCFenceRequest) != []
     cutter.save("n2", late)
     assert cluster.rows(b"k")["n2"] == TOMBSTONE
     other = make_record(b"k", b"late", 0, OLD + 50, 8)
-    assert cutter.save("n2", other).outcomes is not None
+    assert cutter.save("n2", other).statuses is not None
     cluster.release("n3")
     round_over(cutter)
     assert cluster.rows(b"k") == {}

@@ -2,7 +2,7 @@
 
 from dynakv import limits
 from dynakv.core.record import Record, make_record
-from dynakv.node.messages import Load, Reason, Save
+from dynakv.node.messages import FailureReason, ReplicaReadRequest, ReplicaWriteRequest
 from dynakv.node.repair.session import Ending, Synced
 from tests.support.cluster import Cluster
 from tests.support.repair import give, keys_of, keyspace_of, record, stamped
@@ -13,7 +13,7 @@ HORIZON_MS = 60_000
 
 def trio(nodes: int = 3) -> Cluster:
     """Return replicas of everything, and let a bit more than the horizon pass."""
-    config: dict[str, object] = {"cache_bytes_max": 0, "horizon_ms": HORIZON_MS}
+    config: dict[str, object] = {"cache_bytes_max": 0, "downtime_ms_max": HORIZON_MS}
     cluster = Cluster(nodes, replicas=nodes, config=config)
     cluster.pass_ms(HORIZON_MS + 1_000)
     cluster.notes.clear()
@@ -35,7 +35,7 @@ def alarms(cluster: Cluster) -> list[dict[str, str | int]]:
 
 
 def counted(cluster: Cluster) -> int:
-    return sum(node.context.counters.old_minorities for node in cluster.nodes.values())
+    return sum(node.context.metrics.under_replicated_versions for node in cluster.nodes.values())
 
 
 def old(cluster: Cluster, count: int = 1) -> list[Record]:
@@ -78,7 +78,7 @@ def test_what_a_write_quorum_holds_is_no_alarm() -> None:
         give(cluster, node, version)
     sync(cluster, "n1", "n2")
     assert not alarms(cluster)
-    assert cluster.asked(Load)  # n3 was asked
+    assert cluster.asked(ReplicaReadRequest)  # n3 was asked
 
 
 def test_a_young_version_is_no_alarm_and_nobody_is_asked() -> None:
@@ -87,13 +87,13 @@ def test_a_young_version_is_no_alarm_and_nobody_is_asked() -> None:
     give(cluster, "n1", record(key, b"v", ms=1_100))  # just within the horizon
     sync(cluster, "n1", "n2")
     assert not alarms(cluster)
-    assert [to for _, to in cluster.asked(Load)] == []
+    assert [to for _, to in cluster.asked(ReplicaReadRequest)] == []
 
 
 def test_who_cannot_say_may_hold_it() -> None:
     cluster = trio()
     give(cluster, "n1", *old(cluster))
-    cluster.failing["n3", Load] = Reason.RECOVERING
+    cluster.failing["n3", ReplicaReadRequest] = FailureReason.RECOVERING
     sync(cluster, "n1", "n2")
     assert not alarms(cluster)
     cluster = trio()
@@ -108,10 +108,10 @@ def test_who_dropped_a_tombstone_under_its_floor_lacks_nothing() -> None:
     cluster = trio()
     (key,) = keys_of(cluster, GROUP, 1)
     give(cluster, "n1", make_record(key, None, 0, stamped(0), 1))
-    cuts = cluster.nodes["n3"].context.cuts
-    cuts.fence_up(keyspace_of(cluster), GROUP, stamped(1))
-    cuts.floor_asked(keyspace_of(cluster), GROUP, stamped(1))
-    cuts.floor_raised(keyspace_of(cluster), GROUP, stamped(1))
+    cuts = cluster.nodes["n3"].context.gc_watermarks
+    cuts.raise_fence(keyspace_of(cluster), GROUP, stamped(1))
+    cuts.request_watermark(keyspace_of(cluster), GROUP, stamped(1))
+    cuts.activate_watermark(keyspace_of(cluster), GROUP, stamped(1))
     sync(cluster, "n1", "n2")
     assert counted(cluster) == 0
 
@@ -149,7 +149,7 @@ def test_a_replica_that_recovers_raises_no_alarm() -> None:
     give(cluster, "n1", *old(cluster))
     cluster.nodes["n2"].recovery.mark([(keyspace_of(cluster), GROUP)], "a test")
     cluster.pass_ms(5_000)
-    assert cluster.asked(Save)  # it was brought there
+    assert cluster.asked(ReplicaWriteRequest)  # it was brought there
     assert not alarms(cluster)
 
 

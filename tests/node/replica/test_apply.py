@@ -9,7 +9,13 @@ from dynakv import limits
 from dynakv.core.hlc import make_timestamp
 from dynakv.core.record import CORRUPT, Record, make_digest, make_record
 from dynakv.core.store.operations import MergeRecords, MergeRecordsResult
-from dynakv.node.messages import Listed, Loaded, Outcome, Save, Saved
+from dynakv.node.messages import (
+    KeyStatus,
+    ListResponse,
+    ReplicaReadResponse,
+    ReplicaWriteRequest,
+    ReplicaWriteResponse,
+)
 from dynakv.node.replica.apply import bounded, cut, joined, page_of, scattered, whole
 from tests.support.cluster import START, Cluster
 
@@ -20,25 +26,27 @@ def stamped(key: bytes, value: bytes | None, ms: int) -> Record:
     return make_record(key, value, 0, make_timestamp(START.wall_ms + ms), 7)
 
 
-def holding() -> tuple[Cluster, Save]:
+def holding() -> tuple[Cluster, ReplicaWriteRequest]:
     """Return a cluster whose node n1 holds large values, and what deletes them and one more."""
     cluster = Cluster()
     placement = cluster.nodes["n1"].context.by_name["default"]
     keyspace, epoch = placement.keyspace_id, placement.epoch
     for key in KEYS:
         old = stamped(key, bytes(limits.FOUND_BYTES_MAX // 3 + 1), 1)
-        cluster.ask(Save(keyspace, epoch, [old]))
+        cluster.ask(ReplicaWriteRequest(keyspace, epoch, [old]))
     refused = stamped(b"ahead", None, 10_000)
     deletions = [stamped(key, None, 2) for key in KEYS]
     cluster.sent.clear()
-    return cluster, Save(keyspace, epoch, [refused, *deletions], previous=True)
+    return cluster, ReplicaWriteRequest(keyspace, epoch, [refused, *deletions], previous=True)
 
 
 def test_other_writes_have_their_turn_while_large_values_are_replaced() -> None:
     cluster, save = holding()
     cluster.hold_disk("n1")
     call = cluster.submit(save)
-    other = cluster.submit(Save(save.keyspace, save.epoch, [stamped(b"other", b"v", 1)]))
+    other = cluster.submit(
+        ReplicaWriteRequest(save.keyspace, save.epoch, [stamped(b"other", b"v", 1)])
+    )
     cluster.run()
     cluster.release_disk("n1")
     asked = [ask.message for _, ask in cluster.sent if isinstance(ask.message, MergeRecords)]
@@ -48,10 +56,10 @@ def test_other_writes_have_their_turn_while_large_values_are_replaced() -> None:
         call,
     ]
     (saved,) = cluster.parts(call)
-    assert isinstance(saved, Saved)
-    assert saved.outcomes == [Outcome.AHEAD] + [Outcome.OK] * 7
-    assert saved.before is not None
-    assert [record and record.key for record in saved.before] == [None, *KEYS]
+    assert isinstance(saved, ReplicaWriteResponse)
+    assert saved.statuses == [KeyStatus.TIMESTAMP_IN_FUTURE] + [KeyStatus.OK] * 7
+    assert saved.previous is not None
+    assert [record and record.key for record in saved.previous] == [None, *KEYS]
     trees, groups = cluster.nodes["n1"].context.trees, range(64)
     known = [trees.root(save.keyspace, group) for group in groups]
     cluster.restart("n1")
@@ -64,11 +72,11 @@ def test_what_was_there_before_fits_a_message_though_nothing_was_replaced() -> N
     cluster, save = holding()
     older = [stamped(key, None, 0) for key in KEYS]
     (saved,) = cluster.ask(replace(save, records=older))
-    assert isinstance(saved, Saved)
-    assert [record and record.value for record in saved.before or ()] == [b""] * len(KEYS)
+    assert isinstance(saved, ReplicaWriteResponse)
+    assert [record and record.value for record in saved.previous or ()] == [b""] * len(KEYS)
 
 
-def seen_when_settled(*saves: Save) -> int:
+def seen_when_settled(*saves: ReplicaWriteRequest) -> int:
     """Return how many large values are left when all writes up to the first of these are done."""
     cluster, _ = holding()
     cluster.hold_disk("n1")
@@ -81,7 +89,7 @@ def seen_when_settled(*saves: Save) -> int:
     for save in saves:
         cluster.submit(save)
         if save is saves[0]:
-            cluster.nodes["n1"].context.writes.settled(look)
+            cluster.nodes["n1"].context.pending_writes.after_pending(look)
     cluster.run()
     cluster.release_disk("n1")
     (left,) = looks
@@ -107,29 +115,29 @@ def test_an_answer_is_whole_only_where_every_row_is_there_and_was_never_damaged(
 
 
 def test_a_reply_is_cut_at_its_bytes_and_says_what_comes_later() -> None:
-    small = Loaded(None, [RECORD, None])
+    small = ReplicaReadResponse(None, [RECORD, None])
     assert bounded(small) is small
-    cut = bounded(Loaded(None, [LARGE, None, LARGE, RECORD]))
-    assert cut.outcomes == [Outcome.OK, Outcome.OK, Outcome.LATER, Outcome.LATER]
+    cut = bounded(ReplicaReadResponse(None, [LARGE, None, LARGE, RECORD]))
+    assert cut.statuses == [KeyStatus.OK, KeyStatus.OK, KeyStatus.RETRY, KeyStatus.RETRY]
     assert cut.records == [LARGE, None, None, None]
 
 
 def test_large_values_are_answered_by_their_digests_where_that_will_do() -> None:
-    small = Loaded(None, [RECORD, None])
+    small = ReplicaReadResponse(None, [RECORD, None])
     assert bounded(small, 5) is small
-    many = Loaded(None, [RECORD, RECORD])
+    many = ReplicaReadResponse(None, [RECORD, RECORD])
     assert bounded(many, 5) is many
-    mixed = bounded(Loaded(None, [LARGE, None, LARGE, RECORD], [1, 2, 3, 4]), 5)
-    assert mixed.outcomes == [Outcome.DIGEST, Outcome.OK, Outcome.DIGEST, Outcome.OK]
+    mixed = bounded(ReplicaReadResponse(None, [LARGE, None, LARGE, RECORD], [1, 2, 3, 4]), 5)
+    assert mixed.statuses == [KeyStatus.DIGEST, KeyStatus.OK, KeyStatus.DIGEST, KeyStatus.OK]
     assert mixed.records == [make_digest(LARGE), None, make_digest(LARGE), RECORD]
-    assert mixed.floors == [1, 2, 3, 4]
+    assert mixed.watermarks == [1, 2, 3, 4]
 
 
 def test_a_page_ends_at_its_last_key_where_more_than_that_was_found() -> None:
-    assert page_of([RECORD, LARGE], 2, b"z") == Listed([0], [RECORD, LARGE], b"z")
-    assert page_of([RECORD, LARGE], 1, b"z") == Listed([0], [RECORD], b"k")
-    assert page_of([RECORD, LARGE, LARGE], 9, None) == Listed([0], [RECORD, LARGE], b"l")
-    assert page_of([], 9, None) == Listed([0], [], None)
+    assert page_of([RECORD, LARGE], 2, b"z") == ListResponse([0], [RECORD, LARGE], b"z")
+    assert page_of([RECORD, LARGE], 1, b"z") == ListResponse([0], [RECORD], b"k")
+    assert page_of([RECORD, LARGE, LARGE], 9, None) == ListResponse([0], [RECORD, LARGE], b"l")
+    assert page_of([], 9, None) == ListResponse([0], [], None)
 
 
 def test_a_merge_is_cut_and_the_replies_to_its_parts_are_joined() -> None:
@@ -138,15 +146,21 @@ def test_a_merge_is_cut_and_the_replies_to_its_parts_are_joined() -> None:
     first, rest = cut(message, 1)
     assert first == MergeRecords(7, [1], [RECORD], fences=[4])
     assert rest == MergeRecords(7, [2, 3], [LARGE, RECORD], fences=[5, 6])
-    fenced = Saved([Outcome.FENCED], [RECORD])
+    fenced = ReplicaWriteResponse([KeyStatus.GC_FENCED], [RECORD])
     assert joined([(1, fenced)]) is fenced
-    assert joined([(2, Saved(None, None)), (1, Saved(None, None))]) == Saved(None, None)
-    both = joined([(2, Saved(None, [None, None])), (1, fenced)])
-    assert both == Saved([Outcome.OK, Outcome.OK, Outcome.FENCED], [None, None, RECORD])
+    assert joined(
+        [(2, ReplicaWriteResponse(None, None)), (1, ReplicaWriteResponse(None, None))]
+    ) == ReplicaWriteResponse(None, None)
+    both = joined([(2, ReplicaWriteResponse(None, [None, None])), (1, fenced)])
+    assert both == ReplicaWriteResponse(
+        [KeyStatus.OK, KeyStatus.OK, KeyStatus.GC_FENCED], [None, None, RECORD]
+    )
 
 
 def test_results_return_to_the_places_of_the_records_that_were_taken() -> None:
-    outcomes = [Outcome.OK, Outcome.AHEAD, Outcome.OK]
-    saved = scattered(outcomes, Saved([Outcome.OK, Outcome.FENCED], [RECORD, None]))
-    assert saved.outcomes == [Outcome.OK, Outcome.AHEAD, Outcome.FENCED]
-    assert saved.before == [RECORD, None, None]
+    outcomes = [KeyStatus.OK, KeyStatus.TIMESTAMP_IN_FUTURE, KeyStatus.OK]
+    saved = scattered(
+        outcomes, ReplicaWriteResponse([KeyStatus.OK, KeyStatus.GC_FENCED], [RECORD, None])
+    )
+    assert saved.statuses == [KeyStatus.OK, KeyStatus.TIMESTAMP_IN_FUTURE, KeyStatus.GC_FENCED]
+    assert saved.previous == [RECORD, None, None]

@@ -22,7 +22,7 @@ def test_an_old_tombstone_and_an_old_expired_value_are_dropped() -> None:
         cutter.save("n1", row)
         cutter.collect("n1")
         assert cutter.cluster.rows(b"k") == {}
-        assert cutter.cluster.nodes["n1"].context.counters.records_dropped == 1
+        assert cutter.cluster.nodes["n1"].context.metrics.gc_purged_records == 1
 
 
 def test_what_lives_or_is_young_stays() -> None:
@@ -49,7 +49,7 @@ def test_cache_and_tree_follow() -> None:
     cutter.collect("n1")
     assert node.context.trees.root(cutter.keyspace, cutter.group) == root
     assert cutter.load("n1").records == [None]
-    assert cutter.load("n1").floors == [CUT]
+    assert cutter.load("n1").watermarks == [CUT]
 
 
 def test_a_row_that_was_written_since_the_page_stays() -> None:
@@ -66,11 +66,11 @@ def test_a_row_that_was_written_since_the_page_stays() -> None:
     cluster.held_disks["n1"].remove(page)
     cluster.release_disk("n1")
     cutter.save("n1", newer)
-    cluster.nodes["n1"].answered(page.call, reply, cluster.clock_of("n1"))
+    cluster.nodes["n1"].handle_response(page.call_id, reply, cluster.clock_of("n1"))
     cluster.pass_ms(100)
     assert [a for _, a in cluster.sent if isinstance(a.message, PurgeRecords)]
     assert cluster.rows(b"k") == {"n1": newer}
-    assert cluster.nodes["n1"].context.counters.records_dropped == 0
+    assert cluster.nodes["n1"].context.metrics.gc_purged_records == 0
 
 
 def test_a_group_of_many_pages_is_swept_to_its_end() -> None:
@@ -78,7 +78,7 @@ def test_a_group_of_many_pages_is_swept_to_its_end() -> None:
     cutter.collect("n1")
     cutter.cluster.pass_ms(500)
     assert _left(cutter.cluster) == []
-    assert cutter.cluster.nodes["n1"].context.counters.records_dropped == dead
+    assert cutter.cluster.nodes["n1"].context.metrics.gc_purged_records == dead
 
 
 def test_large_values_are_dropped_a_few_at_a_time() -> None:
@@ -137,7 +137,7 @@ def test_a_floor_that_rises_during_a_sweep_is_swept_as_well() -> None:
     cutter.raise_floor("n1", LATER_CUT)
     cutter.cluster.pass_ms(300)
     assert cutter.cluster.rows(b"k") == {}
-    assert cutter.cluster.nodes["n1"].context.cuts.unswept() == []
+    assert cutter.cluster.nodes["n1"].context.gc_watermarks.groups_to_purge() == []
 
 
 def test_a_damaged_row_is_not_dropped() -> None:
@@ -193,7 +193,7 @@ def test_what_is_droppable_and_came_after_the_sweep_is_dropped_when_it_is_compar
 def test_a_sweep_is_a_task_that_counts_its_groups() -> None:
     cutter = Cutter(old_cluster())
     cutter.collect()
-    tasks = cutter.cluster.nodes["n1"].context.tasks.figures(cutter.cluster.now.mono_ms)
+    tasks = cutter.cluster.nodes["n1"].context.tasks.statuses(cutter.cluster.now.mono_ms)
     assert [(t.kind, t.state, t.done, t.total) for t in tasks] == [("sweep", "done", 1, 1)]
 
 
@@ -202,12 +202,12 @@ def test_groups_that_wait_for_their_sweep_are_part_of_the_task() -> None:
     node = cutter.cluster.nodes["n1"]
     cutter.cluster.hold_disk("n1")
     for group in range(3):
-        node.context.cuts.fence_up(cutter.keyspace, group, CUT)
-        node.context.cuts.floor_asked(cutter.keyspace, group, CUT)
-        node.context.cuts.floor_raised(cutter.keyspace, group, CUT)
+        node.context.gc_watermarks.raise_fence(cutter.keyspace, group, CUT)
+        node.context.gc_watermarks.request_watermark(cutter.keyspace, group, CUT)
+        node.context.gc_watermarks.activate_watermark(cutter.keyspace, group, CUT)
         node._dropping.floor_raised(cutter.keyspace, group)
     cutter.cluster.pass_ms(100)
-    (task,) = node.context.tasks.figures(cutter.cluster.now.mono_ms)
+    (task,) = node.context.tasks.statuses(cutter.cluster.now.mono_ms)
     assert (task.state, task.done, task.total) == ("running", 0, 3)
 
 
@@ -218,7 +218,7 @@ def test_a_replica_that_missed_the_floor_hears_of_it_from_whoever_compares() -> 
     cluster.nodes["n1"].anti_entropy.sync(cutter.keyspace, cutter.group, NodeId("n3"), ended.append)
     cluster.pass_ms(500)
     assert len(ended) == 1
-    assert cluster.nodes["n3"].context.cuts.floor(cutter.keyspace, cutter.group) == CUT
+    assert cluster.nodes["n3"].context.gc_watermarks.watermark(cutter.keyspace, cutter.group) == CUT
     assert cluster.rows(b"k") == {}
 
 
@@ -237,14 +237,14 @@ def test_a_group_that_is_given_away_before_its_sweep_ends_is_forgotten() -> None
     cutter.save("n1", make_record(b"k", None, 0, T_OLD, 9))
     cutter.fence("n1")
     cutter.raise_floor("n1")
-    cuts = cutter.cluster.nodes["n1"].context.cuts
-    cuts.forget_group(cutter.keyspace, cutter.group)
+    cuts = cutter.cluster.nodes["n1"].context.gc_watermarks
+    cuts.remove_group(cutter.keyspace, cutter.group)
     cutter.cluster.pass_ms(1_000)
-    assert cuts.floor(cutter.keyspace, cutter.group) == 0
+    assert cuts.watermark(cutter.keyspace, cutter.group) == 0
 
 
 def test_many_groups_of_a_dropped_keyspace_may_wait() -> None:
-    cluster = warmed(config={"collect_pause_ms": 10})
+    cluster = warmed(config={"gc_pause_ms": 10})
     dropping = Dropping(cluster.nodes["n1"].context)
     for group in range(2_000):
         dropping.floor_raised(99, group)

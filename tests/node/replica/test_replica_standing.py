@@ -7,8 +7,8 @@ from dynakv.core.record import make_record
 from dynakv.core.topology.changes import ChangeRing
 from dynakv.core.topology.layout import KeyspaceId, Member, NodeId, Replace
 from dynakv.core.topology.unsafe_recovery import UnsafeRecovery, plan_unsafe_recovery
-from dynakv.node.messages import Get, Refused, Save
-from dynakv.node.messages.repair import Fence, RaiseFloor
+from dynakv.node.messages import ErrorResponse, GetRequest, ReplicaWriteRequest
+from dynakv.node.messages.repair import GCFenceRequest, GCWatermarkRequest
 from dynakv.node.state.placement import Placement
 from dynakv.storage.unsafe_recovery import Stored, changed_facts
 from tests.support.cluster import START, Cluster, warmed
@@ -24,17 +24,17 @@ def placement(cluster: Cluster) -> Placement:
 
 def collected(**config: object) -> Cluster:
     """Return a cluster whose keys are older than its floors, after which n3 died."""
-    config = {"cut_age_ms": 20_000, "stamp_age_ms_max": 10_000_000, "cache_bytes_max": 0} | config
+    config = {"gc_grace_ms": 20_000, "stamp_age_ms_max": 10_000_000, "cache_bytes_max": 0} | config
     cluster = warmed(config=config, groups=GROUPS)
     old, cut = make_timestamp(START.wall_ms - 100_000), make_timestamp(START.wall_ms - 50_000)
     records = [make_record(key, b"v", 0, old, 9) for key in KEYS]
     keyspace, epoch = placement(cluster).keyspace_id, placement(cluster).epoch
     for node in cluster.nodes:
-        cluster.ask(Save(keyspace, epoch, records, floors=[0] * len(KEYS)), node)
-    for kind in (Fence, RaiseFloor):
+        cluster.ask(ReplicaWriteRequest(keyspace, epoch, records, watermarks=[0] * len(KEYS)), node)
+    for kind in (GCFenceRequest, GCWatermarkRequest):
         for node in cluster.nodes:
             (reply,) = cluster.ask(kind(keyspace, epoch, list(range(GROUPS)), cut), node)
-            assert all(reply.taken)
+            assert all(reply.accepted)
     cluster.pass_ms(500)
     cluster.unreachable.add("n3")
     cluster.pass_ms(6_000)
@@ -46,8 +46,8 @@ def collected(**config: object) -> Cluster:
 def refused(cluster: Cluster) -> list[str]:
     return [
         part.failure.reason
-        for part in cluster.ask(Get("default", KEYS), "n1")
-        if isinstance(part, Refused)
+        for part in cluster.ask(GetRequest("default", KEYS), "n1")
+        if isinstance(part, ErrorResponse)
     ]
 
 

@@ -15,11 +15,11 @@ from dynakv.core.statemachine.commands import (
 )
 from dynakv.core.topology.layout import Mode
 from dynakv.errors import ErrorKind, Failure
-from dynakv.node.messages import ClientMessage, Get
-from dynakv.node.messages import Put as PutMessage
-from dynakv.node.messages.raft import Execute
+from dynakv.node.messages import ClientRequest, GetRequest
+from dynakv.node.messages import PutRequest as PutMessage
+from dynakv.node.messages.raft import ExecuteRequest
 from dynakv.node.request.batch_validation import batches_bytes
-from dynakv.node.request.validation import refusal
+from dynakv.node.request.validation import validate_request
 from tests.support.cluster import Cluster
 
 CONTEXT = Cluster(config={"value_bytes_max": 1000}, mode=Mode.RAFT).nodes["n1"].context
@@ -27,13 +27,13 @@ LEADERLESS = Cluster().nodes["n1"].context
 P = Put(b"k", b"v")
 
 
-def execute(*operations: Operation, **columns: object) -> Execute:
-    return Execute("default", [tuple(operations)], **columns)  # type: ignore[arg-type]
+def execute(*operations: Operation, **columns: object) -> ExecuteRequest:
+    return ExecuteRequest("default", [tuple(operations)], **columns)  # type: ignore[arg-type]
 
 
-REFUSED: list[tuple[Execute, str]] = [
-    (Execute("default", []), "batch is empty: 1 operation at least is needed"),
-    (Execute("default", [(P,), ()]), "batch is empty: 1 operation at least is needed"),
+REFUSED: list[tuple[ExecuteRequest, str]] = [
+    (ExecuteRequest("default", []), "batch is empty: 1 operation at least is needed"),
+    (ExecuteRequest("default", [(P,), ()]), "batch is empty: 1 operation at least is needed"),
     (execute(*[P] * 1001), "a request has 1001 operations: 1 to 1000 are allowed"),
     (execute(Put(b"", b"")), "key has 0 bytes: 1 to 4096 are allowed"),
     (execute(Append(b"k" * 4097, b"")), "key has 4097 bytes: 1 to 4096 are allowed"),
@@ -85,18 +85,20 @@ REFUSED: list[tuple[Execute, str]] = [
 
 
 @pytest.mark.parametrize(("message", "reason"), REFUSED)
-def test_a_batch_beyond_a_limit_is_refused_by_name(message: Execute, reason: str) -> None:
-    assert refusal(CONTEXT, message) == Failure(ErrorKind.INVALID, reason)
+def test_a_batch_beyond_a_limit_is_refused_by_name(message: ExecuteRequest, reason: str) -> None:
+    assert validate_request(CONTEXT, message) == Failure(ErrorKind.INVALID, reason)
 
 
 def test_a_batch_at_its_limits_is_taken() -> None:
     batch = (P, Put(b"k", b"x" * 1000, ttl_ms=1), Increment(b"k", -(1 << 63)), Expire(b"k"))
-    assert refusal(CONTEXT, execute(*batch)) is None
-    assert refusal(CONTEXT, execute(P, clients=[7], sequences=[1], issued_ms=[1])) is None
+    assert validate_request(CONTEXT, execute(*batch)) is None
+    assert validate_request(CONTEXT, execute(P, clients=[7], sequences=[1], issued_ms=[1])) is None
 
 
 def test_a_refusal_names_long_keys_by_their_beginnings() -> None:
-    failure = refusal(CONTEXT, execute(*[Put(b"%d" % i + bytes(4000), b"v") for i in range(9)]))
+    failure = validate_request(
+        CONTEXT, execute(*[Put(b"%d" % i + bytes(4000), b"v") for i in range(9)])
+    )
     assert failure is not None
     assert failure.reason.startswith("a batch spans shard groups: key b'0")
     assert len(failure.reason) < 1_000
@@ -108,8 +110,8 @@ def test_values_together_are_bounded_as_those_of_a_put_are() -> None:
     for key, refused in ((b"k", False), (b"more", True)):
         values = [bytes(1 << 20)] * count + [b"x"] * refused
         put = PutMessage("default", [key] * len(values), list(values))
-        batches = Execute("default", [(Put(key, value),) for value in values])
-        failures = refusal(context, put), refusal(context, batches)
+        batches = ExecuteRequest("default", [(Put(key, value),) for value in values])
+        failures = validate_request(context, put), validate_request(context, batches)
         assert failures[0] == failures[1]
         assert (failures[0] is not None) is refused
 
@@ -118,24 +120,26 @@ def test_values_together_are_bounded_as_those_of_a_put_are() -> None:
     ("message", "what"),
     [
         (execute(P), "conditions, appends, increments, batches and request ids need"),
-        (Get("default", [b"k"], max_age_ms=5), "max_age_ms needs"),
+        (GetRequest("default", [b"k"], max_age_ms=5), "max_age_ms needs"),
     ],
 )
-def test_a_leaderless_keyspace_names_raft_mode(message: ClientMessage, what: str) -> None:
+def test_a_leaderless_keyspace_names_raft_mode(message: ClientRequest, what: str) -> None:
     reason = f"{what} a keyspace in Raft mode, default is leaderless"
-    assert refusal(LEADERLESS, message) == Failure(ErrorKind.PRECONDITION, reason)
+    assert validate_request(LEADERLESS, message) == Failure(ErrorKind.PRECONDITION, reason)
 
 
 def test_a_raft_keyspace_lets_nobody_choose_a_stamp_or_a_quorum() -> None:
     put = PutMessage("default", [b"k"], [b"v"], times=[1], writers=[1], w=1)
-    failure = refusal(CONTEXT, put)
+    failure = validate_request(CONTEXT, put)
     assert failure is not None
     assert failure.kind is ErrorKind.PRECONDITION
     assert failure.reason.startswith("w and stamp cannot be chosen: keyspace default is in Raft")
 
 
 def test_the_age_of_a_stale_read_has_a_limit() -> None:
-    failure = refusal(CONTEXT, Get("default", [b"k"], max_age_ms=limits.STALE_MS_MAX + 1))
+    failure = validate_request(
+        CONTEXT, GetRequest("default", [b"k"], max_age_ms=limits.STALE_MS_MAX + 1)
+    )
     assert failure is not None
     assert failure.reason == "max_age_ms is 86400001: 0 to 86400000 is allowed"
 

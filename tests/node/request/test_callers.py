@@ -4,14 +4,14 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from dynakv.errors import ErrorKind
-from dynakv.node.messages import Answer, Found, Refused
-from dynakv.node.request.callers import Callers
+from dynakv.node.messages import ErrorResponse, GetResponse, SendResponse
+from dynakv.node.request.callers import ResponseRouter
 from tests.support.cluster import Cluster
 
 
-def callers_of(counts: list[int]) -> tuple[Callers, list[Answer]]:
+def callers_of(counts: list[int]) -> tuple[ResponseRouter, list[SendResponse]]:
     context = Cluster(1).nodes["n1"].context
-    callers = Callers(context)
+    callers = ResponseRouter(context)
     for call, count in enumerate(counts):
         callers.add(100 + call, count)
     context.effects.clear()
@@ -20,30 +20,30 @@ def callers_of(counts: list[int]) -> tuple[Callers, list[Answer]]:
 
 def test_a_refusal_reaches_every_caller_with_its_own_entries() -> None:
     callers, effects = callers_of([2, 1, 3])
-    callers.refuse_all(ErrorKind.UNKNOWN, "why")
-    assert [(a.call, a.reply.entries) for a in effects] == [  # type: ignore[attr-defined]
+    callers.fail_all(ErrorKind.UNKNOWN, "why")
+    assert [(a.call_id, a.response.entries) for a in effects] == [  # type: ignore[attr-defined]
         (100, [0, 1]),
         (101, [0]),
         (102, [0, 1, 2]),
     ]
-    assert all(isinstance(a.reply, Refused) for a in effects)
+    assert all(isinstance(a.response, ErrorResponse) for a in effects)
 
 
 def test_an_entry_has_one_place_among_the_callers() -> None:
     callers, _ = callers_of([2, 1, 3])
-    assert [callers.place(entry) for entry in range(6)] == [0, 0, 1, 2, 2, 2]
+    assert [callers.call_index(entry) for entry in range(6)] == [0, 0, 1, 2, 2, 2]
 
 
 def test_refused_entries_are_counted() -> None:
     callers, _ = callers_of([2, 1])
-    callers.refuse_all(ErrorKind.UNKNOWN, "why")
-    assert callers._ctx.counters.failed_entries == 3
+    callers.fail_all(ErrorKind.UNKNOWN, "why")
+    assert callers._ctx.metrics.failed_entries == 3
 
 
 def test_callers_without_entries_in_a_part_get_none() -> None:
     callers, effects = callers_of([2, 2, 2])
-    callers.answer([1, 4, 5], lambda own, _: Found(own, []))
-    assert [(a.call, a.reply.entries) for a in effects] == [  # type: ignore[attr-defined]
+    callers.respond([1, 4, 5], lambda own, _: GetResponse(own, []))
+    assert [(a.call_id, a.response.entries) for a in effects] == [  # type: ignore[attr-defined]
         (100, [1]),
         (102, [0, 1]),
     ]
@@ -67,11 +67,11 @@ def test_whatever_the_parts_every_entry_is_answered_once_to_its_caller(
     for part in range(4):
         entries = [i for i, chosen in enumerate(part_of) if chosen == part]
         # The reply carries the operation's entries, so that the mapping can be checked.
-        callers.answer(entries, lambda own, mine: Found(own, list(mine)))  # type: ignore[arg-type]
+        callers.respond(entries, lambda own, mine: GetResponse(own, list(mine)))  # type: ignore[arg-type]
     answered = []
     for answer in effects:
-        assert isinstance(answer.reply, Found)
-        for own, mine in zip(answer.reply.entries, answer.reply.records, strict=True):
-            assert owners[mine] == (answer.call, own)  # type: ignore[call-overload]
-            answered.append((answer.call, own))
+        assert isinstance(answer.response, GetResponse)
+        for own, mine in zip(answer.response.entries, answer.response.records, strict=True):
+            assert owners[mine] == (answer.call_id, own)  # type: ignore[call-overload]
+            answered.append((answer.call_id, own))
     assert sorted(answered) == owners

@@ -7,7 +7,13 @@ from dynakv.core.hlc import wall_ms_of
 from dynakv.core.record import make_record
 from dynakv.core.store.operations import RaiseClockBound
 from dynakv.errors import ErrorKind
-from dynakv.node.messages import Expire, Get, Put, Save, Saved
+from dynakv.node.messages import (
+    ExpireRequest,
+    GetRequest,
+    PutRequest,
+    ReplicaWriteRequest,
+    ReplicaWriteResponse,
+)
 from tests.support.cluster import START, Cluster, failure_of, stored_of, warmed
 
 HOUR_MS = 3_600_000
@@ -16,12 +22,12 @@ HOUR_MS = 3_600_000
 def test_no_stamp_is_issued_before_the_disk_confirmed_the_ceiling() -> None:
     cluster = Cluster()
     cluster.hold_disk("n1")
-    call = cluster.submit(Put("default", [b"k"], [b"v"]))
+    call = cluster.submit(PutRequest("default", [b"k"], [b"v"]))
     cluster.run()
     assert [ask.message for ask in cluster.held_disks["n1"]] == [
         RaiseClockBound(START.wall_ms + limits.HLC_AHEAD_MS)
     ]
-    assert cluster.asked(Save) == []
+    assert cluster.asked(ReplicaWriteRequest) == []
     assert cluster.nodes["n1"].header().hlc < START.wall_ms << 16
     cluster.release_disk("n1")
     assert wall_ms_of(stored_of(cluster.parts(call)).times[0]) < cluster.disks["n1"].ceiling_ms
@@ -39,7 +45,7 @@ def test_a_busy_node_raises_the_ceiling_in_passing_without_letting_a_write_wait(
     cluster = warmed()
     cluster.pass_ms(limits.HLC_AHEAD_MS // 2 + 10)
     cluster.hold_disk("n1")
-    call = cluster.submit(Put("default", [b"k"], [b"v"]))
+    call = cluster.submit(PutRequest("default", [b"k"], [b"v"]))
     cluster.run()
     assert stored_of(cluster.parts(call)).entries == [0]  # on the disks of n2 and n3
     kinds = [type(ask.message) for ask in cluster.held_disks["n1"]]
@@ -51,7 +57,7 @@ def test_one_raise_is_under_way_at_a_time_and_serves_all_that_wait() -> None:
     cluster.hold_disk("n1")
     calls = []
     for _ in range(5):
-        calls.append(cluster.submit(Put("default", [b"k"], [b"v"])))
+        calls.append(cluster.submit(PutRequest("default", [b"k"], [b"v"])))
         cluster.run()
     assert len(cluster.held_disks["n1"]) == 1
     cluster.release_disk("n1")
@@ -62,7 +68,7 @@ def test_one_raise_is_under_way_at_a_time_and_serves_all_that_wait() -> None:
 def test_a_raise_that_took_longer_than_the_ceiling_runs_ahead_still_lets_the_write_go() -> None:
     cluster = Cluster()
     cluster.hold_disk("n1")
-    call = cluster.submit(Put("default", [b"k"], [b"v"]))
+    call = cluster.submit(PutRequest("default", [b"k"], [b"v"]))
     cluster.run()
     cluster.pass_ms(600)
     cluster.release_disk("n1")
@@ -74,11 +80,11 @@ def test_no_stamp_lies_before_the_moment_it_was_asked_for() -> None:
     # The second put comes so late in the wait that the ceiling wanted then is below its arrival.
     cluster = Cluster()
     cluster.hold_disk("n1")
-    cluster.submit(Put("default", [b"k"], [b"v"]))
+    cluster.submit(PutRequest("default", [b"k"], [b"v"]))
     cluster.run()
     cluster.pass_ms(1_000)
     arrival_ms = cluster.now.wall_ms
-    late = cluster.submit(Put("default", [b"k"], [b"w"]))
+    late = cluster.submit(PutRequest("default", [b"k"], [b"w"]))
     cluster.run()
     cluster.release_disk("n1")
     assert wall_ms_of(stored_of(cluster.parts(late)).times[0]) >= arrival_ms
@@ -87,8 +93,8 @@ def test_no_stamp_lies_before_the_moment_it_was_asked_for() -> None:
 def test_a_put_that_waits_for_the_ceiling_is_refused_at_its_deadline_and_never_written() -> None:
     cluster = Cluster()
     cluster.hold_disk("n1")
-    call = cluster.submit(Put("default", [b"k"], [b"v"], timeout_ms=300))
-    later = cluster.submit(Put("default", [b"l"], [b"v"], timeout_ms=5_000))
+    call = cluster.submit(PutRequest("default", [b"k"], [b"v"], timeout_ms=300))
+    later = cluster.submit(PutRequest("default", [b"l"], [b"v"], timeout_ms=5_000))
     cluster.run()
     cluster.pass_ms(290)
     assert cluster.parts(call) == []
@@ -107,7 +113,7 @@ def test_a_put_that_waits_for_the_ceiling_is_refused_at_its_deadline_and_never_w
 def test_an_expire_that_waits_for_the_ceiling_is_refused_at_its_deadline() -> None:
     cluster = Cluster()
     cluster.hold_disk("n1")
-    call = cluster.submit(Expire("default", [b"k"], [500], timeout_ms=300))
+    call = cluster.submit(ExpireRequest("default", [b"k"], [500], timeout_ms=300))
     cluster.run()
     cluster.pass_ms(310)
     assert failure_of(cluster.parts(call)).kind is ErrorKind.UNAVAILABLE
@@ -128,7 +134,7 @@ def test_a_crash_before_the_ceiling_was_confirmed_issues_no_stamp_twice() -> Non
     for starts in range(2, 8):
         times.append(stored_of(cluster.put(b"k", b"v")).times[0])
         cluster.hold_disk("n1")
-        cluster.submit(Put("default", [b"k"], [b"lost"]))
+        cluster.submit(PutRequest("default", [b"k"], [b"lost"]))
         cluster.run()
         cluster.restart("n1", starts=starts)
         cluster.pass_ms(limits.HLC_AHEAD_MS)
@@ -153,9 +159,9 @@ def test_after_a_restart_behind_the_bound_the_node_waits_for_its_clock() -> None
 
 def test_a_reply_to_a_former_life_is_dropped() -> None:
     cluster = warmed()
-    cluster.hold("n2", Save)
-    cluster.hold("n3", Save)
-    cluster.submit(Put("default", [b"k"], [b"v"]))
+    cluster.hold("n2", ReplicaWriteRequest)
+    cluster.hold("n3", ReplicaWriteRequest)
+    cluster.submit(PutRequest("default", [b"k"], [b"v"]))
     cluster.run()
     cluster.restart("n1")
     cluster.release("n2")
@@ -176,7 +182,7 @@ def test_a_node_without_a_majority_at_its_start_refuses_to_coordinate() -> None:
         "node n1 takes no requests yet: n2, n3 did not answer since it started, and it needs 1 of"
         " them to check its clock; start them"
     )
-    assert failure_of(cluster.ask(Get("default", [b"k"]))) == failure
+    assert failure_of(cluster.ask(GetRequest("default", [b"k"]))) == failure
 
 
 def test_a_node_whose_clock_the_others_contradict_at_its_start_says_so() -> None:
@@ -196,10 +202,10 @@ def test_after_a_leap_the_node_neither_writes_nor_reads_and_its_clock_does_not_f
         cluster.run()
         cluster.sent.clear()
         assert failure_of(cluster.put(b"k", b"v")).kind is ErrorKind.UNAVAILABLE
-        assert failure_of(cluster.ask(Get("default", [b"k"]))).kind is ErrorKind.UNAVAILABLE
-        assert cluster.asked(Save) == []
+        assert failure_of(cluster.ask(GetRequest("default", [b"k"]))).kind is ErrorKind.UNAVAILABLE
+        assert cluster.asked(ReplicaWriteRequest) == []
         assert cluster.nodes["n1"].header().hlc == hlc
-        assert any(note.event == "clock_leapt" for note in cluster.notes)
+        assert any(note.event == "clock_jumped" for note in cluster.notes)
 
 
 def test_others_go_on_while_one_clock_is_wrong() -> None:
@@ -221,9 +227,9 @@ def test_the_replica_of_a_leapt_node_judges_stamps_by_the_time_it_believed() -> 
         placement = cluster.nodes["n1"].context.by_name["default"]
         good = make_record(b"k", b"v", 0, (cluster.now.wall_ms + 500) << 16, 77)
         bad = make_record(b"l", b"v", 0, (cluster.now.wall_ms + 501) << 16, 77)
-        (saved,) = cluster.ask(Save(placement.keyspace_id, 1, [good, bad]))
-        assert isinstance(saved, Saved)
-        assert saved.outcomes == [0, 1]
+        (saved,) = cluster.ask(ReplicaWriteRequest(placement.keyspace_id, 1, [good, bad]))
+        assert isinstance(saved, ReplicaWriteResponse)
+        assert saved.statuses == [0, 1]
 
 
 def test_trust_returns_when_a_majority_agrees_again() -> None:

@@ -6,12 +6,12 @@ from dynakv import limits
 from dynakv.core.topology.keyspace_changes import CreateKeyspace, DropKeyspace
 from dynakv.core.topology.layout import KeyspaceSettings
 from dynakv.errors import ErrorKind
-from dynakv.node.messages import Put, Reason
-from dynakv.node.messages.topology import Changed, TellMoves
+from dynakv.node.messages import FailureReason, PutRequest
+from dynakv.node.messages.topology import ChangeResponse, RebalanceStatusRequest
 from tests.node.topology.test_meta_group import cluster_of
 from tests.support.cluster import Cluster, failure_of, stored_of
 
-PUT = Put("x", [b"k"], [b"v"])
+PUT = PutRequest("x", [b"k"], [b"v"])
 
 
 def cut_off(cluster: Cluster, name: str) -> None:
@@ -36,7 +36,7 @@ def test_who_missed_the_creation_does_not_deny_the_keyspace() -> None:
     cluster.run()
     cluster.pass_ms(12_000)
     (changed,) = cluster.parts(call)
-    assert isinstance(changed, Changed), changed
+    assert isinstance(changed, ChangeResponse), changed
     assert failure_of(cluster.parts(denied)).kind is ErrorKind.UNAVAILABLE
     assert failure_of(cluster.ask(PUT, "n3")).kind is ErrorKind.UNAVAILABLE
     cluster.cut_pairs.clear()
@@ -46,25 +46,27 @@ def test_who_missed_the_creation_does_not_deny_the_keyspace() -> None:
 
 def test_a_request_that_comes_during_a_question_is_asked_about_anew() -> None:
     cluster = cluster_of()
-    cluster.hold("n1", TellMoves)
-    cluster.hold("n2", TellMoves)
+    cluster.hold("n1", RebalanceStatusRequest)
+    cluster.hold("n2", RebalanceStatusRequest)
     first = cluster.submit(PUT, "n3")
     cluster.run()
     second = cluster.submit(PUT, "n3")
     cluster.run()
-    cluster.fail_held("n1", Reason.UNREACHABLE)
+    cluster.fail_held("n1", FailureReason.UNREACHABLE)
     held = cluster.held["n2"]
     assert len(held) == 1
     cluster.release("n2")
     assert failure_of(cluster.parts(first)).kind is ErrorKind.INVALID
     assert failure_of(cluster.parts(second)).kind is ErrorKind.INVALID
-    assert len([pair for pair in cluster.asked(TellMoves) if pair == ("n3", "n2")]) == 2
+    assert (
+        len([pair for pair in cluster.asked(RebalanceStatusRequest) if pair == ("n3", "n2")]) == 2
+    )
 
 
 def test_more_than_may_wait_are_refused_at_once() -> None:
     cluster = cluster_of()
-    cluster.hold("n1", TellMoves)
-    cluster.hold("n2", TellMoves)
+    cluster.hold("n1", RebalanceStatusRequest)
+    cluster.hold("n2", RebalanceStatusRequest)
     calls = [cluster.submit(PUT, "n3") for _ in range(limits.UNKNOWN_KEYSPACES_MAX + 2)]
     cluster.run()
     assert failure_of(cluster.parts(calls[-1])).kind is ErrorKind.EXHAUSTED
@@ -75,14 +77,14 @@ def test_more_than_may_wait_are_refused_at_once() -> None:
 def test_a_keyspace_is_dropped_only_when_nobody_could_go_on_answering_for_it(away: int) -> None:
     cluster = cluster_of(5)
     (changed,) = cluster.ask(CreateKeyspace(KeyspaceSettings("x", groups=64)))
-    assert isinstance(changed, Changed)
+    assert isinstance(changed, ChangeResponse)
     gone = ["n4", "n5"][:away]
     for name in gone:
         del cluster.nodes[name]
     cluster.pass_ms(8_000)
     (reply,) = cluster.ask(DropKeyspace("x"))
     if away == 1:
-        assert isinstance(reply, Changed), reply
+        assert isinstance(reply, ChangeResponse), reply
     else:
         failure = failure_of([reply])
         assert failure.kind is ErrorKind.UNAVAILABLE

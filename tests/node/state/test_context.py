@@ -1,10 +1,10 @@
 """Claims about `dynakv.node.state.context`: asks, timers, deadlines, placement."""
 
-from dynakv.node.messages import Ask, Failed, Now, Reason, Saved
+from dynakv.node.messages import FailureReason, Now, PeerFailure, ReplicaWriteResponse, SendRequest
 from dynakv.node.state.context import Context
 from tests.support.cluster import START, Cluster
 
-SAVED = Saved(None, None)
+SAVED = ReplicaWriteResponse(None, None)
 
 
 def context(nodes: int = 3, **settings: object) -> Context:
@@ -16,39 +16,44 @@ def context(nodes: int = 3, **settings: object) -> Context:
 def test_a_reply_is_given_to_whoever_asked_once() -> None:
     ctx = context()
     got: list[object] = []
-    call = ctx.ask("n2", "message", 6_000, got.append)
-    assert ctx.effects == [Ask(call, "n2", "message", 6_000)]
-    ctx.answered(call, SAVED)
-    ctx.answered(call, SAVED)
+    call = ctx.send_request("n2", "message", 6_000, got.append)
+    assert ctx.effects == [SendRequest(call, "n2", "message", 6_000)]
+    ctx.handle_response(call, SAVED)
+    ctx.handle_response(call, SAVED)
     assert got == [SAVED]
 
 
 def test_a_reply_that_nobody_waits_for_is_dropped() -> None:
     ctx = context()
     got: list[object] = []
-    call = ctx.ask("n2", "message", 6_000, got.append)
-    ctx.forget(call)
-    ctx.forget(call)
-    ctx.answered(call, SAVED)
-    ctx.answered(987654321, SAVED)
+    call = ctx.send_request("n2", "message", 6_000, got.append)
+    ctx.cancel_request(call)
+    ctx.cancel_request(call)
+    ctx.handle_response(call, SAVED)
+    ctx.handle_response(987654321, SAVED)
     assert got == []
 
 
 def test_calls_of_different_lives_differ() -> None:
     cluster = Cluster()
-    first = cluster.nodes["n1"].context.ask("n2", "m", 0, print)
+    first = cluster.nodes["n1"].context.send_request("n2", "m", 0, print)
     cluster.restart("n1")
-    assert cluster.nodes["n1"].context.ask("n2", "m", 0, print) > first + (1 << 32)
+    assert cluster.nodes["n1"].context.send_request("n2", "m", 0, print) > first + (1 << 32)
 
 
 def test_an_unreachable_peer_counts_as_down_at_once() -> None:
     ctx = context()
     got: list[object] = []
-    assert ctx.members.is_up("n2")
-    ctx.answered(ctx.ask("n2", "message", 6_000, got.append), Failed(Reason.BROKEN))
-    assert ctx.members.is_up("n2")  # may live: only this answer is lost
-    ctx.answered(ctx.ask("n2", "message", 6_000, got.append), Failed(Reason.UNREACHABLE))
-    assert not ctx.members.is_up("n2")
+    assert ctx.reachability.is_up("n2")
+    ctx.handle_response(
+        ctx.send_request("n2", "message", 6_000, got.append),
+        PeerFailure(FailureReason.CONNECTION_LOST),
+    )
+    assert ctx.reachability.is_up("n2")  # may live: only this answer is lost
+    ctx.handle_response(
+        ctx.send_request("n2", "message", 6_000, got.append), PeerFailure(FailureReason.UNREACHABLE)
+    )
+    assert not ctx.reachability.is_up("n2")
     assert len(got) == 2
 
 
@@ -57,7 +62,7 @@ def test_timers_run_in_order_never_early_and_once() -> None:
     ran: list[int] = []
     start = START.mono_ms
     for after in (120, 50, 51, 50):
-        ctx.at(start + after, lambda after=after: ran.append(after))  # type: ignore[misc]
+        ctx.call_at(start + after, lambda after=after: ran.append(after))  # type: ignore[misc]
     woken = []
     while ctx._timers and len(ran) < 4:
         wake_ms = ctx.wake_at()
@@ -80,9 +85,9 @@ def test_a_timer_may_set_the_next_one() -> None:
 
     def again() -> None:
         ran.append(ctx.now.mono_ms)
-        ctx.at(ctx.now.mono_ms + 100, again)
+        ctx.call_at(ctx.now.mono_ms + 100, again)
 
-    ctx.at(START.mono_ms + 50, again)
+    ctx.call_at(START.mono_ms + 50, again)
     for ms in range(0, 500, 10):
         ctx.now = Now(0, START.mono_ms + ms)
         ctx.run_timers()

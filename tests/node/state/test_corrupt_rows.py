@@ -6,8 +6,16 @@ from dynakv import limits
 from dynakv.core.record import CORRUPT, Record
 from dynakv.core.topology.layout import ConsistencyLevel
 from dynakv.errors import ErrorKind
-from dynakv.node.messages import Get, Load, Loaded, Outcome, Put, Reason, Save
-from dynakv.node.state.corrupt_rows import DamagedRows
+from dynakv.node.messages import (
+    FailureReason,
+    GetRequest,
+    KeyStatus,
+    PutRequest,
+    ReplicaReadRequest,
+    ReplicaReadResponse,
+    ReplicaWriteRequest,
+)
+from dynakv.node.state.corrupt_rows import CorruptRows
 from tests.support.cluster import (
     Cluster,
     failure_of,
@@ -25,7 +33,7 @@ HEAL_AFTER_MS = 500
 
 def damaged(*nodes: str, key: bytes = b"k") -> Cluster:
     """A cluster with b"good" under a key, whose rows on these nodes have a flipped bit."""
-    cluster = warmed(config={"cache_bytes_max": 0, "heal_after_ms": HEAL_AFTER_MS})
+    cluster = warmed(config={"cache_bytes_max": 0, "corruption_repair_delay_ms": HEAL_AFTER_MS})
     cluster.put(key, b"good", w=3)
     for node in nodes:
         cluster.flip(node, key)
@@ -36,7 +44,7 @@ def noticed(cluster: Cluster, key: bytes = b"k") -> Cluster:
     """Let every node look at its row, and as much time pass as a heal has to wait."""
     keyspace = cluster.nodes["n1"].context.by_name["default"].keyspace_id
     for node in cluster.nodes:
-        cluster.ask(Load(keyspace, 1, [key]), node)
+        cluster.ask(ReplicaReadRequest(keyspace, 1, [key]), node)
     cluster.pass_ms(HEAL_AFTER_MS)
     return cluster
 
@@ -45,38 +53,38 @@ def noticed(cluster: Cluster, key: bytes = b"k") -> Cluster:
 
 
 def test_a_row_may_be_healed_only_long_after_its_damage_was_first_seen() -> None:
-    rows = DamagedRows(100)
-    assert not rows.seen(1, b"k", 50)
-    assert not rows.seen(1, b"k", 149)
-    assert not rows.healable(1, b"k", 149)
-    assert rows.healable(1, b"k", 150)
-    assert rows.seen(1, b"k", 150)
-    assert not rows.seen(2, b"k", 150)  # the same key of another keyspace
+    rows = CorruptRows(100)
+    assert not rows.record(1, b"k", 50)
+    assert not rows.record(1, b"k", 149)
+    assert not rows.is_repairable(1, b"k", 149)
+    assert rows.is_repairable(1, b"k", 150)
+    assert rows.record(1, b"k", 150)
+    assert not rows.record(2, b"k", 150)  # the same key of another keyspace
 
 
 def test_a_healed_row_that_is_damaged_again_waits_anew() -> None:
-    rows = DamagedRows(100)
-    rows.seen(1, b"k", 0)
-    rows.healed(1, b"k")
+    rows = CorruptRows(100)
+    rows.record(1, b"k", 0)
+    rows.remove(1, b"k")
     assert len(rows) == 0
-    assert not rows.healable(1, b"k", 1_000)
-    assert not rows.seen(1, b"k", 1_000)
+    assert not rows.is_repairable(1, b"k", 1_000)
+    assert not rows.record(1, b"k", 1_000)
 
 
 def test_to_ask_whether_a_row_may_be_healed_does_not_count_as_damage() -> None:
-    rows = DamagedRows(100)
-    assert not rows.healable(1, b"k", 0)
+    rows = CorruptRows(100)
+    assert not rows.is_repairable(1, b"k", 0)
     assert len(rows) == 0
-    assert not rows.seen(1, b"k", 1_000)
+    assert not rows.record(1, b"k", 1_000)
 
 
 def test_what_is_known_of_damaged_rows_is_bounded_and_the_oldest_waits_anew() -> None:
-    rows = DamagedRows(100)
+    rows = CorruptRows(100)
     for i in range(limits.DAMAGED_ROWS_MAX + 1):
-        rows.seen(1, b"%d" % i, 0)
+        rows.record(1, b"%d" % i, 0)
     assert len(rows) == limits.DAMAGED_ROWS_MAX
-    assert not rows.healable(1, b"0", 1_000)
-    assert rows.healable(1, b"1", 1_000)
+    assert not rows.is_repairable(1, b"0", 1_000)
+    assert rows.is_repairable(1, b"1", 1_000)
 
 
 # --- never served ----------------------------------------------------------------------------
@@ -86,7 +94,7 @@ def test_a_damaged_row_is_never_served() -> None:
     for node in ("n1", "n2", "n3"):
         for level in ConsistencyLevel:
             for at in ("n1", "n2", "n3"):
-                parts = damaged(node).ask(Get("default", [b"k"], level), at)
+                parts = damaged(node).ask(GetRequest("default", [b"k"], level), at)
                 if level is ConsistencyLevel.ALL:
                     assert failure_of(parts).kind is ErrorKind.UNAVAILABLE
                 else:
@@ -96,10 +104,10 @@ def test_a_damaged_row_is_never_served() -> None:
 def test_a_damaged_row_is_not_healed_before_its_time() -> None:
     cluster = damaged("n1")
     for _ in range(HEAL_AFTER_MS // 100):
-        assert value_of(cluster.ask(Get("default", [b"k"]))) == b"good"
+        assert value_of(cluster.ask(GetRequest("default", [b"k"]))) == b"good"
         assert row_of(cluster, "n1", b"k") is CORRUPT
         cluster.pass_ms(100)
-    assert value_of(cluster.ask(Get("default", [b"k"]))) == b"good"
+    assert value_of(cluster.ask(GetRequest("default", [b"k"]))) == b"good"
     assert isinstance(row_of(cluster, "n1", b"k"), Record)
 
 
@@ -107,40 +115,44 @@ def test_a_heal_does_not_undo_an_acknowledgement_that_is_still_being_counted() -
     cluster = warmed()
     cluster.put(b"k", b"old", w=3)
     cluster.hold_disk("n1")
-    cluster.hold("n2", Save)
-    put = cluster.submit(Put("default", [b"k"], [b"new"]))
+    cluster.hold("n2", ReplicaWriteRequest)
+    put = cluster.submit(PutRequest("default", [b"k"], [b"new"]))
     cluster.run()  # n3 has it on disk and said so
     cluster.flip("n3", b"k")
-    assert value_of(cluster.ask(Get("default", [b"k"]), "n2")) == b"old"
+    assert value_of(cluster.ask(GetRequest("default", [b"k"]), "n2")) == b"old"
     cluster.release_disk("n1")
     assert stored_of(cluster.parts(put)).entries == [0]  # acknowledged: n3 (then) and n1
     # n1 alone still has it. Had n3 been healed with `old`, n2 and n3 would now agree on it.
     cluster.unreachable.add("n1")
-    assert failure_of(cluster.ask(Get("default", [b"k"]), "n2")).kind is ErrorKind.UNAVAILABLE
+    assert (
+        failure_of(cluster.ask(GetRequest("default", [b"k"]), "n2")).kind is ErrorKind.UNAVAILABLE
+    )
     cluster.unreachable.clear()
     cluster.held.pop("n2")
-    assert value_of(cluster.ask(Get("default", [b"k"]), "n2")) == b"new"
+    assert value_of(cluster.ask(GetRequest("default", [b"k"]), "n2")) == b"new"
     cluster.unreachable.add("n1")
-    assert failure_of(cluster.ask(Get("default", [b"k"]), "n2")).kind is ErrorKind.UNAVAILABLE
+    assert (
+        failure_of(cluster.ask(GetRequest("default", [b"k"]), "n2")).kind is ErrorKind.UNAVAILABLE
+    )
 
 
 def test_the_wait_begins_anew_when_a_healed_row_is_damaged_again() -> None:
     # A second heal is under way when the first has healed the row already: it must not count as
     # damage seen, or the next damage would be healed at once.
     cluster = noticed(damaged("n3"))
-    cluster.hold("n3", Save)
+    cluster.hold("n3", ReplicaWriteRequest)
     for at in ("n1", "n2"):
-        cluster.ask(Get("default", [b"k"], ConsistencyLevel.ALL), at)
+        cluster.ask(GetRequest("default", [b"k"], ConsistencyLevel.ALL), at)
     heals = [ask for _, ask in cluster.held["n3"] if ask.message.heals]  # type: ignore[attr-defined]
     assert len(heals) >= 2
     for sender, ask in cluster.held.pop("n3"):
         cluster._deliver(sender, ask)
         cluster.run()
     assert isinstance(row_of(cluster, "n3", b"k"), Record)
-    assert len(cluster.nodes["n3"].context.damaged_rows) == 0
+    assert len(cluster.nodes["n3"].context.corrupt_rows) == 0
     cluster.pass_ms(10 * HEAL_AFTER_MS)
     cluster.flip("n3", b"k")
-    assert value_of(cluster.ask(Get("default", [b"k"]), "n3")) == b"good"
+    assert value_of(cluster.ask(GetRequest("default", [b"k"]), "n3")) == b"good"
     assert row_of(cluster, "n3", b"k") is CORRUPT
 
 
@@ -150,7 +162,7 @@ def test_the_wait_begins_anew_when_a_healed_row_is_damaged_again() -> None:
 def test_a_damaged_row_is_healed_by_a_quorum_read() -> None:
     cluster = noticed(damaged("n1"))
     assert row_of(cluster, "n1", b"k") is CORRUPT
-    assert value_of(cluster.ask(Get("default", [b"k"]))) == b"good"
+    assert value_of(cluster.ask(GetRequest("default", [b"k"]))) == b"good"
     row = row_of(cluster, "n1", b"k")
     assert isinstance(row, Record)
     assert row.value == b"good"
@@ -158,14 +170,14 @@ def test_a_damaged_row_is_healed_by_a_quorum_read() -> None:
 
 def test_a_damaged_row_is_healed_also_by_a_read_at_level_one() -> None:
     cluster = noticed(damaged("n1"))
-    assert value_of(cluster.ask(Get("default", [b"k"], ConsistencyLevel.ONE))) == b"good"
+    assert value_of(cluster.ask(GetRequest("default", [b"k"], ConsistencyLevel.ONE))) == b"good"
     assert isinstance(row_of(cluster, "n1", b"k"), Record)
 
 
 def test_a_damaged_row_is_healed_also_where_the_read_itself_fails() -> None:
     cluster = noticed(damaged("n1"))
     assert (
-        failure_of(cluster.ask(Get("default", [b"k"], ConsistencyLevel.ALL))).kind
+        failure_of(cluster.ask(GetRequest("default", [b"k"], ConsistencyLevel.ALL))).kind
         is ErrorKind.UNAVAILABLE
     )
     assert isinstance(row_of(cluster, "n1", b"k"), Record)
@@ -174,29 +186,29 @@ def test_a_damaged_row_is_healed_also_where_the_read_itself_fails() -> None:
 def test_a_damaged_row_is_not_healed_by_what_too_few_replicas_answered() -> None:
     cluster = noticed(damaged("n1", "n2"))
     for _ in range(2):
-        assert value_of(cluster.ask(Get("default", [b"k"], ConsistencyLevel.ONE))) == b"good"
+        assert value_of(cluster.ask(GetRequest("default", [b"k"], ConsistencyLevel.ONE))) == b"good"
         assert row_of(cluster, "n1", b"k") is CORRUPT
         assert row_of(cluster, "n2", b"k") is CORRUPT
-        assert failure_of(cluster.ask(Get("default", [b"k"]))).kind is ErrorKind.UNAVAILABLE
+        assert failure_of(cluster.ask(GetRequest("default", [b"k"]))).kind is ErrorKind.UNAVAILABLE
         cluster.pass_ms(HEAL_AFTER_MS)
 
 
 def test_a_heal_writes_the_newest_of_what_the_others_hold() -> None:
-    cluster = split("n2", config={"heal_after_ms": HEAL_AFTER_MS})
+    cluster = split("n2", config={"corruption_repair_delay_ms": HEAL_AFTER_MS})
     cluster.flip("n1", b"k")
     noticed(cluster)
-    assert value_of(cluster.ask(Get("default", [b"k"]))) == b"new"
+    assert value_of(cluster.ask(GetRequest("default", [b"k"]))) == b"new"
     assert set(values(cluster, b"k").values()) == {b"new"}
     assert isinstance(row_of(cluster, "n1", b"k"), Record)
 
 
 def test_a_failed_heal_does_not_fail_a_read_whose_write_back_is_under_way() -> None:
-    cluster = split("n1", config={"heal_after_ms": HEAL_AFTER_MS})
+    cluster = split("n1", config={"corruption_repair_delay_ms": HEAL_AFTER_MS})
     cluster.flip("n2", b"k")
     noticed(cluster)
-    cluster.hold("n3", Save)
-    cluster.failing["n2", Save] = Reason.BROKEN  # the heal fails
-    call = cluster.submit(Get("default", [b"k"]))
+    cluster.hold("n3", ReplicaWriteRequest)
+    cluster.failing["n2", ReplicaWriteRequest] = FailureReason.CONNECTION_LOST  # the heal fails
+    call = cluster.submit(GetRequest("default", [b"k"]))
     cluster.run()
     assert cluster.parts(call) == []
     cluster.release("n3")
@@ -204,29 +216,31 @@ def test_a_failed_heal_does_not_fail_a_read_whose_write_back_is_under_way() -> N
 
 
 def test_a_row_that_is_damaged_and_absent_elsewhere_does_not_stay_so_for_ever() -> None:
-    cluster = warmed(config={"cache_bytes_max": 0, "heal_after_ms": HEAL_AFTER_MS})
+    cluster = warmed(config={"cache_bytes_max": 0, "corruption_repair_delay_ms": HEAL_AFTER_MS})
     for node in ("n2", "n3"):
-        cluster.failing[node, Save] = Reason.BROKEN
+        cluster.failing[node, ReplicaWriteRequest] = FailureReason.CONNECTION_LOST
     cluster.put(b"k", b"v", w=1)
     cluster.failing.clear()
     cluster.flip("n1", b"k")
     noticed(cluster)
-    assert found_of(cluster.ask(Get("default", [b"k"]))).records == [None]
+    assert found_of(cluster.ask(GetRequest("default", [b"k"]))).records == [None]
     cluster.put(b"k", b"w", w=3)
     assert values(cluster, b"k") == dict.fromkeys(("n1", "n2", "n3"), b"w")
 
 
 def test_an_absent_key_is_not_stored_anywhere_by_a_heal_but_where_the_damage_was() -> None:
-    config: dict[str, object] = {"cache_bytes_max": 0, "heal_after_ms": HEAL_AFTER_MS}
+    config: dict[str, object] = {"cache_bytes_max": 0, "corruption_repair_delay_ms": HEAL_AFTER_MS}
     cluster = warmed(5, replicas=5, config=config)
     for node in ("n2", "n3", "n4", "n5"):
-        cluster.failing[node, Save] = Reason.BROKEN
+        cluster.failing[node, ReplicaWriteRequest] = FailureReason.CONNECTION_LOST
     cluster.put(b"k", b"v", w=1)
     cluster.failing.clear()
     cluster.flip("n1", b"k")
     noticed(cluster)
-    cluster.hold("n5", Load)
-    assert found_of(cluster.ask(Get("default", [b"k"], ConsistencyLevel.ONE))).records == [None]
+    cluster.hold("n5", ReplicaReadRequest)
+    assert found_of(cluster.ask(GetRequest("default", [b"k"], ConsistencyLevel.ONE))).records == [
+        None
+    ]
     assert values(cluster, b"k") == {"n1": None}
     cluster.release("n5")  # a late answer: absent, as all the others
     assert values(cluster, b"k") == {"n1": None}
@@ -235,22 +249,22 @@ def test_an_absent_key_is_not_stored_anywhere_by_a_heal_but_where_the_damage_was
 def test_a_heal_sent_with_less_than_the_winner_does_not_count_as_its_holder() -> None:
     # Of four replicas two suffice to heal, three to read: n1 and n2 answer `old`, n3 is damaged,
     # then n4 answers `new`. n3 must not be healed with `old` and count as a holder of `new`.
-    cluster = split("n4", replicas=4, config={"heal_after_ms": HEAL_AFTER_MS})
+    cluster = split("n4", replicas=4, config={"corruption_repair_delay_ms": HEAL_AFTER_MS})
     keyspace = cluster.nodes["n1"].context.by_name["default"].keyspace
     assert (keyspace.n, keyspace.read_quorum, keyspace.write_quorum) == (4, 2, 3)
     cluster.flip("n3", b"k")
     noticed(cluster)
-    cluster.hold("n4", Load)
-    cluster.hold("n3", Save)
+    cluster.hold("n4", ReplicaReadRequest)
+    cluster.hold("n3", ReplicaWriteRequest)
     cluster.hold_disk("n1")
-    call = cluster.submit(Get("default", [b"k"]))
+    call = cluster.submit(GetRequest("default", [b"k"]))
     cluster.run()
-    cluster.nodes["n1"].answered(  # the own row is read, but nothing is written there
-        cluster.held_disks["n1"][0].call,
+    cluster.nodes["n1"].handle_response(  # the own row is read, but nothing is written there
+        cluster.held_disks["n1"][0].call_id,
         cluster.disks["n1"].serve(cluster.held_disks["n1"].popleft().message),
         cluster.clock_of("n1"),
     )
-    cluster.hold("n2", Save)
+    cluster.hold("n2", ReplicaWriteRequest)
     cluster.run()
     cluster.pass_ms(100)  # the hedge asks whoever was left out
     cluster.release("n4")
@@ -265,19 +279,19 @@ def test_a_heal_sent_with_less_than_the_winner_does_not_count_as_its_holder() ->
 def test_a_replica_counts_once_though_it_was_written_back_and_healed() -> None:
     # n2 answers last that its row may be healed, when the winner is being written back to it.
     # Another read has healed it meanwhile: the write-back and the heal of this one both succeed.
-    cluster = split("n1", replicas=5, config={"heal_after_ms": HEAL_AFTER_MS})
+    cluster = split("n1", replicas=5, config={"corruption_repair_delay_ms": HEAL_AFTER_MS})
     cluster.flip("n2", b"k")
     noticed(cluster)
-    cluster.nodes["n1"].context.members.mark_down("n2")  # so that it is asked last
+    cluster.nodes["n1"].context.reachability.mark_down("n2")  # so that it is asked last
     for node in ("n3", "n4", "n5"):
-        cluster.hold(node, Save)
-    cluster.hold("n2", Load, Save)
-    call = cluster.submit(Get("default", [b"k"]))
+        cluster.hold(node, ReplicaWriteRequest)
+    cluster.hold("n2", ReplicaReadRequest, ReplicaWriteRequest)
+    call = cluster.submit(GetRequest("default", [b"k"]))
     cluster.run()
     (write_back,) = cluster.held.pop("n2")
-    loads = [ask for _, ask in cluster.sent if isinstance(ask.message, Load)]
+    loads = [ask for _, ask in cluster.sent if isinstance(ask.message, ReplicaReadRequest)]
     assert "n2" not in [ask.to for ask in loads]
-    cluster.hold("n2", Load)
+    cluster.hold("n2", ReplicaReadRequest)
     cluster.pass_ms(100)  # the hedge
     cluster.release("n2")  # answers HEALABLE, and is healed
     assert row_of(cluster, "n2", b"k") is not CORRUPT
@@ -294,50 +308,53 @@ def test_damage_that_was_seen_makes_the_shard_group_unknown_to_repair() -> None:
     placement = context.by_name["default"]
     (group,) = placement.groups_of([b"k"])
     assert context.trees.is_known(placement.keyspace_id, group)
-    (reply,) = cluster.ask(Load(placement.keyspace_id, 1, [b"k"]))
-    assert isinstance(reply, Loaded)
-    assert reply.outcomes == [Outcome.DAMAGED]
+    (reply,) = cluster.ask(ReplicaReadRequest(placement.keyspace_id, 1, [b"k"]))
+    assert isinstance(reply, ReplicaReadResponse)
+    assert reply.statuses == [KeyStatus.CORRUPT]
     assert not context.trees.is_known(placement.keyspace_id, group)
 
 
 def test_a_damaged_row_becomes_healable_to_its_readers_in_time() -> None:
     cluster = damaged("n1")
     keyspace = cluster.nodes["n1"].context.by_name["default"].keyspace_id
-    for waited_ms, outcome in ((0, Outcome.DAMAGED), (HEAL_AFTER_MS, Outcome.HEALABLE)):
+    for waited_ms, outcome in (
+        (0, KeyStatus.CORRUPT),
+        (HEAL_AFTER_MS, KeyStatus.CORRUPT_REPAIRABLE),
+    ):
         cluster.pass_ms(waited_ms)
-        (reply,) = cluster.ask(Load(keyspace, 1, [b"k"]))
-        assert isinstance(reply, Loaded)
-        assert reply.outcomes == [outcome]
+        (reply,) = cluster.ask(ReplicaReadRequest(keyspace, 1, [b"k"]))
+        assert isinstance(reply, ReplicaReadResponse)
+        assert reply.statuses == [outcome]
 
 
 def test_after_a_restart_the_wait_begins_anew() -> None:
     cluster = noticed(damaged("n1"))
     cluster.restart("n1")
-    assert value_of(cluster.ask(Get("default", [b"k"]))) == b"good"
+    assert value_of(cluster.ask(GetRequest("default", [b"k"]))) == b"good"
     assert row_of(cluster, "n1", b"k") is CORRUPT
     cluster.pass_ms(HEAL_AFTER_MS)
-    assert value_of(cluster.ask(Get("default", [b"k"]))) == b"good"
+    assert value_of(cluster.ask(GetRequest("default", [b"k"]))) == b"good"
     assert isinstance(row_of(cluster, "n1", b"k"), Record)
 
 
 def test_a_row_that_was_only_misread_once_waits_anew_when_it_is_damaged() -> None:
     cluster = damaged("n1")
     keyspace = cluster.nodes["n1"].context.by_name["default"].keyspace_id
-    load = Load(keyspace, 1, [b"k"])
+    load = ReplicaReadRequest(keyspace, 1, [b"k"])
     (reply,) = cluster.ask(load, "n1")
-    assert reply.outcomes == [Outcome.DAMAGED]  # type: ignore[attr-defined]
+    assert reply.outcomes == [KeyStatus.CORRUPT]  # type: ignore[attr-defined]
     cluster.flip("n1", b"k")  # back: the disk read it wrong, it did not lie wrong
     cluster.ask(load, "n1")
     cluster.pass_ms(HEAL_AFTER_MS)
     cluster.flip("n1", b"k")
     (reply,) = cluster.ask(load, "n1")
-    assert reply.outcomes == [Outcome.DAMAGED]  # type: ignore[attr-defined]
+    assert reply.outcomes == [KeyStatus.CORRUPT]  # type: ignore[attr-defined]
 
 
 def test_rows_that_nobody_can_heal_now_do_not_hold_up_the_others() -> None:
-    rows = DamagedRows(HEAL_AFTER_MS)
+    rows = CorruptRows(HEAL_AFTER_MS)
     for i in range(6):
-        rows.seen(1, b"%d" % i, 0)
+        rows.record(1, b"%d" % i, 0)
     now_ms = HEAL_AFTER_MS
-    first, second = rows.due(now_ms, 4), rows.due(now_ms, 4)
+    first, second = rows.next_repairable(now_ms, 4), rows.next_repairable(now_ms, 4)
     assert {*first, *second} == {(1, b"%d" % i) for i in range(6)}

@@ -5,7 +5,7 @@ it.
 from dynakv.core.hlc import make_timestamp
 from dynakv.core.record import Record, make_expiry_record, make_record, make_value_record
 from dynakv.core.store import metadata
-from dynakv.node.state.gc_watermarks import Cuts
+from dynakv.node.state.gc_watermarks import GCWatermarks
 
 KS = 7
 S, F = make_timestamp(2_000), make_timestamp(1_000)
@@ -15,17 +15,17 @@ def put(ms: int) -> Record:
     return make_record(b"k", b"v", 0, make_timestamp(ms), 1)
 
 
-def fenced(*, floor: int = 0) -> Cuts:
-    cuts = Cuts({})
-    cuts.fence_up(KS, 3, S)
+def fenced(*, floor: int = 0) -> GCWatermarks:
+    cuts = GCWatermarks({})
+    cuts.raise_fence(KS, 3, S)
     if floor:
-        cuts.floor_asked(KS, 3, floor)
-        cuts.floor_raised(KS, 3, floor)
+        cuts.request_watermark(KS, 3, floor)
+        cuts.activate_watermark(KS, 3, floor)
     return cuts
 
 
 def stops(
-    cuts: Cuts,
+    cuts: GCWatermarks,
     record: Record,
     vouched: int | None = None,
     group: int = 3,
@@ -33,12 +33,12 @@ def stops(
     former: bool = False,
 ) -> bool:
     floors = None if vouched is None else [vouched]
-    return cuts.fences_for(KS, [group], [record], floors, former=former) is not None
+    return cuts.fences_for(KS, [group], [record], floors, from_former_replica=former) is not None
 
 
 def test_without_a_fence_nothing_is_looked_at() -> None:
-    cuts = Cuts({})
-    assert cuts.floors_of(KS, [3]) is None
+    cuts = GCWatermarks({})
+    assert cuts.watermarks_of(KS, [3]) is None
     assert not stops(cuts, put(1))
 
 
@@ -76,68 +76,72 @@ def test_what_a_former_replica_held_passes_only_while_no_collection_can_be_under
 
 def test_neither_fence_nor_floor_ever_falls() -> None:
     cuts = fenced(floor=F)
-    assert cuts.fence_up(KS, 3, S - 1) is None
-    assert cuts.floor_asked(KS, 3, F - 1) is None
-    cuts.floor_raised(KS, 3, F - 1)
+    assert cuts.raise_fence(KS, 3, S - 1) is None
+    assert cuts.request_watermark(KS, 3, F - 1) is None
+    cuts.activate_watermark(KS, 3, F - 1)
     assert cuts.fence(KS, 3) == S
-    assert cuts.floor(KS, 3) == F
+    assert cuts.watermark(KS, 3) == F
 
 
 def test_a_floor_is_in_force_only_once_it_is_durable() -> None:
     cuts = fenced()
-    assert cuts.floor_asked(KS, 3, F) is not None
-    assert cuts.floor(KS, 3) == 0
-    assert cuts.floors_of(KS, [3]) is None
-    cuts.floor_raised(KS, 3, F)
-    assert cuts.floors_of(KS, [0, 3, 9]) == [0, F, 0]
+    assert cuts.request_watermark(KS, 3, F) is not None
+    assert cuts.watermark(KS, 3) == 0
+    assert cuts.watermarks_of(KS, [3]) is None
+    cuts.activate_watermark(KS, 3, F)
+    assert cuts.watermarks_of(KS, [0, 3, 9]) == [0, F, 0]
 
 
 def test_a_fence_asked_while_a_floor_is_on_its_way_does_not_undo_it() -> None:
     cuts = fenced()
-    cuts.floor_asked(KS, 3, F)
-    fact = cuts.fence_up(KS, 3, S + 1)
+    cuts.request_watermark(KS, 3, F)
+    fact = cuts.raise_fence(KS, 3, S + 1)
     assert fact is not None
-    again = Cuts({metadata.group_key(metadata.GC_STATE, KS, 3): fact})
-    assert (again.fence(KS, 3), again.floor(KS, 3)) == (S + 1, F)
+    again = GCWatermarks({metadata.group_key(metadata.GC_STATE, KS, 3): fact})
+    assert (again.fence(KS, 3), again.watermark(KS, 3)) == (S + 1, F)
 
 
 def test_a_sweep_that_did_not_end_is_remembered() -> None:
     cuts = fenced(floor=F)
-    assert cuts.unswept() == [(KS, 3)]
-    fact = cuts.swept(KS, 3, F)
-    assert cuts.unswept() == []
-    assert Cuts({metadata.group_key(metadata.GC_STATE, KS, 3): fact}).unswept() == []
-    fact = cuts.floor_asked(KS, 3, S)
+    assert cuts.groups_to_purge() == [(KS, 3)]
+    fact = cuts.record_purge(KS, 3, F)
+    assert cuts.groups_to_purge() == []
+    assert (
+        GCWatermarks({metadata.group_key(metadata.GC_STATE, KS, 3): fact}).groups_to_purge() == []
+    )
+    fact = cuts.request_watermark(KS, 3, S)
     assert fact is not None
-    assert Cuts({metadata.group_key(metadata.GC_STATE, KS, 3): fact}).unswept() == [(KS, 3)]
+    assert GCWatermarks({metadata.group_key(metadata.GC_STATE, KS, 3): fact}).groups_to_purge() == [
+        (KS, 3)
+    ]
 
 
 def test_a_floor_is_heard_only_where_the_own_fence_was_part_of_its_proof() -> None:
     cuts = fenced()
     calls: list[None] = []
-    cuts.on_heard = lambda: calls.append(None)
-    cuts.hear(KS, 3, S + 1)
-    cuts.hear(KS, 4, F)
-    assert cuts.heard == {}
-    cuts.hear(KS, 3, F)
-    cuts.hear(KS, 3, S)
-    cuts.hear(KS, 3, F)
-    assert cuts.heard == {(KS, 3): S}
+    cuts.on_peer_watermark = lambda: calls.append(None)
+    cuts.observe_peer_watermark(KS, 3, S + 1)
+    cuts.observe_peer_watermark(KS, 4, F)
+    assert cuts.peer_watermarks == {}
+    cuts.observe_peer_watermark(KS, 3, F)
+    cuts.observe_peer_watermark(KS, 3, S)
+    cuts.observe_peer_watermark(KS, 3, F)
+    assert cuts.peer_watermarks == {(KS, 3): S}
     assert len(calls) == 1
 
 
 def test_a_floor_that_becomes_durable_after_its_group_was_left_is_not_in_force() -> None:
     cuts = fenced()
-    cuts.floor_asked(KS, 3, F)
-    cuts.forget_group(KS, 3)
-    cuts.floor_raised(KS, 3, F)
-    assert cuts.floor(KS, 3) == 0
-    assert cuts.floors_of(KS, [3]) is None
+    cuts.request_watermark(KS, 3, F)
+    cuts.remove_group(KS, 3)
+    cuts.activate_watermark(KS, 3, F)
+    assert cuts.watermark(KS, 3) == 0
+    assert cuts.watermarks_of(KS, [3]) is None
 
 
 def test_a_keyspace_that_is_no_more_leaves_nothing() -> None:
     cuts = fenced(floor=F)
-    assert cuts.forget_keyspace(KS) == [metadata.group_key(metadata.GC_STATE, KS, 3)]
+    assert cuts.remove_keyspace(KS) == [metadata.group_key(metadata.GC_STATE, KS, 3)]
     assert not stops(cuts, put(1))
-    assert cuts.floor(KS, 3) == 0
-    assert cuts.unswept() == []
+    assert cuts.watermark(KS, 3) == 0
+    assert cuts.groups_to_purge() == []

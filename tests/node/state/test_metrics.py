@@ -1,8 +1,8 @@
 """Claims about `dynakv.node.state.metrics`."""
 
-from dynakv.node.state.metrics import Counters
+from dynakv.node.state.metrics import Metrics
 
 
 def test_every_counter_is_declared_and_begins_at_zero() -> None:
-    counted = {name: getattr(Counters(), name) for name in Counters.__slots__}
-    assert counted == dict.fromkeys(Counters.__annotations__, 0)
+    counted = {name: getattr(Metrics(), name) for name in Metrics.__slots__}
+    assert counted == dict.fromkeys(Metrics.__annotations__, 0)

@@ -4,7 +4,7 @@ from collections.abc import Callable
 
 from dynakv.core.record import make_record
 from dynakv.core.store.operations import MergeRecords, PurgeRecords, PutMetadata
-from dynakv.node.state.pending_writes import RowWrites
+from dynakv.node.state.pending_writes import PendingWrites
 
 KS = 0xAB
 
@@ -36,37 +36,37 @@ def ignore(reply: object) -> None:
 
 def test_the_marks_of_written_groups_end_once_and_right_before_the_write() -> None:
     store = Store()
-    writes = RowWrites(store.ask)
-    writes.mark(KS, 3)
-    writes.mark(KS, 4)
-    writes.ask(write(5), ignore)
-    writes.ask(write(3, 5, 3), ignore)
-    writes.ask(write(3), ignore)
+    writes = PendingWrites(store.ask)
+    writes.record_checkpoint(KS, 3)
+    writes.record_checkpoint(KS, 4)
+    writes.submit(write(5), ignore)
+    writes.submit(write(3, 5, 3), ignore)
+    writes.submit(write(3), ignore)
     names = [f"merkle_checkpoint/{KS:016x}/3", f"merkle_checkpoint/{KS:016x}/4"]
     assert store.asked == [write(5), PutMetadata({names[0]: None}), write(3, 5, 3), write(3)]
-    assert (writes.marked(KS, 3), writes.marked(KS, 4)) == (False, True)
+    assert (writes.has_checkpoint(KS, 3), writes.has_checkpoint(KS, 4)) == (False, True)
     drop = PurgeRecords(KS, [4], [b"k"], [1])
-    writes.ask(drop, ignore)
+    writes.submit(drop, ignore)
     assert store.asked[4:] == [PutMetadata({names[1]: None}), drop]
 
 
 def test_marks_of_another_keyspace_stay() -> None:
     store = Store()
-    writes = RowWrites(store.ask)
-    writes.mark(KS + 1, 3)
-    writes.ask(write(3), ignore)
+    writes = PendingWrites(store.ask)
+    writes.record_checkpoint(KS + 1, 3)
+    writes.submit(write(3), ignore)
     assert store.asked == [write(3)]
 
 
 def test_settled_comes_when_everything_asked_before_is_reported() -> None:
     store = Store()
-    writes = RowWrites(store.ask)
+    writes = PendingWrites(store.ask)
     log: list[str] = []
-    writes.settled(lambda: log.append("nothing under way"))
-    writes.ask(write(1), lambda _: log.append("one"))
-    writes.ask(write(2), lambda _: log.append("two"))
-    writes.settled(lambda: log.append("settled"))
-    writes.ask(write(3), lambda _: log.append("three"))
+    writes.after_pending(lambda: log.append("nothing under way"))
+    writes.submit(write(1), lambda _: log.append("one"))
+    writes.submit(write(2), lambda _: log.append("two"))
+    writes.after_pending(lambda: log.append("settled"))
+    writes.submit(write(3), lambda _: log.append("three"))
     for _ in range(3):
         store.answer()
     assert log == ["nothing under way", "one", "two", "settled", "three"]
@@ -75,7 +75,7 @@ def test_settled_comes_when_everything_asked_before_is_reported() -> None:
 def test_who_waits_does_not_wait_for_the_rest_of_what_was_asked_later() -> None:
     """Large changes that overlap are answered in parts, so that one is always under way."""
     store = Store()
-    writes = RowWrites(store.ask)
+    writes = PendingWrites(store.ask)
     log: list[str] = []
     left = dict.fromkeys(("early", "late"), 3)
 
@@ -84,38 +84,38 @@ def test_who_waits_does_not_wait_for_the_rest_of_what_was_asked_later() -> None:
             left[name] -= 1
             return write(1) if left[name] else None
 
-        writes.ask(write(1, 1, 1), answered)
+        writes.submit(write(1, 1, 1), answered)
 
     change("early")
-    writes.settled(lambda: log.append("settled"))
+    writes.after_pending(lambda: log.append("settled"))
     change("late")
     for _ in range(4):
         assert not log
-        assert not writes.reported(KS, 1)
+        assert not writes.is_idle(KS, 1)
         store.answer()
     store.answer()
     assert (left, log) == ({"early": 0, "late": 1}, ["settled"])
-    assert not writes.reported(KS, 1)
+    assert not writes.is_idle(KS, 1)
     store.answer()
-    assert writes.reported(KS, 1)
+    assert writes.is_idle(KS, 1)
 
 
 def test_a_group_was_written_since_a_number_if_its_last_change_is_behind_it() -> None:
-    writes = RowWrites(Store().ask)
-    writes.ask(write(1, 2), ignore)
-    number = writes.asked
-    writes.ask(write(2), ignore)
+    writes = PendingWrites(Store().ask)
+    writes.submit(write(1, 2), ignore)
+    number = writes.submitted
+    writes.submit(write(2), ignore)
     assert [writes.written_since(KS, group, 0) for group in (1, 2, 3)] == [True, True, False]
     assert [writes.written_since(KS, group, number) for group in (1, 2, 3)] == [False, True, False]
 
 
 def test_a_group_is_reported_once_its_last_change_is() -> None:
     store = Store()
-    writes = RowWrites(store.ask)
-    writes.ask(write(1, 2), ignore)
-    writes.ask(write(2), ignore)
-    assert [writes.reported(KS, group) for group in (1, 2, 3)] == [False, False, True]
+    writes = PendingWrites(store.ask)
+    writes.submit(write(1, 2), ignore)
+    writes.submit(write(2), ignore)
+    assert [writes.is_idle(KS, group) for group in (1, 2, 3)] == [False, False, True]
     store.answer()
-    assert [writes.reported(KS, group) for group in (1, 2)] == [True, False]
+    assert [writes.is_idle(KS, group) for group in (1, 2)] == [True, False]
     store.answer()
-    assert writes.reported(KS, 2)
+    assert writes.is_idle(KS, 2)

@@ -20,7 +20,7 @@ from dynakv.core.topology.layout import (
 from dynakv.core.topology.transition import Quorums
 from dynakv.node.coordinator.consistency import Wanted
 from dynakv.node.state.context import Context
-from dynakv.node.state.placement import LeftGroups, Placement
+from dynakv.node.state.placement import FormerGroups, Placement
 from tests.support.cluster import Cluster
 
 N1, N2, N3 = map(NodeId, ("n1", "n2", "n3"))
@@ -34,32 +34,32 @@ def placed(*replicas: NodeId, moving: bool = True) -> Placement:
     return Placement(replace(keyspace, placement=(replicas,), transitions=moves), N3)
 
 
-def left(fact: bytes = b"") -> tuple[LeftGroups, tuple[int, int]]:
-    groups, where = LeftGroups({}), (placed(N1, N2).keyspace_id, 0)
-    groups.leaving[where] = fact
+def left(fact: bytes = b"") -> tuple[FormerGroups, tuple[int, int]]:
+    groups, where = FormerGroups({}), (placed(N1, N2).keyspace_id, 0)
+    groups.pending[where] = fact
     return groups, where
 
 
 def test_a_group_of_two_is_answered_for_when_it_is_empty_until_it_has_come_to_rest() -> None:
     groups, where = left()
     shrunk = placed(N1, N2)
-    assert groups.known(shrunk, 0)
-    groups.emptied(where)
-    assert not groups.leaving
-    assert groups.known(shrunk, 0)
-    assert not groups.known(placed(N1, N2, moving=False), 0)
-    groups.follow({where[0]: placed(N1, N2, N3)})
-    assert not groups.known(shrunk, 0)
+    assert groups.can_serve(shrunk, 0)
+    groups.mark_emptied(where)
+    assert not groups.pending
+    assert groups.can_serve(shrunk, 0)
+    assert not groups.can_serve(placed(N1, N2, moving=False), 0)
+    groups.prune({where[0]: placed(N1, N2, N3)})
+    assert not groups.can_serve(shrunk, 0)
 
 
 def test_who_forgot_something_of_a_group_never_answers_for_it() -> None:
-    assert LeftGroups({(1, 2): {}}).fact((1, 2)) == metadata.WAS_RECOVERING
+    assert FormerGroups({(1, 2): {}}).initial_marker((1, 2)) == metadata.WAS_RECOVERING
     for fact in (metadata.WAS_RECOVERING, metadata.LOST_CORRUPT_ROW):
         groups, where = left(fact)
-        assert not groups.known(placed(N1, N2), 0)
-        groups.emptied(where)
-        assert not groups.known(placed(N1, N2), 0)
-    assert not LeftGroups({}).known(placed(N1, N2), 0)
+        assert not groups.can_serve(placed(N1, N2), 0)
+        groups.mark_emptied(where)
+        assert not groups.can_serve(placed(N1, N2), 0)
+    assert not FormerGroups({}).can_serve(placed(N1, N2), 0)
 
 
 def context(nodes: int = 3, **settings: object) -> Context:
@@ -73,13 +73,13 @@ def test_placement_splits_keys_by_their_replicas_in_order() -> None:
     placement = ctx.by_name["default"]
     keys = [b"key%d" % i for i in range(200)]
     seen = []
-    for replicas, entries in placement.split(keys).items():
+    for replicas, entries in placement.split_by_replicas(keys).items():
         assert list(replicas) == sorted(set(replicas))
         assert entries == sorted(entries)
         for i in entries:
             group = token_of(keys[i], hash_tags=False) >> group_shift(64)
             assert set(placement.keyspace.placement[group]) == set(replicas)
-            assert placement.held[group] == ("n1" in replicas)
+            assert placement.is_leaderless_replica[group] == ("n1" in replicas)
         seen += entries
     assert sorted(seen) == list(range(200))
 
@@ -104,7 +104,7 @@ def test_keys_of_groups_on_the_move_need_a_majority_of_their_replicas() -> None:
     assert placement.quorums_of(0) == Quorums(4, 3, 3)
     assert placement.quorums_of(1) == Quorums(3, 2, 2)
     keys = [b"%d" % i for i in range(64)]
-    parts = placement.parts(keys)
+    parts = placement.split_by_quorums(keys)
     assert sorted(i for _, entries in parts for i in entries) == list(range(64))
     for part, entries in parts:
         groups = placement.groups_of([keys[i] for i in entries])

@@ -11,8 +11,8 @@ from msgspec.structs import replace
 from dynakv import limits
 from dynakv.core.record import make_record
 from dynakv.core.topology.layout import NodeId
-from dynakv.node.messages import Load, Loaded
-from dynakv.node.state.throttle import Courtesy, Turns
+from dynakv.node.messages import ReplicaReadRequest, ReplicaReadResponse
+from dynakv.node.state.throttle import BackgroundThrottle, SerialQueue
 from tests.support.cluster import Cluster, row_of
 from tests.support.repair import give, keys_of, keyspace_of, stamped
 
@@ -20,33 +20,33 @@ GROUP = 5
 
 
 def test_a_piece_rests_so_long_that_it_had_its_share_of_the_time() -> None:
-    courtesy = Courtesy(20)
+    courtesy = BackgroundThrottle(20)
     piece = courtesy.begin(1_000)
     courtesy.requests += 10
-    assert courtesy.rest_ms(piece, 1_100) == 400
-    assert courtesy.rest_ms(piece, 1_000) == 0
-    assert Courtesy(100).rest_ms((0, -10), 100) == 0
+    assert courtesy.pause_ms(piece, 1_100) == 400
+    assert courtesy.pause_ms(piece, 1_000) == 0
+    assert BackgroundThrottle(100).pause_ms((0, -10), 100) == 0
     courtesy.requests += 1_000_000
-    assert courtesy.rest_ms(piece, 1_000_000) == limits.REPAIR_REST_MS_MAX
+    assert courtesy.pause_ms(piece, 1_000_000) == limits.REPAIR_REST_MS_MAX
 
 
 def test_where_hardly_anybody_asks_nothing_rests() -> None:
-    courtesy = Courtesy(20)
+    courtesy = BackgroundThrottle(20)
     piece = courtesy.begin(0)
-    assert courtesy.rest_ms(piece, 5_000) == 0
+    assert courtesy.pause_ms(piece, 5_000) == 0
     courtesy.requests += 5 * limits.FEW_REQUESTS_PER_S
-    assert courtesy.rest_ms(piece, 5_000) == 0
+    assert courtesy.pause_ms(piece, 5_000) == 0
     courtesy.requests += 1
-    assert courtesy.rest_ms(piece, 5_000) > 0
+    assert courtesy.pause_ms(piece, 5_000) > 0
 
 
 def session_ms(*, requests: int) -> int:
     """Return how long after its last page a session ends that had to wait 100 ms for its peer."""
-    cluster = Cluster(2, replicas=2, config={"cache_bytes_max": 0, "repair_share_percent": 20})
+    cluster = Cluster(2, replicas=2, config={"cache_bytes_max": 0, "repair_duty_cycle_percent": 20})
     (key,) = keys_of(cluster, GROUP, 1)
     give(cluster, "n2", make_record(key, b"v", 0, stamped(0), 1))
     ended: list[object] = []
-    cluster.hold("n2", Load)
+    cluster.hold("n2", ReplicaReadRequest)
     cluster.nodes["n1"].anti_entropy.sync(keyspace_of(cluster), GROUP, NodeId("n2"), ended.append)
     cluster.run()
     for _ in range(requests):
@@ -66,7 +66,7 @@ def test_a_comparison_lets_requests_go_first() -> None:
 
 
 def test_a_damaged_row_that_only_repairs_have_read_is_healed() -> None:
-    cluster = Cluster(config={"repair": True, "heal_after_ms": 1_000})
+    cluster = Cluster(config={"repair": True, "corruption_repair_delay_ms": 1_000})
     (key,) = keys_of(cluster, GROUP, 1)
     for node in ("n2", "n3"):
         give(cluster, node, make_record(key, b"v", 0, stamped(0), 1))
@@ -86,23 +86,23 @@ def test_what_repairs_read_leaves_the_cache_to_requests() -> None:
     cluster.restart("n2")
     cache = cluster.nodes["n2"].context.cache
     keyspace = cluster.layout.keyspaces[0]
-    load = Load(int(keyspace.keyspace_id), keyspace.epoch, [key], repairs=True)
+    load = ReplicaReadRequest(int(keyspace.keyspace_id), keyspace.epoch, [key], for_repair=True)
     (reply,) = cluster.ask(load, "n2")
-    assert isinstance(reply, Loaded)
+    assert isinstance(reply, ReplicaReadResponse)
     assert reply.records[0] is not None
     assert len(cache) == 0
-    cluster.ask(replace(load, repairs=False), "n2")
+    cluster.ask(replace(load, for_repair=False), "n2")
     assert len(cache) == 1
 
 
 def test_counts_take_turns_and_too_many_are_refused() -> None:
-    turns = Turns()
+    turns = SerialQueue()
     began: list[int] = []
-    taken = [turns.take(partial(began.append, i)) for i in range(limits.COUNTS_WAITING_MAX + 2)]
+    taken = [turns.submit(partial(began.append, i)) for i in range(limits.COUNTS_WAITING_MAX + 2)]
     assert taken == [True] * (limits.COUNTS_WAITING_MAX + 1) + [False]
     assert began == [0]
     for _ in taken:
-        turns.end()
+        turns.finish()
     assert began == list(range(limits.COUNTS_WAITING_MAX + 1))
-    assert turns.take(partial(began.append, 99))
+    assert turns.submit(partial(began.append, 99))
     assert began[-1] == 99

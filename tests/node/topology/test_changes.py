@@ -13,8 +13,21 @@ from dynakv.core.topology.keyspace_changes import (
 )
 from dynakv.core.topology.layout import ConsistencyLevel, KeyspaceSettings, Layout, encode
 from dynakv.errors import ErrorKind, Failure
-from dynakv.node.messages import Beat, Failed, Get, Put, Reason, Refused, Save
-from dynakv.node.messages.topology import AdoptLayout, Changed, ChangeLayout, LayoutAdopted
+from dynakv.node.messages import (
+    ErrorResponse,
+    FailureReason,
+    GetRequest,
+    PeerFailure,
+    PeerHeartbeatRequest,
+    PutRequest,
+    ReplicaWriteRequest,
+)
+from dynakv.node.messages.topology import (
+    ChangeResponse,
+    ProposeLayoutRequest,
+    PushLayoutRequest,
+    PushLayoutResponse,
+)
 from tests.support.cluster import Cluster, failure_of, stored_of, value_of, warmed
 
 NODES = ("n1", "n2", "n3")
@@ -24,9 +37,9 @@ def create(name: str = "x", **settings: object) -> CreateKeyspace:
     return CreateKeyspace(KeyspaceSettings(name, groups=16, **settings))  # type: ignore[arg-type]
 
 
-def changed_of(parts: list[object]) -> Changed:
+def changed_of(parts: list[object]) -> ChangeResponse:
     (part,) = parts
-    assert isinstance(part, Changed), part
+    assert isinstance(part, ChangeResponse), part
     return part
 
 
@@ -62,8 +75,8 @@ def test_any_node_takes_a_change_and_answers_when_all_have_it_on_disk(at: str) -
     assert keyspace is not None
     assert keyspace.keyspace_id == changed.keyspace_id
     for node in NODES:
-        stored_of(cluster.ask(Put("x", [b"k"], [node.encode()]), node))
-        assert value_of(cluster.ask(Get("x", [b"k"]), node)) == node.encode()
+        stored_of(cluster.ask(PutRequest("x", [b"k"], [node.encode()]), node))
+        assert value_of(cluster.ask(GetRequest("x", [b"k"]), node)) == node.encode()
     assert {where[0] for where in cluster.disks["n2"].rows if where[2] == b"k"} == {
         changed.keyspace_id
     }
@@ -87,7 +100,7 @@ def test_no_member_sees_a_layout_that_its_maker_may_forget() -> None:
     cluster.hold_disk("n1")
     cluster.submit(create(), "n1")
     cluster.run()
-    assert cluster.asked(AdoptLayout) == []
+    assert cluster.asked(PushLayoutRequest) == []
     cluster.restart("n1")  # its disk had not done it yet
     cluster.pass_ms(2_000)
     assert epochs(cluster) == [1, 1, 1]
@@ -127,7 +140,7 @@ def test_layouts_and_epochs_survive_restarts_of_all() -> None:
         cluster.restart(node)
     cluster.pass_ms(200)
     assert agreed(cluster).epoch == 2
-    stored_of(cluster.ask(Put("x", [b"k"], [b"v"]), "n2"))
+    stored_of(cluster.ask(PutRequest("x", [b"k"], [b"v"]), "n2"))
 
 
 def refused(cluster: Cluster, change: KeyspaceChange, at: str = "n1") -> Failure:
@@ -138,7 +151,7 @@ def refused(cluster: Cluster, change: KeyspaceChange, at: str = "n1") -> Failure
 def test_while_a_member_is_down_nothing_is_done_and_it_is_named(at: str) -> None:
     cluster = warmed()
     cluster.unreachable.add("n3")
-    cluster.hold("n1", Beat)
+    cluster.hold("n1", PeerHeartbeatRequest)
     cluster.pass_ms(6_500)
     cluster.release("n1")
     failure = refused(cluster, create(), at)
@@ -188,7 +201,7 @@ def test_a_deadline_that_passes_leaves_an_unknown_outcome_and_the_change_goes_on
 
 def test_an_answer_lost_on_the_way_is_an_unknown_outcome() -> None:
     cluster = warmed()
-    cluster.failing["n1", ChangeLayout] = Reason.BROKEN
+    cluster.failing["n1", ProposeLayoutRequest] = FailureReason.CONNECTION_LOST
     assert refused(cluster, create(), "n2").kind is ErrorKind.UNKNOWN
 
 
@@ -206,7 +219,7 @@ def test_only_one_of_two_changes_for_the_same_epoch_is_made() -> None:
     calls = [cluster.submit(CreateKeyspace(s, if_epoch=1), "n2") for s in settings]
     cluster.run()
     kinds = [type(cluster.parts(call)[0]) for call in calls]
-    assert kinds == [Changed, Refused]
+    assert kinds == [ChangeResponse, ErrorResponse]
     assert failure_of(cluster.parts(calls[1])).kind is ErrorKind.PRECONDITION
     assert names(agreed(cluster)) == ["a", "default"]
 
@@ -226,15 +239,15 @@ def test_more_changes_than_may_wait_are_refused_at_once() -> None:
 def test_a_recreated_keyspace_is_empty_and_the_old_rows_go() -> None:
     cluster = warmed()
     changed_of(cluster.ask(create(), "n2"))
-    stored_of(cluster.ask(Put("x", [b"k"], [b"old"]), "n3"))
-    assert value_of(cluster.ask(Get("x", [b"k"]), "n1")) == b"old"
+    stored_of(cluster.ask(PutRequest("x", [b"k"], [b"old"]), "n3"))
+    assert value_of(cluster.ask(GetRequest("x", [b"k"]), "n1")) == b"old"
     assert len(holders(cluster, b"k")) >= 2
     changed_of(cluster.ask(DropKeyspace("x"), "n3"))
     assert refused(cluster, DropKeyspace("x")).kind is ErrorKind.INVALID
-    assert failure_of(cluster.ask(Get("x", [b"k"]), "n2")).kind is ErrorKind.INVALID
+    assert failure_of(cluster.ask(GetRequest("x", [b"k"]), "n2")).kind is ErrorKind.INVALID
     changed_of(cluster.ask(create(), "n2"))
     for node in NODES:
-        assert value_of(cluster.ask(Get("x", [b"k"]), node)) is None
+        assert value_of(cluster.ask(GetRequest("x", [b"k"]), node)) is None
     cluster.pass_ms(500)
     assert holders(cluster, b"k") == []
 
@@ -262,14 +275,14 @@ def test_other_keyspaces_are_served_at_every_step_of_a_change() -> None:
         call = cluster.submit(change, "n2")
         for slow in NODES:
             cluster.run()
-            puts = [cluster.submit(Put("default", [b"k"], [b"v"]), node) for node in NODES]
+            puts = [cluster.submit(PutRequest("default", [b"k"], [b"v"]), node) for node in NODES]
             cluster.release_disk(slow)
             answers = [cluster.parts(put) for put in puts]
-            assert not any(isinstance(part, Refused) for parts in answers for part in parts)
+            assert not any(isinstance(part, ErrorResponse) for parts in answers for part in parts)
         cluster.run()
         changed_of(cluster.parts(call))
         for node in NODES:
-            assert value_of(cluster.ask(Get("default", [b"k"]), node)) == b"v"
+            assert value_of(cluster.ask(GetRequest("default", [b"k"]), node)) == b"v"
 
 
 def test_a_node_that_is_behind_refuses_an_unknown_keyspace_for_now_only() -> None:
@@ -277,19 +290,19 @@ def test_a_node_that_is_behind_refuses_an_unknown_keyspace_for_now_only() -> Non
     cluster.hold_disk("n3")
     cluster.submit(create(), "n1")
     cluster.run()
-    failure = failure_of(cluster.ask(Put("x", [b"k"], [b"v"]), "n3"))
+    failure = failure_of(cluster.ask(PutRequest("x", [b"k"], [b"v"]), "n3"))
     assert failure.kind is ErrorKind.UNAVAILABLE
     assert "whose layout has epoch 1 while there is one of epoch 2" in failure.reason
     cluster.release_disk("n3")
-    stored_of(cluster.ask(Put("x", [b"k"], [b"v"]), "n3"))
-    assert failure_of(cluster.ask(Put("y", [b"k"], [b"v"]), "n3")).kind is ErrorKind.INVALID
+    stored_of(cluster.ask(PutRequest("x", [b"k"], [b"v"]), "n3"))
+    assert failure_of(cluster.ask(PutRequest("y", [b"k"], [b"v"]), "n3")).kind is ErrorKind.INVALID
 
 
 def test_a_node_that_was_just_started_refuses_an_unknown_keyspace_for_now_only() -> None:
     cluster = warmed()
     cluster.unreachable |= set(NODES)
     cluster.restart("n3")
-    failure = failure_of(cluster.ask(Put("x", [b"k"], [b"v"]), "n3"))
+    failure = failure_of(cluster.ask(PutRequest("x", [b"k"], [b"v"]), "n3"))
     assert failure.kind is ErrorKind.UNAVAILABLE
 
 
@@ -299,7 +312,7 @@ def test_replicas_that_do_not_know_a_keyspace_yet_leave_nothing_behind() -> None
     cluster.hold_disk("n3")
     cluster.submit(create(), "n1")
     cluster.run()
-    failure = failure_of(cluster.ask(Put("x", [b"k"], [b"v"]), "n1"))
+    failure = failure_of(cluster.ask(PutRequest("x", [b"k"], [b"v"]), "n1"))
     assert failure.kind in (ErrorKind.UNAVAILABLE, ErrorKind.UNKNOWN)
 
 
@@ -314,13 +327,13 @@ def test_a_stray_layout_is_adopted_by_nobody() -> None:
     twin = encode(other.nodes["n1"].layout)
     for call, (raw, reply) in enumerate(
         [
-            (stale, LayoutAdopted(2)),
-            (foreign, Failed(Reason.FOREIGN)),
-            (twin, Failed(Reason.FOREIGN)),
-            (b"\xc1", Failed(Reason.UNSUPPORTED)),
+            (stale, PushLayoutResponse(2)),
+            (foreign, PeerFailure(FailureReason.CLUSTER_MISMATCH)),
+            (twin, PeerFailure(FailureReason.CLUSTER_MISMATCH)),
+            (b"\xc1", PeerFailure(FailureReason.UNSUPPORTED)),
         ]
     ):
-        node.asked(900 + call, AdoptLayout(raw), cluster.now, "n1")
+        node.handle_request(900 + call, PushLayoutRequest(raw), cluster.now, "n1")
         cluster.run()
         assert cluster.parts(900 + call) == [reply]
     assert node.layout == layout
@@ -329,7 +342,7 @@ def test_a_stray_layout_is_adopted_by_nobody() -> None:
 def test_memory_of_a_dropped_keyspace_is_let_go_of() -> None:
     cluster = warmed()
     changed_of(cluster.ask(create(), "n1"))
-    stored_of(cluster.ask(Put("x", [b"k"], [b"v"]), "n1"))
+    stored_of(cluster.ask(PutRequest("x", [b"k"], [b"v"]), "n1"))
     before = [len(cluster.nodes[node].context.cache) for node in NODES]
     changed_of(cluster.ask(DropKeyspace("x"), "n1"))
     after = [len(cluster.nodes[node].context.cache) for node in NODES]
@@ -337,16 +350,18 @@ def test_memory_of_a_dropped_keyspace_is_let_go_of() -> None:
 
 
 def test_nothing_of_a_dropped_keyspace_stays_in_the_memory_of_a_node() -> None:
-    cluster = warmed(config={"collect_every_ms": 200, "clean_after_ms": 500})
+    cluster = warmed(config={"gc_interval_ms": 200, "merkle_checkpoint_delay_ms": 500})
     for node in NODES:
-        cluster.nodes[node].rounds.repair()
+        cluster.nodes[node].repair_scheduler.repair()
     keyspace_id = changed_of(cluster.ask(create(), "n1")).keyspace_id
-    stored_of(cluster.ask(Put("x", [b"k"], [b"v"]), "n1"))
-    cluster.nodes["n2"].rounds.repair(keyspace_id)
+    stored_of(cluster.ask(PutRequest("x", [b"k"], [b"v"]), "n1"))
+    cluster.nodes["n2"].repair_scheduler.repair(keyspace_id)
     cluster.pass_ms(3_000)  # groups were compared and flushed, and looked at for collection
     context = cluster.nodes["n2"].context
-    assert context.writes.marked(keyspace_id, context.by_id[keyspace_id].groups_of([b"k"])[0])
-    assert [of for of in context.tasks.rounds if of[0] == keyspace_id]
+    assert context.pending_writes.has_checkpoint(
+        keyspace_id, context.by_id[keyspace_id].groups_of([b"k"])[0]
+    )
+    assert [of for of in context.tasks.last_exchanges if of[0] == keyspace_id]
     changed_of(cluster.ask(DropKeyspace("x"), "n1"))
     cluster.pass_ms(1_000)
     for node in NODES:
@@ -375,9 +390,9 @@ def _plain(value: object, seen: set[int]) -> object:
 def test_a_write_of_a_dropped_keyspace_that_waits_for_the_disk_is_removed_as_well() -> None:
     cluster = warmed()
     keyspace_id = changed_of(cluster.ask(create(), "n1")).keyspace_id
-    cluster.hold("n2", Save)
-    cluster.hold("n3", Save)
-    cluster.ask(Put("x", [b"k"], [b"v"]), "n1")
+    cluster.hold("n2", ReplicaWriteRequest)
+    cluster.hold("n3", ReplicaWriteRequest)
+    cluster.ask(PutRequest("x", [b"k"], [b"v"]), "n1")
     cluster.hold_disk("n3")
     cluster.release("n3")
     call = cluster.submit(DropKeyspace("x"), "n1")
@@ -393,7 +408,7 @@ def test_a_write_of_a_dropped_keyspace_that_waits_for_the_disk_is_removed_as_wel
 def test_an_only_node_changes_its_keyspaces_alone() -> None:
     cluster = warmed(1, replicas=1)
     assert changed_of(cluster.ask(create(), "n1")).epoch == 2
-    stored_of(cluster.ask(Put("x", [b"k"], [b"v"]), "n1"))
+    stored_of(cluster.ask(PutRequest("x", [b"k"], [b"v"]), "n1"))
 
 
 def test_ids_of_keyspaces_are_random() -> None:

@@ -7,8 +7,8 @@ from dynakv.core.store import metadata, operations
 from dynakv.core.topology.keyspace_changes import CreateKeyspace, DropKeyspace
 from dynakv.core.topology.layout import KeyspaceSettings, Mode, NodeId
 from dynakv.node.hints.store import hidden_keyspace
-from dynakv.node.messages import Put
-from dynakv.node.state.tasks import Kind, State
+from dynakv.node.messages import PutRequest
+from dynakv.node.state.tasks import TaskKind, TaskState
 from tests.support.cluster import Cluster, warmed
 
 ROWS = 3 * limits.SWEEP_ROWS_MAX
@@ -50,12 +50,12 @@ def test_operators_see_how_many_rows_were_removed() -> None:
     cluster, _ = filled()
     cluster.ask(DropKeyspace("x"))
     context = cluster.nodes["n1"].context
-    (task,) = [t for t in context.tasks.figures(0) if t.kind == Kind.SWEEP.value]
-    assert (task.state, task.done) == (State.RUNNING.value, limits.SWEEP_ROWS_MAX)
-    assert task.about == "rows of dropped keyspaces"
+    (task,) = [t for t in context.tasks.statuses(0) if t.kind == TaskKind.CLEANUP.value]
+    assert (task.state, task.done) == (TaskState.RUNNING.value, limits.SWEEP_ROWS_MAX)
+    assert task.subject == "rows of dropped keyspaces"
     cluster.pass_ms(5 * limits.SWEEP_PAUSE_MS)
-    (task,) = [t for t in context.tasks.figures(0) if t.kind == Kind.SWEEP.value]
-    assert (task.state, task.done) == (State.DONE.value, ROWS)
+    (task,) = [t for t in context.tasks.statuses(0) if t.kind == TaskKind.CLEANUP.value]
+    assert (task.state, task.done) == (TaskState.DONE.value, ROWS)
 
 
 def test_a_restart_goes_on_where_the_last_life_ended() -> None:
@@ -92,7 +92,7 @@ def test_a_start_without_strays_removes_nothing() -> None:
 def test_rows_of_a_keyspace_that_was_made_while_the_disk_looked_stay() -> None:
     cluster = warmed()
     cluster.ask(CreateKeyspace(KeyspaceSettings("x", groups=4)))
-    cluster.ask(Put("x", [b"k"], [b"v"], w=3))
+    cluster.ask(PutRequest("x", [b"k"], [b"v"], w=3))
     keyspace = cluster.nodes["n1"].context.by_name["x"].keyspace_id
     sweeper = cluster.nodes["n1"]._layouts.sweeper
     sweeper._found(operations.FindOrphanedRowsResult(keyspace, [0], [b"k"]))

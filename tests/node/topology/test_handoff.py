@@ -9,8 +9,8 @@ from dynakv.core.store.cache import MISS
 from dynakv.core.store.operations import MergeRecords, PutMetadata, ScanRecords
 from dynakv.core.topology.changes import ChangeRing
 from dynakv.core.topology.layout import Member, NodeId, Replace, decode
-from dynakv.node.messages import Ask, Reason, Save
-from dynakv.node.messages.repair import LeavesScanned, ScanLeaves
+from dynakv.node.messages import FailureReason, ReplicaWriteRequest, SendRequest
+from dynakv.node.messages.repair import KeyDigestsRequest, KeyDigestsResponse
 from tests.support.cluster import START, Cluster, stored_of, values, warmed
 
 NEW = Member(NodeId("n4"), "127.0.0.1:4")
@@ -23,10 +23,10 @@ def leaving(groups: int = 64, **config: int) -> Cluster:
         stored_of(cluster.put(b"%d" % i, b"v"))
     cluster.ask(ChangeRing((Replace(NodeId("n3"), NEW),), apply=True))
     cluster.admit("n4")
-    while cluster.nodes["n3"].context.by_name["default"].holds(0):
+    while cluster.nodes["n3"].context.by_name["default"].replicates(0):
         cluster.pass_ms(10)
     for node in ("n1", "n2", "n4"):
-        cluster.failing[node, ScanLeaves] = Reason.BROKEN
+        cluster.failing[node, KeyDigestsRequest] = FailureReason.CONNECTION_LOST
     cluster.pass_ms(3_000)
     return cluster
 
@@ -90,7 +90,11 @@ def test_what_is_large_goes_in_several_messages() -> None:
     finish(cluster)
     assert cluster.disks["n3"].bytes_read < 8 << 20
     saves = [ask.message for sender, ask in cluster.sent if sender == "n3"]
-    sizes = [sum(len(r.value or b"") for r in s.records) for s in saves if isinstance(s, Save)]
+    sizes = [
+        sum(len(r.value or b"") for r in s.records)
+        for s in saves
+        if isinstance(s, ReplicaWriteRequest)
+    ]
     assert 0 < max(sizes) <= limits.LOAD_BYTES_MAX
     assert sum(sizes) >= 7 << 20
     assert not left(cluster)
@@ -126,7 +130,7 @@ def test_a_row_that_was_swept_meanwhile_was_not_damaged() -> None:
     rows = cluster.disks["n3"].rows
 
     def sweep(_: str, reply: object) -> object:
-        if isinstance(reply, LeavesScanned):
+        if isinstance(reply, KeyDigestsResponse):
             for record in reply.records:
                 for where in [where for where in rows if where[2] == record.key]:
                     del rows[where]
@@ -158,8 +162,8 @@ def test_what_was_taken_at_the_last_moment_goes_with_the_rest() -> None:
     key = next(k for i in range(9_999) if placement.groups_of([k := b"%d" % i]) == [group])
     for i in (1, 2):
         row = make_record(key, b"late", 0, i << 16, 1)
-        save = Save(cluster.keyspace_id, placement.epoch, [row])
-        cluster.nodes["n3"].asked(i << 30, save, cluster.now, "n2")
+        save = ReplicaWriteRequest(cluster.keyspace_id, placement.epoch, [row])
+        cluster.nodes["n3"].handle_request(i << 30, save, cluster.now, "n2")
         cluster._peer_calls[i << 30] = "n2", 0
         cluster.run()
         asked = cluster.held_disks["n3"]
@@ -170,17 +174,17 @@ def test_what_was_taken_at_the_last_moment_goes_with_the_rest() -> None:
             if ask not in late:
                 cluster._serve("n3", ask)
         cluster.run()
-    assert cluster.nodes["n3"].context.by_name["default"].held[group]
+    assert cluster.nodes["n3"].context.by_name["default"].is_leaderless_replica[group]
     cluster._serve("n3", cluster.held_disks["n3"].popleft())
     cluster.run()
-    assert not cluster.nodes["n3"].context.by_name["default"].held[group]
+    assert not cluster.nodes["n3"].context.by_name["default"].is_leaderless_replica[group]
     assert not [a for a in cluster.held_disks["n3"] if isinstance(a.message, ScanRecords)]
     cluster.release_disk("n3")
     finish(cluster)
     assert not cluster.disks["n3"].rows
 
 
-def changed(ask: Ask) -> dict[str, bytes | None]:
+def changed(ask: SendRequest) -> dict[str, bytes | None]:
     return ask.message.entries if isinstance(ask.message, PutMetadata) else {}
 
 
@@ -226,7 +230,7 @@ def test_a_page_that_shows_only_what_was_removed_is_no_end() -> None:
 def test_a_row_that_was_damaged_only_on_disk_is_forgotten_by_the_cache_too() -> None:
     cluster = leaving(cache_bytes_max=1 << 20)
     rows, context = cluster.disks["n3"].rows, cluster.nodes["n3"].context
-    where = next(w for w in rows if not context.by_id[w[0]].held[w[1]])
+    where = next(w for w in rows if not context.by_id[w[0]].is_leaderless_replica[w[1]])
     row = rows[where]
     cluster.flip("n3", where[2])
     context.cache.apply_write(where[0], where[2], row)

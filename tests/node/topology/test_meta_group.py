@@ -15,9 +15,9 @@ from dynakv.core.topology.layout import (
     NodeId,
 )
 from dynakv.errors import ErrorKind
-from dynakv.node.messages import Now, Put
-from dynakv.node.messages.raft import ReadForwarded
-from dynakv.node.messages.topology import AdoptLayout, Changed, FetchLayout
+from dynakv.node.messages import Now, PutRequest
+from dynakv.node.messages.raft import ForwardReadResponse
+from dynakv.node.messages.topology import ChangeResponse, FetchLayoutRequest, PushLayoutRequest
 from dynakv.node.multiraft.group import Group
 from tests.support.cluster import Cluster, Disk, failure_of, stored_of
 
@@ -74,7 +74,7 @@ def test_the_ring_changes_whoever_is_down() -> None:
         lose(cluster, gone)
         cluster.pass_ms(8_000)
         (changed,) = cluster.ask(ChangeRing((Leave(NodeId(gone)),), apply=True), "n2")
-        assert isinstance(changed, Changed), changed
+        assert isinstance(changed, ChangeResponse), changed
         cluster.pass_ms(30_000)
         layout = cluster.nodes["n2"].layout
         assert layout.change is None
@@ -87,7 +87,7 @@ def test_who_ceases_to_lead_while_it_is_found_is_looked_for_again() -> None:
     replies = []
 
     def nobody_leads(node: str, reply: object) -> object:
-        if not isinstance(reply, ReadForwarded) or replies:
+        if not isinstance(reply, ForwardReadResponse) or replies:
             return reply
         replies.append(reply)
         return replace(reply, leader="")
@@ -97,7 +97,7 @@ def test_who_ceases_to_lead_while_it_is_found_is_looked_for_again() -> None:
     cluster.pass_ms(2_000)
     assert replies
     (changed,) = cluster.parts(call)
-    assert isinstance(changed, Changed), changed
+    assert isinstance(changed, ChangeResponse), changed
 
 
 def test_a_layout_whose_maker_died_at_once_is_in_force_all_the_same() -> None:
@@ -130,7 +130,7 @@ def test_a_layout_that_nobody_else_heard_of_never_was() -> None:
     cluster.cut_pairs.clear()
     cluster.pass_ms(8_000)
     (changed,) = cluster.ask(create("x"), maker)
-    assert isinstance(changed, Changed), changed
+    assert isinstance(changed, ChangeResponse), changed
     assert changed.epoch == 2
     assert epochs(cluster) == {2}
     assert cluster.nodes[maker].layout.keyspace("lost") is None
@@ -221,7 +221,7 @@ def test_the_group_follows_the_members() -> None:
     cluster = cluster_of()
     joins = [Join(Member(NodeId(f"n{i}"), f"127.0.0.1:{i}")) for i in (4, 5)]
     (changed,) = cluster.ask(ChangeRing(tuple(joins), apply=True))
-    assert isinstance(changed, Changed), changed
+    assert isinstance(changed, ChangeResponse), changed
     for name in ("n4", "n5"):
         cluster.admit(name)
     cluster.pass_ms(60_000)
@@ -232,7 +232,7 @@ def test_the_group_follows_the_members() -> None:
     assert len(members(cluster)[leader(cluster)].state.membership.voters) == 5
     gone = leader(cluster)
     (changed,) = cluster.ask(ChangeRing((Leave(NodeId(gone)),), apply=True), gone)
-    assert isinstance(changed, Changed), changed
+    assert isinstance(changed, ChangeResponse), changed
     cluster.pass_ms(60_000)
     lose(cluster, gone)
     assert len(epochs(cluster)) == 1
@@ -246,11 +246,11 @@ def test_the_group_follows_the_members() -> None:
 def test_who_is_cut_off_hears_of_a_decided_layout_later() -> None:
     cluster = cluster_of()
     other = next(name for name in cluster.nodes if name != leader(cluster))
-    cluster.hold(other, AdoptLayout, FetchLayout)
+    cluster.hold(other, PushLayoutRequest, FetchLayoutRequest)
     call = cluster.submit(create(), leader(cluster))
     cluster.run()
     cluster.release(other)
-    assert isinstance(cluster.parts(call)[0], Changed)
+    assert isinstance(cluster.parts(call)[0], ChangeResponse)
     assert epochs(cluster) == {2}
 
 
@@ -287,13 +287,13 @@ def test_a_keyspace_made_while_one_of_three_is_down_works_though_that_one_lost_a
     lose(cluster, "n3")
     cluster.pass_ms(8_000)
     (changed,) = cluster.ask(CreateKeyspace(KeyspaceSettings("x", mode, groups=4)))
-    assert isinstance(changed, Changed), changed
+    assert isinstance(changed, ChangeResponse), changed
     cluster.disks["n3"] = Disk()
     cluster.incarnations["n3"] = 7
     cluster.restart("n3")
     cluster.pass_ms(10_000)
     for number in range(8):
-        call = cluster.submit(Put("x", [b"%d" % number], [b"v"]), "n3")
+        call = cluster.submit(PutRequest("x", [b"%d" % number], [b"v"]), "n3")
         cluster.pass_ms(1_000)
         stored_of(cluster.parts(call))
 
@@ -308,7 +308,7 @@ def test_a_dead_member_can_be_removed_though_a_keyspace_has_lost_groups_with_it(
     """Two members of a Raft group need each other, so one that is away answers nobody."""
     cluster = cluster_of()
     settings = KeyspaceSettings("x", mode, replicas, groups=4)
-    assert isinstance(cluster.ask(CreateKeyspace(settings))[0], Changed)
+    assert isinstance(cluster.ask(CreateKeyspace(settings))[0], ChangeResponse)
     lose(cluster, "n3")
     cluster.pass_ms(8_000)
     cluster.ask(ChangeRing((Leave(NodeId("n3")),), apply=True))
@@ -317,7 +317,7 @@ def test_a_dead_member_can_be_removed_though_a_keyspace_has_lost_groups_with_it(
     if force:
         failure = failure_of(cluster.ask(DropKeyspace("x")))
         assert "could go on answering for keyspace 'x': n3; start them, or" in failure.reason
-    assert isinstance(cluster.ask(DropKeyspace("x", force=force))[0], Changed)
+    assert isinstance(cluster.ask(DropKeyspace("x", force=force))[0], ChangeResponse)
     cluster.pass_ms(10_000)
     layout = cluster.nodes["n1"].layout
     assert layout.change is None
@@ -332,4 +332,4 @@ def test_layouts_are_decided_though_all_clocks_were_ahead() -> None:
     call = cluster.submit(create("after"))
     cluster.pass_ms(2_000)
     (changed,) = cluster.parts(call)
-    assert isinstance(changed, Changed)
+    assert isinstance(changed, ChangeResponse)

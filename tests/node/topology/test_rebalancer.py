@@ -15,8 +15,8 @@ from dynakv.core.topology.layout import (
     SetWeight,
     encode,
 )
-from dynakv.node.messages import Get, Reason, Refused, Save
-from dynakv.node.messages.topology import Changed, TellMoves
+from dynakv.node.messages import ErrorResponse, FailureReason, GetRequest, ReplicaWriteRequest
+from dynakv.node.messages.topology import ChangeResponse, RebalanceStatusRequest
 from tests.support.cluster import Cluster, Disk, failure_of, stored_of, value_of, warmed
 
 KEYS = [b"key%d" % i for i in range(150)]
@@ -28,7 +28,7 @@ def new(node_id: str) -> Member:
 
 def apply(cluster: Cluster, *changes: object, at: str = "n1", force: bool = False) -> None:
     (changed,) = cluster.ask(ChangeRing(changes, apply=True, force=force), at)  # type: ignore[arg-type]
-    assert isinstance(changed, Changed), changed
+    assert isinstance(changed, ChangeResponse), changed
 
 
 def finish(cluster: Cluster, seconds: int = 60) -> Layout:
@@ -72,7 +72,7 @@ def test_a_node_that_joins_gets_its_share_and_the_others_give_theirs_away() -> N
     cluster.admit("n4")
     layout = finish(cluster)
     assert [m.node_id for m in layout.members] == ["n1", "n2", "n3", "n4"]
-    held = cluster.nodes["n4"].context.by_name["default"].held
+    held = cluster.nodes["n4"].context.by_name["default"].is_leaderless_replica
     assert 40 <= sum(held) <= 56  # of 64 groups, three quarters
     cluster.pass_ms(5_000)
     all_there(cluster, "n4")
@@ -94,7 +94,7 @@ def test_each_change_begins_at_once_also_beside_requests() -> None:
     for gone in ("n5", "n4"):
         cluster.notes.clear()
         apply(cluster, Leave(NodeId(gone)))
-        cluster.nodes["n1"].context.courtesy.requests += 1_000_000
+        cluster.nodes["n1"].context.throttle.requests += 1_000_000
         cluster.pass_ms(1_000)
         assert [note for note in cluster.notes if note.event == "ring_step"]
         finish(cluster)
@@ -159,16 +159,16 @@ def test_who_was_away_does_not_take_new_members_for_those_who_had_their_names(ki
     disk.facts |= known  # it was killed before it had removed what it knew of the former ones
     cluster.cut_pairs = {("n4", "n2"), ("n2", "n4")}
     cluster.restart("n4", starts=3)
-    cluster.nodes["n4"].heard(late, cluster.now)  # from the former n2
+    cluster.nodes["n4"].handle_header(late, cluster.now)  # from the former n2
     cluster.cut_pairs.clear()
     cluster.pass_ms(3_000)
     all_there(cluster, "n4")
-    assert not any(note.event == "directory_forgot" for note in cluster.notes)
+    assert not any(note.event == "data_loss_detected" for note in cluster.notes)
 
 
 def test_who_comes_back_with_its_old_directory_brings_back_nothing_that_was_deleted() -> None:
     """It was removed while it was away, and its name is that of a member again when it starts."""
-    collects = {"collect_every_ms": 500, "collect_pause_ms": 0, "cut_age_ms": 2_000}
+    collects = {"gc_interval_ms": 500, "gc_pause_ms": 0, "gc_grace_ms": 2_000}
     cluster = filled(4, **collects)
     disk = cluster.disks["n4"]
     disk.facts[metadata.LAYOUT] = encode(cluster.layout)
@@ -209,7 +209,7 @@ def test_a_dead_node_is_replaced_while_the_others_serve() -> None:
 def test_a_lost_node_whose_name_joins_before_it_is_removed_gets_its_groups_anew() -> None:
     """Most of them had not moved yet: nobody would notice that its new disk has nothing of them."""
     cluster = filled(recover_after_ms=500)
-    cluster.failing["n2", Save] = Reason.BROKEN
+    cluster.failing["n2", ReplicaWriteRequest] = FailureReason.CONNECTION_LOST
     for key in KEYS:
         stored_of(cluster.put(key, b"v" + key + b"2"))
     cluster.failing.clear()
@@ -224,24 +224,24 @@ def test_a_lost_node_whose_name_joins_before_it_is_removed_gets_its_groups_anew(
     cluster.admit("n3")
     cluster.unreachable.add("n1")
     for key in KEYS:
-        assert isinstance(cluster.ask(Get("default", [key]), "n2")[0], Refused)
+        assert isinstance(cluster.ask(GetRequest("default", [key]), "n2")[0], ErrorResponse)
     cluster.unreachable.clear()
     layout = finish(cluster)
     assert [m.address for m in layout.members] == [f"127.0.0.1:{i}" for i in (1, 2, 33)]
     cluster.pass_ms(10_000)
     cluster.unreachable.add("n1")
     for key in KEYS:
-        assert value_of(cluster.ask(Get("default", [key]), "n3")) == b"v" + key + b"2"
+        assert value_of(cluster.ask(GetRequest("default", [key]), "n3")) == b"v" + key + b"2"
 
 
 def test_a_change_is_reverted_half_way() -> None:
     cluster = filled()
     apply(cluster, Join(new("n4")))
     cluster.admit("n4")
-    while not any(cluster.nodes["n4"].context.by_name["default"].held):
+    while not any(cluster.nodes["n4"].context.by_name["default"].is_leaderless_replica):
         cluster.pass_ms(100)
     (changed,) = cluster.ask(RevertRing())
-    assert isinstance(changed, Changed)
+    assert isinstance(changed, ChangeResponse)
     GONE.add("n4")
     layout = finish(cluster)
     assert [m.node_id for m in layout.members] == ["n1", "n2", "n3"]
@@ -265,18 +265,18 @@ def test_a_cluster_grows_from_one_node_to_three() -> None:
 
 def test_staged_changes_are_applied_together_or_forgotten() -> None:
     cluster = warmed()
-    assert isinstance(cluster.ask(ChangeRing((Join(new("n4")),)))[0], Changed)
-    assert isinstance(cluster.ask(ChangeRing((Join(new("n5")),)), "n2")[0], Changed)
+    assert isinstance(cluster.ask(ChangeRing((Join(new("n4")),)))[0], ChangeResponse)
+    assert isinstance(cluster.ask(ChangeRing((Join(new("n5")),)), "n2")[0], ChangeResponse)
     assert len(cluster.nodes["n3"].layout.staged) == 2
     assert cluster.nodes["n3"].layout.change is None
-    assert isinstance(cluster.ask(RevertRing())[0], Changed)
+    assert isinstance(cluster.ask(RevertRing())[0], ChangeResponse)
     assert cluster.nodes["n3"].layout.staged == ()
     assert "nothing is staged" in failure_of(cluster.ask(ChangeRing(apply=True))).reason
 
 
 def test_nobody_changes_what_somebody_else_has_changed_meanwhile() -> None:
     cluster = warmed()
-    assert isinstance(cluster.ask(ChangeRing((Join(new("n4")),), if_epoch=1))[0], Changed)
+    assert isinstance(cluster.ask(ChangeRing((Join(new("n4")),), if_epoch=1))[0], ChangeResponse)
     failure = failure_of(cluster.ask(ChangeRing((Join(new("n5")),), if_epoch=1), "n2"))
     assert "if_epoch is 1, the layout has epoch 2" in failure.reason
 
@@ -286,7 +286,7 @@ def test_more_can_be_changed_and_all_be_reverted_while_groups_move() -> None:
     cluster = filled()
     apply(cluster, Join(new("n4")))
     cluster.admit("n4")
-    while not any(cluster.nodes["n4"].context.by_name["default"].held):
+    while not any(cluster.nodes["n4"].context.by_name["default"].is_leaderless_replica):
         cluster.pass_ms(10)
     for slow in ("n1", "n3"):
         cluster.hold_disk(slow)
@@ -295,7 +295,7 @@ def test_more_can_be_changed_and_all_be_reverted_while_groups_move() -> None:
         cluster.pass_ms(100)
         cluster.release_disk(slow)
         cluster.pass_ms(100)
-        assert isinstance(cluster.parts(call)[0], Changed)
+        assert isinstance(cluster.parts(call)[0], ChangeResponse)
     finish(cluster)
     all_there(cluster)
 
@@ -312,16 +312,18 @@ def test_a_leaver_that_is_slow_to_answer_is_not_taken_for_gone() -> None:
     cluster = warmed(4, config={"repair_pause_ms": 10, "cache_bytes_max": 0, "repair_page_rows": 1})
     mine = [key for key in KEYS if "n4" in cluster.replicas_of(key)]
     others = ("n1", "n2", "n3")
-    cluster.failing = {(node, Save): Reason.BROKEN for node in others}
+    cluster.failing = {
+        (node, ReplicaWriteRequest): FailureReason.CONNECTION_LOST for node in others
+    }
     for key in mine:
         stored_of(cluster.put(key, b"v", at="n4", w=1))
     cluster.failing.clear()
     apply(cluster, Leave(NodeId("n4")))
     for _ in range(400):
         cluster.pass_ms(10)
-        if not any(cluster.nodes["n4"].context.by_name["default"].held):
+        if not any(cluster.nodes["n4"].context.by_name["default"].is_leaderless_replica):
             break
-    cluster.failing = {("n4", TellMoves): Reason.BROKEN}
+    cluster.failing = {("n4", RebalanceStatusRequest): FailureReason.CONNECTION_LOST}
     cluster.pass_ms(1_000)
     assert cluster.nodes["n1"].layout.change is not None
     cluster.failing.clear()
@@ -334,7 +336,9 @@ def test_a_leaver_that_is_slow_to_follow_hands_over_all_the_same() -> None:
     """Its disk hangs for longer than the others wait for it before they go on."""
     cluster = warmed(4, config={"repair_pause_ms": 0, "cache_bytes_max": 0})
     mine = [key for key in KEYS if "n4" in cluster.replicas_of(key)]
-    cluster.failing = {(node, Save): Reason.BROKEN for node in ("n1", "n2", "n3")}
+    cluster.failing = {
+        (node, ReplicaWriteRequest): FailureReason.CONNECTION_LOST for node in ("n1", "n2", "n3")
+    }
     for key in mine:
         stored_of(cluster.put(key, b"v", at="n4", w=1))
     cluster.failing.clear()
@@ -364,8 +368,8 @@ def test_who_is_dead_can_be_removed_though_another_member_has_forgotten() -> Non
 
 
 def test_a_change_that_waits_for_a_damaged_row_goes_on_when_its_loss_is_accepted() -> None:
-    cluster = filled(repair=True, heal_after_ms=1_000)
-    cluster.failing["n1", Save] = Reason.BROKEN
+    cluster = filled(repair=True, corruption_repair_delay_ms=1_000)
+    cluster.failing["n1", ReplicaWriteRequest] = FailureReason.CONNECTION_LOST
     cluster.put(KEYS[0], b"new", at="n2")
     GONE.add("n3")
     del cluster.nodes["n3"]
@@ -388,7 +392,9 @@ def test_a_damaged_row_does_not_keep_a_dead_node_from_being_replaced() -> None:
     """It needs two others to heal, and one of them is dead: the change must not wait for it."""
     cluster = filled(repair=True)
     damaged = next(key for key in KEYS if "n2" in cluster.rows(key))
-    cluster.nodes["n2"].context.damaged_rows.seen(cluster.keyspace_id, damaged, cluster.now.mono_ms)
+    cluster.nodes["n2"].context.corrupt_rows.record(
+        cluster.keyspace_id, damaged, cluster.now.mono_ms
+    )
     cluster.flip("n2", damaged)
     GONE.add("n3")
     del cluster.nodes["n3"]

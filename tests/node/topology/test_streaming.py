@@ -7,9 +7,9 @@ from dynakv.core.store import metadata
 from dynakv.core.store.disk_space import DiskUsage
 from dynakv.core.topology.changes import ChangeRing
 from dynakv.core.topology.layout import Join, Member, NodeId, Replace, ReplicaTransition, encode
-from dynakv.node.messages import Reason, Save
-from dynakv.node.messages.repair import Compare, ScanLeaves
-from dynakv.node.messages.topology import AdoptLayout
+from dynakv.node.messages import FailureReason, ReplicaWriteRequest
+from dynakv.node.messages.repair import KeyDigestsRequest, MerkleCompareRequest
+from dynakv.node.messages.topology import PushLayoutRequest
 from tests.support.cluster import Cluster, stored_of, warmed
 from tests.support.repair import give, keys_of, record
 
@@ -27,7 +27,7 @@ def joining(**config: object) -> Cluster:
 
 
 def settled(cluster: Cluster, node: str) -> int:
-    return cluster.nodes[node].context.counters.groups_settled
+    return cluster.nodes[node].context.metrics.groups_streamed
 
 
 def lose_others(cluster: Cluster) -> None:
@@ -46,18 +46,18 @@ def lose_others(cluster: Cluster) -> None:
 
 def test_a_new_replica_settles_with_a_majority_and_says_so() -> None:
     cluster = joining()
-    while not (told := cluster.nodes["n4"]._conductor.tell()).settled_groups:
+    while not (told := cluster.nodes["n4"]._conductor.tell()).caught_up_groups:
         cluster.pass_ms(10)
     assert told.epoch == cluster.nodes["n4"].layout.epoch
-    rows = {where for where in cluster.disks["n4"].rows if where[1] in told.settled_groups}
-    theirs = {where for where in cluster.disks["n1"].rows if where[1] in told.settled_groups}
+    rows = {where for where in cluster.disks["n4"].rows if where[1] in told.caught_up_groups}
+    theirs = {where for where in cluster.disks["n1"].rows if where[1] in told.caught_up_groups}
     assert rows == theirs
 
 
 def test_nobody_settles_with_a_replica_that_still_serves_the_epoch_before() -> None:
     cluster = joining()
     for node in ("n2", "n3"):  # they hear of no layout any more
-        cluster.hold(node, AdoptLayout)
+        cluster.hold(node, PushLayoutRequest)
         cluster.cut_pairs |= {(node, "n1"), (node, "n4")}
     epochs = [cluster.nodes[node].layout.epoch for node in ("n2", "n3")]
     cluster.pass_ms(2_000)
@@ -66,14 +66,16 @@ def test_nobody_settles_with_a_replica_that_still_serves_the_epoch_before() -> N
 
 
 def test_a_new_replica_refuses_from_the_first_moment_what_others_may_have_forgotten() -> None:
-    cluster = joining(cut_age_ms=4_000)
+    cluster = joining(gc_grace_ms=4_000)
     context = cluster.nodes["n4"].context
-    while not any(context.by_name["default"].held):
+    while not any(context.by_name["default"].is_leaderless_replica):
         cluster.pass_ms(10)
     assert settled(cluster, "n4") == 0
-    held = [group for group, here in enumerate(context.by_name["default"].held) if here]
-    fences = [context.cuts.fence(cluster.keyspace_id, group) for group in held]
-    assert all(3_000 <= context.believed_ms() - (fence >> 16) <= 4_000 for fence in fences)
+    held = [
+        group for group, here in enumerate(context.by_name["default"].is_leaderless_replica) if here
+    ]
+    fences = [context.gc_watermarks.fence(cluster.keyspace_id, group) for group in held]
+    assert all(3_000 <= context.wall_now_ms() - (fence >> 16) <= 4_000 for fence in fences)
     names = {metadata.group_key(metadata.GC_STATE, cluster.keyspace_id, group) for group in held}
     assert names <= cluster.disks["n4"].facts.keys()
 
@@ -83,10 +85,10 @@ def test_who_doubts_its_clock_comes_to_no_group() -> None:
     cluster = joining()
     cluster.skew_ms["n4"] = 3_600_000
     cluster.pass_ms(3_000)
-    assert not any(cluster.nodes["n4"].context.by_name["default"].held)
+    assert not any(cluster.nodes["n4"].context.by_name["default"].is_leaderless_replica)
     del cluster.skew_ms["n4"]
     cluster.pass_ms(3_000)
-    assert any(cluster.nodes["n4"].context.by_name["default"].held)
+    assert any(cluster.nodes["n4"].context.by_name["default"].is_leaderless_replica)
 
 
 def test_groups_that_stay_where_they_are_need_nothing() -> None:
@@ -96,9 +98,9 @@ def test_groups_that_stay_where_they_are_need_nothing() -> None:
     cluster.admit("n4")
     cluster.pass_ms(3_000)
     assert cluster.nodes["n1"].layout.change is None
-    assert not cluster.asked(Compare)
-    assert not cluster.asked(ScanLeaves)
-    assert not cluster.asked(Save)
+    assert not cluster.asked(MerkleCompareRequest)
+    assert not cluster.asked(KeyDigestsRequest)
+    assert not cluster.asked(ReplicaWriteRequest)
 
 
 def test_where_replicas_were_lost_for_good_one_settles_only_with_all_that_are_left() -> None:
@@ -116,7 +118,7 @@ def test_where_replicas_were_lost_for_good_one_settles_only_with_all_that_are_le
 def test_a_full_disk_does_not_keep_a_newcomer_from_taking_its_groups() -> None:
     """It may have been asked to come for that."""
     cluster = warmed(config={"repair_pause_ms": 0})
-    cluster.nodes["n2"].disk_is(DiskUsage.ALMOST_FULL)
+    cluster.nodes["n2"].set_disk_usage(DiskUsage.ALMOST_FULL)
     for i in range(60):
         stored_of(cluster.put(b"%d" % i, b"v"))
     cluster.ask(ChangeRing((Join(NEW),), apply=True))
@@ -130,18 +132,18 @@ def test_a_replica_without_room_for_what_others_have_is_merged(values: list[byte
     cluster = warmed(config={"repair_pause_ms": 0})
     keys = keys_of(cluster, 0, len(values))
     give(cluster, "n1", *map(record, keys, values))
-    cluster.nodes["n2"].disk_is(DiskUsage.ALMOST_FULL)
+    cluster.nodes["n2"].set_disk_usage(DiskUsage.ALMOST_FULL)
     lose_others(cluster)
     cluster.pass_ms(5_000)
     assert [settled(cluster, node) for node in ("n1", "n3")] == [1, 1]
-    assert cluster.asked(Save).count(("n1", "n2")) <= 1  # nothing was tried again
+    assert cluster.asked(ReplicaWriteRequest).count(("n1", "n2")) <= 1  # nothing was tried again
 
 
 def test_who_merged_one_of_three_others_is_not_settled() -> None:
     """That one may lack what the two others took."""
     cluster = joining()
     for node in ("n2", "n3"):
-        cluster.failing[node, Compare] = Reason.BROKEN
+        cluster.failing[node, MerkleCompareRequest] = FailureReason.CONNECTION_LOST
     cluster.pass_ms(3_000)
     assert settled(cluster, "n4") == 0
     cluster.failing.clear()

@@ -5,9 +5,16 @@ from dynakv.core.store import metadata
 from dynakv.core.topology.changes import ChangeRing
 from dynakv.core.topology.layout import Join, Member, NodeId, Replace, decode, encode
 from dynakv.errors import ErrorKind
-from dynakv.node.messages import Beat, Failed, Get, Put, Reason, Save
-from dynakv.node.messages.repair import ScanLeaves
-from dynakv.node.messages.topology import AdoptLayout, FetchLayout
+from dynakv.node.messages import (
+    FailureReason,
+    GetRequest,
+    PeerFailure,
+    PeerHeartbeatRequest,
+    PutRequest,
+    ReplicaWriteRequest,
+)
+from dynakv.node.messages.repair import KeyDigestsRequest
+from dynakv.node.messages.topology import FetchLayoutRequest, PushLayoutRequest
 from dynakv.node.replica.replica import placement_for
 from tests.node.topology.test_changes import agreed, changed_of, create, epochs, names, refused
 from tests.support.cluster import Cluster, failure_of, stored_of, values, warmed
@@ -21,14 +28,14 @@ def test_only_an_equal_epoch_with_another_digest_is_foreign() -> None:
     cluster.pass_ms(3_000)
     assert epochs(cluster) == [2, 2, 1]
     assert [note for note in cluster.notes if note.event == "peer_foreign"] == []
-    assert cluster.nodes["n3"].context.members.states() == {"n1": True, "n2": True}
+    assert cluster.nodes["n3"].context.reachability.states() == {"n1": True, "n2": True}
 
 
 def test_a_layout_is_fetched_again_after_a_fetch_that_failed() -> None:
     cluster = warmed()
-    cluster.failing["n1", FetchLayout] = Reason.BROKEN
-    cluster.failing["n3", AdoptLayout] = Reason.BROKEN
-    cluster.failing["n2", FetchLayout] = Reason.BROKEN
+    cluster.failing["n1", FetchLayoutRequest] = FailureReason.CONNECTION_LOST
+    cluster.failing["n3", PushLayoutRequest] = FailureReason.CONNECTION_LOST
+    cluster.failing["n2", FetchLayoutRequest] = FailureReason.CONNECTION_LOST
     cluster.submit(create(), "n1")
     cluster.pass_ms(1_500)
     assert epochs(cluster) == [2, 2, 1]
@@ -39,13 +46,14 @@ def test_a_layout_is_fetched_again_after_a_fetch_that_failed() -> None:
 
 def test_a_layout_on_its_way_to_the_disk_is_not_fetched_again() -> None:
     cluster = warmed()
-    cluster.failing["n3", AdoptLayout] = Reason.BROKEN  # so that n3 has to fetch it
+    # so that n3 has to fetch it
+    cluster.failing["n3", PushLayoutRequest] = FailureReason.CONNECTION_LOST
     cluster.hold_disk("n3")
     cluster.submit(create(), "n1")
     cluster.sent.clear()
     cluster.pass_ms(5_000)
     assert epochs(cluster) == [2, 2, 1]
-    fetched = [sender for sender, _ in cluster.asked(FetchLayout)]
+    fetched = [sender for sender, _ in cluster.asked(FetchLayoutRequest)]
     assert fetched.count("n3") == 1
     cluster.release_disk("n3")
     assert epochs(cluster) == [2, 2, 2]
@@ -69,8 +77,8 @@ def test_a_restored_node_answers_nothing_of_a_keyspace_that_it_may_have_known_be
     cluster = warmed(config={"recover_after_ms": 1_000})
     before = encode(cluster.layout)
     keyspace_id = changed_of(cluster.ask(create(), "n1")).keyspace_id
-    cluster.hold("n3", Save)
-    stored_of(cluster.ask(Put("x", [b"k"], [b"v"]), "n1"))  # n1 and n2 confirm it
+    cluster.hold("n3", ReplicaWriteRequest)
+    stored_of(cluster.ask(PutRequest("x", [b"k"], [b"v"]), "n1"))  # n1 and n2 confirm it
     set_back(cluster, "n2", before)
     cluster.pass_ms(500)
     assert epochs(cluster) == [2, 2, 2]
@@ -79,7 +87,7 @@ def test_a_restored_node_answers_nothing_of_a_keyspace_that_it_may_have_known_be
     assert metadata.group_key(metadata.RECOVERING, keyspace_id, 0) in names_
     # n3 has not got the write, n2 has lost it: the two may not say together that it never was.
     cluster.unreachable = {"n1"}
-    answers = cluster.ask(Get("x", [b"k"]), "n3")
+    answers = cluster.ask(GetRequest("x", [b"k"]), "n3")
     assert failure_of(answers).kind is ErrorKind.UNAVAILABLE
 
 
@@ -100,7 +108,7 @@ def test_a_maker_that_was_restored_makes_nothing_before_all_members_have_answere
     before = encode(cluster.layout)
     changed_of(cluster.ask(create(), "n1"))
     for peer in ("n2", "n3"):
-        cluster.failing[peer, Beat] = Reason.BROKEN
+        cluster.failing[peer, PeerHeartbeatRequest] = FailureReason.CONNECTION_LOST
     set_back(cluster, "n1", before)
     context = cluster.nodes["n1"].context
     for peer in ("n2", "n3"):  # frames that were sent before the change, and come only now
@@ -121,7 +129,7 @@ def test_the_trees_of_a_new_keyspace_are_known_from_the_beginning_on_nodes_with_
     for node in cluster.nodes:
         cluster.restart(node)
     keyspace_id = changed_of(cluster.ask(create(), "n1")).keyspace_id
-    stored_of(cluster.ask(Put("x", [b"k"], [b"v"]), "n1"))
+    stored_of(cluster.ask(PutRequest("x", [b"k"], [b"v"]), "n1"))
     roots = []
     for node in cluster.nodes.values():
         trees, group = node.context.trees, node.context.by_id[keyspace_id].groups_of([b"k"])[0]
@@ -151,11 +159,15 @@ def test_what_a_coming_layout_refuses_is_refused_before_it_is_in_force() -> None
     cluster.pass_ms(500)
     assert context.accepts_next[cluster.keyspace_id] == keyspace.epoch
     assert context.layout.keyspaces == (keyspace,)  # the coming one waits for the disk
-    group = next(i for i, held in enumerate(context.by_name["default"].held) if held)
-    ask = ScanLeaves(cluster.keyspace_id, keyspace.oldest_accepted_epoch, group, [0], None, 1)
+    group = next(
+        i for i, held in enumerate(context.by_name["default"].is_leaderless_replica) if held
+    )
+    ask = KeyDigestsRequest(
+        cluster.keyspace_id, keyspace.oldest_accepted_epoch, group, [0], None, 1
+    )
     replies: list[object] = []
     assert placement_for(context, ask.keyspace, ask.epoch, replies.append) is None
-    assert replies == [Failed(Reason.WRONG_EPOCH)]
+    assert replies == [PeerFailure(FailureReason.WRONG_EPOCH)]
 
 
 def test_a_layout_waits_for_all_parts_of_what_was_taken_before_it() -> None:
@@ -164,9 +176,11 @@ def test_a_layout_waits_for_all_parts_of_what_was_taken_before_it() -> None:
     keyspace, epoch, keys = cluster.keyspace_id, cluster.layout.epoch, (b"0", b"1", b"2", b"3")
     large = bytes(limits.FOUND_BYTES_MAX // 3 + 1)
     for key in keys:
-        cluster.ask(Save(keyspace, epoch, [record(key, large)]), "n2")
+        cluster.ask(ReplicaWriteRequest(keyspace, epoch, [record(key, large)]), "n2")
     cluster.hold_disk("n2")
-    cluster.submit(Save(keyspace, epoch, [record(key, None, ms=1) for key in keys]), "n2")
+    cluster.submit(
+        ReplicaWriteRequest(keyspace, epoch, [record(key, None, ms=1) for key in keys]), "n2"
+    )
     cluster.submit(create(), "n1")
     cluster.pass_ms(100)
     found: list[bytes | None] = []
@@ -182,11 +196,11 @@ def test_a_restored_node_answers_nothing_of_groups_that_it_may_have_come_to_befo
     new = Member(NodeId("n4"), "127.0.0.1:4")
     changed_of(cluster.ask(ChangeRing((Join(new),), apply=True)))
     cluster.admit("n4")
-    joined = cluster.nodes["n4"].context.remembered.layout
+    joined = cluster.nodes["n4"].context.persisted.layout
     while cluster.nodes["n1"].layout.change is not None:
         cluster.pass_ms(1_000)
     set_back(cluster, "n4", joined)
     cluster.pass_ms(500)
     context = cluster.nodes["n4"].context
     assert context.layout.epoch == cluster.nodes["n1"].layout.epoch
-    assert len(context.recovering) == sum(context.by_name["default"].held) > 0
+    assert len(context.recovering) == sum(context.by_name["default"].is_leaderless_replica) > 0

@@ -234,13 +234,16 @@ def test_every_flag_names_a_field(config_file: Path) -> None:
         ),
         (
             "[timing]\nhedge_ms = 'soon'\n",
-            'timing.hedge_ms = "soon" (FILE): must be an integer',
+            'timing.hedge_delay_ms = "soon" (FILE): must be an integer',
         ),
-        ("[timing]\nhedge_ms = true\n", "timing.hedge_ms = true (FILE): must be an integer"),
-        ("[timing]\nhedge_ms = 1.5\n", "timing.hedge_ms = 1.5 (FILE): must be an integer"),
+        ("[timing]\nhedge_ms = true\n", "timing.hedge_delay_ms = true (FILE): must be an integer"),
+        ("[timing]\nhedge_ms = 1.5\n", "timing.hedge_delay_ms = 1.5 (FILE): must be an integer"),
         (
             "[timing]\nsuspect_ms = 1500\n",
-            "timing.suspect_ms = 1500 (FILE): must be at least twice timing.heartbeat_ms = 1000",
+            (
+                "timing.suspect_timeout_ms = 1500 (FILE): must be at least twice "
+                "timing.heartbeat_interval_ms = 1000"
+            ),
         ),
         (
             "[timing]\nrecover_after_ms = 1500\n",
@@ -389,7 +392,7 @@ def test_a_peer_address_taken_from_the_member_list_is_held_to_loopback_too(
             "3",
             (
                 'timing.hedge = "3" (DYNAKV__TIMING__HEDGE): unknown key; '
-                "did you mean 'timing.hedge_ms'?"
+                "did you mean 'timing.hedge_delay_ms'?"
             ),
         ),
         (

@@ -10,7 +10,7 @@ from dynakv.core.record import Record, make_record, make_value_record
 from dynakv.core.store import metadata
 from dynakv.core.store.operations import MergeRecords, PurgeRecords, PutMetadata, WriteOperation
 from dynakv.core.topology.layout import KeyspaceSettings, Member, NodeId, encode, first_layout
-from dynakv.node.state.gc_watermarks import Cuts
+from dynakv.node.state.gc_watermarks import GCWatermarks
 from dynakv.sim.checkers.convergence import Drops
 from dynakv.sim.checkers.history import Violation
 from dynakv.sim.env.disk import Disk
@@ -59,10 +59,10 @@ class Disks:
 
     def cut(self, name: str, *, floor: bool) -> None:
         keyspace = int(self.keyspace.keyspace_id)
-        cuts = Cuts(self.disks[name].facts)
-        fact = cuts.fence_up(keyspace, 0, CUT)
+        cuts = GCWatermarks(self.disks[name].facts)
+        fact = cuts.raise_fence(keyspace, 0, CUT)
         if floor:
-            fact = cuts.floor_asked(keyspace, 0, CUT)
+            fact = cuts.request_watermark(keyspace, 0, CUT)
         self.commit(name, PutMetadata({metadata.group_key(metadata.GC_STATE, keyspace, 0): fact}))
 
     def drop(self, name: str, record: Record = TOMBSTONE) -> None:

@@ -14,7 +14,7 @@ from dynakv.core.store.operations import (
     ScanRecordsResult,
     WriteOperationResult,
 )
-from dynakv.node.messages import Failed, Reason
+from dynakv.node.messages import FailureReason, PeerFailure
 from dynakv.sim.env.disk import Disk, Store
 from dynakv.sim.env.params import draw
 from dynakv.sim.env.time import SECOND, Timeline
@@ -28,7 +28,7 @@ class Shell:
         self.disk = Disk("n1", 99, b"layout")
         self.heard: list[tuple[list[int], int | None]] = []
         self.replies: list[
-            WriteOperationResult | ReadRecordsResult | ScanRecordsResult | Failed
+            WriteOperationResult | ReadRecordsResult | ScanRecordsResult | PeerFailure
         ] = []
         self.failures: list[str] = []
         knobs = replace(draw(1, 10), commit_ms=5, read_ms=5)
@@ -39,7 +39,9 @@ class Shell:
     def _stored(
         self,
         calls: list[int],
-        replies: Sequence[WriteOperationResult | ReadRecordsResult | ScanRecordsResult | Failed],
+        replies: Sequence[
+            WriteOperationResult | ReadRecordsResult | ScanRecordsResult | PeerFailure
+        ],
         sequence: int | None,
     ) -> None:
         self.heard.append((calls, sequence))
@@ -149,4 +151,4 @@ def test_what_is_too_late_is_answered_and_not_written() -> None:
     shell.store.commit(100)
     shell.run()
     assert shell.heard == [([1], None), ([2, 3], 1)]
-    assert shell.replies[:2] == [Failed(Reason.OVERLOADED)] * 2
+    assert shell.replies[:2] == [PeerFailure(FailureReason.OVERLOADED)] * 2

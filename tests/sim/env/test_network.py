@@ -11,17 +11,17 @@ import pytest
 from dynakv.core.record import is_intact, make_expiry_record, make_record
 from dynakv.node.messages import (
     PROTOCOL_VERSION,
-    Beat,
-    Failed,
+    FailureReason,
     Header,
-    Load,
-    Loaded,
-    Outcome,
-    PeerMessage,
-    PeerReply,
-    Reason,
-    Save,
-    Saved,
+    KeyStatus,
+    PeerFailure,
+    PeerHeartbeatRequest,
+    PeerRequest,
+    PeerResponse,
+    ReplicaReadRequest,
+    ReplicaReadResponse,
+    ReplicaWriteRequest,
+    ReplicaWriteResponse,
 )
 from dynakv.sim.env import network
 from dynakv.sim.env.network import Envelope, Network, Pairs, through_codec
@@ -47,7 +47,7 @@ class Pair:
         self.timeline = Timeline()
         self.listening = listening
         self.delivered: list[Envelope] = []
-        self.failed: list[tuple[str, list[int], Reason]] = []
+        self.failed: list[tuple[str, list[int], FailureReason]] = []
         self.network = Network(
             self.timeline, Random(3), knobs, ["a", "b"], self._deliver, self._fail
         )
@@ -57,10 +57,10 @@ class Pair:
             self.delivered.append(envelope)
         return self.listening
 
-    def _fail(self, sender: str, calls: list[int], reason: Reason) -> None:
+    def _fail(self, sender: str, calls: list[int], reason: FailureReason) -> None:
         self.failed.append((sender, calls, reason))
 
-    def send(self, *messages: PeerMessage, replies: tuple[PeerReply, ...] = ()) -> None:
+    def send(self, *messages: PeerRequest, replies: tuple[PeerResponse, ...] = ()) -> None:
         asks = list(enumerate(messages, 1))
         self.network.send(Envelope("a", "b", HEADER, asks, list(enumerate(replies, 50))))
 
@@ -70,7 +70,7 @@ class Pair:
 
 def test_a_whole_link_delivers_once() -> None:
     pair = Pair(QUIET)
-    pair.send(Load(1, 1, [b"k"]))
+    pair.send(ReplicaReadRequest(1, 1, [b"k"]))
     pair.run()
     assert len(pair.delivered) == 1
     assert pair.failed == []
@@ -79,18 +79,18 @@ def test_a_whole_link_delivers_once() -> None:
 def test_a_cut_is_one_way_and_its_sender_learns_that_nothing_was_handed_over() -> None:
     pair = Pair(QUIET)
     pair.network.cut("a", "b")
-    pair.send(Load(1, 1, [b"k"]))
-    pair.network.send(Envelope("b", "a", HEADER, [(9, Load(1, 1, [b"k"]))], []))
+    pair.send(ReplicaReadRequest(1, 1, [b"k"]))
+    pair.network.send(Envelope("b", "a", HEADER, [(9, ReplicaReadRequest(1, 1, [b"k"]))], []))
     pair.run()
     assert [envelope.target for envelope in pair.delivered] == ["a"]
-    assert pair.failed == [("a", [1], Reason.UNREACHABLE)]
+    assert pair.failed == [("a", [1], FailureReason.UNREACHABLE)]
 
 
 def test_a_silent_network_tells_nobody() -> None:
     pair = Pair(replace(QUIET, loud=False), listening=False)
-    pair.send(Load(1, 1, [b"k"]))
+    pair.send(ReplicaReadRequest(1, 1, [b"k"]))
     pair.network.cut("a", "b")
-    pair.send(Load(1, 1, [b"k"]))
+    pair.send(ReplicaReadRequest(1, 1, [b"k"]))
     pair.run()
     assert pair.delivered == pair.failed == []
 
@@ -100,33 +100,33 @@ def test_cuts_add_up_and_are_mended_one_by_one() -> None:
     pair.network.cut("a", "b")
     pair.network.cut("a", "b")
     pair.network.mend("a", "b")
-    pair.send(Load(1, 1, [b"k"]))
+    pair.send(ReplicaReadRequest(1, 1, [b"k"]))
     pair.run()
     assert pair.delivered == []
     pair.network.mend("a", "b")
-    pair.send(Load(1, 1, [b"k"]))
+    pair.send(ReplicaReadRequest(1, 1, [b"k"]))
     pair.run()
     assert len(pair.delivered) == 1
 
 
 def test_a_dead_target_is_unreachable_but_a_copied_frame_is_never_called_so() -> None:
     pair = Pair(QUIET, listening=False)
-    pair.send(Load(1, 1, [b"k"]))
+    pair.send(ReplicaReadRequest(1, 1, [b"k"]))
     pair.run()
-    assert pair.failed == [("a", [1], Reason.UNREACHABLE)]
+    assert pair.failed == [("a", [1], FailureReason.UNREACHABLE)]
     copying = Pair(replace(QUIET, duplicate_share=1.0), listening=False)
-    copying.send(Load(1, 1, [b"k"]))
+    copying.send(ReplicaReadRequest(1, 1, [b"k"]))
     copying.run()
-    assert {reason for _, _, reason in copying.failed} == {Reason.BROKEN}
+    assert {reason for _, _, reason in copying.failed} == {FailureReason.CONNECTION_LOST}
 
 
 def test_duplicates_arrive_twice_and_lost_frames_never() -> None:
     copying = Pair(replace(QUIET, duplicate_share=1.0))
-    copying.send(Load(1, 1, [b"k"]))
+    copying.send(ReplicaReadRequest(1, 1, [b"k"]))
     copying.run()
     assert len(copying.delivered) == 2
     losing = Pair(replace(QUIET, loss_share=1.0))
-    losing.send(Load(1, 1, [b"k"]))
+    losing.send(ReplicaReadRequest(1, 1, [b"k"]))
     losing.run()
     assert losing.delivered == []
 
@@ -134,7 +134,7 @@ def test_duplicates_arrive_twice_and_lost_frames_never() -> None:
 def test_frames_overtake_each_other() -> None:
     pair = Pair(QUIET)
     for i in range(40):
-        pair.send(Load(1, i, [b"k"]))
+        pair.send(ReplicaReadRequest(1, i, [b"k"]))
     pair.run()
     order = [envelope.asks[0][1].epoch for envelope in pair.delivered]  # type: ignore[union-attr]
     assert sorted(order) == list(range(40))
@@ -144,7 +144,7 @@ def test_frames_overtake_each_other() -> None:
 def test_a_clogged_link_delivers_late() -> None:
     pair = Pair(QUIET)
     pair.network.links["a", "b"].clogged_until_us = 2 * SECOND
-    pair.send(Load(1, 1, [b"k"]))
+    pair.send(ReplicaReadRequest(1, 1, [b"k"]))
     pair.timeline.run_until(2 * SECOND)
     assert pair.delivered == []
     pair.run()
@@ -153,16 +153,20 @@ def test_a_clogged_link_delivers_late() -> None:
 
 def test_a_refusing_door_takes_no_ask_but_every_reply() -> None:
     pair = Pair(replace(QUIET, overload_share=1.0))
-    pair.send(Load(1, 1, [b"k"]), replies=(Saved(None, None),))
+    pair.send(ReplicaReadRequest(1, 1, [b"k"]), replies=(ReplicaWriteResponse(None, None),))
     pair.run()
     assert [(e.asks, len(e.replies)) for e in pair.delivered] == [([], 1)]
-    assert pair.failed == [("a", [1], Reason.OVERLOADED)]
+    assert pair.failed == [("a", [1], FailureReason.OVERLOADED)]
 
 
 def test_corruption_breaks_a_checksum() -> None:
     pair = Pair(replace(QUIET, corrupt_share=1.0))
-    pair.send(Save(1, 1, [make_record(b"k", None, 0, 1, 1), make_record(b"k", b"v", 0, 2, 1)]))
-    pair.send(replies=(Loaded(None, [None, make_record(b"k", b"v", 0, 2, 1)]),))
+    pair.send(
+        ReplicaWriteRequest(
+            1, 1, [make_record(b"k", None, 0, 1, 1), make_record(b"k", b"v", 0, 2, 1)]
+        )
+    )
+    pair.send(replies=(ReplicaReadResponse(None, [None, make_record(b"k", b"v", 0, 2, 1)]),))
     pair.run()
     records = [
         record
@@ -178,23 +182,23 @@ def test_healing_ends_every_cut_and_every_loss() -> None:
     pair = Pair(replace(QUIET, loss_share=1.0))
     pair.network.cut("a", "b")
     pair.network.heal()
-    pair.send(Load(1, 1, [b"k"]))
+    pair.send(ReplicaReadRequest(1, 1, [b"k"]))
     pair.run()
     assert len(pair.delivered) == 1
 
 
 def test_the_codec_changes_nothing() -> None:
     record = make_record(b"k", b"v", 9, 2, 1)
-    asks: list[tuple[int, PeerMessage]] = [
-        (1, Save(1, 1, [record, make_expiry_record(b"l", 4, 3, 2)], previous=True)),
-        (2, Save(1, 1, [record], heals=True)),
-        (3, Load(1, 1, [b"k"])),
-        (4, Beat(1, 2, 3)),
+    asks: list[tuple[int, PeerRequest]] = [
+        (1, ReplicaWriteRequest(1, 1, [record, make_expiry_record(b"l", 4, 3, 2)], previous=True)),
+        (2, ReplicaWriteRequest(1, 1, [record], repairs_corruption=True)),
+        (3, ReplicaReadRequest(1, 1, [b"k"])),
+        (4, PeerHeartbeatRequest(1, 2, 3)),
     ]
-    replies: list[tuple[int, PeerReply]] = [
-        (5, Saved([Outcome.OK, Outcome.AHEAD], None)),
-        (6, Loaded(None, [None, record])),
-        (7, Failed(Reason.BROKEN)),
+    replies: list[tuple[int, PeerResponse]] = [
+        (5, ReplicaWriteResponse([KeyStatus.OK, KeyStatus.TIMESTAMP_IN_FUTURE], None)),
+        (6, ReplicaReadResponse(None, [None, record])),
+        (7, PeerFailure(FailureReason.CONNECTION_LOST)),
     ]
     after = through_codec(Envelope("a", "b", HEADER, asks, replies))
     assert (after.header, after.asks, after.replies) == (HEADER, asks, replies)

@@ -12,7 +12,16 @@ from dynakv.core.store.disk_space import DiskUsage
 from dynakv.core.store.operations import MergeRecords
 from dynakv.core.topology.layout import ConsistencyLevel
 from dynakv.errors import ErrorKind, Failure
-from dynakv.node.messages import STORE, Answer, Ask, Beat, Effect, Refused, Save, Saved
+from dynakv.node.messages import (
+    STORE,
+    Effect,
+    ErrorResponse,
+    PeerHeartbeatRequest,
+    ReplicaWriteRequest,
+    ReplicaWriteResponse,
+    SendRequest,
+    SendResponse,
+)
 from dynakv.sim.checkers.history import Violation, Write
 from dynakv.sim.env.params import draw
 from dynakv.sim.env.process import Hold, Rank, left_of, saves_in
@@ -21,14 +30,20 @@ from dynakv.sim.scenarios.leaderless import Cluster
 from dynakv.sim.workloads.calls import Call
 
 RECORD = make_record(b"k", b"v", 0, 1, 1)
-BEAT = Ask(1, "n2", Beat(1, 1, 1), 0)
-FRESH = [Ask(2 + i, f"n{i}", Save(1, 1, [RECORD]), 0) for i in range(3)]
-VOUCHED = Ask(8, "n2", Save(1, 1, [RECORD], floors=[5]), 0)
-OWN = Ask(9, STORE, MergeRecords(1, [0], [RECORD]), 0)
+BEAT = SendRequest(1, "n2", PeerHeartbeatRequest(1, 1, 1), 0)
+FRESH = [SendRequest(2 + i, f"n{i}", ReplicaWriteRequest(1, 1, [RECORD]), 0) for i in range(3)]
+VOUCHED = SendRequest(8, "n2", ReplicaWriteRequest(1, 1, [RECORD], watermarks=[5]), 0)
+OWN = SendRequest(9, STORE, MergeRecords(1, [0], [RECORD]), 0)
 
 
 def test_the_pause_comes_before_the_chosen_save() -> None:
-    effects: list[Effect] = [BEAT, FRESH[0], Answer(1, Saved(None, None)), FRESH[1], FRESH[2]]
+    effects: list[Effect] = [
+        BEAT,
+        FRESH[0],
+        SendResponse(1, ReplicaWriteResponse(None, None)),
+        FRESH[1],
+        FRESH[2],
+    ]
     assert [left_of(effects, Hold(n, 0, False)) for n in range(4)] == [1, 3, 4, 4]
 
 
@@ -205,7 +220,7 @@ def test_an_entry_answered_twice_is_a_violation() -> None:
     over = put(cluster, b"v")
     run(cluster, SECOND)
     with pytest.raises(Violation, match="twice"):
-        over[0].answered(Refused([0], Failure(ErrorKind.UNAVAILABLE, "again")))
+        over[0].answered(ErrorResponse([0], Failure(ErrorKind.UNAVAILABLE, "again")))
 
 
 def test_an_entry_never_answered_is_a_violation() -> None:
@@ -222,7 +237,7 @@ def test_an_entry_never_answered_is_a_violation() -> None:
 def test_a_pause_in_a_turn_lets_part_of_a_write_leave_before_it_and_the_rest_after_it() -> None:
     cluster = quiet()
     process = cluster.processes[0]
-    late: list[Save] = []
+    late: list[ReplicaWriteRequest] = []
     process.on_late = late.append
     process.hold = Hold(1, 3 * SECOND, False)
     put(cluster, b"v")

@@ -2,7 +2,7 @@
 
 from dataclasses import replace
 
-from dynakv.node.messages import Save
+from dynakv.node.messages import ReplicaWriteRequest
 from dynakv.sim.env.network import Envelope
 from dynakv.sim.env.params import draw_ring
 from dynakv.sim.scenarios.base import outcome_of
@@ -18,7 +18,7 @@ def test_writes_arrive_by_a_layout_that_is_no_longer_served() -> None:
         faults=("stall",),
         faults_per_s=1.0,
         ring_changes_per_s=2.0,
-        suspect_ms=1_500,
+        suspect_timeout_ms=1_500,
         attempt_ms=2_000,
         loss_share=0.0,
         tail_share=0.0,
@@ -28,7 +28,9 @@ def test_writes_arrive_by_a_layout_that_is_no_longer_served() -> None:
 
     def watched(envelope: Envelope) -> bool:
         nonlocal late
-        saves = [message for _, message in envelope.asks if isinstance(message, Save)]
+        saves = [
+            message for _, message in envelope.asks if isinstance(message, ReplicaWriteRequest)
+        ]
         late += sum(save.epoch < cluster.placing.keyspace.oldest_accepted_epoch for save in saves)
         return arrive(envelope)
 

@@ -10,7 +10,7 @@ import pytest
 from dynakv import limits
 from dynakv.core.store.operations import PutMetadata
 from dynakv.errors import RefusedError, StorageError, UsageError
-from dynakv.node.status import SnapshotFigures, SnapshotState
+from dynakv.node.status import SnapshotState, SnapshotStatus
 from dynakv.storage.snapshot import reader
 from dynakv.storage.snapshot.service import Snapshots
 from dynakv.storage.snapshot.writer import Costs
@@ -18,7 +18,7 @@ from dynakv.storage.store import Store
 from tests.storage.test_store import put, puts, with_store
 
 
-async def finished(snapshots: Snapshots) -> SnapshotFigures:
+async def finished(snapshots: Snapshots) -> SnapshotStatus:
     """Return the snapshot that is being made, once it is not any more."""
     await snapshots.wait()
     return (await snapshots.listed())[-1]

@@ -38,7 +38,7 @@ from dynakv.core.statemachine.commands import (
     if_unchanged,
 )
 from dynakv.errors import Failure
-from dynakv.node.messages.raft import Execute
+from dynakv.node.messages.raft import ExecuteRequest
 
 
 class _MoveBatch(ExecuteBatch):
@@ -49,9 +49,9 @@ class _MoveBatch(ExecuteBatch):
 
     __slots__ = ()
 
-    def build_request(self) -> Execute:
+    def build_request(self) -> ExecuteRequest:
         """Build the request, marked as moving an existing value."""
-        return replace(super().build_request(), moves=True)
+        return replace(super().build_request(), copies_values=True)
 
 
 class _Move:

@@ -28,8 +28,8 @@ from dynakv.core.statemachine.commands import Delete, IfStamp
 from dynakv.core.topology.layout import ConsistencyLevel
 from dynakv.errors import ErrorKind as Failed
 from dynakv.errors import Failure
-from dynakv.node.messages import CountKeys, KeysCounted, List, Listed, Put
-from dynakv.node.messages.raft import Execute
+from dynakv.node.messages import CountRequest, CountResponse, ListRequest, ListResponse, PutRequest
+from dynakv.node.messages.raft import ExecuteRequest
 
 END_CURSOR: Final = 0  # the cursor that starts a scan, and that is returned at its end
 CURSOR_MAX: Final = (1 << 64) - 1  # the largest cursor that Redis accepts
@@ -116,7 +116,7 @@ class _Flush:
         self._future_keys = 0
         self._writer = conn.door.random.getrandbits(64)  # for the tombstones' stamps
         # The largest possible difference between two clocks that are both in sync with the cluster.
-        self._clock_spread_ms = 2 * conn.door.clock_bound_ms
+        self._clock_spread_ms = 2 * conn.door.clock_offset_ms_max
         # Every write that has already been acknowledged has a lower timestamp than this, whichever
         # node's clock assigned it.
         self._cutoff = make_timestamp(conn.door.wall_ms() + self._clock_spread_ms)
@@ -136,7 +136,7 @@ class _Flush:
         # Every future write gets at least this timestamp, whichever node's clock assigns it.
         timestamp = make_timestamp(self._conn.door.wall_ms() - self._clock_spread_ms)
 
-        def on_page(page: Listed | Failure) -> None:
+        def on_page(page: ListResponse | Failure) -> None:
             if isinstance(page, Failure):
                 self._fail(page)
                 return
@@ -147,7 +147,9 @@ class _Flush:
             else:
                 self._continue_after(scope, page.next)
 
-        message = List(scope.keyspace, after=after, limit=limits.PAGE_ROWS_MAX, keys_only=True)
+        message = ListRequest(
+            scope.keyspace, after=after, limit=limits.PAGE_ROWS_MAX, keys_only=True
+        )
         node_requests.list_page(self._conn.turn, message, on_page, self._tries)
         self._tries = node_requests.SUBMIT_TRIES
 
@@ -177,7 +179,7 @@ class _Flush:
             node_requests.SUBMIT_TRIES,
         )
         ahead_ms = 0
-        if isinstance(message, Put) and message.times:
+        if isinstance(message, PutRequest) and message.times:
             ahead_ms = wall_ms_of(max(message.times)) - self._conn.door.wall_ms()
         if ahead_ms > 0:  # wait, because nodes with slower clocks would reject these timestamps
             self._conn.turn.call_later(min(ahead_ms, self._clock_spread_ms) / 1000, send)
@@ -199,24 +201,24 @@ class _Flush:
         )
 
 
-def _conditional_deletes(scope: KeyspaceBatches, records: list[Record]) -> Execute:
+def _conditional_deletes(scope: KeyspaceBatches, records: list[Record]) -> ExecuteRequest:
     """Build a Raft request that deletes each key only if it still has the listed value."""
     conditions = [IfStamp(record.value_time, record.value_writer) for record in records]
     pairs = zip(records, conditions, strict=True)
-    return Execute(
+    return ExecuteRequest(
         scope.keyspace, [(Delete(record.key, condition),) for record, condition in pairs]
     )
 
 
 def _timestamped_deletes(
     scope: KeyspaceBatches, records: list[Record], timestamp: int, writer: int
-) -> Put:
+) -> PutRequest:
     """Build a leaderless request that deletes the listed records without hiding later writes.
 
     Each tombstone gets `timestamp`, or a timestamp just above that of its record if the record is
     newer.
     """
-    return Put(
+    return PutRequest(
         scope.keyspace,
         [record.key for record in records],
         [None] * len(records),
@@ -297,7 +299,7 @@ class KeyPager:
         self,
         conn: Connection,
         keyspace: str,
-        on_page: Callable[[Listed], bool],
+        on_page: Callable[[ListResponse], bool],
         on_done: Callable[[Failure | None], None],
         limit: int = limits.PAGE_ROWS_MAX,
     ) -> None:
@@ -313,7 +315,7 @@ class KeyPager:
     def start(self, key_range: KeyRange, tries: int = 1) -> None:
         """Request a range's first page, trying up to `tries` times if the node is overloaded."""
         self._range = key_range
-        message = List(
+        message = ListRequest(
             self._keyspace,
             key_range.start,
             key_range.end,
@@ -324,7 +326,7 @@ class KeyPager:
         )
         node_requests.list_page(self._turn, message, self._handle_page, tries)
 
-    def _handle_page(self, page: Listed | Failure) -> None:
+    def _handle_page(self, page: ListResponse | Failure) -> None:
         if isinstance(page, Failure):
             self._on_done(page)
         elif not self._on_page(page) or page.next is None:
@@ -347,7 +349,7 @@ def keys(conn: Connection, scope: KeyspaceBatches, request: Request, slot: Reply
     matches = matcher(pattern)
     found: list[bytes] = []
 
-    def on_page(page: Listed) -> bool:
+    def on_page(page: ListResponse) -> bool:
         found.extend(record.key for record in page.records if matches(record.key))
         return len(found) <= limits.RESP_KEYS_MAX
 
@@ -372,20 +374,20 @@ def dbsize(conn: Connection, scope: KeyspaceBatches, request: Request, slot: Rep
     differing_groups: list[int] = []
     budget = TimeBudget(conn)
 
-    def on_counted(response: KeysCounted | Failure) -> None:
+    def on_counted(response: CountResponse | Failure) -> None:
         nonlocal count
         if isinstance(response, Failure):
             on_done(response)
             return
         count += response.keys
-        differing_groups.extend(response.unlike)
+        differing_groups.extend(response.diverged_groups)
         if response.next is not None:
             if (failure := budget.check()) is not None:
                 on_done(failure)
             else:
                 node_requests.count_keys(
                     conn.turn,
-                    CountKeys(scope.keyspace, response.next),
+                    CountRequest(scope.keyspace, response.next),
                     on_counted,
                     node_requests.SUBMIT_TRIES,
                 )
@@ -396,7 +398,7 @@ def dbsize(conn: Connection, scope: KeyspaceBatches, request: Request, slot: Rep
         else:
             on_done(None)
 
-    def on_page(page: Listed) -> bool:
+    def on_page(page: ListResponse) -> bool:
         nonlocal count
         count += len(page.records)
         return True
@@ -406,7 +408,7 @@ def dbsize(conn: Connection, scope: KeyspaceBatches, request: Request, slot: Rep
             slot, replies.integer(count) if failure is None else replies.failure(failure)
         )
 
-    node_requests.count_keys(conn.turn, CountKeys(scope.keyspace), on_counted)
+    node_requests.count_keys(conn.turn, CountRequest(scope.keyspace), on_counted)
 
 
 def randomkey(conn: Connection, scope: KeyspaceBatches, request: Request, slot: ReplySlot) -> None:
@@ -418,7 +420,7 @@ def randomkey(conn: Connection, scope: KeyspaceBatches, request: Request, slot: 
     seen = pages = 0
     chosen: Record | None = None
 
-    def on_page(page: Listed) -> bool:
+    def on_page(page: ListResponse) -> bool:
         nonlocal seen, pages, chosen
         pages += 1
         for record in page.records:
@@ -493,7 +495,7 @@ def _scan_after(
     # The cursor of the last key that had a value.
     last_live_cursor = options.cursor or cursor_of(keyspace, _START)
 
-    def on_page(page: Listed) -> bool:
+    def on_page(page: ListResponse) -> bool:
         nonlocal seen, pages, position, last_live_cursor
         records = page.records[: options.count - seen]
         seen += len(records)
@@ -542,7 +544,7 @@ def _search_cursor(
     cursors, searches = conn.door.cursors, conn.door.cursor_searches
     position = _START if cursor_matches(cursor, keyspace, _START) else None
 
-    def on_page(page: Listed) -> bool:
+    def on_page(page: ListResponse) -> bool:
         nonlocal position
         for record in page.records:
             if position is not None:

@@ -23,8 +23,16 @@ from dynakv.core.statemachine.commands import Operation, OperationResult, Sessio
 from dynakv.core.topology.layout import ConsistencyLevel
 from dynakv.errors import ErrorKind, Failure
 from dynakv.interfaces import Inbox
-from dynakv.node.messages import ClientMessage, ClientReply, Found, Get, Put, Refused, Stored
-from dynakv.node.messages.raft import FORGOTTEN, Execute, Executed
+from dynakv.node.messages import (
+    ClientRequest,
+    ClientResponse,
+    ErrorResponse,
+    GetRequest,
+    GetResponse,
+    PutRequest,
+    PutResponse,
+)
+from dynakv.node.messages.raft import SESSION_EXPIRED, ExecuteRequest, ExecuteResponse
 from dynakv.node.request.batch_validation import batches_bytes
 
 CallSoon = Callable[[Callable[[], None]], object]  # like `loop.call_soon`
@@ -78,7 +86,7 @@ class BatchScheduler:
             self._submit_scheduled = True
             self._call_soon(self._submit)
 
-    def submit(self, message: ClientMessage, on_response: Callable[[ClientReply], None]) -> bool:
+    def submit(self, message: ClientRequest, on_response: Callable[[ClientResponse], None]) -> bool:
         """Send a request to the node. Return False if the node rejects it due to overload."""
         return self._inbox.client(message, on_response)
 
@@ -152,19 +160,19 @@ class Batch:
         if not self.keys:
             return  # The node must never get a request without keys.
         if not self.turn.submit(self.build_request(), self.handle_response):
-            self.handle_response(Refused(list(range(len(self.keys))), OVERLOADED))
+            self.handle_response(ErrorResponse(list(range(len(self.keys))), OVERLOADED))
 
-    def build_request(self) -> ClientMessage:
+    def build_request(self) -> ClientRequest:
         """Build the request to the node that contains all entries."""
         raise NotImplementedError
 
-    def handle_response(self, response: ClientReply) -> None:
+    def handle_response(self, response: ClientResponse) -> None:
         """Answer the entries that a response covers, which may be only some of them."""
         raise NotImplementedError
 
-    def handle_error(self, response: ClientReply) -> None:
+    def handle_error(self, response: ClientResponse) -> None:
         """Answer all entries of an error response with the same error."""
-        assert isinstance(response, Refused)
+        assert isinstance(response, ErrorResponse)
         reply = replies.failure(response.failure)
         slots, schedule_flush = self.slots, self.turn.schedule_flush
         for i in response.entries:
@@ -186,13 +194,13 @@ class GetBatch(Batch):
         if len(keys) == limits.REQUEST_KEYS_MAX:
             self.close()
 
-    def build_request(self) -> Get:
+    def build_request(self) -> GetRequest:
         """Build the request that reads all keys."""
-        return Get(self.scope.keyspace, self.keys, self.scope.level)
+        return GetRequest(self.scope.keyspace, self.keys, self.scope.level)
 
-    def handle_response(self, response: ClientReply) -> None:
+    def handle_response(self, response: ClientResponse) -> None:
         """Reply with each value, or with null if the key has none."""
-        if not isinstance(response, Found):
+        if not isinstance(response, GetResponse):
             self.handle_error(response)
             return
         turn, slots, bulk = self.turn, self.slots, replies.bulk
@@ -232,13 +240,13 @@ class PutBatch(Batch):
         if len(keys) == limits.REQUEST_KEYS_MAX or self._bytes > limits.RESP_COLUMN_BYTES_MAX:
             self.close()
 
-    def build_request(self) -> Put:
+    def build_request(self) -> PutRequest:
         """Build the request that writes all values."""
-        return Put(self.scope.keyspace, self.keys, self.values, level=self.scope.level)
+        return PutRequest(self.scope.keyspace, self.keys, self.values, level=self.scope.level)
 
-    def handle_response(self, response: ClientReply) -> None:
+    def handle_response(self, response: ClientResponse) -> None:
         """Reply OK for each value that was written."""
-        if not isinstance(response, Stored):
+        if not isinstance(response, PutResponse):
             self.handle_error(response)
             return
         slots, schedule_flush = self.slots, self.turn.schedule_flush
@@ -268,10 +276,10 @@ class ExpiringPutBatch(PutBatch):
         self._ttls_ms.append(ttl_ms)
         self._expiries_ms.append(expiry_ms)
 
-    def build_request(self) -> Put:
+    def build_request(self) -> PutRequest:
         """Build the request that writes all values with their expiries."""
         scope = self.scope
-        return Put(
+        return PutRequest(
             scope.keyspace,
             self.keys,
             self.values,
@@ -293,17 +301,22 @@ class DeleteBatch(Batch):
         if len(self.keys) == limits.REQUEST_KEYS_MAX:
             self.close()
 
-    def build_request(self) -> Put:
+    def build_request(self) -> PutRequest:
         """Build the request that deletes all keys and reports which of them had a value."""
         scope = self.scope
         tombstones: list[bytes | None] = [None] * len(self.keys)
-        return Put(
-            scope.keyspace, self.keys, tombstones, level=scope.level, previous=True, counts=True
+        return PutRequest(
+            scope.keyspace,
+            self.keys,
+            tombstones,
+            level=scope.level,
+            previous=True,
+            existence_only=True,
         )
 
-    def handle_response(self, response: ClientReply) -> None:
+    def handle_response(self, response: ClientResponse) -> None:
         """Reply 1 if the replicas that acknowledged the delete had a value, and 0 otherwise."""
-        if not isinstance(response, Stored):
+        if not isinstance(response, PutResponse):
             self.handle_error(response)
             return
         assert response.previous is not None
@@ -346,17 +359,17 @@ class ExecuteBatch(Batch):
         self._operation_count += len(operations)
         self._bytes += batches_bytes([tuple(operations)])
 
-    def build_request(self) -> Execute:
+    def build_request(self) -> ExecuteRequest:
         """Build the request that executes all entries."""
-        return Execute(self.scope.keyspace, self._operation_lists, previous=self._previous)
+        return ExecuteRequest(self.scope.keyspace, self._operation_lists, previous=self._previous)
 
-    def handle_response(self, response: ClientReply) -> None:
+    def handle_response(self, response: ClientResponse) -> None:
         """Pass each entry's results to its callback.
 
         One invalid entry makes the node reject the whole request. In that case each entry is sent
         again in a request of its own, so that only the invalid one fails.
         """
-        if isinstance(response, Refused):
+        if isinstance(response, ErrorResponse):
             retry_separately = (
                 response.failure.kind is ErrorKind.INVALID and len(self._operation_lists) > 1
             )
@@ -367,9 +380,11 @@ class ExecuteBatch(Batch):
                 else:
                     self._callbacks[i](response.failure)
             return
-        assert isinstance(response, Executed)
+        assert isinstance(response, ExecuteResponse)
         for i, results in zip(response.entries, response.results, strict=True):
-            self._callbacks[i](FORGOTTEN if isinstance(results[0], SessionExpired) else results)
+            self._callbacks[i](
+                SESSION_EXPIRED if isinstance(results[0], SessionExpired) else results
+            )
 
 
 class KeyspaceBatches:

@@ -21,21 +21,21 @@ from dynakv.core.record import Record
 from dynakv.core.statemachine.commands import Operation, SessionExpired
 from dynakv.errors import ErrorKind, Failure
 from dynakv.node.messages import (
-    ClientMessage,
-    ClientReply,
-    CountKeys,
-    Expire,
-    Expired,
-    Found,
-    Get,
-    KeysCounted,
-    List,
-    Listed,
-    Put,
-    Refused,
-    Stored,
+    ClientRequest,
+    ClientResponse,
+    CountRequest,
+    CountResponse,
+    ErrorResponse,
+    ExpireRequest,
+    ExpireResponse,
+    GetRequest,
+    GetResponse,
+    ListRequest,
+    ListResponse,
+    PutRequest,
+    PutResponse,
 )
-from dynakv.node.messages.raft import FORGOTTEN, Execute, Executed
+from dynakv.node.messages.raft import SESSION_EXPIRED, ExecuteRequest, ExecuteResponse
 
 Records = list[Record | None]
 ExpireCallback = Callable[[list[bool] | Failure], None]
@@ -56,8 +56,8 @@ def read(
 ) -> None:
     """Read validated keys. `callback` receives each key's record, or None if it has no value."""
 
-    def message(start: int, end: int) -> Get:
-        return Get(scope.keyspace, list(keys[start:end]), scope.level)
+    def message(start: int, end: int) -> GetRequest:
+        return GetRequest(scope.keyspace, list(keys[start:end]), scope.level)
 
     defaults: Records = [None] * len(keys)
     _ChunkedRequest(
@@ -80,14 +80,14 @@ def write(
     instead for each key that had a value.
     """
 
-    def message(start: int, end: int) -> Put:
-        return Put(
+    def message(start: int, end: int) -> PutRequest:
+        return PutRequest(
             scope.keyspace,
             list(keys[start:end]),
             list(values[start:end]),
             level=scope.level,
             previous=counts,
-            counts=counts,
+            existence_only=counts,
         )
 
     sizes = [len(key) + len(value or b"") for key, value in zip(keys, values, strict=True)]
@@ -107,7 +107,7 @@ def expire(
 
     `callback` receives a list with one flag, which is true if the key had a value.
     """
-    message = Expire(
+    message = ExpireRequest(
         scope.keyspace,
         [key],
         [ttl_ms] if ttl_ms else None,
@@ -119,7 +119,7 @@ def expire(
 
 def send_write(
     turn: BatchScheduler,
-    message: Put | Expire | Execute,
+    message: PutRequest | ExpireRequest | ExecuteRequest,
     defaults: list[T],
     callback: Callable[[list[T] | Failure], None],
     tries: int = 1,
@@ -155,17 +155,17 @@ def execute(
 
 def list_page(
     turn: BatchScheduler,
-    message: List,
-    callback: Callable[[Listed | Failure], None],
+    message: ListRequest,
+    callback: Callable[[ListResponse | Failure], None],
     tries: int = 1,
 ) -> None:
     """Request one page of a key listing."""
 
-    def on_response(response: ClientReply) -> None:
-        if isinstance(response, Refused):
+    def on_response(response: ClientResponse) -> None:
+        if isinstance(response, ErrorResponse):
             callback(response.failure)
         else:
-            assert isinstance(response, Listed)
+            assert isinstance(response, ListResponse)
             callback(response)
 
     _submit(turn, message, on_response, lambda: callback(OVERLOADED), tries)
@@ -173,17 +173,17 @@ def list_page(
 
 def count_keys(
     turn: BatchScheduler,
-    message: CountKeys,
-    callback: Callable[[KeysCounted | Failure], None],
+    message: CountRequest,
+    callback: Callable[[CountResponse | Failure], None],
     tries: int = 1,
 ) -> None:
     """Request the number of keys in a range of shard groups."""
 
-    def on_response(response: ClientReply) -> None:
-        if isinstance(response, Refused):
+    def on_response(response: ClientResponse) -> None:
+        if isinstance(response, ErrorResponse):
             callback(response.failure)
         else:
-            assert isinstance(response, KeysCounted)
+            assert isinstance(response, CountResponse)
             callback(response)
 
     _submit(turn, message, on_response, lambda: callback(OVERLOADED), tries)
@@ -191,8 +191,8 @@ def count_keys(
 
 def _submit(
     turn: BatchScheduler,
-    message: ClientMessage,
-    on_response: Callable[[ClientReply], None],
+    message: ClientRequest,
+    on_response: Callable[[ClientResponse], None],
     on_overload: Callable[[], None],
     tries: int,
 ) -> None:
@@ -237,7 +237,9 @@ class _ChunkedRequest(Generic[T]):
         self,
         turn: BatchScheduler,
         chunks: Sequence[tuple[int, int]],
-        build_request: Callable[[int, int], Get | Put | Expire | Execute],
+        build_request: Callable[
+            [int, int], GetRequest | PutRequest | ExpireRequest | ExecuteRequest
+        ],
         defaults: list[T],
         callback: Callable[[list[T] | Failure], None],
     ) -> None:
@@ -266,30 +268,30 @@ class _ChunkedRequest(Generic[T]):
         self._start = start
         self._missing = end - start
         message = self._build_request(start, end)
-        self._is_write = isinstance(message, Put | Execute)
+        self._is_write = isinstance(message, PutRequest | ExecuteRequest)
         _submit(self._turn, message, self._handle_response, self._handle_overload, tries)
 
     def _handle_overload(self) -> None:
         failure = _OVERLOADED_MIDWAY if self._start else OVERLOADED
-        self._handle_response(Refused(list(range(self._missing)), failure))
+        self._handle_response(ErrorResponse(list(range(self._missing)), failure))
 
-    def _handle_response(self, response: ClientReply) -> None:
+    def _handle_response(self, response: ClientResponse) -> None:
         results: Sequence[object]
         match response:
-            case Found():
+            case GetResponse():
                 results = response.records
-            case Stored():
+            case PutResponse():
                 results = response.previous or ()
-            case Expired():
+            case ExpireResponse():
                 results = response.applied
-            case Executed():
+            case ExecuteResponse():
                 results = response.results
                 if expired_count := sum(
                     isinstance(entry_results[0], SessionExpired)
                     for entry_results in response.results
                 ):
-                    self._record_failure(expired_count, FORGOTTEN)
-            case Refused():
+                    self._record_failure(expired_count, SESSION_EXPIRED)
+            case ErrorResponse():
                 results = ()
                 self._record_failure(len(response.entries), response.failure)
             case _:

@@ -94,7 +94,7 @@ class Repair(Struct, frozen=True):
 def repairs_of(layout: ring_pb2.GetRingStateResponse, nodes: Sequence[Node]) -> list[Repair]:
     """Return how each keyspace of the layout stands; those in Raft mode have nothing to compare."""
     names = [member.node_id for member in layout.members]
-    waits_for = sorted({name for node in nodes for name in node.collection_waits_for})
+    waits_for = sorted({name for node in nodes for name in node.gc_waits_for})
     return [
         _repair(keyspace, names, nodes, waits_for)
         for keyspace in layout.keyspaces
@@ -206,7 +206,7 @@ def view(found: Survey) -> Status:
     leaderless = groups_without_leader(found, layout)
     problems = [*leaderless, *stopped(found, layout)]
     problems += [f"{node.node} {problem}" for node in nodes for problem in node.problems]
-    if not any(n.clock_trusted is not False for n in nodes if n.state == "up"):
+    if not any(n.clock_in_sync is not False for n in nodes if n.state == "up"):
         problems.insert(0, _standstill(nodes))
         state = State.UNAVAILABLE
     elif leaderless or any(loss.loses_a_quorum for loss in losses):
@@ -315,8 +315,8 @@ def _hints(nodes: Sequence[Node]) -> list[str]:
 
 def _tombstones(nodes: Sequence[Node]) -> list[str]:
     """Return how many deleted and expired records wait for whom, as part of a sentence."""
-    missing = sorted({name for node in nodes for name in node.collection_waits_for})
-    count = sum(sum(n.tombstones_waiting.values()) for n in nodes if n.collection_waits_for)
+    missing = sorted({name for node in nodes for name in node.gc_waits_for})
+    count = sum(sum(n.tombstones_waiting.values()) for n in nodes if n.gc_waits_for)
     if not missing:
         return []
     what = "tombstone waits" if count == 1 else "tombstones wait"

@@ -51,8 +51,8 @@ class Node(Struct, frozen=True):
     wal_bytes: int | None = None
     disk_free_share: float | None = None
     clock_offset_ms: int | None = None  # median of what the other nodes measured
-    clock_trusted: bool | None = None
-    clock_leaps: int | None = None
+    clock_in_sync: bool | None = None
+    clock_jumps: int | None = None
     disk_full: bool = False  # below its reserve: this replica takes only deletions, or nothing
     recovering_groups: int = 0  # leaderless ones, in which it answers no read yet
     unanswered_keys: int | None = None
@@ -69,27 +69,27 @@ class Node(Struct, frozen=True):
     hints: list[Hints] = []  # that it keeps for others
     # Of shard groups whose collection it drives: records by keyspace, groups by who is missing.
     tombstones_waiting: dict[str, int] = {}
-    collection_waits_for: dict[str, int] = {}
+    gc_waits_for: dict[str, int] = {}
     rounds: list[Round] = []
     tree_drifts: int | None = None  # hash trees that did not stand for the rows
     silent_ms: int | None = None  # of one that is down: since any other node heard from it
-    horizon_ms: int | None = None  # a member that was away for longer rebuilds
+    downtime_ms_max: int | None = None  # a member that was away for longer rebuilds
     gossip: dict[str, str] = {}  # what the other nodes have heard of it, where not all say alive
 
     @property
     def notes(self) -> list[str]:
         """What an operator may want to look into although nothing is wrong now."""
-        damaged = self.counters.get("damaged_rows", 0)
+        damaged = self.counters.get("corrupt_rows", 0)
         notes = [f"met damaged rows since its start: {damaged:,}"] if damaged else []
         shed = self.counters.get("hints_dropped_for_space", 0)
         if shed:
             notes.append(f"had no room for hints since its start: {shed:,}, left to anti-entropy")
-        if self.silent_ms is not None and self.horizon_ms:
-            silent, horizon = formats.lasting(self.silent_ms), formats.lasting(self.horizon_ms)
+        if self.silent_ms is not None and self.downtime_ms_max:
+            silent, horizon = formats.lasting(self.silent_ms), formats.lasting(self.downtime_ms_max)
             notes.append(f"has been silent for {silent}; after {horizon} it rebuilds its groups")
         if self.tree_drifts:
             notes.append(f"had hash trees unlike its rows since its start: {self.tree_drifts:,}")
-        thin = self.counters.get("old_minorities", 0)
+        thin = self.counters.get("under_replicated_versions", 0)
         if thin:
             notes.append(
                 f"found {thin:,} versions older than the horizon on fewer than a write quorum of"
@@ -99,8 +99,8 @@ class Node(Struct, frozen=True):
             heard = ", ".join(f"{state} to {node}" for node, state in self.gossip.items())
             notes.append(f"is by gossip {heard}")
         waiting = sum(self.tombstones_waiting.values())
-        if self.collection_waits_for:
-            missing = ", ".join(self.collection_waits_for)
+        if self.gc_waits_for:
+            missing = ", ".join(self.gc_waits_for)
             notes.append(f"cannot drop {waiting:,} deleted or expired records without {missing}")
         return [*notes, *map(_kept, self.hints)]
 
@@ -142,7 +142,7 @@ def _node(
     if reply is None or reply.state is None:
         silent = found.replies.get(address) if address else None
         error = silent.error if silent else "no node knows its client address"
-        silent_ms, horizon_ms = _silence(name, replies)
+        silent_ms, downtime_ms_max = _silence(name, replies)
         return Node(
             name,
             "down",
@@ -151,7 +151,7 @@ def _node(
             error,
             [],
             silent_ms=silent_ms,
-            horizon_ms=horizon_ms,
+            downtime_ms_max=downtime_ms_max,
             gossip=_gossip(name, replies),
         )
     problems = list(_problems(name, reply, replies, layout))
@@ -192,8 +192,8 @@ def _with_figures(
         disk_full=status.disk_full,
         recovering_groups=status.recovering_groups,
         clock_offset_ms=_clock_offset_ms(row.node, replies),
-        clock_trusted=status.clock.trusted,
-        clock_leaps=status.clock.leaps,
+        clock_in_sync=status.clock.trusted,
+        clock_jumps=status.clock.leaps,
         unanswered_keys=status.load.client_keys,
         peer_keys=status.load.peer_keys,
         cache_hit_share=round(status.cache.hits / looked_up, 4) if looked_up else None,
@@ -212,10 +212,10 @@ def _with_figures(
         ],
         rounds=[Round(r.keyspace, r.node_id, r.age_ms, r.took_ms) for r in status.rounds],
         tree_drifts=status.tree_drifts,
-        horizon_ms=status.horizon_ms or None,
+        downtime_ms_max=status.downtime_ms_max or None,
         tombstones_waiting=dict(sorted(status.collection.waiting.items())),
         # As of its last attempt: who answers us has come back since, but may lack the room.
-        collection_waits_for={
+        gc_waits_for={
             missing: groups
             for missing, groups in sorted(status.collection.waits_for.items())
             if missing not in replies or _is_full(replies[missing])
@@ -248,9 +248,9 @@ def _gossip(name: str, replies: dict[str, Reply]) -> dict[str, str]:
 def _silence(name: str, replies: dict[str, Reply]) -> tuple[int | None, int | None]:
     """Return for how long all others have not heard a node, and their horizon, as they tell."""
     silent: list[tuple[int, int]] = [
-        (peer.silent_ms, reply.status.horizon_ms)
+        (peer.silent_ms, reply.status.downtime_ms_max)
         for reply in replies.values()
-        if reply.status is not None and reply.status.horizon_ms
+        if reply.status is not None and reply.status.downtime_ms_max
         for peer in reply.status.peers
         if peer.node_id == name
     ]
@@ -316,9 +316,9 @@ def _lacks(name: str, status: GetNodeStatusResponse) -> Iterator[str]:
             " its answers do not count there until it merged enough others"
             f" (if they never return: {command})"
         )
-    if status.damaged_rows:
+    if status.corrupt_rows:
         yield (
-            f"has damaged rows: {status.damaged_rows:,}; other replicas heal them within minutes"
+            f"has damaged rows: {status.corrupt_rows:,}; other replicas heal them within minutes"
             f" (if too few will ever answer: {command})"
         )
 

@@ -80,10 +80,10 @@ def _row(node: Node) -> list[str]:
 
 
 def _clock(node: Node) -> str:
-    if node.clock_trusted is None:
+    if node.clock_in_sync is None:
         return "?"
     offset = "-" if node.clock_offset_ms is None else f"{node.clock_offset_ms:+,} ms"
-    return offset if node.clock_trusted else f"{offset} doubted"
+    return offset if node.clock_in_sync else f"{offset} doubted"
 
 
 WATCH: Final = "2"  # seconds, where --watch names none

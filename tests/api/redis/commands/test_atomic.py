@@ -12,8 +12,8 @@ import pytest
 
 from dynakv.core.statemachine import commands
 from dynakv.errors import ErrorKind, Failure
-from dynakv.node.messages import Expire, Put, Refused
-from dynakv.node.messages.raft import Execute
+from dynakv.node.messages import ErrorResponse, ExpireRequest, PutRequest
+from dynakv.node.messages.raft import ExecuteRequest
 from tests.support.raft_groups import keys_in_groups
 from tests.support.redis import Client, encoded
 from tests.support.redis_raft import RaftHarness
@@ -124,12 +124,12 @@ def test_commands_of_one_iteration_share_messages(raft: RaftHarness) -> None:
         client.send_all("INCR n", "GETSET {k}a 1", "APPEND b x")
     without_previous, with_previous = raft.take_requests()
     assert (type(without_previous), len(without_previous.batches), without_previous.previous) == (
-        Execute,
+        ExecuteRequest,
         10,
         False,
     )
     assert (type(with_previous), len(with_previous.batches), with_previous.previous) == (
-        Execute,
+        ExecuteRequest,
         5,
         True,
     )
@@ -156,7 +156,7 @@ def test_a_failure_of_the_node_gets_the_matching_error_code(raft: RaftHarness) -
         client.send_all("INCR a")
         raft.run_callbacks()
         _, answer = raft.node.waiting.popleft()
-        answer(Refused([0], Failure(kind, "injected")))
+        answer(ErrorResponse([0], Failure(kind, "injected")))
         (reply,) = client.replies()
         assert str(reply) == f"{code} injected"
     raft.node.full = True
@@ -179,7 +179,7 @@ def test_rename_is_retried_if_the_value_changed(raft: RaftHarness) -> None:
     client.send_all("RENAME {t}a {t}b")
     raft.run_callbacks()
     raft.node.respond()
-    raft.raft.groups.answer(Put("default", [b"{t}a"], [b"2"]))
+    raft.raft.groups.answer(PutRequest("default", [b"{t}a"], [b"2"]))
     raft.run()
     assert client.replies() == [b"OK"]
     assert (raft.raft.value(b"{t}a"), raft.raft.value(b"{t}b")) == (None, b"2")
@@ -194,7 +194,7 @@ def test_rename_and_copy_use_the_latest_expiry(
     client.send_all(f"{command} {{t}}a {{t}}b")
     raft.run_callbacks()
     raft.node.respond()
-    raft.raft.groups.answer(Expire("default", [b"{t}a"]))  # PERSIST
+    raft.raft.groups.answer(ExpireRequest("default", [b"{t}a"]))  # PERSIST
     raft.run()
     assert client.replies() == [reply]
     assert client.call("PTTL {t}b") == -1
@@ -207,7 +207,7 @@ def test_rename_gives_up_if_the_value_keeps_changing(raft: RaftHarness) -> None:
     raft.run_callbacks()
     while raft.node.waiting:
         raft.node.respond()
-        raft.raft.groups.answer(Put("default", [b"{t}a"], [b"1"]))
+        raft.raft.groups.answer(PutRequest("default", [b"{t}a"], [b"1"]))
         raft.run_callbacks()
     (reply,) = client.replies()
     assert str(reply).startswith("OVERLOADED the keys changed 8 times")

@@ -8,7 +8,7 @@ from dynakv.core.hlc import make_timestamp
 from dynakv.core.record import make_record
 from dynakv.core.topology.layout import ConsistencyLevel, Mode
 from dynakv.errors import ErrorKind, Failure
-from dynakv.node.messages import CountKeys, List, Listed, Put
+from dynakv.node.messages import CountRequest, ListRequest, ListResponse, PutRequest
 from tests.support.redis import Client, FakeNode, Harness, write_keys
 from tests.support.redis_raft import RaftHarness
 
@@ -47,7 +47,7 @@ def test_flushdb_empties_one_keyspace_page_by_page(world: Harness, client: Clien
     client.call("SELECT 0")
     world.take_requests()
     assert client.call("FLUSHDB") == b"OK"
-    assert [type(m) for m in world.take_requests()] == [List, Put] * 3
+    assert [type(m) for m in world.take_requests()] == [ListRequest, PutRequest] * 3
     assert client.call("DBSIZE") == 0
     client.call("SELECT 1")
     assert client.call("DBSIZE") == 3
@@ -73,7 +73,9 @@ def test_flushall_ignores_the_consistency_level_in_raft_keyspaces() -> None:
         assert client.call(command) == b"OK"
     world.take_requests()
     assert client.call("FLUSHALL") == b"OK"
-    assert [m.level for m in world.take_requests() if isinstance(m, Put)] == [ConsistencyLevel.ALL]
+    assert [m.level for m in world.take_requests() if isinstance(m, PutRequest)] == [
+        ConsistencyLevel.ALL
+    ]
     assert client.call("GET a") is None
     assert client.call("DYNAKV.CONSISTENCY default") == b"OK"
     assert client.call("SELECT 1") == b"OK"
@@ -86,7 +88,7 @@ def test_a_failed_flush_reports_how_many_keys_it_deleted(world: Harness, client:
 
     def failing(message: object, entry: int) -> Failure | None:
         nonlocal lists
-        lists += isinstance(message, List)
+        lists += isinstance(message, ListRequest)
         return Failure(ErrorKind.UNAVAILABLE, "too few replicas") if lists == 2 else None
 
     world.node.failing = failing
@@ -149,13 +151,15 @@ def test_a_flush_waits_until_all_nodes_accept_its_tombstone_timestamps(
     bound_ms: int,
 ) -> None:
     """Clocks may differ by twice the maximum offset, but a node accepts only one offset ahead."""
-    world = Harness(clock_bound_ms=bound_ms)
+    world = Harness(clock_offset_ms_max=bound_ms)
     client = world.client()
     slowest_ms = -bound_ms  # relative to the server's clock
 
     def failing(message: object, entry: int) -> Failure | None:
         latest = make_timestamp(world.now_ms + slowest_ms + bound_ms + 1)
-        is_late = isinstance(message, Put) and message.times and message.times[entry] >= latest
+        is_late = (
+            isinstance(message, PutRequest) and message.times and message.times[entry] >= latest
+        )
         return Failure(ErrorKind.INVALID, "timestamp is in the future") if is_late else None
 
     world.node.failing = failing
@@ -322,10 +326,10 @@ def test_a_scan_that_stops_among_tombstones_continues_on_any_node(
 class LargeNode(FakeNode):
     """A fake node with 10,000 keys that returns one key per page."""
 
-    def _list(self, message: List) -> Listed:
+    def _list(self, message: ListRequest) -> ListResponse:
         number = int(message.after or b"0") + 1
         key = b"%05d" % number
-        return Listed([0], [make_record(key, b"", 0, 1, 1)], key if number < 10_000 else None)
+        return ListResponse([0], [make_record(key, b"", 0, 1, 1)], key if number < 10_000 else None)
 
 
 def test_a_cursor_far_into_the_keyspace_is_found() -> None:
@@ -368,8 +372,8 @@ def test_dbsize_lists_only_the_groups_whose_replicas_differ(world: Harness, clie
         world.take_requests()
         assert client.call("DBSIZE") == 700
         requests = world.take_requests()
-        assert [m.first for m in requests if isinstance(m, CountKeys)] == [0, 1, 2, 3]
-        listed = [m.groups for m in requests if isinstance(m, List)]
+        assert [m.first_group for m in requests if isinstance(m, CountRequest)] == [0, 1, 2, 3]
+        listed = [m.groups for m in requests if isinstance(m, ListRequest)]
         assert listed == [sorted(differing)] * len(listed)
         assert bool(listed) == bool(differing)
     client.call([b"DEL", *keys[:500]])

@@ -11,7 +11,7 @@ import redis.lock
 
 from dynakv.api.redis import server as redis_server
 from dynakv.api.redis.commands import scripting
-from dynakv.node.messages import ClientMessage, ClientReply, Expire
+from dynakv.node.messages import ClientRequest, ClientResponse, ExpireRequest
 from tests.support.redis import Client
 from tests.support.redis_raft import FakeRaftNode, RaftHarness
 
@@ -119,7 +119,7 @@ def test_a_lock_reacquired_concurrently_is_extended_from_its_new_expiry(
     holder.send_all(f"EVALSHA {EXTEND} 1 lock me 5000 0")
     raft.run_callbacks()
     raft.node.respond()
-    raft.raft.groups.answer(Expire("default", [b"lock"], [60_000]))
+    raft.raft.groups.answer(ExpireRequest("default", [b"lock"], [60_000]))
     raft.run()
     assert holder.replies() == [1]
     assert holder.call("PTTL lock") == 65_000
@@ -170,11 +170,11 @@ def test_leaderless_keyspaces_have_no_locks(client: Client) -> None:
 class AutoRespondingNode(FakeRaftNode):
     """A fake node that responds in the next event loop iteration."""
 
-    def client(self, message: ClientMessage, answer: Callable[[ClientReply], None]) -> bool:
+    def client(self, message: ClientRequest, answer: Callable[[ClientResponse], None]) -> bool:
         asyncio.get_running_loop().call_soon(self._answer, message, answer)
         return True
 
-    def _answer(self, message: ClientMessage, answer: Callable[[ClientReply], None]) -> None:
+    def _answer(self, message: ClientRequest, answer: Callable[[ClientResponse], None]) -> None:
         for part in self.groups.answer(message):
             answer(part)
 

@@ -7,7 +7,7 @@ import pytest
 from dynakv import limits
 from dynakv.api.redis.commands import table
 from dynakv.api.redis.protocol.command import CommandKind
-from dynakv.node.messages.raft import Execute
+from dynakv.node.messages.raft import ExecuteRequest
 from tests.support.redis import Client, Harness
 from tests.support.redis_raft import RaftHarness
 
@@ -53,4 +53,4 @@ def test_an_invalid_key_never_sends_an_empty_batch(world_type: type[Harness], na
             client.call([name.encode(), key, *[b"1"] * count])
             client.call([name.encode(), b"k", key, *[b"1"] * count])
     for message in world.take_requests():
-        assert message.batches if isinstance(message, Execute) else message.keys
+        assert message.batches if isinstance(message, ExecuteRequest) else message.keys

@@ -5,8 +5,8 @@ import pytest
 from dynakv.core.topology.layout import Mode
 from dynakv.errors import ErrorKind, Failure
 from dynakv.limits import VALUE_BYTES_MAX
-from dynakv.node.messages import Expire, Put, Refused
-from dynakv.node.messages.raft import Execute
+from dynakv.node.messages import ErrorResponse, ExpireRequest, PutRequest
+from dynakv.node.messages.raft import ExecuteRequest
 from tests.support.raft_groups import keys_in_groups
 from tests.support.redis import FakeNode, Harness
 from tests.support.redis_raft import RaftHarness
@@ -19,7 +19,7 @@ def raft() -> RaftHarness:
 
 def write(raft: RaftHarness, key: bytes, value: bytes | None) -> None:
     """Write a key as another client would."""
-    raft.raft.groups.answer(Put("default", [key], [value]))
+    raft.raft.groups.answer(PutRequest("default", [key], [value]))
 
 
 def test_a_transaction_is_one_atomic_list_of_operations(raft: RaftHarness) -> None:
@@ -29,7 +29,7 @@ def test_a_transaction_is_one_atomic_list_of_operations(raft: RaftHarness) -> No
     client.send_all("MULTI", "SET {t}a 1", "INCR {t}n", "DEL {t}x {t}y", "EXEC")
     raft.run_callbacks()
     (message,) = raft.take_requests()
-    assert isinstance(message, Execute)
+    assert isinstance(message, ExecuteRequest)
     assert [len(batch) for batch in message.batches] == [5]
     raft.run()
     assert client.replies() == [b"OK", b"QUEUED", b"QUEUED", b"QUEUED", [b"OK", 1, 0]]
@@ -116,7 +116,7 @@ def test_watch_does_not_detect_a_change_of_expiry(raft: RaftHarness) -> None:
     client = raft.client()
     write(raft, b"{t}a", b"1")
     client.call("WATCH {t}a")
-    raft.raft.groups.answer(Expire("default", [b"{t}a"], [1_000]))
+    raft.raft.groups.answer(ExpireRequest("default", [b"{t}a"], [1_000]))
     client.call("MULTI")
     client.call("SET {t}b 1")
     assert client.call("EXEC") == [b"OK"]
@@ -127,7 +127,7 @@ def test_a_failed_watch_watches_nothing(raft: RaftHarness) -> None:
     client.send_all("WATCH {t}a")
     raft.run_callbacks()
     _, answer = raft.node.waiting.popleft()
-    answer(Refused([0], Failure(ErrorKind.UNAVAILABLE, "injected")))
+    answer(ErrorResponse([0], Failure(ErrorKind.UNAVAILABLE, "injected")))
     (reply,) = client.replies()
     assert str(reply) == "UNAVAILABLE injected"
     assert not client.connection.watched.conditions
@@ -138,7 +138,7 @@ def test_exec_reports_an_unknown_outcome(raft: RaftHarness) -> None:
     client.send_all("MULTI", "INCR {t}a", "EXEC")
     raft.run_callbacks()
     _, answer = raft.node.waiting.popleft()
-    answer(Refused([0], Failure(ErrorKind.UNKNOWN, "injected")))
+    answer(ErrorResponse([0], Failure(ErrorKind.UNKNOWN, "injected")))
     assert str(client.replies()[-1]) == "UNKNOWNOUTCOME injected"
 
 

@@ -6,7 +6,7 @@ from msgspec.structs import replace
 from dynakv import limits
 from dynakv.api.redis.protocol.connection import InflightLimit
 from dynakv.errors import ErrorKind, Failure
-from dynakv.node.messages import CountKeys, Expire, Get, Put
+from dynakv.node.messages import CountRequest, ExpireRequest, GetRequest, PutRequest
 from tests.support.redis import Client, Harness, encoded
 
 
@@ -14,7 +14,7 @@ def test_pipelined_commands_on_different_keys_run_concurrently(
     world: Harness, client: Client
 ) -> None:
     client.send_all("SET a 1", "SET b 2", "GET c", "GET d")
-    put, get = sorted(world.take_requests(), key=lambda m: isinstance(m, Get))
+    put, get = sorted(world.take_requests(), key=lambda m: isinstance(m, GetRequest))
     assert (put.keys, get.keys) == ([b"a", b"b"], [b"c", b"d"])
 
 
@@ -29,7 +29,10 @@ def test_replies_are_sent_in_the_order_of_the_commands(world: Harness, client: C
 
 def test_a_read_waits_for_the_write_of_its_key(world: Harness, client: Client) -> None:
     client.send_all("SET a 1", "GET a", "GET b")
-    assert [(type(m), m.keys) for m in world.take_requests()] == [(Put, [b"a"]), (Get, [b"b"])]
+    assert [(type(m), m.keys) for m in world.take_requests()] == [
+        (PutRequest, [b"a"]),
+        (GetRequest, [b"b"]),
+    ]
     world.node.respond()
     assert [m.keys for m in world.take_requests()] == [[b"a"]]
 
@@ -42,7 +45,7 @@ def test_a_write_waits_for_all_reads_of_its_key(world: Harness, client: Client) 
     world.node.respond(1)  # the later read completes first
     assert world.take_requests() == []
     world.node.respond()
-    assert [type(m) for m in world.take_requests()] == [Put]
+    assert [type(m) for m in world.take_requests()] == [PutRequest]
 
 
 def test_a_write_waits_for_the_write_of_its_key_in_an_earlier_message(
@@ -119,14 +122,14 @@ def test_a_barrier_waits_for_earlier_commands_and_blocks_later_ones(
     world: Harness, client: Client
 ) -> None:
     client.send_all("SET a 1", "GET b", "DBSIZE", "SET c 1", "PING", "DBSIZE", "GET c")
-    assert [type(m) for m in world.take_requests()] == [Put, Get]
+    assert [type(m) for m in world.take_requests()] == [PutRequest, GetRequest]
     world.node.respond()
     assert world.take_requests() == []
     world.node.respond()
-    assert [type(m) for m in world.take_requests()] == [CountKeys]
+    assert [type(m) for m in world.take_requests()] == [CountRequest]
     assert client.replies() == [b"OK", None]
     world.node.respond()
-    assert [type(m) for m in world.take_requests()] == [Put]
+    assert [type(m) for m in world.take_requests()] == [PutRequest]
     world.run()
     assert client.replies() == [1, b"OK", b"PONG", 2, b"1"]
 
@@ -202,7 +205,7 @@ def test_a_failed_entry_fails_its_own_command_only(
 
 def test_a_command_after_a_failed_write_still_runs(world: Harness, client: Client) -> None:
     world.node.failing = lambda message, i: (
-        Failure(ErrorKind.UNKNOWN, "x") if isinstance(message, Put) else None
+        Failure(ErrorKind.UNKNOWN, "x") if isinstance(message, PutRequest) else None
     )
     client.send_all("SET a 1", "GET a")
     world.run()
@@ -400,9 +403,9 @@ def test_misplaced_transaction_commands_get_the_errors_of_redis(client: Client) 
 
 def test_an_expiry_waits_like_any_write(world: Harness, client: Client) -> None:
     client.send_all("SET a 1", "EXPIRE a 10", "TTL a")
-    assert [type(m) for m in world.take_requests()] == [Put]
+    assert [type(m) for m in world.take_requests()] == [PutRequest]
     world.node.respond()
-    assert [type(m) for m in world.take_requests()] == [Expire]
+    assert [type(m) for m in world.take_requests()] == [ExpireRequest]
     world.run()
     assert client.replies() == [b"OK", 1, 10]
 
@@ -432,7 +435,7 @@ def test_a_partly_answered_fast_path_run_still_blocks_its_remaining_keys(
     world.node.respond()
     world.run_callbacks()
     client.send_all("SET a 1", "SET b 1")
-    assert [(type(m), m.keys) for m in world.take_requests()] == [(Put, [b"a"])]
+    assert [(type(m), m.keys) for m in world.take_requests()] == [(PutRequest, [b"a"])]
 
 
 def test_writes_of_one_key_are_never_in_flight_in_two_batches(

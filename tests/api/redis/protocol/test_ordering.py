@@ -7,7 +7,7 @@ import pytest
 from dynakv import limits
 from dynakv.api.redis.protocol.batching import ReplySlot
 from dynakv.api.redis.protocol.ordering import KeyOrder, WaitingCommand, WaitingCommands
-from dynakv.node.messages import Put
+from dynakv.node.messages import PutRequest
 from tests.support.redis import Client, Harness
 from tests.support.redis_raft import RaftHarness
 
@@ -111,7 +111,7 @@ def test_a_rejected_set_does_not_hide_an_earlier_unanswered_set() -> None:
     world = Harness(value_bytes_max=3)
     client = world.client()
     client.send_all("MULTI", "SET k new", "SET k large", "GET k", "EXEC")
-    assert [type(message) for message in world.take_requests()] == [Put]
+    assert [type(message) for message in world.take_requests()] == [PutRequest]
     world.run()
     ok, refused, found = client.replies()[-1]
     assert (ok, found) == (b"OK", b"new")

@@ -94,7 +94,7 @@ def test_what_a_node_says_of_itself_degrades_the_cluster(
 
 
 def test_damage_that_was_met_is_a_note_and_no_verdict() -> None:
-    found = shown(n2=Reply(state(3, "n2"), status("n2", counters={"damaged_rows": 7}), 1.0))
+    found = shown(n2=Reply(state(3, "n2"), status("n2", counters={"corrupt_rows": 7}), 1.0))
     assert (found.state, found.problems) == (State.HEALTHY, [])
     assert as_table(found, color=False).endswith("- n2 met damaged rows since its start: 7")
 
@@ -129,7 +129,7 @@ def test_the_age_of_hints_is_told_where_it_is_known() -> None:
 
 
 def test_a_silent_node_is_told_when_it_has_to_rebuild() -> None:
-    n1, n2 = status("n1", horizon_ms=864_000_000), status("n2", horizon_ms=864_000_000)
+    n1, n2 = status("n1", downtime_ms_max=864_000_000), status("n2", downtime_ms_max=864_000_000)
     n1.peers.append(pb.PeerStatus(node_id="n3", silent_ms=90_000))
     n2.peers.append(pb.PeerStatus(node_id="n3", silent_ms=60_000))
     found = shown(n1=Reply(state(3, "n1"), n1, 1.0), n2=Reply(state(3, "n2"), n2, 1.0), n3=SILENT)
@@ -151,7 +151,7 @@ def test_hash_trees_that_drifted_are_a_note() -> None:
 
 
 def test_old_versions_that_hardly_any_replica_holds_are_a_note() -> None:
-    counters = {"old_minorities": 1_234}
+    counters = {"under_replicated_versions": 1_234}
     found = shown(n2=Reply(state(3, "n2"), status("n2", counters=counters), 1.0))
     (note,) = found.nodes[1].notes
     assert note.startswith("found 1,234 versions older than the horizon on fewer than a write")
@@ -176,7 +176,7 @@ def test_it_is_told_how_many_tombstones_wait_and_for_whom() -> None:
     assert "- n1 cannot drop 1,000 deleted or expired records without n3" in table
     shown_n1 = json.loads(as_json(found))["nodes"][0]
     assert shown_n1["tombstones_waiting"] == {"default": 1_000}
-    assert shown_n1["collection_waits_for"] == {"n3": 2}
+    assert shown_n1["gc_waits_for"] == {"n3": 2}
 
 
 def test_tombstones_do_not_wait_for_a_node_that_is_back() -> None:
@@ -194,7 +194,7 @@ def test_tombstones_wait_for_a_node_whose_full_disk_lacks_what_others_hold() -> 
     n1.collection.waits_for["n3"] = 2
     n3 = status("n3", disk_full=True)
     found = shown(n1=Reply(state(3, "n1"), n1, 1.0), n3=Reply(state(3, "n3"), n3, 1.0))
-    assert found.nodes[0].collection_waits_for == {"n3": 2}
+    assert found.nodes[0].gc_waits_for == {"n3": 2}
 
 
 def test_hints_that_found_no_room_are_a_note() -> None:
@@ -231,7 +231,7 @@ def test_nodes_that_recover_all_their_groups_answer_no_read() -> None:
 
 
 def test_damaged_rows_are_told_with_the_way_out() -> None:
-    found = shown(n2=Reply(state(3, "n2"), status("n2", damaged_rows=3), 1.0))
+    found = shown(n2=Reply(state(3, "n2"), status("n2", corrupt_rows=3), 1.0))
     assert found.state is State.DEGRADED
     assert "n2 has damaged rows: 3; other replicas heal them" in found.verdict
     assert "dynakv-admin recover --accept-loss --node n2" in found.verdict

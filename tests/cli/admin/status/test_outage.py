@@ -71,7 +71,7 @@ def waited_for(keyspace: Keyspace) -> dict[int, tuple[int, int]]:
     placement, quorum = Placement(keyspace, NodeId("a")), Wanted(ConsistencyLevel.QUORUM)
     return {
         group: (max(quorum.read(part)), quorum.written(part))
-        for part, entries in placement.parts(KEYS)
+        for part, entries in placement.split_by_quorums(KEYS)
         for group in placement.groups_of([KEYS[i] for i in entries])
     }
 
