@@ -1,3 +1,5 @@
+"""Tests of parsing, formatting and classifying network addresses."""
+
 import pytest
 
 from dynakv.core import address
@@ -12,9 +14,7 @@ from dynakv.core import address
         ("localhost:0", ("localhost", 0)),
     ],
 )
-def test_an_address_is_parsed_and_joined_to_the_same_text(
-    text: str, parts: tuple[str, int]
-) -> None:
+def test_parsing_and_formatting_an_address_round_trips(text: str, parts: tuple[str, int]) -> None:
     assert address.parse_address(text) == parts
     assert address.format_address(*parts) == text
 
@@ -35,17 +35,17 @@ def test_an_address_is_parsed_and_joined_to_the_same_text(
         ("x" * 254 + ":1", "must have a host name or IP address"),
     ],
 )
-def test_what_is_no_address_is_refused_with_a_reason(text: str, sentence: str) -> None:
+def test_a_malformed_address_is_rejected_with_a_reason(text: str, sentence: str) -> None:
     with pytest.raises(ValueError, match="must") as refusal:
         address.parse_address(text)
     assert str(refusal.value).startswith(sentence)
 
 
 @pytest.mark.parametrize("host", ["localhost", "127.0.0.1", "127.9.9.9", "::1"])
-def test_these_hosts_are_reachable_from_this_machine_only(host: str) -> None:
+def test_loopback_hosts_are_recognised(host: str) -> None:
     assert address.is_loopback(host)
 
 
 @pytest.mark.parametrize("host", ["0.0.0.0", "::", "10.0.0.1", "n1", "localhost.example.org"])
-def test_these_hosts_may_be_reachable_from_elsewhere(host: str) -> None:
+def test_other_hosts_are_not_loopback(host: str) -> None:
     assert not address.is_loopback(host)

@@ -1,4 +1,4 @@
-"""Claims about `dynakv.core.gc_watermark`: what absent means, and what a higher floor makes void."""
+"""Tests of how GC watermarks affect absent keys and old read results."""
 
 from hypothesis import given
 from hypothesis import strategies as st
@@ -25,45 +25,45 @@ def put(ms: int, value: bytes | None = b"v", expiry_ms: int = 0) -> Record:
     return make_record(K, value, expiry_ms, at(ms), 1)
 
 
-def test_absent_holds_a_tombstone_at_the_floor_and_none_above() -> None:
+def test_an_absent_key_covers_tombstones_up_to_the_watermark() -> None:
     assert replica_covers(None, at(10), put(10, None))
     assert not replica_covers(None, at(9), put(10, None))
 
 
-def test_absent_holds_no_live_value_however_old() -> None:
+def test_an_absent_key_never_covers_a_live_value() -> None:
     assert not replica_covers(None, at(1000), put(10))
 
 
-def test_absent_holds_what_expired_by_the_floor_and_nothing_that_expires_later() -> None:
+def test_an_absent_key_covers_only_values_that_expired_by_the_watermark() -> None:
     assert replica_covers(None, at(20), put(10, b"v", 20))
     assert not replica_covers(None, at(19), put(10, b"v", 20))
 
 
-def test_absent_does_not_hold_a_tombstone_whose_expiry_was_written_later() -> None:
+def test_an_absent_key_does_not_cover_an_expiry_written_after_the_watermark() -> None:
     both = merge(put(10, None), make_expiry_record(K, 99, at(30), 2))
     assert not replica_covers(None, at(20), both)
 
 
-def test_an_old_value_is_void_beside_absence_under_a_higher_floor() -> None:
+def test_an_old_value_is_obsolete_if_a_replica_with_a_higher_watermark_lacks_it() -> None:
     assert merge_with_watermarks(put(10), 0, None, at(20)) == (None, at(20))
     assert merge_with_watermarks(None, at(20), put(10), 0) == (None, at(20))
 
 
-def test_a_newer_value_is_not_void() -> None:
+def test_a_value_above_the_watermark_is_not_obsolete() -> None:
     assert merge_with_watermarks(put(30), 0, None, at(20)) == (put(30), at(20))
 
 
-def test_of_a_value_written_after_the_drop_only_the_dropped_expiry_is_void() -> None:
+def test_a_value_written_after_a_purge_loses_only_the_purged_expiry() -> None:
     old = make_record(K, b"old", 15, at(10), 1)
     new = make_value_record(K, b"new", at(30), 1)
     assert merge_with_watermarks(merge(old, new), 0, new, at(20)) == (new, at(20))
 
 
-def test_under_equal_floors_nothing_is_void() -> None:
+def test_nothing_is_obsolete_with_equal_watermarks() -> None:
     assert merge_with_watermarks(put(10), at(20), None, at(20)) == (put(10), at(20))
 
 
-def test_what_the_higher_floor_shows_itself_stays() -> None:
+def test_the_record_of_the_replica_with_the_higher_watermark_is_kept() -> None:
     assert merge_with_watermarks(put(10), at(20), put(5), 0) == (put(10), at(20))
 
 
@@ -78,31 +78,33 @@ records = st.builds(
     st.booleans(),
     st.booleans(),
 )
-answers = st.tuples(st.none() | records, st.integers(0, 6).map(at))
+read_results = st.tuples(st.none() | records, st.integers(0, 6).map(at))
 
 
-@given(answers, answers)
-def test_the_order_of_two_answers_does_not_matter(
+@given(read_results, read_results)
+def test_the_order_of_two_read_results_does_not_matter(
     a: tuple[Record | None, int], b: tuple[Record | None, int]
 ) -> None:
     assert merge_with_watermarks(*a, *b) == merge_with_watermarks(*b, *a)
 
 
-@given(answers, answers)
-def test_nothing_above_the_higher_floor_is_lost(
+@given(read_results, read_results)
+def test_no_register_above_the_higher_watermark_is_lost(
     a: tuple[Record | None, int], b: tuple[Record | None, int]
 ) -> None:
-    merged, floor = merge_with_watermarks(*a, *b)
-    assert floor == max(a[1], b[1])
+    merged, watermark = merge_with_watermarks(*a, *b)
+    assert watermark == max(a[1], b[1])
     for record in (a[0], b[0]):
-        if record is not None and record.value_time > floor:
+        if record is not None and record.value_time > watermark:
             assert merged is not None
             assert merged.value_time >= record.value_time
-        if record is not None and record.expiry_time > floor:
+        if record is not None and record.expiry_time > watermark:
             assert merged is not None
             assert merged.expiry_time >= record.expiry_time
 
 
 @given(records, records, st.integers(0, 6).map(at))
-def test_whoever_holds_a_record_covers_it(a: Record, b: Record, floor: int) -> None:
-    assert replica_covers(a, floor, b) == covers(a, b)
+def test_the_watermark_is_irrelevant_if_the_replica_has_a_record(
+    a: Record, b: Record, watermark: int
+) -> None:
+    assert replica_covers(a, watermark, b) == covers(a, b)

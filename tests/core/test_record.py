@@ -1,8 +1,6 @@
-"""The record's one merge rule, its checksum, and when a value counts as expired.
+"""Tests of record merging, checksums, expiry and purging.
 
-The axioms are those of a state-based CRDT: Shapiro et al. (2011), section 2.3.2.
-
-Claims about `dynakv.core.record`: damage is no row, and no absence either.
+The merge axioms are those of a state-based CRDT: Shapiro et al. (2011), section 2.3.2.
 """
 
 from collections.abc import Iterator
@@ -41,7 +39,7 @@ def record(
     return Record(KEY, value, *value_stamp, expiry_ms, *expiry_stamp, checksum)
 
 
-# Few times and writers, so that equal stamps with different content are drawn often.
+# Use few timestamps and writers, so that equal stamps with different content are common.
 stamps = st.tuples(st.integers(0, 3), st.integers(0, 2))
 values = st.sampled_from([None, b"", b"a", b"b"])
 records = st.builds(record, values, stamps, st.integers(0, 3), stamps)
@@ -81,8 +79,10 @@ def test_each_register_is_chosen_by_its_own_stamp(a: Record, b: Record) -> None:
 
 
 @given(records, records)
-def test_merge_returns_an_argument_itself_where_one_holds_the_result(a: Record, b: Record) -> None:
-    # The storage rule tells "nothing to write" by identity.
+def test_merge_returns_the_same_object_if_an_argument_equals_the_result(
+    a: Record, b: Record
+) -> None:
+    # Storage operations use object identity to detect that there is nothing to write.
     merged = merge(a, b)
     assert merged is a or merged is b or (merged not in (a, b))
     if merged == a != b:
@@ -95,19 +95,19 @@ def test_greater_writer_wins_on_equal_time() -> None:
     assert merge(low, high).value == b"high"
 
 
-def test_on_equal_stamps_a_value_beats_a_tombstone_and_greater_content_the_lesser() -> None:
+def test_on_equal_stamps_a_value_beats_a_tombstone_and_the_greater_value_wins() -> None:
     tombstone = make_record(KEY, None, 0, 5, 1)
     empty = make_record(KEY, b"", 0, 5, 1)
-    some = make_record(KEY, b"x", 0, 5, 1)
+    non_empty = make_record(KEY, b"x", 0, 5, 1)
     assert merge(tombstone, empty).value == b""
-    assert merge(some, empty).value == b"x"
+    assert merge(non_empty, empty).value == b"x"
 
 
-def test_a_sliding_expiry_does_not_bring_an_older_value_back() -> None:
+def test_extending_the_expiry_does_not_restore_an_older_value() -> None:
     old = make_record(KEY, b"old", 1000, timestamp=1, writer=1)
     new = make_record(KEY, b"new", 0, timestamp=2, writer=1)
-    slid = merge(old, make_expiry_record(KEY, 9000, timestamp=3, writer=1))
-    merged = merge(slid, new)
+    extended = merge(old, make_expiry_record(KEY, 9000, timestamp=3, writer=1))
+    merged = merge(extended, new)
     assert (merged.value, merged.expiry_ms) == (b"new", 9000)
 
 
@@ -117,35 +117,35 @@ def test_a_put_that_keeps_the_ttl_leaves_the_expiry_register_alone() -> None:
     assert (merged.value, merged.expiry_ms, merged.expiry_time) == (b"new", 1000, 1)
 
 
-def flipped(whole: Record) -> Iterator[Record]:
+def flipped(original: Record) -> Iterator[Record]:
     """Yield the record with each single bit of each field flipped."""
     for name in Record.__struct_fields__:
-        field = getattr(whole, name)
+        field = getattr(original, name)
         if isinstance(field, int):
             for bit in range(64):
-                yield replace(whole, **{name: field ^ 1 << bit})
+                yield replace(original, **{name: field ^ 1 << bit})
         elif field is not None:
             for bit in range(8 * len(field)):
                 raw = bytearray(field)
                 raw[bit >> 3] ^= 1 << (bit & 7)
-                yield replace(whole, **{name: bytes(raw)})
+                yield replace(original, **{name: bytes(raw)})
 
 
 @pytest.mark.parametrize(
-    "whole",
+    "original",
     [
         record(b"value", (2**64 - 1, 7), 12_345, (9, 2**63)),
         record(b"", (1 << 16, 1), 0, (0, 0)),
         record(None, (1 << 16, 1), 0, (1 << 16, 1)),
     ],
 )
-def test_the_checksum_detects_every_single_flipped_bit(whole: Record) -> None:
-    assert is_intact(whole)
-    assert not any(is_intact(damaged) for damaged in flipped(whole))
+def test_the_checksum_detects_every_single_flipped_bit(original: Record) -> None:
+    assert is_intact(original)
+    assert not any(is_intact(corrupt) for corrupt in flipped(original))
 
 
 @given(st.binary(max_size=8), st.binary(max_size=8))
-def test_the_checksum_tells_a_tombstone_from_an_empty_value_and_a_key_from_its_value(
+def test_the_checksum_covers_the_tombstone_flag_and_the_key_length(
     key: bytes, value: bytes
 ) -> None:
     assert make_record(key, None, 0, 1, 1).checksum != make_record(key, b"", 0, 1, 1).checksum
@@ -169,7 +169,7 @@ def test_the_constructors_set_only_their_registers(a: Record) -> None:
 
 
 def at(wall_ms: int) -> int:
-    """Return an HLC reading of that wall clock."""
+    """Return the HLC timestamp for a wall-clock time."""
     return wall_ms << 16
 
 
@@ -177,21 +177,21 @@ YEAR_2038_MS = 2**31 * 1000  # where 32-bit signed seconds end
 YEAR_2106_MS = 2**32 * 1000  # where 32-bit unsigned seconds end
 
 
-@pytest.mark.parametrize("deadline_ms", [100, YEAR_2038_MS, YEAR_2106_MS, (1 << 47) - 1])
-def test_a_value_expires_at_its_deadline_and_not_a_millisecond_before(deadline_ms: int) -> None:
-    value = make_record(KEY, b"v", deadline_ms, at(deadline_ms - 1), 1)
-    assert not is_expired(value, deadline_ms - 1)
-    assert is_live(value, deadline_ms - 1)
-    assert is_expired(value, deadline_ms)
-    assert not is_live(value, deadline_ms)
+@pytest.mark.parametrize("expiry_ms", [100, YEAR_2038_MS, YEAR_2106_MS, (1 << 47) - 1])
+def test_a_value_expires_exactly_at_its_expiry_time(expiry_ms: int) -> None:
+    value = make_record(KEY, b"v", expiry_ms, at(expiry_ms - 1), 1)
+    assert not is_expired(value, expiry_ms - 1)
+    assert is_live(value, expiry_ms - 1)
+    assert is_expired(value, expiry_ms)
+    assert not is_live(value, expiry_ms)
 
 
-def test_without_a_deadline_nothing_expires() -> None:
+def test_a_value_without_an_expiry_never_expires() -> None:
     assert not is_expired(make_record(KEY, b"v", 0, at(5), 1), YEAR_2106_MS)
 
 
 @pytest.mark.parametrize("value_ms", [1000, 1001])
-def test_a_value_written_at_or_after_the_deadline_has_none(value_ms: int) -> None:
+def test_an_expiry_does_not_apply_to_a_value_written_at_or_after_it(value_ms: int) -> None:
     old = make_record(KEY, b"old", 1000, at(10), 1)
     kept = merge(old, make_value_record(KEY, b"new", at(value_ms), 1))
     assert kept.expiry_ms == 1000
@@ -199,7 +199,7 @@ def test_a_value_written_at_or_after_the_deadline_has_none(value_ms: int) -> Non
     assert is_live(kept, 5000)
 
 
-def test_a_value_written_just_before_the_deadline_with_a_full_counter_still_expires() -> None:
+def test_a_value_written_just_before_the_expiry_with_a_full_counter_still_expires() -> None:
     value = merge(
         make_record(KEY, b"old", 1000, at(10), 1),
         make_value_record(KEY, b"new", at(999) | 0xFFFF, 1),
@@ -207,7 +207,7 @@ def test_a_value_written_just_before_the_deadline_with_a_full_counter_still_expi
     assert is_expired(value, 1000)
 
 
-def test_a_later_deadline_makes_an_expired_value_visible_again_and_persist_for_good() -> None:
+def test_extending_or_removing_the_expiry_makes_an_expired_value_live_again() -> None:
     value = make_record(KEY, b"v", 1000, at(10), 1)
     assert not is_live(value, 1500)
     assert is_live(merge(value, make_expiry_record(KEY, 2000, at(900), 1)), 1500)
@@ -221,7 +221,7 @@ def test_absent_deleted_and_never_written_values_are_not_live() -> None:
     assert is_live(make_record(KEY, b"", 0, at(5), 1), 0)
 
 
-def test_nothing_at_or_below_a_fence_passes() -> None:
+def test_keep_above_removes_registers_at_or_below_the_fence() -> None:
     record = merge(make_value_record(b"k", b"v", 5, 1), make_expiry_record(b"k", 900, 9, 1))
     assert keep_above(record, 4) is record
     assert keep_above(record, 5) == make_expiry_record(b"k", 900, 9, 1)
@@ -232,7 +232,7 @@ def test_nothing_at_or_below_a_fence_passes() -> None:
     ) == (make_value_record(b"k", b"v", 9, 1))
 
 
-def test_only_what_no_reader_can_see_is_droppable_and_only_under_its_floor() -> None:
+def test_only_tombstones_and_expired_values_below_the_watermark_are_purgeable() -> None:
     second = 1000 << 16
     tombstone = make_record(b"k", None, 0, second, 1)
     assert is_purgeable(tombstone, second)
@@ -245,18 +245,19 @@ def test_only_what_no_reader_can_see_is_droppable_and_only_under_its_floor() -> 
     assert not is_purgeable(merge(tombstone, make_expiry_record(b"k", 9000, second * 2, 1)), second)
 
 
-def test_nothing_is_droppable_without_a_floor_not_even_what_was_never_written() -> None:
-    nothing = make_value_record(b"k", None, 0, 0)  # what heals a damaged row where no other has any
+def test_nothing_is_purgeable_without_a_watermark() -> None:
+    # replaces a corrupt row that no other replica has
+    nothing = make_value_record(b"k", None, 0, 0)
     assert not is_purgeable(nothing, 0)
     assert is_purgeable(nothing, 1)
 
 
-def test_damage_is_one_thing_and_not_nothing() -> None:
+def test_corrupt_placeholders_are_equal_and_differ_from_an_absent_row() -> None:
     assert Corrupt() == CORRUPT
     assert CORRUPT is not None
 
 
-def test_rows_are_read_until_their_values_are_too_large_and_one_in_any_case() -> None:
+def test_take_rows_stops_at_the_byte_limit_but_returns_at_least_one_row() -> None:
     rows: list[Row] = [make_record(b"%d" % n, b"four", 0, 1, 1) for n in range(4)]
     rows[1:1] = [None, CORRUPT]
     read: list[Row] = []

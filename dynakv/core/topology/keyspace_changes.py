@@ -1,8 +1,11 @@
-"""What may be done to the keyspaces of a layout: the changes, why one is refused, what it makes.
+"""Validate and apply requests to create, alter or drop a keyspace.
 
-A change makes a layout of the next epoch. Members and the placement of the other keyspaces stay as
-they are, so requests for those go on whichever of the two layouts a node has. Ids are never reused,
-names may be; mode, replicas, groups and hash tags are fixed for the life of a keyspace.
+Each change produces the layout of the next epoch. The members and the placement of the other
+keyspaces are unchanged, so requests for those keyspaces work whichever of the two layouts a node
+has.
+
+A keyspace's name can be reused after a drop, but its ID never is. The mode, replicas, groups and
+hash_tags settings cannot be changed after creation.
 """
 
 import re
@@ -24,110 +27,115 @@ from dynakv.core.topology.layout import (
 from dynakv.errors import ErrorKind, Failure
 
 _NAME: Final = re.compile(r"[A-Za-z0-9][A-Za-z0-9._-]*")
-# What this version does not have: refused by name where a keyspace is made, and in configurations.
+# Modes that are not implemented. Keyspace creation and the configuration reject them by name.
 UNSUPPORTED_MODES: Final = {
-    Mode.ORDERED: "ordered keyspaces (linearizable by two rounds of a quorum)",
+    Mode.ORDERED: "ordered keyspaces (linearizable reads and writes in two quorum rounds)",
 }
 
 
 class CreateKeyspace(Struct, frozen=True, gc=False):
-    """Add a keyspace, empty."""
+    """A request to create an empty keyspace."""
 
     settings: KeyspaceSettings
-    if_epoch: int = 0  # > 0: only while the layout has this epoch
-    timeout_ms: int = 0  # 0: the node's default
+    if_epoch: int = 0  # If not 0, the layout must have this epoch.
+    timeout_ms: int = 0  # 0 selects the node's default timeout.
 
 
 class AlterKeyspace(Struct, frozen=True, gc=False):
-    """Change what may change of a keyspace; what is None or UNSET stays as it is."""
+    """A request to change a keyspace's default level, default TTL or Redis database number.
+
+    A field that has its default value leaves the setting unchanged.
+    """
 
     keyspace: str
     default_level: ConsistencyLevel | None = None
     default_ttl_ms: int | None = None
-    redis_number: int | UnsetType | None = UNSET  # None takes it off
+    redis_number: int | UnsetType | None = UNSET  # None removes the number.
     if_epoch: int = 0
     timeout_ms: int = 0
 
 
 class DropKeyspace(Struct, frozen=True, gc=False):
-    """Remove a keyspace with all it holds."""
+    """A request to remove a keyspace and all its data."""
 
     keyspace: str
     if_epoch: int = 0
     timeout_ms: int = 0
-    force: bool = False  # whoever is away and could go on answering for it is lost for good
+    # Drop it even if unreachable members could keep serving it. This declares them permanently
+    # lost.
+    force: bool = False
 
 
 KeyspaceChange = CreateKeyspace | AlterKeyspace | DropKeyspace
 
 
 def name_of(change: KeyspaceChange) -> str:
-    """Return the name of the keyspace that a change is about."""
+    """Return the name of the keyspace that a change applies to."""
     return change.settings.name if isinstance(change, CreateKeyspace) else change.keyspace
 
 
 def validate_keyspace_change(layout: Layout, change: KeyspaceChange) -> Failure | None:
-    """Return why a change cannot be made to this layout, or None."""
-    wrong = check_epoch(layout, change.if_epoch)
-    if wrong is not None:
-        return wrong
+    """Return a failure if the change cannot be applied to this layout, or None."""
+    failure = check_epoch(layout, change.if_epoch)
+    if failure is not None:
+        return failure
     if isinstance(change, CreateKeyspace):
         return _validate_create(layout, change.settings)
     if layout.keyspace(change.keyspace) is None:
         known = ", ".join(k.settings.name for k in layout.keyspaces)
-        return _invalid(f"keyspace {change.keyspace!r} does not exist; there are: {known}")
+        return _invalid(f"keyspace {change.keyspace!r} does not exist; the keyspaces are: {known}")
     if isinstance(change, AlterKeyspace):
         return _validate_alter(layout, change)
     if change.keyspace == DEFAULT_KEYSPACE:
         return _precondition(
-            f"keyspace {DEFAULT_KEYSPACE!r} cannot be dropped: it is the one that requests without"
-            " a keyspace mean, and SELECT 0; to empty it delete its keys"
+            f"keyspace {DEFAULT_KEYSPACE!r} cannot be dropped, because it serves Redis database 0 "
+            "and all requests that name no keyspace. To empty it, delete its keys."
         )
     return None
 
 
 def check_epoch(layout: Layout, if_epoch: int) -> Failure | None:
-    """Return why a change is not for this layout, or None."""
+    """Return a failure if `if_epoch` is set and differs from the layout's epoch, or None."""
     if not if_epoch or if_epoch == layout.epoch:
         return None
     return _precondition(
-        f"if_epoch is {if_epoch}, the layout has epoch {layout.epoch}: somebody changed it"
-        " meanwhile; look again"
+        f"if_epoch is {if_epoch}, but the layout has epoch {layout.epoch}. Another request has "
+        "changed the layout; review it and try again."
     )
 
 
 def apply_keyspace_change(
     layout: Layout, change: KeyspaceChange, keyspace_id: KeyspaceId
 ) -> Layout:
-    """Return the layout of the next epoch; `keyspace_id` is for a keyspace that is created.
+    """Return the next layout after a change that has passed `validate_keyspace_change`.
 
-    The change must be one that `validate_keyspace_change` lets pass.
+    `keyspace_id` is used only if the change creates a keyspace.
     """
     epoch = layout.epoch + 1
-    kept = {k.settings.name: k for k in layout.keyspaces}
+    by_name = {k.settings.name: k for k in layout.keyspaces}
     match change:
         case CreateKeyspace():
             settings = change.settings
-            kept[settings.name] = topology_layout.place_keyspace(
+            by_name[settings.name] = topology_layout.place_keyspace(
                 layout.members, settings, keyspace_id, epoch
             )
         case AlterKeyspace():
-            old = kept[change.keyspace]
-            kept[change.keyspace] = replace(old, settings=_alter_settings(old.settings, change))
+            old = by_name[change.keyspace]
+            by_name[change.keyspace] = replace(old, settings=_alter_settings(old.settings, change))
         case DropKeyspace():
-            del kept[change.keyspace]
-    return replace(layout, epoch=epoch, keyspaces=tuple(kept[name] for name in sorted(kept)))
+            del by_name[change.keyspace]
+    return replace(layout, epoch=epoch, keyspaces=tuple(by_name[name] for name in sorted(by_name)))
 
 
 def check_layout_size(layout: Layout) -> Failure | None:
-    """Return why a layout is more than a node may be asked to hold, or None."""
+    """Return a failure if the encoded layout exceeds the size limit, or None."""
     size = len(topology_layout.encode(layout))
     if size <= limits.LAYOUT_BYTES_MAX:
         return None
     groups = sum(k.settings.groups for k in layout.keyspaces)
     return _precondition(
-        f"the layout would have {size} bytes, {groups} groups together: at most"
-        f" {limits.LAYOUT_BYTES_MAX} bytes are allowed; choose fewer groups"
+        f"the layout would take {size} bytes for {groups} shard groups in total, but at most "
+        f"{limits.LAYOUT_BYTES_MAX} bytes are allowed. Choose fewer groups."
     )
 
 
@@ -151,18 +159,20 @@ def _validate_create(layout: Layout, settings: KeyspaceSettings) -> Failure | No
     )
     if reason is not None:
         return _invalid(reason)
-    later = UNSUPPORTED_MODES.get(settings.mode)
-    if later is not None:
-        there = " and ".join(mode.value for mode in Mode if mode not in UNSUPPORTED_MODES)
+    unsupported = UNSUPPORTED_MODES.get(settings.mode)
+    if unsupported is not None:
+        supported = " and ".join(mode.value for mode in Mode if mode not in UNSUPPORTED_MODES)
         return _precondition(
-            f"mode is {settings.mode.value!r}: {later} are not there yet; {there} is"
+            f"mode is {settings.mode.value!r}: {unsupported} are not implemented yet; the "
+            f"supported modes are {supported}"
         )
     if layout.keyspace(settings.name) is not None:
-        return _precondition(f"keyspace {settings.name!r} exists already")
+        return _precondition(f"keyspace {settings.name!r} already exists")
     count = len(layout.keyspaces)
     if count >= limits.KEYSPACES_MAX:
         return _precondition(
-            f"there are {count} keyspaces: at most {limits.KEYSPACES_MAX} are allowed"
+            f"the cluster already has {count} keyspaces, and at most {limits.KEYSPACES_MAX} are "
+            "allowed"
         )
     return _check_redis_db_free(layout, settings.name, settings.redis_number)
 
@@ -171,15 +181,15 @@ def _validate_alter(layout: Layout, change: AlterKeyspace) -> Failure | None:
     level, ttl_ms, number = change.default_level, change.default_ttl_ms, change.redis_number
     if level is None and ttl_ms is None and number is UNSET:
         return _invalid(
-            "nothing to change: give default_level, default_ttl or redis_number (mode, replicas,"
-            " groups and hash_tags are fixed for the life of a keyspace)"
+            "nothing to change: give default_level, default_ttl or redis_number (mode, replicas, "
+            "groups and hash_tags cannot be changed after a keyspace is created)"
         )
     if isinstance(number, UnsetType):
         number = None
     elif change.keyspace == DEFAULT_KEYSPACE:
         return _precondition(
-            f"redis_number of keyspace {DEFAULT_KEYSPACE!r} is always 0: what clients select"
-            " before they say anything"
+            f"redis_number of keyspace {DEFAULT_KEYSPACE!r} is always 0, the database that Redis "
+            "clients use unless they select another"
         )
     keyspace = layout.keyspace(change.keyspace)
     assert keyspace is not None
@@ -192,14 +202,14 @@ def _validate_alter(layout: Layout, change: AlterKeyspace) -> Failure | None:
 
 
 def check_keyspace_name(name: str) -> str | None:
-    """Return why a name cannot be that of a keyspace, or None."""
+    """Return an error message if `name` is not a valid keyspace name, or None."""
     size = len(name.encode(errors="surrogatepass"))
     if not 1 <= size <= limits.KEYSPACE_NAME_BYTES_MAX:
-        return f"name has {size} bytes: 1 to {limits.KEYSPACE_NAME_BYTES_MAX} are allowed"
+        return f"name must have 1 to {limits.KEYSPACE_NAME_BYTES_MAX} bytes, not {size}"
     if not _NAME.fullmatch(name):
         return (
-            f"name is {name!r}: letters, digits, '.', '_' and '-' are allowed, the first a letter"
-            " or digit"
+            f"name is {name!r}, but it may contain only letters, digits, '.', '_' and '-', and "
+            "must start with a letter or digit"
         )
     return None
 
@@ -207,7 +217,7 @@ def check_keyspace_name(name: str) -> str | None:
 def _check_groups(groups: int) -> str | None:
     if 1 <= groups <= limits.GROUPS_MAX and groups & (groups - 1) == 0:
         return None
-    return f"groups is {groups}: a power of two from 1 to {limits.GROUPS_MAX} is allowed"
+    return f"groups must be a power of two from 1 to {limits.GROUPS_MAX}, not {groups}"
 
 
 def _check_defaults(ttl_ms: int, number: int | None) -> str | None:
@@ -215,29 +225,33 @@ def _check_defaults(ttl_ms: int, number: int | None) -> str | None:
     if reason is None and number is not None:
         reason = _check_range("redis_number", number, 1, limits.REDIS_NUMBER_MAX)
         if reason is not None and number == 0:
-            reason += f", 0 is that of keyspace {DEFAULT_KEYSPACE!r}"
+            reason += f"; 0 is reserved for keyspace {DEFAULT_KEYSPACE!r}"
     return reason
 
 
 def _check_level(mode: Mode, level: ConsistencyLevel | None) -> str | None:
-    """Return why a keyspace cannot have this default level; `quorum` is what it has if none is set.
+    """Return an error message if a keyspace of this mode cannot have this default level.
 
-    Older layouts may hold another one of a Raft keyspace: nobody asks for it.
+    A Raft keyspace accepts only `quorum`, because that is the value when no level is set.
     """
     if mode is not Mode.RAFT or level in (None, ConsistencyLevel.QUORUM):
         return None
-    return f"default_level is {level.value!r}: a keyspace in Raft mode has no levels"
+    return f"default_level is {level.value!r}, but Raft keyspaces have no consistency levels"
 
 
 def _check_redis_db_free(layout: Layout, name: str, number: int | None) -> Failure | None:
-    holder = None if number is None else layout.redis_databases().get(number)
-    if holder is None or holder == name:
+    owner = None if number is None else layout.redis_databases().get(number)
+    if owner is None or owner == name:
         return None
-    return _precondition(f"redis_number is {number}: keyspace {holder!r} has it")
+    return _precondition(f"redis_number {number} is already used by keyspace {owner!r}")
 
 
-def _check_range(name: str, value: int, least: int, most: int) -> str | None:
-    return None if least <= value <= most else f"{name} is {value}: {least} to {most} is allowed"
+def _check_range(name: str, value: int, minimum: int, maximum: int) -> str | None:
+    return (
+        None
+        if minimum <= value <= maximum
+        else f"{name} must be between {minimum} and {maximum}, not {value}"
+    )
 
 
 def _invalid(reason: str) -> Failure:

@@ -1,12 +1,13 @@
-"""A planned change of the ring: the layout that members who come, go or differ would lead to.
+"""Plan a ring change: compute the layout that results when members join, leave or change.
 
-A plan is computed from one layout and a list of changes, applied in order, and is nothing but the
-two layouts: which groups move, how much that is and how even the outcome is, follow from them.
-Nothing here knows how a change is carried out without breaking a quorum; that takes several epochs
-per shard group, of which `after` is the last.
+A plan consists of two layouts, the current one and the final one. The groups that move, the amount
+of data to copy and the resulting balance are all derived from that pair. Carrying out the plan
+without breaking quorums takes several epochs per shard group, and is the job of
+`core/topology/transition.py`.
 
-The effective N of a keyspace follows the number of members that hold data, up to the wanted N, and
-Rq and Wq follow N. All three are stored: which nodes are up never changes them.
+The effective replication factor N of a keyspace is the requested one, limited to the number of
+members that store data. The quorums R and W follow from N. All three are stored in the layout, so
+they never change because nodes are down.
 """
 
 from collections import Counter
@@ -35,143 +36,159 @@ from dynakv.core.topology.layout import (
 
 
 class PlanRejected(Struct, frozen=True):
-    """The changes make no layout; `reason` names the first that does not fit, its limit and value."""
+    """The result for an invalid list of member changes. `reason` describes the first problem."""
 
     reason: str
 
 
 class RingPlan(Struct, frozen=True):
-    """Two layouts, the second one epoch later. Invariant: the same keyspaces in the same order."""
+    """The layouts before and after a ring change.
+
+    Invariants: `after` is one epoch later, and both have the same keyspaces in the same order.
+    """
 
     before: Layout
     after: Layout
 
 
 class GroupMove(Struct, frozen=True):
-    """One shard group of one keyspace whose replicas change."""
+    """The replicas that one shard group gains and loses in a ring change."""
 
     group: int
-    gained: tuple[NodeId, ...]  # these have to copy it
+    gained: tuple[NodeId, ...]  # These nodes must copy the group's data.
     lost: tuple[NodeId, ...]
 
 
 def plan_ring_change(layout: Layout, changes: Sequence[MemberChange]) -> RingPlan | PlanRejected:
-    """Return the layout after all changes, placed near the present one.
+    """Apply member changes in order, and place the groups as close as possible to where they are.
 
-    The changes are seen as one: nodes that come and go together move less than one after the other.
+    The placement is computed once for all changes, which moves less data than planning them one
+    after another. Returns `PlanRejected` if a change is invalid.
     """
     members = {member.node_id: member for member in layout.members}
-    heirs: dict[NodeId, NodeId] = {}
+    replacements: dict[NodeId, NodeId] = {}
     for change in changes:
-        why = _check_is_member(change, members, layout) or _apply_member_change(
-            change, members, heirs
+        reason = _check_is_member(change, members, layout) or _apply_member_change(
+            change, members, replacements
         )
-        if why is not None:
-            return PlanRejected(why)
+        if reason is not None:
+            return PlanRejected(reason)
     if len(members) > limits.MEMBERS_MAX:
-        return PlanRejected(f"{len(members)} members are more than {limits.MEMBERS_MAX}")
+        return PlanRejected(
+            f"the cluster would have {len(members)} members, but the limit is {limits.MEMBERS_MAX}"
+        )
     if not any(member.weight for member in members.values()):
-        return PlanRejected("no member with a weight would be left to hold data")
+        return PlanRejected("no member with a positive weight would be left to store data")
     epoch = layout.epoch + 1
     after = tuple(members[node_id] for node_id in sorted(members))
-    keyspaces = tuple(_replan_keyspace(layout, k, after, heirs, epoch) for k in layout.keyspaces)
+    keyspaces = tuple(
+        _replan_keyspace(layout, k, after, replacements, epoch) for k in layout.keyspaces
+    )
     deciding = None if layout.meta is None else meta_group.replan(layout.meta, after, epoch)
     planned = replace(layout, epoch=epoch, members=after, keyspaces=keyspaces, meta=deciding)
     return RingPlan(layout, planned)
 
 
 def list_moves(before: Keyspace, after: Keyspace) -> list[GroupMove]:
-    """Return the groups whose replicas change, in order of the groups."""
-    found = []
+    """Return the shard groups whose replicas differ between two placements, in group order."""
+    moves = []
     for group, (old, new) in enumerate(zip(before.placement, after.placement, strict=True)):
         gained = tuple(node_id for node_id in new if node_id not in old)
         lost = tuple(node_id for node_id in old if node_id not in new)
         if gained or lost:
-            found.append(GroupMove(group, gained, lost))
-    return found
+            moves.append(GroupMove(group, gained, lost))
+    return moves
 
 
 def count_copies(before: Keyspace, after: Keyspace) -> int:
-    """Return how many replicas of groups have to be copied to a node that did not hold them."""
+    """Return the number of group replicas that must be copied to a new node."""
     return sum(len(move.gained) for move in list_moves(before, after))
 
 
 def groups_per_node(keyspace: Keyspace) -> dict[NodeId, int]:
-    """Return how many groups each node holds that holds any."""
+    """Return the number of shard groups that each node replicates. Nodes with none are omitted."""
     return dict(Counter(node_id for replicas in keyspace.placement for node_id in replicas))
 
 
 def ideal_loads(members: Sequence[Member], keyspace: Keyspace) -> dict[NodeId, Fraction]:
-    """Return how many groups each member with a weight should hold, by weights and zones."""
+    """Return each member's fair share of a keyspace, as a fractional number of shard groups."""
     shares = ring.shares_of(_capacities(members), keyspace.n)
     return {NodeId(k): share * len(keyspace.placement) for k, share in shares.items()}
 
 
-def ideal_copies(change: RingPlan, name: str) -> Fraction:
-    """Return how many groups of a keyspace would be copied if only rising shares moved any.
+def ideal_copies(plan: RingPlan, name: str) -> Fraction:
+    """Return the ideal number of group copies for a keyspace: the total increase in shares.
 
-    For a join that is the share of who comes. What is copied can be less, where the nodes that gain
-    held more than their share before.
+    For a join, this is the share of the new node. The actual number can be lower if the gaining
+    nodes had more than their share before.
     """
-    before, after = change.before.keyspace(name), change.after.keyspace(name)
+    before, after = plan.before.keyspace(name), plan.after.keyspace(name)
     assert before is not None
     assert after is not None
-    former = ideal_loads(change.before.members, before)
-    ideal = ideal_loads(change.after.members, after)
-    rises = (share - former.get(node_id, 0) for node_id, share in ideal.items())
+    previous = ideal_loads(plan.before.members, before)
+    ideal = ideal_loads(plan.after.members, after)
+    rises = (share - previous.get(node_id, 0) for node_id, share in ideal.items())
     return sum((rise for rise in rises if rise > 0), Fraction())
 
 
 def _check_is_member(
     change: MemberChange, members: Mapping[NodeId, Member], layout: Layout
 ) -> str | None:
-    """Return why there is nobody to change, if so; `members` are those after earlier changes."""
+    """Return an error message if the change refers to a node that is not a member, or None.
+
+    `members` already reflects the earlier changes of the same plan.
+    """
     if isinstance(change, Join) or change.node_id in members:
         return None
     known = sorted(member.node_id for member in layout.members)
     if change.node_id in known:
-        return f"{change.node_id!r} leaves or is replaced already"
-    return f"{change.node_id!r} is no member; members are {', '.join(known)}"
+        return f"{change.node_id!r} is already staged to leave or to be replaced"
+    return f"{change.node_id!r} is not a member; the members are {', '.join(known)}"
 
 
 def _apply_member_change(
-    change: MemberChange, members: dict[NodeId, Member], heirs: dict[NodeId, NodeId]
+    change: MemberChange, members: dict[NodeId, Member], replacements: dict[NodeId, NodeId]
 ) -> str | None:
-    """Change the members; return why that is not possible, if so."""
-    comes: Member | None
+    """Apply one change to `members` and `replacements`. Return an error message or None."""
+    new_member: Member | None
     match change:
         case Join(member) | Replace(_, member):
-            if member.node_id in members or member.node_id in heirs:
+            if member.node_id in members or member.node_id in replacements:
                 return (
-                    f"{member.node_id!r} is a member already, or staged to join or to be replaced"
+                    f"{member.node_id!r} is already a member, or is staged to join or to be "
+                    "replaced"
                 )
-            comes = member
+            new_member = member
         case Leave():
-            comes = None
+            new_member = None
         case _:
-            comes = _alter_member(members[change.node_id], change)
+            new_member = _alter_member(members[change.node_id], change)
     if not isinstance(change, Join):
         del members[change.node_id]
     if isinstance(change, Replace):
-        heirs[change.node_id] = change.member.node_id
-    if comes is None:
+        replacements[change.node_id] = change.member.node_id
+    if new_member is None:
         return None
-    taken = _check_address_free(comes, members) if isinstance(change, Join | Replace) else None
-    members[comes.node_id] = comes
-    return taken or _check_member(comes)
+    address_error = (
+        _check_address_free(new_member, members) if isinstance(change, Join | Replace) else None
+    )
+    members[new_member.node_id] = new_member
+    return address_error or _check_member(new_member)
 
 
-def _check_address_free(comes: Member, members: Mapping[NodeId, Member]) -> str | None:
-    """Return why a new node cannot have its address, if it is that of another one.
+def _check_address_free(new_member: Member, members: Mapping[NodeId, Member]) -> str | None:
+    """Return an error message if a joining node has the address of another member, or None.
 
-    Not for members that move: where many have, the one whose address that was says later that it
-    has moved as well.
+    Address changes of existing members are not checked. When several members move at once, the
+    previous owner of an address may report its own move later.
     """
     for other in members.values():
-        if comes.address and other.address == comes.address:  # empty: only asked what would be
+        # The address is empty in a preview of a join.
+        if new_member.address and other.address == new_member.address:
             return (
-                f"{comes.node_id!r}: {comes.address} is the address of {other.node_id!r}; give"
-                f" {comes.node_id!r} its own, or let it replace {other.node_id!r}"
+                f"{new_member.node_id!r}: {new_member.address} is already the address of "
+                f"{other.node_id!r}. Give {new_member.node_id!r} another address, or let it "
+                f"replace {other.node_id!r}."
             )
     return None
 
@@ -188,54 +205,72 @@ def _alter_member(member: Member, change: SetWeight | SetZone | SetAddress) -> M
 
 def _check_member(member: Member) -> str | None:
     if not 0 <= member.weight <= limits.WEIGHT_MAX:
-        return f"{member.node_id!r}: weight {member.weight} is not from 0 to {limits.WEIGHT_MAX}"
-    for what, text, most in (
-        ("node id", member.node_id, limits.NODE_ID_BYTES_MAX),
+        return (
+            f"{member.node_id!r}: the weight must be between 0 and {limits.WEIGHT_MAX}, not "
+            f"{member.weight}"
+        )
+    for field, text, bytes_max in (
+        ("node ID", member.node_id, limits.NODE_ID_BYTES_MAX),
         ("zone", member.zone, limits.ZONE_BYTES_MAX),
     ):
-        if len(text.encode()) > most:
-            return f"{member.node_id!r}: a {what} of {len(text.encode())} bytes exceeds {most}"
-    return None if member.node_id else "a node id must not be empty"
+        if len(text.encode()) > bytes_max:
+            return (
+                f"{member.node_id!r}: the {field} has {len(text.encode())} bytes, but the limit "
+                f"is {bytes_max}"
+            )
+    return None if member.node_id else "the node ID must not be empty"
 
 
 def _replan_keyspace(
     layout: Layout,
     keyspace: Keyspace,
     members: Sequence[Member],
-    heirs: dict[NodeId, NodeId],
+    replacements: dict[NodeId, NodeId],
     epoch: int,
 ) -> Keyspace:
-    """Return the keyspace as the new members shall hold it; itself where nothing changes."""
+    """Return the keyspace placed on the new members, or the same object if nothing changes."""
     n = min(keyspace.settings.replicas, sum(member.weight > 0 for member in members))
-    # Who is replaced is seen as if its heir held its groups: then those are what the heir keeps.
-    # An heir may have been replaced by another one in its turn.
-    former = [
-        replace(c, node_id=_final_replacement(c.node_id, heirs))
+    # Treat a replacement node as if it already had the groups of the node that it replaces, so that
+    # the placement keeps them there.
+    previous_nodes = [
+        replace(c, node_id=_final_replacement(c.node_id, replacements))
         for c in _capacities(layout.members)
     ]
-    replicas = [[_final_replacement(r, heirs) for r in replicas] for replicas in keyspace.placement]
+    replicas = [
+        [_final_replacement(r, replacements) for r in replicas] for replicas in keyspace.placement
+    ]
     proposed = ring.propose_placement(
         _capacities(members),
         len(keyspace.placement),
         n,
-        ring.CurrentPlacement(former, keyspace.n, replicas),
+        ring.CurrentPlacement(previous_nodes, keyspace.n, replicas),
     )
     placement = tuple(tuple(NodeId(r) for r in replicas) for replicas in proposed)
-    rq, wq = quorums_of(n)
-    if (n, rq, wq, placement) == (
+    read_quorum, write_quorum = quorums_of(n)
+    if (n, read_quorum, write_quorum, placement) == (
         keyspace.n,
         keyspace.read_quorum,
         keyspace.write_quorum,
         keyspace.placement,
     ):
         return keyspace
-    return replace(keyspace, n=n, read_quorum=rq, write_quorum=wq, placement=placement, epoch=epoch)
+    return replace(
+        keyspace,
+        n=n,
+        read_quorum=read_quorum,
+        write_quorum=write_quorum,
+        placement=placement,
+        epoch=epoch,
+    )
 
 
-def _final_replacement(node_id: str, heirs: dict[NodeId, NodeId]) -> str:
-    """Return who stands in a node's place in the end. No circle: nobody replaced is an heir."""
-    while node_id in heirs:
-        node_id = heirs[NodeId(node_id)]
+def _final_replacement(node_id: str, replacements: dict[NodeId, NodeId]) -> str:
+    """Follow a chain of replacements, and return the node that finally takes this node's place.
+
+    There are no cycles, because a replaced node cannot be a replacement in the same plan.
+    """
+    while node_id in replacements:
+        node_id = replacements[NodeId(node_id)]
     return node_id
 
 

@@ -1,38 +1,39 @@
-"""How shard groups get other replicas: one at a time, so that any two quorums always meet.
+"""Move shard groups to new replicas one step at a time, so that quorums always overlap.
 
-A change of the ring has a destination for every group (`core/topology/planner.py`). A group goes
-there in steps that each add or remove one replica. Between its first and last step, reads and
-writes need a majority of its present replicas, and majorities of two sets that differ by one member
-always meet (Ongaro, "Consensus: Bridging Theory and Practice", 2014, section 4.1, for Raft's
-groups; here the quorums are Dynamo's). So coordinators that know a step and those that know only
-the one before may work side by side, and nobody needs a quorum of two sets at once. An even number
-of replicas at rest is read from fewer than a majority; such a group takes a step of its own in
-which only that changes.
+A ring change gives every group a target set of replicas (`core/topology/planner.py`). The group
+gets there in steps, each of which adds or removes one replica. From its first to its last step the
+group is *in transition*, and both reads and writes need a majority of its current replicas.
+Majorities of two sets that differ by one member always overlap (Ongaro, "Consensus: Bridging Theory
+and Practice", 2014, section 4.1, here applied to Dynamo quorums). Coordinators that are one step
+apart can therefore work at the same time, and no joint quorum is needed. A group with an even
+number of replicas normally reads from less than a majority, so its first step only raises the read
+quorum.
 
-Two steps never meet. A replica serves asks of its own epoch and of the one before (`accepts`), and
-the next step of a group waits for three things (`_is_step_safe`):
+Coordinators that are two steps apart must never both succeed. A replica accepts requests only for
+its own epoch and the previous one (`Keyspace.oldest_accepted_epoch`), and a group takes its next
+step only when these conditions hold (`_next_step` and `_is_step_safe`):
 
-* Its present replicas are the rule: so many of the former ones refuse who knows only those that
-  neither a read nor a write can succeed by them.
-* What was acknowledged or read before is to be found by the quorums to come. For that replicas that
-  are new, and others where arithmetic wants it, have merged a majority of the group completely
-  since it has these replicas (`node/topology/streaming.py`): they are *settled*.
-* Two replicas move only while both take part, and neither has a damaged row: each of them needs the
-  other to recover.
-* Who is added is up, has the present layout, and has given away whatever it held of the group in
-  former times: who does not know yet that it left a group would take its old rows for good.
+* The previous replica set is retired. Enough of its replicas reject the old epoch that no read or
+  write can succeed with it.
+* Everything that was acknowledged or read will be found by the next quorums. For that, new replicas
+  must have *caught up*: they have merged all data from a majority of the group since the step began
+  (`node/topology/streaming.py`). After some removals the remaining replicas must catch up as well.
+* A step to two replicas needs both to have the current layout and no corrupt rows, because each
+  depends on the other for recovery.
+* A node that is added is up, has the current layout, and has handed off any rows that it kept from
+  an earlier time in the group. Otherwise it might treat those stale rows as valid.
 
-The groups of Raft keyspaces take the same steps; there a step is over when the members of the group
-are its replicas, as its leader says. None of them moves before all have been seen at work: from
-then on (`Keyspace.initial_members`) a node that knows nothing of such a group joins it, and founds
-none.
+Groups of Raft keyspaces take the same steps. There a step is complete when the leader reports that
+the Raft membership matches the replicas. No group of a Raft keyspace moves until all its groups
+have been seen running. From then on `Keyspace.initial_members` is set, and a node without state for
+a group joins it instead of bootstrapping it.
 
-Groups that lost replicas for good (`core/topology/unsafe_recovery.py`) begin with a step that has
-nobody *before*: any of those who are left may hold what no other does. So all of them answer every
-quorum read, and the group goes on when each has merged all others.
+After an unsafe recovery (`core/topology/unsafe_recovery.py`), a group starts with a step that has
+no previous replicas. Any survivor may have data that the others lack, so quorum reads need all of
+them, and the group continues once each has merged the data of all the others.
 
-Everything is in the layout, so whoever makes the next one goes on where another one stopped. A
-change that is reverted is a change with another destination.
+All state of a change is in the layout, so a new meta leader can continue where the last one
+stopped. Reverting a change just sets a new target.
 """
 
 from collections.abc import Iterable, Mapping
@@ -59,7 +60,7 @@ Replicas = tuple[NodeId, ...]
 
 
 class Quorums(Struct, frozen=True):
-    """Of how many replicas how many answer a quorum read, and take a quorum write."""
+    """The replica count (n), read quorum (r) and write quorum (w) of a shard group."""
 
     n: int
     r: int
@@ -67,93 +68,106 @@ class Quorums(Struct, frozen=True):
 
     @property
     def repair_sources(self) -> int:
-        """How many others of the group together hold all that was acknowledged or read.
+        """The number of other replicas that a replica must merge to recover all its lost data.
 
-        Of the w that confirmed a write w - 1 are others, so at most n - w others lack it; of what a
-        read has returned, n - r others hold it.
+        At least w - 1 other replicas have each acknowledged write, so at most n - w others lack it.
+        At least n - r other replicas have each value that a quorum read has returned, so at most r
+        - 1 others lack it.
         """
         return max(self.r, self.n - self.w + 1)
 
 
 class ClusterObservation(Struct, frozen=True):
-    """What is known of the members when the next layout is made."""
+    """The progress that the members have reported, which determines the next safe steps.
+
+    The mappings are keyed by (keyspace ID, group).
+    """
 
     up: frozenset[NodeId]
-    has_layout: frozenset[NodeId]  # have the present layout in force
-    # (keyspace id, group) -> replicas that are settled; of Raft groups: that say the step is over.
+    has_layout: frozenset[NodeId]  # the nodes that have applied the current layout
+    # The replicas that have caught up. For a Raft group, the nodes that report the step as
+    # complete.
     caught_up: Mapping[tuple[int, int], frozenset[NodeId]]
-    # (keyspace id, group) -> nodes that still hold rows of it and are no replicas.
+    # The former replicas that still have rows of the group to hand off.
     handoff_pending: Mapping[tuple[int, int], frozenset[NodeId]]
-    # (keyspace id, group) -> replicas with rows that the others have to heal.
+    # The replicas with corrupt rows, which must be repaired from the other replicas.
     corrupt: Mapping[tuple[int, int], frozenset[NodeId]] = {}
 
 
-def group_quorums(keyspace: Keyspace, group: int, move: ReplicaTransition | None) -> Quorums:
-    """Return what a group's quorums are now; `move` is its own, None where it is at rest."""
+def group_quorums(keyspace: Keyspace, group: int, transition: ReplicaTransition | None) -> Quorums:
+    """Return a group's current quorums. `transition` is None unless the group is in transition."""
     n = len(keyspace.placement[group])
-    if move is not None:
-        return Quorums(n, majority(n) if move.previous_replicas else n, majority(n))
+    if transition is not None:
+        return Quorums(n, majority(n) if transition.previous_replicas else n, majority(n))
     if n == keyspace.n:
         return Quorums(n, keyspace.read_quorum, keyspace.write_quorum)
-    return Quorums(n, *quorums_of(n))  # it has arrived, or not left yet, and others are on the way
+    # The replication factor is changing, and this group has already reached the new one.
+    return Quorums(n, *quorums_of(n))
 
 
-def replicas_to_catch_up(move: ReplicaTransition, replicas: Replicas) -> Replicas:
-    """Return the replicas that have to merge the others: new ones, else all where one is less."""
-    new = tuple(node for node in replicas if node not in move.previous_replicas)
-    fewer = len(replicas) < len(move.previous_replicas) and len(replicas) % 2 == 0
-    return replicas if fewer else new
+def replicas_to_catch_up(transition: ReplicaTransition, replicas: Replicas) -> Replicas:
+    """Return the replicas that must merge the data of the others before the group's next step.
+
+    These are the newly added replicas. If the step removed a replica and left an even number, all
+    replicas must catch up.
+    """
+    new = tuple(node for node in replicas if node not in transition.previous_replicas)
+    shrank_to_even = len(replicas) < len(transition.previous_replicas) and len(replicas) % 2 == 0
+    return replicas if shrank_to_even else new
 
 
-# --- beginning, ending -----------------------------------------------------------------------
+# --- Starting and reverting a change ---------------------------------------------------------
 
 
 def final_layout(layout: Layout) -> Layout:
-    """Return the layout as it will be when the change under way has ended."""
+    """Return the layout as it will be when the current ring change has finished."""
     change = layout.change
     if change is None:
         return layout
-    ways = {way.keyspace_id: way for way in change.destinations}
-    placed = tuple(_final_keyspace(k, ways.get(k.keyspace_id)) for k in layout.all_keyspaces)
-    return replace(layout.with_all_keyspaces(placed), members=change.target_members, change=None)
+    destinations = {destination.keyspace_id: destination for destination in change.destinations}
+    keyspaces = tuple(
+        _final_keyspace(k, destinations.get(k.keyspace_id)) for k in layout.all_keyspaces
+    )
+    return replace(layout.with_all_keyspaces(keyspaces), members=change.target_members, change=None)
 
 
-def _final_keyspace(keyspace: Keyspace, way: Destination | None) -> Keyspace:
-    if way is None:
+def _final_keyspace(keyspace: Keyspace, destination: Destination | None) -> Keyspace:
+    if destination is None:
         return keyspace
     placement = list(keyspace.placement)
-    for group, replicas in zip(way.groups, way.replicas, strict=True):
+    for group, replicas in zip(destination.groups, destination.replicas, strict=True):
         placement[group] = replicas
-    rq, wq = quorums_of(way.n)
+    read_quorum, write_quorum = quorums_of(destination.n)
     return replace(
         keyspace,
-        n=way.n,
-        read_quorum=rq,
-        write_quorum=wq,
+        n=destination.n,
+        read_quorum=read_quorum,
+        write_quorum=write_quorum,
         placement=tuple(placement),
         transitions=(),
     )
 
 
 def begin_change(layout: Layout, after: Layout, *, forced: bool = False) -> Layout:
-    """Return the layout of the next epoch, from which on the groups go to where `after` has them.
+    """Return the next layout, which starts moving the groups to their placement in `after`.
 
-    `after` has the same keyspaces. A change that is under way gets another destination. Who was to
-    leave by it and joins again has never left: what peers know of it still counts.
+    `after` must have the same keyspaces as `layout`. If a change is already in progress, it gets a
+    new target. A member that was leaving and is part of the new target keeps its `joined_epoch`, so
+    its peers continue to treat it as the same member.
     """
     epoch = layout.epoch + 1
-    since = {member.node_id: member.joined_epoch for member in layout.members}
-    under_way = layout.change
-    origins = layout.members if under_way is None else under_way.original_members
-    known = {} if under_way is None else {w.keyspace_id: w for w in under_way.destinations}
+    joined_epochs = {member.node_id: member.joined_epoch for member in layout.members}
+    ongoing = layout.change
+    original_members = layout.members if ongoing is None else ongoing.original_members
+    destinations = {} if ongoing is None else {w.keyspace_id: w for w in ongoing.destinations}
     change = RingChange(
-        start_epoch=epoch if under_way is None else under_way.start_epoch,
+        start_epoch=epoch if ongoing is None else ongoing.start_epoch,
         target_members=tuple(
-            replace(m, joined_epoch=since.get(m.node_id, epoch)) for m in after.members
+            replace(m, joined_epoch=joined_epochs.get(m.node_id, epoch)) for m in after.members
         ),
-        original_members=origins,
+        original_members=original_members,
         destinations=tuple(
-            _destination(old, new, known.get(old.keyspace_id))
+            _destination(old, new, destinations.get(old.keyspace_id))
             for old, new in zip(layout.all_keyspaces, after.all_keyspaces, strict=True)
         ),
         forced=forced,
@@ -162,116 +176,136 @@ def begin_change(layout: Layout, after: Layout, *, forced: bool = False) -> Layo
 
 
 def revert_change(layout: Layout) -> Layout:
-    """Return the layout of the next epoch, from which on the groups go back to where they were."""
+    """Return the next layout, which starts moving the groups back to their original replicas."""
     change = layout.change
     assert change is not None
-    back = replace(
+    reverse = replace(
         change,
         target_members=change.original_members,
         destinations=tuple(
             replace(
-                way, n=_replica_count(way.original_replicas, way.n), replicas=way.original_replicas
+                destination,
+                n=_replica_count(destination.original_replicas, destination.n),
+                replicas=destination.original_replicas,
             )
-            for way in change.destinations
+            for destination in change.destinations
         ),
         reverting=True,
-        started_ms=0,  # who had not left yet has arrived: that is no pace
+        started_ms=0,  # Groups that never moved count as finished, which would distort the rate.
     )
-    return replace(_with_change(layout, back), epoch=layout.epoch + 1)
+    return replace(_with_change(layout, reverse), epoch=layout.epoch + 1)
 
 
-def _replica_count(placement: tuple[Replicas, ...], otherwise: int) -> int:
-    return len(placement[0]) if placement else otherwise
+def _replica_count(placement: tuple[Replicas, ...], default: int) -> int:
+    return len(placement[0]) if placement else default
 
 
-def _destination(old: Keyspace, new: Keyspace, known: Destination | None) -> Destination:
-    """Return where the groups of a keyspace go, with what a change under way had moved before."""
-    origins = {} if known is None else dict(zip(known.groups, known.original_replicas, strict=True))
-    for group, (now, then) in enumerate(zip(old.placement, new.placement, strict=True)):
-        if set(now) != set(then):
-            origins.setdefault(group, now)
-    for move in old.transitions:  # it may be where it shall be, and still has to come to rest there
-        origins.setdefault(move.group, old.placement[move.group])
-    groups = tuple(sorted(origins))
+def _destination(old: Keyspace, new: Keyspace, ongoing: Destination | None) -> Destination:
+    """Return the target placement of a keyspace, keeping the original replicas of `ongoing`."""
+    original = (
+        {} if ongoing is None else dict(zip(ongoing.groups, ongoing.original_replicas, strict=True))
+    )
+    for group, (current, target) in enumerate(zip(old.placement, new.placement, strict=True)):
+        if set(current) != set(target):
+            original.setdefault(group, current)
+    # A group may already have its target replicas, but must still finish its transition.
+    for transition in old.transitions:
+        original.setdefault(transition.group, old.placement[transition.group])
+    groups = tuple(sorted(original))
     return Destination(
         old.keyspace_id,
         new.n,
         groups,
         tuple(new.placement[group] for group in groups),
-        tuple(origins[group] for group in groups),
+        tuple(original[group] for group in groups),
     )
 
 
 def _with_change(layout: Layout, change: RingChange) -> Layout:
-    """Return the layout with the change, and with everybody as a member who has a part in it."""
+    """Return the layout with this ring change, and with the joining nodes added as members."""
     members: dict[NodeId, Member] = {m.node_id: m for m in layout.members}
     members |= {m.node_id: m for m in change.target_members}
     sorted_members = tuple(members[node_id] for node_id in sorted(members))
     return replace(layout, members=sorted_members, change=change)
 
 
-# --- going on --------------------------------------------------------------------------------
+# --- Advancing a change ----------------------------------------------------------------------
 
 
-def advance_change(layout: Layout, seen: ClusterObservation) -> Layout | None:
-    """Return the layout of the next epoch if anything of the change can go on, else None."""
+def advance_change(layout: Layout, observed: ClusterObservation) -> Layout | None:
+    """Return the next layout of the current ring change, or None if no step is possible yet.
+
+    The change finishes when all groups have their target replicas, and the leaving members that are
+    up have handed off their rows.
+    """
     change = layout.change
     if change is None:
         return None
     epoch = layout.epoch + 1
-    ways = {way.keyspace_id: way for way in change.destinations}
-    placed = tuple(
-        _advance_keyspace(k, ways.get(k.keyspace_id), seen, epoch) for k in layout.all_keyspaces
+    destinations = {destination.keyspace_id: destination for destination in change.destinations}
+    keyspaces = tuple(
+        _advance_keyspace(k, destinations.get(k.keyspace_id), observed, epoch)
+        for k in layout.all_keyspaces
     )
-    if placed != layout.all_keyspaces:
-        return replace(layout.with_all_keyspaces(placed), epoch=epoch)
-    if any(not _is_finished(k, ways.get(k.keyspace_id)) for k in placed):
+    if keyspaces != layout.all_keyspaces:
+        return replace(layout.with_all_keyspaces(keyspaces), epoch=epoch)
+    if any(not _is_finished(k, destinations.get(k.keyspace_id)) for k in keyspaces):
         return None
     staying = {member.node_id for member in change.target_members}
     leaving = {m.node_id for m in layout.members if m.node_id not in staying}
-    if any(nodes & leaving & seen.up for nodes in seen.handoff_pending.values()):
+    if any(nodes & leaving & observed.up for nodes in observed.handoff_pending.values()):
         return None
     return replace(final_layout(layout), epoch=epoch)
 
 
-def _is_finished(keyspace: Keyspace, way: Destination | None) -> bool:
+def _is_finished(keyspace: Keyspace, destination: Destination | None) -> bool:
     if keyspace.transitions or keyspace.oldest_accepted_epoch != keyspace.epoch:
         return False
-    pairs = () if way is None else zip(way.groups, way.replicas, strict=True)
+    pairs = (
+        () if destination is None else zip(destination.groups, destination.replicas, strict=True)
+    )
     return all(set(keyspace.placement[group]) == set(replicas) for group, replicas in pairs)
 
 
 def _advance_keyspace(
-    keyspace: Keyspace, way: Destination | None, seen: ClusterObservation, epoch: int
+    keyspace: Keyspace, destination: Destination | None, observed: ClusterObservation, epoch: int
 ) -> Keyspace:
-    """Return a keyspace whose groups have each taken the step that they can take now."""
-    if keyspace.settings.mode is Mode.RAFT and not keyspace.initial_members and way and way.groups:
-        if not _all_groups_running(keyspace, seen):
+    """Return the keyspace after each of its groups has taken its next step, if that is safe."""
+    if (
+        keyspace.settings.mode is Mode.RAFT
+        and not keyspace.initial_members
+        and destination
+        and destination.groups
+    ):
+        if not _all_groups_running(keyspace, observed):
             return keyspace
         keyspace = replace(keyspace, initial_members=keyspace.placement)
     placement = list(keyspace.placement)
-    moves = {move.group: move for move in keyspace.transitions}
-    room = limits.GROUPS_MOVING_MAX - len(moves)
-    for group, target in () if way is None else zip(way.groups, way.replicas, strict=True):
-        move, now = moves.get(group), placement[group]
-        if move is None and (set(now) == set(target) or room <= 0):
+    transitions = {transition.group: transition for transition in keyspace.transitions}
+    slots = limits.GROUPS_MOVING_MAX - len(transitions)
+    for group, target in (
+        () if destination is None else zip(destination.groups, destination.replicas, strict=True)
+    ):
+        transition, current = transitions.get(group), placement[group]
+        if transition is None and (set(current) == set(target) or slots <= 0):
             continue
-        step = _next_step(keyspace, group, target, seen)
+        step = _next_step(keyspace, group, target, observed)
         if step is None:
             continue
-        room -= move is None
+        slots -= transition is None
         after, moving = step
-        was = group_quorums(keyspace, group, move)
-        # Where all had to answer, all have merged all others since.
-        reads = min(was.r, was.w)
+        quorums = group_quorums(keyspace, group, transition)
+        # If reads needed all replicas (after an unsafe recovery), they have all been merged by now,
+        # so a majority is enough.
+        read_quorum = min(quorums.r, quorums.w)
         if moving:
-            moves[group] = ReplicaTransition(group, epoch, now, reads)
+            transitions[group] = ReplicaTransition(group, epoch, current, read_quorum)
         else:
-            del moves[group]
+            del transitions[group]
         placement[group] = after
-    changed = (tuple(placement), tuple(moves[group] for group in sorted(moves)))
+    changed = (tuple(placement), tuple(transitions[group] for group in sorted(transitions)))
     if changed == (keyspace.placement, keyspace.transitions):
-        # Who knows only the epoch before is refused from now on, once the others have this one.
+        # No group has moved, so replicas can now start to reject the keyspace's previous epoch.
         return replace(keyspace, oldest_accepted_epoch=keyspace.epoch)
     return replace(
         keyspace,
@@ -282,133 +316,166 @@ def _advance_keyspace(
     )
 
 
-def _all_groups_running(keyspace: Keyspace, seen: ClusterObservation) -> bool:
-    """Say whether every group of a Raft keyspace has a leader and the members it began with."""
-    number = int(keyspace.keyspace_id)
-    return all(seen.caught_up.get((number, group)) for group in range(len(keyspace.placement)))
+def _all_groups_running(keyspace: Keyspace, observed: ClusterObservation) -> bool:
+    """Return True if every group of a Raft keyspace has a leader and its initial members."""
+    keyspace_id = int(keyspace.keyspace_id)
+    return all(
+        observed.caught_up.get((keyspace_id, group)) for group in range(len(keyspace.placement))
+    )
 
 
 def _next_step(
-    keyspace: Keyspace, group: int, target: Replicas, seen: ClusterObservation
+    keyspace: Keyspace, group: int, target: Replicas, observed: ClusterObservation
 ) -> tuple[Replicas, bool] | None:
-    """Return a group's next replicas, and whether it is moving with them; None: not yet."""
-    now, where = keyspace.placement[group], (int(keyspace.keyspace_id), group)
-    move = next((move for move in keyspace.transitions if move.group == group), None)
+    """Return (next replicas, still in transition) for a group, or None if it must wait."""
+    current, group_id = keyspace.placement[group], (int(keyspace.keyspace_id), group)
+    transition = next(
+        (transition for transition in keyspace.transitions if transition.group == group), None
+    )
     raft = keyspace.settings.mode is Mode.RAFT
-    settled = seen.caught_up.get(where, frozenset())
-    if raft and move is not None and not settled and set(now) < set(move.previous_replicas):
-        # Who is to go cannot while another one is down. Is that one to go as well, it goes first.
-        back = (
-            set(now) - seen.up - set(target) and keyspace.oldest_accepted_epoch >= move.since_epoch
-        )
-        return (move.previous_replicas, True) if back else None
-    options = _possible_steps(now, target, move, raft=raft)
-    # Of those that may go, who is down goes first.
-    for after, moving in sorted(
-        options, key=lambda option: len(seen.up.intersection(now) - set(option[0]))
+    caught_up = observed.caught_up.get(group_id, frozenset())
+    if (
+        raft
+        and transition is not None
+        and not caught_up
+        and set(current) < set(transition.previous_replicas)
     ):
-        added = [node for node in after if node not in now]
-        if any(not _can_join(node, where, seen) for node in added):
+        # Raft cannot remove a member while another one is down. If the member that is down has to
+        # leave as well, undo this step so that it can be removed first.
+        undo = (
+            set(current) - observed.up - set(target)
+            and keyspace.oldest_accepted_epoch >= transition.since_epoch
+        )
+        return (transition.previous_replicas, True) if undo else None
+    options = _possible_steps(current, target, transition, raft=raft)
+    # Prefer to remove a replica that is down.
+    for after, moving in sorted(
+        options, key=lambda option: len(observed.up.intersection(current) - set(option[0]))
+    ):
+        added = [node for node in after if node not in current]
+        if any(not _can_join(node, group_id, observed) for node in added):
             continue
-        able = seen.has_layout - seen.corrupt.get(where, frozenset())
-        if moving and not raft and len(after) == 2 and not able.issuperset(after):
+        healthy = observed.has_layout - observed.corrupt.get(group_id, frozenset())
+        if moving and not raft and len(after) == 2 and not healthy.issuperset(after):
             continue
-        if move is None:
+        if transition is None:
             return after, moving
-        if keyspace.oldest_accepted_epoch < move.since_epoch:
+        if keyspace.oldest_accepted_epoch < transition.since_epoch:
             return None
         if raft:
-            # A newcomer that never became a member can always be taken back.
-            may = bool(settled) or (not added and set(after) == set(move.previous_replicas))
+            # A new replica that never became a Raft member can always be removed again.
+            safe = bool(caught_up) or (
+                not added and set(after) == set(transition.previous_replicas)
+            )
         else:
-            may = _is_step_safe(move, now, after, moving, settled, seen.has_layout)
-        if may:
+            safe = _is_step_safe(transition, current, after, moving, caught_up, observed.has_layout)
+        if safe:
             return after, moving
     return None
 
 
-def _can_join(node: NodeId, where: tuple[int, int], seen: ClusterObservation) -> bool:
-    """Say whether a node can come to a group: it knows, and says, that it holds nothing of it."""
-    here = node in seen.up and node in seen.has_layout
-    return here and node not in seen.handoff_pending.get(where, frozenset())
+def _can_join(node: NodeId, group_id: tuple[int, int], observed: ClusterObservation) -> bool:
+    """Return True if a node is up, has the current layout, and has no old rows of the group."""
+    available = node in observed.up and node in observed.has_layout
+    return available and node not in observed.handoff_pending.get(group_id, frozenset())
 
 
 def _possible_steps(
-    now: Replicas, target: Replicas, move: ReplicaTransition | None, *, raft: bool
+    current: Replicas, target: Replicas, transition: ReplicaTransition | None, *, raft: bool
 ) -> Iterable[tuple[Replicas, bool]]:
-    """Return the steps that lead on, each good enough; of what size a group is decides which."""
-    if move is None and not raft and len(now) % 2 == 0:
-        return [(now, True)]
-    coming = [node for node in target if node not in now]
-    going = [node for node in now if node not in target]
-    if not (coming or going):
+    """Return the steps that lead towards `target`, as (next replicas, still in transition).
+
+    Any of them makes progress. The size of the group determines whether a replica is added or
+    removed.
+    """
+    if transition is None and not raft and len(current) % 2 == 0:
+        return [(current, True)]
+    to_add = [node for node in target if node not in current]
+    to_remove = [node for node in current if node not in target]
+    if not (to_add or to_remove):
         return [(target, False)]
-    if coming and (len(now) <= len(target) or not going):
-        # Who came by this very step and is not wanted any more may have died unsettled.
-        back = (
-            [] if move is None else [node for node in going if node not in move.previous_replicas]
+    if to_add and (len(current) <= len(target) or not to_remove):
+        # A replica that was just added and is no longer wanted may have died before catching up, so
+        # it can be removed right away.
+        just_added = (
+            []
+            if transition is None
+            else [node for node in to_remove if node not in transition.previous_replicas]
         )
-        return [*(((*now, node), True) for node in coming), *_removal_steps(now, back)]
-    return _removal_steps(now, going)
+        return [
+            *(((*current, node), True) for node in to_add),
+            *_removal_steps(current, just_added),
+        ]
+    return _removal_steps(current, to_remove)
 
 
-def _removal_steps(now: Replicas, going: Iterable[NodeId]) -> list[tuple[Replicas, bool]]:
-    return [(tuple(node for node in now if node != one), True) for one in going]
+def _removal_steps(current: Replicas, to_remove: Iterable[NodeId]) -> list[tuple[Replicas, bool]]:
+    return [(tuple(node for node in current if node != removed), True) for removed in to_remove]
 
 
 def _is_step_safe(
-    move: ReplicaTransition,
-    now: Replicas,
+    transition: ReplicaTransition,
+    current: Replicas,
     after: Replicas,
     moving: bool,
-    settled: frozenset[NodeId],
-    adopted: frozenset[NodeId],
+    caught_up: frozenset[NodeId],
+    has_layout: frozenset[NodeId],
 ) -> bool:
-    """Say whether a group may have the replicas `after` next."""
-    if not move.previous_replicas:
-        return len(now) == 1 or settled.issuperset(now)
+    """Return True if the group can change to the replicas `after` without losing a write."""
+    if not transition.previous_replicas:
+        return len(current) == 1 or caught_up.issuperset(current)
     if (
-        sum(node in adopted for node in move.previous_replicas)
-        <= len(move.previous_replicas) - move.previous_read_quorum
+        sum(node in has_layout for node in transition.previous_replicas)
+        <= len(transition.previous_replicas) - transition.previous_read_quorum
     ):
-        return False  # a read could still succeed by the former replicas
+        return False  # A read could still reach a quorum of the previous replicas.
     if any(
-        node not in move.previous_replicas and node not in settled for node in now if node in after
+        node not in transition.previous_replicas and node not in caught_up
+        for node in current
+        if node in after
     ):
         return False
-    # What was acknowledged or read before lies on so many of the former replicas, and on so many of
-    # the present ones, as every quorum read had to meet.
-    former = len(move.previous_replicas) - move.previous_read_quorum + 1
-    present = len(now) - majority(len(now)) + 1
-    reads = majority(len(after)) if moving else quorums_of(len(after))[0]
-    surely = max(
-        _guaranteed_holders(move.previous_replicas, former, after, settled),
-        _guaranteed_holders(now, present, after, settled),
+    # Every value that was acknowledged or read is on enough of the previous replicas, and on enough
+    # of the current ones, to overlap each of their read quorums.
+    previous_copies = len(transition.previous_replicas) - transition.previous_read_quorum + 1
+    current_copies = len(current) - majority(len(current)) + 1
+    read_quorum = majority(len(after)) if moving else quorums_of(len(after))[0]
+    guaranteed = max(
+        _guaranteed_holders(transition.previous_replicas, previous_copies, after, caught_up),
+        _guaranteed_holders(current, current_copies, after, caught_up),
     )
-    return surely > len(after) - reads
+    return guaranteed > len(after) - read_quorum
 
 
 def _guaranteed_holders(
-    holders: Replicas, count: int, after: Replicas, settled: frozenset[NodeId]
+    holders: Replicas, count: int, after: Replicas, caught_up: frozenset[NodeId]
 ) -> int:
-    """Return how many of `after` hold at least what any `count` of `holders` hold."""
-    mine = {node for node in after if node in settled}
-    elsewhere = sum(node in mine or node not in after for node in holders)
-    return len(mine) + max(0, count - elsewhere)
+    """Return how many of `after` are certain to have a value that `count` of `holders` have.
+
+    Replicas that have caught up have it. In the worst case, the `count` copies are on those
+    replicas and on nodes outside `after`, and only the remainder adds to the result.
+    """
+    synced = {node for node in after if node in caught_up}
+    not_adding = sum(node in synced or node not in after for node in holders)
+    return len(synced) + max(0, count - not_adding)
 
 
 def change_progress(layout: Layout) -> dict[KeyspaceId, tuple[int, int]]:
-    """Return for each keyspace how many groups have arrived, of how many that the change moves."""
+    """Return (finished groups, moving groups in total) for each keyspace in the ring change."""
     change = layout.change
-    found: dict[KeyspaceId, tuple[int, int]] = {}
-    ways = {} if change is None else {way.keyspace_id: way for way in change.destinations}
+    progress: dict[KeyspaceId, tuple[int, int]] = {}
+    destinations = (
+        {}
+        if change is None
+        else {destination.keyspace_id: destination for destination in change.destinations}
+    )
     for keyspace in layout.keyspaces:
-        way = ways.get(keyspace.keyspace_id)
-        if way is not None and way.groups:
-            moving = {move.group for move in keyspace.transitions}
-            there = sum(
+        destination = destinations.get(keyspace.keyspace_id)
+        if destination is not None and destination.groups:
+            moving = {transition.group for transition in keyspace.transitions}
+            finished = sum(
                 group not in moving and set(keyspace.placement[group]) == set(replicas)
-                for group, replicas in zip(way.groups, way.replicas, strict=True)
+                for group, replicas in zip(destination.groups, destination.replicas, strict=True)
             )
-            found[keyspace.keyspace_id] = (there, len(way.groups))
-    return found
+            progress[keyspace.keyspace_id] = (finished, len(destination.groups))
+    return progress

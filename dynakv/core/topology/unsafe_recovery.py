@@ -1,24 +1,24 @@
-"""Quorums lost for good: the layout with which those who are left go on, and what that may cost.
+"""Plan an unsafe recovery: build a layout from the survivors after a quorum is permanently lost.
 
-Where a majority of some group's replicas, or of those who decide layouts, will never return, nobody
-inside the cluster may go on: the others could be alive behind a broken link. Only an operator can
-know that they are gone. His word makes a layout of the survivors, under another cluster id: a lost
-node that returns after all belongs to another cluster, and is refused by every one of them.
+If a majority of the replicas of a shard group or of the meta group is unreachable, the cluster
+cannot continue on its own, because those nodes could still be running behind a network partition.
+Only an operator can declare them lost. The survivors then get a layout with a new cluster ID, so
+they reject a lost node if it ever returns.
 
-Every group keeps the replicas that are left of it. Any of them may hold what no other does; so all
-of them answer each quorum read until they have merged each other (`core/topology/transition.py`: a
-step that has nobody before it), and only then does the group get more replicas, one at a time, like
-in any change of the ring. A group of which nobody is left begins anew, empty, where the ring places
-it.
+A leaderless group keeps its surviving replicas. Each of them may have data that the others lack, so
+quorum reads need all of them until they have merged each other's data (a transition without
+previous replicas; see `core/topology/transition.py`). The group then gains replicas one at a time,
+as in any ring change. A group without survivors starts empty on the nodes that the ring selects.
 
-The groups of Raft keyspaces go on as they are where a majority of more than two members is left;
-the leader removes the lost ones. The others are founded again by one or two of those who are left,
-on the logs that they have: the newer log is elected, as ever, and since it takes both of them for
-that, nothing is lost that one of them holds. With N up to 5 there are no more than these two. A
-member that had forgotten has no log, only the rows of before. It leaves the group to another one,
-if there is any; alone it goes on with them, since they are all that is left.
+A Raft group continues unchanged if the survivors are a majority and more than two members; its
+leader then removes the lost members. Any other Raft group that has lost members is re-bootstrapped
+from the logs of one or two survivors. An election between two members needs both votes and is won
+by the newer log, so nothing that either of them has is lost. With up to five replicas, such a group
+has at most two survivors. A survivor that had lost its Raft state has only old rows and no log, so
+it is used only if it is the sole survivor.
 
-What only the lost ones had is lost; `assess_data_loss` says in how many groups that may be so.
+Data that only the lost nodes had cannot be recovered. `assess_data_loss` reports how many groups
+may be affected.
 """
 
 from collections.abc import Collection, Mapping, Sequence
@@ -42,20 +42,20 @@ from dynakv.core.topology.planner import PlanRejected, plan_ring_change
 from dynakv.core.topology.transition import group_quorums
 
 _Replicas = tuple[NodeId, ...]
-# of more a majority could go on without one that holds more than the others
+# With three or more initial members, a majority could elect a leader without the newest log.
 _INITIAL_MEMBERS_MAX = 2
 
 
 class DataLossLevel(Enum):
-    """What is left of the acknowledged writes of a shard group."""
+    """The extent to which a shard group loses acknowledged writes in an unsafe recovery."""
 
-    NONE = "whole"  # all: every quorum write reached one of the replicas that are left
-    PARTIAL = "partial"  # what these replicas hold; others may have been acknowledged without them
-    TOTAL = "gone"  # nothing: no replica is left
+    NONE = "none"  # Every quorum write reached a surviving replica.
+    PARTIAL = "partial"  # Some writes may have been acknowledged only by lost replicas.
+    TOTAL = "total"  # No replica has survived.
 
 
 class DataLossReport(Struct, frozen=True):
-    """How many shard groups of a keyspace meet which fate."""
+    """The number of shard groups of one keyspace at each level of data loss."""
 
     keyspace: str
     raft: bool
@@ -63,42 +63,47 @@ class DataLossReport(Struct, frozen=True):
 
 
 class UnsafeRecovery(Struct, frozen=True):
-    """What all survivors have to put in force alike. Invariant: the layout has none of the lost."""
+    """The recovery plan that every surviving node must apply.
 
-    old_cluster_id: int  # that of before
-    old_epoch: int  # the newest one that was known there
+    Invariant: `layout` contains none of the lost nodes.
+    """
+
+    old_cluster_id: int  # the cluster ID before the recovery
+    old_epoch: int  # the newest known epoch before the recovery
     lost: _Replicas
     layout: Layout
-    # Raft groups whose members begin a group anew
+    # the Raft groups to re-bootstrap
     rebootstrapped: dict[KeyspaceId, tuple[int, ...]]
 
 
 def assess_data_loss(layout: Layout, lost: Collection[NodeId]) -> list[DataLossReport]:
-    """Return what may be lost with these members, by keyspace."""
-    found = []
+    """Return a report for each keyspace of the data that may be lost with these members."""
+    reports = []
     for keyspace in layout.keyspaces:
-        moving = {move.group: move for move in keyspace.transitions}
-        fates = dict.fromkeys(DataLossLevel, 0)
+        in_transition = {transition.group: transition for transition in keyspace.transitions}
+        counts = dict.fromkeys(DataLossLevel, 0)
         for group in range(len(keyspace.placement)):
-            fates[_loss_level(keyspace, group, moving.get(group), lost)] += 1
+            counts[_loss_level(keyspace, group, in_transition.get(group), lost)] += 1
         raft = keyspace.settings.mode is Mode.RAFT
-        found.append(DataLossReport(keyspace.settings.name, raft, fates))
-    return found
+        reports.append(DataLossReport(keyspace.settings.name, raft, counts))
+    return reports
 
 
 def _loss_level(
-    keyspace: Keyspace, group: int, move: ReplicaTransition | None, lost: Collection[NodeId]
+    keyspace: Keyspace, group: int, transition: ReplicaTransition | None, lost: Collection[NodeId]
 ) -> DataLossLevel:
     replicas = keyspace.placement[group]
-    gone = sum(node in lost for node in replicas)
-    if gone == len(replicas):
+    lost_count = sum(node in lost for node in replicas)
+    if lost_count == len(replicas):
         return DataLossLevel.TOTAL
-    whole = gone < group_quorums(keyspace, group, move).w
-    # what its former replicas took lies on these at least
-    if move is not None and move.previous_replicas:
-        holders = len(move.previous_replicas) - move.previous_read_quorum + 1
-        whole = whole and sum(node in lost for node in move.previous_replicas) < holders
-    return DataLossLevel.NONE if whole else DataLossLevel.PARTIAL
+    complete = lost_count < group_quorums(keyspace, group, transition).w
+    # Writes from before the last step are on at least `copies_min` of the previous replicas.
+    if transition is not None and transition.previous_replicas:
+        copies_min = len(transition.previous_replicas) - transition.previous_read_quorum + 1
+        complete = (
+            complete and sum(node in lost for node in transition.previous_replicas) < copies_min
+        )
+    return DataLossLevel.NONE if complete else DataLossLevel.PARTIAL
 
 
 def plan_unsafe_recovery(
@@ -106,45 +111,60 @@ def plan_unsafe_recovery(
     lost: Sequence[NodeId],
     cluster_id: int,
     meta_id: KeyspaceId,
-    forgot: Mapping[tuple[int, int], NodeId] | None = None,
+    without_log: Mapping[tuple[int, int], NodeId] | None = None,
 ) -> UnsafeRecovery | PlanRejected:
-    """Return with what the members that are not lost go on; both ids are new and random.
+    """Return the plan with which the surviving members continue.
 
-    `forgot` names a survivor for Raft groups (keyspace id, group) of which it has no log.
-    Refused where nothing is left to go on with, or where the others can do without: they remove
-    the lost ones while they run. A change of the ring under way is dropped.
+    A ring change that is in progress is abandoned.
+
+    Args:
+        layout: The newest layout that any survivor has.
+        lost: The members that the operator has declared permanently lost.
+        cluster_id: A new random ID for the recovered cluster.
+        meta_id: A new random ID for its meta group.
+        without_log: For some Raft groups, keyed by (keyspace ID, group), a survivor that has lost
+            its Raft log of that group.
+
+    Returns:
+        The plan, or `PlanRejected` if `lost` names an unknown node, if no member with data would be
+        left, or if no quorum is lost. In the last case the operator can remove the lost members
+        from the running cluster.
     """
-    present = replace(layout, change=None, staged=())
-    planned = plan_ring_change(present, [Leave(node) for node in dict.fromkeys(lost)])
+    current = replace(layout, change=None, staged=())
+    planned = plan_ring_change(current, [Leave(node) for node in dict.fromkeys(lost)])
     if isinstance(planned, PlanRejected):
         return planned
     if not any(_has_lost_quorum(keyspace, lost) for keyspace in layout.all_keyspaces):
         return PlanRejected(
-            "every shard group keeps a majority of its replicas without them: start the others, and"
-            f" take out the lost ones with `dynakv-admin remove {lost[0]}` and `dynakv-admin ring"
-            " apply`, which loses nothing"
+            "unsafe recovery is not needed, because every shard group still has a majority of its "
+            "replicas. Start the surviving nodes, and remove the lost ones with "
+            f"`dynakv-admin remove {lost[0]}` and `dynakv-admin ring apply`. That loses no data."
         )
     target = replace(planned.after, cluster_id=cluster_id)
     target = meta_group.rebootstrap(target, meta_id)
-    kept = []
-    founded: dict[KeyspaceId, tuple[int, ...]] = {}
-    for keyspace, then in zip(layout.keyspaces, target.keyspaces, strict=True):
+    keyspaces = []
+    rebootstrapped: dict[KeyspaceId, tuple[int, ...]] = {}
+    for keyspace, planned_keyspace in zip(layout.keyspaces, target.keyspaces, strict=True):
         if keyspace.settings.mode is Mode.RAFT:
-            survivors, groups = _recover_raft(keyspace, then, lost, forgot or {})
-            founded[keyspace.keyspace_id] = groups
+            surviving, groups = _recover_raft(keyspace, planned_keyspace, lost, without_log or {})
+            rebootstrapped[keyspace.keyspace_id] = groups
         else:
-            survivors = _recover_leaderless(keyspace, then, lost, target.epoch)
-        kept.append(replace(survivors, epoch=target.epoch, oldest_accepted_epoch=target.epoch))
-    begun = transition.begin_change(replace(target, keyspaces=tuple(kept)), target)
-    return UnsafeRecovery(layout.cluster_id, layout.epoch, tuple(sorted(set(lost))), begun, founded)
+            surviving = _recover_leaderless(keyspace, planned_keyspace, lost, target.epoch)
+        keyspaces.append(replace(surviving, epoch=target.epoch, oldest_accepted_epoch=target.epoch))
+    recovered = transition.begin_change(replace(target, keyspaces=tuple(keyspaces)), target)
+    return UnsafeRecovery(
+        layout.cluster_id, layout.epoch, tuple(sorted(set(lost))), recovered, rebootstrapped
+    )
 
 
 def _has_lost_quorum(keyspace: Keyspace, lost: Collection[NodeId]) -> bool:
-    """Say whether some group can never again do all that it should."""
+    """Return True if any group of the keyspace has no majority without the lost nodes."""
     if keyspace.settings.mode is Mode.RAFT:
-        moving = {move.group: move for move in keyspace.transitions}
+        in_transition = {transition.group: transition for transition in keyspace.transitions}
         pairs = enumerate(keyspace.placement)
-        return not all(_can_elect(replicas, moving.get(group), lost) for group, replicas in pairs)
+        return not all(
+            _can_elect(replicas, in_transition.get(group), lost) for group, replicas in pairs
+        )
     return any(
         sum(node not in lost for node in replicas) < majority(len(replicas))
         for replicas in keyspace.placement
@@ -156,69 +176,78 @@ def _survivors(replicas: _Replicas, lost: Collection[NodeId]) -> _Replicas:
 
 
 def _recover_leaderless(
-    keyspace: Keyspace, then: Keyspace, lost: Collection[NodeId], epoch: int
+    keyspace: Keyspace, planned_keyspace: Keyspace, lost: Collection[NodeId], epoch: int
 ) -> Keyspace:
-    """Return a keyspace whose groups have the replicas that are left, and merge them first."""
-    moving = {move.group for move in keyspace.transitions}
+    """Return a leaderless keyspace whose groups keep their survivors and merge their data first."""
+    in_transition = {transition.group for transition in keyspace.transitions}
     placement = [
         _survivors(replicas, lost) or new
-        for replicas, new in zip(keyspace.placement, then.placement, strict=True)
+        for replicas, new in zip(keyspace.placement, planned_keyspace.placement, strict=True)
     ]
     merging = tuple(
         ReplicaTransition(group, epoch, (), 0)
-        for group, now in enumerate(placement)
-        if group in moving or now != keyspace.placement[group]
+        for group, replicas_left in enumerate(placement)
+        if group in in_transition or replicas_left != keyspace.placement[group]
     )
-    return replace(then, placement=tuple(placement), transitions=merging)
+    return replace(planned_keyspace, placement=tuple(placement), transitions=merging)
 
 
 def _recover_raft(
     keyspace: Keyspace,
-    then: Keyspace,
+    planned_keyspace: Keyspace,
     lost: Collection[NodeId],
-    forgot: Mapping[tuple[int, int], NodeId],
+    without_log: Mapping[tuple[int, int], NodeId],
 ) -> tuple[Keyspace, tuple[int, ...]]:
-    """Return a Raft keyspace with the replicas that are left, and the groups that they found."""
-    moving = {move.group: move for move in keyspace.transitions}
-    placement, founders = [], []
-    founded = []
-    began = keyspace.initial_members or keyspace.placement
+    """Return a Raft keyspace placed on its survivors, and the groups to re-bootstrap."""
+    in_transition = {transition.group: transition for transition in keyspace.transitions}
+    placement, initial_members = [], []
+    rebootstrapped = []
+    previous_initial = keyspace.initial_members or keyspace.placement
     for group, replicas in enumerate(keyspace.placement):
-        move = moving.get(group)
-        elects = _can_elect(replicas, move, lost)
-        every = replicas if elects or move is None else _with_previous(replicas, move)
-        now = _survivors(every, lost)
-        # Two have to agree in any case, and one of them may be no voter: it was away or restored.
-        if elects and (len(now) > 2 or now == replicas):
-            placement.append(now)
-            founders.append(began[group])
+        transition = in_transition.get(group)
+        can_elect = _can_elect(replicas, transition, lost)
+        all_members = (
+            replicas if can_elect or transition is None else _with_previous(replicas, transition)
+        )
+        replicas_left = _survivors(all_members, lost)
+        # Two survivors are re-bootstrapped even if they are a majority. Both would be needed for a
+        # quorum anyway, and one may not be a voter, because it was down or has been restored.
+        if can_elect and (len(replicas_left) > 2 or replicas_left == replicas):
+            placement.append(replicas_left)
+            initial_members.append(previous_initial[group])
         else:
-            forgetful = forgot.get((int(keyspace.keyspace_id), group))
-            knowing = tuple(node for node in now if node != forgetful)
-            now = (knowing or now)[:_INITIAL_MEMBERS_MAX] or then.placement[group]
-            placement.append(now)
-            founders.append(now)
-            founded.append(group)
-    made = replace(
-        then, placement=tuple(placement), transitions=(), initial_members=tuple(founders)
+            stateless = without_log.get((int(keyspace.keyspace_id), group))
+            with_log = tuple(node for node in replicas_left if node != stateless)
+            replicas_left = (with_log or replicas_left)[
+                :_INITIAL_MEMBERS_MAX
+            ] or planned_keyspace.placement[group]
+            placement.append(replicas_left)
+            initial_members.append(replicas_left)
+            rebootstrapped.append(group)
+    recovered = replace(
+        planned_keyspace,
+        placement=tuple(placement),
+        transitions=(),
+        initial_members=tuple(initial_members),
     )
-    return made, tuple(founded)
+    return recovered, tuple(rebootstrapped)
 
 
 def _can_elect(
-    replicas: _Replicas, move: ReplicaTransition | None, lost: Collection[NodeId]
+    replicas: _Replicas, transition: ReplicaTransition | None, lost: Collection[NodeId]
 ) -> bool:
-    """Say whether the members of a group can elect a leader without the lost ones.
+    """Return True if a Raft group can elect a leader without the lost nodes.
 
-    On the move they may still be its former replicas, or those and the new one.
+    During a transition the Raft membership may still include previous replicas, so the survivors
+    must be a majority both with and without those.
     """
-    every = replicas if move is None else _with_previous(replicas, move)
+    all_members = replicas if transition is None else _with_previous(replicas, transition)
     return all(
         sum(node not in lost for node in members) >= majority(len(members))
-        for members in (replicas, every)
+        for members in (replicas, all_members)
     )
 
 
-def _with_previous(replicas: _Replicas, move: ReplicaTransition) -> _Replicas:
-    """Return the replicas of a group on the move, and those that it had before the last step."""
-    return tuple(dict.fromkeys((*replicas, *move.previous_replicas)))
+def _with_previous(replicas: _Replicas, transition: ReplicaTransition) -> _Replicas:
+    """Return the current replicas of a group in transition, plus those before its last step."""
+    return tuple(dict.fromkeys((*replicas, *transition.previous_replicas)))

@@ -1,4 +1,4 @@
-"""The record cache: its bound, and that it never serves a row older than one STORE has reported."""
+"""Tests that the record cache respects its size limit and never serves a stale row."""
 
 from collections.abc import Callable
 
@@ -12,7 +12,7 @@ from dynakv.core.store import cache as store_cache
 from dynakv.core.store.cache import ENTRY_OVERHEAD_BYTES, ENTRY_SHARE, MISS, RecordCache
 
 KS = 7
-ROOMY = 1 << 20
+LARGE = 1 << 20
 
 
 def version(time: int, key: bytes = b"k", size: int = 1) -> Record:
@@ -24,8 +24,8 @@ def entries_of(cache: RecordCache) -> list[tuple[bytes, Record | None]]:
     return [*cache._unmarked[KS].items(), *cache._marked[KS].items()]
 
 
-def test_what_was_stored_is_served_and_counted() -> None:
-    cache = RecordCache(ROOMY)
+def test_written_rows_are_served_and_hits_and_misses_are_counted() -> None:
+    cache = RecordCache(LARGE)
     assert cache.get(KS, b"k") is MISS
     cache.apply_write(KS, b"k", version(1))
     assert cache.get(KS, b"k") == version(1)
@@ -33,8 +33,8 @@ def test_what_was_stored_is_served_and_counted() -> None:
     assert (cache.hits, cache.misses) == (1, 2)
 
 
-def test_what_was_read_is_served_also_that_there_is_nothing() -> None:
-    cache = RecordCache(ROOMY)
+def test_read_results_are_cached_including_absent_keys() -> None:
+    cache = RecordCache(LARGE)
     ticket = cache.begin_read()
     cache.fill(ticket, KS, b"k", version(1))
     cache.fill(ticket, KS, b"absent", None)
@@ -57,8 +57,8 @@ def test_a_read_that_a_write_overtook_is_not_cached_even_if_the_write_was_evicte
     assert cache.get(KS, b"untouched") is None
 
 
-def test_a_read_asked_after_the_write_is_cached_though_an_older_read_is_still_out() -> None:
-    cache = RecordCache(ROOMY)
+def test_a_read_started_after_a_write_is_cached_while_an_older_read_is_in_flight() -> None:
+    cache = RecordCache(LARGE)
     old = cache.begin_read()
     cache.apply_write(KS, b"k", CORRUPT)
     new = cache.begin_read()
@@ -69,7 +69,7 @@ def test_a_read_asked_after_the_write_is_cached_though_an_older_read_is_still_ou
 
 
 def test_an_older_read_does_not_replace_an_entry() -> None:
-    cache = RecordCache(ROOMY)
+    cache = RecordCache(LARGE)
     ticket = cache.begin_read()
     cache.apply_write(KS, b"k", version(2))
     cache.fill(ticket, KS, b"k", version(1))
@@ -77,10 +77,10 @@ def test_an_older_read_does_not_replace_an_entry() -> None:
     assert cache.get(KS, b"k") == version(2)
 
 
-def test_a_write_reported_late_does_not_set_an_entry_back_that_a_read_has_shown() -> None:
-    cache = RecordCache(ROOMY)
+def test_a_late_write_result_does_not_replace_a_newer_entry_from_a_read() -> None:
+    cache = RecordCache(LARGE)
     ticket = cache.begin_read()
-    cache.fill(ticket, KS, b"k", version(2))  # committed, its reply still under way
+    cache.fill(ticket, KS, b"k", version(2))  # The write is committed, but its result is pending.
     cache.end_read(ticket)
     cache.apply_write(KS, b"k", version(1))
     assert cache.get(KS, b"k") == version(2)
@@ -88,24 +88,24 @@ def test_a_write_reported_late_does_not_set_an_entry_back_that_a_read_has_shown(
     assert cache.get(KS, b"k") == version(3)
 
 
-def test_a_read_that_shows_more_than_the_entry_ends_the_entry() -> None:
-    cache = RecordCache(ROOMY)
+def test_a_read_that_overlaps_a_write_and_is_newer_than_the_entry_evicts_it() -> None:
+    cache = RecordCache(LARGE)
     ticket = cache.begin_read()
     cache.apply_write(KS, b"k", version(1))
     cache.fill(ticket, KS, b"k", version(2))
     assert cache.get(KS, b"k") is MISS
 
 
-def test_only_one_newer_register_is_enough_to_be_newer() -> None:
-    cache = RecordCache(ROOMY)
+def test_a_record_with_one_newer_register_replaces_the_entry() -> None:
+    cache = RecordCache(LARGE)
     cache.apply_write(KS, b"k", version(5))
-    slid = merge(version(5), make_expiry_record(b"k", 99, 6, 1))
-    cache.apply_write(KS, b"k", slid)
-    assert cache.get(KS, b"k") == slid
+    extended = merge(version(5), make_expiry_record(b"k", 99, 6, 1))
+    cache.apply_write(KS, b"k", extended)
+    assert cache.get(KS, b"k") == extended
 
 
-def test_a_forgotten_key_does_not_come_back_by_a_read_asked_before() -> None:
-    cache = RecordCache(ROOMY)
+def test_an_earlier_read_does_not_restore_an_invalidated_key() -> None:
+    cache = RecordCache(LARGE)
     cache.apply_write(KS, b"k", version(1))
     before = cache.begin_read()
     cache.invalidate(KS, b"k")
@@ -118,8 +118,8 @@ def test_a_forgotten_key_does_not_come_back_by_a_read_asked_before() -> None:
 
 
 @pytest.mark.parametrize("known", [version(1), None])
-def test_a_damaged_row_is_not_cached_and_ends_the_entry(known: Record | None) -> None:
-    cache = RecordCache(ROOMY)
+def test_a_corrupt_row_is_not_cached_and_evicts_the_entry(known: Record | None) -> None:
+    cache = RecordCache(LARGE)
     ticket = cache.begin_read()
     cache.fill(ticket, KS, b"k", known)
     cache.fill(ticket, KS, b"k", CORRUPT)
@@ -130,9 +130,9 @@ def test_a_damaged_row_is_not_cached_and_ends_the_entry(known: Record | None) ->
     assert cache.bytes_used == 0
 
 
-def test_an_entry_that_was_used_stays_as_long_as_there_is_one_that_was_not() -> None:
+def test_unused_entries_are_evicted_before_used_ones() -> None:
     cache = RecordCache(8 * (ENTRY_OVERHEAD_BYTES + 2))
-    for i in range(9):  # the last one ends the marks of the others
+    for i in range(9):  # The last write clears the marks of the others.
         cache.apply_write(KS, b"%d" % i, version(1))
     cache.get(KS, b"1")
     cache.get_all(KS, [b"2"])
@@ -142,7 +142,7 @@ def test_an_entry_that_was_used_stays_as_long_as_there_is_one_that_was_not() -> 
     assert [key for key, _ in entries_of(cache)] == [b"8", b"1", b"2", b"3"]
 
 
-def test_an_unmarked_entry_is_replaced_forgotten_and_dropped_like_any() -> None:
+def test_unmarked_entries_can_be_replaced_invalidated_and_dropped() -> None:
     cache = RecordCache(8 * (ENTRY_OVERHEAD_BYTES + 2))
     cache.apply_writes(KS, [*(version(1, b"%d" % i) for i in range(9)), version(2, b"1")])
     assert entries_of(cache)[-1] == (b"1", version(2, b"1"))
@@ -152,16 +152,16 @@ def test_an_unmarked_entry_is_replaced_forgotten_and_dropped_like_any() -> None:
     assert (len(cache), cache.bytes_used) == (0, 0)
 
 
-def test_a_value_too_large_for_its_share_evicts_its_own_entry_and_no_other() -> None:
-    cache = RecordCache(ROOMY)
+def test_an_oversized_value_evicts_only_its_own_entry() -> None:
+    cache = RecordCache(LARGE)
     cache.apply_write(KS, b"other", version(1))
     cache.apply_write(KS, b"k", version(1))
-    cache.apply_write(KS, b"k", version(2, size=ROOMY // ENTRY_SHARE))
+    cache.apply_write(KS, b"k", version(2, size=LARGE // ENTRY_SHARE))
     assert cache.get(KS, b"k") is MISS
     assert cache.get(KS, b"other") == version(1)
 
 
-def test_a_cache_of_no_bytes_keeps_nothing() -> None:
+def test_a_cache_of_size_zero_stores_nothing() -> None:
     cache = RecordCache(0)
     cache.apply_write(KS, b"k", version(1))
     cache.fill(cache.begin_read(), KS, b"k", version(1))
@@ -169,14 +169,14 @@ def test_a_cache_of_no_bytes_keeps_nothing() -> None:
     assert len(cache) == 0
 
 
-def test_what_is_remembered_beside_slow_reads_is_bounded_and_forgotten_afterwards() -> None:
-    cache = RecordCache(ROOMY)
+def test_write_tracking_during_slow_reads_is_bounded_and_cleared_afterwards() -> None:
+    cache = RecordCache(LARGE)
     slow = cache.begin_read()
     for i in range(limits.WRITTEN_KEYS_MAX + 10):
         cache.apply_write(KS, b"%d" % i, CORRUPT)
     assert len(cache._written) <= limits.WRITTEN_KEYS_MAX
     late = cache.begin_read()
-    cache.fill(slow, KS, b"k", version(1))  # can no longer be compared: not taken
+    cache.fill(slow, KS, b"k", version(1))  # The ticket is too old, so the row is not cached.
     assert cache.get(KS, b"k") is MISS
     cache.fill(late, KS, b"k", version(1))
     assert cache.get(KS, b"k") == version(1)
@@ -185,8 +185,8 @@ def test_what_is_remembered_beside_slow_reads_is_bounded_and_forgotten_afterward
     assert not cache._written
 
 
-def test_without_a_read_out_writes_are_not_remembered() -> None:
-    cache = RecordCache(ROOMY)
+def test_writes_are_not_tracked_while_no_read_is_in_flight() -> None:
+    cache = RecordCache(LARGE)
     cache.apply_write(KS, b"k", version(1))
     assert not cache._written
 
@@ -194,7 +194,7 @@ def test_without_a_read_out_writes_are_not_remembered() -> None:
 keys = st.integers(0, 5).map(lambda i: b"%d" % i)
 steps = st.lists(
     st.tuples(
-        st.sampled_from(["write", "report", "ask", "snapshot", "reply", "collect", "get"]),
+        st.sampled_from(["write", "report", "start_read", "snapshot", "reply", "collect", "get"]),
         keys,
         st.integers(0, 400),
         st.integers(0, 9),
@@ -204,15 +204,18 @@ steps = st.lists(
 
 
 class Disk:
-    """A disk whose writes are reported in order but late, and whose reads show any moment between
-    ask and reply: what STORE may do to the cache."""
+    """A model of the storage engine's concurrency, as the cache sees it.
+
+    Write results arrive in order but late, and a read sees the state at any moment between its
+    start and its result.
+    """
 
     def __init__(self, cache: RecordCache) -> None:
         self.cache = cache
         self.rows: dict[bytes, Record] = {}
         self.unreported: list[tuple[bytes, Row]] = []
         self.reads: list[tuple[int, dict[bytes, Record] | None]] = []
-        self.seen: dict[bytes, int] = {}  # the newest time that anybody was told of
+        self.seen: dict[bytes, int] = {}  # the newest timestamp reported for each key
         self.time = 0
 
     def write(self, key: bytes, size: int, pick: int) -> None:
@@ -230,11 +233,11 @@ class Disk:
             done, row = self.unreported.pop(0)
             self.cache.apply_write(KS, done, row)
             if isinstance(row, Record):
-                self.tell(done, row)
+                self.observe(done, row)
             else:
                 self.seen.pop(done, None)
 
-    def ask(self, key: bytes, size: int, pick: int) -> None:
+    def start_read(self, key: bytes, size: int, pick: int) -> None:
         self.reads.append((self.cache.begin_read(), None))
 
     def snapshot(self, key: bytes, size: int, pick: int) -> None:
@@ -244,13 +247,13 @@ class Disk:
 
     def reply(self, key: bytes, size: int, pick: int) -> None:
         if self.reads:
-            ticket, shown = self.reads.pop(pick % len(self.reads))
-            rows = self.rows if shown is None else shown
+            ticket, snapshot_rows = self.reads.pop(pick % len(self.reads))
+            rows = self.rows if snapshot_rows is None else snapshot_rows
             for each in (b"%d" % i for i in range(6)):
                 row = rows.get(each)
                 self.cache.fill(ticket, KS, each, row)
                 if row is not None and self.rows.get(each) is not None:
-                    self.tell(each, row)
+                    self.observe(each, row)
             self.cache.end_read(ticket)
 
     def get(self, key: bytes, size: int, pick: int) -> None:
@@ -260,24 +263,24 @@ class Disk:
         elif isinstance(row, Record):
             assert row.value_time >= self.seen.get(key, 0)
 
-    def tell(self, key: bytes, row: Record) -> None:
+    def observe(self, key: bytes, row: Record) -> None:
         self.seen[key] = max(self.seen.get(key, 0), row.value_time)
 
 
 @given(steps)
 @settings(max_examples=400)
-def test_it_never_serves_older_than_what_was_reported_and_stays_in_its_bound(
-    todo: list[tuple[str, bytes, int, int]],
+def test_the_cache_never_serves_stale_rows_and_respects_its_size_limit(
+    actions: list[tuple[str, bytes, int, int]],
 ) -> None:
     cache = RecordCache(ENTRY_SHARE * (ENTRY_OVERHEAD_BYTES + 300))
     disk = Disk(cache)
-    # Collection breaks the order of times; it happens only where nothing else is under way.
-    for what, key, size, pick in todo:
-        if what == "collect" and disk.unreported:
+    # A purge breaks the timestamp order, so it runs only when no write result is pending.
+    for action, key, size, pick in actions:
+        if action == "collect" and disk.unreported:
             continue
-        step: Callable[[bytes, int, int], None] = getattr(disk, what)
+        step: Callable[[bytes, int, int], None] = getattr(disk, action)
         step(key, size, pick)
-        if what == "collect":
+        if action == "collect":
             disk.report(key, size, pick)
         for each in (b"%d" % i for i in range(6)):
             disk.get(each, size, pick)
@@ -304,14 +307,14 @@ batches = st.lists(
 @given(
     batches,
     st.booleans(),
-    st.sampled_from([0, 2 * (ENTRY_OVERHEAD_BYTES + 9) * ENTRY_SHARE, ROOMY]),
+    st.sampled_from([0, 2 * (ENTRY_OVERHEAD_BYTES + 9) * ENTRY_SHARE, LARGE]),
 )
-def test_taking_the_rows_of_a_write_at_once_is_taking_each(
-    todo: list[list[Record]], reading: bool, bytes_max: int
+def test_apply_writes_is_equivalent_to_apply_write_for_each_row(
+    actions: list[list[Record]], reading: bool, bytes_max: int
 ) -> None:
     one, other = RecordCache(bytes_max), RecordCache(bytes_max)
     tickets = [cache.begin_read() if reading else 0 for cache in (one, other)]
-    for rows in todo:
+    for rows in actions:
         one.apply_writes(KS, rows)
         for row in rows:
             other.apply_write(KS, row.key, row)
@@ -325,8 +328,8 @@ def test_taking_the_rows_of_a_write_at_once_is_taking_each(
 
 
 @given(st.lists(st.sampled_from([b"a", b"b", b"c", b"d"]), max_size=8))
-def test_asking_for_keys_at_once_is_asking_for_each(keys: list[bytes]) -> None:
-    one, other = RecordCache(ROOMY), RecordCache(ROOMY)
+def test_get_all_is_equivalent_to_get_for_each_key(keys: list[bytes]) -> None:
+    one, other = RecordCache(LARGE), RecordCache(LARGE)
     for cache in (one, other):
         cache.apply_writes(KS, [version(1, b"a"), version(1, b"b")])
         ticket = cache.begin_read()
@@ -340,10 +343,10 @@ def test_asking_for_keys_at_once_is_asking_for_each(keys: list[bytes]) -> None:
 
 
 @pytest.mark.parametrize("read", [False, True])
-def test_of_two_records_with_one_stamp_the_disk_says_which_counts(read: bool) -> None:
-    cache = RecordCache(ROOMY)
-    mine, other = make_record(b"k", b"a", 0, 1, 1), make_record(b"k", b"b", 0, 1, 1)
-    cache.apply_write(KS, b"k", mine)
+def test_different_records_with_the_same_stamp_evict_the_entry(read: bool) -> None:
+    cache = RecordCache(LARGE)
+    first, other = make_record(b"k", b"a", 0, 1, 1), make_record(b"k", b"b", 0, 1, 1)
+    cache.apply_write(KS, b"k", first)
     if read:
         cache.fill(cache.begin_read(), KS, b"k", other)
     else:
@@ -364,7 +367,7 @@ def test_hot_keys_outlast_a_stream_of_keys_that_are_written_once(cold: int) -> N
     assert cache.misses == 200
 
 
-def test_what_a_read_has_just_shown_outlasts_the_end_of_the_marks() -> None:
+def test_a_freshly_read_entry_survives_the_clearing_of_marks() -> None:
     for before in range(90, 110):
         cache = RecordCache(100 * (ENTRY_OVERHEAD_BYTES + 4))
         cache.apply_writes(KS, [version(1, b"%03d" % i) for i in range(before)])

@@ -1,6 +1,4 @@
-"""Claims about `dynakv.core.store.disk_space`: what stays free of a disk, and what it takes without
-it.
-"""
+"""Tests of the disk space reserve, and of the writes that a nearly full disk accepts."""
 
 from dynakv.core.store.disk_space import DiskUsage, classify_disk_usage, reserve_bytes
 
@@ -13,16 +11,16 @@ def test_a_small_disk_keeps_a_larger_share_free_up_to_a_quarter() -> None:
     assert reserve_bytes(GIB // 2) == GIB // 8
 
 
-def test_below_the_reserve_only_deletions_are_taken_and_below_half_of_it_nothing() -> None:
+def test_only_deletes_are_accepted_below_the_reserve_and_nothing_below_half_of_it() -> None:
     reserve = reserve_bytes(10 * GIB)
-    takes = {}
+    accepted = {}
     for free in (reserve, reserve - 1, reserve // 2, reserve // 2 - 1, -1):
-        found = classify_disk_usage(free, 10 * GIB)
-        takes[free] = (
-            found.accepts_write(deletes_only=False),
-            found.accepts_write(deletes_only=True),
+        usage = classify_disk_usage(free, 10 * GIB)
+        accepted[free] = (
+            usage.accepts_write(deletes_only=False),
+            usage.accepts_write(deletes_only=True),
         )
-    assert list(takes.values()) == [
+    assert list(accepted.values()) == [
         (True, True),
         (False, True),
         (False, True),
@@ -31,19 +29,24 @@ def test_below_the_reserve_only_deletions_are_taken_and_below_half_of_it_nothing
     ]
 
 
-def test_what_is_refused_is_told_what_would_be_taken() -> None:
+def test_the_description_says_which_writes_are_accepted() -> None:
     assert (
         DiskUsage.ALMOST_FULL.description
-        == "is nearly full and takes only deletions: make room there"
+        == "is nearly full and accepts only deletes. Free some disk space on that node."
     )
-    assert "not even deletions" in DiskUsage.FULL.description
+    assert "not even deletes" in DiskUsage.FULL.description
 
 
-def test_who_was_full_gets_some_room_to_spare_first() -> None:
-    """Logs come and go: writes would be taken and refused in turn."""
-    whole = 10 * GIB
-    reserve = reserve_bytes(whole)
-    assert classify_disk_usage(reserve, whole, DiskUsage.ALMOST_FULL) is DiskUsage.ALMOST_FULL
-    assert classify_disk_usage(reserve * 5 // 4, whole, DiskUsage.ALMOST_FULL) is DiskUsage.NORMAL
-    assert classify_disk_usage(reserve // 2, whole, DiskUsage.FULL) is DiskUsage.FULL
-    assert classify_disk_usage(reserve * 5 // 8, whole, DiskUsage.FULL) is DiskUsage.ALMOST_FULL
+def test_the_usage_level_drops_only_with_extra_free_space() -> None:
+    """Otherwise writes would be accepted and rejected in turn as log files come and go."""
+    total_bytes = 10 * GIB
+    reserve = reserve_bytes(total_bytes)
+    assert classify_disk_usage(reserve, total_bytes, DiskUsage.ALMOST_FULL) is DiskUsage.ALMOST_FULL
+    assert (
+        classify_disk_usage(reserve * 5 // 4, total_bytes, DiskUsage.ALMOST_FULL)
+        is DiskUsage.NORMAL
+    )
+    assert classify_disk_usage(reserve // 2, total_bytes, DiskUsage.FULL) is DiskUsage.FULL
+    assert (
+        classify_disk_usage(reserve * 5 // 8, total_bytes, DiskUsage.FULL) is DiskUsage.ALMOST_FULL
+    )

@@ -1,4 +1,4 @@
-"""Hash trees: they equal a scan of the rows after any writes, and a rebuild makes them so again."""
+"""Tests that Merkle trees match a scan of the rows, both after writes and after a rebuild."""
 
 from collections.abc import Iterable, Mapping
 
@@ -22,7 +22,7 @@ KS, GROUP = 7, 3
 
 
 def scan(rows: Iterable[Record]) -> list[int]:
-    """Return the leaves of these rows, computed from nothing."""
+    """Compute the leaves of these rows from scratch."""
     leaves = [0] * LEAVES
     for row in rows:
         leaves[leaf_of(row.key)] ^= row.checksum
@@ -30,7 +30,7 @@ def scan(rows: Iterable[Record]) -> list[int]:
 
 
 class Replica:
-    """A group's rows and its tree, which is told of every write."""
+    """The rows of one shard group and its Merkle tree, which is updated on every write."""
 
     def __init__(self, *, empty: bool = True) -> None:
         self.trees = MerkleTrees(empty=empty)
@@ -46,7 +46,7 @@ class Replica:
         return [row for row in self.rows.values() if isinstance(row, Record)]
 
     def page(self, after: bytes | None, size: int) -> tuple[dict[bytes, Row], bytes | None]:
-        """Return the next rows in key order, and the last key; None if they are the last."""
+        """Return the next page of rows in key order, and its last key (None for the last page)."""
         keys = sorted(key for key in self.rows if after is None or key > after)
         through = keys[size - 1] if len(keys) > size else None
         return {key: self.rows[key] for key in keys[:size]}, through
@@ -76,7 +76,7 @@ def test_leaves_equal_a_scan_and_roots_agree_whatever_the_order(
 
 
 @given(st.lists(records, max_size=10), records)
-def test_roots_differ_where_one_record_differs_and_only_its_leaf_does(
+def test_a_differing_record_changes_the_root_and_only_its_own_leaf(
     writes: list[Record], extra: Record
 ) -> None:
     one, other = Replica(), Replica()
@@ -128,7 +128,7 @@ def test_the_keys_of_one_group_spread_over_the_leaves() -> None:
     assert len({leaf_of(key) for key in group}) > LEAVES * 0.9
 
 
-def test_a_row_that_goes_leaves_nothing_behind() -> None:
+def test_removing_a_row_restores_the_previous_root() -> None:
     trees = MerkleTrees(empty=True)
     zero = trees.root(KS, GROUP)
     row = make_record(b"k", b"v", 0, 1, 1)
@@ -138,7 +138,7 @@ def test_a_row_that_goes_leaves_nothing_behind() -> None:
     assert trees.root(KS, GROUP) == zero
 
 
-def test_groups_and_keyspaces_are_apart() -> None:
+def test_each_group_and_keyspace_has_its_own_tree() -> None:
     trees = MerkleTrees(empty=True)
     trees.update(KS, GROUP, b"k", None, make_record(b"k", b"v", 0, 1, 1))
     zero = trees.root(KS, GROUP + 1)
@@ -151,7 +151,7 @@ def test_in_an_empty_directory_every_group_is_known_and_zero() -> None:
     assert trees.leaves(KS, GROUP) == [0] * LEAVES
 
 
-def test_after_a_restart_on_records_a_group_is_unknown_and_stays_so_under_writes() -> None:
+def test_a_tree_is_unknown_after_a_restart_with_data_and_writes_do_not_change_that() -> None:
     replica = Replica(empty=False)
     replica.write(make_record(b"k", b"v", 0, 1, 1))
     assert not replica.trees.is_known(KS, GROUP)
@@ -160,7 +160,7 @@ def test_after_a_restart_on_records_a_group_is_unknown_and_stays_so_under_writes
 
 
 @pytest.mark.parametrize("after", [CORRUPT, make_record(b"k", b"healed", 0, 2, 1)])
-def test_a_damaged_row_makes_its_group_unknown(after: Row) -> None:
+def test_a_corrupt_row_makes_its_tree_unknown(after: Row) -> None:
     replica = Replica()
     replica.write(make_record(b"k", b"v", 0, 1, 1))
     replica.trees.update(KS, GROUP, b"k", CORRUPT, after)
@@ -170,7 +170,7 @@ def test_a_damaged_row_makes_its_group_unknown(after: Row) -> None:
     assert replica.trees.is_known(KS, GROUP + 1)
 
 
-def test_a_forgotten_group_is_unknown_and_its_rebuild_ends() -> None:
+def test_invalidating_a_tree_makes_it_unknown_and_aborts_its_rebuild() -> None:
     trees = MerkleTrees(empty=True)
     trees.begin_rebuild(KS, GROUP)
     trees.invalidate(KS, GROUP)
@@ -180,7 +180,7 @@ def test_a_forgotten_group_is_unknown_and_its_rebuild_ends() -> None:
     assert not trees.finish_rebuild(KS, GROUP)
 
 
-def test_a_group_that_becomes_unknown_is_told_once() -> None:
+def test_an_invalidated_tree_is_reported_once() -> None:
     replica = Replica()
     replica.write(make_record(b"k", b"v", 0, 1, 1))
     assert replica.trees.take_invalidated() == []
@@ -190,7 +190,7 @@ def test_a_group_that_becomes_unknown_is_told_once() -> None:
     assert replica.trees.take_invalidated() == []
 
 
-def test_adopted_leaves_are_known_and_follow_writes() -> None:
+def test_a_tree_loaded_from_a_checkpoint_is_known_and_follows_writes() -> None:
     before = Replica()
     before.write(make_record(b"a", b"v", 0, 1, 1))
     leaves = before.trees.leaves(KS, GROUP)
@@ -204,7 +204,7 @@ def test_adopted_leaves_are_known_and_follow_writes() -> None:
     assert replica.trees.leaves(KS, GROUP) == scan(replica.intact())
 
 
-def rebuilt(replica: Replica, size: int) -> None:
+def rebuild(replica: Replica, size: int) -> None:
     replica.trees.begin_rebuild(KS, GROUP)
     through: bytes | None = None
     while True:
@@ -216,11 +216,11 @@ def rebuilt(replica: Replica, size: int) -> None:
 
 
 @given(st.lists(records, max_size=30), st.integers(1, 5))
-def test_a_quiet_rebuild_equals_a_scan(writes: list[Record], size: int) -> None:
+def test_a_rebuild_without_concurrent_writes_equals_a_scan(writes: list[Record], size: int) -> None:
     replica = Replica(empty=False)
     for each in writes:
         replica.write(each)
-    rebuilt(replica, size)
+    rebuild(replica, size)
     assert replica.trees.leaves(KS, GROUP) == scan(replica.intact())
     assert replica.trees.drifts == 0
 
@@ -228,19 +228,19 @@ def test_a_quiet_rebuild_equals_a_scan(writes: list[Record], size: int) -> None:
 def test_a_rebuild_of_a_known_group_counts_drift_and_corrects_it() -> None:
     replica = Replica()
     replica.write(make_record(b"a", b"v", 0, 1, 1))
-    rebuilt(replica, 2)
+    rebuild(replica, 2)
     assert replica.trees.drifts == 0
     replica.rows[b"b"] = make_record(b"b", b"behind our back", 0, 1, 1)
-    rebuilt(replica, 2)
+    rebuild(replica, 2)
     assert replica.trees.drifts == 1
     assert replica.trees.leaves(KS, GROUP) == scan(replica.intact())
 
 
-def test_damage_that_a_rebuild_finds_is_no_drift() -> None:
+def test_a_corrupt_row_found_by_a_rebuild_is_not_counted_as_drift() -> None:
     replica = Replica()
     replica.write(make_record(b"a", b"v", 0, 1, 1))
     replica.rows[b"a"] = CORRUPT
-    rebuilt(replica, 2)
+    rebuild(replica, 2)
     assert replica.trees.drifts == 0
     assert replica.trees.leaves(KS, GROUP) == [0] * LEAVES
 
@@ -252,11 +252,11 @@ def test_a_known_group_stays_in_use_while_it_is_rebuilt() -> None:
     assert replica.trees.leaves(KS, GROUP) == scan(replica.intact())
 
 
-def test_a_damaged_row_in_the_scan_counts_nothing_and_one_met_later_ends_the_rebuild() -> None:
+def test_a_rebuild_skips_a_scanned_corrupt_row_and_aborts_if_that_row_changes() -> None:
     replica = Replica(empty=False)
     replica.write(make_record(b"a", b"v", 0, 1, 1))
     replica.rows[b"b"] = CORRUPT
-    rebuilt(replica, 5)
+    rebuild(replica, 5)
     assert replica.trees.leaves(KS, GROUP) == scan(replica.intact())
     replica.trees.begin_rebuild(KS, GROUP)
     assert replica.trees.add_page(KS, GROUP, replica.rows, None)
@@ -274,11 +274,12 @@ def test_a_damaged_row_in_the_scan_counts_nothing_and_one_met_later_ends_the_reb
     st.booleans(),
 )
 @settings(max_examples=400)
-def test_a_rebuild_beside_writes_equals_a_scan_though_pages_show_writes_not_yet_reported(
+def test_a_rebuild_with_concurrent_writes_equals_a_scan(
     stored: list[Record], steps: list[tuple[str, Record]], size: int, empty: bool
 ) -> None:
-    # Writes commit at once and are reported in order but late; a page shows what is committed at
-    # one moment; `add` waits until all that was committed by then is reported.
+    # Writes commit immediately, and their results arrive in order but late. A page shows the
+    # committed state at one moment, and is added only after the results of all those writes have
+    # arrived.
     replica = Replica(empty=empty)
     for each in stored:
         replica.write(each)
@@ -296,32 +297,32 @@ def test_a_rebuild_beside_writes_equals_a_scan_though_pages_show_writes_not_yet_
 
     trees.begin_rebuild(KS, GROUP)
     through: bytes | None = None
-    held: tuple[Mapping[bytes, Row], bytes | None, int] | None = None
+    pending_page: tuple[Mapping[bytes, Row], bytes | None, int] | None = None
     done = False
 
-    def scan_on() -> None:
-        """Take a page, or count the one that was taken once its writes are reported."""
-        nonlocal held, through, done
-        if held is None:
+    def continue_scan() -> None:
+        """Read the next page, or add the pending one after reporting its writes."""
+        nonlocal pending_page, through, done
+        if pending_page is None:
             page, upto = replica.page(through, size)
-            held = (page, upto, len(unreported))
+            pending_page = (page, upto, len(unreported))
         else:
-            page, through, pending = held
+            page, through, pending = pending_page
             report(max(0, len(unreported) - pending))
             assert trees.add_page(KS, GROUP, page, through)
-            held, done = None, through is None
+            pending_page, done = None, through is None
 
-    for what, incoming in steps:
-        if what == "commit":
+    for action, incoming in steps:
+        if action == "commit":
             commit(incoming)
-        elif what == "report":
+        elif action == "report":
             report(max(0, len(unreported) - 1))
-            if held is not None:
-                held = (held[0], held[1], max(0, held[2] - 1))
+            if pending_page is not None:
+                pending_page = (pending_page[0], pending_page[1], max(0, pending_page[2] - 1))
         elif not done:
-            scan_on()
+            continue_scan()
     while not done:
-        scan_on()
+        continue_scan()
     assert trees.finish_rebuild(KS, GROUP)
     report(0)
     assert trees.leaves(KS, GROUP) == scan(replica.intact())
@@ -333,12 +334,12 @@ def test_an_expiry_changes_the_leaf_when_it_is_set_but_not_when_it_passes() -> N
     replica.write(make_record(b"k", b"v", 0, 1 << 16, 1))
     before = replica.trees.leaves(KS, GROUP)
     replica.write(make_expiry_record(b"k", 5000, 2 << 16, 1))
-    # No clock is asked, so that passing changes nothing.
+    # The tree never reads a clock, so reaching the expiry time cannot change it.
     assert replica.trees.leaves(KS, GROUP) != before
 
 
 @given(st.lists(st.lists(records, max_size=6), max_size=6), st.booleans(), st.booleans())
-def test_following_the_rows_of_a_write_at_once_is_following_each(
+def test_update_all_is_equivalent_to_update_for_each_row(
     writes: list[list[Record]], empty: bool, rebuilding: bool
 ) -> None:
     one, other = Replica(empty=empty), Replica(empty=empty)

@@ -1,7 +1,4 @@
-"""Claims about `dynakv.core.store.operations`.
-
-The storage rule, against a dumb twin that handles one record at a time.
-"""
+"""Tests of the storage operations, against a simple model that handles one record at a time."""
 
 from hypothesis import given
 from hypothesis import strategies as st
@@ -56,7 +53,7 @@ def test_only_live_records_count() -> None:
     )
 
 
-def test_as_many_other_records_have_another_sum() -> None:
+def test_different_records_with_the_same_count_have_different_sums() -> None:
     one, other = count_live([[A]], 0), count_live([[B]], 0)
     assert one.counts == other.counts
     assert one.sums != other.sums
@@ -74,11 +71,11 @@ keys = st.sampled_from([b"a", b"b", b"c"])
 times = st.integers(0, 4)
 records = st.builds(record, keys, st.sampled_from([None, b"x", b"y"]), times, times, times)
 merges = st.builds(
-    lambda keyspace, placed, heals, fenced: MergeRecords(
+    lambda keyspace, placed, overwrite_corrupt, fenced: MergeRecords(
         keyspace,
         [group for group, _, _ in placed],
         [r for _, r, _ in placed],
-        heals,
+        overwrite_corrupt,
         [fence for _, _, fence in placed] if fenced else None,
     ),
     st.integers(1, 2),
@@ -86,7 +83,7 @@ merges = st.builds(
     st.booleans(),
     st.booleans(),
 )
-drops = st.builds(
+purges = st.builds(
     lambda keyspace, placed: PurgeRecords(
         keyspace,
         [group for group, _ in placed],
@@ -96,36 +93,39 @@ drops = st.builds(
     st.integers(1, 2),
     st.lists(st.tuples(st.integers(0, 1), records), max_size=5),
 )
-facts = st.dictionaries(st.sampled_from(["clean/1", "peer/n2"]), st.none() | st.binary(max_size=2))
+metadata_entries = st.dictionaries(
+    st.sampled_from(["clean/1", "peer/n2"]), st.none() | st.binary(max_size=2)
+)
 operations = st.lists(
-    merges | drops | st.builds(PutMetadata, facts) | st.builds(RaiseClockBound, times), max_size=6
+    merges | purges | st.builds(PutMetadata, metadata_entries) | st.builds(RaiseClockBound, times),
+    max_size=6,
 )
 
 
 @st.composite
 def tables(draw: st.DrawFn) -> Rows:
-    """Draw a table in which each row lies under its own key."""
-    where = st.tuples(st.integers(1, 2), st.integers(0, 1), keys)
+    """Draw a table in which each record is stored under its own key."""
+    row_key = st.tuples(st.integers(1, 2), st.integers(0, 1), keys)
     rows: Rows = {}
-    for place in draw(st.lists(where, unique=True, max_size=8)):
+    for place in draw(st.lists(row_key, unique=True, max_size=8)):
         row = draw(records.map(lambda r: record(b"", r.value, r.value_time, 0, r.expiry_time)))
-        whole = record(place[2], row.value, row.value_time, 0, row.expiry_time)
-        rows[place] = draw(st.sampled_from([whole, whole, CORRUPT]))
+        full = record(place[2], row.value, row.value_time, 0, row.expiry_time)
+        rows[place] = draw(st.sampled_from([full, full, CORRUPT]))
     return rows
 
 
-def run(todo: list[WriteOperation], table: Rows) -> tuple[Rows, list[WriteOperationResult]]:
-    """Do what a disk does: fetch the read set, apply, write. Only what was asked for is given."""
-    writes, replies = apply(todo, {where: table.get(where) for where in read_set(todo)})
-    whole = {**table, **writes}
-    return {where: row for where, row in whole.items() if row is not None}, replies
+def run(batch: list[WriteOperation], table: Rows) -> tuple[Rows, list[WriteOperationResult]]:
+    """Act like a storage engine: fetch only the read set, apply the batch, and write the rows."""
+    writes, replies = apply(batch, {row_key: table.get(row_key) for row_key in read_set(batch)})
+    full = {**table, **writes}
+    return {row_key: row for row_key, row in full.items() if row is not None}, replies
 
 
-def twin(todo: list[WriteOperation], table: Rows) -> tuple[Rows, list[WriteOperationResult]]:
-    """Return the same as `run`, one record at a time, each time with the whole table."""
+def model(batch: list[WriteOperation], table: Rows) -> tuple[Rows, list[WriteOperationResult]]:
+    """Return the same as `run`, but process one record at a time against the whole table."""
     table = dict(table)
     replies: list[WriteOperationResult] = []
-    for operation in todo:
+    for operation in batch:
         if isinstance(operation, RaiseClockBound):
             replies.append(RaiseClockBoundResult(operation.upper_bound_ms))
             continue
@@ -133,14 +133,14 @@ def twin(todo: list[WriteOperation], table: Rows) -> tuple[Rows, list[WriteOpera
             replies.append(PutMetadataResult())
             continue
         if isinstance(operation, PurgeRecords):
-            replies.append(twin_drop(operation, table))
+            replies.append(model_purge(operation, table))
             continue
         reply = MergeRecordsResult([], [])
         fences = operation.fences or [-1] * len(operation.records)
-        for group, whole, fence in zip(operation.groups, operation.records, fences, strict=True):
-            where = (operation.keyspace, group, whole.key)
-            old = table.get(where)
-            incoming = without_fenced(whole, fence)
+        for group, full, fence in zip(operation.groups, operation.records, fences, strict=True):
+            row_key = (operation.keyspace, group, full.key)
+            old = table.get(row_key)
+            incoming = without_fenced(full, fence)
             if incoming is None:
                 new: Row = old
             elif isinstance(old, Corrupt):
@@ -148,14 +148,14 @@ def twin(todo: list[WriteOperation], table: Rows) -> tuple[Rows, list[WriteOpera
             else:
                 new = incoming if old is None else merge(old, incoming)
             if new is not None:
-                table[where] = new
+                table[row_key] = new
             reply.before.append(old)
             reply.after.append(new)
         replies.append(reply)
     return table, replies
 
 
-def twin_drop(operation: PurgeRecords, table: Rows) -> PurgeRecordsResult:
+def model_purge(operation: PurgeRecords, table: Rows) -> PurgeRecordsResult:
     reply = PurgeRecordsResult([], [])
     for group, key, checksum in zip(
         operation.groups, operation.keys, operation.checksums, strict=True
@@ -169,7 +169,7 @@ def twin_drop(operation: PurgeRecords, table: Rows) -> PurgeRecordsResult:
 
 
 def without_fenced(r: Record, fence: int) -> Record | None:
-    """Return what may enter: registers above the fence; all of it where none is fenced."""
+    """Return the registers that are above the fence. A negative fence lets everything through."""
     value_fenced = 0 < r.value_time <= fence or (fence >= 0 and r.value_time == 0)
     expiry_fenced = 0 < r.expiry_time <= fence or (fence >= 0 and r.expiry_time == 0)
     if value_fenced and expiry_fenced:
@@ -182,27 +182,27 @@ def without_fenced(r: Record, fence: int) -> Record | None:
 
 
 @given(operations, tables())
-def test_it_does_what_the_dumb_twin_does(todo: list[WriteOperation], table: Rows) -> None:
-    assert run(todo, table) == twin(todo, table)
+def test_apply_matches_the_model(batch: list[WriteOperation], table: Rows) -> None:
+    assert run(batch, table) == model(batch, table)
 
 
 @given(operations, tables(), st.data())
 def test_a_batch_may_be_split_anywhere(
-    todo: list[WriteOperation], table: Rows, data: st.DataObject
+    batch: list[WriteOperation], table: Rows, data: st.DataObject
 ) -> None:
-    cut = data.draw(st.integers(0, len(todo)))
-    halfway, first = run(todo[:cut], table)
-    end, second = run(todo[cut:], halfway)
-    assert (end, first + second) == run(todo, table)
+    split = data.draw(st.integers(0, len(batch)))
+    halfway, first = run(batch[:split], table)
+    end, second = run(batch[split:], halfway)
+    assert (end, first + second) == run(batch, table)
 
 
 @given(operations, tables())
-def test_only_rows_that_change_are_written_and_they_grow_or_go(
-    todo: list[WriteOperation], table: Rows
+def test_only_changed_rows_are_written_and_never_with_an_older_record(
+    batch: list[WriteOperation], table: Rows
 ) -> None:
-    writes, _ = apply(todo, table)
-    for where, new in writes.items():
-        old = table.get(where)
+    writes, _ = apply(batch, table)
+    for row_key, new in writes.items():
+        old = table.get(row_key)
         assert new is not old
         if new is None:
             continue
@@ -212,10 +212,10 @@ def test_only_rows_that_change_are_written_and_they_grow_or_go(
 
 
 @given(operations, tables())
-def test_before_and_after_are_one_object_where_nothing_changed(
-    todo: list[WriteOperation], table: Rows
+def test_before_and_after_are_the_same_object_if_nothing_changed(
+    batch: list[WriteOperation], table: Rows
 ) -> None:
-    for reply in apply(todo, table)[1]:
+    for reply in apply(batch, table)[1]:
         if isinstance(reply, MergeRecordsResult):
             for old, new in zip(reply.before, reply.after, strict=True):
                 assert (old is new) == (old == new)
@@ -228,37 +228,37 @@ def test_a_key_twice_in_one_message_applies_in_order() -> None:
     assert replies == [MergeRecordsResult([None, first], [first, second])]
 
 
-def test_rows_of_other_keyspaces_and_groups_are_other_rows() -> None:
+def test_the_same_key_in_another_keyspace_or_group_is_a_separate_row() -> None:
     one = make_record(b"k", b"1", 0, 9, 1)
     two = make_record(b"k", b"2", 0, 1, 1)
     writes, _ = apply([MergeRecords(1, [0, 1], [one, two]), MergeRecords(2, [0], [two])], {})
     assert writes == {(1, 0, b"k"): one, (1, 1, b"k"): two, (2, 0, b"k"): two}
 
 
-def test_an_ordinary_write_leaves_a_damaged_row_damaged() -> None:
+def test_an_ordinary_write_does_not_overwrite_a_corrupt_row() -> None:
     incoming = make_record(b"k", b"new", 0, 9, 1)
     writes, replies = apply([MergeRecords(7, [3], [incoming])], {(7, 3, b"k"): CORRUPT})
     assert writes == {}
     assert replies == [MergeRecordsResult([CORRUPT], [CORRUPT])]
 
 
-def test_a_healing_write_replaces_a_damaged_row_and_later_writes_merge_with_it() -> None:
-    healing = make_record(b"k", b"healed", 5000, 9, 1)
-    sliding = make_expiry_record(b"k", 9000, 10, 1)
-    todo = [
-        MergeRecords(7, [3], [healing], overwrite_corrupt=True),
-        MergeRecords(7, [3], [sliding]),
+def test_a_repair_replaces_a_corrupt_row_and_later_writes_merge_with_it() -> None:
+    repair = make_record(b"k", b"healed", 5000, 9, 1)
+    new_expiry = make_expiry_record(b"k", 9000, 10, 1)
+    batch = [
+        MergeRecords(7, [3], [repair], overwrite_corrupt=True),
+        MergeRecords(7, [3], [new_expiry]),
     ]
-    writes, replies = apply(todo, {(7, 3, b"k"): CORRUPT})
-    both = merge(healing, sliding)
+    writes, replies = apply(batch, {(7, 3, b"k"): CORRUPT})
+    both = merge(repair, new_expiry)
     assert writes == {(7, 3, b"k"): both}
     assert replies == [
-        MergeRecordsResult([CORRUPT], [healing]),
-        MergeRecordsResult([healing], [both]),
+        MergeRecordsResult([CORRUPT], [repair]),
+        MergeRecordsResult([repair], [both]),
     ]
 
 
-def test_a_healing_write_does_not_set_an_intact_row_back() -> None:
+def test_a_repair_does_not_replace_a_newer_intact_row() -> None:
     newer = make_record(b"k", b"newer", 0, 9, 1)
     older = make_record(b"k", b"older", 0, 8, 1)
     writes, _ = apply(
@@ -269,36 +269,36 @@ def test_a_healing_write_does_not_set_an_intact_row_back() -> None:
 
 def test_the_read_set_names_each_row_once_in_first_use_order() -> None:
     a, b = make_record(b"a", b"", 0, 1, 1), make_record(b"b", b"", 0, 1, 1)
-    todo = [RaiseClockBound(5), MergeRecords(7, [1, 0], [b, a]), MergeRecords(7, [1], [b])]
-    assert list(read_set(todo)) == [(7, 1, b"b"), (7, 0, b"a")]
+    batch = [RaiseClockBound(5), MergeRecords(7, [1, 0], [b, a]), MergeRecords(7, [1], [b])]
+    assert list(read_set(batch)) == [(7, 1, b"b"), (7, 0, b"a")]
 
 
-def test_a_row_that_changed_since_it_was_seen_is_not_dropped() -> None:
+def test_a_row_that_changed_since_it_was_read_is_not_purged() -> None:
     seen, newer = make_record(b"k", None, 0, 1, 1), make_record(b"k", b"v", 0, 2, 1)
-    dropping = PurgeRecords(7, [3], [b"k"], [seen.checksum])
-    where = (7, 3, b"k")
-    assert apply([dropping], {where: newer}) == ({}, [PurgeRecordsResult([None], [0])])
-    assert apply([dropping], {where: CORRUPT}) == ({}, [PurgeRecordsResult([None], [0])])
-    assert apply([dropping], {where: seen}) == ({where: None}, [PurgeRecordsResult([seen], [0])])
-    both = [MergeRecords(7, [3], [newer]), dropping]
-    assert apply(both, {where: seen})[0] == {where: newer}
+    purge = PurgeRecords(7, [3], [b"k"], [seen.checksum])
+    row_key = (7, 3, b"k")
+    assert apply([purge], {row_key: newer}) == ({}, [PurgeRecordsResult([None], [0])])
+    assert apply([purge], {row_key: CORRUPT}) == ({}, [PurgeRecordsResult([None], [0])])
+    assert apply([purge], {row_key: seen}) == ({row_key: None}, [PurgeRecordsResult([seen], [0])])
+    both = [MergeRecords(7, [3], [newer]), purge]
+    assert apply(both, {row_key: seen})[0] == {row_key: newer}
 
 
-def test_a_key_written_after_it_was_dropped_begins_anew() -> None:
+def test_a_key_written_after_a_purge_is_treated_as_absent() -> None:
     old, new = make_record(b"k", None, 0, 5, 1), make_record(b"k", b"older", 0, 2, 1)
-    todo = [PurgeRecords(7, [3], [b"k"], [old.checksum]), MergeRecords(7, [3], [new])]
-    writes, replies = apply(todo, {(7, 3, b"k"): old})
+    batch = [PurgeRecords(7, [3], [b"k"], [old.checksum]), MergeRecords(7, [3], [new])]
+    writes, replies = apply(batch, {(7, 3, b"k"): old})
     assert writes == {(7, 3, b"k"): new}
     assert replies[1] == MergeRecordsResult([None], [new])
 
 
-def test_a_transaction_merges_no_more_than_it_may_read() -> None:
+def test_a_merge_stops_when_the_replaced_values_reach_the_byte_limit() -> None:
     size = limits.FOUND_BYTES_MAX // 2
     old = [make_record(b"%d" % i, bytes(size), 0, 1, 1) for i in range(3)]
     new = [make_record(record.key, None, 0, 2, 1) for record in old]
     rows: Rows = {(7, 0, record.key): record for record in old}
-    todo = [MergeRecords(7, [0] * 3, new), MergeRecords(7, [0], new[2:])]
-    writes, replies = apply(todo, rows)
+    batch = [MergeRecords(7, [0] * 3, new), MergeRecords(7, [0], new[2:])]
+    writes, replies = apply(batch, rows)
     assert writes == {(7, 0, record.key): record for record in new}
     assert replies == [
         MergeRecordsResult(strip_values(old[:2]), [*new[:2]], 2 * size),
@@ -306,45 +306,45 @@ def test_a_transaction_merges_no_more_than_it_may_read() -> None:
     ]
 
 
-def test_a_fence_keeps_out_what_is_not_above_it_and_lets_a_newer_register_pass() -> None:
+def test_a_gc_fence_rejects_old_registers_and_accepts_newer_ones() -> None:
     old = make_record(b"k", b"v", 0, 3, 1)
     fenced = MergeRecords(7, [0], [old], fences=[3])
     assert apply([fenced], {}) == ({}, [MergeRecordsResult([None], [None])])
-    held = {(7, 0, b"k"): make_record(b"k", None, 0, 9, 1)}
-    assert apply([fenced], held)[0] == {}
+    stored = {(7, 0, b"k"): make_record(b"k", None, 0, 9, 1)}
+    assert apply([fenced], stored)[0] == {}
     mixed = merge(old, make_expiry_record(b"k", 900, 4, 1))
     writes, _ = apply([MergeRecords(7, [0], [mixed], fences=[3])], {})
     assert writes == {(7, 0, b"k"): make_expiry_record(b"k", 900, 4, 1)}
 
 
-def test_the_last_word_on_a_fact_counts() -> None:
-    todo = [
+def test_the_last_write_of_a_metadata_entry_wins() -> None:
+    batch = [
         PutMetadata({"a": b"1", "b": b"1"}),
         RaiseClockBound(5),
         PutMetadata({"a": None, "c": b"2"}),
     ]
-    assert metadata_changes(todo) == {"a": None, "b": b"1", "c": b"2"}
+    assert metadata_changes(batch) == {"a": None, "b": b"1", "c": b"2"}
 
 
-def test_an_outline_leaves_out_the_value_and_nothing_else() -> None:
-    whole, gone = make_record(b"k", b"value", 7, 1, 1), make_record(b"k", None, 0, 1, 1)
-    shown, *others = strip_values([whole, gone, CORRUPT, None])
-    assert isinstance(shown, Record)
-    assert (shown.value, shown.checksum) == (b"", whole.checksum)
+def test_strip_values_removes_only_the_value() -> None:
+    full, gone = make_record(b"k", b"value", 7, 1, 1), make_record(b"k", None, 0, 1, 1)
+    stripped, *others = strip_values([full, gone, CORRUPT, None])
+    assert isinstance(stripped, Record)
+    assert (stripped.value, stripped.checksum) == (b"", full.checksum)
     assert others == [gone, CORRUPT, None]
 
 
-def test_sizes_bound_a_transaction() -> None:
+def test_the_rows_and_bytes_of_each_operation_are_counted() -> None:
     merging = MergeRecords(
         7, [0, 0], [make_record(b"abc", b"12345", 0, 1, 1), make_expiry_record(b"d", 1, 1, 1)]
     )
     assert operation_rows(merging) == 2
     assert operation_bytes(merging) == 9
-    dropping = PurgeRecords(7, [0, 1], [b"abc", b"d"], [1, 2])
-    assert operation_rows(dropping) == 2
-    assert operation_bytes(dropping) == 4
-    kept = PutMetadata({"clean/1": b"12", "clean/2": None})
-    assert operation_rows(kept) == 2
-    assert operation_bytes(kept) == 16
+    purge = PurgeRecords(7, [0, 1], [b"abc", b"d"], [1, 2])
+    assert operation_rows(purge) == 2
+    assert operation_bytes(purge) == 4
+    put_metadata = PutMetadata({"clean/1": b"12", "clean/2": None})
+    assert operation_rows(put_metadata) == 2
+    assert operation_bytes(put_metadata) == 16
     assert operation_rows(RaiseClockBound(5)) == 1
     assert operation_bytes(RaiseClockBound(5)) == 8

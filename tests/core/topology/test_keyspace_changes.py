@@ -1,6 +1,4 @@
-"""Claims about `dynakv.core.topology.keyspace_changes`: which changes a layout takes, and what they
-make of it.
-"""
+"""Tests of validating and applying requests to create, alter and drop keyspaces."""
 
 import pytest
 from msgspec.structs import replace
@@ -39,7 +37,7 @@ def create(name: str = "new", **settings: object) -> CreateKeyspace:
     return CreateKeyspace(KeyspaceSettings(name, **settings))  # type: ignore[arg-type]
 
 
-def made(layout: Layout, change: KeyspaceChange, keyspace_id: int = 7) -> Layout:
+def apply_checked(layout: Layout, change: KeyspaceChange, keyspace_id: int = 7) -> Layout:
     assert validate_keyspace_change(layout, change) is None
     return apply_keyspace_change(layout, change, KeyspaceId(keyspace_id))
 
@@ -50,51 +48,76 @@ INVALID, PRECONDITION = ErrorKind.INVALID, ErrorKind.PRECONDITION
 @pytest.mark.parametrize(
     ("layout", "change", "kind", "words"),
     [
-        (LAYOUT, create(""), INVALID, "name has 0 bytes: 1 to 64 are allowed"),
-        (LAYOUT, create("x" * 65), INVALID, "name has 65 bytes: 1 to 64 are allowed"),
-        (LAYOUT, create("a b"), INVALID, "name is 'a b': letters, digits"),
-        (LAYOUT, create("-a"), INVALID, "the first a letter or digit"),
+        (LAYOUT, create(""), INVALID, "name must have 1 to 64 bytes, not 0"),
+        (LAYOUT, create("x" * 65), INVALID, "name must have 1 to 64 bytes, not 65"),
+        (LAYOUT, create("a b"), INVALID, "name is 'a b', but it may contain only letters, digits"),
+        (LAYOUT, create("-a"), INVALID, "must start with a letter or digit"),
         (LAYOUT, create("ä"), INVALID, "name is 'ä'"),
-        (LAYOUT, create(replicas=0), INVALID, "replicas is 0: 1 to 16 is allowed"),
-        (LAYOUT, create(replicas=17), INVALID, "replicas is 17: 1 to 16 is allowed"),
-        (LAYOUT, create(groups=0), INVALID, "groups is 0: a power of two from 1 to 4096"),
-        (LAYOUT, create(groups=48), INVALID, "groups is 48: a power of two"),
-        (LAYOUT, create(groups=8192), INVALID, "groups is 8192: a power of two from 1 to 4096"),
-        (LAYOUT, create(default_ttl_ms=-1), INVALID, "default_ttl_ms is -1: 0 to"),
-        (LAYOUT, create(redis_number=0), INVALID, "0 is that of keyspace 'default'"),
-        (LAYOUT, create(redis_number=64), INVALID, "redis_number is 64: 1 to 63 is allowed"),
-        (LAYOUT, create(redis_number=2), PRECONDITION, "keyspace 'users' has it"),
+        (LAYOUT, create(replicas=0), INVALID, "replicas must be between 1 and 16, not 0"),
+        (LAYOUT, create(replicas=17), INVALID, "replicas must be between 1 and 16, not 17"),
+        (LAYOUT, create(groups=0), INVALID, "groups must be a power of two from 1 to 4096, not 0"),
+        (
+            LAYOUT,
+            create(groups=48),
+            INVALID,
+            "groups must be a power of two from 1 to 4096, not 48",
+        ),
+        (
+            LAYOUT,
+            create(groups=8192),
+            INVALID,
+            "groups must be a power of two from 1 to 4096, not 8192",
+        ),
+        (
+            LAYOUT,
+            create(default_ttl_ms=-1),
+            INVALID,
+            f"default_ttl_ms must be between 0 and {limits.TTL_MS_MAX}, not -1",
+        ),
+        (LAYOUT, create(redis_number=0), INVALID, "0 is reserved for keyspace 'default'"),
+        (LAYOUT, create(redis_number=64), INVALID, "redis_number must be between 1 and 63, not 64"),
+        (LAYOUT, create(redis_number=2), PRECONDITION, "already used by keyspace 'users'"),
         (LAYOUT, create(mode=Mode.ORDERED), PRECONDITION, "mode is 'ordered': ordered keyspaces"),
         (
             LAYOUT,
             create(mode=Mode.RAFT, default_level=ConsistencyLevel.ONE),
             INVALID,
-            "default_level is 'one': a keyspace in Raft mode has no levels",
+            "default_level is 'one', but Raft keyspaces have no consistency levels",
         ),
         (
             LOG,
             AlterKeyspace("log", ConsistencyLevel.ALL),
             INVALID,
-            "default_level is 'all': a keyspace in",
+            "default_level is 'all', but Raft keyspaces",
         ),
-        (LAYOUT, create("users"), PRECONDITION, "keyspace 'users' exists already"),
-        (FULL, create(), PRECONDITION, "there are 64 keyspaces: at most 64 are allowed"),
+        (LAYOUT, create("users"), PRECONDITION, "keyspace 'users' already exists"),
+        (FULL, create(), PRECONDITION, "already has 64 keyspaces, and at most 64 are allowed"),
         (
             LAYOUT,
             replace(create(), if_epoch=4),
             PRECONDITION,
-            "if_epoch is 4, the layout has epoch 1",
+            "if_epoch is 4, but the layout has epoch 1",
         ),
-        (LAYOUT, DropKeyspace("none"), INVALID, "'none' does not exist; there are: default, users"),
-        (LAYOUT, DropKeyspace("default"), PRECONDITION, "'default' cannot be dropped: it is the"),
+        (
+            LAYOUT,
+            DropKeyspace("none"),
+            INVALID,
+            "'none' does not exist; the keyspaces are: default, users",
+        ),
+        (LAYOUT, DropKeyspace("default"), PRECONDITION, "'default' cannot be dropped, because"),
         (LAYOUT, AlterKeyspace("none"), INVALID, "'none' does not exist"),
         (LAYOUT, AlterKeyspace("users"), INVALID, "nothing to change"),
-        (LAYOUT, AlterKeyspace("users", default_ttl_ms=-5), INVALID, "default_ttl_ms is -5"),
+        (
+            LAYOUT,
+            AlterKeyspace("users", default_ttl_ms=-5),
+            INVALID,
+            f"default_ttl_ms must be between 0 and {limits.TTL_MS_MAX}, not -5",
+        ),
         (LAYOUT, AlterKeyspace("default", redis_number=3), PRECONDITION, "is always 0"),
         (LAYOUT, AlterKeyspace("default", redis_number=None), PRECONDITION, "is always 0"),
     ],
 )
-def test_a_change_that_cannot_be_made_is_refused_with_field_value_and_limit(
+def test_an_invalid_change_is_rejected_with_its_field_value_and_limit(
     layout: Layout, change: KeyspaceChange, kind: ErrorKind, words: str
 ) -> None:
     failure = validate_keyspace_change(layout, change)
@@ -104,7 +127,7 @@ def test_a_change_that_cannot_be_made_is_refused_with_field_value_and_limit(
 
 
 def test_a_new_keyspace_has_the_epoch_of_its_layout_and_the_others_keep_theirs() -> None:
-    after = made(LAYOUT, create(groups=8, replicas=5), 9)
+    after = apply_checked(LAYOUT, create(groups=8, replicas=5), 9)
     assert after.epoch == 2
     new = after.keyspace("new")
     assert new is not None
@@ -114,30 +137,30 @@ def test_a_new_keyspace_has_the_epoch_of_its_layout_and_the_others_keep_theirs()
     assert [k.settings.name for k in after.keyspaces] == ["default", "new", "users"]
 
 
-def test_altering_changes_what_is_given_and_leaves_placement_and_epoch_of_the_keyspace() -> None:
+def test_altering_changes_only_the_given_settings() -> None:
     before = LAYOUT.keyspace("users")
     assert before is not None
-    after = made(LAYOUT, AlterKeyspace("users", ConsistencyLevel.ONE, default_ttl_ms=5)).keyspace(
-        "users"
-    )
+    after = apply_checked(
+        LAYOUT, AlterKeyspace("users", ConsistencyLevel.ONE, default_ttl_ms=5)
+    ).keyspace("users")
     assert after is not None
     assert after == replace(
         before,
         settings=replace(before.settings, default_level=ConsistencyLevel.ONE, default_ttl_ms=5),
     )
-    gone = made(LAYOUT, AlterKeyspace("users", redis_number=None))
+    gone = apply_checked(LAYOUT, AlterKeyspace("users", redis_number=None))
     assert gone.redis_databases() == {0: "default"}
     assert LAYOUT.redis_databases() == {0: "default", 2: "users"}
 
 
-def test_a_keyspace_may_keep_the_number_it_has() -> None:
+def test_a_keyspace_can_be_given_the_redis_database_that_it_already_has() -> None:
     assert validate_keyspace_change(LAYOUT, AlterKeyspace("users", redis_number=2)) is None
 
 
-def test_a_name_may_be_used_again_and_means_another_keyspace() -> None:
-    dropped = made(LAYOUT, DropKeyspace("users"))
+def test_a_reused_name_gets_a_new_keyspace_id() -> None:
+    dropped = apply_checked(LAYOUT, DropKeyspace("users"))
     assert [k.settings.name for k in dropped.keyspaces] == ["default"]
-    again = made(dropped, create("users"), 11).keyspace("users")
+    again = apply_checked(dropped, create("users"), 11).keyspace("users")
     first = LAYOUT.keyspace("users")
     assert again is not None
     assert first is not None
@@ -145,7 +168,7 @@ def test_a_name_may_be_used_again_and_means_another_keyspace() -> None:
     assert again.epoch == 3
 
 
-def test_a_layout_that_no_node_should_hold_is_refused() -> None:
+def test_an_oversized_layout_is_rejected() -> None:
     assert check_layout_size(LAYOUT) is None
     long_names = [Member(NodeId("n" * 60 + str(i)), f"127.0.0.1:{i}") for i in range(1, 10)]
     layout = first_layout(long_names, [])

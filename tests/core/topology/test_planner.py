@@ -1,4 +1,4 @@
-"""Plans: what members who come, go or differ make of a layout."""
+"""Tests of the layouts that are planned when members join, leave or change."""
 
 from fractions import Fraction
 
@@ -47,9 +47,9 @@ def layout(count: int, zones: int = 1, groups: int = 64) -> Layout:
 
 
 def planned(before: Layout, *changes: MemberChange) -> RingPlan:
-    found = plan_ring_change(before, changes)
-    assert isinstance(found, RingPlan), found
-    return found
+    result = plan_ring_change(before, changes)
+    assert isinstance(result, RingPlan), result
+    return result
 
 
 def default(of: Layout) -> Keyspace:
@@ -76,13 +76,13 @@ def test_effective_n_and_quorums_follow_the_members_from_1_to_3_to_5_to_3() -> N
 
 
 @pytest.mark.parametrize("n", range(1, limits.REPLICAS_MAX + 1))
-def test_a_read_quorum_meets_every_write_quorum(n: int) -> None:
+def test_a_read_quorum_overlaps_every_write_quorum(n: int) -> None:
     rq, wq = quorums_of(n)
     assert rq + wq == n + 1
-    assert 2 * wq > n  # two writes meet, too
+    assert 2 * wq > n  # Two write quorums overlap as well.
 
 
-def test_a_join_is_one_epoch_later_and_moves_the_share_of_who_comes() -> None:
+def test_a_join_advances_the_epoch_and_moves_the_share_of_the_new_node() -> None:
     change = planned(layout(4), Join(member(4)))
     before, after = default(change.before), default(change.after)
     assert change.after.epoch == after.epoch == change.before.epoch + 1 == 2
@@ -92,7 +92,7 @@ def test_a_join_is_one_epoch_later_and_moves_the_share_of_who_comes() -> None:
     assert ideal_loads(change.after.members, after)[NodeId("n4")] == Fraction(3 * 64, 5)
 
 
-def test_a_leave_moves_what_the_leaver_held_and_nothing_else() -> None:
+def test_a_leave_moves_only_the_groups_of_the_leaving_node() -> None:
     change = planned(layout(5), Leave(NodeId("n2")))
     before, after = default(change.before), default(change.after)
     assert count_copies(before, after) == groups_per_node(before)[NodeId("n2")]
@@ -100,14 +100,14 @@ def test_a_leave_moves_what_the_leaver_held_and_nothing_else() -> None:
     assert all(move.lost == ("n2",) for move in list_moves(before, after))
 
 
-def test_a_replacement_takes_exactly_the_groups_of_whom_it_replaces() -> None:
+def test_a_replacement_takes_exactly_the_groups_of_the_replaced_node() -> None:
     change = planned(layout(6, zones=3), Replace(NodeId("n2"), member(9, "z2")))
     expected = [
         tuple("n9" if r == "n2" else r for r in replicas)
         for replicas in default(change.before).placement
     ]
     assert list(default(change.after).placement) == expected
-    # Of chained replacements only the last one counts.
+    # In a chain of replacements, only the last one counts.
     chained = planned(
         layout(6, zones=3),
         Replace(NodeId("n2"), member(8, "z2")),
@@ -116,7 +116,7 @@ def test_a_replacement_takes_exactly_the_groups_of_whom_it_replaces() -> None:
     assert chained.after == change.after
 
 
-def test_a_weight_and_a_zone_move_shares() -> None:
+def test_changing_a_weight_or_a_zone_changes_the_shares() -> None:
     at = layout(6, zones=2)
     heavy = planned(at, SetWeight(NodeId("n0"), 2))
     assert (
@@ -147,48 +147,50 @@ def test_changes_in_one_plan_move_less_than_one_after_the_other() -> None:
 
 
 @pytest.mark.parametrize(
-    ("change", "why"),
+    ("change", "reason"),
     [
-        (Join(member(1)), "'n1' is a member already, or staged to join or to be replaced"),
-        (Leave(NodeId("n7")), "'n7' is no member; members are n0, n1, n2"),
-        (SetWeight(NodeId("n1"), 65), "'n1': weight 65 is not from 0 to 64"),
-        (SetWeight(NodeId("n1"), -1), "'n1': weight -1 is not from 0 to 64"),
-        (SetZone(NodeId("n1"), "z" * 65), "'n1': a zone of 65 bytes exceeds 64"),
-        (SetZone(NodeId("n9"), ""), "'n9' is no member; members are n0, n1, n2"),
-        (Replace(NodeId("n9"), member(4)), "'n9' is no member; members are n0, n1, n2"),
+        (Join(member(1)), "'n1' is already a member, or is staged to join or to be replaced"),
+        (Leave(NodeId("n7")), "'n7' is not a member; the members are n0, n1, n2"),
+        (SetWeight(NodeId("n1"), 65), "'n1': the weight must be between 0 and 64, not 65"),
+        (SetWeight(NodeId("n1"), -1), "'n1': the weight must be between 0 and 64, not -1"),
+        (SetZone(NodeId("n1"), "z" * 65), "'n1': the zone has 65 bytes, but the limit is 64"),
+        (SetZone(NodeId("n9"), ""), "'n9' is not a member; the members are n0, n1, n2"),
+        (Replace(NodeId("n9"), member(4)), "'n9' is not a member; the members are n0, n1, n2"),
         (
             Replace(NodeId("n0"), member(1)),
-            "'n1' is a member already, or staged to join or to be replaced",
+            "'n1' is already a member, or is staged to join or to be replaced",
         ),
-        (Join(Member(NodeId(""), "h:1")), "a node id must not be empty"),
+        (Join(Member(NodeId(""), "h:1")), "the node ID must not be empty"),
     ],
 )
-def test_what_does_not_fit_is_refused_with_its_reason(change: MemberChange, why: str) -> None:
-    assert plan_ring_change(layout(3), [change]) == PlanRejected(why)
+def test_an_invalid_change_is_rejected_with_a_reason(change: MemberChange, reason: str) -> None:
+    assert plan_ring_change(layout(3), [change]) == PlanRejected(reason)
 
 
-def test_a_node_that_comes_has_an_address_of_its_own() -> None:
+def test_a_joining_node_must_have_a_unique_address() -> None:
     same = replace(member(7), address=member(1).address)
-    why = "is the address of 'n1'; give 'n7' its own, or let it replace 'n1'"
-    assert plan_ring_change(layout(3), [Join(same)]) == PlanRejected(f"'n7': {same.address} {why}")
+    reason = "is already the address of 'n1'. Give 'n7' another address, or let it replace 'n1'."
+    assert plan_ring_change(layout(3), [Join(same)]) == PlanRejected(
+        f"'n7': {same.address} {reason}"
+    )
     assert plan_ring_change(layout(3), [Replace(NodeId("n0"), same)]) == PlanRejected(
-        f"'n7': {same.address} {why}"
+        f"'n7': {same.address} {reason}"
     )
     planned(layout(3), Replace(NodeId("n1"), same))
     planned(layout(3), Leave(NodeId("n1")), Join(same))
     staged = Join(replace(member(8), address=same.address))
-    found = plan_ring_change(layout(3), [Leave(NodeId("n1")), Join(same), staged])
-    assert isinstance(found, PlanRejected)
-    assert "is the address of 'n7'" in found.reason
+    result = plan_ring_change(layout(3), [Leave(NodeId("n1")), Join(same), staged])
+    assert isinstance(result, PlanRejected)
+    assert "is already the address of 'n7'" in result.reason
 
 
-def test_who_left_with_the_same_changes_still_counts_among_the_members_named() -> None:
+def test_error_messages_account_for_members_that_leave_in_the_same_plan() -> None:
     leaves = Leave(NodeId("n0"))
     assert plan_ring_change(layout(2), [leaves, Leave(NodeId("n7"))]) == PlanRejected(
-        "'n7' is no member; members are n0, n1"
+        "'n7' is not a member; the members are n0, n1"
     )
     assert plan_ring_change(layout(2), [leaves, leaves]) == PlanRejected(
-        "'n0' leaves or is replaced already"
+        "'n0' is already staged to leave or to be replaced"
     )
 
 
@@ -200,16 +202,18 @@ def test_members_may_exchange_their_addresses() -> None:
     assert [m.address for m in change.after.members] == [one.address, zero.address]
 
 
-def test_a_cluster_keeps_a_member_that_holds_data_and_has_an_end() -> None:
+def test_a_plan_needs_a_data_node_and_respects_the_member_limit() -> None:
     gone = [Leave(NodeId(f"n{i}")) for i in range(3)]
     assert plan_ring_change(layout(3), gone) == PlanRejected(
-        "no member with a weight would be left to hold data"
+        "no member with a positive weight would be left to store data"
     )
     many = [Join(member(i)) for i in range(3, limits.MEMBERS_MAX + 1)]
-    assert plan_ring_change(layout(3), many) == PlanRejected("257 members are more than 256")
+    assert plan_ring_change(layout(3), many) == PlanRejected(
+        "the cluster would have 257 members, but the limit is 256"
+    )
     there_and_back = [Replace(NodeId("n0"), member(9)), Replace(NodeId("n9"), member(0))]
     assert plan_ring_change(layout(3), there_and_back) == PlanRejected(
-        "'n0' is a member already, or staged to join or to be replaced"
+        "'n0' is already a member, or is staged to join or to be replaced"
     )
 
 
@@ -230,10 +234,10 @@ def test_any_series_of_plans_keeps_the_rules_of_a_layout(
             SetWeight(name, number % 3),
             SetZone(name, f"z{number % 3}"),
         )[kind]
-        found = plan_ring_change(at, [change])
-        if isinstance(found, PlanRejected):
+        result = plan_ring_change(at, [change])
+        if isinstance(result, PlanRejected):
             continue
-        at = found.after
+        at = result.after
         keyspace = default(at)
         weighted = [m.node_id for m in at.members if m.weight]
         assert keyspace.n == min(3, len(weighted))
@@ -242,5 +246,5 @@ def test_any_series_of_plans_keeps_the_rules_of_a_layout(
             assert len(set(replicas)) == len(replicas) == keyspace.n
             assert set(replicas) <= set(weighted)
         caps = planner.ideal_loads(at.members, keyspace)
-        held = groups_per_node(keyspace)
-        assert all(held.get(k, 0) <= -(-ideal * 110 // 100) for k, ideal in caps.items())
+        counts = groups_per_node(keyspace)
+        assert all(counts.get(k, 0) <= -(-ideal * 110 // 100) for k, ideal in caps.items())

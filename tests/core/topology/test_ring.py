@@ -1,4 +1,4 @@
-"""Placement: Karger et al. (1997), with the bounded loads of Mirrokni et al. (2016)."""
+"""Tests of placement by consistent hashing with bounded loads (Mirrokni et al. 2016)."""
 
 from collections import Counter
 from fractions import Fraction
@@ -29,7 +29,7 @@ def nodes(count: int, zones: int = 1, weight: int = 1, name: str = "node") -> li
 
 @st.composite
 def rings(draw: st.DrawFn) -> tuple[list[NodeCapacity], int, int]:
-    """Draw candidates (some without weight), a number of groups, and a possible N."""
+    """Draw nodes (some with weight 0), a number of groups, and a feasible replica count."""
     drawn = draw(
         st.lists(
             st.tuples(st.integers(0, 500), st.integers(0, 3), st.sampled_from([0, 1, 1, 2, 5])),
@@ -50,21 +50,21 @@ def loads(placement: Placement) -> Counter[str]:
 
 
 def moved(before: Placement, after: Placement) -> int:
-    """Return how many replicas of groups have to be copied to a node that did not hold them."""
+    """Return the number of group replicas that must be copied to a new node."""
     return sum(len(set(new) - set(old)) for old, new in zip(before, after, strict=True))
 
 
 def assert_spread(candidates: list[NodeCapacity], placement: Placement, n: int) -> None:
-    """Every group has n distinct nodes, as evenly over the zones as their sizes allow."""
+    """Assert that each group has n distinct nodes, spread as evenly as the zones allow."""
     zone_of = {c.node_id: c.zone for c in candidates if c.weight}
     sizes = Counter(zone_of.values())
     for replicas in placement:
         assert len(replicas) == len(set(replicas)) == n
-        held = Counter(zone_of[node_id] for node_id in replicas)
-        assert len(held) == min(n, len(sizes))
-        for one in sizes:  # a zone holds two more than another only if that one has no more nodes
+        counts = Counter(zone_of[node_id] for node_id in replicas)
+        assert len(counts) == min(n, len(sizes))
+        for one in sizes:  # Zones may differ by two only if the smaller one has no more nodes.
             for other in sizes:
-                assert held[one] <= held[other] + 1 or held[other] == sizes[other]
+                assert counts[one] <= counts[other] + 1 or counts[other] == sizes[other]
 
 
 @given(rings())
@@ -110,52 +110,52 @@ def test_the_order_of_the_candidates_does_not_matter(
 
 
 def naive(candidates: list[NodeCapacity], groups: int) -> Placement:
-    """Return the placement of one replica, by a scan of all vnodes for every group."""
+    """Return the placement for one replica, by scanning all vnodes for every group."""
     caps = caps_of(candidates, groups, 1)
     points = [(token, c.node_id) for c in candidates for token in vnodes_of(c.node_id, c.weight)]
-    held: Counter[str] = Counter()
+    counts: Counter[str] = Counter()
     placement: Placement = []
     for group in range(groups):
         start = 2**64 // groups * group
         _, node_id = min(
             ((token - start) % 2**64, node_id)
             for token, node_id in points
-            if held[node_id] < caps[node_id]
+            if counts[node_id] < caps[node_id]
         )
-        held[node_id] += 1
+        counts[node_id] += 1
         placement.append((node_id,))
     return placement
 
 
 def naive_replicas(candidates: list[NodeCapacity], groups: int, n: int) -> Placement | None:
-    """Return the placement without zones; None where a group finds too few nodes with room."""
+    """Return the placement without zones, or None if a group finds too few nodes below the cap."""
     caps = caps_of(candidates, groups, n)
     points = [(token, c.node_id) for c in candidates for token in vnodes_of(c.node_id, c.weight)]
-    held: Counter[str] = Counter()
+    counts: Counter[str] = Counter()
     placement: Placement = []
     for group in range(groups):
         start = 2**64 // groups * group
         replicas: list[str] = []
         for _, node_id in sorted(((token - start) % 2**64, node_id) for token, node_id in points):
-            if node_id not in replicas and held[node_id] < caps[node_id] and len(replicas) < n:
+            if node_id not in replicas and counts[node_id] < caps[node_id] and len(replicas) < n:
                 replicas.append(node_id)
         if len(replicas) < n:
             return None
-        held.update(replicas)
+        counts.update(replicas)
         placement.append(tuple(replicas))
     return placement
 
 
 @pytest.mark.parametrize("count", [1, 2, 5])
 @pytest.mark.parametrize("weight", [1, 2])
-def test_one_replica_is_where_a_scan_of_all_vnodes_puts_it(count: int, weight: int) -> None:
+def test_one_replica_is_placed_as_by_a_naive_scan_of_all_vnodes(count: int, weight: int) -> None:
     candidates = [*nodes(count, weight=weight), NodeCapacity("other", "z0", 1)]
     assert propose_placement(candidates, 64, 1) == naive(candidates, 64)
 
 
 @pytest.mark.parametrize("count", [3, 4, 6])
 @pytest.mark.parametrize("n", [2, 3])
-def test_replicas_are_where_a_scan_of_all_vnodes_puts_them(count: int, n: int) -> None:
+def test_several_replicas_are_placed_as_by_a_naive_scan_of_all_vnodes(count: int, n: int) -> None:
     expected = naive_replicas(nodes(count), 32, n)
     assert expected is not None
     assert propose_placement(nodes(count), 32, n) == expected
@@ -179,9 +179,9 @@ def test_groups_left_short_by_the_walk_are_completed_within_the_caps(
     run = _Placement(candidates, groups, n, None)
     placement = run.run()
     assert all(len(set(replicas)) == n for replicas in placement)
-    held = loads(placement)
+    counts = loads(placement)
     assert run.free_slots == {
-        node_id: cap - held[node_id] for node_id, cap in caps_of(candidates, groups, n).items()
+        node_id: cap - counts[node_id] for node_id, cap in caps_of(candidates, groups, n).items()
     }
     assert min(run.free_slots.values()) >= 0
 
@@ -189,7 +189,7 @@ def test_groups_left_short_by_the_walk_are_completed_within_the_caps(
 def after(
     before: list[NodeCapacity], changed: list[NodeCapacity], groups: int, n: int
 ) -> tuple[Placement, Placement]:
-    """Return a first placement, and that of the changed candidates near it."""
+    """Return the first placement, and the placement that follows it after the nodes change."""
     first = propose_placement(before, groups, n)
     return first, propose_placement(changed, groups, n, CurrentPlacement(before, n, first))
 
@@ -228,7 +228,7 @@ def test_a_change_keeps_every_rule_of_a_first_placement(
 
 @given(rings())
 @settings(max_examples=25)
-def test_a_change_of_nothing_moves_nothing(ring: tuple[list[NodeCapacity], int, int]) -> None:
+def test_unchanged_nodes_keep_their_placement(ring: tuple[list[NodeCapacity], int, int]) -> None:
     candidates, groups, n = ring
     first, again = after(candidates, candidates, groups, n)
     assert again == first
@@ -236,7 +236,7 @@ def test_a_change_of_nothing_moves_nothing(ring: tuple[list[NodeCapacity], int, 
 
 @given(rings(), st.integers(0, 8), st.sampled_from([1, 2, 5]))
 @settings(max_examples=25)
-def test_hardly_more_is_copied_than_makes_loads_rise(
+def test_the_number_of_copies_is_close_to_the_total_increase_in_load(
     ring: tuple[list[NodeCapacity], int, int], which: int, weight: int
 ) -> None:
     before, groups, n = [replace(c, zone="") for c in ring[0]], *ring[1:]
@@ -244,14 +244,16 @@ def test_hardly_more_is_copied_than_makes_loads_rise(
     reweighed = [replace(c, weight=weight) if i == which else c for i, c in enumerate(before)]
     for changed in (joined, reweighed):
         first, placement = after(before, changed, groups, n)
-        held, holds = loads(first), loads(placement)
-        least = sum(max(0, holds[k] - held[k]) for k in holds)
+        counts, counts_after = loads(first), loads(placement)
+        least = sum(max(0, counts_after[k] - counts[k]) for k in counts_after)
         assert least <= moved(first, placement) <= MOVEMENT_MAX * least + 2
 
 
 @pytest.mark.parametrize("heavy", [0, 1])
-def test_who_is_short_takes_a_node_below_its_cap_before_others_have_to_move(heavy: int) -> None:
-    """A leave among few: those with most room hold the leaver's groups already."""
+def test_an_incomplete_group_takes_a_node_below_its_cap_before_moving_other_groups(
+    heavy: int,
+) -> None:
+    """In a small cluster, the nodes with most free slots already have the leaver's groups."""
     before = [NodeCapacity(f"n{i}", "", 5 if i < heavy else 1) for i in range(5)]
     first, placement = after(before, before[1:], 64, 3)
     assert moved(first, placement) == loads(first)["n0"]
@@ -263,18 +265,18 @@ def test_a_new_zone_takes_one_replica_of_every_group_and_nothing_else_moves() ->
     assert loads(placement)["lone"] == moved(first, placement) == 256
 
 
-def test_no_cap_is_exceeded_where_only_a_third_node_can_make_room() -> None:
-    """A giver and a taker without a group in common that zones let them exchange."""
+def test_no_cap_is_exceeded_if_a_move_must_go_through_a_third_node() -> None:
+    """The zones allow no direct move from the overloaded node to the one with free slots."""
     before = [NodeCapacity(f"{z}{i}", z, 1) for z in "ab" for i in range(3)]
     changed = [replace(c, weight=4) if c.node_id == "a0" else c for c in before]
     first, placement = after(before, changed, 64, 3)
     assert_spread(changed, placement, 3)
-    caps, holds = caps_of(changed, 64, 3), loads(placement)
-    assert all(holds[node_id] <= caps[node_id] for node_id in holds)
-    assert holds["a0"] > loads(first)["a0"]
+    caps, counts_after = caps_of(changed, 64, 3), loads(placement)
+    assert all(counts_after[node_id] <= caps[node_id] for node_id in counts_after)
+    assert counts_after["a0"] > loads(first)["a0"]
 
 
-def test_a_change_of_address_book_order_or_a_node_without_weight_moves_nothing() -> None:
+def test_adding_a_node_with_weight_zero_moves_nothing() -> None:
     candidates = nodes(5)
     idle = [*candidates, NodeCapacity("idle", "z9", 0)]
     assert propose_placement(idle, 256, 3) == propose_placement(candidates, 256, 3)
@@ -289,14 +291,14 @@ def test_vnodes_are_in_proportion_to_weight_and_the_first_ones_stay() -> None:
     assert all(0 <= p < 2**64 for p in points)
 
 
-def test_more_replicas_than_nodes_with_weight_are_our_mistake() -> None:
+def test_too_few_nodes_or_duplicate_node_ids_fail_an_assertion() -> None:
     with pytest.raises(AssertionError):
         propose_placement([*nodes(2), NodeCapacity("idle", "", 0)], 4, 3)
     with pytest.raises(AssertionError):
         propose_placement([*nodes(2), replace(nodes(1)[0], zone="again")], 4, 1)
 
 
-def test_where_what_is_placed_leaves_no_way_all_is_placed_anew() -> None:
+def test_placement_starts_from_scratch_if_the_kept_replicas_allow_no_solution() -> None:
     zones = {"n1": "a", "n2": "a", "n3": "b", "n4": "b", "n5": "b", "n6": "a"}
     before = [NodeCapacity(node_id, zone, 1) for node_id, zone in zones.items()]
     placed = CurrentPlacement(before, 3, [("n2", "n6", "n5"), ("n4", "n1", "n3")])

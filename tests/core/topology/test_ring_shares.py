@@ -1,4 +1,4 @@
-"""Shares: what each node should hold, and what it shall hold when something is placed already."""
+"""Tests of the fair shares, caps and load targets of nodes."""
 
 from fractions import Fraction
 from itertools import combinations
@@ -29,7 +29,7 @@ def test_shares_add_up_to_n_and_no_node_has_more_than_every_group(
             assert shares[one.node_id] <= shares[other.node_id]
 
 
-def test_shares_follow_weights_until_zones_forbid_it() -> None:
+def test_shares_follow_weights_as_far_as_zones_allow() -> None:
     even = shares_of(nodes(4), 3)
     assert set(even.values()) == {Fraction(3, 4)}
     heavy = shares_of([*nodes(4), NodeCapacity("big", "z0", 2)], 2)
@@ -44,21 +44,21 @@ def test_the_cap_is_a_tenth_above_the_share_rounded_up() -> None:
     assert caps_of(nodes(3), 256, 3) == {f"node-{i}": 256 for i in range(3)}
 
 
-def test_a_newcomer_shall_get_its_share_from_those_that_hold_most() -> None:
-    before, held = nodes(3), [("node-0", "node-1"), ("node-0", "node-2")] * 6
-    targets = targets_of(nodes(4), 12, 2, CurrentPlacement(before, 2, held))
+def test_a_new_node_gets_its_share_from_the_most_loaded_nodes() -> None:
+    before, existing = nodes(3), [("node-0", "node-1"), ("node-0", "node-2")] * 6
+    targets = targets_of(nodes(4), 12, 2, CurrentPlacement(before, 2, existing))
     assert targets == {"node-0": 6, "node-1": 6, "node-2": 6, "node-3": 6}
 
 
-def test_who_held_little_before_is_not_brought_up_by_a_join() -> None:
+def test_a_join_does_not_top_up_nodes_that_were_below_their_share() -> None:
     """Otherwise the first join after an uneven start would move several shares."""
     before = nodes(30)
     first = propose_placement(before, 256, 3)
-    held = loads(first)
-    low = min(held, key=lambda node_id: held[node_id])
+    existing = loads(first)
+    low = min(existing, key=lambda node_id: existing[node_id])
     targets = targets_of(nodes(31), 256, 3, CurrentPlacement(before, 3, first))
-    assert held[low] < Fraction(9, 10) * shares_of(before, 3)[low] * 256
-    assert targets[low] == held[low]
+    assert existing[low] < Fraction(9, 10) * shares_of(before, 3)[low] * 256
+    assert targets[low] == existing[low]
     assert targets["node-30"] == 25  # 24.8
 
 

@@ -1,4 +1,4 @@
-"""Quorums lost for good: what the survivors go on with, and that no read misses what one holds."""
+"""Tests of unsafe recovery: the loss report, the recovered layout, and reads during recovery."""
 
 from collections.abc import Iterator
 from itertools import combinations
@@ -31,7 +31,7 @@ from dynakv.core.topology.unsafe_recovery import (
 )
 
 CLUSTER, META = 77, KeyspaceId(88)
-DATA, LOG = 0, 1  # places of the keyspaces
+DATA, LOG = 0, 1  # indexes into `Layout.keyspaces`
 
 
 def nodes(text: str) -> list[NodeId]:
@@ -46,27 +46,27 @@ def layout_of(names: str, replicas: int = 3) -> Layout:
 
 
 def recovered(layout: Layout, lost: str) -> UnsafeRecovery:
-    found = plan_unsafe_recovery(layout, nodes(lost), CLUSTER, META)
-    assert isinstance(found, UnsafeRecovery), found
-    return found
+    result = plan_unsafe_recovery(layout, nodes(lost), CLUSTER, META)
+    assert isinstance(result, UnsafeRecovery), result
+    return result
 
 
-def refused(layout: Layout, lost: str) -> str:
-    found = plan_unsafe_recovery(layout, nodes(lost), CLUSTER, META)
-    assert isinstance(found, PlanRejected)
-    return found.reason
+def rejection_reason(layout: Layout, lost: str) -> str:
+    result = plan_unsafe_recovery(layout, nodes(lost), CLUSTER, META)
+    assert isinstance(result, PlanRejected)
+    return result.reason
 
 
-# --- what is lost ----------------------------------------------------------------------------
+# --- The data loss report --------------------------------------------------------------------
 
 
-def test_what_may_be_lost_is_told_by_how_many_replicas_of_each_group_are_left() -> None:
+def test_the_loss_level_depends_on_the_number_of_surviving_replicas() -> None:
     layout = layout_of("abcde")
-    for keyspace, told in zip(
+    for keyspace, report in zip(
         layout.keyspaces, assess_data_loss(layout, nodes("cde")), strict=True
     ):
         left = [sum(node in "ab" for node in replicas) for replicas in keyspace.placement]
-        assert told.group_counts == {
+        assert report.group_counts == {
             DataLossLevel.NONE: left.count(2),
             DataLossLevel.PARTIAL: left.count(1),
             DataLossLevel.TOTAL: left.count(0),
@@ -76,50 +76,52 @@ def test_what_may_be_lost_is_told_by_how_many_replicas_of_each_group_are_left() 
     )
 
 
-def test_one_of_two_replicas_has_all_that_was_acknowledged() -> None:
-    """A write of two replicas needs both."""
-    (told, _) = assess_data_loss(layout_of("ab"), nodes("b"))
-    assert told.group_counts == {
+def test_losing_one_of_two_replicas_loses_no_acknowledged_write() -> None:
+    """With two replicas, a quorum write needs both."""
+    (report, _) = assess_data_loss(layout_of("ab"), nodes("b"))
+    assert report.group_counts == {
         DataLossLevel.NONE: 16,
         DataLossLevel.PARTIAL: 0,
         DataLossLevel.TOTAL: 0,
     }
 
 
-# --- what is refused -------------------------------------------------------------------------
+# --- Rejected recoveries ---------------------------------------------------------------------
 
 
-def test_who_can_do_without_the_lost_ones_is_told_to_remove_them() -> None:
-    assert "dynakv-admin remove e" in refused(layout_of("abcde"), "e")
+def test_recovery_is_rejected_if_no_quorum_is_lost() -> None:
+    assert "dynakv-admin remove e" in rejection_reason(layout_of("abcde"), "e")
 
 
-def test_a_name_that_is_no_members_and_the_loss_of_everybody_are_refused() -> None:
-    assert "'x' is no member; members are a, b, c" in refused(layout_of("abc"), "x")
-    assert "no member with a weight would be left" in refused(layout_of("abc"), "abc")
+def test_recovery_is_rejected_for_an_unknown_node_or_without_survivors() -> None:
+    assert "'x' is not a member; the members are a, b, c" in rejection_reason(layout_of("abc"), "x")
+    assert "no member with a positive weight would be left" in rejection_reason(
+        layout_of("abc"), "abc"
+    )
 
 
-# --- what the survivors get ------------------------------------------------------------------
+# --- The recovered layout --------------------------------------------------------------------
 
 
-def test_the_survivors_are_another_cluster_with_a_meta_group_and_epochs_of_its_own() -> None:
+def test_the_survivors_get_a_new_cluster_id_meta_group_and_epoch_range() -> None:
     layout = layout_of("abcde")
-    found = recovered(layout, "cde")
-    assert (found.old_cluster_id, found.old_epoch, found.lost) == (
+    result = recovered(layout, "cde")
+    assert (result.old_cluster_id, result.old_epoch, result.lost) == (
         layout.cluster_id,
         1,
         ("c", "d", "e"),
     )
-    assert found.layout.cluster_id == CLUSTER
-    assert found.layout.epoch > 1_000_000
-    assert [m.node_id for m in found.layout.members] == ["a", "b"]
-    assert found.layout.meta is not None
-    assert (found.layout.meta.keyspace_id, found.layout.meta.placement) == (META, (("a",),))
-    for keyspace in found.layout.keyspaces:
+    assert result.layout.cluster_id == CLUSTER
+    assert result.layout.epoch > 1_000_000
+    assert [m.node_id for m in result.layout.members] == ["a", "b"]
+    assert result.layout.meta is not None
+    assert (result.layout.meta.keyspace_id, result.layout.meta.placement) == (META, (("a",),))
+    for keyspace in result.layout.keyspaces:
         assert set("".join("".join(replicas) for replicas in keyspace.placement)) == {"a", "b"}
         assert keyspace.oldest_accepted_epoch == keyspace.epoch > 1_000_000
 
 
-def test_every_replica_that_is_left_stays_and_answers_every_read_until_all_are_merged() -> None:
+def test_all_surviving_replicas_are_kept_and_needed_for_quorum_reads() -> None:
     layout = layout_of("abcde")
     before, after = layout.keyspaces[DATA], recovered(layout, "cde").layout.keyspaces[DATA]
     moving = {move.group: move for move in after.transitions}
@@ -130,63 +132,63 @@ def test_every_replica_that_is_left_stays_and_answers_every_read_until_all_are_m
         assert group_quorums(after, group, moving[group]).r == len(now)
 
 
-def test_a_change_of_the_ring_under_way_is_dropped() -> None:
+def test_a_ring_change_in_progress_is_abandoned() -> None:
     layout = layout_of("abcde")
     planned = plan_ring_change(layout, [Join(Member(NodeId("f"), "f:1"))])
     assert isinstance(planned, RingPlan)
     begun = transition.begin_change(layout, planned.after)
-    found = recovered(begun, "cdef").layout
-    assert found.change is not None
-    assert [m.node_id for m in found.change.target_members] == ["a", "b"]
+    result = recovered(begun, "cdef").layout
+    assert result.change is not None
+    assert [m.node_id for m in result.change.target_members] == ["a", "b"]
 
 
-def test_raft_groups_with_a_majority_go_on_and_the_others_are_founded_by_who_is_left() -> None:
+def test_raft_groups_with_a_majority_continue_and_the_others_are_rebootstrapped() -> None:
     layout = layout_of("abcdefg", 5)
-    found = recovered(layout, "defg")
-    before, after = layout.keyspaces[LOG], found.layout.keyspaces[LOG]
-    founded = found.rebootstrapped[before.keyspace_id]
-    assert 0 < len(founded) < 16
+    result = recovered(layout, "defg")
+    before, after = layout.keyspaces[LOG], result.layout.keyspaces[LOG]
+    rebootstrapped = result.rebootstrapped[before.keyspace_id]
+    assert 0 < len(rebootstrapped) < 16
     for group, replicas in enumerate(before.placement):
         left = tuple(node for node in replicas if node in "abc")
-        assert (group in founded) == (len(left) < 3)
+        assert (group in rebootstrapped) == (len(left) < 3)
         assert set(after.placement[group]) == set(left)
-        began = after.placement[group] if group in founded else replicas
-        assert after.initial_members[group] == began
+        initial = after.placement[group] if group in rebootstrapped else replicas
+        assert after.initial_members[group] == initial
 
 
-def test_who_had_forgotten_a_raft_group_leaves_it_to_another_survivor() -> None:
+def test_a_survivor_without_a_raft_log_is_used_only_if_it_is_the_last_one() -> None:
     layout = layout_of("abcde", replicas=5)
     keyspace_id = layout.keyspaces[LOG].keyspace_id
-    forgot = {(int(keyspace_id), 0): NodeId("a")}
+    without_log = {(int(keyspace_id), 0): NodeId("a")}
     for lost, left in (("cde", ("b",)), ("bcde", ("a",))):
-        made = plan_unsafe_recovery(layout, nodes(lost), CLUSTER, META, forgot)
-        assert isinstance(made, UnsafeRecovery)
-        assert made.layout.keyspaces[LOG].placement[0] == left
-        assert 0 in made.rebootstrapped[keyspace_id]
+        result = plan_unsafe_recovery(layout, nodes(lost), CLUSTER, META, without_log)
+        assert isinstance(result, UnsafeRecovery)
+        assert result.layout.keyspaces[LOG].placement[0] == left
+        assert 0 in result.rebootstrapped[keyspace_id]
 
 
-def test_raft_groups_on_the_move_go_on_only_if_former_and_present_members_can() -> None:
-    """The members may still be the former replicas, or those and the new one."""
+def test_a_raft_group_in_transition_needs_a_majority_of_old_and_new_members() -> None:
+    """The Raft membership may still include the previous replicas."""
     layout = layout_of("abcd")
     log = layout.keyspaces[LOG]
     move = transition.ReplicaTransition(0, 1, tuple(nodes("bcd")), 2)
     log = replace(log, placement=(tuple(nodes("abc")), *log.placement[1:]), transitions=(move,))
-    found = recovered(replace(layout, keyspaces=(layout.keyspaces[DATA], log)), "cd")
-    assert 0 in found.rebootstrapped[log.keyspace_id]
+    result = recovered(replace(layout, keyspaces=(layout.keyspaces[DATA], log)), "cd")
+    assert 0 in result.rebootstrapped[log.keyspace_id]
 
 
-# --- no read misses what a survivor holds ----------------------------------------------------
+# --- Reads during the recovery ---------------------------------------------------------------
 
 
-def steps(layout: Layout, holding: set[NodeId], group: int, random: Random) -> Iterator[Layout]:
-    """Yield layout after layout; who has to settle merges no more than it must."""
-    everybody = frozenset(member.node_id for member in layout.members)
+def steps(layout: Layout, holders: set[NodeId], group: int, random: Random) -> Iterator[Layout]:
+    """Yield each layout of the change, while replicas catch up from as few peers as allowed."""
+    all_nodes = frozenset(member.node_id for member in layout.members)
     while layout.change is not None:
         yield layout
-        settled = {}
+        caught_up = {}
         for keyspace in layout.all_keyspaces:
             for place in range(len(keyspace.placement)):
-                settled[int(keyspace.keyspace_id), place] = everybody
+                caught_up[int(keyspace.keyspace_id), place] = all_nodes
         data = layout.keyspaces[DATA]
         for move in data.transitions:
             if move.group == group:
@@ -194,20 +196,20 @@ def steps(layout: Layout, holding: set[NodeId], group: int, random: Random) -> I
                 size = majority(len(replicas)) if move.previous_replicas else len(replicas)
                 for node in replicas_to_catch_up(move, replicas):
                     others = random.sample([n for n in replicas if n != node], size - 1)
-                    if holding.intersection(others):
-                        holding.add(node)
-        found = transition.advance_change(
-            layout, ClusterObservation(everybody, everybody, settled, {})
+                    if holders.intersection(others):
+                        holders.add(node)
+        result = transition.advance_change(
+            layout, ClusterObservation(all_nodes, all_nodes, caught_up, {})
         )
-        assert found is not None
-        assert found.epoch == layout.epoch + 1
-        layout = found
+        assert result is not None
+        assert result.epoch == layout.epoch + 1
+        layout = result
     yield layout
 
 
 @pytest.mark.parametrize("replicas", [1, 2, 3, 4, 5, 7])
 @pytest.mark.parametrize("seed", range(4))
-def test_no_quorum_read_misses_what_a_single_survivor_holds(replicas: int, seed: int) -> None:
+def test_every_quorum_read_finds_data_that_only_one_survivor_has(replicas: int, seed: int) -> None:
     random = Random(seed)
     layout = layout_of("abcdefghi", replicas)
     lost = "".join(random.sample("abcdefghi", 6))
@@ -215,30 +217,30 @@ def test_no_quorum_read_misses_what_a_single_survivor_holds(replicas: int, seed:
     for group, former in enumerate(layout.keyspaces[DATA].placement):
         left = [node for node in former if node not in lost]
         if len(left) == len(former):
-            continue  # nobody is missing: as ever, a write counts that a quorum has
+            continue  # No replica was lost, so the normal quorum guarantee applies.
         for holder in left:
-            holding = {holder}
-            for now in steps(begun, holding, group, random):
+            holders = {holder}
+            for now in steps(begun, holders, group, random):
                 data = now.keyspaces[DATA]
                 move = next((move for move in data.transitions if move.group == group), None)
                 reads = group_quorums(data, group, move).r
-                for asked in combinations(data.placement[group], reads):
-                    assert holding.intersection(asked), (now.epoch, asked, holding)
+                for quorum in combinations(data.placement[group], reads):
+                    assert holders.intersection(quorum), (now.epoch, quorum, holders)
             assert now.change is None
             assert len(now.keyspaces[DATA].placement[group]) == min(replicas, 3)
 
 
-def test_nothing_goes_on_before_every_replica_that_is_left_has_merged_all_others() -> None:
+def test_the_change_waits_until_every_survivor_has_merged_all_others() -> None:
     layout = layout_of("abcde", replicas=5)
     begun = recovered(layout, "cde").layout
-    everybody = frozenset(nodes("ab"))
+    all_nodes = frozenset(nodes("ab"))
     (data, _) = begun.keyspaces
-    for who in ("", "a"):
-        settled = {(int(data.keyspace_id), g): frozenset(nodes(who)) for g in range(16)}
-        found = transition.advance_change(
-            begun, ClusterObservation(everybody, everybody, settled, {})
+    for finished in ("", "a"):
+        caught_up = {(int(data.keyspace_id), g): frozenset(nodes(finished)) for g in range(16)}
+        result = transition.advance_change(
+            begun, ClusterObservation(all_nodes, all_nodes, caught_up, {})
         )
-        assert found is None or found.keyspaces[DATA].transitions == data.transitions
+        assert result is None or result.keyspaces[DATA].transitions == data.transitions
 
 
 def test_the_recovered_cluster_changes_its_ring_like_any_other() -> None:
