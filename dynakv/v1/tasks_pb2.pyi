@@ -93,11 +93,11 @@ class AcceptLossRequest(_message.Message):
     def __init__(self, keyspace: _Optional[str] = ...) -> None: ...
 
 class AcceptLossResponse(_message.Message):
-    __slots__ = ("node_id", "groups", "damaged_rows")
+    __slots__ = ("node_id", "groups", "corrupt_rows")
     NODE_ID_FIELD_NUMBER: _ClassVar[int]
     GROUPS_FIELD_NUMBER: _ClassVar[int]
-    DAMAGED_ROWS_FIELD_NUMBER: _ClassVar[int]
+    CORRUPT_ROWS_FIELD_NUMBER: _ClassVar[int]
     node_id: str
     groups: int
-    damaged_rows: int
-    def __init__(self, node_id: _Optional[str] = ..., groups: _Optional[int] = ..., damaged_rows: _Optional[int] = ...) -> None: ...
+    corrupt_rows: int
+    def __init__(self, node_id: _Optional[str] = ..., groups: _Optional[int] = ..., corrupt_rows: _Optional[int] = ...) -> None: ...
