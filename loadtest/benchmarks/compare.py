@@ -84,7 +84,7 @@ QUICK_PLAN: Final = RunPlan(1, 0.7, 0.2, 3, 3, 2, (1, 3), (10_000, 50_000), (1, 
 SCALING_WORKLOAD: Final = Workload(0.0, connections=200, pipeline=16)
 
 OVERLOAD_FACTOR: Final = 3.0  # the overload rate, as a multiple of closed-loop throughput
-LIGHT_LOAD_FACTOR: Final = 0.3  # the rate before and after the overload, in the same unit
+LIGHT_LOAD_FACTOR: Final = 0.3  # the rate before and after the overload, as such a multiple
 LIGHT_LOAD_S: Final = 3  # duration of the light load before the overload
 # A system has recovered from overload when no request fails and p99 is below a bound. The bound is
 # a multiple of the worst p99 before the overload, clamped to a range. The upper limit keeps a
@@ -316,19 +316,19 @@ def _run_open_loops(system: System, options: argparse.Namespace, plan: RunPlan) 
     async def run() -> dict[str, Any]:
         async with raw_clients.open_clients(system.protocol, system.addresses, 16) as clients:
             await raw_load.preload_keys(clients, BASE)
-        results: dict[str, Any] = {"rate": []}
+        sections: dict[str, Any] = {"rate": []}
         for kind in ("put", "get"):
             print_progress(f"open loop: {kind}s at {options.rate:,.0f}/s")
             row = await measure_fixed_rate(system, kind, options.rate, plan.rate_seconds)
-            results["rate"].append(row)
+            sections["rate"].append(row)
         print_progress("open loop: one replica stopped")
         if len(system.pids) > 2:
-            results["stopped"] = await measure_stopped_replica(
+            sections["stopped"] = await measure_stopped_replica(
                 system, options.rate, plan.stop_seconds
             )
         print_progress("open loop: overload")
-        results["overload"] = await measure_overload(system, plan.overload_seconds, 12)
-        return results
+        sections["overload"] = await measure_overload(system, plan.overload_seconds, 12)
+        return sections
 
     return asyncio.run(run())
 
@@ -351,7 +351,7 @@ def _parse_external(text: str) -> System:
         raise argparse.ArgumentTypeError(str(error)) from None
 
 
-# --- open loops ---
+# --- open loops ----------------------------------------------------------------------------------
 
 
 async def measure_fixed_rate(
@@ -464,7 +464,7 @@ async def _run_open_loop(
         return await raw_load.run_open_loop(clients, workload, rates, on_second)
 
 
-# --- scaling ---
+# --- scaling -------------------------------------------------------------------------------------
 
 
 def measure_scaling(
@@ -483,14 +483,14 @@ def measure_scaling(
         if dimension == "keys":
             with systems.run_dynakv() as (system, _):
                 for size in dimension_sizes:
-                    report_progress(f"growth: {size:,} keys")
+                    report_progress(f"scaling: {size:,} keys")
                     workload = replace(SCALING_WORKLOAD, keys=size)
                     yield from asyncio.run(
                         _measure_size(system, workload, seconds, dimension, size)
                     )
             continue
         for size in dimension_sizes:
-            report_progress(f"growth: {size} {dimension}")
+            report_progress(f"scaling: {size} {dimension}")
             cluster = (
                 systems.run_dynakv(size)
                 if dimension == "nodes"

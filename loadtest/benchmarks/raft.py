@@ -75,7 +75,7 @@ async def all_groups_have_leader(addresses: Sequence[str], groups: int) -> bool:
     return len(led) == groups
 
 
-# --- leaders -------------------------------------------------------------------------------------
+# --- failover ------------------------------------------------------------------------------------
 
 
 async def _increment_until_stopped(
@@ -210,7 +210,7 @@ def _cpu_s(pid: int) -> float:
     return systems.cpu_ticks(Path(f"/proc/{pid}/stat").read_text()) / systems.TICKS_PER_S
 
 
-# --- a long log ----------------------------------------------------------------------------------
+# --- log compaction ------------------------------------------------------------------------------
 
 
 async def _write_values(

@@ -61,9 +61,8 @@ class InProcessTransport:
         target = network.drivers[request.to]
 
         def on_response(reply: object) -> None:
-            raw_response = codec_frame.frame(
-                target.header(), [codec_frame.reply_part(request.call_id, reply)]
-            )  # type: ignore[arg-type]
+            part = codec_frame.reply_part(request.call_id, reply)  # type: ignore[arg-type]
+            raw_response = codec_frame.frame(target.header(), [part])
             network.bytes += len(raw_response)
             decoded = codec_frame.decode_frame(raw_response)
             source.heard(decoded.header)

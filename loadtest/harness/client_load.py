@@ -89,9 +89,10 @@ class LoadResult:
     # The number of failed requests by (put or get, failure category).
     failed: Counter[tuple[str, str]] = field(default_factory=Counter)
     unsent: int = 0  # scheduled requests that were still unsent long after the window ended
+    # The latencies of the messages scheduled in the window, except those that failed completely.
     latencies: dict[str, LatencyHistogram] = field(
         default_factory=lambda: {"put": LatencyHistogram(), "get": LatencyHistogram()}
-    )  # of messages scheduled in the window in which at least one request succeeded
+    )
     # Open loop only: the delay from the scheduled time to the actual send.
     send_delay: LatencyHistogram = field(default_factory=LatencyHistogram)
     cpu_s: float = 0.0  # CPU time used by the generator
@@ -383,7 +384,7 @@ def _pack(result: LoadResult) -> dict[str, Any]:
         "failed": result.failed,
         "unsent": result.unsent,
         "cpu_s": result.cpu_s,
-        "late": result.send_delay.encode(),
+        "send_delay": result.send_delay.encode(),
         "latencies": {kind: histogram.encode() for kind, histogram in result.latencies.items()},
     }
 
@@ -392,5 +393,5 @@ def _unpack(packed: dict[str, Any]) -> LoadResult:
     plain = {name: packed[name] for name in ("done", "missing", "failed", "unsent", "cpu_s")}
     latencies = {kind: LatencyHistogram.decode(raw) for kind, raw in packed["latencies"].items()}
     return LoadResult(
-        latencies=latencies, send_delay=LatencyHistogram.decode(packed["late"]), **plain
+        latencies=latencies, send_delay=LatencyHistogram.decode(packed["send_delay"]), **plain
     )

@@ -34,7 +34,7 @@ from loadtest.harness.workload import (
 
 DRAIN_TIMEOUT_S: Final = 10.0  # how long to wait for pending responses after a load ends
 PRELOAD_BATCH_BYTES: Final = 1 << 20
-# per batch, including retries; a node with a busy disk rejects some writes
+# The time limit for one batch, including retries. A node with a busy disk rejects some writes.
 PRELOAD_TIMEOUT_S: Final = 60.0
 VALUE_POOL_SIZE: Final = 64  # number of distinct values
 TICK_S: Final = 0.002  # shortest sleep of an open loop; at 5,000 requests/s, ten are sent per tick

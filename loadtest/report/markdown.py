@@ -107,7 +107,7 @@ def _render_open_loops(results: dict[str, Any]) -> Iterator[str]:
     yield f"* Send delay of the generator (p99): {overload['sent_late_p99_ms']:,.0f} ms."
     yield f"* Completed during the overload: {overload['done_per_second']:,.0f} per second."
     yield f"* Failed during the overload: {_format_errors(overload['shed'])}."
-    yield f"* Failed under the light load that followed: {_format_errors(overload['failed_after'])}."
+    yield f"* Failed under the light load afterwards: {_format_errors(overload['failed_after'])}."
     yield f"* Recovered (no failures, p99 below {overload['recovered_p99_ms_max']:.0f} ms): " + (
         f"{recovery_s} s after the overload." if recovery_s is not None else "not within the run."
     )
@@ -156,15 +156,15 @@ def charts(result: Result) -> Iterator[tuple[str, tuple[str, list[Panel]]]]:
 
 
 def _per_second_panels(results: dict[str, Any]) -> list[Panel]:
-    result_panels = []
+    panels = []
     if "stopped" in results:
         put, get = results["stopped"]["put"], results["stopped"]["get"]
         rows = [[p["p99_ms"], g["p99_ms"]] for p, g in zip(put, get, strict=True)]
         names = [str(row["second"]) for row in put]
         title = "p99 in ms; one replica is stopped during the middle third"
-        result_panels.append(Panel(title, names, ("put", "get"), rows))
+        panels.append(Panel(title, names, ("put", "get"), rows))
     seconds = results["overload"]["seconds"]
     title = "p99 in ms; three seconds of light load, then overload, then light load"
     names = [str(row["second"]) for row in seconds]
-    result_panels.append(Panel(title, names, ("put",), [[row["p99_ms"]] for row in seconds]))
-    return result_panels
+    panels.append(Panel(title, names, ("put",), [[row["p99_ms"]] for row in seconds]))
+    return panels

@@ -30,11 +30,11 @@ def test_all_sections_and_systems_are_selected_by_default() -> None:
 
 
 def test_scenarios_vary_value_size_connections_depth_and_distribution() -> None:
-    shapes = compare.SCENARIOS.values()
-    assert {shape.value_bytes for shape in shapes} == {100, 1 << 10, 64 << 10, 1 << 20}
-    assert {shape.connections for shape in shapes} >= {1, 50, 200}
-    assert {shape.pipeline for shape in shapes} == {1, 16}
-    assert len({shape.distribution for shape in shapes}) == 2
+    workloads = compare.SCENARIOS.values()
+    assert {workload.value_bytes for workload in workloads} == {100, 1 << 10, 64 << 10, 1 << 20}
+    assert {workload.connections for workload in workloads} >= {1, 50, 200}
+    assert {workload.pipeline for workload in workloads} == {1, 16}
+    assert len({workload.distribution for workload in workloads}) == 2
     assert set(compare.QUICK_SCENARIOS) <= set(compare.SCENARIOS)
 
 
@@ -136,8 +136,8 @@ def test_medians_skip_missing_values_and_sum_failures() -> None:
     rows = [row("a", i, v, errors={"X": 1}, missing=1) for i, v in enumerate((1.0, 5.0, 2.0))]
     rows[0]["cpu_s_per_million"] = None
     rows[1]["cpu_s_per_million"] = rows[2]["cpu_s_per_million"] = 7.0
-    (medians_row,) = medians(rows, ("scenario", "system"))
-    assert (medians_row["per_second"], medians_row["cpu_s_per_million"], medians_row["failed"]) == (
+    (median,) = medians(rows, ("scenario", "system"))
+    assert (median["per_second"], median["cpu_s_per_million"], median["failed"]) == (
         2.0,
         7.0,
         6,
@@ -260,8 +260,8 @@ def test_write_report_creates_charts_and_json_and_updates_the_page(tmp_path: Pat
 def test_bars_share_a_baseline_and_larger_values_are_taller() -> None:
     panel = Panel("title <&>", ["g1", "g2"], ["a", "b"], [[1.0, 1_000.0], [None, 0.0]])
     root = ET.fromstring(bar_chart.render_svg("all", [panel]))
-    space = "{http://www.w3.org/2000/svg}"
-    rects = [r for r in root.iter(f"{space}rect") if r.get("height") not in ("12", None)][1:]
+    namespace = "{http://www.w3.org/2000/svg}"
+    rects = [r for r in root.iter(f"{namespace}rect") if r.get("height") not in ("12", None)][1:]
     small, large = (float(r.get("height", 0)) for r in rects)
     assert 0 < small < large
     bottoms = {round(float(r.get("y", 0)) + float(r.get("height", 0))) for r in rects}
