@@ -174,7 +174,7 @@ def broken(**columns: object) -> bytes:
         ({"kinds": [int(MessageType.PROPOSE)]}, "a Raft message of kind 2, which this node"),
         (
             {"kinds": [int(MessageType.SNAPSHOT)]},
-            "a Raft message of kind SNAPSHOT without a snapshot",
+            "a Raft message of type SNAPSHOT without a snapshot",
         ),
         ({"senders": [0]}, "a Raft message from member 0 to 1"),
         ({"snapshot_places": [0]}, "a peer sent 0 snapshots where 1 belong"),

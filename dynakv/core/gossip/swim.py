@@ -161,7 +161,7 @@ class Swim:
         self._rumors.remove(node_id)
 
     def leave(self) -> None:
-        """Announce at the next tick that this node is shutting down, so peers need not detect it."""
+        """Announce at the next tick that this node is shutting down."""
         self._local_state = MemberState(Liveness.LEFT, self._local_state.counter)
         self._rumors.add(Rumor(self.node_id, self._local_state, self.node_id))
         self._next_gossip_ms = self._now_ms
@@ -234,7 +234,7 @@ class Swim:
                 self._merge(sender, request)
 
     def _advance_time(self, now_ms: int) -> None:
-        """Update the current time. If this call is long overdue, treat the delay as a local pause."""
+        """Update the current time. Treat a long overdue call as a pause of this process."""
         gap_ms = now_ms - max(self._now_ms, min(self.wake_at(), now_ms))
         self._now_ms = now_ms
         if gap_ms <= self._intervals.pause_ms:
@@ -331,7 +331,7 @@ class Swim:
             )
 
     def _handle_response(self, node_id: str, response: GossipResponse | None) -> bool:
-        """Merge the contents of a response. Return False on a timeout, rejection or unknown sender."""
+        """Merge a response. Return False on a timeout, a rejection or an unknown sender."""
         if (
             response is None
             or response.cluster_id != self.cluster_id

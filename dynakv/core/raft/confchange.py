@@ -37,7 +37,7 @@ class ConfChangeTransition(IntEnum):
 
 
 class ConfChangeSingle(Struct, frozen=True, gc=False):
-    """A change to a single member. As in etcd, member ID 0 marks a cancelled change and is ignored."""
+    """A change to a single member. As in etcd, ID 0 marks a cancelled change and is ignored."""
 
     kind: ConfChangeType
     member: MemberId

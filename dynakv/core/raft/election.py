@@ -62,7 +62,7 @@ def campaign(member: RaftState, campaign_type: CampaignType) -> None:
 
 
 def is_disruptive(member: RaftState, message: Message) -> bool:
-    """Return True if a vote request from a higher term must be ignored because a leader is alive."""
+    """Return True if a higher term's vote request must be ignored because a leader is alive."""
     return message.context != CAMPAIGN_TRANSFER and member.in_lease
 
 
@@ -90,7 +90,7 @@ def handle_vote(member: RaftState, message: Message) -> None:
 
 
 def reject_vote(member: RaftState, message: Message) -> None:
-    """Reject a vote request. The response carries this member's term, so the candidate learns it."""
+    """Reject a vote request, and include this member's term so that the candidate learns it."""
     member.send(VOTE_RESPONSE_TYPE[message.kind], message.sender, term=member.term, reject=True)
 
 

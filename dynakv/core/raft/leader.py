@@ -27,7 +27,7 @@ from dynakv.core.raft.tracker import Progress, ProgressState
 
 
 def begin_term(member: RaftState) -> None:
-    """Append a new leader's no-op entry. Once it commits, the leader's commit index is up to date."""
+    """Append a new leader's no-op entry, whose commit brings the commit index up to date."""
     appended = append_entries(member, (Entry(),))
     assert appended, "an empty entry must never exceed the limit on uncommitted bytes"
     broadcast_append(member)

@@ -39,7 +39,7 @@ def payload_bytes(entries: Sequence[Entry]) -> int:
 
 
 def limit_size(entries: Sequence[Entry], bytes_max: int) -> tuple[Entry, ...]:
-    """Return the longest prefix that fits in `bytes_max`, but at least one entry if there is any."""
+    """Return the longest prefix that fits in `bytes_max`, but at least one entry (if any)."""
     size = 0
     for count, entry in enumerate(entries):
         size += len(entry.data) + ENTRY_BYTES
@@ -49,7 +49,7 @@ def limit_size(entries: Sequence[Entry], bytes_max: int) -> tuple[Entry, ...]:
 
 
 class RaftLog:
-    """The log entries after `offset`, and the indexes that track their durability and application."""
+    """The log entries after `offset`, and how far they are durable, committed and applied."""
 
     __slots__ = (
         "_applying_bytes",
@@ -140,7 +140,7 @@ class RaftLog:
         return self.slice(low, self.last + 1, bytes_max) if low <= self.last else ()
 
     def find_conflict(self, entries: Sequence[Entry]) -> int:
-        """Return the index of the first entry that this log lacks or has with another term, or 0."""
+        """Return the first index of `entries` that is missing here or has another term, or 0."""
         for entry in entries:
             if not self.matches(entry.index, entry.term):
                 return entry.index
@@ -285,7 +285,7 @@ class RaftLog:
         self._snapshot_in_progress = self.snapshot is not None
 
     def stable_to(self, index: int, term: int) -> None:
-        """Record that the log is durable up to (`index`, `term`), unless that entry was replaced."""
+        """Record that the log is durable up to (`index`, `term`), if it still has that entry."""
         if self.stable < index <= self.last and self.term(index) == term:
             self.stable = index
             self.in_progress = max(self.in_progress, index)

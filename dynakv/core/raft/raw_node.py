@@ -253,7 +253,7 @@ class RawNode:
         )
 
     def ready(self) -> Ready:
-        """Return the next batch of work. The host must call `advance` before it asks for another."""
+        """Return the next batch of work. The host must call `advance` before the next call."""
         assert not self._in_flight, "ready() was called before the previous Ready was advanced"
         member = self.member
         log = member.log

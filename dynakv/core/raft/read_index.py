@@ -19,7 +19,7 @@ from dynakv.core.raft.messages import MemberId, Message
 
 
 class PendingRead(Struct, frozen=True, gc=False):
-    """A read that waits for a quorum: its round, the commit index at its arrival, and the request."""
+    """A read that waits for a quorum, with its round and the commit index at its arrival."""
 
     round: int
     index: int
@@ -56,7 +56,7 @@ class ReadIndexQueue:
         return starts_round
 
     def close_round(self) -> None:
-        """Record that the current round's heartbeats were sent, so later reads start a new round."""
+        """Record that the current round's heartbeats were sent. Later reads start a new round."""
         self._round_open = False
 
     def newest_waiting_round(self) -> int:
@@ -64,7 +64,7 @@ class ReadIndexQueue:
         return self.waiting[-1].round if self.waiting else 0
 
     def acknowledge(self, member: MemberId, read_round: int) -> dict[MemberId, int]:
-        """Record a heartbeat response. Return the newest round that each member has acknowledged."""
+        """Record a heartbeat response. Return each member's newest acknowledged round."""
         self._acked[member] = max(self._acked.get(member, 0), read_round)
         return self._acked
 

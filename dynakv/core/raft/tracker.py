@@ -130,7 +130,7 @@ class Progress:
         self.inflights.reset()
 
     def become_probe(self) -> None:
-        """Switch to PROBE, starting after the pending snapshot if there is one, else after `match`."""
+        """Switch to PROBE, starting after the pending snapshot or else after `match`."""
         base_index = max(self.match, self.pending_snapshot)
         self._reset_state(ProgressState.PROBE)
         self.next = base_index + 1
@@ -163,7 +163,7 @@ class Progress:
         return commit > self.sent_commit and self.sent_commit < self.next - 1
 
     def maybe_update(self, index: int) -> bool:
-        """Record that the follower has all entries up to `index`. Return False if this was known."""
+        """Record that the follower has the entries up to `index`. Return True if that is new."""
         if index <= self.match:
             return False
         self.match = index
@@ -301,7 +301,7 @@ class ProgressTracker:
         return len(self.membership.voters) == 1 and not self.membership.voters_outgoing
 
     def peers(self, local_id: MemberId) -> Iterator[MemberId]:
-        """Yield all other members in ID order. The configuration may change during the iteration."""
+        """Yield all other members in ID order. The configuration may change in the meantime."""
         yield from [member for member in self.progress if member != local_id]
 
     def describe(self) -> str:

@@ -204,7 +204,7 @@ class Applied(Struct, frozen=True, tag=0, array_like=True):
 
 
 class ConditionFailed(Struct, frozen=True, tag=1, array_like=True):
-    """The result of an operation whose condition was false. `current` is the key's record, if any."""
+    """The result of an operation whose condition was false. `current` is the key's record."""
 
     current: Record | None
 

@@ -15,7 +15,7 @@ ResultsT = TypeVar("ResultsT")
 
 
 class OverflowResults(Generic[KeyT, ResultsT]):
-    """A buffer of results that did not fit in a response, keyed by the request that fetches them."""
+    """A buffer of results that did not fit in a response, keyed by the later request for them."""
 
     __slots__ = ("_bytes", "_items", "last_serial")
 
@@ -31,7 +31,7 @@ class OverflowResults(Generic[KeyT, ResultsT]):
         return len(self._items)
 
     def put(self, key: KeyT, results: ResultsT, size_bytes: int) -> None:
-        """Store results under `key`, replacing earlier ones, and evict old items if over the limit."""
+        """Store results under `key`, replacing earlier ones. Evict old items above the limit."""
         self.take(key)
         self.last_serial += 1
         self._items[key] = self.last_serial, size_bytes, results

@@ -269,7 +269,7 @@ class _CommandRunner:
                 self._session_cache[client] = self._changed_sessions[client] = outcome.session
 
     def get(self, key: bytes) -> Record | None:
-        """Return a key's current record and charge it to the budget. Implements `apply.RowReader`."""
+        """Return a key's current record and charge it to the budget (see `RowReader`)."""
         row = self.changed[key] if key in self.changed else self._read_row(self._data_keyspace, key)
         if row is not None and row.value is not None:
             self.budget_bytes -= len(row.value)

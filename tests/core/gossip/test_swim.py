@@ -55,7 +55,7 @@ class GossipNode:
         return sent
 
     def run_until(self, ms: int) -> list[SentRequest]:
-        """Run all ticks up to time `ms` without responding, and return the requests that were sent."""
+        """Run all ticks up to time `ms` without responding, and return the sent requests."""
         while self.gossip.wake_at() <= ms:
             self.gossip.tick(self.gossip.wake_at())
         return self.take_sent()

@@ -50,7 +50,7 @@ class InvariantChecker:
         self._history: dict[int, MemberHistory] = {}
 
     def on_start(self, node: RawNode) -> None:
-        """Record that a member has started. Only its durable state carries over from earlier runs."""
+        """Record that a member has started. Only durable state carries over a restart."""
         m = node.member
         self._history[m.id] = MemberHistory(m.term, m.log.committed)
 
@@ -144,7 +144,7 @@ class InvariantChecker:
         self.applied_max = max(self.applied_max, index)
 
     def on_read_requested(self, context: bytes) -> None:
-        """Record the start of a read, which must see everything that any member has applied so far."""
+        """Record the start of a read, which must see every entry that any member has applied."""
         self.reads[context] = self.applied_max
 
     def on_read_index(self, context: bytes, index: int) -> None:

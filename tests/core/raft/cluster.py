@@ -388,7 +388,7 @@ class Cluster:
     # --- Complete runs -----------------------------------------------------------------------
 
     def run(self, steps: int) -> None:
-        """Run random events, then remove all faults and check that the group recovers and agrees."""
+        """Run random events, then remove all faults and check that the group recovers."""
         for _ in range(steps):
             self.step()
         self.heal()

@@ -27,7 +27,7 @@ def ids(*numbers: int) -> tuple[MemberId, ...]:
 def make_node(
     number: int, voters: Sequence[int] = (1, 2, 3), learners: Sequence[int] = (), **settings: object
 ) -> RawNode:
-    """Create a member whose log starts after entry 1 of term 1. A leader heartbeats on every tick."""
+    """Create a member whose log starts after entry 1 of term 1. Heartbeats go out every tick."""
     membership = ConfState(ids(*voters), (), ids(*learners))
     bootstrapped = InitialState(HardState(1, commit=1), membership, 1, 1, 1)
     initial_state = bootstrapped if voters else InitialState()  # a new member starts with no state

@@ -54,14 +54,14 @@ def commit_lowered(patch: pytest.MonkeyPatch) -> Callable[[int], Cluster]:
 
 
 def match_lowered(patch: pytest.MonkeyPatch) -> Callable[[int], Cluster]:
-    def acknowledge(progress: Progress, index: int) -> bool:
+    def maybe_update(progress: Progress, index: int) -> bool:
         changed = index != progress.match
         progress.match = index
         progress.next = max(progress.next, index + 1)
         progress.appends_paused = False
         return changed
 
-    patch.setattr(Progress, "maybe_update", acknowledge)
+    patch.setattr(Progress, "maybe_update", maybe_update)
     return Cluster
 
 
@@ -169,7 +169,7 @@ def wiped_member_votes_again(patch: pytest.MonkeyPatch) -> Callable[[int], Clust
 def leader_counts_unsynced_entries(patch: pytest.MonkeyPatch) -> Callable[[int], Cluster]:
     original = leader.append_entries
 
-    def append_own(member: RaftState, entries: object) -> bool:
+    def append_entries(member: RaftState, entries: object) -> bool:
         appended = original(member, entries)  # type: ignore[arg-type]
         local_progress = member.tracker.progress[member.id]
         local_progress.maybe_update(member.log.last)
@@ -177,7 +177,7 @@ def leader_counts_unsynced_entries(patch: pytest.MonkeyPatch) -> Callable[[int],
             local_progress.become_replicate()
         return appended
 
-    patch.setattr(leader, "append_entries", append_own)
+    patch.setattr(leader, "append_entries", append_entries)
     return Cluster
 
 
