@@ -18,6 +18,7 @@ from xxhash import xxh3_64_intdigest
 
 from dynakv import limits
 from dynakv.core.topology import ring
+from dynakv.core.topology.shares import NodeCapacity
 
 NodeId = NewType("NodeId", str)
 KeyspaceId = NewType("KeyspaceId", int)
@@ -276,7 +277,7 @@ def place_keyspace(
     """Return a keyspace whose groups are placed on these members; `epoch` is its layout's."""
     n = min(settings.replicas, sum(m.weight > 0 for m in members))
     rq, wq = quorums_of(n)
-    candidates = [ring.NodeCapacity(m.node_id, m.zone, m.weight) for m in members]
+    candidates = [NodeCapacity(m.node_id, m.zone, m.weight) for m in members]
     return Keyspace(
         keyspace_id=keyspace_id,
         settings=settings,

@@ -33,6 +33,7 @@ from dynakv.core.topology.layout import (
     SetZone,
     quorums_of,
 )
+from dynakv.core.topology.shares import CurrentPlacement, NodeCapacity, shares_of
 
 
 class PlanRejected(Struct, frozen=True):
@@ -112,7 +113,7 @@ def groups_per_node(keyspace: Keyspace) -> dict[NodeId, int]:
 
 def ideal_loads(members: Sequence[Member], keyspace: Keyspace) -> dict[NodeId, Fraction]:
     """Return each member's fair share of a keyspace, as a fractional number of shard groups."""
-    shares = ring.shares_of(_capacities(members), keyspace.n)
+    shares = shares_of(_capacities(members), keyspace.n)
     return {NodeId(k): share * len(keyspace.placement) for k, share in shares.items()}
 
 
@@ -243,7 +244,7 @@ def _replan_keyspace(
         _capacities(members),
         len(keyspace.placement),
         n,
-        ring.CurrentPlacement(previous_nodes, keyspace.n, replicas),
+        CurrentPlacement(previous_nodes, keyspace.n, replicas),
     )
     placement = tuple(tuple(NodeId(r) for r in replicas) for replicas in proposed)
     read_quorum, write_quorum = quorums_of(n)
@@ -274,5 +275,5 @@ def _final_replacement(node_id: str, replacements: dict[NodeId, NodeId]) -> str:
     return node_id
 
 
-def _capacities(members: Sequence[Member]) -> list[ring.NodeCapacity]:
-    return [ring.NodeCapacity(m.node_id, m.zone, m.weight) for m in members]
+def _capacities(members: Sequence[Member]) -> list[NodeCapacity]:
+    return [NodeCapacity(m.node_id, m.zone, m.weight) for m in members]

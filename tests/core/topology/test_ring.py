@@ -10,15 +10,8 @@ from hypothesis import strategies as st
 from msgspec.structs import replace
 
 from dynakv import limits
-from dynakv.core.topology.ring import (
-    CurrentPlacement,
-    NodeCapacity,
-    _Placement,
-    caps_of,
-    propose_placement,
-    shares_of,
-    vnodes_of,
-)
+from dynakv.core.topology.ring import _Placement, propose_placement, vnodes_of
+from dynakv.core.topology.shares import CurrentPlacement, NodeCapacity, caps_of, shares_of
 
 Placement = list[tuple[str, ...]]
 

@@ -28,6 +28,7 @@ from dynakv.cli.common.tables import CLEAR, GREEN, RED, columns, painted, repeat
 from dynakv.client.codec import word
 from dynakv.codec.topology import changes_of
 from dynakv.core.topology import ring
+from dynakv.core.topology.shares import NodeCapacity, shares_of
 from dynakv.errors import UsageError
 from dynakv.v1 import ring_pb2
 
@@ -214,8 +215,8 @@ def _nodes(
 ) -> list[Node]:
     held = Counter(node for replicas in placement for node in replicas)
     copies = sum(held.values())
-    candidates = [ring.NodeCapacity(m.node_id, m.zone, m.weight) for m in members]
-    shares = ring.shares_of(candidates, n) if n else {}
+    candidates = [NodeCapacity(m.node_id, m.zone, m.weight) for m in members]
+    shares = shares_of(candidates, n) if n else {}
     return [
         Node(
             state=_STATES.get(m.state, "?N"),

@@ -5,11 +5,11 @@ from itertools import combinations
 
 from hypothesis import given, settings
 
-from dynakv.core.topology.ring import (
+from dynakv.core.topology.ring import propose_placement
+from dynakv.core.topology.shares import (
     CurrentPlacement,
     NodeCapacity,
     caps_of,
-    propose_placement,
     shares_of,
     targets_of,
 )
