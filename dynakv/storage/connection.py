@@ -5,9 +5,9 @@ neither a hop per statement (three calls cost 265 us for a lone write, one costs
 per transaction, so a job here is one function that runs on the thread from BEGIN to COMMIT, and its
 outcome, a result or an exception, is handed to a function in the event loop.
 
-This leans on how aiosqlite 0.22.1 runs its thread: an item of `_transaction_command` is a pair of a
-future and a function, and of the future the thread uses `get_loop`, and in the loop `done`,
-`set_result` and `set_exception`. The version is pinned for that reason.
+This leans on how aiosqlite 0.22.1 runs its thread: an item of `_tx` is a pair of a future and a
+function, and of the future the thread uses `get_loop`, and in the loop `done`, `set_result` and
+`set_exception`. The version is pinned for that reason.
 """
 
 import asyncio
