@@ -241,8 +241,8 @@ class FakeTransport:
 class Client:
     """The client's side of one connection."""
 
-    def __init__(self, world: "Harness", connection: Connection) -> None:
-        self._harness = world
+    def __init__(self, harness: "Harness", connection: Connection) -> None:
+        self._harness = harness
         self.connection = connection
         self.transport = FakeTransport()
         self._reader = hiredis.Reader(protocolError=AssertionError, replyError=Exception)
@@ -293,7 +293,7 @@ class Harness:
         self.now_ms = WALL_MS
         self._soon: deque[Callable[[], None]] = deque()
         self.timers: list[tuple[float, Callable[[], None]]] = []  # (delay in seconds, callback)
-        self.door = RedisServer(
+        self.server = RedisServer(
             self.node,  # type: ignore[arg-type]
             wall_ms=lambda: self.now_ms,
             random=Random(1),
@@ -304,7 +304,7 @@ class Harness:
 
     def client(self) -> Client:
         """Connect a new client."""
-        return Client(self, self.door.create_connection())
+        return Client(self, self.server.create_connection())
 
     def run_callbacks(self) -> None:
         """Run the scheduled callbacks, without letting the node respond."""

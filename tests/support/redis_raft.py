@@ -37,10 +37,10 @@ class RaftHarness(Harness):
     """A harness whose node is a `FakeRaftNode`."""
 
     def __init__(self, *, hash_tags: bool = True, default_ttl_ms: int = 0) -> None:
-        self.raft = FakeRaftNode(hash_tags=hash_tags, default_ttl_ms=default_ttl_ms)
-        super().__init__(self.raft)
+        self.raft_node = FakeRaftNode(hash_tags=hash_tags, default_ttl_ms=default_ttl_ms)
+        super().__init__(self.raft_node)
 
     def sleep(self, ms: int) -> None:
         """Advance the clocks of the server and of the shard groups."""
         self.now_ms += ms
-        self.raft.groups.now_ms += ms
+        self.raft_node.groups.now_ms += ms

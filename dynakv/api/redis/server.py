@@ -69,17 +69,17 @@ _UNKNOWN_KEYSPACE: Final = KeyspaceInfo("", raft=False, hash_tags=False, shift=6
 class KeyspaceCache:
     """A cache of the settings of all keyspaces, which is rebuilt when the layout changes."""
 
-    __slots__ = ("_inbox", "_keyspaces", "_layout")
+    __slots__ = ("_keyspaces", "_layout", "_node")
 
-    def __init__(self, inbox: Inbox) -> None:
+    def __init__(self, node: Inbox) -> None:
         """Create an empty cache that reads the layout from `node`."""
-        self._inbox = inbox
+        self._node = node
         self._layout: Layout | None = None
         self._keyspaces: dict[str, KeyspaceInfo] = {}
 
     def get(self, name: str) -> KeyspaceInfo:
         """Return a keyspace's settings. An unknown keyspace is treated as leaderless."""
-        layout = self._inbox.layout()
+        layout = self._node.layout()
         if layout is not self._layout:
             self._layout = layout
             self._keyspaces = {
@@ -104,7 +104,7 @@ class RedisServer:
 
     def __init__(
         self,
-        inbox: Inbox,
+        node: Inbox,
         *,
         value_bytes_max: int = limits.VALUE_BYTES_MAX,
         clock_offset_ms_max: int = limits.CLOCK_BOUND_MS,
@@ -125,10 +125,10 @@ class RedisServer:
             call_soon: Default: `call_soon` of the running event loop.
             call_later: Default: `call_later` of the running event loop.
         """
-        self.inbox = inbox
-        self.keyspaces = KeyspaceCache(inbox)
-        self.turn = BatchScheduler(
-            inbox,
+        self.node = node
+        self.keyspaces = KeyspaceCache(node)
+        self.scheduler = BatchScheduler(
+            node,
             call_soon or asyncio.get_running_loop().call_soon,
             call_later or asyncio.get_running_loop().call_later,
         )
@@ -137,7 +137,7 @@ class RedisServer:
         self.cursors = CursorCache()
         # For each unknown cursor, the last key that the search for its position has examined.
         self.cursor_searches = CursorCache()
-        self._layout = inbox.layout()
+        self._layout = node.layout()
         self._databases = self._layout.redis_databases()
         self.value_bytes_max = value_bytes_max
         self.clock_offset_ms_max = clock_offset_ms_max
@@ -148,7 +148,7 @@ class RedisServer:
         self.port = 0
         self.connections_accepted = 0
         self.connections_rejected = 0
-        self.commands_received = 0  # commands
+        self.commands_received = 0
         self.error_replies = 0  # requests rejected as invalid
         self._last_client_id = 0
         self._batches: dict[tuple[str, ConsistencyLevel | None], KeyspaceBatches] = {}
@@ -167,7 +167,7 @@ class RedisServer:
     @property
     def databases(self) -> dict[int, str]:
         """The current mapping from Redis database numbers to keyspace names."""
-        layout = self.inbox.layout()
+        layout = self.node.layout()
         if layout is not self._layout:
             self._layout, self._databases = layout, layout.redis_databases()
             names = {keyspace.settings.name for keyspace in layout.keyspaces}
@@ -175,8 +175,8 @@ class RedisServer:
             # keyspace keeps its own reference, and its commands fail until the keyspace is created
             # again.
             self._batches = {
-                cache_key: scope
-                for cache_key, scope in self._batches.items()
+                cache_key: batches
+                for cache_key, batches in self._batches.items()
                 if cache_key[0] in names
             }
         return self._databases
@@ -186,10 +186,10 @@ class RedisServer:
     ) -> KeyspaceBatches:
         """Return the shared open batches for a keyspace and consistency level."""
         cache_key = (keyspace, level)
-        scope = self._batches.get(cache_key)
-        if scope is None:
-            scope = self._batches[cache_key] = KeyspaceBatches(*cache_key, self.turn)
-        return scope
+        batches = self._batches.get(cache_key)
+        if batches is None:
+            batches = self._batches[cache_key] = KeyspaceBatches(*cache_key, self.scheduler)
+        return batches
 
     @staticmethod
     def configure_transport(transport: asyncio.Transport) -> None:
@@ -241,7 +241,7 @@ class RedisServer:
         self.connections_accepted = self.connections_rejected = self.commands_received = (
             self.error_replies
         ) = 0
-        self.turn.reads = self.turn.misses = 0
+        self.scheduler.reads = self.scheduler.misses = 0
 
     async def drain(self, grace_s: float) -> None:
         """Close every connection after its pending replies, and abort the rest after `grace_s`."""
@@ -257,20 +257,20 @@ class RedisServer:
 class RedisListener:
     """A listening socket together with the `RedisServer` that serves its clients."""
 
-    def __init__(self, door: RedisServer, listener: asyncio.Server) -> None:
+    def __init__(self, server: RedisServer, listener: asyncio.Server) -> None:
         """Wrap the socket that `serve` has opened."""
-        self.door = door
+        self.server = server
         self._listener = listener
-        self.port = door.port
+        self.port = server.port
 
     async def stop(self, grace_s: float = 0.0) -> None:
         """Stop accepting clients, and give open connections `grace_s` seconds to finish."""
         self._listener.close()
-        await self.door.drain(grace_s)
+        await self.server.drain(grace_s)
 
 
 async def serve(
-    inbox: Inbox,
+    node: Inbox,
     address: str,
     *,
     value_bytes_max: int = limits.VALUE_BYTES_MAX,
@@ -288,17 +288,17 @@ async def serve(
         UsageError: The address cannot be bound.
     """
     host, port = parse_address(address)
-    door = RedisServer(
-        inbox, value_bytes_max=value_bytes_max, clock_offset_ms_max=clock_offset_ms_max
+    server = RedisServer(
+        node, value_bytes_max=value_bytes_max, clock_offset_ms_max=clock_offset_ms_max
     )
     loop = asyncio.get_running_loop()
     try:
-        listener = await loop.create_server(door.create_connection, host, port, backlog=1_024)
+        listener = await loop.create_server(server.create_connection, host, port, backlog=1_024)
     except OSError as error:
         raise listen_error(address, error) from error
-    door.port = listener.sockets[0].getsockname()[1]
-    door.address = format_address(host, door.port)
-    return RedisListener(door, listener)
+    server.port = listener.sockets[0].getsockname()[1]
+    server.address = format_address(host, server.port)
+    return RedisListener(server, listener)
 
 
 def listen_error(address: str, error: OSError) -> UsageError:

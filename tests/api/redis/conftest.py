@@ -6,10 +6,10 @@ from tests.support.redis import Client, Harness
 
 
 @pytest.fixture
-def world() -> Harness:
+def harness() -> Harness:
     return Harness()
 
 
 @pytest.fixture
-def client(world: Harness) -> Client:
-    return world.client()
+def client(harness: Harness) -> Client:
+    return harness.client()

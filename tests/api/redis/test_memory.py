@@ -22,43 +22,43 @@ def count_instances(kind: type) -> int:
     return sum(isinstance(thing, kind) for thing in gc.get_objects())
 
 
-def test_answered_commands_keep_no_batch_alive(world: Harness, client: Client) -> None:
+def test_answered_commands_keep_no_batch_alive(harness: Harness, client: Client) -> None:
     before = count_instances(Batch)
     for _ in range(50):
         client.send_all("SET a 1", "SET b 2", "SET a 3", "GET a", "GET a", "DEL b", "SET c 1 EX 9")
-        world.run()
-        world.node.requests.clear()
+        harness.run()
+        harness.node.requests.clear()
     assert count_instances(Batch) == before
 
 
-def test_reads_of_one_hot_key_do_not_accumulate_batches(world: Harness, client: Client) -> None:
+def test_reads_of_one_hot_key_do_not_accumulate_batches(harness: Harness, client: Client) -> None:
     before = count_instances(Batch)
     # One read is always unanswered, so the connection's key order is never cleared.
     for _ in range(300):
         client.send_all("GET hot")
-        world.run_callbacks()
-        if len(world.node.waiting) > 1:
-            world.node.respond()
-        world.run_callbacks()
-        world.node.requests.clear()
+        harness.run_callbacks()
+        if len(harness.node.waiting) > 1:
+            harness.node.respond()
+        harness.run_callbacks()
+        harness.node.requests.clear()
     assert count_instances(Batch) <= before + 5
 
 
 @pytest.mark.parametrize("answered", [False, True])
 @pytest.mark.parametrize("last", ["SET b 1", "DBSIZE"])
 def test_a_closed_connection_is_freed_with_its_pending_commands(
-    world: Harness, last: str, answered: bool
+    harness: Harness, last: str, answered: bool
 ) -> None:
     before = count_instances(Connection)
     for _ in range(10):
-        client = world.client()
+        client = harness.client()
         client.send_all("SET a 1", "GET a", "GET b", last)
-        world.run_callbacks()
+        harness.run_callbacks()
         if answered:
-            world.run()
+            harness.run()
         client.connection.connection_lost(None)
         del client
-    world.run()
-    world.node.requests.clear()
+    harness.run()
+    harness.node.requests.clear()
     gc.collect()  # cycles that the collector can see are acceptable
     assert count_instances(Connection) <= before + 1

@@ -56,9 +56,9 @@ def node() -> RoundRobinNode:
 
 @pytest.mark.parametrize("name", [*SEQUENCES])
 def test_the_replies_are_those_of_redis(node: RoundRobinNode, name: str) -> None:
-    world = Harness(node)
-    world.now_ms = node.cluster.now.wall_ms
-    client = world.client()
+    harness = Harness(node)
+    harness.now_ms = node.cluster.now.wall_ms
+    client = harness.client()
     client.call("FLUSHDB")
     for command, reply in SEQUENCES[name]:
         found = comparable(client.call(command))
@@ -81,16 +81,16 @@ def test_the_replies_are_those_of_redis(node: RoundRobinNode, name: str) -> None
 def test_an_oversized_or_invalid_command_does_not_fail_others_in_its_batch(
     node: RoundRobinNode, before: str, command: str, reply: object
 ) -> None:
-    world = Harness(node)
-    world.now_ms = node.cluster.now.wall_ms
-    one, other = world.client(), world.client()
+    harness = Harness(node)
+    harness.now_ms = node.cluster.now.wall_ms
+    one, other = harness.client(), harness.client()
     one.call("FLUSHDB")
     one.call(before)
     one.send_all(command)
-    world.run_callbacks()
+    harness.run_callbacks()
     node.respond()  # the command's next request shares a batch with the other client's
     other.send_all("INCR n", "INCR m")
-    world.run()
+    harness.run()
     assert other.replies() == [1, 1]
     (found,) = one.replies()
     assert reply in str(found) if isinstance(reply, str) else found == reply

@@ -95,15 +95,15 @@ def test_the_error_for_a_port_in_use_names_the_address() -> None:
 
 def test_clients_above_the_connection_limit_get_an_error(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(resource, "getrlimit", lambda _: (limits.FILES_RESERVED + 2, 9_999))
-    world = Harness()
-    first, _, third = world.client(), world.client(), world.client()
+    harness = Harness()
+    first, _, third = harness.client(), harness.client(), harness.client()
     assert third.take_bytes() == b"-ERR max number of clients reached\r\n"
     assert third.transport.closed
-    assert (world.door.connection_count, world.door.connections_rejected) == (2, 1)
+    assert (harness.server.connection_count, harness.server.connections_rejected) == (2, 1)
     first.connection.connection_lost(None)
-    assert world.client().call("PING") == b"PONG"
+    assert harness.client().call("PING") == b"PONG"
 
 
 def test_the_default_keyspace_is_number_0() -> None:
-    world = Harness()
-    assert world.door.databases == {0: "default", 1: "cache"}
+    harness = Harness()
+    assert harness.server.databases == {0: "default", 1: "cache"}

@@ -50,7 +50,7 @@ def _remaining_ms(conn: Connection, record: Record | None) -> int:
     if record is None:
         return -2
     expiry_ms = arguments.effective_expiry_ms(record)
-    return max(expiry_ms - conn.door.wall_ms(), 0) if expiry_ms else -1
+    return max(expiry_ms - conn.server.wall_ms(), 0) if expiry_ms else -1
 
 
 def ttl_reply(conn: Connection, record: Record | None) -> bytes:
@@ -99,7 +99,7 @@ KEY_INFO_REPLIES: Final[dict[str, KeyInfoReply]] = {
 }
 
 
-Tell = Callable[[Connection, Sequence[OperationResult]], bytes]
+ReplyFormatter = Callable[[Connection, Sequence[OperationResult]], bytes]
 
 
 class CommandPlan(NamedTuple):
@@ -110,7 +110,7 @@ class CommandPlan(NamedTuple):
     """
 
     operations: Sequence[Operation]
-    format_reply: Tell
+    format_reply: ReplyFormatter
     previous: bool = False  # True if `format_reply` needs the keys' previous records
 
 
@@ -120,35 +120,39 @@ PlanBuilder = Callable[[Connection, KeyspaceBatches, Request], CommandPlan]
 def atomic_handler(build: PlanBuilder) -> AsyncHandler:
     """Return a handler that runs a command's plan, and fails outside Raft keyspaces."""
 
-    def start(conn: Connection, scope: KeyspaceBatches, request: Request, slot: ReplySlot) -> None:
-        check_raft(conn, scope, request[0].decode(errors="replace").upper())
-        run_plan(conn, scope, build(conn, scope, request), slot)
+    def start(
+        conn: Connection, batches: KeyspaceBatches, request: Request, slot: ReplySlot
+    ) -> None:
+        check_raft(conn, batches, request[0].decode(errors="replace").upper())
+        run_plan(conn, batches, build(conn, batches, request), slot)
 
     return start
 
 
-def check_raft(conn: Connection, scope: KeyspaceBatches, operation: str) -> None:
+def check_raft(conn: Connection, batches: KeyspaceBatches, operation: str) -> None:
     """Raise CommandError unless the keyspace uses Raft and no consistency level is selected.
 
     `operation` names the command in the error message.
     """
-    if not conn.door.keyspaces.get(scope.keyspace).raft:
-        raise needs_raft(operation, scope.keyspace)
-    if scope.level is not None:
+    if not conn.server.keyspaces.get(batches.keyspace).raft:
+        raise needs_raft(operation, batches.keyspace)
+    if batches.level is not None:
         raise CommandError(
-            f"ERR the Raft keyspace '{scope.keyspace}' has no consistency levels, because every"
+            f"ERR the Raft keyspace '{batches.keyspace}' has no consistency levels, because every"
             " command is linearizable; run DYNAKV.CONSISTENCY default first"
         )
 
 
-def run_plan(conn: Connection, scope: KeyspaceBatches, plan: CommandPlan, slot: ReplySlot) -> None:
+def run_plan(
+    conn: Connection, batches: KeyspaceBatches, plan: CommandPlan, slot: ReplySlot
+) -> None:
     """Execute a plan and store its reply in the slot.
 
     Raises:
         CommandError: The keys belong to more than one shard group.
     """
     operations = plan.operations
-    conn.door.keyspaces.get(scope.keyspace).check_one_group(
+    conn.server.keyspaces.get(batches.keyspace).check_one_group(
         [operation.key for operation in operations]
     )
 
@@ -158,7 +162,7 @@ def run_plan(conn: Connection, scope: KeyspaceBatches, plan: CommandPlan, slot: 
         else:
             conn.set_reply(slot, plan_reply(conn, plan, results))
 
-    node_requests.execute(scope, operations, on_results, previous=plan.previous)
+    node_requests.execute(batches, operations, on_results, previous=plan.previous)
 
 
 def plan_reply(conn: Connection, plan: CommandPlan, results: Sequence[OperationResult]) -> bytes:
@@ -216,7 +220,7 @@ def _bulk_reply(conn: Connection, record: Record | None) -> bytes:
 
 def put(
     conn: Connection,
-    scope: KeyspaceBatches,
+    batches: KeyspaceBatches,
     key: bytes,
     value: bytes,
     times_ms: tuple[int, int] = (0, 0),
@@ -230,22 +234,22 @@ def put(
     check_value(conn, value)
     ttl_ms, expires_ms = times_ms
     if not ttl_ms and not expires_ms:
-        ttl_ms = _default_ttl_ms(conn, scope)
+        ttl_ms = _default_ttl_ms(conn, batches)
     return Put(key, value, ttl_ms, expires_ms, condition)
 
 
-def _default_ttl_ms(conn: Connection, scope: KeyspaceBatches) -> int:
-    return conn.door.keyspaces.get(scope.keyspace).default_ttl_ms
+def _default_ttl_ms(conn: Connection, batches: KeyspaceBatches) -> int:
+    return conn.server.keyspaces.get(batches.keyspace).default_ttl_ms
 
 
-def set_(conn: Connection, scope: KeyspaceBatches, request: Request) -> CommandPlan:
+def set_(conn: Connection, batches: KeyspaceBatches, request: Request) -> CommandPlan:
     """Return the plan for SET with any of its options."""
     options = arguments.set_options(request)
     conditions: dict[bytes, IfAbsent | IfPresent] = {b"NX": IfAbsent(), b"XX": IfPresent()}
     condition = conditions.get(options.condition)
     expires_ms = KEEP_EXPIRY if options.keep_ttl else options.expires_ms
     times_ms = (options.ttl_ms, expires_ms)
-    operation = put(conn, scope, request[1], request[2], times_ms, condition)
+    operation = put(conn, batches, request[1], request[2], times_ms, condition)
     if options.get:
         return CommandPlan([operation], _previous_value_reply, previous=True)
 
@@ -255,34 +259,35 @@ def set_(conn: Connection, scope: KeyspaceBatches, request: Request) -> CommandP
     return CommandPlan([operation], format_reply)
 
 
-def _setex(conn: Connection, scope: KeyspaceBatches, request: Request) -> CommandPlan:
+def _setex(conn: Connection, batches: KeyspaceBatches, request: Request) -> CommandPlan:
     name = request[0].upper()
     unit = b"PX" if name == b"PSETEX" else b"EX"
     times_ms = arguments.parse_expiry_option(unit, request[2], name.decode().lower())
-    return CommandPlan([put(conn, scope, request[1], request[3], times_ms)], _ok_reply)
+    return CommandPlan([put(conn, batches, request[1], request[3], times_ms)], _ok_reply)
 
 
-def _setnx(conn: Connection, scope: KeyspaceBatches, request: Request) -> CommandPlan:
-    operation = put(conn, scope, request[1], request[2], condition=IfAbsent())
+def _setnx(conn: Connection, batches: KeyspaceBatches, request: Request) -> CommandPlan:
+    operation = put(conn, batches, request[1], request[2], condition=IfAbsent())
     return CommandPlan([operation], _condition_reply)
 
 
-def _getset(conn: Connection, scope: KeyspaceBatches, request: Request) -> CommandPlan:
+def _getset(conn: Connection, batches: KeyspaceBatches, request: Request) -> CommandPlan:
     return CommandPlan(
-        [put(conn, scope, request[1], request[2])], _previous_value_reply, previous=True
+        [put(conn, batches, request[1], request[2])], _previous_value_reply, previous=True
     )
 
 
-def _mset(conn: Connection, scope: KeyspaceBatches, request: Request) -> CommandPlan:
+def _mset(conn: Connection, batches: KeyspaceBatches, request: Request) -> CommandPlan:
     return CommandPlan(
-        [put(conn, scope, *pair) for pair in arguments.key_value_pairs("mset", request)], _ok_reply
+        [put(conn, batches, *pair) for pair in arguments.key_value_pairs("mset", request)],
+        _ok_reply,
     )
 
 
-def _msetnx(conn: Connection, scope: KeyspaceBatches, request: Request) -> CommandPlan:
+def _msetnx(conn: Connection, batches: KeyspaceBatches, request: Request) -> CommandPlan:
     # If a key is given twice, the later value wins. Writing both would fail the second condition.
     pairs = dict(arguments.key_value_pairs("msetnx", request))
-    operations = [put(conn, scope, *pair, condition=IfAbsent()) for pair in pairs.items()]
+    operations = [put(conn, batches, *pair, condition=IfAbsent()) for pair in pairs.items()]
     return CommandPlan(operations, _condition_reply)
 
 
@@ -298,22 +303,22 @@ def getex(_: Connection, __: KeyspaceBatches, request: Request) -> CommandPlan:
     return CommandPlan([operation], _previous_value_reply, previous=True)
 
 
-def _append(conn: Connection, scope: KeyspaceBatches, request: Request) -> CommandPlan:
+def _append(conn: Connection, batches: KeyspaceBatches, request: Request) -> CommandPlan:
     suffix = check_value(conn, request[2])
-    key, ttl_ms = check_key(request[1]), _default_ttl_ms(conn, scope)
+    key, ttl_ms = check_key(request[1]), _default_ttl_ms(conn, batches)
     return CommandPlan([Append(key, suffix, ttl_ms)], _number_reply)
 
 
-def _setrange(conn: Connection, scope: KeyspaceBatches, request: Request) -> CommandPlan:
+def _setrange(conn: Connection, batches: KeyspaceBatches, request: Request) -> CommandPlan:
     offset = parse_integer(request[2])
     if offset < 0:
         raise CommandError("ERR offset is out of range")
     part = check_value(conn, request[3])
-    key, ttl_ms = check_key(request[1]), _default_ttl_ms(conn, scope)
+    key, ttl_ms = check_key(request[1]), _default_ttl_ms(conn, batches)
     return CommandPlan([Overwrite(key, offset, part, ttl_ms)], _number_reply)
 
 
-def _incr(conn: Connection, scope: KeyspaceBatches, request: Request) -> CommandPlan:
+def _incr(conn: Connection, batches: KeyspaceBatches, request: Request) -> CommandPlan:
     name = request[0].upper()
     amount = parse_integer(request[2]) if len(request) > 2 else 1
     if name.startswith(b"DECR"):
@@ -321,7 +326,7 @@ def _incr(conn: Connection, scope: KeyspaceBatches, request: Request) -> Command
     key = check_key(request[1])
     if amount == -INT64_MIN:  # DECRBY of the smallest int64, whose negation is too large
         raise CommandError("ERR decrement would overflow")
-    return CommandPlan([Increment(key, amount, _default_ttl_ms(conn, scope))], _number_reply)
+    return CommandPlan([Increment(key, amount, _default_ttl_ms(conn, batches))], _number_reply)
 
 
 def _strlen(_: Connection, __: KeyspaceBatches, request: Request) -> CommandPlan:
@@ -400,7 +405,7 @@ def _key_info_builder(format_record: Callable[[Connection, Record | None], bytes
     return build
 
 
-def _read_plan(keys: Sequence[bytes], format_reply: Tell) -> CommandPlan:
+def _read_plan(keys: Sequence[bytes], format_reply: ReplyFormatter) -> CommandPlan:
     return CommandPlan([Read(check_key(key)) for key in keys], format_reply, previous=True)
 
 

@@ -45,9 +45,9 @@ _SETINFO_OPTIONS: Final = {b"LIB-NAME": "lib-name", b"LIB-VER": "lib-ver"}
 # --- handshake -------------------------------------------------------------------------------
 
 
-def hello(conn: Connection, scope: KeyspaceBatches, request: Request, slot: ReplySlot) -> None:
+def hello(conn: Connection, batches: KeyspaceBatches, request: Request, slot: ReplySlot) -> None:
     """Handle `HELLO [protover [AUTH user password] [SETNAME name]]`."""
-    del scope
+    del batches
     protocol = conn.protocol
     if len(request) > 1:
         error_message = "ERR Protocol version is not an integer or out of range"
@@ -132,9 +132,9 @@ def quit_(conn: Connection, request: Request) -> bytes:
     return OK
 
 
-def reset(conn: Connection, scope: KeyspaceBatches, request: Request, slot: ReplySlot) -> None:
+def reset(conn: Connection, batches: KeyspaceBatches, request: Request, slot: ReplySlot) -> None:
     """Handle `RESET`, which restores the settings of a new connection."""
-    del scope, request
+    del batches, request
     conn.reset()
     conn.set_reply(slot, b"+RESET\r\n")
 
@@ -145,10 +145,10 @@ def reset(conn: Connection, scope: KeyspaceBatches, request: Request, slot: Repl
 def select(conn: Connection, request: Request) -> bytes:
     """Handle `SELECT index`, which selects the keyspace with that Redis database number."""
     database = parse_integer(request[1])
-    name = conn.door.databases.get(database)
+    name = conn.server.databases.get(database)
     if name is None:
         raise CommandError("ERR DB index is out of range")
-    conn.select(conn.door.batches_for(name, conn.scope.level), database)
+    conn.select(conn.server.batches_for(name, conn.batches.level), database)
     return OK
 
 
@@ -161,7 +161,7 @@ def consistency(conn: Connection, request: Request) -> bytes:
     if len(request) > 2:
         raise wrong_arity("dynakv.consistency")
     if len(request) == 1:
-        level = conn.scope.level
+        level = conn.batches.level
         return text("default" if level is None else level.value)
     word = request[1].decode(errors="replace").lower()
     levels = {level.value: level for level in ConsistencyLevel}
@@ -170,7 +170,7 @@ def consistency(conn: Connection, request: Request) -> bytes:
             f"ERR invalid consistency level '{replies.printable(request[1])}': use one, quorum, "
             "all or default"
         )
-    conn.select(conn.door.batches_for(conn.scope.keyspace, levels.get(word)), conn.database)
+    conn.select(conn.server.batches_for(conn.batches.keyspace, levels.get(word)), conn.database)
     return OK
 
 
@@ -202,7 +202,7 @@ def exec_(conn: Connection, request: Request) -> bytes:
     if queued.aborted:
         conn.watched.take()
         raise CommandError("EXECABORT Transaction discarded because of previous errors.")
-    if conn.door.keyspaces.get(conn.scope.keyspace).raft:
+    if conn.server.keyspaces.get(conn.batches.keyspace).raft:
         transactions.begin(conn, queued)
         return b""
     if conn.watched.take():
@@ -286,7 +286,7 @@ def _client_info(conn: Connection, request: Request) -> bytes:
 def _client_list(conn: Connection, request: Request) -> bytes:
     if len(request) > 2 and [word.upper() for word in request[2:]] != [b"TYPE", b"NORMAL"]:
         raise CommandError(SYNTAX_ERROR)
-    lines = "".join(f"{_describe_client(other)}\n" for other in conn.door.connections())
+    lines = "".join(f"{_describe_client(other)}\n" for other in conn.server.connections())
     return replies.verbatim(lines, conn.protocol)
 
 
@@ -322,11 +322,11 @@ def _client_help(conn: Connection, request: Request) -> bytes:
 
 def _describe_client(conn: Connection) -> str:
     """Format the line that describes a connection in CLIENT LIST and CLIENT INFO."""
-    now_ms = conn.door.wall_ms()
+    now_ms = conn.server.wall_ms()
     fields = {
         "id": conn.client_id,
         "addr": conn.peer,
-        "laddr": conn.door.address,
+        "laddr": conn.server.address,
         "name": conn.name.decode(),
         "age": (now_ms - conn.connected_ms) // 1000,
         "flags": "N" if conn.queued is None else "x",
@@ -380,42 +380,55 @@ _CLIENT_COMMAND: Final = Command(
     "CLIENT",
     -2,
     "connection",
-    "ID, INFO, LIST, GETNAME, SETNAME, SETINFO and harmless switches",
+    "Supports ID, INFO, LIST, GETNAME, SETNAME, SETINFO and switches that have no effect.",
     CommandKind.LOCAL,
     local=client,
     subcommands={name: arity for name, (arity, _) in _CLIENT_SUBCOMMANDS.items()},
 )
 
 COMMANDS: Final = (
-    Command("HELLO", -1, "connection", "protocol 2 or 3", CommandKind.BARRIER, start=hello),
-    _local_command("AUTH", -2, auth, "no passwords yet: the user default is let in"),
-    _local_command("PING", -1, ping, "PONG, or the message"),
-    _local_command("ECHO", 2, echo, "the message"),
-    _local_command("QUIT", -1, quit_, "answers what was sent, then closes", immediate=True),
+    Command("HELLO", -1, "connection", "Selects RESP2 or RESP3.", CommandKind.BARRIER, start=hello),
+    _local_command(
+        "AUTH",
+        -2,
+        auth,
+        "Accepts any password for the user `default`; there is no authentication yet.",
+    ),
+    _local_command("PING", -1, ping, "Returns PONG, or the message."),
+    _local_command("ECHO", 2, echo, "Returns the message."),
+    _local_command(
+        "QUIT", -1, quit_, "Closes the connection after the pending replies.", immediate=True
+    ),
     Command(
         "RESET",
         1,
         "connection",
-        "back to what a new connection has",
+        "Restores the settings of a new connection.",
         CommandKind.BARRIER,
         start=reset,
         immediate=True,
     ),
-    _local_command("SELECT", 2, select, "a keyspace by its number"),
+    _local_command("SELECT", 2, select, "Selects a keyspace by its Redis database number."),
     _CLIENT_COMMAND,
-    _local_command("DYNAKV.CONSISTENCY", -1, consistency, "the level of later commands", "dynakv"),
-    _transaction_command(
-        "MULTI", 1, multi, "queue commands: a batch in Raft keyspaces, else **not atomic**"
+    _local_command(
+        "DYNAKV.CONSISTENCY",
+        -1,
+        consistency,
+        "Sets the consistency level of later commands.",
+        "dynakv",
     ),
     _transaction_command(
-        "EXEC", 1, exec_, "run them: as a whole in Raft keyspaces, else each on its own"
+        "MULTI", 1, multi, "Starts a transaction, which is **atomic only in Raft keyspaces**."
     ),
-    _transaction_command("DISCARD", 1, discard, "forget them"),
+    _transaction_command(
+        "EXEC", 1, exec_, "Runs the queued commands; atomic only in Raft keyspaces."
+    ),
+    _transaction_command("DISCARD", 1, discard, "Discards the queued commands."),
     Command(
         "WATCH",
         -2,
         "transactions",
-        "EXEC only if these values were not written; does not see EXPIRE and PERSIST",
+        "Makes EXEC fail if the keys are written. Does not detect EXPIRE and PERSIST.",
         CommandKind.BARRIER,
         start=transactions.watch,
         support=Support.RAFT,
@@ -423,5 +436,5 @@ COMMANDS: Final = (
     ),
     # As in Redis, UNWATCH is queued between MULTI and EXEC, so it cannot cancel the conditions of
     # that transaction.
-    _local_command("UNWATCH", 1, unwatch, "forget what is watched", "transactions"),
+    _local_command("UNWATCH", 1, unwatch, "Stops watching all keys.", "transactions"),
 )

@@ -66,7 +66,7 @@ class _Move:
     def __init__(
         self,
         conn: Connection,
-        scope: KeyspaceBatches,
+        batches: KeyspaceBatches,
         request: Request,
         slot: ReplySlot,
         *,
@@ -74,12 +74,12 @@ class _Move:
     ) -> None:
         """Validate the request, and raise CommandError if it is invalid."""
         self._conn = conn
-        self._scope = scope
+        self._batches = batches
         self._slot = slot
         name = request[0].decode(errors="replace").upper()
-        atomic.check_raft(conn, scope, name)
+        atomic.check_raft(conn, batches, name)
         self._source, self._target = map(check_key, request[1:3])
-        conn.door.keyspaces.get(scope.keyspace).check_one_group([self._source, self._target])
+        conn.server.keyspaces.get(batches.keyspace).check_one_group([self._source, self._target])
         self._copies = name == "COPY"
         self._replaces = replaces
         self._success_reply = OK if name == "RENAME" else ONE
@@ -88,7 +88,7 @@ class _Move:
     def read(self) -> None:
         """Start an attempt by reading the source key."""
         self._attempts += 1
-        node_requests.read(self._conn.turn, self._scope, [self._source], self._handle_read)
+        node_requests.read(self._conn.scheduler, self._batches, [self._source], self._handle_read)
 
     def _handle_read(self, result: node_requests.Records | Failure) -> None:
         if isinstance(result, Failure):
@@ -100,8 +100,8 @@ class _Move:
         elif self._source == self._target:
             self._finish(self._success_reply if self._replaces else ZERO)
         else:
-            column = _MoveBatch(self._scope, self._conn.turn, previous=False)
-            column.add(self._operations(record, record.value), self._handle_write)
+            batch = _MoveBatch(self._batches, self._conn.scheduler, previous=False)
+            batch.add(self._operations(record, record.value), self._handle_write)
 
     def _operations(self, record: Record, value: bytes) -> Sequence[Operation]:
         source_unchanged = Read(record.key, if_unchanged(record))
@@ -127,24 +127,24 @@ class _Move:
         self._conn.set_reply(self._slot, reply)
 
 
-def rename(conn: Connection, scope: KeyspaceBatches, request: Request, slot: ReplySlot) -> None:
+def rename(conn: Connection, batches: KeyspaceBatches, request: Request, slot: ReplySlot) -> None:
     """Handle `RENAME key newkey`."""
-    _Move(conn, scope, request, slot, replaces=True).read()
+    _Move(conn, batches, request, slot, replaces=True).read()
 
 
-def renamenx(conn: Connection, scope: KeyspaceBatches, request: Request, slot: ReplySlot) -> None:
+def renamenx(conn: Connection, batches: KeyspaceBatches, request: Request, slot: ReplySlot) -> None:
     """Handle `RENAMENX key newkey`."""
-    _Move(conn, scope, request, slot, replaces=False).read()
+    _Move(conn, batches, request, slot, replaces=False).read()
 
 
-def copy(conn: Connection, scope: KeyspaceBatches, request: Request, slot: ReplySlot) -> None:
+def copy(conn: Connection, batches: KeyspaceBatches, request: Request, slot: ReplySlot) -> None:
     """Handle `COPY source destination [REPLACE]`."""
     options = [word.upper() for word in request[3:]]
     if options not in ([], [b"REPLACE"]):
         raise CommandError(SYNTAX_ERROR if b"DB" not in options else _COPY_TO_OTHER_DB)
     if request[1] == request[2]:
         raise CommandError("ERR source and destination objects are the same")
-    _Move(conn, scope, request, slot, replaces=bool(options)).read()
+    _Move(conn, batches, request, slot, replaces=bool(options)).read()
 
 
 _COPY_TO_OTHER_DB: Final = (
@@ -165,11 +165,11 @@ _INTEGER_CHARACTERS_MAX: Final = 20
 _ROW_OVERHEAD_BYTES: Final = 72
 
 
-def delete(conn: Connection, scope: KeyspaceBatches, request: Request, slot: ReplySlot) -> None:
+def delete(conn: Connection, batches: KeyspaceBatches, request: Request, slot: ReplySlot) -> None:
     """Handle `DEL key [key ...]`, which returns how many of the keys were seen to have a value."""
     if len(request) == 2:
         key = check_key(request[1])
-        (scope.deletes or scope.open_deletes()).add(key, slot)
+        (batches.deletes or batches.open_deletes()).add(key, slot)
         return
     keys = list(map(check_key, request[1:]))
 
@@ -177,16 +177,16 @@ def delete(conn: Connection, scope: KeyspaceBatches, request: Request, slot: Rep
         conn.set_reply(slot, _count_reply(result))
 
     tombstones: list[bytes | None] = [None] * len(keys)
-    node_requests.write(conn.turn, scope, keys, tombstones, on_written, counts=True)
+    node_requests.write(conn.scheduler, batches, keys, tombstones, on_written, counts=True)
 
 
-def exists(conn: Connection, scope: KeyspaceBatches, request: Request, slot: ReplySlot) -> None:
+def exists(conn: Connection, batches: KeyspaceBatches, request: Request, slot: ReplySlot) -> None:
     """Handle `EXISTS key [key ...]`. A key that is given twice is counted twice."""
 
     def on_read(result: node_requests.Records | Failure) -> None:
         conn.set_reply(slot, _count_reply(result))
 
-    node_requests.read(conn.turn, scope, list(map(check_key, request[1:])), on_read)
+    node_requests.read(conn.scheduler, batches, list(map(check_key, request[1:])), on_read)
 
 
 def _count_reply(result: node_requests.Records | Failure) -> bytes:
@@ -198,28 +198,28 @@ def _count_reply(result: node_requests.Records | Failure) -> bytes:
 # --- expiry ----------------------------------------------------------------------------------
 
 
-def expire(conn: Connection, scope: KeyspaceBatches, request: Request, slot: ReplySlot) -> None:
+def expire(conn: Connection, batches: KeyspaceBatches, request: Request, slot: ReplySlot) -> None:
     """Handle `EXPIRE key seconds [NX | XX | GT | LT]`, and PEXPIRE, EXPIREAT and PEXPIREAT."""
     key = check_key(request[1])
     ttl_ms, expiry_ms = arguments.expire_times(request)
     if len(request) > 3:
         option = arguments.expire_options(request)[0].decode()
-        atomic.check_raft(conn, scope, f"{request[0].decode().upper()} with {option}")
-        atomic.run_plan(conn, scope, atomic.expire(conn, scope, request), slot)
+        atomic.check_raft(conn, batches, f"{request[0].decode().upper()} with {option}")
+        atomic.run_plan(conn, batches, atomic.expire(conn, batches, request), slot)
         return
-    _change_expiry(conn, scope, key, slot, ttl_ms, expiry_ms)
+    _change_expiry(conn, batches, key, slot, ttl_ms, expiry_ms)
 
 
-def persist(conn: Connection, scope: KeyspaceBatches, request: Request, slot: ReplySlot) -> None:
+def persist(conn: Connection, batches: KeyspaceBatches, request: Request, slot: ReplySlot) -> None:
     """Handle `PERSIST key`.
 
     In a leaderless keyspace, this is a read followed by a separate removal of the expiry. In a Raft
     keyspace it is atomic.
     """
     key = check_key(request[1])
-    if conn.door.keyspaces.get(scope.keyspace).raft:
-        atomic.check_raft(conn, scope, "PERSIST")
-        atomic.run_plan(conn, scope, atomic.persist(conn, scope, request), slot)
+    if conn.server.keyspaces.get(batches.keyspace).raft:
+        atomic.check_raft(conn, batches, "PERSIST")
+        atomic.run_plan(conn, batches, atomic.persist(conn, batches, request), slot)
         return
 
     def on_read(result: node_requests.Records | Failure) -> None:
@@ -230,14 +230,14 @@ def persist(conn: Connection, scope: KeyspaceBatches, request: Request, slot: Re
         if record is None or record.value is None or not arguments.effective_expiry_ms(record):
             conn.set_reply(slot, ZERO)
         else:
-            _change_expiry(conn, scope, key, slot, 0, 0)
+            _change_expiry(conn, batches, key, slot, 0, 0)
 
-    node_requests.read(conn.turn, scope, [key], on_read)
+    node_requests.read(conn.scheduler, batches, [key], on_read)
 
 
 def _change_expiry(
     conn: Connection,
-    scope: KeyspaceBatches,
+    batches: KeyspaceBatches,
     key: bytes,
     slot: ReplySlot,
     ttl_ms: int,
@@ -249,7 +249,7 @@ def _change_expiry(
         else:
             conn.set_reply(slot, ONE if result[0] else ZERO)
 
-    node_requests.expire(conn.turn, scope, key, ttl_ms, expiry_ms, on_expired)
+    node_requests.expire(conn.scheduler, batches, key, ttl_ms, expiry_ms, on_expired)
 
 
 # --- information about a key -----------------------------------------------------------------
@@ -264,7 +264,9 @@ def _key_info_handler(
     arguments.
     """
 
-    def start(conn: Connection, scope: KeyspaceBatches, request: Request, slot: ReplySlot) -> None:
+    def start(
+        conn: Connection, batches: KeyspaceBatches, request: Request, slot: ReplySlot
+    ) -> None:
         def on_read(result: node_requests.Records | Failure) -> None:
             if isinstance(result, Failure):
                 conn.set_reply(slot, replies.failure(result))
@@ -273,7 +275,7 @@ def _key_info_handler(
             has_value = record is not None and record.value is not None
             conn.set_reply(slot, format_reply(conn, record if has_value else None))
 
-        node_requests.read(conn.turn, scope, [check_key(request[key_index])], on_read)
+        node_requests.read(conn.scheduler, batches, [check_key(request[key_index])], on_read)
 
     return start
 
@@ -298,7 +300,7 @@ def _is_integer(value: bytes) -> bool:
 def _idletime(conn: Connection, record: Record | None) -> bytes:
     if record is None:
         return _absent(conn)
-    idle_ms = conn.door.wall_ms() - (record.value_time >> 16)
+    idle_ms = conn.server.wall_ms() - (record.value_time >> 16)
     return replies.integer(max(idle_ms, 0) // 1000)
 
 
@@ -323,7 +325,7 @@ _OBJECT_HANDLERS: Final = {
 }
 
 
-def object_(conn: Connection, scope: KeyspaceBatches, request: Request, slot: ReplySlot) -> None:
+def object_(conn: Connection, batches: KeyspaceBatches, request: Request, slot: ReplySlot) -> None:
     """Handle `OBJECT ENCODING | IDLETIME | REFCOUNT | FREQ key` and `OBJECT HELP`."""
     subcommand = request[1].upper()
     if subcommand == b"HELP":
@@ -336,13 +338,13 @@ def object_(conn: Connection, scope: KeyspaceBatches, request: Request, slot: Re
         raise wrong_arity(f"object|{subcommand.decode()}")
     if subcommand == b"FREQ":
         raise CommandError("ERR access frequency is not tracked, because DynaKV never evicts keys")
-    _OBJECT_HANDLERS[subcommand](conn, scope, request, slot)
+    _OBJECT_HANDLERS[subcommand](conn, batches, request, slot)
 
 
 _memory_usage: Final = _key_info_handler(_usage, 2)
 
 
-def memory(conn: Connection, scope: KeyspaceBatches, request: Request, slot: ReplySlot) -> None:
+def memory(conn: Connection, batches: KeyspaceBatches, request: Request, slot: ReplySlot) -> None:
     """Handle `MEMORY USAGE key [SAMPLES n]`, which returns the stored size of one row."""
     subcommand = request[1].upper()
     if subcommand != b"USAGE":
@@ -353,7 +355,7 @@ def memory(conn: Connection, scope: KeyspaceBatches, request: Request, slot: Rep
         request[3].upper() != b"SAMPLES" or replies.parse_integer(request[4]) < 0
     ):
         raise CommandError(replies.SYNTAX_ERROR)
-    _memory_usage(conn, scope, request, slot)
+    _memory_usage(conn, batches, request, slot)
 
 
 def _keyed_command(
@@ -385,42 +387,51 @@ def _keyed_command(
 
 _MEMORY_ARITIES: Final = {b"USAGE": -3}
 _OBJECT_ARITIES: Final = {b"HELP": -2, b"FREQ": 3, **dict.fromkeys(_OBJECT_HANDLERS, 3)}
-_EXPIRE_SUMMARY: Final = "NX, XX, GT and LT need a Raft keyspace"
+_EXPIRE_SUMMARY: Final = "Sets the expiry. NX, XX, GT and LT need a Raft keyspace."
 
 COMMANDS: Final = (
-    _keyed_command("DEL", -2, delete, "delete keys; counts the values as observed", writes=True),
-    _keyed_command("UNLINK", -2, delete, "the same as DEL", writes=True),
-    _keyed_command("EXISTS", -2, exists, "how many of these keys have a value"),
-    _keyed_command("TOUCH", -2, exists, "the same as EXISTS: nothing is ever evicted"),
-    _keyed_command("TYPE", 2, _key_info_handler(atomic.type_reply), "string or none"),
+    _keyed_command(
+        "DEL", -2, delete, "Deletes keys. The count is exact only in Raft keyspaces.", writes=True
+    ),
+    _keyed_command("UNLINK", -2, delete, "The same as DEL.", writes=True),
+    _keyed_command("EXISTS", -2, exists, "Counts the given keys that have a value."),
+    _keyed_command("TOUCH", -2, exists, "The same as EXISTS, because keys are never evicted."),
+    _keyed_command("TYPE", 2, _key_info_handler(atomic.type_reply), "Returns `string` or `none`."),
     _keyed_command("EXPIRE", -3, expire, _EXPIRE_SUMMARY, writes=True),
     _keyed_command("PEXPIRE", -3, expire, _EXPIRE_SUMMARY, writes=True),
     _keyed_command("EXPIREAT", -3, expire, _EXPIRE_SUMMARY, writes=True),
     _keyed_command("PEXPIREAT", -3, expire, _EXPIRE_SUMMARY, writes=True),
-    _keyed_command("PERSIST", 2, persist, "remove the expiry", writes=True),
-    _keyed_command("TTL", 2, _key_info_handler(atomic.ttl_reply), "seconds left"),
-    _keyed_command("PTTL", 2, _key_info_handler(atomic.pttl_reply), "milliseconds left"),
+    _keyed_command("PERSIST", 2, persist, "Removes the expiry.", writes=True),
     _keyed_command(
-        "EXPIRETIME", 2, _key_info_handler(atomic.expiretime_reply), "the deadline in seconds"
+        "TTL", 2, _key_info_handler(atomic.ttl_reply), "Returns the time to live in seconds."
+    ),
+    _keyed_command(
+        "PTTL", 2, _key_info_handler(atomic.pttl_reply), "Returns the time to live in milliseconds."
+    ),
+    _keyed_command(
+        "EXPIRETIME",
+        2,
+        _key_info_handler(atomic.expiretime_reply),
+        "Returns the expiry as a Unix time in seconds.",
     ),
     _keyed_command(
         "PEXPIRETIME",
         2,
         _key_info_handler(atomic.pexpiretime_reply),
-        "the deadline in milliseconds",
+        "Returns the expiry as a Unix time in milliseconds.",
     ),
     _keyed_command(
         "OBJECT",
         -2,
         object_,
-        "ENCODING, IDLETIME (since the write), REFCOUNT",
+        "Supports ENCODING, REFCOUNT and IDLETIME (the time since the last write).",
         subcommands=_OBJECT_ARITIES,
     ),
     _keyed_command(
         "MEMORY",
         -2,
         memory,
-        "USAGE: the bytes of a row on each replica",
+        "Supports USAGE, which returns the size of the row on one replica.",
         subcommands=_MEMORY_ARITIES,
     ),
     *(
@@ -438,9 +449,9 @@ COMMANDS: Final = (
             support=Support.RAFT,
         )
         for name, arity, summary in (
-            ("RENAME", 3, "move a value to another key"),
-            ("RENAMENX", 3, "the same, where the other has none"),
-            ("COPY", -3, "copy a value to another key"),
+            ("RENAME", 3, "Moves a value to another key."),
+            ("RENAMENX", 3, "Moves a value to a key that has no value."),
+            ("COPY", -3, "Copies a value to another key."),
         )
     ),
 )

@@ -82,44 +82,46 @@ class CursorCache:
         return self._keys.get(cursor)
 
 
-def flush(conn: Connection, scope: KeyspaceBatches, request: Request, slot: ReplySlot) -> None:
+def flush(conn: Connection, batches: KeyspaceBatches, request: Request, slot: ReplySlot) -> None:
     """Handle `FLUSHDB [ASYNC | SYNC]`, and FLUSHALL for all keyspaces with a database number."""
     if len(request) > 2 or (len(request) == 2 and request[1].upper() not in (b"ASYNC", b"SYNC")):
         raise CommandError(SYNTAX_ERROR)
-    scopes = [scope]
+    keyspace_batches = [batches]
     if request[0].upper() == b"FLUSHALL":
-        scopes = [
-            _batches_at_level(conn, name, scope.level) for name in conn.door.databases.values()
+        keyspace_batches = [
+            _batches_at_level(conn, name, batches.level) for name in conn.server.databases.values()
         ]
-    _Flush(conn, slot, scopes).flush_next_keyspace()
+    _Flush(conn, slot, keyspace_batches).flush_next_keyspace()
 
 
 def _batches_at_level(
     conn: Connection, keyspace: str, level: ConsistencyLevel | None
 ) -> KeyspaceBatches:
     """Return the batches for a keyspace at `level`. The level is ignored for a Raft keyspace."""
-    return conn.door.batches_for(
-        keyspace, None if conn.door.keyspaces.get(keyspace).raft else level
+    return conn.server.batches_for(
+        keyspace, None if conn.server.keyspaces.get(keyspace).raft else level
     )
 
 
 class _Flush:
     """A FLUSHDB or FLUSHALL in progress, which empties one keyspace after the other."""
 
-    def __init__(self, conn: Connection, slot: ReplySlot, scopes: list[KeyspaceBatches]) -> None:
+    def __init__(
+        self, conn: Connection, slot: ReplySlot, keyspace_batches: list[KeyspaceBatches]
+    ) -> None:
         self._conn = conn
         self._slot = slot
-        self._remaining = scopes
+        self._remaining = keyspace_batches
         self._tries = 1  # attempts to submit the next page request to an overloaded node
         self._deleted = 0
         # Keys with timestamps ahead of every clock. It is unknown when they were really written.
         self._future_keys = 0
-        self._writer = conn.door.random.getrandbits(64)  # for the tombstones' stamps
+        self._writer = conn.server.random.getrandbits(64)  # for the tombstones' stamps
         # The largest possible difference between two clocks that are both in sync with the cluster.
-        self._clock_spread_ms = 2 * conn.door.clock_offset_ms_max
+        self._clock_spread_ms = 2 * conn.server.clock_offset_ms_max
         # Every write that has already been acknowledged has a lower timestamp than this, whichever
         # node's clock assigned it.
-        self._cutoff = make_timestamp(conn.door.wall_ms() + self._clock_spread_ms)
+        self._cutoff = make_timestamp(conn.server.wall_ms() + self._clock_spread_ms)
 
     def flush_next_keyspace(self) -> None:
         """Start on the next keyspace, or send the reply if none is left."""
@@ -132,47 +134,47 @@ class _Flush:
         else:
             self._conn.set_reply(self._slot, OK)
 
-    def _list_page(self, scope: KeyspaceBatches, after: bytes | None) -> None:
+    def _list_page(self, batches: KeyspaceBatches, after: bytes | None) -> None:
         # Every future write gets at least this timestamp, whichever node's clock assigns it.
-        timestamp = make_timestamp(self._conn.door.wall_ms() - self._clock_spread_ms)
+        timestamp = make_timestamp(self._conn.server.wall_ms() - self._clock_spread_ms)
 
         def on_page(page: ListResponse | Failure) -> None:
             if isinstance(page, Failure):
                 self._fail(page)
                 return
-            future = make_timestamp(self._conn.door.wall_ms() + self._clock_spread_ms)
+            future = make_timestamp(self._conn.server.wall_ms() + self._clock_spread_ms)
             self._future_keys += sum(record.value_time >= future for record in page.records)
             if old := [record for record in page.records if record.value_time < self._cutoff]:
-                self._delete(scope, old, timestamp, page.next)
+                self._delete(batches, old, timestamp, page.next)
             else:
-                self._continue_after(scope, page.next)
+                self._continue_after(batches, page.next)
 
         message = ListRequest(
-            scope.keyspace, after=after, limit=limits.PAGE_ROWS_MAX, keys_only=True
+            batches.keyspace, after=after, limit=limits.PAGE_ROWS_MAX, keys_only=True
         )
-        node_requests.list_page(self._conn.turn, message, on_page, self._tries)
+        node_requests.list_page(self._conn.scheduler, message, on_page, self._tries)
         self._tries = node_requests.SUBMIT_TRIES
 
     def _delete(
-        self, scope: KeyspaceBatches, old: list[Record], timestamp: int, after: bytes | None
+        self, batches: KeyspaceBatches, old: list[Record], timestamp: int, after: bytes | None
     ) -> None:
         def on_deleted(result: list[object] | Failure) -> None:
             if isinstance(result, Failure):
                 self._fail(result)
             else:
                 self._deleted += len(old)
-                self._continue_after(scope, after)
+                self._continue_after(batches, after)
 
-        raft = self._conn.door.keyspaces.get(scope.keyspace).raft
+        raft = self._conn.server.keyspaces.get(batches.keyspace).raft
         message = (
-            _conditional_deletes(scope, old)
+            _conditional_deletes(batches, old)
             if raft
-            else _timestamped_deletes(scope, old, timestamp, self._writer)
+            else _timestamped_deletes(batches, old, timestamp, self._writer)
         )
         defaults: list[object] = [None] * len(old)
         send = partial(
             node_requests.send_write,
-            self._conn.turn,
+            self._conn.scheduler,
             message,
             defaults,
             on_deleted,
@@ -180,17 +182,17 @@ class _Flush:
         )
         ahead_ms = 0
         if isinstance(message, PutRequest) and message.times:
-            ahead_ms = wall_ms_of(max(message.times)) - self._conn.door.wall_ms()
+            ahead_ms = wall_ms_of(max(message.times)) - self._conn.server.wall_ms()
         if ahead_ms > 0:  # wait, because nodes with slower clocks would reject these timestamps
-            self._conn.turn.call_later(min(ahead_ms, self._clock_spread_ms) / 1000, send)
+            self._conn.scheduler.call_later(min(ahead_ms, self._clock_spread_ms) / 1000, send)
         else:
             send()
 
-    def _continue_after(self, scope: KeyspaceBatches, after: bytes | None) -> None:
+    def _continue_after(self, batches: KeyspaceBatches, after: bytes | None) -> None:
         if after is None:
             self.flush_next_keyspace()
         else:
-            self._list_page(scope, after)
+            self._list_page(batches, after)
 
     def _fail(self, failure: Failure) -> None:
         reason = f"stopped after {self._deleted} deleted keys: {failure.reason}"
@@ -201,17 +203,17 @@ class _Flush:
         )
 
 
-def _conditional_deletes(scope: KeyspaceBatches, records: list[Record]) -> ExecuteRequest:
+def _conditional_deletes(batches: KeyspaceBatches, records: list[Record]) -> ExecuteRequest:
     """Build a Raft request that deletes each key only if it still has the listed value."""
     conditions = [IfStamp(record.value_time, record.value_writer) for record in records]
     pairs = zip(records, conditions, strict=True)
     return ExecuteRequest(
-        scope.keyspace, [(Delete(record.key, condition),) for record, condition in pairs]
+        batches.keyspace, [(Delete(record.key, condition),) for record, condition in pairs]
     )
 
 
 def _timestamped_deletes(
-    scope: KeyspaceBatches, records: list[Record], timestamp: int, writer: int
+    batches: KeyspaceBatches, records: list[Record], timestamp: int, writer: int
 ) -> PutRequest:
     """Build a leaderless request that deletes the listed records without hiding later writes.
 
@@ -219,12 +221,12 @@ def _timestamped_deletes(
     newer.
     """
     return PutRequest(
-        scope.keyspace,
+        batches.keyspace,
         [record.key for record in records],
         [None] * len(records),
         times=[max(timestamp, record.value_time + 1, record.expiry_time + 1) for record in records],
         writers=[writer] * len(records),
-        level=scope.level,
+        level=batches.level,
     )
 
 
@@ -233,8 +235,8 @@ def _flush_command(name: str, summary: str) -> Command:
 
 
 FLUSH_COMMANDS: Final = (
-    _flush_command("FLUSHDB", "deletes every key that was there when it began; not atomic"),
-    _flush_command("FLUSHALL", "FLUSHDB of every keyspace with a number"),
+    _flush_command("FLUSHDB", "Deletes all keys that existed when it started; not atomic."),
+    _flush_command("FLUSHALL", "Runs FLUSHDB in every keyspace that has a database number."),
 )
 
 
@@ -268,7 +270,7 @@ class TimeBudget:
         conn = self._conn
         if not conn.closing:
             return None
-        now_ms = conn.door.wall_ms()
+        now_ms = conn.server.wall_ms()
         self._deadline_ms = self._deadline_ms or now_ms + limits.ATTEMPT_MS
         return _CLIENT_GONE if conn.closed or now_ms >= self._deadline_ms else None
 
@@ -304,7 +306,7 @@ class KeyPager:
         limit: int = limits.PAGE_ROWS_MAX,
     ) -> None:
         """Prepare a listing with at most `limit` keys per page."""
-        self._turn = conn.turn
+        self._scheduler = conn.scheduler
         self._budget = TimeBudget(conn)
         self._keyspace = keyspace
         self._on_page = on_page
@@ -324,7 +326,7 @@ class KeyPager:
             keys_only=True,
             groups=key_range.groups,
         )
-        node_requests.list_page(self._turn, message, self._handle_page, tries)
+        node_requests.list_page(self._scheduler, message, self._handle_page, tries)
 
     def _handle_page(self, page: ListResponse | Failure) -> None:
         if isinstance(page, Failure):
@@ -343,7 +345,7 @@ def range_for_pattern(pattern: bytes) -> KeyRange:
     return KeyRange(prefix, after_prefix(prefix))
 
 
-def keys(conn: Connection, scope: KeyspaceBatches, request: Request, slot: ReplySlot) -> None:
+def keys(conn: Connection, batches: KeyspaceBatches, request: Request, slot: ReplySlot) -> None:
     """Handle `KEYS pattern`."""
     pattern = check_pattern(request[1])
     matches = matcher(pattern)
@@ -364,10 +366,10 @@ def keys(conn: Connection, scope: KeyspaceBatches, request: Request, slot: Reply
         else:
             conn.set_reply(slot, replies.bulks(found))
 
-    KeyPager(conn, scope.keyspace, on_page, on_done).start(range_for_pattern(pattern))
+    KeyPager(conn, batches.keyspace, on_page, on_done).start(range_for_pattern(pattern))
 
 
-def dbsize(conn: Connection, scope: KeyspaceBatches, request: Request, slot: ReplySlot) -> None:
+def dbsize(conn: Connection, batches: KeyspaceBatches, request: Request, slot: ReplySlot) -> None:
     """Handle `DBSIZE`, using the replicas' own counts, and listing the groups where they differ."""
     del request
     count = 0
@@ -386,13 +388,13 @@ def dbsize(conn: Connection, scope: KeyspaceBatches, request: Request, slot: Rep
                 on_done(failure)
             else:
                 node_requests.count_keys(
-                    conn.turn,
-                    CountRequest(scope.keyspace, response.next),
+                    conn.scheduler,
+                    CountRequest(batches.keyspace, response.next),
                     on_counted,
                     node_requests.SUBMIT_TRIES,
                 )
         elif differing_groups:
-            KeyPager(conn, scope.keyspace, on_page, on_done).start(
+            KeyPager(conn, batches.keyspace, on_page, on_done).start(
                 KeyRange(groups=differing_groups), node_requests.SUBMIT_TRIES
             )
         else:
@@ -408,10 +410,12 @@ def dbsize(conn: Connection, scope: KeyspaceBatches, request: Request, slot: Rep
             slot, replies.integer(count) if failure is None else replies.failure(failure)
         )
 
-    node_requests.count_keys(conn.turn, CountRequest(scope.keyspace), on_counted)
+    node_requests.count_keys(conn.scheduler, CountRequest(batches.keyspace), on_counted)
 
 
-def randomkey(conn: Connection, scope: KeyspaceBatches, request: Request, slot: ReplySlot) -> None:
+def randomkey(
+    conn: Connection, batches: KeyspaceBatches, request: Request, slot: ReplySlot
+) -> None:
     """Handle `RANDOMKEY`, which picks uniformly among the keys of the first pages.
 
     It uses reservoir sampling with a reservoir of one key (Vitter, 1985).
@@ -425,7 +429,7 @@ def randomkey(conn: Connection, scope: KeyspaceBatches, request: Request, slot: 
         pages += 1
         for record in page.records:
             seen += 1
-            if conn.door.random.randrange(seen) == 0:
+            if conn.server.random.randrange(seen) == 0:
                 chosen = record
         return pages < limits.RESP_SAMPLE_PAGES_MAX
 
@@ -435,7 +439,7 @@ def randomkey(conn: Connection, scope: KeyspaceBatches, request: Request, slot: 
         else:
             conn.set_reply(slot, conn.null if chosen is None else replies.bulk(chosen.key))
 
-    KeyPager(conn, scope.keyspace, on_page, on_done).start(KeyRange())
+    KeyPager(conn, batches.keyspace, on_page, on_done).start(KeyRange())
 
 
 # --- SCAN ------------------------------------------------------------------------------------
@@ -450,17 +454,17 @@ class _ScanOptions(Struct, frozen=True):
     strings: bool  # False if TYPE asks for another type than string, so no key matches
 
 
-def scan(conn: Connection, scope: KeyspaceBatches, request: Request, slot: ReplySlot) -> None:
+def scan(conn: Connection, batches: KeyspaceBatches, request: Request, slot: ReplySlot) -> None:
     """Handle `SCAN cursor [MATCH pattern] [COUNT n] [TYPE type]`."""
     cursor = request[1]
     if not cursor.isdigit() or len(cursor) > 20 or int(cursor) > CURSOR_MAX:
         raise CommandError("ERR invalid cursor")
     options = _parse_scan_options(request)
-    after = _START if options.cursor == END_CURSOR else conn.door.cursors.find(options.cursor)
+    after = _START if options.cursor == END_CURSOR else conn.server.cursors.find(options.cursor)
     if after is not None:
-        _scan_after(conn, scope, slot, options, after)
+        _scan_after(conn, batches, slot, options, after)
     else:
-        _search_cursor(conn, scope, slot, options)
+        _search_cursor(conn, batches, slot, options)
 
 
 def _parse_scan_options(request: Request) -> _ScanOptions:
@@ -484,10 +488,10 @@ def _parse_scan_options(request: Request) -> _ScanOptions:
 
 
 def _scan_after(
-    conn: Connection, scope: KeyspaceBatches, slot: ReplySlot, options: _ScanOptions, after: bytes
+    conn: Connection, batches: KeyspaceBatches, slot: ReplySlot, options: _ScanOptions, after: bytes
 ) -> None:
     """Reply with the next keys after the key `after`, and with the cursor for the next call."""
-    keyspace = scope.keyspace
+    keyspace = batches.keyspace
     seen = pages = 0
     found: list[bytes] = []
     matches = matcher(options.pattern)
@@ -509,7 +513,7 @@ def _scan_after(
             position = None
             return False
         # Any further page is a full one, because a small page may hold mostly tombstones.
-        walk.limit = limits.PAGE_ROWS_MAX
+        pager.limit = limits.PAGE_ROWS_MAX
         return seen < options.count and pages < _SCAN_PAGES_MAX
 
     def on_done(failure: Failure | None) -> None:
@@ -519,19 +523,19 @@ def _scan_after(
         cursor = (
             END_CURSOR
             if position is None
-            else conn.door.cursors.issue(keyspace, position, last_live_cursor)
+            else conn.server.cursors.issue(keyspace, position, last_live_cursor)
         )
         listed = found if options.strings else []
         conn.set_reply(slot, replies.array([replies.bulk(b"%d" % cursor), replies.bulks(listed)]))
 
     key_range = range_for_pattern(options.pattern)
     limit = min(options.count, limits.PAGE_ROWS_MAX)
-    walk = KeyPager(conn, keyspace, on_page, on_done, limit)
-    walk.start(KeyRange(key_range.start, key_range.end, after))
+    pager = KeyPager(conn, keyspace, on_page, on_done, limit)
+    pager.start(KeyRange(key_range.start, key_range.end, after))
 
 
 def _search_cursor(
-    conn: Connection, scope: KeyspaceBatches, slot: ReplySlot, options: _ScanOptions
+    conn: Connection, batches: KeyspaceBatches, slot: ReplySlot, options: _ScanOptions
 ) -> None:
     """Find the key of a cursor that is not in this node's cache, then continue the scan after it.
 
@@ -540,8 +544,8 @@ def _search_cursor(
     is saved after each page, so a client that times out and repeats the command eventually gets its
     reply.
     """
-    cursor, keyspace = options.cursor, scope.keyspace
-    cursors, searches = conn.door.cursors, conn.door.cursor_searches
+    cursor, keyspace = options.cursor, batches.keyspace
+    cursors, searches = conn.server.cursors, conn.server.cursor_searches
     position = _START if cursor_matches(cursor, keyspace, _START) else None
 
     def on_page(page: ListResponse) -> bool:
@@ -571,7 +575,7 @@ def _search_cursor(
                 ),
             )
         else:
-            _scan_after(conn, scope, slot, options, position)
+            _scan_after(conn, batches, slot, options, position)
 
     key_range = range_for_pattern(options.pattern)
     after = searches.find(cursor)
@@ -586,11 +590,16 @@ def _barrier_command(name: str, arity: int, start: AsyncHandler, summary: str) -
 
 COMMANDS: Final = (
     _barrier_command(
-        "KEYS", 2, keys, "all keys that match; lists the whole range of the pattern's prefix"
+        "KEYS",
+        2,
+        keys,
+        "Returns the matching keys. Reads all keys that have the pattern's literal prefix.",
     ),
-    _barrier_command("SCAN", -2, scan, "MATCH, COUNT, TYPE; in key order"),
-    _barrier_command("RANDOMKEY", 1, randomkey, "one of the first 16,384 keys, each as likely"),
     _barrier_command(
-        "DBSIZE", 1, dbsize, "exact; counted on disk, and listed where replicas differ"
+        "SCAN", -2, scan, "Supports MATCH, COUNT and TYPE. Returns keys in sorted order."
+    ),
+    _barrier_command("RANDOMKEY", 1, randomkey, "Chooses uniformly among the first 16,384 keys."),
+    _barrier_command(
+        "DBSIZE", 1, dbsize, "Returns the exact number of keys, by counting them on disk."
     ),
 )

@@ -65,15 +65,15 @@ def _applied_reply(_: Connection, results: object) -> bytes:
 
 
 def _release(
-    conn: Connection, scope: KeyspaceBatches, key: bytes, arguments: list[bytes], slot: ReplySlot
+    conn: Connection, batches: KeyspaceBatches, key: bytes, arguments: list[bytes], slot: ReplySlot
 ) -> None:
     (token,) = _expect_arguments(1, arguments)
     operation = Delete(key, IfValue(check_value(conn, token)))
-    atomic.run_plan(conn, scope, CommandPlan([operation], _applied_reply), slot)
+    atomic.run_plan(conn, batches, CommandPlan([operation], _applied_reply), slot)
 
 
 def _reacquire(
-    conn: Connection, scope: KeyspaceBatches, key: bytes, arguments: list[bytes], slot: ReplySlot
+    conn: Connection, batches: KeyspaceBatches, key: bytes, arguments: list[bytes], slot: ReplySlot
 ) -> None:
     token, amount = _expect_arguments(2, arguments)
     times_ms = protocol_arguments.parse_expire_time(1, amount, "pexpire", absolute=False)
@@ -81,29 +81,29 @@ def _reacquire(
         Read(key, IfValue(check_value(conn, token))),
         Expire(key, *times_ms),
     ]
-    atomic.run_plan(conn, scope, CommandPlan(operations, _applied_reply), slot)
+    atomic.run_plan(conn, batches, CommandPlan(operations, _applied_reply), slot)
 
 
 def _newer_reacquire(
-    conn: Connection, scope: KeyspaceBatches, key: bytes, arguments: list[bytes], slot: ReplySlot
+    conn: Connection, batches: KeyspaceBatches, key: bytes, arguments: list[bytes], slot: ReplySlot
 ) -> None:
     token, amount = _expect_arguments(2, arguments)
     if parse_integer(amount) > 0:
-        _reacquire(conn, scope, key, arguments, slot)
+        _reacquire(conn, batches, key, arguments, slot)
     else:
         still_owned = Read(key, IfValue(check_value(conn, token)))
-        atomic.run_plan(conn, scope, CommandPlan([still_owned], _applied_reply), slot)
+        atomic.run_plan(conn, batches, CommandPlan([still_owned], _applied_reply), slot)
 
 
 def _newer_extend(
-    conn: Connection, scope: KeyspaceBatches, key: bytes, arguments: list[bytes], slot: ReplySlot
+    conn: Connection, batches: KeyspaceBatches, key: bytes, arguments: list[bytes], slot: ReplySlot
 ) -> None:
-    _extend(conn, scope, key, arguments, slot, may_expire=False)
+    _extend(conn, batches, key, arguments, slot, may_expire=False)
 
 
 def _extend(
     conn: Connection,
-    scope: KeyspaceBatches,
+    batches: KeyspaceBatches,
     key: bytes,
     arguments: list[bytes],
     slot: ReplySlot,
@@ -124,7 +124,7 @@ def _extend(
             Read(key, IfValue(token)),
             Expire(key, *times_ms, ExpireCondition.IF_HAS_EXPIRY),
         ]
-        atomic.run_plan(conn, scope, CommandPlan(operations, _applied_reply), slot)
+        atomic.run_plan(conn, batches, CommandPlan(operations, _applied_reply), slot)
         return
     extra_ms, replaced = parse_integer(amount), replaces != b"0"
 
@@ -139,7 +139,7 @@ def _extend(
             return
         operations: list[Operation] = [Read(key, if_unchanged(record))]
         new_expiry_ms = extra_ms + (0 if replaced else expiry_ms)
-        if may_expire or new_expiry_ms > conn.door.wall_ms():
+        if may_expire or new_expiry_ms > conn.server.wall_ms():
             operations.append(
                 Expire(
                     key,
@@ -148,7 +148,7 @@ def _extend(
                     ExpireCondition.IF_HAS_EXPIRY,
                 )
             )
-        node_requests.execute(scope, operations, on_written)
+        node_requests.execute(batches, operations, on_written)
 
     def on_written(results: Sequence[OperationResult] | Failure) -> None:
         if isinstance(results, Failure):
@@ -156,13 +156,13 @@ def _extend(
         elif not isinstance(results[0], ConditionFailed):
             reply = _applied_reply(conn, results)
         elif attempt < limits.RESP_ATOMIC_ATTEMPTS_MAX:
-            _extend(conn, scope, key, arguments, slot, may_expire=may_expire, attempt=attempt + 1)
+            _extend(conn, batches, key, arguments, slot, may_expire=may_expire, attempt=attempt + 1)
             return
         else:
             reply = replies.error(replies.CHANGED_TOO_OFTEN)
         conn.set_reply(slot, reply)
 
-    node_requests.read(conn.turn, scope, [key], on_read)
+    node_requests.read(conn.scheduler, batches, [key], on_read)
 
 
 def _expect_arguments(count: int, arguments: list[bytes]) -> list[bytes]:
@@ -182,35 +182,35 @@ _SCRIPTS: Final[
 }
 
 
-def evalsha(conn: Connection, scope: KeyspaceBatches, request: Request, slot: ReplySlot) -> None:
+def evalsha(conn: Connection, batches: KeyspaceBatches, request: Request, slot: ReplySlot) -> None:
     """Handle `EVALSHA sha1 numkeys key [arg ...]`."""
     _check_count(request)
     run = _SCRIPTS.get(request[1].lower())
     if run is None:
         raise CommandError("NOSCRIPT No matching script. Please use EVAL.")
-    _start(conn, scope, request, slot, run)
+    _start(conn, batches, request, slot, run)
 
 
-def eval_(conn: Connection, scope: KeyspaceBatches, request: Request, slot: ReplySlot) -> None:
+def eval_(conn: Connection, batches: KeyspaceBatches, request: Request, slot: ReplySlot) -> None:
     """Handle `EVAL script numkeys key [arg ...]`."""
     _check_count(request)
     run = _SCRIPTS.get(_sha(request[1]))
     if run is None:
         raise CommandError(_UNSUPPORTED_SCRIPT)
-    _start(conn, scope, request, slot, run)
+    _start(conn, batches, request, slot, run)
 
 
 def _start(
     conn: Connection,
-    scope: KeyspaceBatches,
+    batches: KeyspaceBatches,
     request: Request,
     slot: ReplySlot,
     run: Callable[[Connection, KeyspaceBatches, bytes, list[bytes], ReplySlot], None],
 ) -> None:
-    atomic.check_raft(conn, scope, "a script")
+    atomic.check_raft(conn, batches, "a script")
     if request[2] != b"1":
         raise CommandError("ERR this script takes 1 key")
-    run(conn, scope, check_key(request[3]), request[4:], slot)
+    run(conn, batches, check_key(request[3]), request[4:], slot)
 
 
 def _check_count(request: Request) -> None:
@@ -250,7 +250,7 @@ COMMANDS: Final = (
             name,
             -3,
             "scripts",
-            "only the scripts of redis-py's Lock",
+            "Supports only the scripts of redis-py's Lock.",
             CommandKind.KEYED,
             start=start,
             writes=True,
@@ -265,7 +265,7 @@ COMMANDS: Final = (
         "SCRIPT",
         -2,
         "scripts",
-        "LOAD, EXISTS and FLUSH, of these",
+        "Supports LOAD, EXISTS and FLUSH for the scripts of redis-py's Lock.",
         CommandKind.LOCAL,
         local=script,
         subcommands={b"LOAD": 3, b"EXISTS": -3, b"FLUSH": -2},

@@ -44,8 +44,8 @@ def info(conn: Connection, request: Request) -> bytes:
 
 
 def _server_section(conn: Connection) -> Fields:
-    door = conn.door
-    uptime_s = (door.wall_ms() - door.started_ms) // 1000
+    server = conn.server
+    uptime_s = (server.wall_ms() - server.started_ms) // 1000
     return {
         "redis_version": REDIS_VERSION,
         "redis_mode": "standalone",
@@ -53,8 +53,8 @@ def _server_section(conn: Connection) -> Fields:
         "os": f"{platform.system()} {platform.release()} {platform.machine()}",
         "arch_bits": 64 if sys.maxsize > 1 << 32 else 32,
         "process_id": os.getpid(),
-        "run_id": f"{door.inbox.header().incarnation:040x}",
-        "tcp_port": door.port,
+        "run_id": f"{server.node.header().incarnation:040x}",
+        "tcp_port": server.port,
         "uptime_in_seconds": uptime_s,
         "uptime_in_days": uptime_s // 86_400,
     }
@@ -62,8 +62,8 @@ def _server_section(conn: Connection) -> Fields:
 
 def _clients_section(conn: Connection) -> Fields:
     return {
-        "connected_clients": conn.door.connection_count,
-        "maxclients": conn.door.connections_max,
+        "connected_clients": conn.server.connection_count,
+        "maxclients": conn.server.connections_max,
         "blocked_clients": 0,
     }
 
@@ -78,14 +78,14 @@ def _persistence_section(_: Connection) -> Fields:
 
 
 def _stats_section(conn: Connection) -> Fields:
-    door = conn.door
+    server = conn.server
     return {
-        "total_connections_received": door.connections_accepted,
-        "total_commands_processed": door.commands_received,
-        "total_error_replies": door.error_replies,
-        "rejected_connections": door.connections_rejected,
-        "keyspace_hits": door.turn.reads - door.turn.misses,
-        "keyspace_misses": door.turn.misses,
+        "total_connections_received": server.connections_accepted,
+        "total_commands_processed": server.commands_received,
+        "total_error_replies": server.error_replies,
+        "rejected_connections": server.connections_rejected,
+        "keyspace_hits": server.scheduler.reads - server.scheduler.misses,
+        "keyspace_misses": server.scheduler.misses,
     }
 
 
@@ -103,8 +103,8 @@ def _cluster_section(_: Connection) -> Fields:
 
 
 def _dynakv_section(conn: Connection) -> Fields:
-    header, layout = conn.door.inbox.header(), conn.door.inbox.layout()
-    views = conn.door.inbox.member_views()
+    header, layout = conn.server.node.header(), conn.server.node.layout()
+    views = conn.server.node.member_views()
     return {
         "node_id": header.node_id,
         "cluster_id": f"{header.cluster_id:016x}",
@@ -112,7 +112,7 @@ def _dynakv_section(conn: Connection) -> Fields:
         "commit_sequence": header.commit_sequence,
         "members": len(layout.members),
         "members_up": sum(view.up for view in views.values()),
-        "databases": ",".join(f"{i}={name}" for i, name in conn.door.databases.items()),
+        "databases": ",".join(f"{i}={name}" for i, name in conn.server.databases.items()),
     }
 
 
@@ -140,7 +140,7 @@ def config(conn: Connection, request: Request) -> bytes:
             raise wrong_arity("config|get")
         return _config_get(conn, request[2:])
     if subcommand == b"RESETSTAT":
-        conn.door.reset_stats()
+        conn.server.reset_stats()
         return OK
     if subcommand in (b"SET", b"REWRITE"):
         raise CommandError(
@@ -151,16 +151,16 @@ def config(conn: Connection, request: Request) -> bytes:
 
 
 def _config_get(conn: Connection, patterns: Iterable[bytes]) -> bytes:
-    door = conn.door
+    server = conn.server
     known = {
         "appendfsync": "always",
         "appendonly": "yes",
-        "bind": door.address.rpartition(":")[0],
+        "bind": server.address.rpartition(":")[0],
         "databases": str(limits.REDIS_NUMBER_MAX + 1),
-        "maxclients": str(door.connections_max),
+        "maxclients": str(server.connections_max),
         "maxmemory": "0",
         "maxmemory-policy": "noeviction",
-        "port": str(door.port),
+        "port": str(server.port),
         "proto-max-bulk-len": str(limits.RESP_BULK_BYTES_MAX),
         "save": "",
         "timeout": "0",
@@ -181,7 +181,7 @@ def _config_get(conn: Connection, patterns: Iterable[bytes]) -> bytes:
 
 def command(conn: Connection, request: Request) -> bytes:
     """Handle `COMMAND [COUNT | LIST | INFO | DOCS | GETKEYS]`."""
-    known = conn.door.catalog
+    known = conn.server.catalog
     if len(request) == 1:
         return replies.array([_describe_command(entry) for entry in known.values()])
     subcommand = request[1].upper()
@@ -193,13 +193,13 @@ def command(conn: Connection, request: Request) -> bytes:
 
 def _command_count(conn: Connection, request: Request) -> bytes:
     del request
-    return integer(len(conn.door.catalog))
+    return integer(len(conn.server.catalog))
 
 
 def _command_list(conn: Connection, request: Request) -> bytes:
     if len(request) > 2:
         raise CommandError(replies.SYNTAX_ERROR)
-    return replies.array([text(name.lower()) for name in conn.door.catalog])
+    return replies.array([text(name.lower()) for name in conn.server.catalog])
 
 
 def _command_info(conn: Connection, request: Request) -> bytes:
@@ -223,7 +223,7 @@ def _command_getkeys(conn: Connection, request: Request) -> bytes:
     if len(request) < 4:
         raise wrong_arity("command|getkeys")
     inner_request = request[2:]
-    entry = conn.door.catalog.get(replies.printable(inner_request[0]).upper())
+    entry = conn.server.catalog.get(replies.printable(inner_request[0]).upper())
     if entry is None:
         raise CommandError("ERR Invalid command specified")
     if not entry.first_key:
@@ -243,7 +243,7 @@ _COMMAND_SUBCOMMANDS: Final[dict[bytes, LocalHandler]] = {
 
 
 def _requested_commands(conn: Connection, request: Request) -> list[Command | None]:
-    known = conn.door.catalog
+    known = conn.server.catalog
     if len(request) == 2:
         return list(known.values())
     return [known.get(replies.printable(name).upper()) for name in request[2:]]
@@ -267,7 +267,7 @@ def _describe_command(entry: Command) -> bytes:
 def time(conn: Connection, request: Request) -> bytes:
     """Handle `TIME`, which returns this node's wall clock as seconds and microseconds."""
     del request
-    ms = conn.door.wall_ms()
+    ms = conn.server.wall_ms()
     return replies.bulks([b"%d" % (ms // 1000), b"%d" % (ms % 1000 * 1000)])
 
 
@@ -287,16 +287,16 @@ def _local_command(
 
 
 COMMANDS: Final = (
+    _local_command("INFO", -1, info, "Returns this node's statistics, without a Keyspace section."),
     _local_command(
-        "INFO", -1, info, "figures of this node; no section Keyspace: nothing counts keys"
+        "CONFIG", -2, config, "Supports GET and RESETSTAT, but not SET.", _CONFIG_ARITIES
     ),
-    _local_command("CONFIG", -2, config, "GET; SET is refused, RESETSTAT works", _CONFIG_ARITIES),
     _local_command(
         "COMMAND",
         -1,
         command,
-        "COUNT, LIST, INFO, DOCS, GETKEYS",
+        "Supports COUNT, LIST, INFO, DOCS and GETKEYS.",
         dict.fromkeys(_COMMAND_SUBCOMMANDS, -2),
     ),
-    _local_command("TIME", 1, time, "this node's clock, to the millisecond"),
+    _local_command("TIME", 1, time, "Returns this node's clock, with millisecond precision."),
 )

@@ -29,60 +29,60 @@ from dynakv.node.messages import KEEP_EXPIRY
 _KEY_BYTES_MAX: Final = limits.KEY_BYTES_MAX
 
 
-def get(conn: Connection, scope: KeyspaceBatches, request: Request, slot: ReplySlot) -> None:
+def get(conn: Connection, batches: KeyspaceBatches, request: Request, slot: ReplySlot) -> None:
     """Handle `GET key`."""
     del conn
     key = request[1]
     if not 0 < len(key) <= _KEY_BYTES_MAX:
         check_key(key)
-    (scope.gets or scope.open_gets()).add(key, slot)
+    (batches.gets or batches.open_gets()).add(key, slot)
 
 
-def set_(conn: Connection, scope: KeyspaceBatches, request: Request, slot: ReplySlot) -> None:
+def set_(conn: Connection, batches: KeyspaceBatches, request: Request, slot: ReplySlot) -> None:
     """Handle `SET key value [EX s | PX ms | EXAT s | PXAT ms | KEEPTTL] [NX | XX] [GET]`."""
     key, value = request[1], request[2]
     if not 0 < len(key) <= _KEY_BYTES_MAX:
         check_key(key)
-    if len(value) > conn.door.value_bytes_max:
+    if len(value) > conn.server.value_bytes_max:
         check_value(conn, value)
     if len(request) > 3:
-        _set_with_options(conn, scope, request, slot)
+        _set_with_options(conn, batches, request, slot)
         return
-    slot.column = column = scope.puts or scope.open_puts()
-    column.add(key, value, slot)
+    slot.batch = batch = batches.puts or batches.open_puts()
+    batch.add(key, value, slot)
 
 
 def _set_with_options(
-    conn: Connection, scope: KeyspaceBatches, request: Request, slot: ReplySlot
+    conn: Connection, batches: KeyspaceBatches, request: Request, slot: ReplySlot
 ) -> None:
     options = arguments.set_options(request)
     if options.raft_option:
-        atomic.check_raft(conn, scope, f"SET with {options.raft_option}")
-        atomic.run_plan(conn, scope, atomic.set_(conn, scope, request), slot)
+        atomic.check_raft(conn, batches, f"SET with {options.raft_option}")
+        atomic.run_plan(conn, batches, atomic.set_(conn, batches, request), slot)
         return
     expiry_ms = KEEP_EXPIRY if options.keep_ttl else options.expires_ms
-    _set_expiring(scope, request, slot, options.ttl_ms, expiry_ms)
+    _set_expiring(batches, request, slot, options.ttl_ms, expiry_ms)
 
 
 def _set_expiring(
-    scope: KeyspaceBatches, request: Request, slot: ReplySlot, ttl_ms: int, expiry_ms: int
+    batches: KeyspaceBatches, request: Request, slot: ReplySlot, ttl_ms: int, expiry_ms: int
 ) -> None:
-    column = scope.expiring or scope.open_expiring()
-    column.add_expiry(ttl_ms, expiry_ms)
-    column.add(request[1], request[2], slot)
+    batch = batches.expiring or batches.open_expiring()
+    batch.add_expiry(ttl_ms, expiry_ms)
+    batch.add(request[1], request[2], slot)
 
 
-def setex(conn: Connection, scope: KeyspaceBatches, request: Request, slot: ReplySlot) -> None:
+def setex(conn: Connection, batches: KeyspaceBatches, request: Request, slot: ReplySlot) -> None:
     """Handle `SETEX key seconds value` and `PSETEX key milliseconds value`."""
     name = request[0].upper()
     check_key(request[1])
     check_value(conn, request[3])
     unit = b"PX" if name == b"PSETEX" else b"EX"
     ttl_ms, _ = arguments.parse_expiry_option(unit, request[2], name.decode().lower())
-    _set_expiring(scope, [b"", request[1], request[3]], slot, ttl_ms, 0)
+    _set_expiring(batches, [b"", request[1], request[3]], slot, ttl_ms, 0)
 
 
-def getex(conn: Connection, scope: KeyspaceBatches, request: Request, slot: ReplySlot) -> None:
+def getex(conn: Connection, batches: KeyspaceBatches, request: Request, slot: ReplySlot) -> None:
     """Handle `GETEX key [EX s | PX ms | EXAT s | PXAT ms | PERSIST]`.
 
     In a leaderless keyspace, this is a read followed by a separate change of the expiry. In a Raft
@@ -90,9 +90,9 @@ def getex(conn: Connection, scope: KeyspaceBatches, request: Request, slot: Repl
     """
     key = check_key(request[1])
     times_ms = arguments.getex_options(request)
-    if times_ms is not None and conn.door.keyspaces.get(scope.keyspace).raft:
-        atomic.check_raft(conn, scope, "GETEX")
-        atomic.run_plan(conn, scope, atomic.getex(conn, scope, request), slot)
+    if times_ms is not None and conn.server.keyspaces.get(batches.keyspace).raft:
+        atomic.check_raft(conn, batches, "GETEX")
+        atomic.run_plan(conn, batches, atomic.getex(conn, batches, request), slot)
         return
 
     def on_read(result: node_requests.Records | Failure) -> None:
@@ -100,7 +100,7 @@ def getex(conn: Connection, scope: KeyspaceBatches, request: Request, slot: Repl
         if times_ms is None or isinstance(result, Failure) or reply == conn.null:
             conn.set_reply(slot, reply)
         else:
-            node_requests.expire(conn.turn, scope, key, *times_ms, reply_after_expire(reply))
+            node_requests.expire(conn.scheduler, batches, key, *times_ms, reply_after_expire(reply))
 
     def reply_after_expire(reply: bytes) -> node_requests.ExpireCallback:
         def on_expired(result: list[bool] | Failure) -> None:
@@ -108,10 +108,10 @@ def getex(conn: Connection, scope: KeyspaceBatches, request: Request, slot: Repl
 
         return on_expired
 
-    node_requests.read(conn.turn, scope, [key], on_read)
+    node_requests.read(conn.scheduler, batches, [key], on_read)
 
 
-def mget(conn: Connection, scope: KeyspaceBatches, request: Request, slot: ReplySlot) -> None:
+def mget(conn: Connection, batches: KeyspaceBatches, request: Request, slot: ReplySlot) -> None:
     """Handle `MGET key [key ...]`. The keys are read independently, not as a snapshot."""
 
     def on_read(result: node_requests.Records | Failure) -> None:
@@ -129,10 +129,10 @@ def mget(conn: Connection, scope: KeyspaceBatches, request: Request, slot: Reply
             ),
         )
 
-    node_requests.read(conn.turn, scope, list(map(check_key, request[1:])), on_read)
+    node_requests.read(conn.scheduler, batches, list(map(check_key, request[1:])), on_read)
 
 
-def mset(conn: Connection, scope: KeyspaceBatches, request: Request, slot: ReplySlot) -> None:
+def mset(conn: Connection, batches: KeyspaceBatches, request: Request, slot: ReplySlot) -> None:
     """Handle `MSET key value [key value ...]`. The keys are not written atomically."""
     if len(request) % 2 == 0:
         raise wrong_arity("mset")
@@ -142,10 +142,10 @@ def mset(conn: Connection, scope: KeyspaceBatches, request: Request, slot: Reply
     def on_written(result: node_requests.Records | Failure) -> None:
         conn.set_reply(slot, replies.failure(result) if isinstance(result, Failure) else OK)
 
-    node_requests.write(conn.turn, scope, keys, values, on_written)
+    node_requests.write(conn.scheduler, batches, keys, values, on_written)
 
 
-def strlen(conn: Connection, scope: KeyspaceBatches, request: Request, slot: ReplySlot) -> None:
+def strlen(conn: Connection, batches: KeyspaceBatches, request: Request, slot: ReplySlot) -> None:
     """Handle `STRLEN key`."""
 
     def on_read(result: node_requests.Records | Failure) -> None:
@@ -156,10 +156,10 @@ def strlen(conn: Connection, scope: KeyspaceBatches, request: Request, slot: Rep
             value = None if record is None else record.value
             conn.set_reply(slot, replies.integer(len(value)) if value else ZERO)
 
-    node_requests.read(conn.turn, scope, [check_key(request[1])], on_read)
+    node_requests.read(conn.scheduler, batches, [check_key(request[1])], on_read)
 
 
-def getrange(conn: Connection, scope: KeyspaceBatches, request: Request, slot: ReplySlot) -> None:
+def getrange(conn: Connection, batches: KeyspaceBatches, request: Request, slot: ReplySlot) -> None:
     """Handle `GETRANGE key start end`, which returns a part of a value."""
     key, start, end = check_key(request[1]), parse_integer(request[2]), parse_integer(request[3])
 
@@ -171,7 +171,7 @@ def getrange(conn: Connection, scope: KeyspaceBatches, request: Request, slot: R
         value = (record.value if record is not None else None) or b""
         conn.set_reply(slot, replies.bulk(slice_value(value, start, end)))
 
-    node_requests.read(conn.turn, scope, [key], on_read)
+    node_requests.read(conn.scheduler, batches, [key], on_read)
 
 
 def _value_reply(conn: Connection, result: node_requests.Records | Failure) -> bytes:
@@ -183,8 +183,8 @@ def _value_reply(conn: Connection, result: node_requests.Records | Failure) -> b
 
 def incrbyfloat(conn: Connection, request: Request) -> bytes:
     """Reject `INCRBYFLOAT`, which neither leaderless nor Raft keyspaces support."""
-    if not conn.door.keyspaces.get(conn.scope.keyspace).raft:
-        raise needs_raft(request[0].decode(errors="replace").upper(), conn.scope.keyspace)
+    if not conn.server.keyspaces.get(conn.batches.keyspace).raft:
+        raise needs_raft(request[0].decode(errors="replace").upper(), conn.batches.keyspace)
     raise CommandError(
         "ERR INCRBYFLOAT is not supported because floating-point results can differ between "
         "machines; store an integer in the smallest unit and use INCRBY; nothing was done"
@@ -243,33 +243,38 @@ def _write_command(
 
 
 COMMANDS: Final = (
-    _read_command("GET", 2, get, "the value of a key"),
+    _read_command("GET", 2, get, "Returns the value of a key."),
     _write_command(
-        "SET", -3, set_, "EX, PX, EXAT, PXAT, KEEPTTL; NX, XX and GET need a Raft keyspace"
+        "SET",
+        -3,
+        set_,
+        "Supports EX, PX, EXAT, PXAT and KEEPTTL. NX, XX and GET need a Raft keyspace.",
     ),
-    _write_command("SETEX", 4, setex, "SET with a time to live in seconds"),
-    _write_command("PSETEX", 4, setex, "SET with a time to live in milliseconds"),
-    _write_command("GETEX", -2, getex, "the value, then a change of its expiry; two steps"),
-    _read_command("MGET", -2, mget, "the values of several keys; not a snapshot", last_key=-1),
-    _write_command("MSET", -3, mset, "several keys; each on its own, not atomic together", -1, 2),
-    _read_command("STRLEN", 2, strlen, "the length of a value"),
-    _read_command("GETRANGE", 4, getrange, "a part of a value"),
-    _read_command("SUBSTR", 4, getrange, "the old name of GETRANGE"),
-    _raft_command("SETNX", 3, "SET where there is no value"),
-    _raft_command("MSETNX", -3, "MSET where none of the keys has a value", -1, 2),
-    _raft_command("GETSET", 3, "SET, answering the value before"),
-    _raft_command("GETDEL", 2, "DEL, answering the value before"),
-    _raft_command("APPEND", 3, "add to the end of a value"),
-    _raft_command("SETRANGE", 4, "overwrite a part of a value"),
-    _raft_command("INCR", 2, "add 1"),
-    _raft_command("DECR", 2, "subtract 1"),
-    _raft_command("INCRBY", 3, "add an integer"),
-    _raft_command("DECRBY", 3, "subtract an integer"),
+    _write_command("SETEX", 4, setex, "Sets a value with a time to live in seconds."),
+    _write_command("PSETEX", 4, setex, "Sets a value with a time to live in milliseconds."),
+    _write_command(
+        "GETEX", -2, getex, "Returns a value and sets its expiry; atomic only in Raft keyspaces."
+    ),
+    _read_command("MGET", -2, mget, "Returns several values, but not as a snapshot.", last_key=-1),
+    _write_command("MSET", -3, mset, "Sets several keys, but not atomically.", -1, 2),
+    _read_command("STRLEN", 2, strlen, "Returns the length of a value."),
+    _read_command("GETRANGE", 4, getrange, "Returns a part of a value."),
+    _read_command("SUBSTR", 4, getrange, "The old name of GETRANGE."),
+    _raft_command("SETNX", 3, "Sets a key if it has no value."),
+    _raft_command("MSETNX", -3, "Sets several keys if none of them has a value.", -1, 2),
+    _raft_command("GETSET", 3, "Sets a key and returns its previous value."),
+    _raft_command("GETDEL", 2, "Deletes a key and returns its previous value."),
+    _raft_command("APPEND", 3, "Appends to a value."),
+    _raft_command("SETRANGE", 4, "Overwrites a part of a value."),
+    _raft_command("INCR", 2, "Adds 1."),
+    _raft_command("DECR", 2, "Subtracts 1."),
+    _raft_command("INCRBY", 3, "Adds an integer."),
+    _raft_command("DECRBY", 3, "Subtracts an integer."),
     Command(
         "INCRBYFLOAT",
         3,
         "string",
-        "sums of fractions differ between machines: count in the smallest unit",
+        "Floating-point results can differ between machines. Use INCRBY with a smaller unit.",
         CommandKind.LOCAL,
         local=incrbyfloat,
         writes=True,

@@ -61,14 +61,14 @@ class Transaction(list[bytes]):
         self.watched = watched
 
 
-def watch(conn: Connection, scope: KeyspaceBatches, request: Request, slot: ReplySlot) -> None:
+def watch(conn: Connection, batches: KeyspaceBatches, request: Request, slot: ReplySlot) -> None:
     """Handle `WATCH key [key ...]`, which reads the keys and records their current stamps."""
     if conn.queued is not None:
         raise CommandError("ERR WATCH inside MULTI is not allowed")
-    atomic.check_raft(conn, scope, "WATCH")
+    atomic.check_raft(conn, batches, "WATCH")
     keys = list(map(check_key, request[1:]))
     watched = conn.watched
-    if watched.in_other_keyspace(scope.keyspace):
+    if watched.in_other_keyspace(batches.keyspace):
         raise CommandError(
             f"ERR keys of keyspace '{watched.keyspace}' are watched, and a transaction cannot span"
             " keyspaces; run UNWATCH first"
@@ -78,10 +78,10 @@ def watch(conn: Connection, scope: KeyspaceBatches, request: Request, slot: Repl
         if isinstance(result, Failure):
             conn.set_reply(slot, replies.failure(result))
         else:
-            watched.add(scope.keyspace, keys, result)
+            watched.add(batches.keyspace, keys, result)
             conn.set_reply(slot, OK)
 
-    node_requests.read(conn.turn, scope, keys, on_read)
+    node_requests.read(conn.scheduler, batches, keys, on_read)
 
 
 def begin(conn: Connection, queued: QueuedCommands) -> None:
@@ -91,14 +91,14 @@ def begin(conn: Connection, queued: QueuedCommands) -> None:
         CommandError: A command is not allowed in a transaction, keys of another keyspace are
             watched, or a consistency level is selected.
     """
-    watches_other_keyspace = conn.watched.in_other_keyspace(conn.scope.keyspace)
+    watches_other_keyspace = conn.watched.in_other_keyspace(conn.batches.keyspace)
     watched = conn.watched.take()
-    atomic.check_raft(conn, conn.scope, "EXEC")
+    atomic.check_raft(conn, conn.batches, "EXEC")
     if watches_other_keyspace:
         raise CommandError(WATCHED_IN_OTHER_KEYSPACE)
     keys: list[bytes] = []
     for request in queued.requests:
-        command = conn.door.find_command(request[0])
+        command = conn.server.find_command(request[0])
         assert command is not None  # it was looked up before it was queued
         if command.name in _FORBIDDEN or not (
             command.name in atomic.PLANS or command.kind is CommandKind.LOCAL
@@ -111,27 +111,27 @@ def begin(conn: Connection, queued: QueuedCommands) -> None:
     conn.run_keyed(_EXEC, Transaction(queued.requests, watched, keys), queued.size_bytes)
 
 
-def _run(conn: Connection, scope: KeyspaceBatches, request: Request, slot: ReplySlot) -> None:
+def _run(conn: Connection, batches: KeyspaceBatches, request: Request, slot: ReplySlot) -> None:
     assert isinstance(request, Transaction)
-    command_plans = [_plan_for(conn, scope, queued) for queued in request.requests]
-    _RunningTransaction(conn, scope, slot, request.watched, command_plans).send()
+    command_plans = [_plan_for(conn, batches, queued) for queued in request.requests]
+    _RunningTransaction(conn, batches, slot, request.watched, command_plans).send()
 
 
-def _plan_for(conn: Connection, scope: KeyspaceBatches, request: Request) -> CommandPlan:
+def _plan_for(conn: Connection, batches: KeyspaceBatches, request: Request) -> CommandPlan:
     """Return the plan of a queued command.
 
     A local or invalid command gets a plan with no operations and a fixed reply.
     """
-    command = conn.door.find_command(request[0])
+    command = conn.server.find_command(request[0])
     assert command is not None
     try:
         build = atomic.PLANS.get(command.name)
         if build is not None:
-            return build(conn, scope, request)
+            return build(conn, batches, request)
         assert command.local is not None
         reply = command.local(conn, request)
     except CommandError as error:
-        conn.door.error_replies += 1
+        conn.server.error_replies += 1
         reply = replies.error(str(error))
     return _fixed_reply_plan(reply)
 
@@ -146,21 +146,21 @@ class _RunningTransaction:
     def __init__(
         self,
         conn: Connection,
-        scope: KeyspaceBatches,
+        batches: KeyspaceBatches,
         slot: ReplySlot,
         watched: dict[bytes, Condition],
         command_plans: Sequence[CommandPlan],
     ) -> None:
         """Prepare the transaction. Raise CommandError if it spans groups or is too large."""
         self._conn = conn
-        self._scope = scope
+        self._batches = batches
         self._slot = slot
         self._guards = [Read(key, condition) for key, condition in watched.items()]
         self._original = list(command_plans)
         self._current = list(command_plans)  # the same, with failed commands replaced by reads
         self._attempts = 0
         operations = self._operations()
-        conn.door.keyspaces.get(scope.keyspace).check_one_group(
+        conn.server.keyspaces.get(batches.keyspace).check_one_group(
             [operation.key for operation in operations]
         )
         if len(operations) > limits.REQUEST_KEYS_MAX:
@@ -184,7 +184,7 @@ class _RunningTransaction:
             # them or a condition may fail on them.
             needs_previous = any(plan.previous or _has_condition(plan) for plan in self._current)
             node_requests.execute(
-                self._scope, operations, self._handle_results, previous=needs_previous
+                self._batches, operations, self._handle_results, previous=needs_previous
             )
         else:
             self._finish(

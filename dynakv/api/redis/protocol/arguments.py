@@ -102,9 +102,9 @@ def check_pattern(pattern: bytes) -> bytes:
 
 def check_value(conn: "Connection", value: bytes) -> bytes:
     """Return the value, or raise CommandError if it is larger than the node allows."""
-    if len(value) > conn.door.value_bytes_max:
+    if len(value) > conn.server.value_bytes_max:
         raise CommandError(
-            f"ERR value has {len(value)} bytes: at most {conn.door.value_bytes_max} are allowed"
+            f"ERR value has {len(value)} bytes: at most {conn.server.value_bytes_max} are allowed"
             " (limits.value_bytes_max)"
         )
     return value

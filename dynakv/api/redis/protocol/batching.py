@@ -59,7 +59,7 @@ class BatchScheduler:
         "_call_soon",
         "_dirty",
         "_flush_scheduled",
-        "_inbox",
+        "_node",
         "_open",
         "_submit_scheduled",
         "call_later",
@@ -67,9 +67,9 @@ class BatchScheduler:
         "reads",
     )
 
-    def __init__(self, inbox: Inbox, call_soon: CallSoon, call_later: CallLater) -> None:
+    def __init__(self, node: Inbox, call_soon: CallSoon, call_later: CallLater) -> None:
         """Create a scheduler that sends its batches to `node`."""
-        self._inbox = inbox
+        self._node = node
         self._call_soon = call_soon
         self.call_later = call_later
         self._open: list[Batch] = []
@@ -79,16 +79,16 @@ class BatchScheduler:
         self.reads = 0  # keys read by GET
         self.misses = 0  # keys read by GET that had no value
 
-    def add_batch(self, column: "Batch") -> None:
+    def add_batch(self, batch: "Batch") -> None:
         """Register a new batch, to be sent at the end of this iteration."""
-        self._open.append(column)
+        self._open.append(batch)
         if not self._submit_scheduled:
             self._submit_scheduled = True
             self._call_soon(self._submit)
 
     def submit(self, message: ClientRequest, on_response: Callable[[ClientResponse], None]) -> bool:
         """Send a request to the node. Return False if the node rejects it due to overload."""
-        return self._inbox.client(message, on_response)
+        return self._node.client(message, on_response)
 
     def schedule_flush(self, connection: ReplyReceiver) -> None:
         """Schedule a flush of the connection for the end of this iteration."""
@@ -101,9 +101,9 @@ class BatchScheduler:
 
     def _submit(self) -> None:
         self._submit_scheduled = False
-        columns, self._open = self._open, []
-        for column in columns:
-            column.close()
+        batches, self._open = self._open, []
+        for batch in batches:
+            batch.close()
 
     def _flush(self) -> None:
         self._flush_scheduled = False
@@ -131,7 +131,7 @@ class ReplySlot(Struct, gc=False):
 
     reply: bytes | None
     connection: ReplyReceiver
-    column: "PutBatch | None" = None
+    batch: "PutBatch | None" = None
 
 
 class Batch:
@@ -140,26 +140,26 @@ class Batch:
     `keys` and `slots` are parallel lists with one entry for each command.
     """
 
-    __slots__ = ("closed", "keys", "scope", "slots", "turn")
+    __slots__ = ("batches", "closed", "keys", "scheduler", "slots")
 
-    def __init__(self, scope: "KeyspaceBatches", turn: BatchScheduler) -> None:
+    def __init__(self, batches: "KeyspaceBatches", scheduler: BatchScheduler) -> None:
         """Create an empty batch, which is sent at the end of this event loop iteration."""
-        self.scope = scope
-        self.turn = turn
+        self.batches = batches
+        self.scheduler = scheduler
         self.keys: list[bytes] = []
         self.slots: list[ReplySlot] = []
         self.closed = False
-        turn.add_batch(self)
+        scheduler.add_batch(self)
 
     def close(self) -> None:
         """Send the batch to the node. It accepts no more entries, and later calls do nothing."""
         if self.closed:
             return
         self.closed = True
-        self.scope.remove(self)
+        self.batches.remove(self)
         if not self.keys:
             return  # The node must never get a request without keys.
-        if not self.turn.submit(self.build_request(), self.handle_response):
+        if not self.scheduler.submit(self.build_request(), self.handle_response):
             self.handle_response(ErrorResponse(list(range(len(self.keys))), OVERLOADED))
 
     def build_request(self) -> ClientRequest:
@@ -174,7 +174,7 @@ class Batch:
         """Answer all entries of an error response with the same error."""
         assert isinstance(response, ErrorResponse)
         reply = replies.failure(response.failure)
-        slots, schedule_flush = self.slots, self.turn.schedule_flush
+        slots, schedule_flush = self.slots, self.scheduler.schedule_flush
         for i in response.entries:
             slot = slots[i]
             slot.reply = reply
@@ -196,15 +196,15 @@ class GetBatch(Batch):
 
     def build_request(self) -> GetRequest:
         """Build the request that reads all keys."""
-        return GetRequest(self.scope.keyspace, self.keys, self.scope.level)
+        return GetRequest(self.batches.keyspace, self.keys, self.batches.level)
 
     def handle_response(self, response: ClientResponse) -> None:
         """Reply with each value, or with null if the key has none."""
         if not isinstance(response, GetResponse):
             self.handle_error(response)
             return
-        turn, slots, bulk = self.turn, self.slots, replies.bulk
-        schedule_flush, misses = turn.schedule_flush, 0
+        scheduler, slots, bulk = self.scheduler, self.slots, replies.bulk
+        schedule_flush, misses = scheduler.schedule_flush, 0
         for i, record in zip(response.entries, response.records, strict=True):
             slot = slots[i]
             connection = slot.connection
@@ -215,8 +215,8 @@ class GetBatch(Batch):
                 slot.reply = bulk(record.value)
             if not connection.dirty:
                 schedule_flush(connection)
-        turn.reads += len(response.entries)
-        turn.misses += misses
+        scheduler.reads += len(response.entries)
+        scheduler.misses += misses
 
 
 class PutBatch(Batch):
@@ -224,9 +224,9 @@ class PutBatch(Batch):
 
     __slots__ = ("_bytes", "values")
 
-    def __init__(self, scope: "KeyspaceBatches", turn: BatchScheduler) -> None:
+    def __init__(self, batches: "KeyspaceBatches", scheduler: BatchScheduler) -> None:
         """Create an empty batch."""
-        super().__init__(scope, turn)
+        super().__init__(batches, scheduler)
         self.values: list[bytes | None] = []
         self._bytes = 0
 
@@ -242,14 +242,14 @@ class PutBatch(Batch):
 
     def build_request(self) -> PutRequest:
         """Build the request that writes all values."""
-        return PutRequest(self.scope.keyspace, self.keys, self.values, level=self.scope.level)
+        return PutRequest(self.batches.keyspace, self.keys, self.values, level=self.batches.level)
 
     def handle_response(self, response: ClientResponse) -> None:
         """Reply OK for each value that was written."""
         if not isinstance(response, PutResponse):
             self.handle_error(response)
             return
-        slots, schedule_flush = self.slots, self.turn.schedule_flush
+        slots, schedule_flush = self.slots, self.scheduler.schedule_flush
         for i in response.entries:
             slot = slots[i]
             slot.reply = OK
@@ -265,9 +265,9 @@ class ExpiringPutBatch(PutBatch):
 
     __slots__ = ("_expiries_ms", "_ttls_ms")
 
-    def __init__(self, scope: "KeyspaceBatches", turn: BatchScheduler) -> None:
+    def __init__(self, batches: "KeyspaceBatches", scheduler: BatchScheduler) -> None:
         """Create an empty batch."""
-        super().__init__(scope, turn)
+        super().__init__(batches, scheduler)
         self._ttls_ms: list[int] = []
         self._expiries_ms: list[int] = []
 
@@ -278,14 +278,14 @@ class ExpiringPutBatch(PutBatch):
 
     def build_request(self) -> PutRequest:
         """Build the request that writes all values with their expiries."""
-        scope = self.scope
+        batches = self.batches
         return PutRequest(
-            scope.keyspace,
+            batches.keyspace,
             self.keys,
             self.values,
             self._ttls_ms,
             self._expiries_ms,
-            level=scope.level,
+            level=batches.level,
         )
 
 
@@ -303,13 +303,13 @@ class DeleteBatch(Batch):
 
     def build_request(self) -> PutRequest:
         """Build the request that deletes all keys and reports which of them had a value."""
-        scope = self.scope
+        batches = self.batches
         tombstones: list[bytes | None] = [None] * len(self.keys)
         return PutRequest(
-            scope.keyspace,
+            batches.keyspace,
             self.keys,
             tombstones,
-            level=scope.level,
+            level=batches.level,
             previous=True,
             existence_only=True,
         )
@@ -323,7 +323,7 @@ class DeleteBatch(Batch):
         for i, previous in zip(response.entries, response.previous, strict=True):
             slot = self.slots[i]
             slot.reply = ZERO if previous is None else ONE
-            self.turn.schedule_flush(slot.connection)
+            self.scheduler.schedule_flush(slot.connection)
 
 
 class ExecuteBatch(Batch):
@@ -335,9 +335,11 @@ class ExecuteBatch(Batch):
 
     __slots__ = ("_bytes", "_callbacks", "_operation_count", "_operation_lists", "_previous")
 
-    def __init__(self, scope: "KeyspaceBatches", turn: BatchScheduler, *, previous: bool) -> None:
+    def __init__(
+        self, batches: "KeyspaceBatches", scheduler: BatchScheduler, *, previous: bool
+    ) -> None:
         """Create an empty batch. With `previous`, the results include the previous records."""
-        super().__init__(scope, turn)
+        super().__init__(batches, scheduler)
         self._previous = previous
         self._operation_lists: list[tuple[Operation, ...]] = []
         self._callbacks: list[ExecuteCallback] = []
@@ -361,7 +363,7 @@ class ExecuteBatch(Batch):
 
     def build_request(self) -> ExecuteRequest:
         """Build the request that executes all entries."""
-        return ExecuteRequest(self.scope.keyspace, self._operation_lists, previous=self._previous)
+        return ExecuteRequest(self.batches.keyspace, self._operation_lists, previous=self._previous)
 
     def handle_response(self, response: ClientResponse) -> None:
         """Pass each entry's results to its callback.
@@ -375,7 +377,7 @@ class ExecuteBatch(Batch):
             )
             for i in response.entries:
                 if retry_separately:
-                    single = ExecuteBatch(self.scope, self.turn, previous=self._previous)
+                    single = ExecuteBatch(self.batches, self.scheduler, previous=self._previous)
                     single.add(self._operation_lists[i], self._callbacks[i])
                 else:
                     self._callbacks[i](response.failure)
@@ -397,7 +399,7 @@ class KeyspaceBatches:
 
     __slots__ = (
         "_execute_batches",
-        "_turn",
+        "_scheduler",
         "deletes",
         "expiring",
         "gets",
@@ -406,11 +408,13 @@ class KeyspaceBatches:
         "puts",
     )
 
-    def __init__(self, keyspace: str, level: ConsistencyLevel | None, turn: BatchScheduler) -> None:
+    def __init__(
+        self, keyspace: str, level: ConsistencyLevel | None, scheduler: BatchScheduler
+    ) -> None:
         """Start without open batches."""
         self.keyspace = keyspace
         self.level = level
-        self._turn = turn
+        self._scheduler = scheduler
         self.gets: GetBatch | None = None
         self.puts: PutBatch | None = None
         self.expiring: ExpiringPutBatch | None = None
@@ -419,44 +423,44 @@ class KeyspaceBatches:
 
     def open_gets(self) -> GetBatch:
         """Open a new batch for GET commands."""
-        self.gets = column = GetBatch(self, self._turn)
-        return column
+        self.gets = batch = GetBatch(self, self._scheduler)
+        return batch
 
     def open_puts(self) -> PutBatch:
         """Open a new batch for SET commands without options."""
-        self.puts = column = PutBatch(self, self._turn)
-        return column
+        self.puts = batch = PutBatch(self, self._scheduler)
+        return batch
 
     def open_expiring(self) -> ExpiringPutBatch:
         """Open a new batch for SET commands with an expiry."""
-        self.expiring = column = ExpiringPutBatch(self, self._turn)
-        return column
+        self.expiring = batch = ExpiringPutBatch(self, self._scheduler)
+        return batch
 
     def open_deletes(self) -> DeleteBatch:
         """Open a new batch for single-key DEL commands."""
-        self.deletes = column = DeleteBatch(self, self._turn)
-        return column
+        self.deletes = batch = DeleteBatch(self, self._scheduler)
+        return batch
 
     def execute_batch(self, *, previous: bool) -> ExecuteBatch:
         """Return the open batch for atomic commands, and open one if there is none."""
-        column = self._execute_batches.get(previous)
-        if column is None:
-            column = self._execute_batches[previous] = ExecuteBatch(
-                self, self._turn, previous=previous
+        batch = self._execute_batches.get(previous)
+        if batch is None:
+            batch = self._execute_batches[previous] = ExecuteBatch(
+                self, self._scheduler, previous=previous
             )
-        return column
+        return batch
 
-    def remove(self, column: Batch) -> None:
+    def remove(self, batch: Batch) -> None:
         """Remove a closed batch, so that the next command opens a new one."""
-        if column is self.gets:
+        if batch is self.gets:
             self.gets = None
-        elif column is self.puts:
+        elif batch is self.puts:
             self.puts = None
-        elif column is self.expiring:
+        elif batch is self.expiring:
             self.expiring = None
-        elif column is self.deletes:
+        elif batch is self.deletes:
             self.deletes = None
         else:
             self._execute_batches = {
-                k: v for k, v in self._execute_batches.items() if v is not column
+                k: v for k, v in self._execute_batches.items() if v is not batch
             }

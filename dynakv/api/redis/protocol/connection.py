@@ -59,7 +59,7 @@ def _start_fast_path(conn: "Connection", requests: list[Request], slots: deque[R
     `slots` must be empty, and receives one slot for each request that was started. An invalid
     request ends the run, so that its regular handler reports the error.
     """
-    scope, argument_count = conn.scope, len(requests[0])
+    batches, argument_count = conn.batches, len(requests[0])
     if not 2 <= argument_count <= 3:
         return
     for request in requests:
@@ -68,17 +68,17 @@ def _start_fast_path(conn: "Connection", requests: list[Request], slots: deque[R
         if argument_count == 2 and request[0] in _GET:
             conn.last_command = "GET"
             slots.append(slot := ReplySlot(None, conn))
-            (scope.gets or scope.open_gets()).add(request[1], slot)
+            (batches.gets or batches.open_gets()).add(request[1], slot)
         elif (
             argument_count == 3
             and request[0] in _SET
-            and len(request[2]) <= conn.door.value_bytes_max
+            and len(request[2]) <= conn.server.value_bytes_max
         ):
             conn.last_command = "SET"
-            column = scope.puts or scope.open_puts()
-            slots.append(slot := ReplySlot(None, conn, column))
-            column.add(request[1], request[2], slot)
-            if column.closed:
+            batch = batches.puts or batches.open_puts()
+            slots.append(slot := ReplySlot(None, conn, batch))
+            batch.add(request[1], request[2], slot)
+            if batch.closed:
                 return  # the next batch could overtake this one
         else:
             return
@@ -93,7 +93,7 @@ def _track_fast_path(run: list[Request], slots: deque[ReplySlot], order: KeyOrde
         if len(request) == 2:
             order.add_read(slot, request[1:2])
         else:
-            order.add_write(slot, request[1:2], slot.column)
+            order.add_write(slot, request[1:2], slot.batch)
 
 
 class InflightLimit:
@@ -138,25 +138,25 @@ _SENT: Final = b""
 class Connection(asyncio.Protocol):
     """The asyncio protocol that parses and runs the commands of one Redis client."""
 
-    def __init__(self, door: "RedisServer", client_id: int) -> None:
+    def __init__(self, server: "RedisServer", client_id: int) -> None:
         """Create a connection of `server`. `client_id` is the number that CLIENT ID returns."""
-        self.door = door
-        self.turn = door.turn
+        self.server = server
+        self.scheduler = server.scheduler
         self.client_id = client_id
-        self.scope = door.batches_for()
+        self.batches = server.batches_for()
         self.protocol = 2
         self.null = replies.NULLS[2]
         self.name = b""
         self.client_info: dict[str, str] = {}
         self.database = 0
-        self.connected_ms = door.wall_ms()
+        self.connected_ms = server.wall_ms()
         self.last_command = ""
         self.queued: QueuedCommands | None = None  # between MULTI and EXEC
         self.watched = WatchedKeys()
         self.dirty = False
         self.peer = ""
         self._reader = RequestReader()
-        self._find = door.commands.get
+        self._find = server.commands.get
         self._slots: deque[ReplySlot] = deque()
         self._untracked: list[Request] | None = (
             # Requests that were started on the fast path and are not yet recorded in `_order`.
@@ -164,7 +164,7 @@ class Connection(asyncio.Protocol):
             None
         )
         self._order = KeyOrder()  # for the selected keyspace
-        self._orders = {self.scope.keyspace: self._order}
+        self._orders = {self.batches.keyspace: self._order}
         self._waiting = WaitingCommands()
         self._backlog: deque[Request] = deque()
         # Bytes received since the backlog was last empty, including the chunk that started it.
@@ -188,8 +188,8 @@ class Connection(asyncio.Protocol):
         self._transport = transport
         peer = transport.get_extra_info("peername")
         self.peer = f"{peer[0]}:{peer[1]}" if peer else ""
-        self.door.configure_transport(transport)
-        if not self.door.register(self):
+        self.server.configure_transport(transport)
+        if not self.server.register(self):
             self.closing = True
             transport.write(replies.error("ERR max number of clients reached"))
             transport.close()
@@ -200,14 +200,14 @@ class Connection(asyncio.Protocol):
         self._transport = None
         self.closing = True
         for slot in self._slots:
-            slot.column = None
+            slot.batch = None
         for order in self._orders.values():
             order.clear()
         self._slots.clear()
         self._waiting.clear()
         self._backlog.clear()
         self._barrier = self._barrier_command = self._untracked = None
-        self.door.unregister(self)
+        self.server.unregister(self)
 
     def data_received(self, data: bytes) -> None:
         """Parse the data and run the requests that are now complete."""
@@ -217,7 +217,7 @@ class Connection(asyncio.Protocol):
         self._read_ahead_bytes = len(data) + (self._read_ahead_bytes if backlog else 0)
         requests = reader.feed(data)
         count, started = len(requests), 0
-        self.door.commands_received += count
+        self.server.commands_received += count
         if not (slots or backlog) and self.queued is None and 0 < count <= self._inflight.slots:
             _start_fast_path(self, requests, slots)
             started = len(slots)
@@ -225,7 +225,7 @@ class Connection(asyncio.Protocol):
         if started < count:
             self._run(requests[started:])
         if reader.error is not None and not self.closing:
-            self.door.error_replies += 1
+            self.server.error_replies += 1
             self._final_error = replies.error(f"ERR Protocol error: {reader.error}")
             self.close_after_replies()
 
@@ -242,12 +242,12 @@ class Connection(asyncio.Protocol):
     def resume_writing(self) -> None:
         """Resume sending replies and reading requests."""
         self._writing_paused = False
-        self.turn.schedule_flush(self)
+        self.scheduler.schedule_flush(self)
 
     def close_after_replies(self) -> None:
         """Ignore further input, and close the socket after the last pending reply."""
         self.closing = True
-        self.turn.schedule_flush(self)
+        self.scheduler.schedule_flush(self)
 
     def abort(self) -> None:
         """Close the socket immediately, discarding unsent replies."""
@@ -270,7 +270,7 @@ class Connection(asyncio.Protocol):
         """Store the reply to a command, and schedule a flush of this connection."""
         slot.reply = reply
         if not self.dirty:
-            self.turn.schedule_flush(self)
+            self.scheduler.schedule_flush(self)
 
     def flush(self) -> None:
         """Send the ready replies in order, and start the commands that waited for them."""
@@ -285,7 +285,7 @@ class Connection(asyncio.Protocol):
                 slot.reply = _SENT
                 # The slot and its batch refer to each other. Python's garbage collector does not
                 # track slots, so it could not free this cycle.
-                slot.column = None
+                slot.batch = None
                 out.append(reply)
             if out:
                 data = out[0] if len(out) == 1 else b"".join(out)
@@ -310,7 +310,7 @@ class Connection(asyncio.Protocol):
         if error:
             transport.write(error)
             transport.write_eof()
-            self.turn.call_later(limits.RESP_LINGER_S, self.abort)
+            self.scheduler.call_later(limits.RESP_LINGER_S, self.abort)
         else:
             transport.close()
 
@@ -319,7 +319,7 @@ class Connection(asyncio.Protocol):
         waiting = self._barrier_command
         if waiting is not None and self._slots and self._slots[0] is waiting.slot:
             self._barrier_command = None
-            self._start(waiting.command, waiting.scope, waiting.request, waiting.slot)
+            self._start(waiting.command, waiting.batches, waiting.request, waiting.slot)
         if len(self._slots) <= self._inflight.slots // 2:
             self._drain_backlog()
         self._update_reading()
@@ -395,7 +395,7 @@ class Connection(asyncio.Protocol):
     def _reject(self, error: CommandError) -> None:
         if self.queued is not None:
             self.queued.aborted = True
-        self.door.error_replies += 1
+        self.server.error_replies += 1
         self._reply(replies.error(str(error)))
 
     def _reply(self, reply: bytes) -> None:
@@ -412,7 +412,7 @@ class Connection(asyncio.Protocol):
         try:
             reply = command.local(self, request)
         except CommandError as error:
-            self.door.error_replies += 1
+            self.server.error_replies += 1
             reply = replies.error(str(error))
         self.set_reply(slot, reply)
 
@@ -422,9 +422,9 @@ class Connection(asyncio.Protocol):
         self._slots.append(slot)
         self._barrier = slot
         if len(self._slots) == 1:
-            self._start(command, self.scope, request, slot)
+            self._start(command, self.batches, request, slot)
         else:
-            self._barrier_command = WaitingCommand(command, self.scope, request, slot, [])
+            self._barrier_command = WaitingCommand(command, self.batches, request, slot, [])
 
     def run_keyed(self, command: Command, request: Request, queued_bytes: int = 0) -> None:
         """Run a command as soon as the earlier commands that conflict with it have been answered.
@@ -440,17 +440,17 @@ class Connection(asyncio.Protocol):
             # invalid one is rejected at once, and later commands on the key would then run although
             # the earlier write is still unanswered.
             is_plain_set = command.name == "SET" and len(request) == 3
-            is_valid_set = is_plain_set and len(request[2]) <= self.door.value_bytes_max
-            joined_batch = self.scope.puts if is_valid_set else None
+            is_valid_set = is_plain_set and len(request[2]) <= self.server.value_bytes_max
+            joined_batch = self.batches.puts if is_valid_set else None
             blockers = self._order.add_write(slot, keys, joined_batch)
         else:
             blockers = self._order.add_read(slot, keys)
         if blockers:
-            waiting = WaitingCommand(command, self.scope, request, slot, blockers, queued_bytes)
+            waiting = WaitingCommand(command, self.batches, request, slot, blockers, queued_bytes)
             if not self._waiting.add(waiting):
                 self._barrier = slot
         else:
-            self._start(command, self.scope, request, slot)
+            self._start(command, self.batches, request, slot)
 
     def _start_unblocked(self) -> None:
         """Prune the key orders, and start the commands that are no longer blocked."""
@@ -460,17 +460,17 @@ class Connection(asyncio.Protocol):
             else:
                 order.clear()
         for waiting in self._waiting.take_ready() if self._waiting else ():
-            self._start(waiting.command, waiting.scope, waiting.request, waiting.slot)
+            self._start(waiting.command, waiting.batches, waiting.request, waiting.slot)
 
     def _start(
-        self, command: Command, scope: KeyspaceBatches, request: Request, slot: ReplySlot
+        self, command: Command, batches: KeyspaceBatches, request: Request, slot: ReplySlot
     ) -> None:
         assert command.start is not None
         self.last_command = command.name
         try:
-            command.start(self, scope, request, slot)
+            command.start(self, batches, request, slot)
         except CommandError as error:
-            self.door.error_replies += 1
+            self.server.error_replies += 1
             self.set_reply(slot, replies.error(str(error)))
 
     # --- methods for command handlers --------------------------------------------------------
@@ -483,11 +483,11 @@ class Connection(asyncio.Protocol):
         self.protocol = protocol
         self.null = replies.NULLS[protocol]
 
-    def select(self, scope: KeyspaceBatches, database: int) -> None:
+    def select(self, batches: KeyspaceBatches, database: int) -> None:
         """Use another keyspace or consistency level for later commands."""
         self.database = database
-        self.scope = scope
-        self._order = self._orders.setdefault(scope.keyspace, KeyOrder())
+        self.batches = batches
+        self._order = self._orders.setdefault(batches.keyspace, KeyOrder())
 
     def quit(self) -> None:
         """Discard the backlog and further input, and close the socket after the last reply."""
@@ -502,7 +502,7 @@ class Connection(asyncio.Protocol):
     def reset(self) -> None:
         """Restore the settings of a new connection, but keep the client ID (RESET)."""
         self.set_protocol(2)
-        self.select(self.door.batches_for(), 0)
+        self.select(self.server.batches_for(), 0)
         self.name = b""
         self.watched.take()
         self.queued = None

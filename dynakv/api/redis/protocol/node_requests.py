@@ -49,25 +49,25 @@ _OVERLOADED_MIDWAY: Final = Failure(
 
 
 def read(
-    turn: BatchScheduler,
-    scope: KeyspaceBatches,
+    scheduler: BatchScheduler,
+    batches: KeyspaceBatches,
     keys: Sequence[bytes],
     callback: Callable[[Records | Failure], None],
 ) -> None:
     """Read validated keys. `callback` receives each key's record, or None if it has no value."""
 
     def message(start: int, end: int) -> GetRequest:
-        return GetRequest(scope.keyspace, list(keys[start:end]), scope.level)
+        return GetRequest(batches.keyspace, list(keys[start:end]), batches.level)
 
     defaults: Records = [None] * len(keys)
     _ChunkedRequest(
-        turn, _split_into_chunks([len(key) for key in keys]), message, defaults, callback
+        scheduler, _split_into_chunks([len(key) for key in keys]), message, defaults, callback
     ).send_next()
 
 
 def write(
-    turn: BatchScheduler,
-    scope: KeyspaceBatches,
+    scheduler: BatchScheduler,
+    batches: KeyspaceBatches,
     keys: Sequence[bytes],
     values: Sequence[bytes | None],
     callback: Callable[[Records | Failure], None],
@@ -82,22 +82,22 @@ def write(
 
     def message(start: int, end: int) -> PutRequest:
         return PutRequest(
-            scope.keyspace,
+            batches.keyspace,
             list(keys[start:end]),
             list(values[start:end]),
-            level=scope.level,
+            level=batches.level,
             previous=counts,
             existence_only=counts,
         )
 
     sizes = [len(key) + len(value or b"") for key, value in zip(keys, values, strict=True)]
     defaults: Records = [None] * len(keys)
-    _ChunkedRequest(turn, _split_into_chunks(sizes), message, defaults, callback).send_next()
+    _ChunkedRequest(scheduler, _split_into_chunks(sizes), message, defaults, callback).send_next()
 
 
 def expire(
-    turn: BatchScheduler,
-    scope: KeyspaceBatches,
+    scheduler: BatchScheduler,
+    batches: KeyspaceBatches,
     key: bytes,
     ttl_ms: int,
     expiry_ms: int,
@@ -108,17 +108,17 @@ def expire(
     `callback` receives a list with one flag, which is true if the key had a value.
     """
     message = ExpireRequest(
-        scope.keyspace,
+        batches.keyspace,
         [key],
         [ttl_ms] if ttl_ms else None,
         [expiry_ms] if expiry_ms else None,
-        scope.level,
+        batches.level,
     )
-    send_write(turn, message, [False], callback)
+    send_write(scheduler, message, [False], callback)
 
 
 def send_write(
-    turn: BatchScheduler,
+    scheduler: BatchScheduler,
     message: PutRequest | ExpireRequest | ExecuteRequest,
     defaults: list[T],
     callback: Callable[[list[T] | Failure], None],
@@ -130,12 +130,12 @@ def send_write(
     response has none. If the node is overloaded, the request is submitted up to `tries` times.
     """
     _ChunkedRequest(
-        turn, [(0, len(defaults))], lambda _, __: message, defaults, callback
+        scheduler, [(0, len(defaults))], lambda _, __: message, defaults, callback
     ).send_next(tries)
 
 
 def execute(
-    scope: KeyspaceBatches,
+    batches: KeyspaceBatches,
     operations: Sequence[Operation],
     callback: ExecuteCallback,
     *,
@@ -146,15 +146,15 @@ def execute(
     If `previous` is true, each result includes the record that the key had before the operation, or
     the record that made its condition fail.
     """
-    column = scope.execute_batch(previous=previous)
-    if not column.fits(operations):
-        column.close()
-        column = scope.execute_batch(previous=previous)
-    column.add(operations, callback)
+    batch = batches.execute_batch(previous=previous)
+    if not batch.fits(operations):
+        batch.close()
+        batch = batches.execute_batch(previous=previous)
+    batch.add(operations, callback)
 
 
 def list_page(
-    turn: BatchScheduler,
+    scheduler: BatchScheduler,
     message: ListRequest,
     callback: Callable[[ListResponse | Failure], None],
     tries: int = 1,
@@ -168,11 +168,11 @@ def list_page(
             assert isinstance(response, ListResponse)
             callback(response)
 
-    _submit(turn, message, on_response, lambda: callback(OVERLOADED), tries)
+    _submit(scheduler, message, on_response, lambda: callback(OVERLOADED), tries)
 
 
 def count_keys(
-    turn: BatchScheduler,
+    scheduler: BatchScheduler,
     message: CountRequest,
     callback: Callable[[CountResponse | Failure], None],
     tries: int = 1,
@@ -186,11 +186,11 @@ def count_keys(
             assert isinstance(response, CountResponse)
             callback(response)
 
-    _submit(turn, message, on_response, lambda: callback(OVERLOADED), tries)
+    _submit(scheduler, message, on_response, lambda: callback(OVERLOADED), tries)
 
 
 def _submit(
-    turn: BatchScheduler,
+    scheduler: BatchScheduler,
     message: ClientRequest,
     on_response: Callable[[ClientResponse], None],
     on_overload: Callable[[], None],
@@ -202,13 +202,13 @@ def _submit(
     immediately. Later requests of the command are retried after a pause. Every one of them must be
     accepted, and giving up would waste the work that is already done.
     """
-    if turn.submit(message, on_response):
+    if scheduler.submit(message, on_response):
         return
     if tries == 1:
         on_overload()
     else:
-        retry = partial(_submit, turn, message, on_response, on_overload, tries - 1)
-        turn.call_later(limits.RESP_PAUSE_MS / 1000, retry)
+        retry = partial(_submit, scheduler, message, on_response, on_overload, tries - 1)
+        scheduler.call_later(limits.RESP_PAUSE_MS / 1000, retry)
 
 
 class _ChunkedRequest(Generic[T]):
@@ -229,13 +229,13 @@ class _ChunkedRequest(Generic[T]):
         "_missing",
         "_next",
         "_results",
+        "_scheduler",
         "_start",
-        "_turn",
     )
 
     def __init__(
         self,
-        turn: BatchScheduler,
+        scheduler: BatchScheduler,
         chunks: Sequence[tuple[int, int]],
         build_request: Callable[
             [int, int], GetRequest | PutRequest | ExpireRequest | ExecuteRequest
@@ -249,7 +249,7 @@ class _ChunkedRequest(Generic[T]):
         into a message. `defaults` has the initial result for each entry.
         """
         assert defaults
-        self._turn = turn
+        self._scheduler = scheduler
         self._chunks = chunks
         self._next = 0  # index of the next chunk
         self._build_request = build_request
@@ -269,7 +269,7 @@ class _ChunkedRequest(Generic[T]):
         self._missing = end - start
         message = self._build_request(start, end)
         self._is_write = isinstance(message, PutRequest | ExecuteRequest)
-        _submit(self._turn, message, self._handle_response, self._handle_overload, tries)
+        _submit(self._scheduler, message, self._handle_response, self._handle_overload, tries)
 
     def _handle_overload(self) -> None:
         failure = _OVERLOADED_MIDWAY if self._start else OVERLOADED

@@ -58,7 +58,7 @@ class KeyOrder:
                 write is not None
                 and write.reply is None
                 and write is not slot
-                and (joined_batch is None or write.column is not joined_batch)
+                and (joined_batch is None or write.batch is not joined_batch)
             ):
                 blockers.append(write)
             self._writes[key] = slot
@@ -119,7 +119,7 @@ class WaitingCommand(Struct):
     """A command that must not run until all its blockers have been answered."""
 
     command: Command
-    scope: KeyspaceBatches
+    batches: KeyspaceBatches
     request: Request
     slot: ReplySlot
     blockers: list[ReplySlot]

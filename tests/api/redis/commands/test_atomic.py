@@ -57,7 +57,7 @@ def test_the_same_commands_are_refused_in_leaderless_keyspaces(client: Client) -
 
 def test_cross_group_and_unsupported_commands_explain_their_rejection(raft: RaftHarness) -> None:
     client = raft.client()
-    one, other = keys_in_groups(raft.raft.groups, "default", 2)
+    one, other = keys_in_groups(raft.raft_node.groups, "default", 2)
     pair = [one, b"1", other, b"2"]
     for words in ([b"MSETNX", *pair], [b"RENAME", one, other], [b"COPY", one, other]):
         text = client.error(words)
@@ -88,7 +88,7 @@ def test_a_command_whose_result_is_lost_has_an_unknown_outcome(
 ) -> None:
     client = raft.client()
     client.call("SET {t}k v")
-    raft.raft.loses_results = True
+    raft.raft_node.loses_results = True
     assert client.error(command).startswith("UNKNOWNOUTCOME the outcome is unknown")
 
 
@@ -101,8 +101,8 @@ def test_consistency_levels_are_rejected_in_raft_keyspaces(raft: RaftHarness) ->
 
 
 def test_values_without_an_expiry_get_the_default_ttl() -> None:
-    world = RaftHarness(default_ttl_ms=60_000)
-    client = world.client()
+    harness = RaftHarness(default_ttl_ms=60_000)
+    client = harness.client()
     for command in ("SETNX {t}a 1", "GETSET {t}a 1", "SET {t}a 1 XX", "MSETNX {t}b 1"):
         client.call(command)
         assert client.call("PTTL {t}" + command.split("}")[1][0]) == 60_000, command
@@ -179,10 +179,10 @@ def test_rename_is_retried_if_the_value_changed(raft: RaftHarness) -> None:
     client.send_all("RENAME {t}a {t}b")
     raft.run_callbacks()
     raft.node.respond()
-    raft.raft.groups.answer(PutRequest("default", [b"{t}a"], [b"2"]))
+    raft.raft_node.groups.answer(PutRequest("default", [b"{t}a"], [b"2"]))
     raft.run()
     assert client.replies() == [b"OK"]
-    assert (raft.raft.value(b"{t}a"), raft.raft.value(b"{t}b")) == (None, b"2")
+    assert (raft.raft_node.value(b"{t}a"), raft.raft_node.value(b"{t}b")) == (None, b"2")
 
 
 @pytest.mark.parametrize(("command", "reply"), [("RENAME", b"OK"), ("COPY", 1)])
@@ -194,7 +194,7 @@ def test_rename_and_copy_use_the_latest_expiry(
     client.send_all(f"{command} {{t}}a {{t}}b")
     raft.run_callbacks()
     raft.node.respond()
-    raft.raft.groups.answer(ExpireRequest("default", [b"{t}a"]))  # PERSIST
+    raft.raft_node.groups.answer(ExpireRequest("default", [b"{t}a"]))  # PERSIST
     raft.run()
     assert client.replies() == [reply]
     assert client.call("PTTL {t}b") == -1
@@ -207,11 +207,11 @@ def test_rename_gives_up_if_the_value_keeps_changing(raft: RaftHarness) -> None:
     raft.run_callbacks()
     while raft.node.waiting:
         raft.node.respond()
-        raft.raft.groups.answer(PutRequest("default", [b"{t}a"], [b"1"]))
+        raft.raft_node.groups.answer(PutRequest("default", [b"{t}a"], [b"1"]))
         raft.run_callbacks()
     (reply,) = client.replies()
     assert str(reply).startswith("OVERLOADED the keys changed 8 times")
-    assert raft.raft.value(b"{t}b") is None
+    assert raft.raft_node.value(b"{t}b") is None
 
 
 def test_conditions_are_checked_by_the_shard_group(raft: RaftHarness) -> None:

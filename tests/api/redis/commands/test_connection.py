@@ -23,9 +23,9 @@ def test_hello_returns_the_fields_that_clients_expect(client: Client) -> None:
     assert client.call("CLIENT GETNAME") == b"me"
 
 
-def test_hello_changes_the_protocol_of_later_replies_only(world: Harness, client: Client) -> None:
+def test_hello_changes_the_protocol_of_later_replies_only(harness: Harness, client: Client) -> None:
     client.send_all("GET a", "HELLO 3", "GET a", "HELLO 2", "GET a")
-    world.run()
+    harness.run()
     data = client.take_bytes()
     assert data.startswith(b"$-1\r\n%7\r\n")
     assert b"\r\n*0\r\n_\r\n*14\r\n" in data
@@ -94,11 +94,11 @@ def test_ping_and_echo(client: Client) -> None:
     assert client.call("ECHO hello") == b"hello"
 
 
-def test_select_changes_the_keyspace_of_later_commands(world: Harness, client: Client) -> None:
+def test_select_changes_the_keyspace_of_later_commands(harness: Harness, client: Client) -> None:
     client.call("SET a 1")
     assert client.call("SELECT 1") == b"OK"
     assert client.call("GET a") is None
-    assert [m.keyspace for m in world.take_requests()] == ["default", "cache"]
+    assert [m.keyspace for m in harness.take_requests()] == ["default", "cache"]
 
 
 def test_select_rejects_an_unassigned_database_number(client: Client) -> None:
@@ -108,34 +108,36 @@ def test_select_rejects_an_unassigned_database_number(client: Client) -> None:
 
 
 def test_a_keyspace_that_gets_a_number_can_be_selected_at_once(
-    world: Harness, client: Client
+    harness: Harness, client: Client
 ) -> None:
-    layout = world.node.layout()
+    layout = harness.node.layout()
     later = apply_keyspace_change(
         layout, CreateKeyspace(KeyspaceSettings("new", redis_number=2)), KeyspaceId(7)
     )
-    world.node.current_layout = later
+    harness.node.current_layout = later
     assert client.call("SELECT 2") == b"OK"
     client.call("GET a")
-    assert [m.keyspace for m in world.take_requests()] == ["new"]
-    world.node.current_layout = apply_keyspace_change(
+    assert [m.keyspace for m in harness.take_requests()] == ["new"]
+    harness.node.current_layout = apply_keyspace_change(
         later, AlterKeyspace("new", redis_number=None), KeyspaceId(0)
     )
     assert client.error("SELECT 2").startswith("ERR DB index is out of range")
     client.call("GET a")  # a connection that has selected the keyspace keeps it
-    assert [m.keyspace for m in world.take_requests()][-1] == "new"
+    assert [m.keyspace for m in harness.take_requests()][-1] == "new"
 
 
-def test_whole_database_commands_use_the_selected_keyspace(world: Harness, client: Client) -> None:
+def test_whole_database_commands_use_the_selected_keyspace(
+    harness: Harness, client: Client
+) -> None:
     client.call("SELECT 1")
     for command in ("DBSIZE", "KEYS *", "SCAN 0", "RANDOMKEY", "FLUSHDB"):
         client.call(command)
-    assert {m.keyspace for m in world.take_requests()} == {"cache"}
+    assert {m.keyspace for m in harness.take_requests()} == {"cache"}
     client.call("FLUSHALL")
-    assert {m.keyspace for m in world.take_requests()} == {"cache", "default"}
+    assert {m.keyspace for m in harness.take_requests()} == {"cache", "default"}
 
 
-def test_the_level_is_chosen_per_connection(world: Harness, client: Client) -> None:
+def test_the_level_is_chosen_per_connection(harness: Harness, client: Client) -> None:
     assert client.call("DYNAKV.CONSISTENCY") == b"default"
     for word, level in (
         ("one", ConsistencyLevel.ONE),
@@ -145,37 +147,37 @@ def test_the_level_is_chosen_per_connection(world: Harness, client: Client) -> N
         assert client.call(f"DYNAKV.CONSISTENCY {word}") == b"OK"
         client.call("SELECT 1")
         client.send_all("GET a", "SET b 1", "MGET a b", "DEL a", "EXPIRE a 5")
-        world.run()
+        harness.run()
         assert len(client.replies()) == 5
-        assert {m.level for m in world.take_requests()} == {level}
+        assert {m.level for m in harness.take_requests()} == {level}
         assert client.call("DYNAKV.CONSISTENCY") == word.lower().encode()
-    world.client().call("GET a")
-    assert [m.level for m in world.take_requests()] == [None]
+    harness.client().call("GET a")
+    assert [m.level for m in harness.take_requests()] == [None]
     assert client.call("DYNAKV.CONSISTENCY default") == b"OK"
     client.call("GET a")
-    assert [m.level for m in world.take_requests()] == [None]
+    assert [m.level for m in harness.take_requests()] == [None]
 
 
-def test_reset_restores_the_settings_of_a_new_connection(world: Harness, client: Client) -> None:
+def test_reset_restores_the_settings_of_a_new_connection(harness: Harness, client: Client) -> None:
     for command in ("HELLO 3 SETNAME me", "SELECT 1", "DYNAKV.CONSISTENCY one", "MULTI"):
         client.call(command)
     client.send_all("RESET", "GET a")
-    world.run()
+    harness.run()
     assert client.take_bytes() == b"+RESET\r\n$-1\r\n"
-    assert world.take_requests()[-1].keyspace == "default"
+    assert harness.take_requests()[-1].keyspace == "default"
     assert client.call("CLIENT GETNAME") is None
     assert client.call("DYNAKV.CONSISTENCY") == b"default"
 
 
 def test_client_list_and_client_info_describe_the_connections(
-    world: Harness, client: Client
+    harness: Harness, client: Client
 ) -> None:
-    other = world.client()
+    other = harness.client()
     assert client.call("CLIENT ID") == 1
     assert other.call("CLIENT ID") == 2
     assert other.call("CLIENT SETNAME me") == b"OK"
     assert other.call("CLIENT SETINFO lib-name redis-py") == b"OK"
-    world.now_ms += 3_000
+    harness.now_ms += 3_000
     mine, others = client.call("CLIENT LIST").decode().splitlines()
     assert mine.startswith("id=1 addr=127.0.0.1:5 ")
     assert "name=me age=3 flags=N db=0 " in others

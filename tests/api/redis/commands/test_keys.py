@@ -20,12 +20,12 @@ def test_exists_counts_a_key_as_often_as_it_is_named(client: Client) -> None:
     assert client.call("TYPE c") == b"none"
 
 
-def test_ttl_commands_report_and_remove_the_expiry(world: Harness, client: Client) -> None:
+def test_ttl_commands_report_and_remove_the_expiry(harness: Harness, client: Client) -> None:
     assert client.call("TTL a") == client.call("PTTL a") == client.call("EXPIRETIME a") == -2
     client.call("SET a 1")
     assert client.call("TTL a") == client.call("PTTL a") == client.call("PEXPIRETIME a") == -1
     assert client.call("EXPIRE a 100") == 1
-    world.now_ms += 600
+    harness.now_ms += 600
     assert client.call("PTTL a") == 99_400
     assert client.call("TTL a") == 99
     assert client.call("PEXPIRETIME a") == WALL_MS + 100_000
@@ -83,7 +83,7 @@ def test_invalid_commands_get_the_errors_of_redis(client: Client, command: str, 
     assert client.error(command) == text
 
 
-def test_object_and_memory_describe_a_value(world: Harness, client: Client) -> None:
+def test_object_and_memory_describe_a_value(harness: Harness, client: Client) -> None:
     assert client.call("OBJECT ENCODING a") is None
     assert client.call("MEMORY USAGE a") is None
     for value, encoding in ((b"12", b"int"), (b"x" * 44, b"embstr"), (b"x" * 45, b"raw")):
@@ -91,7 +91,7 @@ def test_object_and_memory_describe_a_value(world: Harness, client: Client) -> N
         assert client.call("OBJECT ENCODING a") == encoding
     assert client.call("MEMORY USAGE a SAMPLES 0") == 72 + 1 + 45
     assert client.call("OBJECT REFCOUNT a") == 1
-    world.now_ms += 5_000
+    harness.now_ms += 5_000
     assert client.call("OBJECT IDLETIME a") == 5
     assert isinstance(client.call("OBJECT HELP"), list)
     assert "not tracked" in client.error("OBJECT FREQ a")

@@ -40,14 +40,14 @@ def test_the_cursor_of_a_deleted_key_matches_the_preceding_live_key() -> None:
     assert cursors.issue("a", b"k", last) == last
 
 
-def test_flushdb_empties_one_keyspace_page_by_page(world: Harness, client: Client) -> None:
+def test_flushdb_empties_one_keyspace_page_by_page(harness: Harness, client: Client) -> None:
     write_keys(client, 600)
     client.call("SELECT 1")
     write_keys(client, 3)
     client.call("SELECT 0")
-    world.take_requests()
+    harness.take_requests()
     assert client.call("FLUSHDB") == b"OK"
-    assert [type(m) for m in world.take_requests()] == [ListRequest, PutRequest] * 3
+    assert [type(m) for m in harness.take_requests()] == [ListRequest, PutRequest] * 3
     assert client.call("DBSIZE") == 0
     client.call("SELECT 1")
     assert client.call("DBSIZE") == 3
@@ -67,13 +67,13 @@ def test_flushall_empties_every_keyspace_with_a_database_number(client: Client) 
 
 
 def test_flushall_ignores_the_consistency_level_in_raft_keyspaces() -> None:
-    world = Harness(FakeNode(Mode.RAFT))
-    client = world.client()
+    harness = Harness(FakeNode(Mode.RAFT))
+    client = harness.client()
     for command in ("SET a 1", "SELECT 1", "SET a 1", "SELECT 0", "DYNAKV.CONSISTENCY all"):
         assert client.call(command) == b"OK"
-    world.take_requests()
+    harness.take_requests()
     assert client.call("FLUSHALL") == b"OK"
-    assert [m.level for m in world.take_requests() if isinstance(m, PutRequest)] == [
+    assert [m.level for m in harness.take_requests() if isinstance(m, PutRequest)] == [
         ConsistencyLevel.ALL
     ]
     assert client.call("GET a") is None
@@ -82,7 +82,7 @@ def test_flushall_ignores_the_consistency_level_in_raft_keyspaces() -> None:
     assert client.call("GET a") is None
 
 
-def test_a_failed_flush_reports_how_many_keys_it_deleted(world: Harness, client: Client) -> None:
+def test_a_failed_flush_reports_how_many_keys_it_deleted(harness: Harness, client: Client) -> None:
     write_keys(client, 300)
     lists = 0
 
@@ -91,7 +91,7 @@ def test_a_failed_flush_reports_how_many_keys_it_deleted(world: Harness, client:
         lists += isinstance(message, ListRequest)
         return Failure(ErrorKind.UNAVAILABLE, "too few replicas") if lists == 2 else None
 
-    world.node.failing = failing
+    harness.node.failing = failing
     text = client.error("FLUSHDB")
     assert text == "UNKNOWNOUTCOME stopped after 256 deleted keys: too few replicas"
 
@@ -99,14 +99,14 @@ def test_a_failed_flush_reports_how_many_keys_it_deleted(world: Harness, client:
 @pytest.fixture(params=[Harness, RaftHarness])
 def either_mode(request: pytest.FixtureRequest) -> Harness:
     """A harness whose default keyspace is leaderless in one run and uses Raft in the other."""
-    world: Harness = request.param()
-    return world
+    harness: Harness = request.param()
+    return harness
 
 
-def pass_time(world: Harness, ms: int) -> None:
-    world.now_ms += ms
-    world.node.groups.now_ms += ms
-    world.node.time += ms << 16
+def pass_time(harness: Harness, ms: int) -> None:
+    harness.now_ms += ms
+    harness.node.groups.now_ms += ms
+    harness.node.time += ms << 16
 
 
 def test_an_abandoned_flush_does_not_delete_later_writes(
@@ -151,28 +151,28 @@ def test_a_flush_waits_until_all_nodes_accept_its_tombstone_timestamps(
     bound_ms: int,
 ) -> None:
     """Clocks may differ by twice the maximum offset, but a node accepts only one offset ahead."""
-    world = Harness(clock_offset_ms_max=bound_ms)
-    client = world.client()
+    harness = Harness(clock_offset_ms_max=bound_ms)
+    client = harness.client()
     slowest_ms = -bound_ms  # relative to the server's clock
 
     def failing(message: object, entry: int) -> Failure | None:
-        latest = make_timestamp(world.now_ms + slowest_ms + bound_ms + 1)
+        latest = make_timestamp(harness.now_ms + slowest_ms + bound_ms + 1)
         is_late = (
             isinstance(message, PutRequest) and message.times and message.times[entry] >= latest
         )
         return Failure(ErrorKind.INVALID, "timestamp is in the future") if is_late else None
 
-    world.node.failing = failing
-    world.node.time += (2 * bound_ms - 100) << 16
+    harness.node.failing = failing
+    harness.node.time += (2 * bound_ms - 100) << 16
     keys = write_keys(client, 3)
     client.send_all("FLUSHDB")
-    world.run()
+    harness.run()
     assert client.replies() == []
-    [(seconds, _)] = world.timers
+    [(seconds, _)] = harness.timers
     assert seconds <= 2 * bound_ms / 1000
-    world.now_ms += int(seconds * 1000)
-    world.fire_timers()
-    world.run()
+    harness.now_ms += int(seconds * 1000)
+    harness.fire_timers()
+    harness.run()
     assert client.replies() == [b"OK"]
     assert client.call([b"EXISTS", *keys]) == 0
 
@@ -196,10 +196,10 @@ def test_a_flush_fails_if_keys_have_timestamps_in_the_future(either_mode: Harnes
 
 
 def test_a_flush_whose_results_are_lost_reports_an_unknown_outcome() -> None:
-    world = RaftHarness()
-    client = world.client()
+    harness = RaftHarness()
+    client = harness.client()
     assert client.call("SET a 1") == b"OK"
-    world.raft.loses_results = True
+    harness.raft_node.loses_results = True
     assert "the outcome is unknown" in client.error("FLUSHDB")
 
 
@@ -215,13 +215,13 @@ def scan_all(client: Client, *options: str) -> tuple[list[bytes], int]:
 
 
 def test_keys_returns_the_matches_and_lists_only_the_range_of_the_prefix(
-    world: Harness, client: Client
+    harness: Harness, client: Client
 ) -> None:
     keys = write_keys(client, 600)
     write_keys(client, 300, "other")
-    world.take_requests()
+    harness.take_requests()
     assert client.call("KEYS k*") == keys
-    assert [(m.start, m.end) for m in world.take_requests()] == [(b"k", b"l")] * 3
+    assert [(m.start, m.end) for m in harness.take_requests()] == [(b"k", b"l")] * 3
     assert client.call("KEYS *01") == [k for k in client.call("KEYS *") if k.endswith(b"01")]
     assert client.call("KEYS nothing") == []
 
@@ -236,7 +236,7 @@ def test_scan_sees_every_key_once_in_steps_of_count(client: Client) -> None:
     assert scan_all(client, "TYPE", "hash", "COUNT", "99") == ([], 1)
 
 
-def test_a_count_above_a_page_takes_several_pages(world: Harness, client: Client) -> None:
+def test_a_count_above_a_page_takes_several_pages(harness: Harness, client: Client) -> None:
     write_keys(client, 1_000)
     cursor, keys = client.call("SCAN 0 COUNT 700")
     assert len(keys) >= 700
@@ -244,21 +244,21 @@ def test_a_count_above_a_page_takes_several_pages(world: Harness, client: Client
 
 
 def test_a_cursor_can_be_used_again_and_on_another_connection(
-    world: Harness, client: Client
+    harness: Harness, client: Client
 ) -> None:
     write_keys(client, 30)
     cursor, _ = client.call("SCAN 0")
     second = client.call(f"SCAN {cursor.decode()}")
     assert client.call(f"SCAN {cursor.decode()}") == second
-    assert world.client().call(f"SCAN {cursor.decode()}") == second
+    assert harness.client().call(f"SCAN {cursor.decode()}") == second
 
 
 def test_a_cursor_from_another_node_or_before_a_restart_still_works(
-    world: Harness, client: Client
+    harness: Harness, client: Client
 ) -> None:
     keys = write_keys(client, 700)
     cursor, _ = client.call("SCAN 0 COUNT 300")
-    world.door.cursors._keys.clear()
+    harness.server.cursors._keys.clear()
     found = client.call(f"SCAN {cursor.decode()} COUNT 5000")
     assert found == [b"0", keys[keys.index(found[1][0]) :]]
     assert cursor_of("default", keys[keys.index(found[1][0]) - 1]) == int(cursor)
@@ -269,9 +269,9 @@ def test_cursors_fit_a_signed_number_of_64_bits() -> None:
 
 
 @pytest.mark.parametrize("cursor", ["x", "-1", "18446744073709551616", "1" * 40, "1.0"])
-def test_a_malformed_cursor_is_rejected(world: Harness, client: Client, cursor: str) -> None:
+def test_a_malformed_cursor_is_rejected(harness: Harness, client: Client, cursor: str) -> None:
     assert client.error(f"SCAN {cursor}") == "ERR invalid cursor"
-    assert world.take_requests() == []
+    assert harness.take_requests() == []
 
 
 def test_an_unknown_cursor_is_an_error_and_not_the_end_of_the_scan(client: Client) -> None:
@@ -293,31 +293,31 @@ def test_scan_skips_deleted_keys(client: Client) -> None:
 
 
 def test_one_scan_call_reads_a_bounded_number_of_pages_of_tombstones(
-    world: Harness, client: Client
+    harness: Harness, client: Client
 ) -> None:
     keys = write_keys(client, 200)
     client.call([b"DEL", *keys[:199]])
-    world.node.page_keys = 10
-    world.take_requests()
+    harness.node.page_keys = 10
+    harness.take_requests()
     cursor, found = client.call("SCAN 0")
     assert found == []
-    assert len(world.take_requests()) == 16
+    assert len(harness.take_requests()) == 16
     assert client.call(f"SCAN {cursor.decode()}") == [b"0", [keys[-1]]]
 
 
 @pytest.mark.parametrize("before", [0, 10])
 def test_a_scan_that_stops_among_tombstones_continues_on_any_node(
-    world: Harness, client: Client, before: int
+    harness: Harness, client: Client, before: int
 ) -> None:
     keys = write_keys(client, 600)
     client.call([b"DEL", *keys[before:590]])
-    world.node.page_keys = 10
+    harness.node.page_keys = 10
     cursor, found = client.call("SCAN 0 COUNT 15")
     assert found == keys[:before]
     for _ in range(9):
         if cursor == b"0":
             break
-        world.door.cursors._keys.clear()
+        harness.server.cursors._keys.clear()
         cursor, page_keys = client.call(f"SCAN {cursor.decode()} COUNT 15")
         found += page_keys
     assert (cursor, found) == (b"0", keys[:before] + keys[590:])
@@ -339,23 +339,23 @@ def test_a_cursor_far_into_the_keyspace_is_found() -> None:
 
 
 def test_a_cursor_search_resumes_when_the_client_retries() -> None:
-    world = Harness(LargeNode())
+    harness = Harness(LargeNode())
     cursor = cursor_of("default", b"03500")
     for _ in range(3):
-        client = world.client()
+        client = harness.client()
         client.send_all(f"SCAN {cursor} COUNT 1")
         for _ in range(1_000):
-            world.run_callbacks()
-            world.node.respond()
+            harness.run_callbacks()
+            harness.node.respond()
         client.connection.connection_lost(None)
-        world.run()
-    world.take_requests()
-    assert world.client().call(f"SCAN {cursor} COUNT 1")[1] == [b"03501"]
-    assert len(world.take_requests()) < 1_000
+        harness.run()
+    harness.take_requests()
+    assert harness.client().call(f"SCAN {cursor} COUNT 1")[1] == [b"03501"]
+    assert len(harness.take_requests()) < 1_000
 
 
 def test_a_cursor_search_that_found_nothing_restarts_from_the_beginning(
-    world: Harness, client: Client
+    harness: Harness, client: Client
 ) -> None:
     cursor = cursor_of("default", b"k0001")
     for keys in (0, 3):
@@ -364,14 +364,16 @@ def test_a_cursor_search_that_found_nothing_restarts_from_the_beginning(
     assert found == [b"0", [b"k0002"]]
 
 
-def test_dbsize_lists_only_the_groups_whose_replicas_differ(world: Harness, client: Client) -> None:
+def test_dbsize_lists_only_the_groups_whose_replicas_differ(
+    harness: Harness, client: Client
+) -> None:
     keys = write_keys(client, 700)
-    world.node.count_groups = 1
+    harness.node.count_groups = 1
     for differing in (set[int](), {1}, {0, 1, 2, 3}):
-        world.node.differing_groups = differing
-        world.take_requests()
+        harness.node.differing_groups = differing
+        harness.take_requests()
         assert client.call("DBSIZE") == 700
-        requests = world.take_requests()
+        requests = harness.take_requests()
         assert [m.first_group for m in requests if isinstance(m, CountRequest)] == [0, 1, 2, 3]
         listed = [m.groups for m in requests if isinstance(m, ListRequest)]
         assert listed == [sorted(differing)] * len(listed)
@@ -380,8 +382,8 @@ def test_dbsize_lists_only_the_groups_whose_replicas_differ(world: Harness, clie
     assert client.call("DBSIZE") == 200
 
 
-def test_a_failed_dbsize_reports_the_reason(world: Harness, client: Client) -> None:
-    world.node.failing = lambda message, entry: Failure(ErrorKind.UNAVAILABLE, "no")
+def test_a_failed_dbsize_reports_the_reason(harness: Harness, client: Client) -> None:
+    harness.node.failing = lambda message, entry: Failure(ErrorKind.UNAVAILABLE, "no")
     assert "no" in client.error("DBSIZE")
 
 
@@ -391,12 +393,12 @@ def test_randomkey_draws_from_all_of_a_small_keyspace(client: Client) -> None:
     assert {client.call("RANDOMKEY") for _ in range(60)} == set(keys)
 
 
-def test_randomkey_reads_a_bounded_number_of_pages(world: Harness, client: Client) -> None:
+def test_randomkey_reads_a_bounded_number_of_pages(harness: Harness, client: Client) -> None:
     write_keys(client, 300)
-    world.node.page_keys = 2
-    world.take_requests()
+    harness.node.page_keys = 2
+    harness.take_requests()
     client.call("RANDOMKEY")
-    assert len(world.take_requests()) == limits.RESP_SAMPLE_PAGES_MAX
+    assert len(harness.take_requests()) == limits.RESP_SAMPLE_PAGES_MAX
 
 
 @pytest.mark.parametrize("command", ["KEYS", "SCAN 0 MATCH", "SCAN 77 MATCH", "CONFIG GET"])
@@ -410,9 +412,9 @@ def test_a_pattern_is_no_longer_than_a_key(client: Client, command: str) -> None
 
 @pytest.mark.parametrize("command", ["KEYS *", "SCAN 0", "SCAN 77", "DBSIZE", "RANDOMKEY"])
 def test_a_failed_listing_is_reported_as_an_error(
-    world: Harness, client: Client, command: str
+    harness: Harness, client: Client, command: str
 ) -> None:
-    world.node.failing = lambda message, i: Failure(ErrorKind.TIMEOUT, "too slow")
+    harness.node.failing = lambda message, i: Failure(ErrorKind.TIMEOUT, "too slow")
     assert client.error(command) == "TIMEOUT too slow"
 
 
@@ -433,22 +435,22 @@ LONG_COMMANDS = ["KEYS *", "DBSIZE", "SCAN 77"]
 
 
 @pytest.fixture(params=LONG_COMMANDS)
-def busy(request: pytest.FixtureRequest, world: Harness, client: Client) -> Harness:
+def busy(request: pytest.FixtureRequest, harness: Harness, client: Client) -> Harness:
     """A harness that has started a command that needs several requests to the node."""
     write_keys(client, 3_000)
-    world.node.count_groups = 1
+    harness.node.count_groups = 1
     client.send_all(request.param)
-    world.run_callbacks()
-    return world
+    harness.run_callbacks()
+    return harness
 
 
-def respond_to_all(world: Harness, ms: int) -> int:
+def respond_to_all(harness: Harness, ms: int) -> int:
     """Respond to requests until none is left, taking `ms` for each. Return their number."""
     count = 0
-    while world.node.waiting:
-        world.now_ms += ms
-        world.node.respond()
-        world.run_callbacks()
+    while harness.node.waiting:
+        harness.now_ms += ms
+        harness.node.respond()
+        harness.run_callbacks()
         count += 1
     return count
 

@@ -49,9 +49,9 @@ def test_the_hashes_match_the_scripts_of_the_installed_redis_py(lock: type) -> N
 def test_only_the_holder_releases_a_lock(raft: RaftHarness, holder: Client) -> None:
     assert holder.call("SET lock other NX PX 10000") is None
     assert holder.call(f"EVALSHA {RELEASE} 1 lock other") == 0
-    assert raft.raft.value(b"lock") == b"me"
+    assert raft.raft_node.value(b"lock") == b"me"
     assert holder.call(f"evalsha {RELEASE.upper()} 1 lock me") == 1
-    assert raft.raft.value(b"lock") is None
+    assert raft.raft_node.value(b"lock") is None
     assert holder.call(f"EVALSHA {RELEASE} 1 lock me") == 0
 
 
@@ -110,7 +110,7 @@ def test_a_lock_that_another_client_acquired_is_not_extended(
         raft.node.respond(len(raft.node.waiting) - 1)  # the other client's write comes first
         raft.run_callbacks()
     assert holder.replies() == [0]
-    assert raft.raft.value(b"lock") == b"other"
+    assert raft.raft_node.value(b"lock") == b"other"
 
 
 def test_a_lock_reacquired_concurrently_is_extended_from_its_new_expiry(
@@ -119,7 +119,7 @@ def test_a_lock_reacquired_concurrently_is_extended_from_its_new_expiry(
     holder.send_all(f"EVALSHA {EXTEND} 1 lock me 5000 0")
     raft.run_callbacks()
     raft.node.respond()
-    raft.raft.groups.answer(ExpireRequest("default", [b"lock"], [60_000]))
+    raft.raft_node.groups.answer(ExpireRequest("default", [b"lock"], [60_000]))
     raft.run()
     assert holder.replies() == [1]
     assert holder.call("PTTL lock") == 65_000

@@ -8,12 +8,12 @@ def info(client: Client, *sections: str) -> dict[str, str]:
     return dict(line.split(":", 1) for line in lines if ":" in line)
 
 
-def test_info_reports_real_statistics(world: Harness, client: Client) -> None:
+def test_info_reports_real_statistics(harness: Harness, client: Client) -> None:
     client.call("SET a 1")
     client.call("GET a")
     client.call("GET b")
-    world.client()
-    world.now_ms += 90_000
+    harness.client()
+    harness.now_ms += 90_000
     stats = info(client)
     assert stats["loading"] == "0"
     assert stats["redis_mode"] == "standalone"
@@ -46,24 +46,24 @@ def test_config_get_takes_patterns(client: Client) -> None:
     assert client.call("CONFIG GET databases") == {b"databases": b"64"}
 
 
-def test_config_can_only_be_read(world: Harness, client: Client) -> None:
+def test_config_can_only_be_read(harness: Harness, client: Client) -> None:
     assert "configured by its file" in client.error("CONFIG SET save x")
     assert client.error("CONFIG GET") == "ERR wrong number of arguments for 'config|get' command"
     assert client.error("CONFIG FOO") == "ERR unknown subcommand 'FOO'. Try CONFIG HELP."
     client.call("CONFIG RESETSTAT")
-    assert world.door.commands_received == 0
+    assert harness.server.commands_received == 0
 
 
-def test_command_describes_the_table(world: Harness, client: Client) -> None:
+def test_command_describes_the_table(harness: Harness, client: Client) -> None:
     described = {entry[0]: entry for entry in client.call("COMMAND")}
     assert described[b"get"][1:6] == [2, [b"readonly"], 1, 1, 1]
     assert described[b"mset"][1:6] == [-3, [b"write"], 1, -1, 2]
-    assert client.call("COMMAND COUNT") == len(world.door.catalog) == len(described)
+    assert client.call("COMMAND COUNT") == len(harness.server.catalog) == len(described)
     assert set(client.call("COMMAND LIST")) == set(described)
     assert client.call("COMMAND INFO get nope") == [described[b"get"], None]
     assert client.call("COMMAND DOCS get nope") == [
         b"get",
-        [b"summary", b"the value of a key", b"group", b"string"],
+        [b"summary", b"Returns the value of a key.", b"group", b"string"],
     ]
     assert len(client.call("COMMAND DOCS")) == 2 * len(described)
 

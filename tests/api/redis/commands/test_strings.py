@@ -29,10 +29,10 @@ def test_get_returns_the_value_that_was_set(client: Client) -> None:
     ],
 )
 def test_expiries_of_set_reach_the_node(
-    world: Harness, client: Client, options: str, ttl_ms: int, expiry_ms: int
+    harness: Harness, client: Client, options: str, ttl_ms: int, expiry_ms: int
 ) -> None:
     assert client.call(f"SET a 1 {options}") == b"OK"
-    (put,) = world.take_requests()
+    (put,) = harness.take_requests()
     assert (put.ttls_ms, put.expiries_ms) == ([ttl_ms], [expiry_ms])
 
 
@@ -68,10 +68,10 @@ def test_setex_and_psetex_are_sets_with_an_expiry(client: Client) -> None:
     ],
 )
 def test_invalid_commands_get_the_errors_of_redis(
-    world: Harness, client: Client, command: str, text: str
+    harness: Harness, client: Client, command: str, text: str
 ) -> None:
     assert client.error(command) == text
-    assert world.take_requests() == []
+    assert harness.take_requests() == []
 
 
 @pytest.mark.parametrize(
@@ -100,16 +100,16 @@ def test_invalid_commands_get_the_errors_of_redis(
     ],
 )
 def test_read_modify_write_commands_are_rejected_with_the_reason(
-    world: Harness, client: Client, command: str
+    harness: Harness, client: Client, command: str
 ) -> None:
     text = client.error(command)
     assert text.startswith(f"ERR {command.split(maxsplit=1)[0]}")
     assert "leaderless keyspace 'default'" in text
     assert text.endswith("it needs a Raft keyspace")
-    assert world.take_requests() == []
+    assert harness.take_requests() == []
 
 
-def test_getex_changes_the_expiry_of_an_existing_key(world: Harness, client: Client) -> None:
+def test_getex_changes_the_expiry_of_an_existing_key(harness: Harness, client: Client) -> None:
     assert client.call("GETEX a EX 10") is None
     client.call("SET a 1")
     assert client.call("GETEX a") == b"1"
@@ -128,13 +128,13 @@ def test_mset_and_mget_handle_repeated_and_missing_keys(client: Client) -> None:
 
 
 def test_a_command_with_many_keys_is_split_into_several_messages(
-    world: Harness, client: Client
+    harness: Harness, client: Client
 ) -> None:
     keys = [b"k%d" % i for i in range(2_500)]
     pairs = [word for key in keys for word in (key, key)]
     assert client.call([b"MSET", *pairs]) == b"OK"
     assert client.call([b"MGET", *keys]) == keys
-    assert [len(m.keys) for m in world.take_requests()] == [1_000, 1_000, 500] * 2
+    assert [len(m.keys) for m in harness.take_requests()] == [1_000, 1_000, 500] * 2
     assert client.call([b"DEL", *keys]) == 2_500
 
 
@@ -160,20 +160,20 @@ def test_strlen_and_getrange_return_lengths_and_slices(client: Client) -> None:
 
 @pytest.mark.parametrize("command", [[b"GET"], [b"DEL"], [b"TTL"], [b"EXISTS", b"a"], [b"MGET"]])
 def test_an_empty_or_oversized_key_does_not_affect_other_commands(
-    world: Harness, client: Client, command: list[bytes]
+    harness: Harness, client: Client, command: list[bytes]
 ) -> None:
-    world.client().send_all("GET fine")
+    harness.client().send_all("GET fine")
     for key, problem in ((b"", "is empty"), (b"x" * 4_097, "has 4097 bytes")):
         text = client.error([*command, key])
         assert text == f"ERR key {problem}: 1 to 4096 bytes are allowed"
     assert client.call([b"EXISTS", b"x" * 4_096]) == 0
 
 
-def test_an_oversized_value_fails_only_its_own_command(world: Harness) -> None:
-    world = Harness(value_bytes_max=10)
-    client = world.client()
+def test_an_oversized_value_fails_only_its_own_command(harness: Harness) -> None:
+    harness = Harness(value_bytes_max=10)
+    client = harness.client()
     client.send_all([b"SET", b"a", b"x" * 10], [b"SET", b"b", b"x" * 11], [b"SET", b"c", b""])
-    world.run()
+    harness.run()
     good, bad, fine = client.replies()
     assert (good, fine) == (b"OK", b"OK")
     text = "value has 11 bytes: at most 10 are allowed (limits.value_bytes_max)"
@@ -183,15 +183,17 @@ def test_an_oversized_value_fails_only_its_own_command(world: Harness) -> None:
 
 
 def test_one_unknown_outcome_makes_the_outcome_of_the_command_unknown(
-    world: Harness, client: Client
+    harness: Harness, client: Client
 ) -> None:
     kinds = [ErrorKind.UNAVAILABLE, ErrorKind.UNKNOWN, ErrorKind.UNAVAILABLE]
-    world.node.failing = lambda message, i: Failure(kinds[i], kinds[i].value)
+    harness.node.failing = lambda message, i: Failure(kinds[i], kinds[i].value)
     assert client.error("MSET a 1 b 2 c 3") == "UNKNOWNOUTCOME unknown"
 
 
-def test_mset_reports_how_many_keys_failed(world: Harness, client: Client) -> None:
-    world.node.failing = lambda message, i: Failure(ErrorKind.UNKNOWN, "no response") if i else None
+def test_mset_reports_how_many_keys_failed(harness: Harness, client: Client) -> None:
+    harness.node.failing = lambda message, i: (
+        Failure(ErrorKind.UNKNOWN, "no response") if i else None
+    )
     assert client.error("MSET a 1 b 2 c 3") == (
         "UNKNOWNOUTCOME 2 of 3 keys failed and the others succeeded: no response"
     )
@@ -210,16 +212,16 @@ def command_with_many_keys(command: bytes) -> list[bytes]:
 
 @pytest.mark.parametrize("command", [b"MSET", b"MGET", b"DEL", b"EXISTS"])
 def test_the_messages_of_a_large_command_are_sent_one_at_a_time(
-    world: Harness, client: Client, command: bytes
+    harness: Harness, client: Client, command: bytes
 ) -> None:
     client.call(command_with_many_keys(b"MSET"))
-    world.take_requests()
+    harness.take_requests()
     client.send_all(command_with_many_keys(command))
     sizes = []
-    while requests := world.take_requests():
+    while requests := harness.take_requests():
         assert len(requests) == 1
         sizes.append(len(requests[0].keys))
-        world.node.respond()
+        harness.node.respond()
     assert sizes == [1_000, 1_000, 500]
     expected: dict[bytes, object] = {
         b"MSET": b"OK",
@@ -230,46 +232,46 @@ def test_the_messages_of_a_large_command_are_sent_one_at_a_time(
 
 @pytest.mark.parametrize(("command", "code"), [(b"DEL", "UNKNOWNOUTCOME"), (b"MGET", "OVERLOADED")])
 def test_a_command_rejected_midway_does_not_report_that_nothing_was_done(
-    world: Harness, client: Client, command: bytes, code: str
+    harness: Harness, client: Client, command: bytes, code: str
 ) -> None:
     client.send_all(command_with_many_keys(command))
-    world.run_callbacks()
-    world.node.full = True
-    world.node.respond()
-    world.run_callbacks()
+    harness.run_callbacks()
+    harness.node.full = True
+    harness.node.respond()
+    harness.run_callbacks()
     waited_s = 0.0
-    while world.timers:
-        waited_s += world.timers[0][0]
-        world.fire_timers()
+    while harness.timers:
+        waited_s += harness.timers[0][0]
+        harness.fire_timers()
     assert 1.9 < waited_s < 2
     (error,) = client.replies()
     assert str(error) == (
         f"{code} 1500 of 2500 keys failed and the others succeeded: overloaded: this node has too"
         " many unfinished requests; try again later"
     )
-    assert not world.node.waiting
+    assert not harness.node.waiting
     assert client.error(command_with_many_keys(command)).endswith(
         "nothing was done, try again later"
     )
 
 
 def test_a_command_in_progress_retries_while_the_node_is_overloaded(
-    world: Harness, client: Client
+    harness: Harness, client: Client
 ) -> None:
     pairs = [word for i in range(2_500) for word in (b"k%04d" % i, b"v")]
-    world.node.differing_groups = {1}
+    harness.node.differing_groups = {1}
     for command in ([b"MSET", *pairs], [b"KEYS", b"*"], [b"DBSIZE"], [b"FLUSHALL"]):
         client.send_all(command)
-        world.run_callbacks()
-        while world.node.waiting:
-            world.node.full = True
-            world.node.respond()
-            world.run_callbacks()
-            world.node.full = False
-            world.fire_timers()
+        harness.run_callbacks()
+        while harness.node.waiting:
+            harness.node.full = True
+            harness.node.respond()
+            harness.run_callbacks()
+            harness.node.full = False
+            harness.fire_timers()
         (reply,) = client.replies()
         assert reply in (b"OK", 2_500) or len(reply) == 2_500
     assert client.call("DBSIZE") == 0
-    world.node.full = True
+    harness.node.full = True
     for command in ("KEYS *", "SCAN 0", "DBSIZE", "FLUSHALL"):
         assert client.error(command).endswith("nothing was done, try again later")

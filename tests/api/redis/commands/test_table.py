@@ -46,11 +46,11 @@ def test_no_number_of_arguments_breaks_the_connection(client: Client, name: str)
 )
 def test_an_invalid_key_never_sends_an_empty_batch(world_type: type[Harness], name: str) -> None:
     """The node treats a request without keys as a broken invariant and exits."""
-    world = world_type()
-    client = world.client()
+    harness = world_type()
+    client = harness.client()
     for key in (b"", b"k" * (limits.KEY_BYTES_MAX + 1)):
         for count in range(4):
             client.call([name.encode(), key, *[b"1"] * count])
             client.call([name.encode(), b"k", key, *[b"1"] * count])
-    for message in world.take_requests():
+    for message in harness.take_requests():
         assert message.batches if isinstance(message, ExecuteRequest) else message.keys

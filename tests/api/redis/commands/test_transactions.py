@@ -19,7 +19,7 @@ def raft() -> RaftHarness:
 
 def write(raft: RaftHarness, key: bytes, value: bytes | None) -> None:
     """Write a key as another client would."""
-    raft.raft.groups.answer(PutRequest("default", [key], [value]))
+    raft.raft_node.groups.answer(PutRequest("default", [key], [value]))
 
 
 def test_a_transaction_is_one_atomic_list_of_operations(raft: RaftHarness) -> None:
@@ -37,7 +37,7 @@ def test_a_transaction_is_one_atomic_list_of_operations(raft: RaftHarness) -> No
 
 def test_keys_of_several_groups_are_refused(raft: RaftHarness) -> None:
     client = raft.client()
-    one, other = keys_in_groups(raft.raft.groups, "default", 2)
+    one, other = keys_in_groups(raft.raft_node.groups, "default", 2)
     client.call("MULTI")
     client.call([b"SET", one, b"1"])
     client.call([b"SET", other, b"1"])
@@ -46,7 +46,7 @@ def test_keys_of_several_groups_are_refused(raft: RaftHarness) -> None:
     client.call("MULTI")
     client.call([b"SET", other, b"1"])
     assert client.error("EXEC").startswith("CROSSSLOT")
-    assert not raft.raft.groups.rows
+    assert not raft.raft_node.groups.rows
     client.call("MULTI")
     client.call([b"SET", other, b"1"])
     assert client.call("EXEC") == [b"OK"]  # nothing is watched any more
@@ -102,21 +102,21 @@ def test_watch_detects_a_created_key_and_an_expired_key(raft: RaftHarness) -> No
 def test_a_key_that_is_only_watched_is_not_written(raft: RaftHarness) -> None:
     client, other = raft.client(), raft.client()
     write(raft, b"{t}a", b"1")
-    before = dict(raft.raft.groups.rows)
+    before = dict(raft.raft_node.groups.rows)
     for one in (client, other):
         one.call("WATCH {t}a")
         one.call("MULTI")
         one.call("SET {t}b 1")
     assert client.call("EXEC") == [b"OK"]
     assert other.call("EXEC") == [b"OK"]  # the first transaction did not write the watched key
-    assert raft.raft.groups.rows["default", b"{t}a"] == before["default", b"{t}a"]
+    assert raft.raft_node.groups.rows["default", b"{t}a"] == before["default", b"{t}a"]
 
 
 def test_watch_does_not_detect_a_change_of_expiry(raft: RaftHarness) -> None:
     client = raft.client()
     write(raft, b"{t}a", b"1")
     client.call("WATCH {t}a")
-    raft.raft.groups.answer(ExpireRequest("default", [b"{t}a"], [1_000]))
+    raft.raft_node.groups.answer(ExpireRequest("default", [b"{t}a"], [1_000]))
     client.call("MULTI")
     client.call("SET {t}b 1")
     assert client.call("EXEC") == [b"OK"]
@@ -146,9 +146,9 @@ def test_a_transaction_whose_result_is_lost_is_not_sent_again(raft: RaftHarness)
     client = raft.client()
     client.call("MULTI")
     client.call("INCR {t}n")
-    raft.raft.loses_results = True
+    raft.raft_node.loses_results = True
     assert client.error("EXEC").startswith("UNKNOWNOUTCOME")
-    assert raft.raft.value(b"{t}n") == b"1"
+    assert raft.raft_node.value(b"{t}n") == b"1"
 
 
 def test_a_failed_condition_is_checked_again_in_the_retry(raft: RaftHarness) -> None:
@@ -161,7 +161,7 @@ def test_a_failed_condition_is_checked_again_in_the_retry(raft: RaftHarness) -> 
     write(raft, b"{t}a", None)
     raft.run()
     assert client.replies()[-1] == [b"OK", 1]
-    assert (raft.raft.value(b"{t}a"), raft.raft.value(b"{t}n")) == (b"2", b"1")
+    assert (raft.raft_node.value(b"{t}a"), raft.raft_node.value(b"{t}n")) == (b"2", b"1")
 
 
 def test_exec_gives_up_if_the_keys_keep_changing(raft: RaftHarness) -> None:
@@ -176,7 +176,7 @@ def test_exec_gives_up_if_the_keys_keep_changing(raft: RaftHarness) -> None:
         rounds += 1
     assert rounds == 8
     assert str(client.replies()[-1]).startswith("OVERLOADED the keys changed 8 times")
-    assert raft.raft.value(b"{t}n") is None
+    assert raft.raft_node.value(b"{t}n") is None
 
 
 def test_the_number_of_operations_in_a_transaction_is_limited(raft: RaftHarness) -> None:

@@ -11,167 +11,167 @@ from tests.support.redis import Client, Harness, encoded
 
 
 def test_pipelined_commands_on_different_keys_run_concurrently(
-    world: Harness, client: Client
+    harness: Harness, client: Client
 ) -> None:
     client.send_all("SET a 1", "SET b 2", "GET c", "GET d")
-    put, get = sorted(world.take_requests(), key=lambda m: isinstance(m, GetRequest))
+    put, get = sorted(harness.take_requests(), key=lambda m: isinstance(m, GetRequest))
     assert (put.keys, get.keys) == ([b"a", b"b"], [b"c", b"d"])
 
 
-def test_replies_are_sent_in_the_order_of_the_commands(world: Harness, client: Client) -> None:
+def test_replies_are_sent_in_the_order_of_the_commands(harness: Harness, client: Client) -> None:
     client.send_all("SET a 1", "GET b", "PING", "GET a")
-    world.run_callbacks()
-    world.node.respond(1)  # the GET of b completes before the SET of a
+    harness.run_callbacks()
+    harness.node.respond(1)  # the GET of b completes before the SET of a
     assert client.replies() == []
-    world.run()
+    harness.run()
     assert client.replies() == [b"OK", None, b"PONG", b"1"]
 
 
-def test_a_read_waits_for_the_write_of_its_key(world: Harness, client: Client) -> None:
+def test_a_read_waits_for_the_write_of_its_key(harness: Harness, client: Client) -> None:
     client.send_all("SET a 1", "GET a", "GET b")
-    assert [(type(m), m.keys) for m in world.take_requests()] == [
+    assert [(type(m), m.keys) for m in harness.take_requests()] == [
         (PutRequest, [b"a"]),
         (GetRequest, [b"b"]),
     ]
-    world.node.respond()
-    assert [m.keys for m in world.take_requests()] == [[b"a"]]
+    harness.node.respond()
+    assert [m.keys for m in harness.take_requests()] == [[b"a"]]
 
 
-def test_a_write_waits_for_all_reads_of_its_key(world: Harness, client: Client) -> None:
+def test_a_write_waits_for_all_reads_of_its_key(harness: Harness, client: Client) -> None:
     client.send_all("GET a")
-    world.run_callbacks()
+    harness.run_callbacks()
     client.send_all("GET a", "SET a 1")
-    world.take_requests()
-    world.node.respond(1)  # the later read completes first
-    assert world.take_requests() == []
-    world.node.respond()
-    assert [type(m) for m in world.take_requests()] == [PutRequest]
+    harness.take_requests()
+    harness.node.respond(1)  # the later read completes first
+    assert harness.take_requests() == []
+    harness.node.respond()
+    assert [type(m) for m in harness.take_requests()] == [PutRequest]
 
 
 def test_a_write_waits_for_the_write_of_its_key_in_an_earlier_message(
-    world: Harness, client: Client
+    harness: Harness, client: Client
 ) -> None:
     client.send_all("SET a 1")
-    world.take_requests()
+    harness.take_requests()
     client.send_all("SET a 2", "SET a 3 EX 10")
-    assert world.take_requests() == []
-    world.run()
+    assert harness.take_requests() == []
+    harness.run()
     assert client.replies() == [b"OK"] * 3
-    assert [m.values for m in world.take_requests()] == [[b"2"], [b"3"]]
+    assert [m.values for m in harness.take_requests()] == [[b"2"], [b"3"]]
 
 
 def test_sets_of_one_key_in_one_iteration_share_a_message_in_order(
-    world: Harness, client: Client
+    harness: Harness, client: Client
 ) -> None:
     client.send_all("SET a 1", "SET a 2", "SET a 3", "GET a")
-    (put,) = world.take_requests()
+    (put,) = harness.take_requests()
     assert put.values == [b"1", b"2", b"3"]
-    world.run()
+    harness.run()
     assert client.replies() == [b"OK"] * 3 + [b"3"]
 
 
 def test_a_write_that_goes_into_another_message_waits_for_the_one_before(
-    world: Harness, client: Client
+    harness: Harness, client: Client
 ) -> None:
     client.send_all("SET a 1", "SET a 2 EX 10", "SET a 3", "DEL a")
-    assert [m.values for m in world.take_requests()] == [[b"1"]]
-    world.run()
+    assert [m.values for m in harness.take_requests()] == [[b"1"]]
+    harness.run()
     assert client.replies() == [b"OK", b"OK", b"OK", 1]
 
 
 def test_writes_of_one_key_do_not_overtake_a_read_between_them(
-    world: Harness, client: Client
+    harness: Harness, client: Client
 ) -> None:
     client.send_all("SET a 1", "GET a", "SET a 2", "GET a")
-    assert [m.values for m in world.take_requests()] == [[b"1"]]
-    world.run()
+    assert [m.values for m in harness.take_requests()] == [[b"1"]]
+    harness.run()
     assert client.replies() == [b"OK", b"1", b"OK", b"2"]
 
 
-def test_a_multi_key_command_waits_for_each_of_its_keys(world: Harness, client: Client) -> None:
+def test_a_multi_key_command_waits_for_each_of_its_keys(harness: Harness, client: Client) -> None:
     client.send_all("SET a 1", "SET b 2 EX 9", "MGET a b c", "MSET c 1 a 2", "GET c")
-    assert len(world.take_requests()) == 2
-    world.node.respond()
-    assert world.take_requests() == []
-    world.node.respond()
-    assert [m.keys for m in world.take_requests()] == [[b"a", b"b", b"c"]]
-    world.run()
+    assert len(harness.take_requests()) == 2
+    harness.node.respond()
+    assert harness.take_requests() == []
+    harness.node.respond()
+    assert [m.keys for m in harness.take_requests()] == [[b"a", b"b", b"c"]]
+    harness.run()
     assert client.replies() == [b"OK", b"OK", [b"1", b"2", None], b"OK", b"1"]
 
 
 def test_commands_of_other_connections_and_keyspaces_do_not_wait(
-    world: Harness, client: Client
+    harness: Harness, client: Client
 ) -> None:
-    other = world.client()
+    other = harness.client()
     client.send_all("SET a 1", "SELECT 1", "GET a")
     other.send_all("GET a")
-    assert len(world.take_requests()) == 3
-    world.run()
+    assert len(harness.take_requests()) == 3
+    harness.run()
     assert client.replies() == [b"OK", b"OK", None]
 
 
 def test_a_waiting_command_stays_in_the_keyspace_it_was_sent_for(
-    world: Harness, client: Client
+    harness: Harness, client: Client
 ) -> None:
     client.send_all("SET a 1", "GET a", "SELECT 1", "GET a")
-    world.run()
+    harness.run()
     assert client.replies() == [b"OK", b"1", b"OK", None]
 
 
 def test_a_barrier_waits_for_earlier_commands_and_blocks_later_ones(
-    world: Harness, client: Client
+    harness: Harness, client: Client
 ) -> None:
     client.send_all("SET a 1", "GET b", "DBSIZE", "SET c 1", "PING", "DBSIZE", "GET c")
-    assert [type(m) for m in world.take_requests()] == [PutRequest, GetRequest]
-    world.node.respond()
-    assert world.take_requests() == []
-    world.node.respond()
-    assert [type(m) for m in world.take_requests()] == [CountRequest]
+    assert [type(m) for m in harness.take_requests()] == [PutRequest, GetRequest]
+    harness.node.respond()
+    assert harness.take_requests() == []
+    harness.node.respond()
+    assert [type(m) for m in harness.take_requests()] == [CountRequest]
     assert client.replies() == [b"OK", None]
-    world.node.respond()
-    assert [type(m) for m in world.take_requests()] == [PutRequest]
-    world.run()
+    harness.node.respond()
+    assert [type(m) for m in harness.take_requests()] == [PutRequest]
+    harness.run()
     assert client.replies() == [1, b"OK", b"PONG", 2, b"1"]
 
 
-def test_all_connections_share_one_message_per_kind_and_iteration(world: Harness) -> None:
-    clients = [world.client() for _ in range(50)]
+def test_all_connections_share_one_message_per_kind_and_iteration(harness: Harness) -> None:
+    clients = [harness.client() for _ in range(50)]
     for number, client in enumerate(clients):
         client.send_all(f"GET k{number}", f"SET k{number + 100} v")
-    assert sorted((type(m).__name__, len(m.keys)) for m in world.take_requests()) == [
+    assert sorted((type(m).__name__, len(m.keys)) for m in harness.take_requests()) == [
         ("Get", 50),
         ("Put", 50),
     ]
-    world.node.respond()
-    world.node.respond()
+    harness.node.respond()
+    harness.node.respond()
     for client in clients:
         assert client.replies() == [None, b"OK"]
         assert client.transport.writes == 1
 
 
-def test_a_batch_is_split_at_the_key_limit(world: Harness, client: Client) -> None:
-    many = [world.client() for _ in range(3)]
+def test_a_batch_is_split_at_the_key_limit(harness: Harness, client: Client) -> None:
+    many = [harness.client() for _ in range(3)]
     for one in many:
-        raise_inflight_limit(world, one)
+        raise_inflight_limit(harness, one)
     for index, one in enumerate(many):
         one.send_all(*(f"GET k{index}:{i}" for i in range(500)))
-    assert [len(m.keys) for m in world.take_requests()] == [1_000, 500]
+    assert [len(m.keys) for m in harness.take_requests()] == [1_000, 500]
     del client
 
 
-def test_a_batch_is_split_at_the_size_limit(world: Harness) -> None:
+def test_a_batch_is_split_at_the_size_limit(harness: Harness) -> None:
     value = bytes(1 << 20)
     for i in range(8):
-        world.client().send_all([b"SET", b"k%d" % i, value])
-    assert [len(m.keys) for m in world.take_requests()] == [5, 3]
+        harness.client().send_all([b"SET", b"k%d" % i, value])
+    assert [len(m.keys) for m in harness.take_requests()] == [5, 3]
 
 
 def test_an_overloaded_node_rejects_every_command_immediately(
-    world: Harness, client: Client
+    harness: Harness, client: Client
 ) -> None:
-    world.node.full = True
+    harness.node.full = True
     client.send_all("SET a 1", "GET b", "MGET a b", "DBSIZE", "DEL a", "EXPIRE a 1")
-    world.run()
+    harness.run()
     texts = [str(reply) for reply in client.replies()]
     assert len(texts) == 6
     assert all(text.startswith("OVERLOADED overloaded: this node") for text in texts)
@@ -187,15 +187,15 @@ def test_an_overloaded_node_rejects_every_command_immediately(
     ],
 )
 def test_a_failed_entry_fails_its_own_command_only(
-    world: Harness, client: Client, kind: ErrorKind, code: str
+    harness: Harness, client: Client, kind: ErrorKind, code: str
 ) -> None:
-    world.node.failing = lambda message, i: (
+    harness.node.failing = lambda message, i: (
         Failure(kind, "because") if getattr(message, "keys", [b""])[i] == b"bad" else None
     )
-    other = world.client()
+    other = harness.client()
     client.send_all("SET bad 1", "GET bad", "SET good 1")
     other.send_all("SET fine 1", "DEL bad")
-    world.run()
+    harness.run()
     replies = client.replies()
     assert [str(r) for r in replies[:2]] == [f"{code} because"] * 2
     assert replies[2] == b"OK"
@@ -203,66 +203,70 @@ def test_a_failed_entry_fails_its_own_command_only(
     assert (replies[0], str(replies[1])) == (b"OK", f"{code} because")
 
 
-def test_a_command_after_a_failed_write_still_runs(world: Harness, client: Client) -> None:
-    world.node.failing = lambda message, i: (
+def test_a_command_after_a_failed_write_still_runs(harness: Harness, client: Client) -> None:
+    harness.node.failing = lambda message, i: (
         Failure(ErrorKind.UNKNOWN, "x") if isinstance(message, PutRequest) else None
     )
     client.send_all("SET a 1", "GET a")
-    world.run()
+    harness.run()
     assert [str(r) for r in client.replies()] == ["UNKNOWNOUTCOME x", "None"]
 
 
 # --- flow control ----------------------------------------------------------------------------
 
 
-def raise_inflight_limit(world: Harness, client: Client) -> None:
+def raise_inflight_limit(harness: Harness, client: Client) -> None:
     """Raise the connection's in-flight limit by giving it a few small replies."""
     for _ in range(4):
         client.send_all("PING")
         assert client.replies() == [b"PONG"]
 
 
-def test_large_replies_reduce_the_number_of_gets_in_flight(world: Harness, client: Client) -> None:
+def test_large_replies_reduce_the_number_of_gets_in_flight(
+    harness: Harness, client: Client
+) -> None:
     client.send_all("SET large v")
-    world.run()
+    harness.run()
     assert client.replies() == [b"OK"]
-    record = world.node.records["default", b"large"]
-    world.node.records["default", b"large"] = replace(record, value=bytes(1 << 20))
-    fresh = world.client()
+    record = harness.node.records["default", b"large"]
+    harness.node.records["default", b"large"] = replace(record, value=bytes(1 << 20))
+    fresh = harness.client()
     fresh.send_all(*["GET large"] * 1_024)
     found = 0
     in_flight = []
     while found < 1_024:
-        world.run_callbacks()
-        in_flight.append(sum(len(message.keys) for message, _ in world.node.waiting))
-        world.node.respond()
+        harness.run_callbacks()
+        in_flight.append(sum(len(message.keys) for message, _ in harness.node.waiting))
+        harness.node.respond()
         found += len(fresh.replies())
     first = limits.RESP_HELD_BYTES_MAX // limits.RESP_REPLY_BYTES_GUESS
     assert in_flight[0] == first
     assert max(in_flight[1:]) <= limits.RESP_HELD_BYTES_MAX >> 20
 
 
-def test_reading_pauses_at_the_limit_of_unanswered_commands(world: Harness, client: Client) -> None:
-    raise_inflight_limit(world, client)
+def test_reading_pauses_at_the_limit_of_unanswered_commands(
+    harness: Harness, client: Client
+) -> None:
+    raise_inflight_limit(harness, client)
     count = limits.RESP_UNANSWERED_MAX + 10
     client.send_all(*(f"GET k{i}" for i in range(count)))
-    assert sum(len(m.keys) for m in world.take_requests()) == limits.RESP_UNANSWERED_MAX
+    assert sum(len(m.keys) for m in harness.take_requests()) == limits.RESP_UNANSWERED_MAX
     assert not client.transport.reading
-    world.run()
+    harness.run()
     assert len(client.replies()) == count
     assert client.transport.reading
 
 
 def test_reading_pauses_for_a_slow_client_and_no_reply_is_lost(
-    world: Harness, client: Client
+    harness: Harness, client: Client
 ) -> None:
     client.send_all("SET a 1")
-    world.run()
+    harness.run()
     assert client.replies() == [b"OK"]
     client.connection.pause_writing()
     assert not client.transport.reading
     client.send_all(*["GET a"] * 5)
-    world.run()
+    harness.run()
     assert client.replies() == []
     client.connection.resume_writing()
     assert client.replies() == [b"1"] * 5
@@ -270,87 +274,87 @@ def test_reading_pauses_for_a_slow_client_and_no_reply_is_lost(
 
 
 def test_blocked_commands_run_while_the_client_reads_no_replies(
-    world: Harness, client: Client
+    harness: Harness, client: Client
 ) -> None:
     client.send_all("SET a 1", "GET a", "SET a 2")
     client.connection.pause_writing()
-    world.run()
-    assert world.node.records["default", b"a"].value == b"2"
+    harness.run()
+    assert harness.node.records["default", b"a"].value == b"2"
 
 
 def test_half_closed_connections_get_their_replies_before_they_close(
-    world: Harness, client: Client
+    harness: Harness, client: Client
 ) -> None:
     client.send_all("SET a 1", "GET a", "DBSIZE", "GET a")
     assert client.connection.eof_received()
-    world.run()
+    harness.run()
     assert client.replies() == [b"OK", b"1", 1, b"1"]
     assert client.transport.closed
 
 
-def test_quit_is_answered_last_and_later_commands_do_not_run(world: Harness) -> None:
+def test_quit_is_answered_last_and_later_commands_do_not_run(harness: Harness) -> None:
     full = InflightLimit().slots
     # QUIT is within the in-flight limit, reaches it, or waits in the backlog.
     for before in (1, full - 1, full, 3 * full):
-        client = world.client()
+        client = harness.client()
         client.send_all(*["SET a 1"] * before, "QUIT", "SET b 1", b"*1\r\n$-5\r\n")
-        world.run()
+        harness.run()
         assert client.replies() == [b"OK"] * (before + 1)
         assert client.transport.closed
-        assert ("default", b"b") not in world.node.records
+        assert ("default", b"b") not in harness.node.records
 
 
 def test_a_protocol_error_is_sent_last_and_closes_the_connection(
-    world: Harness, client: Client
+    harness: Harness, client: Client
 ) -> None:
     client.send(encoded("SET a 1") + b"*1\r\n$-5\r\n" + encoded("SET b 1"))
     client.send(encoded("SET c 1"))
-    world.run()
+    harness.run()
     ok, error = client.replies()
     assert ok == b"OK"
     assert str(error).startswith("ERR Protocol error: invalid bulk length")
     assert client.transport.ended
-    ((_, close),) = world.timers  # until then, a client that is still sending can read the error
+    ((_, close),) = harness.timers  # until then, a client that is still sending can read the error
     assert not client.transport.closed
     close()
     assert client.transport.closed
-    assert world.client().call("MGET a b c") == [b"1", None, None]
+    assert harness.client().call("MGET a b c") == [b"1", None, None]
 
 
 @pytest.mark.parametrize("method", [b"POST", b"PUT", b"GET"])
 def test_a_web_page_cannot_send_commands_in_the_body_of_a_request(
-    world: Harness, client: Client, method: bytes
+    harness: Harness, client: Client, method: bytes
 ) -> None:
     client.call("SET a 1")
-    page = world.client()
+    page = harness.client()
     page.send(method + b" / HTTP/1.1\r\nHost: localhost:6401\r\n\r\nFLUSHALL\r\n")
     page.send(b"FLUSHALL\r\n" + encoded("FLUSHALL"))
-    world.run()
+    harness.run()
     assert str(page.replies()[-1]) == "ERR Protocol error: this is HTTP"
     assert page.transport.ended
     assert client.call("GET a") == b"1"
 
 
-def test_a_lost_connection_releases_its_state(world: Harness, client: Client) -> None:
+def test_a_lost_connection_releases_its_state(harness: Harness, client: Client) -> None:
     client.send_all("SET a 1", "GET a", "GET b", "DBSIZE")
-    world.run_callbacks()
+    harness.run_callbacks()
     client.connection.connection_lost(None)
-    world.run()
+    harness.run()
     assert client.replies() == []
-    assert world.door.connection_count == 0
+    assert harness.server.connection_count == 0
     assert client.connection.unanswered == 0
 
 
-def test_key_tracking_stays_bounded_on_a_busy_connection(world: Harness, client: Client) -> None:
+def test_key_tracking_stays_bounded_on_a_busy_connection(harness: Harness, client: Client) -> None:
     keys = 0
     client.send_all("GET k0")
     for _ in range(20):
         client.send_all(*(f"GET k{keys + i}" for i in range(500)))
         keys += 500
-        world.run_callbacks()
-        while len(world.node.waiting) > 1:  # always leave one request unanswered
-            world.node.respond()
-            world.run_callbacks()
+        harness.run_callbacks()
+        while len(harness.node.waiting) > 1:  # always leave one request unanswered
+            harness.node.respond()
+            harness.run_callbacks()
     order = client.connection._order
     assert len(order._reads) <= 5 * limits.RESP_UNANSWERED_MAX
 
@@ -358,14 +362,14 @@ def test_key_tracking_stays_bounded_on_a_busy_connection(world: Harness, client:
 # --- transactions ----------------------------------------------------------------------------
 
 
-def test_exec_answers_one_array_with_a_reply_per_command(world: Harness, client: Client) -> None:
+def test_exec_answers_one_array_with_a_reply_per_command(harness: Harness, client: Client) -> None:
     client.send_all("MULTI", "SET a 1", "GET a", "DBSIZE", "LPUSH", "EXEC")
-    world.run()
+    harness.run()
     replies = client.replies()
     assert replies[:4] == [b"OK", b"QUEUED", b"QUEUED", b"QUEUED"]
     assert str(replies[5]) == "EXECABORT Transaction discarded because of previous errors."
     client.send_all("MULTI", "SET a 1", "GET a", "INCR a", "DBSIZE", "GET a", "EXEC", "GET a")
-    world.run()
+    harness.run()
     replies = client.replies()
     assert replies[:6] == [b"OK"] + [b"QUEUED"] * 5
     assert replies[6][:2] == [b"OK", b"1"]
@@ -374,15 +378,15 @@ def test_exec_answers_one_array_with_a_reply_per_command(world: Harness, client:
     assert replies[7] == b"1"
 
 
-def test_commands_after_exec_wait_only_for_their_own_keys(world: Harness, client: Client) -> None:
+def test_commands_after_exec_wait_only_for_their_own_keys(harness: Harness, client: Client) -> None:
     client.send_all("MULTI", "SET a 1", "SET b 1", "EXEC", "GET b", "GET c")
-    assert [m.keys for m in world.take_requests()] == [[b"a", b"b"], [b"c"]]
+    assert [m.keys for m in harness.take_requests()] == [[b"a", b"b"], [b"c"]]
 
 
-def test_a_transaction_is_bounded(world: Harness, client: Client) -> None:
+def test_a_transaction_is_bounded(harness: Harness, client: Client) -> None:
     value = bytes(1 << 20)
     client.send_all("MULTI", *([b"SET", b"a", value] for _ in range(17)), "EXEC")
-    world.run()
+    harness.run()
     replies = client.replies()
     assert "a transaction holds at most" in str(replies[17])
     assert str(replies[18]).startswith("EXECABORT")
@@ -401,12 +405,12 @@ def test_misplaced_transaction_commands_get_the_errors_of_redis(client: Client) 
     assert client.call("UNWATCH") == b"OK"
 
 
-def test_an_expiry_waits_like_any_write(world: Harness, client: Client) -> None:
+def test_an_expiry_waits_like_any_write(harness: Harness, client: Client) -> None:
     client.send_all("SET a 1", "EXPIRE a 10", "TTL a")
-    assert [type(m) for m in world.take_requests()] == [PutRequest]
-    world.node.respond()
-    assert [type(m) for m in world.take_requests()] == [ExpireRequest]
-    world.run()
+    assert [type(m) for m in harness.take_requests()] == [PutRequest]
+    harness.node.respond()
+    assert [type(m) for m in harness.take_requests()] == [ExpireRequest]
+    harness.run()
     assert client.replies() == [b"OK", 1, 10]
 
 
@@ -415,37 +419,37 @@ def test_an_expiry_waits_like_any_write(world: Harness, client: Client) -> None:
     [(("SET a 1", "set b 1"), "GET a"), (("GET b", "get a", "GET c"), "SET a 1")],
 )
 def test_a_later_command_waits_for_its_key_on_the_fast_path(
-    world: Harness, client: Client, run: tuple[str, ...], later: str
+    harness: Harness, client: Client, run: tuple[str, ...], later: str
 ) -> None:
     client.send_all(*run)
-    assert len(world.take_requests()) == 1
+    assert len(harness.take_requests()) == 1
     client.send_all(later)
-    assert world.take_requests() == []
-    world.run()
+    assert harness.take_requests() == []
+    harness.run()
     assert len(client.replies()) == len(run) + 1
 
 
 def test_a_partly_answered_fast_path_run_still_blocks_its_remaining_keys(
-    world: Harness, client: Client
+    harness: Harness, client: Client
 ) -> None:
     for _ in range(limits.REQUEST_KEYS_MAX - 1):
-        world.client().send_all("GET other")
+        harness.client().send_all("GET other")
     client.send_all("GET a", "GET b")  # the last key of one batch and the first of the next
-    assert len(world.take_requests()) == 2
-    world.node.respond()
-    world.run_callbacks()
+    assert len(harness.take_requests()) == 2
+    harness.node.respond()
+    harness.run_callbacks()
     client.send_all("SET a 1", "SET b 1")
-    assert [(type(m), m.keys) for m in world.take_requests()] == [(PutRequest, [b"a"])]
+    assert [(type(m), m.keys) for m in harness.take_requests()] == [(PutRequest, [b"a"])]
 
 
 def test_writes_of_one_key_are_never_in_flight_in_two_batches(
-    world: Harness, client: Client
+    harness: Harness, client: Client
 ) -> None:
     for _ in range(limits.REQUEST_KEYS_MAX - 1):
-        world.client().send_all("SET other 0")
+        harness.client().send_all("SET other 0")
     client.send_all("SET a 1", "SET a 2")
-    assert [m.values[-1] for m in world.take_requests()] == [b"1"]
-    world.run()
+    assert [m.values[-1] for m in harness.take_requests()] == [b"1"]
+    harness.run()
     assert client.replies() == [b"OK", b"OK"]
     assert client.call("GET a") == b"2"
 
@@ -460,9 +464,9 @@ def test_writes_of_one_key_are_never_in_flight_in_two_batches(
     ],
 )
 def test_an_invalid_command_is_not_added_to_a_batch(bad: list[bytes]) -> None:
-    world = Harness(value_bytes_max=10)
-    world.client().send_all("SET a 1", bad, "SET b 2")
-    assert [m.keys for m in world.take_requests()] == [[b"a", b"b"]]
+    harness = Harness(value_bytes_max=10)
+    harness.client().send_all("SET a 1", bad, "SET b 2")
+    assert [m.keys for m in harness.take_requests()] == [[b"a", b"b"]]
 
 
 def test_the_inflight_limit_rises_with_small_replies_and_stays_high() -> None:

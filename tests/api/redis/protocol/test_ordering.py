@@ -53,19 +53,19 @@ def test_a_command_waits_for_every_earlier_command_that_conflicts_with_it(
         order.prune()
 
 
-def test_multi_key_reads_run_concurrently(world: Harness, client: Client) -> None:
+def test_multi_key_reads_run_concurrently(harness: Harness, client: Client) -> None:
     client.send_all("MGET a b", "MGET b c", "GET b", "MGET c b", "MSET b 1 c 1")
-    assert [m.keys for m in world.take_requests()] == [
+    assert [m.keys for m in harness.take_requests()] == [
         [b"a", b"b"],
         [b"b", b"c"],
         [b"c", b"b"],
         [b"b"],
     ]
     for _ in range(3):
-        world.node.respond(-1)  # respond to the latest request first
-        assert world.take_requests() == []
-    world.node.respond()
-    assert [m.keys for m in world.take_requests()] == [[b"b", b"c"]]
+        harness.node.respond(-1)  # respond to the latest request first
+        assert harness.take_requests() == []
+    harness.node.respond()
+    assert [m.keys for m in harness.take_requests()] == [[b"b", b"c"]]
 
 
 def test_a_write_that_repeats_a_key_waits_for_each_read_once(client: Client) -> None:
@@ -108,11 +108,11 @@ def test_pruning_removes_answered_reads_of_many_keys(client: Client) -> None:
 
 
 def test_a_rejected_set_does_not_hide_an_earlier_unanswered_set() -> None:
-    world = Harness(value_bytes_max=3)
-    client = world.client()
+    harness = Harness(value_bytes_max=3)
+    client = harness.client()
     client.send_all("MULTI", "SET k new", "SET k large", "GET k", "EXEC")
-    assert [type(message) for message in world.take_requests()] == [PutRequest]
-    world.run()
+    assert [type(message) for message in harness.take_requests()] == [PutRequest]
+    harness.run()
     ok, refused, found = client.replies()[-1]
     assert (ok, found) == (b"OK", b"new")
     assert "value has 5 bytes" in str(refused)
@@ -123,10 +123,10 @@ MIB = 1 << 20
 
 def waiting(client: Client, blockers: list[ReplySlot], size: int = 0) -> WaitingCommand:
     connection = client.connection
-    command = connection.door.find_command(b"SET")
+    command = connection.server.find_command(b"SET")
     assert command is not None
     slot = ReplySlot(None, connection)
-    return WaitingCommand(command, connection.scope, [b"SET", b"a", b"1"], slot, blockers, size)
+    return WaitingCommand(command, connection.batches, [b"SET", b"a", b"1"], slot, blockers, size)
 
 
 def test_a_command_is_ready_when_all_its_blockers_are_answered(client: Client) -> None:
@@ -176,37 +176,37 @@ def raise_inflight_limit(client: Client) -> None:
 
 
 def test_reading_pauses_for_a_pipeline_of_large_writes_of_one_key(
-    world: Harness, client: Client
+    harness: Harness, client: Client
 ) -> None:
     raise_inflight_limit(client)
     sent = send_until_not_read(client, [b"SET", b"a", bytes(MIB)])
     started = limits.RESP_COLUMN_BYTES_MAX // MIB + 1
     assert sent <= started + limits.RESP_WAITING_BYTES_MAX // MIB + 1
-    world.run()
+    harness.run()
     assert client.replies() == [b"OK"] * sent
     assert client.transport.reading
 
 
 def test_waiting_transactions_count_towards_the_memory_limit() -> None:
-    world = RaftHarness()
-    client = world.client()
+    harness = RaftHarness()
+    client = harness.client()
     raise_inflight_limit(client)
     transaction = ("MULTI", *[[b"SET", b"a", bytes(MIB)]] * 8, "EXEC")
     sent = send_until_not_read(client, *transaction)
     assert sent <= 1 + limits.RESP_WAITING_BYTES_MAX // (8 * MIB) + 1
-    world.run()
+    harness.run()
     assert client.replies().count([b"OK"] * 8) == sent
     assert client.transport.reading
 
 
 def test_other_commands_resume_after_a_large_command_is_answered(
-    world: Harness, client: Client
+    harness: Harness, client: Client
 ) -> None:
     raise_inflight_limit(client)
     large = [bytes(MIB)] * (limits.RESP_WAITING_BYTES_MAX // MIB)
     pairs = [word for value in large for word in (b"a", value)]
     client.send_all("SET a 1", [b"MSET", *pairs], "GET b", "PING")
-    world.run_callbacks()
-    assert [message.keys for message in world.take_requests()] == [[b"a"]]
-    world.run()
+    harness.run_callbacks()
+    assert [message.keys for message in harness.take_requests()] == [[b"a"]]
+    harness.run()
     assert client.replies() == [b"OK", b"OK", None, b"PONG"]
