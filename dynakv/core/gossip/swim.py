@@ -243,7 +243,7 @@ class Swim:
         self.health.degrade(gap_ms // self._intervals.pause_ms)
         for suspicion in self._suspects.values():
             suspicion.extend(gap_ms)
-        # catch up on changes missed during the pause
+        # Catch up on the changes that were missed during the pause.
         self._next_probe_ms = self._next_push_pull_ms = now_ms
 
     # --- Probes ---------------------------------------------------------------------------------
@@ -260,10 +260,8 @@ class Swim:
                 return
 
     def _probe_one(self, node_id: str) -> None:
-        pause_count, timeout_ms = (
-            self._pause_count,
-            self.health.scale(self._intervals.probe_timeout_ms),
-        )
+        pause_count = self._pause_count
+        timeout_ms = self.health.scale(self._intervals.probe_timeout_ms)
         deadline_ms = self._now_ms + self.health.scale(self._intervals.probe_ms)
 
         def on_response(response: GossipResponse | None, now_ms: int) -> None:
@@ -281,12 +279,10 @@ class Swim:
     def _probe_indirectly(self, node_id: str, timeout_ms: int) -> None:
         """Ping a member again, directly and through others, and suspect it if all pings fail."""
         helpers = self._random_alive_members(limits.PROBE_HELPERS, exclude=node_id)
-        pause_count, pending, silent_helpers, reached = (
-            self._pause_count,
-            len(helpers) + 1,
-            int(not helpers),
-            False,
-        )
+        pause_count = self._pause_count
+        pending = len(helpers) + 1
+        silent_helpers = int(not helpers)  # having no helper at all counts as one silent helper
+        reached = False
 
         def callback_for(recipient: str) -> ResponseCallback:
             def on_response(response: GossipResponse | None, now_ms: int) -> None:

@@ -40,7 +40,7 @@ class RaftConfig(Struct, frozen=True, gc=False):
     validate_changes: bool = True
     # Reject membership changes until the leader has committed an entry of its own term.
     changes_need_own_commit: bool = True
-    # Issue storage work as messages instead of using `ready` and `advance` (see `raw_node.py`).
+    # Issue storage work as messages instead of waiting for `advance` (see `raw_node.py`).
     async_storage: bool = False
     message_bytes_max: int = limits.RAFT_MESSAGE_BYTES_MAX  # entries in one append message
     committed_bytes_max: int = limits.RAFT_COMMITTED_BYTES_MAX  # entries being applied at once

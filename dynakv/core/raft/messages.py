@@ -81,11 +81,11 @@ RESPONSE_TYPES: Final = frozenset(
     }
 )
 # Message types that the host may send before their Ready is durable. A leader's messages to its
-# followers depend only on its own vote, which is already durable, because the leader counts its own
-# copy of an entry only once that copy is on disk. Forwarded requests promise nothing. Vote
-# requests, votes and all responses of followers must wait for the disk. With asynchronous storage
-# etcd also sends vote requests early. We do not, because a candidate that then lost its unsynced
-# entries could win with votes that were granted for the longer log.
+# followers depend only on its own vote, which is already durable. Appends are safe because the
+# leader counts its own copy of an entry only once it is on disk. Forwarded requests promise
+# nothing. Vote requests, votes and all responses of followers must wait for the disk. With
+# asynchronous storage etcd also sends vote requests early. We do not, because a candidate that then
+# lost its unsynced entries could win with votes that were granted for the longer log.
 SEND_BEFORE_SYNC_TYPES: Final = frozenset(
     {
         MessageType.PROPOSE,

@@ -83,7 +83,7 @@ class RowReader(Protocol):
         """Return the row of a key, or None if it does not exist."""
 
 
-# an operation's result and the key's new row
+# An operation's result and the key's new row.
 _OperationOutcome = tuple[OperationResult, Record | None]
 _SKIPPED: Final = Skipped()
 

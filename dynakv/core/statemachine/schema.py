@@ -35,7 +35,7 @@ _WRITER: Final = 1  # writer ID of system rows; their stamps are never compared
 
 
 class ReplacementMember(Struct, frozen=True, array_like=True, gc=False):
-    """A Raft member that replaces an earlier member of the same node, which lost its state.
+    """A Raft member that replaces the same node's earlier member after that one lost its state.
 
     The initial members of a group need no such record.
     """

@@ -47,12 +47,12 @@ class ClientSession(Struct, frozen=True, array_like=True):
     size_bytes: int = 0
 
 
-_session_decoder: Final = msgpack.Decoder(ClientSession).decode
+_decode_session: Final = msgpack.Decoder(ClientSession).decode
 
 
 def decode_session(raw: bytes) -> ClientSession:
     """Decode the output of `encode_session`. Raises msgspec.DecodeError for other input."""
-    return _session_decoder(raw)
+    return _decode_session(raw)
 
 
 def encode_session(session: ClientSession) -> bytes:

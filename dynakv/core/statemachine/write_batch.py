@@ -74,8 +74,8 @@ class GroupWriteResult(Struct, frozen=True, gc=False):
     # One item per applied command. If there are fewer items than commands, see `remaining_write`.
     results: list[tuple[OperationResult, ...]]
     rows: _Rows  # the changed rows, after the commands
-    # With `return_old_rows`, the old contents of the changed data rows and session rows.
     corrupt_key: bytes | None = None
+    # With `return_old_rows`, the old contents of the changed data rows and session rows.
     # `rows_before` is None if they are larger than an outgoing snapshot may keep in memory.
     rows_before: _Rows | None = {}
     sessions_before: _Rows = {}
@@ -236,7 +236,7 @@ class _CommandRunner:
         self._rows = rows
         self._writes = writes
         self._session_cache: dict[int, sessions.ClientSession | None] = {}  # by client
-        # the modified sessions, by client
+        # The modified sessions, by client.
         self._changed_sessions: dict[int, sessions.ClientSession] = {}
         self.budget_bytes = budget_bytes  # for the values that are read and written
         self.time = write.state.time

@@ -34,8 +34,12 @@ def test_a_candidate_with_a_shorter_log_gets_no_vote() -> None:
 
 def test_a_pre_vote_changes_no_state_and_is_granted_in_the_requested_term() -> None:
     node = make_node(3)
-    reply = response_to(node, vote_request(MessageType.PRE_VOTE, 5))
-    assert (reply.kind, reply.term, reply.reject) == (MessageType.PRE_VOTE_RESPONSE, 5, False)
+    response = response_to(node, vote_request(MessageType.PRE_VOTE, 5))
+    assert (response.kind, response.term, response.reject) == (
+        MessageType.PRE_VOTE_RESPONSE,
+        5,
+        False,
+    )
     assert (node.member.term, node.member.vote) == (1, 0)
 
 

@@ -22,8 +22,8 @@ def test_an_old_leader_learns_of_the_term_from_a_follower() -> None:
     node.ready()
     node.advance()
     node.step(Message(MessageType.APPEND, TWO, THREE, term=3))
-    (reply,) = node.ready().messages
-    assert (reply.kind, reply.to, reply.term, reply.index) == (
+    (response,) = node.ready().messages
+    assert (response.kind, response.to, response.term, response.index) == (
         MessageType.APPEND_RESPONSE,
         THREE,
         5,
@@ -47,8 +47,12 @@ def test_votes_and_responses_from_an_old_term_are_ignored() -> None:
 def test_a_pre_vote_from_an_old_term_gets_a_rejection() -> None:
     node = make_group(1, 2, 3).nodes[2]
     node.step(Message(MessageType.PRE_VOTE, TWO, THREE, term=1))
-    (reply,) = node.ready().messages
-    assert (reply.kind, reply.reject, reply.term) == (MessageType.PRE_VOTE_RESPONSE, True, 2)
+    (response,) = node.ready().messages
+    assert (response.kind, response.reject, response.term) == (
+        MessageType.PRE_VOTE_RESPONSE,
+        True,
+        2,
+    )
 
 
 def test_a_candidate_yields_to_the_leader_of_its_term() -> None:

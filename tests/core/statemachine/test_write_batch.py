@@ -57,10 +57,10 @@ class Disk:
     def write(self, *writes: GroupWrite) -> list[GroupWriteResult]:
         operation = RaftWrite(list(writes))
         fetched = {row_key: self.rows.get(row_key) for row_key in operations.read_set([operation])}
-        changes, (reply,) = operations.apply([operation], fetched)
+        changes, (result,) = operations.apply([operation], fetched)
         self.store(changes)
-        assert isinstance(reply, RaftWriteResult)
-        return reply.groups
+        assert isinstance(result, RaftWriteResult)
+        return result.groups
 
     def store(self, changes: dict[RowKey, Record | None]) -> None:
         for row_key, row in changes.items():
