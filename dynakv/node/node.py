@@ -301,7 +301,7 @@ class Node:
         if fullness is not self._ctx.disk_usage:
             self._ctx.disk_usage = fullness
             self._ctx.log_event(
-                "disk_has_room" if not fullness else f"disk_{fullness.name.lower()}"
+                "disk_space_ok" if not fullness else f"disk_{fullness.name.lower()}"
             )
             self.raft.consensus.leadership.balance()
 

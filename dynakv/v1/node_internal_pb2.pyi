@@ -14,13 +14,13 @@ class Outcome(int, metaclass=_enum_type_wrapper.EnumTypeWrapper):
     __slots__ = ()
     OUTCOME_UNSPECIFIED: _ClassVar[Outcome]
     OUTCOME_OK: _ClassVar[Outcome]
-    OUTCOME_AHEAD: _ClassVar[Outcome]
+    OUTCOME_TIMESTAMP_IN_FUTURE: _ClassVar[Outcome]
+    OUTCOME_CHECKSUM_MISMATCH: _ClassVar[Outcome]
     OUTCOME_CORRUPT: _ClassVar[Outcome]
-    OUTCOME_DAMAGED: _ClassVar[Outcome]
-    OUTCOME_MISPLACED: _ClassVar[Outcome]
-    OUTCOME_HEALABLE: _ClassVar[Outcome]
-    OUTCOME_LATER: _ClassVar[Outcome]
-    OUTCOME_FENCED: _ClassVar[Outcome]
+    OUTCOME_NOT_REPLICA: _ClassVar[Outcome]
+    OUTCOME_CORRUPT_REPAIRABLE: _ClassVar[Outcome]
+    OUTCOME_RETRY: _ClassVar[Outcome]
+    OUTCOME_GC_FENCED: _ClassVar[Outcome]
     OUTCOME_RECOVERING: _ClassVar[Outcome]
     OUTCOME_DIGEST: _ClassVar[Outcome]
 
@@ -28,14 +28,14 @@ class Reason(int, metaclass=_enum_type_wrapper.EnumTypeWrapper):
     __slots__ = ()
     REASON_UNSPECIFIED: _ClassVar[Reason]
     REASON_UNREACHABLE: _ClassVar[Reason]
-    REASON_BROKEN: _ClassVar[Reason]
+    REASON_CONNECTION_LOST: _ClassVar[Reason]
     REASON_WRONG_EPOCH: _ClassVar[Reason]
     REASON_UNKNOWN_KEYSPACE: _ClassVar[Reason]
     REASON_OVERLOADED: _ClassVar[Reason]
     REASON_UNSUPPORTED: _ClassVar[Reason]
-    REASON_FOREIGN: _ClassVar[Reason]
+    REASON_CLUSTER_MISMATCH: _ClassVar[Reason]
     REASON_NO_SPACE: _ClassVar[Reason]
-    REASON_DAMAGED: _ClassVar[Reason]
+    REASON_CORRUPT: _ClassVar[Reason]
     REASON_RECOVERING: _ClassVar[Reason]
 
 class Likeness(int, metaclass=_enum_type_wrapper.EnumTypeWrapper):
@@ -44,51 +44,51 @@ class Likeness(int, metaclass=_enum_type_wrapper.EnumTypeWrapper):
     LIKENESS_EQUAL: _ClassVar[Likeness]
     LIKENESS_DIFFERS: _ClassVar[Likeness]
     LIKENESS_UNKNOWN: _ClassVar[Likeness]
-    LIKENESS_LATER: _ClassVar[Likeness]
+    LIKENESS_RETRY: _ClassVar[Likeness]
 
 class RaftVerdict(int, metaclass=_enum_type_wrapper.EnumTypeWrapper):
     __slots__ = ()
     RAFT_VERDICT_UNSPECIFIED: _ClassVar[RaftVerdict]
-    RAFT_VERDICT_DONE: _ClassVar[RaftVerdict]
+    RAFT_VERDICT_OK: _ClassVar[RaftVerdict]
     RAFT_VERDICT_NOT_LEADER: _ClassVar[RaftVerdict]
     RAFT_VERDICT_BUSY: _ClassVar[RaftVerdict]
-    RAFT_VERDICT_LOST: _ClassVar[RaftVerdict]
-    RAFT_VERDICT_DAMAGED: _ClassVar[RaftVerdict]
-    RAFT_VERDICT_HELD: _ClassVar[RaftVerdict]
+    RAFT_VERDICT_UNKNOWN: _ClassVar[RaftVerdict]
+    RAFT_VERDICT_CORRUPT: _ClassVar[RaftVerdict]
+    RAFT_VERDICT_RESULT_TOO_LARGE: _ClassVar[RaftVerdict]
 OUTCOME_UNSPECIFIED: Outcome
 OUTCOME_OK: Outcome
-OUTCOME_AHEAD: Outcome
+OUTCOME_TIMESTAMP_IN_FUTURE: Outcome
+OUTCOME_CHECKSUM_MISMATCH: Outcome
 OUTCOME_CORRUPT: Outcome
-OUTCOME_DAMAGED: Outcome
-OUTCOME_MISPLACED: Outcome
-OUTCOME_HEALABLE: Outcome
-OUTCOME_LATER: Outcome
-OUTCOME_FENCED: Outcome
+OUTCOME_NOT_REPLICA: Outcome
+OUTCOME_CORRUPT_REPAIRABLE: Outcome
+OUTCOME_RETRY: Outcome
+OUTCOME_GC_FENCED: Outcome
 OUTCOME_RECOVERING: Outcome
 OUTCOME_DIGEST: Outcome
 REASON_UNSPECIFIED: Reason
 REASON_UNREACHABLE: Reason
-REASON_BROKEN: Reason
+REASON_CONNECTION_LOST: Reason
 REASON_WRONG_EPOCH: Reason
 REASON_UNKNOWN_KEYSPACE: Reason
 REASON_OVERLOADED: Reason
 REASON_UNSUPPORTED: Reason
-REASON_FOREIGN: Reason
+REASON_CLUSTER_MISMATCH: Reason
 REASON_NO_SPACE: Reason
-REASON_DAMAGED: Reason
+REASON_CORRUPT: Reason
 REASON_RECOVERING: Reason
 LIKENESS_UNSPECIFIED: Likeness
 LIKENESS_EQUAL: Likeness
 LIKENESS_DIFFERS: Likeness
 LIKENESS_UNKNOWN: Likeness
-LIKENESS_LATER: Likeness
+LIKENESS_RETRY: Likeness
 RAFT_VERDICT_UNSPECIFIED: RaftVerdict
-RAFT_VERDICT_DONE: RaftVerdict
+RAFT_VERDICT_OK: RaftVerdict
 RAFT_VERDICT_NOT_LEADER: RaftVerdict
 RAFT_VERDICT_BUSY: RaftVerdict
-RAFT_VERDICT_LOST: RaftVerdict
-RAFT_VERDICT_DAMAGED: RaftVerdict
-RAFT_VERDICT_HELD: RaftVerdict
+RAFT_VERDICT_UNKNOWN: RaftVerdict
+RAFT_VERDICT_CORRUPT: RaftVerdict
+RAFT_VERDICT_RESULT_TOO_LARGE: RaftVerdict
 
 class Header(_message.Message):
     __slots__ = ("version", "node_id", "cluster_id", "incarnation", "commit_sequence", "epoch", "hlc", "life")

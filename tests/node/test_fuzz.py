@@ -60,7 +60,7 @@ class Universe:
             config={
                 "cache_bytes_max": random.choice([0, 1 << 20]),
                 "digest_threshold_bytes": (0, 1 << 20)[seed % 2],
-                "attempt_ms": ATTEMPT_MS,
+                "request_timeout_ms": ATTEMPT_MS,
                 "corruption_repair_delay_ms": HEAL_AFTER_MS,
             },
         )

@@ -18,9 +18,9 @@ from tests.process.history import rows_on_disk
 pytestmark = pytest.mark.slow
 
 SCALED = {
-    "DYNAKV__COLLECTION__CUT_AGE_MS": "3000",
-    "DYNAKV__COLLECTION__EVERY_MS": "1000",
-    "DYNAKV__COLLECTION__PAUSE_MS": "1",
+    "DYNAKV__GC__GRACE_MS": "3000",
+    "DYNAKV__GC__INTERVAL_MS": "1000",
+    "DYNAKV__GC__PAUSE_MS": "1",
 }
 KEYS = 200
 LIVING = range(0, KEYS, 4)

@@ -41,7 +41,7 @@ KNOBS = {
 # makes others late, too. There it has to wait for ten minutes, in its third life hardly at all.
 STRICT = {
     **KNOBS,
-    "DYNAKV__TIMING__HORIZON_MS": str(HORIZON_MS),
+    "DYNAKV__TIMING__DOWNTIME_MS_MAX": str(HORIZON_MS),
     "DYNAKV__TIMING__RECOVER_AFTER_MS": "600000",
 }
 SOON = {**KNOBS, "DYNAKV__TIMING__RECOVER_AFTER_MS": "3000"}

@@ -34,7 +34,7 @@ from tests.process.harness import (
 pytestmark = pytest.mark.slow
 
 # A member that stands still counts as up until the test is done with it.
-KNOBS = {"DYNAKV__TIMING__SUSPECT_MS": "120000"}
+KNOBS = {"DYNAKV__TIMING__SUSPECT_TIMEOUT_MS": "120000"}
 MAKER = 0  # the place of the member that leads the meta group while all are up
 
 

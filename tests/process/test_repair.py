@@ -23,7 +23,7 @@ AWAY = 2  # the place of the node that goes
 KNOBS = {
     "DYNAKV__HINTS__BYTES_MAX": "0",
     "DYNAKV__REPAIR__INTERVAL_MS": "3600000",
-    "DYNAKV__REPAIR__CLEAN_AFTER_MS": "3600000",
+    "DYNAKV__REPAIR__MERKLE_CHECKPOINT_DELAY_MS": "3600000",
 }
 
 

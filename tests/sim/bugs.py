@@ -251,7 +251,7 @@ def digest_taken_for_the_value() -> Any:
     """What a replica says in place of a large value passes for the record."""
 
     def recognised(_: Any, reply: Any, __: Any) -> Any:
-        return structs.replace(reply, outcomes=[KeyStatus.OK] * len(reply.records)), [], []
+        return structs.replace(reply, statuses=[KeyStatus.OK] * len(reply.records)), [], []
 
     return patched((read, "recognised", recognised))
 

@@ -65,7 +65,7 @@ _FORGETFUL_AND_UNREPAIRED: dict[str, Any] = {
     "loss_share": 0.2,
     "faults": ("older_image",),
     "faults_per_s": 1.0,
-    "attempt_ms": 500,
+    "request_timeout_ms": 500,
     "hint_bytes_max": 1 << 30,
     "hint_age_ms": 20_000,
     "hint_pause_ms": 2_000,

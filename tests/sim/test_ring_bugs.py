@@ -38,7 +38,7 @@ _UNREPAIRED: dict[str, Any] = {
     "replicas": 3,
     "turn_ms": 0,
     "loss_share": 0.2,
-    "attempt_ms": 500,
+    "request_timeout_ms": 500,
     "faults": ("isolate",),
     "faults_per_s": 0.2,
     "hint_bytes_max": 1 << 30,
@@ -59,7 +59,7 @@ _LATE: dict[str, Any] = {
     "loss_share": 0.05,
     "faults": ("pause", "pause_in_turn", "one_way"),
     "faults_per_s": 1.0,
-    "attempt_ms": 2_000,
+    "request_timeout_ms": 2_000,
     "gc_grace_ms": 1_500,
 }
 # Deleted keys are forgotten as soon as may be, on a network that is well.
@@ -123,7 +123,7 @@ _STALLED: dict[str, Any] = {
     "faults_per_s": 1.0,
     "calls_per_s": 400,
     "ring_changes_per_s": 2.0,
-    "attempt_ms": 6_000,
+    "request_timeout_ms": 6_000,
 }
 FOCUS: dict[str, dict[str, Any]] = {
     # Clients send what they wrote once more when it was deleted and forgotten; replicas come.
@@ -141,7 +141,7 @@ FOCUS: dict[str, dict[str, Any]] = {
         "overload_share": 0.0,
         "answer_loss_share": 0.0,
         "hurry_share": 0.0,
-        "attempt_ms": 1_000,
+        "request_timeout_ms": 1_000,
         "delay_ms": 25,
         "commit_ms": 5,
         "read_ms": 5,
@@ -169,7 +169,7 @@ FOCUS: dict[str, dict[str, Any]] = {
         "faults": ("bridge",),
         "faults_per_s": 0.3,
         "loss_share": 0.25,
-        "attempt_ms": 500,
+        "request_timeout_ms": 500,
         "calls_per_s": 300,
         "ring_changes_per_s": 2.0,
         "turn_ms": 0,

@@ -127,29 +127,29 @@ class FakeNode:
     def resign(self, now: Now) -> None:
         self.told.append(("resign", now))
 
-    def heard(self, header: Header, now: Now) -> bool:
+    def handle_header(self, header: Header, now: Now) -> bool:
         self.told.append(("heard", header))
         return header is HEADER
 
-    def asked(
+    def handle_request(
         self, call: int, message: object, now: Now, sender: str | None = None, deadline_ms: int = 0
     ) -> None:
         self.told.append((sender or "client", message))
 
-    def answered(self, call: int, reply: object, now: Now) -> None:
+    def handle_response(self, call: int, reply: object, now: Now) -> None:
         self.told.append((f"reply to {call}", reply))
 
-    def disk_behind(self, *, behind: bool) -> None:
+    def set_disk_backlogged(self, *, behind: bool) -> None:
         if behind != self.behind:
             self.behind = behind
             self.told.append(("disk behind", behind))
 
-    def disk_is(self, fullness: DiskUsage) -> None:
+    def set_disk_usage(self, fullness: DiskUsage) -> None:
         if fullness != self.fullness:
             self.fullness = fullness
             self.told.append(("disk is", fullness))
 
-    def committed(self, sequence: int) -> None:
+    def set_commit_sequence(self, sequence: int) -> None:
         self.told.append(("committed", sequence))
 
     def tick(self, now: Now) -> None:

@@ -23,7 +23,7 @@ def test_a_member_tells_its_layout_and_who_it_is(inbox: Any, run: Run) -> None:
         assert told == Told(inbox.the_layout, "an operator")
         cluster_id = inbox.the_layout.cluster_id
         assert await who_is_at(address, 5) == ("n1", cluster_id)
-        header = replace(inbox.header(), life=99)
+        header = replace(inbox.header(), run_id=99)
         inbox.known, inbox.header = False, lambda: header  # who asks is no peer of that one
         assert await life_at(address, "n1", cluster_id, 5) == 99
         assert await life_at(address, "n2", cluster_id, 5) is None

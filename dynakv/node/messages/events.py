@@ -12,7 +12,7 @@ WARNINGS: Final = frozenset(
         "clock_doubted",
         "clock_jumped",
         "data_loss_detected",
-        "disk_brimful",
+        "disk_almost_full",
         "disk_full",
         "hints_have_no_room",
         "layout_refused",

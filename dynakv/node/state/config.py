@@ -16,7 +16,7 @@ class NodeConfig(Struct, frozen=True):
     digest_threshold_bytes: int = limits.WHOLE_VALUE_BYTES_MAX  # of which no digest is made
     clock_offset_ms_max: int = limits.CLOCK_BOUND_MS
     stamp_age_ms_max: int = limits.STAMP_AGE_MS_MAX
-    attempt_ms: int = limits.ATTEMPT_MS
+    request_timeout_ms: int = limits.ATTEMPT_MS
     hedge_delay_ms: int = limits.HEDGE_MS
     heartbeat_interval_ms: int = limits.HEARTBEAT_MS
     suspect_timeout_ms: int = limits.SUSPECT_MS
@@ -57,8 +57,8 @@ class NodeConfig(Struct, frozen=True):
         One node collects or compares for others, which refuse what their own knobs do not allow.
         """
         return {
-            "collection.gc_grace_ms": self.gc_grace_ms,
-            "collection.every_ms": self.gc_interval_ms,
+            "gc.grace_ms": self.gc_grace_ms,
+            "gc.interval_ms": self.gc_interval_ms,
             "limits.value_bytes_max": self.value_bytes_max,
             "repair.enabled": int(self.repair),
             "timing.clock_offset_ms_max": self.clock_offset_ms_max,

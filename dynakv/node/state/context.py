@@ -310,7 +310,7 @@ class Context:
 
     def deadline(self, timeout_ms: int) -> int:
         """Return the end of an attempt that begins now, rounded up to its bucket."""
-        end_ms = self.now.mono_ms + (timeout_ms or self.config.attempt_ms)
+        end_ms = self.now.mono_ms + (timeout_ms or self.config.request_timeout_ms)
         return _rounded_up(end_ms, limits.DEADLINE_BUCKET_MS)
 
     def log_event(self, event: str, **fields: str | int) -> None:

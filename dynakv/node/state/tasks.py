@@ -65,14 +65,14 @@ class TaskKind(Enum):
 
     ANTI_ENTROPY = "anti-entropy"  # comparing everything shared with a peer
     REPAIR = "repair"  # the same, because an operator asked
-    MERKLE_REBUILD = "rebuild"  # of hash trees, after a crash or damage
+    MERKLE_REBUILD = "merkle-rebuild"  # of hash trees, after a crash or damage
     SCRUB = "scrub"  # reading every row, verifying it, and rebuilding the trees
-    CLEANUP = "sweep"  # dropping what nobody needs any more
+    CLEANUP = "cleanup"  # dropping what nobody needs any more
     RECOVERY = "recovery"
     HINTS = "hints"
     SNAPSHOT = "snapshot"
-    STREAMING = "settling"  # copying what groups hold that came to this node
-    HANDOFF = "handover"  # giving away what groups held that left it
+    STREAMING = "streaming"  # copying what groups hold that came to this node
+    HANDOFF = "handoff"  # giving away what groups held that left it
 
 
 class TaskState(Enum):

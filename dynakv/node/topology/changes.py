@@ -323,7 +323,7 @@ class Changes:
         """
         ctx = self._ctx
         message = PushLayoutRequest(encode(layout))
-        until_ms = max(deadline_ms, ctx.now.mono_ms + ctx.config.attempt_ms)
+        until_ms = max(deadline_ms, ctx.now.mono_ms + ctx.config.request_timeout_ms)
         for peer in (*ctx.peers, *gone):
             ctx.send_request(peer, message, until_ms, partial(self._adopted, peer))
         self._answer_if_all_have_it()

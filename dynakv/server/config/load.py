@@ -45,7 +45,7 @@ from dynakv.server.config import report, schema
 from dynakv.server.config.schema import (
     _BEYOND_LOOPBACK,
     ClusterSection,
-    CollectionSection,
+    GCSection,
     HintsSection,
     KeyspaceEntry,
     LimitsSection,
@@ -68,8 +68,8 @@ def contradictions(config: "Config") -> Iterator[Wrong]:
             f"must be at least twice timing.heartbeat_interval_ms = {timing.heartbeat_interval_ms}"
         )
         yield "timing.suspect_timeout_ms", timing.suspect_timeout_ms, least
-    if timing.recover_after_ms < timing.attempt_ms + 1_000:
-        least = f"must exceed timing.attempt_ms = {timing.attempt_ms} by 1000"
+    if timing.recover_after_ms < timing.request_timeout_ms + 1_000:
+        least = f"must exceed timing.request_timeout_ms = {timing.request_timeout_ms} by 1000"
         yield "timing.recover_after_ms", timing.recover_after_ms, least
     names = [k.name for k in config.keyspaces]
     count = len({DEFAULT_KEYSPACE, *names})
@@ -226,7 +226,7 @@ class Config(BaseSettings):
     storage: StorageSection = StorageSection()
     timing: TimingSection = TimingSection()
     hints: HintsSection = HintsSection()
-    collection: CollectionSection = CollectionSection()
+    gc: GCSection = GCSection()
     repair: RepairSection = RepairSection()
     keyspaces: Annotated[
         tuple[KeyspaceEntry, ...], NoDecode, BeforeValidator(schema.json_list)

@@ -256,7 +256,7 @@ class StorageSection(Section):
 class TimingSection(Section):
     """How long a node waits, in milliseconds."""
 
-    attempt_ms: Annotated[Int, Field(ge=1, le=limits.DEADLINE_MS_MAX)] = limits.ATTEMPT_MS
+    request_timeout_ms: Annotated[Int, Field(ge=1, le=limits.DEADLINE_MS_MAX)] = limits.ATTEMPT_MS
     heartbeat_interval_ms: Annotated[Int, Field(ge=10, le=60_000)] = limits.HEARTBEAT_MS
     suspect_timeout_ms: Annotated[Int, Field(ge=20, le=600_000)] = limits.SUSPECT_MS
     clock_offset_ms_max: Annotated[Int, Field(ge=1, le=60_000)] = limits.CLOCK_BOUND_MS
@@ -274,11 +274,11 @@ class HintsSection(Section):
     pause_ms: Annotated[Int, Field(ge=1, le=60_000)] = limits.HINT_PAUSE_MS
 
 
-class CollectionSection(Section):
-    """When deleted and expired records are dropped; `every_ms` 0: never."""
+class GCSection(Section):
+    """When deleted and expired records are dropped; `interval_ms` 0: never."""
 
-    gc_grace_ms: Annotated[Int, Field(ge=100, le=limits.TTL_MS_MAX)] = limits.CUT_AGE_MS
-    every_ms: Annotated[Int, Field(ge=0, le=limits.TTL_MS_MAX)] = limits.COLLECT_EVERY_MS
+    grace_ms: Annotated[Int, Field(ge=100, le=limits.TTL_MS_MAX)] = limits.CUT_AGE_MS
+    interval_ms: Annotated[Int, Field(ge=0, le=limits.TTL_MS_MAX)] = limits.COLLECT_EVERY_MS
     pause_ms: Annotated[Int, Field(ge=0, le=60_000)] = limits.COLLECT_PAUSE_MS
 
 

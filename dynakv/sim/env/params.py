@@ -62,7 +62,7 @@ class Knobs:
     replicas: int  # wanted N
     groups: int
     cache_bytes_max: int
-    attempt_ms: int
+    request_timeout_ms: int
     hedge_delay_ms: int
     heartbeat_interval_ms: int
     suspect_timeout_ms: int
@@ -158,12 +158,12 @@ class Knobs:
     @property
     def corruption_repair_delay_ms(self) -> int:
         """How long a row stays damaged: twice the longest deadline, and 500 ms for its bucket."""
-        return 2 * self.attempt_ms + 500
+        return 2 * self.request_timeout_ms + 500
 
     @property
     def recover_after_ms(self) -> int:
         """How long after a start nothing counts as recovered: the longest deadline, and 500 ms."""
-        return self.attempt_ms + 500
+        return self.request_timeout_ms + 500
 
     def config(self, name: str) -> NodeConfig:
         """Return the knobs of the node `name`."""
@@ -171,7 +171,7 @@ class Knobs:
             node_id=NodeId(name),
             cache_bytes_max=self.cache_bytes_max,
             digest_threshold_bytes=self.digest_threshold_bytes,
-            attempt_ms=self.attempt_ms,
+            request_timeout_ms=self.request_timeout_ms,
             hedge_delay_ms=self.hedge_delay_ms,
             heartbeat_interval_ms=self.heartbeat_interval_ms,
             suspect_timeout_ms=self.suspect_timeout_ms,
@@ -190,7 +190,7 @@ class Knobs:
             repair_interval_ms=self.repair_interval_ms,
             repair_pause_ms=self.repair_pause_ms,
             repair_duty_cycle_percent=self.repair_duty_cycle_percent,
-            repair_timeout_ms=self.attempt_ms,
+            repair_timeout_ms=self.request_timeout_ms,
             merkle_checkpoint_delay_ms=self.merkle_checkpoint_delay_ms,
             scrub_interval_ms=self.scrub_interval_ms,
             raft_tick_ms=self.raft_tick_ms,
@@ -225,7 +225,7 @@ def _drawn(seed: int, seconds: int, nodes: int | None) -> Knobs:
         replicas=random.choice((3, 3, 3, 3, 5, 2)),
         groups=random.choice((4, 16, 64)),
         cache_bytes_max=random.choice((0, 8_000, 20_000, 1 << 20)),
-        attempt_ms=random.choice((500, 1_000, 2_000)),
+        request_timeout_ms=random.choice((500, 1_000, 2_000)),
         hedge_delay_ms=random.choice((5, 20, 50, 200)),
         heartbeat_interval_ms=random.choice((300, 1_000)),
         suspect_timeout_ms=random.choice((1_500, 5_000)),

@@ -285,7 +285,7 @@ class Workload:
     def _timeout_ms(self) -> int:
         if self.calm or self.random.random() >= self.knobs.hurry_share:
             return 0
-        return 1 + int(self.random.random() * self.knobs.attempt_ms)
+        return 1 + int(self.random.random() * self.knobs.request_timeout_ms)
 
     def _strong(self, level: ConsistencyLevel | None, w: int) -> bool:
         return w >= self.wq if w else level is not ConsistencyLevel.ONE
@@ -300,7 +300,7 @@ class Workload:
         lost = not self.calm and self.random.random() < self.knobs.answer_loss_share / 2
         if not lost:
             self.timeline.after(self.way_us(), call.arrive)
-        wait_ms = self.knobs.attempt_ms + 2_500
+        wait_ms = self.knobs.request_timeout_ms + 2_500
         self.timeline.after(wait_ms * MS, call.give_up)
 
     def way_us(self) -> int:

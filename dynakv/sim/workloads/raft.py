@@ -316,7 +316,7 @@ class RaftWorkload:
         elif isinstance(message, GetRequest) and self.random.random() < 0.4:
             process = self._eldest_leader() or process
         self.timeline.after(self.way_us(), process.client, message, _Door(self, attempt))
-        patience_us = (self.knobs.attempt_ms + 500) * MS + SECOND
+        patience_us = (self.knobs.request_timeout_ms + 500) * MS + SECOND
         self.timeline.after(patience_us, attempt.end, None)
 
     def _eldest_leader(self) -> Process | None:

@@ -286,11 +286,11 @@ def test_replicate_saves_one_message(inbox: Any, run: Run) -> None:
         request = pb.ReplicateRequest(header=codec_frame.to_header(HEADER), save=ask.save)
         async with door(inbox) as (stub, _):
             reply = await stub.Replicate(request)
-            assert list(reply.saved.outcomes) == [pb.OUTCOME_AHEAD]
+            assert list(reply.saved.outcomes) == [pb.OUTCOME_TIMESTAMP_IN_FUTURE]
             assert list(reply.saved.before.absent) == [0]
             assert reply.header.node_id == "n1"
             inbox.known = False
-            assert (await stub.Replicate(request)).failed.reason == pb.REASON_FOREIGN
+            assert (await stub.Replicate(request)).failed.reason == pb.REASON_CLUSTER_MISMATCH
             inbox.known, inbox.full = True, True
             assert (await stub.Replicate(request)).failed.reason == pb.REASON_OVERLOADED
 

@@ -223,7 +223,7 @@ def test_steps_share_the_room_for_what_they_replaced(inbox: Any, run: Run) -> No
         async with door(inbox) as stub:
             await stub.Pipeline(request(*steps))
             await stub.Pipeline(request(*steps))
-        rooms = [message.room for message in inbox.asked]
+        rooms = [message.budget for message in inbox.asked]
         assert None not in rooms
         assert [room is rooms[0] for room in rooms] == [True] * 3 + [False] * 3
 

@@ -231,7 +231,7 @@ def test_a_setting_that_differs_and_has_to_be_alike_is_named_once_with_both_valu
     cluster.run()
     cluster.pass_ms(5_000)
     found = [note.fields for note in cluster.notes if note.event == "setting_differs"]
-    name, ours, theirs = "collection.gc_grace_ms", limits.CUT_AGE_MS, 7_200_000
+    name, ours, theirs = "gc.grace_ms", limits.CUT_AGE_MS, 7_200_000
     by_others = {"setting": name, "here": ours, "peer": "n2", "there": theirs}
     by_itself = [
         {"setting": name, "here": theirs, "peer": peer, "there": ours} for peer in ("n1", "n3")

@@ -16,8 +16,8 @@ LEVELS = ("info", "warning", "critical")
 COMPUTED = {
     ("gossip", "'peer_' + state.value"): {f"peer_{state.value}" for state in Liveness},
     ("heartbeat", "event"): {"clock_in_sync", "clock_doubted"},
-    ("node", "'disk_has_room' if not fullness else f'disk_{fullness.name.lower()}'"): {
-        "disk_has_room",
+    ("node", "'disk_space_ok' if not fullness else f'disk_{fullness.name.lower()}'"): {
+        "disk_space_ok",
         *(f"disk_{fullness.name.lower()}" for fullness in DiskUsage if fullness),
     },
 }

@@ -258,7 +258,7 @@ def test_marked_groups_recover_and_a_mark_is_durable_before_that() -> None:
 
 
 def test_a_write_that_its_former_life_acknowledged_and_that_is_still_counted_is_not_lost() -> None:
-    cluster = old_cluster(4, recover_after_ms=5_000, attempt_ms=4_000)
+    cluster = old_cluster(4, recover_after_ms=5_000, request_timeout_ms=4_000)
     key = cluster.key_on(NODE, absent=("n1",))
     _, third, fourth = sorted(cluster.replicas_of(key), key=lambda node: node != NODE)
     before = image(cluster)

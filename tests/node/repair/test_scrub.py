@@ -50,7 +50,9 @@ def test_a_large_group_is_read_in_pages_with_pauses() -> None:
     of_group = [scan for scan in scans(cluster) if scan.groups == [GROUP]]
     assert len(of_group) == 3
     assert tree_fits(cluster, "n1", GROUP)
-    running = [t for t in cluster.nodes["n1"].context.tasks.statuses(0) if t.kind == "rebuild"]
+    running = [
+        t for t in cluster.nodes["n1"].context.tasks.statuses(0) if t.kind == "merkle-rebuild"
+    ]
     assert [(t.done, t.total, t.state) for t in running] == [(64, 64, "done")]
 
 

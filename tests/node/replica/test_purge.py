@@ -194,7 +194,7 @@ def test_a_sweep_is_a_task_that_counts_its_groups() -> None:
     cutter = Cutter(old_cluster())
     cutter.collect()
     tasks = cutter.cluster.nodes["n1"].context.tasks.statuses(cutter.cluster.now.mono_ms)
-    assert [(t.kind, t.state, t.done, t.total) for t in tasks] == [("sweep", "done", 1, 1)]
+    assert [(t.kind, t.state, t.done, t.total) for t in tasks] == [("cleanup", "done", 1, 1)]
 
 
 def test_groups_that_wait_for_their_sweep_are_part_of_the_task() -> None:

@@ -143,7 +143,7 @@ def test_the_wait_begins_anew_when_a_healed_row_is_damaged_again() -> None:
     cluster.hold("n3", ReplicaWriteRequest)
     for at in ("n1", "n2"):
         cluster.ask(GetRequest("default", [b"k"], ConsistencyLevel.ALL), at)
-    heals = [ask for _, ask in cluster.held["n3"] if ask.message.heals]  # type: ignore[attr-defined]
+    heals = [ask for _, ask in cluster.held["n3"] if ask.message.repairs_corruption]  # type: ignore[attr-defined]
     assert len(heals) >= 2
     for sender, ask in cluster.held.pop("n3"):
         cluster._deliver(sender, ask)
@@ -342,13 +342,13 @@ def test_a_row_that_was_only_misread_once_waits_anew_when_it_is_damaged() -> Non
     keyspace = cluster.nodes["n1"].context.by_name["default"].keyspace_id
     load = ReplicaReadRequest(keyspace, 1, [b"k"])
     (reply,) = cluster.ask(load, "n1")
-    assert reply.outcomes == [KeyStatus.CORRUPT]  # type: ignore[attr-defined]
+    assert reply.statuses == [KeyStatus.CORRUPT]  # type: ignore[attr-defined]
     cluster.flip("n1", b"k")  # back: the disk read it wrong, it did not lie wrong
     cluster.ask(load, "n1")
     cluster.pass_ms(HEAL_AFTER_MS)
     cluster.flip("n1", b"k")
     (reply,) = cluster.ask(load, "n1")
-    assert reply.outcomes == [KeyStatus.CORRUPT]  # type: ignore[attr-defined]
+    assert reply.statuses == [KeyStatus.CORRUPT]  # type: ignore[attr-defined]
 
 
 def test_rows_that_nobody_can_heal_now_do_not_hold_up_the_others() -> None:

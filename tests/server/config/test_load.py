@@ -217,7 +217,7 @@ def test_every_flag_names_a_field(config_file: Path) -> None:
         ),
         (
             "[node]\nattempt_ms = 4\n",
-            "node.attempt_ms = 4 (FILE): unknown key; did you mean 'timing.attempt_ms'?",
+            "node.request_timeout_ms = 4 (FILE): unknown key; did you mean 'timing.request_timeout_ms'?",
         ),
         ("[nodes]\nx = 1\n", "nodes = {\"x\": 1} (FILE): unknown key; did you mean 'node'?"),
         (
@@ -247,7 +247,7 @@ def test_every_flag_names_a_field(config_file: Path) -> None:
         ),
         (
             "[timing]\nrecover_after_ms = 1500\n",
-            "timing.recover_after_ms = 1500 (FILE): must exceed timing.attempt_ms = 2000 by 1000",
+            "timing.recover_after_ms = 1500 (FILE): must exceed timing.request_timeout_ms = 2000 by 1000",
         ),
         ("insecure = 'perhaps'\n", 'insecure = "perhaps" (FILE): must be true or false'),
         ("limits = 3\n", "limits = 3 (FILE): must be a table of keys"),

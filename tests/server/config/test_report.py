@@ -26,7 +26,7 @@ def test_each_value_is_shown_with_its_origin(tmp_path: Path) -> None:
     lines = report.as_toml(report.as_tables(found.config), found.origins).splitlines()
     assert 'id = "n7"  # --node-id' in lines
     assert f"hedge_delay_ms = 20  # {file}" in lines
-    assert "attempt_ms = 2000  # default" in lines
+    assert "request_timeout_ms = 2000  # default" in lines
 
 
 def test_a_long_value_is_cut_in_a_complaint() -> None:

@@ -64,7 +64,7 @@ def test_what_is_left_of_clients_writes_is_known() -> None:
 def quiet(nodes: int = 3, turn_ms: int = 0) -> Cluster:
     """A running cluster without faults whose clients lose nothing."""
     knobs = replace(draw(5, 10, nodes), faults=(), replicas=3, offset_ms=0, drift_ppm=0)
-    knobs = replace(knobs, turn_ms=turn_ms, attempt_ms=1_000)
+    knobs = replace(knobs, turn_ms=turn_ms, request_timeout_ms=1_000)
     cluster = Cluster(knobs)
     cluster.network.calm = cluster.workload.calm = True
     for process in cluster.processes:

@@ -19,7 +19,7 @@ def test_writes_arrive_by_a_layout_that_is_no_longer_served() -> None:
         faults_per_s=1.0,
         ring_changes_per_s=2.0,
         suspect_timeout_ms=1_500,
-        attempt_ms=2_000,
+        request_timeout_ms=2_000,
         loss_share=0.0,
         tail_share=0.0,
     )
