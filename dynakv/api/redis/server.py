@@ -6,93 +6,24 @@ gets a `Connection` (`api/redis/protocol/connection.py`), which runs the client'
 
 import asyncio
 import resource
-import socket
 import time
-from collections.abc import Callable, Iterable, Sequence
-from dataclasses import dataclass
+from collections.abc import Callable, Iterable
 from random import Random
-from typing import Final
 
 from dynakv import limits
 from dynakv.api.redis.commands import table
-from dynakv.api.redis.commands.scan import CursorCache
 from dynakv.api.redis.protocol.batching import BatchScheduler, CallLater, CallSoon, KeyspaceBatches
-from dynakv.api.redis.protocol.command import Command
+from dynakv.api.redis.protocol.command import ClientState, Command
 from dynakv.api.redis.protocol.connection import Connection
-from dynakv.api.redis.protocol.replies import CommandError
+from dynakv.api.redis.protocol.cursors import CursorCache
+from dynakv.api.redis.protocol.keyspaces import KeyspaceCache
 from dynakv.core.address import format_address, parse_address
 from dynakv.core.topology.layout import (
     DEFAULT_KEYSPACE,
     ConsistencyLevel,
-    Layout,
-    Mode,
-    group_shift,
-    token_of,
 )
 from dynakv.errors import UsageError
 from dynakv.interfaces import Inbox
-
-
-@dataclass(frozen=True, slots=True)
-class KeyspaceInfo:
-    """The settings of one keyspace that affect how commands behave."""
-
-    name: str
-    raft: bool
-    hash_tags: bool
-    shift: int  # a key's token, shifted right by this many bits, is its shard group
-    # For commands that write a value without giving an expiry. 0 means no default TTL.
-    default_ttl_ms: int
-
-    def check_one_group(self, keys: Sequence[bytes]) -> None:
-        """Raise CommandError (CROSSSLOT) unless all the keys belong to the same shard group."""
-        if len(keys) < 2 or len({self._group(key) for key in keys}) == 1:
-            return
-        hint = (
-            "give the keys a common {hash tag}"
-            if self.hash_tags
-            else "use a keyspace with hash tags to keep keys together"
-        )
-        raise CommandError(
-            "CROSSSLOT Keys in request don't hash to the same slot: all keys of an atomic "
-            f"command must be in one shard group of the Raft keyspace '{self.name}'; {hint}; "
-            "nothing was done"
-        )
-
-    def _group(self, key: bytes) -> int:
-        return token_of(key, hash_tags=self.hash_tags) >> self.shift
-
-
-_UNKNOWN_KEYSPACE: Final = KeyspaceInfo("", raft=False, hash_tags=False, shift=63, default_ttl_ms=0)
-
-
-class KeyspaceCache:
-    """A cache of the settings of all keyspaces, which is rebuilt when the layout changes."""
-
-    __slots__ = ("_keyspaces", "_layout", "_node")
-
-    def __init__(self, node: Inbox) -> None:
-        """Create an empty cache that reads the layout from `node`."""
-        self._node = node
-        self._layout: Layout | None = None
-        self._keyspaces: dict[str, KeyspaceInfo] = {}
-
-    def get(self, name: str) -> KeyspaceInfo:
-        """Return a keyspace's settings. An unknown keyspace is treated as leaderless."""
-        layout = self._node.layout()
-        if layout is not self._layout:
-            self._layout = layout
-            self._keyspaces = {
-                settings.name: KeyspaceInfo(
-                    settings.name,
-                    settings.mode is Mode.RAFT,
-                    settings.hash_tags,
-                    group_shift(settings.groups),
-                    settings.default_ttl_ms,
-                )
-                for settings in (keyspace.settings for keyspace in layout.keyspaces)
-            }
-        return self._keyspaces.get(name, _UNKNOWN_KEYSPACE)
 
 
 class RedisServer:
@@ -152,7 +83,7 @@ class RedisServer:
         self.error_replies = 0  # requests rejected as invalid
         self._last_client_id = 0
         self._batches: dict[tuple[str, ConsistencyLevel | None], KeyspaceBatches] = {}
-        self._connections: dict[int, Connection] = {}
+        self._connections: dict[int, ClientState] = {}
         self._all_closed: asyncio.Future[None] | None = None
 
     def find_command(self, name: bytes) -> Command | None:
@@ -191,20 +122,7 @@ class RedisServer:
             batches = self._batches[cache_key] = KeyspaceBatches(*cache_key, self.scheduler)
         return batches
 
-    @staticmethod
-    def configure_transport(transport: asyncio.Transport) -> None:
-        """Limit the write buffer, and enable TCP keepalive to detect dead clients."""
-        transport.set_write_buffer_limits(limits.RESP_OUTPUT_BYTES_MAX)
-        sock = transport.get_extra_info("socket")
-        if sock is None:
-            return
-        sock.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)
-        if hasattr(socket, "TCP_KEEPIDLE"):
-            sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_KEEPIDLE, limits.RESP_KEEPALIVE_S)
-            sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_KEEPINTVL, limits.RESP_KEEPALIVE_S // 3)
-            sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_KEEPCNT, 3)
-
-    def register(self, connection: Connection) -> bool:
+    def register(self, connection: ClientState) -> bool:
         """Register a new connection. Return False if the connection limit has been reached."""
         self.connections_accepted += 1
         if len(self._connections) >= self.connections_max:
@@ -213,7 +131,7 @@ class RedisServer:
         self._connections[connection.client_id] = connection
         return True
 
-    def unregister(self, connection: Connection) -> None:
+    def unregister(self, connection: ClientState) -> None:
         """Unregister a connection that has closed."""
         self._connections.pop(connection.client_id, None)
         if not self._connections and self._all_closed is not None and not self._all_closed.done():
@@ -232,15 +150,14 @@ class RedisServer:
         """The number of open connections."""
         return len(self._connections)
 
-    def connections(self) -> Iterable[Connection]:
+    def connections(self) -> Iterable[ClientState]:
         """Return all open connections, oldest first."""
         return self._connections.values()
 
     def reset_stats(self) -> None:
         """Reset the counters that INFO reports (CONFIG RESETSTAT)."""
-        self.connections_accepted = self.connections_rejected = self.commands_received = (
-            self.error_replies
-        ) = 0
+        self.connections_accepted = self.connections_rejected = 0
+        self.commands_received = self.error_replies = 0
         self.scheduler.reads = self.scheduler.misses = 0
 
     async def drain(self, grace_s: float) -> None:

@@ -9,11 +9,11 @@ operations.
 from collections.abc import Callable, Sequence
 from typing import Final, NamedTuple
 
+from dynakv.api.redis.commands.key_info import KEY_INFO_REPLIES, KeyInfoReply, slice_value
 from dynakv.api.redis.protocol import arguments, node_requests, replies
 from dynakv.api.redis.protocol.arguments import check_key, check_value
 from dynakv.api.redis.protocol.batching import KeyspaceBatches, ReplySlot
-from dynakv.api.redis.protocol.command import AsyncHandler, needs_raft
-from dynakv.api.redis.protocol.connection import Connection
+from dynakv.api.redis.protocol.command import AsyncHandler, ClientState, needs_raft
 from dynakv.api.redis.protocol.parser import Request
 from dynakv.api.redis.protocol.replies import INT64_MIN, OK, ONE, ZERO, CommandError, parse_integer
 from dynakv.core.record import Record
@@ -37,69 +37,7 @@ from dynakv.core.statemachine.commands import (
 )
 from dynakv.errors import Failure
 
-KeyInfoReply = Callable[[Connection, Record | None], bytes]
-
-
-def type_reply(_: Connection, record: Record | None) -> bytes:
-    """Return the reply to TYPE: "string", or "none" if the key has no value."""
-    return b"+none\r\n" if record is None else b"+string\r\n"
-
-
-def _remaining_ms(conn: Connection, record: Record | None) -> int:
-    """Return the time to live, -1 if the key has no expiry, or -2 if it has no value."""
-    if record is None:
-        return -2
-    expiry_ms = arguments.effective_expiry_ms(record)
-    return max(expiry_ms - conn.server.wall_ms(), 0) if expiry_ms else -1
-
-
-def ttl_reply(conn: Connection, record: Record | None) -> bytes:
-    """Return the reply to TTL: the remaining time to live, rounded to seconds."""
-    remaining_ms = _remaining_ms(conn, record)
-    return replies.integer(remaining_ms if remaining_ms < 0 else (remaining_ms + 500) // 1000)
-
-
-def pttl_reply(conn: Connection, record: Record | None) -> bytes:
-    """Return the reply to PTTL: the remaining time to live in milliseconds."""
-    return replies.integer(_remaining_ms(conn, record))
-
-
-def pexpiretime_reply(_: Connection, record: Record | None) -> bytes:
-    """Return the reply to PEXPIRETIME: the expiry as a Unix time in milliseconds."""
-    return replies.integer(-2 if record is None else arguments.effective_expiry_ms(record) or -1)
-
-
-def expiretime_reply(_: Connection, record: Record | None) -> bytes:
-    """Return the reply to EXPIRETIME: the expiry as a Unix time, rounded to seconds."""
-    if record is None:
-        return replies.integer(-2)
-    expiry_ms = arguments.effective_expiry_ms(record)
-    return replies.integer((expiry_ms + 500) // 1000 if expiry_ms else -1)
-
-
-def slice_value(value: bytes, start: int, end: int) -> bytes:
-    """Slice a value as GETRANGE does.
-
-    Both offsets are inclusive, and negative ones count from the end.
-    """
-    if start < 0 and end < 0 and start > end:
-        return b""
-    length = len(value)
-    start = max(start + length, 0) if start < 0 else start
-    end = max(end + length, 0) if end < 0 else end
-    return value[start : end + 1]
-
-
-KEY_INFO_REPLIES: Final[dict[str, KeyInfoReply]] = {
-    "TYPE": type_reply,
-    "TTL": ttl_reply,
-    "PTTL": pttl_reply,
-    "EXPIRETIME": expiretime_reply,
-    "PEXPIRETIME": pexpiretime_reply,
-}
-
-
-ReplyFormatter = Callable[[Connection, Sequence[OperationResult]], bytes]
+ReplyFormatter = Callable[[ClientState, Sequence[OperationResult]], bytes]
 
 
 class CommandPlan(NamedTuple):
@@ -114,14 +52,14 @@ class CommandPlan(NamedTuple):
     previous: bool = False  # True if `format_reply` needs the keys' previous records
 
 
-PlanBuilder = Callable[[Connection, KeyspaceBatches, Request], CommandPlan]
+PlanBuilder = Callable[[ClientState, KeyspaceBatches, Request], CommandPlan]
 
 
 def atomic_handler(build: PlanBuilder) -> AsyncHandler:
     """Return a handler that runs a command's plan, and fails outside Raft keyspaces."""
 
     def start(
-        conn: Connection, batches: KeyspaceBatches, request: Request, slot: ReplySlot
+        conn: ClientState, batches: KeyspaceBatches, request: Request, slot: ReplySlot
     ) -> None:
         check_raft(conn, batches, request[0].decode(errors="replace").upper())
         run_plan(conn, batches, build(conn, batches, request), slot)
@@ -129,7 +67,7 @@ def atomic_handler(build: PlanBuilder) -> AsyncHandler:
     return start
 
 
-def check_raft(conn: Connection, batches: KeyspaceBatches, operation: str) -> None:
+def check_raft(conn: ClientState, batches: KeyspaceBatches, operation: str) -> None:
     """Raise CommandError unless the keyspace uses Raft and no consistency level is selected.
 
     `operation` names the command in the error message.
@@ -144,7 +82,7 @@ def check_raft(conn: Connection, batches: KeyspaceBatches, operation: str) -> No
 
 
 def run_plan(
-    conn: Connection, batches: KeyspaceBatches, plan: CommandPlan, slot: ReplySlot
+    conn: ClientState, batches: KeyspaceBatches, plan: CommandPlan, slot: ReplySlot
 ) -> None:
     """Execute a plan and store its reply in the slot.
 
@@ -165,7 +103,7 @@ def run_plan(
     node_requests.execute(batches, operations, on_results, previous=plan.previous)
 
 
-def plan_reply(conn: Connection, plan: CommandPlan, results: Sequence[OperationResult]) -> bytes:
+def plan_reply(conn: ClientState, plan: CommandPlan, results: Sequence[OperationResult]) -> bytes:
     """Return the reply for a plan's results, or an error if any operation was invalid."""
     for result in results:
         if isinstance(result, InvalidOperation):
@@ -183,35 +121,35 @@ def previous_record(result: OperationResult) -> Record | None:
     return result.previous if isinstance(result, Applied) else None
 
 
-def _ok_reply(_: Connection, __: Sequence[OperationResult]) -> bytes:
+def _ok_reply(_: ClientState, __: Sequence[OperationResult]) -> bytes:
     return OK
 
 
-def _number_reply(_: Connection, results: Sequence[OperationResult]) -> bytes:
+def _number_reply(_: ClientState, results: Sequence[OperationResult]) -> bytes:
     result = results[-1]
     assert isinstance(result, Applied)
     return replies.integer(result.number)
 
 
-def _condition_reply(_: Connection, results: Sequence[OperationResult]) -> bytes:
+def _condition_reply(_: ClientState, results: Sequence[OperationResult]) -> bytes:
     return ONE if all(isinstance(result, Applied) for result in results) else ZERO
 
 
-def _count_reply(_: Connection, results: Sequence[OperationResult]) -> bytes:
+def _count_reply(_: ClientState, results: Sequence[OperationResult]) -> bytes:
     return replies.integer(
         sum(isinstance(result, Applied) and result.took_effect for result in results)
     )
 
 
-def _previous_value_reply(conn: Connection, results: Sequence[OperationResult]) -> bytes:
+def _previous_value_reply(conn: ClientState, results: Sequence[OperationResult]) -> bytes:
     return _bulk_reply(conn, previous_record(results[0]))
 
 
-def _values_reply(conn: Connection, results: Sequence[OperationResult]) -> bytes:
+def _values_reply(conn: ClientState, results: Sequence[OperationResult]) -> bytes:
     return replies.array([_bulk_reply(conn, previous_record(result)) for result in results])
 
 
-def _bulk_reply(conn: Connection, record: Record | None) -> bytes:
+def _bulk_reply(conn: ClientState, record: Record | None) -> bytes:
     return conn.null if record is None or record.value is None else replies.bulk(record.value)
 
 
@@ -219,7 +157,7 @@ def _bulk_reply(conn: Connection, record: Record | None) -> bytes:
 
 
 def put(
-    conn: Connection,
+    conn: ClientState,
     batches: KeyspaceBatches,
     key: bytes,
     value: bytes,
@@ -238,11 +176,11 @@ def put(
     return Put(key, value, ttl_ms, expires_ms, condition)
 
 
-def _default_ttl_ms(conn: Connection, batches: KeyspaceBatches) -> int:
+def _default_ttl_ms(conn: ClientState, batches: KeyspaceBatches) -> int:
     return conn.server.keyspaces.get(batches.keyspace).default_ttl_ms
 
 
-def set_(conn: Connection, batches: KeyspaceBatches, request: Request) -> CommandPlan:
+def set_(conn: ClientState, batches: KeyspaceBatches, request: Request) -> CommandPlan:
     """Return the plan for SET with any of its options."""
     options = arguments.set_options(request)
     conditions: dict[bytes, IfAbsent | IfPresent] = {b"NX": IfAbsent(), b"XX": IfPresent()}
@@ -253,49 +191,49 @@ def set_(conn: Connection, batches: KeyspaceBatches, request: Request) -> Comman
     if options.get:
         return CommandPlan([operation], _previous_value_reply, previous=True)
 
-    def format_reply(conn: Connection, results: Sequence[OperationResult]) -> bytes:
+    def format_reply(conn: ClientState, results: Sequence[OperationResult]) -> bytes:
         return OK if isinstance(results[0], Applied) else conn.null
 
     return CommandPlan([operation], format_reply)
 
 
-def _setex(conn: Connection, batches: KeyspaceBatches, request: Request) -> CommandPlan:
+def _setex(conn: ClientState, batches: KeyspaceBatches, request: Request) -> CommandPlan:
     name = request[0].upper()
     unit = b"PX" if name == b"PSETEX" else b"EX"
     times_ms = arguments.parse_expiry_option(unit, request[2], name.decode().lower())
     return CommandPlan([put(conn, batches, request[1], request[3], times_ms)], _ok_reply)
 
 
-def _setnx(conn: Connection, batches: KeyspaceBatches, request: Request) -> CommandPlan:
+def _setnx(conn: ClientState, batches: KeyspaceBatches, request: Request) -> CommandPlan:
     operation = put(conn, batches, request[1], request[2], condition=IfAbsent())
     return CommandPlan([operation], _condition_reply)
 
 
-def _getset(conn: Connection, batches: KeyspaceBatches, request: Request) -> CommandPlan:
+def _getset(conn: ClientState, batches: KeyspaceBatches, request: Request) -> CommandPlan:
     return CommandPlan(
         [put(conn, batches, request[1], request[2])], _previous_value_reply, previous=True
     )
 
 
-def _mset(conn: Connection, batches: KeyspaceBatches, request: Request) -> CommandPlan:
+def _mset(conn: ClientState, batches: KeyspaceBatches, request: Request) -> CommandPlan:
     return CommandPlan(
         [put(conn, batches, *pair) for pair in arguments.key_value_pairs("mset", request)],
         _ok_reply,
     )
 
 
-def _msetnx(conn: Connection, batches: KeyspaceBatches, request: Request) -> CommandPlan:
+def _msetnx(conn: ClientState, batches: KeyspaceBatches, request: Request) -> CommandPlan:
     # If a key is given twice, the later value wins. Writing both would fail the second condition.
     pairs = dict(arguments.key_value_pairs("msetnx", request))
     operations = [put(conn, batches, *pair, condition=IfAbsent()) for pair in pairs.items()]
     return CommandPlan(operations, _condition_reply)
 
 
-def _getdel(_: Connection, __: KeyspaceBatches, request: Request) -> CommandPlan:
+def _getdel(_: ClientState, __: KeyspaceBatches, request: Request) -> CommandPlan:
     return CommandPlan([Delete(check_key(request[1]))], _previous_value_reply, previous=True)
 
 
-def getex(_: Connection, __: KeyspaceBatches, request: Request) -> CommandPlan:
+def getex(_: ClientState, __: KeyspaceBatches, request: Request) -> CommandPlan:
     """Return the plan for GETEX with any of its options."""
     key = check_key(request[1])
     times_ms = arguments.getex_options(request)
@@ -303,13 +241,13 @@ def getex(_: Connection, __: KeyspaceBatches, request: Request) -> CommandPlan:
     return CommandPlan([operation], _previous_value_reply, previous=True)
 
 
-def _append(conn: Connection, batches: KeyspaceBatches, request: Request) -> CommandPlan:
+def _append(conn: ClientState, batches: KeyspaceBatches, request: Request) -> CommandPlan:
     suffix = check_value(conn, request[2])
     key, ttl_ms = check_key(request[1]), _default_ttl_ms(conn, batches)
     return CommandPlan([Append(key, suffix, ttl_ms)], _number_reply)
 
 
-def _setrange(conn: Connection, batches: KeyspaceBatches, request: Request) -> CommandPlan:
+def _setrange(conn: ClientState, batches: KeyspaceBatches, request: Request) -> CommandPlan:
     offset = parse_integer(request[2])
     if offset < 0:
         raise CommandError("ERR offset is out of range")
@@ -318,7 +256,7 @@ def _setrange(conn: Connection, batches: KeyspaceBatches, request: Request) -> C
     return CommandPlan([Overwrite(key, offset, part, ttl_ms)], _number_reply)
 
 
-def _incr(conn: Connection, batches: KeyspaceBatches, request: Request) -> CommandPlan:
+def _incr(conn: ClientState, batches: KeyspaceBatches, request: Request) -> CommandPlan:
     name = request[0].upper()
     amount = parse_integer(request[2]) if len(request) > 2 else 1
     if name.startswith(b"DECR"):
@@ -329,18 +267,18 @@ def _incr(conn: Connection, batches: KeyspaceBatches, request: Request) -> Comma
     return CommandPlan([Increment(key, amount, _default_ttl_ms(conn, batches))], _number_reply)
 
 
-def _strlen(_: Connection, __: KeyspaceBatches, request: Request) -> CommandPlan:
-    def format_reply(_: Connection, results: Sequence[OperationResult]) -> bytes:
+def _strlen(_: ClientState, __: KeyspaceBatches, request: Request) -> CommandPlan:
+    def format_reply(_: ClientState, results: Sequence[OperationResult]) -> bytes:
         record = previous_record(results[0])
         return replies.integer(len(record.value or b"") if record is not None else 0)
 
     return _read_plan([request[1]], format_reply)
 
 
-def _getrange(_: Connection, __: KeyspaceBatches, request: Request) -> CommandPlan:
+def _getrange(_: ClientState, __: KeyspaceBatches, request: Request) -> CommandPlan:
     start, end = parse_integer(request[2]), parse_integer(request[3])
 
-    def format_reply(_: Connection, results: Sequence[OperationResult]) -> bytes:
+    def format_reply(_: ClientState, results: Sequence[OperationResult]) -> bytes:
         record = previous_record(results[0])
         value = (record.value if record is not None else None) or b""
         return replies.bulk(slice_value(value, start, end))
@@ -348,26 +286,26 @@ def _getrange(_: Connection, __: KeyspaceBatches, request: Request) -> CommandPl
     return _read_plan([request[1]], format_reply)
 
 
-def _get(_: Connection, __: KeyspaceBatches, request: Request) -> CommandPlan:
+def _get(_: ClientState, __: KeyspaceBatches, request: Request) -> CommandPlan:
     return _read_plan([request[1]], _previous_value_reply)
 
 
-def _mget(_: Connection, __: KeyspaceBatches, request: Request) -> CommandPlan:
+def _mget(_: ClientState, __: KeyspaceBatches, request: Request) -> CommandPlan:
     return _read_plan(request[1:], _values_reply)
 
 
 # --- keys ------------------------------------------------------------------------------------
 
 
-def _delete(_: Connection, __: KeyspaceBatches, request: Request) -> CommandPlan:
+def _delete(_: ClientState, __: KeyspaceBatches, request: Request) -> CommandPlan:
     return CommandPlan([Delete(check_key(key)) for key in request[1:]], _count_reply)
 
 
-def _exists(_: Connection, __: KeyspaceBatches, request: Request) -> CommandPlan:
+def _exists(_: ClientState, __: KeyspaceBatches, request: Request) -> CommandPlan:
     return CommandPlan([Read(check_key(key)) for key in request[1:]], _count_reply)
 
 
-def expire(_: Connection, __: KeyspaceBatches, request: Request) -> CommandPlan:
+def expire(_: ClientState, __: KeyspaceBatches, request: Request) -> CommandPlan:
     """Return the plan for EXPIRE, PEXPIRE, EXPIREAT or PEXPIREAT with any of their options."""
     ttl_ms, expires_ms = arguments.expire_times(request)
     condition = _expire_condition(arguments.expire_options(request))
@@ -390,16 +328,16 @@ def _expire_condition(options: Sequence[bytes]) -> ExpireCondition:
     )
 
 
-def persist(_: Connection, __: KeyspaceBatches, request: Request) -> CommandPlan:
+def persist(_: ClientState, __: KeyspaceBatches, request: Request) -> CommandPlan:
     """Return the plan for PERSIST."""
     return CommandPlan([Expire(check_key(request[1]))], _count_reply)
 
 
-def _key_info_builder(format_record: Callable[[Connection, Record | None], bytes]) -> PlanBuilder:
-    def format_reply(conn: Connection, results: Sequence[OperationResult]) -> bytes:
+def _key_info_builder(format_record: KeyInfoReply) -> PlanBuilder:
+    def format_reply(conn: ClientState, results: Sequence[OperationResult]) -> bytes:
         return format_record(conn, previous_record(results[0]))
 
-    def build(_: Connection, __: KeyspaceBatches, request: Request) -> CommandPlan:
+    def build(_: ClientState, __: KeyspaceBatches, request: Request) -> CommandPlan:
         return _read_plan([request[1]], format_reply)
 
     return build

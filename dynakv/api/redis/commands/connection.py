@@ -13,6 +13,7 @@ from dynakv.api.redis.commands import transactions
 from dynakv.api.redis.protocol import replies
 from dynakv.api.redis.protocol.batching import KeyspaceBatches, ReplySlot
 from dynakv.api.redis.protocol.command import (
+    ClientState,
     Command,
     CommandKind,
     LocalHandler,
@@ -20,7 +21,6 @@ from dynakv.api.redis.protocol.command import (
     Support,
     wrong_arity,
 )
-from dynakv.api.redis.protocol.connection import Connection
 from dynakv.api.redis.protocol.parser import Request
 from dynakv.api.redis.protocol.replies import (
     OK,
@@ -45,7 +45,7 @@ _SETINFO_OPTIONS: Final = {b"LIB-NAME": "lib-name", b"LIB-VER": "lib-ver"}
 # --- handshake -------------------------------------------------------------------------------
 
 
-def hello(conn: Connection, batches: KeyspaceBatches, request: Request, slot: ReplySlot) -> None:
+def hello(conn: ClientState, batches: KeyspaceBatches, request: Request, slot: ReplySlot) -> None:
     """Handle `HELLO [protover [AUTH user password] [SETNAME name]]`."""
     del batches
     protocol = conn.protocol
@@ -73,7 +73,7 @@ def hello(conn: Connection, batches: KeyspaceBatches, request: Request, slot: Re
     conn.set_reply(slot, _hello_reply(conn))
 
 
-def _hello_reply(conn: Connection) -> bytes:
+def _hello_reply(conn: ClientState) -> bytes:
     return replies.mapping(
         (
             (text("server"), text("redis")),
@@ -88,7 +88,7 @@ def _hello_reply(conn: Connection) -> bytes:
     )
 
 
-def auth(conn: Connection, request: Request) -> bytes:
+def auth(conn: ClientState, request: Request) -> bytes:
     """Handle `AUTH [user] password`.
 
     DynaKV has no authentication yet, so any password is accepted for the user `default`. For that
@@ -111,7 +111,7 @@ def _authenticate(user: bytes) -> None:
         raise CommandError(_UNKNOWN_USER)
 
 
-def ping(conn: Connection, request: Request) -> bytes:
+def ping(conn: ClientState, request: Request) -> bytes:
     """Handle `PING [message]`."""
     del conn
     if len(request) > 2:
@@ -119,20 +119,20 @@ def ping(conn: Connection, request: Request) -> bytes:
     return bulk(request[1]) if len(request) == 2 else PONG
 
 
-def echo(conn: Connection, request: Request) -> bytes:
+def echo(conn: ClientState, request: Request) -> bytes:
     """Handle `ECHO message`."""
     del conn
     return bulk(request[1])
 
 
-def quit_(conn: Connection, request: Request) -> bytes:
+def quit_(conn: ClientState, request: Request) -> bytes:
     """Handle `QUIT`, which closes the connection after the earlier commands have been answered."""
     del request
     conn.quit()
     return OK
 
 
-def reset(conn: Connection, batches: KeyspaceBatches, request: Request, slot: ReplySlot) -> None:
+def reset(conn: ClientState, batches: KeyspaceBatches, request: Request, slot: ReplySlot) -> None:
     """Handle `RESET`, which restores the settings of a new connection."""
     del batches, request
     conn.reset()
@@ -142,7 +142,7 @@ def reset(conn: Connection, batches: KeyspaceBatches, request: Request, slot: Re
 # --- keyspace and consistency level ----------------------------------------------------------
 
 
-def select(conn: Connection, request: Request) -> bytes:
+def select(conn: ClientState, request: Request) -> bytes:
     """Handle `SELECT index`, which selects the keyspace with that Redis database number."""
     database = parse_integer(request[1])
     name = conn.server.databases.get(database)
@@ -152,7 +152,7 @@ def select(conn: Connection, request: Request) -> bytes:
     return OK
 
 
-def consistency(conn: Connection, request: Request) -> bytes:
+def consistency(conn: ClientState, request: Request) -> bytes:
     """Handle `DYNAKV.CONSISTENCY [one | quorum | all | default]`.
 
     The command sets the consistency level of the connection's later commands. Without an argument,
@@ -177,7 +177,7 @@ def consistency(conn: Connection, request: Request) -> bytes:
 # --- transactions ----------------------------------------------------------------------------
 
 
-def multi(conn: Connection, request: Request) -> bytes:
+def multi(conn: ClientState, request: Request) -> bytes:
     """Handle `MULTI`, which starts queueing commands."""
     del request
     if conn.queued is not None:
@@ -186,7 +186,7 @@ def multi(conn: Connection, request: Request) -> bytes:
     return OK
 
 
-def exec_(conn: Connection, request: Request) -> bytes:
+def exec_(conn: ClientState, request: Request) -> bytes:
     """Handle `EXEC`, which runs the queued commands.
 
     In a leaderless keyspace, they run as an ordinary pipeline. This function then returns only an
@@ -212,7 +212,7 @@ def exec_(conn: Connection, request: Request) -> bytes:
     return b"*%d\r\n" % len(queued.requests)
 
 
-def discard(conn: Connection, request: Request) -> bytes:
+def discard(conn: ClientState, request: Request) -> bytes:
     """Handle `DISCARD`, which drops the queued commands and stops watching all keys."""
     del request
     if conn.queued is None:
@@ -222,7 +222,7 @@ def discard(conn: Connection, request: Request) -> bytes:
     return OK
 
 
-def unwatch(conn: Connection, request: Request) -> bytes:
+def unwatch(conn: ClientState, request: Request) -> bytes:
     """Handle `UNWATCH`, which stops watching all keys."""
     del request
     conn.watched.take()
@@ -232,7 +232,7 @@ def unwatch(conn: Connection, request: Request) -> bytes:
 # --- CLIENT ----------------------------------------------------------------------------------
 
 
-def client(conn: Connection, request: Request) -> bytes:
+def client(conn: ClientState, request: Request) -> bytes:
     """Handle `CLIENT subcommand [argument ...]`."""
     error = _CLIENT_COMMAND.subcommand_error(request)
     if error is not None:
@@ -240,12 +240,12 @@ def client(conn: Connection, request: Request) -> bytes:
     return _CLIENT_SUBCOMMANDS[request[1].upper()][1](conn, request)
 
 
-def _client_id(conn: Connection, request: Request) -> bytes:
+def _client_id(conn: ClientState, request: Request) -> bytes:
     del request
     return integer(conn.client_id)
 
 
-def _client_setname(conn: Connection, request: Request) -> bytes:
+def _client_setname(conn: ClientState, request: Request) -> bytes:
     conn.name = _checked_name(request[2])
     return OK
 
@@ -264,7 +264,7 @@ def _check_printable(value: bytes, subject: str) -> None:
         )
 
 
-def _client_setinfo(conn: Connection, request: Request) -> bytes:
+def _client_setinfo(conn: ClientState, request: Request) -> bytes:
     option = _SETINFO_OPTIONS.get(request[2].upper())
     if option is None:
         raise CommandError(f"ERR Unrecognized option '{replies.printable(request[2])}'")
@@ -273,31 +273,31 @@ def _client_setinfo(conn: Connection, request: Request) -> bytes:
     return OK
 
 
-def _client_getname(conn: Connection, request: Request) -> bytes:
+def _client_getname(conn: ClientState, request: Request) -> bytes:
     del request
     return bulk(conn.name) if conn.name else conn.null
 
 
-def _client_info(conn: Connection, request: Request) -> bytes:
+def _client_info(conn: ClientState, request: Request) -> bytes:
     del request
     return replies.verbatim(f"{_describe_client(conn)}\n", conn.protocol)
 
 
-def _client_list(conn: Connection, request: Request) -> bytes:
+def _client_list(conn: ClientState, request: Request) -> bytes:
     if len(request) > 2 and [word.upper() for word in request[2:]] != [b"TYPE", b"NORMAL"]:
         raise CommandError(SYNTAX_ERROR)
     lines = "".join(f"{_describe_client(other)}\n" for other in conn.server.connections())
     return replies.verbatim(lines, conn.protocol)
 
 
-def _client_reply(conn: Connection, request: Request) -> bytes:
+def _client_reply(conn: ClientState, request: Request) -> bytes:
     del conn
     if request[2].upper() != b"ON":
         raise CommandError("ERR replies cannot be switched off: only CLIENT REPLY ON is supported")
     return OK
 
 
-def _client_tracking(conn: Connection, request: Request) -> bytes:
+def _client_tracking(conn: ClientState, request: Request) -> bytes:
     del conn
     if request[2].upper() != b"OFF":
         raise CommandError(
@@ -306,7 +306,7 @@ def _client_tracking(conn: Connection, request: Request) -> bytes:
     return OK
 
 
-def _client_ignored_switch(conn: Connection, request: Request) -> bytes:
+def _client_ignored_switch(conn: ClientState, request: Request) -> bytes:
     """Accept CLIENT NO-EVICT and NO-TOUCH, which have no effect because DynaKV never evicts."""
     del conn
     if request[2].upper() not in (b"ON", b"OFF"):
@@ -314,13 +314,13 @@ def _client_ignored_switch(conn: Connection, request: Request) -> bytes:
     return OK
 
 
-def _client_help(conn: Connection, request: Request) -> bytes:
+def _client_help(conn: ClientState, request: Request) -> bytes:
     del conn, request
     names = ", ".join(sorted(name.decode() for name in _CLIENT_SUBCOMMANDS))
     return replies.array([replies.simple(f"CLIENT <subcommand>, one of: {names}")])
 
 
-def _describe_client(conn: Connection) -> str:
+def _describe_client(conn: ClientState) -> str:
     """Format the line that describes a connection in CLIENT LIST and CLIENT INFO."""
     now_ms = conn.server.wall_ms()
     fields = {
@@ -361,7 +361,7 @@ _CLIENT_SUBCOMMANDS: Final[dict[bytes, tuple[int, LocalHandler]]] = {
 def _local_command(
     name: str,
     arity: int,
-    run: Callable[[Connection, Request], bytes],
+    run: Callable[[ClientState, Request], bytes],
     summary: str,
     group: str = "connection",
     *,

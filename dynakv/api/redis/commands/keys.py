@@ -4,25 +4,25 @@ They delete keys (DEL), change expiries (EXPIRE, PERSIST), report on keys (EXIST
 OBJECT, MEMORY) and move values (RENAME, COPY).
 """
 
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Mapping, Sequence
 from typing import Final
 
 from msgspec.structs import replace
 
 from dynakv import limits
-from dynakv.api.redis.commands import atomic
+from dynakv.api.redis.commands import atomic, key_info
 from dynakv.api.redis.protocol import arguments, node_requests, replies
 from dynakv.api.redis.protocol.arguments import check_key
 from dynakv.api.redis.protocol.batching import ExecuteBatch, KeyspaceBatches, ReplySlot
 from dynakv.api.redis.protocol.command import (
     AsyncHandler,
+    ClientState,
     Command,
     CommandKind,
     Support,
     unknown_subcommand,
     wrong_arity,
 )
-from dynakv.api.redis.protocol.connection import Connection
 from dynakv.api.redis.protocol.parser import Request
 from dynakv.api.redis.protocol.replies import OK, ONE, SYNTAX_ERROR, ZERO, CommandError
 from dynakv.core.record import Record
@@ -39,6 +39,211 @@ from dynakv.core.statemachine.commands import (
 )
 from dynakv.errors import Failure
 from dynakv.node.messages.raft import ExecuteRequest
+
+_EMBEDDED_BYTES_MAX: Final = 44  # Redis reports longer strings as "raw" instead of "embstr"
+_INTEGER_CHARACTERS_MAX: Final = 20
+# The storage that a row needs in addition to its key and value: the stamps of the value and of the
+# expiry, a checksum and an index entry.
+_ROW_OVERHEAD_BYTES: Final = 72
+
+
+def delete(conn: ClientState, batches: KeyspaceBatches, request: Request, slot: ReplySlot) -> None:
+    """Handle `DEL key [key ...]`, which returns how many of the keys were seen to have a value."""
+    if len(request) == 2:
+        key = check_key(request[1])
+        (batches.deletes or batches.open_deletes()).add(key, slot)
+        return
+    keys = list(map(check_key, request[1:]))
+
+    def on_written(result: node_requests.Records | Failure) -> None:
+        conn.set_reply(slot, _count_reply(result))
+
+    tombstones: list[bytes | None] = [None] * len(keys)
+    node_requests.write(conn.scheduler, batches, keys, tombstones, on_written, counts=True)
+
+
+def exists(conn: ClientState, batches: KeyspaceBatches, request: Request, slot: ReplySlot) -> None:
+    """Handle `EXISTS key [key ...]`. A key that is given twice is counted twice."""
+
+    def on_read(result: node_requests.Records | Failure) -> None:
+        conn.set_reply(slot, _count_reply(result))
+
+    node_requests.read(conn.scheduler, batches, list(map(check_key, request[1:])), on_read)
+
+
+def _count_reply(result: node_requests.Records | Failure) -> bytes:
+    if isinstance(result, Failure):
+        return replies.failure(result)
+    return replies.integer(sum(r is not None and r.value is not None for r in result))
+
+
+# --- expiry ----------------------------------------------------------------------------------
+
+
+def expire(conn: ClientState, batches: KeyspaceBatches, request: Request, slot: ReplySlot) -> None:
+    """Handle `EXPIRE key seconds [NX | XX | GT | LT]`, and PEXPIRE, EXPIREAT and PEXPIREAT."""
+    key = check_key(request[1])
+    ttl_ms, expiry_ms = arguments.expire_times(request)
+    if len(request) > 3:
+        option = arguments.expire_options(request)[0].decode()
+        atomic.check_raft(conn, batches, f"{request[0].decode().upper()} with {option}")
+        atomic.run_plan(conn, batches, atomic.expire(conn, batches, request), slot)
+        return
+    _change_expiry(conn, batches, key, slot, ttl_ms, expiry_ms)
+
+
+def persist(conn: ClientState, batches: KeyspaceBatches, request: Request, slot: ReplySlot) -> None:
+    """Handle `PERSIST key`.
+
+    In a leaderless keyspace, this is a read followed by a separate removal of the expiry. In a Raft
+    keyspace it is atomic.
+    """
+    key = check_key(request[1])
+    if conn.server.keyspaces.get(batches.keyspace).raft:
+        atomic.check_raft(conn, batches, "PERSIST")
+        atomic.run_plan(conn, batches, atomic.persist(conn, batches, request), slot)
+        return
+
+    def on_read(result: node_requests.Records | Failure) -> None:
+        if isinstance(result, Failure):
+            conn.set_reply(slot, replies.failure(result))
+            return
+        record = result[0]
+        if record is None or record.value is None or not arguments.effective_expiry_ms(record):
+            conn.set_reply(slot, ZERO)
+        else:
+            _change_expiry(conn, batches, key, slot, 0, 0)
+
+    node_requests.read(conn.scheduler, batches, [key], on_read)
+
+
+def _change_expiry(
+    conn: ClientState,
+    batches: KeyspaceBatches,
+    key: bytes,
+    slot: ReplySlot,
+    ttl_ms: int,
+    expiry_ms: int,
+) -> None:
+    def on_expired(result: list[bool] | Failure) -> None:
+        if isinstance(result, Failure):
+            conn.set_reply(slot, replies.failure(result))
+        else:
+            conn.set_reply(slot, ONE if result[0] else ZERO)
+
+    node_requests.expire(conn.scheduler, batches, key, ttl_ms, expiry_ms, on_expired)
+
+
+# --- information about a key -----------------------------------------------------------------
+
+
+def _key_info_handler(format_reply: key_info.KeyInfoReply, key_index: int = 1) -> AsyncHandler:
+    """Return a handler that reads one key and replies with `format_reply` of its record.
+
+    The record is None if the key has no value. `key_index` is the position of the key among the
+    arguments.
+    """
+
+    def start(
+        conn: ClientState, batches: KeyspaceBatches, request: Request, slot: ReplySlot
+    ) -> None:
+        def on_read(result: node_requests.Records | Failure) -> None:
+            if isinstance(result, Failure):
+                conn.set_reply(slot, replies.failure(result))
+                return
+            record = result[0]
+            has_value = record is not None and record.value is not None
+            conn.set_reply(slot, format_reply(conn, record if has_value else None))
+
+        node_requests.read(conn.scheduler, batches, [check_key(request[key_index])], on_read)
+
+    return start
+
+
+def _encoding(conn: ClientState, record: Record | None) -> bytes:
+    if record is None:
+        return _absent(conn)
+    value = record.value or b""
+    if len(value) <= _INTEGER_CHARACTERS_MAX and _is_integer(value):
+        return replies.bulk(b"int")
+    return replies.bulk(b"embstr" if len(value) <= _EMBEDDED_BYTES_MAX else b"raw")
+
+
+def _is_integer(value: bytes) -> bool:
+    try:
+        replies.parse_integer(value)
+    except CommandError:
+        return False
+    return True
+
+
+def _idletime(conn: ClientState, record: Record | None) -> bytes:
+    if record is None:
+        return _absent(conn)
+    idle_ms = conn.server.wall_ms() - (record.value_time >> 16)
+    return replies.integer(max(idle_ms, 0) // 1000)
+
+
+def _refcount(conn: ClientState, record: Record | None) -> bytes:
+    return _absent(conn) if record is None else ONE
+
+
+def _absent(conn: ClientState) -> bytes:
+    return conn.null
+
+
+def _usage(conn: ClientState, record: Record | None) -> bytes:
+    if record is None:
+        return conn.null
+    return replies.integer(_ROW_OVERHEAD_BYTES + len(record.key) + len(record.value or b""))
+
+
+_OBJECT_HANDLERS: Final = {
+    b"ENCODING": _key_info_handler(_encoding, 2),
+    b"IDLETIME": _key_info_handler(_idletime, 2),
+    b"REFCOUNT": _key_info_handler(_refcount, 2),
+}
+
+
+def object_(conn: ClientState, batches: KeyspaceBatches, request: Request, slot: ReplySlot) -> None:
+    """Handle `OBJECT ENCODING | IDLETIME | REFCOUNT | FREQ key` and `OBJECT HELP`."""
+    subcommand = request[1].upper()
+    if subcommand == b"HELP":
+        lines = ("ENCODING <key>", "IDLETIME <key>", "REFCOUNT <key>")
+        conn.set_reply(slot, replies.array([replies.simple(line) for line in lines]))
+        return
+    if subcommand not in _OBJECT_HANDLERS and subcommand != b"FREQ":
+        raise unknown_subcommand("OBJECT", request)
+    if len(request) != 3:
+        raise wrong_arity(f"object|{subcommand.decode()}")
+    if subcommand == b"FREQ":
+        raise CommandError("ERR access frequency is not tracked, because DynaKV never evicts keys")
+    _OBJECT_HANDLERS[subcommand](conn, batches, request, slot)
+
+
+_memory_usage: Final = _key_info_handler(_usage, 2)
+
+
+def memory(conn: ClientState, batches: KeyspaceBatches, request: Request, slot: ReplySlot) -> None:
+    """Handle `MEMORY USAGE key [SAMPLES n]`, which returns the stored size of one row."""
+    subcommand = request[1].upper()
+    if subcommand != b"USAGE":
+        raise unknown_subcommand("MEMORY", request)
+    if len(request) not in (3, 5):
+        raise wrong_arity("memory|usage")
+    if len(request) == 5 and (
+        request[3].upper() != b"SAMPLES" or replies.parse_integer(request[4]) < 0
+    ):
+        raise CommandError(replies.SYNTAX_ERROR)
+    _memory_usage(conn, batches, request, slot)
+
+
+# --- RENAME and COPY ---------------------------------------------------------------------------
+
+
+_COPY_TO_OTHER_DB: Final = (
+    "ERR COPY to another database is not supported: an atomic command cannot span two keyspaces"
+)
 
 
 class _MoveBatch(ExecuteBatch):
@@ -65,7 +270,7 @@ class _Move:
 
     def __init__(
         self,
-        conn: Connection,
+        conn: ClientState,
         batches: KeyspaceBatches,
         request: Request,
         slot: ReplySlot,
@@ -127,17 +332,19 @@ class _Move:
         self._conn.set_reply(self._slot, reply)
 
 
-def rename(conn: Connection, batches: KeyspaceBatches, request: Request, slot: ReplySlot) -> None:
+def rename(conn: ClientState, batches: KeyspaceBatches, request: Request, slot: ReplySlot) -> None:
     """Handle `RENAME key newkey`."""
     _Move(conn, batches, request, slot, replaces=True).read()
 
 
-def renamenx(conn: Connection, batches: KeyspaceBatches, request: Request, slot: ReplySlot) -> None:
+def renamenx(
+    conn: ClientState, batches: KeyspaceBatches, request: Request, slot: ReplySlot
+) -> None:
     """Handle `RENAMENX key newkey`."""
     _Move(conn, batches, request, slot, replaces=False).read()
 
 
-def copy(conn: Connection, batches: KeyspaceBatches, request: Request, slot: ReplySlot) -> None:
+def copy(conn: ClientState, batches: KeyspaceBatches, request: Request, slot: ReplySlot) -> None:
     """Handle `COPY source destination [REPLACE]`."""
     options = [word.upper() for word in request[3:]]
     if options not in ([], [b"REPLACE"]):
@@ -147,215 +354,7 @@ def copy(conn: Connection, batches: KeyspaceBatches, request: Request, slot: Rep
     _Move(conn, batches, request, slot, replaces=bool(options)).read()
 
 
-_COPY_TO_OTHER_DB: Final = (
-    "ERR COPY to another database is not supported: an atomic command cannot span two keyspaces"
-)
-
-MOVE_COMMANDS: Final[dict[str, AsyncHandler]] = {
-    "RENAME": rename,
-    "RENAMENX": renamenx,
-    "COPY": copy,
-}
-
-
-_EMBEDDED_BYTES_MAX: Final = 44  # Redis reports longer strings as "raw" instead of "embstr"
-_INTEGER_CHARACTERS_MAX: Final = 20
-# The storage that a row needs in addition to its key and value: the stamps of the value and of the
-# expiry, a checksum and an index entry.
-_ROW_OVERHEAD_BYTES: Final = 72
-
-
-def delete(conn: Connection, batches: KeyspaceBatches, request: Request, slot: ReplySlot) -> None:
-    """Handle `DEL key [key ...]`, which returns how many of the keys were seen to have a value."""
-    if len(request) == 2:
-        key = check_key(request[1])
-        (batches.deletes or batches.open_deletes()).add(key, slot)
-        return
-    keys = list(map(check_key, request[1:]))
-
-    def on_written(result: node_requests.Records | Failure) -> None:
-        conn.set_reply(slot, _count_reply(result))
-
-    tombstones: list[bytes | None] = [None] * len(keys)
-    node_requests.write(conn.scheduler, batches, keys, tombstones, on_written, counts=True)
-
-
-def exists(conn: Connection, batches: KeyspaceBatches, request: Request, slot: ReplySlot) -> None:
-    """Handle `EXISTS key [key ...]`. A key that is given twice is counted twice."""
-
-    def on_read(result: node_requests.Records | Failure) -> None:
-        conn.set_reply(slot, _count_reply(result))
-
-    node_requests.read(conn.scheduler, batches, list(map(check_key, request[1:])), on_read)
-
-
-def _count_reply(result: node_requests.Records | Failure) -> bytes:
-    if isinstance(result, Failure):
-        return replies.failure(result)
-    return replies.integer(sum(r is not None and r.value is not None for r in result))
-
-
-# --- expiry ----------------------------------------------------------------------------------
-
-
-def expire(conn: Connection, batches: KeyspaceBatches, request: Request, slot: ReplySlot) -> None:
-    """Handle `EXPIRE key seconds [NX | XX | GT | LT]`, and PEXPIRE, EXPIREAT and PEXPIREAT."""
-    key = check_key(request[1])
-    ttl_ms, expiry_ms = arguments.expire_times(request)
-    if len(request) > 3:
-        option = arguments.expire_options(request)[0].decode()
-        atomic.check_raft(conn, batches, f"{request[0].decode().upper()} with {option}")
-        atomic.run_plan(conn, batches, atomic.expire(conn, batches, request), slot)
-        return
-    _change_expiry(conn, batches, key, slot, ttl_ms, expiry_ms)
-
-
-def persist(conn: Connection, batches: KeyspaceBatches, request: Request, slot: ReplySlot) -> None:
-    """Handle `PERSIST key`.
-
-    In a leaderless keyspace, this is a read followed by a separate removal of the expiry. In a Raft
-    keyspace it is atomic.
-    """
-    key = check_key(request[1])
-    if conn.server.keyspaces.get(batches.keyspace).raft:
-        atomic.check_raft(conn, batches, "PERSIST")
-        atomic.run_plan(conn, batches, atomic.persist(conn, batches, request), slot)
-        return
-
-    def on_read(result: node_requests.Records | Failure) -> None:
-        if isinstance(result, Failure):
-            conn.set_reply(slot, replies.failure(result))
-            return
-        record = result[0]
-        if record is None or record.value is None or not arguments.effective_expiry_ms(record):
-            conn.set_reply(slot, ZERO)
-        else:
-            _change_expiry(conn, batches, key, slot, 0, 0)
-
-    node_requests.read(conn.scheduler, batches, [key], on_read)
-
-
-def _change_expiry(
-    conn: Connection,
-    batches: KeyspaceBatches,
-    key: bytes,
-    slot: ReplySlot,
-    ttl_ms: int,
-    expiry_ms: int,
-) -> None:
-    def on_expired(result: list[bool] | Failure) -> None:
-        if isinstance(result, Failure):
-            conn.set_reply(slot, replies.failure(result))
-        else:
-            conn.set_reply(slot, ONE if result[0] else ZERO)
-
-    node_requests.expire(conn.scheduler, batches, key, ttl_ms, expiry_ms, on_expired)
-
-
-# --- information about a key -----------------------------------------------------------------
-
-
-def _key_info_handler(
-    format_reply: Callable[[Connection, Record | None], bytes], key_index: int = 1
-) -> AsyncHandler:
-    """Return a handler that reads one key and replies with `format_reply` of its record.
-
-    The record is None if the key has no value. `key_index` is the position of the key among the
-    arguments.
-    """
-
-    def start(
-        conn: Connection, batches: KeyspaceBatches, request: Request, slot: ReplySlot
-    ) -> None:
-        def on_read(result: node_requests.Records | Failure) -> None:
-            if isinstance(result, Failure):
-                conn.set_reply(slot, replies.failure(result))
-                return
-            record = result[0]
-            has_value = record is not None and record.value is not None
-            conn.set_reply(slot, format_reply(conn, record if has_value else None))
-
-        node_requests.read(conn.scheduler, batches, [check_key(request[key_index])], on_read)
-
-    return start
-
-
-def _encoding(conn: Connection, record: Record | None) -> bytes:
-    if record is None:
-        return _absent(conn)
-    value = record.value or b""
-    if len(value) <= _INTEGER_CHARACTERS_MAX and _is_integer(value):
-        return replies.bulk(b"int")
-    return replies.bulk(b"embstr" if len(value) <= _EMBEDDED_BYTES_MAX else b"raw")
-
-
-def _is_integer(value: bytes) -> bool:
-    try:
-        replies.parse_integer(value)
-    except CommandError:
-        return False
-    return True
-
-
-def _idletime(conn: Connection, record: Record | None) -> bytes:
-    if record is None:
-        return _absent(conn)
-    idle_ms = conn.server.wall_ms() - (record.value_time >> 16)
-    return replies.integer(max(idle_ms, 0) // 1000)
-
-
-def _refcount(conn: Connection, record: Record | None) -> bytes:
-    return _absent(conn) if record is None else ONE
-
-
-def _absent(conn: Connection) -> bytes:
-    return conn.null
-
-
-def _usage(conn: Connection, record: Record | None) -> bytes:
-    if record is None:
-        return conn.null
-    return replies.integer(_ROW_OVERHEAD_BYTES + len(record.key) + len(record.value or b""))
-
-
-_OBJECT_HANDLERS: Final = {
-    b"ENCODING": _key_info_handler(_encoding, 2),
-    b"IDLETIME": _key_info_handler(_idletime, 2),
-    b"REFCOUNT": _key_info_handler(_refcount, 2),
-}
-
-
-def object_(conn: Connection, batches: KeyspaceBatches, request: Request, slot: ReplySlot) -> None:
-    """Handle `OBJECT ENCODING | IDLETIME | REFCOUNT | FREQ key` and `OBJECT HELP`."""
-    subcommand = request[1].upper()
-    if subcommand == b"HELP":
-        lines = ("ENCODING <key>", "IDLETIME <key>", "REFCOUNT <key>")
-        conn.set_reply(slot, replies.array([replies.simple(line) for line in lines]))
-        return
-    if subcommand not in _OBJECT_HANDLERS and subcommand != b"FREQ":
-        raise unknown_subcommand("OBJECT", request)
-    if len(request) != 3:
-        raise wrong_arity(f"object|{subcommand.decode()}")
-    if subcommand == b"FREQ":
-        raise CommandError("ERR access frequency is not tracked, because DynaKV never evicts keys")
-    _OBJECT_HANDLERS[subcommand](conn, batches, request, slot)
-
-
-_memory_usage: Final = _key_info_handler(_usage, 2)
-
-
-def memory(conn: Connection, batches: KeyspaceBatches, request: Request, slot: ReplySlot) -> None:
-    """Handle `MEMORY USAGE key [SAMPLES n]`, which returns the stored size of one row."""
-    subcommand = request[1].upper()
-    if subcommand != b"USAGE":
-        raise unknown_subcommand("MEMORY", request)
-    if len(request) not in (3, 5):
-        raise wrong_arity("memory|usage")
-    if len(request) == 5 and (
-        request[3].upper() != b"SAMPLES" or replies.parse_integer(request[4]) < 0
-    ):
-        raise CommandError(replies.SYNTAX_ERROR)
-    _memory_usage(conn, batches, request, slot)
+# --- table entries -----------------------------------------------------------------------------
 
 
 def _keyed_command(
@@ -396,28 +395,33 @@ COMMANDS: Final = (
     _keyed_command("UNLINK", -2, delete, "The same as DEL.", writes=True),
     _keyed_command("EXISTS", -2, exists, "Counts the given keys that have a value."),
     _keyed_command("TOUCH", -2, exists, "The same as EXISTS, because keys are never evicted."),
-    _keyed_command("TYPE", 2, _key_info_handler(atomic.type_reply), "Returns `string` or `none`."),
+    _keyed_command(
+        "TYPE", 2, _key_info_handler(key_info.type_reply), "Returns `string` or `none`."
+    ),
     _keyed_command("EXPIRE", -3, expire, _EXPIRE_SUMMARY, writes=True),
     _keyed_command("PEXPIRE", -3, expire, _EXPIRE_SUMMARY, writes=True),
     _keyed_command("EXPIREAT", -3, expire, _EXPIRE_SUMMARY, writes=True),
     _keyed_command("PEXPIREAT", -3, expire, _EXPIRE_SUMMARY, writes=True),
     _keyed_command("PERSIST", 2, persist, "Removes the expiry.", writes=True),
     _keyed_command(
-        "TTL", 2, _key_info_handler(atomic.ttl_reply), "Returns the time to live in seconds."
+        "TTL", 2, _key_info_handler(key_info.ttl_reply), "Returns the time to live in seconds."
     ),
     _keyed_command(
-        "PTTL", 2, _key_info_handler(atomic.pttl_reply), "Returns the time to live in milliseconds."
+        "PTTL",
+        2,
+        _key_info_handler(key_info.pttl_reply),
+        "Returns the time to live in milliseconds.",
     ),
     _keyed_command(
         "EXPIRETIME",
         2,
-        _key_info_handler(atomic.expiretime_reply),
+        _key_info_handler(key_info.expiretime_reply),
         "Returns the expiry as a Unix time in seconds.",
     ),
     _keyed_command(
         "PEXPIRETIME",
         2,
-        _key_info_handler(atomic.pexpiretime_reply),
+        _key_info_handler(key_info.pexpiretime_reply),
         "Returns the expiry as a Unix time in milliseconds.",
     ),
     _keyed_command(
@@ -441,17 +445,17 @@ COMMANDS: Final = (
             "generic",
             summary,
             CommandKind.KEYED,
-            start=MOVE_COMMANDS[name],
+            start=start,
             writes=True,
             first_key=1,
             last_key=2,
             key_step=1,
             support=Support.RAFT,
         )
-        for name, arity, summary in (
-            ("RENAME", 3, "Moves a value to another key."),
-            ("RENAMENX", 3, "Moves a value to a key that has no value."),
-            ("COPY", -3, "Copies a value to another key."),
+        for name, arity, start, summary in (
+            ("RENAME", 3, rename, "Moves a value to another key."),
+            ("RENAMENX", 3, renamenx, "Moves a value to a key that has no value."),
+            ("COPY", -3, copy, "Copies a value to another key."),
         )
     ),
 )

@@ -5,243 +5,30 @@ running count of its keys. DBSIZE therefore makes the replicas count the keys on
 lists only the shard groups whose replicas report different counts.
 """
 
-from collections import OrderedDict
 from collections.abc import Callable
-from functools import partial
 from typing import Final
 
 from msgspec import Struct, structs
-from xxhash import xxh3_64_intdigest
 
 from dynakv import limits
 from dynakv.api.redis.commands.glob import after_prefix, matcher, prefix_of
 from dynakv.api.redis.protocol import node_requests, replies
 from dynakv.api.redis.protocol.arguments import check_pattern
 from dynakv.api.redis.protocol.batching import KeyspaceBatches, ReplySlot
-from dynakv.api.redis.protocol.command import AsyncHandler, Command, CommandKind
-from dynakv.api.redis.protocol.connection import Connection
+from dynakv.api.redis.protocol.command import AsyncHandler, ClientState, Command, CommandKind
+from dynakv.api.redis.protocol.cursors import CURSOR_MAX, END_CURSOR, cursor_matches, cursor_of
 from dynakv.api.redis.protocol.parser import Request
-from dynakv.api.redis.protocol.replies import OK, SYNTAX_ERROR, CommandError, parse_integer
-from dynakv.core.hlc import make_timestamp, wall_ms_of
+from dynakv.api.redis.protocol.replies import SYNTAX_ERROR, CommandError, parse_integer
 from dynakv.core.record import Record
-from dynakv.core.statemachine.commands import Delete, IfStamp
-from dynakv.core.topology.layout import ConsistencyLevel
-from dynakv.errors import ErrorKind as Failed
-from dynakv.errors import Failure
-from dynakv.node.messages import CountRequest, CountResponse, ListRequest, ListResponse, PutRequest
-from dynakv.node.messages.raft import ExecuteRequest
+from dynakv.errors import ErrorKind, Failure
+from dynakv.node.messages import CountRequest, CountResponse, ListRequest, ListResponse
 
-END_CURSOR: Final = 0  # the cursor that starts a scan, and that is returned at its end
-CURSOR_MAX: Final = (1 << 64) - 1  # the largest cursor that Redis accepts
-# 63 bits, because some clients parse a cursor as a signed integer
-_CURSOR_MASK: Final = (1 << 63) - 1
-# These bits of a cursor distinguish the deleted keys that follow the same live key.
-_LOW_BITS: Final = (1 << 16) - 1
-
-
-def cursor_of(keyspace: str, key: bytes) -> int:
-    """Return the cursor that continues a scan after `key`. It is never `END_CURSOR`."""
-    return xxh3_64_intdigest(keyspace.encode() + b"\0" + key) & _CURSOR_MASK or 1
-
-
-def cursor_matches(cursor: int, keyspace: str, key: bytes) -> bool:
-    """Return True if a cursor belongs to `key`, or to one of the deleted keys that follow it."""
-    return cursor | _LOW_BITS == cursor_of(keyspace, key) | _LOW_BITS
-
-
-class CursorCache:
-    """A bounded mapping from cursors to keys, which evicts its oldest entry first."""
-
-    def __init__(self, capacity: int = limits.RESP_CURSORS_MAX) -> None:
-        """Create an empty cache for at most `capacity` cursors."""
-        self._keys: OrderedDict[int, bytes] = OrderedDict()
-        self._capacity = capacity
-
-    def issue(self, keyspace: str, key: bytes, last_live_cursor: int | None = None) -> int:
-        """Return the cursor for the position after `key`, and store it as the newest entry.
-
-        `last_live_cursor` is the cursor of the last key up to this position that has a value. It
-        provides the high bits of the result, so that other nodes can resume even if `key` is
-        deleted.
-        """
-        cursor = cursor_of(keyspace, key)
-        if last_live_cursor is not None:
-            cursor = (last_live_cursor & ~_LOW_BITS | cursor & _LOW_BITS) or 1
-        self.store(cursor, key)
-        return cursor
-
-    def store(self, cursor: int, key: bytes) -> None:
-        """Store the key of a cursor as the newest entry."""
-        self._keys[cursor] = key
-        self._keys.move_to_end(cursor)
-        if len(self._keys) > self._capacity:
-            self._keys.popitem(last=False)
-
-    def find(self, cursor: int) -> bytes | None:
-        """Return the key of a cursor, or None if the cursor is not in the cache."""
-        return self._keys.get(cursor)
-
-
-def flush(conn: Connection, batches: KeyspaceBatches, request: Request, slot: ReplySlot) -> None:
-    """Handle `FLUSHDB [ASYNC | SYNC]`, and FLUSHALL for all keyspaces with a database number."""
-    if len(request) > 2 or (len(request) == 2 and request[1].upper() not in (b"ASYNC", b"SYNC")):
-        raise CommandError(SYNTAX_ERROR)
-    keyspace_batches = [batches]
-    if request[0].upper() == b"FLUSHALL":
-        keyspace_batches = [
-            _batches_at_level(conn, name, batches.level) for name in conn.server.databases.values()
-        ]
-    _Flush(conn, slot, keyspace_batches).flush_next_keyspace()
-
-
-def _batches_at_level(
-    conn: Connection, keyspace: str, level: ConsistencyLevel | None
-) -> KeyspaceBatches:
-    """Return the batches for a keyspace at `level`. The level is ignored for a Raft keyspace."""
-    return conn.server.batches_for(
-        keyspace, None if conn.server.keyspaces.get(keyspace).raft else level
-    )
-
-
-class _Flush:
-    """A FLUSHDB or FLUSHALL in progress, which empties one keyspace after the other."""
-
-    def __init__(
-        self, conn: Connection, slot: ReplySlot, keyspace_batches: list[KeyspaceBatches]
-    ) -> None:
-        self._conn = conn
-        self._slot = slot
-        self._remaining = keyspace_batches
-        self._tries = 1  # attempts to submit the next page request to an overloaded node
-        self._deleted = 0
-        # Keys with timestamps ahead of every clock. It is unknown when they were really written.
-        self._future_keys = 0
-        self._writer = conn.server.random.getrandbits(64)  # for the tombstones' stamps
-        # The largest possible difference between two clocks that are both in sync with the cluster.
-        self._clock_spread_ms = 2 * conn.server.clock_offset_ms_max
-        # Every write that has already been acknowledged has a lower timestamp than this, whichever
-        # node's clock assigned it.
-        self._cutoff = make_timestamp(conn.server.wall_ms() + self._clock_spread_ms)
-
-    def flush_next_keyspace(self) -> None:
-        """Start on the next keyspace, or send the reply if none is left."""
-        if self._remaining:
-            self._list_page(self._remaining.pop(0), None)
-        elif self._future_keys:
-            kept = f"keys with timestamps in the future were kept ({self._future_keys})"
-            reason = f"{kept}, which can happen after a clock was set back; try again later"
-            self._fail(Failure(Failed.UNAVAILABLE, reason))
-        else:
-            self._conn.set_reply(self._slot, OK)
-
-    def _list_page(self, batches: KeyspaceBatches, after: bytes | None) -> None:
-        # Every future write gets at least this timestamp, whichever node's clock assigns it.
-        timestamp = make_timestamp(self._conn.server.wall_ms() - self._clock_spread_ms)
-
-        def on_page(page: ListResponse | Failure) -> None:
-            if isinstance(page, Failure):
-                self._fail(page)
-                return
-            future = make_timestamp(self._conn.server.wall_ms() + self._clock_spread_ms)
-            self._future_keys += sum(record.value_time >= future for record in page.records)
-            if old := [record for record in page.records if record.value_time < self._cutoff]:
-                self._delete(batches, old, timestamp, page.next)
-            else:
-                self._continue_after(batches, page.next)
-
-        message = ListRequest(
-            batches.keyspace, after=after, limit=limits.PAGE_ROWS_MAX, keys_only=True
-        )
-        node_requests.list_page(self._conn.scheduler, message, on_page, self._tries)
-        self._tries = node_requests.SUBMIT_TRIES
-
-    def _delete(
-        self, batches: KeyspaceBatches, old: list[Record], timestamp: int, after: bytes | None
-    ) -> None:
-        def on_deleted(result: list[object] | Failure) -> None:
-            if isinstance(result, Failure):
-                self._fail(result)
-            else:
-                self._deleted += len(old)
-                self._continue_after(batches, after)
-
-        raft = self._conn.server.keyspaces.get(batches.keyspace).raft
-        message = (
-            _conditional_deletes(batches, old)
-            if raft
-            else _timestamped_deletes(batches, old, timestamp, self._writer)
-        )
-        defaults: list[object] = [None] * len(old)
-        send = partial(
-            node_requests.send_write,
-            self._conn.scheduler,
-            message,
-            defaults,
-            on_deleted,
-            node_requests.SUBMIT_TRIES,
-        )
-        ahead_ms = 0
-        if isinstance(message, PutRequest) and message.times:
-            ahead_ms = wall_ms_of(max(message.times)) - self._conn.server.wall_ms()
-        if ahead_ms > 0:  # wait, because nodes with slower clocks would reject these timestamps
-            self._conn.scheduler.call_later(min(ahead_ms, self._clock_spread_ms) / 1000, send)
-        else:
-            send()
-
-    def _continue_after(self, batches: KeyspaceBatches, after: bytes | None) -> None:
-        if after is None:
-            self.flush_next_keyspace()
-        else:
-            self._list_page(batches, after)
-
-    def _fail(self, failure: Failure) -> None:
-        reason = f"stopped after {self._deleted} deleted keys: {failure.reason}"
-        failure = Failure(failure.kind, reason)
-        self._conn.set_reply(
-            self._slot,
-            replies.failure(node_requests.as_partial_write(failure) if self._deleted else failure),
-        )
-
-
-def _conditional_deletes(batches: KeyspaceBatches, records: list[Record]) -> ExecuteRequest:
-    """Build a Raft request that deletes each key only if it still has the listed value."""
-    conditions = [IfStamp(record.value_time, record.value_writer) for record in records]
-    pairs = zip(records, conditions, strict=True)
-    return ExecuteRequest(
-        batches.keyspace, [(Delete(record.key, condition),) for record, condition in pairs]
-    )
-
-
-def _timestamped_deletes(
-    batches: KeyspaceBatches, records: list[Record], timestamp: int, writer: int
-) -> PutRequest:
-    """Build a leaderless request that deletes the listed records without hiding later writes.
-
-    Each tombstone gets `timestamp`, or a timestamp just above that of its record if the record is
-    newer.
-    """
-    return PutRequest(
-        batches.keyspace,
-        [record.key for record in records],
-        [None] * len(records),
-        times=[max(timestamp, record.value_time + 1, record.expiry_time + 1) for record in records],
-        writers=[writer] * len(records),
-        level=batches.level,
-    )
-
-
-def _flush_command(name: str, summary: str) -> Command:
-    return Command(name, -1, "generic", summary, CommandKind.BARRIER, start=flush, writes=True)
-
-
-FLUSH_COMMANDS: Final = (
-    _flush_command("FLUSHDB", "Deletes all keys that existed when it started; not atomic."),
-    _flush_command("FLUSHALL", "Runs FLUSHDB in every keyspace that has a database number."),
-)
-
-
+_DEFAULT_COUNT: Final = 10  # for SCAN without COUNT, as in Redis
+# Maximum number of pages per SCAN call, so that it returns promptly even among many tombstones.
+_SCAN_PAGES_MAX: Final = 16
+_START: Final = b""  # sorts before all keys, because no key is empty
 _CLIENT_GONE: Final = Failure(
-    Failed.TIMEOUT,
+    ErrorKind.TIMEOUT,
     "the command was stopped because the client closed its side of the connection; keep the"
     " connection open until the reply arrives",
 )
@@ -258,7 +45,7 @@ class TimeBudget:
 
     __slots__ = ("_conn", "_deadline_ms")
 
-    def __init__(self, conn: Connection) -> None:
+    def __init__(self, conn: ClientState) -> None:
         """Create the budget for one command of this connection."""
         self._conn = conn
         self._deadline_ms = 0  # 0 until the connection is seen to be closing
@@ -273,12 +60,6 @@ class TimeBudget:
         now_ms = conn.server.wall_ms()
         self._deadline_ms = self._deadline_ms or now_ms + limits.ATTEMPT_MS
         return _CLIENT_GONE if conn.closed or now_ms >= self._deadline_ms else None
-
-
-_DEFAULT_COUNT: Final = 10  # for SCAN without COUNT, as in Redis
-# Maximum number of pages per SCAN call, so that it returns promptly even among many tombstones.
-_SCAN_PAGES_MAX: Final = 16
-_START: Final = b""  # sorts before all keys, because no key is empty
 
 
 class KeyRange(Struct, frozen=True):
@@ -299,7 +80,7 @@ class KeyPager:
 
     def __init__(
         self,
-        conn: Connection,
+        conn: ClientState,
         keyspace: str,
         on_page: Callable[[ListResponse], bool],
         on_done: Callable[[Failure | None], None],
@@ -345,7 +126,7 @@ def range_for_pattern(pattern: bytes) -> KeyRange:
     return KeyRange(prefix, after_prefix(prefix))
 
 
-def keys(conn: Connection, batches: KeyspaceBatches, request: Request, slot: ReplySlot) -> None:
+def keys(conn: ClientState, batches: KeyspaceBatches, request: Request, slot: ReplySlot) -> None:
     """Handle `KEYS pattern`."""
     pattern = check_pattern(request[1])
     matches = matcher(pattern)
@@ -369,7 +150,7 @@ def keys(conn: Connection, batches: KeyspaceBatches, request: Request, slot: Rep
     KeyPager(conn, batches.keyspace, on_page, on_done).start(range_for_pattern(pattern))
 
 
-def dbsize(conn: Connection, batches: KeyspaceBatches, request: Request, slot: ReplySlot) -> None:
+def dbsize(conn: ClientState, batches: KeyspaceBatches, request: Request, slot: ReplySlot) -> None:
     """Handle `DBSIZE`, using the replicas' own counts, and listing the groups where they differ."""
     del request
     count = 0
@@ -414,7 +195,7 @@ def dbsize(conn: Connection, batches: KeyspaceBatches, request: Request, slot: R
 
 
 def randomkey(
-    conn: Connection, batches: KeyspaceBatches, request: Request, slot: ReplySlot
+    conn: ClientState, batches: KeyspaceBatches, request: Request, slot: ReplySlot
 ) -> None:
     """Handle `RANDOMKEY`, which picks uniformly among the keys of the first pages.
 
@@ -454,7 +235,7 @@ class _ScanOptions(Struct, frozen=True):
     strings: bool  # False if TYPE asks for another type than string, so no key matches
 
 
-def scan(conn: Connection, batches: KeyspaceBatches, request: Request, slot: ReplySlot) -> None:
+def scan(conn: ClientState, batches: KeyspaceBatches, request: Request, slot: ReplySlot) -> None:
     """Handle `SCAN cursor [MATCH pattern] [COUNT n] [TYPE type]`."""
     cursor = request[1]
     if not cursor.isdigit() or len(cursor) > 20 or int(cursor) > CURSOR_MAX:
@@ -488,7 +269,11 @@ def _parse_scan_options(request: Request) -> _ScanOptions:
 
 
 def _scan_after(
-    conn: Connection, batches: KeyspaceBatches, slot: ReplySlot, options: _ScanOptions, after: bytes
+    conn: ClientState,
+    batches: KeyspaceBatches,
+    slot: ReplySlot,
+    options: _ScanOptions,
+    after: bytes,
 ) -> None:
     """Reply with the next keys after the key `after`, and with the cursor for the next call."""
     keyspace = batches.keyspace
@@ -535,7 +320,7 @@ def _scan_after(
 
 
 def _search_cursor(
-    conn: Connection, batches: KeyspaceBatches, slot: ReplySlot, options: _ScanOptions
+    conn: ClientState, batches: KeyspaceBatches, slot: ReplySlot, options: _ScanOptions
 ) -> None:
     """Find the key of a cursor that is not in this node's cache, then continue the scan after it.
 

@@ -21,13 +21,13 @@ from dynakv.api.redis.protocol import node_requests, replies
 from dynakv.api.redis.protocol.arguments import check_key, check_value
 from dynakv.api.redis.protocol.batching import KeyspaceBatches, ReplySlot
 from dynakv.api.redis.protocol.command import (
+    ClientState,
     Command,
     CommandKind,
     Support,
     unknown_subcommand,
     wrong_arity,
 )
-from dynakv.api.redis.protocol.connection import Connection
 from dynakv.api.redis.protocol.parser import Request
 from dynakv.api.redis.protocol.replies import ONE, ZERO, CommandError, integer, parse_integer
 from dynakv.core.statemachine.commands import (
@@ -55,7 +55,7 @@ _UNSUPPORTED_SCRIPT: Final = (
 )
 
 
-def _applied_reply(_: Connection, results: object) -> bytes:
+def _applied_reply(_: ClientState, results: object) -> bytes:
     assert isinstance(results, tuple | list)
     return (
         ONE
@@ -65,7 +65,7 @@ def _applied_reply(_: Connection, results: object) -> bytes:
 
 
 def _release(
-    conn: Connection, batches: KeyspaceBatches, key: bytes, arguments: list[bytes], slot: ReplySlot
+    conn: ClientState, batches: KeyspaceBatches, key: bytes, arguments: list[bytes], slot: ReplySlot
 ) -> None:
     (token,) = _expect_arguments(1, arguments)
     operation = Delete(key, IfValue(check_value(conn, token)))
@@ -73,7 +73,7 @@ def _release(
 
 
 def _reacquire(
-    conn: Connection, batches: KeyspaceBatches, key: bytes, arguments: list[bytes], slot: ReplySlot
+    conn: ClientState, batches: KeyspaceBatches, key: bytes, arguments: list[bytes], slot: ReplySlot
 ) -> None:
     token, amount = _expect_arguments(2, arguments)
     times_ms = protocol_arguments.parse_expire_time(1, amount, "pexpire", absolute=False)
@@ -85,7 +85,7 @@ def _reacquire(
 
 
 def _newer_reacquire(
-    conn: Connection, batches: KeyspaceBatches, key: bytes, arguments: list[bytes], slot: ReplySlot
+    conn: ClientState, batches: KeyspaceBatches, key: bytes, arguments: list[bytes], slot: ReplySlot
 ) -> None:
     token, amount = _expect_arguments(2, arguments)
     if parse_integer(amount) > 0:
@@ -96,13 +96,13 @@ def _newer_reacquire(
 
 
 def _newer_extend(
-    conn: Connection, batches: KeyspaceBatches, key: bytes, arguments: list[bytes], slot: ReplySlot
+    conn: ClientState, batches: KeyspaceBatches, key: bytes, arguments: list[bytes], slot: ReplySlot
 ) -> None:
     _extend(conn, batches, key, arguments, slot, may_expire=False)
 
 
 def _extend(
-    conn: Connection,
+    conn: ClientState,
     batches: KeyspaceBatches,
     key: bytes,
     arguments: list[bytes],
@@ -172,7 +172,7 @@ def _expect_arguments(count: int, arguments: list[bytes]) -> list[bytes]:
 
 
 _SCRIPTS: Final[
-    dict[bytes, Callable[[Connection, KeyspaceBatches, bytes, list[bytes], ReplySlot], None]]
+    dict[bytes, Callable[[ClientState, KeyspaceBatches, bytes, list[bytes], ReplySlot], None]]
 ] = {
     RELEASE: _release,
     EXTEND: _extend,
@@ -182,7 +182,7 @@ _SCRIPTS: Final[
 }
 
 
-def evalsha(conn: Connection, batches: KeyspaceBatches, request: Request, slot: ReplySlot) -> None:
+def evalsha(conn: ClientState, batches: KeyspaceBatches, request: Request, slot: ReplySlot) -> None:
     """Handle `EVALSHA sha1 numkeys key [arg ...]`."""
     _check_count(request)
     run = _SCRIPTS.get(request[1].lower())
@@ -191,7 +191,7 @@ def evalsha(conn: Connection, batches: KeyspaceBatches, request: Request, slot: 
     _start(conn, batches, request, slot, run)
 
 
-def eval_(conn: Connection, batches: KeyspaceBatches, request: Request, slot: ReplySlot) -> None:
+def eval_(conn: ClientState, batches: KeyspaceBatches, request: Request, slot: ReplySlot) -> None:
     """Handle `EVAL script numkeys key [arg ...]`."""
     _check_count(request)
     run = _SCRIPTS.get(_sha(request[1]))
@@ -201,11 +201,11 @@ def eval_(conn: Connection, batches: KeyspaceBatches, request: Request, slot: Re
 
 
 def _start(
-    conn: Connection,
+    conn: ClientState,
     batches: KeyspaceBatches,
     request: Request,
     slot: ReplySlot,
-    run: Callable[[Connection, KeyspaceBatches, bytes, list[bytes], ReplySlot], None],
+    run: Callable[[ClientState, KeyspaceBatches, bytes, list[bytes], ReplySlot], None],
 ) -> None:
     atomic.check_raft(conn, batches, "a script")
     if request[2] != b"1":
@@ -225,7 +225,7 @@ def _sha(script: bytes) -> bytes:
     return sha1(script, usedforsecurity=False).hexdigest().encode()
 
 
-def script(conn: Connection, request: Request) -> bytes:
+def script(conn: ClientState, request: Request) -> bytes:
     """Handle `SCRIPT LOAD script`, `SCRIPT EXISTS sha1 [sha1 ...]` and `SCRIPT FLUSH`."""
     del conn
     match [request[1].upper(), *request[2:]]:

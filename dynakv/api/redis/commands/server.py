@@ -16,13 +16,13 @@ from dynakv.api.redis.commands.glob import matcher
 from dynakv.api.redis.protocol import replies
 from dynakv.api.redis.protocol.arguments import check_pattern
 from dynakv.api.redis.protocol.command import (
+    ClientState,
     Command,
     CommandKind,
     LocalHandler,
     unknown_subcommand,
     wrong_arity,
 )
-from dynakv.api.redis.protocol.connection import Connection
 from dynakv.api.redis.protocol.parser import Request
 from dynakv.api.redis.protocol.replies import OK, CommandError, integer, text
 
@@ -32,7 +32,7 @@ Fields = dict[str, object]
 # --- INFO ------------------------------------------------------------------------------------
 
 
-def info(conn: Connection, request: Request) -> bytes:
+def info(conn: ClientState, request: Request) -> bytes:
     """Handle `INFO [section ...]`."""
     requested = {word.decode(errors="replace").lower() for word in request[1:]}
     all_sections = not requested or not requested.isdisjoint(("all", "default", "everything"))
@@ -43,7 +43,7 @@ def info(conn: Connection, request: Request) -> bytes:
     return replies.verbatim("\r\n".join(lines), conn.protocol)
 
 
-def _server_section(conn: Connection) -> Fields:
+def _server_section(conn: ClientState) -> Fields:
     server = conn.server
     uptime_s = (server.wall_ms() - server.started_ms) // 1000
     return {
@@ -60,7 +60,7 @@ def _server_section(conn: Connection) -> Fields:
     }
 
 
-def _clients_section(conn: Connection) -> Fields:
+def _clients_section(conn: ClientState) -> Fields:
     return {
         "connected_clients": conn.server.connection_count,
         "maxclients": conn.server.connections_max,
@@ -68,16 +68,16 @@ def _clients_section(conn: Connection) -> Fields:
     }
 
 
-def _memory_section(_: Connection) -> Fields:
+def _memory_section(_: ClientState) -> Fields:
     peak = resource.getrusage(resource.RUSAGE_SELF).ru_maxrss * 1024
     return {"used_memory_peak": peak, "maxmemory": 0, "maxmemory_policy": "noeviction"}
 
 
-def _persistence_section(_: Connection) -> Fields:
+def _persistence_section(_: ClientState) -> Fields:
     return {"loading": 0, "async_loading": 0, "aof_enabled": 1, "aof_last_write_status": "ok"}
 
 
-def _stats_section(conn: Connection) -> Fields:
+def _stats_section(conn: ClientState) -> Fields:
     server = conn.server
     return {
         "total_connections_received": server.connections_accepted,
@@ -89,20 +89,20 @@ def _stats_section(conn: Connection) -> Fields:
     }
 
 
-def _replication_section(_: Connection) -> Fields:
+def _replication_section(_: ClientState) -> Fields:
     return {"role": "master", "connected_slaves": 0}
 
 
-def _cpu_section(_: Connection) -> Fields:
+def _cpu_section(_: ClientState) -> Fields:
     usage = resource.getrusage(resource.RUSAGE_SELF)
     return {"used_cpu_sys": f"{usage.ru_stime:.6f}", "used_cpu_user": f"{usage.ru_utime:.6f}"}
 
 
-def _cluster_section(_: Connection) -> Fields:
+def _cluster_section(_: ClientState) -> Fields:
     return {"cluster_enabled": 0}
 
 
-def _dynakv_section(conn: Connection) -> Fields:
+def _dynakv_section(conn: ClientState) -> Fields:
     header, layout = conn.server.node.header(), conn.server.node.layout()
     views = conn.server.node.member_views()
     return {
@@ -116,7 +116,7 @@ def _dynakv_section(conn: Connection) -> Fields:
     }
 
 
-_SECTIONS: Final[dict[str, Callable[[Connection], Fields]]] = {
+_SECTIONS: Final[dict[str, Callable[[ClientState], Fields]]] = {
     "Server": _server_section,
     "Clients": _clients_section,
     "Memory": _memory_section,
@@ -132,7 +132,7 @@ _SECTIONS: Final[dict[str, Callable[[Connection], Fields]]] = {
 # --- CONFIG ----------------------------------------------------------------------------------
 
 
-def config(conn: Connection, request: Request) -> bytes:
+def config(conn: ClientState, request: Request) -> bytes:
     """Handle `CONFIG GET pattern [pattern ...]` and `CONFIG RESETSTAT`, and reject changes."""
     subcommand = request[1].upper()
     if subcommand == b"GET":
@@ -150,7 +150,7 @@ def config(conn: Connection, request: Request) -> bytes:
     raise unknown_subcommand("CONFIG", request)
 
 
-def _config_get(conn: Connection, patterns: Iterable[bytes]) -> bytes:
+def _config_get(conn: ClientState, patterns: Iterable[bytes]) -> bytes:
     server = conn.server
     known = {
         "appendfsync": "always",
@@ -179,7 +179,7 @@ def _config_get(conn: Connection, patterns: Iterable[bytes]) -> bytes:
 # --- COMMAND ---------------------------------------------------------------------------------
 
 
-def command(conn: Connection, request: Request) -> bytes:
+def command(conn: ClientState, request: Request) -> bytes:
     """Handle `COMMAND [COUNT | LIST | INFO | DOCS | GETKEYS]`."""
     known = conn.server.catalog
     if len(request) == 1:
@@ -191,25 +191,25 @@ def command(conn: Connection, request: Request) -> bytes:
     return run(conn, request)
 
 
-def _command_count(conn: Connection, request: Request) -> bytes:
+def _command_count(conn: ClientState, request: Request) -> bytes:
     del request
     return integer(len(conn.server.catalog))
 
 
-def _command_list(conn: Connection, request: Request) -> bytes:
+def _command_list(conn: ClientState, request: Request) -> bytes:
     if len(request) > 2:
         raise CommandError(replies.SYNTAX_ERROR)
     return replies.array([text(name.lower()) for name in conn.server.catalog])
 
 
-def _command_info(conn: Connection, request: Request) -> bytes:
+def _command_info(conn: ClientState, request: Request) -> bytes:
     chosen = _requested_commands(conn, request)
     return replies.array(
         [conn.null if entry is None else _describe_command(entry) for entry in chosen]
     )
 
 
-def _command_docs(conn: Connection, request: Request) -> bytes:
+def _command_docs(conn: ClientState, request: Request) -> bytes:
     pairs = []
     for entry in _requested_commands(conn, request):
         if entry is not None:
@@ -219,7 +219,7 @@ def _command_docs(conn: Connection, request: Request) -> bytes:
     return replies.mapping(pairs, conn.protocol)
 
 
-def _command_getkeys(conn: Connection, request: Request) -> bytes:
+def _command_getkeys(conn: ClientState, request: Request) -> bytes:
     if len(request) < 4:
         raise wrong_arity("command|getkeys")
     inner_request = request[2:]
@@ -242,7 +242,7 @@ _COMMAND_SUBCOMMANDS: Final[dict[bytes, LocalHandler]] = {
 }
 
 
-def _requested_commands(conn: Connection, request: Request) -> list[Command | None]:
+def _requested_commands(conn: ClientState, request: Request) -> list[Command | None]:
     known = conn.server.catalog
     if len(request) == 2:
         return list(known.values())
@@ -264,7 +264,7 @@ def _describe_command(entry: Command) -> bytes:
     )
 
 
-def time(conn: Connection, request: Request) -> bytes:
+def time(conn: ClientState, request: Request) -> bytes:
     """Handle `TIME`, which returns this node's wall clock as seconds and microseconds."""
     del request
     ms = conn.server.wall_ms()

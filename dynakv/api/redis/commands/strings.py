@@ -8,19 +8,19 @@ from typing import Final
 
 from dynakv import limits
 from dynakv.api.redis.commands import atomic
-from dynakv.api.redis.commands.atomic import slice_value
+from dynakv.api.redis.commands.key_info import slice_value
 from dynakv.api.redis.protocol import arguments, node_requests, replies
 from dynakv.api.redis.protocol.arguments import check_key, check_value
 from dynakv.api.redis.protocol.batching import KeyspaceBatches, ReplySlot
 from dynakv.api.redis.protocol.command import (
     AsyncHandler,
+    ClientState,
     Command,
     CommandKind,
     Support,
     needs_raft,
     wrong_arity,
 )
-from dynakv.api.redis.protocol.connection import Connection
 from dynakv.api.redis.protocol.parser import Request
 from dynakv.api.redis.protocol.replies import OK, ZERO, CommandError, parse_integer
 from dynakv.errors import Failure
@@ -29,7 +29,7 @@ from dynakv.node.messages import KEEP_EXPIRY
 _KEY_BYTES_MAX: Final = limits.KEY_BYTES_MAX
 
 
-def get(conn: Connection, batches: KeyspaceBatches, request: Request, slot: ReplySlot) -> None:
+def get(conn: ClientState, batches: KeyspaceBatches, request: Request, slot: ReplySlot) -> None:
     """Handle `GET key`."""
     del conn
     key = request[1]
@@ -38,7 +38,7 @@ def get(conn: Connection, batches: KeyspaceBatches, request: Request, slot: Repl
     (batches.gets or batches.open_gets()).add(key, slot)
 
 
-def set_(conn: Connection, batches: KeyspaceBatches, request: Request, slot: ReplySlot) -> None:
+def set_(conn: ClientState, batches: KeyspaceBatches, request: Request, slot: ReplySlot) -> None:
     """Handle `SET key value [EX s | PX ms | EXAT s | PXAT ms | KEEPTTL] [NX | XX] [GET]`."""
     key, value = request[1], request[2]
     if not 0 < len(key) <= _KEY_BYTES_MAX:
@@ -53,7 +53,7 @@ def set_(conn: Connection, batches: KeyspaceBatches, request: Request, slot: Rep
 
 
 def _set_with_options(
-    conn: Connection, batches: KeyspaceBatches, request: Request, slot: ReplySlot
+    conn: ClientState, batches: KeyspaceBatches, request: Request, slot: ReplySlot
 ) -> None:
     options = arguments.set_options(request)
     if options.raft_option:
@@ -72,7 +72,7 @@ def _set_expiring(
     batch.add(request[1], request[2], slot)
 
 
-def setex(conn: Connection, batches: KeyspaceBatches, request: Request, slot: ReplySlot) -> None:
+def setex(conn: ClientState, batches: KeyspaceBatches, request: Request, slot: ReplySlot) -> None:
     """Handle `SETEX key seconds value` and `PSETEX key milliseconds value`."""
     name = request[0].upper()
     check_key(request[1])
@@ -82,7 +82,7 @@ def setex(conn: Connection, batches: KeyspaceBatches, request: Request, slot: Re
     _set_expiring(batches, [b"", request[1], request[3]], slot, ttl_ms, 0)
 
 
-def getex(conn: Connection, batches: KeyspaceBatches, request: Request, slot: ReplySlot) -> None:
+def getex(conn: ClientState, batches: KeyspaceBatches, request: Request, slot: ReplySlot) -> None:
     """Handle `GETEX key [EX s | PX ms | EXAT s | PXAT ms | PERSIST]`.
 
     In a leaderless keyspace, this is a read followed by a separate change of the expiry. In a Raft
@@ -111,7 +111,7 @@ def getex(conn: Connection, batches: KeyspaceBatches, request: Request, slot: Re
     node_requests.read(conn.scheduler, batches, [key], on_read)
 
 
-def mget(conn: Connection, batches: KeyspaceBatches, request: Request, slot: ReplySlot) -> None:
+def mget(conn: ClientState, batches: KeyspaceBatches, request: Request, slot: ReplySlot) -> None:
     """Handle `MGET key [key ...]`. The keys are read independently, not as a snapshot."""
 
     def on_read(result: node_requests.Records | Failure) -> None:
@@ -132,7 +132,7 @@ def mget(conn: Connection, batches: KeyspaceBatches, request: Request, slot: Rep
     node_requests.read(conn.scheduler, batches, list(map(check_key, request[1:])), on_read)
 
 
-def mset(conn: Connection, batches: KeyspaceBatches, request: Request, slot: ReplySlot) -> None:
+def mset(conn: ClientState, batches: KeyspaceBatches, request: Request, slot: ReplySlot) -> None:
     """Handle `MSET key value [key value ...]`. The keys are not written atomically."""
     if len(request) % 2 == 0:
         raise wrong_arity("mset")
@@ -145,7 +145,7 @@ def mset(conn: Connection, batches: KeyspaceBatches, request: Request, slot: Rep
     node_requests.write(conn.scheduler, batches, keys, values, on_written)
 
 
-def strlen(conn: Connection, batches: KeyspaceBatches, request: Request, slot: ReplySlot) -> None:
+def strlen(conn: ClientState, batches: KeyspaceBatches, request: Request, slot: ReplySlot) -> None:
     """Handle `STRLEN key`."""
 
     def on_read(result: node_requests.Records | Failure) -> None:
@@ -159,7 +159,9 @@ def strlen(conn: Connection, batches: KeyspaceBatches, request: Request, slot: R
     node_requests.read(conn.scheduler, batches, [check_key(request[1])], on_read)
 
 
-def getrange(conn: Connection, batches: KeyspaceBatches, request: Request, slot: ReplySlot) -> None:
+def getrange(
+    conn: ClientState, batches: KeyspaceBatches, request: Request, slot: ReplySlot
+) -> None:
     """Handle `GETRANGE key start end`, which returns a part of a value."""
     key, start, end = check_key(request[1]), parse_integer(request[2]), parse_integer(request[3])
 
@@ -174,14 +176,14 @@ def getrange(conn: Connection, batches: KeyspaceBatches, request: Request, slot:
     node_requests.read(conn.scheduler, batches, [key], on_read)
 
 
-def _value_reply(conn: Connection, result: node_requests.Records | Failure) -> bytes:
+def _value_reply(conn: ClientState, result: node_requests.Records | Failure) -> bytes:
     if isinstance(result, Failure):
         return replies.failure(result)
     record = result[0]
     return conn.null if record is None or record.value is None else replies.bulk(record.value)
 
 
-def incrbyfloat(conn: Connection, request: Request) -> bytes:
+def incrbyfloat(conn: ClientState, request: Request) -> bytes:
     """Reject `INCRBYFLOAT`, which neither leaderless nor Raft keyspaces support."""
     if not conn.server.keyspaces.get(conn.batches.keyspace).raft:
         raise needs_raft(request[0].decode(errors="replace").upper(), conn.batches.keyspace)

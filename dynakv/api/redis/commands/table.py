@@ -7,7 +7,7 @@ group, then update the page with the output of `as_markdown`.
 
 from typing import Final
 
-from dynakv.api.redis.commands import connection, keys, scan, scripting, server, strings
+from dynakv.api.redis.commands import connection, flush, keys, scan, scripting, server, strings
 from dynakv.api.redis.protocol.command import Command
 
 CATALOG: Final[dict[str, Command]] = {
@@ -19,7 +19,7 @@ CATALOG: Final[dict[str, Command]] = {
             *strings.COMMANDS,
             *keys.COMMANDS,
             *scan.COMMANDS,
-            *scan.FLUSH_COMMANDS,
+            *flush.COMMANDS,
             *scripting.COMMANDS,
         ),
         key=lambda command: (command.group, command.name),

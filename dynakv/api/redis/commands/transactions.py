@@ -21,8 +21,7 @@ from dynakv.api.redis.commands.atomic import CommandPlan
 from dynakv.api.redis.protocol import node_requests, replies
 from dynakv.api.redis.protocol.arguments import check_key
 from dynakv.api.redis.protocol.batching import KeyspaceBatches, ReplySlot
-from dynakv.api.redis.protocol.command import Command, CommandKind, QueuedCommands
-from dynakv.api.redis.protocol.connection import Connection
+from dynakv.api.redis.protocol.command import ClientState, Command, CommandKind, QueuedCommands
 from dynakv.api.redis.protocol.parser import Request
 from dynakv.api.redis.protocol.replies import OK, CommandError
 from dynakv.core.statemachine.commands import (
@@ -61,7 +60,7 @@ class Transaction(list[bytes]):
         self.watched = watched
 
 
-def watch(conn: Connection, batches: KeyspaceBatches, request: Request, slot: ReplySlot) -> None:
+def watch(conn: ClientState, batches: KeyspaceBatches, request: Request, slot: ReplySlot) -> None:
     """Handle `WATCH key [key ...]`, which reads the keys and records their current stamps."""
     if conn.queued is not None:
         raise CommandError("ERR WATCH inside MULTI is not allowed")
@@ -84,7 +83,7 @@ def watch(conn: Connection, batches: KeyspaceBatches, request: Request, slot: Re
     node_requests.read(conn.scheduler, batches, keys, on_read)
 
 
-def begin(conn: Connection, queued: QueuedCommands) -> None:
+def begin(conn: ClientState, queued: QueuedCommands) -> None:
     """Start the transaction that EXEC has taken from the queue. Its reply gets a slot of its own.
 
     Raises:
@@ -111,13 +110,13 @@ def begin(conn: Connection, queued: QueuedCommands) -> None:
     conn.run_keyed(_EXEC, Transaction(queued.requests, watched, keys), queued.size_bytes)
 
 
-def _run(conn: Connection, batches: KeyspaceBatches, request: Request, slot: ReplySlot) -> None:
+def _run(conn: ClientState, batches: KeyspaceBatches, request: Request, slot: ReplySlot) -> None:
     assert isinstance(request, Transaction)
     command_plans = [_plan_for(conn, batches, queued) for queued in request.requests]
     _RunningTransaction(conn, batches, slot, request.watched, command_plans).send()
 
 
-def _plan_for(conn: Connection, batches: KeyspaceBatches, request: Request) -> CommandPlan:
+def _plan_for(conn: ClientState, batches: KeyspaceBatches, request: Request) -> CommandPlan:
     """Return the plan of a queued command.
 
     A local or invalid command gets a plan with no operations and a fixed reply.
@@ -145,7 +144,7 @@ class _RunningTransaction:
 
     def __init__(
         self,
-        conn: Connection,
+        conn: ClientState,
         batches: KeyspaceBatches,
         slot: ReplySlot,
         watched: dict[bytes, Condition],
@@ -271,7 +270,7 @@ def _failed_condition_plan(
         for operation, result in zip(original.operations, results, strict=True)
     ]
 
-    def format_reply(conn: Connection, read_results: Sequence[OperationResult]) -> bytes:
+    def format_reply(conn: ClientState, read_results: Sequence[OperationResult]) -> bytes:
         combined = [
             ConditionFailed(atomic.previous_record(now))
             if isinstance(before, ConditionFailed)

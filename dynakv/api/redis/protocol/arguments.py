@@ -8,18 +8,17 @@ An expiry is represented as a pair (ttl_ms, expiry_ms), in which at most one ele
 """
 
 from collections.abc import Sequence
-from typing import TYPE_CHECKING, Final, NamedTuple
+from typing import Final, NamedTuple
 
 from dynakv import limits
 from dynakv.api.redis.protocol import replies
+from dynakv.api.redis.protocol.command import ClientState
 from dynakv.api.redis.protocol.parser import Request
 from dynakv.api.redis.protocol.replies import INT64_MIN, SYNTAX_ERROR, CommandError, parse_integer
 from dynakv.core.record import Record
 
-if TYPE_CHECKING:
-    from dynakv.api.redis.protocol.connection import Connection
-
-
+KEY_BYTES_MAX: Final = limits.KEY_BYTES_MAX
+_EXPIRE_OPTIONS: Final = frozenset({b"NX", b"XX", b"GT", b"LT"})
 # For each expiry option: the length of its unit in milliseconds, and True for an absolute time.
 EXPIRY_UNITS: Final = {
     b"EX": (1000, False),
@@ -29,55 +28,6 @@ EXPIRY_UNITS: Final = {
 }
 # The earliest possible absolute expiry. The node treats an expiry in the past as a delete.
 PAST_EXPIRY_MS: Final = 1
-
-
-def parse_expiry_option(unit: bytes, amount: bytes, command: str) -> tuple[int, int]:
-    """Parse an expiry option of SET or GETEX, such as `EX 10`, into (ttl_ms, expiry_ms).
-
-    Raises:
-        CommandError: The amount is not a positive integer, or is above the limit.
-    """
-    unit_ms, absolute = EXPIRY_UNITS[unit]
-    value = parse_integer(amount) * unit_ms
-    if value <= 0 or value > _expiry_limit_ms(absolute=absolute):
-        raise _invalid_expiry(command)
-    return (0, value) if absolute else (value, 0)
-
-
-def parse_expire_time(
-    unit_ms: int, amount: bytes, command: str, *, absolute: bool
-) -> tuple[int, int]:
-    """Parse the time argument of the EXPIRE commands into (ttl_ms, expiry_ms).
-
-    `unit_ms` is the length of the argument's unit. Unlike in SET, the time may be in the past.
-    """
-    value = parse_integer(amount) * unit_ms
-    if value > _expiry_limit_ms(absolute=absolute) or value < INT64_MIN:
-        raise _invalid_expiry(command)
-    if value <= 0:
-        return 0, PAST_EXPIRY_MS
-    return (0, value) if absolute else (value, 0)
-
-
-def effective_expiry_ms(record: Record) -> int:
-    """Return the Unix time in milliseconds at which a record's value expires, or 0 for never.
-
-    A stored expiry does not apply to a value that was written after that time.
-    """
-    expiry_ms = record.expiry_ms
-    return expiry_ms if record.value_time >> 16 < expiry_ms else 0
-
-
-def _expiry_limit_ms(*, absolute: bool) -> int:
-    return limits.EXPIRY_MS_MAX if absolute else limits.TTL_MS_MAX
-
-
-def _invalid_expiry(command: str) -> CommandError:
-    return CommandError(f"ERR invalid expire time in '{command}' command")
-
-
-KEY_BYTES_MAX: Final = limits.KEY_BYTES_MAX
-_EXPIRE_OPTIONS: Final = frozenset({b"NX", b"XX", b"GT", b"LT"})
 
 
 def check_key(key: bytes) -> bytes:
@@ -100,7 +50,7 @@ def check_pattern(pattern: bytes) -> bytes:
     return pattern
 
 
-def check_value(conn: "Connection", value: bytes) -> bytes:
+def check_value(conn: ClientState, value: bytes) -> bytes:
     """Return the value, or raise CommandError if it is larger than the node allows."""
     if len(value) > conn.server.value_bytes_max:
         raise CommandError(
@@ -199,3 +149,51 @@ def key_value_pairs(name: str, request: Request) -> list[tuple[bytes, bytes]]:
     if len(request) % 2 == 0:
         raise CommandError(f"ERR wrong number of arguments for '{name}' command")
     return list(zip(request[1::2], request[2::2], strict=True))
+
+
+# --- expiry times ------------------------------------------------------------------------------
+
+
+def parse_expiry_option(unit: bytes, amount: bytes, command: str) -> tuple[int, int]:
+    """Parse an expiry option of SET or GETEX, such as `EX 10`, into (ttl_ms, expiry_ms).
+
+    Raises:
+        CommandError: The amount is not a positive integer, or is above the limit.
+    """
+    unit_ms, absolute = EXPIRY_UNITS[unit]
+    value = parse_integer(amount) * unit_ms
+    if value <= 0 or value > _expiry_limit_ms(absolute=absolute):
+        raise _invalid_expiry(command)
+    return (0, value) if absolute else (value, 0)
+
+
+def parse_expire_time(
+    unit_ms: int, amount: bytes, command: str, *, absolute: bool
+) -> tuple[int, int]:
+    """Parse the time argument of the EXPIRE commands into (ttl_ms, expiry_ms).
+
+    `unit_ms` is the length of the argument's unit. Unlike in SET, the time may be in the past.
+    """
+    value = parse_integer(amount) * unit_ms
+    if value > _expiry_limit_ms(absolute=absolute) or value < INT64_MIN:
+        raise _invalid_expiry(command)
+    if value <= 0:
+        return 0, PAST_EXPIRY_MS
+    return (0, value) if absolute else (value, 0)
+
+
+def effective_expiry_ms(record: Record) -> int:
+    """Return the Unix time in milliseconds at which a record's value expires, or 0 for never.
+
+    A stored expiry does not apply to a value that was written after that time.
+    """
+    expiry_ms = record.expiry_ms
+    return expiry_ms if record.value_time >> 16 < expiry_ms else 0
+
+
+def _expiry_limit_ms(*, absolute: bool) -> int:
+    return limits.EXPIRY_MS_MAX if absolute else limits.TTL_MS_MAX
+
+
+def _invalid_expiry(command: str) -> CommandError:
+    return CommandError(f"ERR invalid expire time in '{command}' command")

@@ -37,6 +37,13 @@ from dynakv.node.request.batch_validation import batches_bytes
 
 CallSoon = Callable[[Callable[[], None]], object]  # like `loop.call_soon`
 CallLater = Callable[[float, Callable[[], None]], object]  # like `loop.call_later`
+OVERLOADED: Final = Failure(
+    ErrorKind.EXHAUSTED,
+    "overloaded: this node has too many unfinished requests; nothing was done, try again later",
+)
+
+# Receives one result for each operation of an atomic list, or the failure of the whole list.
+ExecuteCallback = Callable[[Sequence[OperationResult] | Failure], None]
 
 
 class ReplyReceiver(Protocol):
@@ -47,79 +54,6 @@ class ReplyReceiver(Protocol):
 
     def flush(self) -> None:
         """Send the replies that are ready, in order."""
-
-
-class BatchScheduler:
-    """Sends the open batches and flushes the connections, once per event loop iteration.
-
-    It also counts the hits and misses of GET for INFO.
-    """
-
-    __slots__ = (
-        "_call_soon",
-        "_dirty",
-        "_flush_scheduled",
-        "_node",
-        "_open",
-        "_submit_scheduled",
-        "call_later",
-        "misses",
-        "reads",
-    )
-
-    def __init__(self, node: Inbox, call_soon: CallSoon, call_later: CallLater) -> None:
-        """Create a scheduler that sends its batches to `node`."""
-        self._node = node
-        self._call_soon = call_soon
-        self.call_later = call_later
-        self._open: list[Batch] = []
-        self._dirty: deque[ReplyReceiver] = deque()
-        self._submit_scheduled = False
-        self._flush_scheduled = False
-        self.reads = 0  # keys read by GET
-        self.misses = 0  # keys read by GET that had no value
-
-    def add_batch(self, batch: "Batch") -> None:
-        """Register a new batch, to be sent at the end of this iteration."""
-        self._open.append(batch)
-        if not self._submit_scheduled:
-            self._submit_scheduled = True
-            self._call_soon(self._submit)
-
-    def submit(self, message: ClientRequest, on_response: Callable[[ClientResponse], None]) -> bool:
-        """Send a request to the node. Return False if the node rejects it due to overload."""
-        return self._node.client(message, on_response)
-
-    def schedule_flush(self, connection: ReplyReceiver) -> None:
-        """Schedule a flush of the connection for the end of this iteration."""
-        if not connection.dirty:
-            connection.dirty = True
-            self._dirty.append(connection)
-            if not self._flush_scheduled:
-                self._flush_scheduled = True
-                self._call_soon(self._flush)
-
-    def _submit(self) -> None:
-        self._submit_scheduled = False
-        batches, self._open = self._open, []
-        for batch in batches:
-            batch.close()
-
-    def _flush(self) -> None:
-        self._flush_scheduled = False
-        dirty = self._dirty
-        # Connections that are added during this loop are flushed in the next iteration.
-        for _ in range(len(dirty)):
-            dirty.popleft().flush()
-
-
-OVERLOADED: Final = Failure(
-    ErrorKind.EXHAUSTED,
-    "overloaded: this node has too many unfinished requests; nothing was done, try again later",
-)
-
-# Receives one result for each operation of an atomic list, or the failure of the whole list.
-ExecuteCallback = Callable[[Sequence[OperationResult] | Failure], None]
 
 
 class ReplySlot(Struct, gc=False):
@@ -142,7 +76,7 @@ class Batch:
 
     __slots__ = ("batches", "closed", "keys", "scheduler", "slots")
 
-    def __init__(self, batches: "KeyspaceBatches", scheduler: BatchScheduler) -> None:
+    def __init__(self, batches: "KeyspaceBatches", scheduler: "BatchScheduler") -> None:
         """Create an empty batch, which is sent at the end of this event loop iteration."""
         self.batches = batches
         self.scheduler = scheduler
@@ -224,7 +158,7 @@ class PutBatch(Batch):
 
     __slots__ = ("_bytes", "values")
 
-    def __init__(self, batches: "KeyspaceBatches", scheduler: BatchScheduler) -> None:
+    def __init__(self, batches: "KeyspaceBatches", scheduler: "BatchScheduler") -> None:
         """Create an empty batch."""
         super().__init__(batches, scheduler)
         self.values: list[bytes | None] = []
@@ -265,7 +199,7 @@ class ExpiringPutBatch(PutBatch):
 
     __slots__ = ("_expiries_ms", "_ttls_ms")
 
-    def __init__(self, batches: "KeyspaceBatches", scheduler: BatchScheduler) -> None:
+    def __init__(self, batches: "KeyspaceBatches", scheduler: "BatchScheduler") -> None:
         """Create an empty batch."""
         super().__init__(batches, scheduler)
         self._ttls_ms: list[int] = []
@@ -336,7 +270,7 @@ class ExecuteBatch(Batch):
     __slots__ = ("_bytes", "_callbacks", "_operation_count", "_operation_lists", "_previous")
 
     def __init__(
-        self, batches: "KeyspaceBatches", scheduler: BatchScheduler, *, previous: bool
+        self, batches: "KeyspaceBatches", scheduler: "BatchScheduler", *, previous: bool
     ) -> None:
         """Create an empty batch. With `previous`, the results include the previous records."""
         super().__init__(batches, scheduler)
@@ -409,7 +343,7 @@ class KeyspaceBatches:
     )
 
     def __init__(
-        self, keyspace: str, level: ConsistencyLevel | None, scheduler: BatchScheduler
+        self, keyspace: str, level: ConsistencyLevel | None, scheduler: "BatchScheduler"
     ) -> None:
         """Start without open batches."""
         self.keyspace = keyspace
@@ -464,3 +398,67 @@ class KeyspaceBatches:
             self._execute_batches = {
                 k: v for k, v in self._execute_batches.items() if v is not batch
             }
+
+
+class BatchScheduler:
+    """Sends the open batches and flushes the connections, once per event loop iteration.
+
+    It also counts the hits and misses of GET for INFO.
+    """
+
+    __slots__ = (
+        "_call_soon",
+        "_dirty",
+        "_flush_scheduled",
+        "_node",
+        "_open",
+        "_submit_scheduled",
+        "call_later",
+        "misses",
+        "reads",
+    )
+
+    def __init__(self, node: Inbox, call_soon: CallSoon, call_later: CallLater) -> None:
+        """Create a scheduler that sends its batches to `node`."""
+        self._node = node
+        self._call_soon = call_soon
+        self.call_later = call_later
+        self._open: list[Batch] = []
+        self._dirty: deque[ReplyReceiver] = deque()
+        self._submit_scheduled = False
+        self._flush_scheduled = False
+        self.reads = 0  # keys read by GET
+        self.misses = 0  # keys read by GET that had no value
+
+    def add_batch(self, batch: Batch) -> None:
+        """Register a new batch, to be sent at the end of this iteration."""
+        self._open.append(batch)
+        if not self._submit_scheduled:
+            self._submit_scheduled = True
+            self._call_soon(self._submit)
+
+    def submit(self, message: ClientRequest, on_response: Callable[[ClientResponse], None]) -> bool:
+        """Send a request to the node. Return False if the node rejects it due to overload."""
+        return self._node.client(message, on_response)
+
+    def schedule_flush(self, connection: ReplyReceiver) -> None:
+        """Schedule a flush of the connection for the end of this iteration."""
+        if not connection.dirty:
+            connection.dirty = True
+            self._dirty.append(connection)
+            if not self._flush_scheduled:
+                self._flush_scheduled = True
+                self._call_soon(self._flush)
+
+    def _submit(self) -> None:
+        self._submit_scheduled = False
+        batches, self._open = self._open, []
+        for batch in batches:
+            batch.close()
+
+    def _flush(self) -> None:
+        self._flush_scheduled = False
+        dirty = self._dirty
+        # Connections that are added during this loop are flushed in the next iteration.
+        for _ in range(len(dirty)):
+            dirty.popleft().flush()

@@ -8,27 +8,28 @@ Handlers see their connection as a `ClientState` and the server as a `ServerStat
 protocols, so that this module does not have to import the classes that implement them.
 """
 
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass
 from enum import Enum
-from typing import TYPE_CHECKING, Final
+from random import Random
+from typing import Final, Protocol
 
 from dynakv import limits
-from dynakv.api.redis.protocol.batching import KeyspaceBatches, ReplySlot
+from dynakv.api.redis.protocol.batching import BatchScheduler, KeyspaceBatches, ReplySlot
+from dynakv.api.redis.protocol.cursors import CursorCache
+from dynakv.api.redis.protocol.keyspaces import KeyspaceCache
 from dynakv.api.redis.protocol.parser import Request
 from dynakv.api.redis.protocol.replies import CommandError, printable
 from dynakv.core.record import Record
 from dynakv.core.statemachine.commands import Condition, IfAbsent, IfStamp
-
-if TYPE_CHECKING:
-    from dynakv.api.redis.protocol.connection import Connection
-
+from dynakv.core.topology.layout import DEFAULT_KEYSPACE, ConsistencyLevel
+from dynakv.interfaces import Inbox
 
 # Maximum length of the arguments that are quoted in the "unknown command" error.
 _ERROR_ARGUMENTS_CHARACTERS: Final = 128
 
-LocalHandler = Callable[["Connection", Request], bytes]
-AsyncHandler = Callable[["Connection", KeyspaceBatches, Request, ReplySlot], None]
+LocalHandler = Callable[["ClientState", Request], bytes]
+AsyncHandler = Callable[["ClientState", KeyspaceBatches, Request, ReplySlot], None]
 
 
 class CommandKind(Enum):
@@ -206,3 +207,113 @@ class WatchedKeys:
         """Return the conditions and stop watching all keys."""
         conditions, self.conditions = self.conditions, {}
         return conditions
+
+
+class ClientState(Protocol):
+    """The part of a connection that command handlers use. `Connection` implements it."""
+
+    server: "ServerState"
+    scheduler: BatchScheduler
+    client_id: int
+    peer: str  # the client's host:port
+    connected_ms: int
+    name: bytes  # set by CLIENT SETNAME
+    client_info: dict[str, str]  # set by CLIENT SETINFO
+    last_command: str
+    protocol: int  # the RESP version, 2 or 3
+    null: bytes  # the null reply in that version
+    database: int  # the selected Redis database number
+    batches: KeyspaceBatches  # for the selected keyspace and consistency level
+    queued: QueuedCommands | None  # set between MULTI and EXEC
+    watched: WatchedKeys
+    closing: bool  # input is ignored, and the socket closes after the last reply
+
+    @property
+    def closed(self) -> bool:
+        """True if the connection is lost, so that long-running commands can stop."""
+
+    @property
+    def unanswered(self) -> int:
+        """The number of received commands whose replies have not been sent yet."""
+
+    def set_reply(self, slot: ReplySlot, reply: bytes) -> None:
+        """Store the encoded reply to a command, to be sent after all earlier replies."""
+
+    def set_protocol(self, protocol: int) -> None:
+        """Switch to RESP version 2 or 3. Only a barrier command may call this method."""
+
+    def select(self, batches: KeyspaceBatches, database: int) -> None:
+        """Use another keyspace or consistency level for later commands."""
+
+    def run_keyed(self, command: Command, request: Request, queued_bytes: int = 0) -> None:
+        """Run a command in a new reply slot, after earlier commands that conflict with it."""
+
+    def run_next(self, requests: list[Request]) -> None:
+        """Run these requests before any others that have not been started yet."""
+
+    def reset(self) -> None:
+        """Restore the settings of a new connection, but keep the client ID."""
+
+    def quit(self) -> None:
+        """Ignore further input, and close the socket after the last reply."""
+
+    def close_after_replies(self) -> None:
+        """Finish the commands that were already received, then close the socket."""
+
+    def abort(self) -> None:
+        """Close the socket immediately, discarding unsent replies."""
+
+
+class ServerState(Protocol):
+    """The part of the server that connections and handlers use. `RedisServer` implements it."""
+
+    node: Inbox
+    scheduler: BatchScheduler
+    keyspaces: KeyspaceCache
+    catalog: dict[str, Command]  # by upper-case name, in the order of the documentation
+    commands: dict[bytes, Command]  # by name in upper and in lower case
+    cursors: CursorCache
+    cursor_searches: CursorCache
+    value_bytes_max: int
+    clock_offset_ms_max: int
+    wall_ms: Callable[[], int]
+    random: Random
+    address: str
+    port: int
+    started_ms: int
+    connections_accepted: int
+    connections_rejected: int
+    commands_received: int
+    error_replies: int
+
+    @property
+    def databases(self) -> dict[int, str]:
+        """The current mapping from Redis database numbers to keyspace names."""
+
+    @property
+    def connections_max(self) -> int:
+        """The maximum number of open connections."""
+
+    @property
+    def connection_count(self) -> int:
+        """The number of open connections."""
+
+    def connections(self) -> Iterable[ClientState]:
+        """Return all open connections, oldest first."""
+
+    def find_command(self, name: bytes) -> Command | None:
+        """Look up a command by its name, ignoring case. Return None if it is unknown."""
+
+    def batches_for(
+        self, keyspace: str = DEFAULT_KEYSPACE, level: ConsistencyLevel | None = None
+    ) -> KeyspaceBatches:
+        """Return the shared open batches for a keyspace and consistency level."""
+
+    def register(self, connection: ClientState) -> bool:
+        """Register a new connection. Return False if the connection limit has been reached."""
+
+    def unregister(self, connection: ClientState) -> None:
+        """Unregister a connection that has closed."""
+
+    def reset_stats(self) -> None:
+        """Reset the counters that INFO reports."""

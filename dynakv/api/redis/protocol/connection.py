@@ -19,9 +19,10 @@ that it notices if the client disconnects during a long command.
 """
 
 import asyncio
+import socket
 from collections import deque
 from collections.abc import Iterable, Iterator
-from typing import TYPE_CHECKING, Final, cast
+from typing import Final, cast
 
 from dynakv import limits
 from dynakv.api.redis.protocol import replies
@@ -31,6 +32,7 @@ from dynakv.api.redis.protocol.command import (
     Command,
     CommandKind,
     QueuedCommands,
+    ServerState,
     WatchedKeys,
     unknown_command,
     wrong_arity,
@@ -39,98 +41,8 @@ from dynakv.api.redis.protocol.ordering import KeyOrder, WaitingCommand, Waiting
 from dynakv.api.redis.protocol.parser import Request, RequestReader
 from dynakv.api.redis.protocol.replies import CommandError
 
-if TYPE_CHECKING:
-    from dynakv.api.redis.server import RedisServer
-
-
 _GET: Final = (b"GET", b"get")
 _SET: Final = (b"SET", b"set")
-
-
-def _start_fast_path(conn: "Connection", requests: list[Request], slots: deque[ReplySlot]) -> None:
-    """Start a leading run of plain GETs, or of plain SETs, without tracking their keys.
-
-    Most clients send such runs most of the time. If the connection has no unanswered commands, no
-    command of the run has to wait: reads do not conflict with each other, and the entries of one
-    batch are applied in order. The commands therefore go directly into their batch.
-    `_track_fast_path` records their keys only if another command arrives before the run has been
-    answered.
-
-    `slots` must be empty, and receives one slot for each request that was started. An invalid
-    request ends the run, so that its regular handler reports the error.
-    """
-    batches, argument_count = conn.batches, len(requests[0])
-    if not 2 <= argument_count <= 3:
-        return
-    for request in requests:
-        if len(request) != argument_count or not 0 < len(request[1]) <= KEY_BYTES_MAX:
-            return
-        if argument_count == 2 and request[0] in _GET:
-            conn.last_command = "GET"
-            slots.append(slot := ReplySlot(None, conn))
-            (batches.gets or batches.open_gets()).add(request[1], slot)
-        elif (
-            argument_count == 3
-            and request[0] in _SET
-            and len(request[2]) <= conn.server.value_bytes_max
-        ):
-            conn.last_command = "SET"
-            batch = batches.puts or batches.open_puts()
-            slots.append(slot := ReplySlot(None, conn, batch))
-            batch.add(request[1], request[2], slot)
-            if batch.closed:
-                return  # the next batch could overtake this one
-        else:
-            return
-
-
-def _track_fast_path(run: list[Request], slots: deque[ReplySlot], order: KeyOrder) -> None:
-    """Record the keys of the fast-path requests whose replies have not been sent yet.
-
-    These are the last `len(slots)` requests of the run.
-    """
-    for request, slot in zip(run[len(run) - len(slots) :], slots, strict=True):
-        if len(request) == 2:
-            order.add_read(slot, request[1:2])
-        else:
-            order.add_write(slot, request[1:2], slot.batch)
-
-
-class InflightLimit:
-    """An adaptive limit on a connection's unanswered commands, which bounds its reply memory.
-
-    A thousand short requests can produce a gigabyte of replies, and the size of a reply is not
-    known in advance. The limit therefore follows the size of recent replies, like a congestion
-    window. It is low at first and after large replies, and rises to `RESP_UNANSWERED_MAX` after
-    small ones. It cannot predict large replies that directly follow many small ones. In that case,
-    every command that was already accepted may produce a large reply.
-
-    Invariant: 1 <= slots <= RESP_UNANSWERED_MAX.
-    """
-
-    __slots__ = ("_reply_bytes", "slots")
-
-    def __init__(self) -> None:
-        """Start with a conservative estimate of the reply size."""
-        self._reply_bytes = limits.RESP_REPLY_BYTES_GUESS
-        self.slots = _slots_for(self._reply_bytes)
-
-    def record_replies(self, reply_count: int, size_bytes: int) -> None:
-        """Update the limit after sending `reply_count` replies of `size_bytes` in total."""
-        mean = size_bytes // reply_count
-        if mean < self._reply_bytes:
-            if self.slots == limits.RESP_UNANSWERED_MAX:
-                return  # the common case: replies are small and the limit is at its maximum
-            mean = (self._reply_bytes + mean) // 2
-        self._reply_bytes = mean
-        self.slots = _slots_for(mean)
-
-
-def _slots_for(reply_bytes: int) -> int:
-    slots = limits.RESP_HELD_BYTES_MAX // max(1, reply_bytes)
-    return min(limits.RESP_UNANSWERED_MAX, max(1, slots))
-
-
 # Replaces a reply after it was sent. The slot still counts as answered, but frees the reply.
 _SENT: Final = b""
 
@@ -138,7 +50,7 @@ _SENT: Final = b""
 class Connection(asyncio.Protocol):
     """The asyncio protocol that parses and runs the commands of one Redis client."""
 
-    def __init__(self, server: "RedisServer", client_id: int) -> None:
+    def __init__(self, server: ServerState, client_id: int) -> None:
         """Create a connection of `server`. `client_id` is the number that CLIENT ID returns."""
         self.server = server
         self.scheduler = server.scheduler
@@ -188,7 +100,7 @@ class Connection(asyncio.Protocol):
         self._transport = transport
         peer = transport.get_extra_info("peername")
         self.peer = f"{peer[0]}:{peer[1]}" if peer else ""
-        self.server.configure_transport(transport)
+        _configure_transport(transport)
         if not self.server.register(self):
             self.closing = True
             transport.write(replies.error("ERR max number of clients reached"))
@@ -506,3 +418,106 @@ class Connection(asyncio.Protocol):
         self.name = b""
         self.watched.take()
         self.queued = None
+
+
+def _configure_transport(transport: asyncio.Transport) -> None:
+    """Limit the write buffer, and enable TCP keepalive to detect dead clients."""
+    transport.set_write_buffer_limits(limits.RESP_OUTPUT_BYTES_MAX)
+    sock = transport.get_extra_info("socket")
+    if sock is None:
+        return
+    sock.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)
+    if hasattr(socket, "TCP_KEEPIDLE"):
+        sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_KEEPIDLE, limits.RESP_KEEPALIVE_S)
+        sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_KEEPINTVL, limits.RESP_KEEPALIVE_S // 3)
+        sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_KEEPCNT, 3)
+
+
+# --- the fast path -----------------------------------------------------------------------------
+
+
+def _start_fast_path(conn: Connection, requests: list[Request], slots: deque[ReplySlot]) -> None:
+    """Start a leading run of plain GETs, or of plain SETs, without tracking their keys.
+
+    Most clients send such runs most of the time. If the connection has no unanswered commands, no
+    command of the run has to wait: reads do not conflict with each other, and the entries of one
+    batch are applied in order. The commands therefore go directly into their batch.
+    `_track_fast_path` records their keys only if another command arrives before the run has been
+    answered.
+
+    `slots` must be empty, and receives one slot for each request that was started. An invalid
+    request ends the run, so that its regular handler reports the error.
+    """
+    batches, argument_count = conn.batches, len(requests[0])
+    if not 2 <= argument_count <= 3:
+        return
+    for request in requests:
+        if len(request) != argument_count or not 0 < len(request[1]) <= KEY_BYTES_MAX:
+            return
+        if argument_count == 2 and request[0] in _GET:
+            conn.last_command = "GET"
+            slots.append(slot := ReplySlot(None, conn))
+            (batches.gets or batches.open_gets()).add(request[1], slot)
+        elif (
+            argument_count == 3
+            and request[0] in _SET
+            and len(request[2]) <= conn.server.value_bytes_max
+        ):
+            conn.last_command = "SET"
+            batch = batches.puts or batches.open_puts()
+            slots.append(slot := ReplySlot(None, conn, batch))
+            batch.add(request[1], request[2], slot)
+            if batch.closed:
+                return  # the next batch could overtake this one
+        else:
+            return
+
+
+def _track_fast_path(run: list[Request], slots: deque[ReplySlot], order: KeyOrder) -> None:
+    """Record the keys of the fast-path requests whose replies have not been sent yet.
+
+    These are the last `len(slots)` requests of the run.
+    """
+    for request, slot in zip(run[len(run) - len(slots) :], slots, strict=True):
+        if len(request) == 2:
+            order.add_read(slot, request[1:2])
+        else:
+            order.add_write(slot, request[1:2], slot.batch)
+
+
+# --- the limit on unanswered commands ----------------------------------------------------------
+
+
+class InflightLimit:
+    """An adaptive limit on a connection's unanswered commands, which bounds its reply memory.
+
+    A thousand short requests can produce a gigabyte of replies, and the size of a reply is not
+    known in advance. The limit therefore follows the size of recent replies, like a congestion
+    window. It is low at first and after large replies, and rises to `RESP_UNANSWERED_MAX` after
+    small ones. It cannot predict large replies that directly follow many small ones. In that case,
+    every command that was already accepted may produce a large reply.
+
+    Invariant: 1 <= slots <= RESP_UNANSWERED_MAX.
+    """
+
+    __slots__ = ("_reply_bytes", "slots")
+
+    def __init__(self) -> None:
+        """Start with a conservative estimate of the reply size."""
+        self._reply_bytes = limits.RESP_REPLY_BYTES_GUESS
+        self.slots = _slots_for(self._reply_bytes)
+
+    def record_replies(self, reply_count: int, size_bytes: int) -> None:
+        """Update the limit after sending `reply_count` replies of `size_bytes` in total."""
+        mean = size_bytes // reply_count
+        if mean < self._reply_bytes:
+            if self.slots == limits.RESP_UNANSWERED_MAX:
+                return  # the common case: replies are small and the limit is at its maximum
+            mean = (self._reply_bytes + mean) // 2
+        self._reply_bytes = mean
+        self.slots = _slots_for(mean)
+
+
+def _slots_for(reply_bytes: int) -> int:
+    slots = limits.RESP_HELD_BYTES_MAX // max(1, reply_bytes)
+    return min(limits.RESP_UNANSWERED_MAX, max(1, slots))
