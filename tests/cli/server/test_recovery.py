@@ -131,7 +131,7 @@ def test_what_makes_no_sense_is_refused_in_words(tmp_path: Path) -> None:
         (" ,", None, "--lost names no node"),
         ("n1,n3", None, "is that of 'n1': it is not lost"),
         ("n3", None, "dynakv-admin remove n3"),
-        ("n9", None, "'n9' is no member"),
+        ("n9", None, "'n9' is not a member"),
     ):
         with pytest.raises(UsageError, match=why):
             run_recover(first, lost, file, accept_loss=True)

@@ -98,8 +98,8 @@ def test_who_makes_layouts_neither_comes_nor_goes() -> None:
     ("layout", "change", "why"),
     [
         (LAYOUT, ChangeRing(apply=True), "nothing is staged"),
-        (LAYOUT, ChangeRing((Leave(NodeId("x")),)), "'x' is no member; members are a, b, c"),
-        (LAYOUT, ChangeRing((NEW,), if_epoch=9), "if_epoch is 9, the layout has epoch 1"),
+        (LAYOUT, ChangeRing((Leave(NodeId("x")),)), "'x' is not a member; the members are a, b, c"),
+        (LAYOUT, ChangeRing((NEW,), if_epoch=9), "if_epoch is 9, but the layout has epoch 1"),
         (LAYOUT, ChangeRing((NEW,), alone=True), "applied at once"),
         (LAYOUT, RevertRing(), "no change of the ring is staged or under way"),
         (

@@ -171,7 +171,7 @@ def test_bad_input_is_named_even_while_a_member_is_down() -> None:
     failure = refused(cluster, create(replicas=0), "n2")
     assert (failure.kind, failure.reason) == (
         ErrorKind.INVALID,
-        "replicas is 0: 1 to 16 is allowed",
+        "replicas must be between 1 and 16, not 0",
     )
 
 

@@ -278,7 +278,7 @@ def test_nobody_changes_what_somebody_else_has_changed_meanwhile() -> None:
     cluster = warmed()
     assert isinstance(cluster.ask(ChangeRing((Join(new("n4")),), if_epoch=1))[0], ChangeResponse)
     failure = failure_of(cluster.ask(ChangeRing((Join(new("n5")),), if_epoch=1), "n2"))
-    assert "if_epoch is 1, the layout has epoch 2" in failure.reason
+    assert "if_epoch is 1, but the layout has epoch 2" in failure.reason
 
 
 def test_more_can_be_changed_and_all_be_reverted_while_groups_move() -> None:

@@ -51,7 +51,7 @@ def test_a_text_that_says_no_change_is_a_usage_error(wanted: Wanted, why: str) -
 
 
 def test_a_change_that_makes_no_layout_is_a_usage_error() -> None:
-    with pytest.raises(UsageError, match="'n1' is a member already"):
+    with pytest.raises(UsageError, match="'n1' is already a member"):
         view(STATE, changes_of(Wanted(join=["n1"]), STATE))
 
 
