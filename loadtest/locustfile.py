@@ -57,10 +57,10 @@ PRELOAD_TIMEOUT_S: Final = 10.0  # time limit for one preload message, including
 PRELOAD_RETRY_PAUSE_S: Final = 0.1
 CHANNEL_OPTIONS: Final = (
     ("grpc.enable_http_proxy", 0),
-    ("grpc.initial_reconnect_backoff_ms", limits.RECONNECT_MS),
-    ("grpc.max_reconnect_backoff_ms", limits.RECONNECT_MS_MAX),
-    ("grpc.max_receive_message_length", limits.MESSAGE_BYTES_MAX),
-    ("grpc.max_send_message_length", limits.MESSAGE_BYTES_MAX),
+    ("grpc.initial_reconnect_backoff_ms", limits.transport.RECONNECT_MS),
+    ("grpc.max_reconnect_backoff_ms", limits.transport.RECONNECT_MS_MAX),
+    ("grpc.max_receive_message_length", limits.transport.MESSAGE_BYTES_MAX),
+    ("grpc.max_send_message_length", limits.transport.MESSAGE_BYTES_MAX),
 )
 
 

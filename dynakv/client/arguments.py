@@ -31,17 +31,17 @@ _SHOWN_MAX: Final = 80  # characters of a wrong value in a message
 def key(given: object, name: str = "key") -> bytes:
     """Return a key's bytes."""
     raw = given if type(given) is bytes else _bytes(given, name)
-    if not 0 < len(raw) <= limits.KEY_BYTES_MAX:
-        raise UsageError(f"{name} has {len(raw)} bytes: must have 1 to {limits.KEY_BYTES_MAX}")
+    if not 0 < len(raw) <= limits.api.KEY_BYTES_MAX:
+        raise UsageError(f"{name} has {len(raw)} bytes: must have 1 to {limits.api.KEY_BYTES_MAX}")
     return raw
 
 
 def value(given: object, name: str = "value") -> bytes:
     """Return a value's bytes; may be empty."""
     raw = given if type(given) is bytes else _bytes(given, name)
-    if len(raw) > limits.VALUE_BYTES_HARD_MAX:
+    if len(raw) > limits.api.VALUE_BYTES_HARD_MAX:
         raise UsageError(
-            f"{name} has {len(raw)} bytes: must have at most {limits.VALUE_BYTES_HARD_MAX}, "
+            f"{name} has {len(raw)} bytes: must have at most {limits.api.VALUE_BYTES_HARD_MAX}, "
             "the most that any node accepts"
         )
     return raw
@@ -50,8 +50,10 @@ def value(given: object, name: str = "value") -> bytes:
 def bound(given: object, name: str) -> bytes:
     """Return a prefix or an end of a range; may be empty."""
     raw = b"" if given is None else _bytes(given, name)
-    if len(raw) > limits.KEY_BYTES_MAX:
-        raise UsageError(f"{name} has {len(raw)} bytes: must have at most {limits.KEY_BYTES_MAX}")
+    if len(raw) > limits.api.KEY_BYTES_MAX:
+        raise UsageError(
+            f"{name} has {len(raw)} bytes: must have at most {limits.api.KEY_BYTES_MAX}"
+        )
     return raw
 
 
@@ -62,8 +64,8 @@ def ttl_ms(given: object) -> int:
     if not isinstance(given, timedelta):
         raise UsageError(f"ttl = {_shown(given)}: must be a datetime.timedelta")
     ms = -(-given // _MS)
-    if not 1 <= ms <= limits.TTL_MS_MAX:
-        raise UsageError(f"ttl = {given}: must be between 1 ms and {limits.TTL_MS_MAX} ms")
+    if not 1 <= ms <= limits.api.TTL_MS_MAX:
+        raise UsageError(f"ttl = {given}: must be between 1 ms and {limits.api.TTL_MS_MAX} ms")
     return ms
 
 
@@ -78,9 +80,9 @@ def expires_at_ms(given: object) -> int:
             f"expires_at = {given.isoformat()}: must have a time zone, such as datetime.UTC"
         )
     ms = -((_EPOCH - given) // _MS)
-    if not 1 <= ms <= limits.EXPIRY_MS_MAX:
+    if not 1 <= ms <= limits.api.EXPIRY_MS_MAX:
         raise UsageError(
-            f"expires_at = {given.isoformat()}: must be between 1 and {limits.EXPIRY_MS_MAX} ms "
+            f"expires_at = {given.isoformat()}: must be between 1 and {limits.api.EXPIRY_MS_MAX} ms "
             "after 1970"
         )
     return ms
@@ -146,9 +148,9 @@ def replicas(given: object, name: str) -> int:
     """Return an explicit r or w; 0 for None."""
     if given is None:
         return 0
-    if type(given) is not int or not 1 <= given <= limits.REPLICAS_MAX:
+    if type(given) is not int or not 1 <= given <= limits.topology.REPLICAS_MAX:
         raise UsageError(
-            f"{name} = {_shown(given)}: must be an int between 1 and {limits.REPLICAS_MAX}"
+            f"{name} = {_shown(given)}: must be an int between 1 and {limits.topology.REPLICAS_MAX}"
         )
     return given
 
@@ -158,16 +160,16 @@ def keyspace(given: object) -> str:
     if not isinstance(given, str):
         raise UsageError(f"keyspace = {_shown(given)}: must be a str")
     length = len(_bytes(given, "keyspace"))
-    if not 1 <= length <= limits.KEYSPACE_NAME_BYTES_MAX:
+    if not 1 <= length <= limits.topology.KEYSPACE_NAME_BYTES_MAX:
         raise UsageError(
-            f"keyspace has {length} bytes: must have 1 to {limits.KEYSPACE_NAME_BYTES_MAX}"
+            f"keyspace has {length} bytes: must have 1 to {limits.topology.KEYSPACE_NAME_BYTES_MAX}"
         )
     return given
 
 
 def duration_ms(given: object, name: str) -> int:
     """Return a timeout in ms from seconds (int or float) or a timedelta; 1 ms up to 60 s."""
-    most = limits.DEADLINE_MS_MAX
+    most = limits.api.DEADLINE_MS_MAX
     if isinstance(given, timedelta):
         seconds = given.total_seconds()
     elif isinstance(given, (int, float)) and not isinstance(given, bool):
@@ -205,7 +207,7 @@ def max_age_ms(given: object) -> int:
         seconds = given
     else:
         raise UsageError(f"max_age = {_shown(given)}: must be seconds or a datetime.timedelta")
-    most = limits.STALE_MS_MAX // 1000
+    most = limits.api.STALENESS_MS_MAX // 1000
     if not 0 <= seconds <= most:  # also false for NaN
         raise UsageError(f"max_age = {seconds} s: must be between 0 and {most} seconds")
     return int(seconds * 1000)
@@ -229,9 +231,9 @@ def page_keys(given: object) -> int:
     """Return the wished size of a page; 0, as many as fit, for None."""
     if given is None:
         return 0
-    if type(given) is not int or not 1 <= given <= limits.LIST_KEYS_MAX:
+    if type(given) is not int or not 1 <= given <= limits.api.LIST_KEYS_MAX:
         raise UsageError(
-            f"page_keys = {_shown(given)}: must be an int between 1 and {limits.LIST_KEYS_MAX}"
+            f"page_keys = {_shown(given)}: must be an int between 1 and {limits.api.LIST_KEYS_MAX}"
         )
     return given
 

@@ -80,17 +80,17 @@ _METHODS: Final[dict[str, tuple[type[Message], type[Message]]]] = {
     "GetRingState": (ring_pb2.GetRingStateRequest, ring_pb2.GetRingStateResponse),
 }
 _OPTIONS: Final = [
-    ("grpc.max_receive_message_length", limits.MESSAGE_BYTES_MAX),
-    ("grpc.max_send_message_length", limits.MESSAGE_BYTES_MAX),
+    ("grpc.max_receive_message_length", limits.transport.MESSAGE_BYTES_MAX),
+    ("grpc.max_send_message_length", limits.transport.MESSAGE_BYTES_MAX),
     # A proxy of the environment is for the web, not for the nodes beside us.
     ("grpc.enable_http_proxy", 0),
     # A node that restarts is looked for often: that costs one refused connection.
-    ("grpc.initial_reconnect_backoff_ms", limits.RECONNECT_MS),
-    ("grpc.min_reconnect_backoff_ms", limits.CONNECT_MS_MAX),
-    ("grpc.max_reconnect_backoff_ms", limits.RECONNECT_MS_MAX),
+    ("grpc.initial_reconnect_backoff_ms", limits.transport.RECONNECT_MS),
+    ("grpc.min_reconnect_backoff_ms", limits.transport.CONNECT_TIMEOUT_MS),
+    ("grpc.max_reconnect_backoff_ms", limits.transport.RECONNECT_MS_MAX),
     # A connection through a cut cable is given up while calls wait for it.
-    ("grpc.keepalive_time_ms", 5 * limits.KEEPALIVE_MS),
-    ("grpc.keepalive_timeout_ms", limits.KEEPALIVE_TIMEOUT_MS),
+    ("grpc.keepalive_time_ms", 5 * limits.transport.KEEPALIVE_MS),
+    ("grpc.keepalive_timeout_ms", limits.transport.KEEPALIVE_TIMEOUT_MS),
     # Clients of one process are independent of each other.
     ("grpc.use_local_subchannel_pool", 1),
 ]
@@ -119,7 +119,9 @@ class Channels:
     """Channels by endpoint, opened on first use; for one event loop."""
 
     def __init__(
-        self, nodes_attempt_ms: int = limits.ATTEMPT_MS, grace_ms: int = settings.GRACE_MS
+        self,
+        nodes_attempt_ms: int = limits.defaults.REQUEST_TIMEOUT_MS,
+        grace_ms: int = settings.GRACE_MS,
     ) -> None:
         """Open nothing yet.
 
@@ -144,7 +146,7 @@ class Channels:
         node = self._nodes.pop(endpoint, None)
         if node is not None:
             try:
-                await node.channel.close(limits.DEADLINE_MS_MAX / 1000)
+                await node.channel.close(limits.api.DEADLINE_MS_MAX / 1000)
             finally:  # where the client is closed meanwhile
                 await node.channel.close()
 

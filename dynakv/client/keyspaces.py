@@ -105,12 +105,12 @@ def creation(
     return pb.CreateKeyspaceRequest(
         name=arguments.keyspace(name),
         mode=_mode(mode),  # type: ignore[arg-type]
-        replicas=_number("replicas", replicas, limits.REPLICAS_MAX),
-        groups=_number("groups", groups, limits.GROUPS_MAX),
+        replicas=_number("replicas", replicas, limits.topology.REPLICAS_MAX),
+        groups=_number("groups", groups, limits.topology.GROUPS_MAX),
         hash_tags=bool(hash_tags),
         default_level=arguments.level(default_level),  # type: ignore[arg-type]
         default_ttl_ms=arguments.ttl_ms(default_ttl) if default_ttl else 0,
-        redis_number=_number("redis_number", redis_number, limits.REDIS_NUMBER_MAX),
+        redis_number=_number("redis_number", redis_number, limits.topology.REDIS_DB_MAX),
         if_epoch=_number("if_epoch", if_epoch, _UINT64_MAX) or 0,
     )
 
@@ -132,7 +132,7 @@ def alteration(
         name=arguments.keyspace(name),
         default_level=arguments.level(default_level),  # type: ignore[arg-type]
         default_ttl_ms=ttl_ms,
-        redis_number=_number("redis_number", redis_number, limits.REDIS_NUMBER_MAX),
+        redis_number=_number("redis_number", redis_number, limits.topology.REDIS_DB_MAX),
         no_redis_number=bool(no_redis_number),
         if_epoch=_number("if_epoch", if_epoch, _UINT64_MAX) or 0,
     )

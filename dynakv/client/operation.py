@@ -4,7 +4,7 @@ Request ids: what makes a client's retries in Raft keyspaces exactly once.
 
 A shard group remembers the outcomes of a client's last requests; who asks again under the same id
 gets the outcome of the first time. What the client says that it settled is forgotten, and beyond
-256 outcomes the oldest is (`limits.REQUEST_OUTCOMES_MAX`). So a client keeps no more than that
+256 outcomes the oldest is (`limits.raft.SESSION_RESULTS_MAX`). So a client keeps no more than that
 between its oldest unanswered request to a group and its newest: an id that is still awaited is
 never forgotten. Each group has a client id and a count of its own here, since one slow group would
 hold up the count of all. No I/O, no clock.
@@ -136,7 +136,7 @@ class Op:
         return bool(self.time or (self.sequence and self.kind is Kind.EXECUTE))
 
 
-SEQUENCES_MAX: Final = limits.REQUEST_OUTCOMES_MAX
+SEQUENCES_MAX: Final = limits.raft.SESSION_RESULTS_MAX
 
 
 class Window:

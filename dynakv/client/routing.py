@@ -120,7 +120,7 @@ class Router:
         self.ring = ring
         if self._learns:
             # Whoever answers may not have heard of all: what another one said still holds.
-            members = ring.members[: limits.MEMBERS_MAX]
+            members = ring.members[: limits.topology.MEMBERS_MAX]
             known = self._addresses
             self._addresses = {
                 m.node_id: found

@@ -65,11 +65,13 @@ BUCKET_MS: Final = 100  # last attempts are cut to a multiple of this, so that t
 
 # --- messages --------------------------------------------------------------------------------
 BATCH_KEYS_MAX: Final = 512  # the node puts no more into one operation
-BATCH_BYTES_MAX: Final = limits.FRAME_BYTES_MAX  # more would leave the node on its slow lane
+BATCH_BYTES_MAX: Final = (
+    limits.transport.FRAME_BYTES_MAX
+)  # more would leave the node on its slow lane
 ANSWER_BYTES_MAX: Final = 4 << 20  # wished for; the values that were seen say how many keys fit
 # Of the first messages of writes that show values. What they removed is nowhere else, so it has to
 # fit the room for answers of the node, whose clients may all begin at once.
-SHOWN_KEYS_FIRST: Final = limits.REQUEST_BYTES_MAX // limits.VALUE_BYTES_MAX
+SHOWN_KEYS_FIRST: Final = limits.api.REQUEST_BYTES_MAX // limits.defaults.VALUE_BYTES_MAX
 IN_FLIGHT_MAX: Final = 8  # full messages of one kind under way to one node
 PARTIAL_IN_FLIGHT_MAX: Final = 1  # below a full message wait until the previous one returned ...
 LINGER_MS: Final = 20  # ... or for so long: one slow key must not hold up what has just come
@@ -77,10 +79,10 @@ LANES_MAX: Final = 1_024  # kinds of messages remembered while nothing of them i
 
 # --- calls -----------------------------------------------------------------------------------
 OPERATIONS_MAX: Final = 100_000  # unfinished keys of one client: about 100 MiB of small ones
-PIPELINE_KEYS_MAX: Final = limits.REQUEST_KEYS_MAX
-PIPELINE_BYTES_MAX: Final = limits.REQUEST_BYTES_MAX
+PIPELINE_KEYS_MAX: Final = limits.api.REQUEST_KEYS_MAX
+PIPELINE_BYTES_MAX: Final = limits.api.REQUEST_BYTES_MAX
 WINDOW_KEYS: Final = 8_192  # of a batch call: handed over together, the next ones when answered
-ENDPOINTS_MAX: Final = limits.MEMBERS_MAX
+ENDPOINTS_MAX: Final = limits.topology.MEMBERS_MAX
 
 
 class Settings(Struct, frozen=True):
@@ -90,7 +92,7 @@ class Settings(Struct, frozen=True):
     keyspace: str
     level: int  # of the wire; 0: the keyspace's default
     timeout_ms: int = DEADLINE_MS
-    attempt_ms: int = limits.ATTEMPT_MS
+    attempt_ms: int = limits.defaults.REQUEST_TIMEOUT_MS
     coalesce: bool = True
     refresh_ms: int = REFRESH_MS
     probe_ms: int = PROBE_MS

@@ -255,7 +255,7 @@ class Client(SyncAtomicCalls):
         keyspace: str = DEFAULT_KEYSPACE,
         level: ConsistencyLevel | str | None = None,
         timeout: Timeout = settings.DEADLINE_MS / 1000,
-        attempt_timeout: Timeout = limits.ATTEMPT_MS / 1000,
+        attempt_timeout: Timeout = limits.defaults.REQUEST_TIMEOUT_MS / 1000,
         coalesce: bool = True,
         learn_endpoints: bool = True,
     ) -> None:

@@ -49,7 +49,7 @@ class ClockMonitor:
         mono_ms: int,
         members: int,
         offset_ms_max: int,
-        jump_ms_max: int = limits.CLOCK_LEAP_MS,
+        jump_ms_max: int = limits.clock.JUMP_MS,
     ) -> None:
         """Start monitoring from the given wall-clock and monotonic times.
 
@@ -113,7 +113,7 @@ class ClockMonitor:
             return False
         own_wall_ms = sent_mono_ms + round_trip_ms // 2 + self._raw_offset_ms
         self._samples_ms[peer] = (peer_wall_ms - own_wall_ms, now_mono_ms)
-        oldest_ms = now_mono_ms - limits.CLOCK_SAMPLE_AGE_MS
+        oldest_ms = now_mono_ms - limits.clock.SAMPLE_AGE_MS_MAX
         recent_offsets_ms = [
             ms for ms, taken_ms in self._samples_ms.values() if taken_ms >= oldest_ms
         ]

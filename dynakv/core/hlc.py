@@ -39,7 +39,9 @@ class HybridClock:
 
     __slots__ = ("last", "offset_ms_max", "upper_bound_ms")
 
-    def __init__(self, upper_bound_ms: int, offset_ms_max: int = limits.CLOCK_BOUND_MS) -> None:
+    def __init__(
+        self, upper_bound_ms: int, offset_ms_max: int = limits.defaults.CLOCK_OFFSET_MS_MAX
+    ) -> None:
         """Start the clock above all timestamps that the node issued before it restarted.
 
         Args:
@@ -86,7 +88,7 @@ class HybridClock:
 
     def next_upper_bound_ms(self, wall_ms: int) -> int:
         """Return the upper bound that the caller should persist next, as Unix time."""
-        return max(wall_ms, wall_ms_of(self.last) + 1) + limits.HLC_AHEAD_MS
+        return max(wall_ms, wall_ms_of(self.last) + 1) + limits.clock.UPPER_BOUND_LEAD_MS
 
     def raise_upper_bound(self, upper_bound_ms: int) -> None:
         """Allow timestamps below `upper_bound_ms`, which the caller must already have persisted."""

@@ -25,7 +25,9 @@ from typing import Final
 from dynakv import limits
 
 _PER_S: Final = 1_000
-_HEAVY_KEYS: Final = limits.ADMITTED_KEYS_MIN // 2  # bytes make a message weigh no more than this
+_HEAVY_KEYS: Final = (
+    limits.server.ADMITTED_KEYS_MIN // 2
+)  # bytes make a message weigh no more than this
 
 
 def bytes_weight(keys: int, extra: int) -> int:
@@ -45,7 +47,7 @@ class Admission:
     def __init__(self, now_ms: int) -> None:
         """Begin open: nothing is known of the speed."""
         self.waiting = 0
-        self.keys_max = limits.INBOX_CLIENT_KEYS_MAX
+        self.keys_max = limits.server.CLIENT_KEYS_MAX
         self._rate = 0  # keys answered a second while there was work; 0: not known
         # Of the window under way:
         self._looked_ms = now_ms
@@ -58,11 +60,11 @@ class Admission:
 
         A node without work takes any message, however large.
         """
-        if now_ms - self._looked_ms >= limits.ADMISSION_WINDOW_MS:
+        if now_ms - self._looked_ms >= limits.server.ADMISSION_WINDOW_MS:
             self._look(now_ms)
         room = self.keys_max
-        if timeout_ms < limits.ATTEMPT_MS:  # who waits for less finds less room
-            room = room * timeout_ms // limits.ATTEMPT_MS
+        if timeout_ms < limits.defaults.REQUEST_TIMEOUT_MS:  # who waits for less finds less room
+            room = room * timeout_ms // limits.defaults.REQUEST_TIMEOUT_MS
         if self.waiting and self.waiting >= room:
             self._refused = True
             return False
@@ -87,12 +89,12 @@ class Admission:
                 self._rate += (rate - self._rate) // 2
             else:
                 self._rate -= (self._rate - rate) // 4  # never to 0: a stalled node is a known one
-        bound = self._rate * limits.ADMITTED_WAIT_MS // _PER_S
+        bound = self._rate * limits.server.ADMISSION_WAIT_MS_MAX // _PER_S
         if self._rate and (self._refused or self.waiting > bound):
-            self.keys_max = max(bound, limits.ADMITTED_KEYS_MIN)
+            self.keys_max = max(bound, limits.server.ADMITTED_KEYS_MIN)
         else:
             self.keys_max *= 2
-        self.keys_max = min(self.keys_max, limits.INBOX_CLIENT_KEYS_MAX)
+        self.keys_max = min(self.keys_max, limits.server.CLIENT_KEYS_MAX)
         self._looked_ms = now_ms
         self._answered = 0
         self._refused = False

@@ -76,7 +76,7 @@ class Waves(Generic[T]):
         Nothing else than a wait until then is needed where nothing is answered.
         """
         complete = not self._under_way and self.waiting_keys >= self._expected
-        if complete or self.waiting_keys >= limits.WAVE_KEYS_MIN:
+        if complete or self.waiting_keys >= limits.server.BATCH_TARGET_KEYS:
             return 0.0
         return max(min(self._hold_until_s, self._due_s) - now_s, 0.0)
 
@@ -84,8 +84,8 @@ class Waves(Generic[T]):
         """Begin a wave and return its number."""
         self._number += 1
         self._under_way = self._expected = 0
-        hold_ms = max(2 * self._typical_s * 1000, limits.WAVE_HOLD_MS_MIN)
-        self._hold_until_s = now_s + min(hold_ms, limits.WAVE_HOLD_MS_MAX) / 1000
+        hold_ms = max(2 * self._typical_s * 1000, limits.server.BATCH_HOLD_MS_MIN)
+        self._hold_until_s = now_s + min(hold_ms, limits.server.BATCH_HOLD_MS_MAX) / 1000
         return self._number
 
     def take(self) -> T:
@@ -98,16 +98,16 @@ class Waves(Generic[T]):
     def answered(self, number: int, keys: int, left_s: float, now_s: float) -> None:
         """Count keys of a wave as answered, which had left at `left_s`."""
         took_s = now_s - left_s
-        weight = min(keys / limits.WAVE_TYPICAL_KEYS, 1.0)
+        weight = min(keys / limits.server.BATCH_LATENCY_WINDOW_KEYS, 1.0)
         self._typical_s += (took_s - self._typical_s) * weight
         if number != self._number:
             return
         self._expected = max(self._expected, self._under_way + self.waiting_keys)
         self._under_way -= keys
         if not self._under_way:
-            share = 1 / limits.WAVE_LINGER_PARTS
+            share = 1 / limits.server.BATCH_LINGER_DIVISOR
             if self._costly:  # the more requests, the longer until all of them are back
-                share = max(share, min(self._expected / limits.WAVE_KEYS_MIN, 1.0))
+                share = max(share, min(self._expected / limits.server.BATCH_TARGET_KEYS, 1.0))
             # In whole milliseconds, as timers are: a node that answers quickly does not linger.
             linger_ms = int(self._typical_s * 1000 * share)
             self._hold_until_s = min(self._hold_until_s, now_s + linger_ms / 1000)

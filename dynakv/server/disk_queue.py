@@ -101,7 +101,7 @@ class DiskQueue:
     @property
     def behind(self) -> bool:
         """Whether more waits for the disk than memory should hold."""
-        return self._writes.bytes > limits.DISK_WAITING_BYTES_MAX
+        return self._writes.bytes > limits.server.DISK_WAITING_BYTES_MAX
 
     @property
     def fullness(self) -> DiskUsage:
@@ -120,7 +120,7 @@ class DiskQueue:
             self._write()
         if self._reads:
             now_ms = self._mono_ms()
-            while self._awaited(now_ms) and self._reading < limits.READERS:
+            while self._awaited(now_ms) and self._reading < limits.storage.READERS:
                 self._read(now_ms)
 
     def _awaited(self, now_ms: int) -> bool:
@@ -161,7 +161,7 @@ class DiskQueue:
         calls: list[int] = []
         requests: list[ReadOperation] = []
         keys = 0
-        while self._awaited(now_ms) and (not calls or keys < limits.READ_KEYS_MAX):
+        while self._awaited(now_ms) and (not calls or keys < limits.storage.READ_KEYS_MAX):
             if calls and isinstance(self._reads[0][1], CountLive):
                 break  # it takes long: nobody else should wait for its end
             call, request, _ = self._reads.popleft()
@@ -191,4 +191,4 @@ def _keys_in(request: ReadOperation) -> int:
         case FindOrphanedRows():
             return request.rows_max
         case CountRecords() | CountLive():
-            return limits.READ_KEYS_MAX
+            return limits.storage.READ_KEYS_MAX

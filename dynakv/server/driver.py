@@ -65,7 +65,7 @@ def read_clocks() -> Now:
         before = time.monotonic_ns()
         wall = time.time_ns()
         after = time.monotonic_ns()
-        if after - before < limits.CLOCK_PAIR_MS * 1_000_000:
+        if after - before < limits.clock.READ_GAP_MS_MAX * 1_000_000:
             return Now(wall // 1_000_000, after // 1_000_000)
 
 
@@ -209,14 +209,16 @@ class Driver:
         self._schedule()
         ends: list[asyncio.Future[Any]] = [flushed, self.halted]
         await asyncio.wait(
-            ends, timeout=limits.FLUSH_MS / 1000, return_when=asyncio.FIRST_COMPLETED
+            ends,
+            timeout=limits.server.SHUTDOWN_CHECKPOINT_MS / 1000,
+            return_when=asyncio.FIRST_COMPLETED,
         )
         flushed.cancel()
 
     def figures(self) -> ServerStatus:
         """Return what the node knows of itself."""
         peers_keys = self._peers.unanswered()
-        queues = QueueStats(self.unanswered(), peers_keys, limits.INBOX_CLIENT_KEYS_MAX)
+        queues = QueueStats(self.unanswered(), peers_keys, limits.server.CLIENT_KEYS_MAX)
         return ServerStatus(self._node.status(), self._clocks().mono_ms - self._began_ms, queues)
 
     def raft_figures(self) -> list[RaftStatus]:
@@ -272,10 +274,10 @@ class Driver:
         wake_ms = node.wake_at()
         if wake_ms is not None and wake_ms <= now.mono_ms:
             node.tick(now)
-        end_ns = time.monotonic_ns() + limits.TURN_MS_MAX * 1_000_000
+        end_ns = time.monotonic_ns() + limits.server.ITERATION_MS_MAX * 1_000_000
         for queue in (self._store_replies, self._peer_replies):
             if queue:
-                for _ in range(min(len(queue), limits.TURN_MESSAGES_MAX)):
+                for _ in range(min(len(queue), limits.server.ITERATION_MESSAGES_MAX)):
                     call, reply = queue.popleft()
                     node.handle_response(call, reply, now)
         for asks in (self._peers.beats, self._peers.others):
@@ -292,8 +294,8 @@ class Driver:
     def _take_asks(self, asks: Iterator[Waiting], now: Now, end_ns: int) -> None:
         """Take a share of what waits; what is too late nobody waits for any more."""
         now_s = self._loop.time()
-        for taken in range(limits.TURN_MESSAGES_MAX):
-            if taken >= limits.TURN_MESSAGES_MIN and time.monotonic_ns() > end_ns:
+        for taken in range(limits.server.ITERATION_MESSAGES_MAX):
+            if taken >= limits.server.ITERATION_MESSAGES_MIN and time.monotonic_ns() > end_ns:
                 break
             waiting = next(asks, None)
             if waiting is None:
@@ -302,7 +304,7 @@ class Driver:
             if until_s < now_s:
                 self._answer(call, _too_late(message))
             else:
-                left_s = min(until_s - now_s, limits.DEADLINE_MS_MAX / 1000)
+                left_s = min(until_s - now_s, limits.api.DEADLINE_MS_MAX / 1000)
                 self._node.handle_request(
                     call, message, now, sender, now.mono_ms + int(left_s * 1000)
                 )

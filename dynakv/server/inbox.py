@@ -77,14 +77,14 @@ class Clients:
     ) -> bool:
         """Queue a message, or refuse it where too much waits already."""
         count = count_entries(message)
-        extra = _value_bytes(message) // limits.BYTES_PER_KEY
+        extra = _value_bytes(message) // limits.server.BYTES_PER_KEY
         waves = (
             self._reads
             if isinstance(message, GetRequest | ListRequest | CountRequest)
             else self._writes
         )
-        timeout_ms = message.timeout_ms or limits.ATTEMPT_MS
-        if self._unanswered + count + extra > limits.INBOX_CLIENT_KEYS_MAX:
+        timeout_ms = message.timeout_ms or limits.defaults.REQUEST_TIMEOUT_MS
+        if self._unanswered + count + extra > limits.server.CLIENT_KEYS_MAX:
             return False
         caller = _Caller(answer, count, extra, waves)
         weight = count + caller.extra_at_door
@@ -92,7 +92,7 @@ class Clients:
             return False
         self._unanswered += count + extra
         self._callers[call] = caller
-        due_s = now_s + timeout_ms / 1000 / limits.WAVE_PATIENCE_PARTS
+        due_s = now_s + timeout_ms / 1000 / limits.server.BATCH_DEADLINE_DIVISOR
         waves.append((call, message, None, now_s + timeout_ms / 1000), count, due_s)
         return True
 
@@ -143,7 +143,9 @@ def _with_time_left(message: ClientRequest, left_s: float) -> ClientRequest:
     doors ask for a little less time than their callers have (ANSWER_MS).
     """
     left_ms = int(left_s * 1000)
-    if (message.timeout_ms or limits.ATTEMPT_MS) - left_ms <= limits.DEADLINE_BUCKET_MS:
+    if (
+        message.timeout_ms or limits.defaults.REQUEST_TIMEOUT_MS
+    ) - left_ms <= limits.api.DEADLINE_BUCKET_MS:
         return message
     return replace(message, timeout_ms=max(left_ms, 1))
 
@@ -181,7 +183,7 @@ class PeerAsks:
         """Queue an ask, or refuse it where too much of its kind waits already."""
         # A busy node is not a dead one: heartbeats neither fill the queue nor find it full.
         count, writes = _keys_in(message), isinstance(message, ReplicaWriteRequest)
-        if count and self._keys[writes] + count > limits.INBOX_PEER_KEYS_MAX:
+        if count and self._keys[writes] + count > limits.server.PEER_KEYS_MAX:
             return False
         self._keys[writes] += count
         self._callers[call] = (answer, writes, count)

@@ -46,7 +46,7 @@ async def admitted(config: Config, stop: asyncio.Event) -> Layout | None:
             found = round_.result()
             if found is not None:
                 return found
-            await asyncio.wait((stopped,), timeout=limits.ANNOUNCE_MS / 1000)
+            await asyncio.wait((stopped,), timeout=limits.topology.JOIN_REQUEST_INTERVAL_MS / 1000)
     finally:
         stopped.cancel()
     return None

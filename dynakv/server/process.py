@@ -103,7 +103,11 @@ async def serve(config: Config, *, until_stdin_closes: bool = False) -> int:
 def _raise_file_limit() -> None:
     """Take as many files as the system allows: a shell's 1,024 are few for clients and a disk."""
     soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
-    wanted = limits.FILES_MAX if hard == resource.RLIM_INFINITY else min(hard, limits.FILES_MAX)
+    wanted = (
+        limits.server.OPEN_FILES_MAX
+        if hard == resource.RLIM_INFINITY
+        else min(hard, limits.server.OPEN_FILES_MAX)
+    )
     if soft != resource.RLIM_INFINITY and soft < wanted:
         resource.setrlimit(resource.RLIMIT_NOFILE, (wanted, hard))
 
@@ -167,10 +171,10 @@ async def _serve_with(
             )
         )
         # Last in, first out: clients are drained while the node still reaches its peers.
-        ending.push_async_callback(client_door.stop, limits.DRAIN_MS / 1000)
+        ending.push_async_callback(client_door.stop, limits.server.SHUTDOWN_DRAIN_MS / 1000)
         if config.listen.redis is not None:
             redis_door = await _opened(_redis_door(driver, config, config.listen.redis))
-            ending.push_async_callback(redis_door.stop, limits.DRAIN_MS / 1000)
+            ending.push_async_callback(redis_door.stop, limits.server.SHUTDOWN_DRAIN_MS / 1000)
         _say_ready(config, store, driver, client_door.port)
         systemd.ready()
         await _stopped_or_halted(stop, driver)
@@ -179,7 +183,7 @@ async def _serve_with(
         await client_door.set_serving(serving=False)
         # Who asks during this phase is told to go elsewhere; a closed door would only cut him off.
         driver.drain()
-        await asyncio.sleep(limits.REFUSING_MS / 1000)
+        await asyncio.sleep(limits.server.SHUTDOWN_REJECT_MS / 1000)
 
 
 async def _stopped_or_halted(stop: asyncio.Event, driver: Driver) -> None:

@@ -91,7 +91,7 @@ class Committer(Connection):
         """Let these rows be seen, and wait for the next batch; False: there is no room for them."""
         together = self._deferred | writes
         size = self._deferred_bytes + sum([len(row.value or b"") for row in writes.values() if row])
-        if len(together) > limits.DEFERRED_ROWS_MAX or size > self._log_bytes_max:
+        if len(together) > limits.storage.DEFERRED_ROWS_MAX or size > self._log_bytes_max:
             return False
         self._deferred, self._deferred_bytes = together, size
         self._overlay.growing.rows.update(writes)

@@ -71,7 +71,7 @@ class Connection(aiosqlite.Connection):
     """A connection with one thread; jobs run in the order of `submit`."""
 
     def __init__(self, connect: Callable[[], sqlite3.Connection]) -> None:
-        super().__init__(connect, iter_chunk_size=limits.PAGE_ROWS_MAX)
+        super().__init__(connect, iter_chunk_size=limits.storage.PAGE_ROWS_MAX)
         # A thread that hangs in a failing disk must not keep a halting process alive.
         self._thread.daemon = True
 
@@ -131,8 +131,8 @@ class Reader(Connection):
 
     def _each(self, wanted: list[RowKey]) -> Iterator[Row]:
         """Yield the rows, those with large values read when it is their turn."""
-        for start in range(0, len(wanted), limits.READ_KEYS_MAX):
-            part = wanted[start : start + limits.READ_KEYS_MAX]
+        for start in range(0, len(wanted), limits.storage.READ_KEYS_MAX):
+            part = wanted[start : start + limits.storage.READ_KEYS_MAX]
             known, others = self._overlay.split(part)
             large: set[RowKey] = set()
             known.update(zip(others, rows.gather(self._conn, others, large), strict=True))
@@ -193,7 +193,7 @@ class Writer(Connection):
                 for _ in flush.settle(
                     self._conn, generation.rows, generation.facts, generation.last
                 ):
-                    if self._growth() * _FRAME_BYTES >= limits.CHECKPOINT_BYTES:
+                    if self._growth() * _FRAME_BYTES >= limits.storage.CHECKPOINT_BYTES:
                         self._checkpoint()
             generation.segment.discard()
             whole = True
@@ -227,7 +227,7 @@ class Writer(Connection):
 
     def _shrink_later(self) -> None:
         if self._shrinking is None and not self._closing:
-            pause_s = limits.SHRINK_PAUSE_MS / 1_000
+            pause_s = limits.storage.VACUUM_PAUSE_MS / 1_000
             self._shrinking = self._loop.call_later(
                 pause_s, lambda: self.submit(self._shrink, self._shrunk)
             )
@@ -237,7 +237,7 @@ class Writer(Connection):
         if self._broken or self.beside_long_reader:
             return self.beside_long_reader  # every page moved would stay in the WAL
         more = queries.step(self._conn, full=self.disk_is_full)
-        if not more or self._growth() * _FRAME_BYTES >= limits.CHECKPOINT_BYTES:
+        if not more or self._growth() * _FRAME_BYTES >= limits.storage.CHECKPOINT_BYTES:
             self._checkpoint()
         return more
 
@@ -256,12 +256,15 @@ class Writer(Connection):
         known to stay.
         """
         execute = self._conn.execute
-        if self.beside_long_reader or self.wal_frames() * _FRAME_BYTES < limits.WAL_BYTES_MAX:
+        if (
+            self.beside_long_reader
+            or self.wal_frames() * _FRAME_BYTES < limits.storage.WAL_BYTES_MAX
+        ):
             _, frames, _ = execute("PRAGMA wal_checkpoint(PASSIVE)").fetchone()
         else:
-            execute(f"PRAGMA busy_timeout = {limits.RESTART_WAIT_MS}")
+            execute(f"PRAGMA busy_timeout = {limits.storage.WAL_RESTART_WAIT_MS}")
             _, frames, _ = execute("PRAGMA wal_checkpoint(TRUNCATE)").fetchone()
-            execute(f"PRAGMA busy_timeout = {limits.BUSY_MS}")
+            execute(f"PRAGMA busy_timeout = {limits.storage.BUSY_TIMEOUT_MS}")
         self._frames_seen = frames
 
     def wal_frames(self) -> int:
@@ -307,14 +310,14 @@ def _connect_writer(database: Path) -> sqlite3.Connection:
         f"{database.as_uri()}?mode=rw",  # never make it here
         uri=True,
         isolation_level=None,
-        timeout=limits.BUSY_MS / 1000,
-        cached_statements=limits.STATEMENTS_MAX,
+        timeout=limits.storage.BUSY_TIMEOUT_MS / 1000,
+        cached_statements=limits.storage.STATEMENTS_MAX,
     )
     connection.execute("PRAGMA journal_mode = WAL")
     connection.execute("PRAGMA synchronous = FULL")
     connection.execute("PRAGMA wal_autocheckpoint = 0")
     connection.execute("PRAGMA temp_store = MEMORY")
-    connection.execute(f"PRAGMA cache_size = -{limits.WRITER_CACHE_BYTES >> 10}")
+    connection.execute(f"PRAGMA cache_size = -{limits.storage.WRITER_CACHE_BYTES >> 10}")
     return connection
 
 
@@ -324,11 +327,11 @@ def connect_reader(database: Path) -> sqlite3.Connection:
         f"{database.as_uri()}?mode=ro",
         uri=True,
         isolation_level=None,
-        timeout=limits.BUSY_MS / 1000,
-        cached_statements=limits.STATEMENTS_MAX,
+        timeout=limits.storage.BUSY_TIMEOUT_MS / 1000,
+        cached_statements=limits.storage.STATEMENTS_MAX,
     )
     connection.execute("PRAGMA temp_store = MEMORY")
-    connection.execute(f"PRAGMA cache_size = -{limits.READER_CACHE_BYTES >> 10}")
+    connection.execute(f"PRAGMA cache_size = -{limits.storage.READER_CACHE_BYTES >> 10}")
     return connection
 
 

@@ -108,7 +108,10 @@ def _chunks(written: Mapping[RowKey, Record | None]) -> Iterator[dict[RowKey, Re
     for where, record in _in_order(written):
         chunk[where] = record
         size += len(record.value or b"") if record is not None else 0
-        if len(chunk) == limits.TRANSACTION_ROWS_MAX or size > limits.TRANSACTION_BYTES_MAX:
+        if (
+            len(chunk) == limits.storage.TRANSACTION_ROWS_MAX
+            or size > limits.storage.TRANSACTION_BYTES_MAX
+        ):
             yield chunk
             chunk, size = {}, 0
     if chunk:

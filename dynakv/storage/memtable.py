@@ -66,12 +66,15 @@ class Overlay:
     @property
     def settles_soon(self) -> bool:
         """Whether all of it would be in the database in a few milliseconds."""
-        return self.rests and len(self._growing.rows) <= limits.TRANSACTION_ROWS_MAX
+        return self.rests and len(self._growing.rows) <= limits.storage.TRANSACTION_ROWS_MAX
 
     def full(self, log_bytes_max: int) -> bool:
         """Say whether the growing generation has reached a bound."""
         growing = self._growing
-        return len(growing.rows) >= limits.OVERLAY_ROWS_MAX or growing.segment.size >= log_bytes_max
+        return (
+            len(growing.rows) >= limits.storage.MEMTABLE_ROWS_MAX
+            or growing.segment.size >= log_bytes_max
+        )
 
     def split(self, wanted: Iterable[RowKey]) -> tuple[dict[RowKey, Row], list[RowKey]]:
         """Return those of the wanted rows that are known, None if removed, and the others."""

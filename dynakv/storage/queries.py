@@ -83,7 +83,7 @@ def count_live(connection: sqlite3.Connection, request: CountLive) -> CountLiveR
     Of none, if that takes longer than COUNT_MS: requests wait for the reader.
     """
     keyspace = signed(request.keyspace)
-    end_s = time.monotonic() + limits.COUNT_MS / 1_000
+    end_s = time.monotonic() + limits.coordinator.COUNT_TIMEOUT_MS / 1_000
     connection.set_progress_handler(lambda: time.monotonic() > end_s, _STEPS)
     try:
         found = [
@@ -113,7 +113,7 @@ def measure(connection: sqlite3.Connection, database: Path, disk_free_share: flo
 
 
 _NONE: Final[Mapping[RowKey, Record | None]] = {}
-_BEHIND_ALL: Final = b"\xff" * (limits.KEY_BYTES_MAX + 1)
+_BEHIND_ALL: Final = b"\xff" * (limits.api.KEY_BYTES_MAX + 1)
 _KEYS: Final = (
     f"SELECT '[' || group_concat((SELECT json_group_array({ENTRY}) FROM ("  # noqa: S608
     "SELECT key, grp, id, keyspace FROM records WHERE keyspace = ? AND grp = groups.value "
@@ -169,7 +169,7 @@ def _list(
     below = _BEHIND_ALL if request.end is None else request.end
     most = request.rows_max + 1  # the last one tells that there is more
     # So many of each group make most pages full.
-    share = min(most, max(limits.GROUP_ROWS_MIN, 2 * most // len(request.groups)))
+    share = min(most, max(limits.storage.SCAN_ROWS_PER_GROUP_MIN, 2 * most // len(request.groups)))
     given = signed(request.keyspace), start, below, share, str(request.groups)
     connection.execute("BEGIN")  # ids are used again: all statements must see the same moment
     with connection:
@@ -230,7 +230,7 @@ def _rows(
 def wanted(connection: sqlite3.Connection, *, full: bool) -> bool:
     """Say whether so much is free that it is worth the work. Raises sqlite3.Error."""
     free, pages = _free(connection)
-    return free > max(limits.FREE_PAGES_MAX, 0 if full else pages // 4)
+    return free > max(limits.storage.FREE_PAGES_MAX, 0 if full else pages // 4)
 
 
 def step(connection: sqlite3.Connection, *, full: bool) -> bool:
@@ -239,10 +239,10 @@ def step(connection: sqlite3.Connection, *, full: bool) -> bool:
     Half of what makes it worth the work stays, for rows to come.
     """
     free, pages = _free(connection)
-    spare = free - max(limits.FREE_PAGES_MAX // 2, 0 if full else pages // 8)
+    spare = free - max(limits.storage.FREE_PAGES_MAX // 2, 0 if full else pages // 8)
     if spare <= 0:
         return False
-    count = min(spare, limits.SHRINK_PAGES_MAX)
+    count = min(spare, limits.storage.VACUUM_PAGES_MAX)
     # Each step of the statement does one page, and `execute` makes only the first: no columns come.
     connection.executescript(f"PRAGMA incremental_vacuum({count})")
     return spare > count

@@ -55,8 +55,8 @@ class DamagedIndexError(sqlite3.DatabaseError):
 def suspects(connection: sqlite3.Connection, keyspace: int, spans: Sequence[Span]) -> list[Entry]:
     """Return the entries next to the spans that differ from their rows. Raises sqlite3.Error."""
     found: list[Entry] = []
-    for start in range(0, len(spans), limits.READ_KEYS_MAX):
-        some = spans[start : start + limits.READ_KEYS_MAX]
+    for start in range(0, len(spans), limits.storage.READ_KEYS_MAX):
+        some = spans[start : start + limits.storage.READ_KEYS_MAX]
         statement = (
             f"WITH spans (g, low, high) AS (VALUES {', '.join(['(?, ?, ?)'] * len(some))}) "  # noqa: S608
             f"SELECT group_concat({_BELOW.format('low')}), group_concat({_ABOVE.format('high')}) "
@@ -108,7 +108,7 @@ INTEGERS: Final = ", ".join(f"CAST({column} AS INTEGER)" for column in _STAMPS)
 # A record inside JSON text. Value NULL: a tombstone; `hexadecimal` alone NULL: a large value.
 _GATHERED: Final = (
     f"{INTEGERS}, length(value), "
-    f"CASE WHEN length(value) <= {limits.INLINE_VALUE_BYTES_MAX} THEN hex(value) END"
+    f"CASE WHEN length(value) <= {limits.storage.INLINE_VALUE_BYTES_MAX} THEN hex(value) END"
 )
 _Gathered = tuple[int, int, int, int, int, int, int, int | None, str | None]  # nth, then as above
 _decode_gathered: Final = msgspec.json.Decoder(list[_Gathered]).decode
@@ -146,7 +146,7 @@ def _store_statement(rows: int) -> str:
 
 
 # Powers of two: any batch is a few statements, and the few statements stay prepared.
-_SIZES: Final = [1 << power for power in range(limits.READ_KEYS_MAX.bit_length())]
+_SIZES: Final = [1 << power for power in range(limits.storage.READ_KEYS_MAX.bit_length())]
 _GATHER: Final = {rows: _gather_statement(rows) for rows in _SIZES}
 _STORE: Final = {rows: _store_statement(rows) for rows in _SIZES}
 _REMOVE: Final = {rows: _remove_statement(rows) for rows in _SIZES}
@@ -309,10 +309,10 @@ def verified(
 def _chunks(items: Sequence[T]) -> Iterator[Sequence[T]]:
     start, left = 0, len(items)
     while left:
-        size = min(limits.READ_KEYS_MAX, 1 << (left.bit_length() - 1))
+        size = min(limits.storage.READ_KEYS_MAX, 1 << (left.bit_length() - 1))
         yield items[start : start + size]
         start += size
         left -= size
 
 
-assert _SIZES[-1] == limits.READ_KEYS_MAX  # a power of two
+assert _SIZES[-1] == limits.storage.READ_KEYS_MAX  # a power of two

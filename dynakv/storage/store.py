@@ -86,7 +86,7 @@ class Store:
         layout: bytes,
         *,
         make: bool = True,
-        log_bytes_max: int = limits.LOG_BYTES_MAX,
+        log_bytes_max: int = limits.storage.COMMIT_LOG_BYTES_MAX,
     ) -> "Store":
         """Return the store in the directory `path`, with one start more on its count.
 
@@ -102,7 +102,9 @@ class Store:
             with _as_storage_error(directory.database):
                 directory.prepare()
                 _, whole = directories.free_bytes(directory.path)
-            log_bytes_max = min(log_bytes_max, reserve_bytes(whole) // limits.LOG_RESERVE_PARTS)
+            log_bytes_max = min(
+                log_bytes_max, reserve_bytes(whole) // limits.storage.COMMIT_LOG_RESERVE_DIVISOR
+            )
             if not directory.database.exists():
                 storage_directory.make(directory, node_id, layout)
             directories.refuse_wrong_header(directory.database)
@@ -120,7 +122,7 @@ class Store:
         overlay = Overlay()
         writer = Writer(database, overlay, lambda error: store.fail(error) if store else None)
         committer = Committer(database, overlay, writer.settle_soon, log_bytes_max)
-        readers = [Reader(database, overlay) for _ in range(limits.READERS)]
+        readers = [Reader(database, overlay) for _ in range(limits.storage.READERS)]
         try:
             with _as_storage_error(database):
                 await writer
@@ -139,7 +141,7 @@ class Store:
             raise
         store = cls(directory, remembered)
         store._writer, store._committer, store._overlay = writer, committer, overlay
-        store._readers, store._reading = readers, [0] * limits.READERS
+        store._readers, store._reading = readers, [0] * limits.storage.READERS
         return store
 
     def commit_soon(
@@ -216,7 +218,7 @@ class Store:
         if refusal is not None:
             done(refusal)
             return
-        nth = min(range(limits.READERS), key=self._reading.__getitem__)
+        nth = min(range(limits.storage.READERS), key=self._reading.__getitem__)
         self._reading[nth] += 1
         reader = self._readers[nth]
         reader.submit(partial(reader.read, requests), partial(self._was_read, nth, done))
@@ -289,7 +291,7 @@ class Store:
             except OSError as error:
                 self.fail(error)
                 self._free_bytes = (0, 1)
-            self._free_bytes_until = now + limits.FREE_BYTES_AGE_MS / 1000
+            self._free_bytes_until = now + limits.storage.FREE_SPACE_POLL_MS / 1000
             self._writer.disk_is_full = bool(classify_disk_usage(*self._free_bytes))
             if self._writer.disk_is_full:
                 self.settle_soon(_nothing)

@@ -30,7 +30,7 @@ def _raise(task: asyncio.Task[None]) -> None:
         task.result()
 
 
-SILENCE_MS: Final = limits.KEEPALIVE_MS + limits.KEEPALIVE_TIMEOUT_MS
+SILENCE_MS: Final = limits.transport.KEEPALIVE_MS + limits.transport.KEEPALIVE_TIMEOUT_MS
 
 
 class User(Protocol):
@@ -94,7 +94,7 @@ class Wire(asyncio.Protocol):
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         """Begin."""
         self._transport = cast("asyncio.Transport", transport)
-        self._transport.set_write_buffer_limits(limits.FRAME_BYTES_MAX)
+        self._transport.set_write_buffer_limits(limits.transport.FRAME_BYTES_MAX)
         self._transport.write(self._opening)
         self.look()
         self._user.writable()
@@ -146,7 +146,7 @@ class Wire(asyncio.Protocol):
         behind the message.
         """
         quiet = self._reading and not self._heard
-        self._silent_ms = self._silent_ms + limits.KEEPALIVE_MS if quiet else 0
+        self._silent_ms = self._silent_ms + limits.transport.KEEPALIVE_MS if quiet else 0
         if self._silent_ms >= SILENCE_MS:
             self.abort()
             return
@@ -155,4 +155,4 @@ class Wire(asyncio.Protocol):
             self._flush()
         self._heard = False
         loop = asyncio.get_running_loop()
-        self._timer = loop.call_later(limits.KEEPALIVE_MS / 1_000, self.look)
+        self._timer = loop.call_later(limits.transport.KEEPALIVE_MS / 1_000, self.look)

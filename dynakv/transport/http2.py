@@ -237,6 +237,6 @@ class Call:
 def _length(data: memoryview | bytearray, start: int = 0) -> int:
     """Return how long the message is whose head begins at `start`. Raises PeerError."""
     compressed, length = _MESSAGE.unpack_from(data, start)
-    if compressed or length > limits.MESSAGE_BYTES_MAX:
+    if compressed or length > limits.transport.MESSAGE_BYTES_MAX:
         raise PeerError(f"a peer sent a message of {length} bytes, compressed: {compressed}")
     return int(length)

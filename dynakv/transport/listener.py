@@ -68,7 +68,7 @@ class _Visitor(asyncio.Protocol):
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         self._transport = cast("asyncio.Transport", transport)
         self._port.transports.add(self._transport)
-        wait_s = limits.CLIENT_KEEPALIVE_TIMEOUT_MS / 1_000
+        wait_s = limits.api.CLIENT_KEEPALIVE_TIMEOUT_MS / 1_000
         self._impatient = asyncio.get_running_loop().call_later(wait_s, self._transport.abort)
 
     def data_received(self, data: bytes) -> None:

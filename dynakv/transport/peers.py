@@ -94,7 +94,9 @@ class Peers:
                 )
         self._addresses = dict(addresses)
         for peer in gone:
-            self._loop.call_later(limits.FAREWELL_MS / 1000, self._part, peer, self._links[peer])
+            self._loop.call_later(
+                limits.transport.REMOVED_PEER_GRACE_MS / 1000, self._part, peer, self._links[peer]
+            )
 
     def _part(self, peer: str, link: "_Link") -> None:
         if self._links.get(peer) is link and peer not in self._addresses:
@@ -188,7 +190,7 @@ class _Link:
         self._calls += 1
         part = frame.ask_part_of(self._calls, timeout_ms, self._bodies.of(message))
         size = len(part)
-        if size > limits.FRAME_BYTES_MAX:
+        if size > limits.transport.FRAME_BYTES_MAX:
             lane = self._bulk
         if lane is self._control:
             size = 0  # a busy peer is not a dead one: heartbeats neither fill nor find it full
@@ -217,9 +219,9 @@ class _Link:
         # The last one may overshoot the bound: else the largest request, which is as large as that,
         # could never leave while anything else is unanswered.
         return (
-            size <= limits.PART_BYTES_MAX
-            and self._asks < limits.OUTSTANDING_ASKS_MAX
-            and self._bytes < limits.OUTSTANDING_BYTES_MAX
+            size <= limits.transport.PART_BYTES_MAX
+            and self._asks < limits.transport.OUTSTANDING_REQUESTS_MAX
+            and self._bytes < limits.transport.OUTSTANDING_BYTES_MAX
         )
 
     def _lanes(self) -> tuple["_Lane", ...]:
@@ -227,7 +229,7 @@ class _Link:
 
     def _sweep_later(self) -> None:
         loop = asyncio.get_running_loop()
-        self._sweeping = loop.call_later(limits.SWEEP_MS / 1000, self._sweep)
+        self._sweeping = loop.call_later(limits.transport.DEADLINE_POLL_MS / 1000, self._sweep)
 
     def _sweep(self) -> None:
         """Give up asks past their deadline. O(unanswered), every SWEEP_MS while there are any."""
@@ -292,7 +294,7 @@ class _Lane:
             self._wire.write(frame.frame(self._link.inbox.header(), parts))
 
     async def _run(self) -> None:
-        wait_ms = limits.RECONNECT_MS
+        wait_ms = limits.transport.RECONNECT_MS
         counters = self._link.counters
         while True:
             was_open = False
@@ -302,10 +304,10 @@ class _Lane:
                 counters.peer_errors += 1
             if was_open:
                 counters.streams_broken += 1
-                wait_ms = limits.RECONNECT_MS
+                wait_ms = limits.transport.RECONNECT_MS
             # Peers that lost the same node must not return to it in step.
             await asyncio.sleep(wait_ms * self._jitter.uniform(0.5, 1.5) / 1000)
-            wait_ms = min(2 * wait_ms, limits.RECONNECT_MS_MAX)
+            wait_ms = min(2 * wait_ms, limits.transport.RECONNECT_MS_MAX)
 
     async def _serve_stream(self) -> bool:
         """Open a stream and stay until it ends; say whether it was open.
@@ -334,7 +336,7 @@ class _Lane:
         for address in addresses:
             self._wire = wire = Wire(self, OPENING)
             try:
-                async with asyncio.timeout(limits.CONNECT_MS_MAX / 1000):
+                async with asyncio.timeout(limits.transport.CONNECT_TIMEOUT_MS / 1000):
                     await self._loop.create_connection(
                         partial(_same, wire), address, self._link.port
                     )
@@ -350,7 +352,7 @@ class _Lane:
         size = 0
         while self._pending:
             wire_call, part = self._pending[0]
-            if parts and size + len(part) > limits.FRAME_BYTES_MAX:
+            if parts and size + len(part) > limits.transport.FRAME_BYTES_MAX:
                 break
             self._pending.popleft()
             if wire_call in self.waiting:  # else its deadline passed before it could leave

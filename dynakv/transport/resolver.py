@@ -12,7 +12,9 @@ from typing import Final
 from dynakv import limits
 from dynakv.transport.connection import start
 
-KNOWN_S: Final = limits.CONNECT_MS_MAX / 1000  # then what was found before is good enough
+KNOWN_S: Final = (
+    limits.transport.CONNECT_TIMEOUT_MS / 1000
+)  # then what was found before is good enough
 
 
 class Lookup:

@@ -44,8 +44,8 @@ from loadtest.harness.workload import (
 CHANNEL_OPTIONS: Final = (
     ("grpc.use_local_subchannel_pool", 1),  # give each channel its own TCP connection
     ("grpc.enable_http_proxy", 0),
-    ("grpc.max_receive_message_length", limits.MESSAGE_BYTES_MAX),
-    ("grpc.max_send_message_length", limits.MESSAGE_BYTES_MAX),
+    ("grpc.max_receive_message_length", limits.transport.MESSAGE_BYTES_MAX),
+    ("grpc.max_send_message_length", limits.transport.MESSAGE_BYTES_MAX),
 )
 CALL_TIMEOUT_S: Final = 10.0
 CONNECT_TIMEOUT_S: Final = 5.0

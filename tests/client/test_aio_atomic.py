@@ -11,7 +11,8 @@ from dynakv.api.grpc.pipeline import LATER
 from dynakv.client import settings
 from dynakv.client.results import BatchError, ConditionError, Entry
 from dynakv.errors import ErrorKind, Failure, RefusedError, UnknownOutcomeError, UsageError
-from dynakv.limits import REQUEST_BYTES_MAX, VALUE_BYTES_HARD_MAX, VALUE_BYTES_MAX
+from dynakv.limits.api import REQUEST_BYTES_MAX, VALUE_BYTES_HARD_MAX
+from dynakv.limits.defaults import VALUE_BYTES_MAX
 from dynakv.node.messages import (
     ClientRequest,
     ClientResponse,

@@ -7,7 +7,7 @@ from dynakv.client.operation import SEQUENCES_MAX, RequestIds, Window
 
 
 def test_a_client_awaits_no_more_than_a_group_remembers() -> None:
-    assert SEQUENCES_MAX == limits.REQUEST_OUTCOMES_MAX
+    assert SEQUENCES_MAX == limits.raft.SESSION_RESULTS_MAX
 
 
 def test_the_floor_follows_the_oldest_that_is_awaited() -> None:

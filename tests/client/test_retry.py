@@ -140,12 +140,14 @@ def servers_failure(message: PutRequest | ExecuteRequest) -> Failure:
         by_name={"default": SimpleNamespace(keyspace=keyspace, name="default")},
         restored=False,
         wall_now_ms=lambda: NOW_MS,
-        clock=SimpleNamespace(latest_accepted=lambda now: (now + limits.CLOCK_BOUND_MS) << 16),
+        clock=SimpleNamespace(
+            latest_accepted=lambda now: (now + limits.defaults.CLOCK_OFFSET_MS_MAX) << 16
+        ),
         counters=SimpleNamespace(rejected_timestamps=0),
         config=SimpleNamespace(
-            value_bytes_max=limits.VALUE_BYTES_MAX,
-            clock_offset_ms_max=limits.CLOCK_BOUND_MS,
-            stamp_age_ms_max=limits.STAMP_AGE_MS_MAX,
+            value_bytes_max=limits.defaults.VALUE_BYTES_MAX,
+            clock_offset_ms_max=limits.defaults.CLOCK_OFFSET_MS_MAX,
+            stamp_age_ms_max=limits.defaults.STAMP_AGE_MS_MAX,
         ),
     )
     failure = validate_request(ctx, message)

@@ -147,7 +147,7 @@ def test_an_old_sample_counts_for_neither_side() -> None:
     for ahead_ms in (0, 600):
         node = Node(5)
         node.sample("p2", ahead_ms)
-        node.run(limits.CLOCK_SAMPLE_AGE_MS + 1)
+        node.run(limits.clock.SAMPLE_AGE_MS_MAX + 1)
         for peer in ("p0", "p1"):
             node.sample(peer, 600)
         assert node.monitor.in_sync
@@ -159,7 +159,7 @@ def test_a_sample_counts_until_its_age_is_beyond_the_limit() -> None:
     for late_ms, in_sync in ((0, False), (1, True)):
         node = Node()
         node.sample("p0", 600)
-        node.run(limits.CLOCK_SAMPLE_AGE_MS + late_ms)
+        node.run(limits.clock.SAMPLE_AGE_MS_MAX + late_ms)
         node.sample("p1", 600)
         assert node.monitor.in_sync == in_sync
 

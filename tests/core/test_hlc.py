@@ -45,7 +45,7 @@ def test_the_clock_advances_past_an_observed_timestamp() -> None:
 
 def test_a_timestamp_beyond_the_maximum_offset_is_rejected() -> None:
     hlc = clock()
-    latest = make_timestamp(WALL_MS + limits.CLOCK_BOUND_MS, COUNTER_MAX)
+    latest = make_timestamp(WALL_MS + limits.defaults.CLOCK_OFFSET_MS_MAX, COUNTER_MAX)
     assert not hlc.observe(latest + 1, WALL_MS)
     assert hlc.issue(WALL_MS + 1, 1) == make_timestamp(WALL_MS + 1)
     assert hlc.observe(latest, WALL_MS)
@@ -53,7 +53,9 @@ def test_a_timestamp_beyond_the_maximum_offset_is_rejected() -> None:
 
 def test_the_clock_issues_no_timestamp_that_peers_would_reject() -> None:
     hlc = clock()
-    assert hlc.observe(make_timestamp(WALL_MS + limits.CLOCK_BOUND_MS, COUNTER_MAX - 1), WALL_MS)
+    assert hlc.observe(
+        make_timestamp(WALL_MS + limits.defaults.CLOCK_OFFSET_MS_MAX, COUNTER_MAX - 1), WALL_MS
+    )
     assert hlc.issue(WALL_MS, 2) is None
     assert hlc.within_max_offset(WALL_MS)
     assert hlc.issue(WALL_MS, 1) is not None
@@ -79,7 +81,7 @@ def test_a_failed_issue_leaves_the_clock_unchanged() -> None:
 def test_the_next_upper_bound_is_a_fixed_margin_ahead_of_the_wall_clock() -> None:
     hlc = HybridClock(WALL_MS)
     next_bound_ms = hlc.next_upper_bound_ms(WALL_MS + 5)
-    assert next_bound_ms == WALL_MS + 5 + limits.HLC_AHEAD_MS
+    assert next_bound_ms == WALL_MS + 5 + limits.clock.UPPER_BOUND_LEAD_MS
     hlc.raise_upper_bound(next_bound_ms)
     assert hlc.issue(WALL_MS + 5, 1) is not None
 
@@ -121,9 +123,9 @@ def test_timestamps_increase_and_stay_in_bounds_across_clock_steps_and_crashes(
             observed = make_timestamp(wall_ms + argument)
             if hlc.observe(observed, wall_ms):
                 highest = max(highest, observed) if hlc.last == observed else highest
-                assert argument <= limits.CLOCK_BOUND_MS
+                assert argument <= limits.defaults.CLOCK_OFFSET_MS_MAX
             else:
-                assert argument > limits.CLOCK_BOUND_MS
+                assert argument > limits.defaults.CLOCK_OFFSET_MS_MAX
         elif action == "raise":
             durable_ms = max(durable_ms, hlc.next_upper_bound_ms(wall_ms))
             hlc.raise_upper_bound(durable_ms)

@@ -88,7 +88,7 @@ def test_container_has_minimal_privileges_and_time_to_drain(service: str) -> Non
     assert settings["cap_drop"] == ["ALL"]
     assert "no-new-privileges:true" in settings["security_opt"]
     assert settings["build"]["dockerfile"] == "deploy/Dockerfile"
-    assert int(settings["stop_grace_period"].rstrip("s")) > limits.DRAIN_MS / 1000
+    assert int(settings["stop_grace_period"].rstrip("s")) > limits.server.SHUTDOWN_DRAIN_MS / 1000
 
 
 def run(args: list[str], variables: Mapping[str, str]) -> subprocess.CompletedProcess[str]:

@@ -57,8 +57,8 @@ def test_node_is_restarted_without_limit_after_other_failures() -> None:
 
 
 def test_stop_timeout_and_file_limit_are_large_enough() -> None:
-    assert int(service("TimeoutStopSec")) > limits.DRAIN_MS / 1000
-    assert int(service("LimitNOFILE")) > 2 * limits.OPERATIONS_MAX
+    assert int(service("TimeoutStopSec")) > limits.server.SHUTDOWN_DRAIN_MS / 1000
+    assert int(service("LimitNOFILE")) > 2 * limits.api.CONCURRENT_CALLS_MAX
 
 
 def local_copy(directory: Path) -> Path:

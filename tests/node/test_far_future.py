@@ -50,7 +50,7 @@ def test_a_ttl_that_ends_beyond_the_end_of_a_32_bit_clock_lives_until_then(start
     assert found is None or found.value is None
 
 
-@pytest.mark.parametrize("expiry_ms", [YEAR_2038_MS, YEAR_2106_MS, limits.EXPIRY_MS_MAX])
+@pytest.mark.parametrize("expiry_ms", [YEAR_2038_MS, YEAR_2106_MS, limits.api.EXPIRY_MS_MAX])
 def test_a_far_expiry_is_kept_to_the_millisecond_and_hides_nothing(expiry_ms: int) -> None:
     cluster = Cluster(config=CONFIG)
     stored_of(cluster.put(b"k", b"v", expiries_ms=[expiry_ms]))
@@ -67,9 +67,9 @@ def test_a_far_expiry_is_kept_to_the_millisecond_and_hides_nothing(expiry_ms: in
 def test_the_longest_ttl_does_not_overflow() -> None:
     for start_ms in STARTS:
         cluster = cluster_at(start_ms)
-        stored_of(cluster.put(b"k", b"v", ttls_ms=[limits.TTL_MS_MAX]))
+        stored_of(cluster.put(b"k", b"v", ttls_ms=[limits.api.TTL_MS_MAX]))
         cluster.pass_ms(4_000)
-        assert record_of(cluster, b"k").expiry_ms > start_ms + limits.TTL_MS_MAX - 1
+        assert record_of(cluster, b"k").expiry_ms > start_ms + limits.api.TTL_MS_MAX - 1
 
 
 @pytest.mark.parametrize("start_ms", STARTS)
@@ -78,7 +78,7 @@ def test_deleted_and_expired_records_are_collected_in_every_year(start_ms: int) 
     stored_of(cluster.put(b"deleted", b"v"))
     stored_of(cluster.put(b"deleted", None))
     stored_of(cluster.put(b"short", b"v", ttls_ms=[500]))
-    stored_of(cluster.put(b"long", b"v", ttls_ms=[limits.TTL_MS_MAX]))
+    stored_of(cluster.put(b"long", b"v", ttls_ms=[limits.api.TTL_MS_MAX]))
     cluster.pass_ms(8_000)
     assert cluster.rows(b"deleted") == cluster.rows(b"short") == {}
     assert len(cluster.rows(b"long")) == 3

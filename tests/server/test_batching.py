@@ -5,7 +5,7 @@ import pytest
 from dynakv import limits
 from dynakv.server.batching import Waves
 
-HOLD_S = limits.WAVE_HOLD_MS_MIN / 1000
+HOLD_S = limits.server.BATCH_HOLD_MS_MIN / 1000
 
 
 def leave(waves: Waves[str], now_s: float) -> tuple[int, list[str]]:
@@ -59,7 +59,7 @@ def test_many_keys_need_not_wait() -> None:
     waves: Waves[str] = Waves(0)
     waves.append("a", 1)
     leave(waves, 1.0)
-    waves.append("b", limits.WAVE_KEYS_MIN - 1)
+    waves.append("b", limits.server.BATCH_TARGET_KEYS - 1)
     assert waves.held_s(1.0) > 0
     waves.append("c", 1)
     assert waves.held_s(1.0) == 0.0
@@ -81,9 +81,9 @@ def test_a_node_that_takes_longer_holds_longer_up_to_a_bound() -> None:
     waves: Waves[str] = Waves(0)
     for took_s, least_ms, most_ms in ((0.02, 39, 41), (3.0, 100, 100), (0.001, 5, 6)):
         for _ in range(30):
-            waves.append("a", limits.WAVE_KEYS_MIN)
+            waves.append("a", limits.server.BATCH_TARGET_KEYS)
             number, _ = leave(waves, 1.0)
-            waves.answered(number, limits.WAVE_KEYS_MIN, 1.0, 1.0 + took_s)
+            waves.answered(number, limits.server.BATCH_TARGET_KEYS, 1.0, 1.0 + took_s)
         waves.append("b", 1)
         leave(waves, 1.0)
         waves.append("c", 1)
@@ -96,8 +96,8 @@ def answered_slowly(
 ) -> Waves[str]:
     """Return waves that take so long, the last of which was answered at second 2."""
     waves: Waves[str] = Waves(0, costly=costly)
-    waves.append("earlier", limits.WAVE_TYPICAL_KEYS)
-    waves.answered(leave(waves, 0.0)[0], limits.WAVE_TYPICAL_KEYS, 0.0, took_s)
+    waves.append("earlier", limits.server.BATCH_LATENCY_WINDOW_KEYS)
+    waves.answered(leave(waves, 0.0)[0], limits.server.BATCH_LATENCY_WINDOW_KEYS, 0.0, took_s)
     waves.append("first half", under_way)
     number, _ = leave(waves, 2.0 - took_s)
     waves.append("second half", waiting)
@@ -128,7 +128,7 @@ def test_a_client_that_is_alone_never_waits() -> None:
     assert waves.held_s(2.0) == 0.0
 
 
-@pytest.mark.parametrize("took_s", [0.002, limits.WAVE_HOLD_MS_MAX / 1000 + 0.001])
+@pytest.mark.parametrize("took_s", [0.002, limits.server.BATCH_HOLD_MS_MAX / 1000 + 0.001])
 def test_neither_a_quick_node_lingers_nor_a_wave_that_has_waited_its_longest(took_s: float) -> None:
     assert answered_slowly(10, 10, took_s).held_s(2.0) == 0.0
 

@@ -14,7 +14,9 @@ def test_the_clocks_ceiling_does_not_wait_behind_rows() -> None:
     async def test() -> None:
         shell, ceiling = Shell(), RaiseClockBound(5)
         await shell.wants(merge(1))
-        await shell.wants(*(merge(call, limits.TRANSACTION_ROWS_MAX // 2) for call in range(2, 9)))
+        await shell.wants(
+            *(merge(call, limits.storage.TRANSACTION_ROWS_MAX // 2) for call in range(2, 9))
+        )
         await shell.wants(SendRequest(9, STORE, ceiling, 0))
         assert ceiling not in shell.disk.commit()
         assert ceiling in shell.disk.commit()
@@ -27,8 +29,12 @@ def test_pages_that_nobody_waits_for_are_not_read_and_keys_behind_them_are() -> 
         shell, loop = Shell(), asyncio.get_running_loop()
         assert isinstance(loop, FastLoop)
         soon_ms = loop.now().mono_ms + 1_000
-        await shell.wants(*(read(call, limits.READ_KEYS_MAX) for call in range(limits.READERS)))
-        page = ScanRecords(1, [0], b"", None, None, limits.PAGE_ROWS_MAX, limits.PAGE_BYTES_MAX)
+        await shell.wants(
+            *(read(call, limits.storage.READ_KEYS_MAX) for call in range(limits.storage.READERS))
+        )
+        page = ScanRecords(
+            1, [0], b"", None, None, limits.storage.PAGE_ROWS_MAX, limits.storage.PAGE_BYTES_MAX
+        )
         await shell.wants(*(SendRequest(call, STORE, page, soon_ms) for call in range(10, 20)))
         loop.seconds += 1.1
         await shell.wants(read(20, 1, soon_ms + 1_000))
@@ -46,7 +52,7 @@ def test_writes_that_nobody_waits_for_are_not_done_before_live_ones() -> None:
         assert isinstance(loop, FastLoop)
         soon_ms = loop.now().mono_ms + 1_000
         await shell.wants(merge(1))
-        rows = merge(0, limits.TRANSACTION_ROWS_MAX).message
+        rows = merge(0, limits.storage.TRANSACTION_ROWS_MAX).message
         await shell.wants(*(SendRequest(call, STORE, rows, soon_ms) for call in range(2, 12)))
         await shell.wants(SendRequest(12, STORE, rows, soon_ms + 9_000))
         loop.seconds += 5

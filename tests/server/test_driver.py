@@ -65,10 +65,10 @@ def test_clients_are_refused_while_too_many_of_their_keys_wait() -> None:
     async def test() -> None:
         shell = Shell()
         driver = shell.driver
-        for _ in range(limits.INBOX_CLIENT_KEYS_MAX // 1000):
+        for _ in range(limits.server.CLIENT_KEYS_MAX // 1000):
             assert driver.client(get(1000), ignore)
         assert not driver.client(get(), ignore)
-        assert driver.unanswered() == limits.INBOX_CLIENT_KEYS_MAX
+        assert driver.unanswered() == limits.server.CLIENT_KEYS_MAX
         await turns()  # the node has taken them all, but answered none
         assert not driver.client(get(), ignore)
         await shell.wants(SendResponse(1, GetResponse(list(range(1000)), [])))
@@ -141,12 +141,16 @@ def test_a_turn_takes_a_bounded_number_of_messages_and_the_rest_in_the_next() ->
     async def test() -> None:
         shell = Shell()
         await turns(1)
-        for _ in range(3 * limits.TURN_MESSAGES_MAX):
+        for _ in range(3 * limits.server.ITERATION_MESSAGES_MAX):
             shell.driver.client(get(), ignore)
         await asyncio.sleep(0)
         taken = len(shell.fake.told)
-        assert limits.TURN_MESSAGES_MAX // 8 <= taken <= limits.TURN_MESSAGES_MAX
-        while len(shell.fake.told) < 3 * limits.TURN_MESSAGES_MAX:
+        assert (
+            limits.server.ITERATION_MESSAGES_MAX // 8
+            <= taken
+            <= limits.server.ITERATION_MESSAGES_MAX
+        )
+        while len(shell.fake.told) < 3 * limits.server.ITERATION_MESSAGES_MAX:
             await turns(1)  # on a busy machine a turn takes few
 
     run(test)
@@ -277,7 +281,7 @@ def test_the_node_learns_when_too_much_waits_for_the_disk() -> None:
     async def test() -> None:
         shell = Shell()
         value = b"x" * (1 << 20)
-        count = limits.DISK_WAITING_BYTES_MAX // len(value)
+        count = limits.server.DISK_WAITING_BYTES_MAX // len(value)
         await shell.wants(*(merge(call, 1, value) for call in range(1, count + 1)))
         await shell.wants()
         assert shell.fake.behind
@@ -320,7 +324,7 @@ def test_reads_that_nobody_waits_for_any_more_are_not_done() -> None:
         shell, loop = Shell(), asyncio.get_running_loop()
         assert isinstance(loop, FastLoop)
         soon_ms = loop.now().mono_ms + 1_000
-        held = [read(call, limits.READ_KEYS_MAX) for call in range(limits.READERS)]
+        held = [read(call, limits.storage.READ_KEYS_MAX) for call in range(limits.storage.READERS)]
         await shell.wants(*held)
         await shell.wants(*(read(call, 1, soon_ms) for call in range(1_000, 2_000)))
         loop.seconds += 1.1
@@ -448,7 +452,7 @@ def test_disk_reads_wait_as_long_as_the_client_or_peer_that_asked() -> None:
             shell.driver.client(GetRequest("default", [key], timeout_ms=timeout_ms), got.append)
             await asyncio.sleep(0.1)
 
-        for _ in range(limits.READERS):  # and none is free for what follows
+        for _ in range(limits.storage.READERS):  # and none is free for what follows
             await ask(b"first", 9_000)
         await ask(b"late", 300)
         await asyncio.sleep(0.5)
@@ -504,7 +508,7 @@ def test_both_clocks_are_read_as_one_moment() -> None:
     first, second = read_clocks(), read_clocks()
     assert second.mono_ms >= first.mono_ms
     moved = (second.wall_ms - second.mono_ms) - (first.wall_ms - first.mono_ms)
-    assert abs(moved) <= limits.CLOCK_LEAP_MS
+    assert abs(moved) <= limits.clock.JUMP_MS
 
 
 # --- deadlines and the disk's reserve --------------------------------------------------------
@@ -536,12 +540,19 @@ def test_what_a_client_waited_at_the_door_is_taken_off_its_time() -> None:
         shell, loop = Shell(), asyncio.get_running_loop()
         assert isinstance(loop, FastLoop)
         await turns(1)
-        for timeout_ms, waited_ms in ((0, 300), (400, 300), (0, limits.WAVE_HOLD_MS_MAX // 2)):
+        for timeout_ms, waited_ms in (
+            (0, 300),
+            (400, 300),
+            (0, limits.server.BATCH_HOLD_MS_MAX // 2),
+        ):
             shell.driver.client(GetRequest("default", [b"k"] * 64, timeout_ms=timeout_ms), ignore)
             loop.seconds += waited_ms / 1000
             await turns(2)
         left_ms = [message.timeout_ms for _, message in shell.fake.told]  # type: ignore[attr-defined]
-        assert left_ms[0] in (limits.ATTEMPT_MS - 301, limits.ATTEMPT_MS - 300)
+        assert left_ms[0] in (
+            limits.defaults.REQUEST_TIMEOUT_MS - 301,
+            limits.defaults.REQUEST_TIMEOUT_MS - 300,
+        )
         assert left_ms[1] in (99, 100)
         assert left_ms[2] == 0  # those of a wave share a deadline
 
@@ -662,7 +673,7 @@ def test_clients_leave_when_nothing_is_answered_and_reads_not_behind_writes() ->
         assert [what for what, _ in shell.fake.told] == ["client", "client"]
         shell.fake.told.clear()
         shell.driver.client(get(), ignore)
-        await asyncio.sleep(limits.WAVE_HOLD_MS_MIN / 1000 - 0.0005)
+        await asyncio.sleep(limits.server.BATCH_HOLD_MS_MIN / 1000 - 0.0005)
         assert shell.fake.told == []
         await asyncio.sleep(0.001)
         assert [what for what, _ in shell.fake.told] == ["client"]
@@ -674,7 +685,7 @@ def test_reads_do_not_wait_as_long_as_writes_that_wait_already() -> None:
     async def test() -> None:
         shell, loop = Shell(), asyncio.get_running_loop()
         assert isinstance(loop, FastLoop)
-        keys = limits.WAVE_TYPICAL_KEYS
+        keys = limits.server.BATCH_LATENCY_WINDOW_KEYS
         shell.driver.client(PutRequest("default", [b"k"] * keys, [b"v"] * keys), ignore)
         await turns(2)
         loop.seconds += 1
@@ -686,9 +697,9 @@ def test_reads_do_not_wait_as_long_as_writes_that_wait_already() -> None:
             shell.driver.client(message, ignore)
             await turns(2)
         shell.fake.told.clear()
-        await asyncio.sleep((limits.WAVE_HOLD_MS_MIN + 1) / 1000)
+        await asyncio.sleep((limits.server.BATCH_HOLD_MS_MIN + 1) / 1000)
         assert shell.fake.told == [("client", get())]
-        await asyncio.sleep(limits.WAVE_HOLD_MS_MAX / 1000)
+        await asyncio.sleep(limits.server.BATCH_HOLD_MS_MAX / 1000)
         assert len(shell.fake.told) == 2
 
     run(test)

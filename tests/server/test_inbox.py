@@ -35,7 +35,7 @@ def test_a_disk_that_is_stuck_at_one_thing_is_asked_for_the_other(
     def let_in(message: PeerRequest) -> bool:
         return asks.let_in(next(calls), message, "n2", inf, ignore)
 
-    for nth in range(limits.INBOX_PEER_KEYS_MAX // 1000):
+    for nth in range(limits.server.PEER_KEYS_MAX // 1000):
         assert let_in(stuck[nth % len(stuck)])
     assert not any(map(let_in, stuck))
     assert all(map(let_in, others))

@@ -141,7 +141,7 @@ def test_reads_scans_and_counts_see_what_has_not_settled(tmp_path: Path, seed: i
         assert await ask(store, CountLive(1, [0, 1, 2], 1 << 30)) == count_live(by_group, 1 << 30)
         assert await ask(store, CountRecords(1)) == CountRecordsResult(len(records), size)
 
-    with_store(tmp_path, life, dice.choice([SMALL, limits.LOG_BYTES_MAX]))
+    with_store(tmp_path, life, dice.choice([SMALL, limits.storage.COMMIT_LOG_BYTES_MAX]))
     with_store(tmp_path, life)
 
 
@@ -165,7 +165,7 @@ def test_every_confirmed_commit_is_in_the_log_before_it_is_in_the_database(tmp_p
         assert found.rows == [make_record(b"a", b"v", 0, 1, 7), make_record(b"b", b"v", 0, 2, 7)]
         assert (await store.figures()).rows_written == 2
 
-    with_store(tmp_path / "node", scenario, limits.LOG_BYTES_MAX)
+    with_store(tmp_path / "node", scenario, limits.storage.COMMIT_LOG_BYTES_MAX)
     connection = sqlite3.connect(tmp_path / "crashed" / "dynakv.db")
     assert connection.execute("SELECT count(*) FROM records").fetchone() == (0,)
     connection.close()
@@ -262,7 +262,7 @@ def test_what_may_wait_is_seen_at_once_and_logged_with_the_next_commit(tmp_path:
         assert await value_of(store) == b"third"
         assert store.remembered.commit_sequence == 3
 
-    with_store(tmp_path / "node", scenario, limits.LOG_BYTES_MAX)
+    with_store(tmp_path / "node", scenario, limits.storage.COMMIT_LOG_BYTES_MAX)
     with_store(tmp_path / "early", lost)
     with_store(tmp_path / "late", kept)
     with_store(tmp_path / "node", settled)
@@ -319,7 +319,7 @@ def test_what_is_removed_needs_no_room_in_memory(tmp_path: Path) -> None:
         found = (await store.read(ReadRecords(1, [0] * len(keys), keys))).rows
         assert found == [None] * count + deleted + [None] * count
 
-    with_store(tmp_path, scenario, limits.LOG_BYTES_MAX)
+    with_store(tmp_path, scenario, limits.storage.COMMIT_LOG_BYTES_MAX)
 
 
 def test_what_waits_is_logged_before_it_settles_and_is_bounded(tmp_path: Path) -> None:
@@ -331,13 +331,14 @@ def test_what_waits_is_logged_before_it_settles_and_is_bounded(tmp_path: Path) -
         assert store.commit_sequence == 2
         state = uninitialized_state(1, MemberId(1))
         commands = tuple(
-            RaftCommand(i + 2, 7, (Put(b"%d" % i, b"v"),)) for i in range(limits.DEFERRED_ROWS_MAX)
+            RaftCommand(i + 2, 7, (Put(b"%d" % i, b"v"),))
+            for i in range(limits.storage.DEFERRED_ROWS_MAX)
         )
         many = GroupWrite(1, 0, state, commands=commands, can_defer_sync=True)
         await store.commit([RaftWrite([many])])
         assert store.commit_sequence == 3
 
-    with_store(tmp_path, scenario, limits.LOG_BYTES_MAX)
+    with_store(tmp_path, scenario, limits.storage.COMMIT_LOG_BYTES_MAX)
 
 
 def test_after_a_disk_error_while_the_log_is_frozen_nothing_more_is_written(

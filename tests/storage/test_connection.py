@@ -24,7 +24,7 @@ TIME = 1 << 58
 def with_store(
     path: Path,
     scenario: Callable[[Store], Awaitable[None]],
-    log_bytes_max: int = limits.LOG_BYTES_MAX,
+    log_bytes_max: int = limits.storage.COMMIT_LOG_BYTES_MAX,
 ) -> None:
     """Run a scenario on an open store, and close it."""
 
@@ -78,7 +78,9 @@ def test_wal_starts_again_after_checkpoints_and_stays_small(tmp_path: Path) -> N
             await store.commit([puts(100, 10_000, TIME + nth)])
         await store.figures()  # behind what still settles
         wal_bytes = (tmp_path / "dynakv.db-wal").stat().st_size
-        assert limits.CHECKPOINT_BYTES // 2 < wal_bytes < 2 * limits.CHECKPOINT_BYTES
+        assert (
+            limits.storage.CHECKPOINT_BYTES // 2 < wal_bytes < 2 * limits.storage.CHECKPOINT_BYTES
+        )
 
     with_store(tmp_path, scenario, log_bytes_max=1 << 20)
 
@@ -91,7 +93,7 @@ def test_wal_that_a_long_reader_let_grow_is_cut_once_it_ends(tmp_path: Path) -> 
         long_reader.execute("SELECT * FROM records").fetchall()
         nth = 0
         wal = tmp_path / "dynakv.db-wal"
-        while wal.stat().st_size < limits.WAL_BYTES_MAX:
+        while wal.stat().st_size < limits.storage.WAL_BYTES_MAX:
             nth += 1
             await store.commit([puts(8, 1 << 20, TIME + nth)])
             await store.figures()  # behind what still settles
@@ -99,7 +101,7 @@ def test_wal_that_a_long_reader_let_grow_is_cut_once_it_ends(tmp_path: Path) -> 
         long_reader.close()
         await store.commit([puts(8, 1 << 20, TIME + nth + 1)])
         await store.figures()  # behind the checkpoint
-        assert wal.stat().st_size < 2 * limits.CHECKPOINT_BYTES
+        assert wal.stat().st_size < 2 * limits.storage.CHECKPOINT_BYTES
 
     with_store(tmp_path, scenario)
 

@@ -15,7 +15,7 @@ from dynakv.errors import StorageError
 from dynakv.storage import commit_log, flush, rows, schema
 from dynakv.storage.commit_log import Batch, Segment
 
-ROWS = 2 * limits.TRANSACTION_ROWS_MAX + 500
+ROWS = 2 * limits.storage.TRANSACTION_ROWS_MAX + 500
 
 
 def where(nth: int) -> RowKey:

@@ -67,7 +67,7 @@ def test_a_removed_row_is_known_to_be_absent(overlay: Overlay, tmp_path: Path) -
 def test_it_is_full_at_either_bound(overlay: Overlay) -> None:
     assert not overlay.full(1000)
     assert overlay.full(overlay.growing.segment.size)
-    rows = {at(b"%d" % i): None for i in range(limits.OVERLAY_ROWS_MAX)}
+    rows = {at(b"%d" % i): None for i in range(limits.storage.MEMTABLE_ROWS_MAX)}
     overlay.committed(Batch(1, 0, 0, dict(rows), {}))
     assert overlay.full(1000)
 

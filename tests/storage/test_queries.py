@@ -170,7 +170,7 @@ def test_pages_are_the_database_under_the_overlay(
     connection: sqlite3.Connection, seed: int
 ) -> None:
     dice = random.Random(seed)
-    keys = [dice.randbytes(2) for _ in range(300)] + [b"\xff" * limits.KEY_BYTES_MAX]
+    keys = [dice.randbytes(2) for _ in range(300)] + [b"\xff" * limits.api.KEY_BYTES_MAX]
     places = [(KEYSPACE, key[1].bit_length(), key) for key in keys]  # groups of all sizes
     stored = {where: make_record(where[2], b"old", 0, TIME, 1) for where in places[30:]}
     fresh = {w: dice.choice([None, make_record(w[2], b"new", 0, TIME, 2)]) for w in places[:150]}
@@ -215,7 +215,7 @@ def free_pages(connection: sqlite3.Connection) -> int:
 
 
 def test_few_free_pages_stay_for_rows_to_come(tmp_path: Path) -> None:
-    connection = database(tmp_path / "x.db", limits.FREE_PAGES_MAX // 2)
+    connection = database(tmp_path / "x.db", limits.storage.FREE_PAGES_MAX // 2)
     connection.execute("DELETE FROM t")
     assert free_pages(connection) > 0
     assert not queries.wanted(connection, full=False)
@@ -223,10 +223,10 @@ def test_few_free_pages_stay_for_rows_to_come(tmp_path: Path) -> None:
 
 
 def test_a_quarter_of_a_large_file_may_be_free(tmp_path: Path) -> None:
-    connection = database(tmp_path / "x.db", 6 * limits.FREE_PAGES_MAX)
-    count = 6 * limits.FREE_PAGES_MAX // 4
+    connection = database(tmp_path / "x.db", 6 * limits.storage.FREE_PAGES_MAX)
+    count = 6 * limits.storage.FREE_PAGES_MAX // 4
     connection.execute("DELETE FROM t WHERE n % 5 = 0")
-    assert free_pages(connection) > limits.FREE_PAGES_MAX
+    assert free_pages(connection) > limits.storage.FREE_PAGES_MAX
     assert not queries.wanted(connection, full=False)
     connection.execute("DELETE FROM t WHERE n % 2 = 0")
     assert queries.wanted(connection, full=False)
@@ -236,14 +236,14 @@ def test_a_quarter_of_a_large_file_may_be_free(tmp_path: Path) -> None:
 
 
 def test_a_step_gives_back_so_many_pages_and_says_whether_there_are_more(tmp_path: Path) -> None:
-    connection = database(tmp_path / "x.db", 3 * limits.SHRINK_PAGES_MAX)
+    connection = database(tmp_path / "x.db", 3 * limits.storage.VACUUM_PAGES_MAX)
     connection.execute("DELETE FROM t WHERE n % 10 > 0")
     before = free_pages(connection)
     assert queries.step(connection, full=False)
-    assert before - free_pages(connection) == limits.SHRINK_PAGES_MAX
+    assert before - free_pages(connection) == limits.storage.VACUUM_PAGES_MAX
     while queries.step(connection, full=False):
         pass
-    assert 0 < free_pages(connection) <= limits.FREE_PAGES_MAX // 2
+    assert 0 < free_pages(connection) <= limits.storage.FREE_PAGES_MAX // 2
     assert not queries.step(connection, full=False)
     assert connection.execute("PRAGMA integrity_check").fetchone() == ("ok",)
     connection.close()
@@ -265,7 +265,7 @@ def test_the_file_of_a_store_becomes_shorter_after_rows_were_removed(tmp_path: P
         await store.commit([RemoveRows(5, [0] * ROWS, keys)])
         await settled(store)
         async with asyncio.timeout(PATIENCE_S):
-            limit = limits.FREE_PAGES_MAX * PAGE_BYTES
+            limit = limits.storage.FREE_PAGES_MAX * PAGE_BYTES
             while database.stat().st_size > limit:  # noqa: ASYNC110 - no event says so
                 await asyncio.sleep(0.01)
         await store.close()
@@ -280,13 +280,13 @@ async def settled(store: Store) -> None:
 
 
 def test_on_a_full_disk_whatever_can_be_given_back_is(tmp_path: Path) -> None:
-    connection = database(tmp_path / "x.db", 6 * limits.FREE_PAGES_MAX)
+    connection = database(tmp_path / "x.db", 6 * limits.storage.FREE_PAGES_MAX)
     connection.execute("DELETE FROM t WHERE n % 5 = 0")
     assert not queries.wanted(connection, full=False)
     assert queries.wanted(connection, full=True)
     while queries.step(connection, full=True):
         pass
-    assert free_pages(connection) <= limits.FREE_PAGES_MAX // 2
+    assert free_pages(connection) <= limits.storage.FREE_PAGES_MAX // 2
     connection.close()
 
 

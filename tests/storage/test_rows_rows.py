@@ -64,8 +64,8 @@ def test_absent_rows_are_none_between_present_ones(connection: sqlite3.Connectio
         make_record(b"k" * 4096, b"v", 0, TIME, 1),
         make_value_record(b"k", b"v", (1 << 64) - 1, (1 << 64) - 1),
         make_expiry_record(b"k", (1 << 47) - 1, 1 << 63, 1 << 63),
-        make_record(b"k", b"x" * limits.INLINE_VALUE_BYTES_MAX, 0, TIME, 1),
-        make_record(b"k", b"x" * (limits.INLINE_VALUE_BYTES_MAX + 1), 0, TIME, 1),
+        make_record(b"k", b"x" * limits.storage.INLINE_VALUE_BYTES_MAX, 0, TIME, 1),
+        make_record(b"k", b"x" * (limits.storage.INLINE_VALUE_BYTES_MAX + 1), 0, TIME, 1),
         make_record(b"k", bytes(8 << 20), 0, TIME, 1),
     ],
     ids=lambda record: f"{len(record.key)}-{len(record.value or b'')}-{record.value_time:x}",
@@ -84,7 +84,7 @@ def test_later_write_replaces_the_row(connection: sqlite3.Connection) -> None:
     assert connection.execute("SELECT count(*) FROM records").fetchone() == (1,)
 
 
-@pytest.mark.parametrize("value_bytes", [10, limits.INLINE_VALUE_BYTES_MAX + 10])
+@pytest.mark.parametrize("value_bytes", [10, limits.storage.INLINE_VALUE_BYTES_MAX + 10])
 @pytest.mark.parametrize(
     "damage",
     [

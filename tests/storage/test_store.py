@@ -223,7 +223,7 @@ def test_one_hop_reads_many_requests(tmp_path: Path) -> None:
 
 def test_figures_hold_up_no_commits_where_much_has_not_settled(tmp_path: Path) -> None:
     async def scenario(store: Store) -> None:
-        most = limits.TRANSACTION_ROWS_MAX
+        most = limits.storage.TRANSACTION_ROWS_MAX
         await store.commit([put(b"%d" % n, b"v") for n in range(most)])
         assert (await store.figures()).rows_written == most
         await store.commit([put(b"more%d" % n, b"v") for n in range(most + 1)])
@@ -266,7 +266,7 @@ def test_a_read_ends_where_its_values_are_too_large_whether_they_have_settled_or
     tmp_path: Path,
 ) -> None:
     async def scenario(store: Store) -> None:
-        keys = [b"%03d" % n for n in range(2 * limits.READ_KEYS_MAX)]
+        keys = [b"%03d" % n for n in range(2 * limits.storage.READ_KEYS_MAX)]
         await store.commit([put(key, b"v" * 10_000) for key in keys[::2]])
         await store._settled()
         await store.commit([put(key, b"v" * 10) for key in keys[1::2]])
@@ -377,9 +377,9 @@ def test_on_a_full_disk_deletions_make_room_without_waiting_for_a_full_log(
         store.free_bytes()
         await asyncio.sleep(0)
         assert settled() == 0
-        monkeypatch.setattr(limits, "DISK_RESERVE_SHARE", 1.0)
-        monkeypatch.setattr(limits, "DISK_RESERVE_SHARE_MAX", 1.0)
-        monkeypatch.setattr(limits, "FREE_BYTES_AGE_MS", 0)
+        monkeypatch.setattr(limits.storage, "DISK_RESERVE_SHARE", 1.0)
+        monkeypatch.setattr(limits.storage, "DISK_RESERVE_SHARE_MAX", 1.0)
+        monkeypatch.setattr(limits.storage, "FREE_SPACE_POLL_MS", 0)
         async with asyncio.timeout(10):
             while settled() == 0:
                 store.free_bytes()

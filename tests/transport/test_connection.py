@@ -142,7 +142,7 @@ def test_silence_is_asked_about_and_then_believed(run: Run, hears: bool) -> None
         transport = FakeTransport()
         wire = Wire(User(), OPENING)
         wire.connection_made(transport)
-        for _ in range(SILENCE_MS // limits.KEEPALIVE_MS):
+        for _ in range(SILENCE_MS // limits.transport.KEEPALIVE_MS):
             if hears:
                 wire.data_received(b"")
             assert not transport.aborted

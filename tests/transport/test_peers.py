@@ -121,7 +121,7 @@ def test_a_frame_of_the_data_lane_keeps_to_its_size(inbox: Any, peer_inbox: Any,
         peer_inbox.peer_reply = lambda message: ReplicaWriteResponse(None, None)
         async with linked(inbox, peer_inbox) as (peers, _, _):
             for call in range(8):
-                peers.send(ask(call, save_of_bytes(limits.FRAME_BYTES_MAX // 3)))
+                peers.send(ask(call, save_of_bytes(limits.transport.FRAME_BYTES_MAX // 3)))
             await inbox.until(lambda: len(inbox.replies) == 8)
             assert peers.counters.frames_sent == 4
 
@@ -136,7 +136,7 @@ def test_heartbeats_pass_a_large_value_and_a_full_window(
             PeerHeartbeatResponse(1, 2, 3) if isinstance(m, PeerHeartbeatRequest) else None
         )
         async with linked(inbox, peer_inbox) as (peers, _, _):
-            peers.send(ask(1, save_of_bytes(limits.OUTSTANDING_BYTES_MAX + 1)))
+            peers.send(ask(1, save_of_bytes(limits.transport.OUTSTANDING_BYTES_MAX + 1)))
             peers.send(ask(2, save_of_bytes(1)))
             peers.send(ask(3, BEAT))
             await inbox.until(lambda: 3 in inbox.replies)
@@ -167,7 +167,7 @@ def test_a_refusal_is_never_reported_from_within_send(
 def test_more_unanswered_asks_than_allowed_fail_at_once_and_count_again_when_answered(
     inbox: Any, peer_inbox: Any, run: Run
 ) -> None:
-    count = limits.OUTSTANDING_ASKS_MAX
+    count = limits.transport.OUTSTANDING_REQUESTS_MAX
 
     async def scenario() -> None:
         async with linked(inbox, peer_inbox) as (peers, _, _):
@@ -186,7 +186,7 @@ def test_more_unanswered_asks_than_allowed_fail_at_once_and_count_again_when_ans
 
 
 def test_answered_bytes_count_no_longer(inbox: Any, peer_inbox: Any, run: Run) -> None:
-    half = save_of_bytes(limits.OUTSTANDING_BYTES_MAX // 2)
+    half = save_of_bytes(limits.transport.OUTSTANDING_BYTES_MAX // 2)
 
     async def scenario() -> None:
         async with linked(inbox, peer_inbox) as (peers, _, _):
@@ -210,7 +210,7 @@ def test_what_else_is_unanswered_leaves_room_for_the_largest_request(
     async def scenario() -> None:
         async with linked(inbox, peer_inbox) as (peers, _, _):
             peers.send(ask(1, unanswered))
-            peers.send(ask(2, save_of_bytes(limits.REQUEST_BYTES_MAX)))
+            peers.send(ask(2, save_of_bytes(limits.api.REQUEST_BYTES_MAX)))
             await peer_inbox.until(lambda: len(peer_inbox.peer_asked) == 2)
 
     run(scenario())
@@ -219,7 +219,7 @@ def test_what_else_is_unanswered_leaves_room_for_the_largest_request(
 def test_an_ask_too_large_for_any_message_is_refused(inbox: Any, peer_inbox: Any, run: Run) -> None:
     async def scenario() -> None:
         async with linked(inbox, peer_inbox) as (peers, _, _):
-            peers.send(ask(1, save_of_bytes(limits.MESSAGE_BYTES_MAX)))
+            peers.send(ask(1, save_of_bytes(limits.transport.MESSAGE_BYTES_MAX)))
             await inbox.until(lambda: inbox.replies)
 
     run(scenario())
@@ -229,7 +229,9 @@ def test_an_ask_too_large_for_any_message_is_refused(inbox: Any, peer_inbox: Any
 def test_a_peer_that_does_not_answer_the_phone_is_unreachable_at_once(inbox: Any, run: Run) -> None:
     async def scenario() -> None:
         peers = Peers(inbox, {"n2": "127.0.0.1:1"}, mono_ms=Clock())
-        for call, message in enumerate((SAVE, BEAT, save_of_bytes(limits.FRAME_BYTES_MAX))):
+        for call, message in enumerate(
+            (SAVE, BEAT, save_of_bytes(limits.transport.FRAME_BYTES_MAX))
+        ):
             peers.send(ask(call, message))
         await inbox.until(lambda: len(inbox.replies) == 3)
         await peers.close()
@@ -320,7 +322,9 @@ def test_an_ask_whose_deadline_has_passed_is_not_sent(
 def test_a_link_that_is_too_slow_for_an_ask_is_not_down(
     inbox: Any, peer_inbox: Any, run: Run, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(limits, "SWEEP_MS", 0)  # before the peer can have read the first one
+    monkeypatch.setattr(
+        limits.transport, "DEADLINE_POLL_MS", 0
+    )  # before the peer can have read the first one
 
     async def scenario() -> None:
         async with linked(inbox, peer_inbox) as (peers, clock, _):
@@ -405,7 +409,7 @@ def test_an_address_that_leads_to_another_node_is_never_used(
 def test_links_follow_the_members_and_say_farewell(
     inbox: Any, peer_inbox: Any, run: Run, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(limits, "FAREWELL_MS", 100)
+    monkeypatch.setattr(limits.transport, "REMOVED_PEER_GRACE_MS", 100)
 
     async def scenario() -> None:
         peer_inbox.peer_reply = lambda message: ReplicaWriteResponse(None, None)
@@ -442,7 +446,7 @@ def test_a_peer_that_falls_silent_is_noticed_before_it_would_be_suspected(
             await inbox.until(lambda: len(inbox.headers) >= 3)
             proxy.silent = True
             peers.send(ask(1))
-            async with asyncio.timeout(limits.SUSPECT_MS / 1000):
+            async with asyncio.timeout(limits.defaults.SUSPECT_TIMEOUT_MS / 1000):
                 await inbox.until(lambda: inbox.replies)
             assert inbox.reason(1) == FailureReason.CONNECTION_LOST
             await peers.close()

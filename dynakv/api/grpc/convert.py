@@ -63,9 +63,9 @@ def range_of(request: pb.ListRequest) -> tuple[bytes, bytes | None]:
     prefix = request.prefix
     if not prefix:
         return request.start, request.end or None
-    if len(prefix) > limits.KEY_BYTES_MAX:
+    if len(prefix) > limits.api.KEY_BYTES_MAX:
         raise UsageError(
-            f"prefix has {len(prefix)} bytes: at most {limits.KEY_BYTES_MAX} are allowed"
+            f"prefix has {len(prefix)} bytes: at most {limits.api.KEY_BYTES_MAX} are allowed"
         )
     if request.start or request.end:
         raise UsageError("prefix excludes start and end: give one or the other")
@@ -85,7 +85,7 @@ def after_of(cursor: bytes) -> bytes | None:
     """
     if not cursor:
         return None
-    if not cursor.startswith(_CURSOR_MARK) or len(cursor) > 1 + limits.KEY_BYTES_MAX:
+    if not cursor.startswith(_CURSOR_MARK) or len(cursor) > 1 + limits.api.KEY_BYTES_MAX:
         raise UsageError(
             f"cursor: its {len(cursor)} bytes are none that a listing returned as next_cursor"
         )

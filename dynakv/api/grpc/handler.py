@@ -209,5 +209,5 @@ def timeout_ms(context: Context) -> int:
     if left is None:
         return 0
     left_ms = int(left * 1000)
-    left_ms -= min(limits.ANSWER_MS + left_ms // 100, left_ms // 4)
-    return min(max(1, left_ms), limits.DEADLINE_MS_MAX)
+    left_ms -= min(limits.api.RESPONSE_MARGIN_MS + left_ms // 100, left_ms // 4)
+    return min(max(1, left_ms), limits.api.DEADLINE_MS_MAX)

@@ -30,7 +30,7 @@ class Candidates:
 
     def waiting(self) -> list[Member]:
         """Return who announced itself of late and is no member, sorted by id."""
-        since_s = self._mono_s() - limits.CANDIDATE_MS / 1000
+        since_s = self._mono_s() - limits.topology.JOIN_REQUEST_TTL_MS / 1000
         members = {member.node_id for member in self._inbox.layout().members}
         self._heard = {
             node_id: (member, heard_s)
@@ -78,7 +78,7 @@ class Candidates:
         return view is not None and view.up
 
     def _remember(self, member: Member) -> None:
-        if member.node_id in self._heard or len(self._heard) < limits.MEMBERS_MAX:
+        if member.node_id in self._heard or len(self._heard) < limits.topology.MEMBERS_MAX:
             self._heard[member.node_id] = (member, self._mono_s())
 
 

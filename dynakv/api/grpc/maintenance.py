@@ -214,7 +214,10 @@ class NodeStatus:
     """Answers for one node."""
 
     def __init__(
-        self, inbox: Inbox, wall_ms: Callable[[], int], disk_ms: int = limits.STATUS_DISK_MS
+        self,
+        inbox: Inbox,
+        wall_ms: Callable[[], int],
+        disk_ms: int = limits.api.STATUS_DISK_TIMEOUT_MS,
     ) -> None:
         """Serve `inbox`; `wall_ms` is the wall clock, `disk_ms` how long to wait for the disk."""
         self._inbox = inbox
@@ -239,9 +242,9 @@ class NodeStatus:
         """Return what the node itself holds under a key."""
         keyspace = _keyspace(self._inbox.layout(), request.keyspace or DEFAULT_KEYSPACE)
         key = request.key
-        if not 1 <= len(key) <= limits.KEY_BYTES_MAX:
+        if not 1 <= len(key) <= limits.api.KEY_BYTES_MAX:
             raise UsageError(
-                f"key has {len(key)} bytes: 1 to {limits.KEY_BYTES_MAX} bytes are allowed"
+                f"key has {len(key)} bytes: 1 to {limits.api.KEY_BYTES_MAX} bytes are allowed"
             )
         header = self._inbox.header()
         reply = await self._own(

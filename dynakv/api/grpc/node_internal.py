@@ -122,7 +122,7 @@ class NodeInternal:
         try:
             async for raw in frames:
                 replies.take(raw)
-                while replies.size > limits.OUTSTANDING_BYTES_MAX:
+                while replies.size > limits.transport.OUTSTANDING_BYTES_MAX:
                     emptied.clear()
                     await emptied.wait()
         except PeerError as error:
@@ -194,7 +194,7 @@ class Replies:
         now_s = self._loop.time()
         while self._replies:
             part, until_s = self._replies[0]
-            if parts and size + len(part) > limits.FRAME_BYTES_MAX:
+            if parts and size + len(part) > limits.transport.FRAME_BYTES_MAX:
                 break
             self._replies.popleft()
             self.size -= len(part)
@@ -216,7 +216,7 @@ class Replies:
         if self._closed:
             return
         part = codec_frame.reply_part(call, reply)
-        if len(part) > limits.PART_BYTES_MAX:
+        if len(part) > limits.transport.PART_BYTES_MAX:
             self._door.oversize_replies += 1
             part = codec_frame.reply_part(call, PeerFailure(FailureReason.CONNECTION_LOST))
         until_s = self._loop.time() + timeout_s / 2 if timeout_s else inf
@@ -230,7 +230,7 @@ class Replies:
     def _answer_later(self) -> None:
         """Let a reply that says nothing but that its ask was taken travel with others."""
         if self._later is None:
-            self._later = self._loop.call_later(limits.TAKEN_REPLY_MS / 1000, self._wake)
+            self._later = self._loop.call_later(limits.transport.ACK_DELAY_MS / 1000, self._wake)
 
 
 class _Peer:
@@ -268,7 +268,7 @@ class _Peer:
 
     def _flow(self) -> None:
         """Take no more asks of a peer that does not read its replies."""
-        reading = self._replies.size <= limits.OUTSTANDING_BYTES_MAX
+        reading = self._replies.size <= limits.transport.OUTSTANDING_BYTES_MAX
         if reading is not self._reading:
             self._reading = reading
             self.wire.read(on=reading)

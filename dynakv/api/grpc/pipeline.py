@@ -64,8 +64,12 @@ _READ_AGAIN: Final = Failure(
     ErrorKind.EXHAUSTED,
     "what was read did not fit the answer beside the values that were replaced: read it again",
 )
-_VALUES_BYTES_MAX: Final = limits.MESSAGE_BYTES_MAX - (1 << 20)  # stamps and the like take some
-_ROOM_BYTES: Final = limits.REQUEST_BYTES_MAX  # as much as one batch may show; half of a message
+_VALUES_BYTES_MAX: Final = limits.transport.MESSAGE_BYTES_MAX - (
+    1 << 20
+)  # stamps and the like take some
+_ROOM_BYTES: Final = (
+    limits.api.REQUEST_BYTES_MAX
+)  # as much as one batch may show; half of a message
 
 Name = tuple[str, bytes, int, int]  # keyspace, first key, client and sequence of the request id
 
@@ -121,7 +125,9 @@ class Held:
         if late:
             parts.append(ErrorResponse(late, LATER))
             held, loop = self._results, asyncio.get_running_loop()
-            loop.call_later(limits.RAFT_HELD_MS / 1000, held.expire_up_to, held.last_serial)
+            loop.call_later(
+                limits.raft.OVERFLOW_RESULT_TTL_MS / 1000, held.expire_up_to, held.last_serial
+            )
         return left
 
 
@@ -323,12 +329,14 @@ def messages_of(inbox: Inbox, request: pb.PipelineRequest) -> list[StepMessage]:
     and more than REQUEST_KEYS_MAX keys.
     """
     level = level_of(request.level)
-    if request.ByteSize() > limits.REQUEST_BYTES_MAX:  # cheap, and a little more than the values
+    if (
+        request.ByteSize() > limits.api.REQUEST_BYTES_MAX
+    ):  # cheap, and a little more than the values
         size = sum(len(value) for step in request.steps for value in step.put.values)
-        if size > limits.REQUEST_BYTES_MAX:
+        if size > limits.api.REQUEST_BYTES_MAX:
             raise UsageError(
                 f"values of the pipeline have {size} bytes together:"
-                f" at most {limits.REQUEST_BYTES_MAX} are allowed"
+                f" at most {limits.api.REQUEST_BYTES_MAX} are allowed"
             )
     messages = [
         _execute_of(inbox, f"steps[{i}].execute", step.execute, request)
@@ -337,9 +345,9 @@ def messages_of(inbox: Inbox, request: pb.PipelineRequest) -> list[StepMessage]:
         for i, step in enumerate(request.steps)
     ]
     keys = sum(len(keys_of(message)) for message in messages)
-    if keys > limits.REQUEST_KEYS_MAX:
+    if keys > limits.api.REQUEST_KEYS_MAX:
         raise UsageError(
-            f"the pipeline has {keys} keys; at most {limits.REQUEST_KEYS_MAX} fit into one"
+            f"the pipeline has {keys} keys; at most {limits.api.REQUEST_KEYS_MAX} fit into one"
         )
     return messages
 

@@ -25,15 +25,15 @@ from dynakv.transport.listener import LOOPBACK, PeerPort, cannot_listen
 _OPTIONS: Final = (
     # With it a second node on the same port would start and share its connections.
     ("grpc.so_reuseport", 0),
-    ("grpc.max_receive_message_length", limits.MESSAGE_BYTES_MAX),
-    ("grpc.max_send_message_length", limits.MESSAGE_BYTES_MAX),
+    ("grpc.max_receive_message_length", limits.transport.MESSAGE_BYTES_MAX),
+    ("grpc.max_send_message_length", limits.transport.MESSAGE_BYTES_MAX),
     # Peers and clients may probe an idle connection as often as our own links do.
     ("grpc.keepalive_permit_without_calls", 1),
-    ("grpc.http2.min_ping_interval_without_data_ms", limits.KEEPALIVE_MS // 2),
+    ("grpc.http2.min_ping_interval_without_data_ms", limits.transport.KEEPALIVE_MS // 2),
     # A client that vanished without a word frees what it holds.
-    ("grpc.keepalive_time_ms", limits.CLIENT_KEEPALIVE_MS),
-    ("grpc.keepalive_timeout_ms", limits.CLIENT_KEEPALIVE_TIMEOUT_MS),
-    ("grpc.http2.ping_timeout_ms", limits.CLIENT_KEEPALIVE_TIMEOUT_MS),
+    ("grpc.keepalive_time_ms", limits.api.CLIENT_KEEPALIVE_MS),
+    ("grpc.keepalive_timeout_ms", limits.api.CLIENT_KEEPALIVE_TIMEOUT_MS),
+    ("grpc.http2.ping_timeout_ms", limits.api.CLIENT_KEEPALIVE_TIMEOUT_MS),
 )
 
 
@@ -83,7 +83,7 @@ async def serve_clients(
     Health says SERVING from the start. Raises UsageError where the address cannot be bound.
     """
     # More calls than the node takes operations would only wait in memory.
-    server = grpc_server(options=_OPTIONS, maximum_concurrent_rpcs=limits.OPERATIONS_MAX)
+    server = grpc_server(options=_OPTIONS, maximum_concurrent_rpcs=limits.api.CONCURRENT_CALLS_MAX)
     name = kv.SERVICE.full_name
     _add(server, name, kv.KVStore(inbox, wall_ms, snapshots, candidates).handlers())
     health_servicer = health.aio.HealthServicer()

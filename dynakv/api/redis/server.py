@@ -37,8 +37,8 @@ class RedisServer:
         self,
         node: Inbox,
         *,
-        value_bytes_max: int = limits.VALUE_BYTES_MAX,
-        clock_offset_ms_max: int = limits.CLOCK_BOUND_MS,
+        value_bytes_max: int = limits.defaults.VALUE_BYTES_MAX,
+        clock_offset_ms_max: int = limits.defaults.CLOCK_OFFSET_MS_MAX,
         wall_ms: Callable[[], int] = lambda: time.time_ns() // 1_000_000,
         random: Random | None = None,
         call_soon: CallSoon | None = None,
@@ -142,8 +142,8 @@ class RedisServer:
         """The connection limit, which leaves enough file descriptors for storage and peers."""
         files, _ = resource.getrlimit(resource.RLIMIT_NOFILE)
         if files == resource.RLIM_INFINITY:
-            return limits.RESP_CONNECTIONS_MAX
-        return max(1, min(limits.RESP_CONNECTIONS_MAX, files - limits.FILES_RESERVED))
+            return limits.redis.CONNECTIONS_MAX
+        return max(1, min(limits.redis.CONNECTIONS_MAX, files - limits.server.OPEN_FILES_RESERVED))
 
     @property
     def connection_count(self) -> int:
@@ -190,8 +190,8 @@ async def serve(
     node: Inbox,
     address: str,
     *,
-    value_bytes_max: int = limits.VALUE_BYTES_MAX,
-    clock_offset_ms_max: int = limits.CLOCK_BOUND_MS,
+    value_bytes_max: int = limits.defaults.VALUE_BYTES_MAX,
+    clock_offset_ms_max: int = limits.defaults.CLOCK_OFFSET_MS_MAX,
 ) -> RedisListener:
     """Start serving Redis clients.
 

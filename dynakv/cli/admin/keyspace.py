@@ -36,7 +36,7 @@ def ttl(text: str | None) -> timedelta | None:
 
 def change(endpoints: str | None, method: str, request: Any, timeout: str) -> int:
     """Send a change, say on stdout what it made, and return the exit code."""
-    timeout_ms = formats.duration_ms(timeout, "--timeout", limits.DEADLINE_MS_MAX)
+    timeout_ms = formats.duration_ms(timeout, "--timeout", limits.api.DEADLINE_MS_MAX)
 
     async def send() -> Any:
         async with Connection(chosen(endpoints)) as connection:

@@ -312,7 +312,7 @@ class Connection:
     async def _ask(self, method: str, request: object, reach: Reach, *, writes: bool) -> Any:
         send: Callable[..., Awaitable[Any]] = getattr(self._stub, method)
         timeout_s = reach.timeout_ms / 1000 or None
-        silence_ms = (reach.timeout_ms or limits.ATTEMPT_MS) + SILENCE_MS
+        silence_ms = (reach.timeout_ms or limits.defaults.REQUEST_TIMEOUT_MS) + SILENCE_MS
         try:
             async with asyncio.timeout(silence_ms / 1000):
                 return await send(request, timeout=timeout_s)
@@ -350,8 +350,8 @@ class Connection:
 
 
 _OPTIONS = [
-    ("grpc.max_receive_message_length", limits.MESSAGE_BYTES_MAX),
-    ("grpc.max_send_message_length", limits.MESSAGE_BYTES_MAX),
+    ("grpc.max_receive_message_length", limits.transport.MESSAGE_BYTES_MAX),
+    ("grpc.max_send_message_length", limits.transport.MESSAGE_BYTES_MAX),
     # A proxy of the environment is for the web, not for the nodes beside us.
     ("grpc.enable_http_proxy", 0),
 ]

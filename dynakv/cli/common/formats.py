@@ -40,7 +40,7 @@ def duration_ms(text: str, name: str, most_ms: int) -> int:
 
 def ttl_ms(text: str, name: str = "--ttl") -> int:
     """Return the milliseconds of a TTL. Raises UsageError outside 1 ms to a century."""
-    return duration_ms(text, name, limits.TTL_MS_MAX)
+    return duration_ms(text, name, limits.api.TTL_MS_MAX)
 
 
 def stamp(time: int, writer: int) -> str:
@@ -74,8 +74,8 @@ def moment(wall_ms: int) -> str:
 def key_bytes(text: str, name: str = "KEY") -> bytes:
     """Return the bytes of a word; any bytes but NUL can stand in one. Raises UsageError."""
     key = os.fsencode(text)
-    if not 1 <= len(key) <= limits.KEY_BYTES_MAX:
-        raise UsageError(f"{name} has {len(key)} bytes: must have 1 to {limits.KEY_BYTES_MAX}")
+    if not 1 <= len(key) <= limits.api.KEY_BYTES_MAX:
+        raise UsageError(f"{name} has {len(key)} bytes: must have 1 to {limits.api.KEY_BYTES_MAX}")
     return key
 
 

@@ -239,8 +239,8 @@ def _words_and_via(rest: str, nodes: Sequence[str], count: int) -> tuple[list[st
 
 def _key(text: str) -> bytes:
     key = os.fsencode(text)
-    if not 1 <= len(key) <= limits.KEY_BYTES_MAX:
-        raise UsageError(f"the key has {len(key)} bytes: must have 1 to {limits.KEY_BYTES_MAX}")
+    if not 1 <= len(key) <= limits.api.KEY_BYTES_MAX:
+        raise UsageError(f"the key has {len(key)} bytes: must have 1 to {limits.api.KEY_BYTES_MAX}")
     return key
 
 

@@ -186,9 +186,9 @@ def _entry(number: int, found: dict[str, Any]) -> Entry:
         known = ", ".join(sorted(FIELDS[op]))
         raise UsageError(f"{foreign[0]} is no field of {op.value}; known are op, {known}")
     key = _bytes(found, "key")
-    if key is None or not 1 <= len(key) <= limits.KEY_BYTES_MAX:
+    if key is None or not 1 <= len(key) <= limits.api.KEY_BYTES_MAX:
         size = "is missing" if key is None else f"has {len(key)} bytes"
-        raise UsageError(f"key {size}: must have 1 to {limits.KEY_BYTES_MAX}")
+        raise UsageError(f"key {size}: must have 1 to {limits.api.KEY_BYTES_MAX}")
     ttl_ms, expires_at_ms = _deadline(found)
     keep_ttl = found.get("keep_ttl", False)
     if not isinstance(keep_ttl, bool):
@@ -201,8 +201,8 @@ def _entry(number: int, found: dict[str, Any]) -> Entry:
     if op is Op.PUT:
         if "value" not in found and "value_base64" not in found:
             raise UsageError("value is missing; a put may have an empty one, and must say so")
-        if len(value) > limits.VALUE_BYTES_HARD_MAX:
-            most = limits.VALUE_BYTES_HARD_MAX
+        if len(value) > limits.api.VALUE_BYTES_HARD_MAX:
+            most = limits.api.VALUE_BYTES_HARD_MAX
             raise UsageError(f"value has {len(value)} bytes: at most {most} are allowed")
     return Entry(number, op, key, value, ttl_ms, expires_at_ms, keep_ttl)
 
@@ -241,14 +241,14 @@ def _bytes(found: dict[str, Any], name: str) -> bytes | None:
 
 def _deadline(found: dict[str, Any]) -> tuple[int, int]:
     """Return the TTL and the deadline in milliseconds, 0 where not given."""
-    ttl_ms = _milliseconds(found, "ttl_ms", limits.TTL_MS_MAX)
+    ttl_ms = _milliseconds(found, "ttl_ms", limits.api.TTL_MS_MAX)
     if "ttl" in found:
         if ttl_ms:
             raise UsageError("ttl and ttl_ms exclude each other")
         if not isinstance(found["ttl"], str):
             raise UsageError(f"ttl = {found['ttl']!r}: must be a text such as '30s'; see ttl_ms")
         ttl_ms = formats.ttl_ms(found["ttl"], "ttl")
-    return ttl_ms, _milliseconds(found, "expires_at_ms", limits.EXPIRY_MS_MAX)
+    return ttl_ms, _milliseconds(found, "expires_at_ms", limits.api.EXPIRY_MS_MAX)
 
 
 def _milliseconds(found: dict[str, Any], name: str, most: int) -> int:

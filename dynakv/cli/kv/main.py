@@ -480,7 +480,7 @@ def _prompt(endpoints: str | None, keyspace: str) -> NoReturn:
 def _age_ms(text: str) -> int:
     from dynakv.cli.common import formats
 
-    return formats.duration_ms(text, "--max-age", limits.STALE_MS_MAX)
+    return formats.duration_ms(text, "--max-age", limits.api.STALENESS_MS_MAX)
 
 
 def _print_value(key: bytes, found: "Value", form: Output | None) -> None:

@@ -103,13 +103,15 @@ def reach_of(
     from dynakv.cli.common import formats
     from dynakv.cli.common.connection import Reach
 
-    if replicas is not None and not 1 <= replicas <= limits.REPLICAS_MAX:
-        raise UsageError(f"{flag} = {replicas}: must be between 1 and {limits.REPLICAS_MAX}")
+    if replicas is not None and not 1 <= replicas <= limits.topology.REPLICAS_MAX:
+        raise UsageError(
+            f"{flag} = {replicas}: must be between 1 and {limits.topology.REPLICAS_MAX}"
+        )
     if replicas is not None and level is not None:
         raise UsageError(f"{flag} and --level exclude each other")
     timeout_ms = 0
     if timeout is not None:
-        timeout_ms = formats.duration_ms(timeout, "--timeout", limits.DEADLINE_MS_MAX)
+        timeout_ms = formats.duration_ms(timeout, "--timeout", limits.api.DEADLINE_MS_MAX)
     return Reach(keyspace, level, replicas or 0, timeout_ms)
 
 
@@ -122,7 +124,7 @@ def key_of(text: str) -> bytes:
 
 def value_of(text: str | None) -> bytes:
     """Return the bytes of VALUE, read from stdin where it was left out. Raises UsageError."""
-    most = limits.VALUE_BYTES_HARD_MAX
+    most = limits.api.VALUE_BYTES_HARD_MAX
     if text is not None:
         value = os.fsencode(text)
     elif sys.stdin is None or sys.stdin.isatty():

@@ -156,7 +156,7 @@ async def pages(
     cursor = b""
     left = limit
     while left is None or left > 0:
-        size = limits.LIST_KEYS_MAX if left is None else min(left, limits.LIST_KEYS_MAX)
+        size = limits.api.LIST_KEYS_MAX if left is None else min(left, limits.api.LIST_KEYS_MAX)
         page = await _page(connection, wanted, cursor, size, reach)
         if page.items:
             yield page.items

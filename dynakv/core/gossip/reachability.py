@@ -79,7 +79,7 @@ class Reachability:
         """Mark down and return the peers that have been silent for longer than the timeout."""
         gap_ms = now_ms - self._last_tick_ms
         self._last_tick_ms = now_ms
-        if gap_ms > limits.PAUSE_MS:
+        if gap_ms > limits.membership.LOCAL_PAUSE_MS:
             for peer in self._last_message_ms:
                 self._last_message_ms[peer] += gap_ms
         silent = [

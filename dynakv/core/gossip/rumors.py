@@ -27,7 +27,7 @@ class Rumor(Struct, frozen=True, array_like=True):
     @property
     def size_bytes(self) -> int:
         """The approximate number of bytes that this rumor adds to a message."""
-        return len(self.node_id) + len(self.reporter) + limits.RUMOR_FRAME_BYTES
+        return len(self.node_id) + len(self.reporter) + limits.membership.RUMOR_OVERHEAD_BYTES
 
 
 class RumorQueue:
@@ -62,9 +62,11 @@ class RumorQueue:
         selected = list(first)
         if not self._queue:
             return tuple(selected)
-        remaining_bytes = limits.RUMOR_BYTES_MAX - sum(rumor.size_bytes for rumor in selected)
+        remaining_bytes = limits.membership.RUMOR_BYTES_MAX - sum(
+            rumor.size_bytes for rumor in selected
+        )
         included_ids = [rumor.node_id for rumor in selected]
-        transmits_max = limits.RUMOR_TIMES * member_count.bit_length()
+        transmits_max = limits.membership.RETRANSMIT_MULTIPLIER * member_count.bit_length()
         # The sort is stable, so older rumors go first among those sent equally often.
         for rumor, transmits in sorted(self._queue.values(), key=lambda item: item[1]):
             if rumor.size_bytes > remaining_bytes:

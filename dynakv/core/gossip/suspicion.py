@@ -123,7 +123,7 @@ class Suspicion:
 class LocalHealth:
     """Lifeguard's local health score, which lengthens timeouts when this node itself is slow.
 
-    The score ranges from 0 (healthy) to `limits.HEALTH_MAX`.
+    The score ranges from 0 (healthy) to `limits.membership.LOCAL_HEALTH_MAX`.
     """
 
     __slots__ = ("score",)
@@ -134,7 +134,7 @@ class LocalHealth:
 
     def degrade(self, amount: int) -> None:
         """Raise the score after signs that this node is slow or disconnected."""
-        self.score = min(limits.HEALTH_MAX, self.score + amount)
+        self.score = min(limits.membership.LOCAL_HEALTH_MAX, self.score + amount)
 
     def improve(self) -> None:
         """Lower the score by one after a successful probe."""

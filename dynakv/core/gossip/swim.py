@@ -74,13 +74,13 @@ class GossipIntervals(Struct, frozen=True):
         pause_ms: A wake-up that is late by more than this counts as a pause of this process.
     """
 
-    probe_ms: int = limits.PROBE_MS
-    probe_timeout_ms: int = limits.PROBE_TIMEOUT_MS
-    suspicion_min_ms: int = limits.SUSPICION_MS_MIN
-    suspicion_max_ms: int = limits.SUSPICION_MS_MAX
-    gossip_ms: int = limits.TELL_MS
-    push_pull_ms: int = limits.SYNC_MS
-    pause_ms: int = limits.PAUSE_MS
+    probe_ms: int = limits.membership.PROBE_INTERVAL_MS
+    probe_timeout_ms: int = limits.membership.PROBE_TIMEOUT_MS
+    suspicion_min_ms: int = limits.membership.SUSPICION_MS_MIN
+    suspicion_max_ms: int = limits.membership.SUSPICION_MS_MAX
+    gossip_ms: int = limits.membership.GOSSIP_INTERVAL_MS
+    push_pull_ms: int = limits.membership.PUSH_PULL_INTERVAL_MS
+    pause_ms: int = limits.membership.LOCAL_PAUSE_MS
 
 
 INITIAL_STATE: Final = MemberState(Liveness.ALIVE, 0)
@@ -190,7 +190,7 @@ class Swim:
             self._probe_next()
         if len(self._rumors) and now_ms >= self._next_gossip_ms:
             self._next_gossip_ms = now_ms + self._intervals.gossip_ms
-            for node_id in self._random_alive_members(limits.TELL_PEERS):
+            for node_id in self._random_alive_members(limits.membership.GOSSIP_FANOUT):
                 self._send_request(
                     node_id,
                     self._make_ping(node_id),
@@ -200,7 +200,9 @@ class Swim:
         if now_ms >= self._next_push_pull_ms:
             interval_ms = self._intervals.push_pull_ms
             self._next_push_pull_ms = (
-                now_ms + interval_ms - self._random.randrange(interval_ms // limits.SYNC_SPREAD)
+                now_ms
+                + interval_ms
+                - self._random.randrange(interval_ms // limits.membership.PUSH_PULL_JITTER_DIVISOR)
             )
             for node_id in self._random_alive_members(1):
                 self._send_request(
@@ -278,7 +280,7 @@ class Swim:
 
     def _probe_indirectly(self, node_id: str, timeout_ms: int) -> None:
         """Ping a member again, directly and through others, and suspect it if all pings fail."""
-        helpers = self._random_alive_members(limits.PROBE_HELPERS, exclude=node_id)
+        helpers = self._random_alive_members(limits.membership.INDIRECT_PROBES, exclude=node_id)
         pause_count = self._pause_count
         pending = len(helpers) + 1
         silent_helpers = int(not helpers)  # having no helper at all counts as one silent helper

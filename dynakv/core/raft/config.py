@@ -19,8 +19,8 @@ class RaftConfig(Struct, frozen=True, gc=False):
 
     member_id: MemberId
     # Each election timeout is drawn at random from [election_ticks, 2 * election_ticks).
-    election_ticks: int = limits.RAFT_ELECTION_TICKS
-    heartbeat_ticks: int = limits.RAFT_HEARTBEAT_TICKS
+    election_ticks: int = limits.raft.ELECTION_TICKS
+    heartbeat_ticks: int = limits.raft.HEARTBEAT_TICKS
     # Hold a pre-vote before incrementing the term (dissertation, section 9.6).
     pre_vote: bool = True
     # A leader that cannot reach a quorum steps down, and a follower with a live leader ignores vote
@@ -42,16 +42,16 @@ class RaftConfig(Struct, frozen=True, gc=False):
     changes_need_own_commit: bool = True
     # Issue storage work as messages instead of waiting for `advance` (see `raw_node.py`).
     async_storage: bool = False
-    message_bytes_max: int = limits.RAFT_MESSAGE_BYTES_MAX  # entries in one append message
-    committed_bytes_max: int = limits.RAFT_COMMITTED_BYTES_MAX  # entries being applied at once
+    message_bytes_max: int = limits.raft.MESSAGE_BYTES_MAX  # entries in one append message
+    committed_bytes_max: int = limits.raft.COMMITTED_BYTES_MAX  # entries being applied at once
     # Limit on the payloads that a leader has appended but not yet applied.
-    uncommitted_bytes_max: int = limits.RAFT_UNCOMMITTED_BYTES_MAX
+    uncommitted_bytes_max: int = limits.raft.UNCOMMITTED_BYTES_MAX
     # Limit on unacknowledged appends per follower.
-    inflight_messages_max: int = limits.RAFT_INFLIGHT_MESSAGES_MAX
+    inflight_messages_max: int = limits.raft.INFLIGHT_MESSAGES_MAX
     # Limit on the payloads of unacknowledged appends per follower. 0 means no limit.
-    inflight_bytes_max: int = limits.RAFT_INFLIGHT_BYTES_MAX
+    inflight_bytes_max: int = limits.raft.INFLIGHT_BYTES_MAX
     # Limit on reads that wait for a quorum or for the leader's first commit.
-    reads_max: int = limits.RAFT_READS_MAX
+    reads_max: int = limits.raft.READS_MAX
 
     def __post_init__(self) -> None:
         """Assert that the settings are consistent.

@@ -123,7 +123,7 @@ def reads_rows(command: RaftCommand) -> bool:
         return True
     puts = cast("tuple[Put, ...]", command.operations)
     # An oversized batch must take the normal path, where `_BatchResults` rejects it.
-    return sum([len(put.value) for put in puts]) > limits.REQUEST_BYTES_MAX
+    return sum([len(put.value) for put in puts]) > limits.api.REQUEST_BYTES_MAX
 
 
 def _execute(
@@ -197,7 +197,7 @@ class _BatchResults:
                 self._failed, self._size_bytes = True, 0
         elif self._failed:
             return
-        if self._size_bytes <= limits.REQUEST_BYTES_MAX:
+        if self._size_bytes <= limits.api.REQUEST_BYTES_MAX:
             self._results[position] = result if self._return_previous else _without_record(result)
         if self._return_previous:
             self._size_bytes += returned_value_bytes(result)
@@ -205,7 +205,7 @@ class _BatchResults:
     def add_write(self, key: bytes, row: Record | None) -> None:
         """Record the final row of a key after all operations on it."""
         if not self._failed:
-            if self._size_bytes <= limits.REQUEST_BYTES_MAX:
+            if self._size_bytes <= limits.api.REQUEST_BYTES_MAX:
                 self._writes[key] = row
             self._size_bytes += len(_value_or_empty(row))
 
@@ -214,10 +214,10 @@ class _BatchResults:
         results = self._results
         if self._failed:
             return {}, tuple(_SKIPPED if isinstance(r, Applied) else r for r in results)
-        if len(results) > 1 and self._size_bytes > limits.REQUEST_BYTES_MAX:
+        if len(results) > 1 and self._size_bytes > limits.api.REQUEST_BYTES_MAX:
             reason = f"the values that the batch writes and returns total {self._size_bytes} bytes"
             error = InvalidOperation(
-                f"{reason}: at most {limits.REQUEST_BYTES_MAX} are allowed", whole_batch=True
+                f"{reason}: at most {limits.api.REQUEST_BYTES_MAX} are allowed", whole_batch=True
             )
             return {}, (*(_SKIPPED,) * (len(results) - 1), error)
         return self._writes, tuple(results)
@@ -300,8 +300,8 @@ def _update_value(
     writer: int,
 ) -> _OperationOutcome:
     """Store the new value of an append, overwrite or increment, and keep the key's expiry."""
-    if len(value) > limits.VALUE_BYTES_HARD_MAX:
-        reason = f"value would have {len(value)} bytes: at most {limits.VALUE_BYTES_HARD_MAX}"
+    if len(value) > limits.api.VALUE_BYTES_HARD_MAX:
+        reason = f"value would have {len(value)} bytes: at most {limits.api.VALUE_BYTES_HARD_MAX}"
         return InvalidOperation(f"{reason} are allowed"), old
     if old is None:
         expires_ms = wall_ms_of(time) + change.ttl_ms if change.ttl_ms else NO_EXPIRY
@@ -319,10 +319,10 @@ def _overwrite(
     overwrite: Overwrite, old: Record | None, time: int, writer: int
 ) -> _OperationOutcome:
     offset, part, value = overwrite.offset, overwrite.part, _value_or_empty(old)
-    if offset < 0 or offset + len(part) > limits.VALUE_BYTES_HARD_MAX:
+    if offset < 0 or offset + len(part) > limits.api.VALUE_BYTES_HARD_MAX:
         return InvalidOperation(
             f"cannot write {len(part)} bytes at offset {offset}: the offset must not be negative,"
-            f" and a value can have at most {limits.VALUE_BYTES_HARD_MAX} bytes"
+            f" and a value can have at most {limits.api.VALUE_BYTES_HARD_MAX} bytes"
         ), old
     if not part:
         return Applied(False, time, writer, old, len(value)), old

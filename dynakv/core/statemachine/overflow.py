@@ -36,7 +36,7 @@ class OverflowResults(Generic[KeyT, ResultsT]):
         self.last_serial += 1
         self._items[key] = self.last_serial, size_bytes, results
         self._bytes += size_bytes
-        while self._bytes > limits.RAFT_HELD_BYTES_MAX:
+        while self._bytes > limits.raft.OVERFLOW_RESULT_BYTES_MAX:
             self.take(next(iter(self._items)))
 
     def take(self, key: KeyT) -> ResultsT | None:

@@ -6,7 +6,7 @@ number, size and age. A request that is older than the stored results gets `Sess
 never applied (Ongaro, "Consensus: Bridging Theory and Practice", 2014, section 6.3).
 
 This guarantee does not depend on accurate clocks. A request is applied only if the group's time is
-at most one window (`limits.REQUEST_WINDOW_MS`) past the request's issue time. A session is deleted
+at most one window (`limits.raft.REQUEST_WINDOW_MS`) past the request's issue time. A session is deleted
 only when the group's time is two windows past both its last command and that command's issue time.
 A retry that arrives after the deletion is therefore too old to be applied. The one requirement is
 that a retry never carries a later issue time than an attempt that may have been applied (see
@@ -65,7 +65,7 @@ def is_session_expired(session: ClientSession, time: int) -> bool:
 
     All requests of such a session are too old to be applied, so it is no longer needed.
     """
-    return wall_ms_of(time) - session.used_ms > 2 * limits.REQUEST_WINDOW_MS
+    return wall_ms_of(time) - session.used_ms > 2 * limits.raft.REQUEST_WINDOW_MS
 
 
 def lookup_results(
@@ -75,7 +75,7 @@ def lookup_results(
     for sequence, outcome in session.outcomes:
         if sequence == command.sequence:
             return outcome or _expired_results(command)
-    too_old = now_ms - command.issued_ms > limits.REQUEST_WINDOW_MS
+    too_old = now_ms - command.issued_ms > limits.raft.REQUEST_WINDOW_MS
     return _expired_results(command) if too_old or command.sequence < session.sequence_min else None
 
 
@@ -91,8 +91,8 @@ def record_results(
     # The sequence number is new, so the tuple comparison never reaches the results.
     insort(outcomes, (command.sequence, results))
     sequence_min = max(session.sequence_min, command.settled_below)
-    if len(outcomes) > limits.REQUEST_OUTCOMES_MAX:
-        excess = len(outcomes) - limits.REQUEST_OUTCOMES_MAX
+    if len(outcomes) > limits.raft.SESSION_RESULTS_MAX:
+        excess = len(outcomes) - limits.raft.SESSION_RESULTS_MAX
         sequence_min = max(sequence_min, outcomes[excess - 1][0] + 1)
         outcomes = outcomes[excess:]
     added_bytes = (
@@ -101,7 +101,7 @@ def record_results(
         else _RESULT_BYTES * len(results)
     )
     total_bytes = session.size_bytes + added_bytes
-    if total_bytes > limits.REQUEST_OUTCOME_BYTES_MAX:
+    if total_bytes > limits.raft.SESSION_RESULT_BYTES_MAX:
         outcomes, total_bytes = _evict_to_size_limit(outcomes)
     # Include the issue time, because the group's time may lag behind the client's clock and then
     # jump forward.
@@ -118,7 +118,7 @@ def _evict_to_size_limit(outcomes: list[StoredOutcome]) -> tuple[list[StoredOutc
     total_bytes = 0
     for position in range(len(outcomes) - 1, -1, -1):
         size_bytes = sum(map(_stored_bytes, outcomes[position][1]))
-        if total_bytes + size_bytes > limits.REQUEST_OUTCOME_BYTES_MAX:
+        if total_bytes + size_bytes > limits.raft.SESSION_RESULT_BYTES_MAX:
             evicted: list[StoredOutcome] = [
                 (sequence, ()) for sequence, _ in outcomes[: position + 1]
             ]

@@ -292,7 +292,7 @@ class _CommandRunner:
 
     def old_rows(self) -> tuple[_Rows | None, _Rows]:
         """Return the old contents of the changed data rows (None if too large) and session rows."""
-        if self.budget_bytes < -limits.RAFT_SHADOW_BYTES_MAX:
+        if self.budget_bytes < -limits.raft.SNAPSHOT_SHADOW_BYTES_MAX:
             return None, {}
         clients = map(number_key, self._changed_sessions)
         return (

@@ -196,7 +196,7 @@ class RecordCache:
     def _record_write(self, cache_key: tuple[int, bytes]) -> None:
         self._writes += 1
         self._written[cache_key] = self._writes
-        if len(self._written) > limits.WRITTEN_KEYS_MAX:
+        if len(self._written) > limits.storage.CACHE_WRITTEN_KEYS_MAX:
             self._written.clear()
             self._ticket_min = self._writes
 
@@ -238,7 +238,7 @@ class RecordCache:
         """
         self._unmarked, self._marked = self._marked, defaultdict(dict)
         for keyspace, entries in self._unmarked.items():
-            spared = min(len(entries) // ENTRY_SHARE, limits.WRITTEN_KEYS_MAX)
+            spared = min(len(entries) // ENTRY_SHARE, limits.storage.CACHE_WRITTEN_KEYS_MAX)
             self._marked[keyspace] = dict(entries.popitem() for _ in range(spared))
 
     def _evict(self, keyspace: int, key: bytes) -> None:

@@ -35,9 +35,10 @@ class DiskUsage(IntEnum):
 
 def reserve_bytes(total_bytes: int) -> int:
     """Return the number of bytes to keep free on a disk of this size."""
-    share = int(total_bytes * limits.DISK_RESERVE_SHARE)
+    share = int(total_bytes * limits.storage.DISK_RESERVE_SHARE)
     return min(
-        max(share, limits.DISK_RESERVE_BYTES), int(total_bytes * limits.DISK_RESERVE_SHARE_MAX)
+        max(share, limits.storage.DISK_RESERVE_BYTES),
+        int(total_bytes * limits.storage.DISK_RESERVE_SHARE_MAX),
     )
 
 

@@ -136,7 +136,7 @@ class ReadRecords(Struct, frozen=True, gc=False):
     groups: list[int]
     keys: list[bytes]
     # Limits the total size of the values. At least one row is always read.
-    bytes_max: int = limits.LOAD_BYTES_MAX
+    bytes_max: int = limits.coordinator.READ_RESPONSE_BYTES_MAX
 
 
 class ReadRecordsResult(Struct, frozen=True, gc=False):
@@ -171,13 +171,13 @@ class ScanRecords(Struct, frozen=True, gc=False):
 
 
 def scan_for_purge(
-    keyspace: int, group: int, after: bytes | None, rows_max: int = limits.PAGE_ROWS_MAX
+    keyspace: int, group: int, after: bytes | None, rows_max: int = limits.storage.PAGE_ROWS_MAX
 ) -> ScanRecords:
     """Return the scan that fetches the next rows of a group for purging, without their values.
 
     The page is small enough for one transaction to purge all its rows.
     """
-    page_limits = rows_max, limits.FOUND_BYTES_MAX
+    page_limits = rows_max, limits.storage.REPLACED_BYTES_MAX
     return ScanRecords(
         keyspace, [group], b"", after, None, *page_limits, keys_only=True, for_purge=True
     )
@@ -328,7 +328,7 @@ def apply(
     """
     writes: dict[RowKey, Record | None] = {}
     results: list[WriteOperationResult] = []
-    bytes_left = limits.FOUND_BYTES_MAX
+    bytes_left = limits.storage.REPLACED_BYTES_MAX
     for operation in operations:
         if isinstance(operation, MergeRecords):
             results.append(_merge_records(operation, rows, writes))
@@ -415,7 +415,7 @@ def _merge_records(
     keyspace = operation.keyspace
     before: list[Row] = []
     after: list[Row] = []
-    bytes_left, omitted_bytes = limits.FOUND_BYTES_MAX, 0
+    bytes_left, omitted_bytes = limits.storage.REPLACED_BYTES_MAX, 0
     records: list[Record] | list[Record | None] = operation.records
     if operation.fences is not None:
         records = list(map(keep_above, operation.records, operation.fences))
@@ -435,7 +435,11 @@ def _merge_records(
             new = merge(old, record)
         if new is not old and new is not None:
             writes[row_key] = cast("Record", new)  # Only `old` can be corrupt.
-        if isinstance(old, Record) and old.value and len(old.value) > limits.WHOLE_VALUE_BYTES_MAX:
+        if (
+            isinstance(old, Record)
+            and old.value
+            and len(old.value) > limits.defaults.DIGEST_THRESHOLD_BYTES
+        ):
             bytes_left -= len(old.value)
             if new is not old:
                 omitted_bytes += len(old.value)
@@ -451,7 +455,7 @@ def _purge_records(
     writes: dict[RowKey, Record | None],
 ) -> PurgeRecordsResult:
     result = PurgeRecordsResult([], [])
-    bytes_left = limits.FOUND_BYTES_MAX
+    bytes_left = limits.storage.REPLACED_BYTES_MAX
     for group, key, checksum in zip(
         operation.groups, operation.keys, operation.checksums, strict=True
     ):
@@ -471,4 +475,4 @@ def _purge_records(
 
 
 # Every request must fit into one transaction.
-assert limits.TRANSACTION_ROWS_MAX >= limits.REQUEST_KEYS_MAX
+assert limits.storage.TRANSACTION_ROWS_MAX >= limits.api.REQUEST_KEYS_MAX

@@ -102,8 +102,10 @@ def _stage_or_apply(layout: Layout, change: ChangeRing) -> Layout | Failure:
     staged = change.changes if change.alone else (*layout.staged, *change.changes)
     if not staged:
         return _precondition("nothing is staged: say who joins, leaves or changes first")
-    if len(staged) > limits.MEMBERS_MAX:
-        return _precondition(f"{len(staged)} changes are staged: at most {limits.MEMBERS_MAX}")
+    if len(staged) > limits.topology.MEMBERS_MAX:
+        return _precondition(
+            f"{len(staged)} changes are staged: at most {limits.topology.MEMBERS_MAX}"
+        )
     planned = plan_ring_change(transition.final_layout(layout), staged)
     if isinstance(planned, PlanRejected):
         return Failure(ErrorKind.INVALID, planned.reason)

@@ -130,12 +130,12 @@ def apply_keyspace_change(
 def check_layout_size(layout: Layout) -> Failure | None:
     """Return a failure if the encoded layout exceeds the size limit, or None."""
     size = len(topology_layout.encode(layout))
-    if size <= limits.LAYOUT_BYTES_MAX:
+    if size <= limits.topology.LAYOUT_BYTES_MAX:
         return None
     groups = sum(k.settings.groups for k in layout.keyspaces)
     return _precondition(
         f"the layout would take {size} bytes for {groups} shard groups in total, but at most "
-        f"{limits.LAYOUT_BYTES_MAX} bytes are allowed. Choose fewer groups."
+        f"{limits.topology.LAYOUT_BYTES_MAX} bytes are allowed. Choose fewer groups."
     )
 
 
@@ -152,7 +152,7 @@ def _alter_settings(settings: KeyspaceSettings, change: AlterKeyspace) -> Keyspa
 def _validate_create(layout: Layout, settings: KeyspaceSettings) -> Failure | None:
     reason = (
         check_keyspace_name(settings.name)
-        or _check_range("replicas", settings.replicas, 1, limits.REPLICAS_MAX)
+        or _check_range("replicas", settings.replicas, 1, limits.topology.REPLICAS_MAX)
         or _check_groups(settings.groups)
         or _check_defaults(settings.default_ttl_ms, settings.redis_number)
         or _check_level(settings.mode, settings.default_level)
@@ -169,9 +169,9 @@ def _validate_create(layout: Layout, settings: KeyspaceSettings) -> Failure | No
     if layout.keyspace(settings.name) is not None:
         return _precondition(f"keyspace {settings.name!r} already exists")
     count = len(layout.keyspaces)
-    if count >= limits.KEYSPACES_MAX:
+    if count >= limits.topology.KEYSPACES_MAX:
         return _precondition(
-            f"the cluster already has {count} keyspaces, and at most {limits.KEYSPACES_MAX} are "
+            f"the cluster already has {count} keyspaces, and at most {limits.topology.KEYSPACES_MAX} are "
             "allowed"
         )
     return _check_redis_db_free(layout, settings.name, settings.redis_number)
@@ -204,8 +204,8 @@ def _validate_alter(layout: Layout, change: AlterKeyspace) -> Failure | None:
 def check_keyspace_name(name: str) -> str | None:
     """Return an error message if `name` is not a valid keyspace name, or None."""
     size = len(name.encode(errors="surrogatepass"))
-    if not 1 <= size <= limits.KEYSPACE_NAME_BYTES_MAX:
-        return f"name must have 1 to {limits.KEYSPACE_NAME_BYTES_MAX} bytes, not {size}"
+    if not 1 <= size <= limits.topology.KEYSPACE_NAME_BYTES_MAX:
+        return f"name must have 1 to {limits.topology.KEYSPACE_NAME_BYTES_MAX} bytes, not {size}"
     if not _NAME.fullmatch(name):
         return (
             f"name is {name!r}, but it may contain only letters, digits, '.', '_' and '-', and "
@@ -215,15 +215,15 @@ def check_keyspace_name(name: str) -> str | None:
 
 
 def _check_groups(groups: int) -> str | None:
-    if 1 <= groups <= limits.GROUPS_MAX and groups & (groups - 1) == 0:
+    if 1 <= groups <= limits.topology.GROUPS_MAX and groups & (groups - 1) == 0:
         return None
-    return f"groups must be a power of two from 1 to {limits.GROUPS_MAX}, not {groups}"
+    return f"groups must be a power of two from 1 to {limits.topology.GROUPS_MAX}, not {groups}"
 
 
 def _check_defaults(ttl_ms: int, number: int | None) -> str | None:
-    reason = _check_range("default_ttl_ms", ttl_ms, 0, limits.TTL_MS_MAX)
+    reason = _check_range("default_ttl_ms", ttl_ms, 0, limits.api.TTL_MS_MAX)
     if reason is None and number is not None:
-        reason = _check_range("redis_number", number, 1, limits.REDIS_NUMBER_MAX)
+        reason = _check_range("redis_number", number, 1, limits.topology.REDIS_DB_MAX)
         if reason is not None and number == 0:
             reason += f"; 0 is reserved for keyspace {DEFAULT_KEYSPACE!r}"
     return reason

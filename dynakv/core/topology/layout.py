@@ -114,7 +114,7 @@ class KeyspaceSettings(Struct, frozen=True):
 def default_groups(mode: Mode) -> int:
     """Return how many shard groups a keyspace has where nobody says how many."""
     # Each group of a Raft keyspace has a log and a leader of its own.
-    return limits.RAFT_KEYSPACE_GROUPS if mode is Mode.RAFT else KeyspaceSettings("").groups
+    return limits.raft.DEFAULT_GROUPS if mode is Mode.RAFT else KeyspaceSettings("").groups
 
 
 class ReplicaTransition(Struct, frozen=True, array_like=True):
@@ -338,6 +338,6 @@ def tokens_of(keys: list[bytes], *, hash_tags: bool) -> Iterable[int]:
 
 def group_shift(groups: int) -> int:
     """Return how far a token is shifted right to give its group: the group is its top bits."""
-    assert 1 <= groups <= limits.GROUPS_MAX
+    assert 1 <= groups <= limits.topology.GROUPS_MAX
     assert groups & (groups - 1) == 0
     return 64 - (groups.bit_length() - 1)

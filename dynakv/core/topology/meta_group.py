@@ -80,7 +80,7 @@ def conflicts_with(layout: Layout, known: Layout) -> bool:
 
 def _with_new_group(layout: Layout, keyspace_id: KeyspaceId, members: Sequence[Member]) -> Layout:
     nodes = choose_replicas(members)
-    settings = KeyspaceSettings(NAME, Mode.RAFT, limits.META_REPLICAS_MAX, groups=1)
+    settings = KeyspaceSettings(NAME, Mode.RAFT, limits.topology.META_REPLICAS_MAX, groups=1)
     rq, wq = quorums_of(len(nodes))
     meta = Keyspace(
         keyspace_id,
@@ -111,7 +111,7 @@ def choose_replicas(
 ) -> tuple[NodeId, ...]:
     """Return who shall decide, sorted: an odd number of members, as few changed as zones allow."""
     free = [member for member in members if member.weight] or list(members)
-    count = min(limits.META_REPLICAS_MAX, len(free))
+    count = min(limits.topology.META_REPLICAS_MAX, len(free))
     count -= 1 - count % 2
     chosen: list[NodeId] = []
     zones: Counter[str] = Counter()

@@ -74,9 +74,9 @@ def plan_ring_change(layout: Layout, changes: Sequence[MemberChange]) -> RingPla
         )
         if reason is not None:
             return PlanRejected(reason)
-    if len(members) > limits.MEMBERS_MAX:
+    if len(members) > limits.topology.MEMBERS_MAX:
         return PlanRejected(
-            f"the cluster would have {len(members)} members, but the limit is {limits.MEMBERS_MAX}"
+            f"the cluster would have {len(members)} members, but the limit is {limits.topology.MEMBERS_MAX}"
         )
     if not any(member.weight for member in members.values()):
         return PlanRejected("no member with a positive weight would be left to store data")
@@ -205,14 +205,14 @@ def _alter_member(member: Member, change: SetWeight | SetZone | SetAddress) -> M
 
 
 def _check_member(member: Member) -> str | None:
-    if not 0 <= member.weight <= limits.WEIGHT_MAX:
+    if not 0 <= member.weight <= limits.topology.WEIGHT_MAX:
         return (
-            f"{member.node_id!r}: the weight must be between 0 and {limits.WEIGHT_MAX}, not "
+            f"{member.node_id!r}: the weight must be between 0 and {limits.topology.WEIGHT_MAX}, not "
             f"{member.weight}"
         )
     for field, text, bytes_max in (
-        ("node ID", member.node_id, limits.NODE_ID_BYTES_MAX),
-        ("zone", member.zone, limits.ZONE_BYTES_MAX),
+        ("node ID", member.node_id, limits.topology.NODE_ID_BYTES_MAX),
+        ("zone", member.zone, limits.topology.ZONE_BYTES_MAX),
     ):
         if len(text.encode()) > bytes_max:
             return (

@@ -42,7 +42,7 @@ def vnodes_of(node_id: str, weight: int) -> list[int]:
     name = node_id.encode()
     return [
         xxh3_64_intdigest(name + i.to_bytes(4, "little"))
-        for i in range(limits.VNODES_PER_WEIGHT * weight)
+        for i in range(limits.topology.VNODES_PER_WEIGHT * weight)
     ]
 
 

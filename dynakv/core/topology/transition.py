@@ -282,7 +282,7 @@ def _advance_keyspace(
         keyspace = replace(keyspace, initial_members=keyspace.placement)
     placement = list(keyspace.placement)
     transitions = {transition.group: transition for transition in keyspace.transitions}
-    slots = limits.GROUPS_MOVING_MAX - len(transitions)
+    slots = limits.topology.GROUPS_IN_TRANSITION_MAX - len(transitions)
     for group, target in (
         () if destination is None else zip(destination.groups, destination.replicas, strict=True)
     ):

@@ -39,8 +39,8 @@ class Coalescing:
         )
         batch = self._puts.get(shape)
         full = batch is not None and (
-            batch.size + len(put.keys) > limits.COALESCED_KEYS_MAX
-            or batch.value_bytes + put_bytes(put) > limits.COALESCED_BYTES_MAX
+            batch.size + len(put.keys) > limits.coordinator.BATCH_KEYS_MAX
+            or batch.value_bytes + put_bytes(put) > limits.coordinator.BATCH_BYTES_MAX
         )
         if batch is None or full:
             if batch is not None:
@@ -55,7 +55,7 @@ class Coalescing:
         kind = wanted.read(placement) if placement.uniform else wanted
         shape = (get.keyspace, kind, deadline_ms)
         batch = self._gets.get(shape)
-        if batch is None or batch.size + len(get.keys) > limits.COALESCED_KEYS_MAX:
+        if batch is None or batch.size + len(get.keys) > limits.coordinator.BATCH_KEYS_MAX:
             if batch is not None:
                 batch.start()
             batch = GetBatch(self._ctx, self._replica, get, wanted, deadline_ms)

@@ -59,7 +59,7 @@ class QuorumCount:
         self._placement = ctx.by_name[message.keyspace]
         self._deadline_ms = deadline_ms
         groups = len(self._placement.replicas)
-        end = min(message.first_group + limits.COUNT_GROUPS_MAX, groups)
+        end = min(message.first_group + limits.coordinator.COUNT_GROUPS_MAX, groups)
         self._next = end if end < groups else None
         # What replicas counted, by group: records and sum.
         self._counted: dict[int, list[tuple[int, int]]] = {
@@ -84,7 +84,7 @@ class QuorumCount:
             self._finish()
             return
         ctx.call_at(self._deadline_ms, self._finish)
-        ctx.call_at(ctx.now.mono_ms + limits.COUNT_MS, self._hedge)
+        ctx.call_at(ctx.now.mono_ms + limits.coordinator.COUNT_TIMEOUT_MS, self._hedge)
         self._now_ms = ctx.wall_now_ms()
         # The own one last: the others are further away.
         for replica in sorted(asked, key=lambda replica: replica == ctx.node_id):

@@ -227,7 +227,7 @@ class PutBatch:
 _NO_ROOM: Final = Failure(
     ErrorKind.EXHAUSTED,
     "nothing was written: the previous values of this request's other keys fill the answer"
-    f" ({limits.REQUEST_BYTES_MAX} bytes at most); ask for fewer together",
+    f" ({limits.api.REQUEST_BYTES_MAX} bytes at most); ask for fewer together",
 )
 
 

@@ -25,4 +25,4 @@ def patient_until_ms(ctx: Context, deadline_ms: int) -> int:
     A peer can be silent and yet answer heartbeats: then it is up, and nothing reports a failure.
     """
     now_ms = ctx.now.mono_ms
-    return now_ms + (deadline_ms - now_ms) // limits.PATIENCE_SHARE
+    return now_ms + (deadline_ms - now_ms) // limits.coordinator.READ_ALL_DIVISOR

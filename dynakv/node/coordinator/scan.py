@@ -65,7 +65,9 @@ class QuorumScan:
         self._message = message
         self._placement = ctx.by_name[message.keyspace]
         self._deadline_ms = deadline_ms
-        self._limit = min(message.limit or limits.PAGE_ROWS_MAX, limits.PAGE_ROWS_MAX)
+        self._limit = min(
+            message.limit or limits.storage.PAGE_ROWS_MAX, limits.storage.PAGE_ROWS_MAX
+        )
         groups = len(self._placement.replicas)
         # Per group:
         self._needed = [0] * groups  # answers still needed; below 0 where more came

@@ -163,8 +163,8 @@ class HintDelivery:
             b"",
             run.after,
             None,
-            limits.PAGE_ROWS_MAX,
-            limits.PAGE_BYTES_MAX,
+            limits.storage.PAGE_ROWS_MAX,
+            limits.storage.PAGE_BYTES_MAX,
             keys_only=run.sweeps,
             for_purge=True,
         )
@@ -215,7 +215,7 @@ class HintDelivery:
             done = [r for r, outcome in zip(records, outcomes, strict=True) if outcome in _DONE]
             self._ctx.metrics.hints_delivered += sum(o is KeyStatus.OK for o in outcomes)
             run.delivered += len(done)
-            target.groups_at_once = min(limits.HINT_GROUPS, target.groups_at_once + 1)
+            target.groups_at_once = min(limits.hints.GROUPS_PER_PAGE_MAX, target.groups_at_once + 1)
         if len(done) < len(records):
             taken = {record.key for record in done}
             left = [record.key for record in records if record.key not in taken]
@@ -249,13 +249,13 @@ class HintDelivery:
         task = target.task
         if task is not None:
             task.done += 1
-            task.bytes += size - limits.HINT_ROW_BYTES
+            task.bytes += size - limits.hints.ROW_OVERHEAD_BYTES
             task.total = task.done + target.rows
 
     def _go_on(self, run: _Run) -> None:
         """Read the next page, after a pause as long as this one took and a little more."""
         now_ms = self._ctx.now.mono_ms
-        took_ms = min(now_ms - run.began_ms, limits.HINT_PAUSE_MS_MAX)
+        took_ms = min(now_ms - run.began_ms, limits.hints.PAUSE_MS_MAX)
         self._ctx.call_at(
             now_ms + self._ctx.config.hint_pause_ms + took_ms, partial(self._read, run)
         )
@@ -268,7 +268,9 @@ class HintDelivery:
         if run.sweeps:
             if over:
                 shelf.oldest_ms = run.too_old_ms  # what is left was stamped later
-                shelf.sweep_at_ms = ctx.now.mono_ms + ctx.config.hint_age_ms // limits.HINT_SWEEPS
+                shelf.sweep_at_ms = (
+                    ctx.now.mono_ms + ctx.config.hint_age_ms // limits.hints.EXPIRY_CHECKS_PER_AGE
+                )
             self._later(target, 0 if not over else ctx.config.heartbeat_interval_ms)
             return
         # What was not taken comes last.
@@ -276,7 +278,7 @@ class HintDelivery:
         shelf.groups.update(dict.fromkeys(left) | run.groups_left)
         target.delivered += run.delivered
         if run.failed or (run.groups_left and not run.delivered and not run.damaged):
-            backoff = min(target.failures, limits.HINT_BACKOFFS)
+            backoff = min(target.failures, limits.hints.BACKOFF_DOUBLINGS_MAX)
             target.failures += 1
             self._later(target, ctx.config.heartbeat_interval_ms << backoff)
             return

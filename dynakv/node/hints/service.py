@@ -123,7 +123,7 @@ class Hints:
         oldest_ms = ctx.wall_now_ms() - ctx.config.hint_age_ms
         room = min(
             ctx.config.hint_bytes_max - target.bytes - target.waiting_bytes(),
-            limits.HINT_WAITING_BYTES_MAX - self._waiting_bytes,
+            limits.hints.WAITING_BYTES_MAX - self._waiting_bytes,
         )
         if ctx.disk_usage:
             room = 0
@@ -189,7 +189,9 @@ class Hints:
         records: list[Record] = []
         size = 0
         while (
-            shelf.waiting and len(records) < limits.PAGE_ROWS_MAX and size < limits.PAGE_BYTES_MAX
+            shelf.waiting
+            and len(records) < limits.storage.PAGE_ROWS_MAX
+            and size < limits.storage.PAGE_BYTES_MAX
         ):
             group, record = shelf.waiting.popleft()
             groups.append(group)

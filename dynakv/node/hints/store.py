@@ -39,7 +39,7 @@ from dynakv.node.state.tasks import Task
 
 
 class HintFigures(Struct, frozen=True):
-    """The hints on disk for one peer; bytes with `limits.HINT_ROW_BYTES` a row."""
+    """The hints on disk for one peer; bytes with `limits.hints.ROW_OVERHEAD_BYTES` a row."""
 
     node_id: str
     rows: int
@@ -122,7 +122,7 @@ def weight(row: Row) -> int:
     """Return the bytes that a row counts for; none where there is no row, or nobody can say."""
     if not isinstance(row, Record):
         return 0
-    return len(row.key) + len(row.value or b"") + limits.HINT_ROW_BYTES
+    return len(row.key) + len(row.value or b"") + limits.hints.ROW_OVERHEAD_BYTES
 
 
 def stamped_ms(record: Record) -> int:
@@ -170,7 +170,7 @@ class Shelf:
     def found(self, rows: int, size: int) -> None:
         """Take note of what former lives left here; it may be in any group, and of any age."""
         self.counted = True
-        self.account(rows, size + rows * limits.HINT_ROW_BYTES)
+        self.account(rows, size + rows * limits.hints.ROW_OVERHEAD_BYTES)
         if rows:
             self.groups = dict.fromkeys(range(self.groups_count))
             self.oldest_ms = 0
@@ -220,7 +220,7 @@ class Target:
         self.shelves: dict[int, Shelf] = {}  # by keyspace; the one to look at next first
         self.busy = False  # a timer or a reply will go on with the delivery
         self.failures = 0  # attempts in a row that brought nothing there
-        self.groups_at_once = limits.HINT_GROUPS  # that the next page may be of
+        self.groups_at_once = limits.hints.GROUPS_PER_PAGE_MAX  # that the next page may be of
         self.delivered = 0  # since there were none
         self.shedding = False  # hints found no room since there were none
         self.task: Task | None = None  # for operators; None: the target is away, or needs nothing

@@ -75,7 +75,7 @@ class Heartbeat:
         ctx = self._ctx
         now_ms = ctx.now.mono_ms
         interval_ms = ctx.config.heartbeat_interval_ms
-        ctx.call_at(now_ms + interval_ms // limits.BEAT_CHECKS, self._round)
+        ctx.call_at(now_ms + interval_ms // limits.membership.CHECKS_PER_HEARTBEAT, self._round)
         for silent in ctx.reachability.tick(now_ms):
             ctx.log_event("peer_down", peer=silent, why="silent")
         for peer in ctx.peers:
@@ -100,7 +100,9 @@ class Heartbeat:
 
         def beaten(reply: object) -> None:
             if not (ctx.reachability.is_up(peer) and ctx.guard.in_sync):
-                self._due_ms[peer] = ctx.now.mono_ms + interval_ms // limits.BEAT_CHECKS
+                self._due_ms[peer] = (
+                    ctx.now.mono_ms + interval_ms // limits.membership.CHECKS_PER_HEARTBEAT
+                )
             if isinstance(reply, PeerFailure):
                 if reply.reason is FailureReason.CLUSTER_MISMATCH:
                     self._bring_layout(peer)

@@ -37,8 +37,11 @@ class Horizon:
         ctx.call_at(ctx.now.mono_ms + self._mark_ms(), self._mark)
 
     def _mark_ms(self) -> int:
-        wanted_ms = self._ctx.config.downtime_ms_max // limits.HORIZON_MARKS
-        return min(max(wanted_ms, limits.HEARTBEAT_MS // 2), limits.ALIVE_MARK_MS_MAX)
+        wanted_ms = self._ctx.config.downtime_ms_max // limits.membership.ALIVE_MARKS_PER_DOWNTIME
+        return min(
+            max(wanted_ms, limits.defaults.HEARTBEAT_INTERVAL_MS // 2),
+            limits.membership.ALIVE_MARK_INTERVAL_MS_MAX,
+        )
 
     def _mark(self) -> None:
         ctx = self._ctx

@@ -73,7 +73,7 @@ class Lives:
         self._kept = dict(self._known)  # what of that is on disk
         self._keep({metadata.RUNS: msgpack.encode(self._own)})
         ctx.on_layout.append(self._forget_members)
-        ctx.call_at(ctx.now.mono_ms + limits.PEER_MEMORY_MS, self._remember)
+        ctx.call_at(ctx.now.mono_ms + limits.membership.PEER_STATE_PERSIST_MS, self._remember)
 
     def _members(self) -> dict[str, int]:
         """Return since which epoch each name stands for the member that it stands for now."""
@@ -114,7 +114,7 @@ class Lives:
     def _remember(self) -> None:
         """Make durable what changed; one small operation for all peers."""
         ctx = self._ctx
-        ctx.call_at(ctx.now.mono_ms + limits.PEER_MEMORY_MS, self._remember)
+        ctx.call_at(ctx.now.mono_ms + limits.membership.PEER_STATE_PERSIST_MS, self._remember)
         changed = {p: claim for p, claim in self._known.items() if self._kept.get(p) != claim}
         if changed and not ctx.disk_usage:
             self._kept.update(changed)
@@ -162,7 +162,7 @@ class Lives:
             self._admitting = True
             life, sequence = claim
             self._forgot(f"{sender} knows of commit {sequence} in life {life:016x} of this node")
-            made_up = [*self._made_up, life][-limits.LIVES_KEPT :]
+            made_up = [*self._made_up, life][-limits.membership.RUNS_KEPT :]
             # Behind the marks of the groups, on the way to the disk as well.
             message = PutMetadata(
                 {metadata.LOST_RUNS: msgpack.encode([(one, 0) for one in made_up])}
@@ -186,9 +186,11 @@ class Lives:
         (life, sequence), since_ms, steps = self._rises.get(sender, (NO_CLAIM, 0, 0))
         if claim[0] != life:
             self._rises[sender] = (claim, now_ms, 0)
-        elif claim[1] > sequence and now_ms - since_ms >= limits.TWIN_STEP_MS:
+        elif (
+            claim[1] > sequence and now_ms - since_ms >= limits.membership.DUPLICATE_EVIDENCE_GAP_MS
+        ):
             self._rises[sender] = (claim, now_ms, steps + 1)
-            return steps + 1 >= limits.TWIN_STEPS
+            return steps + 1 >= limits.membership.DUPLICATE_EVIDENCE_STEPS
         return False
 
     def _has(self, claim: Claim) -> bool:
@@ -199,7 +201,7 @@ class Lives:
             if own == life:
                 return sequence <= self._own[place + 1][1]  # the next one began where it ended
         # Older ones made room on a full list, and ended before the first that is left began.
-        if sequence <= (self._own[0][1] if len(self._own) == limits.LIVES_KEPT else 0):
+        if sequence <= (self._own[0][1] if len(self._own) == limits.membership.RUNS_KEPT else 0):
             return True
         # A life that ended before it was on the list has committed nothing: it was heard only of
         # the number at which it began, and the next one began there as well.
@@ -214,11 +216,11 @@ def _with_one_more(remembered: PersistedState, life: int) -> list[Claim]:
     """
     own = _claims(remembered.metadata.get(metadata.RUNS))
     heard, began = remembered.metadata.get(metadata.LAST_CONTACTED_RUN), remembered.commit_sequence
-    if len(own) == limits.LIVES_KEPT and heard is not None:
+    if len(own) == limits.membership.RUNS_KEPT and heard is not None:
         last = msgpack.decode(heard)
         if last not in (own[-1][0], own[-2][0]):
             began = own.pop()[1]
-    return [*own, (life, began)][-limits.LIVES_KEPT :]
+    return [*own, (life, began)][-limits.membership.RUNS_KEPT :]
 
 
 def _heard(fact: bytes) -> tuple[Claim, int]:

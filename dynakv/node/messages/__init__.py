@@ -73,7 +73,7 @@ class ResponseBudget(Struct, gc=False):
     """The room of one answer."""
 
     # half of a message: the rest of it needs room too
-    remaining_bytes: int = limits.REQUEST_BYTES_MAX
+    remaining_bytes: int = limits.api.REQUEST_BYTES_MAX
 
     def reserve(self, size: int) -> bool:
         """Take room for a value, if there is as much."""

@@ -252,7 +252,7 @@ def split_into_batches(outgoing: OutgoingMessages) -> list[OutgoingMessages]:
     own: heartbeats and votes must not travel as bulk data. Each group's messages keep their order.
     """
     weights = [sum(len(entry.data) for entry in message.entries) for _, message in outgoing]
-    if sum(weights) > limits.RAFT_BESIDE_BYTES_MAX:
+    if sum(weights) > limits.raft.SHARED_BATCH_BYTES_MAX:
         heavy = {where for where, message in outgoing if message.entries}
         light = [one for one in outgoing if one[0] not in heavy]
         if light:
@@ -260,7 +260,7 @@ def split_into_batches(outgoing: OutgoingMessages) -> list[OutgoingMessages]:
     parts: list[OutgoingMessages] = [[]]
     size = 0
     for (where, message), weight in zip(outgoing, weights, strict=True):
-        if parts[-1] and size + weight > limits.RAFT_FRAME_BYTES_MAX:
+        if parts[-1] and size + weight > limits.raft.BATCH_BYTES_MAX:
             parts.append([])
             size = 0
         parts[-1].append((where, message))

@@ -46,7 +46,7 @@ class RaftSweep:
             self._running = True
             pause_ms = self._ctx.config.raft_expiry_interval_ms // (10 if self._hurries else 1)
             if self._rests and not self._hurries:
-                pause_ms *= limits.RAFT_SWEEP_RESTS
+                pause_ms *= limits.raft.EXPIRY_IDLE_PAUSES
                 self._rests = False
             self._ctx.call_at(self._ctx.now.mono_ms + pause_ms, self._look)
 
@@ -68,8 +68,8 @@ class RaftSweep:
             b"",
             self._after,
             None,
-            limits.PAGE_ROWS_MAX,
-            limits.PAGE_BYTES_MAX if self._sessions else limits.FOUND_BYTES_MAX,
+            limits.storage.PAGE_ROWS_MAX,
+            limits.storage.PAGE_BYTES_MAX if self._sessions else limits.storage.REPLACED_BYTES_MAX,
             keys_only=not self._sessions,
             for_purge=True,
         )

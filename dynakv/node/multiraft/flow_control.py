@@ -61,13 +61,13 @@ class RaftLogs:
         self._ctx = ctx
         self._groups = groups
         # Bytes that each log may have because of the others: of any entries, of lacked ones.
-        self._kept_max = self._lacked_max = limits.RAFT_LOGS_BYTES_MAX
+        self._kept_max = self._lacked_max = limits.raft.ALL_LOGS_BYTES_MAX
 
     def weigh(self) -> list[Where]:
         """Compare all logs; compact and return those that are too large, also of idle groups."""
         sizes = [group.raft.member.log.bytes for group in self._groups.values()]
-        self._kept_max = fair_share(sizes, limits.RAFT_LOGS_BYTES_MAX * 3 // 4)
-        self._lacked_max = fair_share(sizes, limits.RAFT_LOGS_BYTES_MAX)
+        self._kept_max = fair_share(sizes, limits.raft.ALL_LOGS_BYTES_MAX * 3 // 4)
+        self._lacked_max = fair_share(sizes, limits.raft.ALL_LOGS_BYTES_MAX)
         large = [w for w, g in self._groups.items() if g.raft.member.log.bytes > self._kept_max]
         for where in large:
             self.compact(self._groups[where])
@@ -89,7 +89,7 @@ class RaftLogs:
         )
         # A snapshot under way goes on where the kept log begins.
         end = min([end, *(offer.index for offer in group.offers.values())])
-        group.raft.compact(min(end, group.state.offset + limits.RAFT_COMPACTED_MAX))
+        group.raft.compact(min(end, group.state.offset + limits.raft.COMPACTED_ENTRIES_MAX))
 
     def _held(self, group: Group) -> list[int]:
         """Return up to where each follower has the log that is up and needs no snapshot."""
@@ -227,7 +227,9 @@ class RaftWaves:
         if not self._left or now_ms >= self._until_ms:
             self._left = {}
             tick_ms = self._ctx.config.raft_tick_ms
-            hold_ms = min(max(2 * self._typical_ms, tick_ms), limits.RAFT_WAVE_TICKS * tick_ms)
+            hold_ms = min(
+                max(2 * self._typical_ms, tick_ms), limits.raft.PROPOSAL_HOLD_TICKS_MAX * tick_ms
+            )
             self._began_ms, self._until_ms = now_ms, now_ms + hold_ms
             self._ctx.call_at(self._until_ms, _nothing)
         self._left[where] = None

@@ -109,7 +109,8 @@ class RaftServing:
         if RaftResult.RESULT_TOO_LARGE in outcomes:
             ctx, held = self._ctx, self._held
             ctx.call_at(
-                ctx.now.mono_ms + limits.RAFT_HELD_MS, partial(held.expire_up_to, held.last_serial)
+                ctx.now.mono_ms + limits.raft.OVERFLOW_RESULT_TTL_MS,
+                partial(held.expire_up_to, held.last_serial),
             )
         verdicts = [o if isinstance(o, RaftResult) else RaftResult.OK for o in outcomes]
         results = [() if isinstance(o, RaftResult) else o for o in outcomes]

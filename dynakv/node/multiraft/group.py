@@ -93,7 +93,7 @@ def members_after(members: Members, committed: tuple[Entry, ...]) -> Members:
 
 def trimmed(state: GroupState, log: RaftLog) -> bool:
     """Say whether so much of the log was compacted that its rows go at once, not with a write."""
-    return log.offset - state.offset >= limits.RAFT_COMPACTED_MAX
+    return log.offset - state.offset >= limits.raft.COMPACTED_ENTRIES_MAX
 
 
 def write_of(
@@ -174,8 +174,8 @@ def chunks(commands: list[RaftCommand]) -> list[list[RaftCommand]]:
     size = 0
     for command in commands:
         weight = batches_bytes([command.operations])
-        weight += len(command.operations) * limits.RAFT_OPERATION_BYTES
-        if made[-1] and size + weight > limits.RAFT_MESSAGE_BYTES_MAX:
+        weight += len(command.operations) * limits.raft.OPERATION_OVERHEAD_BYTES
+        if made[-1] and size + weight > limits.raft.MESSAGE_BYTES_MAX:
             made.append([])
             size = 0
         made[-1].append(command)
@@ -331,7 +331,7 @@ class Group:
         if before:  # they go first: newcomers would take the room again and again
             pending.sort(key=lambda command: (command.client, command.sequence) not in before)
         whole = self._propose([stamped(command, time, writer) for command in pending])
-        if whole or len(before) > limits.RAFT_TURNED_AWAY_MAX:
+        if whole or len(before) > limits.raft.REJECTED_REQUEST_IDS_MAX:
             before.clear()
 
     def ask_round(self) -> None:

@@ -333,7 +333,7 @@ class Consensus:
             group = self.groups[where]
             if group.leads and group.idle and group.raft.can_quiesce():
                 group.idle_ticks += 1
-                if group.idle_ticks >= limits.RAFT_IDLE_TICKS:
+                if group.idle_ticks >= limits.raft.QUIESCE_TICKS:
                     self._put_to_sleep(group)
                     continue
             group.raft.tick()
@@ -342,7 +342,7 @@ class Consensus:
             self._busy[where] = None
         self._busy |= dict.fromkeys(self._logs.weigh())
         offers = {(w, to): o for w in self._awake for to, o in self.groups[w].offers.items()}
-        ticks_ms = limits.RAFT_OFFER_TICKS * self._ctx.config.raft_tick_ms
+        ticks_ms = limits.raft.SNAPSHOT_IDLE_TICKS * self._ctx.config.raft_tick_ms
         for where, member in outdated(offers, self._ctx.now.mono_ms - ticks_ms):
             self.groups[where].end_offer(member, failed=True)
         if self._awake:
@@ -357,7 +357,7 @@ class Consensus:
         if not self._looking:
             self._looking = True
             ctx = self._ctx
-            soon_ms = limits.RAFT_LOOK_TICKS * ctx.config.raft_tick_ms
+            soon_ms = limits.raft.POLL_TICKS * ctx.config.raft_tick_ms
             wait_ms = min(soon_ms, ctx.config.raft_balance_ms)
             ctx.call_at(ctx.now.mono_ms + wait_ms, self._look_around)
 

@@ -65,7 +65,10 @@ class RaftLeadership:
         member, up = group.raft.member, self._ctx.reachability.is_up
         if member.lead != NO_MEMBER or member.role is Role.CANDIDATE or self._resigned:
             return False
-        if not member.election_elapsed or member.election_elapsed % limits.RAFT_SEEK_TICKS:
+        if (
+            not member.election_elapsed
+            or member.election_elapsed % limits.raft.CAMPAIGN_RETRY_TICKS
+        ):
             return False
         able = (m for m in in_turn(group) if m == member.id or up(group.nodes.get(m, "")))
         return next(able, NO_MEMBER) == member.id
@@ -91,7 +94,7 @@ class RaftLeadership:
         }
         # One whose disk hangs falls behind; one that forgot which member it was says nothing.
         best = sorted(nodes, key=lambda node: held.get(node, (False, 0)), reverse=True)
-        return any(self._give(group, node, limits.RAFT_BEHIND_MAX) for node in best)
+        return any(self._give(group, node, limits.raft.CAUGHT_UP_LAG_MAX) for node in best)
 
     def forget(self, where: Where) -> None:
         """Let go of a group that is gone."""

@@ -106,7 +106,7 @@ class RaftFollowing:
     def _later(self) -> None:
         ctx = self._ctx
         # Two looks for each check of the quorum, after which nobody counts as heard for a moment.
-        ticks = limits.RAFT_LOOK_TICKS if ctx.layout.change is None else limits.RAFT_FOLLOW_TICKS
+        ticks = limits.raft.POLL_TICKS if ctx.layout.change is None else limits.raft.RECONCILE_TICKS
         ctx.call_at(ctx.now.mono_ms + ticks * ctx.config.raft_tick_ms, self._look)
 
     def _look(self) -> None:
@@ -259,7 +259,8 @@ class RaftJoining:
             self._asking = True
             ctx = self._ctx
             ctx.call_at(
-                ctx.now.mono_ms + limits.RAFT_JOIN_TICKS * ctx.config.raft_tick_ms, self._ask
+                ctx.now.mono_ms + limits.raft.REJOIN_RETRY_TICKS * ctx.config.raft_tick_ms,
+                self._ask,
             )
 
     def _ask(self) -> None:
@@ -282,7 +283,7 @@ class RaftJoining:
         # may wait for nodes that never return.
         begun = [where for where in wanted if self._joining[where].begun]
         others = [where for where in wanted if not self._joining[where].begun]
-        others = others[: max(1, limits.RAFT_JOINS_MAX - len(begun))]
+        others = others[: max(1, limits.raft.REJOINS_MAX - len(begun))]
         for where in others:
             self._joining[where] = self._joining.pop(where)
         by_peer: dict[NodeId, list[Where]] = {}
@@ -402,7 +403,7 @@ def _next_change(group: Group, wanted: ReplacementMember) -> ConfChange | None:
     member = group.raft.member
     progress = member.tracker.progress.get(own)
     held = 0 if progress is None else progress.match
-    if not held or held + limits.RAFT_BEHIND_MAX < member.log.last:
+    if not held or held + limits.raft.CAUGHT_UP_LAG_MAX < member.log.last:
         return None
     removed = [ConfChangeSingle(ConfChangeType.REMOVE, m) for m in former]
     return ConfChange((ConfChangeSingle(ConfChangeType.ADD_VOTER, own), *removed))
@@ -469,7 +470,7 @@ class RaftLeaving:
 
     def _later(self) -> None:
         ctx = self._ctx
-        soon_ms = limits.RAFT_JOIN_TICKS * ctx.config.raft_tick_ms
+        soon_ms = limits.raft.REJOIN_RETRY_TICKS * ctx.config.raft_tick_ms
         busy = self.left or ctx.layout.change is not None
         ctx.call_at(ctx.now.mono_ms + (soon_ms if busy else ctx.config.raft_balance_ms), self._look)
 
@@ -492,7 +493,7 @@ class RaftLeaving:
     def _next(self, groups: list[Group]) -> list[Group]:
         """Return the groups whose turn it is."""
         start = self._turn if self._turn < len(groups) else 0
-        self._turn = start + limits.RAFT_JOINS_MAX
+        self._turn = start + limits.raft.REJOINS_MAX
         return groups[start : self._turn]
 
     def _ask(self, groups: list[Group]) -> None:

@@ -245,8 +245,8 @@ class RaftReads:
             scan.start,
             scan.after,
             scan.end,
-            max(1, min(scan.rows_max, limits.PAGE_ROWS_MAX)),
-            limits.PAGE_BYTES_MAX,
+            max(1, min(scan.rows_max, limits.storage.PAGE_ROWS_MAX)),
+            limits.storage.PAGE_BYTES_MAX,
             scan.keys_only,
         )
         self._ctx.send_request(

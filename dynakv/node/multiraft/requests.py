@@ -156,7 +156,7 @@ class CommandBatch:
                 entries = []
                 by_group.setdefault(group, []).append(entries)
             entries.append(entry)
-            if joins and len(entries) < limits.RAFT_BUNDLE_PUTS_MAX:
+            if joins and len(entries) < limits.raft.BUNDLE_PUTS_MAX:
                 growing[group] = entries
         return by_group
 
@@ -209,7 +209,7 @@ def _plain(batch: tuple[Operation, ...]) -> bool:
     """Say whether a batch is one blind write of a small value."""
     if len(batch) > 1 or not is_blind_write(batch[0]):
         return False
-    return len(cast(PutOperation, batch[0]).value) <= limits.RAFT_BUNDLE_VALUE_BYTES_MAX
+    return len(cast(PutOperation, batch[0]).value) <= limits.raft.BUNDLE_VALUE_BYTES_MAX
 
 
 class ReadBatch:
@@ -321,7 +321,9 @@ class RaftList:
         self._message = message
         self._placement = placement
         self._deadline_ms = deadline_ms
-        self._limit = min(message.limit or limits.PAGE_ROWS_MAX, limits.PAGE_ROWS_MAX)
+        self._limit = min(
+            message.limit or limits.storage.PAGE_ROWS_MAX, limits.storage.PAGE_ROWS_MAX
+        )
         self._left = 0
         self._records: list[Record] = []
         self._ends: list[bytes] = []
@@ -331,7 +333,9 @@ class RaftList:
         """Scan every group that is wanted."""
         message = self._message
         groups = len(self._placement.replicas)
-        share = min(self._limit, max(limits.GROUP_ROWS_MIN, 2 * self._limit // groups))
+        share = min(
+            self._limit, max(limits.storage.SCAN_ROWS_PER_GROUP_MIN, 2 * self._limit // groups)
+        )
         scan = ScanRange(message.start, message.after, message.end, share, message.keys_only)
         named = range(groups) if message.groups is None else frozenset(message.groups)
         wanted = [group for group in range(groups) if group in named]
@@ -468,8 +472,8 @@ class RaftRequests:
         size_bytes = batches_bytes(batches)
         together = self._commands.get(shape)
         if together is not None and (
-            together.size + len(batches) > limits.COALESCED_KEYS_MAX
-            or together.size_bytes + size_bytes > limits.COALESCED_BYTES_MAX
+            together.size + len(batches) > limits.coordinator.BATCH_KEYS_MAX
+            or together.size_bytes + size_bytes > limits.coordinator.BATCH_BYTES_MAX
         ):
             together.start()
             together = None
@@ -485,7 +489,7 @@ class RaftRequests:
         self, batches: list[tuple[Operation, ...]], issued_ms: list[int], placement: Placement
     ) -> Failure | None:
         """Refuse ids from the future: they would be remembered until then."""
-        ctx, allowed_ms = self._ctx, limits.REQUEST_WINDOW_MS
+        ctx, allowed_ms = self._ctx, limits.raft.REQUEST_WINDOW_MS
         now_ms = ctx.wall_now_ms()
         if max(issued_ms) - now_ms <= allowed_ms or not ctx.guard.in_sync:
             return None
@@ -526,7 +530,10 @@ class RaftRequests:
         self._ctx.metrics.gets += len(get.keys)
         shape = (placement, deadline_ms, get.max_age_ms or 0)
         together = self._gets.get(shape)
-        if together is not None and together.size + len(get.keys) > limits.COALESCED_KEYS_MAX:
+        if (
+            together is not None
+            and together.size + len(get.keys) > limits.coordinator.BATCH_KEYS_MAX
+        ):
             together.start()
             together = None
         if together is None:

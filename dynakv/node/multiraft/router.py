@@ -141,7 +141,7 @@ class Router:
         return wall_ms_of(time) if self._far_ahead(time) else 0
 
     def _far_ahead(self, time: int) -> bool:
-        return wall_ms_of(time) - self._ctx.wall_now_ms() > limits.REQUEST_WINDOW_MS // 2
+        return wall_ms_of(time) - self._ctx.wall_now_ms() > limits.raft.REQUEST_WINDOW_MS // 2
 
     def member(self, where: Where) -> Group | None:
         """Return this node's own member of a group, None where it has none."""
@@ -211,8 +211,8 @@ class Router:
             return
         if verdict is RaftResult.BUSY:
             errand.again_ms = self._ctx.now.mono_ms + errand.pause_ms
-            longer_ms = 2 * max(errand.pause_ms, limits.RAFT_RETRY_MS)
-            errand.pause_ms = min(longer_ms, limits.RAFT_BUSY_MS_MAX)
+            longer_ms = 2 * max(errand.pause_ms, limits.raft.RETRY_MS)
+            errand.pause_ms = min(longer_ms, limits.raft.BUSY_RETRY_MS_MAX)
         if verdict is RaftResult.NOT_LEADER:
             self._hints.pop(errand.where, None)
         elif not leader:
@@ -243,7 +243,7 @@ class Router:
         self._parked.setdefault(errand.where, []).append(errand)
         if not self._looking:
             self._looking = True
-            self._ctx.call_at(self._ctx.now.mono_ms + limits.RAFT_RETRY_MS, self._look)
+            self._ctx.call_at(self._ctx.now.mono_ms + limits.raft.RETRY_MS, self._look)
 
     def _look(self) -> None:
         self._looking = False
@@ -528,7 +528,7 @@ class RequestIds:
         lane.last = sequence = lane.last + 1
         lane.open[sequence] = None
         oldest = next(iter(lane.open))
-        if sequence - oldest + 1 >= limits.RAFT_ID_WINDOW:
+        if sequence - oldest + 1 >= limits.raft.REQUEST_ID_WINDOW:
             self._full[lane.client] = self._lanes.pop(lane.client)
         return lane.client, sequence, oldest
 
@@ -539,5 +539,5 @@ class RequestIds:
             return
         lane.open.pop(sequence, None)
         oldest = next(iter(lane.open), lane.last + 1)
-        if client in self._full and lane.last - oldest + 2 < limits.RAFT_ID_WINDOW:
+        if client in self._full and lane.last - oldest + 2 < limits.raft.REQUEST_ID_WINDOW:
             self._lanes[client] = self._full.pop(client)

@@ -41,7 +41,9 @@ class _Part:
         self.done = False
         self.skipped = SortedSet()  # unread keys whose rows on disk are newer than the offer
         self.shadow: list[Record] = []  # what they were, until that has left
-        self.rows_max = limits.RAFT_PAGE_ROWS_MAX  # to list for the next page: of large ones, few
+        self.rows_max = (
+            limits.raft.SNAPSHOT_CHUNK_ROWS_MAX
+        )  # to list for the next page: of large ones, few
         self._key_bytes = self._value_bytes = 0  # of the one and the other
 
     @property
@@ -52,7 +54,7 @@ class _Part:
     @property
     def room_bytes(self) -> int:
         """What the shadow leaves of the next page."""
-        return max(limits.RAFT_PAGE_BYTES_MAX - self._value_bytes, 0)
+        return max(limits.raft.SNAPSHOT_CHUNK_BYTES_MAX - self._value_bytes, 0)
 
     def changed(self, before: Mapping[bytes, Record | None]) -> None:
         """Keep what rows were."""
@@ -71,7 +73,9 @@ class _Part:
         """
         read = zip(page.keys, page.rows, strict=True)
         rows: list[Row] = [*self.shadow, *(None if k in self.skipped else row for k, row in read)]
-        shown = take_rows(rows[: limits.RAFT_PAGE_ROWS_MAX], limits.RAFT_PAGE_BYTES_MAX)
+        shown = take_rows(
+            rows[: limits.raft.SNAPSHOT_CHUNK_ROWS_MAX], limits.raft.SNAPSHOT_CHUNK_BYTES_MAX
+        )
         left, self.shadow = self.shadow[: len(shown)], self.shadow[len(shown) :]
         self._value_bytes -= sum(len(row.value or b"") for row in left)
         if len(shown) == len(rows):
@@ -80,7 +84,7 @@ class _Part:
             self.read_to = page.keys[len(shown) - len(left) - 1]
         while self.skipped and not self._unread(self.skipped[0]):
             self._key_bytes -= _ROW_BYTES + len(self.skipped.pop(0))
-        self.rows_max = max(2 * len(shown), limits.PAGE_ROWS_MAX)
+        self.rows_max = max(2 * len(shown), limits.storage.PAGE_ROWS_MAX)
         if any(isinstance(row, Corrupt) for row in shown):
             return None
         return [row for row in shown if isinstance(row, Record)]
@@ -133,7 +137,9 @@ class Offer:
     @property
     def too_large(self) -> bool:
         """Whether more was kept for it than is allowed."""
-        return self.data.held_bytes + self.sessions.held_bytes > limits.RAFT_SHADOW_BYTES_MAX
+        return (
+            self.data.held_bytes + self.sessions.held_bytes > limits.raft.SNAPSHOT_SHADOW_BYTES_MAX
+        )
 
     @property
     def held_bytes(self) -> int:
@@ -172,7 +178,7 @@ def outdated(offers: Mapping[_To, Offer], before_ms: int) -> list[_To]:
     rest = {to: offer for to, offer in offers.items() if to not in ended}
     held = sum(offer.held_bytes for offer in rest.values())
     for to in sorted(rest, key=lambda to: (rest[to].pages, -rest[to].held_bytes)):
-        if held <= limits.RAFT_LOGS_BYTES_MAX:
+        if held <= limits.raft.ALL_LOGS_BYTES_MAX:
             break
         held -= rest[to].held_bytes
         ended.append(to)

@@ -197,10 +197,10 @@ class RaftReceiving:
             return
         if not isinstance(reply, SnapshotChunkResponse) or not all(map(is_intact, reply.records)):
             receiving.failures += 1
-            if receiving.failures > limits.RAFT_FETCHES_MAX:
+            if receiving.failures > limits.raft.SNAPSHOT_FETCH_ATTEMPTS_MAX:
                 self._give_up(receiving)
             else:
-                again_ms = self._ctx.now.mono_ms + limits.RAFT_RETRY_MS * receiving.failures
+                again_ms = self._ctx.now.mono_ms + limits.raft.RETRY_MS * receiving.failures
                 self._ctx.call_at(again_ms, partial(self._fetch, receiving))
         elif reply.gone:
             self._give_up(receiving)
@@ -239,7 +239,7 @@ class RaftReceiving:
         if receiving.over or self._dropped(receiving):
             return
         if not receiving.last:
-            if not receiving.fetching and receiving.storing < limits.RAFT_PAGES_STORING:
+            if not receiving.fetching and receiving.storing < limits.raft.SNAPSHOT_CHUNK_WRITES_MAX:
                 self._fetch(receiving)
             return
         if receiving.storing:

@@ -179,8 +179,8 @@ class RaftLoading:
             number_key(state.offset + 1),
             after,
             number_key(state.last + 1),
-            limits.PAGE_ROWS_MAX,
-            limits.LOAD_BYTES_MAX,
+            limits.storage.PAGE_ROWS_MAX,
+            limits.coordinator.READ_RESPONSE_BYTES_MAX,
         )
 
         def page(reply: object) -> None:

@@ -98,7 +98,7 @@ class RaftFrames:
             elif isinstance(reply, RaftBatchResponse) and reply.stale_members:
                 self._strangers(reply.stale_members, "its directory was lost")
 
-        election_ms = limits.RAFT_ELECTION_TICKS * ctx.config.raft_tick_ms
+        election_ms = limits.raft.ELECTION_TICKS * ctx.config.raft_tick_ms
         # The reply may wait for others to travel with, and so says nothing of the peer's pace.
         ctx.send_request(peer, step, ctx.now.mono_ms + election_ms, stepped, timed=False)
 
@@ -143,7 +143,7 @@ class RaftPeers:
                     "raft_member_forgot", peer=node, incarnation=f"{incarnation:016x}"
                 )
         elif name in self._binding:
-            if len(self._binding[name]) < limits.RAFT_UNBOUND_MAX:
+            if len(self._binding[name]) < limits.raft.UNBOUND_MESSAGES_MAX:
                 self._binding[name].append(partial(self._again, name, incarnation, then))
         else:
             self._binding[name] = [then]

@@ -57,7 +57,7 @@ class AntiEntropy:
             then(Synced(Ending.FAILED, why))
         elif not ctx.reachability.is_up(peer):
             then(Synced(Ending.FAILED, f"{peer} is down"))
-        elif len(self._waiting) >= limits.REPAIR_WAITING_MAX:
+        elif len(self._waiting) >= limits.repair.QUEUED_SESSIONS_MAX:
             why = f"{len(self._waiting)} sessions wait already"
             then(Synced(Ending.FAILED, why))
         else:

@@ -45,7 +45,9 @@ class Healer:
         ctx.call_at(ctx.now.mono_ms + self._pause_ms(), self._look)
 
     def _pause_ms(self) -> int:
-        return self._ctx.config.corruption_repair_delay_ms // limits.HEAL_LOOKS
+        return (
+            self._ctx.config.corruption_repair_delay_ms // limits.repair.CORRUPTION_POLLS_PER_DELAY
+        )
 
     def _look(self) -> None:
         ctx = self._ctx
@@ -54,7 +56,7 @@ class Healer:
             return
         due: dict[int, list[bytes]] = {}
         for keyspace, key in ctx.corrupt_rows.next_repairable(
-            ctx.now.mono_ms, limits.HEALED_KEYS_MAX
+            ctx.now.mono_ms, limits.repair.CORRUPTION_KEYS_PER_POLL
         ):
             due.setdefault(keyspace, []).append(key)
         for keyspace, keys in due.items():

@@ -93,14 +93,14 @@ class CleanMarks:
         ctx = self._ctx
         names: dict[str, bytes | None] = {}
         damaged = ctx.corrupt_rows.groups(ctx.by_id)  # maybe since they were chosen
-        for keyspace, group in groups[: limits.CLEAN_MARKS_MAX]:
+        for keyspace, group in groups[: limits.repair.CHECKPOINT_GROUPS_MAX]:
             leaves = None if (keyspace, group) in damaged else ctx.trees.leaves(keyspace, group)
             if leaves is not None and ctx.pending_writes.is_idle(keyspace, group):
                 names[metadata.group_key(metadata.MERKLE_CHECKPOINT, keyspace, group)] = fact_of(
                     leaves
                 )
                 ctx.pending_writes.record_checkpoint(keyspace, group)
-        rest = groups[limits.CLEAN_MARKS_MAX :]
+        rest = groups[limits.repair.CHECKPOINT_GROUPS_MAX :]
         if names:
             ctx.metrics.merkle_checkpoints += len(names)
             after = (lambda _: self._flush(rest, then)) if rest else (lambda _: then())

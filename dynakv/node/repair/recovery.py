@@ -106,7 +106,7 @@ class Recovery:
             self._looking = False
             return
         ctx.call_at(ctx.now.mono_ms + ctx.config.recover_pause_ms, self._look)
-        room = limits.RECOVERING_AT_ONCE - len(self._busy)
+        room = limits.repair.RECOVERY_SESSIONS_MAX - len(self._busy)
         for where in list(ctx.recovering):
             if room <= 0:
                 return

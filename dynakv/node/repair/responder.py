@@ -38,7 +38,7 @@ class Comparer:
         for group, root in zip(message.groups, message.roots, strict=True):
             likeness = self._likeness(placement, group, root)
             if likeness is TreeComparison.DIFFERS:
-                if len(leaves) < limits.COMPARED_LEAVES_MAX * LEAVES:
+                if len(leaves) < limits.repair.LEAF_GROUPS_MAX * LEAVES:
                     leaves += self._ctx.trees.leaves(placement.keyspace_id, group) or []
                 else:
                     likeness = TreeComparison.RETRY
@@ -91,8 +91,10 @@ def unlike(ours: list[int], theirs: list[int]) -> dict[int, None]:
 
 def leaf_scan(keyspace: int, group: int, after: bytes | None, rows_max: int) -> ScanRecords:
     """Return what STORE is asked for the next page of a group, without values."""
-    rows = max(1, min(rows_max, limits.REPAIR_PAGE_ROWS_MAX))
-    return ScanRecords(keyspace, [group], b"", after, None, rows, limits.PAGE_BYTES_MAX, True)
+    rows = max(1, min(rows_max, limits.repair.PAGE_ROWS_MAX))
+    return ScanRecords(
+        keyspace, [group], b"", after, None, rows, limits.storage.PAGE_BYTES_MAX, True
+    )
 
 
 def in_leaves(page: ScanRecordsResult, leaves: dict[int, None]) -> list[Record]:

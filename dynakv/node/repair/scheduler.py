@@ -86,7 +86,9 @@ class Round:
         roots: list[int] = []
         taken = 0
         for keyspace, group in self._groups:
-            if asked and (keyspace != asked[0][0] or len(asked) == limits.COMPARE_GROUPS_MAX):
+            if asked and (
+                keyspace != asked[0][0] or len(asked) == limits.repair.COMPARE_GROUPS_MAX
+            ):
                 break
             taken += 1
             root = self._ctx.trees.root(keyspace, group) if keyspace in self._ctx.by_id else None
@@ -267,7 +269,10 @@ class Rounds:
         # Whoever was started begins at once; where only the link was cut, the smaller id does.
         turns = 1 if ctx.node_id < peer else 2
         config = ctx.config
-        turn_ms = max(config.repair_interval_ms // limits.RETURN_SHARE, 2 * config.repair_poll_ms)
+        turn_ms = max(
+            config.repair_interval_ms // limits.repair.RETURNED_PEER_DELAY_DIVISOR,
+            2 * config.repair_poll_ms,
+        )
         self._plans[peer] = _Plan(now_ms + turns * turn_ms, now_ms)
 
     def _plan_routine(self, peer: NodeId) -> None:
@@ -308,8 +313,8 @@ class Rounds:
     def _take_wanted(self) -> None:
         """Begin with groups that somebody marked, a few at a time."""
         ctx = self._ctx
-        room = limits.REPAIR_WANTED_AT_ONCE - self._anti_entropy.pending()
-        for _ in range(min(len(ctx.repair_queue), limits.REPAIR_WANTED_LOOKED_AT)):
+        room = limits.repair.ACTIVE_SESSIONS_MAX - self._anti_entropy.pending()
+        for _ in range(min(len(ctx.repair_queue), limits.repair.QUEUE_ENTRIES_PER_POLL)):
             if room <= 0:
                 return
             mark = ctx.repair_queue.take()
@@ -346,7 +351,8 @@ class Rounds:
             ctx.repair_queue.add(*mark)
 
         ctx.call_at(
-            ctx.now.mono_ms + ctx.config.repair_interval_ms // limits.REPAIR_AGAIN_SHARE, again
+            ctx.now.mono_ms + ctx.config.repair_interval_ms // limits.repair.RETRY_DELAY_DIVISOR,
+            again,
         )
 
     def _take_more(self) -> None:

@@ -141,7 +141,7 @@ class Collection:
         """Ask a replica, which may be this node."""
         ctx = self._ctx
         if to != ctx.node_id:
-            ctx.send_request(to, message, ctx.deadline(limits.COLLECT_ATTEMPT_MS), then)
+            ctx.send_request(to, message, ctx.deadline(limits.repair.GC_REQUEST_TIMEOUT_MS), then)
         elif isinstance(message, GCFenceRequest):
             self._fencing.fence(message, then)
         else:
@@ -190,7 +190,7 @@ class _Attempt:
         return placement if driven else None
 
     def _look(self, after: bytes | None) -> None:
-        rows, size = limits.PAGE_ROWS_MAX, limits.PAGE_BYTES_MAX
+        rows, size = limits.storage.PAGE_ROWS_MAX, limits.storage.PAGE_BYTES_MAX
         scan = ScanRecords(
             self._keyspace, [self._group], b"", after, None, rows, size, keys_only=True
         )

@@ -44,7 +44,7 @@ class Minorities:
                 if max(record.value_time, record.expiry_time) <= cut and not alike:
                     old.append(record)
         if old:
-            _Count(self, ctx, found, old[: limits.MINORITY_KEYS_MAX]).start()
+            _Count(self, ctx, found, old[: limits.repair.UNDER_REPLICATION_KEYS_MAX]).start()
 
     def alarm(self, placement: Placement, group: int, record: Record, holders: int) -> None:
         """Count a version that at most `holders` replicas hold; tell now and then of it."""
@@ -52,13 +52,13 @@ class Minorities:
         ctx.metrics.under_replicated_versions += 1
         self._untold += 1
         now_ms = ctx.now.mono_ms
-        if self._told_ms is not None and now_ms - self._told_ms < limits.ALARM_MS:
+        if self._told_ms is not None and now_ms - self._told_ms < limits.repair.ALARM_INTERVAL_MS:
             return
         ctx.log_event(
             "old_version_on_minority",
             keyspace=placement.name,
             group=group,
-            key=repr(record.key[: limits.ALARM_KEY_BYTES_MAX]),
+            key=repr(record.key[: limits.repair.ALARM_KEY_BYTES_MAX]),
             age_ms=ctx.wall_now_ms() - wall_ms_of(max(record.value_time, record.expiry_time)),
             holders_max=holders,
             replicas=len(placement.replicas[group]),

@@ -35,7 +35,9 @@ def whole(answer: MergeRecordsResult) -> bool:
 
 def fitting(sizes: Iterable[int]) -> int:
     """Return how many of the first values, of these bytes, one message may carry; at least one."""
-    return max(1, sum(size <= limits.LOAD_BYTES_MAX for size in accumulate(sizes)))
+    return max(
+        1, sum(size <= limits.coordinator.READ_RESPONSE_BYTES_MAX for size in accumulate(sizes))
+    )
 
 
 def page_of(records: list[Record], limit: int, end: bytes | None) -> ListResponse:
@@ -50,7 +52,7 @@ def page_of(records: list[Record], limit: int, end: bytes | None) -> ListRespons
 
 
 def bounded(
-    loaded: ReplicaReadResponse, whole_max: int = limits.LOAD_BYTES_MAX
+    loaded: ReplicaReadResponse, whole_max: int = limits.coordinator.READ_RESPONSE_BYTES_MAX
 ) -> ReplicaReadResponse:
     """Return the reply cut to LOAD_BYTES_MAX bytes of values, the first in any case.
 
@@ -59,14 +61,14 @@ def bounded(
     sizes = _sizes(loaded)
     if sum(sizes) <= whole_max:
         return loaded
-    if whole_max < limits.LOAD_BYTES_MAX and max(sizes) > whole_max:
+    if whole_max < limits.coordinator.READ_RESPONSE_BYTES_MAX and max(sizes) > whole_max:
         loaded = _with_digests(loaded, sizes, whole_max)
         sizes = _sizes(loaded)
-    if sum(sizes) <= limits.LOAD_BYTES_MAX:
+    if sum(sizes) <= limits.coordinator.READ_RESPONSE_BYTES_MAX:
         return loaded
     records = loaded.records
     outcomes = list(loaded.statuses or [KeyStatus.OK] * len(records))
-    room = limits.LOAD_BYTES_MAX - sizes[0]
+    room = limits.coordinator.READ_RESPONSE_BYTES_MAX - sizes[0]
     for i in range(1, len(records)):
         room -= sizes[i]
         if room < 0 and outcomes[i] is KeyStatus.OK:

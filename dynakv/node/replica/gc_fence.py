@@ -112,13 +112,15 @@ class Fencing:
         self._raise(keyspace, [group], floor, then)
 
     def _plan_to_adopt(self) -> None:
-        self._ctx.call_at(self._ctx.now.mono_ms + limits.ADOPT_MS, self._adopt)
+        self._ctx.call_at(
+            self._ctx.now.mono_ms + limits.repair.GC_WATERMARK_ADOPT_DELAY_MS, self._adopt
+        )
 
     def _adopt(self) -> None:
         """Put in force what peers were heard to stand under."""
         ctx = self._ctx
         heard = ctx.gc_watermarks.peer_watermarks
-        for keyspace, group in list(heard)[: limits.FLOORS_ADOPTED_MAX]:
+        for keyspace, group in list(heard)[: limits.repair.GC_WATERMARK_BATCH_MAX]:
             floor = heard.pop((keyspace, group))
             placement = ctx.by_id.get(keyspace)
             if placement is not None and self._able(placement, group):

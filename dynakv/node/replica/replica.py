@@ -193,7 +193,11 @@ class Replica:
     ) -> None:
         ctx = self._ctx
         keyspace, keys = placement.keyspace_id, load.keys
-        whole_max = ctx.config.digest_threshold_bytes if load.digests else limits.LOAD_BYTES_MAX
+        whole_max = (
+            ctx.config.digest_threshold_bytes
+            if load.digests
+            else limits.coordinator.READ_RESPONSE_BYTES_MAX
+        )
         cache = self._no_cache if load.for_repair else ctx.cache
         cached, missed = cache.get_all(keyspace, keys)
         if not missed:
@@ -299,7 +303,10 @@ class Replica:
             reply(PeerFailure(FailureReason.RECOVERING))
             return
         floors = floors_of_groups(ctx, placement, groups)
-        most = max(1, min(scan.rows_max, limits.PAGE_ROWS_MAX)), limits.PAGE_BYTES_MAX
+        most = (
+            max(1, min(scan.rows_max, limits.storage.PAGE_ROWS_MAX)),
+            limits.storage.PAGE_BYTES_MAX,
+        )
         span = scan.start, scan.after, scan.end
         message = ScanRecords(keyspace, groups, *span, *most, scan.keys_only)
 

@@ -31,20 +31,22 @@ def check_batches(ctx: Context, placement: Placement, execute: ExecuteRequest) -
     if not batches or not all(batches):
         return "batch is empty: 1 operation at least is needed"
     count = sum(map(len, batches))
-    if count > limits.REQUEST_KEYS_MAX:
-        return f"a request has {count} operations: 1 to {limits.REQUEST_KEYS_MAX} are allowed"
+    if count > limits.api.REQUEST_KEYS_MAX:
+        return f"a request has {count} operations: 1 to {limits.api.REQUEST_KEYS_MAX} are allowed"
     reason = _ids(execute)
-    value_max = limits.VALUE_BYTES_HARD_MAX if execute.copies_values else ctx.config.value_bytes_max
+    value_max = (
+        limits.api.VALUE_BYTES_HARD_MAX if execute.copies_values else ctx.config.value_bytes_max
+    )
     for batch in batches:
         for operation in batch:
             reason = reason or _operation(operation, value_max)
         if len(batch) > 1 and reason is None:
             reason = _one_group(placement, [operation.key for operation in batch])
     size = sum(_weight(operation) for batch in batches for operation in batch)  # as of a Put
-    if reason is None and size > limits.REQUEST_BYTES_MAX:
+    if reason is None and size > limits.api.REQUEST_BYTES_MAX:
         return (
             f"values of the request have {size} bytes together:"
-            f" at most {limits.REQUEST_BYTES_MAX} are allowed"
+            f" at most {limits.api.REQUEST_BYTES_MAX} are allowed"
         )
     return reason
 
@@ -59,7 +61,7 @@ def _weight(operation: Operation) -> int:
         return len(operation.value)
     filled = 0  # with zeros, in front of the part
     if isinstance(operation, Overwrite):
-        filled = min(operation.offset, limits.VALUE_BYTES_HARD_MAX)
+        filled = min(operation.offset, limits.api.VALUE_BYTES_HARD_MAX)
     return len(_content(operation)) + len(_compared(operation)) + filled
 
 
@@ -110,7 +112,7 @@ def _one_group(placement: Placement, keys: list[bytes]) -> str | None:
                 else "give it keys of one group, or make a keyspace with hash tags"
             )
             # The reason travels in a trailer, which gRPC gives 8 KiB.
-            first, other = (name[: limits.ALARM_KEY_BYTES_MAX] for name in (keys[0], key))
+            first, other = (name[: limits.repair.ALARM_KEY_BYTES_MAX] for name in (keys[0], key))
             return (
                 f"a batch spans shard groups: key {first!r} is of group {groups[0]}, key {other!r}"
                 f" of group {group}; {hint}"
@@ -120,8 +122,8 @@ def _one_group(placement: Placement, keys: list[bytes]) -> str | None:
 
 def _operation(operation: Operation, value_max: int) -> str | None:
     length = len(operation.key)
-    if not 1 <= length <= limits.KEY_BYTES_MAX:
-        return f"key has {length} bytes: 1 to {limits.KEY_BYTES_MAX} are allowed"
+    if not 1 <= length <= limits.api.KEY_BYTES_MAX:
+        return f"key has {length} bytes: 1 to {limits.api.KEY_BYTES_MAX} are allowed"
     content = max(len(_content(operation)), len(_compared(operation)))
     if content > value_max:
         return (
@@ -135,12 +137,14 @@ def _operation(operation: Operation, value_max: int) -> str | None:
 
 
 def _times(operation: Put | Expire) -> str | None:
-    if not 0 <= operation.ttl_ms <= limits.TTL_MS_MAX:
-        return f"ttl_ms is {operation.ttl_ms}: 1 to {limits.TTL_MS_MAX} is allowed, 0 means none"
-    lowest = KEEP_EXPIRY if isinstance(operation, Put) else 0
-    if not lowest <= operation.expires_ms <= limits.EXPIRY_MS_MAX:
+    if not 0 <= operation.ttl_ms <= limits.api.TTL_MS_MAX:
         return (
-            f"expires_at_ms is {operation.expires_ms}: 1 to {limits.EXPIRY_MS_MAX} is allowed,"
+            f"ttl_ms is {operation.ttl_ms}: 1 to {limits.api.TTL_MS_MAX} is allowed, 0 means none"
+        )
+    lowest = KEEP_EXPIRY if isinstance(operation, Put) else 0
+    if not lowest <= operation.expires_ms <= limits.api.EXPIRY_MS_MAX:
+        return (
+            f"expires_at_ms is {operation.expires_ms}: 1 to {limits.api.EXPIRY_MS_MAX} is allowed,"
             " 0 means none"
         )
     return None

@@ -93,7 +93,7 @@ class TimestampAllocator:
             self._last += 1
             self._waiting[self._last] = (wall_ms, count, then, refused)
             self._ctx.call_at(deadline_ms, partial(self._expire, self._last))
-        if first is None or clock.upper_bound_ms - wall_ms < limits.HLC_AHEAD_MS // 2:
+        if first is None or clock.upper_bound_ms - wall_ms < limits.clock.UPPER_BOUND_LEAD_MS // 2:
             self._raise(wall_ms)
         if first is not None:
             then(first)

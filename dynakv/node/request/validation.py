@@ -113,26 +113,26 @@ def _unknown_keyspace(ctx: Context, name: str) -> Failure:
 
 def _keys(keys: list[bytes]) -> str | None:
     count = len(keys)
-    if count == 1 and 1 <= len(keys[0]) <= limits.KEY_BYTES_MAX:
+    if count == 1 and 1 <= len(keys[0]) <= limits.api.KEY_BYTES_MAX:
         return None  # the most frequent: 0.08 us, not 0.33
-    if not 1 <= count <= limits.REQUEST_KEYS_MAX:
-        return f"a request has {count} keys: 1 to {limits.REQUEST_KEYS_MAX} are allowed"
+    if not 1 <= count <= limits.api.REQUEST_KEYS_MAX:
+        return f"a request has {count} keys: 1 to {limits.api.REQUEST_KEYS_MAX} are allowed"
     lengths = list(map(len, keys))
     longest = max(lengths)
-    if longest > limits.KEY_BYTES_MAX:
-        return f"key has {longest} bytes: at most {limits.KEY_BYTES_MAX} are allowed"
+    if longest > limits.api.KEY_BYTES_MAX:
+        return f"key has {longest} bytes: at most {limits.api.KEY_BYTES_MAX} are allowed"
     if min(lengths) == 0:
-        return f"key is empty: 1 to {limits.KEY_BYTES_MAX} bytes are allowed"
+        return f"key is empty: 1 to {limits.api.KEY_BYTES_MAX} bytes are allowed"
     return None
 
 
 def _range(message: ListRequest) -> str | None:
     for name, key in (("start", message.start), ("end", message.end), ("after", message.after)):
-        if key is not None and len(key) > limits.KEY_BYTES_MAX:
-            return f"{name} has {len(key)} bytes: at most {limits.KEY_BYTES_MAX} are allowed"
-    if not 0 <= message.limit <= limits.LIST_KEYS_MAX:
+        if key is not None and len(key) > limits.api.KEY_BYTES_MAX:
+            return f"{name} has {len(key)} bytes: at most {limits.api.KEY_BYTES_MAX} are allowed"
+    if not 0 <= message.limit <= limits.api.LIST_KEYS_MAX:
         return (
-            f"limit is {message.limit}: 1 to {limits.LIST_KEYS_MAX} is allowed,"
+            f"limit is {message.limit}: 1 to {limits.api.LIST_KEYS_MAX} is allowed,"
             " 0 means as many as fit a page"
         )
     return None
@@ -153,18 +153,18 @@ def _values(ctx: Context, put: PutRequest) -> str | None:
             f"value has {longest} bytes: at most {ctx.config.value_bytes_max} are allowed"
             " (limits.value_bytes_max)"
         )
-    if sum(lengths) > limits.REQUEST_BYTES_MAX:
+    if sum(lengths) > limits.api.REQUEST_BYTES_MAX:
         return (
             f"values of the request have {sum(lengths)} bytes together:"
-            f" at most {limits.REQUEST_BYTES_MAX} are allowed"
+            f" at most {limits.api.REQUEST_BYTES_MAX} are allowed"
         )
     return None
 
 
 def _age(max_age_ms: int | None) -> str | None:
-    if max_age_ms is None or 0 <= max_age_ms <= limits.STALE_MS_MAX:
+    if max_age_ms is None or 0 <= max_age_ms <= limits.api.STALENESS_MS_MAX:
         return None
-    return f"max_age_ms is {max_age_ms}: 0 to {limits.STALE_MS_MAX} is allowed"
+    return f"max_age_ms is {max_age_ms}: 0 to {limits.api.STALENESS_MS_MAX} is allowed"
 
 
 def _times(message: PutRequest | ExpireRequest) -> str | None:
@@ -172,16 +172,18 @@ def _times(message: PutRequest | ExpireRequest) -> str | None:
     if ttls_ms is not None:
         if len(ttls_ms) != count:
             return f"columns of the request differ in length from its {count} keys"
-        bad = _outside(ttls_ms, 0, limits.TTL_MS_MAX)
+        bad = _outside(ttls_ms, 0, limits.api.TTL_MS_MAX)
         if bad is not None:
-            return f"ttl_ms is {bad}: 1 to {limits.TTL_MS_MAX} is allowed, 0 means none"
+            return f"ttl_ms is {bad}: 1 to {limits.api.TTL_MS_MAX} is allowed, 0 means none"
     if expiries_ms is not None:
         if len(expiries_ms) != count:
             return f"columns of the request differ in length from its {count} keys"
         lowest = KEEP_EXPIRY if isinstance(message, PutRequest) else 0
-        bad = _outside(expiries_ms, lowest, limits.EXPIRY_MS_MAX)
+        bad = _outside(expiries_ms, lowest, limits.api.EXPIRY_MS_MAX)
         if bad is not None:
-            return f"expires_at_ms is {bad}: 1 to {limits.EXPIRY_MS_MAX} is allowed, 0 means none"
+            return (
+                f"expires_at_ms is {bad}: 1 to {limits.api.EXPIRY_MS_MAX} is allowed, 0 means none"
+            )
     return None
 
 
@@ -219,9 +221,9 @@ def _count(name: str, replicas: int, placement: Placement) -> str | None:
 
 def check_timeout(timeout_ms: int) -> str | None:
     """Return why a timeout cannot be kept, or None; 0 is the node's default."""
-    if 0 <= timeout_ms <= limits.DEADLINE_MS_MAX:
+    if 0 <= timeout_ms <= limits.api.DEADLINE_MS_MAX:
         return None
-    return f"timeout is {timeout_ms} ms: 1 to {limits.DEADLINE_MS_MAX} is allowed"
+    return f"timeout is {timeout_ms} ms: 1 to {limits.api.DEADLINE_MS_MAX} is allowed"
 
 
 def _invalid(reason: str) -> Failure:

@@ -281,7 +281,7 @@ class Context:
 
     def call_at(self, mono_ms: int, wake: Callable[[], None]) -> None:
         """Call `wake` in the first tick at or after this monotonic moment, in coarse buckets."""
-        bucket = _rounded_up(mono_ms, limits.TIMER_BUCKET_MS)
+        bucket = _rounded_up(mono_ms, limits.clock.TIMER_BUCKET_MS)
         waiting = self._timers.get(bucket)
         if waiting is None:
             self._timers[bucket] = [wake]
@@ -293,7 +293,7 @@ class Context:
         """Let go of what was given to `call_at`, unless its tick has begun. O(timers of its
         bucket).
         """
-        waiting = self._timers.get(_rounded_up(mono_ms, limits.TIMER_BUCKET_MS), [])
+        waiting = self._timers.get(_rounded_up(mono_ms, limits.clock.TIMER_BUCKET_MS), [])
         if wake in waiting:
             waiting.remove(wake)
 
@@ -311,7 +311,7 @@ class Context:
     def deadline(self, timeout_ms: int) -> int:
         """Return the end of an attempt that begins now, rounded up to its bucket."""
         end_ms = self.now.mono_ms + (timeout_ms or self.config.request_timeout_ms)
-        return _rounded_up(end_ms, limits.DEADLINE_BUCKET_MS)
+        return _rounded_up(end_ms, limits.api.DEADLINE_BUCKET_MS)
 
     def log_event(self, event: str, **fields: str | int) -> None:
         """Report a rare change of state."""

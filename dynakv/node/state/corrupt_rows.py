@@ -46,7 +46,7 @@ class CorruptRows:
     def record(self, keyspace: int, key: bytes, now_ms: int) -> bool:
         """Take note of a damaged row; say whether it may be healed now."""
         since_ms = self._since_ms.setdefault((keyspace, key), now_ms)
-        if len(self._since_ms) > limits.DAMAGED_ROWS_MAX:
+        if len(self._since_ms) > limits.storage.CORRUPT_ROWS_MAX:
             self.remove(*next(iter(self._since_ms)))
         return now_ms - since_ms >= self._heal_after_ms
 

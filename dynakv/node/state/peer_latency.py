@@ -34,7 +34,7 @@ class PeerLatency:
         self._counts = Counter[int]()
         self._noted = 0
         # Hedges that may be made, in tenths of a key. Invariant: 0 .. 10 * HEDGE_BURST_KEYS.
-        self._tenths = 10 * limits.HEDGE_BURST_KEYS
+        self._tenths = 10 * limits.coordinator.HEDGE_BURST_KEYS
         self._insist_ms = 0  # when the next read may ask that nobody paid for
 
     def set_peers(self, peers: Iterable[str]) -> None:
@@ -56,7 +56,7 @@ class PeerLatency:
     def is_slow(self, peer: str, now_ms: int) -> bool:
         """Say whether the peer has left an ask unanswered for SLOW_MS."""
         oldest_ms = next(iter(self._asked.get(peer, {}).values()), None)
-        return oldest_ms is not None and now_ms - oldest_ms >= limits.SLOW_MS
+        return oldest_ms is not None and now_ms - oldest_ms >= limits.coordinator.SLOW_PEER_MS
 
     def record_read_latency(self, took_ms: int) -> None:
         """Take note how long a load of a peer took."""
@@ -75,7 +75,7 @@ class PeerLatency:
 
     def earn_hedge_budget(self, keys: int) -> None:
         """Take note that so many keys are read: a tenth of it may be hedged."""
-        self._tenths = min(self._tenths + keys, 10 * limits.HEDGE_BURST_KEYS)
+        self._tenths = min(self._tenths + keys, 10 * limits.coordinator.HEDGE_BURST_KEYS)
 
     def try_hedge(self, keys: int) -> bool:
         """Take so many keys from what may be hedged; False: nothing taken, try again later."""
@@ -88,7 +88,7 @@ class PeerLatency:
         """Say whether a read that has lost its patience may ask all replicas unpaid."""
         if now_ms < self._insist_ms:
             return False
-        self._insist_ms = now_ms + limits.INSIST_MS
+        self._insist_ms = now_ms + limits.coordinator.READ_ALL_INTERVAL_MS
         return True
 
     def _percentile_99(self) -> int:

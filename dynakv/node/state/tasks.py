@@ -160,7 +160,9 @@ class Tasks:
         task.ended_ms = now_ms
         task.state = TaskState.FAILED if reason else TaskState.DONE
         task.reason = reason
-        self._ended.setdefault(task.kind, deque(maxlen=limits.TASKS_ENDED_MAX)).append(task)
+        self._ended.setdefault(task.kind, deque(maxlen=limits.repair.FINISHED_TASKS_MAX)).append(
+            task
+        )
 
     def drop(self, keyspace: int) -> None:
         """Forget the rounds of a keyspace that is gone. O(rounds)."""

@@ -38,10 +38,10 @@ class BackgroundThrottle:
         """Return how long to rest after a piece that ends now."""
         since_ms, requests = piece
         took_ms = now_ms - since_ms
-        if (self.requests - requests) * _S_MS <= took_ms * limits.FEW_REQUESTS_PER_S:
+        if (self.requests - requests) * _S_MS <= took_ms * limits.repair.IDLE_REQUESTS_PER_S:
             return 0
         rest_ms = took_ms * (_PERCENT - self._share_percent) // self._share_percent
-        return min(rest_ms, limits.REPAIR_REST_MS_MAX)
+        return min(rest_ms, limits.repair.THROTTLE_PAUSE_MS_MAX)
 
 
 class SerialQueue:
@@ -57,7 +57,7 @@ class SerialQueue:
     def submit(self, work: Callable[[], object]) -> bool:
         """Begin `work` now or when its turn comes; False where too much waits. It ends in `finish`."""
         if self._busy:
-            if len(self._waiting) >= limits.COUNTS_WAITING_MAX:
+            if len(self._waiting) >= limits.coordinator.COUNTS_WAITING_MAX:
                 return False
             self._waiting.append(work)
             return True

@@ -71,8 +71,8 @@ class WriteQueue:
                 self.bytes -= more + _ROW_BYTES * more_rows
             else:
                 full = (
-                    rows + more_rows > limits.TRANSACTION_ROWS_MAX
-                    or size + more > limits.TRANSACTION_BYTES_MAX
+                    rows + more_rows > limits.storage.TRANSACTION_ROWS_MAX
+                    or size + more > limits.storage.TRANSACTION_BYTES_MAX
                 )
                 if full and operations:
                     break
@@ -91,7 +91,7 @@ class WriteQueue:
 
         What has less time left than these took will be left out; after one hang not everything.
         """
-        self._took_ms = min(took_ms, limits.ADMITTED_WAIT_MS)
+        self._took_ms = min(took_ms, limits.server.ADMISSION_WAIT_MS_MAX)
         self.bytes -= self.taken_bytes
         taken, self._taken = self._taken, []
         each = iter(replies)

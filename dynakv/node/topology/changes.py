@@ -58,7 +58,7 @@ from dynakv.node.topology.sync import Layouts
 
 # What is left of a deadline goes along with a change that is handed on, less this: the answer of
 # the member that makes it says more than the silence that would end the wait here.
-_ON_THE_WAY_MS: Final = 2 * limits.DEADLINE_BUCKET_MS
+_ON_THE_WAY_MS: Final = 2 * limits.api.DEADLINE_BUCKET_MS
 
 
 class _Pending:
@@ -174,7 +174,7 @@ class Changes:
             return
         left_ms = max(pending.deadline_ms - ctx.now.mono_ms - _ON_THE_WAY_MS, 1)
         message = ProposeLayoutRequest(
-            replace(change, timeout_ms=min(left_ms, limits.DEADLINE_MS_MAX))
+            replace(change, timeout_ms=min(left_ms, limits.api.DEADLINE_MS_MAX))
         )
         then = partial(self._handed_on, maker, change, pending.answer)
         ctx.send_request(maker, message, pending.deadline_ms, then)
@@ -209,7 +209,7 @@ class Changes:
             self._submit(_Pending(change, ctx.deadline(change.timeout_ms), reply))
 
     def _submit(self, pending: _Pending) -> None:
-        if len(self._waiting) >= limits.KEYSPACE_CHANGES_MAX:
+        if len(self._waiting) >= limits.topology.QUEUED_CHANGES_MAX:
             pending.answer(
                 _refused(
                     ErrorKind.EXHAUSTED,

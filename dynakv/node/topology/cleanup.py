@@ -41,7 +41,7 @@ class Sweeper:
         self._begin()
 
     def _forget(self, gone: Sequence[tuple[str, int, int]]) -> None:
-        most = limits.TRANSACTION_ROWS_MAX
+        most = limits.storage.TRANSACTION_ROWS_MAX
         for start in range(0, len(gone), most):
             names = [metadata.group_key(*which) for which in gone[start : start + most]]
             self._ctx.send_request(STORE, operations.PutMetadata(dict.fromkeys(names)), 0, _ignored)
@@ -58,7 +58,7 @@ class Sweeper:
         self._ctx.send_request(STORE, operations.RemoveRows(0, [], []), 0, lambda _: self._find())
 
     def _find(self) -> None:
-        request = operations.FindOrphanedRows(self._kept(), limits.SWEEP_ROWS_MAX)
+        request = operations.FindOrphanedRows(self._kept(), limits.topology.CLEANUP_ROWS_MAX)
         self._ctx.send_request(STORE, request, 0, self._found)
 
     def _kept(self) -> list[int]:
@@ -81,7 +81,7 @@ class Sweeper:
             task.done += len(reply.keys)
             task.total = task.done
             step = operations.RemoveRows(reply.keyspace, reply.groups, reply.keys)
-            pause_ms = limits.SWEEP_PAUSE_MS
+            pause_ms = limits.topology.CLEANUP_PAUSE_MS
             ctx.send_request(
                 STORE, step, 0, lambda _: ctx.call_at(ctx.now.mono_ms + pause_ms, self._find)
             )

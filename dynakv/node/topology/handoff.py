@@ -124,7 +124,7 @@ class Handover:
 
     def _page(self, where: _Where, after: bytes | None) -> None:
         """Look at what is left of a group behind a key."""
-        rows_max = min(self._ctx.config.repair_page_rows, limits.PAGE_ROWS_MAX)
+        rows_max = min(self._ctx.config.repair_page_rows, limits.storage.PAGE_ROWS_MAX)
         scan = scan_for_purge(*where, after, rows_max)
         self._ctx.send_request(STORE, scan, 0, partial(self._listed, where))
 

@@ -70,7 +70,7 @@ class Conductor:
             self._later()
 
     def _later(self) -> None:
-        self._ctx.call_at(self._ctx.now.mono_ms + limits.CONDUCT_MS, self._look)
+        self._ctx.call_at(self._ctx.now.mono_ms + limits.topology.REBALANCE_POLL_MS, self._look)
 
     def _look(self) -> None:
         ctx = self._ctx

@@ -97,8 +97,10 @@ class Settling:
         if not open_ones:
             self._looking = False
             return
-        ctx.call_at(ctx.now.mono_ms + limits.SETTLE_LOOK_MS, self._look)
-        room = limits.SETTLING_AT_ONCE - sum(merging.busy for merging in open_ones.values())
+        ctx.call_at(ctx.now.mono_ms + limits.topology.STREAMING_POLL_MS, self._look)
+        room = limits.topology.STREAMING_GROUPS_MAX - sum(
+            merging.busy for merging in open_ones.values()
+        )
         for where, merging in open_ones.items():
             if room <= 0:
                 return

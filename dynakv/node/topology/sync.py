@@ -200,7 +200,7 @@ class Layouts:
             reply(PeerFailure(FailureReason.CLUSTER_MISMATCH))
         elif layout.epoch <= self.epoch:
             reply(PushLayoutResponse(self.epoch))
-        elif len(self._to_keep) >= limits.KEYSPACE_CHANGES_MAX:
+        elif len(self._to_keep) >= limits.topology.QUEUED_CHANGES_MAX:
             reply(PeerFailure(FailureReason.OVERLOADED))
         else:
             self.keep(layout, lambda: reply(PushLayoutResponse(self.epoch)))

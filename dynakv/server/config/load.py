@@ -73,8 +73,10 @@ def contradictions(config: "Config") -> Iterator[Wrong]:
         yield "timing.recover_after_ms", timing.recover_after_ms, least
     names = [k.name for k in config.keyspaces]
     count = len({DEFAULT_KEYSPACE, *names})
-    if count > limits.KEYSPACES_MAX:
-        sentence = f"are {count} keyspaces with the default one; at most {limits.KEYSPACES_MAX}"
+    if count > limits.topology.KEYSPACES_MAX:
+        sentence = (
+            f"are {count} keyspaces with the default one; at most {limits.topology.KEYSPACES_MAX}"
+        )
         yield "keyspaces", None, sentence
     for i, name in enumerate(names):
         if name in names[:i]:
@@ -150,8 +152,8 @@ def _wrong_numbers(config: "Config") -> Iterator[Wrong]:
 
 def _wrong_list(entries: "tuple[MemberEntry, ...]") -> Iterator[Wrong]:
     """Yield what no cluster can have in its member list."""
-    if len(entries) > limits.MEMBERS_MAX:
-        sentence = f"has {len(entries)} members; must have at most {limits.MEMBERS_MAX}"
+    if len(entries) > limits.topology.MEMBERS_MAX:
+        sentence = f"has {len(entries)} members; must have at most {limits.topology.MEMBERS_MAX}"
         yield "cluster.members", None, sentence
     for i, entry in enumerate(entries):
         if any(entry.id == m.id for m in entries[:i]):

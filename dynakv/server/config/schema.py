@@ -42,8 +42,10 @@ def no_boolean(value: object) -> object:
 def node_id(value: object) -> object:
     """Refuse an id that does not fit file names, environment variables and member lists."""
     if isinstance(value, str):
-        if len(value) > limits.NODE_ID_BYTES_MAX:
-            raise ValueError(f"must be at most {limits.NODE_ID_BYTES_MAX} bytes, not {len(value)}")
+        if len(value) > limits.topology.NODE_ID_BYTES_MAX:
+            raise ValueError(
+                f"must be at most {limits.topology.NODE_ID_BYTES_MAX} bytes, not {len(value)}"
+            )
         if not _ID.fullmatch(value):
             raise ValueError(
                 "must be letters, digits, '.', '_' and '-', the first a letter or digit"
@@ -53,8 +55,8 @@ def node_id(value: object) -> object:
 
 def keyspace_name(value: object) -> object:
     """Refuse a name that breaks the rules of ids or the limit of keyspace names."""
-    if isinstance(value, str) and len(value.encode()) > limits.KEYSPACE_NAME_BYTES_MAX:
-        raise ValueError(f"must be at most {limits.KEYSPACE_NAME_BYTES_MAX} bytes")
+    if isinstance(value, str) and len(value.encode()) > limits.topology.KEYSPACE_NAME_BYTES_MAX:
+        raise ValueError(f"must be at most {limits.topology.KEYSPACE_NAME_BYTES_MAX} bytes")
     return node_id(value)
 
 
@@ -62,8 +64,8 @@ def place(value: object) -> object:
     """Refuse a zone or region that is too long or would not survive a member list."""
     if isinstance(value, str):
         size = len(value.encode())
-        if size > limits.ZONE_BYTES_MAX:
-            raise ValueError(f"must be at most {limits.ZONE_BYTES_MAX} bytes, not {size}")
+        if size > limits.topology.ZONE_BYTES_MAX:
+            raise ValueError(f"must be at most {limits.topology.ZONE_BYTES_MAX} bytes, not {size}")
         if not value.isprintable() or any(c in ",=" or c.isspace() for c in value):
             raise ValueError("must have no spaces, commas or equal signs")
     return value
@@ -82,9 +84,9 @@ def address(value: object) -> object:
 def parse_groups(value: object) -> object:
     """Refuse a number of shard groups that is no power of two, or too large."""
     if isinstance(value, int) and not isinstance(value, bool):
-        in_range = 1 <= value <= limits.GROUPS_MAX
+        in_range = 1 <= value <= limits.topology.GROUPS_MAX
         if not in_range or value & (value - 1):
-            raise ValueError(f"must be a power of two between 1 and {limits.GROUPS_MAX}")
+            raise ValueError(f"must be a power of two between 1 and {limits.topology.GROUPS_MAX}")
     return value
 
 
@@ -169,8 +171,8 @@ NodeIdText = Annotated[str, BeforeValidator(node_id)]
 PlaceText = Annotated[str, BeforeValidator(place)]  # a zone or a region
 KeyspaceName = Annotated[str, BeforeValidator(keyspace_name)]
 AddressText = Annotated[str, BeforeValidator(address)]
-Weight = Annotated[Int, Field(ge=0, le=limits.WEIGHT_MAX)]
-WalBytes = Annotated[Int, Field(ge=1 << 20, le=limits.SNAPSHOT_WAL_BYTES_HARD_MAX)]
+Weight = Annotated[Int, Field(ge=0, le=limits.topology.WEIGHT_MAX)]
+WalBytes = Annotated[Int, Field(ge=1 << 20, le=limits.storage.SNAPSHOT_WAL_BYTES_HARD_MAX)]
 
 
 class Section(BaseModel):
@@ -236,66 +238,86 @@ class PeersSection(Section):
 class LimitsSection(Section):
     """What a client may ask."""
 
-    value_bytes_max: Annotated[Int, Field(ge=1, le=limits.VALUE_BYTES_HARD_MAX)] = (
-        limits.VALUE_BYTES_MAX
+    value_bytes_max: Annotated[Int, Field(ge=1, le=limits.api.VALUE_BYTES_HARD_MAX)] = (
+        limits.defaults.VALUE_BYTES_MAX
     )
 
 
 class StorageSection(Section):
     """How the disk is used."""
 
-    cache_bytes_max: Annotated[Int, Field(ge=0, le=limits.CACHE_BYTES_HARD_MAX)] = (
-        limits.CACHE_BYTES_MAX
+    cache_bytes_max: Annotated[Int, Field(ge=0, le=limits.storage.CACHE_BYTES_HARD_MAX)] = (
+        limits.defaults.CACHE_BYTES_MAX
     )
     # Nodes of a cluster may share it: each has its `<node id>/snapshots` there.
     # None: `snapshots` in the data directory.
     snapshots_dir: Path | None = None
-    snapshot_wal_bytes_max: WalBytes = limits.SNAPSHOT_WAL_BYTES_MAX
+    snapshot_wal_bytes_max: WalBytes = limits.defaults.SNAPSHOT_WAL_BYTES_MAX
 
 
 class TimingSection(Section):
     """How long a node waits, in milliseconds."""
 
-    request_timeout_ms: Annotated[Int, Field(ge=1, le=limits.DEADLINE_MS_MAX)] = limits.ATTEMPT_MS
-    heartbeat_interval_ms: Annotated[Int, Field(ge=10, le=60_000)] = limits.HEARTBEAT_MS
-    suspect_timeout_ms: Annotated[Int, Field(ge=20, le=600_000)] = limits.SUSPECT_MS
-    clock_offset_ms_max: Annotated[Int, Field(ge=1, le=60_000)] = limits.CLOCK_BOUND_MS
-    hedge_delay_ms: Annotated[Int, Field(ge=1, le=limits.DEADLINE_MS_MAX)] = limits.HEDGE_MS
+    request_timeout_ms: Annotated[Int, Field(ge=1, le=limits.api.DEADLINE_MS_MAX)] = (
+        limits.defaults.REQUEST_TIMEOUT_MS
+    )
+    heartbeat_interval_ms: Annotated[Int, Field(ge=10, le=60_000)] = (
+        limits.defaults.HEARTBEAT_INTERVAL_MS
+    )
+    suspect_timeout_ms: Annotated[Int, Field(ge=20, le=600_000)] = (
+        limits.defaults.SUSPECT_TIMEOUT_MS
+    )
+    clock_offset_ms_max: Annotated[Int, Field(ge=1, le=60_000)] = (
+        limits.defaults.CLOCK_OFFSET_MS_MAX
+    )
+    hedge_delay_ms: Annotated[Int, Field(ge=1, le=limits.api.DEADLINE_MS_MAX)] = (
+        limits.defaults.HEDGE_DELAY_MS
+    )
     # A member that the others ran without for longer rebuilds, which begins so long after a start.
-    downtime_ms_max: Annotated[Int, Field(ge=1_000, le=limits.TTL_MS_MAX)] = limits.HORIZON_MS
-    recover_after_ms: Annotated[Int, Field(ge=100, le=600_000)] = limits.RECOVER_AFTER_MS
+    downtime_ms_max: Annotated[Int, Field(ge=1_000, le=limits.api.TTL_MS_MAX)] = (
+        limits.defaults.DOWNTIME_MS_MAX
+    )
+    recover_after_ms: Annotated[Int, Field(ge=100, le=600_000)] = limits.defaults.RECOVERY_DELAY_MS
 
 
 class HintsSection(Section):
     """What is kept for peers that are away; with no bytes nothing is."""
 
-    bytes_max: Annotated[Int, Field(ge=0, le=limits.HINT_BYTES_HARD_MAX)] = limits.HINT_BYTES_MAX
-    age_ms: Annotated[Int, Field(ge=1_000, le=limits.TTL_MS_MAX)] = limits.HINT_AGE_MS
-    pause_ms: Annotated[Int, Field(ge=1, le=60_000)] = limits.HINT_PAUSE_MS
+    bytes_max: Annotated[Int, Field(ge=0, le=limits.hints.BYTES_HARD_MAX)] = (
+        limits.defaults.HINT_BYTES_MAX
+    )
+    age_ms: Annotated[Int, Field(ge=1_000, le=limits.api.TTL_MS_MAX)] = limits.defaults.HINT_AGE_MS
+    pause_ms: Annotated[Int, Field(ge=1, le=60_000)] = limits.defaults.HINT_PAUSE_MS
 
 
 class GCSection(Section):
     """When deleted and expired records are dropped; `interval_ms` 0: never."""
 
-    grace_ms: Annotated[Int, Field(ge=100, le=limits.TTL_MS_MAX)] = limits.CUT_AGE_MS
-    interval_ms: Annotated[Int, Field(ge=0, le=limits.TTL_MS_MAX)] = limits.COLLECT_EVERY_MS
-    pause_ms: Annotated[Int, Field(ge=0, le=60_000)] = limits.COLLECT_PAUSE_MS
+    grace_ms: Annotated[Int, Field(ge=100, le=limits.api.TTL_MS_MAX)] = limits.defaults.GC_GRACE_MS
+    interval_ms: Annotated[Int, Field(ge=0, le=limits.api.TTL_MS_MAX)] = (
+        limits.defaults.GC_INTERVAL_MS
+    )
+    pause_ms: Annotated[Int, Field(ge=0, le=60_000)] = limits.defaults.GC_PAUSE_MS
 
 
 class RepairSection(Section):
     """How replicas are compared in the background; times in milliseconds."""
 
     enabled: bool = True
-    interval_ms: Annotated[Int, Field(ge=1_000, le=limits.SCRUB_EVERY_MS)] = (
-        limits.REPAIR_INTERVAL_MS
+    interval_ms: Annotated[Int, Field(ge=1_000, le=limits.defaults.SCRUB_INTERVAL_MS)] = (
+        limits.defaults.REPAIR_INTERVAL_MS
     )
-    pause_ms: Annotated[Int, Field(ge=0, le=60_000)] = limits.REPAIR_PAUSE_MS
-    duty_cycle_percent: Annotated[Int, Field(ge=1, le=100)] = limits.REPAIR_SHARE_PERCENT
-    sessions: Annotated[Int, Field(ge=1, le=64)] = limits.REPAIR_SESSIONS
-    merkle_checkpoint_delay_ms: Annotated[Int, Field(ge=100, le=3_600_000)] = limits.CLEAN_AFTER_MS
-    scrub_interval_ms: Annotated[Int, Field(ge=1_000, le=12 * limits.SCRUB_EVERY_MS)] = (
-        limits.SCRUB_EVERY_MS
+    pause_ms: Annotated[Int, Field(ge=0, le=60_000)] = limits.defaults.REPAIR_PAUSE_MS
+    duty_cycle_percent: Annotated[Int, Field(ge=1, le=100)] = (
+        limits.defaults.REPAIR_DUTY_CYCLE_PERCENT
     )
+    sessions: Annotated[Int, Field(ge=1, le=64)] = limits.defaults.REPAIR_SESSIONS
+    merkle_checkpoint_delay_ms: Annotated[Int, Field(ge=100, le=3_600_000)] = (
+        limits.defaults.MERKLE_CHECKPOINT_DELAY_MS
+    )
+    scrub_interval_ms: Annotated[
+        Int, Field(ge=1_000, le=12 * limits.defaults.SCRUB_INTERVAL_MS)
+    ] = limits.defaults.SCRUB_INTERVAL_MS
 
 
 class KeyspaceEntry(Section):
@@ -303,9 +325,9 @@ class KeyspaceEntry(Section):
 
     name: KeyspaceName
     mode: Annotated[Mode, BeforeValidator(parse_mode)] = Mode.LEADERLESS
-    replicas: Annotated[Int, Field(ge=1, le=limits.REPLICAS_MAX)] = 3
+    replicas: Annotated[Int, Field(ge=1, le=limits.topology.REPLICAS_MAX)] = 3
     groups: Annotated[Int, BeforeValidator(parse_groups)] = 256  # in Raft mode 16
     hash_tags: bool = False
     default_level: ConsistencyLevel = ConsistencyLevel.QUORUM
-    default_ttl_ms: Annotated[Int, Field(ge=0, le=limits.TTL_MS_MAX)] = 0
-    redis_number: Annotated[Int, Field(ge=0, le=limits.REDIS_NUMBER_MAX)] | None = None
+    default_ttl_ms: Annotated[Int, Field(ge=0, le=limits.api.TTL_MS_MAX)] = 0
+    redis_number: Annotated[Int, Field(ge=0, le=limits.topology.REDIS_DB_MAX)] | None = None

@@ -37,7 +37,9 @@ from dynakv.sim.checkers.history import (
 )
 from dynakv.sim.env.time import true_wall_ms
 
-_AHEAD_MS = limits.CLOCK_BOUND_MS  # a stamp may stand this far ahead of whoever issued it
+_AHEAD_MS = (
+    limits.defaults.CLOCK_OFFSET_MS_MAX
+)  # a stamp may stand this far ahead of whoever issued it
 _Content = TypeVar("_Content", bytes | None, int)
 _WRITES_KEPT = 64  # beyond this, writes that cannot matter any more are dropped
 

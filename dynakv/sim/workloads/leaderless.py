@@ -176,7 +176,9 @@ class Workload:
         wall_ms = self.wall_ms() + int((2 * random.random() - 1) * min(error_ms, 100))
         if beyond:
             far_ms = int(random.choice((300, 5_000, 3_600_000)) * random.random())
-            wall_ms = self.wall_ms() + limits.CLOCK_BOUND_MS + 2 * error_ms + 300 + far_ms
+            wall_ms = (
+                self.wall_ms() + limits.defaults.CLOCK_OFFSET_MS_MAX + 2 * error_ms + 300 + far_ms
+            )
         counter = 0 if random.random() < _TIE_SHARE else 1 + int(random.random() * 1_000)
         for i, write in enumerate(writes):
             stamp = (make_timestamp(wall_ms, counter) + i, writer)

@@ -138,7 +138,7 @@ class Snapshots:
         end_s = time.monotonic() + self._costs.stop_ms / 1000
         while not task.done() and time.monotonic() < end_s:
             copying.give_up("the node stopped")
-            await asyncio.wait((task,), timeout=limits.SNAPSHOT_WATCH_MS / 1000)
+            await asyncio.wait((task,), timeout=limits.storage.SNAPSHOT_POLL_MS / 1000)
         task.cancel()
         await self.wait()
 
@@ -154,9 +154,9 @@ class Snapshots:
         return await asyncio.wrap_future(asked)
 
     def _path(self, name: str) -> Path:
-        if len(name) > limits.SNAPSHOT_NAME_BYTES_MAX or not _NAME.fullmatch(name):
+        if len(name) > limits.storage.SNAPSHOT_NAME_BYTES_MAX or not _NAME.fullmatch(name):
             raise UsageError(
-                f"snapshot name {name!r}: must be 1 to {limits.SNAPSHOT_NAME_BYTES_MAX} letters, "
+                f"snapshot name {name!r}: must be 1 to {limits.storage.SNAPSHOT_NAME_BYTES_MAX} letters, "
                 "digits, '.', '_' and '-', the first a letter or digit"
             )
         return self._folder / f"{name}{SUFFIX}"
@@ -206,7 +206,7 @@ class Snapshots:
         try:
             done = 0 if running is None else size_of(unfinished(self._path(running.name)))
             paths = sorted(self._folder.glob(f"*{SUFFIX}"), key=lambda p: (p.stat().st_mtime, p))
-            return [_complete(path) for path in paths[-limits.SNAPSHOTS_LISTED_MAX :]], done
+            return [_complete(path) for path in paths[-limits.storage.SNAPSHOTS_LISTED_MAX :]], done
         except OSError as error:
             raise StorageError(
                 f"snapshot folder {self._folder} cannot be read: {error.strerror}"

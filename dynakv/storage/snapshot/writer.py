@@ -80,9 +80,9 @@ class Source(Protocol):
 class Costs(Struct, frozen=True):
     """What a snapshot may cost."""
 
-    wal_bytes_max: int = limits.SNAPSHOT_WAL_BYTES_MAX  # growth meanwhile
+    wal_bytes_max: int = limits.defaults.SNAPSHOT_WAL_BYTES_MAX  # growth meanwhile
     reserve: Callable[[int], int] = reserve_bytes  # of the disk's bytes, which stay free
-    watch_ms: int = limits.SNAPSHOT_WATCH_MS  # between two looks
+    watch_ms: int = limits.storage.SNAPSHOT_POLL_MS  # between two looks
     held_ms: int = 1_000  # the writer waits for its beginning; the batch log takes writes meanwhile
     stop_ms: int = 2_000  # the end of the node waits for its end
 
@@ -223,7 +223,7 @@ def _vacuum(connection: sqlite3.Connection, target: Path, begun: Callable[[], No
 
     # Attaching the new file takes a few dozen steps of SQLite's machine; then the transaction
     # begins and the copying, which takes some for each row.
-    connection.set_progress_handler(step, limits.SNAPSHOT_BEGUN_STEPS)
+    connection.set_progress_handler(step, limits.storage.SNAPSHOT_PROGRESS_STEPS)
     try:
         connection.execute("VACUUM INTO ?", (os.fspath(target),))
     finally:

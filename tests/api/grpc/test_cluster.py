@@ -48,7 +48,7 @@ def test_changes_reach_the_node_and_their_epoch_comes_back(inbox: Any, run: Any)
     assert inbox.asked == [
         CreateKeyspace(KeyspaceSettings("k", groups=16), 4, CHANGE_MS),
         AlterKeyspace("k", ConsistencyLevel.ONE, timeout_ms=CHANGE_MS),
-        DropKeyspace("k", timeout_ms=2_970 - limits.ANSWER_MS),
+        DropKeyspace("k", timeout_ms=2_970 - limits.api.RESPONSE_MARGIN_MS),
     ]
 
 

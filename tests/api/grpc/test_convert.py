@@ -181,12 +181,12 @@ def test_an_empty_end_is_no_end() -> None:
     assert convert.range_of(pb.ListRequest(start=b"a")) == (b"a", None)
 
 
-@given(st.none() | st.binary(max_size=limits.KEY_BYTES_MAX))
+@given(st.none() | st.binary(max_size=limits.api.KEY_BYTES_MAX))
 def test_a_cursor_goes_on_behind_its_key(after: bytes | None) -> None:
     assert convert.after_of(convert.cursor_of(after)) == after
 
 
-@pytest.mark.parametrize("cursor", [b"\x00", b"k", b"\x01" + bytes(limits.KEY_BYTES_MAX + 1)])
+@pytest.mark.parametrize("cursor", [b"\x00", b"k", b"\x01" + bytes(limits.api.KEY_BYTES_MAX + 1)])
 def test_a_cursor_that_no_listing_returned_is_refused(cursor: bytes) -> None:
     with pytest.raises(UsageError, match=f"its {len(cursor)} bytes"):
         convert.after_of(cursor)

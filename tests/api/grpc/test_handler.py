@@ -71,12 +71,15 @@ class Caller:
     ("left", "expected"),
     [
         (None, 0),
-        (1.5, 1_485 - limits.ANSWER_MS),
-        (10.1, 9_999 - limits.ANSWER_MS),  # what gRPC makes of the 10 seconds of a caller
+        (1.5, 1_485 - limits.api.RESPONSE_MARGIN_MS),
+        (
+            10.1,
+            9_999 - limits.api.RESPONSE_MARGIN_MS,
+        ),  # what gRPC makes of the 10 seconds of a caller
         (0.1, 75),
         (0.0, 1),  # 0 would mean "no deadline" to the node
         (-3.0, 1),
-        (1e9, limits.DEADLINE_MS_MAX),
+        (1e9, limits.api.DEADLINE_MS_MAX),
     ],
 )
 def test_the_node_ends_a_little_before_the_caller_within_bounds(

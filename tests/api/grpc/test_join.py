@@ -37,7 +37,7 @@ def test_a_candidate_is_shown_until_it_falls_silent(inbox: Any) -> None:
     assert isinstance(response, pb.AddNodeResponse)
     assert response.waits_for == "an operator"
     assert candidates.waiting() == [NEW]
-    now[0] += limits.CANDIDATE_MS / 1000 + 1
+    now[0] += limits.topology.JOIN_REQUEST_TTL_MS / 1000 + 1
     assert candidates.waiting() == []
 
 

@@ -285,9 +285,11 @@ def test_an_oversize_message_is_refused_and_the_next_one_served(inbox: Any, run:
         inbox.client_reply = stored
         async with door(inbox) as (stub, _):
             with pytest.raises(grpc.aio.AioRpcError) as caught:
-                await stub.Put(pb.PutRequest(key=b"k", value=bytes(limits.MESSAGE_BYTES_MAX)))
+                await stub.Put(
+                    pb.PutRequest(key=b"k", value=bytes(limits.transport.MESSAGE_BYTES_MAX))
+                )
             assert caught.value.code() == grpc.StatusCode.RESOURCE_EXHAUSTED
-            await stub.Put(pb.PutRequest(key=b"k", value=bytes(limits.VALUE_BYTES_HARD_MAX)))
+            await stub.Put(pb.PutRequest(key=b"k", value=bytes(limits.api.VALUE_BYTES_HARD_MAX)))
 
     run(scenario())
     assert len(inbox.asked) == 1
@@ -314,7 +316,7 @@ def test_the_caller_s_deadline_is_the_operation_s(inbox: Any, run: Run) -> None:
 
     run(scenario())
     assert 4_000 < inbox.asked[0].timeout_ms < 5_100  # gRPC rounds it up on its way
-    assert inbox.asked[1].timeout_ms == limits.DEADLINE_MS_MAX
+    assert inbox.asked[1].timeout_ms == limits.api.DEADLINE_MS_MAX
 
 
 def test_an_answer_to_a_caller_who_went_away_is_dropped(inbox: Any, run: Run) -> None:

@@ -127,7 +127,7 @@ K = [b"a", b"b", b"c"]
         (step(expire=pb.ExpireStep(keys=K)), "entry 0 needs"),
         (step(expire=pb.ExpireStep(keys=K, ttls_ms=[1, 2, 0])), "entry 2 needs"),
         (step(), "of no kind"),
-        (step(get=pb.GetStep(keys=[b"k"] * limits.REQUEST_KEYS_MAX)), "1002 keys"),
+        (step(get=pb.GetStep(keys=[b"k"] * limits.api.REQUEST_KEYS_MAX)), "1002 keys"),
     ],
 )
 def test_a_bad_step_is_named_and_nothing_of_the_pipeline_is_done(bad: pb.Step, names: str) -> None:

@@ -27,7 +27,7 @@ from tests.api.grpc.test_pipeline import door, request, step
 
 Run = Callable[[Coroutine[Any, Any, None]], None]
 
-LARGE = bytes(limits.REQUEST_BYTES_MAX // 2)
+LARGE = bytes(limits.api.REQUEST_BYTES_MAX // 2)
 KEYS = [b"a", b"b", b"c"]
 
 
@@ -119,7 +119,7 @@ def test_without_a_request_id_nothing_is_held() -> None:
 
 
 def test_nothing_is_held_for_ever(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(limits, "RAFT_HELD_MS", 0)
+    monkeypatch.setattr(limits.raft, "OVERFLOW_RESULT_TTL_MS", 0)
 
     async def scenario() -> None:
         held = Held()
@@ -132,7 +132,7 @@ def test_nothing_is_held_for_ever(monkeypatch: pytest.MonkeyPatch) -> None:
 
 def test_what_was_fetched_takes_no_memory_any_more() -> None:
     async def scenario() -> None:
-        held, value = Held(), bytes(limits.REQUEST_BYTES_MAX)
+        held, value = Held(), bytes(limits.api.REQUEST_BYTES_MAX)
         before = sys.getrefcount(value)
         parts = answer()
         done = Applied(True, 5, 9, make_value_record(b"c", value, 1, 1))
@@ -150,7 +150,7 @@ def test_large_values_removed_by_any_client_are_fetched_from_the_same_node(
     inbox: Any, run: Run
 ) -> None:
     """Together they are more than gRPC takes, and no group would remember them."""
-    values = {b"%d" % i: bytes([i]) * limits.VALUE_BYTES_HARD_MAX for i in range(5)}
+    values = {b"%d" % i: bytes([i]) * limits.api.VALUE_BYTES_HARD_MAX for i in range(5)}
 
     def take_out(message: ClientRequest) -> list[ClientResponse]:
         assert isinstance(message, ExecuteRequest)
@@ -162,7 +162,7 @@ def test_large_values_removed_by_any_client_are_fetched_from_the_same_node(
 
     async def scenario() -> None:
         inbox.client_reply = take_out
-        async with door(inbox, limits.MESSAGE_BYTES_MAX) as stub:
+        async with door(inbox, limits.transport.MESSAGE_BYTES_MAX) as stub:
             left, seen = [*range(5)], []
             while left:
                 (result,) = (await stub.Pipeline(removal({b"%d" % i: i + 1 for i in left}))).results

@@ -94,7 +94,9 @@ def test_the_error_for_a_port_in_use_names_the_address() -> None:
 
 
 def test_clients_above_the_connection_limit_get_an_error(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(resource, "getrlimit", lambda _: (limits.FILES_RESERVED + 2, 9_999))
+    monkeypatch.setattr(
+        resource, "getrlimit", lambda _: (limits.server.OPEN_FILES_RESERVED + 2, 9_999)
+    )
     harness = Harness()
     first, _, third = harness.client(), harness.client(), harness.client()
     assert third.take_bytes() == b"-ERR max number of clients reached\r\n"

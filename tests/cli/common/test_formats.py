@@ -15,7 +15,7 @@ from dynakv.errors import UsageError
         (" 2m ", 120_000),
         ("7d", 604_800_000),
         ("1w", 604_800_000),
-        ("36600d", limits.TTL_MS_MAX),
+        ("36600d", limits.api.TTL_MS_MAX),
     ],
 )
 def test_a_duration_is_a_number_and_a_unit(text: str, ms: int) -> None:
@@ -51,7 +51,7 @@ def test_a_stamp_shows_moment_counter_and_writer() -> None:
         (0, "1970-01-01T00:00:00.000Z"),
         (2**31 * 1000, "2038-01-19T03:14:08.000Z"),
         (2**32 * 1000 + 5, "2106-02-07T06:28:16.005Z"),
-        (limits.EXPIRY_MS_MAX, "6429-10-17T02:45:55.327Z"),
+        (limits.api.EXPIRY_MS_MAX, "6429-10-17T02:45:55.327Z"),
         (2**48 - 1, "281474976710655ms"),
     ],
 )

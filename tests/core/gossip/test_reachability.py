@@ -63,7 +63,7 @@ def test_a_gap_up_to_the_pause_limit_counts_as_silence() -> None:
     peers.record_response("a", 0)
     now_ms = 0
     while now_ms < 5_000:
-        now_ms += limits.PAUSE_MS
+        now_ms += limits.membership.LOCAL_PAUSE_MS
         silent = peers.tick(now_ms)
     assert silent == []
     assert peers.tick(now_ms + 1) == ["a"]

@@ -19,7 +19,7 @@ def test_the_number_of_transmits_grows_with_the_logarithm_of_the_cluster_size() 
         transmits = 0
         while rumors.take(members):
             transmits += 1
-        assert transmits == limits.RUMOR_TIMES * times
+        assert transmits == limits.membership.RETRANSMIT_MULTIPLIER * times
         assert len(rumors) == 0
 
 
@@ -48,10 +48,10 @@ def test_messages_stay_within_the_size_limit_and_every_rumor_is_sent(names: list
         rumors.add(rumor(name))
     transmits: dict[str, int] = dict.fromkeys(names, 0)
     while taken := rumors.take(3):
-        assert sum(item.size_bytes for item in taken) <= limits.RUMOR_BYTES_MAX
+        assert sum(item.size_bytes for item in taken) <= limits.membership.RUMOR_BYTES_MAX
         for item in taken:
             transmits[item.node_id] += 1
-    assert set(transmits.values()) <= {limits.RUMOR_TIMES * 2}
+    assert set(transmits.values()) <= {limits.membership.RETRANSMIT_MULTIPLIER * 2}
 
 
 def test_a_priority_rumor_goes_first_and_supersedes_the_queued_one() -> None:

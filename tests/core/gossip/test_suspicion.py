@@ -73,6 +73,6 @@ def test_the_health_score_is_bounded_and_scales_timeouts() -> None:
     health.degrade(2)
     assert health.scale(500) == 1_500
     health.degrade(1_000)
-    assert health.score == limits.HEALTH_MAX
+    assert health.score == limits.membership.LOCAL_HEALTH_MAX
     health.improve()
-    assert health.score == limits.HEALTH_MAX - 1
+    assert health.score == limits.membership.LOCAL_HEALTH_MAX - 1

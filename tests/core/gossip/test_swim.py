@@ -114,12 +114,12 @@ def test_a_silent_member_is_probed_directly_and_indirectly_before_it_is_suspecte
     member = GossipNode("a", "b", "c", "d", "e")
     member.gossip.tick(999)
     first = next(s for s in member.take_sent() if isinstance(s.request, Ping))
-    assert first.timeout_ms == limits.PROBE_TIMEOUT_MS
+    assert first.timeout_ms == limits.membership.PROBE_TIMEOUT_MS
     first.callback(None, 1_499)
     again = member.take_sent()
     assert [s.to for s in again if isinstance(s.request, Ping)] == [first.to]
     helpers = [s for s in again if isinstance(s.request, PingReq)]
-    assert len(helpers) == limits.PROBE_HELPERS
+    assert len(helpers) == limits.membership.INDIRECT_PROBES
     assert all(s.request == PingReq(CLUSTER, first.to, ()) for s in helpers)
     for message in again[:-1]:
         nack = PingReqAck(CLUSTER, False, ())
@@ -152,7 +152,7 @@ def test_silent_helpers_degrade_local_health_and_lengthen_timeouts() -> None:
     assert member.gossip.health.score == 2
     member.gossip.tick(2_000)
     probes = [s for s in member.take_sent() if isinstance(s.request, Ping)]
-    assert probes[0].timeout_ms == 3 * limits.PROBE_TIMEOUT_MS
+    assert probes[0].timeout_ms == 3 * limits.membership.PROBE_TIMEOUT_MS
     probes[0].callback(successful_response(probes[0].request), 2_050)
     assert member.gossip.health.score == 1
 
@@ -162,9 +162,9 @@ def test_a_suspect_that_does_not_refute_is_declared_dead() -> None:
     at_ms = member.suspect("a")
     # b is the only other member that can confirm it
     member.receive("b", ping_with(rumor("a", Liveness.SUSPECT, 0, "b")), at_ms)
-    member.run_until(at_ms + limits.SUSPICION_MS_MIN - 1)
+    member.run_until(at_ms + limits.membership.SUSPICION_MS_MIN - 1)
     assert member.liveness("a") is Liveness.SUSPECT
-    member.run_until(at_ms + limits.SUSPICION_MS_MIN)
+    member.run_until(at_ms + limits.membership.SUSPICION_MS_MIN)
     assert member.liveness("a") is Liveness.DEAD
 
 
@@ -175,7 +175,7 @@ def test_a_refutation_overrides_the_suspicion_and_older_rumors() -> None:
     assert member.liveness("a") is Liveness.ALIVE
     member.receive("b", ping_with(rumor("a", Liveness.DEAD, 0)), at_ms)
     assert member.liveness("a") is Liveness.ALIVE
-    member.run_until(at_ms + 2 * limits.SUSPICION_MS_MAX)
+    member.run_until(at_ms + 2 * limits.membership.SUSPICION_MS_MAX)
     assert member.liveness("a") is Liveness.ALIVE
 
 
@@ -272,14 +272,18 @@ def test_a_removed_member_cannot_rejoin_through_gossip() -> None:
 def test_a_local_pause_degrades_health_and_extends_suspicions() -> None:
     member = GossipNode("a", "b", "c")
     at_ms = member.suspect("a")
-    gap_ms = 2 * limits.SUSPICION_MS_MAX
+    gap_ms = 2 * limits.membership.SUSPICION_MS_MAX
     member.gossip.tick(at_ms + gap_ms)
     assert all(state is not Liveness.DEAD for state in member.gossip.states().values())
-    assert member.gossip.health.score == limits.HEALTH_MAX
+    assert member.gossip.health.score == limits.membership.LOCAL_HEALTH_MAX
     # The suspicion timer resumes where it was before the pause.
-    member.run_until(at_ms + gap_ms + limits.SUSPICION_MS_MIN - limits.PROBE_MS)
+    member.run_until(
+        at_ms + gap_ms + limits.membership.SUSPICION_MS_MIN - limits.membership.PROBE_INTERVAL_MS
+    )
     assert member.liveness("a") is Liveness.SUSPECT
-    member.run_until(at_ms + gap_ms + limits.SUSPICION_MS_MAX + limits.PROBE_MS)
+    member.run_until(
+        at_ms + gap_ms + limits.membership.SUSPICION_MS_MAX + limits.membership.PROBE_INTERVAL_MS
+    )
     assert member.liveness("a") is Liveness.DEAD
 
 
@@ -318,7 +322,7 @@ def test_a_push_pull_does_not_confirm_a_suspicion() -> None:
     states = (("a", MemberState(Liveness.SUSPECT, 0), NodeMeta()),)
     for other in ("b", "c"):
         member.receive(other, PushPull(CLUSTER, states), at_ms)
-    member.run_until(at_ms + limits.SUSPICION_MS_MIN + 1_000)
+    member.run_until(at_ms + limits.membership.SUSPICION_MS_MIN + 1_000)
     assert member.liveness("a") is Liveness.SUSPECT
 
 
@@ -329,7 +333,7 @@ def test_a_ping_req_is_answered_in_time_with_the_result_of_the_ping() -> None:
         member.gossip.handle_request("a", PingReq(CLUSTER, "b", ()), 10, responses.append)
         (probe,) = member.take_sent()
         assert (probe.to, responses) == ("b", [])
-        assert probe.timeout_ms < limits.PROBE_TIMEOUT_MS
+        assert probe.timeout_ms < limits.membership.PROBE_TIMEOUT_MS
         probe.callback(outcome, 100)
         assert responses == [PingReqAck(CLUSTER, reached, ())]
     member.gossip.handle_request("a", PingReq(CLUSTER, "b", ()), 200, responses.append)

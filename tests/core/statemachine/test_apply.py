@@ -186,14 +186,14 @@ def test_overwrite_fills_with_zeros_and_an_empty_part_changes_nothing() -> None:
     assert not expect_applied(group.run_one(Overwrite(b"absent", 9, b""))).took_effect
     assert b"absent" not in group.rows
     assert isinstance(
-        group.run_one(Overwrite(b"k", limits.VALUE_BYTES_HARD_MAX, b"x")), InvalidOperation
+        group.run_one(Overwrite(b"k", limits.api.VALUE_BYTES_HARD_MAX, b"x")), InvalidOperation
     )
     assert isinstance(group.run_one(Overwrite(b"k", -1, b"x")), InvalidOperation)
 
 
 def test_a_value_may_not_grow_beyond_the_limit() -> None:
     group = Group()
-    group.run_one(Put(b"k", bytes(limits.VALUE_BYTES_HARD_MAX)))
+    group.run_one(Put(b"k", bytes(limits.api.VALUE_BYTES_HARD_MAX)))
     result = group.run_one(Append(b"k", b"x"))
     assert result == InvalidOperation("value would have 8388609 bytes: at most 8388608 are allowed")
 
@@ -304,7 +304,7 @@ def test_group_time_increases_and_written_rows_have_valid_checksums(
 
 def test_a_batch_that_writes_or_returns_too_many_bytes_is_rejected() -> None:
     group = Group()
-    size = limits.REQUEST_BYTES_MAX // 2
+    size = limits.api.REQUEST_BYTES_MAX // 2
     keys = [b"a", b"b", b"c"]
     for key in keys:
         group.run(Overwrite(key, size - 1, b"x"))
@@ -313,7 +313,7 @@ def test_a_batch_that_writes_or_returns_too_many_bytes_is_rejected() -> None:
         assert others == [Skipped(), Skipped()]
         assert last == InvalidOperation(
             f"the values that the batch writes and returns total {shown * 3 * size} bytes:"
-            f" at most {limits.REQUEST_BYTES_MAX} are allowed",
+            f" at most {limits.api.REQUEST_BYTES_MAX} are allowed",
             whole_batch=True,
         )
     assert isinstance(group.run(*(Read(key) for key in keys[:2]))[0], Applied)
@@ -348,7 +348,7 @@ def test_the_memory_use_of_a_batch_is_limited(
     _, peak = tracemalloc.get_traced_memory()
     tracemalloc.stop()
     assert isinstance(applied.results[0], expected)
-    assert peak < limits.REQUEST_BYTES_MAX + (8 << 20)
+    assert peak < limits.api.REQUEST_BYTES_MAX + (8 << 20)
 
 
 puts = st.builds(

@@ -3,7 +3,7 @@
 from dynakv import limits
 from dynakv.core.statemachine.overflow import OverflowResults
 
-QUARTER_BYTES = limits.RAFT_HELD_BYTES_MAX // 4
+QUARTER_BYTES = limits.raft.OVERFLOW_RESULT_BYTES_MAX // 4
 
 
 def test_a_result_can_be_taken_only_once() -> None:

@@ -55,7 +55,7 @@ def test_a_request_that_the_client_completed_is_evicted_and_never_applied_again(
 
 def test_a_request_older_than_the_window_is_not_applied() -> None:
     group = Group()
-    group.now_ms += limits.REQUEST_WINDOW_MS
+    group.now_ms += limits.raft.REQUEST_WINDOW_MS
     assert isinstance(group.run_one(Increment(b"k", 1), sequence=1, **REQUEST), Applied)
     group.now_ms += 1
     assert group.run_one(Increment(b"k", 1), sequence=2, **REQUEST) == SessionExpired()
@@ -65,7 +65,7 @@ def test_a_session_expires_only_when_its_requests_are_too_old_to_be_applied() ->
     group = Group()
     group.run_one(Increment(b"k", 1), sequence=1, **REQUEST)
     session = group.sessions[7]
-    group.now_ms += 2 * limits.REQUEST_WINDOW_MS
+    group.now_ms += 2 * limits.raft.REQUEST_WINDOW_MS
     group.run_one(Put(b"other", b""))
     assert not is_session_expired(session, group.time)
     group.now_ms += 1
@@ -94,7 +94,7 @@ def test_clock_jumps_never_apply_a_request_twice(
     and the milliseconds by which its issue time is earlier than that of the previous attempt.
     """
     group = Group()
-    half_ms, applied = limits.REQUEST_WINDOW_MS // 2, 0
+    half_ms, applied = limits.raft.REQUEST_WINDOW_MS // 2, 0
     issued_ms = NOW_MS + (issued - 4) * half_ms
     for jump, earlier_ms in attempts:
         group.now_ms += jump * half_ms + jump % 2
@@ -109,10 +109,10 @@ def test_clock_jumps_never_apply_a_request_twice(
 
 def test_the_number_of_stored_results_is_limited_and_the_oldest_are_evicted() -> None:
     group = Group()
-    count = limits.REQUEST_OUTCOMES_MAX + 10
+    count = limits.raft.SESSION_RESULTS_MAX + 10
     for sequence in range(1, count + 1):
         group.run_one(Increment(b"k", 1), sequence=sequence, **REQUEST)
-    assert len(group.sessions[7].outcomes) == limits.REQUEST_OUTCOMES_MAX
+    assert len(group.sessions[7].outcomes) == limits.raft.SESSION_RESULTS_MAX
     assert group.run_one(Increment(b"k", 1), sequence=10, **REQUEST) == SessionExpired()
     assert isinstance(group.run_one(Increment(b"k", 1), sequence=11, **REQUEST), Applied)
     assert group.value(b"k") == b"%d" % count
@@ -143,7 +143,7 @@ def test_retries_leave_the_same_state_as_single_requests(
 
 def test_requests_whose_results_were_evicted_for_size_are_not_applied_again() -> None:
     group = Group()
-    size = limits.REQUEST_OUTCOME_BYTES_MAX // 2
+    size = limits.raft.SESSION_RESULT_BYTES_MAX // 2
     issued = {"client": 5, "issued_ms": NOW_MS}
     values = [bytes([i]) * size for i in range(4)]
     for i, value in enumerate(values):
@@ -158,7 +158,7 @@ def test_requests_whose_results_were_evicted_for_size_are_not_applied_again() ->
 
 def test_a_result_that_alone_exceeds_the_size_limit_is_not_stored() -> None:
     group = Group()
-    value = bytes(limits.REQUEST_OUTCOME_BYTES_MAX // 2 + 1)
+    value = bytes(limits.raft.SESSION_RESULT_BYTES_MAX // 2 + 1)
     group.run(Put(b"k", value))
     reads = (Read(b"k"), Read(b"k"))
     results = group.run(*reads, sequence=1, **REQUEST)
@@ -172,20 +172,20 @@ def test_a_result_that_alone_exceeds_the_size_limit_is_not_stored() -> None:
 
 def test_the_keys_in_results_count_towards_the_session_size_limit() -> None:
     group = Group()
-    keys = [b"%d" % i * (limits.KEY_BYTES_MAX // 3) for i in range(100, 200)]
+    keys = [b"%d" % i * (limits.api.KEY_BYTES_MAX // 3) for i in range(100, 200)]
     group.run(*(Put(key, b"") for key in keys))
     reads = tuple(map(Read, keys))
-    count = 2 * limits.REQUEST_OUTCOME_BYTES_MAX // (len(keys) * limits.KEY_BYTES_MAX)
+    count = 2 * limits.raft.SESSION_RESULT_BYTES_MAX // (len(keys) * limits.api.KEY_BYTES_MAX)
     for sequence in range(1, count + 1):
         results = group.run(*reads, sequence=sequence, **REQUEST)
-    assert len(encode_session(group.sessions[7])) <= limits.REQUEST_OUTCOME_BYTES_MAX
+    assert len(encode_session(group.sessions[7])) <= limits.raft.SESSION_RESULT_BYTES_MAX
     assert group.run(*reads, sequence=count, **REQUEST) == results
     assert set(group.run(*reads, sequence=1, **REQUEST)) == {SessionExpired()}
 
 
 def test_completed_requests_do_not_count_towards_the_session_size_limit() -> None:
     group = Group()
-    group.run(Put(b"k", bytes(limits.REQUEST_OUTCOME_BYTES_MAX // 3)))
+    group.run(Put(b"k", bytes(limits.raft.SESSION_RESULT_BYTES_MAX // 3)))
     for sequence in range(1, 9):
         group.run(Read(b"k"), sequence=sequence, settled_below=sequence - 1, **REQUEST)
         assert all(outcome for _, outcome in group.sessions[7].outcomes)
@@ -194,7 +194,7 @@ def test_completed_requests_do_not_count_towards_the_session_size_limit() -> Non
 def test_replicas_agree_whether_or_not_they_have_deleted_an_expired_session() -> None:
     group = Group()
     group.run_one(Increment(b"k", 1), sequence=5, **REQUEST)
-    group.now_ms += 2 * limits.REQUEST_WINDOW_MS + 60_000
+    group.now_ms += 2 * limits.raft.REQUEST_WINDOW_MS + 60_000
     reissued = RaftCommand(
         make_timestamp(group.now_ms), WRITER, (Increment(b"k", 1),), 7, 5, issued_ms=group.now_ms
     )
@@ -206,7 +206,7 @@ def test_a_delayed_older_request_does_not_make_the_session_expire_sooner() -> No
     """The group's time stands still while the client's clock advances."""
     group = Group()
     now_ms = group.now_ms
-    later_ms = now_ms + 2 * limits.REQUEST_WINDOW_MS
+    later_ms = now_ms + 2 * limits.raft.REQUEST_WINDOW_MS
     group.run(Put(b"k", b"v"), client=7, sequence=2, issued_ms=later_ms)
     group.run(Put(b"k", b"v"), client=7, sequence=1, issued_ms=now_ms)
     assert group.sessions[7].used_ms == later_ms

@@ -235,7 +235,9 @@ def test_the_values_that_commands_access_limit_the_size_of_a_transaction() -> No
     few = (command(Put(b"k", b"v"), sequence=1),)
     small = GroupWrite(KS, 1, state(1), commands=few, state_before=before)
     first, small_result = disk.write(large, small)
-    assert len(first.results) == limits.FOUND_BYTES_MAX >> 21  # each reads and writes 1 MiB
+    assert (
+        len(first.results) == limits.storage.REPLACED_BYTES_MAX >> 21
+    )  # each reads and writes 1 MiB
     assert len(small_result.results) == 1  # the small write is not delayed
     assert log_row_keys(KS, 0, 2, 2)[0] in disk.rows
     rest, done = remaining_write(large, first), len(first.results)

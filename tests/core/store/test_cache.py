@@ -172,9 +172,9 @@ def test_a_cache_of_size_zero_stores_nothing() -> None:
 def test_write_tracking_during_slow_reads_is_bounded_and_cleared_afterwards() -> None:
     cache = RecordCache(LARGE)
     slow = cache.begin_read()
-    for i in range(limits.WRITTEN_KEYS_MAX + 10):
+    for i in range(limits.storage.CACHE_WRITTEN_KEYS_MAX + 10):
         cache.apply_write(KS, b"%d" % i, CORRUPT)
-    assert len(cache._written) <= limits.WRITTEN_KEYS_MAX
+    assert len(cache._written) <= limits.storage.CACHE_WRITTEN_KEYS_MAX
     late = cache.begin_read()
     cache.fill(slow, KS, b"k", version(1))  # The ticket is too old, so the row is not cached.
     assert cache.get(KS, b"k") is MISS

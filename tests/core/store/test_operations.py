@@ -293,7 +293,7 @@ def test_a_key_written_after_a_purge_is_treated_as_absent() -> None:
 
 
 def test_a_merge_stops_when_the_replaced_values_reach_the_byte_limit() -> None:
-    size = limits.FOUND_BYTES_MAX // 2
+    size = limits.storage.REPLACED_BYTES_MAX // 2
     old = [make_record(b"%d" % i, bytes(size), 0, 1, 1) for i in range(3)]
     new = [make_record(record.key, None, 0, 2, 1) for record in old]
     rows: Rows = {(7, 0, record.key): record for record in old}

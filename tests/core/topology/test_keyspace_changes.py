@@ -29,7 +29,7 @@ MEMBERS = [Member(NodeId(f"n{i}"), f"127.0.0.1:{i}") for i in range(1, 4)]
 LAYOUT = first_layout(MEMBERS, [KeyspaceSettings("users", groups=16, redis_number=2)])
 LOG = first_layout(MEMBERS, [KeyspaceSettings("log", Mode.RAFT, groups=16)])
 FULL = first_layout(
-    MEMBERS, [KeyspaceSettings(f"k{i}", groups=1) for i in range(limits.KEYSPACES_MAX - 1)]
+    MEMBERS, [KeyspaceSettings(f"k{i}", groups=1) for i in range(limits.topology.KEYSPACES_MAX - 1)]
 )
 
 
@@ -72,7 +72,7 @@ INVALID, PRECONDITION = ErrorKind.INVALID, ErrorKind.PRECONDITION
             LAYOUT,
             create(default_ttl_ms=-1),
             INVALID,
-            f"default_ttl_ms must be between 0 and {limits.TTL_MS_MAX}, not -1",
+            f"default_ttl_ms must be between 0 and {limits.api.TTL_MS_MAX}, not -1",
         ),
         (LAYOUT, create(redis_number=0), INVALID, "0 is reserved for keyspace 'default'"),
         (LAYOUT, create(redis_number=64), INVALID, "redis_number must be between 1 and 63, not 64"),
@@ -111,7 +111,7 @@ INVALID, PRECONDITION = ErrorKind.INVALID, ErrorKind.PRECONDITION
             LAYOUT,
             AlterKeyspace("users", default_ttl_ms=-5),
             INVALID,
-            f"default_ttl_ms must be between 0 and {limits.TTL_MS_MAX}, not -5",
+            f"default_ttl_ms must be between 0 and {limits.api.TTL_MS_MAX}, not -5",
         ),
         (LAYOUT, AlterKeyspace("default", redis_number=3), PRECONDITION, "is always 0"),
         (LAYOUT, AlterKeyspace("default", redis_number=None), PRECONDITION, "is always 0"),
@@ -179,4 +179,4 @@ def test_an_oversized_layout_is_rejected() -> None:
     failure = check_layout_size(layout)
     assert failure is not None
     assert failure.kind is PRECONDITION
-    assert f"at most {limits.LAYOUT_BYTES_MAX} bytes are allowed" in failure.reason
+    assert f"at most {limits.topology.LAYOUT_BYTES_MAX} bytes are allowed" in failure.reason

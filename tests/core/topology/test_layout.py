@@ -85,13 +85,13 @@ def test_groups_are_equal_arcs_in_token_order(bits: int) -> None:
     assert ((1 << 64) - 1) >> shift == groups - 1
 
 
-@pytest.mark.parametrize("groups", [0, 3, 255, 2 * limits.GROUPS_MAX])
+@pytest.mark.parametrize("groups", [0, 3, 255, 2 * limits.topology.GROUPS_MAX])
 def test_a_group_count_that_is_no_power_of_two_or_too_great_is_our_mistake(groups: int) -> None:
     with pytest.raises(AssertionError):
         group_shift(groups)
 
 
-@pytest.mark.parametrize("n", range(1, limits.REPLICAS_MAX + 1))
+@pytest.mark.parametrize("n", range(1, limits.topology.REPLICAS_MAX + 1))
 def test_read_and_write_quorums_overlap_for_every_n(n: int) -> None:
     keyspace = layout(n, KeyspaceSettings(DEFAULT_KEYSPACE, replicas=n, groups=4)).keyspaces[0]
     assert keyspace.n == n

@@ -75,7 +75,7 @@ def test_effective_n_and_quorums_follow_the_members_from_1_to_3_to_5_to_3() -> N
     assert [m.node_id for m in at.members] == ["n3", "n4"]
 
 
-@pytest.mark.parametrize("n", range(1, limits.REPLICAS_MAX + 1))
+@pytest.mark.parametrize("n", range(1, limits.topology.REPLICAS_MAX + 1))
 def test_a_read_quorum_overlaps_every_write_quorum(n: int) -> None:
     rq, wq = quorums_of(n)
     assert rq + wq == n + 1
@@ -207,7 +207,7 @@ def test_a_plan_needs_a_data_node_and_respects_the_member_limit() -> None:
     assert plan_ring_change(layout(3), gone) == PlanRejected(
         "no member with a positive weight would be left to store data"
     )
-    many = [Join(member(i)) for i in range(3, limits.MEMBERS_MAX + 1)]
+    many = [Join(member(i)) for i in range(3, limits.topology.MEMBERS_MAX + 1)]
     assert plan_ring_change(layout(3), many) == PlanRejected(
         "the cluster would have 257 members, but the limit is 256"
     )

@@ -276,8 +276,8 @@ def test_adding_a_node_with_weight_zero_moves_nothing() -> None:
 
 
 def test_vnodes_are_in_proportion_to_weight_and_the_first_ones_stay() -> None:
-    assert len(vnodes_of("n1", 1)) == limits.VNODES_PER_WEIGHT
-    assert vnodes_of("n1", 3)[: limits.VNODES_PER_WEIGHT] == vnodes_of("n1", 1)
+    assert len(vnodes_of("n1", 1)) == limits.topology.VNODES_PER_WEIGHT
+    assert vnodes_of("n1", 3)[: limits.topology.VNODES_PER_WEIGHT] == vnodes_of("n1", 1)
     assert vnodes_of("n1", 0) == []
     points = [p for i in range(50) for p in vnodes_of(f"n{i}", 2)]
     assert len(set(points)) == len(points)

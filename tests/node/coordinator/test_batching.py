@@ -100,17 +100,17 @@ def test_an_operation_is_bounded_in_keys() -> None:
         if isinstance(ask.message, ReplicaWriteRequest) and ask.to == "n2"
     ]
     assert sizes == [500, 500, 200]
-    assert max(sizes) <= limits.COALESCED_KEYS_MAX
+    assert max(sizes) <= limits.coordinator.BATCH_KEYS_MAX
     for call in calls:
         assert entries_of(cluster, call) == list(range(100))
 
 
 def test_an_operation_is_bounded_in_bytes() -> None:
     cluster = warmed()
-    third = b"x" * (limits.COALESCED_BYTES_MAX // 3)
+    third = b"x" * (limits.coordinator.BATCH_BYTES_MAX // 3)
     calls = [cluster.submit(PutRequest("default", [b"k%d" % i], [third])) for i in range(8)]
     large = cluster.submit(
-        PutRequest("default", [b"large"], [b"x" * (limits.COALESCED_BYTES_MAX + 1)])
+        PutRequest("default", [b"large"], [b"x" * (limits.coordinator.BATCH_BYTES_MAX + 1)])
     )
     cluster.run()
     sizes = [

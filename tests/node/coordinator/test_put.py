@@ -110,7 +110,7 @@ def test_messages_that_share_an_answer_share_its_room() -> None:
 
 def test_deletions_are_counted_without_the_large_values_that_they_removed() -> None:
     cluster = warmed()
-    cluster.put(b"k", bytes(limits.WHOLE_VALUE_BYTES_MAX + 1))
+    cluster.put(b"k", bytes(limits.defaults.DIGEST_THRESHOLD_BYTES + 1))
     replies: list[ReplicaWriteResponse] = []
     cluster.alter = lambda _, reply: replies.append(reply) or reply  # type: ignore[func-returns-value, arg-type]
     for there in (True, False):

@@ -116,7 +116,7 @@ def without_hedges() -> Cluster:
     """Return a cluster whose replicas are silent when n1 has no hedge left."""
     cluster = warmed()
     cluster.put(b"k", b"v")
-    assert cluster.nodes["n1"].context.latency.try_hedge(limits.HEDGE_BURST_KEYS)
+    assert cluster.nodes["n1"].context.latency.try_hedge(limits.coordinator.HEDGE_BURST_KEYS)
     cluster.hold("n2", ReplicaReadRequest)
     cluster.hold("n3", ReplicaReadRequest)
     return cluster
@@ -173,7 +173,10 @@ def test_a_replica_that_is_down_is_asked_last() -> None:
 
 
 def large(
-    keys: int, *, cache_bytes_max: int = 0, whole_max: int = limits.LOAD_BYTES_MAX
+    keys: int,
+    *,
+    cache_bytes_max: int = 0,
+    whole_max: int = limits.coordinator.READ_RESPONSE_BYTES_MAX,
 ) -> tuple[Cluster, list[bytes], bytes]:
     """A cluster with keys of which one reply carries four; large values, all the same."""
     cluster = warmed(
@@ -182,7 +185,7 @@ def large(
             "digest_threshold_bytes": whole_max,  # no digests, if it is that of a reply
         }
     )
-    value = b"x" * (limits.LOAD_BYTES_MAX // 4)
+    value = b"x" * (limits.coordinator.READ_RESPONSE_BYTES_MAX // 4)
     names = [b"k%d" % i for i in range(keys)]
     for name in names:
         stored_of(cluster.put(name, value, w=3))
@@ -210,7 +213,7 @@ def test_what_a_full_reply_left_out_is_asked_for_again_until_all_is_there() -> N
         value
     }
     assert [size // len(value) for size in sizes] == [4, 4, 2]
-    assert max(sizes) <= limits.LOAD_BYTES_MAX
+    assert max(sizes) <= limits.coordinator.READ_RESPONSE_BYTES_MAX
 
 
 def test_the_own_replica_gives_what_it_has_in_memory_at_once_since_nothing_travels() -> None:
@@ -222,7 +225,10 @@ def test_the_own_replica_gives_what_it_has_in_memory_at_once_since_nothing_trave
 @pytest.mark.parametrize(
     ("level", "replicas"), [(ConsistencyLevel.ONE, 1), (ConsistencyLevel.QUORUM, 2)]
 )
-@pytest.mark.parametrize("whole_max", [limits.LOAD_BYTES_MAX, limits.WHOLE_VALUE_BYTES_MAX])
+@pytest.mark.parametrize(
+    "whole_max",
+    [limits.coordinator.READ_RESPONSE_BYTES_MAX, limits.defaults.DIGEST_THRESHOLD_BYTES],
+)
 def test_disks_read_as_much_at_once_as_a_reply_carries_and_nothing_twice(
     level: ConsistencyLevel, replicas: int, whole_max: int
 ) -> None:
@@ -403,8 +409,8 @@ def test_reads_go_around_an_own_disk_that_stopped_and_return_to_it() -> None:
     cluster.put(b"k", b"v", w=3)
     cluster.hold_disk("n1")
     cluster.submit(GetRequest("default", [b"k"]))
-    cluster.pass_ms(2 * limits.SLOW_MS)
-    for _ in range(10 * limits.HEDGE_BURST_KEYS):
+    cluster.pass_ms(2 * limits.coordinator.SLOW_PEER_MS)
+    for _ in range(10 * limits.coordinator.HEDGE_BURST_KEYS):
         assert value_of(cluster.ask(GetRequest("default", [b"k"]))) == b"v"
     cluster.release_disk("n1")
     cluster.sent.clear()
@@ -428,7 +434,7 @@ def test_a_slow_replica_is_asked_before_one_that_is_down() -> None:
     cluster.cut_pairs = {("n3", "n1"), ("n3", "n2")}
     cluster.pass_ms(8_000)  # it is down, and leaves heartbeats unanswered
     context = cluster.nodes["n1"].context
-    context.latency.start_request("n2", 1, cluster.now.mono_ms - limits.SLOW_MS)
+    context.latency.start_request("n2", 1, cluster.now.mono_ms - limits.coordinator.SLOW_PEER_MS)
     assert not context.reachability.is_up("n3")
     cluster.sent.clear()
     for _ in range(3):  # whoever's turn it is

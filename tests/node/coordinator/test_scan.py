@@ -139,11 +139,11 @@ def test_start_is_included_end_and_after_are_not() -> None:
 
 
 def test_a_page_is_bounded_whatever_its_limit_says() -> None:
-    cluster, names = filled(limits.PAGE_ROWS_MAX + 10, nodes=3)
-    for limit in (0, limits.LIST_KEYS_MAX):
+    cluster, names = filled(limits.storage.PAGE_ROWS_MAX + 10, nodes=3)
+    for limit in (0, limits.api.LIST_KEYS_MAX):
         first = page(cluster, limit=limit)
-        assert keys_of(first) == names[: limits.PAGE_ROWS_MAX]
-        assert first.next == names[limits.PAGE_ROWS_MAX - 1]
+        assert keys_of(first) == names[: limits.storage.PAGE_ROWS_MAX]
+        assert first.next == names[limits.storage.PAGE_ROWS_MAX - 1]
 
 
 def test_keys_only_lists_the_same_keys_with_stamps_and_no_values() -> None:

@@ -94,7 +94,7 @@ def test_hints_come_in_bounded_pages_one_at_a_time() -> None:
     cluster.pass_ms(3 * SECOND)
     sizes = [len(save.records) for save in pages(cluster)]
     assert sum(sizes) == held_by(cluster, "n3") == 1_000
-    assert max(sizes) <= limits.PAGE_ROWS_MAX
+    assert max(sizes) <= limits.storage.PAGE_ROWS_MAX
 
 
 def test_between_two_pages_there_is_a_pause_as_long_as_the_page_took_and_more() -> None:
@@ -116,7 +116,7 @@ def test_the_pause_after_a_page_that_hung_is_short() -> None:
     cluster.hold("n3", ReplicaWriteRequest)
     cluster.pass_ms(3_000)
     cluster.release("n3")
-    cluster.pass_ms(limits.HINT_PAUSE_MS_MAX + 100)
+    cluster.pass_ms(limits.hints.PAUSE_MS_MAX + 100)
     assert len(pages(cluster)) > 1
 
 
@@ -222,7 +222,7 @@ def test_a_hint_that_cannot_be_taken_does_not_hold_up_the_others() -> None:
 def test_a_hint_too_large_for_the_way_does_not_hold_up_the_others() -> None:
     cluster = away("n3", keys=40)
     cluster.put(
-        b"a", bytes(limits.PAGE_BYTES_MAX)
+        b"a", bytes(limits.storage.PAGE_BYTES_MAX)
     )  # the first of its groups, and a page of its own
     cluster.unreachable.clear()
     for _ in range(30):
@@ -243,7 +243,7 @@ def test_a_page_of_hints_has_as_long_as_one_of_repair() -> None:
     cluster.hold("n3", ReplicaWriteRequest)
     cluster.pass_ms(1_500)
     ((_, ask),) = cluster.held["n3"]
-    assert ask.deadline_ms - cluster.now.mono_ms > limits.REPAIR_ATTEMPT_MS - 1_500
+    assert ask.deadline_ms - cluster.now.mono_ms > limits.defaults.REPAIR_REQUEST_TIMEOUT_MS - 1_500
 
 
 def test_a_target_without_room_takes_the_deletions_of_a_page() -> None:

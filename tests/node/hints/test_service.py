@@ -64,7 +64,7 @@ def test_what_a_replica_missed_of_an_acknowledged_put_is_kept_for_it(reason: Fai
     assert counter(cluster, "hints_stored") == 1
     (figures,) = cluster.nodes["n1"].hints.pending()
     assert (figures.node_id, figures.rows) == ("n3", 1)
-    assert figures.bytes == 2 + limits.HINT_ROW_BYTES
+    assert figures.bytes == 2 + limits.hints.ROW_OVERHEAD_BYTES
 
 
 def test_deletes_and_changes_of_expiry_are_kept_as_well() -> None:
@@ -167,7 +167,7 @@ def test_hints_of_one_key_become_one() -> None:
     assert isinstance(row, Record)
     assert row.value == b"333"
     (figures,) = cluster.nodes["n1"].hints.pending()
-    assert (figures.rows, figures.bytes) == (1, 4 + limits.HINT_ROW_BYTES)
+    assert (figures.rows, figures.bytes) == (1, 4 + limits.hints.ROW_OVERHEAD_BYTES)
 
 
 def test_hints_that_replace_large_ones_are_written_in_parts_and_weigh_what_is_left() -> None:
@@ -181,7 +181,7 @@ def test_hints_that_replace_large_ones_are_written_in_parts_and_weigh_what_is_le
     sizes = [len(m.records) for m in merges if m.keyspace != cluster.keyspace_id]
     assert sizes == [20, 4]
     (figures,) = cluster.nodes["n1"].hints.pending()
-    assert (figures.rows, figures.bytes) == (20, 20 * (2 + limits.HINT_ROW_BYTES))
+    assert (figures.rows, figures.bytes) == (20, 20 * (2 + limits.hints.ROW_OVERHEAD_BYTES))
 
 
 def test_one_transaction_of_hints_is_under_way_at_a_time_and_what_waits_is_the_next() -> None:
@@ -221,7 +221,7 @@ def test_what_the_own_disk_could_not_take_is_for_anti_entropy_with_the_others() 
 
 
 def test_hints_beyond_the_bytes_are_handed_to_anti_entropy_and_that_is_said_once() -> None:
-    cluster = losing("n3", hint_bytes_max=3 * (limits.HINT_ROW_BYTES + 4))
+    cluster = losing("n3", hint_bytes_max=3 * (limits.hints.ROW_OVERHEAD_BYTES + 4))
     for i in range(5):
         stored_of(cluster.put(b"k%d" % i, b"vv"))
     assert len(cluster.hints("n1", "n3")) == 3

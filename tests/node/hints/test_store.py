@@ -97,7 +97,7 @@ def test_a_damaged_hint_is_removed_as_well_and_ends_nothing() -> None:
 
 def test_a_page_that_shows_only_what_was_removed_is_no_end(monkeypatch: pytest.MonkeyPatch) -> None:
     """The database lists removed rows until it has followed the log."""
-    monkeypatch.setattr(limits, "PAGE_ROWS_MAX", 4)
+    monkeypatch.setattr(limits.storage, "PAGE_ROWS_MAX", 4)
     cluster = away("n3", keys=30, groups=1)
     disk = cluster.disks["n1"]
     hints = sorted(where for where in disk.rows if where[0] != cluster.keyspace_id)
@@ -130,8 +130,8 @@ def test_a_hint_is_as_young_as_its_youngest_register() -> None:
 
 
 def test_a_row_weighs_key_value_and_overhead_and_nothing_if_it_is_not_there() -> None:
-    assert weight(make_record(b"key", b"value", 0, 1, 1)) == 8 + limits.HINT_ROW_BYTES
-    assert weight(make_record(b"key", None, 0, 1, 1)) == 3 + limits.HINT_ROW_BYTES
+    assert weight(make_record(b"key", b"value", 0, 1, 1)) == 8 + limits.hints.ROW_OVERHEAD_BYTES
+    assert weight(make_record(b"key", None, 0, 1, 1)) == 3 + limits.hints.ROW_OVERHEAD_BYTES
     assert weight(None) == weight(CORRUPT) == 0
 
 
@@ -141,7 +141,7 @@ def test_counts_of_all_shelves_add_up_in_their_target() -> None:
     record = make_record(b"k", b"v", 0, make_timestamp(5), 1)
     one.wrote(3, None, record)
     other.found(10, 100)
-    assert (target.rows, target.bytes) == (11, 102 + 11 * limits.HINT_ROW_BYTES)
+    assert (target.rows, target.bytes) == (11, 102 + 11 * limits.hints.ROW_OVERHEAD_BYTES)
     one.emptied()
     assert (target.rows, one.rows, one.oldest_ms) == (10, 0, None)
 

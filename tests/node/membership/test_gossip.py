@@ -54,7 +54,7 @@ def test_who_stops_in_good_order_has_left_until_it_is_started_again() -> None:
     cluster = Cluster()
     cluster.pass_ms(1_500)
     cluster.nodes["n3"].resign(cluster.now)
-    cluster.pass_ms(limits.REFUSING_MS)
+    cluster.pass_ms(limits.server.SHUTDOWN_REJECT_MS)
     del cluster.nodes["n3"]
     cluster.pass_ms(20_000)
     assert [beliefs(cluster, node)["n3"] for node in ("n1", "n2")] == [Liveness.LEFT, Liveness.LEFT]

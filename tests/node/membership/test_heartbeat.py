@@ -160,7 +160,7 @@ def test_a_silent_peer_is_down_after_suspect_ms_and_not_before() -> None:
     cluster.hold("n1")
     cluster.hold("n2")
     cluster.hold("n3")
-    cluster.pass_ms(limits.SUSPECT_MS)
+    cluster.pass_ms(limits.defaults.SUSPECT_TIMEOUT_MS)
     assert up(cluster) == {"n2": True, "n3": True}
     cluster.pass_ms(200)
     assert up(cluster) == {"n2": False, "n3": False}
@@ -171,7 +171,7 @@ def test_a_peer_behind_a_cut_link_is_down_with_the_next_beat() -> None:
     cluster = Cluster()
     cluster.unreachable.add("n2")
     cluster.hold("n1")  # nor does n2 reach n1
-    cluster.pass_ms(limits.HEARTBEAT_MS + 100)
+    cluster.pass_ms(limits.defaults.HEARTBEAT_INTERVAL_MS + 100)
     assert up(cluster) == {"n2": False, "n3": True}
 
 
@@ -192,7 +192,7 @@ def test_a_node_that_paused_itself_does_not_call_its_peers_silent() -> None:
     cluster.now = Now(cluster.now.wall_ms + 20_000, cluster.now.mono_ms + 20_000)
     cluster.run()
     assert up(cluster) == {"n2": True, "n3": True}
-    cluster.pass_ms(limits.SUSPECT_MS + 200)
+    cluster.pass_ms(limits.defaults.SUSPECT_TIMEOUT_MS + 200)
     assert up(cluster) == {"n2": False, "n3": False}
 
 
@@ -231,7 +231,7 @@ def test_a_setting_that_differs_and_has_to_be_alike_is_named_once_with_both_valu
     cluster.run()
     cluster.pass_ms(5_000)
     found = [note.fields for note in cluster.notes if note.event == "setting_differs"]
-    name, ours, theirs = "gc.grace_ms", limits.CUT_AGE_MS, 7_200_000
+    name, ours, theirs = "gc.grace_ms", limits.defaults.GC_GRACE_MS, 7_200_000
     by_others = {"setting": name, "here": ours, "peer": "n2", "there": theirs}
     by_itself = [
         {"setting": name, "here": theirs, "peer": peer, "there": ours} for peer in ("n1", "n3")

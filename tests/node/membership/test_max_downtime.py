@@ -145,7 +145,7 @@ def test_an_idle_node_keeps_its_mark_young() -> None:
     for disk in cluster.disks.values():
         age_ms = cluster.now.wall_ms - disk.ceiling_ms
         assert age_ms < HORIZON_MS / 10
-    marks_per_s = 1_000 / (HORIZON_MS / limits.HORIZON_MARKS)
+    marks_per_s = 1_000 / (HORIZON_MS / limits.membership.ALIVE_MARKS_PER_DOWNTIME)
     cluster.sent.clear()
     cluster.pass_ms(10_000)
     raised = [ask for _, ask in cluster.sent if type(ask.message).__name__ == "RaiseClockBound"]

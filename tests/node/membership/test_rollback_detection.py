@@ -113,7 +113,7 @@ def test_a_life_that_ended_before_it_was_on_disk_has_lost_nothing() -> None:
 def test_many_lives_that_no_peer_saw_are_no_reason_for_doubt() -> None:
     cluster = filled()
     cluster.unreachable |= set(cluster.nodes)
-    for start in range(2, 2 * limits.LIVES_KEPT):
+    for start in range(2, 2 * limits.membership.RUNS_KEPT):
         for node in cluster.nodes:
             cluster.restart(node, starts=start)
         cluster.pass_ms(10)
@@ -124,7 +124,7 @@ def test_many_lives_that_no_peer_saw_are_no_reason_for_doubt() -> None:
 
 def restart_all(cluster: Cluster, *nodes: str) -> None:
     """Begin more lives of these nodes than they remember, each heard by whoever is reachable."""
-    for start in range(2, limits.LIVES_KEPT + 4):
+    for start in range(2, limits.membership.RUNS_KEPT + 4):
         for node in nodes:
             cluster.restart(node, starts=start)
         cluster.pass_ms(50)
@@ -167,7 +167,7 @@ def tell(cluster: Cluster, sender: str, *sequences: int) -> None:
         )
         context.send_request("n2", beat, now.mono_ms + 1_000, lambda _: None)
     cluster.run()
-    cluster.pass_ms(limits.TWIN_STEP_MS)
+    cluster.pass_ms(limits.membership.DUPLICATE_EVIDENCE_GAP_MS)
 
 
 def test_a_life_that_goes_on_is_a_second_process_and_ends_this_one() -> None:

@@ -18,7 +18,7 @@ from dynakv.node.messages import (
 
 def test_what_does_not_fit_leaves_the_room_to_smaller_values() -> None:
     room = ResponseBudget()
-    assert room.reserve(limits.REQUEST_BYTES_MAX - 1)
+    assert room.reserve(limits.api.REQUEST_BYTES_MAX - 1)
     assert not room.reserve(2)
     assert room.reserve(1)
     assert not room.reserve(1)

@@ -54,8 +54,8 @@ def test_sessions_go_when_nothing_that_they_know_could_be_run_any_more() -> None
     nodes.pass_ms(3_000)
     assert all(where in disk.rows for disk in nodes.disks.values())
     nodes.now = type(nodes.now)(
-        nodes.now.wall_ms + 3 * limits.REQUEST_WINDOW_MS,
-        nodes.now.mono_ms + 3 * limits.REQUEST_WINDOW_MS,
+        nodes.now.wall_ms + 3 * limits.raft.REQUEST_WINDOW_MS,
+        nodes.now.mono_ms + 3 * limits.raft.REQUEST_WINDOW_MS,
     )
     nodes.pass_ms(6_000)
     nodes.put(b"k", b"5")  # which lets group time pass
@@ -106,7 +106,7 @@ def test_nothing_is_swept_from_under_a_snapshot() -> None:
 
 def test_where_much_expires_the_sweep_hurries() -> None:
     nodes = RaftNodes(groups=1, config={"raft_expiry_interval_ms": 100})
-    keys = [b"%04d" % i for i in range(10 * limits.PAGE_ROWS_MAX)]
+    keys = [b"%04d" % i for i in range(10 * limits.storage.PAGE_ROWS_MAX)]
     for start in range(0, len(keys), 500):
         some = keys[start : start + 500]
         nodes.ask(PutKeys("default", some, [b"v"] * len(some), [5_000] * len(some)))

@@ -60,7 +60,7 @@ def test_where_all_logs_are_too_large_the_largest_shrinks_though_nobody_writes_t
     other = next(
         k for k in (b"%d" % i for i in range(99)) if nodes.group_of(k) != nodes.group_of(b"k")
     )
-    count = 2 * limits.RAFT_COMPACTED_MAX
+    count = 2 * limits.raft.COMPACTED_ENTRIES_MAX
     for _ in range(count):
         nodes.put(b"k", b"v", at=nodes.leader(b"k"))
     nodes.put(other, b"v", at=nodes.leader(other))
@@ -68,14 +68,14 @@ def test_where_all_logs_are_too_large_the_largest_shrinks_though_nobody_writes_t
     large, small = (nodes.member("n1", key).raft.member.log for key in (b"k", other))
     before = small.offset
     assert large.last - large.offset > count
-    large.bytes += limits.RAFT_LOGS_BYTES_MAX
+    large.bytes += limits.raft.ALL_LOGS_BYTES_MAX
     nodes.put(other, b"v", at=nodes.leader(other))
     nodes.pass_ms(500)
-    assert large.last - large.offset < limits.RAFT_COMPACTED_MAX
+    assert large.last - large.offset < limits.raft.COMPACTED_ENTRIES_MAX
     assert small.offset == before
     place = log_keyspace(nodes.keyspace_id), nodes.group_of(b"k")
     left = [where for where in nodes.disks["n1"].rows if where[:2] == place]
-    assert len(left) < 2 * limits.RAFT_COMPACTED_MAX
+    assert len(left) < 2 * limits.raft.COMPACTED_ENTRIES_MAX
 
 
 def test_what_followers_lack_goes_last_where_all_logs_are_too_large() -> None:
@@ -88,10 +88,10 @@ def test_what_followers_lack_goes_last_where_all_logs_are_too_large() -> None:
     nodes.hold(slow, RaftBatchRequest)
     for _ in range(10):
         nodes.put(b"k", b"v", at=leader)
-    log.bytes += limits.RAFT_LOGS_BYTES_MAX * 7 // 8
+    log.bytes += limits.raft.ALL_LOGS_BYTES_MAX * 7 // 8
     nodes.pass_ms(200)
     assert held - 2 <= log.offset <= held
-    log.bytes += limits.RAFT_LOGS_BYTES_MAX // 4
+    log.bytes += limits.raft.ALL_LOGS_BYTES_MAX // 4
     nodes.pass_ms(200)
     assert log.offset == log.applied
 
@@ -142,14 +142,14 @@ def test_a_group_that_takes_too_long_is_not_waited_for() -> None:
     nodes.submit(PutRequest("default", [second], [b"v"]), "n1")
     nodes.run()
     nodes.sent.clear()
-    nodes.pass_ms(limits.RAFT_TICK_MS + 10)
+    nodes.pass_ms(limits.defaults.RAFT_TICK_MS + 10)
     assert entries(nodes) == 1
 
 
 def test_where_waves_are_slow_they_are_waited_for_longer_and_not_for_ever() -> None:
     nodes = RaftNodes()
     first, second = led_keys(nodes, "n1", 2)
-    tick_ms = limits.RAFT_TICK_MS
+    tick_ms = limits.defaults.RAFT_TICK_MS
     for _ in range(8):  # each takes four ticks
         for peer in ("n2", "n3"):
             nodes.hold(peer, RaftBatchRequest)
@@ -168,7 +168,7 @@ def test_where_waves_are_slow_they_are_waited_for_longer_and_not_for_ever() -> N
     nodes.sent.clear()
     nodes.pass_ms(3 * tick_ms)
     assert entries(nodes) == 0
-    nodes.pass_ms((limits.RAFT_WAVE_TICKS - 3) * tick_ms + 10)
+    nodes.pass_ms((limits.raft.PROPOSAL_HOLD_TICKS_MAX - 3) * tick_ms + 10)
     assert entries(nodes) == 1
 
 

@@ -142,9 +142,11 @@ def test_a_leader_without_a_majority_is_believed_by_nobody() -> None:
 def test_a_result_that_is_held_is_given_to_nobody_else() -> None:
     """Request ids are those of a group: a client may use the same in another one."""
     nodes = RaftNodes()
-    keys = same_group(nodes, limits.LOAD_BYTES_MAX // limits.VALUE_BYTES_MAX + 1)
+    keys = same_group(
+        nodes, limits.coordinator.READ_RESPONSE_BYTES_MAX // limits.defaults.VALUE_BYTES_MAX + 1
+    )
     for key in keys:
-        nodes.put(key, bytes(limits.VALUE_BYTES_MAX))
+        nodes.put(key, bytes(limits.defaults.VALUE_BYTES_MAX))
     group, leader, now_ms = nodes.group_of(keys[0]), nodes.leader(keys[0]), nodes.now.wall_ms
     names = (b"other%d" % i for i in range(1_000))
     other = next(n for n in names if nodes.group_of(n) != group and nodes.leader(n) == leader)

@@ -28,7 +28,7 @@ def command(sequence: int, size: int = 1) -> RaftCommand:
 
 
 def test_large_commands_take_entries_of_their_own_and_keep_their_order() -> None:
-    commands = [command(i, limits.RAFT_MESSAGE_BYTES_MAX // 2) for i in range(5)]
+    commands = [command(i, limits.raft.MESSAGE_BYTES_MAX // 2) for i in range(5)]
     made = chunks(commands)
     assert len(made) == 5
     assert [c for chunk in made for c in chunk] == commands

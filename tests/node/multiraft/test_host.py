@@ -63,7 +63,7 @@ def test_a_leader_does_not_count_its_own_copy_before_it_is_durable() -> None:
 
 def test_groups_sleep_when_nothing_goes_on_and_wake_for_a_request() -> None:
     nodes = RaftNodes()
-    nodes.pass_ms(limits.RAFT_IDLE_TICKS * limits.RAFT_TICK_MS + 8_000)
+    nodes.pass_ms(limits.raft.QUIESCE_TICKS * limits.defaults.RAFT_TICK_MS + 8_000)
     where = (nodes.keyspace_id, nodes.group_of(b"k"))
     assert all(node.raft.consensus.asleep(where) for node in nodes.nodes.values())
     nodes.sent.clear()
@@ -77,16 +77,16 @@ def test_groups_sleep_when_nothing_goes_on_and_wake_for_a_request() -> None:
 
 def test_a_sleeping_group_finds_a_new_leader_when_its_leader_is_lost() -> None:
     nodes = RaftNodes(config={"raft_balance_ms": 60_000})
-    nodes.pass_ms(limits.RAFT_IDLE_TICKS * limits.RAFT_TICK_MS + 6_000)
+    nodes.pass_ms(limits.raft.QUIESCE_TICKS * limits.defaults.RAFT_TICK_MS + 6_000)
     leader = nodes.leader(b"k")
     nodes.cut_off(leader)
-    nodes.pass_ms(limits.SUSPECT_MS + 2_500)
+    nodes.pass_ms(limits.defaults.SUSPECT_TIMEOUT_MS + 2_500)
     assert nodes.leader(b"k") != leader
 
 
 def test_a_request_to_a_sleeping_group_need_not_wait_until_its_leader_counts_as_lost() -> None:
     nodes = RaftNodes(config={"raft_balance_ms": 60_000, "suspect_timeout_ms": 60_000})
-    nodes.pass_ms(limits.RAFT_IDLE_TICKS * limits.RAFT_TICK_MS + 8_000)
+    nodes.pass_ms(limits.raft.QUIESCE_TICKS * limits.defaults.RAFT_TICK_MS + 8_000)
     leader, (follower, _) = nodes.leader(b"k"), nodes.others(b"k")
     assert nodes.nodes[follower].raft.consensus.asleep((nodes.keyspace_id, nodes.group_of(b"k")))
     nodes.hold(leader)

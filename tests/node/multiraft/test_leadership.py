@@ -5,7 +5,8 @@ import pytest
 from dynakv.core.raft.messages import MemberId
 from dynakv.core.store.disk_space import DiskUsage
 from dynakv.core.topology.layout import NodeId
-from dynakv.limits import RAFT_SEEK_TICKS, RAFT_TICK_MS
+from dynakv.limits.defaults import RAFT_TICK_MS
+from dynakv.limits.raft import CAMPAIGN_RETRY_TICKS
 from dynakv.node.multiraft.group import Group
 from dynakv.node.multiraft.leadership import in_turn
 from dynakv.node.multiraft.snapshot import Offer
@@ -168,7 +169,7 @@ def test_after_a_start_of_all_nodes_nobody_waits_for_an_election_timeout() -> No
     nodes = settled()
     for node_id in nodes.nodes:
         nodes.restart(node_id)
-    nodes.pass_ms(RAFT_SEEK_TICKS * RAFT_TICK_MS * 2)
+    nodes.pass_ms(CAMPAIGN_RETRY_TICKS * RAFT_TICK_MS * 2)
     led = {n: sum(g.leads for g in groups_of(node)) for n, node in nodes.nodes.items()}
     assert sum(led.values()) == len(groups_of(nodes.nodes["n1"]))
     assert all(led.values()), "one leads what others should"

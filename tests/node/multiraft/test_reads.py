@@ -52,7 +52,7 @@ def test_reads_of_a_turn_share_one_round_and_one_look_at_the_disk() -> None:
 def test_large_values_are_read_a_reply_at_a_time_and_each_once(*, via_leader: bool) -> None:
     nodes = RaftNodes(config={"cache_bytes_max": 0})
     keys = same_group(nodes, 10)
-    value = bytes(limits.LOAD_BYTES_MAX // 4)
+    value = bytes(limits.coordinator.READ_RESPONSE_BYTES_MAX // 4)
     for key in keys:
         nodes.put(key, value)
     leader, (other, _) = nodes.leader(keys[0]), nodes.others(keys[0])
@@ -210,7 +210,7 @@ def test_a_group_time_far_ahead_proves_no_freshness() -> None:
 
 def test_what_expires_meanwhile_is_read_once_more() -> None:
     nodes = RaftNodes(config={"cache_bytes_max": 0})
-    keys, value = same_group(nodes, 12), bytes(limits.LOAD_BYTES_MAX // 4)
+    keys, value = same_group(nodes, 12), bytes(limits.coordinator.READ_RESPONSE_BYTES_MAX // 4)
     for key in keys:
         nodes.put(key, value)
     for i, key in enumerate(keys):
@@ -232,7 +232,7 @@ def test_a_large_read_does_not_keep_a_small_one_waiting() -> None:
     nodes = RaftNodes(config={"cache_bytes_max": 0})
     small_key, *large = same_group(nodes, 21)
     for key in large:
-        nodes.put(key, bytes(limits.VALUE_BYTES_MAX))
+        nodes.put(key, bytes(limits.defaults.VALUE_BYTES_MAX))
     nodes.put(small_key, b"small")
     leader, others = nodes.leader(small_key), nodes.others(small_key)
     nodes.hold_disk(leader)
@@ -261,7 +261,7 @@ def test_what_a_member_held_is_not_read_as_gone_when_it_stops_meanwhile(*, lists
     nodes = RaftNodes(groups=1, config={"cache_bytes_max": 0})
     keys = [b"%d" % i for i in range(6)]
     for key in keys:
-        nodes.put(key, b"v" if lists else bytes(limits.LOAD_BYTES_MAX // 4))
+        nodes.put(key, b"v" if lists else bytes(limits.coordinator.READ_RESPONSE_BYTES_MAX // 4))
     leader = nodes.leader(b"k")
     nodes.hold_disk(leader)
     message = ListRequest("default") if lists else GetRequest("default", keys)

@@ -62,7 +62,7 @@ def test_clients_of_one_turn_share_a_message_and_each_gets_its_own_answer() -> N
 def test_too_much_for_one_message_becomes_several() -> None:
     nodes = RaftNodes()
     keys = same_group(nodes, 3)
-    half = b"x" * (limits.COALESCED_BYTES_MAX // 2)
+    half = b"x" * (limits.coordinator.BATCH_BYTES_MAX // 2)
     nodes.sent.clear()
     for key in keys:
         nodes.submit(PutRequest("default", [key], [half]), "n1")
@@ -78,7 +78,7 @@ def test_a_failure_names_each_callers_own_entries() -> None:
         nodes.submit(PutRequest("default", some, [b"v"] * len(some)), "n1")
         for some in (keys[:1], keys)
     ]
-    nodes.pass_ms(limits.ATTEMPT_MS + 2_000)
+    nodes.pass_ms(limits.defaults.REQUEST_TIMEOUT_MS + 2_000)
     for call, count in zip(calls, (1, 3), strict=True):
         (refused,) = nodes.parts(call)
         assert isinstance(refused, ErrorResponse)
@@ -88,9 +88,11 @@ def test_a_failure_names_each_callers_own_entries() -> None:
 
 def test_values_that_do_not_fit_one_reply_are_asked_for_again() -> None:
     nodes = RaftNodes()
-    keys = same_group(nodes, limits.LOAD_BYTES_MAX // limits.VALUE_BYTES_MAX + 1)
+    keys = same_group(
+        nodes, limits.coordinator.READ_RESPONSE_BYTES_MAX // limits.defaults.VALUE_BYTES_MAX + 1
+    )
     for key in keys:
-        nodes.put(key, bytes(limits.VALUE_BYTES_MAX))
+        nodes.put(key, bytes(limits.defaults.VALUE_BYTES_MAX))
     nodes.sent.clear()
     parts = nodes.ask(GetRequest("default", keys))
     assert len(nodes.asked(ForwardReadRequest)) == 2
@@ -107,15 +109,15 @@ def test_values_that_do_not_fit_one_reply_are_asked_for_again() -> None:
 def test_removed_values_that_do_not_fit_one_reply_are_asked_for_again() -> None:
     """More of them than a client's session remembers: asked again, they could not be told."""
     nodes = RaftNodes()
-    together = limits.REQUEST_OUTCOME_BYTES_MAX + limits.LOAD_BYTES_MAX
-    keys = same_group(nodes, together // limits.VALUE_BYTES_MAX + 1)
+    together = limits.raft.SESSION_RESULT_BYTES_MAX + limits.coordinator.READ_RESPONSE_BYTES_MAX
+    keys = same_group(nodes, together // limits.defaults.VALUE_BYTES_MAX + 1)
     for i, key in enumerate(keys):
-        nodes.put(key, (b"%d" % i).ljust(limits.VALUE_BYTES_MAX, b"\0"))
+        nodes.put(key, (b"%d" % i).ljust(limits.defaults.VALUE_BYTES_MAX, b"\0"))
     nodes.sent.clear()
     parts = nodes.ask(ExecuteRequest("default", [(Delete(key),) for key in keys], previous=True))
     assert (
         len(nodes.asked(ForwardProposeRequest))
-        > limits.REQUEST_OUTCOME_BYTES_MAX // limits.LOAD_BYTES_MAX
+        > limits.raft.SESSION_RESULT_BYTES_MAX // limits.coordinator.READ_RESPONSE_BYTES_MAX
     )
     removed = {}
     for part in parts:
@@ -130,8 +132,8 @@ def test_removed_values_that_do_not_fit_one_reply_are_asked_for_again() -> None:
 
 def test_a_wave_that_finds_more_than_one_transaction_may_is_applied_in_several() -> None:
     nodes = RaftNodes()
-    size = limits.VALUE_BYTES_MAX
-    keys = same_group(nodes, 2 * limits.FOUND_BYTES_MAX // size + 5)
+    size = limits.defaults.VALUE_BYTES_MAX
+    keys = same_group(nodes, 2 * limits.storage.REPLACED_BYTES_MAX // size + 5)
     for key in keys:
         nodes.put(key, bytes(size))
     parts = nodes.ask(ExpireRequest("default", keys, [100_000] * len(keys)))
@@ -176,7 +178,7 @@ def commands_for(nodes: RaftNodes, message: PutRequest | ExecuteRequest) -> list
 def test_small_plain_puts_are_bundled_and_overtake_nothing() -> None:
     nodes = RaftNodes()
     (key,) = same_group(nodes, 1)
-    large, most = bytes(limits.RAFT_BUNDLE_VALUE_BYTES_MAX + 1), limits.RAFT_BUNDLE_PUTS_MAX
+    large, most = bytes(limits.raft.BUNDLE_VALUE_BYTES_MAX + 1), limits.raft.BUNDLE_PUTS_MAX
     values = [b"a", b"b", None, b"c", large, *[b"d"] * most, b"e", b"last"]
     assert commands_for(nodes, PutRequest("default", [key] * len(values), values)) == [
         2,

@@ -138,7 +138,7 @@ def test_a_busy_leader_is_asked_less_and_less_often() -> None:
     nodes.pass_ms(2_000)
     assert 10 <= len(nodes.asked(ForwardProposeRequest)) <= 12
     nodes.alter = lambda _, reply: reply
-    nodes.pass_ms(limits.RAFT_BUSY_MS_MAX + limits.RAFT_RETRY_MS)
+    nodes.pass_ms(limits.raft.BUSY_RETRY_MS_MAX + limits.raft.RETRY_MS)
     (part,) = nodes.parts(call)
     assert isinstance(part, ExecuteResponse)
 
@@ -168,7 +168,7 @@ class NoRoom(Errand):
 def test_where_no_payload_travels_a_busy_leader_is_asked_at_every_look() -> None:
     nodes = RaftNodes()
     errand = sent(nodes, NoRoom)
-    nodes.pass_ms(10 * limits.RAFT_RETRY_MS)
+    nodes.pass_ms(10 * limits.raft.RETRY_MS)
     assert errand.tries == 11
 
 
@@ -264,7 +264,7 @@ def test_no_id_comes_twice_and_none_is_further_ahead_than_outcomes_are_kept(
             open_ids.append((client, sequence))
             mine = [s for c, s in open_ids if c == client]
             assert settled == min(mine)
-            assert sequence - settled < limits.REQUEST_OUTCOMES_MAX
+            assert sequence - settled < limits.raft.SESSION_RESULTS_MAX
         else:
             ids.settle(*open_ids.pop(step % len(open_ids)))
 
@@ -279,7 +279,7 @@ def test_one_slow_request_holds_up_its_lane_only() -> None:
     ids = RequestIds(1)
     slow = ids.take()
     used = {slow[0]}
-    for _ in range(3 * limits.RAFT_ID_WINDOW):
+    for _ in range(3 * limits.raft.REQUEST_ID_WINDOW):
         client, sequence, _ = ids.take()
         used.add(client)
         ids.settle(client, sequence)

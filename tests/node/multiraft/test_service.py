@@ -39,7 +39,7 @@ def test_a_request_is_done_once_however_often_and_wherever_it_is_asked() -> None
 
 def test_a_request_id_from_the_future_is_refused() -> None:
     nodes = RaftNodes()
-    issued_ms = nodes.now.wall_ms + limits.REQUEST_WINDOW_MS + 10
+    issued_ms = nodes.now.wall_ms + limits.raft.REQUEST_WINDOW_MS + 10
     execute = ExecuteRequest("default", [(Append(b"k", b"x"),)], [7], [1], None, [issued_ms])
     (refused,) = nodes.ask(execute)
     assert isinstance(refused, ErrorResponse)

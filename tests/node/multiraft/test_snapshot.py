@@ -72,14 +72,16 @@ def test_what_changed_is_shown_in_pages_that_fit_a_message() -> None:
     offer = Offer(5, 0, 0, 0)
     large = {key: make_record(key, bytes(3 << 20), 0, 1, 1) for key in KEYS}
     offer.changed(large, {})  # all of it was deleted
-    small = [b"s%04d" % i for i in range(limits.RAFT_PAGE_ROWS_MAX + 9)]
+    small = [b"s%04d" % i for i in range(limits.raft.SNAPSHOT_CHUNK_ROWS_MAX + 9)]
     offer.changed({key: row(key, 1) for key in small}, {})
     shown: list[Record] = []
     while offer.part is offer.data:
         page = offer.take(ScanRecordsResult([], [], None))
         assert page is not None
-        assert sum(len(r.value or b"") for r in page.records) <= limits.RAFT_PAGE_BYTES_MAX
-        assert len(page.records) <= limits.RAFT_PAGE_ROWS_MAX
+        assert (
+            sum(len(r.value or b"") for r in page.records) <= limits.raft.SNAPSHOT_CHUNK_BYTES_MAX
+        )
+        assert len(page.records) <= limits.raft.SNAPSHOT_CHUNK_ROWS_MAX
         shown += page.records
     assert [r.key for r in shown] == KEYS + small
     assert offer.held_bytes == 0
@@ -103,7 +105,7 @@ def test_a_damaged_row_ends_it_and_so_does_too_much_that_changed() -> None:
     assert Offer(5, 0, 0, 0).take(ScanRecordsResult([b"k"], [CORRUPT], None)) is None
     offer = Offer(5, 0, 0, 0)
     big = make_record(b"k", b"x" * (8 << 20), 0, 1, 1)
-    for i in range(limits.RAFT_SHADOW_BYTES_MAX // (8 << 20)):
+    for i in range(limits.raft.SNAPSHOT_SHADOW_BYTES_MAX // (8 << 20)):
         assert not offer.too_large
         offer.changed({b"%d" % i: big}, {})
     assert offer.too_large
@@ -114,7 +116,7 @@ def test_where_all_offers_of_a_node_hold_too_much_one_ends() -> None:
     first, second, _ = offers
     assert outdated(offers, 150) == [first]
     for offer in offers.values():
-        offer.log_bytes = limits.RAFT_LOGS_BYTES_MAX // 3
+        offer.log_bytes = limits.raft.ALL_LOGS_BYTES_MAX // 3
     assert outdated(offers, 0) == []
     offers[second].changed({b"k": make_record(b"k", b"x", 0, 1, 1)}, {})
     assert outdated(offers, 0) == [second]
@@ -126,8 +128,8 @@ def test_the_offer_that_got_furthest_is_finished_though_it_holds_most() -> None:
     offers = {((1, group), MemberId(1)): Offer(1, 0, 0, 0) for group in (1, 2, 3)}
     old, young, middle = offers.values()
     old.pages, young.pages, middle.pages = 90, 1, 10
-    old.log_bytes = limits.RAFT_LOGS_BYTES_MAX * 3 // 4
-    young.log_bytes = middle.log_bytes = limits.RAFT_LOGS_BYTES_MAX // 5
+    old.log_bytes = limits.raft.ALL_LOGS_BYTES_MAX * 3 // 4
+    young.log_bytes = middle.log_bytes = limits.raft.ALL_LOGS_BYTES_MAX // 5
     assert outdated(offers, 0) == [list(offers)[1]]
     middle.log_bytes *= 2
     assert outdated(offers, 0) == [list(offers)[1], list(offers)[2]]
@@ -135,7 +137,7 @@ def test_the_offer_that_got_furthest_is_finished_though_it_holds_most() -> None:
 
 def test_what_was_given_out_counts_no_more() -> None:
     offer = Offer(5, 0, 0, 0)
-    large = make_record(b"b", bytes(limits.RAFT_SHADOW_BYTES_MAX), 0, 1, 1)
+    large = make_record(b"b", bytes(limits.raft.SNAPSHOT_SHADOW_BYTES_MAX), 0, 1, 1)
     offer.changed({b"b": large}, {})
     assert offer.too_large
     offer.take(ScanRecordsResult([], [], b"b"))
@@ -144,7 +146,7 @@ def test_what_was_given_out_counts_no_more() -> None:
 
 def test_an_offer_outlasts_writes_to_many_times_as_much_as_it_may_keep() -> None:
     value = bytes(1 << 20)
-    keys = [b"%04d" % i for i in range(4 * limits.RAFT_SHADOW_BYTES_MAX // len(value))]
+    keys = [b"%04d" % i for i in range(4 * limits.raft.SNAPSHOT_SHADOW_BYTES_MAX // len(value))]
     first = {key: Record(key, value, 1, 1, 0, 1, 1, 0) for key in keys}
     rows: dict[bytes, Row] = dict(first)
     offer = Offer(5, 0, 0, 0)
@@ -154,7 +156,7 @@ def test_an_offer_outlasts_writes_to_many_times_as_much_as_it_may_keep() -> None
             offer.changed({key: first[key]}, {})
             rows[key] = row(key, 2)
         del keys[-3:]
-        assert offer.held_bytes < limits.RAFT_PAGE_BYTES_MAX
+        assert offer.held_bytes < limits.raft.SNAPSHOT_CHUNK_BYTES_MAX
         page = offer.take(page_of(rows, offer.data.read_to, 4))
         assert page is not None
         shown += page.records

@@ -415,7 +415,7 @@ def test_what_is_kept_for_all_snapshots_of_a_node_is_bounded() -> None:
     other = next(g for g in led if g is not group)
     other.offers[member] = Offer(other.state.applied, 0, 0, nodes.now.mono_ms)
     nodes.nodes[leader].raft.consensus.busy(other.where)
-    offer.log_bytes = other.offers[member].log_bytes = limits.RAFT_LOGS_BYTES_MAX // 2
+    offer.log_bytes = other.offers[member].log_bytes = limits.raft.ALL_LOGS_BYTES_MAX // 2
     nodes.put(b"k", b"w", at=leader)
     nodes.pass_ms(150)
     assert not group.offers

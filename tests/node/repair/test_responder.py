@@ -55,7 +55,7 @@ def test_equal_roots_are_equal_and_others_bring_their_leaves() -> None:
 def test_a_reply_brings_the_leaves_of_a_bounded_number_of_groups() -> None:
     cluster = Cluster()
     compared = compare(cluster, list(range(64)), [1] * 64)
-    fit = limits.COMPARED_LEAVES_MAX
+    fit = limits.repair.LEAF_GROUPS_MAX
     assert compared.comparisons == [TreeComparison.DIFFERS] * fit + [TreeComparison.RETRY] * (
         64 - fit
     )

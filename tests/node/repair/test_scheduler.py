@@ -170,7 +170,7 @@ def test_many_groups_that_differ_are_all_made_equal() -> None:
         for node, key in zip(("n1", "n2"), keys_of(cluster, group, 2), strict=True):
             give(cluster, node, record(key))
             given += 1
-    assert given > 2 * limits.COMPARED_LEAVES_MAX
+    assert given > 2 * limits.repair.LEAF_GROUPS_MAX
     cluster.nodes["n1"].repair_scheduler.repair()
     cluster.pass_ms(6_000)
     for group in range(64):

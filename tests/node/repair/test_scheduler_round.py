@@ -60,7 +60,7 @@ def last(cluster: Cluster) -> ExchangeStatus | None:
 def test_a_complete_round_of_a_keyspace_is_told_with_age_and_duration() -> None:
     cluster = pair()
     assert last(cluster) is None
-    keys = keys_of(cluster, GROUP, 2 * limits.REPAIR_PAGE_ROWS_MAX + 100)
+    keys = keys_of(cluster, GROUP, 2 * limits.repair.PAGE_ROWS_MAX + 100)
     give(cluster, "n1", *(record(key) for key in keys))
     cluster.nodes["n1"].repair_scheduler.repair()
     cluster.pass_ms(3_000)

@@ -44,7 +44,7 @@ def test_after_a_crash_every_group_is_rebuilt_from_its_rows() -> None:
 
 
 def test_a_large_group_is_read_in_pages_with_pauses() -> None:
-    cluster, _ = crashed(2 * limits.REPAIR_PAGE_ROWS_MAX + 10, repair_pause_ms=100)
+    cluster, _ = crashed(2 * limits.repair.PAGE_ROWS_MAX + 10, repair_pause_ms=100)
     cluster.sent.clear()
     cluster.pass_ms(64 * 120)
     of_group = [scan for scan in scans(cluster) if scan.groups == [GROUP]]
@@ -57,7 +57,7 @@ def test_a_large_group_is_read_in_pages_with_pauses() -> None:
 
 
 def test_a_rebuild_beside_writes_ends_with_what_lies_on_disk() -> None:
-    cluster, keys = crashed(2 * limits.REPAIR_PAGE_ROWS_MAX + 10)
+    cluster, keys = crashed(2 * limits.repair.PAGE_ROWS_MAX + 10)
     for i in range(200):
         give(cluster, "n1", record(keys[i * 2 % len(keys)], b"%d" % i, ms=i + 1))
         cluster.pass_ms(10)

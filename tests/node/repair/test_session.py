@@ -173,7 +173,7 @@ def test_a_save_carries_the_floor_under_which_its_record_was_read() -> None:
 
 def test_many_pages_are_compared_to_the_last_key() -> None:
     cluster = pair()
-    keys = keys_of(cluster, 3 * limits.REPAIR_PAGE_ROWS_MAX + 20)
+    keys = keys_of(cluster, 3 * limits.repair.PAGE_ROWS_MAX + 20)
     record = [make_record(key, b"v", 0, stamped(0, i), 1) for i, key in enumerate(keys)]
     for node, skipped in (("n1", 2), ("n2", 3)):
         give(cluster, node, *(r for i, r in enumerate(record) if i % skipped))
@@ -188,7 +188,7 @@ def test_many_pages_are_compared_to_the_last_key() -> None:
 
 def test_large_values_travel_in_bounded_replies() -> None:
     cluster = pair()
-    value = b"x" * (limits.LOAD_BYTES_MAX // 2)
+    value = b"x" * (limits.coordinator.READ_RESPONSE_BYTES_MAX // 2)
     keys = keys_of(cluster, 5)
     for i, key in enumerate(keys):
         give(cluster, "n2" if i < 3 else "n1", make_record(key, value, 0, stamped(0, i), 1))

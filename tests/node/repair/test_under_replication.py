@@ -130,7 +130,7 @@ def test_one_line_a_minute_tells_how_many_were_found_since_the_last() -> None:
     sync(cluster, "n1", "n2")
     assert [told["found"] for told in alarms(cluster)] == [1]
     assert counted(cluster) == 3
-    cluster.pass_ms(limits.ALARM_MS)
+    cluster.pass_ms(limits.repair.ALARM_INTERVAL_MS)
     give(cluster, "n1", *versions[3:])
     sync(cluster, "n1", "n2")
     assert [told["found"] for told in alarms(cluster)] == [1, 3]
@@ -139,9 +139,9 @@ def test_one_line_a_minute_tells_how_many_were_found_since_the_last() -> None:
 
 def test_of_one_page_a_bounded_number_of_keys_is_asked_about() -> None:
     cluster = trio()
-    give(cluster, "n1", *old(cluster, limits.MINORITY_KEYS_MAX + 9))
+    give(cluster, "n1", *old(cluster, limits.repair.UNDER_REPLICATION_KEYS_MAX + 9))
     sync(cluster, "n1", "n2")
-    assert counted(cluster) == limits.MINORITY_KEYS_MAX
+    assert counted(cluster) == limits.repair.UNDER_REPLICATION_KEYS_MAX
 
 
 def test_a_replica_that_recovers_raises_no_alarm() -> None:

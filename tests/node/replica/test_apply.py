@@ -32,7 +32,7 @@ def holding() -> tuple[Cluster, ReplicaWriteRequest]:
     placement = cluster.nodes["n1"].context.by_name["default"]
     keyspace, epoch = placement.keyspace_id, placement.epoch
     for key in KEYS:
-        old = stamped(key, bytes(limits.FOUND_BYTES_MAX // 3 + 1), 1)
+        old = stamped(key, bytes(limits.storage.REPLACED_BYTES_MAX // 3 + 1), 1)
         cluster.ask(ReplicaWriteRequest(keyspace, epoch, [old]))
     refused = stamped(b"ahead", None, 10_000)
     deletions = [stamped(key, None, 2) for key in KEYS]
@@ -104,7 +104,7 @@ def test_who_waits_for_all_writes_waits_for_every_part_but_not_for_later_ones() 
 
 
 RECORD = make_record(b"k", b"value", 0, 1, 1)
-LARGE = make_record(b"l", bytes(limits.LOAD_BYTES_MAX // 2 + 1), 0, 1, 1)
+LARGE = make_record(b"l", bytes(limits.coordinator.READ_RESPONSE_BYTES_MAX // 2 + 1), 0, 1, 1)
 
 
 def test_an_answer_is_whole_only_where_every_row_is_there_and_was_never_damaged() -> None:

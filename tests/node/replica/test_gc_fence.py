@@ -88,7 +88,7 @@ def test_fence_and_floor_are_promised_when_what_was_begun_before_is_on_disk(
     cluster = cutter.cluster
     if kind is GCWatermarkRequest:
         cutter.fence("n1")
-    large = bytes(limits.FOUND_BYTES_MAX // 3 + 1)
+    large = bytes(limits.storage.REPLACED_BYTES_MAX // 3 + 1)
     for key in (b"0", b"1", b"2", b"3"):
         cutter.save("n1", make_record(key, large, 0, make_timestamp(OLD_MS), 9), floor=0)
     deletions = [make_record(b"%d" % i, None, 0, make_timestamp(OLD_MS + 1), 9) for i in range(4)]

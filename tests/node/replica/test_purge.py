@@ -82,7 +82,7 @@ def test_a_group_of_many_pages_is_swept_to_its_end() -> None:
 
 
 def test_large_values_are_dropped_a_few_at_a_time() -> None:
-    value = bytes(limits.FOUND_BYTES_MAX // 3)
+    value = bytes(limits.storage.REPLACED_BYTES_MAX // 3)
     cutter = _holding([make_record(b"t%d" % i, value, OLD_MS + 1_000, T_OLD, 9) for i in range(7)])
     cutter.collect("n1")
     assert _left(cutter.cluster) == []
@@ -94,7 +94,7 @@ def test_what_was_seen_without_its_size_is_dropped_a_few_rows_at_a_time() -> Non
     cluster = warmed()
     context, group = cluster.nodes["n1"].context, 5
     keys = keys_of(cluster, group, 7)
-    large = [record(key, bytes(limits.FOUND_BYTES_MAX // 3 + 1)) for key in keys]
+    large = [record(key, bytes(limits.storage.REPLACED_BYTES_MAX // 3 + 1)) for key in keys]
     root = context.trees.root(cluster.keyspace_id, group)
     give(cluster, "n1", *large)
     replies: list[list[Record | None]] = []
@@ -117,7 +117,7 @@ def test_a_sweep_goes_on_after_a_restart() -> None:
     cutter.fence("n1")
     cutter.raise_floor("n1")
     cluster.pass_ms(20)  # the first page
-    assert 0 < len(_left(cluster)) < 2 * limits.PAGE_ROWS_MAX
+    assert 0 < len(_left(cluster)) < 2 * limits.storage.PAGE_ROWS_MAX
     cluster.restart("n1")
     cluster.pass_ms(500)
     assert _left(cluster) == []
@@ -150,7 +150,7 @@ def test_a_damaged_row_is_not_dropped() -> None:
 
 def _many() -> tuple[Cutter, int]:
     """Return a cluster whose node n1 holds three pages of tombstones in one group."""
-    dead = 2 * limits.PAGE_ROWS_MAX + 10
+    dead = 2 * limits.storage.PAGE_ROWS_MAX + 10
     return _holding([make_record(b"t%04d" % i, None, 0, T_OLD, 9) for i in range(dead)]), dead
 
 

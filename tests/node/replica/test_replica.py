@@ -259,7 +259,7 @@ def test_a_key_of_a_group_held_elsewhere_is_misplaced_and_not_absent() -> None:
 
 def test_a_reply_is_cut_to_its_bytes_and_the_rest_is_to_be_asked_for_again() -> None:
     alone = Alone(cache_bytes_max=0)
-    third = b"x" * (limits.LOAD_BYTES_MAX // 3)
+    third = b"x" * (limits.coordinator.READ_RESPONSE_BYTES_MAX // 3)
     for key in (b"a", b"b", b"c", b"d"):
         alone.save(record(key, third))
     alone.save(record(b"damaged"))
@@ -274,7 +274,7 @@ def test_a_reply_is_cut_to_its_bytes_and_the_rest_is_to_be_asked_for_again() -> 
 def test_the_first_key_of_a_reply_is_answered_however_large_it_is() -> None:
     for cache_bytes_max in (0, 1 << 30):
         alone = Alone(cache_bytes_max=cache_bytes_max)
-        large = record(b"large", b"x" * (limits.LOAD_BYTES_MAX + 1))
+        large = record(b"large", b"x" * (limits.coordinator.READ_RESPONSE_BYTES_MAX + 1))
         alone.save(large, record(b"small"))
         assert alone.load(b"large", b"small") == ReplicaReadResponse(
             [KeyStatus.OK, KeyStatus.RETRY], [large, None]

@@ -55,11 +55,11 @@ REFUSED: list[tuple[ExecuteRequest, str]] = [
     ),
     (
         execute(Put(b"k", b"v", ttl_ms=-1)),
-        f"ttl_ms is -1: 1 to {limits.TTL_MS_MAX} is allowed, 0 means none",
+        f"ttl_ms is -1: 1 to {limits.api.TTL_MS_MAX} is allowed, 0 means none",
     ),
     (
         execute(Expire(b"k", expires_ms=-1)),
-        f"expires_at_ms is -1: 1 to {limits.EXPIRY_MS_MAX} is allowed, 0 means none",
+        f"expires_at_ms is -1: 1 to {limits.api.EXPIRY_MS_MAX} is allowed, 0 means none",
     ),
     (
         execute(P, clients=[1, 2], sequences=[1], issued_ms=[1]),
@@ -105,7 +105,7 @@ def test_a_refusal_names_long_keys_by_their_beginnings() -> None:
 
 
 def test_values_together_are_bounded_as_those_of_a_put_are() -> None:
-    count = limits.REQUEST_BYTES_MAX >> 20
+    count = limits.api.REQUEST_BYTES_MAX >> 20
     context = Cluster(mode=Mode.RAFT).nodes["n1"].context
     for key, refused in ((b"k", False), (b"more", True)):
         values = [bytes(1 << 20)] * count + [b"x"] * refused
@@ -138,7 +138,7 @@ def test_a_raft_keyspace_lets_nobody_choose_a_stamp_or_a_quorum() -> None:
 
 def test_the_age_of_a_stale_read_has_a_limit() -> None:
     failure = validate_request(
-        CONTEXT, GetRequest("default", [b"k"], max_age_ms=limits.STALE_MS_MAX + 1)
+        CONTEXT, GetRequest("default", [b"k"], max_age_ms=limits.api.STALENESS_MS_MAX + 1)
     )
     assert failure is not None
     assert failure.reason == "max_age_ms is 86400001: 0 to 86400000 is allowed"

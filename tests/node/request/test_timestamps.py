@@ -25,7 +25,7 @@ def test_no_stamp_is_issued_before_the_disk_confirmed_the_ceiling() -> None:
     call = cluster.submit(PutRequest("default", [b"k"], [b"v"]))
     cluster.run()
     assert [ask.message for ask in cluster.held_disks["n1"]] == [
-        RaiseClockBound(START.wall_ms + limits.HLC_AHEAD_MS)
+        RaiseClockBound(START.wall_ms + limits.clock.UPPER_BOUND_LEAD_MS)
     ]
     assert cluster.asked(ReplicaWriteRequest) == []
     assert cluster.nodes["n1"].header().hlc < START.wall_ms << 16
@@ -43,7 +43,7 @@ def test_every_stamp_lies_below_the_ceiling_on_disk() -> None:
 
 def test_a_busy_node_raises_the_ceiling_in_passing_without_letting_a_write_wait() -> None:
     cluster = warmed()
-    cluster.pass_ms(limits.HLC_AHEAD_MS // 2 + 10)
+    cluster.pass_ms(limits.clock.UPPER_BOUND_LEAD_MS // 2 + 10)
     cluster.hold_disk("n1")
     call = cluster.submit(PutRequest("default", [b"k"], [b"v"]))
     cluster.run()
@@ -73,7 +73,7 @@ def test_a_raise_that_took_longer_than_the_ceiling_runs_ahead_still_lets_the_wri
     cluster.pass_ms(600)
     cluster.release_disk("n1")
     time = stored_of(cluster.parts(call)).times[0]
-    assert wall_ms_of(time) == START.wall_ms + limits.HLC_AHEAD_MS - 1
+    assert wall_ms_of(time) == START.wall_ms + limits.clock.UPPER_BOUND_LEAD_MS - 1
 
 
 def test_no_stamp_lies_before_the_moment_it_was_asked_for() -> None:
@@ -125,7 +125,9 @@ def test_after_a_restart_stamps_stand_above_all_of_the_former_life() -> None:
     cluster.skew_ms["n1"] = -200  # the clock was set back meanwhile, within the bound
     cluster.restart("n1")
     after = stored_of(cluster.put(b"k", b"v")).times[0]
-    assert wall_ms_of(after) >= START.wall_ms + limits.HLC_AHEAD_MS > wall_ms_of(before)
+    assert (
+        wall_ms_of(after) >= START.wall_ms + limits.clock.UPPER_BOUND_LEAD_MS > wall_ms_of(before)
+    )
 
 
 def test_a_crash_before_the_ceiling_was_confirmed_issues_no_stamp_twice() -> None:
@@ -137,7 +139,7 @@ def test_a_crash_before_the_ceiling_was_confirmed_issues_no_stamp_twice() -> Non
         cluster.submit(PutRequest("default", [b"k"], [b"lost"]))
         cluster.run()
         cluster.restart("n1", starts=starts)
-        cluster.pass_ms(limits.HLC_AHEAD_MS)
+        cluster.pass_ms(limits.clock.UPPER_BOUND_LEAD_MS)
     assert times == sorted(set(times))
 
 
@@ -244,9 +246,9 @@ def test_trust_returns_when_a_majority_agrees_again() -> None:
 
 def test_a_small_step_of_the_clock_is_followed() -> None:
     cluster = warmed()
-    cluster.skew_ms["n1"] = limits.CLOCK_LEAP_MS
+    cluster.skew_ms["n1"] = limits.clock.JUMP_MS
     time = stored_of(cluster.put(b"k", b"v")).times[0]
-    assert wall_ms_of(time) >= START.wall_ms + limits.CLOCK_LEAP_MS - 1
+    assert wall_ms_of(time) >= START.wall_ms + limits.clock.JUMP_MS - 1
 
 
 def test_a_cluster_of_one_trusts_itself() -> None:

@@ -67,7 +67,9 @@ def test_more_than_may_wait_are_refused_at_once() -> None:
     cluster = cluster_of()
     cluster.hold("n1", RebalanceStatusRequest)
     cluster.hold("n2", RebalanceStatusRequest)
-    calls = [cluster.submit(PUT, "n3") for _ in range(limits.UNKNOWN_KEYSPACES_MAX + 2)]
+    calls = [
+        cluster.submit(PUT, "n3") for _ in range(limits.topology.UNKNOWN_KEYSPACE_REQUESTS_MAX + 2)
+    ]
     cluster.run()
     assert failure_of(cluster.parts(calls[-1])).kind is ErrorKind.EXHAUSTED
     assert cluster.parts(calls[0]) == []

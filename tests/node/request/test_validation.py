@@ -40,9 +40,9 @@ REFUSED: list[tuple[ClientRequest, str]] = [
     (GetRequest("default", [K], r=-1), "r is -1: 1 to 3 is allowed (keyspace default has n=3)"),
     (put(w=4), "w is 4: 1 to 3 is allowed (keyspace default has n=3)"),
     (ExpireRequest("default", [K], w=4), "w is 4: 1 to 3 is allowed (keyspace default has n=3)"),
-    (put(ttls_ms=[-1]), f"ttl_ms is -1: 1 to {limits.TTL_MS_MAX} is allowed, 0 means none"),
+    (put(ttls_ms=[-1]), f"ttl_ms is -1: 1 to {limits.api.TTL_MS_MAX} is allowed, 0 means none"),
     (
-        put(ttls_ms=[limits.TTL_MS_MAX + 1]),
+        put(ttls_ms=[limits.api.TTL_MS_MAX + 1]),
         "ttl_ms is 3162240000001: 1 to 3162240000000 is allowed, 0 means none",
     ),
     (
@@ -84,9 +84,9 @@ REFUSED: list[tuple[ClientRequest, str]] = [
 TAKEN: list[PutRequest | GetRequest] = [
     GetRequest("default", [b"k" * 4096] * 1000, r=3, timeout_ms=60_000),
     PutRequest("default", [b"\0", b"\xff\xfe"], [b"", b"v" * 1000]),
-    put(w=3, ttls_ms=[limits.TTL_MS_MAX]),
+    put(w=3, ttls_ms=[limits.api.TTL_MS_MAX]),
     put(ttls_ms=[0], expiries_ms=[0]),
-    put(expiries_ms=[limits.EXPIRY_MS_MAX]),
+    put(expiries_ms=[limits.api.EXPIRY_MS_MAX]),
     put(expiries_ms=[-1]),
     put(times=[((START.wall_ms + 500) << 16) + 65535], writers=[(1 << 64) - 1]),
     put(times=[(START.wall_ms - 60_000) << 16], writers=[0]),

@@ -80,9 +80,9 @@ def test_to_ask_whether_a_row_may_be_healed_does_not_count_as_damage() -> None:
 
 def test_what_is_known_of_damaged_rows_is_bounded_and_the_oldest_waits_anew() -> None:
     rows = CorruptRows(100)
-    for i in range(limits.DAMAGED_ROWS_MAX + 1):
+    for i in range(limits.storage.CORRUPT_ROWS_MAX + 1):
         rows.record(1, b"%d" % i, 0)
-    assert len(rows) == limits.DAMAGED_ROWS_MAX
+    assert len(rows) == limits.storage.CORRUPT_ROWS_MAX
     assert not rows.is_repairable(1, b"0", 1_000)
     assert rows.is_repairable(1, b"1", 1_000)
 

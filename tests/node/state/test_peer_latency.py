@@ -37,25 +37,25 @@ def test_a_bound_that_is_never_reached_costs_the_loads_nothing() -> None:
 
 def test_a_tenth_of_the_keys_read_may_be_hedged_beyond_the_burst() -> None:
     pace = PeerLatency(["n2"], 50)
-    assert pace.try_hedge(limits.HEDGE_BURST_KEYS)
+    assert pace.try_hedge(limits.coordinator.HEDGE_BURST_KEYS)
     assert not pace.try_hedge(1)
     pace.earn_hedge_budget(99)
     assert not pace.try_hedge(10)
     pace.earn_hedge_budget(1)
     assert pace.try_hedge(10)
     pace.earn_hedge_budget(1_000_000)
-    assert not pace.try_hedge(limits.HEDGE_BURST_KEYS + 1)
+    assert not pace.try_hedge(limits.coordinator.HEDGE_BURST_KEYS + 1)
 
 
 def test_a_peer_is_slow_while_its_oldest_ask_is_unanswered_for_long() -> None:
     pace = PeerLatency(["n2", "n3"], 50)
     pace.start_request("n2", 1, 1_000)
     pace.start_request("n2", 2, 1_040)
-    assert not pace.is_slow("n2", 999 + limits.SLOW_MS)
-    assert pace.is_slow("n2", 1_000 + limits.SLOW_MS)
+    assert not pace.is_slow("n2", 999 + limits.coordinator.SLOW_PEER_MS)
+    assert pace.is_slow("n2", 1_000 + limits.coordinator.SLOW_PEER_MS)
     assert not pace.is_slow("n3", 5_000)
     pace.end_request("n2", 1)
-    assert not pace.is_slow("n2", 1_000 + limits.SLOW_MS)
+    assert not pace.is_slow("n2", 1_000 + limits.coordinator.SLOW_PEER_MS)
     pace.end_request("n2", 2)
     assert not pace.is_slow("n2", 5_000)
 
@@ -88,7 +88,7 @@ def test_a_read_without_a_hedge_left_is_hedged_when_others_have_paid_for_it() ->
     cluster.hold("n3", ReplicaReadRequest)
     call = cluster.submit(GetRequest("default", [b"k"]))
     cluster.run()
-    assert pace.try_hedge(limits.HEDGE_BURST_KEYS)
+    assert pace.try_hedge(limits.coordinator.HEDGE_BURST_KEYS)
     cluster.pass_ms(60)
     assert len(cluster.asked(ReplicaReadRequest)) == 1
     pace.earn_hedge_budget(10)

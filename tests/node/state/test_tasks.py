@@ -56,7 +56,7 @@ def test_a_task_runs_then_ends_well_or_with_a_reason() -> None:
 def test_small_tasks_that_come_often_do_not_drive_others_out_of_sight() -> None:
     tasks = Tasks()
     tasks.end(tasks.begin(TaskKind.REPAIR, "with n2", 0, 0), 0)
-    for _ in range(2 * limits.TASKS_ENDED_MAX):
+    for _ in range(2 * limits.repair.FINISHED_TASKS_MAX):
         tasks.end(tasks.begin(TaskKind.CLEANUP, "", 0, 0), 0)
     figures = tasks.statuses(0)
     assert figures[0].kind == "repair"
@@ -65,7 +65,7 @@ def test_small_tasks_that_come_often_do_not_drive_others_out_of_sight() -> None:
 
 def test_only_the_last_ended_tasks_are_kept() -> None:
     tasks = Tasks()
-    for _ in range(limits.TASKS_ENDED_MAX + 5):
+    for _ in range(limits.repair.FINISHED_TASKS_MAX + 5):
         tasks.end(tasks.begin(TaskKind.ANTI_ENTROPY, "", 0, 0), 0)
     ids = [figure.task_id for figure in tasks.statuses(0)]
-    assert ids == list(range(6, limits.TASKS_ENDED_MAX + 6))
+    assert ids == list(range(6, limits.repair.FINISHED_TASKS_MAX + 6))

@@ -27,14 +27,14 @@ def test_a_piece_rests_so_long_that_it_had_its_share_of_the_time() -> None:
     assert courtesy.pause_ms(piece, 1_000) == 0
     assert BackgroundThrottle(100).pause_ms((0, -10), 100) == 0
     courtesy.requests += 1_000_000
-    assert courtesy.pause_ms(piece, 1_000_000) == limits.REPAIR_REST_MS_MAX
+    assert courtesy.pause_ms(piece, 1_000_000) == limits.repair.THROTTLE_PAUSE_MS_MAX
 
 
 def test_where_hardly_anybody_asks_nothing_rests() -> None:
     courtesy = BackgroundThrottle(20)
     piece = courtesy.begin(0)
     assert courtesy.pause_ms(piece, 5_000) == 0
-    courtesy.requests += 5 * limits.FEW_REQUESTS_PER_S
+    courtesy.requests += 5 * limits.repair.IDLE_REQUESTS_PER_S
     assert courtesy.pause_ms(piece, 5_000) == 0
     courtesy.requests += 1
     assert courtesy.pause_ms(piece, 5_000) > 0
@@ -98,11 +98,14 @@ def test_what_repairs_read_leaves_the_cache_to_requests() -> None:
 def test_counts_take_turns_and_too_many_are_refused() -> None:
     turns = SerialQueue()
     began: list[int] = []
-    taken = [turns.submit(partial(began.append, i)) for i in range(limits.COUNTS_WAITING_MAX + 2)]
-    assert taken == [True] * (limits.COUNTS_WAITING_MAX + 1) + [False]
+    taken = [
+        turns.submit(partial(began.append, i))
+        for i in range(limits.coordinator.COUNTS_WAITING_MAX + 2)
+    ]
+    assert taken == [True] * (limits.coordinator.COUNTS_WAITING_MAX + 1) + [False]
     assert began == [0]
     for _ in taken:
         turns.finish()
-    assert began == list(range(limits.COUNTS_WAITING_MAX + 1))
+    assert began == list(range(limits.coordinator.COUNTS_WAITING_MAX + 1))
     assert turns.submit(partial(began.append, 99))
     assert began[-1] == 99

@@ -24,7 +24,7 @@ def test_the_clocks_ceiling_overtakes_all_that_waits() -> None:
     queue, ceiling, rows = (
         WriteQueue(),
         RaiseClockBound(5),
-        merging(limits.TRANSACTION_ROWS_MAX - 1),
+        merging(limits.storage.TRANSACTION_ROWS_MAX - 1),
     )
     for call, operation in enumerate([rows, rows, ceiling]):
         queue.append(call, operation, 0)
@@ -50,7 +50,7 @@ def test_what_is_too_late_is_not_written_and_answered_in_its_place() -> None:
 def test_late_writes_take_no_room_in_a_transaction() -> None:
     queue, last = WriteQueue(), PutMetadata({"a": b""})
     for call in range(3):
-        queue.append(call, merging(limits.TRANSACTION_ROWS_MAX), 99)
+        queue.append(call, merging(limits.storage.TRANSACTION_ROWS_MAX), 99)
     queue.append(3, last, 0)
     assert queue.take(100) == [last]
     assert queue.complete([KEPT], 0) == [(0, LATE), (1, LATE), (2, LATE), (3, KEPT)]

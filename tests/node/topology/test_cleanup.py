@@ -11,7 +11,7 @@ from dynakv.node.messages import PutRequest
 from dynakv.node.state.tasks import TaskKind, TaskState
 from tests.support.cluster import Cluster, warmed
 
-ROWS = 3 * limits.SWEEP_ROWS_MAX
+ROWS = 3 * limits.topology.CLEANUP_ROWS_MAX
 
 
 def filled() -> tuple[Cluster, int]:
@@ -33,14 +33,14 @@ def test_rows_are_removed_step_by_step_with_pauses() -> None:
     cluster, keyspace = filled()
     others = [len(disk.rows) - ROWS for disk in cluster.disks.values()]
     cluster.ask(DropKeyspace("x"))
-    assert left(cluster, keyspace) == [ROWS - limits.SWEEP_ROWS_MAX] * 3
-    cluster.pass_ms(limits.SWEEP_PAUSE_MS - 20)
-    assert left(cluster, keyspace) == [ROWS - limits.SWEEP_ROWS_MAX] * 3
-    cluster.pass_ms(5 * limits.SWEEP_PAUSE_MS)
+    assert left(cluster, keyspace) == [ROWS - limits.topology.CLEANUP_ROWS_MAX] * 3
+    cluster.pass_ms(limits.topology.CLEANUP_PAUSE_MS - 20)
+    assert left(cluster, keyspace) == [ROWS - limits.topology.CLEANUP_ROWS_MAX] * 3
+    cluster.pass_ms(5 * limits.topology.CLEANUP_PAUSE_MS)
     assert left(cluster, keyspace) == [0, 0, 0]
     assert [len(disk.rows) for disk in cluster.disks.values()] == others
     assert all(
-        len(ask.message.keys) <= limits.SWEEP_ROWS_MAX
+        len(ask.message.keys) <= limits.topology.CLEANUP_ROWS_MAX
         for _, ask in cluster.sent
         if isinstance(ask.message, operations.RemoveRows)
     )
@@ -51,9 +51,9 @@ def test_operators_see_how_many_rows_were_removed() -> None:
     cluster.ask(DropKeyspace("x"))
     context = cluster.nodes["n1"].context
     (task,) = [t for t in context.tasks.statuses(0) if t.kind == TaskKind.CLEANUP.value]
-    assert (task.state, task.done) == (TaskState.RUNNING.value, limits.SWEEP_ROWS_MAX)
+    assert (task.state, task.done) == (TaskState.RUNNING.value, limits.topology.CLEANUP_ROWS_MAX)
     assert task.subject == "rows of dropped keyspaces"
-    cluster.pass_ms(5 * limits.SWEEP_PAUSE_MS)
+    cluster.pass_ms(5 * limits.topology.CLEANUP_PAUSE_MS)
     (task,) = [t for t in context.tasks.statuses(0) if t.kind == TaskKind.CLEANUP.value]
     assert (task.state, task.done) == (TaskState.DONE.value, ROWS)
 
@@ -63,7 +63,7 @@ def test_a_restart_goes_on_where_the_last_life_ended() -> None:
     cluster.ask(DropKeyspace("x"))
     for node in cluster.nodes:
         cluster.restart(node)
-    cluster.pass_ms(10 * limits.SWEEP_PAUSE_MS)
+    cluster.pass_ms(10 * limits.topology.CLEANUP_PAUSE_MS)
     assert left(cluster, keyspace) == [0, 0, 0]
 
 
@@ -75,7 +75,7 @@ def test_a_second_drop_during_the_first_is_not_missed() -> None:
         disk.rows[other, 0, b"k"] = make_record(b"k", b"v", 0, 1 << 40, 1)
     cluster.ask(DropKeyspace("x"))
     cluster.ask(DropKeyspace("y"))
-    cluster.pass_ms(20 * limits.SWEEP_PAUSE_MS)
+    cluster.pass_ms(20 * limits.topology.CLEANUP_PAUSE_MS)
     assert left(cluster, keyspace) == left(cluster, other) == [0, 0, 0]
 
 
@@ -129,7 +129,7 @@ def test_the_rows_of_raft_groups_stay_as_long_as_their_keyspace() -> None:
         disk.rows[7, 0, b"stray"] = make_record(b"stray", b"v", 0, 1 << 40, 1)
     for node in cluster.nodes:
         cluster.restart(node)
-    cluster.pass_ms(5 * limits.SWEEP_PAUSE_MS)
+    cluster.pass_ms(5 * limits.topology.CLEANUP_PAUSE_MS)
     for disk in cluster.disks.values():
         kept = {where[0] for where in disk.rows if where[2] == b"kept"}
         assert kept == set(system_keyspaces(cluster.keyspace_id))

@@ -95,7 +95,7 @@ def test_what_is_large_goes_in_several_messages() -> None:
         for s in saves
         if isinstance(s, ReplicaWriteRequest)
     ]
-    assert 0 < max(sizes) <= limits.LOAD_BYTES_MAX
+    assert 0 < max(sizes) <= limits.coordinator.READ_RESPONSE_BYTES_MAX
     assert sum(sizes) >= 7 << 20
     assert not left(cluster)
 

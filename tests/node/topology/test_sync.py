@@ -174,7 +174,7 @@ def test_a_layout_waits_for_all_parts_of_what_was_taken_before_it() -> None:
     """To replace large values takes several transactions."""
     cluster = warmed()
     keyspace, epoch, keys = cluster.keyspace_id, cluster.layout.epoch, (b"0", b"1", b"2", b"3")
-    large = bytes(limits.FOUND_BYTES_MAX // 3 + 1)
+    large = bytes(limits.storage.REPLACED_BYTES_MAX // 3 + 1)
     for key in keys:
         cluster.ask(ReplicaWriteRequest(keyspace, epoch, [record(key, large)]), "n2")
     cluster.hold_disk("n2")

@@ -70,7 +70,7 @@ def test_what_waits_for_a_transaction_is_the_next_one() -> None:
 def test_a_transaction_is_bounded_in_bytes() -> None:
     shell = Shell()
     for call in range(1, 4):
-        shell.store.ask(call, merging(size=limits.TRANSACTION_BYTES_MAX // 2 - 10))
+        shell.store.ask(call, merging(size=limits.storage.TRANSACTION_BYTES_MAX // 2 - 10))
     shell.store.commit()
     shell.run()
     assert shell.heard == [([1, 2], 1), ([3], 2)]

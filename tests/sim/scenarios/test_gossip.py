@@ -8,7 +8,7 @@ from dynakv.sim.env.params import draw
 from dynakv.sim.scenarios import gossip
 from dynakv.sim.scenarios.gossip import World
 
-DETECTED_MS = limits.SUSPICION_MS_MAX + 10_000
+DETECTED_MS = limits.membership.SUSPICION_MS_MAX + 10_000
 
 
 def dead(world: World) -> list[tuple[str, str]]:

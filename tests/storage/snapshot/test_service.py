@@ -225,7 +225,7 @@ def test_a_node_ends_although_the_folder_hangs(tmp_path: Path) -> None:
 
 
 def test_the_bounds_fit_each_other() -> None:
-    assert limits.SNAPSHOT_WAL_BYTES_MAX > limits.WAL_BYTES_MAX
+    assert limits.defaults.SNAPSHOT_WAL_BYTES_MAX > limits.storage.WAL_BYTES_MAX
 
 
 def test_a_complete_snapshot_stays_whatever_its_name_is(tmp_path: Path) -> None:

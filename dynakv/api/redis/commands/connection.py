@@ -258,9 +258,9 @@ def _checked_name(name: bytes) -> bytes:
 def _check_printable(value: bytes, subject: str) -> None:
     if any(not 0x21 <= byte <= 0x7E for byte in value):
         raise CommandError(f"ERR {subject} cannot contain spaces, newlines or special characters.")
-    if len(value) > limits.RESP_NAME_BYTES_MAX:
+    if len(value) > limits.redis.CLIENT_NAME_BYTES_MAX:
         raise CommandError(
-            f"ERR {subject} cannot be longer than {limits.RESP_NAME_BYTES_MAX} bytes"
+            f"ERR {subject} cannot be longer than {limits.redis.CLIENT_NAME_BYTES_MAX} bytes"
         )
 
 

@@ -93,7 +93,7 @@ class _Flush:
                 self._continue_after(batches, page.next)
 
         message = ListRequest(
-            batches.keyspace, after=after, limit=limits.PAGE_ROWS_MAX, keys_only=True
+            batches.keyspace, after=after, limit=limits.storage.PAGE_ROWS_MAX, keys_only=True
         )
         node_requests.list_page(self._conn.scheduler, message, on_page, self._tries)
         self._tries = node_requests.SUBMIT_TRIES

@@ -323,7 +323,7 @@ class _Move:
             self._finish(self._success_reply)
         elif not isinstance(results[0], ConditionFailed):
             self._finish(ZERO)  # the source is unchanged, so the target must exist already
-        elif self._attempts < limits.RESP_ATOMIC_ATTEMPTS_MAX:
+        elif self._attempts < limits.redis.ATOMIC_ATTEMPTS_MAX:
             self.read()
         else:
             self._finish(replies.error(replies.CHANGED_TOO_OFTEN))

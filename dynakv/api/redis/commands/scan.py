@@ -58,7 +58,7 @@ class TimeBudget:
         if not conn.closing:
             return None
         now_ms = conn.server.wall_ms()
-        self._deadline_ms = self._deadline_ms or now_ms + limits.ATTEMPT_MS
+        self._deadline_ms = self._deadline_ms or now_ms + limits.defaults.REQUEST_TIMEOUT_MS
         return _CLIENT_GONE if conn.closed or now_ms >= self._deadline_ms else None
 
 
@@ -84,7 +84,7 @@ class KeyPager:
         keyspace: str,
         on_page: Callable[[ListResponse], bool],
         on_done: Callable[[Failure | None], None],
-        limit: int = limits.PAGE_ROWS_MAX,
+        limit: int = limits.storage.PAGE_ROWS_MAX,
     ) -> None:
         """Prepare a listing with at most `limit` keys per page."""
         self._scheduler = conn.scheduler
@@ -134,15 +134,17 @@ def keys(conn: ClientState, batches: KeyspaceBatches, request: Request, slot: Re
 
     def on_page(page: ListResponse) -> bool:
         found.extend(record.key for record in page.records if matches(record.key))
-        return len(found) <= limits.RESP_KEYS_MAX
+        return len(found) <= limits.redis.KEYS_REPLY_MAX
 
     def on_done(failure: Failure | None) -> None:
         if failure is not None:
             conn.set_reply(slot, replies.failure(failure))
-        elif len(found) > limits.RESP_KEYS_MAX:
+        elif len(found) > limits.redis.KEYS_REPLY_MAX:
             conn.set_reply(
                 slot,
-                replies.error(f"ERR more than {limits.RESP_KEYS_MAX} keys match: use SCAN instead"),
+                replies.error(
+                    f"ERR more than {limits.redis.KEYS_REPLY_MAX} keys match: use SCAN instead"
+                ),
             )
         else:
             conn.set_reply(slot, replies.bulks(found))
@@ -212,7 +214,7 @@ def randomkey(
             seen += 1
             if conn.server.random.randrange(seen) == 0:
                 chosen = record
-        return pages < limits.RESP_SAMPLE_PAGES_MAX
+        return pages < limits.redis.RANDOMKEY_PAGES_MAX
 
     def on_done(failure: Failure | None) -> None:
         if failure is not None:
@@ -298,7 +300,7 @@ def _scan_after(
             position = None
             return False
         # Any further page is a full one, because a small page may hold mostly tombstones.
-        pager.limit = limits.PAGE_ROWS_MAX
+        pager.limit = limits.storage.PAGE_ROWS_MAX
         return seen < options.count and pages < _SCAN_PAGES_MAX
 
     def on_done(failure: Failure | None) -> None:
@@ -314,7 +316,7 @@ def _scan_after(
         conn.set_reply(slot, replies.array([replies.bulk(b"%d" % cursor), replies.bulks(listed)]))
 
     key_range = range_for_pattern(options.pattern)
-    limit = min(options.count, limits.PAGE_ROWS_MAX)
+    limit = min(options.count, limits.storage.PAGE_ROWS_MAX)
     pager = KeyPager(conn, keyspace, on_page, on_done, limit)
     pager.start(KeyRange(key_range.start, key_range.end, after))
 

@@ -155,7 +155,7 @@ def _extend(
             reply = replies.failure(results)
         elif not isinstance(results[0], ConditionFailed):
             reply = _applied_reply(conn, results)
-        elif attempt < limits.RESP_ATOMIC_ATTEMPTS_MAX:
+        elif attempt < limits.redis.ATOMIC_ATTEMPTS_MAX:
             _extend(conn, batches, key, arguments, slot, may_expire=may_expire, attempt=attempt + 1)
             return
         else:

@@ -26,7 +26,7 @@ from dynakv.api.redis.protocol.replies import OK, ZERO, CommandError, parse_inte
 from dynakv.errors import Failure
 from dynakv.node.messages import KEEP_EXPIRY
 
-_KEY_BYTES_MAX: Final = limits.KEY_BYTES_MAX
+_KEY_BYTES_MAX: Final = limits.api.KEY_BYTES_MAX
 
 
 def get(conn: ClientState, batches: KeyspaceBatches, request: Request, slot: ReplySlot) -> None:

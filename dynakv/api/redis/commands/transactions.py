@@ -162,10 +162,10 @@ class _RunningTransaction:
         conn.server.keyspaces.get(batches.keyspace).check_one_group(
             [operation.key for operation in operations]
         )
-        if len(operations) > limits.REQUEST_KEYS_MAX:
+        if len(operations) > limits.api.REQUEST_KEYS_MAX:
             raise CommandError(
                 f"ERR the transaction has {len(operations)} reads and writes, but in a Raft "
-                f"keyspace at most {limits.REQUEST_KEYS_MAX} are allowed"
+                f"keyspace at most {limits.api.REQUEST_KEYS_MAX} are allowed"
             )
 
     def _operations(self) -> list[Operation]:
@@ -216,7 +216,7 @@ class _RunningTransaction:
                     [format_reply(self._conn, plan, plan_results) for plan, plan_results in pairs]
                 )
             )
-        elif self._attempts < limits.RESP_ATOMIC_ATTEMPTS_MAX:
+        elif self._attempts < limits.redis.ATOMIC_ATTEMPTS_MAX:
             # If one key makes an MSETNX fail, the later operations have still seen its other
             # writes, and may be invalid only for that reason. So failed conditions are resolved
             # first, and invalid operations are replaced only after all conditions hold.

@@ -17,7 +17,7 @@ from dynakv.api.redis.protocol.parser import Request
 from dynakv.api.redis.protocol.replies import INT64_MIN, SYNTAX_ERROR, CommandError, parse_integer
 from dynakv.core.record import Record
 
-KEY_BYTES_MAX: Final = limits.KEY_BYTES_MAX
+KEY_BYTES_MAX: Final = limits.api.KEY_BYTES_MAX
 _EXPIRE_OPTIONS: Final = frozenset({b"NX", b"XX", b"GT", b"LT"})
 # For each expiry option: the length of its unit in milliseconds, and True for an absolute time.
 EXPIRY_UNITS: Final = {
@@ -192,7 +192,7 @@ def effective_expiry_ms(record: Record) -> int:
 
 
 def _expiry_limit_ms(*, absolute: bool) -> int:
-    return limits.EXPIRY_MS_MAX if absolute else limits.TTL_MS_MAX
+    return limits.api.EXPIRY_MS_MAX if absolute else limits.api.TTL_MS_MAX
 
 
 def _invalid_expiry(command: str) -> CommandError:

@@ -125,7 +125,7 @@ class GetBatch(Batch):
         keys = self.keys
         keys.append(key)
         self.slots.append(slot)
-        if len(keys) == limits.REQUEST_KEYS_MAX:
+        if len(keys) == limits.api.REQUEST_KEYS_MAX:
             self.close()
 
     def build_request(self) -> GetRequest:
@@ -171,7 +171,7 @@ class PutBatch(Batch):
         self.values.append(value)
         self.slots.append(slot)
         self._bytes += len(value)
-        if len(keys) == limits.REQUEST_KEYS_MAX or self._bytes > limits.RESP_COLUMN_BYTES_MAX:
+        if len(keys) == limits.api.REQUEST_KEYS_MAX or self._bytes > limits.redis.BATCH_BYTES_MAX:
             self.close()
 
     def build_request(self) -> PutRequest:
@@ -232,7 +232,7 @@ class DeleteBatch(Batch):
         """Add a DEL. The caller must have validated the key."""
         self.keys.append(key)
         self.slots.append(slot)
-        if len(self.keys) == limits.REQUEST_KEYS_MAX:
+        if len(self.keys) == limits.api.REQUEST_KEYS_MAX:
             self.close()
 
     def build_request(self) -> PutRequest:
@@ -283,8 +283,8 @@ class ExecuteBatch(Batch):
     def fits(self, operations: Sequence[Operation]) -> bool:
         """Return True if the batch can take these operations. An empty batch accepts any list."""
         return not self.keys or (
-            self._operation_count + len(operations) <= limits.REQUEST_KEYS_MAX
-            and self._bytes + batches_bytes([tuple(operations)]) <= limits.RESP_COLUMN_BYTES_MAX
+            self._operation_count + len(operations) <= limits.api.REQUEST_KEYS_MAX
+            and self._bytes + batches_bytes([tuple(operations)]) <= limits.redis.BATCH_BYTES_MAX
         )
 
     def add(self, operations: Sequence[Operation], callback: ExecuteCallback) -> None:

@@ -165,9 +165,9 @@ class QueuedCommands:
     def add(self, command: Command, request: Request) -> CommandError | None:
         """Queue a command, or return an error if the queue is full or the subcommand is invalid."""
         self.size_bytes += sum(map(len, request))
-        is_full = len(self.requests) >= limits.RESP_QUEUED_MAX
-        if is_full or self.size_bytes > limits.RESP_QUEUED_BYTES_MAX:
-            limit = f"{limits.RESP_QUEUED_MAX} commands and {limits.RESP_QUEUED_BYTES_MAX} bytes"
+        is_full = len(self.requests) >= limits.redis.QUEUED_COMMANDS_MAX
+        if is_full or self.size_bytes > limits.redis.QUEUED_BYTES_MAX:
+            limit = f"{limits.redis.QUEUED_COMMANDS_MAX} commands and {limits.redis.QUEUED_BYTES_MAX} bytes"
             return CommandError(f"ERR a transaction holds at most {limit}")
         error = command.subcommand_error(request)
         if error is None:

@@ -222,7 +222,7 @@ class Connection(asyncio.Protocol):
         if error:
             transport.write(error)
             transport.write_eof()
-            self.scheduler.call_later(limits.RESP_LINGER_S, self.abort)
+            self.scheduler.call_later(limits.redis.LINGER_S, self.abort)
         else:
             transport.close()
 
@@ -252,7 +252,7 @@ class Connection(asyncio.Protocol):
     def _update_reading(self) -> None:
         """Pause or resume reading, depending on whether more requests can be accepted."""
         reads_ahead = (
-            self._barrier is not None and self._read_ahead_bytes < limits.RESP_AHEAD_BYTES_MAX
+            self._barrier is not None and self._read_ahead_bytes < limits.redis.READ_AHEAD_BYTES_MAX
         )
         reading = (reads_ahead or not self._backlog) and not self._writing_paused
         if reading is not self._reading and self._transport is not None:
@@ -422,14 +422,14 @@ class Connection(asyncio.Protocol):
 
 def _configure_transport(transport: asyncio.Transport) -> None:
     """Limit the write buffer, and enable TCP keepalive to detect dead clients."""
-    transport.set_write_buffer_limits(limits.RESP_OUTPUT_BYTES_MAX)
+    transport.set_write_buffer_limits(limits.redis.OUTPUT_BYTES_MAX)
     sock = transport.get_extra_info("socket")
     if sock is None:
         return
     sock.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)
     if hasattr(socket, "TCP_KEEPIDLE"):
-        sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_KEEPIDLE, limits.RESP_KEEPALIVE_S)
-        sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_KEEPINTVL, limits.RESP_KEEPALIVE_S // 3)
+        sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_KEEPIDLE, limits.redis.KEEPALIVE_S)
+        sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_KEEPINTVL, limits.redis.KEEPALIVE_S // 3)
         sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_KEEPCNT, 3)
 
 
@@ -504,14 +504,14 @@ class InflightLimit:
 
     def __init__(self) -> None:
         """Start with a conservative estimate of the reply size."""
-        self._reply_bytes = limits.RESP_REPLY_BYTES_GUESS
+        self._reply_bytes = limits.redis.INITIAL_REPLY_BYTES_ESTIMATE
         self.slots = _slots_for(self._reply_bytes)
 
     def record_replies(self, reply_count: int, size_bytes: int) -> None:
         """Update the limit after sending `reply_count` replies of `size_bytes` in total."""
         mean = size_bytes // reply_count
         if mean < self._reply_bytes:
-            if self.slots == limits.RESP_UNANSWERED_MAX:
+            if self.slots == limits.redis.UNANSWERED_MAX:
                 return  # the common case: replies are small and the limit is at its maximum
             mean = (self._reply_bytes + mean) // 2
         self._reply_bytes = mean
@@ -519,5 +519,5 @@ class InflightLimit:
 
 
 def _slots_for(reply_bytes: int) -> int:
-    slots = limits.RESP_HELD_BYTES_MAX // max(1, reply_bytes)
-    return min(limits.RESP_UNANSWERED_MAX, max(1, slots))
+    slots = limits.redis.PENDING_REPLY_BYTES_MAX // max(1, reply_bytes)
+    return min(limits.redis.UNANSWERED_MAX, max(1, slots))

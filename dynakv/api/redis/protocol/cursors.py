@@ -48,7 +48,7 @@ def cursor_matches(cursor: int, keyspace: str, key: bytes) -> bool:
 class CursorCache:
     """A bounded mapping from cursors to keys, which evicts its oldest entry first."""
 
-    def __init__(self, capacity: int = limits.RESP_CURSORS_MAX) -> None:
+    def __init__(self, capacity: int = limits.redis.CURSORS_MAX) -> None:
         """Create an empty cache for at most `capacity` cursors."""
         self._keys: OrderedDict[int, bytes] = OrderedDict()
         self._capacity = capacity

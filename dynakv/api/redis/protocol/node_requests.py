@@ -42,7 +42,7 @@ ExpireCallback = Callable[[list[bool] | Failure], None]
 T = TypeVar("T")
 
 # Number of times that a command in progress tries to submit its next message to an overloaded node.
-SUBMIT_TRIES: Final = limits.ATTEMPT_MS // limits.RESP_PAUSE_MS
+SUBMIT_TRIES: Final = limits.defaults.REQUEST_TIMEOUT_MS // limits.redis.OVERLOAD_RETRY_MS
 _OVERLOADED_MIDWAY: Final = Failure(
     ErrorKind.EXHAUSTED, "overloaded: this node has too many unfinished requests; try again later"
 )
@@ -208,7 +208,7 @@ def _submit(
         on_overload()
     else:
         retry = partial(_submit, scheduler, message, on_response, on_overload, tries - 1)
-        scheduler.call_later(limits.RESP_PAUSE_MS / 1000, retry)
+        scheduler.call_later(limits.redis.OVERLOAD_RETRY_MS / 1000, retry)
 
 
 class _ChunkedRequest(Generic[T]):
@@ -338,8 +338,8 @@ def _split_into_chunks(sizes: Sequence[int]) -> list[tuple[int, int]]:
     start = chunk_bytes = 0
     for i, size in enumerate(sizes):
         is_full = (
-            chunk_bytes + size > limits.RESP_COLUMN_BYTES_MAX
-            or i - start == limits.REQUEST_KEYS_MAX
+            chunk_bytes + size > limits.redis.BATCH_BYTES_MAX
+            or i - start == limits.api.REQUEST_KEYS_MAX
         )
         if is_full and i > start:
             chunks.append((start, i))

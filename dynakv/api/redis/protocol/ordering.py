@@ -17,7 +17,7 @@ from dynakv.api.redis.protocol.command import Command
 from dynakv.api.redis.protocol.parser import Request
 
 # `KeyOrder.prune` removes the answered commands when it tracks more entries than this.
-_TRACKED_MAX = 4 * limits.RESP_UNANSWERED_MAX
+_TRACKED_MAX = 4 * limits.redis.UNANSWERED_MAX
 
 
 class KeyOrder:
@@ -151,7 +151,7 @@ class WaitingCommands:
         command.size_bytes += sum(map(getsizeof, command.request))
         self._commands.append(command)
         self._bytes += command.size_bytes
-        return self._bytes < limits.RESP_WAITING_BYTES_MAX
+        return self._bytes < limits.redis.WAITING_BYTES_MAX
 
     def take_ready(self) -> list[WaitingCommand]:
         """Remove and return the commands whose blockers have all been answered."""

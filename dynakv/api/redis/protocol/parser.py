@@ -207,11 +207,13 @@ class RequestReader:
             return position
         if self._buffer[position] != _ARRAY:
             return self._read_inline(position, requests)
-        line = self._read_line(position, limits.RESP_HEADER_BYTES_MAX, "too big mbulk count string")
+        line = self._read_line(
+            position, limits.redis.HEADER_BYTES_MAX, "too big mbulk count string"
+        )
         if line is None:
             return position
         count = _parse_length(line[1:])
-        if count is None or count > limits.RESP_ARGUMENTS_MAX:
+        if count is None or count > limits.redis.ARGUMENTS_MAX:
             self.error = "invalid multibulk length"
             return position
         self._arguments = []
@@ -221,7 +223,7 @@ class RequestReader:
         return position + len(line) + 1
 
     def _read_inline(self, position: int, requests: list[Request]) -> int:
-        line = self._read_line(position, limits.RESP_INLINE_BYTES_MAX, "too big inline request")
+        line = self._read_line(position, limits.redis.INLINE_BYTES_MAX, "too big inline request")
         if line is None:
             return position
         arguments = split_inline(line.removesuffix(b"\r"))
@@ -243,17 +245,17 @@ class RequestReader:
         if buffer[position] != _BULK:
             self.error = f"expected '$', got '{_format_byte(buffer[position])}'"
             return position
-        line = self._read_line(position, limits.RESP_HEADER_BYTES_MAX, "too big bulk count string")
+        line = self._read_line(position, limits.redis.HEADER_BYTES_MAX, "too big bulk count string")
         if line is None:
             return position
         length = _parse_length(line[1:])
-        if length is None or not 0 <= length <= limits.RESP_BULK_BYTES_MAX:
-            limit = limits.RESP_BULK_BYTES_MAX
+        if length is None or not 0 <= length <= limits.redis.BULK_BYTES_MAX:
+            limit = limits.redis.BULK_BYTES_MAX
             self.error = f"invalid bulk length: an argument has at most {limit} bytes"
             return position
         self._argument_bytes += length
-        if self._argument_bytes > limits.RESP_REQUEST_BYTES_MAX:
-            self.error = f"request is larger than {limits.RESP_REQUEST_BYTES_MAX} bytes"
+        if self._argument_bytes > limits.redis.REQUEST_BYTES_MAX:
+            self.error = f"request is larger than {limits.redis.REQUEST_BYTES_MAX} bytes"
             return position
         self._length = length
         return position + len(line) + 1

@@ -44,7 +44,7 @@ class CommandError(UsageError):
 SYNTAX_ERROR: Final = "ERR syntax error"
 NOT_AN_INTEGER: Final = "ERR value is not an integer or out of range"
 CHANGED_TOO_OFTEN: Final = (
-    f"OVERLOADED the keys changed {limits.RESP_ATOMIC_ATTEMPTS_MAX} times while the command was"
+    f"OVERLOADED the keys changed {limits.redis.ATOMIC_ATTEMPTS_MAX} times while the command was"
     " being retried; nothing was done, try again"
 )
 

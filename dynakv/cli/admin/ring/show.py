@@ -226,7 +226,7 @@ def _nodes(
             zone=m.zone,
             region=m.region,
             weight=m.weight,
-            vnodes=m.weight * limits.VNODES_PER_WEIGHT,
+            vnodes=m.weight * limits.topology.VNODES_PER_WEIGHT,
             groups=held[m.node_id],
             ideal_groups=round(float(shares.get(m.node_id, 0)) * len(placement), 2),
             share=round(held[m.node_id] / copies, 6) if copies else 0.0,

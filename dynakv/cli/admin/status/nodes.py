@@ -276,7 +276,7 @@ def _problems(
     if not status.clock.trusted:
         yield _doubt(status)
     offset_ms = _clock_offset_ms(name, replies)
-    if offset_ms is not None and abs(offset_ms) > limits.CLOCK_WARNING_MS:
+    if offset_ms is not None and abs(offset_ms) > limits.clock.OFFSET_WARNING_MS:
         yield f"has a clock {offset_ms:+,} ms off"
     yield from _lacks(name, status)
     if status.disk_full:

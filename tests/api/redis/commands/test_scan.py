@@ -205,15 +205,15 @@ def test_randomkey_reads_a_bounded_number_of_pages(harness: Harness, client: Cli
     harness.node.page_keys = 2
     harness.take_requests()
     client.call("RANDOMKEY")
-    assert len(harness.take_requests()) == limits.RESP_SAMPLE_PAGES_MAX
+    assert len(harness.take_requests()) == limits.redis.RANDOMKEY_PAGES_MAX
 
 
 @pytest.mark.parametrize("command", ["KEYS", "SCAN 0 MATCH", "SCAN 77 MATCH", "CONFIG GET"])
 def test_a_pattern_is_no_longer_than_a_key(client: Client, command: str) -> None:
     words = command.encode().split()
-    error = client.error([*words, b"*" * (limits.KEY_BYTES_MAX + 1)])
+    error = client.error([*words, b"*" * (limits.api.KEY_BYTES_MAX + 1)])
     assert error == "ERR pattern has 4097 bytes: at most 4096 are allowed"
-    client.send_all([*words, b"*" * limits.KEY_BYTES_MAX])
+    client.send_all([*words, b"*" * limits.api.KEY_BYTES_MAX])
     assert "pattern" not in str(client.replies())
 
 
@@ -275,7 +275,7 @@ def test_a_slow_command_of_a_half_closed_client_stops_with_a_timeout(
     busy: Harness, client: Client
 ) -> None:
     client.connection.eof_received()
-    assert respond_to_all(busy, limits.ATTEMPT_MS) == 2
+    assert respond_to_all(busy, limits.defaults.REQUEST_TIMEOUT_MS) == 2
     (reply,) = client.replies()
     assert str(reply).startswith("TIMEOUT the command was stopped because the client closed")
     assert client.transport.closed
@@ -284,7 +284,7 @@ def test_a_slow_command_of_a_half_closed_client_stops_with_a_timeout(
 def test_only_a_limited_amount_is_read_during_a_long_command(busy: Harness, client: Client) -> None:
     client.send_all("PING")
     assert client.transport.reading
-    client.send_all(*["PING"] * (limits.RESP_AHEAD_BYTES_MAX // 14))
+    client.send_all(*["PING"] * (limits.redis.READ_AHEAD_BYTES_MAX // 14))
     assert not client.transport.reading
     respond_to_all(busy, 1)
     assert client.transport.reading
@@ -301,6 +301,6 @@ def test_a_long_command_stops_immediately_if_the_connection_is_lost(
 def test_a_long_command_has_no_time_limit_while_the_client_is_connected(
     busy: Harness, client: Client
 ) -> None:
-    assert respond_to_all(busy, limits.ATTEMPT_MS) > 3
+    assert respond_to_all(busy, limits.defaults.REQUEST_TIMEOUT_MS) > 3
     (reply,) = client.replies()
     assert "TIMEOUT" not in str(reply)

@@ -199,7 +199,7 @@ def test_mset_reports_how_many_keys_failed(harness: Harness, client: Client) -> 
     )
 
 
-MANY = 2 * limits.REQUEST_KEYS_MAX + 500
+MANY = 2 * limits.api.REQUEST_KEYS_MAX + 500
 
 
 def command_with_many_keys(command: bytes) -> list[bytes]:

@@ -48,7 +48,7 @@ def test_an_invalid_key_never_sends_an_empty_batch(world_type: type[Harness], na
     """The node treats a request without keys as a broken invariant and exits."""
     harness = world_type()
     client = harness.client()
-    for key in (b"", b"k" * (limits.KEY_BYTES_MAX + 1)):
+    for key in (b"", b"k" * (limits.api.KEY_BYTES_MAX + 1)):
         for count in range(4):
             client.call([name.encode(), key, *[b"1"] * count])
             client.call([name.encode(), b"k", key, *[b"1"] * count])

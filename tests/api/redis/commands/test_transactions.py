@@ -4,7 +4,7 @@ import pytest
 
 from dynakv.core.topology.layout import Mode
 from dynakv.errors import ErrorKind, Failure
-from dynakv.limits import VALUE_BYTES_MAX
+from dynakv.limits.defaults import VALUE_BYTES_MAX
 from dynakv.node.messages import ErrorResponse, ExpireRequest, PutRequest
 from dynakv.node.messages.raft import ExecuteRequest
 from tests.support.raft_groups import keys_in_groups

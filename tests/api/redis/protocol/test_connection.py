@@ -239,18 +239,18 @@ def test_large_replies_reduce_the_number_of_gets_in_flight(
         in_flight.append(sum(len(message.keys) for message, _ in harness.node.waiting))
         harness.node.respond()
         found += len(fresh.replies())
-    first = limits.RESP_HELD_BYTES_MAX // limits.RESP_REPLY_BYTES_GUESS
+    first = limits.redis.PENDING_REPLY_BYTES_MAX // limits.redis.INITIAL_REPLY_BYTES_ESTIMATE
     assert in_flight[0] == first
-    assert max(in_flight[1:]) <= limits.RESP_HELD_BYTES_MAX >> 20
+    assert max(in_flight[1:]) <= limits.redis.PENDING_REPLY_BYTES_MAX >> 20
 
 
 def test_reading_pauses_at_the_limit_of_unanswered_commands(
     harness: Harness, client: Client
 ) -> None:
     raise_inflight_limit(harness, client)
-    count = limits.RESP_UNANSWERED_MAX + 10
+    count = limits.redis.UNANSWERED_MAX + 10
     client.send_all(*(f"GET k{i}" for i in range(count)))
-    assert sum(len(m.keys) for m in harness.take_requests()) == limits.RESP_UNANSWERED_MAX
+    assert sum(len(m.keys) for m in harness.take_requests()) == limits.redis.UNANSWERED_MAX
     assert not client.transport.reading
     harness.run()
     assert len(client.replies()) == count
@@ -356,7 +356,7 @@ def test_key_tracking_stays_bounded_on_a_busy_connection(harness: Harness, clien
             harness.node.respond()
             harness.run_callbacks()
     order = client.connection._order
-    assert len(order._reads) <= 5 * limits.RESP_UNANSWERED_MAX
+    assert len(order._reads) <= 5 * limits.redis.UNANSWERED_MAX
 
 
 # --- transactions ----------------------------------------------------------------------------
@@ -432,7 +432,7 @@ def test_a_later_command_waits_for_its_key_on_the_fast_path(
 def test_a_partly_answered_fast_path_run_still_blocks_its_remaining_keys(
     harness: Harness, client: Client
 ) -> None:
-    for _ in range(limits.REQUEST_KEYS_MAX - 1):
+    for _ in range(limits.api.REQUEST_KEYS_MAX - 1):
         harness.client().send_all("GET other")
     client.send_all("GET a", "GET b")  # the last key of one batch and the first of the next
     assert len(harness.take_requests()) == 2
@@ -445,7 +445,7 @@ def test_a_partly_answered_fast_path_run_still_blocks_its_remaining_keys(
 def test_writes_of_one_key_are_never_in_flight_in_two_batches(
     harness: Harness, client: Client
 ) -> None:
-    for _ in range(limits.REQUEST_KEYS_MAX - 1):
+    for _ in range(limits.api.REQUEST_KEYS_MAX - 1):
         harness.client().send_all("SET other 0")
     client.send_all("SET a 1", "SET a 2")
     assert [m.values[-1] for m in harness.take_requests()] == [b"1"]
@@ -458,7 +458,7 @@ def test_writes_of_one_key_are_never_in_flight_in_two_batches(
     "bad",
     [
         [b"SET", b"", b"v"],
-        [b"SET", b"k" * (limits.KEY_BYTES_MAX + 1), b"v"],
+        [b"SET", b"k" * (limits.api.KEY_BYTES_MAX + 1), b"v"],
         [b"SET", b"k", b"v" * 11],
         [b"GET", b"k", b"v"],
     ],
@@ -471,19 +471,19 @@ def test_an_invalid_command_is_not_added_to_a_batch(bad: list[bytes]) -> None:
 
 def test_the_inflight_limit_rises_with_small_replies_and_stays_high() -> None:
     window = InflightLimit()
-    assert 1 < window.slots < limits.RESP_UNANSWERED_MAX
+    assert 1 < window.slots < limits.redis.UNANSWERED_MAX
     for _ in range(4):
         window.record_replies(10, 50)
-    assert window.slots == limits.RESP_UNANSWERED_MAX
+    assert window.slots == limits.redis.UNANSWERED_MAX
     window.record_replies(1, 5)
-    assert window.slots == limits.RESP_UNANSWERED_MAX
+    assert window.slots == limits.redis.UNANSWERED_MAX
 
 
 def test_the_inflight_limit_drops_with_large_replies_but_never_to_zero() -> None:
     window = InflightLimit()
     window.record_replies(2, 2 << 20)
-    assert window.slots == limits.RESP_HELD_BYTES_MAX >> 20
-    window.record_replies(1, 2 * limits.RESP_HELD_BYTES_MAX)
+    assert window.slots == limits.redis.PENDING_REPLY_BYTES_MAX >> 20
+    window.record_replies(1, 2 * limits.redis.PENDING_REPLY_BYTES_MAX)
     assert window.slots == 1
     window.record_replies(1, 0)
     assert 1 <= window.slots <= 2

@@ -82,12 +82,12 @@ def test_pruning_removes_answered_commands_and_keeps_unanswered_ones(client: Cli
     order = KeyOrder()
     first = ReplySlot(None, client.connection)
     order.add_read(first, [b"a"])
-    for i in range(10 * limits.RESP_UNANSWERED_MAX):
+    for i in range(10 * limits.redis.UNANSWERED_MAX):
         slot = ReplySlot(None, client.connection)
         order.add_read(slot, [b"a", b"%d" % i])
         slot.reply = b""
         order.prune()
-    assert order._tracked_count() <= 4 * limits.RESP_UNANSWERED_MAX
+    assert order._tracked_count() <= 4 * limits.redis.UNANSWERED_MAX
     assert order.add_write(ReplySlot(None, client.connection), [b"a"], None) == [first]
 
 
@@ -96,14 +96,14 @@ def test_pruning_removes_answered_reads_of_many_keys(client: Client) -> None:
     last = ReplySlot(None, client.connection)
     order.add_read(last, [b"a"])
     for i in range(20):
-        reads = [ReplySlot(None, client.connection) for _ in range(limits.RESP_UNANSWERED_MAX)]
+        reads = [ReplySlot(None, client.connection) for _ in range(limits.redis.UNANSWERED_MAX)]
         for read in reads:
             order.add_read(read, [b"%d" % i])
         last.reply, last = b"", reads.pop()  # one read always stays unanswered
         for read in reads:
             read.reply = b""
         order.prune()
-    assert sum(map(len, order._earlier.values())) <= 4 * limits.RESP_UNANSWERED_MAX
+    assert sum(map(len, order._earlier.values())) <= 4 * limits.redis.UNANSWERED_MAX
     assert order.add_write(ReplySlot(None, client.connection), [b"19"], None) == [last]
 
 
@@ -153,7 +153,7 @@ def test_duplicate_blockers_are_removed(client: Client) -> None:
 def test_taking_ready_commands_frees_their_memory(client: Client) -> None:
     blocker, stuck = ReplySlot(None, client.connection), ReplySlot(None, client.connection)
     commands = WaitingCommands()
-    half = limits.RESP_WAITING_BYTES_MAX // 2
+    half = limits.redis.WAITING_BYTES_MAX // 2
     assert commands.add(waiting(client, [blocker], half))
     assert not commands.add(waiting(client, [stuck], half))
     blocker.reply = b""
@@ -180,8 +180,8 @@ def test_reading_pauses_for_a_pipeline_of_large_writes_of_one_key(
 ) -> None:
     raise_inflight_limit(client)
     sent = send_until_not_read(client, [b"SET", b"a", bytes(MIB)])
-    started = limits.RESP_COLUMN_BYTES_MAX // MIB + 1
-    assert sent <= started + limits.RESP_WAITING_BYTES_MAX // MIB + 1
+    started = limits.redis.BATCH_BYTES_MAX // MIB + 1
+    assert sent <= started + limits.redis.WAITING_BYTES_MAX // MIB + 1
     harness.run()
     assert client.replies() == [b"OK"] * sent
     assert client.transport.reading
@@ -193,7 +193,7 @@ def test_waiting_transactions_count_towards_the_memory_limit() -> None:
     raise_inflight_limit(client)
     transaction = ("MULTI", *[[b"SET", b"a", bytes(MIB)]] * 8, "EXEC")
     sent = send_until_not_read(client, *transaction)
-    assert sent <= 1 + limits.RESP_WAITING_BYTES_MAX // (8 * MIB) + 1
+    assert sent <= 1 + limits.redis.WAITING_BYTES_MAX // (8 * MIB) + 1
     harness.run()
     assert client.replies().count([b"OK"] * 8) == sent
     assert client.transport.reading
@@ -203,7 +203,7 @@ def test_other_commands_resume_after_a_large_command_is_answered(
     harness: Harness, client: Client
 ) -> None:
     raise_inflight_limit(client)
-    large = [bytes(MIB)] * (limits.RESP_WAITING_BYTES_MAX // MIB)
+    large = [bytes(MIB)] * (limits.redis.WAITING_BYTES_MAX // MIB)
     pairs = [word for value in large for word in (b"a", value)]
     client.send_all("SET a 1", [b"MSET", *pairs], "GET b", "PING")
     harness.run_callbacks()

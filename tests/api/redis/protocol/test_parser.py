@@ -122,7 +122,7 @@ def test_inline_and_arrays_mix_in_one_chunk() -> None:
         (b"*1\r\n\x00\r\n", "expected '$', got '\\x00'"),
         (b"*" + b"1" * 40, "too big mbulk count string"),
         (b"*1\r\n$" + b"1" * 40, "too big bulk count string"),
-        (b"a" * (limits.RESP_INLINE_BYTES_MAX + 1), "too big inline request"),
+        (b"a" * (limits.redis.INLINE_BYTES_MAX + 1), "too big inline request"),
         (b'SET a "b\r\n', "unbalanced quotes in request"),
         (b'SET a "b"c\r\n', "unbalanced quotes in request"),
         (b"POST / HTTP/1.1\r\n", "this is HTTP"),
@@ -142,14 +142,14 @@ def test_a_protocol_error_is_reported_after_the_valid_requests_before_it(
 
 
 def test_the_total_size_of_a_request_is_limited() -> None:
-    part = b"$%d\r\n%b\r\n" % (limits.RESP_BULK_BYTES_MAX, bytes(limits.RESP_BULK_BYTES_MAX))
+    part = b"$%d\r\n%b\r\n" % (limits.redis.BULK_BYTES_MAX, bytes(limits.redis.BULK_BYTES_MAX))
     reader = RequestReader()
     reader.feed(b"*9\r\n")
-    for _ in range(limits.RESP_REQUEST_BYTES_MAX // limits.RESP_BULK_BYTES_MAX):
+    for _ in range(limits.redis.REQUEST_BYTES_MAX // limits.redis.BULK_BYTES_MAX):
         reader.feed(part)
         assert reader.error is None
     reader.feed(b"$1\r\n")
-    assert reader.error == f"request is larger than {limits.RESP_REQUEST_BYTES_MAX} bytes"
+    assert reader.error == f"request is larger than {limits.redis.REQUEST_BYTES_MAX} bytes"
 
 
 def test_arguments_that_are_not_strings_are_rejected() -> None:
@@ -174,7 +174,7 @@ def test_headers_of_other_aggregates_are_inline_commands_and_allocate_nothing(ki
 
 
 def test_the_number_of_arguments_is_limited() -> None:
-    request = [b"x"] * limits.RESP_ARGUMENTS_MAX
+    request = [b"x"] * limits.redis.ARGUMENTS_MAX
     assert read(encoded(request)) == ([request], None)
     assert read(encoded([*request, b"x"]))[1] == "invalid multibulk length"
 

@@ -1,0 +1,137 @@
+"""Limits of Raft keyspaces.
+
+A tick is `defaults.RAFT_TICK_MS` long (100 ms).
+"""
+
+from typing import Final
+
+from dynakv.limits.transport import FRAME_BYTES_MAX
+
+# Shard groups of a Raft keyspace that is created without a number of groups.
+DEFAULT_GROUPS: Final = 16
+
+# The election timeout is randomized between this and twice this: 1 to 2 s.
+ELECTION_TICKS: Final = 10
+
+HEARTBEAT_TICKS: Final = 1
+
+# The preferred leader of a group without a leader campaigns at this interval.
+CAMPAIGN_RETRY_TICKS: Final = 2
+
+# A leader quiesces its group after this many idle ticks.
+QUIESCE_TICKS: Final = 20
+
+# Interval of periodic checks, such as whether the leader of a quiesced group is still reachable.
+POLL_TICKS: Final = 5
+
+# While the ring changes, leaders compare their group's members with the layout at this interval.
+RECONCILE_TICKS: Final = 2
+
+# Entries in one append message, so that it fits into a frame of the data lane.
+MESSAGE_BYTES_MAX: Final = FRAME_BYTES_MAX
+
+# Committed entries that are applied in one transaction.
+COMMITTED_BYTES_MAX: Final = 4 << 20
+
+# Uncommitted entries of one leader. A leader without a majority reaches this limit.
+UNCOMMITTED_BYTES_MAX: Final = 16 << 20
+
+# Unacknowledged append messages to one follower.
+INFLIGHT_MESSAGES_MAX: Final = 64
+
+# Unacknowledged bytes of one group to one follower.
+INFLIGHT_BYTES_MAX: Final = 4 << 20
+
+# Entries in one batch of Raft messages to a peer. Further entries go into another batch.
+BATCH_BYTES_MAX: Final = 1 << 20
+
+# Heartbeats of other groups share a batch with at most this many bytes of entries.
+SHARED_BATCH_BYTES_MAX: Final = 64 << 10
+
+# Messages of a peer that wait until the peer's incarnation has been persisted.
+UNBOUND_MESSAGES_MAX: Final = 100
+
+# Commands and reads wait at most this long for the previous batch.
+PROPOSAL_HOLD_TICKS_MAX: Final = 5
+
+# Reads that wait in one group. Further reads are rejected immediately.
+READS_MAX: Final = 10_000
+
+# Size of an operation in a log entry, without its key and value.
+OPERATION_OVERHEAD_BYTES: Final = 64
+
+# Plain puts that share one command. While a snapshot is being sent, applying the command reads this
+# many rows.
+BUNDLE_PUTS_MAX: Final = 32
+
+# A put with a larger value gets its own command, because its cost is dominated by the bytes.
+BUNDLE_VALUE_BYTES_MAX: Final = 4 << 10
+
+# A request that waits for a leader is retried at this interval.
+RETRY_MS: Final = 50
+
+# The longest retry delay for a busy leader on another node: the time of one or two of its batches.
+BUSY_RETRY_MS_MAX: Final = 200
+
+# IDs of rejected requests that a leader tracks, so that their retries go first when it has capacity
+# again.
+REJECTED_REQUEST_IDS_MAX: Final = 10_000
+
+# A request whose ID was first used longer ago than this is no longer applied.
+REQUEST_WINDOW_MS: Final = 600_000
+
+# Results that a group stores for each client session. A client may have this many requests in
+# flight.
+SESSION_RESULTS_MAX: Final = 256
+
+# Total size of these stored results. A retry whose result was evicted is answered with
+# `SessionExpired`.
+SESSION_RESULT_BYTES_MAX: Final = 8 << 20
+
+# Requests that a node may have in flight under one of its own client IDs.
+REQUEST_ID_WINDOW: Final = SESSION_RESULTS_MAX // 2
+
+# A result that did not fit into a response can be fetched for this long.
+OVERFLOW_RESULT_TTL_MS: Final = 10_000
+
+# Total size of such results. The oldest are evicted first.
+OVERFLOW_RESULT_BYTES_MAX: Final = 256 << 20
+
+# After the expiry worker has scanned every group, it waits for this many of its pauses: one minute
+# by default.
+EXPIRY_IDLE_PAUSES: Final = 300
+
+# Total size of the logs of all groups on a node. The largest logs are compacted first. Snapshots in
+# transfer may retain the same amount again.
+ALL_LOGS_BYTES_MAX: Final = 256 << 20
+
+# Log entries that one write removes.
+COMPACTED_ENTRIES_MAX: Final = 512
+
+# A member that has lost its state requests to rejoin its group at this interval.
+REJOIN_RETRY_TICKS: Final = 5
+
+# Groups that one node rejoins at the same time. Each needs a snapshot.
+REJOINS_MAX: Final = 16
+
+# Entries by which a member may lag when it is promoted to voter or receives the leadership.
+CAUGHT_UP_LAG_MAX: Final = 64
+
+# Old versions of rows that are kept for one outgoing snapshot because they were overwritten during
+# the transfer.
+SNAPSHOT_SHADOW_BYTES_MAX: Final = 64 << 20
+
+# Rows in one snapshot chunk. The group applies nothing while a chunk is being read.
+SNAPSHOT_CHUNK_ROWS_MAX: Final = 2_048
+
+# Bytes in one snapshot chunk. The receiver writes a chunk in one transaction with one fsync.
+SNAPSHOT_CHUNK_BYTES_MAX: Final = 4 << 20
+
+# Chunks that the receiver may still be writing while it fetches the next one.
+SNAPSHOT_CHUNK_WRITES_MAX: Final = 2
+
+# The sender abandons a snapshot if the receiver requests no chunk for this long.
+SNAPSHOT_IDLE_TICKS: Final = 100
+
+# Attempts to fetch one chunk.
+SNAPSHOT_FETCH_ATTEMPTS_MAX: Final = 5

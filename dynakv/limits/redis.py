@@ -1,0 +1,77 @@
+"""Limits of the Redis API."""
+
+from typing import Final
+
+from dynakv.limits.api import VALUE_BYTES_HARD_MAX
+
+# Arguments of one command, so that the count has at most five digits.
+ARGUMENTS_MAX: Final = 99_999
+
+# Length of an inline command. A longer line without a line break is a protocol error.
+INLINE_BYTES_MAX: Final = 64 << 10
+
+# Length of a RESP count or length header: a type byte, a sign and twenty digits fit.
+HEADER_BYTES_MAX: Final = 32
+
+# Size of one argument. No command can use an argument that is larger than the largest value.
+BULK_BYTES_MAX: Final = VALUE_BYTES_HARD_MAX
+
+# Size of one partly received command, such as an MSET with all its values.
+REQUEST_BYTES_MAX: Final = 32 << 20
+
+# A connection reads this much beyond a long-running command, to detect that the client has
+# disconnected.
+READ_AHEAD_BYTES_MAX: Final = 64 << 10
+
+# If the node is overloaded in the middle of a command, the next part of the command is submitted
+# again after this delay.
+OVERLOAD_RETRY_MS: Final = 50
+
+# After a protocol error, the client may keep sending for this long, so that it can still read the
+# error reply.
+LINGER_S: Final = 10
+
+# Unanswered commands on one connection. The connection stops reading at this limit.
+UNANSWERED_MAX: Final = 1_024
+
+# Total size of the commands on one connection that wait for earlier commands.
+WAITING_BYTES_MAX: Final = 32 << 20
+
+# Unsent bytes on one connection. Further replies wait.
+OUTPUT_BYTES_MAX: Final = 1 << 20
+
+# Estimated total size of the replies that one connection is waiting for.
+PENDING_REPLY_BYTES_MAX: Final = 8 << 20
+
+# Estimated size of a reply on a connection that has not had a reply yet.
+INITIAL_REPLY_BYTES_ESTIMATE: Final = 64 << 10
+
+CONNECTIONS_MAX: Final = 10_000
+
+# The kernel starts TCP keepalive probes after a connection has been idle for this long.
+KEEPALIVE_S: Final = 300
+
+# Commands between MULTI and EXEC.
+QUEUED_COMMANDS_MAX: Final = 10_000
+
+# Total size of the arguments of the commands between MULTI and EXEC.
+QUEUED_BYTES_MAX: Final = 16 << 20
+
+# Attempts of a command that reads keys and then writes only if they are unchanged. After that, the
+# command fails because of contention.
+ATOMIC_ATTEMPTS_MAX: Final = 8
+
+# Total size of the values in one batch, so that it fits into one storage transaction.
+BATCH_BYTES_MAX: Final = 4 << 20
+
+# SCAN cursors that a node stores. Each holds one key.
+CURSORS_MAX: Final = 10_000
+
+# Keys in one reply to KEYS. Larger keyspaces need SCAN.
+KEYS_REPLY_MAX: Final = 1_000_000
+
+# Pages of keys from which RANDOMKEY chooses.
+RANDOMKEY_PAGES_MAX: Final = 64
+
+# Size of a value of CLIENT SETNAME or CLIENT SETINFO.
+CLIENT_NAME_BYTES_MAX: Final = 1_024

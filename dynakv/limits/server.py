@@ -1,0 +1,76 @@
+"""Limits of the server process: driver loop, batching, admission control and shutdown."""
+
+from typing import Final
+
+from dynakv.limits.defaults import REQUEST_TIMEOUT_MS
+
+# One iteration of the driver takes at most this many messages from each queue.
+ITERATION_MESSAGES_MAX: Final = 256
+
+# An iteration yields to the event loop after this time, so that sockets are served.
+ITERATION_MS_MAX: Final = 2
+
+# An iteration takes this many messages from each queue even if its time is up.
+ITERATION_MESSAGES_MIN: Final = ITERATION_MESSAGES_MAX // 8
+
+# A batch waits for the previous batch for twice the typical response time, and at least this long.
+BATCH_HOLD_MS_MIN: Final = 5
+
+# A batch never waits longer than this, so that one slow replica does not delay all requests.
+BATCH_HOLD_MS_MAX: Final = 100
+
+# A request waits for its batch for at most 1/N of its timeout.
+BATCH_DEADLINE_DIVISOR: Final = 4
+
+# A batch lingers for 1/N of the typical response time, so that clients can send their next request.
+# It lingers longer if many clients write.
+BATCH_LINGER_DIVISOR: Final = 3
+
+# The typical response time is a moving average over about this many keys.
+BATCH_LATENCY_WINDOW_KEYS: Final = 256
+
+# A batch of this size does not wait, because a larger batch costs hardly less per key.
+BATCH_TARGET_KEYS: Final = 256
+
+# Keys of unanswered client requests: half a second of work for a fast node. Admission control
+# rejects more.
+CLIENT_KEYS_MAX: Final = 20_000
+
+# Admission control rejects a request that would have to wait longer than this.
+ADMISSION_WAIT_MS_MAX: Final = REQUEST_TIMEOUT_MS // 4
+
+# Admission control always accepts this many keys, so that one full request or one connection's
+# pipeline fits.
+ADMITTED_KEYS_MIN: Final = 1_536
+
+# Admission control measures throughput over this window, which spans several transactions on a busy
+# node.
+ADMISSION_WINDOW_MS: Final = 100
+
+# For admission control, this many bytes of values count as one more key.
+BYTES_PER_KEY: Final = 4096
+
+# Keys of unanswered peer requests. The limit applies to reads and to writes separately.
+PEER_KEYS_MAX: Final = 50_000
+
+# When this many bytes are waiting to be written, the replica rejects further writes.
+DISK_WAITING_BYTES_MAX: Final = 64 << 20
+
+# A node that is shutting down rejects requests with an error for this long before it closes its
+# listeners.
+SHUTDOWN_REJECT_MS: Final = 200
+
+# Each listener then waits this long for its unfinished calls. One attempt takes at most 2 s by
+# default.
+SHUTDOWN_DRAIN_MS: Final = 5_000
+
+# The node finally has this long to checkpoint its Merkle trees. Without a checkpoint, the next
+# start reads every row.
+SHUTDOWN_CHECKPOINT_MS: Final = 2_000
+
+# File descriptors that a node requests from the operating system.
+OPEN_FILES_MAX: Final = 65_536
+
+# File descriptors that are reserved for storage, peers and gRPC, and that Redis connections cannot
+# use.
+OPEN_FILES_RESERVED: Final = 512

@@ -1,0 +1,117 @@
+"""Limits of the storage engine: transactions, reads, the commit log, SQLite and snapshots."""
+
+from typing import Final
+
+# Rows that one transaction writes.
+TRANSACTION_ROWS_MAX: Final = 1_000
+
+# Bytes that one transaction writes.
+TRANSACTION_BYTES_MAX: Final = 4 << 20
+
+# Total size of the existing rows that one operation replaces. A request of a few bytes can delete a
+# value of 8 MiB.
+REPLACED_BYTES_MAX: Final = 16 << 20
+
+# Rows that Raft groups have applied and that are logged only with the next transaction.
+DEFERRED_ROWS_MAX: Final = 4_096
+
+# Keys in one SQL statement and in one reader task.
+READ_KEYS_MAX: Final = 256
+
+# Read connections. Each has its own thread and runs one task at a time.
+READERS: Final = 2
+
+# Larger values are fetched one by one.
+INLINE_VALUE_BYTES_MAX: Final = 4096
+
+# Rows in one page of a scan. A page keeps a reader thread busy for a few milliseconds.
+PAGE_ROWS_MAX: Final = 256
+
+# Bytes in one page of a scan.
+PAGE_BYTES_MAX: Final = 256 << 10
+
+# A scan over many shard groups reads at least this many rows from each, so that most pages are
+# full.
+SCAN_ROWS_PER_GROUP_MIN: Final = 8
+
+# The highest allowed `storage.cache_bytes_max` setting. More than 1 TiB is almost certainly given
+# in the wrong unit.
+CACHE_BYTES_HARD_MAX: Final = 1 << 40
+
+# The row cache tracks this many keys that were written while a slow read was in flight: about one
+# second of writes.
+CACHE_WRITTEN_KEYS_MAX: Final = 20_000
+
+# Corrupt rows that a node tracks. It drops the oldest entries beyond this, and their repair delay
+# restarts when they are found again.
+CORRUPT_ROWS_MAX: Final = 10_000
+
+# Rows in the active and the flushing memtable together, which are in the commit log but not yet in
+# SQLite.
+MEMTABLE_ROWS_MAX: Final = 16_384
+
+# Size of the commit log. Flushing it, or replaying it at startup, takes about a tenth of a second.
+COMMIT_LOG_BYTES_MAX: Final = 16 << 20
+
+# On a small disk, the commit log takes at most 1/N of the disk reserve, because its rows may need
+# six times as much space in SQLite.
+COMMIT_LOG_RESERVE_DIVISOR: Final = 16
+
+# The writer checkpoints after SQLite's WAL has grown by this much.
+CHECKPOINT_BYTES: Final = 8 << 20
+
+# When the WAL is larger than this, the writer waits for the readers so that it can restart the WAL.
+WAL_BYTES_MAX: Final = 8 * CHECKPOINT_BYTES
+
+# The writer waits this long for the readers. A reader task takes a few milliseconds.
+WAL_RESTART_WAIT_MS: Final = 250
+
+# A connection waits this long for a lock that another process holds.
+BUSY_TIMEOUT_MS: Final = 5_000
+
+# SQLite page cache of the writer. It holds the upper levels of the index and the recently used
+# leaves.
+WRITER_CACHE_BYTES: Final = 64 << 20
+
+# SQLite page cache of each reader.
+READER_CACHE_BYTES: Final = 16 << 20
+
+# Prepared statements that a connection keeps: enough for every size of every multi-row statement.
+STATEMENTS_MAX: Final = 64
+
+# Incremental vacuum starts when the database has more free 4 KiB pages than this and than a quarter
+# of the file.
+FREE_PAGES_MAX: Final = 1_024
+
+# Pages that one vacuum step releases. A step occupies the writer thread for about 10 ms.
+VACUUM_PAGES_MAX: Final = 1_024
+
+# Pause between vacuum steps, so that writes have priority.
+VACUUM_PAUSE_MS: Final = 100
+
+# Fraction of the disk that stays free (see `core/store/disk_space.py`).
+DISK_RESERVE_SHARE: Final = 0.05
+
+# The reserve is at least this large, because the node itself needs working space.
+DISK_RESERVE_BYTES: Final = 256 << 20
+
+# The reserve is at most this fraction of the disk, which matters on disks below 1 GiB.
+DISK_RESERVE_SHARE_MAX: Final = 0.25
+
+# The free disk space is measured at this interval.
+FREE_SPACE_POLL_MS: Final = 100
+
+# The highest allowed `storage.snapshot_wal_bytes_max` setting. More than 1 TiB is almost certainly
+# given in the wrong unit.
+SNAPSHOT_WAL_BYTES_HARD_MAX: Final = 1 << 40
+
+# After this many steps of SQLite's virtual machine, a snapshot has begun to copy rows.
+SNAPSHOT_PROGRESS_STEPS: Final = 1_000
+
+# The WAL size and the free disk space are checked at this interval while a snapshot runs.
+SNAPSHOT_POLL_MS: Final = 100
+
+SNAPSHOT_NAME_BYTES_MAX: Final = 64
+
+# A listing shows only this many of the newest snapshots.
+SNAPSHOTS_LISTED_MAX: Final = 1_000

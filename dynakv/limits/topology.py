@@ -1,0 +1,68 @@
+"""Limits on keyspaces and cluster membership, and the pacing of layout changes."""
+
+from typing import Final
+
+KEYSPACE_NAME_BYTES_MAX: Final = 64
+
+# Every node and client keeps the placement of every keyspace in memory.
+KEYSPACES_MAX: Final = 64
+
+# The highest Redis database number for SELECT. There is one number for each possible keyspace.
+REDIS_DB_MAX: Final = KEYSPACES_MAX - 1
+
+# The highest replication factor (N).
+REPLICAS_MAX: Final = 16
+
+# Nodes in one cluster.
+MEMBERS_MAX: Final = 256
+
+# Shard groups in one keyspace.
+GROUPS_MAX: Final = 4096
+
+# An encoded layout must fit easily into one storage transaction and one bulk frame.
+LAYOUT_BYTES_MAX: Final = 4 << 20
+
+# The highest weight of a node.
+WEIGHT_MAX: Final = 64
+
+# Virtual nodes on the ring for each unit of a node's weight.
+VNODES_PER_WEIGHT: Final = 128
+
+ZONE_BYTES_MAX: Final = 64
+
+NODE_ID_BYTES_MAX: Final = 64
+
+# Members of the meta group. Five members tolerate the loss of two.
+META_REPLICAS_MAX: Final = 5
+
+# Shard groups of one keyspace that move at the same time. Each of them has one more replica to
+# write to.
+GROUPS_IN_TRANSITION_MAX: Final = 32
+
+# The rebalancer checks at this interval whether a ring change can take its next step.
+REBALANCE_POLL_MS: Final = 100
+
+# A new replica checks at this interval whether it can start to stream more shard groups.
+STREAMING_POLL_MS: Final = 100
+
+# Shard groups whose streaming session is running or queued.
+STREAMING_GROUPS_MAX: Final = 8
+
+# Requests for an unknown keyspace that may wait while the node checks whether a peer has a newer
+# layout.
+UNKNOWN_KEYSPACE_REQUESTS_MAX: Final = 1_000
+
+# Layout changes that may wait at the meta leader.
+QUEUED_CHANGES_MAX: Final = 16
+
+# Rows of dropped keyspaces that one transaction removes.
+CLEANUP_ROWS_MAX: Final = 1_000
+
+# Pause after each cleanup transaction, because each search for such rows flushes the commit log.
+CLEANUP_PAUSE_MS: Final = 250
+
+# A member discards a join request that the joining node has not repeated within this time.
+JOIN_REQUEST_TTL_MS: Final = 5_000
+
+# A joining node repeats its join request at this interval.
+JOIN_REQUEST_INTERVAL_MS: Final = 1_000

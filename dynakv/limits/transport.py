@@ -1,0 +1,49 @@
+"""Limits of the connections between nodes.
+
+The clients use the same reconnect and keepalive times.
+"""
+
+from typing import Final
+
+# The largest frame on the data lane. A larger message travels on the bulk lane.
+FRAME_BYTES_MAX: Final = 256 << 10
+
+# The largest gRPC message. It holds a full request with all its fields, and leaves a margin.
+MESSAGE_BYTES_MAX: Final = 32 << 20
+
+# The largest request or response inside a frame. It leaves space for the frame header.
+PART_BYTES_MAX: Final = MESSAGE_BYTES_MAX - 4096
+
+# A response that only acknowledges receipt waits this long for other responses to share its frame.
+ACK_DELAY_MS: Final = 200
+
+# Total size of the unanswered requests to one peer. Further requests fail immediately.
+OUTSTANDING_BYTES_MAX: Final = 16 << 20
+
+# Number of unanswered requests to one peer.
+OUTSTANDING_REQUESTS_MAX: Final = 10_000
+
+# Requests whose deadline has passed are discarded at this interval.
+DEADLINE_POLL_MS: Final = 100
+
+# The first reconnect delay. It is short so that a starting cluster does not wait for its slowest
+# node.
+RECONNECT_MS: Final = 50
+
+# The longest reconnect delay for a peer that stays down.
+RECONNECT_MS_MAX: Final = 1_000
+
+# Timeout of one connection attempt. A peer behind a broken network link does not refuse the
+# connection.
+CONNECT_TIMEOUT_MS: Final = 1_000
+
+# Idle connections are probed at this interval.
+KEEPALIVE_MS: Final = 1_000
+
+# A connection is closed if a probe stays unanswered for this long, which is before the peer is
+# suspected.
+KEEPALIVE_TIMEOUT_MS: Final = 2_000
+
+# The connection to a removed member stays open this long, so that the member can learn of its
+# removal.
+REMOVED_PEER_GRACE_MS: Final = 5_000
