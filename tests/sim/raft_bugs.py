@@ -5,6 +5,7 @@ Those of the core alone are in `tests/core/raft/mutants.py`.
 
 from collections.abc import Callable
 from contextlib import AbstractContextManager
+from copy import copy
 from functools import partial
 from itertools import count
 from typing import Any
@@ -21,7 +22,7 @@ from dynakv.node.membership import rollback_detection
 from dynakv.node.messages import FailureReason
 from dynakv.node.messages.raft import RaftResult, SnapshotChunkResponse
 from dynakv.node.multiraft import group as multiraft_group
-from dynakv.node.multiraft import reads, router, snapshot, transport
+from dynakv.node.multiraft import reads, router, snapshot, startup, transport
 from tests.sim.bugs import Patch, patched
 
 
@@ -62,6 +63,18 @@ def _known_once(self: transport.RaftPeers, known: tuple[Any, ...], of: Callable[
         then()
     else:
         of(self, *known)
+
+
+def _newcomer_founds() -> list[Patch]:
+    """A node without state takes itself for a founder, also of groups that came to it."""
+    original = startup.RaftLoading._states
+
+    def states(self: Any, placement: Any, groups: Any, reply: Any) -> None:
+        shown = copy(placement)
+        shown.keyspace = structs.replace(placement.keyspace, founders=())
+        original(self, shown, groups, reply)
+
+    return [(startup.RaftLoading, "_states", states)]
 
 
 def _bugs() -> dict[str, list[Patch]]:
@@ -121,6 +134,7 @@ def _bugs() -> dict[str, list[Patch]]:
         "read_without_quorum": _READS_ALONE,
         # Nor does it notice that it leads nobody.
         "leads_without_quorum": [*_READS_ALONE, (leader, "check_quorum", lambda member: True)],
+        "newcomer_founds": _newcomer_founds(),
         "stale_of_any_age": [
             (reads.RaftReads, "fresh_enough", lambda self, group, max_age_ms: True)
         ],

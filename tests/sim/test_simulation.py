@@ -12,8 +12,9 @@ from typing import Any
 import pytest
 
 from dynakv.sim.__main__ import main
-from dynakv.sim.env.params import FAULTS, draw
-from dynakv.sim.scenarios.leaderless import simulate
+from dynakv.sim.env.params import FAULTS, draw, draw_raft
+from dynakv.sim.scenarios.leaderless import Cluster, simulate
+from dynakv.sim.scenarios.raft import RaftCluster
 
 SEEDS = range(1, 21)
 SECONDS = 20
@@ -60,7 +61,6 @@ FREQUENT: dict[str, Any] = {
     "gc_grace_ms": 1_500,
     "gc_interval_ms": 500,
     "calls_per_s": 100,
-    "codec": False,
     "delay_ms": 1,
 }
 
@@ -126,6 +126,17 @@ def test_other_seeds_are_other_universes() -> None:
 
 def test_seeds_use_every_kind_of_fault() -> None:
     assert {fault for seed in SEEDS for fault in draw(seed, 60).faults} == set(FAULTS)
+
+
+@pytest.mark.parametrize("raft", [False, True])
+def test_nodes_gossip_and_have_a_meta_group_as_in_production(raft: bool) -> None:
+    for seed in range(1, 9):
+        cluster = RaftCluster(draw_raft(seed, 1, 3)) if raft else Cluster(draw(seed, 1, 3))
+        for process in cluster.processes:
+            process.start()
+            assert process.node is not None
+            assert process.node.layout.meta is not None
+            assert len(process.node.context.beliefs()) >= 2  # the gossip states of the peers
 
 
 def test_silence_is_no_success() -> None:

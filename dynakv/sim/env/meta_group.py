@@ -8,7 +8,7 @@ from collections.abc import Sequence
 
 from dynakv.core.statemachine.schema import system_keyspaces
 from dynakv.core.store.metadata import RAFT_PEER
-from dynakv.core.topology.layout import Layout
+from dynakv.core.topology.layout import Keyspace, Layout
 from dynakv.node.multiraft.group import Group
 from dynakv.sim.env.process import Process
 
@@ -18,7 +18,8 @@ def whole(process: Process, keyspace_id: int, processes: Sequence[Process]) -> b
     if process.node is None:
         return False
     ctx, consensus = process.node.context, process.node.raft.consensus
-    if consensus.stopped or len(consensus.groups) < len(ctx.by_id[keyspace_id].raft_groups):
+    loaded = sum(where[0] == keyspace_id for where in consensus.groups)
+    if consensus.stopped or loaded < len(ctx.by_id[keyspace_id].raft_groups):
         return False
     others = [other for other in processes if other is not process]
     epoch = process.node.layout.epoch
@@ -60,11 +61,10 @@ def maker_of_layouts(processes: Sequence[Process]) -> Process:
 
 
 def deciders_are_whole(processes: Sequence[Process]) -> bool:
-    """Say whether every member of the meta group knows all that it ever did, if there is one."""
-    running = [process for process in processes if process.node is not None]
-    metas = [process.node.layout.meta for process in running if process.node is not None]
-    if not metas or metas[0] is None:
-        return not metas or all(meta is None for meta in metas)
+    """Say whether every member of the meta group knows all that it ever did."""
+    metas = [_meta_of(process.node.layout) for process in processes if process.node is not None]
+    if not metas:
+        return True
     if len(metas[0].placement[0]) < _FORGETTING_MIN:
         return False
     keyspace_id = int(metas[0].keyspace_id)
@@ -74,13 +74,16 @@ def deciders_are_whole(processes: Sequence[Process]) -> bool:
 def ids_with_rows(layout: Layout) -> dict[int, None]:
     """Return the ids of all keyspaces that have rows on disks, but for hints."""
     ids = dict.fromkeys(int(keyspace.keyspace_id) for keyspace in layout.all_keyspaces)
-    if layout.meta is not None:
-        ids |= dict.fromkeys(system_keyspaces(int(layout.meta.keyspace_id)))
-    return ids
+    return ids | dict.fromkeys(system_keyspaces(int(_meta_of(layout).keyspace_id)))
 
 
 def _member(process: Process) -> Group | None:
-    meta = None if process.node is None else process.node.layout.meta
-    if meta is None or process.node is None:
+    if process.node is None:
         return None
+    meta = _meta_of(process.node.layout)
     return process.node.raft.consensus.groups.get((int(meta.keyspace_id), 0))
+
+
+def _meta_of(layout: Layout) -> Keyspace:
+    assert layout.meta is not None, "every simulated cluster has a meta group"
+    return layout.meta

@@ -88,6 +88,7 @@ class Network:
         self._fail = fail
         self.links = {(a, b): Link() for a in names for b in names if a != b}
         self.calm = False  # nothing is lost, copied, corrupted or refused any more
+        self.drops_writes_to: str | None = None  # this node receives no client writes or hints
         self.on_send: Callable[[Envelope], None] = lambda _: None
         self.counts = dict.fromkeys(
             ("sent", "lost", "cut", "duplicated", "corrupted", "tail", "overloaded"), 0
@@ -105,6 +106,9 @@ class Network:
             return
         if self.calm:
             self._timeline.after(self._delay_us(link), self._arrive, envelope)
+            return
+        if envelope.target == self.drops_writes_to and _carries_write(envelope):
+            counts["lost"] += 1
             return
         if random.random() < knobs.loss_share:
             counts["lost"] += 1
@@ -213,6 +217,14 @@ def through_codec(envelope: Envelope) -> Envelope:
         assert message is not None, "the codec does not know its own message"
         asks.append((call, message))
     return Envelope(envelope.sender, envelope.target, frame.header, asks, frame.replies)
+
+
+def _carries_write(envelope: Envelope) -> bool:
+    """Return true if the frame has a client write or a hint, as opposed to a repair."""
+    return any(
+        isinstance(message, ReplicaWriteRequest) and message.watermarks is None
+        for _, message in envelope.asks
+    )
 
 
 def _flipped(records: Sequence[Record | None]) -> list[Any] | None:

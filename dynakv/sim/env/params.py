@@ -9,14 +9,16 @@ What a seed decides of a run in Raft mode: the common knobs, and those that only
 What a seed decides of a run in which members come and go, beside the common knobs.
 """
 
+from collections.abc import Sequence
 from dataclasses import dataclass, fields, replace
 from random import Random
+from typing import TypeVar
 
 from dynakv.core.topology.layout import NodeId
 from dynakv.node.node import NodeConfig
 
-GOSSIP_EVERY = 4  # seeds: in one of so many universes nodes gossip
-WITHOUT_META_EVERY = 8  # seeds: layouts from before there was a meta group
+_Option = TypeVar("_Option")
+
 FAULTS = (
     "halves",
     "isolate",
@@ -70,8 +72,6 @@ class Knobs:
     hint_age_ms: int
     hint_pause_ms: int
     turn_ms: int  # a turn waits up to this long for more; 0: each message is a turn of its own
-    codec: bool  # messages pass the real wire form
-    gossip: bool  # nodes gossip
     # --- network
     delay_ms: int  # mean of a frame's way, one way
     tail_share: float  # of frames that take up to 5 s
@@ -121,10 +121,7 @@ class Knobs:
     raft_log_entries_kept: int = 1_024
     raft_log_bytes_max: int = 16 << 20
     raft_page_rows: int = 256
-    # --- whether a meta group decides layouts (`sim/env/meta_group.py`), or the member with the
-    # smallest id
-    meta: bool = False
-    # --- drawn by `_with_extras`
+    # --- repair sessions, digest reads and edge-case scripts
     repair_page_rows: int = 1_024
     repair_duty_cycle_percent: int = 100
     repair_recheck_ms: int = 1_000
@@ -199,7 +196,6 @@ class Knobs:
             raft_log_entries_kept=self.raft_log_entries_kept,
             raft_log_bytes_max=self.raft_log_bytes_max,
             raft_page_rows=self.raft_page_rows,
-            gossip=self.gossip,
         )
 
     def lines(self) -> list[str]:
@@ -207,93 +203,96 @@ class Knobs:
         return [f"  {field.name} = {getattr(self, field.name)}" for field in fields(self)]
 
 
+def random_stream(seed: int, name: str) -> Random:
+    """Return the random number generator of the parameter or component with the given name.
+
+    The generator depends only on the seed and the name. Adding a parameter, or drawing more numbers
+    in one component, therefore does not change the numbers that any other one gets.
+    """
+    # Random hashes a string with SHA-512, so the result does not depend on PYTHONHASHSEED.
+    return Random(f"{seed}/{name}")  # noqa: S311 - must be reproducible, and is not a secret
+
+
+def choose(seed: int, name: str, options: Sequence[_Option]) -> _Option:
+    """Choose a value for the named parameter. An option that is listed twice is twice as likely."""
+    return random_stream(seed, name).choice(options)
+
+
+def chance(seed: int, name: str, probability: float) -> bool:
+    """Choose a value for the named boolean parameter, which is true with the given probability."""
+    return random_stream(seed, name).random() < probability
+
+
 def draw(seed: int, seconds: int, nodes: int | None = None) -> Knobs:
     """Return the universe of a seed; `nodes` overrides the size of its cluster."""
-    return _with_extras(_drawn(seed, seconds, nodes))
-
-
-def _drawn(seed: int, seconds: int, nodes: int | None) -> Knobs:
-    """Return all that the first source of chance decides."""
-    random = Random(seed)  # noqa: S311 - a seed decides, nothing is secret
-    size = random.choice((1, 3, 3, 3, 3, 4, 5, 5, 5, 7))
-    size = nodes if nodes is not None else size
+    if nodes is None:
+        nodes = choose(seed, "nodes", (1, 3, 3, 3, 3, 4, 5, 5, 5, 7))
     scale = _scale(seconds)
     return Knobs(
         seed=seed,
         seconds=seconds,
-        nodes=size,
-        replicas=random.choice((3, 3, 3, 3, 5, 2)),
-        groups=random.choice((4, 16, 64)),
-        cache_bytes_max=random.choice((0, 8_000, 20_000, 1 << 20)),
-        request_timeout_ms=random.choice((500, 1_000, 2_000)),
-        hedge_delay_ms=random.choice((5, 20, 50, 200)),
-        heartbeat_interval_ms=random.choice((300, 1_000)),
-        suspect_timeout_ms=random.choice((1_500, 5_000)),
-        turn_ms=random.choice((0, 0, 4, 15)),
-        codec=random.random() < 0.25,
-        # Not drawn, so that the universes of the other seeds stay as they are.
-        gossip=seed % GOSSIP_EVERY == 0,
-        delay_ms=random.choice((2, 5, 10, 25)),
-        tail_share=random.choice((0.0, 0.001, 0.01)),
-        loss_share=random.choice((0.0, 0.0, 0.01, 0.05, 0.15)),
-        duplicate_share=random.choice((0.0, 0.01, 0.05)),
-        corrupt_share=random.choice((0.0, 0.0, 0.01)),
-        overload_share=random.choice((0.0, 0.0, 0.005)),
-        loud=random.random() < 0.6,
-        commit_ms=random.choice((1, 2, 5)),
-        read_ms=random.choice((1, 1, 5, 20)),
-        offset_ms=random.choice((0, 10, 50, 100, 200)),
-        drift_ppm=random.choice((0, 100, 500)),
-        faults=tuple(f for f in FAULTS if f != "pause_in_turn" and random.random() < 0.6),
-        faults_per_s=random.choice((0.3, 0.5, 1.0)),
-        calls_per_s=random.choice((100, 120, 150)),
-        keys=random.choice((3, 10, 40, 200)),
-        keys_per_call_max=random.choice((1, 3, 10)),
-        value_bytes_max=random.choice((20, 100, 2_000)),
-        answer_loss_share=random.choice((0.0, 0.01, 0.05)),
-        story_share=random.choice((0.1, 0.2, 0.3)),
-        follow_share=random.choice((0.1, 0.4)),
-        hurry_share=random.choice((0.0, 0.1)),
-        weak_share=random.choice((0.0, 0.1, 0.3)),
-        put_weight=random.choice((2, 5)),
-        get_weight=random.choice((2, 5)),
-        expire_weight=random.choice((0, 1, 2)),
-        list_weight=random.choice((0, 0, 1)),
-        hint_bytes_max=random.choice((2_000, 20_000, 1 << 30)),
-        hint_age_ms=scale * random.choice((1_000, 6_000, 20_000)),
-        hint_pause_ms=random.choice((10, 50, 300)),
-        gc_grace_ms=scale * random.choice((1_500, 3_000, 6_000)),
-        stamp_age_ms=scale * random.choice((1_000, 60_000)),
-        gc_interval_ms=random.choice((500, 2_000)),
-        gc_pause_ms=random.choice((0, 0, 10)),
-        repair_interval_ms=random.choice((2_000, 5_000, 10_000)),
-        repair_pause_ms=random.choice((0, 10, 50)),
-        merkle_checkpoint_delay_ms=random.choice((100, 500, 3_000)),
-        scrub_interval_ms=random.choice((5_000, 8_000)),
-        changes_per_s=random.choice((0.0, 0.5, 1.0, 2.0)),
+        nodes=nodes,
+        replicas=choose(seed, "replicas", (3, 3, 3, 3, 5, 2)),
+        groups=choose(seed, "groups", (4, 16, 64)),
+        cache_bytes_max=choose(seed, "cache_bytes_max", (0, 8_000, 20_000, 1 << 20)),
+        request_timeout_ms=choose(seed, "request_timeout_ms", (500, 1_000, 2_000)),
+        hedge_delay_ms=choose(seed, "hedge_delay_ms", (5, 20, 50, 200)),
+        heartbeat_interval_ms=choose(seed, "heartbeat_interval_ms", (300, 1_000)),
+        suspect_timeout_ms=choose(seed, "suspect_timeout_ms", (1_500, 5_000)),
+        turn_ms=choose(seed, "turn_ms", (0, 0, 4, 15)),
+        delay_ms=choose(seed, "delay_ms", (2, 5, 10, 25)),
+        tail_share=choose(seed, "tail_share", (0.0, 0.001, 0.01)),
+        loss_share=choose(seed, "loss_share", (0.0, 0.0, 0.01, 0.05, 0.15)),
+        duplicate_share=choose(seed, "duplicate_share", (0.0, 0.01, 0.05)),
+        corrupt_share=choose(seed, "corrupt_share", (0.0, 0.0, 0.01)),
+        overload_share=choose(seed, "overload_share", (0.0, 0.0, 0.005)),
+        loud=chance(seed, "loud", 0.6),
+        commit_ms=choose(seed, "commit_ms", (1, 2, 5)),
+        read_ms=choose(seed, "read_ms", (1, 1, 5, 20)),
+        offset_ms=choose(seed, "offset_ms", (0, 10, 50, 100, 200)),
+        drift_ppm=choose(seed, "drift_ppm", (0, 100, 500)),
+        faults=_draw_faults(seed),
+        faults_per_s=choose(seed, "faults_per_s", (0.3, 0.5, 1.0)),
+        calls_per_s=choose(seed, "calls_per_s", (100, 120, 150)),
+        keys=choose(seed, "keys", (3, 10, 40, 200)),
+        keys_per_call_max=choose(seed, "keys_per_call_max", (1, 3, 10)),
+        value_bytes_max=choose(seed, "value_bytes_max", (20, 100, 2_000)),
+        answer_loss_share=choose(seed, "answer_loss_share", (0.0, 0.01, 0.05)),
+        story_share=choose(seed, "story_share", (0.1, 0.2, 0.3)),
+        follow_share=choose(seed, "follow_share", (0.1, 0.4)),
+        hurry_share=choose(seed, "hurry_share", (0.0, 0.1)),
+        weak_share=choose(seed, "weak_share", (0.0, 0.1, 0.3)),
+        put_weight=choose(seed, "put_weight", (2, 5)),
+        get_weight=choose(seed, "get_weight", (2, 5)),
+        expire_weight=choose(seed, "expire_weight", (0, 1, 2)),
+        list_weight=choose(seed, "list_weight", (0, 0, 1)),
+        hint_bytes_max=choose(seed, "hint_bytes_max", (2_000, 20_000, 1 << 30)),
+        hint_age_ms=scale * choose(seed, "hint_age_ms", (1_000, 6_000, 20_000)),
+        hint_pause_ms=choose(seed, "hint_pause_ms", (10, 50, 300)),
+        gc_grace_ms=scale * choose(seed, "gc_grace_ms", (1_500, 3_000, 6_000)),
+        stamp_age_ms=scale * choose(seed, "stamp_age_ms", (1_000, 60_000)),
+        gc_interval_ms=choose(seed, "gc_interval_ms", (500, 2_000)),
+        gc_pause_ms=choose(seed, "gc_pause_ms", (0, 0, 10)),
+        repair_interval_ms=choose(seed, "repair_interval_ms", (2_000, 5_000, 10_000)),
+        repair_pause_ms=choose(seed, "repair_pause_ms", (0, 10, 50)),
+        merkle_checkpoint_delay_ms=choose(seed, "merkle_checkpoint_delay_ms", (100, 500, 3_000)),
+        scrub_interval_ms=choose(seed, "scrub_interval_ms", (5_000, 8_000)),
+        changes_per_s=choose(seed, "changes_per_s", (0.0, 0.5, 1.0, 2.0)),
+        repair_page_rows=choose(seed, "repair_page_rows", (8, 1_024, 1_024)),
+        repair_duty_cycle_percent=choose(seed, "repair_duty_cycle_percent", (10, 10, 10, 100)),
+        repair_recheck_ms=choose(seed, "repair_recheck_ms", (0, 100, 1_000)),
+        digest_threshold_bytes=choose(seed, "digest_threshold_bytes", (0, 30, 8 << 10)),
     )
 
 
-def _with_extras(knobs: Knobs) -> Knobs:
-    """Draw what came later, from a source of its own: so it moved no other knob of any seed."""
-    random = Random(knobs.seed + (1 << 32))  # noqa: S311 - a seed decides, nothing is secret
-    faults = knobs.faults
-    if random.random() < 0.4:
-        faults = (*faults, "pause_in_turn")
-    if random.random() < 0.5:  # else few runs would have a horizon that anybody is away for
-        faults = tuple(fault for fault in faults if fault not in DAMAGES)
-    rows = random.choice((8, 1_024, 1_024))
-    settle_ms = random.choice((0, 100, 1_000))
-    whole_max = random.choice((0, 30, 8 << 10))
-    return replace(
-        knobs,
-        faults=faults,
-        repair_page_rows=rows,
-        repair_duty_cycle_percent=15 if knobs.seed % 4 == 3 else 100,
-        repair_recheck_ms=settle_ms,
-        digest_threshold_bytes=whole_max,
-        meta=knobs.seed % WITHOUT_META_EVERY != 0,
-    )
+def _draw_faults(seed: int) -> tuple[str, ...]:
+    """Choose the kinds of fault that can occur in a simulation."""
+    faults = [fault for fault in FAULTS if chance(seed, f"faults/{fault}", 0.6)]
+    # No node exceeds the maximum downtime in a simulation that corrupts rows. Half of all
+    # simulations therefore corrupt nothing, so that long outages are tested often enough.
+    if chance(seed, "no_corruption", 0.5):
+        faults = [fault for fault in faults if fault not in DAMAGES]
+    return tuple(faults)
 
 
 def _scale(seconds: int) -> int:
@@ -308,27 +307,25 @@ FAULTS_LEFT_OUT = ("bit_flip", "fresh_flip", "away", "older_image")
 
 def draw_raft(seed: int, seconds: int, nodes: int | None = None) -> Knobs:
     """Return the universe of a seed; `nodes` overrides the size of its cluster."""
-    random = Random(seed ^ 0x5AF7)  # noqa: S311 - a seed decides, nothing is secret
+    if nodes is None:
+        nodes = choose(seed, "raft/nodes", (1, 3, 3, 3, 3, 4, 5, 5))
     knobs = draw(seed, seconds, nodes)
     faults = tuple(fault for fault in knobs.faults if fault not in FAULTS_LEFT_OUT)
-    size = random.choice((1, 3, 3, 3, 3, 4, 5, 5))
-    kept_max = random.choice((10, 60, 4_096))
-    made = replace(
+    if chance(seed, "faults/wipe", 0.6):
+        faults = (*faults, "wipe")
+    entries_max = choose(seed, "raft_log_entries_max", (10, 60, 4_096))
+    return replace(
         knobs,
-        nodes=nodes if nodes is not None else size,
-        meta=False,  # one more group of the same kind would show nothing new
-        replicas=random.choice((3, 3, 3, 5)),
-        groups=random.choice((1, 2)),
+        replicas=choose(seed, "raft/replicas", (3, 3, 3, 5)),
+        groups=choose(seed, "raft/groups", (1, 2)),
         faults=faults,
         corrupt_share=0.0,
-        raft_tick_ms=random.choice((20, 50, 100)),
-        raft_request_timeout_ms=random.choice((200, 500, 1_000)),
-        raft_log_entries_max=kept_max,
-        raft_log_entries_kept=kept_max // random.choice((2, 4)),
+        raft_tick_ms=choose(seed, "raft_tick_ms", (20, 50, 100)),
+        raft_request_timeout_ms=choose(seed, "raft_request_timeout_ms", (200, 500, 1_000)),
+        raft_log_entries_max=entries_max,
+        raft_log_entries_kept=entries_max // choose(seed, "raft_log_entries_kept", (2, 4)),
+        raft_log_bytes_max=choose(seed, "raft_log_bytes_max", (2_000, 16 << 20, 16 << 20)),
     )
-    # Behind all other draws, so that those stay what they were for their seeds.
-    made = replace(made, faults=(*faults, "wipe")) if random.random() < 0.6 else made
-    return replace(made, raft_log_bytes_max=random.choice((2_000, 16 << 20, 16 << 20)))
 
 
 SPARES = 3
@@ -339,19 +336,17 @@ FORGETTING = (*DAMAGES, "older_image")
 
 def draw_ring(seed: int, seconds: int, nodes: int | None = None) -> Knobs:
     """Return the universe of a seed; `nodes` overrides the size of its cluster at first."""
-    random = Random(seed ^ 0x2196)  # noqa: S311 - a seed decides, nothing is secret
-    size = random.choice((1, 3, 3, 3, 4, 5))
-    size = nodes if nodes is not None else size
+    if nodes is None:
+        nodes = choose(seed, "ring/nodes", (1, 3, 3, 3, 4, 5))
     knobs = draw(seed, seconds, nodes)
-    two = knobs.replicas == 2 or size < 3  # who grows from one member has two on the way
+    two = knobs.replicas == 2 or nodes < 3  # who grows from one member has two on the way
     return replace(
         knobs,
         faults=tuple(f for f in knobs.faults if not (two and f in FORGETTING)),
-        nodes=size,
-        groups=random.choice((4, 16, 16, 64)),
+        groups=choose(seed, "ring/groups", (4, 16, 16, 64)),
         # More machines talk, and a change takes its time: fewer calls leave more of them.
-        calls_per_s=random.choice((30, 50, 80)),
-        keys_per_call_max=random.choice((1, 3)),
+        calls_per_s=choose(seed, "ring/calls_per_s", (30, 50, 80)),
+        keys_per_call_max=choose(seed, "ring/keys_per_call_max", (1, 3)),
         spares=SPARES,
-        ring_changes_per_s=random.choice((0.2, 0.5, 1.0)),
+        ring_changes_per_s=choose(seed, "ring_changes_per_s", (0.2, 0.5, 1.0)),
     )

@@ -258,9 +258,9 @@ class Process:
 
     def _turn(self, acts: list[_Act]) -> None:
         node, now = self._node, self.clock.now()
+        node.set_disk_usage(self.store.fullness)
         wake_ms = node.wake_at()
         if wake_ms is not None and wake_ms <= now.mono_ms:
-            node.set_disk_usage(self.store.fullness)
             node.tick(now)
         acts.sort(key=itemgetter(0))
         for _, act, arguments in acts:
@@ -275,8 +275,7 @@ class Process:
 
     def _receive(self, envelope: Envelope) -> None:
         node, now = self._node, self.clock.now()
-        if self._knobs.codec:
-            envelope = through_codec(envelope)
+        envelope = through_codec(envelope)
         if not node.handle_header(envelope.header, now):
             self._trace.add(f"{self.name} foreign {envelope.sender}")
             return
@@ -392,7 +391,8 @@ class Process:
     def _records(self, effects: list[Effect]) -> list[Record]:
         """Return what is to be saved under stamps of this store; Raft groups have their own."""
         meta = self._node.layout.meta
-        others = () if meta is None else _places(int(meta.keyspace_id))
+        assert meta is not None, "every simulated cluster has a meta group"
+        others = _places(int(meta.keyspace_id))
         return [
             record
             for effect in effects

@@ -1,11 +1,12 @@
 """What every run is made of, whatever its keyspace's mode: machines, network, faults; its result.
 
-The order in which the dice are thrown is part of every seed: first each process, then the network.
+As in production, the nodes gossip, a meta group manages the layout, and every peer message is
+encoded and decoded. Each machine, the network, the workload and each kind of fault has its own
+random number generator, which is derived from the seed and the component's name.
 """
 
 from collections.abc import Callable
 from dataclasses import dataclass, field
-from random import Random
 
 from dynakv.core.record import Record
 from dynakv.core.topology.layout import KeyspaceSettings, Member, Mode, NodeId, encode, first_layout
@@ -14,7 +15,7 @@ from dynakv.node.messages import FailureReason
 from dynakv.sim.checkers.history import Violation
 from dynakv.sim.env.disk import Disk
 from dynakv.sim.env.network import Envelope, Network
-from dynakv.sim.env.params import Knobs
+from dynakv.sim.env.params import Knobs, random_stream
 from dynakv.sim.env.placement import Placing
 from dynakv.sim.env.process import Process
 from dynakv.sim.env.time import SECOND, MachineClock, Timeline
@@ -43,10 +44,9 @@ class Result:
 class Universe:
     """Processes with one keyspace, `default`, and their faults; subclasses run and judge."""
 
-    def __init__(self, knobs: Knobs, random: Random, mode: Mode) -> None:
+    def __init__(self, knobs: Knobs, mode: Mode) -> None:
         """Build the machines of these knobs; nothing runs yet."""
         self.knobs = knobs
-        self.random = random
         self.timeline = Timeline()
         self.trace = Trace(self.timeline)
         names = [f"n{i + 1}" for i in range(knobs.nodes + knobs.spares)]
@@ -54,8 +54,7 @@ class Universe:
         settings = KeyspaceSettings(
             "default", mode=mode, replicas=knobs.replicas, groups=knobs.groups
         )
-        layout = first_layout(members, [settings])
-        layout = with_meta(layout) if knobs.meta else layout
+        layout = with_meta(first_layout(members, [settings]))
         self.keyspace = layout.keyspaces[0]
         raw = encode(layout)
         self.machines = [self._process(name, raw) for name in names]
@@ -66,19 +65,14 @@ class Universe:
             spare.off = True
         self._by_name = {process.name: process for process in self.machines}
         self.placing = Placing(self.machines, self.keyspace)
+        random = random_stream(knobs.seed, "network")
         self.network = Network(
             self.timeline, random, knobs, names, self._deliver, self._report_failed
         )
         for process in self.machines:
             process.network = self.network
         self.faults = Faults(
-            self.timeline,
-            random,
-            self.trace,
-            knobs,
-            self.processes,
-            self.network,
-            self.placing,
+            self.timeline, self.trace, knobs, self.processes, self.network, self.placing
         )
 
     def run(self) -> None:
@@ -95,7 +89,8 @@ class Universe:
         return _unwatched
 
     def _process(self, name: str, layout: bytes) -> Process:
-        random, knobs = self.random, self.knobs
+        knobs = self.knobs
+        random = random_stream(knobs.seed, f"machine/{name}")
         offset_ms = random.randint(-knobs.offset_ms, knobs.offset_ms)
         drift_ppm = random.randint(-knobs.drift_ppm, knobs.drift_ppm)
         clock = MachineClock(self.timeline, offset_ms, drift_ppm)

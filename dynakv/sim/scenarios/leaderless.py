@@ -18,7 +18,6 @@ hold anything.
 
 from collections.abc import Callable, Iterable
 from functools import partial
-from random import Random
 
 from dynakv.core.record import Record, is_purgeable
 from dynakv.core.topology.layout import ConsistencyLevel, Mode, group_shift, majority, token_of
@@ -29,7 +28,7 @@ from dynakv.sim.checkers.history import Violation, Write, record_text
 from dynakv.sim.checkers.leaderless import Checker
 from dynakv.sim.checkers.topology import RingJudge
 from dynakv.sim.env.disk import Disk
-from dynakv.sim.env.params import Knobs
+from dynakv.sim.env.params import Knobs, random_stream
 from dynakv.sim.env.time import SECOND
 from dynakv.sim.scenarios.base import Result, Universe, outcome_of
 from dynakv.sim.workloads.calls import Call
@@ -48,12 +47,11 @@ class Cluster(Universe):
 
     def __init__(self, knobs: Knobs) -> None:
         """Build the universe of these knobs."""
-        random = Random(knobs.seed)  # noqa: S311 - a seed decides, nothing is secret
-        random.random()  # the knobs were drawn from the same seed
         self.checker = Checker(knobs.clock_error_ms, knobs.gc_grace_ms)
-        super().__init__(knobs, random, Mode.LEADERLESS)
+        super().__init__(knobs, Mode.LEADERLESS)
         self._shift = group_shift(knobs.groups)
         quorums = (self.keyspace.n, self.keyspace.read_quorum, self.keyspace.write_quorum)
+        random = random_stream(knobs.seed, "workload")
         self.workload = Workload(
             self.timeline, random, self.trace, knobs, self.checker, self.processes, quorums
         )

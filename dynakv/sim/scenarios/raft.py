@@ -16,7 +16,6 @@ anything of it.
 """
 
 from dataclasses import replace
-from random import Random
 
 from dynakv.core.statemachine.commands import Put
 from dynakv.core.statemachine.schema import (
@@ -33,7 +32,7 @@ from dynakv.sim.checkers.history import Violation
 from dynakv.sim.checkers.raft import RaftChecks
 from dynakv.sim.checkers.topology import RingJudge
 from dynakv.sim.env.meta_group import whole
-from dynakv.sim.env.params import SPARES, Knobs, draw_raft
+from dynakv.sim.env.params import SPARES, Knobs, choose, draw_raft, random_stream
 from dynakv.sim.env.process import Process
 from dynakv.sim.env.time import MS, SECOND
 from dynakv.sim.linearizability.checker import Outcome, check
@@ -54,10 +53,11 @@ class RaftCluster(Universe):
 
     def __init__(self, knobs: Knobs) -> None:
         """Build the universe of these knobs."""
-        super().__init__(knobs, Random(knobs.seed + 1), Mode.RAFT)  # noqa: S311 - a seed decides
+        super().__init__(knobs, Mode.RAFT)
         self.checks = RaftChecks(int(self.keyspace.keyspace_id), self.machines)
         self.network.on_send = self.checks.sent
-        self.workload = RaftWorkload(self.timeline, self.random, self.trace, knobs, self.processes)
+        random = random_stream(knobs.seed, "workload")
+        self.workload = RaftWorkload(self.timeline, random, self.trace, knobs, self.processes)
 
     # --- the run -----------------------------------------------------------------------------
 
@@ -93,8 +93,9 @@ class RaftCluster(Universe):
 
     def _leaderless(self) -> list[int]:
         groups = [group for process in self.processes for group in _groups_of(process)]
-        led = {group.where[1] for group in groups if group.leads}
-        return [group for group in range(self.knobs.groups) if group not in led]
+        led = {group.where for group in groups if group.leads}
+        keyspace_id = int(self.keyspace.keyspace_id)
+        return [group for group in range(self.knobs.groups) if (keyspace_id, group) not in led]
 
     def _serve_everywhere(self, round_name: str) -> None:
         """Every node takes a write and reads it back, in every group that it meets."""
@@ -266,12 +267,10 @@ class RaftRingCluster(RaftCluster):
 
 def draw_raft_ring(seed: int, seconds: int, nodes: int | None = None) -> Knobs:
     """Return the universe of a seed; `nodes` overrides the size of its cluster at first."""
-    random = Random(seed ^ 0x3A11)  # noqa: S311 - a seed decides, nothing is secret
     return replace(
         draw_raft(seed, seconds, nodes),
         spares=SPARES,
-        meta=True,
-        ring_changes_per_s=random.choice((0.1, 0.2, 0.5)),
+        ring_changes_per_s=choose(seed, "raft/ring_changes_per_s", (0.1, 0.2, 0.5)),
     )
 
 

@@ -13,7 +13,6 @@ any disk.
 """
 
 from collections.abc import Callable, Sequence
-from random import Random
 
 from dynakv.core.topology import layout
 from dynakv.core.topology.keyspace_changes import (
@@ -35,6 +34,7 @@ from dynakv.node.messages import (
 from dynakv.node.messages.topology import ChangeResponse
 from dynakv.sim.checkers.history import Violation
 from dynakv.sim.env.meta_group import ids_with_rows, maker_of_layouts
+from dynakv.sim.env.params import random_stream
 from dynakv.sim.env.process import Process
 from dynakv.sim.env.time import MS, SECOND, Timeline
 from dynakv.sim.env.trace import Trace
@@ -110,7 +110,7 @@ class KeyspaceLoad:
         """Prepare; nothing happens before `run`."""
         self.timeline = timeline
         self.workload = workload
-        self.random = Random(seed * 2 + 1)  # noqa: S311 - a seed decides, nothing is secret
+        self.random = random_stream(seed, "keyspace_operator")
         self._trace = trace
         self._processes = processes
         self._names = {name: _Name(name) for name in _NAMES}

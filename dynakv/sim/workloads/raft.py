@@ -329,7 +329,7 @@ class RaftWorkload:
             for process in self.processes
             if process.node is not None
             for group in process.node.raft.consensus.groups.values()
-            if group.leads
+            if group.leads and group.where[0] == process.node.layout.keyspaces[0].keyspace_id
         ]
         return min(claims)[2] if claims else None
 

@@ -10,16 +10,15 @@ its name may come back later, with an empty disk. Nobody is switched off before 
 disk says that it has left. Where the knobs say so (`old_directories`), who was off or cut off when
 it was removed comes back with its directory: that knows of no removal, so nothing refuses it.
 
-Fault budget: one machine burns at a time, while none has forgotten anything, not one that alone can
-make layouts, and only where groups have three replicas.
+Fault budget: one machine burns at a time, while none has forgotten anything, and only where groups
+have three replicas.
 """
 
 from collections.abc import Callable, Sequence
-from random import Random
 from typing import Protocol
 
 from dynakv.core.topology import layout as topology_layout
-from dynakv.core.topology.changes import ChangeRing, RevertRing, maker
+from dynakv.core.topology.changes import ChangeRing, RevertRing
 from dynakv.core.topology.layout import (
     Join,
     Layout,
@@ -32,7 +31,7 @@ from dynakv.core.topology.layout import (
 )
 from dynakv.node.messages import ErrorResponse
 from dynakv.node.messages.topology import ChangeResponse
-from dynakv.sim.env.params import Knobs
+from dynakv.sim.env.params import Knobs, random_stream
 from dynakv.sim.env.placement import Placing
 from dynakv.sim.env.process import Process
 from dynakv.sim.env.time import MS, SECOND, Timeline
@@ -78,7 +77,7 @@ class RingOperator:
         self._members = members
         self._running: list[Process] = workload.processes  # type: ignore[assignment]
         self._may_forget = may_forget
-        self._random = Random(workload.knobs.seed * 3 + 7)  # noqa: S311 - a seed decides
+        self._random = random_stream(workload.knobs.seed, "ring_operator")
         self._burnt: Process | None = None
         self._unaware: dict[str, None] = {}  # machines that are off and believe to be members
         self._due_us: dict[str, int] = {}  # when a machine is switched on or off
@@ -157,10 +156,7 @@ class RingOperator:
     def _burn(self) -> None:
         """Lose a machine for good."""
         machine = self._random.choice(self._members)
-        layout = self._placing.layout
-        # With a change reverted, whoever comes before the one that makes layouts may make them.
-        alone = layout.meta is None and machine.name <= maker(layout)
-        safe = self._replicas_min(layout) >= 3 and not alone
+        safe = self._replicas_min(self._placing.layout) >= 3
         if self._burnt is None and safe and self._may_forget(machine):
             self._workload.count("machines burnt")
             self._burnt = machine
@@ -184,8 +180,7 @@ class RingOperator:
         layout, random = self._placing.layout, self._random
         if self._workload.knobs.faults and random.random() < _BURN_SHARE:
             self._burn()
-        # Without a meta group, another change might leave the lost machine to make the layouts.
-        if self._burnt is not None and (random.random() < 0.7 or layout.meta is None):
+        if self._burnt is not None and random.random() < 0.7:
             self._replace_burnt(layout)
         elif layout.change is not None and random.random() < 0.25:
             self._ask(RevertRing(timeout_ms=_TIMEOUT_MS))

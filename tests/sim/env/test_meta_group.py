@@ -8,7 +8,7 @@ from dynakv.sim.scenarios.leaderless import Cluster
 
 
 def test_the_one_who_leads_makes_layouts_and_all_members_are_whole_after_a_while() -> None:
-    cluster = Cluster(replace(draw(1, 30, 3), meta=True, faults=()))
+    cluster = Cluster(replace(draw(1, 30, 3), faults=()))
     assert maker_of_layouts(cluster.processes) is cluster.processes[0]
     end_us = cluster._begin()
     cluster.timeline.run_until(end_us)

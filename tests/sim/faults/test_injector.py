@@ -104,3 +104,15 @@ def test_every_kind_of_fault_happens_and_healing_ends_all() -> None:
     assert all(process.node is not None and not process.paused for process in cluster.processes)
     assert all(link.cuts == 0 for link in cluster.network.links.values())
     assert all(process.clock.leap_ms == 0 for process in cluster.processes)
+
+
+def test_adding_a_kind_of_fault_does_not_move_the_others() -> None:
+    def offsets_ms(*faults: str) -> list[int]:
+        params = replace(knobs_of(3, 3, *faults), faults_per_s=len(faults), offset_ms=200)
+        cluster = Cluster(params)
+        cluster.faults.run()
+        cluster.timeline.run_until(20 * SECOND)
+        assert set(cluster.faults.counts) == set(faults)
+        return [process.clock.offset_ms for process in cluster.processes]
+
+    assert offsets_ms("clock_offset") == offsets_ms("slow_disk", "clock_offset", "halves")

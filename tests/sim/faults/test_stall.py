@@ -14,7 +14,6 @@ def test_writes_arrive_by_a_layout_that_is_no_longer_served() -> None:
         draw_ring(1, 15, 4),
         replicas=3,
         groups=4,
-        gossip=False,
         faults=("stall",),
         faults_per_s=1.0,
         ring_changes_per_s=2.0,

@@ -1,0 +1,22 @@
+"""A Raft keyspace whose members come and go: no violation."""
+
+import pytest
+
+from dynakv.sim.scenarios.raft import draw_raft_ring, simulate_raft_ring
+
+SEEDS = range(1, 5)
+LONG_SEEDS = range(101, 111)
+
+
+@pytest.mark.parametrize("seed", SEEDS)
+def test_no_invariant_breaks_while_members_come_and_go(seed: int) -> None:
+    result = simulate_raft_ring(draw_raft_ring(seed, 15))
+    assert "\n".join([result.violation, *result.last_lines] if result.violation else []) == ""
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("seed", LONG_SEEDS)
+def test_no_invariant_breaks_in_a_minute(seed: int) -> None:
+    result = simulate_raft_ring(draw_raft_ring(seed, 60))
+    assert result.violation == ""
+    assert result.counts["ring steps"] > 0
