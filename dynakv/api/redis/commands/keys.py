@@ -59,7 +59,9 @@ def delete(conn: ClientState, batches: KeyspaceBatches, request: Request, slot: 
         conn.set_reply(slot, _count_reply(result))
 
     tombstones: list[bytes | None] = [None] * len(keys)
-    node_requests.write(conn.scheduler, batches, keys, tombstones, on_written, counts=True)
+    node_requests.write(
+        conn.scheduler, batches, keys, tombstones, on_written, report_existence=True
+    )
 
 
 def exists(conn: ClientState, batches: KeyspaceBatches, request: Request, slot: ReplySlot) -> None:
@@ -125,13 +127,13 @@ def _change_expiry(
     ttl_ms: int,
     expiry_ms: int,
 ) -> None:
-    def on_expired(result: list[bool] | Failure) -> None:
+    def on_changed(result: list[bool] | Failure) -> None:
         if isinstance(result, Failure):
             conn.set_reply(slot, replies.failure(result))
         else:
             conn.set_reply(slot, ONE if result[0] else ZERO)
 
-    node_requests.expire(conn.scheduler, batches, key, ttl_ms, expiry_ms, on_expired)
+    node_requests.expire(conn.scheduler, batches, key, ttl_ms, expiry_ms, on_changed)
 
 
 # --- information about a key -----------------------------------------------------------------
@@ -162,7 +164,7 @@ def _key_info_handler(format_reply: key_info.KeyInfoReply, key_index: int = 1) -
 
 def _encoding(conn: ClientState, record: Record | None) -> bytes:
     if record is None:
-        return _absent(conn)
+        return conn.null
     value = record.value or b""
     if len(value) <= _INTEGER_CHARACTERS_MAX and _is_integer(value):
         return replies.bulk(b"int")
@@ -179,17 +181,13 @@ def _is_integer(value: bytes) -> bool:
 
 def _idletime(conn: ClientState, record: Record | None) -> bytes:
     if record is None:
-        return _absent(conn)
+        return conn.null
     idle_ms = conn.server.wall_ms() - (record.value_time >> 16)
     return replies.integer(max(idle_ms, 0) // 1000)
 
 
 def _refcount(conn: ClientState, record: Record | None) -> bytes:
-    return _absent(conn) if record is None else ONE
-
-
-def _absent(conn: ClientState) -> bytes:
-    return conn.null
+    return conn.null if record is None else ONE
 
 
 def _usage(conn: ClientState, record: Record | None) -> bytes:

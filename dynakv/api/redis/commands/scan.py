@@ -51,9 +51,7 @@ class TimeBudget:
         self._deadline_ms = 0  # 0 until the connection is seen to be closing
 
     def check(self) -> Failure | None:
-        """Return the failure to stop with, or None to continue. Call it before each further
-        request.
-        """
+        """Return a failure if the command must stop. Call this before each further request."""
         conn = self._conn
         if not conn.closing:
             return None
@@ -156,7 +154,7 @@ def dbsize(conn: ClientState, batches: KeyspaceBatches, request: Request, slot: 
     """Handle `DBSIZE`, using the replicas' own counts, and listing the groups where they differ."""
     del request
     count = 0
-    differing_groups: list[int] = []
+    diverged_groups: list[int] = []
     budget = TimeBudget(conn)
 
     def on_counted(response: CountResponse | Failure) -> None:
@@ -165,7 +163,7 @@ def dbsize(conn: ClientState, batches: KeyspaceBatches, request: Request, slot: 
             on_done(response)
             return
         count += response.keys
-        differing_groups.extend(response.diverged_groups)
+        diverged_groups.extend(response.diverged_groups)
         if response.next is not None:
             if (failure := budget.check()) is not None:
                 on_done(failure)
@@ -176,9 +174,9 @@ def dbsize(conn: ClientState, batches: KeyspaceBatches, request: Request, slot: 
                     on_counted,
                     node_requests.SUBMIT_TRIES,
                 )
-        elif differing_groups:
+        elif diverged_groups:
             KeyPager(conn, batches.keyspace, on_page, on_done).start(
-                KeyRange(groups=differing_groups), node_requests.SUBMIT_TRIES
+                KeyRange(groups=diverged_groups), node_requests.SUBMIT_TRIES
             )
         else:
             on_done(None)

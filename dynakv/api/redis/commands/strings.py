@@ -103,10 +103,10 @@ def getex(conn: ClientState, batches: KeyspaceBatches, request: Request, slot: R
             node_requests.expire(conn.scheduler, batches, key, *times_ms, reply_after_expire(reply))
 
     def reply_after_expire(reply: bytes) -> node_requests.ExpireCallback:
-        def on_expired(result: list[bool] | Failure) -> None:
+        def on_changed(result: list[bool] | Failure) -> None:
             conn.set_reply(slot, replies.failure(result) if isinstance(result, Failure) else reply)
 
-        return on_expired
+        return on_changed
 
     node_requests.read(conn.scheduler, batches, [key], on_read)
 

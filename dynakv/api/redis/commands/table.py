@@ -29,14 +29,14 @@ CATALOG: Final[dict[str, Command]] = {
 # Well-known Redis commands that DynaKV does not support, by group. This list is only used for the
 # documentation. Clients get the ordinary "unknown command" error for them.
 UNSUPPORTED: Final = {
-    "lists": "LPUSH RPUSH LPOP RPOP LRANGE LLEN LINDEX LSET LREM LTRIM LMOVE BLPOP BRPOP",
-    "hashes": "HSET HGET HDEL HGETALL HMGET HKEYS HVALS HLEN HEXISTS HINCRBY HSCAN",
-    "sets": "SADD SREM SMEMBERS SISMEMBER SCARD SINTER SUNION SDIFF SPOP SSCAN",
-    "sorted sets": "ZADD ZREM ZRANGE ZSCORE ZCARD ZRANK ZINCRBY ZCOUNT ZSCAN",
-    "streams": "XADD XRANGE XREAD XLEN XGROUP XREADGROUP XACK",
-    "bits, geo, hyperloglog": "SETBIT GETBIT BITCOUNT BITOP GEOADD GEOSEARCH PFADD PFCOUNT",
-    "publish and subscribe": "PUBLISH SUBSCRIBE PSUBSCRIBE SPUBLISH SSUBSCRIBE",
-    "scripts": "EVAL_RO EVALSHA_RO FUNCTION FCALL",
+    "list": "LPUSH RPUSH LPOP RPOP LRANGE LLEN LINDEX LSET LREM LTRIM LMOVE BLPOP BRPOP",
+    "hash": "HSET HGET HDEL HGETALL HMGET HKEYS HVALS HLEN HEXISTS HINCRBY HSCAN",
+    "set": "SADD SREM SMEMBERS SISMEMBER SCARD SINTER SUNION SDIFF SPOP SSCAN",
+    "sorted set": "ZADD ZREM ZRANGE ZSCORE ZCARD ZRANK ZINCRBY ZCOUNT ZSCAN",
+    "stream": "XADD XRANGE XREAD XLEN XGROUP XREADGROUP XACK",
+    "bitmap, geo and HyperLogLog": "SETBIT GETBIT BITCOUNT BITOP GEOADD GEOSEARCH PFADD PFCOUNT",
+    "pub/sub": "PUBLISH SUBSCRIBE PSUBSCRIBE SPUBLISH SSUBSCRIBE",
+    "scripting": "EVAL_RO EVALSHA_RO FUNCTION FCALL",
     "server": "MONITOR SLOWLOG LATENCY SAVE BGSAVE SHUTDOWN DEBUG ACL WAIT SWAPDB MOVE SORT DUMP"
     " RESTORE MIGRATE",
     "cluster": "CLUSTER READONLY READWRITE ASKING REPLICAOF PSYNC FAILOVER",
@@ -61,6 +61,6 @@ def as_markdown() -> str:
     ]
     for group, names in UNSUPPORTED.items():
         lines.append(
-            f"| {', '.join(names.split())} | no | nor any other {group} commands not listed above |"
+            f"| {', '.join(names.split())} | no | Other {group} commands are also missing. |"
         )
     return "\n".join(lines) + "\n"

@@ -209,13 +209,8 @@ class _RunningTransaction:
             results_by_plan.append(results[offset : offset + len(plan.operations)])
             offset += len(plan.operations)
         if all(isinstance(result, Applied) for result in results):
-            format_reply = atomic.plan_reply
             pairs = zip(self._current, results_by_plan, strict=True)
-            self._finish(
-                replies.array(
-                    [format_reply(self._conn, plan, plan_results) for plan, plan_results in pairs]
-                )
-            )
+            self._finish(replies.array([atomic.plan_reply(self._conn, *pair) for pair in pairs]))
         elif self._attempts < limits.redis.ATOMIC_ATTEMPTS_MAX:
             # If one key makes an MSETNX fail, the later operations have still seen its other
             # writes, and may be invalid only for that reason. So failed conditions are resolved
@@ -288,11 +283,12 @@ def _failure_condition(result: OperationResult) -> Condition | None:
     return IfAbsent() if result.current is None else IfPresent()
 
 
+# An internal command that orders a `Transaction` like a write. It is not in the command table.
 _EXEC: Final = Command(
     "EXEC",
     -1,
     "transactions",
-    "the batch of a transaction",
+    "Runs a transaction in a Raft keyspace.",
     CommandKind.KEYED,
     start=_run,
     writes=True,

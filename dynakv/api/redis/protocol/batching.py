@@ -71,14 +71,15 @@ class ReplySlot(Struct, gc=False):
 class Batch:
     """Base class for a batch of commands that is sent to the node as one message.
 
-    `keys` and `slots` are parallel lists with one entry for each command.
+    `keys` and `slots` are parallel lists with one entry for each command. `owner` provides the
+    keyspace and the consistency level.
     """
 
-    __slots__ = ("batches", "closed", "keys", "scheduler", "slots")
+    __slots__ = ("closed", "keys", "owner", "scheduler", "slots")
 
-    def __init__(self, batches: "KeyspaceBatches", scheduler: "BatchScheduler") -> None:
+    def __init__(self, owner: "KeyspaceBatches", scheduler: "BatchScheduler") -> None:
         """Create an empty batch, which is sent at the end of this event loop iteration."""
-        self.batches = batches
+        self.owner = owner
         self.scheduler = scheduler
         self.keys: list[bytes] = []
         self.slots: list[ReplySlot] = []
@@ -90,7 +91,7 @@ class Batch:
         if self.closed:
             return
         self.closed = True
-        self.batches.remove(self)
+        self.owner.remove(self)
         if not self.keys:
             return  # The node must never get a request without keys.
         if not self.scheduler.submit(self.build_request(), self.handle_response):
@@ -130,7 +131,7 @@ class GetBatch(Batch):
 
     def build_request(self) -> GetRequest:
         """Build the request that reads all keys."""
-        return GetRequest(self.batches.keyspace, self.keys, self.batches.level)
+        return GetRequest(self.owner.keyspace, self.keys, self.owner.level)
 
     def handle_response(self, response: ClientResponse) -> None:
         """Reply with each value, or with null if the key has none."""
@@ -158,9 +159,9 @@ class PutBatch(Batch):
 
     __slots__ = ("_bytes", "values")
 
-    def __init__(self, batches: "KeyspaceBatches", scheduler: "BatchScheduler") -> None:
+    def __init__(self, owner: "KeyspaceBatches", scheduler: "BatchScheduler") -> None:
         """Create an empty batch."""
-        super().__init__(batches, scheduler)
+        super().__init__(owner, scheduler)
         self.values: list[bytes | None] = []
         self._bytes = 0
 
@@ -176,7 +177,7 @@ class PutBatch(Batch):
 
     def build_request(self) -> PutRequest:
         """Build the request that writes all values."""
-        return PutRequest(self.batches.keyspace, self.keys, self.values, level=self.batches.level)
+        return PutRequest(self.owner.keyspace, self.keys, self.values, level=self.owner.level)
 
     def handle_response(self, response: ClientResponse) -> None:
         """Reply OK for each value that was written."""
@@ -199,9 +200,9 @@ class ExpiringPutBatch(PutBatch):
 
     __slots__ = ("_expiries_ms", "_ttls_ms")
 
-    def __init__(self, batches: "KeyspaceBatches", scheduler: "BatchScheduler") -> None:
+    def __init__(self, owner: "KeyspaceBatches", scheduler: "BatchScheduler") -> None:
         """Create an empty batch."""
-        super().__init__(batches, scheduler)
+        super().__init__(owner, scheduler)
         self._ttls_ms: list[int] = []
         self._expiries_ms: list[int] = []
 
@@ -212,14 +213,14 @@ class ExpiringPutBatch(PutBatch):
 
     def build_request(self) -> PutRequest:
         """Build the request that writes all values with their expiries."""
-        batches = self.batches
+        owner = self.owner
         return PutRequest(
-            batches.keyspace,
+            owner.keyspace,
             self.keys,
             self.values,
             self._ttls_ms,
             self._expiries_ms,
-            level=batches.level,
+            level=owner.level,
         )
 
 
@@ -237,13 +238,13 @@ class DeleteBatch(Batch):
 
     def build_request(self) -> PutRequest:
         """Build the request that deletes all keys and reports which of them had a value."""
-        batches = self.batches
+        owner = self.owner
         tombstones: list[bytes | None] = [None] * len(self.keys)
         return PutRequest(
-            batches.keyspace,
+            owner.keyspace,
             self.keys,
             tombstones,
-            level=batches.level,
+            level=owner.level,
             previous=True,
             existence_only=True,
         )
@@ -270,10 +271,10 @@ class ExecuteBatch(Batch):
     __slots__ = ("_bytes", "_callbacks", "_operation_count", "_operation_lists", "_previous")
 
     def __init__(
-        self, batches: "KeyspaceBatches", scheduler: "BatchScheduler", *, previous: bool
+        self, owner: "KeyspaceBatches", scheduler: "BatchScheduler", *, previous: bool
     ) -> None:
         """Create an empty batch. With `previous`, the results include the previous records."""
-        super().__init__(batches, scheduler)
+        super().__init__(owner, scheduler)
         self._previous = previous
         self._operation_lists: list[tuple[Operation, ...]] = []
         self._callbacks: list[ExecuteCallback] = []
@@ -297,7 +298,7 @@ class ExecuteBatch(Batch):
 
     def build_request(self) -> ExecuteRequest:
         """Build the request that executes all entries."""
-        return ExecuteRequest(self.batches.keyspace, self._operation_lists, previous=self._previous)
+        return ExecuteRequest(self.owner.keyspace, self._operation_lists, previous=self._previous)
 
     def handle_response(self, response: ClientResponse) -> None:
         """Pass each entry's results to its callback.
@@ -311,7 +312,7 @@ class ExecuteBatch(Batch):
             )
             for i in response.entries:
                 if retry_separately:
-                    single = ExecuteBatch(self.batches, self.scheduler, previous=self._previous)
+                    single = ExecuteBatch(self.owner, self.scheduler, previous=self._previous)
                     single.add(self._operation_lists[i], self._callbacks[i])
                 else:
                     self._callbacks[i](response.failure)
@@ -327,8 +328,8 @@ class KeyspaceBatches:
     """The open batches for one keyspace and consistency level, shared by all connections.
 
     A `level` of None means the keyspace's default. `gets`, `puts`, `expiring` and `deletes` are
-    None while no batch of that kind is open. Open a batch only after validating the command,
-    because the node rejects an empty batch.
+    None while no batch of that kind is open. A handler opens a batch only after it has
+    validated its command.
     """
 
     __slots__ = (

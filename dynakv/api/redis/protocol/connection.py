@@ -65,16 +65,14 @@ class Connection(asyncio.Protocol):
         self.last_command = ""
         self.queued: QueuedCommands | None = None  # between MULTI and EXEC
         self.watched = WatchedKeys()
-        self.dirty = False
+        self.dirty = False  # a flush is scheduled
         self.peer = ""
         self._reader = RequestReader()
         self._find = server.commands.get
         self._slots: deque[ReplySlot] = deque()
-        self._untracked: list[Request] | None = (
-            # Requests that were started on the fast path and are not yet recorded in `_order`.
-            # While this is not None, every slot belongs to one of these requests.
-            None
-        )
+        # Requests that were started on the fast path and are not yet recorded in `_order`. While
+        # this is not None, every slot belongs to one of these requests.
+        self._untracked: list[Request] | None = None
         self._order = KeyOrder()  # for the selected keyspace
         self._orders = {self.batches.keyspace: self._order}
         self._waiting = WaitingCommands()
@@ -83,7 +81,7 @@ class Connection(asyncio.Protocol):
         self._read_ahead_bytes = 0
         # No further command is accepted until this slot has its reply.
         self._barrier: ReplySlot | None = None
-        self._barrier_command: WaitingCommand | None = None
+        self._barrier_command: WaitingCommand | None = None  # a barrier that has not started yet
         self._inflight = InflightLimit()
         self.closing = False  # input is ignored, and the socket closes after the last reply
         self._final_error = b""  # a protocol error to send just before closing
@@ -360,7 +358,7 @@ class Connection(asyncio.Protocol):
         if blockers:
             waiting = WaitingCommand(command, self.batches, request, slot, blockers, queued_bytes)
             if not self._waiting.add(waiting):
-                self._barrier = slot
+                self._barrier = slot  # memory is full, so accept nothing until this is answered
         else:
             self._start(command, self.batches, request, slot)
 

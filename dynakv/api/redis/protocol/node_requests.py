@@ -72,12 +72,12 @@ def write(
     values: Sequence[bytes | None],
     callback: Callable[[Records | Failure], None],
     *,
-    counts: bool = False,
+    report_existence: bool = False,
 ) -> None:
     """Write validated keys in order. A value of None deletes its key.
 
-    `callback` receives None for each key. If `counts` is true, it receives a placeholder record
-    instead for each key that had a value.
+    `callback` receives None for each key. With `report_existence`, it instead receives a
+    placeholder record for each key that had a value.
     """
 
     def message(start: int, end: int) -> PutRequest:
@@ -86,8 +86,8 @@ def write(
             list(keys[start:end]),
             list(values[start:end]),
             level=batches.level,
-            previous=counts,
-            existence_only=counts,
+            previous=report_existence,
+            existence_only=report_existence,
         )
 
     sizes = [len(key) + len(value or b"") for key, value in zip(keys, values, strict=True)]

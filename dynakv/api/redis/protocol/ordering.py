@@ -27,8 +27,8 @@ class KeyOrder:
     that write also waits for them indirectly.
 
     Nothing is removed when a reply arrives. Instead, a slot that has a reply is ignored, and
-    everything is cleared whenever the connection has no unanswered commands. This costs a tenth of
-    an update for each reply.
+    everything is cleared whenever the connection has no unanswered commands. This is ten times cheaper
+    than updating the maps after each reply.
     """
 
     __slots__ = ("_earlier", "_earlier_count", "_reads", "_tracked_max", "_writes")
@@ -146,7 +146,7 @@ class WaitingCommands:
 
     def add(self, command: WaitingCommand) -> bool:
         """Add a command. Return False if the memory limit has now been reached."""
-        # Remove duplicates, which arise if an earlier command uses several of the same keys.
+        # Remove duplicates, which arise if an earlier command shares several keys with this one.
         command.blockers = list({id(blocker): blocker for blocker in command.blockers}.values())
         command.size_bytes += sum(map(getsizeof, command.request))
         self._commands.append(command)

@@ -31,7 +31,7 @@ def test_each_command_has_the_handler_that_its_kind_requires() -> None:
 
 
 @pytest.mark.parametrize("name", [*table.CATALOG])
-def test_no_number_of_arguments_breaks_the_connection(client: Client, name: str) -> None:
+def test_the_connection_survives_any_number_of_arguments(client: Client, name: str) -> None:
     if name == "QUIT":
         return
     for count in range(7):

@@ -206,7 +206,7 @@ def test_an_oversized_transaction_changes_nothing(raft: RaftHarness) -> None:
     for i in range(16):
         client.call([b"GET", b"{t}%d" % i])
     client.call([b"SET", b"{t}receipt", large])
-    assert "nothing was done: values that the batch leaves" in client.error("EXEC")
+    assert "nothing was done: the values that the batch writes" in client.error("EXEC")
     assert client.call("GET {t}balance") == b"100"
 
 
