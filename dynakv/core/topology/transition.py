@@ -71,8 +71,8 @@ class Quorums(Struct, frozen=True):
         """The number of other replicas that a replica must merge to recover all its lost data.
 
         At least w - 1 other replicas have each acknowledged write, so at most n - w others lack it.
-        At least n - r other replicas have each value that a quorum read has returned, so at most r
-        - 1 others lack it.
+        At least n - r other replicas have each value that a quorum read has returned, so fewer than
+        r others lack it.
         """
         return max(self.r, self.n - self.w + 1)
 
@@ -101,7 +101,7 @@ def group_quorums(keyspace: Keyspace, group: int, transition: ReplicaTransition 
         return Quorums(n, majority(n) if transition.previous_replicas else n, majority(n))
     if n == keyspace.n:
         return Quorums(n, keyspace.read_quorum, keyspace.write_quorum)
-    # The replication factor is changing, and this group has already reached the new one.
+    # The replication factor is changing, and this group is ahead of the keyspace or behind it.
     return Quorums(n, *quorums_of(n))
 
 
@@ -124,7 +124,7 @@ def final_layout(layout: Layout) -> Layout:
     change = layout.change
     if change is None:
         return layout
-    destinations = {destination.keyspace_id: destination for destination in change.destinations}
+    destinations = {d.keyspace_id: d for d in change.destinations}
     keyspaces = tuple(
         _final_keyspace(k, destinations.get(k.keyspace_id)) for k in layout.all_keyspaces
     )
@@ -159,7 +159,7 @@ def begin_change(layout: Layout, after: Layout, *, forced: bool = False) -> Layo
     joined_epochs = {member.node_id: member.joined_epoch for member in layout.members}
     ongoing = layout.change
     original_members = layout.members if ongoing is None else ongoing.original_members
-    destinations = {} if ongoing is None else {w.keyspace_id: w for w in ongoing.destinations}
+    destinations = {} if ongoing is None else {d.keyspace_id: d for d in ongoing.destinations}
     change = RingChange(
         start_epoch=epoch if ongoing is None else ongoing.start_epoch,
         target_members=tuple(
@@ -242,7 +242,7 @@ def advance_change(layout: Layout, observed: ClusterObservation) -> Layout | Non
     if change is None:
         return None
     epoch = layout.epoch + 1
-    destinations = {destination.keyspace_id: destination for destination in change.destinations}
+    destinations = {d.keyspace_id: d for d in change.destinations}
     keyspaces = tuple(
         _advance_keyspace(k, destinations.get(k.keyspace_id), observed, epoch)
         for k in layout.all_keyspaces
@@ -329,9 +329,7 @@ def _next_step(
 ) -> tuple[Replicas, bool] | None:
     """Return (next replicas, still in transition) for a group, or None if it must wait."""
     current, group_id = keyspace.placement[group], (int(keyspace.keyspace_id), group)
-    transition = next(
-        (transition for transition in keyspace.transitions if transition.group == group), None
-    )
+    transition = next((t for t in keyspace.transitions if t.group == group), None)
     raft = keyspace.settings.mode is Mode.RAFT
     caught_up = observed.caught_up.get(group_id, frozenset())
     if (
@@ -422,26 +420,20 @@ def _is_step_safe(
     has_layout: frozenset[NodeId],
 ) -> bool:
     """Return True if the group can change to the replicas `after` without losing a write."""
-    if not transition.previous_replicas:
+    previous = transition.previous_replicas
+    if not previous:
         return len(current) == 1 or caught_up.issuperset(current)
-    if (
-        sum(node in has_layout for node in transition.previous_replicas)
-        <= len(transition.previous_replicas) - transition.previous_read_quorum
-    ):
+    if sum(node not in has_layout for node in previous) >= transition.previous_read_quorum:
         return False  # A read could still reach a quorum of the previous replicas.
-    if any(
-        node not in transition.previous_replicas and node not in caught_up
-        for node in current
-        if node in after
-    ):
+    if any(node not in previous and node not in caught_up for node in current if node in after):
         return False
     # Every value that was acknowledged or read is on enough of the previous replicas, and on enough
     # of the current ones, to overlap each of their read quorums.
-    previous_copies = len(transition.previous_replicas) - transition.previous_read_quorum + 1
+    previous_copies = len(previous) - transition.previous_read_quorum + 1
     current_copies = len(current) - majority(len(current)) + 1
     read_quorum = majority(len(after)) if moving else quorums_of(len(after))[0]
     guaranteed = max(
-        _guaranteed_holders(transition.previous_replicas, previous_copies, after, caught_up),
+        _guaranteed_holders(previous, previous_copies, after, caught_up),
         _guaranteed_holders(current, current_copies, after, caught_up),
     )
     return guaranteed > len(after) - read_quorum
@@ -464,11 +456,7 @@ def change_progress(layout: Layout) -> dict[KeyspaceId, tuple[int, int]]:
     """Return (finished groups, moving groups in total) for each keyspace in the ring change."""
     change = layout.change
     progress: dict[KeyspaceId, tuple[int, int]] = {}
-    destinations = (
-        {}
-        if change is None
-        else {destination.keyspace_id: destination for destination in change.destinations}
-    )
+    destinations = {} if change is None else {d.keyspace_id: d for d in change.destinations}
     for keyspace in layout.keyspaces:
         destination = destinations.get(keyspace.keyspace_id)
         if destination is not None and destination.groups:

@@ -27,7 +27,7 @@ from enum import Enum
 from msgspec import Struct
 from msgspec.structs import replace
 
-from dynakv.core.topology import meta_group, transition
+from dynakv.core.topology import meta_group
 from dynakv.core.topology.layout import (
     Keyspace,
     KeyspaceId,
@@ -39,7 +39,7 @@ from dynakv.core.topology.layout import (
     majority,
 )
 from dynakv.core.topology.planner import PlanRejected, plan_ring_change
-from dynakv.core.topology.transition import group_quorums
+from dynakv.core.topology.transition import begin_change, group_quorums
 
 _Replicas = tuple[NodeId, ...]
 # With three or more initial members, a majority could elect a leader without the newest log.
@@ -151,7 +151,7 @@ def plan_unsafe_recovery(
         else:
             surviving = _recover_leaderless(keyspace, planned_keyspace, lost, target.epoch)
         keyspaces.append(replace(surviving, epoch=target.epoch, oldest_accepted_epoch=target.epoch))
-    recovered = transition.begin_change(replace(target, keyspaces=tuple(keyspaces)), target)
+    recovered = begin_change(replace(target, keyspaces=tuple(keyspaces)), target)
     return UnsafeRecovery(
         layout.cluster_id, layout.epoch, tuple(sorted(set(lost))), recovered, rebootstrapped
     )

@@ -227,4 +227,4 @@ def test_a_change_is_computed_and_nothing_is_lost(
     assert run("-e", endpoint, "--leave", "n3", "--set-weight", "n1=2") == 0
     assert capsys.readouterr().out.startswith("this copies 0 of 512 replicas of shard groups")
     assert run("-e", endpoint, "--leave", "n9") == 64
-    assert "'n9' is no member; members are n1, n2, n3" in capsys.readouterr().err
+    assert "'n9' is not a member; the members are n1, n2, n3" in capsys.readouterr().err
