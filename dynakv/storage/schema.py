@@ -12,9 +12,7 @@
     facts        small durable values of the node (core/store/metadata.py): clean marks and cuts of groups,
                  what is remembered of peers.
 
-The format is `PRAGMA user_version`; a newer one is refused, an older one is brought up to date at
-the start. Tables that later formats need are not made ahead of their use: creating a table in an
-existing file costs nothing, while an empty guess would have to be migrated. What cannot be added
+The format is `PRAGMA user_version`; every other format is refused. What cannot be added
 later is here from the first table on: the page size, and `auto_vacuum=INCREMENTAL`, which
 keeps the pointer pages that let dropped groups give their pages back to the disk.
 
@@ -28,7 +26,7 @@ from typing import Final
 
 from dynakv.errors import StorageError
 
-FORMAT: Final = 4  # 2: facts; 3: the batch log; 4: more in the entries of Raft logs
+FORMAT: Final = 5
 APPLICATION_ID: Final = 0x44594E4B  # "DYNK", at offset 68 of the file
 PAGE_BYTES: Final = 4096
 
@@ -70,8 +68,6 @@ TABLES: Final = {
             in_use INTEGER NOT NULL
         )""",
 }
-# By the format that they bring a database to: the tables that it has and the one before lacks.
-_ADDED: Final = {2: ("facts",), 3: ("batch_log",), 4: ()}
 
 _SIGN: Final = 1 << 63
 UINT64_MAX: Final = (1 << 64) - 1
@@ -128,37 +124,6 @@ def check_point(connection: sqlite3.Connection, path: Path) -> None:
         raise StorageError(f"database {path} is in use by another process")
 
 
-def upgrade(connection: sqlite3.Connection) -> None:
-    """Bring a database of an older format up to date, in one transaction. Raises sqlite3.Error.
-
-    What is no database of an older format is left as it is, for `fault` to name.
-    """
-    (found,) = connection.execute("PRAGMA user_version").fetchone()
-    if not 1 <= found < FORMAT:
-        return
-    connection.execute("BEGIN IMMEDIATE")
-    for table in _later_than(found):
-        connection.execute(TABLES[table])
-    connection.execute(f"PRAGMA user_version = {FORMAT}")
-    connection.execute("COMMIT")
-
-
-def complete(connection: sqlite3.Connection) -> None:
-    """Let one who only reads a database of an older format find the tables that it lacks, empty.
-
-    They are the connection's own and go with it: nothing is written. Raises sqlite3.Error.
-    """
-    (found,) = connection.execute("PRAGMA user_version").fetchone()
-    if 1 <= found < FORMAT:
-        for table in _later_than(found):
-            connection.execute(TABLES[table].replace("CREATE", "CREATE TEMP", 1))
-
-
-def _later_than(found: int) -> list[str]:
-    """Return the tables that a database of the format `found` does not have yet."""
-    return [table for added in range(found + 1, FORMAT + 1) for table in _ADDED[added]]
-
-
 def fault(connection: sqlite3.Connection) -> str | None:
     """Return what is wrong with the version or the tables of an open database, or None.
 
@@ -170,8 +135,13 @@ def fault(connection: sqlite3.Connection) -> str | None:
         return f"has format {found}, and this version of DynaKV reads up to format {FORMAT}"
     if found < 1:
         return f"is damaged: its format is {found}"
+    if found < FORMAT:
+        return (
+            f"has format {found}, which an earlier development version of DynaKV wrote. This"
+            f" version reads only format {FORMAT} and cannot convert it. Start a new cluster on"
+            " empty data directories; to keep the data, export it with the earlier version first"
+        )
     names = {name for (name,) in connection.execute("SELECT name FROM sqlite_schema")}
-    names |= set(_later_than(found))
     missing = [name for name in TABLES if name not in names]
     if missing:
         return f"is damaged: it lacks {', '.join(missing)}"

@@ -360,7 +360,6 @@ def _load(
     connection: sqlite3.Connection, directory: Directory, node_id: str, given: Layout
 ) -> tuple[PersistedState, int]:
     """Return what the directory remembers once its log is replayed, and the rows ever written."""
-    schema.upgrade(connection)
     reason = schema.fault(connection)
     if reason is not None:
         raise StorageError(f"database {directory.database} {reason}")

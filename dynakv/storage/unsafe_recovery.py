@@ -141,7 +141,6 @@ def recover(data_dir: Path, recovery: UnsafeRecovery) -> Recovered:
         connection = sqlite3.connect(directory.database, isolation_level=None)
         try:
             connection.execute("PRAGMA synchronous = FULL")
-            schema.upgrade(connection)
             flush.replay(connection, directory.path)
             connection.execute("BEGIN IMMEDIATE")
             _change(connection, stored, recovery)
@@ -171,7 +170,6 @@ def _stored(directory: Directory) -> Stored:
         reason = schema.fault(connection)
         if reason is not None:
             raise StorageError(f"database {directory.database} {reason}")
-        schema.complete(connection)
         found = connection.execute("SELECT node_id, incarnation, layout FROM identity").fetchone()
         known = dict(connection.execute("SELECT name, fact FROM facts"))
         if found is None:
@@ -332,7 +330,7 @@ def _found(connection: sqlite3.Connection, stored: Stored, keyspace: Keyspace, g
         if len(nodes) == 1:  # nobody does: it goes on with what lies here
             generation = 0 if state is None else state.generation
             if not _any_of(connection, data_keyspace(number, generation), group):
-                generation += 1  # a damaged state does not say, nor a blank one of an older version
+                generation += 1  # a corrupt or blank state may not name the right generation
             kept = {data_keyspace(number, generation), session_keyspace(number, generation)}
         for place in {number, *system_keyspaces(number)} - kept:
             connection.execute(f"DELETE {_OF_GROUP}", (schema.signed(place), group))

@@ -1,7 +1,7 @@
 """The port for peers: tells nodes, whose connections it serves itself, from all other callers.
 
 What a connection begins with decides (`http2.OPENING`). Whoever speaks gRPC in another way, be it
-an older node, `grpcurl` or a client of the service's other methods, is connected through to a
+`grpcurl` or a client of the service's other methods, is connected through to a
 server of the gRPC library that listens on loopback only.
 """
 

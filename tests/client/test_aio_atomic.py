@@ -556,6 +556,7 @@ def test_a_keyspace_that_the_client_has_not_heard_of_is_looked_for_first() -> No
                 everything.cluster_id,
                 everything.members,
                 tuple(k for k in everything.keyspaces if k.settings.name != "r"),
+                everything.meta,
             )
             for inbox in world.inboxes.values():
                 inbox.the_layout = without

@@ -93,6 +93,7 @@ def test_what_a_newcomer_has_not_got_yet_is_not_void_for_who_recovers() -> None:
     while cluster.nodes["n1"].context.recovering:
         cluster.pass_ms(10)
     assert all("n1" in cluster.rows(key) for key in keys)
+    cluster.move_meta_leader("n1")  # the only node that reaches both others
     finish(cluster)
     assert [found(cluster, keys, at) for at in ("n1", "n2", "n3")] == [60, 60, 60]
 

@@ -5,7 +5,7 @@ Claims about `dynakv.node.status`: who leads what, and which members are out of 
 
 from dynakv.core.store.disk_space import DiskUsage
 from dynakv.node.state.metrics import Metrics
-from dynakv.node.status import build_node_status
+from dynakv.node.status import RaftStatus, build_node_status
 from tests.support.cluster import Cluster
 from tests.support.raft_cluster import RaftNodes
 
@@ -63,10 +63,15 @@ def test_trees_that_drifted_are_counted() -> None:
     assert build_node_status(ctx, 0).tree_drifts == 3
 
 
+def default_groups(nodes: RaftNodes, node_id: str) -> list[RaftStatus]:
+    """Return the status that a node reports for the groups of the keyspace `default`."""
+    return [one for one in nodes.nodes[node_id].raft_status() if one.keyspace == "default"]
+
+
 def test_every_group_is_shown_with_its_leader_and_how_far_it_is() -> None:
     nodes = RaftNodes()
     nodes.put(b"k", b"v")
-    shown = {node_id: node.raft_status() for node_id, node in nodes.nodes.items()}
+    shown = {node_id: default_groups(nodes, node_id) for node_id in nodes.nodes}
     number = nodes.group_of(b"k")
     for node_id, figures in shown.items():
         assert [one.group for one in figures] == list(range(64))
@@ -86,5 +91,5 @@ def test_a_stopped_member_says_why() -> None:
     nodes.flip(follower, b"k")
     nodes.put(b"k", b"w", at=nodes.leader(b"k"), previous=True)
     nodes.pass_ms(500)
-    mine = nodes.nodes[follower].raft_status()[nodes.group_of(b"k")]
+    mine = default_groups(nodes, follower)[nodes.group_of(b"k")]
     assert (mine.role, mine.reason) == ("stopped", "the row of key b'k' is damaged")

@@ -12,7 +12,6 @@ from dynakv.core.topology.layout import (
     encode,
     first_layout,
 )
-from dynakv.core.topology.meta_group import with_meta
 from dynakv.sim.env.disk import Disk
 from dynakv.sim.env.params import draw
 from dynakv.sim.env.placement import Placing
@@ -28,7 +27,7 @@ def member(name: str) -> Member:
 def machines(names: str = "n1 n2 n3", *, groups: int = 4) -> tuple[Layout, Placing]:
     """Return the first layout of these machines, and them."""
     members = [member(name) for name in names.split()]
-    layout = with_meta(first_layout(members, [KeyspaceSettings("default", groups=groups)]))
+    layout = first_layout(members, [KeyspaceSettings("default", groups=groups)])
     timeline, knobs = Timeline(), draw(1, 1)
     made = [
         Process(

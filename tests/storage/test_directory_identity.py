@@ -148,10 +148,10 @@ def change(path: Path, statement: str) -> None:
     ("statement", "reason"),
     [
         (
-            "PRAGMA user_version = 5",
+            "PRAGMA user_version = 6",
             (
-                "database {path}/dynakv.db has format 5, and this version of DynaKV reads up to "
-                "format 4"
+                "database {path}/dynakv.db has format 6, and this version of DynaKV reads up to "
+                "format 5"
             ),
         ),
         ("PRAGMA user_version = 0", "database {path}/dynakv.db is damaged: its format is 0"),
@@ -175,6 +175,20 @@ def test_newer_format_and_missing_parts_are_refused(
     opened(tmp_path, layout_of())
     change(tmp_path, statement)
     assert refusal(tmp_path, layout_of()) == reason.format(path=tmp_path)
+
+
+@pytest.mark.parametrize("number", [1, 2, 3, 4])
+def test_an_older_format_is_rejected_with_advice_and_left_unchanged(
+    tmp_path: Path, number: int
+) -> None:
+    opened(tmp_path, layout_of())
+    change(tmp_path, f"PRAGMA user_version = {number}")
+    database = tmp_path / "dynakv.db"
+    before = database.read_bytes()
+    message = refusal(tmp_path, layout_of())
+    assert message.startswith(f"database {database} has format {number}, which an earlier")
+    assert "Start a new cluster on empty data directories" in message
+    assert database.read_bytes() == before
 
 
 def test_corrupt_first_page_is_refused(tmp_path: Path) -> None:

@@ -12,15 +12,10 @@ from dynakv.storage import schema
 EDGES = [0, 1, (1 << 63) - 1, 1 << 63, (1 << 63) + 1, (1 << 64) - 1]
 
 
-def older(path: Path, to: int) -> None:
-    """Bring a database, which is made where there is none, back to an older format."""
-    if not path.exists():
-        schema.make(path, "n1", 7, b"layout")
+def set_format(path: Path, number: int) -> None:
+    """Overwrite the format number of a database."""
     connection = sqlite3.connect(path, isolation_level=None)
-    for table, since in (("facts", 2), ("batch_log", 3)):
-        if since > to:
-            connection.execute(f"DROP TABLE {table}")
-    connection.execute(f"PRAGMA user_version = {to}")
+    connection.execute(f"PRAGMA user_version = {number}")
     connection.close()
 
 
@@ -76,42 +71,14 @@ def test_missing_table_is_named(tmp_path: Path) -> None:
     assert fault == "is damaged: it lacks records, records_by_key"
 
 
-@pytest.mark.parametrize("found", range(1, schema.FORMAT))
-def test_an_older_database_gets_what_it_lacks_and_keeps_what_it_holds(
-    tmp_path: Path, found: int
-) -> None:
-    older(tmp_path / "old.db", found)
-    connection = sqlite3.connect(tmp_path / "old.db", isolation_level=None)
-    assert schema.fault(connection) is None
-    schema.upgrade(connection)
-    assert schema.fault(connection) is None
-    assert connection.execute("SELECT node_id FROM identity").fetchone() == ("n1",)
-    assert connection.execute("PRAGMA user_version").fetchone() == (schema.FORMAT,)
-    schema.upgrade(connection)  # nothing is left to do
-    connection.close()
-
-
 def test_a_database_of_a_newer_format_is_refused_and_left_as_it_is(tmp_path: Path) -> None:
     schema.make(tmp_path / "new.db", "n1", 7, b"layout")
     connection = sqlite3.connect(tmp_path / "new.db", isolation_level=None)
     connection.execute(f"PRAGMA user_version = {schema.FORMAT + 1}")
-    schema.upgrade(connection)
     fault = schema.fault(connection)
     connection.close()
     assert fault is not None
     assert fault.startswith(f"has format {schema.FORMAT + 1}, and this version of DynaKV reads up")
-
-
-def test_who_only_reads_a_database_of_an_older_format_finds_all_tables(tmp_path: Path) -> None:
-    older(tmp_path / "old.db", 1)
-    content = (tmp_path / "old.db").read_bytes()
-    connection = sqlite3.connect(f"file:{tmp_path}/old.db?mode=ro&immutable=1", uri=True)
-    schema.complete(connection)
-    assert connection.execute("SELECT count(*) FROM facts").fetchone() == (0,)
-    assert connection.execute("SELECT in_use FROM batch_log").fetchone() is None
-    assert schema.fault(connection) is None
-    connection.close()
-    assert (tmp_path / "old.db").read_bytes() == content
 
 
 def test_a_checkpoint_that_fails_is_heard_of(tmp_path: Path) -> None:

@@ -40,14 +40,13 @@ from dynakv.core.topology.layout import (
     encode,
     first_layout,
 )
-from dynakv.core.topology.meta_group import with_meta
 from dynakv.core.topology.unsafe_recovery import UnsafeRecovery, plan_unsafe_recovery
 from dynakv.errors import StorageError, UsageError
 from dynakv.node.multiraft.startup import first_state, member_id
 from dynakv.storage import unsafe_recovery
 from dynakv.storage.directory import claim
 from dynakv.storage.store import Store
-from tests.storage.test_schema import older
+from tests.storage.test_schema import set_format
 from tests.storage.test_store import put
 
 MEMBERS = [Member(NodeId(f"n{i}"), f"127.0.0.1:{i}") for i in range(1, 6)]
@@ -55,7 +54,7 @@ SETTINGS = [
     KeyspaceSettings("default", groups=16),
     KeyspaceSettings("log", Mode.RAFT, replicas=5, groups=1),
 ]
-LAYOUT = with_meta(first_layout(MEMBERS, SETTINGS))
+LAYOUT = first_layout(MEMBERS, SETTINGS)
 DATA, LOG = (int(keyspace.keyspace_id) for keyspace in LAYOUT.keyspaces)
 LOST = [NodeId("n3"), NodeId("n4"), NodeId("n5")]
 
@@ -145,18 +144,11 @@ def test_a_killed_node_keeps_its_rows_and_its_incarnation_and_gets_the_layout(
     assert remembered.incarnation == former.remembered.incarnation
 
 
-@pytest.mark.parametrize("version", [1, 2])
-def test_a_directory_of_an_older_format_is_read_as_it_is_and_goes_on(
-    tmp_path: Path, version: int
-) -> None:
+def test_a_directory_of_an_older_format_is_rejected(tmp_path: Path) -> None:
     with_store(tmp_path / "d")
-    older(tmp_path / "d" / "dynakv.db", version)
-    before = (tmp_path / "d" / "dynakv.db").read_bytes()
-    assert unsafe_recovery.look(tmp_path / "d").layout == LAYOUT
-    assert (tmp_path / "d" / "dynakv.db").read_bytes() == before
-    made = recovery_of()
-    assert not unsafe_recovery.recover(tmp_path / "d", made).already
-    assert decode(with_store(tmp_path / "d").remembered.layout) == made.layout
+    set_format(tmp_path / "d" / "dynakv.db", 4)
+    with pytest.raises(StorageError, match="has format 4, which an earlier"):
+        unsafe_recovery.recover(tmp_path / "d", recovery_of())
 
 
 def test_to_do_it_again_changes_nothing(tmp_path: Path) -> None:
@@ -325,7 +317,7 @@ def test_a_member_that_knows_nothing_begins_anew_and_leaves_it_to_the_others(
     assert (log, data) == ([], False)
 
 
-@pytest.mark.parametrize("told", [0, 1])  # older versions said 0 of every blank state
+@pytest.mark.parametrize("told", [0, 1])  # a blank state may name either generation
 @pytest.mark.parametrize("generation", [0, 1])
 def test_the_last_copy_of_a_group_is_kept_by_a_member_that_waited_to_be_admitted(
     tmp_path: Path, generation: int, told: int

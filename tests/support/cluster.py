@@ -15,6 +15,7 @@ from msgspec import Struct
 from msgspec.structs import replace
 
 from dynakv.core.record import CORRUPT, Record, Row, RowKey, is_intact, take_rows
+from dynakv.core.statemachine.schema import system_keyspaces
 from dynakv.core.store import metadata, operations
 from dynakv.core.store.operations import CountLive, count_live
 from dynakv.core.topology.layout import (
@@ -25,7 +26,6 @@ from dynakv.core.topology.layout import (
     encode,
     first_layout,
 )
-from dynakv.core.topology.meta_group import with_meta
 from dynakv.errors import Failure
 from dynakv.node.hints.store import hidden_keyspace
 from dynakv.node.messages import (
@@ -152,14 +152,11 @@ class Cluster:
         settled: bool = True,
         config: dict[str, object] | None = None,
         start: Now = START,
-        meta: bool = False,
         **settings: object,
     ) -> None:
         members = [Member(NodeId(f"n{i}"), f"127.0.0.1:{i}") for i in range(1, nodes + 1)]
         keyspace = KeyspaceSettings("default", **{"groups": 64, **settings})  # type: ignore[arg-type]
         self.layout = first_layout(members, [keyspace])
-        if meta:
-            self.layout = with_meta(self.layout)
         self.keyspace_id = int(self.layout.keyspaces[0].keyspace_id)
         self.now = start
         self.skew_ms: dict[str, int] = {}  # node -> its wall clock minus the true one
@@ -303,6 +300,25 @@ class Cluster:
             for (keyspace, _, k), row in disk.rows.items()
             if k == key and keyspace == self.keyspace_id
         }
+
+    def data_rows(self, node_id: str) -> dict[operations.RowKey, operations.Row]:
+        """Return all rows on a node's disk, except those of the meta group."""
+        meta_id = int(self.layout.meta.keyspace_id)
+        meta = (meta_id, *system_keyspaces(meta_id))
+        return {key: row for key, row in self.disks[node_id].rows.items() if key[0] not in meta}
+
+    def move_meta_leader(self, node_id: str) -> None:
+        """Make a node the leader of the meta group; time passes only if that does not work yet."""
+        node = self.nodes[node_id]
+        for _ in range(600):
+            meta_id = int(node.layout.meta.keyspace_id)
+            node.take_leadership(meta_id, 0, self.clock_of(node_id))
+            self.run()
+            group = node.raft.consensus.groups.get((meta_id, 0))
+            if group is not None and group.leads:
+                return
+            self.pass_ms(100)
+        raise AssertionError(f"{node_id} did not become the meta leader within 60 s")
 
     def hints(self, node_id: str, peer: str) -> dict[bytes, Row]:
         """Return the hints on the disk of a node for a peer, by key."""

@@ -17,6 +17,13 @@ class RaftNodes(Cluster):
     def group_of(self, key: bytes) -> int:
         return self.nodes["n1"].context.by_name["default"].groups_of([key])[0]
 
+    def groups(self, node_id: str) -> dict[int, Group]:
+        """Return a node's active groups of the keyspace `default`, by group number."""
+        groups = self.nodes[node_id].raft.consensus.groups.items()
+        return {
+            number: group for (keyspace, number), group in groups if keyspace == self.keyspace_id
+        }
+
     def member(self, node_id: str, key: bytes) -> Group:
         groups = self.nodes[node_id].raft.consensus.groups
         return groups[self.keyspace_id, self.group_of(key)]

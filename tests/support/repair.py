@@ -39,8 +39,7 @@ def give(cluster: Cluster, node: str, *records: Record) -> None:
 
 def rows(cluster: Cluster, node: str, group: int) -> dict[bytes, object]:
     """Return what lies on a node's disk of a group."""
-    disk = cluster.disks[node]
-    return {key: row for (_, of, key), row in disk.rows.items() if of == group}
+    return {key: row for (_, of, key), row in cluster.data_rows(node).items() if of == group}
 
 
 def tree_fits(cluster: Cluster, node: str, group: int) -> bool:

@@ -20,7 +20,7 @@ from dynakv.v1.raft_pb2 import ListRaftGroupsRequest, ListRaftGroupsResponse
 from dynakv.v1.ring_pb2 import MODE_RAFT, GetRingStateResponse
 
 WITHIN_MS: Final = 1_200  # with the start of the command less than the two seconds promised
-NOT_TOLD: Final = "its version does not tell"
+NOT_TOLD: Final = "this address does not serve clients"
 
 T = TypeVar("T")
 

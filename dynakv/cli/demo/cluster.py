@@ -67,7 +67,7 @@ class DemoNode(Struct, frozen=True):
     node_id: str
     client_port: int
     peer_port: int
-    redis_port: int = 0  # 0: a plan of a demo that was kept before there was this door
+    redis_port: int
 
     @property
     def client(self) -> str:
@@ -80,9 +80,9 @@ class DemoNode(Struct, frozen=True):
         return f"{HOST}:{self.peer_port}"
 
     @property
-    def redis(self) -> str | None:
+    def redis(self) -> str:
         """Where Redis clients reach it."""
-        return f"{HOST}:{self.redis_port}" if self.redis_port else None
+        return f"{HOST}:{self.redis_port}"
 
 
 class Plan(Struct, frozen=True):
@@ -90,7 +90,7 @@ class Plan(Struct, frozen=True):
 
     base_port: int
     nodes: list[DemoNode]
-    spares: list[DemoNode] = []  # who may join; none in a plan from before there was that
+    spares: list[DemoNode]  # nodes that can be added later
 
     @property
     def name(self) -> str:
@@ -326,8 +326,7 @@ class Child:
         else:
             words += ["--cluster", self._plan.members()]
         words += ["--listen-client", node.client, "--listen-peer", node.peer]
-        if node.redis is not None:
-            words += ["--listen-redis", node.redis]
+        words += ["--listen-redis", node.redis]
         via = self._links.via(node.node_id) if self._links is not None else {}
         if via:
             words += ["--peer-via", ",".join(f"{n}={where}" for n, where in via.items())]
@@ -387,7 +386,7 @@ class Growth:
         if not running:
             raise UsageError("no node runs that another one could join")
         node = self._plan.spares[0]
-        refuse_taken_ports(Plan(self._plan.base_port, [node]))
+        refuse_taken_ports(Plan(self._plan.base_port, [node], []))
         child = self._child(node)
         child.joins_at = running[0].node.peer
         self._children.append(child)

@@ -153,20 +153,6 @@ def _revert(layout: Layout) -> Layout | Failure:
     return transition.revert_change(layout)
 
 
-def maker(layout: Layout) -> NodeId:
-    """Return the member that alone makes the next layout where no meta group decides it.
-
-    It is the smallest id; while the ring changes, of those that neither come nor go: who comes may
-    not run yet, and who goes would take the last layout with it.
-    """
-    members = [member.node_id for member in layout.members]
-    if layout.change is not None:
-        origins = {member.node_id for member in layout.change.original_members}
-        staying = [m.node_id for m in layout.change.target_members if m.node_id in origins]
-        members = staying or members
-    return min(members)
-
-
 def check_replicas_available(
     layout: Layout, change: LayoutChange, away: Collection[NodeId]
 ) -> Failure | None:

@@ -8,6 +8,7 @@ keyspaces are hashes of the member list and of the cluster's name, so that all m
 the same layout; later ids are random.
 """
 
+from collections import Counter
 from collections.abc import Collection, Iterable, Sequence
 from enum import Enum
 from typing import NewType
@@ -24,6 +25,7 @@ NodeId = NewType("NodeId", str)
 KeyspaceId = NewType("KeyspaceId", int)
 
 DEFAULT_KEYSPACE = "default"
+META_NAME = "(meta)"  # shown to operators; it is not a valid keyspace name
 
 
 class Mode(Enum):
@@ -178,15 +180,13 @@ class Layout(Struct, frozen=True):
     cluster_id: int
     members: tuple[Member, ...]  # sorted by node_id
     keyspaces: tuple[Keyspace, ...]  # sorted by name
+    meta: Keyspace  # the Raft group that commits every new layout
     change: RingChange | None = None
     staged: tuple[MemberChange, ...] = ()  # what the next change of the ring shall do
-    # Who decides layouts (`core/topology/meta_group.py`); None in data of before: the member with
-    # the smallest id.
-    meta: Keyspace | None = None
     name: str = ""  # what tells it from another cluster that began with the same members
     # The meta groups that were lost for good, each with the epoch of the newest layout that was
     # known when another one took its place.
-    lost_meta_groups: tuple[tuple[KeyspaceId, int], ...] | UnsetType = UNSET
+    lost_meta_groups: tuple[tuple[KeyspaceId, int], ...] = ()
 
     def has_majority_without(self, away: Collection[NodeId]) -> bool:
         """Say whether most members are others than these.
@@ -198,13 +198,11 @@ class Layout(Struct, frozen=True):
 
     @property
     def all_keyspaces(self) -> tuple[Keyspace, ...]:
-        """All that has replicas: the keyspaces, and behind them the meta group if there is one."""
-        return self.keyspaces if self.meta is None else (*self.keyspaces, self.meta)
+        """Everything that has replicas: the keyspaces, followed by the meta group."""
+        return (*self.keyspaces, self.meta)
 
     def with_all_keyspaces(self, placed: tuple[Keyspace, ...]) -> "Layout":
         """Return the layout with another state of `all_keyspaces`."""
-        if self.meta is None:
-            return replace(self, keyspaces=placed)
         return replace(self, keyspaces=placed[:-1], meta=placed[-1])
 
     def keyspace(self, name: str) -> Keyspace | None:
@@ -221,23 +219,8 @@ class Layout(Struct, frozen=True):
         return dict(sorted(numbers.items()))
 
     def digest(self) -> int:
-        """Return a uint64 that differs where two layouts differ.
-
-        But for `Member.joined_epoch` and `lost_meta_groups`: nobody is foreign for not knowing
-        these yet.
-        """
-        change = self.change
-        if change is not None:
-            members, origins = _timeless(change.target_members), _timeless(change.original_members)
-            change = replace(change, target_members=members, original_members=origins)
-        members = _timeless(self.members)
-        return xxh3_64_intdigest(
-            encode(replace(self, members=members, change=change, lost_meta_groups=UNSET))
-        )
-
-
-def _timeless(members: tuple[Member, ...]) -> tuple[Member, ...]:
-    return tuple(replace(member, joined_epoch=UNSET) for member in members)
+        """Return a 64-bit hash of the encoded layout."""
+        return xxh3_64_intdigest(encode(self))
 
 
 def first_layout(
@@ -252,14 +235,17 @@ def first_layout(
     named = {settings.name: settings for settings in keyspaces}
     named.setdefault(DEFAULT_KEYSPACE, KeyspaceSettings(DEFAULT_KEYSPACE))
     identity = msgpack.encode(members) + name.encode()
+    cluster_id = xxh3_64_intdigest(identity)
+    meta_id = KeyspaceId(xxh3_64_intdigest(b"meta\0" + msgpack.encode((cluster_id, members))))
     return Layout(
         epoch=1,
-        cluster_id=xxh3_64_intdigest(identity),
+        cluster_id=cluster_id,
         members=tuple(members),
         keyspaces=tuple(
             place_keyspace(members, named[name], _initial_keyspace_id(named[name], identity), 1)
             for name in sorted(named)
         ),
+        meta=new_meta_group(members, meta_id, 1),
         name=name,
     )
 
@@ -291,6 +277,32 @@ def place_keyspace(
         epoch=epoch,
         oldest_accepted_epoch=epoch,
     )
+
+
+def new_meta_group(members: Sequence[Member], keyspace_id: KeyspaceId, epoch: int) -> Keyspace:
+    """Return a new meta group, placed on some of `members`, for the layout with this epoch."""
+    nodes = meta_replicas(members)
+    settings = KeyspaceSettings(META_NAME, Mode.RAFT, limits.topology.META_REPLICAS_MAX, groups=1)
+    rq, wq = quorums_of(len(nodes))
+    return Keyspace(keyspace_id, settings, len(nodes), rq, wq, (nodes,), epoch, epoch)
+
+
+def meta_replicas(members: Sequence[Member], current: Sequence[NodeId] = ()) -> tuple[NodeId, ...]:
+    """Choose an odd number of members as the replicas of the meta group, sorted by node ID.
+
+    The choice is spread over zones first, and then keeps as many `current` replicas as it can.
+    """
+    candidates = [member for member in members if member.weight] or list(members)
+    count = min(limits.topology.META_REPLICAS_MAX, len(candidates))
+    count -= 1 - count % 2
+    chosen: list[NodeId] = []
+    zones: Counter[str] = Counter()
+    for _ in range(count):
+        best = min(candidates, key=lambda m: (zones[m.zone], m.node_id not in current, m.node_id))
+        candidates.remove(best)
+        zones[best.zone] += 1
+        chosen.append(best.node_id)
+    return tuple(sorted(chosen))
 
 
 def majority(n: int) -> int:

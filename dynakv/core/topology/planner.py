@@ -85,7 +85,7 @@ def plan_ring_change(layout: Layout, changes: Sequence[MemberChange]) -> RingPla
     keyspaces = tuple(
         _replan_keyspace(layout, k, after, replacements, epoch) for k in layout.keyspaces
     )
-    deciding = None if layout.meta is None else meta_group.replan(layout.meta, after, epoch)
+    deciding = meta_group.replan(layout.meta, after, epoch)
     planned = replace(layout, epoch=epoch, members=after, keyspaces=keyspaces, meta=deciding)
     return RingPlan(layout, planned)
 

@@ -119,9 +119,7 @@ class Lives:
         if changed and not ctx.disk_usage:
             self._kept.update(changed)
             names = {
-                metadata.peer_key(metadata.PEER, peer): msgpack.encode(
-                    [(*claim, self._since[peer])]
-                )
+                metadata.peer_key(metadata.PEER, peer): msgpack.encode((*claim, self._since[peer]))
                 for peer, claim in changed.items()
             }
             self._keep(names)
@@ -225,8 +223,8 @@ def _with_one_more(remembered: PersistedState, life: int) -> list[Claim]:
 
 def _heard(fact: bytes) -> tuple[Claim, int]:
     """Return what is remembered of a peer, and since when that one was a member."""
-    ((life, sequence, *since),) = msgpack.decode(fact, type=list[list[int]])
-    return (life, sequence), since[0] if since else 0  # older directories do not say
+    life, sequence, since = msgpack.decode(fact, type=tuple[int, int, int])
+    return (life, sequence), since
 
 
 def _claims(fact: bytes | None) -> list[Claim]:

@@ -443,7 +443,7 @@ REPLICA_DATA_RESPONSES: Final = (
 # Few and small: they neither fill a queue nor find it full, since a busy node is not a dead one.
 CONTROL_REQUESTS: Final = (PeerHeartbeatRequest, Ping, PingReq, PushPull)
 
-PROTOCOL_VERSION: Final = 2  # two nodes with different ones take nothing from each other
+PROTOCOL_VERSION: Final = 3  # two nodes with different ones take nothing from each other
 
 
 class Header(Struct, frozen=True, gc=False):

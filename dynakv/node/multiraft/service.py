@@ -57,8 +57,7 @@ class Raft:
 
     def wants_in(self) -> int:
         """Return the id under which this node waits for the meta group, having forgotten; 0: no."""
-        meta = self._ctx.layout.meta
-        return 0 if meta is None else self._joining.wants_in((int(meta.keyspace_id), 0))
+        return self._joining.wants_in((int(self._ctx.layout.meta.keyspace_id), 0))
 
     def left(self) -> list[Where]:
         """Return the groups that have moved away and of which something is still here."""

@@ -38,7 +38,7 @@ class UnknownKeyspaceResolver:
 
     def resolve(self, call: int, message: DataRequest, failure: Failure) -> None:
         """Refuse a request with this failure, unless there is a keyspace of that name."""
-        if self._ctx.layout.meta is None or failure.kind is not ErrorKind.INVALID:
+        if failure.kind is not ErrorKind.INVALID:
             self._refuse(call, message, failure)
         elif len(self._waiting) >= limits.topology.UNKNOWN_KEYSPACE_REQUESTS_MAX:
             why = f"nothing was done: {len(self._waiting)} requests ask for keyspaces that this"

@@ -214,8 +214,7 @@ class Context:
 
     def is_meta(self, keyspace_id: int) -> bool:
         """Say whether a keyspace is that of the group that decides the layouts."""
-        meta = self.layout.meta
-        return meta is not None and keyspace_id == int(meta.keyspace_id)
+        return keyspace_id == self.layout.meta.keyspace_id
 
     def member_views(self) -> dict[str, MemberView]:
         """Return what this node believes of each member."""

@@ -7,8 +7,7 @@ disk does. Members that are down hear of it later; those that are up must be a m
 replicas of every group of a keyspace that is made. A keyspace is not dropped while enough of its
 replicas are away to go on answering for it by themselves. A keyspace that was made is known
 wherever it is asked for, since nobody says that there is none before a majority has said so
-(`node/request/unknown_keyspace.py`). Without a meta group that rests on all members being up: then
-keyspaces change only while they are.
+(`node/request/unknown_keyspace.py`).
 
 Whatever is interrupted finishes by itself (`node/topology/sync.py`): a layout once decided is never
 taken back. Who waits too long for the answer hears that the outcome is unknown.
@@ -239,12 +238,6 @@ class Changes:
     def _begin(self, pending: _Pending) -> Failure | None:
         """Make the layout that a change asks for; return why not, if so."""
         ctx, change = self._ctx, pending.change
-        # Who leads a meta group has the last layout that it decided, whatever strangers say.
-        if ctx.layout.meta is None and ctx.newest_epoch > self._layouts.epoch:
-            return _unavailable(
-                f"member {ctx.node_id} has layout epoch {self._layouts.epoch} and fetches epoch"
-                f" {ctx.newest_epoch}; try again"
-            )
         failure = validate_layout_change(ctx.layout, change) or self._not_ready(change)
         if failure is not None:
             return failure
@@ -280,10 +273,6 @@ class Changes:
                 " which layout it has; try again"
             )
         down = self._down()
-        if down and ctx.layout.meta is None and not isinstance(change, RingRequest):
-            return _unavailable(
-                f"member {down[0]} is down, and keyspaces change only while every member is up"
-            )
         if may_still_be_served(ctx.layout, change, down):
             return _unavailable(
                 f"members are down that could go on answering for {describe_subject(change)}: "
@@ -327,7 +316,7 @@ class Changes:
         for peer in (*ctx.peers, *gone):
             ctx.send_request(peer, message, until_ms, partial(self._adopted, peer))
         self._answer_if_all_have_it()
-        if layout.meta is not None and self._current is not None:
+        if self._current is not None:
             self._look_later()
 
     def _look_later(self) -> None:
@@ -361,8 +350,6 @@ class Changes:
         """Return who has to have the layout of a change before it is answered, and has not yet."""
         ctx = self._ctx
         missing = [peer for peer in ctx.peers if not self._layouts.has(peer, current.epoch)]
-        if ctx.layout.meta is None and not isinstance(current.change, RingRequest):
-            return missing
         before = current.before
         assert before is not None
         enough = before.has_majority_without(missing)

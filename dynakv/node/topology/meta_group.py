@@ -5,9 +5,6 @@ force whatever the group decided before: a layout whose maker died at once is ad
 the epoch that heads every frame, by everybody. Others find the leader as requests to Raft groups
 do. Without a majority of the group nothing is decided, and nothing else is affected.
 
-A layout from before there was a meta group has none: there the member with the smallest id decides
-alone, which stops all changes while it is down.
-
 A meta group most of whose members have forgotten is made anew: it can never decide again.
 
 That is so in a cluster that was restored from snapshots as a whole, and in one of a single node. A
@@ -35,7 +32,6 @@ from dynakv.core.raft.member import Role
 from dynakv.core.record import Record
 from dynakv.core.statemachine.commands import Applied, OperationResult, RaftCommand
 from dynakv.core.topology import meta_group
-from dynakv.core.topology.changes import maker
 from dynakv.core.topology.layout import Keyspace, KeyspaceId, Layout, NodeId, decode, majority
 from dynakv.errors import ErrorKind, Failure
 from dynakv.node.messages.raft import ForwardReadRequest, ForwardReadResponse, RaftResult
@@ -66,40 +62,32 @@ class Deciding:
         raft.on_leader.append(self._leader_changed)
 
     @property
-    def _placement(self) -> Placement | None:
-        keyspace = self._ctx.layout.meta
-        return None if keyspace is None else self._ctx.by_id[int(keyspace.keyspace_id)]
+    def _placement(self) -> Placement:
+        return self._ctx.by_id[int(self._ctx.layout.meta.keyspace_id)]
 
     @property
     def _group(self) -> Group | None:
         """The member of this node, if it leads."""
-        placement = self._placement
-        assert placement is not None
-        group = self._raft.consensus.groups.get((placement.keyspace_id, 0))
+        group = self._raft.consensus.groups.get((self._placement.keyspace_id, 0))
         return group if group is not None and group.leads else None
 
     @property
     def here(self) -> bool:
         """Whether this node may make the next layout now."""
-        if self._placement is None:
-            return maker(self._ctx.layout) == self._ctx.node_id
         group = self._group
         return group is not None and _term_of(group) == self._known
 
     @property
     def leads(self) -> bool:
         """Whether this node makes layouts, or will as soon as it knows the last one."""
-        return self.here if self._placement is None else self._group is not None
+        return self._group is not None
 
     def find(
         self, deadline_ms: int, found: Callable[[NodeId], None], failed: Callable[[str], None]
     ) -> None:
         """Call `found` with the node that makes layouts, or `failed` with why it is not known."""
-        placement = self._placement
-        if placement is None:
-            found(maker(self._ctx.layout))
-            return
-        self._raft.router.go(_Search(self._ctx.node_id, placement, deadline_ms, found, failed))
+        search = _Search(self._ctx.node_id, self._placement, deadline_ms, found, failed)
+        self._raft.router.go(search)
 
     # --- deciding ----------------------------------------------------------------------------
 
@@ -109,9 +97,6 @@ class Deciding:
         It takes as long as this node leads. Whoever leads next finds out what became of it, so it
         must not be handed on to another leader, who would not know of it.
         """
-        if self._placement is None:
-            then(None)
-            return
         ctx, group = self._ctx, self._group
         assert group is not None
         client, sequence, settled_below = self._ids.take()
@@ -137,14 +122,12 @@ class Deciding:
     # --- what was decided before -------------------------------------------------------------
 
     def _leader_changed(self, where: Where) -> None:
-        placement = self._placement
-        if placement is not None and where == (placement.keyspace_id, 0):
+        if where == (self._placement.keyspace_id, 0):
             self._look()
 
     def _look(self) -> None:
         """Read what was decided before this node came to lead, if that is not known yet."""
-        placement, groups = self._placement, self._raft.consensus.groups
-        group = None if placement is None else groups.get((placement.keyspace_id, 0))
+        group = self._raft.consensus.groups.get((self._placement.keyspace_id, 0))
         if group is None or group.raft.member.role is not Role.LEADER or self._reading:
             return
         if not group.leads:  # it hands over to another member, which may come to nothing
@@ -256,17 +239,10 @@ class Refounding:
         self._ctx = ctx
         self._raft = raft
         self._layouts = layouts
-        self._looking = False
         self._before: dict[NodeId, int] = {}  # what was said the last time
         self._said: dict[NodeId, int] = {}
         self._out = 0
-        ctx.on_layout.append(self._follow)
-        self._follow()
-
-    def _follow(self) -> None:
-        if self._ctx.layout.meta is not None and not self._looking:
-            self._looking = True
-            self._later()
+        self._later()
 
     def _later(self) -> None:
         self._ctx.call_at(self._ctx.now.mono_ms + self._ctx.config.raft_balance_ms, self._look)
@@ -275,7 +251,7 @@ class Refounding:
         ctx = self._ctx
         self._later()
         group = ctx.layout.meta
-        if group is None or not self._is_due(group):
+        if not self._is_due(group):
             self._before = {}
             return
         self._said, self._out = {ctx.node_id: self._raft.wants_in()}, len(ctx.peers)

@@ -124,10 +124,7 @@ class Layouts:
         """
         ctx = self._ctx
         away = [peer for peer in ctx.peers if peer not in ctx.beaten]
-        decided = ctx.layout.meta is not None
-        enough = not away or (
-            decided and ctx.layout.has_majority_without([*away, NodeId(ctx.node_id)])
-        )
+        enough = not away or ctx.layout.has_majority_without([*away, NodeId(ctx.node_id)])
         newest = ctx.newest_epoch == self.epoch and not self.keeping
         if enough and newest and self._raft_loaded():
             ctx.restored = False

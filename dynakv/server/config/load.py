@@ -39,7 +39,6 @@ from dynakv.core.topology.layout import (
     default_groups,
     first_layout,
 )
-from dynakv.core.topology.meta_group import with_meta
 from dynakv.errors import UsageError
 from dynakv.server.config import report, schema
 from dynakv.server.config.schema import (
@@ -303,7 +302,7 @@ class Config(BaseSettings):
     def layout(self) -> Layout:
         """Return the layout of epoch 1 that every member derives from the same lists."""
         settings = self.keyspace_settings()
-        return with_meta(first_layout(self.members(), settings, self.cluster.name or ""))
+        return first_layout(self.members(), settings, self.cluster.name or "")
 
     def completed(self) -> Self:
         """Return the same with what follows from it written out: id, members, peer address.

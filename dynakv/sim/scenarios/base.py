@@ -10,7 +10,6 @@ from dataclasses import dataclass, field
 
 from dynakv.core.record import Record
 from dynakv.core.topology.layout import KeyspaceSettings, Member, Mode, NodeId, encode, first_layout
-from dynakv.core.topology.meta_group import with_meta
 from dynakv.node.messages import FailureReason
 from dynakv.sim.checkers.history import Violation
 from dynakv.sim.env.disk import Disk
@@ -54,7 +53,7 @@ class Universe:
         settings = KeyspaceSettings(
             "default", mode=mode, replicas=knobs.replicas, groups=knobs.groups
         )
-        layout = with_meta(first_layout(members, [settings]))
+        layout = first_layout(members, [settings])
         self.keyspace = layout.keyspaces[0]
         raw = encode(layout)
         self.machines = [self._process(name, raw) for name in names]

@@ -20,20 +20,11 @@ _RECORDS: Final = (
 
 
 def opened(path: Path) -> sqlite3.Connection:
-    """Return a connection that reads a complete snapshot, also one of an older format.
-
-    Raises StorageError, sqlite3.Error.
-    """
+    """Return a connection that reads a complete snapshot. Raises StorageError, sqlite3.Error."""
     refuse_wrong_header(path)
     # An immutable file needs no others beside it, and SQLite would not look at a log there.
     how = "mode=ro" if Path(f"{path}-wal").exists() else "mode=ro&immutable=1"
-    connection = sqlite3.connect(f"{path.absolute().as_uri()}?{how}", uri=True)
-    try:
-        schema.complete(connection)
-    except BaseException:
-        connection.close()
-        raise
-    return connection
+    return sqlite3.connect(f"{path.absolute().as_uri()}?{how}", uri=True)
 
 
 def verify(connection: sqlite3.Connection, path: Path) -> int:

@@ -269,7 +269,6 @@ def _rewrite(
     try:
         connection.execute("PRAGMA journal_mode = WAL")
         connection.execute("PRAGMA synchronous = FULL")
-        schema.upgrade(connection)
         execute = connection.execute
         execute("BEGIN IMMEDIATE")
         execute("UPDATE identity SET incarnation = ?", (schema.signed(incarnation),))

@@ -65,11 +65,3 @@ def test_demo_nodes_have_a_redis_port_each() -> None:
     assert moved.nodes[0].redis_port == 41_051
     free = cluster.plan(3, 0, None)
     assert len({p for n in free.nodes for p in (n.client_port, n.peer_port, n.redis_port)}) == 9
-
-
-def test_a_saved_demo_without_redis_ports_still_loads(tmp_path: Path) -> None:
-    (tmp_path / cluster.PLAN).write_text(
-        '{"base_port": 0, "nodes": [{"node_id": "n1", "client_port": 1, "peer_port": 2}]}',
-        encoding="utf-8",
-    )
-    assert cluster.plan(None, None, tmp_path).nodes[0].redis is None

@@ -18,7 +18,6 @@ from dynakv.core.topology.layout import (
     encode,
     first_layout,
 )
-from dynakv.core.topology.meta_group import with_meta
 from dynakv.errors import UsageError
 from dynakv.storage import unsafe_recovery
 from dynakv.storage.store import Store
@@ -28,7 +27,7 @@ SETTINGS = [
     KeyspaceSettings("default", groups=16),
     KeyspaceSettings("log", Mode.RAFT, groups=16),
 ]
-LAYOUT = with_meta(first_layout(MEMBERS, SETTINGS))
+LAYOUT = first_layout(MEMBERS, SETTINGS)
 
 
 def node(path: Path, node_id: str, layout: Layout = LAYOUT) -> Path:

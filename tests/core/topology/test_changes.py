@@ -9,7 +9,6 @@ from dynakv.core.topology.changes import (
     RevertRing,
     apply_layout_change,
     describe_subject,
-    maker,
     validate_layout_change,
 )
 from dynakv.core.topology.keyspace_changes import CreateKeyspace, DropKeyspace
@@ -84,16 +83,6 @@ def test_what_is_applied_alone_leaves_what_others_have_staged() -> None:
     assert [m.weight for m in applied.change.target_members] == [1, 1, 1, 1]
 
 
-def test_who_makes_layouts_neither_comes_nor_goes() -> None:
-    assert maker(LAYOUT) == "a"
-    comes = Join(Member(NodeId("0"), "0:1"))
-    changing = after(LAYOUT, ChangeRing((comes, Leave(NodeId("a"))), apply=True))
-    assert maker(changing) == "b"
-    assert maker(transition.final_layout(changing)) == "0"
-    one = first_layout([Member(NodeId("a"), "a:1")], [])
-    assert maker(after(one, ChangeRing((Leave(NodeId("a")), NEW), apply=True))) == "a"
-
-
 @pytest.mark.parametrize(
     ("layout", "change", "why"),
     [
@@ -127,7 +116,7 @@ def test_a_keyspace_can_be_dropped_while_its_groups_move() -> None:
     nodes = frozenset(member.node_id for member in layout.members)
     while layout.change is not None:
         places = {
-            (int(k.keyspace_id), group): nodes for k in layout.keyspaces for group in range(4)
+            (int(k.keyspace_id), group): nodes for k in layout.all_keyspaces for group in range(4)
         }
         found = transition.advance_change(
             layout, transition.ClusterObservation(nodes, nodes, places, {})

@@ -208,9 +208,8 @@ def test_a_member_list_makes_the_cluster_that_it_always_made() -> None:
     assert layout.keyspaces[0].keyspace_id == 0xED2AFFD6B5947CF8
 
 
-def test_who_does_not_know_since_when_members_are_there_knows_the_same_layout() -> None:
-    """As a node of an older version, which leaves out what it does not know."""
+def test_the_digest_covers_the_epoch_and_the_join_epochs_of_members() -> None:
     layout = first_layout([Member(NodeId("a"), "a:1")], [])
-    newer = replace(layout, members=(replace(layout.members[0], joined_epoch=7),))
-    assert newer.digest() == layout.digest()
-    assert replace(newer, epoch=2).digest() != layout.digest()
+    rejoined = replace(layout, members=(replace(layout.members[0], joined_epoch=7),))
+    assert rejoined.digest() != layout.digest()
+    assert replace(layout, epoch=2).digest() != layout.digest()

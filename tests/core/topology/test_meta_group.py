@@ -1,7 +1,6 @@
 """Who decides layouts, and the batch that decides one."""
 
 import pytest
-from msgspec import UNSET
 from msgspec.structs import replace
 
 from dynakv.core.record import Record
@@ -19,6 +18,7 @@ from dynakv.core.topology.layout import (
     decode,
     encode,
     first_layout,
+    meta_replicas,
 )
 from dynakv.core.topology.planner import RingPlan, plan_ring_change
 
@@ -30,34 +30,30 @@ def members(*zones: str, weight: int = 1) -> list[Member]:
 
 
 def layout_of(*zones: str) -> Layout:
-    return meta_group.with_meta(
-        first_layout(members(*zones), [KeyspaceSettings("default", groups=4)])
-    )
+    return first_layout(members(*zones), [KeyspaceSettings("default", groups=4)])
 
 
 @pytest.mark.parametrize(
     ("nodes", "deciding"), [(1, 1), (2, 1), (3, 3), (4, 3), (5, 5), (6, 5), (9, 5)]
 )
 def test_an_odd_number_of_members_decides(nodes: int, deciding: int) -> None:
-    assert len(meta_group.choose_replicas(members(*[""] * nodes))) == deciding
+    assert len(meta_replicas(members(*[""] * nodes))) == deciding
 
 
 def test_those_who_decide_stand_in_different_zones() -> None:
-    assert meta_group.choose_replicas(members("a", "a", "a", "b", "c")[:5])[:1] == ("n1",)
-    assert meta_group.choose_replicas(members("a", "a", "b", "c")) == ("n1", "n3", "n4")
+    assert meta_replicas(members("a", "a", "a", "b", "c")[:5])[:1] == ("n1",)
+    assert meta_replicas(members("a", "a", "b", "c")) == ("n1", "n3", "n4")
 
 
 def test_who_holds_no_data_decides_only_where_nobody_else_could() -> None:
     doors = members("a", "a", weight=0)
     others = [Member(NodeId(f"d{i}"), f"d{i}:1") for i in (1, 2, 3)]
-    assert meta_group.choose_replicas([*doors, *others]) == ("d1", "d2", "d3")
-    assert meta_group.choose_replicas(doors) == ("n1",)
+    assert meta_replicas([*doors, *others]) == ("d1", "d2", "d3")
+    assert meta_replicas(doors) == ("n1",)
 
 
 def test_as_few_change_as_possible() -> None:
-    assert meta_group.choose_replicas(
-        members("", "", "", ""), [NodeId(n) for n in ("n2", "n3", "n4")]
-    ) == (
+    assert meta_replicas(members("", "", "", ""), [NodeId(n) for n in ("n2", "n3", "n4")]) == (
         "n2",
         "n3",
         "n4",
@@ -66,23 +62,19 @@ def test_as_few_change_as_possible() -> None:
 
 def test_the_group_is_planned_and_moved_with_the_members() -> None:
     layout = layout_of("", "", "")
-    assert layout.meta is not None
     joins = [Join(Member(NodeId(n), f"{n}:1")) for n in ("n4", "n5")]
     grown = plan_ring_change(layout, joins)
     assert isinstance(grown, RingPlan)
-    assert grown.after.meta is not None
     assert len(grown.after.meta.placement[0]) == 5
     begun = transition.begin_change(layout, grown.after)
     assert begun.meta == layout.meta
     arrived = transition.final_layout(begun)
-    assert arrived.meta is not None
     assert arrived.meta.placement == grown.after.meta.placement
     same = plan_ring_change(layout, [Join(Member(NodeId("n4"), "n4:1"))])
     assert isinstance(same, RingPlan)
     assert same.after.meta == layout.meta
     fewer = plan_ring_change(layout, [Leave(NodeId("n2"))])
     assert isinstance(fewer, RingPlan)
-    assert fewer.after.meta is not None
     assert fewer.after.meta.placement == (("n1",),)
 
 
@@ -123,13 +115,10 @@ def test_a_layout_made_anew_forgets_what_its_makers_did_not_know() -> None:
         (again, known, False),  # of the group before the last one: it may have come from a snapshot
         (again, newer, True),
         (again, replace(later, epoch=later.epoch + 1), True),
-        # two went on without each other
-        (meta_group.rebootstrap(known, KeyspaceId(3)), made, True),
-        (replace(made, lost_meta_groups=UNSET), newer, False),  # an older version does not say
+        (
+            meta_group.rebootstrap(known, KeyspaceId(3)),
+            made,
+            True,
+        ),  # two went on without each other
     ):
         assert meta_group.conflicts_with(then, before) is forgets
-
-
-def test_who_does_not_know_which_meta_group_was_lost_is_not_foreign() -> None:
-    made = meta_group.rebootstrap(layout_of(""), KeyspaceId(1))
-    assert made.digest() == replace(made, lost_meta_groups=UNSET).digest()

@@ -41,11 +41,16 @@ def member(name: str) -> Member:
     return Member(NodeId(name), f"{name}:1")
 
 
+def meta_ready(layout: Layout) -> dict[tuple[int, int], frozenset[NodeId]]:
+    """Report the meta group as caught up, so that it never holds up the group under test."""
+    return {(int(layout.meta.keyspace_id), 0): frozenset(layout.meta.placement[0])}
+
+
 def all_ready(layout: Layout, *, caught_up: bool = True) -> ClusterObservation:
     """Return an observation in which all members are up and have finished their work."""
     nodes = frozenset(m.node_id for m in layout.members)
     group_id = {(int(k.keyspace_id), 0): nodes if caught_up else NO_NODES for k in layout.keyspaces}
-    return ClusterObservation(nodes, nodes, group_id, {})
+    return ClusterObservation(nodes, nodes, group_id | meta_ready(layout), {})
 
 
 def path(layout: Layout) -> list[str]:
@@ -130,7 +135,7 @@ def test_a_dead_replica_can_be_replaced_and_adding_a_dead_node_can_be_reverted()
     def seen(of: Layout, caught_up: str) -> ClusterObservation:
         up = frozenset(m.node_id for m in of.members) - {gone}
         group_id = {(int(of.keyspaces[0].keyspace_id), 0): frozenset(map(NodeId, caught_up))}
-        return ClusterObservation(up, up, group_id, {})
+        return ClusterObservation(up, up, group_id | meta_ready(of), {})
 
     while layout.change is not None:
         advanced = transition.advance_change(layout, seen(layout, "d"))
@@ -367,7 +372,10 @@ class Cluster:
                 self.stored[node] = 0
         caught_up = {group_id: frozenset(map(NodeId, complete))}
         advanced = transition.advance_change(
-            self.newest, ClusterObservation(up, has_layout, caught_up, {group_id: left})
+            self.newest,
+            ClusterObservation(
+                up, has_layout, caught_up | meta_ready(self.newest), {group_id: left}
+            ),
         )
         if advanced is not None:
             self.newest = advanced

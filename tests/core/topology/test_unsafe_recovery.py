@@ -20,7 +20,6 @@ from dynakv.core.topology.layout import (
     first_layout,
     majority,
 )
-from dynakv.core.topology.meta_group import with_meta
 from dynakv.core.topology.planner import PlanRejected, RingPlan, plan_ring_change
 from dynakv.core.topology.transition import ClusterObservation, group_quorums, replicas_to_catch_up
 from dynakv.core.topology.unsafe_recovery import (
@@ -42,7 +41,7 @@ def layout_of(names: str, replicas: int = 3) -> Layout:
     members = [Member(node, f"{node}:1") for node in nodes(names)]
     data = KeyspaceSettings("default", replicas=replicas, groups=16)
     log = KeyspaceSettings("log", Mode.RAFT, replicas=replicas, groups=16)
-    return with_meta(first_layout(members, [data, log]))
+    return first_layout(members, [data, log])
 
 
 def recovered(layout: Layout, lost: str) -> UnsafeRecovery:
@@ -114,7 +113,6 @@ def test_the_survivors_get_a_new_cluster_id_meta_group_and_epoch_range() -> None
     assert result.layout.cluster_id == CLUSTER
     assert result.layout.epoch > 1_000_000
     assert [m.node_id for m in result.layout.members] == ["a", "b"]
-    assert result.layout.meta is not None
     assert (result.layout.meta.keyspace_id, result.layout.meta.placement) == (META, (("a",),))
     for keyspace in result.layout.keyspaces:
         assert set("".join("".join(replicas) for replicas in keyspace.placement)) == {"a", "b"}

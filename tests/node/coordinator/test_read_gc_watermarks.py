@@ -246,7 +246,11 @@ def test_what_a_new_replica_lacks_does_not_count_as_deleted() -> None:
     cluster.admit("n4")
     cluster.pass_ms(1_000)
     placement = cluster.nodes["n4"].context.by_name["default"]
-    group = next(group for group in placement.transitions if placement.is_leaderless_replica[group])
+    group = next(
+        group
+        for group in placement.transitions
+        if placement.is_joining(group, NodeId("n4")) and placement.is_leaderless_replica[group]
+    )
     key = next(k for i in range(99_999) if placement.groups_of([k := b"%d" % i]) == [group])
     cuts = cluster.nodes["n4"].context.gc_watermarks
     cuts.request_watermark(placement.keyspace_id, group, CUT)

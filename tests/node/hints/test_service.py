@@ -7,6 +7,7 @@ from dynakv.core.record import Record, make_record
 from dynakv.core.store.disk_space import DiskUsage
 from dynakv.core.store.operations import CountRecords, MergeRecords
 from dynakv.core.topology.layout import ConsistencyLevel, NodeId
+from dynakv.node.hints.store import hidden_keyspace
 from dynakv.node.messages import (
     ExpireRequest,
     FailureReason,
@@ -290,8 +291,9 @@ def test_a_new_life_counts_what_former_ones_kept_before_it_writes_more() -> None
     cluster.run()
     (after,) = cluster.nodes["n1"].hints.pending()
     assert (after.rows, after.bytes) == (before.rows, before.bytes)
-    counts = [a for s, a in cluster.sent if s == "n1" and isinstance(a.message, CountRecords)]
-    assert len(counts) == 2  # one for each peer
+    counts = [a.message for s, a in cluster.sent if s == "n1"]
+    for peer in ("n2", "n3"):
+        assert counts.count(CountRecords(hidden_keyspace(NodeId(peer), cluster.keyspace_id))) == 1
 
 
 def _record(cluster: Cluster, key: bytes) -> Record:

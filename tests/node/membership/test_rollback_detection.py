@@ -44,7 +44,7 @@ def test_an_emptied_directory_recovers_before_it_answers() -> None:
     assert recovering(cluster, "n2") == 64
     cluster.pass_ms(10_000)
     assert recovering(cluster, "n2") == 0
-    assert cluster.disks["n2"].rows.keys() == cluster.disks["n1"].rows.keys()
+    assert cluster.data_rows("n2").keys() == cluster.data_rows("n1").keys()
 
 
 def test_a_directory_that_was_set_back_recovers() -> None:

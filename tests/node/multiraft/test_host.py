@@ -101,10 +101,7 @@ def test_a_request_to_a_sleeping_group_need_not_wait_until_its_leader_counts_as_
 
 def test_a_new_keyspace_is_led_evenly_and_at_once() -> None:
     nodes = RaftNodes()
-    led = [
-        sum(group.leads for group in node.raft.consensus.groups.values())
-        for node in nodes.nodes.values()
-    ]
+    led = [sum(group.leads for group in nodes.groups(node).values()) for node in nodes.nodes]
     assert sorted(led) == [21, 21, 22]
 
 
@@ -139,10 +136,7 @@ def test_a_node_that_will_stop_lets_others_lead_at_once() -> None:
     nodes = RaftNodes()
     nodes.nodes["n1"].resign(nodes.clock_of("n1"))
     nodes.run()
-    led = [
-        sum(group.leads for group in node.raft.consensus.groups.values())
-        for node in nodes.nodes.values()
-    ]
+    led = [sum(group.leads for group in nodes.groups(node).values()) for node in nodes.nodes]
     assert led[0] == 0
     assert sum(led) == 64
     nodes.put(b"k", b"v", at="n1")

@@ -47,7 +47,7 @@ def finish(cluster: RaftNodes, at: str = "n1", seconds: int = 90) -> Layout:
 
 
 def leaders(cluster: RaftNodes) -> dict[int, Group]:
-    groups = [g for node in cluster.nodes.values() for g in node.raft.consensus.groups.values()]
+    groups = [g for node in cluster.nodes for g in cluster.groups(node).values()]
     return {group.where[1]: group for group in groups if group.leads}
 
 
@@ -62,8 +62,8 @@ def members_are_replicas(cluster: RaftNodes, at: str = "n1") -> None:
         assert not membership.learners
         nodes = tuple(sorted(group.nodes[member] for member in membership.voters))
         assert nodes == placement.replicas[number]
-    for node_id, node in cluster.nodes.items():
-        held = [number for _, number in node.raft.consensus.groups]
+    for node_id in cluster.nodes:
+        held = cluster.groups(node_id)
         assert sorted(held) == [g for g, r in enumerate(placement.replicas) if node_id in r]
     for key in KEYS:
         assert cluster.value(key, at) == b"v" + key
@@ -88,7 +88,7 @@ def test_a_node_that_joins_becomes_a_voter_and_others_give_their_groups_away() -
     cluster.admit("n4")
     finish(cluster)
     cluster.pass_ms(2_000)
-    assert len(cluster.nodes["n4"].raft.consensus.groups) == GROUPS * 3 // 4
+    assert len(cluster.groups("n4")) == GROUPS * 3 // 4
     removed = [n.fields["node"] for n in cluster.notes if n.event == "raft_member_removed"]
     assert removed
     assert "n4" not in removed
@@ -125,7 +125,7 @@ def test_a_change_is_reverted_half_way() -> None:
     cluster = filled()
     apply(cluster, Join(new("n4")))
     cluster.admit("n4")
-    while not cluster.nodes["n4"].raft.consensus.groups:
+    while not cluster.groups("n4"):
         cluster.pass_ms(100)
     cluster.pass_ms(700)
     (changed,) = cluster.ask(RevertRing())

@@ -115,7 +115,7 @@ def test_a_keyspace_is_made_and_dropped_while_nodes_serve() -> None:
     nodes.ask(DropKeyspace("r"), "n1")
     nodes.pass_ms(5_000)
     assert not any(w[0] in places for disk in nodes.disks.values() for w in disk.rows)
-    assert all(not node.raft.consensus.groups for node in nodes.nodes.values())
-    assert not any(
-        name.startswith(RAFT_PEER) for disk in nodes.disks.values() for name in disk.facts
-    )
+    meta = (nodes.layout.meta.keyspace_id, 0)
+    assert all(list(node.raft.consensus.groups) == [meta] for node in nodes.nodes.values())
+    prefix = f"{RAFT_PEER}/{keyspace:016x}"
+    assert not any(name.startswith(prefix) for disk in nodes.disks.values() for name in disk.facts)

@@ -101,7 +101,8 @@ def test_everybody_is_told_that_a_group_sleeps() -> None:
 def test_peers_are_bound_durably() -> None:
     nodes = RaftNodes()
     for node_id, disk in nodes.disks.items():
-        bound = [name for name in disk.facts if name.startswith(f"{RAFT_PEER}/")]
+        prefix = f"{RAFT_PEER}/{nodes.keyspace_id:016x}"
+        bound = [name for name in disk.facts if name.startswith(prefix)]
         assert len(bound) == len(nodes.nodes) - 1, node_id
 
 

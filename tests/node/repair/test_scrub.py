@@ -40,7 +40,7 @@ def test_after_a_crash_every_group_is_rebuilt_from_its_rows() -> None:
     assert all(tree_fits(cluster, "n1", group) for group in range(64))
     counters = cluster.nodes["n1"].context.metrics
     assert (counters.rebuilds, counters.rebuilt_rows) == (64, 20)
-    assert all(scan.keys_only for scan in scans(cluster))
+    assert all(scan.keys_only for scan in scans(cluster) if scan.keyspace == cluster.keyspace_id)
 
 
 def test_a_large_group_is_read_in_pages_with_pauses() -> None:

@@ -7,6 +7,7 @@ from collections.abc import Callable
 from dynakv.core.hlc import make_timestamp
 from dynakv.core.record import Record, make_record
 from dynakv.core.store.operations import ScanRecords
+from dynakv.core.topology.layout import META_NAME
 from dynakv.node.messages import FailureReason
 from dynakv.node.messages.repair import GCFenceRequest, GCWatermarkRequest, MerkleCompareRequest
 from dynakv.node.repair.session import Ending, Synced
@@ -110,15 +111,15 @@ def test_while_a_replica_is_down_nothing_is_fenced_and_it_is_told_who_is_missing
     assert set(cluster.rows(b"k")) == {"n1", "n2", "n3"}
     collection = cluster.nodes["n1"].tombstone_gc
     assert collection.waits_for() == {"n3": 1}
-    assert collection.waiting() == {cutter.keyspace: 1}
+    assert collection.waiting() == {cutter.keyspace: 1, cluster.layout.meta.keyspace_id: 0}
     figures = cluster.nodes["n1"].status()
-    assert figures.tombstones_waiting == {"default": 1}
+    assert figures.tombstones_waiting == {"default": 1, META_NAME: 0}
     assert figures.gc_waits_for == {"n3": 1}
     cluster.unreachable.clear()
     cluster.pass_ms(6_000)
     assert cluster.rows(b"k") == {}
     assert collection.waits_for() == {}
-    assert collection.waiting() == {cutter.keyspace: 0}
+    assert collection.waiting() == {cutter.keyspace: 0, cluster.layout.meta.keyspace_id: 0}
 
 
 def test_a_replica_that_refuses_ends_the_attempt() -> None:

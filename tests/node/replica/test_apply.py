@@ -83,7 +83,7 @@ def seen_when_settled(*saves: ReplicaWriteRequest) -> int:
     looks: list[int] = []
 
     def look() -> None:
-        rows = cluster.disks["n1"].rows.values()
+        rows = cluster.data_rows("n1").values()
         looks.append(sum(isinstance(row, Record) and bool(row.value) for row in rows))
 
     for save in saves:

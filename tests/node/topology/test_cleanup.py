@@ -31,14 +31,14 @@ def left(cluster: Cluster, keyspace: int) -> list[int]:
 
 def test_rows_are_removed_step_by_step_with_pauses() -> None:
     cluster, keyspace = filled()
-    others = [len(disk.rows) - ROWS for disk in cluster.disks.values()]
+    others = [len(cluster.data_rows(node)) - ROWS for node in cluster.nodes]
     cluster.ask(DropKeyspace("x"))
     assert left(cluster, keyspace) == [ROWS - limits.topology.CLEANUP_ROWS_MAX] * 3
     cluster.pass_ms(limits.topology.CLEANUP_PAUSE_MS - 20)
     assert left(cluster, keyspace) == [ROWS - limits.topology.CLEANUP_ROWS_MAX] * 3
     cluster.pass_ms(5 * limits.topology.CLEANUP_PAUSE_MS)
     assert left(cluster, keyspace) == [0, 0, 0]
-    assert [len(disk.rows) for disk in cluster.disks.values()] == others
+    assert [len(cluster.data_rows(node)) for node in cluster.nodes] == others
     assert all(
         len(ask.message.keys) <= limits.topology.CLEANUP_ROWS_MAX
         for _, ask in cluster.sent
@@ -82,11 +82,11 @@ def test_a_second_drop_during_the_first_is_not_missed() -> None:
 def test_a_start_without_strays_removes_nothing() -> None:
     cluster = warmed()
     cluster.put(b"k", b"v")
-    rows = [len(disk.rows) for disk in cluster.disks.values()]
+    rows = [len(cluster.data_rows(node)) for node in cluster.nodes]
     for node in cluster.nodes:
         cluster.restart(node)
     cluster.pass_ms(500)
-    assert [len(disk.rows) for disk in cluster.disks.values()] == rows
+    assert [len(cluster.data_rows(node)) for node in cluster.nodes] == rows
 
 
 def test_rows_of_a_keyspace_that_was_made_while_the_disk_looked_stay() -> None:

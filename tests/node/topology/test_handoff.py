@@ -111,7 +111,7 @@ def test_a_restart_goes_on_where_the_last_life_ended() -> None:
 
 def test_a_row_that_nobody_can_read_any_more_holds_nobody_up() -> None:
     cluster = leaving()
-    cluster.flip("n3", next(where for where in cluster.disks["n3"].rows)[2])
+    cluster.flip("n3", next(iter(cluster.data_rows("n3")))[2])
     finish(cluster)
     assert not cluster.disks["n3"].rows
     assert maimed(cluster)
@@ -204,20 +204,20 @@ def test_a_group_that_came_back_is_not_emptied_though_the_directory_says_that_it
     cluster = warmed(config={"repair_pause_ms": 0, "cache_bytes_max": 0}, groups=4)
     for i in range(60):
         stored_of(cluster.put(b"%d" % i, b"v"))
-    before = dict(cluster.disks["n3"].rows)
+    before = cluster.data_rows("n3")
     for group in range(4):
         name = metadata.group_key(metadata.FORMER_GROUP, cluster.keyspace_id, group)
         cluster.disks["n3"].facts[name] = b""
     cluster.restart("n3")
     cluster.pass_ms(5_000)
-    assert cluster.disks["n3"].rows == before
+    assert cluster.data_rows("n3") == before
 
 
 def test_a_page_that_shows_only_what_was_removed_is_no_end() -> None:
     """The database lists removed rows until it has followed the log."""
     cluster = leaving(groups=4, repair_page_rows=4)
     own = {}
-    for where, row in cluster.disks["n3"].rows.items():
+    for where, row in cluster.data_rows("n3").items():
         assert isinstance(row, Record)
         own[where] = make_record(row.key, b"taken by n3 alone", 0, row.value_time + 1, 1)
     cluster.disks["n3"].rows.update(own)
@@ -230,7 +230,9 @@ def test_a_page_that_shows_only_what_was_removed_is_no_end() -> None:
 def test_a_row_that_was_damaged_only_on_disk_is_forgotten_by_the_cache_too() -> None:
     cluster = leaving(cache_bytes_max=1 << 20)
     rows, context = cluster.disks["n3"].rows, cluster.nodes["n3"].context
-    where = next(w for w in rows if not context.by_id[w[0]].is_leaderless_replica[w[1]])
+    where = next(
+        w for w in cluster.data_rows("n3") if not context.by_id[w[0]].is_leaderless_replica[w[1]]
+    )
     row = rows[where]
     cluster.flip("n3", where[2])
     context.cache.apply_write(where[0], where[2], row)

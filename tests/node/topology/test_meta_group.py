@@ -23,7 +23,7 @@ from tests.support.cluster import Cluster, Disk, failure_of, stored_of
 
 
 def cluster_of(nodes: int = 3) -> Cluster:
-    cluster = Cluster(nodes, meta=True)
+    cluster = Cluster(nodes)
     cluster.pass_ms(2_500)
     for name in cluster.nodes:
         stored_of(cluster.put(b"warm", b"up", at=name))
@@ -39,7 +39,6 @@ def members(cluster: Cluster) -> dict[str, Group]:
     found = {}
     for name, node in cluster.nodes.items():
         meta = node.layout.meta
-        assert meta is not None
         group = node.raft.consensus.groups.get((int(meta.keyspace_id), 0))
         if group is not None:
             found[name] = group
@@ -227,7 +226,6 @@ def test_the_group_follows_the_members() -> None:
     cluster.pass_ms(60_000)
     layout = cluster.nodes["n1"].layout
     assert layout.change is None
-    assert layout.meta is not None
     assert layout.meta.placement == (("n1", "n2", "n3", "n4", "n5"),)
     assert len(members(cluster)[leader(cluster)].state.membership.voters) == 5
     gone = leader(cluster)
@@ -238,7 +236,6 @@ def test_the_group_follows_the_members() -> None:
     assert len(epochs(cluster)) == 1
     layout = cluster.nodes[leader(cluster)].layout
     assert layout.change is None
-    assert layout.meta is not None
     assert len(layout.meta.placement[0]) == 3
     assert gone not in layout.meta.placement[0]
 

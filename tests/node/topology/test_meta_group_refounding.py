@@ -89,7 +89,7 @@ def test_one_that_is_away_may_remember_more_and_is_waited_for() -> None:
 def test_a_keyspace_that_only_a_member_outside_the_group_remembers_stays() -> None:
     """Of four nodes n1, n2 and n3 decide layouts."""
     cluster = cluster_of(4)
-    assert cluster.nodes["n1"].layout.meta.placement == (("n1", "n2", "n3"),)  # type: ignore[union-attr]
+    assert cluster.nodes["n1"].layout.meta.placement == (("n1", "n2", "n3"),)
     images = {name: deepcopy(cluster.disks[name]) for name in ("n2", "n3")}
     cluster.nodes.pop("n1")
     cluster.pass_ms(8_000)

@@ -16,6 +16,7 @@ from dynakv.core.topology.layout import (
     encode,
 )
 from dynakv.node.messages import ErrorResponse, FailureReason, GetRequest, ReplicaWriteRequest
+from dynakv.node.messages.repair import MerkleCompareRequest
 from dynakv.node.messages.topology import ChangeResponse, RebalanceStatusRequest
 from tests.support.cluster import Cluster, Disk, failure_of, stored_of, value_of, warmed
 
@@ -138,7 +139,8 @@ def test_who_was_away_does_not_take_new_members_for_those_who_had_their_names(ki
     late = cluster.nodes["n2"].header()
     away = cluster.nodes.pop("n4")
     cluster.pass_ms(6_000)
-    for old, by in (("n2", "n5"), ("n5", "n2"), ("n3", "n5"), ("n5", "n3")):
+    # The stand-in sorts before n4, so that the meta group does not move to the absent node.
+    for old, by in (("n2", "n0"), ("n0", "n2"), ("n3", "n0"), ("n0", "n3")):
         apply(cluster, Replace(NodeId(old), new(by)))
         GONE.add(old)
         GONE.discard(by)
@@ -352,7 +354,7 @@ def test_a_leaver_that_is_slow_to_follow_hands_over_all_the_same() -> None:
 
 
 def test_who_is_dead_can_be_removed_though_another_member_has_forgotten() -> None:
-    cluster = warmed(5, config={"repair_pause_ms": 0, "recover_after_ms": 500}, meta=True, groups=8)
+    cluster = warmed(5, config={"repair_pause_ms": 0, "recover_after_ms": 500}, groups=8)
     cluster.pass_ms(8_000)
     cluster.unreachable.add("n5")
     del cluster.nodes["n5"]
@@ -367,7 +369,18 @@ def test_who_is_dead_can_be_removed_though_another_member_has_forgotten() -> Non
     finish(cluster)
 
 
-def test_a_change_that_waits_for_a_damaged_row_goes_on_when_its_loss_is_accepted() -> None:
+_CORRUPT_ROW_UNNOTICED = pytest.mark.xfail(
+    reason="known bug: a new replica that streams from the corrupt replica first counts it as"
+    " complete, so the change ends and the row is repaired with an older value",
+    raises=AssertionError,
+    strict=True,
+)
+
+
+@pytest.mark.parametrize("second_source", ["n2", pytest.param("n1", marks=_CORRUPT_ROW_UNNOTICED)])
+def test_a_change_that_waits_for_a_damaged_row_goes_on_when_its_loss_is_accepted(
+    second_source: str,
+) -> None:
     cluster = filled(repair=True, corruption_repair_delay_ms=1_000)
     cluster.failing["n1", ReplicaWriteRequest] = FailureReason.CONNECTION_LOST
     cluster.put(KEYS[0], b"new", at="n2")
@@ -378,7 +391,10 @@ def test_a_change_that_waits_for_a_damaged_row_goes_on_when_its_loss_is_accepted
     cluster.failing.clear()
     cluster.pass_ms(6_000)
     apply(cluster, Replace(NodeId("n3"), new("n4")))
+    cluster.failing[second_source, MerkleCompareRequest] = FailureReason.CONNECTION_LOST
     cluster.admit("n4")
+    cluster.pass_ms(3_000)
+    cluster.failing.clear()
     cluster.pass_ms(60_000)
     assert cluster.nodes["n1"].layout.change is not None
     assert cluster.nodes["n2"].recovery.accept_damage() == 1

@@ -16,9 +16,11 @@ from tests.support.repair import give, keys_of, record
 NEW = Member(NodeId("n4"), "127.0.0.1:4")
 
 
-def joining(**config: object) -> Cluster:
+def joining(meta_leader: str | None = None, **config: object) -> Cluster:
     """Return a cluster with data in which n4 takes the place of n3."""
     cluster = warmed(config={"repair_pause_ms": 0, **config})
+    if meta_leader is not None:
+        cluster.move_meta_leader(meta_leader)
     for i in range(60):
         stored_of(cluster.put(b"%d" % i, b"v"))
     cluster.ask(ChangeRing((Replace(NodeId("n3"), NEW),), apply=True))
@@ -49,13 +51,13 @@ def test_a_new_replica_settles_with_a_majority_and_says_so() -> None:
     while not (told := cluster.nodes["n4"]._conductor.tell()).caught_up_groups:
         cluster.pass_ms(10)
     assert told.epoch == cluster.nodes["n4"].layout.epoch
-    rows = {where for where in cluster.disks["n4"].rows if where[1] in told.caught_up_groups}
-    theirs = {where for where in cluster.disks["n1"].rows if where[1] in told.caught_up_groups}
+    rows = {where for where in cluster.data_rows("n4") if where[1] in told.caught_up_groups}
+    theirs = {where for where in cluster.data_rows("n1") if where[1] in told.caught_up_groups}
     assert rows == theirs
 
 
 def test_nobody_settles_with_a_replica_that_still_serves_the_epoch_before() -> None:
-    cluster = joining()
+    cluster = joining(meta_leader="n1")
     for node in ("n2", "n3"):  # they hear of no layout any more
         cluster.hold(node, PushLayoutRequest)
         cluster.cut_pairs |= {(node, "n1"), (node, "n4")}

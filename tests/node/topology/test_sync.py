@@ -16,13 +16,21 @@ from dynakv.node.messages import (
 from dynakv.node.messages.repair import KeyDigestsRequest
 from dynakv.node.messages.topology import FetchLayoutRequest, PushLayoutRequest
 from dynakv.node.replica.replica import placement_for
-from tests.node.topology.test_changes import agreed, changed_of, create, epochs, names, refused
+from tests.node.topology.test_changes import (
+    agreed,
+    changed_of,
+    create,
+    epochs,
+    led_by_n1,
+    names,
+    refused,
+)
 from tests.support.cluster import Cluster, failure_of, stored_of, values, warmed
 from tests.support.repair import record
 
 
 def test_only_an_equal_epoch_with_another_digest_is_foreign() -> None:
-    cluster = warmed()
+    cluster = led_by_n1()
     cluster.hold_disk("n3")
     cluster.submit(create(), "n1")
     cluster.pass_ms(3_000)
@@ -32,7 +40,7 @@ def test_only_an_equal_epoch_with_another_digest_is_foreign() -> None:
 
 
 def test_a_layout_is_fetched_again_after_a_fetch_that_failed() -> None:
-    cluster = warmed()
+    cluster = led_by_n1()
     cluster.failing["n1", FetchLayoutRequest] = FailureReason.CONNECTION_LOST
     cluster.failing["n3", PushLayoutRequest] = FailureReason.CONNECTION_LOST
     cluster.failing["n2", FetchLayoutRequest] = FailureReason.CONNECTION_LOST
@@ -45,7 +53,7 @@ def test_a_layout_is_fetched_again_after_a_fetch_that_failed() -> None:
 
 
 def test_a_layout_on_its_way_to_the_disk_is_not_fetched_again() -> None:
-    cluster = warmed()
+    cluster = led_by_n1()
     # so that n3 has to fetch it
     cluster.failing["n3", PushLayoutRequest] = FailureReason.CONNECTION_LOST
     cluster.hold_disk("n3")
@@ -104,7 +112,7 @@ def test_a_restored_node_trusts_new_keyspaces_once_all_members_have_answered() -
 
 
 def test_a_maker_that_was_restored_makes_nothing_before_all_members_have_answered() -> None:
-    cluster = warmed()
+    cluster = led_by_n1()
     before = encode(cluster.layout)
     changed_of(cluster.ask(create(), "n1"))
     for peer in ("n2", "n3"):
@@ -114,6 +122,7 @@ def test_a_maker_that_was_restored_makes_nothing_before_all_members_have_answere
     for peer in ("n2", "n3"):  # frames that were sent before the change, and come only now
         context.peer_epochs[peer] = (int(peer[1:]) * 1000, 1)
         context.peer_answered(peer)
+    cluster.move_meta_leader("n1")
     failure = refused(cluster, create("y"))
     assert failure.kind is ErrorKind.UNAVAILABLE
     assert "member n1 was restored, and has not heard yet from every member" in failure.reason
@@ -128,6 +137,7 @@ def test_the_trees_of_a_new_keyspace_are_known_from_the_beginning_on_nodes_with_
     cluster.put(b"k", b"v")
     for node in cluster.nodes:
         cluster.restart(node)
+    cluster.move_meta_leader("n1")
     keyspace_id = changed_of(cluster.ask(create(), "n1")).keyspace_id
     stored_of(cluster.ask(PutRequest("x", [b"k"], [b"v"]), "n1"))
     roots = []

@@ -10,7 +10,6 @@ from dynakv.core.record import Record, make_record, make_value_record
 from dynakv.core.store import metadata
 from dynakv.core.store.operations import MergeRecords, PurgeRecords, PutMetadata, WriteOperation
 from dynakv.core.topology.layout import KeyspaceSettings, Member, NodeId, encode, first_layout
-from dynakv.core.topology.meta_group import with_meta
 from dynakv.node.state.gc_watermarks import GCWatermarks
 from dynakv.sim.checkers.convergence import Drops
 from dynakv.sim.checkers.history import Violation
@@ -32,7 +31,7 @@ class Disks:
     def __init__(self) -> None:
         names = ["n1", "n2", "n3"]
         members = [Member(NodeId(name), f"{name}:1") for name in names]
-        layout = with_meta(first_layout(members, [KeyspaceSettings("default", groups=1)]))
+        layout = first_layout(members, [KeyspaceSettings("default", groups=1)])
         self.keyspace = layout.keyspaces[0]
         timeline = Timeline()
         self.disks = {name: Disk(name, 9, encode(layout)) for name in names}

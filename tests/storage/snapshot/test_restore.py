@@ -29,7 +29,7 @@ from dynakv.storage.directory import claim
 from dynakv.storage.snapshot.restore import restore
 from dynakv.storage.snapshot.service import Snapshots
 from dynakv.storage.store import Store
-from tests.storage.test_schema import older
+from tests.storage.test_schema import set_format
 from tests.storage.test_store import put
 
 MEMBERS = [Member(NodeId(f"n{i}"), f"127.0.0.1:{i}") for i in range(1, 5)]
@@ -285,12 +285,11 @@ def test_a_snapshot_of_a_newer_format_is_refused(tmp_path: Path) -> None:
         restore(tmp_path / "d", source)
 
 
-@pytest.mark.parametrize("version", [1, 2])
-def test_a_snapshot_of_an_older_format_is_restored(tmp_path: Path, version: int) -> None:
+def test_a_snapshot_of_an_older_format_is_rejected(tmp_path: Path) -> None:
     source = snapshot_of(tmp_path / "d")
-    older(source, version)
-    assert restore(tmp_path / "new", source).rows == 1
-    with_store(tmp_path / "new", _nothing)
+    set_format(source, 4)
+    with pytest.raises(UsageError, match="has format 4, which an earlier"):
+        restore(tmp_path / "new", source)
 
 
 def test_a_restore_says_how_many_records_are_damaged(tmp_path: Path) -> None:

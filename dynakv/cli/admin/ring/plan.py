@@ -29,6 +29,7 @@ from dynakv.core.topology.layout import (
     Replace,
     SetWeight,
     SetZone,
+    new_meta_group,
     quorums_of,
 )
 from dynakv.errors import UsageError
@@ -231,9 +232,10 @@ def _layout(state: ring_pb2.GetRingStateResponse) -> Layout:
     """Return the layout, a change under way as if it had ended: the next one begins there."""
     names = [NodeId(m.node_id) for m in state.members]
     members = tuple(m for m in _members(state) if m.node_id not in state.change.leaving)
-    return Layout(
-        state.epoch, state.cluster_id, members, tuple(_keyspace(k, names) for k in state.keyspaces)
-    )
+    keyspaces = tuple(_keyspace(k, names) for k in state.keyspaces)
+    # The ring state does not describe the meta group and a plan does not show it, so any will do.
+    meta = new_meta_group(members, KeyspaceId(0), state.epoch)
+    return Layout(state.epoch, state.cluster_id, members, keyspaces, meta)
 
 
 def _keyspace(k: ring_pb2.Keyspace, names: Sequence[NodeId]) -> Keyspace:

@@ -101,7 +101,7 @@ def test_a_state_is_up_down_or_not_known() -> None:
     assert [n.state for n in shown.nodes] == ["UN", "DN", "?N", "UN", "UN"]
 
 
-def test_gossip_is_shown_in_its_own_words_and_an_older_node_has_none() -> None:
+def test_gossip_is_shown_in_its_own_words_and_an_unspecified_state_as_unknown() -> None:
     state = state_of(FIVE)
     for one, heard in zip(state.members, ring_pb2.GossipState.values(), strict=True):
         one.gossip = heard  # type: ignore[assignment]

@@ -309,11 +309,11 @@ def test_the_steps_of_a_change_do_not_reach_all_nodes_at_the_same_moment() -> No
     assert shown(n3=Reply(late, status("n3"), 1.0)).state is State.DEGRADED
 
 
-def test_an_older_node_is_up_without_figures() -> None:
-    old = Reply(state(3, "n2"), error="its version does not tell")
-    found = shown(n2=old)
+def test_a_node_that_reports_only_its_ring_state_is_up_without_statistics() -> None:
+    partial = Reply(state(3, "n2"), error="deadline exceeded")
+    found = shown(n2=partial)
     assert (found.nodes[1].state, found.nodes[1].database_bytes) == ("up", None)
-    assert found.problems == ["n2 does not tell its figures: its version does not tell"]
+    assert found.problems == ["n2 does not tell its figures: deadline exceeded"]
 
 
 def test_a_member_that_no_node_has_heard_from_has_no_address() -> None:
