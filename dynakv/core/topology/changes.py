@@ -1,8 +1,11 @@
-"""What operators may change of a layout: keyspaces and the ring; each makes the layout to come.
+"""Validate an operator's request to change the ring or a keyspace, and compute the next layout.
 
-Changes of the ring are staged first, so that several become one and can be looked at before
-anything moves; then they are applied together. While one is under way more may be applied: it gets
-another destination (`core/topology/transition.py`). It can be reverted until it has ended.
+Member changes are staged first, so that the operator can combine and review them before any data
+moves. They are then applied together as one ring change. Applying further changes while a ring
+change is in progress gives it a new target (`core/topology/transition.py`). A ring change can be
+reverted until it has finished.
+
+Keyspace changes are delegated to `core/topology/keyspace_changes.py`.
 """
 
 from collections.abc import Collection
@@ -32,22 +35,23 @@ Staged = tuple[MemberChange, ...]
 
 
 class ChangeRing(Struct, frozen=True, gc=False):
-    """Stage changes of members; with `apply` begin with everything that is staged.
+    """A request to stage member changes and, with `apply`, to start all staged changes.
 
-    `alone`: apply these changes only, and leave what others have staged as it is.
+    With `alone`, only the changes of this request are applied, and other staged changes stay
+    staged.
     """
 
     changes: tuple[MemberChange, ...] = ()
     apply: bool = False
     alone: bool = False
-    force: bool = False  # a replica that is down need not hear of a step
-    if_epoch: int = 0  # > 0: only while the layout has this epoch
+    force: bool = False  # Do not wait for replicas that are down to apply each step.
+    if_epoch: int = 0  # If not 0, the layout must have this epoch.
     timeout_ms: int = 0
-    if_staged: Staged | None = None  # only while exactly this is staged; None: whatever is
+    if_staged: Staged | None = None  # If not None, exactly these changes must be staged.
 
 
 class RevertRing(Struct, frozen=True, gc=False):
-    """Forget what is staged; if nothing is, lead the change under way back to where it began."""
+    """A request to discard the staged changes, or, if there are none, to revert the ring change."""
 
     if_epoch: int = 0
     timeout_ms: int = 0
@@ -59,52 +63,52 @@ LayoutChange = KeyspaceChange | ChangeRing | RevertRing
 
 
 def validate_layout_change(layout: Layout, change: LayoutChange) -> Failure | None:
-    """Return why a change cannot be made to this layout, or None."""
+    """Return a failure if the change cannot be applied to this layout, or None."""
     if isinstance(change, RingRequest):
-        made = _apply_ring_request(layout, change)
-        return made if isinstance(made, Failure) else None
+        result = _apply_ring_request(layout, change)
+        return result if isinstance(result, Failure) else None
     failure = keyspace_changes.validate_keyspace_change(layout, change)
     if failure is None and isinstance(change, CreateKeyspace) and layout.change is not None:
         return _precondition(
-            "the ring is being changed, and a new keyspace would not know where to go: try again"
-            " when that is over, or revert it"
+            "cannot create a keyspace while a ring change is in progress. Try again when the "
+            "change has finished, or revert it."
         )
     return failure
 
 
 def apply_layout_change(layout: Layout, change: LayoutChange, keyspace_id: KeyspaceId) -> Layout:
-    """Return the layout of the next epoch; `keyspace_id` is for a keyspace that is created.
+    """Return the next layout after a change that has passed `validate_layout_change`.
 
-    The change must be one that `validate_layout_change` lets pass.
+    `keyspace_id` is used only if the change creates a keyspace.
     """
     if not isinstance(change, RingRequest):
         return keyspace_changes.apply_keyspace_change(layout, change, keyspace_id)
-    made = _apply_ring_request(layout, change)
-    assert isinstance(made, Layout)
-    return made
+    result = _apply_ring_request(layout, change)
+    assert isinstance(result, Layout)
+    return result
 
 
 def _apply_ring_request(layout: Layout, change: RingRequest) -> Layout | Failure:
-    wrong = keyspace_changes.check_epoch(layout, change.if_epoch)
-    if wrong is not None:
-        return wrong
+    failure = keyspace_changes.check_epoch(layout, change.if_epoch)
+    if failure is not None:
+        return failure
     if change.if_staged not in (None, layout.staged):
         return _precondition(
-            "nothing was done: somebody has staged, applied or forgotten changes meanwhile; look"
-            " again ('dynakv-admin ring plan')"
+            "nothing was done: the staged changes were modified by another request. Review them "
+            "with 'dynakv-admin ring plan' and try again."
         )
     return _stage_or_apply(layout, change) if isinstance(change, ChangeRing) else _revert(layout)
 
 
 def _stage_or_apply(layout: Layout, change: ChangeRing) -> Layout | Failure:
     if change.alone and not change.apply:
-        return Failure(ErrorKind.INVALID, "alone = true is for changes that are applied at once")
+        return Failure(ErrorKind.INVALID, "alone = true requires apply = true")
     staged = change.changes if change.alone else (*layout.staged, *change.changes)
     if not staged:
-        return _precondition("nothing is staged: say who joins, leaves or changes first")
+        return _precondition("nothing is staged. First stage a node to join, leave or change.")
     if len(staged) > limits.topology.MEMBERS_MAX:
         return _precondition(
-            f"{len(staged)} changes are staged: at most {limits.topology.MEMBERS_MAX}"
+            f"{len(staged)} changes would be staged, but the limit is {limits.topology.MEMBERS_MAX}"
         )
     planned = plan_ring_change(transition.final_layout(layout), staged)
     if isinstance(planned, PlanRejected):
@@ -118,18 +122,19 @@ def _stage_or_apply(layout: Layout, change: ChangeRing) -> Layout | Failure:
 def _remaining_staged(
     staged: tuple[MemberChange, ...], applied: tuple[MemberChange, ...]
 ) -> tuple[MemberChange, ...]:
-    """Return what is staged of members about whom nothing is applied.
+    """Return the staged changes that do not concern a member of the `applied` changes.
 
-    An address says nothing of what else shall become of its member.
+    An applied address change supersedes only a staged address change of the same member, and leaves
+    that member's other staged changes in place.
     """
-    moved = {change.node_id for change in applied if isinstance(change, SetAddress)}
+    readdressed = {change.node_id for change in applied if isinstance(change, SetAddress)}
     others = [change for change in applied if not isinstance(change, SetAddress)]
-    about = {node_id for change in others for node_id in _affected_nodes(change)}
+    affected = {node_id for change in others for node_id in _affected_nodes(change)}
     return tuple(
         change
         for change in staged
-        if not about.intersection(_affected_nodes(change))
-        and not (isinstance(change, SetAddress) and change.node_id in moved)
+        if not affected.intersection(_affected_nodes(change))
+        and not (isinstance(change, SetAddress) and change.node_id in readdressed)
     )
 
 
@@ -147,19 +152,20 @@ def _revert(layout: Layout) -> Layout | Failure:
     if layout.staged:
         return replace(layout, epoch=layout.epoch + 1, staged=())
     if layout.change is None:
-        return _precondition("no change of the ring is staged or under way")
+        return _precondition("there is nothing to revert: no ring change is staged or in progress")
     if layout.change.reverting:
-        return _precondition("the change under way is being reverted already")
+        return _precondition("the ring change is already being reverted")
     return transition.revert_change(layout)
 
 
 def check_replicas_available(
-    layout: Layout, change: LayoutChange, away: Collection[NodeId]
+    layout: Layout, change: LayoutChange, unavailable: Collection[NodeId]
 ) -> Failure | None:
-    """Return why the keyspace that this change has put into a layout could not work, or None.
+    """Return a failure if a newly created keyspace has groups without a majority of replicas up.
 
-    A group needs most of its replicas from the start. Who is away may come back with an empty disk,
-    and then waits for the others to tell what it might have held.
+    `layout` is the layout after `change`. Every group needs a majority from the start, because an
+    unavailable node may come back with an empty disk, and must then recover from the other
+    replicas. Returns None for other kinds of change.
     """
     if not isinstance(change, CreateKeyspace):
         return None
@@ -167,48 +173,54 @@ def check_replicas_available(
     assert keyspace is not None
     missing: dict[NodeId, None] = {}
     for replicas in keyspace.placement:
-        gone = [node for node in replicas if node in away]
-        if len(replicas) - len(gone) < majority(len(replicas)):
-            missing.update(dict.fromkeys(gone))
+        down = [node for node in replicas if node in unavailable]
+        if len(replicas) - len(down) < majority(len(replicas)):
+            missing.update(dict.fromkeys(down))
     if not missing:
         return None
     return Failure(
         ErrorKind.UNAVAILABLE,
-        "nothing was done: members are down without whom shard groups of "
-        f"{describe_subject(change)} would have too few replicas: {', '.join(sorted(missing))}; "
-        "start them, or remove them first ('dynakv-admin remove')",
+        f"nothing was done: some shard groups of {describe_subject(change)} would have too few "
+        f"replicas, because these members are down: {', '.join(sorted(missing))}. Start them, or "
+        "remove them with 'dynakv-admin remove'.",
     )
 
 
-def may_still_be_served(layout: Layout, change: LayoutChange, away: Collection[NodeId]) -> bool:
-    """Say whether these members alone could go on answering for a keyspace that a change drops.
+def may_still_be_served(
+    layout: Layout, change: LayoutChange, unavailable: Collection[NodeId]
+) -> bool:
+    """Return True if the unavailable members alone could keep serving a keyspace after its drop.
 
-    Whoever forces the drop says that they are lost for good, and answer nobody.
+    They could be running on the other side of a network partition. By forcing the drop, the
+    operator declares them permanently lost, so the result is then False. It is also False for other
+    kinds of change.
     """
     if not isinstance(change, DropKeyspace) or change.force:
         return False
     keyspace = layout.keyspace(change.keyspace)
     return keyspace is not None and any(
-        sum(node in away for node in replicas) >= _replicas_needed_to_serve(keyspace, len(replicas))
+        sum(node in unavailable for node in replicas)
+        >= _replicas_needed_to_serve(keyspace, len(replicas))
         for replicas in keyspace.placement
     )
 
 
 def _replicas_needed_to_serve(keyspace: Keyspace, size: int) -> int:
-    """Return how many replicas of a group can answer for it without the others.
+    """Return the smallest number of replicas that can serve a group of `size` replicas.
 
-    In Raft mode a majority, which may still be one of the members that the group had at rest.
+    For a Raft group this is a majority, which may still be a majority of the members that the group
+    had before its transition.
     """
     raft = keyspace.settings.mode is Mode.RAFT
     return min(keyspace.write_quorum, majority(size)) if raft else keyspace.read_quorum
 
 
 def describe_subject(change: LayoutChange) -> str:
-    """Return what a change is about, for people."""
+    """Return "the ring" or "keyspace 'name'", to name the subject of a change in a message."""
     if isinstance(change, ChangeRing | RevertRing):
         return "the ring"
     return f"keyspace {keyspace_changes.name_of(change)!r}"
 
 
-def _precondition(why: str) -> Failure:
-    return Failure(ErrorKind.PRECONDITION, why)
+def _precondition(reason: str) -> Failure:
+    return Failure(ErrorKind.PRECONDITION, reason)

@@ -1,11 +1,16 @@
-"""The layout: an epoch, the members, the keyspaces, and who holds each shard group.
+"""The cluster layout: its members, its keyspaces, and the replicas of each shard group.
 
-The replicas of every group are stored, not derived: the placement function
-(`core/topology/ring.py`) only proposes, so two versions of the code never disagree about where a
-record lives. Settings of a keyspace are fixed for life except its defaults and its Redis number;
-`core/topology/keyspace_changes.py` says how they come and go. Cluster id and ids of the first
-keyspaces are hashes of the member list and of the cluster's name, so that all members start with
-the same layout; later ids are random.
+A key is hashed to a 64-bit *token*. Each keyspace divides the ring of tokens into equal ranges,
+called *shard groups*, and each shard group has its own replicas. Every change to the layout
+increases its *epoch*.
+
+The layout stores the replicas of every group explicitly. `core/topology/ring.py` only proposes a
+placement, so two versions of the code can never disagree about where a record is stored.
+
+The cluster ID and the IDs of the initial keyspaces are hashes of the member list and the cluster
+name, so all members compute the same first layout independently. Later keyspaces get random IDs.
+Only a keyspace's defaults and its Redis database number can be changed after its creation (see
+`core/topology/keyspace_changes.py`).
 """
 
 from collections import Counter
@@ -29,7 +34,7 @@ META_NAME = "(meta)"  # shown to operators; it is not a valid keyspace name
 
 
 class Mode(Enum):
-    """How a keyspace orders its writes."""
+    """The replication mode of a keyspace, which determines how its writes are ordered."""
 
     LEADERLESS = "leaderless"
     ORDERED = "ordered"
@@ -37,7 +42,7 @@ class Mode(Enum):
 
 
 class ConsistencyLevel(Enum):
-    """How many replicas a request waits for."""
+    """The number of replicas that must respond before a request succeeds."""
 
     ONE = "one"
     QUORUM = "quorum"
@@ -45,53 +50,54 @@ class ConsistencyLevel(Enum):
 
 
 class Member(Struct, frozen=True):
-    """A node as the layout knows it."""
+    """A node's entry in the cluster layout."""
 
     node_id: NodeId
-    address: str  # host:port of NodeInternal
+    address: str  # host:port on which other nodes reach it
     zone: str = ""
     region: str = ""
-    weight: int = 1  # share of the ring; 0 holds no data
-    # The epoch that made it a member: who comes back under its name is another one. Not set for
-    # those that the cluster began with, whose encoded list is the cluster's identity.
+    weight: int = 1  # relative share of the data; a member with weight 0 stores none
+    # The epoch in which the node joined. It distinguishes this member from a later one with the
+    # same node ID. It is unset for the initial members, because their encoded list is hashed into
+    # the cluster ID.
     joined_epoch: int | UnsetType = UNSET
 
 
 class Join(Struct, frozen=True, tag="join"):
-    """A new member comes; with weight 0 it holds no data."""
+    """Add a member to the cluster. A member with weight 0 stores no data."""
 
     member: Member
 
 
 class Leave(Struct, frozen=True, tag="leave"):
-    """A member goes, alive or dead, and what it holds goes to the others."""
+    """Remove a member, whether it is up or down, and move its shard groups to the others."""
 
     node_id: NodeId
 
 
 class Replace(Struct, frozen=True, tag="replace"):
-    """A new member takes the place of another one: its groups, as far as weight and zone allow."""
+    """Replace a member with a new one, which takes over its groups if weight and zone allow."""
 
     node_id: NodeId
     member: Member
 
 
 class SetWeight(Struct, frozen=True, tag="weight"):
-    """A member shall hold more or less."""
+    """Change a member's weight, so that it stores more or less data."""
 
     node_id: NodeId
     weight: int
 
 
 class SetZone(Struct, frozen=True, tag="zone"):
-    """A member stands, or is now known to stand, in another failure domain."""
+    """Assign a member to another zone (failure domain)."""
 
     node_id: NodeId
     zone: str
 
 
 class SetAddress(Struct, frozen=True, tag="address"):
-    """A member is reached elsewhere."""
+    """Change the address on which other nodes reach a member."""
 
     node_id: NodeId
     address: str
@@ -101,80 +107,97 @@ MemberChange = Join | Leave | Replace | SetWeight | SetZone | SetAddress
 
 
 class KeyspaceSettings(Struct, frozen=True):
-    """What an operator chooses for a keyspace."""
+    """The settings that an operator chooses for a keyspace."""
 
     name: str
     mode: Mode = Mode.LEADERLESS
-    replicas: int = 3  # wanted N
-    groups: int = 256  # a power of two
-    hash_tags: bool = False  # the token is that of the {tag} where a key has one
+    replicas: int = 3  # the requested replication factor
+    groups: int = 256  # the number of shard groups; a power of two
+    hash_tags: bool = False  # If True, a key that contains a {tag} is placed by the tag alone.
     default_level: ConsistencyLevel = ConsistencyLevel.QUORUM
-    default_ttl_ms: int = 0  # 0: none
-    redis_number: int | None = None  # what SELECT calls it; the keyspace `default` is always 0
+    default_ttl_ms: int = 0  # 0 means that keys do not expire by default
+    # The database number for the Redis SELECT command. The keyspace `default` is always number 0.
+    redis_number: int | None = None
 
 
 def default_groups(mode: Mode) -> int:
-    """Return how many shard groups a keyspace has where nobody says how many."""
-    # Each group of a Raft keyspace has a log and a leader of its own.
+    """Return the default number of shard groups for a keyspace with this replication mode."""
+    # Raft keyspaces have fewer groups, because each group needs its own log and leader.
     return limits.raft.DEFAULT_GROUPS if mode is Mode.RAFT else KeyspaceSettings("").groups
 
 
 class ReplicaTransition(Struct, frozen=True, array_like=True):
-    """A shard group between two placements (`core/topology/transition.py`).
+    """The latest step of a shard group whose replicas are being changed.
 
-    Its present replicas are those of the placement; reads and writes need a majority of them.
+    The group's current replicas are in `Keyspace.placement`. While the group is in transition, both
+    reads and writes need a majority of them. See `core/topology/transition.py`.
     """
 
     group: int
-    since_epoch: int  # the keyspace's epoch that gave it these replicas
-    # its replicas until then; none where some were lost for good
+    since_epoch: int  # the epoch in which the group got its current replicas
+    # The replicas before this step. It is empty after an unsafe recovery.
     previous_replicas: tuple[NodeId, ...]
-    previous_read_quorum: int  # how many of those a quorum read needed
+    previous_read_quorum: int  # the read quorum of the previous replicas
 
 
 class Keyspace(Struct, frozen=True):
-    """A keyspace with its placement. Invariant: rq + wq > n, and len(placement) == groups."""
+    """A keyspace with its quorum sizes and the replicas of each of its shard groups.
+
+    Invariants: `read_quorum + write_quorum > n`, and `len(placement) == settings.groups`.
+    """
 
     keyspace_id: KeyspaceId
     settings: KeyspaceSettings
-    n: int  # effective: min(wanted, members that hold data)
-    read_quorum: int  # answers of a quorum read
-    write_quorum: int  # durable copies of a quorum write
-    placement: tuple[tuple[NodeId, ...], ...]  # replicas of each group
-    epoch: int = 1  # of the layout that placed it last: what asks for its records carry
-    # the oldest epoch whose asks its replicas serve: this one, or that before
+    # The effective replication factor: `settings.replicas`, limited to the members that store data.
+    n: int
+    read_quorum: int  # R: the responses that a quorum read needs
+    write_quorum: int  # W: the durable copies that a quorum write needs
+    placement: tuple[tuple[NodeId, ...], ...]  # the replicas of each group
+    # The epoch in which the placement last changed. Coordinators send it with replica requests.
+    epoch: int = 1
+    # Replicas reject requests with an older epoch. This is `epoch` or the keyspace's previous
+    # epoch.
     oldest_accepted_epoch: int = 1
     transitions: tuple[ReplicaTransition, ...] = ()  # sorted by group
-    # Of a Raft keyspace whose groups have moved: where they began (`node/multiraft/startup.py`).
+    # For a Raft keyspace: the members with which each group was bootstrapped. It is empty until the
+    # first group moves (see `node/multiraft/startup.py`).
     initial_members: tuple[tuple[NodeId, ...], ...] = ()
 
 
 class Destination(Struct, frozen=True, array_like=True):
-    """Where a change of the ring takes the groups of one keyspace; parallel columns."""
+    """The target placement of one keyspace in a ring change.
+
+    `groups`, `replicas` and `original_replicas` are parallel.
+    """
 
     keyspace_id: KeyspaceId
     n: int
-    groups: tuple[int, ...]  # those whose replicas change, rising
+    groups: tuple[int, ...]  # the groups whose replicas change, in ascending order
     replicas: tuple[tuple[NodeId, ...], ...]
-    original_replicas: tuple[tuple[NodeId, ...], ...]  # their replicas before the change
+    original_replicas: tuple[tuple[NodeId, ...], ...]  # the replicas before the change
 
 
 class RingChange(Struct, frozen=True):
-    """A change of the ring under way. Until it ends, old and new members are all members."""
+    """A change of the cluster's members that is in progress.
 
-    start_epoch: int  # epoch of the first layout that has it
-    target_members: tuple[Member, ...]  # in the end, sorted by node_id
-    original_members: tuple[Member, ...]  # before
+    Until the change ends, `Layout.members` includes both the joining and the leaving nodes.
+    """
+
+    start_epoch: int  # the epoch in which the change started
+    target_members: tuple[Member, ...]  # the members after the change, sorted by node_id
+    original_members: tuple[Member, ...]  # the members before the change
     destinations: tuple[Destination, ...]
-    reverting: bool = False  # it leads back to where it began
-    forced: bool = False  # who is down counts as if it knew of every step
-    # Wall clock of its first layout, for people: nothing is decided by it. 0: not known, or it goes
-    # elsewhere since, and how many groups have arrived says nothing of its pace.
+    reverting: bool = False  # True if the change is being rolled back
+    # If True, steps do not wait for members that are down to apply the layout.
+    forced: bool = False
+    # The Unix time at which the change started, used only to display progress. It is 0 if it is
+    # unknown, or if the target has changed since, because a rate computed from it would then be
+    # wrong.
     started_ms: int = 0
 
 
 class Layout(Struct, frozen=True):
-    """What the members agree on; `epoch` rises with every change."""
+    """The cluster configuration that all members agree on. `epoch` increases with every change."""
 
     epoch: int
     cluster_id: int
@@ -182,35 +205,37 @@ class Layout(Struct, frozen=True):
     keyspaces: tuple[Keyspace, ...]  # sorted by name
     meta: Keyspace  # the Raft group that commits every new layout
     change: RingChange | None = None
-    staged: tuple[MemberChange, ...] = ()  # what the next change of the ring shall do
-    name: str = ""  # what tells it from another cluster that began with the same members
-    # The meta groups that were lost for good, each with the epoch of the newest layout that was
-    # known when another one took its place.
+    staged: tuple[MemberChange, ...] = ()  # member changes that have not been applied yet
+    name: str = ""  # distinguishes clusters that started with the same members
+    # The IDs of the meta groups that were replaced by a re-bootstrap, each with the newest epoch
+    # that was known at that time.
     lost_meta_groups: tuple[tuple[KeyspaceId, int], ...] = ()
 
-    def has_majority_without(self, away: Collection[NodeId]) -> bool:
-        """Say whether most members are others than these.
+    def has_majority_without(self, unavailable: Collection[NodeId]) -> bool:
+        """Return True if a majority of the members is left without the `unavailable` ones.
 
-        Those whom a change under way brings do not count: they may not run yet.
+        Members that are still joining are not counted, because they may not be running yet.
         """
-        present = self.members if self.change is None else self.change.original_members
-        return sum(member.node_id not in away for member in present) >= majority(len(present))
+        counted = self.members if self.change is None else self.change.original_members
+        return sum(member.node_id not in unavailable for member in counted) >= majority(
+            len(counted)
+        )
 
     @property
     def all_keyspaces(self) -> tuple[Keyspace, ...]:
-        """Everything that has replicas: the keyspaces, followed by the meta group."""
+        """The user keyspaces, followed by the meta group, which is placed like a keyspace."""
         return (*self.keyspaces, self.meta)
 
-    def with_all_keyspaces(self, placed: tuple[Keyspace, ...]) -> "Layout":
-        """Return the layout with another state of `all_keyspaces`."""
-        return replace(self, keyspaces=placed[:-1], meta=placed[-1])
+    def with_all_keyspaces(self, keyspaces: tuple[Keyspace, ...]) -> "Layout":
+        """Return a copy of the layout with `all_keyspaces` replaced."""
+        return replace(self, keyspaces=keyspaces[:-1], meta=keyspaces[-1])
 
     def keyspace(self, name: str) -> Keyspace | None:
-        """Return the keyspace of that name. O(keyspaces)."""
+        """Return the keyspace with this name, or None. Takes O(keyspaces)."""
         return next((k for k in self.keyspaces if k.settings.name == name), None)
 
     def redis_databases(self) -> dict[int, str]:
-        """Return the names of the keyspaces that SELECT reaches, by their numbers, ascending."""
+        """Return the keyspace names by Redis database number, in ascending order of number."""
         numbers = {0: DEFAULT_KEYSPACE}
         for keyspace in self.keyspaces:
             number = keyspace.settings.redis_number
@@ -219,17 +244,17 @@ class Layout(Struct, frozen=True):
         return dict(sorted(numbers.items()))
 
     def digest(self) -> int:
-        """Return a 64-bit hash of the encoded layout."""
+        """Return a 64-bit hash of the layout, which nodes compare to detect conflicting layouts."""
         return xxh3_64_intdigest(encode(self))
 
 
 def first_layout(
     members: Sequence[Member], keyspaces: Sequence[KeyspaceSettings], name: str = ""
 ) -> Layout:
-    """Return the layout of epoch 1 that every member derives alike from the same lists.
+    """Return the layout of epoch 1. All members compute the same one from the same arguments.
 
-    The keyspace `default` is added where `keyspaces` does not name it. Raises nothing: the lists
-    are validated where they enter (`server/config/load.py`).
+    The keyspace `default` is added if `keyspaces` does not include it. The arguments must already
+    have been validated, which `server/config/load.py` does.
     """
     members = sorted(members, key=lambda m: m.node_id)
     named = {settings.name: settings for settings in keyspaces}
@@ -251,8 +276,9 @@ def first_layout(
 
 
 def _initial_keyspace_id(settings: KeyspaceSettings, identity: bytes) -> KeyspaceId:
-    # What decides placement is part of the id: members whose configurations differ in it do not
-    # know each other's keyspaces, so that no record can reach a node that places it elsewhere.
+    # The ID covers every setting that affects placement. Members that are configured differently
+    # therefore do not recognise each other's keyspaces, and a record cannot reach a node that would
+    # place it elsewhere.
     fixed = (settings.name, settings.mode, settings.replicas, settings.groups, settings.hash_tags)
     return KeyspaceId(xxh3_64_intdigest(identity + msgpack.encode(fixed)))
 
@@ -260,19 +286,22 @@ def _initial_keyspace_id(settings: KeyspaceSettings, identity: bytes) -> Keyspac
 def place_keyspace(
     members: Sequence[Member], settings: KeyspaceSettings, keyspace_id: KeyspaceId, epoch: int
 ) -> Keyspace:
-    """Return a keyspace whose groups are placed on these members; `epoch` is its layout's."""
+    """Return a new keyspace with its shard groups placed on `members`.
+
+    `epoch` is the epoch of the layout that will first contain the keyspace.
+    """
     n = min(settings.replicas, sum(m.weight > 0 for m in members))
-    rq, wq = quorums_of(n)
-    candidates = [NodeCapacity(m.node_id, m.zone, m.weight) for m in members]
+    read_quorum, write_quorum = quorums_of(n)
+    nodes = [NodeCapacity(m.node_id, m.zone, m.weight) for m in members]
     return Keyspace(
         keyspace_id=keyspace_id,
         settings=settings,
         n=n,
-        read_quorum=rq,
-        write_quorum=wq,
+        read_quorum=read_quorum,
+        write_quorum=write_quorum,
         placement=tuple(
             tuple(NodeId(node_id) for node_id in replicas)
-            for replicas in ring.propose_placement(candidates, settings.groups, n)
+            for replicas in ring.propose_placement(nodes, settings.groups, n)
         ),
         epoch=epoch,
         oldest_accepted_epoch=epoch,
@@ -283,8 +312,10 @@ def new_meta_group(members: Sequence[Member], keyspace_id: KeyspaceId, epoch: in
     """Return a new meta group, placed on some of `members`, for the layout with this epoch."""
     nodes = meta_replicas(members)
     settings = KeyspaceSettings(META_NAME, Mode.RAFT, limits.topology.META_REPLICAS_MAX, groups=1)
-    rq, wq = quorums_of(len(nodes))
-    return Keyspace(keyspace_id, settings, len(nodes), rq, wq, (nodes,), epoch, epoch)
+    read_quorum, write_quorum = quorums_of(len(nodes))
+    return Keyspace(
+        keyspace_id, settings, len(nodes), read_quorum, write_quorum, (nodes,), epoch, epoch
+    )
 
 
 def meta_replicas(members: Sequence[Member], current: Sequence[NodeId] = ()) -> tuple[NodeId, ...]:
@@ -306,31 +337,35 @@ def meta_replicas(members: Sequence[Member], current: Sequence[NodeId] = ()) -> 
 
 
 def majority(n: int) -> int:
-    """Return how many of `n` are more than half."""
+    """Return the smallest number that is more than half of `n`."""
     return n // 2 + 1
 
 
 def quorums_of(n: int) -> tuple[int, int]:
-    """Return Rq and Wq for an effective N: a majority writes, and reads meet every write."""
-    wq = majority(n)
-    return n + 1 - wq, wq
+    """Return the read and write quorum (R, W) for `n` replicas.
+
+    W is a majority, and R is the smallest quorum that overlaps every write quorum.
+    """
+    write_quorum = majority(n)
+    return n + 1 - write_quorum, write_quorum
 
 
 def encode(layout: Layout) -> bytes:
-    """Return the layout as MessagePack, equal for equal layouts."""
+    """Serialise a layout as MessagePack. Equal layouts produce equal bytes."""
     return msgpack.encode(layout)
 
 
 def decode(raw: bytes) -> Layout:
-    """Return the layout of `encode`. Raises msgspec.ValidationError on anything else."""
+    """Deserialise a layout. Raises `msgspec.DecodeError` if `raw` is not an encoded layout."""
     return msgpack.decode(raw, type=Layout)
 
 
 def token_of(key: bytes, *, hash_tags: bool) -> int:
-    """Return the point of a key on the 64-bit ring.
+    """Return a key's token, which is its position on the 64-bit ring.
 
-    With hash tags the token is that of what stands between the first `{` and the next `}`, where
-    that is not empty (the rule of Redis Cluster), so that such keys share a group.
+    With `hash_tags`, only the text between the first `{` and the next `}` is hashed, unless that
+    text is empty. This is the rule of Redis Cluster, and it puts keys with the same tag into one
+    shard group.
     """
     if hash_tags:
         start = key.find(b"{")
@@ -342,14 +377,14 @@ def token_of(key: bytes, *, hash_tags: bool) -> int:
 
 
 def tokens_of(keys: list[bytes], *, hash_tags: bool) -> Iterable[int]:
-    """Return `token_of` each key; without a call for each where none has a hash tag."""
+    """Return the token of each key. This is faster than `token_of` if no key has a hash tag."""
     if hash_tags and b"{" in b"".join(keys):
         return [token_of(key, hash_tags=True) for key in keys]
     return map(xxh3_64_intdigest, keys)
 
 
 def group_shift(groups: int) -> int:
-    """Return how far a token is shifted right to give its group: the group is its top bits."""
+    """Return the right shift that turns a token into its shard group, which is its top bits."""
     assert 1 <= groups <= limits.topology.GROUPS_MAX
     assert groups & (groups - 1) == 0
     return 64 - (groups.bit_length() - 1)

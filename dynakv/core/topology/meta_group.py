@@ -1,9 +1,11 @@
-"""The meta group: a small Raft group whose state is the newest layout that was decided.
+"""The meta group, which is a small Raft group that stores the latest committed layout.
 
-Up to five members of the cluster are its replicas, spread over zones. To make the layout of epoch
-e + 1 its leader runs one batch there, which takes place only if e was the last one decided; so no
-epoch ever stands for two layouts, whoever believes to lead. Nobody sees the group as a keyspace: it
-has no name that a client could use.
+Its replicas are up to five cluster members, spread over the zones. To commit the layout of epoch e
++ 1, the leader runs one conditional batch that succeeds only if e is the last committed epoch. Two
+different layouts can therefore never have the same epoch, even if two nodes both act as the leader.
+
+The group is represented as a `Keyspace`, but clients cannot access it, because its name is not a
+valid keyspace name. `node/topology/meta_group.py` runs it.
 """
 
 from collections.abc import Sequence
@@ -25,14 +27,15 @@ from dynakv.core.topology.layout import (
 
 LAYOUT_KEY: Final = b"layout"
 _REBOOTSTRAP_EPOCH_GAP: Final = 1_000_000
-EPOCH_KEY: Final = b"epoch"  # of the layout under the other key: what the condition looks at
+EPOCH_KEY: Final = b"epoch"  # the epoch of the stored layout, which each commit compares and sets
 
 
 def rebootstrap(layout: Layout, keyspace_id: KeyspaceId) -> Layout:
-    """Return a layout with another meta group, in place of one that is lost for good.
+    """Return a layout with a new meta group, to replace one that has permanently lost its quorum.
 
-    The old one may have decided some epochs that nobody remembers; they are left out. A change of
-    the ring under way goes on, and leaves the new group where it is: with members that stay.
+    The old group may have committed epochs that no surviving node knows, so the epoch jumps far
+    ahead. A ring change that is in progress continues. The new group is placed on members that
+    stay, so that change does not move it.
     """
     change, old = layout.change, layout.meta
     epoch = layout.epoch + _REBOOTSTRAP_EPOCH_GAP
@@ -40,18 +43,24 @@ def rebootstrap(layout: Layout, keyspace_id: KeyspaceId) -> Layout:
     layout = replace(layout, epoch=epoch, lost_meta_groups=lost)
     if change is None:
         return replace(layout, meta=new_meta_group(layout.members, keyspace_id, epoch))
-    origins = {member.node_id for member in change.original_members}
-    staying = tuple(member for member in change.target_members if member.node_id in origins)
-    ways = tuple(way for way in change.destinations if way.keyspace_id != old.keyspace_id)
-    layout = replace(layout, change=replace(change, destinations=ways))
+    original_ids = {member.node_id for member in change.original_members}
+    staying = tuple(member for member in change.target_members if member.node_id in original_ids)
+    destinations = tuple(
+        destination
+        for destination in change.destinations
+        if destination.keyspace_id != old.keyspace_id
+    )
+    layout = replace(layout, change=replace(change, destinations=destinations))
     meta = new_meta_group(staying or change.target_members, keyspace_id, epoch)
     return replace(layout, meta=meta)
 
 
 def conflicts_with(layout: Layout, known: Layout) -> bool:
-    """Say whether the makers of a newer layout had forgotten the `known` one, or never heard of it.
+    """Return True if the newer `layout` does not descend from the `known` one.
 
-    Its meta group is another one then, and none that was lost before it had heard of `known`.
+    This happens when the meta group was re-bootstrapped by nodes that had lost `known` or had never
+    received it. `layout` then has a different meta group, and does not list the group of `known` as
+    having been replaced at that epoch or later.
     """
     group = known.meta.keyspace_id
     if layout.meta.keyspace_id == group:
@@ -62,18 +71,26 @@ def conflicts_with(layout: Layout, known: Layout) -> bool:
 
 
 def replan(meta: Keyspace, members: Sequence[Member], epoch: int) -> Keyspace:
-    """Return the meta group as these members shall hold it; itself where nothing changes."""
+    """Return the meta group placed on these members, or the same object if nothing changes."""
     nodes = meta_replicas(members, meta.placement[0])
     if nodes == meta.placement[0]:
         return meta
-    rq, wq = quorums_of(len(nodes))
+    read_quorum, write_quorum = quorums_of(len(nodes))
     return replace(
-        meta, n=len(nodes), read_quorum=rq, write_quorum=wq, placement=(nodes,), epoch=epoch
+        meta,
+        n=len(nodes),
+        read_quorum=read_quorum,
+        write_quorum=write_quorum,
+        placement=(nodes,),
+        epoch=epoch,
     )
 
 
 def commit_operations(layout: Layout, last_epoch: int) -> tuple[Operation, ...]:
-    """Return the batch that decides a layout, the last one having `last_epoch` (0: none)."""
+    """Return the Raft batch that commits `layout` if the last committed epoch is `last_epoch`.
+
+    `last_epoch` is 0 if the meta group has not committed a layout yet.
+    """
     condition = IfValue(b"%d" % last_epoch) if last_epoch else IfAbsent()
     return (
         Put(EPOCH_KEY, b"%d" % layout.epoch, condition=condition),

@@ -1,4 +1,4 @@
-"""What may be changed of a layout while what is under way."""
+"""Tests of staging, applying and reverting layout changes."""
 
 import pytest
 
@@ -49,7 +49,7 @@ def test_staged_changes_move_nothing_until_they_are_applied() -> None:
     assert applied.keyspaces == LAYOUT.keyspaces
 
 
-def test_more_can_be_applied_while_a_change_is_under_way() -> None:
+def test_more_changes_can_be_applied_during_a_ring_change() -> None:
     first = after(LAYOUT, ChangeRing((NEW,), apply=True))
     second = after(first, ChangeRing((Leave(NodeId("d")),), apply=True))
     assert second.change is not None
@@ -57,11 +57,11 @@ def test_more_can_be_applied_while_a_change_is_under_way() -> None:
     assert transition.final_layout(second).members == LAYOUT.members
 
 
-def test_nothing_happens_but_what_was_meant_where_others_stage_and_apply_meanwhile() -> None:
+def test_if_staged_rejects_a_request_after_a_concurrent_change() -> None:
     weight = SetWeight(NodeId("a"), 2)
     moving = after(LAYOUT, ChangeRing((NEW,), apply=True))
-    for meant, layout, others in (
-        (RevertRing(if_staged=()), moving, ChangeRing((weight,))),  # would forget what is new
+    for request, layout, others in (
+        (RevertRing(if_staged=()), moving, ChangeRing((weight,))),  # would discard the new change
         (RevertRing(if_staged=(NEW,)), after(LAYOUT, ChangeRing((NEW,))), ChangeRing(apply=True)),
         (
             ChangeRing(apply=True, if_staged=(NEW,)),
@@ -69,13 +69,13 @@ def test_nothing_happens_but_what_was_meant_where_others_stage_and_apply_meanwhi
             ChangeRing((weight,)),
         ),
     ):
-        assert validate_layout_change(layout, meant) is None
-        failure = validate_layout_change(after(layout, others), meant)
+        assert validate_layout_change(layout, request) is None
+        failure = validate_layout_change(after(layout, others), request)
         assert failure is not None
-        assert "meanwhile; look again" in failure.reason
+        assert "modified by another request" in failure.reason
 
 
-def test_what_is_applied_alone_leaves_what_others_have_staged() -> None:
+def test_applying_a_change_alone_keeps_other_staged_changes() -> None:
     staged = after(LAYOUT, ChangeRing((NEW, SetWeight(NodeId("a"), 2))))
     applied = after(staged, ChangeRing((NEW,), apply=True, alone=True))
     assert applied.staged == (SetWeight(NodeId("a"), 2),)
@@ -84,31 +84,31 @@ def test_what_is_applied_alone_leaves_what_others_have_staged() -> None:
 
 
 @pytest.mark.parametrize(
-    ("layout", "change", "why"),
+    ("layout", "change", "reason"),
     [
         (LAYOUT, ChangeRing(apply=True), "nothing is staged"),
         (LAYOUT, ChangeRing((Leave(NodeId("x")),)), "'x' is not a member; the members are a, b, c"),
         (LAYOUT, ChangeRing((NEW,), if_epoch=9), "if_epoch is 9, but the layout has epoch 1"),
-        (LAYOUT, ChangeRing((NEW,), alone=True), "applied at once"),
-        (LAYOUT, RevertRing(), "no change of the ring is staged or under way"),
+        (LAYOUT, ChangeRing((NEW,), alone=True), "requires apply = true"),
+        (LAYOUT, RevertRing(), "no ring change is staged or in progress"),
         (
             after(LAYOUT, ChangeRing((NEW,), apply=True), RevertRing()),
             RevertRing(),
-            "is being reverted already",
+            "is already being reverted",
         ),
         (
             after(LAYOUT, ChangeRing((NEW,), apply=True)),
             CreateKeyspace(KeyspaceSettings("x")),
-            "the ring is being changed",
+            "while a ring change is in progress",
         ),
     ],
 )
-def test_what_cannot_be_done_is_refused_with_the_reason(
-    layout: Layout, change: LayoutChange, why: str
+def test_an_invalid_request_is_rejected_with_a_reason(
+    layout: Layout, change: LayoutChange, reason: str
 ) -> None:
     failure = validate_layout_change(layout, change)
     assert failure is not None
-    assert why in failure.reason
+    assert reason in failure.reason
 
 
 def test_a_keyspace_can_be_dropped_while_its_groups_move() -> None:
@@ -126,12 +126,12 @@ def test_a_keyspace_can_be_dropped_while_its_groups_move() -> None:
     assert [k.settings.name for k in layout.keyspaces] == ["default"]
 
 
-def test_a_change_says_what_it_is_about() -> None:
+def test_describe_subject_names_the_ring_or_the_keyspace() -> None:
     assert describe_subject(RevertRing()) == "the ring"
     assert describe_subject(DropKeyspace("k")) == "keyspace 'k'"
 
 
-def test_a_new_address_leaves_what_else_is_staged_of_its_member() -> None:
+def test_an_address_change_keeps_the_other_staged_changes_of_its_member() -> None:
     moves_away, leaves = SetAddress(NodeId("b"), "b:2"), Leave(NodeId("b"))
     staged = after(LAYOUT, ChangeRing((moves_away, leaves)))
     moved = after(staged, ChangeRing((SetAddress(NodeId("b"), "b:3"),), apply=True, alone=True))

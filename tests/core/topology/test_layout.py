@@ -1,4 +1,4 @@
-"""The layout: what members derive alike from the same lists, and where a key belongs."""
+"""Tests of the first layout, its encoding and digest, and the mapping of keys to groups."""
 
 import subprocess
 import sys
@@ -76,7 +76,7 @@ def test_keys_of_one_tag_share_a_token(head: bytes, tag: bytes, tail: bytes) -> 
 
 
 @pytest.mark.parametrize("bits", range(13))
-def test_groups_are_equal_arcs_in_token_order(bits: int) -> None:
+def test_groups_are_equal_token_ranges_in_token_order(bits: int) -> None:
     groups = 1 << bits
     shift = group_shift(groups)
     for group in {0, 1, groups // 2, groups - 1} & set(range(groups)):
@@ -86,7 +86,7 @@ def test_groups_are_equal_arcs_in_token_order(bits: int) -> None:
 
 
 @pytest.mark.parametrize("groups", [0, 3, 255, 2 * limits.topology.GROUPS_MAX])
-def test_a_group_count_that_is_no_power_of_two_or_too_great_is_our_mistake(groups: int) -> None:
+def test_an_invalid_group_count_fails_an_assertion(groups: int) -> None:
     with pytest.raises(AssertionError):
         group_shift(groups)
 
@@ -100,14 +100,14 @@ def test_read_and_write_quorums_overlap_for_every_n(n: int) -> None:
     assert 2 * keyspace.write_quorum > n  # two write quorums overlap, too
 
 
-def test_three_replicas_read_and_write_two() -> None:
+def test_three_replicas_have_read_and_write_quorums_of_two() -> None:
     keyspace = layout(5).keyspaces[0]
     assert (keyspace.n, keyspace.read_quorum, keyspace.write_quorum) == (3, 2, 2)
 
 
 def test_n_is_no_more_than_the_members_that_hold_data() -> None:
-    several = [*members(2), Member(NodeId("w"), "127.0.0.1:1", weight=0)]
-    keyspace = first_layout(several, []).keyspaces[0]
+    all_members = [*members(2), Member(NodeId("w"), "127.0.0.1:1", weight=0)]
+    keyspace = first_layout(all_members, []).keyspaces[0]
     assert keyspace.n == 2
     assert all(set(replicas) == {"n0", "n1"} for replicas in keyspace.placement)
 
@@ -130,29 +130,31 @@ def test_the_order_of_the_lists_does_not_matter() -> None:
 
 @given(st.integers(1, 9), st.integers(0, 4))
 def test_decode_undoes_encode(count: int, bits: int) -> None:
-    whole = layout(count, replace(SPECIAL, groups=1 << bits))
-    assert decode(encode(whole)) == whole
+    original = layout(count, replace(SPECIAL, groups=1 << bits))
+    assert decode(encode(original)) == original
 
 
 @pytest.mark.parametrize("raw", [b"", b"\xc1", b"\x80", b"nonsense"])
-def test_decode_refuses_anything_else(raw: bytes) -> None:
+def test_decode_rejects_invalid_input(raw: bytes) -> None:
     with pytest.raises(DecodeError):
         decode(raw)
 
 
-def test_digests_differ_where_layouts_differ() -> None:
-    whole = layout(3)
+def test_different_layouts_have_different_digests() -> None:
+    original = layout(3)
     others = [
-        replace(whole, epoch=2),
-        replace(whole, members=(*whole.members[:2], replace(whole.members[2], address="x:1"))),
+        replace(original, epoch=2),
+        replace(
+            original, members=(*original.members[:2], replace(original.members[2], address="x:1"))
+        ),
         layout(3, SPECIAL),
         layout(3, replace(SPECIAL, default_ttl_ms=10)),
         layout(4),
     ]
-    assert len({whole.digest(), *(other.digest() for other in others)}) == 1 + len(others)
+    assert len({original.digest(), *(other.digest() for other in others)}) == 1 + len(others)
 
 
-def test_what_decides_placement_is_part_of_the_keyspace_id_and_defaults_are_not() -> None:
+def test_the_keyspace_id_covers_placement_settings_but_not_defaults() -> None:
     def keyspace_id(settings: KeyspaceSettings) -> int:
         keyspace = layout(3, settings).keyspace(settings.name)
         assert keyspace is not None
@@ -171,11 +173,11 @@ def test_what_decides_placement_is_part_of_the_keyspace_id_and_defaults_are_not(
 
 
 def test_members_and_keyspaces_are_found_by_name() -> None:
-    whole = layout(3, SPECIAL)
-    found = whole.keyspace("sessions")
+    original = layout(3, SPECIAL)
+    found = original.keyspace("sessions")
     assert found is not None
     assert found.settings == SPECIAL
-    assert whole.keyspace("none") is None
+    assert original.keyspace("none") is None
 
 
 DIGEST_PROGRAM = """
@@ -200,8 +202,8 @@ def test_the_digest_is_the_same_in_every_process_whatever_its_hash_seed() -> Non
     assert len(set(printed)) == 1
 
 
-def test_a_member_list_makes_the_cluster_that_it_always_made() -> None:
-    """Else a node whose directory was lost would found another one beside it."""
+def test_the_ids_derived_from_a_member_list_are_stable() -> None:
+    """Otherwise a node that lost its directory would start a second cluster after an upgrade."""
     second = Member(NodeId("n2"), "h:2", "z", "r", 2)
     layout = first_layout([Member(NodeId("n1"), "h:1"), second], [], "prod")
     assert layout.cluster_id == 0xA4F09AED914CC60

@@ -1,4 +1,4 @@
-"""Who decides layouts, and the batch that decides one."""
+"""Tests of the meta group's placement, its commits and its re-bootstrap."""
 
 import pytest
 from msgspec.structs import replace
@@ -34,25 +34,25 @@ def layout_of(*zones: str) -> Layout:
 
 
 @pytest.mark.parametrize(
-    ("nodes", "deciding"), [(1, 1), (2, 1), (3, 3), (4, 3), (5, 5), (6, 5), (9, 5)]
+    ("nodes", "replica_count"), [(1, 1), (2, 1), (3, 3), (4, 3), (5, 5), (6, 5), (9, 5)]
 )
-def test_an_odd_number_of_members_decides(nodes: int, deciding: int) -> None:
-    assert len(meta_replicas(members(*[""] * nodes))) == deciding
+def test_the_meta_group_has_an_odd_number_of_replicas(nodes: int, replica_count: int) -> None:
+    assert len(meta_replicas(members(*[""] * nodes))) == replica_count
 
 
-def test_those_who_decide_stand_in_different_zones() -> None:
+def test_the_replicas_are_spread_over_the_zones() -> None:
     assert meta_replicas(members("a", "a", "a", "b", "c")[:5])[:1] == ("n1",)
     assert meta_replicas(members("a", "a", "b", "c")) == ("n1", "n3", "n4")
 
 
-def test_who_holds_no_data_decides_only_where_nobody_else_could() -> None:
-    doors = members("a", "a", weight=0)
+def test_members_with_weight_zero_are_chosen_only_if_there_are_no_others() -> None:
+    gateways = members("a", "a", weight=0)
     others = [Member(NodeId(f"d{i}"), f"d{i}:1") for i in (1, 2, 3)]
-    assert meta_replicas([*doors, *others]) == ("d1", "d2", "d3")
-    assert meta_replicas(doors) == ("n1",)
+    assert meta_replicas([*gateways, *others]) == ("d1", "d2", "d3")
+    assert meta_replicas(gateways) == ("n1",)
 
 
-def test_as_few_change_as_possible() -> None:
+def test_current_replicas_are_kept_if_possible() -> None:
     assert meta_replicas(members("", "", "", ""), [NodeId(n) for n in ("n2", "n3", "n4")]) == (
         "n2",
         "n3",
@@ -78,7 +78,7 @@ def test_the_group_is_planned_and_moved_with_the_members() -> None:
     assert fewer.after.meta.placement == (("n1",),)
 
 
-def test_an_epoch_is_decided_once() -> None:
+def test_an_epoch_is_committed_only_once() -> None:
     first, second = layout_of("", "", ""), layout_of("", "", "", "")
     rows: dict[bytes, Record] = {}
 
@@ -97,28 +97,28 @@ def test_an_epoch_is_decided_once() -> None:
     assert all(isinstance(result, Applied) for result in run(second, first.epoch))
 
 
-def test_a_layout_made_anew_forgets_what_its_makers_did_not_know() -> None:
+def test_a_rebootstrapped_layout_conflicts_with_layouts_that_it_does_not_descend_from() -> None:
     first = layout_of("", "", "")
     known, newer = replace(first, epoch=5), replace(first, epoch=6)
-    made = meta_group.rebootstrap(known, KeyspaceId(1))
-    later = replace(made, epoch=made.epoch + 7)
+    rebootstrapped = meta_group.rebootstrap(known, KeyspaceId(1))
+    later = replace(rebootstrapped, epoch=rebootstrapped.epoch + 7)
     again = meta_group.rebootstrap(later, KeyspaceId(2))
     assert decode(encode(again)) == again
-    for then, before, forgets in (
+    for received, before, conflicts in (
         (newer, known, False),
-        (made, known, False),
+        (rebootstrapped, known, False),
         (later, known, False),
-        (later, made, False),
-        (made, newer, True),
+        (later, rebootstrapped, False),
+        (rebootstrapped, newer, True),
         (later, newer, True),
         (again, later, False),
-        (again, known, False),  # of the group before the last one: it may have come from a snapshot
+        (again, known, False),  # two groups back, as after a restore from a snapshot
         (again, newer, True),
         (again, replace(later, epoch=later.epoch + 1), True),
         (
             meta_group.rebootstrap(known, KeyspaceId(3)),
-            made,
+            rebootstrapped,
             True,
-        ),  # two went on without each other
+        ),  # two independent re-bootstraps
     ):
-        assert meta_group.conflicts_with(then, before) is forgets
+        assert meta_group.conflicts_with(received, before) is conflicts
