@@ -58,7 +58,7 @@ def ack_at_w_minus_1() -> Any:
     """A write is acknowledged one replica too early."""
     original = write.QuorumWrite.__init__
 
-    def init(self: Any, *arguments: Any, **named: Any) -> None:
+    def init(self: write.QuorumWrite, *arguments: Any, **named: Any) -> None:
         original(self, *arguments, **named)
         self._w = max(1, self._w - 1)
 
@@ -69,7 +69,7 @@ def ack_before_sync() -> Any:
     """A replica answers before STORE replied."""
     original = replica.Replica.save
 
-    def save(self: Any, message: Any, reply: Any, *rest: Any, own: bool) -> None:
+    def save(self: replica.Replica, message: Any, reply: Any, *rest: Any, own: bool) -> None:
         reply(
             ReplicaWriteResponse(None, [None] * len(message.records) if message.previous else None)
         )
@@ -119,7 +119,7 @@ def write_back_left_out() -> Any:
     """A quorum read answers before enough replicas hold what it answers."""
     original = read_repair.WriteBack.__init__
 
-    def init(self: Any, *arguments: Any, **named: Any) -> None:
+    def init(self: read_repair.WriteBack, *arguments: Any, **named: Any) -> None:
         original(self, *arguments, **named)
         self._holders = 0
 
@@ -134,7 +134,7 @@ def stamp_beyond_bound() -> Any:
 def cache_filled_late() -> Any:
     """A read fills the cache although a write of the key was stored meanwhile."""
 
-    def fill(self: Any, ticket: int, keyspace: int, key: bytes, row: Any) -> None:
+    def fill(self: cache.RecordCache, ticket: int, keyspace: int, key: bytes, row: Any) -> None:
         if isinstance(row, Corrupt):
             self._evict(keyspace, key)
         else:
@@ -165,7 +165,7 @@ def stamp_without_writer() -> Any:
     """Nodes stamp without saying who they are."""
     original = context.Context.__init__
 
-    def init(self: Any, *arguments: Any, **named: Any) -> None:
+    def init(self: context.Context, *arguments: Any, **named: Any) -> None:
         original(self, *arguments, **named)
         self.writer = 1
 
@@ -176,7 +176,7 @@ def ceiling_not_persisted() -> Any:
     """A restart forgets how far the clock had come."""
     original = hlc.HybridClock.__init__
 
-    def init(self: Any, ceiling_ms: int, *arguments: Any) -> None:
+    def init(self: hlc.HybridClock, ceiling_ms: int, *arguments: Any) -> None:
         original(self, 0, *arguments)
 
     return patched((hlc.HybridClock, "__init__", init))
@@ -186,7 +186,7 @@ def stamp_before_request() -> Any:
     """Whoever waits for a slow disk is stamped below the ceiling asked for before it came."""
     original = timestamps.TimestampAllocator._raised
 
-    def raised(self: Any, reply: Any) -> None:
+    def raised(self: timestamps.TimestampAllocator, reply: Any) -> None:
         self._waiting = {number: (0, *rest) for number, (_, *rest) in self._waiting.items()}
         original(self, reply)
 
@@ -197,11 +197,11 @@ def ttl_from_receipt() -> Any:
     """Each replica counts a TTL from when it received the record."""
     original = replica.Replica.save
 
-    def save(self: Any, message: Any, *rest: Any, own: bool) -> None:
+    def save(self: replica.Replica, message: Any, *rest: Any, own: bool) -> None:
         moved = [self_moved(self, r) for r in message.records]
         original(self, structs.replace(message, records=moved), *rest, own=own)
 
-    def self_moved(self: Any, r: Record) -> Record:
+    def self_moved(self: replica.Replica, r: Record) -> Record:
         left_ms = r.expiry_ms - wall_ms_of(r.expiry_time)
         if not r.expiry_ms or left_ms <= 0:
             return r
@@ -215,7 +215,12 @@ def repair_writes_older() -> Any:
     original: Callable[..., None] = read_repair.WriteBack._save
 
     def save(
-        self: Any, target: str, entries: list[int], records: list[Record], *, heals: bool
+        self: read_repair.WriteBack,
+        target: str,
+        entries: list[int],
+        records: list[Record],
+        *,
+        heals: bool,
     ) -> None:
         sent = []
         for i, winner in zip(entries, records, strict=True):
@@ -235,7 +240,11 @@ def late_answer_wins() -> Any:
     original = read.QuorumRead._merge
 
     def merge(
-        self: Any, replica: str, entries: list[int], records: list[Any], floors: list[int] | None
+        self: read.QuorumRead,
+        replica: str,
+        entries: list[int],
+        records: list[Any],
+        floors: list[int] | None,
     ) -> None:
         for i, late in zip(entries, records, strict=True):
             found = self._findings
@@ -289,7 +298,7 @@ def dropped_without_fence() -> Any:
 def dropped_without_fence_fact() -> Any:
     """A replica promises a fence that is not durable yet."""
 
-    def fence(self: Any, message: Any, reply: Any) -> None:
+    def fence(self: gc_fence.Fencing, message: Any, reply: Any) -> None:
         for group in message.groups:
             self._ctx.gc_watermarks.raise_fence(message.keyspace, group, message.cutoff)
         reply(repair.GCFenceResponse([True] * len(message.groups)))
@@ -312,7 +321,7 @@ def dropped_without_all() -> Any:
     make_equal = tombstone_gc._Attempt._make_equal
     left_out: dict[int, Any] = {}  # keeps the attempts, so that their ids stay theirs
 
-    def end(self: Any, missing: Any) -> None:
+    def end(self: tombstone_gc._Attempt, missing: Any) -> None:
         placement = self._placement()
         if missing is None or placement is None or id(self) in left_out:
             self._collection.missed(self._keyspace, self._group, missing)
@@ -339,7 +348,12 @@ def fresh_writes_vouched() -> Any:
     original = gc_watermarks.GCWatermarks.fences_for
 
     def fences_for(
-        self: Any, keyspace: int, groups: Any, records: Any, vouched: Any, **known: Any
+        self: gc_watermarks.GCWatermarks,
+        keyspace: int,
+        groups: Any,
+        records: Any,
+        vouched: Any,
+        **known: Any,
     ) -> Any:
         if vouched is None:
             vouched = [self.watermark(keyspace, group) for group in groups]
@@ -380,7 +394,7 @@ def sync_error_swallowed() -> Any:
     """A failed sync is taken for a good one."""
     original = Store._synced
 
-    def synced(self: Any, life: int, took_ms: int) -> None:
+    def synced(self: Store, life: int, took_ms: int) -> None:
         if self.syncs_to_fail and life == self._life:
             self.syncs_to_fail -= 1
             replies = self.disk._open.replies
@@ -402,7 +416,7 @@ def hint_counted_as_w() -> Any:
     """Who could not save a record, but gets a hint, counts as having it."""
     original = write.QuorumWrite._take
 
-    def take(self: Any, replica: str, entries: list[int], reply: Any) -> None:
+    def take(self: write.QuorumWrite, replica: str, entries: list[int], reply: Any) -> None:
         if isinstance(reply, PeerFailure):
             self._missed.append((replica, entries, None))
             self._count(entries)
@@ -458,7 +472,7 @@ def anti_entropy_writes_older() -> Any:
     """A session fetches what it has newer itself, and sends what the peer has newer."""
     original = session.Session._sort
 
-    def sort(self: Any, ours: Any, theirs: Any) -> None:
+    def sort(self: session.Session, ours: Any, theirs: Any) -> None:
         original(self, ours, theirs)
         self._pulls, self._pushes = self._pushes, self._pulls
 
@@ -479,7 +493,9 @@ def dropped_rows_stay_in_trees() -> Any:
     """A tree is not told of rows that were dropped."""
     original = merkle.MerkleTrees.update
 
-    def update(self: Any, keyspace: int, group: int, key: bytes, before: Any, after: Any) -> None:
+    def update(
+        self: merkle.MerkleTrees, keyspace: int, group: int, key: bytes, before: Any, after: Any
+    ) -> None:
         if after is not None:
             original(self, keyspace, group, key, before, after)
 
@@ -490,7 +506,9 @@ def recovering_counted() -> Any:
     """A replica that has forgotten answers reads all the same."""
     original = replica.Replica.load
 
-    def load(self: Any, message: Any, *rest: Any, own: bool = False, repairs: bool = False) -> None:
+    def load(
+        self: replica.Replica, message: Any, *rest: Any, own: bool = False, repairs: bool = False
+    ) -> None:
         original(self, message, *rest, own=own, repairs=True)
 
     return patched((replica.Replica, "load", load))
@@ -505,7 +523,7 @@ def recovers_with_one_too_few() -> Any:
     """A group that was forgotten answers again after one replica less than it has to merge."""
     original = recovery.Recovery._synced
 
-    def synced(self: Any, where: Any, merged: Any, peer: Any, outcome: Any) -> None:
+    def synced(self: recovery.Recovery, where: Any, merged: Any, peer: Any, outcome: Any) -> None:
         original(self, where, merged, peer, outcome)
         placement = self._ctx.by_id.get(where[0])
         if self._ctx.recovering.get(where) is not merged or placement is None:
@@ -521,7 +539,7 @@ def recovering_mark_not_durable() -> Any:
     """A restart forgets that a group was forgotten."""
     original = recovery.Recovery.__init__
 
-    def init(self: Any, ctx: Any, anti_entropy: Any) -> None:
+    def init(self: recovery.Recovery, ctx: Any, anti_entropy: Any) -> None:
         original(self, ctx, anti_entropy)
         names: dict[str, bytes | None] = {recovery._name(where): None for where in ctx.recovering}
         if names:

@@ -14,7 +14,7 @@ def id_reused() -> Any:
     """A keyspace that is made again has the id of its predecessor."""
     original = changes.Changes._begin
 
-    def begin(self: Any, pending: Any) -> Any:
+    def begin(self: changes.Changes, pending: Any) -> Any:
         self._new_id = lambda: xxh3_64_intdigest(name_of(pending.change).encode())
         return original(self, pending)
 
@@ -24,7 +24,7 @@ def id_reused() -> Any:
 def layout_not_persisted() -> Any:
     """A layout is in force, and sent on, before any disk has it."""
 
-    def keep(self: Any, layout: Any, kept: Callable[[], None]) -> None:
+    def keep(self: sync.Layouts, layout: Any, kept: Callable[[], None]) -> None:
         if layout.epoch > self.epoch:
             self._put_in_force(layout, [], kept)
 

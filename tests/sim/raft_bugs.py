@@ -69,7 +69,7 @@ def _newcomer_founds() -> list[Patch]:
     """A node without state takes itself for a founder, also of groups that came to it."""
     original = startup.RaftLoading._states
 
-    def states(self: Any, placement: Any, groups: Any, reply: Any) -> None:
+    def states(self: startup.RaftLoading, placement: Any, groups: Any, reply: Any) -> None:
         shown = copy(placement)
         shown.keyspace = structs.replace(placement.keyspace, founders=())
         original(self, shown, groups, reply)

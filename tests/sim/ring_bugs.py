@@ -36,7 +36,7 @@ def old_write_backs_pass() -> AbstractContextManager[None]:
     """What a read by an old layout writes back is taken, and counts there as written."""
     original = replica.Replica.save
 
-    def save(self: Any, message: Any, *rest: Any, own: bool) -> None:
+    def save(self: replica.Replica, message: Any, *rest: Any, own: bool) -> None:
         if message.watermarks is not None:
             known = self._ctx.by_id.get(message.keyspace)
             message = structs.replace(message, epoch=known.epoch if known else message.epoch)
@@ -49,12 +49,14 @@ def written_back_to_former_replicas() -> AbstractContextManager[None]:
     """What a read finds of a group on the move is brought to its former replicas only."""
     begun = read_repair.WriteBack.__init__
 
-    def begin(self: Any, ctx: Any, replica: Any, where: Any, findings: Any, *rest: Any) -> None:
+    def begin(
+        self: read_repair.WriteBack, ctx: Any, replica: Any, where: Any, findings: Any, *rest: Any
+    ) -> None:
         begun(self, ctx, replica, where, findings, *rest)
         if self._holders > where.keyspace.write_quorum:
             self._holders = where.keyspace.write_quorum
 
-    def replicas_of(self: Any, i: int) -> Any:
+    def replicas_of(self: read_repair.WriteBack, i: int) -> Any:
         group = self._placement.groups_of([self._findings.keys[i]])[0]
         move = self._placement.transitions.get(group)
         return (
@@ -109,7 +111,7 @@ def step_without_barrier() -> AbstractContextManager[None]:
         after = original(refused, way, seen, epoch)
         return keyspace if after == refused else after
 
-    def mine(self: Any) -> Any:
+    def mine(self: streaming.Settling) -> Any:
         return [
             ((keyspace, group), move)
             for keyspace, placement in self._ctx.by_id.items()
@@ -126,7 +128,7 @@ def transfer_misses_the_last_page() -> AbstractContextManager[None]:
     """A session about a group on the move ends when one page is left."""
     original = session.Session._pause
 
-    def pause(self: Any) -> None:
+    def pause(self: session.Session) -> None:
         if self._group in self._placement.transitions:
             self._end(Ending.DONE)
         else:
@@ -164,7 +166,7 @@ def old_rows_vouched_for() -> AbstractContextManager[None]:
     """What somebody held of a group that it left passes the fence of those who hold it now."""
     original = handoff._PageToGive._send
 
-    def send(self: Any, message: Any, then: Any) -> None:
+    def send(self: handoff._PageToGive, message: Any, then: Any) -> None:
         if isinstance(message, ReplicaWriteRequest):
             floors = [self._floor] * len(message.records)  # theirs, not that of the rows
             message = structs.replace(message, watermarks=floors)

@@ -165,6 +165,6 @@ def test_keyspaces_come_and_go_during_a_run() -> None:
     knobs = replace(draw(1, 20, 3), faults=(), loss_share=0.0, answer_loss_share=0.0)
     result = simulate(replace(knobs, changes_per_s=2.0))
     assert result.violation == ""
-    assert result.counts["changes changed"] > 10
+    assert result.counts["keyspace changes applied"] > 10
     assert result.counts["layouts"] > 10
     assert result.counts["churn gets ok"] > 50

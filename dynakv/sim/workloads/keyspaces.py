@@ -212,7 +212,8 @@ class KeyspaceLoad:
 
         def heard(reply: object) -> None:
             what = type(reply).__name__ if reply is not None else "unheard"
-            self.workload.count(f"changes {what.lower()}")
+            result = "applied" if isinstance(reply, ChangeResponse) else "not confirmed"
+            self.workload.count(f"keyspace changes {result}")
             self._trace.add(f"operator {kind} {name.name} {what}")
             if isinstance(reply, ChangeResponse):
                 done()
