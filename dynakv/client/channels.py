@@ -18,9 +18,12 @@ so every call says which cluster it is for.
 
 import asyncio
 import os
+import time
 from collections.abc import Awaitable, Callable
+from contextlib import suppress
+from pathlib import Path
 from typing import Any, Final, cast
-from weakref import WeakSet
+from weakref import WeakSet, finalize
 
 import grpc
 import grpc.aio
@@ -35,11 +38,38 @@ from dynakv.v1 import kvstore_pb2 as pb
 
 _open: Final[WeakSet[object]] = WeakSet()  # the channels of this process
 _inherited: Final[list[object]] = []  # kept for good: without its thread gRPC cannot end one
+_SHUTDOWN_WAIT_S: Final = 2.0
+_shutdown_deadline_s: Final = [0.0]  # A fork waits for gRPC's shutdown until this monotonic time.
 
 
 def opened(channel: object) -> None:
     """Remember a gRPC channel for as long as it exists."""
     _open.add(channel)
+    finalize(channel, _start_shutdown_period).atexit = False
+
+
+def _start_shutdown_period() -> None:
+    _shutdown_deadline_s[0] = time.monotonic() + _SHUTDOWN_WAIT_S
+
+
+def _wait_for_grpc_shutdown() -> None:
+    """Delay a fork until gRPC has stopped its threads, if the last channel was just closed.
+
+    gRPC shuts down in the background. A child that is forked in the middle of that inherits a
+    thread pool without threads, and cannot connect to anything. The wait is bounded because the
+    application may use gRPC for something else, in which case the threads never stop.
+    """
+    while not _open and time.monotonic() < _shutdown_deadline_s[0] and _grpc_threads_exist():
+        time.sleep(0.002)
+
+
+def _grpc_threads_exist() -> bool:
+    """Return True if gRPC's native threads are running. Only Linux makes them visible."""
+    for name_file in Path("/proc/self/task").glob("*/comm"):
+        with suppress(OSError):  # The thread has ended in the meantime.
+            if name_file.read_bytes().startswith((b"event_engine", b"grpc", b"lifeguard")):
+                return True
+    return False
 
 
 def is_other(process: int) -> bool:
@@ -61,7 +91,7 @@ def check(process: int) -> None:
         )
 
 
-os.register_at_fork(after_in_child=lambda: _inherited.extend(_open))
+os.register_at_fork(before=_wait_for_grpc_shutdown, after_in_child=lambda: _inherited.extend(_open))
 
 
 Call = Callable[..., Awaitable[Any]]

@@ -258,6 +258,26 @@ fork()
     assert printed(script) == ["parent None", "child True", "parent None", "child None"]
 
 
+def test_a_fork_waits_until_grpc_has_shut_down(world: World) -> None:
+    """gRPC stops its threads in the background, and a child forked before then cannot connect."""
+    script = f"""
+import os
+from dynakv import Client
+from dynakv.client import channels
+with Client({world.endpoints}, timeout=5) as client:
+    client.get("k")
+answers = [True, True, False]
+channels._grpc_threads_exist = lambda: answers.pop(0)
+channels._shutdown_deadline_s[0] *= 2
+if child := os.fork():
+    os.waitpid(child, 0)
+    print(answers)
+else:
+    os._exit(0)
+"""
+    assert printed(script) == ["[]"]
+
+
 def test_errors_come_through_and_no_thread_stays_behind() -> None:
     before = threading.active_count()
     with Client("127.0.0.1:1", timeout=0.05) as client:
