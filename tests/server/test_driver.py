@@ -4,6 +4,7 @@ import asyncio
 from random import Random
 from typing import Any
 
+import pytest
 import structlog
 from structlog.testing import capture_logs
 
@@ -59,6 +60,12 @@ SAVED = ReplicaWriteResponse(None, None)
 
 
 # --- bounds ----------------------------------------------------------------------------------
+
+
+@pytest.fixture(autouse=True)
+def _unlimited_iteration_time(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Keep the machine's load out of the tests: the driver times an iteration on the real clock."""
+    monkeypatch.setattr(limits.server, "ITERATION_MS_MAX", 60_000)
 
 
 def test_clients_are_refused_while_too_many_of_their_keys_wait() -> None:
@@ -137,21 +144,24 @@ def test_a_message_without_keys_counts_as_one() -> None:
     run(test)
 
 
-def test_a_turn_takes_a_bounded_number_of_messages_and_the_rest_in_the_next() -> None:
+@pytest.mark.parametrize("time_is_up", [False, True])
+def test_an_iteration_takes_a_bounded_number_of_messages_and_leaves_the_rest(
+    monkeypatch: pytest.MonkeyPatch, time_is_up: bool
+) -> None:
+    most, least = limits.server.ITERATION_MESSAGES_MAX, limits.server.ITERATION_MESSAGES_MIN
+    if time_is_up:
+        monkeypatch.setattr(limits.server, "ITERATION_MS_MAX", -1)
+
     async def test() -> None:
         shell = Shell()
         await turns(1)
-        for _ in range(3 * limits.server.ITERATION_MESSAGES_MAX):
+        for _ in range(3 * most):
             shell.driver.client(get(), ignore)
         await asyncio.sleep(0)
-        taken = len(shell.fake.told)
-        assert (
-            limits.server.ITERATION_MESSAGES_MAX // 8
-            <= taken
-            <= limits.server.ITERATION_MESSAGES_MAX
-        )
-        while len(shell.fake.told) < 3 * limits.server.ITERATION_MESSAGES_MAX:
-            await turns(1)  # on a busy machine a turn takes few
+        assert len(shell.fake.told) == (least if time_is_up else most)
+        # The batcher holds a small remainder until a timer fires, so virtual time has to pass.
+        await asyncio.sleep(1)
+        assert len(shell.fake.told) == 3 * most
 
     run(test)
 
