@@ -167,8 +167,10 @@ class QueuedCommands:
         self.size_bytes += sum(map(len, request))
         is_full = len(self.requests) >= limits.redis.QUEUED_COMMANDS_MAX
         if is_full or self.size_bytes > limits.redis.QUEUED_BYTES_MAX:
-            limit = f"{limits.redis.QUEUED_COMMANDS_MAX} commands and {limits.redis.QUEUED_BYTES_MAX} bytes"
-            return CommandError(f"ERR a transaction holds at most {limit}")
+            return CommandError(
+                f"ERR a transaction holds at most {limits.redis.QUEUED_COMMANDS_MAX} commands and"
+                f" {limits.redis.QUEUED_BYTES_MAX} bytes"
+            )
         error = command.subcommand_error(request)
         if error is None:
             self.requests.append(request)

@@ -27,8 +27,8 @@ class KeyOrder:
     that write also waits for them indirectly.
 
     Nothing is removed when a reply arrives. Instead, a slot that has a reply is ignored, and
-    everything is cleared whenever the connection has no unanswered commands. This is ten times cheaper
-    than updating the maps after each reply.
+    everything is cleared whenever the connection has no unanswered commands. This is ten times
+    cheaper than updating the maps after each reply.
     """
 
     __slots__ = ("_earlier", "_earlier_count", "_reads", "_tracked_max", "_writes")

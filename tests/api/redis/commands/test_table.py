@@ -40,13 +40,13 @@ def test_the_connection_survives_any_number_of_arguments(client: Client, name: s
             client.call("RESET")
 
 
-@pytest.mark.parametrize("world_type", [Harness, RaftHarness])
+@pytest.mark.parametrize("harness_type", [Harness, RaftHarness])
 @pytest.mark.parametrize(
     "name", [name for name, command in table.CATALOG.items() if command.first_key]
 )
-def test_an_invalid_key_never_sends_an_empty_batch(world_type: type[Harness], name: str) -> None:
+def test_an_invalid_key_never_sends_an_empty_batch(harness_type: type[Harness], name: str) -> None:
     """The node treats a request without keys as a broken invariant and exits."""
-    harness = world_type()
+    harness = harness_type()
     client = harness.client()
     for key in (b"", b"k" * (limits.api.KEY_BYTES_MAX + 1)):
         for count in range(4):

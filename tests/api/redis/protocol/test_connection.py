@@ -139,8 +139,8 @@ def test_all_connections_share_one_message_per_kind_and_iteration(harness: Harne
     for number, client in enumerate(clients):
         client.send_all(f"GET k{number}", f"SET k{number + 100} v")
     assert sorted((type(m).__name__, len(m.keys)) for m in harness.take_requests()) == [
-        ("Get", 50),
-        ("Put", 50),
+        ("GetRequest", 50),
+        ("PutRequest", 50),
     ]
     harness.node.respond()
     harness.node.respond()
