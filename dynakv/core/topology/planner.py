@@ -76,7 +76,8 @@ def plan_ring_change(layout: Layout, changes: Sequence[MemberChange]) -> RingPla
             return PlanRejected(reason)
     if len(members) > limits.topology.MEMBERS_MAX:
         return PlanRejected(
-            f"the cluster would have {len(members)} members, but the limit is {limits.topology.MEMBERS_MAX}"
+            f"the cluster would have {len(members)} members, but the limit is "
+            f"{limits.topology.MEMBERS_MAX}"
         )
     if not any(member.weight for member in members.values()):
         return PlanRejected("no member with a positive weight would be left to store data")
@@ -208,6 +209,7 @@ def _check_member(member: Member) -> str | None:
     if not 0 <= member.weight <= limits.topology.WEIGHT_MAX:
         return (
             f"{member.node_id!r}: the weight must be between 0 and {limits.topology.WEIGHT_MAX}, not "
+            f""
             f"{member.weight}"
         )
     for field, text, bytes_max in (

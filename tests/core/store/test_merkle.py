@@ -159,7 +159,7 @@ def test_a_tree_is_unknown_after_a_restart_with_data_and_writes_do_not_change_th
     assert replica.trees.leaves(KS, GROUP) is None
 
 
-@pytest.mark.parametrize("after", [CORRUPT, make_record(b"k", b"healed", 0, 2, 1)])
+@pytest.mark.parametrize("after", [CORRUPT, make_record(b"k", b"repaired", 0, 2, 1)])
 def test_a_corrupt_row_makes_its_tree_unknown(after: Row) -> None:
     replica = Replica()
     replica.write(make_record(b"k", b"v", 0, 1, 1))
@@ -260,7 +260,7 @@ def test_a_rebuild_skips_a_scanned_corrupt_row_and_aborts_if_that_row_changes() 
     assert replica.trees.leaves(KS, GROUP) == scan(replica.intact())
     replica.trees.begin_rebuild(KS, GROUP)
     assert replica.trees.add_page(KS, GROUP, replica.rows, None)
-    replica.trees.update(KS, GROUP, b"b", CORRUPT, make_record(b"b", b"healed", 0, 2, 1))
+    replica.trees.update(KS, GROUP, b"b", CORRUPT, make_record(b"b", b"repaired", 0, 2, 1))
     assert not replica.trees.finish_rebuild(KS, GROUP)
     assert not replica.trees.is_known(KS, GROUP)
 

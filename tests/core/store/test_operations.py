@@ -243,7 +243,7 @@ def test_an_ordinary_write_does_not_overwrite_a_corrupt_row() -> None:
 
 
 def test_a_repair_replaces_a_corrupt_row_and_later_writes_merge_with_it() -> None:
-    repair = make_record(b"k", b"healed", 5000, 9, 1)
+    repair = make_record(b"k", b"repaired", 5000, 9, 1)
     new_expiry = make_expiry_record(b"k", 9000, 10, 1)
     batch = [
         MergeRecords(7, [3], [repair], overwrite_corrupt=True),

@@ -272,7 +272,7 @@ def test_no_keyspace_is_made_of_which_some_groups_could_not_work() -> None:
     cluster.pass_ms(8_000)
     failure = failure_of(cluster.ask(CreateKeyspace(KeyspaceSettings("x", groups=16))))
     assert failure.kind is ErrorKind.UNAVAILABLE
-    assert "too few replicas: n4, n5; start them, or remove them first" in failure.reason
+    assert "these members are down: n4, n5. Start them, or remove them" in failure.reason
     assert epochs(cluster) == {1}
 
 

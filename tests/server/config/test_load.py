@@ -285,7 +285,8 @@ def test_every_flag_names_a_field(config_file: Path) -> None:
             "[[keyspaces]]\nname = 'a'\nmode = 'ordered'\n",
             (
                 'keyspaces[0].mode = "ordered" (FILE): this version has no ordered keyspaces '
-                "(linearizable reads and writes in two quorum rounds) yet; there are 'leaderless' and 'raft'"
+                "(linearizable reads and writes in two quorum rounds) yet; "
+                "there are 'leaderless' and 'raft'"
             ),
         ),
         (
