@@ -33,7 +33,7 @@ from dynakv.core.store.operations import (
     ScanRecords,
 )
 from dynakv.errors import StorageError
-from dynakv.storage import flush, queries, rows
+from dynakv.storage import flush, queries, rows, scan, vacuum
 from dynakv.storage.memtable import Generation, Overlay
 from dynakv.storage.schema import PAGE_BYTES
 
@@ -106,7 +106,7 @@ class Reader(Connection):
         replies: list[ReadOperationResult] = []
         for request in requests:
             if isinstance(request, ScanRecords):
-                replies.append(queries.scan(self._conn, request, self._overlay.within(request)))
+                replies.append(scan.scan(self._conn, request, self._overlay.within(request)))
                 continue
             # Whoever asks for these lets everything settle first: `Store.read_soon`.
             if isinstance(request, CountRecords):
@@ -202,7 +202,7 @@ class Writer(Connection):
                 self._overlay.fail()
         self._overlay.settled()
         self._broken = False
-        if queries.wanted(self._conn, full=self.disk_is_full):
+        if vacuum.wanted(self._conn, full=self.disk_is_full):
             self._loop.call_soon_threadsafe(self._shrink_later)
 
     def run_settled(self, job: Callable[[], None]) -> None:
@@ -217,7 +217,7 @@ class Writer(Connection):
     def make_room(self) -> None:
         """Give back what can be given, for the disk is nearly full."""
         if self._shrinking is None and not self._closing:
-            self.submit(partial(queries.wanted, self._conn, full=True), self._looked)
+            self.submit(partial(vacuum.wanted, self._conn, full=True), self._looked)
 
     def _looked(self, wanted: bool | BaseException) -> None:
         if isinstance(wanted, BaseException):
@@ -236,7 +236,7 @@ class Writer(Connection):
         """Give some free pages back; say whether there are more. Runs on the thread."""
         if self._broken or self.beside_long_reader:
             return self.beside_long_reader  # every page moved would stay in the WAL
-        more = queries.step(self._conn, full=self.disk_is_full)
+        more = vacuum.step(self._conn, full=self.disk_is_full)
         if not more or self._growth() * _FRAME_BYTES >= limits.storage.CHECKPOINT_BYTES:
             self._checkpoint()
         return more

@@ -1,43 +1,14 @@
-"""A data directory: made, claimed by one process, and refused when it is not ours.
-
-    lock         held with flock by the process that uses the directory; says its process id
-    dynakv.db    the database, with SQLite's -wal and -shm beside it while in use batches-*    the
-    batch log (`storage/commit_log.py`), while in use and after a crash: a copy of the
-                 directory needs all of these files
-    snapshots/   complete copies of the database (snapshot.py), unless configured elsewhere
-    recovery-*   with what the survivors of a loss go on (recover.py), to be copied to them
-
-A database is made under another name and renamed when it is complete and durable, so a `dynakv.db`
-that is empty or without tables is damage, never an interrupted first start. Any other file in a
-directory without a database means that somebody else lives there.
-
-Whose data directory this is: what it remembers, and why it may refuse to start.
-
-The stored layout is the one in force. What the configuration says of members and keyspaces counts
-for a new directory only: both come and go while a cluster runs. So only what certainly is a mistake
-is refused: the directory of another node, that of a node which has left its cluster, another name
-of the cluster, and a list of members that names somebody who is none. That one is tempting: a
-longer list would add nobody, and those who were started with it would not know the others.
-"""
+"""Data directory."""
 
 import errno
 import fcntl
 import os
-import secrets
 import sqlite3
-from collections.abc import Collection
 from pathlib import Path
 from typing import Final
 
-import msgspec
-
-from dynakv.core.store import metadata
-from dynakv.core.store.operations import PersistedState
-from dynakv.core.topology import layout as topology_layout
-from dynakv.core.topology.layout import Layout
 from dynakv.errors import StorageError
-from dynakv.storage import schema
-from dynakv.storage.schema import APPLICATION_ID, PAGE_BYTES, unsigned
+from dynakv.storage.schema import APPLICATION_ID, PAGE_BYTES
 
 DATABASE: Final = "dynakv.db"
 LOCK: Final = "lock"
@@ -268,84 +239,3 @@ def free_bytes(path: Path) -> tuple[int, int]:
     if not found.f_blocks:
         return 1 << 63, 1 << 63
     return found.f_bavail * found.f_frsize, found.f_blocks * found.f_frsize
-
-
-def make(directory: Directory, node_id: str, layout: bytes) -> None:
-    """Make the database of a new directory, with a new incarnation. Raises StorageError."""
-    try:
-        # Not 0: that stands for a register nobody wrote, and the incarnation is a writer.
-        incarnation = secrets.randbits(64) or 1
-        schema.make(directory.unfinished, node_id, incarnation, layout)
-        directory.adopt()
-    except (OSError, sqlite3.Error) as error:
-        raise StorageError(f"database {directory.database} cannot be made: {error}") from error
-
-
-def start(
-    connection: sqlite3.Connection, directory: Path, node_id: str, given: Layout
-) -> PersistedState:
-    """Count this start durably and return what the directory remembers.
-
-    Raises StorageError where the directory belongs to others, sqlite3.Error where the disk fails.
-    """
-    found = connection.execute(
-        "SELECT node_id, incarnation, starts, layout, commit_sequence, ceiling_ms, rows_written "
-        "FROM identity, node_state"
-    ).fetchone()
-    if found is None:
-        raise StorageError(f"data directory {directory} is damaged: it does not know its node")
-    owner, incarnation, starts, layout, commit_sequence, ceiling_ms, rows_written = found
-    remembered = dict(connection.execute("SELECT name, fact FROM facts"))
-    layout = remembered.pop(metadata.LAYOUT, layout)
-    if owner != node_id:
-        raise StorageError(f"data directory {directory} belongs to node {owner!r}, not {node_id!r}")
-    try:
-        stored = topology_layout.decode(layout)
-    except msgspec.DecodeError as error:
-        raise StorageError(
-            f"data directory {directory} is damaged: its layout does not parse: {error}"
-        ) from error
-    reason = mistake(stored, given, node_id, metadata.former_clusters(remembered))
-    if reason is not None:
-        raise StorageError(f"data directory {directory} {reason}")
-    connection.execute("UPDATE identity SET starts = starts + 1")  # its own transaction, synced
-    return PersistedState(
-        node_id=owner,
-        incarnation=unsigned(incarnation),
-        starts=starts + 1,
-        hlc_upper_bound_ms=ceiling_ms,
-        commit_sequence=commit_sequence,
-        layout=layout,
-        empty=rows_written == 0,
-        metadata=remembered,
-    )
-
-
-def mistake(
-    stored: Layout, given: Layout, node_id: str, former: Collection[int] = ()
-) -> str | None:
-    """Return why a node must not start on a directory, to stand behind its name; None: it may.
-
-    `stored` is the layout of the directory, `given` that which the configuration would begin with,
-    `former` the ids that the cluster had before quorums were lost.
-    """
-    members = [str(member.node_id) for member in stored.members]
-    if node_id not in members:
-        return (
-            f"is that of a node which has left its cluster: layout {stored.epoch} has no member"
-            f" {node_id!r}. What it held is with the others; to join again, begin with an empty"
-            " directory and --join"
-        )
-    if given.name not in ("", stored.name):
-        theirs = f"cluster {stored.name!r}" if stored.name else "a cluster without a name"
-        return f"belongs to {theirs}, and the configuration says cluster.name = {given.name!r}"
-    if given.cluster_id in (stored.cluster_id, *former):  # the very list that it began with
-        return None
-    strangers = [str(m.node_id) for m in given.members if m.node_id not in members]
-    if not strangers:
-        return None
-    return (
-        f"does not fit the configuration: {strangers[0]!r} is in the list of members, and none of"
-        f" the cluster, which are {', '.join(members)}. A list adds nobody: new nodes are started"
-        " with --join; leave the list out, the directory knows the members"
-    )

@@ -1,98 +1,17 @@
-"""Whether SQLite's index lies about what is absent: no checksum covers its entries.
-
-One damaged entry hides its own row, and sends searches for intact ones the wrong way. But a search
-ends between two entries that it compared, and once it was misled the damaged one stays one of the
-two. So a gap in the index is a true one if the entries on both its sides say what their rows say,
-much as NSEC records prove that a name does not exist (RFC 4034, section 4). An absent key so costs
-about as much as one that is found.
-
-Of a damaged entry nobody knows which keys it hides: the file is corrupt, and the node halts.
-Not noticed: entries that are lost as a whole, a field turned into NULL (SQL passes it by), and gaps
-beside a row that was stored in the wrong place after the damage.
-
-Records to rows and back: the statements of the hot path, in few and large pieces.
-
-Beside a busy event loop every return from SQLite into Python waits for the interpreter's lock, up
-to a switch interval (the server sets 0.1 ms), and both `executemany` and fetching rows return once
-per row. So a batch is written by statements of up to 256 rows each, and read by statements that
-gather up to 256 records into one JSON text, values in hexadecimal: beside a busy thread 154,000
-rows a second against 9,000 for a cursor over the same join, and as fast as it when idle. (`WHERE
-(keyspace, grp, key) IN (VALUES ...)` is planned as a scan: 6,000.) Large values would double in
-that text; they are fetched one by one.
-
-Every record read is verified by its checksum; what fails it, or does not even parse, is DAMAGED.
-A key's absence is verified too (`storage/rows.py`).
-"""
+"""Rows."""
 
 import sqlite3
 from collections.abc import Iterable, Iterator, Mapping, Sequence
-from itertools import chain
 from typing import Final, TypeVar
 
 import msgspec
 
 from dynakv import limits
 from dynakv.core.record import CORRUPT, Record, Row, RowKey, is_intact
+from dynakv.storage import index_check
 from dynakv.storage.schema import UINT64_MAX, signed
 
 T = TypeVar("T")
-
-ENTRY: Final = "json_array(hex(key), grp, id, keyspace)"  # hexadecimal keeps the order
-Entry = tuple[str, int, int, int]
-Span = tuple[int, bytes, bytes]  # of a group: from a key on, and below another
-
-
-class DamagedIndexError(sqlite3.DatabaseError):
-    """What SQLite would raise if it had noticed."""
-
-    def __init__(self) -> None:
-        """Say so in SQLite's terms."""
-        super().__init__("its index and its rows differ")
-        self.sqlite_errorcode = sqlite3.SQLITE_CORRUPT
-        self.sqlite_errorname = "SQLITE_CORRUPT_INDEX"
-
-
-def suspects(connection: sqlite3.Connection, keyspace: int, spans: Sequence[Span]) -> list[Entry]:
-    """Return the entries next to the spans that differ from their rows. Raises sqlite3.Error."""
-    found: list[Entry] = []
-    for start in range(0, len(spans), limits.storage.READ_KEYS_MAX):
-        some = spans[start : start + limits.storage.READ_KEYS_MAX]
-        statement = (
-            f"WITH spans (g, low, high) AS (VALUES {', '.join(['(?, ?, ?)'] * len(some))}) "  # noqa: S608
-            f"SELECT group_concat({_BELOW.format('low')}), group_concat({_ABOVE.format('high')}) "
-            "FROM (SELECT ? AS k), spans"
-        )
-        sides = connection.execute(statement, [*chain(*some), signed(keyspace)]).fetchone()
-        found += decoded(f"[{','.join(filter(None, sides))}]", list[Entry])
-    return found
-
-
-def suspect_beside(key: str) -> str:
-    """Return the condition in SQL that there are `suspects` of the columns `k`, `g` and `key`."""
-    return f"coalesce({_BELOW.format(key)}, {_ABOVE.format(key)}) IS NOT NULL"
-
-
-def decoded(text: str, shape: type[T]) -> T:
-    """Return JSON with entries in it. Raises DamagedIndexError where a number is none."""
-    try:
-        return msgspec.json.decode(text, type=shape)
-    except msgspec.DecodeError as error:
-        raise DamagedIndexError from error
-
-
-def _suspect(side: str, order: str) -> str:
-    """Return SQL for the entry on one side of the key `{}`; NULL if it agrees with its row."""
-    return (
-        "(SELECT CASE WHEN NOT EXISTS (SELECT 1 FROM records AS r NOT INDEXED WHERE r.id = e.id "  # noqa: S608
-        f"AND r.keyspace = e.keyspace AND r.grp = e.grp AND r.key = e.key) THEN {ENTRY} END "
-        f"FROM records AS e WHERE (keyspace, grp, key) {side} (k, g, {{}}) "
-        f"ORDER BY keyspace {order}, grp {order}, key {order} LIMIT 1)"
-    )
-
-
-_BELOW: Final = _suspect("<", "DESC")
-_ABOVE: Final = _suspect(">=", "ASC")
-
 
 _STAMPS: Final = (
     "value_time",
@@ -123,7 +42,7 @@ def _gather_statement(rows: int) -> str:
         f"WITH wanted (nth, k, g, w) AS (VALUES {wanted}) "  # noqa: S608 - constants only
         f"SELECT json_group_array(json_array(nth, {_GATHERED})) FROM wanted "
         "LEFT JOIN records ON keyspace = k AND grp = g AND key = w "
-        f"WHERE id IS NOT NULL OR {suspect_beside('w')}"
+        f"WHERE id IS NOT NULL OR {index_check.suspect_beside('w')}"
     )
 
 
@@ -268,10 +187,10 @@ def _check_entry(connection: sqlite3.Connection, where: RowKey) -> None:
     """Raise where the index hides a row, or leads to another key's, which a heal would destroy."""
     keyspace, group, key = where
     around = [(group, edge, edge) for edge in (key, key + b"\0")]  # its entry and both neighbours
-    verify_entries(connection, suspects(connection, keyspace, around))
+    verify_entries(connection, index_check.suspects(connection, keyspace, around))
 
 
-def verify_entries(connection: sqlite3.Connection, suspects: Iterable[Entry]) -> None:
+def verify_entries(connection: sqlite3.Connection, suspects: Iterable[index_check.Entry]) -> None:
     """Raise DamagedIndexError unless each row's checksum fits its entry's key; or sqlite3.Error.
 
     If it does, what is damaged is the row's own copy of the key, which no reader uses.
@@ -279,7 +198,7 @@ def verify_entries(connection: sqlite3.Connection, suspects: Iterable[Entry]) ->
     for key, *where in suspects:
         found = connection.execute(_BY_ID, where).fetchone()
         if _parsed(bytes.fromhex(key), found) is CORRUPT:
-            raise DamagedIndexError
+            raise index_check.DamagedIndexError
 
 
 def verified(

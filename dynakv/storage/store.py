@@ -37,13 +37,12 @@ from dynakv.core.store.operations import (
     WriteOperation,
     WriteOperationResult,
 )
-from dynakv.core.topology import layout as topology_layout
 from dynakv.core.topology.layout import Layout
+from dynakv.core.topology.layout import decode as decode_layout
 from dynakv.errors import StorageError
 from dynakv.node.status import StoreStats
 from dynakv.storage import directory as directories
-from dynakv.storage import directory as storage_directory
-from dynakv.storage import flush, schema
+from dynakv.storage import flush, identity, schema
 from dynakv.storage.committer import Committer
 from dynakv.storage.connection import Reader, Writer
 from dynakv.storage.directory import Directory
@@ -96,7 +95,7 @@ class Store:
         is exceeded by one batch. Raises StorageError where the directory is in use, foreign, newer,
         damaged or failing.
         """
-        given = topology_layout.decode(layout)
+        given = decode_layout(layout)
         directory = directories.claim(path, make=make)
         try:
             with _as_storage_error(directory.database):
@@ -106,7 +105,7 @@ class Store:
                 log_bytes_max, reserve_bytes(whole) // limits.storage.COMMIT_LOG_RESERVE_DIVISOR
             )
             if not directory.database.exists():
-                storage_directory.make(directory, node_id, layout)
+                identity.make(directory, node_id, layout)
             directories.refuse_wrong_header(directory.database)
             return await cls._open_claimed(directory, node_id, given, log_bytes_max)
         except BaseException:
@@ -364,7 +363,7 @@ def _load(
     if reason is not None:
         raise StorageError(f"database {directory.database} {reason}")
     flush.replay(connection, directory.path)
-    remembered = storage_directory.start(connection, directory.path, node_id, given)
+    remembered = identity.start(connection, directory.path, node_id, given)
     (rows_written,) = connection.execute("SELECT rows_written FROM node_state").fetchone()
     return remembered, rows_written
 

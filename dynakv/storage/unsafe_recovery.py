@@ -41,8 +41,9 @@ from dynakv.core.statemachine.schema import (
     system_keyspaces,
 )
 from dynakv.core.store import metadata
-from dynakv.core.topology import layout as topology_layout
 from dynakv.core.topology.layout import Keyspace, Layout, Mode, NodeId
+from dynakv.core.topology.layout import decode as decode_layout
+from dynakv.core.topology.layout import encode as encode_layout
 from dynakv.core.topology.unsafe_recovery import UnsafeRecovery
 from dynakv.errors import StorageError, UsageError
 from dynakv.node.hints.store import hidden_keyspace
@@ -184,7 +185,7 @@ def _stored(directory: Directory) -> Stored:
             else:
                 known[name] = fact
         try:
-            newest = topology_layout.decode(known.get(metadata.LAYOUT, layout))
+            newest = decode_layout(known.get(metadata.LAYOUT, layout))
         except msgspec.DecodeError as error:
             raise StorageError(
                 f"database {directory.database} is damaged: its layout does not parse: {error}"
@@ -254,7 +255,7 @@ def _refuse_others(path: Path, stored: Stored, recovery: UnsafeRecovery) -> None
 def _change(connection: sqlite3.Connection, stored: Stored, recovery: UnsafeRecovery) -> None:
     """Make everything in the database as the new layout wants it; within a transaction."""
     layout, execute = recovery.layout, connection.execute
-    execute("UPDATE identity SET layout = ?", (topology_layout.encode(layout),))
+    execute("UPDATE identity SET layout = ?", (encode_layout(layout),))
     for name, fact in changed_facts(stored, recovery).items():
         if fact is None:
             execute("DELETE FROM facts WHERE name = ?", (name,))

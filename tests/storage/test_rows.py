@@ -1,131 +1,142 @@
-"""With a flipped bit in any field of an entry of the index, no row goes missing in silence."""
+"""Rows on disk: every batch size, large values, damage."""
 
+import random
 import sqlite3
-from collections.abc import Callable, Iterator
-from contextlib import closing
-from functools import partial
+from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
 
-from dynakv.core.record import Row, make_record
-from dynakv.core.store.operations import ReadRecords, ScanRecords, strip_values
-from dynakv.storage import queries, rows, schema
-from dynakv.storage.store import Store
-from tests.storage.test_store import put, refused, with_store
+from dynakv import limits
+from dynakv.core.record import (
+    CORRUPT,
+    Record,
+    RowKey,
+    make_expiry_record,
+    make_record,
+    make_value_record,
+)
+from dynakv.storage import rows, schema
 
-KEYSPACE, GROUPS = 0x1122334455667788, [2, 3, 4]
-KEYS = [b"%03d" % (7 * n) + b"-" * 40 for n in range(120)]  # two leaves, and a root above them
-ROWS = {(KEYSPACE, GROUPS[n % 3], k): make_record(k, b"v", 0, 9, 1) for n, k in enumerate(KEYS)}
-
-
-def filled() -> sqlite3.Connection:
-    connection = sqlite3.connect(":memory:", isolation_level=None)
-    connection.execute(schema.TABLES["records"])
-    connection.execute(schema.TABLES["records_by_key"])
-    rows.store(connection, ROWS)
-    connection.execute("VACUUM")  # the index lies behind the table, without stale copies
-    return connection
+KEYSPACE = (1 << 64) - 2  # beyond the signed range
+TIME = 5 << 16
 
 
-def damaged() -> Iterator[sqlite3.Connection]:
-    """Yield databases with a flipped bit in the keyspace, group, key or row id of an entry."""
-    with closing(filled()) as whole:
-        raw = whole.serialize()
-    pages = range(0, len(raw), schema.PAGE_BYTES)
-    of_index = [start for start in pages if raw[start] in (2, 10)]  # interior, leaf
-    assert len(of_index) > 2
-    for n, key in enumerate(KEYS):
-        at = max(raw.find(key, start, start + schema.PAGE_BYTES) for start in of_index)
-        for offset in (-2, -1, 0, 2, len(key) - 1, len(key))[: 6 if n else 5]:  # id 1 has no byte
-            content = bytearray(raw)
-            content[at + offset] ^= 1 << (n + offset) % 7
-            with closing(sqlite3.connect(":memory:", isolation_level=None)) as connection:
-                connection.deserialize(content)
-                yield connection
+@pytest.fixture
+def connection(tmp_path: Path) -> Iterator[sqlite3.Connection]:
+    schema.make(tmp_path / "new.db", "n1", 7, b"")
+    opened = sqlite3.connect(tmp_path / "new.db", isolation_level=None)
+    yield opened
+    opened.close()
 
 
-def scanned(connection: sqlite3.Connection, groups: list[int], start: bytes) -> list[Row]:
-    found: list[Row] = []
-    after = None
-    for _ in KEYS:
-        request = ScanRecords(KEYSPACE, groups, start, after, b"8", 9, 1 << 20, keys_only=True)
-        page = queries.scan(connection, request)
-        found, after = found + page.rows, page.next
-        if after is None:
-            return found
-    raise AssertionError("the scan does not end")
+def batch(count: int, value_bytes: int = 10) -> dict[RowKey, Record]:
+    keys = [b"%05d" % i for i in range(count)]
+    return {(KEYSPACE, 3, k): make_record(k, k * (value_bytes // 5), 0, TIME, 1) for k in keys}
 
 
-def noticed(read: Callable[[], list[Row]], truth: list[Row]) -> bool:
-    try:
-        assert read() == truth
-    except sqlite3.DatabaseError:
-        return True
-    return False
+@pytest.mark.parametrize("count", [0, 1, 2, 35, 255, 256, 257, 1000])
+def test_any_number_of_rows_comes_back_in_the_order_asked(
+    connection: sqlite3.Connection, count: int
+) -> None:
+    writes = batch(count)
+    rows.store(connection, writes)
+    wanted = list(writes)
+    random.Random(count).shuffle(wanted)
+    assert rows.fetch(connection, wanted) == [writes[where] for where in wanted]
 
 
-def test_each_key_is_found_or_the_damage_is() -> None:
-    for connection in damaged():
-        reads = [(partial(rows.fetch, connection, [where]), row) for where, row in ROWS.items()]
-        assert sum(noticed(read, [row]) for read, row in reads)
+def test_absent_rows_are_none_between_present_ones(connection: sqlite3.Connection) -> None:
+    writes = batch(3)
+    rows.store(connection, writes)
+    (first, _, third), absent = list(writes), (KEYSPACE, 4, b"00000")
+    found = rows.fetch(connection, [first, absent, third, (1, 3, b"00001")])
+    assert found == [writes[first], None, writes[third], None]
 
 
-@pytest.mark.parametrize(("groups", "start"), [(GROUPS, b""), ([3], b""), ([2, 4], b"4")])
-def test_a_scan_is_complete_or_finds_the_damage(groups: list[int], start: bytes) -> None:
-    truth = strip_values(
-        row for (_, g, key), row in ROWS.items() if g in groups and start < key < b"8"
+@pytest.mark.parametrize(
+    "record",
+    [
+        make_record(b"k", b"", 0, TIME, 1),
+        make_record(b"k", None, 0, TIME, 1),
+        make_record(b"", b"empty key", 0, TIME, 1),
+        make_record(b"\x00'\"\xff\n", b"\x00\xff\x00", 9, TIME, 1),
+        make_record(b"k" * 4096, b"v", 0, TIME, 1),
+        make_value_record(b"k", b"v", (1 << 64) - 1, (1 << 64) - 1),
+        make_expiry_record(b"k", (1 << 47) - 1, 1 << 63, 1 << 63),
+        make_record(b"k", b"x" * limits.storage.INLINE_VALUE_BYTES_MAX, 0, TIME, 1),
+        make_record(b"k", b"x" * (limits.storage.INLINE_VALUE_BYTES_MAX + 1), 0, TIME, 1),
+        make_record(b"k", bytes(8 << 20), 0, TIME, 1),
+    ],
+    ids=lambda record: f"{len(record.key)}-{len(record.value or b'')}-{record.value_time:x}",
+)
+def test_record_survives_the_disk_exactly(connection: sqlite3.Connection, record: Record) -> None:
+    where = (KEYSPACE, 4095, record.key)
+    rows.store(connection, {where: record})
+    assert rows.fetch(connection, [where]) == [record]
+
+
+def test_later_write_replaces_the_row(connection: sqlite3.Connection) -> None:
+    where = (KEYSPACE, 0, b"k")
+    rows.store(connection, {where: make_record(b"k", b"old", 0, TIME, 1)})
+    rows.store(connection, {where: make_record(b"k", None, 0, TIME + 1, 1)})
+    assert rows.fetch(connection, [where]) == [make_record(b"k", None, 0, TIME + 1, 1)]
+    assert connection.execute("SELECT count(*) FROM records").fetchone() == (1,)
+
+
+@pytest.mark.parametrize("value_bytes", [10, limits.storage.INLINE_VALUE_BYTES_MAX + 10])
+@pytest.mark.parametrize(
+    "damage",
+    [
+        "value = CAST(x'00' || substr(value, 2) AS BLOB)",
+        "value = NULL",
+        "value = x''",
+        "value = 17",
+        "value = 'text'",
+        "value_time = value_time + 1",
+        "value_writer = 0.5",
+        "expiry_ms = -1",
+        "expiry_ms = 9e999",
+        "expiry_time = 'text'",
+        "expiry_writer = x'00'",
+        "checksum = checksum + 1",
+    ],
+)
+def test_damaged_column_gives_damaged_and_spares_the_neighbours(
+    connection: sqlite3.Connection, damage: str, value_bytes: int
+) -> None:
+    writes = batch(5, value_bytes)
+    rows.store(connection, writes)
+    connection.execute(f"UPDATE records SET {damage} WHERE key = ?", (b"00002",))
+    found = rows.fetch(connection, list(writes))
+    assert found[2] is CORRUPT
+    del found[2]
+    assert found == [record for (_, _, key), record in writes.items() if key != b"00002"]
+
+
+def test_empty_value_and_tombstone_turned_into_each_other_are_damage(
+    connection: sqlite3.Connection,
+) -> None:
+    empty, gone = (KEYSPACE, 0, b"a"), (KEYSPACE, 0, b"b")
+    rows.store(
+        connection,
+        {empty: make_record(b"a", b"", 0, TIME, 1), gone: make_record(b"b", None, 0, TIME, 1)},
     )
-    with closing(filled()) as whole:
-        assert scanned(whole, groups, start) == truth
-    assert sum(noticed(partial(scanned, one, groups, start), truth) for one in damaged())
+    connection.execute("UPDATE records SET value = CASE WHEN value IS NULL THEN x'' END")
+    assert rows.fetch(connection, [empty, gone]) == [CORRUPT, CORRUPT]
 
 
-def test_a_damaged_copy_of_the_key_in_the_row_does_no_harm() -> None:
-    with closing(filled()) as connection:
-        content = bytearray(connection.serialize())
-        content[content.index(KEYS[30] + b"\x09")] ^= 2  # its stamp follows
-        connection.deserialize(content)
-        assert rows.suspects(connection, KEYSPACE, [(2, KEYS[30], KEYS[30])])
-        assert rows.fetch(connection, [*ROWS, (KEYSPACE, 2, b"21")]) == [*ROWS.values(), None]
-        truth = strip_values(row for row in ROWS.values() if row.key < b"8")
-        assert scanned(connection, GROUPS, b"") == truth
+@pytest.mark.parametrize("count", [1, 2, 255, 257, 600])
+def test_removed_rows_are_gone_and_others_stay(connection: sqlite3.Connection, count: int) -> None:
+    writes = batch(count + 3)
+    rows.store(connection, writes)
+    removed = dict.fromkeys(list(writes)[:count])
+    rows.store(connection, removed)
+    assert rows.fetch(connection, list(writes)) == [None] * count + list(writes.values())[count:]
 
 
-def test_a_group_that_is_named_twice_is_no_damage() -> None:
-    with closing(filled()) as connection:
-        assert scanned(connection, [2, 2], b"") == scanned(connection, [2], b"")
-
-
-def test_a_proof_searches_and_walks_through_no_group() -> None:
-    steps: list[None] = []
-    with closing(filled()) as connection:
-        keys = [b"5%04d" % n for n in range(2_000)]
-        rows.store(connection, {(KEYSPACE, 3, key): make_record(key, b"", 0, 9, 1) for key in keys})
-        connection.set_progress_handler(lambda: steps.append(None), 1)
-        assert not rows.suspects(connection, KEYSPACE, [(3, b"51", b"51"), (4, b"", b"")])
-        assert rows.fetch(connection, [(KEYSPACE, 3, b"51"), (KEYSPACE, 3, b"512")]) == [None] * 2
-    assert len(steps) < 1_000
-
-
-@pytest.mark.parametrize("writes", [False, True])
-def test_a_store_that_meets_it_fails_and_says_what_to_do(tmp_path: Path, writes: bool) -> None:
-    async def write(store: Store) -> None:
-        await store.commit([put(b"precious", b"v")])
-
-    async def meet(store: Store) -> None:
-        read = ReadRecords(1, [0], [b"precious"])
-        error = await refused(write(store) if writes else store.read(read))
-        assert "its index and its rows differ" in str(error)
-        assert "docs/recovery.md" in str(error)
-        assert store.failure is error
-
-    with_store(tmp_path, write)
-    database = tmp_path / "dynakv.db"
-    content = bytearray(database.read_bytes())
-    content[content.rindex(b"precious")] ^= 4
-    database.write_bytes(content)
-    with_store(tmp_path, meet)
-    with closing(sqlite3.connect(database)) as connection:
-        connection.execute("REINDEX")
-    with_store(tmp_path, write)
+def test_one_batch_may_remove_and_write(connection: sqlite3.Connection) -> None:
+    first, second = list(batch(2).items())
+    rows.store(connection, dict([first]))
+    rows.store(connection, {first[0]: None, second[0]: second[1]})
+    assert rows.fetch(connection, [first[0], second[0]]) == [None, second[1]]

@@ -31,8 +31,9 @@ from msgspec import Struct
 
 from dynakv.core.store import metadata
 from dynakv.core.store.disk_space import reserve_bytes
-from dynakv.core.topology import layout as topology_layout
 from dynakv.core.topology.layout import Layout
+from dynakv.core.topology.layout import decode as decode_layout
+from dynakv.core.topology.layout import encode as encode_layout
 from dynakv.errors import StorageError, UsageError
 from dynakv.storage import commit_log, schema
 from dynakv.storage import directory as directories
@@ -192,7 +193,7 @@ def _former_in(path: Path) -> _Former:
         raise StorageError(f"database {path} is damaged: it does not know its node")
     node_id, incarnation, starts, ceiling_ms, commit_sequence, layout = found
     try:
-        known = topology_layout.decode(layout if later is None else later[0])
+        known = decode_layout(layout if later is None else later[0])
     except msgspec.DecodeError as error:
         raise StorageError(f"database {path} is damaged: its layout: {error}") from error
     return _Former(
@@ -219,7 +220,7 @@ def _old(directory: Directory) -> _Former | None:
         if batches:
             ceiling_ms = max(former.ceiling_ms, batches[-1].ceiling_ms)
             later = commit_log.newest(batches)[1].get(metadata.LAYOUT)
-            layout = former.layout if later is None else topology_layout.decode(later)
+            layout = former.layout if later is None else decode_layout(later)
             former = msgspec.structs.replace(former, ceiling_ms=ceiling_ms, layout=layout)
     return former
 
@@ -272,9 +273,7 @@ def _rewrite(
         execute = connection.execute
         execute("BEGIN IMMEDIATE")
         execute("UPDATE identity SET incarnation = ?", (schema.signed(incarnation),))
-        execute(
-            "UPDATE identity SET starts = ?, layout = ?", (starts, topology_layout.encode(layout))
-        )
+        execute("UPDATE identity SET starts = ?, layout = ?", (starts, encode_layout(layout)))
         execute("UPDATE node_state SET ceiling_ms = ?", (ceiling_ms,))
         for stale in (metadata.MERKLE_CHECKPOINT, metadata.PEER):
             execute("DELETE FROM facts WHERE name GLOB ?", (f"{stale}/*",))

@@ -25,12 +25,12 @@ from dynakv.errors import DynaKVError, RefusedError, StorageError, UsageError
 from dynakv.node.status import SnapshotState, SnapshotStatus
 from dynakv.storage.directory import SNAPSHOTS, free_bytes
 from dynakv.storage.snapshot import reader
+from dynakv.storage.snapshot.detached import aside
 from dynakv.storage.snapshot.writer import (
     UNFINISHED,
     Copying,
     Costs,
     Source,
-    aside,
     size_of,
     unfinished,
 )

@@ -1,34 +1,13 @@
-"""Jobs whose system calls may hang for minutes, as on a network mount: nobody has to wait for them.
-
-Each has a thread of its own, which is a daemon: the threads of `asyncio.to_thread` would keep a
-process that wants to end alive.
-
-The making of one snapshot, from the first byte to its name, on a thread of its own.
-
-`VACUUM INTO` on a read-only connection: neither the event loop nor commits wait for it. (SQLite's
-paced backup API begins anew at every write of another connection and never ends beside a busy
-writer.) First everything committed moves from the batch log into the database; the writer then
-stands still, for milliseconds, until the snapshot's read transaction has begun. So a snapshot is
-the database as of one commit, and holds all that was acknowledged when it was asked for. It has no
-batch log beside it.
-
-While it is made, SQLite's write-ahead log cannot start again from its beginning and grows by all
-that is written. That is bounded: beyond SNAPSHOT_WAL_BYTES_MAX, or where the disk comes near its
-reserve, the snapshot is given up and the node goes on.
-
-The folder may lie on a network mount that hangs. Only this thread and the one that watches it touch
-it, nobody waits for either, and the writer stands still for `Costs.held_ms` at most.
-"""
+"""Writer."""
 
 import asyncio
 import os
 import sqlite3
 import threading
 from collections.abc import Callable, Iterator
-from concurrent.futures import Future
 from contextlib import contextmanager, suppress
 from pathlib import Path
-from typing import Final, Protocol, TypeVar
+from typing import Final, Protocol
 
 from msgspec import Struct
 
@@ -38,27 +17,8 @@ from dynakv.errors import StorageError
 from dynakv.storage import flush, schema
 from dynakv.storage.connection import connect_reader
 from dynakv.storage.directory import free_bytes, sync
-from dynakv.storage.snapshot import reader as snapshot_reader
-
-T = TypeVar("T")
-
-
-def aside(job: Callable[[], T]) -> Future[T]:
-    """Run `job` on a new thread; return what will hold its result or exception."""
-    future: Future[T] = Future()
-    future.set_running_or_notify_cancel()  # whoever stops waiting cannot cancel it any more
-
-    def run() -> None:
-        try:
-            result = job()
-        except BaseException as error:  # noqa: BLE001 - it is raised where somebody waits
-            future.set_exception(error)
-        else:
-            future.set_result(result)
-
-    threading.Thread(target=run, daemon=True, name="aside").start()
-    return future
-
+from dynakv.storage.snapshot import reader
+from dynakv.storage.snapshot.detached import aside
 
 UNFINISHED: Final = ".unfinished"
 
@@ -107,12 +67,12 @@ class Copying:
         try:
             self._unfinished.touch()  # a folder that hangs does so before the writer stands still
             aside(self._watch)
-            with self._working(connect_reader(self._source.database)) as reader:
+            with self._working(connect_reader(self._source.database)) as source:
                 self._hold_writer()
-                _vacuum(reader, self._unfinished, self._begun.set)
+                _vacuum(source, self._unfinished, self._begun.set)
             _complete_alone(self._unfinished)
-            with self._working(snapshot_reader.opened(self._unfinished)) as copy:
-                snapshot_reader.verify(copy, self._unfinished)
+            with self._working(reader.opened(self._unfinished)) as copy:
+                reader.verify(copy, self._unfinished)
             return _publish(self._unfinished, self._target)
         except (OSError, sqlite3.Error, StorageError) as error:
             with suppress(OSError):  # the next one removes it

@@ -1,13 +1,9 @@
-"""Jobs on threads of their own.
-
-What the making of a snapshot may cost the node.
-"""
+"""Writer."""
 
 import asyncio
 import errno
 import os
 import sqlite3
-import threading
 from collections.abc import Callable
 from pathlib import Path
 
@@ -15,25 +11,12 @@ import pytest
 
 from dynakv.node.status import SnapshotState
 from dynakv.storage import flush, schema
+from dynakv.storage.snapshot.detached import aside
 from dynakv.storage.snapshot.service import Snapshots
-from dynakv.storage.snapshot.writer import Costs, aside
+from dynakv.storage.snapshot.writer import Costs
 from dynakv.storage.store import Store
 from tests.storage.snapshot.test_service import Mount, finished
 from tests.storage.test_store import put, puts, with_store
-
-
-def test_a_job_ends_with_its_result_or_its_error() -> None:
-    assert aside(lambda: 7).result(10) == 7
-    with pytest.raises(ZeroDivisionError):
-        aside(lambda: 1 // 0).result(10)
-
-
-def test_a_job_that_hangs_keeps_no_process_alive() -> None:
-    go_on = threading.Event()
-    future = aside(lambda: (threading.current_thread().daemon, go_on.wait(10)))
-    assert not future.cancel()  # who stops waiting does not break it
-    go_on.set()
-    assert future.result(10) == (True, True)
 
 
 class HangsOnceHeld:

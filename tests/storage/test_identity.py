@@ -20,7 +20,7 @@ from dynakv.core.topology.layout import (
     first_layout,
 )
 from dynakv.errors import StorageError
-from dynakv.storage.directory import mistake
+from dynakv.storage.identity import mistake
 from dynakv.storage.store import Store
 
 

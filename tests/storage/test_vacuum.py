@@ -1,0 +1,129 @@
+"""Vacuum."""
+
+import asyncio
+import sqlite3
+from pathlib import Path
+
+from dynakv import limits
+from dynakv.core.record import make_record
+from dynakv.core.store.operations import (
+    MergeRecords,
+    RemoveRows,
+)
+from dynakv.core.topology.layout import Member, NodeId, encode, first_layout
+from dynakv.storage import vacuum
+from dynakv.storage.schema import PAGE_BYTES
+from dynakv.storage.store import Store
+
+LAYOUT = first_layout([Member(NodeId("n1"), "127.0.0.1:1")], [])
+ROWS, VALUE_BYTES = 400, 16 << 10  # 4 pages of overflow each
+PATIENCE_S = 20
+
+
+def database(path: Path, pages: int) -> sqlite3.Connection:
+    connection = sqlite3.connect(path, isolation_level=None)
+    connection.execute(f"PRAGMA page_size = {PAGE_BYTES}")
+    connection.execute("PRAGMA auto_vacuum = INCREMENTAL")
+    connection.execute("PRAGMA journal_mode = WAL")
+    connection.execute("CREATE TABLE t (n INTEGER PRIMARY KEY, v BLOB)")
+    connection.execute("BEGIN")
+    for n in range(pages // 4):
+        connection.execute("INSERT INTO t VALUES (?, zeroblob(?))", (n, VALUE_BYTES))
+    connection.execute("COMMIT")
+    return connection
+
+
+def free_pages(connection: sqlite3.Connection) -> int:
+    return int(connection.execute("PRAGMA freelist_count").fetchone()[0])
+
+
+def test_few_free_pages_stay_for_rows_to_come(tmp_path: Path) -> None:
+    connection = database(tmp_path / "x.db", limits.storage.FREE_PAGES_MAX // 2)
+    connection.execute("DELETE FROM t")
+    assert free_pages(connection) > 0
+    assert not vacuum.wanted(connection, full=False)
+    connection.close()
+
+
+def test_a_quarter_of_a_large_file_may_be_free(tmp_path: Path) -> None:
+    connection = database(tmp_path / "x.db", 6 * limits.storage.FREE_PAGES_MAX)
+    count = 6 * limits.storage.FREE_PAGES_MAX // 4
+    connection.execute("DELETE FROM t WHERE n % 5 = 0")
+    assert free_pages(connection) > limits.storage.FREE_PAGES_MAX
+    assert not vacuum.wanted(connection, full=False)
+    connection.execute("DELETE FROM t WHERE n % 2 = 0")
+    assert vacuum.wanted(connection, full=False)
+    left = connection.execute("SELECT count(*), sum(length(v)) FROM t").fetchone()
+    assert left == (count * 2 // 5, count * 2 // 5 * VALUE_BYTES)
+    connection.close()
+
+
+def test_a_step_gives_back_so_many_pages_and_says_whether_there_are_more(tmp_path: Path) -> None:
+    connection = database(tmp_path / "x.db", 3 * limits.storage.VACUUM_PAGES_MAX)
+    connection.execute("DELETE FROM t WHERE n % 10 > 0")
+    before = free_pages(connection)
+    assert vacuum.step(connection, full=False)
+    assert before - free_pages(connection) == limits.storage.VACUUM_PAGES_MAX
+    while vacuum.step(connection, full=False):
+        pass
+    assert 0 < free_pages(connection) <= limits.storage.FREE_PAGES_MAX // 2
+    assert not vacuum.step(connection, full=False)
+    assert connection.execute("PRAGMA integrity_check").fetchone() == ("ok",)
+    connection.close()
+
+
+def test_the_file_of_a_store_becomes_shorter_after_rows_were_removed(tmp_path: Path) -> None:
+    async def scenario() -> None:
+        store = await Store.open(tmp_path, "n1", encode(LAYOUT))
+        keys = [b"%04d" % i for i in range(ROWS)]
+        for start in range(0, ROWS, 50):
+            some = [
+                make_record(k, b"v" * VALUE_BYTES, 0, 1 << 58, 7) for k in keys[start : start + 50]
+            ]
+            await store.commit([MergeRecords(5, [0] * 50, some)])
+        await settled(store)
+        database = tmp_path / "dynakv.db"
+        full = database.stat().st_size + (tmp_path / "dynakv.db-wal").stat().st_size
+        assert full > ROWS * VALUE_BYTES
+        await store.commit([RemoveRows(5, [0] * ROWS, keys)])
+        await settled(store)
+        async with asyncio.timeout(PATIENCE_S):
+            limit = limits.storage.FREE_PAGES_MAX * PAGE_BYTES
+            while database.stat().st_size > limit:  # noqa: ASYNC110 - no event says so
+                await asyncio.sleep(0.01)
+        await store.close()
+
+    asyncio.run(scenario())
+
+
+async def settled(store: Store) -> None:
+    done = asyncio.Event()
+    store.settle_soon(done.set)
+    await done.wait()
+
+
+def test_on_a_full_disk_whatever_can_be_given_back_is(tmp_path: Path) -> None:
+    connection = database(tmp_path / "x.db", 6 * limits.storage.FREE_PAGES_MAX)
+    connection.execute("DELETE FROM t WHERE n % 5 = 0")
+    assert not vacuum.wanted(connection, full=False)
+    assert vacuum.wanted(connection, full=True)
+    while vacuum.step(connection, full=True):
+        pass
+    assert free_pages(connection) <= limits.storage.FREE_PAGES_MAX // 2
+    connection.close()
+
+
+def test_looks_that_come_late_begin_no_second_round(tmp_path: Path) -> None:
+    """On a full disk a look is taken every 100 ms, whether or not the last one has ended."""
+
+    async def scenario() -> None:
+        store = await Store.open(tmp_path, "n1", encode(LAYOUT))
+        writer = store._writer
+        writer._looked(True)
+        first = writer._shrinking
+        writer._looked(True)
+        assert first is not None
+        assert writer._shrinking is first
+        await store.close()
+
+    asyncio.run(scenario())
