@@ -491,11 +491,11 @@ class InflightLimit:
 
     A thousand short requests can produce a gigabyte of replies, and the size of a reply is not
     known in advance. The limit therefore follows the size of recent replies, like a congestion
-    window. It is low at first and after large replies, and rises to `RESP_UNANSWERED_MAX` after
+    window. It is low at first and after large replies, and rises to its maximum after
     small ones. It cannot predict large replies that directly follow many small ones. In that case,
     every command that was already accepted may produce a large reply.
 
-    Invariant: 1 <= slots <= RESP_UNANSWERED_MAX.
+    Invariant: 1 <= slots <= limits.redis.UNANSWERED_MAX.
     """
 
     __slots__ = ("_reply_bytes", "slots")
