@@ -5,7 +5,7 @@ its WAL into the database. A log of the rows themselves costs one append and one
 they are, and lets the database take them later, many at a time and the newest of each only
 (`storage/flush.py`). So the log holds effects, not operations: replaying it twice does no harm.
 
-    batches-<base>.log    a segment; <base>: the commit before its first batch, 16 hex digits
+    commitlog-<base>.log    a segment; <base>: the commit before its first batch, 16 hex digits
     segment               head, then batches without gaps
     head                  magic, format, incarnation, base, xxh3_64 over these
     batch                 magic, payload bytes, sequence, xxh3_64 of the payload, xxh3_64 over
@@ -22,8 +22,8 @@ that was cut exactly between two batches, and a last batch that lost a sector la
 """
 
 import os
+import struct
 from pathlib import Path
-from struct import Struct as Layout
 from typing import Final
 
 import msgspec
@@ -38,9 +38,9 @@ from dynakv.storage.directory import advice
 FORMAT: Final = 1
 _SEGMENT_MAGIC: Final = b"DYNKLOG\n"
 _BATCH_MAGIC: Final = 0x48435442  # "BTCH"
-_SEGMENT = Layout("<8sIQQ")
+_SEGMENT = struct.Struct("<8sIQQ")
 _SEGMENT_BYTES: Final = _SEGMENT.size + 8
-_BATCH = Layout("<IIQQ")
+_BATCH = struct.Struct("<IIQQ")
 _BATCH_BYTES: Final = _BATCH.size + 8
 _SECTOR_BYTES: Final = 512  # the least that a disk writes as a whole
 
@@ -113,12 +113,12 @@ class Segment:
 
 def name_of(base: int) -> str:
     """Return the name of the segment that follows this commit."""
-    return f"batches-{base:016x}.log"
+    return f"commitlog-{base:016x}.log"
 
 
 def segments_in(directory: Path) -> list[Path]:
     """Return the segments in a directory, oldest first."""
-    return sorted(directory.glob("batches-*.log"))
+    return sorted(directory.glob("commitlog-*.log"))
 
 
 def encoded(batch: Batch, incarnation: int) -> bytes:

@@ -173,7 +173,7 @@ def _refuse_foreign(path: Path, names: list[str], *, make: bool, restores: bool)
             f"data directory {path} holds no {DATABASE}: a restore was interrupted; repeat it"
         )
     beside = (f"{DATABASE}-wal", f"{DATABASE}-shm")
-    parts = [n for n in foreign if n in beside or n.startswith("batches-")]
+    parts = [n for n in foreign if n in beside or n.startswith("commitlog-")]
     if parts and not restores:
         raise StorageError(
             f"data directory {path} holds {parts[0]} but no {DATABASE}: put both back together"

@@ -42,17 +42,22 @@ def settle(
         yield
     execute("PRAGMA synchronous = FULL")
     execute("BEGIN IMMEDIATE")
-    for name, fact in facts.items():
-        if fact is None:
-            execute("DELETE FROM facts WHERE name = ?", (name,))
-        else:
-            execute("INSERT OR REPLACE INTO facts VALUES (?, ?)", (name, fact))
+    write_metadata(connection, facts)
     execute(
-        "UPDATE node_state SET commit_sequence = ?, ceiling_ms = ?, rows_written = ?",
+        "UPDATE node_state SET commit_sequence = ?, hlc_upper_bound_ms = ?, rows_written = ?",
         (last.sequence, last.ceiling_ms, last.rows_written),
     )
     execute("COMMIT")
     yield
+
+
+def write_metadata(connection: sqlite3.Connection, changes: Mapping[str, bytes | None]) -> None:
+    """Store metadata entries in the caller's transaction. A value of None deletes the entry."""
+    for key, value in changes.items():
+        if value is None:
+            connection.execute("DELETE FROM metadata WHERE key = ?", (key,))
+        else:
+            connection.execute("INSERT OR REPLACE INTO metadata VALUES (?, ?)", (key, value))
 
 
 def replay(connection: sqlite3.Connection, directory: Path) -> None:
@@ -67,11 +72,11 @@ def replay(connection: sqlite3.Connection, directory: Path) -> None:
         return  # damage that whoever opens the database names
     database = directory / DATABASE
     incarnation, commit_sequence = unsigned(found[0]), found[1]
-    in_use = connection.execute("SELECT in_use FROM batch_log").fetchone()
+    in_use = connection.execute("SELECT in_use FROM commit_log").fetchone()
     paths = commit_log.segments_in(directory)
     if in_use == (1,) and not paths:
         raise StorageError(
-            f"data directory {directory} lacks its batch log (batches-*.log), which holds commits"
+            f"data directory {directory} lacks its batch log (commitlog-*.log), which holds commits"
             " that are not in the database yet: put both back together"
         )
     batches = commit_log.read(directory, incarnation)
@@ -98,7 +103,7 @@ def replay(connection: sqlite3.Connection, directory: Path) -> None:
 
 def mark(connection: sqlite3.Connection, *, in_use: bool) -> None:
     """Say in the database whether a log belongs to it. Raises sqlite3.Error."""
-    connection.execute("INSERT OR REPLACE INTO batch_log VALUES (1, ?)", (int(in_use),))
+    connection.execute("INSERT OR REPLACE INTO commit_log VALUES (1, ?)", (int(in_use),))
 
 
 def _chunks(written: Mapping[RowKey, Record | None]) -> Iterator[dict[RowKey, Record | None]]:

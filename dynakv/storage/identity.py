@@ -36,13 +36,13 @@ def start(
     Raises StorageError where the directory belongs to others, sqlite3.Error where the disk fails.
     """
     found = connection.execute(
-        "SELECT node_id, incarnation, starts, layout, commit_sequence, ceiling_ms, rows_written "
-        "FROM identity, node_state"
+        "SELECT node_id, incarnation, starts, layout, commit_sequence, hlc_upper_bound_ms, "
+        "rows_written FROM identity, node_state"
     ).fetchone()
     if found is None:
         raise StorageError(f"data directory {directory} is damaged: it does not know its node")
     owner, incarnation, starts, layout, commit_sequence, ceiling_ms, rows_written = found
-    remembered = dict(connection.execute("SELECT name, fact FROM facts"))
+    remembered = dict(connection.execute("SELECT key, value FROM metadata"))
     layout = remembered.pop(metadata.LAYOUT, layout)
     if owner != node_id:
         raise StorageError(f"data directory {directory} belongs to node {owner!r}, not {node_id!r}")

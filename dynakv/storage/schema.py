@@ -50,7 +50,7 @@ TABLES: Final = {
         CREATE TABLE node_state (
             id INTEGER PRIMARY KEY CHECK (id = 1),
             commit_sequence INTEGER NOT NULL,
-            ceiling_ms INTEGER NOT NULL,
+            hlc_upper_bound_ms INTEGER NOT NULL,
             rows_written INTEGER NOT NULL
         )""",
     "identity": """
@@ -61,9 +61,9 @@ TABLES: Final = {
             starts INTEGER NOT NULL,
             layout BLOB NOT NULL
         )""",
-    "facts": "CREATE TABLE facts (name TEXT PRIMARY KEY, fact BLOB NOT NULL) WITHOUT ROWID",
-    "batch_log": """
-        CREATE TABLE batch_log (
+    "metadata": "CREATE TABLE metadata (key TEXT PRIMARY KEY, value BLOB NOT NULL) WITHOUT ROWID",
+    "commit_log": """
+        CREATE TABLE commit_log (
             id INTEGER PRIMARY KEY CHECK (id = 1),
             in_use INTEGER NOT NULL
         )""",

@@ -172,7 +172,7 @@ def _stored(directory: Directory) -> Stored:
         if reason is not None:
             raise StorageError(f"database {directory.database} {reason}")
         found = connection.execute("SELECT node_id, incarnation, layout FROM identity").fetchone()
-        known = dict(connection.execute("SELECT name, fact FROM facts"))
+        known = dict(connection.execute("SELECT key, value FROM metadata"))
         if found is None:
             raise StorageError(
                 f"database {directory.database} is damaged: it does not know its node"
@@ -256,11 +256,7 @@ def _change(connection: sqlite3.Connection, stored: Stored, recovery: UnsafeReco
     """Make everything in the database as the new layout wants it; within a transaction."""
     layout, execute = recovery.layout, connection.execute
     execute("UPDATE identity SET layout = ?", (encode_layout(layout),))
-    for name, fact in changed_facts(stored, recovery).items():
-        if fact is None:
-            execute("DELETE FROM facts WHERE name = ?", (name,))
-        else:
-            execute("INSERT OR REPLACE INTO facts VALUES (?, ?)", (name, fact))
+    flush.write_metadata(connection, changed_facts(stored, recovery))
     for keyspace in layout.keyspaces:
         for group in recovery.rebootstrapped.get(keyspace.keyspace_id, ()):
             if stored.node_id in keyspace.placement[group]:

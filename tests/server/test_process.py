@@ -252,7 +252,9 @@ def test_a_node_whose_clock_was_ahead_says_so_and_its_data_go_into_a_new_directo
         first.process.terminate()
         assert first.ended() == 0
     with closing(sqlite3.connect(tmp_path / "old" / "dynakv.db")) as connection, connection:
-        connection.execute("UPDATE node_state SET ceiling_ms = ceiling_ms + ?", (YEAR_MS,))
+        connection.execute(
+            "UPDATE node_state SET hlc_upper_bound_ms = hlc_upper_bound_ms + ?", (YEAR_MS,)
+        )
     with node(tmp_path / "old") as ahead:
         ahead.until_ready()
         refused = cli(ahead.endpoint, "put", "k", "w")

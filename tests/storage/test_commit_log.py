@@ -52,8 +52,8 @@ def test_batches_come_back_as_they_went_over_several_segments(tmp_path: Path) ->
     assert commit_log.read(tmp_path, INCARNATION) == BATCHES
     assert commit_log.base_of(tmp_path, INCARNATION) == 0
     assert [path.name for path in commit_log.segments_in(tmp_path)] == [
-        "batches-0000000000000000.log",
-        "batches-0000000000000002.log",
+        "commitlog-0000000000000000.log",
+        "commitlog-0000000000000002.log",
     ]
 
 
@@ -214,5 +214,5 @@ def test_a_discarded_segment_is_gone(tmp_path: Path) -> None:
 def test_a_segment_that_cannot_be_made_names_itself(tmp_path: Path) -> None:
     with pytest.raises(StorageError) as caught:
         Segment(tmp_path / "none", INCARNATION, 0)
-    path = tmp_path / "none" / "batches-0000000000000000.log"
+    path = tmp_path / "none" / "commitlog-0000000000000000.log"
     assert str(caught.value) == f"batch log {path} failed: No such file or directory"

@@ -175,7 +175,7 @@ def test_write_error_stops_the_store(tmp_path: Path) -> None:
         await store.commit([put(b"confirmed", b"v")])
         with no_file_above(1 << 20):
             failure = await refused(store.commit([puts(20, 100_000)]))
-        log = tmp_path / "batches-0000000000000000.log"
+        log = tmp_path / "commitlog-0000000000000000.log"
         assert str(failure) == f"batch log {log} failed: File too large"
         assert store.commit_sequence == 1
         assert await refused(store.commit([put(b"k", b"v")])) is failure

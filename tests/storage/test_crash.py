@@ -19,7 +19,7 @@ LAYOUT = encode(first_layout([Member(NodeId("n1"), "127.0.0.1:1")], []))
 WRITER = """
 import asyncio, sys
 from pathlib import Path
-from dynakv.core.record import written
+from dynakv.core.record import make_record
 from dynakv.core.store.operations import MergeRecords
 from dynakv.storage.store import Store
 
@@ -27,7 +27,7 @@ async def main(path, layout):
     store = await Store.open(path, "n1", layout, log_bytes_max=200_000)
     for nth in range(1, 1_000_000):
         keys = [b"%d:%d" % (nth % 50, i) for i in range(64)]
-        records = [written(key, b"%d" % nth * 50, 0, nth << 16, 7) for key in keys]
+        records = [make_record(key, b"%d" % nth * 50, 0, nth << 16, 7) for key in keys]
         await store.commit([MergeRecords(1, [0] * 64, records)])
         print(nth, flush=True)
 

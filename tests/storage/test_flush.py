@@ -58,12 +58,12 @@ def assert_everything_is_there(connection: sqlite3.Connection) -> None:
     expected, _ = commit_log.newest(batches())
     wanted = [where(n) for n in range(ROWS)]
     assert rows.fetch(connection, wanted) == [expected[each] for each in wanted]
-    assert connection.execute("SELECT * FROM facts ORDER BY name").fetchall() == [
+    assert connection.execute("SELECT * FROM metadata ORDER BY key").fetchall() == [
         ("b", b"1"),
         ("c", b"3"),
     ]
     assert connection.execute(
-        "SELECT commit_sequence, ceiling_ms, rows_written FROM node_state"
+        "SELECT commit_sequence, hlc_upper_bound_ms, rows_written FROM node_state"
     ).fetchall() == [(3, 20, ROWS + ROWS // 2 + 25)]
 
 
@@ -144,7 +144,7 @@ def test_a_database_without_its_log_is_refused(tmp_path: Path) -> None:
         flush.mark(connection, in_use=True)
         for path in commit_log.segments_in(directory):
             path.unlink()
-        with pytest.raises(StorageError, match=r"lacks its batch log \(batches-\*\.log\)"):
+        with pytest.raises(StorageError, match=r"lacks its batch log \(commitlog-\*\.log\)"):
             flush.replay(connection, directory)
         flush.mark(connection, in_use=False)
         flush.replay(connection, directory)

@@ -89,8 +89,8 @@ def test_a_checkpoint_that_fails_is_heard_of(tmp_path: Path) -> None:
     other = sqlite3.connect(path, isolation_level=None, timeout=0)
     connection.execute("PRAGMA busy_timeout = 0")
     other.execute("BEGIN")
-    other.execute("SELECT * FROM facts").fetchall()
-    connection.execute("INSERT INTO facts VALUES ('a', zeroblob(100000))")
+    other.execute("SELECT * FROM metadata").fetchall()
+    connection.execute("INSERT INTO metadata VALUES ('a', zeroblob(100000))")
     with pytest.raises(StorageError, match="is in use by another process"):
         schema.check_point(connection, path)
     other.close()

@@ -35,13 +35,13 @@ from dynakv.core.topology.layout import Layout
 from dynakv.core.topology.layout import decode as decode_layout
 from dynakv.core.topology.layout import encode as encode_layout
 from dynakv.errors import StorageError, UsageError
-from dynakv.storage import commit_log, schema
+from dynakv.storage import commit_log, flush, schema
 from dynakv.storage import directory as directories
 from dynakv.storage.directory import REPLACED, Directory
 from dynakv.storage.snapshot import reader
 
 WHY: Final = "restored from a snapshot"
-_LAYOUT: Final = "SELECT fact FROM facts WHERE name = ?"
+_LAYOUT: Final = "SELECT value FROM metadata WHERE key = ?"
 
 
 class Restored(Struct, frozen=True):
@@ -96,7 +96,7 @@ def _checked(source: Path) -> int:
         connection = reader.opened(source)
         try:
             rows = reader.verify(connection, source)
-            in_use = connection.execute("SELECT in_use FROM batch_log").fetchone()
+            in_use = connection.execute("SELECT in_use FROM commit_log").fetchone()
         finally:
             connection.close()
     except StorageError as error:
@@ -183,7 +183,7 @@ def _former_in(path: Path) -> _Former:
     connection = reader.opened(path)
     try:
         found = connection.execute(
-            "SELECT node_id, incarnation, starts, ceiling_ms, commit_sequence, layout "
+            "SELECT node_id, incarnation, starts, hlc_upper_bound_ms, commit_sequence, layout "
             "FROM identity, node_state"
         ).fetchone()
         later = connection.execute(_LAYOUT, (metadata.LAYOUT,)).fetchone()
@@ -274,12 +274,10 @@ def _rewrite(
         execute("BEGIN IMMEDIATE")
         execute("UPDATE identity SET incarnation = ?", (schema.signed(incarnation),))
         execute("UPDATE identity SET starts = ?, layout = ?", (starts, encode_layout(layout)))
-        execute("UPDATE node_state SET ceiling_ms = ?", (ceiling_ms,))
+        execute("UPDATE node_state SET hlc_upper_bound_ms = ?", (ceiling_ms,))
         for stale in (metadata.MERKLE_CHECKPOINT, metadata.PEER):
-            execute("DELETE FROM facts WHERE name GLOB ?", (f"{stale}/*",))
-        execute("DELETE FROM facts WHERE name = ?", (metadata.LAYOUT,))
-        for name, fact in marks.items():
-            execute("INSERT OR REPLACE INTO facts VALUES (?, ?)", (name, fact))
+            execute("DELETE FROM metadata WHERE key GLOB ?", (f"{stale}/*",))
+        flush.write_metadata(connection, {metadata.LAYOUT: None, **marks})
         execute("COMMIT")
         schema.check_point(connection, path)
     finally:

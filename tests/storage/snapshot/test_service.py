@@ -50,7 +50,7 @@ def contents(path: Path) -> tuple[list[bytes], int, dict[str, bytes]]:
     try:
         keys = [key for (key,) in connection.execute("SELECT key FROM records ORDER BY key")]
         (sequence,) = connection.execute("SELECT commit_sequence FROM node_state").fetchone()
-        return keys, sequence, dict(connection.execute("SELECT name, fact FROM facts"))
+        return keys, sequence, dict(connection.execute("SELECT key, value FROM metadata"))
     finally:
         connection.close()
 
