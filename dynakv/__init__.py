@@ -12,11 +12,12 @@ that need no client start fast.
 
 from typing import TYPE_CHECKING
 
+from dynakv.version import __version__
+
 if TYPE_CHECKING:
     from dynakv.client.aio import AsyncClient
     from dynakv.client.sync import Client
 
-__version__ = "0.1.0"
 __all__ = ["AsyncClient", "Client", "__version__"]
 
 _LAZY = {"AsyncClient": "dynakv.client.aio", "Client": "dynakv.client.sync"}

@@ -31,7 +31,7 @@ import orjson
 import structlog
 from msgspec.structs import replace
 
-from dynakv import __version__, limits
+from dynakv import limits
 from dynakv.api.grpc import server
 from dynakv.api.grpc.join import Candidates
 from dynakv.api.redis import server as redis_server
@@ -52,6 +52,7 @@ from dynakv.storage.snapshot.writer import Costs
 from dynakv.storage.store import Store
 from dynakv.transport.listener import cannot_listen
 from dynakv.transport.peers import Peers
+from dynakv.version import __version__
 
 STDIN_BYTES: Final = 4_096
 

@@ -16,7 +16,7 @@ import contextlib
 from collections.abc import Callable
 from typing import Any, Final
 
-from dynakv import __version__, limits
+from dynakv import limits
 from dynakv.api.grpc.handler import FULL, Context, Method, timeout_ms, unary
 from dynakv.core.record import Record, is_expired
 from dynakv.core.topology.layout import (
@@ -41,6 +41,7 @@ from dynakv.node.state.tasks import TaskState, TaskStatus
 from dynakv.node.status import RaftStatus, ServerStatus, SnapshotState, SnapshotStatus, StoreStats
 from dynakv.v1 import node_status_pb2 as pb
 from dynakv.v1 import raft_pb2, snapshots_pb2, tasks_pb2
+from dynakv.version import __version__
 
 _TASK_STATES: Final = {
     TaskState.RUNNING.value: tasks_pb2.TASK_STATE_RUNNING,

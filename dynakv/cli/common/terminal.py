@@ -17,8 +17,8 @@ from typing import Final, NoReturn, cast
 
 import typer
 
-from dynakv import __version__
 from dynakv.errors import EXIT_SOFTWARE, DynaKVError, RefusedError, UnknownOutcomeError, UsageError
+from dynakv.version import __version__
 
 EXIT_NOT_FOUND: Final = 1
 EXIT_UNAVAILABLE: Final = 2

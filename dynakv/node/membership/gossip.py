@@ -10,7 +10,6 @@ members; operators see it. Neither is ever counted towards a quorum.
 from collections.abc import Callable
 from typing import Final
 
-from dynakv import __version__
 from dynakv.core.gossip.messages import (
     Ack,
     GossipRequest,
@@ -24,6 +23,7 @@ from dynakv.core.gossip.swim import GossipIntervals, ResponseCallback, Swim
 from dynakv.core.topology.layout import NodeId
 from dynakv.node.messages import FailureReason, PeerFailure, PeerResponse
 from dynakv.node.state.context import Context
+from dynakv.version import __version__
 
 # The times of gossip at the product's heartbeat; other heartbeats scale them.
 _TIMES: Final = GossipIntervals()

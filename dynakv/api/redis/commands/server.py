@@ -10,7 +10,7 @@ import sys
 from collections.abc import Callable, Iterable, Mapping
 from typing import Final
 
-from dynakv import __version__, limits
+from dynakv import limits
 from dynakv.api.redis.commands.connection import REDIS_VERSION
 from dynakv.api.redis.commands.glob import matcher
 from dynakv.api.redis.protocol import replies
@@ -25,6 +25,7 @@ from dynakv.api.redis.protocol.command import (
 )
 from dynakv.api.redis.protocol.parser import Request
 from dynakv.api.redis.protocol.replies import OK, CommandError, integer, text
+from dynakv.version import __version__
 
 Fields = dict[str, object]
 
