@@ -19,6 +19,8 @@ from random import Random
 from typing import assert_never
 
 from dynakv.core.gossip.messages import GossipRequest, Ping, PingReq, PushPull
+from dynakv.core.gossip.reachability import MemberView
+from dynakv.core.gossip.suspicion import Liveness
 from dynakv.core.store.disk_space import DiskUsage
 from dynakv.core.store.operations import PersistedState
 from dynakv.core.topology.changes import ChangeRing, RevertRing
@@ -57,7 +59,6 @@ from dynakv.node.messages import (
     ReplicaReadRequest,
     ReplicaScanRequest,
     ReplicaWriteRequest,
-    SendResponse,
     TopologyRequest,
     count_entries,
 )
@@ -101,7 +102,13 @@ from dynakv.node.request.unknown_keyspace import UnknownKeyspaceResolver
 from dynakv.node.request.validation import validate_request
 from dynakv.node.state.config import NodeConfig
 from dynakv.node.state.context import Context
-from dynakv.node.status import NodeStatus, RaftStatus, build_node_status, build_raft_status
+from dynakv.node.status import (
+    NodeStatus,
+    RaftStatus,
+    build_member_views,
+    build_node_status,
+    build_raft_status,
+)
 from dynakv.node.topology.changes import Changes
 from dynakv.node.topology.handoff import Handover
 from dynakv.node.topology.meta_group import Deciding, Refounding
@@ -127,7 +134,10 @@ class Node:
         self._stamper = TimestampAllocator(self._ctx)
         self._dropping = Dropping(self._ctx)
         self._fencing = Fencing(self._ctx, self._dropping.floor_raised)
-        self.anti_entropy = AntiEntropy(self._ctx, self._replica, self._fencing.follow)
+        self._under_replication = Minorities(self._ctx)
+        self.anti_entropy = AntiEntropy(
+            self._ctx, self._replica, self._under_replication.look, self._fencing.follow
+        )
         self.repair_scheduler = Rounds(self._ctx, self.anti_entropy)
         self.recovery = Recovery(self._ctx, self.anti_entropy)
         RecoveryTask(self._ctx)
@@ -136,9 +146,8 @@ class Node:
         self._heartbeat = Heartbeat(self._ctx, horizon, self.rollback_detector)
         self._gossip = Gossiping(self._ctx) if config.gossip else None
         self._hints = Hints(self._ctx)
-        Minorities(self._ctx)
         self.tombstone_gc = Collection(self._ctx, self._fencing, self.anti_entropy.sync)
-        self.raft = Raft(self._ctx)
+        self.raft = Raft(self._ctx, self.gossip_states)
         forget, distrust = self._hints.forget_keyspace, self.recovery.mark
         self._layouts = Layouts(self._ctx, forget, distrust, self.raft.consensus.loaded)
         deciding = Deciding(self._ctx, self.raft, self._layouts)
@@ -147,7 +156,7 @@ class Node:
         Handover(self._ctx)
         self._conductor = Conductor(self._ctx, self._changes, self.anti_entropy, self.raft)
         self._unknown = UnknownKeyspaceResolver(self._ctx, self._serve, self._refuse)
-        self._coalescing = Coalescing(self._ctx, self._replica, self._stamper)
+        self._coalescing = Coalescing(self._ctx, self._replica, self._hints.missed, self._stamper)
         self._commit_sequence = remembered.commit_sequence
 
     @property
@@ -163,21 +172,23 @@ class Node:
     @property
     def layout(self) -> Layout:
         """The layout in force."""
-        return self._ctx.layout
+        return self._ctx.topology.layout
 
     def handle_header(self, header: Header, now: Now) -> bool:
         """Take note of a frame's header; False: not of this cluster, use nothing of the frame."""
         self._at(now)
         ctx = self._ctx
-        known = header.cluster_id == ctx.layout.cluster_id and header.node_id in ctx.peers
+        known = (
+            header.cluster_id == ctx.topology.layout.cluster_id and header.node_id in ctx.peers.ids
+        )
         if not known or header.version != PROTOCOL_VERSION:
             ctx.metrics.rejected_frames += 1
             self._layouts.heard_stranger(header)
             self._heartbeat.heard_stranger(header)
             return False
-        if not ctx.clock.observe(header.hlc, ctx.wall_now_ms()):
+        if not ctx.clock.hlc.observe(header.hlc, ctx.clock.wall_now_ms()):
             ctx.metrics.rejected_timestamps += 1
-        ctx.reachability.record_message(header.node_id, now.mono_ms)
+        ctx.peers.reachability.record_message(header.node_id, now.mono_ms)
         self.rollback_detector.heard(header)
         self._layouts.heard(header)
         return True
@@ -205,10 +216,10 @@ class Node:
             case CreateKeyspace() | AlterKeyspace() | DropKeyspace() | ChangeRing() | RevertRing():
                 self._changes.change(call, message)
             case ReplicaWriteRequest():
-                self._ctx.throttle.requests += message.watermarks is None  # else it repairs
+                self._ctx.runtime.throttle.requests += message.watermarks is None  # else it repairs
                 self._replica.save(message, partial(self._reply, call), deadline_ms, own=False)
             case ReplicaReadRequest():
-                self._ctx.throttle.requests += not message.for_repair
+                self._ctx.runtime.throttle.requests += not message.for_repair
                 self._replica.load(message, partial(self._reply, call), deadline_ms)
             case ReplicaScanRequest():
                 self._replica.scan(message, partial(self._reply, call), deadline_ms)
@@ -286,7 +297,7 @@ class Node:
     def handle_response(self, call: int, reply: object, now: Now) -> None:
         """Take the one reply to an ask; one that came too late is dropped."""
         self._at(now)
-        self._ctx.handle_response(call, reply)
+        self._ctx.peers.handle_response(call, reply)
 
     def set_commit_sequence(self, sequence: int) -> None:
         """Take note of the durable commit sequence, before the replies of that transaction."""
@@ -294,13 +305,13 @@ class Node:
 
     def set_disk_backlogged(self, *, behind: bool) -> None:
         """Take note whether so much waits for the disk that nothing more may be saved here."""
-        self._ctx.disk_backlogged = behind
+        self._ctx.store.set_disk_backlogged(backlogged=behind)
 
     def set_disk_usage(self, fullness: DiskUsage) -> None:
         """Take note of how full the disk is."""
-        if fullness is not self._ctx.disk_usage:
-            self._ctx.disk_usage = fullness
-            self._ctx.log_event(
+        if fullness is not self._ctx.store.disk_usage:
+            self._ctx.store.set_disk_usage(fullness)
+            self._ctx.runtime.log_event(
                 "disk_space_ok" if not fullness else f"disk_{fullness.name.lower()}"
             )
             self.raft.consensus.leadership.balance()
@@ -320,18 +331,17 @@ class Node:
     def tick(self, now: Now) -> None:
         """Let time pass."""
         self._at(now)
-        self._ctx.run_timers()
+        self._ctx.runtime.run_timers()
 
     def wake_at(self) -> int | None:
         """Return the monotonic moment at which a tick is due."""
-        return self._ctx.wake_at()
+        return self._ctx.runtime.wake_at()
 
     def take_effects(self) -> list[Effect]:
         """End the turn: start the operations it gathered, return what the shell has to do."""
         self._coalescing.start()
         self.raft.flush()
-        effects, self._ctx.effects = self._ctx.effects, []
-        return effects
+        return self._ctx.runtime.take_effects()
 
     def repair(self, keyspace_id: int | None, group: int | None, now: Now) -> list[int]:
         """Compare with every peer: all, a keyspace or a group; return the ids of the tasks."""
@@ -343,6 +353,14 @@ class Node:
         return build_node_status(
             self._ctx, self._commit_sequence, self._hints.pending(), self.tombstone_gc
         )
+
+    def member_views(self) -> dict[str, MemberView]:
+        """Return this node's view of every member, including itself, by node ID."""
+        return build_member_views(self._ctx, self.gossip_states())
+
+    def gossip_states(self) -> dict[str, Liveness]:
+        """Return the gossip state of each peer. The result is empty if gossip is disabled."""
+        return {} if self._gossip is None else self._gossip.states()
 
     def raft_status(self) -> list[RaftStatus]:
         """Return what the node knows of its Raft groups."""
@@ -364,44 +382,43 @@ class Node:
         return Header(
             PROTOCOL_VERSION,
             ctx.node_id,
-            ctx.layout.cluster_id,
-            ctx.persisted.incarnation,
+            ctx.topology.layout.cluster_id,
+            ctx.store.persisted.incarnation,
             self._commit_sequence,
-            ctx.layout.epoch,
-            ctx.clock.last,
+            ctx.topology.layout.epoch,
+            ctx.clock.hlc.last,
             self.rollback_detector.life,
         )
 
     def _on_data_loss(self, why: str) -> None:
         """Believe nothing of what is here before it was compared with what others hold."""
-        self._ctx.log_event("data_loss_detected", why=why)
-        # its stamps must not be those of what was forgotten
-        self._ctx.writer = self.rollback_detector.life
+        self._ctx.runtime.log_event("data_loss_detected", why=why)
+        self._ctx.clock.use_new_writer_id()
         self._layouts.distrust()
-        self.recovery.mark(self._ctx.leaderless_groups(), why)
+        self.recovery.mark(self._ctx.topology.leaderless_groups(), why)
         self.raft.consensus.forget(why)
 
     def _at(self, now: Now) -> None:
         ctx = self._ctx
-        if now is ctx.now:
+        if now is ctx.runtime.now:
             return
-        ctx.now = now
-        if ctx.guard.check_for_jump(now.wall_ms, now.mono_ms):
-            ctx.log_event("clock_jumped", wall_ms=now.wall_ms)
+        ctx.runtime.set_time(now)
+        if ctx.clock.monitor.check_for_jump(now.wall_ms, now.mono_ms):
+            ctx.runtime.log_event("clock_jumped", wall_ms=now.wall_ms)
             self._heartbeat.hurry()
 
     def _reply(self, call: int, reply: PeerResponse) -> None:
-        self._ctx.effects.append(SendResponse(call, reply))
+        self._ctx.runtime.send_response(call, reply)
 
     def _serve(self, call: int, message: DataRequest) -> None:
-        self._ctx.throttle.requests += 1
+        self._ctx.runtime.throttle.requests += 1
         failure = validate_request(self._ctx, message)
         if failure is not None:
-            known = message.keyspace in self._ctx.by_name
+            known = message.keyspace in self._ctx.topology.by_name
             (self._refuse if known else self._unknown.resolve)(call, message, failure)
             return
-        placement = self._ctx.by_name[message.keyspace]
-        deadline_ms = self._ctx.deadline(message.timeout_ms)
+        placement = self._ctx.topology.by_name[message.keyspace]
+        deadline_ms = self._ctx.runtime.deadline(message.timeout_ms)
         if placement.raft:
             self.raft.serve(call, message, placement, deadline_ms)
             return
@@ -418,7 +435,14 @@ class Node:
             case ExpireRequest():
                 ctx, wanted = self._ctx, Wanted(message.level or level, message.w)
                 ExpireBatch(
-                    ctx, self._replica, self._stamper, call, message, wanted, deadline_ms
+                    ctx,
+                    self._replica,
+                    self._hints.missed,
+                    self._stamper,
+                    call,
+                    message,
+                    wanted,
+                    deadline_ms,
                 ).start()
             case ListRequest():
                 QuorumScan(self._ctx, self._replica, call, message, deadline_ms).start()
@@ -432,4 +456,4 @@ class Node:
     def _refuse(self, call: int, message: ClientRequest, failure: Failure) -> None:
         count = count_entries(message)
         self._ctx.metrics.failed_entries += count
-        self._ctx.effects.append(SendResponse(call, ErrorResponse(list(range(count)), failure)))
+        self._ctx.runtime.send_response(call, ErrorResponse(list(range(count)), failure))

@@ -7,11 +7,13 @@ the disk says.
 What a node knows of its Raft groups: the figures of `raft status`.
 """
 
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from enum import IntEnum
 
 from msgspec import Struct
 
+from dynakv.core.gossip.reachability import MemberView
+from dynakv.core.gossip.suspicion import Liveness
 from dynakv.node.hints.store import HintFigures
 from dynakv.node.multiraft.group import Group
 from dynakv.node.multiraft.host import Consensus
@@ -122,28 +124,28 @@ def build_node_status(
     collection: Collection | None = None,
 ) -> NodeStatus:
     """Return the figures of the node with this state. O(peers)."""
-    cache, guard = ctx.cache, ctx.guard
+    cache, guard = ctx.store.cache, ctx.clock.monitor
     waiting = {} if collection is None else collection.waiting()
     waits_for = {} if collection is None else collection.waits_for()
     return NodeStatus(
-        starts=ctx.persisted.starts,
+        starts=ctx.store.persisted.starts,
         commit_sequence=commit_sequence,
-        layout_digest=ctx.layout_digest,
-        newest_epoch=ctx.newest_epoch,
+        layout_digest=ctx.topology.layout_digest,
+        newest_epoch=ctx.topology.newest_epoch,
         clock_in_sync=guard.in_sync,
         clock_jumps=guard.jumps,
-        disk_full=bool(ctx.disk_usage),
-        recovering_groups=len(ctx.recovering),
-        corrupt_rows=len(ctx.corrupt_rows),
+        disk_full=bool(ctx.store.disk_usage),
+        recovering_groups=len(ctx.store.recovering),
+        corrupt_rows=len(ctx.store.corrupt_rows),
         peers=[
             PeerStatus(
                 str(peer),
-                ctx.reachability.is_up(peer),
+                ctx.peers.is_up(peer),
                 guard.peer_offset_ms(peer),
-                ctx.reachability.silent_ms(peer, ctx.now.mono_ms),
-                ctx.epoch_of(peer),
+                ctx.peers.reachability.silent_ms(peer, ctx.runtime.now.mono_ms),
+                ctx.peers[peer].epoch,
             )
-            for peer in sorted(ctx.peers)
+            for peer in sorted(ctx.peers.ids)
         ],
         cache_bytes=cache.bytes_used,
         cache_bytes_max=cache.bytes_max,
@@ -153,24 +155,39 @@ def build_node_status(
         counters={name: getattr(ctx.metrics, name) for name in sorted(Metrics.__slots__)},
         hints=list(hints),
         tombstones_waiting={
-            ctx.by_id[keyspace].name: count
+            ctx.topology.by_id[keyspace].name: count
             for keyspace, count in sorted(waiting.items())
-            if keyspace in ctx.by_id
+            if keyspace in ctx.topology.by_id
         },
         gc_waits_for=dict(sorted(waits_for.items())),
         exchanges=_rounds(ctx),
-        tree_drifts=ctx.trees.drifts,
+        tree_drifts=ctx.store.trees.drifts,
         downtime_ms_max=ctx.config.downtime_ms_max,
         shared_settings=ctx.config.shared_settings,
     )
 
 
+def build_member_views(ctx: Context, gossip: Mapping[str, Liveness]) -> dict[str, MemberView]:
+    """Return this node's view of every member. `gossip` holds the gossip states of the peers."""
+    views = {str(ctx.node_id): MemberView(True, ctx.config.client_address, 0, Liveness.ALIVE)}
+    for peer in ctx.peers.ids:
+        views[peer] = MemberView(
+            ctx.peers.is_up(peer),
+            ctx.peers[peer].client_address,
+            ctx.clock.monitor.peer_offset_ms(peer),
+            gossip.get(peer, Liveness.ALIVE),
+        )
+    return views
+
+
 def _rounds(ctx: Context) -> list[ExchangeStatus]:
-    now_ms = ctx.now.mono_ms
+    now_ms = ctx.runtime.now.mono_ms
     found = [
-        ExchangeStatus(ctx.by_id[keyspace].name, peer, now_ms - last.ended_ms, last.duration_ms)
+        ExchangeStatus(
+            ctx.topology.by_id[keyspace].name, peer, now_ms - last.ended_ms, last.duration_ms
+        )
         for (keyspace, peer), last in ctx.tasks.last_exchanges.items()
-        if keyspace in ctx.by_id
+        if keyspace in ctx.topology.by_id
     ]
     return sorted(found, key=lambda figures: (figures.keyspace, figures.node_id))
 
@@ -210,7 +227,7 @@ def build_raft_status(ctx: Context, consensus: Consensus) -> list[RaftStatus]:
         log = member.log
         figures.append(
             RaftStatus(
-                ctx.by_id[keyspace].name,
+                ctx.topology.by_id[keyspace].name,
                 number,
                 member.role.value.lower(),
                 member.term,
@@ -226,8 +243,8 @@ def build_raft_status(ctx: Context, consensus: Consensus) -> list[RaftStatus]:
             )
         )
     for (keyspace, number), why in consensus.stopped.items():
-        if keyspace in ctx.by_id and (keyspace, number) not in consensus.groups:
-            name = ctx.by_id[keyspace].name
+        if keyspace in ctx.topology.by_id and (keyspace, number) not in consensus.groups:
+            name = ctx.topology.by_id[keyspace].name
             figures.append(_stopped(name, number, why))
     return sorted(figures, key=lambda one: (one.keyspace, one.group))
 

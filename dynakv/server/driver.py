@@ -165,16 +165,16 @@ class Driver:
 
     def former_clusters(self) -> Collection[int]:
         """Return the ids that this cluster had before majorities of it were lost."""
-        return metadata.former_clusters(self._node.context.persisted.metadata)
+        return metadata.former_clusters(self._node.context.store.persisted.metadata)
 
     def member_views(self) -> dict[str, MemberView]:
         """Return what this node believes of each member, itself included."""
-        return self._node.context.member_views()
+        return self._node.member_views()
 
     def tasks(self) -> tuple[list[TaskStatus], bool]:
         """Return what the node works on beside its requests, and whether repair is paused."""
         context = self._node.context
-        return context.tasks.statuses(self._clocks().mono_ms), context.repair_paused
+        return context.tasks.statuses(self._clocks().mono_ms), context.tasks.repair_paused
 
     def repair(self, keyspace_id: int | None, group: int | None) -> list[int]:
         """Begin to compare with every peer; return the ids of the tasks."""
@@ -191,7 +191,7 @@ class Driver:
 
     def pause_repair(self, *, paused: bool) -> None:
         """Stop or resume what is compared in the background."""
-        self._node.context.repair_paused = paused
+        self._node.context.tasks.set_repair_paused(paused=paused)
 
     async def flush(self) -> None:
         """Refuse the peers, and make durable what spares the next start a rebuild of its trees.

@@ -80,7 +80,7 @@ class Membership:
     def follow(self, peers: Peers) -> None:
         """Keep these links as the layout in force says, and all that come."""
         self._peers = peers
-        self._node.context.on_layout.append(self._hear)
+        self._node.context.topology.subscribe(self._hear)
         self._changed()
         if self._listed():
             self._seeking = start(self._seek())

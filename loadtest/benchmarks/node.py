@@ -92,7 +92,7 @@ class InMemoryCluster:
                         heartbeat.cluster_id, heartbeat.layout_digest, self.now.wall_ms
                     )
                     node.handle_response(effect.call_id, response, self.now)
-            assert node.context.guard.in_sync, name
+            assert node.context.clock.monitor.in_sync, name
 
     def _create_node(self, name: str) -> Node:
         persisted = operations.PersistedState(name, 7, 1, 0, 0, encode(LAYOUT), True)

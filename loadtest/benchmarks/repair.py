@@ -108,7 +108,7 @@ async def run(keys: int, value_bytes: int, differing: int, pause_ms: int, direct
     started = time.perf_counter()
     for node_id, driver in network.drivers.items():
         driver.start(network.transport_for(node_id))
-    trees = [node.context.trees for node in nodes.values()]  # an empty node needs no rebuild
+    trees = [node.context.store.trees for node in nodes.values()]  # an empty node needs no rebuild
     while not all(t.is_known(keyspace_id, g) for t in trees for g in range(256)):  # noqa: ASYNC110
         await asyncio.sleep(0.05)
     rebuilt_s = time.perf_counter() - started

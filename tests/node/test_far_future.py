@@ -82,10 +82,10 @@ def test_deleted_and_expired_records_are_collected_in_every_year(start_ms: int) 
     cluster.pass_ms(8_000)
     assert cluster.rows(b"deleted") == cluster.rows(b"short") == {}
     assert len(cluster.rows(b"long")) == 3
-    floors = list(cluster.nodes["n1"].context.gc_watermarks.watermarks.values())
+    floors = list(cluster.nodes["n1"].context.store.gc_watermarks.watermarks.values())
     assert floors
     assert all(
         make_timestamp(start_ms) < floor < make_timestamp(start_ms + 8_000) for floor in floors
     )
     cluster.restart("n1")
-    assert list(cluster.nodes["n1"].context.gc_watermarks.watermarks.values()) == floors
+    assert list(cluster.nodes["n1"].context.store.gc_watermarks.watermarks.values()) == floors

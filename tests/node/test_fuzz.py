@@ -89,7 +89,7 @@ class Universe:
         for asked in self.asked.values():
             assert asked.answered == set(range(len(asked.message.keys))), asked.message
         for node in self.nodes:
-            assert len(self.cluster.nodes[node].context._asks) <= len(self.nodes)
+            assert len(self.cluster.nodes[node].context.runtime._requests) <= len(self.nodes)
         for key in KEYS:
             self._compare(key)
 
@@ -266,7 +266,7 @@ class Universe:
         cluster.run()
         cluster.pass_ms(1_500)  # deadlines are over, heartbeats restore trust
         self._check()
-        keyspace = cluster.nodes["n1"].context.by_name["default"].keyspace_id
+        keyspace = cluster.nodes["n1"].context.topology.by_name["default"].keyspace_id
         for key in KEYS:
             for node in cluster.replicas_of(key):
                 # so that damage is noticed

@@ -66,13 +66,13 @@ def test_nothing_of_an_operation_stays_behind_after_its_deadline() -> None:
         cluster.put(b"k%d" % i, b"v")
         cluster.ask(GetRequest("default", [b"k%d" % i]))
     context = cluster.nodes["n1"].context
-    assert len(context._asks) >= 60
+    assert len(context.runtime._requests) >= 60
     cluster.pass_ms(2_200)
-    assert len(context._asks) == 0
+    assert len(context.runtime._requests) == 0
     idle = Cluster()
     idle.pass_ms(2_200)
     # The next round of heartbeats, and looks whether something of repair is due.
-    assert len(context._timers) <= len(idle.nodes["n1"].context._timers)
+    assert len(context.runtime._timers) <= len(idle.nodes["n1"].context.runtime._timers)
 
 
 def test_the_header_carries_the_commit_sequence_and_the_clock() -> None:

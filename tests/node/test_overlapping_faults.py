@@ -45,7 +45,9 @@ def forget(cluster: Cluster, node: str, disk: Disk) -> None:
     former = cluster.disks[node]
     disk.facts[metadata.LAYOUT] = encode(cluster.nodes[node].layout)
     disk.ceiling_ms = former.ceiling_ms
-    for group, replicas in enumerate(cluster.nodes[node].context.by_name["default"].replicas):
+    for group, replicas in enumerate(
+        cluster.nodes[node].context.topology.by_name["default"].replicas
+    ):
         if node in replicas:
             name = metadata.group_key(metadata.RECOVERING, cluster.keyspace_id, group)
             disk.facts[name] = b"restored"
@@ -61,7 +63,7 @@ def finish(cluster: Cluster) -> None:
     for _ in range(90):
         cluster.pass_ms(1_000)
         if cluster.nodes["n1"].layout.change is None and not any(
-            node.context.recovering for node in cluster.nodes.values()
+            node.context.store.recovering for node in cluster.nodes.values()
         ):
             return
     raise AssertionError("the change does not end")
@@ -84,13 +86,13 @@ def test_what_a_newcomer_has_not_got_yet_is_not_void_for_who_recovers() -> None:
     finish(cluster)
     collect(cluster)
     change(cluster, SetWeight(NodeId("n3"), 1))
-    while "n3" not in cluster.nodes["n1"].context.by_name["default"].replicas[0]:
+    while "n3" not in cluster.nodes["n1"].context.topology.by_name["default"].replicas[0]:
         cluster.pass_ms(10)
     cluster.pass_ms(1_500)
-    assert cluster.nodes["n3"].context.gc_watermarks.watermark(cluster.keyspace_id, 0)
+    assert cluster.nodes["n3"].context.store.gc_watermarks.watermark(cluster.keyspace_id, 0)
     cluster.cut_pairs = {("n2", "n3"), ("n3", "n2")}  # so it goes on lacking most
     forget(cluster, "n1", Disk())
-    while cluster.nodes["n1"].context.recovering:
+    while cluster.nodes["n1"].context.store.recovering:
         cluster.pass_ms(10)
     assert all("n1" in cluster.rows(key) for key in keys)
     cluster.move_meta_leader("n1")  # the only node that reaches both others
@@ -106,12 +108,12 @@ def test_who_leaves_a_group_while_it_recovers_brings_nothing_back() -> None:
     put_all(cluster, keys, None, w=3)
     collect(cluster)
     forget(cluster, "n3", image)
-    while not cluster.nodes["n3"].context.gc_watermarks.watermark(cluster.keyspace_id, 3):
+    while not cluster.nodes["n3"].context.store.gc_watermarks.watermark(cluster.keyspace_id, 3):
         cluster.pass_ms(10)
     change(cluster, Join(member("n4")))
     cluster.admit("n4")
     finish(cluster)
-    assert "n3" not in cluster.nodes["n1"].context.by_name["default"].replicas[3]
+    assert "n3" not in cluster.nodes["n1"].context.topology.by_name["default"].replicas[3]
     assert found(cluster, keys, "n1") == 0
 
 
@@ -125,7 +127,7 @@ def test_who_recovers_does_not_begin_with_a_newcomer() -> None:
     collect(cluster)
     change(cluster, Replace(NodeId("n3"), member("n10")))
     cluster.admit("n10")  # whose turn would be before that of n2
-    while "n10" not in cluster.nodes["n2"].context.by_name["default"].replicas[0]:
+    while "n10" not in cluster.nodes["n2"].context.topology.by_name["default"].replicas[0]:
         cluster.pass_ms(10)
     forget(cluster, "n1", image)
     finish(cluster)
@@ -148,7 +150,7 @@ def test_what_is_handed_over_does_not_go_to_a_newcomer() -> None:
     cluster.incarnations["n0"] = 99
     change(cluster, Replace(NodeId("n4"), Member(NodeId("n0"), "127.0.0.1:99")))
     cluster.admit("n0")  # which handover would ask first
-    while "n0" not in cluster.nodes["n1"].context.by_name["default"].replicas[0]:
+    while "n0" not in cluster.nodes["n1"].context.topology.by_name["default"].replicas[0]:
         cluster.pass_ms(10)
     cluster.unreachable.clear()
     cluster.restart("n3")

@@ -22,24 +22,24 @@ def test_every_counter_of_the_node_has_its_figure() -> None:
 def test_figures_are_those_of_the_state_they_are_read_from() -> None:
     node = Cluster().nodes["n1"]
     ctx = node.context
-    ctx.cache.hits, ctx.cache.misses = 7, 5
-    ctx.reachability.mark_down("n2")
-    ctx.guard.jumps = 3
-    ctx.disk_usage = DiskUsage.FULL
+    ctx.store.cache.hits, ctx.store.cache.misses = 7, 5
+    ctx.peers.reachability.mark_down("n2")
+    ctx.clock.monitor.jumps = 3
+    ctx.store.disk_usage = DiskUsage.FULL
     node.set_commit_sequence(99)
     figures = node.status()
     assert (figures.cache_hits, figures.cache_misses) == (7, 5)
-    assert figures.cache_bytes_max == ctx.cache.bytes_max
+    assert figures.cache_bytes_max == ctx.store.cache.bytes_max
     assert [(p.node_id, p.up) for p in figures.peers] == [("n2", False), ("n3", True)]
     assert (figures.clock_jumps, figures.disk_full, figures.commit_sequence) == (3, True, 99)
     assert figures.layout_digest == node.layout.digest()
-    assert figures.starts == ctx.persisted.starts
+    assert figures.starts == ctx.store.persisted.starts
 
 
 def test_a_clock_that_nobody_sampled_has_no_offset() -> None:
     ctx = Cluster().nodes["n1"].context
-    ctx.guard.in_sync = False
-    ctx.guard._samples_ms.clear()
+    ctx.clock.monitor.in_sync = False
+    ctx.clock.monitor._samples_ms.clear()
     figures = build_node_status(ctx, 0)
     assert [peer.clock_offset_ms for peer in figures.peers] == [None, None]
     assert not figures.clock_in_sync
@@ -59,7 +59,7 @@ def test_it_is_told_for_how_long_a_peer_has_been_silent_and_how_long_it_may_be()
 
 def test_trees_that_drifted_are_counted() -> None:
     ctx = Cluster().nodes["n1"].context
-    ctx.trees.drifts = 3
+    ctx.store.trees.drifts = 3
     assert build_node_status(ctx, 0).tree_drifts == 3
 
 

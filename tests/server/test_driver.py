@@ -453,7 +453,7 @@ def test_disk_reads_wait_as_long_as_the_client_or_peer_that_asked() -> None:
         node = real_node(1)
         shell, loop = Shell(node), asyncio.get_running_loop()
         assert isinstance(loop, FastLoop)
-        placement = node.context.by_name["default"]
+        placement = node.context.topology.by_name["default"]
         got: list[Any] = []
 
         async def ask(key: bytes, timeout_ms: int) -> None:

@@ -167,7 +167,7 @@ def stamp_without_writer() -> Any:
 
     def init(self: context.Context, *arguments: Any, **named: Any) -> None:
         original(self, *arguments, **named)
-        self.writer = 1
+        self.clock.writer = 1
 
     return patched((context.Context, "__init__", init))
 
@@ -205,7 +205,7 @@ def ttl_from_receipt() -> Any:
         left_ms = r.expiry_ms - wall_ms_of(r.expiry_time)
         if not r.expiry_ms or left_ms <= 0:
             return r
-        return _with_expiry_ms(r, self._ctx.wall_now_ms() + left_ms)
+        return _with_expiry_ms(r, self._ctx.clock.wall_now_ms() + left_ms)
 
     return patched((replica.Replica, "save", save))
 
@@ -300,7 +300,7 @@ def dropped_without_fence_fact() -> Any:
 
     def fence(self: gc_fence.Fencing, message: Any, reply: Any) -> None:
         for group in message.groups:
-            self._ctx.gc_watermarks.raise_fence(message.keyspace, group, message.cutoff)
+            self._ctx.store.gc_watermarks.raise_fence(message.keyspace, group, message.cutoff)
         reply(repair.GCFenceResponse([True] * len(message.groups)))
 
     return patched((gc_fence.Fencing, "fence", fence))
@@ -525,8 +525,8 @@ def recovers_with_one_too_few() -> Any:
 
     def synced(self: recovery.Recovery, where: Any, merged: Any, peer: Any, outcome: Any) -> None:
         original(self, where, merged, peer, outcome)
-        placement = self._ctx.by_id.get(where[0])
-        if self._ctx.recovering.get(where) is not merged or placement is None:
+        placement = self._ctx.topology.by_id.get(where[0])
+        if self._ctx.store.recovering.get(where) is not merged or placement is None:
             return
         keyspace = placement.keyspace
         if len(merged) >= max(keyspace.read_quorum, keyspace.n - keyspace.write_quorum + 1) - 1:
@@ -541,9 +541,11 @@ def recovering_mark_not_durable() -> Any:
 
     def init(self: recovery.Recovery, ctx: Any, anti_entropy: Any) -> None:
         original(self, ctx, anti_entropy)
-        names: dict[str, bytes | None] = {recovery._name(where): None for where in ctx.recovering}
+        names: dict[str, bytes | None] = {
+            recovery._name(where): None for where in ctx.store.recovering
+        }
         if names:
-            ctx.send_request(STORE, operations.PutMetadata(names), 0, lambda _: None)
+            ctx.runtime.send_request(STORE, operations.PutMetadata(names), 0, lambda _: None)
 
     return patched((recovery.Recovery, "__init__", init))
 

@@ -21,7 +21,7 @@ Bug = Callable[[], AbstractContextManager[None]]
 
 def _any_epoch(ctx: Any, keyspace: int, epoch: int, reply: Any, *, exact: bool = False) -> Any:
     del epoch, exact
-    found = ctx.by_id.get(keyspace)
+    found = ctx.topology.by_id.get(keyspace)
     if found is None:
         reply(PeerFailure(FailureReason.UNKNOWN_KEYSPACE))
     return found
@@ -38,7 +38,7 @@ def old_write_backs_pass() -> AbstractContextManager[None]:
 
     def save(self: replica.Replica, message: Any, *rest: Any, own: bool) -> None:
         if message.watermarks is not None:
-            known = self._ctx.by_id.get(message.keyspace)
+            known = self._ctx.topology.by_id.get(message.keyspace)
             message = structs.replace(message, epoch=known.epoch if known else message.epoch)
         original(self, message, *rest, own=own)
 
@@ -114,7 +114,7 @@ def step_without_barrier() -> AbstractContextManager[None]:
     def mine(self: streaming.Settling) -> Any:
         return [
             ((keyspace, group), move)
-            for keyspace, placement in self._ctx.by_id.items()
+            for keyspace, placement in self._ctx.topology.by_id.items()
             for group, move in placement.transitions.items()
             if placement.is_leaderless_replica[group]
             and self._ctx.node_id

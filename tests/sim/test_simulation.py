@@ -136,7 +136,7 @@ def test_nodes_gossip_and_have_a_meta_group_as_in_production(raft: bool) -> None
             process.start()
             assert process.node is not None
             assert process.node.layout.meta is not None
-            assert len(process.node.context.beliefs()) >= 2  # the gossip states of the peers
+            assert len(process.node.gossip_states()) >= 2  # the gossip states of the peers
 
 
 def test_silence_is_no_success() -> None:

@@ -328,7 +328,7 @@ class Cluster:
 
     def replicas_of(self, key: bytes) -> tuple[str, ...]:
         """Return the nodes that hold a key, in order."""
-        placement = self.nodes["n1"].context.by_name["default"]
+        placement = self.nodes["n1"].context.topology.by_name["default"]
         return placement.replicas[placement.groups_of([key])[0]]
 
     def key_on(self, *node_ids: str, absent: tuple[str, ...] = ()) -> bytes:
@@ -350,7 +350,7 @@ class Cluster:
                 assert row.value
                 damaged = bytes([row.value[0] ^ 1]) + row.value[1:]
                 disk.rows[where] = replace(row, value=damaged)
-                self.nodes[node_id].context.cache.invalidate(where[0], key)
+                self.nodes[node_id].context.store.cache.invalidate(where[0], key)
 
     def asked(self, kind: type) -> list[tuple[str, str]]:
         """Return (from, to) of every ask of that kind so far."""

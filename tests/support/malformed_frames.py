@@ -137,7 +137,7 @@ class MeddledRaft(Meddler, RaftNodes):
 
     def _say(self, dice: Random, sender: str, to: str, group: Group) -> None:
         message = made_up(dice, group, sender)
-        incarnation = self.nodes[sender].context.persisted.incarnation
+        incarnation = self.nodes[sender].context.store.persisted.incarnation
         step = RaftBatchRequest([group.where[0]], [group.where[1]], [message], [], incarnation)
         self._note(f"{sender} to {to}", repr(message))
         try:

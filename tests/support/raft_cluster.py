@@ -15,7 +15,7 @@ class RaftNodes(Cluster):
         super().__init__(nodes, mode=Mode.RAFT, config=config, **settings)  # type: ignore[arg-type]
 
     def group_of(self, key: bytes) -> int:
-        return self.nodes["n1"].context.by_name["default"].groups_of([key])[0]
+        return self.nodes["n1"].context.topology.by_name["default"].groups_of([key])[0]
 
     def groups(self, node_id: str) -> dict[int, Group]:
         """Return a node's active groups of the keyspace `default`, by group number."""

@@ -17,7 +17,7 @@ def keyspace_of(cluster: Cluster) -> int:
 
 def keys_of(cluster: Cluster, group: int, count: int) -> list[bytes]:
     """Return keys of a group, in order."""
-    placement = cluster.nodes["n1"].context.by_id[keyspace_of(cluster)]
+    placement = cluster.nodes["n1"].context.topology.by_id[keyspace_of(cluster)]
     keys = (b"%06d" % i for i in range(200 * count + 2_000))
     return [key for key in keys if placement.groups_of([key]) == [group]][:count]
 
@@ -48,4 +48,4 @@ def tree_fits(cluster: Cluster, node: str, group: int) -> bool:
     for row in rows(cluster, node, group).values():
         if isinstance(row, Record) and is_intact(row):
             leaves[leaf_of(row.key)] ^= row.checksum
-    return cluster.nodes[node].context.trees.leaves(keyspace_of(cluster), group) == leaves
+    return cluster.nodes[node].context.store.trees.leaves(keyspace_of(cluster), group) == leaves

@@ -36,7 +36,7 @@ class Cutter:
 
     def __init__(self, cluster: Cluster, key: bytes = b"k") -> None:
         self.cluster = cluster
-        placement = cluster.nodes["n1"].context.by_name["default"]
+        placement = cluster.nodes["n1"].context.topology.by_name["default"]
         self.keyspace, self.epoch = placement.keyspace_id, placement.epoch
         (self.group,) = placement.groups_of([key])
         self.key = key

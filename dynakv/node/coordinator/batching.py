@@ -8,6 +8,7 @@ from dynakv import limits
 from dynakv.node.coordinator.consistency import Wanted
 from dynakv.node.coordinator.get import GetBatch
 from dynakv.node.coordinator.put import PutBatch, put_bytes
+from dynakv.node.coordinator.write import MissedWriteCallback
 from dynakv.node.messages import GetRequest, PutRequest
 from dynakv.node.replica.replica import Replica
 from dynakv.node.request.timestamps import TimestampAllocator
@@ -17,17 +18,24 @@ from dynakv.node.state.context import Context
 class Coalescing:
     """The operations that begin when the turn ends, by what their requests have in common."""
 
-    def __init__(self, ctx: Context, replica: Replica, stamper: TimestampAllocator) -> None:
+    def __init__(
+        self,
+        ctx: Context,
+        replica: Replica,
+        on_missed: MissedWriteCallback,
+        stamper: TimestampAllocator,
+    ) -> None:
         """Begin without any."""
         self._ctx = ctx
         self._replica = replica
+        self._on_missed = on_missed
         self._stamper = stamper
         self._puts: dict[object, PutBatch] = {}
         self._gets: dict[object, GetBatch] = {}
 
     def put(self, call: int, put: PutRequest, wanted: Wanted, deadline_ms: int) -> None:
         """Take a put for the end of the turn."""
-        placement = self._ctx.by_name[put.keyspace]
+        placement = self._ctx.topology.by_name[put.keyspace]
         shape = (
             put.keyspace,
             wanted.written(placement) if placement.uniform else wanted,
@@ -45,13 +53,15 @@ class Coalescing:
         if batch is None or full:
             if batch is not None:
                 batch.start()
-            batch = PutBatch(self._ctx, self._replica, self._stamper, put, wanted, deadline_ms)
+            batch = PutBatch(
+                self._ctx, self._replica, self._on_missed, self._stamper, put, wanted, deadline_ms
+            )
             self._puts[shape] = batch
         batch.add(call, put)
 
     def get(self, call: int, get: GetRequest, wanted: Wanted, deadline_ms: int) -> None:
         """Take a get for the end of the turn."""
-        placement = self._ctx.by_name[get.keyspace]
+        placement = self._ctx.topology.by_name[get.keyspace]
         kind = wanted.read(placement) if placement.uniform else wanted
         shape = (get.keyspace, kind, deadline_ms)
         batch = self._gets.get(shape)

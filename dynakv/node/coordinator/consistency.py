@@ -14,7 +14,7 @@ from dynakv.core.record import Record
 from dynakv.core.topology.layout import ConsistencyLevel
 from dynakv.errors import ErrorKind, Failure
 from dynakv.node.coordinator.read import QuorumRead
-from dynakv.node.coordinator.write import QuorumWrite
+from dynakv.node.coordinator.write import MissedWriteCallback, QuorumWrite
 from dynakv.node.replica.replica import Replica
 from dynakv.node.state.context import Context
 from dynakv.node.state.placement import Placement
@@ -66,6 +66,7 @@ class Wanted(Struct, frozen=True, gc=False):
 def write(
     ctx: Context,
     replica: Replica,
+    on_missed: MissedWriteCallback,
     placement: Placement,
     records: list[Record],
     wanted: Wanted,
@@ -80,6 +81,7 @@ def write(
         QuorumWrite(
             ctx,
             replica,
+            on_missed,
             placement,
             records,
             wanted.written(placement),
@@ -94,6 +96,7 @@ def write(
         QuorumWrite(
             ctx,
             replica,
+            on_missed,
             part,
             [records[i] for i in entries],
             wanted.written(part),

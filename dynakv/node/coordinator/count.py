@@ -19,7 +19,6 @@ from dynakv.node.messages import (
     CountResponse,
     FailureReason,
     PeerFailure,
-    SendResponse,
 )
 from dynakv.node.messages.repair import ReplicaCountRequest
 from dynakv.node.replica.replica import Reply, placement_for
@@ -34,18 +33,20 @@ def count_groups(ctx: Context, message: ReplicaCountRequest, reply: Reply) -> No
     keyspace = placement.keyspace_id
     if not all(placement.replicates(group) for group in message.groups):
         reply(PeerFailure(FailureReason.WRONG_EPOCH))
-    elif any((keyspace, group) in ctx.recovering for group in message.groups):
+    elif any((keyspace, group) in ctx.store.recovering for group in message.groups):
         reply(PeerFailure(FailureReason.RECOVERING))
     else:
 
         def counted(answer: object) -> None:
             assert isinstance(answer, CountLiveResult)
-            ctx.count_queue.finish()
+            ctx.store.count_queue.finish()
             whole = len(answer.counts) == len(message.groups)
             reply(answer if whole else PeerFailure(FailureReason.OVERLOADED))
 
         count = CountLive(keyspace, message.groups, message.now_ms)
-        if not ctx.count_queue.submit(lambda: ctx.send_request(STORE, count, 0, counted)):
+        if not ctx.store.count_queue.submit(
+            lambda: ctx.runtime.send_request(STORE, count, 0, counted)
+        ):
             reply(PeerFailure(FailureReason.OVERLOADED))
 
 
@@ -56,7 +57,7 @@ class QuorumCount:
         """Prepare the message that came under `call`."""
         self._ctx = ctx
         self._call = call
-        self._placement = ctx.by_name[message.keyspace]
+        self._placement = ctx.topology.by_name[message.keyspace]
         self._deadline_ms = deadline_ms
         groups = len(self._placement.replicas)
         end = min(message.first_group + limits.coordinator.COUNT_GROUPS_MAX, groups)
@@ -80,12 +81,14 @@ class QuorumCount:
             for replica in ordered[: placement.quorums_of(group).r]:
                 asked.setdefault(replica, []).append(group)
         self._missing = len(asked)
-        if not asked or not ctx.guard.in_sync:
+        if not asked or not ctx.clock.monitor.in_sync:
             self._finish()
             return
-        ctx.call_at(self._deadline_ms, self._finish)
-        ctx.call_at(ctx.now.mono_ms + limits.coordinator.COUNT_TIMEOUT_MS, self._hedge)
-        self._now_ms = ctx.wall_now_ms()
+        ctx.runtime.call_at(self._deadline_ms, self._finish)
+        ctx.runtime.call_at(
+            ctx.runtime.now.mono_ms + limits.coordinator.COUNT_TIMEOUT_MS, self._hedge
+        )
+        self._now_ms = ctx.clock.wall_now_ms()
         # The own one last: the others are further away.
         for replica in sorted(asked, key=lambda replica: replica == ctx.node_id):
             self._ask(replica, asked[replica])
@@ -100,7 +103,7 @@ class QuorumCount:
             count_groups(ctx, message, then)
         else:
             # Counting takes its time, which says nothing of how fast the peer is.
-            call = ctx.send_request(replica, message, self._deadline_ms, then, timed=False)
+            call = ctx.runtime.send_request(replica, message, self._deadline_ms, then, timed=False)
             self._calls.append(call)
 
     def _take(self, groups: list[int], reply: object) -> None:
@@ -142,7 +145,7 @@ class QuorumCount:
             return
         self._over = True
         for call in self._calls:
-            self._ctx.cancel_request(call)
+            self._ctx.runtime.cancel_request(call)
         keys = 0
         unlike: list[int] = []
         for group, shown in self._counted.items():
@@ -150,6 +153,4 @@ class QuorumCount:
                 keys += shown[0][0]
             else:
                 unlike.append(group)
-        self._ctx.effects.append(
-            SendResponse(self._call, CountResponse([0], keys, unlike, self._next))
-        )
+        self._ctx.runtime.send_response(self._call, CountResponse([0], keys, unlike, self._next))

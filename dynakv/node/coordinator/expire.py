@@ -10,6 +10,7 @@ from dynakv.core.record import Record, is_live, make_expiry_record, make_record
 from dynakv.core.topology.layout import ConsistencyLevel
 from dynakv.errors import ErrorKind, Failure
 from dynakv.node.coordinator.consistency import Wanted, of_a_write, read, write
+from dynakv.node.coordinator.write import MissedWriteCallback
 from dynakv.node.messages import ExpireRequest, ExpireResponse
 from dynakv.node.replica.replica import Replica
 from dynakv.node.request.callers import ResponseRouter
@@ -24,6 +25,7 @@ class ExpireBatch:
         self,
         ctx: Context,
         replica: Replica,
+        on_missed: MissedWriteCallback,
         stamper: TimestampAllocator,
         call: int,
         expire: ExpireRequest,
@@ -33,9 +35,10 @@ class ExpireBatch:
         """Prepare the message that came under `call`; `wanted` is for the write."""
         self._ctx = ctx
         self._replica = replica
+        self._on_missed = on_missed
         self._stamper = stamper
         self._expire = expire
-        self._placement = ctx.by_name[expire.keyspace]
+        self._placement = ctx.topology.by_name[expire.keyspace]
         self._wanted = wanted
         self._deadline_ms = deadline_ms
         self._callers = ResponseRouter(ctx)
@@ -70,7 +73,7 @@ class ExpireBatch:
 
     def _found(self, entries: list[int], records: list[Record | None]) -> None:
         """Write the expiry of the live ones among the entries read."""
-        now_ms = self._ctx.wall_now_ms()
+        now_ms = self._ctx.clock.wall_now_ms()
         written_entries: list[int] = []
         changes: list[Record] = []
         overtaken: list[int] = []
@@ -83,7 +86,7 @@ class ExpireBatch:
             if not _newer(change, record):
                 # So that the retry stands above it.
                 newest = max(record.value_time, record.expiry_time)
-                self._ctx.clock.observe(newest, self._ctx.wall_now_ms())
+                self._ctx.clock.hlc.observe(newest, self._ctx.clock.wall_now_ms())
                 overtaken.append(i)
                 continue
             written_entries.append(i)
@@ -113,6 +116,7 @@ class ExpireBatch:
         write(
             self._ctx,
             self._replica,
+            self._on_missed,
             self._placement,
             changes,
             self._wanted,
@@ -122,7 +126,7 @@ class ExpireBatch:
         )
 
     def _change(self, i: int, key: bytes) -> Record:
-        time, writer = self._first_time + i, self._ctx.writer
+        time, writer = self._first_time + i, self._ctx.clock.writer
         expiry_ms = self._expire.expiries_ms[i] if self._expire.expiries_ms else 0
         ttl_ms = self._expire.ttls_ms[i] if self._expire.ttls_ms else 0
         if not expiry_ms and ttl_ms:

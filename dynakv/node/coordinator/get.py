@@ -34,7 +34,7 @@ class GetBatch:
         """Begin a batch of gets like `first`, which is not yet added."""
         self._ctx = ctx
         self._replica = replica
-        self._placement = ctx.by_name[first.keyspace]
+        self._placement = ctx.topology.by_name[first.keyspace]
         self._wanted = wanted
         self._deadline_ms = deadline_ms
         self._callers = ResponseRouter(ctx)
@@ -52,7 +52,7 @@ class GetBatch:
 
     def start(self) -> None:
         """Read the entries."""
-        if not self._ctx.guard.in_sync:
+        if not self._ctx.clock.monitor.in_sync:
             self._ctx.metrics.clock_refusals += 1
             self._callers.fail_all(ErrorKind.UNAVAILABLE, describe_clock_problem(self._ctx))
             return
@@ -69,7 +69,7 @@ class GetBatch:
         )
 
     def _found(self, entries: list[int], records: list[Record | None]) -> None:
-        now_ms = self._ctx.wall_now_ms()
+        now_ms = self._ctx.clock.wall_now_ms()
 
         def part(own: list[int], mine: list[int]) -> GetResponse:
             seen = [records[i] for i in mine]

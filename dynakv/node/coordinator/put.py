@@ -14,6 +14,7 @@ from dynakv.core.hlc import wall_ms_of
 from dynakv.core.record import Record, is_live, make_record, make_value_record, merge
 from dynakv.errors import ErrorKind, Failure
 from dynakv.node.coordinator.consistency import Wanted, of_a_write, read, write
+from dynakv.node.coordinator.write import MissedWriteCallback
 from dynakv.node.messages import KEEP_EXPIRY, PutRequest, PutResponse, ResponseBudget
 from dynakv.node.replica.replica import Replica
 from dynakv.node.request.callers import ResponseRouter
@@ -31,6 +32,7 @@ class PutBatch:
         "_deadline_ms",
         "_expiries_ms",
         "_keys",
+        "_on_missed",
         "_placement",
         "_previous",
         "_replica",
@@ -48,6 +50,7 @@ class PutBatch:
         self,
         ctx: Context,
         replica: Replica,
+        on_missed: MissedWriteCallback,
         stamper: TimestampAllocator,
         first: PutRequest,
         wanted: Wanted,
@@ -56,8 +59,9 @@ class PutBatch:
         """Begin a batch of puts like `first`, which is not yet added."""
         self._ctx = ctx
         self._replica = replica
+        self._on_missed = on_missed
         self._stamper = stamper
-        self._placement = ctx.by_name[first.keyspace]
+        self._placement = ctx.topology.by_name[first.keyspace]
         self._wanted = wanted
         self._deadline_ms = deadline_ms
         self._previous = first.previous
@@ -102,7 +106,7 @@ class PutBatch:
         self._ctx.metrics.puts += len(self._keys)
         if self._times is not None:
             # The clock follows what clients stamp, so that later writes stand above theirs.
-            self._ctx.clock.observe(max(self._times), self._ctx.wall_now_ms())
+            self._ctx.clock.hlc.observe(max(self._times), self._ctx.clock.wall_now_ms())
         if self._previous and not self._counts:
             where, how = (self._ctx, self._replica, self._placement), self._wanted
             found, refuse = self._found, of_a_write(self._callers.fail)
@@ -123,6 +127,7 @@ class PutBatch:
         write(
             self._ctx,
             self._replica,
+            self._on_missed,
             self._placement,
             records,
             self._wanted,
@@ -169,6 +174,7 @@ class PutBatch:
         write(
             self._ctx,
             self._replica,
+            self._on_missed,
             self._placement,
             list(records.values()),
             self._wanted,
@@ -179,7 +185,7 @@ class PutBatch:
 
     def _record(self, i: int, time: int) -> Record:
         """Return the record of one entry under its stamp."""
-        writer = self._ctx.writer if self._writers is None else self._writers[i]
+        writer = self._ctx.clock.writer if self._writers is None else self._writers[i]
         expiry_ms = 0 if self._expiries_ms is None else self._expiries_ms[i]
         ttl_ms = 0 if self._ttls_ms is None else self._ttls_ms[i]
         ttl_ms = ttl_ms or self._placement.keyspace.settings.default_ttl_ms
@@ -193,7 +199,7 @@ class PutBatch:
         assert times is not None
         default_ttl_ms = self._placement.keyspace.settings.default_ttl_ms
         if self._ttls_ms is None and self._expiries_ms is None and not default_ttl_ms:
-            writers = self._writers or repeat(self._ctx.writer)
+            writers = self._writers or repeat(self._ctx.clock.writer)
             return [  # as `_record` does where nothing expires: nearly all puts
                 make_record(key, value, 0, time, writer)
                 for key, value, time, writer in zip(
@@ -208,7 +214,7 @@ class PutBatch:
         entries: list[int],
         seen: list[Record | None] | dict[int, Record | None],
     ) -> None:
-        now_ms = self._ctx.wall_now_ms()
+        now_ms = self._ctx.clock.wall_now_ms()
 
         def part(own: list[int], mine: list[int]) -> PutResponse:
             previous = None

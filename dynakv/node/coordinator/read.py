@@ -165,10 +165,12 @@ class QuorumRead:
                     chosen[replica] = chosen[replica] + entries
                 else:
                     chosen[replica] = entries
-        ctx.call_at(self._deadline_ms, self._expire)
+        ctx.runtime.call_at(self._deadline_ms, self._expire)
         if self._spare:
-            ctx.latency.earn_hedge_budget(len(self._findings.keys))
-            ctx.call_at(ctx.now.mono_ms + ctx.latency.hedge_after_ms(), self._hedge)
+            ctx.runtime.latency.earn_hedge_budget(len(self._findings.keys))
+            ctx.runtime.call_at(
+                ctx.runtime.now.mono_ms + ctx.runtime.latency.hedge_after_ms(), self._hedge
+            )
         if len(sets) > 1:
             asked = {replica: sorted(entries) for replica, entries in asked.items()}
         for replica, entries in asked.items():
@@ -182,16 +184,16 @@ class QuorumRead:
         if len(entries) < len(keys):
             keys = [keys[i] for i in entries]
         load = ReplicaReadRequest(self._placement.keyspace_id, self._placement.epoch, keys, digests)
-        then = partial(self._loaded, replica, entries, ctx.now.mono_ms)
+        then = partial(self._loaded, replica, entries, ctx.runtime.now.mono_ms)
         self._out += 1
         if replica == ctx.node_id:
             self._replica.load(load, then, self._deadline_ms, own=True)
         else:
-            self._calls.append(ctx.send_request(replica, load, self._deadline_ms, then))
+            self._calls.append(ctx.runtime.send_request(replica, load, self._deadline_ms, then))
 
     def _loaded(self, replica: NodeId, entries: list[int], asked_ms: int, reply: object) -> None:
         if replica != self._ctx.node_id:
-            self._ctx.latency.record_read_latency(self._ctx.now.mono_ms - asked_ms)
+            self._ctx.runtime.latency.record_read_latency(self._ctx.runtime.now.mono_ms - asked_ms)
         if self._over:
             return
         if isinstance(reply, PeerFailure):
@@ -374,7 +376,9 @@ class QuorumRead:
     def _hear(self, i: int, floor: int) -> None:
         """Let the own replica adopt a higher floor that another stands under."""
         group = self._placement.groups_of([self._findings.keys[i]])[0]
-        self._ctx.gc_watermarks.observe_peer_watermark(self._placement.keyspace_id, group, floor)
+        self._ctx.store.gc_watermarks.observe_peer_watermark(
+            self._placement.keyspace_id, group, floor
+        )
 
     def _settle(self, entries: list[int]) -> None:
         settled = self._findings.settled
@@ -412,18 +416,18 @@ class QuorumRead:
         """Ask the remaining replicas too, or look again later whether that may be."""
         if not self._open or self._over:
             return
-        ctx, pace, now_ms = self._ctx, self._ctx.latency, self._ctx.now.mono_ms
+        ctx, pace, now_ms = self._ctx, self._ctx.runtime.latency, self._ctx.runtime.now.mono_ms
         # What may be hedged grows by other reads, and these may wait for this one.
         impatient = now_ms >= self._patient_until_ms
         if pace.try_hedge(self._open) or (impatient and pace.try_forced_hedge(now_ms)):
             ctx.metrics.hedged_reads += 1
             self._ask_spare()
         else:
-            ctx.call_at(now_ms + ctx.config.hedge_delay_ms, self._hedge)
+            ctx.runtime.call_at(now_ms + ctx.config.hedge_delay_ms, self._hedge)
 
     def _expire(self) -> None:
         for call in self._calls:
-            self._ctx.cancel_request(call)
+            self._ctx.runtime.cancel_request(call)
         self._writes.forget()
         self._over = True
         if self._open:
@@ -436,7 +440,7 @@ class QuorumRead:
 
     def _release(self) -> None:
         """Let go of values and callers: a late disk or the timer of a hedge may keep this."""
-        self._ctx.cancel_timer(self._deadline_ms, self._expire)
+        self._ctx.runtime.cancel_timer(self._deadline_ms, self._expire)
         self._over = True
         self._findings.release()
         self._writes.release()

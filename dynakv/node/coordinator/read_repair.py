@@ -180,7 +180,7 @@ class WriteBack:
     def forget(self) -> None:
         """Ignore the replies to the saves that are still out: the deadline has come."""
         for call in self._calls:
-            self._ctx.cancel_request(call)
+            self._ctx.runtime.cancel_request(call)
 
     def release(self) -> None:
         """Let go of values, and of the read."""
@@ -213,7 +213,7 @@ class WriteBack:
         if replica == ctx.node_id:
             self._replica.save(save, then, own=False)
         else:
-            self._calls.append(ctx.send_request(replica, save, self._deadline_ms, then))
+            self._calls.append(ctx.runtime.send_request(replica, save, self._deadline_ms, then))
 
     def _saved(
         self, replica: NodeId, entries: list[int], rest: list[Record], reply: object
@@ -255,11 +255,11 @@ class WriteBack:
         group = self._placement.groups_of([self._findings.keys[i]])[0]
         keyspace, own = self._placement.keyspace_id, self._ctx.node_id
         if self._placement.is_leaderless_replica[group] and replica != own:
-            self._ctx.repair_queue.add(keyspace, group, replica)
+            self._ctx.tasks.repair_queue.add(keyspace, group, replica)
             return
         for peer in self._placement.replicas[group]:
             if peer != own:
-                self._ctx.repair_queue.add(keyspace, group, peer)
+                self._ctx.tasks.repair_queue.add(keyspace, group, peer)
 
     def _replicas_of(self, i: int) -> tuple[NodeId, ...]:
         group = self._placement.groups_of([self._findings.keys[i]])[0]

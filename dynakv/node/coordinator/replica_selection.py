@@ -10,7 +10,7 @@ def by_preference(ctx: Context, replicas: tuple[NodeId, ...]) -> list[NodeId]:
     turn = ctx.metrics.gets % len(replicas)  # spreads the work over equal candidates
     rotated = replicas[turn:] + replicas[:turn]
     own = ctx.node_id
-    now_ms, up, slow = ctx.now.mono_ms, ctx.reachability.is_up, ctx.latency.is_slow
+    now_ms, up, slow = ctx.runtime.now.mono_ms, ctx.peers.is_up, ctx.runtime.latency.is_slow
     ranks = [
         3 if r != own and not up(r) else 2 if slow(r, now_ms) else int(r != own) for r in rotated
     ]
@@ -24,5 +24,5 @@ def patient_until_ms(ctx: Context, deadline_ms: int) -> int:
 
     A peer can be silent and yet answer heartbeats: then it is up, and nothing reports a failure.
     """
-    now_ms = ctx.now.mono_ms
+    now_ms = ctx.runtime.now.mono_ms
     return now_ms + (deadline_ms - now_ms) // limits.coordinator.READ_ALL_DIVISOR

@@ -26,7 +26,6 @@ from dynakv.node.messages import (
     ReplicaScanRequest,
     ReplicaScanResponse,
     ReplicaWriteRequest,
-    SendResponse,
 )
 from dynakv.node.replica.apply import page_of
 from dynakv.node.replica.replica import Replica
@@ -63,7 +62,7 @@ class QuorumScan:
         self._replica = replica
         self._call = call
         self._message = message
-        self._placement = ctx.by_name[message.keyspace]
+        self._placement = ctx.topology.by_name[message.keyspace]
         self._deadline_ms = deadline_ms
         self._limit = min(
             message.limit or limits.storage.PAGE_ROWS_MAX, limits.storage.PAGE_ROWS_MAX
@@ -82,7 +81,7 @@ class QuorumScan:
     def start(self) -> None:
         """Ask rq replicas of every group."""
         ctx, quorums_of = self._ctx, self._placement.quorums_of
-        if not ctx.guard.in_sync:
+        if not ctx.clock.monitor.in_sync:
             ctx.metrics.clock_refusals += 1
             self._refuse(ErrorKind.UNAVAILABLE, describe_clock_problem(ctx))
             return
@@ -101,8 +100,8 @@ class QuorumScan:
         if not asked:  # groups that there are not hold no keys
             self._finish()
             return
-        ctx.call_at(self._deadline_ms, self._expire)
-        ctx.call_at(patient_until_ms(ctx, self._deadline_ms), self._hedge)
+        ctx.runtime.call_at(self._deadline_ms, self._expire)
+        ctx.runtime.call_at(patient_until_ms(ctx, self._deadline_ms), self._hedge)
         for replica in sorted(asked, key=lambda replica: replica == ctx.node_id):
             self._ask(replica, asked[replica])
 
@@ -122,7 +121,7 @@ class QuorumScan:
         if replica == ctx.node_id:
             self._replica.scan(scan, then, self._deadline_ms)
         else:
-            self._calls.append(ctx.send_request(replica, scan, self._deadline_ms, then))
+            self._calls.append(ctx.runtime.send_request(replica, scan, self._deadline_ms, then))
 
     def _scanned(self, replica: str, groups: list[int], reply: object) -> None:
         if self._over:
@@ -160,10 +159,10 @@ class QuorumScan:
         if self._over or not any(self._spare):
             return
         ctx = self._ctx
-        if ctx.latency.try_forced_hedge(ctx.now.mono_ms):
+        if ctx.runtime.latency.try_forced_hedge(ctx.runtime.now.mono_ms):
             self._ask_spare(range(len(self._spare)))
         else:
-            ctx.call_at(ctx.now.mono_ms + ctx.config.hedge_delay_ms, self._hedge)
+            ctx.runtime.call_at(ctx.runtime.now.mono_ms + ctx.config.hedge_delay_ms, self._hedge)
 
     def _ask_spare(self, groups: Iterable[int]) -> None:
         """Ask the replicas not asked yet of those of these groups that lack an answer."""
@@ -183,7 +182,7 @@ class QuorumScan:
         ends = [reply.next for _, _, reply in replies if reply.next is not None]
         end = min(ends, default=None)
         held = self._held(replies, end)
-        now_ms = ctx.wall_now_ms()
+        now_ms = ctx.clock.wall_now_ms()
         winners = (held[key].winner() for key in sorted(held))
         shown = (winner for winner in winners if winner is not None and is_live(winner, now_ms))
         page = page_of(list(islice(shown, self._limit + 1)), self._limit, end)
@@ -191,7 +190,7 @@ class QuorumScan:
         # checksum fits its empty value, so that no replica would refuse it.
         if not self._message.keys_only:
             self._repair(held)
-        ctx.effects.append(SendResponse(self._call, page))
+        ctx.runtime.send_response(self._call, page)
 
     def _held(
         self, replies: list[tuple[str, list[int], ReplicaScanResponse]], end: bytes | None
@@ -234,14 +233,14 @@ class QuorumScan:
                 self._replica.save(save, lambda _: None, own=False)
             else:
                 self._calls.append(
-                    ctx.send_request(replica, save, self._deadline_ms, lambda _: None)
+                    ctx.runtime.send_request(replica, save, self._deadline_ms, lambda _: None)
                 )
 
     def _expire(self) -> None:
         # Not before: who leaves an ask unanswered counts as slow, and the next page is asked of
         # others at once.
         for call in self._calls:
-            self._ctx.cancel_request(call)
+            self._ctx.runtime.cancel_request(call)
         if not self._over:
             self._refuse(ErrorKind.TIMEOUT, "too few replicas answered in time")
 
@@ -253,9 +252,7 @@ class QuorumScan:
             f" {self._placement.keyspace.n} replicas of every shard group"
             f" (keyspace {self._placement.name}){format_corruption_hint(self._damaged)}"
         )
-        self._ctx.effects.append(
-            SendResponse(self._call, ErrorResponse([0], Failure(kind, reason)))
-        )
+        self._ctx.runtime.send_response(self._call, ErrorResponse([0], Failure(kind, reason)))
 
     def _end(self) -> None:
         self._over = True

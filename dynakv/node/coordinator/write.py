@@ -33,6 +33,10 @@ from dynakv.node.state.placement import Placement
 
 _SETTLED: Final = -(1 << 20)  # added to a count of acknowledgements: answered as failed
 
+# Called with a keyspace, a replica, the records that another replica stored but this one may have
+# missed, and the status that this replica returned for them (None if it did not respond).
+MissedWriteCallback = Callable[[Placement, NodeId, list[Record], KeyStatus | None], None]
+
 
 class QuorumWrite:
     """Brings records to w of their replicas; many keys, one ask per replica.
@@ -53,6 +57,7 @@ class QuorumWrite:
         "_full",
         "_lost",
         "_missed",
+        "_on_missed",
         "_placement",
         "_previous",
         "_records",
@@ -68,6 +73,7 @@ class QuorumWrite:
         self,
         ctx: Context,
         replica: Replica,
+        on_missed: MissedWriteCallback,
         placement: Placement,
         records: list[Record],
         w: int,
@@ -80,6 +86,7 @@ class QuorumWrite:
         """Prepare; `deadline_ms` is monotonic, `previous` as in Save."""
         self._ctx = ctx
         self._replica = replica
+        self._on_missed = on_missed
         self._placement = placement
         self._records = records
         self._w = w
@@ -107,7 +114,7 @@ class QuorumWrite:
         asked: dict[NodeId, list[int]] = {}
         sets = self._placement.split_by_replicas(keys)
         for replicas, entries in sets.items():
-            up = sum(replica == own or ctx.reachability.is_up(replica) for replica in replicas)
+            up = sum(replica == own or ctx.peers.is_up(replica) for replica in replicas)
             if up < self._w:
                 self._fail(entries, ErrorKind.UNAVAILABLE, self._too_few("up", up, len(replicas)))
                 continue
@@ -118,7 +125,7 @@ class QuorumWrite:
         if len(sets) > 1:
             asked = {replica: sorted(entries) for replica, entries in asked.items()}
         self._asked = asked
-        ctx.call_at(self._deadline_ms, self._expire)
+        ctx.runtime.call_at(self._deadline_ms, self._expire)
         whole = self._save(self._records)
         for replica in [replica for replica in asked if replica != own]:
             self._ask(replica, asked[replica], whole)
@@ -141,7 +148,7 @@ class QuorumWrite:
         if replica == ctx.node_id:
             self._replica.save(save, then, own=True)
         else:
-            self._calls.append(ctx.send_request(replica, save, self._deadline_ms, then))
+            self._calls.append(ctx.runtime.send_request(replica, save, self._deadline_ms, then))
 
     def _saved(self, replica: NodeId, entries: list[int], reply: object) -> None:
         if self._asked.pop(replica, None) is None:
@@ -162,11 +169,11 @@ class QuorumWrite:
         for replica, entries, outcome in self._missed:
             taken = [self._records[i] for i in entries if self._has_acks(i)]
             if taken:
-                self._ctx.missed(self._placement, replica, taken, outcome)
+                self._on_missed(self._placement, replica, taken, outcome)
         self._missed = []
         self._records = []
         if not self._undecided:
-            self._ctx.cancel_timer(self._deadline_ms, self._expire)
+            self._ctx.runtime.cancel_timer(self._deadline_ms, self._expire)
 
     def _has_acks(self, i: int) -> bool:
         acks = self._acks[i]
@@ -254,7 +261,7 @@ class QuorumWrite:
     def _expire(self) -> None:
         """End at the deadline: what is undecided may have happened."""
         for call in self._calls:
-            self._ctx.cancel_request(call)
+            self._ctx.runtime.cancel_request(call)
         if self._undecided:
             open_ones = [i for i, acks in enumerate(self._acks) if 0 <= acks < self._w]
             self._fail(open_ones, ErrorKind.UNKNOWN, self._no_quorum())

@@ -88,18 +88,20 @@ class HintDelivery:
             self._later(target, 0)
 
     def _later(self, target: Target, delay_ms: int) -> None:
-        self._ctx.call_at(self._ctx.now.mono_ms + delay_ms, partial(self._step, target))
+        self._ctx.runtime.call_at(
+            self._ctx.runtime.now.mono_ms + delay_ms, partial(self._step, target)
+        )
 
     def _step(self, target: Target) -> None:
         """Begin a run, if there is anything to do now."""
         ctx = self._ctx
         shelf = target.next_shelf()
-        placement = None if shelf is None else ctx.by_id.get(shelf.keyspace_id)
+        placement = None if shelf is None else ctx.topology.by_id.get(shelf.keyspace_id)
         if shelf is None:
             self._rest(target)
         elif placement is None:  # about to be forgotten
             self._later(target, ctx.config.heartbeat_interval_ms)
-        elif ctx.reachability.is_up(target.peer):
+        elif ctx.peers.is_up(target.peer):
             self._show(target)
             run = _Run(shelf, placement, self._too_old_ms(), sweeps=False)
             shelf.groups = {}
@@ -115,7 +117,7 @@ class HintDelivery:
     def _rest(self, target: Target) -> None:
         """There are no hints for the target any more."""
         if target.delivered:
-            self._ctx.log_event("hints_delivered", peer=target.peer, rows=target.delivered)
+            self._ctx.runtime.log_event("hints_delivered", peer=target.peer, rows=target.delivered)
         self._end_task(target)
         target.busy = target.shedding = False
         target.delivered = target.failures = 0
@@ -124,25 +126,25 @@ class HintDelivery:
         """Show operators a delivery that goes on."""
         ctx = self._ctx
         if target.task is None:
-            about, now_ms = f"for {target.peer}", ctx.now.mono_ms
+            about, now_ms = f"for {target.peer}", ctx.runtime.now.mono_ms
             target.task = ctx.tasks.begin(TaskKind.HINTS, about, target.rows, now_ms)
         target.task.total = target.task.done + target.rows
 
     def _end_task(self, target: Target, why: str = "") -> None:
         if target.task is not None:
-            self._ctx.tasks.end(target.task, self._ctx.now.mono_ms, why)
+            self._ctx.tasks.end(target.task, self._ctx.runtime.now.mono_ms, why)
             target.task = None
 
     def _sweep_due(self, shelf: Shelf) -> bool:
         oldest_ms = shelf.oldest_ms
-        if oldest_ms is None or self._ctx.now.mono_ms < shelf.sweep_at_ms:
+        if oldest_ms is None or self._ctx.runtime.now.mono_ms < shelf.sweep_at_ms:
             return False
         return oldest_ms < self._too_old_ms()
 
     def _too_old_ms(self) -> int:
         """Return the wall clock before which a hint is too old; nothing is while in doubt."""
         ctx = self._ctx
-        return ctx.wall_now_ms() - ctx.config.hint_age_ms if ctx.guard.in_sync else 0
+        return ctx.clock.wall_now_ms() - ctx.config.hint_age_ms if ctx.clock.monitor.in_sync else 0
 
     # --- a page ------------------------------------------------------------------------------
 
@@ -153,10 +155,10 @@ class HintDelivery:
             count = shelf.target.groups_at_once
             run.chunk, run.todo = run.todo[:count], run.todo[count:]
             run.after = None
-        if not run.chunk or run.failed or ctx.reachability.is_up(shelf.target.peer) == run.sweeps:
+        if not run.chunk or run.failed or ctx.peers.is_up(shelf.target.peer) == run.sweeps:
             self._end(run)
             return
-        run.began_ms = ctx.now.mono_ms
+        run.began_ms = ctx.runtime.now.mono_ms
         scan = ScanRecords(
             shelf.hidden,
             run.chunk,
@@ -168,7 +170,7 @@ class HintDelivery:
             keys_only=run.sweeps,
             for_purge=True,
         )
-        ctx.send_request(STORE, scan, 0, partial(self._paged, run))
+        ctx.runtime.send_request(STORE, scan, 0, partial(self._paged, run))
 
     def _paged(self, run: _Run, page: object) -> None:
         """Sort out a page: damaged, too old, to be sent."""
@@ -195,8 +197,10 @@ class HintDelivery:
             return
         save = ReplicaWriteRequest(run.placement.keyspace_id, run.placement.epoch, records)
         then = partial(self._saved, run, records, old)
-        deadline_ms = self._ctx.deadline(self._ctx.config.repair_timeout_ms)  # as large, as patient
-        self._ctx.send_request(run.shelf.target.peer, save, deadline_ms, then)
+        deadline_ms = self._ctx.runtime.deadline(
+            self._ctx.config.repair_timeout_ms
+        )  # as large, as patient
+        self._ctx.runtime.send_request(run.shelf.target.peer, save, deadline_ms, then)
 
     def _saved(self, run: _Run, records: list[Record], old: list[Record], reply: object) -> None:
         """Remove what the target took; what it did not take stays for a later run.
@@ -231,7 +235,7 @@ class HintDelivery:
         groups = run.placement.groups_of(keys)
         checksums = [record.checksum for record in records]
         message = PurgeRecords(run.shelf.hidden, groups, keys, checksums)
-        self._ctx.send_request(STORE, message, 0, partial(self._dropped, run, groups))
+        self._ctx.runtime.send_request(STORE, message, 0, partial(self._dropped, run, groups))
 
     def _dropped(self, run: _Run, groups: list[int], reply: object) -> None:
         assert isinstance(reply, PurgeRecordsResult)
@@ -254,9 +258,9 @@ class HintDelivery:
 
     def _go_on(self, run: _Run) -> None:
         """Read the next page, after a pause as long as this one took and a little more."""
-        now_ms = self._ctx.now.mono_ms
+        now_ms = self._ctx.runtime.now.mono_ms
         took_ms = min(now_ms - run.began_ms, limits.hints.PAUSE_MS_MAX)
-        self._ctx.call_at(
+        self._ctx.runtime.call_at(
             now_ms + self._ctx.config.hint_pause_ms + took_ms, partial(self._read, run)
         )
 
@@ -269,7 +273,8 @@ class HintDelivery:
             if over:
                 shelf.oldest_ms = run.too_old_ms  # what is left was stamped later
                 shelf.sweep_at_ms = (
-                    ctx.now.mono_ms + ctx.config.hint_age_ms // limits.hints.EXPIRY_CHECKS_PER_AGE
+                    ctx.runtime.now.mono_ms
+                    + ctx.config.hint_age_ms // limits.hints.EXPIRY_CHECKS_PER_AGE
                 )
             self._later(target, 0 if not over else ctx.config.heartbeat_interval_ms)
             return
@@ -291,7 +296,7 @@ class HintDelivery:
 
     def _hand_over(self, run: _Run, keys: list[bytes]) -> None:
         for group in run.placement.groups_of(keys):
-            self._ctx.repair_queue.add(run.shelf.keyspace_id, group, run.shelf.target.peer)
+            self._ctx.tasks.repair_queue.add(run.shelf.keyspace_id, group, run.shelf.target.peer)
 
     def _drop_damaged(self, run: _Run, keys: list[bytes]) -> None:
         """A damaged hint cannot be delivered any more, which is no failure of the target."""

@@ -42,19 +42,18 @@ class Hints:
         self._ctx = ctx
         self._delivery = HintDelivery(ctx)
         self._clearing = HintClearing(ctx)
-        self._targets = {peer: Target(peer) for peer in ctx.peers}
+        self._targets = {peer: Target(peer) for peer in ctx.peers.ids}
         self._shelves: dict[_Key, Shelf] = {}
         self._uncounted: dict[_Key, None] = {}
         self._queue: dict[_Key, None] = {}  # shelves with hints that wait for the disk
         self._waiting_bytes = 0
         self._counting = True
         self._writing = False
-        for peer in ctx.peers:
-            for placement in ctx.by_id.values():
+        for peer in ctx.peers.ids:
+            for placement in ctx.topology.by_id.values():
                 self._shelf(placement, peer)
-        ctx.missed = self.missed
-        ctx.on_layout.append(self._forget_members)
-        for hidden, groups_count, _ in group_entries(ctx.persisted.metadata, DROPPED_HINTS):
+        ctx.topology.subscribe(self._forget_members)
+        for hidden, groups_count, _ in group_entries(ctx.store.persisted.metadata, DROPPED_HINTS):
             self._clearing.go_on(hidden, groups_count)
         self._count()
 
@@ -67,16 +66,19 @@ class Hints:
 
     def _age_ms(self, target: Target) -> int | None:
         oldest_ms = target.oldest_ms()
-        return None if oldest_ms is None else max(0, self._ctx.wall_now_ms() - oldest_ms)
+        return None if oldest_ms is None else max(0, self._ctx.clock.wall_now_ms() - oldest_ms)
 
     def missed(
         self, placement: Placement, peer: NodeId, records: list[Record], outcome: KeyStatus | None
     ) -> None:
         """Keep what a replica did not take, or perhaps not, of writes that others took."""
         groups = placement.groups_of([record.key for record in records])
-        if outcome is KeyStatus.NOT_REPLICA or placement.keyspace_id not in self._ctx.by_id:
+        if (
+            outcome is KeyStatus.NOT_REPLICA
+            or placement.keyspace_id not in self._ctx.topology.by_id
+        ):
             return  # it holds the group no more, or nobody does, and so lacks nothing
-        if peer != self._ctx.node_id and peer not in self._ctx.peers:
+        if peer != self._ctx.node_id and peer not in self._ctx.peers.ids:
             return  # it has left the cluster meanwhile
         if peer == self._ctx.node_id:
             self._missed_here(placement, groups)
@@ -87,12 +89,12 @@ class Hints:
 
     def forget_keyspace(self, keyspace_id: int) -> None:
         """Remove all hints of a keyspace that was dropped, also across restarts."""
-        self._ctx.repair_queue.remove_keyspace(keyspace_id)
+        self._ctx.tasks.repair_queue.remove_keyspace(keyspace_id)
         self._forget([key for key in self._shelves if key[1] == keyspace_id])
 
     def _forget_members(self) -> None:
         """Remove the hints for nodes that are no members any more."""
-        known = dict.fromkeys(self._ctx.peers)
+        known = dict.fromkeys(self._ctx.peers.ids)
         self._forget([key for key in self._shelves if key[0] not in known])
         self._targets = {peer: t for peer, t in self._targets.items() if peer in known}
 
@@ -113,19 +115,19 @@ class Hints:
         for group in groups:
             for peer in placement.replicas[group]:
                 if peer != self._ctx.node_id:
-                    self._ctx.repair_queue.add(placement.keyspace_id, group, peer)
+                    self._ctx.tasks.repair_queue.add(placement.keyspace_id, group, peer)
 
     def _keep(self, shelf: Shelf, groups: list[int], records: list[Record]) -> None:
         ctx, target = self._ctx, shelf.target
         if self._clearing.clears(shelf.hidden):
             self._hand_over(shelf.keyspace_id, groups, target.peer)
             return
-        oldest_ms = ctx.wall_now_ms() - ctx.config.hint_age_ms
+        oldest_ms = ctx.clock.wall_now_ms() - ctx.config.hint_age_ms
         room = min(
             ctx.config.hint_bytes_max - target.bytes - target.waiting_bytes(),
             limits.hints.WAITING_BYTES_MAX - self._waiting_bytes,
         )
-        if ctx.disk_usage:
+        if ctx.store.disk_usage:
             room = 0
         no_room: list[int] = []
         for group, record in zip(groups, records, strict=True):
@@ -157,11 +159,11 @@ class Hints:
         self._hand_over(shelf.keyspace_id, groups, target.peer)
         if not target.shedding:
             target.shedding = True
-            self._ctx.log_event("hints_have_no_room", peer=target.peer, bytes=target.bytes)
+            self._ctx.runtime.log_event("hints_have_no_room", peer=target.peer, bytes=target.bytes)
 
     def _hand_over(self, keyspace_id: int, groups: list[int], peer: NodeId) -> None:
         for group in groups:
-            self._ctx.repair_queue.add(keyspace_id, group, peer)
+            self._ctx.tasks.repair_queue.add(keyspace_id, group, peer)
 
     def _write(self) -> None:
         """Write what waits on one shelf: one transaction's share at a time, foreground work has
@@ -172,7 +174,7 @@ class Hints:
         if key is None:
             return
         shelf = self._shelves[key]
-        if self._ctx.disk_usage:
+        if self._ctx.store.disk_usage:
             self._shed(shelf, self._unqueue(key, shelf))
             self._write()
             return
@@ -182,7 +184,7 @@ class Hints:
             self._queue[key] = None
         self._writing = True
         message = MergeRecords(shelf.hidden, groups, records)
-        self._ctx.send_request(STORE, message, 0, partial(self._written, shelf, message))
+        self._ctx.runtime.send_request(STORE, message, 0, partial(self._written, shelf, message))
 
     def _taken(self, shelf: Shelf) -> tuple[list[int], list[Record]]:
         groups: list[int] = []
@@ -252,7 +254,7 @@ class Hints:
             del self._uncounted[key]
             shelf = self._shelves[key]
             message = CountRecords(shelf.hidden)
-            self._ctx.send_request(STORE, message, 0, partial(self._counted, shelf))
+            self._ctx.runtime.send_request(STORE, message, 0, partial(self._counted, shelf))
 
     def _counted(self, shelf: Shelf, reply: object) -> None:
         assert isinstance(reply, CountRecordsResult)
@@ -266,4 +268,4 @@ class Hints:
         if not shelf.gone:
             self._delivery.wake(shelf.target)
         # Counting many rows takes a reader's time: it shall not take all of it.
-        ctx.call_at(ctx.now.mono_ms + ctx.config.hint_pause_ms, self._count)
+        ctx.runtime.call_at(ctx.runtime.now.mono_ms + ctx.config.hint_pause_ms, self._count)

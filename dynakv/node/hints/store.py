@@ -70,7 +70,7 @@ class HintClearing:
             assert isinstance(reply, PutMetadataResult)
             self.go_on(hidden, groups_count)
 
-        self._ctx.send_request(STORE, message, 0, kept)
+        self._ctx.runtime.send_request(STORE, message, 0, kept)
 
     def go_on(self, hidden: int, groups_count: int) -> None:
         """Remove what is left of a hidden keyspace that is to be emptied."""
@@ -82,7 +82,7 @@ class HintClearing:
         ctx = self._ctx
         if group == groups_count:
             done: dict[str, bytes | None] = {group_key(DROPPED_HINTS, hidden, groups_count): None}
-            ctx.send_request(STORE, PutMetadata(done), 0, _ignored)
+            ctx.runtime.send_request(STORE, PutMetadata(done), 0, _ignored)
             del self._busy[hidden]  # what is written from now on comes after that
             return
         scan = scan_for_purge(hidden, group, after)
@@ -95,7 +95,7 @@ class HintClearing:
                 return
             checksums = [row.checksum if isinstance(row, Record) else 0 for row in reply.rows]
             drop = PurgeRecords(hidden, [group] * len(reply.keys), reply.keys, checksums)
-            ctx.send_request(STORE, drop, 0, partial(dropped, reply))
+            ctx.runtime.send_request(STORE, drop, 0, partial(dropped, reply))
 
         def dropped(page: ScanRecordsResult, reply: object) -> None:
             assert isinstance(reply, PurgeRecordsResult)
@@ -104,9 +104,9 @@ class HintClearing:
             ]  # damaged
             drop_damaged(ctx, hidden, [group] * len(stayed), stayed)
             go_on = partial(self._group, hidden, groups_count, group, page.keys[-1])
-            ctx.call_at(ctx.now.mono_ms + ctx.config.hint_pause_ms, go_on)
+            ctx.runtime.call_at(ctx.runtime.now.mono_ms + ctx.config.hint_pause_ms, go_on)
 
-        ctx.send_request(STORE, scan, 0, read)
+        ctx.runtime.send_request(STORE, scan, 0, read)
 
 
 def hidden_keyspace(peer: NodeId, keyspace_id: int) -> int:

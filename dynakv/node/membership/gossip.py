@@ -19,6 +19,7 @@ from dynakv.core.gossip.messages import (
     PingReqAck,
     PushPull,
 )
+from dynakv.core.gossip.suspicion import Liveness
 from dynakv.core.gossip.swim import GossipIntervals, ResponseCallback, Swim
 from dynakv.core.topology.layout import NodeId
 from dynakv.node.messages import FailureReason, PeerFailure, PeerResponse
@@ -37,24 +38,23 @@ class Gossiping:
         self._ctx = ctx
         self._machine = Swim(
             ctx.node_id,
-            [str(member.node_id) for member in ctx.layout.members],
-            ctx.layout.cluster_id,
+            [str(member.node_id) for member in ctx.topology.layout.members],
+            ctx.topology.layout.cluster_id,
             scaled(ctx.config.heartbeat_interval_ms),
-            ctx.random,
+            ctx.runtime.random,
             self._ask,
-            ctx.now.mono_ms,
+            ctx.runtime.now.mono_ms,
         )
-        self._members = dict.fromkeys(ctx.peers)
-        ctx.on_layout.append(self._follow)
+        self._members = dict.fromkeys(ctx.peers.ids)
+        ctx.topology.subscribe(self._follow)
         self._wakes_ms = -1  # the next timer set
-        self._described_ms = ctx.now.mono_ms
-        ctx.beliefs = self._machine.states
+        self._described_ms = ctx.runtime.now.mono_ms
         self._describe()
         self._sleep()
 
     def _follow(self) -> None:
         """Count members in and out, as the layout says."""
-        peers = dict.fromkeys(self._ctx.peers)
+        peers = dict.fromkeys(self._ctx.peers.ids)
         for gone in [peer for peer in self._members if peer not in peers]:
             self._machine.remove_member(gone)
         for peer in peers:
@@ -73,8 +73,12 @@ class Gossiping:
                 else found
             )
 
-        self._machine.handle_request(sender, question, self._ctx.now.mono_ms, answer)
+        self._machine.handle_request(sender, question, self._ctx.runtime.now.mono_ms, answer)
         self._done()
+
+    def states(self) -> dict[str, Liveness]:
+        """Return the gossip state of each peer."""
+        return self._machine.states()
 
     def leave(self) -> None:
         """Tell some peers now, and by them all, that this node stops."""
@@ -89,25 +93,27 @@ class Gossiping:
 
         def answered(reply: object) -> None:
             known = isinstance(reply, Ack | PingReqAck | PushPull)
-            then(reply if known else None, ctx.now.mono_ms)  # type: ignore[arg-type]
+            then(reply if known else None, ctx.runtime.now.mono_ms)  # type: ignore[arg-type]
             self._done()
 
-        ctx.send_request(NodeId(to), question, ctx.now.mono_ms + timeout_ms, answered, timed=False)
+        ctx.runtime.send_request(
+            NodeId(to), question, ctx.runtime.now.mono_ms + timeout_ms, answered, timed=False
+        )
 
     def _done(self) -> None:
         """End a turn of the machine: report what it changed its mind about, and sleep."""
         for node_id, state in self._machine.take_changes():
-            self._ctx.log_event("peer_" + state.value, peer=node_id, why="gossip")
+            self._ctx.runtime.log_event("peer_" + state.value, peer=node_id, why="gossip")
         self._sleep()
 
     def _sleep(self) -> None:
         due_ms = self._machine.wake_at()
         if self._wakes_ms < 0 or due_ms < self._wakes_ms:
             self._wakes_ms = due_ms
-            self._ctx.call_at(due_ms, self._wake)
+            self._ctx.runtime.call_at(due_ms, self._wake)
 
     def _wake(self) -> None:
-        now_ms = self._ctx.now.mono_ms
+        now_ms = self._ctx.runtime.now.mono_ms
         self._wakes_ms = -1
         if now_ms - self._described_ms >= self._ctx.config.heartbeat_interval_ms:
             self._described_ms = now_ms
@@ -118,7 +124,7 @@ class Gossiping:
     def _describe(self) -> None:
         """Say how this node is: its clock against the median of its peers' clocks."""
         ctx = self._ctx
-        offsets = [ctx.guard.peer_offset_ms(peer) for peer in ctx.peers]
+        offsets = [ctx.clock.monitor.peer_offset_ms(peer) for peer in ctx.peers.ids]
         known = [offset for offset in offsets if offset is not None]
         median_ms = sorted(known)[len(known) // 2] if known else 0
         self._machine.set_meta(NodeMeta(version=__version__, clock_offset_ms=-median_ms))

@@ -26,9 +26,9 @@ class Heartbeat:
         self._horizon = horizon
         self._lives = lives
         lives.on_unsure = self._ask_soon
-        self._due_ms = dict.fromkeys(ctx.peers, 0)
+        self._due_ms = dict.fromkeys(ctx.peers.ids, 0)
         self._settings: dict[tuple[str, str], int] = {}  # by peer and name, where once not alike
-        ctx.call_at(ctx.now.mono_ms, self._round)
+        ctx.runtime.call_at(ctx.runtime.now.mono_ms, self._round)
 
     def hurry(self) -> None:
         """Ask every peer at the next look: this node's clock leapt."""
@@ -44,20 +44,20 @@ class Heartbeat:
             return PeerFailure(FailureReason.CLUSTER_MISMATCH)
         if not self._lives.whole(sender, (beat.known_run_id, beat.known_sequence), beat.epoch):
             return PeerFailure(FailureReason.RECOVERING)
-        ctx.client_addresses[sender] = beat.client_address
+        ctx.peers.set_client_address(sender, beat.client_address)
         if beat.shared_settings:
             self._compare(sender, beat.shared_settings)
         return PeerHeartbeatResponse(
-            ctx.layout.cluster_id,
-            ctx.layout_digest,
-            ctx.now.wall_ms,
+            ctx.topology.layout.cluster_id,
+            ctx.topology.layout_digest,
+            ctx.runtime.now.wall_ms,
             ctx.config.client_address,
-            ctx.persisted.hlc_upper_bound_ms,
+            ctx.store.persisted.hlc_upper_bound_ms,
             self._horizon.up_ms(),
-            ctx.layout.epoch,
+            ctx.topology.layout.epoch,
             self._lives.life,
             *self._lives.claim(sender),
-            disk_usage=ctx.disk_usage,
+            disk_usage=ctx.store.disk_usage,
         )
 
     def _compare(self, peer: str, settings: dict[str, int]) -> None:
@@ -67,41 +67,45 @@ class Heartbeat:
             if there != self._settings.get((peer, setting), here):
                 self._settings[peer, setting] = there
                 if there != here:
-                    self._ctx.log_event(
+                    self._ctx.runtime.log_event(
                         "setting_differs", setting=setting, here=here, peer=peer, there=there
                     )
 
     def _round(self) -> None:
         ctx = self._ctx
-        now_ms = ctx.now.mono_ms
+        now_ms = ctx.runtime.now.mono_ms
         interval_ms = ctx.config.heartbeat_interval_ms
-        ctx.call_at(now_ms + interval_ms // limits.membership.CHECKS_PER_HEARTBEAT, self._round)
-        for silent in ctx.reachability.tick(now_ms):
-            ctx.log_event("peer_down", peer=silent, why="silent")
-        for peer in ctx.peers:
+        ctx.runtime.call_at(
+            now_ms + interval_ms // limits.membership.CHECKS_PER_HEARTBEAT, self._round
+        )
+        for silent in ctx.peers.reachability.tick(now_ms):
+            ctx.runtime.log_event("peer_down", peer=silent, why="silent")
+        for peer in ctx.peers.ids:
             if now_ms >= self._due_ms.get(peer, 0):
                 self._beat(peer)
 
     def _beat(self, peer: NodeId) -> None:
         ctx = self._ctx
         interval_ms = ctx.config.heartbeat_interval_ms
-        asked_ms = ctx.now.mono_ms
+        asked_ms = ctx.runtime.now.mono_ms
         self._due_ms[peer] = asked_ms + interval_ms
         claim = self._lives.claim(peer)
         beat = PeerHeartbeatRequest(
-            ctx.layout.cluster_id,
-            ctx.layout_digest,
-            ctx.now.wall_ms,
+            ctx.topology.layout.cluster_id,
+            ctx.topology.layout_digest,
+            ctx.runtime.now.wall_ms,
             ctx.config.client_address,
-            ctx.layout.epoch,
+            ctx.topology.layout.epoch,
             *claim,
-            shared_settings={} if peer in ctx.beaten else ctx.config.shared_settings,
+            shared_settings={}
+            if ctx.peers[peer].answered_heartbeat
+            else ctx.config.shared_settings,
         )
 
         def beaten(reply: object) -> None:
-            if not (ctx.reachability.is_up(peer) and ctx.guard.in_sync):
+            if not (ctx.peers.is_up(peer) and ctx.clock.monitor.in_sync):
                 self._due_ms[peer] = (
-                    ctx.now.mono_ms + interval_ms // limits.membership.CHECKS_PER_HEARTBEAT
+                    ctx.runtime.now.mono_ms + interval_ms // limits.membership.CHECKS_PER_HEARTBEAT
                 )
             if isinstance(reply, PeerFailure):
                 if reply.reason is FailureReason.CLUSTER_MISMATCH:
@@ -114,7 +118,7 @@ class Heartbeat:
                 if self._lives.whole(peer, (reply.known_run_id, reply.known_sequence), reply.epoch):
                     self._beaten(peer, reply, asked_ms)
 
-        ctx.send_request(peer, beat, asked_ms + interval_ms, beaten)
+        ctx.runtime.send_request(peer, beat, asked_ms + interval_ms, beaten)
 
     def _bring_layout(self, peer: NodeId) -> None:
         """Tell a member its layout that has none with this node: it asks nobody whom it has not.
@@ -123,31 +127,34 @@ class Heartbeat:
         the layout has only just changed everybody hears of it anyway.
         """
         ctx = self._ctx
-        if peer in ctx.foreign and (ctx.epoch_of(peer) or ctx.layout.epoch) < ctx.layout.epoch:
-            until_ms = ctx.now.mono_ms + ctx.config.heartbeat_interval_ms
-            ctx.send_request(peer, PushLayoutRequest(encode(ctx.layout)), until_ms, lambda _: None)
+        if (
+            ctx.peers[peer].incompatibility
+            and (ctx.peers[peer].epoch or ctx.topology.layout.epoch) < ctx.topology.layout.epoch
+        ):
+            until_ms = ctx.runtime.now.mono_ms + ctx.config.heartbeat_interval_ms
+            ctx.runtime.send_request(
+                peer, PushLayoutRequest(encode(ctx.topology.layout)), until_ms, lambda _: None
+            )
 
     def _beaten(self, peer: NodeId, reply: PeerHeartbeatResponse, asked_ms: int) -> None:
         ctx = self._ctx
-        ctx.beaten[peer] = None
-        ctx.client_addresses[peer] = reply.client_address
-        ctx.full_peers.pop(peer, None)
-        if reply.disk_usage:
-            ctx.full_peers[peer] = reply.disk_usage
+        ctx.peers.record_heartbeat(peer, reply.client_address, reply.disk_usage)
         self._horizon.heard(peer, reply)
-        ctx.peer_answered(peer)
-        if ctx.guard.add_sample(peer, reply.wall_ms, asked_ms, ctx.now.mono_ms):
-            event = "clock_in_sync" if ctx.guard.in_sync else "clock_doubted"
-            ctx.log_event(event, peer=peer, offset_ms=ctx.guard.peer_offset_ms(peer) or 0)
+        ctx.peers.record_response(peer)
+        if ctx.clock.monitor.add_sample(peer, reply.wall_ms, asked_ms, ctx.runtime.now.mono_ms):
+            event = "clock_in_sync" if ctx.clock.monitor.in_sync else "clock_doubted"
+            ctx.runtime.log_event(
+                event, peer=peer, offset_ms=ctx.clock.monitor.peer_offset_ms(peer) or 0
+            )
 
     def _same(self, peer: str, theirs: PeerHeartbeatRequest | PeerHeartbeatResponse) -> bool:
         """Say whether a peer means the same cluster, be its layout older or newer than this one."""
-        layout = self._ctx.layout
+        layout = self._ctx.topology.layout
         same = theirs.cluster_id == layout.cluster_id
         if same and theirs.epoch == layout.epoch:
-            same = theirs.layout_digest == self._ctx.layout_digest
+            same = theirs.layout_digest == self._ctx.topology.layout_digest
         if same:
-            self._ctx.foreign.pop(peer, None)
+            self._ctx.peers.mark_compatible(peer)
         else:
             self._distrust(peer)
         return same
@@ -159,18 +166,16 @@ class Heartbeat:
         """
         ctx, peer = self._ctx, header.node_id
         theirs, ours = header.version, PROTOCOL_VERSION
-        is_member = header.cluster_id == ctx.layout.cluster_id and peer in ctx.peers
+        is_member = header.cluster_id == ctx.topology.layout.cluster_id and peer in ctx.peers.ids
         if (
             is_member
             and theirs != ours
-            and not (peer in ctx.beaten and ctx.reachability.is_up(peer))
+            and not (ctx.peers[peer].answered_heartbeat and ctx.peers.is_up(peer))
         ):
             why = f"it speaks version {theirs} of the nodes' protocol and this node version {ours}"
             self._distrust(peer, f"{why}: run the same DynaKV on all nodes")
 
     def _distrust(self, peer: str, why: str = "its members or keyspaces differ") -> None:
         """Say once why a peer cannot be worked with; it serves nobody here."""
-        self._ctx.reachability.mark_down(peer)
-        if self._ctx.foreign.get(peer) != why:
-            self._ctx.foreign[peer] = why
-            self._ctx.log_event("peer_foreign", peer=peer, why=why)
+        if self._ctx.peers.mark_incompatible(peer, why):
+            self._ctx.runtime.log_event("peer_foreign", peer=peer, why=why)

@@ -32,9 +32,9 @@ class Horizon:
         self._ctx = ctx
         self._recovery = recovery
         self._stamper = stamper
-        self._began_ms = ctx.now.mono_ms
+        self._began_ms = ctx.runtime.now.mono_ms
         self._ran_ms: dict[NodeId, int] = {}  # peer -> how long it ran without this node
-        ctx.call_at(ctx.now.mono_ms + self._mark_ms(), self._mark)
+        ctx.runtime.call_at(ctx.runtime.now.mono_ms + self._mark_ms(), self._mark)
 
     def _mark_ms(self) -> int:
         wanted_ms = self._ctx.config.downtime_ms_max // limits.membership.ALIVE_MARKS_PER_DOWNTIME
@@ -45,18 +45,18 @@ class Horizon:
 
     def _mark(self) -> None:
         ctx = self._ctx
-        ctx.call_at(ctx.now.mono_ms + self._mark_ms(), self._mark)
+        ctx.runtime.call_at(ctx.runtime.now.mono_ms + self._mark_ms(), self._mark)
         self._stamper.keep_alive()
 
     def up_ms(self) -> int:
         """Return how long this life has lasted; 0 where others could not rebuild from this node."""
-        return 0 if self._ctx.recovering else self._ctx.now.mono_ms - self._began_ms
+        return 0 if self._ctx.store.recovering else self._ctx.runtime.now.mono_ms - self._began_ms
 
     def heard(self, peer: NodeId, account: PeerHeartbeatResponse) -> None:
         """Take note of a peer's account: the end of its former life, and the age of this one."""
         ctx, up_ms, was_alive_ms = self._ctx, account.uptime_ms, account.last_alive_ms
-        alive_ms = ctx.persisted.hlc_upper_bound_ms
-        own_ms = ctx.now.mono_ms - self._began_ms
+        alive_ms = ctx.store.persisted.hlc_upper_bound_ms
+        own_ms = ctx.runtime.now.mono_ms - self._began_ms
         if peer in self._ran_ms or not up_ms or not alive_ms:  # a new node was never away
             return
         if own_ms > ctx.config.downtime_ms_max:
@@ -73,7 +73,7 @@ class Horizon:
         ctx = self._ctx
         long = {peer for peer, ms in self._ran_ms.items() if ms > ctx.config.downtime_ms_max}
         missed: list[tuple[int, int]] = []
-        for keyspace_id, placement in ctx.by_id.items():
+        for keyspace_id, placement in ctx.topology.by_id.items():
             for group, held in enumerate(placement.is_leaderless_replica):
                 others = sum(replica in long for replica in placement.replicas[group])
                 if held and others >= placement.quorums_of(group).repair_sources:

@@ -39,7 +39,7 @@ from msgspec import UNSET, msgpack
 from dynakv import limits
 from dynakv.core.store import metadata
 from dynakv.core.store.operations import PersistedState, PutMetadata
-from dynakv.node.messages import STORE, Halt, Header
+from dynakv.node.messages import STORE, Header
 from dynakv.node.state.context import Context
 
 Claim = tuple[int, int]  # a life, and how many transactions it was heard to have committed
@@ -54,7 +54,7 @@ class Lives:
         """Begin a life; `forgot(why)` is called when a peer knows of more than is here."""
         self._ctx = ctx
         self._forgot = forgot
-        remembered, self.life = ctx.persisted, ctx.run_id
+        remembered, self.life = ctx.store.persisted, ctx.runtime.run_id
         self._own = _with_one_more(remembered, self.life)  # with where they began
         self._reached = False  # by a peer, in this life
         self._made_up: list[int] = [
@@ -68,16 +68,18 @@ class Lives:
             peer: claim
             for peer, fact in metadata.peer_entries(remembered.metadata, metadata.PEER)
             for claim, since in [_heard(fact)]
-            if peer in ctx.peers and since == self._since[peer]
+            if peer in ctx.peers.ids and since == self._since[peer]
         }
         self._kept = dict(self._known)  # what of that is on disk
         self._keep({metadata.RUNS: msgpack.encode(self._own)})
-        ctx.on_layout.append(self._forget_members)
-        ctx.call_at(ctx.now.mono_ms + limits.membership.PEER_STATE_PERSIST_MS, self._remember)
+        ctx.topology.subscribe(self._forget_members)
+        ctx.runtime.call_at(
+            ctx.runtime.now.mono_ms + limits.membership.PEER_STATE_PERSIST_MS, self._remember
+        )
 
     def _members(self) -> dict[str, int]:
         """Return since which epoch each name stands for the member that it stands for now."""
-        members = self._ctx.layout.members
+        members = self._ctx.topology.layout.members
         return {m.node_id: 0 if m.joined_epoch is UNSET else m.joined_epoch for m in members}
 
     # --- what is known of peers --------------------------------------------------------------
@@ -91,14 +93,12 @@ class Lives:
         if known is None:
             self._known[peer] = (life, sequence)
         elif known[0] != life:
-            if peer not in self._ctx.unsure:
-                self._ctx.unsure[peer] = None
+            if self._ctx.peers.suspect_rollback(peer):
                 self.on_unsure(peer)
         else:
             if sequence > known[1]:
                 self._known[peer] = (life, sequence)
-            if self._ctx.unsure:
-                self._ctx.unsure.pop(peer, None)
+            self._ctx.peers.clear_rollback_suspicion(peer)
 
     def claim(self, peer: str) -> Claim:
         """Return what a heartbeat tells a peer about itself."""
@@ -109,14 +109,16 @@ class Lives:
         known = self._known.get(peer, NO_CLAIM)
         if known[0] == claim[0] != life:
             self._known[peer] = (life, 0)  # the next frame says how far it is
-            self._ctx.unsure.pop(peer, None)
+            self._ctx.peers.clear_rollback_suspicion(peer)
 
     def _remember(self) -> None:
         """Make durable what changed; one small operation for all peers."""
         ctx = self._ctx
-        ctx.call_at(ctx.now.mono_ms + limits.membership.PEER_STATE_PERSIST_MS, self._remember)
+        ctx.runtime.call_at(
+            ctx.runtime.now.mono_ms + limits.membership.PEER_STATE_PERSIST_MS, self._remember
+        )
         changed = {p: claim for p, claim in self._known.items() if self._kept.get(p) != claim}
-        if changed and not ctx.disk_usage:
+        if changed and not ctx.store.disk_usage:
             self._kept.update(changed)
             names = {
                 metadata.peer_key(metadata.PEER, peer): msgpack.encode((*claim, self._since[peer]))
@@ -131,12 +133,12 @@ class Lives:
         for peer in gone:
             del self._known[peer]
             self._kept.pop(peer, None)
-            self._ctx.unsure.pop(peer, None)
+            self._ctx.peers.clear_rollback_suspicion(peer)
         if gone:
             self._keep(dict.fromkeys(metadata.peer_key(metadata.PEER, peer) for peer in gone))
 
     def _keep(self, named: dict[str, bytes] | dict[str, None]) -> None:
-        self._ctx.send_request(STORE, PutMetadata({**named}), 0, lambda _: None)
+        self._ctx.runtime.send_request(STORE, PutMetadata({**named}), 0, lambda _: None)
 
     # --- what peers know of this node --------------------------------------------------------
 
@@ -152,7 +154,7 @@ class Lives:
             return True
         if self._goes_on(sender, claim):
             why = f"another process runs as node {self._ctx.node_id}: {sender} hears it. Stop one"
-            self._ctx.effects.append(Halt(f"{why}, or give it an id and a directory of its own"))
+            self._ctx.runtime.halt(f"{why}, or give it an id and a directory of its own")
             return False
         if self._has(claim) or claim[0] in self._made_up:
             return True
@@ -170,7 +172,7 @@ class Lives:
                 self._admitting = False
                 self._made_up = made_up
 
-            self._ctx.send_request(STORE, message, 0, durable)
+            self._ctx.runtime.send_request(STORE, message, 0, durable)
         return False
 
     def _goes_on(self, sender: str, claim: Claim) -> bool:
@@ -180,7 +182,7 @@ class Lives:
         """
         if claim[0] in (0, self.life):
             return False
-        now_ms = self._ctx.now.mono_ms
+        now_ms = self._ctx.runtime.now.mono_ms
         (life, sequence), since_ms, steps = self._rises.get(sender, (NO_CLAIM, 0, 0))
         if claim[0] != life:
             self._rises[sender] = (claim, now_ms, 0)

@@ -48,7 +48,7 @@ class RaftSweep:
             if self._rests and not self._hurries:
                 pause_ms *= limits.raft.EXPIRY_IDLE_PAUSES
                 self._rests = False
-            self._ctx.call_at(self._ctx.now.mono_ms + pause_ms, self._look)
+            self._ctx.runtime.call_at(self._ctx.runtime.now.mono_ms + pause_ms, self._look)
 
     def _look(self) -> None:
         self._running = False
@@ -73,7 +73,7 @@ class RaftSweep:
             keys_only=not self._sessions,
             for_purge=True,
         )
-        ctx.send_request(
+        ctx.runtime.send_request(
             STORE, scan, 0, partial(self._page, group, keyspace, group.state.generation)
         )
 
@@ -100,8 +100,8 @@ class RaftSweep:
             checksums = [checksum for _, checksum in dead]
             drop = PurgeRecords(keyspace, [group.where[1]] * len(keys), keys, checksums)
             for key in keys:
-                ctx.cache.invalidate(keyspace, key)
-            ctx.send_request(STORE, drop, 0, _ignored)
+                ctx.store.cache.invalidate(keyspace, key)
+            ctx.runtime.send_request(STORE, drop, 0, _ignored)
         if not self._sessions and group.leads:
             late = late_in(ctx, reply.rows, group.state.time)
             if late:

@@ -100,7 +100,7 @@ class RaftLogs:
             progress.assumed_match
             for peer, progress in member.tracker.progress.items()
             if progress.state is not ProgressState.SNAPSHOT
-            and self._ctx.reachability.is_up(group.nodes.get(peer, ""))
+            and self._ctx.peers.is_up(group.nodes.get(peer, ""))
         ]
 
 
@@ -109,20 +109,28 @@ def common_fullness(ctx: Context, group: Group) -> DiskUsage:
 
     Nodes that are down commit nothing, so with them fewer full disks are that many.
     """
-    if not (ctx.disk_usage or ctx.full_peers):
+    if not (ctx.store.disk_usage or ctx.peers.any_disk_full()):
         return DiskUsage.NORMAL
     voters = group.state.membership.voters
     nodes = [group.nodes.get(member, NodeId("")) for member in voters]
-    up = [node for node in nodes if node == ctx.node_id or ctx.reachability.is_up(node)]
+    up = [node for node in nodes if node == ctx.node_id or ctx.peers.is_up(node)]
     found = sorted(disk_of(ctx, group, node) for node in up or [ctx.node_id])
     return found[min(len(voters) // 2, len(found) - 1)]
 
 
 def disk_of(ctx: Context, group: Group, node: NodeId) -> DiskUsage:
     """Return how full a node's disk is for a group; there is always room for the meta group."""
-    if ctx.is_meta(group.where[0]):
+    if ctx.topology.is_meta(group.where[0]):
         return DiskUsage.NORMAL
-    return ctx.disk_usage if node == ctx.node_id else ctx.full_peers.get(node, DiskUsage.NORMAL)
+    return ctx.store.disk_usage if node == ctx.node_id else ctx.peers[node].disk_usage
+
+
+def is_disk_full_for(ctx: Context, keyspace_id: int) -> bool:
+    """Return whether this node's disk is too full to store more entries of a keyspace.
+
+    The meta group may always write, because its decisions can free disk space.
+    """
+    return bool(ctx.store.disk_usage) and not ctx.topology.is_meta(keyspace_id)
 
 
 def affordable(ctx: Context, group: Group, message: Message) -> Message:
@@ -130,7 +138,7 @@ def affordable(ctx: Context, group: Group, message: Message) -> Message:
 
     So whoever cannot save them still hears its leader.
     """
-    full = message.entries and ctx.is_full_for(group.where[0])
+    full = message.entries and is_disk_full_for(ctx, group.where[0])
     if not full or common_fullness(ctx, group):
         return message
     return structs.replace(message, entries=())
@@ -209,9 +217,9 @@ class RaftWaves:
                 if where in groups and self._under_way(groups[where])
             }
             if not self._left:
-                took_ms = self._ctx.now.mono_ms - self._began_ms
+                took_ms = self._ctx.runtime.now.mono_ms - self._began_ms
                 self._typical_ms = (3 * self._typical_ms + took_ms) // 4
-        self.open = not self._left or self._ctx.now.mono_ms >= self._until_ms
+        self.open = not self._left or self._ctx.runtime.now.mono_ms >= self._until_ms
         if not self.open or not self._waiting:
             return {}
         waiting, self._waiting = self._waiting, {}
@@ -223,7 +231,7 @@ class RaftWaves:
 
     def leave(self, where: Where) -> None:
         """Take note that a group takes part in this turn's wave."""
-        now_ms = self._ctx.now.mono_ms
+        now_ms = self._ctx.runtime.now.mono_ms
         if not self._left or now_ms >= self._until_ms:
             self._left = {}
             tick_ms = self._ctx.config.raft_tick_ms
@@ -231,7 +239,7 @@ class RaftWaves:
                 max(2 * self._typical_ms, tick_ms), limits.raft.PROPOSAL_HOLD_TICKS_MAX * tick_ms
             )
             self._began_ms, self._until_ms = now_ms, now_ms + hold_ms
-            self._ctx.call_at(self._until_ms, _nothing)
+            self._ctx.runtime.call_at(self._until_ms, _nothing)
         self._left[where] = None
 
 

@@ -108,8 +108,8 @@ class RaftServing:
                 outcomes[i] = RaftResult.RESULT_TOO_LARGE
         if RaftResult.RESULT_TOO_LARGE in outcomes:
             ctx, held = self._ctx, self._held
-            ctx.call_at(
-                ctx.now.mono_ms + limits.raft.OVERFLOW_RESULT_TTL_MS,
+            ctx.runtime.call_at(
+                ctx.runtime.now.mono_ms + limits.raft.OVERFLOW_RESULT_TTL_MS,
                 partial(held.expire_up_to, held.last_serial),
             )
         verdicts = [o if isinstance(o, RaftResult) else RaftResult.OK for o in outcomes]

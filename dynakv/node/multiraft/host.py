@@ -23,7 +23,7 @@ from dynakv.node.messages import STORE, FailureReason, PeerFailure
 from dynakv.node.messages.raft import RaftBatchRequest, RaftBatchResponse, RaftResponse, TermAck
 from dynakv.node.multiraft.flow_control import RaftLogs, RaftWaves, affordable
 from dynakv.node.multiraft.group import Group, Where
-from dynakv.node.multiraft.leadership import RaftLeadership, in_turn
+from dynakv.node.multiraft.leadership import GossipStates, RaftLeadership, in_turn
 from dynakv.node.multiraft.snapshot import outdated
 from dynakv.node.multiraft.startup import FIRST_INDEX, NEWCOMER, RaftLoading
 from dynakv.node.multiraft.transport import RaftFrames, RaftPeers, Strangers, lost_entries
@@ -34,7 +34,7 @@ from dynakv.node.state.placement import Placement
 class Consensus:
     """The members that this node has, by (keyspace id, group)."""
 
-    def __init__(self, ctx: Context) -> None:
+    def __init__(self, ctx: Context, gossip_states: GossipStates) -> None:
         """Begin to load the groups that the layout gives this node."""
         self._ctx = ctx
         self.groups: dict[Where, Group] = {}
@@ -58,18 +58,18 @@ class Consensus:
         self._reads = RaftWaves(ctx, self.groups, lambda group: group.reads_under_way)
         self._logs = RaftLogs(ctx, self.groups)
         self._looking = False
-        self._balance_at_ms = ctx.now.mono_ms + ctx.config.raft_balance_ms
-        self.leadership = RaftLeadership(ctx, self.groups, self.busy)
+        self._balance_at_ms = ctx.runtime.now.mono_ms + ctx.config.raft_balance_ms
+        self.leadership = RaftLeadership(ctx, gossip_states, self.groups, self.busy)
         self._layout: Layout | None = None
         self._follow_layout()
 
     def loaded(self) -> bool:
         """Say whether it is settled what this node is in all groups of the layout in force."""
-        return self._layout is self._ctx.layout and not self.loading.under_way
+        return self._layout is self._ctx.topology.layout and not self.loading.under_way
 
     def placement(self, keyspace: int) -> Placement | None:
         """Return the Raft keyspace of that id."""
-        placement = self._ctx.by_id.get(keyspace)
+        placement = self._ctx.topology.by_id.get(keyspace)
         return placement if placement is not None and placement.raft else None
 
     def busy(self, where: Where) -> None:
@@ -117,7 +117,7 @@ class Consensus:
         reply: Callable[[RaftResponse | PeerFailure], None],
     ) -> None:
         """Take a peer's messages for all groups of this node."""
-        if sender in self._ctx.unsure:
+        if self._ctx.peers[sender].suspected_rollback:
             reply(PeerFailure(FailureReason.RECOVERING))
             return
         founding, strangers = self._sort_out(sender, step)
@@ -158,11 +158,11 @@ class Consensus:
         if group is None or group.broken:
             return None
         member = group.raft.member
-        return TermAck(member.id, member.term, self._ctx.persisted.incarnation)
+        return TermAck(member.id, member.term, self._ctx.store.persisted.incarnation)
 
     def believes(self, sender: str, group: Group, vouch: TermAck) -> bool:
         """Say whether a node has that member, and has not forgotten what it voted."""
-        if group.nodes.get(vouch.member) != sender or sender in self._ctx.unsure:
+        if group.nodes.get(vouch.member) != sender or self._ctx.peers[sender].suspected_rollback:
             return False
         if vouch.member in group.incarnations:
             return group.incarnations[vouch.member] == vouch.incarnation
@@ -198,7 +198,7 @@ class Consensus:
 
     def flush(self) -> None:
         """Let every busy group do what it can, write for all of them at once, send the frames."""
-        if self._ctx.layout is not self._layout:
+        if self._ctx.topology.layout is not self._layout:
             self._follow_layout()
         self._busy |= self._commands.begin() | self._reads.begin()
         if self._busy:
@@ -211,7 +211,7 @@ class Consensus:
 
     def _take_turns(self) -> None:
         ctx = self._ctx
-        time = make_timestamp(ctx.wall_now_ms()) if ctx.guard.ever_in_sync else 0
+        time = make_timestamp(ctx.clock.wall_now_ms()) if ctx.clock.monitor.ever_in_sync else 0
         writes: dict[Where, GroupWrite] = {}
         while self._busy:
             busy, self._busy = self._busy, {}
@@ -225,13 +225,13 @@ class Consensus:
                 self._see_leader(group)
         if writes:
             written = partial(self._written, list(writes))
-            ctx.send_request(STORE, RaftWrite(list(writes.values())), 0, written)
+            ctx.runtime.send_request(STORE, RaftWrite(list(writes.values())), 0, written)
 
     def _take_wave(self, group: Group, time: int) -> None:
         """Hand what a group was asked to its core, or let it wait for the others."""
         if group.commands_wait:
             if self._commands.open or not group.leads:
-                group.propose_pending(time, self._ctx.writer)
+                group.propose_pending(time, self._ctx.clock.writer)
                 if group.commands_under_way:
                     self._commands.leave(group.where)
             else:
@@ -253,7 +253,7 @@ class Consensus:
             if not group.uncached:
                 place = data_keyspace(where[0], outcome.state.generation)
                 for key, row in outcome.rows.items():
-                    self._ctx.cache.apply_write(place, key, row)
+                    self._ctx.store.cache.apply_write(place, key, row)
             generation = group.state.generation
             group.written(outcome, self._frames.send)
             if group.state.generation != generation:
@@ -274,7 +274,7 @@ class Consensus:
     def _stays_out(self, where: Where, why: str, held: int = 0, *, forgot: bool = True) -> None:
         self.stopped[where] = why
         if why != NEWCOMER:
-            self._ctx.log_event("raft_group_stopped", group=where[1], why=why)
+            self._ctx.runtime.log_event("raft_group_stopped", group=where[1], why=why)
         self.on_stopped(where, forgot, held)
 
     def forget(self, why: str) -> None:
@@ -325,7 +325,7 @@ class Consensus:
         if not self._ticking:
             self._ticking = True
             ctx = self._ctx
-            ctx.call_at(ctx.now.mono_ms + ctx.config.raft_tick_ms, self._tick)
+            ctx.runtime.call_at(ctx.runtime.now.mono_ms + ctx.config.raft_tick_ms, self._tick)
 
     def _tick(self) -> None:
         self._ticking = False
@@ -343,7 +343,7 @@ class Consensus:
         self._busy |= dict.fromkeys(self._logs.weigh())
         offers = {(w, to): o for w in self._awake for to, o in self.groups[w].offers.items()}
         ticks_ms = limits.raft.SNAPSHOT_IDLE_TICKS * self._ctx.config.raft_tick_ms
-        for where, member in outdated(offers, self._ctx.now.mono_ms - ticks_ms):
+        for where, member in outdated(offers, self._ctx.runtime.now.mono_ms - ticks_ms):
             self.groups[where].end_offer(member, failed=True)
         if self._awake:
             self._tick_later()
@@ -359,21 +359,21 @@ class Consensus:
             ctx = self._ctx
             soon_ms = limits.raft.POLL_TICKS * ctx.config.raft_tick_ms
             wait_ms = min(soon_ms, ctx.config.raft_balance_ms)
-            ctx.call_at(ctx.now.mono_ms + wait_ms, self._look_around)
+            ctx.runtime.call_at(ctx.runtime.now.mono_ms + wait_ms, self._look_around)
 
     def _look_around(self) -> None:
         """Wake the groups whose leader's node seems lost; now and then balance."""
         ctx = self._ctx
         self._looking = False
-        if any(placement.raft for placement in ctx.by_id.values()):
+        if any(placement.raft for placement in ctx.topology.by_id.values()):
             self._look_around_later()
-        if not all(ctx.reachability.is_up(peer) for peer in ctx.peers):
+        if not all(ctx.peers.is_up(peer) for peer in ctx.peers.ids):
             for where, group in self.groups.items():
                 leader = group.leader
-                if leader != ctx.node_id and not (leader and ctx.reachability.is_up(leader)):
+                if leader != ctx.node_id and not (leader and ctx.peers.is_up(leader)):
                     self.wake(where)
-        if ctx.now.mono_ms >= self._balance_at_ms:
-            self._balance_at_ms = ctx.now.mono_ms + ctx.config.raft_balance_ms
+        if ctx.runtime.now.mono_ms >= self._balance_at_ms:
+            self._balance_at_ms = ctx.runtime.now.mono_ms + ctx.config.raft_balance_ms
             self._peers.bind_heard()
             self.leadership.balance()
 
@@ -382,11 +382,11 @@ class Consensus:
     def _follow_layout(self) -> None:
         """Let go of the groups of dropped keyspaces, load those of new ones."""
         ctx = self._ctx
-        self._layout = ctx.layout
+        self._layout = ctx.topology.layout
         for where in [w for w in self.groups if self.placement(w[0]) is None]:
             self._let_go(where)
         self._peers.forget_dropped()
-        for placement in list(ctx.by_id.values()):
+        for placement in list(ctx.topology.by_id.values()):
             if placement.raft:
                 self.loading.load(placement, placement.raft_groups)
                 self._look_around_later()

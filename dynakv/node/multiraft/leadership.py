@@ -17,15 +17,22 @@ from dynakv.node.multiraft.flow_control import disk_of
 from dynakv.node.multiraft.group import Group, Where
 from dynakv.node.state.context import Context
 
+GossipStates = Callable[[], Mapping[str, Liveness]]  # Returns the gossip state of each peer.
+
 
 class RaftLeadership:
     """The leaderships of one node: which it gives away, which it asks for."""
 
     def __init__(
-        self, ctx: Context, groups: Mapping[Where, Group], busy: Callable[[Where], None]
+        self,
+        ctx: Context,
+        gossip_states: GossipStates,
+        groups: Mapping[Where, Group],
+        busy: Callable[[Where], None],
     ) -> None:
         """Look after `groups`; `busy` is told of those that have something to do."""
         self._ctx = ctx
+        self._gossip_states = gossip_states
         self._groups = groups
         self._busy = busy
         self._wanted: dict[Where, None] = {}  # somebody asked that this node leads them
@@ -62,7 +69,7 @@ class RaftLeadership:
 
         One member does: the first in turn whose node is up.
         """
-        member, up = group.raft.member, self._ctx.reachability.is_up
+        member, up = group.raft.member, self._ctx.peers.is_up
         if member.lead != NO_MEMBER or member.role is Role.CANDIDATE or self._resigned:
             return False
         if (
@@ -105,7 +112,7 @@ class RaftLeadership:
         if self._resigned:
             return self.hand_over(group, tuple(group.nodes.values()))
         ctx = self._ctx
-        placement = ctx.by_id.get(group.where[0])
+        placement = ctx.topology.by_id.get(group.where[0])
         replicas = () if placement is None else placement.replicas[group.where[1]]
         disks = {
             node: disk_of(ctx, group, node)
@@ -126,12 +133,12 @@ class RaftLeadership:
         member = group.raft.member
         mine = [m for m in member.tracker.progress if group.nodes.get(m) == node]
         to = next((m for m in mine if m in group.state.membership.voters), None)
-        if to is None or to == member.id or not self._ctx.reachability.is_up(node):
+        if to is None or to == member.id or not self._ctx.peers.is_up(node):
             return False
         if member.tracker.progress[to].match + behind_max < member.log.last:
             return False
         # it still serves peers, but not for long
-        if self._ctx.beliefs().get(node) is Liveness.LEFT:
+        if self._gossip_states().get(node) is Liveness.LEFT:
             return False
         self._busy(group.where)
         group.raft.transfer_leader(to)

@@ -81,7 +81,7 @@ class RaftFollowing:
         self._looking = False
         # Term and index of the entries that those who stay have to hold before somebody goes.
         self._marks: dict[Where, tuple[int, int]] = {}
-        ctx.on_layout.append(self._follow)
+        ctx.topology.subscribe(self._follow)
         self._follow()
 
     def settled(self) -> list[Where]:
@@ -94,7 +94,7 @@ class RaftFollowing:
         ]
 
     def _led(self) -> list[tuple[Group, Placement]]:
-        by_id = self._ctx.by_id
+        by_id = self._ctx.topology.by_id
         groups = [group for group in self._consensus.groups.values() if group.leads]
         return [(group, by_id[group.where[0]]) for group in groups if group.where[0] in by_id]
 
@@ -106,8 +106,12 @@ class RaftFollowing:
     def _later(self) -> None:
         ctx = self._ctx
         # Two looks for each check of the quorum, after which nobody counts as heard for a moment.
-        ticks = limits.raft.POLL_TICKS if ctx.layout.change is None else limits.raft.RECONCILE_TICKS
-        ctx.call_at(ctx.now.mono_ms + ticks * ctx.config.raft_tick_ms, self._look)
+        ticks = (
+            limits.raft.POLL_TICKS
+            if ctx.topology.layout.change is None
+            else limits.raft.RECONCILE_TICKS
+        )
+        ctx.runtime.call_at(ctx.runtime.now.mono_ms + ticks * ctx.config.raft_tick_ms, self._look)
 
     def _look(self) -> None:
         if not _has_groups(self._ctx):
@@ -136,7 +140,7 @@ class RaftFollowing:
         change = ConfChange((ConfChangeSingle(ConfChangeType.REMOVE, leaver),))
         if group.raft.propose_conf_change(change) is None:
             node = group.nodes.get(leaver, NodeId(""))
-            self._ctx.log_event("raft_member_removed", group=group.where[1], node=node)
+            self._ctx.runtime.log_event("raft_member_removed", group=group.where[1], node=node)
 
     def _others_hold(self, group: Group, leaver: MemberId) -> bool:
         """Say whether a majority of those who stay hold an entry made for the purpose."""
@@ -154,7 +158,7 @@ class RaftFollowing:
 
 
 def _has_groups(ctx: Context) -> bool:
-    return any(placement.raft for placement in ctx.by_id.values())
+    return any(placement.raft for placement in ctx.topology.by_id.values())
 
 
 def _are(group: Group, replicas: _Replicas) -> bool:
@@ -234,7 +238,7 @@ class RaftJoining:
         return joining.member if joining is not None and waits else 0
 
     def _stopped(self, where: Where, forgot: bool, generation: int) -> None:
-        joining = _Joining(MemberId(1 + self._ctx.random.getrandbits(63)), generation)
+        joining = _Joining(MemberId(1 + self._ctx.runtime.random.getrandbits(63)), generation)
         self._joining[where] = joining
 
         def ended(_: object) -> None:
@@ -245,9 +249,9 @@ class RaftJoining:
         self._ask_later()
 
     def _write_blank(self, where: Where, joining: _Joining, then: Callable[[object], None]) -> None:
-        incarnation = self._ctx.persisted.incarnation
+        incarnation = self._ctx.store.persisted.incarnation
         state = uninitialized_state(incarnation, joining.member, joining.generation)
-        self._ctx.send_request(STORE, RaftWrite([GroupWrite(*where, state)]), 0, then)
+        self._ctx.runtime.send_request(STORE, RaftWrite([GroupWrite(*where, state)]), 0, then)
 
     def _goes_on(self, group: Group) -> None:
         """Take note of a learner that a former life of this node had begun to be."""
@@ -258,8 +262,8 @@ class RaftJoining:
         if not self._asking:
             self._asking = True
             ctx = self._ctx
-            ctx.call_at(
-                ctx.now.mono_ms + limits.raft.REJOIN_RETRY_TICKS * ctx.config.raft_tick_ms,
+            ctx.runtime.call_at(
+                ctx.runtime.now.mono_ms + limits.raft.REJOIN_RETRY_TICKS * ctx.config.raft_tick_ms,
                 self._ask,
             )
 
@@ -288,8 +292,8 @@ class RaftJoining:
             self._joining[where] = self._joining.pop(where)
         by_peer: dict[NodeId, list[Where]] = {}
         for where in begun + others:
-            for node in ctx.by_id[where[0]].replicas[where[1]]:
-                if node != ctx.node_id and ctx.reachability.is_up(node):
+            for node in ctx.topology.by_id[where[0]].replicas[where[1]]:
+                if node != ctx.node_id and ctx.peers.is_up(node):
                     by_peer.setdefault(node, []).append(where)
         for node, wheres in by_peer.items():
             members = [self._joining[where].member for where in wheres]
@@ -297,10 +301,10 @@ class RaftJoining:
                 [keyspace for keyspace, _ in wheres],
                 [group for _, group in wheres],
                 members,
-                ctx.persisted.incarnation,
+                ctx.store.persisted.incarnation,
             )
-            until_ms = ctx.now.mono_ms + ctx.config.raft_request_timeout_ms
-            ctx.send_request(node, join, until_ms, partial(self._answered, wheres, members))
+            until_ms = ctx.runtime.now.mono_ms + ctx.config.raft_request_timeout_ms
+            ctx.runtime.send_request(node, join, until_ms, partial(self._answered, wheres, members))
         if self._joining:
             self._ask_later()
 
@@ -346,7 +350,7 @@ class RaftJoining:
         applied = message.applied or [0] * len(message.groups)
         columns = zip(message.keyspaces, message.groups, message.members, applied, strict=True)
         for keyspace, number, member, known in columns:
-            placement = self._ctx.by_id.get(keyspace)  # None: dropped in this very turn
+            placement = self._ctx.topology.by_id.get(keyspace)  # None: dropped in this very turn
             group = self._consensus.groups.get((keyspace, number)) if placement else None
             if known:
                 removed = group is not None and _removed(group, member, known)
@@ -362,7 +366,10 @@ class RaftJoining:
                 outcomes.append(RaftJoinResult(admitted=False, replacements=()))
                 continue
             wanted = ReplacementMember(member, sender, message.incarnation)
-            if sender in placement.replicas[number] and sender not in self._ctx.unsure:
+            if (
+                sender in placement.replicas[number]
+                and not self._ctx.peers[sender].suspected_rollback
+            ):
                 self._admit(group, wanted)
             admitted = member in members_of(group.state.membership)
             outcomes.append(RaftJoinResult(admitted, group.state.replacements))
@@ -379,7 +386,9 @@ class RaftJoining:
         if change is not None:
             self._consensus.busy(group.where)
             if group.raft.propose_conf_change(change) is None:
-                self._ctx.log_event("raft_member_replaced", group=group.where[1], node=wanted.node)
+                self._ctx.runtime.log_event(
+                    "raft_member_replaced", group=group.where[1], node=wanted.node
+                )
 
 
 def _next_change(group: Group, wanted: ReplacementMember) -> ConfChange | None:
@@ -434,15 +443,15 @@ class RaftLeaving:
         self.left: dict[Where, None] = {
             (keyspace, group): None
             for keyspace, group, _ in metadata.group_entries(
-                ctx.persisted.metadata, metadata.FORMER_GROUP
+                ctx.store.persisted.metadata, metadata.FORMER_GROUP
             )
-            if keyspace in ctx.by_id and ctx.by_id[keyspace].raft
+            if keyspace in ctx.topology.by_id and ctx.topology.by_id[keyspace].raft
         }
         self._emptying: dict[Where, None] = {}
         self._mine = _groups_of(ctx)
         self._looking = False
         self._turn = 0  # of the groups that ask without having a reason
-        ctx.on_layout.append(self._follow)
+        ctx.topology.subscribe(self._follow)
         self._follow()
 
     def _follow(self) -> None:
@@ -459,11 +468,11 @@ class RaftLeaving:
         self.left = {
             where: None
             for where in self.left
-            if where[0] in ctx.by_id and (where not in mine or where in self._emptying)
+            if where[0] in ctx.topology.by_id and (where not in mine or where in self._emptying)
         }
         for keyspace, group in self.left:
             if (keyspace, group) not in self._emptying:
-                self._consensus.loading.load(ctx.by_id[keyspace], [group])
+                self._consensus.loading.load(ctx.topology.by_id[keyspace], [group])
         if not self._looking and _has_groups(ctx):
             self._looking = True
             self._later()
@@ -471,8 +480,10 @@ class RaftLeaving:
     def _later(self) -> None:
         ctx = self._ctx
         soon_ms = limits.raft.REJOIN_RETRY_TICKS * ctx.config.raft_tick_ms
-        busy = self.left or ctx.layout.change is not None
-        ctx.call_at(ctx.now.mono_ms + (soon_ms if busy else ctx.config.raft_balance_ms), self._look)
+        busy = self.left or ctx.topology.layout.change is not None
+        ctx.runtime.call_at(
+            ctx.runtime.now.mono_ms + (soon_ms if busy else ctx.config.raft_balance_ms), self._look
+        )
 
     def _look(self) -> None:
         if not _has_groups(self._ctx):
@@ -501,24 +512,24 @@ class RaftLeaving:
         ctx = self._ctx
         by_peer: dict[NodeId, list[Group]] = {}
         for group in groups:
-            placement = ctx.by_id.get(group.where[0])
+            placement = ctx.topology.by_id.get(group.where[0])
             if placement is None or not (
                 placement.keyspace.initial_members or group.leader is None
             ):
                 continue
             for node in placement.replicas[group.where[1]]:
-                if node != ctx.node_id and ctx.reachability.is_up(node):
+                if node != ctx.node_id and ctx.peers.is_up(node):
                     by_peer.setdefault(node, []).append(group)
         for node, some in by_peer.items():
             ask = RaftJoinRequest(
                 [group.where[0] for group in some],
                 [group.where[1] for group in some],
                 [group.raft.member.id for group in some],
-                ctx.persisted.incarnation,
+                ctx.store.persisted.incarnation,
                 [group.state.applied for group in some],
             )
-            until_ms = ctx.now.mono_ms + ctx.config.raft_request_timeout_ms
-            ctx.send_request(node, ask, until_ms, partial(self._answered, ask))
+            until_ms = ctx.runtime.now.mono_ms + ctx.config.raft_request_timeout_ms
+            ctx.runtime.send_request(node, ask, until_ms, partial(self._answered, ask))
 
     def _answered(self, ask: RaftJoinRequest, reply: object) -> None:
         if isinstance(reply, RaftJoinResponse):
@@ -547,7 +558,7 @@ class RaftLeaving:
 
     def _empty(self, where: Where) -> None:
         """Remove all that is here of a group; a node that ends in between does it again."""
-        if self._ctx.newest_epoch > self._ctx.layout.epoch:
+        if self._ctx.topology.newest_epoch > self._ctx.topology.layout.epoch:
             return  # the group may have come back; the next look knows
         keyspace, group = where
         self._emptying[where] = None
@@ -560,8 +571,8 @@ class RaftLeaving:
             places = [keyspace, *others, states]
             self._joining.clearing.clear(places, group, partial(self._emptied, where))
 
-        state = uninitialized_state(self._ctx.persisted.incarnation, _NOBODY_ANY_MORE)
-        self._ctx.send_request(STORE, RaftWrite([GroupWrite(*where, state)]), 0, ended)
+        state = uninitialized_state(self._ctx.store.persisted.incarnation, _NOBODY_ANY_MORE)
+        self._ctx.runtime.send_request(STORE, RaftWrite([GroupWrite(*where, state)]), 0, ended)
 
     def _emptied(self, where: Where) -> None:
         ctx = self._ctx
@@ -572,9 +583,9 @@ class RaftLeaving:
             self._consensus.loading.forget(where)  # not before: nothing may begin in between
             ctx.metrics.groups_handed_off += 1
             if where in _groups_of(ctx):  # it came back meanwhile
-                self._consensus.loading.load(ctx.by_id[where[0]], [where[1]])
+                self._consensus.loading.load(ctx.topology.by_id[where[0]], [where[1]])
 
-        ctx.send_request(
+        ctx.runtime.send_request(
             STORE,
             PutMetadata({metadata.group_key(metadata.FORMER_GROUP, *where): None}),
             0,
@@ -590,6 +601,6 @@ def _is_out(group: Group) -> bool:
 def _groups_of(ctx: Context) -> dict[Where, None]:
     return {
         (keyspace, group): None
-        for keyspace, placement in ctx.by_id.items()
+        for keyspace, placement in ctx.topology.by_id.items()
         for group in placement.raft_groups
     }

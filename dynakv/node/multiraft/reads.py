@@ -106,9 +106,9 @@ class RaftReads:
     def fresh_enough(self, group: Group, max_age_ms: int) -> bool:
         """Say whether what is applied here is at most so old; False where this node cannot tell."""
         ctx = self._ctx
-        if not ctx.guard.in_sync or group.broken:
+        if not ctx.clock.monitor.in_sync or group.broken:
             return False
-        age_ms = ctx.wall_now_ms() - wall_ms_of(group.state.time)
+        age_ms = ctx.clock.wall_now_ms() - wall_ms_of(group.state.time)
         apart_ms = 2 * ctx.config.clock_offset_ms_max  # of two clocks that a majority trusts
         # Group time ahead of that was given by clocks that were wrong, and says nothing.
         return -apart_ms <= age_ms <= max_age_ms - apart_ms
@@ -149,14 +149,14 @@ class RaftReads:
         for place, many in by_place.items():
             keys = [key for one in many for key in one.unread]
             groups = [one.group.where[1] for one in many for _ in one.unread]
-            ticket = self._ctx.cache.begin_read()
+            ticket = self._ctx.store.cache.begin_read()
             then = partial(self._read, place, many, ticket)
-            self._ctx.send_request(STORE, ReadRecords(place, groups, keys), 0, then)
+            self._ctx.runtime.send_request(STORE, ReadRecords(place, groups, keys), 0, then)
 
     def _cached(self, place: int, keys: list[bytes]) -> list[Row] | None:
         rows: list[Row] = []
         for key in keys:
-            row = self._ctx.cache.get(place, key)
+            row = self._ctx.store.cache.get(place, key)
             if row is MISS:
                 return None
             rows.append(row)
@@ -164,7 +164,7 @@ class RaftReads:
 
     def _read(self, place: int, many: list[_Wanted], ticket: int, reply: object) -> None:
         assert isinstance(reply, ReadRecordsResult)
-        cache = self._ctx.cache
+        cache = self._ctx.store.cache
         start = 0
         for one in many:
             keys = one.unread
@@ -249,7 +249,7 @@ class RaftReads:
             limits.storage.PAGE_BYTES_MAX,
             scan.keys_only,
         )
-        self._ctx.send_request(
+        self._ctx.runtime.send_request(
             STORE, request, 0, partial(self._page, group, group.state, scan, listed)
         )
 
@@ -285,9 +285,9 @@ class RaftReads:
 
 def late_in(ctx: Context, rows: Sequence[Row], time: int) -> dict[int, int]:
     """Return by place the deadlines that the clock has passed and the group time `time` has not."""
-    if not ctx.guard.ever_in_sync:
+    if not ctx.clock.monitor.ever_in_sync:
         return {}
-    clock_ms, group_ms = ctx.wall_now_ms(), wall_ms_of(time)
+    clock_ms, group_ms = ctx.clock.wall_now_ms(), wall_ms_of(time)
     return {
         place: row.expiry_ms
         for place, row in enumerate(rows)

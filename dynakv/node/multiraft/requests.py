@@ -50,7 +50,6 @@ from dynakv.node.messages import (
     ListRequest,
     PutRequest,
     PutResponse,
-    SendResponse,
 )
 from dynakv.node.messages.raft import SESSION_EXPIRED, ExecuteRequest, ExecuteResponse, RaftResult
 from dynakv.node.multiraft.group import Where
@@ -162,7 +161,7 @@ class CommandBatch:
 
     def _command(self, entries: list[int], ahead_ms: int) -> RaftCommand:
         """Make the command that does these entries; `ahead_ms` as `Router.ahead_ms` says."""
-        now_ms = self._ctx.wall_now_ms()
+        now_ms = self._ctx.clock.wall_now_ms()
         client, sequence, settled, issued_ms, first = self._given[entries[0]]
         if not client:
             client, sequence, settled = self._ids.take()
@@ -367,15 +366,13 @@ class RaftList:
         end = min(self._ends, default=None)
         found = sorted(self._records, key=lambda record: record.key)
         shown = [record for record in found if end is None or record.key <= end]
-        self._ctx.effects.append(SendResponse(self._call, page_of(shown, self._limit, end)))
+        self._ctx.runtime.send_response(self._call, page_of(shown, self._limit, end))
 
     def _failed(self, entries: list[int], failure: Failure, leader: str) -> None:
         if not self._over:
             self._over = True
             self._ctx.metrics.failed_entries += 1
-            self._ctx.effects.append(
-                SendResponse(self._call, ErrorResponse(entries, failure, leader))
-            )
+            self._ctx.runtime.send_response(self._call, ErrorResponse(entries, failure, leader))
 
 
 _SOMETHING: Final = make_value_record(b"", b"", 0, 0)  # stands for a value that nobody asked to see
@@ -391,7 +388,7 @@ class RaftRequests:
         self._ctx = ctx
         self._router = router
         self._reads = reads
-        self._ids = RequestIds(ctx.run_id)
+        self._ids = RequestIds(ctx.runtime.run_id)
         # What this turn has gathered, by what must be equal for messages to go together.
         self._commands: dict[Shape, CommandBatch] = {}
         self._gets: dict[tuple[Placement, int, int], ReadBatch] = {}
@@ -409,7 +406,7 @@ class RaftRequests:
                 ).start()
             case CountRequest():  # leaders list, but nobody counts
                 every = list(range(len(placement.replicas)))
-                self._ctx.effects.append(SendResponse(call, CountResponse([0], 0, every, None)))
+                self._ctx.runtime.send_response(call, CountResponse([0], 0, every, None))
             # no value need be shown, nor remembered for a retry
             case PutRequest(existence_only=True):
                 self._run(
@@ -490,8 +487,8 @@ class RaftRequests:
     ) -> Failure | None:
         """Refuse ids from the future: they would be remembered until then."""
         ctx, allowed_ms = self._ctx, limits.raft.REQUEST_WINDOW_MS
-        now_ms = ctx.wall_now_ms()
-        if max(issued_ms) - now_ms <= allowed_ms or not ctx.guard.in_sync:
+        now_ms = ctx.clock.wall_now_ms()
+        if max(issued_ms) - now_ms <= allowed_ms or not ctx.clock.monitor.in_sync:
             return None
         groups = placement.groups_of([batch[0].key for batch in batches])
         for group, ms in zip(groups, issued_ms, strict=True):
@@ -508,21 +505,21 @@ class RaftRequests:
     def _refusal(self, batches: list[tuple[Operation, ...]]) -> Failure | None:
         """Say why this node gives no command an id now: it carries the clock's time."""
         ctx = self._ctx
-        if not ctx.guard.in_sync:
+        if not ctx.clock.monitor.in_sync:
             ctx.metrics.clock_refusals += 1
             return Failure(
                 ErrorKind.UNAVAILABLE, f"nothing was done: {describe_clock_problem(ctx)}"
             )
-        if not ctx.disk_usage.accepts_write(deletes_only=all(map(only_deletes_or_reads, batches))):
-            reason = (
-                f"nothing was done: the disk of node {ctx.node_id} {ctx.disk_usage.description}"
-            )
+        if not ctx.store.disk_usage.accepts_write(
+            deletes_only=all(map(only_deletes_or_reads, batches))
+        ):
+            reason = f"nothing was done: the disk of node {ctx.node_id} {ctx.store.disk_usage.description}"
             return Failure(ErrorKind.EXHAUSTED, reason)
         return None
 
     def _refuse(self, call: int, count: int, failure: Failure) -> None:
         self._ctx.metrics.failed_entries += count
-        self._ctx.effects.append(SendResponse(call, ErrorResponse(list(range(count)), failure)))
+        self._ctx.runtime.send_response(call, ErrorResponse(list(range(count)), failure))
 
     # --- reads -------------------------------------------------------------------------------
 

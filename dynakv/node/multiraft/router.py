@@ -126,7 +126,7 @@ class Router:
     def _knowing(self, where: Where) -> Group | None:
         """Return this node's member if it hears who leads; one that comes or goes need not."""
         group = self._consensus.groups.get(where)
-        placement = self._ctx.by_id.get(where[0])
+        placement = self._ctx.topology.by_id.get(where[0])
         staying = placement is not None and placement.is_replica[where[1]]
         return group if group is not None and staying and not group.state.uninitialized else None
 
@@ -141,7 +141,7 @@ class Router:
         return wall_ms_of(time) if self._far_ahead(time) else 0
 
     def _far_ahead(self, time: int) -> bool:
-        return wall_ms_of(time) - self._ctx.wall_now_ms() > limits.raft.REQUEST_WINDOW_MS // 2
+        return wall_ms_of(time) - self._ctx.clock.wall_now_ms() > limits.raft.REQUEST_WINDOW_MS // 2
 
     def member(self, where: Where) -> Group | None:
         """Return this node's own member of a group, None where it has none."""
@@ -151,7 +151,7 @@ class Router:
         """Begin with an errand that is not over."""
         if errand.deadline_ms not in self._deadlines:
             self._deadlines[errand.deadline_ms] = {}
-            self._ctx.call_at(errand.deadline_ms, partial(self._expire, errand.deadline_ms))
+            self._ctx.runtime.call_at(errand.deadline_ms, partial(self._expire, errand.deadline_ms))
         self._deadlines[errand.deadline_ms][errand] = None
         self._try(errand)
 
@@ -170,9 +170,9 @@ class Router:
         errand.busy = True
         ctx = self._ctx
         attempt_ms = ctx.config.raft_request_timeout_ms << errand.lost
-        until_ms = min(errand.deadline_ms, ctx.now.mono_ms + attempt_ms)
+        until_ms = min(errand.deadline_ms, ctx.runtime.now.mono_ms + attempt_ms)
         then = partial(self._answered, errand, leader)
-        ctx.send_request(leader, errand.message(), until_ms, then)
+        ctx.runtime.send_request(leader, errand.message(), until_ms, then)
 
     def _guess(self, errand: Errand, group: Group | None) -> NodeId | None:
         """Return whom to ask: the leader, or without a member here somebody who may know it."""
@@ -183,12 +183,12 @@ class Router:
             return hint
         if group is not None:
             return None  # an election is under way, and its end will be heard
-        placement = self._ctx.by_id.get(errand.where[0], errand.placement)  # it may have moved
+        placement = self._ctx.topology.by_id.get(
+            errand.where[0], errand.placement
+        )  # it may have moved
         replicas = placement.replicas[errand.where[1]]
         up = [
-            node
-            for node in replicas
-            if node != self._ctx.node_id and self._ctx.reachability.is_up(node)
+            node for node in replicas if node != self._ctx.node_id and self._ctx.peers.is_up(node)
         ]
         tried = self._tries[errand.where] = self._tries.get(errand.where, 0) + 1
         return up[tried % len(up)] if up else None
@@ -210,7 +210,7 @@ class Router:
             self._try(errand)
             return
         if verdict is RaftResult.BUSY:
-            errand.again_ms = self._ctx.now.mono_ms + errand.pause_ms
+            errand.again_ms = self._ctx.runtime.now.mono_ms + errand.pause_ms
             longer_ms = 2 * max(errand.pause_ms, limits.raft.RETRY_MS)
             errand.pause_ms = min(longer_ms, limits.raft.BUSY_RETRY_MS_MAX)
         if verdict is RaftResult.NOT_LEADER:
@@ -243,7 +243,9 @@ class Router:
         self._parked.setdefault(errand.where, []).append(errand)
         if not self._looking:
             self._looking = True
-            self._ctx.call_at(self._ctx.now.mono_ms + limits.raft.RETRY_MS, self._look)
+            self._ctx.runtime.call_at(
+                self._ctx.runtime.now.mono_ms + limits.raft.RETRY_MS, self._look
+            )
 
     def _look(self) -> None:
         self._looking = False
@@ -252,7 +254,7 @@ class Router:
             for errand in errands:
                 if errand.over:
                     continue
-                if errand.again_ms > self._ctx.now.mono_ms:
+                if errand.again_ms > self._ctx.runtime.now.mono_ms:
                     self._park(errand)
                 else:
                     errand.hops = 0

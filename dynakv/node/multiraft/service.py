@@ -17,6 +17,7 @@ from dynakv.node.multiraft.expiry import RaftSweep
 from dynakv.node.multiraft.forwarded import RaftServing
 from dynakv.node.multiraft.group import Where
 from dynakv.node.multiraft.host import Consensus
+from dynakv.node.multiraft.leadership import GossipStates
 from dynakv.node.multiraft.membership import RaftFollowing, RaftJoining, RaftLeaving
 from dynakv.node.multiraft.reads import RaftReads
 from dynakv.node.multiraft.requests import RaftRequests
@@ -29,10 +30,10 @@ from dynakv.node.state.placement import Placement
 class Raft:
     """The groups of this node, and the requests of its clients and peers to them."""
 
-    def __init__(self, ctx: Context) -> None:
+    def __init__(self, ctx: Context, gossip_states: GossipStates) -> None:
         """Begin to load the groups of the layout."""
         self._ctx = ctx
-        self.consensus = Consensus(ctx)
+        self.consensus = Consensus(ctx, gossip_states)
         self.reads = RaftReads(ctx, self.consensus)
         self.router = Router(ctx, self.consensus)
         # Each hears of a group (keyspace id, group) that has another leader now.
@@ -57,7 +58,7 @@ class Raft:
 
     def wants_in(self) -> int:
         """Return the id under which this node waits for the meta group, having forgotten; 0: no."""
-        return self._joining.wants_in((int(self._ctx.layout.meta.keyspace_id), 0))
+        return self._joining.wants_in((int(self._ctx.topology.layout.meta.keyspace_id), 0))
 
     def left(self) -> list[Where]:
         """Return the groups that have moved away and of which something is still here."""

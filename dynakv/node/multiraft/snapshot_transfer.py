@@ -38,6 +38,7 @@ from dynakv.core.store.operations import (
 )
 from dynakv.node.messages import STORE, PeerResponse
 from dynakv.node.messages.raft import SnapshotChunkRequest, SnapshotChunkResponse
+from dynakv.node.multiraft.flow_control import is_disk_full_for
 from dynakv.node.multiraft.group import Group, Where
 from dynakv.node.multiraft.host import Consensus
 from dynakv.node.multiraft.snapshot import Offer
@@ -70,7 +71,7 @@ class RaftClearing:
         self._page(place, None)
 
     def _page(self, place: _Place, after: bytes | None) -> None:
-        self._ctx.send_request(
+        self._ctx.runtime.send_request(
             STORE, scan_for_purge(*place, after), 0, partial(self._listed, place)
         )
 
@@ -89,7 +90,7 @@ class RaftClearing:
                 drop_damaged(ctx, keyspace, [group] * len(stayed), stayed)
                 self._go_on(place, reply.next)
 
-            ctx.send_request(
+            ctx.runtime.send_request(
                 STORE, PurgeRecords(keyspace, groups, reply.keys, checksums), 0, dropped
             )
         else:
@@ -167,7 +168,7 @@ class RaftReceiving:
             if not self._dropped(receiving):
                 self._remove_unused(receiving.group, then)
 
-        self._ctx.send_request(STORE, RemoveRows(0, [], []), 0, written)
+        self._ctx.runtime.send_request(STORE, RemoveRows(0, [], []), 0, written)
 
     def _remove_unused(self, group: Group, then: Callable[[], None] = _nothing) -> None:
         """Empty the generation that is not the group's state."""
@@ -180,14 +181,16 @@ class RaftReceiving:
     def _fetch(self, receiving: _Receiving) -> None:
         if receiving.over or self._dropped(receiving):
             return
-        if self._ctx.is_full_for(receiving.group.where[0]):
+        if is_disk_full_for(self._ctx, receiving.group.where[0]):
             self._give_up(receiving)  # it is offered again
             return
         receiving.fetching = True
         ctx, (keyspace, group) = self._ctx, receiving.group.where
         fetch = SnapshotChunkRequest(keyspace, group, receiving.snapshot.index, receiving.page)
-        until_ms = ctx.now.mono_ms + ctx.config.repair_timeout_ms
-        ctx.send_request(receiving.sender, fetch, until_ms, partial(self._fetched, receiving))
+        until_ms = ctx.runtime.now.mono_ms + ctx.config.repair_timeout_ms
+        ctx.runtime.send_request(
+            receiving.sender, fetch, until_ms, partial(self._fetched, receiving)
+        )
 
     def _dropped(self, receiving: _Receiving) -> bool:
         return self._consensus.groups.get(receiving.group.where) is not receiving.group
@@ -200,8 +203,8 @@ class RaftReceiving:
             if receiving.failures > limits.raft.SNAPSHOT_FETCH_ATTEMPTS_MAX:
                 self._give_up(receiving)
             else:
-                again_ms = self._ctx.now.mono_ms + limits.raft.RETRY_MS * receiving.failures
-                self._ctx.call_at(again_ms, partial(self._fetch, receiving))
+                again_ms = self._ctx.runtime.now.mono_ms + limits.raft.RETRY_MS * receiving.failures
+                self._ctx.runtime.call_at(again_ms, partial(self._fetch, receiving))
         elif reply.gone:
             self._give_up(receiving)
         else:
@@ -224,10 +227,10 @@ class RaftReceiving:
             if records
         ]
         for write in writes[:-1]:
-            self._ctx.send_request(STORE, write, 0, _ignored)
+            self._ctx.runtime.send_request(STORE, write, 0, _ignored)
         if writes:
             receiving.storing += 1
-            self._ctx.send_request(STORE, writes[-1], 0, then)
+            self._ctx.runtime.send_request(STORE, writes[-1], 0, then)
 
     def _stored(self, receiving: _Receiving, reply: object) -> None:
         del reply
@@ -268,13 +271,13 @@ class RaftReceiving:
 
         What is cached of the present one is of the time before the last.
         """
-        self._ctx.cache.drop(data_keyspace(group.where[0], group.state.generation))
+        self._ctx.store.cache.drop(data_keyspace(group.where[0], group.state.generation))
         group.uncached = False
         known = self._under_way.get(group.where)
         if known is not None:
             self._end(known)
         self._remove_unused(group)
-        self._ctx.log_event(
+        self._ctx.runtime.log_event(
             "raft_snapshot_received", group=group.where[1], index=group.state.applied
         )
 
@@ -303,7 +306,7 @@ class RaftSending:
         if group is None or member is None or offer is None or offer.index != message.index:
             reply(GONE)
             return
-        offer.used_ms = self._ctx.now.mono_ms
+        offer.used_ms = self._ctx.runtime.now.mono_ms
         if message.chunk != offer.pages:
             # Only the last one can be given again: what it came from may have changed.
             again = offer.last_page if message.chunk == offer.pages - 1 else None
@@ -353,7 +356,7 @@ class RaftSending:
             min(offer.part.rows_max, self._ctx.config.raft_page_rows),
             offer.part.room_bytes,
         )
-        self._ctx.send_request(STORE, scan, 0, partial(self._have, group, member, offer))
+        self._ctx.runtime.send_request(STORE, scan, 0, partial(self._have, group, member, offer))
 
     def _have(self, group: Group, member: MemberId, offer: Offer, found: object) -> None:
         assert isinstance(found, ScanRecordsResult)
@@ -362,7 +365,7 @@ class RaftSending:
         offer.reading = False
         page = offer.take(found)
         if page is None:
-            self._ctx.log_event("raft_snapshot_damaged", group=group.where[1])
+            self._ctx.runtime.log_event("raft_snapshot_damaged", group=group.where[1])
             if group.offers.get(member) is offer:
                 group.end_offer(member, failed=True)
                 self._let_another_lead(group, member)
@@ -376,8 +379,8 @@ class RaftSending:
     def _let_another_lead(self, group: Group, needy: MemberId) -> None:
         """Hand a group over, but not again and again: the others may have damaged rows as well."""
         ctx = self._ctx
-        if ctx.now.mono_ms >= group.keeps_until_ms:
-            group.keeps_until_ms = ctx.now.mono_ms + ctx.config.raft_balance_ms
+        if ctx.runtime.now.mono_ms >= group.keeps_until_ms:
+            group.keeps_until_ms = ctx.runtime.now.mono_ms + ctx.config.raft_balance_ms
             others = [node for node in group.nodes.values() if node != group.nodes.get(needy)]
             self._consensus.leadership.hand_over(group, tuple(others))
 

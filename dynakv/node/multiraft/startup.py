@@ -108,7 +108,7 @@ class RaftLoading:
     def _read_states(self, placement: Placement, groups: list[int]) -> None:
         keyspace = placement.keyspace_id
         read = ReadRecords(state_keyspace(keyspace), groups, [STATE_KEY] * len(groups))
-        self._ctx.send_request(STORE, read, 0, partial(self._states, placement, groups))
+        self._ctx.runtime.send_request(STORE, read, 0, partial(self._states, placement, groups))
 
     def forget(self, where: Where) -> None:
         """Let a group be loaded again: this node had left it, and may come back."""
@@ -132,7 +132,7 @@ class RaftLoading:
         """Go on with what the state row of a group says, or its absence."""
         if row is None and placement.keyspace.initial_members:
             self._stay_out(where, NEWCOMER)
-        elif row is None and self._ctx.restored:
+        elif row is None and self._ctx.topology.restored:
             self._stay_out(where, "its node has forgotten, and perhaps knew this group before")
         elif row is None:
             self._make(placement, where, self._first_state(placement, where[1]), [])
@@ -140,7 +140,7 @@ class RaftLoading:
             self._stay_out(where, "its state is damaged")
         else:
             state = state_from_row(row)
-            if state.incarnation != self._ctx.persisted.incarnation:
+            if state.incarnation != self._ctx.store.persisted.incarnation:
                 # Restored from a snapshot: what it has acknowledged since is forgotten here.
                 why = "its directory was restored from a snapshot"
                 self._stay_out(where, why, state.generation)
@@ -155,14 +155,14 @@ class RaftLoading:
         self._stopped(where, why, generation)
 
     def _first_state(self, placement: Placement, group: int) -> GroupState:
-        incarnation, node_id = self._ctx.persisted.incarnation, self._ctx.node_id
+        incarnation, node_id = self._ctx.store.persisted.incarnation, self._ctx.node_id
         return first_state(incarnation, placement.keyspace_id, node_id, placement.replicas[group])
 
     def begin_blank(self, where: Where, member: MemberId) -> None:
         """Begin a group as a member that knows nothing; its state row says so already."""
-        placement = self._ctx.by_id.get(where[0])
+        placement = self._ctx.topology.by_id.get(where[0])
         if placement is not None:
-            state = uninitialized_state(self._ctx.persisted.incarnation, member)
+            state = uninitialized_state(self._ctx.store.persisted.incarnation, member)
             self._make(placement, where, state, [])
 
     def _load_log(
@@ -198,13 +198,13 @@ class RaftLoading:
             else:
                 self._make(placement, where, state, entries)
 
-        self._ctx.send_request(STORE, scan, 0, page)
+        self._ctx.runtime.send_request(STORE, scan, 0, page)
 
     def _make(
         self, placement: Placement, where: Where, state: GroupState, entries: list[Entry]
     ) -> None:
         self.under_way.pop(where, None)
-        if where[0] not in self._ctx.by_id:
+        if where[0] not in self._ctx.topology.by_id:
             return  # dropped meanwhile
         began = placement.keyspace.initial_members or placement.replicas
         founders: dict[MemberId, NodeId] = {
@@ -212,5 +212,13 @@ class RaftLoading:
         }
         config = RaftConfig(state.member_id, forward_proposals=False)
         ctx = self._ctx
-        group = Group(where, state, entries, founders, config, ctx.random, lambda: ctx.now.mono_ms)
+        group = Group(
+            where,
+            state,
+            entries,
+            founders,
+            config,
+            ctx.runtime.random,
+            lambda: ctx.runtime.now.mono_ms,
+        )
         self._loaded(group)

@@ -89,7 +89,7 @@ class RaftFrames:
             [where[1] for where, _ in part],
             [message for _, message in part],
             asleep,
-            ctx.persisted.incarnation,
+            ctx.store.persisted.incarnation,
         )
 
         def stepped(reply: object) -> None:
@@ -100,7 +100,9 @@ class RaftFrames:
 
         election_ms = limits.raft.ELECTION_TICKS * ctx.config.raft_tick_ms
         # The reply may wait for others to travel with, and so says nothing of the peer's pace.
-        ctx.send_request(peer, step, ctx.now.mono_ms + election_ms, stepped, timed=False)
+        ctx.runtime.send_request(
+            peer, step, ctx.runtime.now.mono_ms + election_ms, stepped, timed=False
+        )
 
     def _unreachable(self, part: OutgoingMessages) -> None:
         """Let the leaders among the senders stop sending ahead to a peer that hears nothing."""
@@ -123,7 +125,7 @@ class RaftPeers:
     def __init__(self, ctx: Context) -> None:
         """Take up what the data directory remembers."""
         self._ctx = ctx
-        self._bound = _bound_in(ctx.persisted.metadata)
+        self._bound = _bound_in(ctx.store.persisted.metadata)
         self._binding: dict[str, list[Callable[[], None]]] = {}
         self._strangers: dict[str, None] = {}
         self._misspoke: dict[str, None] = {}
@@ -139,7 +141,7 @@ class RaftPeers:
         elif bound is not None:
             if name not in self._strangers:
                 self._strangers[name] = None
-                self._ctx.log_event(
+                self._ctx.runtime.log_event(
                     "raft_member_forgot", peer=node, incarnation=f"{incarnation:016x}"
                 )
         elif name in self._binding:
@@ -148,7 +150,9 @@ class RaftPeers:
         else:
             self._binding[name] = [then]
             fact = PutMetadata({name: incarnation.to_bytes(8, "big")})
-            self._ctx.send_request(STORE, fact, 0, partial(self._durable, name, incarnation))
+            self._ctx.runtime.send_request(
+                STORE, fact, 0, partial(self._durable, name, incarnation)
+            )
 
     def known(self, keyspace: int, node: str, incarnation: int) -> bool:
         """Say whether this incarnation's word is known to count."""
@@ -157,11 +161,11 @@ class RaftPeers:
     def bind_heard(self) -> None:
         """Bind peers that were heard of, though no Raft group has had a word from them yet."""
         ctx = self._ctx
-        for keyspace, placement in ctx.by_id.items():
+        for keyspace, placement in ctx.topology.by_id.items():
             if not placement.raft:
                 continue
             for node in dict.fromkeys(node for nodes in placement.replicas for node in nodes):
-                incarnation, _ = ctx.peer_epochs.get(node, (0, 0))
+                incarnation = ctx.peers[node].incarnation
                 if incarnation and f"{RAFT_PEER}/{keyspace:016x}/{node}" not in self._bound:
                     self.when_known(keyspace, node, incarnation, _nothing)
 
@@ -174,16 +178,16 @@ class RaftPeers:
         """Report, once, that a peer's member said what no member can: one of the two is defect."""
         if node not in self._misspoke:
             self._misspoke[node] = None
-            self._ctx.log_event("raft_message_impossible", peer=node)
+            self._ctx.runtime.log_event("raft_message_impossible", peer=node)
 
     def forget_dropped(self) -> None:
         """Forget the peers of keyspaces that the layout does not have any more."""
-        kept = {f"{keyspace:016x}" for keyspace in self._ctx.by_id}
+        kept = {f"{keyspace:016x}" for keyspace in self._ctx.topology.by_id}
         gone = [name for name in self._bound if name.split("/")[1] not in kept]
         for name in gone:
             del self._bound[name]
         if gone:
-            self._ctx.send_request(STORE, PutMetadata(dict.fromkeys(gone)), 0, _ignored)
+            self._ctx.runtime.send_request(STORE, PutMetadata(dict.fromkeys(gone)), 0, _ignored)
 
     def _durable(self, name: str, incarnation: int, _: object) -> None:
         self._bound[name] = incarnation

@@ -10,7 +10,7 @@ from functools import partial
 
 from dynakv import limits
 from dynakv.core.topology.layout import NodeId
-from dynakv.node.repair.session import Ending, Follow, Session, Synced
+from dynakv.node.repair.session import Ending, Follow, RepairDiff, Session, Synced
 from dynakv.node.replica.replica import Replica
 from dynakv.node.state.context import Context
 
@@ -21,10 +21,13 @@ _What = tuple[int, int, NodeId]  # keyspace id, group, peer
 class AntiEntropy:
     """Runs the sessions of one node."""
 
-    def __init__(self, ctx: Context, replica: Replica, follow: Follow) -> None:
+    def __init__(
+        self, ctx: Context, replica: Replica, on_diff: Callable[[RepairDiff], None], follow: Follow
+    ) -> None:
         """Begin with nothing to do; `follow` is for groups that recover (`node/repair/session.py`)."""
         self._ctx = ctx
         self._replica = replica
+        self._on_diff = on_diff
         self._follow = follow
         # What waits, with the leaves that differ where they are known, and who wants to hear.
         self._waiting: dict[_What, tuple[dict[int, None] | None, list[Then]]] = {}
@@ -49,13 +52,13 @@ class AntiEntropy:
         differ, are given. Both must be replicas of the group.
         """
         ctx = self._ctx
-        placement = ctx.by_id.get(keyspace_id)
+        placement = ctx.topology.by_id.get(keyspace_id)
         if placement is None or group >= len(placement.replicas):
             then(Synced(Ending.FAILED, f"there is no group {group} of keyspace {keyspace_id:x}"))
         elif not {ctx.node_id, peer} <= set(placement.replicas[group]) or peer == ctx.node_id:
             why = f"group {group} has no replicas on both {ctx.node_id} and {peer}"
             then(Synced(Ending.FAILED, why))
-        elif not ctx.reachability.is_up(peer):
+        elif not ctx.peers.is_up(peer):
             then(Synced(Ending.FAILED, f"{peer} is down"))
         elif len(self._waiting) >= limits.repair.QUEUED_SESSIONS_MAX:
             why = f"{len(self._waiting)} sessions wait already"
@@ -77,13 +80,13 @@ class AntiEntropy:
             what = next(iter(self._waiting))
             leaves, thens = self._waiting.pop(what)
             keyspace_id, group, peer = what
-            placement = self._ctx.by_id.get(keyspace_id)
+            placement = self._ctx.topology.by_id.get(keyspace_id)
             self._running += 1
             if placement is None:
                 self._ended(thens, Synced(Ending.FAILED, "the keyspace was dropped"))
                 continue
             ended = partial(self._ended, thens)
-            merged = self._ctx.recovering.get((keyspace_id, group))
+            merged = self._ctx.store.recovering.get((keyspace_id, group))
             follow = None if merged is None else self._follow
             if follow is not None and placement.is_joining(group, peer):
                 if not merged:
@@ -91,7 +94,9 @@ class AntiEntropy:
                     self._ended(thens, Synced(Ending.NOT_READY, why))
                     continue
                 follow = None  # what the other lacks is not void for that
-            session = Session(self._ctx, self._replica, placement, group, peer, ended, follow)
+            session = Session(
+                self._ctx, self._replica, self._on_diff, placement, group, peer, ended, follow
+            )
             session.start(leaves if follow is None else None)  # it must learn the peer's floor
         self._beginning = False
 

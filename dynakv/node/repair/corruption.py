@@ -42,7 +42,7 @@ class Healer:
         """Look now and then."""
         self._ctx = ctx
         self._replica = replica
-        ctx.call_at(ctx.now.mono_ms + self._pause_ms(), self._look)
+        ctx.runtime.call_at(ctx.runtime.now.mono_ms + self._pause_ms(), self._look)
 
     def _pause_ms(self) -> int:
         return (
@@ -51,16 +51,16 @@ class Healer:
 
     def _look(self) -> None:
         ctx = self._ctx
-        ctx.call_at(ctx.now.mono_ms + self._pause_ms(), self._look)
-        if ctx.repair_paused or not len(ctx.corrupt_rows):
+        ctx.runtime.call_at(ctx.runtime.now.mono_ms + self._pause_ms(), self._look)
+        if ctx.tasks.repair_paused or not len(ctx.store.corrupt_rows):
             return
         due: dict[int, list[bytes]] = {}
-        for keyspace, key in ctx.corrupt_rows.next_repairable(
-            ctx.now.mono_ms, limits.repair.CORRUPTION_KEYS_PER_POLL
+        for keyspace, key in ctx.store.corrupt_rows.next_repairable(
+            ctx.runtime.now.mono_ms, limits.repair.CORRUPTION_KEYS_PER_POLL
         ):
             due.setdefault(keyspace, []).append(key)
         for keyspace, keys in due.items():
-            placement = ctx.by_id.get(keyspace)
+            placement = ctx.topology.by_id.get(keyspace)
             if placement is not None:
                 self._heal(placement, keys)
 
@@ -78,7 +78,7 @@ class Healer:
             if rounds:
                 _Remains(ctx, self._replica, placement, key, rounds).start()
         held = [key for key, rounds in others.items() if not rounds]
-        deadline_ms = ctx.deadline(ctx.config.repair_timeout_ms)
+        deadline_ms = ctx.runtime.deadline(ctx.config.repair_timeout_ms)
         for part, places in placement.split_by_quorums(held):
             some, enough = [held[place] for place in places], part.quorums.repair_sources
             QuorumRead(
@@ -93,9 +93,9 @@ class Healer:
         ctx = self._ctx
         (group,) = placement.groups_of([key])
         others = [r for r in placement.replicas[group] if r != ctx.node_id]
-        accepted = ctx.corrupt_rows.accepted_sources(placement.keyspace_id, key)
+        accepted = ctx.store.corrupt_rows.accepted_sources(placement.keyspace_id, key)
         if accepted is not None:
-            return [[r for r in others if r in accepted or ctx.reachability.is_up(r)]]
+            return [[r for r in others if r in accepted or ctx.peers.is_up(r)]]
         if not placement.has_shrunk_to_two(group):
             return []
         before = placement.transitions[group].previous_replicas
@@ -114,7 +114,9 @@ class _Remains:
         key: bytes,
         rounds: list[list[NodeId]],
     ) -> None:
-        self._accepted = ctx.corrupt_rows.accepted_sources(placement.keyspace_id, key) is not None
+        self._accepted = (
+            ctx.store.corrupt_rows.accepted_sources(placement.keyspace_id, key) is not None
+        )
         self._ctx = ctx
         self._replica = replica
         self._placement = placement
@@ -133,7 +135,9 @@ class _Remains:
             placement.keyspace_id, placement.epoch, [self._key], for_repair=True
         )
         for node in nodes:
-            ctx.send_request(node, load, ctx.deadline(ctx.config.repair_timeout_ms), self._loaded)
+            ctx.runtime.send_request(
+                node, load, ctx.runtime.deadline(ctx.config.repair_timeout_ms), self._loaded
+            )
         if not nodes:
             self._heal()
 

@@ -37,13 +37,15 @@ class CleanMarks:
         self._ctx = ctx
         self._looked_at = 0  # the number of the last change at the last look
         for keyspace, group, fact in metadata.group_entries(
-            ctx.persisted.metadata, metadata.MERKLE_CHECKPOINT
+            ctx.store.persisted.metadata, metadata.MERKLE_CHECKPOINT
         ):
             leaves = leaves_of(fact)
-            ctx.pending_writes.record_checkpoint(keyspace, group)
+            ctx.store.pending_writes.record_checkpoint(keyspace, group)
             if leaves is not None:
-                ctx.trees.load_checkpoint(keyspace, group, leaves)
-        ctx.call_at(ctx.now.mono_ms + ctx.config.merkle_checkpoint_delay_ms, self._look)
+                ctx.store.trees.load_checkpoint(keyspace, group, leaves)
+        ctx.runtime.call_at(
+            ctx.runtime.now.mono_ms + ctx.config.merkle_checkpoint_delay_ms, self._look
+        )
 
     def drain(self, then: Callable[[], None]) -> None:
         """Flush until every known group carries its mark, then call `then`.
@@ -51,7 +53,7 @@ class CleanMarks:
         Nobody is listened to any more, but what had come in, or what this node does by itself, may
         still write to a group while others are flushed: pass after pass, until none is left.
         """
-        self._ctx.pending_writes.after_pending(partial(self._drained, then))
+        self._ctx.store.pending_writes.after_pending(partial(self._drained, then))
 
     def _drained(self, then: Callable[[], None]) -> None:
         unmarked = self._unmarked()
@@ -62,27 +64,29 @@ class CleanMarks:
 
     def _look(self) -> None:
         ctx = self._ctx
-        ctx.call_at(ctx.now.mono_ms + ctx.config.merkle_checkpoint_delay_ms, self._look)
+        ctx.runtime.call_at(
+            ctx.runtime.now.mono_ms + ctx.config.merkle_checkpoint_delay_ms, self._look
+        )
         quiet = self._at_rest()
-        self._looked_at = ctx.pending_writes.submitted
-        if quiet and not ctx.disk_usage:
+        self._looked_at = ctx.store.pending_writes.submitted
+        if quiet and not ctx.store.disk_usage:
             self._flush(quiet, _nothing)
 
     def _at_rest(self) -> list[_Where]:
         """Return the known groups without a mark that were not written since the last look."""
-        writes, looked_at = self._ctx.pending_writes, self._looked_at
+        writes, looked_at = self._ctx.store.pending_writes, self._looked_at
         return [where for where in self._unmarked() if not writes.written_since(*where, looked_at)]
 
     def _unmarked(self) -> list[_Where]:
         ctx, marked, known = (
             self._ctx,
-            self._ctx.pending_writes.has_checkpoint,
-            self._ctx.trees.is_known,
+            self._ctx.store.pending_writes.has_checkpoint,
+            self._ctx.store.trees.is_known,
         )
-        damaged = ctx.corrupt_rows.groups(ctx.by_id)
+        damaged = ctx.store.corrupt_rows.groups(ctx.topology.by_id)
         return [
             (keyspace, group)
-            for keyspace, placement in ctx.by_id.items()
+            for keyspace, placement in ctx.topology.by_id.items()
             for group, held in enumerate(placement.is_leaderless_replica)
             if held and not marked(keyspace, group) and known(keyspace, group)
             if (keyspace, group) not in damaged
@@ -92,19 +96,21 @@ class CleanMarks:
         """Flush a bounded number of groups, and the rest when those are durable."""
         ctx = self._ctx
         names: dict[str, bytes | None] = {}
-        damaged = ctx.corrupt_rows.groups(ctx.by_id)  # maybe since they were chosen
+        damaged = ctx.store.corrupt_rows.groups(ctx.topology.by_id)  # maybe since they were chosen
         for keyspace, group in groups[: limits.repair.CHECKPOINT_GROUPS_MAX]:
-            leaves = None if (keyspace, group) in damaged else ctx.trees.leaves(keyspace, group)
-            if leaves is not None and ctx.pending_writes.is_idle(keyspace, group):
+            leaves = (
+                None if (keyspace, group) in damaged else ctx.store.trees.leaves(keyspace, group)
+            )
+            if leaves is not None and ctx.store.pending_writes.is_idle(keyspace, group):
                 names[metadata.group_key(metadata.MERKLE_CHECKPOINT, keyspace, group)] = fact_of(
                     leaves
                 )
-                ctx.pending_writes.record_checkpoint(keyspace, group)
+                ctx.store.pending_writes.record_checkpoint(keyspace, group)
         rest = groups[limits.repair.CHECKPOINT_GROUPS_MAX :]
         if names:
             ctx.metrics.merkle_checkpoints += len(names)
             after = (lambda _: self._flush(rest, then)) if rest else (lambda _: then())
-            ctx.send_request(STORE, PutMetadata(names), 0, after)
+            ctx.runtime.send_request(STORE, PutMetadata(names), 0, after)
         elif rest:
             self._flush(rest, then)
         else:

@@ -51,63 +51,65 @@ class Recovery:
         self._anti_entropy = anti_entropy
         self._busy: dict[_Where, None] = {}  # are being compared
         self._ending: dict[_Where, None] = {}  # their marks are being removed
-        self._from_ms = ctx.now.mono_ms + ctx.config.recover_after_ms
+        self._from_ms = ctx.runtime.now.mono_ms + ctx.config.recover_after_ms
         self._looking = False
         self._what_to_do = (
             "let the others run: it merges them and answers then (dynakv-admin status); if too few"
             f" will ever return: dynakv-admin recover --accept-loss --node {ctx.node_id}"
         )
-        if ctx.recovering:
-            ctx.log_event("recovering", groups=len(ctx.recovering), what_to_do=self._what_to_do)
+        if ctx.store.recovering:
+            ctx.runtime.log_event(
+                "recovering", groups=len(ctx.store.recovering), what_to_do=self._what_to_do
+            )
             self._begin_to_look()
 
     def mark(self, groups: list[tuple[int, int]], why: str) -> None:
         """Mark groups (keyspace id, group) whose rows here are not to be trusted; durably."""
         ctx = self._ctx
-        known = ctx.recovering.keys() - self._ending.keys()
+        known = ctx.store.recovering.keys() - self._ending.keys()
         marked = [where for where in groups if where not in known]
         if not marked:
             return
         for where in marked:
-            ctx.recovering[where] = {}
+            ctx.store.start_recovery(where)
             self._ending.pop(where, None)
         self._begin_to_look()
-        ctx.log_event(
-            "recovering", groups=len(ctx.recovering), why=why, what_to_do=self._what_to_do
+        ctx.runtime.log_event(
+            "recovering", groups=len(ctx.store.recovering), why=why, what_to_do=self._what_to_do
         )
         names: dict[str, bytes | None] = {_name(where): why.encode() for where in marked}
-        ctx.send_request(STORE, PutMetadata(names), 0, _kept)
+        ctx.runtime.send_request(STORE, PutMetadata(names), 0, _kept)
 
     def accept_loss(self, keyspace_id: int | None = None) -> int:
         """Let groups answer with what they hold (None: of all keyspaces); return how many."""
-        wanted = [w for w in self._ctx.recovering if keyspace_id in (None, w[0])]
+        wanted = [w for w in self._ctx.store.recovering if keyspace_id in (None, w[0])]
         for where in wanted:
             self._end(where)
         if wanted:
-            self._ctx.log_event("loss_accepted", groups=len(wanted))
+            self._ctx.runtime.log_event("loss_accepted", groups=len(wanted))
         return len(wanted)
 
     def accept_damage(self, keyspace_id: int | None = None) -> int:
         """Let damaged rows be healed from whoever is up (None: of all keyspaces); how many."""
-        up = frozenset(peer for peer in self._ctx.peers if self._ctx.reachability.is_up(peer))
-        rows = self._ctx.corrupt_rows.accept_loss(keyspace_id, up)
+        up = frozenset(peer for peer in self._ctx.peers.ids if self._ctx.peers.is_up(peer))
+        rows = self._ctx.store.corrupt_rows.accept_loss(keyspace_id, up)
         if rows:
-            self._ctx.log_event("loss_accepted", rows=rows)
+            self._ctx.runtime.log_event("loss_accepted", rows=rows)
         return rows
 
     def _begin_to_look(self) -> None:
         if not self._looking:
             self._looking = True
-            self._ctx.call_at(max(self._from_ms, self._ctx.now.mono_ms), self._look)
+            self._ctx.runtime.call_at(max(self._from_ms, self._ctx.runtime.now.mono_ms), self._look)
 
     def _look(self) -> None:
         ctx = self._ctx
-        if not ctx.recovering:
+        if not ctx.store.recovering:
             self._looking = False
             return
-        ctx.call_at(ctx.now.mono_ms + ctx.config.recover_pause_ms, self._look)
+        ctx.runtime.call_at(ctx.runtime.now.mono_ms + ctx.config.recover_pause_ms, self._look)
         room = limits.repair.RECOVERY_SESSIONS_MAX - len(self._busy)
-        for where in list(ctx.recovering):
+        for where in list(ctx.store.recovering):
             if room <= 0:
                 return
             if where not in self._busy and where not in self._ending and self._begin(where):
@@ -117,18 +119,18 @@ class Recovery:
         """Merge the next replica of a group; False where none can be asked now."""
         ctx = self._ctx
         keyspace, group = where
-        placement = ctx.by_id.get(keyspace)
+        placement = ctx.topology.by_id.get(keyspace)
         if placement is None or not placement.replicates(group):
             self._end(where)
             return False
-        merged = ctx.recovering[where]
-        if not ctx.trees.is_known(keyspace, group):
+        merged = ctx.store.recovering[where]
+        if not ctx.store.trees.is_known(keyspace, group):
             return False
         if _enough(merged, placement, group):  # the group has fewer replicas now
             self._end(where)
             return False
         for peer in sorted(placement.replicas[group], key=partial(placement.is_joining, group)):
-            if peer != ctx.node_id and peer not in merged and ctx.reachability.is_up(peer):
+            if peer != ctx.node_id and peer not in merged and ctx.peers.is_up(peer):
                 self._busy[where] = None
                 then = partial(self._synced, where, merged, peer)
                 self._anti_entropy.sync(keyspace, group, peer, then)
@@ -140,13 +142,13 @@ class Recovery:
     ) -> None:
         ctx = self._ctx
         del self._busy[where]
-        placement = ctx.by_id.get(where[0])
-        marked_anew = ctx.recovering.get(where) is not merged
+        placement = ctx.topology.by_id.get(where[0])
+        marked_anew = ctx.store.recovering.get(where) is not merged
         if marked_anew or placement is None or where in self._ending:
             return
         if synced.ending is not Ending.DONE:
             # Behind the others, so that one that cannot be merged does not hold them up.
-            ctx.recovering[where] = ctx.recovering.pop(where)
+            ctx.store.postpone_recovery(where)
             return
         merged[peer] = None
         if _enough(merged, placement, where[1]):
@@ -160,11 +162,11 @@ class Recovery:
         def durable(_: object) -> None:
             if where in self._ending:  # else it was marked again meanwhile
                 del self._ending[where]
-                del ctx.recovering[where]
-                if not ctx.recovering:
-                    ctx.log_event("recovered")
+                ctx.store.finish_recovery(where)
+                if not ctx.store.recovering:
+                    ctx.runtime.log_event("recovered")
 
-        ctx.send_request(STORE, PutMetadata({_name(where): None}), 0, durable)
+        ctx.runtime.send_request(STORE, PutMetadata({_name(where): None}), 0, durable)
 
 
 def _enough(merged: Container[NodeId], placement: Placement, group: int) -> bool:
@@ -189,13 +191,13 @@ class RecoveryTask:
         self._ctx = ctx
         self._task: Task | None = None
         self._left: dict[tuple[int, int], None] = {}
-        ctx.call_at(ctx.now.mono_ms, self._look)
+        ctx.runtime.call_at(ctx.runtime.now.mono_ms, self._look)
 
     def _look(self) -> None:
         ctx = self._ctx
-        now_ms = ctx.now.mono_ms
-        ctx.call_at(now_ms + ctx.config.repair_poll_ms, self._look)
-        left = dict.fromkeys(ctx.recovering)
+        now_ms = ctx.runtime.now.mono_ms
+        ctx.runtime.call_at(now_ms + ctx.config.repair_poll_ms, self._look)
+        left = dict.fromkeys(ctx.store.recovering)
         if left and self._task is None:
             self._task = ctx.tasks.begin(TaskKind.RECOVERY, "groups it forgot", 0, now_ms)
         task = self._task

@@ -39,12 +39,13 @@ class Comparer:
             likeness = self._likeness(placement, group, root)
             if likeness is TreeComparison.DIFFERS:
                 if len(leaves) < limits.repair.LEAF_GROUPS_MAX * LEAVES:
-                    leaves += self._ctx.trees.leaves(placement.keyspace_id, group) or []
+                    leaves += self._ctx.store.trees.leaves(placement.keyspace_id, group) or []
                 else:
                     likeness = TreeComparison.RETRY
             likenesses.append(likeness)
         floors = [
-            self._ctx.gc_watermarks.watermark(placement.keyspace_id, g) for g in message.groups
+            self._ctx.store.gc_watermarks.watermark(placement.keyspace_id, g)
+            for g in message.groups
         ]
         reply(MerkleCompareResponse(likenesses, floors, leaves))
 
@@ -56,7 +57,7 @@ class Comparer:
         if not placement.replicates(message.group):
             reply(PeerFailure(FailureReason.WRONG_EPOCH))
             return
-        if (placement.keyspace_id, message.group) in self._ctx.recovering:
+        if (placement.keyspace_id, message.group) in self._ctx.store.recovering:
             reply(PeerFailure(FailureReason.RECOVERING))
             return
         scan = leaf_scan(placement.keyspace_id, message.group, message.after, message.rows_max)
@@ -68,16 +69,18 @@ class Comparer:
             records = in_leaves(answer, leaves)
             records = without_garbage(self._ctx, *where, records)
             reply(
-                KeyDigestsResponse(records, answer.next, self._ctx.gc_watermarks.watermark(*where))
+                KeyDigestsResponse(
+                    records, answer.next, self._ctx.store.gc_watermarks.watermark(*where)
+                )
             )
 
-        self._ctx.send_request(STORE, scan, 0, read)
+        self._ctx.runtime.send_request(STORE, scan, 0, read)
 
     def _likeness(self, placement: Placement, group: int, root: int) -> TreeComparison:
         own = None
-        recovering = (placement.keyspace_id, group) in self._ctx.recovering
+        recovering = (placement.keyspace_id, group) in self._ctx.store.recovering
         if placement.replicates(group) and not recovering:
-            own = self._ctx.trees.root(placement.keyspace_id, group)
+            own = self._ctx.store.trees.root(placement.keyspace_id, group)
         if own is None:
             return TreeComparison.UNKNOWN
         return TreeComparison.EQUAL if own == root else TreeComparison.DIFFERS

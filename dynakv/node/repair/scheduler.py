@@ -72,13 +72,13 @@ class Round:
             self._settle()
             return
         keyspace = asked[0][0]
-        self._began_ms.setdefault(keyspace, ctx.now.mono_ms)
-        placement = ctx.by_id[keyspace]
+        self._began_ms.setdefault(keyspace, ctx.runtime.now.mono_ms)
+        placement = ctx.topology.by_id[keyspace]
         compare = MerkleCompareRequest(
             keyspace, placement.epoch, [group for _, group in asked], roots
         )
-        deadline_ms = ctx.deadline(ctx.config.repair_timeout_ms)
-        ctx.send_request(self.peer, compare, deadline_ms, partial(self._compared, asked))
+        deadline_ms = ctx.runtime.deadline(ctx.config.repair_timeout_ms)
+        ctx.runtime.send_request(self.peer, compare, deadline_ms, partial(self._compared, asked))
 
     def _take(self) -> tuple[Groups, list[int]]:
         """Take groups of one keyspace off the list, with their roots; unknown ones are left out."""
@@ -91,7 +91,11 @@ class Round:
             ):
                 break
             taken += 1
-            root = self._ctx.trees.root(keyspace, group) if keyspace in self._ctx.by_id else None
+            root = (
+                self._ctx.store.trees.root(keyspace, group)
+                if keyspace in self._ctx.topology.by_id
+                else None
+            )
             if root is None:
                 self._not_ready += 1
             else:
@@ -128,7 +132,7 @@ class Round:
     def _look_at(self, where: tuple[int, int], theirs: list[int]) -> None:
         """Note which leaves of a group differ; at the second look make equal what still does."""
         keyspace, group = where
-        ours = self._ctx.trees.leaves(keyspace, group)
+        ours = self._ctx.store.trees.leaves(keyspace, group)
         if ours is None:
             self._not_ready += 1
             self._one_less()
@@ -154,17 +158,19 @@ class Round:
             return
         self._again = True
         self._groups = list(self._differed)
-        self._ctx.call_at(self._ctx.now.mono_ms + self._ctx.config.repair_recheck_ms, self.start)
+        self._ctx.runtime.call_at(
+            self._ctx.runtime.now.mono_ms + self._ctx.config.repair_recheck_ms, self.start
+        )
 
     def _equal(self, keyspace: int, counted: int = 1) -> None:
         """Take note of one more group that is equal; with the last the keyspace is compared."""
-        now_ms = self._ctx.now.mono_ms
+        now_ms = self._ctx.runtime.now.mono_ms
         self._ctx.metrics.groups_compared += counted
         self._task.done += 1
         self._left[keyspace] -= 1
-        if self.whole and not self._left[keyspace] and keyspace in self._ctx.by_id:
+        if self.whole and not self._left[keyspace] and keyspace in self._ctx.topology.by_id:
             last = LastExchange(now_ms, now_ms - self._began_ms[keyspace])
-            self._ctx.tasks.last_exchanges[keyspace, self.peer] = last
+            self._ctx.tasks.record_exchange(keyspace, self.peer, last)
 
     def _synced(self, keyspace: int, synced: Synced) -> None:
         self._task.bytes += synced.bytes_in + synced.bytes_out
@@ -182,13 +188,15 @@ class Round:
             self._later()
 
     def _later(self) -> None:
-        self._ctx.call_at(self._ctx.now.mono_ms + self._ctx.config.repair_pause_ms, self.start)
+        self._ctx.runtime.call_at(
+            self._ctx.runtime.now.mono_ms + self._ctx.config.repair_pause_ms, self.start
+        )
 
     def _end(self) -> None:
         why = self._why
         if not why and self._not_ready:
             why = f"the trees of {self._not_ready} groups are unknown here or there as yet"
-        self._ctx.tasks.end(self._task, self._ctx.now.mono_ms, why)
+        self._ctx.tasks.end(self._task, self._ctx.runtime.now.mono_ms, why)
         self._then()
 
 
@@ -209,15 +217,15 @@ class Rounds:
         self._begun: list[Round] = []  # the first one runs, the others wait
         self._taking = False  # marked groups will be looked at again soon
         self._again: set[tuple[int, int, NodeId]] = set()  # marks that come back after a while
-        self._returns = dict.fromkeys(ctx.peers, 0)
+        self._returns = dict.fromkeys(ctx.peers.ids, 0)
         self._plans: dict[NodeId, _Plan] = {}
         self._asked_ms: dict[str, int] = {}  # when a peer last began a round with this node
-        ctx.call_at(ctx.now.mono_ms, self._look)
+        ctx.runtime.call_at(ctx.runtime.now.mono_ms, self._look)
 
     def asked_by(self, peer: str, compare: MerkleCompareRequest) -> None:
         """Take note that a peer compares everything with this node; a session has one group."""
         if len(compare.groups) > 1:
-            self._asked_ms[peer] = self._ctx.now.mono_ms
+            self._asked_ms[peer] = self._ctx.runtime.now.mono_ms
 
     def repair(self, keyspace_id: int | None = None, group: int | None = None) -> list[int]:
         """Compare with every peer now: all, a keyspace or one group. Return the tasks' ids.
@@ -225,7 +233,7 @@ class Rounds:
         Peers that share nothing of it have no task.
         """
         tasks = []
-        for peer in self._ctx.peers:
+        for peer in self._ctx.peers.ids:
             groups = [
                 where
                 for where in self._shared(peer)
@@ -237,14 +245,14 @@ class Rounds:
 
     def _look(self) -> None:
         ctx = self._ctx
-        now_ms = ctx.now.mono_ms
-        ctx.call_at(now_ms + ctx.config.repair_poll_ms, self._look)
-        if ctx.repair_paused:
+        now_ms = ctx.runtime.now.mono_ms
+        ctx.runtime.call_at(now_ms + ctx.config.repair_poll_ms, self._look)
+        if ctx.tasks.repair_paused:
             return
-        for peer in ctx.peers:
+        for peer in ctx.peers.ids:
             self._note_return(peer)
             plan = self._plans.get(peer)
-            if plan is None or now_ms < plan.due_ms or not ctx.reachability.is_up(peer):
+            if plan is None or now_ms < plan.due_ms or not ctx.peers.is_up(peer):
                 continue
             if any(begun.peer == peer for begun in self._begun):
                 continue
@@ -258,11 +266,11 @@ class Rounds:
     def _note_return(self, peer: NodeId) -> None:
         """Plan a round with a peer that came back, or that this node hears for the first time."""
         ctx = self._ctx
-        returns, known = ctx.reachability.up_count(peer), self._returns.get(peer, 0)
+        returns, known = ctx.peers.reachability.up_count(peer), self._returns.get(peer, 0)
         if returns == known:
             return
         self._returns[peer] = returns
-        now_ms = ctx.now.mono_ms
+        now_ms = ctx.runtime.now.mono_ms
         if known == 0:  # it is this node that came back
             self._plans[peer] = _Plan(now_ms, now_ms + 1)
             return
@@ -281,22 +289,22 @@ class Rounds:
         self._plans.pop(peer, None)
         if ctx.node_id < peer:
             interval_ms = ctx.config.repair_interval_ms
-            jitter_ms = ctx.random.randrange(interval_ms // 4 + 1)
-            due_ms = ctx.now.mono_ms + interval_ms - jitter_ms
+            jitter_ms = ctx.runtime.random.randrange(interval_ms // 4 + 1)
+            due_ms = ctx.runtime.now.mono_ms + interval_ms - jitter_ms
             self._plans[peer] = _Plan(due_ms, due_ms + 1)
 
     def _shared(self, peer: NodeId) -> Groups:
         """Return the groups of which both nodes are replicas. O(groups)."""
         return [
             (keyspace, group)
-            for keyspace, placement in self._ctx.by_id.items()
+            for keyspace, placement in self._ctx.topology.by_id.items()
             for group, held in enumerate(placement.is_leaderless_replica)
             if held and peer in placement.replicas[group]
         ]
 
     def _begin(self, peer: NodeId, groups: Groups, kind: TaskKind, *, whole: bool = True) -> int:
         ctx = self._ctx
-        task = ctx.tasks.begin(kind, f"with {peer}", len(groups), ctx.now.mono_ms)
+        task = ctx.tasks.begin(kind, f"with {peer}", len(groups), ctx.runtime.now.mono_ms)
         begun = Round(ctx, self._anti_entropy, peer, groups, task, self._ended)
         begun.whole = whole
         self._begun.append(begun)
@@ -314,30 +322,32 @@ class Rounds:
         """Begin with groups that somebody marked, a few at a time."""
         ctx = self._ctx
         room = limits.repair.ACTIVE_SESSIONS_MAX - self._anti_entropy.pending()
-        for _ in range(min(len(ctx.repair_queue), limits.repair.QUEUE_ENTRIES_PER_POLL)):
+        for _ in range(min(len(ctx.tasks.repair_queue), limits.repair.QUEUE_ENTRIES_PER_POLL)):
             if room <= 0:
                 return
-            mark = ctx.repair_queue.take()
+            mark = ctx.tasks.repair_queue.take()
             assert mark is not None
             keyspace, group, peer = mark
-            placement = ctx.by_id.get(keyspace)
+            placement = ctx.topology.by_id.get(keyspace)
             if placement is None or not {ctx.node_id, peer} <= set(placement.replicas[group]):
                 continue  # its own replicas compare it in their next round
-            if ctx.reachability.is_up(peer) and ctx.trees.is_known(keyspace, group):
+            if ctx.peers.is_up(peer) and ctx.store.trees.is_known(keyspace, group):
                 room -= 1
                 self._anti_entropy.sync(keyspace, group, peer, partial(self._synced, mark))
             else:
-                ctx.repair_queue.add(*mark)
+                ctx.tasks.repair_queue.add(*mark)
 
     def _synced(self, mark: tuple[int, int, NodeId], synced: Synced) -> None:
         # A peer whose tree is unknown compares the group itself when it is known again.
         ctx = self._ctx
         if synced.ending is Ending.FAILED:
             self._plan_again(mark)
-        if len(ctx.repair_queue) and not self._taking:
+        if len(ctx.tasks.repair_queue) and not self._taking:
             # Not only at the next look: after a crash of all nodes every group is marked.
             self._taking = True
-            ctx.call_at(ctx.now.mono_ms + ctx.config.repair_pause_ms, self._take_more)
+            ctx.runtime.call_at(
+                ctx.runtime.now.mono_ms + ctx.config.repair_pause_ms, self._take_more
+            )
 
     def _plan_again(self, mark: tuple[int, int, NodeId]) -> None:
         """Mark a group again after a while; once, however often it fails until then."""
@@ -348,14 +358,15 @@ class Rounds:
 
         def again() -> None:
             self._again.discard(mark)
-            ctx.repair_queue.add(*mark)
+            ctx.tasks.repair_queue.add(*mark)
 
-        ctx.call_at(
-            ctx.now.mono_ms + ctx.config.repair_interval_ms // limits.repair.RETRY_DELAY_DIVISOR,
+        ctx.runtime.call_at(
+            ctx.runtime.now.mono_ms
+            + ctx.config.repair_interval_ms // limits.repair.RETRY_DELAY_DIVISOR,
             again,
         )
 
     def _take_more(self) -> None:
         self._taking = False
-        if not self._ctx.repair_paused:
+        if not self._ctx.tasks.repair_paused:
             self._take_wanted()

@@ -53,8 +53,21 @@ from dynakv.node.repair.responder import in_leaves, leaf_scan, unlike
 from dynakv.node.replica.gc_fence import tell_floor
 from dynakv.node.replica.purge import drop, without_garbage
 from dynakv.node.replica.replica import Replica
-from dynakv.node.state.context import Context, RepairDiff
+from dynakv.node.state.context import Context
 from dynakv.node.state.placement import Placement
+
+
+class RepairDiff(Struct, frozen=True):
+    """The differences between two replicas of a group that one page of a repair session found.
+
+    `local` holds the key digests that only this node has, and `remote` those that only `peer` has.
+    """
+
+    placement: Placement
+    group: int
+    peer: NodeId
+    local: dict[bytes, Record]
+    remote: dict[bytes, Record]
 
 
 class Outlines:
@@ -161,6 +174,7 @@ class Session:
         self,
         ctx: Context,
         replica: Replica,
+        on_diff: Callable[[RepairDiff], None],
         placement: Placement,
         group: int,
         peer: NodeId,
@@ -175,6 +189,7 @@ class Session:
         self._follow = follow
         self._ctx = ctx
         self._replica = replica
+        self._on_diff = on_diff
         self._placement = placement
         self._group = group
         self._peer = peer
@@ -187,7 +202,9 @@ class Session:
         self._voids: dict[bytes, Record] = {}  # outlines of own rows that are void there
         self._open: list[bytes] = []  # keys that could not be made equal; the first is told
         self._why = ""
-        self._piece = ctx.throttle.begin(ctx.now.mono_ms)  # of work: the page under way
+        self._piece = ctx.runtime.throttle.begin(
+            ctx.runtime.now.mono_ms
+        )  # of work: the page under way
         self._listing = 0  # pages asked for; one that failed ended the session, and stays asked for
         self._tally = Tally()
 
@@ -195,7 +212,7 @@ class Session:
 
     def start(self, leaves: dict[int, None] | None = None) -> None:
         """Begin; `leaves` are those that differ, where a Compare has shown that already."""
-        root = self._ctx.trees.root(self._placement.keyspace_id, self._group)
+        root = self._ctx.store.trees.root(self._placement.keyspace_id, self._group)
         if root is None:
             self._end(Ending.NOT_READY, "the own tree is unknown")
         elif leaves is not None:
@@ -215,7 +232,7 @@ class Session:
 
     def _likened(self, reply: MerkleCompareResponse) -> None:
         (likeness,) = reply.comparisons
-        self._ctx.gc_watermarks.observe_peer_watermark(
+        self._ctx.store.gc_watermarks.observe_peer_watermark(
             self._placement.keyspace_id, self._group, reply.watermarks[0]
         )
         if likeness is TreeComparison.EQUAL:
@@ -226,7 +243,7 @@ class Session:
             self._end(Ending.NOT_READY, f"the tree of {self._peer} is unknown")
 
     def _compare_leaves(self, theirs: list[int]) -> None:
-        ours = self._ctx.trees.leaves(self._placement.keyspace_id, self._group)
+        ours = self._ctx.store.trees.leaves(self._placement.keyspace_id, self._group)
         if ours is None:
             self._end(Ending.NOT_READY, "the own tree is unknown")
             return
@@ -253,13 +270,13 @@ class Session:
             # Whoever comes to a group lacks all of it: nothing to be alarmed at.
             if self._follow is None and self._group not in self._placement.transitions:
                 pages = dict(self._pushes), dict(self._pulls)
-                self._ctx.differing(RepairDiff(self._placement, self._group, self._peer, *pages))
+                self._on_diff(RepairDiff(self._placement, self._group, self._peer, *pages))
             self._pull()
 
     def _list_here(self) -> None:
         after, rows_max = self._ours.through, self._ctx.config.repair_page_rows
         scan = leaf_scan(self._placement.keyspace_id, self._group, after, rows_max)
-        self._ctx.send_request(STORE, scan, 0, self._listed_here)
+        self._ctx.runtime.send_request(STORE, scan, 0, self._listed_here)
 
     def _list_there(self) -> None:
         keyspace, epoch = self._placement.keyspace_id, self._placement.epoch
@@ -288,7 +305,7 @@ class Session:
         self._theirs.floor = reply.watermark
         if reply.watermark < self._floor():
             tell_floor(self._ctx, self._placement, self._group, self._peer)
-        self._ctx.gc_watermarks.observe_peer_watermark(
+        self._ctx.store.gc_watermarks.observe_peer_watermark(
             self._placement.keyspace_id, self._group, reply.watermark
         )
         self._listed(len(reply.records))
@@ -475,18 +492,18 @@ class Session:
         ctx = self._ctx
         rest_ms = 0  # who recovers answers no reads: it makes haste
         if self._follow is None:
-            rest_ms = ctx.throttle.pause_ms(self._piece, ctx.now.mono_ms)
+            rest_ms = ctx.runtime.throttle.pause_ms(self._piece, ctx.runtime.now.mono_ms)
         if self._cursor is not None:
             rest_ms = max(rest_ms, ctx.config.repair_pause_ms)
         if rest_ms:
-            ctx.call_at(ctx.now.mono_ms + rest_ms, self._go_on)
+            ctx.runtime.call_at(ctx.runtime.now.mono_ms + rest_ms, self._go_on)
         else:
             self._go_on()
 
     def _go_on(self) -> None:
         """Go on behind the cursor, or end behind the last page."""
         if self._cursor is not None:
-            self._piece = self._ctx.throttle.begin(self._ctx.now.mono_ms)
+            self._piece = self._ctx.runtime.throttle.begin(self._ctx.runtime.now.mono_ms)
             self._step()
         elif self._open:
             self._end(Ending.FAILED, f"{len(self._open)} keys stay different; {self._why}")
@@ -508,9 +525,9 @@ class Session:
             else:
                 then(reply)
 
-        deadline_ms = ctx.deadline(ctx.config.repair_timeout_ms)
+        deadline_ms = ctx.runtime.deadline(ctx.config.repair_timeout_ms)
         # it takes long by itself
-        ctx.send_request(self._peer, message, deadline_ms, answered, timed=False)
+        ctx.runtime.send_request(self._peer, message, deadline_ms, answered, timed=False)
 
     def _fail(self, reason: FailureReason) -> None:
         not_ready = reason is FailureReason.RECOVERING
@@ -522,7 +539,7 @@ class Session:
         self._why = self._why or f"the first is {key!r}: {why}"
 
     def _floor(self) -> int:
-        return self._ctx.gc_watermarks.watermark(self._placement.keyspace_id, self._group)
+        return self._ctx.store.gc_watermarks.watermark(self._placement.keyspace_id, self._group)
 
     def _end(self, ending: Ending, why: str = "") -> None:
         self._then(self._tally.synced(ending, why, differed=bool(self._leaves)))

@@ -69,7 +69,9 @@ class Collection:
         self._waits_for: dict[tuple[int, int], NodeId] = {}  # who was missing
         every_ms = ctx.config.gc_interval_ms
         if every_ms:
-            ctx.call_at(ctx.now.mono_ms + 1 + ctx.random.randrange(every_ms), self._round)
+            ctx.runtime.call_at(
+                ctx.runtime.now.mono_ms + 1 + ctx.runtime.random.randrange(every_ms), self._round
+            )
 
     def waiting(self) -> dict[int, int]:
         """Return how many deleted and expired records wait, by keyspace id; as of the last look."""
@@ -92,7 +94,7 @@ class Collection:
         ctx = self._ctx
         driven = [
             (placement.keyspace_id, group)
-            for placement in ctx.by_id.values()
+            for placement in ctx.topology.by_id.values()
             for group, replicas in enumerate(placement.replicas)
             if replicas[0] == ctx.node_id  # they stand in order
         ]
@@ -100,20 +102,24 @@ class Collection:
         for kept in (self._waiting, self._waits_for):
             for where in [where for where in kept if where not in known]:
                 del kept[where]
-        ends_ms = ctx.now.mono_ms + ctx.config.gc_interval_ms
+        ends_ms = ctx.runtime.now.mono_ms + ctx.config.gc_interval_ms
         self._next(driven, 0, ends_ms)
 
     def _next(self, driven: list[tuple[int, int]], index: int, ends_ms: int) -> None:
         ctx = self._ctx
         if index == len(driven):
-            ctx.call_at(max(ends_ms, ctx.now.mono_ms + ctx.config.gc_pause_ms), self._round)
+            ctx.runtime.call_at(
+                max(ends_ms, ctx.runtime.now.mono_ms + ctx.config.gc_pause_ms), self._round
+            )
             return
         keyspace, group = driven[index]
         go_on = partial(self._next, driven, index + 1, ends_ms)
         _Attempt(self, ctx, keyspace, group, partial(self._soon, go_on)).start()
 
     def _soon(self, what: Callable[[], None]) -> None:
-        self._ctx.call_at(self._ctx.now.mono_ms + self._ctx.config.gc_pause_ms, what)
+        self._ctx.runtime.call_at(
+            self._ctx.runtime.now.mono_ms + self._ctx.config.gc_pause_ms, what
+        )
 
     # --- what attempts use -------------------------------------------------------------------
 
@@ -141,7 +147,9 @@ class Collection:
         """Ask a replica, which may be this node."""
         ctx = self._ctx
         if to != ctx.node_id:
-            ctx.send_request(to, message, ctx.deadline(limits.repair.GC_REQUEST_TIMEOUT_MS), then)
+            ctx.runtime.send_request(
+                to, message, ctx.runtime.deadline(limits.repair.GC_REQUEST_TIMEOUT_MS), then
+            )
         elif isinstance(message, GCFenceRequest):
             self._fencing.fence(message, then)
         else:
@@ -164,24 +172,26 @@ class _Attempt:
         self._keyspace = keyspace
         self._group = group
         self._ended = ended
-        self._cut = make_timestamp(ctx.wall_now_ms() - ctx.config.gc_grace_ms)
+        self._cut = make_timestamp(ctx.clock.wall_now_ms() - ctx.config.gc_grace_ms)
         self._count = 0
         self._out = 0
         self._missing: NodeId | None = None
         # Fence, comparisons and floor are one proof about one set of replicas.
-        self._epoch = 0 if keyspace not in ctx.by_id else ctx.by_id[keyspace].epoch
+        self._epoch = (
+            0 if keyspace not in ctx.topology.by_id else ctx.topology.by_id[keyspace].epoch
+        )
 
     def start(self) -> None:
         """Count first what there is to collect."""
-        if self._placement() is None or not self._ctx.guard.in_sync:
+        if self._placement() is None or not self._ctx.clock.monitor.in_sync:
             self._ended()
         else:
             self._look(None)
 
     def _placement(self) -> Placement | None:
         """Return the placement; None where this node has no say in it any more."""
-        placement = self._ctx.by_id.get(self._keyspace)
-        if placement is None or (self._keyspace, self._group) in self._ctx.recovering:
+        placement = self._ctx.topology.by_id.get(self._keyspace)
+        if placement is None or (self._keyspace, self._group) in self._ctx.store.recovering:
             return None
         if self._group in placement.transitions or placement.epoch != self._epoch:
             return None
@@ -194,14 +204,16 @@ class _Attempt:
         scan = ScanRecords(
             self._keyspace, [self._group], b"", after, None, rows, size, keys_only=True
         )
-        self._ctx.send_request(STORE, scan, 0, self._looked)
+        self._ctx.runtime.send_request(STORE, scan, 0, self._looked)
 
     def _looked(self, page: object) -> None:
         assert isinstance(page, ScanRecordsResult)
         self._count += sum(isinstance(r, Record) and is_purgeable(r, self._cut) for r in page.rows)
         if page.next is not None:
             ctx = self._ctx
-            ctx.call_at(ctx.now.mono_ms + ctx.config.gc_pause_ms, partial(self._look, page.next))
+            ctx.runtime.call_at(
+                ctx.runtime.now.mono_ms + ctx.config.gc_pause_ms, partial(self._look, page.next)
+            )
             return
         self._collection.found(self._keyspace, self._group, self._count)
         if self._count:
@@ -215,7 +227,7 @@ class _Attempt:
             self._ended()
             return
         for member in placement.replicas[self._group]:
-            if member != self._ctx.node_id and not self._ctx.reachability.is_up(member):
+            if member != self._ctx.node_id and not self._ctx.peers.is_up(member):
                 self._end(member)
                 return
         fence = GCFenceRequest(self._keyspace, placement.epoch, [self._group], self._cut)

@@ -18,7 +18,8 @@ from dynakv.core.gc_watermark import replica_covers
 from dynakv.core.hlc import make_timestamp, wall_ms_of
 from dynakv.core.record import Record, covers
 from dynakv.node.messages import KeyStatus, ReplicaReadRequest, ReplicaReadResponse
-from dynakv.node.state.context import Context, RepairDiff
+from dynakv.node.repair.session import RepairDiff
+from dynakv.node.state.context import Context
 from dynakv.node.state.placement import Placement
 
 
@@ -26,16 +27,15 @@ class Minorities:
     """Looks at what the sessions of one node find to differ."""
 
     def __init__(self, ctx: Context) -> None:
-        """Hear of it through `Context.differing`."""
+        """Start without alarms. Repair sessions report their differences to `look`."""
         self._ctx = ctx
         self._told_ms: int | None = None  # when the last alarm was raised
         self._untold = 0  # found since then
-        ctx.differing = self.look
 
     def look(self, found: RepairDiff) -> None:
         """Ask the other replicas about versions of a page that are older than the horizon."""
         ctx = self._ctx
-        cut = make_timestamp(max(0, ctx.wall_now_ms() - ctx.config.downtime_ms_max))
+        cut = make_timestamp(max(0, ctx.clock.wall_now_ms() - ctx.config.downtime_ms_max))
         old: list[Record] = []
         for newer, older in ((found.local, found.remote), (found.remote, found.local)):
             for key, record in newer.items():
@@ -51,15 +51,15 @@ class Minorities:
         ctx = self._ctx
         ctx.metrics.under_replicated_versions += 1
         self._untold += 1
-        now_ms = ctx.now.mono_ms
+        now_ms = ctx.runtime.now.mono_ms
         if self._told_ms is not None and now_ms - self._told_ms < limits.repair.ALARM_INTERVAL_MS:
             return
-        ctx.log_event(
+        ctx.runtime.log_event(
             "old_version_on_minority",
             keyspace=placement.name,
             group=group,
             key=repr(record.key[: limits.repair.ALARM_KEY_BYTES_MAX]),
-            age_ms=ctx.wall_now_ms() - wall_ms_of(max(record.value_time, record.expiry_time)),
+            age_ms=ctx.clock.wall_now_ms() - wall_ms_of(max(record.value_time, record.expiry_time)),
             holders_max=holders,
             replicas=len(placement.replicas[group]),
             found=self._untold,
@@ -87,7 +87,7 @@ class _Count:
         others = [
             replica
             for replica in placement.replicas[self._group]
-            if replica not in (ctx.node_id, self._peer) and ctx.reachability.is_up(replica)
+            if replica not in (ctx.node_id, self._peer) and ctx.peers.is_up(replica)
         ]
         self._out = len(others)
         if not others:
@@ -95,9 +95,9 @@ class _Count:
             return
         keys = [record.key for record in self._records]
         load = ReplicaReadRequest(placement.keyspace_id, placement.epoch, keys)
-        deadline_ms = ctx.deadline(ctx.config.repair_timeout_ms)
+        deadline_ms = ctx.runtime.deadline(ctx.config.repair_timeout_ms)
         for replica in others:
-            ctx.send_request(replica, load, deadline_ms, self._loaded)
+            ctx.runtime.send_request(replica, load, deadline_ms, self._loaded)
 
     def _loaded(self, reply: object) -> None:
         if isinstance(reply, ReplicaReadResponse):

@@ -175,7 +175,7 @@ def merge(
             then(joined(parts))
         return asked
 
-    ctx.pending_writes.submit(message, merged, deadline_ms)
+    ctx.store.pending_writes.submit(message, merged, deadline_ms)
 
 
 def saw(ctx: Context, keyspace: int, group: int, key: bytes, row: Row) -> None:
@@ -185,13 +185,13 @@ def saw(ctx: Context, keyspace: int, group: int, key: bytes, row: Row) -> None:
     """
     damaged = row is CORRUPT
     if damaged:
-        ctx.cache.invalidate(keyspace, key)  # also where the cache was not asked
-    if damaged != ctx.corrupt_rows.is_corrupt(keyspace, key):
-        ctx.trees.invalidate(keyspace, group)
+        ctx.store.cache.invalidate(keyspace, key)  # also where the cache was not asked
+    if damaged != ctx.store.corrupt_rows.is_corrupt(keyspace, key):
+        ctx.store.trees.invalidate(keyspace, group)
         if damaged:
-            ctx.corrupt_rows.record(keyspace, key, ctx.now.mono_ms)
+            ctx.store.corrupt_rows.record(keyspace, key, ctx.runtime.now.mono_ms)
         else:
-            ctx.corrupt_rows.remove(keyspace, key)
+            ctx.store.corrupt_rows.remove(keyspace, key)
 
 
 def _follow(
@@ -199,11 +199,11 @@ def _follow(
 ) -> ReplicaWriteResponse:
     """Bring cache and trees up to the disk, and say what became of each record."""
     plain = message.fences is None and not previous
-    if plain and not len(ctx.corrupt_rows) and whole(answer):
+    if plain and not len(ctx.store.corrupt_rows) and whole(answer):
         after = cast("list[Record]", answer.after)
-        ctx.cache.apply_writes(message.keyspace, after)
+        ctx.store.cache.apply_writes(message.keyspace, after)
         before = cast("list[Record | None]", answer.before)
-        ctx.trees.update_all(message.keyspace, message.groups, before, after)
+        ctx.store.trees.update_all(message.keyspace, message.groups, before, after)
         return _SAVED
     return _follow_one_by_one(ctx, message, answer, previous=previous)
 
@@ -221,13 +221,13 @@ def _follow_one_by_one(
             outcomes[i] = KeyStatus.CORRUPT
         elif old is CORRUPT:
             # A healed row may be older than what was cached before the damage.
-            ctx.cache.invalidate(keyspace, record.key)
+            ctx.store.cache.invalidate(keyspace, record.key)
         saw(ctx, keyspace, group, record.key, new)
-        ctx.cache.apply_write(keyspace, record.key, new)
+        ctx.store.cache.apply_write(keyspace, record.key, new)
         if new is not old:
-            ctx.trees.update(keyspace, group, record.key, old, new)
+            ctx.store.trees.update(keyspace, group, record.key, old, new)
         if fences is not None and fences[i] and new is not CORRUPT:
-            floor = ctx.gc_watermarks.watermark(keyspace, group)
+            floor = ctx.store.gc_watermarks.watermark(keyspace, group)
             if not replica_covers(cast("Record | None", new), floor, record):
                 outcomes[i] = KeyStatus.GC_FENCED
     ctx.metrics.gc_rejected_writes += outcomes.count(KeyStatus.GC_FENCED)

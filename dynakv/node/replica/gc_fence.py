@@ -31,7 +31,7 @@ class Fencing:
         """Serve on the node of this context; `raised(keyspace id, group)` hears of each floor."""
         self._ctx = ctx
         self._raised = raised
-        ctx.gc_watermarks.on_peer_watermark = self._plan_to_adopt
+        ctx.store.gc_watermarks.subscribe(self._plan_to_adopt)
 
     def fence(self, message: GCFenceRequest, reply: Reply) -> None:
         """Raise fences, then reply; they stop registers at once, before they are durable."""
@@ -40,13 +40,17 @@ class Fencing:
         if placement is None:
             return
         keyspace = placement.keyspace_id
-        newest = make_timestamp(ctx.wall_now_ms() - ctx.config.gc_grace_ms // 2)
+        newest = make_timestamp(ctx.clock.wall_now_ms() - ctx.config.gc_grace_ms // 2)
         taken: list[bool] = []
         changed: dict[str, bytes | None] = {}
         for group in message.groups:
             able = self._able(placement, group) and message.cutoff <= newest
             taken.append(able)
-            fact = ctx.gc_watermarks.raise_fence(keyspace, group, message.cutoff) if able else None
+            fact = (
+                ctx.store.gc_watermarks.raise_fence(keyspace, group, message.cutoff)
+                if able
+                else None
+            )
             if fact is not None:
                 changed[metadata.group_key(metadata.GC_STATE, keyspace, group)] = fact
         # Also where nothing changed: the fact may have been asked for and not be durable yet.
@@ -60,7 +64,7 @@ class Fencing:
             return
         keyspace, floor = placement.keyspace_id, message.watermark
         taken = [
-            self._able(placement, group) and ctx.gc_watermarks.fence(keyspace, group) >= floor
+            self._able(placement, group) and ctx.store.gc_watermarks.fence(keyspace, group) >= floor
             for group in message.groups
         ]
         raised = [group for group, able in zip(message.groups, taken, strict=True) if able]
@@ -72,13 +76,13 @@ class Fencing:
         ctx = self._ctx
         changed: dict[str, bytes | None] = {}
         for group in groups:
-            fact = ctx.gc_watermarks.request_watermark(keyspace, group, floor)
+            fact = ctx.store.gc_watermarks.request_watermark(keyspace, group, floor)
             if fact is not None:
                 changed[metadata.group_key(metadata.GC_STATE, keyspace, group)] = fact
 
         def durable() -> None:
             for group in groups:
-                ctx.gc_watermarks.activate_watermark(keyspace, group, floor)
+                ctx.store.gc_watermarks.activate_watermark(keyspace, group, floor)
                 self._raised(keyspace, group)
             then()
 
@@ -87,8 +91,8 @@ class Fencing:
     def _keep(self, changed: dict[str, bytes | None], then: Callable[[], None]) -> None:
         """Make facts durable, then call `then`: what was taken before them is on disk by then."""
         ctx = self._ctx
-        ctx.send_request(
-            STORE, PutMetadata(changed), 0, lambda _: ctx.pending_writes.after_pending(then)
+        ctx.runtime.send_request(
+            STORE, PutMetadata(changed), 0, lambda _: ctx.store.pending_writes.after_pending(then)
         )
 
     def follow(
@@ -100,39 +104,42 @@ class Fencing:
         this node has left meanwhile gets no floor: nobody would forget it again.
         """
         ctx, keyspace = self._ctx, placement.keyspace_id
-        today = ctx.by_id.get(keyspace)
+        today = ctx.topology.by_id.get(keyspace)
         held = today is not None and today.replicates(group)
-        if not held or (keyspace, group) not in ctx.recovering:  # an operator may have ended it
+        if (
+            not held or (keyspace, group) not in ctx.store.recovering
+        ):  # an operator may have ended it
             then()
             return
-        fact = ctx.gc_watermarks.raise_fence(keyspace, group, floor)
+        fact = ctx.store.gc_watermarks.raise_fence(keyspace, group, floor)
         if fact is not None:
             name = metadata.group_key(metadata.GC_STATE, keyspace, group)
-            ctx.send_request(STORE, PutMetadata({name: fact}), 0, lambda _: None)
+            ctx.runtime.send_request(STORE, PutMetadata({name: fact}), 0, lambda _: None)
         self._raise(keyspace, [group], floor, then)
 
     def _plan_to_adopt(self) -> None:
-        self._ctx.call_at(
-            self._ctx.now.mono_ms + limits.repair.GC_WATERMARK_ADOPT_DELAY_MS, self._adopt
+        self._ctx.runtime.call_at(
+            self._ctx.runtime.now.mono_ms + limits.repair.GC_WATERMARK_ADOPT_DELAY_MS, self._adopt
         )
 
     def _adopt(self) -> None:
         """Put in force what peers were heard to stand under."""
         ctx = self._ctx
-        heard = ctx.gc_watermarks.peer_watermarks
-        for keyspace, group in list(heard)[: limits.repair.GC_WATERMARK_BATCH_MAX]:
-            floor = heard.pop((keyspace, group))
-            placement = ctx.by_id.get(keyspace)
+        watermarks = ctx.store.gc_watermarks
+        for (keyspace, group), floor in watermarks.take_peer_watermarks(
+            limits.repair.GC_WATERMARK_BATCH_MAX
+        ):
+            placement = ctx.topology.by_id.get(keyspace)
             if placement is not None and self._able(placement, group):
                 ctx.metrics.gc_watermark_updates += 1
                 self._raise(keyspace, [group], floor, lambda: None)
-        if heard:
+        if watermarks.peer_watermarks:
             self._plan_to_adopt()
 
     def _able(self, placement: Placement, group: int) -> bool:
         ctx = self._ctx
         held = placement.replicates(group)
-        return held and (placement.keyspace_id, group) not in ctx.recovering
+        return held and (placement.keyspace_id, group) not in ctx.store.recovering
 
 
 def tell_floor(ctx: Context, placement: Placement, group: int, peer: NodeId) -> None:
@@ -143,6 +150,8 @@ def tell_floor(ctx: Context, placement: Placement, group: int, peer: NodeId) -> 
     """
     keyspace = placement.keyspace_id
     message = GCWatermarkRequest(
-        keyspace, placement.epoch, [group], ctx.gc_watermarks.watermark(keyspace, group)
+        keyspace, placement.epoch, [group], ctx.store.gc_watermarks.watermark(keyspace, group)
     )
-    ctx.send_request(peer, message, ctx.deadline(ctx.config.repair_timeout_ms), lambda _: None)
+    ctx.runtime.send_request(
+        peer, message, ctx.runtime.deadline(ctx.config.repair_timeout_ms), lambda _: None
+    )

@@ -32,7 +32,7 @@ class Dropping:
         """Go on with what a former life left unfinished."""
         self._ctx = ctx
         self._waiting: dict[tuple[int, int], None] = dict.fromkeys(
-            ctx.gc_watermarks.groups_to_purge()
+            ctx.store.gc_watermarks.groups_to_purge()
         )
         self._busy = False
         self._task: Task | None = None  # for operators; None: no group is being swept
@@ -48,7 +48,7 @@ class Dropping:
     def _soon(self, what: Callable[[], None]) -> None:
         self._busy = True
         ctx = self._ctx
-        ctx.call_at(ctx.now.mono_ms + ctx.config.gc_pause_ms, what)
+        ctx.runtime.call_at(ctx.runtime.now.mono_ms + ctx.config.gc_pause_ms, what)
 
     def _next(self) -> None:
         """Begin with the group that waited longest; the one before it is done."""
@@ -57,24 +57,28 @@ class Dropping:
             task.done += 1
         for where in list(self._waiting):
             del self._waiting[where]
-            if where[0] not in ctx.by_id:  # dropped as a whole meanwhile
+            if where[0] not in ctx.topology.by_id:  # dropped as a whole meanwhile
                 continue
             about = "groups whose floor rose"
-            self._task = task = task or ctx.tasks.begin(TaskKind.CLEANUP, about, 0, ctx.now.mono_ms)
+            self._task = task = task or ctx.tasks.begin(
+                TaskKind.CLEANUP, about, 0, ctx.runtime.now.mono_ms
+            )
             task.total = task.done + 1 + len(self._waiting)
-            self._page(*where, ctx.gc_watermarks.watermark(*where), None)
+            self._page(*where, ctx.store.gc_watermarks.watermark(*where), None)
             return
         self._busy = False
         if task is not None:
-            ctx.tasks.end(task, ctx.now.mono_ms)
+            ctx.tasks.end(task, ctx.runtime.now.mono_ms)
             self._task = None
 
     def _page(self, keyspace: int, group: int, floor: int, after: bytes | None) -> None:
-        if keyspace not in self._ctx.by_id:  # dropped as a whole meanwhile
+        if keyspace not in self._ctx.topology.by_id:  # dropped as a whole meanwhile
             self._next()
             return
         scan = scan_for_purge(keyspace, group, after)
-        self._ctx.send_request(STORE, scan, 0, partial(self._looked_at, keyspace, group, floor))
+        self._ctx.runtime.send_request(
+            STORE, scan, 0, partial(self._looked_at, keyspace, group, floor)
+        )
 
     def _looked_at(self, keyspace: int, group: int, floor: int, page: object) -> None:
         assert isinstance(page, ScanRecordsResult)
@@ -94,12 +98,12 @@ class Dropping:
         if after is not None:
             self._soon(partial(self._page, keyspace, group, floor, after))
             return
-        cuts = self._ctx.gc_watermarks
+        cuts = self._ctx.store.gc_watermarks
         # A group that was given away meanwhile has no floor any more.
-        if keyspace in self._ctx.by_id and 0 < floor <= cuts.watermark(keyspace, group):
+        if keyspace in self._ctx.topology.by_id and 0 < floor <= cuts.watermark(keyspace, group):
             name = metadata.group_key(metadata.GC_STATE, keyspace, group)
             fact = cuts.record_purge(keyspace, group, floor)
-            self._ctx.send_request(STORE, PutMetadata({name: fact}), 0, lambda _: None)
+            self._ctx.runtime.send_request(STORE, PutMetadata({name: fact}), 0, lambda _: None)
         self._soon(self._next)
 
 
@@ -109,7 +113,7 @@ def without_garbage(ctx: Context, keyspace: int, group: int, records: list[Recor
     The sweep has passed, and a heal or a late save has brought such a row all the same: where the
     other replicas have none, the trees would differ for ever.
     """
-    floor = ctx.gc_watermarks.watermark(keyspace, group)
+    floor = ctx.store.gc_watermarks.watermark(keyspace, group)
     garbage = [record for record in records if is_purgeable(record, floor)] if floor else []
     if not garbage:
         return records
@@ -141,15 +145,15 @@ def drop(
         for row in reply.rows:
             if row is not None:
                 ctx.metrics.gc_purged_records += 1
-                ctx.cache.invalidate(keyspace, row.key)
-                ctx.trees.update(keyspace, group, row.key, row, None)
+                ctx.store.cache.invalidate(keyspace, row.key)
+                ctx.store.trees.update(keyspace, group, row.key, row, None)
         found.extend(reply.rows)
         if len(found) < len(seen):
             return rest()
         then(found)
         return None
 
-    ctx.pending_writes.submit(rest(), dropped)
+    ctx.store.pending_writes.submit(rest(), dropped)
 
 
 def drop_damaged(ctx: Context, hidden: int, groups: list[int], keys: list[bytes]) -> None:
@@ -160,11 +164,11 @@ def drop_damaged(ctx: Context, hidden: int, groups: list[int], keys: list[bytes]
     """
     if keys:
         nothing = [make_value_record(key, None, 0, 0) for key in keys]
-        ctx.send_request(
+        ctx.runtime.send_request(
             STORE, MergeRecords(hidden, groups, nothing, overwrite_corrupt=True), 0, _ignored
         )
         checksums = [record.checksum for record in nothing]
-        ctx.send_request(STORE, PurgeRecords(hidden, groups, keys, checksums), 0, _ignored)
+        ctx.runtime.send_request(STORE, PurgeRecords(hidden, groups, keys, checksums), 0, _ignored)
 
 
 def _ignored(_: object) -> None:

@@ -47,10 +47,10 @@ from dynakv.node.state.placement import Placement
 
 def floors_of(ctx: Context, placement: Placement, keys: list[bytes]) -> list[int] | None:
     """Return the floor under which a row of each key is shown; None where all are 0."""
-    if not ctx.gc_watermarks.has_watermark(placement.keyspace_id):
+    if not ctx.store.gc_watermarks.has_watermark(placement.keyspace_id):
         return None
     groups = placement.groups_of(keys)
-    floors = ctx.gc_watermarks.watermarks_of(placement.keyspace_id, groups)
+    floors = ctx.store.gc_watermarks.watermarks_of(placement.keyspace_id, groups)
     if floors is None or not placement.transitions:
         return floors
     return _unless_all_0(
@@ -74,7 +74,7 @@ def with_absent(
 
 def floors_of_groups(ctx: Context, placement: Placement, groups: list[int]) -> list[int] | None:
     """Return the floor that goes for all of each group, shown or not; None where all are 0."""
-    floors = ctx.gc_watermarks.watermarks_of(placement.keyspace_id, groups)
+    floors = ctx.store.gc_watermarks.watermarks_of(placement.keyspace_id, groups)
     if floors is None or not placement.transitions:
         return floors
     return _unless_all_0(
@@ -106,10 +106,10 @@ class Replica:
         placement = placement_for(self._ctx, save.keyspace, save.epoch, reply)
         if placement is None:
             return
-        if self._ctx.disk_usage and not any(map(self._has_room, save.records)):
+        if self._ctx.store.disk_usage and not any(map(self._has_room, save.records)):
             reply(PeerFailure(FailureReason.NO_SPACE))
             return
-        if self._ctx.disk_backlogged:
+        if self._ctx.store.disk_backlogged:
             reply(PeerFailure(FailureReason.OVERLOADED))
             return
         records = save.records
@@ -138,8 +138,8 @@ class Replica:
 
     def _has_room(self, record: Record) -> bool:
         """Say whether the disk takes it; if nearly full, what has expired, to get rid of it."""
-        deletes = record.value is None or is_expired(record, self._ctx.wall_now_ms())
-        return self._ctx.disk_usage.accepts_write(deletes_only=deletes)
+        deletes = record.value is None or is_expired(record, self._ctx.clock.wall_now_ms())
+        return self._ctx.store.disk_usage.accepts_write(deletes_only=deletes)
 
     def _fences(
         self,
@@ -154,7 +154,7 @@ class Replica:
         if vouched is not None and outcomes is not None:
             pairs = zip(vouched, outcomes, strict=True)
             vouched = [floor for floor, outcome in pairs if outcome is KeyStatus.OK]
-        return self._ctx.gc_watermarks.fences_for(
+        return self._ctx.store.gc_watermarks.fences_for(
             keyspace, groups, records, vouched, from_former_replica=save.from_former_replica
         )
 
@@ -175,7 +175,7 @@ class Replica:
         placement = placement_for(self._ctx, load.keyspace, load.epoch, reply)
         if placement is None:
             return
-        if self._ctx.recovering and not repairs:
+        if self._ctx.store.recovering and not repairs:
             places = self._answerable(placement, load.keys)
             if len(places) < len(load.keys):
                 self._load_some(load, places, reply, deadline_ms, own=own)
@@ -198,7 +198,7 @@ class Replica:
             if load.digests
             else limits.coordinator.READ_RESPONSE_BYTES_MAX
         )
-        cache = self._no_cache if load.for_repair else ctx.cache
+        cache = self._no_cache if load.for_repair else ctx.store.cache
         cached, missed = cache.get_all(keyspace, keys)
         if not missed:
             records = cast("list[Record | None]", cached)
@@ -212,7 +212,7 @@ class Replica:
         groups = placement.groups_of(wanted)
         if not all(
             placement.is_leaderless_replica[group]
-            or (load.for_repair and ctx.former_groups.can_serve(placement, group))
+            or (load.for_repair and ctx.store.former_groups.can_serve(placement, group))
             for group in groups
         ):
             reply(ReplicaReadResponse([KeyStatus.NOT_REPLICA] * len(keys), [None] * len(keys)))
@@ -224,11 +224,11 @@ class Replica:
             assert isinstance(answer, ReadRecordsResult)
             for i, group, row in zip(missing, groups, answer.rows, strict=False):
                 rows[i] = row
-                if row is CORRUPT or len(ctx.corrupt_rows):
+                if row is CORRUPT or len(ctx.store.corrupt_rows):
                     saw(ctx, keyspace, group, keys[i], row)
                 cache.fill(ticket, keyspace, keys[i], row)
             cache.end_read(ticket)
-            ctx.latency.end_request(ctx.node_id, call)
+            ctx.runtime.latency.end_request(ctx.node_id, call)
             if floors_of(ctx, placement, keys) != floors:
                 # Rows of before a collection must not be shown under its floor, and what it
                 # dropped not under the floor of before.
@@ -238,13 +238,15 @@ class Replica:
             found = without(missing[len(answer.rows) :], found)
             reply(found if own else bounded(found, whole_max))
 
-        call = ctx.send_request(STORE, ReadRecords(keyspace, groups, wanted), deadline_ms, read)
+        call = ctx.runtime.send_request(
+            STORE, ReadRecords(keyspace, groups, wanted), deadline_ms, read
+        )
         if not load.for_repair:
-            ctx.latency.start_request(ctx.node_id, call, ctx.now.mono_ms)
+            ctx.runtime.latency.start_request(ctx.node_id, call, ctx.runtime.now.mono_ms)
 
     def _answerable(self, placement: Placement, keys: list[bytes]) -> list[int]:
         """Return the places of the keys whose groups do not recover."""
-        recovering, keyspace = self._ctx.recovering, placement.keyspace_id
+        recovering, keyspace = self._ctx.store.recovering, placement.keyspace_id
         groups = placement.groups_of(keys)
         return [i for i, group in enumerate(groups) if (keyspace, group) not in recovering]
 
@@ -283,10 +285,10 @@ class Replica:
         self.load(replace(load, keys=keys), loaded, deadline_ms, own=own)
 
     def _forgotten(self, keyspace: int, key: bytes) -> KeyStatus:
-        corrupt_rows = self._ctx.corrupt_rows
+        corrupt_rows = self._ctx.store.corrupt_rows
         if not len(corrupt_rows) or not corrupt_rows.is_corrupt(keyspace, key):
             return KeyStatus.RECOVERING
-        healable = corrupt_rows.is_repairable(keyspace, key, self._ctx.now.mono_ms)
+        healable = corrupt_rows.is_repairable(keyspace, key, self._ctx.runtime.now.mono_ms)
         return KeyStatus.CORRUPT_REPAIRABLE if healable else KeyStatus.CORRUPT
 
     def scan(self, scan: ReplicaScanRequest, reply: Reply, deadline_ms: int = 0) -> None:
@@ -298,7 +300,7 @@ class Replica:
         if not (groups and all(map(placement.replicates, groups))):
             reply(PeerFailure(FailureReason.WRONG_EPOCH))
             return
-        recovering, keyspace = ctx.recovering, placement.keyspace_id
+        recovering, keyspace = ctx.store.recovering, placement.keyspace_id
         if recovering and any((keyspace, group) in recovering for group in groups):
             reply(PeerFailure(FailureReason.RECOVERING))
             return
@@ -323,7 +325,7 @@ class Replica:
             else:
                 reply(ReplicaScanResponse(records, answer.next, floors))
 
-        ctx.send_request(STORE, message, deadline_ms, read)
+        ctx.runtime.send_request(STORE, message, deadline_ms, read)
 
     def _note_damage(self, placement: Placement, page: ScanRecordsResult) -> None:
         ctx, keyspace = self._ctx, placement.keyspace_id
@@ -334,15 +336,15 @@ class Replica:
 
     def _may_heal(self, keyspace: int, records: list[Record]) -> bool:
         # Only asked, not noted: the rows may be whole, and would count as long damaged later.
-        healable, now_ms = self._ctx.corrupt_rows.is_repairable, self._ctx.now.mono_ms
+        healable, now_ms = self._ctx.store.corrupt_rows.is_repairable, self._ctx.runtime.now.mono_ms
         return all(healable(keyspace, record.key, now_ms) for record in records)
 
     def _check(
         self, placement: Placement, records: list[Record], groups: list[int], *, own: bool
     ) -> list[KeyStatus] | None:
         """Return the outcome of each record before it reaches the disk; None if all may."""
-        latest = self._ctx.clock.latest_accepted(self._ctx.wall_now_ms())
-        held, full = placement.is_leaderless_replica, bool(self._ctx.disk_usage)
+        latest = self._ctx.clock.hlc.latest_accepted(self._ctx.clock.wall_now_ms())
+        held, full = placement.is_leaderless_replica, bool(self._ctx.store.disk_usage)
         outcomes: list[KeyStatus] | None = None
         for i, (record, group) in enumerate(zip(records, groups, strict=True)):
             if record.value_time > latest or record.expiry_time > latest:
@@ -371,7 +373,9 @@ class Replica:
         self._ctx.metrics.corrupt_rows += len(damaged)
         outcomes = [KeyStatus.OK] * len(rows)
         for i in damaged:
-            healable = self._ctx.corrupt_rows.record(keyspace, keys[i], self._ctx.now.mono_ms)
+            healable = self._ctx.store.corrupt_rows.record(
+                keyspace, keys[i], self._ctx.runtime.now.mono_ms
+            )
             outcomes[i] = KeyStatus.CORRUPT_REPAIRABLE if healable else KeyStatus.CORRUPT
         return ReplicaReadResponse(outcomes, records, floors)
 
@@ -386,10 +390,10 @@ def placement_for(
     is refused from the moment at which it is on its way to the disk: once it is in force, all that
     was taken under older ones is on disk and in the trees, where new replicas look for it.
     """
-    placement = ctx.by_id.get(keyspace)
+    placement = ctx.topology.by_id.get(keyspace)
     if placement is None:
         reply(PeerFailure(FailureReason.UNKNOWN_KEYSPACE))
-    elif epoch < max(placement.oldest_accepted_epoch, ctx.accepts_next.get(keyspace, 0)) or (
+    elif epoch < ctx.topology.oldest_accepted_epoch(placement) or (
         exact and epoch != placement.epoch
     ):
         reply(PeerFailure(FailureReason.WRONG_EPOCH))

@@ -6,7 +6,7 @@ from collections.abc import Callable, Iterator
 from msgspec import Struct
 
 from dynakv.errors import ErrorKind, Failure
-from dynakv.node.messages import ErrorResponse, SendResponse
+from dynakv.node.messages import ErrorResponse
 from dynakv.node.state.context import Context
 
 
@@ -37,10 +37,10 @@ class ResponseRouter:
 
         `own` are indices into the call's message, `mine` the same entries of the operation.
         """
-        effects = self._ctx.effects
+        send_response = self._ctx.runtime.send_response
         for call, first, mine in self._split(entries):
             own = [entry - first for entry in mine] if first else mine
-            effects.append(SendResponse(call, reply(own, mine)))
+            send_response(call, reply(own, mine))
 
     def fail(self, entries: list[int], failure: Failure, leader: str = "") -> None:
         """Answer that these entries failed."""

@@ -26,18 +26,18 @@ def describe_clock_problem(ctx: Context) -> str:
 
     Right after its start that is mostly no fault of its clock: the others are not there yet.
     """
-    majority = (len(ctx.peers) + 1) // 2 + 1
-    silent = [peer for peer in ctx.peers if peer not in ctx.beaten]
-    missing = majority - (len(ctx.peers) + 1 - len(silent))
-    if ctx.guard.ever_in_sync or missing <= 0:
+    majority = (len(ctx.peers.ids) + 1) // 2 + 1
+    silent = ctx.peers.without_heartbeat()
+    missing = majority - (len(ctx.peers.ids) + 1 - len(silent))
+    if ctx.clock.monitor.ever_in_sync or missing <= 0:
         return (
             f"node {ctx.node_id} does not trust its clock: no majority of the"
-            f" {len(ctx.peers) + 1} members has agreed with it within"
+            f" {len(ctx.peers.ids) + 1} members has agreed with it within"
             f" {ctx.config.clock_offset_ms_max} ms since its start or its last leap"
         )
     for peer in silent:
-        if peer in ctx.foreign:
-            why = ctx.foreign[peer]
+        why = ctx.peers[peer].incompatibility
+        if why:
             return f"node {ctx.node_id} takes no requests: it cannot work with {peer}, as {why}"
     names = ", ".join(silent[:_NAMED_MAX])
     if len(silent) > _NAMED_MAX:
@@ -61,12 +61,12 @@ class TimestampAllocator:
     def check_clock(self) -> Failure | None:
         """Say why this node may not coordinate now, or None."""
         ctx = self._ctx
-        if not ctx.guard.in_sync:
+        if not ctx.clock.monitor.in_sync:
             ctx.metrics.clock_refusals += 1
             return Failure(ErrorKind.UNAVAILABLE, describe_clock_problem(ctx))
-        if not ctx.clock.within_max_offset(ctx.wall_now_ms()):
+        if not ctx.clock.hlc.within_max_offset(ctx.clock.wall_now_ms()):
             ctx.metrics.clock_refusals += 1
-            behind_ms = wall_ms_of(ctx.clock.last) - ctx.wall_now_ms()
+            behind_ms = wall_ms_of(ctx.clock.hlc.last) - ctx.clock.wall_now_ms()
             return Failure(
                 ErrorKind.UNAVAILABLE,
                 f"node {ctx.node_id} waits for its wall clock, which stands {behind_ms:,} ms "
@@ -86,13 +86,13 @@ class TimestampAllocator:
 
         If the disk does not confirm it before the deadline (monotonic), `refused` is called.
         """
-        clock = self._ctx.clock
-        wall_ms = self._ctx.wall_now_ms()
+        clock = self._ctx.clock.hlc
+        wall_ms = self._ctx.clock.wall_now_ms()
         first = clock.issue(wall_ms, count)
         if first is None:
             self._last += 1
             self._waiting[self._last] = (wall_ms, count, then, refused)
-            self._ctx.call_at(deadline_ms, partial(self._expire, self._last))
+            self._ctx.runtime.call_at(deadline_ms, partial(self._expire, self._last))
         if first is None or clock.upper_bound_ms - wall_ms < limits.clock.UPPER_BOUND_LEAD_MS // 2:
             self._raise(wall_ms)
         if first is not None:
@@ -100,8 +100,8 @@ class TimestampAllocator:
 
     def keep_alive(self) -> None:
         """Let the ceiling say that this node lives, where no write has raised it lately."""
-        wall_ms = self._ctx.wall_now_ms()
-        if self._ctx.guard.in_sync and self._ctx.clock.upper_bound_ms < wall_ms:
+        wall_ms = self._ctx.clock.wall_now_ms()
+        if self._ctx.clock.monitor.in_sync and self._ctx.clock.hlc.upper_bound_ms < wall_ms:
             self._raise(wall_ms)
 
     def _expire(self, number: int) -> None:
@@ -115,12 +115,12 @@ class TimestampAllocator:
         if self._raising:
             return
         self._raising = True
-        message = RaiseClockBound(self._ctx.clock.next_upper_bound_ms(wall_ms))
-        self._ctx.send_request(STORE, message, 0, self._raised)
+        message = RaiseClockBound(self._ctx.clock.hlc.next_upper_bound_ms(wall_ms))
+        self._ctx.runtime.send_request(STORE, message, 0, self._raised)
 
     def _raised(self, reply: object) -> None:
         assert isinstance(reply, RaiseClockBoundResult)
-        clock = self._ctx.clock
+        clock = self._ctx.clock.hlc
         clock.raise_upper_bound(reply.upper_bound_ms)
         self._raising = False
         waiting, self._waiting = self._waiting, {}
@@ -134,9 +134,11 @@ class TimestampAllocator:
             # came too late for this ceiling waits for the next, which is above all so far.
             first = None
             if arrival_ms < clock.upper_bound_ms:
-                first = clock.issue(min(self._ctx.wall_now_ms(), clock.upper_bound_ms - 1), count)
+                first = clock.issue(
+                    min(self._ctx.clock.wall_now_ms(), clock.upper_bound_ms - 1), count
+                )
             if first is None:
                 self._waiting[number] = (arrival_ms, count, then, refused)
-                self._raise(self._ctx.wall_now_ms())
+                self._raise(self._ctx.clock.wall_now_ms())
             else:
                 then(first)

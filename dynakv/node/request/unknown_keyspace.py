@@ -55,10 +55,10 @@ class UnknownKeyspaceResolver:
         if not self._asking:
             return
         self._question += 1
-        self._out, self._unsure = len(ctx.peers), dict.fromkeys(ctx.peers)
-        deadline_ms = ctx.deadline(ctx.config.heartbeat_interval_ms)
-        for peer in ctx.peers:
-            ctx.send_request(
+        self._out, self._unsure = len(ctx.peers.ids), dict.fromkeys(ctx.peers.ids)
+        deadline_ms = ctx.runtime.deadline(ctx.config.heartbeat_interval_ms)
+        for peer in ctx.peers.ids:
+            ctx.runtime.send_request(
                 peer,
                 RebalanceStatusRequest(),
                 deadline_ms,
@@ -72,7 +72,7 @@ class UnknownKeyspaceResolver:
             # Epoch 0 is said by who has perhaps forgotten the newest layout.
             if (
                 isinstance(reply, RebalanceStatusResponse)
-                and 0 < reply.epoch <= self._ctx.layout.epoch
+                and 0 < reply.epoch <= self._ctx.topology.layout.epoch
             ):
                 self._unsure.pop(peer, None)
             self._decide()
@@ -80,13 +80,13 @@ class UnknownKeyspaceResolver:
     def _decide(self) -> None:
         """Answer once enough is known."""
         ctx = self._ctx
-        certain = ctx.layout.has_majority_without(self._unsure)
-        newer = ctx.newest_epoch > ctx.layout.epoch
+        certain = ctx.topology.layout.has_majority_without(self._unsure)
+        newer = ctx.topology.newest_epoch > ctx.topology.layout.epoch
         if self._out and not (certain or newer):
             return
         asking, self._asking = self._asking, []
         for call, message, failure in asking:
-            if message.keyspace in ctx.by_name:
+            if message.keyspace in ctx.topology.by_name:
                 self._serve(call, message)
             elif certain and not newer:
                 self._refuse(call, message, failure)

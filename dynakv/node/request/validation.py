@@ -23,7 +23,7 @@ from dynakv.node.state.placement import Placement
 
 def validate_request(ctx: Context, message: DataRequest) -> Failure | None:
     """Return why the message can never be served as it is, or not now, or None."""
-    placement = ctx.by_name.get(message.keyspace)
+    placement = ctx.topology.by_name.get(message.keyspace)
     if placement is None:
         return _unknown_keyspace(ctx, message.keyspace)
     mismatch = _mode(message, placement)
@@ -54,7 +54,7 @@ def validate_request(ctx: Context, message: DataRequest) -> Failure | None:
 def check_restored_alone(ctx: Context) -> Failure | None:
     """Return why a node must change nothing yet that may have been restored from a time before all
     others came: they would not know of it."""
-    if not ctx.restored or ctx.peers:
+    if not ctx.topology.restored or ctx.peers.ids:
         return None
     return Failure(
         ErrorKind.UNAVAILABLE,
@@ -94,20 +94,20 @@ def _mode(message: DataRequest, placement: Placement) -> Failure | None:
 
 def _unknown_keyspace(ctx: Context, name: str) -> Failure:
     """Refuse for good only what the newest layout that anybody has does not know."""
-    layout = ctx.layout
-    if ctx.newest_epoch > layout.epoch:
+    layout = ctx.topology.layout
+    if ctx.topology.newest_epoch > layout.epoch:
         return Failure(
             ErrorKind.UNAVAILABLE,
             f"nothing was done: keyspace {name!r} is not known at node {ctx.node_id}, whose layout"
-            f" has epoch {layout.epoch} while there is one of epoch {ctx.newest_epoch}; try again",
+            f" has epoch {layout.epoch} while there is one of epoch {ctx.topology.newest_epoch}; try again",
         )
-    if not ctx.guard.in_sync:  # it was just started: others may know more
+    if not ctx.clock.monitor.in_sync:  # it was just started: others may know more
         return Failure(
             ErrorKind.UNAVAILABLE,
             f"nothing was done: keyspace {name!r} is not known at node {ctx.node_id}, which has"
             " not heard a majority of the members since its start; try again",
         )
-    known = ", ".join(sorted(ctx.by_name))
+    known = ", ".join(sorted(ctx.topology.by_name))
     return _invalid(f"keyspace {name!r} does not exist; there are: {known}")
 
 
@@ -197,8 +197,8 @@ def _outside(column: list[int], lowest: int, highest: int) -> int | None:
 def _stamps(ctx: Context, put: PutRequest) -> str | None:
     if put.times is None:
         return None
-    now_ms = ctx.wall_now_ms()
-    latest = ctx.clock.latest_accepted(now_ms)
+    now_ms = ctx.clock.wall_now_ms()
+    latest = ctx.clock.hlc.latest_accepted(now_ms)
     newest = max(put.times)
     if newest > latest:
         ctx.metrics.rejected_timestamps += 1

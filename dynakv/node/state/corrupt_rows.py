@@ -92,7 +92,7 @@ class CorruptRows:
         """Return the nodes that were up when an operator accepted the loss of all others."""
         return self._released.get((keyspace, key))
 
-    def drop(self, keyspace: int) -> None:
+    def remove_keyspace(self, keyspace: int) -> None:
         """Forget all rows of a keyspace that is gone. O(damaged rows)."""
         for where in [where for where in self._since_ms if where[0] == keyspace]:
             self.remove(*where)

@@ -13,7 +13,7 @@ Both are readings, durable as facts (`core/store/metadata.py`, CUT), 0 at first,
 State only; `node/replica/gc_fence.py` makes it durable, `node/replica/purge.py` drops.
 """
 
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Iterator, Mapping
 
 from msgspec import Struct, msgpack
 
@@ -42,7 +42,7 @@ class GCWatermarks:
         "_asked",
         "_fences",
         "_floors",
-        "on_peer_watermark",
+        "_on_peer_watermark",
         "peer_watermarks",
         "watermarks",
     )
@@ -53,7 +53,7 @@ class GCWatermarks:
         # higher floors that peers stand under, not yet adopted
         self.peer_watermarks: dict[GroupId, int] = {}
         # called at the first of `peer_watermarks`
-        self.on_peer_watermark: Callable[[], None] = lambda: None
+        self._on_peer_watermark: Callable[[], None] = lambda: None
         self._asked: dict[GroupId, GCState] = {}  # what is durable, or will be next
         self._fences: dict[int, list[int]] = {}  # keyspace id -> fence of each group
         self._floors: dict[int, list[int]] = {}
@@ -134,8 +134,17 @@ class GCWatermarks:
         where = keyspace, group
         if floor > self.watermarks.get(where, 0) and floor <= self.fence(keyspace, group):
             if not self.peer_watermarks:
-                self.on_peer_watermark()
+                self._on_peer_watermark()
             self.peer_watermarks[where] = max(floor, self.peer_watermarks.get(where, 0))
+
+    def subscribe(self, listener: Callable[[], None]) -> None:
+        """Set the function that is called when `peer_watermarks` stops being empty."""
+        self._on_peer_watermark = listener
+
+    def take_peer_watermarks(self, count_max: int) -> Iterator[tuple[GroupId, int]]:
+        """Remove and yield up to `count_max` entries of `peer_watermarks`, oldest first."""
+        for group_id in list(self.peer_watermarks)[:count_max]:
+            yield group_id, self.peer_watermarks.pop(group_id)
 
     def is_update_pending(self, keyspace: int, group: int) -> bool:
         """Say whether a floor that was heard of, or asked for, is not in force yet."""

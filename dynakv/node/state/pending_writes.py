@@ -99,7 +99,7 @@ class PendingWrites:
             ]
             self._ask(PutMetadata(dict.fromkeys(names)), _ignore, 0)
 
-    def drop(self, keyspace: int) -> None:
+    def remove_keyspace(self, keyspace: int) -> None:
         """Forget a keyspace that is gone; its marks are removed with all facts about it."""
         self._marked.pop(keyspace, None)
         self._last.pop(keyspace, None)

@@ -139,8 +139,10 @@ class LastExchange(Struct, frozen=True):
 class Tasks:
     """The tasks that run, the last ones of each kind that ended, and the last whole rounds."""
 
-    def __init__(self) -> None:
-        """Begin with none."""
+    def __init__(self, *, repair_paused: bool = False) -> None:
+        """Start without tasks."""
+        self.repair_queue = RepairQueue()
+        self.repair_paused = repair_paused  # Operators can pause and resume background repair.
         self._last_id = 0
         self._running: dict[int, Task] = {}
         # By kind, so that small ones that come often leave the others in sight.
@@ -164,7 +166,15 @@ class Tasks:
             task
         )
 
-    def drop(self, keyspace: int) -> None:
+    def set_repair_paused(self, *, paused: bool) -> None:
+        """Pause or resume background repair."""
+        self.repair_paused = paused
+
+    def record_exchange(self, keyspace: int, peer: str, exchange: LastExchange) -> None:
+        """Record that a complete anti-entropy exchange of a keyspace with a peer has succeeded."""
+        self.last_exchanges[keyspace, peer] = exchange
+
+    def remove_keyspace(self, keyspace: int) -> None:
         """Forget the rounds of a keyspace that is gone. O(rounds)."""
         self.last_exchanges = {
             of: last for of, last in self.last_exchanges.items() if of[0] != keyspace

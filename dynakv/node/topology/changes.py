@@ -39,7 +39,6 @@ from dynakv.node.messages import (
     FailureReason,
     PeerFailure,
     PeerResponse,
-    SendResponse,
 )
 from dynakv.node.messages.topology import (
     ChangeResponse,
@@ -90,7 +89,7 @@ class Changes:
         self._undecided = False  # a layout was made here, and it is not known what became of it
         layouts.progress = self._answer_if_all_have_it
         deciding.ready = self._next
-        ctx.on_layout.append(self._go_on)
+        ctx.topology.subscribe(self._go_on)
         self._waiting: deque[_Pending] = deque()
         self._current: _Pending | None = None
 
@@ -102,13 +101,13 @@ class Changes:
 
     def publish(self, layout: Layout) -> None:
         """Put a layout in force that is the next step of a change under way; only when `idle`."""
-        self._decide(layout, self._ctx.deadline(0), lambda _: None)
+        self._decide(layout, self._ctx.runtime.deadline(0), lambda _: None)
 
     def _decide(self, layout: Layout, deadline_ms: int, failed: Callable[[Failure], None]) -> None:
         """Have a layout decided; only then keep it and send it to the others."""
         self._undecided = True
         staying = {member.node_id for member in layout.members}
-        gone = [peer for peer in self._ctx.peers if peer not in staying]
+        gone = [peer for peer in self._ctx.peers.ids if peer not in staying]
 
         def ended(failure: Failure | None) -> None:
             self._undecided = False
@@ -132,7 +131,7 @@ class Changes:
             case PushLayoutRequest():
                 self._layouts.take(message.layout, reply)
             case FetchLayoutRequest():
-                reply(FetchLayoutResponse(encode(self._ctx.layout)))
+                reply(FetchLayoutResponse(encode(self._ctx.topology.layout)))
 
     # --- changing ----------------------------------------------------------------------------
 
@@ -142,12 +141,10 @@ class Changes:
 
         def answer(reply: ProposeLayoutResponse) -> None:
             if reply.failure is None:
-                ctx.effects.append(
-                    SendResponse(call, ChangeResponse([0], reply.epoch, reply.keyspace_id))
-                )
+                ctx.runtime.send_response(call, ChangeResponse([0], reply.epoch, reply.keyspace_id))
             else:
                 ctx.metrics.failed_entries += 1
-                ctx.effects.append(SendResponse(call, ErrorResponse([0], reply.failure)))
+                ctx.runtime.send_response(call, ErrorResponse([0], reply.failure))
 
         reason = check_timeout(change.timeout_ms)
         if reason is not None:
@@ -157,7 +154,7 @@ class Changes:
         if alone is not None:
             answer(ProposeLayoutResponse(0, 0, alone))
             return
-        deadline_ms = ctx.deadline(change.timeout_ms)
+        deadline_ms = ctx.runtime.deadline(change.timeout_ms)
 
         def not_found(why: str) -> None:
             answer(_refused(ErrorKind.UNAVAILABLE, f"nothing was done: {why}"))
@@ -171,12 +168,12 @@ class Changes:
         if maker == ctx.node_id:
             self._submit(pending)
             return
-        left_ms = max(pending.deadline_ms - ctx.now.mono_ms - _ON_THE_WAY_MS, 1)
+        left_ms = max(pending.deadline_ms - ctx.runtime.now.mono_ms - _ON_THE_WAY_MS, 1)
         message = ProposeLayoutRequest(
             replace(change, timeout_ms=min(left_ms, limits.api.DEADLINE_MS_MAX))
         )
         then = partial(self._handed_on, maker, change, pending.answer)
-        ctx.send_request(maker, message, pending.deadline_ms, then)
+        ctx.runtime.send_request(maker, message, pending.deadline_ms, then)
 
     def _handed_on(
         self,
@@ -205,7 +202,7 @@ class Changes:
             why = f"nothing was done: member {ctx.node_id} does not change the layout; try again"
             reply(_refused(ErrorKind.UNAVAILABLE, why))
         else:
-            self._submit(_Pending(change, ctx.deadline(change.timeout_ms), reply))
+            self._submit(_Pending(change, ctx.runtime.deadline(change.timeout_ms), reply))
 
     def _submit(self, pending: _Pending) -> None:
         if len(self._waiting) >= limits.topology.QUEUED_CHANGES_MAX:
@@ -218,13 +215,13 @@ class Changes:
             )
             return
         self._waiting.append(pending)
-        self._ctx.call_at(pending.deadline_ms, self._expire)
+        self._ctx.runtime.call_at(pending.deadline_ms, self._expire)
         self._next()
 
     def _go_on(self) -> None:
         """Take up a change that came while a step of the ring was on its way to the disk."""
         if self._waiting:
-            self._ctx.call_at(self._ctx.now.mono_ms, self._next)
+            self._ctx.runtime.call_at(self._ctx.runtime.now.mono_ms, self._next)
 
     def _next(self) -> None:
         while self._waiting and self._current is None and self._deciding.here:
@@ -238,21 +235,23 @@ class Changes:
     def _begin(self, pending: _Pending) -> Failure | None:
         """Make the layout that a change asks for; return why not, if so."""
         ctx, change = self._ctx, pending.change
-        failure = validate_layout_change(ctx.layout, change) or self._not_ready(change)
+        failure = validate_layout_change(ctx.topology.layout, change) or self._not_ready(change)
         if failure is not None:
             return failure
         keyspace_id = self._new_id()
-        layout = apply_layout_change(ctx.layout, change, keyspace_id)
+        layout = apply_layout_change(ctx.topology.layout, change, keyspace_id)
         if layout.change is not None and layout.change.start_epoch == layout.epoch:
-            layout = replace(layout, change=replace(layout.change, started_ms=ctx.now.wall_ms))
+            layout = replace(
+                layout, change=replace(layout.change, started_ms=ctx.runtime.now.wall_ms)
+            )
         failure = check_layout_size(layout) or check_replicas_available(
             layout, change, self._down()
         )
         if failure is not None:
             return failure
-        pending.epoch, pending.before = layout.epoch, ctx.layout
+        pending.epoch, pending.before = layout.epoch, ctx.topology.layout
         if not isinstance(change, RingRequest):
-            known = ctx.layout.keyspace(name_of(change))
+            known = ctx.topology.layout.keyspace(name_of(change))
             pending.keyspace_id = int(keyspace_id if known is None else known.keyspace_id)
         self._current = pending
         self._decide(layout, pending.deadline_ms, partial(self._not_decided, pending))
@@ -267,20 +266,20 @@ class Changes:
     def _not_ready(self, change: LayoutChange) -> Failure | None:
         """Return why the members cannot follow a change now, or None."""
         ctx = self._ctx
-        if ctx.restored:
+        if ctx.topology.restored:
             return _unavailable(
                 f"member {ctx.node_id} was restored, and has not heard yet from every member"
                 " which layout it has; try again"
             )
         down = self._down()
-        if may_still_be_served(ctx.layout, change, down):
+        if may_still_be_served(ctx.topology.layout, change, down):
             return _unavailable(
                 f"members are down that could go on answering for {describe_subject(change)}: "
                 f"{', '.join(down)}; start them, or if they are lost for good say so "
                 "('dynakv-admin keyspace drop --force')"
             )
-        if not ctx.layout.has_majority_without(down):
-            members = len(ctx.peers) + 1
+        if not ctx.topology.layout.has_majority_without(down):
+            members = len(ctx.peers.ids) + 1
             return _unavailable(
                 f"{len(down)} of {members} members are down, and a majority has to know the layout:"
                 " start them, or if they are lost for good go on without them ('dynakv recover')"
@@ -288,7 +287,7 @@ class Changes:
         for late in self._layouts.behind():
             # Where the ring goes can be told at any time: its steps wait for those who are late.
             if late not in down and not isinstance(change, RingRequest):
-                theirs = ctx.epoch_of(late) or "unknown"
+                theirs = ctx.peers[late].epoch or "unknown"
                 return _unavailable(
                     f"member {late} has layout epoch {theirs}, not {self._layouts.epoch} yet;"
                     " it will fetch it; try again"
@@ -296,13 +295,13 @@ class Changes:
         return None
 
     def _down(self) -> list[NodeId]:
-        return [peer for peer in self._ctx.peers if not self._ctx.reachability.is_up(peer)]
+        return [peer for peer in self._ctx.peers.ids if not self._ctx.peers.is_up(peer)]
 
     def _new_id(self) -> KeyspaceId:
         """Return an id that no keyspace has or had: 64 random bits do not come twice."""
         while True:
-            found = self._ctx.random.getrandbits(64)
-            if found and found not in self._ctx.by_id:
+            found = self._ctx.runtime.random.getrandbits(64)
+            if found and found not in self._ctx.topology.by_id:
                 return KeyspaceId(found)
 
     def _send(self, layout: Layout, deadline_ms: int, gone: Sequence[NodeId] = ()) -> None:
@@ -312,9 +311,9 @@ class Changes:
         """
         ctx = self._ctx
         message = PushLayoutRequest(encode(layout))
-        until_ms = max(deadline_ms, ctx.now.mono_ms + ctx.config.request_timeout_ms)
-        for peer in (*ctx.peers, *gone):
-            ctx.send_request(peer, message, until_ms, partial(self._adopted, peer))
+        until_ms = max(deadline_ms, ctx.runtime.now.mono_ms + ctx.config.request_timeout_ms)
+        for peer in (*ctx.peers.ids, *gone):
+            ctx.runtime.send_request(peer, message, until_ms, partial(self._adopted, peer))
         self._answer_if_all_have_it()
         if self._current is not None:
             self._look_later()
@@ -328,13 +327,12 @@ class Changes:
             if self._current is not None:
                 self._look_later()
 
-        ctx.call_at(ctx.now.mono_ms + ctx.config.heartbeat_interval_ms, look)
+        ctx.runtime.call_at(ctx.runtime.now.mono_ms + ctx.config.heartbeat_interval_ms, look)
 
     def _adopted(self, peer: NodeId, reply: object) -> None:
         if isinstance(reply, PushLayoutResponse):
-            epochs = self._ctx.peer_epochs
-            incarnation, epoch = epochs.get(peer, (0, 0))
-            epochs[peer] = (incarnation, max(epoch, reply.epoch))
+            peers = self._ctx.peers
+            peers.record_epoch(peer, peers[peer].incarnation, reply.epoch)
             self._answer_if_all_have_it()
 
     def _answer_if_all_have_it(self) -> None:
@@ -349,17 +347,17 @@ class Changes:
     def _missing(self, current: _Pending) -> list[NodeId]:
         """Return who has to have the layout of a change before it is answered, and has not yet."""
         ctx = self._ctx
-        missing = [peer for peer in ctx.peers if not self._layouts.has(peer, current.epoch)]
+        missing = [peer for peer in ctx.peers.ids if not self._layouts.has(peer, current.epoch)]
         before = current.before
         assert before is not None
         enough = before.has_majority_without(missing)
         if not enough or may_still_be_served(before, current.change, missing):
             return missing
-        return [peer for peer in missing if ctx.reachability.is_up(peer)]
+        return [peer for peer in missing if ctx.peers.is_up(peer)]
 
     def _expire(self) -> None:
         """Answer what waited until its deadline; a change that was begun goes on without us."""
-        now_ms = self._ctx.now.mono_ms
+        now_ms = self._ctx.runtime.now.mono_ms
         late = [pending for pending in self._waiting if pending.deadline_ms <= now_ms]
         for pending in late:
             self._waiting.remove(pending)

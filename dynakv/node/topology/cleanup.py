@@ -29,14 +29,14 @@ class Sweeper:
         self._running = False
         self._again = False
         self._task: Task | None = None  # for operators; None: nothing was found yet
-        ctx.call_at(ctx.now.mono_ms, self._begin)
+        ctx.runtime.call_at(ctx.runtime.now.mono_ms, self._begin)
         for kind in _KINDS:
-            known = metadata.group_entries(ctx.persisted.metadata, kind)
-            self._forget([(kind, k, group) for k, group, _ in known if k not in ctx.by_id])
+            known = metadata.group_entries(ctx.store.persisted.metadata, kind)
+            self._forget([(kind, k, group) for k, group, _ in known if k not in ctx.topology.by_id])
 
     def clear(self, keyspace: int, groups: int) -> None:
         """Remove a dropped keyspace: the facts about its groups now, its rows step by step."""
-        self._ctx.gc_watermarks.remove_keyspace(keyspace)
+        self._ctx.store.gc_watermarks.remove_keyspace(keyspace)
         self._forget([(kind, keyspace, group) for group in range(groups) for kind in _KINDS])
         self._begin()
 
@@ -44,7 +44,9 @@ class Sweeper:
         most = limits.storage.TRANSACTION_ROWS_MAX
         for start in range(0, len(gone), most):
             names = [metadata.group_key(*which) for which in gone[start : start + most]]
-            self._ctx.send_request(STORE, operations.PutMetadata(dict.fromkeys(names)), 0, _ignored)
+            self._ctx.runtime.send_request(
+                STORE, operations.PutMetadata(dict.fromkeys(names)), 0, _ignored
+            )
 
     def _begin(self) -> None:
         """Look for rows of keyspaces that the layout in force does not have."""
@@ -55,18 +57,24 @@ class Sweeper:
         self._again = False
         # Writes that were taken before the drop may still wait for the disk. It does what it is
         # told in order: when this empty removal is done, so are they, and the search sees them.
-        self._ctx.send_request(STORE, operations.RemoveRows(0, [], []), 0, lambda _: self._find())
+        self._ctx.runtime.send_request(
+            STORE, operations.RemoveRows(0, [], []), 0, lambda _: self._find()
+        )
 
     def _find(self) -> None:
         request = operations.FindOrphanedRows(self._kept(), limits.topology.CLEANUP_ROWS_MAX)
-        self._ctx.send_request(STORE, request, 0, self._found)
+        self._ctx.runtime.send_request(STORE, request, 0, self._found)
 
     def _kept(self) -> list[int]:
         ctx = self._ctx
-        hints = [hidden_keyspace(peer, keyspace) for keyspace in ctx.by_id for peer in ctx.peers]
-        rafts = [keyspace for keyspace, placement in ctx.by_id.items() if placement.raft]
+        hints = [
+            hidden_keyspace(peer, keyspace)
+            for keyspace in ctx.topology.by_id
+            for peer in ctx.peers.ids
+        ]
+        rafts = [keyspace for keyspace, placement in ctx.topology.by_id.items() if placement.raft]
         groups = [hidden for keyspace in rafts for hidden in system_keyspaces(keyspace)]
-        return [*ctx.by_id, *hints, *groups]
+        return [*ctx.topology.by_id, *hints, *groups]
 
     def _found(self, reply: object) -> None:
         assert isinstance(reply, operations.FindOrphanedRowsResult)
@@ -76,20 +84,23 @@ class Sweeper:
             return
         task = self._task
         if reply.keys:
-            about, now_ms = "rows of dropped keyspaces", ctx.now.mono_ms
+            about, now_ms = "rows of dropped keyspaces", ctx.runtime.now.mono_ms
             self._task = task = task or ctx.tasks.begin(TaskKind.CLEANUP, about, 0, now_ms)
             task.done += len(reply.keys)
             task.total = task.done
             step = operations.RemoveRows(reply.keyspace, reply.groups, reply.keys)
             pause_ms = limits.topology.CLEANUP_PAUSE_MS
-            ctx.send_request(
-                STORE, step, 0, lambda _: ctx.call_at(ctx.now.mono_ms + pause_ms, self._find)
+            ctx.runtime.send_request(
+                STORE,
+                step,
+                0,
+                lambda _: ctx.runtime.call_at(ctx.runtime.now.mono_ms + pause_ms, self._find),
             )
             return
         self._running = False
         if task is not None:
             self._task = None
-            ctx.tasks.end(task, ctx.now.mono_ms)
+            ctx.tasks.end(task, ctx.runtime.now.mono_ms)
         if self._again:
             self._begin()
 

@@ -55,31 +55,34 @@ class Handover:
         """Go on with what a former life had not given away."""
         self._ctx = ctx
         for keyspace, group, fact in metadata.group_entries(
-            ctx.persisted.metadata, metadata.FORMER_GROUP
+            ctx.store.persisted.metadata, metadata.FORMER_GROUP
         ):
-            if self._is_no_replica(keyspace, group) and not ctx.by_id[keyspace].raft:
-                ctx.former_groups.pending[keyspace, group] = (
+            if self._is_no_replica(keyspace, group) and not ctx.topology.by_id[keyspace].raft:
+                ctx.store.former_groups.pending[keyspace, group] = (
                     fact  # of the others see `node/multiraft/membership.py`
                 )
-        self._held = dict.fromkeys(ctx.leaderless_groups())
+        self._held = dict.fromkeys(ctx.topology.leaderless_groups())
         self._busy = False
         # The last key looked at of a group; absent: its look begins, and has found nothing yet.
         self._after: dict[_Where, bytes] = {}
         self._failures = 0  # so that another replica is asked after one that takes nothing
         self._task: Task | None = None
-        ctx.on_layout.append(self._follow)
+        ctx.topology.subscribe(self._follow)
         self._next()
 
     def _follow(self) -> None:
         """Take note of the groups that the layout in force has taken from this node."""
         ctx = self._ctx
-        held, leaving = dict.fromkeys(ctx.leaderless_groups()), ctx.former_groups.pending
+        held, leaving = (
+            dict.fromkeys(ctx.topology.leaderless_groups()),
+            ctx.store.former_groups.pending,
+        )
         for where in [where for where in leaving if not self._is_no_replica(*where)]:
             del leaving[where]
         for where in self._held:
-            if where not in held and where[0] in ctx.by_id:
-                leaving[where] = ctx.former_groups.initial_marker(where)
-        ctx.former_groups.prune(ctx.by_id)
+            if where not in held and where[0] in ctx.topology.by_id:
+                leaving[where] = ctx.store.former_groups.initial_marker(where)
+        ctx.store.former_groups.prune(ctx.topology.by_id)
         self._held = held
         if not self._busy:
             self._next()
@@ -89,48 +92,51 @@ class Handover:
 
         A directory that was set back may say that a group was left to which the node has come back.
         """
-        placement = self._ctx.by_id.get(keyspace)
+        placement = self._ctx.topology.by_id.get(keyspace)
         return placement is not None and not placement.is_leaderless_replica[group]
 
     def _next(self) -> None:
         """Begin with the group that waits longest; who cannot be emptied now goes to the end."""
-        ctx, leaving = self._ctx, self._ctx.former_groups.pending
+        ctx, leaving = self._ctx, self._ctx.store.former_groups.pending
         where = next(iter(leaving), None)
         self._busy = where is not None
         if where is None:
             if self._task is not None:
-                ctx.tasks.end(self._task, ctx.now.mono_ms)
+                ctx.tasks.end(self._task, ctx.runtime.now.mono_ms)
                 self._task = None
             return
         if self._task is None:
             about = "groups that this node left"
-            self._task = ctx.tasks.begin(TaskKind.HANDOFF, about, 0, ctx.now.mono_ms)
+            self._task = ctx.tasks.begin(TaskKind.HANDOFF, about, 0, ctx.runtime.now.mono_ms)
         self._task.total = self._task.done + len(leaving)
         leaving[where] = leaving.pop(where)
-        self._piece = ctx.throttle.begin(ctx.now.mono_ms)
+        self._piece = ctx.runtime.throttle.begin(ctx.runtime.now.mono_ms)
         # What was taken before the layout came in force may be on its way to the disk still.
         after = self._after.get(where)
-        self._ctx.pending_writes.after_pending(partial(self._page, where, after))
+        self._ctx.store.pending_writes.after_pending(partial(self._page, where, after))
 
     def go_on(self, *, failed: bool = False) -> None:
         """Go on after a page, or a while after one that nobody took."""
         self._failures += failed
-        config, now_ms = self._ctx.config, self._ctx.now.mono_ms
-        rest_ms = self._ctx.throttle.pause_ms(self._piece, now_ms)
+        config, now_ms = self._ctx.config, self._ctx.runtime.now.mono_ms
+        rest_ms = self._ctx.runtime.throttle.pause_ms(self._piece, now_ms)
         pause_ms = (
             config.heartbeat_interval_ms if failed else max(config.repair_pause_ms, rest_ms, 1)
         )
-        self._ctx.call_at(now_ms + pause_ms, self._next)
+        self._ctx.runtime.call_at(now_ms + pause_ms, self._next)
 
     def _page(self, where: _Where, after: bytes | None) -> None:
         """Look at what is left of a group behind a key."""
         rows_max = min(self._ctx.config.repair_page_rows, limits.storage.PAGE_ROWS_MAX)
         scan = scan_for_purge(*where, after, rows_max)
-        self._ctx.send_request(STORE, scan, 0, partial(self._listed, where))
+        self._ctx.runtime.send_request(STORE, scan, 0, partial(self._listed, where))
 
     def _listed(self, where: _Where, page: object) -> None:
         assert isinstance(page, ScanRecordsResult)
-        placement, leaving = self._ctx.by_id.get(where[0]), self._ctx.former_groups.pending
+        placement, leaving = (
+            self._ctx.topology.by_id.get(where[0]),
+            self._ctx.store.former_groups.pending,
+        )
         if placement is None or where not in leaving:
             leaving.pop(where, None)
             self._after.pop(where, None)
@@ -150,7 +156,7 @@ class Handover:
         up = [
             r
             for r in replicas
-            if self._ctx.reachability.is_up(r) and not placement.is_joining(where[1], r)
+            if self._ctx.peers.is_up(r) and not placement.is_joining(where[1], r)
         ]
         both = placement.has_shrunk_to_two(where[1])
         if len(up) < 1 + both:
@@ -163,19 +169,19 @@ class Handover:
     def _end(self, where: _Where) -> None:
         """Forget all about a group in which nothing is left; only then may it come back."""
         ctx = self._ctx
-        ctx.gc_watermarks.remove_group(*where)
+        ctx.store.gc_watermarks.remove_group(*where)
         names = [
             metadata.group_key(kind, *where) for kind in (metadata.FORMER_GROUP, metadata.GC_STATE)
         ]
 
         def forgotten(_: object) -> None:
-            ctx.former_groups.mark_emptied(where)
+            ctx.store.former_groups.mark_emptied(where)
             ctx.metrics.groups_handed_off += 1
             if self._task is not None:
                 self._task.done += 1
             self._next()
 
-        ctx.send_request(STORE, PutMetadata(dict.fromkeys(names)), 0, forgotten)
+        ctx.runtime.send_request(STORE, PutMetadata(dict.fromkeys(names)), 0, forgotten)
 
 
 class _PageToGive:
@@ -218,8 +224,8 @@ class _PageToGive:
 
     def _send(self, message: object, then: Callable[[object], None]) -> None:
         ctx = self._ctx
-        deadline_ms = ctx.deadline(ctx.config.repair_timeout_ms)
-        ctx.send_request(self._peer, message, deadline_ms, then, timed=False)
+        deadline_ms = ctx.runtime.deadline(ctx.config.repair_timeout_ms)
+        ctx.runtime.send_request(self._peer, message, deadline_ms, then, timed=False)
 
     def _scanned(self, reply: object) -> None:
         if isinstance(reply, PeerFailure):
@@ -239,7 +245,7 @@ class _PageToGive:
         if lacking:
             keyspace, groups = self._placement.keyspace_id, [self._group] * len(lacking)
             read = ReadRecords(keyspace, groups, lacking)
-            self._ctx.send_request(STORE, read, 0, partial(self._read, lacking))
+            self._ctx.runtime.send_request(STORE, read, 0, partial(self._read, lacking))
         else:
             self._go_on()
 
@@ -253,9 +259,10 @@ class _PageToGive:
             return
         keyspace, epoch = self._placement.keyspace_id, self._placement.epoch
         forgetful = (
-            self._ctx.former_groups.pending.get((keyspace, self._group)) == metadata.WAS_RECOVERING
+            self._ctx.store.former_groups.pending.get((keyspace, self._group))
+            == metadata.WAS_RECOVERING
         )
-        floor = 0 if forgetful else self._ctx.gc_watermarks.watermark(keyspace, self._group)
+        floor = 0 if forgetful else self._ctx.store.gc_watermarks.watermark(keyspace, self._group)
         save = ReplicaWriteRequest(
             keyspace, epoch, records, watermarks=[floor] * len(records), from_former_replica=True
         )
@@ -278,7 +285,7 @@ class _PageToGive:
         if self._peers:
             self.start(self._after)
             return
-        if (self._placement.keyspace_id, self._group) not in self._ctx.former_groups.pending:
+        if (self._placement.keyspace_id, self._group) not in self._ctx.store.former_groups.pending:
             self._handover.go_on()  # it has come back meanwhile
             return
         own = [record for key, record in self._own.items() if key not in self._kept]
@@ -293,7 +300,7 @@ class _PageToGive:
         stayed += self._unreadable
         if stayed:
             read = ReadRecords(self._placement.keyspace_id, [self._group] * len(stayed), stayed)
-            self._ctx.send_request(STORE, read, 0, partial(self._stayed, stayed))
+            self._ctx.runtime.send_request(STORE, read, 0, partial(self._stayed, stayed))
         else:
             self._handover.go_on()
 
@@ -303,22 +310,24 @@ class _PageToGive:
         ctx, keyspace, leaving = (
             self._ctx,
             self._placement.keyspace_id,
-            self._ctx.former_groups.pending,
+            self._ctx.store.former_groups.pending,
         )
         where = keyspace, self._group
         damaged = [key for key, row in zip(keys, reply.rows, strict=False) if row is CORRUPT]
         if damaged and where in leaving:
             # Nobody can say what it was; the others hold what was acknowledged.
             for key in damaged:
-                ctx.corrupt_rows.remove(keyspace, key)
-                ctx.cache.invalidate(keyspace, key)
-            ctx.trees.invalidate(*where)
+                ctx.store.corrupt_rows.remove(keyspace, key)
+                ctx.store.cache.invalidate(keyspace, key)
+            ctx.store.trees.invalidate(*where)
             if leaving[where] == b"":
                 leaving[where] = metadata.LOST_CORRUPT_ROW
                 name = metadata.group_key(metadata.FORMER_GROUP, *where)
-                ctx.send_request(
+                ctx.runtime.send_request(
                     STORE, PutMetadata({name: metadata.LOST_CORRUPT_ROW}), 0, lambda _: None
                 )
             groups = [self._group] * len(damaged)
-            ctx.send_request(STORE, RemoveRows(keyspace, groups, damaged), 0, lambda _: None)
+            ctx.runtime.send_request(
+                STORE, RemoveRows(keyspace, groups, damaged), 0, lambda _: None
+            )
         self._handover.go_on()

@@ -54,7 +54,7 @@ class Deciding:
         self._ctx = ctx
         self._raft = raft
         self._layouts = layouts
-        self._ids = RequestIds(ctx.run_id)
+        self._ids = RequestIds(ctx.runtime.run_id)
         self._known: _Term = (0, 0)  # in which all that was decided before is in force here
         self._decided = 0  # epoch of the last layout that was decided, as far as this node knows
         self._reading = False
@@ -63,7 +63,7 @@ class Deciding:
 
     @property
     def _placement(self) -> Placement:
-        return self._ctx.by_id[int(self._ctx.layout.meta.keyspace_id)]
+        return self._ctx.topology.by_id[int(self._ctx.topology.layout.meta.keyspace_id)]
 
     @property
     def _group(self) -> Group | None:
@@ -101,9 +101,9 @@ class Deciding:
         assert group is not None
         client, sequence, settled_below = self._ids.take()
         operations = meta_group.commit_operations(layout, self._decided)
-        issued_ms = self._raft.router.ahead_ms(group.where) or ctx.wall_now_ms()
+        issued_ms = self._raft.router.ahead_ms(group.where) or ctx.clock.wall_now_ms()
         command = RaftCommand(
-            0, ctx.writer, operations, client, sequence, settled_below, issued_ms, False
+            0, ctx.clock.writer, operations, client, sequence, settled_below, issued_ms, False
         )
 
         def ended(outcome: tuple[OperationResult, ...] | RaftResult) -> None:
@@ -139,7 +139,7 @@ class Deciding:
 
     def _look_later(self) -> None:
         ctx = self._ctx
-        ctx.call_at(ctx.now.mono_ms + ctx.config.heartbeat_interval_ms, self._look)
+        ctx.runtime.call_at(ctx.runtime.now.mono_ms + ctx.config.heartbeat_interval_ms, self._look)
 
     def _found(self, term: _Term, verdict: RaftResult, records: list[Record | None]) -> None:
         if verdict is not RaftResult.OK:
@@ -156,7 +156,7 @@ class Deciding:
 
     def _caught_up(self, term: _Term, epoch: int) -> None:
         self._reading = False
-        if self._ctx.layout.epoch < epoch:
+        if self._ctx.topology.layout.epoch < epoch:
             self._look_later()
             return
         self._known, self._decided = term, epoch
@@ -245,21 +245,23 @@ class Refounding:
         self._later()
 
     def _later(self) -> None:
-        self._ctx.call_at(self._ctx.now.mono_ms + self._ctx.config.raft_balance_ms, self._look)
+        self._ctx.runtime.call_at(
+            self._ctx.runtime.now.mono_ms + self._ctx.config.raft_balance_ms, self._look
+        )
 
     def _look(self) -> None:
         ctx = self._ctx
         self._later()
-        group = ctx.layout.meta
+        group = ctx.topology.layout.meta
         if not self._is_due(group):
             self._before = {}
             return
-        self._said, self._out = {ctx.node_id: self._raft.wants_in()}, len(ctx.peers)
-        if not ctx.peers:
+        self._said, self._out = {ctx.node_id: self._raft.wants_in()}, len(ctx.peers.ids)
+        if not ctx.peers.ids:
             self._judge(group)
-        deadline_ms = ctx.deadline(ctx.config.heartbeat_interval_ms)
-        for node in ctx.peers:
-            ctx.send_request(
+        deadline_ms = ctx.runtime.deadline(ctx.config.heartbeat_interval_ms)
+        for node in ctx.peers.ids:
+            ctx.runtime.send_request(
                 node, RebalanceStatusRequest(), deadline_ms, partial(self._heard, group, node)
             )
 
@@ -270,7 +272,9 @@ class Refounding:
             return False
         member = self._raft.consensus.groups.get((int(group.keyspace_id), 0))
         led = member is not None and member.leader is not None
-        newest = ctx.newest_epoch == ctx.layout.epoch and not ctx.restored
+        newest = (
+            ctx.topology.newest_epoch == ctx.topology.layout.epoch and not ctx.topology.restored
+        )
         return newest and not led
 
     def _heard(self, group: Keyspace, node: NodeId, reply: object) -> None:
@@ -285,7 +289,7 @@ class Refounding:
         ctx, before = self._ctx, self._before
         self._before = {node: member for node, member in self._said.items() if member}
         gone = [node for node, member in before.items() if member == self._said.get(node)]
-        if len(self._said) <= len(ctx.peers) or ctx.layout.meta != group:
+        if len(self._said) <= len(ctx.peers.ids) or ctx.topology.layout.meta != group:
             return
         # While it moves, either its present or its former replicas may be who decides.
         for members in (
@@ -295,8 +299,12 @@ class Refounding:
             if sum(node not in gone for node in members) >= majority(len(members)):
                 return
         if self._is_due(group) and not self._layouts.keeping:
-            layout = meta_group.rebootstrap(ctx.layout, KeyspaceId(1 + ctx.random.getrandbits(63)))
-            ctx.log_event("meta_group_made_anew", epoch=layout.epoch, forgot=", ".join(gone))
+            layout = meta_group.rebootstrap(
+                ctx.topology.layout, KeyspaceId(1 + ctx.runtime.random.getrandbits(63))
+            )
+            ctx.runtime.log_event(
+                "meta_group_made_anew", epoch=layout.epoch, forgot=", ".join(gone)
+            )
             self._layouts.keep(layout, _nothing)
 
 

@@ -40,7 +40,7 @@ class Conductor:
         self._out = 0
         self._published: WorkUnit | None = None  # the last layout, until all have it
         self._waits_since_ms: int | None = None  # for members that have not the newest layout
-        ctx.on_layout.append(self._follow)
+        ctx.topology.subscribe(self._follow)
         self._follow()
 
     def tell(self) -> RebalanceStatusResponse:
@@ -49,10 +49,10 @@ class Conductor:
         # Who doubts its clock can put up no fence, and so can come to no group. Who recovers needs
         # the other replicas where they are.
         ctx = self._ctx
-        left = [*ctx.former_groups.pending, *self._raft.left()]
-        damaged = ctx.corrupt_rows.groups(ctx.by_id)
-        ready = ctx.guard.in_sync and not ctx.recovering
-        epoch = ctx.layout.epoch if ready else 0
+        left = [*ctx.store.former_groups.pending, *self._raft.left()]
+        damaged = ctx.store.corrupt_rows.groups(ctx.topology.by_id)
+        ready = ctx.clock.monitor.in_sync and not ctx.store.recovering
+        epoch = ctx.topology.layout.epoch if ready else 0
         return RebalanceStatusResponse(
             epoch,
             [keyspace for keyspace, _ in settled],
@@ -65,43 +65,45 @@ class Conductor:
         )
 
     def _follow(self) -> None:
-        if self._ctx.layout.change is not None and not self._looking:
+        if self._ctx.topology.layout.change is not None and not self._looking:
             self._looking = True
             self._later()
 
     def _later(self) -> None:
-        self._ctx.call_at(self._ctx.now.mono_ms + limits.topology.REBALANCE_POLL_MS, self._look)
+        self._ctx.runtime.call_at(
+            self._ctx.runtime.now.mono_ms + limits.topology.REBALANCE_POLL_MS, self._look
+        )
 
     def _look(self) -> None:
         ctx = self._ctx
-        if ctx.layout.change is None:
+        if ctx.topology.layout.change is None:
             self._looking, self._published = False, None
             return
         if not self._changes.idle or not self._all_follow():
             self._later()
             return
         if self._published is not None:  # each layout costs every member something
-            rest_ms = ctx.throttle.pause_ms(self._published, ctx.now.mono_ms)
+            rest_ms = ctx.runtime.throttle.pause_ms(self._published, ctx.runtime.now.mono_ms)
             self._published = None
             if rest_ms:
-                ctx.call_at(ctx.now.mono_ms + rest_ms, self._look)
+                ctx.runtime.call_at(ctx.runtime.now.mono_ms + rest_ms, self._look)
                 return
         self._told, self._late = {ctx.node_id: self.tell()}, set()
-        up = [peer for peer in ctx.peers if ctx.reachability.is_up(peer)]
+        up = [peer for peer in ctx.peers.ids if ctx.peers.is_up(peer)]
         self._out = len(up)
         if not up:
             self._go_on()
-        deadline_ms = ctx.deadline(ctx.config.heartbeat_interval_ms)
+        deadline_ms = ctx.runtime.deadline(ctx.config.heartbeat_interval_ms)
         for peer in up:
-            ctx.send_request(
+            ctx.runtime.send_request(
                 peer, RebalanceStatusRequest(), deadline_ms, partial(self._heard, peer)
             )
 
     def _all_follow(self) -> bool:
         """Say whether everybody who is up has the layout; who takes too long counts as down."""
         ctx = self._ctx
-        now_ms = ctx.now.mono_ms
-        if not any(ctx.reachability.is_up(peer) and self._behind(peer) for peer in ctx.peers):
+        now_ms = ctx.runtime.now.mono_ms
+        if not any(ctx.peers.is_up(peer) and self._behind(peer) for peer in ctx.peers.ids):
             self._waits_since_ms = None
             return True
         if self._waits_since_ms is None:
@@ -110,7 +112,7 @@ class Conductor:
 
     def _behind(self, peer: NodeId) -> bool:
         """Say whether a member was not heard yet to have the present layout."""
-        return (self._ctx.epoch_of(peer) or 0) < self._ctx.layout.epoch
+        return (self._ctx.peers[peer].epoch or 0) < self._ctx.topology.layout.epoch
 
     def _heard(self, peer: NodeId, reply: object) -> None:
         if isinstance(reply, RebalanceStatusResponse):
@@ -124,30 +126,28 @@ class Conductor:
     def _go_on(self) -> None:
         ctx, changes = self._ctx, self._changes
         self._later()
-        change = ctx.layout.change
+        change = ctx.topology.layout.change
         if change is None or not changes.idle:
             return
         staying = {member.node_id for member in change.target_members}
-        leaving = [
-            peer for peer in ctx.peers if peer not in staying and ctx.reachability.is_up(peer)
-        ]
+        leaving = [peer for peer in ctx.peers.ids if peer not in staying and ctx.peers.is_up(peer)]
         if any(peer not in self._told for peer in leaving):
             return  # it may only be slow, and hold what nobody else has; else it is soon down
-        layout = transition.advance_change(ctx.layout, self._seen())
+        layout = transition.advance_change(ctx.topology.layout, self._seen())
         if layout is not None and layout.change is None and self._late.intersection(leaving):
             return  # by the layout that it has, it gives nothing away yet
         if layout is not None:
             done = sum(there for there, _ in transition.change_progress(layout).values())
-            ctx.log_event("ring_step", epoch=layout.epoch, groups_arrived=done)
-            self._published = ctx.throttle.begin(ctx.now.mono_ms)
+            ctx.runtime.log_event("ring_step", epoch=layout.epoch, groups_arrived=done)
+            self._published = ctx.runtime.throttle.begin(ctx.runtime.now.mono_ms)
             changes.publish(layout)
 
     def _seen(self) -> ClusterObservation:
         ctx, told = self._ctx, self._told
-        epoch = ctx.layout.epoch
+        epoch = ctx.topology.layout.epoch
         adopted = frozenset(node for node, one in told.items() if one.epoch == epoch)
-        if ctx.layout.change is not None and ctx.layout.change.forced:
-            adopted |= {member.node_id for member in ctx.layout.members} - told.keys()
+        if ctx.topology.layout.change is not None and ctx.topology.layout.change.forced:
+            adopted |= {member.node_id for member in ctx.topology.layout.members} - told.keys()
         settled: dict[_Where, frozenset[NodeId]] = {}
         holding: dict[_Where, frozenset[NodeId]] = {}
         damaged: dict[_Where, frozenset[NodeId]] = {}

@@ -53,7 +53,7 @@ class Settling:
         self._groups: dict[_Where, _Merging] = {}
         self._looking = False
         self._task: Task | None = None
-        ctx.on_layout.append(self._follow)
+        ctx.topology.subscribe(self._follow)
         self._follow()
 
     def settled(self) -> list[_Where]:
@@ -63,7 +63,11 @@ class Settling:
         is forgotten there.
         """
         settled = [where for where, merging in self._groups.items() if merging.settled]
-        return [where for where in settled if not self._ctx.gc_watermarks.is_update_pending(*where)]
+        return [
+            where
+            for where in settled
+            if not self._ctx.store.gc_watermarks.is_update_pending(*where)
+        ]
 
     def _follow(self) -> None:
         """Take up the groups of the layout in force; what was merged for a former step is void."""
@@ -72,18 +76,20 @@ class Settling:
             known = self._groups.get(where)
             same = known is not None and known.since == move.since_epoch
             if known is None or not same:
-                known = _Merging(move.since_epoch, self._ctx.by_id[where[0]].replicas[where[1]])
+                known = _Merging(
+                    move.since_epoch, self._ctx.topology.by_id[where[0]].replicas[where[1]]
+                )
             wanted[where] = known
         self._groups = wanted
         if wanted and not self._looking:
             self._looking = True
-            self._ctx.call_at(self._ctx.now.mono_ms, self._look)
+            self._ctx.runtime.call_at(self._ctx.runtime.now.mono_ms, self._look)
 
     def _mine(self) -> list[tuple[_Where, ReplicaTransition]]:
         """Return the moves in which this node has to be settled, as far as that can begin."""
         return [
             ((keyspace, group), move)
-            for keyspace, placement in self._ctx.by_id.items()
+            for keyspace, placement in self._ctx.topology.by_id.items()
             for group, move in placement.transitions.items()
             if placement.is_leaderless_replica[group]
             and placement.oldest_accepted_epoch >= move.since_epoch
@@ -97,7 +103,7 @@ class Settling:
         if not open_ones:
             self._looking = False
             return
-        ctx.call_at(ctx.now.mono_ms + limits.topology.STREAMING_POLL_MS, self._look)
+        ctx.runtime.call_at(ctx.runtime.now.mono_ms + limits.topology.STREAMING_POLL_MS, self._look)
         room = limits.topology.STREAMING_GROUPS_MAX - sum(
             merging.busy for merging in open_ones.values()
         )
@@ -110,10 +116,12 @@ class Settling:
     def _begin(self, where: _Where, merging: _Merging) -> bool:
         """Merge the next replica of a group; False where none can be asked now."""
         ctx, (keyspace, group) = self._ctx, where
-        if where in ctx.recovering or not ctx.trees.is_known(keyspace, group):
+        if where in ctx.store.recovering or not ctx.store.trees.is_known(keyspace, group):
             return False
         for peer in merging.order:
-            ready = ctx.reachability.is_up(peer) and (ctx.epoch_of(peer) or 0) >= ctx.layout.epoch
+            ready = (
+                ctx.peers.is_up(peer) and (ctx.peers[peer].epoch or 0) >= ctx.topology.layout.epoch
+            )
             if ready and peer not in merging.merged:
                 merging.busy = True
                 then = partial(self._synced, where, merging, peer)
@@ -132,7 +140,7 @@ class Settling:
         if self._groups.get(where) is not merging:
             return
         merging.merged[peer] = None
-        placement = self._ctx.by_id[where[0]]
+        placement = self._ctx.topology.by_id[where[0]]
         size = len(placement.replicas[where[1]])
         needed = majority(size) if placement.transitions[where[1]].previous_replicas else size
         if len(merging.merged) + 1 >= needed:
@@ -144,10 +152,12 @@ class Settling:
         ctx, task = self._ctx, self._task
         if left and task is None:
             about = "groups that come to this node"
-            task = self._task = ctx.tasks.begin(TaskKind.STREAMING, about, 0, ctx.now.mono_ms)
+            task = self._task = ctx.tasks.begin(
+                TaskKind.STREAMING, about, 0, ctx.runtime.now.mono_ms
+            )
         if task is not None:
             task.total = max(task.total, len(self._groups))
             task.done = task.total - left
             if not left:
-                ctx.tasks.end(task, ctx.now.mono_ms)
+                ctx.tasks.end(task, ctx.runtime.now.mono_ms)
                 self._task = None

@@ -57,7 +57,6 @@ class Layouts:
         whether it is settled what this node is in all Raft groups of the layout in force.
         """
         self._ctx = ctx
-        ctx.restored = metadata.RESTORED in ctx.persisted.metadata
         self.sweeper = Sweeper(ctx)
         self._forget = forget
         self._distrust = distrust
@@ -66,18 +65,18 @@ class Layouts:
         # Layouts on their way to the disk, one at a time, and who waits for it.
         self.keeping = False
         self._to_keep: deque[tuple[Layout, Callable[[], None]]] = deque()
-        self._newest = ctx.layout.epoch  # of these and of the layout in force
+        self._newest = ctx.topology.layout.epoch  # of these and of the layout in force
         self._fetching = False
         self._astray: dict[str, int] = {}  # peers with a layout that is refused: their incarnations
-        if ctx.restored:
-            ctx.call_at(ctx.now.mono_ms, self._trust_if_alone)
+        if ctx.topology.restored:
+            ctx.runtime.call_at(ctx.runtime.now.mono_ms, self._trust_if_alone)
 
     def distrust(self) -> None:
         """Take nothing for new before all members were heard: the directory has forgotten."""
-        if self._ctx.peers and not self._ctx.restored:
-            self._ctx.restored = True
+        if self._ctx.peers.ids and not self._ctx.topology.restored:
+            self._ctx.topology.set_restored(restored=True)
             mark = operations.PutMetadata({metadata.RESTORED: b"found out by peers"})
-            self._ctx.send_request(STORE, mark, 0, lambda _: None)
+            self._ctx.runtime.send_request(STORE, mark, 0, lambda _: None)
 
     # --- what peers have ---------------------------------------------------------------------
 
@@ -86,17 +85,13 @@ class Layouts:
         ctx = self._ctx
         if self._is_astray(header):
             return
-        theirs = (header.incarnation, header.epoch)
-        if header.epoch > ctx.layout.epoch:
-            ctx.newest_epoch = max(ctx.newest_epoch, header.epoch)
+        if header.epoch > ctx.topology.layout.epoch:
+            ctx.topology.observe_epoch(header.epoch)
             if header.epoch > self._newest:
                 self._fetch_from(header.node_id)
-        known = ctx.peer_epochs.get(header.node_id)
-        # A frame that was overtaken tells what was true before; a new incarnation begins anew.
-        if known is None or known[0] != theirs[0] or known[1] < theirs[1]:
-            ctx.peer_epochs[header.node_id] = theirs
+        if ctx.peers.record_epoch(header.node_id, header.incarnation, header.epoch):
             self.progress()
-        if ctx.restored:
+        if ctx.topology.restored:
             self._trust_if_enough_are_heard()
 
     def heard_stranger(self, header: Header) -> None:
@@ -104,15 +99,17 @@ class Layouts:
 
         It is none that was refused here, and whose maker was removed since.
         """
-        if header.cluster_id == self._ctx.layout.cluster_id and not self._is_astray(header):
-            self._ctx.newest_epoch = max(self._ctx.newest_epoch, header.epoch)
+        if header.cluster_id == self._ctx.topology.layout.cluster_id and not self._is_astray(
+            header
+        ):
+            self._ctx.topology.observe_epoch(header.epoch)
 
     def _is_astray(self, header: Header) -> bool:
         return self._astray.get(header.node_id) == header.incarnation
 
     def behind(self) -> list[str]:
         """Return the members that were not heard to have the layout in force here, sorted."""
-        return sorted(peer for peer in self._ctx.peers if not self.has(peer, self.epoch))
+        return sorted(peer for peer in self._ctx.peers.ids if not self.has(peer, self.epoch))
 
     def _trust_if_enough_are_heard(self) -> None:
         """Take a keyspace that comes from now on for a new one: no member has a newer layout.
@@ -123,31 +120,33 @@ class Layouts:
         being loaded came before.
         """
         ctx = self._ctx
-        away = [peer for peer in ctx.peers if peer not in ctx.beaten]
-        enough = not away or ctx.layout.has_majority_without([*away, NodeId(ctx.node_id)])
-        newest = ctx.newest_epoch == self.epoch and not self.keeping
+        away = ctx.peers.without_heartbeat()
+        enough = not away or ctx.topology.layout.has_majority_without([*away, NodeId(ctx.node_id)])
+        newest = ctx.topology.newest_epoch == self.epoch and not self.keeping
         if enough and newest and self._raft_loaded():
-            ctx.restored = False
-            ctx.send_request(
+            ctx.topology.set_restored(restored=False)
+            ctx.runtime.send_request(
                 STORE, operations.PutMetadata({metadata.RESTORED: None}), 0, lambda _: None
             )
 
     def _trust_if_alone(self) -> None:
         ctx = self._ctx
-        if not ctx.restored:
+        if not ctx.topology.restored:
             return
-        ctx.call_at(ctx.now.mono_ms + ctx.config.heartbeat_interval_ms, self._trust_if_alone)
-        if not ctx.peers and not ctx.recovering:
+        ctx.runtime.call_at(
+            ctx.runtime.now.mono_ms + ctx.config.heartbeat_interval_ms, self._trust_if_alone
+        )
+        if not ctx.peers.ids and not ctx.store.recovering:
             self._trust_if_enough_are_heard()
 
     @property
     def epoch(self) -> int:
         """Of the layout in force."""
-        return self._ctx.layout.epoch
+        return self._ctx.topology.layout.epoch
 
     def has(self, peer: str, epoch: int) -> bool:
         """Say whether a peer was heard to have a layout of that epoch or a newer one."""
-        return (self._ctx.epoch_of(peer) or 0) >= epoch
+        return (self._ctx.peers[peer].epoch or 0) >= epoch
 
     def _fetch_from(self, peer: str) -> None:
         ctx = self._ctx
@@ -160,18 +159,22 @@ class Layouts:
             if isinstance(reply, FetchLayoutResponse):
                 self.take(reply.layout, partial(self._taken, peer))
 
-        ctx.send_request(
-            peer, FetchLayoutRequest(), ctx.now.mono_ms + ctx.config.heartbeat_interval_ms, fetched
+        ctx.runtime.send_request(
+            peer,
+            FetchLayoutRequest(),
+            ctx.runtime.now.mono_ms + ctx.config.heartbeat_interval_ms,
+            fetched,
         )
 
     def _taken(self, peer: str, reply: PeerResponse) -> None:
         """Listen to no epoch of a peer whose layout was refused, as long as it is the same one."""
         ctx = self._ctx
-        if reply != PeerFailure(FailureReason.CLUSTER_MISMATCH) or peer not in ctx.peer_epochs:
+        if reply != PeerFailure(FailureReason.CLUSTER_MISMATCH) or ctx.peers[peer].epoch is None:
             return
-        self._astray[peer] = ctx.peer_epochs.pop(peer)[0]
-        ctx.newest_epoch = max([self.epoch, *(epoch for _, epoch in ctx.peer_epochs.values())])
-        ctx.log_event(
+        self._astray[peer] = ctx.peers[peer].incarnation
+        ctx.peers.clear_epoch(peer)
+        ctx.topology.reset_newest_epoch(ctx.peers.newest_epoch())
+        ctx.runtime.log_event(
             "layout_refused",
             peer=peer,
             why=f"it was made where layout {self.epoch} had been forgotten",
@@ -188,11 +191,11 @@ class Layouts:
         except msgspec.DecodeError:
             reply(PeerFailure(FailureReason.UNSUPPORTED))
             return
-        same = layout.cluster_id == ctx.layout.cluster_id
+        same = layout.cluster_id == ctx.topology.layout.cluster_id
         if same and layout.epoch == self.epoch:
-            same = layout.digest() == ctx.layout_digest
+            same = layout.digest() == ctx.topology.layout_digest
         if not same or (
-            layout.epoch > self.epoch and meta_group.conflicts_with(layout, ctx.layout)
+            layout.epoch > self.epoch and meta_group.conflicts_with(layout, ctx.topology.layout)
         ):
             reply(PeerFailure(FailureReason.CLUSTER_MISMATCH))
         elif layout.epoch <= self.epoch:
@@ -216,9 +219,7 @@ class Layouts:
                 kept()
                 continue
             self.keeping = True
-            self._ctx.accepts_next = {
-                int(k.keyspace_id): k.oldest_accepted_epoch for k in layout.keyspaces
-            }
+            self._ctx.topology.prepare_layout(layout)
             unknown = self._unknown_groups(layout)
             message = operations.PutMetadata(
                 {
@@ -228,7 +229,9 @@ class Layouts:
                     **self._fences(layout),
                 }
             )
-            self._ctx.send_request(STORE, message, 0, partial(self._durable, layout, unknown, kept))
+            self._ctx.runtime.send_request(
+                STORE, message, 0, partial(self._durable, layout, unknown, kept)
+            )
             return
 
     def _unknown_groups(self, layout: Layout) -> list[tuple[int, int]]:
@@ -236,9 +239,9 @@ class Layouts:
 
         Also one that it seems to come to: it may have held it since a layout that it has forgotten.
         """
-        if not self._ctx.restored:
+        if not self._ctx.topology.restored:
             return []
-        by_id = self._ctx.by_id
+        by_id = self._ctx.topology.by_id
         return [
             (int(keyspace.keyspace_id), group)
             for keyspace in layout.keyspaces
@@ -257,15 +260,15 @@ class Layouts:
         new replica has to from its first moment. As young as any fence of theirs can be.
         """
         ctx = self._ctx
-        fence = make_timestamp(ctx.wall_now_ms() - ctx.config.gc_grace_ms * 3 // 4)
+        fence = make_timestamp(ctx.clock.wall_now_ms() - ctx.config.gc_grace_ms * 3 // 4)
         found: dict[str, bytes | None] = {}
         for keyspace in layout.keyspaces:
             where = int(keyspace.keyspace_id)
-            known = ctx.by_id.get(where)
+            known = ctx.topology.by_id.get(where)
             for move in keyspace.transitions:
                 new = ctx.node_id in keyspace.placement[move.group]
                 if new and known is not None and known.is_replicated_elsewhere(move.group):
-                    fact = ctx.gc_watermarks.raise_fence(where, move.group, fence)
+                    fact = ctx.store.gc_watermarks.raise_fence(where, move.group, fence)
                     if fact is not None:
                         found[metadata.group_key(metadata.GC_STATE, where, move.group)] = fact
         return found
@@ -275,14 +278,14 @@ class Layouts:
         lost = [
             (int(keyspace.keyspace_id), group)
             for keyspace in layout.all_keyspaces
-            if (known := self._ctx.by_id.get(int(keyspace.keyspace_id))) is not None
+            if (known := self._ctx.topology.by_id.get(int(keyspace.keyspace_id))) is not None
             for group, replicas in enumerate(keyspace.placement)
             if known.is_replica[group] and self._ctx.node_id not in replicas
         ]
         return {
             metadata.group_key(
                 metadata.FORMER_GROUP, *where
-            ): self._ctx.former_groups.initial_marker(where)
+            ): self._ctx.store.former_groups.initial_marker(where)
             for where in lost
         }
 
@@ -295,18 +298,20 @@ class Layouts:
     ) -> None:
         """Wait for what was taken under older layouts: it may need several transactions."""
         assert isinstance(reply, operations.PutMetadataResult)
-        self._ctx.pending_writes.after_pending(partial(self._put_in_force, layout, unknown, kept))
+        self._ctx.store.pending_writes.after_pending(
+            partial(self._put_in_force, layout, unknown, kept)
+        )
 
     def _put_in_force(
         self, layout: Layout, unknown: list[tuple[int, int]], kept: Callable[[], None]
     ) -> None:
         ctx = self._ctx
-        before = ctx.by_id
+        before = ctx.topology.by_id
         ctx.apply_layout(layout)
         self._distrust(unknown, _UNKNOWN)
-        ctx.log_event("layout_adopted", epoch=layout.epoch, keyspaces=len(layout.keyspaces))
+        ctx.runtime.log_event("layout_adopted", epoch=layout.epoch, keyspaces=len(layout.keyspaces))
         for keyspace, placement in before.items():
-            if keyspace not in ctx.by_id:
+            if keyspace not in ctx.topology.by_id:
                 self._forget(keyspace)
                 self.sweeper.clear(keyspace, len(placement.replicas))
         self.keeping = False

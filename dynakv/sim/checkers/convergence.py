@@ -166,7 +166,7 @@ class Equality:
             node = process.node
             if node is None:
                 continue
-            trees = node.context.trees
+            trees = node.context.store.trees
             if trees.drifts:
                 found.append(f"{name}: {trees.drifts} drifts")
             for group, rows in enumerate(self._rows(process)):
@@ -179,12 +179,12 @@ class Equality:
         roots = []
         for name in replicas:
             node = self._processes[name].node
-            roots.append(node and node.context.trees.root(self._keyspace_id, group))
+            roots.append(node and node.context.store.trees.root(self._keyspace_id, group))
         return None in roots or len(set(roots)) > 1
 
     def _recovers(self, name: str, group: int) -> bool:
         node = self._processes[name].node
-        return node is not None and (self._keyspace_id, group) in node.context.recovering
+        return node is not None and (self._keyspace_id, group) in node.context.store.recovering
 
     def _rows(self, process: Process) -> list[dict[bytes, Record]]:
         """Return the rows of each group by their keys. O(rows)."""

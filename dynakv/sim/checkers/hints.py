@@ -55,7 +55,7 @@ class HintJudge:
         """A node begins a life: it marks where the judge can see it."""
         assert process.node is not None
         self._marks[process.name] = marks = WatchedRepairWanted()
-        process.node.context.repair_queue = marks
+        process.node.context.tasks.repair_queue = marks
 
     def _removed(self, process: Process, rows: Sequence[tuple[RowKey, Record]]) -> None:
         for (keyspace, group, key), hint in rows:

@@ -19,7 +19,7 @@ def whole(process: Process, keyspace_id: int, processes: Sequence[Process]) -> b
         return False
     ctx, consensus = process.node.context, process.node.raft.consensus
     loaded = sum(where[0] == keyspace_id for where in consensus.groups)
-    if consensus.stopped or loaded < len(ctx.by_id[keyspace_id].raft_groups):
+    if consensus.stopped or loaded < len(ctx.topology.by_id[keyspace_id].raft_groups):
         return False
     others = [other for other in processes if other is not process]
     epoch = process.node.layout.epoch

@@ -286,7 +286,7 @@ class Process:
         for call, message in envelope.asks:
             self._calls += 1
             self._callers[self._calls] = (envelope.sender, call)
-            until_ms = node.context.deadline(0)  # by then its sender has given it up
+            until_ms = node.context.runtime.deadline(0)  # by then its sender has given it up
             node.handle_request(self._calls, message, now, envelope.sender, until_ms)
 
     def _failed(self, calls: list[int], reason: FailureReason) -> None:

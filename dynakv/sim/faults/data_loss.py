@@ -94,9 +94,9 @@ def forgetful(process: Process) -> bool:
     if process.node is None:
         return process.life > 0
     context, disk = process.node.context, process.disk
-    if disk.unadmitted and (context.recovering or not context.leaderless_groups()):
+    if disk.unadmitted and (context.store.recovering or not context.topology.leaderless_groups()):
         disk.unadmitted = False
-    return bool(context.recovering) or disk.unadmitted
+    return bool(context.store.recovering) or disk.unadmitted
 
 
 def alone_has_its_layout(process: Process, processes: Sequence[Process]) -> bool:

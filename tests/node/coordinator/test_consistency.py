@@ -12,7 +12,7 @@ from tests.support.cluster import Cluster, failure_of, stored_of, value_of
 
 
 def test_an_explicit_number_overrides_the_level() -> None:
-    placement = Cluster().nodes["n1"].context.by_name["default"]
+    placement = Cluster().nodes["n1"].context.topology.by_name["default"]
     assert Wanted(ConsistencyLevel.ONE).written(placement) == 1
     assert Wanted(ConsistencyLevel.QUORUM).written(placement) == 2
     assert Wanted(ConsistencyLevel.ALL).written(placement) == 3
@@ -20,7 +20,7 @@ def test_an_explicit_number_overrides_the_level() -> None:
 
 
 def test_only_quorum_and_all_want_holders_of_what_they_return() -> None:
-    placement = Cluster().nodes["n1"].context.by_name["default"]
+    placement = Cluster().nodes["n1"].context.topology.by_name["default"]
     assert Wanted(ConsistencyLevel.QUORUM).read(placement) == (2, 2)
     assert Wanted(ConsistencyLevel.ALL).read(placement) == (3, 2)
     assert Wanted(ConsistencyLevel.ONE).read(placement) == (1, 0)
@@ -29,7 +29,7 @@ def test_only_quorum_and_all_want_holders_of_what_they_return() -> None:
 
 def test_a_number_that_is_a_quorum_is_also_one_of_a_group_on_the_move() -> None:
     # Of a, b, c and d, c is replaced: who reads a, b and d next has to find what was acknowledged.
-    keyspace = Cluster().nodes["n1"].context.by_name["default"].keyspace
+    keyspace = Cluster().nodes["n1"].context.topology.by_name["default"].keyspace
     before = keyspace.placement[0]
     moving = replace(
         keyspace,

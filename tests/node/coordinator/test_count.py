@@ -75,7 +75,7 @@ def test_no_key_travels() -> None:
 
 def test_a_group_whose_replicas_differ_is_named_and_can_be_listed() -> None:
     cluster = filled()
-    (group,) = cluster.nodes["n1"].context.by_name["default"].groups_of([b"new"])
+    (group,) = cluster.nodes["n1"].context.topology.by_name["default"].groups_of([b"new"])
     cluster.failing["n2", ReplicaWriteRequest] = cluster.failing["n3", ReplicaWriteRequest] = (
         FailureReason.CONNECTION_LOST
     )
@@ -88,7 +88,7 @@ def test_a_group_whose_replicas_differ_is_named_and_can_be_listed() -> None:
 
 def test_as_many_other_keys_are_no_agreement() -> None:
     cluster = warmed()
-    placement = cluster.nodes["n1"].context.by_name["default"]
+    placement = cluster.nodes["n1"].context.topology.by_name["default"]
     (group,) = placement.groups_of([b"a"])
     other = next(k for i in range(9_999) if placement.groups_of([k := b"b%d" % i]) == [group])
     for node, key in (("n1", b"a"), ("n2", other)):
@@ -96,7 +96,7 @@ def test_as_many_other_keys_are_no_agreement() -> None:
             cluster.failing[silent, ReplicaWriteRequest] = FailureReason.CONNECTION_LOST
         cluster.put(key, b"v", at=node, w=1)
         cluster.failing.clear()
-    cluster.nodes["n1"].context.reachability.mark_down("n3")  # so that n2 is asked
+    cluster.nodes["n1"].context.peers.reachability.mark_down("n3")  # so that n2 is asked
     assert group in total(cluster)[1]
 
 
@@ -123,7 +123,7 @@ def test_of_a_raft_keyspace_all_groups_are_left_to_a_list() -> None:
 
 def test_of_a_replica_that_recovers_another_one_counts() -> None:
     cluster = filled()
-    cluster.nodes["n1"].context.recovering[cluster.keyspace_id, 5] = None
+    cluster.nodes["n1"].context.store.recovering[cluster.keyspace_id, 5] = None
     assert total(cluster) == (101, [])
 
 

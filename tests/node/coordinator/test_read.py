@@ -116,7 +116,9 @@ def without_hedges() -> Cluster:
     """Return a cluster whose replicas are silent when n1 has no hedge left."""
     cluster = warmed()
     cluster.put(b"k", b"v")
-    assert cluster.nodes["n1"].context.latency.try_hedge(limits.coordinator.HEDGE_BURST_KEYS)
+    assert cluster.nodes["n1"].context.runtime.latency.try_hedge(
+        limits.coordinator.HEDGE_BURST_KEYS
+    )
     cluster.hold("n2", ReplicaReadRequest)
     cluster.hold("n3", ReplicaReadRequest)
     return cluster
@@ -162,7 +164,7 @@ def test_a_failed_replica_is_replaced_at_once() -> None:
 def test_a_replica_that_is_down_is_asked_last() -> None:
     cluster = warmed()
     cluster.put(b"k", b"v")
-    cluster.nodes["n1"].context.reachability.mark_down("n2")
+    cluster.nodes["n1"].context.peers.reachability.mark_down("n2")
     cluster.sent.clear()
     for _ in range(6):
         cluster.ask(GetRequest("default", [b"k"]))
@@ -352,7 +354,7 @@ def test_a_corrupted_answer_does_not_count_as_a_holder_of_the_winner() -> None:
         lambda r: replace(r, value_time=r.value_time + later, expiry_time=r.expiry_time + later),
         "n2",
     )
-    cluster.nodes["n1"].context.reachability.mark_down("n3")  # so that n2 is asked first
+    cluster.nodes["n1"].context.peers.reachability.mark_down("n3")  # so that n2 is asked first
     cluster.hold("n2", ReplicaWriteRequest)
     cluster.hold("n3", ReplicaWriteRequest)
     call = cluster.submit(GetRequest("default", [b"k"]))
@@ -434,8 +436,10 @@ def test_a_slow_replica_is_asked_before_one_that_is_down() -> None:
     cluster.cut_pairs = {("n3", "n1"), ("n3", "n2")}
     cluster.pass_ms(8_000)  # it is down, and leaves heartbeats unanswered
     context = cluster.nodes["n1"].context
-    context.latency.start_request("n2", 1, cluster.now.mono_ms - limits.coordinator.SLOW_PEER_MS)
-    assert not context.reachability.is_up("n3")
+    context.runtime.latency.start_request(
+        "n2", 1, cluster.now.mono_ms - limits.coordinator.SLOW_PEER_MS
+    )
+    assert not context.peers.is_up("n3")
     cluster.sent.clear()
     for _ in range(3):  # whoever's turn it is
         assert value_of(cluster.ask(GetRequest("default", [b"k"]))) == b"v"

@@ -81,7 +81,7 @@ def test_small_and_large_values_are_read_together() -> None:
     for key, value in ((b"a", b"small"), (b"b", LARGE), (b"c", None)):
         cluster.put(key, value, w=3)
     cluster.hold_disk("n1")
-    cluster.nodes["n1"].context.cache.invalidate(cluster.keyspace_id, b"b")
+    cluster.nodes["n1"].context.store.cache.invalidate(cluster.keyspace_id, b"b")
     call = cluster.submit(GetRequest("default", [b"a", b"b", b"c", b"d"]))
     cluster.run()
     assert cluster.parts(call) == []
@@ -93,7 +93,7 @@ def test_small_and_large_values_are_read_together() -> None:
 
 def test_a_newer_record_is_fetched_and_written_back_before_the_answer() -> None:
     cluster = split("n2", config=ALL)
-    cluster.nodes["n1"].context.reachability.mark_down("n3")  # so that n2 is asked
+    cluster.nodes["n1"].context.peers.reachability.mark_down("n3")  # so that n2 is asked
     cluster.hold("n3", ReplicaWriteRequest)
     assert value_of(cluster.ask(GetRequest("default", [b"k"]))) == b"new"
     assert cluster.asked(ReplicaReadRequest) == [("n1", "n2"), ("n1", "n2")]
@@ -114,7 +114,7 @@ def test_an_older_record_is_not_fetched_and_is_replaced_before_the_answer() -> N
 
 def test_a_late_digest_of_something_newer_still_repairs() -> None:
     cluster = split("n3", config=ALL)
-    cluster.nodes["n1"].context.reachability.mark_down("n3")
+    cluster.nodes["n1"].context.peers.reachability.mark_down("n3")
     cluster.hold("n3", ReplicaReadRequest)
     call = cluster.submit(GetRequest("default", [b"k"], ConsistencyLevel.ALL))
     cluster.run()
@@ -139,7 +139,7 @@ def test_digests_alone_heal_no_row_so_the_record_is_fetched() -> None:
     cluster.flip("n1", b"k")
     cluster.ask(GetRequest("default", [b"k"], ConsistencyLevel.ALL))
     assert set(values(cluster, b"k").values()) != {b"good"}
-    cluster.nodes["n1"].context.corrupt_rows = CorruptRows(0)
+    cluster.nodes["n1"].context.store.corrupt_rows = CorruptRows(0)
     cluster.ask(GetRequest("default", [b"k"], ConsistencyLevel.ALL))
     assert set(values(cluster, b"k").values()) == {b"good"}
 
@@ -155,7 +155,7 @@ def newer_on_n2(*keys: bytes) -> Cluster:
         cluster.put(key, b"new " + key, at="n2", w=1)
     cluster.failing.clear()
     cluster.flip("n1", keys[0])
-    cluster.nodes["n1"].context.reachability.mark_down("n3")  # so that n2 is asked first
+    cluster.nodes["n1"].context.peers.reachability.mark_down("n3")  # so that n2 is asked first
     return cluster
 
 
@@ -188,7 +188,7 @@ def test_a_corrupted_digest_is_no_answer() -> None:
 
         cluster.sent.clear()
         cluster.alter = corrupt
-        cluster.nodes["n1"].context.reachability.mark_down("n3")  # so that n2 is asked first
+        cluster.nodes["n1"].context.peers.reachability.mark_down("n3")  # so that n2 is asked first
         assert value_of(cluster.ask(GetRequest("default", [b"k"]))) == b"good"
         assert len(cluster.asked(ReplicaReadRequest)) == 2
         assert set(values(cluster, b"k").values()) == {b"good"}

@@ -115,7 +115,7 @@ def test_a_needed_write_back_that_is_refused_fails_the_read_and_asks_for_repair(
     (part,) = cluster.parts(call)
     assert isinstance(part, ErrorResponse)
     assert part.failure.kind is ErrorKind.UNAVAILABLE
-    assert (cutter.keyspace, cutter.group, "n2") in cluster.nodes["n1"].context.repair_queue
+    assert (cutter.keyspace, cutter.group, "n2") in cluster.nodes["n1"].context.tasks.repair_queue
     assert list(cluster.rows(b"k")) == ["n1"]
 
 
@@ -245,14 +245,14 @@ def test_what_a_new_replica_lacks_does_not_count_as_deleted() -> None:
     cluster.ask(ChangeRing((Join(new),), apply=True))
     cluster.admit("n4")
     cluster.pass_ms(1_000)
-    placement = cluster.nodes["n4"].context.by_name["default"]
+    placement = cluster.nodes["n4"].context.topology.by_name["default"]
     group = next(
         group
         for group in placement.transitions
         if placement.is_joining(group, NodeId("n4")) and placement.is_leaderless_replica[group]
     )
     key = next(k for i in range(99_999) if placement.groups_of([k := b"%d" % i]) == [group])
-    cuts = cluster.nodes["n4"].context.gc_watermarks
+    cuts = cluster.nodes["n4"].context.store.gc_watermarks
     cuts.request_watermark(placement.keyspace_id, group, CUT)
     cuts.activate_watermark(placement.keyspace_id, group, CUT)
     load = ReplicaReadRequest(placement.keyspace_id, placement.epoch, [key])

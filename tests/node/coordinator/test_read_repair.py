@@ -148,7 +148,7 @@ def test_an_answer_that_comes_while_the_winner_is_written_back_is_not_counted() 
     for node in ("n2", "n3", "n4", "n5"):
         cluster.hold(node, ReplicaWriteRequest)
     cluster.hold("n5")
-    cluster.nodes["n1"].context.reachability.mark_down("n5")  # so that it is asked last
+    cluster.nodes["n1"].context.peers.reachability.mark_down("n5")  # so that it is asked last
     call = cluster.submit(GetRequest("default", [b"k"]))
     cluster.run()
     cluster.pass_ms(120)

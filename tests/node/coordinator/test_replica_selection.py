@@ -21,8 +21,10 @@ def test_the_own_replica_comes_first_and_the_others_take_turns() -> None:
 
 def test_slow_replicas_come_after_the_others_and_those_down_last() -> None:
     ctx = warmed(4).nodes["n1"].context
-    ctx.reachability.mark_down("n2")
-    ctx.latency.start_request("n1", 1, ctx.now.mono_ms - limits.coordinator.SLOW_PEER_MS)
+    ctx.peers.reachability.mark_down("n2")
+    ctx.runtime.latency.start_request(
+        "n1", 1, ctx.runtime.now.mono_ms - limits.coordinator.SLOW_PEER_MS
+    )
     for ctx.metrics.gets in range(4):
         first, second, *others = by_preference(ctx, REPLICAS)
         assert {first, second} == {"n3", "n4"}
@@ -31,5 +33,5 @@ def test_slow_replicas_come_after_the_others_and_those_down_last() -> None:
 
 def test_patience_ends_long_before_the_deadline() -> None:
     ctx = warmed().nodes["n1"].context
-    now_ms = ctx.now.mono_ms
+    now_ms = ctx.runtime.now.mono_ms
     assert patient_until_ms(ctx, now_ms + 2_000) == now_ms + 500

@@ -74,7 +74,7 @@ def test_each_node_gets_one_ask_for_all_its_groups_and_every_group_rq() -> None:
     page(cluster)
     asks = [ask for _, ask in cluster.sent if isinstance(ask.message, ReplicaScanRequest)]
     assert len({ask.to for ask in asks}) == len(asks)
-    placement = cluster.nodes["n1"].context.by_name["default"]
+    placement = cluster.nodes["n1"].context.topology.by_name["default"]
     own = [group for group, held in enumerate(placement.is_leaderless_replica) if held]
     asked = own + [group for ask in asks for group in ask.message.groups]  # type: ignore[attr-defined]
     assert sorted(asked) == sorted([*range(64)] * placement.keyspace.read_quorum)
@@ -363,7 +363,7 @@ def test_silence_until_the_deadline_is_a_timeout_and_what_comes_later_is_dropped
     cluster.release("n3")
     cluster.release("n4")
     assert len(cluster.parts(call)) == 1
-    assert len(cluster.nodes["n1"].context._asks) == 0
+    assert len(cluster.nodes["n1"].context.runtime._requests) == 0
 
 
 def test_a_replica_that_is_silent_but_up_is_replaced_and_the_next_page_goes_around_it() -> None:
@@ -376,7 +376,7 @@ def test_a_replica_that_is_silent_but_up_is_replaced_and_the_next_page_goes_arou
         assert cluster.parts(call) == []
         cluster.pass_ms(550)
         assert keys_of(listed_of(cluster.parts(call))) == names
-        assert cluster.nodes["n1"].context.reachability.is_up("n2")
+        assert cluster.nodes["n1"].context.peers.is_up("n2")
         cluster.sent.clear()
         assert keys_of(page(cluster)) == names
         assert ("n1", "n2") not in cluster.asked(ReplicaScanRequest)
@@ -402,6 +402,6 @@ def test_a_finished_list_keeps_no_values_and_no_repairs_behind_its_deadline() ->
     assert record.value is not None
     cluster.pass_ms(10)
     assert record.value not in kept_by(cluster.nodes["n1"])
-    assert len(cluster.nodes["n1"].context._asks) == 1  # the repair of n2
+    assert len(cluster.nodes["n1"].context.runtime._requests) == 1  # the repair of n2
     cluster.pass_ms(1_100)
-    assert len(cluster.nodes["n1"].context._asks) == 0
+    assert len(cluster.nodes["n1"].context.runtime._requests) == 0

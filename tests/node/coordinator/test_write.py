@@ -287,7 +287,7 @@ def test_a_decided_put_keeps_its_values_while_a_replica_may_come_to_need_a_hint(
 def test_a_put_that_was_refused_keeps_no_value_until_its_deadline() -> None:
     cluster = warmed(config={"cache_bytes_max": 0})
     for node in ("n2", "n3"):
-        cluster.nodes["n1"].context.reachability.mark_down(node)
+        cluster.nodes["n1"].context.peers.reachability.mark_down(node)
     value = b"v" * 1000
     failure = failure_of(cluster.put(b"k", value, timeout_ms=60_000))
     assert failure.kind is ErrorKind.UNAVAILABLE

@@ -258,7 +258,7 @@ def test_a_target_without_room_takes_the_deletions_of_a_page() -> None:
 
 def test_hints_that_became_too_old_are_handed_over_instead_of_sent() -> None:
     cluster = away("n3", keys=5, hint_age_ms=5 * SECOND)
-    cluster.nodes["n1"].context.reachability.mark_down("n3")
+    cluster.nodes["n1"].context.peers.reachability.mark_down("n3")
     cluster.sent.clear()
     cluster.pass_ms(6 * SECOND)
     cluster.unreachable.clear()
@@ -293,7 +293,7 @@ def test_nothing_is_too_old_while_the_clock_is_in_doubt() -> None:
     cluster.unreachable.add("n2")
     cluster.skew_ms["n1"] = 3_600 * SECOND
     cluster.pass_ms(8 * SECOND)
-    assert not cluster.nodes["n1"].context.guard.in_sync
+    assert not cluster.nodes["n1"].context.clock.monitor.in_sync
     assert len(cluster.hints("n1", "n3")) == 5
 
 
@@ -343,16 +343,16 @@ def test_the_hash_trees_and_the_cache_do_not_see_hints() -> None:
     other = cluster.nodes["n2"].context
     assert len(cluster.hints("n1", "n3")) == 20
     for group in range(64):
-        root = ctx.trees.root(cluster.keyspace_id, group)
-        assert root == other.trees.root(cluster.keyspace_id, group)
-    assert len(ctx.cache) == len(other.cache)
+        root = ctx.store.trees.root(cluster.keyspace_id, group)
+        assert root == other.store.trees.root(cluster.keyspace_id, group)
+    assert len(ctx.store.cache) == len(other.store.cache)
 
 
 def test_nobody_can_ask_for_the_hints_of_a_node() -> None:
     cluster = away("n3")
     hidden = next(k for k, _, _ in cluster.disks["n1"].rows if k != cluster.keyspace_id)
-    assert hidden not in cluster.nodes["n1"].context.by_id
-    assert NodeId("n3") in cluster.nodes["n1"].context.peers
+    assert hidden not in cluster.nodes["n1"].context.topology.by_id
+    assert NodeId("n3") in cluster.nodes["n1"].context.peers.ids
 
 
 def deliveries(cluster: Cluster) -> list[TaskStatus]:

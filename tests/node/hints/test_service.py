@@ -42,7 +42,7 @@ def counter(cluster: Cluster, name: str, node: str = "n1") -> int:
 
 def wanted(cluster: Cluster, node: str = "n1") -> list[str]:
     """Return the peers with which groups are marked for anti-entropy, and forget the marks."""
-    marks = cluster.nodes[node].context.repair_queue
+    marks = cluster.nodes[node].context.tasks.repair_queue
     found = []
     while (mark := marks.take()) is not None:
         found.append(str(mark[2]))
@@ -190,8 +190,8 @@ def test_one_transaction_of_hints_is_under_way_at_a_time_and_what_waits_is_the_n
     cluster.hold("n3", ReplicaWriteRequest)
     cluster.hold_disk("n1")
     for i in range(5):
-        cluster.nodes["n1"].context.missed(
-            cluster.nodes["n1"].context.by_name["default"],
+        cluster.nodes["n1"].hints.missed(
+            cluster.nodes["n1"].context.topology.by_name["default"],
             NodeId("n3"),
             [_record(cluster, b"k%d" % i)],
             None,
@@ -250,7 +250,9 @@ def test_hints_that_wait_when_the_disk_becomes_full_are_handed_over() -> None:
     cluster.hold_disk("n1")
     for i in range(3):
         record = _record(cluster, b"k%d" % i)
-        ctx.missed(ctx.by_name["default"], NodeId("n3"), [record], None)
+        cluster.nodes["n1"].hints.missed(
+            ctx.topology.by_name["default"], NodeId("n3"), [record], None
+        )
     cluster.nodes["n1"].set_disk_usage(DiskUsage.ALMOST_FULL)
     cluster.release_disk("n1")
     assert set(cluster.hints("n1", "n3")) == {b"k0"}
@@ -259,7 +261,7 @@ def test_hints_that_wait_when_the_disk_becomes_full_are_handed_over() -> None:
 
 def test_what_is_too_old_already_is_not_kept() -> None:
     cluster = losing("n3", hint_age_ms=5_000)
-    time = cluster.nodes["n1"].context.clock.last - (6_000 << 16)
+    time = cluster.nodes["n1"].context.clock.hlc.last - (6_000 << 16)
     stored_of(cluster.put(b"k", b"v", times=[time], writers=[7]))
     assert cluster.hints("n1", "n3") == {}
     assert counter(cluster, "hints_dropped_for_age") == 1
@@ -297,7 +299,7 @@ def test_a_new_life_counts_what_former_ones_kept_before_it_writes_more() -> None
 
 
 def _record(cluster: Cluster, key: bytes) -> Record:
-    return make_record(key, b"v", 0, cluster.nodes["n1"].context.clock.last, 1)
+    return make_record(key, b"v", 0, cluster.nodes["n1"].context.clock.hlc.last, 1)
 
 
 def _fields(row: Record) -> tuple[int, int, int, int, int, int]:

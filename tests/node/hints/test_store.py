@@ -47,9 +47,9 @@ def test_the_hints_of_a_dropped_keyspace_are_removed_and_never_delivered() -> No
 
 def test_marks_of_a_dropped_keyspace_are_forgotten_as_well() -> None:
     cluster = away("n3")
-    cluster.nodes["n1"].context.repair_queue.add(cluster.keyspace_id, 1, "n3")  # type: ignore[arg-type]
+    cluster.nodes["n1"].context.tasks.repair_queue.add(cluster.keyspace_id, 1, "n3")  # type: ignore[arg-type]
     forget(cluster)
-    assert len(cluster.nodes["n1"].context.repair_queue) == 0
+    assert len(cluster.nodes["n1"].context.tasks.repair_queue) == 0
 
 
 def test_a_new_member_of_a_name_loses_no_hint_to_the_clearing_of_the_one_before() -> None:
@@ -59,11 +59,11 @@ def test_a_new_member_of_a_name_loses_no_hint_to_the_clearing_of_the_one_before(
     forget(cluster)
     assert dropped(cluster) != []
     names = [b"new%d" % i for i in range(20)]
-    groups = node.context.by_name["default"].groups_of(names)
+    groups = node.context.topology.by_name["default"].groups_of(names)
     cluster.ask(PutRequest("default", names, [b"v"] * len(names)))
     cluster.pass_ms(8 * SECOND)
     assert dropped(cluster) == []
-    marks = node.context.repair_queue
+    marks = node.context.tasks.repair_queue
     assert all((cluster.keyspace_id, group, NodeId("n3")) in marks for group in groups)
     cluster.put(b"later", b"v")
     cluster.pass_ms(SECOND)

@@ -11,7 +11,7 @@ from tests.support.cluster import Cluster
 
 
 def beliefs(cluster: Cluster, node: str) -> dict[str, Liveness]:
-    views = cluster.nodes[node].context.member_views()
+    views = cluster.nodes[node].member_views()
     return {name: view.gossip for name, view in views.items()}
 
 
@@ -47,7 +47,7 @@ def test_what_is_believed_of_a_peer_does_not_say_whether_it_is_up() -> None:
     lie = Rumor("n2", MemberState(Liveness.DEAD, 0), "n3")
     cluster.nodes["n1"].handle_request(901, probe(cluster, None, lie), cluster.now, "n3")
     assert beliefs(cluster, "n1")["n2"] is Liveness.DEAD
-    assert cluster.nodes["n1"].context.reachability.is_up("n2")
+    assert cluster.nodes["n1"].context.peers.is_up("n2")
 
 
 def test_who_stops_in_good_order_has_left_until_it_is_started_again() -> None:
@@ -95,12 +95,12 @@ def test_a_slow_answer_to_gossip_makes_no_peer_slow() -> None:
     """A helper answers only when it has tried."""
     cluster = Cluster()
     node, context = cluster.nodes["n1"], cluster.nodes["n1"].context
-    context.send_request(
+    context.runtime.send_request(
         "n2", probe(cluster), cluster.now.mono_ms + 500, lambda reply: None, timed=False
     )
     (ask,) = [e for e in node.take_effects() if isinstance(e, SendRequest) and e.to == "n2"][-1:]
     assert isinstance(ask.message, CONTROL_REQUESTS)
-    assert not context.latency.is_slow("n2", cluster.now.mono_ms + 400)
+    assert not context.runtime.latency.is_slow("n2", cluster.now.mono_ms + 400)
 
 
 def test_other_heartbeats_scale_all_times_but_that_of_a_pause() -> None:

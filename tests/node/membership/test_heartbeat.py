@@ -25,13 +25,15 @@ def events(cluster: Cluster, name: str) -> list[str | int]:
 
 
 def up(cluster: Cluster, node: str = "n1") -> dict[str, bool]:
-    return cluster.nodes[node].context.reachability.states()
+    return cluster.nodes[node].context.peers.reachability.states()
 
 
 def test_a_beat_of_another_cluster_or_layout_is_refused() -> None:
     cluster = Cluster()
     context = cluster.nodes["n1"].context
-    right = PeerHeartbeatRequest(context.layout.cluster_id, context.layout_digest, START.wall_ms)
+    right = PeerHeartbeatRequest(
+        context.topology.layout.cluster_id, context.topology.layout_digest, START.wall_ms
+    )
     for wrong in (
         PeerHeartbeatRequest(right.cluster_id + 1, right.layout_digest, START.wall_ms),
         PeerHeartbeatRequest(right.cluster_id, right.layout_digest + 1, START.wall_ms),
@@ -46,7 +48,7 @@ def test_a_beat_of_another_cluster_or_layout_is_refused() -> None:
 def test_a_foreign_peer_is_down_until_it_follows_the_same_layout() -> None:
     cluster = Cluster()
     node, context = cluster.nodes["n1"], cluster.nodes["n1"].context
-    wrong = PeerHeartbeatRequest(context.layout.cluster_id, 1, START.wall_ms)
+    wrong = PeerHeartbeatRequest(context.topology.layout.cluster_id, 1, START.wall_ms)
     node.handle_request(901, wrong, cluster.now, "n2")
     assert not up(cluster)["n2"]
     node.handle_header(cluster.nodes["n2"].header(), cluster.now)
@@ -107,7 +109,7 @@ def test_who_only_goes_by_the_name_of_a_peer_does_not_take_it_down() -> None:
     twin = replace(header, version=PROTOCOL_VERSION + 1)
     assert not node.handle_header(twin, cluster.now)
     assert up(cluster)["n2"]
-    node.context.reachability.mark_down("n2")
+    node.context.peers.reachability.mark_down("n2")
     assert not node.handle_header(replace(twin, cluster_id=header.cluster_id + 1), cluster.now)
     assert not events(cluster, "peer_foreign")
     assert not node.handle_header(twin, cluster.now)
@@ -140,7 +142,7 @@ def test_any_good_answer_shows_that_a_peer_is_up_before_it_answers_a_heartbeat()
     cluster = Cluster()
     for node in ("n2", "n3"):
         cluster.hold(node, PeerHeartbeatRequest)
-        cluster.nodes["n1"].context.reachability.mark_down(node)
+        cluster.nodes["n1"].context.peers.reachability.mark_down(node)
     found_of(cluster.ask(GetRequest("default", [b"k"], ConsistencyLevel.ALL)))
     assert up(cluster) == {"n2": True, "n3": True}
     stored_of(cluster.ask(PutRequest("default", [b"k"], [b"v"], level=ConsistencyLevel.ALL)))
@@ -148,7 +150,9 @@ def test_any_good_answer_shows_that_a_peer_is_up_before_it_answers_a_heartbeat()
 
 def test_no_answer_makes_a_foreign_peer_count_as_up() -> None:
     cluster = Cluster()
-    wrong = PeerHeartbeatRequest(cluster.nodes["n1"].context.layout.cluster_id, 1, START.wall_ms)
+    wrong = PeerHeartbeatRequest(
+        cluster.nodes["n1"].context.topology.layout.cluster_id, 1, START.wall_ms
+    )
     cluster.nodes["n1"].handle_request(901, wrong, cluster.now, "n2")
     cluster.hold("n2", PeerHeartbeatRequest)
     cluster.ask(GetRequest("default", [b"k"], ConsistencyLevel.ALL))
@@ -215,8 +219,8 @@ def test_a_beat_is_answered_with_the_own_wall_clock() -> None:
     cluster.skew_ms["n2"] = 120
     cluster.run()
     cluster.pass_ms(1_200)
-    assert cluster.nodes["n1"].context.guard.peer_offset_ms("n2") == 120
-    assert cluster.nodes["n2"].context.guard.peer_offset_ms("n1") == -120
+    assert cluster.nodes["n1"].context.clock.monitor.peer_offset_ms("n2") == 120
+    assert cluster.nodes["n2"].context.clock.monitor.peer_offset_ms("n1") == -120
 
 
 def test_a_setting_that_differs_and_has_to_be_alike_is_named_once_with_both_values() -> None:

@@ -31,12 +31,12 @@ def test_a_node_that_the_others_ran_without_for_too_long_rebuilds_and_then_answe
     cluster.pass_ms(1_000)
     let_run(cluster, "n2", HORIZON_MS + 2_000)
     cluster.pass_ms(200)
-    assert cluster.nodes["n2"].context.recovering
+    assert cluster.nodes["n2"].context.store.recovering
     (why, *_) = told(cluster)
     assert why.startswith("the others ran 2")
     assert why.endswith(f"ms without it, the horizon is {HORIZON_MS}")
     cluster.pass_ms(20_000)
-    assert not cluster.nodes["n2"].context.recovering
+    assert not cluster.nodes["n2"].context.store.recovering
 
 
 @pytest.mark.parametrize("lives", [1, 3])
@@ -98,8 +98,8 @@ def test_nobody_rebuilds_from_a_node_that_rebuilds_itself() -> None:
     let_run(cluster, "n2", HORIZON_MS + 2_000)
     let_run(cluster, "n1", HORIZON_MS + 2_000)
     cluster.pass_ms(1_000)
-    assert cluster.nodes["n2"].context.recovering
-    assert not cluster.nodes["n1"].context.recovering
+    assert cluster.nodes["n2"].context.store.recovering
+    assert not cluster.nodes["n1"].context.store.recovering
 
 
 def test_two_that_were_away_one_after_the_other_do_not_both_rebuild() -> None:
@@ -119,10 +119,10 @@ def test_two_that_were_away_one_after_the_other_do_not_both_rebuild() -> None:
     assert told(cluster) == []
     cluster.cut_pairs.clear()
     cluster.pass_ms(1_000)
-    assert not cluster.nodes["n2"].context.recovering
-    assert cluster.nodes["n3"].context.recovering
+    assert not cluster.nodes["n2"].context.store.recovering
+    assert cluster.nodes["n3"].context.store.recovering
     cluster.pass_ms(20_000)
-    assert not cluster.nodes["n3"].context.recovering
+    assert not cluster.nodes["n3"].context.store.recovering
 
 
 def test_what_peers_ran_while_this_node_was_back_and_cut_off_does_not_count() -> None:

@@ -17,7 +17,7 @@ def filled() -> Cluster:
 
 
 def recovering(cluster: Cluster, node: str) -> int:
-    return len(cluster.nodes[node].context.recovering)
+    return len(cluster.nodes[node].context.store.recovering)
 
 
 def copy_of(disk: Disk) -> Disk:
@@ -33,7 +33,9 @@ def test_a_healthy_restart_is_no_reason_for_doubt() -> None:
         cluster.restart("n2")
         cluster.pass_ms(1_000)
         assert recovering(cluster, "n2") == 0
-        assert not cluster.nodes["n1"].context.unsure
+        assert not any(
+            cluster.nodes["n1"].context.peers[n].suspected_rollback for n in cluster.nodes
+        )
 
 
 def test_an_emptied_directory_recovers_before_it_answers() -> None:
@@ -81,12 +83,12 @@ def test_answers_of_a_new_life_count_only_when_it_has_answered_for_the_last() ->
     cluster.hold_disk("n2")
     cluster.pass_ms(200)
     context = cluster.nodes["n1"].context
-    assert "n2" in context.unsure
+    assert context.peers["n2"].suspected_rollback
     heard: list[object] = []
-    placement = context.by_name["default"]
+    placement = context.topology.by_name["default"]
     load = ReplicaReadRequest(placement.keyspace_id, placement.epoch, [b"1"])
     cluster.held_disks.pop("n2")
-    context.send_request("n2", load, cluster.now.mono_ms + 1_000, heard.append)
+    context.runtime.send_request("n2", load, cluster.now.mono_ms + 1_000, heard.append)
     cluster.run()
     assert heard
     assert not isinstance(heard[0], ReplicaReadResponse)
@@ -160,12 +162,12 @@ def test_a_directory_that_was_set_back_recovers_however_often_it_was_started() -
 def tell(cluster: Cluster, sender: str, *sequences: int) -> None:
     """Let a node tell n2 how far it heard another life of n2; then a second passes."""
     context = cluster.nodes[sender].context
-    layout, now = context.layout, cluster.now
+    layout, now = context.topology.layout, cluster.now
     for sequence in sequences:
         beat = PeerHeartbeatRequest(
             layout.cluster_id, layout.digest(), now.wall_ms, "", layout.epoch, 77, sequence
         )
-        context.send_request("n2", beat, now.mono_ms + 1_000, lambda _: None)
+        context.runtime.send_request("n2", beat, now.mono_ms + 1_000, lambda _: None)
     cluster.run()
     cluster.pass_ms(limits.membership.DUPLICATE_EVIDENCE_GAP_MS)
 

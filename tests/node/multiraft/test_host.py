@@ -95,7 +95,7 @@ def test_a_request_to_a_sleeping_group_need_not_wait_until_its_leader_counts_as_
         nodes.pass_ms(700)
         nodes.fail_held(leader, FailureReason.CONNECTION_LOST)
         nodes.hold(leader)
-    assert nodes.nodes[follower].context.reachability.is_up(leader)
+    assert nodes.nodes[follower].context.peers.is_up(leader)
     assert nodes.member(follower, b"k").leader not in {None, leader}
 
 

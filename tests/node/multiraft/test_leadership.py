@@ -131,7 +131,7 @@ def test_who_has_a_fuller_disk_lets_another_lead_though_the_roomiest_is_down() -
 def test_who_has_a_full_disk_gives_no_group_to_a_node_that_is_to_leave_it() -> None:
     nodes = settled()
     leader, (leaves, other) = nodes.leader(KEY), nodes.others(KEY)
-    placement = nodes.nodes[leader].context.by_id[nodes.keyspace_id]
+    placement = nodes.nodes[leader].context.topology.by_id[nodes.keyspace_id]
     placement.replicas[nodes.group_of(KEY)] = (NodeId(leader), NodeId(other))
     nodes.nodes[other].set_disk_usage(DiskUsage.ALMOST_FULL)
     nodes.pass_ms(3_000)

@@ -276,7 +276,10 @@ def test_nobody_is_admitted_before_it_is_known_whether_its_node_forgot() -> None
     node, learner = nodes.nodes[leader], MemberId(99)
     join = RaftJoinRequest([nodes.keyspace_id], [nodes.group_of(KEY)], [learner], 5)
     for unsure in (True, False):
-        node.context.unsure = {follower: None} if unsure else {}
+        if unsure:
+            node.context.peers.suspect_rollback(follower)
+        else:
+            node.context.peers.clear_rollback_suspicion(follower)
         node.raft.asked(NodeId(follower), join, lambda _: None)
         nodes.run()
         nodes.pass_ms(200)
@@ -587,7 +590,7 @@ def test_a_group_that_comes_back_while_it_is_emptied_begins_afterwards() -> None
                 cluster._serve(node, ask)
             cluster.run()
         if i > 60 and where in raft.left():
-            looks += cluster.nodes[node].context.by_id[where[0]].is_replica[where[1]]
+            looks += cluster.nodes[node].context.topology.by_id[where[0]].is_replica[where[1]]
             assert where not in raft.consensus.stopped
             assert where not in raft.consensus.groups
     assert looks

@@ -53,7 +53,7 @@ def leaders(cluster: RaftNodes) -> dict[int, Group]:
 
 def members_are_replicas(cluster: RaftNodes, at: str = "n1") -> None:
     """Every group is led, by and with exactly those whom the layout names, and all is there."""
-    placement = cluster.nodes[at].context.by_name["default"]
+    placement = cluster.nodes[at].context.topology.by_name["default"]
     led = leaders(cluster)
     assert sorted(led) == list(range(GROUPS))
     for number, group in led.items():

@@ -135,7 +135,7 @@ def test_what_expires_does_so_also_while_the_clock_of_its_leader_is_wrong() -> N
     nodes.ask(ExpireRequest("default", [b"k"], [5_000]), leader)
     nodes.skew_ms[leader] = 3_600_000
     nodes.pass_ms(4_000)
-    assert not nodes.nodes[leader].context.guard.in_sync
+    assert not nodes.nodes[leader].context.clock.monitor.in_sync
     assert nodes.value(b"k", at=nodes.others(b"k")[0]) == b"v"
     nodes.pass_ms(2_000)
     assert nodes.value(b"k", at=nodes.others(b"k")[0]) is None

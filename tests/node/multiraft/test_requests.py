@@ -154,7 +154,7 @@ def test_group_time_goes_on_with_writes_where_nobody_confirms_the_leaders_clock(
     nodes.restart(leader)
     nodes.pass_ms(60_000)
     assert nodes.leader(b"k") == leader  # it was given back
-    assert not nodes.nodes[leader].context.guard.ever_in_sync
+    assert not nodes.nodes[leader].context.clock.monitor.ever_in_sync
     nodes.ask(PutRequest("default", [b"k"], [b"v"], [30_000]), other)
     nodes.skew_ms[leader] = 0
     nodes.pass_ms(3_000)
@@ -200,7 +200,7 @@ def test_puts_that_show_records_may_fail_or_have_a_request_id_stay_apart() -> No
     ]
     plain, unmet = commands.Put(key, b"c"), commands.Put(key, b"d", condition=commands.IfAbsent())
     assert commands_for(nodes, ExecuteRequest("default", [(plain,), (unmet,)])) == [1, 1]
-    ids = [7, 8], [1, 1], [1, 1], [nodes.nodes["n1"].context.wall_now_ms()] * 2
+    ids = [7, 8], [1, 1], [1, 1], [nodes.nodes["n1"].context.clock.wall_now_ms()] * 2
     assert commands_for(nodes, ExecuteRequest("default", [(plain,)] * 2, *ids)) == [1, 1]
 
 

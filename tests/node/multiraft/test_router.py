@@ -149,7 +149,7 @@ E = TypeVar("E", bound=Errand)
 def sent(nodes: RaftNodes, kind: type[E]) -> E:
     """Send an errand to the leader of a group, from its own node."""
     node = nodes.nodes[nodes.leader(b"k")]
-    placement = node.context.by_name["default"]
+    placement = node.context.topology.by_name["default"]
     errand = kind(placement, nodes.group_of(b"k"), nodes.now.mono_ms + 10_000)
     node.raft.router.go(errand)
     return errand

@@ -7,7 +7,7 @@ from dynakv.node.multiraft.router import CommandErrand
 from tests.support.raft_cluster import RaftNodes
 
 CONTEXT = RaftNodes().nodes["n1"].context
-PLACEMENT = CONTEXT.by_name["default"]
+PLACEMENT = CONTEXT.topology.by_name["default"]
 
 
 class Caller:

@@ -109,7 +109,7 @@ def test_a_keyspace_is_made_and_dropped_while_nodes_serve() -> None:
     nodes.pass_ms(3_000)
     (part,) = nodes.ask(ExecuteRequest("r", [(Increment(b"k", 1),)]), "n3")
     assert isinstance(part, ExecuteResponse)
-    keyspace = nodes.nodes["n1"].context.by_name["r"].keyspace_id
+    keyspace = nodes.nodes["n1"].context.topology.by_name["r"].keyspace_id
     places = (keyspace, *system_keyspaces(keyspace))
     assert all(any(w[0] in places for w in disk.rows) for disk in nodes.disks.values())
     nodes.ask(DropKeyspace("r"), "n1")

@@ -49,9 +49,9 @@ def test_a_snapshot_that_is_being_fetched_is_not_offered_anew_when_an_answer_is_
         message = Message(MessageType.SNAPSHOT, member, group.raft.member.id)
         frames.send(group, (message,))
         frames.flush()
-        ask = nodes.nodes[leader].context.effects.pop()
+        ask = nodes.nodes[leader].context.runtime.effects.pop()
         assert isinstance(ask, SendRequest)
-        nodes.nodes[leader].context.handle_response(
+        nodes.nodes[leader].context.peers.handle_response(
             ask.call_id, PeerFailure(FailureReason.CONNECTION_LOST)
         )
         assert progress.state is flow
@@ -75,9 +75,9 @@ def test_heartbeats_do_not_travel_with_many_bytes_of_another_group() -> None:
             to = next(m for m, peer in group.nodes.items() if peer == nodes.others(b"k")[0])
             entries = (Entry(1, 1, data=bytes(size)),) if kind is MessageType.APPEND else ()
             frames.send(group, (Message(kind, to, entries=entries),))
-        ctx.effects.clear()
+        ctx.runtime.effects.clear()
         frames.flush()
-        sent = [effect.message for effect in ctx.effects if isinstance(effect, SendRequest)]
+        sent = [effect.message for effect in ctx.runtime.effects if isinstance(effect, SendRequest)]
         assert [
             [m.kind for m in s.messages] for s in sent if isinstance(s, RaftBatchRequest)
         ] == steps

@@ -40,7 +40,7 @@ def test_many_sessions_that_end_at_once_end() -> None:
     cluster.hold("n2", MerkleCompareRequest)
     first = start(cluster, 0)
     for group in range(1, 64):
-        cluster.nodes["n1"].context.trees.invalidate(keyspace, group)
+        cluster.nodes["n1"].context.store.trees.invalidate(keyspace, group)
     ended = [start(cluster, group) for group in range(1, 64)]
     cluster.release("n2")
     assert first[0].ending is Ending.DONE
@@ -49,13 +49,13 @@ def test_many_sessions_that_end_at_once_end() -> None:
 
 def test_what_cannot_be_compared_fails_with_a_reason() -> None:
     cluster = Cluster(4)
-    placement = cluster.nodes["n1"].context.by_id[keyspace_of(cluster)]
+    placement = cluster.nodes["n1"].context.topology.by_id[keyspace_of(cluster)]
     strange = placement.is_leaderless_replica.index(False)
     shared = next(g for g, r in enumerate(placement.replicas) if {"n1", "n2"} <= set(r))
     assert "there is no group 64" in start(cluster, 64)[0].why
     assert "no replicas on both" in start(cluster, strange)[0].why
     assert "no replicas on both" in start(cluster, shared, "n1")[0].why
-    cluster.nodes["n1"].context.reachability.mark_down("n2")
+    cluster.nodes["n1"].context.peers.reachability.mark_down("n2")
     assert start(cluster, shared)[0] == Synced(Ending.FAILED, "n2 is down")
 
 

@@ -152,11 +152,11 @@ def shrunk(holders: tuple[str, ...]) -> tuple[Cluster, list[bytes]]:
             give(cluster, node, record(key, b"acknowledged", ms=1))
         cluster.flip("n1", key)
     cluster.ask(ChangeRing((Leave(NodeId("n3")),), apply=True))
-    while len(cluster.nodes["n1"].context.by_name["default"].replicas[0]) == 3:
+    while len(cluster.nodes["n1"].context.topology.by_name["default"].replicas[0]) == 3:
         cluster.pass_ms(10)
     for key in keys:
         failure_of(cluster.ask(GetRequest("default", [key])))
-    assert len(cluster.nodes["n1"].context.corrupt_rows) == len(keys)
+    assert len(cluster.nodes["n1"].context.store.corrupt_rows) == len(keys)
     return cluster, keys
 
 
@@ -186,7 +186,7 @@ def emptied(damaged: tuple[str, ...]) -> tuple[Cluster, list[bytes]]:
     cluster.ask(ChangeRing((Leave(NodeId("n3")),), apply=True))
     while any("n3" in cluster.rows(key) for key in keys):
         cluster.pass_ms(10)
-    assert len(cluster.nodes["n1"].context.by_name["default"].transitions) == len(keys)
+    assert len(cluster.nodes["n1"].context.topology.by_name["default"].transitions) == len(keys)
     return cluster, keys
 
 
@@ -194,7 +194,7 @@ def test_damage_seen_when_the_leaver_has_emptied_the_group_is_healed() -> None:
     cluster, keys = emptied(damaged=("n1",))
     for key in keys:
         cluster.put(key, b"later")
-    assert len(cluster.nodes["n1"].context.corrupt_rows) == len(keys)
+    assert len(cluster.nodes["n1"].context.store.corrupt_rows) == len(keys)
     cluster.pass_ms(30_000)
     assert cluster.nodes["n1"].layout.change is None
     for key in keys:
@@ -207,7 +207,7 @@ def test_what_the_leaver_could_not_read_either_is_lost_only_when_an_operator_say
         cluster.put(key, b"later")
     cluster.pass_ms(10_000)
     # not settled before the damage
-    moving = cluster.nodes["n1"].context.by_name["default"].transitions
+    moving = cluster.nodes["n1"].context.topology.by_name["default"].transitions
     assert moving
     for group in moving:
         assert not isinstance(row_of(cluster, "n1", keys[group]), Record)

@@ -18,7 +18,7 @@ def name_of(cluster: Cluster, group: int) -> str:
 
 
 def known(cluster: Cluster, group: int) -> bool:
-    return cluster.nodes["n1"].context.trees.is_known(keyspace_of(cluster), group)
+    return cluster.nodes["n1"].context.store.trees.is_known(keyspace_of(cluster), group)
 
 
 def marks(cluster: Cluster) -> int:
@@ -145,7 +145,7 @@ def test_drain_flushes_what_a_late_write_touched_as_well() -> None:
 
 def test_a_group_that_is_unknown_is_not_flushed() -> None:
     cluster = alone()
-    cluster.nodes["n1"].context.trees.invalidate(keyspace_of(cluster), GROUP)
+    cluster.nodes["n1"].context.store.trees.invalidate(keyspace_of(cluster), GROUP)
     cluster.nodes["n1"].drain(lambda: None, cluster.now)
     cluster.run()
     assert name_of(cluster, GROUP) not in cluster.disks["n1"].facts
@@ -156,7 +156,7 @@ def test_no_mark_hides_a_damaged_row_from_the_next_life() -> None:
     (key,) = keys_of(cluster, GROUP, 1)
     give(cluster, "n1", record(key))
     cluster.pass_ms(3_000)
-    with_it = cluster.nodes["n1"].context.trees.leaves(keyspace_of(cluster), GROUP)
+    with_it = cluster.nodes["n1"].context.store.trees.leaves(keyspace_of(cluster), GROUP)
     cluster.flip("n1", key)
     cluster.ask(GetRequest("default", [key]))
     cluster.pass_ms(5_000)
@@ -169,7 +169,7 @@ def test_no_mark_hides_a_damaged_row_from_the_next_life() -> None:
     cluster.restart("n1")
     cluster.pass_ms(3_000)
     # The row counts, so that replicas without it differ, and come upon the damage.
-    assert cluster.nodes["n1"].context.trees.leaves(keyspace_of(cluster), GROUP) == with_it
+    assert cluster.nodes["n1"].context.store.trees.leaves(keyspace_of(cluster), GROUP) == with_it
 
 
 @pytest.mark.parametrize("leaves", [[0] * LEAVES, list(range(LEAVES)), [2**64 - 1] * LEAVES])

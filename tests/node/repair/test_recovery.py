@@ -55,7 +55,7 @@ def set_back(cluster: Cluster, disk: object) -> None:
 
 
 def recovering(cluster: Cluster) -> int:
-    return len(cluster.nodes[NODE].context.recovering)
+    return len(cluster.nodes[NODE].context.store.recovering)
 
 
 def forgetful(*unreachable: str, **config: object) -> Cluster:
@@ -101,8 +101,8 @@ def test_a_read_that_fails_names_who_answered_in_vain() -> None:
 def test_only_the_keys_of_recovering_groups_go_unanswered() -> None:
     cluster = forgetful("n1", "n3")
     group = Cutter(cluster).group
-    del cluster.nodes[NODE].context.recovering[cluster.keyspace_id, group]
-    placement = cluster.nodes[NODE].context.by_name["default"]
+    del cluster.nodes[NODE].context.store.recovering[cluster.keyspace_id, group]
+    placement = cluster.nodes[NODE].context.topology.by_name["default"]
     other = next(
         key for key in (b"%d" % i for i in range(1000)) if placement.groups_of([key]) != [group]
     )
@@ -131,7 +131,7 @@ def test_its_own_coordinator_does_not_read_it_either() -> None:
 def test_a_quorum_without_it_is_no_quorum_with_it() -> None:
     cluster = forgetful("n1", "n3")
     cluster.unreachable = {"n3"}
-    cluster.nodes["n1"].context.reachability.mark_down("n3")
+    cluster.nodes["n1"].context.peers.reachability.mark_down("n3")
     parts = cluster.ask(GetRequest("default", [b"k"], ConsistencyLevel.QUORUM), "n1")
     cluster.pass_ms(3000)
     assert parts == [] or not isinstance(parts[0], GetResponse)
@@ -181,7 +181,10 @@ def test_what_was_deleted_and_forgotten_everywhere_does_not_come_back() -> None:
     cluster.pass_ms(20_000)
     assert recovering(cluster) == 0
     assert cluster.rows(b"k") == {}
-    assert cluster.nodes[NODE].context.gc_watermarks.watermark(cutter.keyspace, cutter.group) == CUT
+    assert (
+        cluster.nodes[NODE].context.store.gc_watermarks.watermark(cutter.keyspace, cutter.group)
+        == CUT
+    )
     assert cluster.get(b"k", at=NODE) is None
 
 
@@ -287,9 +290,9 @@ def test_a_damaged_row_does_not_keep_a_group_from_recovering() -> None:
     set_back(cluster, before)
     cluster.flip(NODE, b"k")
     keyspace = cluster.keyspace_id
-    cluster.nodes[NODE].context.corrupt_rows.record(keyspace, b"k", cluster.now.mono_ms)
-    cluster.nodes[NODE].context.trees.invalidate(keyspace, Cutter(cluster).group)
-    cluster.nodes[NODE].context.repair_paused = False  # else nothing heals
+    cluster.nodes[NODE].context.store.corrupt_rows.record(keyspace, b"k", cluster.now.mono_ms)
+    cluster.nodes[NODE].context.store.trees.invalidate(keyspace, Cutter(cluster).group)
+    cluster.nodes[NODE].context.tasks.repair_paused = False  # else nothing heals
     epoch = cluster.layout.keyspaces[0].epoch
     (loaded,) = cluster.ask(ReplicaReadRequest(keyspace, epoch, [b"k"]), NODE)
     assert isinstance(loaded, ReplicaReadResponse)
@@ -321,7 +324,7 @@ def test_a_group_that_is_marked_again_while_its_mark_is_removed_stays_marked() -
     node, groups = cluster.nodes[NODE], recovering(cluster)
     cluster.hold_disk(NODE)
     node.recovery.accept_loss()
-    node.recovery.mark(list(node.context.recovering), "it forgot once more")
+    node.recovery.mark(list(node.context.store.recovering), "it forgot once more")
     cluster.release_disk(NODE)
     cluster.run()
     assert recovering(cluster) == groups
@@ -334,7 +337,7 @@ def test_a_group_that_needs_fewer_meanwhile_is_not_waiting_for_more() -> None:
     cluster = forgetful("n3")
     cluster.pass_ms(3000)
     assert recovering(cluster), "n3 is missing"
-    cluster.nodes[NODE].context.by_id[cluster.keyspace_id].quorums = Quorums(3, 1, 3)
+    cluster.nodes[NODE].context.topology.by_id[cluster.keyspace_id].quorums = Quorums(3, 1, 3)
     cluster.pass_ms(3000)
     assert recovering(cluster) == 0
 

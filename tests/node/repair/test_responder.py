@@ -33,7 +33,7 @@ def compare(
 
 
 def roots_of(cluster: Cluster, node: str, groups: list[int]) -> list[int]:
-    trees, (keyspace, _) = cluster.nodes[node].context.trees, placed(cluster)
+    trees, (keyspace, _) = cluster.nodes[node].context.store.trees, placed(cluster)
     roots = [trees.root(keyspace, group) for group in groups]
     return [root for root in roots if root is not None]
 
@@ -45,11 +45,11 @@ def test_equal_roots_are_equal_and_others_bring_their_leaves() -> None:
     groups = list(range(64))
     roots = roots_of(cluster, "n2", groups)
     assert compare(cluster, groups, roots).comparisons == [TreeComparison.EQUAL] * 64
-    (group,) = cluster.nodes["n1"].context.by_id[keyspace].groups_of([b"k"])
+    (group,) = cluster.nodes["n1"].context.topology.by_id[keyspace].groups_of([b"k"])
     roots[group] += 1
     compared = compare(cluster, groups, roots)
     assert [g for g in groups if compared.comparisons[g] is TreeComparison.DIFFERS] == [group]
-    assert compared.leaves == cluster.nodes["n1"].context.trees.leaves(keyspace, group)
+    assert compared.leaves == cluster.nodes["n1"].context.store.trees.leaves(keyspace, group)
 
 
 def test_a_reply_brings_the_leaves_of_a_bounded_number_of_groups() -> None:
@@ -65,9 +65,9 @@ def test_a_reply_brings_the_leaves_of_a_bounded_number_of_groups() -> None:
 def test_a_group_without_a_tree_or_that_is_not_held_here_is_unknown() -> None:
     cluster = Cluster(4)
     keyspace, _ = placed(cluster)
-    held = cluster.nodes["n1"].context.by_id[keyspace].is_leaderless_replica
+    held = cluster.nodes["n1"].context.topology.by_id[keyspace].is_leaderless_replica
     ours, strange = held.index(True), held.index(False)
-    cluster.nodes["n1"].context.trees.invalidate(keyspace, ours)
+    cluster.nodes["n1"].context.store.trees.invalidate(keyspace, ours)
     likenesses = compare(cluster, [ours, strange, 64], [0, 0, 0]).comparisons
     assert likenesses == [TreeComparison.UNKNOWN] * 3
 
@@ -75,7 +75,7 @@ def test_a_group_without_a_tree_or_that_is_not_held_here_is_unknown() -> None:
 def test_a_compare_says_the_floor_of_each_group() -> None:
     cluster = Cluster()
     keyspace, _ = placed(cluster)
-    cluster.nodes["n1"].context.gc_watermarks.watermarks[keyspace, 3] = 77
+    cluster.nodes["n1"].context.store.gc_watermarks.watermarks[keyspace, 3] = 77
     assert compare(cluster, [2, 3], [0, 0]).watermarks == [0, 77]
 
 
@@ -84,7 +84,7 @@ def test_a_page_shows_the_records_of_the_asked_leaves_without_values_and_looks_a
 ):
     cluster = Cluster()
     keyspace, epoch = placed(cluster)
-    placement = cluster.nodes["n1"].context.by_id[keyspace]
+    placement = cluster.nodes["n1"].context.topology.by_id[keyspace]
     keys = [key for key in (b"%05d" % i for i in range(6_000)) if placement.groups_of([key]) == [5]]
     keys = keys[:40]
     for key in keys:
@@ -108,7 +108,9 @@ def test_a_page_shows_the_records_of_the_asked_leaves_without_values_and_looks_a
 def test_what_is_not_here_is_refused() -> None:
     cluster = Cluster(4)
     keyspace, epoch = placed(cluster)
-    strange = cluster.nodes["n1"].context.by_id[keyspace].is_leaderless_replica.index(False)
+    strange = (
+        cluster.nodes["n1"].context.topology.by_id[keyspace].is_leaderless_replica.index(False)
+    )
     refusals = {
         FailureReason.UNKNOWN_KEYSPACE: KeyDigestsRequest(keyspace + 1, epoch, 0, [0], None, 10),
         FailureReason.WRONG_EPOCH: KeyDigestsRequest(keyspace, epoch - 1, 0, [0], None, 10),

@@ -65,7 +65,7 @@ def test_a_node_that_crashed_compares_itself_when_its_trees_are_known() -> None:
     give(cluster, "n1", record(keys_of(cluster, GROUP, 2)[0]))
     give(cluster, "n2", record(keys_of(cluster, GROUP, 2)[1]))
     cluster.restart("n1")
-    assert not cluster.nodes["n1"].context.trees.is_known(keyspace_of(cluster), GROUP)
+    assert not cluster.nodes["n1"].context.store.trees.is_known(keyspace_of(cluster), GROUP)
     cluster.pass_ms(6_000)
     assert equal(cluster)
 
@@ -90,7 +90,7 @@ def test_a_peer_that_was_cut_off_is_compared_soon_and_by_one_side_only() -> None
 def test_a_marked_group_is_compared_soon() -> None:
     cluster = pair()
     give(cluster, "n1", record(keys_of(cluster, GROUP, 1)[0]))
-    cluster.nodes["n1"].context.repair_queue.add(keyspace_of(cluster), GROUP, "n2")  # type: ignore[arg-type]
+    cluster.nodes["n1"].context.tasks.repair_queue.add(keyspace_of(cluster), GROUP, "n2")  # type: ignore[arg-type]
     cluster.pass_ms(1_500)
     assert equal(cluster)
 
@@ -101,9 +101,9 @@ def test_a_mark_waits_for_its_peer() -> None:
     cluster.unreachable = {"n2"}
     cluster.pass_ms(2_000)
     mark = (keyspace_of(cluster), GROUP, "n2")
-    cluster.nodes["n1"].context.repair_queue.add(*mark)  # type: ignore[arg-type]
+    cluster.nodes["n1"].context.tasks.repair_queue.add(*mark)  # type: ignore[arg-type]
     cluster.pass_ms(2_000)
-    assert mark in cluster.nodes["n1"].context.repair_queue
+    assert mark in cluster.nodes["n1"].context.tasks.repair_queue
     cluster.unreachable = set()
     cluster.pass_ms(3_000)
     assert equal(cluster)
@@ -119,7 +119,7 @@ def overloaded() -> Cluster:
 
 def test_a_marked_group_that_could_not_be_made_equal_is_tried_again_after_a_pause() -> None:
     cluster = overloaded()
-    cluster.nodes["n1"].context.repair_queue.add(keyspace_of(cluster), GROUP, "n2")  # type: ignore[arg-type]
+    cluster.nodes["n1"].context.tasks.repair_queue.add(keyspace_of(cluster), GROUP, "n2")  # type: ignore[arg-type]
     cluster.pass_ms(8_000)
     assert cluster.asked(ReplicaWriteRequest) == [("n1", "n2")]
     cluster.failing.clear()
@@ -130,7 +130,7 @@ def test_a_marked_group_that_could_not_be_made_equal_is_tried_again_after_a_paus
 def test_a_group_that_was_marked_often_is_tried_again_once() -> None:
     cluster = overloaded()
     for _ in range(4):
-        cluster.nodes["n1"].context.repair_queue.add(keyspace_of(cluster), GROUP, "n2")  # type: ignore[arg-type]
+        cluster.nodes["n1"].context.tasks.repair_queue.add(keyspace_of(cluster), GROUP, "n2")  # type: ignore[arg-type]
         cluster.pass_ms(2_000)
     assert len(cluster.asked(ReplicaWriteRequest)) == 4
     cluster.sent.clear()
@@ -155,7 +155,7 @@ def test_nothing_is_compared_while_repair_is_paused_but_for_an_operator() -> Non
 def test_an_operator_chooses_a_keyspace_or_a_group() -> None:
     cluster = Cluster(4)
     rounds = cluster.nodes["n1"].repair_scheduler
-    placement = cluster.nodes["n1"].context.by_id[keyspace_of(cluster)]
+    placement = cluster.nodes["n1"].context.topology.by_id[keyspace_of(cluster)]
     group = placement.is_leaderless_replica.index(True)
     assert len(rounds.repair(keyspace_of(cluster))) == 3
     assert len(rounds.repair(keyspace_of(cluster), group)) == 2

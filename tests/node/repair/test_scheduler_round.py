@@ -33,7 +33,7 @@ def test_a_peer_that_does_not_answer_fails_the_round() -> None:
 def test_a_tree_that_is_unknown_here_or_there_fails_the_round_but_not_the_others() -> None:
     for node in ("n1", "n2"):
         cluster = pair()
-        trees = cluster.nodes[node].context.trees
+        trees = cluster.nodes[node].context.store.trees
         trees.invalidate(keyspace_of(cluster), GROUP)
         trees.take_invalidated()  # nobody rebuilds it
         figures = repaired(cluster)

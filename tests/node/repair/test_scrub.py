@@ -34,7 +34,7 @@ def scans(cluster: Cluster) -> list[ScanRecords]:
 
 def test_after_a_crash_every_group_is_rebuilt_from_its_rows() -> None:
     cluster, _ = crashed(20)
-    trees = cluster.nodes["n1"].context.trees
+    trees = cluster.nodes["n1"].context.store.trees
     assert not trees.is_known(keyspace_of(cluster), GROUP)
     cluster.pass_ms(3_000)
     assert all(tree_fits(cluster, "n1", group) for group in range(64))
@@ -69,7 +69,7 @@ def test_a_rebuilt_group_is_to_be_compared_with_every_peer() -> None:
     give(cluster, "n1", record(keys_of(cluster, GROUP, 1)[0]))
     cluster.restart("n1")
     cluster.pass_ms(3_000)
-    wanted = cluster.nodes["n1"].context.repair_queue
+    wanted = cluster.nodes["n1"].context.tasks.repair_queue
     assert (keyspace_of(cluster), GROUP, "n2") in wanted
     assert (keyspace_of(cluster), GROUP, "n3") in wanted
 
@@ -79,10 +79,10 @@ def test_a_group_in_which_damage_was_seen_is_rebuilt_without_that_row() -> None:
     cluster.pass_ms(3_000)
     cluster.flip("n1", keys[1])
     cluster.ask(GetRequest("default", [keys[1]]))
-    assert not cluster.nodes["n1"].context.trees.is_known(keyspace_of(cluster), GROUP)
+    assert not cluster.nodes["n1"].context.store.trees.is_known(keyspace_of(cluster), GROUP)
     cluster.pass_ms(3_000)
     assert tree_fits(cluster, "n1", GROUP)
-    assert cluster.nodes["n1"].context.trees.drifts == 0
+    assert cluster.nodes["n1"].context.store.trees.drifts == 0
 
 
 @pytest.mark.parametrize("wants", [GetRequest, PutRequest])
@@ -97,7 +97,7 @@ def test_a_damaged_row_that_is_asked_for_all_the_time_holds_up_no_rebuild(wants:
 
 def test_a_group_that_is_disturbed_all_the_time_does_not_hold_up_the_others() -> None:
     cluster, _ = crashed(3, repair_pause_ms=20, repair_page_rows=1)
-    trees, keyspace = cluster.nodes["n1"].context.trees, keyspace_of(cluster)
+    trees, keyspace = cluster.nodes["n1"].context.store.trees, keyspace_of(cluster)
     for _ in range(300):
         trees.invalidate(keyspace, GROUP)
         cluster.pass_ms(10)
@@ -127,7 +127,7 @@ def test_a_scrub_finds_damage_that_nobody_asked_for_and_it_is_healed() -> None:
     assert row_of(cluster, "n2", key) is CORRUPT
     cluster.pass_ms(9_000)
     assert isinstance(row_of(cluster, "n2", key), Record)
-    assert cluster.nodes["n2"].context.trees.drifts == 0
+    assert cluster.nodes["n2"].context.store.trees.drifts == 0
     assert tree_fits(cluster, "n2", GROUP)
     assert cluster.nodes["n2"].context.metrics.scrubbed_groups >= 64
 
@@ -140,7 +140,7 @@ def test_a_scrub_counts_a_tree_that_drifted_and_sets_it_right_on_disk_as_well() 
     where = (keyspace_of(cluster), GROUP, key)
     cluster.disks["n1"].rows[where] = record(key, b"behind our back", ms=5)
     cluster.pass_ms(8_000)
-    assert cluster.nodes["n1"].context.trees.drifts == 1
+    assert cluster.nodes["n1"].context.store.trees.drifts == 1
     assert tree_fits(cluster, "n1", GROUP)
     cluster.restart("n1")
     assert tree_fits(cluster, "n1", GROUP)
@@ -158,6 +158,6 @@ def test_a_keyspace_that_is_dropped_during_a_scrub_is_no_drift() -> None:
         cluster.pass_ms(10)
     cluster.ask(DropKeyspace("a"))
     cluster.pass_ms(10_000)
-    assert [node.context.trees.drifts for node in cluster.nodes.values()] == [0, 0, 0]
+    assert [node.context.store.trees.drifts for node in cluster.nodes.values()] == [0, 0, 0]
     tasks = cluster.nodes["n1"].context.tasks.statuses(0)
     assert all(task.done == task.total for task in tasks if task.state == TaskState.DONE.value)

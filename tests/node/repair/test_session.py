@@ -65,7 +65,7 @@ def keyspace_of(cluster: Cluster) -> int:
 
 def keys_of(cluster: Cluster, count: int) -> list[bytes]:
     """Return keys of the group, in order."""
-    placement = cluster.nodes["n1"].context.by_id[keyspace_of(cluster)]
+    placement = cluster.nodes["n1"].context.topology.by_id[keyspace_of(cluster)]
     keys = (b"%06d" % i for i in range(200 * count + 2_000))
     return [key for key in keys if placement.groups_of([key]) == [GROUP]][:count]
 
@@ -149,7 +149,9 @@ def test_a_key_absent_under_a_floor_needs_nothing_that_is_droppable_under_it() -
     gone, lives = keys_of(cluster, 2)
     give(cluster, "n2", make_record(gone, None, 0, stamped(0), 1))
     give(cluster, "n2", make_record(lives, b"v", 0, stamped(0), 1))
-    cluster.nodes["n1"].context.gc_watermarks.watermarks[keyspace_of(cluster), GROUP] = stamped(1)
+    cluster.nodes["n1"].context.store.gc_watermarks.watermarks[keyspace_of(cluster), GROUP] = (
+        stamped(1)
+    )
     synced = sync(cluster)
     assert synced.ending is Ending.DONE
     assert set(rows(cluster, "n1")) == {lives}
@@ -203,7 +205,7 @@ def test_a_tree_that_is_unknown_on_either_side_makes_no_proof() -> None:
     for node in ("n1", "n2"):
         cluster = pair()
         give(cluster, "n2", make_record(keys_of(cluster, 1)[0], b"v", 0, stamped(0), 1))
-        cluster.nodes[node].context.trees.invalidate(keyspace_of(cluster), GROUP)
+        cluster.nodes[node].context.store.trees.invalidate(keyspace_of(cluster), GROUP)
         assert sync(cluster).ending is Ending.NOT_READY
 
 
@@ -274,7 +276,7 @@ def test_a_save_that_is_fenced_leaves_its_key_open_unless_it_may_be_dropped() ->
         cluster = pair()
         (key,) = keys_of(cluster, 1)
         give(cluster, "n1", make_record(key, None, 0, stamped(0), 1))
-        cluster.nodes["n2"].context.gc_watermarks.watermarks[keyspace_of(cluster), GROUP] = 0
+        cluster.nodes["n2"].context.store.gc_watermarks.watermarks[keyspace_of(cluster), GROUP] = 0
 
         def alter(node: str, reply: object) -> object:
             return (
@@ -285,9 +287,9 @@ def test_a_save_that_is_fenced_leaves_its_key_open_unless_it_may_be_dropped() ->
 
         cluster.alter = alter
         if floor:
-            cluster.nodes["n2"].context.gc_watermarks.watermarks[keyspace_of(cluster), GROUP] = (
-                floor
-            )
+            cluster.nodes["n2"].context.store.gc_watermarks.watermarks[
+                keyspace_of(cluster), GROUP
+            ] = floor
         assert sync(cluster).ending is ending
 
 

@@ -67,7 +67,7 @@ def test_a_tombstone_that_one_holds_is_brought_to_all_before_it_is_dropped() -> 
 
 
 def _group(cutter: Cutter, key: bytes) -> bool:
-    placement = cutter.cluster.nodes["n1"].context.by_name["default"]
+    placement = cutter.cluster.nodes["n1"].context.topology.by_name["default"]
     return placement.groups_of([key]) == [cutter.group]
 
 
@@ -127,7 +127,7 @@ def test_a_replica_that_refuses_ends_the_attempt() -> None:
     cluster = cutter.cluster
     for node in cluster.nodes:
         cutter.save(node, TOMBSTONE)
-    cluster.nodes["n2"].context.recovering[cutter.keyspace, cutter.group] = None
+    cluster.nodes["n2"].context.store.recovering[cutter.keyspace, cutter.group] = None
     round_over(cutter)
     assert len(cluster.rows(b"k")) == 3
     assert cluster.asked(GCWatermarkRequest) == []

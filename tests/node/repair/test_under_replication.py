@@ -108,7 +108,7 @@ def test_who_dropped_a_tombstone_under_its_floor_lacks_nothing() -> None:
     cluster = trio()
     (key,) = keys_of(cluster, GROUP, 1)
     give(cluster, "n1", make_record(key, None, 0, stamped(0), 1))
-    cuts = cluster.nodes["n3"].context.gc_watermarks
+    cuts = cluster.nodes["n3"].context.store.gc_watermarks
     cuts.raise_fence(keyspace_of(cluster), GROUP, stamped(1))
     cuts.request_watermark(keyspace_of(cluster), GROUP, stamped(1))
     cuts.activate_watermark(keyspace_of(cluster), GROUP, stamped(1))

@@ -29,7 +29,7 @@ def stamped(key: bytes, value: bytes | None, ms: int) -> Record:
 def holding() -> tuple[Cluster, ReplicaWriteRequest]:
     """Return a cluster whose node n1 holds large values, and what deletes them and one more."""
     cluster = Cluster()
-    placement = cluster.nodes["n1"].context.by_name["default"]
+    placement = cluster.nodes["n1"].context.topology.by_name["default"]
     keyspace, epoch = placement.keyspace_id, placement.epoch
     for key in KEYS:
         old = stamped(key, bytes(limits.storage.REPLACED_BYTES_MAX // 3 + 1), 1)
@@ -60,11 +60,11 @@ def test_other_writes_have_their_turn_while_large_values_are_replaced() -> None:
     assert saved.statuses == [KeyStatus.TIMESTAMP_IN_FUTURE] + [KeyStatus.OK] * 7
     assert saved.previous is not None
     assert [record and record.key for record in saved.previous] == [None, *KEYS]
-    trees, groups = cluster.nodes["n1"].context.trees, range(64)
+    trees, groups = cluster.nodes["n1"].context.store.trees, range(64)
     known = [trees.root(save.keyspace, group) for group in groups]
     cluster.restart("n1")
     cluster.pass_ms(5_000)
-    trees = cluster.nodes["n1"].context.trees
+    trees = cluster.nodes["n1"].context.store.trees
     assert [trees.root(save.keyspace, group) for group in groups] == known
 
 
@@ -89,7 +89,7 @@ def seen_when_settled(*saves: ReplicaWriteRequest) -> int:
     for save in saves:
         cluster.submit(save)
         if save is saves[0]:
-            cluster.nodes["n1"].context.pending_writes.after_pending(look)
+            cluster.nodes["n1"].context.store.pending_writes.after_pending(look)
     cluster.run()
     cluster.release_disk("n1")
     (left,) = looks

@@ -106,7 +106,7 @@ def test_fence_and_floor_survive_a_restart() -> None:
     cutter = Cutter(old_cluster())
     cutter.collect("n1")
     cutter.cluster.restart("n1")
-    cuts = cutter.cluster.nodes["n1"].context.gc_watermarks
+    cuts = cutter.cluster.nodes["n1"].context.store.gc_watermarks
     assert cuts.fence(cutter.keyspace, cutter.group) == CUT
     assert cuts.watermark(cutter.keyspace, cutter.group) == CUT
     assert cutter.save("n1", OLD).statuses == [KeyStatus.GC_FENCED]
@@ -117,7 +117,7 @@ def test_a_floor_above_the_own_fence_is_refused() -> None:
     assert not cutter.raise_floor("n1")
     cutter.fence("n1")
     assert not cutter.raise_floor("n1", LATER_CUT)
-    assert cutter.cluster.nodes["n1"].context.gc_watermarks.watermarks == {}
+    assert cutter.cluster.nodes["n1"].context.store.gc_watermarks.watermarks == {}
 
 
 def test_a_cut_that_is_hardly_old_is_refused() -> None:
@@ -128,7 +128,7 @@ def test_a_cut_that_is_hardly_old_is_refused() -> None:
 
 def test_a_replica_that_forgot_what_it_held_takes_part_in_nothing() -> None:
     cutter = Cutter(old_cluster())
-    cutter.cluster.nodes["n1"].context.recovering[cutter.keyspace, cutter.group] = None
+    cutter.cluster.nodes["n1"].context.store.recovering[cutter.keyspace, cutter.group] = None
     assert not cutter.fence("n1")
     assert not cutter.raise_floor("n1")
 
@@ -165,13 +165,16 @@ def test_a_higher_floor_that_a_peer_stands_under_is_adopted() -> None:
     cutter = Cutter(old_cluster())
     cluster = cutter.cluster
     cutter.collect("n2")
-    cuts = cluster.nodes["n1"].context.gc_watermarks
+    cuts = cluster.nodes["n1"].context.store.gc_watermarks
     cuts.observe_peer_watermark(cutter.keyspace, cutter.group, CUT)
     cluster.pass_ms(1_100)
     assert cuts.watermark(cutter.keyspace, cutter.group) == CUT
     assert cluster.nodes["n1"].context.metrics.gc_watermark_updates == 1
     cluster.restart("n1")
-    assert cluster.nodes["n1"].context.gc_watermarks.watermark(cutter.keyspace, cutter.group) == CUT
+    assert (
+        cluster.nodes["n1"].context.store.gc_watermarks.watermark(cutter.keyspace, cutter.group)
+        == CUT
+    )
 
 
 def test_a_group_that_is_left_while_it_comes_under_a_floor_is_not_swept() -> None:
@@ -181,25 +184,27 @@ def test_a_group_that_is_left_while_it_comes_under_a_floor_is_not_swept() -> Non
         cutter.cluster.nodes["n1"],
         (cutter.keyspace, cutter.group),
     )
-    node.context.recovering[where] = {}
+    node.context.store.recovering[where] = {}
     cluster.hold_disk("n1")
     followed: list[None] = []
-    placement = node.context.by_id[cutter.keyspace]
+    placement = node.context.topology.by_id[cutter.keyspace]
     node._fencing.follow(placement, cutter.group, CUT, lambda: followed.append(None))
-    node.context.gc_watermarks.remove_group(*where)  # as the handover does where it finds no row
+    node.context.store.gc_watermarks.remove_group(
+        *where
+    )  # as the handover does where it finds no row
     cluster.release_disk("n1")
     cluster.pass_ms(200)
     assert followed
-    assert node.context.gc_watermarks.watermarks == {}
+    assert node.context.store.gc_watermarks.watermarks == {}
 
 
 def test_a_recovering_group_that_was_left_comes_under_no_floor() -> None:
     cluster = old_cluster(5)
     cutter = Cutter(cluster, cluster.key_on("n2", absent=("n1",)))
     node = cluster.nodes["n1"]
-    node.context.recovering[cutter.keyspace, cutter.group] = {}
+    node.context.store.recovering[cutter.keyspace, cutter.group] = {}
     followed: list[None] = []
-    placement = node.context.by_id[cutter.keyspace]
+    placement = node.context.topology.by_id[cutter.keyspace]
     node._fencing.follow(placement, cutter.group, CUT, lambda: followed.append(None))
     cluster.run()
     assert followed

@@ -43,11 +43,11 @@ def test_what_lives_or_is_young_stays() -> None:
 def test_cache_and_tree_follow() -> None:
     cutter = Cutter(old_cluster())
     node = cutter.cluster.nodes["n1"]
-    root = node.context.trees.root(cutter.keyspace, cutter.group)
+    root = node.context.store.trees.root(cutter.keyspace, cutter.group)
     cutter.save("n1", make_record(b"k", None, 0, T_OLD, 9))
     assert cutter.load("n1").records[0] is not None
     cutter.collect("n1")
-    assert node.context.trees.root(cutter.keyspace, cutter.group) == root
+    assert node.context.store.trees.root(cutter.keyspace, cutter.group) == root
     assert cutter.load("n1").records == [None]
     assert cutter.load("n1").watermarks == [CUT]
 
@@ -95,7 +95,7 @@ def test_what_was_seen_without_its_size_is_dropped_a_few_rows_at_a_time() -> Non
     context, group = cluster.nodes["n1"].context, 5
     keys = keys_of(cluster, group, 7)
     large = [record(key, bytes(limits.storage.REPLACED_BYTES_MAX // 3 + 1)) for key in keys]
-    root = context.trees.root(cluster.keyspace_id, group)
+    root = context.store.trees.root(cluster.keyspace_id, group)
     give(cluster, "n1", *large)
     replies: list[list[Record | None]] = []
     seen = [*large[:5], record(large[5].key, b"other"), large[6]]
@@ -108,7 +108,7 @@ def test_what_was_seen_without_its_size_is_dropped_a_few_rows_at_a_time() -> Non
     give(cluster, "n1", record(keys[5], None, ms=1))
     drop(context, cluster.keyspace_id, group, [record(keys[5], None, ms=1)], replies.append)
     cluster.run()
-    assert context.trees.root(cluster.keyspace_id, group) == root
+    assert context.store.trees.root(cluster.keyspace_id, group) == root
 
 
 def test_a_sweep_goes_on_after_a_restart() -> None:
@@ -137,7 +137,7 @@ def test_a_floor_that_rises_during_a_sweep_is_swept_as_well() -> None:
     cutter.raise_floor("n1", LATER_CUT)
     cutter.cluster.pass_ms(300)
     assert cutter.cluster.rows(b"k") == {}
-    assert cutter.cluster.nodes["n1"].context.gc_watermarks.groups_to_purge() == []
+    assert cutter.cluster.nodes["n1"].context.store.gc_watermarks.groups_to_purge() == []
 
 
 def test_a_damaged_row_is_not_dropped() -> None:
@@ -176,7 +176,7 @@ def test_what_is_droppable_and_came_after_the_sweep_is_dropped_when_it_is_compar
     for holder, other in (("n1", "n3"), ("n3", "n1")):
         context = cluster.nodes[holder].context
         cluster.disks[holder].rows[where] = nothing
-        context.trees.update(*where, None, nothing)
+        context.store.trees.update(*where, None, nothing)
         ended: list[object] = []
         sync = cluster.nodes["n1"].anti_entropy.sync
         sync(cutter.keyspace, cutter.group, NodeId("n3"), ended.append)
@@ -184,7 +184,7 @@ def test_what_is_droppable_and_came_after_the_sweep_is_dropped_when_it_is_compar
         assert len(ended) == 1
         assert cluster.rows(b"k") == {}, f"{holder} keeps it, {other} has none"
         roots = {
-            node.context.trees.root(cutter.keyspace, cutter.group)
+            node.context.store.trees.root(cutter.keyspace, cutter.group)
             for node in cluster.nodes.values()
         }
         assert len(roots) == 1
@@ -202,9 +202,9 @@ def test_groups_that_wait_for_their_sweep_are_part_of_the_task() -> None:
     node = cutter.cluster.nodes["n1"]
     cutter.cluster.hold_disk("n1")
     for group in range(3):
-        node.context.gc_watermarks.raise_fence(cutter.keyspace, group, CUT)
-        node.context.gc_watermarks.request_watermark(cutter.keyspace, group, CUT)
-        node.context.gc_watermarks.activate_watermark(cutter.keyspace, group, CUT)
+        node.context.store.gc_watermarks.raise_fence(cutter.keyspace, group, CUT)
+        node.context.store.gc_watermarks.request_watermark(cutter.keyspace, group, CUT)
+        node.context.store.gc_watermarks.activate_watermark(cutter.keyspace, group, CUT)
         node._dropping.floor_raised(cutter.keyspace, group)
     cutter.cluster.pass_ms(100)
     (task,) = node.context.tasks.statuses(cutter.cluster.now.mono_ms)
@@ -218,7 +218,10 @@ def test_a_replica_that_missed_the_floor_hears_of_it_from_whoever_compares() -> 
     cluster.nodes["n1"].anti_entropy.sync(cutter.keyspace, cutter.group, NodeId("n3"), ended.append)
     cluster.pass_ms(500)
     assert len(ended) == 1
-    assert cluster.nodes["n3"].context.gc_watermarks.watermark(cutter.keyspace, cutter.group) == CUT
+    assert (
+        cluster.nodes["n3"].context.store.gc_watermarks.watermark(cutter.keyspace, cutter.group)
+        == CUT
+    )
     assert cluster.rows(b"k") == {}
 
 
@@ -237,7 +240,7 @@ def test_a_group_that_is_given_away_before_its_sweep_ends_is_forgotten() -> None
     cutter.save("n1", make_record(b"k", None, 0, T_OLD, 9))
     cutter.fence("n1")
     cutter.raise_floor("n1")
-    cuts = cutter.cluster.nodes["n1"].context.gc_watermarks
+    cuts = cutter.cluster.nodes["n1"].context.store.gc_watermarks
     cuts.remove_group(cutter.keyspace, cutter.group)
     cutter.cluster.pass_ms(1_000)
     assert cuts.watermark(cutter.keyspace, cutter.group) == 0

@@ -31,7 +31,7 @@ class Alone:
     def __init__(self, nodes: int = 3, **config: object) -> None:
         self.cluster = Cluster(nodes, config=dict(config))
         self.node = self.cluster.nodes["n1"]
-        self.keyspace = self.node.context.by_name["default"].keyspace_id
+        self.keyspace = self.node.context.topology.by_name["default"].keyspace_id
         self.epoch = self.cluster.layout.epoch
 
     def ask(
@@ -289,14 +289,14 @@ def test_a_page_with_a_damaged_row_fails_and_the_damage_is_noted() -> None:
     alone = Alone(corruption_repair_delay_ms=500)
     alone.save(record(b"a"), record(b"b"))
     alone.cluster.flip("n1", b"a")
-    placement = alone.node.context.by_name["default"]
+    placement = alone.node.context.topology.by_name["default"]
     groups = placement.groups_of([b"a", b"b"])
     scan = ReplicaScanRequest(
         alone.keyspace, alone.epoch, list(range(64)), b"", None, None, 10, False
     )
     assert alone.ask(scan) == PeerFailure(FailureReason.CORRUPT)
     assert alone.node.context.metrics.corrupt_rows == 1
-    trees = alone.node.context.trees
+    trees = alone.node.context.store.trees
     assert [trees.is_known(alone.keyspace, group) for group in groups] == [False, True]
     alone.cluster.pass_ms(500)
     assert alone.load(b"a").statuses == [KeyStatus.CORRUPT_REPAIRABLE]  # waits since the scan
@@ -304,7 +304,7 @@ def test_a_page_with_a_damaged_row_fails_and_the_damage_is_noted() -> None:
 
 def test_a_page_of_groups_held_elsewhere_is_refused() -> None:
     alone = Alone(5)
-    held = alone.node.context.by_name["default"].is_leaderless_replica
+    held = alone.node.context.topology.by_name["default"].is_leaderless_replica
     scan = ReplicaScanRequest(
         alone.keyspace, alone.epoch, [held.index(False)], b"", None, None, 10, False
     )

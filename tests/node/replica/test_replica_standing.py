@@ -19,7 +19,7 @@ NEW = Member(NodeId("n4"), "127.0.0.1:4")
 
 
 def placement(cluster: Cluster) -> Placement:
-    return cluster.nodes["n1"].context.by_name["default"]
+    return cluster.nodes["n1"].context.topology.by_name["default"]
 
 
 def collected(**config: object) -> Cluster:

@@ -14,8 +14,8 @@ def callers_of(counts: list[int]) -> tuple[ResponseRouter, list[SendResponse]]:
     callers = ResponseRouter(context)
     for call, count in enumerate(counts):
         callers.add(100 + call, count)
-    context.effects.clear()
-    return callers, context.effects  # type: ignore[return-value]
+    context.runtime.effects.clear()
+    return callers, context.runtime.effects  # type: ignore[return-value]
 
 
 def test_a_refusal_reaches_every_caller_with_its_own_entries() -> None:

@@ -218,7 +218,7 @@ def test_others_go_on_while_one_clock_is_wrong() -> None:
     record = cluster.get(b"k", at="n3")
     assert record is not None
     assert record.value == b"v"
-    assert cluster.nodes["n2"].context.guard.in_sync
+    assert cluster.nodes["n2"].context.clock.monitor.in_sync
 
 
 def test_the_replica_of_a_leapt_node_judges_stamps_by_the_time_it_believed() -> None:
@@ -226,7 +226,7 @@ def test_the_replica_of_a_leapt_node_judges_stamps_by_the_time_it_believed() -> 
         cluster = warmed()
         cluster.skew_ms["n1"] = leap_ms
         cluster.pass_ms(100)
-        placement = cluster.nodes["n1"].context.by_name["default"]
+        placement = cluster.nodes["n1"].context.topology.by_name["default"]
         good = make_record(b"k", b"v", 0, (cluster.now.wall_ms + 500) << 16, 77)
         bad = make_record(b"l", b"v", 0, (cluster.now.wall_ms + 501) << 16, 77)
         (saved,) = cluster.ask(ReplicaWriteRequest(placement.keyspace_id, 1, [good, bad]))

@@ -98,5 +98,5 @@ def test_who_may_have_forgotten_a_keyspace_does_not_deny_it() -> None:
     cluster.unreachable.add("n1")
     for node in ("n2", "n3"):
         assert isinstance(failure_of(cluster.ask(PUT, node)).kind, ErrorKind)
-    cluster.nodes["n2"].context.recovering[0, 0] = None  # type: ignore[index]
+    cluster.nodes["n2"].context.store.recovering[0, 0] = None  # type: ignore[index]
     assert failure_of(cluster.ask(PUT, "n3")).kind is not ErrorKind.INVALID

@@ -42,7 +42,7 @@ def damaged(*nodes: str, key: bytes = b"k") -> Cluster:
 
 def noticed(cluster: Cluster, key: bytes = b"k") -> Cluster:
     """Let every node look at its row, and as much time pass as a heal has to wait."""
-    keyspace = cluster.nodes["n1"].context.by_name["default"].keyspace_id
+    keyspace = cluster.nodes["n1"].context.topology.by_name["default"].keyspace_id
     for node in cluster.nodes:
         cluster.ask(ReplicaReadRequest(keyspace, 1, [key]), node)
     cluster.pass_ms(HEAL_AFTER_MS)
@@ -149,7 +149,7 @@ def test_the_wait_begins_anew_when_a_healed_row_is_damaged_again() -> None:
         cluster._deliver(sender, ask)
         cluster.run()
     assert isinstance(row_of(cluster, "n3", b"k"), Record)
-    assert len(cluster.nodes["n3"].context.corrupt_rows) == 0
+    assert len(cluster.nodes["n3"].context.store.corrupt_rows) == 0
     cluster.pass_ms(10 * HEAL_AFTER_MS)
     cluster.flip("n3", b"k")
     assert value_of(cluster.ask(GetRequest("default", [b"k"]), "n3")) == b"good"
@@ -250,7 +250,7 @@ def test_a_heal_sent_with_less_than_the_winner_does_not_count_as_its_holder() ->
     # Of four replicas two suffice to heal, three to read: n1 and n2 answer `old`, n3 is damaged,
     # then n4 answers `new`. n3 must not be healed with `old` and count as a holder of `new`.
     cluster = split("n4", replicas=4, config={"corruption_repair_delay_ms": HEAL_AFTER_MS})
-    keyspace = cluster.nodes["n1"].context.by_name["default"].keyspace
+    keyspace = cluster.nodes["n1"].context.topology.by_name["default"].keyspace
     assert (keyspace.n, keyspace.read_quorum, keyspace.write_quorum) == (4, 2, 3)
     cluster.flip("n3", b"k")
     noticed(cluster)
@@ -282,7 +282,7 @@ def test_a_replica_counts_once_though_it_was_written_back_and_healed() -> None:
     cluster = split("n1", replicas=5, config={"corruption_repair_delay_ms": HEAL_AFTER_MS})
     cluster.flip("n2", b"k")
     noticed(cluster)
-    cluster.nodes["n1"].context.reachability.mark_down("n2")  # so that it is asked last
+    cluster.nodes["n1"].context.peers.reachability.mark_down("n2")  # so that it is asked last
     for node in ("n3", "n4", "n5"):
         cluster.hold(node, ReplicaWriteRequest)
     cluster.hold("n2", ReplicaReadRequest, ReplicaWriteRequest)
@@ -305,18 +305,18 @@ def test_a_replica_counts_once_though_it_was_written_back_and_healed() -> None:
 def test_damage_that_was_seen_makes_the_shard_group_unknown_to_repair() -> None:
     cluster = damaged("n1")
     context = cluster.nodes["n1"].context
-    placement = context.by_name["default"]
+    placement = context.topology.by_name["default"]
     (group,) = placement.groups_of([b"k"])
-    assert context.trees.is_known(placement.keyspace_id, group)
+    assert context.store.trees.is_known(placement.keyspace_id, group)
     (reply,) = cluster.ask(ReplicaReadRequest(placement.keyspace_id, 1, [b"k"]))
     assert isinstance(reply, ReplicaReadResponse)
     assert reply.statuses == [KeyStatus.CORRUPT]
-    assert not context.trees.is_known(placement.keyspace_id, group)
+    assert not context.store.trees.is_known(placement.keyspace_id, group)
 
 
 def test_a_damaged_row_becomes_healable_to_its_readers_in_time() -> None:
     cluster = damaged("n1")
-    keyspace = cluster.nodes["n1"].context.by_name["default"].keyspace_id
+    keyspace = cluster.nodes["n1"].context.topology.by_name["default"].keyspace_id
     for waited_ms, outcome in (
         (0, KeyStatus.CORRUPT),
         (HEAL_AFTER_MS, KeyStatus.CORRUPT_REPAIRABLE),
@@ -339,7 +339,7 @@ def test_after_a_restart_the_wait_begins_anew() -> None:
 
 def test_a_row_that_was_only_misread_once_waits_anew_when_it_is_damaged() -> None:
     cluster = damaged("n1")
-    keyspace = cluster.nodes["n1"].context.by_name["default"].keyspace_id
+    keyspace = cluster.nodes["n1"].context.topology.by_name["default"].keyspace_id
     load = ReplicaReadRequest(keyspace, 1, [b"k"])
     (reply,) = cluster.ask(load, "n1")
     assert reply.statuses == [KeyStatus.CORRUPT]  # type: ignore[attr-defined]

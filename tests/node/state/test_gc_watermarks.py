@@ -119,7 +119,7 @@ def test_a_sweep_that_did_not_end_is_remembered() -> None:
 def test_a_floor_is_heard_only_where_the_own_fence_was_part_of_its_proof() -> None:
     cuts = fenced()
     calls: list[None] = []
-    cuts.on_peer_watermark = lambda: calls.append(None)
+    cuts.subscribe(lambda: calls.append(None))
     cuts.observe_peer_watermark(KS, 3, S + 1)
     cuts.observe_peer_watermark(KS, 4, F)
     assert cuts.peer_watermarks == {}

@@ -83,7 +83,7 @@ def test_reads_go_around_a_peer_that_stopped_and_return_to_it() -> None:
 def test_a_read_without_a_hedge_left_is_hedged_when_others_have_paid_for_it() -> None:
     cluster = warmed()
     cluster.put(b"k", b"v")
-    pace = cluster.nodes["n1"].context.latency
+    pace = cluster.nodes["n1"].context.runtime.latency
     cluster.hold("n2", ReplicaReadRequest)
     cluster.hold("n3", ReplicaReadRequest)
     call = cluster.submit(GetRequest("default", [b"k"]))

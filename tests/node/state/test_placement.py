@@ -64,13 +64,13 @@ def test_who_forgot_something_of_a_group_never_answers_for_it() -> None:
 
 def context(nodes: int = 3, **settings: object) -> Context:
     it = Cluster(nodes, **settings).nodes["n1"].context  # type: ignore[arg-type]
-    it.effects.clear()
+    it.runtime.effects.clear()
     return it
 
 
 def test_placement_splits_keys_by_their_replicas_in_order() -> None:
     ctx = context(5)
-    placement = ctx.by_name["default"]
+    placement = ctx.topology.by_name["default"]
     keys = [b"key%d" % i for i in range(200)]
     seen = []
     for replicas, entries in placement.split_by_replicas(keys).items():
@@ -85,14 +85,14 @@ def test_placement_splits_keys_by_their_replicas_in_order() -> None:
 
 
 def test_keys_of_one_hash_tag_share_their_group_where_the_keyspace_says_so() -> None:
-    tagged, plain = (context(hash_tags=tags).by_name["default"] for tags in (True, False))
+    tagged, plain = (context(hash_tags=tags).topology.by_name["default"] for tags in (True, False))
     keys = [b"{user}:%d" % i for i in range(50)]
     assert len(set(tagged.groups_of(keys))) == 1
     assert len(set(plain.groups_of(keys))) > 1
 
 
 def test_keys_of_groups_on_the_move_need_a_majority_of_their_replicas() -> None:
-    keyspace = Cluster().nodes["n1"].context.by_name["default"].keyspace
+    keyspace = Cluster().nodes["n1"].context.topology.by_name["default"].keyspace
     four = (*keyspace.placement[0], NodeId("n4"))
     moving = replace(
         keyspace,
@@ -113,7 +113,7 @@ def test_keys_of_groups_on_the_move_need_a_majority_of_their_replicas() -> None:
 
 
 def test_a_group_that_has_not_grown_yet_has_the_quorums_of_its_size() -> None:
-    keyspace = Cluster().nodes["n1"].context.by_name["default"].keyspace
+    keyspace = Cluster().nodes["n1"].context.topology.by_name["default"].keyspace
     two = keyspace.placement[0][:2]
     placement = Placement(replace(keyspace, placement=(two, *keyspace.placement[1:])), two[0])
     assert placement.quorums_of(0) == Quorums(2, *quorums_of(2))

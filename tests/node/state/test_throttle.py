@@ -72,7 +72,7 @@ def test_a_damaged_row_that_only_repairs_have_read_is_healed() -> None:
         give(cluster, node, make_record(key, b"v", 0, stamped(0), 1))
     cached = cluster.get(key, "n2")
     cluster.flip("n2", key)
-    cluster.nodes["n2"].context.cache.apply_write(keyspace_of(cluster), key, cached)
+    cluster.nodes["n2"].context.store.cache.apply_write(keyspace_of(cluster), key, cached)
     cluster.nodes["n1"].anti_entropy.sync(keyspace_of(cluster), GROUP, NodeId("n2"), lambda _: None)
     cluster.run()
     cluster.pass_ms(10_000)
@@ -84,7 +84,7 @@ def test_what_repairs_read_leaves_the_cache_to_requests() -> None:
     (key,) = keys_of(cluster, GROUP, 1)
     give(cluster, "n2", make_record(key, b"v", 0, stamped(0), 1))
     cluster.restart("n2")
-    cache = cluster.nodes["n2"].context.cache
+    cache = cluster.nodes["n2"].context.store.cache
     keyspace = cluster.layout.keyspaces[0]
     load = ReplicaReadRequest(int(keyspace.keyspace_id), keyspace.epoch, [key], for_repair=True)
     (reply,) = cluster.ask(load, "n2")

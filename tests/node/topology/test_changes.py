@@ -339,7 +339,7 @@ def test_memory_of_a_dropped_keyspace_is_let_go_of() -> None:
     cluster = led_by_n1()
     keyspace_id = changed_of(cluster.ask(create(), "n1")).keyspace_id
     stored_of(cluster.ask(PutRequest("x", [b"k"], [b"v"]), "n1"))
-    caches = [cluster.nodes[node].context.cache for node in NODES]
+    caches = [cluster.nodes[node].context.store.cache for node in NODES]
     assert all(cache.get(keyspace_id, b"k") is not MISS for cache in caches)
     changed_of(cluster.ask(DropKeyspace("x"), "n1"))
     assert all(cache.get(keyspace_id, b"k") is MISS for cache in caches)
@@ -355,8 +355,8 @@ def test_nothing_of_a_dropped_keyspace_stays_in_the_memory_of_a_node() -> None:
     cluster.nodes["n2"].repair_scheduler.repair(keyspace_id)
     cluster.pass_ms(3_000)  # groups were compared and flushed, and looked at for collection
     context = cluster.nodes["n2"].context
-    assert context.pending_writes.has_checkpoint(
-        keyspace_id, context.by_id[keyspace_id].groups_of([b"k"])[0]
+    assert context.store.pending_writes.has_checkpoint(
+        keyspace_id, context.topology.by_id[keyspace_id].groups_of([b"k"])[0]
     )
     assert [of for of in context.tasks.last_exchanges if of[0] == keyspace_id]
     changed_of(cluster.ask(DropKeyspace("x"), "n1"))
@@ -412,7 +412,7 @@ def test_ids_of_keyspaces_are_random() -> None:
     found = []
     for seed in (1, 2):
         cluster = led_by_n1()
-        cluster.nodes["n1"].context.random = Random(seed)
+        cluster.nodes["n1"].context.runtime.random = Random(seed)
         found.append(changed_of(cluster.ask(create(), "n1")).keyspace_id)
     assert found[0] != found[1]
 

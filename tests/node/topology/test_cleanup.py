@@ -18,7 +18,7 @@ def filled() -> tuple[Cluster, int]:
     """Return a cluster whose keyspace `x` has many rows on every disk, and its id."""
     cluster = warmed()
     cluster.ask(CreateKeyspace(KeyspaceSettings("x", groups=4)))
-    keyspace = cluster.nodes["n1"].context.by_name["x"].keyspace_id
+    keyspace = cluster.nodes["n1"].context.topology.by_name["x"].keyspace_id
     for disk in cluster.disks.values():
         for i in range(ROWS):
             disk.rows[keyspace, i % 4, b"%d" % i] = make_record(b"%d" % i, b"v", 0, 1 << 40, 1)
@@ -70,7 +70,7 @@ def test_a_restart_goes_on_where_the_last_life_ended() -> None:
 def test_a_second_drop_during_the_first_is_not_missed() -> None:
     cluster, keyspace = filled()
     cluster.ask(CreateKeyspace(KeyspaceSettings("y", groups=4)))
-    other = cluster.nodes["n1"].context.by_name["y"].keyspace_id
+    other = cluster.nodes["n1"].context.topology.by_name["y"].keyspace_id
     for disk in cluster.disks.values():
         disk.rows[other, 0, b"k"] = make_record(b"k", b"v", 0, 1 << 40, 1)
     cluster.ask(DropKeyspace("x"))
@@ -93,7 +93,7 @@ def test_rows_of_a_keyspace_that_was_made_while_the_disk_looked_stay() -> None:
     cluster = warmed()
     cluster.ask(CreateKeyspace(KeyspaceSettings("x", groups=4)))
     cluster.ask(PutRequest("x", [b"k"], [b"v"], w=3))
-    keyspace = cluster.nodes["n1"].context.by_name["x"].keyspace_id
+    keyspace = cluster.nodes["n1"].context.topology.by_name["x"].keyspace_id
     sweeper = cluster.nodes["n1"]._layouts.sweeper
     sweeper._found(operations.FindOrphanedRowsResult(keyspace, [0], [b"k"]))
     cluster.pass_ms(1_000)
@@ -112,7 +112,7 @@ def test_facts_about_the_groups_of_a_dropped_keyspace_are_forgotten() -> None:
 def test_hints_of_living_keyspaces_are_no_strays() -> None:
     cluster = warmed()
     hidden = hidden_keyspace(
-        NodeId("n2"), cluster.nodes["n1"].context.by_name["default"].keyspace_id
+        NodeId("n2"), cluster.nodes["n1"].context.topology.by_name["default"].keyspace_id
     )
     cluster.disks["n1"].rows[hidden, 0, b"h"] = make_record(b"h", b"v", 0, 1 << 40, 1)
     cluster.nodes["n1"]._layouts.sweeper._begin()

@@ -23,7 +23,7 @@ def leaving(groups: int = 64, **config: int) -> Cluster:
         stored_of(cluster.put(b"%d" % i, b"v"))
     cluster.ask(ChangeRing((Replace(NodeId("n3"), NEW),), apply=True))
     cluster.admit("n4")
-    while cluster.nodes["n3"].context.by_name["default"].replicates(0):
+    while cluster.nodes["n3"].context.topology.by_name["default"].replicates(0):
         cluster.pass_ms(10)
     for node in ("n1", "n2", "n4"):
         cluster.failing[node, KeyDigestsRequest] = FailureReason.CONNECTION_LOST
@@ -65,7 +65,7 @@ def test_nothing_is_removed_and_nobody_goes_while_nobody_can_take_it() -> None:
 def test_what_only_the_leaver_has_goes_to_the_others_first() -> None:
     cluster = leaving()
     key = next(where for where in cluster.disks["n3"].rows)[2]  # of a group that it has left
-    placement = cluster.nodes["n3"].context.by_name["default"]
+    placement = cluster.nodes["n3"].context.topology.by_name["default"]
     (group,) = placement.groups_of([key])
     newer = make_record(key, b"taken by n3 alone", 0, (START.wall_ms + 1_000) << 16, 1)
     cluster.disks["n3"].rows[cluster.keyspace_id, group, key] = newer
@@ -79,7 +79,7 @@ def test_what_only_the_leaver_has_goes_to_the_others_first() -> None:
 def test_what_is_large_goes_in_several_messages() -> None:
     cluster = leaving()
     key = next(where for where in cluster.disks["n3"].rows)[2]
-    placement = cluster.nodes["n3"].context.by_name["default"]
+    placement = cluster.nodes["n3"].context.topology.by_name["default"]
     (group,) = placement.groups_of([key])
     alike = [k for i in range(9_999) if placement.groups_of([k := b"%d" % i]) == [group]][:7]
     for large in alike:
@@ -158,7 +158,7 @@ def test_what_was_taken_at_the_last_moment_goes_with_the_rest() -> None:
             break
         cluster.release_disk("n3")
     group = taken(changed(coming[-1])[metadata.LAYOUT])[0]
-    placement = cluster.nodes["n3"].context.by_name["default"]
+    placement = cluster.nodes["n3"].context.topology.by_name["default"]
     key = next(k for i in range(9_999) if placement.groups_of([k := b"%d" % i]) == [group])
     for i in (1, 2):
         row = make_record(key, b"late", 0, i << 16, 1)
@@ -174,10 +174,10 @@ def test_what_was_taken_at_the_last_moment_goes_with_the_rest() -> None:
             if ask not in late:
                 cluster._serve("n3", ask)
         cluster.run()
-    assert cluster.nodes["n3"].context.by_name["default"].is_leaderless_replica[group]
+    assert cluster.nodes["n3"].context.topology.by_name["default"].is_leaderless_replica[group]
     cluster._serve("n3", cluster.held_disks["n3"].popleft())
     cluster.run()
-    assert not cluster.nodes["n3"].context.by_name["default"].is_leaderless_replica[group]
+    assert not cluster.nodes["n3"].context.topology.by_name["default"].is_leaderless_replica[group]
     assert not [a for a in cluster.held_disks["n3"] if isinstance(a.message, ScanRecords)]
     cluster.release_disk("n3")
     finish(cluster)
@@ -231,11 +231,13 @@ def test_a_row_that_was_damaged_only_on_disk_is_forgotten_by_the_cache_too() -> 
     cluster = leaving(cache_bytes_max=1 << 20)
     rows, context = cluster.disks["n3"].rows, cluster.nodes["n3"].context
     where = next(
-        w for w in cluster.data_rows("n3") if not context.by_id[w[0]].is_leaderless_replica[w[1]]
+        w
+        for w in cluster.data_rows("n3")
+        if not context.topology.by_id[w[0]].is_leaderless_replica[w[1]]
     )
     row = rows[where]
     cluster.flip("n3", where[2])
-    context.cache.apply_write(where[0], where[2], row)
+    context.store.cache.apply_write(where[0], where[2], row)
     finish(cluster)
     assert where not in rows
-    assert context.cache.get(where[0], where[2]) is MISS
+    assert context.store.cache.get(where[0], where[2]) is MISS

@@ -62,7 +62,7 @@ def lose(cluster: Cluster, name: str) -> None:
 def test_no_keyspace_shows_the_meta_group() -> None:
     cluster = cluster_of()
     assert [k.settings.name for k in cluster.nodes["n1"].layout.keyspaces] == ["default"]
-    assert list(cluster.nodes["n1"].context.by_name) == ["default"]
+    assert list(cluster.nodes["n1"].context.topology.by_name) == ["default"]
     assert failure_of(cluster.ask(create("(meta)"))).kind is ErrorKind.INVALID
 
 

@@ -94,7 +94,7 @@ def test_a_keyspace_that_only_a_member_outside_the_group_remembers_stays() -> No
     cluster.nodes.pop("n1")
     cluster.pass_ms(8_000)
     created(cluster, "x", "n4")
-    keyspace = cluster.nodes["n4"].context.by_name["x"]
+    keyspace = cluster.nodes["n4"].context.topology.by_name["x"]
     key = next(
         key
         for key in (b"%d" % i for i in range(1_000))
@@ -204,7 +204,7 @@ def test_a_node_restored_from_when_it_was_alone_comes_back_to_its_cluster(
     cluster.pass_ms(15_000)
     assert len(epochs(cluster)) == 1
     assert value_of(cluster.ask(GetRequest("x", [b"k"]), "n2")) == b"v"
-    x = cluster.nodes["n1"].context.by_name["x"]
+    x = cluster.nodes["n1"].context.topology.by_name["x"]
     assert recovering(cluster, "n1", x.keyspace_id)  # it may have held more of it
 
 
@@ -280,7 +280,7 @@ def test_who_was_refused_holds_nothing_up_when_it_is_removed() -> None:
     cluster.pass_ms(LONG_MS)
     assert [m.node_id for m in cluster.nodes["n3"].layout.members] == ["n2", "n3"]
     for name in OTHERS:
-        assert cluster.nodes[name].context.newest_epoch < 1_000_000
+        assert cluster.nodes[name].context.topology.newest_epoch < 1_000_000
     created(cluster, "y", "n3")
     for name in OTHERS:  # which then do not remember that they refused it
         cluster.restart(name)

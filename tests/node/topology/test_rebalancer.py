@@ -73,7 +73,7 @@ def test_a_node_that_joins_gets_its_share_and_the_others_give_theirs_away() -> N
     cluster.admit("n4")
     layout = finish(cluster)
     assert [m.node_id for m in layout.members] == ["n1", "n2", "n3", "n4"]
-    held = cluster.nodes["n4"].context.by_name["default"].is_leaderless_replica
+    held = cluster.nodes["n4"].context.topology.by_name["default"].is_leaderless_replica
     assert 40 <= sum(held) <= 56  # of 64 groups, three quarters
     cluster.pass_ms(5_000)
     all_there(cluster, "n4")
@@ -95,7 +95,7 @@ def test_each_change_begins_at_once_also_beside_requests() -> None:
     for gone in ("n5", "n4"):
         cluster.notes.clear()
         apply(cluster, Leave(NodeId(gone)))
-        cluster.nodes["n1"].context.throttle.requests += 1_000_000
+        cluster.nodes["n1"].context.runtime.throttle.requests += 1_000_000
         cluster.pass_ms(1_000)
         assert [note for note in cluster.notes if note.event == "ring_step"]
         finish(cluster)
@@ -240,7 +240,7 @@ def test_a_change_is_reverted_half_way() -> None:
     cluster = filled()
     apply(cluster, Join(new("n4")))
     cluster.admit("n4")
-    while not any(cluster.nodes["n4"].context.by_name["default"].is_leaderless_replica):
+    while not any(cluster.nodes["n4"].context.topology.by_name["default"].is_leaderless_replica):
         cluster.pass_ms(100)
     (changed,) = cluster.ask(RevertRing())
     assert isinstance(changed, ChangeResponse)
@@ -288,7 +288,7 @@ def test_more_can_be_changed_and_all_be_reverted_while_groups_move() -> None:
     cluster = filled()
     apply(cluster, Join(new("n4")))
     cluster.admit("n4")
-    while not any(cluster.nodes["n4"].context.by_name["default"].is_leaderless_replica):
+    while not any(cluster.nodes["n4"].context.topology.by_name["default"].is_leaderless_replica):
         cluster.pass_ms(10)
     for slow in ("n1", "n3"):
         cluster.hold_disk(slow)
@@ -323,7 +323,7 @@ def test_a_leaver_that_is_slow_to_answer_is_not_taken_for_gone() -> None:
     apply(cluster, Leave(NodeId("n4")))
     for _ in range(400):
         cluster.pass_ms(10)
-        if not any(cluster.nodes["n4"].context.by_name["default"].is_leaderless_replica):
+        if not any(cluster.nodes["n4"].context.topology.by_name["default"].is_leaderless_replica):
             break
     cluster.failing = {("n4", RebalanceStatusRequest): FailureReason.CONNECTION_LOST}
     cluster.pass_ms(1_000)
@@ -408,7 +408,7 @@ def test_a_damaged_row_does_not_keep_a_dead_node_from_being_replaced() -> None:
     """It needs two others to heal, and one of them is dead: the change must not wait for it."""
     cluster = filled(repair=True)
     damaged = next(key for key in KEYS if "n2" in cluster.rows(key))
-    cluster.nodes["n2"].context.corrupt_rows.record(
+    cluster.nodes["n2"].context.store.corrupt_rows.record(
         cluster.keyspace_id, damaged, cluster.now.mono_ms
     )
     cluster.flip("n2", damaged)

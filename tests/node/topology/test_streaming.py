@@ -70,14 +70,16 @@ def test_nobody_settles_with_a_replica_that_still_serves_the_epoch_before() -> N
 def test_a_new_replica_refuses_from_the_first_moment_what_others_may_have_forgotten() -> None:
     cluster = joining(gc_grace_ms=4_000)
     context = cluster.nodes["n4"].context
-    while not any(context.by_name["default"].is_leaderless_replica):
+    while not any(context.topology.by_name["default"].is_leaderless_replica):
         cluster.pass_ms(10)
     assert settled(cluster, "n4") == 0
     held = [
-        group for group, here in enumerate(context.by_name["default"].is_leaderless_replica) if here
+        group
+        for group, here in enumerate(context.topology.by_name["default"].is_leaderless_replica)
+        if here
     ]
-    fences = [context.gc_watermarks.fence(cluster.keyspace_id, group) for group in held]
-    assert all(3_000 <= context.wall_now_ms() - (fence >> 16) <= 4_000 for fence in fences)
+    fences = [context.store.gc_watermarks.fence(cluster.keyspace_id, group) for group in held]
+    assert all(3_000 <= context.clock.wall_now_ms() - (fence >> 16) <= 4_000 for fence in fences)
     names = {metadata.group_key(metadata.GC_STATE, cluster.keyspace_id, group) for group in held}
     assert names <= cluster.disks["n4"].facts.keys()
 
@@ -87,10 +89,10 @@ def test_who_doubts_its_clock_comes_to_no_group() -> None:
     cluster = joining()
     cluster.skew_ms["n4"] = 3_600_000
     cluster.pass_ms(3_000)
-    assert not any(cluster.nodes["n4"].context.by_name["default"].is_leaderless_replica)
+    assert not any(cluster.nodes["n4"].context.topology.by_name["default"].is_leaderless_replica)
     del cluster.skew_ms["n4"]
     cluster.pass_ms(3_000)
-    assert any(cluster.nodes["n4"].context.by_name["default"].is_leaderless_replica)
+    assert any(cluster.nodes["n4"].context.topology.by_name["default"].is_leaderless_replica)
 
 
 def test_groups_that_stay_where_they_are_need_nothing() -> None:

@@ -36,7 +36,7 @@ def test_only_an_equal_epoch_with_another_digest_is_foreign() -> None:
     cluster.pass_ms(3_000)
     assert epochs(cluster) == [2, 2, 1]
     assert [note for note in cluster.notes if note.event == "peer_foreign"] == []
-    assert cluster.nodes["n3"].context.reachability.states() == {"n1": True, "n2": True}
+    assert cluster.nodes["n3"].context.peers.reachability.states() == {"n1": True, "n2": True}
 
 
 def test_a_layout_is_fetched_again_after_a_fetch_that_failed() -> None:
@@ -78,7 +78,9 @@ def set_back(cluster: Cluster, node: str, layout: bytes) -> None:
 
 
 def recovering(cluster: Cluster, node: str, keyspace_id: int) -> int:
-    return sum(keyspace == keyspace_id for keyspace, _ in cluster.nodes[node].context.recovering)
+    return sum(
+        keyspace == keyspace_id for keyspace, _ in cluster.nodes[node].context.store.recovering
+    )
 
 
 def test_a_restored_node_answers_nothing_of_a_keyspace_that_it_may_have_known_before() -> None:
@@ -120,8 +122,9 @@ def test_a_maker_that_was_restored_makes_nothing_before_all_members_have_answere
     set_back(cluster, "n1", before)
     context = cluster.nodes["n1"].context
     for peer in ("n2", "n3"):  # frames that were sent before the change, and come only now
-        context.peer_epochs[peer] = (int(peer[1:]) * 1000, 1)
-        context.peer_answered(peer)
+        context.peers.clear_epoch(peer)
+        context.peers.record_epoch(peer, int(peer[1:]) * 1000, 1)
+        context.peers.record_response(peer)
     cluster.move_meta_leader("n1")
     failure = refused(cluster, create("y"))
     assert failure.kind is ErrorKind.UNAVAILABLE
@@ -142,7 +145,10 @@ def test_the_trees_of_a_new_keyspace_are_known_from_the_beginning_on_nodes_with_
     stored_of(cluster.ask(PutRequest("x", [b"k"], [b"v"]), "n1"))
     roots = []
     for node in cluster.nodes.values():
-        trees, group = node.context.trees, node.context.by_id[keyspace_id].groups_of([b"k"])[0]
+        trees, group = (
+            node.context.store.trees,
+            node.context.topology.by_id[keyspace_id].groups_of([b"k"])[0],
+        )
         assert all(trees.is_known(keyspace_id, any_group) for any_group in range(16))
         roots.append(trees.root(keyspace_id, group))
     assert len(set(roots)) == 1
@@ -163,14 +169,19 @@ def test_what_a_coming_layout_refuses_is_refused_before_it_is_in_force() -> None
     cluster = warmed()
     steps(cluster)
     context = cluster.nodes["n2"].context
-    (keyspace,) = context.layout.keyspaces
+    (keyspace,) = context.topology.layout.keyspaces
     assert keyspace.oldest_accepted_epoch < keyspace.epoch
     cluster.hold_disk("n2")
     cluster.pass_ms(500)
-    assert context.accepts_next[cluster.keyspace_id] == keyspace.epoch
-    assert context.layout.keyspaces == (keyspace,)  # the coming one waits for the disk
+    assert (
+        context.topology.oldest_accepted_epoch(context.topology.by_id[cluster.keyspace_id])
+        == keyspace.epoch
+    )
+    assert context.topology.layout.keyspaces == (keyspace,)  # the coming one waits for the disk
     group = next(
-        i for i, held in enumerate(context.by_name["default"].is_leaderless_replica) if held
+        i
+        for i, held in enumerate(context.topology.by_name["default"].is_leaderless_replica)
+        if held
     )
     ask = KeyDigestsRequest(
         cluster.keyspace_id, keyspace.oldest_accepted_epoch, group, [0], None, 1
@@ -194,7 +205,7 @@ def test_a_layout_waits_for_all_parts_of_what_was_taken_before_it() -> None:
     cluster.submit(create(), "n1")
     cluster.pass_ms(100)
     found: list[bytes | None] = []
-    hear = cluster.nodes["n2"].context.on_layout.append
+    hear = cluster.nodes["n2"].context.topology.subscribe
     hear(lambda: found.extend(values(cluster, key)["n2"] for key in keys))
     cluster.release_disk("n2")
     assert epochs(cluster) == [2, 2, 2]
@@ -206,11 +217,15 @@ def test_a_restored_node_answers_nothing_of_groups_that_it_may_have_come_to_befo
     new = Member(NodeId("n4"), "127.0.0.1:4")
     changed_of(cluster.ask(ChangeRing((Join(new),), apply=True)))
     cluster.admit("n4")
-    joined = cluster.nodes["n4"].context.persisted.layout
+    joined = cluster.nodes["n4"].context.store.persisted.layout
     while cluster.nodes["n1"].layout.change is not None:
         cluster.pass_ms(1_000)
     set_back(cluster, "n4", joined)
     cluster.pass_ms(500)
     context = cluster.nodes["n4"].context
-    assert context.layout.epoch == cluster.nodes["n1"].layout.epoch
-    assert len(context.recovering) == sum(context.by_name["default"].is_leaderless_replica) > 0
+    assert context.topology.layout.epoch == cluster.nodes["n1"].layout.epoch
+    assert (
+        len(context.store.recovering)
+        == sum(context.topology.by_name["default"].is_leaderless_replica)
+        > 0
+    )

@@ -1,0 +1,109 @@
+"""The node's in-memory state about the data on its own disk.
+
+The rows themselves belong to the storage engine, which the node reaches by sending requests to
+`STORE`. This module holds what the node keeps beside them: the row cache, the Merkle trees, the GC
+watermarks, the writes in progress, and the groups and rows that cannot be trusted.
+"""
+
+from collections.abc import Mapping
+
+from dynakv.core.store import metadata
+from dynakv.core.store.cache import RecordCache
+from dynakv.core.store.disk_space import DiskUsage
+from dynakv.core.store.merkle import MerkleTrees
+from dynakv.core.store.operations import PersistedState
+from dynakv.core.topology.layout import NodeId
+from dynakv.node.messages import STORE
+from dynakv.node.state.config import NodeConfig
+from dynakv.node.state.corrupt_rows import CorruptRows
+from dynakv.node.state.gc_watermarks import GCWatermarks, GroupId
+from dynakv.node.state.pending_writes import PendingWrites
+from dynakv.node.state.placement import FormerGroups, Placement
+from dynakv.node.state.runtime import ResponseCallback, Runtime
+from dynakv.node.state.throttle import SerialQueue
+
+
+class LocalStore:
+    """The in-memory state that describes the local disk.
+
+    Attributes:
+        persisted: The state that was read from the data directory at startup. It is not updated.
+        cache: Recently used rows.
+        trees: The Merkle tree of each shard group.
+        gc_watermarks: The GC fence and the GC watermark of each shard group.
+        pending_writes: Submits row changes to the disk and tracks those in progress.
+        corrupt_rows: The rows that failed their checksum and have not been repaired yet.
+        recovering: The shard groups that may have lost acknowledged data and therefore serve no
+            reads. Each maps to the replicas whose data has been merged since then.
+        former_groups: The shard groups that this node no longer replicates.
+        count_queue: Runs the key counts on disk one at a time.
+        disk_usage: The fill level of the disk.
+        disk_backlogged: True while so many writes wait for the disk that new ones are rejected.
+    """
+
+    def __init__(self, persisted: PersistedState, config: NodeConfig, runtime: Runtime) -> None:
+        """Start with the state that was read from the data directory."""
+        self._runtime = runtime
+        self.persisted = persisted
+        self.cache = RecordCache(config.cache_bytes_max)
+        self.trees = MerkleTrees(empty=persisted.empty)
+        self.gc_watermarks = GCWatermarks(persisted.metadata)
+        self.pending_writes = PendingWrites(self._send_to_store)
+        self.corrupt_rows = CorruptRows(config.corruption_repair_delay_ms)
+        entries = metadata.group_entries(persisted.metadata, metadata.RECOVERING)
+        self.recovering: dict[GroupId, dict[NodeId, None]] = {
+            (keyspace, group): {} for keyspace, group, _ in entries
+        }
+        self.former_groups = FormerGroups(self.recovering)
+        self.count_queue = SerialQueue()
+        self.disk_usage = DiskUsage.NORMAL
+        self.disk_backlogged = False
+
+    def set_disk_usage(self, disk_usage: DiskUsage) -> None:
+        """Record the fill level of the disk."""
+        self.disk_usage = disk_usage
+
+    def set_disk_backlogged(self, *, backlogged: bool) -> None:
+        """Record whether so many writes wait for the disk that new ones must be rejected."""
+        self.disk_backlogged = backlogged
+
+    def start_recovery(self, group_id: GroupId) -> None:
+        """Mark a group as recovering. Replicas that were merged before no longer count."""
+        self.recovering[group_id] = {}
+
+    def postpone_recovery(self, group_id: GroupId) -> None:
+        """Move a recovering group to the end of the queue."""
+        self.recovering[group_id] = self.recovering.pop(group_id)
+
+    def finish_recovery(self, group_id: GroupId) -> None:
+        """Let a recovering group serve reads again."""
+        del self.recovering[group_id]
+
+    def update_keyspaces(self, old: Mapping[int, Placement], new: Mapping[int, Placement]) -> None:
+        """Adjust the state to a new layout, given the placements by keyspace ID before and after.
+
+        If a keyspace was dropped, this takes time proportional to the size of the cache.
+        """
+        for keyspace, placement in new.items():
+            if keyspace not in old:
+                self.trees.add_keyspace(keyspace)
+            elif placement is not old[keyspace]:
+                self._invalidate_new_trees(old[keyspace], placement)
+        for keyspace in old:
+            if keyspace not in new:
+                self.cache.drop(keyspace)
+                self.trees.drop(keyspace)
+                self.corrupt_rows.remove_keyspace(keyspace)
+                self.pending_writes.remove_keyspace(keyspace)
+
+    def _invalidate_new_trees(self, old: Placement, new: Placement) -> None:
+        """Schedule a Merkle tree rebuild for each newly assigned group whose tree is unknown."""
+        for group, is_replica in enumerate(new.is_leaderless_replica):
+            is_new = is_replica and not old.is_leaderless_replica[group]
+            if is_new and not self.trees.is_known(new.keyspace_id, group):
+                self.trees.invalidate(new.keyspace_id, group)
+
+    def _send_to_store(
+        self, operation: object, on_response: ResponseCallback, deadline_ms: int
+    ) -> None:
+        self._runtime.send_request(STORE, operation, deadline_ms, on_response)

@@ -1,0 +1,114 @@
+"""The cluster layout that this node currently uses, with lookup tables for its keyspaces.
+
+`node/topology/sync.py` decides when the layout changes. All other subsystems only read it.
+"""
+
+from collections.abc import Callable
+
+from dynakv.core.topology.layout import Keyspace, Layout, NodeId
+from dynakv.node.state.placement import Placement
+
+
+class Topology:
+    """The current layout of one node, and what the node knows about newer layouts.
+
+    Attributes:
+        layout: The current layout. It is always durable on this node.
+        layout_digest: The digest of `layout`.
+        by_id: The placement of every keyspace by its ID, including the meta group's keyspace.
+        by_name: The placement of every keyspace that clients can use, by its name.
+        newest_epoch: The highest epoch that this node has seen anywhere in the cluster.
+        restored: True while the node may have lost a layout that it once had, because it was
+            restored or rolled back. The lost layout may have had keyspaces that `layout` lacks.
+    """
+
+    def __init__(self, layout: Layout, node_id: NodeId, *, restored: bool) -> None:
+        """Start with the layout that was read from the data directory of node `node_id`."""
+        self._node_id = node_id
+        self.layout = layout
+        self.layout_digest = layout.digest()
+        self.newest_epoch = layout.epoch
+        self.restored = restored
+        self.by_id: dict[int, Placement] = {}
+        self.by_name: dict[str, Placement] = {}
+        # The oldest accepted epoch of each keyspace in the layout that is being written to disk.
+        self._next_oldest_epochs: dict[int, int] = {}
+        self._listeners: list[Callable[[], None]] = []
+        self._build_placements()
+
+    def peer_ids(self) -> list[NodeId]:
+        """Return the IDs of all other members, in the order of the layout."""
+        return [m.node_id for m in self.layout.members if m.node_id != self._node_id]
+
+    def leaderless_groups(self) -> list[tuple[int, int]]:
+        """Return (keyspace ID, group) of every leaderless shard group that this node replicates."""
+        return [
+            (keyspace, group)
+            for keyspace, placement in self.by_id.items()
+            for group, is_replica in enumerate(placement.is_leaderless_replica)
+            if is_replica
+        ]
+
+    def is_meta(self, keyspace_id: int) -> bool:
+        """Return whether a keyspace is the system keyspace of the meta group."""
+        return keyspace_id == self.layout.meta.keyspace_id
+
+    def oldest_accepted_epoch(self, placement: Placement) -> int:
+        """Return the oldest epoch that a peer's request for this keyspace may carry.
+
+        A new layout raises this limit as soon as it is being written to disk, before it is applied.
+        """
+        upcoming = self._next_oldest_epochs.get(placement.keyspace_id, 0)
+        return max(placement.oldest_accepted_epoch, upcoming)
+
+    def subscribe(self, listener: Callable[[], None]) -> None:
+        """Call `listener` after each new layout has been applied, in the order of subscription."""
+        self._listeners.append(listener)
+
+    # --- changes -----------------------------------------------------------------------------
+
+    def observe_epoch(self, epoch: int) -> None:
+        """Record that another node of this cluster has a layout with this epoch."""
+        self.newest_epoch = max(self.newest_epoch, epoch)
+
+    def reset_newest_epoch(self, newest_peer_epoch: int) -> None:
+        """Recompute `newest_epoch` after a peer's layout was rejected as conflicting."""
+        self.newest_epoch = max(self.layout.epoch, newest_peer_epoch)
+
+    def set_restored(self, *, restored: bool) -> None:
+        """Record whether the node may have lost a layout that it once had."""
+        self.restored = restored
+
+    def prepare_layout(self, layout: Layout) -> None:
+        """Stop accepting the epochs that a layout rejects, because it is about to be written."""
+        self._next_oldest_epochs = {
+            int(keyspace.keyspace_id): keyspace.oldest_accepted_epoch
+            for keyspace in layout.keyspaces
+        }
+
+    def set_layout(self, layout: Layout) -> None:
+        """Replace the layout. Use `Context.apply_layout`, which also updates the other state."""
+        assert layout.epoch > self.layout.epoch
+        self.layout = layout
+        self.layout_digest = layout.digest()
+        self.observe_epoch(layout.epoch)
+        self._build_placements()
+
+    def notify_listeners(self) -> None:
+        """Call all subscribers, once the rest of the shared state matches the new layout."""
+        for listener in self._listeners:
+            listener()
+
+    def _build_placements(self) -> None:
+        placements = [self._placement_of(keyspace) for keyspace in self.layout.all_keyspaces]
+        self.by_id = {placement.keyspace_id: placement for placement in placements}
+        # The meta group's keyspace comes last and is hidden from clients.
+        visible = placements[: len(self.layout.keyspaces)]
+        self.by_name = {placement.name: placement for placement in visible}
+
+    def _placement_of(self, keyspace: Keyspace) -> Placement:
+        """Return the placement of a keyspace, reusing the existing object if nothing changed."""
+        existing = self.by_id.get(int(keyspace.keyspace_id))
+        if existing is not None and existing.keyspace == keyspace:
+            return existing
+        return Placement(keyspace, self._node_id)
