@@ -1,0 +1,54 @@
+# Sourced by .ci/run and .ci/nightly. It changes into a fresh clone of the current commit, so
+# uncommitted changes are not tested.
+
+root=$(cd "$(dirname "${BASH_SOURCE[0]}")/.." && pwd)
+
+# Some tests need these programs and skip without them, so a failed installation is not fatal.
+install_test_programs() {
+    local missing=() sudo=()
+    command -v redis-server >/dev/null || missing+=(redis-server)
+    command -v redis-cli >/dev/null || missing+=(redis-tools)
+    command -v faketime >/dev/null || missing+=(faketime)
+    command -v strace >/dev/null || missing+=(strace)
+    [ "${#missing[@]}" -gt 0 ] || return 0
+    [ "$(id -u)" = 0 ] || sudo=(sudo -n)
+    {
+        "${sudo[@]}" timeout 60 apt-get update -q &&
+            "${sudo[@]}" timeout 120 env DEBIAN_FRONTEND=noninteractive \
+                apt-get install -qy --no-install-recommends "${missing[@]}"
+    } >/dev/null 2>&1 || echo "Could not install ${missing[*]}. The tests that need them will skip."
+}
+install_test_programs
+
+# Other projects' test data is not in the repository (see CONTRIBUTING.md). Use the folders that
+# the environment names, or else look for them in the directories next to the checkout.
+for folder in "$root"/../*/raft-testdata; do
+    [ ! -d "$folder" ] || export DYNAKV_RAFT_TESTDATA="${DYNAKV_RAFT_TESTDATA:-$folder}"
+done
+for folder in "$root"/../*/histories; do
+    [ ! -f "$folder/verdicts.tsv" ] || export DYNAKV_HISTORIES="${DYNAKV_HISTORIES:-$folder}"
+done
+
+work=$(mktemp -d)
+trap 'rm -rf "$work"' EXIT
+git clone --quiet "$root" "$work/dynakv"
+cd "$work/dynakv" || exit
+
+export PIP_CONSTRAINT="$PWD/.ci/constraints.txt"
+# The tests start hundreds of processes. Without cached bytecode, each would compile DynaKV again.
+unset PYTHONDONTWRITEBYTECODE
+
+# Run one step and go on if it fails, so that a run reports every failure. Call `finish` at the end.
+failed=()
+step() {
+    local started=$SECONDS
+    echo "+ $*"
+    "$@" || failed+=("$*")
+    echo "  ($((SECONDS - started)) s)"
+}
+
+finish() {
+    [ "${#failed[@]}" -gt 0 ] || { echo "All steps passed in $SECONDS s."; exit 0; }
+    printf 'FAILED: %s\n' "${failed[@]}" >&2
+    exit 1
+}
