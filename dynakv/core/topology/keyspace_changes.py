@@ -172,8 +172,7 @@ def _validate_create(layout: Layout, settings: KeyspaceSettings) -> Failure | No
     if count >= limits.topology.KEYSPACES_MAX:
         return _precondition(
             f"the cluster already has {count} keyspaces, and at most "
-            f"{limits.topology.KEYSPACES_MAX} are "
-            "allowed"
+            f"{limits.topology.KEYSPACES_MAX} are allowed"
         )
     return _check_redis_db_free(layout, settings.name, settings.redis_number)
 

@@ -208,9 +208,8 @@ def _alter_member(member: Member, change: SetWeight | SetZone | SetAddress) -> M
 def _check_member(member: Member) -> str | None:
     if not 0 <= member.weight <= limits.topology.WEIGHT_MAX:
         return (
-            f"{member.node_id!r}: the weight must be between 0 and {limits.topology.WEIGHT_MAX}, not "
-            f""
-            f"{member.weight}"
+            f"{member.node_id!r}: the weight must be between 0 and "
+            f"{limits.topology.WEIGHT_MAX}, not {member.weight}"
         )
     for field, text, bytes_max in (
         ("node ID", member.node_id, limits.topology.NODE_ID_BYTES_MAX),
