@@ -52,7 +52,7 @@ log = structlog.get_logger()
 class Links(Protocol):
     """What the driver needs of the links to the peers (`transport/peers.py`)."""
 
-    def send(self, ask: SendRequest) -> None:
+    def send(self, ask: SendRequest, /) -> None:
         """Hand over an ask; exactly one reply comes back through `Driver.replied`."""
 
     def flush(self) -> None:

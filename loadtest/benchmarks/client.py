@@ -120,7 +120,11 @@ async def _measure_all(endpoints: list[str], options: argparse.Namespace) -> Non
 
 def main() -> None:
     """Run the benchmark and print one JSON object per measurement."""
-    parser = argparse.ArgumentParser(description=__doc__)
+    parser = argparse.ArgumentParser(
+        prog="python -m loadtest.benchmarks.client",
+        description=__doc__,
+        formatter_class=argparse.RawDescriptionHelpFormatter,
+    )
     parser.add_argument(
         "--endpoints", help="host:port,... of a running cluster (default: start a demo cluster)"
     )

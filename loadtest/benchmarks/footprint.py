@@ -38,7 +38,9 @@ async def _preload(system: System, workload: Workload) -> None:
 def main(arguments: Sequence[str] | None = None) -> None:
     """Run the benchmark and print the results."""
     parser = argparse.ArgumentParser(
-        prog="python -m loadtest.benchmarks.footprint", description=__doc__
+        prog="python -m loadtest.benchmarks.footprint",
+        description=__doc__,
+        formatter_class=argparse.RawDescriptionHelpFormatter,
     )
     parser.add_argument("--keys", type=int, default=1_000_000, help="number of keys")
     parser.add_argument("--value-bytes", type=int, default=1 << 10, help="size of each value")

@@ -142,7 +142,11 @@ async def _wait_until_joined(endpoints: list[str]) -> float:
 
 def main() -> None:
     """Run the benchmark and print the report."""
-    parser = argparse.ArgumentParser(description=__doc__.split("\n")[0] if __doc__ else "")
+    parser = argparse.ArgumentParser(
+        prog="python -m loadtest.benchmarks.join",
+        description=__doc__,
+        formatter_class=argparse.RawDescriptionHelpFormatter,
+    )
     parser.add_argument(
         "--megabytes", type=int, default=100, help="total size of the values, before replication"
     )

@@ -248,7 +248,11 @@ def profile(kind: str, callers: int, keys: int, keys_total: int) -> None:
 
 
 def main() -> None:
-    parser = argparse.ArgumentParser(description=__doc__.splitlines()[0])
+    parser = argparse.ArgumentParser(
+        prog="python -m loadtest.benchmarks.node",
+        description=__doc__,
+        formatter_class=argparse.RawDescriptionHelpFormatter,
+    )
     parser.add_argument("--keys", type=int, default=60_000, help="number of keys per measurement")
     parser.add_argument(
         "--profile",

@@ -95,7 +95,9 @@ def _measure_rows(
 def main(arguments: Sequence[str] | None = None) -> None:
     """Run the benchmark. Exit with status 1 and a message if it cannot run."""
     parser = argparse.ArgumentParser(
-        prog="python -m loadtest.benchmarks.redis", description=__doc__
+        prog="python -m loadtest.benchmarks.redis",
+        description=__doc__,
+        formatter_class=argparse.RawDescriptionHelpFormatter,
     )
     parser.add_argument("--rounds", type=int, default=7, help="number of rounds")
     parser.add_argument("--seconds", type=float, default=1.0, help="duration of each measurement")

@@ -15,6 +15,7 @@ import tempfile
 import time
 from pathlib import Path
 from random import Random
+from typing import Any
 
 from dynakv.codec import frame as codec_frame
 from dynakv.core.record import make_record
@@ -52,16 +53,17 @@ class InProcessTransport:
 
     def send(self, request: SendRequest) -> None:
         network, source = self._network, self._network.drivers[self._sender]
+        outgoing: Any = request.message
         raw = codec_frame.frame(
             source.header(),
-            [codec_frame.ask_part(request.call_id, 10_000, request.message)],  # type: ignore[arg-type]
+            [codec_frame.ask_part(request.call_id, 10_000, outgoing)],
         )
         network.bytes += len(raw)
         frame = codec_frame.decode_frame(raw)
         target = network.drivers[request.to]
 
-        def on_response(reply: object) -> None:
-            part = codec_frame.reply_part(request.call_id, reply)  # type: ignore[arg-type]
+        def on_response(reply: Any) -> None:
+            part = codec_frame.reply_part(request.call_id, reply)
             raw_response = codec_frame.frame(target.header(), [part])
             network.bytes += len(raw_response)
             decoded = codec_frame.decode_frame(raw_response)
@@ -132,7 +134,11 @@ async def run(keys: int, value_bytes: int, differing: int, pause_ms: int, direct
 
 
 def main() -> None:
-    parser = argparse.ArgumentParser(description=__doc__)
+    parser = argparse.ArgumentParser(
+        prog="python -m loadtest.benchmarks.repair",
+        description=__doc__,
+        formatter_class=argparse.RawDescriptionHelpFormatter,
+    )
     parser.add_argument("--keys", type=int, default=1_000_000, help="number of keys")
     parser.add_argument("--value-bytes", type=int, default=100, help="size of each value")
     parser.add_argument("--differing", type=int, default=1, help="keys missing on one node")

@@ -111,7 +111,9 @@ def measure(
 def main(arguments: Sequence[str] | None = None) -> None:
     """Run the benchmark and print the results."""
     parser = argparse.ArgumentParser(
-        prog="python -m loadtest.benchmarks.repair_impact", description=__doc__
+        prog="python -m loadtest.benchmarks.repair_impact",
+        description=__doc__,
+        formatter_class=argparse.RawDescriptionHelpFormatter,
     )
     parser.add_argument("--rounds", type=int, default=7, help="number of rounds")
     parser.add_argument("--seconds", type=float, default=5.0, help="duration of each window")

@@ -170,7 +170,9 @@ def _worst(balances: Sequence[Balance]) -> Balance:
 def main(arguments: Sequence[str] | None = None) -> None:
     """Compute and print the table."""
     parser = argparse.ArgumentParser(
-        prog="python -m loadtest.benchmarks.ring_balance", description=__doc__
+        prog="python -m loadtest.benchmarks.ring_balance",
+        description=__doc__,
+        formatter_class=argparse.RawDescriptionHelpFormatter,
     )
     parser.add_argument(
         "--groups", type=int, default=GROUPS, help=f"number of shard groups (default: {GROUPS})"

@@ -403,7 +403,11 @@ async def print_mixed_tables(store: Store, keys: RequestFactory, seconds: float)
 
 
 def main() -> None:
-    parser = argparse.ArgumentParser(description=__doc__.splitlines()[0])
+    parser = argparse.ArgumentParser(
+        prog="python -m loadtest.benchmarks.storage",
+        description=__doc__,
+        formatter_class=argparse.RawDescriptionHelpFormatter,
+    )
     parser.add_argument(
         "--directory", type=Path, default=None, help="directory to write to (default: TMPDIR)"
     )
