@@ -96,18 +96,34 @@ os.register_at_fork(before=_wait_for_grpc_shutdown, after_in_child=lambda: _inhe
 
 Call = Callable[..., Awaitable[Any]]
 
-_SERVICE: Final = "/dynakv.v1.KVStore/"
 _STATE = grpc.ChannelConnectivity
 _Closed = grpc.aio.UsageError  # what a call on a closed channel raises
-_METHODS: Final[dict[str, tuple[type[Message], type[Message]]]] = {
-    "Pipeline": (pb.PipelineRequest, pb.PipelineResponse),
-    "List": (pb.ListRequest, pb.ListResponse),
-    "Handshake": (pb.HandshakeRequest, pb.HandshakeResponse),
-    "CreateKeyspace": (keyspaces_pb2.CreateKeyspaceRequest, keyspaces_pb2.CreateKeyspaceResponse),
-    "AlterKeyspace": (keyspaces_pb2.AlterKeyspaceRequest, keyspaces_pb2.AlterKeyspaceResponse),
-    "DropKeyspace": (keyspaces_pb2.DropKeyspaceRequest, keyspaces_pb2.DropKeyspaceResponse),
-    "ListKeyspaces": (keyspaces_pb2.ListKeyspacesRequest, keyspaces_pb2.ListKeyspacesResponse),
-    "GetRingState": (ring_pb2.GetRingStateRequest, ring_pb2.GetRingStateResponse),
+# The service, request type and response type of each method that the client calls.
+_METHODS: Final[dict[str, tuple[str, type[Message], type[Message]]]] = {
+    "Pipeline": ("KVStore", pb.PipelineRequest, pb.PipelineResponse),
+    "List": ("KVStore", pb.ListRequest, pb.ListResponse),
+    "Handshake": ("KVStore", pb.HandshakeRequest, pb.HandshakeResponse),
+    "CreateKeyspace": (
+        "Cluster",
+        keyspaces_pb2.CreateKeyspaceRequest,
+        keyspaces_pb2.CreateKeyspaceResponse,
+    ),
+    "AlterKeyspace": (
+        "Cluster",
+        keyspaces_pb2.AlterKeyspaceRequest,
+        keyspaces_pb2.AlterKeyspaceResponse,
+    ),
+    "DropKeyspace": (
+        "Cluster",
+        keyspaces_pb2.DropKeyspaceRequest,
+        keyspaces_pb2.DropKeyspaceResponse,
+    ),
+    "ListKeyspaces": (
+        "Cluster",
+        keyspaces_pb2.ListKeyspacesRequest,
+        keyspaces_pb2.ListKeyspacesResponse,
+    ),
+    "GetRingState": ("KVStore", ring_pb2.GetRingStateRequest, ring_pb2.GetRingStateResponse),
 }
 _OPTIONS: Final = [
     ("grpc.max_receive_message_length", limits.transport.MESSAGE_BYTES_MAX),
@@ -136,12 +152,12 @@ class _Node:
             name: cast(
                 "Call",
                 self.channel.unary_unary(
-                    _SERVICE + name,
+                    f"/dynakv.v1.{service}/{name}",
                     request_serializer=request.SerializeToString,
                     response_deserializer=response.FromString,
                 ),
             )
-            for name, (request, response) in _METHODS.items()
+            for name, (service, request, response) in _METHODS.items()
         }
 
 

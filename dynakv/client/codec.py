@@ -112,7 +112,7 @@ def all_of(keys: Sequence[bytes], shapes: Sequence[Callable[[Result], Any]]) -> 
         unmet = {
             i: entry(keys[i], result)
             for i, result in enumerate(results)
-            if result.kind == Result.KIND_UNMET
+            if result.kind == Result.KIND_CONDITION_FAILED
         }
         if unmet:
             return ConditionError(unmet)
@@ -123,9 +123,9 @@ def all_of(keys: Sequence[bytes], shapes: Sequence[Callable[[Result], Any]]) -> 
 
 def _error_of(result: Result) -> DynaKVError | None:
     match result.kind:
-        case Result.KIND_WRONG:
+        case Result.KIND_INVALID_OPERATION:
             return UsageError(f"{result.reason}; nothing was changed")
-        case Result.KIND_DONE | Result.KIND_UNMET | Result.KIND_SKIPPED:
+        case Result.KIND_APPLIED | Result.KIND_CONDITION_FAILED | Result.KIND_SKIPPED:
             return None
         case _:  # forgotten, or a word newer than this client, which promises nothing
             return UnknownOutcomeError(_FORGOTTEN)
@@ -148,7 +148,7 @@ def number(result: Result) -> int:
 
 def attempt(key: bytes, result: Result) -> Attempt:
     """Return what became of a write under a condition."""
-    is_applied = result.kind == Result.KIND_DONE
+    is_applied = result.kind == Result.KIND_APPLIED
     return Attempt(is_applied, _stamp(result) if is_applied else None, entry(key, result))
 
 
@@ -303,7 +303,7 @@ def _batch_of(op: Op) -> pb.Batch:
         sequence=op.sequence,
         settled_below=window.floor,
         issued_ms=op.issued_ms,
-        first=not op.is_maybe_done,
+        first_attempt=not op.is_maybe_done,
     )
     return pb.Batch(operations=op.operations, request_id=request_id)
 
@@ -353,13 +353,13 @@ def results_of(ops: Sequence[Op], result: pb.StepResult) -> list[Any] | None:
     count = len(ops)
     match ops[0].kind:
         case Kind.GET:
-            return _found_of(ops, result.found)
+            return _found_of(ops, result.get)
         case Kind.PUT | Kind.DELETE:
-            return _written_of(ops, result.stored)
+            return _written_of(ops, result.put)
         case Kind.EXECUTE:
-            return _shaped(ops, result.executed.batches)
+            return _shaped(ops, result.execute.batches)
         case Kind.EXPIRE | Kind.PERSIST:
-            applied = result.applied.applied
+            applied = result.expire.applied
             return applied[:] if len(applied) == count else None
 
 
@@ -390,7 +390,7 @@ def leaders_of(result: pb.StepResult) -> Iterator[tuple[int, str]]:
                 yield entry, error.leader
 
 
-def _found_of(ops: Sequence[Op], columns: pb.FoundEntries) -> list[Any] | None:
+def _found_of(ops: Sequence[Op], columns: pb.GetResults) -> list[Any] | None:
     if not len(ops) == len(columns.found) == len(columns.values):
         return None
     if any(op.wants_entry for op in ops):
@@ -402,7 +402,7 @@ def _found_of(ops: Sequence[Op], columns: pb.FoundEntries) -> list[Any] | None:
     ]
 
 
-def _entries_of(ops: Sequence[Op], columns: pb.FoundEntries) -> list[Any] | None:
+def _entries_of(ops: Sequence[Op], columns: pb.GetResults) -> list[Any] | None:
     expiries = columns.expires_at_ms[:] or [0] * len(ops)
     if not len(ops) == len(columns.times) == len(columns.writers) == len(expiries):
         return None
@@ -417,7 +417,7 @@ def _entries_of(ops: Sequence[Op], columns: pb.FoundEntries) -> list[Any] | None
     ]
 
 
-def _written_of(ops: Sequence[Op], columns: pb.StoredEntries) -> list[Written] | None:
+def _written_of(ops: Sequence[Op], columns: pb.PutResults) -> list[Written] | None:
     if not len(ops) == len(columns.times) == len(columns.writers):
         return None
     stamps = map(Stamp, columns.times, columns.writers)
@@ -431,7 +431,7 @@ def _written_of(ops: Sequence[Op], columns: pb.StoredEntries) -> list[Written] |
     ]
 
 
-def observed_of(key: bytes, seen: pb.Observed) -> Entry:
+def observed_of(key: bytes, seen: pb.PreviousValue) -> Entry:
     """Return what was seen before a write."""
     if not seen.found:
         return Entry(key, None, None)
@@ -471,10 +471,10 @@ def ring_of(ring: ring_pb2.GetRingStateResponse, endpoints: dict[str, str]) -> R
                 keyspace.name,
                 word(ring_pb2.Mode, keyspace.mode),
                 keyspace.n,
-                keyspace.rq,
-                keyspace.wq,
+                keyspace.read_quorum,
+                keyspace.write_quorum,
                 keyspace.hash_tags,
-                word(ring_pb2.Level, keyspace.default_level),
+                word(ring_pb2.ConsistencyLevel, keyspace.default_level),
                 keyspace.default_ttl_ms,
                 tuple(tuple(ids[i] for i in group.replicas) for group in keyspace.groups),
             )

@@ -50,7 +50,7 @@ class KeyspaceInfo(Struct, frozen=True):
     hash_tags: bool
     default_level: str
     default_ttl_ms: int  # 0: none
-    redis_number: int | None  # what SELECT calls it
+    redis_db: int | None  # what SELECT calls it
     n: int  # replicas in effect
     rq: int  # answers of a quorum read
     wq: int  # durable copies of a quorum write
@@ -76,12 +76,12 @@ def list_of(reply: pb.ListKeyspacesResponse) -> KeyspaceList:
             replicas=k.replicas_wanted,
             groups=k.group_count,
             hash_tags=k.hash_tags,
-            default_level=codec.word(ring_pb2.Level, k.default_level),
+            default_level=codec.word(ring_pb2.ConsistencyLevel, k.default_level),
             default_ttl_ms=k.default_ttl_ms,
-            redis_number=k.redis_number if k.HasField("redis_number") else None,
+            redis_db=k.redis_db if k.HasField("redis_db") else None,
             n=k.n,
-            rq=k.rq,
-            wq=k.wq,
+            rq=k.read_quorum,
+            wq=k.write_quorum,
         )
         for k in reply.keyspaces
     )
@@ -98,7 +98,7 @@ def creation(
     mode: object = None,
     default_level: object = None,
     default_ttl: timedelta | None = None,
-    redis_number: object = None,
+    redis_db: object = None,
     if_epoch: object = None,
 ) -> pb.CreateKeyspaceRequest:
     """Return the request for a new keyspace; what is None is left to the cluster's defaults."""
@@ -110,7 +110,7 @@ def creation(
         hash_tags=bool(hash_tags),
         default_level=arguments.level(default_level),  # type: ignore[arg-type]
         default_ttl_ms=arguments.ttl_ms(default_ttl) if default_ttl else 0,
-        redis_number=_number("redis_number", redis_number, limits.topology.REDIS_DB_MAX),
+        redis_db=_number("redis_db", redis_db, limits.topology.REDIS_DB_MAX),
         if_epoch=_number("if_epoch", if_epoch, _UINT64_MAX) or 0,
     )
 
@@ -120,8 +120,8 @@ def alteration(
     *,
     default_level: object = None,
     default_ttl: timedelta | None = None,
-    redis_number: object = None,
-    no_redis_number: bool = False,
+    redis_db: object = None,
+    no_redis_db: bool = False,
     if_epoch: object = None,
 ) -> pb.AlterKeyspaceRequest:
     """Return the request for a change of settings; what is None stays as it is."""
@@ -132,8 +132,8 @@ def alteration(
         name=arguments.keyspace(name),
         default_level=arguments.level(default_level),  # type: ignore[arg-type]
         default_ttl_ms=ttl_ms,
-        redis_number=_number("redis_number", redis_number, limits.topology.REDIS_DB_MAX),
-        no_redis_number=bool(no_redis_number),
+        redis_db=_number("redis_db", redis_db, limits.topology.REDIS_DB_MAX),
+        no_redis_db=bool(no_redis_db),
         if_epoch=_number("if_epoch", if_epoch, _UINT64_MAX) or 0,
     )
 
@@ -177,7 +177,7 @@ class AsyncKeyspaces:
         mode: Mode | str | None = None,
         default_level: ConsistencyLevel | str | None = None,
         default_ttl: timedelta | None = None,
-        redis_number: int | None = None,
+        redis_db: int | None = None,
         if_epoch: int | None = None,
         timeout: "Timeout | None" = None,
     ) -> KeyspaceChanged:
@@ -195,7 +195,7 @@ class AsyncKeyspaces:
             mode=mode,
             default_level=default_level,
             default_ttl=default_ttl,
-            redis_number=redis_number,
+            redis_db=redis_db,
             if_epoch=if_epoch,
         )
         return await self._change("CreateKeyspace", request, timeout)
@@ -206,8 +206,8 @@ class AsyncKeyspaces:
         *,
         default_level: ConsistencyLevel | str | None = None,
         default_ttl: timedelta | None = None,
-        redis_number: int | None = None,
-        no_redis_number: bool = False,
+        redis_db: int | None = None,
+        no_redis_db: bool = False,
         if_epoch: int | None = None,
         timeout: "Timeout | None" = None,
     ) -> KeyspaceChanged:
@@ -216,8 +216,8 @@ class AsyncKeyspaces:
             name,
             default_level=default_level,
             default_ttl=default_ttl,
-            redis_number=redis_number,
-            no_redis_number=no_redis_number,
+            redis_db=redis_db,
+            no_redis_db=no_redis_db,
             if_epoch=if_epoch,
         )
         return await self._change("AlterKeyspace", request, timeout)

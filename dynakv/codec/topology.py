@@ -60,21 +60,21 @@ MODES_OUT: Final = {
 def keyspace_message(keyspace: Keyspace) -> ring_pb2.Keyspace:
     """Return a keyspace without its groups."""
     settings = keyspace.settings
-    number = 0 if settings.name == DEFAULT_KEYSPACE else settings.redis_number
+    number = 0 if settings.name == DEFAULT_KEYSPACE else settings.redis_db
     return ring_pb2.Keyspace(
         keyspace_id=keyspace.keyspace_id,
         name=settings.name,
         mode=MODES_OUT[settings.mode],
         replicas_wanted=settings.replicas,
         n=keyspace.n,
-        rq=keyspace.read_quorum,
-        wq=keyspace.write_quorum,
+        read_quorum=keyspace.read_quorum,
+        write_quorum=keyspace.write_quorum,
         hash_tags=settings.hash_tags,
         default_level=LEVELS_OUT[settings.default_level],
         default_ttl_ms=settings.default_ttl_ms,
         group_count=settings.groups,
         epoch=keyspace.epoch,
-        redis_number=number,
+        redis_db=number,
     )
 
 
@@ -374,7 +374,7 @@ def creation_of(request: keyspaces_pb2.CreateKeyspaceRequest, timeout_ms: int) -
         hash_tags=request.hash_tags,
         default_level=level_of(request.default_level) or defaults.default_level,
         default_ttl_ms=request.default_ttl_ms,
-        redis_number=request.redis_number if request.HasField("redis_number") else None,
+        redis_db=request.redis_db if request.HasField("redis_db") else None,
     )
     return CreateKeyspace(settings, request.if_epoch, timeout_ms)
 
@@ -382,11 +382,11 @@ def creation_of(request: keyspaces_pb2.CreateKeyspaceRequest, timeout_ms: int) -
 def alteration_of(request: keyspaces_pb2.AlterKeyspaceRequest, timeout_ms: int) -> AlterKeyspace:
     """Return what a request asks for. Raises UsageError where it contradicts itself."""
     number: int | UnsetType | None = UNSET
-    if request.HasField("redis_number"):
-        number = request.redis_number
-    if request.no_redis_number:
+    if request.HasField("redis_db"):
+        number = request.redis_db
+    if request.no_redis_db:
         if number is not UNSET:
-            raise UsageError("redis_number and no_redis_number exclude each other: give one")
+            raise UsageError("redis_db and no_redis_db exclude each other: give one")
         number = None
     return AlterKeyspace(
         request.name,
@@ -413,19 +413,19 @@ def _creation(change: CreateKeyspace) -> keyspaces_pb2.CreateKeyspaceRequest:
         hash_tags=settings.hash_tags,
         default_level=LEVELS_OUT[settings.default_level],
         default_ttl_ms=settings.default_ttl_ms,
-        redis_number=settings.redis_number,
+        redis_db=settings.redis_db,
         if_epoch=change.if_epoch,
     )
 
 
 def _alteration(change: AlterKeyspace) -> keyspaces_pb2.AlterKeyspaceRequest:
     level: ConsistencyLevel | None = change.default_level
-    number = change.redis_number
+    number = change.redis_db
     return keyspaces_pb2.AlterKeyspaceRequest(
         name=change.keyspace,
         default_level=ring_pb2.LEVEL_UNSPECIFIED if level is None else LEVELS_OUT[level],
         default_ttl_ms=change.default_ttl_ms,
-        redis_number=None if isinstance(number, UnsetType) else number,
-        no_redis_number=number is None,
+        redis_db=None if isinstance(number, UnsetType) else number,
+        no_redis_db=number is None,
         if_epoch=change.if_epoch,
     )

@@ -25,7 +25,7 @@ _sym_db = _symbol_database.Default()
 from dynakv.v1 import ring_pb2 as dynakv_dot_v1_dot_ring__pb2
 
 
-DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n\x19\x64ynakv/v1/keyspaces.proto\x12\tdynakv.v1\x1a\x14\x64ynakv/v1/ring.proto\"\xae\x02\n\x15\x43reateKeyspaceRequest\x12\x0c\n\x04name\x18\x01 \x01(\t\x12\x1d\n\x04mode\x18\x02 \x01(\x0e\x32\x0f.dynakv.v1.Mode\x12\x15\n\x08replicas\x18\x03 \x01(\rH\x00\x88\x01\x01\x12\x13\n\x06groups\x18\x04 \x01(\rH\x01\x88\x01\x01\x12\x11\n\thash_tags\x18\x05 \x01(\x08\x12\'\n\rdefault_level\x18\x06 \x01(\x0e\x32\x10.dynakv.v1.Level\x12\x16\n\x0e\x64\x65\x66\x61ult_ttl_ms\x18\x07 \x01(\x03\x12\x19\n\x0credis_number\x18\x08 \x01(\rH\x02\x88\x01\x01\x12\x10\n\x08if_epoch\x18\t \x01(\x04\x12\x12\n\ncluster_id\x18\n \x01(\x06\x42\x0b\n\t_replicasB\t\n\x07_groupsB\x0f\n\r_redis_number\"I\n\x16\x43reateKeyspaceResponse\x12\x0b\n\x03hlc\x18\x01 \x01(\x06\x12\r\n\x05\x65poch\x18\x02 \x01(\x04\x12\x13\n\x0bkeyspace_id\x18\x03 \x01(\x06\"\xe8\x01\n\x14\x41lterKeyspaceRequest\x12\x0c\n\x04name\x18\x01 \x01(\t\x12\'\n\rdefault_level\x18\x02 \x01(\x0e\x32\x10.dynakv.v1.Level\x12\x1b\n\x0e\x64\x65\x66\x61ult_ttl_ms\x18\x03 \x01(\x03H\x00\x88\x01\x01\x12\x19\n\x0credis_number\x18\x04 \x01(\rH\x01\x88\x01\x01\x12\x17\n\x0fno_redis_number\x18\x05 \x01(\x08\x12\x10\n\x08if_epoch\x18\x06 \x01(\x04\x12\x12\n\ncluster_id\x18\x07 \x01(\x06\x42\x11\n\x0f_default_ttl_msB\x0f\n\r_redis_number\"H\n\x15\x41lterKeyspaceResponse\x12\x0b\n\x03hlc\x18\x01 \x01(\x06\x12\r\n\x05\x65poch\x18\x02 \x01(\x04\x12\x13\n\x0bkeyspace_id\x18\x03 \x01(\x06\"X\n\x13\x44ropKeyspaceRequest\x12\x0c\n\x04name\x18\x01 \x01(\t\x12\x10\n\x08if_epoch\x18\x02 \x01(\x04\x12\r\n\x05\x66orce\x18\x03 \x01(\x08\x12\x12\n\ncluster_id\x18\x04 \x01(\x06\"G\n\x14\x44ropKeyspaceResponse\x12\x0b\n\x03hlc\x18\x01 \x01(\x06\x12\r\n\x05\x65poch\x18\x02 \x01(\x04\x12\x13\n\x0bkeyspace_id\x18\x03 \x01(\x06\"*\n\x14ListKeyspacesRequest\x12\x12\n\ncluster_id\x18\x01 \x01(\x06\"\x96\x01\n\x15ListKeyspacesResponse\x12\x0b\n\x03hlc\x18\x01 \x01(\x06\x12\x13\n\x0b\x61nswered_by\x18\x02 \x01(\t\x12\r\n\x05\x65poch\x18\x03 \x01(\x04\x12\x14\n\x0cnewest_epoch\x18\x04 \x01(\x04\x12\x0e\n\x06\x62\x65hind\x18\x05 \x03(\t\x12&\n\tkeyspaces\x18\x06 \x03(\x0b\x32\x13.dynakv.v1.Keyspaceb\x06proto3')
+DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n\x19\x64ynakv/v1/keyspaces.proto\x12\tdynakv.v1\x1a\x14\x64ynakv/v1/ring.proto\"\xb1\x02\n\x15\x43reateKeyspaceRequest\x12\x0c\n\x04name\x18\x01 \x01(\t\x12\x1d\n\x04mode\x18\x02 \x01(\x0e\x32\x0f.dynakv.v1.Mode\x12\x15\n\x08replicas\x18\x03 \x01(\rH\x00\x88\x01\x01\x12\x13\n\x06groups\x18\x04 \x01(\rH\x01\x88\x01\x01\x12\x11\n\thash_tags\x18\x05 \x01(\x08\x12\x32\n\rdefault_level\x18\x06 \x01(\x0e\x32\x1b.dynakv.v1.ConsistencyLevel\x12\x16\n\x0e\x64\x65\x66\x61ult_ttl_ms\x18\x07 \x01(\x03\x12\x15\n\x08redis_db\x18\x08 \x01(\rH\x02\x88\x01\x01\x12\x10\n\x08if_epoch\x18\t \x01(\x04\x12\x12\n\ncluster_id\x18\n \x01(\x06\x42\x0b\n\t_replicasB\t\n\x07_groupsB\x0b\n\t_redis_db\"I\n\x16\x43reateKeyspaceResponse\x12\x0b\n\x03hlc\x18\x01 \x01(\x06\x12\r\n\x05\x65poch\x18\x02 \x01(\x04\x12\x13\n\x0bkeyspace_id\x18\x03 \x01(\x06\"\xe7\x01\n\x14\x41lterKeyspaceRequest\x12\x0c\n\x04name\x18\x01 \x01(\t\x12\x32\n\rdefault_level\x18\x02 \x01(\x0e\x32\x1b.dynakv.v1.ConsistencyLevel\x12\x1b\n\x0e\x64\x65\x66\x61ult_ttl_ms\x18\x03 \x01(\x03H\x00\x88\x01\x01\x12\x15\n\x08redis_db\x18\x04 \x01(\rH\x01\x88\x01\x01\x12\x13\n\x0bno_redis_db\x18\x05 \x01(\x08\x12\x10\n\x08if_epoch\x18\x06 \x01(\x04\x12\x12\n\ncluster_id\x18\x07 \x01(\x06\x42\x11\n\x0f_default_ttl_msB\x0b\n\t_redis_db\"H\n\x15\x41lterKeyspaceResponse\x12\x0b\n\x03hlc\x18\x01 \x01(\x06\x12\r\n\x05\x65poch\x18\x02 \x01(\x04\x12\x13\n\x0bkeyspace_id\x18\x03 \x01(\x06\"X\n\x13\x44ropKeyspaceRequest\x12\x0c\n\x04name\x18\x01 \x01(\t\x12\x10\n\x08if_epoch\x18\x02 \x01(\x04\x12\r\n\x05\x66orce\x18\x03 \x01(\x08\x12\x12\n\ncluster_id\x18\x04 \x01(\x06\"G\n\x14\x44ropKeyspaceResponse\x12\x0b\n\x03hlc\x18\x01 \x01(\x06\x12\r\n\x05\x65poch\x18\x02 \x01(\x04\x12\x13\n\x0bkeyspace_id\x18\x03 \x01(\x06\"*\n\x14ListKeyspacesRequest\x12\x12\n\ncluster_id\x18\x01 \x01(\x06\"\x96\x01\n\x15ListKeyspacesResponse\x12\x0b\n\x03hlc\x18\x01 \x01(\x06\x12\x13\n\x0b\x61nswered_by\x18\x02 \x01(\t\x12\r\n\x05\x65poch\x18\x03 \x01(\x04\x12\x14\n\x0cnewest_epoch\x18\x04 \x01(\x04\x12\x0e\n\x06\x62\x65hind\x18\x05 \x03(\t\x12&\n\tkeyspaces\x18\x06 \x03(\x0b\x32\x13.dynakv.v1.Keyspaceb\x06proto3')
 
 _globals = globals()
 _builder.BuildMessageAndEnumDescriptors(DESCRIPTOR, _globals)
@@ -33,19 +33,19 @@ _builder.BuildTopDescriptorsAndMessages(DESCRIPTOR, 'dynakv.v1.keyspaces_pb2', _
 if not _descriptor._USE_C_DESCRIPTORS:
   DESCRIPTOR._loaded_options = None
   _globals['_CREATEKEYSPACEREQUEST']._serialized_start=63
-  _globals['_CREATEKEYSPACEREQUEST']._serialized_end=365
-  _globals['_CREATEKEYSPACERESPONSE']._serialized_start=367
-  _globals['_CREATEKEYSPACERESPONSE']._serialized_end=440
-  _globals['_ALTERKEYSPACEREQUEST']._serialized_start=443
-  _globals['_ALTERKEYSPACEREQUEST']._serialized_end=675
-  _globals['_ALTERKEYSPACERESPONSE']._serialized_start=677
-  _globals['_ALTERKEYSPACERESPONSE']._serialized_end=749
-  _globals['_DROPKEYSPACEREQUEST']._serialized_start=751
-  _globals['_DROPKEYSPACEREQUEST']._serialized_end=839
-  _globals['_DROPKEYSPACERESPONSE']._serialized_start=841
-  _globals['_DROPKEYSPACERESPONSE']._serialized_end=912
-  _globals['_LISTKEYSPACESREQUEST']._serialized_start=914
-  _globals['_LISTKEYSPACESREQUEST']._serialized_end=956
-  _globals['_LISTKEYSPACESRESPONSE']._serialized_start=959
-  _globals['_LISTKEYSPACESRESPONSE']._serialized_end=1109
+  _globals['_CREATEKEYSPACEREQUEST']._serialized_end=368
+  _globals['_CREATEKEYSPACERESPONSE']._serialized_start=370
+  _globals['_CREATEKEYSPACERESPONSE']._serialized_end=443
+  _globals['_ALTERKEYSPACEREQUEST']._serialized_start=446
+  _globals['_ALTERKEYSPACEREQUEST']._serialized_end=677
+  _globals['_ALTERKEYSPACERESPONSE']._serialized_start=679
+  _globals['_ALTERKEYSPACERESPONSE']._serialized_end=751
+  _globals['_DROPKEYSPACEREQUEST']._serialized_start=753
+  _globals['_DROPKEYSPACEREQUEST']._serialized_end=841
+  _globals['_DROPKEYSPACERESPONSE']._serialized_start=843
+  _globals['_DROPKEYSPACERESPONSE']._serialized_end=914
+  _globals['_LISTKEYSPACESREQUEST']._serialized_start=916
+  _globals['_LISTKEYSPACESREQUEST']._serialized_end=958
+  _globals['_LISTKEYSPACESRESPONSE']._serialized_start=961
+  _globals['_LISTKEYSPACESRESPONSE']._serialized_end=1111
 # @@protoc_insertion_point(module_scope)

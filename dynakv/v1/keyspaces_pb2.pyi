@@ -8,7 +8,7 @@ from typing import ClassVar as _ClassVar, Optional as _Optional, Union as _Union
 DESCRIPTOR: _descriptor.FileDescriptor
 
 class CreateKeyspaceRequest(_message.Message):
-    __slots__ = ("name", "mode", "replicas", "groups", "hash_tags", "default_level", "default_ttl_ms", "redis_number", "if_epoch", "cluster_id")
+    __slots__ = ("name", "mode", "replicas", "groups", "hash_tags", "default_level", "default_ttl_ms", "redis_db", "if_epoch", "cluster_id")
     NAME_FIELD_NUMBER: _ClassVar[int]
     MODE_FIELD_NUMBER: _ClassVar[int]
     REPLICAS_FIELD_NUMBER: _ClassVar[int]
@@ -16,7 +16,7 @@ class CreateKeyspaceRequest(_message.Message):
     HASH_TAGS_FIELD_NUMBER: _ClassVar[int]
     DEFAULT_LEVEL_FIELD_NUMBER: _ClassVar[int]
     DEFAULT_TTL_MS_FIELD_NUMBER: _ClassVar[int]
-    REDIS_NUMBER_FIELD_NUMBER: _ClassVar[int]
+    REDIS_DB_FIELD_NUMBER: _ClassVar[int]
     IF_EPOCH_FIELD_NUMBER: _ClassVar[int]
     CLUSTER_ID_FIELD_NUMBER: _ClassVar[int]
     name: str
@@ -24,12 +24,12 @@ class CreateKeyspaceRequest(_message.Message):
     replicas: int
     groups: int
     hash_tags: bool
-    default_level: _ring_pb2.Level
+    default_level: _ring_pb2.ConsistencyLevel
     default_ttl_ms: int
-    redis_number: int
+    redis_db: int
     if_epoch: int
     cluster_id: int
-    def __init__(self, name: _Optional[str] = ..., mode: _Optional[_Union[_ring_pb2.Mode, str]] = ..., replicas: _Optional[int] = ..., groups: _Optional[int] = ..., hash_tags: bool = ..., default_level: _Optional[_Union[_ring_pb2.Level, str]] = ..., default_ttl_ms: _Optional[int] = ..., redis_number: _Optional[int] = ..., if_epoch: _Optional[int] = ..., cluster_id: _Optional[int] = ...) -> None: ...
+    def __init__(self, name: _Optional[str] = ..., mode: _Optional[_Union[_ring_pb2.Mode, str]] = ..., replicas: _Optional[int] = ..., groups: _Optional[int] = ..., hash_tags: bool = ..., default_level: _Optional[_Union[_ring_pb2.ConsistencyLevel, str]] = ..., default_ttl_ms: _Optional[int] = ..., redis_db: _Optional[int] = ..., if_epoch: _Optional[int] = ..., cluster_id: _Optional[int] = ...) -> None: ...
 
 class CreateKeyspaceResponse(_message.Message):
     __slots__ = ("hlc", "epoch", "keyspace_id")
@@ -42,22 +42,22 @@ class CreateKeyspaceResponse(_message.Message):
     def __init__(self, hlc: _Optional[int] = ..., epoch: _Optional[int] = ..., keyspace_id: _Optional[int] = ...) -> None: ...
 
 class AlterKeyspaceRequest(_message.Message):
-    __slots__ = ("name", "default_level", "default_ttl_ms", "redis_number", "no_redis_number", "if_epoch", "cluster_id")
+    __slots__ = ("name", "default_level", "default_ttl_ms", "redis_db", "no_redis_db", "if_epoch", "cluster_id")
     NAME_FIELD_NUMBER: _ClassVar[int]
     DEFAULT_LEVEL_FIELD_NUMBER: _ClassVar[int]
     DEFAULT_TTL_MS_FIELD_NUMBER: _ClassVar[int]
-    REDIS_NUMBER_FIELD_NUMBER: _ClassVar[int]
-    NO_REDIS_NUMBER_FIELD_NUMBER: _ClassVar[int]
+    REDIS_DB_FIELD_NUMBER: _ClassVar[int]
+    NO_REDIS_DB_FIELD_NUMBER: _ClassVar[int]
     IF_EPOCH_FIELD_NUMBER: _ClassVar[int]
     CLUSTER_ID_FIELD_NUMBER: _ClassVar[int]
     name: str
-    default_level: _ring_pb2.Level
+    default_level: _ring_pb2.ConsistencyLevel
     default_ttl_ms: int
-    redis_number: int
-    no_redis_number: bool
+    redis_db: int
+    no_redis_db: bool
     if_epoch: int
     cluster_id: int
-    def __init__(self, name: _Optional[str] = ..., default_level: _Optional[_Union[_ring_pb2.Level, str]] = ..., default_ttl_ms: _Optional[int] = ..., redis_number: _Optional[int] = ..., no_redis_number: bool = ..., if_epoch: _Optional[int] = ..., cluster_id: _Optional[int] = ...) -> None: ...
+    def __init__(self, name: _Optional[str] = ..., default_level: _Optional[_Union[_ring_pb2.ConsistencyLevel, str]] = ..., default_ttl_ms: _Optional[int] = ..., redis_db: _Optional[int] = ..., no_redis_db: bool = ..., if_epoch: _Optional[int] = ..., cluster_id: _Optional[int] = ...) -> None: ...
 
 class AlterKeyspaceResponse(_message.Message):
     __slots__ = ("hlc", "epoch", "keyspace_id")

@@ -1,10 +1,4 @@
-from dynakv.v1 import keyspaces_pb2 as _keyspaces_pb2
-from dynakv.v1 import node_status_pb2 as _node_status_pb2
-from dynakv.v1 import raft_pb2 as _raft_pb2
 from dynakv.v1 import ring_pb2 as _ring_pb2
-from dynakv.v1 import ring_changes_pb2 as _ring_changes_pb2
-from dynakv.v1 import snapshots_pb2 as _snapshots_pb2
-from dynakv.v1 import tasks_pb2 as _tasks_pb2
 from google.protobuf.internal import containers as _containers
 from google.protobuf.internal import enum_type_wrapper as _enum_type_wrapper
 from google.protobuf import descriptor as _descriptor
@@ -14,13 +8,13 @@ from typing import ClassVar as _ClassVar, Optional as _Optional, Union as _Union
 
 DESCRIPTOR: _descriptor.FileDescriptor
 
-class When(int, metaclass=_enum_type_wrapper.EnumTypeWrapper):
+class ExpireCondition(int, metaclass=_enum_type_wrapper.EnumTypeWrapper):
     __slots__ = ()
-    WHEN_ALWAYS: _ClassVar[When]
-    WHEN_NONE: _ClassVar[When]
-    WHEN_SOME: _ClassVar[When]
-    WHEN_LATER: _ClassVar[When]
-    WHEN_EARLIER: _ClassVar[When]
+    EXPIRE_CONDITION_ALWAYS: _ClassVar[ExpireCondition]
+    EXPIRE_CONDITION_IF_NO_EXPIRY: _ClassVar[ExpireCondition]
+    EXPIRE_CONDITION_IF_HAS_EXPIRY: _ClassVar[ExpireCondition]
+    EXPIRE_CONDITION_IF_LATER: _ClassVar[ExpireCondition]
+    EXPIRE_CONDITION_IF_EARLIER: _ClassVar[ExpireCondition]
 
 class Retry(int, metaclass=_enum_type_wrapper.EnumTypeWrapper):
     __slots__ = ()
@@ -29,11 +23,11 @@ class Retry(int, metaclass=_enum_type_wrapper.EnumTypeWrapper):
     RETRY_SAFE: _ClassVar[Retry]
     RETRY_SAME_STAMP: _ClassVar[Retry]
     RETRY_SAME_NODE: _ClassVar[Retry]
-WHEN_ALWAYS: When
-WHEN_NONE: When
-WHEN_SOME: When
-WHEN_LATER: When
-WHEN_EARLIER: When
+EXPIRE_CONDITION_ALWAYS: ExpireCondition
+EXPIRE_CONDITION_IF_NO_EXPIRY: ExpireCondition
+EXPIRE_CONDITION_IF_HAS_EXPIRY: ExpireCondition
+EXPIRE_CONDITION_IF_LATER: ExpireCondition
+EXPIRE_CONDITION_IF_EARLIER: ExpireCondition
 RETRY_UNSPECIFIED: Retry
 RETRY_NEVER: Retry
 RETRY_SAFE: Retry
@@ -48,7 +42,7 @@ class Stamp(_message.Message):
     writer: int
     def __init__(self, time: _Optional[int] = ..., writer: _Optional[int] = ...) -> None: ...
 
-class Observed(_message.Message):
+class PreviousValue(_message.Message):
     __slots__ = ("found", "value", "stamp", "expires_at_ms")
     FOUND_FIELD_NUMBER: _ClassVar[int]
     VALUE_FIELD_NUMBER: _ClassVar[int]
@@ -71,18 +65,18 @@ class Condition(_message.Message):
     def __init__(self, present: bool = ..., value: _Optional[bytes] = ..., stamp: _Optional[_Union[Stamp, _Mapping]] = ...) -> None: ...
 
 class RequestId(_message.Message):
-    __slots__ = ("client", "sequence", "settled_below", "issued_ms", "first")
+    __slots__ = ("client", "sequence", "settled_below", "issued_ms", "first_attempt")
     CLIENT_FIELD_NUMBER: _ClassVar[int]
     SEQUENCE_FIELD_NUMBER: _ClassVar[int]
     SETTLED_BELOW_FIELD_NUMBER: _ClassVar[int]
     ISSUED_MS_FIELD_NUMBER: _ClassVar[int]
-    FIRST_FIELD_NUMBER: _ClassVar[int]
+    FIRST_ATTEMPT_FIELD_NUMBER: _ClassVar[int]
     client: int
     sequence: int
     settled_below: int
     issued_ms: int
-    first: bool
-    def __init__(self, client: _Optional[int] = ..., sequence: _Optional[int] = ..., settled_below: _Optional[int] = ..., issued_ms: _Optional[int] = ..., first: bool = ...) -> None: ...
+    first_attempt: bool
+    def __init__(self, client: _Optional[int] = ..., sequence: _Optional[int] = ..., settled_below: _Optional[int] = ..., issued_ms: _Optional[int] = ..., first_attempt: bool = ...) -> None: ...
 
 class PutRequest(_message.Message):
     __slots__ = ("keyspace", "key", "value", "ttl_ms", "expires_at_ms", "keep_ttl", "level", "w", "previous", "stamp", "condition", "request_id")
@@ -104,27 +98,27 @@ class PutRequest(_message.Message):
     ttl_ms: int
     expires_at_ms: int
     keep_ttl: bool
-    level: _ring_pb2.Level
+    level: _ring_pb2.ConsistencyLevel
     w: int
     previous: bool
     stamp: Stamp
     condition: Condition
     request_id: RequestId
-    def __init__(self, keyspace: _Optional[str] = ..., key: _Optional[bytes] = ..., value: _Optional[bytes] = ..., ttl_ms: _Optional[int] = ..., expires_at_ms: _Optional[int] = ..., keep_ttl: bool = ..., level: _Optional[_Union[_ring_pb2.Level, str]] = ..., w: _Optional[int] = ..., previous: bool = ..., stamp: _Optional[_Union[Stamp, _Mapping]] = ..., condition: _Optional[_Union[Condition, _Mapping]] = ..., request_id: _Optional[_Union[RequestId, _Mapping]] = ...) -> None: ...
+    def __init__(self, keyspace: _Optional[str] = ..., key: _Optional[bytes] = ..., value: _Optional[bytes] = ..., ttl_ms: _Optional[int] = ..., expires_at_ms: _Optional[int] = ..., keep_ttl: bool = ..., level: _Optional[_Union[_ring_pb2.ConsistencyLevel, str]] = ..., w: _Optional[int] = ..., previous: bool = ..., stamp: _Optional[_Union[Stamp, _Mapping]] = ..., condition: _Optional[_Union[Condition, _Mapping]] = ..., request_id: _Optional[_Union[RequestId, _Mapping]] = ...) -> None: ...
 
 class PutResponse(_message.Message):
-    __slots__ = ("hlc", "stamp", "previous", "unmet", "leader")
+    __slots__ = ("hlc", "stamp", "previous", "condition_failed", "leader")
     HLC_FIELD_NUMBER: _ClassVar[int]
     STAMP_FIELD_NUMBER: _ClassVar[int]
     PREVIOUS_FIELD_NUMBER: _ClassVar[int]
-    UNMET_FIELD_NUMBER: _ClassVar[int]
+    CONDITION_FAILED_FIELD_NUMBER: _ClassVar[int]
     LEADER_FIELD_NUMBER: _ClassVar[int]
     hlc: int
     stamp: Stamp
-    previous: Observed
-    unmet: bool
+    previous: PreviousValue
+    condition_failed: bool
     leader: str
-    def __init__(self, hlc: _Optional[int] = ..., stamp: _Optional[_Union[Stamp, _Mapping]] = ..., previous: _Optional[_Union[Observed, _Mapping]] = ..., unmet: bool = ..., leader: _Optional[str] = ...) -> None: ...
+    def __init__(self, hlc: _Optional[int] = ..., stamp: _Optional[_Union[Stamp, _Mapping]] = ..., previous: _Optional[_Union[PreviousValue, _Mapping]] = ..., condition_failed: bool = ..., leader: _Optional[str] = ...) -> None: ...
 
 class GetRequest(_message.Message):
     __slots__ = ("keyspace", "key", "level", "r", "max_age_ms")
@@ -135,10 +129,10 @@ class GetRequest(_message.Message):
     MAX_AGE_MS_FIELD_NUMBER: _ClassVar[int]
     keyspace: str
     key: bytes
-    level: _ring_pb2.Level
+    level: _ring_pb2.ConsistencyLevel
     r: int
     max_age_ms: int
-    def __init__(self, keyspace: _Optional[str] = ..., key: _Optional[bytes] = ..., level: _Optional[_Union[_ring_pb2.Level, str]] = ..., r: _Optional[int] = ..., max_age_ms: _Optional[int] = ...) -> None: ...
+    def __init__(self, keyspace: _Optional[str] = ..., key: _Optional[bytes] = ..., level: _Optional[_Union[_ring_pb2.ConsistencyLevel, str]] = ..., r: _Optional[int] = ..., max_age_ms: _Optional[int] = ...) -> None: ...
 
 class GetResponse(_message.Message):
     __slots__ = ("hlc", "found", "value", "stamp", "expires_at_ms", "leader")
@@ -168,27 +162,27 @@ class DeleteRequest(_message.Message):
     REQUEST_ID_FIELD_NUMBER: _ClassVar[int]
     keyspace: str
     key: bytes
-    level: _ring_pb2.Level
+    level: _ring_pb2.ConsistencyLevel
     w: int
     previous: bool
     stamp: Stamp
     condition: Condition
     request_id: RequestId
-    def __init__(self, keyspace: _Optional[str] = ..., key: _Optional[bytes] = ..., level: _Optional[_Union[_ring_pb2.Level, str]] = ..., w: _Optional[int] = ..., previous: bool = ..., stamp: _Optional[_Union[Stamp, _Mapping]] = ..., condition: _Optional[_Union[Condition, _Mapping]] = ..., request_id: _Optional[_Union[RequestId, _Mapping]] = ...) -> None: ...
+    def __init__(self, keyspace: _Optional[str] = ..., key: _Optional[bytes] = ..., level: _Optional[_Union[_ring_pb2.ConsistencyLevel, str]] = ..., w: _Optional[int] = ..., previous: bool = ..., stamp: _Optional[_Union[Stamp, _Mapping]] = ..., condition: _Optional[_Union[Condition, _Mapping]] = ..., request_id: _Optional[_Union[RequestId, _Mapping]] = ...) -> None: ...
 
 class DeleteResponse(_message.Message):
-    __slots__ = ("hlc", "stamp", "previous", "unmet", "leader")
+    __slots__ = ("hlc", "stamp", "previous", "condition_failed", "leader")
     HLC_FIELD_NUMBER: _ClassVar[int]
     STAMP_FIELD_NUMBER: _ClassVar[int]
     PREVIOUS_FIELD_NUMBER: _ClassVar[int]
-    UNMET_FIELD_NUMBER: _ClassVar[int]
+    CONDITION_FAILED_FIELD_NUMBER: _ClassVar[int]
     LEADER_FIELD_NUMBER: _ClassVar[int]
     hlc: int
     stamp: Stamp
-    previous: Observed
-    unmet: bool
+    previous: PreviousValue
+    condition_failed: bool
     leader: str
-    def __init__(self, hlc: _Optional[int] = ..., stamp: _Optional[_Union[Stamp, _Mapping]] = ..., previous: _Optional[_Union[Observed, _Mapping]] = ..., unmet: bool = ..., leader: _Optional[str] = ...) -> None: ...
+    def __init__(self, hlc: _Optional[int] = ..., stamp: _Optional[_Union[Stamp, _Mapping]] = ..., previous: _Optional[_Union[PreviousValue, _Mapping]] = ..., condition_failed: bool = ..., leader: _Optional[str] = ...) -> None: ...
 
 class ExpireRequest(_message.Message):
     __slots__ = ("keyspace", "key", "ttl_ms", "expires_at_ms", "level", "w", "request_id", "when")
@@ -204,11 +198,11 @@ class ExpireRequest(_message.Message):
     key: bytes
     ttl_ms: int
     expires_at_ms: int
-    level: _ring_pb2.Level
+    level: _ring_pb2.ConsistencyLevel
     w: int
     request_id: RequestId
-    when: When
-    def __init__(self, keyspace: _Optional[str] = ..., key: _Optional[bytes] = ..., ttl_ms: _Optional[int] = ..., expires_at_ms: _Optional[int] = ..., level: _Optional[_Union[_ring_pb2.Level, str]] = ..., w: _Optional[int] = ..., request_id: _Optional[_Union[RequestId, _Mapping]] = ..., when: _Optional[_Union[When, str]] = ...) -> None: ...
+    when: ExpireCondition
+    def __init__(self, keyspace: _Optional[str] = ..., key: _Optional[bytes] = ..., ttl_ms: _Optional[int] = ..., expires_at_ms: _Optional[int] = ..., level: _Optional[_Union[_ring_pb2.ConsistencyLevel, str]] = ..., w: _Optional[int] = ..., request_id: _Optional[_Union[RequestId, _Mapping]] = ..., when: _Optional[_Union[ExpireCondition, str]] = ...) -> None: ...
 
 class ExpireResponse(_message.Message):
     __slots__ = ("hlc", "applied", "leader")
@@ -229,10 +223,10 @@ class PersistRequest(_message.Message):
     REQUEST_ID_FIELD_NUMBER: _ClassVar[int]
     keyspace: str
     key: bytes
-    level: _ring_pb2.Level
+    level: _ring_pb2.ConsistencyLevel
     w: int
     request_id: RequestId
-    def __init__(self, keyspace: _Optional[str] = ..., key: _Optional[bytes] = ..., level: _Optional[_Union[_ring_pb2.Level, str]] = ..., w: _Optional[int] = ..., request_id: _Optional[_Union[RequestId, _Mapping]] = ...) -> None: ...
+    def __init__(self, keyspace: _Optional[str] = ..., key: _Optional[bytes] = ..., level: _Optional[_Union[_ring_pb2.ConsistencyLevel, str]] = ..., w: _Optional[int] = ..., request_id: _Optional[_Union[RequestId, _Mapping]] = ...) -> None: ...
 
 class PersistResponse(_message.Message):
     __slots__ = ("hlc", "applied", "leader")
@@ -373,8 +367,8 @@ class ExpireOperation(_message.Message):
     WHEN_FIELD_NUMBER: _ClassVar[int]
     ttl_ms: int
     expires_at_ms: int
-    when: When
-    def __init__(self, ttl_ms: _Optional[int] = ..., expires_at_ms: _Optional[int] = ..., when: _Optional[_Union[When, str]] = ...) -> None: ...
+    when: ExpireCondition
+    def __init__(self, ttl_ms: _Optional[int] = ..., expires_at_ms: _Optional[int] = ..., when: _Optional[_Union[ExpireCondition, str]] = ...) -> None: ...
 
 class ReadOperation(_message.Message):
     __slots__ = ()
@@ -391,17 +385,17 @@ class OperationResult(_message.Message):
     class Kind(int, metaclass=_enum_type_wrapper.EnumTypeWrapper):
         __slots__ = ()
         KIND_UNSPECIFIED: _ClassVar[OperationResult.Kind]
-        KIND_DONE: _ClassVar[OperationResult.Kind]
-        KIND_UNMET: _ClassVar[OperationResult.Kind]
-        KIND_WRONG: _ClassVar[OperationResult.Kind]
+        KIND_APPLIED: _ClassVar[OperationResult.Kind]
+        KIND_CONDITION_FAILED: _ClassVar[OperationResult.Kind]
+        KIND_INVALID_OPERATION: _ClassVar[OperationResult.Kind]
         KIND_SKIPPED: _ClassVar[OperationResult.Kind]
-        KIND_FORGOTTEN: _ClassVar[OperationResult.Kind]
+        KIND_SESSION_EXPIRED: _ClassVar[OperationResult.Kind]
     KIND_UNSPECIFIED: OperationResult.Kind
-    KIND_DONE: OperationResult.Kind
-    KIND_UNMET: OperationResult.Kind
-    KIND_WRONG: OperationResult.Kind
+    KIND_APPLIED: OperationResult.Kind
+    KIND_CONDITION_FAILED: OperationResult.Kind
+    KIND_INVALID_OPERATION: OperationResult.Kind
     KIND_SKIPPED: OperationResult.Kind
-    KIND_FORGOTTEN: OperationResult.Kind
+    KIND_SESSION_EXPIRED: OperationResult.Kind
     KIND_FIELD_NUMBER: _ClassVar[int]
     APPLIED_FIELD_NUMBER: _ClassVar[int]
     STAMP_FIELD_NUMBER: _ClassVar[int]
@@ -411,10 +405,10 @@ class OperationResult(_message.Message):
     kind: OperationResult.Kind
     applied: bool
     stamp: Stamp
-    previous: Observed
+    previous: PreviousValue
     number: int
     reason: str
-    def __init__(self, kind: _Optional[_Union[OperationResult.Kind, str]] = ..., applied: bool = ..., stamp: _Optional[_Union[Stamp, _Mapping]] = ..., previous: _Optional[_Union[Observed, _Mapping]] = ..., number: _Optional[int] = ..., reason: _Optional[str] = ...) -> None: ...
+    def __init__(self, kind: _Optional[_Union[OperationResult.Kind, str]] = ..., applied: bool = ..., stamp: _Optional[_Union[Stamp, _Mapping]] = ..., previous: _Optional[_Union[PreviousValue, _Mapping]] = ..., number: _Optional[int] = ..., reason: _Optional[str] = ...) -> None: ...
 
 class ListRequest(_message.Message):
     __slots__ = ("keyspace", "prefix", "start", "end", "cursor", "limit", "keys_only", "cluster_id")
@@ -468,13 +462,13 @@ class PipelineRequest(_message.Message):
     MAX_AGE_MS_FIELD_NUMBER: _ClassVar[int]
     CLUSTER_ID_FIELD_NUMBER: _ClassVar[int]
     keyspace: str
-    level: _ring_pb2.Level
+    level: _ring_pb2.ConsistencyLevel
     r: int
     w: int
     steps: _containers.RepeatedCompositeFieldContainer[Step]
     max_age_ms: int
     cluster_id: int
-    def __init__(self, keyspace: _Optional[str] = ..., level: _Optional[_Union[_ring_pb2.Level, str]] = ..., r: _Optional[int] = ..., w: _Optional[int] = ..., steps: _Optional[_Iterable[_Union[Step, _Mapping]]] = ..., max_age_ms: _Optional[int] = ..., cluster_id: _Optional[int] = ...) -> None: ...
+    def __init__(self, keyspace: _Optional[str] = ..., level: _Optional[_Union[_ring_pb2.ConsistencyLevel, str]] = ..., r: _Optional[int] = ..., w: _Optional[int] = ..., steps: _Optional[_Iterable[_Union[Step, _Mapping]]] = ..., max_age_ms: _Optional[int] = ..., cluster_id: _Optional[int] = ...) -> None: ...
 
 class Step(_message.Message):
     __slots__ = ("put", "get", "delete", "expire", "persist", "execute")
@@ -563,32 +557,32 @@ class PipelineResponse(_message.Message):
     def __init__(self, hlc: _Optional[int] = ..., results: _Optional[_Iterable[_Union[StepResult, _Mapping]]] = ...) -> None: ...
 
 class StepResult(_message.Message):
-    __slots__ = ("stored", "found", "applied", "executed", "leaders", "errors")
-    STORED_FIELD_NUMBER: _ClassVar[int]
-    FOUND_FIELD_NUMBER: _ClassVar[int]
-    APPLIED_FIELD_NUMBER: _ClassVar[int]
-    EXECUTED_FIELD_NUMBER: _ClassVar[int]
+    __slots__ = ("put", "get", "expire", "execute", "leaders", "errors")
+    PUT_FIELD_NUMBER: _ClassVar[int]
+    GET_FIELD_NUMBER: _ClassVar[int]
+    EXPIRE_FIELD_NUMBER: _ClassVar[int]
+    EXECUTE_FIELD_NUMBER: _ClassVar[int]
     LEADERS_FIELD_NUMBER: _ClassVar[int]
     ERRORS_FIELD_NUMBER: _ClassVar[int]
-    stored: StoredEntries
-    found: FoundEntries
-    applied: AppliedEntries
-    executed: ExecutedEntries
+    put: PutResults
+    get: GetResults
+    expire: ExpireResults
+    execute: ExecuteResults
     leaders: _containers.RepeatedCompositeFieldContainer[EntryLeader]
     errors: _containers.RepeatedCompositeFieldContainer[EntryErrors]
-    def __init__(self, stored: _Optional[_Union[StoredEntries, _Mapping]] = ..., found: _Optional[_Union[FoundEntries, _Mapping]] = ..., applied: _Optional[_Union[AppliedEntries, _Mapping]] = ..., executed: _Optional[_Union[ExecutedEntries, _Mapping]] = ..., leaders: _Optional[_Iterable[_Union[EntryLeader, _Mapping]]] = ..., errors: _Optional[_Iterable[_Union[EntryErrors, _Mapping]]] = ...) -> None: ...
+    def __init__(self, put: _Optional[_Union[PutResults, _Mapping]] = ..., get: _Optional[_Union[GetResults, _Mapping]] = ..., expire: _Optional[_Union[ExpireResults, _Mapping]] = ..., execute: _Optional[_Union[ExecuteResults, _Mapping]] = ..., leaders: _Optional[_Iterable[_Union[EntryLeader, _Mapping]]] = ..., errors: _Optional[_Iterable[_Union[EntryErrors, _Mapping]]] = ...) -> None: ...
 
-class StoredEntries(_message.Message):
+class PutResults(_message.Message):
     __slots__ = ("times", "writers", "previous")
     TIMES_FIELD_NUMBER: _ClassVar[int]
     WRITERS_FIELD_NUMBER: _ClassVar[int]
     PREVIOUS_FIELD_NUMBER: _ClassVar[int]
     times: _containers.RepeatedScalarFieldContainer[int]
     writers: _containers.RepeatedScalarFieldContainer[int]
-    previous: _containers.RepeatedCompositeFieldContainer[Observed]
-    def __init__(self, times: _Optional[_Iterable[int]] = ..., writers: _Optional[_Iterable[int]] = ..., previous: _Optional[_Iterable[_Union[Observed, _Mapping]]] = ...) -> None: ...
+    previous: _containers.RepeatedCompositeFieldContainer[PreviousValue]
+    def __init__(self, times: _Optional[_Iterable[int]] = ..., writers: _Optional[_Iterable[int]] = ..., previous: _Optional[_Iterable[_Union[PreviousValue, _Mapping]]] = ...) -> None: ...
 
-class FoundEntries(_message.Message):
+class GetResults(_message.Message):
     __slots__ = ("found", "values", "times", "writers", "expires_at_ms")
     FOUND_FIELD_NUMBER: _ClassVar[int]
     VALUES_FIELD_NUMBER: _ClassVar[int]
@@ -602,13 +596,13 @@ class FoundEntries(_message.Message):
     expires_at_ms: _containers.RepeatedScalarFieldContainer[int]
     def __init__(self, found: _Optional[_Iterable[bool]] = ..., values: _Optional[_Iterable[bytes]] = ..., times: _Optional[_Iterable[int]] = ..., writers: _Optional[_Iterable[int]] = ..., expires_at_ms: _Optional[_Iterable[int]] = ...) -> None: ...
 
-class AppliedEntries(_message.Message):
+class ExpireResults(_message.Message):
     __slots__ = ("applied",)
     APPLIED_FIELD_NUMBER: _ClassVar[int]
     applied: _containers.RepeatedScalarFieldContainer[bool]
     def __init__(self, applied: _Optional[_Iterable[bool]] = ...) -> None: ...
 
-class ExecutedEntries(_message.Message):
+class ExecuteResults(_message.Message):
     __slots__ = ("batches",)
     BATCHES_FIELD_NUMBER: _ClassVar[int]
     batches: _containers.RepeatedCompositeFieldContainer[BatchResult]

@@ -7,27 +7,27 @@ from typing import ClassVar as _ClassVar, Optional as _Optional, Union as _Union
 
 DESCRIPTOR: _descriptor.FileDescriptor
 
-class Held(int, metaclass=_enum_type_wrapper.EnumTypeWrapper):
+class RecordState(int, metaclass=_enum_type_wrapper.EnumTypeWrapper):
     __slots__ = ()
-    HELD_UNSPECIFIED: _ClassVar[Held]
-    HELD_NOTHING: _ClassVar[Held]
-    HELD_VALUE: _ClassVar[Held]
-    HELD_TOMBSTONE: _ClassVar[Held]
-    HELD_EXPIRED: _ClassVar[Held]
-    HELD_DAMAGED: _ClassVar[Held]
-HELD_UNSPECIFIED: Held
-HELD_NOTHING: Held
-HELD_VALUE: Held
-HELD_TOMBSTONE: Held
-HELD_EXPIRED: Held
-HELD_DAMAGED: Held
+    RECORD_STATE_UNSPECIFIED: _ClassVar[RecordState]
+    RECORD_STATE_ABSENT: _ClassVar[RecordState]
+    RECORD_STATE_VALUE: _ClassVar[RecordState]
+    RECORD_STATE_TOMBSTONE: _ClassVar[RecordState]
+    RECORD_STATE_EXPIRED: _ClassVar[RecordState]
+    RECORD_STATE_CORRUPT: _ClassVar[RecordState]
+RECORD_STATE_UNSPECIFIED: RecordState
+RECORD_STATE_ABSENT: RecordState
+RECORD_STATE_VALUE: RecordState
+RECORD_STATE_TOMBSTONE: RecordState
+RECORD_STATE_EXPIRED: RecordState
+RECORD_STATE_CORRUPT: RecordState
 
 class GetNodeStatusRequest(_message.Message):
     __slots__ = ()
     def __init__(self) -> None: ...
 
 class GetNodeStatusResponse(_message.Message):
-    __slots__ = ("node_id", "version", "cluster_id", "epoch", "layout_digest", "hlc", "wall_ms", "incarnation", "starts", "uptime_ms", "commit_sequence", "clock", "peers", "load", "cache", "store", "counters", "disk_full", "hints", "collection", "recovering_groups", "rounds", "tree_drifts", "downtime_ms_max", "corrupt_rows", "alike")
+    __slots__ = ("node_id", "version", "cluster_id", "epoch", "layout_digest", "hlc", "wall_ms", "incarnation", "starts", "uptime_ms", "commit_sequence", "clock", "peers", "load", "cache", "store", "counters", "disk_full", "hints", "gc", "recovering_groups", "exchanges", "tree_drifts", "downtime_ms_max", "corrupt_rows", "shared_settings")
     class CountersEntry(_message.Message):
         __slots__ = ("key", "value")
         KEY_FIELD_NUMBER: _ClassVar[int]
@@ -35,7 +35,7 @@ class GetNodeStatusResponse(_message.Message):
         key: str
         value: int
         def __init__(self, key: _Optional[str] = ..., value: _Optional[int] = ...) -> None: ...
-    class AlikeEntry(_message.Message):
+    class SharedSettingsEntry(_message.Message):
         __slots__ = ("key", "value")
         KEY_FIELD_NUMBER: _ClassVar[int]
         VALUE_FIELD_NUMBER: _ClassVar[int]
@@ -61,13 +61,13 @@ class GetNodeStatusResponse(_message.Message):
     COUNTERS_FIELD_NUMBER: _ClassVar[int]
     DISK_FULL_FIELD_NUMBER: _ClassVar[int]
     HINTS_FIELD_NUMBER: _ClassVar[int]
-    COLLECTION_FIELD_NUMBER: _ClassVar[int]
+    GC_FIELD_NUMBER: _ClassVar[int]
     RECOVERING_GROUPS_FIELD_NUMBER: _ClassVar[int]
-    ROUNDS_FIELD_NUMBER: _ClassVar[int]
+    EXCHANGES_FIELD_NUMBER: _ClassVar[int]
     TREE_DRIFTS_FIELD_NUMBER: _ClassVar[int]
     DOWNTIME_MS_MAX_FIELD_NUMBER: _ClassVar[int]
     CORRUPT_ROWS_FIELD_NUMBER: _ClassVar[int]
-    ALIKE_FIELD_NUMBER: _ClassVar[int]
+    SHARED_SETTINGS_FIELD_NUMBER: _ClassVar[int]
     node_id: str
     version: str
     cluster_id: int
@@ -87,18 +87,18 @@ class GetNodeStatusResponse(_message.Message):
     counters: _containers.ScalarMap[str, int]
     disk_full: bool
     hints: _containers.RepeatedCompositeFieldContainer[HintStatus]
-    collection: CollectionStatus
+    gc: GCStatus
     recovering_groups: int
-    rounds: _containers.RepeatedCompositeFieldContainer[RoundStatus]
+    exchanges: _containers.RepeatedCompositeFieldContainer[ExchangeStatus]
     tree_drifts: int
     downtime_ms_max: int
     corrupt_rows: int
-    alike: _containers.ScalarMap[str, int]
-    def __init__(self, node_id: _Optional[str] = ..., version: _Optional[str] = ..., cluster_id: _Optional[int] = ..., epoch: _Optional[int] = ..., layout_digest: _Optional[int] = ..., hlc: _Optional[int] = ..., wall_ms: _Optional[int] = ..., incarnation: _Optional[int] = ..., starts: _Optional[int] = ..., uptime_ms: _Optional[int] = ..., commit_sequence: _Optional[int] = ..., clock: _Optional[_Union[ClockStatus, _Mapping]] = ..., peers: _Optional[_Iterable[_Union[PeerStatus, _Mapping]]] = ..., load: _Optional[_Union[LoadStatus, _Mapping]] = ..., cache: _Optional[_Union[CacheStatus, _Mapping]] = ..., store: _Optional[_Union[StoreStatus, _Mapping]] = ..., counters: _Optional[_Mapping[str, int]] = ..., disk_full: bool = ..., hints: _Optional[_Iterable[_Union[HintStatus, _Mapping]]] = ..., collection: _Optional[_Union[CollectionStatus, _Mapping]] = ..., recovering_groups: _Optional[int] = ..., rounds: _Optional[_Iterable[_Union[RoundStatus, _Mapping]]] = ..., tree_drifts: _Optional[int] = ..., downtime_ms_max: _Optional[int] = ..., corrupt_rows: _Optional[int] = ..., alike: _Optional[_Mapping[str, int]] = ...) -> None: ...
+    shared_settings: _containers.ScalarMap[str, int]
+    def __init__(self, node_id: _Optional[str] = ..., version: _Optional[str] = ..., cluster_id: _Optional[int] = ..., epoch: _Optional[int] = ..., layout_digest: _Optional[int] = ..., hlc: _Optional[int] = ..., wall_ms: _Optional[int] = ..., incarnation: _Optional[int] = ..., starts: _Optional[int] = ..., uptime_ms: _Optional[int] = ..., commit_sequence: _Optional[int] = ..., clock: _Optional[_Union[ClockStatus, _Mapping]] = ..., peers: _Optional[_Iterable[_Union[PeerStatus, _Mapping]]] = ..., load: _Optional[_Union[LoadStatus, _Mapping]] = ..., cache: _Optional[_Union[CacheStatus, _Mapping]] = ..., store: _Optional[_Union[StoreStatus, _Mapping]] = ..., counters: _Optional[_Mapping[str, int]] = ..., disk_full: bool = ..., hints: _Optional[_Iterable[_Union[HintStatus, _Mapping]]] = ..., gc: _Optional[_Union[GCStatus, _Mapping]] = ..., recovering_groups: _Optional[int] = ..., exchanges: _Optional[_Iterable[_Union[ExchangeStatus, _Mapping]]] = ..., tree_drifts: _Optional[int] = ..., downtime_ms_max: _Optional[int] = ..., corrupt_rows: _Optional[int] = ..., shared_settings: _Optional[_Mapping[str, int]] = ...) -> None: ...
 
-class CollectionStatus(_message.Message):
-    __slots__ = ("waiting", "waits_for")
-    class WaitingEntry(_message.Message):
+class GCStatus(_message.Message):
+    __slots__ = ("tombstones_waiting", "waits_for")
+    class TombstonesWaitingEntry(_message.Message):
         __slots__ = ("key", "value")
         KEY_FIELD_NUMBER: _ClassVar[int]
         VALUE_FIELD_NUMBER: _ClassVar[int]
@@ -112,23 +112,23 @@ class CollectionStatus(_message.Message):
         key: str
         value: int
         def __init__(self, key: _Optional[str] = ..., value: _Optional[int] = ...) -> None: ...
-    WAITING_FIELD_NUMBER: _ClassVar[int]
+    TOMBSTONES_WAITING_FIELD_NUMBER: _ClassVar[int]
     WAITS_FOR_FIELD_NUMBER: _ClassVar[int]
-    waiting: _containers.ScalarMap[str, int]
+    tombstones_waiting: _containers.ScalarMap[str, int]
     waits_for: _containers.ScalarMap[str, int]
-    def __init__(self, waiting: _Optional[_Mapping[str, int]] = ..., waits_for: _Optional[_Mapping[str, int]] = ...) -> None: ...
+    def __init__(self, tombstones_waiting: _Optional[_Mapping[str, int]] = ..., waits_for: _Optional[_Mapping[str, int]] = ...) -> None: ...
 
-class RoundStatus(_message.Message):
-    __slots__ = ("keyspace", "node_id", "age_ms", "took_ms")
+class ExchangeStatus(_message.Message):
+    __slots__ = ("keyspace", "node_id", "age_ms", "duration_ms")
     KEYSPACE_FIELD_NUMBER: _ClassVar[int]
     NODE_ID_FIELD_NUMBER: _ClassVar[int]
     AGE_MS_FIELD_NUMBER: _ClassVar[int]
-    TOOK_MS_FIELD_NUMBER: _ClassVar[int]
+    DURATION_MS_FIELD_NUMBER: _ClassVar[int]
     keyspace: str
     node_id: str
     age_ms: int
-    took_ms: int
-    def __init__(self, keyspace: _Optional[str] = ..., node_id: _Optional[str] = ..., age_ms: _Optional[int] = ..., took_ms: _Optional[int] = ...) -> None: ...
+    duration_ms: int
+    def __init__(self, keyspace: _Optional[str] = ..., node_id: _Optional[str] = ..., age_ms: _Optional[int] = ..., duration_ms: _Optional[int] = ...) -> None: ...
 
 class HintStatus(_message.Message):
     __slots__ = ("node_id", "rows", "bytes", "age_ms")
@@ -143,12 +143,12 @@ class HintStatus(_message.Message):
     def __init__(self, node_id: _Optional[str] = ..., rows: _Optional[int] = ..., bytes: _Optional[int] = ..., age_ms: _Optional[int] = ...) -> None: ...
 
 class ClockStatus(_message.Message):
-    __slots__ = ("trusted", "leaps")
-    TRUSTED_FIELD_NUMBER: _ClassVar[int]
-    LEAPS_FIELD_NUMBER: _ClassVar[int]
-    trusted: bool
-    leaps: int
-    def __init__(self, trusted: bool = ..., leaps: _Optional[int] = ...) -> None: ...
+    __slots__ = ("in_sync", "jumps")
+    IN_SYNC_FIELD_NUMBER: _ClassVar[int]
+    JUMPS_FIELD_NUMBER: _ClassVar[int]
+    in_sync: bool
+    jumps: int
+    def __init__(self, in_sync: bool = ..., jumps: _Optional[int] = ...) -> None: ...
 
 class PeerStatus(_message.Message):
     __slots__ = ("node_id", "up", "clock_offset_ms", "silent_ms")
@@ -207,13 +207,13 @@ class InspectKeyRequest(_message.Message):
     def __init__(self, keyspace: _Optional[str] = ..., key: _Optional[bytes] = ...) -> None: ...
 
 class InspectKeyResponse(_message.Message):
-    __slots__ = ("node_id", "hlc", "token", "group", "replica", "held", "value_time", "value_writer", "expires_at_ms", "expiry_time", "expiry_writer", "value_bytes", "checksum")
+    __slots__ = ("node_id", "hlc", "token", "group", "replica", "state", "value_time", "value_writer", "expires_at_ms", "expiry_time", "expiry_writer", "value_bytes", "checksum")
     NODE_ID_FIELD_NUMBER: _ClassVar[int]
     HLC_FIELD_NUMBER: _ClassVar[int]
     TOKEN_FIELD_NUMBER: _ClassVar[int]
     GROUP_FIELD_NUMBER: _ClassVar[int]
     REPLICA_FIELD_NUMBER: _ClassVar[int]
-    HELD_FIELD_NUMBER: _ClassVar[int]
+    STATE_FIELD_NUMBER: _ClassVar[int]
     VALUE_TIME_FIELD_NUMBER: _ClassVar[int]
     VALUE_WRITER_FIELD_NUMBER: _ClassVar[int]
     EXPIRES_AT_MS_FIELD_NUMBER: _ClassVar[int]
@@ -226,7 +226,7 @@ class InspectKeyResponse(_message.Message):
     token: int
     group: int
     replica: bool
-    held: Held
+    state: RecordState
     value_time: int
     value_writer: int
     expires_at_ms: int
@@ -234,4 +234,4 @@ class InspectKeyResponse(_message.Message):
     expiry_writer: int
     value_bytes: int
     checksum: int
-    def __init__(self, node_id: _Optional[str] = ..., hlc: _Optional[int] = ..., token: _Optional[int] = ..., group: _Optional[int] = ..., replica: bool = ..., held: _Optional[_Union[Held, str]] = ..., value_time: _Optional[int] = ..., value_writer: _Optional[int] = ..., expires_at_ms: _Optional[int] = ..., expiry_time: _Optional[int] = ..., expiry_writer: _Optional[int] = ..., value_bytes: _Optional[int] = ..., checksum: _Optional[int] = ...) -> None: ...
+    def __init__(self, node_id: _Optional[str] = ..., hlc: _Optional[int] = ..., token: _Optional[int] = ..., group: _Optional[int] = ..., replica: bool = ..., state: _Optional[_Union[RecordState, str]] = ..., value_time: _Optional[int] = ..., value_writer: _Optional[int] = ..., expires_at_ms: _Optional[int] = ..., expiry_time: _Optional[int] = ..., expiry_writer: _Optional[int] = ..., value_bytes: _Optional[int] = ..., checksum: _Optional[int] = ...) -> None: ...

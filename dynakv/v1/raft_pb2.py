@@ -24,7 +24,7 @@ _sym_db = _symbol_database.Default()
 
 
 
-DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n\x14\x64ynakv/v1/raft.proto\x12\tdynakv.v1\")\n\x15ListRaftGroupsRequest\x12\x10\n\x08keyspace\x18\x01 \x01(\t\"O\n\x16ListRaftGroupsResponse\x12\x0f\n\x07node_id\x18\x01 \x01(\t\x12$\n\x06groups\x18\x02 \x03(\x0b\x32\x14.dynakv.v1.RaftGroup\"\xf3\x01\n\tRaftGroup\x12\x10\n\x08keyspace\x18\x01 \x01(\t\x12\r\n\x05group\x18\x02 \x01(\r\x12\x0c\n\x04role\x18\x03 \x01(\t\x12\x0c\n\x04term\x18\x04 \x01(\x04\x12\x0e\n\x06leader\x18\x05 \x01(\t\x12\x0e\n\x06\x63ommit\x18\x06 \x01(\x04\x12\x0f\n\x07\x61pplied\x18\x07 \x01(\x04\x12\x0c\n\x04last\x18\x08 \x01(\x04\x12\x0f\n\x07\x65ntries\x18\t \x01(\x04\x12\x11\n\tlog_bytes\x18\n \x01(\x04\x12\r\n\x05\x61wake\x18\x0b \x01(\x08\x12*\n\tfollowers\x18\x0c \x03(\x0b\x32\x17.dynakv.v1.RaftFollower\x12\x0b\n\x03why\x18\r \x01(\t\"M\n\x0cRaftFollower\x12\x0f\n\x07node_id\x18\x01 \x01(\t\x12\r\n\x05match\x18\x02 \x01(\x04\x12\x0c\n\x04\x66low\x18\x03 \x01(\t\x12\x0f\n\x07learner\x18\x04 \x01(\x08\"8\n\x15TakeLeadershipRequest\x12\x10\n\x08keyspace\x18\x01 \x01(\t\x12\r\n\x05group\x18\x02 \x01(\r\")\n\x16TakeLeadershipResponse\x12\x0f\n\x07node_id\x18\x01 \x01(\t\"+\n\x17RebalanceLeadersRequest\x12\x10\n\x08keyspace\x18\x01 \x01(\t\";\n\x18RebalanceLeadersResponse\x12\x0f\n\x07node_id\x18\x01 \x01(\t\x12\x0e\n\x06groups\x18\x02 \x01(\rb\x06proto3')
+DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n\x14\x64ynakv/v1/raft.proto\x12\tdynakv.v1\")\n\x15ListRaftGroupsRequest\x12\x10\n\x08keyspace\x18\x01 \x01(\t\"O\n\x16ListRaftGroupsResponse\x12\x0f\n\x07node_id\x18\x01 \x01(\t\x12$\n\x06groups\x18\x02 \x03(\x0b\x32\x14.dynakv.v1.RaftGroup\"\xf7\x01\n\tRaftGroup\x12\x10\n\x08keyspace\x18\x01 \x01(\t\x12\r\n\x05group\x18\x02 \x01(\r\x12\x0c\n\x04role\x18\x03 \x01(\t\x12\x0c\n\x04term\x18\x04 \x01(\x04\x12\x0e\n\x06leader\x18\x05 \x01(\t\x12\x0e\n\x06\x63ommit\x18\x06 \x01(\x04\x12\x0f\n\x07\x61pplied\x18\x07 \x01(\x04\x12\x0c\n\x04last\x18\x08 \x01(\x04\x12\x0f\n\x07\x65ntries\x18\t \x01(\x04\x12\x11\n\tlog_bytes\x18\n \x01(\x04\x12\x0e\n\x06\x61\x63tive\x18\x0b \x01(\x08\x12*\n\tfollowers\x18\x0c \x03(\x0b\x32\x17.dynakv.v1.RaftFollower\x12\x0e\n\x06reason\x18\r \x01(\t\"N\n\x0cRaftFollower\x12\x0f\n\x07node_id\x18\x01 \x01(\t\x12\r\n\x05match\x18\x02 \x01(\x04\x12\r\n\x05state\x18\x03 \x01(\t\x12\x0f\n\x07learner\x18\x04 \x01(\x08\"8\n\x15TakeLeadershipRequest\x12\x10\n\x08keyspace\x18\x01 \x01(\t\x12\r\n\x05group\x18\x02 \x01(\r\")\n\x16TakeLeadershipResponse\x12\x0f\n\x07node_id\x18\x01 \x01(\t\"+\n\x17RebalanceLeadersRequest\x12\x10\n\x08keyspace\x18\x01 \x01(\t\";\n\x18RebalanceLeadersResponse\x12\x0f\n\x07node_id\x18\x01 \x01(\t\x12\x0e\n\x06groups\x18\x02 \x01(\rb\x06proto3')
 
 _globals = globals()
 _builder.BuildMessageAndEnumDescriptors(DESCRIPTOR, _globals)
@@ -36,15 +36,15 @@ if not _descriptor._USE_C_DESCRIPTORS:
   _globals['_LISTRAFTGROUPSRESPONSE']._serialized_start=78
   _globals['_LISTRAFTGROUPSRESPONSE']._serialized_end=157
   _globals['_RAFTGROUP']._serialized_start=160
-  _globals['_RAFTGROUP']._serialized_end=403
-  _globals['_RAFTFOLLOWER']._serialized_start=405
-  _globals['_RAFTFOLLOWER']._serialized_end=482
-  _globals['_TAKELEADERSHIPREQUEST']._serialized_start=484
-  _globals['_TAKELEADERSHIPREQUEST']._serialized_end=540
-  _globals['_TAKELEADERSHIPRESPONSE']._serialized_start=542
-  _globals['_TAKELEADERSHIPRESPONSE']._serialized_end=583
-  _globals['_REBALANCELEADERSREQUEST']._serialized_start=585
-  _globals['_REBALANCELEADERSREQUEST']._serialized_end=628
-  _globals['_REBALANCELEADERSRESPONSE']._serialized_start=630
-  _globals['_REBALANCELEADERSRESPONSE']._serialized_end=689
+  _globals['_RAFTGROUP']._serialized_end=407
+  _globals['_RAFTFOLLOWER']._serialized_start=409
+  _globals['_RAFTFOLLOWER']._serialized_end=487
+  _globals['_TAKELEADERSHIPREQUEST']._serialized_start=489
+  _globals['_TAKELEADERSHIPREQUEST']._serialized_end=545
+  _globals['_TAKELEADERSHIPRESPONSE']._serialized_start=547
+  _globals['_TAKELEADERSHIPRESPONSE']._serialized_end=588
+  _globals['_REBALANCELEADERSREQUEST']._serialized_start=590
+  _globals['_REBALANCELEADERSREQUEST']._serialized_end=633
+  _globals['_REBALANCELEADERSRESPONSE']._serialized_start=635
+  _globals['_REBALANCELEADERSRESPONSE']._serialized_end=694
 # @@protoc_insertion_point(module_scope)

@@ -21,7 +21,7 @@ class ListRaftGroupsResponse(_message.Message):
     def __init__(self, node_id: _Optional[str] = ..., groups: _Optional[_Iterable[_Union[RaftGroup, _Mapping]]] = ...) -> None: ...
 
 class RaftGroup(_message.Message):
-    __slots__ = ("keyspace", "group", "role", "term", "leader", "commit", "applied", "last", "entries", "log_bytes", "awake", "followers", "why")
+    __slots__ = ("keyspace", "group", "role", "term", "leader", "commit", "applied", "last", "entries", "log_bytes", "active", "followers", "reason")
     KEYSPACE_FIELD_NUMBER: _ClassVar[int]
     GROUP_FIELD_NUMBER: _ClassVar[int]
     ROLE_FIELD_NUMBER: _ClassVar[int]
@@ -32,9 +32,9 @@ class RaftGroup(_message.Message):
     LAST_FIELD_NUMBER: _ClassVar[int]
     ENTRIES_FIELD_NUMBER: _ClassVar[int]
     LOG_BYTES_FIELD_NUMBER: _ClassVar[int]
-    AWAKE_FIELD_NUMBER: _ClassVar[int]
+    ACTIVE_FIELD_NUMBER: _ClassVar[int]
     FOLLOWERS_FIELD_NUMBER: _ClassVar[int]
-    WHY_FIELD_NUMBER: _ClassVar[int]
+    REASON_FIELD_NUMBER: _ClassVar[int]
     keyspace: str
     group: int
     role: str
@@ -45,22 +45,22 @@ class RaftGroup(_message.Message):
     last: int
     entries: int
     log_bytes: int
-    awake: bool
+    active: bool
     followers: _containers.RepeatedCompositeFieldContainer[RaftFollower]
-    why: str
-    def __init__(self, keyspace: _Optional[str] = ..., group: _Optional[int] = ..., role: _Optional[str] = ..., term: _Optional[int] = ..., leader: _Optional[str] = ..., commit: _Optional[int] = ..., applied: _Optional[int] = ..., last: _Optional[int] = ..., entries: _Optional[int] = ..., log_bytes: _Optional[int] = ..., awake: bool = ..., followers: _Optional[_Iterable[_Union[RaftFollower, _Mapping]]] = ..., why: _Optional[str] = ...) -> None: ...
+    reason: str
+    def __init__(self, keyspace: _Optional[str] = ..., group: _Optional[int] = ..., role: _Optional[str] = ..., term: _Optional[int] = ..., leader: _Optional[str] = ..., commit: _Optional[int] = ..., applied: _Optional[int] = ..., last: _Optional[int] = ..., entries: _Optional[int] = ..., log_bytes: _Optional[int] = ..., active: bool = ..., followers: _Optional[_Iterable[_Union[RaftFollower, _Mapping]]] = ..., reason: _Optional[str] = ...) -> None: ...
 
 class RaftFollower(_message.Message):
-    __slots__ = ("node_id", "match", "flow", "learner")
+    __slots__ = ("node_id", "match", "state", "learner")
     NODE_ID_FIELD_NUMBER: _ClassVar[int]
     MATCH_FIELD_NUMBER: _ClassVar[int]
-    FLOW_FIELD_NUMBER: _ClassVar[int]
+    STATE_FIELD_NUMBER: _ClassVar[int]
     LEARNER_FIELD_NUMBER: _ClassVar[int]
     node_id: str
     match: int
-    flow: str
+    state: str
     learner: bool
-    def __init__(self, node_id: _Optional[str] = ..., match: _Optional[int] = ..., flow: _Optional[str] = ..., learner: bool = ...) -> None: ...
+    def __init__(self, node_id: _Optional[str] = ..., match: _Optional[int] = ..., state: _Optional[str] = ..., learner: bool = ...) -> None: ...
 
 class TakeLeadershipRequest(_message.Message):
     __slots__ = ("keyspace", "group")

@@ -7,12 +7,12 @@ from typing import ClassVar as _ClassVar, Optional as _Optional, Union as _Union
 
 DESCRIPTOR: _descriptor.FileDescriptor
 
-class Level(int, metaclass=_enum_type_wrapper.EnumTypeWrapper):
+class ConsistencyLevel(int, metaclass=_enum_type_wrapper.EnumTypeWrapper):
     __slots__ = ()
-    LEVEL_UNSPECIFIED: _ClassVar[Level]
-    LEVEL_ONE: _ClassVar[Level]
-    LEVEL_QUORUM: _ClassVar[Level]
-    LEVEL_ALL: _ClassVar[Level]
+    LEVEL_UNSPECIFIED: _ClassVar[ConsistencyLevel]
+    LEVEL_ONE: _ClassVar[ConsistencyLevel]
+    LEVEL_QUORUM: _ClassVar[ConsistencyLevel]
+    LEVEL_ALL: _ClassVar[ConsistencyLevel]
 
 class Mode(int, metaclass=_enum_type_wrapper.EnumTypeWrapper):
     __slots__ = ()
@@ -34,10 +34,10 @@ class GossipState(int, metaclass=_enum_type_wrapper.EnumTypeWrapper):
     GOSSIP_STATE_SUSPECT: _ClassVar[GossipState]
     GOSSIP_STATE_DEAD: _ClassVar[GossipState]
     GOSSIP_STATE_LEFT: _ClassVar[GossipState]
-LEVEL_UNSPECIFIED: Level
-LEVEL_ONE: Level
-LEVEL_QUORUM: Level
-LEVEL_ALL: Level
+LEVEL_UNSPECIFIED: ConsistencyLevel
+LEVEL_ONE: ConsistencyLevel
+LEVEL_QUORUM: ConsistencyLevel
+LEVEL_ALL: ConsistencyLevel
 MODE_UNSPECIFIED: Mode
 MODE_LEADERLESS: Mode
 MODE_ORDERED: Mode
@@ -58,7 +58,7 @@ class GetRingStateRequest(_message.Message):
     def __init__(self, cluster_id: _Optional[int] = ...) -> None: ...
 
 class GetRingStateResponse(_message.Message):
-    __slots__ = ("answered_by", "hlc", "cluster_id", "epoch", "digest", "members", "keyspaces", "change", "staged", "candidates")
+    __slots__ = ("answered_by", "hlc", "cluster_id", "epoch", "digest", "members", "keyspaces", "change", "staged", "join_requests")
     ANSWERED_BY_FIELD_NUMBER: _ClassVar[int]
     HLC_FIELD_NUMBER: _ClassVar[int]
     CLUSTER_ID_FIELD_NUMBER: _ClassVar[int]
@@ -68,7 +68,7 @@ class GetRingStateResponse(_message.Message):
     KEYSPACES_FIELD_NUMBER: _ClassVar[int]
     CHANGE_FIELD_NUMBER: _ClassVar[int]
     STAGED_FIELD_NUMBER: _ClassVar[int]
-    CANDIDATES_FIELD_NUMBER: _ClassVar[int]
+    JOIN_REQUESTS_FIELD_NUMBER: _ClassVar[int]
     answered_by: str
     hlc: int
     cluster_id: int
@@ -78,26 +78,26 @@ class GetRingStateResponse(_message.Message):
     keyspaces: _containers.RepeatedCompositeFieldContainer[Keyspace]
     change: RingChange
     staged: _containers.RepeatedCompositeFieldContainer[MemberChange]
-    candidates: _containers.RepeatedCompositeFieldContainer[Member]
-    def __init__(self, answered_by: _Optional[str] = ..., hlc: _Optional[int] = ..., cluster_id: _Optional[int] = ..., epoch: _Optional[int] = ..., digest: _Optional[int] = ..., members: _Optional[_Iterable[_Union[Member, _Mapping]]] = ..., keyspaces: _Optional[_Iterable[_Union[Keyspace, _Mapping]]] = ..., change: _Optional[_Union[RingChange, _Mapping]] = ..., staged: _Optional[_Iterable[_Union[MemberChange, _Mapping]]] = ..., candidates: _Optional[_Iterable[_Union[Member, _Mapping]]] = ...) -> None: ...
+    join_requests: _containers.RepeatedCompositeFieldContainer[Member]
+    def __init__(self, answered_by: _Optional[str] = ..., hlc: _Optional[int] = ..., cluster_id: _Optional[int] = ..., epoch: _Optional[int] = ..., digest: _Optional[int] = ..., members: _Optional[_Iterable[_Union[Member, _Mapping]]] = ..., keyspaces: _Optional[_Iterable[_Union[Keyspace, _Mapping]]] = ..., change: _Optional[_Union[RingChange, _Mapping]] = ..., staged: _Optional[_Iterable[_Union[MemberChange, _Mapping]]] = ..., join_requests: _Optional[_Iterable[_Union[Member, _Mapping]]] = ...) -> None: ...
 
 class RingChange(_message.Message):
-    __slots__ = ("began", "reverts", "forced", "leaving", "since_ms", "groups", "groups_arrived")
-    BEGAN_FIELD_NUMBER: _ClassVar[int]
-    REVERTS_FIELD_NUMBER: _ClassVar[int]
+    __slots__ = ("start_epoch", "reverting", "forced", "leaving", "elapsed_ms", "groups", "groups_arrived")
+    START_EPOCH_FIELD_NUMBER: _ClassVar[int]
+    REVERTING_FIELD_NUMBER: _ClassVar[int]
     FORCED_FIELD_NUMBER: _ClassVar[int]
     LEAVING_FIELD_NUMBER: _ClassVar[int]
-    SINCE_MS_FIELD_NUMBER: _ClassVar[int]
+    ELAPSED_MS_FIELD_NUMBER: _ClassVar[int]
     GROUPS_FIELD_NUMBER: _ClassVar[int]
     GROUPS_ARRIVED_FIELD_NUMBER: _ClassVar[int]
-    began: int
-    reverts: bool
+    start_epoch: int
+    reverting: bool
     forced: bool
     leaving: _containers.RepeatedScalarFieldContainer[str]
-    since_ms: int
+    elapsed_ms: int
     groups: int
     groups_arrived: int
-    def __init__(self, began: _Optional[int] = ..., reverts: bool = ..., forced: bool = ..., leaving: _Optional[_Iterable[str]] = ..., since_ms: _Optional[int] = ..., groups: _Optional[int] = ..., groups_arrived: _Optional[int] = ...) -> None: ...
+    def __init__(self, start_epoch: _Optional[int] = ..., reverting: bool = ..., forced: bool = ..., leaving: _Optional[_Iterable[str]] = ..., elapsed_ms: _Optional[int] = ..., groups: _Optional[int] = ..., groups_arrived: _Optional[int] = ...) -> None: ...
 
 class MemberChange(_message.Message):
     __slots__ = ("join", "leave", "replace", "weight", "zone", "address")
@@ -168,40 +168,40 @@ class Member(_message.Message):
     def __init__(self, node_id: _Optional[str] = ..., address: _Optional[str] = ..., zone: _Optional[str] = ..., region: _Optional[str] = ..., weight: _Optional[int] = ..., state: _Optional[_Union[MemberState, str]] = ..., client_address: _Optional[str] = ..., gossip: _Optional[_Union[GossipState, str]] = ...) -> None: ...
 
 class Keyspace(_message.Message):
-    __slots__ = ("keyspace_id", "name", "mode", "replicas_wanted", "n", "rq", "wq", "hash_tags", "default_level", "default_ttl_ms", "groups", "group_count", "epoch", "redis_number", "moving", "destinations")
+    __slots__ = ("keyspace_id", "name", "mode", "replicas_wanted", "n", "read_quorum", "write_quorum", "hash_tags", "default_level", "default_ttl_ms", "groups", "group_count", "epoch", "redis_db", "groups_in_transition", "destinations")
     KEYSPACE_ID_FIELD_NUMBER: _ClassVar[int]
     NAME_FIELD_NUMBER: _ClassVar[int]
     MODE_FIELD_NUMBER: _ClassVar[int]
     REPLICAS_WANTED_FIELD_NUMBER: _ClassVar[int]
     N_FIELD_NUMBER: _ClassVar[int]
-    RQ_FIELD_NUMBER: _ClassVar[int]
-    WQ_FIELD_NUMBER: _ClassVar[int]
+    READ_QUORUM_FIELD_NUMBER: _ClassVar[int]
+    WRITE_QUORUM_FIELD_NUMBER: _ClassVar[int]
     HASH_TAGS_FIELD_NUMBER: _ClassVar[int]
     DEFAULT_LEVEL_FIELD_NUMBER: _ClassVar[int]
     DEFAULT_TTL_MS_FIELD_NUMBER: _ClassVar[int]
     GROUPS_FIELD_NUMBER: _ClassVar[int]
     GROUP_COUNT_FIELD_NUMBER: _ClassVar[int]
     EPOCH_FIELD_NUMBER: _ClassVar[int]
-    REDIS_NUMBER_FIELD_NUMBER: _ClassVar[int]
-    MOVING_FIELD_NUMBER: _ClassVar[int]
+    REDIS_DB_FIELD_NUMBER: _ClassVar[int]
+    GROUPS_IN_TRANSITION_FIELD_NUMBER: _ClassVar[int]
     DESTINATIONS_FIELD_NUMBER: _ClassVar[int]
     keyspace_id: int
     name: str
     mode: Mode
     replicas_wanted: int
     n: int
-    rq: int
-    wq: int
+    read_quorum: int
+    write_quorum: int
     hash_tags: bool
-    default_level: Level
+    default_level: ConsistencyLevel
     default_ttl_ms: int
     groups: _containers.RepeatedCompositeFieldContainer[ShardGroup]
     group_count: int
     epoch: int
-    redis_number: int
-    moving: _containers.RepeatedScalarFieldContainer[int]
+    redis_db: int
+    groups_in_transition: _containers.RepeatedScalarFieldContainer[int]
     destinations: _containers.RepeatedCompositeFieldContainer[ShardGroup]
-    def __init__(self, keyspace_id: _Optional[int] = ..., name: _Optional[str] = ..., mode: _Optional[_Union[Mode, str]] = ..., replicas_wanted: _Optional[int] = ..., n: _Optional[int] = ..., rq: _Optional[int] = ..., wq: _Optional[int] = ..., hash_tags: bool = ..., default_level: _Optional[_Union[Level, str]] = ..., default_ttl_ms: _Optional[int] = ..., groups: _Optional[_Iterable[_Union[ShardGroup, _Mapping]]] = ..., group_count: _Optional[int] = ..., epoch: _Optional[int] = ..., redis_number: _Optional[int] = ..., moving: _Optional[_Iterable[int]] = ..., destinations: _Optional[_Iterable[_Union[ShardGroup, _Mapping]]] = ...) -> None: ...
+    def __init__(self, keyspace_id: _Optional[int] = ..., name: _Optional[str] = ..., mode: _Optional[_Union[Mode, str]] = ..., replicas_wanted: _Optional[int] = ..., n: _Optional[int] = ..., read_quorum: _Optional[int] = ..., write_quorum: _Optional[int] = ..., hash_tags: bool = ..., default_level: _Optional[_Union[ConsistencyLevel, str]] = ..., default_ttl_ms: _Optional[int] = ..., groups: _Optional[_Iterable[_Union[ShardGroup, _Mapping]]] = ..., group_count: _Optional[int] = ..., epoch: _Optional[int] = ..., redis_db: _Optional[int] = ..., groups_in_transition: _Optional[_Iterable[int]] = ..., destinations: _Optional[_Iterable[_Union[ShardGroup, _Mapping]]] = ...) -> None: ...
 
 class ShardGroup(_message.Message):
     __slots__ = ("replicas",)

@@ -55,14 +55,14 @@ class DeleteSnapshotResponse(_message.Message):
     def __init__(self) -> None: ...
 
 class Snapshot(_message.Message):
-    __slots__ = ("name", "path", "state", "bytes_done", "bytes_estimated", "began_ms", "took_ms", "commit_sequence", "error")
+    __slots__ = ("name", "path", "state", "bytes_done", "bytes_estimated", "started_ms", "duration_ms", "commit_sequence", "error")
     NAME_FIELD_NUMBER: _ClassVar[int]
     PATH_FIELD_NUMBER: _ClassVar[int]
     STATE_FIELD_NUMBER: _ClassVar[int]
     BYTES_DONE_FIELD_NUMBER: _ClassVar[int]
     BYTES_ESTIMATED_FIELD_NUMBER: _ClassVar[int]
-    BEGAN_MS_FIELD_NUMBER: _ClassVar[int]
-    TOOK_MS_FIELD_NUMBER: _ClassVar[int]
+    STARTED_MS_FIELD_NUMBER: _ClassVar[int]
+    DURATION_MS_FIELD_NUMBER: _ClassVar[int]
     COMMIT_SEQUENCE_FIELD_NUMBER: _ClassVar[int]
     ERROR_FIELD_NUMBER: _ClassVar[int]
     name: str
@@ -70,8 +70,8 @@ class Snapshot(_message.Message):
     state: SnapshotState
     bytes_done: int
     bytes_estimated: int
-    began_ms: int
-    took_ms: int
+    started_ms: int
+    duration_ms: int
     commit_sequence: int
     error: str
-    def __init__(self, name: _Optional[str] = ..., path: _Optional[str] = ..., state: _Optional[_Union[SnapshotState, str]] = ..., bytes_done: _Optional[int] = ..., bytes_estimated: _Optional[int] = ..., began_ms: _Optional[int] = ..., took_ms: _Optional[int] = ..., commit_sequence: _Optional[int] = ..., error: _Optional[str] = ...) -> None: ...
+    def __init__(self, name: _Optional[str] = ..., path: _Optional[str] = ..., state: _Optional[_Union[SnapshotState, str]] = ..., bytes_done: _Optional[int] = ..., bytes_estimated: _Optional[int] = ..., started_ms: _Optional[int] = ..., duration_ms: _Optional[int] = ..., commit_sequence: _Optional[int] = ..., error: _Optional[str] = ...) -> None: ...

@@ -33,30 +33,30 @@ class ListTasksResponse(_message.Message):
     def __init__(self, node_id: _Optional[str] = ..., tasks: _Optional[_Iterable[_Union[Task, _Mapping]]] = ..., repair_paused: bool = ...) -> None: ...
 
 class Task(_message.Message):
-    __slots__ = ("task_id", "kind", "about", "state", "done", "total", "bytes", "age_ms", "took_ms", "left_ms", "why")
+    __slots__ = ("task_id", "kind", "subject", "state", "done", "total", "bytes", "age_ms", "duration_ms", "remaining_ms", "reason")
     TASK_ID_FIELD_NUMBER: _ClassVar[int]
     KIND_FIELD_NUMBER: _ClassVar[int]
-    ABOUT_FIELD_NUMBER: _ClassVar[int]
+    SUBJECT_FIELD_NUMBER: _ClassVar[int]
     STATE_FIELD_NUMBER: _ClassVar[int]
     DONE_FIELD_NUMBER: _ClassVar[int]
     TOTAL_FIELD_NUMBER: _ClassVar[int]
     BYTES_FIELD_NUMBER: _ClassVar[int]
     AGE_MS_FIELD_NUMBER: _ClassVar[int]
-    TOOK_MS_FIELD_NUMBER: _ClassVar[int]
-    LEFT_MS_FIELD_NUMBER: _ClassVar[int]
-    WHY_FIELD_NUMBER: _ClassVar[int]
+    DURATION_MS_FIELD_NUMBER: _ClassVar[int]
+    REMAINING_MS_FIELD_NUMBER: _ClassVar[int]
+    REASON_FIELD_NUMBER: _ClassVar[int]
     task_id: int
     kind: str
-    about: str
+    subject: str
     state: TaskState
     done: int
     total: int
     bytes: int
     age_ms: int
-    took_ms: int
-    left_ms: int
-    why: str
-    def __init__(self, task_id: _Optional[int] = ..., kind: _Optional[str] = ..., about: _Optional[str] = ..., state: _Optional[_Union[TaskState, str]] = ..., done: _Optional[int] = ..., total: _Optional[int] = ..., bytes: _Optional[int] = ..., age_ms: _Optional[int] = ..., took_ms: _Optional[int] = ..., left_ms: _Optional[int] = ..., why: _Optional[str] = ...) -> None: ...
+    duration_ms: int
+    remaining_ms: int
+    reason: str
+    def __init__(self, task_id: _Optional[int] = ..., kind: _Optional[str] = ..., subject: _Optional[str] = ..., state: _Optional[_Union[TaskState, str]] = ..., done: _Optional[int] = ..., total: _Optional[int] = ..., bytes: _Optional[int] = ..., age_ms: _Optional[int] = ..., duration_ms: _Optional[int] = ..., remaining_ms: _Optional[int] = ..., reason: _Optional[str] = ...) -> None: ...
 
 class StartRepairRequest(_message.Message):
     __slots__ = ("keyspace", "group")
@@ -86,13 +86,13 @@ class PauseRepairResponse(_message.Message):
     node_id: str
     def __init__(self, node_id: _Optional[str] = ...) -> None: ...
 
-class AcceptLossRequest(_message.Message):
+class AcceptDataLossRequest(_message.Message):
     __slots__ = ("keyspace",)
     KEYSPACE_FIELD_NUMBER: _ClassVar[int]
     keyspace: str
     def __init__(self, keyspace: _Optional[str] = ...) -> None: ...
 
-class AcceptLossResponse(_message.Message):
+class AcceptDataLossResponse(_message.Message):
     __slots__ = ("node_id", "groups", "corrupt_rows")
     NODE_ID_FIELD_NUMBER: _ClassVar[int]
     GROUPS_FIELD_NUMBER: _ClassVar[int]

@@ -163,7 +163,9 @@ async def _measure_failovers(
 async def _is_healthy(address: str, groups: int) -> bool:
     """Return True if a node knows the leader of every group and reports no problem in any."""
     statuses = await list_groups(address)
-    return len(statuses) == groups and all(status.leader and not status.why for status in statuses)
+    return len(statuses) == groups and all(
+        status.leader and not status.reason for status in statuses
+    )
 
 
 def _min_median_max(values: list[float]) -> list[float]:
@@ -194,7 +196,7 @@ def run_idle(options: argparse.Namespace) -> None:
             after = [_cpu_s(pid) for pid in system.pids]
             cores = [(b - a) / options.seconds for a, b in zip(before, after, strict=True)]
             awake = [
-                sum(status.awake for status in asyncio.run(list_groups(a)))
+                sum(status.active for status in asyncio.run(list_groups(a)))
                 for a in system.grpc_addresses
             ]
             print_json(
@@ -279,7 +281,7 @@ async def _measure_log(system: System, processes: ProcessSet, options: argparse.
 async def _has_caught_up(system: System, address: str) -> bool:
     """Return True if the node is a voter again and is at most 100 entries behind each leader."""
     statuses = await list_groups(address)
-    if not statuses or any(status.why or not status.leader for status in statuses):
+    if not statuses or any(status.reason or not status.leader for status in statuses):
         return False
     applied = {status.group: status.applied for status in statuses}
     for other in system.grpc_addresses:

@@ -235,7 +235,7 @@ class LoadGenerator:
                     )
             failed += step_failed
             if in_window and kind == "get":
-                found = step_result.found.found
+                found = step_result.get.found
                 self.result.missing += len(found) - sum(found) - step_failed
         return failed
 

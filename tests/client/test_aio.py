@@ -655,7 +655,7 @@ def test_a_repeated_entry_of_a_pipeline_takes_the_later_ones_of_its_key_along() 
     async def put_fails(node: FakeNode, request: pb.PipelineRequest, _: Any) -> Any:
         response = node.apply(request)
         del node.world.values[b"a"]
-        for column in (response.results[1].found.found, response.results[1].found.values):
+        for column in (response.results[1].get.found, response.results[1].get.values):
             column[0] = type(column[0])()
         response.results[0].errors.add(entries=[0], code=14, retry=pb.RETRY_SAFE)
         return response

@@ -31,10 +31,10 @@ def test_changes_say_what_was_asked_for_and_leave_the_rest_to_the_cluster() -> N
                 mode="raft",
                 default_level="all",
                 default_ttl=timedelta(minutes=1),
-                redis_number=3,
+                redis_db=3,
                 if_epoch=2,
             )
-            await client.keyspaces.alter("k", default_ttl=timedelta(0), no_redis_number=True)
+            await client.keyspaces.alter("k", default_ttl=timedelta(0), no_redis_db=True)
             assert await client.keyspaces.alter("k", default_level="one") == KeyspaceChanged(5, 9)
             assert await client.keyspaces.drop("k", if_epoch=5) == KeyspaceChanged(6, 9)
         assert requests(world) == [
@@ -47,11 +47,11 @@ def test_changes_say_what_was_asked_for_and_leave_the_rest_to_the_cluster() -> N
                 mode=ring_pb2.MODE_RAFT,
                 default_level=ring_pb2.LEVEL_ALL,
                 default_ttl_ms=60_000,
-                redis_number=3,
+                redis_db=3,
                 if_epoch=2,
                 cluster_id=7,
             ),
-            pb.AlterKeyspaceRequest(name="k", default_ttl_ms=0, no_redis_number=True, cluster_id=7),
+            pb.AlterKeyspaceRequest(name="k", default_ttl_ms=0, no_redis_db=True, cluster_id=7),
             pb.AlterKeyspaceRequest(name="k", default_level=ring_pb2.LEVEL_ONE, cluster_id=7),
             pb.DropKeyspaceRequest(name="k", if_epoch=5, cluster_id=7),
         ]
@@ -83,8 +83,8 @@ def test_the_list_is_what_one_node_sees() -> None:
             "quorum",
         )
         assert (default.replicas, default.n, default.rq, default.wq) == (3, 2, 1, 2)
-        assert (default.groups, default.redis_number, default.hash_tags) == (256, 0, False)
-        assert (other.keyspace_id, other.default_ttl_ms, other.redis_number) == (9, 60_000, None)
+        assert (default.groups, default.redis_db, default.hash_tags) == (256, 0, False)
+        assert (other.keyspace_id, other.default_ttl_ms, other.redis_db) == (9, 60_000, None)
 
     run(scenario)
 
@@ -172,8 +172,8 @@ WRONG: list[tuple[Callable[[Client], object], str]] = [
     (lambda c: c.keyspaces.create("k", replicas=0), "replicas = 0: must be an int from 1 to 16"),
     (lambda c: c.keyspaces.create("k", replicas=True), "replicas = True: must be an int"),
     (lambda c: c.keyspaces.create("k", groups=4_097), "groups = 4097: .* from 1 to 4096"),
-    (lambda c: c.keyspaces.create("k", redis_number=-1), "redis_number = -1: .* from 1 to 63"),
-    (lambda c: c.keyspaces.alter("k", redis_number=64), "redis_number = 64: .* from 1 to 63"),
+    (lambda c: c.keyspaces.create("k", redis_db=-1), "redis_db = -1: .* from 1 to 63"),
+    (lambda c: c.keyspaces.alter("k", redis_db=64), "redis_db = 64: .* from 1 to 63"),
     (lambda c: c.keyspaces.create("k", mode="paxos"), "mode = 'paxos': must be leaderless or raft"),
     (lambda c: c.keyspaces.create("k", default_level="most"), "level = 'most': must be one of"),
     (lambda c: c.keyspaces.create("k", default_ttl=timedelta(-1)), "ttl"),
@@ -192,7 +192,7 @@ def test_what_can_never_be_made_is_refused_before_anything_is_sent(
 def test_the_synchronous_client_does_the_same(world: World) -> None:
     with Client(world.endpoints) as client:
         assert client.keyspaces.create("k", groups=4).epoch == 2
-        assert client.keyspaces.alter("k", redis_number=5).epoch == 3
+        assert client.keyspaces.alter("k", redis_db=5).epoch == 3
         assert client.keyspaces.drop("k").epoch == 4
         assert [k.name for k in client.keyspaces.list().keyspaces] == ["default", "k"]
     assert [type(request).__name__ for request in requests(world)] == [

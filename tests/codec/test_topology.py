@@ -39,7 +39,7 @@ EVERYTHING = KeyspaceSettings(
     hash_tags=True,
     default_level=ConsistencyLevel.ALL,
     default_ttl_ms=9,
-    redis_number=3,
+    redis_db=3,
 )
 
 
@@ -51,8 +51,8 @@ EVERYTHING = KeyspaceSettings(
         ProposeLayoutRequest(CreateKeyspace(KeyspaceSettings("k", replicas=0, groups=0))),
         ProposeLayoutRequest(AlterKeyspace("k")),
         ProposeLayoutRequest(AlterKeyspace("k", ConsistencyLevel.ONE, 0, 5, 2, 3)),
-        ProposeLayoutRequest(AlterKeyspace("k", redis_number=None)),
-        ProposeLayoutRequest(AlterKeyspace("k", redis_number=0)),
+        ProposeLayoutRequest(AlterKeyspace("k", redis_db=None)),
+        ProposeLayoutRequest(AlterKeyspace("k", redis_db=0)),
         ProposeLayoutRequest(DropKeyspace("k", 4, 5)),
         ProposeLayoutRequest(DropKeyspace("k", force=True)),
         PushLayoutRequest(b"layout"),
@@ -111,6 +111,6 @@ def test_values_that_this_node_does_not_know_are_refused_with_a_sentence() -> No
         creation_of(keyspaces_pb2.CreateKeyspaceRequest(name="k", mode=9), 0)  # type: ignore[arg-type]
     with pytest.raises(UsageError, match="level is 9"):
         alteration_of(keyspaces_pb2.AlterKeyspaceRequest(name="k", default_level=9), 0)  # type: ignore[arg-type]
-    both = keyspaces_pb2.AlterKeyspaceRequest(name="k", redis_number=1, no_redis_number=True)
+    both = keyspaces_pb2.AlterKeyspaceRequest(name="k", redis_db=1, no_redis_db=True)
     with pytest.raises(UsageError, match="exclude each other"):
         alteration_of(both, 0)

@@ -25,7 +25,8 @@ from google.rpc.status_pb2 import Status
 
 from dynakv.server.ports import HOST, free_ports
 from dynakv.v1 import kvstore_pb2 as pb
-from dynakv.v1 import kvstore_pb2_grpc, ring_pb2
+from dynakv.v1 import ring_pb2
+from tests.support.stubs import client_port_stub
 
 WITHIN_S: Final = 30.0  # for one condition; a loaded machine may be slow
 TEST_S: Final = 150.0  # for one test
@@ -282,7 +283,7 @@ class Clients:
         """Open a channel to each node."""
         for node in self._cluster.nodes:
             self._channels.append(grpc.aio.insecure_channel(node.client, options=_CHANNEL))
-        self._stubs = [_stub(channel) for channel in self._channels]
+        self._stubs = [client_port_stub(channel) for channel in self._channels]
         return self
 
     async def __aexit__(self, *_: object) -> None:
@@ -305,7 +306,7 @@ class Clients:
         return answer
 
     async def until_serving(
-        self, places: Sequence[int] | None = None, level: ring_pb2.Level = ALL
+        self, places: Sequence[int] | None = None, level: ring_pb2.ConsistencyLevel = ALL
     ) -> None:
         """Wait until reads at `level` succeed through each of these nodes (default: all)."""
         request = pb.GetRequest(key=b"harness:probe", level=level)
@@ -318,11 +319,6 @@ class Clients:
         delete = pb.DeleteRequest(key=b"harness:probe", level=ALL)
         for place in range(len(self)):
             await eventually(functools.partial(self[place].Delete, delete, timeout=2))
-
-
-def _stub(channel: grpc.aio.Channel) -> Any:
-    make: Any = kvstore_pb2_grpc.KVStoreStub
-    return make(channel)
 
 
 async def eventually(call: Callable[[], Awaitable[Any]], within_s: float = WITHIN_S) -> Any:

@@ -144,7 +144,7 @@ async def perform(
     key: bytes,
     node: int,
     value: bytes = b"",
-    level: ring_pb2.Level = QUORUM,
+    level: ring_pb2.ConsistencyLevel = QUORUM,
     *,
     ttl_ms: int = 0,
 ) -> Operation:
@@ -175,7 +175,10 @@ async def perform(
 
 
 async def read_everything(
-    clients: Clients, history: list[Operation], level: ring_pb2.Level, nodes: Sequence[int] = ()
+    clients: Clients,
+    history: list[Operation],
+    level: ring_pb2.ConsistencyLevel,
+    nodes: Sequence[int] = (),
 ) -> None:
     """Read every key through every node (default: all), each key first through another one.
 

@@ -53,7 +53,7 @@ async def candidate(stub: Any, node_id: str, within_s: float = 30.0) -> ring_pb2
     """Return a node that waits to join, once a member has heard of it."""
     end = time.monotonic() + within_s
     while True:
-        for found in (await state_of(stub)).candidates:
+        for found in (await state_of(stub)).join_requests:
             if found.node_id == node_id:
                 return found
         assert time.monotonic() < end, f"{node_id} does not wait to join"

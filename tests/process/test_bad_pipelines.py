@@ -195,7 +195,7 @@ def test_other_steps_of_the_pipeline_are_done(cluster: Cluster) -> None:
         steps = [put(b"good"), put(b"good", b""), get(b"good"), delete(b"good")]
         answer = await clients[1].Pipeline(pb.PipelineRequest(steps=steps), timeout=10)
         assert [len(result.errors) for result in answer.results] == [0, 1, 0, 0]
-        assert list(answer.results[2].found.values) == [b"v"]
+        assert list(answer.results[2].get.values) == [b"v"]
         assert not (await clients[2].Get(pb.GetRequest(key=b"good"))).found
 
     run(cluster, story)
@@ -207,7 +207,7 @@ def test_an_empty_pipeline_has_no_results(cluster: Cluster) -> None:
         answer = await clients[0].Pipeline(pb.PipelineRequest(), timeout=10)
         assert len(answer.results) == 0
         answer = await clients[0].Pipeline(pb.PipelineRequest(steps=[put(), get()]), timeout=10)
-        assert [result.WhichOneof("kind") for result in answer.results] == ["stored", "found"]
+        assert [result.WhichOneof("kind") for result in answer.results] == ["put", "get"]
         await assert_untouched(clients, before)
 
     run(cluster, story)
@@ -217,13 +217,13 @@ def test_a_key_may_occur_more_than_once_and_the_last_entry_stays(cluster: Cluste
     async def story(clients: Clients) -> None:
         twice = put(b"twice", b"x", b"twice", values=[b"1", b"2", b"3"])
         answer = await clients[0].Pipeline(pb.PipelineRequest(steps=[twice], level=ALL))
-        times = answer.results[0].stored.times
+        times = answer.results[0].put.times
         assert times[0] < times[2]
         for place in range(len(clients)):
             found = await clients[place].Pipeline(
                 pb.PipelineRequest(steps=[get(b"twice", b"twice")])
             )
-            assert list(found.results[0].found.values) == [b"3", b"3"]
+            assert list(found.results[0].get.values) == [b"3", b"3"]
         both = delete(b"twice", b"x", b"twice")
         await clients[1].Pipeline(pb.PipelineRequest(steps=[both], level=ALL))
 
@@ -235,7 +235,7 @@ def test_a_thousand_keys_and_sixteen_mebibytes_fit(cluster: Cluster) -> None:
         many = keys(1000)
         await clients[0].Pipeline(pb.PipelineRequest(steps=[put(*many)]), timeout=20)
         found = await clients[1].Pipeline(pb.PipelineRequest(steps=[get(*many)]), timeout=20)
-        assert all(found.results[0].found.found)
+        assert all(found.results[0].get.found)
         await clients[2].Pipeline(pb.PipelineRequest(steps=[delete(*many)], level=ALL), timeout=20)
         large = keys(16)
         step = put(*large, values=[bytes(MIB)] * 16)

@@ -89,8 +89,8 @@ async def test_deleted_and_expired_keys_leave_every_disk_and_never_come_back(
             await delete(clients, DELETED_LATER, (0, 1))
             await asyncio.sleep(6)  # twice the age: what waits for nobody would be gone
             seen = [await status_of(clients, place) for place in (0, 1)]
-            assert all(not status.collection.waits_for.keys() - {"n3"} for status in seen)
-            waiting = sum(status.collection.waiting["default"] for status in seen)
+            assert all(not status.gc.waits_for.keys() - {"n3"} for status in seen)
+            waiting = sum(status.gc.tombstones_waiting["default"] for status in seen)
             assert waiting >= len(DELETED_LATER)
             cluster[2].start(env=SCALED)
             await cluster[2].ready()

@@ -79,7 +79,7 @@ async def test_a_node_waits_to_be_admitted_joins_and_leaves(tmp_path: Path) -> N
         new = cluster.joining("n4").start()
         await until(lambda: "waits_for_admission" in new.events(), "n4 waits")
         assert not new.data_dir.exists()
-        candidates = (await ring.state_of(clients[0])).candidates
+        candidates = (await ring.state_of(clients[0])).join_requests
         assert [(c.node_id, c.address) for c in candidates] == [("n4", new.peer)]
         await ring.apply(clients[1], ring.Change(join=candidates[0]))
         await new.ready()

@@ -91,7 +91,7 @@ async def whole(clients: Clients, place: int) -> None:
     shown = raft_pb2.ListRaftGroupsRequest(keyspace="log")
     while True:
         told = await eventually(functools.partial(clients[place].ListRaftGroups, shown, timeout=3))
-        if len(told.groups) == 4 and all(one.leader and not one.why for one in told.groups):
+        if len(told.groups) == 4 and all(one.leader and not one.reason for one in told.groups):
             return
         await asyncio.sleep(0.1)
 

@@ -11,7 +11,6 @@ import grpc
 from dynakv.cli.common.fanout import Reply, Survey
 from dynakv.v1 import (
     keyspaces_pb2,
-    kvstore_pb2_grpc,
     raft_pb2,
     ring_changes_pb2,
     ring_pb2,
@@ -20,6 +19,7 @@ from dynakv.v1 import (
 )
 from dynakv.v1 import node_status_pb2 as pb
 from tests.cli.admin.ring.test_show import member, state_of
+from tests.support.stubs import ClientPortServicer, serve_client_port
 
 
 def state(
@@ -44,7 +44,7 @@ def status(node: str, **fields: Any) -> pb.GetNodeStatusResponse:
         version="0.1.0",
         starts=1,
         uptime_ms=192_000,
-        clock=pb.ClockStatus(trusted=True),
+        clock=pb.ClockStatus(in_sync=True),
         load=pb.LoadStatus(client_keys_max=20_000),
         cache=pb.CacheStatus(hits=3, misses=1),
         store=pb.StoreStatus(database_bytes=3 << 20, disk_free_share=0.5),
@@ -73,7 +73,7 @@ def survey_of(replies: dict[str, Reply]) -> Survey:
     return Survey(["n1:1"], replies, 1_200)
 
 
-class Node(kvstore_pb2_grpc.KVStoreServicer):
+class Node(ClientPortServicer):
     """One node that answers, or waits for ever while `silent` is set."""
 
     def __init__(self, name: str) -> None:
@@ -111,7 +111,7 @@ class Node(kvstore_pb2_grpc.KVStoreServicer):
 
     def InspectKey(self, request: Any, context: Any) -> pb.InspectKeyResponse:
         self._wait()
-        nothing = pb.InspectKeyResponse(node_id=self.name, held=pb.HELD_NOTHING)
+        nothing = pb.InspectKeyResponse(node_id=self.name, state=pb.RECORD_STATE_ABSENT)
         return self.records.get(request.key, nothing)
 
     def ListTasks(self, request: Any, context: Any) -> tasks_pb2.ListTasksResponse:
@@ -124,10 +124,10 @@ class Node(kvstore_pb2_grpc.KVStoreServicer):
         self.repairs.append(request)
         return tasks_pb2.StartRepairResponse(node_id=self.name, task_ids=self.repair_ids)
 
-    def AcceptLoss(self, request: Any, context: Any) -> tasks_pb2.AcceptLossResponse:
+    def AcceptDataLoss(self, request: Any, context: Any) -> tasks_pb2.AcceptDataLossResponse:
         self._wait()
         self.accepted.append(request.keyspace)
-        return tasks_pb2.AcceptLossResponse(
+        return tasks_pb2.AcceptDataLossResponse(
             node_id=self.name, groups=self.recovering, corrupt_rows=self.damaged
         )
 
@@ -218,7 +218,7 @@ def cluster(count: int = 3) -> Iterator[list[Node]]:
     with contextlib.ExitStack() as stack:
         for node in nodes:
             server = grpc.server(ThreadPoolExecutor(max_workers=4))
-            kvstore_pb2_grpc.add_KVStoreServicer_to_server(node, server)  # type: ignore[no-untyped-call]
+            serve_client_port(node, server)
             node.address = f"127.0.0.1:{server.add_insecure_port('127.0.0.1:0')}"
             server.start()
             stack.callback(server.stop, None)

@@ -8,8 +8,9 @@ from typing import Any
 import grpc
 
 from dynakv.v1 import kvstore_pb2 as pb
-from dynakv.v1 import kvstore_pb2_grpc, ring_pb2
+from dynakv.v1 import ring_pb2
 from tests.support.client_fixtures import STAMP, FakeStore
+from tests.support.stubs import serve_client_port
 
 PAGE = 3
 Verdict = Callable[[bytes, bytes], tuple[int, str] | None]
@@ -84,9 +85,9 @@ class CliStore(FakeStore):
                 self.values.pop(key, None)
             applied.append(trouble is None and key in self.values)
         if kind in ("expire", "persist"):
-            result.applied.applied.extend(applied)
+            result.expire.applied.extend(applied)
         else:
-            result.stored.SetInParent()
+            result.put.SetInParent()
         return result
 
 
@@ -94,7 +95,7 @@ class CliStore(FakeStore):
 def serving(fake: FakeStore) -> Iterator[str]:
     """Serve the fake, yield its endpoint."""
     server = grpc.server(ThreadPoolExecutor(max_workers=2))
-    kvstore_pb2_grpc.add_KVStoreServicer_to_server(fake, server)  # type: ignore[no-untyped-call]
+    serve_client_port(fake, server)
     port = server.add_insecure_port("127.0.0.1:0")
     fake.endpoint = f"127.0.0.1:{port}"
     server.start()

@@ -12,14 +12,15 @@ from google.protobuf.any_pb2 import Any as AnyMessage
 from google.rpc import error_details_pb2, status_pb2
 
 from dynakv.v1 import kvstore_pb2 as pb
-from dynakv.v1 import kvstore_pb2_grpc, ring_pb2
+from dynakv.v1 import ring_pb2
 from tests.support import fake_servers
 from tests.support.fake_servers import World
+from tests.support.stubs import ClientPortServicer, serve_client_port
 
 STAMP = pb.Stamp(time=(1_700_000_000_123 << 16) | 4, writer=0xFF)
 
 
-class FakeStore(kvstore_pb2_grpc.KVStoreServicer):
+class FakeStore(ClientPortServicer):
     """Remembers requests; `failure` is (code, retry) for every call, retry None: no ErrorInfo."""
 
     def __init__(self) -> None:
@@ -78,7 +79,7 @@ def store() -> Iterator[FakeStore]:
     """Yield a fake that listens on `store.endpoint`."""
     fake = FakeStore()
     server = grpc.server(ThreadPoolExecutor(max_workers=2))
-    kvstore_pb2_grpc.add_KVStoreServicer_to_server(fake, server)  # type: ignore[no-untyped-call]
+    serve_client_port(fake, server)
     port = server.add_insecure_port("127.0.0.1:0")
     fake.endpoint = f"127.0.0.1:{port}"
     server.start()

@@ -18,8 +18,9 @@ from google.rpc import error_details_pb2, status_pb2
 
 from dynakv.client.dispatcher import Core
 from dynakv.client.session import mono_ms
-from dynakv.v1 import keyspaces_pb2, kvstore_pb2_grpc, ring_pb2
+from dynakv.v1 import keyspaces_pb2, ring_pb2
 from dynakv.v1 import kvstore_pb2 as pb
+from tests.support.stubs import ClientPortServicer, serve_client_port
 
 CODES = grpc.StatusCode
 Script = Callable[["FakeNode", pb.PipelineRequest, Any], Awaitable[pb.PipelineResponse | None]]
@@ -67,7 +68,7 @@ class World:
         self._changed.set()
 
 
-class FakeNode(kvstore_pb2_grpc.KVStoreServicer):
+class FakeNode(ClientPortServicer):
     """A node that remembers what it was asked."""
 
     def __init__(self, world: World, node_id: str) -> None:
@@ -85,7 +86,7 @@ class FakeNode(kvstore_pb2_grpc.KVStoreServicer):
 
     async def start(self) -> None:
         self.server = grpc.aio.server(options=[("grpc.so_reuseport", 0)])
-        kvstore_pb2_grpc.add_KVStoreServicer_to_server(self, self.server)  # type: ignore[no-untyped-call]
+        serve_client_port(self, self.server)
         port = self.server.add_insecure_port(self.endpoint or "127.0.0.1:0")
         self.endpoint = f"127.0.0.1:{port}"
         await self.server.start()
@@ -125,8 +126,8 @@ class FakeNode(kvstore_pb2_grpc.KVStoreServicer):
             name="default",
             mode=ring_pb2.MODE_LEADERLESS,
             n=3,
-            rq=2,
-            wq=2,
+            read_quorum=2,
+            write_quorum=2,
             default_level=ring_pb2.LEVEL_QUORUM,
             groups=[ring_pb2.ShardGroup(replicas=group) for group in self.world.placement],
         )
@@ -152,12 +153,12 @@ class FakeNode(kvstore_pb2_grpc.KVStoreServicer):
             keyspace_id=7,
             mode=ring_pb2.MODE_LEADERLESS,
             n=2,
-            rq=1,
-            wq=2,
+            read_quorum=1,
+            write_quorum=2,
             replicas_wanted=3,
             group_count=256,
             default_level=ring_pb2.LEVEL_QUORUM,
-            redis_number=0,
+            redis_db=0,
         )
         other = ring_pb2.Keyspace(name="k", keyspace_id=9, default_ttl_ms=60_000, hash_tags=True)
         return keyspaces_pb2.ListKeyspacesResponse(
@@ -234,7 +235,7 @@ class FakeNode(kvstore_pb2_grpc.KVStoreServicer):
             case "get":
                 found = [values.get(key, (0, 0, None, 0)) for key in step.get.keys]
                 return pb.StepResult(
-                    found=pb.FoundEntries(
+                    get=pb.GetResults(
                         found=[value is not None for _, _, value, _ in found],
                         values=[value or b"" for _, _, value, _ in found],
                         times=[when for when, _, _, _ in found],
@@ -251,10 +252,10 @@ class FakeNode(kvstore_pb2_grpc.KVStoreServicer):
             case _:
                 keys = step.expire.keys or step.persist.keys
                 applied = [values.get(key, (0, 0, None, 0))[2] is not None for key in keys]
-                return pb.StepResult(applied=pb.AppliedEntries(applied=applied))
+                return pb.StepResult(expire=pb.ExpireResults(applied=applied))
 
     def _write(self, step: Any, values: list[Any], ttls: list[int] | None) -> pb.StepResult:
-        stored = pb.StoredEntries()
+        stored = pb.PutResults()
         for i, (key, value, when) in enumerate(zip(step.keys, values, step.times, strict=True)):
             writer = step.writers[0]
             before = self.world.values.get(key, (0, 0, None, 0))
@@ -265,9 +266,9 @@ class FakeNode(kvstore_pb2_grpc.KVStoreServicer):
             stored.writers.append(writer)
             if step.previous:
                 stored.previous.append(
-                    pb.Observed(found=before[2] is not None, value=before[2] or b"")
+                    pb.PreviousValue(found=before[2] is not None, value=before[2] or b"")
                 )
-        return pb.StepResult(stored=stored)
+        return pb.StepResult(put=stored)
 
 
 # --- what a node may be told -----------------------------------------------------------------

@@ -64,7 +64,7 @@ class FakeNode:
         self.failing: Callable[[Any, int], Failure | None] = lambda message, entry: None
         self.time = WALL_MS << 16
         members = [Member(NodeId(f"n{i}"), f"127.0.0.1:{i}") for i in (1, 2, 3)]
-        cache = KeyspaceSettings("cache", mode=mode, groups=4, redis_number=1)
+        cache = KeyspaceSettings("cache", mode=mode, groups=4, redis_db=1)
         keyspaces = [cache, KeyspaceSettings("default", groups=4)]
         self.current_layout = first_layout(members, keyspaces)
         self.groups = RaftGroups(self.current_layout)

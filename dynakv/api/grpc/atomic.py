@@ -152,7 +152,7 @@ class CommandMethods:
         result, leader = found
         said = response(hlc=self._hlc(), leader=leader)
         if isinstance(result, ConditionFailed):
-            said.unmet = True
+            said.condition_failed = True
             seen = result.current
         else:
             said.stamp.time = result.time
@@ -200,7 +200,7 @@ class CommandMethods:
             [request_id.issued_ms],
             previous,
             timeout_ms(context),
-            [request_id.first],
+            [request_id.first_attempt],
         )
         part = await self._run(message)
         if isinstance(part, Refusal):

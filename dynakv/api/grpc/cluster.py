@@ -4,7 +4,7 @@ The methods about keyspaces of KVStore: changes on their way to the node, and th
 """
 
 from collections.abc import Callable
-from typing import TypeVar
+from typing import Final, TypeVar
 
 from dynakv.api.grpc.handler import FULL, Context, Method, addressed, submit, timeout_ms, unary
 from dynakv.codec.topology import (
@@ -21,7 +21,9 @@ from dynakv.errors import Failure
 from dynakv.interfaces import Inbox
 from dynakv.node.messages import ErrorResponse
 from dynakv.node.messages.topology import ChangeResponse
-from dynakv.v1 import keyspaces_pb2, ring_changes_pb2
+from dynakv.v1 import cluster_pb2, keyspaces_pb2, ring_changes_pb2
+
+SERVICE: Final = cluster_pb2.DESCRIPTOR.services_by_name["Cluster"]
 
 CHANGE_MS = 10_000  # without a deadline of the caller: several disks have to answer
 
@@ -38,41 +40,6 @@ async def change_layout(inbox: Inbox, change: LayoutChange) -> ChangeResponse | 
     return part
 
 
-class RingMethods:
-    """Serves them out of one node's inbox."""
-
-    def __init__(self, inbox: Inbox) -> None:
-        """Serve `inbox`."""
-        self._inbox = inbox
-
-    def handlers(self) -> dict[str, Method]:
-        """Return the handler of each method."""
-        return {
-            "ChangeRing": unary(self.change, ring_changes_pb2.ChangeRingRequest),
-            "RevertRing": unary(self.revert, ring_changes_pb2.RevertRingRequest),
-        }
-
-    async def change(
-        self, request: ring_changes_pb2.ChangeRingRequest, context: Context
-    ) -> ring_changes_pb2.ChangeRingResponse | Failure:
-        """Stage changes of members, and apply what is staged where that is asked for."""
-        asked = ring_change_of(request, timeout_ms(context) or CHANGE_MS)
-        done = await change_layout(self._inbox, asked)
-        if isinstance(done, Failure):
-            return done
-        return ring_changes_pb2.ChangeRingResponse(hlc=self._inbox.header().hlc, epoch=done.epoch)
-
-    async def revert(
-        self, request: ring_changes_pb2.RevertRingRequest, context: Context
-    ) -> ring_changes_pb2.RevertRingResponse | Failure:
-        """Lead a change back, or forget what is staged."""
-        asked = revert_of(request, timeout_ms(context) or CHANGE_MS)
-        done = await change_layout(self._inbox, asked)
-        if isinstance(done, Failure):
-            return done
-        return ring_changes_pb2.RevertRingResponse(hlc=self._inbox.header().hlc, epoch=done.epoch)
-
-
 _Response = TypeVar(
     "_Response",
     keyspaces_pb2.CreateKeyspaceResponse,
@@ -81,7 +48,7 @@ _Response = TypeVar(
 )
 
 
-class KeyspaceMethods:
+class Cluster:
     """Serves them out of one node's inbox."""
 
     def __init__(self, inbox: Inbox) -> None:
@@ -100,6 +67,8 @@ class KeyspaceMethods:
             ),
             "DropKeyspace": unary(addressed(inbox, self.drop), keyspaces_pb2.DropKeyspaceRequest),
             "ListKeyspaces": unary(addressed(inbox, self.list), keyspaces_pb2.ListKeyspacesRequest),
+            "ChangeRing": unary(self.change, ring_changes_pb2.ChangeRingRequest),
+            "RevertRing": unary(self.revert, ring_changes_pb2.RevertRingRequest),
         }
 
     async def create(
@@ -138,6 +107,26 @@ class KeyspaceMethods:
             behind=[p.node_id for p in node.peers if p.epoch is None or p.epoch < layout.epoch],
             keyspaces=[keyspace_message(keyspace) for keyspace in layout.keyspaces],
         )
+
+    async def change(
+        self, request: ring_changes_pb2.ChangeRingRequest, context: Context
+    ) -> ring_changes_pb2.ChangeRingResponse | Failure:
+        """Stage changes of members, and apply what is staged where that is asked for."""
+        asked = ring_change_of(request, timeout_ms(context) or CHANGE_MS)
+        done = await change_layout(self._inbox, asked)
+        if isinstance(done, Failure):
+            return done
+        return ring_changes_pb2.ChangeRingResponse(hlc=self._inbox.header().hlc, epoch=done.epoch)
+
+    async def revert(
+        self, request: ring_changes_pb2.RevertRingRequest, context: Context
+    ) -> ring_changes_pb2.RevertRingResponse | Failure:
+        """Lead a change back, or forget what is staged."""
+        asked = revert_of(request, timeout_ms(context) or CHANGE_MS)
+        done = await change_layout(self._inbox, asked)
+        if isinstance(done, Failure):
+            return done
+        return ring_changes_pb2.RevertRingResponse(hlc=self._inbox.header().hlc, epoch=done.epoch)
 
     async def _change(
         self, change: KeyspaceChange, response: Callable[..., _Response]

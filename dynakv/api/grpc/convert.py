@@ -101,11 +101,11 @@ def deadline_ms(record: Record) -> int:
     return expiry_ms if expiry_ms > record.value_time >> 16 else NO_EXPIRY
 
 
-def observed(record: Record | None) -> pb.Observed:
+def observed(record: Record | None) -> pb.PreviousValue:
     """Return what was seen under a key before a write."""
     if record is None or record.value is None:
-        return pb.Observed()
-    return pb.Observed(
+        return pb.PreviousValue()
+    return pb.PreviousValue(
         found=True,
         value=record.value,
         stamp=pb.Stamp(time=record.value_time, writer=record.value_writer),
@@ -150,7 +150,7 @@ def execute_of(
         [request_id.issued_ms for request_id in ids],
         previous,
         timeout_ms,
-        [request_id.first for request_id in ids],
+        [request_id.first_attempt for request_id in ids],
     )
 
 
@@ -290,7 +290,7 @@ def _result(result: commands.OperationResult, *, previous: bool) -> pb.Operation
     match result:
         case Applied():
             return pb.OperationResult(
-                kind=kinds.KIND_DONE,
+                kind=kinds.KIND_APPLIED,
                 applied=result.took_effect,
                 stamp=pb.Stamp(time=result.time, writer=result.writer),
                 previous=observed(result.previous) if previous else None,
@@ -298,10 +298,10 @@ def _result(result: commands.OperationResult, *, previous: bool) -> pb.Operation
             )
         case ConditionFailed():
             seen = observed(result.current) if previous else None
-            return pb.OperationResult(kind=kinds.KIND_UNMET, previous=seen)
+            return pb.OperationResult(kind=kinds.KIND_CONDITION_FAILED, previous=seen)
         case InvalidOperation():
-            return pb.OperationResult(kind=kinds.KIND_WRONG, reason=result.reason)
+            return pb.OperationResult(kind=kinds.KIND_INVALID_OPERATION, reason=result.reason)
         case Skipped():
             return pb.OperationResult(kind=kinds.KIND_SKIPPED)
         case SessionExpired():
-            return pb.OperationResult(kind=kinds.KIND_FORGOTTEN)
+            return pb.OperationResult(kind=kinds.KIND_SESSION_EXPIRED)

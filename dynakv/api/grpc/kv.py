@@ -11,7 +11,6 @@ from typing import Final
 
 from dynakv.api.grpc import pipeline
 from dynakv.api.grpc.atomic import CommandMethods
-from dynakv.api.grpc.cluster import KeyspaceMethods, RingMethods
 from dynakv.api.grpc.convert import (
     after_of,
     check_times,
@@ -31,14 +30,13 @@ from dynakv.api.grpc.handler import (
     unary,
 )
 from dynakv.api.grpc.join import Candidates
-from dynakv.api.grpc.maintenance import NodeRaft, NodeStatus, NodeTasks, SnapshotMethods
 from dynakv.api.grpc.pipeline import Held
 from dynakv.api.grpc.ring_state import RingState
 from dynakv.codec.topology import level_of
 from dynakv.core.record import Record
 from dynakv.core.topology.layout import DEFAULT_KEYSPACE
 from dynakv.errors import UsageError
-from dynakv.interfaces import Inbox, SnapshotKeeper
+from dynakv.interfaces import Inbox
 from dynakv.node.messages import (
     KEEP_EXPIRY,
     ClientRequest,
@@ -55,7 +53,7 @@ from dynakv.node.messages import (
 from dynakv.node.messages.raft import ExecuteResponse
 from dynakv.node.messages.topology import ChangeResponse
 from dynakv.v1 import kvstore_pb2 as pb
-from dynakv.v1 import node_status_pb2, ring_pb2, snapshots_pb2, tasks_pb2
+from dynakv.v1 import ring_pb2
 
 ClientPart = (
     PutResponse
@@ -77,26 +75,19 @@ class KVStore:
         self,
         inbox: Inbox,
         wall_ms: Callable[[], int] = lambda: time.time_ns() // 1_000_000,
-        snapshots: SnapshotKeeper | None = None,
         candidates: Candidates | None = None,
     ) -> None:
         """Serve `inbox`; `wall_ms` is the wall clock that a handshake shows."""
         self._inbox = inbox
         self._wall_ms = wall_ms
         self._ring_state = RingState(inbox, candidates)
-        self._status = NodeStatus(inbox, wall_ms)
-        self._tasks = NodeTasks(inbox)
-        self._raft = NodeRaft(inbox)
         self._held = Held()
         self._commands = CommandMethods(inbox, self._hlc)
-        self._snapshots = None if snapshots is None else SnapshotMethods(inbox, snapshots, wall_ms)
-        self._keyspaces = KeyspaceMethods(inbox)
-        self._ring = RingMethods(inbox)
 
     def handlers(self) -> dict[str, Method]:
         """Return the handler of each method of the service."""
         ring_state = addressed(self._inbox, self._ring_state.get)
-        return self._snapshot_handlers() | {
+        return {
             "Put": unary(self.put, pb.PutRequest),
             "Get": unary(self.get, pb.GetRequest),
             "Delete": unary(self.delete, pb.DeleteRequest),
@@ -106,26 +97,7 @@ class KVStore:
             "Pipeline": unary(addressed(self._inbox, self.pipeline), pb.PipelineRequest),
             "Handshake": unary(self.handshake, pb.HandshakeRequest),
             "GetRingState": unary(ring_state, ring_pb2.GetRingStateRequest),
-            "GetNodeStatus": unary(self._status.get, node_status_pb2.GetNodeStatusRequest),
-            "InspectKey": unary(self._status.inspect, node_status_pb2.InspectKeyRequest),
-            "ListTasks": unary(self._tasks.list, tasks_pb2.ListTasksRequest),
-            "StartRepair": unary(self._tasks.repair, tasks_pb2.StartRepairRequest),
-            "PauseRepair": unary(self._tasks.pause, tasks_pb2.PauseRepairRequest),
-            "AcceptLoss": unary(self._tasks.accept_loss, tasks_pb2.AcceptLossRequest),
-            **self._raft.handlers(),
             **self._commands.handlers(),
-            **self._keyspaces.handlers(),
-            **self._ring.handlers(),
-        }
-
-    def _snapshot_handlers(self) -> dict[str, Method]:
-        methods = self._snapshots
-        if methods is None:
-            return {}
-        return {
-            "CreateSnapshot": unary(methods.create, snapshots_pb2.CreateSnapshotRequest),
-            "ListSnapshots": unary(methods.list, snapshots_pb2.ListSnapshotsRequest),
-            "DeleteSnapshot": unary(methods.delete, snapshots_pb2.DeleteSnapshotRequest),
         }
 
     async def put(self, request: pb.PutRequest, context: Context) -> pb.PutResponse | Refusal:
@@ -325,7 +297,7 @@ def _check_expiry(ttl_ms: int, expires_at_ms: int, *, keep: bool) -> None:
         raise UsageError("at most one of ttl_ms, expires_at_ms and keep_ttl may be given")
 
 
-def _previous(part: PutResponse) -> pb.Observed | None:
+def _previous(part: PutResponse) -> pb.PreviousValue | None:
     return None if part.previous is None else observed(part.previous[0])
 
 

@@ -39,8 +39,44 @@ from dynakv.node.messages import (
 )
 from dynakv.node.state.tasks import TaskState, TaskStatus
 from dynakv.node.status import RaftStatus, ServerStatus, SnapshotState, SnapshotStatus, StoreStats
+from dynakv.v1 import maintenance_pb2, raft_pb2, snapshots_pb2, tasks_pb2
 from dynakv.v1 import node_status_pb2 as pb
-from dynakv.v1 import raft_pb2, snapshots_pb2, tasks_pb2
+
+SERVICE: Final = maintenance_pb2.DESCRIPTOR.services_by_name["Maintenance"]
+
+
+def handlers(
+    inbox: Inbox, wall_ms: Callable[[], int], snapshots: SnapshotKeeper | None = None
+) -> dict[str, Method]:
+    """Return the gRPC handler of each method of the Maintenance service, by method name.
+
+    Args:
+        inbox: The node to serve.
+        wall_ms: Returns the wall-clock time in Unix milliseconds.
+        snapshots: The node's snapshots. If None, the snapshot methods are not served.
+    """
+    status, tasks, raft = NodeStatus(inbox, wall_ms), NodeTasks(inbox), NodeRaft(inbox)
+    methods = {
+        "GetNodeStatus": unary(status.get, pb.GetNodeStatusRequest),
+        "InspectKey": unary(status.inspect, pb.InspectKeyRequest),
+        "ListTasks": unary(tasks.list, tasks_pb2.ListTasksRequest),
+        "StartRepair": unary(tasks.repair, tasks_pb2.StartRepairRequest),
+        "PauseRepair": unary(tasks.pause, tasks_pb2.PauseRepairRequest),
+        "AcceptDataLoss": unary(tasks.accept_loss, tasks_pb2.AcceptDataLossRequest),
+        "ListRaftGroups": unary(raft.list, raft_pb2.ListRaftGroupsRequest),
+        "TakeLeadership": unary(raft.take, raft_pb2.TakeLeadershipRequest),
+        "RebalanceLeaders": unary(raft.rebalance, raft_pb2.RebalanceLeadersRequest),
+    }
+    if snapshots is not None:
+        snapshot = SnapshotMethods(inbox, snapshots, wall_ms)
+        methods |= {
+            "CreateSnapshot": unary(snapshot.create, snapshots_pb2.CreateSnapshotRequest),
+            "ListSnapshots": unary(snapshot.list, snapshots_pb2.ListSnapshotsRequest),
+            "DeleteSnapshot": unary(snapshot.delete, snapshots_pb2.DeleteSnapshotRequest),
+        }
+    return methods
+
+
 from dynakv.version import __version__
 
 _TASK_STATES: Final = {
@@ -88,15 +124,15 @@ class NodeTasks:
         return tasks_pb2.PauseRepairResponse(node_id=self._inbox.header().node_id)
 
     async def accept_loss(
-        self, request: tasks_pb2.AcceptLossRequest, context: object
-    ) -> tasks_pb2.AcceptLossResponse:
+        self, request: tasks_pb2.AcceptDataLossRequest, context: object
+    ) -> tasks_pb2.AcceptDataLossResponse:
         """Let groups that recover answer, and damaged rows be healed, with what there is."""
         del context
         groups, rows = self._inbox.accept_loss(
             keyspace_id_of(self._inbox.layout(), request.keyspace, None)
         )
         node_id = self._inbox.header().node_id
-        return tasks_pb2.AcceptLossResponse(node_id=node_id, groups=groups, corrupt_rows=rows)
+        return tasks_pb2.AcceptDataLossResponse(node_id=node_id, groups=groups, corrupt_rows=rows)
 
 
 def keyspace_id_of(layout: Layout, name: str, group: int | None) -> int | None:
@@ -119,15 +155,15 @@ def _task(figures: TaskStatus) -> tasks_pb2.Task:
     return tasks_pb2.Task(
         task_id=figures.task_id,
         kind=figures.kind,
-        about=figures.subject,
+        subject=figures.subject,
         state=_TASK_STATES[figures.state],
         done=figures.done,
         total=figures.total,
         bytes=figures.bytes,
         age_ms=figures.age_ms,
-        took_ms=figures.duration_ms,
-        left_ms=figures.remaining_ms,
-        why=figures.reason,
+        duration_ms=figures.duration_ms,
+        remaining_ms=figures.remaining_ms,
+        reason=figures.reason,
     )
 
 
@@ -137,14 +173,6 @@ class NodeRaft:
     def __init__(self, inbox: Inbox) -> None:
         """Serve `inbox`."""
         self._inbox = inbox
-
-    def handlers(self) -> dict[str, Method]:
-        """Return the handler of each method about Raft groups."""
-        return {
-            "ListRaftGroups": unary(self.list, raft_pb2.ListRaftGroupsRequest),
-            "TakeLeadership": unary(self.take, raft_pb2.TakeLeadershipRequest),
-            "RebalanceLeaders": unary(self.rebalance, raft_pb2.RebalanceLeadersRequest),
-        }
 
     async def list(
         self, request: raft_pb2.ListRaftGroupsRequest, context: object
@@ -199,7 +227,7 @@ class NodeRaft:
 
 def _group(figures: RaftStatus) -> raft_pb2.RaftGroup:
     followers = [
-        raft_pb2.RaftFollower(node_id=f.node_id, match=f.match, flow=f.state, learner=f.learner)
+        raft_pb2.RaftFollower(node_id=f.node_id, match=f.match, state=f.state, learner=f.learner)
         for f in figures.followers
     ]
     fields: dict[str, Any] = {
@@ -266,7 +294,7 @@ class NodeStatus:
             replica=header.node_id in keyspace.placement[group],
         )
         if reply.statuses is not None and reply.statuses[0] in _DAMAGED:
-            response.held = pb.HELD_DAMAGED
+            response.state = pb.RECORD_STATE_CORRUPT
         else:
             _fill(response, reply.records[0], self._wall_ms())
         return response
@@ -303,12 +331,14 @@ def _keyspace(layout: Layout, name: str) -> Keyspace:
 
 def _fill(response: pb.InspectKeyResponse, record: Record | None, now_ms: int) -> None:
     if record is None:
-        response.held = pb.HELD_NOTHING
+        response.state = pb.RECORD_STATE_ABSENT
         return
     if record.value is None:
-        response.held = pb.HELD_TOMBSTONE
+        response.state = pb.RECORD_STATE_TOMBSTONE
     else:
-        response.held = pb.HELD_EXPIRED if is_expired(record, now_ms) else pb.HELD_VALUE
+        response.state = (
+            pb.RECORD_STATE_EXPIRED if is_expired(record, now_ms) else pb.RECORD_STATE_VALUE
+        )
         response.value_bytes = len(record.value)
     response.value_time = record.value_time
     response.value_writer = record.value_writer
@@ -332,7 +362,7 @@ def _status_of(figures: ServerStatus, header: Header, wall_ms: int) -> pb.GetNod
         starts=node.starts,
         uptime_ms=figures.uptime_ms,
         commit_sequence=node.commit_sequence,
-        clock=pb.ClockStatus(trusted=node.clock_in_sync, leaps=node.clock_jumps),
+        clock=pb.ClockStatus(in_sync=node.clock_in_sync, jumps=node.clock_jumps),
         peers=[
             pb.PeerStatus(
                 node_id=p.node_id,
@@ -358,22 +388,20 @@ def _status_of(figures: ServerStatus, header: Header, wall_ms: int) -> pb.GetNod
         disk_full=node.disk_full,
         recovering_groups=node.recovering_groups,
         corrupt_rows=node.corrupt_rows,
-        alike={"protocol version": header.version, **node.shared_settings},
+        shared_settings={"protocol version": header.version, **node.shared_settings},
         hints=[
             pb.HintStatus(node_id=h.node_id, rows=h.rows, bytes=h.bytes, age_ms=h.age_ms)
             for h in node.hints
         ],
-        rounds=[
-            pb.RoundStatus(
-                keyspace=r.keyspace, node_id=r.node_id, age_ms=r.age_ms, took_ms=r.duration_ms
+        exchanges=[
+            pb.ExchangeStatus(
+                keyspace=r.keyspace, node_id=r.node_id, age_ms=r.age_ms, duration_ms=r.duration_ms
             )
             for r in node.exchanges
         ],
         tree_drifts=node.tree_drifts,
         downtime_ms_max=node.downtime_ms_max,
-        collection=pb.CollectionStatus(
-            waiting=node.tombstones_waiting, waits_for=node.gc_waits_for
-        ),
+        gc=pb.GCStatus(tombstones_waiting=node.tombstones_waiting, waits_for=node.gc_waits_for),
     )
 
 
@@ -449,8 +477,8 @@ def _shown(figures: SnapshotStatus) -> snapshots_pb2.Snapshot:
         state=_SNAPSHOT_STATES[figures.state],
         bytes_done=figures.bytes_done,
         bytes_estimated=figures.bytes_estimated,
-        began_ms=figures.started_ms,
-        took_ms=figures.duration_ms,
+        started_ms=figures.started_ms,
+        duration_ms=figures.duration_ms,
         commit_sequence=figures.commit_sequence,
         error=figures.error,
     )

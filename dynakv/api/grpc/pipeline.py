@@ -493,29 +493,29 @@ def _result_of(message: StepMessage, parts: Sequence[ClientResponse]) -> pb.Step
             result.leaders.add(entries=part.entries, leader=part.leader)
     match message:
         case PutRequest():
-            result.stored.SetInParent()
+            result.put.SetInParent()
             stored = [part for part in parts if isinstance(part, PutResponse)]
-            _fill_stored(result.stored, stored, count, previous=message.previous)
+            _fill_stored(result.put, stored, count, previous=message.previous)
         case GetRequest():
-            result.found.SetInParent()
+            result.get.SetInParent()
             _fill_found(
-                result.found, [part for part in parts if isinstance(part, GetResponse)], count
+                result.get, [part for part in parts if isinstance(part, GetResponse)], count
             )
         case ExpireRequest():
-            result.applied.SetInParent()
+            result.expire.SetInParent()
             expired = [part for part in parts if isinstance(part, ExpireResponse)]
-            _fill_applied(result.applied, expired, count)
+            _fill_applied(result.expire, expired, count)
         case ExecuteRequest():
-            result.executed.SetInParent()
+            result.execute.SetInParent()
             executed = [part for part in parts if isinstance(part, ExecuteResponse)]
-            _fill_executed(result.executed, executed, count, previous=message.previous)
+            _fill_executed(result.execute, executed, count, previous=message.previous)
         case _:
             assert_never(message)
     return result
 
 
 def _fill_executed(
-    out: pb.ExecutedEntries, parts: Iterable[ExecuteResponse], count: int, *, previous: bool
+    out: pb.ExecuteResults, parts: Iterable[ExecuteResponse], count: int, *, previous: bool
 ) -> None:
     results = [pb.BatchResult()] * count
     for part in parts:
@@ -525,7 +525,7 @@ def _fill_executed(
 
 
 def _fill_stored(
-    out: pb.StoredEntries, parts: Iterable[PutResponse], count: int, *, previous: bool
+    out: pb.PutResults, parts: Iterable[PutResponse], count: int, *, previous: bool
 ) -> None:
     times, writers = [0] * count, [0] * count
     before: list[Record | None] = [None] * count
@@ -543,7 +543,7 @@ def _fill_stored(
         out.previous.extend([observed(record) for record in before])
 
 
-def _fill_found(out: pb.FoundEntries, parts: Iterable[GetResponse], count: int) -> None:
+def _fill_found(out: pb.GetResults, parts: Iterable[GetResponse], count: int) -> None:
     values, found = [b""] * count, [False] * count
     times, writers, deadlines = [0] * count, [0] * count, [0] * count
     for part in parts:
@@ -565,7 +565,7 @@ def _fill_found(out: pb.FoundEntries, parts: Iterable[GetResponse], count: int) 
         out.expires_at_ms.extend(deadlines)
 
 
-def _fill_applied(out: pb.AppliedEntries, parts: Iterable[ExpireResponse], count: int) -> None:
+def _fill_applied(out: pb.ExpireResults, parts: Iterable[ExpireResponse], count: int) -> None:
     applied = [False] * count
     for part in parts:
         for entry, is_applied in zip(part.entries, part.applied, strict=True):

@@ -49,9 +49,9 @@ class RingState:
                 member.client_address = view.client_address
                 member.gossip = STATES_OUT[view.gossip]
         if layout.change is not None and layout.change.started_ms:
-            response.change.since_ms = max(0, self._wall_ms() - layout.change.started_ms)
+            response.change.elapsed_ms = max(0, self._wall_ms() - layout.change.started_ms)
         if self._candidates is not None:
-            response.candidates.extend(map(member_message, self._candidates.waiting()))
+            response.join_requests.extend(map(member_message, self._candidates.waiting()))
         return response
 
 
@@ -69,13 +69,13 @@ def _translated(layout: Layout) -> ring_pb2.GetRingStateResponse:
         message = response.keyspaces.add()
         message.CopyFrom(keyspace_message(keyspace))
         message.groups.extend(_groups(keyspace, places))
-        message.moving.extend(move.group for move in keyspace.transitions)
+        message.groups_in_transition.extend(move.group for move in keyspace.transitions)
         if layout.change is not None:
             message.destinations.extend(_groups(then[keyspace.keyspace_id], places))
     if layout.change is not None:
         staying = {member.node_id for member in layout.change.target_members}
-        response.change.began = layout.change.start_epoch
-        response.change.reverts = layout.change.reverting
+        response.change.start_epoch = layout.change.start_epoch
+        response.change.reverting = layout.change.reverting
         response.change.forced = layout.change.forced
         for arrived_groups, groups in change_progress(layout).values():
             response.change.groups += groups

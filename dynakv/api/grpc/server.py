@@ -15,12 +15,14 @@ from grpc_health.v1 import health, health_pb2, health_pb2_grpc
 from grpc_reflection.v1alpha import reflection
 
 from dynakv import limits
-from dynakv.api.grpc import kv, node_internal
+from dynakv.api.grpc import cluster, kv, maintenance, node_internal
 from dynakv.api.grpc.handler import Method
 from dynakv.api.grpc.join import Candidates
 from dynakv.errors import UsageError
 from dynakv.interfaces import Inbox, SnapshotKeeper
 from dynakv.transport.listener import LOOPBACK, PeerPort, cannot_listen
+
+_CLIENT_SERVICES: Final = tuple(module.SERVICE.full_name for module in (kv, cluster, maintenance))
 
 _OPTIONS: Final = (
     # With it a second node on the same port would start and share its connections.
@@ -58,7 +60,7 @@ class Server:
         if self._health is not None:
             states = health_pb2.HealthCheckResponse
             state = states.SERVING if serving else states.NOT_SERVING
-            for name in ("", kv.SERVICE.full_name):
+            for name in ("", *_CLIENT_SERVICES):
                 await self._health.set(name, state)
 
     async def stop(self, grace_s: float = 0.0) -> None:
@@ -84,12 +86,13 @@ async def serve_clients(
     """
     # More calls than the node takes operations would only wait in memory.
     server = grpc_server(options=_OPTIONS, maximum_concurrent_rpcs=limits.api.CONCURRENT_CALLS_MAX)
-    name = kv.SERVICE.full_name
-    _add(server, name, kv.KVStore(inbox, wall_ms, snapshots, candidates).handlers())
+    _add(server, kv.SERVICE.full_name, kv.KVStore(inbox, wall_ms, candidates).handlers())
+    _add(server, cluster.SERVICE.full_name, cluster.Cluster(inbox).handlers())
+    _add(server, maintenance.SERVICE.full_name, maintenance.handlers(inbox, wall_ms, snapshots))
     health_servicer = health.aio.HealthServicer()
     health_pb2_grpc.add_HealthServicer_to_server(health_servicer, server)
     reflection.enable_server_reflection(
-        (name, health.SERVICE_NAME, reflection.SERVICE_NAME), server
+        (*_CLIENT_SERVICES, health.SERVICE_NAME, reflection.SERVICE_NAME), server
     )
     started = Server(server, await _start(server, address, "clients"), health_servicer)
     await started.set_serving(serving=True)

@@ -25,11 +25,11 @@ EXIT_UNKNOWN: Final = 4  # none of them answered
 
 Stamp = tuple[int, int]
 _HELD: Final = {
-    pb.HELD_NOTHING: "nothing",
-    pb.HELD_VALUE: "value",
-    pb.HELD_TOMBSTONE: "tombstone",
-    pb.HELD_EXPIRED: "expired",
-    pb.HELD_DAMAGED: "damaged",
+    pb.RECORD_STATE_ABSENT: "nothing",
+    pb.RECORD_STATE_VALUE: "value",
+    pb.RECORD_STATE_TOMBSTONE: "tombstone",
+    pb.RECORD_STATE_EXPIRED: "expired",
+    pb.RECORD_STATE_CORRUPT: "damaged",
 }
 _COLORS: Final = {
     "newest": GREEN,
@@ -93,12 +93,14 @@ def place(state: ring_pb2.GetRingStateResponse, keyspace: str, key: bytes) -> Pl
     group = token >> group_shift(len(found.groups))
     members = [state.members[i] for i in sorted(found.groups[group].replicas)]
     replicas = {member.node_id: member.client_address for member in members}
-    return Place(keyspace, token, group, replicas, found.n, found.rq, found.wq)
+    return Place(keyspace, token, group, replicas, found.n, found.read_quorum, found.write_quorum)
 
 
 def view(key: bytes, where: Place, answers: Mapping[str, pb.InspectKeyResponse | str]) -> KeyView:
     """Return what the replicas answered, compared; a text is why one did not."""
-    told = [a for a in answers.values() if not isinstance(a, str) and a.held != pb.HELD_DAMAGED]
+    told = [
+        a for a in answers.values() if not isinstance(a, str) and a.state != pb.RECORD_STATE_CORRUPT
+    ]
     value = max(map(_value_stamp, told), default=(0, 0))
     expiry = max(map(_expiry_stamp, told), default=(0, 0))
     newest = [a for a in told if (_value_stamp(a), _expiry_stamp(a)) == (value, expiry)]
@@ -159,11 +161,11 @@ def _replica(
 ) -> Replica:
     if isinstance(answer, str):
         return Replica(node, address, "silent", "", error=answer)
-    if answer.held == pb.HELD_DAMAGED:
+    if answer.state == pb.RECORD_STATE_CORRUPT:
         return Replica(node, address, "damaged", "damaged")
     if answer not in newest:
         state = "behind"
-    elif answer.held == pb.HELD_NOTHING:
+    elif answer.state == pb.RECORD_STATE_ABSENT:
         state = "empty"
     else:
         state = "newest" if len(checksums) == 1 else "differs"
@@ -171,7 +173,7 @@ def _replica(
         node,
         address,
         state,
-        _HELD.get(answer.held, "?"),
+        _HELD.get(answer.state, "?"),
         _shown(_value_stamp(answer)),
         answer.expires_at_ms,
         _shown(_expiry_stamp(answer)),
@@ -184,7 +186,7 @@ def _verdict(where: Place, replicas: list[Replica], newest: list[pb.InspectKeyRe
     count = len(replicas)
     if not newest:
         return f"no replica of {count} tells what it holds"
-    held = _HELD.get(newest[0].held, "?")
+    held = _HELD.get(newest[0].state, "?")
     parts = [f"{len(newest)} of {count} replicas hold the newest known ({held})"]
     if held == "nothing":
         parts = [f"{len(newest)} of {count} replicas hold nothing"]

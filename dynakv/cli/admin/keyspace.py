@@ -95,7 +95,7 @@ def as_table(found: KeyspaceList) -> str:
     """Return the list as text for a terminal."""
     rows = [["NAME", "MODE", "REPLICAS", "GROUPS", "LEVEL", "TTL", "REDIS", "ID"]]
     for k in found.keyspaces:
-        number = "-" if k.redis_number is None else str(k.redis_number)
+        number = "-" if k.redis_db is None else str(k.redis_db)
         replicas = f"{k.replicas}/{k.n}"
         identity = f"{k.keyspace_id:016x}"
         defaults = [_level(k), _ttl(k)]
@@ -145,7 +145,7 @@ def _settings(k: KeyspaceInfo) -> Iterator[list[str]]:
     yield ["hash tags", f"{'yes' if k.hash_tags else 'no'} (fixed)"]
     yield ["default level", _level(k)]
     yield ["default TTL", _ttl(k)]
-    yield ["Redis number", "none" if k.redis_number is None else str(k.redis_number)]
+    yield ["Redis number", "none" if k.redis_db is None else str(k.redis_db)]
 
 
 def _level(k: KeyspaceInfo) -> str:

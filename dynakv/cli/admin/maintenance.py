@@ -72,7 +72,7 @@ async def accept(endpoints: list[str], node: str, keyspace: str, *, yes: bool) -
     async def look(connection: Connection) -> GetNodeStatusResponse:
         return await connection.node_status(RECOVER_TIMEOUT_MS)
 
-    async def ask(connection: Connection) -> pb.AcceptLossResponse:
+    async def ask(connection: Connection) -> pb.AcceptDataLossResponse:
         return await connection.accept_loss(keyspace, RECOVER_TIMEOUT_MS)
 
     status = (await fanout.each(where, look, RECOVER_TIMEOUT_MS))[node]
@@ -152,15 +152,15 @@ def _shown(said: pb.ListTasksResponse) -> dict[str, Any]:
         {
             "id": task.task_id,
             "kind": task.kind,
-            "about": task.about,
+            "about": task.subject,
             "state": _STATES.get(task.state, "unknown"),
             "done": task.done,
             "total": task.total,
             "bytes": task.bytes,
             "age_ms": task.age_ms,
-            "took_ms": task.took_ms or None,
-            "left_ms": task.left_ms or None,
-            "why": task.why,
+            "took_ms": task.duration_ms or None,
+            "left_ms": task.remaining_ms or None,
+            "why": task.reason,
         }
         for task in said.tasks
     ]
@@ -181,18 +181,18 @@ async def show(endpoints: list[str], interval_ms: int, *, as_data: bool, clear: 
 
 def _row(node: str, task: pb.Task) -> tuple[str, ...]:
     running = task.state == pb.TASK_STATE_RUNNING
-    lasted_ms = task.age_ms if running else task.took_ms
+    lasted_ms = task.age_ms if running else task.duration_ms
     return (
         node,
         str(task.task_id),
         task.kind,
-        task.about,
+        task.subject,
         _STATES.get(task.state, "unknown"),
         f"{task.done}/{task.total}",
         formats.size(task.bytes),
         formats.lasting(max(1, lasted_ms)),
-        formats.lasting(task.left_ms) if task.left_ms else "",
-        task.why,
+        formats.lasting(task.remaining_ms) if task.remaining_ms else "",
+        task.reason,
     )
 
 
@@ -300,7 +300,7 @@ async def _wait(where: dict[str, str], ids: dict[str, list[int]], plan: Plan) ->
             if node in ids and all(task.state == pb.TASK_STATE_DONE for task in mine):
                 equal[node] = mine
                 continue
-            why = next((f"{node} {t.about}: {t.why}" for t in mine if t.why), why)
+            why = next((f"{node} {t.subject}: {t.reason}" for t in mine if t.reason), why)
             await _again(node, where, ids, plan)
         if time.monotonic() - said_at >= SAY_MS / 1000:
             said_at = time.monotonic()

@@ -50,8 +50,8 @@ def views(told: Told) -> list[GroupView]:
         for one in () if isinstance(said, str) else said.groups:
             where = (one.keyspace, one.group)
             stopped.setdefault(where, {})
-            if one.why:
-                stopped[where][node] = one.why
+            if one.reason:
+                stopped[where][node] = one.reason
             if one.role == "leader":
                 known = leaders.get(where)
                 if known is None or known[1].term < one.term:
@@ -113,7 +113,7 @@ def _row(view: GroupView) -> list[str]:
     told = view.told
     if told is None:
         return [view.keyspace, str(view.group), "-", "", "", "", "", "", "; ".join(notes)]
-    if not told.awake:
+    if not told.active:
         notes.insert(0, "asleep")
     lags = ", ".join(f"{f.node_id} {told.last - f.match}{_flow(f)}" for f in told.followers)
     kept = f"{told.entries} ({formats.size(told.log_bytes)})"
@@ -123,8 +123,8 @@ def _row(view: GroupView) -> list[str]:
 
 def _flow(follower: pb.RaftFollower) -> str:
     notes = ["learner"] if follower.learner else []
-    if follower.flow != "replicate":
-        notes.append(follower.flow)
+    if follower.state != "replicate":
+        notes.append(follower.state)
     return f" ({', '.join(notes)})" if notes else ""
 
 
@@ -145,13 +145,13 @@ def _shown(view: GroupView) -> dict[str, Any]:
         "last": told.last,
         "log_entries": told.entries,
         "log_bytes": told.log_bytes,
-        "awake": told.awake,
+        "awake": told.active,
         "followers": [
             {
                 "node": one.node_id,
                 "match": one.match,
                 "lag": told.last - one.match,
-                "flow": one.flow,
+                "flow": one.state,
                 "learner": one.learner,
             }
             for one in told.followers

@@ -97,9 +97,9 @@ def _shown(said: pb.ListSnapshotsResponse) -> dict[str, Any]:
             "state": _STATES.get(s.state, "unknown"),
             "bytes": s.bytes_done,
             "bytes_estimated": s.bytes_estimated,
-            "began_ms": s.began_ms,
-            "age_ms": max(0, said.wall_ms - s.began_ms),
-            "took_ms": s.took_ms or None,
+            "began_ms": s.started_ms,
+            "age_ms": max(0, said.wall_ms - s.started_ms),
+            "took_ms": s.duration_ms or None,
             "commit_sequence": s.commit_sequence or None,
             "error": s.error,
         }
@@ -157,7 +157,7 @@ async def _wait(where: dict[str, str], begun: dict[str, str]) -> int:
 
 
 def _progress(snapshot: pb.Snapshot) -> str:
-    rate = snapshot.bytes_done * 1000 // max(1, snapshot.took_ms)
+    rate = snapshot.bytes_done * 1000 // max(1, snapshot.duration_ms)
     done, whole = formats.size(snapshot.bytes_done), formats.size(snapshot.bytes_estimated)
     return f"{snapshot.name}: {done} of about {whole}, {formats.size(rate)}/s"
 
@@ -171,8 +171,8 @@ def _row(node: str, snapshot: pb.Snapshot, now_ms: int) -> tuple[str, ...]:
         snapshot.name,
         _STATES.get(snapshot.state, "unknown"),
         f"{size} of {formats.size(snapshot.bytes_estimated)}" if running else size,
-        formats.lasting(max(1, now_ms - snapshot.began_ms)),
+        formats.lasting(max(1, now_ms - snapshot.started_ms)),
         f"{snapshot.commit_sequence:,}" if complete else "",
-        formats.lasting(snapshot.took_ms) if snapshot.took_ms else "",
+        formats.lasting(snapshot.duration_ms) if snapshot.duration_ms else "",
         snapshot.error or snapshot.path,
     )

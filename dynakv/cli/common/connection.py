@@ -29,8 +29,10 @@ from dynakv.client import codec
 from dynakv.core.topology.layout import ConsistencyLevel
 from dynakv.errors import RefusedError, UnknownOutcomeError, UnreachableError
 from dynakv.v1 import (
+    cluster_pb2_grpc,
     kvstore_pb2,
     kvstore_pb2_grpc,
+    maintenance_pb2_grpc,
     node_status_pb2,
     ring_pb2,
     snapshots_pb2,
@@ -107,7 +109,7 @@ class Connection:
         self.endpoints = list(endpoints)  # the one in use, or to try next, stands first
         self._connect_ms = connect_ms
         self._channel: grpc.aio.Channel | None = None
-        self._stub: Any = None  # generated code has no types for its stubs
+        self._methods: dict[str, Callable[..., Awaitable[Any]]] = {}  # of all services, by name
 
     async def __aenter__(self) -> Self:
         """Return the connection itself; it connects on first use."""
@@ -244,11 +246,13 @@ class Connection:
         request = tasks_pb2.PauseRepairRequest(paused=paused)
         await self._call("PauseRepair", request, Reach(timeout_ms=timeout_ms), writes=False)
 
-    async def accept_loss(self, keyspace: str, timeout_ms: int = 0) -> tasks_pb2.AcceptLossResponse:
+    async def accept_loss(
+        self, keyspace: str, timeout_ms: int = 0
+    ) -> tasks_pb2.AcceptDataLossResponse:
         """Let the node found answer where it recovers; an empty keyspace: everywhere."""
-        request = tasks_pb2.AcceptLossRequest(keyspace=keyspace)
-        reply: tasks_pb2.AcceptLossResponse = await self._call(
-            "AcceptLoss", request, Reach(timeout_ms=timeout_ms), writes=False
+        request = tasks_pb2.AcceptDataLossRequest(keyspace=keyspace)
+        reply: tasks_pb2.AcceptDataLossResponse = await self._call(
+            "AcceptDataLoss", request, Reach(timeout_ms=timeout_ms), writes=False
         )
         return reply
 
@@ -310,7 +314,7 @@ class Connection:
         )
 
     async def _ask(self, method: str, request: object, reach: Reach, *, writes: bool) -> Any:
-        send: Callable[..., Awaitable[Any]] = getattr(self._stub, method)
+        send = self._methods[method]
         timeout_s = reach.timeout_ms / 1000 or None
         silence_ms = (reach.timeout_ms or limits.defaults.REQUEST_TIMEOUT_MS) + SILENCE_MS
         try:
@@ -331,7 +335,9 @@ class Connection:
         channel = grpc.aio.insecure_channel(endpoint, options=_OPTIONS)
         if await _ready(channel, self._connect_ms):
             self._channel, self.endpoint = channel, endpoint
-            self._stub = kvstore_pb2_grpc.KVStoreStub(channel)  # type: ignore[no-untyped-call]
+            self._methods = {
+                name: method for stub in _STUBS for name, method in vars(stub(channel)).items()
+            }
             return True
         self._put_last(endpoint)
         await channel.close()
@@ -349,6 +355,11 @@ class Connection:
         self.endpoints.append(endpoint)
 
 
+_STUBS: tuple[Any, ...] = (
+    kvstore_pb2_grpc.KVStoreStub,
+    cluster_pb2_grpc.ClusterStub,
+    maintenance_pb2_grpc.MaintenanceStub,
+)
 _OPTIONS = [
     ("grpc.max_receive_message_length", limits.transport.MESSAGE_BYTES_MAX),
     ("grpc.max_send_message_length", limits.transport.MESSAGE_BYTES_MAX),
@@ -419,7 +430,7 @@ class AtomicConnection(Connection):
         )
         reply: pb.ExecuteResponse = await self._call("Execute", request, reach, writes=True)
         (result,) = reply.result.results
-        if result.kind != pb.OperationResult.KIND_DONE:
+        if result.kind != pb.OperationResult.KIND_APPLIED:
             raise UnknownOutcomeError(
                 "the key may have been deleted: what it had is not remembered any more"
             )
@@ -446,10 +457,10 @@ class AtomicConnection(Connection):
 
 
 def _version_if_applied(reply: pb.PutResponse) -> Version | None:
-    return None if reply.unmet else Version(reply.stamp.time, reply.stamp.writer)
+    return None if reply.condition_failed else Version(reply.stamp.time, reply.stamp.writer)
 
 
-def _found(seen: pb.Observed) -> Value:
+def _found(seen: pb.PreviousValue) -> Value:
     if not seen.found:
         return Value(None, None, 0)
     return Value(seen.value, Version(seen.stamp.time, seen.stamp.writer), seen.expires_at_ms)

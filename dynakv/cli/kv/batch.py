@@ -438,7 +438,7 @@ def _outcomes_of(entries: Sequence[Entry], result: pb.StepResult) -> Iterator[Ou
         for place in error.entries:
             failed.add(place)
             yield Outcome(entries[place].line, _FATES.get(error.retry, Fate.UNKNOWN), error.message)
-    for place, is_applied in enumerate(result.applied.applied):
+    for place, is_applied in enumerate(result.expire.applied):
         if not is_applied and place not in failed:
             yield Outcome(entries[place].line, Fate.WRONG, _NO_VALUE)
 

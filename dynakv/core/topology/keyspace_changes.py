@@ -50,7 +50,7 @@ class AlterKeyspace(Struct, frozen=True, gc=False):
     keyspace: str
     default_level: ConsistencyLevel | None = None
     default_ttl_ms: int | None = None
-    redis_number: int | UnsetType | None = UNSET  # None removes the number.
+    redis_db: int | UnsetType | None = UNSET  # None removes the number.
     if_epoch: int = 0
     timeout_ms: int = 0
 
@@ -140,12 +140,12 @@ def check_layout_size(layout: Layout) -> Failure | None:
 
 
 def _alter_settings(settings: KeyspaceSettings, change: AlterKeyspace) -> KeyspaceSettings:
-    level, ttl_ms, number = change.default_level, change.default_ttl_ms, change.redis_number
+    level, ttl_ms, number = change.default_level, change.default_ttl_ms, change.redis_db
     return replace(
         settings,
         default_level=settings.default_level if level is None else level,
         default_ttl_ms=settings.default_ttl_ms if ttl_ms is None else ttl_ms,
-        redis_number=settings.redis_number if isinstance(number, UnsetType) else number,
+        redis_db=settings.redis_db if isinstance(number, UnsetType) else number,
     )
 
 
@@ -154,7 +154,7 @@ def _validate_create(layout: Layout, settings: KeyspaceSettings) -> Failure | No
         check_keyspace_name(settings.name)
         or _check_range("replicas", settings.replicas, 1, limits.topology.REPLICAS_MAX)
         or _check_groups(settings.groups)
-        or _check_defaults(settings.default_ttl_ms, settings.redis_number)
+        or _check_defaults(settings.default_ttl_ms, settings.redis_db)
         or _check_level(settings.mode, settings.default_level)
     )
     if reason is not None:
@@ -174,21 +174,21 @@ def _validate_create(layout: Layout, settings: KeyspaceSettings) -> Failure | No
             f"the cluster already has {count} keyspaces, and at most "
             f"{limits.topology.KEYSPACES_MAX} are allowed"
         )
-    return _check_redis_db_free(layout, settings.name, settings.redis_number)
+    return _check_redis_db_free(layout, settings.name, settings.redis_db)
 
 
 def _validate_alter(layout: Layout, change: AlterKeyspace) -> Failure | None:
-    level, ttl_ms, number = change.default_level, change.default_ttl_ms, change.redis_number
+    level, ttl_ms, number = change.default_level, change.default_ttl_ms, change.redis_db
     if level is None and ttl_ms is None and number is UNSET:
         return _invalid(
-            "nothing to change: give default_level, default_ttl or redis_number (mode, replicas, "
+            "nothing to change: give default_level, default_ttl or redis_db (mode, replicas, "
             "groups and hash_tags cannot be changed after a keyspace is created)"
         )
     if isinstance(number, UnsetType):
         number = None
     elif change.keyspace == DEFAULT_KEYSPACE:
         return _precondition(
-            f"redis_number of keyspace {DEFAULT_KEYSPACE!r} is always 0, the database that Redis "
+            f"redis_db of keyspace {DEFAULT_KEYSPACE!r} is always 0, the database that Redis "
             "clients use unless they select another"
         )
     keyspace = layout.keyspace(change.keyspace)
@@ -223,7 +223,7 @@ def _check_groups(groups: int) -> str | None:
 def _check_defaults(ttl_ms: int, number: int | None) -> str | None:
     reason = _check_range("default_ttl_ms", ttl_ms, 0, limits.api.TTL_MS_MAX)
     if reason is None and number is not None:
-        reason = _check_range("redis_number", number, 1, limits.topology.REDIS_DB_MAX)
+        reason = _check_range("redis_db", number, 1, limits.topology.REDIS_DB_MAX)
         if reason is not None and number == 0:
             reason += f"; 0 is reserved for keyspace {DEFAULT_KEYSPACE!r}"
     return reason
@@ -243,7 +243,7 @@ def _check_redis_db_free(layout: Layout, name: str, number: int | None) -> Failu
     owner = None if number is None else layout.redis_databases().get(number)
     if owner is None or owner == name:
         return None
-    return _precondition(f"redis_number {number} is already used by keyspace {owner!r}")
+    return _precondition(f"redis_db {number} is already used by keyspace {owner!r}")
 
 
 def _check_range(name: str, value: int, minimum: int, maximum: int) -> str | None:

@@ -117,7 +117,7 @@ class KeyspaceSettings(Struct, frozen=True):
     default_level: ConsistencyLevel = ConsistencyLevel.QUORUM
     default_ttl_ms: int = 0  # 0 means that keys do not expire by default
     # The database number for the Redis SELECT command. The keyspace `default` is always number 0.
-    redis_number: int | None = None
+    redis_db: int | None = None
 
 
 def default_groups(mode: Mode) -> int:
@@ -238,7 +238,7 @@ class Layout(Struct, frozen=True):
         """Return the keyspace names by Redis database number, in ascending order of number."""
         numbers = {0: DEFAULT_KEYSPACE}
         for keyspace in self.keyspaces:
-            number = keyspace.settings.redis_number
+            number = keyspace.settings.redis_db
             if number is not None and keyspace.settings.name != DEFAULT_KEYSPACE:
                 numbers[number] = keyspace.settings.name
         return dict(sorted(numbers.items()))

@@ -139,14 +139,14 @@ def _wrong_numbers(config: "Config") -> Iterator[Wrong]:
     """Yield the Redis numbers that two keyspaces have, or the default one's that another has."""
     entries = config.keyspaces
     for i, entry in enumerate(entries):
-        number = entry.redis_number
+        number = entry.redis_db
         if number is None:
             continue
         if (number == 0) != (entry.name == DEFAULT_KEYSPACE):
             sentence = f"must be 0 for keyspace {DEFAULT_KEYSPACE!r} and above 0 for all others"
-            yield f"keyspaces[{i}].redis_number", number, sentence
-        elif any(number == other.redis_number for other in entries[:i]):
-            yield f"keyspaces[{i}].redis_number", number, "is another keyspace's"
+            yield f"keyspaces[{i}].redis_db", number, sentence
+        elif any(number == other.redis_db for other in entries[:i]):
+            yield f"keyspaces[{i}].redis_db", number, "is another keyspace's"
 
 
 def _wrong_list(entries: "tuple[MemberEntry, ...]") -> Iterator[Wrong]:
@@ -294,7 +294,7 @@ class Config(BaseSettings):
                 k.hash_tags,
                 k.default_level,
                 k.default_ttl_ms,
-                k.redis_number or None,  # 0 is always that of `default`
+                k.redis_db or None,  # 0 is always that of `default`
             )
             for k in self.keyspaces
         ]

@@ -330,4 +330,4 @@ class KeyspaceEntry(Section):
     hash_tags: bool = False
     default_level: ConsistencyLevel = ConsistencyLevel.QUORUM
     default_ttl_ms: Annotated[Int, Field(ge=0, le=limits.api.TTL_MS_MAX)] = 0
-    redis_number: Annotated[Int, Field(ge=0, le=limits.topology.REDIS_DB_MAX)] | None = None
+    redis_db: Annotated[Int, Field(ge=0, le=limits.topology.REDIS_DB_MAX)] | None = None

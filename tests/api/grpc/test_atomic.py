@@ -63,23 +63,27 @@ def test_a_put_is_done_where_its_condition_holds(
         async with door(inbox) as stub:
             put = pb.PutRequest(keyspace="r", key=b"k", value=b"1", condition=ABSENT, previous=True)
             first = await stub.Put(put)
-            assert (first.unmet, first.leader, first.previous.found) == (False, "n2", False)
+            assert (first.condition_failed, first.leader, first.previous.found) == (
+                False,
+                "n2",
+                False,
+            )
             second = await stub.Put(put)
-            assert (second.unmet, second.HasField("stamp")) == (True, False)
+            assert (second.condition_failed, second.HasField("stamp")) == (True, False)
             assert (second.previous.value, second.previous.stamp) == (b"1", first.stamp)
             put.condition.stamp.CopyFrom(first.stamp)
             put.value = b"2"
             third = await stub.Put(put)
-            assert (third.unmet, third.previous.value) == (False, b"1")
+            assert (third.condition_failed, third.previous.value) == (False, b"1")
             swap = pb.Condition(value=b"1")
             assert (
                 await stub.Delete(pb.DeleteRequest(keyspace="r", key=b"k", condition=swap))
-            ).unmet
+            ).condition_failed
             swap = pb.Condition(value=b"2")
             done = await stub.Delete(
                 pb.DeleteRequest(keyspace="r", key=b"k", condition=swap, previous=True)
             )
-            assert (done.unmet, done.previous.value) == (False, b"2")
+            assert (done.condition_failed, done.previous.value) == (False, b"2")
             assert not groups.rows
 
     run(scenario())
@@ -143,10 +147,12 @@ def test_a_deadline_changes_only_as_its_option_says(
     async def scenario() -> None:
         async with door(inbox) as stub:
             await stub.Put(pb.PutRequest(keyspace="r", key=b"k", value=b"v"))
-            expire = pb.ExpireRequest(keyspace="r", key=b"k", ttl_ms=50, when=pb.WHEN_NONE)
+            expire = pb.ExpireRequest(
+                keyspace="r", key=b"k", ttl_ms=50, when=pb.EXPIRE_CONDITION_IF_NO_EXPIRY
+            )
             assert (await stub.Expire(expire)).applied
             assert not (await stub.Expire(expire)).applied
-            expire.when = pb.WHEN_LATER
+            expire.when = pb.EXPIRE_CONDITION_IF_LATER
             expire.ttl_ms = 60
             assert (await stub.Expire(expire)).applied
             assert groups.rows["r", b"k"].expiry_ms == WALL_MS + 60
@@ -170,11 +176,14 @@ def test_a_batch_is_done_as_a_whole_or_not_at_all(
             )
             response = await stub.Execute(call)
             kinds = [result.kind for result in response.result.results]
-            assert kinds == [pb.OperationResult.KIND_DONE] * 3
+            assert kinds == [pb.OperationResult.KIND_APPLIED] * 3
             assert (response.result.results[2].number, response.leader) == (5, "n2")
             response = await stub.Execute(call)
             kinds = [result.kind for result in response.result.results]
-            unmet, skipped = pb.OperationResult.KIND_UNMET, pb.OperationResult.KIND_SKIPPED
+            unmet, skipped = (
+                pb.OperationResult.KIND_CONDITION_FAILED,
+                pb.OperationResult.KIND_SKIPPED,
+            )
             assert kinds == [unmet, skipped, skipped]
             assert response.result.results[0].previous.value == b"1"
             one, other = keys_in_groups(groups, "r", 2)
@@ -201,9 +210,9 @@ def test_a_pipeline_runs_batches_in_order_with_reads(
                 keyspace="r", steps=[increments(b"a", b"b"), read, increments(b"a"), read]
             )
             results = (await stub.Pipeline(call)).results
-            numbers = [[b.results[0].number for b in r.executed.batches] for r in results[::2]]
+            numbers = [[b.results[0].number for b in r.execute.batches] for r in results[::2]]
             assert numbers == [[1, 1], [2]]
-            assert [list(r.found.values) for r in results[1::2]] == [[b"1"], [b"2"]]
+            assert [list(r.get.values) for r in results[1::2]] == [[b"1"], [b"2"]]
             leaders = [(list(x.entries), x.leader) for r in results for x in r.leaders]
             assert leaders == [([0], "n2"), ([1], "n2"), ([0], "n2"), ([0], "n2"), ([0], "n2")]
 

@@ -4,7 +4,7 @@ from types import SimpleNamespace
 from typing import Any
 
 from dynakv import limits
-from dynakv.api.grpc.cluster import CHANGE_MS, KeyspaceMethods
+from dynakv.api.grpc.cluster import CHANGE_MS, Cluster
 from dynakv.api.grpc.handler import FULL
 from dynakv.core.topology.keyspace_changes import AlterKeyspace, CreateKeyspace, DropKeyspace
 from dynakv.core.topology.layout import ConsistencyLevel, KeyspaceSettings
@@ -28,7 +28,7 @@ class Context:
 
 def test_changes_reach_the_node_and_their_epoch_comes_back(inbox: Any, run: Any) -> None:
     inbox.client_reply = lambda message: [ChangeResponse([0], 5, 99)]
-    methods = KeyspaceMethods(inbox)
+    methods = Cluster(inbox)
 
     async def scenario() -> None:
         context: Any = Context()
@@ -55,7 +55,7 @@ def test_changes_reach_the_node_and_their_epoch_comes_back(inbox: Any, run: Any)
 def test_a_refusal_is_handed_on_and_so_is_a_full_queue(inbox: Any, run: Any) -> None:
     failure = Failure(ErrorKind.UNAVAILABLE, "n3 is down")
     inbox.client_reply = lambda message: [ErrorResponse([0], failure)]
-    methods = KeyspaceMethods(inbox)
+    methods = Cluster(inbox)
 
     async def scenario() -> None:
         context: Any = Context()
@@ -75,11 +75,11 @@ def test_the_list_says_who_is_behind_and_leaves_the_groups_out(inbox: Any, run: 
 
     async def scenario() -> None:
         context: Any = Context()
-        found = await KeyspaceMethods(inbox).list(pb.ListKeyspacesRequest(), context)
+        found = await Cluster(inbox).list(pb.ListKeyspacesRequest(), context)
         assert (found.answered_by, found.epoch, found.newest_epoch) == ("n1", 1, 2)
         assert list(found.behind) == ["n3"]
         (keyspace,) = found.keyspaces
-        assert (keyspace.name, keyspace.group_count, keyspace.redis_number) == ("default", 4, 0)
+        assert (keyspace.name, keyspace.group_count, keyspace.redis_db) == ("default", 4, 0)
         assert not keyspace.groups
 
     run(scenario())

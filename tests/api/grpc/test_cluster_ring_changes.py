@@ -2,7 +2,7 @@
 
 from typing import Any
 
-from dynakv.api.grpc.cluster import CHANGE_MS, RingMethods
+from dynakv.api.grpc.cluster import CHANGE_MS, Cluster
 from dynakv.codec.topology import changes_out
 from dynakv.core.topology.changes import ChangeRing, RevertRing
 from dynakv.errors import ErrorKind, Failure
@@ -15,7 +15,7 @@ from tests.codec.test_topology_ring_codec import CHANGES
 
 def test_changes_reach_the_node_and_their_epoch_comes_back(inbox: Any, run: Any) -> None:
     inbox.client_reply = lambda message: [ChangeResponse([0], 5, 0)]
-    methods = RingMethods(inbox)
+    methods = Cluster(inbox)
 
     async def scenario() -> None:
         context: Any = Context()
@@ -40,6 +40,6 @@ def test_a_refusal_comes_back_as_it_is(inbox: Any, run: Any) -> None:
 
     async def scenario() -> None:
         context: Any = Context()
-        assert await RingMethods(inbox).change(pb.ChangeRingRequest(), context) == failure
+        assert await Cluster(inbox).change(pb.ChangeRingRequest(), context) == failure
 
     run(scenario())

@@ -67,7 +67,9 @@ def one(wire: pb.Operation, ttl_ms: int = 0) -> Any:
         (operation(increment=-2), Increment(b"k", -2)),
         (operation(expire=pb.ExpireOperation(ttl_ms=4)), Expire(b"k", 4)),
         (
-            operation(expire=pb.ExpireOperation(expires_at_ms=4, when=pb.WHEN_LATER)),
+            operation(
+                expire=pb.ExpireOperation(expires_at_ms=4, when=pb.EXPIRE_CONDITION_IF_LATER)
+            ),
             Expire(b"k", 0, 4, ExpireCondition.IF_LATER),
         ),
         (operation(read=pb.ReadOperation()), Read(b"k")),
@@ -144,16 +146,16 @@ def test_results_say_what_became_of_each_operation() -> None:
         Skipped(),
         SessionExpired(),
     )
-    seen = pb.Observed(found=True, value=b"old", stamp=pb.Stamp(time=7, writer=8))
+    seen = pb.PreviousValue(found=True, value=b"old", stamp=pb.Stamp(time=7, writer=8))
     stamp = pb.Stamp(time=5, writer=6)
     found = convert.result_of(results, previous=True).results
     assert list(found) == [
-        KINDS(kind=KINDS.KIND_DONE, applied=True, stamp=stamp, previous=seen, number=3),
-        KINDS(kind=KINDS.KIND_DONE, stamp=stamp, previous=pb.Observed()),
-        KINDS(kind=KINDS.KIND_UNMET, previous=seen),
-        KINDS(kind=KINDS.KIND_WRONG, reason="no number"),
+        KINDS(kind=KINDS.KIND_APPLIED, applied=True, stamp=stamp, previous=seen, number=3),
+        KINDS(kind=KINDS.KIND_APPLIED, stamp=stamp, previous=pb.PreviousValue()),
+        KINDS(kind=KINDS.KIND_CONDITION_FAILED, previous=seen),
+        KINDS(kind=KINDS.KIND_INVALID_OPERATION, reason="no number"),
         KINDS(kind=KINDS.KIND_SKIPPED),
-        KINDS(kind=KINDS.KIND_FORGOTTEN),
+        KINDS(kind=KINDS.KIND_SESSION_EXPIRED),
     ]
     brief = convert.result_of(results, previous=False).results
     assert not any(result.HasField("previous") for result in brief)
@@ -204,8 +206,8 @@ def test_a_deadline_before_its_value_was_written_is_spent() -> None:
 
 
 def test_a_tombstone_is_observed_as_nothing() -> None:
-    assert convert.observed(None) == pb.Observed()
-    assert convert.observed(make_record(b"k", None, 0, 1, 2)) == pb.Observed()
-    assert convert.observed(make_value_record(b"k", b"", 1, 2)) == pb.Observed(
+    assert convert.observed(None) == pb.PreviousValue()
+    assert convert.observed(make_record(b"k", None, 0, 1, 2)) == pb.PreviousValue()
+    assert convert.observed(make_value_record(b"k", b"", 1, 2)) == pb.PreviousValue(
         found=True, stamp=pb.Stamp(time=1, writer=2)
     )

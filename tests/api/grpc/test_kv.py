@@ -11,7 +11,7 @@ from google.rpc.error_details_pb2 import ErrorInfo
 from google.rpc.status_pb2 import Status
 
 from dynakv import limits
-from dynakv.api.grpc import kv
+from dynakv.api.grpc import cluster, kv, maintenance
 from dynakv.api.grpc.server import serve_clients
 from dynakv.core.record import Record, make_record, make_value_record
 from dynakv.core.topology.layout import ConsistencyLevel
@@ -30,9 +30,10 @@ from dynakv.node.messages import (
     PutRequest,
     PutResponse,
 )
-from dynakv.v1 import keyspaces_pb2, kvstore_pb2_grpc, ring_pb2
+from dynakv.v1 import keyspaces_pb2, ring_pb2
 from dynakv.v1 import kvstore_pb2 as pb
 from tests.api.grpc.test_maintenance_snapshots import Keeper
+from tests.support.stubs import client_port_stub
 
 Run = Callable[[Coroutine[Any, Any, None]], None]
 HLC = 1_000 << 16
@@ -42,7 +43,7 @@ HLC = 1_000 << 16
 async def door(inbox: Any) -> AsyncIterator[tuple[Any, grpc.aio.Channel]]:
     server = await serve_clients(inbox, "127.0.0.1:0", wall_ms=lambda: 123)
     async with grpc.aio.insecure_channel(f"127.0.0.1:{server.port}") as channel:
-        yield kvstore_pb2_grpc.KVStoreStub(channel), channel
+        yield client_port_stub(channel), channel
     await server.stop()
 
 
@@ -65,9 +66,13 @@ def error_info(error: grpc.aio.AioRpcError) -> ErrorInfo:
     return info
 
 
-def test_every_method_of_the_service_is_served(inbox: Any) -> None:
-    store = kv.KVStore(inbox, snapshots=Keeper())
-    assert set(store.handlers()) == {m.name for m in kv.SERVICE.methods}
+def test_every_method_of_each_client_service_is_served(inbox: Any) -> None:
+    for service, handlers in (
+        (kv.SERVICE, kv.KVStore(inbox).handlers()),
+        (cluster.SERVICE, cluster.Cluster(inbox).handlers()),
+        (maintenance.SERVICE, maintenance.handlers(inbox, lambda: 0, Keeper())),
+    ):
+        assert set(handlers) == {m.name for m in service.methods}
 
 
 def test_put_hands_all_its_options_to_the_node(inbox: Any, run: Run) -> None:
@@ -87,7 +92,7 @@ def test_put_hands_all_its_options_to_the_node(inbox: Any, run: Run) -> None:
             )
             reply = await stub.Put(request)
         assert reply == pb.PutResponse(
-            hlc=HLC, stamp=pb.Stamp(time=5, writer=6), previous=pb.Observed()
+            hlc=HLC, stamp=pb.Stamp(time=5, writer=6), previous=pb.PreviousValue()
         )
 
     run(scenario())

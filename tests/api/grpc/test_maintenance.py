@@ -31,9 +31,9 @@ from dynakv.node.status import (
     StoreStats,
 )
 from dynakv.node.status import NodeStatus as NodeFigures
-from dynakv.v1 import kvstore_pb2_grpc
 from dynakv.v1 import node_status_pb2 as pb
 from tests.support.rpc import FakeInbox
+from tests.support.stubs import client_port_stub
 
 Run = Callable[[Coroutine[Any, Any, None]], None]
 NOW_MS = 50_000
@@ -86,7 +86,7 @@ class Inbox(FakeInbox):
 async def door(inbox: Any) -> AsyncIterator[Any]:
     server = await serve_clients(inbox, "127.0.0.1:0", wall_ms=lambda: NOW_MS)
     async with grpc.aio.insecure_channel(f"127.0.0.1:{server.port}") as channel:
-        yield kvstore_pb2_grpc.KVStoreStub(channel)  # type: ignore[no-untyped-call]
+        yield client_port_stub(channel)
     await server.stop()
 
 
@@ -116,7 +116,7 @@ def test_all_figures_reach_the_caller(run: Run) -> None:
         starts=4,
         uptime_ms=8,
         commit_sequence=9,
-        clock=pb.ClockStatus(trusted=True, leaps=1),
+        clock=pb.ClockStatus(in_sync=True, jumps=1),
         peers=[
             pb.PeerStatus(node_id="n2", up=True, clock_offset_ms=-3),
             pb.PeerStatus(node_id="n3", up=False, silent_ms=4_000),
@@ -131,11 +131,13 @@ def test_all_figures_reach_the_caller(run: Run) -> None:
             pb.HintStatus(node_id="n2", rows=1, bytes=70),
             pb.HintStatus(node_id="n3", rows=1_284, bytes=99_000, age_ms=5_000),
         ],
-        rounds=[pb.RoundStatus(keyspace="default", node_id="n2", age_ms=61_000, took_ms=730)],
+        exchanges=[
+            pb.ExchangeStatus(keyspace="default", node_id="n2", age_ms=61_000, duration_ms=730)
+        ],
         tree_drifts=13,
         downtime_ms_max=14,
-        alike={"protocol version": header.version},
-        collection=pb.CollectionStatus(waiting={"default": 31}, waits_for={"n3": 2}),
+        shared_settings={"protocol version": header.version},
+        gc=pb.GCStatus(tombstones_waiting={"default": 31}, waits_for={"n3": 2}),
         disk_full=True,
     )
 
@@ -193,7 +195,7 @@ def test_inspect_asks_the_node_s_own_replica_and_nobody_else(run: Run) -> None:
     token = token_of(b"k", hash_tags=False)
     assert (found.node_id, found.token, found.group) == ("n1", token, token >> 62)
     assert found.replica  # three members, three replicas
-    assert found.held == pb.HELD_VALUE
+    assert found.state == pb.RECORD_STATE_VALUE
     assert (found.value_time, found.value_writer, found.value_bytes) == (5 << 16, 6, 5)
     assert (found.expires_at_ms, found.expiry_time) == (60_000, 5 << 16)
     assert found.checksum == record.checksum
@@ -202,17 +204,26 @@ def test_inspect_asks_the_node_s_own_replica_and_nobody_else(run: Run) -> None:
 @pytest.mark.parametrize(
     ("reply", "held"),
     [
-        (ReplicaReadResponse(None, [None]), pb.HELD_NOTHING),
-        (ReplicaReadResponse(None, [make_record(b"k", None, 0, 5, 6)]), pb.HELD_TOMBSTONE),
-        (ReplicaReadResponse(None, [make_expiry_record(b"k", 60_000, 5, 6)]), pb.HELD_TOMBSTONE),
-        (ReplicaReadResponse(None, [make_record(b"k", b"", NOW_MS, 5, 6)]), pb.HELD_EXPIRED),
-        (ReplicaReadResponse(None, [make_record(b"k", b"", NOW_MS + 1, 5, 6)]), pb.HELD_VALUE),
-        (ReplicaReadResponse([KeyStatus.CORRUPT], [None]), pb.HELD_DAMAGED),
-        (ReplicaReadResponse([KeyStatus.CORRUPT_REPAIRABLE], [None]), pb.HELD_DAMAGED),
+        (ReplicaReadResponse(None, [None]), pb.RECORD_STATE_ABSENT),
+        (ReplicaReadResponse(None, [make_record(b"k", None, 0, 5, 6)]), pb.RECORD_STATE_TOMBSTONE),
+        (
+            ReplicaReadResponse(None, [make_expiry_record(b"k", 60_000, 5, 6)]),
+            pb.RECORD_STATE_TOMBSTONE,
+        ),
+        (
+            ReplicaReadResponse(None, [make_record(b"k", b"", NOW_MS, 5, 6)]),
+            pb.RECORD_STATE_EXPIRED,
+        ),
+        (
+            ReplicaReadResponse(None, [make_record(b"k", b"", NOW_MS + 1, 5, 6)]),
+            pb.RECORD_STATE_VALUE,
+        ),
+        (ReplicaReadResponse([KeyStatus.CORRUPT], [None]), pb.RECORD_STATE_CORRUPT),
+        (ReplicaReadResponse([KeyStatus.CORRUPT_REPAIRABLE], [None]), pb.RECORD_STATE_CORRUPT),
     ],
 )
 def test_what_is_held_is_told_apart(run: Run, reply: PeerResponse, held: int) -> None:
-    assert inspected(Inbox(), run, reply).held == held
+    assert inspected(Inbox(), run, reply).state == held
 
 
 def test_what_the_disk_could_not_read_in_time_does_not_pass_for_absent(run: Run) -> None:

@@ -49,10 +49,10 @@ def test_every_group_is_shown_with_all_it_counts() -> None:
     first, second = told.groups
     assert (first.keyspace, first.group, first.role, first.term) == ("a", 1, "leader", 3)
     assert (first.leader, first.commit, first.applied, first.last) == ("n1", 7, 6, 9)
-    assert (first.entries, first.log_bytes, first.awake) == (5, 99, True)
+    assert (first.entries, first.log_bytes, first.active) == (5, 99, True)
     (follower,) = first.followers
-    assert (follower.node_id, follower.match, follower.flow) == ("n2", 8, "replicate")
-    assert (second.role, second.why) == ("stopped", "damaged")
+    assert (follower.node_id, follower.match, follower.state) == ("n2", 8, "replicate")
+    assert (second.role, second.reason) == ("stopped", "damaged")
 
 
 def test_one_keyspace_of_groups() -> None:

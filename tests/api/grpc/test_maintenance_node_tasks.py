@@ -48,9 +48,9 @@ def test_every_task_is_shown_with_all_it_counts() -> None:
         pb.TASK_STATE_RUNNING,
     ]
     task = told.tasks[1]
-    assert (task.task_id, task.kind, task.about, task.why) == (1, "repair", "with n2", "why")
+    assert (task.task_id, task.kind, task.subject, task.reason) == (1, "repair", "with n2", "why")
     assert (task.done, task.total, task.bytes) == (1, 9, 77)
-    assert (task.age_ms, task.took_ms, task.left_ms) == (1_000, 500, 250)
+    assert (task.age_ms, task.duration_ms, task.remaining_ms) == (1_000, 500, 250)
 
 
 def test_repair_of_everything_a_keyspace_and_a_group() -> None:
@@ -92,9 +92,9 @@ def test_a_loss_is_accepted_in_all_keyspaces_or_in_one() -> None:
     inbox = Inbox()
     tasks = NodeTasks(inbox)  # type: ignore[arg-type]
     keyspace_id = int(inbox.the_layout.keyspaces[0].keyspace_id)
-    for request in (pb.AcceptLossRequest(), pb.AcceptLossRequest(keyspace="default")):
+    for request in (pb.AcceptDataLossRequest(), pb.AcceptDataLossRequest(keyspace="default")):
         told = asyncio.run(tasks.accept_loss(request, None))
         assert (told.node_id, told.groups, told.corrupt_rows) == ("n1", 37, 2)
     assert inbox.repairs == [(None, None), (keyspace_id, None)]
     with pytest.raises(UsageError, match="keyspace 'x' does not exist"):
-        asyncio.run(tasks.accept_loss(pb.AcceptLossRequest(keyspace="x"), None))
+        asyncio.run(tasks.accept_loss(pb.AcceptDataLossRequest(keyspace="x"), None))

@@ -9,9 +9,9 @@ import pytest
 from dynakv.api.grpc.server import serve_clients
 from dynakv.errors import DynaKVError, RefusedError, StorageError, UsageError
 from dynakv.node.status import SnapshotState, SnapshotStatus
-from dynakv.v1 import kvstore_pb2_grpc
 from dynakv.v1 import snapshots_pb2 as pb
 from tests.support.rpc import FakeInbox
+from tests.support.stubs import client_port_stub
 
 FIGURES = SnapshotStatus("a", "/p/a.db", SnapshotState.COMPLETE, 1, 2, 3, 4, 5, "why")
 
@@ -47,7 +47,7 @@ def served(scenario: Any, keeper: Keeper | None) -> None:
         )
         try:
             async with grpc.aio.insecure_channel(f"127.0.0.1:{server.port}") as channel:
-                await scenario(kvstore_pb2_grpc.KVStoreStub(channel))  # type: ignore[no-untyped-call]
+                await scenario(client_port_stub(channel))
         finally:
             await server.stop()
 
@@ -67,8 +67,8 @@ def test_all_figures_cross_the_wire() -> None:
             state=pb.SNAPSHOT_STATE_COMPLETE,
             bytes_done=1,
             bytes_estimated=2,
-            began_ms=3,
-            took_ms=4,
+            started_ms=3,
+            duration_ms=4,
             commit_sequence=5,
             error="why",
         )

@@ -145,8 +145,8 @@ def test_parts_in_any_order_make_one_result_per_step(inbox: Any, run: Run) -> No
         assert reply == pb.PipelineResponse(
             hlc=1_000 << 16,
             results=[
-                pb.StepResult(stored=pb.StoredEntries(times=[10, 11], writers=[20, 21])),
-                pb.StepResult(applied=pb.AppliedEntries(applied=[True, False])),
+                pb.StepResult(put=pb.PutResults(times=[10, 11], writers=[20, 21])),
+                pb.StepResult(expire=pb.ExpireResults(applied=[True, False])),
             ],
         )
 
@@ -163,7 +163,7 @@ def test_found_values_stand_at_their_entries(inbox: Any, run: Run) -> None:
         ]
         async with door(inbox) as stub:
             reply = await stub.Pipeline(request(step(get=pb.GetStep(keys=K))))
-        assert reply.results[0].found == pb.FoundEntries(
+        assert reply.results[0].found == pb.GetResults(
             found=[False, True, False],
             values=[b"", b"", b""],
             times=[0, 1, 3],
@@ -184,7 +184,7 @@ def test_failed_entries_are_named_beside_those_that_succeeded(inbox: Any, run: R
         async with door(inbox) as stub:
             reply = await stub.Pipeline(request(PUT))
         assert reply.results[0] == pb.StepResult(
-            stored=pb.StoredEntries(times=[5, 0], writers=[6, 0]),
+            put=pb.PutResults(times=[5, 0], writers=[6, 0]),
             errors=[
                 pb.EntryErrors(
                     entries=[1],
@@ -206,9 +206,9 @@ def test_observed_values_are_returned_where_asked_for(inbox: Any, run: Run) -> N
         async with door(inbox) as stub:
             put = pb.PutStep(keys=[b"a", b"c"], values=[b"1", b"2"], previous=True)
             reply = await stub.Pipeline(request(step(put=put)))
-        assert list(reply.results[0].stored.previous) == [
-            pb.Observed(found=True, value=b"old", stamp=pb.Stamp(time=1, writer=2)),
-            pb.Observed(),
+        assert list(reply.results[0].put.previous) == [
+            pb.PreviousValue(found=True, value=b"old", stamp=pb.Stamp(time=1, writer=2)),
+            pb.PreviousValue(),
         ]
 
     run(scenario())
@@ -276,7 +276,7 @@ def test_a_step_without_keys_is_answered_without_the_node(inbox: Any, run: Run) 
     async def scenario() -> None:
         async with door(inbox) as stub:
             reply = await stub.Pipeline(request(step(get=pb.GetStep())))
-        assert list(reply.results) == [pb.StepResult(found=pb.FoundEntries())]
+        assert list(reply.results) == [pb.StepResult(get=pb.GetResults())]
 
     run(scenario())
     assert inbox.asked == []
@@ -344,7 +344,7 @@ def test_a_command_is_not_run_before_the_repetition_of_an_earlier_one_of_its_key
         assert [message.sequences for message in inbox.asked] == [[1, 2], [4]]
         (errors,) = reply.results[1].errors
         assert (list(errors.entries), errors.retry) == ([0], pb.RETRY_SAFE)
-        held, done = reply.results[1].executed.batches
+        held, done = reply.results[1].execute.batches
         assert not held.results
         assert done.results[0].stamp.time == 4
         assert reply.results[2].errors[0].retry == pb.RETRY_SAFE

@@ -168,7 +168,7 @@ def test_large_values_removed_by_any_client_are_fetched_from_the_same_node(
                 (result,) = (await stub.Pipeline(removal({b"%d" % i: i + 1 for i in left}))).results
                 later = [left[entry] for errors in result.errors for entry in errors.entries]
                 assert {errors.retry for errors in result.errors} <= {pb.RETRY_SAME_NODE}
-                shown = [one.results[0] for one in result.executed.batches if one.results]
+                shown = [one.results[0] for one in result.execute.batches if one.results]
                 seen += [one.previous.value[:1] for one in shown]
                 assert len(later) < len(left)
                 left = later
@@ -187,6 +187,6 @@ def test_a_full_node_does_not_lose_what_is_asked_for_again(inbox: Any, run: Run)
         (result,) = await pipeline.run(inbox, again, lambda: 0, held)  # type: ignore[misc]
         (errors,) = result.errors
         assert (list(errors.entries), errors.retry) == ([0], pb.RETRY_SAFE)
-        assert result.executed.batches[1].results[0].previous.value == LARGE
+        assert result.execute.batches[1].results[0].previous.value == LARGE
 
     run(scenario())

@@ -39,7 +39,7 @@ def test_members_show_what_the_layout_and_the_node_say_of_them(inbox: Any) -> No
 def test_replicas_are_indices_into_the_members(inbox: Any) -> None:
     ring = asked(inbox)
     ((shown,), (keyspace,)) = (ring.keyspaces, inbox.the_layout.keyspaces)
-    assert (shown.name, shown.n, shown.rq, shown.wq, shown.replicas_wanted) == (
+    assert (shown.name, shown.n, shown.read_quorum, shown.write_quorum, shown.replicas_wanted) == (
         *("default", 3, 2, 2, 3),
     )
     assert (shown.mode, shown.default_level) == (pb.MODE_LEADERLESS, pb.LEVEL_QUORUM)
@@ -68,10 +68,10 @@ def test_the_age_of_a_change_is_told_only_where_its_beginning_is_known(inbox: An
         inbox.the_layout = replace(layout, change=change)
         state = RingState(inbox, wall_ms=lambda: 42_000)
         ring = asyncio.run(state.get(pb.GetRingStateRequest(), None))
-        assert ring.change.since_ms == since_ms
+        assert ring.change.elapsed_ms == since_ms
 
 
 def test_wire_enums_have_the_names_of_ours() -> None:
-    assert pb.Level.keys()[1:] == [f"LEVEL_{level.name}" for level in ConsistencyLevel]
+    assert pb.ConsistencyLevel.keys()[1:] == [f"LEVEL_{level.name}" for level in ConsistencyLevel]
     assert pb.Mode.keys()[1:] == [f"MODE_{mode.name}" for mode in Mode]
     assert set(LEVELS_OUT) == set(ConsistencyLevel)

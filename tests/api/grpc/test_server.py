@@ -13,6 +13,7 @@ from dynakv.errors import UsageError
 from dynakv.v1 import kvstore_pb2_grpc, node_internal_pb2_grpc, ring_pb2
 
 Run = Callable[[Coroutine[Any, Any, None]], None]
+CLIENT_SERVICES = ("dynakv.v1.KVStore", "dynakv.v1.Cluster", "dynakv.v1.Maintenance")
 RING = ring_pb2.GetRingStateRequest()
 
 
@@ -63,7 +64,7 @@ def test_health_follows_what_the_node_says_of_itself(inbox: Any, run: Run) -> No
         server = await serve_clients(inbox, "127.0.0.1:0")
         async with channel_to(server.port) as channel:
             stub = health_pb2_grpc.HealthStub(channel)
-            for name in ("", "dynakv.v1.KVStore"):
+            for name in ("", *CLIENT_SERVICES):
                 request = health_pb2.HealthCheckRequest(service=name)
                 assert (await stub.Check(request)).status == 1
                 await server.set_serving(serving=False)
@@ -82,7 +83,7 @@ def test_reflection_lists_the_client_service(inbox: Any, run: Run) -> None:
             request = reflection_pb2.ServerReflectionRequest(list_services="")
             async for reply in stub.ServerReflectionInfo(iter([request])):
                 names = [service.name for service in reply.list_services_response.service]
-        assert "dynakv.v1.KVStore" in names
+        assert set(CLIENT_SERVICES) <= set(names)
         assert "dynakv.v1.NodeInternal" not in names
         await server.stop()
 

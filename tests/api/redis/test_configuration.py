@@ -40,9 +40,9 @@ def test_redis_database_numbers_must_be_valid_and_unique(tmp_path: Path) -> None
     text = "".join(f'[[keyspaces]]\nname = "{n}"\nredis_number = {i}\n' for n, i in tables)
     first, second, third = config_error(text, tmp_path).splitlines()
     rule = "must be 0 for keyspace 'default' and above 0 for all others"
-    assert (first[:29], first.endswith(rule)) == ("keyspaces[0].redis_number = 3", True)
-    assert (second[:29], second.endswith(rule)) == ("keyspaces[1].redis_number = 0", True)
-    assert third.startswith("keyspaces[3].redis_number = 2")
+    assert (first[:29], first.endswith(rule)) == ("keyspaces[0].redis_db = 3", True)
+    assert (second[:29], second.endswith(rule)) == ("keyspaces[1].redis_db = 0", True)
+    assert third.startswith("keyspaces[3].redis_db = 2")
     assert third.endswith("is another keyspace's")
 
 

@@ -19,13 +19,13 @@ TIME = 1_700_000_000_123 << 16
 
 
 def held(time: int = TIME, writer: int = 1, **fields: int) -> pb.InspectKeyResponse:
-    content = {"held": pb.HELD_VALUE, "value_bytes": 5, "checksum": 0xAB} | fields
+    content = {"state": pb.RECORD_STATE_VALUE, "value_bytes": 5, "checksum": 0xAB} | fields
     stamps = {"value_time": time, "value_writer": writer, "expiry_time": time}
     return pb.InspectKeyResponse(**(stamps | content), expiry_writer=writer)  # type: ignore[arg-type]
 
 
-NOTHING = pb.InspectKeyResponse(held=pb.HELD_NOTHING)
-DAMAGED = pb.InspectKeyResponse(held=pb.HELD_DAMAGED)
+NOTHING = pb.InspectKeyResponse(state=pb.RECORD_STATE_ABSENT)
+DAMAGED = pb.InspectKeyResponse(state=pb.RECORD_STATE_CORRUPT)
 
 
 def shown(*answers: pb.InspectKeyResponse | str) -> KeyView:
@@ -87,7 +87,7 @@ def test_nothing_on_some_and_silence_on_others_is_no_agreement() -> None:
 
 
 def test_the_newest_on_too_few_replicas_is_said() -> None:
-    found = shown(held(), held(TIME + 1, held=pb.HELD_TOMBSTONE), NOTHING)
+    found = shown(held(), held(TIME + 1, state=pb.RECORD_STATE_TOMBSTONE), NOTHING)
     assert states(found) == {"n1": "behind", "n2": "newest", "n3": "behind"}
     assert found.verdict == (
         "1 of 3 replicas hold the newest known (tombstone); behind: n1, n3; "

@@ -26,17 +26,17 @@ def show_two(node: Node) -> None:
         keyspace_id=7,
         mode=ring_pb2.MODE_LEADERLESS,
         n=2,
-        rq=1,
-        wq=2,
+        read_quorum=1,
+        write_quorum=2,
         replicas_wanted=3,
         group_count=256,
         default_level=ring_pb2.LEVEL_QUORUM,
-        redis_number=0,
+        redis_db=0,
     )
     other = ring_pb2.Keyspace()
     other.CopyFrom(default)
     other.name, other.keyspace_id, other.default_ttl_ms = "sessions", 9, 60_000
-    other.ClearField("redis_number")
+    other.ClearField("redis_db")
     node.keyspaces.CopyFrom(
         pb.ListKeyspacesResponse(
             answered_by="n1", epoch=4, newest_epoch=4, keyspaces=[default, other]
@@ -47,10 +47,10 @@ def show_two(node: Node) -> None:
 def test_each_change_sends_what_the_options_say(capsys: pytest.CaptureFixture[str]) -> None:
     with cluster(1) as (node,):
         where = ("-e", node.address)
-        options = ("--default-level", "all", "--default-ttl", "1m", "--redis-number", "3")
+        options = ("--default-level", "all", "--default-ttl", "1m", "--redis-db", "3")
         assert run(*CREATE, *options, "--if-epoch", "4", *where) == 0
         assert run("create", "plain", *where) == 0
-        assert run("alter", "k", "--default-ttl", "0", "--no-redis-number", *where) == 0
+        assert run("alter", "k", "--default-ttl", "0", "--no-redis-db", *where) == 0
         assert run("drop", "k", "--yes", *where) == 0
         assert run("drop", "k", "--yes", "--force", *where) == 0
         assert node.changes == [
@@ -62,11 +62,11 @@ def test_each_change_sends_what_the_options_say(capsys: pytest.CaptureFixture[st
                 hash_tags=True,
                 default_level=ring_pb2.LEVEL_ALL,
                 default_ttl_ms=60_000,
-                redis_number=3,
+                redis_db=3,
                 if_epoch=4,
             ),
             pb.CreateKeyspaceRequest(name="plain", mode=ring_pb2.MODE_LEADERLESS),
-            pb.AlterKeyspaceRequest(name="k", default_ttl_ms=0, no_redis_number=True),
+            pb.AlterKeyspaceRequest(name="k", default_ttl_ms=0, no_redis_db=True),
             pb.DropKeyspaceRequest(name="k"),
             pb.DropKeyspaceRequest(name="k", force=True),
         ]
@@ -142,7 +142,7 @@ def test_nothing_was_done_where_no_node_answers() -> None:
     [
         (("create", "k", "--groups", "5000"), "groups = 5000: must be an int from 1 to 4096"),
         (("create", "k", "-n", "17"), "replicas = 17: must be an int from 1 to 16"),
-        (("create", "k", "--redis-number", "-1"), "redis_number = -1: must be an int from 1 to 63"),
+        (("create", "k", "--redis-db", "-1"), "redis_db = -1: must be an int from 1 to 63"),
         (("create", "k", "--default-ttl", "soon"), "--default-ttl = 'soon'"),
         (("create", "k", "--mode", "paxos"), "'paxos' is not one of 'leaderless', 'raft'"),
         (("create", "x" * 65), "keyspace has 65 bytes: must have 1 to 64"),

@@ -23,7 +23,7 @@ def _fast(monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 def task(state: int, done: int = 0, why: str = "") -> list[pb.Task]:
-    return [pb.Task(task_id=7, state=state, done=done, total=9, why=why, about="with n2")]  # type: ignore[arg-type]
+    return [pb.Task(task_id=7, state=state, done=done, total=9, reason=why, subject="with n2")]  # type: ignore[arg-type]
 
 
 def run(nodes: list[Node], plan: Plan) -> int:

@@ -12,13 +12,15 @@ from tests.support.admin_nodes import cluster
 
 
 def task(number: int = 1, **fields: object) -> pb.Task:
-    told = {"kind": "anti-entropy", "about": "with n2", "state": pb.TASK_STATE_RUNNING}
-    counts = {"done": 64, "total": 256, "bytes": 3 << 20, "age_ms": 4_000, "left_ms": 12_000}
+    told = {"kind": "anti-entropy", "subject": "with n2", "state": pb.TASK_STATE_RUNNING}
+    counts = {"done": 64, "total": 256, "bytes": 3 << 20, "age_ms": 4_000, "remaining_ms": 12_000}
     return pb.Task(task_id=number, **{**told, **counts, **fields})  # type: ignore[arg-type]
 
 
 def test_a_table_shows_progress_and_what_failed() -> None:
-    failed = task(2, state=pb.TASK_STATE_FAILED, took_ms=1_500, left_ms=0, why="n2 is down")
+    failed = task(
+        2, state=pb.TASK_STATE_FAILED, duration_ms=1_500, remaining_ms=0, reason="n2 is down"
+    )
     table = as_table({"n1": pb.ListTasksResponse(tasks=[failed, task()])})
     head, first, second = table.splitlines()
     assert head.split()[:3] == ["NODE", "ID", "TASK"]

@@ -14,14 +14,14 @@ from tests.support.admin_nodes import cluster
 
 def group(number: int = 0, role: str = "follower", **fields: object) -> pb.RaftGroup:
     counts = {"term": 3, "commit": 40, "applied": 39, "last": 41, "entries": 12, "log_bytes": 2048}
-    told = {"keyspace": "accounts", "group": number, "role": role, "awake": True, **counts}
+    told = {"keyspace": "accounts", "group": number, "role": role, "active": True, **counts}
     return pb.RaftGroup(**{**told, **fields})  # type: ignore[arg-type]
 
 
 def led(number: int, **fields: object) -> pb.RaftGroup:
     followers = [
-        pb.RaftFollower(node_id="n2", match=41, flow="replicate"),
-        pb.RaftFollower(node_id="n3", match=7, flow="snapshot", learner=True),
+        pb.RaftFollower(node_id="n2", match=41, state="replicate"),
+        pb.RaftFollower(node_id="n3", match=7, state="snapshot", learner=True),
     ]
     return group(number, "leader", leader="n1", followers=followers, **fields)
 
@@ -47,7 +47,7 @@ def test_of_two_leaders_the_one_of_the_higher_term_leads() -> None:
 
 
 def test_groups_without_a_leader_and_members_that_stopped_are_told() -> None:
-    told = {"n1": said(group(0), group(1, "stopped", why="its log was lost"))}
+    told = {"n1": said(group(0), group(1, "stopped", reason="its log was lost"))}
     text = as_table(views(told), told)  # type: ignore[arg-type]
     assert "2 groups: 2 without a leader that answers, 1 with a member that stopped" in text
     assert "n1 stopped: its log was lost" in text

@@ -23,7 +23,7 @@ def snapshot(**fields: object) -> pb.Snapshot:
 
 def test_a_table_shows_size_age_and_commit_and_how_far_a_running_one_is() -> None:
     running = snapshot(
-        name="now", state=pb.SNAPSHOT_STATE_RUNNING, bytes_done=1 << 20, took_ms=2_000
+        name="now", state=pb.SNAPSHOT_STATE_RUNNING, bytes_done=1 << 20, duration_ms=2_000
     )
     said = pb.ListSnapshotsResponse(wall_ms=64_000, snapshots=[snapshot(), running])
     head, first, second, silent = as_table({"n1": said, "n2": "no connection"}).splitlines()

@@ -107,7 +107,7 @@ def test_newest_state_is_not_that_of_a_node_which_is_cut_off() -> None:
 
 def test_each_replica_is_asked_for_its_own_record() -> None:
     with cluster() as nodes:
-        mine = pb.InspectKeyResponse(node_id="n1", held=pb.HELD_VALUE, value_time=7)
+        mine = pb.InspectKeyResponse(node_id="n1", state=pb.RECORD_STATE_VALUE, value_time=7)
         nodes[0].records[b"k"] = mine
         nodes[1].silent = True
         addresses = {"n1": nodes[0].address, "n2": nodes[1].address, "n3": NOBODY, "n4": ""}

@@ -26,7 +26,7 @@ from dynakv.core.topology.layout import (
 from dynakv.errors import ErrorKind
 
 MEMBERS = [Member(NodeId(f"n{i}"), f"127.0.0.1:{i}") for i in range(1, 4)]
-LAYOUT = first_layout(MEMBERS, [KeyspaceSettings("users", groups=16, redis_number=2)])
+LAYOUT = first_layout(MEMBERS, [KeyspaceSettings("users", groups=16, redis_db=2)])
 LOG = first_layout(MEMBERS, [KeyspaceSettings("log", Mode.RAFT, groups=16)])
 FULL = first_layout(
     MEMBERS, [KeyspaceSettings(f"k{i}", groups=1) for i in range(limits.topology.KEYSPACES_MAX - 1)]
@@ -74,9 +74,9 @@ INVALID, PRECONDITION = ErrorKind.INVALID, ErrorKind.PRECONDITION
             INVALID,
             f"default_ttl_ms must be between 0 and {limits.api.TTL_MS_MAX}, not -1",
         ),
-        (LAYOUT, create(redis_number=0), INVALID, "0 is reserved for keyspace 'default'"),
-        (LAYOUT, create(redis_number=64), INVALID, "redis_number must be between 1 and 63, not 64"),
-        (LAYOUT, create(redis_number=2), PRECONDITION, "already used by keyspace 'users'"),
+        (LAYOUT, create(redis_db=0), INVALID, "0 is reserved for keyspace 'default'"),
+        (LAYOUT, create(redis_db=64), INVALID, "redis_db must be between 1 and 63, not 64"),
+        (LAYOUT, create(redis_db=2), PRECONDITION, "already used by keyspace 'users'"),
         (LAYOUT, create(mode=Mode.ORDERED), PRECONDITION, "mode is 'ordered': ordered keyspaces"),
         (
             LAYOUT,
@@ -113,8 +113,8 @@ INVALID, PRECONDITION = ErrorKind.INVALID, ErrorKind.PRECONDITION
             INVALID,
             f"default_ttl_ms must be between 0 and {limits.api.TTL_MS_MAX}, not -5",
         ),
-        (LAYOUT, AlterKeyspace("default", redis_number=3), PRECONDITION, "is always 0"),
-        (LAYOUT, AlterKeyspace("default", redis_number=None), PRECONDITION, "is always 0"),
+        (LAYOUT, AlterKeyspace("default", redis_db=3), PRECONDITION, "is always 0"),
+        (LAYOUT, AlterKeyspace("default", redis_db=None), PRECONDITION, "is always 0"),
     ],
 )
 def test_an_invalid_change_is_rejected_with_its_field_value_and_limit(
@@ -148,13 +148,13 @@ def test_altering_changes_only_the_given_settings() -> None:
         before,
         settings=replace(before.settings, default_level=ConsistencyLevel.ONE, default_ttl_ms=5),
     )
-    gone = apply_checked(LAYOUT, AlterKeyspace("users", redis_number=None))
+    gone = apply_checked(LAYOUT, AlterKeyspace("users", redis_db=None))
     assert gone.redis_databases() == {0: "default"}
     assert LAYOUT.redis_databases() == {0: "default", 2: "users"}
 
 
 def test_a_keyspace_can_be_given_the_redis_database_that_it_already_has() -> None:
-    assert validate_keyspace_change(LAYOUT, AlterKeyspace("users", redis_number=2)) is None
+    assert validate_keyspace_change(LAYOUT, AlterKeyspace("users", redis_db=2)) is None
 
 
 def test_a_reused_name_gets_a_new_keyspace_id() -> None:

@@ -75,7 +75,7 @@ class FakeStub:
         result = pb.StepResult()
         if step.HasField("get"):  # the first key fails, and the second is not found
             count = len(step.get.keys)
-            result.found.CopyFrom(pb.FoundEntries(found=[False, False] + [True] * (count - 2)))
+            result.get.CopyFrom(pb.GetResults(found=[False, False] + [True] * (count - 2)))
             result.errors.append(pb.EntryErrors(entries=[0], code=14, retry=pb.RETRY_SAFE))
         reply = pb.PipelineResponse(results=[result])
         return await self._answer(request, reply)
@@ -175,7 +175,7 @@ class RefusingStub(FakeStub):
     async def Pipeline(self, request: pb.PipelineRequest, **_: object) -> pb.PipelineResponse:
         entries = range(len(request.steps[0].get.keys))
         errors = pb.EntryErrors(entries=entries, code=14, retry=pb.RETRY_SAFE)
-        result = pb.StepResult(found=pb.FoundEntries(found=[False] * 10), errors=[errors])
+        result = pb.StepResult(get=pb.GetResults(found=[False] * 10), errors=[errors])
         return await self._answer(request, pb.PipelineResponse(results=[result]))
 
 

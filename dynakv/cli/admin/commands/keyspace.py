@@ -44,7 +44,7 @@ Ttl = Annotated[
 ]
 Number = Annotated[
     int | None,
-    typer.Option("--redis-number", metavar="N", help="What SELECT calls it, 1 to 63."),
+    typer.Option("--redis-db", metavar="N", help="What SELECT calls it, 1 to 63."),
 ]
 
 
@@ -66,7 +66,7 @@ def create(
     mode: Annotated[Mode, typer.Option("--mode")] = Mode.LEADERLESS,
     default_level: DefaultLevel = None,
     default_ttl: Ttl = None,
-    redis_number: Number = None,
+    redis_db: Number = None,
     if_epoch: IfEpoch = None,
     timeout: Timeout = "10s",
     endpoints: Endpoints = None,
@@ -88,7 +88,7 @@ def create(
         mode=mode.value,
         default_level=None if default_level is None else default_level.value,
         default_ttl=keyspace.ttl(default_ttl),
-        redis_number=redis_number,
+        redis_db=redis_db,
         if_epoch=if_epoch,
     )
     raise typer.Exit(keyspace.change(endpoints, "CreateKeyspace", request, timeout))
@@ -100,9 +100,9 @@ def alter(
     *,
     default_level: DefaultLevel = None,
     default_ttl: Ttl = None,
-    redis_number: Number = None,
-    no_redis_number: Annotated[
-        bool, typer.Option("--no-redis-number", help="Let SELECT not reach it.")
+    redis_db: Number = None,
+    no_redis_db: Annotated[
+        bool, typer.Option("--no-redis-db", help="Let SELECT not reach it.")
     ] = False,
     if_epoch: IfEpoch = None,
     timeout: Timeout = "10s",
@@ -119,8 +119,8 @@ def alter(
         name,
         default_level=None if default_level is None else default_level.value,
         default_ttl=keyspace.ttl(default_ttl),
-        redis_number=redis_number,
-        no_redis_number=no_redis_number,
+        redis_db=redis_db,
+        no_redis_db=no_redis_db,
         if_epoch=if_epoch,
     )
     raise typer.Exit(keyspace.change(endpoints, "AlterKeyspace", request, timeout))

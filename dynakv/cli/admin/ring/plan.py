@@ -241,7 +241,7 @@ def _layout(state: ring_pb2.GetRingStateResponse) -> Layout:
 def _keyspace(k: ring_pb2.Keyspace, names: Sequence[NodeId]) -> Keyspace:
     groups = k.destinations or k.groups
     n = len(k.destinations[0].replicas) if k.destinations else k.n
-    rq, wq = quorums_of(n) if k.destinations else (k.rq, k.wq)
+    rq, wq = quorums_of(n) if k.destinations else (k.read_quorum, k.write_quorum)
     return Keyspace(
         KeyspaceId(k.keyspace_id),
         KeyspaceSettings(k.name, replicas=k.replicas_wanted or k.n, groups=len(groups)),

@@ -42,18 +42,18 @@ def progress_of(state: ring_pb2.GetRingStateResponse) -> Progress | None:
     change = state.change
     takes = _takers(state)
     down = [m.node_id for m in state.members if m.state == ring_pb2.MEMBER_STATE_DOWN]
-    long = change.since_ms >= _SHORT_MS
-    pace = change.groups_arrived * 1000 / change.since_ms if long else 0.0
+    long = change.elapsed_ms >= _SHORT_MS
+    pace = change.groups_arrived * 1000 / change.elapsed_ms if long else 0.0
     left = change.groups - change.groups_arrived
     found = Progress(
         "",
         change.groups,
         change.groups_arrived,
-        change.reverts,
+        change.reverting,
         list(change.leaving),
         [node for node in down if node in takes],
         _stuck(state),
-        change.since_ms or None,
+        change.elapsed_ms or None,
         round(pace, 1) if pace else None,
         round(left * 1000 / pace) if pace else None,
     )

@@ -162,8 +162,8 @@ def view(
         digest=f"{state.digest:016x}",
         keyspace=keyspace,
         n=found.n,
-        rq=found.rq,
-        wq=found.wq,
+        rq=found.read_quorum,
+        wq=found.write_quorum,
         group_count=len(placement),
         nodes=nodes,
         balance=_balance(nodes),
@@ -172,7 +172,7 @@ def view(
         vnodes=_vnodes(state.members) if vnodes else None,
         change=progress_of(state),
         staged=[describe(change) for change in changes_of(state.staged)],
-        candidates=[f"{c.node_id} at {c.address}" for c in state.candidates],
+        candidates=[f"{c.node_id} at {c.address}" for c in state.join_requests],
     )
 
 

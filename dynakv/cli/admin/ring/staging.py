@@ -133,7 +133,7 @@ def _known(node: str, state: State) -> ring_pb2.Member:
 
 def _new(new: NewNode, state: State, like: ring_pb2.Member | None) -> Member:
     """Return a node that comes: what is said of it, what it said itself, or what `like` has."""
-    waiting = next((member_of(c) for c in state.candidates if c.node_id == new.node_id), None)
+    waiting = next((member_of(c) for c in state.join_requests if c.node_id == new.node_id), None)
     if new.address is not None:
         try:
             address = format_address(*parse_address(new.address))
@@ -142,7 +142,7 @@ def _new(new: NewNode, state: State, like: ring_pb2.Member | None) -> Member:
     elif waiting is not None:
         address = waiting.address
     else:
-        others = ", ".join(c.node_id for c in state.candidates) or "none"
+        others = ", ".join(c.node_id for c in state.join_requests) or "none"
         raise UsageError(
             f"no node {new.node_id!r} waits to join (who waits: {others}): start it with"
             " 'dynakv start --join', or say where its peers will reach it with --address"

@@ -55,13 +55,13 @@ def stopped(found: Survey, layout: ring_pb2.GetRingStateResponse) -> list[str]:
         (keyspace.name, group)
         for keyspace in layout.keyspaces
         for group in range(len(keyspace.groups))
-        if group not in keyspace.moving
+        if group not in keyspace.groups_in_transition
     }
     why: dict[str, dict[tuple[str, int], str]] = {}
     for node, one in _groups(found):
         where = (one.keyspace, one.group)
-        if one.why and where in resting:
-            why.setdefault(node, {})[where] = one.why
+        if one.reason and where in resting:
+            why.setdefault(node, {})[where] = one.reason
     return [
         f"{node} takes no part in {len(groups)} of its Raft groups: {next(iter(groups.values()))}"
         for node, groups in sorted(why.items())

@@ -192,8 +192,8 @@ def _with_figures(
         disk_full=status.disk_full,
         recovering_groups=status.recovering_groups,
         clock_offset_ms=_clock_offset_ms(row.node, replies),
-        clock_in_sync=status.clock.trusted,
-        clock_jumps=status.clock.leaps,
+        clock_in_sync=status.clock.in_sync,
+        clock_jumps=status.clock.jumps,
         unanswered_keys=status.load.client_keys,
         peer_keys=status.load.peer_keys,
         cache_hit_share=round(status.cache.hits / looked_up, 4) if looked_up else None,
@@ -210,14 +210,14 @@ def _with_figures(
             Hints(h.node_id, h.rows, h.bytes, h.age_ms if h.HasField("age_ms") else None)
             for h in status.hints
         ],
-        rounds=[Round(r.keyspace, r.node_id, r.age_ms, r.took_ms) for r in status.rounds],
+        rounds=[Round(r.keyspace, r.node_id, r.age_ms, r.duration_ms) for r in status.exchanges],
         tree_drifts=status.tree_drifts,
         downtime_ms_max=status.downtime_ms_max or None,
-        tombstones_waiting=dict(sorted(status.collection.waiting.items())),
+        tombstones_waiting=dict(sorted(status.gc.tombstones_waiting.items())),
         # As of its last attempt: who answers us has come back since, but may lack the room.
         gc_waits_for={
             missing: groups
-            for missing, groups in sorted(status.collection.waits_for.items())
+            for missing, groups in sorted(status.gc.waits_for.items())
             if missing not in replies or _is_full(replies[missing])
         },
     )
@@ -273,7 +273,7 @@ def _problems(
     if status is None:
         yield f"does not tell its figures: {reply.error}"
         return
-    if not status.clock.trusted:
+    if not status.clock.in_sync:
         yield _doubt(status)
     offset_ms = _clock_offset_ms(name, replies)
     if offset_ms is not None and abs(offset_ms) > limits.clock.OFFSET_WARNING_MS:
@@ -300,8 +300,8 @@ def _agree(one: ring_pb2.GetRingStateResponse, other: ring_pb2.GetRingStateRespo
 
 def _differs(status: GetNodeStatusResponse, replies: dict[str, Reply]) -> Iterator[str]:
     """Yield what has to be the same on all nodes, and is another here than on most."""
-    told = [reply.status.alike for reply in replies.values() if reply.status is not None]
-    for name, own in sorted(status.alike.items()):
+    told = [reply.status.shared_settings for reply in replies.values() if reply.status is not None]
+    for name, own in sorted(status.shared_settings.items()):
         usual = mode(alike[name] for alike in told if name in alike)
         if own != usual:
             yield f"has {name} {own}, and others {usual}: it must be the same on all nodes"
@@ -326,7 +326,7 @@ def _lacks(name: str, status: GetNodeStatusResponse) -> Iterator[str]:
 def _doubt(status: GetNodeStatusResponse) -> str:
     """Return why a node takes no requests: it compared its clock with too few, or it differs."""
     unknown = [peer.node_id for peer in status.peers if not peer.HasField("clock_offset_ms")]
-    if status.clock.leaps or len(status.peers) - len(unknown) >= (len(status.peers) + 1) // 2:
+    if status.clock.jumps or len(status.peers) - len(unknown) >= (len(status.peers) + 1) // 2:
         return "doubts its clock and takes no requests"
     return f"takes no requests before it can compare its clock with {', '.join(unknown)}"
 

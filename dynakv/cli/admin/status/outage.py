@@ -82,8 +82,8 @@ def _loss(
     return Loss(
         keyspace.name,
         keyspace.n,
-        keyspace.rq,
-        keyspace.wq,
+        keyspace.read_quorum,
+        keyspace.write_quorum,
         len(keyspace.groups),
         short,
         no_read,

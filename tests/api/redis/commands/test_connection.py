@@ -112,14 +112,14 @@ def test_a_keyspace_that_gets_a_number_can_be_selected_at_once(
 ) -> None:
     layout = harness.node.layout()
     later = apply_keyspace_change(
-        layout, CreateKeyspace(KeyspaceSettings("new", redis_number=2)), KeyspaceId(7)
+        layout, CreateKeyspace(KeyspaceSettings("new", redis_db=2)), KeyspaceId(7)
     )
     harness.node.current_layout = later
     assert client.call("SELECT 2") == b"OK"
     client.call("GET a")
     assert [m.keyspace for m in harness.take_requests()] == ["new"]
     harness.node.current_layout = apply_keyspace_change(
-        later, AlterKeyspace("new", redis_number=None), KeyspaceId(0)
+        later, AlterKeyspace("new", redis_db=None), KeyspaceId(0)
     )
     assert client.error("SELECT 2").startswith("ERR DB index is out of range")
     client.call("GET a")  # a connection that has selected the keyspace keeps it

@@ -10,10 +10,11 @@ import pytest
 
 from dynakv.cli.admin.commands.main import EXIT_CODES, app
 from dynakv.cli.common import terminal
-from dynakv.v1 import kvstore_pb2_grpc, ring_pb2
+from dynakv.v1 import ring_pb2
+from tests.support.stubs import ClientPortServicer, serve_client_port
 
 
-class OneNode(kvstore_pb2_grpc.KVStoreServicer):
+class OneNode(ClientPortServicer):
     """A cluster of one node with one keyspace of two groups."""
 
     def GetRingState(
@@ -25,14 +26,16 @@ class OneNode(kvstore_pb2_grpc.KVStoreServicer):
             answered_by="n1",
             epoch=1,
             members=[member],
-            keyspaces=[ring_pb2.Keyspace(name="default", n=1, rq=1, wq=1, groups=groups)],
+            keyspaces=[
+                ring_pb2.Keyspace(name="default", n=1, read_quorum=1, write_quorum=1, groups=groups)
+            ],
         )
 
 
 @pytest.fixture
 def endpoint() -> Iterator[str]:
     server = grpc.server(ThreadPoolExecutor(max_workers=1))
-    kvstore_pb2_grpc.add_KVStoreServicer_to_server(OneNode(), server)  # type: ignore[no-untyped-call]
+    serve_client_port(OneNode(), server)
     port = server.add_insecure_port("127.0.0.1:0")
     server.start()
     yield f"127.0.0.1:{port}"

@@ -21,10 +21,10 @@ def test_nothing_is_said_where_nothing_moves() -> None:
 
 
 def test_pace_and_rest_are_told_once_they_are_known() -> None:
-    early = progress_of(changing(groups=10, groups_arrived=0, since_ms=100))
+    early = progress_of(changing(groups=10, groups_arrived=0, elapsed_ms=100))
     assert early is not None
     assert early.sentence == "the ring is changing: 0 of 10 shard groups have arrived"
-    later = progress_of(changing(groups=10, groups_arrived=4, since_ms=2_000))
+    later = progress_of(changing(groups=10, groups_arrived=4, elapsed_ms=2_000))
     assert later is not None
     assert (later.groups_per_second, later.left_ms) == (2.0, 3_000)
     assert later.sentence.endswith("4 of 10 shard groups have arrived, 2 a second, about 3s left")
@@ -56,7 +56,7 @@ def test_it_says_which_keyspaces_an_operator_has_to_help() -> None:
 
 def test_a_revert_and_a_handover_are_called_so() -> None:
     found = changing(groups=4, groups_arrived=4)
-    found.change.reverts = True
+    found.change.reverting = True
     found.change.leaving.append("n2")
     progress = progress_of(found)
     assert progress is not None

@@ -42,8 +42,8 @@ def state_of(
                 mode=ring_pb2.MODE_LEADERLESS,
                 name=k.settings.name,
                 n=k.n,
-                rq=k.read_quorum,
-                wq=k.write_quorum,
+                read_quorum=k.read_quorum,
+                write_quorum=k.write_quorum,
                 groups=[
                     ring_pb2.ShardGroup(replicas=[names.index(r) for r in replicas])
                     for replicas in k.placement

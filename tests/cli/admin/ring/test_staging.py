@@ -38,7 +38,7 @@ def refusal(capsys: pytest.CaptureFixture[str], node: Node, *words: str) -> str:
 
 def test_a_node_that_waits_has_said_where_it_is() -> None:
     with cluster(1) as (node,):
-        node.ring.candidates.append(WAITING)
+        node.ring.join_requests.append(WAITING)
         assert staged_by(node, "join", "n9").join == WAITING
         other = staged_by(node, "join", "n9", "--address", "h:2", "--zone", "", "--weight", "0")
         assert other.join == ring_pb2.Member(node_id="n9", address="h:2")
@@ -147,7 +147,7 @@ def test_a_change_that_somebody_reverts_does_not_pass_for_done(
         node.ring.epoch = 6
         keyspace = node.ring.keyspaces[0]
         keyspace.destinations.extend(keyspace.groups)
-        node.ring.change.CopyFrom(ring_pb2.RingChange(groups=8, groups_arrived=3, reverts=True))
+        node.ring.change.CopyFrom(ring_pb2.RingChange(groups=8, groups_arrived=3, reverting=True))
         say = staging.terminal.say
 
         def said(text: str) -> None:

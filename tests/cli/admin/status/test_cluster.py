@@ -167,9 +167,9 @@ def test_hints_alone_are_no_fault_they_are_on_their_way() -> None:
 
 def test_it_is_told_how_many_tombstones_wait_and_for_whom() -> None:
     n1, n2 = status("n1"), status("n2")
-    n1.collection.waiting["default"] = 1_000
-    n1.collection.waits_for["n3"] = 2
-    n2.collection.waiting["default"] = 5  # its groups lack nobody
+    n1.gc.tombstones_waiting["default"] = 1_000
+    n1.gc.waits_for["n3"] = 2
+    n2.gc.tombstones_waiting["default"] = 5  # its groups lack nobody
     found = shown(n1=Reply(state(3, "n1"), n1, 1.0), n2=Reply(state(3, "n2"), n2, 1.0), n3=SILENT)
     assert found.verdict.endswith("; 1,000 tombstones wait for n3")
     table = as_table(found, color=False)
@@ -181,8 +181,8 @@ def test_it_is_told_how_many_tombstones_wait_and_for_whom() -> None:
 
 def test_tombstones_do_not_wait_for_a_node_that_is_back() -> None:
     n1 = status("n1")
-    n1.collection.waiting["default"] = 1_000
-    n1.collection.waits_for["n3"] = 2  # at its last attempt
+    n1.gc.tombstones_waiting["default"] = 1_000
+    n1.gc.waits_for["n3"] = 2  # at its last attempt
     found = shown(n1=Reply(state(3, "n1"), n1, 1.0))
     assert found.verdict.endswith("; all replicas of every key are up")
     assert found.nodes[0].notes == found.repairs[0].waits_for == []
@@ -190,8 +190,8 @@ def test_tombstones_do_not_wait_for_a_node_that_is_back() -> None:
 
 def test_tombstones_wait_for_a_node_whose_full_disk_lacks_what_others_hold() -> None:
     n1 = status("n1")
-    n1.collection.waiting["default"] = 1_000
-    n1.collection.waits_for["n3"] = 2
+    n1.gc.tombstones_waiting["default"] = 1_000
+    n1.gc.waits_for["n3"] = 2
     n3 = status("n3", disk_full=True)
     found = shown(n1=Reply(state(3, "n1"), n1, 1.0), n3=Reply(state(3, "n3"), n3, 1.0))
     assert found.nodes[0].gc_waits_for == {"n3": 2}
@@ -286,7 +286,7 @@ def test_a_node_that_others_do_not_reach_is_named_with_them() -> None:
 def test_what_differs_and_has_to_be_the_same_on_all_nodes_is_told() -> None:
     told = {name: status(name) for name in ("n1", "n2", "n3")}
     for name, version in (("n1", 3), ("n2", 2), ("n3", 2)):
-        told[name].alike["protocol version"] = version
+        told[name].shared_settings["protocol version"] = version
     found = shown(**{name: Reply(state(3, name), one, 1.0) for name, one in told.items()})
     assert found.state is State.DEGRADED
     assert found.problems == [
@@ -382,8 +382,8 @@ def told(rounds: dict[str, list[tuple[str, int, int]]], keyspaces: int = 1) -> S
     replies = {}
     for name in ("n1", "n2", "n3"):
         said = status(name)
-        said.rounds.extend(
-            pb.RoundStatus(keyspace="default", node_id=peer, age_ms=age_ms, took_ms=took_ms)
+        said.exchanges.extend(
+            pb.ExchangeStatus(keyspace="default", node_id=peer, age_ms=age_ms, duration_ms=took_ms)
             for peer, age_ms, took_ms in rounds.get(name, [])
         )
         replies[f"{name}:1"] = Reply(state(3, name, keyspaces=keyspaces), said, 1.0)
@@ -415,9 +415,9 @@ def test_a_round_with_who_shares_nothing_or_is_no_member_counts_nothing() -> Non
 
 def test_records_that_wait_to_be_dropped_stand_with_whom_they_wait_for() -> None:
     n1, n2 = status("n1"), status("n2")
-    n1.collection.waiting["default"] = 1_000
-    n1.collection.waits_for["n3"] = 2
-    n2.collection.waiting["default"] = 5
+    n1.gc.tombstones_waiting["default"] = 1_000
+    n1.gc.waits_for["n3"] = 2
+    n2.gc.tombstones_waiting["default"] = 5
     replies = {"n1:1": Reply(state(3, "n1"), n1, 1.0), "n2:1": Reply(state(3, "n2"), n2, 1.0)}
     found = view(survey_of(replies))
     assert found.repairs[0].to_drop == 1_005

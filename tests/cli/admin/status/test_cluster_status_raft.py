@@ -24,7 +24,7 @@ def shown(
         assert reply.state is not None
         name, keyspace = reply.state.answered_by, reply.state.keyspaces[0]
         keyspace.mode = ring_pb2.MODE_RAFT
-        keyspace.moving[:] = moving
+        keyspace.groups_in_transition[:] = moving
         role = "leader" if name == leader else "stopped" if name in stopped else "follower"
         groups = [
             raft_pb2.RaftGroup(
@@ -32,7 +32,7 @@ def shown(
                 group=i,
                 role=role,
                 leader="" if name in stopped else leader,
-                why=LOST if name in stopped else "",
+                reason=LOST if name in stopped else "",
             )
             for i in range(len(keyspace.groups))
         ]
