@@ -32,9 +32,10 @@ def layout_of(nodes: str, *, replicas: int = 3, mode: Mode = Mode.LEADERLESS) ->
 
 
 def changed(layout: Layout, *changes: object) -> Layout:
+    """Begin a ring change that leaves the meta group in place, so that only one group moves."""
     planned = plan_ring_change(layout, changes)  # type: ignore[arg-type]
     assert isinstance(planned, RingPlan)
-    return transition.begin_change(layout, planned.after)
+    return transition.begin_change(layout, replace(planned.after, meta=layout.meta))
 
 
 def member(name: str) -> Member:

@@ -212,7 +212,7 @@ def test_of_two_operators_at_once_one_is_told_to_look_again() -> None:
     ]
     cluster.run()
     parts = [cluster.parts(call)[0] for call in calls]
-    assert sorted(type(part).__name__ for part in parts) == ["Changed", "Refused"]
+    assert sorted(type(part).__name__ for part in parts) == ["ChangeResponse", "ErrorResponse"]
     assert len(cluster.nodes["n3"].layout.staged) == 1
 
 
