@@ -41,6 +41,7 @@ from dynakv.node.state.tasks import TaskState, TaskStatus
 from dynakv.node.status import RaftStatus, ServerStatus, SnapshotState, SnapshotStatus, StoreStats
 from dynakv.v1 import maintenance_pb2, raft_pb2, snapshots_pb2, tasks_pb2
 from dynakv.v1 import node_status_pb2 as pb
+from dynakv.version import __version__
 
 SERVICE: Final = maintenance_pb2.DESCRIPTOR.services_by_name["Maintenance"]
 
@@ -76,8 +77,6 @@ def handlers(
         }
     return methods
 
-
-from dynakv.version import __version__
 
 _TASK_STATES: Final = {
     TaskState.RUNNING.value: tasks_pb2.TASK_STATE_RUNNING,
