@@ -10,7 +10,8 @@ from typing import Protocol
 
 from dynakv.core.gossip.reachability import MemberView
 from dynakv.core.topology.layout import Layout
-from dynakv.node.messages import ClientRequest, ClientResponse, Header, PeerRequest, PeerResponse
+from dynakv.node.messages.client import ClientRequest, ClientResponse
+from dynakv.node.messages.peer import Header, PeerRequest, PeerResponse
 from dynakv.node.state.tasks import TaskStatus
 from dynakv.node.status import RaftStatus, ServerStatus, SnapshotStatus, StoreStats
 

@@ -17,7 +17,7 @@ from dynakv.core.statemachine.commands import RaftCommand
 from dynakv.core.statemachine.schema import GroupState, ReplacementMember
 from dynakv.core.statemachine.sessions import ClientSession
 from dynakv.core.topology.layout import Layout
-from dynakv.node.messages import PROTOCOL_VERSION, Header, PeerRequest, PeerResponse
+from dynakv.node.messages.peer import PROTOCOL_VERSION, Header, PeerRequest, PeerResponse
 from dynakv.storage.schema import FORMAT
 
 # travels as bytes, and is on disk

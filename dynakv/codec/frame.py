@@ -40,24 +40,18 @@ from dynakv.codec.repair import (
 )
 from dynakv.core.gossip.messages import Ping, PingReq, PushPull
 from dynakv.errors import PeerError
-from dynakv.node.messages import (
-    PROTOCOL_VERSION,
-    FailureReason,
+from dynakv.node.messages.membership import (
     GossipResponse,
-    Header,
-    KeyStatus,
-    PeerFailure,
     PeerHeartbeatRequest,
     PeerHeartbeatResponse,
+)
+from dynakv.node.messages.peer import (
+    PROTOCOL_VERSION,
+    FailureReason,
+    Header,
+    PeerFailure,
     PeerRequest,
     PeerResponse,
-    ReplicaReadRequest,
-    ReplicaReadResponse,
-    ReplicaScanRequest,
-    ReplicaScanResponse,
-    ReplicaWriteRequest,
-    ReplicaWriteResponse,
-    TopologyResponse,
 )
 from dynakv.node.messages.raft import (
     ForwardProposeRequest,
@@ -68,6 +62,15 @@ from dynakv.node.messages.raft import (
     RaftResponse,
     SnapshotChunkRequest,
 )
+from dynakv.node.messages.replica import (
+    KeyStatus,
+    ReplicaReadRequest,
+    ReplicaReadResponse,
+    ReplicaScanRequest,
+    ReplicaScanResponse,
+    ReplicaWriteRequest,
+    ReplicaWriteResponse,
+)
 from dynakv.node.messages.topology import (
     FetchLayoutRequest,
     FetchLayoutResponse,
@@ -77,6 +80,7 @@ from dynakv.node.messages.topology import (
     PushLayoutResponse,
     RebalanceStatusRequest,
     RebalanceStatusResponse,
+    TopologyResponse,
 )
 from dynakv.v1 import node_internal_pb2 as pb
 

@@ -22,7 +22,11 @@ from dynakv.core.gossip.rumors import Rumor
 from dynakv.core.gossip.suspicion import Liveness, MemberState
 from dynakv.core.store.disk_space import DiskUsage
 from dynakv.errors import PeerError
-from dynakv.node.messages import GossipResponse, PeerHeartbeatRequest, PeerHeartbeatResponse
+from dynakv.node.messages.membership import (
+    GossipResponse,
+    PeerHeartbeatRequest,
+    PeerHeartbeatResponse,
+)
 from dynakv.v1 import node_internal_pb2 as pb
 from dynakv.v1 import ring_pb2
 

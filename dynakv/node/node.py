@@ -37,33 +37,29 @@ from dynakv.node.membership.gossip import Gossiping
 from dynakv.node.membership.heartbeat import Heartbeat
 from dynakv.node.membership.max_downtime import Horizon
 from dynakv.node.membership.rollback_detection import Lives
-from dynakv.node.messages import (
-    PROTOCOL_VERSION,
+from dynakv.node.messages.client import (
     ClientRequest,
     CountRequest,
     DataRequest,
-    Effect,
     ErrorResponse,
+    ExecuteRequest,
     ExpireRequest,
-    FailureReason,
     GetRequest,
-    Header,
     ListRequest,
-    Now,
-    PeerFailure,
-    PeerHeartbeatRequest,
-    PeerRequest,
-    PeerResponse,
     PutRequest,
-    RepairRequest,
-    ReplicaReadRequest,
-    ReplicaScanRequest,
-    ReplicaWriteRequest,
-    TopologyRequest,
     count_entries,
 )
+from dynakv.node.messages.effects import Effect, Now
+from dynakv.node.messages.membership import PeerHeartbeatRequest
+from dynakv.node.messages.peer import (
+    PROTOCOL_VERSION,
+    FailureReason,
+    Header,
+    PeerFailure,
+    PeerRequest,
+    PeerResponse,
+)
 from dynakv.node.messages.raft import (
-    ExecuteRequest,
     ForwardProposeRequest,
     ForwardReadRequest,
     ForwardScanRequest,
@@ -76,13 +72,16 @@ from dynakv.node.messages.repair import (
     GCWatermarkRequest,
     KeyDigestsRequest,
     MerkleCompareRequest,
+    RepairRequest,
     ReplicaCountRequest,
 )
+from dynakv.node.messages.replica import ReplicaReadRequest, ReplicaScanRequest, ReplicaWriteRequest
 from dynakv.node.messages.topology import (
     FetchLayoutRequest,
     ProposeLayoutRequest,
     PushLayoutRequest,
     RebalanceStatusRequest,
+    TopologyRequest,
 )
 from dynakv.node.multiraft.service import Raft
 from dynakv.node.repair.anti_entropy import AntiEntropy

@@ -21,25 +21,18 @@ from dynakv.core.gossip.reachability import MemberView
 from dynakv.core.store import metadata
 from dynakv.core.topology.layout import Layout
 from dynakv.errors import ErrorKind, Failure
-from dynakv.node.messages import (
+from dynakv.node.messages.client import ClientRequest, ClientResponse, ErrorResponse, count_entries
+from dynakv.node.messages.effects import (
     STORE,
-    ClientRequest,
-    ClientResponse,
     Effect,
-    ErrorResponse,
-    FailureReason,
     Halt,
-    Header,
     LogEvent,
     Now,
-    PeerFailure,
-    PeerRequest,
-    PeerResponse,
     SendRequest,
     SendResponse,
-    count_entries,
 )
 from dynakv.node.messages.events import WARNINGS
+from dynakv.node.messages.peer import FailureReason, Header, PeerFailure, PeerRequest, PeerResponse
 from dynakv.node.node import Node
 from dynakv.node.state.tasks import TaskStatus
 from dynakv.node.status import QueueStats, RaftStatus, ServerStatus, StoreStats

@@ -11,23 +11,19 @@ from msgspec.structs import replace
 
 from dynakv import limits
 from dynakv.node.coordinator.put import put_bytes
-from dynakv.node.messages import (
-    CONTROL_REQUESTS,
+from dynakv.node.messages.client import (
     ClientRequest,
     ClientResponse,
     CountRequest,
+    ExecuteRequest,
     GetRequest,
     ListRequest,
-    PeerRequest,
-    PeerResponse,
     PutRequest,
-    ReplicaReadRequest,
-    ReplicaScanRequest,
-    ReplicaWriteRequest,
     count_entries,
 )
-from dynakv.node.messages.raft import ExecuteRequest
+from dynakv.node.messages.peer import CONTROL_REQUESTS, PeerRequest, PeerResponse
 from dynakv.node.messages.repair import KeyDigestsRequest
+from dynakv.node.messages.replica import ReplicaReadRequest, ReplicaScanRequest, ReplicaWriteRequest
 from dynakv.node.request.batch_validation import batches_bytes
 from dynakv.server.admission import bytes_weight
 from dynakv.server.batching import Waves

@@ -9,7 +9,7 @@ from msgspec import Struct
 from dynakv import limits
 from dynakv.core.topology.layout import Layout, Member, decode
 from dynakv.errors import PeerError, RefusedError
-from dynakv.node.messages import PROTOCOL_VERSION
+from dynakv.node.messages.peer import PROTOCOL_VERSION
 from dynakv.v1 import node_internal_pb2 as pb
 from dynakv.v1 import node_internal_pb2_grpc, ring_pb2
 

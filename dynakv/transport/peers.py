@@ -24,13 +24,13 @@ from dynakv.codec.frame import fits
 from dynakv.core.address import parse_address
 from dynakv.errors import PeerError
 from dynakv.interfaces import Inbox
-from dynakv.node.messages import (
+from dynakv.node.messages.effects import SendRequest
+from dynakv.node.messages.peer import (
     CONTROL_REQUESTS,
     FailureReason,
     PeerFailure,
     PeerRequest,
     PeerResponse,
-    SendRequest,
 )
 from dynakv.node.messages.raft import RaftBatchRequest
 from dynakv.transport.connection import Wire, start

@@ -24,23 +24,15 @@ from dynakv.codec import frame
 from dynakv.core.record import Row, RowKey
 from dynakv.core.store import operations
 from dynakv.core.topology.layout import KeyspaceSettings, Member, NodeId, encode, first_layout
-from dynakv.node.messages import (
-    PROTOCOL_VERSION,
-    STORE,
-    GetRequest,
-    GetResponse,
-    Header,
-    Now,
-    PeerHeartbeatRequest,
-    PeerHeartbeatResponse,
-    PutRequest,
-    PutResponse,
+from dynakv.node.messages.client import GetRequest, GetResponse, PutRequest, PutResponse
+from dynakv.node.messages.effects import STORE, Now, SendRequest, SendResponse
+from dynakv.node.messages.membership import PeerHeartbeatRequest, PeerHeartbeatResponse
+from dynakv.node.messages.peer import PROTOCOL_VERSION, Header
+from dynakv.node.messages.replica import (
     ReplicaReadRequest,
     ReplicaReadResponse,
     ReplicaWriteRequest,
     ReplicaWriteResponse,
-    SendRequest,
-    SendResponse,
 )
 from dynakv.node.node import Node, NodeConfig
 

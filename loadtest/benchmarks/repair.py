@@ -22,7 +22,8 @@ from dynakv.core.record import make_record
 from dynakv.core.store.operations import MergeRecords
 from dynakv.core.topology import layout as topology_layout
 from dynakv.core.topology.layout import KeyspaceSettings, Member, NodeId, first_layout
-from dynakv.node.messages import FailureReason, PeerFailure, SendRequest
+from dynakv.node.messages.effects import SendRequest
+from dynakv.node.messages.peer import FailureReason, PeerFailure
 from dynakv.node.node import Node, NodeConfig
 from dynakv.server.driver import Driver, read_clocks
 from dynakv.storage.store import Store

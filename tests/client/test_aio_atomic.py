@@ -13,10 +13,11 @@ from dynakv.client.results import BatchError, ConditionError, Entry
 from dynakv.errors import ErrorKind, Failure, RefusedError, UnknownOutcomeError, UsageError
 from dynakv.limits.api import REQUEST_BYTES_MAX, VALUE_BYTES_HARD_MAX
 from dynakv.limits.defaults import VALUE_BYTES_MAX
-from dynakv.node.messages import (
+from dynakv.node.messages.client import (
     ClientRequest,
     ClientResponse,
     ErrorResponse,
+    ExecuteRequest,
     ExpireRequest,
     ExpireResponse,
     GetRequest,
@@ -24,7 +25,6 @@ from dynakv.node.messages import (
     PutRequest,
     PutResponse,
 )
-from dynakv.node.messages.raft import ExecuteRequest
 from tests.support.fake_raft_servers import (
     RaftWorld,
     Script,

@@ -14,8 +14,7 @@ from dynakv.client.operation import Kind, Op, Terms
 from dynakv.client.retry import Cause, Next, Trouble
 from dynakv.core.topology.layout import Mode
 from dynakv.errors import Failure, RefusedError, UnknownOutcomeError, UsageError
-from dynakv.node.messages import PutRequest
-from dynakv.node.messages.raft import ExecuteRequest
+from dynakv.node.messages.client import ExecuteRequest, PutRequest
 from dynakv.node.request.validation import validate_request
 from dynakv.v1 import kvstore_pb2 as pb
 

@@ -14,22 +14,14 @@ from dynakv.codec.frame import fits
 from dynakv.core.record import Record, make_expiry_record, make_record, make_value_record
 from dynakv.core.store.operations import CountLiveResult
 from dynakv.errors import PeerError
-from dynakv.node.messages import (
+from dynakv.node.messages.membership import PeerHeartbeatRequest, PeerHeartbeatResponse
+from dynakv.node.messages.peer import (
     PROTOCOL_VERSION,
     FailureReason,
     Header,
-    KeyStatus,
     PeerFailure,
-    PeerHeartbeatRequest,
-    PeerHeartbeatResponse,
     PeerRequest,
     PeerResponse,
-    ReplicaReadRequest,
-    ReplicaReadResponse,
-    ReplicaScanRequest,
-    ReplicaScanResponse,
-    ReplicaWriteRequest,
-    ReplicaWriteResponse,
 )
 from dynakv.node.messages.repair import (
     GCFenceRequest,
@@ -42,6 +34,15 @@ from dynakv.node.messages.repair import (
     MerkleCompareResponse,
     ReplicaCountRequest,
     TreeComparison,
+)
+from dynakv.node.messages.replica import (
+    KeyStatus,
+    ReplicaReadRequest,
+    ReplicaReadResponse,
+    ReplicaScanRequest,
+    ReplicaScanResponse,
+    ReplicaWriteRequest,
+    ReplicaWriteResponse,
 )
 from dynakv.node.messages.topology import (
     FetchLayoutRequest,

@@ -23,13 +23,8 @@ from dynakv.core.gossip.rumors import Rumor
 from dynakv.core.gossip.suspicion import Liveness, MemberState
 from dynakv.core.store.disk_space import DiskUsage
 from dynakv.errors import PeerError
-from dynakv.node.messages import (
-    PROTOCOL_VERSION,
-    Header,
-    PeerHeartbeatRequest,
-    PeerHeartbeatResponse,
-    PeerResponse,
-)
+from dynakv.node.messages.membership import PeerHeartbeatRequest, PeerHeartbeatResponse
+from dynakv.node.messages.peer import PROTOCOL_VERSION, Header, PeerResponse
 from dynakv.v1 import node_internal_pb2 as pb
 
 uint64s = st.integers(0, (1 << 64) - 1)

@@ -17,7 +17,7 @@ from dynakv.core.statemachine.commands import (
 )
 from dynakv.core.statemachine.sessions import ClientSession, encode_session
 from dynakv.errors import PeerError
-from dynakv.node.messages import PROTOCOL_VERSION, Header
+from dynakv.node.messages.peer import PROTOCOL_VERSION, Header
 from dynakv.node.messages.raft import (
     ForwardProposeRequest,
     ForwardProposeResponse,

@@ -8,7 +8,7 @@ from dynakv.core.topology.changes import ChangeRing, RevertRing
 from dynakv.core.topology.keyspace_changes import AlterKeyspace, CreateKeyspace, DropKeyspace
 from dynakv.core.topology.layout import ConsistencyLevel, KeyspaceSettings, Mode
 from dynakv.errors import ErrorKind, Failure, UsageError
-from dynakv.node.messages import (
+from dynakv.node.messages.peer import (
     PROTOCOL_VERSION,
     FailureReason,
     Header,

@@ -8,7 +8,8 @@ import pytest
 from dynakv import limits
 from dynakv.core.hlc import make_timestamp
 from dynakv.core.record import Record
-from dynakv.node.messages import ExpireRequest, ExpireResponse, GetRequest, Now
+from dynakv.node.messages.client import ExpireRequest, ExpireResponse, GetRequest
+from dynakv.node.messages.effects import Now
 from tests.support.cluster import Cluster, found_of, stored_of
 
 YEAR_2038_MS = 2**31 * 1000

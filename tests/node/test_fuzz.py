@@ -11,20 +11,19 @@ from random import Random
 from dynakv.core.record import Record, covers
 from dynakv.core.topology.layout import ConsistencyLevel
 from dynakv.errors import ErrorKind
-from dynakv.node.messages import (
+from dynakv.node.messages.client import (
     KEEP_EXPIRY,
     ErrorResponse,
     ExpireRequest,
     ExpireResponse,
-    FailureReason,
     GetRequest,
     GetResponse,
-    PeerFailure,
     PutRequest,
     PutResponse,
-    ReplicaReadRequest,
-    SendRequest,
 )
+from dynakv.node.messages.effects import SendRequest
+from dynakv.node.messages.peer import FailureReason, PeerFailure
+from dynakv.node.messages.replica import ReplicaReadRequest
 from tests.support.cluster import warmed
 
 SEEDS = 100

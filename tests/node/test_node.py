@@ -6,16 +6,15 @@ import pytest
 
 from dynakv.node.coordinator.read import QuorumRead
 from dynakv.node.coordinator.write import QuorumWrite
-from dynakv.node.messages import (
+from dynakv.node.messages.client import (
     ErrorResponse,
     ExpireResponse,
     GetRequest,
     GetResponse,
     PutRequest,
     PutResponse,
-    ReplicaReadRequest,
-    ReplicaWriteRequest,
 )
+from dynakv.node.messages.replica import ReplicaReadRequest, ReplicaWriteRequest
 from tests.support.cluster import Cluster, stored_of, warmed
 from tests.support.raft_cluster import RaftNodes
 

@@ -9,7 +9,7 @@ from dynakv.core.hlc import make_timestamp
 from dynakv.core.store import metadata
 from dynakv.core.topology.changes import ChangeRing
 from dynakv.core.topology.layout import Join, Member, NodeId, Replace, SetWeight, encode
-from dynakv.node.messages import GetRequest, GetResponse
+from dynakv.node.messages.client import GetRequest, GetResponse
 from tests.support.cluster import Cluster, Disk, stored_of, warmed
 from tests.support.repair import keys_of
 from tests.support.tombstone_gc import CONFIG, Cutter

@@ -1,7 +1,7 @@
 """Claims about `dynakv.server.admission`: what a node refuses at the door, and what it never."""
 
 from dynakv import limits
-from dynakv.node.messages import PutRequest
+from dynakv.node.messages.client import PutRequest
 from dynakv.server.admission import Admission
 from dynakv.server.inbox import Clients
 

@@ -4,7 +4,8 @@ import asyncio
 
 from dynakv import limits
 from dynakv.core.store.operations import RaiseClockBound, ScanRecords
-from dynakv.node.messages import STORE, FailureReason, PeerFailure, SendRequest
+from dynakv.node.messages.effects import STORE, SendRequest
+from dynakv.node.messages.peer import FailureReason, PeerFailure
 from tests.support.driver import FastLoop, Shell, merge, read, run, turns
 
 LATE = PeerFailure(FailureReason.OVERLOADED)

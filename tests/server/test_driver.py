@@ -15,26 +15,22 @@ from dynakv.core.store.disk_space import DiskUsage, reserve_bytes
 from dynakv.core.store.operations import ReadRecordsResult
 from dynakv.core.topology.layout import KeyspaceSettings, Member, NodeId, encode, first_layout
 from dynakv.errors import ErrorKind, StorageError
-from dynakv.node.messages import (
-    PROTOCOL_VERSION,
+from dynakv.node.messages.client import (
     ErrorResponse,
-    FailureReason,
     GetRequest,
     GetResponse,
-    Halt,
-    Header,
-    KeyStatus,
-    LogEvent,
-    PeerFailure,
-    PeerHeartbeatRequest,
     PutRequest,
     PutResponse,
+)
+from dynakv.node.messages.effects import Halt, LogEvent, SendRequest, SendResponse
+from dynakv.node.messages.membership import PeerHeartbeatRequest
+from dynakv.node.messages.peer import PROTOCOL_VERSION, FailureReason, Header, PeerFailure
+from dynakv.node.messages.replica import (
+    KeyStatus,
     ReplicaReadRequest,
     ReplicaReadResponse,
     ReplicaWriteRequest,
     ReplicaWriteResponse,
-    SendRequest,
-    SendResponse,
 )
 from dynakv.node.node import Node, NodeConfig
 from dynakv.server.driver import read_clocks

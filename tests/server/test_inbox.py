@@ -6,16 +6,9 @@ import pytest
 
 from dynakv import limits
 from dynakv.core.record import make_record
-from dynakv.node.messages import (
-    FailureReason,
-    PeerFailure,
-    PeerHeartbeatRequest,
-    PeerRequest,
-    PeerResponse,
-    ReplicaReadRequest,
-    ReplicaScanRequest,
-    ReplicaWriteRequest,
-)
+from dynakv.node.messages.membership import PeerHeartbeatRequest
+from dynakv.node.messages.peer import FailureReason, PeerFailure, PeerRequest, PeerResponse
+from dynakv.node.messages.replica import ReplicaReadRequest, ReplicaScanRequest, ReplicaWriteRequest
 from dynakv.server.inbox import PeerAsks
 from tests.support.driver import ignore
 

@@ -18,7 +18,10 @@ from dynakv.core.store import cache, merkle, operations
 from dynakv.node.coordinator import expire, read, read_repair, write
 from dynakv.node.hints import delivery, store
 from dynakv.node.membership import rollback_detection
-from dynakv.node.messages import STORE, KeyStatus, PeerFailure, ReplicaWriteResponse, repair
+from dynakv.node.messages import repair
+from dynakv.node.messages.effects import STORE
+from dynakv.node.messages.peer import PeerFailure
+from dynakv.node.messages.replica import KeyStatus, ReplicaWriteResponse
 from dynakv.node.repair import corruption, recovery, responder, scheduler, session, tombstone_gc
 from dynakv.node.replica import gc_fence, purge, replica
 from dynakv.node.request import timestamps

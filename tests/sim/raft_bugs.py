@@ -19,7 +19,7 @@ from dynakv.core.statemachine import write_batch
 from dynakv.core.statemachine.sessions import ClientSession, encode_session
 from dynakv.core.store.metadata import RAFT_PEER
 from dynakv.node.membership import rollback_detection
-from dynakv.node.messages import FailureReason
+from dynakv.node.messages.peer import FailureReason
 from dynakv.node.messages.raft import RaftResult, SnapshotChunkResponse
 from dynakv.node.multiraft import group as multiraft_group
 from dynakv.node.multiraft import reads, router, snapshot, startup, transport

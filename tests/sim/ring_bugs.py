@@ -8,7 +8,8 @@ from msgspec import structs
 
 from dynakv.core.topology import transition
 from dynakv.node.coordinator import read_repair
-from dynakv.node.messages import FailureReason, PeerFailure, ReplicaWriteRequest
+from dynakv.node.messages.peer import FailureReason, PeerFailure
+from dynakv.node.messages.replica import ReplicaWriteRequest
 from dynakv.node.repair import responder, session
 from dynakv.node.repair.session import Ending
 from dynakv.node.replica import replica

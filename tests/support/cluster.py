@@ -28,22 +28,16 @@ from dynakv.core.topology.layout import (
 )
 from dynakv.errors import Failure
 from dynakv.node.hints.store import hidden_keyspace
-from dynakv.node.messages import (
-    STORE,
+from dynakv.node.messages.client import (
     ErrorResponse,
-    FailureReason,
     GetRequest,
     GetResponse,
-    Halt,
-    LogEvent,
-    Now,
-    PeerFailure,
     PutRequest,
     PutResponse,
-    ReplicaWriteRequest,
-    SendRequest,
-    SendResponse,
 )
+from dynakv.node.messages.effects import STORE, Halt, LogEvent, Now, SendRequest, SendResponse
+from dynakv.node.messages.peer import FailureReason, PeerFailure
+from dynakv.node.messages.replica import ReplicaWriteRequest
 from dynakv.node.messages.topology import FetchLayoutRequest, PushLayoutRequest
 from dynakv.node.node import Node, NodeConfig
 

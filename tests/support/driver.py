@@ -9,15 +9,9 @@ from dynakv.core.record import Row, RowKey, make_record
 from dynakv.core.store import operations as store_operations
 from dynakv.core.store.disk_space import DiskUsage
 from dynakv.core.store.operations import MergeRecords, ReadRecords, ReadRecordsResult
-from dynakv.node.messages import (
-    PROTOCOL_VERSION,
-    STORE,
-    Effect,
-    GetRequest,
-    Header,
-    Now,
-    SendRequest,
-)
+from dynakv.node.messages.client import GetRequest
+from dynakv.node.messages.effects import STORE, Effect, Now, SendRequest
+from dynakv.node.messages.peer import PROTOCOL_VERSION, Header
 from dynakv.server.driver import Driver
 
 WALL_MS = 1_700_000_000_000

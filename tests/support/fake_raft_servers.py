@@ -18,8 +18,14 @@ from dynakv import AsyncClient
 from dynakv.api.grpc.server import Server, serve_clients
 from dynakv.core.topology.layout import Layout
 from dynakv.errors import ErrorKind, Failure
-from dynakv.node.messages import ClientRequest, ClientResponse, ErrorResponse, GetRequest
-from dynakv.node.messages.raft import ExecuteRequest, ExecuteResponse
+from dynakv.node.messages.client import (
+    ClientRequest,
+    ClientResponse,
+    ErrorResponse,
+    ExecuteRequest,
+    ExecuteResponse,
+    GetRequest,
+)
 from tests.support.raft_groups import WALL_MS, RaftGroups, entry_count, raft_layout
 from tests.support.rpc import FakeInbox
 

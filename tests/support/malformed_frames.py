@@ -26,16 +26,9 @@ from dynakv.core.raft.validation import PEER_MESSAGE_TYPES
 from dynakv.core.statemachine.commands import Put as PutOne
 from dynakv.core.statemachine.commands import RaftCommand, encode_all
 from dynakv.errors import PeerError
-from dynakv.node.messages import (
-    PROTOCOL_VERSION,
-    FailureReason,
-    GetRequest,
-    Header,
-    ListRequest,
-    PeerFailure,
-    PutRequest,
-    SendRequest,
-)
+from dynakv.node.messages.client import GetRequest, ListRequest, PutRequest
+from dynakv.node.messages.effects import SendRequest
+from dynakv.node.messages.peer import PROTOCOL_VERSION, FailureReason, Header, PeerFailure
 from dynakv.node.messages.raft import RaftBatchRequest
 from dynakv.node.multiraft.group import Group
 from dynakv.node.multiraft.snapshot import snapshot_of

@@ -1,7 +1,7 @@
 """Real nodes with a Raft keyspace `default`: what tests of Raft mode run on."""
 
 from dynakv.core.topology.layout import Mode
-from dynakv.node.messages import GetRequest, PutRequest
+from dynakv.node.messages.client import GetRequest, PutRequest
 from dynakv.node.multiraft.group import Group
 from tests.support.cluster import Cluster, stored_of
 

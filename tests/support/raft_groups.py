@@ -31,11 +31,13 @@ from dynakv.core.topology.layout import (
     token_of,
 )
 from dynakv.errors import ErrorKind, Failure
-from dynakv.node.messages import (
+from dynakv.node.messages.client import (
     KEEP_EXPIRY,
     ClientRequest,
     ClientResponse,
     ErrorResponse,
+    ExecuteRequest,
+    ExecuteResponse,
     ExpireRequest,
     ExpireResponse,
     GetRequest,
@@ -45,7 +47,6 @@ from dynakv.node.messages import (
     PutRequest,
     PutResponse,
 )
-from dynakv.node.messages.raft import ExecuteRequest, ExecuteResponse
 
 WRITER = 11
 WALL_MS = 1_700_000_000_000

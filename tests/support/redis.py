@@ -21,9 +21,8 @@ from dynakv.core.topology.layout import (
     first_layout,
 )
 from dynakv.errors import Failure
-from dynakv.node.messages import (
+from dynakv.node.messages.client import (
     KEEP_EXPIRY,
-    PROTOCOL_VERSION,
     ClientRequest,
     ClientResponse,
     CountRequest,
@@ -33,12 +32,12 @@ from dynakv.node.messages import (
     ExpireResponse,
     GetRequest,
     GetResponse,
-    Header,
     ListRequest,
     ListResponse,
     PutRequest,
     PutResponse,
 )
+from dynakv.node.messages.peer import PROTOCOL_VERSION, Header
 from dynakv.node.state.placement import Placement
 from tests.support.raft_groups import RaftGroups
 

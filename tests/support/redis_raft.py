@@ -3,7 +3,7 @@
 from msgspec.structs import replace
 
 from dynakv.core.statemachine.commands import SessionExpired
-from dynakv.node.messages.raft import ExecuteResponse
+from dynakv.node.messages.client import ExecuteResponse
 from tests.support.raft_groups import RaftGroups, raft_layout
 from tests.support.redis import FakeNode, Harness
 

@@ -2,7 +2,7 @@
 
 from dynakv.core.record import Record, is_intact, make_record
 from dynakv.core.store.merkle import LEAVES, leaf_of
-from dynakv.node.messages import ReplicaWriteRequest, ReplicaWriteResponse
+from dynakv.node.messages.replica import ReplicaWriteRequest, ReplicaWriteResponse
 from tests.support.cluster import START, Cluster
 
 

@@ -9,10 +9,9 @@ import pytest
 
 from dynakv.core.gossip.reachability import MemberView
 from dynakv.core.topology.layout import KeyspaceSettings, Layout, Member, NodeId, first_layout
-from dynakv.node.messages import (
+from dynakv.node.messages.client import ClientRequest, ClientResponse
+from dynakv.node.messages.peer import (
     PROTOCOL_VERSION,
-    ClientRequest,
-    ClientResponse,
     FailureReason,
     Header,
     PeerFailure,

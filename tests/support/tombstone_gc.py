@@ -2,17 +2,17 @@
 
 from dynakv.core.hlc import make_timestamp
 from dynakv.core.record import Record
-from dynakv.node.messages import (
-    ReplicaReadRequest,
-    ReplicaReadResponse,
-    ReplicaWriteRequest,
-    ReplicaWriteResponse,
-)
 from dynakv.node.messages.repair import (
     GCFenceRequest,
     GCFenceResponse,
     GCWatermarkRequest,
     GCWatermarkResponse,
+)
+from dynakv.node.messages.replica import (
+    ReplicaReadRequest,
+    ReplicaReadResponse,
+    ReplicaWriteRequest,
+    ReplicaWriteResponse,
 )
 from tests.support.cluster import START, Cluster, warmed
 

@@ -10,20 +10,16 @@ import pytest
 from dynakv import limits
 from dynakv.api.grpc.server import serve_peers
 from dynakv.core.record import make_record
-from dynakv.node.messages import (
-    FailureReason,
-    PeerFailure,
-    PeerHeartbeatRequest,
-    PeerHeartbeatResponse,
-    PeerRequest,
-    PeerResponse,
+from dynakv.node.messages.effects import SendRequest
+from dynakv.node.messages.membership import PeerHeartbeatRequest, PeerHeartbeatResponse
+from dynakv.node.messages.peer import FailureReason, PeerFailure, PeerRequest, PeerResponse
+from dynakv.node.messages.replica import (
     ReplicaReadRequest,
     ReplicaReadResponse,
     ReplicaScanRequest,
     ReplicaScanResponse,
     ReplicaWriteRequest,
     ReplicaWriteResponse,
-    SendRequest,
 )
 from dynakv.transport.peers import Peers
 

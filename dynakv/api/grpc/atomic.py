@@ -23,8 +23,12 @@ from dynakv.core.statemachine.commands import (
 from dynakv.core.topology.layout import DEFAULT_KEYSPACE
 from dynakv.errors import ErrorKind, Failure, UsageError
 from dynakv.interfaces import Inbox
-from dynakv.node.messages import ErrorResponse
-from dynakv.node.messages.raft import SESSION_EXPIRED, ExecuteRequest, ExecuteResponse
+from dynakv.node.messages.client import (
+    SESSION_EXPIRED,
+    ErrorResponse,
+    ExecuteRequest,
+    ExecuteResponse,
+)
 from dynakv.v1 import kvstore_pb2 as pb
 
 _Written = TypeVar("_Written", pb.PutResponse, pb.DeleteResponse)

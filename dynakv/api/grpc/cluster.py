@@ -19,8 +19,7 @@ from dynakv.core.topology.changes import LayoutChange
 from dynakv.core.topology.keyspace_changes import KeyspaceChange
 from dynakv.errors import Failure
 from dynakv.interfaces import Inbox
-from dynakv.node.messages import ErrorResponse
-from dynakv.node.messages.topology import ChangeResponse
+from dynakv.node.messages.client import ChangeResponse, ErrorResponse
 from dynakv.v1 import cluster_pb2, keyspaces_pb2, ring_changes_pb2
 
 SERVICE: Final = cluster_pb2.DESCRIPTOR.services_by_name["Cluster"]

@@ -38,7 +38,7 @@ from dynakv.core.statemachine.commands import (
 from dynakv.core.topology.layout import DEFAULT_KEYSPACE
 from dynakv.errors import UsageError
 from dynakv.interfaces import Inbox
-from dynakv.node.messages.raft import ExecuteRequest
+from dynakv.node.messages.client import ExecuteRequest
 from dynakv.v1 import kvstore_pb2 as pb
 
 _CURSOR_MARK: Final = b"\x01"  # the form of the cursor, so that it can change

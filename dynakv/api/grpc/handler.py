@@ -28,7 +28,7 @@ from grpc.aio import ServicerContext
 from dynakv import limits
 from dynakv.errors import ErrorKind, Failure, PeerError, UsageError
 from dynakv.interfaces import Inbox
-from dynakv.node.messages import ClientRequest, ClientResponse, ErrorResponse
+from dynakv.node.messages.client import ClientRequest, ClientResponse, ErrorResponse
 from dynakv.v1 import kvstore_pb2 as pb
 
 FULL = Failure(ErrorKind.EXHAUSTED, "this node has too many unfinished requests; come back later")

@@ -37,10 +37,12 @@ from dynakv.core.record import Record
 from dynakv.core.topology.layout import DEFAULT_KEYSPACE
 from dynakv.errors import UsageError
 from dynakv.interfaces import Inbox
-from dynakv.node.messages import (
+from dynakv.node.messages.client import (
     KEEP_EXPIRY,
+    ChangeResponse,
     ClientRequest,
     CountResponse,
+    ExecuteResponse,
     ExpireRequest,
     ExpireResponse,
     GetRequest,
@@ -50,8 +52,6 @@ from dynakv.node.messages import (
     PutRequest,
     PutResponse,
 )
-from dynakv.node.messages.raft import ExecuteResponse
-from dynakv.node.messages.topology import ChangeResponse
 from dynakv.v1 import kvstore_pb2 as pb
 from dynakv.v1 import ring_pb2
 

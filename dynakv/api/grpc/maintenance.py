@@ -29,14 +29,8 @@ from dynakv.core.topology.layout import (
 )
 from dynakv.errors import ErrorKind, Failure, RefusedError, StorageError, UsageError
 from dynakv.interfaces import Inbox, SnapshotKeeper
-from dynakv.node.messages import (
-    Header,
-    KeyStatus,
-    PeerFailure,
-    PeerResponse,
-    ReplicaReadRequest,
-    ReplicaReadResponse,
-)
+from dynakv.node.messages.peer import Header, PeerFailure, PeerResponse
+from dynakv.node.messages.replica import KeyStatus, ReplicaReadRequest, ReplicaReadResponse
 from dynakv.node.state.tasks import TaskState, TaskStatus
 from dynakv.node.status import RaftStatus, ServerStatus, SnapshotState, SnapshotStatus, StoreStats
 from dynakv.v1 import maintenance_pb2, raft_pb2, snapshots_pb2, tasks_pb2

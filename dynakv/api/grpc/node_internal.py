@@ -25,16 +25,10 @@ from dynakv.codec import frame as codec_frame
 from dynakv.codec import membership
 from dynakv.errors import ErrorKind, Failure, PeerError
 from dynakv.interfaces import Inbox
-from dynakv.node.messages import (
-    FailureReason,
-    Header,
-    PeerFailure,
-    PeerHeartbeatResponse,
-    PeerRequest,
-    PeerResponse,
-    ReplicaWriteResponse,
-)
+from dynakv.node.messages.membership import PeerHeartbeatResponse
+from dynakv.node.messages.peer import FailureReason, Header, PeerFailure, PeerRequest, PeerResponse
 from dynakv.node.messages.raft import RaftBatchResponse
+from dynakv.node.messages.replica import ReplicaWriteResponse
 from dynakv.node.messages.topology import FetchLayoutRequest, PushLayoutRequest
 from dynakv.transport.connection import Wire, start
 from dynakv.transport.http2 import ACCEPTING

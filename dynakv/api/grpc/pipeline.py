@@ -40,10 +40,12 @@ from dynakv.core.statemachine.sessions import returned_value_bytes
 from dynakv.core.topology.layout import DEFAULT_KEYSPACE, ConsistencyLevel
 from dynakv.errors import ErrorKind, Failure, UsageError
 from dynakv.interfaces import Inbox
-from dynakv.node.messages import (
+from dynakv.node.messages.client import (
     KEEP_EXPIRY,
     ClientResponse,
     ErrorResponse,
+    ExecuteRequest,
+    ExecuteResponse,
     ExpireRequest,
     ExpireResponse,
     GetRequest,
@@ -52,7 +54,6 @@ from dynakv.node.messages import (
     PutResponse,
     ResponseBudget,
 )
-from dynakv.node.messages.raft import ExecuteRequest, ExecuteResponse
 from dynakv.v1 import kvstore_pb2 as pb
 
 LATER: Final = Failure(

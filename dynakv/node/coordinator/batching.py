@@ -9,7 +9,7 @@ from dynakv.node.coordinator.consistency import Wanted
 from dynakv.node.coordinator.get import GetBatch
 from dynakv.node.coordinator.put import PutBatch, put_bytes
 from dynakv.node.coordinator.write import MissedWriteCallback
-from dynakv.node.messages import GetRequest, PutRequest
+from dynakv.node.messages.client import GetRequest, PutRequest
 from dynakv.node.replica.replica import Replica
 from dynakv.node.request.timestamps import TimestampAllocator
 from dynakv.node.state.context import Context

@@ -13,13 +13,9 @@ from dynakv import limits
 from dynakv.core.store.operations import CountLive, CountLiveResult
 from dynakv.core.topology.layout import NodeId
 from dynakv.node.coordinator.replica_selection import by_preference
-from dynakv.node.messages import (
-    STORE,
-    CountRequest,
-    CountResponse,
-    FailureReason,
-    PeerFailure,
-)
+from dynakv.node.messages.client import CountRequest, CountResponse
+from dynakv.node.messages.effects import STORE
+from dynakv.node.messages.peer import FailureReason, PeerFailure
 from dynakv.node.messages.repair import ReplicaCountRequest
 from dynakv.node.replica.replica import Reply, placement_for
 from dynakv.node.state.context import Context

@@ -11,7 +11,7 @@ from dynakv.core.topology.layout import ConsistencyLevel
 from dynakv.errors import ErrorKind, Failure
 from dynakv.node.coordinator.consistency import Wanted, of_a_write, read, write
 from dynakv.node.coordinator.write import MissedWriteCallback
-from dynakv.node.messages import ExpireRequest, ExpireResponse
+from dynakv.node.messages.client import ExpireRequest, ExpireResponse
 from dynakv.node.replica.replica import Replica
 from dynakv.node.request.callers import ResponseRouter
 from dynakv.node.request.timestamps import TimestampAllocator

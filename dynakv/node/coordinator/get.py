@@ -3,7 +3,7 @@
 from dynakv.core.record import Record, is_expired
 from dynakv.errors import ErrorKind
 from dynakv.node.coordinator.consistency import Wanted, read
-from dynakv.node.messages import GetRequest, GetResponse
+from dynakv.node.messages.client import GetRequest, GetResponse
 from dynakv.node.replica.replica import Replica
 from dynakv.node.request.callers import ResponseRouter
 from dynakv.node.request.timestamps import describe_clock_problem

@@ -15,7 +15,7 @@ from dynakv.core.record import Record, is_live, make_record, make_value_record, 
 from dynakv.errors import ErrorKind, Failure
 from dynakv.node.coordinator.consistency import Wanted, of_a_write, read, write
 from dynakv.node.coordinator.write import MissedWriteCallback
-from dynakv.node.messages import KEEP_EXPIRY, PutRequest, PutResponse, ResponseBudget
+from dynakv.node.messages.client import KEEP_EXPIRY, PutRequest, PutResponse, ResponseBudget
 from dynakv.node.replica.replica import Replica
 from dynakv.node.request.callers import ResponseRouter
 from dynakv.node.request.timestamps import TimestampAllocator

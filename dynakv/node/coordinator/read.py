@@ -26,13 +26,8 @@ from dynakv.core.topology.layout import NodeId
 from dynakv.errors import ErrorKind, Failure
 from dynakv.node.coordinator.read_repair import Findings, WriteBack
 from dynakv.node.coordinator.replica_selection import by_preference, patient_until_ms
-from dynakv.node.messages import (
-    FailureReason,
-    KeyStatus,
-    PeerFailure,
-    ReplicaReadRequest,
-    ReplicaReadResponse,
-)
+from dynakv.node.messages.peer import FailureReason, PeerFailure
+from dynakv.node.messages.replica import KeyStatus, ReplicaReadRequest, ReplicaReadResponse
 from dynakv.node.replica.replica import Replica
 from dynakv.node.request.callers import expect_no_entries
 from dynakv.node.state.context import Context

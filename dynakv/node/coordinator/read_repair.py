@@ -13,7 +13,8 @@ from functools import partial
 from dynakv.core.gc_watermark import replica_covers
 from dynakv.core.record import Record, make_value_record
 from dynakv.core.topology.layout import NodeId
-from dynakv.node.messages import KeyStatus, PeerFailure, ReplicaWriteRequest, ReplicaWriteResponse
+from dynakv.node.messages.peer import PeerFailure
+from dynakv.node.messages.replica import KeyStatus, ReplicaWriteRequest, ReplicaWriteResponse
 from dynakv.node.replica.apply import fitting
 from dynakv.node.replica.replica import Replica
 from dynakv.node.state.context import Context

@@ -18,11 +18,9 @@ from dynakv.core.record import Record, covers, is_intact, is_live
 from dynakv.core.topology.layout import NodeId
 from dynakv.errors import ErrorKind, Failure
 from dynakv.node.coordinator.replica_selection import by_preference, patient_until_ms
-from dynakv.node.messages import (
-    ErrorResponse,
-    FailureReason,
-    ListRequest,
-    PeerFailure,
+from dynakv.node.messages.client import ErrorResponse, ListRequest
+from dynakv.node.messages.peer import FailureReason, PeerFailure
+from dynakv.node.messages.replica import (
     ReplicaScanRequest,
     ReplicaScanResponse,
     ReplicaWriteRequest,

@@ -17,14 +17,8 @@ from typing import Final
 from dynakv.core.record import Record, merge
 from dynakv.core.topology.layout import NodeId
 from dynakv.errors import ErrorKind, Failure
-from dynakv.node.messages import (
-    NOT_EXECUTED_REASONS,
-    FailureReason,
-    KeyStatus,
-    PeerFailure,
-    ReplicaWriteRequest,
-    ReplicaWriteResponse,
-)
+from dynakv.node.messages.peer import NOT_EXECUTED_REASONS, FailureReason, PeerFailure
+from dynakv.node.messages.replica import KeyStatus, ReplicaWriteRequest, ReplicaWriteResponse
 from dynakv.node.replica.replica import Replica
 from dynakv.node.request.callers import expect_no_entries
 from dynakv.node.state.context import Context

@@ -22,13 +22,9 @@ from dynakv.core.store.operations import (
     ScanRecordsResult,
 )
 from dynakv.node.hints.store import Shelf, Target, stamped_ms, weight
-from dynakv.node.messages import (
-    STORE,
-    KeyStatus,
-    PeerFailure,
-    ReplicaWriteRequest,
-    ReplicaWriteResponse,
-)
+from dynakv.node.messages.effects import STORE
+from dynakv.node.messages.peer import PeerFailure
+from dynakv.node.messages.replica import KeyStatus, ReplicaWriteRequest, ReplicaWriteResponse
 from dynakv.node.replica.purge import drop_damaged
 from dynakv.node.state.context import Context
 from dynakv.node.state.placement import Placement

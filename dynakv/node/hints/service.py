@@ -26,7 +26,8 @@ from dynakv.core.store.operations import (
 from dynakv.core.topology.layout import NodeId
 from dynakv.node.hints.delivery import HintDelivery
 from dynakv.node.hints.store import HintClearing, HintFigures, Shelf, Target, stamped_ms, weight
-from dynakv.node.messages import STORE, KeyStatus
+from dynakv.node.messages.effects import STORE
+from dynakv.node.messages.replica import KeyStatus
 from dynakv.node.replica.apply import cut
 from dynakv.node.state.context import Context
 from dynakv.node.state.placement import Placement

@@ -32,7 +32,7 @@ from dynakv.core.store.operations import (
     scan_for_purge,
 )
 from dynakv.core.topology.layout import NodeId
-from dynakv.node.messages import STORE
+from dynakv.node.messages.effects import STORE
 from dynakv.node.replica.purge import _ignored, drop_damaged
 from dynakv.node.state.context import Context
 from dynakv.node.state.tasks import Task

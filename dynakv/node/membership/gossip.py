@@ -22,7 +22,7 @@ from dynakv.core.gossip.messages import (
 from dynakv.core.gossip.suspicion import Liveness
 from dynakv.core.gossip.swim import GossipIntervals, ResponseCallback, Swim
 from dynakv.core.topology.layout import NodeId
-from dynakv.node.messages import FailureReason, PeerFailure, PeerResponse
+from dynakv.node.messages.peer import FailureReason, PeerFailure, PeerResponse
 from dynakv.node.state.context import Context
 from dynakv.version import __version__
 

@@ -4,13 +4,12 @@ from dynakv import limits
 from dynakv.core.topology.layout import NodeId, encode
 from dynakv.node.membership.max_downtime import Horizon
 from dynakv.node.membership.rollback_detection import Lives
-from dynakv.node.messages import (
+from dynakv.node.messages.membership import PeerHeartbeatRequest, PeerHeartbeatResponse
+from dynakv.node.messages.peer import (
     PROTOCOL_VERSION,
     FailureReason,
     Header,
     PeerFailure,
-    PeerHeartbeatRequest,
-    PeerHeartbeatResponse,
     PeerResponse,
 )
 from dynakv.node.messages.topology import PushLayoutRequest

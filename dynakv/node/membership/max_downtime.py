@@ -18,7 +18,7 @@ then, and two replicas that both recover would wait for each other for ever.
 
 from dynakv import limits
 from dynakv.core.topology.layout import NodeId
-from dynakv.node.messages import PeerHeartbeatResponse
+from dynakv.node.messages.membership import PeerHeartbeatResponse
 from dynakv.node.repair.recovery import Recovery
 from dynakv.node.request.timestamps import TimestampAllocator
 from dynakv.node.state.context import Context

@@ -39,7 +39,8 @@ from msgspec import UNSET, msgpack
 from dynakv import limits
 from dynakv.core.store import metadata
 from dynakv.core.store.operations import PersistedState, PutMetadata
-from dynakv.node.messages import STORE, Header
+from dynakv.node.messages.effects import STORE
+from dynakv.node.messages.peer import Header
 from dynakv.node.state.context import Context
 
 Claim = tuple[int, int]  # a life, and how many transactions it was heard to have committed

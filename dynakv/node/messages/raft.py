@@ -1,18 +1,13 @@
-"""What a node is asked of Raft keyspaces: by clients, and by peers on behalf of theirs.
+"""The messages that nodes exchange for Raft keyspaces.
 
-    clients  -> node   Execute                      answered by Executed, Refused
-    (`node/messages/__init__.py`) node    <-> peers  RaftStep                     answered by
-    RaftStepped, Failed
-                       RaftJoin                     answered by RaftJoined, Failed
-                       Forward ForwardRead ...      answered by Forwarded ReadForwarded ..., Failed
+    RaftBatchRequest       carries the messages of the Raft protocol, for many groups at once
+    RaftJoinRequest        asks a leader to add the sender to its group
+    ForwardProposeRequest  forwards a client's writes to the leader
+    ForwardReadRequest     forwards a client's reads to the leader
+    ForwardScanRequest     forwards a client's range scan to the leader
+    SnapshotChunkRequest   fetches one chunk of a snapshot
 
-The plain messages Put, Get, Expire and List serve Raft keyspaces as well; Execute is for what only
-such a keyspace offers: conditions, appends, increments, batches that happen as a whole, and request
-ids that make retries exactly once. Operations and their results are those of
-`core/statemachine/commands.py`.
-
-A peer's ask ends in exactly one reply, at once for RaftStep: the answers of Raft are messages of
-their own. A Forward is answered when the last of its commands is decided.
+`node/multiraft/service.py` serves these requests. In all of them, a keyspace is given by its ID.
 """
 
 from enum import IntEnum
@@ -23,84 +18,40 @@ from msgspec import Struct
 from dynakv import limits
 from dynakv.core.raft.messages import MemberId, Message
 from dynakv.core.record import Record
-from dynakv.core.statemachine.commands import Operation, OperationResult, RaftCommand
+from dynakv.core.statemachine.commands import OperationResult, RaftCommand
 from dynakv.core.statemachine.schema import ReplacementMember
-from dynakv.errors import ErrorKind, Failure
-
-# What a door says where a result is `core.commands.SessionExpired`.
-SESSION_EXPIRED: Final = Failure(
-    ErrorKind.UNKNOWN,
-    "the outcome is unknown: the request may have been done, but what came of it is not remembered",
-)
-
-
-class ExecuteRequest(Struct, frozen=True, gc=False):
-    """Run batches of operations; one entry is one batch. Parallel lists.
-
-    All keys of a batch belong to one shard group (a hash tag sees to that). A batch takes place as
-    a whole or not at all. `clients[i]` with `sequences[i]` is the request id of entry i: whoever
-    asks again under it, at any node, gets the outcome of the first time. Without (None, or client
-    0) the node gives each entry an id of its own, so that its own retries are exactly once.
-    """
-
-    keyspace: str
-    batches: list[tuple[Operation, ...]]
-    clients: list[int] | None = None  # uint64, drawn at random by each client instance
-    sequences: list[int] | None = None  # rising per client; 1 or more
-    settled_below: list[int] | None = None  # of lower ones the client awaits no answer any more
-    issued_ms: list[int] | None = None  # the client's wall clock at the first attempt of the entry
-    previous: bool = False  # also answer the records that were replaced, removed, or in the way
-    timeout_ms: int = 0  # 0: the node's default
-    first_attempt: list[bool] | None = None  # no earlier attempt of the entry can have been done
-    # values were read here, and may have grown past what a client may send
-    copies_values: bool = False
-
-
-class ExecuteResponse(Struct, frozen=True, gc=False):
-    """What became of these entries of an Execute; all of them were applied by a quorum.
-
-    `results[i]`: one result per operation of the batch. `leader`: the node that leads their groups,
-    empty where this node does not know; ask it next time and save a hop.
-    """
-
-    entries: list[int]
-    results: list[tuple[OperationResult, ...]]
-    leader: str = ""
-
-
-# --- peers -----------------------------------------------------------------------------------
 
 
 class RaftBatchRequest(Struct, frozen=True, gc=False):
-    """Messages of Raft groups for the receiver; parallel lists. One a peer and turn.
+    """The Raft messages that a node's groups produced for one peer during one iteration.
 
-    `incarnation` is that of the sender's data directory: a node that lost it votes no more.
-    `quiesced`: of the groups that the sender leads, those in which nothing is going on: who agrees
-    stops their ticks (keyspace id, group, term).
+    The first three lists are parallel. The receiver acknowledges the batch immediately. Raft's own
+    responses travel as messages in a later batch.
     """
 
-    keyspaces: list[int]  # ids
+    keyspaces: list[int]
     groups: list[int]
     messages: list[Message]
+    # The idle groups that the sender leads, as (keyspace ID, group, term). A follower that agrees
+    # stops ticking the group.
     quiesced: list[tuple[int, int, int]] = []
+    # Identifies the sender's data directory. A node that has lost its directory may no longer vote.
     incarnation: int = 0
 
 
 class RaftBatchResponse(Struct, frozen=True, gc=False):
-    """The messages were taken; what comes of them is told by messages of their own.
+    """The acknowledgement of a `RaftBatchRequest`."""
 
-    `stale_members`: of the sender's members, those that count no more (keyspace id, group, member):
-    another incarnation of its data directory spoke for them before, or they were replaced.
-    """
-
+    # The members on the requesting node that are no longer valid, as (keyspace ID, group, member).
+    # They were replaced, or were previously run from another incarnation of its data directory.
     stale_members: list[tuple[int, int, MemberId]] = []
 
 
 class RaftJoinRequest(Struct, frozen=True, gc=False):
-    """Admit these members in place of the sender's former ones, if any; parallel lists.
+    """A request to add the sender's members to their groups, replacing its earlier members, if any.
 
-    With `applied` the members are no new ones: they took part at these indexes, and the sender
-    wants to know whether they were removed since.
+    The lists are parallel. If `applied` is given, the members are not new. They have applied the
+    log up to these indexes, and the sender is asking whether they have been removed since then.
     """
 
     keyspaces: list[int]
@@ -111,71 +62,84 @@ class RaftJoinRequest(Struct, frozen=True, gc=False):
 
 
 class RaftJoinResult(Struct, frozen=True, gc=False):
-    """What the receiver knows of one group that a node wants to join."""
+    """The response for one group of a `RaftJoinRequest`."""
 
-    admitted: bool  # the receiver leads it, and the member takes part, at least as a learner
-    replacements: tuple[ReplacementMember, ...]  # so that the newcomer knows who speaks to it
-    removed: bool = False  # it was a member and is none any more
+    admitted: bool  # The responding node leads the group, and the member is at least a learner.
+    # The group's replacement members. The new member needs them to map member IDs to nodes.
+    replacements: tuple[ReplacementMember, ...]
+    removed: bool = False  # The member once belonged to the group and has been removed.
 
 
 class RaftJoinResponse(Struct, frozen=True, gc=False):
-    """Parallel to the groups asked for; a member becomes a voter once it has caught up."""
+    """One result for each requested group. A new member becomes a voter once it has caught up."""
 
     results: list[RaftJoinResult]
 
 
 class RaftResult(IntEnum):
-    """What became of one forwarded command or read. The numbers are part of the wire format."""
+    """The status of one forwarded command or read. The numbers are part of the wire format."""
 
     OK = 0
-    NOT_LEADER = 1  # nothing was done here: ask `leader`, or wait until there is one
-    BUSY = 2  # nothing was done here: too much waits in this group, or its disks are too full
-    # leadership ended meanwhile: the command may be done yet; the id tells when retried
+    NOT_LEADER = 1  # Nothing was done. Retry at `leader`, or wait until there is a leader.
+    BUSY = 2  # Nothing was done, because the group's queue or its disks are too full.
+    # Leadership was lost, and the command may still be applied. A retry with the same request ID
+    # returns the outcome.
     UNKNOWN = 3
-    CORRUPT = 4  # the row fails its checksum
-    RESULT_TOO_LARGE = 5  # it is done, but its results did not fit the same reply: ask again
+    CORRUPT = 4  # The row fails its checksum.
+    # The command was applied, but its results did not fit in this response. A retry fetches them.
+    RESULT_TOO_LARGE = 5
+
+
+# After one of these results, it is certain that the command had no effect.
+NOT_EXECUTED_RESULTS: Final = frozenset({RaftResult.NOT_LEADER, RaftResult.BUSY})
 
 
 class ForwardProposeRequest(Struct, frozen=True, gc=False):
-    """Propose these commands to the group that you lead; their times are still to be set."""
+    """A request to propose commands in a group that the receiver leads.
 
-    keyspace: int  # id
+    The leader assigns the commands' timestamps, and responds once every command has an outcome.
+    """
+
+    keyspace: int
     epoch: int
     group: int
-    commands: list[RaftCommand]  # each with a request id
+    commands: list[RaftCommand]  # Each command has a request ID.
 
 
 class ForwardProposeResponse(Struct, frozen=True, gc=False):
-    """One verdict a command; results are empty where it is not DONE. `leader`: as far as known."""
+    """The status and the results of each command of a `ForwardProposeRequest`."""
 
     statuses: list[RaftResult]
-    results: list[tuple[OperationResult, ...]]
-    leader: str = ""
-    time: int = 0  # the group's
+    results: list[tuple[OperationResult, ...]]  # Empty for a command whose status is not OK.
+    leader: str = ""  # The group's leader, if known.
+    time: int = 0  # The group's current HLC timestamp.
 
 
 class TermAck(Struct, frozen=True, gc=False):
-    """The sender's own member of a group, and its term: what an answer to a heartbeat says."""
+    """A follower's member ID and current term, which count like a response to a Raft heartbeat."""
 
     member: MemberId
     term: int
-    incarnation: int  # of the sender's data directory
+    incarnation: int  # Identifies the sender's data directory.
 
 
 class ForwardReadRequest(Struct, frozen=True, gc=False):
-    """Say what the group that you lead holds under these keys, once you know that you lead it."""
+    """A request to read keys from a group's leader, which first confirms that it still leads."""
 
     keyspace: int
     epoch: int
     group: int
     keys: list[bytes]
-    term_ack: TermAck | None = None  # spares the leader of three a round of heartbeats
+    # In a group of three, the sender and the leader form a quorum. This acknowledgement then saves
+    # the leader a round of heartbeats.
+    term_ack: TermAck | None = None
 
 
 class ForwardReadResponse(Struct, frozen=True, gc=False):
-    """Live records only, None where there is none; empty unless the verdict is DONE.
+    """The live record of each requested key, or None for a key that has no value.
 
-    Fewer than were asked for are those of the first keys: the others did not fit.
+    `records` is empty unless the status is OK. If it is shorter than the list of keys, it holds the
+    records of the first keys, and the others did not fit in the response.
     """
 
     status: RaftResult
@@ -184,7 +148,7 @@ class ForwardReadResponse(Struct, frozen=True, gc=False):
 
 
 class ForwardScanRequest(Struct, frozen=True, gc=False):
-    """Say what a group that you lead holds in this range, in key order."""
+    """A request to a group's leader for one page of a key range, in key order."""
 
     keyspace: int
     epoch: int
@@ -197,29 +161,29 @@ class ForwardScanRequest(Struct, frozen=True, gc=False):
 
 
 class ForwardScanResponse(Struct, frozen=True, gc=False):
-    """A page of live records; `next` None: nothing further, else all up to it was looked at."""
+    """One page of the live records of a Raft group."""
 
     status: RaftResult
     records: list[Record]
-    next: bytes | None
+    next: bytes | None  # The last key that was examined, or None if the range has no more keys.
     leader: str = ""
 
 
 class SnapshotChunkRequest(Struct, frozen=True, gc=False):
-    """Give the next page of the snapshot at `index` of this group that you told me of."""
+    """A follower's request for one chunk of the snapshot that the leader announced at `index`."""
 
     keyspace: int
     group: int
     index: int
-    chunk: int  # 0, 1, ...: the same page may be asked for again, an earlier one not
+    chunk: int  # Counts from 0. The latest chunk may be requested again, but no earlier one.
 
 
 class SnapshotChunkResponse(Struct, frozen=True, gc=False):
-    """A page; `gone`: there is no such snapshot (any more), wait to be told of another one."""
+    """One chunk of a Raft snapshot."""
 
-    gone: bool
-    records: list[Record]  # of the group's keys; each is in one page
-    sessions: list[tuple[int, bytes]]  # client, `sessions.encode_session`
+    gone: bool  # The snapshot is not available. The follower must wait for another announcement.
+    records: list[Record]  # Each key of the group is in exactly one chunk.
+    sessions: list[tuple[int, bytes]]  # Client IDs with their encoded sessions.
     last: bool
 
 
@@ -240,29 +204,29 @@ RaftResponse = (
     | SnapshotChunkResponse
 )
 
-OutgoingMessages = list[tuple[tuple[int, int], Message]]  # with keyspace id and group
-
-NOT_EXECUTED_RESULTS: Final = frozenset({RaftResult.NOT_LEADER, RaftResult.BUSY})
+OutgoingMessages = list[tuple[tuple[int, int], Message]]  # Each with its (keyspace ID, group).
 
 
 def split_into_batches(outgoing: OutgoingMessages) -> list[OutgoingMessages]:
-    """Return the messages in pieces of one ask each; one piece at least.
+    """Split the Raft messages for one peer into one or more batches that each fit in a request.
 
-    Where there are many bytes of entries, groups that send none come first, in a piece of their
-    own: heartbeats and votes must not travel as bulk data. Each group's messages keep their order.
+    If the messages carry many bytes of log entries, the groups without entries are sent first, in a
+    separate batch, so that their heartbeats and votes do not wait behind bulk data. The messages of
+    each group keep their order.
     """
-    weights = [sum(len(entry.data) for entry in message.entries) for _, message in outgoing]
-    if sum(weights) > limits.raft.SHARED_BATCH_BYTES_MAX:
-        heavy = {where for where, message in outgoing if message.entries}
-        light = [one for one in outgoing if one[0] not in heavy]
-        if light:
-            return [light, *split_into_batches([one for one in outgoing if one[0] in heavy])]
-    parts: list[OutgoingMessages] = [[]]
-    size = 0
-    for (where, message), weight in zip(outgoing, weights, strict=True):
-        if parts[-1] and size + weight > limits.raft.BATCH_BYTES_MAX:
-            parts.append([])
-            size = 0
-        parts[-1].append((where, message))
-        size += weight
-    return parts
+    sizes = [sum(len(entry.data) for entry in message.entries) for _, message in outgoing]
+    if sum(sizes) > limits.raft.SHARED_BATCH_BYTES_MAX:
+        with_entries = {group_id for group_id, message in outgoing if message.entries}
+        small = [item for item in outgoing if item[0] not in with_entries]
+        if small:
+            bulk = [item for item in outgoing if item[0] in with_entries]
+            return [small, *split_into_batches(bulk)]
+    batches: list[OutgoingMessages] = [[]]
+    batch_bytes = 0
+    for item, size in zip(outgoing, sizes, strict=True):
+        if batches[-1] and batch_bytes + size > limits.raft.BATCH_BYTES_MAX:
+            batches.append([])
+            batch_bytes = 0
+        batches[-1].append(item)
+        batch_bytes += size
+    return batches

@@ -1,6 +1,6 @@
-"""How the layout travels: a change on its way to the member that makes it, and what it made.
+"""The messages that propose layout changes, distribute layouts and report rebalancing progress.
 
-Part of the language of `node/messages/__init__.py`, apart only for its size.
+`node/topology/handler.py` serves these requests.
 """
 
 from msgspec import Struct
@@ -9,22 +9,14 @@ from dynakv.core.topology.changes import LayoutChange
 from dynakv.errors import Failure
 
 
-class ChangeResponse(Struct, frozen=True, gc=False):
-    """To a client: the members that are up have the change. It answers as the one entry 0."""
-
-    entries: list[int]
-    epoch: int  # of the layout that has it
-    keyspace_id: int
-
-
 class ProposeLayoutRequest(Struct, frozen=True, gc=False):
-    """Make this change; only the member that makes layouts does (`node/topology/meta_group.py`)."""
+    """A client's layout change, forwarded to the meta leader (`node/topology/meta_group.py`)."""
 
     change: LayoutChange
 
 
 class ProposeLayoutResponse(Struct, frozen=True, gc=False):
-    """What became of a change: its epoch and the keyspace's id, or why it failed."""
+    """The result of a layout change: the new epoch and the keyspace's ID, or a failure."""
 
     epoch: int
     keyspace_id: int
@@ -32,45 +24,57 @@ class ProposeLayoutResponse(Struct, frozen=True, gc=False):
 
 
 class PushLayoutRequest(Struct, frozen=True, gc=False):
-    """Make this layout durable and put it in force, unless yours is newer."""
+    """A request to store a layout durably and apply it, unless the receiver has a newer one."""
 
-    layout: bytes  # core.layout.encode
+    layout: bytes  # Encoded with `encode` from `core/topology/layout.py`.
 
 
 class PushLayoutResponse(Struct, frozen=True, gc=False):
-    """The epoch of the layout that is in force here now: that of the ask, or a newer one."""
+    """The epoch of the receiver's current layout, which is the pushed one or a newer one."""
 
     epoch: int
 
 
 class FetchLayoutRequest(Struct, frozen=True, gc=False):
-    """Say which layout is in force at yours."""
+    """A request for the receiver's current layout."""
 
 
 class FetchLayoutResponse(Struct, frozen=True, gc=False):
-    """The layout in force here."""
+    """The encoded current layout of the responding node."""
 
     layout: bytes
 
 
 class RebalanceStatusRequest(Struct, frozen=True, gc=False):
-    """Say how far you are with the shard groups that come to you and that have left you."""
+    """A request for a node's progress with the shard groups that it is joining or has left."""
 
 
 class RebalanceStatusResponse(Struct, frozen=True, gc=False):
-    """How far a node is under the layout of this epoch; keyspace ids and groups in pairs.
+    """A node's rebalancing progress under the layout with the given epoch.
 
-    Epoch 0: it doubts its clock or recovers groups, and takes no part until that is over.
+    Each `*_keyspaces` list holds keyspace IDs and is parallel to the `*_groups` list after it.
     """
 
+    # The epoch is 0 while the node's clock is out of sync or some of its groups are recovering. The
+    # node does not take part in rebalancing until that is over.
     epoch: int
+    # The groups for which this replica has all the data it needs (`node/topology/streaming.py`).
     caught_up_keyspaces: list[int]
-    caught_up_groups: list[
-        int
-    ]  # this replica holds all that it has to (`node/topology/streaming.py`)
+    caught_up_groups: list[int]
+    # The groups that the node no longer replicates, but whose rows it still has to hand off.
     handoff_keyspaces: list[int]
-    handoff_groups: list[int]  # it is no replica any more, and has still to give away what it held
-    # the meta group, as a new member: who it was has forgotten and votes no more
+    handoff_groups: list[int]
+    # If the node has lost its Raft state of the meta group and can no longer vote there, this is the
+    # new member ID under which it is waiting to rejoin. Otherwise it is 0.
     new_meta_member: int = 0
+    # The groups in which this replica has corrupt rows that must be repaired from other replicas.
     corrupt_keyspaces: list[int] = []
-    corrupt_groups: list[int] = []  # this replica has rows in them that others have to heal
+    corrupt_groups: list[int] = []
+
+
+TopologyRequest = (
+    ProposeLayoutRequest | PushLayoutRequest | FetchLayoutRequest | RebalanceStatusRequest
+)
+TopologyResponse = (
+    ProposeLayoutResponse | PushLayoutResponse | FetchLayoutResponse | RebalanceStatusResponse
+)

@@ -19,7 +19,7 @@ from dynakv.core.record import Record, Row, is_expired
 from dynakv.core.statemachine import sessions
 from dynakv.core.statemachine.schema import data_keyspace, session_keyspace
 from dynakv.core.store.operations import PurgeRecords, ScanRecords, ScanRecordsResult
-from dynakv.node.messages import STORE
+from dynakv.node.messages.effects import STORE
 from dynakv.node.multiraft.group import Group, Where
 from dynakv.node.multiraft.host import Consensus
 from dynakv.node.multiraft.reads import late_in

@@ -8,7 +8,7 @@ from dynakv.core.record import Record
 from dynakv.core.statemachine.commands import OperationResult, RaftCommand
 from dynakv.core.statemachine.overflow import OverflowResults
 from dynakv.core.statemachine.sessions import returned_value_bytes
-from dynakv.node.messages import FailureReason, PeerFailure, PeerResponse
+from dynakv.node.messages.peer import FailureReason, PeerFailure, PeerResponse
 from dynakv.node.messages.raft import (
     ForwardProposeRequest,
     ForwardProposeResponse,

@@ -19,7 +19,8 @@ from dynakv.core.raft.messages import MemberId, Message, MessageType, Refusal
 from dynakv.core.statemachine.schema import data_keyspace
 from dynakv.core.statemachine.write_batch import GroupWrite, RaftWrite, RaftWriteResult
 from dynakv.core.topology.layout import Layout, NodeId
-from dynakv.node.messages import STORE, FailureReason, PeerFailure
+from dynakv.node.messages.effects import STORE
+from dynakv.node.messages.peer import FailureReason, PeerFailure
 from dynakv.node.messages.raft import RaftBatchRequest, RaftBatchResponse, RaftResponse, TermAck
 from dynakv.node.multiraft.flow_control import RaftLogs, RaftWaves, affordable
 from dynakv.node.multiraft.group import Group, Where

@@ -60,7 +60,8 @@ from dynakv.core.statemachine.write_batch import GroupWrite, RaftWrite
 from dynakv.core.store import metadata
 from dynakv.core.store.operations import PutMetadata
 from dynakv.core.topology.layout import NodeId, majority
-from dynakv.node.messages import STORE, PeerResponse
+from dynakv.node.messages.effects import STORE
+from dynakv.node.messages.peer import PeerResponse
 from dynakv.node.messages.raft import RaftJoinRequest, RaftJoinResponse, RaftJoinResult
 from dynakv.node.multiraft.group import Group, Where, context_of
 from dynakv.node.multiraft.host import Consensus

@@ -31,7 +31,7 @@ from dynakv.core.store.operations import (
     ScanRecords,
     ScanRecordsResult,
 )
-from dynakv.node.messages import STORE
+from dynakv.node.messages.effects import STORE
 from dynakv.node.messages.raft import RaftResult, TermAck
 from dynakv.node.multiraft.group import Group, Where
 from dynakv.node.multiraft.host import Consensus

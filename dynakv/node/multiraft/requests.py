@@ -38,11 +38,14 @@ from dynakv.core.statemachine.commands import (
 )
 from dynakv.core.statemachine.commands import Put as PutOperation
 from dynakv.errors import ErrorKind, Failure
-from dynakv.node.messages import (
+from dynakv.node.messages.client import (
+    SESSION_EXPIRED,
     CountRequest,
     CountResponse,
     DataRequest,
     ErrorResponse,
+    ExecuteRequest,
+    ExecuteResponse,
     ExpireRequest,
     ExpireResponse,
     GetRequest,
@@ -51,7 +54,7 @@ from dynakv.node.messages import (
     PutRequest,
     PutResponse,
 )
-from dynakv.node.messages.raft import SESSION_EXPIRED, ExecuteRequest, ExecuteResponse, RaftResult
+from dynakv.node.messages.raft import RaftResult
 from dynakv.node.multiraft.group import Where
 from dynakv.node.multiraft.reads import RaftReads, ScanRange
 from dynakv.node.multiraft.router import CommandErrand, ReadErrand, RequestIds, Router, ScanErrand

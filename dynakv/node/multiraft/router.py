@@ -28,7 +28,7 @@ from dynakv.core.record import Record
 from dynakv.core.statemachine.commands import OperationResult, RaftCommand
 from dynakv.core.topology.layout import NodeId
 from dynakv.errors import ErrorKind, Failure
-from dynakv.node.messages import NOT_EXECUTED_REASONS, PeerFailure
+from dynakv.node.messages.peer import NOT_EXECUTED_REASONS, PeerFailure
 from dynakv.node.messages.raft import (
     NOT_EXECUTED_RESULTS,
     ForwardProposeRequest,

@@ -3,7 +3,8 @@
 from collections.abc import Callable
 from typing import assert_never
 
-from dynakv.node.messages import DataRequest, PeerResponse
+from dynakv.node.messages.client import DataRequest
+from dynakv.node.messages.peer import PeerResponse
 from dynakv.node.messages.raft import (
     ForwardProposeRequest,
     ForwardReadRequest,

@@ -24,7 +24,7 @@ from dynakv.core.record import Corrupt, Record, Row, take_rows
 from dynakv.core.statemachine.commands import Time
 from dynakv.core.statemachine.schema import GroupState, ReplacementMember
 from dynakv.core.store.operations import ScanRecordsResult
-from dynakv.node.messages import PeerResponse
+from dynakv.node.messages.peer import PeerResponse
 from dynakv.node.messages.raft import SnapshotChunkResponse
 
 _ROW_BYTES: Final = 64

@@ -36,7 +36,8 @@ from dynakv.core.store.operations import (
     ScanRecordsResult,
     scan_for_purge,
 )
-from dynakv.node.messages import STORE, PeerResponse
+from dynakv.node.messages.effects import STORE
+from dynakv.node.messages.peer import PeerResponse
 from dynakv.node.messages.raft import SnapshotChunkRequest, SnapshotChunkResponse
 from dynakv.node.multiraft.flow_control import is_disk_full_for
 from dynakv.node.multiraft.group import Group, Where

@@ -36,7 +36,7 @@ from dynakv.core.store.operations import (
     ScanRecordsResult,
 )
 from dynakv.core.topology.layout import NodeId
-from dynakv.node.messages import STORE
+from dynakv.node.messages.effects import STORE
 from dynakv.node.multiraft.group import Group, Where
 from dynakv.node.state.context import Context
 from dynakv.node.state.placement import Placement

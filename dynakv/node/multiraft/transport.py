@@ -20,7 +20,8 @@ from dynakv.core.raft.messages import MemberId, Message, MessageType
 from dynakv.core.store.metadata import RAFT_PEER
 from dynakv.core.store.operations import PutMetadata
 from dynakv.core.topology.layout import NodeId
-from dynakv.node.messages import STORE, PeerFailure
+from dynakv.node.messages.effects import STORE
+from dynakv.node.messages.peer import PeerFailure
 from dynakv.node.messages.raft import (
     OutgoingMessages,
     RaftBatchRequest,

@@ -21,7 +21,7 @@ from dynakv.core.record import Record, is_intact, make_value_record
 from dynakv.core.topology.layout import NodeId
 from dynakv.errors import Failure
 from dynakv.node.coordinator.read import QuorumRead
-from dynakv.node.messages import (
+from dynakv.node.messages.replica import (
     KeyStatus,
     ReplicaReadRequest,
     ReplicaReadResponse,

@@ -23,7 +23,7 @@ from msgspec import MsgspecError, msgpack
 from dynakv import limits
 from dynakv.core.store import merkle, metadata
 from dynakv.core.store.operations import PutMetadata
-from dynakv.node.messages import STORE
+from dynakv.node.messages.effects import STORE
 from dynakv.node.state.context import Context
 
 _Where = tuple[int, int]  # keyspace id, group

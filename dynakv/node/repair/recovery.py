@@ -32,7 +32,7 @@ from dynakv import limits
 from dynakv.core.store import metadata
 from dynakv.core.store.operations import PutMetadata
 from dynakv.core.topology.layout import NodeId
-from dynakv.node.messages import STORE
+from dynakv.node.messages.effects import STORE
 from dynakv.node.repair.anti_entropy import AntiEntropy
 from dynakv.node.repair.session import Ending, Synced
 from dynakv.node.state.context import Context

@@ -7,7 +7,8 @@ from dynakv import limits
 from dynakv.core.record import Record
 from dynakv.core.store.merkle import LEAVES, leaf_of
 from dynakv.core.store.operations import ScanRecords, ScanRecordsResult
-from dynakv.node.messages import STORE, FailureReason, PeerFailure
+from dynakv.node.messages.effects import STORE
+from dynakv.node.messages.peer import FailureReason, PeerFailure
 from dynakv.node.messages.repair import (
     KeyDigestsRequest,
     KeyDigestsResponse,

@@ -24,7 +24,7 @@ from msgspec import Struct
 from dynakv import limits
 from dynakv.core.store.merkle import LEAVES
 from dynakv.core.topology.layout import NodeId
-from dynakv.node.messages import PeerFailure
+from dynakv.node.messages.peer import PeerFailure
 from dynakv.node.messages.repair import MerkleCompareRequest, MerkleCompareResponse, TreeComparison
 from dynakv.node.repair.anti_entropy import AntiEntropy
 from dynakv.node.repair.responder import unlike

@@ -12,7 +12,7 @@ from functools import partial
 from dynakv import limits
 from dynakv.core.record import CORRUPT, Row
 from dynakv.core.store.operations import ScanRecords, ScanRecordsResult
-from dynakv.node.messages import STORE
+from dynakv.node.messages.effects import STORE
 from dynakv.node.state.context import Context
 from dynakv.node.state.tasks import Task, TaskKind
 

@@ -32,22 +32,21 @@ from dynakv.core.gc_watermark import replica_covers
 from dynakv.core.record import Record, covers, is_intact, is_purgeable, keep_above
 from dynakv.core.store.operations import ScanRecordsResult
 from dynakv.core.topology.layout import NodeId
-from dynakv.node.messages import (
-    STORE,
-    FailureReason,
-    KeyStatus,
-    PeerFailure,
-    ReplicaReadRequest,
-    ReplicaReadResponse,
-    ReplicaWriteRequest,
-    ReplicaWriteResponse,
-)
+from dynakv.node.messages.effects import STORE
+from dynakv.node.messages.peer import FailureReason, PeerFailure
 from dynakv.node.messages.repair import (
     KeyDigestsRequest,
     KeyDigestsResponse,
     MerkleCompareRequest,
     MerkleCompareResponse,
     TreeComparison,
+)
+from dynakv.node.messages.replica import (
+    KeyStatus,
+    ReplicaReadRequest,
+    ReplicaReadResponse,
+    ReplicaWriteRequest,
+    ReplicaWriteResponse,
 )
 from dynakv.node.repair.responder import in_leaves, leaf_scan, unlike
 from dynakv.node.replica.gc_fence import tell_floor

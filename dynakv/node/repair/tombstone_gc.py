@@ -32,7 +32,7 @@ from dynakv.core.hlc import make_timestamp
 from dynakv.core.record import Record, is_purgeable
 from dynakv.core.store.operations import ScanRecords, ScanRecordsResult
 from dynakv.core.topology.layout import NodeId
-from dynakv.node.messages import STORE
+from dynakv.node.messages.effects import STORE
 from dynakv.node.messages.repair import (
     GCFenceRequest,
     GCFenceResponse,

@@ -17,7 +17,7 @@ from dynakv import limits
 from dynakv.core.gc_watermark import replica_covers
 from dynakv.core.hlc import make_timestamp, wall_ms_of
 from dynakv.core.record import Record, covers
-from dynakv.node.messages import KeyStatus, ReplicaReadRequest, ReplicaReadResponse
+from dynakv.node.messages.replica import KeyStatus, ReplicaReadRequest, ReplicaReadResponse
 from dynakv.node.repair.session import RepairDiff
 from dynakv.node.state.context import Context
 from dynakv.node.state.placement import Placement

@@ -17,13 +17,9 @@ from dynakv import limits
 from dynakv.core.gc_watermark import replica_covers
 from dynakv.core.record import CORRUPT, Corrupt, Record, Row, make_digest
 from dynakv.core.store.operations import MergeRecords, MergeRecordsResult, strip_values
-from dynakv.node.messages import (
-    KeyStatus,
-    ListResponse,
-    PeerFailure,
-    ReplicaReadResponse,
-    ReplicaWriteResponse,
-)
+from dynakv.node.messages.client import ListResponse
+from dynakv.node.messages.peer import PeerFailure
+from dynakv.node.messages.replica import KeyStatus, ReplicaReadResponse, ReplicaWriteResponse
 from dynakv.node.state.context import Context
 
 

@@ -12,7 +12,7 @@ from dynakv.core.hlc import make_timestamp
 from dynakv.core.store import metadata
 from dynakv.core.store.operations import PutMetadata
 from dynakv.core.topology.layout import NodeId
-from dynakv.node.messages import STORE
+from dynakv.node.messages.effects import STORE
 from dynakv.node.messages.repair import (
     GCFenceRequest,
     GCFenceResponse,

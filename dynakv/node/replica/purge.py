@@ -20,7 +20,7 @@ from dynakv.core.store.operations import (
     ScanRecordsResult,
     scan_for_purge,
 )
-from dynakv.node.messages import STORE
+from dynakv.node.messages.effects import STORE
 from dynakv.node.state.context import Context
 from dynakv.node.state.tasks import Task, TaskKind
 

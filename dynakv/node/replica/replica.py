@@ -27,12 +27,10 @@ from dynakv.core.store.operations import (
     ScanRecords,
     ScanRecordsResult,
 )
-from dynakv.node.messages import (
-    STORE,
-    FailureReason,
+from dynakv.node.messages.effects import STORE
+from dynakv.node.messages.peer import FailureReason, PeerFailure, PeerResponse
+from dynakv.node.messages.replica import (
     KeyStatus,
-    PeerFailure,
-    PeerResponse,
     ReplicaReadRequest,
     ReplicaReadResponse,
     ReplicaScanRequest,

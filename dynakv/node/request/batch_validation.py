@@ -18,7 +18,7 @@ from dynakv.core.statemachine.commands import (
     Put,
     Read,
 )
-from dynakv.node.messages.raft import ExecuteRequest
+from dynakv.node.messages.client import ExecuteRequest
 from dynakv.node.state.context import Context
 from dynakv.node.state.placement import Placement
 

@@ -6,7 +6,7 @@ from collections.abc import Callable, Iterator
 from msgspec import Struct
 
 from dynakv.errors import ErrorKind, Failure
-from dynakv.node.messages import ErrorResponse
+from dynakv.node.messages.client import ErrorResponse
 from dynakv.node.state.context import Context
 
 

@@ -12,7 +12,7 @@ from dynakv import limits
 from dynakv.core.hlc import wall_ms_of
 from dynakv.core.store.operations import RaiseClockBound, RaiseClockBoundResult
 from dynakv.errors import ErrorKind, Failure
-from dynakv.node.messages import STORE
+from dynakv.node.messages.effects import STORE
 from dynakv.node.state.context import Context
 
 # When it was asked for (believed wall clock), how many readings, and who gets them or a refusal.

@@ -12,7 +12,7 @@ from functools import partial
 from dynakv import limits
 from dynakv.core.topology.layout import NodeId
 from dynakv.errors import ErrorKind, Failure
-from dynakv.node.messages import DataRequest
+from dynakv.node.messages.client import DataRequest
 from dynakv.node.messages.topology import RebalanceStatusRequest, RebalanceStatusResponse
 from dynakv.node.state.context import Context
 

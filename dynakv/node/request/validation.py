@@ -6,16 +6,16 @@ Each refusal names the field, the value and the limit. Returns a value, raises n
 from dynakv import limits
 from dynakv.core.topology.layout import Mode
 from dynakv.errors import ErrorKind, Failure
-from dynakv.node.messages import (
+from dynakv.node.messages.client import (
     KEEP_EXPIRY,
     CountRequest,
     DataRequest,
+    ExecuteRequest,
     ExpireRequest,
     GetRequest,
     ListRequest,
     PutRequest,
 )
-from dynakv.node.messages.raft import ExecuteRequest
 from dynakv.node.request.batch_validation import check_batches
 from dynakv.node.state.context import Context
 from dynakv.node.state.placement import Placement

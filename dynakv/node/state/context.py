@@ -9,7 +9,7 @@ from random import Random
 from dynakv.core.store import metadata
 from dynakv.core.store.operations import PersistedState
 from dynakv.core.topology.layout import Layout, decode
-from dynakv.node.messages import Now
+from dynakv.node.messages.effects import Now
 from dynakv.node.state.clock import Clock
 from dynakv.node.state.config import NodeConfig
 from dynakv.node.state.local_store import LocalStore

@@ -13,7 +13,7 @@ from dynakv.core.store.disk_space import DiskUsage
 from dynakv.core.store.merkle import MerkleTrees
 from dynakv.core.store.operations import PersistedState
 from dynakv.core.topology.layout import NodeId
-from dynakv.node.messages import STORE
+from dynakv.node.messages.effects import STORE
 from dynakv.node.state.config import NodeConfig
 from dynakv.node.state.corrupt_rows import CorruptRows
 from dynakv.node.state.gc_watermarks import GCWatermarks, GroupId

@@ -12,7 +12,8 @@ from msgspec import Struct
 from dynakv.core.gossip.reachability import Reachability
 from dynakv.core.store.disk_space import DiskUsage
 from dynakv.core.topology.layout import NodeId
-from dynakv.node.messages import REPLICA_DATA_RESPONSES, STORE, FailureReason, PeerFailure
+from dynakv.node.messages.effects import STORE
+from dynakv.node.messages.peer import REPLICA_DATA_RESPONSES, FailureReason, PeerFailure
 from dynakv.node.state.runtime import Runtime
 
 

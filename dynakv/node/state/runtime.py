@@ -13,7 +13,7 @@ from xxhash import xxh3_64_intdigest
 
 from dynakv import limits
 from dynakv.core.store.operations import PersistedState
-from dynakv.node.messages import Effect, Halt, LogEvent, Now, SendRequest, SendResponse
+from dynakv.node.messages.effects import Effect, Halt, LogEvent, Now, SendRequest, SendResponse
 from dynakv.node.state.config import NodeConfig
 from dynakv.node.state.peer_latency import PeerLatency
 from dynakv.node.state.throttle import BackgroundThrottle

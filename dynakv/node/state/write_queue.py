@@ -22,7 +22,7 @@ from dynakv.core.store.operations import (
     operation_bytes,
     operation_rows,
 )
-from dynakv.node.messages import FailureReason, PeerFailure
+from dynakv.node.messages.peer import FailureReason, PeerFailure
 
 _ROW_BYTES: Final = 500  # of a record in memory, beside its key and value
 # of what was not begun in time: nothing was done

@@ -33,15 +33,9 @@ from dynakv.core.topology.changes import (
 from dynakv.core.topology.keyspace_changes import check_layout_size, name_of
 from dynakv.core.topology.layout import KeyspaceId, Layout, NodeId, encode
 from dynakv.errors import ErrorKind, Failure
-from dynakv.node.messages import (
-    NOT_EXECUTED_REASONS,
-    ErrorResponse,
-    FailureReason,
-    PeerFailure,
-    PeerResponse,
-)
+from dynakv.node.messages.client import ChangeResponse, ErrorResponse
+from dynakv.node.messages.peer import NOT_EXECUTED_REASONS, FailureReason, PeerFailure, PeerResponse
 from dynakv.node.messages.topology import (
-    ChangeResponse,
     FetchLayoutRequest,
     FetchLayoutResponse,
     ProposeLayoutRequest,

@@ -12,7 +12,7 @@ from dynakv import limits
 from dynakv.core.statemachine.schema import system_keyspaces
 from dynakv.core.store import metadata, operations
 from dynakv.node.hints.store import hidden_keyspace
-from dynakv.node.messages import STORE
+from dynakv.node.messages.effects import STORE
 from dynakv.node.state.context import Context
 from dynakv.node.state.tasks import Task, TaskKind
 

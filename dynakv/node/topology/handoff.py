@@ -31,14 +31,10 @@ from dynakv.core.store.operations import (
     scan_for_purge,
 )
 from dynakv.core.topology.layout import NodeId
-from dynakv.node.messages import (
-    STORE,
-    KeyStatus,
-    PeerFailure,
-    ReplicaWriteRequest,
-    ReplicaWriteResponse,
-)
+from dynakv.node.messages.effects import STORE
+from dynakv.node.messages.peer import PeerFailure
 from dynakv.node.messages.repair import KeyDigestsRequest, KeyDigestsResponse
+from dynakv.node.messages.replica import KeyStatus, ReplicaWriteRequest, ReplicaWriteResponse
 from dynakv.node.replica.purge import drop
 from dynakv.node.state.context import Context
 from dynakv.node.state.placement import Placement

@@ -28,7 +28,8 @@ from dynakv.core.store import metadata, operations
 from dynakv.core.topology import layout as topology_layout
 from dynakv.core.topology import meta_group
 from dynakv.core.topology.layout import Layout, NodeId
-from dynakv.node.messages import STORE, FailureReason, Header, PeerFailure, PeerResponse
+from dynakv.node.messages.effects import STORE
+from dynakv.node.messages.peer import FailureReason, Header, PeerFailure, PeerResponse
 from dynakv.node.messages.topology import (
     FetchLayoutRequest,
     FetchLayoutResponse,

@@ -15,14 +15,8 @@ from msgspec import structs
 
 from dynakv.codec import frame as codec_frame
 from dynakv.core.record import Record
-from dynakv.node.messages import (
-    FailureReason,
-    Header,
-    PeerRequest,
-    PeerResponse,
-    ReplicaReadResponse,
-    ReplicaWriteRequest,
-)
+from dynakv.node.messages.peer import FailureReason, Header, PeerRequest, PeerResponse
+from dynakv.node.messages.replica import ReplicaReadResponse, ReplicaWriteRequest
 from dynakv.sim.env.params import Knobs
 from dynakv.sim.env.time import MS, SECOND, Timeline
 

@@ -25,20 +25,10 @@ from typing import NamedTuple, Protocol
 from dynakv.core.record import Record
 from dynakv.core.statemachine.schema import system_keyspaces
 from dynakv.core.store.operations import MergeRecords, ReadOperationResult, WriteOperationResult
-from dynakv.node.messages import (
-    STORE,
-    ClientRequest,
-    Effect,
-    FailureReason,
-    Halt,
-    LogEvent,
-    PeerFailure,
-    PeerRequest,
-    PeerResponse,
-    ReplicaWriteRequest,
-    SendRequest,
-    SendResponse,
-)
+from dynakv.node.messages.client import ClientRequest
+from dynakv.node.messages.effects import STORE, Effect, Halt, LogEvent, SendRequest, SendResponse
+from dynakv.node.messages.peer import FailureReason, PeerFailure, PeerRequest, PeerResponse
+from dynakv.node.messages.replica import ReplicaWriteRequest
 from dynakv.node.node import Node
 from dynakv.sim.env.disk import Disk, Store
 from dynakv.sim.env.network import Envelope, Network, through_codec

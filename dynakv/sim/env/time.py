@@ -14,7 +14,7 @@ from collections.abc import Callable
 from heapq import heappop, heappush
 from typing import Any
 
-from dynakv.node.messages import Now
+from dynakv.node.messages.effects import Now
 
 MS = 1_000
 SECOND = 1_000_000

@@ -10,7 +10,7 @@ from dataclasses import dataclass, field
 
 from dynakv.core.record import Record
 from dynakv.core.topology.layout import KeyspaceSettings, Member, Mode, NodeId, encode, first_layout
-from dynakv.node.messages import FailureReason
+from dynakv.node.messages.peer import FailureReason
 from dynakv.sim.checkers.history import Violation
 from dynakv.sim.env.disk import Disk
 from dynakv.sim.env.network import Envelope, Network

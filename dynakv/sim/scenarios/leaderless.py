@@ -21,7 +21,7 @@ from functools import partial
 
 from dynakv.core.record import Record, is_purgeable
 from dynakv.core.topology.layout import ConsistencyLevel, Mode, group_shift, majority, token_of
-from dynakv.node.messages import ReplicaWriteRequest
+from dynakv.node.messages.replica import ReplicaWriteRequest
 from dynakv.sim.checkers.convergence import Drops, Equality
 from dynakv.sim.checkers.hints import HintJudge
 from dynakv.sim.checkers.history import Violation, Write, record_text

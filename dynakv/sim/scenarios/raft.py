@@ -25,8 +25,7 @@ from dynakv.core.statemachine.schema import (
     system_keyspaces,
 )
 from dynakv.core.topology.layout import Mode
-from dynakv.node.messages import GetRequest
-from dynakv.node.messages.raft import ExecuteRequest, ExecuteResponse
+from dynakv.node.messages.client import ExecuteRequest, ExecuteResponse, GetRequest
 from dynakv.node.multiraft.group import Group
 from dynakv.sim.checkers.history import Violation
 from dynakv.sim.checkers.raft import RaftChecks

@@ -4,7 +4,7 @@ from collections.abc import Callable, Sequence
 from typing import TYPE_CHECKING
 
 from dynakv.core.record import Record
-from dynakv.node.messages import (
+from dynakv.node.messages.client import (
     ErrorResponse,
     ExpireRequest,
     ExpireResponse,

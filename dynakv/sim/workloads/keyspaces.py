@@ -23,7 +23,8 @@ from dynakv.core.topology.keyspace_changes import (
 )
 from dynakv.core.topology.layout import ConsistencyLevel, KeyspaceSettings, Layout
 from dynakv.errors import ErrorKind
-from dynakv.node.messages import (
+from dynakv.node.messages.client import (
+    ChangeResponse,
     ClientRequest,
     ErrorResponse,
     GetRequest,
@@ -31,7 +32,6 @@ from dynakv.node.messages import (
     PutRequest,
     PutResponse,
 )
-from dynakv.node.messages.topology import ChangeResponse
 from dynakv.sim.checkers.history import Violation
 from dynakv.sim.env.meta_group import ids_with_rows, maker_of_layouts
 from dynakv.sim.env.params import random_stream

@@ -12,7 +12,7 @@ from dynakv import limits
 from dynakv.core.hlc import make_timestamp
 from dynakv.core.topology.layout import ConsistencyLevel
 from dynakv.errors import ErrorKind
-from dynakv.node.messages import (
+from dynakv.node.messages.client import (
     KEEP_EXPIRY,
     ErrorResponse,
     ExpireRequest,

@@ -22,9 +22,16 @@ from dynakv.core.statemachine.commands import (
     SessionExpired,
 )
 from dynakv.errors import ErrorKind
-from dynakv.node.messages import ClientRequest, ErrorResponse, GetRequest, GetResponse, PutResponse
-from dynakv.node.messages import PutRequest as PutMessage
-from dynakv.node.messages.raft import ExecuteRequest, ExecuteResponse
+from dynakv.node.messages.client import (
+    ClientRequest,
+    ErrorResponse,
+    ExecuteRequest,
+    ExecuteResponse,
+    GetRequest,
+    GetResponse,
+    PutResponse,
+)
+from dynakv.node.messages.client import PutRequest as PutMessage
 from dynakv.sim.checkers.history import Violation
 from dynakv.sim.env.params import Knobs
 from dynakv.sim.env.process import Process

@@ -29,8 +29,7 @@ from dynakv.core.topology.layout import (
     Replace,
     SetWeight,
 )
-from dynakv.node.messages import ErrorResponse
-from dynakv.node.messages.topology import ChangeResponse
+from dynakv.node.messages.client import ChangeResponse, ErrorResponse
 from dynakv.sim.env.params import Knobs, random_stream
 from dynakv.sim.env.placement import Placing
 from dynakv.sim.env.process import Process

@@ -12,8 +12,7 @@ from google.rpc.status_pb2 import Status
 from dynakv.api.grpc.server import serve_clients
 from dynakv.core.statemachine.commands import SessionExpired
 from dynakv.errors import ErrorKind, Failure
-from dynakv.node.messages import ErrorResponse
-from dynakv.node.messages.raft import ExecuteResponse
+from dynakv.node.messages.client import ErrorResponse, ExecuteResponse
 from dynakv.v1 import kvstore_pb2 as pb
 from dynakv.v1 import kvstore_pb2_grpc
 from tests.support.raft_groups import WALL_MS, RaftGroups, keys_in_groups, raft_layout

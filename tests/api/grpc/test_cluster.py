@@ -9,8 +9,7 @@ from dynakv.api.grpc.handler import FULL
 from dynakv.core.topology.keyspace_changes import AlterKeyspace, CreateKeyspace, DropKeyspace
 from dynakv.core.topology.layout import ConsistencyLevel, KeyspaceSettings
 from dynakv.errors import ErrorKind, Failure
-from dynakv.node.messages import ErrorResponse
-from dynakv.node.messages.topology import ChangeResponse
+from dynakv.node.messages.client import ChangeResponse, ErrorResponse
 from dynakv.node.status import PeerStatus
 from dynakv.v1 import keyspaces_pb2 as pb
 from dynakv.v1 import ring_pb2

@@ -6,8 +6,7 @@ from dynakv.api.grpc.cluster import CHANGE_MS, Cluster
 from dynakv.codec.topology import changes_out
 from dynakv.core.topology.changes import ChangeRing, RevertRing
 from dynakv.errors import ErrorKind, Failure
-from dynakv.node.messages import ErrorResponse
-from dynakv.node.messages.topology import ChangeResponse
+from dynakv.node.messages.client import ChangeResponse, ErrorResponse
 from dynakv.v1 import ring_changes_pb2 as pb
 from tests.api.grpc.test_cluster import Context
 from tests.codec.test_topology_ring_codec import CHANGES

@@ -17,7 +17,7 @@ from dynakv import limits
 from dynakv.api.grpc import handler
 from dynakv.api.grpc.handler import Collector, submit, timeout_ms
 from dynakv.errors import ErrorKind, Failure
-from dynakv.node.messages import ErrorResponse, GetRequest, PutResponse
+from dynakv.node.messages.client import ErrorResponse, GetRequest, PutResponse
 from dynakv.v1 import kvstore_pb2 as pb
 
 FIRST = PutResponse([1, 2], [5, 6], [7, 8], None)

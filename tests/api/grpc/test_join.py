@@ -10,8 +10,8 @@ from dynakv.api.grpc.join import Candidates
 from dynakv.core.topology.changes import ChangeRing
 from dynakv.core.topology.layout import Join, Layout, Member, NodeId, decode
 from dynakv.errors import ErrorKind, Failure, UsageError
-from dynakv.node.messages import PROTOCOL_VERSION, ErrorResponse
-from dynakv.node.messages.topology import ChangeResponse
+from dynakv.node.messages.client import ChangeResponse, ErrorResponse
+from dynakv.node.messages.peer import PROTOCOL_VERSION
 from dynakv.v1 import node_internal_pb2 as pb
 
 NEW = Member(NodeId("n9"), "10.0.0.9:1", "z9", weight=2)

@@ -16,7 +16,7 @@ from dynakv.api.grpc.server import serve_clients
 from dynakv.core.record import Record, make_record, make_value_record
 from dynakv.core.topology.layout import ConsistencyLevel
 from dynakv.errors import ErrorKind, Failure
-from dynakv.node.messages import (
+from dynakv.node.messages.client import (
     KEEP_EXPIRY,
     ClientRequest,
     ClientResponse,

@@ -15,14 +15,8 @@ from dynakv.core.record import make_expiry_record, make_record
 from dynakv.core.topology.layout import token_of
 from dynakv.errors import StorageError
 from dynakv.node.hints.store import HintFigures
-from dynakv.node.messages import (
-    FailureReason,
-    KeyStatus,
-    PeerFailure,
-    PeerResponse,
-    ReplicaReadRequest,
-    ReplicaReadResponse,
-)
+from dynakv.node.messages.peer import FailureReason, PeerFailure, PeerResponse
+from dynakv.node.messages.replica import KeyStatus, ReplicaReadRequest, ReplicaReadResponse
 from dynakv.node.status import (
     ExchangeStatus,
     PeerStatus,

@@ -13,16 +13,17 @@ from dynakv.api.grpc.node_internal import Replies
 from dynakv.api.grpc.server import serve_peers
 from dynakv.codec import frame as codec_frame
 from dynakv.core.record import make_record
-from dynakv.node.messages import (
+from dynakv.node.messages.membership import PeerHeartbeatRequest, PeerHeartbeatResponse
+from dynakv.node.messages.peer import (
     PROTOCOL_VERSION,
     FailureReason,
     Header,
-    KeyStatus,
     PeerFailure,
-    PeerHeartbeatRequest,
-    PeerHeartbeatResponse,
     PeerRequest,
     PeerResponse,
+)
+from dynakv.node.messages.replica import (
+    KeyStatus,
     ReplicaReadRequest,
     ReplicaReadResponse,
     ReplicaWriteRequest,

@@ -18,11 +18,13 @@ from dynakv.core.record import make_record
 from dynakv.core.statemachine.commands import Applied
 from dynakv.core.statemachine.commands import Put as PutOperation
 from dynakv.errors import ErrorKind, Failure, UsageError
-from dynakv.node.messages import (
+from dynakv.node.messages.client import (
     KEEP_EXPIRY,
     ClientRequest,
     ClientResponse,
     ErrorResponse,
+    ExecuteRequest,
+    ExecuteResponse,
     ExpireRequest,
     ExpireResponse,
     GetRequest,
@@ -30,7 +32,6 @@ from dynakv.node.messages import (
     PutRequest,
     PutResponse,
 )
-from dynakv.node.messages.raft import ExecuteRequest, ExecuteResponse
 from dynakv.v1 import kvstore_pb2 as pb
 from dynakv.v1 import kvstore_pb2_grpc
 from tests.support.rpc import FakeInbox

@@ -12,16 +12,17 @@ from dynakv.api.grpc import pipeline
 from dynakv.api.grpc.pipeline import LATER, Held
 from dynakv.core.record import make_value_record
 from dynakv.core.statemachine.commands import Applied, Delete
-from dynakv.node.messages import (
+from dynakv.node.messages.client import (
     ClientRequest,
     ClientResponse,
     ErrorResponse,
+    ExecuteRequest,
+    ExecuteResponse,
     GetRequest,
     GetResponse,
     PutRequest,
     PutResponse,
 )
-from dynakv.node.messages.raft import ExecuteRequest, ExecuteResponse
 from dynakv.v1 import kvstore_pb2 as pb
 from tests.api.grpc.test_pipeline import door, request, step
 

@@ -4,7 +4,7 @@ import pytest
 
 from dynakv.api.redis.commands.scripting import EXTEND
 from dynakv.core.topology.layout import Layout, Mode
-from dynakv.node.messages import count_entries
+from dynakv.node.messages.client import count_entries
 from tests.api.redis.commands.test_atomic import comparable
 from tests.support.cluster import Cluster
 from tests.support.raft_cluster import RaftNodes

@@ -11,8 +11,7 @@ from dynakv.cli.kv import repl
 from dynakv.cli.kv.main import EXIT_CODES, app
 from dynakv.core.statemachine.commands import SessionExpired
 from dynakv.errors import UnknownOutcomeError
-from dynakv.node.messages import GetRequest
-from dynakv.node.messages.raft import ExecuteResponse
+from dynakv.node.messages.client import ExecuteResponse, GetRequest
 from tests.support.fake_raft_servers import RaftWorld, raft_world_beside
 
 

@@ -3,14 +3,8 @@
 from dynakv import limits
 from dynakv.core.store.operations import MergeRecords
 from dynakv.core.topology.layout import ConsistencyLevel
-from dynakv.node.messages import (
-    ErrorResponse,
-    GetRequest,
-    PutRequest,
-    PutResponse,
-    ReplicaReadRequest,
-    ReplicaWriteRequest,
-)
+from dynakv.node.messages.client import ErrorResponse, GetRequest, PutRequest, PutResponse
+from dynakv.node.messages.replica import ReplicaReadRequest, ReplicaWriteRequest
 from tests.node.test_node import entries_of
 from tests.support.cluster import found_of, stored_of, value_of, values, warmed
 

@@ -6,7 +6,7 @@ from dynakv.core.store import metadata
 from dynakv.core.topology.layout import ConsistencyLevel, NodeId, ReplicaTransition, encode
 from dynakv.errors import ErrorKind, Failure
 from dynakv.node.coordinator.consistency import Wanted
-from dynakv.node.messages import GetRequest
+from dynakv.node.messages.client import GetRequest
 from dynakv.node.state.placement import Placement
 from tests.support.cluster import Cluster, failure_of, stored_of, value_of
 

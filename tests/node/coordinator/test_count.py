@@ -1,17 +1,17 @@
 """Claims about `dynakv.node.coordinator.count`: when replicas' counts are the number of keys."""
 
 from dynakv.core.topology.layout import Mode
-from dynakv.node.messages import (
+from dynakv.node.messages.client import (
     CountRequest,
     CountResponse,
-    FailureReason,
     ListRequest,
     ListResponse,
     PutRequest,
     PutResponse,
-    ReplicaWriteRequest,
 )
+from dynakv.node.messages.peer import FailureReason
 from dynakv.node.messages.repair import ReplicaCountRequest
+from dynakv.node.messages.replica import ReplicaWriteRequest
 from tests.support.cluster import Cluster, warmed
 
 

@@ -4,14 +4,8 @@ keys.
 
 from dynakv.core.record import NO_EXPIRY, Record
 from dynakv.errors import ErrorKind
-from dynakv.node.messages import (
-    ErrorResponse,
-    ExpireRequest,
-    ExpireResponse,
-    GetRequest,
-    ReplicaReadRequest,
-    ReplicaWriteRequest,
-)
+from dynakv.node.messages.client import ErrorResponse, ExpireRequest, ExpireResponse, GetRequest
+from dynakv.node.messages.replica import ReplicaReadRequest, ReplicaWriteRequest
 from tests.support.cluster import START, Cluster, failure_of, stored_of, value_of, values, warmed
 
 

@@ -1,7 +1,9 @@
 """Claims about `dynakv.node.coordinator.get`: what a reader is shown."""
 
 from dynakv.core.topology.layout import ConsistencyLevel
-from dynakv.node.messages import FailureReason, GetRequest, ReplicaReadRequest, ReplicaWriteRequest
+from dynakv.node.messages.client import GetRequest
+from dynakv.node.messages.peer import FailureReason
+from dynakv.node.messages.replica import ReplicaReadRequest, ReplicaWriteRequest
 from tests.support.cluster import found_of, split, stored_of, value_of, warmed
 
 

@@ -3,7 +3,7 @@
 from dynakv import limits
 from dynakv.core.record import NO_EXPIRY, Record
 from dynakv.errors import ErrorKind
-from dynakv.node.messages import (
+from dynakv.node.messages.client import (
     KEEP_EXPIRY,
     ErrorResponse,
     ExpireRequest,
@@ -11,10 +11,12 @@ from dynakv.node.messages import (
     GetResponse,
     PutRequest,
     PutResponse,
+    ResponseBudget,
+)
+from dynakv.node.messages.replica import (
     ReplicaReadRequest,
     ReplicaWriteRequest,
     ReplicaWriteResponse,
-    ResponseBudget,
 )
 from tests.support.cluster import START, failure_of, stored_of, values, warmed
 

@@ -10,11 +10,9 @@ from dynakv.core.record import Record, make_record
 from dynakv.core.store.operations import ReadRecords
 from dynakv.core.topology.layout import ConsistencyLevel
 from dynakv.errors import ErrorKind
-from dynakv.node.messages import (
-    ErrorResponse,
-    FailureReason,
-    GetRequest,
-    GetResponse,
+from dynakv.node.messages.client import ErrorResponse, GetRequest, GetResponse
+from dynakv.node.messages.peer import FailureReason
+from dynakv.node.messages.replica import (
     ReplicaReadRequest,
     ReplicaReadResponse,
     ReplicaWriteRequest,

@@ -13,9 +13,9 @@ from dynakv.core.record import (
 from dynakv.core.topology.layout import ConsistencyLevel
 from dynakv.node.coordinator.read import recognised
 from dynakv.node.coordinator.read_repair import Findings
-from dynakv.node.messages import (
-    FailureReason,
-    GetRequest,
+from dynakv.node.messages.client import GetRequest
+from dynakv.node.messages.peer import FailureReason
+from dynakv.node.messages.replica import (
     KeyStatus,
     ReplicaReadRequest,
     ReplicaReadResponse,

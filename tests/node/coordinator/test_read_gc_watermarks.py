@@ -5,21 +5,23 @@ from dynakv.core.record import Record, make_record
 from dynakv.core.topology.changes import ChangeRing
 from dynakv.core.topology.layout import ConsistencyLevel, Join, Member, NodeId
 from dynakv.errors import ErrorKind
-from dynakv.node.messages import (
+from dynakv.node.messages.client import (
     ErrorResponse,
     ExpireRequest,
     ExpireResponse,
-    FailureReason,
     GetRequest,
     ListRequest,
     ListResponse,
+)
+from dynakv.node.messages.peer import FailureReason
+from dynakv.node.messages.repair import KeyDigestsRequest
+from dynakv.node.messages.replica import (
     ReplicaReadRequest,
     ReplicaReadResponse,
     ReplicaScanRequest,
     ReplicaScanResponse,
     ReplicaWriteRequest,
 )
-from dynakv.node.messages.repair import KeyDigestsRequest
 from tests.support.cluster import START, Cluster, failure_of, found_of, stored_of
 from tests.support.tombstone_gc import CUT, OLD_MS, Cutter, old_cluster
 

@@ -2,12 +2,10 @@
 
 from dynakv.core.topology.layout import ConsistencyLevel
 from dynakv.errors import ErrorKind
-from dynakv.node.messages import (
-    FailureReason,
-    GetRequest,
-    GetResponse,
+from dynakv.node.messages.client import GetRequest, GetResponse, PutRequest
+from dynakv.node.messages.peer import FailureReason
+from dynakv.node.messages.replica import (
     KeyStatus,
-    PutRequest,
     ReplicaReadRequest,
     ReplicaWriteRequest,
     ReplicaWriteResponse,

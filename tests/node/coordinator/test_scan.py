@@ -7,13 +7,15 @@ from msgspec.structs import replace
 from dynakv import limits
 from dynakv.core.record import Record
 from dynakv.errors import ErrorKind
-from dynakv.node.messages import (
+from dynakv.node.messages.client import (
     KEEP_EXPIRY,
     ExpireRequest,
-    FailureReason,
     ListRequest,
     ListResponse,
     PutRequest,
+)
+from dynakv.node.messages.peer import FailureReason
+from dynakv.node.messages.replica import (
     ReplicaScanRequest,
     ReplicaScanResponse,
     ReplicaWriteRequest,

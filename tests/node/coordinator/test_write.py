@@ -4,13 +4,9 @@ from dynakv.core.record import CORRUPT
 from dynakv.core.store.disk_space import DiskUsage
 from dynakv.core.topology.layout import ConsistencyLevel
 from dynakv.errors import ErrorKind, Failure
-from dynakv.node.messages import (
-    ErrorResponse,
-    FailureReason,
-    PutRequest,
-    PutResponse,
-    ReplicaWriteRequest,
-)
+from dynakv.node.messages.client import ErrorResponse, PutRequest, PutResponse
+from dynakv.node.messages.peer import FailureReason
+from dynakv.node.messages.replica import ReplicaWriteRequest
 from tests.support.cluster import failure_of, kept_by, stored_of, values, warmed
 
 # --- refused, or unknown ---------------------------------------------------------------------

@@ -8,10 +8,10 @@ from dynakv.core.record import Record
 from dynakv.core.store.disk_space import DiskUsage
 from dynakv.core.store.operations import ScanRecords
 from dynakv.core.topology.layout import NodeId
-from dynakv.node.messages import (
-    FailureReason,
+from dynakv.node.messages.client import PutRequest
+from dynakv.node.messages.peer import FailureReason
+from dynakv.node.messages.replica import (
     KeyStatus,
-    PutRequest,
     ReplicaReadRequest,
     ReplicaWriteRequest,
     ReplicaWriteResponse,

@@ -8,14 +8,9 @@ from dynakv.core.store.disk_space import DiskUsage
 from dynakv.core.store.operations import CountRecords, MergeRecords
 from dynakv.core.topology.layout import ConsistencyLevel, NodeId
 from dynakv.node.hints.store import hidden_keyspace
-from dynakv.node.messages import (
-    ExpireRequest,
-    FailureReason,
-    KeyStatus,
-    PutRequest,
-    ReplicaWriteRequest,
-    ReplicaWriteResponse,
-)
+from dynakv.node.messages.client import ExpireRequest, PutRequest
+from dynakv.node.messages.peer import FailureReason
+from dynakv.node.messages.replica import KeyStatus, ReplicaWriteRequest, ReplicaWriteResponse
 from tests.support.cluster import Cluster, failure_of, stored_of, values, warmed
 
 ROOM = 1 << 20

@@ -20,7 +20,7 @@ from dynakv.core.store import metadata
 from dynakv.core.store.operations import PurgeRecords, RemoveRows
 from dynakv.core.topology.layout import NodeId
 from dynakv.node.hints.store import Shelf, Target, hidden_keyspace, stamped_ms, weight
-from dynakv.node.messages import PutRequest
+from dynakv.node.messages.client import PutRequest
 from tests.node.hints.test_delivery import SECOND, away, held_by
 from tests.support.cluster import Cluster
 

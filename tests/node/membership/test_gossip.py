@@ -6,7 +6,8 @@ from dynakv.core.gossip.rumors import Rumor
 from dynakv.core.gossip.suspicion import Liveness, MemberState
 from dynakv.core.gossip.swim import GossipIntervals
 from dynakv.node.membership.gossip import scaled
-from dynakv.node.messages import CONTROL_REQUESTS, FailureReason, PeerFailure, SendRequest
+from dynakv.node.messages.effects import SendRequest
+from dynakv.node.messages.peer import CONTROL_REQUESTS, FailureReason, PeerFailure
 from tests.support.cluster import Cluster
 
 

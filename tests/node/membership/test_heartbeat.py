@@ -7,16 +7,10 @@ from msgspec.structs import replace
 
 from dynakv import limits
 from dynakv.core.topology.layout import ConsistencyLevel
-from dynakv.node.messages import (
-    PROTOCOL_VERSION,
-    FailureReason,
-    GetRequest,
-    Now,
-    PeerFailure,
-    PeerHeartbeatRequest,
-    PeerHeartbeatResponse,
-    PutRequest,
-)
+from dynakv.node.messages.client import GetRequest, PutRequest
+from dynakv.node.messages.effects import Now
+from dynakv.node.messages.membership import PeerHeartbeatRequest, PeerHeartbeatResponse
+from dynakv.node.messages.peer import PROTOCOL_VERSION, FailureReason, PeerFailure
 from tests.support.cluster import START, Cluster, failure_of, found_of, stored_of
 
 

@@ -3,7 +3,8 @@
 import pytest
 
 from dynakv import limits
-from dynakv.node.messages import FailureReason, Now
+from dynakv.node.messages.effects import Now
+from dynakv.node.messages.peer import FailureReason
 from dynakv.node.messages.repair import MerkleCompareRequest
 from tests.support.cluster import Cluster, stored_of, warmed
 

@@ -2,7 +2,8 @@
 
 from dynakv import limits
 from dynakv.core.store.operations import PutMetadata
-from dynakv.node.messages import PeerHeartbeatRequest, ReplicaReadRequest, ReplicaReadResponse
+from dynakv.node.messages.membership import PeerHeartbeatRequest
+from dynakv.node.messages.replica import ReplicaReadRequest, ReplicaReadResponse
 from tests.support.cluster import Cluster, Disk, stored_of, warmed
 
 KNOBS = {"recover_after_ms": 500, "repair_pause_ms": 0, "cache_bytes_max": 0}

@@ -6,14 +6,9 @@ Claims about `dynakv.node.messages`: what the rules of a node rest on survives t
 from dynakv import limits
 from dynakv.codec import frame as codec_frame
 from dynakv.core.record import make_record
-from dynakv.node.messages import (
-    PROTOCOL_VERSION,
-    Header,
-    KeyStatus,
-    ReplicaReadResponse,
-    ReplicaWriteRequest,
-    ResponseBudget,
-)
+from dynakv.node.messages.client import ResponseBudget
+from dynakv.node.messages.peer import PROTOCOL_VERSION, Header
+from dynakv.node.messages.replica import KeyStatus, ReplicaReadResponse, ReplicaWriteRequest
 
 
 def test_what_does_not_fit_leaves_the_room_to_smaller_values() -> None:

@@ -1,8 +1,8 @@
 """Claims about `dynakv.node.messages.raft`: what a door may rest on before it asks."""
 
 from dynakv.core.statemachine.commands import Increment, Put
-from dynakv.node.messages import count_entries
-from dynakv.node.messages.raft import NOT_EXECUTED_RESULTS, ExecuteRequest, RaftResult
+from dynakv.node.messages.client import ExecuteRequest, count_entries
+from dynakv.node.messages.raft import NOT_EXECUTED_RESULTS, RaftResult
 
 
 def test_an_entry_is_a_batch_however_many_operations_it_has() -> None:

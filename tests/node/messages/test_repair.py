@@ -1,6 +1,7 @@
 """The words of repair are few, and each ask has its reply."""
 
-from dynakv.node.messages import PeerRequest, PeerResponse, repair
+from dynakv.node.messages import repair
+from dynakv.node.messages.peer import PeerRequest, PeerResponse
 
 
 def test_every_message_of_repair_is_one_between_peers() -> None:

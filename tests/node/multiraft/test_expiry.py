@@ -14,13 +14,9 @@ from dynakv.core.statemachine.commands import (
 from dynakv.core.statemachine.schema import session_keyspace
 from dynakv.core.statemachine.write_batch import RaftWrite
 from dynakv.core.store.disk_space import DiskUsage
-from dynakv.node.messages import PutRequest as PutKeys
-from dynakv.node.messages.raft import (
-    ExecuteRequest,
-    ExecuteResponse,
-    RaftBatchRequest,
-    SnapshotChunkRequest,
-)
+from dynakv.node.messages.client import ExecuteRequest, ExecuteResponse
+from dynakv.node.messages.client import PutRequest as PutKeys
+from dynakv.node.messages.raft import RaftBatchRequest, SnapshotChunkRequest
 from tests.support.raft_cluster import RaftNodes
 
 

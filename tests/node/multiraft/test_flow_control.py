@@ -11,7 +11,8 @@ from hypothesis import strategies as st
 from dynakv import limits
 from dynakv.core.statemachine.schema import log_keyspace
 from dynakv.core.statemachine.write_batch import RaftWrite
-from dynakv.node.messages import STORE, GetRequest, PutRequest
+from dynakv.node.messages.client import GetRequest, PutRequest
+from dynakv.node.messages.effects import STORE
 from dynakv.node.messages.raft import ForwardReadRequest, RaftBatchRequest, SnapshotChunkRequest
 from dynakv.node.multiraft.flow_control import fair_share
 from tests.support.raft_cluster import RaftNodes

@@ -7,7 +7,7 @@ from dynakv.core.store.disk_space import DiskUsage
 from dynakv.core.topology.changes import ChangeRing
 from dynakv.core.topology.layout import Join, Member, NodeId
 from dynakv.errors import ErrorKind
-from dynakv.node.messages.raft import ExecuteRequest, ExecuteResponse
+from dynakv.node.messages.client import ExecuteRequest, ExecuteResponse
 from tests.support.cluster import failure_of
 from tests.support.raft_cluster import RaftNodes
 

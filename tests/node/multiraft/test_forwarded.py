@@ -5,7 +5,7 @@ from msgspec.structs import replace
 from dynakv import limits
 from dynakv.core.statemachine.commands import Applied, Delete, Put, RaftCommand
 from dynakv.core.store.disk_space import DiskUsage
-from dynakv.node.messages import FailureReason, PeerFailure
+from dynakv.node.messages.peer import FailureReason, PeerFailure
 from dynakv.node.messages.raft import (
     ForwardProposeRequest,
     ForwardProposeResponse,

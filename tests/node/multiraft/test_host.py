@@ -5,9 +5,10 @@ from dynakv.core.statemachine.write_batch import RaftWrite
 from dynakv.core.store.disk_space import DiskUsage
 from dynakv.core.topology.keyspace_changes import CreateKeyspace
 from dynakv.core.topology.layout import KeyspaceSettings, Mode
-from dynakv.node.messages import STORE, FailureReason, PutRequest, PutResponse
+from dynakv.node.messages.client import ChangeResponse, PutRequest, PutResponse
+from dynakv.node.messages.effects import STORE
+from dynakv.node.messages.peer import FailureReason
 from dynakv.node.messages.raft import RaftBatchRequest
-from dynakv.node.messages.topology import ChangeResponse
 from tests.node.multiraft.test_membership import until_back, wipe
 from tests.node.topology.test_meta_group import cluster_of, create
 from tests.support.cluster import stored_of

@@ -24,7 +24,9 @@ from dynakv.core.store import metadata
 from dynakv.core.store.operations import PurgeRecords
 from dynakv.core.topology.changes import RevertRing
 from dynakv.core.topology.layout import Join, Leave, NodeId
-from dynakv.node.messages import FailureReason, PutRequest, SendRequest
+from dynakv.node.messages.client import ChangeResponse, PutRequest
+from dynakv.node.messages.effects import SendRequest
+from dynakv.node.messages.peer import FailureReason
 from dynakv.node.messages.raft import (
     RaftBatchRequest,
     RaftJoinRequest,
@@ -32,7 +34,7 @@ from dynakv.node.messages.raft import (
     RaftJoinResult,
     SnapshotChunkRequest,
 )
-from dynakv.node.messages.topology import ChangeResponse, FetchLayoutRequest
+from dynakv.node.messages.topology import FetchLayoutRequest
 from dynakv.node.multiraft.group import Where
 from tests.node.multiraft.test_membership_following import (
     apply,

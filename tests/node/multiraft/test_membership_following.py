@@ -5,9 +5,8 @@ import pytest
 from dynakv.core.statemachine.schema import data_keyspace, system_keyspaces
 from dynakv.core.topology.changes import ChangeRing, RevertRing
 from dynakv.core.topology.layout import Join, Layout, Leave, Member, NodeId, Replace
-from dynakv.node.messages import ErrorResponse
+from dynakv.node.messages.client import ChangeResponse, ErrorResponse
 from dynakv.node.messages.raft import SnapshotChunkRequest
-from dynakv.node.messages.topology import ChangeResponse
 from dynakv.node.multiraft.group import Group
 from tests.support.cluster import Disk, stored_of
 from tests.support.raft_cluster import RaftNodes

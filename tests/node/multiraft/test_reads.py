@@ -8,8 +8,7 @@ from msgspec import structs
 from dynakv import limits
 from dynakv.core.statemachine.write_batch import RaftWrite
 from dynakv.core.store.operations import ReadRecords
-from dynakv.node.messages import (
-    STORE,
+from dynakv.node.messages.client import (
     ErrorResponse,
     ExpireRequest,
     ExpireResponse,
@@ -18,6 +17,7 @@ from dynakv.node.messages import (
     ListRequest,
     ListResponse,
 )
+from dynakv.node.messages.effects import STORE
 from dynakv.node.messages.raft import ForwardReadRequest, RaftBatchRequest
 from tests.node.multiraft.test_requests import same_group
 from tests.support.raft_cluster import RaftNodes

@@ -10,9 +10,11 @@ from dynakv.core.statemachine import commands
 from dynakv.core.statemachine.commands import Applied, Delete
 from dynakv.core.store.disk_space import DiskUsage
 from dynakv.errors import ErrorKind
-from dynakv.node.messages import (
+from dynakv.node.messages.client import (
     KEEP_EXPIRY,
     ErrorResponse,
+    ExecuteRequest,
+    ExecuteResponse,
     ExpireRequest,
     ExpireResponse,
     GetRequest,
@@ -20,12 +22,7 @@ from dynakv.node.messages import (
     PutRequest,
     PutResponse,
 )
-from dynakv.node.messages.raft import (
-    ExecuteRequest,
-    ExecuteResponse,
-    ForwardProposeRequest,
-    ForwardReadRequest,
-)
+from dynakv.node.messages.raft import ForwardProposeRequest, ForwardReadRequest
 from tests.support.raft_cluster import RaftNodes
 
 

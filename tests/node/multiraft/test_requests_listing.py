@@ -2,7 +2,7 @@
 missing.
 """
 
-from dynakv.node.messages import ErrorResponse, ListRequest, ListResponse, PutRequest
+from dynakv.node.messages.client import ErrorResponse, ListRequest, ListResponse, PutRequest
 from tests.support.raft_cluster import RaftNodes
 
 KEYS = [b"key%03d" % i for i in range(100)]

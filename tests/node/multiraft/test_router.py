@@ -13,21 +13,16 @@ from hypothesis import strategies as st
 from dynakv import limits
 from dynakv.core.statemachine.commands import Append, SessionExpired
 from dynakv.errors import ErrorKind
-from dynakv.node.messages import (
+from dynakv.node.messages.client import (
     ErrorResponse,
-    FailureReason,
-    Now,
-    PeerFailure,
+    ExecuteRequest,
+    ExecuteResponse,
     PutRequest,
     PutResponse,
 )
-from dynakv.node.messages.raft import (
-    ExecuteRequest,
-    ExecuteResponse,
-    ForwardProposeRequest,
-    ForwardProposeResponse,
-    RaftResult,
-)
+from dynakv.node.messages.effects import Now
+from dynakv.node.messages.peer import FailureReason, PeerFailure
+from dynakv.node.messages.raft import ForwardProposeRequest, ForwardProposeResponse, RaftResult
 from dynakv.node.multiraft.group import Group
 from dynakv.node.multiraft.router import Ended, Errand, RequestIds
 from tests.support.raft_cluster import RaftNodes

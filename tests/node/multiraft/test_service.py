@@ -8,13 +8,8 @@ from dynakv.core.store.metadata import RAFT_PEER
 from dynakv.core.topology.keyspace_changes import CreateKeyspace, DropKeyspace
 from dynakv.core.topology.layout import KeyspaceSettings, Mode
 from dynakv.errors import ErrorKind
-from dynakv.node.messages import ErrorResponse
-from dynakv.node.messages.raft import (
-    ExecuteRequest,
-    ExecuteResponse,
-    SnapshotChunkRequest,
-    SnapshotChunkResponse,
-)
+from dynakv.node.messages.client import ErrorResponse, ExecuteRequest, ExecuteResponse
+from dynakv.node.messages.raft import SnapshotChunkRequest, SnapshotChunkResponse
 from tests.support.cluster import warmed
 from tests.support.raft_cluster import RaftNodes
 

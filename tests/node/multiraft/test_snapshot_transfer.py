@@ -17,7 +17,8 @@ from dynakv.core.statemachine.schema import data_keyspace, state_from_row, state
 from dynakv.core.store import operations
 from dynakv.core.store.disk_space import DiskUsage
 from dynakv.core.store.operations import MergeRecords, ScanRecords
-from dynakv.node.messages import STORE, PutRequest, SendRequest
+from dynakv.node.messages.client import PutRequest
+from dynakv.node.messages.effects import STORE, SendRequest
 from dynakv.node.messages.raft import SnapshotChunkRequest, SnapshotChunkResponse
 from dynakv.node.multiraft.snapshot import Offer, snapshot_of
 from dynakv.node.multiraft.snapshot_transfer import GONE, RaftClearing

@@ -10,7 +10,7 @@ from dynakv.core.store import metadata
 from dynakv.core.store.operations import ReadRecords, ScanRecords
 from dynakv.core.topology.keyspace_changes import CreateKeyspace
 from dynakv.core.topology.layout import KeyspaceSettings, Mode
-from dynakv.node.messages import FailureReason
+from dynakv.node.messages.peer import FailureReason
 from dynakv.node.messages.topology import FetchLayoutRequest
 from dynakv.node.multiraft.startup import member_id
 from tests.node.membership.test_rollback_detection import copy_of

@@ -7,7 +7,9 @@ name.
 from dynakv.core.raft.messages import Entry, Message, MessageType
 from dynakv.core.raft.tracker import ProgressState
 from dynakv.core.store.metadata import RAFT_PEER
-from dynakv.node.messages import FailureReason, PeerFailure, PutRequest, SendRequest
+from dynakv.node.messages.client import PutRequest
+from dynakv.node.messages.effects import SendRequest
+from dynakv.node.messages.peer import FailureReason, PeerFailure
 from dynakv.node.messages.raft import RaftBatchRequest, RaftJoinRequest
 from dynakv.node.multiraft.snapshot import Offer
 from dynakv.node.multiraft.startup import member_id

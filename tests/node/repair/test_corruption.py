@@ -5,7 +5,9 @@ import pytest
 from dynakv.core.record import Record, is_intact
 from dynakv.core.topology.changes import ChangeRing
 from dynakv.core.topology.layout import Leave, NodeId
-from dynakv.node.messages import FailureReason, GetRequest, ListRequest, ReplicaReadRequest
+from dynakv.node.messages.client import GetRequest, ListRequest
+from dynakv.node.messages.peer import FailureReason
+from dynakv.node.messages.replica import ReplicaReadRequest
 from tests.support.cluster import Cluster, failure_of, found_of, row_of, value_of, values, warmed
 from tests.support.repair import give, keys_of, record
 

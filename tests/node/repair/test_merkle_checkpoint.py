@@ -4,7 +4,8 @@ import pytest
 
 from dynakv.core.store.merkle import LEAVES
 from dynakv.core.store.operations import PutMetadata
-from dynakv.node.messages import GetRequest, ReplicaWriteRequest
+from dynakv.node.messages.client import GetRequest
+from dynakv.node.messages.replica import ReplicaWriteRequest
 from dynakv.node.repair.merkle_checkpoint import fact_of, leaves_of
 from tests.support.cluster import Cluster
 from tests.support.repair import give, keys_of, keyspace_of, record, tree_fits

@@ -9,25 +9,26 @@ from dynakv.core.record import Record, make_expiry_record, make_record, make_val
 from dynakv.core.store import metadata
 from dynakv.core.topology.layout import ConsistencyLevel, NodeId
 from dynakv.core.topology.transition import Quorums
-from dynakv.node.messages import (
-    FailureReason,
+from dynakv.node.messages.client import (
     GetRequest,
     GetResponse,
-    KeyStatus,
     ListRequest,
     ListResponse,
-    PeerFailure,
     PutRequest,
-    ReplicaReadRequest,
-    ReplicaReadResponse,
-    ReplicaScanRequest,
-    ReplicaWriteRequest,
 )
+from dynakv.node.messages.peer import FailureReason, PeerFailure
 from dynakv.node.messages.repair import (
     KeyDigestsRequest,
     MerkleCompareRequest,
     MerkleCompareResponse,
     TreeComparison,
+)
+from dynakv.node.messages.replica import (
+    KeyStatus,
+    ReplicaReadRequest,
+    ReplicaReadResponse,
+    ReplicaScanRequest,
+    ReplicaWriteRequest,
 )
 from dynakv.node.state.tasks import TaskStatus
 from tests.support.cluster import Cluster, failure_of, stored_of

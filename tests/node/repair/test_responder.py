@@ -2,7 +2,7 @@
 
 from dynakv import limits
 from dynakv.core.store.merkle import LEAVES, leaf_of
-from dynakv.node.messages import FailureReason, PeerFailure
+from dynakv.node.messages.peer import FailureReason, PeerFailure
 from dynakv.node.messages.repair import (
     KeyDigestsRequest,
     KeyDigestsResponse,

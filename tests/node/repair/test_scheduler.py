@@ -1,8 +1,9 @@
 """Replicas become equal by themselves: after a start, a return, a mark, at every interval."""
 
 from dynakv import limits
-from dynakv.node.messages import FailureReason, ReplicaWriteRequest
+from dynakv.node.messages.peer import FailureReason
 from dynakv.node.messages.repair import MerkleCompareRequest
+from dynakv.node.messages.replica import ReplicaWriteRequest
 from tests.support.cluster import Cluster
 from tests.support.repair import give, keys_of, keyspace_of, record, rows
 

@@ -1,8 +1,9 @@
 """A round ends its task well only where every group was compared and is equal."""
 
 from dynakv import limits
-from dynakv.node.messages import FailureReason, ReplicaWriteRequest
+from dynakv.node.messages.peer import FailureReason
 from dynakv.node.messages.repair import KeyDigestsRequest, MerkleCompareRequest
+from dynakv.node.messages.replica import ReplicaWriteRequest
 from dynakv.node.state.tasks import TaskStatus
 from dynakv.node.status import ExchangeStatus
 from tests.support.cluster import Cluster

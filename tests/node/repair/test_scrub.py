@@ -7,7 +7,8 @@ from dynakv.core.record import CORRUPT, Record
 from dynakv.core.store.operations import ScanRecords
 from dynakv.core.topology.keyspace_changes import CreateKeyspace, DropKeyspace
 from dynakv.core.topology.layout import KeyspaceSettings
-from dynakv.node.messages import STORE, GetRequest, PutRequest
+from dynakv.node.messages.client import GetRequest, PutRequest
+from dynakv.node.messages.effects import STORE
 from dynakv.node.state.tasks import TaskState
 from tests.support.cluster import Cluster, row_of, warmed
 from tests.support.repair import give, keys_of, keyspace_of, record, tree_fits

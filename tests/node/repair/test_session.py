@@ -14,15 +14,15 @@ from msgspec.structs import replace
 from dynakv import limits
 from dynakv.core.record import Record, make_expiry_record, make_record, make_value_record, merge
 from dynakv.core.topology.layout import NodeId
-from dynakv.node.messages import (
-    FailureReason,
+from dynakv.node.messages.peer import FailureReason
+from dynakv.node.messages.repair import KeyDigestsRequest, MerkleCompareRequest
+from dynakv.node.messages.replica import (
     KeyStatus,
     ReplicaReadRequest,
     ReplicaReadResponse,
     ReplicaWriteRequest,
     ReplicaWriteResponse,
 )
-from dynakv.node.messages.repair import KeyDigestsRequest, MerkleCompareRequest
 from dynakv.node.repair.session import Ending, Outlines, Synced, Tally
 from tests.support.cluster import START, Cluster
 

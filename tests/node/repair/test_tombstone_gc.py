@@ -8,7 +8,7 @@ from dynakv.core.hlc import make_timestamp
 from dynakv.core.record import Record, make_record
 from dynakv.core.store.operations import ScanRecords
 from dynakv.core.topology.layout import META_NAME
-from dynakv.node.messages import FailureReason
+from dynakv.node.messages.peer import FailureReason
 from dynakv.node.messages.repair import GCFenceRequest, GCWatermarkRequest, MerkleCompareRequest
 from dynakv.node.repair.session import Ending, Synced
 from dynakv.node.repair.tombstone_gc import Collection

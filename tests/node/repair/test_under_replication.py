@@ -2,7 +2,8 @@
 
 from dynakv import limits
 from dynakv.core.record import Record, make_record
-from dynakv.node.messages import FailureReason, ReplicaReadRequest, ReplicaWriteRequest
+from dynakv.node.messages.peer import FailureReason
+from dynakv.node.messages.replica import ReplicaReadRequest, ReplicaWriteRequest
 from dynakv.node.repair.session import Ending, Synced
 from tests.support.cluster import Cluster
 from tests.support.repair import give, keys_of, keyspace_of, record, stamped

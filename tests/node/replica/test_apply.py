@@ -9,9 +9,9 @@ from dynakv import limits
 from dynakv.core.hlc import make_timestamp
 from dynakv.core.record import CORRUPT, Record, make_digest, make_record
 from dynakv.core.store.operations import MergeRecords, MergeRecordsResult
-from dynakv.node.messages import (
+from dynakv.node.messages.client import ListResponse
+from dynakv.node.messages.replica import (
     KeyStatus,
-    ListResponse,
     ReplicaReadResponse,
     ReplicaWriteRequest,
     ReplicaWriteResponse,

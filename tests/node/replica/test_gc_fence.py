@@ -11,14 +11,10 @@ from dynakv.core.store import metadata
 from dynakv.core.store.disk_space import DiskUsage
 from dynakv.core.store.operations import PutMetadata
 from dynakv.errors import ErrorKind
-from dynakv.node.messages import (
-    FailureReason,
-    KeyStatus,
-    PeerFailure,
-    PutRequest,
-    ReplicaWriteRequest,
-)
+from dynakv.node.messages.client import PutRequest
+from dynakv.node.messages.peer import FailureReason, PeerFailure
 from dynakv.node.messages.repair import GCFenceRequest, GCWatermarkRequest
+from dynakv.node.messages.replica import KeyStatus, ReplicaWriteRequest
 from tests.support.cluster import START, failure_of
 from tests.support.tombstone_gc import CUT, LATER_CUT, OLD_MS, Cutter, old_cluster
 

@@ -6,21 +6,17 @@ from dynakv import limits
 from dynakv.core.hlc import make_timestamp
 from dynakv.core.record import CORRUPT, Record, make_record
 from dynakv.core.store.disk_space import DiskUsage
-from dynakv.node.messages import (
-    FailureReason,
+from dynakv.node.messages.client import PutResponse
+from dynakv.node.messages.effects import Now, SendRequest, SendResponse
+from dynakv.node.messages.membership import PeerHeartbeatRequest
+from dynakv.node.messages.peer import FailureReason, PeerFailure, PeerResponse
+from dynakv.node.messages.replica import (
     KeyStatus,
-    Now,
-    PeerFailure,
-    PeerHeartbeatRequest,
-    PeerResponse,
-    PutResponse,
     ReplicaReadRequest,
     ReplicaReadResponse,
     ReplicaScanRequest,
     ReplicaWriteRequest,
     ReplicaWriteResponse,
-    SendRequest,
-    SendResponse,
 )
 from tests.support.cluster import START, Cluster
 

@@ -7,8 +7,9 @@ from dynakv.core.record import make_record
 from dynakv.core.topology.changes import ChangeRing
 from dynakv.core.topology.layout import KeyspaceId, Member, NodeId, Replace
 from dynakv.core.topology.unsafe_recovery import UnsafeRecovery, plan_unsafe_recovery
-from dynakv.node.messages import ErrorResponse, GetRequest, ReplicaWriteRequest
+from dynakv.node.messages.client import ErrorResponse, GetRequest
 from dynakv.node.messages.repair import GCFenceRequest, GCWatermarkRequest
+from dynakv.node.messages.replica import ReplicaWriteRequest
 from dynakv.node.state.placement import Placement
 from dynakv.storage.unsafe_recovery import Stored, changed_facts
 from tests.support.cluster import START, Cluster, warmed

@@ -15,9 +15,8 @@ from dynakv.core.statemachine.commands import (
 )
 from dynakv.core.topology.layout import Mode
 from dynakv.errors import ErrorKind, Failure
-from dynakv.node.messages import ClientRequest, GetRequest
-from dynakv.node.messages import PutRequest as PutMessage
-from dynakv.node.messages.raft import ExecuteRequest
+from dynakv.node.messages.client import ClientRequest, ExecuteRequest, GetRequest
+from dynakv.node.messages.client import PutRequest as PutMessage
 from dynakv.node.request.batch_validation import batches_bytes
 from dynakv.node.request.validation import validate_request
 from tests.support.cluster import Cluster

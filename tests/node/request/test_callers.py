@@ -4,7 +4,8 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from dynakv.errors import ErrorKind
-from dynakv.node.messages import ErrorResponse, GetResponse, SendResponse
+from dynakv.node.messages.client import ErrorResponse, GetResponse
+from dynakv.node.messages.effects import SendResponse
 from dynakv.node.request.callers import ResponseRouter
 from tests.support.cluster import Cluster
 

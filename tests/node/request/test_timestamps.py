@@ -7,13 +7,8 @@ from dynakv.core.hlc import wall_ms_of
 from dynakv.core.record import make_record
 from dynakv.core.store.operations import RaiseClockBound
 from dynakv.errors import ErrorKind
-from dynakv.node.messages import (
-    ExpireRequest,
-    GetRequest,
-    PutRequest,
-    ReplicaWriteRequest,
-    ReplicaWriteResponse,
-)
+from dynakv.node.messages.client import ExpireRequest, GetRequest, PutRequest
+from dynakv.node.messages.replica import ReplicaWriteRequest, ReplicaWriteResponse
 from tests.support.cluster import START, Cluster, failure_of, stored_of, warmed
 
 HOUR_MS = 3_600_000

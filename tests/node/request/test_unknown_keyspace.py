@@ -6,8 +6,9 @@ from dynakv import limits
 from dynakv.core.topology.keyspace_changes import CreateKeyspace, DropKeyspace
 from dynakv.core.topology.layout import KeyspaceSettings
 from dynakv.errors import ErrorKind
-from dynakv.node.messages import FailureReason, PutRequest
-from dynakv.node.messages.topology import ChangeResponse, RebalanceStatusRequest
+from dynakv.node.messages.client import ChangeResponse, PutRequest
+from dynakv.node.messages.peer import FailureReason
+from dynakv.node.messages.topology import RebalanceStatusRequest
 from tests.node.topology.test_meta_group import cluster_of
 from tests.support.cluster import Cluster, failure_of, stored_of
 

@@ -4,7 +4,7 @@ import pytest
 
 from dynakv import limits
 from dynakv.errors import ErrorKind, Failure
-from dynakv.node.messages import (
+from dynakv.node.messages.client import (
     ClientRequest,
     ExpireRequest,
     GetRequest,

@@ -1,6 +1,8 @@
 """Claims about `dynakv.node.state.context`: asks, timers, deadlines, placement."""
 
-from dynakv.node.messages import FailureReason, Now, PeerFailure, ReplicaWriteResponse, SendRequest
+from dynakv.node.messages.effects import Now, SendRequest
+from dynakv.node.messages.peer import FailureReason, PeerFailure
+from dynakv.node.messages.replica import ReplicaWriteResponse
 from dynakv.node.state.context import Context
 from tests.support.cluster import START, Cluster
 

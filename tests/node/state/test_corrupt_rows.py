@@ -6,11 +6,10 @@ from dynakv import limits
 from dynakv.core.record import CORRUPT, Record
 from dynakv.core.topology.layout import ConsistencyLevel
 from dynakv.errors import ErrorKind
-from dynakv.node.messages import (
-    FailureReason,
-    GetRequest,
+from dynakv.node.messages.client import GetRequest, PutRequest
+from dynakv.node.messages.peer import FailureReason
+from dynakv.node.messages.replica import (
     KeyStatus,
-    PutRequest,
     ReplicaReadRequest,
     ReplicaReadResponse,
     ReplicaWriteRequest,

@@ -3,7 +3,8 @@
 import time
 
 from dynakv import limits
-from dynakv.node.messages import GetRequest, ReplicaReadRequest
+from dynakv.node.messages.client import GetRequest
+from dynakv.node.messages.replica import ReplicaReadRequest
 from dynakv.node.state.peer_latency import PeerLatency
 from tests.support.cluster import value_of, warmed
 

@@ -11,7 +11,7 @@ from msgspec.structs import replace
 from dynakv import limits
 from dynakv.core.record import make_record
 from dynakv.core.topology.layout import NodeId
-from dynakv.node.messages import ReplicaReadRequest, ReplicaReadResponse
+from dynakv.node.messages.replica import ReplicaReadRequest, ReplicaReadResponse
 from dynakv.node.state.throttle import BackgroundThrottle, SerialQueue
 from tests.support.cluster import Cluster, row_of
 from tests.support.repair import give, keys_of, keyspace_of, stamped

@@ -9,7 +9,7 @@ from dynakv.core.store.operations import (
     RaiseClockBound,
     RaiseClockBoundResult,
 )
-from dynakv.node.messages import FailureReason, PeerFailure
+from dynakv.node.messages.peer import FailureReason, PeerFailure
 from dynakv.node.state.write_queue import WriteQueue
 
 LATE = PeerFailure(FailureReason.OVERLOADED)

@@ -14,16 +14,10 @@ from dynakv.core.topology.keyspace_changes import (
 )
 from dynakv.core.topology.layout import ConsistencyLevel, KeyspaceSettings, Layout, encode
 from dynakv.errors import ErrorKind, Failure
-from dynakv.node.messages import (
-    ErrorResponse,
-    FailureReason,
-    GetRequest,
-    PeerFailure,
-    PutRequest,
-    ReplicaWriteRequest,
-)
+from dynakv.node.messages.client import ChangeResponse, ErrorResponse, GetRequest, PutRequest
+from dynakv.node.messages.peer import FailureReason, PeerFailure
+from dynakv.node.messages.replica import ReplicaWriteRequest
 from dynakv.node.messages.topology import (
-    ChangeResponse,
     FetchLayoutRequest,
     ProposeLayoutRequest,
     PushLayoutRequest,

@@ -7,7 +7,7 @@ from dynakv.core.store import metadata, operations
 from dynakv.core.topology.keyspace_changes import CreateKeyspace, DropKeyspace
 from dynakv.core.topology.layout import KeyspaceSettings, Mode, NodeId
 from dynakv.node.hints.store import hidden_keyspace
-from dynakv.node.messages import PutRequest
+from dynakv.node.messages.client import PutRequest
 from dynakv.node.state.tasks import TaskKind, TaskState
 from tests.support.cluster import Cluster, warmed
 

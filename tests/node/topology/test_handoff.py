@@ -9,8 +9,10 @@ from dynakv.core.store.cache import MISS
 from dynakv.core.store.operations import MergeRecords, PutMetadata, ScanRecords
 from dynakv.core.topology.changes import ChangeRing
 from dynakv.core.topology.layout import Member, NodeId, Replace, decode
-from dynakv.node.messages import FailureReason, ReplicaWriteRequest, SendRequest
+from dynakv.node.messages.effects import SendRequest
+from dynakv.node.messages.peer import FailureReason
 from dynakv.node.messages.repair import KeyDigestsRequest, KeyDigestsResponse
+from dynakv.node.messages.replica import ReplicaWriteRequest
 from tests.support.cluster import START, Cluster, stored_of, values, warmed
 
 NEW = Member(NodeId("n4"), "127.0.0.1:4")

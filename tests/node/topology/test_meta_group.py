@@ -15,9 +15,10 @@ from dynakv.core.topology.layout import (
     NodeId,
 )
 from dynakv.errors import ErrorKind
-from dynakv.node.messages import Now, PutRequest
+from dynakv.node.messages.client import ChangeResponse, PutRequest
+from dynakv.node.messages.effects import Now
 from dynakv.node.messages.raft import ForwardReadResponse
-from dynakv.node.messages.topology import ChangeResponse, FetchLayoutRequest, PushLayoutRequest
+from dynakv.node.messages.topology import FetchLayoutRequest, PushLayoutRequest
 from dynakv.node.multiraft.group import Group
 from tests.support.cluster import Cluster, Disk, failure_of, stored_of
 

@@ -7,8 +7,9 @@ import pytest
 from dynakv.core.store import metadata
 from dynakv.core.topology.changes import ChangeRing
 from dynakv.core.topology.layout import Join, Leave, Member, NodeId, encode
-from dynakv.node.messages import FailureReason, GetRequest, PutRequest
-from dynakv.node.messages.topology import ChangeResponse, PushLayoutRequest
+from dynakv.node.messages.client import ChangeResponse, GetRequest, PutRequest
+from dynakv.node.messages.peer import FailureReason
+from dynakv.node.messages.topology import PushLayoutRequest
 from tests.node.topology.test_meta_group import cluster_of, create, epochs, leader, members
 from tests.node.topology.test_sync import recovering
 from tests.support.cluster import Cluster, Disk, failure_of, stored_of, value_of

@@ -15,9 +15,11 @@ from dynakv.core.topology.layout import (
     SetWeight,
     encode,
 )
-from dynakv.node.messages import ErrorResponse, FailureReason, GetRequest, ReplicaWriteRequest
+from dynakv.node.messages.client import ChangeResponse, ErrorResponse, GetRequest
+from dynakv.node.messages.peer import FailureReason
 from dynakv.node.messages.repair import MerkleCompareRequest
-from dynakv.node.messages.topology import ChangeResponse, RebalanceStatusRequest
+from dynakv.node.messages.replica import ReplicaWriteRequest
+from dynakv.node.messages.topology import RebalanceStatusRequest
 from tests.support.cluster import Cluster, Disk, failure_of, stored_of, value_of, warmed
 
 KEYS = [b"key%d" % i for i in range(150)]

@@ -7,8 +7,9 @@ from dynakv.core.store import metadata
 from dynakv.core.store.disk_space import DiskUsage
 from dynakv.core.topology.changes import ChangeRing
 from dynakv.core.topology.layout import Join, Member, NodeId, Replace, ReplicaTransition, encode
-from dynakv.node.messages import FailureReason, ReplicaWriteRequest
+from dynakv.node.messages.peer import FailureReason
 from dynakv.node.messages.repair import KeyDigestsRequest, MerkleCompareRequest
+from dynakv.node.messages.replica import ReplicaWriteRequest
 from dynakv.node.messages.topology import PushLayoutRequest
 from tests.support.cluster import Cluster, stored_of, warmed
 from tests.support.repair import give, keys_of, record

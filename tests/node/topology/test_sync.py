@@ -5,15 +5,11 @@ from dynakv.core.store import metadata
 from dynakv.core.topology.changes import ChangeRing
 from dynakv.core.topology.layout import Join, Member, NodeId, Replace, decode, encode
 from dynakv.errors import ErrorKind
-from dynakv.node.messages import (
-    FailureReason,
-    GetRequest,
-    PeerFailure,
-    PeerHeartbeatRequest,
-    PutRequest,
-    ReplicaWriteRequest,
-)
+from dynakv.node.messages.client import GetRequest, PutRequest
+from dynakv.node.messages.membership import PeerHeartbeatRequest
+from dynakv.node.messages.peer import FailureReason, PeerFailure
 from dynakv.node.messages.repair import KeyDigestsRequest
+from dynakv.node.messages.replica import ReplicaWriteRequest
 from dynakv.node.messages.topology import FetchLayoutRequest, PushLayoutRequest
 from dynakv.node.replica.replica import placement_for
 from tests.node.topology.test_changes import (

@@ -14,7 +14,7 @@ from dynakv.core.store.operations import (
     ScanRecordsResult,
     WriteOperationResult,
 )
-from dynakv.node.messages import FailureReason, PeerFailure
+from dynakv.node.messages.peer import FailureReason, PeerFailure
 from dynakv.sim.env.disk import Disk, Store
 from dynakv.sim.env.params import draw
 from dynakv.sim.env.time import SECOND, Timeline

@@ -9,15 +9,17 @@ from random import Random
 import pytest
 
 from dynakv.core.record import is_intact, make_expiry_record, make_record
-from dynakv.node.messages import (
+from dynakv.node.messages.membership import PeerHeartbeatRequest
+from dynakv.node.messages.peer import (
     PROTOCOL_VERSION,
     FailureReason,
     Header,
-    KeyStatus,
     PeerFailure,
-    PeerHeartbeatRequest,
     PeerRequest,
     PeerResponse,
+)
+from dynakv.node.messages.replica import (
+    KeyStatus,
     ReplicaReadRequest,
     ReplicaReadResponse,
     ReplicaWriteRequest,

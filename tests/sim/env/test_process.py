@@ -12,16 +12,10 @@ from dynakv.core.store.disk_space import DiskUsage
 from dynakv.core.store.operations import MergeRecords
 from dynakv.core.topology.layout import ConsistencyLevel
 from dynakv.errors import ErrorKind, Failure
-from dynakv.node.messages import (
-    STORE,
-    Effect,
-    ErrorResponse,
-    PeerHeartbeatRequest,
-    ReplicaWriteRequest,
-    ReplicaWriteResponse,
-    SendRequest,
-    SendResponse,
-)
+from dynakv.node.messages.client import ErrorResponse
+from dynakv.node.messages.effects import STORE, Effect, SendRequest, SendResponse
+from dynakv.node.messages.membership import PeerHeartbeatRequest
+from dynakv.node.messages.replica import ReplicaWriteRequest, ReplicaWriteResponse
 from dynakv.sim.checkers.history import Violation, Write
 from dynakv.sim.env.params import draw
 from dynakv.sim.env.process import Hold, Rank, left_of, saves_in

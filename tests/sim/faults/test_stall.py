@@ -2,7 +2,7 @@
 
 from dataclasses import replace
 
-from dynakv.node.messages import ReplicaWriteRequest
+from dynakv.node.messages.replica import ReplicaWriteRequest
 from dynakv.sim.env.network import Envelope
 from dynakv.sim.env.params import draw_ring
 from dynakv.sim.scenarios.base import outcome_of

@@ -21,8 +21,7 @@ from dynakv.core.record import Record
 from dynakv.core.statemachine.commands import Delete, IfStamp
 from dynakv.core.topology.layout import ConsistencyLevel
 from dynakv.errors import ErrorKind, Failure
-from dynakv.node.messages import ListRequest, ListResponse, PutRequest
-from dynakv.node.messages.raft import ExecuteRequest
+from dynakv.node.messages.client import ExecuteRequest, ListRequest, ListResponse, PutRequest
 
 
 def flush(conn: ClientState, batches: KeyspaceBatches, request: Request, slot: ReplySlot) -> None:

@@ -38,7 +38,7 @@ from dynakv.core.statemachine.commands import (
     if_unchanged,
 )
 from dynakv.errors import Failure
-from dynakv.node.messages.raft import ExecuteRequest
+from dynakv.node.messages.client import ExecuteRequest
 
 _EMBEDDED_BYTES_MAX: Final = 44  # Redis reports longer strings as "raw" instead of "embstr"
 _INTEGER_CHARACTERS_MAX: Final = 20

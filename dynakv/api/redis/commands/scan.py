@@ -21,7 +21,7 @@ from dynakv.api.redis.protocol.parser import Request
 from dynakv.api.redis.protocol.replies import SYNTAX_ERROR, CommandError, parse_integer
 from dynakv.core.record import Record
 from dynakv.errors import ErrorKind, Failure
-from dynakv.node.messages import CountRequest, CountResponse, ListRequest, ListResponse
+from dynakv.node.messages.client import CountRequest, CountResponse, ListRequest, ListResponse
 
 _DEFAULT_COUNT: Final = 10  # for SCAN without COUNT, as in Redis
 # Maximum number of pages per SCAN call, so that it returns promptly even among many tombstones.

@@ -24,7 +24,7 @@ from dynakv.api.redis.protocol.command import (
 from dynakv.api.redis.protocol.parser import Request
 from dynakv.api.redis.protocol.replies import OK, ZERO, CommandError, parse_integer
 from dynakv.errors import Failure
-from dynakv.node.messages import KEEP_EXPIRY
+from dynakv.node.messages.client import KEEP_EXPIRY
 
 _KEY_BYTES_MAX: Final = limits.api.KEY_BYTES_MAX
 

@@ -23,16 +23,18 @@ from dynakv.core.statemachine.commands import Operation, OperationResult, Sessio
 from dynakv.core.topology.layout import ConsistencyLevel
 from dynakv.errors import ErrorKind, Failure
 from dynakv.interfaces import Inbox
-from dynakv.node.messages import (
+from dynakv.node.messages.client import (
+    SESSION_EXPIRED,
     ClientRequest,
     ClientResponse,
     ErrorResponse,
+    ExecuteRequest,
+    ExecuteResponse,
     GetRequest,
     GetResponse,
     PutRequest,
     PutResponse,
 )
-from dynakv.node.messages.raft import SESSION_EXPIRED, ExecuteRequest, ExecuteResponse
 from dynakv.node.request.batch_validation import batches_bytes
 
 CallSoon = Callable[[Callable[[], None]], object]  # like `loop.call_soon`

@@ -20,12 +20,15 @@ from dynakv.api.redis.protocol.batching import (
 from dynakv.core.record import Record
 from dynakv.core.statemachine.commands import Operation, SessionExpired
 from dynakv.errors import ErrorKind, Failure
-from dynakv.node.messages import (
+from dynakv.node.messages.client import (
+    SESSION_EXPIRED,
     ClientRequest,
     ClientResponse,
     CountRequest,
     CountResponse,
     ErrorResponse,
+    ExecuteRequest,
+    ExecuteResponse,
     ExpireRequest,
     ExpireResponse,
     GetRequest,
@@ -35,7 +38,6 @@ from dynakv.node.messages import (
     PutRequest,
     PutResponse,
 )
-from dynakv.node.messages.raft import SESSION_EXPIRED, ExecuteRequest, ExecuteResponse
 
 Records = list[Record | None]
 ExpireCallback = Callable[[list[bool] | Failure], None]

@@ -12,8 +12,7 @@ import pytest
 
 from dynakv.core.statemachine import commands
 from dynakv.errors import ErrorKind, Failure
-from dynakv.node.messages import ErrorResponse, ExpireRequest, PutRequest
-from dynakv.node.messages.raft import ExecuteRequest
+from dynakv.node.messages.client import ErrorResponse, ExecuteRequest, ExpireRequest, PutRequest
 from tests.support.raft_groups import keys_in_groups
 from tests.support.redis import Client, encoded
 from tests.support.redis_raft import RaftHarness

@@ -5,7 +5,7 @@ import pytest
 from dynakv.core.hlc import make_timestamp
 from dynakv.core.topology.layout import ConsistencyLevel, Mode
 from dynakv.errors import ErrorKind, Failure
-from dynakv.node.messages import ListRequest, PutRequest
+from dynakv.node.messages.client import ListRequest, PutRequest
 from tests.support.redis import Client, FakeNode, Harness, write_keys
 from tests.support.redis_raft import RaftHarness
 

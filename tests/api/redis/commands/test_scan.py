@@ -6,7 +6,7 @@ from dynakv import limits
 from dynakv.api.redis.protocol.cursors import cursor_of
 from dynakv.core.record import make_record
 from dynakv.errors import ErrorKind, Failure
-from dynakv.node.messages import CountRequest, ListRequest, ListResponse
+from dynakv.node.messages.client import CountRequest, ListRequest, ListResponse
 from tests.support.redis import Client, FakeNode, Harness, write_keys
 
 

@@ -11,7 +11,7 @@ import redis.lock
 
 from dynakv.api.redis import server as redis_server
 from dynakv.api.redis.commands import scripting
-from dynakv.node.messages import ClientRequest, ClientResponse, ExpireRequest
+from dynakv.node.messages.client import ClientRequest, ClientResponse, ExpireRequest
 from tests.support.redis import Client
 from tests.support.redis_raft import FakeRaftNode, RaftHarness
 

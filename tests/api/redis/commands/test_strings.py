@@ -4,7 +4,7 @@ import pytest
 
 from dynakv import limits
 from dynakv.errors import ErrorKind, Failure
-from dynakv.node.messages import KEEP_EXPIRY
+from dynakv.node.messages.client import KEEP_EXPIRY
 from tests.support.redis import WALL_MS, Client, Harness
 
 SECOND = WALL_MS // 1000

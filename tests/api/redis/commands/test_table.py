@@ -7,7 +7,7 @@ import pytest
 from dynakv import limits
 from dynakv.api.redis.commands import table
 from dynakv.api.redis.protocol.command import CommandKind
-from dynakv.node.messages.raft import ExecuteRequest
+from dynakv.node.messages.client import ExecuteRequest
 from tests.support.redis import Client, Harness
 from tests.support.redis_raft import RaftHarness
 

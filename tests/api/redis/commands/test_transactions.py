@@ -5,8 +5,7 @@ import pytest
 from dynakv.core.topology.layout import Mode
 from dynakv.errors import ErrorKind, Failure
 from dynakv.limits.defaults import VALUE_BYTES_MAX
-from dynakv.node.messages import ErrorResponse, ExpireRequest, PutRequest
-from dynakv.node.messages.raft import ExecuteRequest
+from dynakv.node.messages.client import ErrorResponse, ExecuteRequest, ExpireRequest, PutRequest
 from tests.support.raft_groups import keys_in_groups
 from tests.support.redis import FakeNode, Harness
 from tests.support.redis_raft import RaftHarness

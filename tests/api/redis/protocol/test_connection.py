@@ -6,7 +6,7 @@ from msgspec.structs import replace
 from dynakv import limits
 from dynakv.api.redis.protocol.connection import InflightLimit
 from dynakv.errors import ErrorKind, Failure
-from dynakv.node.messages import CountRequest, ExpireRequest, GetRequest, PutRequest
+from dynakv.node.messages.client import CountRequest, ExpireRequest, GetRequest, PutRequest
 from tests.support.redis import Client, Harness, encoded
 
 

@@ -7,7 +7,7 @@ import pytest
 from dynakv import limits
 from dynakv.api.redis.protocol.batching import ReplySlot
 from dynakv.api.redis.protocol.ordering import KeyOrder, WaitingCommand, WaitingCommands
-from dynakv.node.messages import PutRequest
+from dynakv.node.messages.client import PutRequest
 from tests.support.redis import Client, Harness
 from tests.support.redis_raft import RaftHarness
 
