@@ -164,7 +164,7 @@ def test_found_values_stand_at_their_entries(inbox: Any, run: Run) -> None:
         ]
         async with door(inbox) as stub:
             reply = await stub.Pipeline(request(step(get=pb.GetStep(keys=K))))
-        assert reply.results[0].found == pb.GetResults(
+        assert reply.results[0].get == pb.GetResults(
             found=[False, True, False],
             values=[b"", b"", b""],
             times=[0, 1, 3],

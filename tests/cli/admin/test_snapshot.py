@@ -17,7 +17,7 @@ def run(*words: str) -> int:
 
 def snapshot(**fields: object) -> pb.Snapshot:
     told = {"name": "daily", "path": "/d/daily.db", "state": pb.SNAPSHOT_STATE_COMPLETE}
-    counts = {"bytes_done": 3 << 20, "bytes_estimated": 3 << 20, "began_ms": 4_000}
+    counts = {"bytes_done": 3 << 20, "bytes_estimated": 3 << 20, "started_ms": 4_000}
     return pb.Snapshot(**{**told, **counts, "commit_sequence": 99, **fields})  # type: ignore[arg-type]
 
 
