@@ -255,14 +255,55 @@ RING_REVERTS = replace(
 )
 # A new replica streams from an old one that has missed many writes.
 RING_STALE_REPLICA = replace(
-    RING_CHANGES, replicas=3, nodes=4, faults=("drop_writes",), faults_per_s=4.0, keys=500
+    RING_CHANGES,
+    replicas=3,
+    nodes=4,
+    faults=("drop_writes",),
+    faults_per_s=4.0,
+    keys=2_000,
+    keys_per_call_max=10,
+    weak_share=0.0,
+    ring_changes_per_s=0.4,
+)
+# Each key is read many times between two writes, and handoff is slow. A write that stays behind
+# on a former replica is therefore missed by a read before handoff delivers it.
+_RING_FREQUENT_READS = replace(
+    RING_CHANGES,
+    keys_per_call_max=10,
+    put_weight=1,
+    get_weight=6,
+    repair_duty_cycle_percent=20,
+    repair_pause_ms=500,
 )
 # Writes are delayed in the network until their shard group has taken the next step.
 RING_DELAYED_WRITES = replace(
-    RING_CHANGES, faults=("stall",), faults_per_s=3.0, request_timeout_ms=6_000
+    _RING_FREQUENT_READS,
+    seconds=15,
+    faults=("stall",),
+    faults_per_s=20.0,
+    request_timeout_ms=6_000,
+    keys=200,
+    weak_share=0.0,
+    repair_duty_cycle_percent=15,
+    ring_changes_per_s=0.4,
 )
-# Writes reach few replicas, and read repair copies them while their shard group moves.
-RING_READ_REPAIR = replace(RING_PARTIAL_WRITES)
+# A new replica misses writes after it has caught up, so only read repair can bring them there.
+RING_READ_REPAIR = replace(
+    _RING_FREQUENT_READS, faults=("drop_writes_to_new_replica",), faults_per_s=20.0, weak_share=0.3
+)
+# Weights change back and forth, so shard groups return to nodes that are still handing them off.
+RING_WEIGHT_CHANGES = replace(
+    RING_CHANGES,
+    seconds=20,
+    spares=0,
+    ring_changes_per_s=4.0,
+    repair_pause_ms=0,
+    repair_page_rows=1,
+    keys=600,
+    keys_per_call_max=10,
+    calls_per_s=30,
+    commit_ms=20,
+)
 # Clients send a write again after its tombstone was purged, and a new replica receives it.
 RING_LATE_WRITES = replace(
     RING_CHANGES,

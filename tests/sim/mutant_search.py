@@ -108,8 +108,8 @@ SEARCHES = {
     "transfer_misses_the_last_page": Search(scenarios.RING_SLOW_STREAMING, 1, "L7"),
     "revert_forgets_a_group": Search(scenarios.RING_REVERTS, 1, "L11"),
     "comes_without_fence": Search(scenarios.RING_LATE_WRITES, 1, "L3"),
-    "returns_with_old_rows": Search(scenarios.RING_OLD_DIRECTORIES, 1, "L4"),
-    "old_rows_vouched_for": Search(scenarios.RING_OLD_DIRECTORIES, 1, "L7"),
+    "returns_with_old_rows": Search(scenarios.RING_WEIGHT_CHANGES, 1, "L4"),
+    "old_rows_vouched_for": Search(scenarios.RING_OLD_DIRECTORIES, 1, "L3"),
     "leaver_gives_nothing": Search(scenarios.RING_PARTIAL_WRITES, 1, "L11"),
     # Raft keyspaces
     "answers_before_durable": Search(scenarios.RAFT_HEALTHY, 1, "raft persisted before sent"),

@@ -95,6 +95,7 @@ class Faults:
             "wipe": self._wipe,
             # No seed draws the following faults. Directed scenarios in the tests name them.
             "drop_writes": self._drop_writes,
+            "drop_writes_to_new_replica": self._drop_writes_to_new_replica,
             "isolate_leader": self._isolate_leader,
             "cut_leader_inbound": self._cut_leader_inbound,
             "wipe_and_fail_over": self._wipe_and_fail_over,
@@ -218,11 +219,24 @@ class Faults:
 
     def _drop_writes(self, random: Random) -> bool:
         """Lose all client writes and hints that are sent to one node, so that it falls behind."""
-        network = self._network
-        if network.drops_writes_to is not None:
+        return self._begin_drop_writes(self._some(random).name, _DROP_WRITES_US)
+
+    def _drop_writes_to_new_replica(self, random: Random) -> bool:
+        """Briefly lose all client writes and hints to a node that is joining a shard group."""
+        keyspace = self._placing.keyspace
+        joining = [
+            node
+            for transition in keyspace.transitions
+            for node in keyspace.placement[transition.group]
+            if node not in transition.previous_replicas
+        ]
+        return bool(joining) and self._begin_drop_writes(random.choice(joining), SECOND)
+
+    def _begin_drop_writes(self, target: str, span_us: int) -> bool:
+        if self._network.drops_writes_to is not None:
             return False
-        network.drops_writes_to = self._some(random).name
-        self._timeline.after(_DROP_WRITES_US, self._end_drop_writes)
+        self._network.drops_writes_to = target
+        self._timeline.after(span_us, self._end_drop_writes)
         return True
 
     def _end_drop_writes(self) -> None:
