@@ -29,7 +29,12 @@ from dynakv.codec.raft import (
     raft_message_of,
     raft_reply_of,
 )
-from dynakv.codec.records import fill_records, floors_of, present_of, records_of
+from dynakv.codec.records import (
+    decode_present_records,
+    decode_records,
+    decode_watermarks,
+    fill_records,
+)
 from dynakv.codec.repair import (
     RepairReply,
     fill_repair_ask,
@@ -107,32 +112,32 @@ class Frame(Struct, frozen=True, gc=False):
     """
 
     header: Header
-    asks: list[tuple[int, PeerRequest | None]]
-    replies: list[tuple[int, PeerResponse]]
+    requests: list[tuple[int, PeerRequest | None]]
+    responses: list[tuple[int, PeerResponse]]
     timeouts_ms: list[int]  # what the sender gives each ask
 
 
 # --- out -------------------------------------------------------------------------------------
 
 
-def frame(header: Header, parts: Iterable[bytes] = ()) -> bytes:
+def encode_frame(header: Header, parts: Iterable[bytes] = ()) -> bytes:
     """Return a frame of the given asks and replies."""
-    head = pb.Frame(header=to_header(header)).SerializeToString()
+    head = pb.Frame(header=encode_header(header)).SerializeToString()
     return b"".join((head, *parts))
 
 
-def ask_part(call: int, timeout_ms: int, message: PeerRequest) -> bytes:
+def encode_request(call: int, timeout_ms: int, message: PeerRequest) -> bytes:
     """Return an ask as a part of a frame. About 0.2 us per record."""
-    return ask_part_of(call, timeout_ms, ask_body(message))
+    return wrap_request_body(call, timeout_ms, encode_request_body(message))
 
 
-def ask_part_of(call: int, timeout_ms: int, body: bytes) -> bytes:
+def wrap_request_body(call: int, timeout_ms: int, body: bytes) -> bytes:
     """Return an ask as a part of a frame; `body` is that of its message."""
     head = pb.Ask(call=call, timeout_ms=min(timeout_ms, TIMEOUT_MS_MAX)).SerializeToString()
     return b"".join((_ASKS, _varint(len(head) + len(body)), head, body))
 
 
-def ask_body(message: PeerRequest) -> bytes:
+def encode_request_body(message: PeerRequest) -> bytes:
     """Return the part of an ask that says what is asked, the same for every peer."""
     ask = pb.Ask()
     match message:
@@ -158,7 +163,7 @@ def ask_body(message: PeerRequest) -> bytes:
         case ReplicaScanRequest():
             _fill_scan(ask.scan, message)
         case PeerHeartbeatRequest():
-            membership.fill_beat(ask.beat, message)
+            membership.fill_heartbeat_request(ask.beat, message)
         case Ping() | PingReq() | PushPull():
             membership.fill_gossip_ask(ask, message)
         case (
@@ -194,7 +199,7 @@ def _varint(number: int) -> bytes:
     return bytes(out)
 
 
-def reply_part(call: int, reply: PeerResponse) -> bytes:
+def encode_response(call: int, reply: PeerResponse) -> bytes:
     """Return a reply as a part of a frame. About 0.2 us per record."""
     if (
         isinstance(reply, ReplicaWriteResponse)
@@ -221,7 +226,7 @@ def _reply_part(call: int, reply: PeerResponse) -> bytes:
                 out.loaded.floors.extend(reply.watermarks)
             fill_records(out.loaded.records, reply.records)
         case PeerHeartbeatResponse():
-            membership.fill_beaten(out.beaten, reply)
+            membership.fill_heartbeat_response(out.beaten, reply)
         case ReplicaScanResponse():
             out.scanned.SetInParent()
             fill_records(out.scanned.records, reply.records)
@@ -250,7 +255,7 @@ def _fill_further(
         fill_raft_reply(out, reply)
 
 
-def to_header(header: Header) -> pb.Header:
+def encode_header(header: Header) -> pb.Header:
     """Return the header's wire form."""
     return pb.Header(
         version=header.version,
@@ -301,7 +306,7 @@ def decode_frame(raw: bytes) -> Frame:
         whole = pb.Frame.FromString(raw)
     except DecodeError as error:
         raise PeerError(f"a peer sent {len(raw)} bytes that are no frame") from error
-    header = header_of(whole.header)
+    header = decode_header(whole.header)
     if header.version != PROTOCOL_VERSION:
         return Frame(
             header,
@@ -317,7 +322,7 @@ def decode_frame(raw: bytes) -> Frame:
     )
 
 
-def header_of(header: pb.Header) -> Header:
+def decode_header(header: pb.Header) -> Header:
     """Return the header; a version that is not PROTOCOL_VERSION is for the node to refuse.
 
     Raises PeerError where it is missing or names no node.
@@ -341,8 +346,8 @@ def header_of(header: pb.Header) -> Header:
 
 def save_of(save: pb.Save) -> ReplicaWriteRequest:
     """Return a Save. Raises PeerError where its columns do not fit together."""
-    records = present_of(save.records)
-    floors = floors_of(save.floors, len(records))
+    records = decode_present_records(save.records)
+    floors = decode_watermarks(save.floors, len(records))
     flags = save.previous, save.heals, floors, save.former
     return ReplicaWriteRequest(save.keyspace, save.epoch, records, *flags)
 
@@ -359,7 +364,7 @@ def _message_of(ask: pb.Ask) -> PeerRequest | None:
         case "scan":
             return _scan_of(ask.scan)
         case "beat":
-            return membership.beat_of(ask.beat)
+            return membership.decode_heartbeat_request(ask.beat)
         case kind:
             found = repair_message_of(kind, ask) or topology.layout_message_of(kind, ask)
             return found or raft_message_of(kind, ask) or membership.gossip_message_of(kind, ask)
@@ -369,21 +374,21 @@ def _reply_of(reply: pb.Reply) -> PeerResponse:
     match reply.WhichOneof("kind"):
         case "saved":
             saved = reply.saved
-            before = records_of(saved.before) if saved.HasField("before") else None
+            before = decode_records(saved.before) if saved.HasField("before") else None
             return ReplicaWriteResponse(_outcomes_of(saved.outcomes), before)
         case "loaded":
             loaded = reply.loaded
-            records = records_of(loaded.records)
-            floors = floors_of(loaded.floors, len(records))
+            records = decode_records(loaded.records)
+            floors = decode_watermarks(loaded.floors, len(records))
             return ReplicaReadResponse(_outcomes_of(loaded.outcomes), records, floors)
         case "scanned":
             scanned = reply.scanned
             further = scanned.next if scanned.HasField("next") else None
             return ReplicaScanResponse(
-                present_of(scanned.records), further, scanned.floors[:] or None
+                decode_present_records(scanned.records), further, scanned.floors[:] or None
             )
         case "beaten":
-            return membership.beaten_of(reply.beaten)
+            return membership.decode_heartbeat_response(reply.beaten)
         case "failed":
             # A reason newer than this node promises nothing.
             return PeerFailure(_REASONS_IN.get(reply.failed.reason, FailureReason.CONNECTION_LOST))
@@ -413,7 +418,7 @@ def _outcomes_of(outcomes: Iterable[int]) -> list[KeyStatus] | None:
         raise PeerError(f"a peer answers outcome {error}, which this node does not know") from error
 
 
-def fits(message: object, reply: PeerResponse) -> bool:
+def response_matches(message: object, reply: PeerResponse) -> bool:
     """Say whether the reply is of the ask's kind and has as many entries as it."""
     match message, reply:
         case ReplicaWriteRequest(), ReplicaWriteResponse():

@@ -31,7 +31,7 @@ from dynakv.v1 import node_internal_pb2 as pb
 from dynakv.v1 import ring_pb2
 
 
-def fill_beat(out: pb.Beat, beat: PeerHeartbeatRequest) -> None:
+def fill_heartbeat_request(out: pb.Beat, beat: PeerHeartbeatRequest) -> None:
     """Write a Beat into its wire form."""
     out.cluster_id = beat.cluster_id
     out.layout_digest = beat.layout_digest
@@ -44,7 +44,7 @@ def fill_beat(out: pb.Beat, beat: PeerHeartbeatRequest) -> None:
     out.SetInParent()
 
 
-def beat_of(beat: pb.Beat) -> PeerHeartbeatRequest:
+def decode_heartbeat_request(beat: pb.Beat) -> PeerHeartbeatRequest:
     """Return a Beat. Raises PeerError where its clock is none."""
     _check_clock(beat.wall_ms)
     return PeerHeartbeatRequest(
@@ -59,7 +59,7 @@ def beat_of(beat: pb.Beat) -> PeerHeartbeatRequest:
     )
 
 
-def fill_beaten(out: pb.Beaten, beaten: PeerHeartbeatResponse) -> None:
+def fill_heartbeat_response(out: pb.Beaten, beaten: PeerHeartbeatResponse) -> None:
     """Write a reply to a Beat into its wire form."""
     out.cluster_id = beaten.cluster_id
     out.layout_digest = beaten.layout_digest
@@ -75,7 +75,7 @@ def fill_beaten(out: pb.Beaten, beaten: PeerHeartbeatResponse) -> None:
     out.SetInParent()
 
 
-def beaten_of(beaten: pb.Beaten) -> PeerHeartbeatResponse:
+def decode_heartbeat_response(beaten: pb.Beaten) -> PeerHeartbeatResponse:
     """Return a reply to a Beat. Raises PeerError where its clock is none."""
     _check_clock(beaten.wall_ms)
     return PeerHeartbeatResponse(
@@ -98,10 +98,10 @@ def _check_clock(wall_ms: int) -> None:
         raise PeerError(f"a peer's clock says {wall_ms} ms: at most {(1 << 48) - 1} is possible")
 
 
-STATES_OUT: Final[dict[Liveness, ring_pb2.GossipState]] = {
+LIVENESS_TO_PROTO: Final[dict[Liveness, ring_pb2.GossipState]] = {
     state: getattr(ring_pb2, f"GOSSIP_STATE_{state.name}") for state in Liveness
 }
-_STATES_IN: Final = {int(wire): state for state, wire in STATES_OUT.items()}
+_STATES_IN: Final = {int(wire): state for state, wire in LIVENESS_TO_PROTO.items()}
 
 
 def fill_gossip_ask(ask: pb.Ask, question: GossipRequest) -> None:
@@ -217,7 +217,7 @@ def _rumors_of(claims: pb.Claims) -> tuple[Rumor, ...]:
 
 def _add_claim(out: pb.Claims, node_id: str, claim: MemberState) -> None:
     out.node_ids.append(node_id)
-    out.states.append(STATES_OUT[claim.liveness])
+    out.states.append(LIVENESS_TO_PROTO[claim.liveness])
     out.counters.append(claim.counter)
 
 

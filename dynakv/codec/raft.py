@@ -13,7 +13,7 @@ from typing import Final, TypeVar, assert_never
 import msgspec
 from msgspec import DecodeError
 
-from dynakv.codec.records import fill_records, present_of, records_of
+from dynakv.codec.records import decode_present_records, decode_records, fill_records
 from dynakv.core.raft.messages import (
     APPLY_THREAD,
     NO_MEMBER,
@@ -120,7 +120,9 @@ def page_of(wire: pb.RaftPage) -> SnapshotChunkResponse:
         except DecodeError as error:  # who kept it would stop for good at the client's next command
             raise PeerError(f"a peer sent {len(session)} bytes that are no session") from error
     sessions = list(zip(wire.clients, wire.sessions, strict=True))
-    return SnapshotChunkResponse(wire.gone, present_of(wire.records), sessions, wire.last)
+    return SnapshotChunkResponse(
+        wire.gone, decode_present_records(wire.records), sessions, wire.last
+    )
 
 
 def join_of(wire: pb.RaftJoin) -> RaftJoinRequest:
@@ -491,12 +493,12 @@ def raft_reply_of(kind: str | None, reply: pb.Reply) -> RaftResponse | None:
         case "raft_found":
             found = reply.raft_found
             return ForwardReadResponse(
-                _verdict_of(found.verdict), records_of(found.records), found.leader
+                _verdict_of(found.verdict), decode_records(found.records), found.leader
             )
         case "raft_listed":
             listed = reply.raft_listed
             further = listed.next if listed.HasField("next") else None
-            records = present_of(listed.records)
+            records = decode_present_records(listed.records)
             return ForwardScanResponse(_verdict_of(listed.verdict), records, further, listed.leader)
         case _:
             return _other_reply_of(kind, reply)

@@ -41,14 +41,14 @@ def fill_records(columns: pb.Records, records: Sequence[Record | None]) -> None:
     columns.checksums.extend(checksums)
 
 
-def present_of(columns: pb.Records) -> list[Record]:
+def decode_present_records(columns: pb.Records) -> list[Record]:
     """Return records of which none may be absent. Raises PeerError."""
     if columns.absent:
         raise PeerError(f"a peer sent {len(columns.absent)} absent records where none may be")
-    return cast("list[Record]", records_of(columns))
+    return cast("list[Record]", decode_records(columns))
 
 
-def records_of(columns: pb.Records) -> list[Record | None]:
+def decode_records(columns: pb.Records) -> list[Record | None]:
     """Return the records, None where absent. Raises PeerError where columns do not fit."""
     keys: list[bytes] = columns.keys[:]
     values: list[bytes | None] = columns.values[:]  # type: ignore[assignment]
@@ -94,7 +94,7 @@ def _with_absent(records: list[Record | None], absent: Iterable[int]) -> list[Re
     return whole + records[start:]
 
 
-def floors_of(floors: Sequence[int], count: int) -> list[int] | None:
+def decode_watermarks(floors: Sequence[int], count: int) -> list[int] | None:
     """Return the column of floors beside `count` records, None where it was left out.
 
     Raises PeerError where it does not fit.

@@ -2,7 +2,7 @@
 
 from typing import Final, assert_never
 
-from dynakv.codec.records import fill_records, present_of
+from dynakv.codec.records import decode_present_records, fill_records
 from dynakv.core.store.merkle import LEAVES
 from dynakv.core.store.operations import CountLiveResult
 from dynakv.errors import PeerError
@@ -154,7 +154,9 @@ def repair_reply_of(kind: str | None, reply: pb.Reply) -> RepairReply | None:
         case "leaves_scanned":
             scanned = reply.leaves_scanned
             further = scanned.next if scanned.HasField("next") else None
-            return KeyDigestsResponse(present_of(scanned.records), further, scanned.floor)
+            return KeyDigestsResponse(
+                decode_present_records(scanned.records), further, scanned.floor
+            )
         case "fenced":
             return GCFenceResponse(reply.fenced.taken[:])
         case "floor_raised":

@@ -43,34 +43,34 @@ from dynakv.node.messages.topology import (
 )
 from dynakv.v1 import keyspaces_pb2, node_internal_pb2, ring_changes_pb2, ring_pb2
 
-LEVELS_OUT: Final = {
+LEVEL_TO_PROTO: Final = {
     ConsistencyLevel.ONE: ring_pb2.LEVEL_ONE,
     ConsistencyLevel.QUORUM: ring_pb2.LEVEL_QUORUM,
     ConsistencyLevel.ALL: ring_pb2.LEVEL_ALL,
 }
 
 
-MODES_OUT: Final = {
+MODE_TO_PROTO: Final = {
     Mode.LEADERLESS: ring_pb2.MODE_LEADERLESS,
     Mode.ORDERED: ring_pb2.MODE_ORDERED,
     Mode.RAFT: ring_pb2.MODE_RAFT,
 }
 
 
-def keyspace_message(keyspace: Keyspace) -> ring_pb2.Keyspace:
+def encode_keyspace(keyspace: Keyspace) -> ring_pb2.Keyspace:
     """Return a keyspace without its groups."""
     settings = keyspace.settings
     number = 0 if settings.name == DEFAULT_KEYSPACE else settings.redis_db
     return ring_pb2.Keyspace(
         keyspace_id=keyspace.keyspace_id,
         name=settings.name,
-        mode=MODES_OUT[settings.mode],
+        mode=MODE_TO_PROTO[settings.mode],
         replicas_wanted=settings.replicas,
         n=keyspace.n,
         read_quorum=keyspace.read_quorum,
         write_quorum=keyspace.write_quorum,
         hash_tags=settings.hash_tags,
-        default_level=LEVELS_OUT[settings.default_level],
+        default_level=LEVEL_TO_PROTO[settings.default_level],
         default_ttl_ms=settings.default_ttl_ms,
         group_count=settings.groups,
         epoch=keyspace.epoch,
@@ -80,11 +80,11 @@ def keyspace_message(keyspace: Keyspace) -> ring_pb2.Keyspace:
 
 _LEVELS_IN: Final[dict[int, ConsistencyLevel | None]] = {
     int(ring_pb2.LEVEL_UNSPECIFIED): None,
-    **{int(wire): level for level, wire in LEVELS_OUT.items()},
+    **{int(wire): level for level, wire in LEVEL_TO_PROTO.items()},
 }
 
 
-def level_of(wire: int) -> ConsistencyLevel | None:
+def decode_level(wire: int) -> ConsistencyLevel | None:
     """Return a level, None for the keyspace's default. Raises UsageError for an unknown one."""
     try:
         return _LEVELS_IN[wire]
@@ -94,7 +94,7 @@ def level_of(wire: int) -> ConsistencyLevel | None:
         ) from None
 
 
-def member_message(member: Member) -> ring_pb2.Member:
+def encode_member(member: Member) -> ring_pb2.Member:
     """Return a member's wire form."""
     return ring_pb2.Member(
         node_id=member.node_id,
@@ -105,12 +105,12 @@ def member_message(member: Member) -> ring_pb2.Member:
     )
 
 
-def member_of(given: ring_pb2.Member) -> Member:
+def decode_member(given: ring_pb2.Member) -> Member:
     """Return a member."""
     return Member(NodeId(given.node_id), given.address, given.zone, given.region, given.weight)
 
 
-def changes_out(changes: Iterable[MemberChange]) -> list[ring_pb2.MemberChange]:
+def encode_member_changes(changes: Iterable[MemberChange]) -> list[ring_pb2.MemberChange]:
     """Return the wire form of changes."""
     return [_out(change) for change in changes]
 
@@ -118,11 +118,11 @@ def changes_out(changes: Iterable[MemberChange]) -> list[ring_pb2.MemberChange]:
 def _out(change: MemberChange) -> ring_pb2.MemberChange:
     match change:
         case Join(member):
-            return ring_pb2.MemberChange(join=member_message(member))
+            return ring_pb2.MemberChange(join=encode_member(member))
         case Leave(node_id):
             return ring_pb2.MemberChange(leave=node_id)
         case Replace(node_id, member):
-            replaced = ring_pb2.ReplaceMember(node_id=node_id, member=member_message(member))
+            replaced = ring_pb2.ReplaceMember(node_id=node_id, member=encode_member(member))
             return ring_pb2.MemberChange(replace=replaced)
         case SetWeight(node_id, weight):
             return ring_pb2.MemberChange(weight=ring_pb2.SetWeight(node_id=node_id, weight=weight))
@@ -135,7 +135,7 @@ def _out(change: MemberChange) -> ring_pb2.MemberChange:
             assert_never(change)
 
 
-def changes_of(given: Iterable[ring_pb2.MemberChange]) -> tuple[MemberChange, ...]:
+def decode_member_changes(given: Iterable[ring_pb2.MemberChange]) -> tuple[MemberChange, ...]:
     """Return the changes. Raises UsageError for one that this node does not know."""
     return tuple(map(_of, given))
 
@@ -143,11 +143,11 @@ def changes_of(given: Iterable[ring_pb2.MemberChange]) -> tuple[MemberChange, ..
 def _of(given: ring_pb2.MemberChange) -> MemberChange:
     match given.WhichOneof("change"):
         case "join":
-            return Join(member_of(given.join))
+            return Join(decode_member(given.join))
         case "leave":
             return Leave(NodeId(given.leave))
         case "replace":
-            return Replace(NodeId(given.replace.node_id), member_of(given.replace.member))
+            return Replace(NodeId(given.replace.node_id), decode_member(given.replace.member))
         case "weight":
             return SetWeight(NodeId(given.weight.node_id), given.weight.weight)
         case "zone":
@@ -158,33 +158,37 @@ def _of(given: ring_pb2.MemberChange) -> MemberChange:
             raise UsageError("a change says nothing that this node knows: it may be of a newer one")
 
 
-def ring_request(change: ChangeRing) -> ring_changes_pb2.ChangeRingRequest:
+def encode_change_ring(change: ChangeRing) -> ring_changes_pb2.ChangeRingRequest:
     """Return the wire form of what is asked."""
     return ring_changes_pb2.ChangeRingRequest(
-        changes=changes_out(change.changes),
+        changes=encode_member_changes(change.changes),
         apply=change.apply,
         force=change.force,
         if_epoch=change.if_epoch,
         alone=change.alone,
-        if_staged=staged_out(change.if_staged),
+        if_staged=encode_staged(change.if_staged),
     )
 
 
-def revert_request(change: RevertRing) -> ring_changes_pb2.RevertRingRequest:
+def encode_revert_ring(change: RevertRing) -> ring_changes_pb2.RevertRingRequest:
     """Return the wire form of what is asked."""
     return ring_changes_pb2.RevertRingRequest(
-        if_epoch=change.if_epoch, if_staged=staged_out(change.if_staged)
+        if_epoch=change.if_epoch, if_staged=encode_staged(change.if_staged)
     )
 
 
-def staged_out(staged: Staged | None) -> ring_changes_pb2.StagedChanges | None:
+def encode_staged(staged: Staged | None) -> ring_changes_pb2.StagedChanges | None:
     """Return the wire form of what somebody has seen staged."""
-    return None if staged is None else ring_changes_pb2.StagedChanges(changes=changes_out(staged))
+    return (
+        None
+        if staged is None
+        else ring_changes_pb2.StagedChanges(changes=encode_member_changes(staged))
+    )
 
 
-def ring_change_of(request: ring_changes_pb2.ChangeRingRequest, timeout_ms: int) -> ChangeRing:
+def decode_change_ring(request: ring_changes_pb2.ChangeRingRequest, timeout_ms: int) -> ChangeRing:
     """Return what a request asks for. Raises UsageError."""
-    changes = changes_of(request.changes)
+    changes = decode_member_changes(request.changes)
     return ChangeRing(
         changes,
         apply=request.apply,
@@ -196,7 +200,7 @@ def ring_change_of(request: ring_changes_pb2.ChangeRingRequest, timeout_ms: int)
     )
 
 
-def revert_of(request: ring_changes_pb2.RevertRingRequest, timeout_ms: int) -> RevertRing:
+def decode_revert_ring(request: ring_changes_pb2.RevertRingRequest, timeout_ms: int) -> RevertRing:
     """Return what a request asks for. Raises UsageError."""
     return RevertRing(request.if_epoch, timeout_ms, _staged_of(request))
 
@@ -204,7 +208,9 @@ def revert_of(request: ring_changes_pb2.RevertRingRequest, timeout_ms: int) -> R
 def _staged_of(
     request: ring_changes_pb2.ChangeRingRequest | ring_changes_pb2.RevertRingRequest,
 ) -> Staged | None:
-    return changes_of(request.if_staged.changes) if request.HasField("if_staged") else None
+    return (
+        decode_member_changes(request.if_staged.changes) if request.HasField("if_staged") else None
+    )
 
 
 LayoutMessage = (
@@ -216,7 +222,7 @@ LayoutReply = (
 
 _MODES_IN: Final = {
     int(ring_pb2.MODE_UNSPECIFIED): Mode.LEADERLESS,
-    **{int(wire): mode for mode, wire in MODES_OUT.items()},
+    **{int(wire): mode for mode, wire in MODE_TO_PROTO.items()},
 }
 _KINDS_IN: Final = {kind.name: kind for kind in ErrorKind}
 
@@ -230,16 +236,16 @@ def fill_layout_ask(ask: node_internal_pb2.Ask, message: LayoutMessage) -> None:
             out.timeout_ms = change.timeout_ms
             match change:
                 case CreateKeyspace():
-                    out.create.CopyFrom(_creation(change))
+                    out.create.CopyFrom(encode_create_keyspace(change))
                 case AlterKeyspace():
-                    out.alter.CopyFrom(_alteration(change))
+                    out.alter.CopyFrom(encode_alter_keyspace(change))
                 case DropKeyspace():
                     out.drop.name, out.drop.if_epoch = change.keyspace, change.if_epoch
                     out.drop.force = change.force
                 case ChangeRing():
-                    out.ring.CopyFrom(ring_request(change))
+                    out.ring.CopyFrom(encode_change_ring(change))
                 case RevertRing():
-                    out.revert.CopyFrom(revert_request(change))
+                    out.revert.CopyFrom(encode_revert_ring(change))
                 case _:
                     assert_never(change)
         case PushLayoutRequest():
@@ -340,15 +346,15 @@ def _change_of(given: node_internal_pb2.ChangeLayout) -> ProposeLayoutRequest | 
     try:
         match given.WhichOneof("change"):
             case "create":
-                change = creation_of(given.create, given.timeout_ms)
+                change = decode_create_keyspace(given.create, given.timeout_ms)
             case "alter":
-                change = alteration_of(given.alter, given.timeout_ms)
+                change = decode_alter_keyspace(given.alter, given.timeout_ms)
             case "drop":
-                change = drop_of(given.drop, given.timeout_ms)
+                change = decode_drop_keyspace(given.drop, given.timeout_ms)
             case "ring":
-                change = ring_change_of(given.ring, given.timeout_ms)
+                change = decode_change_ring(given.ring, given.timeout_ms)
             case "revert":
-                change = revert_of(given.revert, given.timeout_ms)
+                change = decode_revert_ring(given.revert, given.timeout_ms)
             case _:
                 return None
     except UsageError:
@@ -359,7 +365,9 @@ def _change_of(given: node_internal_pb2.ChangeLayout) -> ProposeLayoutRequest | 
 # --- a change --------------------------------------------------------------------------------
 
 
-def creation_of(request: keyspaces_pb2.CreateKeyspaceRequest, timeout_ms: int) -> CreateKeyspace:
+def decode_create_keyspace(
+    request: keyspaces_pb2.CreateKeyspaceRequest, timeout_ms: int
+) -> CreateKeyspace:
     """Return what a request asks for; fields left out are the defaults. Raises UsageError."""
     defaults = KeyspaceSettings(request.name)
     mode = _MODES_IN.get(request.mode)
@@ -372,14 +380,16 @@ def creation_of(request: keyspaces_pb2.CreateKeyspaceRequest, timeout_ms: int) -
         replicas=request.replicas if request.HasField("replicas") else defaults.replicas,
         groups=request.groups if request.HasField("groups") else default_groups(mode),
         hash_tags=request.hash_tags,
-        default_level=level_of(request.default_level) or defaults.default_level,
+        default_level=decode_level(request.default_level) or defaults.default_level,
         default_ttl_ms=request.default_ttl_ms,
         redis_db=request.redis_db if request.HasField("redis_db") else None,
     )
     return CreateKeyspace(settings, request.if_epoch, timeout_ms)
 
 
-def alteration_of(request: keyspaces_pb2.AlterKeyspaceRequest, timeout_ms: int) -> AlterKeyspace:
+def decode_alter_keyspace(
+    request: keyspaces_pb2.AlterKeyspaceRequest, timeout_ms: int
+) -> AlterKeyspace:
     """Return what a request asks for. Raises UsageError where it contradicts itself."""
     number: int | UnsetType | None = UNSET
     if request.HasField("redis_db"):
@@ -390,7 +400,7 @@ def alteration_of(request: keyspaces_pb2.AlterKeyspaceRequest, timeout_ms: int) 
         number = None
     return AlterKeyspace(
         request.name,
-        level_of(request.default_level),
+        decode_level(request.default_level),
         request.default_ttl_ms if request.HasField("default_ttl_ms") else None,
         number,
         request.if_epoch,
@@ -398,32 +408,34 @@ def alteration_of(request: keyspaces_pb2.AlterKeyspaceRequest, timeout_ms: int) 
     )
 
 
-def drop_of(request: keyspaces_pb2.DropKeyspaceRequest, timeout_ms: int) -> DropKeyspace:
+def decode_drop_keyspace(
+    request: keyspaces_pb2.DropKeyspaceRequest, timeout_ms: int
+) -> DropKeyspace:
     """Return what a request asks for."""
     return DropKeyspace(request.name, request.if_epoch, timeout_ms, request.force)
 
 
-def _creation(change: CreateKeyspace) -> keyspaces_pb2.CreateKeyspaceRequest:
+def encode_create_keyspace(change: CreateKeyspace) -> keyspaces_pb2.CreateKeyspaceRequest:
     settings = change.settings
     return keyspaces_pb2.CreateKeyspaceRequest(
         name=settings.name,
-        mode=MODES_OUT[settings.mode],
+        mode=MODE_TO_PROTO[settings.mode],
         replicas=settings.replicas,
         groups=settings.groups,
         hash_tags=settings.hash_tags,
-        default_level=LEVELS_OUT[settings.default_level],
+        default_level=LEVEL_TO_PROTO[settings.default_level],
         default_ttl_ms=settings.default_ttl_ms,
         redis_db=settings.redis_db,
         if_epoch=change.if_epoch,
     )
 
 
-def _alteration(change: AlterKeyspace) -> keyspaces_pb2.AlterKeyspaceRequest:
+def encode_alter_keyspace(change: AlterKeyspace) -> keyspaces_pb2.AlterKeyspaceRequest:
     level: ConsistencyLevel | None = change.default_level
     number = change.redis_db
     return keyspaces_pb2.AlterKeyspaceRequest(
         name=change.keyspace,
-        default_level=ring_pb2.LEVEL_UNSPECIFIED if level is None else LEVELS_OUT[level],
+        default_level=ring_pb2.LEVEL_UNSPECIFIED if level is None else LEVEL_TO_PROTO[level],
         default_ttl_ms=change.default_ttl_ms,
         redis_db=None if isinstance(number, UnsetType) else number,
         no_redis_db=number is None,

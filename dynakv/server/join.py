@@ -7,7 +7,8 @@ starts need nobody for that; they look whether the directory belongs to the clus
 has changed there meanwhile.
 
 A node that is a member already and has no directory has lost it. It comes back with nothing; its
-peers notice (`node/membership/rollback_detection.py`), and what it held it gets from others before it answers.
+peers notice (`node/membership/rollback_detection.py`), and what it held it gets from others before
+it answers.
 """
 
 import asyncio
@@ -20,7 +21,7 @@ from dynakv import limits
 from dynakv.core.topology.layout import Layout, Member
 from dynakv.errors import RefusedError
 from dynakv.server.config.load import Config
-from dynakv.transport.join_client import Told, announce, who_is_at
+from dynakv.transport.join_client import JoinResponse, fetch_identity, request_join
 
 REPEAT_S: Final = 10.0  # a log says again what is waited for
 ATTEMPT_S: Final = 6.0  # of one announcement: admitting takes a round through the cluster
@@ -59,7 +60,7 @@ async def refuse_other_cluster(config: Config, cluster_id: int) -> None:
     """
     asked = config.cluster.join
     for address, (_, theirs) in zip(
-        asked, await asyncio.gather(*(who_is_at(a, LOOK_S) for a in asked)), strict=True
+        asked, await asyncio.gather(*(fetch_identity(a, LOOK_S) for a in asked)), strict=True
     ):
         if theirs not in (0, cluster_id):
             raise RefusedError(
@@ -77,9 +78,9 @@ async def newer_layout(config: Config, known: Layout) -> Layout | None:
     mine = next((m for m in known.members if m.node_id == config.node_id), None)
     if mine is None:
         return None
-    asked = [announce(a, mine, admit=False, within_s=LOOK_S) for a in config.cluster.join]
+    asked = [request_join(a, mine, admit=False, within_s=LOOK_S) for a in config.cluster.join]
     answers = await asyncio.gather(*asked, return_exceptions=True)
-    told = [answer.layout for answer in answers if isinstance(answer, Told)]
+    told = [answer.layout for answer in answers if isinstance(answer, JoinResponse)]
     newest = max(told, key=lambda layout: layout.epoch, default=known)
     same = newest.cluster_id == known.cluster_id
     return newest if same and newest.epoch > known.epoch else None
@@ -109,11 +110,11 @@ class _Joining:
         admits = self._config.cluster.auto
         answers = await asyncio.gather(
             *(
-                announce(address, self._member, admit=admits and not place, within_s=ATTEMPT_S)
+                request_join(address, self._member, admit=admits and not place, within_s=ATTEMPT_S)
                 for place, address in enumerate(addresses)
             )
         )
-        told = [answer for answer in answers if isinstance(answer, Told)]
+        told = [answer for answer in answers if isinstance(answer, JoinResponse)]
         if not told:
             self._say("waits_for_cluster", "; ".join(map(str, answers)))
             return None
@@ -133,7 +134,7 @@ class _Joining:
         self._say("waits_for_admission", why)
         return None
 
-    def _refuse_two_clusters(self, told: list[Told]) -> None:
+    def _refuse_two_clusters(self, told: list[JoinResponse]) -> None:
         clusters = sorted({one.layout.cluster_id for one in told})
         if len(clusters) > 1:
             named = ", ".join(f"{cluster:016x}" for cluster in clusters)

@@ -27,9 +27,9 @@ from dynakv.errors import DynaKVError, RefusedError
 from dynakv.interfaces import Inbox
 from dynakv.node.node import Node
 from dynakv.server.config.load import Config
-from dynakv.transport.connection import start
-from dynakv.transport.join_client import life_at
-from dynakv.transport.peers import Peers
+from dynakv.transport.connection import start_task
+from dynakv.transport.join_client import fetch_run_id
+from dynakv.transport.peers import PeerTransport
 
 PROPOSE_S: Final = 1.0  # between two proposals of an address, or two looks at the old one
 LOOK_S: Final = 1.0  # for whoever may listen at the old address
@@ -55,7 +55,7 @@ async def refuse_twin(config: Config, layout: Layout, life: int | None = None) -
     known = next(m.address for m in layout.members if m.node_id == config.node_id)
     if config.advertised in (None, known):
         return
-    if await life_at(known, config.node_id, layout.cluster_id, LOOK_S) not in (None, life):
+    if await fetch_run_id(known, config.node_id, layout.cluster_id, LOOK_S) not in (None, life):
         raise RefusedError(
             f"node {config.node_id} cannot run at {config.advertised}: it runs at {known}. If"
             f" data directory {config.node.data_dir} is a copy, begin with an empty one and --join,"
@@ -72,18 +72,18 @@ class Membership:
         self._node = node
         self._inbox = inbox
         self._end = end
-        self._peers: Peers | None = None
+        self._peers: PeerTransport | None = None
         self._moving: asyncio.Task[None] | None = None
         self._seeking: asyncio.Task[None] | None = None
         self._elsewhere: set[str] = set()  # peers dialled where `--cluster` has them
 
-    def follow(self, peers: Peers) -> None:
+    def follow(self, peers: PeerTransport) -> None:
         """Keep these links as the layout in force says, and all that come."""
         self._peers = peers
         self._node.context.topology.subscribe(self._hear)
         self._changed()
         if self._listed():
-            self._seeking = start(self._seek())
+            self._seeking = start_task(self._seek())
 
     def _hear(self) -> None:
         """Wait for the end of the node's turn: a link that ends has something to say to it."""
@@ -104,7 +104,7 @@ class Membership:
             )
             self._end()
         elif config.advertised not in (None, mine.address) and self._moving is None:
-            self._moving = start(self._move(mine.address))
+            self._moving = start_task(self._move(mine.address))
 
     async def stop(self) -> None:
         """Propose nothing and seek nobody any more."""
@@ -118,7 +118,7 @@ class Membership:
         listed = self._listed()
         self._elsewhere &= listed.keys()
         elsewhere = {peer: listed[peer] for peer in self._elsewhere}
-        self._peers.follow(ways(self._config, self._node.layout) | elsewhere)
+        self._peers.set_peers(ways(self._config, self._node.layout) | elsewhere)
 
     def _listed(self) -> dict[str, str]:
         """Return the peers that `--cluster` has at another address than the layout."""

@@ -33,7 +33,7 @@ from msgspec.structs import replace
 
 from dynakv import limits
 from dynakv.api.grpc import server
-from dynakv.api.grpc.join import Candidates
+from dynakv.api.grpc.join import JoinRequests
 from dynakv.api.redis import server as redis_server
 from dynakv.core.address import format_address, parse_address
 from dynakv.core.topology import layout as topology_layout
@@ -50,8 +50,8 @@ from dynakv.storage.directory import is_new, refuse_unusable
 from dynakv.storage.snapshot.service import Snapshots
 from dynakv.storage.snapshot.writer import Costs
 from dynakv.storage.store import Store
-from dynakv.transport.listener import cannot_listen
-from dynakv.transport.peers import Peers
+from dynakv.transport.listener import listen_error
+from dynakv.transport.peers import PeerTransport
 from dynakv.version import __version__
 
 STDIN_BYTES: Final = 4_096
@@ -127,7 +127,7 @@ def _refuse_taken(config: Config) -> None:
     redis = config.listen.redis
     for address, whom in ((config.peer_address, "peers"), (config.listen.client, "clients")):
         if why_taken(*parse_address(address)) is not None:
-            raise RefusedError(str(cannot_listen(address, whom)))
+            raise RefusedError(str(listen_error(address, whom)))
     if redis is not None:
         why = why_taken(*parse_address(redis))
         if why is not None:
@@ -152,7 +152,7 @@ async def _serve_with(
     async with AsyncExitStack() as ending:
         ending.callback(_no_halt_from_here, driver)
         ending.push_async_callback(snapshots.stop)
-        peers = Peers(driver, ways(config, driver.layout()))
+        peers = PeerTransport(driver, ways(config, driver.layout()))
         ending.push_async_callback(peers.close)
         driver.start(peers)
         if newer is not None:
@@ -162,13 +162,13 @@ async def _serve_with(
         membership = Membership(config, node, driver, stop.set)
         ending.push_async_callback(membership.stop)
         membership.follow(peers)
-        candidates = Candidates(driver)
+        candidates = JoinRequests(driver)
         peer_door = await _opened(server.serve_peers(driver, config.peer_address, candidates))
         ending.push_async_callback(peer_door.stop)
         ending.push_async_callback(driver.flush)
         client_door = await _opened(
             server.serve_clients(
-                driver, config.listen.client, snapshots=snapshots, candidates=candidates
+                driver, config.listen.client, snapshots=snapshots, join_requests=candidates
             )
         )
         # Last in, first out: clients are drained while the node still reaches its peers.

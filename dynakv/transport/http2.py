@@ -55,7 +55,7 @@ _SETUP: Final = _frame(
 _CONTENT_TYPE: Final = b"\x0f\x10" + _text(b"application/grpc")
 
 PREFACE: Final = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n"
-OPENING: Final = (
+CLIENT_OPENING: Final = (
     PREFACE
     + _SETUP
     + _frame(
@@ -74,22 +74,22 @@ OPENING: Final = (
 )
 """What a caller sends first."""
 
-ACCEPTING: Final = _SETUP + _frame(_HEADERS, _END_HEADERS, _STREAM, b"\x88" + _CONTENT_TYPE)
+SERVER_OPENING: Final = _SETUP + _frame(_HEADERS, _END_HEADERS, _STREAM, b"\x88" + _CONTENT_TYPE)
 """What a server sends first: 200, and no end."""
 
 
-class Call:
+class Http2Stream:
     """One side of a call. `ended`: the other side will send nothing more."""
 
     __slots__ = (
+        "_connection_window",
         "_frame_max",
         "_in",
-        "_initial",
+        "_initial_window",
         "_out",
         "_partial",
         "_received",
-        "_room",
-        "_room_of_all",
+        "_stream_window",
         "_unsent",
         "ended",
     )
@@ -102,7 +102,7 @@ class Call:
         self._received = 0  # bytes of messages that the other side has no credit for yet
         self._out: list[bytes | memoryview] = []
         self._unsent: deque[memoryview] = deque()  # for want of room
-        self._initial = self._room = self._room_of_all = DEFAULT_WINDOW_BYTES
+        self._initial_window = self._stream_window = self._connection_window = DEFAULT_WINDOW_BYTES
         self._frame_max = DEFAULT_FRAME_BYTES
 
     @property
@@ -118,9 +118,11 @@ class Call:
     def write(self, message: bytes) -> None:
         """Add a message to what is to be sent."""
         size = len(message) + _MESSAGE.size
-        if not self._unsent and size <= min(self._frame_max, self._room, self._room_of_all):
-            self._room -= size
-            self._room_of_all -= size
+        if not self._unsent and size <= min(
+            self._frame_max, self._stream_window, self._connection_window
+        ):
+            self._stream_window -= size
+            self._connection_window -= size
             self._out.append(_BOTH.pack(size << 8 | _DATA, 0, _STREAM, 0, len(message)))
             self._out.append(message)
             return
@@ -131,7 +133,7 @@ class Call:
         """Ask for a sign of life."""
         self._out.append(_frame(_PING, 0, 0, bytes(8)))
 
-    def take(self) -> bytes:
+    def take_output(self) -> bytes:
         """Return what is to be sent now; it counts as sent."""
         if not self._out:
             return b""
@@ -198,8 +200,8 @@ class Call:
                 raise PeerError(f"a peer sent HTTP/2 settings of {len(payload)} bytes")
             for setting, value in _SETTING.iter_unpack(payload):
                 if setting == _INITIAL_WINDOW:
-                    self._room += value - self._initial
-                    self._initial = value
+                    self._stream_window += value - self._initial_window
+                    self._initial_window = value
                 elif setting == _FRAME_MAX:
                     self._frame_max = value
             self._out.append(_frame(_SETTINGS, _ACK, 0))
@@ -207,9 +209,9 @@ class Call:
         elif kind == _WINDOW:
             more = int.from_bytes(payload, "big")
             if stream:
-                self._room += more
+                self._stream_window += more
             else:
-                self._room_of_all += more
+                self._connection_window += more
             self._send()
         elif kind == _PING and not flags & _ACK:
             self._out.append(_frame(_PING, _ACK, 0, payload))
@@ -221,11 +223,11 @@ class Call:
         unsent = self._unsent
         while unsent:
             rest = unsent[0]
-            size = min(len(rest), self._frame_max, self._room, self._room_of_all)
+            size = min(len(rest), self._frame_max, self._stream_window, self._connection_window)
             if size <= 0:
                 return
-            self._room -= size
-            self._room_of_all -= size
+            self._stream_window -= size
+            self._connection_window -= size
             self._out.append(_HEAD.pack(size << 8 | _DATA, 0, _STREAM))
             self._out.append(rest[:size])
             if size == len(rest):

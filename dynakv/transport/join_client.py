@@ -18,17 +18,19 @@ _OPTIONS: Final = (
     ("grpc.enable_retries", 0),
     ("grpc.max_receive_message_length", limits.transport.MESSAGE_BYTES_MAX),
 )
-_FINAL: Final = (grpc.StatusCode.INVALID_ARGUMENT, grpc.StatusCode.FAILED_PRECONDITION)
+_PERMANENT_ERRORS: Final = (grpc.StatusCode.INVALID_ARGUMENT, grpc.StatusCode.FAILED_PRECONDITION)
 
 
-class Told(Struct, frozen=True):
+class JoinResponse(Struct, frozen=True):
     """What a member told a node that wants to join."""
 
     layout: Layout
     waits_for: str  # why the layout does not have it yet; empty: it has
 
 
-async def announce(address: str, member: Member, *, admit: bool, within_s: float) -> Told | str:
+async def request_join(
+    address: str, member: Member, *, admit: bool, within_s: float
+) -> JoinResponse | str:
     """Say to the member at `address` who wants to join; return its layout, or why there is none.
 
     Raises RefusedError where asking again is no use: the node's id or address is taken, or no
@@ -48,14 +50,14 @@ async def announce(address: str, member: Member, *, admit: bool, within_s: float
         try:
             response = await stub.AddNode(request, timeout=within_s)
         except grpc.aio.AioRpcError as error:
-            return _why(address, error)
+            return _describe_error(address, error)
     try:
-        return Told(decode(response.layout), response.waits_for)
+        return JoinResponse(decode(response.layout), response.waits_for)
     except msgspec.DecodeError as error:
         raise PeerError(f"{address} answered with a layout that does not parse: {error}") from None
 
 
-async def who_is_at(address: str, within_s: float) -> tuple[str, int]:
+async def fetch_identity(address: str, within_s: float) -> tuple[str, int]:
     """Return node id and cluster id of the member that answers there; ("", 0): nobody does."""
     async with grpc.aio.insecure_channel(address, options=_OPTIONS) as channel:
         stub = node_internal_pb2_grpc.NodeInternalStub(channel)  # type: ignore[no-untyped-call]
@@ -66,7 +68,7 @@ async def who_is_at(address: str, within_s: float) -> tuple[str, int]:
     return state.answered_by, state.cluster_id
 
 
-async def life_at(address: str, node_id: str, cluster_id: int, within_s: float) -> int | None:
+async def fetch_run_id(address: str, node_id: str, cluster_id: int, within_s: float) -> int | None:
     """Return the life of a node, where that one answers there; None: it does not."""
     # Its answer is headed like every frame, also where it takes nothing from who asks.
     request = pb.HeartbeatRequest(header=pb.Header(version=PROTOCOL_VERSION, node_id=node_id))
@@ -80,12 +82,12 @@ async def life_at(address: str, node_id: str, cluster_id: int, within_s: float) 
     return int(found.life) if same else None
 
 
-def _why(address: str, error: grpc.aio.AioRpcError) -> str:
+def _describe_error(address: str, error: grpc.aio.AioRpcError) -> str:
     if error.code() is grpc.StatusCode.UNIMPLEMENTED:
         raise RefusedError(
             f"{address} does not talk to nodes that join: name an address where a member listens"
             " for its peers (50151 by default), not for clients"
         )
-    if error.code() in _FINAL:
+    if error.code() in _PERMANENT_ERRORS:
         raise RefusedError(f"{address} refused: {error.details()}")
     return f"{address}: {error.details()}"

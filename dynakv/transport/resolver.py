@@ -10,20 +10,20 @@ from ipaddress import ip_address
 from typing import Final
 
 from dynakv import limits
-from dynakv.transport.connection import start
+from dynakv.transport.connection import start_task
 
-KNOWN_S: Final = (
+REFRESH_WAIT_S: Final = (
     limits.transport.CONNECT_TIMEOUT_MS / 1000
 )  # then what was found before is good enough
 
 
-class Lookup:
+class Resolver:
     """The addresses of one host."""
 
     def __init__(self, host: str) -> None:
         """Begin without knowledge; an address needs no look-up."""
         self._host = host
-        self._found: list[str] = []
+        self._addresses: list[str] = []
         self._task: asyncio.Task[None] | None = None
         try:
             ip_address(host)
@@ -39,19 +39,19 @@ class Lookup:
         if self._is_address:
             return [self._host]
         if self._task is None:
-            self._task = start(self._look())
-        patience_s = KNOWN_S if self._found else None
+            self._task = start_task(self._resolve())
+        patience_s = REFRESH_WAIT_S if self._addresses else None
         await asyncio.wait([self._task], timeout=patience_s)
-        if not self._found:
+        if not self._addresses:
             raise OSError(f"no address of {self._host} is known")
-        return self._found
+        return self._addresses
 
-    async def _look(self) -> None:
+    async def _resolve(self) -> None:
         try:
             found = await asyncio.get_running_loop().getaddrinfo(
                 self._host, None, type=socket.SOCK_STREAM
             )
-            self._found = list(dict.fromkeys(str(place[0]) for *_, place in found))
+            self._addresses = list(dict.fromkeys(str(place[0]) for *_, place in found))
         except OSError:
             pass  # what was known stays good
         finally:

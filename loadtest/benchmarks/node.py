@@ -142,8 +142,8 @@ class InMemoryCluster:
         header = self.nodes["n1"].header()
 
         def transfer_request() -> object:
-            raw = frame.frame(header, [frame.ask_part(1, 2_000, message)])
-            return frame.decode_frame(raw).asks[0][1]
+            raw = frame.encode_frame(header, [frame.encode_request(1, 2_000, message)])
+            return frame.decode_frame(raw).requests[0][1]
 
         request = self.meter.run("codec", transfer_request)
         assert isinstance(request, ReplicaWriteRequest | ReplicaReadRequest)
@@ -166,8 +166,8 @@ class InMemoryCluster:
         assert isinstance(response, ReplicaWriteResponse | ReplicaReadResponse)
 
         def transfer_response() -> object:
-            raw = frame.frame(node.header(), [frame.reply_part(1, response)])
-            return frame.decode_frame(raw).replies[0][1]
+            raw = frame.encode_frame(node.header(), [frame.encode_response(1, response)])
+            return frame.decode_frame(raw).responses[0][1]
 
         return self.meter.run("codec", transfer_response)
 

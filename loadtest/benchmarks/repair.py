@@ -55,24 +55,24 @@ class InProcessTransport:
     def send(self, request: SendRequest) -> None:
         network, source = self._network, self._network.drivers[self._sender]
         outgoing: Any = request.message
-        raw = codec_frame.frame(
+        raw = codec_frame.encode_frame(
             source.header(),
-            [codec_frame.ask_part(request.call_id, 10_000, outgoing)],
+            [codec_frame.encode_request(request.call_id, 10_000, outgoing)],
         )
         network.bytes += len(raw)
         frame = codec_frame.decode_frame(raw)
         target = network.drivers[request.to]
 
         def on_response(reply: Any) -> None:
-            part = codec_frame.reply_part(request.call_id, reply)
-            raw_response = codec_frame.frame(target.header(), [part])
+            part = codec_frame.encode_response(request.call_id, reply)
+            raw_response = codec_frame.encode_frame(target.header(), [part])
             network.bytes += len(raw_response)
             decoded = codec_frame.decode_frame(raw_response)
             source.heard(decoded.header)
-            for call, response in decoded.replies:
+            for call, response in decoded.responses:
                 source.replied(call, response)
 
-        message = frame.asks[0][1]
+        message = frame.requests[0][1]
         if message is None or not target.heard(frame.header):
             source.replied(request.call_id, PeerFailure(FailureReason.CLUSTER_MISMATCH))
         elif not target.peer(self._sender, message, on_response):

@@ -7,7 +7,7 @@ from datetime import timedelta
 import pytest
 
 from dynakv import AsyncClient, Client
-from dynakv.api.grpc.pipeline import LATER
+from dynakv.api.grpc.pipeline import RESULT_TOO_LARGE
 from dynakv.client import settings
 from dynakv.client.results import BatchError, ConditionError, Entry
 from dynakv.errors import ErrorKind, Failure, RefusedError, UnknownOutcomeError, UsageError
@@ -301,7 +301,7 @@ def test_an_answer_that_a_node_holds_is_fetched_there_and_an_error_names_no_othe
     async def scenario(world: RaftWorld, client: AsyncClient) -> None:
         await client.put("k", "v")
         world.asked.clear()
-        world.script.append(lambda world, message: [ErrorResponse([0], LATER)])
+        world.script.append(lambda world, message: [ErrorResponse([0], RESULT_TOO_LARGE)])
         world.script.append(refuses(ErrorKind.INVALID))
         with pytest.raises(UnknownOutcomeError) as raised:
             await client.get_and_delete("k")

@@ -10,7 +10,7 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from dynakv.codec import frame
-from dynakv.codec.frame import fits
+from dynakv.codec.frame import response_matches
 from dynakv.core.record import Record, make_expiry_record, make_record, make_value_record
 from dynakv.core.store.operations import CountLiveResult
 from dynakv.errors import PeerError
@@ -136,7 +136,9 @@ replies = st.one_of(
 
 
 def save(*records: Record) -> bytes:
-    return frame.frame(HEADER, [frame.ask_part(1, 2, ReplicaWriteRequest(3, 4, list(records)))])
+    return frame.encode_frame(
+        HEADER, [frame.encode_request(1, 2, ReplicaWriteRequest(3, 4, list(records)))]
+    )
 
 
 def damaged_save(**columns: list[object]) -> bytes:
@@ -154,9 +156,9 @@ def damaged_save(**columns: list[object]) -> bytes:
 def test_what_a_frame_says_survives_the_wire(
     asks: list[tuple[int, PeerRequest]], answers: list[tuple[int, PeerResponse]]
 ) -> None:
-    parts = [frame.ask_part(call, 5, message) for call, message in asks]
-    parts += [frame.reply_part(call, reply) for call, reply in answers]
-    assert frame.decode_frame(frame.frame(HEADER, parts)) == frame.Frame(
+    parts = [frame.encode_request(call, 5, message) for call, message in asks]
+    parts += [frame.encode_response(call, reply) for call, reply in answers]
+    assert frame.decode_frame(frame.encode_frame(HEADER, parts)) == frame.Frame(
         HEADER, asks, answers, [5] * len(asks)
     )
 
@@ -171,8 +173,8 @@ def test_arbitrary_bytes_are_a_frame_or_a_peer_error(raw: bytes) -> None:
 @given(st.data())
 @settings(max_examples=300, deadline=None)
 def test_a_frame_with_flipped_bytes_is_a_frame_or_a_peer_error(data: st.DataObject) -> None:
-    raw = bytearray(frame.frame(HEADER, [frame.ask_part(1, 2, data.draw(messages))]))
-    raw += frame.frame(HEADER, [frame.reply_part(1, data.draw(replies))])
+    raw = bytearray(frame.encode_frame(HEADER, [frame.encode_request(1, 2, data.draw(messages))]))
+    raw += frame.encode_frame(HEADER, [frame.encode_response(1, data.draw(replies))])
     for _ in range(3):
         raw[data.draw(st.integers(0, len(raw) - 1))] = data.draw(st.integers(0, 255))
     with contextlib.suppress(PeerError):
@@ -181,7 +183,7 @@ def test_a_frame_with_flipped_bytes_is_a_frame_or_a_peer_error(data: st.DataObje
 
 def test_an_empty_value_is_not_a_tombstone() -> None:
     sent = [make_record(b"a", b"", 0, 1, 2), make_record(b"b", None, 0, 3, 4)]
-    ((_, message),) = frame.decode_frame(save(*sent)).asks
+    ((_, message),) = frame.decode_frame(save(*sent)).requests
     assert isinstance(message, ReplicaWriteRequest)
     assert [record.value for record in message.records] == [b"", None]
 
@@ -234,8 +236,9 @@ def test_a_tombstone_beyond_the_records_is_refused() -> None:
 
 @pytest.mark.parametrize("absent", [[5], [1, 1], [2, 0], [(1 << 32) - 1]])
 def test_absent_entries_that_do_not_rise_or_fit_are_refused(absent: list[int]) -> None:
-    raw = frame.frame(
-        HEADER, [frame.reply_part(1, ReplicaReadResponse(None, [make_record(b"a", b"", 0, 1, 2)]))]
+    raw = frame.encode_frame(
+        HEADER,
+        [frame.encode_response(1, ReplicaReadResponse(None, [make_record(b"a", b"", 0, 1, 2)]))],
     )
     whole = pb.Frame.FromString(raw)
     whole.replies[0].loaded.records.absent.extend(absent)
@@ -250,12 +253,12 @@ def test_a_save_of_absent_records_is_refused() -> None:
 
 def test_a_frame_without_a_header_is_refused() -> None:
     with pytest.raises(PeerError, match="header"):
-        frame.decode_frame(frame.ask_part(1, 2, PeerHeartbeatRequest(1, 2, 3)))
+        frame.decode_frame(frame.encode_request(1, 2, PeerHeartbeatRequest(1, 2, 3)))
 
 
 def test_an_outcome_of_a_newer_node_is_refused() -> None:
     whole = pb.Frame.FromString(
-        frame.frame(HEADER, [frame.reply_part(1, ReplicaWriteResponse(None, None))])
+        frame.encode_frame(HEADER, [frame.encode_response(1, ReplicaWriteResponse(None, None))])
     )
     whole.replies[0].saved.outcomes.append(99)
     with pytest.raises(PeerError, match="99"):
@@ -264,20 +267,20 @@ def test_an_outcome_of_a_newer_node_is_refused() -> None:
 
 def test_an_ask_of_an_unknown_kind_has_no_message() -> None:
     unknown = pb.Frame(asks=[pb.Ask(call=5, timeout_ms=1)]).SerializeToString()
-    assert frame.decode_frame(frame.frame(HEADER, [unknown])).asks == [(5, None)]
+    assert frame.decode_frame(frame.encode_frame(HEADER, [unknown])).requests == [(5, None)]
 
 
 @pytest.mark.parametrize("version", [PROTOCOL_VERSION - 1, PROTOCOL_VERSION + 1])
 def test_asks_of_another_version_have_no_message(version: int) -> None:
     header = Header(version, "n1", 1, 2, 3, 4, 5)
-    raw = frame.frame(header, [frame.ask_part(5, 1, PeerHeartbeatRequest(1, 2, 3))])
-    assert frame.decode_frame(raw).asks == [(5, None)]
+    raw = frame.encode_frame(header, [frame.encode_request(5, 1, PeerHeartbeatRequest(1, 2, 3))])
+    assert frame.decode_frame(raw).requests == [(5, None)]
 
 
 @pytest.mark.parametrize("reply", [pb.Reply(call=5), pb.Reply(call=5, failed=pb.Failed())])
 def test_a_reply_that_is_not_understood_promises_nothing(reply: pb.Reply) -> None:
-    raw = frame.frame(HEADER, [pb.Frame(replies=[reply]).SerializeToString()])
-    assert frame.decode_frame(raw).replies == [(5, PeerFailure(FailureReason.CONNECTION_LOST))]
+    raw = frame.encode_frame(HEADER, [pb.Frame(replies=[reply]).SerializeToString()])
+    assert frame.decode_frame(raw).responses == [(5, PeerFailure(FailureReason.CONNECTION_LOST))]
 
 
 def test_wire_enums_have_the_names_of_ours() -> None:
@@ -299,4 +302,4 @@ def test_wire_enums_have_the_names_of_ours() -> None:
 def test_a_reply_fits_an_ask_of_its_kind(
     message: object, reply: PeerResponse, fitting: bool
 ) -> None:
-    assert fits(message, reply) is fitting
+    assert response_matches(message, reply) is fitting

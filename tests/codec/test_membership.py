@@ -41,8 +41,8 @@ fullnesses = st.sampled_from(DiskUsage)
 )
 def test_a_beat_survives(beat: PeerHeartbeatRequest) -> None:
     wire = pb.Beat()
-    membership.fill_beat(wire, beat)
-    assert membership.beat_of(pb.Beat.FromString(wire.SerializeToString())) == beat
+    membership.fill_heartbeat_request(wire, beat)
+    assert membership.decode_heartbeat_request(pb.Beat.FromString(wire.SerializeToString())) == beat
 
 
 @given(
@@ -50,15 +50,18 @@ def test_a_beat_survives(beat: PeerHeartbeatRequest) -> None:
 )
 def test_its_answer_survives(beaten: PeerHeartbeatResponse) -> None:
     wire = pb.Beaten()
-    membership.fill_beaten(wire, beaten)
-    assert membership.beaten_of(pb.Beaten.FromString(wire.SerializeToString())) == beaten
+    membership.fill_heartbeat_response(wire, beaten)
+    assert (
+        membership.decode_heartbeat_response(pb.Beaten.FromString(wire.SerializeToString()))
+        == beaten
+    )
 
 
 def test_a_clock_beyond_the_bits_of_a_stamp_is_refused() -> None:
     with pytest.raises(PeerError, match=r"281474976710656 ms: at most 281474976710655"):
-        membership.beat_of(pb.Beat(wall_ms=1 << 48))
+        membership.decode_heartbeat_request(pb.Beat(wall_ms=1 << 48))
     with pytest.raises(PeerError, match="clock"):
-        membership.beaten_of(pb.Beaten(wall_ms=(1 << 64) - 1))
+        membership.decode_heartbeat_response(pb.Beaten(wall_ms=(1 << 64) - 1))
 
 
 HEADER = Header(PROTOCOL_VERSION, "n1", 7, 2, 3, 4, 5)
@@ -94,10 +97,10 @@ replies = st.one_of(
 def test_messages_come_out_of_a_frame_as_they_went_in(
     question: GossipRequest, reply: PeerResponse
 ) -> None:
-    parts = [codec_frame.ask_part(1, 500, question), codec_frame.reply_part(2, reply)]
-    frame = codec_frame.decode_frame(codec_frame.frame(HEADER, parts))
-    assert frame.asks == [(1, question)]
-    assert frame.replies == [(2, reply)]
+    parts = [codec_frame.encode_request(1, 500, question), codec_frame.encode_response(2, reply)]
+    frame = codec_frame.decode_frame(codec_frame.encode_frame(HEADER, parts))
+    assert frame.requests == [(1, question)]
+    assert frame.responses == [(2, reply)]
 
 
 def test_columns_that_do_not_fit_together_and_unknown_states_are_refused() -> None:

@@ -161,7 +161,7 @@ def broken(**columns: object) -> bytes:
     } | columns
     frame = pb.Frame()
     frame.asks.add(call=1).raft_step.MergeFrom(pb.RaftStep(**step))  # type: ignore[arg-type]
-    return codec_frame.frame(HEAD, [frame.SerializeToString()])
+    return codec_frame.encode_frame(HEAD, [frame.SerializeToString()])
 
 
 @pytest.mark.parametrize(
@@ -183,7 +183,7 @@ def broken(**columns: object) -> bytes:
     ],
 )
 def test_columns_that_do_not_fit_end_the_stream(columns: dict[str, object], words: str) -> None:
-    assert codec_frame.decode_frame(broken()).asks
+    assert codec_frame.decode_frame(broken()).requests
     with pytest.raises(PeerError, match=words):
         codec_frame.decode_frame(broken(**columns))
 

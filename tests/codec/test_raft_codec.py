@@ -39,15 +39,15 @@ RECORD = make_record(b"k", b"v", 0, 1, 1)
 
 
 def through(message: object) -> object:
-    part = codec_frame.ask_part(7, 100, message)  # type: ignore[arg-type]
-    ((call, out),) = codec_frame.decode_frame(codec_frame.frame(HEAD, [part])).asks
+    part = codec_frame.encode_request(7, 100, message)  # type: ignore[arg-type]
+    ((call, out),) = codec_frame.decode_frame(codec_frame.encode_frame(HEAD, [part])).requests
     assert call == 7
     return out
 
 
 def back(reply: object) -> object:
-    part = codec_frame.reply_part(7, reply)  # type: ignore[arg-type]
-    ((_, out),) = codec_frame.decode_frame(codec_frame.frame(HEAD, [part])).replies
+    part = codec_frame.encode_response(7, reply)  # type: ignore[arg-type]
+    ((_, out),) = codec_frame.decode_frame(codec_frame.encode_frame(HEAD, [part])).responses
     return out
 
 
@@ -115,7 +115,7 @@ def test_bytes_that_are_no_command_end_the_stream() -> None:
     frame = pb.Frame()
     frame.asks.add(call=1).raft_forward.commands.append(b"\xc1")
     with pytest.raises(PeerError, match="no command"):
-        codec_frame.decode_frame(codec_frame.frame(HEAD, [frame.SerializeToString()]))
+        codec_frame.decode_frame(codec_frame.encode_frame(HEAD, [frame.SerializeToString()]))
 
 
 def test_a_command_without_a_client_is_not_passed_on() -> None:

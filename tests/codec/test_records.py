@@ -2,7 +2,12 @@
 
 import pytest
 
-from dynakv.codec.records import fill_records, floors_of, present_of, records_of
+from dynakv.codec.records import (
+    decode_present_records,
+    decode_records,
+    decode_watermarks,
+    fill_records,
+)
 from dynakv.core.record import make_record, make_value_record
 from dynakv.errors import PeerError
 from dynakv.v1 import node_internal_pb2 as pb
@@ -12,9 +17,9 @@ def test_absent_entries_keep_their_places() -> None:
     rows = [None, make_record(b"a", b"1", 0, 5, 6), None, make_record(b"b", None, 0, 7, 8), None]
     columns = pb.Records()
     fill_records(columns, rows)
-    assert records_of(columns) == rows
+    assert decode_records(columns) == rows
     with pytest.raises(PeerError, match="3 absent records"):
-        present_of(columns)
+        decode_present_records(columns)
 
 
 def test_columns_that_say_nothing_are_left_out() -> None:
@@ -26,7 +31,7 @@ def test_columns_that_say_nothing_are_left_out() -> None:
 
 
 def test_floors_fit_their_records_or_are_left_out() -> None:
-    assert floors_of([], 2) is None
-    assert floors_of([1, 2], 2) == [1, 2]
+    assert decode_watermarks([], 2) is None
+    assert decode_watermarks([1, 2], 2) == [1, 2]
     with pytest.raises(PeerError, match="1 floors for 2 records"):
-        floors_of([1], 2)
+        decode_watermarks([1], 2)

@@ -3,7 +3,7 @@
 import pytest
 
 from dynakv.codec import frame
-from dynakv.codec.topology import alteration_of, creation_of
+from dynakv.codec.topology import decode_alter_keyspace, decode_create_keyspace
 from dynakv.core.topology.changes import ChangeRing, RevertRing
 from dynakv.core.topology.keyspace_changes import AlterKeyspace, CreateKeyspace, DropKeyspace
 from dynakv.core.topology.layout import ConsistencyLevel, KeyspaceSettings, Mode
@@ -66,8 +66,8 @@ EVERYTHING = KeyspaceSettings(
     ],
 )
 def test_a_message_survives_the_way(message: PeerRequest) -> None:
-    raw = frame.frame(HEADER, [frame.ask_part(1, 500, message)])
-    assert frame.decode_frame(raw).asks == [(1, message)]
+    raw = frame.encode_frame(HEADER, [frame.encode_request(1, 500, message)])
+    assert frame.decode_frame(raw).requests == [(1, message)]
 
 
 @pytest.mark.parametrize(
@@ -81,21 +81,21 @@ def test_a_message_survives_the_way(message: PeerRequest) -> None:
     ],
 )
 def test_a_reply_survives_the_way(reply: PeerResponse) -> None:
-    raw = frame.frame(HEADER, [frame.reply_part(1, reply)])
-    assert frame.decode_frame(raw).replies == [(1, reply)]
+    raw = frame.encode_frame(HEADER, [frame.encode_response(1, reply)])
+    assert frame.decode_frame(raw).responses == [(1, reply)]
 
 
 def test_a_change_that_only_a_newer_node_understands_is_no_message() -> None:
-    whole = pb.Frame(header=frame.to_header(HEADER))
+    whole = pb.Frame(header=frame.encode_header(HEADER))
     whole.asks.add(call=1).change_layout.create.mode = 9  # type: ignore[assignment]
     whole.asks.add(call=2).change_layout.timeout_ms = 5
-    assert frame.decode_frame(whole.SerializeToString()).asks == [(1, None), (2, None)]
+    assert frame.decode_frame(whole.SerializeToString()).requests == [(1, None), (2, None)]
 
 
 def test_a_failure_of_a_kind_that_only_a_newer_node_knows_promises_nothing() -> None:
-    whole = pb.Frame(header=frame.to_header(HEADER))
+    whole = pb.Frame(header=frame.encode_header(HEADER))
     whole.replies.add(call=1).layout_changed.kind = "NEWER"
-    ((_, reply),) = frame.decode_frame(whole.SerializeToString()).replies
+    ((_, reply),) = frame.decode_frame(whole.SerializeToString()).responses
     assert reply == ProposeLayoutResponse(0, 0, Failure(ErrorKind.UNKNOWN, ""))
     assert not isinstance(reply, PeerFailure)
     assert FailureReason.CONNECTION_LOST is not None
@@ -103,14 +103,14 @@ def test_a_failure_of_a_kind_that_only_a_newer_node_knows_promises_nothing() -> 
 
 def test_fields_left_out_are_the_defaults() -> None:
     request = keyspaces_pb2.CreateKeyspaceRequest(name="k")
-    assert creation_of(request, 0) == CreateKeyspace(KeyspaceSettings("k"))
+    assert decode_create_keyspace(request, 0) == CreateKeyspace(KeyspaceSettings("k"))
 
 
 def test_values_that_this_node_does_not_know_are_refused_with_a_sentence() -> None:
     with pytest.raises(UsageError, match="mode is 9, which this node does not know"):
-        creation_of(keyspaces_pb2.CreateKeyspaceRequest(name="k", mode=9), 0)  # type: ignore[arg-type]
+        decode_create_keyspace(keyspaces_pb2.CreateKeyspaceRequest(name="k", mode=9), 0)  # type: ignore[arg-type]
     with pytest.raises(UsageError, match="level is 9"):
-        alteration_of(keyspaces_pb2.AlterKeyspaceRequest(name="k", default_level=9), 0)  # type: ignore[arg-type]
+        decode_alter_keyspace(keyspaces_pb2.AlterKeyspaceRequest(name="k", default_level=9), 0)  # type: ignore[arg-type]
     both = keyspaces_pb2.AlterKeyspaceRequest(name="k", redis_db=1, no_redis_db=True)
     with pytest.raises(UsageError, match="exclude each other"):
-        alteration_of(both, 0)
+        decode_alter_keyspace(both, 0)

@@ -2,7 +2,7 @@
 
 import pytest
 
-from dynakv.codec.topology import changes_of, changes_out
+from dynakv.codec.topology import decode_member_changes, encode_member_changes
 from dynakv.core.topology.layout import (
     Join,
     Leave,
@@ -28,9 +28,9 @@ CHANGES = (
 
 
 def test_changes_survive_the_way() -> None:
-    assert changes_of(changes_out(CHANGES)) == CHANGES
+    assert decode_member_changes(encode_member_changes(CHANGES)) == CHANGES
 
 
 def test_a_change_that_only_a_newer_node_knows_is_refused() -> None:
     with pytest.raises(UsageError, match="nothing that this node knows"):
-        changes_of([ring_pb2.MemberChange()])
+        decode_member_changes([ring_pb2.MemberChange()])

@@ -34,7 +34,7 @@ class Moved:
             lives=SimpleNamespace(life=OWN_LIFE),
             context=SimpleNamespace(on_layout=[]),
         )
-        monkeypatch.setattr(membership, "life_at", self.life_at)
+        monkeypatch.setattr(membership, "fetch_run_id", self.life_at)
         monkeypatch.setattr(membership, "change_now", self.change_now)
         inbox: Any = SimpleNamespace(member_views=lambda: {"a": MemberView(True, "a:1", 0)})
         self.membership = Membership(config, self.node, inbox, self.end)

@@ -13,7 +13,7 @@ from google.protobuf.message import Message as Wire
 from msgspec.structs import replace
 
 from dynakv.codec import frame
-from dynakv.codec.frame import fits
+from dynakv.codec.frame import response_matches
 from dynakv.core.raft.confchange import (
     ConfChange,
     ConfChangeSingle,
@@ -60,11 +60,11 @@ class Meddler(Cluster):
         if dice is None or dice.random() >= self.share:
             super()._deliver(sender, ask)
             return
-        body = pb.Ask.FromString(frame.ask_body(ask.message))  # type: ignore[arg-type]
+        body = pb.Ask.FromString(frame.encode_request_body(ask.message))  # type: ignore[arg-type]
         self._note(f"{sender} to {ask.to}: {type(ask.message).__name__}", change(dice, body))
-        part = frame.ask_part_of(1, 1_000, body.SerializeToString())
+        part = frame.wrap_request_body(1, 1_000, body.SerializeToString())
         try:
-            ((_, message),) = frame.decode_frame(frame.frame(HEAD, [part])).asks
+            ((_, message),) = frame.decode_frame(frame.encode_frame(HEAD, [part])).requests
         except PeerError:
             self.refused += 1
             self._fail(sender, ask, FailureReason.CONNECTION_LOST)
@@ -76,13 +76,17 @@ class Meddler(Cluster):
         dice = self.dice
         if dice is not None and dice.random() < self.share:
             asked = next((a.message for n, a in self.sent[::-1] if (n, a.call_id) == peer), None)
-            whole = pb.Frame.FromString(frame.frame(HEAD, [frame.reply_part(1, reply)]))  # type: ignore[arg-type]
+            whole = pb.Frame.FromString(frame.encode_frame(HEAD, [frame.encode_response(1, reply)]))  # type: ignore[arg-type]
             self._note(f"{node_id} replies {type(reply).__name__}", change(dice, whole.replies[0]))
             try:
-                ((_, found),) = frame.decode_frame(whole.SerializeToString()).replies
+                ((_, found),) = frame.decode_frame(whole.SerializeToString()).responses
             except PeerError:
                 found = PeerFailure(FailureReason.CONNECTION_LOST)
-            reply = found if fits(asked, found) else PeerFailure(FailureReason.CONNECTION_LOST)
+            reply = (
+                found
+                if response_matches(asked, found)
+                else PeerFailure(FailureReason.CONNECTION_LOST)
+            )
         super()._reply(node_id, peer, reply)
 
     def _note(self, what: str, how: str) -> None:
@@ -134,7 +138,9 @@ class MeddledRaft(Meddler, RaftNodes):
         step = RaftBatchRequest([group.where[0]], [group.where[1]], [message], [], incarnation)
         self._note(f"{sender} to {to}", repr(message))
         try:
-            ((_, out),) = frame.decode_frame(frame.frame(HEAD, [frame.ask_part(1, 9, step)])).asks
+            ((_, out),) = frame.decode_frame(
+                frame.encode_frame(HEAD, [frame.encode_request(1, 9, step)])
+            ).requests
         except PeerError:
             self.refused += 1
             return

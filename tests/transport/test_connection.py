@@ -12,8 +12,8 @@ import pytest
 
 from dynakv import limits
 from dynakv.errors import PeerError
-from dynakv.transport.connection import SILENCE_MS, Wire, start
-from dynakv.transport.http2 import ACCEPTING, OPENING, Call
+from dynakv.transport.connection import SILENCE_MS_MAX, PeerConnection, start_task
+from dynakv.transport.http2 import CLIENT_OPENING, SERVER_OPENING, Http2Stream
 
 
 def test_what_a_task_raises_is_reported_at_once_and_its_cancellation_is_not() -> None:
@@ -23,7 +23,7 @@ def test_what_a_task_raises_is_reported_at_once_and_its_cancellation_is_not() ->
     async def scenario() -> None:
         reported: list[dict[str, Any]] = []
         asyncio.get_running_loop().set_exception_handler(lambda _, what: reported.append(what))
-        failing, waiting = start(fail()), start(asyncio.Event().wait())  # type: ignore[arg-type]
+        failing, waiting = start_task(fail()), start_task(asyncio.Event().wait())  # type: ignore[arg-type]
         await asyncio.sleep(0)
         waiting.cancel()
         await asyncio.gather(failing, waiting, return_exceptions=True)
@@ -86,7 +86,7 @@ def test_a_server_of_the_grpc_library_understands_a_wire(run: Run) -> None:
         port = server.add_insecure_port("127.0.0.1:0")
         await server.start()
         user = User()
-        wire = Wire(user, OPENING)
+        wire = PeerConnection(user, CLIENT_OPENING)
         await asyncio.get_running_loop().create_connection(lambda: wire, "127.0.0.1", port)
         sent = [b"small", bytes(5 << 20), b"", b"last"]  # the large one exceeds every window
         for message in sent:
@@ -103,7 +103,7 @@ def test_a_server_of_the_grpc_library_understands_a_wire(run: Run) -> None:
 def test_a_user_is_asked_again_once_the_peer_has_read(run: Run) -> None:
     async def scenario() -> None:
         user, transport = User(), FakeTransport()
-        wire = Wire(user, OPENING)
+        wire = PeerConnection(user, CLIENT_OPENING)
         assert wire.full
         wire.connection_made(transport)
         assert (user.asked, wire.full) == (1, False)
@@ -113,7 +113,7 @@ def test_a_user_is_asked_again_once_the_peer_has_read(run: Run) -> None:
         assert user.asked == 2
         wire.write(bytes(70_000))  # more than a peer takes that has said nothing yet
         assert wire.full
-        wire.data_received(ACCEPTING)
+        wire.data_received(SERVER_OPENING)
         assert (user.asked, wire.full) == (3, False)
         wire.connection_lost(None)
 
@@ -124,11 +124,11 @@ def test_a_peer_that_breaks_the_protocol_ends_the_wire_and_is_named(run: Run) ->
     async def scenario() -> None:
         user, transport = User(), FakeTransport()
         user.refuses = True
-        wire = Wire(user, OPENING)
+        wire = PeerConnection(user, CLIENT_OPENING)
         wire.connection_made(transport)
-        other = Call()
+        other = Http2Stream()
         other.write(b"message")
-        wire.data_received(other.take())
+        wire.data_received(other.take_output())
         assert transport.aborted
         wire.connection_lost(None)
         assert isinstance(await wire.ended, PeerError)
@@ -140,13 +140,13 @@ def test_a_peer_that_breaks_the_protocol_ends_the_wire_and_is_named(run: Run) ->
 def test_silence_is_asked_about_and_then_believed(run: Run, hears: bool) -> None:
     async def scenario() -> None:
         transport = FakeTransport()
-        wire = Wire(User(), OPENING)
+        wire = PeerConnection(User(), CLIENT_OPENING)
         wire.connection_made(transport)
-        for _ in range(SILENCE_MS // limits.transport.KEEPALIVE_MS):
+        for _ in range(SILENCE_MS_MAX // limits.transport.KEEPALIVE_MS):
             if hears:
                 wire.data_received(b"")
             assert not transport.aborted
-            wire.look()
+            wire.check_keepalive()
         assert transport.aborted is not hears
         assert len(transport.written) == (1 if hears else 3)  # the opening, and pings
         wire.connection_lost(None)
@@ -156,12 +156,16 @@ def test_silence_is_asked_about_and_then_believed(run: Run, hears: bool) -> None
 
 def test_whoever_sends_a_long_message_hears_meanwhile_that_it_is_taken(run: Run) -> None:
     async def scenario() -> None:
-        wire, transport, sender = Wire(User(), ACCEPTING), FakeTransport(), Call()
+        wire, transport, sender = (
+            PeerConnection(User(), SERVER_OPENING),
+            FakeTransport(),
+            Http2Stream(),
+        )
         wire.connection_made(transport)
         sender.write(bytes(50_000))
-        wire.data_received(sender.take()[:20_000])
+        wire.data_received(sender.take_output()[:20_000])
         transport.written.clear()
-        wire.look()
+        wire.check_keepalive()
         assert transport.written
         wire.connection_lost(None)
 
@@ -173,11 +177,11 @@ def test_a_wire_that_does_not_read_does_not_wonder_why_it_hears_nothing(run: Run
         transport = FakeTransport()
         transport.pause_reading = lambda: None  # type: ignore[method-assign]
         transport.is_closing = lambda: False  # type: ignore[method-assign]
-        wire = Wire(User(), OPENING)
+        wire = PeerConnection(User(), CLIENT_OPENING)
         wire.connection_made(transport)
-        wire.read(on=False)
+        wire.set_reading(on=False)
         for _ in range(10):
-            wire.look()
+            wire.check_keepalive()
         assert not transport.aborted
         wire.connection_lost(None)
 

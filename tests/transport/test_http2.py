@@ -4,7 +4,13 @@ import pytest
 
 from dynakv.errors import PeerError
 from dynakv.transport import http2
-from dynakv.transport.http2 import ACCEPTING, DEFAULT_WINDOW_BYTES, OPENING, PREFACE, Call
+from dynakv.transport.http2 import (
+    CLIENT_OPENING,
+    DEFAULT_WINDOW_BYTES,
+    PREFACE,
+    SERVER_OPENING,
+    Http2Stream,
+)
 
 WINDOW_UPDATE, SETTINGS, PING, GO_AWAY, DATA = 8, 4, 6, 7, 0
 
@@ -18,13 +24,13 @@ def room(stream: int, more: int) -> bytes:
     return frame(WINDOW_UPDATE, more.to_bytes(4, "big"), stream=stream)
 
 
-def connected() -> tuple[Call, Call]:
+def connected() -> tuple[Http2Stream, Http2Stream]:
     """Return a caller and a server that know each other's settings."""
-    caller, server = Call(), Call()
-    server.receive(OPENING[len(PREFACE) :])
-    caller.receive(ACCEPTING)
-    server.receive(caller.take())
-    caller.receive(server.take())
+    caller, server = Http2Stream(), Http2Stream()
+    server.receive(CLIENT_OPENING[len(PREFACE) :])
+    caller.receive(SERVER_OPENING)
+    server.receive(caller.take_output())
+    caller.receive(server.take_output())
     return caller, server
 
 
@@ -35,7 +41,7 @@ def test_messages_arrive_whole_and_in_order(size: int) -> None:
     for message in messages:
         caller.write(message)
     assert not caller.blocked
-    assert server.receive(caller.take()) == messages
+    assert server.receive(caller.take_output()) == messages
 
 
 @pytest.mark.parametrize("step", [1, 7, 9, 1000])
@@ -44,13 +50,13 @@ def test_it_does_not_matter_how_the_bytes_are_cut(step: int) -> None:
     messages = [bytes([i]) * (i * 50) for i in range(20)]
     for message in messages:
         caller.write(message)
-    sent = caller.take()
+    sent = caller.take_output()
     found = [m for i in range(0, len(sent), step) for m in server.receive(sent[i : i + step])]
     assert found == messages
 
 
 def test_a_message_may_come_in_frames_of_any_size_and_two_in_one() -> None:
-    server = Call()
+    server = Http2Stream()
     first, second = b"\0\0\0\0\3abc", b"\0\0\0\0\1d"
     assert server.receive(frame(DATA, first[:2])) == []
     assert server.receive(frame(DATA, first[2:6])) == []
@@ -58,29 +64,29 @@ def test_a_message_may_come_in_frames_of_any_size_and_two_in_one() -> None:
 
 
 def test_no_more_is_sent_than_the_other_side_has_room_for() -> None:
-    caller = Call()
+    caller = Http2Stream()
     caller.write(b"x" * DEFAULT_WINDOW_BYTES)
     caller.write(b"later")
     assert caller.blocked
-    sent = caller.take()
+    sent = caller.take_output()
     heads = 1 + -(-DEFAULT_WINDOW_BYTES // http2.DEFAULT_FRAME_BYTES)  # its length goes ahead
     assert len(sent) == DEFAULT_WINDOW_BYTES + 9 * heads
     caller.receive(room(0, 1_000))
-    assert caller.take() == b""  # the stream has none
+    assert caller.take_output() == b""  # the stream has none
     caller.receive(room(1, 1_000))
     assert not caller.blocked
-    server = Call()
-    assert server.receive(sent + caller.take()) == [b"x" * DEFAULT_WINDOW_BYTES, b"later"]
+    server = Http2Stream()
+    assert server.receive(sent + caller.take_output()) == [b"x" * DEFAULT_WINDOW_BYTES, b"later"]
 
 
 def test_a_new_initial_window_counts_for_what_was_sent_before() -> None:
-    caller = Call()
+    caller = Http2Stream()
     caller.write(b"x" * 1_000)
     less = frame(SETTINGS, (4).to_bytes(2, "big") + (1_010).to_bytes(4, "big"), stream=0)
     caller.receive(less)
-    caller.take()
+    caller.take_output()
     caller.write(b"y" * 100)
-    assert caller.take() == frame(DATA, b"\0\0\0\0\x64")  # 5 bytes of room are left
+    assert caller.take_output() == frame(DATA, b"\0\0\0\0\x64")  # 5 bytes of room are left
 
 
 def test_the_other_side_gets_new_room_before_its_own_ends() -> None:
@@ -89,29 +95,29 @@ def test_the_other_side_gets_new_room_before_its_own_ends() -> None:
     for _ in range(2 * http2.WINDOW_BYTES // http2.FRAME_BYTES):
         caller.write(message)
         assert not caller.blocked
-        assert len(server.receive(caller.take())) == 1
-        caller.receive(server.take())
+        assert len(server.receive(caller.take_output())) == 1
+        caller.receive(server.take_output())
 
 
 def test_pings_and_settings_are_acknowledged_once() -> None:
-    caller, server = Call(), Call()
+    caller, server = Http2Stream(), Http2Stream()
     caller.ping()
-    server.receive(caller.take())
-    answer = server.take()
+    server.receive(caller.take_output())
+    answer = server.take_output()
     assert answer == frame(PING, bytes(8), flags=1, stream=0)
     caller.receive(answer)
-    assert caller.take() == b""
+    assert caller.take_output() == b""
     server.receive(frame(SETTINGS, b"", stream=0))
-    assert server.take() == frame(SETTINGS, b"", flags=1, stream=0)
+    assert server.take_output() == frame(SETTINGS, b"", flags=1, stream=0)
     server.receive(frame(SETTINGS, b"", flags=1, stream=0))
-    assert server.take() == b""
+    assert server.take_output() == b""
 
 
 @pytest.mark.parametrize(
     "last", [frame(DATA, b"", flags=1), frame(1, b"\x88", flags=5), frame(3, bytes(4))]
 )
 def test_a_stream_can_end_in_three_ways(last: bytes) -> None:
-    caller = Call()
+    caller = Http2Stream()
     caller.receive(frame(GO_AWAY, bytes(8), stream=0) + frame(99, b"unknown"))
     assert not caller.ended
     caller.receive(last)
@@ -129,4 +135,4 @@ def test_a_stream_can_end_in_three_ways(last: bytes) -> None:
 )
 def test_what_no_peer_sends_is_refused(bytes_in: bytes) -> None:
     with pytest.raises(PeerError):
-        Call().receive(bytes_in)
+        Http2Stream().receive(bytes_in)

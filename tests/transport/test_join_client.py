@@ -9,7 +9,7 @@ from msgspec.structs import replace
 from dynakv.api.grpc.server import serve_clients, serve_peers
 from dynakv.core.topology.layout import Member, NodeId
 from dynakv.errors import RefusedError
-from dynakv.transport.join_client import Told, announce, life_at, who_is_at
+from dynakv.transport.join_client import JoinResponse, fetch_identity, fetch_run_id, request_join
 
 Run = Callable[[Coroutine[Any, Any, None]], None]
 NEW = Member(NodeId("n9"), "10.0.0.9:1")
@@ -19,15 +19,15 @@ def test_a_member_tells_its_layout_and_who_it_is(inbox: Any, run: Run) -> None:
     async def scenario() -> None:
         server = await serve_peers(inbox, "127.0.0.1:0")
         address = f"127.0.0.1:{server.port}"
-        told = await announce(address, NEW, admit=False, within_s=5)
-        assert told == Told(inbox.the_layout, "an operator")
+        told = await request_join(address, NEW, admit=False, within_s=5)
+        assert told == JoinResponse(inbox.the_layout, "an operator")
         cluster_id = inbox.the_layout.cluster_id
-        assert await who_is_at(address, 5) == ("n1", cluster_id)
+        assert await fetch_identity(address, 5) == ("n1", cluster_id)
         header = replace(inbox.header(), run_id=99)
         inbox.known, inbox.header = False, lambda: header  # who asks is no peer of that one
-        assert await life_at(address, "n1", cluster_id, 5) == 99
-        assert await life_at(address, "n2", cluster_id, 5) is None
-        assert await life_at(address, "n1", cluster_id + 1, 5) is None
+        assert await fetch_run_id(address, "n1", cluster_id, 5) == 99
+        assert await fetch_run_id(address, "n2", cluster_id, 5) is None
+        assert await fetch_run_id(address, "n1", cluster_id + 1, 5) is None
         await server.stop()
 
     run(scenario())
@@ -35,11 +35,11 @@ def test_a_member_tells_its_layout_and_who_it_is(inbox: Any, run: Run) -> None:
 
 def test_nobody_there_is_waited_for(run: Run) -> None:
     async def scenario() -> None:
-        answer = await announce("127.0.0.1:1", NEW, admit=False, within_s=5)
+        answer = await request_join("127.0.0.1:1", NEW, admit=False, within_s=5)
         assert isinstance(answer, str)
         assert answer.startswith("127.0.0.1:1: ")
-        assert await who_is_at("127.0.0.1:1", 5) == ("", 0)
-        assert await life_at("127.0.0.1:1", "n1", 1, 5) is None
+        assert await fetch_identity("127.0.0.1:1", 5) == ("", 0)
+        assert await fetch_run_id("127.0.0.1:1", "n1", 1, 5) is None
 
     run(scenario())
 
@@ -49,10 +49,10 @@ def test_a_taken_id_and_the_port_for_clients_are_final(inbox: Any, run: Run) -> 
         peers = await serve_peers(inbox, "127.0.0.1:0")
         taken = Member(NodeId("n2"), "10.0.0.9:1")
         with pytest.raises(RefusedError, match="'n2' is a member at"):
-            await announce(f"127.0.0.1:{peers.port}", taken, admit=False, within_s=5)
+            await request_join(f"127.0.0.1:{peers.port}", taken, admit=False, within_s=5)
         clients = await serve_clients(inbox, "127.0.0.1:0")
         with pytest.raises(RefusedError, match="not for clients"):
-            await announce(f"127.0.0.1:{clients.port}", NEW, admit=False, within_s=5)
+            await request_join(f"127.0.0.1:{clients.port}", NEW, admit=False, within_s=5)
         await peers.stop()
         await clients.stop()
 

@@ -8,9 +8,9 @@ from typing import Any
 import pytest
 
 from dynakv.errors import UsageError
-from dynakv.transport.connection import Wire
-from dynakv.transport.http2 import ACCEPTING, OPENING, PREFACE
-from dynakv.transport.listener import PeerPort
+from dynakv.transport.connection import PeerConnection
+from dynakv.transport.http2 import CLIENT_OPENING, PREFACE, SERVER_OPENING
+from dynakv.transport.listener import PeerListener
 
 Run = Callable[[Coroutine[Any, Any, None]], None]
 
@@ -26,12 +26,12 @@ class User:
 
 
 @contextlib.asynccontextmanager
-async def listening() -> AsyncIterator[tuple[PeerPort, list[Wire]]]:
+async def listening() -> AsyncIterator[tuple[PeerListener, list[PeerConnection]]]:
     """Yield a port, with an echo in the place of the library's server, and the wires it made."""
-    wires: list[Wire] = []
+    wires: list[PeerConnection] = []
 
-    def accept() -> Wire:
-        wires.append(Wire(User(), ACCEPTING))
+    def accept() -> PeerConnection:
+        wires.append(PeerConnection(User(), SERVER_OPENING))
         return wires[-1]
 
     async def echo(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
@@ -42,22 +42,22 @@ async def listening() -> AsyncIterator[tuple[PeerPort, list[Wire]]]:
         writer.close()
 
     library = await asyncio.start_server(echo, "127.0.0.1", 0)
-    port = PeerPort(accept, library.sockets[0].getsockname()[1])
+    port = PeerListener(accept, library.sockets[0].getsockname()[1])
     await port.listen("127.0.0.1:0")
     yield port, wires
     await port.stop()
     library.close()
 
 
-@pytest.mark.parametrize("step", [1, 30, len(OPENING)])
+@pytest.mark.parametrize("step", [1, 30, len(CLIENT_OPENING)])
 def test_a_node_is_recognised_however_its_first_bytes_arrive(run: Run, step: int) -> None:
     async def scenario() -> None:
         async with listening() as (port, wires):
             reader, writer = await asyncio.open_connection("127.0.0.1", port.port)
-            for i in range(0, len(OPENING), step):
-                writer.write(OPENING[i : i + step])
+            for i in range(0, len(CLIENT_OPENING), step):
+                writer.write(CLIENT_OPENING[i : i + step])
                 await asyncio.sleep(0)
-            assert await reader.readexactly(len(ACCEPTING)) == ACCEPTING
+            assert await reader.readexactly(len(SERVER_OPENING)) == SERVER_OPENING
             assert len(wires) == 1
             writer.close()
             assert await wires[0].ended is None
@@ -86,12 +86,12 @@ def test_all_connections_end_with_the_port(run: Run) -> None:
     async def scenario() -> None:
         async with listening() as (port, _):
             readers, writers = [], []
-            for said in (OPENING, b"another", b""):
+            for said in (CLIENT_OPENING, b"another", b""):
                 reader, writer = await asyncio.open_connection("127.0.0.1", port.port)
                 writer.write(said)
                 readers.append(reader)
                 writers.append(writer)
-            await readers[0].readexactly(len(ACCEPTING))
+            await readers[0].readexactly(len(SERVER_OPENING))
             await readers[1].readexactly(len(b"another"))
             await port.stop()
             for reader in readers:
@@ -108,6 +108,6 @@ def test_a_port_in_use_is_refused_in_words(run: Run) -> None:
     async def scenario() -> None:
         async with listening() as (port, _):
             with pytest.raises(UsageError, match="another process uses the port"):
-                await PeerPort(port.accept, 1).listen(f"127.0.0.1:{port.port}")
+                await PeerListener(port.accept, 1).listen(f"127.0.0.1:{port.port}")
 
     run(scenario())

@@ -21,7 +21,7 @@ from dynakv.node.messages.replica import (
     ReplicaWriteRequest,
     ReplicaWriteResponse,
 )
-from dynakv.transport.peers import Peers
+from dynakv.transport.peers import PeerTransport
 
 Run = Callable[[Coroutine[Any, Any, None]], None]
 RECORD = make_record(b"k", b"v", 0, 3, 4)
@@ -50,11 +50,11 @@ def save_of_bytes(size: int) -> ReplicaWriteRequest:
 
 
 @contextlib.asynccontextmanager
-async def linked(inbox: Any, peer_inbox: Any) -> AsyncIterator[tuple[Peers, Clock, Any]]:
+async def linked(inbox: Any, peer_inbox: Any) -> AsyncIterator[tuple[PeerTransport, Clock, Any]]:
     """Yield links whose three lanes to n2 are open."""
     clock = Clock()
     server = await serve_peers(peer_inbox, "127.0.0.1:0")
-    peers = Peers(inbox, {"n2": f"127.0.0.1:{server.port}"}, mono_ms=clock)
+    peers = PeerTransport(inbox, {"n2": f"127.0.0.1:{server.port}"}, mono_ms=clock)
     await inbox.until(lambda: len(inbox.headers) >= 3)
     yield peers, clock, server
     await peers.close()
@@ -93,7 +93,7 @@ def test_asks_of_one_turn_leave_in_one_frame(inbox: Any, peer_inbox: Any, run: R
             for call in range(100):
                 peers.send(ask(call))
             await inbox.until(lambda: len(inbox.replies) == 100)
-            assert peers.counters.frames_sent == 1
+            assert peers.metrics.frames_sent == 1
 
     run(scenario())
     assert len(peer_inbox.headers) == 1
@@ -105,9 +105,9 @@ def test_a_flush_sends_at_once_and_only_once(inbox: Any, peer_inbox: Any, run: R
         async with linked(inbox, peer_inbox) as (peers, _, _):
             peers.send(ask(1))
             peers.flush()
-            assert peers.counters.frames_sent == 1
+            assert peers.metrics.frames_sent == 1
             await inbox.until(lambda: len(inbox.replies) == 1)
-            assert peers.counters.frames_sent == 1
+            assert peers.metrics.frames_sent == 1
 
     run(scenario())
 
@@ -119,7 +119,7 @@ def test_a_frame_of_the_data_lane_keeps_to_its_size(inbox: Any, peer_inbox: Any,
             for call in range(8):
                 peers.send(ask(call, save_of_bytes(limits.transport.FRAME_BYTES_MAX // 3)))
             await inbox.until(lambda: len(inbox.replies) == 8)
-            assert peers.counters.frames_sent == 4
+            assert peers.metrics.frames_sent == 4
 
     run(scenario())
 
@@ -171,7 +171,7 @@ def test_more_unanswered_asks_than_allowed_fail_at_once_and_count_again_when_ans
                 peers.send(ask(call, LOAD))
             await inbox.until(lambda: inbox.replies)
             assert inbox.replies == {count: PeerFailure(FailureReason.OVERLOADED)}
-            assert peers.counters.overloaded == 1
+            assert peers.metrics.overloaded == 1
             await peer_inbox.until(lambda: peer_inbox.peer_answers)
             peer_inbox.peer_answers[0](ReplicaReadResponse(None, [None]))
             await inbox.until(lambda: 0 in inbox.replies)
@@ -224,7 +224,7 @@ def test_an_ask_too_large_for_any_message_is_refused(inbox: Any, peer_inbox: Any
 
 def test_a_peer_that_does_not_answer_the_phone_is_unreachable_at_once(inbox: Any, run: Run) -> None:
     async def scenario() -> None:
-        peers = Peers(inbox, {"n2": "127.0.0.1:1"}, mono_ms=Clock())
+        peers = PeerTransport(inbox, {"n2": "127.0.0.1:1"}, mono_ms=Clock())
         for call, message in enumerate(
             (SAVE, BEAT, save_of_bytes(limits.transport.FRAME_BYTES_MAX))
         ):
@@ -268,11 +268,11 @@ def test_what_was_never_written_is_unreachable_when_the_links_close(
         async with linked(inbox, peer_inbox) as (peers, _, _):
             peers.send(ask(1, save_of_bytes(7 << 20)))
             peers.send(ask(2, save_of_bytes(7 << 20)))
-            frames_before = peers.counters.frames_sent
+            frames_before = peers.metrics.frames_sent
             await asyncio.sleep(0)  # the first is being written, the second waits for it
             await peers.close()
             # How long the first takes is gRPC's affair; a second frame means it was long over.
-            frames.append(peers.counters.frames_sent - frames_before)
+            frames.append(peers.metrics.frames_sent - frames_before)
 
     frames: list[int] = []
     run(scenario())
@@ -297,7 +297,7 @@ def test_an_ask_past_its_deadline_is_forgotten_and_its_reply_is_late(
             await peer_inbox.until(lambda: len(peer_inbox.peer_answers) == 2)
             peer_inbox.peer_answers[1](ReplicaReadResponse(None, [None]))
             await inbox.until(lambda: 2 in inbox.replies)
-            assert peers.counters.late_replies == 1
+            assert peers.metrics.late_responses == 1
 
     run(scenario())
 
@@ -353,7 +353,7 @@ def test_a_reply_that_does_not_fit_its_ask_breaks_the_stream(
             peers.send(ask(1, message))
             await inbox.until(lambda: inbox.replies)
             await inbox.until(lambda: len(inbox.headers) >= 5)  # the lane is open again
-            assert peers.counters.peer_errors == 1
+            assert peers.metrics.peer_errors == 1
 
     run(scenario())
     assert inbox.reason(1) == FailureReason.CONNECTION_LOST
@@ -388,8 +388,8 @@ def test_an_address_that_leads_to_another_node_is_never_used(
 ) -> None:
     async def scenario() -> None:
         server = await serve_peers(peer_inbox, "127.0.0.1:0")
-        peers = Peers(inbox, {"n3": f"127.0.0.1:{server.port}"}, mono_ms=Clock())
-        while peers.counters.peer_errors == 0:  # noqa: ASYNC110 - a counter sets no event
+        peers = PeerTransport(inbox, {"n3": f"127.0.0.1:{server.port}"}, mono_ms=Clock())
+        while peers.metrics.peer_errors == 0:  # noqa: ASYNC110 - a counter sets no event
             await asyncio.sleep(0)
         peers.send(ask(1, to="n3"))
         await inbox.until(lambda: inbox.replies)
@@ -410,18 +410,18 @@ def test_links_follow_the_members_and_say_farewell(
     async def scenario() -> None:
         peer_inbox.peer_reply = lambda message: ReplicaWriteResponse(None, None)
         async with linked(inbox, peer_inbox) as (peers, _, server):
-            peers.follow({})
+            peers.set_peers({})
             peers.send(ask(1))
             await inbox.until(lambda: 1 in inbox.replies)
             await asyncio.sleep(0.2)
             peers.send(ask(2))
             await inbox.until(lambda: 2 in inbox.replies)
             known = len(inbox.headers)
-            peers.follow({"n2": f"127.0.0.1:{server.port}"})
+            peers.set_peers({"n2": f"127.0.0.1:{server.port}"})
             await inbox.until(lambda: len(inbox.headers) >= known + 3)
             peers.send(ask(3))
             await inbox.until(lambda: 3 in inbox.replies)
-            peers.follow({"n2": "127.0.0.1:1"})  # it is said to have moved
+            peers.set_peers({"n2": "127.0.0.1:1"})  # it is said to have moved
             peers.send(ask(4))
             await inbox.until(lambda: 4 in inbox.replies)
 
@@ -438,7 +438,7 @@ def test_a_peer_that_falls_silent_is_noticed_before_it_would_be_suspected(
     async def scenario() -> None:
         server = await serve_peers(peer_inbox, "127.0.0.1:0")
         async with proxy.before(server.port) as port:
-            peers = Peers(inbox, {"n2": f"127.0.0.1:{port}"}, mono_ms=Clock())
+            peers = PeerTransport(inbox, {"n2": f"127.0.0.1:{port}"}, mono_ms=Clock())
             await inbox.until(lambda: len(inbox.headers) >= 3)
             proxy.silent = True
             peers.send(ask(1))

@@ -6,7 +6,7 @@ from collections.abc import Awaitable, Callable
 import pytest
 
 from dynakv.transport import resolver
-from dynakv.transport.resolver import Lookup
+from dynakv.transport.resolver import Resolver
 
 
 class Names:
@@ -33,7 +33,7 @@ def run(test: Callable[[], Awaitable[None]]) -> None:
 
 def test_all_wait_for_one_look_up_however_long_it_takes(monkeypatch: pytest.MonkeyPatch) -> None:
     async def test() -> None:
-        names, host = Names(monkeypatch), Lookup("n1.example")
+        names, host = Names(monkeypatch), Resolver("n1.example")
         waiting = [asyncio.ensure_future(host.addresses()) for _ in range(3)]
         await asyncio.sleep(0.01)
         names.answer.set_result(["10.0.0.1", "10.0.0.2", "10.0.0.1"])
@@ -47,8 +47,8 @@ def test_what_was_found_is_good_enough_while_the_next_one_hangs(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     async def test() -> None:
-        monkeypatch.setattr(resolver, "KNOWN_S", 0.01)
-        names, host = Names(monkeypatch), Lookup("n1.example")
+        monkeypatch.setattr(resolver, "REFRESH_WAIT_S", 0.01)
+        names, host = Names(monkeypatch), Resolver("n1.example")
         names.answer.set_result(["10.0.0.1"])
         await host.addresses()
         names.answer = asyncio.get_running_loop().create_future()
@@ -63,11 +63,11 @@ def test_who_has_no_address_is_not_reached_and_an_address_needs_no_look_up(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     async def test() -> None:
-        names, host = Names(monkeypatch), Lookup("n1.example")
+        names, host = Names(monkeypatch), Resolver("n1.example")
         names.answer.set_exception(OSError("no such name"))
         with pytest.raises(OSError, match="no address of n1"):
             await host.addresses()
-        assert await Lookup("::1").addresses() == ["::1"]
+        assert await Resolver("::1").addresses() == ["::1"]
         assert names.asked == 1
 
     run(test)

@@ -7,8 +7,16 @@ from collections.abc import Callable
 from typing import TypeVar
 
 from dynakv.api.grpc import convert
-from dynakv.api.grpc.convert import observed
-from dynakv.api.grpc.handler import FULL, Context, Method, Refusal, submit, timeout_ms, unary
+from dynakv.api.grpc.convert import encode_previous
+from dynakv.api.grpc.handler import (
+    QUEUE_FULL,
+    Context,
+    ErrorResult,
+    Method,
+    submit,
+    timeout_ms,
+    unary,
+)
 from dynakv.core.statemachine.commands import (
     Append,
     Applied,
@@ -31,11 +39,11 @@ from dynakv.node.messages.client import (
 )
 from dynakv.v1 import kvstore_pb2 as pb
 
-_Written = TypeVar("_Written", pb.PutResponse, pb.DeleteResponse)
-_Applied = TypeVar("_Applied", pb.ExpireResponse, pb.PersistResponse)
+_WriteResponse = TypeVar("_WriteResponse", pb.PutResponse, pb.DeleteResponse)
+_ExpiryResponse = TypeVar("_ExpiryResponse", pb.ExpireResponse, pb.PersistResponse)
 
 
-class CommandMethods:
+class AtomicMethods:
     """Serves single commands and batches out of one node's inbox."""
 
     def __init__(self, inbox: Inbox, hlc: Callable[[], int]) -> None:
@@ -51,51 +59,53 @@ class CommandMethods:
             "Execute": unary(self.execute, pb.ExecuteRequest),
         }
 
-    async def put(self, request: pb.PutRequest, context: Context) -> pb.PutResponse | Refusal:
+    async def put(self, request: pb.PutRequest, context: Context) -> pb.PutResponse | ErrorResult:
         """Write one key under a condition or a request id."""
-        _check_plain("put", request)
-        operation = convert.put_of(
+        _reject_leaderless_options("put", request)
+        operation = convert.decode_put(
             "put",
             request.key,
             request.value,
             (request.ttl_ms, request.expires_at_ms),
             self._default_ttl_ms(request),
-            convert.condition_of("put", request),
+            convert.decode_condition("put", request),
             keep=request.keep_ttl,
         )
-        return await self._written(request, operation, context, pb.PutResponse)
+        return await self._run_write(request, operation, context, pb.PutResponse)
 
     async def delete(
         self, request: pb.DeleteRequest, context: Context
-    ) -> pb.DeleteResponse | Refusal:
+    ) -> pb.DeleteResponse | ErrorResult:
         """Delete one key under a condition or a request id."""
-        _check_plain("delete", request)
-        operation = Delete(request.key, convert.condition_of("delete", request))
-        return await self._written(request, operation, context, pb.DeleteResponse)
+        _reject_leaderless_options("delete", request)
+        operation = Delete(request.key, convert.decode_condition("delete", request))
+        return await self._run_write(request, operation, context, pb.DeleteResponse)
 
     async def expire(
         self, request: pb.ExpireRequest, context: Context
-    ) -> pb.ExpireResponse | Refusal:
+    ) -> pb.ExpireResponse | ErrorResult:
         """Change a deadline where it meets an option, or under a request id."""
-        _check_plain("expire", request)
+        _reject_leaderless_options("expire", request)
         times_ms = (request.ttl_ms, request.expires_at_ms)
-        operation = convert.expire_of("expire", request.key, times_ms, request.when)
-        return await self._applied(request, operation, context, pb.ExpireResponse)
+        operation = convert.decode_expire("expire", request.key, times_ms, request.when)
+        return await self._run_expiry_change(request, operation, context, pb.ExpireResponse)
 
     async def persist(
         self, request: pb.PersistRequest, context: Context
-    ) -> pb.PersistResponse | Refusal:
+    ) -> pb.PersistResponse | ErrorResult:
         """Take a deadline off under a request id."""
-        _check_plain("persist", request)
-        return await self._applied(request, Expire(request.key), context, pb.PersistResponse)
+        _reject_leaderless_options("persist", request)
+        return await self._run_expiry_change(
+            request, Expire(request.key), context, pb.PersistResponse
+        )
 
     async def append(
         self, request: pb.AppendRequest, context: Context
-    ) -> pb.AppendResponse | Refusal:
+    ) -> pb.AppendResponse | ErrorResult:
         """Add to the end of a value."""
         operation = Append(request.key, request.suffix, self._default_ttl_ms(request))
-        found = await self._one(request, operation, context)
-        if isinstance(found, Refusal):
+        found = await self._run_operation(request, operation, context)
+        if isinstance(found, ErrorResult):
             return found
         result, leader = found
         assert isinstance(result, Applied)
@@ -104,11 +114,11 @@ class CommandMethods:
 
     async def increment(
         self, request: pb.IncrementRequest, context: Context
-    ) -> pb.IncrementResponse | Refusal:
+    ) -> pb.IncrementResponse | ErrorResult:
         """Add to a number."""
         operation = Increment(request.key, request.amount, self._default_ttl_ms(request))
-        found = await self._one(request, operation, context)
-        if isinstance(found, Refusal):
+        found = await self._run_operation(request, operation, context)
+        if isinstance(found, ErrorResult):
             return found
         result, leader = found
         assert isinstance(result, Applied)
@@ -124,9 +134,9 @@ class CommandMethods:
 
     async def execute(
         self, request: pb.ExecuteRequest, context: Context
-    ) -> pb.ExecuteResponse | Refusal:
+    ) -> pb.ExecuteResponse | ErrorResult:
         """Run a batch."""
-        message = convert.execute_of(
+        message = convert.decode_execute(
             self._inbox,
             "batch",
             request.keyspace,
@@ -135,23 +145,23 @@ class CommandMethods:
             timeout_ms=timeout_ms(context),
         )
         part = await self._run(message)
-        if isinstance(part, Refusal):
+        if isinstance(part, ErrorResult):
             return part
         return pb.ExecuteResponse(
             hlc=self._hlc(),
-            result=convert.result_of(part.results[0], previous=request.previous),
+            result=convert.encode_batch_result(part.results[0], previous=request.previous),
             leader=part.leader,
         )
 
-    async def _written(
+    async def _run_write(
         self,
         request: pb.PutRequest | pb.DeleteRequest,
         operation: Operation,
         context: Context,
-        response: Callable[..., _Written],
-    ) -> _Written | Refusal:
-        found = await self._one(request, operation, context, previous=request.previous)
-        if isinstance(found, Refusal):
+        response: Callable[..., _WriteResponse],
+    ) -> _WriteResponse | ErrorResult:
+        found = await self._run_operation(request, operation, context, previous=request.previous)
+        if isinstance(found, ErrorResult):
             return found
         result, leader = found
         said = response(hlc=self._hlc(), leader=leader)
@@ -163,24 +173,24 @@ class CommandMethods:
             said.stamp.writer = result.writer
             seen = result.previous
         if request.previous:
-            said.previous.CopyFrom(observed(seen))
+            said.previous.CopyFrom(encode_previous(seen))
         return said
 
-    async def _applied(
+    async def _run_expiry_change(
         self,
         request: pb.ExpireRequest | pb.PersistRequest,
         operation: Operation,
         context: Context,
-        response: Callable[..., _Applied],
-    ) -> _Applied | Refusal:
-        found = await self._one(request, operation, context)
-        if isinstance(found, Refusal):
+        response: Callable[..., _ExpiryResponse],
+    ) -> _ExpiryResponse | ErrorResult:
+        found = await self._run_operation(request, operation, context)
+        if isinstance(found, ErrorResult):
             return found
         result, leader = found
         applied = isinstance(result, Applied) and result.took_effect
         return response(hlc=self._hlc(), applied=applied, leader=leader)
 
-    async def _one(
+    async def _run_operation(
         self,
         request: pb.PutRequest
         | pb.DeleteRequest
@@ -192,7 +202,7 @@ class CommandMethods:
         context: Context,
         *,
         previous: bool = False,
-    ) -> tuple[Applied | ConditionFailed, str] | Refusal:
+    ) -> tuple[Applied | ConditionFailed, str] | ErrorResult:
         """Return what became of the one operation, and the leader; else why nothing did."""
         request_id = request.request_id
         message = ExecuteRequest(
@@ -207,7 +217,7 @@ class CommandMethods:
             [request_id.first_attempt],
         )
         part = await self._run(message)
-        if isinstance(part, Refusal):
+        if isinstance(part, ErrorResult):
             return part
         result = part.results[0][0]
         match result:
@@ -222,16 +232,16 @@ class CommandMethods:
             case _:
                 raise AssertionError(result)
 
-    async def _run(self, message: ExecuteRequest) -> ExecuteResponse | Refusal:
+    async def _run(self, message: ExecuteRequest) -> ExecuteResponse | ErrorResult:
         collector = submit(self._inbox, message)
         if collector is None:
-            return FULL
+            return QUEUE_FULL
         part = (await collector.parts())[0]
         assert isinstance(part, ExecuteResponse | ErrorResponse)
         return part
 
 
-def _check_plain(
+def _reject_leaderless_options(
     name: str,
     request: pb.PutRequest | pb.DeleteRequest | pb.ExpireRequest | pb.PersistRequest,
 ) -> None:

@@ -6,14 +6,22 @@ The methods about keyspaces of KVStore: changes on their way to the node, and th
 from collections.abc import Callable
 from typing import Final, TypeVar
 
-from dynakv.api.grpc.handler import FULL, Context, Method, addressed, submit, timeout_ms, unary
+from dynakv.api.grpc.handler import (
+    QUEUE_FULL,
+    Context,
+    Method,
+    require_cluster,
+    submit,
+    timeout_ms,
+    unary,
+)
 from dynakv.codec.topology import (
-    alteration_of,
-    creation_of,
-    drop_of,
-    keyspace_message,
-    revert_of,
-    ring_change_of,
+    decode_alter_keyspace,
+    decode_change_ring,
+    decode_create_keyspace,
+    decode_drop_keyspace,
+    decode_revert_ring,
+    encode_keyspace,
 )
 from dynakv.core.topology.changes import LayoutChange
 from dynakv.core.topology.keyspace_changes import KeyspaceChange
@@ -24,14 +32,14 @@ from dynakv.v1 import cluster_pb2, keyspaces_pb2, ring_changes_pb2
 
 SERVICE: Final = cluster_pb2.DESCRIPTOR.services_by_name["Cluster"]
 
-CHANGE_MS = 10_000  # without a deadline of the caller: several disks have to answer
+CHANGE_TIMEOUT_MS = 10_000  # without a deadline of the caller: several disks have to answer
 
 
 async def change_layout(inbox: Inbox, change: LayoutChange) -> ChangeResponse | Failure:
     """Hand a change of the layout to the node; return what became of it."""
     collector = submit(inbox, change)
     if collector is None:
-        return FULL
+        return QUEUE_FULL
     (part,) = await collector.parts()
     if isinstance(part, ErrorResponse):
         return part.failure
@@ -59,37 +67,41 @@ class Cluster:
         inbox = self._inbox
         return {
             "CreateKeyspace": unary(
-                addressed(inbox, self.create), keyspaces_pb2.CreateKeyspaceRequest
+                require_cluster(inbox, self.create), keyspaces_pb2.CreateKeyspaceRequest
             ),
             "AlterKeyspace": unary(
-                addressed(inbox, self.alter), keyspaces_pb2.AlterKeyspaceRequest
+                require_cluster(inbox, self.alter), keyspaces_pb2.AlterKeyspaceRequest
             ),
-            "DropKeyspace": unary(addressed(inbox, self.drop), keyspaces_pb2.DropKeyspaceRequest),
-            "ListKeyspaces": unary(addressed(inbox, self.list), keyspaces_pb2.ListKeyspacesRequest),
-            "ChangeRing": unary(self.change, ring_changes_pb2.ChangeRingRequest),
-            "RevertRing": unary(self.revert, ring_changes_pb2.RevertRingRequest),
+            "DropKeyspace": unary(
+                require_cluster(inbox, self.drop), keyspaces_pb2.DropKeyspaceRequest
+            ),
+            "ListKeyspaces": unary(
+                require_cluster(inbox, self.list), keyspaces_pb2.ListKeyspacesRequest
+            ),
+            "ChangeRing": unary(self.change_ring, ring_changes_pb2.ChangeRingRequest),
+            "RevertRing": unary(self.revert_ring, ring_changes_pb2.RevertRingRequest),
         }
 
     async def create(
         self, request: keyspaces_pb2.CreateKeyspaceRequest, context: Context
     ) -> keyspaces_pb2.CreateKeyspaceResponse | Failure:
         """Add a keyspace."""
-        change = creation_of(request, timeout_ms(context) or CHANGE_MS)
-        return await self._change(change, keyspaces_pb2.CreateKeyspaceResponse)
+        change = decode_create_keyspace(request, timeout_ms(context) or CHANGE_TIMEOUT_MS)
+        return await self._change_keyspace(change, keyspaces_pb2.CreateKeyspaceResponse)
 
     async def alter(
         self, request: keyspaces_pb2.AlterKeyspaceRequest, context: Context
     ) -> keyspaces_pb2.AlterKeyspaceResponse | Failure:
         """Change what may change of a keyspace."""
-        change = alteration_of(request, timeout_ms(context) or CHANGE_MS)
-        return await self._change(change, keyspaces_pb2.AlterKeyspaceResponse)
+        change = decode_alter_keyspace(request, timeout_ms(context) or CHANGE_TIMEOUT_MS)
+        return await self._change_keyspace(change, keyspaces_pb2.AlterKeyspaceResponse)
 
     async def drop(
         self, request: keyspaces_pb2.DropKeyspaceRequest, context: Context
     ) -> keyspaces_pb2.DropKeyspaceResponse | Failure:
         """Remove a keyspace with all it holds."""
-        change = drop_of(request, timeout_ms(context) or CHANGE_MS)
-        return await self._change(change, keyspaces_pb2.DropKeyspaceResponse)
+        change = decode_drop_keyspace(request, timeout_ms(context) or CHANGE_TIMEOUT_MS)
+        return await self._change_keyspace(change, keyspaces_pb2.DropKeyspaceResponse)
 
     async def list(
         self, request: keyspaces_pb2.ListKeyspacesRequest, context: Context
@@ -104,30 +116,30 @@ class Cluster:
             epoch=layout.epoch,
             newest_epoch=node.newest_epoch,
             behind=[p.node_id for p in node.peers if p.epoch is None or p.epoch < layout.epoch],
-            keyspaces=[keyspace_message(keyspace) for keyspace in layout.keyspaces],
+            keyspaces=[encode_keyspace(keyspace) for keyspace in layout.keyspaces],
         )
 
-    async def change(
+    async def change_ring(
         self, request: ring_changes_pb2.ChangeRingRequest, context: Context
     ) -> ring_changes_pb2.ChangeRingResponse | Failure:
         """Stage changes of members, and apply what is staged where that is asked for."""
-        asked = ring_change_of(request, timeout_ms(context) or CHANGE_MS)
+        asked = decode_change_ring(request, timeout_ms(context) or CHANGE_TIMEOUT_MS)
         done = await change_layout(self._inbox, asked)
         if isinstance(done, Failure):
             return done
         return ring_changes_pb2.ChangeRingResponse(hlc=self._inbox.header().hlc, epoch=done.epoch)
 
-    async def revert(
+    async def revert_ring(
         self, request: ring_changes_pb2.RevertRingRequest, context: Context
     ) -> ring_changes_pb2.RevertRingResponse | Failure:
         """Lead a change back, or forget what is staged."""
-        asked = revert_of(request, timeout_ms(context) or CHANGE_MS)
+        asked = decode_revert_ring(request, timeout_ms(context) or CHANGE_TIMEOUT_MS)
         done = await change_layout(self._inbox, asked)
         if isinstance(done, Failure):
             return done
         return ring_changes_pb2.RevertRingResponse(hlc=self._inbox.header().hlc, epoch=done.epoch)
 
-    async def _change(
+    async def _change_keyspace(
         self, change: KeyspaceChange, response: Callable[..., _Response]
     ) -> _Response | Failure:
         done = await change_layout(self._inbox, change)

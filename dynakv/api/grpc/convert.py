@@ -41,7 +41,7 @@ from dynakv.interfaces import Inbox
 from dynakv.node.messages.client import ExecuteRequest
 from dynakv.v1 import kvstore_pb2 as pb
 
-_CURSOR_MARK: Final = b"\x01"  # the form of the cursor, so that it can change
+_CURSOR_VERSION: Final = b"\x01"  # the form of the cursor, so that it can change
 
 
 def check_times(name: str, times_ms: Sequence[int]) -> None:
@@ -55,7 +55,7 @@ def check_times(name: str, times_ms: Sequence[int]) -> None:
         raise UsageError(f"{name} is {least}; it must not be negative")
 
 
-def range_of(request: pb.ListRequest) -> tuple[bytes, bytes | None]:
+def decode_range(request: pb.ListRequest) -> tuple[bytes, bytes | None]:
     """Return the first key of a listing and the end it stays below, None for no end.
 
     Raises UsageError where both a prefix and a range are given.
@@ -73,26 +73,26 @@ def range_of(request: pb.ListRequest) -> tuple[bytes, bytes | None]:
     return prefix, stem[:-1] + bytes((stem[-1] + 1,)) if stem else None
 
 
-def cursor_of(after: bytes | None) -> bytes:
+def encode_cursor(after: bytes | None) -> bytes:
     """Return the cursor that goes on behind a key; empty on the last page."""
-    return b"" if after is None else _CURSOR_MARK + after
+    return b"" if after is None else _CURSOR_VERSION + after
 
 
-def after_of(cursor: bytes) -> bytes | None:
+def decode_cursor(cursor: bytes) -> bytes | None:
     """Return the key behind which a listing goes on; None for the first page.
 
     Raises UsageError for what no listing returned.
     """
     if not cursor:
         return None
-    if not cursor.startswith(_CURSOR_MARK) or len(cursor) > 1 + limits.api.KEY_BYTES_MAX:
+    if not cursor.startswith(_CURSOR_VERSION) or len(cursor) > 1 + limits.api.KEY_BYTES_MAX:
         raise UsageError(
             f"cursor: its {len(cursor)} bytes are none that a listing returned as next_cursor"
         )
     return cursor[1:]
 
 
-def deadline_ms(record: Record) -> int:
+def effective_expiry_ms(record: Record) -> int:
     """Return when a live record's value ends, 0 for never.
 
     A value written after its register's deadline has none (`core.record.is_expired`).
@@ -101,7 +101,7 @@ def deadline_ms(record: Record) -> int:
     return expiry_ms if expiry_ms > record.value_time >> 16 else NO_EXPIRY
 
 
-def observed(record: Record | None) -> pb.PreviousValue:
+def encode_previous(record: Record | None) -> pb.PreviousValue:
     """Return what was seen under a key before a write."""
     if record is None or record.value is None:
         return pb.PreviousValue()
@@ -109,7 +109,7 @@ def observed(record: Record | None) -> pb.PreviousValue:
         found=True,
         value=record.value,
         stamp=pb.Stamp(time=record.value_time, writer=record.value_writer),
-        expires_at_ms=deadline_ms(record),
+        expires_at_ms=effective_expiry_ms(record),
     )
 
 
@@ -125,7 +125,7 @@ def default_ttl_ms(inbox: Inbox, keyspace: str) -> int:
 # --- in --------------------------------------------------------------------------------------
 
 
-def execute_of(
+def decode_execute(
     inbox: Inbox,
     name: str,
     keyspace: str,
@@ -143,7 +143,7 @@ def execute_of(
     ids = [batch.request_id for batch in batches]
     return ExecuteRequest(
         keyspace,
-        [batch_of(f"{name}[{i}]", batch, ttl_ms) for i, batch in enumerate(batches)],
+        [decode_batch(f"{name}[{i}]", batch, ttl_ms) for i, batch in enumerate(batches)],
         [request_id.client for request_id in ids],
         [request_id.sequence for request_id in ids],
         [request_id.settled_below for request_id in ids],
@@ -154,17 +154,17 @@ def execute_of(
     )
 
 
-def batch_of(name: str, batch: pb.Batch, ttl_ms: int) -> tuple[Operation, ...]:
+def decode_batch(name: str, batch: pb.Batch, ttl_ms: int) -> tuple[Operation, ...]:
     """Return the operations of a batch; `ttl_ms` is the keyspace's own. Raises UsageError."""
     return tuple(
-        _operation(f"{name}.operations[{i}]", operation, ttl_ms)
+        _decode_operation(f"{name}.operations[{i}]", operation, ttl_ms)
         for i, operation in enumerate(batch.operations)
     )
 
 
-def _operation(name: str, wire: pb.Operation, default_ttl_ms: int) -> Operation:
+def _decode_operation(name: str, wire: pb.Operation, default_ttl_ms: int) -> Operation:
     kind = wire.WhichOneof("kind")
-    make = _MAKERS.get(str(kind))
+    make = _DECODERS.get(str(kind))
     if make is None:
         raise UsageError(f"{name} is of no kind that this node knows; nothing was done")
     operation = make(name, wire, default_ttl_ms)
@@ -173,20 +173,20 @@ def _operation(name: str, wire: pb.Operation, default_ttl_ms: int) -> Operation:
     raise UsageError(f"{name}.condition: only puts, deletes and reads take one, not {kind}")
 
 
-def _put(name: str, wire: pb.Operation, default_ttl_ms: int) -> Operation:
+def _decode_put_operation(name: str, wire: pb.Operation, default_ttl_ms: int) -> Operation:
     put = wire.put
-    return put_of(
+    return decode_put(
         name,
         wire.key,
         put.value,
         (put.ttl_ms, put.expires_at_ms),
         default_ttl_ms,
-        condition_of(name, wire),
+        decode_condition(name, wire),
         keep=put.keep_ttl,
     )
 
 
-def put_of(
+def decode_put(
     name: str,
     key: bytes,
     value: bytes,
@@ -209,7 +209,7 @@ def put_of(
     return Put(key, value, ttl_ms, expires_ms, condition)
 
 
-def expire_of(name: str, key: bytes, times_ms: tuple[int, int], when: int) -> Expire:
+def decode_expire(name: str, key: bytes, times_ms: tuple[int, int], when: int) -> Expire:
     """Return a change of expiry. Raises UsageError for two times or an unknown `when`."""
     ttl_ms, expires_ms = times_ms
     check_times(f"{name}.ttl_ms", (ttl_ms,))
@@ -222,44 +222,44 @@ def expire_of(name: str, key: bytes, times_ms: tuple[int, int], when: int) -> Ex
         raise UsageError(f"{name}.when is {when}, which this node does not know") from None
 
 
-def _delete(name: str, wire: pb.Operation, _: int) -> Operation:
-    return Delete(wire.key, condition_of(name, wire))
+def _decode_delete(name: str, wire: pb.Operation, _: int) -> Operation:
+    return Delete(wire.key, decode_condition(name, wire))
 
 
-def _append(_: str, wire: pb.Operation, default_ttl_ms: int) -> Operation:
+def _decode_append(_: str, wire: pb.Operation, default_ttl_ms: int) -> Operation:
     return Append(wire.key, wire.append, default_ttl_ms)
 
 
-def _overwrite(_: str, wire: pb.Operation, default_ttl_ms: int) -> Operation:
+def _decode_overwrite(_: str, wire: pb.Operation, default_ttl_ms: int) -> Operation:
     offset = min(wire.overwrite.offset, _OFFSET_MAX)
     return Overwrite(wire.key, offset, wire.overwrite.part, default_ttl_ms)
 
 
-def _increment(_: str, wire: pb.Operation, default_ttl_ms: int) -> Operation:
+def _decode_increment(_: str, wire: pb.Operation, default_ttl_ms: int) -> Operation:
     return Increment(wire.key, wire.increment, default_ttl_ms)
 
 
-def _expire(name: str, wire: pb.Operation, _: int) -> Operation:
+def _decode_expire_operation(name: str, wire: pb.Operation, _: int) -> Operation:
     expire = wire.expire
-    return expire_of(name, wire.key, (expire.ttl_ms, expire.expires_at_ms), expire.when)
+    return decode_expire(name, wire.key, (expire.ttl_ms, expire.expires_at_ms), expire.when)
 
 
-def _read(name: str, wire: pb.Operation, _: int) -> Operation:
-    return Read(wire.key, condition_of(name, wire))
+def _decode_read(name: str, wire: pb.Operation, _: int) -> Operation:
+    return Read(wire.key, decode_condition(name, wire))
 
 
-_MAKERS: Final[dict[str, Callable[[str, pb.Operation, int], Operation]]] = {
-    "put": _put,
-    "delete": _delete,
-    "append": _append,
-    "overwrite": _overwrite,
-    "increment": _increment,
-    "expire": _expire,
-    "read": _read,
+_DECODERS: Final[dict[str, Callable[[str, pb.Operation, int], Operation]]] = {
+    "put": _decode_put_operation,
+    "delete": _decode_delete,
+    "append": _decode_append,
+    "overwrite": _decode_overwrite,
+    "increment": _decode_increment,
+    "expire": _decode_expire_operation,
+    "read": _decode_read,
 }
 
 
-def condition_of(
+def decode_condition(
     name: str, request: pb.Operation | pb.PutRequest | pb.DeleteRequest
 ) -> Condition | None:
     """Return the condition of a request. Raises UsageError for one of an unknown kind."""
@@ -280,12 +280,12 @@ def condition_of(
 # --- out -------------------------------------------------------------------------------------
 
 
-def result_of(results: Sequence[OperationResult], *, previous: bool) -> pb.BatchResult:
+def encode_batch_result(results: Sequence[OperationResult], *, previous: bool) -> pb.BatchResult:
     """Return what became of a batch."""
-    return pb.BatchResult(results=[_result(result, previous=previous) for result in results])
+    return pb.BatchResult(results=[_encode_result(result, previous=previous) for result in results])
 
 
-def _result(result: commands.OperationResult, *, previous: bool) -> pb.OperationResult:
+def _encode_result(result: commands.OperationResult, *, previous: bool) -> pb.OperationResult:
     kinds = pb.OperationResult
     match result:
         case Applied():
@@ -293,11 +293,11 @@ def _result(result: commands.OperationResult, *, previous: bool) -> pb.Operation
                 kind=kinds.KIND_APPLIED,
                 applied=result.took_effect,
                 stamp=pb.Stamp(time=result.time, writer=result.writer),
-                previous=observed(result.previous) if previous else None,
+                previous=encode_previous(result.previous) if previous else None,
                 number=result.number,
             )
         case ConditionFailed():
-            seen = observed(result.current) if previous else None
+            seen = encode_previous(result.current) if previous else None
             return pb.OperationResult(kind=kinds.KIND_CONDITION_FAILED, previous=seen)
         case InvalidOperation():
             return pb.OperationResult(kind=kinds.KIND_INVALID_OPERATION, reason=result.reason)

@@ -31,43 +31,45 @@ from dynakv.interfaces import Inbox
 from dynakv.node.messages.client import ClientRequest, ClientResponse, ErrorResponse
 from dynakv.v1 import kvstore_pb2 as pb
 
-FULL = Failure(ErrorKind.EXHAUSTED, "this node has too many unfinished requests; come back later")
+QUEUE_FULL = Failure(
+    ErrorKind.EXHAUSTED, "this node has too many unfinished requests; come back later"
+)
 
 
-class Collector:
+class ResponseCollector:
     """Waits until every entry of a message is answered: one future a message, none a key.
 
     A caller that goes away leaves nothing behind but this object, which the node lets go of with
     the last part.
     """
 
-    __slots__ = ("_missing", "_parts", "_whole")
+    __slots__ = ("_complete", "_missing", "_parts")
 
     def __init__(self, entries: int) -> None:
         """Wait for so many entries; at least one."""
         assert entries > 0
         self._missing = entries
         self._parts: list[ClientResponse] = []
-        self._whole: asyncio.Future[list[ClientResponse]] = (
+        self._complete: asyncio.Future[list[ClientResponse]] = (
             asyncio.get_running_loop().create_future()
         )
 
-    def take(self, part: ClientResponse) -> None:
+    def add(self, part: ClientResponse) -> None:
         """Add a part; called by the node."""
         self._parts.append(part)
         self._missing -= len(part.entries)
-        if self._missing <= 0 and not self._whole.done():  # done: the caller has gone away
-            self._whole.set_result(self._parts)
+        if self._missing <= 0 and not self._complete.done():  # done: the caller has gone away
+            self._complete.set_result(self._parts)
 
     async def parts(self) -> list[ClientResponse]:
         """Return the answer once it is complete."""
-        return await self._whole
+        return await self._complete
 
 
-def submit(inbox: Inbox, message: ClientRequest, entries: int = 1) -> Collector | None:
+def submit(inbox: Inbox, message: ClientRequest, entries: int = 1) -> ResponseCollector | None:
     """Hand a message of so many entries to the node; None where its queue is full."""
-    collector = Collector(entries)
-    return collector if inbox.client(message, collector.take) else None
+    collector = ResponseCollector(entries)
+    return collector if inbox.client(message, collector.add) else None
 
 
 DOMAIN: Final = "dynakv"
@@ -91,14 +93,14 @@ _RETRIES: Final[dict[ErrorKind, str]] = {
     ErrorKind.TIMEOUT: _SAFE,
     ErrorKind.UNKNOWN: _SAME_STAMP,
 }
-_RETRIES_OUT: Final = {
+_RETRY_TO_PROTO: Final = {
     _NEVER: pb.RETRY_NEVER,
     _SAFE: pb.RETRY_SAFE,
     _SAME_STAMP: pb.RETRY_SAME_STAMP,
 }
 
 
-def details_of(failure: Failure, leader: str = "") -> bytes:
+def encode_status(failure: Failure, leader: str = "") -> bytes:
     """Return the serialised google.rpc.Status of a failure; `leader` is the node to ask instead."""
     info = AnyMessage()
     metadata = {"retry": _RETRIES[failure.kind]}
@@ -122,7 +124,7 @@ async def abort(
     leader: str = "",
 ) -> Never:
     """End a call with a failure; raises what gRPC ends calls with."""
-    details = ((DETAILS_KEY, details_of(failure, leader)),)
+    details = ((DETAILS_KEY, encode_status(failure, leader)),)
     await context.abort(CODES[failure.kind], failure.reason, details)
 
 
@@ -133,7 +135,7 @@ def entry_errors(entries: Iterable[int], failure: Failure, leader: str = "") -> 
         code=_number(CODES[failure.kind]),
         reason=failure.kind.name,
         message=failure.reason,
-        retry=_RETRIES_OUT[_RETRIES[failure.kind]],
+        retry=_RETRY_TO_PROTO[_RETRIES[failure.kind]],
         leader=leader,
     )
 
@@ -146,8 +148,8 @@ def _number(code: StatusCode) -> int:
 Context = ServicerContext[Any, Any]
 Method: TypeAlias = "RpcMethodHandler[Any, Any]"  # generic for the type checker only
 Request = TypeVar("Request", bound=Message)
-Refusal = Failure | ErrorResponse
-Serve = Callable[[Request, Context], Awaitable[Message | Refusal]]
+ErrorResult = Failure | ErrorResponse
+Serve = Callable[[Request, Context], Awaitable[Message | ErrorResult]]
 
 
 def unary(method: Serve[Request], request_type: type[Request]) -> Method:
@@ -173,23 +175,23 @@ def unary(method: Serve[Request], request_type: type[Request]) -> Method:
     return unary_unary_rpc_method_handler(serve)
 
 
-def addressed(inbox: Inbox, method: Serve[Request]) -> Serve[Request]:
+def require_cluster(inbox: Inbox, method: Serve[Request]) -> Serve[Request]:
     """Let `method` serve only requests for this cluster, and those that do not say for which.
 
     Who has not heard yet that the cluster was recovered names a former one.
     """
 
-    async def serve(request: Request, context: Context) -> Message | Refusal:
+    async def serve(request: Request, context: Context) -> Message | ErrorResult:
         wanted = cast("Any", request).cluster_id
         own = inbox.layout().cluster_id
         if wanted and wanted != own and wanted not in inbox.former_clusters():
-            return _meant_for_others(inbox, wanted)
+            return _wrong_cluster(inbox, wanted)
         return await method(request, context)
 
     return serve
 
 
-def _meant_for_others(inbox: Inbox, wanted: int) -> Failure:
+def _wrong_cluster(inbox: Inbox, wanted: int) -> Failure:
     header = inbox.header()
     return Failure(
         ErrorKind.UNAVAILABLE,

@@ -19,25 +19,25 @@ from dynakv.interfaces import Inbox
 from dynakv.v1 import node_internal_pb2 as pb
 
 
-class Candidates:
+class JoinRequests:
     """Those of which one node has heard of late; serves NodeInternal's AddNode."""
 
     def __init__(self, inbox: Inbox, mono_s: Callable[[], float] = time.monotonic) -> None:
         """Begin with nobody; `inbox` is the node that admits."""
         self._inbox = inbox
         self._mono_s = mono_s
-        self._heard: dict[NodeId, tuple[Member, float]] = {}
+        self._requests: dict[NodeId, tuple[Member, float]] = {}
 
-    def waiting(self) -> list[Member]:
+    def pending(self) -> list[Member]:
         """Return who announced itself of late and is no member, sorted by id."""
         since_s = self._mono_s() - limits.topology.JOIN_REQUEST_TTL_MS / 1000
         members = {member.node_id for member in self._inbox.layout().members}
-        self._heard = {
+        self._requests = {
             node_id: (member, heard_s)
-            for node_id, (member, heard_s) in sorted(self._heard.items())
+            for node_id, (member, heard_s) in sorted(self._requests.items())
             if heard_s >= since_s and node_id not in members
         }
-        return [member for member, _ in self._heard.values()]
+        return [member for member, _ in self._requests.values()]
 
     async def add_node(
         self, request: pb.AddNodeRequest, context: Context
@@ -50,23 +50,25 @@ class Candidates:
                 f"{request.node_id!r} speaks version {request.version} of the nodes' protocol and"
                 f" this cluster version {ours}: run the same DynaKV on all nodes"
             )
-        member = _member_of(request)
-        taken = _taken(self._inbox.layout(), member, self._is_up)
+        member = _decode_member(request)
+        taken = _find_conflict(self._inbox.layout(), member, self._is_up)
         if taken is not None:
             return taken
         waits_for = ""
-        if not _has(self._inbox.layout(), member):
-            self._remember(member)
+        if not _is_member(self._inbox.layout(), member):
+            self._record(member)
             waits_for = "an operator"
-            former = _at(self._inbox.layout(), member.address)
+            former = _member_at(self._inbox.layout(), member.address)
             if former is not None:
                 waits_for = f"an operator: {former} had its address; replace {former}, or remove it"
             elif request.admit:
-                change = ChangeRing((Join(member),), apply=True, alone=True, timeout_ms=_ADMIT_MS)
+                change = ChangeRing(
+                    (Join(member),), apply=True, alone=True, timeout_ms=_ADMIT_TIMEOUT_MS
+                )
                 done = await change_layout(self._inbox, change)
                 if not isinstance(done, Failure):
                     waits_for = ""
-                elif not _has(self._inbox.layout(), member):
+                elif not _is_member(self._inbox.layout(), member):
                     if done.kind is ErrorKind.INVALID:
                         return done
                     waits_for = done.reason
@@ -77,15 +79,15 @@ class Candidates:
         view = self._inbox.member_views().get(node_id)
         return view is not None and view.up
 
-    def _remember(self, member: Member) -> None:
-        if member.node_id in self._heard or len(self._heard) < limits.topology.MEMBERS_MAX:
-            self._heard[member.node_id] = (member, self._mono_s())
+    def _record(self, member: Member) -> None:
+        if member.node_id in self._requests or len(self._requests) < limits.topology.MEMBERS_MAX:
+            self._requests[member.node_id] = (member, self._mono_s())
 
 
-_ADMIT_MS = 5_000  # of one attempt; who joins asks again
+_ADMIT_TIMEOUT_MS = 5_000  # of one attempt; who joins asks again
 
 
-def _member_of(request: pb.AddNodeRequest) -> Member:
+def _decode_member(request: pb.AddNodeRequest) -> Member:
     try:
         host, port = parse_address(request.address)
     except ValueError as error:
@@ -96,16 +98,16 @@ def _member_of(request: pb.AddNodeRequest) -> Member:
     return Member(node_id, request.address, request.zone, request.region, request.weight)
 
 
-def _has(layout: Layout, member: Member) -> bool:
+def _is_member(layout: Layout, member: Member) -> bool:
     return any(known.node_id == member.node_id for known in layout.members)
 
 
-def _at(layout: Layout, address: str) -> NodeId | None:
+def _member_at(layout: Layout, address: str) -> NodeId | None:
     """Return the member that has an address."""
     return next((known.node_id for known in layout.members if known.address == address), None)
 
 
-def _taken(layout: Layout, member: Member, up: Callable[[NodeId], bool]) -> Failure | None:
+def _find_conflict(layout: Layout, member: Member, up: Callable[[NodeId], bool]) -> Failure | None:
     """Return why the cluster cannot have this node, if another one has its name or its place.
 
     At the address of a member that is down a node may wait: its machine may have got a new one.

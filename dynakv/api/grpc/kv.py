@@ -10,29 +10,29 @@ from collections.abc import Callable
 from typing import Final
 
 from dynakv.api.grpc import pipeline
-from dynakv.api.grpc.atomic import CommandMethods
+from dynakv.api.grpc.atomic import AtomicMethods
 from dynakv.api.grpc.convert import (
-    after_of,
     check_times,
-    cursor_of,
-    deadline_ms,
-    observed,
-    range_of,
+    decode_cursor,
+    decode_range,
+    effective_expiry_ms,
+    encode_cursor,
+    encode_previous,
 )
 from dynakv.api.grpc.handler import (
-    FULL,
+    QUEUE_FULL,
     Context,
+    ErrorResult,
     Method,
-    Refusal,
-    addressed,
+    require_cluster,
     submit,
     timeout_ms,
     unary,
 )
-from dynakv.api.grpc.join import Candidates
-from dynakv.api.grpc.pipeline import Held
+from dynakv.api.grpc.join import JoinRequests
+from dynakv.api.grpc.pipeline import OverflowCache
 from dynakv.api.grpc.ring_state import RingState
-from dynakv.codec.topology import level_of
+from dynakv.codec.topology import decode_level
 from dynakv.core.record import Record
 from dynakv.core.topology.layout import DEFAULT_KEYSPACE
 from dynakv.errors import UsageError
@@ -55,7 +55,7 @@ from dynakv.node.messages.client import (
 from dynakv.v1 import kvstore_pb2 as pb
 from dynakv.v1 import ring_pb2
 
-ClientPart = (
+_SuccessResponse = (
     PutResponse
     | GetResponse
     | ExpireResponse
@@ -75,41 +75,41 @@ class KVStore:
         self,
         inbox: Inbox,
         wall_ms: Callable[[], int] = lambda: time.time_ns() // 1_000_000,
-        candidates: Candidates | None = None,
+        join_requests: JoinRequests | None = None,
     ) -> None:
         """Serve `inbox`; `wall_ms` is the wall clock that a handshake shows."""
         self._inbox = inbox
         self._wall_ms = wall_ms
-        self._ring_state = RingState(inbox, candidates)
-        self._held = Held()
-        self._commands = CommandMethods(inbox, self._hlc)
+        self._ring_state = RingState(inbox, join_requests)
+        self._overflow = OverflowCache()
+        self._atomic = AtomicMethods(inbox, self._hlc)
 
     def handlers(self) -> dict[str, Method]:
         """Return the handler of each method of the service."""
-        ring_state = addressed(self._inbox, self._ring_state.get)
+        ring_state = require_cluster(self._inbox, self._ring_state.get)
         return {
             "Put": unary(self.put, pb.PutRequest),
             "Get": unary(self.get, pb.GetRequest),
             "Delete": unary(self.delete, pb.DeleteRequest),
             "Expire": unary(self.expire, pb.ExpireRequest),
             "Persist": unary(self.persist, pb.PersistRequest),
-            "List": unary(addressed(self._inbox, self.list), pb.ListRequest),
-            "Pipeline": unary(addressed(self._inbox, self.pipeline), pb.PipelineRequest),
+            "List": unary(require_cluster(self._inbox, self.list), pb.ListRequest),
+            "Pipeline": unary(require_cluster(self._inbox, self.pipeline), pb.PipelineRequest),
             "Handshake": unary(self.handshake, pb.HandshakeRequest),
             "GetRingState": unary(ring_state, ring_pb2.GetRingStateRequest),
-            **self._commands.handlers(),
+            **self._atomic.handlers(),
         }
 
-    async def put(self, request: pb.PutRequest, context: Context) -> pb.PutResponse | Refusal:
+    async def put(self, request: pb.PutRequest, context: Context) -> pb.PutResponse | ErrorResult:
         """Write one key."""
         if request.HasField("condition") or request.HasField("request_id"):
-            return await self._commands.put(request, context)
+            return await self._atomic.put(request, context)
         expiry_ms = request.expires_at_ms
         if request.ttl_ms or expiry_ms or request.keep_ttl:
             _check_expiry(request.ttl_ms, expiry_ms, keep=request.keep_ttl)
             expiry_ms = KEEP_EXPIRY if request.keep_ttl else expiry_ms
         stamped = request.HasField("stamp")
-        part = await self._ask(
+        part = await self._submit(
             PutRequest(
                 request.keyspace or DEFAULT_KEYSPACE,
                 [request.key],
@@ -118,128 +118,130 @@ class KVStore:
                 [expiry_ms] if expiry_ms else None,
                 [request.stamp.time] if stamped else None,
                 [request.stamp.writer] if stamped else None,
-                level_of(request.level),
+                decode_level(request.level),
                 request.w,
                 request.previous,
                 timeout_ms(context),
             )
         )
-        if isinstance(part, Refusal):
+        if isinstance(part, ErrorResult):
             return part
         assert isinstance(part, PutResponse)
         return pb.PutResponse(
             hlc=self._hlc(),
             stamp=pb.Stamp(time=part.times[0], writer=part.writers[0]),
-            previous=_previous(part),
+            previous=_encode_previous(part),
         )
 
-    async def get(self, request: pb.GetRequest, context: Context) -> pb.GetResponse | Refusal:
+    async def get(self, request: pb.GetRequest, context: Context) -> pb.GetResponse | ErrorResult:
         """Read one key."""
-        part = await self._ask(
+        part = await self._submit(
             GetRequest(
                 request.keyspace or DEFAULT_KEYSPACE,
                 [request.key],
-                level_of(request.level),
+                decode_level(request.level),
                 request.r,
                 timeout_ms(context),
                 request.max_age_ms if request.HasField("max_age_ms") else None,
             )
         )
-        if isinstance(part, Refusal):
+        if isinstance(part, ErrorResult):
             return part
         assert isinstance(part, GetResponse)
-        return _found(self._hlc(), part.records[0], part.leader)
+        return _encode_get_response(self._hlc(), part.records[0], part.leader)
 
     async def delete(
         self, request: pb.DeleteRequest, context: Context
-    ) -> pb.DeleteResponse | Refusal:
+    ) -> pb.DeleteResponse | ErrorResult:
         """Delete one key."""
         if request.HasField("condition") or request.HasField("request_id"):
-            return await self._commands.delete(request, context)
+            return await self._atomic.delete(request, context)
         stamped = request.HasField("stamp")
-        part = await self._ask(
+        part = await self._submit(
             PutRequest(
                 request.keyspace or DEFAULT_KEYSPACE,
                 [request.key],
                 [None],
                 times=[request.stamp.time] if stamped else None,
                 writers=[request.stamp.writer] if stamped else None,
-                level=level_of(request.level),
+                level=decode_level(request.level),
                 w=request.w,
                 previous=request.previous,
                 timeout_ms=timeout_ms(context),
             )
         )
-        if isinstance(part, Refusal):
+        if isinstance(part, ErrorResult):
             return part
         assert isinstance(part, PutResponse)
         return pb.DeleteResponse(
             hlc=self._hlc(),
             stamp=pb.Stamp(time=part.times[0], writer=part.writers[0]),
-            previous=_previous(part),
+            previous=_encode_previous(part),
         )
 
     async def expire(
         self, request: pb.ExpireRequest, context: Context
-    ) -> pb.ExpireResponse | Refusal:
+    ) -> pb.ExpireResponse | ErrorResult:
         """Set the deadline of one key."""
         ttl_ms, expires_at_ms = request.ttl_ms, request.expires_at_ms
         _check_expiry(ttl_ms, expires_at_ms, keep=False)
         if not ttl_ms and not expires_at_ms:
             raise UsageError("expire needs ttl_ms or expires_at_ms above 0; Persist removes both")
         if request.when or request.HasField("request_id"):
-            return await self._commands.expire(request, context)
-        part = await self._ask(
+            return await self._atomic.expire(request, context)
+        part = await self._submit(
             ExpireRequest(
                 request.keyspace or DEFAULT_KEYSPACE,
                 [request.key],
                 [ttl_ms] if ttl_ms else None,
                 [expires_at_ms] if expires_at_ms else None,
-                level_of(request.level),
+                decode_level(request.level),
                 request.w,
                 timeout_ms(context),
             )
         )
-        if isinstance(part, Refusal):
+        if isinstance(part, ErrorResult):
             return part
         assert isinstance(part, ExpireResponse)
         return pb.ExpireResponse(hlc=self._hlc(), applied=part.applied[0])
 
     async def persist(
         self, request: pb.PersistRequest, context: Context
-    ) -> pb.PersistResponse | Refusal:
+    ) -> pb.PersistResponse | ErrorResult:
         """Remove the deadline of one key."""
         if request.HasField("request_id"):
-            return await self._commands.persist(request, context)
-        part = await self._ask(
+            return await self._atomic.persist(request, context)
+        part = await self._submit(
             ExpireRequest(
                 request.keyspace or DEFAULT_KEYSPACE,
                 [request.key],
-                level=level_of(request.level),
+                level=decode_level(request.level),
                 w=request.w,
                 timeout_ms=timeout_ms(context),
             )
         )
-        if isinstance(part, Refusal):
+        if isinstance(part, ErrorResult):
             return part
         assert isinstance(part, ExpireResponse)
         return pb.PersistResponse(hlc=self._hlc(), applied=part.applied[0])
 
-    async def list(self, request: pb.ListRequest, context: Context) -> pb.ListResponse | Refusal:
+    async def list(
+        self, request: pb.ListRequest, context: Context
+    ) -> pb.ListResponse | ErrorResult:
         """List a page of keys."""
-        start, end = range_of(request)
-        part = await self._ask(
+        start, end = decode_range(request)
+        part = await self._submit(
             ListRequest(
                 request.keyspace or DEFAULT_KEYSPACE,
                 start,
                 end,
-                after_of(request.cursor),
+                decode_cursor(request.cursor),
                 request.limit,
                 request.keys_only,
                 timeout_ms(context),
             )
         )
-        if isinstance(part, Refusal):
+        if isinstance(part, ErrorResult):
             return part
         assert isinstance(part, ListResponse)
         return pb.ListResponse(
@@ -249,19 +251,21 @@ class KVStore:
                     key=record.key,
                     value=record.value or b"",
                     stamp=pb.Stamp(time=record.value_time, writer=record.value_writer),
-                    expires_at_ms=deadline_ms(record),
+                    expires_at_ms=effective_expiry_ms(record),
                 )
                 for record in part.records
             ],
-            next_cursor=cursor_of(part.next),
+            next_cursor=encode_cursor(part.next),
         )
 
     async def pipeline(
         self, request: pb.PipelineRequest, context: Context
-    ) -> pb.PipelineResponse | Refusal:
+    ) -> pb.PipelineResponse | ErrorResult:
         """Run many requests."""
-        results = await pipeline.run(self._inbox, request, lambda: timeout_ms(context), self._held)
-        if isinstance(results, Refusal):
+        results = await pipeline.run(
+            self._inbox, request, lambda: timeout_ms(context), self._overflow
+        )
+        if isinstance(results, ErrorResult):
             return results
         return pb.PipelineResponse(hlc=self._hlc(), results=results)
 
@@ -280,10 +284,10 @@ class KVStore:
             former_cluster_ids=self._inbox.former_clusters(),
         )
 
-    async def _ask(self, message: ClientRequest) -> ClientPart | Refusal:
+    async def _submit(self, message: ClientRequest) -> _SuccessResponse | ErrorResult:
         collector = submit(self._inbox, message)
         if collector is None:
-            return FULL
+            return QUEUE_FULL
         return (await collector.parts())[0]
 
     def _hlc(self) -> int:
@@ -297,11 +301,11 @@ def _check_expiry(ttl_ms: int, expires_at_ms: int, *, keep: bool) -> None:
         raise UsageError("at most one of ttl_ms, expires_at_ms and keep_ttl may be given")
 
 
-def _previous(part: PutResponse) -> pb.PreviousValue | None:
-    return None if part.previous is None else observed(part.previous[0])
+def _encode_previous(part: PutResponse) -> pb.PreviousValue | None:
+    return None if part.previous is None else encode_previous(part.previous[0])
 
 
-def _found(hlc: int, record: Record | None, leader: str) -> pb.GetResponse:
+def _encode_get_response(hlc: int, record: Record | None, leader: str) -> pb.GetResponse:
     if record is None:
         return pb.GetResponse(hlc=hlc, leader=leader)
     stamp = pb.Stamp(time=record.value_time, writer=record.value_writer)
@@ -312,6 +316,6 @@ def _found(hlc: int, record: Record | None, leader: str) -> pb.GetResponse:
         found=True,
         value=record.value,
         stamp=stamp,
-        expires_at_ms=deadline_ms(record),
+        expires_at_ms=effective_expiry_ms(record),
         leader=leader,
     )

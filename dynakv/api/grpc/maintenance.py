@@ -17,7 +17,7 @@ from collections.abc import Callable
 from typing import Any, Final
 
 from dynakv import limits
-from dynakv.api.grpc.handler import FULL, Context, Method, timeout_ms, unary
+from dynakv.api.grpc.handler import QUEUE_FULL, Context, Method, timeout_ms, unary
 from dynakv.core.record import Record, is_expired
 from dynakv.core.topology.layout import (
     DEFAULT_KEYSPACE,
@@ -50,14 +50,14 @@ def handlers(
         wall_ms: Returns the wall-clock time in Unix milliseconds.
         snapshots: The node's snapshots. If None, the snapshot methods are not served.
     """
-    status, tasks, raft = NodeStatus(inbox, wall_ms), NodeTasks(inbox), NodeRaft(inbox)
+    status, tasks, raft = StatusMethods(inbox, wall_ms), TaskMethods(inbox), RaftMethods(inbox)
     methods = {
         "GetNodeStatus": unary(status.get, pb.GetNodeStatusRequest),
         "InspectKey": unary(status.inspect, pb.InspectKeyRequest),
         "ListTasks": unary(tasks.list, tasks_pb2.ListTasksRequest),
         "StartRepair": unary(tasks.repair, tasks_pb2.StartRepairRequest),
         "PauseRepair": unary(tasks.pause, tasks_pb2.PauseRepairRequest),
-        "AcceptDataLoss": unary(tasks.accept_loss, tasks_pb2.AcceptDataLossRequest),
+        "AcceptDataLoss": unary(tasks.accept_data_loss, tasks_pb2.AcceptDataLossRequest),
         "ListRaftGroups": unary(raft.list, raft_pb2.ListRaftGroupsRequest),
         "TakeLeadership": unary(raft.take, raft_pb2.TakeLeadershipRequest),
         "RebalanceLeaders": unary(raft.rebalance, raft_pb2.RebalanceLeadersRequest),
@@ -79,7 +79,7 @@ _TASK_STATES: Final = {
 }
 
 
-class NodeTasks:
+class TaskMethods:
     """Answers for one node."""
 
     def __init__(self, inbox: Inbox) -> None:
@@ -94,7 +94,7 @@ class NodeTasks:
         figures, paused = self._inbox.tasks()
         return tasks_pb2.ListTasksResponse(
             node_id=self._inbox.header().node_id,
-            tasks=list(map(_task, figures)),
+            tasks=list(map(_encode_task, figures)),
             repair_paused=paused,
         )
 
@@ -104,7 +104,7 @@ class NodeTasks:
         """Begin to compare with every peer. Raises UsageError for what does not exist."""
         del context
         group = request.group if request.HasField("group") else None
-        keyspace_id = keyspace_id_of(self._inbox.layout(), request.keyspace, group)
+        keyspace_id = resolve_keyspace_id(self._inbox.layout(), request.keyspace, group)
         ids = self._inbox.repair(keyspace_id, group)
         return tasks_pb2.StartRepairResponse(node_id=self._inbox.header().node_id, task_ids=ids)
 
@@ -116,19 +116,19 @@ class NodeTasks:
         self._inbox.pause_repair(paused=request.paused)
         return tasks_pb2.PauseRepairResponse(node_id=self._inbox.header().node_id)
 
-    async def accept_loss(
+    async def accept_data_loss(
         self, request: tasks_pb2.AcceptDataLossRequest, context: object
     ) -> tasks_pb2.AcceptDataLossResponse:
         """Let groups that recover answer, and damaged rows be healed, with what there is."""
         del context
         groups, rows = self._inbox.accept_loss(
-            keyspace_id_of(self._inbox.layout(), request.keyspace, None)
+            resolve_keyspace_id(self._inbox.layout(), request.keyspace, None)
         )
         node_id = self._inbox.header().node_id
         return tasks_pb2.AcceptDataLossResponse(node_id=node_id, groups=groups, corrupt_rows=rows)
 
 
-def keyspace_id_of(layout: Layout, name: str, group: int | None) -> int | None:
+def resolve_keyspace_id(layout: Layout, name: str, group: int | None) -> int | None:
     """Return the id of a keyspace, None for no name. Raises UsageError for what does not exist."""
     if not name:
         if group is not None:
@@ -144,7 +144,7 @@ def keyspace_id_of(layout: Layout, name: str, group: int | None) -> int | None:
     return int(keyspace.keyspace_id)
 
 
-def _task(figures: TaskStatus) -> tasks_pb2.Task:
+def _encode_task(figures: TaskStatus) -> tasks_pb2.Task:
     return tasks_pb2.Task(
         task_id=figures.task_id,
         kind=figures.kind,
@@ -160,7 +160,7 @@ def _task(figures: TaskStatus) -> tasks_pb2.Task:
     )
 
 
-class NodeRaft:
+class RaftMethods:
     """Answers for one node."""
 
     def __init__(self, inbox: Inbox) -> None:
@@ -174,7 +174,7 @@ class NodeRaft:
         del context
         self._raft_keyspace(request.keyspace, None)
         groups = [
-            _group(figures)
+            _encode_raft_group(figures)
             for figures in self._inbox.raft_figures()
             if request.keyspace in ("", figures.keyspace)
         ]
@@ -210,7 +210,7 @@ class NodeRaft:
 
     def _raft_keyspace(self, name: str, group: int | None) -> int | None:
         layout = self._inbox.layout()
-        keyspace_id = keyspace_id_of(layout, name, group)
+        keyspace_id = resolve_keyspace_id(layout, name, group)
         keyspace = layout.keyspace(name) if name else None
         if keyspace is not None and keyspace.settings.mode is not Mode.RAFT:
             mode = keyspace.settings.mode.value
@@ -218,7 +218,7 @@ class NodeRaft:
         return keyspace_id
 
 
-def _group(figures: RaftStatus) -> raft_pb2.RaftGroup:
+def _encode_raft_group(figures: RaftStatus) -> raft_pb2.RaftGroup:
     followers = [
         raft_pb2.RaftFollower(node_id=f.node_id, match=f.match, state=f.state, learner=f.learner)
         for f in figures.followers
@@ -229,21 +229,23 @@ def _group(figures: RaftStatus) -> raft_pb2.RaftGroup:
     return raft_pb2.RaftGroup(**fields, followers=followers)
 
 
-_DAMAGED: Final = (KeyStatus.CORRUPT, KeyStatus.CORRUPT_REPAIRABLE)
+_CORRUPT_STATUSES: Final = (KeyStatus.CORRUPT, KeyStatus.CORRUPT_REPAIRABLE)
 
 
-class NodeStatus:
+class StatusMethods:
     """Answers for one node."""
 
     def __init__(
         self,
         inbox: Inbox,
         wall_ms: Callable[[], int],
-        disk_ms: int = limits.api.STATUS_DISK_TIMEOUT_MS,
+        disk_timeout_ms: int = limits.api.STATUS_DISK_TIMEOUT_MS,
     ) -> None:
-        """Serve `inbox`; `wall_ms` is the wall clock, `disk_ms` how long to wait for the disk."""
+        """Serve `inbox`; `wall_ms` is the wall clock, `disk_timeout_ms` how long to wait for the
+        disk.
+        """
         self._inbox = inbox
-        self._disk_ms = disk_ms
+        self._disk_timeout_ms = disk_timeout_ms
         self._wall_ms = wall_ms
 
     async def get(
@@ -251,25 +253,25 @@ class NodeStatus:
     ) -> pb.GetNodeStatusResponse:
         """Return what the node knows of itself."""
         del request, context
-        response = _status_of(self._inbox.figures(), self._inbox.header(), self._wall_ms())
+        response = _encode_status(self._inbox.figures(), self._inbox.header(), self._wall_ms())
         # A node whose disk hangs or failed still tells the rest.
         with contextlib.suppress(TimeoutError, StorageError):
-            async with asyncio.timeout(self._disk_ms / 1000):
-                response.store.CopyFrom(_store_status_of(await self._inbox.store_figures()))
+            async with asyncio.timeout(self._disk_timeout_ms / 1000):
+                response.store.CopyFrom(_encode_store_stats(await self._inbox.store_figures()))
         return response
 
     async def inspect(
         self, request: pb.InspectKeyRequest, context: Context
     ) -> pb.InspectKeyResponse | Failure:
         """Return what the node itself holds under a key."""
-        keyspace = _keyspace(self._inbox.layout(), request.keyspace or DEFAULT_KEYSPACE)
+        keyspace = _find_keyspace(self._inbox.layout(), request.keyspace or DEFAULT_KEYSPACE)
         key = request.key
         if not 1 <= len(key) <= limits.api.KEY_BYTES_MAX:
             raise UsageError(
                 f"key has {len(key)} bytes: 1 to {limits.api.KEY_BYTES_MAX} bytes are allowed"
             )
         header = self._inbox.header()
-        reply = await self._own(
+        reply = await self._read_local_replica(
             header, ReplicaReadRequest(keyspace.keyspace_id, keyspace.epoch, [key]), context
         )
         if isinstance(reply, Failure):
@@ -286,13 +288,13 @@ class NodeStatus:
             group=group,
             replica=header.node_id in keyspace.placement[group],
         )
-        if reply.statuses is not None and reply.statuses[0] in _DAMAGED:
+        if reply.statuses is not None and reply.statuses[0] in _CORRUPT_STATUSES:
             response.state = pb.RECORD_STATE_CORRUPT
         else:
-            _fill(response, reply.records[0], self._wall_ms())
+            _fill_record(response, reply.records[0], self._wall_ms())
         return response
 
-    async def _own(
+    async def _read_local_replica(
         self, header: Header, load: ReplicaReadRequest, context: Context
     ) -> ReplicaReadResponse | Failure:
         """Return the answer of this node's own replica."""
@@ -303,7 +305,7 @@ class NodeStatus:
                 answered.set_result(reply)
 
         if not self._inbox.peer(header.node_id, load, take, timeout_ms(context)):
-            return FULL
+            return QUEUE_FULL
         reply = await answered
         # the layout changed since we looked, or it waited too long
         if isinstance(reply, PeerFailure):
@@ -314,7 +316,7 @@ class NodeStatus:
         return reply
 
 
-def _keyspace(layout: Layout, name: str) -> Keyspace:
+def _find_keyspace(layout: Layout, name: str) -> Keyspace:
     keyspace = layout.keyspace(name)
     if keyspace is None:
         known = ", ".join(sorted(k.settings.name for k in layout.keyspaces))
@@ -322,7 +324,7 @@ def _keyspace(layout: Layout, name: str) -> Keyspace:
     return keyspace
 
 
-def _fill(response: pb.InspectKeyResponse, record: Record | None, now_ms: int) -> None:
+def _fill_record(response: pb.InspectKeyResponse, record: Record | None, now_ms: int) -> None:
     if record is None:
         response.state = pb.RECORD_STATE_ABSENT
         return
@@ -341,7 +343,7 @@ def _fill(response: pb.InspectKeyResponse, record: Record | None, now_ms: int) -
     response.checksum = record.checksum
 
 
-def _status_of(figures: ServerStatus, header: Header, wall_ms: int) -> pb.GetNodeStatusResponse:
+def _encode_status(figures: ServerStatus, header: Header, wall_ms: int) -> pb.GetNodeStatusResponse:
     node, queues = figures.node, figures.queues
     return pb.GetNodeStatusResponse(
         node_id=header.node_id,
@@ -398,7 +400,7 @@ def _status_of(figures: ServerStatus, header: Header, wall_ms: int) -> pb.GetNod
     )
 
 
-def _store_status_of(store: StoreStats) -> pb.StoreStatus:
+def _encode_store_stats(store: StoreStats) -> pb.StoreStatus:
     return pb.StoreStatus(
         rows_written=store.rows_written,
         database_bytes=store.database_bytes,
@@ -434,7 +436,7 @@ class SnapshotMethods:
             return Failure(ErrorKind.UNAVAILABLE, str(error))
         except StorageError as error:
             return Failure(ErrorKind.PRECONDITION, str(error))
-        return snapshots_pb2.CreateSnapshotResponse(snapshot=_shown(begun))
+        return snapshots_pb2.CreateSnapshotResponse(snapshot=_encode_snapshot(begun))
 
     async def list(
         self, request: snapshots_pb2.ListSnapshotsRequest, context: object
@@ -448,7 +450,7 @@ class SnapshotMethods:
         return snapshots_pb2.ListSnapshotsResponse(
             node_id=self._inbox.header().node_id,
             wall_ms=self._wall_ms(),
-            snapshots=map(_shown, found),
+            snapshots=map(_encode_snapshot, found),
         )
 
     async def delete(
@@ -463,7 +465,7 @@ class SnapshotMethods:
         return snapshots_pb2.DeleteSnapshotResponse()
 
 
-def _shown(figures: SnapshotStatus) -> snapshots_pb2.Snapshot:
+def _encode_snapshot(figures: SnapshotStatus) -> snapshots_pb2.Snapshot:
     return snapshots_pb2.Snapshot(
         name=figures.name,
         path=figures.path,

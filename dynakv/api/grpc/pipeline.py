@@ -31,9 +31,9 @@ from msgspec.structs import asdict, replace
 
 from dynakv import limits
 from dynakv.api.grpc import convert, handler
-from dynakv.api.grpc.convert import check_times, deadline_ms, observed
-from dynakv.api.grpc.handler import FULL, Collector, submit
-from dynakv.codec.topology import level_of
+from dynakv.api.grpc.convert import check_times, effective_expiry_ms, encode_previous
+from dynakv.api.grpc.handler import QUEUE_FULL, ResponseCollector, submit
+from dynakv.codec.topology import decode_level
 from dynakv.core.record import Record
 from dynakv.core.statemachine.overflow import OverflowResults
 from dynakv.core.statemachine.sessions import returned_value_bytes
@@ -56,7 +56,7 @@ from dynakv.node.messages.client import (
 )
 from dynakv.v1 import kvstore_pb2 as pb
 
-LATER: Final = Failure(
+RESULT_TOO_LARGE: Final = Failure(
     ErrorKind.UNKNOWN,
     "it is done, but the values that it shows did not fit the answer: ask this node again, under"
     " the same request id",
@@ -68,27 +68,28 @@ _READ_AGAIN: Final = Failure(
 _VALUES_BYTES_MAX: Final = limits.transport.MESSAGE_BYTES_MAX - (
     1 << 20
 )  # stamps and the like take some
-_ROOM_BYTES: Final = (
+_RESULT_BYTES_MAX: Final = (
     limits.api.REQUEST_BYTES_MAX
 )  # as much as one batch may show; half of a message
 
-Name = tuple[str, bytes, int, int]  # keyspace, first key, client and sequence of the request id
+# keyspace, first key, client and sequence of the request id
+_ResultKey = tuple[str, bytes, int, int]
 
 
-class Held:
+class OverflowCache:
     """The results that one door holds."""
 
     __slots__ = ("_results",)
 
     def __init__(self) -> None:
         """Begin with none."""
-        self._results = OverflowResults[Name, ExecuteResponse]()
+        self._results = OverflowResults[_ResultKey, ExecuteResponse]()
 
     def take(self, message: ExecuteRequest, but: Sequence[int]) -> list[ClientResponse]:
         """Return the answers to entries that are asked for again, but for some entries."""
         if not self._results:
             return []
-        names = dict(enumerate(_names(message)))
+        names = dict(enumerate(_result_keys(message)))
         for entry in but:
             del names[entry]
         found = [(entry, self._results.take(name)) for entry, name in names.items()]
@@ -98,13 +99,13 @@ class Held:
 
     def fit(self, steps: Sequence[tuple[object, list[ClientResponse]]]) -> None:
         """Cut the answers to the steps of one request to what fits one message."""
-        _cut_reads([parts for _, parts in steps])
-        left = _ROOM_BYTES - sum(_bytes_beside(part) for _, parts in steps for part in parts)
+        _reject_excess_reads([parts for _, parts in steps])
+        left = _RESULT_BYTES_MAX - sum(_value_bytes(part) for _, parts in steps for part in parts)
         for message, parts in steps:
             if isinstance(message, ExecuteRequest):
-                left = self._cut(_names(message), parts, left)
+                left = self._fit_step(_result_keys(message), parts, left)
 
-    def _cut(self, names: list[Name], parts: list[ClientResponse], left: int) -> int:
+    def _fit_step(self, names: list[_ResultKey], parts: list[ClientResponse], left: int) -> int:
         """Cut the answer to one step to what is left of the room; return what is left then."""
         late: list[int] = []
         for place, part in enumerate(parts):
@@ -114,7 +115,7 @@ class Held:
             for entry, results in zip(part.entries, part.results, strict=True):
                 size = sum(map(returned_value_bytes, results))
                 has_id = bool(names[entry][2])
-                if size and size > left < _ROOM_BYTES and has_id:
+                if size and size > left < _RESULT_BYTES_MAX and has_id:
                     late.append(entry)
                     one = ExecuteResponse([entry], [results], part.leader)
                     self._results.put(names[entry], one, size)
@@ -124,7 +125,7 @@ class Held:
                     shown.results.append(results)
             parts[place] = shown
         if late:
-            parts.append(ErrorResponse(late, LATER))
+            parts.append(ErrorResponse(late, RESULT_TOO_LARGE))
             held, loop = self._results, asyncio.get_running_loop()
             loop.call_later(
                 limits.raft.OVERFLOW_RESULT_TTL_MS / 1000, held.expire_up_to, held.last_serial
@@ -132,23 +133,23 @@ class Held:
         return left
 
 
-def _cut_reads(answers: Sequence[list[ClientResponse]]) -> None:
+def _reject_excess_reads(answers: Sequence[list[ClientResponse]]) -> None:
     """Refuse reads that would not fit beside what was replaced, if anything was."""
     replaced = sum(
-        _bytes_beside(p) for parts in answers for p in parts if isinstance(p, PutResponse)
+        _value_bytes(p) for parts in answers for p in parts if isinstance(p, PutResponse)
     )
     left = _VALUES_BYTES_MAX - replaced
     for parts in answers if replaced else ():
         for place, part in enumerate(parts):
             if isinstance(part, GetResponse):
-                size = _bytes_beside(part)
+                size = _value_bytes(part)
                 if size > left:
                     parts[place] = ErrorResponse(part.entries, _READ_AGAIN)
                 else:
                     left -= size
 
 
-def _names(message: ExecuteRequest) -> list[Name]:
+def _result_keys(message: ExecuteRequest) -> list[_ResultKey]:
     """Return what its entries are held under; without a request id the client is 0."""
     count = len(message.batches)
     clients, sequences = message.clients or [0] * count, message.sequences or [0] * count
@@ -156,7 +157,7 @@ def _names(message: ExecuteRequest) -> list[Name]:
     return [(message.keyspace, *name) for name in zip(keys, clients, sequences, strict=True)]
 
 
-def _bytes_beside(part: ClientResponse) -> int:
+def _value_bytes(part: ClientResponse) -> int:
     """Return how many bytes of values a part has that is not cut."""
     records = part.records if isinstance(part, GetResponse) else ()
     if isinstance(part, PutResponse):
@@ -174,7 +175,7 @@ def keys_of(message: StepMessage) -> list[bytes]:
     return message.keys
 
 
-class Seen:
+class _ConcurrentKeys:
     """The keys of the steps that run side by side."""
 
     __slots__ = ("_read", "_written")
@@ -195,7 +196,7 @@ class Seen:
         (self._read if isinstance(message, GetRequest) else self._written).update(keys)
 
 
-class Failed:
+class _FailedKeys:
     """The keys of entries that failed and may be asked for again."""
 
     __slots__ = ("_keys",)
@@ -204,15 +205,15 @@ class Failed:
         """Begin with none."""
         self._keys: set[bytes] = set()
 
-    def note(self, message: StepMessage, parts: Iterable[ClientResponse]) -> None:
+    def record(self, message: StepMessage, parts: Iterable[ClientResponse]) -> None:
         """Take note of what became of a step. What can never succeed is not asked for again."""
         for part in parts:
             if isinstance(part, ErrorResponse) and not isinstance(
                 part.failure.to_exception(), UsageError
             ):
-                self._keys.update(keys_of(only(message, part.entries)))
+                self._keys.update(keys_of(_select_entries(message, part.entries)))
 
-    def holds_back(self, message: StepMessage) -> list[int]:
+    def blocked_entries(self, message: StepMessage) -> list[int]:
         """Return the entries that must not run; nothing may run before them either."""
         held: list[int] = []
         if self._keys and isinstance(message, ExecuteRequest):
@@ -224,7 +225,7 @@ class Failed:
         return held
 
 
-def only(message: StepMessage, entries: list[int]) -> StepMessage:
+def _select_entries(message: StepMessage, entries: list[int]) -> StepMessage:
     """Return the message with these entries alone: all its lists are parallel."""
     columns = {
         name: [column[entry] for entry in entries]
@@ -234,14 +235,14 @@ def only(message: StepMessage, entries: list[int]) -> StepMessage:
     return replace(message, **columns)
 
 
-_HELD_BACK: Final = Failure(
+_BLOCKED: Final = Failure(
     ErrorKind.UNAVAILABLE,
     "nothing was done: an earlier step of the pipeline failed on the same key",
 )
 
 
 async def run(
-    inbox: Inbox, request: pb.PipelineRequest, timeout_ms: Callable[[], int], results: Held
+    inbox: Inbox, request: pb.PipelineRequest, timeout_ms: Callable[[], int], results: OverflowCache
 ) -> list[pb.StepResult] | Failure:
     """Return one result per step, or a Failure where nothing at all was done.
 
@@ -249,87 +250,95 @@ async def run(
     does not fit the answer. Raises UsageError where the request contradicts itself or holds too
     many keys.
     """
-    messages = messages_of(inbox, request)
+    messages = decode_steps(inbox, request)
     answers: list[list[ClientResponse]] = [[] for _ in messages]
-    running: list[tuple[int, Collector]] = []
-    seen, failed, room = Seen(), Failed(), ResponseBudget()
+    running: list[tuple[int, ResponseCollector]] = []
+    seen, failed, room = _ConcurrentKeys(), _FailedKeys(), ResponseBudget()
     started = False
 
     async def finish() -> None:
         for place, collector in running:
             answers[place] = await collector.parts()
-            failed.note(messages[place], answers[place])
+            failed.record(messages[place], answers[place])
         running.clear()
 
     for place, message in enumerate(messages):
-        entries = _entries_in(message)
+        entries = _count_entries(message)
         if not entries:
             continue  # the node answers entries: there is none to answer
         keys = keys_of(message)
         if seen.conflicts(message, keys):
             await finish()
-            seen = Seen()
+            seen = _ConcurrentKeys()
         seen.add(message, keys)
         ready = replace(message, timeout_ms=timeout_ms())
         if isinstance(ready, PutRequest) and ready.previous:
             ready = replace(ready, budget=room)
-        back = failed.holds_back(message)
-        known: list[ClientResponse] = [ErrorResponse(back, _HELD_BACK)] if back else []
+        back = failed.blocked_entries(message)
+        known: list[ClientResponse] = [ErrorResponse(back, _BLOCKED)] if back else []
         if isinstance(message, ExecuteRequest):
             known += results.take(message, back)
         collector = _submit(inbox, ready, known)
         if collector is None and not started:
-            return FULL
+            return QUEUE_FULL
         started = True
         running.append(
-            (place, collector or _answered(entries, [ErrorResponse([*range(entries)], FULL)]))
+            (
+                place,
+                collector
+                or _prefilled_collector(entries, [ErrorResponse([*range(entries)], QUEUE_FULL)]),
+            )
         )
     await finish()
     results.fit(list(zip(messages, answers, strict=True)))
-    return [_result_of(message, parts) for message, parts in zip(messages, answers, strict=True)]
+    return [
+        encode_step_result(message, parts) for message, parts in zip(messages, answers, strict=True)
+    ]
 
 
-def _submit(inbox: Inbox, message: StepMessage, known: list[ClientResponse]) -> Collector | None:
+def _submit(
+    inbox: Inbox, message: StepMessage, known: list[ClientResponse]
+) -> ResponseCollector | None:
     """Hand a step to the node without what `known` answers.
 
     None where its queue is full and nothing is known: what is, is known only once.
     """
-    entries = _entries_in(message)
+    entries = _count_entries(message)
     if not known:
         return submit(inbox, message, entries)
-    collector = _answered(entries, known)
+    collector = _prefilled_collector(entries, known)
     rest = sorted({*range(entries)}.difference(*(part.entries for part in known)))
 
     def take(part: ClientResponse) -> None:
-        collector.take(replace(part, entries=[rest[entry] for entry in part.entries]))
+        collector.add(replace(part, entries=[rest[entry] for entry in part.entries]))
 
-    if rest and not inbox.client(only(message, rest), take):
-        collector.take(ErrorResponse(rest, FULL))
+    if rest and not inbox.client(_select_entries(message, rest), take):
+        collector.add(ErrorResponse(rest, QUEUE_FULL))
     return collector
 
 
-def _answered(entries: int, known: list[ClientResponse]) -> Collector:
+def _prefilled_collector(entries: int, known: list[ClientResponse]) -> ResponseCollector:
     """Return the answer to a step of which these parts are known before the node has it."""
-    collector = Collector(entries)
+    collector = ResponseCollector(entries)
     for part in known:
-        collector.take(part)
+        collector.add(part)
     return collector
 
 
-def _entries_in(message: StepMessage) -> int:
+def _count_entries(message: StepMessage) -> int:
     return len(message.batches) if isinstance(message, ExecuteRequest) else len(message.keys)
 
 
 # --- in --------------------------------------------------------------------------------------
 
 
-def messages_of(inbox: Inbox, request: pb.PipelineRequest) -> list[StepMessage]:
+def decode_steps(inbox: Inbox, request: pb.PipelineRequest) -> list[StepMessage]:
     """Return a message for each step, without a timeout.
 
     Raises UsageError for unknown kinds and levels, columns that do not fit, times out of range,
     and more than REQUEST_KEYS_MAX keys.
     """
-    level = level_of(request.level)
+    level = decode_level(request.level)
     if (
         request.ByteSize() > limits.api.REQUEST_BYTES_MAX
     ):  # cheap, and a little more than the values
@@ -340,9 +349,9 @@ def messages_of(inbox: Inbox, request: pb.PipelineRequest) -> list[StepMessage]:
                 f" at most {limits.api.REQUEST_BYTES_MAX} are allowed"
             )
     messages = [
-        _execute_of(inbox, f"steps[{i}].execute", step.execute, request)
+        _decode_execute_step(inbox, f"steps[{i}].execute", step.execute, request)
         if step.WhichOneof("kind") == "execute"
-        else _message_of(f"steps[{i}]", step, request, level)
+        else _decode_step(f"steps[{i}]", step, request, level)
         for i, step in enumerate(request.steps)
     ]
     keys = sum(len(keys_of(message)) for message in messages)
@@ -353,30 +362,30 @@ def messages_of(inbox: Inbox, request: pb.PipelineRequest) -> list[StepMessage]:
     return messages
 
 
-def _execute_of(
+def _decode_execute_step(
     inbox: Inbox, name: str, step: pb.ExecuteStep, request: pb.PipelineRequest
 ) -> ExecuteRequest:
     if request.level or request.w:
         raise UsageError(f"{name}: a keyspace in Raft mode knows no level and no w; leave them out")
-    return convert.execute_of(
+    return convert.decode_execute(
         inbox, f"{name}.batches", request.keyspace, step.batches, previous=step.previous
     )
 
 
-def _message_of(
+def _decode_step(
     name: str, step: pb.Step, request: pb.PipelineRequest, level: ConsistencyLevel | None
 ) -> StepMessage:
     keyspace = request.keyspace or DEFAULT_KEYSPACE
     match step.WhichOneof("kind"):
         case "put":
-            return _put_of(f"{name}.put", step.put, request, level)
+            return _decode_put_step(f"{name}.put", step.put, request, level)
         case "get":
             age_ms = request.max_age_ms if request.HasField("max_age_ms") else None
             return GetRequest(keyspace, step.get.keys[:], level, request.r, max_age_ms=age_ms)
         case "delete":
             delete = step.delete
             keys: list[bytes] = delete.keys[:]
-            times, writers = _stamps(f"{name}.delete", delete, len(keys))
+            times, writers = _decode_stamps(f"{name}.delete", delete, len(keys))
             return PutRequest(
                 keyspace,
                 keys,
@@ -388,26 +397,26 @@ def _message_of(
                 previous=delete.previous,
             )
         case "expire":
-            return _expire_of(f"{name}.expire", step.expire, request, level)
+            return _decode_expire_step(f"{name}.expire", step.expire, request, level)
         case "persist":
             return ExpireRequest(keyspace, step.persist.keys[:], level=level, w=request.w)
         case _:
             raise UsageError(f"{name} is of no kind that this node knows; nothing was done")
 
 
-def _put_of(
+def _decode_put_step(
     name: str, put: pb.PutStep, request: pb.PipelineRequest, level: ConsistencyLevel | None
 ) -> PutRequest:
     keys: list[bytes] = put.keys[:]
     values: list[bytes | None] = list(put.values)
     if len(values) != len(keys):
         raise UsageError(f"{name}.values has {len(values)} entries for {len(keys)} keys")
-    ttls_ms, expiries_ms = _expiries(name, put, len(keys))
+    ttls_ms, expiries_ms = _decode_expiries(name, put, len(keys))
     if put.keep_ttl:
         if ttls_ms or expiries_ms:
             raise UsageError(f"{name}.keep_ttl excludes ttls_ms and expires_at_ms")
         expiries_ms = [KEEP_EXPIRY] * len(keys)
-    times, writers = _stamps(name, put, len(keys))
+    times, writers = _decode_stamps(name, put, len(keys))
     return PutRequest(
         request.keyspace or DEFAULT_KEYSPACE,
         keys,
@@ -422,11 +431,11 @@ def _put_of(
     )
 
 
-def _expire_of(
+def _decode_expire_step(
     name: str, expire: pb.ExpireStep, request: pb.PipelineRequest, level: ConsistencyLevel | None
 ) -> ExpireRequest:
     keys: list[bytes] = expire.keys[:]
-    ttls_ms, expiries_ms = _expiries(name, expire, len(keys))
+    ttls_ms, expiries_ms = _decode_expiries(name, expire, len(keys))
     given = zip(ttls_ms or [0] * len(keys), expiries_ms or [0] * len(keys), strict=True)
     for entry, (ttl_ms, expiry_ms) in enumerate(given):
         if not ttl_ms and not expiry_ms:
@@ -438,11 +447,11 @@ def _expire_of(
     )
 
 
-def _expiries(
+def _decode_expiries(
     name: str, step: pb.PutStep | pb.ExpireStep, count: int
 ) -> tuple[list[int] | None, list[int] | None]:
-    ttls_ms = _column(f"{name}.ttls_ms", step.ttls_ms, count)
-    expiries_ms = _column(f"{name}.expires_at_ms", step.expires_at_ms, count)
+    ttls_ms = _expand_column(f"{name}.ttls_ms", step.ttls_ms, count)
+    expiries_ms = _expand_column(f"{name}.expires_at_ms", step.expires_at_ms, count)
     if ttls_ms:
         check_times(f"{name}.ttls_ms", ttls_ms)
     if expiries_ms:
@@ -454,20 +463,20 @@ def _expiries(
     return ttls_ms, expiries_ms
 
 
-def _stamps(
+def _decode_stamps(
     name: str, step: pb.PutStep | pb.DeleteStep, count: int
 ) -> tuple[list[int] | None, list[int] | None]:
     if not step.times and not step.writers:
         return None, None
     if len(step.times) != count:
         raise UsageError(f"{name}.times has {len(step.times)} entries for {count} keys")
-    writers = _column(f"{name}.writers", step.writers, count)
+    writers = _expand_column(f"{name}.writers", step.writers, count)
     if writers is None and count:
         raise UsageError(f"{name}.times are given without {name}.writers")
     return step.times[:], writers
 
 
-def _column(name: str, given: Sequence[int], count: int) -> list[int] | None:
+def _expand_column(name: str, given: Sequence[int], count: int) -> list[int] | None:
     """Return one entry per key of a column that may be empty or hold one entry for all."""
     if not given:
         return None
@@ -481,13 +490,13 @@ def _column(name: str, given: Sequence[int], count: int) -> list[int] | None:
 # --- out -------------------------------------------------------------------------------------
 
 
-def _result_of(message: StepMessage, parts: Sequence[ClientResponse]) -> pb.StepResult:
+def encode_step_result(message: StepMessage, parts: Sequence[ClientResponse]) -> pb.StepResult:
     result = pb.StepResult()
-    count = _entries_in(message)
+    count = _count_entries(message)
     for part in parts:
         if isinstance(part, ErrorResponse):
             errors = handler.entry_errors(part.entries, part.failure, part.leader)
-            if part.failure is LATER:
+            if part.failure is RESULT_TOO_LARGE:
                 errors.retry = pb.RETRY_SAME_NODE
             result.errors.append(errors)
         elif isinstance(part, GetResponse | ExecuteResponse) and part.leader:
@@ -496,36 +505,36 @@ def _result_of(message: StepMessage, parts: Sequence[ClientResponse]) -> pb.Step
         case PutRequest():
             result.put.SetInParent()
             stored = [part for part in parts if isinstance(part, PutResponse)]
-            _fill_stored(result.put, stored, count, previous=message.previous)
+            _fill_put_results(result.put, stored, count, previous=message.previous)
         case GetRequest():
             result.get.SetInParent()
-            _fill_found(
+            _fill_get_results(
                 result.get, [part for part in parts if isinstance(part, GetResponse)], count
             )
         case ExpireRequest():
             result.expire.SetInParent()
             expired = [part for part in parts if isinstance(part, ExpireResponse)]
-            _fill_applied(result.expire, expired, count)
+            _fill_expire_results(result.expire, expired, count)
         case ExecuteRequest():
             result.execute.SetInParent()
             executed = [part for part in parts if isinstance(part, ExecuteResponse)]
-            _fill_executed(result.execute, executed, count, previous=message.previous)
+            _fill_execute_results(result.execute, executed, count, previous=message.previous)
         case _:
             assert_never(message)
     return result
 
 
-def _fill_executed(
+def _fill_execute_results(
     out: pb.ExecuteResults, parts: Iterable[ExecuteResponse], count: int, *, previous: bool
 ) -> None:
     results = [pb.BatchResult()] * count
     for part in parts:
         for entry, batch in zip(part.entries, part.results, strict=True):
-            results[entry] = convert.result_of(batch, previous=previous)
+            results[entry] = convert.encode_batch_result(batch, previous=previous)
     out.batches.extend(results)
 
 
-def _fill_stored(
+def _fill_put_results(
     out: pb.PutResults, parts: Iterable[PutResponse], count: int, *, previous: bool
 ) -> None:
     times, writers = [0] * count, [0] * count
@@ -541,10 +550,10 @@ def _fill_stored(
     out.times.extend(times)
     out.writers.extend(writers)
     if previous:
-        out.previous.extend([observed(record) for record in before])
+        out.previous.extend([encode_previous(record) for record in before])
 
 
-def _fill_found(out: pb.GetResults, parts: Iterable[GetResponse], count: int) -> None:
+def _fill_get_results(out: pb.GetResults, parts: Iterable[GetResponse], count: int) -> None:
     values, found = [b""] * count, [False] * count
     times, writers, deadlines = [0] * count, [0] * count, [0] * count
     for part in parts:
@@ -557,7 +566,7 @@ def _fill_found(out: pb.GetResults, parts: Iterable[GetResponse], count: int) ->
                 found[entry] = True
                 values[entry] = record.value
                 if record.expiry_ms:
-                    deadlines[entry] = deadline_ms(record)
+                    deadlines[entry] = effective_expiry_ms(record)
     out.found.extend(found)
     out.values.extend(values)
     out.times.extend(times)
@@ -566,7 +575,9 @@ def _fill_found(out: pb.GetResults, parts: Iterable[GetResponse], count: int) ->
         out.expires_at_ms.extend(deadlines)
 
 
-def _fill_applied(out: pb.ExpireResults, parts: Iterable[ExpireResponse], count: int) -> None:
+def _fill_expire_results(
+    out: pb.ExpireResults, parts: Iterable[ExpireResponse], count: int
+) -> None:
     applied = [False] * count
     for part in parts:
         for entry, is_applied in zip(part.entries, part.applied, strict=True):

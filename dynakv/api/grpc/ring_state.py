@@ -3,9 +3,9 @@
 import time
 from collections.abc import Callable
 
-from dynakv.api.grpc.join import Candidates
-from dynakv.codec.membership import STATES_OUT
-from dynakv.codec.topology import changes_out, keyspace_message, member_message
+from dynakv.api.grpc.join import JoinRequests
+from dynakv.codec.membership import LIVENESS_TO_PROTO
+from dynakv.codec.topology import encode_keyspace, encode_member, encode_member_changes
 from dynakv.core.topology.layout import Keyspace, Layout, NodeId
 from dynakv.core.topology.transition import change_progress, final_layout
 from dynakv.interfaces import Inbox
@@ -18,14 +18,14 @@ class RingState:
     def __init__(
         self,
         inbox: Inbox,
-        candidates: Candidates | None = None,
+        join_requests: JoinRequests | None = None,
         wall_ms: Callable[[], int] = lambda: time.time_ns() // 1_000_000,
     ) -> None:
         self._inbox = inbox
         self._wall_ms = wall_ms
-        self._candidates = candidates
+        self._join_requests = join_requests
         self._layout: Layout | None = None
-        self._translated = ring_pb2.GetRingStateResponse()
+        self._encoded_layout = ring_pb2.GetRingStateResponse()
 
     async def get(
         self, request: ring_pb2.GetRingStateRequest, context: object
@@ -34,11 +34,11 @@ class RingState:
         del request, context
         layout = self._inbox.layout()
         if layout is not self._layout:
-            self._translated = _translated(layout)
+            self._encoded_layout = _encode_layout(layout)
             self._layout = layout
         header = self._inbox.header()
         response = ring_pb2.GetRingStateResponse()
-        response.CopyFrom(self._translated)
+        response.CopyFrom(self._encoded_layout)
         response.answered_by = header.node_id
         response.hlc = header.hlc
         views = self._inbox.member_views()
@@ -47,31 +47,31 @@ class RingState:
             if view is not None:
                 member.state = ring_pb2.MEMBER_STATE_UP if view.up else ring_pb2.MEMBER_STATE_DOWN
                 member.client_address = view.client_address
-                member.gossip = STATES_OUT[view.gossip]
+                member.gossip = LIVENESS_TO_PROTO[view.gossip]
         if layout.change is not None and layout.change.started_ms:
             response.change.elapsed_ms = max(0, self._wall_ms() - layout.change.started_ms)
-        if self._candidates is not None:
-            response.join_requests.extend(map(member_message, self._candidates.waiting()))
+        if self._join_requests is not None:
+            response.join_requests.extend(map(encode_member, self._join_requests.pending()))
         return response
 
 
-def _translated(layout: Layout) -> ring_pb2.GetRingStateResponse:
+def _encode_layout(layout: Layout) -> ring_pb2.GetRingStateResponse:
     places = {member.node_id: i for i, member in enumerate(layout.members)}
     then = {keyspace.keyspace_id: keyspace for keyspace in final_layout(layout).keyspaces}
     response = ring_pb2.GetRingStateResponse(
         cluster_id=layout.cluster_id,
         epoch=layout.epoch,
         digest=layout.digest(),
-        members=[member_message(member) for member in layout.members],
-        staged=changes_out(layout.staged),
+        members=[encode_member(member) for member in layout.members],
+        staged=encode_member_changes(layout.staged),
     )
     for keyspace in layout.keyspaces:
         message = response.keyspaces.add()
-        message.CopyFrom(keyspace_message(keyspace))
-        message.groups.extend(_groups(keyspace, places))
+        message.CopyFrom(encode_keyspace(keyspace))
+        message.groups.extend(_encode_groups(keyspace, places))
         message.groups_in_transition.extend(move.group for move in keyspace.transitions)
         if layout.change is not None:
-            message.destinations.extend(_groups(then[keyspace.keyspace_id], places))
+            message.destinations.extend(_encode_groups(then[keyspace.keyspace_id], places))
     if layout.change is not None:
         staying = {member.node_id for member in layout.change.target_members}
         response.change.start_epoch = layout.change.start_epoch
@@ -86,7 +86,7 @@ def _translated(layout: Layout) -> ring_pb2.GetRingStateResponse:
     return response
 
 
-def _groups(keyspace: Keyspace, places: dict[NodeId, int]) -> list[ring_pb2.ShardGroup]:
+def _encode_groups(keyspace: Keyspace, places: dict[NodeId, int]) -> list[ring_pb2.ShardGroup]:
     return [
         ring_pb2.ShardGroup(replicas=[places[node_id] for node_id in replicas])
         for replicas in keyspace.placement

@@ -1,7 +1,7 @@
 """The two gRPC servers of a node: one for clients, one behind the port for peers.
 
-Nodes themselves do not pass through the second one (`transport/listener.py`). Two servers and not two ports
-of one: a gRPC server serves all of its services on all of its ports.
+Nodes themselves do not pass through the second one (`transport/listener.py`). Two servers and not
+two ports of one: a gRPC server serves all of its services on all of its ports.
 """
 
 import time
@@ -17,10 +17,10 @@ from grpc_reflection.v1alpha import reflection
 from dynakv import limits
 from dynakv.api.grpc import cluster, kv, maintenance, node_internal
 from dynakv.api.grpc.handler import Method
-from dynakv.api.grpc.join import Candidates
+from dynakv.api.grpc.join import JoinRequests
 from dynakv.errors import UsageError
 from dynakv.interfaces import Inbox, SnapshotKeeper
-from dynakv.transport.listener import LOOPBACK, PeerPort, cannot_listen
+from dynakv.transport.listener import LOOPBACK, PeerListener, listen_error
 
 _CLIENT_SERVICES: Final = tuple(module.SERVICE.full_name for module in (kv, cluster, maintenance))
 
@@ -47,11 +47,11 @@ class Server:
         server: GrpcServer,
         port: int,
         health_servicer: health.aio.HealthServicer | None = None,
-        before: PeerPort | None = None,
+        listener: PeerListener | None = None,
     ) -> None:
         """Wrap a server that is reached on `port`, which may be that of a listener before it."""
         self._server = server
-        self._before = before
+        self._listener = listener
         self._health = health_servicer
         self.port = port  # the one that was bound, where port 0 was asked for
 
@@ -67,8 +67,8 @@ class Server:
         """Take no more calls, give running ones `grace_s` seconds, then end them."""
         if self._health is not None:
             await self._health.enter_graceful_shutdown()
-        if self._before is not None:
-            await self._before.stop()
+        if self._listener is not None:
+            await self._listener.stop()
         await self._server.stop(grace_s or None)
 
 
@@ -78,7 +78,7 @@ async def serve_clients(
     *,
     wall_ms: Callable[[], int] = lambda: time.time_ns() // 1_000_000,
     snapshots: SnapshotKeeper | None = None,
-    candidates: Candidates | None = None,
+    join_requests: JoinRequests | None = None,
 ) -> Server:
     """Serve KVStore, health checking and reflection on `address` (host:port; port 0: any free).
 
@@ -86,9 +86,11 @@ async def serve_clients(
     """
     # More calls than the node takes operations would only wait in memory.
     server = grpc_server(options=_OPTIONS, maximum_concurrent_rpcs=limits.api.CONCURRENT_CALLS_MAX)
-    _add(server, kv.SERVICE.full_name, kv.KVStore(inbox, wall_ms, candidates).handlers())
-    _add(server, cluster.SERVICE.full_name, cluster.Cluster(inbox).handlers())
-    _add(server, maintenance.SERVICE.full_name, maintenance.handlers(inbox, wall_ms, snapshots))
+    _add_service(server, kv.SERVICE.full_name, kv.KVStore(inbox, wall_ms, join_requests).handlers())
+    _add_service(server, cluster.SERVICE.full_name, cluster.Cluster(inbox).handlers())
+    _add_service(
+        server, maintenance.SERVICE.full_name, maintenance.handlers(inbox, wall_ms, snapshots)
+    )
     health_servicer = health.aio.HealthServicer()
     health_pb2_grpc.add_HealthServicer_to_server(health_servicer, server)
     reflection.enable_server_reflection(
@@ -99,31 +101,33 @@ async def serve_clients(
     return started
 
 
-async def serve_peers(inbox: Inbox, address: str, candidates: Candidates | None = None) -> Server:
+async def serve_peers(
+    inbox: Inbox, address: str, join_requests: JoinRequests | None = None
+) -> Server:
     """Serve NodeInternal on `address` (host:port; port 0: any free).
 
     Raises UsageError where the address cannot be bound.
     """
     server = grpc_server(options=_OPTIONS)
-    door = node_internal.NodeInternal(inbox, candidates)
-    _add(server, node_internal.SERVICE.full_name, door.handlers())
-    port = PeerPort(door.accept, await _start(server, f"{LOOPBACK}:0", "peers"))
+    service = node_internal.NodeInternal(inbox, join_requests)
+    _add_service(server, node_internal.SERVICE.full_name, service.handlers())
+    port = PeerListener(service.accept, await _start(server, f"{LOOPBACK}:0", "peers"))
     try:
         await port.listen(address)
     except UsageError:
         await server.stop(None)
         raise
-    return Server(server, port.port, before=port)
+    return Server(server, port.port, listener=port)
 
 
-def _add(server: GrpcServer, service: str, handlers: Mapping[str, Method]) -> None:
+def _add_service(server: GrpcServer, service: str, handlers: Mapping[str, Method]) -> None:
     server.add_generic_rpc_handlers((method_handlers_generic_handler(service, dict(handlers)),))
 
 
-async def _start(server: GrpcServer, address: str, whom: str) -> int:
+async def _start(server: GrpcServer, address: str, callers: str) -> int:
     try:
         port = server.add_insecure_port(address)
     except RuntimeError as error:
-        raise cannot_listen(address, whom) from error
+        raise listen_error(address, callers) from error
     await server.start()
     return port

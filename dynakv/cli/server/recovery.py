@@ -21,7 +21,7 @@ from dynakv.core.topology.unsafe_recovery import (
 from dynakv.errors import StorageError, UsageError
 from dynakv.storage import unsafe_recovery
 from dynakv.storage.snapshot.restore import restore
-from dynakv.transport.join_client import who_is_at
+from dynakv.transport.join_client import fetch_identity
 
 LOOK_S: Final = 1.0  # for a member that should be gone
 
@@ -110,7 +110,7 @@ def _refuse_living(layout: Layout) -> None:
     """Raise UsageError where a member answers: it is not lost, or has to be stopped."""
 
     async def ask() -> list[tuple[str, int]]:
-        return await asyncio.gather(*(who_is_at(m.address, LOOK_S) for m in layout.members))
+        return await asyncio.gather(*(fetch_identity(m.address, LOOK_S) for m in layout.members))
 
     living = [node for node, cluster in asyncio.run(ask()) if cluster == layout.cluster_id]
     if living:

@@ -203,14 +203,14 @@ class Network:
 
 def through_codec(envelope: Envelope) -> Envelope:
     """Return the frame as it comes out of the real wire form."""
-    parts = [codec_frame.ask_part(call, 0, message) for call, message in envelope.asks]
-    parts += [codec_frame.reply_part(call, reply) for call, reply in envelope.replies]
-    frame = codec_frame.decode_frame(codec_frame.frame(envelope.header, parts))
+    parts = [codec_frame.encode_request(call, 0, message) for call, message in envelope.asks]
+    parts += [codec_frame.encode_response(call, reply) for call, reply in envelope.replies]
+    frame = codec_frame.decode_frame(codec_frame.encode_frame(envelope.header, parts))
     asks: list[tuple[int, PeerRequest]] = []
-    for call, message in frame.asks:
+    for call, message in frame.requests:
         assert message is not None, "the codec does not know its own message"
         asks.append((call, message))
-    return Envelope(envelope.sender, envelope.target, frame.header, asks, frame.replies)
+    return Envelope(envelope.sender, envelope.target, frame.header, asks, frame.responses)
 
 
 def _carries_write(envelope: Envelope) -> bool:

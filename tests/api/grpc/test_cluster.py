@@ -4,8 +4,8 @@ from types import SimpleNamespace
 from typing import Any
 
 from dynakv import limits
-from dynakv.api.grpc.cluster import CHANGE_MS, Cluster
-from dynakv.api.grpc.handler import FULL
+from dynakv.api.grpc.cluster import CHANGE_TIMEOUT_MS, Cluster
+from dynakv.api.grpc.handler import QUEUE_FULL
 from dynakv.core.topology.keyspace_changes import AlterKeyspace, CreateKeyspace, DropKeyspace
 from dynakv.core.topology.layout import ConsistencyLevel, KeyspaceSettings
 from dynakv.errors import ErrorKind, Failure
@@ -45,8 +45,8 @@ def test_changes_reach_the_node_and_their_epoch_comes_back(inbox: Any, run: Any)
 
     run(scenario())
     assert inbox.asked == [
-        CreateKeyspace(KeyspaceSettings("k", groups=16), 4, CHANGE_MS),
-        AlterKeyspace("k", ConsistencyLevel.ONE, timeout_ms=CHANGE_MS),
+        CreateKeyspace(KeyspaceSettings("k", groups=16), 4, CHANGE_TIMEOUT_MS),
+        AlterKeyspace("k", ConsistencyLevel.ONE, timeout_ms=CHANGE_TIMEOUT_MS),
         DropKeyspace("k", timeout_ms=2_970 - limits.api.RESPONSE_MARGIN_MS),
     ]
 
@@ -60,7 +60,7 @@ def test_a_refusal_is_handed_on_and_so_is_a_full_queue(inbox: Any, run: Any) -> 
         context: Any = Context()
         assert await methods.drop(pb.DropKeyspaceRequest(name="k"), context) is failure
         inbox.full = True
-        assert await methods.drop(pb.DropKeyspaceRequest(name="k"), context) is FULL
+        assert await methods.drop(pb.DropKeyspaceRequest(name="k"), context) is QUEUE_FULL
 
     run(scenario())
 

@@ -2,8 +2,8 @@
 
 from typing import Any
 
-from dynakv.api.grpc.cluster import CHANGE_MS, Cluster
-from dynakv.codec.topology import changes_out
+from dynakv.api.grpc.cluster import CHANGE_TIMEOUT_MS, Cluster
+from dynakv.codec.topology import encode_member_changes
 from dynakv.core.topology.changes import ChangeRing, RevertRing
 from dynakv.errors import ErrorKind, Failure
 from dynakv.node.messages.client import ChangeResponse, ErrorResponse
@@ -18,18 +18,20 @@ def test_changes_reach_the_node_and_their_epoch_comes_back(inbox: Any, run: Any)
 
     async def scenario() -> None:
         context: Any = Context()
-        request = pb.ChangeRingRequest(changes=changes_out(CHANGES), apply=True, if_epoch=4)
-        changed = await methods.change(request, context)
+        request = pb.ChangeRingRequest(
+            changes=encode_member_changes(CHANGES), apply=True, if_epoch=4
+        )
+        changed = await methods.change_ring(request, context)
         assert isinstance(changed, pb.ChangeRingResponse)
         assert changed.epoch == 5
-        reverted = await methods.revert(pb.RevertRingRequest(if_epoch=5), context)
+        reverted = await methods.revert_ring(pb.RevertRingRequest(if_epoch=5), context)
         assert isinstance(reverted, pb.RevertRingResponse)
         assert reverted.epoch == 5
 
     run(scenario())
     assert inbox.asked == [
-        ChangeRing(CHANGES, apply=True, if_epoch=4, timeout_ms=CHANGE_MS),
-        RevertRing(5, CHANGE_MS),
+        ChangeRing(CHANGES, apply=True, if_epoch=4, timeout_ms=CHANGE_TIMEOUT_MS),
+        RevertRing(5, CHANGE_TIMEOUT_MS),
     ]
 
 
@@ -39,6 +41,6 @@ def test_a_refusal_comes_back_as_it_is(inbox: Any, run: Any) -> None:
 
     async def scenario() -> None:
         context: Any = Context()
-        assert await Cluster(inbox).change(pb.ChangeRingRequest(), context) == failure
+        assert await Cluster(inbox).change_ring(pb.ChangeRingRequest(), context) == failure
 
     run(scenario())

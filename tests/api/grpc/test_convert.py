@@ -11,7 +11,7 @@ from hypothesis import strategies as st
 
 from dynakv import limits
 from dynakv.api.grpc import convert
-from dynakv.codec.topology import level_of
+from dynakv.codec.topology import decode_level
 from dynakv.core.record import make_record, make_value_record
 from dynakv.core.statemachine.commands import (
     KEEP_EXPIRY,
@@ -49,7 +49,7 @@ def put(**fields: Any) -> pb.Operation:
 
 
 def one(wire: pb.Operation, ttl_ms: int = 0) -> Any:
-    (found,) = convert.batch_of("batch", pb.Batch(operations=[wire]), ttl_ms)
+    (found,) = convert.decode_batch("batch", pb.Batch(operations=[wire]), ttl_ms)
     return found
 
 
@@ -148,7 +148,7 @@ def test_results_say_what_became_of_each_operation() -> None:
     )
     seen = pb.PreviousValue(found=True, value=b"old", stamp=pb.Stamp(time=7, writer=8))
     stamp = pb.Stamp(time=5, writer=6)
-    found = convert.result_of(results, previous=True).results
+    found = convert.encode_batch_result(results, previous=True).results
     assert list(found) == [
         KINDS(kind=KINDS.KIND_APPLIED, applied=True, stamp=stamp, previous=seen, number=3),
         KINDS(kind=KINDS.KIND_APPLIED, stamp=stamp, previous=pb.PreviousValue()),
@@ -157,7 +157,7 @@ def test_results_say_what_became_of_each_operation() -> None:
         KINDS(kind=KINDS.KIND_SKIPPED),
         KINDS(kind=KINDS.KIND_SESSION_EXPIRED),
     ]
-    brief = convert.result_of(results, previous=False).results
+    brief = convert.encode_batch_result(results, previous=False).results
     assert not any(result.HasField("previous") for result in brief)
 
 
@@ -165,33 +165,33 @@ short = st.binary(max_size=3)
 
 
 def test_every_level_is_known_and_no_other() -> None:
-    assert [level_of(wire) for wire in range(4)] == [None, *ConsistencyLevel]
+    assert [decode_level(wire) for wire in range(4)] == [None, *ConsistencyLevel]
     for wire in (-1, 4, 1 << 30):
         with pytest.raises(UsageError, match=f"level is {wire}"):
-            level_of(wire)
+            decode_level(wire)
 
 
 @given(st.binary(min_size=1, max_size=3), short)
 def test_the_range_of_a_prefix_holds_exactly_the_keys_that_begin_with_it(
     prefix: bytes, key: bytes
 ) -> None:
-    start, end = convert.range_of(pb.ListRequest(prefix=prefix))
+    start, end = convert.decode_range(pb.ListRequest(prefix=prefix))
     assert (start <= key and (end is None or key < end)) == key.startswith(prefix)
 
 
 def test_an_empty_end_is_no_end() -> None:
-    assert convert.range_of(pb.ListRequest(start=b"a")) == (b"a", None)
+    assert convert.decode_range(pb.ListRequest(start=b"a")) == (b"a", None)
 
 
 @given(st.none() | st.binary(max_size=limits.api.KEY_BYTES_MAX))
 def test_a_cursor_goes_on_behind_its_key(after: bytes | None) -> None:
-    assert convert.after_of(convert.cursor_of(after)) == after
+    assert convert.decode_cursor(convert.encode_cursor(after)) == after
 
 
 @pytest.mark.parametrize("cursor", [b"\x00", b"k", b"\x01" + bytes(limits.api.KEY_BYTES_MAX + 1)])
 def test_a_cursor_that_no_listing_returned_is_refused(cursor: bytes) -> None:
     with pytest.raises(UsageError, match=f"its {len(cursor)} bytes"):
-        convert.after_of(cursor)
+        convert.decode_cursor(cursor)
 
 
 def test_a_negative_time_never_reaches_the_node() -> None:
@@ -201,13 +201,13 @@ def test_a_negative_time_never_reaches_the_node() -> None:
 
 
 def test_a_deadline_before_its_value_was_written_is_spent() -> None:
-    assert convert.deadline_ms(make_record(b"k", b"v", 10, 9 << 16, 1)) == 10
-    assert convert.deadline_ms(make_record(b"k", b"v", 9, 9 << 16, 1)) == 0
+    assert convert.effective_expiry_ms(make_record(b"k", b"v", 10, 9 << 16, 1)) == 10
+    assert convert.effective_expiry_ms(make_record(b"k", b"v", 9, 9 << 16, 1)) == 0
 
 
 def test_a_tombstone_is_observed_as_nothing() -> None:
-    assert convert.observed(None) == pb.PreviousValue()
-    assert convert.observed(make_record(b"k", None, 0, 1, 2)) == pb.PreviousValue()
-    assert convert.observed(make_value_record(b"k", b"", 1, 2)) == pb.PreviousValue(
+    assert convert.encode_previous(None) == pb.PreviousValue()
+    assert convert.encode_previous(make_record(b"k", None, 0, 1, 2)) == pb.PreviousValue()
+    assert convert.encode_previous(make_value_record(b"k", b"", 1, 2)) == pb.PreviousValue(
         found=True, stamp=pb.Stamp(time=1, writer=2)
     )

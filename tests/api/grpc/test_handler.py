@@ -15,7 +15,7 @@ from google.rpc.status_pb2 import Status
 
 from dynakv import limits
 from dynakv.api.grpc import handler
-from dynakv.api.grpc.handler import Collector, submit, timeout_ms
+from dynakv.api.grpc.handler import ResponseCollector, submit, timeout_ms
 from dynakv.errors import ErrorKind, Failure
 from dynakv.node.messages.client import ErrorResponse, GetRequest, PutResponse
 from dynakv.v1 import kvstore_pb2 as pb
@@ -26,12 +26,12 @@ SECOND = ErrorResponse([0], Failure(ErrorKind.TIMEOUT, "late"))
 
 def test_an_answer_is_complete_when_every_entry_is_answered() -> None:
     async def scenario() -> None:
-        collector = Collector(3)
+        collector = ResponseCollector(3)
         waiting = asyncio.create_task(collector.parts())
-        collector.take(FIRST)
+        collector.add(FIRST)
         await asyncio.sleep(0)
         assert not waiting.done()
-        collector.take(SECOND)
+        collector.add(SECOND)
         assert await waiting == [FIRST, SECOND]
 
     asyncio.run(scenario())
@@ -39,12 +39,12 @@ def test_an_answer_is_complete_when_every_entry_is_answered() -> None:
 
 def test_parts_for_a_caller_who_went_away_are_dropped() -> None:
     async def scenario() -> None:
-        collector = Collector(2)
+        collector = ResponseCollector(2)
         waiting = asyncio.create_task(collector.parts())
         await asyncio.sleep(0)
         waiting.cancel()
         await asyncio.gather(waiting, return_exceptions=True)
-        collector.take(FIRST)
+        collector.add(FIRST)
 
     asyncio.run(scenario())
 
@@ -107,7 +107,7 @@ def test_details_and_entry_errors_say_the_same(
     kind: ErrorKind, code: str, word: str, retry: pb.Retry
 ) -> None:
     failure = Failure(kind, "why")
-    details = Status.FromString(handler.details_of(failure))
+    details = Status.FromString(handler.encode_status(failure))
     info = ErrorInfo()
     details.details[0].Unpack(info)
     assert (details.code, details.message) == (Code.Value(code), "why")

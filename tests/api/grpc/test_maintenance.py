@@ -9,7 +9,7 @@ import grpc
 import pytest
 
 from dynakv import __version__
-from dynakv.api.grpc.maintenance import NodeStatus
+from dynakv.api.grpc.maintenance import StatusMethods
 from dynakv.api.grpc.server import serve_clients
 from dynakv.core.record import make_expiry_record, make_record
 from dynakv.core.topology.layout import token_of
@@ -155,7 +155,7 @@ def test_a_disk_that_hangs_leaves_only_its_own_part_out(run: Run) -> None:
     async def scenario() -> None:
         inbox = Inbox()
         inbox.store = hanging
-        status = NodeStatus(inbox, lambda: NOW_MS, disk_ms=1)
+        status = StatusMethods(inbox, lambda: NOW_MS, disk_timeout_ms=1)
         reply = await status.get(pb.GetNodeStatusRequest(), None)
         assert not reply.HasField("store")
         assert reply.counters["puts"] == 6

@@ -9,7 +9,7 @@ import grpc
 import pytest
 
 from dynakv.api.grpc import node_internal
-from dynakv.api.grpc.node_internal import Replies
+from dynakv.api.grpc.node_internal import ResponseQueue
 from dynakv.api.grpc.server import serve_peers
 from dynakv.codec import frame as codec_frame
 from dynakv.core.record import make_record
@@ -56,15 +56,15 @@ async def door(inbox: Any) -> AsyncIterator[tuple[Any, Any]]:
 
 def asks(*messages: PeerRequest, header: Header = HEADER) -> bytes:
     """Return a frame with these asks, called 0, 1, ..."""
-    return codec_frame.frame(
-        header, [codec_frame.ask_part(i, 60_000, m) for i, m in enumerate(messages)]
+    return codec_frame.encode_frame(
+        header, [codec_frame.encode_request(i, 60_000, m) for i, m in enumerate(messages)]
     )
 
 
 async def replies(exchange: Any, count: int) -> dict[int, PeerResponse]:
     found: dict[int, PeerResponse] = {}
     while len(found) < count:
-        found.update(codec_frame.decode_frame(await exchange.read()).replies)
+        found.update(codec_frame.decode_frame(await exchange.read()).responses)
     return found
 
 
@@ -96,7 +96,7 @@ def test_replies_of_one_turn_leave_in_one_frame(inbox: Any, run: Run) -> None:
             await inbox.until(lambda: len(inbox.peer_answers) == 100)
             for answer in inbox.peer_answers:
                 answer(ReplicaWriteResponse(None, None))
-            assert len(codec_frame.decode_frame(await exchange.read()).replies) == 100
+            assert len(codec_frame.decode_frame(await exchange.read()).responses) == 100
 
     run(scenario())
 
@@ -105,7 +105,7 @@ def test_a_kind_this_node_does_not_know_is_unsupported(inbox: Any, run: Run) -> 
     async def scenario() -> None:
         unknown = pb.Frame(asks=[pb.Ask(call=7)]).SerializeToString()
         async with door(inbox) as (_, exchange):
-            await exchange.write(codec_frame.frame(HEADER, [unknown]))
+            await exchange.write(codec_frame.encode_frame(HEADER, [unknown]))
             assert await replies(exchange, 1) == {7: PeerFailure(FailureReason.UNSUPPORTED)}
 
     run(scenario())
@@ -166,8 +166,8 @@ def test_a_full_inbox_is_overloaded(inbox: Any, run: Run) -> None:
         (b"\xff\xff", "no frame"),
         (b"", "header"),
         (
-            codec_frame.frame(
-                HEADER, [codec_frame.reply_part(1, ReplicaWriteResponse(None, None))]
+            codec_frame.encode_frame(
+                HEADER, [codec_frame.encode_response(1, ReplicaWriteResponse(None, None))]
             ),
             "replies",
         ),
@@ -250,11 +250,11 @@ def test_a_peer_that_reads_no_replies_is_heard_no_further(inbox: Any, run: Run) 
         )
         async with door(inbox) as (stub, exchange):
             for call in range(10):
-                part = codec_frame.ask_part(call, 60_000, LOAD)
-                await exchange.write(codec_frame.frame(HEADER, [part]))
+                part = codec_frame.encode_request(call, 60_000, LOAD)
+                await exchange.write(codec_frame.encode_frame(HEADER, [part]))
             await inbox.until(lambda: len(inbox.peer_asked) >= 3)
             for _ in range(20):
-                request = pb.HeartbeatRequest(header=codec_frame.to_header(HEADER))
+                request = pb.HeartbeatRequest(header=codec_frame.encode_header(HEADER))
                 await stub.Heartbeat(request)
             assert len([m for _, m in inbox.peer_asked if isinstance(m, ReplicaReadRequest)]) < 10
             assert len(await replies(exchange, 10)) == 10
@@ -264,14 +264,16 @@ def test_a_peer_that_reads_no_replies_is_heard_no_further(inbox: Any, run: Run) 
 
 def test_a_reply_that_waited_for_too_long_does_not_leave(inbox: Any, run: Run) -> None:
     async def scenario() -> None:
-        replies = Replies(None, inbox, lambda: None)  # type: ignore[arg-type]
+        replies = ResponseQueue(None, inbox, lambda: None)  # type: ignore[arg-type]
         for timeout_ms in (20, 60_000, 0):  # 0: nobody says how long it is waited for
-            replies.take(
-                codec_frame.frame(HEADER, [codec_frame.ask_part(timeout_ms, timeout_ms, LOAD)])
+            replies.handle_frame(
+                codec_frame.encode_frame(
+                    HEADER, [codec_frame.encode_request(timeout_ms, timeout_ms, LOAD)]
+                )
             )
         await asyncio.sleep(0.02)
-        frame = codec_frame.decode_frame(replies.frame())
-        assert [call for call, _ in frame.replies] == [60_000, 0]
+        frame = codec_frame.decode_frame(replies.next_frame())
+        assert [call for call, _ in frame.responses] == [60_000, 0]
         assert replies.size == 0
 
     inbox.peer_reply = lambda _: ReplicaReadResponse(None, [None])
@@ -283,8 +285,8 @@ def test_replicate_saves_one_message(inbox: Any, run: Run) -> None:
         inbox.peer_reply = lambda message: ReplicaWriteResponse(
             [KeyStatus.TIMESTAMP_IN_FUTURE], [None]
         )
-        ask = pb.Frame.FromString(codec_frame.ask_part(1, 2, SAVE)).asks[0]
-        request = pb.ReplicateRequest(header=codec_frame.to_header(HEADER), save=ask.save)
+        ask = pb.Frame.FromString(codec_frame.encode_request(1, 2, SAVE)).asks[0]
+        request = pb.ReplicateRequest(header=codec_frame.encode_header(HEADER), save=ask.save)
         async with door(inbox) as (stub, _):
             reply = await stub.Replicate(request)
             assert list(reply.saved.outcomes) == [pb.OUTCOME_TIMESTAMP_IN_FUTURE]
@@ -304,7 +306,7 @@ def test_heartbeat_answers_with_the_node_s_own_view(inbox: Any, run: Run) -> Non
         inbox.peer_reply = lambda message: PeerHeartbeatResponse(4, 5, 6, epoch=8)
         beat = pb.Beat(cluster_id=1, layout_digest=2, wall_ms=3, epoch=7)
         async with door(inbox) as (stub, _):
-            request = pb.HeartbeatRequest(header=codec_frame.to_header(HEADER), beat=beat)
+            request = pb.HeartbeatRequest(header=codec_frame.encode_header(HEADER), beat=beat)
             reply = await stub.Heartbeat(request)
         assert reply.beaten == pb.Beaten(cluster_id=4, layout_digest=5, wall_ms=6, epoch=8)
 

@@ -12,7 +12,7 @@ import pytest
 
 from dynakv import limits
 from dynakv.api.grpc import pipeline
-from dynakv.api.grpc.pipeline import Failed, Seen, keys_of, only
+from dynakv.api.grpc.pipeline import _ConcurrentKeys, _FailedKeys, _select_entries, keys_of
 from dynakv.api.grpc.server import serve_clients
 from dynakv.core.record import make_record
 from dynakv.core.statemachine.commands import Applied
@@ -83,7 +83,7 @@ def test_each_kind_becomes_one_message() -> None:
         r=1,
         w=2,
     )
-    assert pipeline.messages_of(FakeInbox(), whole) == [
+    assert pipeline.decode_steps(FakeInbox(), whole) == [
         PutRequest("ks", [b"a", b"c"], [b"1", b"2"], w=2),
         GetRequest("ks", [b"a", b"b"], r=1),
         PutRequest("ks", [b"d"], [None], w=2, previous=True),
@@ -95,13 +95,13 @@ def test_each_kind_becomes_one_message() -> None:
 def test_a_column_of_one_holds_for_all_keys() -> None:
     keys, values = [b"a", b"b"], [b"1", b"2"]
     put = pb.PutStep(keys=keys, values=values, ttls_ms=[7], times=[1, 2], writers=[9])
-    (message,) = pipeline.messages_of(FakeInbox(), request(step(put=put)))
+    (message,) = pipeline.decode_steps(FakeInbox(), request(step(put=put)))
     assert message == PutRequest("default", keys, values, [7, 7], None, [1, 2], [9, 9])
 
 
 def test_keep_ttl_holds_for_all_keys() -> None:
     put = pb.PutStep(keys=[b"a", b"b"], values=[b"1", b"2"], keep_ttl=True)
-    (message,) = pipeline.messages_of(FakeInbox(), request(step(put=put)))
+    (message,) = pipeline.decode_steps(FakeInbox(), request(step(put=put)))
     assert isinstance(message, PutRequest)
     assert message.expiries_ms == [KEEP_EXPIRY] * 2
 
@@ -133,7 +133,7 @@ K = [b"a", b"b", b"c"]
 )
 def test_a_bad_step_is_named_and_nothing_of_the_pipeline_is_done(bad: pb.Step, names: str) -> None:
     with pytest.raises(UsageError, match=names):
-        pipeline.messages_of(FakeInbox(), request(GET, bad))
+        pipeline.decode_steps(FakeInbox(), request(GET, bad))
 
 
 def test_parts_in_any_order_make_one_result_per_step(inbox: Any, run: Run) -> None:
@@ -382,7 +382,7 @@ def execute(*batches: bytes) -> ExecuteRequest:
 
 
 def test_only_reads_of_one_key_run_side_by_side() -> None:
-    seen = Seen()
+    seen = _ConcurrentKeys()
     seen.add(GetRequest("ks", [b"r"]), [b"r"])
     seen.add(PutRequest("ks", [b"w"], [b""]), [b"w"])
     assert not seen.conflicts(GetRequest("ks", [b"r"]), [b"r"])
@@ -392,35 +392,37 @@ def test_only_reads_of_one_key_run_side_by_side() -> None:
 
 
 def test_commands_behind_a_failure_of_their_key_are_held_back_and_others_behind_them() -> None:
-    failed = Failed()
-    assert failed.holds_back(execute(b"a")) == []
-    failed.note(execute(b"a", b"b"), [ErrorResponse([0], Failure(ErrorKind.UNKNOWN, ""))])
-    assert failed.holds_back(execute(b"b", b"ac", b"d", b"c")) == [1, 3]
-    assert failed.holds_back(execute(b"c")) == [0]
+    failed = _FailedKeys()
+    assert failed.blocked_entries(execute(b"a")) == []
+    failed.record(execute(b"a", b"b"), [ErrorResponse([0], Failure(ErrorKind.UNKNOWN, ""))])
+    assert failed.blocked_entries(execute(b"b", b"ac", b"d", b"c")) == [1, 3]
+    assert failed.blocked_entries(execute(b"c")) == [0]
 
 
 def test_a_command_behind_a_failed_read_is_held_back() -> None:
-    failed = Failed()
-    failed.note(GetRequest("r", [b"a", b"b"]), [ErrorResponse([1], Failure(ErrorKind.TIMEOUT, ""))])
-    assert failed.holds_back(execute(b"a", b"b")) == [1]
+    failed = _FailedKeys()
+    failed.record(
+        GetRequest("r", [b"a", b"b"]), [ErrorResponse([1], Failure(ErrorKind.TIMEOUT, ""))]
+    )
+    assert failed.blocked_entries(execute(b"a", b"b")) == [1]
 
 
 def test_stamped_writes_and_reads_are_never_held_back() -> None:
-    failed = Failed()
+    failed = _FailedKeys()
     put = PutRequest("ks", [b"a"], [b""])
-    failed.note(put, [ErrorResponse([0], Failure(ErrorKind.UNAVAILABLE, ""))])
-    assert failed.holds_back(put) == failed.holds_back(GetRequest("ks", [b"a"])) == []
+    failed.record(put, [ErrorResponse([0], Failure(ErrorKind.UNAVAILABLE, ""))])
+    assert failed.blocked_entries(put) == failed.blocked_entries(GetRequest("ks", [b"a"])) == []
 
 
 @pytest.mark.parametrize("kind", [ErrorKind.INVALID, ErrorKind.PRECONDITION])
 def test_what_can_never_succeed_holds_nothing_back(kind: ErrorKind) -> None:
-    failed = Failed()
-    failed.note(execute(b"a"), [ErrorResponse([0], Failure(kind, ""))])
-    failed.note(PutRequest("r", [b"b"], [b""]), [PutResponse([0], [1], [1], None)])
-    assert failed.holds_back(execute(b"a", b"b")) == []
+    failed = _FailedKeys()
+    failed.record(execute(b"a"), [ErrorResponse([0], Failure(kind, ""))])
+    failed.record(PutRequest("r", [b"b"], [b""]), [PutResponse([0], [1], [1], None)])
+    assert failed.blocked_entries(execute(b"a", b"b")) == []
 
 
 def test_a_part_of_a_message_keeps_its_columns_parallel() -> None:
-    part = only(execute(b"a", b"b", b"c"), [0, 2])
+    part = _select_entries(execute(b"a", b"b", b"c"), [0, 2])
     assert isinstance(part, ExecuteRequest)
     assert (keys_of(part), part.sequences, part.clients) == ([b"a", b"c"], [0, 2], None)

@@ -9,7 +9,7 @@ import pytest
 
 from dynakv import limits
 from dynakv.api.grpc import pipeline
-from dynakv.api.grpc.pipeline import LATER, Held
+from dynakv.api.grpc.pipeline import RESULT_TOO_LARGE, OverflowCache
 from dynakv.core.record import make_value_record
 from dynakv.core.statemachine.commands import Applied, Delete
 from dynakv.node.messages.client import (
@@ -62,10 +62,10 @@ def answer() -> list[ClientResponse]:
 
 def test_what_does_not_fit_is_given_once_to_whoever_asks_again() -> None:
     async def scenario() -> None:
-        held, message, parts = Held(), removing(), answer()
+        held, message, parts = OverflowCache(), removing(), answer()
         held.fit([(message, parts)])
         assert parts[:2] == answer()[:2]
-        assert parts[-1] == ErrorResponse([2], LATER)
+        assert parts[-1] == ErrorResponse([2], RESULT_TOO_LARGE)
         assert held.take(removing(client=8), []) == []
         assert held.take(message, [2]) == []
         again = removing(keys=[b"c"])
@@ -77,17 +77,17 @@ def test_what_does_not_fit_is_given_once_to_whoever_asks_again() -> None:
 
 def test_values_that_can_be_read_again_go_first() -> None:
     async def scenario() -> None:
-        held, parts = Held(), answer()
+        held, parts = OverflowCache(), answer()
         read = GetResponse([0], [make_value_record(b"r", LARGE, 1, 1)])
         held.fit([(removing(), parts), (GetRequest("r", [b"r"]), [read])])
-        assert parts[-1] == ErrorResponse([1, 2], LATER)
+        assert parts[-1] == ErrorResponse([1, 2], RESULT_TOO_LARGE)
 
     asyncio.run(scenario())
 
 
 def test_what_shows_no_value_is_answered_however_full_the_answer_is() -> None:
     async def scenario() -> None:
-        held, done = Held(), [ExecuteResponse([0], [(Applied(True, 5, 9),)], "n1")]
+        held, done = OverflowCache(), [ExecuteResponse([0], [(Applied(True, 5, 9),)], "n1")]
         read = GetResponse([0, 1, 2], [make_value_record(b"r", LARGE, 1, 1)] * 3)
         parts: list[ClientResponse] = [*done]
         held.fit([(GetRequest("r", [b"r"] * 3), [read]), (removing(keys=[b"a"]), parts)])
@@ -103,7 +103,7 @@ def test_reads_make_room_for_what_was_replaced() -> None:
     for others in ([], [PutResponse([0, 1], [5, 6], [7, 7], [large, large])]):
         stored: list[ClientResponse] = [*others]
         reads: list[ClientResponse] = [GetResponse([0], [large]), GetResponse([1, 2], [large] * 2)]
-        Held().fit([(GetRequest("d", [b"r"] * 3), reads), (removal, stored)])
+        OverflowCache().fit([(GetRequest("d", [b"r"] * 3), reads), (removal, stored)])
         assert stored == others
         assert reads[0] == GetResponse([0], [large])
         assert isinstance(reads[1], ErrorResponse if others else GetResponse)
@@ -112,7 +112,7 @@ def test_reads_make_room_for_what_was_replaced() -> None:
 
 def test_without_a_request_id_nothing_is_held() -> None:
     async def scenario() -> None:
-        held, parts = Held(), answer()
+        held, parts = OverflowCache(), answer()
         held.fit([(removing(client=0), parts)])
         assert parts == answer()
 
@@ -123,7 +123,7 @@ def test_nothing_is_held_for_ever(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(limits.raft, "OVERFLOW_RESULT_TTL_MS", 0)
 
     async def scenario() -> None:
-        held = Held()
+        held = OverflowCache()
         held.fit([(removing(), answer())])
         await asyncio.sleep(0.001)
         assert held.take(removing(), []) == []
@@ -133,7 +133,7 @@ def test_nothing_is_held_for_ever(monkeypatch: pytest.MonkeyPatch) -> None:
 
 def test_what_was_fetched_takes_no_memory_any_more() -> None:
     async def scenario() -> None:
-        held, value = Held(), bytes(limits.api.REQUEST_BYTES_MAX)
+        held, value = OverflowCache(), bytes(limits.api.REQUEST_BYTES_MAX)
         before = sys.getrefcount(value)
         parts = answer()
         done = Applied(True, 5, 9, make_value_record(b"c", value, 1, 1))
@@ -182,7 +182,7 @@ def test_large_values_removed_by_any_client_are_fetched_from_the_same_node(
 def test_a_full_node_does_not_lose_what_is_asked_for_again(inbox: Any, run: Run) -> None:
     async def scenario() -> None:
         inbox.full = True
-        held = Held()
+        held = OverflowCache()
         held.fit([(removing(), answer())])
         again = removal({b"new": 9, b"c": 3})
         (result,) = await pipeline.run(inbox, again, lambda: 0, held)  # type: ignore[misc]

@@ -6,7 +6,7 @@ from typing import Any
 from msgspec.structs import replace
 
 from dynakv.api.grpc.ring_state import RingState
-from dynakv.codec.topology import LEVELS_OUT
+from dynakv.codec.topology import LEVEL_TO_PROTO
 from dynakv.core.topology.layout import (
     ConsistencyLevel,
     KeyspaceSettings,
@@ -74,4 +74,4 @@ def test_the_age_of_a_change_is_told_only_where_its_beginning_is_known(inbox: An
 def test_wire_enums_have_the_names_of_ours() -> None:
     assert pb.ConsistencyLevel.keys()[1:] == [f"LEVEL_{level.name}" for level in ConsistencyLevel]
     assert pb.Mode.keys()[1:] == [f"MODE_{mode.name}" for mode in Mode]
-    assert set(LEVELS_OUT) == set(ConsistencyLevel)
+    assert set(LEVEL_TO_PROTO) == set(ConsistencyLevel)

@@ -117,7 +117,7 @@ def test_who_answers_is_not_lost(tmp_path: Path, monkeypatch: pytest.MonkeyPatch
         return ("n4", LAYOUT.cluster_id) if address == MEMBERS[3].address else ("", 0)
 
     first = node(tmp_path, "n1")
-    monkeypatch.setattr(recovery, "who_is_at", answers)
+    monkeypatch.setattr(recovery, "fetch_identity", answers)
     with pytest.raises(UsageError, match="n4 answered: who runs is not lost"):
         run_recover(first, "n3,n4,n5", None, accept_loss=True)
 

@@ -28,16 +28,18 @@ def test_a_heal_is_still_a_heal_and_a_plain_save_is_none() -> None:
     for heals in (True, False):
         save = ReplicaWriteRequest(1, 1, [record], repairs_corruption=heals)
         frame = codec_frame.decode_frame(
-            codec_frame.frame(HEAD, [codec_frame.ask_part(7, 100, save)])
+            codec_frame.encode_frame(HEAD, [codec_frame.encode_request(7, 100, save)])
         )
-        assert frame.asks[0][1] == save
+        assert frame.requests[0][1] == save
 
 
 def test_every_outcome_arrives_as_what_it_was_sent_as() -> None:
     outcomes = list(KeyStatus)
     loaded = ReplicaReadResponse(outcomes, [None] * len(outcomes))
-    frame = codec_frame.decode_frame(codec_frame.frame(HEAD, [codec_frame.reply_part(7, loaded)]))
-    ((_, reply),) = frame.replies
+    frame = codec_frame.decode_frame(
+        codec_frame.encode_frame(HEAD, [codec_frame.encode_response(7, loaded)])
+    )
+    ((_, reply),) = frame.responses
     assert isinstance(reply, ReplicaReadResponse)
     assert reply == loaded
     assert reply.statuses is not None

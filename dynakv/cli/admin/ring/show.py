@@ -26,7 +26,7 @@ from dynakv.cli.admin.ring.progress import Progress, describe, progress_of
 from dynakv.cli.common.connection import Connection
 from dynakv.cli.common.tables import CLEAR, GREEN, RED, columns, painted, repeated
 from dynakv.client.codec import word
-from dynakv.codec.topology import changes_of
+from dynakv.codec.topology import decode_member_changes
 from dynakv.core.topology import ring
 from dynakv.core.topology.shares import NodeCapacity, shares_of
 from dynakv.errors import UsageError
@@ -171,7 +171,7 @@ def view(
         groups=_groups(placement) if groups else None,
         vnodes=_vnodes(state.members) if vnodes else None,
         change=progress_of(state),
-        staged=[describe(change) for change in changes_of(state.staged)],
+        staged=[describe(change) for change in decode_member_changes(state.staged)],
         candidates=[f"{c.node_id} at {c.address}" for c in state.join_requests],
     )
 

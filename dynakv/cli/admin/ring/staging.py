@@ -13,7 +13,12 @@ from dynakv.cli.admin.ring import plan as ring_plan
 from dynakv.cli.admin.ring.progress import describe, progress_of
 from dynakv.cli.common import fanout, formats, terminal
 from dynakv.cli.common.connection import Connection
-from dynakv.codec.topology import changes_of, changes_out, member_of, staged_out
+from dynakv.codec.topology import (
+    decode_member,
+    decode_member_changes,
+    encode_member_changes,
+    encode_staged,
+)
 from dynakv.core.address import format_address, parse_address
 from dynakv.core.topology.layout import Join, Leave, Member, MemberChange, NodeId, Replace
 from dynakv.errors import (
@@ -94,9 +99,9 @@ def stage(endpoints: Sequence[str], make: Callable[[State], MemberChange], *, as
     async def send() -> tuple[MemberChange, int, list[MemberChange]]:
         async with Connection(endpoints) as connection:
             change = make(await connection.ring_state())
-            request = pb.ChangeRingRequest(changes=changes_out([change]))
+            request = pb.ChangeRingRequest(changes=encode_member_changes([change]))
             epoch = await _changed(connection, "ChangeRing", request)
-            staged = changes_of((await connection.ring_state()).staged)
+            staged = decode_member_changes((await connection.ring_state()).staged)
             return change, epoch, list(staged)
 
     try:
@@ -133,7 +138,9 @@ def _known(node: str, state: State) -> ring_pb2.Member:
 
 def _new(new: NewNode, state: State, like: ring_pb2.Member | None) -> Member:
     """Return a node that comes: what is said of it, what it said itself, or what `like` has."""
-    waiting = next((member_of(c) for c in state.join_requests if c.node_id == new.node_id), None)
+    waiting = next(
+        (decode_member(c) for c in state.join_requests if c.node_id == new.node_id), None
+    )
     if new.address is not None:
         try:
             address = format_address(*parse_address(new.address))
@@ -181,7 +188,7 @@ async def _planned(
     if not states:
         raise UnreachableError(f"no endpoint answered; tried {', '.join(endpoints)}")
     state = max(states, key=lambda one: one.epoch)
-    staged = changes_of(state.staged)
+    staged = decode_member_changes(state.staged)
     if not staged:
         return (), None
     sizes = {
@@ -205,7 +212,7 @@ def apply(endpoints: Sequence[str], options: Apply, *, as_data: bool) -> int:
         apply=True,
         force=options.force,
         if_epoch=options.if_epoch or 0,
-        if_staged=staged_out(staged),
+        if_staged=encode_staged(staged),
     )
     epoch = _send(endpoints, "ChangeRing", request)
     if epoch is None:
@@ -295,7 +302,7 @@ async def _changed(connection: Connection, method: str, request: Any) -> int:
 
 async def change_now(endpoints: Sequence[str], change: MemberChange) -> None:
     """Begin with a change at once, whatever else is staged. Raises DynaKVError."""
-    request = pb.ChangeRingRequest(changes=changes_out([change]), apply=True, alone=True)
+    request = pb.ChangeRingRequest(changes=encode_member_changes([change]), apply=True, alone=True)
     async with Connection(endpoints) as connection:
         await _changed(connection, "ChangeRing", request)
 
