@@ -42,16 +42,11 @@ def member(name: str) -> Member:
     return Member(NodeId(name), f"{name}:1")
 
 
-def meta_ready(layout: Layout) -> dict[tuple[int, int], frozenset[NodeId]]:
-    """Report the meta group as caught up, so that it never holds up the group under test."""
-    return {(int(layout.meta.keyspace_id), 0): frozenset(layout.meta.placement[0])}
-
-
 def all_ready(layout: Layout, *, caught_up: bool = True) -> ClusterObservation:
     """Return an observation in which all members are up and have finished their work."""
     nodes = frozenset(m.node_id for m in layout.members)
     group_id = {(int(k.keyspace_id), 0): nodes if caught_up else NO_NODES for k in layout.keyspaces}
-    return ClusterObservation(nodes, nodes, group_id | meta_ready(layout), {})
+    return ClusterObservation(nodes, nodes, group_id, {})
 
 
 def path(layout: Layout) -> list[str]:
@@ -136,7 +131,7 @@ def test_a_dead_replica_can_be_replaced_and_adding_a_dead_node_can_be_reverted()
     def seen(of: Layout, caught_up: str) -> ClusterObservation:
         up = frozenset(m.node_id for m in of.members) - {gone}
         group_id = {(int(of.keyspaces[0].keyspace_id), 0): frozenset(map(NodeId, caught_up))}
-        return ClusterObservation(up, up, group_id | meta_ready(of), {})
+        return ClusterObservation(up, up, group_id, {})
 
     while layout.change is not None:
         advanced = transition.advance_change(layout, seen(layout, "d"))
@@ -167,7 +162,7 @@ def test_a_change_with_a_new_target_resets_its_start_time() -> None:
     after = (
         continued,
         transition.revert_change(layout),
-        transition.begin_change(layout, elsewhere.after),
+        transition.begin_change(layout, replace(elsewhere.after, meta=layout.meta)),
     )
     assert [one.change.started_ms for one in after if one and one.change] == [40_000, 0, 0]
 
@@ -182,7 +177,7 @@ def test_a_new_replica_that_died_before_catching_up_can_be_replaced(mode: Mode) 
         layout = advanced
     planned = plan_ring_change(transition.final_layout(layout), [Replace(NodeId("c"), member("d"))])
     assert isinstance(planned, RingPlan)
-    layout = transition.begin_change(layout, planned.after)
+    layout = transition.begin_change(layout, replace(planned.after, meta=layout.meta))
     while layout.change is not None:
         seen = all_ready(layout, caught_up="c" not in layout.keyspaces[0].placement[0])
         alive = seen.up - {NodeId("c")}
@@ -220,7 +215,9 @@ def test_a_blocked_raft_removal_is_undone_so_that_a_dead_member_can_be_replaced(
     assert transition.advance_change(followed, without) is None
     replaced = plan_ring_change(transition.final_layout(followed), [Replace(dies, member("e"))])
     assert isinstance(replaced, RingPlan)
-    back = transition.advance_change(transition.begin_change(followed, replaced.after), without)
+    back = transition.advance_change(
+        transition.begin_change(followed, replace(replaced.after, meta=followed.meta)), without
+    )
     assert back is not None
     assert set(back.keyspaces[0].placement[0]) == set(move.previous_replicas) > {stays, dies}
     after = transition.advance_change(back, replace(without, caught_up=all_ready(back).caught_up))
@@ -251,7 +248,7 @@ def test_a_change_in_progress_can_get_a_new_target() -> None:
         transition.final_layout(advanced), [Replace(NodeId("d"), member("e"))]
     )
     assert isinstance(planned, RingPlan)
-    layout = transition.begin_change(advanced, planned.after)
+    layout = transition.begin_change(advanced, replace(planned.after, meta=advanced.meta))
     assert path(layout)[-1] == "abe"
 
 
@@ -374,9 +371,7 @@ class Cluster:
         caught_up = {group_id: frozenset(map(NodeId, complete))}
         advanced = transition.advance_change(
             self.newest,
-            ClusterObservation(
-                up, has_layout, caught_up | meta_ready(self.newest), {group_id: left}
-            ),
+            ClusterObservation(up, has_layout, caught_up, {group_id: left}),
         )
         if advanced is not None:
             self.newest = advanced
