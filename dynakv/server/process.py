@@ -46,9 +46,9 @@ from dynakv.server.config.load import Config
 from dynakv.server.driver import Driver, read_clocks
 from dynakv.server.membership import Membership, refuse_twin, ways
 from dynakv.server.ports import why_taken
-from dynakv.storage.directory import is_new, refuse_unusable
-from dynakv.storage.snapshot.service import Snapshots
-from dynakv.storage.snapshot.writer import Costs
+from dynakv.storage.directory import check_usable, is_new
+from dynakv.storage.snapshot.service import SnapshotService
+from dynakv.storage.snapshot.writer import SnapshotOptions
 from dynakv.storage.store import Store
 from dynakv.transport.listener import listen_error
 from dynakv.transport.peers import PeerTransport
@@ -77,7 +77,7 @@ async def serve(config: Config, *, until_stdin_closes: bool = False) -> int:
         _refuse_taken(config)  # before it leaves a directory behind, or others count on this node
     if new and config.cluster.join:
         with _starting(config):
-            refuse_unusable(config.node.data_dir)
+            check_usable(config.node.data_dir)
         found = await join.admitted(config, stop)
         if found is None:
             return 0
@@ -89,7 +89,7 @@ async def serve(config: Config, *, until_stdin_closes: bool = False) -> int:
             config.node.data_dir, config.node_id, topology_layout.encode(layout)
         )
     try:
-        known = topology_layout.decode(store.remembered.layout)
+        known = topology_layout.decode(store.persisted.layout)
         config = config.resumed(known)
         await refuse_twin(config, known)
         await join.refuse_other_cluster(config, known.cluster_id)
@@ -142,12 +142,12 @@ async def _serve_with(
     `newer` is a layout that others have already.
     """
     random = Random(secrets.randbits(64))  # noqa: S311 - spreads load, hides nothing
-    node = Node(store.remembered, _node_config(config), random, read_clocks())
+    node = Node(store.persisted, _node_config(config), random, read_clocks())
     driver = Driver(node, store)
-    snapshots = Snapshots(
+    snapshots = SnapshotService(
         store,
         config.snapshots,
-        Costs(wal_bytes_max=config.storage.snapshot_wal_bytes_max),
+        SnapshotOptions(wal_bytes_max=config.storage.snapshot_wal_bytes_max),
     )
     async with AsyncExitStack() as ending:
         ending.callback(_no_halt_from_here, driver)
@@ -280,8 +280,8 @@ def _say_ready(config: Config, store: Store, driver: Driver, port: int) -> None:
         peer=config.peer_address,
         redis=config.listen.redis,
         data_dir=str(config.node.data_dir),
-        incarnation=f"{store.remembered.incarnation:016x}",
-        starts=store.remembered.starts,
+        incarnation=f"{store.persisted.incarnation:016x}",
+        starts=store.persisted.starts,
         cluster_id=f"{layout.cluster_id:016x}",
         epoch=layout.epoch,
         members=len(layout.members),

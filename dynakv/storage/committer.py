@@ -1,15 +1,18 @@
-"""The thread that commits: reads what rows are, applies the storage rule, appends to the log.
+"""The commit thread: it reads the current rows, applies a transaction and logs the result.
 
-Its connection to the database only reads. What it committed lies in the overlay until the writer
-has moved it into the database. When the overlay is full and the writer has not finished with the
-generation before, commits wait for it: that bounds memory, the log, and the duration of a start.
+The committer's SQLite connection is read-only. Committed rows stay in the active memtable until the
+writer thread has flushed them into the database. If the active memtable is full while the previous
+one is still being flushed, commits wait. This bounds the memory use, the size of the commit log and
+the replay time at startup.
 
-What may wait for its durability (`table.may_wait`) is not appended at all, but goes along with the
-next batch: one fsync less, and a row that is written again meanwhile is logged once. It lies in the
-overlay at once, and never settles before it was logged.
+A transaction that does not have to be durable immediately (`can_defer_sync` in
+`core/store/operations.py`) is not appended on its own, but together with the next batch. This saves
+an fsync, and a row that is overwritten in the meantime is logged only once. Deferred rows are
+visible in the memtable immediately, and are always logged before they are flushed.
 
-What is to be replaced or removed may weigh a thousand times what replaces it. So large rows are not
-fetched with the others, but each when the storage rule asks for it, which keeps what it needs.
+A row that is replaced or deleted can be a thousand times larger than the write that replaces it.
+Large rows are therefore not prefetched with the others. Each one is read when the storage operation
+needs it, and the operation keeps only the parts that it uses.
 """
 
 import sqlite3
@@ -25,133 +28,150 @@ from dynakv.errors import StorageError
 from dynakv.storage import rows
 from dynakv.storage.commit_log import Batch, Segment
 from dynakv.storage.connection import Connection, connect_reader
-from dynakv.storage.memtable import Generation, Overlay
+from dynakv.storage.memtable import Memtable, Memtables
 
 
 class Committer(Connection):
-    """Makes transactions durable, one after the other."""
+    """A thread that makes transactions durable, one at a time."""
 
     def __init__(
         self,
         database: Path,
-        overlay: Overlay,
-        settle: Callable[[Generation], None],
+        memtables: Memtables,
+        start_flush: Callable[[Memtable], None],
         log_bytes_max: int,
     ) -> None:
-        """`settle` is called on this thread with each generation that is to settle."""
+        """Create a committer; await it and call `begin` before the first transaction.
+
+        Args:
+            database: Path of the SQLite database. The commit log is in the same directory.
+            memtables: The memtables that this committer shares with the writer and the readers.
+            start_flush: Called on the commit thread with each frozen memtable that must be flushed.
+            log_bytes_max: The segment size at which the active memtable is frozen.
+        """
         super().__init__(partial(connect_reader, database))
         self._directory = database.parent
-        self._overlay = overlay
-        self._settle = settle
+        self._memtables = memtables
+        self._start_flush = start_flush
         self._log_bytes_max = log_bytes_max
-        self._broken = False  # a job failed: nothing may be written any more
+        self._failed = False  # set once a job has failed; nothing is written after that
         self._incarnation = 0
         self._commit_sequence = 0
-        self._ceiling_ms = 0
+        self._hlc_upper_bound_ms = 0
         self._rows_written = 0
-        self._deferred: dict[RowKey, Record | None] = {}  # in the overlay, and in no batch yet
-        self._deferred_bytes = 0  # of values
+        # visible in the memtable, but not logged yet
+        self._deferred: dict[RowKey, Record | None] = {}
+        self._deferred_bytes = 0  # total size of the deferred values
 
-    def begin(self, remembered: PersistedState, rows_written: int) -> None:
-        """Take over what was read at the start, and begin a log. Raises StorageError."""
-        self._incarnation = remembered.incarnation
-        self._commit_sequence = remembered.commit_sequence
-        self._ceiling_ms = remembered.hlc_upper_bound_ms
+    def begin(self, persisted: PersistedState, rows_written: int) -> None:
+        """Continue from the state loaded at startup in a new log segment. Raises StorageError."""
+        self._incarnation = persisted.incarnation
+        self._commit_sequence = persisted.commit_sequence
+        self._hlc_upper_bound_ms = persisted.hlc_upper_bound_ms
         self._rows_written = rows_written
-        self._overlay.begin(self._segment())
+        self._memtables.begin(self._new_segment())
 
     def transact(
         self, operations: Sequence[WriteOperation]
     ) -> tuple[list[WriteOperationResult], int]:
-        """Apply the operations in one transaction; return one reply each, and the commit sequence.
+        """Apply the operations in one transaction. Runs on the commit thread.
 
-        It is durable, and the sequence has risen, unless all of it may wait for what comes next.
-        Runs on the thread. After any exception every later call fails: the kernel reports a failed
-        fsync once and then carries on as if nothing had happened.
+        The transaction is durable on return and has a new commit sequence number, unless all of its
+        operations can be deferred to the next batch. After any exception every later call fails,
+        because the kernel reports a failed fsync only once and then behaves as if the data had been
+        written.
+
+        Returns:
+            One result per operation, and the current commit sequence number.
         """
-        if self._broken:
+        if self._failed:
             raise StorageError("an earlier transaction failed")
-        self._broken = True
-        overlay = self._overlay
-        if overlay.full(self._log_bytes_max):
+        self._failed = True
+        memtables = self._memtables
+        if memtables.is_full(self._log_bytes_max):
             self._freeze()
-        writes, replies = store_operations.apply(
-            operations, self._found(store_operations.read_set(operations))
+        writes, results = store_operations.apply(
+            operations, self._read_rows(store_operations.read_set(operations))
         )
-        for reply in replies:
-            if isinstance(reply, store_operations.RaiseClockBoundResult):
-                self._ceiling_ms = max(self._ceiling_ms, reply.upper_bound_ms)
+        for result in results:
+            if isinstance(result, store_operations.RaiseClockBoundResult):
+                self._hlc_upper_bound_ms = max(self._hlc_upper_bound_ms, result.upper_bound_ms)
         if not (store_operations.can_defer_sync(operations) and self._defer(writes)):
-            together = self._deferred | writes if self._deferred else writes
-            self._append(together, store_operations.metadata_changes(operations))
-        self._broken = False
-        return replies, self._commit_sequence
+            combined = self._deferred | writes if self._deferred else writes
+            self._append(combined, store_operations.metadata_changes(operations))
+        self._failed = False
+        return results, self._commit_sequence
 
     def _defer(self, writes: dict[RowKey, Record | None]) -> bool:
-        """Let these rows be seen, and wait for the next batch; False: there is no room for them."""
-        together = self._deferred | writes
+        """Make rows visible now and log them with the next batch.
+
+        Returns False, without deferring anything, if that would exceed the limits on deferred rows.
+        """
+        combined = self._deferred | writes
         size = self._deferred_bytes + sum([len(row.value or b"") for row in writes.values() if row])
-        if len(together) > limits.storage.DEFERRED_ROWS_MAX or size > self._log_bytes_max:
+        if len(combined) > limits.storage.DEFERRED_ROWS_MAX or size > self._log_bytes_max:
             return False
-        self._deferred, self._deferred_bytes = together, size
-        self._overlay.growing.rows.update(writes)
+        self._deferred, self._deferred_bytes = combined, size
+        self._memtables.active.rows.update(writes)
         return True
 
-    def _found(self, where: Iterable[RowKey]) -> Mapping[RowKey, Row]:
-        """Return these rows as they are now."""
-        found, wanted = self._overlay.split(where)
-        if not wanted:
-            return found
+    def _read_rows(self, row_keys: Iterable[RowKey]) -> Mapping[RowKey, Row]:
+        """Return the current version of these rows, from the memtables or the database."""
+        prefetched, missing = self._memtables.lookup(row_keys)
+        if not missing:
+            return prefetched
         large: set[RowKey] = set()
-        found.update(zip(wanted, rows.gather(self._conn, wanted, large), strict=True))
-        return _WithLarge(self._conn, found, large) if large else found
+        prefetched.update(zip(missing, rows.fetch_small(self._conn, missing, large), strict=True))
+        return _LazyRows(self._conn, prefetched, large) if large else prefetched
 
-    def _append(self, writes: dict[RowKey, Record | None], facts: dict[str, bytes | None]) -> None:
-        """Make a batch durable, and let it be seen."""
+    def _append(
+        self, writes: dict[RowKey, Record | None], metadata: dict[str, bytes | None]
+    ) -> None:
+        """Append a batch to the commit log, sync it, and add it to the active memtable."""
         self._deferred, self._deferred_bytes = {}, 0
         self._commit_sequence += 1
         self._rows_written += len(writes)
-        sequence, ceiling_ms = self._commit_sequence, self._ceiling_ms
-        batch = Batch(sequence, ceiling_ms, self._rows_written, writes, facts)
-        self._overlay.growing.segment.append(batch)
-        self._overlay.committed(batch)
+        sequence, hlc_upper_bound_ms = self._commit_sequence, self._hlc_upper_bound_ms
+        batch = Batch(sequence, hlc_upper_bound_ms, self._rows_written, writes, metadata)
+        self._memtables.active.segment.append(batch)
+        self._memtables.add_batch(batch)
 
     def freeze(self) -> None:
-        """Let everything committed so far settle. Runs on the thread."""
-        if self._broken:
+        """Start flushing everything that has been committed so far. Runs on the commit thread."""
+        if self._failed:
             raise StorageError("an earlier transaction failed")
-        if self._deferred or self._overlay.growing.last is not None:
-            self._broken = True
+        if self._deferred or self._memtables.active.last_batch is not None:
+            self._failed = True
             self._freeze()
-            self._broken = False
+            self._failed = False
 
     def _freeze(self) -> None:
         if self._deferred:
             self._append(self._deferred, {})
-        self._overlay.wait()
-        self._settle(self._overlay.freeze(self._segment()))
+        self._memtables.wait_for_flush()
+        self._start_flush(self._memtables.freeze(self._new_segment()))
 
-    def _segment(self) -> Segment:
+    def _new_segment(self) -> Segment:
         return Segment(self._directory, self._incarnation, self._commit_sequence)
 
 
-class _WithLarge(Mapping[RowKey, Row]):
-    """Rows, some of which are read anew each time that they are asked for."""
+class _LazyRows(Mapping[RowKey, Row]):
+    """A mapping of rows that reads each large row from the database whenever it is accessed."""
 
     def __init__(
-        self, connection: sqlite3.Connection, found: dict[RowKey, Row], large: set[RowKey]
+        self, connection: sqlite3.Connection, prefetched: dict[RowKey, Row], large: set[RowKey]
     ) -> None:
         self._connection = connection
-        self._found = found
+        self._prefetched = prefetched
         self._large = large
 
-    def __getitem__(self, where: RowKey) -> Row:
-        if where in self._large:
-            return rows.fetch_one(self._connection, where)
-        return self._found[where]
+    def __getitem__(self, row_key: RowKey) -> Row:
+        if row_key in self._large:
+            return rows.fetch_one(self._connection, row_key)
+        return self._prefetched[row_key]
 
     def __iter__(self) -> Iterator[RowKey]:
-        return iter(self._found)
+        return iter(self._prefetched)
 
     def __len__(self) -> int:
-        return len(self._found)
+        return len(self._prefetched)

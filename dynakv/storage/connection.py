@@ -1,13 +1,13 @@
-"""aiosqlite connections whose threads run whole jobs and call back.
+"""The SQLite connections, each with a thread that runs whole jobs and calls back.
 
-aiosqlite gives each connection one thread and a queue, and one future per call. A node needs
-neither a hop per statement (three calls cost 265 us for a lone write, one costs 144) nor a future
-per transaction, so a job here is one function that runs on the thread from BEGIN to COMMIT, and its
-outcome, a result or an exception, is handed to a function in the event loop.
+aiosqlite gives each connection a thread and a queue, and creates one future per call. A thread
+switch per statement is too expensive: a single write takes 265 us as three calls and 144 us as one.
+A job is therefore one function that runs on the thread from BEGIN to COMMIT. Its result or
+exception is passed to a callback in the event loop, without a future.
 
-This leans on how aiosqlite 0.22.1 runs its thread: an item of `_tx` is a pair of a future and a
-function, and of the future the thread uses `get_loop`, and in the loop `done`, `set_result` and
-`set_exception`. The version is pinned for that reason.
+This relies on internals of aiosqlite 0.22.1, which is why that version is pinned. An item of its
+queue `_tx` is a pair of a future and a function. Its thread calls `get_loop` on the future, and
+then calls `done` and either `set_result` or `set_exception` in the event loop.
 """
 
 import asyncio
@@ -34,7 +34,7 @@ from dynakv.core.store.operations import (
 )
 from dynakv.errors import StorageError
 from dynakv.storage import flush, queries, rows, scan, vacuum
-from dynakv.storage.memtable import Generation, Overlay
+from dynakv.storage.memtable import Memtable, Memtables
 from dynakv.storage.schema import PAGE_BYTES
 
 _FRAME_BYTES: Final = PAGE_BYTES + 24
@@ -44,7 +44,7 @@ T = TypeVar("T")
 
 
 class _Callback(Generic[T]):
-    """Stands where aiosqlite expects a future, and calls `deliver` in the loop instead."""
+    """A stand-in for the future that aiosqlite expects; it calls `deliver` in the event loop."""
 
     __slots__ = ("deliver", "loop")
 
@@ -68,196 +68,217 @@ class _Callback(Generic[T]):
 
 
 class Connection(aiosqlite.Connection):
-    """A connection with one thread; jobs run in the order of `submit`."""
+    """An SQLite connection with its own thread, which runs jobs in the order of submission."""
 
     def __init__(self, connect: Callable[[], sqlite3.Connection]) -> None:
         super().__init__(connect, iter_chunk_size=limits.storage.PAGE_ROWS_MAX)
-        # A thread that hangs in a failing disk must not keep a halting process alive.
+        # A thread that is blocked on a failing disk must not keep the process from exiting.
         self._thread.daemon = True
 
     def submit(self, job: Callable[[], T], deliver: Callable[[T | BaseException], None]) -> None:
-        """Run `job` on the thread, then `deliver` its result or exception in the running loop."""
+        """Run `job` on the thread, then pass its result or exception to `deliver` in the loop."""
         callback = _Callback(asyncio.get_running_loop(), deliver)
         self._tx.put_nowait((cast("asyncio.Future[T]", callback), job))
 
     async def run(self, job: Callable[[sqlite3.Connection], T]) -> T:
-        """Return what `job` returns; it runs on the thread."""
+        """Run `job` with the SQLite connection on the thread, and return its result."""
         future: asyncio.Future[T] = asyncio.get_running_loop().create_future()
         self._tx.put_nowait((future, partial(job, self._conn)))
         return await future
 
     async def close(self) -> None:
-        """Close after all submitted jobs, and see the thread end. May be called again."""
+        """Finish the submitted jobs, close the connection and join its thread. Idempotent."""
         await super().close()
-        # aiosqlite does not wait for it where opening failed: it would outlive the event loop.
+        # If opening failed, aiosqlite does not join the thread, which would outlive the event loop.
         if self._thread.is_alive():
             self._thread.join()
 
 
 class Reader(Connection):
-    """Reads beside the writer, on a read-only connection; what has not settled is seen as well."""
+    """A read-only connection that serves reads from the memtables and the database."""
 
-    def __init__(self, database: Path, overlay: Overlay) -> None:
+    def __init__(self, database: Path, memtables: Memtables) -> None:
         super().__init__(partial(connect_reader, database))
-        self._overlay = overlay
+        self._memtables = memtables
 
     def read(self, requests: Sequence[ReadOperation]) -> list[ReadOperationResult]:
-        """Return one reply per request. Runs on the thread; raises sqlite3.Error."""
-        replies: list[ReadOperationResult] = []
+        """Return one result per request. Runs on this reader's thread. Raises sqlite3.Error."""
+        results: list[ReadOperationResult] = []
         for request in requests:
             if isinstance(request, ScanRecords):
-                replies.append(scan.scan(self._conn, request, self._overlay.within(request)))
+                results.append(
+                    scan.scan_page(self._conn, request, self._memtables.unflushed_rows(request))
+                )
                 continue
-            # Whoever asks for these lets everything settle first: `Store.read_soon`.
+            # These queries ignore the memtables, so `Store.read_soon` flushes them first.
             if isinstance(request, CountRecords):
-                replies.append(queries.count(self._conn, request.keyspace))
+                results.append(queries.count_rows(self._conn, request.keyspace))
                 continue
             if isinstance(request, CountLive):
-                replies.append(queries.count_live(self._conn, request))
+                results.append(queries.count_live(self._conn, request))
                 continue
             if isinstance(request, FindOrphanedRows):
-                replies.append(queries.find(self._conn, request))
+                results.append(queries.find_orphaned_rows(self._conn, request))
                 continue
             keyspace = request.keyspace
-            wanted = [
+            row_keys = [
                 (keyspace, group, key)
                 for group, key in zip(request.groups, request.keys, strict=True)
             ]
-            if len(wanted) == 1:
-                replies.append(ReadRecordsResult([self._one(wanted[0])]))
+            if len(row_keys) == 1:
+                results.append(ReadRecordsResult([self._read_one(row_keys[0])]))
             else:
-                replies.append(ReadRecordsResult(take_rows(self._each(wanted), request.bytes_max)))
-        return replies
+                results.append(
+                    ReadRecordsResult(take_rows(self._iter_rows(row_keys), request.bytes_max))
+                )
+        return results
 
-    def _each(self, wanted: list[RowKey]) -> Iterator[Row]:
-        """Yield the rows, those with large values read when it is their turn."""
-        for start in range(0, len(wanted), limits.storage.READ_KEYS_MAX):
-            part = wanted[start : start + limits.storage.READ_KEYS_MAX]
-            known, others = self._overlay.split(part)
+    def _iter_rows(self, row_keys: list[RowKey]) -> Iterator[Row]:
+        """Yield the rows in order, reading a large value only when its row is reached."""
+        for start in range(0, len(row_keys), limits.storage.READ_KEYS_MAX):
+            chunk = row_keys[start : start + limits.storage.READ_KEYS_MAX]
+            in_memory, missing = self._memtables.lookup(chunk)
             large: set[RowKey] = set()
-            known.update(zip(others, rows.gather(self._conn, others, large), strict=True))
-            for where in part:
-                yield rows.fetch_one(self._conn, where) if where in large else known[where]
+            in_memory.update(
+                zip(missing, rows.fetch_small(self._conn, missing, large), strict=True)
+            )
+            for row_key in chunk:
+                yield (
+                    rows.fetch_one(self._conn, row_key) if row_key in large else in_memory[row_key]
+                )
 
-    def _one(self, where: RowKey) -> Row:
-        known, others = self._overlay.split([where])
-        return rows.fetch(self._conn, others)[0] if others else known[where]
+    def _read_one(self, row_key: RowKey) -> Row:
+        in_memory, missing = self._memtables.lookup([row_key])
+        return rows.fetch(self._conn, missing)[0] if missing else in_memory[row_key]
 
 
 class Writer(Connection):
-    """The one connection that writes and checkpoints: it takes what the batch log holds.
+    """The only connection that writes to the database; it flushes memtables and checkpoints.
 
-    SQLite before 3.51.3 can corrupt a database when two connections write and checkpoint at once.
+    There must be only one, because SQLite before 3.51.3 can corrupt a database when two connections
+    write and checkpoint at the same time.
     """
 
     def __init__(
-        self, database: Path, overlay: Overlay, failed: Callable[[BaseException], object]
+        self, database: Path, memtables: Memtables, on_failure: Callable[[BaseException], object]
     ) -> None:
-        """`failed` is called in the loop when settling fails."""
+        """Create the writer. `on_failure` is called in the event loop if a flush or vacuum fails."""
         super().__init__(partial(_connect_writer, database))
-        self._overlay = overlay
-        self._failed = failed
+        self._memtables = memtables
+        self._on_failure = on_failure
         self._wal_index_path = Path(f"{database}-shm")
         self._wal_index = -1
-        self._frames_seen = 0  # in the WAL after the last checkpoint
-        self._broken = False  # a job failed: nothing may be written any more
-        self.beside_long_reader = False  # which keeps the WAL: waiting for it is in vain
+        self._frames_at_checkpoint = 0  # size of the WAL in pages after the last checkpoint
+        self._flush_failed = False  # set once a job has failed; nothing is written after that
+        # A long read pins the WAL, so a checkpoint must not wait for it.
+        self.long_read_running = False
         self._loop = asyncio.get_running_loop()
-        self._shrinking: asyncio.TimerHandle | None = None
-        self.disk_is_full = False  # nearly
+        self._vacuum_timer: asyncio.TimerHandle | None = None
+        self.disk_almost_full = False
         self._closing = False
 
     def begin(self) -> None:
-        """Find the WAL's index, once SQLite has made it. Raises OSError, StorageError."""
+        """Open the WAL index, which SQLite must have created. Raises OSError or StorageError."""
         self._wal_index = os.open(self._wal_index_path, os.O_RDONLY)
         (version,) = unpack("=I", os.pread(self._wal_index, 4, 0))
         if version != _WAL_INDEX_VERSION:
             raise StorageError(
-                f"SQLite {sqlite3.sqlite_version} writes WAL index version {version}, "
-                f"DynaKV knows {_WAL_INDEX_VERSION}"
+                f"SQLite {sqlite3.sqlite_version} writes WAL index version {version}, but DynaKV "
+                f"supports only version {_WAL_INDEX_VERSION}"
             )
 
-    def settle_soon(self, generation: Generation) -> None:
-        """Move a frozen generation into the database. May be called on any thread."""
-        callback = _Callback(self._loop, self._ended)
-        job = partial(self._settle, generation)
+    def flush_soon(self, memtable: Memtable) -> None:
+        """Schedule the flush of a frozen memtable into the database. Safe to call on any thread."""
+        callback = _Callback(self._loop, self._on_flush_done)
+        job = partial(self._flush, memtable)
         self._tx.put_nowait((cast("asyncio.Future[None]", callback), job))
 
-    def _settle(self, generation: Generation) -> None:
-        if self._broken:
+    def _flush(self, memtable: Memtable) -> None:
+        if self._flush_failed:
             return
-        self._broken = True
-        whole = False
+        self._flush_failed = True
+        succeeded = False
         try:
-            if generation.last is not None:
-                for _ in flush.settle(
-                    self._conn, generation.rows, generation.facts, generation.last
+            if memtable.last_batch is not None:
+                for _ in flush.write_to_database(
+                    self._conn, memtable.rows, memtable.metadata, memtable.last_batch
                 ):
-                    if self._growth() * _FRAME_BYTES >= limits.storage.CHECKPOINT_BYTES:
+                    if (
+                        self._frames_since_checkpoint() * _FRAME_BYTES
+                        >= limits.storage.CHECKPOINT_BYTES
+                    ):
                         self._checkpoint()
-            generation.segment.discard()
-            whole = True
+            memtable.segment.discard()
+            succeeded = True
         finally:
-            if not whole:
-                self._overlay.fail()
-        self._overlay.settled()
-        self._broken = False
-        if vacuum.wanted(self._conn, full=self.disk_is_full):
-            self._loop.call_soon_threadsafe(self._shrink_later)
+            if not succeeded:
+                self._memtables.fail()
+        self._memtables.finish_flush()
+        self._flush_failed = False
+        if vacuum.is_needed(self._conn, disk_almost_full=self.disk_almost_full):
+            self._loop.call_soon_threadsafe(self._schedule_vacuum)
 
-    def run_settled(self, job: Callable[[], None]) -> None:
-        """Run `job` where all that was handed over is in the database. Runs on the thread.
+    def run_after_flush(self, job: Callable[[], None]) -> None:
+        """Run `job` on the writer thread, after the flushes that were scheduled before it.
 
-        Raises StorageError where it is not.
+        Raises:
+            StorageError: An earlier flush failed, so the database is incomplete.
         """
-        if self._broken:
+        if self._flush_failed:
             raise StorageError("an earlier transaction failed")
         job()
 
-    def make_room(self) -> None:
-        """Give back what can be given, for the disk is nearly full."""
-        if self._shrinking is None and not self._closing:
-            self.submit(partial(vacuum.wanted, self._conn, full=True), self._looked)
-
-    def _looked(self, wanted: bool | BaseException) -> None:
-        if isinstance(wanted, BaseException):
-            self._failed(wanted)
-        elif wanted:
-            self._shrink_later()
-
-    def _shrink_later(self) -> None:
-        if self._shrinking is None and not self._closing:
-            pause_s = limits.storage.VACUUM_PAUSE_MS / 1_000
-            self._shrinking = self._loop.call_later(
-                pause_s, lambda: self.submit(self._shrink, self._shrunk)
+    def reclaim_space(self) -> None:
+        """Start an incremental vacuum if it can free space; call this when the disk is almost full."""
+        if self._vacuum_timer is None and not self._closing:
+            self.submit(
+                partial(vacuum.is_needed, self._conn, disk_almost_full=True),
+                self._on_vacuum_checked,
             )
 
-    def _shrink(self) -> bool:
-        """Give some free pages back; say whether there are more. Runs on the thread."""
-        if self._broken or self.beside_long_reader:
-            return self.beside_long_reader  # every page moved would stay in the WAL
-        more = vacuum.step(self._conn, full=self.disk_is_full)
-        if not more or self._growth() * _FRAME_BYTES >= limits.storage.CHECKPOINT_BYTES:
+    def _on_vacuum_checked(self, needed: bool | BaseException) -> None:
+        if isinstance(needed, BaseException):
+            self._on_failure(needed)
+        elif needed:
+            self._schedule_vacuum()
+
+    def _schedule_vacuum(self) -> None:
+        if self._vacuum_timer is None and not self._closing:
+            pause_s = limits.storage.VACUUM_PAUSE_MS / 1_000
+            self._vacuum_timer = self._loop.call_later(
+                pause_s, lambda: self.submit(self._vacuum_step, self._on_vacuum_step_done)
+            )
+
+    def _vacuum_step(self) -> bool:
+        """Run one vacuum step on the writer thread. Return True if another step should follow."""
+        if self._flush_failed or self.long_read_running:
+            return self.long_read_running  # retry later: moved pages would accumulate in the WAL
+        more = vacuum.run_step(self._conn, disk_almost_full=self.disk_almost_full)
+        if (
+            not more
+            or self._frames_since_checkpoint() * _FRAME_BYTES >= limits.storage.CHECKPOINT_BYTES
+        ):
             self._checkpoint()
         return more
 
-    def _shrunk(self, more: bool | BaseException) -> None:
-        self._shrinking = None
+    def _on_vacuum_step_done(self, more: bool | BaseException) -> None:
+        self._vacuum_timer = None
         if isinstance(more, BaseException):
-            self._failed(more)
+            self._on_failure(more)
         elif more:
-            self._shrink_later()
+            self._schedule_vacuum()
 
     def _checkpoint(self) -> None:
-        """Copy the WAL into the database as far as readers allow.
+        """Copy the WAL into the database, as far as the open read transactions allow.
 
-        The WAL starts again from its beginning only when all of it is copied and no reader uses
-        it. Where readers prevented that for long, wait for them and cut the file, unless one is
-        known to stay.
+        SQLite reuses the WAL from its start only when all of it has been copied and no reader is
+        using it. If readers have prevented that until the WAL has reached `WAL_BYTES_MAX`, this
+        method waits for them and truncates the file. It does not wait while a long read, such as a
+        snapshot, is running.
         """
         execute = self._conn.execute
         if (
-            self.beside_long_reader
+            self.long_read_running
             or self.wal_frames() * _FRAME_BYTES < limits.storage.WAL_BYTES_MAX
         ):
             _, frames, _ = execute("PRAGMA wal_checkpoint(PASSIVE)").fetchone()
@@ -265,49 +286,55 @@ class Writer(Connection):
             execute(f"PRAGMA busy_timeout = {limits.storage.WAL_RESTART_WAIT_MS}")
             _, frames, _ = execute("PRAGMA wal_checkpoint(TRUNCATE)").fetchone()
             execute(f"PRAGMA busy_timeout = {limits.storage.BUSY_TIMEOUT_MS}")
-        self._frames_seen = frames
+        self._frames_at_checkpoint = frames
 
     def wal_frames(self) -> int:
-        """Return how many pages the WAL holds: `mxFrame` of its index.
+        """Return the number of pages in the WAL (the field `mxFrame` of the WAL index).
 
-        Read from the shared-memory file, since SQLite tells only in exchange for a checkpoint, and
-        the size of the WAL says nothing once it is used again from its beginning.
+        The number is read from the shared-memory file. SQLite itself reports it only as the result
+        of a checkpoint, and the size of the WAL file is meaningless once the file is being reused.
         """
         (frames,) = unpack("=I", os.pread(self._wal_index, 4, 16))
         return int(frames)
 
     async def finish(self, *, checkpoint: bool) -> None:
-        """Close, after a last checkpoint if that is wanted. Raises sqlite3.Error."""
+        """Close the connection. Raises sqlite3.Error.
+
+        With `checkpoint`, first mark the database as complete without a commit log and checkpoint
+        it, unless a flush has failed.
+        """
         self._closing = True
-        if self._shrinking is not None:
-            self._shrinking.cancel()
+        if self._vacuum_timer is not None:
+            self._vacuum_timer.cancel()
         try:
-            if checkpoint and not self._broken:
-                await self.run(partial(flush.mark, in_use=False))
-                await self.run(_truncate)
+            if checkpoint and not self._flush_failed:
+                await self.run(partial(flush.set_log_in_use, in_use=False))
+                await self.run(_truncate_wal)
         finally:
             try:
                 await self.close()
             finally:
-                # Only now: closing any descriptor of a file drops SQLite's locks on it.
+                # This must come last, because closing any descriptor of a file releases SQLite's
+                # POSIX locks on that file.
                 if self._wal_index >= 0:
                     os.close(self._wal_index)
                     self._wal_index = -1
 
-    def _growth(self) -> int:
+    def _frames_since_checkpoint(self) -> int:
+        """Return the number of pages that were added to the WAL since the last checkpoint."""
         frames = self.wal_frames()
-        if frames < self._frames_seen:
-            self._frames_seen = 0  # it started again from its beginning
-        return frames - self._frames_seen
+        if frames < self._frames_at_checkpoint:
+            self._frames_at_checkpoint = 0  # SQLite has restarted the WAL
+        return frames - self._frames_at_checkpoint
 
-    def _ended(self, outcome: BaseException | None) -> None:
+    def _on_flush_done(self, outcome: BaseException | None) -> None:
         if outcome is not None:
-            self._failed(outcome)
+            self._on_failure(outcome)
 
 
 def _connect_writer(database: Path) -> sqlite3.Connection:
     connection = sqlite3.connect(
-        f"{database.as_uri()}?mode=rw",  # never make it here
+        f"{database.as_uri()}?mode=rw",  # fail instead of creating a missing database
         uri=True,
         isolation_level=None,
         timeout=limits.storage.BUSY_TIMEOUT_MS / 1000,
@@ -322,7 +349,7 @@ def _connect_writer(database: Path) -> sqlite3.Connection:
 
 
 def connect_reader(database: Path) -> sqlite3.Connection:
-    """Return a connection that cannot write. Raises sqlite3.Error."""
+    """Open a read-only connection to the database. Raises sqlite3.Error."""
     connection = sqlite3.connect(
         f"{database.as_uri()}?mode=ro",
         uri=True,
@@ -335,5 +362,5 @@ def connect_reader(database: Path) -> sqlite3.Connection:
     return connection
 
 
-def _truncate(connection: sqlite3.Connection) -> None:
+def _truncate_wal(connection: sqlite3.Connection) -> None:
     connection.execute("PRAGMA wal_checkpoint(TRUNCATE)").fetchone()

@@ -1,4 +1,18 @@
-"""Data directory."""
+"""The files of a data directory, and the lock that restricts it to one process.
+
+    lock              locked with flock by the process that uses the directory; contains its PID
+    dynakv.db         the database; SQLite adds -wal and -shm files while it is open
+    commitlog-*.log   the commit log (`storage/commit_log.py`); it exists while the node runs and
+                      after a crash, and a copy of the directory is incomplete without it
+    snapshots/        snapshots (`storage/snapshot/`), unless they are configured to go elsewhere
+    recovery-*        the layout from an unsafe recovery (`storage/unsafe_recovery.py`), which the
+                      operator copies to the other surviving nodes
+
+A new database is written under a temporary name and renamed once it is complete and durable. A
+`dynakv.db` that is empty or has no tables is therefore corrupt; it cannot result from an
+interrupted first start. A directory that has no database but contains unknown files is rejected,
+because it probably belongs to another application.
+"""
 
 import errno
 import fcntl
@@ -14,14 +28,16 @@ DATABASE: Final = "dynakv.db"
 LOCK: Final = "lock"
 SNAPSHOTS: Final = "snapshots"
 _UNFINISHED: Final = "dynakv.db.unfinished"
-_FORMER: Final = f"{_UNFINISHED}-former"
-RECOVERY: Final = "recovery-"
-REPLACED: Final = "dynakv.db.replaced-"  # by a restore; kept for a person to look at or remove
+_OLD_IDENTITY: Final = f"{_UNFINISHED}-former"
+RECOVERY_PREFIX: Final = "recovery-"
+# A restore moves the old database into a folder with this prefix, for the operator to inspect or
+# delete.
+REPLACED_PREFIX: Final = "dynakv.db.replaced-"
 _MAGIC: Final = b"SQLite format 3\x00"
 
 
 class Directory:
-    """A claimed data directory. Invariant: the lock is held from `claim` to `release`."""
+    """A locked data directory. The lock is held from `lock` until `release`."""
 
     __slots__ = ("_lock", "path")
 
@@ -31,40 +47,41 @@ class Directory:
 
     @property
     def database(self) -> Path:
-        """Where the database is, or will be."""
+        """The path of the database, which may not exist yet."""
         return self.path / DATABASE
 
     @property
     def unfinished(self) -> Path:
-        """Where a new database is written before it gets its name."""
+        """The temporary path at which a new database is written."""
         return self.path / _UNFINISHED
 
     @property
-    def former(self) -> Path:
-        """Where a restore notes what the old database says, until the new one is in place."""
-        return self.path / _FORMER
+    def old_identity(self) -> Path:
+        """The file in which a restore keeps the old database's identity until it has finished."""
+        return self.path / _OLD_IDENTITY
 
-    def prepare(self) -> None:
-        """Remove what a first start or a restore that was interrupted left behind."""
+    def remove_temporary_files(self) -> None:
+        """Delete the temporary files of an interrupted first start or restore."""
         for suffix in ("", "-wal", "-shm", "-journal"):
             Path(f"{self.unfinished}{suffix}").unlink(missing_ok=True)
         if self.database.exists():
-            self.former.unlink(missing_ok=True)
+            self.old_identity.unlink(missing_ok=True)
 
-    def adopt(self) -> None:
-        """Give the finished database its name, durably."""
+    def install_database(self) -> None:
+        """Durably rename the new database from its temporary name to its final name."""
         self.unfinished.rename(self.database)
         sync(self.path)
 
     def release(self) -> None:
-        """Let another process claim the directory."""
+        """Release the lock, so that another process can use the directory."""
         os.close(self._lock)
 
 
 def is_new(path: Path) -> bool:
-    """Say whether no node has made its database in a directory yet.
+    """Return True if the directory does not exist or contains no database yet.
 
-    Raises StorageError where that cannot be seen.
+    Raises:
+        StorageError: The directory cannot be accessed.
     """
     try:
         (path / DATABASE).stat()
@@ -77,20 +94,25 @@ def is_new(path: Path) -> bool:
     return False
 
 
-def claim(path: Path, *, make: bool, restores: bool = False) -> Directory:
-    """Return the directory, locked for this process until `release`.
+def lock(path: Path, *, create: bool, for_restore: bool = False) -> Directory:
+    """Lock a data directory for this process, until `Directory.release` is called.
 
-    With `make` it is made where it does not exist, parents included. A directory that holds
-    snapshots and no database has lost its database: only who `restores` may claim it. Raises
-    StorageError.
+    Args:
+        path: The data directory.
+        create: Create the directory and its parents if necessary, and accept it without a database.
+        for_restore: Also accept a directory that has lost its database but still contains
+            snapshots, log files or the remains of an interrupted restore.
+
+    Raises:
+        StorageError: The directory is missing, inaccessible, in use, or not a data directory.
     """
     path = path.absolute()
     try:
-        if make:
-            _make(path)
+        if create:
+            _create(path)
         names = sorted(entry.name for entry in path.iterdir())
-        _refuse_foreign(path, names, make=make, restores=restores)
-        lock = os.open(path / LOCK, os.O_RDWR | os.O_CREAT, 0o600)
+        _check_contents(path, names, create=create, for_restore=for_restore)
+        descriptor = os.open(path / LOCK, os.O_RDWR | os.O_CREAT, 0o600)
     except (FileExistsError, NotADirectoryError):
         raise StorageError(f"data directory {path} is not a directory") from None
     except FileNotFoundError:
@@ -100,37 +122,38 @@ def claim(path: Path, *, make: bool, restores: bool = False) -> Directory:
             f"data directory {path} cannot be read and written: {error.strerror}"
         ) from error
     try:
-        _lock(path, lock)
+        _acquire_lock(path, descriptor)
     except BaseException:
-        os.close(lock)
+        os.close(descriptor)
         raise
-    return Directory(path, lock)
+    return Directory(path, descriptor)
 
 
-def refuse_unusable(path: Path) -> None:
-    """Raise StorageError where a node could not make its database, as far as can be seen.
+def check_usable(path: Path) -> None:
+    """Check that a node could create its database at `path`, without creating the directory.
 
-    The directory is not made. For who would promise something to others before it is.
+    A node calls this before it asks to join a cluster, so that it is not added as a member and then
+    fails to start. Raises StorageError if a problem is detected.
     """
     path = path.absolute()
     try:
         if path.exists():
-            claim(path, make=True).release()
+            lock(path, create=True).release()
             return
         parent = next(parent for parent in path.parents if parent.exists())
     except OSError as error:
         raise StorageError(f"data directory {path} cannot be read: {error.strerror}") from error
     if not parent.is_dir():
-        raise StorageError(f"data directory {path} cannot be made: {parent} is no directory")
+        raise StorageError(f"data directory {path} cannot be created: {parent} is not a directory")
     if not os.access(parent, os.W_OK | os.X_OK):
-        raise StorageError(f"data directory {path} cannot be made: {parent} cannot be written")
+        raise StorageError(f"data directory {path} cannot be created: {parent} is not writable")
 
 
-def refuse_wrong_header(database: Path) -> None:
-    """Raise StorageError unless the file starts like one of our databases.
+def check_header(database: Path) -> None:
+    """Raise StorageError unless the file starts with the header of a DynaKV database.
 
-    Offsets are those of https://sqlite.org/fileformat.html, section 1.3. Call it before SQLite
-    opens the file: closing any descriptor of it drops SQLite's locks.
+    The offsets are defined in https://sqlite.org/fileformat.html, section 1.3. Call this before
+    SQLite opens the file, because closing any descriptor of a file releases SQLite's locks on it.
     """
     try:
         with database.open("rb") as file:
@@ -139,72 +162,76 @@ def refuse_wrong_header(database: Path) -> None:
         raise StorageError(f"database {database} cannot be read: {error.strerror}") from error
     if len(header) < 100 or not header.startswith(_MAGIC):
         raise StorageError(
-            f"database {database} is damaged: its first 100 bytes are no SQLite header"
+            f"database {database} is corrupt: its first 100 bytes are not an SQLite header"
         )
     application_id = int.from_bytes(header[68:72], "big")
     if application_id != APPLICATION_ID:
         raise StorageError(
-            f"database {database} is of another application: its id is {application_id:#x}, "
-            f"not {APPLICATION_ID:#x}"
+            f"database {database} belongs to another application: its application ID is "
+            f"{application_id:#x}, not {APPLICATION_ID:#x}"
         )
     page_bytes = int.from_bytes(header[16:18], "big")
     if page_bytes != PAGE_BYTES:
         raise StorageError(
-            f"database {database} is damaged: its pages are {page_bytes} bytes, not {PAGE_BYTES}"
+            f"database {database} is corrupt: its page size is {page_bytes} bytes, not {PAGE_BYTES}"
         )
 
 
-def _make(path: Path) -> None:
+def _create(path: Path) -> None:
     if not path.exists():
-        _make(path.parent)
+        _create(path.parent)
         path.mkdir(mode=0o700, exist_ok=True)
         sync(path.parent)
 
 
-def _refuse_foreign(path: Path, names: list[str], *, make: bool, restores: bool) -> None:
+def _check_contents(path: Path, names: list[str], *, create: bool, for_restore: bool) -> None:
+    """Raise StorageError if a directory has no database and must not receive a new one."""
     if DATABASE in names:
         return
-    # Of a fresh file system, of a claim, and of a first start that was interrupted.
-    ours = ("lost+found", LOCK)
-    prefixes = (_UNFINISHED, RECOVERY)
-    foreign = [name for name in names if name not in ours and not name.startswith(prefixes)]
-    if not restores and any(name.startswith(REPLACED) for name in foreign):
+    # These come from a new file system, from locking, or from an interrupted first start.
+    expected = ("lost+found", LOCK)
+    prefixes = (_UNFINISHED, RECOVERY_PREFIX)
+    unexpected = [name for name in names if name not in expected and not name.startswith(prefixes)]
+    if not for_restore and any(name.startswith(REPLACED_PREFIX) for name in unexpected):
         raise StorageError(
-            f"data directory {path} holds no {DATABASE}: a restore was interrupted; repeat it"
+            f"data directory {path} contains no {DATABASE} because a restore was interrupted. Run "
+            "`dynakv restore` again"
         )
-    beside = (f"{DATABASE}-wal", f"{DATABASE}-shm")
-    parts = [n for n in foreign if n in beside or n.startswith("commitlog-")]
-    if parts and not restores:
+    sqlite_files = (f"{DATABASE}-wal", f"{DATABASE}-shm")
+    database_files = [n for n in unexpected if n in sqlite_files or n.startswith("commitlog-")]
+    if database_files and not for_restore:
         raise StorageError(
-            f"data directory {path} holds {parts[0]} but no {DATABASE}: put both back together"
+            f"data directory {path} contains {database_files[0]} but no {DATABASE}. If the "
+            "database was moved, move it back"
         )
-    if foreign == [SNAPSHOTS] and not restores:
+    if unexpected == [SNAPSHOTS] and not for_restore:
         raise StorageError(
-            f"data directory {path} holds {SNAPSHOTS} but no {DATABASE}: put one of them in place "
-            f"with `dynakv restore`, or move {SNAPSHOTS} away to begin anew"
+            f"data directory {path} contains {SNAPSHOTS} but no {DATABASE}. Restore a snapshot "
+            f"with `dynakv restore`, or move {SNAPSHOTS} elsewhere to start with an empty database"
         )
-    if restores:
-        known = (SNAPSHOTS, *parts)
-        foreign = [n for n in foreign if n not in known and not n.startswith(REPLACED)]
-    if foreign:
+    if for_restore:
+        known = (SNAPSHOTS, *database_files)
+        unexpected = [n for n in unexpected if n not in known and not n.startswith(REPLACED_PREFIX)]
+    if unexpected:
         raise StorageError(
-            f"{path} is no DynaKV data directory: it holds {foreign[0]!r} and no {DATABASE}"
+            f"{path} is not a DynaKV data directory: it contains {unexpected[0]!r} and no "
+            f"{DATABASE}"
         )
-    if not make and not restores:
-        raise StorageError(f"data directory {path} holds no {DATABASE}")
+    if not create and not for_restore:
+        raise StorageError(f"data directory {path} contains no {DATABASE}")
 
 
-def _lock(path: Path, lock: int) -> None:
+def _acquire_lock(path: Path, descriptor: int) -> None:
     try:
-        fcntl.flock(lock, fcntl.LOCK_EX | fcntl.LOCK_NB)
+        fcntl.flock(descriptor, fcntl.LOCK_EX | fcntl.LOCK_NB)
     except OSError:
-        owner = os.pread(lock, 32, 0).decode("ascii", "replace").strip() or "unknown"
+        owner = os.pread(descriptor, 32, 0).decode("ascii", "replace").strip() or "unknown"
         raise StorageError(
             f"data directory {path} is in use by process {owner} (it holds {path / LOCK})"
         ) from None
     try:
-        os.ftruncate(lock, 0)
-        os.pwrite(lock, f"{os.getpid()}\n".encode(), 0)
+        os.ftruncate(descriptor, 0)
+        os.pwrite(descriptor, f"{os.getpid()}\n".encode(), 0)
     except OSError as error:
         raise StorageError(
             f"data directory {path} cannot be read and written: {error.strerror}"
@@ -212,7 +239,7 @@ def _lock(path: Path, lock: int) -> None:
 
 
 def sync(path: Path) -> None:
-    """Make the names in a directory durable. Raises OSError."""
+    """Sync a directory, so that created, renamed and deleted entries are durable. Raises OSError."""
     descriptor = os.open(path, os.O_RDONLY)
     try:
         os.fsync(descriptor)
@@ -220,22 +247,22 @@ def sync(path: Path) -> None:
         os.close(descriptor)
 
 
-def advice(error: BaseException) -> str:
-    """Return what to do about an error, as the end of a sentence, where that is known."""
-    no_room = isinstance(error, OSError) and error.errno in (errno.ENOSPC, errno.EDQUOT)
-    if no_room or getattr(error, "sqlite_errorcode", 0) == sqlite3.SQLITE_FULL:
-        return "; make room on that disk, then start the node again"
+def format_advice(error: BaseException) -> str:
+    """Return advice for the operator to append to an error message, or "" if there is none."""
+    no_space = isinstance(error, OSError) and error.errno in (errno.ENOSPC, errno.EDQUOT)
+    if no_space or getattr(error, "sqlite_errorcode", 0) == sqlite3.SQLITE_FULL:
+        return "; free space on that disk, then start the node again"
     if getattr(error, "sqlite_errorcode", 0) & 0xFF == sqlite3.SQLITE_CORRUPT:
         return '; see "A corrupt database" in docs/recovery.md'
     return ""
 
 
 def free_bytes(path: Path) -> tuple[int, int]:
-    """Return how many bytes this process may still fill, and all there are. Raises OSError.
+    """Return the available and the total bytes of the file system at `path`. Raises OSError.
 
-    A file system that counts no blocks has no end: both are 2^63 then.
+    A file system that reports no blocks is treated as unlimited, and both values are 2^63.
     """
-    found = os.statvfs(path)
-    if not found.f_blocks:
+    stats = os.statvfs(path)
+    if not stats.f_blocks:
         return 1 << 63, 1 << 63
-    return found.f_bavail * found.f_frsize, found.f_blocks * found.f_frsize
+    return stats.f_bavail * stats.f_frsize, stats.f_blocks * stats.f_frsize

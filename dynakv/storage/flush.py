@@ -1,12 +1,15 @@
-"""Moves what the batch log holds into the database: of each row the newest, many in a transaction.
+"""Flush committed rows into the database, and replay the commit log at startup.
 
-The database says in `node_state` up to which commit it holds everything, in the transaction that
-completes it; until then it may hold some newer rows as well, which the log brings to the same state
-again. A segment goes only after that. So at any moment database and log together hold every
-commit, and a log that begins behind the database's last one means that the database lost some.
+A flush writes only the newest version of each row, many rows per SQLite transaction. Its last
+transaction records in the table `node_state` the commit up to which the database is complete. Until
+then the database may contain some newer rows, which is harmless because replaying the log produces
+the same rows. A log segment is deleted only after that last transaction. The database and the log
+together therefore always contain every commit, and a log that starts after the database's last
+commit proves that the database has lost data.
 
-So only that last transaction is synced, which syncs SQLite's whole WAL with it: a crash may undo
-any of those before it. Syncing each cost a busy disk more than the commits did.
+Only the last transaction of a flush is synced, which also syncs the earlier ones in SQLite's WAL. A
+crash before that may undo any of them. Syncing every transaction put more load on a busy disk than
+the commits themselves.
 """
 
 import sqlite3
@@ -20,32 +23,33 @@ from dynakv.errors import StorageError
 from dynakv.storage import commit_log, rows
 from dynakv.storage.commit_log import Batch
 from dynakv.storage.directory import DATABASE, sync
-from dynakv.storage.schema import check_point, unsigned
+from dynakv.storage.schema import checkpoint, unsigned
 
 
-def settle(
+def write_to_database(
     connection: sqlite3.Connection,
-    written: Mapping[RowKey, Record | None],
-    facts: Mapping[str, bytes | None],
-    last: Batch,
+    writes: Mapping[RowKey, Record | None],
+    metadata: Mapping[str, bytes | None],
+    last_batch: Batch,
 ) -> Iterator[None]:
-    """Write rows and facts, and that everything up to the batch `last` is there.
+    """Write rows and metadata, and record that the database is complete up to `last_batch`.
 
-    Yields after every transaction. Raises sqlite3.Error.
+    A value of None deletes the row or entry. This is a generator that yields after every SQLite
+    transaction, so that the caller can checkpoint. Raises sqlite3.Error.
     """
     execute = connection.execute
-    execute("PRAGMA synchronous = NORMAL")  # checkpoints sync, commits do not
-    for chunk in _chunks(written):
+    execute("PRAGMA synchronous = NORMAL")  # sync at checkpoints only, not at commits
+    for chunk in _chunks(writes):
         execute("BEGIN IMMEDIATE")
         rows.store(connection, chunk)
         execute("COMMIT")
         yield
     execute("PRAGMA synchronous = FULL")
     execute("BEGIN IMMEDIATE")
-    write_metadata(connection, facts)
+    write_metadata(connection, metadata)
     execute(
         "UPDATE node_state SET commit_sequence = ?, hlc_upper_bound_ms = ?, rows_written = ?",
-        (last.sequence, last.ceiling_ms, last.rows_written),
+        (last_batch.sequence, last_batch.hlc_upper_bound_ms, last_batch.rows_written),
     )
     execute("COMMIT")
     yield
@@ -61,57 +65,64 @@ def write_metadata(connection: sqlite3.Connection, changes: Mapping[str, bytes |
 
 
 def replay(connection: sqlite3.Connection, directory: Path) -> None:
-    """Bring the database up to the end of the log, and remove the log.
+    """Apply the commit log to the database, then delete the log.
 
-    Raises StorageError where log and database do not fit together, sqlite3.Error and OSError.
+    Raises:
+        StorageError: The log is missing or corrupt, or the database has lost commits.
+        sqlite3.Error, OSError: The disk failed.
     """
-    found = connection.execute(
+    state = connection.execute(
         "SELECT incarnation, commit_sequence FROM identity, node_state"
     ).fetchone()
-    if found is None:
-        return  # damage that whoever opens the database names
+    if state is None:
+        return  # the database is corrupt, which the caller's identity check reports
     database = directory / DATABASE
-    incarnation, commit_sequence = unsigned(found[0]), found[1]
+    incarnation, commit_sequence = unsigned(state[0]), state[1]
     in_use = connection.execute("SELECT in_use FROM commit_log").fetchone()
-    paths = commit_log.segments_in(directory)
+    paths = commit_log.list_segments(directory)
     if in_use == (1,) and not paths:
         raise StorageError(
-            f"data directory {directory} lacks its batch log (commitlog-*.log), which holds commits"
-            " that are not in the database yet: put both back together"
+            f"data directory {directory} is missing its commit log (commitlog-*.log), which "
+            "contains writes that are not in the database yet. If the log files were moved, move "
+            "them back"
         )
-    batches = commit_log.read(directory, incarnation)
-    base = commit_log.base_of(directory, incarnation)
+    batches = commit_log.read_batches(directory, incarnation)
+    base = commit_log.read_base_sequence(directory, incarnation)
     if base is not None and base > commit_sequence:
         raise StorageError(
-            f"data directory {directory} is damaged: the database ends at commit {commit_sequence},"
-            f" the batch log begins behind commit {base}; commits that were acknowledged are lost"
+            f"data directory {directory} is corrupt: the database ends at commit "
+            f"{commit_sequence}, but the commit log starts after commit {base}. Acknowledged "
+            "writes have been lost"
         )
     batches = [batch for batch in batches if batch.sequence > commit_sequence]
     if batches:
-        for _ in settle(connection, *commit_log.newest(batches), batches[-1]):
-            check_point(connection, database)  # a full disk has room for a short WAL only
+        for _ in write_to_database(connection, *commit_log.merge_batches(batches), batches[-1]):
+            checkpoint(connection, database)  # keep the WAL short: the disk may be almost full
     if paths:
-        # A sync of the WAL may have failed in a former life. What it should have written can still
-        # be read then, until the power fails: only the log has it for certain.
-        check_point(connection, database)
-    mark(connection, in_use=False)
+        # A sync of the WAL may have failed in an earlier run. The affected pages can still be read
+        # from the page cache, but a power failure would lose them. Write them again before deleting
+        # the log, which is the only copy that is known to be durable.
+        checkpoint(connection, database)
+    set_log_in_use(connection, in_use=False)
     for path in paths:
         path.unlink()
-    if paths:  # beside the next log this one would not be the last, and its torn end damage
+    # The deletion must be durable. If an old segment reappeared next to a new one, its torn end
+    # would be reported as corruption.
+    if paths:
         sync(directory)
 
 
-def mark(connection: sqlite3.Connection, *, in_use: bool) -> None:
-    """Say in the database whether a log belongs to it. Raises sqlite3.Error."""
+def set_log_in_use(connection: sqlite3.Connection, *, in_use: bool) -> None:
+    """Record in the database whether it is incomplete without a commit log. Raises sqlite3.Error."""
     connection.execute("INSERT OR REPLACE INTO commit_log VALUES (1, ?)", (int(in_use),))
 
 
-def _chunks(written: Mapping[RowKey, Record | None]) -> Iterator[dict[RowKey, Record | None]]:
-    """Return the rows in the order of the index, in pieces of one transaction each."""
+def _chunks(writes: Mapping[RowKey, Record | None]) -> Iterator[dict[RowKey, Record | None]]:
+    """Yield the rows in index order, in chunks that each fit into one SQLite transaction."""
     chunk: dict[RowKey, Record | None] = {}
     size = 0
-    for where, record in _in_order(written):
-        chunk[where] = record
+    for row_key, record in _in_index_order(writes):
+        chunk[row_key] = record
         size += len(record.value or b"") if record is not None else 0
         if (
             len(chunk) == limits.storage.TRANSACTION_ROWS_MAX
@@ -123,13 +134,15 @@ def _chunks(written: Mapping[RowKey, Record | None]) -> Iterator[dict[RowKey, Re
         yield chunk
 
 
-def _in_order(written: Mapping[RowKey, Record | None]) -> Iterator[tuple[RowKey, Record | None]]:
-    """Return the rows in the order of the index.
+def _in_index_order(
+    writes: Mapping[RowKey, Record | None],
+) -> Iterator[tuple[RowKey, Record | None]]:
+    """Yield the rows in index order.
 
-    Sorted group by group: one sort of them all keeps the interpreter's lock for some 20 ms.
+    Each shard group is sorted separately, because a single sort would hold the GIL for about 20 ms.
     """
     groups = defaultdict[tuple[int, int], list[tuple[RowKey, Record | None]]](list)
-    for row in written.items():
+    for row in writes.items():
         groups[row[0][:2]].append(row)
     for group in sorted(groups):
         yield from sorted(groups[group], key=lambda row: row[0][2])

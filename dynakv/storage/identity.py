@@ -1,4 +1,16 @@
-"""Identity."""
+"""The identity of a data directory, and the check that it matches the node's configuration.
+
+The layout stored in the directory is authoritative. The members and keyspaces in the configuration
+are used only to create a new directory, because both change while a cluster runs. A start is
+therefore rejected only for definite mistakes:
+
+* The directory belongs to another node.
+* The node has left its cluster.
+* The configuration names another cluster.
+* The configured member list contains a node that is not a member. Operators may try this to add a
+  node, but it would add none, and a node started with the longer list would form a separate
+  cluster.
+"""
 
 import secrets
 import sqlite3
@@ -17,82 +29,101 @@ from dynakv.storage.directory import Directory
 from dynakv.storage.schema import unsigned
 
 
-def make(directory: Directory, node_id: str, layout: bytes) -> None:
-    """Make the database of a new directory, with a new incarnation. Raises StorageError."""
+def create_database(directory: Directory, node_id: str, layout: bytes) -> None:
+    """Create the database of a new data directory, with a new incarnation. Raises StorageError."""
     try:
-        # Not 0: that stands for a register nobody wrote, and the incarnation is a writer.
+        # The incarnation is used as a writer ID, and writer 0 marks a register that was never
+        # written.
         incarnation = secrets.randbits(64) or 1
-        schema.make(directory.unfinished, node_id, incarnation, layout)
-        directory.adopt()
+        schema.create_database(directory.unfinished, node_id, incarnation, layout)
+        directory.install_database()
     except (OSError, sqlite3.Error) as error:
-        raise StorageError(f"database {directory.database} cannot be made: {error}") from error
+        raise StorageError(f"database {directory.database} cannot be created: {error}") from error
 
 
-def start(
-    connection: sqlite3.Connection, directory: Path, node_id: str, given: Layout
+def load_and_count_start(
+    connection: sqlite3.Connection, directory: Path, node_id: str, configured: Layout
 ) -> PersistedState:
-    """Count this start durably and return what the directory remembers.
+    """Check the directory's identity, durably count this start, and return the persisted state.
 
-    Raises StorageError where the directory belongs to others, sqlite3.Error where the disk fails.
+    Args:
+        connection: A writable connection to the database, after the commit log was replayed.
+        directory: The data directory, for error messages.
+        node_id: The configured node ID.
+        configured: The first layout that the configuration describes.
+
+    Raises:
+        StorageError: The directory is corrupt or does not match the configuration.
+        sqlite3.Error: The database cannot be read or written.
     """
-    found = connection.execute(
+    row = connection.execute(
         "SELECT node_id, incarnation, starts, layout, commit_sequence, hlc_upper_bound_ms, "
         "rows_written FROM identity, node_state"
     ).fetchone()
-    if found is None:
-        raise StorageError(f"data directory {directory} is damaged: it does not know its node")
-    owner, incarnation, starts, layout, commit_sequence, ceiling_ms, rows_written = found
-    remembered = dict(connection.execute("SELECT key, value FROM metadata"))
-    layout = remembered.pop(metadata.LAYOUT, layout)
+    if row is None:
+        raise StorageError(f"data directory {directory} is corrupt: the node's identity is missing")
+    owner, incarnation, starts, layout, commit_sequence, hlc_upper_bound_ms, rows_written = row
+    entries = dict(connection.execute("SELECT key, value FROM metadata"))
+    layout = entries.pop(metadata.LAYOUT, layout)
     if owner != node_id:
         raise StorageError(f"data directory {directory} belongs to node {owner!r}, not {node_id!r}")
     try:
         stored = decode_layout(layout)
     except msgspec.DecodeError as error:
         raise StorageError(
-            f"data directory {directory} is damaged: its layout does not parse: {error}"
+            f"data directory {directory} is corrupt: its layout cannot be decoded: {error}"
         ) from error
-    reason = mistake(stored, given, node_id, metadata.former_clusters(remembered))
+    reason = find_mismatch(stored, configured, node_id, metadata.former_clusters(entries))
     if reason is not None:
         raise StorageError(f"data directory {directory} {reason}")
-    connection.execute("UPDATE identity SET starts = starts + 1")  # its own transaction, synced
+    connection.execute("UPDATE identity SET starts = starts + 1")  # commits and syncs by itself
     return PersistedState(
         node_id=owner,
         incarnation=unsigned(incarnation),
         starts=starts + 1,
-        hlc_upper_bound_ms=ceiling_ms,
+        hlc_upper_bound_ms=hlc_upper_bound_ms,
         commit_sequence=commit_sequence,
         layout=layout,
         empty=rows_written == 0,
-        metadata=remembered,
+        metadata=entries,
     )
 
 
-def mistake(
-    stored: Layout, given: Layout, node_id: str, former: Collection[int] = ()
+def find_mismatch(
+    stored: Layout, configured: Layout, node_id: str, former_cluster_ids: Collection[int] = ()
 ) -> str | None:
-    """Return why a node must not start on a directory, to stand behind its name; None: it may.
+    """Return the reason why a node must not start on a directory, or None if it may.
 
-    `stored` is the layout of the directory, `given` that which the configuration would begin with,
-    `former` the ids that the cluster had before quorums were lost.
+    The reason continues a sentence that starts with "data directory <path>".
+
+    Args:
+        stored: The layout stored in the directory.
+        configured: The first layout that the configuration describes.
+        node_id: The ID of this node.
+        former_cluster_ids: The IDs that the cluster had before unsafe recoveries.
     """
     members = [str(member.node_id) for member in stored.members]
     if node_id not in members:
         return (
-            f"is that of a node which has left its cluster: layout {stored.epoch} has no member"
-            f" {node_id!r}. What it held is with the others; to join again, begin with an empty"
-            " directory and --join"
+            f"belongs to a node that has left its cluster: layout {stored.epoch} has no member "
+            f"{node_id!r}. Its data is now on the other members. To join again, start the node "
+            "with an empty data directory and --join"
         )
-    if given.name not in ("", stored.name):
-        theirs = f"cluster {stored.name!r}" if stored.name else "a cluster without a name"
-        return f"belongs to {theirs}, and the configuration says cluster.name = {given.name!r}"
-    if given.cluster_id in (stored.cluster_id, *former):  # the very list that it began with
+    if configured.name not in ("", stored.name):
+        stored_cluster = f"cluster {stored.name!r}" if stored.name else "a cluster without a name"
+        return (
+            f"belongs to {stored_cluster}, but the configuration has cluster.name = "
+            f"{configured.name!r}"
+        )
+    # The configuration still has the member list with which the cluster was created.
+    if configured.cluster_id in (stored.cluster_id, *former_cluster_ids):
         return None
-    strangers = [str(m.node_id) for m in given.members if m.node_id not in members]
-    if not strangers:
+    unknown = [str(m.node_id) for m in configured.members if m.node_id not in members]
+    if not unknown:
         return None
     return (
-        f"does not fit the configuration: {strangers[0]!r} is in the list of members, and none of"
-        f" the cluster, which are {', '.join(members)}. A list adds nobody: new nodes are started"
-        " with --join; leave the list out, the directory knows the members"
+        f"does not match the configuration: {unknown[0]!r} is in the configured member list, but "
+        f"the cluster's members are {', '.join(members)}. Editing the list does not add a node; "
+        "start new nodes with --join. An existing node does not need the list, because its data "
+        "directory stores the members"
     )

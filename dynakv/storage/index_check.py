@@ -1,4 +1,17 @@
-"""Index check."""
+"""Detect corrupt entries in SQLite's index, which no checksum covers.
+
+A corrupt index entry hides its own row and can misdirect searches for intact rows, so that an
+existing key appears to be absent. However, every search ends between two entries that it has
+compared, and if it was misdirected, the corrupt entry is one of these two. A key is therefore
+really absent if the entries on both sides of it match their rows. NSEC records prove in a similar
+way that a DNS name does not exist (RFC 4034, section 4). With this check, looking up an absent key
+costs about as much as finding a key.
+
+There is no way to know which keys a corrupt entry hides, so the database is reported as corrupt and
+the node stops. The check does not detect entries that are lost entirely, fields that have turned
+into NULL (SQL comparisons skip them), or gaps next to a row that was inserted at the wrong place
+after the corruption.
+"""
 
 import sqlite3
 from collections.abc import Sequence
@@ -12,58 +25,66 @@ from dynakv.storage.schema import signed
 
 T = TypeVar("T")
 
-ENTRY: Final = "json_array(hex(key), grp, id, keyspace)"  # hexadecimal keeps the order
-Entry = tuple[str, int, int, int]
-Span = tuple[int, bytes, bytes]  # of a group: from a key on, and below another
+ENTRY_SQL: Final = "json_array(hex(key), grp, id, keyspace)"  # hexadecimal preserves the key order
+IndexEntry = tuple[str, int, int, int]
+Span = tuple[int, bytes, bytes]  # group, first key, exclusive end key
 
 
-class DamagedIndexError(sqlite3.DatabaseError):
-    """What SQLite would raise if it had noticed."""
+class CorruptIndexError(sqlite3.DatabaseError):
+    """The index does not match the rows. It looks like SQLite's own corruption error."""
 
     def __init__(self) -> None:
-        """Say so in SQLite's terms."""
-        super().__init__("its index and its rows differ")
+        """Set the error code and name that SQLite uses for a corrupt index."""
+        super().__init__("the index does not match the rows")
         self.sqlite_errorcode = sqlite3.SQLITE_CORRUPT
         self.sqlite_errorname = "SQLITE_CORRUPT_INDEX"
 
 
-def suspects(connection: sqlite3.Connection, keyspace: int, spans: Sequence[Span]) -> list[Entry]:
-    """Return the entries next to the spans that differ from their rows. Raises sqlite3.Error."""
-    found: list[Entry] = []
+def find_suspects(
+    connection: sqlite3.Connection, keyspace: int, spans: Sequence[Span]
+) -> list[IndexEntry]:
+    """Return the index entries next to the spans that differ from their rows.
+
+    Raises sqlite3.Error.
+    """
+    entries: list[IndexEntry] = []
     for start in range(0, len(spans), limits.storage.READ_KEYS_MAX):
-        some = spans[start : start + limits.storage.READ_KEYS_MAX]
+        chunk = spans[start : start + limits.storage.READ_KEYS_MAX]
         statement = (
-            f"WITH spans (g, low, high) AS (VALUES {', '.join(['(?, ?, ?)'] * len(some))}) "  # noqa: S608
+            f"WITH spans (g, low, high) AS (VALUES {', '.join(['(?, ?, ?)'] * len(chunk))}) "  # noqa: S608
             f"SELECT group_concat({_BELOW.format('low')}), group_concat({_ABOVE.format('high')}) "
             "FROM (SELECT ? AS k), spans"
         )
-        sides = connection.execute(statement, [*chain(*some), signed(keyspace)]).fetchone()
-        found += decoded(f"[{','.join(filter(None, sides))}]", list[Entry])
-    return found
+        sides = connection.execute(statement, [*chain(*chunk), signed(keyspace)]).fetchone()
+        entries += decode_entries(f"[{','.join(filter(None, sides))}]", list[IndexEntry])
+    return entries
 
 
-def suspect_beside(key: str) -> str:
-    """Return the condition in SQL that there are `suspects` of the columns `k`, `g` and `key`."""
+def has_suspect_neighbour_sql(key: str) -> str:
+    """Return an SQL condition: an entry next to (`k`, `g`, `key`) differs from its row.
+
+    `k`, `g` and the column named by `key` must be defined by the enclosing statement.
+    """
     return f"coalesce({_BELOW.format(key)}, {_ABOVE.format(key)}) IS NOT NULL"
 
 
-def decoded(text: str, shape: type[T]) -> T:
-    """Return JSON with entries in it. Raises DamagedIndexError where a number is none."""
+def decode_entries(text: str, shape: type[T]) -> T:
+    """Decode JSON that contains index entries. Raises CorruptIndexError if a type is wrong."""
     try:
         return msgspec.json.decode(text, type=shape)
     except msgspec.DecodeError as error:
-        raise DamagedIndexError from error
+        raise CorruptIndexError from error
 
 
-def _suspect(side: str, order: str) -> str:
-    """Return SQL for the entry on one side of the key `{}`; NULL if it agrees with its row."""
+def _neighbour_sql(side: str, order: str) -> str:
+    """Return SQL for the entry on one side of the key `{}`, or NULL if it matches its row."""
     return (
         "(SELECT CASE WHEN NOT EXISTS (SELECT 1 FROM records AS r NOT INDEXED WHERE r.id = e.id "  # noqa: S608
-        f"AND r.keyspace = e.keyspace AND r.grp = e.grp AND r.key = e.key) THEN {ENTRY} END "
+        f"AND r.keyspace = e.keyspace AND r.grp = e.grp AND r.key = e.key) THEN {ENTRY_SQL} END "
         f"FROM records AS e WHERE (keyspace, grp, key) {side} (k, g, {{}}) "
         f"ORDER BY keyspace {order}, grp {order}, key {order} LIMIT 1)"
     )
 
 
-_BELOW: Final = _suspect("<", "DESC")
-_ABOVE: Final = _suspect(">=", "ASC")
+_BELOW: Final = _neighbour_sql("<", "DESC")
+_ABOVE: Final = _neighbour_sql(">=", "ASC")

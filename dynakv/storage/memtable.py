@@ -1,13 +1,15 @@
-"""Rows that are in the batch log and not, or only lately, in the database.
+"""Memtables: committed rows that are held in memory until shortly after they are flushed.
 
-Three generations of rows: the growing one, which takes every commit; the settling one, which the
-writer moves into the database; and the one that settled last, kept because rows written lately are
-likely to be written again and need no look-up then. A reader takes `generations` first and asks
-SQLite afterwards: what is in no generation was in the database before it looked.
+A store has up to three memtables. The active one receives every commit. The flushing one is being
+written into the database by the writer thread. The most recently flushed one is kept as a cache,
+because recently written rows are likely to be written again. A reader must check the memtables
+first and SQLite second: a row that is in no memtable was already in the database at the time of the
+check.
 
-The committer's thread calls `split`, `committed` and `freeze`, the writer's `settled` and `fail`,
-readers only read. What they share is replaced as a whole, never changed, but for the growing rows:
-single dict operations are atomic under the interpreter's lock.
+The commit thread calls `lookup`, `add_batch` and `freeze`. The writer thread calls `finish_flush`
+and `fail`, and the reader threads only read. No lock is needed, because shared values are replaced
+rather than modified. The exception is the dict of active rows, whose individual operations are
+atomic under the GIL.
 """
 
 import threading
@@ -19,130 +21,127 @@ from dynakv.core.store.operations import ScanRecords
 from dynakv.errors import StorageError
 from dynakv.storage.commit_log import Batch, Segment
 
-Written = dict[RowKey, Record | None]  # None: removed
+RowMap = dict[RowKey, Record | None]  # None marks a deleted row
 
 
-class Generation:
-    """What the batches of one segment leave behind."""
+class Memtable:
+    """The rows and metadata changes of all batches in one commit log segment."""
 
-    __slots__ = ("facts", "last", "rows", "segment")
+    __slots__ = ("last_batch", "metadata", "rows", "segment")
 
     def __init__(self, segment: Segment) -> None:
-        """Begin without a batch."""
+        """Create an empty memtable for a new segment."""
         self.segment = segment
-        self.rows: Written = {}
-        self.facts: dict[str, bytes | None] = {}
-        self.last: Batch | None = None
+        self.rows: RowMap = {}
+        self.metadata: dict[str, bytes | None] = {}
+        self.last_batch: Batch | None = None
 
 
-class Overlay:
-    """The generations of one store. Invariant: `generations` is newest first."""
+class Memtables:
+    """The memtables of one store. `row_maps` holds the active, flushing and flushed rows."""
 
-    __slots__ = ("_broken", "_growing", "_room", "generations")
+    __slots__ = ("_active", "_failed", "_idle", "row_maps")
 
     def __init__(self) -> None:
-        """Begin empty, and before `begin` unusable."""
-        self._growing: Generation
-        self.generations: tuple[Written, Written, Written] = ({}, {}, {})
-        self._room = threading.Event()  # set while nothing is settling
-        self._room.set()
-        self._broken = False
+        """Create an empty set of memtables. `begin` must be called before it is used."""
+        self._active: Memtable
+        self.row_maps: tuple[RowMap, RowMap, RowMap] = ({}, {}, {})
+        self._idle = threading.Event()  # set while no flush is running
+        self._idle.set()
+        self._failed = False
 
     def begin(self, segment: Segment) -> None:
-        """Let the growing generation belong to this segment."""
-        self._growing = Generation(segment)
-        self.generations = (self._growing.rows, *self.generations[1:])
+        """Create the first active memtable, for this commit log segment."""
+        self._active = Memtable(segment)
+        self.row_maps = (self._active.rows, *self.row_maps[1:])
 
     @property
-    def growing(self) -> Generation:
-        """The generation that takes every commit."""
-        return self._growing
+    def active(self) -> Memtable:
+        """The memtable that receives new commits."""
+        return self._active
 
     @property
-    def rests(self) -> bool:
-        """Whether nothing is settling."""
-        return self._room.is_set()
+    def is_idle(self) -> bool:
+        """True if no flush is running."""
+        return self._idle.is_set()
 
     @property
-    def settles_soon(self) -> bool:
-        """Whether all of it would be in the database in a few milliseconds."""
-        return self.rests and len(self._growing.rows) <= limits.storage.TRANSACTION_ROWS_MAX
+    def can_flush_quickly(self) -> bool:
+        """True if flushing all unflushed rows would take only a few milliseconds."""
+        return self.is_idle and len(self._active.rows) <= limits.storage.TRANSACTION_ROWS_MAX
 
-    def full(self, log_bytes_max: int) -> bool:
-        """Say whether the growing generation has reached a bound."""
-        growing = self._growing
+    def is_full(self, log_bytes_max: int) -> bool:
+        """Return True if the active memtable has reached its row limit or its segment is full."""
+        active = self._active
         return (
-            len(growing.rows) >= limits.storage.MEMTABLE_ROWS_MAX
-            or growing.segment.size >= log_bytes_max
+            len(active.rows) >= limits.storage.MEMTABLE_ROWS_MAX
+            or active.segment.size >= log_bytes_max
         )
 
-    def split(self, wanted: Iterable[RowKey]) -> tuple[dict[RowKey, Row], list[RowKey]]:
-        """Return those of the wanted rows that are known, None if removed, and the others."""
-        return split(self.generations, wanted)
+    def lookup(self, row_keys: Iterable[RowKey]) -> tuple[dict[RowKey, Row], list[RowKey]]:
+        """Look up rows in the memtables, newest first.
 
-    def committed(self, batch: Batch) -> None:
-        """Take over a batch that is durable."""
-        growing = self._growing
-        growing.rows.update(batch.writes)
-        growing.facts.update(batch.facts)
-        growing.last = batch
+        Returns:
+            The rows that were found, with None for a deleted row, and the keys that were not found.
+        """
+        found: dict[RowKey, Row] = {}
+        missing: list[RowKey] = []
+        active, flushing, flushed = self.row_maps
+        for row_key in row_keys:
+            if row_key in active:
+                found[row_key] = active[row_key]
+            elif row_key in flushing:
+                found[row_key] = flushing[row_key]
+            elif row_key in flushed:
+                found[row_key] = flushed[row_key]
+            else:
+                missing.append(row_key)
+        return found, missing
 
-    def wait(self) -> None:
-        """Return once nothing is settling. Raises StorageError where that failed."""
-        self._room.wait()
-        if self._broken:
-            raise StorageError("moving committed rows into the database failed")
+    def add_batch(self, batch: Batch) -> None:
+        """Add a durable batch to the active memtable."""
+        active = self._active
+        active.rows.update(batch.writes)
+        active.metadata.update(batch.metadata)
+        active.last_batch = batch
 
-    def freeze(self, segment: Segment) -> Generation:
-        """Begin a new growing generation in this segment, return the one that is to settle."""
-        frozen = self._growing
-        self._room.clear()
-        self._growing = Generation(segment)
-        self.generations = (self._growing.rows, frozen.rows, self.generations[2])
+    def wait_for_flush(self) -> None:
+        """Block until no flush is running. Raises StorageError if a flush has failed."""
+        self._idle.wait()
+        if self._failed:
+            raise StorageError("flushing the memtable into the database failed")
+
+    def freeze(self, segment: Segment) -> Memtable:
+        """Start a new active memtable for `segment`, and return the previous one for flushing."""
+        frozen = self._active
+        self._idle.clear()
+        self._active = Memtable(segment)
+        self.row_maps = (self._active.rows, frozen.rows, self.row_maps[2])
         return frozen
 
-    def settled(self) -> None:
-        """Take note that the settling generation is in the database, durably."""
-        growing, settling, _ = self.generations
-        self.generations = (growing, {}, settling)
-        self._room.set()
+    def finish_flush(self) -> None:
+        """Record that the flushing memtable is now durable in the database."""
+        active, flushing, _ = self.row_maps
+        self.row_maps = (active, {}, flushing)
+        self._idle.set()
 
     def fail(self) -> None:
-        """Let nobody wait any more for what will not settle."""
-        self._broken = True
-        self._room.set()
+        """Record that a flush has failed, and wake the thread that is waiting for it."""
+        self._failed = True
+        self._idle.set()
 
-    def within(self, request: ScanRecords) -> Written:
-        """Return the unsettled rows of a scan's range and groups. O(unsettled rows)."""
-        growing, settling, _ = self.generations
-        if not growing and not settling:
+    def unflushed_rows(self, request: ScanRecords) -> RowMap:
+        """Return the unflushed rows in the key range and groups of a scan. O(unflushed rows)."""
+        active, flushing, _ = self.row_maps
+        if not active and not flushing:
             return {}
         keyspace, groups = request.keyspace, frozenset(request.groups)
         return {
-            where: row
-            for generation in (settling, growing.copy())  # the newer one last
-            for where, row in generation.items()
-            if where[1] in groups and where[0] == keyspace and _in_range(request, where[2])
+            row_key: row
+            for rows in (flushing, active.copy())  # newer rows overwrite older ones
+            for row_key, row in rows.items()
+            if row_key[1] in groups and row_key[0] == keyspace and _in_range(request, row_key[2])
         }
-
-
-def split(
-    generations: tuple[Written, Written, Written], wanted: Iterable[RowKey]
-) -> tuple[dict[RowKey, Row], list[RowKey]]:
-    """Return those of the wanted rows that the generations know, and the others."""
-    known: dict[RowKey, Row] = {}
-    others: list[RowKey] = []
-    growing, settling, settled = generations
-    for where in wanted:
-        if where in growing:
-            known[where] = growing[where]
-        elif where in settling:
-            known[where] = settling[where]
-        elif where in settled:
-            known[where] = settled[where]
-        else:
-            others.append(where)
-    return known, others
 
 
 def _in_range(request: ScanRecords, key: bytes) -> bool:

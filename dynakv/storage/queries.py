@@ -1,4 +1,8 @@
-"""Queries."""
+"""Aggregate queries: row counts, database statistics and the search for orphaned rows.
+
+These queries read only the database and not the memtables, so `Store` flushes the memtables before
+it runs them.
+"""
 
 import sqlite3
 import time
@@ -19,35 +23,38 @@ from dynakv.core.store.operations import (
 from dynakv.node.status import StoreStats
 from dynakv.storage.schema import signed, unsigned
 
-_STEPS: Final = 1_000  # of SQLite's machine between two looks at the clock
-# `core.record.is_live` in SQL; a stamp of the year 6429 is negative here.
+_PROGRESS_STEPS: Final = 1_000  # SQLite VM instructions between two checks of the time limit
+# This is `is_live` from `core/record.py` in SQL. The mask is needed because timestamps from the
+# year 6429 on are stored as negative numbers.
 _COUNT_LIVE: Final = (
     f"SELECT count(*), ifnull(sum(checksum & {CHECKSUM_LOW_MASK}), 0) FROM records "  # noqa: S608
     "WHERE keyspace = ? AND grp = ? AND length(value) IS NOT NULL AND NOT "
     "(expiry_ms != 0 AND expiry_ms <= ? AND value_time >> 16 & 0xFFFFFFFFFFFF < expiry_ms)"
 )
-_COUNT: Final = (
+_COUNT_ROWS: Final = (
     "SELECT count(*), ifnull(sum(length(key) + ifnull(length(value), 0)), 0) "
     "FROM records WHERE keyspace = ?"
 )
 
 
-def count(connection: sqlite3.Connection, keyspace: int) -> CountRecordsResult:
-    """Return how many rows a keyspace has, and their bytes. Raises sqlite3.Error."""
-    rows, size = connection.execute(_COUNT, (signed(keyspace),)).fetchone()
+def count_rows(connection: sqlite3.Connection, keyspace: int) -> CountRecordsResult:
+    """Return the number of rows in a keyspace and their size in bytes. Raises sqlite3.Error."""
+    rows, size = connection.execute(_COUNT_ROWS, (signed(keyspace),)).fetchone()
     return CountRecordsResult(rows, size)
 
 
 def count_live(connection: sqlite3.Connection, request: CountLive) -> CountLiveResult:
-    """Return what `core.counts.counted` says of these groups. Raises sqlite3.Error.
+    """Count the live records of each group inside SQLite. Raises sqlite3.Error.
 
-    Of none, if that takes longer than COUNT_MS: requests wait for the reader.
+    The result equals that of `count_live` in `core/store/operations.py`. If counting takes longer
+    than `COUNT_TIMEOUT_MS`, it is interrupted and the result is empty, because client reads are
+    queued behind it on the same thread.
     """
     keyspace = signed(request.keyspace)
-    end_s = time.monotonic() + limits.coordinator.COUNT_TIMEOUT_MS / 1_000
-    connection.set_progress_handler(lambda: time.monotonic() > end_s, _STEPS)
+    deadline_s = time.monotonic() + limits.coordinator.COUNT_TIMEOUT_MS / 1_000
+    connection.set_progress_handler(lambda: time.monotonic() > deadline_s, _PROGRESS_STEPS)
     try:
-        found = [
+        counts = [
             connection.execute(_COUNT_LIVE, (keyspace, group, request.now_ms)).fetchone()
             for group in request.groups
         ]
@@ -57,15 +64,17 @@ def count_live(connection: sqlite3.Connection, request: CountLive) -> CountLiveR
         return CountLiveResult([], [])
     finally:
         connection.set_progress_handler(None, 0)
-    return CountLiveResult([count for count, _ in found], [total for _, total in found])
+    return CountLiveResult([count for count, _ in counts], [total for _, total in counts])
 
 
-_WRITTEN = "SELECT rows_written FROM node_state"
+_SELECT_ROWS_WRITTEN = "SELECT rows_written FROM node_state"
 
 
-def measure(connection: sqlite3.Connection, database: Path, disk_free_share: float) -> StoreStats:
-    """Return the figures of an open database. Raises sqlite3.Error and OSError."""
-    (rows_written,) = connection.execute(_WRITTEN).fetchone()
+def read_stats(
+    connection: sqlite3.Connection, database: Path, disk_free_share: float
+) -> StoreStats:
+    """Return the statistics of a database without scanning it. Raises sqlite3.Error or OSError."""
+    (rows_written,) = connection.execute(_SELECT_ROWS_WRITTEN).fetchone()
     (pages,) = connection.execute("PRAGMA page_count").fetchone()
     (page_bytes,) = connection.execute("PRAGMA page_size").fetchone()
     wal = Path(f"{database}-wal")
@@ -73,26 +82,33 @@ def measure(connection: sqlite3.Connection, database: Path, disk_free_share: flo
     return StoreStats(rows_written, pages * page_bytes, wal_bytes, disk_free_share)
 
 
-# One step over all rows of a keyspace: the index is sorted by it.
-_NEXT: Final = "SELECT keyspace FROM records WHERE keyspace > ? ORDER BY keyspace LIMIT 1"
-_FIRST: Final = "SELECT keyspace FROM records ORDER BY keyspace LIMIT 1"
-_ROWS: Final = (
+# The index is sorted by keyspace, so one lookup skips all rows of a keyspace.
+_NEXT_KEYSPACE: Final = "SELECT keyspace FROM records WHERE keyspace > ? ORDER BY keyspace LIMIT 1"
+_FIRST_KEYSPACE: Final = "SELECT keyspace FROM records ORDER BY keyspace LIMIT 1"
+_LIST_ROWS: Final = (
     "SELECT json_group_array(json_array(grp, hex(key))) FROM ("
     "SELECT grp, key FROM records WHERE keyspace = ? LIMIT ?)"
 )
-_decode: Final = msgspec.json.Decoder(list[tuple[int, str]]).decode
+_decode_rows: Final = msgspec.json.Decoder(list[tuple[int, str]]).decode
 
 
-def find(connection: sqlite3.Connection, request: FindOrphanedRows) -> FindOrphanedRowsResult:
-    """Return some rows of the first other keyspace. O(keyspaces + rows). Raises sqlite3.Error."""
-    kept = {signed(keyspace) for keyspace in request.keyspaces}
-    found = connection.execute(_FIRST).fetchone()
-    while found is not None and found[0] in kept:
-        found = connection.execute(_NEXT, found).fetchone()
-    if found is None:
+def find_orphaned_rows(
+    connection: sqlite3.Connection, request: FindOrphanedRows
+) -> FindOrphanedRowsResult:
+    """Return up to `rows_max` rows of the first keyspace that is not in `request.keyspaces`.
+
+    Keyspace IDs are never reused, so the rows of dropped keyspaces can be identified from the
+    layout and the index at any time, and the cleanup needs no durable state. Takes O(keyspaces +
+    rows). Raises sqlite3.Error.
+    """
+    existing = {signed(keyspace) for keyspace in request.keyspaces}
+    candidate = connection.execute(_FIRST_KEYSPACE).fetchone()
+    while candidate is not None and candidate[0] in existing:
+        candidate = connection.execute(_NEXT_KEYSPACE, candidate).fetchone()
+    if candidate is None:
         return FindOrphanedRowsResult(0, [], [])
-    (text,) = connection.execute(_ROWS, (found[0], request.rows_max)).fetchone()
-    rows = _decode(text)
+    (text,) = connection.execute(_LIST_ROWS, (candidate[0], request.rows_max)).fetchone()
+    rows = _decode_rows(text)
     groups = [group for group, _ in rows]
     keys = [bytes.fromhex(key) for _, key in rows]
-    return FindOrphanedRowsResult(unsigned(found[0]), groups, keys)
+    return FindOrphanedRowsResult(unsigned(candidate[0]), groups, keys)

@@ -1,23 +1,26 @@
-"""The tables of a data directory, their version, and how unsigned numbers fit into SQLite's.
+"""The tables of the database, the data format number, and the storage of unsigned integers.
 
-    records      one row per key: two registers and a checksum (core/record.py). A rowid table with
-                 the value last, found through a unique index: WITHOUT ROWID would keep whole values
-                 in the pages of the index (measured 17,000 against 100,000 new rows a second at
-                 1,000 bytes). A NULL value is a tombstone, a value of no bytes is an empty blob.
-    node_state   one small row: the commit up to which everything is here, the upper bound of the
-                 clock, and the count of rows ever written.
-    batch_log    whether a batch log lies beside the database (`storage/commit_log.py`), without which it must
-                 not be opened: 1 from the start of a node to its end in good order.
-    identity     one row that hardly ever changes: who this directory belongs to, and the layout.
-    facts        small durable values of the node (core/store/metadata.py): clean marks and cuts of groups,
-                 what is remembered of peers.
+    records      One row per key, with two registers and a checksum (`core/record.py`). A NULL
+                 value is a tombstone, and an empty value is an empty blob.
+    node_state   One row: the commit up to which the database is complete, the HLC upper bound, and
+                 the total number of rows written.
+    commit_log   One row: 1 from a node's start until its clean shutdown. During that time the
+                 database must not be opened without its commit log (`storage/commit_log.py`).
+    identity     One row that rarely changes: the node that owns the directory, and its layout.
+    metadata     The node's metadata entries (`core/store/metadata.py`), such as Merkle checkpoints
+                 and GC watermarks.
 
-The format is `PRAGMA user_version`; every other format is refused. What cannot be added
-later is here from the first table on: the page size, and `auto_vacuum=INCREMENTAL`, which
-keeps the pointer pages that let dropped groups give their pages back to the disk.
+`records` is a rowid table with the value in its last column and a separate unique index. A WITHOUT
+ROWID table would store whole values in the index pages; with values of 1,000 bytes it inserted
+17,000 rows per second instead of 100,000.
 
-SQLite stores signed 64-bit integers; ids, stamps and checksums are unsigned. They are stored with
-the same 64 bits (two's complement), so their order in SQL is not the unsigned order.
+The data format number is stored in `PRAGMA user_version`, and a database in any other format is
+rejected. Two settings must be made before the first table is created: the page size, and
+`auto_vacuum = INCREMENTAL`, which allows free pages to be returned to the file system.
+
+SQLite's integers are signed, but IDs, timestamps and checksums are unsigned 64-bit numbers. They
+are stored with the same bits (two's complement), so their order in SQL differs from their unsigned
+order.
 """
 
 import sqlite3
@@ -74,20 +77,20 @@ UINT64_MAX: Final = (1 << 64) - 1
 
 
 def signed(number: int) -> int:
-    """Return the int64 with the same 64 bits as this uint64."""
+    """Return the int64 that has the same bits as this uint64."""
     return number - (1 << 64) if number >= _SIGN else number
 
 
 def unsigned(number: int) -> int:
-    """Return the uint64 with the same 64 bits as this int64."""
+    """Return the uint64 that has the same bits as this int64."""
     return number & UINT64_MAX
 
 
-def make(path: Path, node_id: str, incarnation: int, layout: bytes) -> None:
-    """Write a complete new database at `path`, which must not exist, and leave it durable.
+def create_database(path: Path, node_id: str, incarnation: int, layout: bytes) -> None:
+    """Create a complete database at `path`, which must not exist, and sync its content.
 
-    The name of the file, not its content, is left to the caller to make durable. Raises
-    sqlite3.Error, StorageError.
+    The caller must sync the directory to make the file's name durable. Raises sqlite3.Error or
+    StorageError.
     """
     connection = sqlite3.connect(path, isolation_level=None)
     try:
@@ -108,41 +111,46 @@ def make(path: Path, node_id: str, incarnation: int, layout: bytes) -> None:
         )
         connection.execute(f"PRAGMA user_version = {FORMAT}")
         connection.execute("COMMIT")
-        check_point(connection, path)
+        checkpoint(connection, path)
     finally:
         connection.close()
 
 
-def check_point(connection: sqlite3.Connection, path: Path) -> None:
-    """Write SQLite's WAL into the database at `path` anew, and sync that.
+def checkpoint(connection: sqlite3.Connection, path: Path) -> None:
+    """Copy SQLite's WAL into the database at `path`, sync the database and truncate the WAL.
 
-    The end of the last connection does so too, and says nothing where it fails. Raises
-    sqlite3.Error, and StorageError while somebody else uses the database.
+    SQLite also does this when the last connection closes, but then it does not report failures.
+
+    Raises:
+        StorageError: Another process is using the database.
+        sqlite3.Error: The disk failed.
     """
     busy, *_ = connection.execute("PRAGMA wal_checkpoint(TRUNCATE)").fetchone()
     if busy:
         raise StorageError(f"database {path} is in use by another process")
 
 
-def fault(connection: sqlite3.Connection) -> str | None:
-    """Return what is wrong with the version or the tables of an open database, or None.
+def find_problem(connection: sqlite3.Connection) -> str | None:
+    """Describe a problem with the format or the tables of a database, or return None.
 
-    Looks at the schema only, since a check of every page takes minutes per 100 GB; pages found
-    broken later stop the node then, and damaged records are found by their checksums.
+    The description continues a sentence that starts with "database <path>". Only the schema is
+    checked, because checking every page takes minutes per 100 GB. A corrupt page stops the node
+    when it is read, and a corrupt record is detected by its checksum.
     """
-    (found,) = connection.execute("PRAGMA user_version").fetchone()
-    if found > FORMAT:
-        return f"has format {found}, and this version of DynaKV reads up to format {FORMAT}"
-    if found < 1:
-        return f"is damaged: its format is {found}"
-    if found < FORMAT:
+    (format_number,) = connection.execute("PRAGMA user_version").fetchone()
+    if format_number > FORMAT:
+        return f"has format {format_number}, and this version of DynaKV reads up to format {FORMAT}"
+    if format_number < 1:
+        return f"is corrupt: its format number is {format_number}"
+    if format_number < FORMAT:
         return (
-            f"has format {found}, which an earlier development version of DynaKV wrote. This"
-            f" version reads only format {FORMAT} and cannot convert it. Start a new cluster on"
-            " empty data directories; to keep the data, export it with the earlier version first"
+            f"has format {format_number}, which an earlier development version of DynaKV wrote. "
+            f"This version reads only format {FORMAT} and cannot convert it. Start a new cluster "
+            "on empty data directories; to keep the data, export it with the earlier version "
+            "first"
         )
     names = {name for (name,) in connection.execute("SELECT name FROM sqlite_schema")}
     missing = [name for name in TABLES if name not in names]
     if missing:
-        return f"is damaged: it lacks {', '.join(missing)}"
+        return f"is corrupt: its schema is missing {', '.join(missing)}"
     return None

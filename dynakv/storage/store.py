@@ -1,15 +1,17 @@
-"""The local disk as the driver sees it: batches in, replies back, or a failure that stops the node.
+"""The storage engine's interface: asynchronous commits and reads on one data directory.
 
-A thin shell around `core/store/operations.py`. A commit is one transaction, one hop to the
-committer's thread, one append to the batch log and one fdatasync; whoever calls collects what
-arrives meanwhile into the next one. The database takes the rows later, on the writer's thread.
-Reads of rows that no cache holds run beside both on threads of their own, and see what is only in
-the log as well.
+This is the I/O shell around `core/store/operations.py`. A commit costs one switch to the commit
+thread, one append to the commit log and one fdatasync. The caller implements group commit by
+collecting the operations that arrive in the meantime into the next transaction. The writer thread
+flushes the rows into the database later. Reads run on separate threads and see both flushed and
+unflushed rows.
 
-Fail-stop: after the first error of the disk, of SQLite or of our own threads nothing more is read
-or written, and every request, also those under way, ends in that StorageError. What was not
-confirmed may or may not exist. No call blocks the event loop; run the process with
-`sys.setswitchinterval(0.0001)`, or a busy loop starves the threads (see `rows.py`).
+The store is fail-stop. After the first error from the disk, from SQLite or from one of its threads,
+it performs no further reads or writes, and all pending and future requests fail with the same
+StorageError. A write that was not acknowledged may or may not be on disk.
+
+No method blocks the event loop. Run the process with `sys.setswitchinterval(0.0001)`, or a busy
+event loop will starve the storage threads (see `storage/rows.py`).
 """
 
 import asyncio
@@ -46,36 +48,38 @@ from dynakv.storage import flush, identity, schema
 from dynakv.storage.committer import Committer
 from dynakv.storage.connection import Reader, Writer
 from dynakv.storage.directory import Directory
-from dynakv.storage.memtable import Overlay
-from dynakv.storage.queries import measure
+from dynakv.storage.memtable import Memtables
+from dynakv.storage.queries import read_stats
 
 T = TypeVar("T")
-Done = Callable[[T | StorageError], None]
+Callback = Callable[[T | StorageError], None]
 
 
 class Store:
-    """An open data directory. Use only in the event loop that opened it.
+    """An open data directory. Use it only in the event loop that opened it.
 
-    `remembered` is what the directory said when it was opened; `commit_sequence` counts durable
-    transactions and has risen when their replies are delivered; `failure` is the error that ended
-    all work, or None.
+    Attributes:
+        persisted: The state that was loaded when the directory was opened.
+        commit_sequence: The number of durable transactions. It is updated before a transaction's
+            results are delivered.
+        failure: The error that stopped the store, or None.
     """
 
-    def __init__(self, directory: Directory, remembered: PersistedState) -> None:
-        """For `open` only."""
-        self.remembered = remembered
-        self.commit_sequence = remembered.commit_sequence
+    def __init__(self, directory: Directory, persisted: PersistedState) -> None:
+        """Initialize the fields. Use `Store.open` to create a store."""
+        self.persisted = persisted
+        self.commit_sequence = persisted.commit_sequence
         self.failure: StorageError | None = None
         self._directory = directory
         self._loop = asyncio.get_running_loop()
         self._writer: Writer
         self._committer: Committer
-        self._overlay: Overlay
+        self._memtables: Memtables
         self._readers: list[Reader] = []
-        self._reading: list[int] = []  # requests under way, per reader
+        self._pending_reads: list[int] = []  # number of pending reads per reader
         self._closed: StorageError | None = None
         self._free_bytes = (0, 0)
-        self._free_bytes_until = float("-inf")
+        self._free_bytes_expiry_s = float("-inf")
 
     @classmethod
     async def open(
@@ -84,53 +88,62 @@ class Store:
         node_id: str,
         layout: bytes,
         *,
-        make: bool = True,
+        create: bool = True,
         log_bytes_max: int = limits.storage.COMMIT_LOG_BYTES_MAX,
     ) -> "Store":
-        """Return the store in the directory `path`, with one start more on its count.
+        """Open a data directory, replay its commit log, and count this start.
 
-        With `make` a directory that is missing or empty becomes one of node `node_id`, with a new
-        incarnation; else it is refused. `layout` is `core.layout.encode` of what the configuration
-        says. `log_bytes_max` bounds each of the two segments of the batch log that there may be; it
-        is exceeded by one batch. Raises StorageError where the directory is in use, foreign, newer,
-        damaged or failing.
+        Args:
+            path: The data directory.
+            node_id: The ID of the node that must own the directory.
+            layout: The encoded first layout that the configuration describes. It is stored in a new
+                directory, and checked against an existing one (`storage/identity.py`).
+            create: Initialize a missing or empty directory with a new incarnation, instead of
+                rejecting it.
+            log_bytes_max: The size limit of a commit log segment, which one batch may exceed. There
+                are at most two segments. The limit is lowered on small disks.
+
+        Raises:
+            StorageError: The directory is in use, belongs to another node or cluster, has another
+                format or is corrupt, or the disk failed.
         """
-        given = decode_layout(layout)
-        directory = directories.claim(path, make=make)
+        configured = decode_layout(layout)
+        directory = directories.lock(path, create=create)
         try:
             with _as_storage_error(directory.database):
-                directory.prepare()
-                _, whole = directories.free_bytes(directory.path)
+                directory.remove_temporary_files()
+                _, total_bytes = directories.free_bytes(directory.path)
             log_bytes_max = min(
-                log_bytes_max, reserve_bytes(whole) // limits.storage.COMMIT_LOG_RESERVE_DIVISOR
+                log_bytes_max,
+                reserve_bytes(total_bytes) // limits.storage.COMMIT_LOG_RESERVE_DIVISOR,
             )
             if not directory.database.exists():
-                identity.make(directory, node_id, layout)
-            directories.refuse_wrong_header(directory.database)
-            return await cls._open_claimed(directory, node_id, given, log_bytes_max)
+                identity.create_database(directory, node_id, layout)
+            directories.check_header(directory.database)
+            return await cls._open_locked(directory, node_id, configured, log_bytes_max)
         except BaseException:
             directory.release()
             raise
 
     @classmethod
-    async def _open_claimed(
-        cls, directory: Directory, node_id: str, given: Layout, log_bytes_max: int
+    async def _open_locked(
+        cls, directory: Directory, node_id: str, configured: Layout, log_bytes_max: int
     ) -> "Store":
         database = directory.database
         store: Store | None = None
-        overlay = Overlay()
-        writer = Writer(database, overlay, lambda error: store.fail(error) if store else None)
-        committer = Committer(database, overlay, writer.settle_soon, log_bytes_max)
-        readers = [Reader(database, overlay) for _ in range(limits.storage.READERS)]
+        memtables = Memtables()
+        writer = Writer(database, memtables, lambda error: store.fail(error) if store else None)
+        committer = Committer(database, memtables, writer.flush_soon, log_bytes_max)
+        readers = [Reader(database, memtables) for _ in range(limits.storage.READERS)]
         try:
             with _as_storage_error(database):
                 await writer
-                load = partial(_load, directory=directory, node_id=node_id, given=given)
-                remembered, rows_written = await writer.run(load)
+                load = partial(_load, directory=directory, node_id=node_id, configured=configured)
+                persisted, rows_written = await writer.run(load)
                 writer.begin()
                 await committer
-                committer.begin(remembered, rows_written)
-                await writer.run(partial(_in_use, database=database))
+                committer.begin(persisted, rows_written)
+                await writer.run(partial(_mark_log_in_use, database=database))
                 for reader in readers:
                     await reader
         except BaseException:
@@ -138,129 +151,142 @@ class Store:
                 await connection.close()
             await writer.finish(checkpoint=False)
             raise
-        store = cls(directory, remembered)
-        store._writer, store._committer, store._overlay = writer, committer, overlay
-        store._readers, store._reading = readers, [0] * limits.storage.READERS
+        store = cls(directory, persisted)
+        store._writer, store._committer, store._memtables = writer, committer, memtables
+        store._readers, store._pending_reads = readers, [0] * limits.storage.READERS
         return store
 
     def commit_soon(
-        self, operations: Sequence[WriteOperation], done: Done[list[WriteOperationResult]]
+        self, operations: Sequence[WriteOperation], done: Callback[list[WriteOperationResult]]
     ) -> None:
         """Apply the operations in one durable transaction, then call `done` in the event loop.
 
-        One reply per operation, in order; later operations see earlier ones. `done` is called
-        exactly once, never before this returns. Transactions run one after the other.
+        `done` receives one result per operation, in order, or a StorageError. It is called exactly
+        once, and never before this method returns. Transactions run one at a time, and each
+        operation sees the effects of earlier ones.
         """
-        refusal = self.failure or self._closed
-        if refusal is not None:
-            self._loop.call_soon(done, refusal)
+        error = self.failure or self._closed
+        if error is not None:
+            self._loop.call_soon(done, error)
             return
         committer = self._committer
-        committer.submit(partial(committer.transact, operations), partial(self._committed, done))
+        committer.submit(
+            partial(committer.transact, operations), partial(self._on_commit_done, done)
+        )
 
     def read_soon(
-        self, requests: Sequence[ReadOperation], done: Done[list[ReadOperationResult]]
+        self, requests: Sequence[ReadOperation], done: Callback[list[ReadOperationResult]]
     ) -> None:
-        """Read rows in one hop, then call `done` in the event loop with one reply per request.
+        """Run the requests on a reader thread, then call `done` in the event loop.
 
-        Sees every transaction that was confirmed before the call, perhaps later ones too; each
-        row is whole, different rows may be of different moments.
+        `done` receives one result per request, or a StorageError. The reads see every transaction
+        that was acknowledged before this call, and possibly later ones. Each row is consistent, but
+        different rows may be read at different times.
         """
-        refusal = self.failure or self._closed
-        if refusal is not None:
-            self._loop.call_soon(done, refusal)
+        error = self.failure or self._closed
+        if error is not None:
+            self._loop.call_soon(done, error)
             return
         if any(
             isinstance(request, CountRecords | CountLive | FindOrphanedRows) for request in requests
         ):
-            self.settle_soon(lambda: self._read_by(requests, done))
+            self.flush_soon(lambda: self._submit_read(requests, done))
         else:
-            self._read_by(requests, done)
+            self._submit_read(requests, done)
 
-    def settle_soon(self, then: Callable[[], None], job: Callable[[], None] | None = None) -> None:
-        """Call `then` when all that is committed by now is in the database, or the store failed.
+    def flush_soon(
+        self, callback: Callable[[], None], job: Callable[[], None] | None = None
+    ) -> None:
+        """Flush everything committed so far into the database, then call `callback`.
 
-        A `job` runs before that on the writer's thread, when the database holds exactly that.
-        Commits go on meanwhile.
+        `callback` is also called if the store fails. Commits continue during the flush. The
+        optional `job` runs on the writer thread before `callback`, at a time when no flush is
+        partly applied to the database.
         """
 
-        def settled(outcome: BaseException | None) -> None:
+        def on_flushed(outcome: BaseException | None) -> None:
             if outcome is not None:
                 self.fail(outcome)
-            then()
+            callback()
 
-        def frozen(outcome: BaseException | None) -> None:
+        def on_frozen(outcome: BaseException | None) -> None:
             if outcome is not None:
-                settled(outcome)
+                on_flushed(outcome)
             else:
-                # behind what the committer handed to it
-                self._writer.submit(partial(self._writer.run_settled, job or _nothing), settled)
+                # This job is queued behind the flush that the committer has just scheduled.
+                self._writer.submit(
+                    partial(self._writer.run_after_flush, job or _no_op), on_flushed
+                )
 
         def freeze(_: object = None) -> None:
-            self._committer.submit(self._committer.freeze, frozen)
+            self._committer.submit(self._committer.freeze, on_frozen)
 
-        if self._overlay.rests:
+        if self._memtables.is_idle:
             freeze()
-        else:  # the committer would wait for what settles, and all commits for the committer
-            self._writer.submit(_nothing, freeze)
+        # Freezing now would block the committer, and with it all commits, until the running flush
+        # ends. Wait on the writer's queue instead.
+        else:
+            self._writer.submit(_no_op, freeze)
 
-    async def _settled(self) -> None:
-        """Return when all that is committed by now is in the database, or the store failed."""
-        settled = asyncio.Event()
-        self.settle_soon(settled.set)
-        await settled.wait()
+    async def _flush(self) -> None:
+        """Wait until everything committed so far is in the database, or the store has failed."""
+        on_flushed = asyncio.Event()
+        self.flush_soon(on_flushed.set)
+        await on_flushed.wait()
 
-    def _read_by(
-        self, requests: Sequence[ReadOperation], done: Done[list[ReadOperationResult]]
+    def _submit_read(
+        self, requests: Sequence[ReadOperation], done: Callback[list[ReadOperationResult]]
     ) -> None:
-        refusal = self.failure or self._closed
-        if refusal is not None:
-            done(refusal)
+        error = self.failure or self._closed
+        if error is not None:
+            done(error)
             return
-        nth = min(range(limits.storage.READERS), key=self._reading.__getitem__)
-        self._reading[nth] += 1
-        reader = self._readers[nth]
-        reader.submit(partial(reader.read, requests), partial(self._was_read, nth, done))
+        reader_index = min(range(limits.storage.READERS), key=self._pending_reads.__getitem__)
+        self._pending_reads[reader_index] += 1
+        reader = self._readers[reader_index]
+        reader.submit(
+            partial(reader.read, requests), partial(self._on_read_done, reader_index, done)
+        )
 
     async def commit(self, operations: Sequence[WriteOperation]) -> list[WriteOperationResult]:
-        """Return the replies of `commit_soon`. Raises StorageError."""
+        """Commit like `commit_soon` and return the results. Raises StorageError."""
         future: asyncio.Future[list[WriteOperationResult]] = self._loop.create_future()
-        self.commit_soon(operations, partial(_settle, future))
+        self.commit_soon(operations, partial(_resolve, future))
         return await future
 
     async def read(self, request: ReadRecords) -> ReadRecordsResult:
-        """Return the reply of `read_soon` to one request. Raises StorageError."""
-        reply = await self._read(request)
-        assert isinstance(reply, ReadRecordsResult)
-        return reply
+        """Read rows by key like `read_soon` and return the result. Raises StorageError."""
+        result = await self._read(request)
+        assert isinstance(result, ReadRecordsResult)
+        return result
 
     async def scan(self, request: ScanRecords) -> ScanRecordsResult:
-        """Return the reply of `read_soon` to one request. Raises StorageError."""
-        reply = await self._read(request)
-        assert isinstance(reply, ScanRecordsResult)
-        return reply
+        """Read one page of a range like `read_soon` and return it. Raises StorageError."""
+        result = await self._read(request)
+        assert isinstance(result, ScanRecordsResult)
+        return result
 
     async def _read(self, request: ReadOperation) -> ReadOperationResult:
         future: asyncio.Future[list[ReadOperationResult]] = self._loop.create_future()
-        self.read_soon([request], partial(_settle, future))
+        self.read_soon([request], partial(_resolve, future))
         return (await future)[0]
 
     async def figures(self) -> StoreStats:
-        """Return how much lies in the database. Raises StorageError.
+        """Return the size statistics of the database. Raises StorageError.
 
-        The last few ten thousand rows may be missing: to wait for them would take long. They are on
-        their way then.
+        A small memtable is flushed first. For a large one, this method starts the flush but does
+        not wait for it, so up to a few tens of thousands of recent rows may not be counted yet.
         """
         refusal = self.failure or self._closed
         if refusal is not None:
             raise refusal
-        if self._overlay.settles_soon:
-            await self._settled()
-        elif self._overlay.rests:
-            self.settle_soon(_nothing)
-        free, whole = self.free_bytes()
+        if self._memtables.can_flush_quickly:
+            await self._flush()
+        elif self._memtables.is_idle:
+            self.flush_soon(_no_op)
+        free, total_bytes = self.free_bytes()
         database = self._directory.database
-        job = partial(measure, database=database, disk_free_share=free / whole)
+        job = partial(read_stats, database=database, disk_free_share=free / total_bytes)
         if self.failure is not None:
             raise self.failure
         try:
@@ -270,44 +296,46 @@ class Store:
 
     @property
     def database(self) -> Path:
-        """Where the database is."""
+        """The path of the SQLite database."""
         return self._directory.database
 
-    def reads_long(self, *, reading: bool) -> None:
-        """Say whether a reader stays for long, so that the writer need not wait for it."""
-        self._writer.beside_long_reader = reading
+    def set_long_read(self, *, running: bool) -> None:
+        """Announce the start or end of a long read, so that checkpoints do not wait for it."""
+        self._writer.long_read_running = running
 
     def free_bytes(self) -> tuple[int, int]:
-        """Return how much of the disk is free, and all of it: the same object until a new look.
+        """Return the free and the total bytes of the disk, cached for `FREE_SPACE_POLL_MS`.
 
-        Where the disk does not even tell, the store fails, and it is 0 of 1. Where it is nearly
-        full, what was committed settles at once: only then is known what it takes, or gives back.
+        The same tuple object is returned until the next measurement. If the disk cannot be queried,
+        the store fails and the result is (0, 1). If the disk is almost full, this also starts a
+        flush and a vacuum, because committed writes take up or release their space in the database
+        only then.
         """
         now = time.monotonic()
-        if now >= self._free_bytes_until:
+        if now >= self._free_bytes_expiry_s:
             try:
                 self._free_bytes = directories.free_bytes(self._directory.path)
             except OSError as error:
                 self.fail(error)
                 self._free_bytes = (0, 1)
-            self._free_bytes_until = now + limits.storage.FREE_SPACE_POLL_MS / 1000
-            self._writer.disk_is_full = bool(classify_disk_usage(*self._free_bytes))
-            if self._writer.disk_is_full:
-                self.settle_soon(_nothing)
-                self._writer.make_room()
+            self._free_bytes_expiry_s = now + limits.storage.FREE_SPACE_POLL_MS / 1000
+            self._writer.disk_almost_full = bool(classify_disk_usage(*self._free_bytes))
+            if self._writer.disk_almost_full:
+                self.flush_soon(_no_op)
+                self._writer.reclaim_space()
         return self._free_bytes
 
     def fail(self, error: BaseException) -> StorageError:
-        """Stop all work for good, and return the failure that every caller now gets."""
+        """Stop the store permanently, and return the error that all requests fail with from now on."""
         if self.failure is None:
             self.failure = _storage_error(self._directory.database, error)
         return self.failure
 
     async def close(self) -> None:
-        """Finish what was submitted, move log and WAL into the database, let go of the directory.
+        """Finish the submitted work, flush and checkpoint everything, and unlock the directory.
 
-        May be called again. After a failure nothing more is written; it then still waits for the
-        threads, so a process that must halt at once need not call it.
+        Calling this again has no effect. After a failure it writes nothing, but still waits for the
+        threads, so a process that must exit immediately should not call it.
         """
         if self._closed is not None:
             return
@@ -316,39 +344,42 @@ class Store:
         try:
             with _as_storage_error(database):
                 if self.failure is None:
-                    await self._settled()
+                    await self._flush()
                 await self._committer.close()
                 if self.failure is not None:
-                    # SQLite checkpoints when the last connection closes, unless it cannot write.
+                    # SQLite checkpoints when the last connection closes, unless that connection is
+                    # read-only. Closing the writer first prevents that write.
                     await self._writer.finish(checkpoint=False)
                 for reader in self._readers:
                     await reader.close()
                 if self.failure is None:
                     await self._writer.finish(checkpoint=True)
-                    self._overlay.growing.segment.discard()
+                    self._memtables.active.segment.discard()
                 else:
-                    self._overlay.growing.segment.close()
+                    self._memtables.active.segment.close()
         finally:
             self._directory.release()
 
-    def _committed(
+    def _on_commit_done(
         self,
-        done: Done[list[WriteOperationResult]],
+        done: Callback[list[WriteOperationResult]],
         outcome: tuple[list[WriteOperationResult], int] | BaseException,
     ) -> None:
         if isinstance(outcome, BaseException):
             done(self.fail(outcome))
             return
-        replies, self.commit_sequence = outcome
-        done(self._outcome(replies))
+        results, self.commit_sequence = outcome
+        done(self._result_or_failure(results))
 
-    def _was_read(self, nth: int, done: Done[T], outcome: T | BaseException) -> None:
-        self._reading[nth] -= 1
+    def _on_read_done(
+        self, reader_index: int, done: Callback[T], outcome: T | BaseException
+    ) -> None:
+        self._pending_reads[reader_index] -= 1
         if isinstance(outcome, BaseException):
             self.fail(outcome)
-        done(self._outcome(outcome))
+        done(self._result_or_failure(outcome))
 
-    def _outcome(self, outcome: T | BaseException) -> T | StorageError:
+    def _result_or_failure(self, outcome: T | BaseException) -> T | StorageError:
         if self.failure is not None:
             return self.failure
         assert not isinstance(outcome, BaseException)
@@ -356,31 +387,34 @@ class Store:
 
 
 def _load(
-    connection: sqlite3.Connection, directory: Directory, node_id: str, given: Layout
+    connection: sqlite3.Connection, directory: Directory, node_id: str, configured: Layout
 ) -> tuple[PersistedState, int]:
-    """Return what the directory remembers once its log is replayed, and the rows ever written."""
-    reason = schema.fault(connection)
+    """Replay the commit log, and return the persisted state and the total of rows written."""
+    reason = schema.find_problem(connection)
     if reason is not None:
         raise StorageError(f"database {directory.database} {reason}")
     flush.replay(connection, directory.path)
-    remembered = identity.start(connection, directory.path, node_id, given)
+    persisted = identity.load_and_count_start(connection, directory.path, node_id, configured)
     (rows_written,) = connection.execute("SELECT rows_written FROM node_state").fetchone()
-    return remembered, rows_written
+    return persisted, rows_written
 
 
-def _in_use(connection: sqlite3.Connection, database: Path) -> None:
-    """Say in the database file itself, which somebody may copy, that it is not whole alone."""
-    flush.mark(connection, in_use=True)
-    schema.check_point(connection, database)
+def _mark_log_in_use(connection: sqlite3.Connection, database: Path) -> None:
+    """Mark the database as incomplete without its commit log.
+
+    The mark is checkpointed into the main file, because an operator may copy only that file.
+    """
+    flush.set_log_in_use(connection, in_use=True)
+    schema.checkpoint(connection, database)
 
 
-def _nothing() -> None:
-    """Be a job that ends when all before it have ended."""
+def _no_op() -> None:
+    """Do nothing. As a job, this completes once all earlier jobs of its thread have completed."""
 
 
-def _settle(future: asyncio.Future[T], outcome: T | StorageError) -> None:
+def _resolve(future: asyncio.Future[T], outcome: T | StorageError) -> None:
     if future.done():
-        return  # whoever awaited was cancelled
+        return  # the awaiting task was cancelled
     if isinstance(outcome, StorageError):
         future.set_exception(outcome)
     else:
@@ -396,12 +430,12 @@ def _as_storage_error(database: Path) -> Iterator[None]:
 
 
 def _storage_error(database: Path, error: BaseException) -> StorageError:
-    """Return what happened as the StorageError that names the file, with the cause attached."""
+    """Wrap an exception in a StorageError that names the database file."""
     if isinstance(error, StorageError):
         return error
     code = getattr(error, "sqlite_errorname", type(error).__name__)
     failure = StorageError(
-        f"database {database} failed: {error} ({code}){directories.advice(error)}"
+        f"database {database} failed: {error} ({code}){directories.format_advice(error)}"
     )
     failure.__cause__ = error
     return failure

@@ -1,16 +1,19 @@
-"""Puts the layout of those who are left in force on a node that does not run.
+"""Apply an unsafe recovery to the data directory of a stopped node.
 
-`core/topology/unsafe_recovery.py` says what that layout is. One survivor makes it; the others take
-the very same one from a file. What each does to its own directory is one transaction behind a
-replayed batch log: a crash leaves the node as it was or as it shall be, and to do it again does no
-harm.
+`core/topology/unsafe_recovery.py` computes a layout without the nodes that are permanently lost.
+One surviving node creates that layout and saves it to a file, from which the other survivors read
+it. Each node replays its commit log and then applies the layout in a single transaction, so a crash
+leaves the directory either unchanged or fully recovered. Repeating the recovery has no effect.
 
-The node has forgotten nothing, so it keeps its incarnation, its rows and what it acknowledged. What
-goes is what it remembers of the lost, and marks that would wait for them: groups that recover from
-something forgotten answer with what they hold from now on. A Raft group that is founded again has
-the members that are left under their founding ids, in a term above all former ones; changes of
-members that lie in its log would bring the lost back, and do nothing now. A member that had
-forgotten has no log that counts, but perhaps the last copy of the data: alone it begins on that.
+A surviving node has not lost any data, so it keeps its incarnation and all its rows. Its metadata
+about the lost nodes is deleted. Shard groups that were recovering and would wait for the lost nodes
+forever are no longer marked as recovering, and serve the data that they have.
+
+A Raft group that has lost its majority is re-bootstrapped. Its surviving members get their initial
+member IDs and a term above all earlier terms. The configuration changes in its log are replaced by
+empty entries, because they would add the lost nodes again. A member that had lost its Raft state
+has no usable log, but may have the last copy of the data; if it is the only survivor, the group
+restarts from that data.
 """
 
 import os
@@ -50,49 +53,52 @@ from dynakv.node.hints.store import hidden_keyspace
 from dynakv.node.multiraft.startup import first_state, founding_membership, member_id
 from dynakv.storage import commit_log, flush, rows, schema
 from dynakv.storage import directory as directories
-from dynakv.storage.directory import RECOVERY, Directory
+from dynakv.storage.directory import RECOVERY_PREFIX, Directory
 
 _MAGIC: Final = b"DYNKREC1"
-_OF_GROUP: Final = "FROM records WHERE keyspace = ? AND grp = ?"
-_TERMS_LEFT_OUT: Final = 1_000_000  # nobody knows how far the others had come
+_FROM_GROUP: Final = "FROM records WHERE keyspace = ? AND grp = ?"
+_TERM_GAP: Final = 1_000_000  # the lost members may have reached unknown higher terms
 
 
-class Stored(Struct, frozen=True):
-    """What a directory says of its node."""
+class DirectoryState(Struct, frozen=True):
+    """The state of a stopped node, as read from its data directory."""
 
     node_id: NodeId
     incarnation: int
-    layout: Layout  # the newest in force
-    facts: dict[str, bytes]
-    forgot: tuple[tuple[int, int], ...] = ()  # Raft groups of which its member knows nothing
+    layout: Layout  # the newest layout that the node has applied
+    metadata: dict[str, bytes]
+    # The Raft groups (keyspace ID, group) for which this node has no usable Raft state.
+    lost_raft_state: tuple[tuple[int, int], ...] = ()
 
 
-class Recovered(Struct, frozen=True):
-    """What a recovery came to on one node."""
+class RecoveryResult(Struct, frozen=True):
+    """The result of applying an unsafe recovery to one node."""
 
     node_id: NodeId
-    already: bool  # it had been done: nothing was changed
-    forgetful: int = 0  # groups that had forgotten something and now answer with what they hold
+    already_applied: bool  # the node already had this layout, so nothing was changed
+    # The number of shard groups that were recovering and now serve the data that they have.
+    abandoned_recoveries: int = 0
 
 
-# --- the file that the survivors share -------------------------------------------------------
+# --- The recovery file, which is copied to the other survivors -------------------------------
 
 
-def file_of(directory: Path, cluster_id: int) -> Path:
-    """Return where a survivor keeps the layout of its new cluster for the others."""
-    return directory / f"{RECOVERY}{cluster_id:016x}"
+def plan_path(directory: Path, cluster_id: int) -> Path:
+    """Return the path of the recovery file for the new cluster with this ID."""
+    return directory / f"{RECOVERY_PREFIX}{cluster_id:016x}"
 
 
-def save(recovery: UnsafeRecovery, directory: Path) -> Path:
-    """Write the file for the other survivors into a data directory, durably; return its path.
+def save_plan(recovery: UnsafeRecovery, directory: Path) -> Path:
+    """Durably write the recovery file into a data directory, and return its path.
 
-    Files of former attempts go: one of them could be taken for this one. Raises StorageError.
+    The files of earlier attempts are deleted, so that an operator cannot copy the wrong one. Raises
+    StorageError.
     """
-    path = file_of(directory, recovery.layout.cluster_id)
+    path = plan_path(directory, recovery.layout.cluster_id)
     payload = msgpack.encode(recovery)
     try:
-        for former in directory.glob(f"{RECOVERY}*"):
-            former.unlink()
+        for old_file in directory.glob(f"{RECOVERY_PREFIX}*"):
+            old_file.unlink()
         with path.open("wb") as file:
             file.write(_MAGIC + xxh3_64_intdigest(payload).to_bytes(8, "big") + payload)
             file.flush()
@@ -103,252 +109,289 @@ def save(recovery: UnsafeRecovery, directory: Path) -> Path:
     return path
 
 
-def read(path: Path) -> UnsafeRecovery:
-    """Return what `save` has written. Raises UsageError for anything else."""
+def read_plan(path: Path) -> UnsafeRecovery:
+    """Read a file written by `save_plan`. Raises UsageError if it is unreadable or invalid."""
     try:
         content = path.read_bytes()
     except OSError as error:
-        raise UsageError(f"layout {path} cannot be read: {error.strerror}") from None
-    head = len(_MAGIC) + 8
-    payload = content[head:]
-    if content[:head] != _MAGIC + xxh3_64_intdigest(payload).to_bytes(8, "big"):
-        raise UsageError(f"{path} is no layout of `dynakv recover`, or was not copied whole")
+        raise UsageError(f"recovery file {path} cannot be read: {error.strerror}") from None
+    header_bytes = len(_MAGIC) + 8
+    payload = content[header_bytes:]
+    if content[:header_bytes] != _MAGIC + xxh3_64_intdigest(payload).to_bytes(8, "big"):
+        raise UsageError(
+            f"{path} is not a recovery file from `dynakv unsafe-recover`, or was copied "
+            "incompletely"
+        )
     return msgpack.decode(payload, type=UnsafeRecovery)
 
 
-# --- a survivor's directory ------------------------------------------------------------------
+# --- The data directory of a survivor --------------------------------------------------------
 
 
-def look(data_dir: Path) -> Stored:
-    """Return what the directory of a stopped node says; nothing is changed.
+def read_state(data_dir: Path) -> DirectoryState:
+    """Read the state of a stopped node from its data directory, without changing it.
 
-    Raises StorageError where it is in use, foreign or damaged.
+    Raises:
+        StorageError: The directory is in use, corrupt, or not a data directory.
     """
-    with _claimed(data_dir) as directory:
-        return _stored(directory)
+    with _lock_directory(data_dir) as directory:
+        return _read_state(directory)
 
 
-def recover(data_dir: Path, recovery: UnsafeRecovery) -> Recovered:
-    """Let a stopped node go on with the layout of the survivors.
+def apply_plan(data_dir: Path, recovery: UnsafeRecovery) -> RecoveryResult:
+    """Switch the data directory of a stopped node to the layout of an unsafe recovery.
 
-    Raises UsageError where that is not for this node, StorageError where the directory is in use,
-    foreign, damaged or failing; nothing has changed then.
+    If an error is raised, the recovery has not been applied.
+
+    Raises:
+        UsageError: The recovery was not planned for this node or its cluster.
+        StorageError: The directory is in use, corrupt or not a data directory, or the disk failed.
     """
-    with _claimed(data_dir) as directory:
-        stored = _stored(directory)
-        _refuse_others(directory.path, stored, recovery)
+    with _lock_directory(data_dir) as directory:
+        stored = _read_state(directory)
+        _check_applicable(directory.path, stored, recovery)
         if stored.layout.cluster_id == recovery.layout.cluster_id:
-            return Recovered(stored.node_id, already=True)
+            return RecoveryResult(stored.node_id, already_applied=True)
         connection = sqlite3.connect(directory.database, isolation_level=None)
         try:
             connection.execute("PRAGMA synchronous = FULL")
             flush.replay(connection, directory.path)
             connection.execute("BEGIN IMMEDIATE")
-            _change(connection, stored, recovery)
+            _write_changes(connection, stored, recovery)
             connection.execute("COMMIT")
         finally:
             connection.close()
-    forgetful = len(_forgetful(stored, recovery))
-    return Recovered(stored.node_id, already=False, forgetful=forgetful)
+    abandoned_recoveries = len(_abandoned_recoveries(stored, recovery))
+    return RecoveryResult(
+        stored.node_id, already_applied=False, abandoned_recoveries=abandoned_recoveries
+    )
 
 
 @contextmanager
-def _claimed(data_dir: Path) -> Iterator[Directory]:
-    directory = directories.claim(data_dir, make=False)
+def _lock_directory(data_dir: Path) -> Iterator[Directory]:
+    directory = directories.lock(data_dir, create=False)
     try:
-        directories.refuse_wrong_header(directory.database)
+        directories.check_header(directory.database)
         yield directory
     except (OSError, sqlite3.Error, msgspec.MsgspecError) as error:
-        raise StorageError(f"data directory {directory.path}: recover failed: {error}") from error
+        raise StorageError(
+            f"data directory {directory.path}: unsafe recovery failed: {error}"
+        ) from error
     finally:
         directory.release()
 
 
-def _stored(directory: Directory) -> Stored:
-    """Return what database and batch log say together; nothing is changed."""
+def _read_state(directory: Directory) -> DirectoryState:
+    """Read the node's state from the database and the commit log, without changing either."""
     connection = sqlite3.connect(f"{directory.database.as_uri()}?mode=ro", uri=True)
     try:
-        reason = schema.fault(connection)
+        reason = schema.find_problem(connection)
         if reason is not None:
             raise StorageError(f"database {directory.database} {reason}")
-        found = connection.execute("SELECT node_id, incarnation, layout FROM identity").fetchone()
-        known = dict(connection.execute("SELECT key, value FROM metadata"))
-        if found is None:
+        identity = connection.execute(
+            "SELECT node_id, incarnation, layout FROM identity"
+        ).fetchone()
+        entries = dict(connection.execute("SELECT key, value FROM metadata"))
+        if identity is None:
             raise StorageError(
-                f"database {directory.database} is damaged: it does not know its node"
+                f"database {directory.database} is corrupt: the node's identity is missing"
             )
-        node_id, incarnation, layout = found[0], schema.unsigned(found[1]), found[2]
-        logged, changed = commit_log.newest(commit_log.read(directory.path, incarnation))
-        for name, fact in changed.items():
-            if fact is None:
-                known.pop(name, None)
+        node_id, incarnation, layout = identity[0], schema.unsigned(identity[1]), identity[2]
+        logged, changed = commit_log.merge_batches(
+            commit_log.read_batches(directory.path, incarnation)
+        )
+        for name, value in changed.items():
+            if value is None:
+                entries.pop(name, None)
             else:
-                known[name] = fact
+                entries[name] = value
         try:
-            newest = decode_layout(known.get(metadata.LAYOUT, layout))
+            newest = decode_layout(entries.get(metadata.LAYOUT, layout))
         except msgspec.DecodeError as error:
             raise StorageError(
-                f"database {directory.database} is damaged: its layout does not parse: {error}"
+                f"database {directory.database} is corrupt: its layout cannot be decoded: {error}"
             ) from error
-        forgot = _forgotten(connection, logged, newest, node_id)
+        lost_raft_state = _groups_without_raft_state(connection, logged, newest, node_id)
     finally:
         connection.close()
-    return Stored(node_id, incarnation, newest, known, forgot)
+    return DirectoryState(node_id, incarnation, newest, entries, lost_raft_state)
 
 
-def _forgotten(
+def _groups_without_raft_state(
     connection: sqlite3.Connection,
     logged: Mapping[RowKey, Record | None],
     layout: Layout,
     node_id: NodeId,
 ) -> tuple[tuple[int, int], ...]:
-    """Return the Raft groups of which the member here has no state, or a blank one."""
+    """Return the Raft groups whose state on this node is missing, corrupt or uninitialized."""
     raft = [keyspace for keyspace in layout.keyspaces if keyspace.settings.mode is Mode.RAFT]
     groups = list(metadata.replicated_groups(raft, node_id))
-    wanted = [(state_keyspace(keyspace), group, STATE_KEY) for keyspace, group in groups]
-    stored = rows.fetch(connection, wanted)
-    states = [logged.get(where, row) for where, row in zip(wanted, stored, strict=True)]
-    return tuple(where for where, row in zip(groups, states, strict=True) if _says_nothing(row))
+    row_keys = [(state_keyspace(keyspace), group, STATE_KEY) for keyspace, group in groups]
+    stored = rows.fetch(connection, row_keys)
+    states = [logged.get(key, row) for key, row in zip(row_keys, stored, strict=True)]
+    return tuple(key for key, row in zip(groups, states, strict=True) if _is_unusable_state(row))
 
 
-def _says_nothing(row: Row) -> bool:
+def _is_unusable_state(row: Row) -> bool:
     try:
         return not isinstance(row, Record) or state_from_row(row).uninitialized
     except msgspec.DecodeError:
         return True
 
 
-def _refuse_others(path: Path, stored: Stored, recovery: UnsafeRecovery) -> None:
-    """Raise UsageError where this layout is not for this node."""
+def _check_applicable(path: Path, stored: DirectoryState, recovery: UnsafeRecovery) -> None:
+    """Raise UsageError if the recovery must not be applied to this node."""
     node_id, layout = stored.node_id, recovery.layout
     if node_id in recovery.lost:
         raise UsageError(
-            f"data directory {path} is that of node {node_id!r}, which counts as lost in this"
-            f" layout ({', '.join(recovery.lost)}): it can only join again, with an empty directory"
+            f"data directory {path} belongs to node {node_id!r}, which this recovery declares "
+            f"lost ({', '.join(recovery.lost)}). The node can only join again with an empty data "
+            "directory"
         )
     if all(member.node_id != node_id for member in layout.members):
         members = ", ".join(member.node_id for member in layout.members)
-        raise UsageError(f"node {node_id!r} is no member of this layout, which has {members}")
+        raise UsageError(
+            f"node {node_id!r} is not a member of the recovered cluster, whose members are "
+            f"{members}"
+        )
     if stored.layout.cluster_id == layout.cluster_id:
         return
-    known = metadata.former_clusters(stored.facts)
-    if layout.cluster_id in known:
+    epochs = metadata.former_clusters(stored.metadata)
+    if layout.cluster_id in epochs:
         raise UsageError(
-            f"node {node_id!r} had this layout, and another recovery has replaced it since: its"
-            f" cluster is {stored.layout.cluster_id:016x} now"
+            f"node {node_id!r} has already applied this recovery, and a later recovery has "
+            f"replaced it. The node now belongs to cluster {stored.layout.cluster_id:016x}"
         )
-    known[stored.layout.cluster_id] = stored.layout.epoch
-    if recovery.old_cluster_id not in known:
+    epochs[stored.layout.cluster_id] = stored.layout.epoch
+    if recovery.old_cluster_id not in epochs:
         raise UsageError(
-            f"data directory {path} belongs to cluster {stored.layout.cluster_id:016x}, the layout"
-            f" was made for cluster {recovery.old_cluster_id:016x}"
+            f"data directory {path} belongs to cluster {stored.layout.cluster_id:016x}, but the "
+            f"recovery was planned for cluster {recovery.old_cluster_id:016x}"
         )
-    epoch = known[recovery.old_cluster_id]
+    epoch = epochs[recovery.old_cluster_id]
     if epoch > recovery.old_epoch:
         raise UsageError(
-            f"node {node_id!r} knows layout {epoch}, newer than {recovery.old_epoch} from which "
-            f"this one was made: begin with --lost on {node_id!r}, and let the others take its "
-            "layout"
+            f"node {node_id!r} has layout epoch {epoch}, but this recovery was planned from the "
+            f"older epoch {recovery.old_epoch}. Run `dynakv unsafe-recover --lost` on {node_id!r} "
+            "instead, and apply its recovery file on the other nodes"
         )
 
 
-def _change(connection: sqlite3.Connection, stored: Stored, recovery: UnsafeRecovery) -> None:
-    """Make everything in the database as the new layout wants it; within a transaction."""
+def _write_changes(
+    connection: sqlite3.Connection, stored: DirectoryState, recovery: UnsafeRecovery
+) -> None:
+    """Write the new layout, metadata and Raft states in the caller's transaction."""
     layout, execute = recovery.layout, connection.execute
     execute("UPDATE identity SET layout = ?", (encode_layout(layout),))
-    flush.write_metadata(connection, changed_facts(stored, recovery))
+    flush.write_metadata(connection, metadata_changes(stored, recovery))
     for keyspace in layout.keyspaces:
         for group in recovery.rebootstrapped.get(keyspace.keyspace_id, ()):
             if stored.node_id in keyspace.placement[group]:
-                _found(connection, stored, keyspace, group)
+                _rebootstrap_group(connection, stored, keyspace, group)
 
 
-def changed_facts(stored: Stored, recovery: UnsafeRecovery) -> dict[str, bytes | None]:
-    """Return the facts that change; None: it goes."""
+def metadata_changes(stored: DirectoryState, recovery: UnsafeRecovery) -> dict[str, bytes | None]:
+    """Return the metadata entries that the recovery changes. A value of None deletes the entry."""
     changed: dict[str, bytes | None] = {
-        name: None for name in stored.facts if name.split("/")[0] == metadata.RAFT_PEER
+        name: None for name in stored.metadata if name.split("/")[0] == metadata.RAFT_PEER
     }
-    for where in _forgetful(stored, recovery):
-        changed[metadata.group_key(metadata.RECOVERING, *where)] = None
+    for group_id in _abandoned_recoveries(stored, recovery):
+        changed[metadata.group_key(metadata.RECOVERING, *group_id)] = None
     changed |= {metadata.LAYOUT: None, metadata.RESTORED: None}
-    former = metadata.former_clusters(stored.facts)
+    former = metadata.former_clusters(stored.metadata)
     former[stored.layout.cluster_id] = stored.layout.epoch
     changed[metadata.FORMER_CLUSTERS] = msgpack.encode(former)
     for node in recovery.lost:
         changed[metadata.peer_key(metadata.PEER, node)] = None
         for keyspace in stored.layout.keyspaces:
-            number = int(keyspace.keyspace_id)
-            hints, groups = hidden_keyspace(node, number), len(keyspace.placement)
+            keyspace_id = int(keyspace.keyspace_id)
+            hints, groups = hidden_keyspace(node, keyspace_id), len(keyspace.placement)
             changed[metadata.group_key(metadata.DROPPED_HINTS, hints, groups)] = b""
-    held = metadata.replicated_groups(stored.layout.keyspaces, stored.node_id).keys()
-    holds = metadata.replicated_groups(recovery.layout.keyspaces, stored.node_id).keys()
-    for where in held - holds:
-        recovers = metadata.group_key(metadata.RECOVERING, *where) in stored.facts
-        changed[metadata.group_key(metadata.FORMER_GROUP, *where)] = (
-            metadata.WAS_RECOVERING if recovers else b""
+    old_groups = metadata.replicated_groups(stored.layout.keyspaces, stored.node_id).keys()
+    new_groups = metadata.replicated_groups(recovery.layout.keyspaces, stored.node_id).keys()
+    for group_id in old_groups - new_groups:
+        was_recovering = metadata.group_key(metadata.RECOVERING, *group_id) in stored.metadata
+        changed[metadata.group_key(metadata.FORMER_GROUP, *group_id)] = (
+            metadata.WAS_RECOVERING if was_recovering else b""
         )
-    for where in holds - held:
-        changed[metadata.group_key(metadata.FORMER_GROUP, *where)] = None
-        changed[metadata.group_key(metadata.MERKLE_CHECKPOINT, *where)] = None
+    for group_id in new_groups - old_groups:
+        changed[metadata.group_key(metadata.FORMER_GROUP, *group_id)] = None
+        changed[metadata.group_key(metadata.MERKLE_CHECKPOINT, *group_id)] = None
     return changed
 
 
-def _forgetful(stored: Stored, recovery: UnsafeRecovery) -> list[tuple[int, int]]:
-    """Return the groups that have nothing to recover from any more.
+def _abandoned_recoveries(
+    stored: DirectoryState, recovery: UnsafeRecovery
+) -> list[tuple[int, int]]:
+    """Return the recovering groups that have lost the replicas that they would recover from.
 
-    They are merged with all that is left of them. Others lost nobody, and recover as ever.
+    The new layout merges the remaining replicas of these groups instead. A group that lost no
+    replica is not included, and continues its normal recovery.
     """
     merging = {
-        (int(keyspace.keyspace_id), move.group)
+        (int(keyspace.keyspace_id), transition.group)
         for keyspace in recovery.layout.keyspaces
-        for move in keyspace.transitions
+        for transition in keyspace.transitions
     }
-    as_ever = metadata.replicated_groups(recovery.layout.keyspaces, stored.node_id).keys() - merging
-    marked = metadata.group_entries(stored.facts, metadata.RECOVERING)
-    return [(keyspace, group) for keyspace, group, _ in marked if (keyspace, group) not in as_ever]
+    unaffected = (
+        metadata.replicated_groups(recovery.layout.keyspaces, stored.node_id).keys() - merging
+    )
+    marked = metadata.group_entries(stored.metadata, metadata.RECOVERING)
+    return [
+        (keyspace, group) for keyspace, group, _ in marked if (keyspace, group) not in unaffected
+    ]
 
 
-def _any_of(connection: sqlite3.Connection, place: int, group: int) -> bool:
-    found = connection.execute(f"SELECT 1 {_OF_GROUP} LIMIT 1", (schema.signed(place), group))
-    return found.fetchone() is not None
+def _has_rows(connection: sqlite3.Connection, keyspace_id: int, group: int) -> bool:
+    cursor = connection.execute(
+        f"SELECT 1 {_FROM_GROUP} LIMIT 1", (schema.signed(keyspace_id), group)
+    )
+    return cursor.fetchone() is not None
 
 
-def _found(connection: sqlite3.Connection, stored: Stored, keyspace: Keyspace, group: int) -> None:
-    """Make this node a founding member of a Raft group, on whatever it has of it."""
+def _rebootstrap_group(
+    connection: sqlite3.Connection, stored: DirectoryState, keyspace: Keyspace, group: int
+) -> None:
+    """Make this node an initial member of a re-bootstrapped Raft group, keeping usable data."""
     assert keyspace.settings.mode is Mode.RAFT
-    number, nodes = int(keyspace.keyspace_id), keyspace.placement[group]
-    where = (state_keyspace(number), group, STATE_KEY)
-    (row,) = rows.fetch(connection, [where])
+    keyspace_id, nodes = int(keyspace.keyspace_id), keyspace.placement[group]
+    state_key = (state_keyspace(keyspace_id), group, STATE_KEY)
+    (row,) = rows.fetch(connection, [state_key])
     state = state_from_row(row) if isinstance(row, Record) else None
-    written: dict[RowKey, Record | None] = {}
-    # it is damaged, or had not caught up: others know better
+    writes: dict[RowKey, Record | None] = {}
+    # This member's state is corrupt or it never caught up, so it gets the data from the other
+    # members.
     if state is None or state.uninitialized:
         generation, kept = 0, set[int]()
-        if len(nodes) == 1:  # nobody does: it goes on with what lies here
+        if len(nodes) == 1:  # there is no other member, so keep the local data
             generation = 0 if state is None else state.generation
-            if not _any_of(connection, data_keyspace(number, generation), group):
-                generation += 1  # a corrupt or blank state may not name the right generation
-            kept = {data_keyspace(number, generation), session_keyspace(number, generation)}
-        for place in {number, *system_keyspaces(number)} - kept:
-            connection.execute(f"DELETE {_OF_GROUP}", (schema.signed(place), group))
-        state = first_state(stored.incarnation, number, stored.node_id, nodes)
+            if not _has_rows(connection, data_keyspace(keyspace_id, generation), group):
+                generation += 1  # a corrupt or uninitialized state may name the wrong generation
+            kept = {
+                data_keyspace(keyspace_id, generation),
+                session_keyspace(keyspace_id, generation),
+            }
+        for place in {keyspace_id, *system_keyspaces(keyspace_id)} - kept:
+            connection.execute(f"DELETE {_FROM_GROUP}", (schema.signed(place), group))
+        state = first_state(stored.incarnation, keyspace_id, stored.node_id, nodes)
         state = replace(state, generation=generation)
     else:
-        log = log_keyspace(number)
-        # Also those that this member has applied: another one may get them from its log.
+        log = log_keyspace(keyspace_id)
+        # Include the applied entries, because another member may still receive them from this log.
         entries = [(log, group, number_key(i)) for i in range(state.offset + 1, state.last + 1)]
-        for entry_at, row in zip(entries, rows.fetch(connection, entries), strict=True):
+        for entry_key, row in zip(entries, rows.fetch(connection, entries), strict=True):
             entry = entry_from_row(row) if isinstance(row, Record) else None
             if entry is not None and entry.kind is not EntryType.NORMAL:
-                written[entry_at] = entry_to_row(replace(entry, kind=EntryType.NORMAL, data=b""))
+                writes[entry_key] = entry_to_row(replace(entry, kind=EntryType.NORMAL, data=b""))
         state = replace(
             state,
-            incarnation=stored.incarnation,  # of a snapshot that was restored: what is left counts
-            member_id=member_id(number, stored.node_id),
-            term=(state.term // _TERMS_LEFT_OUT + 1) * _TERMS_LEFT_OUT,
+            # The state may come from a restored snapshot; it is accepted nevertheless.
+            incarnation=stored.incarnation,
+            member_id=member_id(keyspace_id, stored.node_id),
+            term=(state.term // _TERM_GAP + 1) * _TERM_GAP,
             vote=MemberId(0),
-            membership=founding_membership(number, nodes),
+            membership=founding_membership(keyspace_id, nodes),
             replacements=(),
         )
-    written[where] = state_to_row(state)
-    rows.store(connection, written)
+    writes[state_key] = state_to_row(state)
+    rows.store(connection, writes)

@@ -1,32 +1,43 @@
-"""Vacuum."""
+"""Incremental vacuum: return free database pages to the file system, a few at a time.
+
+Deleting rows leaves free pages in the database, which SQLite reuses for later rows. If there are
+many, for example after a keyspace was dropped, the vacuum moves pages from the end of the file into
+them (`auto_vacuum = INCREMENTAL`). The file then shrinks at the next checkpoint.
+"""
 
 import sqlite3
 
 from dynakv import limits
 
 
-def wanted(connection: sqlite3.Connection, *, full: bool) -> bool:
-    """Say whether so much is free that it is worth the work. Raises sqlite3.Error."""
-    free, pages = _free(connection)
-    return free > max(limits.storage.FREE_PAGES_MAX, 0 if full else pages // 4)
+def is_needed(connection: sqlite3.Connection, *, disk_almost_full: bool) -> bool:
+    """Return True if enough pages are free to make a vacuum worthwhile. Raises sqlite3.Error.
 
-
-def step(connection: sqlite3.Connection, *, full: bool) -> bool:
-    """Give some pages back; say whether more should go. O(pages given back). Raises sqlite3.Error.
-
-    Half of what makes it worth the work stays, for rows to come.
+    More than `FREE_PAGES_MAX` pages must be free. Unless the disk is almost full, they must also
+    make up more than a quarter of the file.
     """
-    free, pages = _free(connection)
-    spare = free - max(limits.storage.FREE_PAGES_MAX // 2, 0 if full else pages // 8)
-    if spare <= 0:
+    free, pages = _count_free_and_total_pages(connection)
+    return free > max(limits.storage.FREE_PAGES_MAX, 0 if disk_almost_full else pages // 4)
+
+
+def run_step(connection: sqlite3.Connection, *, disk_almost_full: bool) -> bool:
+    """Release up to `VACUUM_PAGES_MAX` free pages. Return True if another step should follow.
+
+    The vacuum stops at half of the threshold of `is_needed`, to leave free pages for new rows.
+    Takes O(released pages). Raises sqlite3.Error.
+    """
+    free, pages = _count_free_and_total_pages(connection)
+    excess = free - max(limits.storage.FREE_PAGES_MAX // 2, 0 if disk_almost_full else pages // 8)
+    if excess <= 0:
         return False
-    count = min(spare, limits.storage.VACUUM_PAGES_MAX)
-    # Each step of the statement does one page, and `execute` makes only the first: no columns come.
+    count = min(excess, limits.storage.VACUUM_PAGES_MAX)
+    # The pragma releases one page per step. `execute` would run only the first step, because the
+    # statement returns no columns.
     connection.executescript(f"PRAGMA incremental_vacuum({count})")
-    return spare > count
+    return excess > count
 
 
-def _free(connection: sqlite3.Connection) -> tuple[int, int]:
+def _count_free_and_total_pages(connection: sqlite3.Connection) -> tuple[int, int]:
     (free,) = connection.execute("PRAGMA freelist_count").fetchone()
     (pages,) = connection.execute("PRAGMA page_count").fetchone()
     return int(free), int(pages)

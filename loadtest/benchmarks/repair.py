@@ -106,7 +106,7 @@ async def run(keys: int, value_bytes: int, differing: int, pause_ms: int, direct
     nodes: dict[NodeId, Node] = {}
     for name, store in stores.items():
         config = NodeConfig(name, repair=False, gc_interval_ms=0, repair_pause_ms=pause_ms)
-        nodes[name] = Node(store.remembered, config, Random(2), read_clocks())
+        nodes[name] = Node(store.persisted, config, Random(2), read_clocks())
         network.drivers[name] = Driver(nodes[name], store)
     started = time.perf_counter()
     for node_id, driver in network.drivers.items():

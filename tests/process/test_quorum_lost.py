@@ -94,7 +94,7 @@ async def create(clients: Clients, place: int, name: str) -> None:
 
 
 async def everything_held_is_read(
-    cluster: Cluster, clients: Clients, before: unsafe_recovery.Stored
+    cluster: Cluster, clients: Clients, before: unsafe_recovery.DirectoryState
 ) -> None:
     """Read all that the survivors hold through both, from the first answers on."""
     data, log = before.layout.keyspaces
@@ -169,7 +169,7 @@ async def test_two_of_five_go_on_with_all_that_they_hold_and_a_lost_one_is_forei
             )
         cluster.kill()
 
-        before = unsafe_recovery.look(cluster[0].data_dir)
+        before = unsafe_recovery.read_state(cluster[0].data_dir)
         assert "nothing was changed" in await run_recover(cluster[0], "--lost", "n3,n4,n5")
         await run_recover(cluster[0], "--lost", "n3,n4,n5", "--accept-loss")
         (file,) = cluster[0].data_dir.glob("recovery-*")

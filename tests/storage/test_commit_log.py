@@ -42,24 +42,24 @@ def logged(directory: Path, batches: list[Batch], base: int = 0) -> Path:
 
 def damage(directory: Path) -> str:
     with pytest.raises(StorageError) as caught:
-        commit_log.read(directory, INCARNATION)
+        commit_log.read_batches(directory, INCARNATION)
     return str(caught.value)
 
 
 def test_batches_come_back_as_they_went_over_several_segments(tmp_path: Path) -> None:
     logged(tmp_path, BATCHES[:2])
     logged(tmp_path, BATCHES[2:], base=2)
-    assert commit_log.read(tmp_path, INCARNATION) == BATCHES
-    assert commit_log.base_of(tmp_path, INCARNATION) == 0
-    assert [path.name for path in commit_log.segments_in(tmp_path)] == [
+    assert commit_log.read_batches(tmp_path, INCARNATION) == BATCHES
+    assert commit_log.read_base_sequence(tmp_path, INCARNATION) == 0
+    assert [path.name for path in commit_log.list_segments(tmp_path)] == [
         "commitlog-0000000000000000.log",
         "commitlog-0000000000000002.log",
     ]
 
 
 def test_no_log_has_no_batches(tmp_path: Path) -> None:
-    assert commit_log.read(tmp_path, INCARNATION) == []
-    assert commit_log.base_of(tmp_path, INCARNATION) is None
+    assert commit_log.read_batches(tmp_path, INCARNATION) == []
+    assert commit_log.read_base_sequence(tmp_path, INCARNATION) is None
 
 
 def test_cut_at_any_byte_it_gives_back_every_batch_that_was_whole(tmp_path: Path) -> None:
@@ -69,7 +69,7 @@ def test_cut_at_any_byte_it_gives_back_every_batch_that_was_whole(tmp_path: Path
     for cut in range(len(whole) + 1):
         path.write_bytes(whole[:cut])
         count = max(sum(size <= cut for size in sizes) - 1, 0)
-        assert commit_log.read(tmp_path, INCARNATION) == BATCHES[:count], cut
+        assert commit_log.read_batches(tmp_path, INCARNATION) == BATCHES[:count], cut
 
 
 @pytest.mark.parametrize("end", [BATCHES, BATCHES[:1]])
@@ -77,7 +77,7 @@ def test_a_tail_of_zeros_is_one_that_was_never_written(tmp_path: Path, end: list
     path = logged(tmp_path, end)
     with path.open("ab") as file:
         file.write(bytes(5000))
-    assert commit_log.read(tmp_path, INCARNATION) == end
+    assert commit_log.read_batches(tmp_path, INCARNATION) == end
 
 
 def large(sequence: int) -> Batch:
@@ -99,7 +99,7 @@ def test_a_last_batch_of_which_a_part_was_never_written_is_dropped(
     for place in range(start - start % piece, len(whole), piece):
         lost, end = max(place, start), min(place + piece, len(whole))
         path.write_bytes(whole[:lost] + bytes(end - lost) + whole[end:])
-        assert commit_log.read(tmp_path, INCARNATION) == BATCHES, place
+        assert commit_log.read_batches(tmp_path, INCARNATION) == BATCHES, place
 
 
 def test_a_page_that_was_lost_in_front_of_another_batch_is_damage(tmp_path: Path) -> None:
@@ -128,7 +128,7 @@ def test_any_flipped_bit_is_noticed(tmp_path: Path) -> None:
         content[place] ^= 1 << place % 8
         path.write_bytes(content)
         with pytest.raises(StorageError):
-            commit_log.read(tmp_path, INCARNATION)
+            commit_log.read_batches(tmp_path, INCARNATION)
 
 
 @settings(max_examples=60)
@@ -169,14 +169,14 @@ def test_a_missing_segment_is_damage(tmp_path: Path) -> None:
 
 def test_a_segment_that_was_being_made_is_empty(tmp_path: Path) -> None:
     logged(tmp_path, BATCHES[:2])
-    (tmp_path / commit_log.name_of(2)).write_bytes(b"DYNK")
-    assert commit_log.read(tmp_path, INCARNATION) == BATCHES[:2]
+    (tmp_path / commit_log.segment_name(2)).write_bytes(b"DYNK")
+    assert commit_log.read_batches(tmp_path, INCARNATION) == BATCHES[:2]
 
 
 def test_a_log_of_another_directory_is_refused(tmp_path: Path) -> None:
     path = logged(tmp_path, BATCHES)
     with pytest.raises(StorageError) as caught:
-        commit_log.read(tmp_path, 7)
+        commit_log.read_batches(tmp_path, 7)
     assert str(caught.value) == (
         f"batch log {path} belongs to another data directory: incarnation fffffffffffffffd,"
         " not 0000000000000007"
@@ -186,7 +186,7 @@ def test_a_log_of_another_directory_is_refused(tmp_path: Path) -> None:
 def test_a_newer_format_is_refused(tmp_path: Path) -> None:
     path = logged(tmp_path, BATCHES)
     content = bytearray(path.read_bytes())
-    head = commit_log._SEGMENT.pack(b"DYNKLOG\n", 2, INCARNATION, 0)
+    head = commit_log._SEGMENT_HEADER.pack(b"DYNKLOG\n", 2, INCARNATION, 0)
     content[:36] = head + commit_log.xxh3_64_intdigest(head).to_bytes(8, "little")
     path.write_bytes(content)
     assert damage(tmp_path) == (
@@ -199,7 +199,7 @@ def test_newest_rows_and_facts_win() -> None:
         Batch(5, 9, 6, {(1, 0, b"z"): None}, {"fact": None}),
         Batch(6, 9, 7, {(1, 0, b"x"): make_record(b"x", b"v", 0, 9, 1)}, {"gone": b"2"}),
     ]
-    rows, facts = commit_log.newest(BATCHES + later)
+    rows, facts = commit_log.merge_batches(BATCHES + later)
     assert rows[1, 0, b"z"] is None
     assert rows[1, 0, b"x"] == make_record(b"x", b"v", 0, 9, 1)
     assert facts == {"fact": None, "gone": b"2"}

@@ -158,9 +158,9 @@ def test_every_confirmed_commit_is_in_the_log_before_it_is_in_the_database(tmp_p
         copied(tmp_path / "node", tmp_path / "crashed")
 
     async def after(store: Store) -> None:
-        assert store.remembered.commit_sequence == 2
-        assert store.remembered.metadata == {"fact": b"f"}
-        assert not store.remembered.empty
+        assert store.persisted.commit_sequence == 2
+        assert store.persisted.metadata == {"fact": b"f"}
+        assert not store.persisted.empty
         found = await store.read(ReadRecords(1, [0, 0], [b"a", b"b"]))
         assert found.rows == [make_record(b"a", b"v", 0, 1, 7), make_record(b"b", b"v", 0, 2, 7)]
         assert (await store.figures()).rows_written == 2
@@ -179,13 +179,13 @@ def test_a_torn_commit_was_never_there_and_the_next_life_goes_on_behind_it(tmp_p
         copied(tmp_path / "node", tmp_path / "crashed")
 
     async def after(store: Store) -> None:
-        assert store.remembered.commit_sequence == 1
+        assert store.persisted.commit_sequence == 1
         assert (await store.read(ReadRecords(1, [0], [b"b"]))).rows == [None]
         await store.commit([put(b"c", 3)])
         assert store.commit_sequence == 2
 
     with_store(tmp_path / "node", scenario)
-    (log,) = commit_log.segments_in(tmp_path / "crashed")
+    (log,) = commit_log.list_segments(tmp_path / "crashed")
     log.write_bytes(log.read_bytes()[:-1])
     with_store(tmp_path / "crashed", after)
     with_store(tmp_path / "crashed", lambda store: store.commit([put(b"d", 4)]))  # type: ignore[arg-type, return-value]
@@ -201,7 +201,7 @@ def test_a_damaged_log_is_refused_and_left_as_it_is(tmp_path: Path) -> None:
         raise AssertionError
 
     with_store(tmp_path / "node", scenario)
-    (log,) = commit_log.segments_in(tmp_path / "crashed")
+    (log,) = commit_log.list_segments(tmp_path / "crashed")
     content = bytearray(log.read_bytes())
     content[60] ^= 1
     log.write_bytes(content)
@@ -215,15 +215,15 @@ def test_the_log_is_bounded_to_two_segments_and_goes_with_a_good_end(tmp_path: P
     async def scenario(store: Store) -> None:
         for nth in range(100):
             await store.commit([put(b"%d" % nth, nth + 1, bytes(1000))])
-            segments = commit_log.segments_in(tmp_path)
+            segments = commit_log.list_segments(tmp_path)
             assert len(segments) <= 3  # one is being removed
-        await store._settled()
-        (segment,) = commit_log.segments_in(tmp_path)
+        await store._flush()
+        (segment,) = commit_log.list_segments(tmp_path)
         assert segment.stat().st_size < 100
         assert int(segment.stem.partition("-")[2], 16) == store.commit_sequence == 100
 
     with_store(tmp_path, scenario)
-    assert commit_log.segments_in(tmp_path) == []
+    assert commit_log.list_segments(tmp_path) == []
 
 
 def applying(value: bytes, index: int) -> RaftWrite:
@@ -256,11 +256,11 @@ def test_what_may_wait_is_seen_at_once_and_logged_with_the_next_commit(tmp_path:
 
     async def kept(store: Store) -> None:
         assert await value_of(store) == b"second"
-        assert store.remembered.commit_sequence == 2
+        assert store.persisted.commit_sequence == 2
 
     async def settled(store: Store) -> None:
         assert await value_of(store) == b"third"
-        assert store.remembered.commit_sequence == 3
+        assert store.persisted.commit_sequence == 3
 
     with_store(tmp_path / "node", scenario, limits.storage.COMMIT_LOG_BYTES_MAX)
     with_store(tmp_path / "early", lost)
@@ -293,7 +293,7 @@ def test_what_is_removed_needs_no_room_in_memory(tmp_path: Path) -> None:
             await store.commit([MergeRecords(1, [0], [record])])
         for i in range(4):  # until no generation of the overlay has them any more
             await store.commit([put(b"small", i + 1)])
-            await store._settled()
+            await store._flush()
         tracemalloc.start()
         gone = 0
         while gone < count:
@@ -325,7 +325,7 @@ def test_what_is_removed_needs_no_room_in_memory(tmp_path: Path) -> None:
 def test_what_waits_is_logged_before_it_settles_and_is_bounded(tmp_path: Path) -> None:
     async def scenario(store: Store) -> None:
         await store.commit([applying(b"v", 1)])
-        await store._settled()
+        await store._flush()
         assert await value_of(store) == b"v"
         await store.commit([put(b"a", 1)])
         assert store.commit_sequence == 2
@@ -354,7 +354,7 @@ def test_after_a_disk_error_while_the_log_is_frozen_nothing_more_is_written(
     async def scenario(store: Store) -> None:
         await store.commit([put(b"acknowledged", 1)])
         monkeypatch.setattr(os, "fdatasync", fails_once)
-        store.settle_soon(lambda: None)
+        store.flush_soon(lambda: None)
         with pytest.raises(StorageError, match="Input/output error"):
             await store.commit([put(b"behind", 2)])
 

@@ -139,7 +139,7 @@ def test_full_database_stops_the_store_and_keeps_what_was_confirmed(tmp_path: Pa
         assert await refused(store.scan(ScanRecords(1, [0], b"", None, None, 1, 1))) is failure
 
     async def after(store: Store) -> None:
-        assert store.remembered.commit_sequence == 2
+        assert store.persisted.commit_sequence == 2
         assert await row(store, b"confirmed") is not None
         assert await row(store, b"000000") is not None
         assert await row(store, b"later") is None
@@ -204,7 +204,7 @@ def test_failed_checkpoint_stops_the_store_and_loses_nothing(tmp_path: Path) -> 
         assert await refused(store.commit([put(b"k", b"v")])) is store.failure
 
     async def after(store: Store) -> None:
-        assert store.remembered.commit_sequence >= len(keys)
+        assert store.persisted.commit_sequence >= len(keys)
         found = await store.read(ReadRecords(1, [0] * len(keys), keys))
         assert all(isinstance(row, Record) for row in found.rows)
 

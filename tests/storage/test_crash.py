@@ -38,8 +38,8 @@ asyncio.run(main(Path(sys.argv[1]), bytes.fromhex(sys.argv[2])))
 async def number_of_life(path: Path, confirmed: int) -> None:
     store = await Store.open(path, "n1", LAYOUT)
     try:
-        assert store.remembered.commit_sequence >= confirmed
-        assert store.remembered.starts == 2
+        assert store.persisted.commit_sequence >= confirmed
+        assert store.persisted.starts == 2
         for nth in range(max(1, confirmed - 49), confirmed + 1):
             keys = [b"%d:%d" % (nth % 50, i) for i in range(64)]
             rows = (await store.read(ReadRecords(1, [0] * 64, keys))).rows

@@ -15,28 +15,28 @@ from dynakv.storage import schema
 
 def made(path: Path) -> Path:
     """Make a complete data directory and return its database."""
-    directory = directories.claim(path, make=True)
-    schema.make(directory.unfinished, "n1", 7, b"")
-    directory.adopt()
+    directory = directories.lock(path, create=True)
+    schema.create_database(directory.unfinished, "n1", 7, b"")
+    directory.install_database()
     directory.release()
     return directory.database
 
 
 def refusal(path: Path, *, make: bool = True) -> str:
     with pytest.raises(StorageError) as caught:
-        directories.claim(path, make=make)
+        directories.lock(path, create=make)
     return str(caught.value)
 
 
 def header_refusal(database: Path) -> str:
     with pytest.raises(StorageError) as caught:
-        directories.refuse_wrong_header(database)
+        directories.check_header(database)
     return str(caught.value)
 
 
 def test_directory_is_made_with_its_parents(tmp_path: Path) -> None:
     path = tmp_path / "a" / "b"
-    directories.claim(path, make=True).release()
+    directories.lock(path, create=True).release()
     assert path.is_dir()
     assert path.stat().st_mode & 0o777 == 0o700
 
@@ -54,7 +54,7 @@ def test_directory_without_database_is_refused_unless_made(tmp_path: Path) -> No
 def test_a_directory_that_could_not_be_used_is_refused_before_it_is_made(tmp_path: Path) -> None:
     def refused(path: Path) -> str:
         with pytest.raises(StorageError) as caught:
-            directories.refuse_unusable(path)
+            directories.check_usable(path)
         return str(caught.value)
 
     (tmp_path / "file").write_bytes(b"")
@@ -66,7 +66,7 @@ def test_a_directory_that_could_not_be_used_is_refused_before_it_is_made(tmp_pat
     if os.geteuid():
         (tmp_path / "closed").mkdir(mode=0o500)
         assert "closed cannot be written" in refused(tmp_path / "closed" / "d")
-    directories.refuse_unusable(tmp_path / "a" / "b")
+    directories.check_usable(tmp_path / "a" / "b")
     assert not (tmp_path / "a").exists()
 
 
@@ -105,8 +105,8 @@ def test_fresh_mount_and_interrupted_first_start_are_accepted(tmp_path: Path) ->
     (tmp_path / "lost+found").mkdir()
     (tmp_path / "dynakv.db.unfinished").write_bytes(b"half")
     (tmp_path / "dynakv.db.unfinished-wal").write_bytes(b"half")
-    directory = directories.claim(tmp_path, make=True)
-    directory.prepare()
+    directory = directories.lock(tmp_path, create=True)
+    directory.remove_temporary_files()
     assert sorted(entry.name for entry in tmp_path.iterdir()) == ["lock", "lost+found"]
     directory.release()
 
@@ -114,18 +114,18 @@ def test_fresh_mount_and_interrupted_first_start_are_accepted(tmp_path: Path) ->
 def test_strange_files_beside_a_database_do_not_matter(tmp_path: Path) -> None:
     made(tmp_path)
     (tmp_path / "notes.txt").write_bytes(b"")
-    directories.claim(tmp_path, make=False).release()
+    directories.lock(tmp_path, create=False).release()
 
 
 def test_second_claim_names_directory_and_process(tmp_path: Path) -> None:
-    first = directories.claim(tmp_path, make=True)
+    first = directories.lock(tmp_path, create=True)
     expected = (
         f"data directory {tmp_path} is in use by process {os.getpid()} "
         f"(it holds {tmp_path / 'lock'})"
     )
     assert refusal(tmp_path) == expected
     first.release()
-    directories.claim(tmp_path, make=True).release()
+    directories.lock(tmp_path, create=True).release()
 
 
 READ_ONLY = """
@@ -159,7 +159,7 @@ def test_read_only_directory_is_refused(tmp_path: Path) -> None:
 def test_database_that_is_empty_or_no_database_is_damaged(tmp_path: Path) -> None:
     database = made(tmp_path)
     expected = f"database {database} is damaged: its first 100 bytes are no SQLite header"
-    directories.refuse_wrong_header(database)
+    directories.check_header(database)
     for content in (b"", b"SQLite format 3\x00", b"x" * 4096):
         database.write_bytes(content)
         assert header_refusal(database) == expected
@@ -191,5 +191,7 @@ def test_free_bytes_are_some_of_all(tmp_path: Path) -> None:
 
 
 def test_whoever_has_no_room_is_told_to_make_some() -> None:
-    assert "make room" in directories.advice(OSError(errno.ENOSPC, "No space left on device"))
-    assert directories.advice(OSError(errno.EIO, "Input/output error")) == ""
+    assert "make room" in directories.format_advice(
+        OSError(errno.ENOSPC, "No space left on device")
+    )
+    assert directories.format_advice(OSError(errno.EIO, "Input/output error")) == ""

@@ -37,7 +37,7 @@ def batches() -> list[Batch]:
 def fresh(tmp_path: Path) -> Path:
     directory = tmp_path / "node"
     directory.mkdir()
-    schema.make(directory / "dynakv.db", "n1", 7, b"")
+    schema.create_database(directory / "dynakv.db", "n1", 7, b"")
     segment = Segment(directory, 7, 0)
     for batch in batches():
         segment.append(batch)
@@ -55,7 +55,7 @@ def opened(directory: Path) -> Iterator[sqlite3.Connection]:
 
 
 def assert_everything_is_there(connection: sqlite3.Connection) -> None:
-    expected, _ = commit_log.newest(batches())
+    expected, _ = commit_log.merge_batches(batches())
     wanted = [where(n) for n in range(ROWS)]
     assert rows.fetch(connection, wanted) == [expected[each] for each in wanted]
     assert connection.execute("SELECT * FROM metadata ORDER BY key").fetchall() == [
@@ -71,7 +71,9 @@ def test_only_the_transaction_that_lets_the_log_go_is_synced(tmp_path: Path) -> 
     normal, full = (1,), (2,)
     directory = fresh(tmp_path)
     with opened(directory) as connection:
-        steps = flush.settle(connection, *commit_log.newest(batches()), batches()[-1])
+        steps = flush.write_to_database(
+            connection, *commit_log.merge_batches(batches()), batches()[-1]
+        )
         synced = [connection.execute("PRAGMA synchronous").fetchone() for _ in steps]
     assert synced == [normal] * 3 + [full]
 
@@ -82,14 +84,14 @@ def test_a_crash_between_any_two_transactions_is_replayed(
 ) -> None:
     directory = fresh(tmp_path)
     with opened(directory) as connection:
-        flush.mark(connection, in_use=True)
+        flush.set_log_in_use(connection, in_use=True)
         every = batches()
-        steps = flush.settle(connection, *commit_log.newest(every), every[-1])
+        steps = flush.write_to_database(connection, *commit_log.merge_batches(every), every[-1])
         assert len(list(islice(steps, transactions))) == min(transactions, 4)
     with opened(directory) as connection:  # the next life
         flush.replay(connection, directory)
         assert_everything_is_there(connection)
-        assert commit_log.segments_in(directory) == []
+        assert commit_log.list_segments(directory) == []
         flush.replay(connection, directory)
         assert_everything_is_there(connection)
 
@@ -100,12 +102,12 @@ def test_what_had_settled_when_its_log_went_is_not_replayed(tmp_path: Path) -> N
     shutil.copytree(directory, kept)
     with opened(directory) as connection:
         flush.replay(connection, directory)
-        for path in commit_log.segments_in(kept):  # the removal was not durable
+        for path in commit_log.list_segments(kept):  # the removal was not durable
             shutil.copy(path, directory)
         connection.execute("DELETE FROM records")  # only to see that nothing is written
         flush.replay(connection, directory)
         assert connection.execute("SELECT count(*) FROM records").fetchone() == (0,)
-        assert commit_log.segments_in(directory) == []
+        assert commit_log.list_segments(directory) == []
 
 
 def test_the_removal_of_a_log_is_durable_before_another_one_begins(
@@ -113,7 +115,7 @@ def test_the_removal_of_a_log_is_durable_before_another_one_begins(
 ) -> None:
     directory = fresh(tmp_path)
     left: list[list[Path]] = []
-    monkeypatch.setattr(flush, "sync", lambda path: left.append(commit_log.segments_in(path)))
+    monkeypatch.setattr(flush, "sync", lambda path: left.append(commit_log.list_segments(path)))
     with opened(directory) as connection:
         flush.replay(connection, directory)
     assert left == [[]]
@@ -126,7 +128,9 @@ def test_a_replay_keeps_the_wal_short(tmp_path: Path) -> None:
     shutil.copytree(directory, copy)
     with opened(copy) as connection:
         connection.execute("PRAGMA wal_autocheckpoint = 0")  # as the writer's connection has it
-        for _ in flush.settle(connection, *commit_log.newest(batches()), batches()[-1]):
+        for _ in flush.write_to_database(
+            connection, *commit_log.merge_batches(batches()), batches()[-1]
+        ):
             pass
         whole = (copy / "dynakv.db-wal").stat().st_size
     sizes: list[int] = []
@@ -141,19 +145,19 @@ def test_a_replay_keeps_the_wal_short(tmp_path: Path) -> None:
 def test_a_database_without_its_log_is_refused(tmp_path: Path) -> None:
     directory = fresh(tmp_path)
     with opened(directory) as connection:
-        flush.mark(connection, in_use=True)
-        for path in commit_log.segments_in(directory):
+        flush.set_log_in_use(connection, in_use=True)
+        for path in commit_log.list_segments(directory):
             path.unlink()
         with pytest.raises(StorageError, match=r"lacks its batch log \(commitlog-\*\.log\)"):
             flush.replay(connection, directory)
-        flush.mark(connection, in_use=False)
+        flush.set_log_in_use(connection, in_use=False)
         flush.replay(connection, directory)
 
 
 def test_a_database_that_lost_commits_is_refused(tmp_path: Path) -> None:
     """As when a flipped bit in SQLite's WAL hides the transactions behind it."""
     directory = fresh(tmp_path)
-    for path in commit_log.segments_in(directory):
+    for path in commit_log.list_segments(directory):
         path.unlink()
     Segment(directory, 7, 3).close()
     with opened(directory) as connection, pytest.raises(StorageError) as caught:
@@ -168,7 +172,7 @@ def test_the_log_goes_only_when_the_database_file_has_everything_itself(tmp_path
     directory = fresh(tmp_path)
     with opened(directory) as connection:
         every = batches()
-        for _ in flush.settle(connection, *commit_log.newest(every), every[-1]):
+        for _ in flush.write_to_database(connection, *commit_log.merge_batches(every), every[-1]):
             pass
         crashed = tmp_path / "crashed"  # before the log could go
         shutil.copytree(directory, crashed)

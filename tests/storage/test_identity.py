@@ -20,7 +20,7 @@ from dynakv.core.topology.layout import (
     first_layout,
 )
 from dynakv.errors import StorageError
-from dynakv.storage.identity import mistake
+from dynakv.storage.identity import find_mismatch
 from dynakv.storage.store import Store
 
 
@@ -35,7 +35,7 @@ def opened(path: Path, layout: Layout, node_id: str = "n1") -> PersistedState:
     async def run() -> PersistedState:
         store = await Store.open(path, node_id, encode(layout))
         await store.close()
-        return store.remembered
+        return store.persisted
 
     return asyncio.run(run())
 
@@ -118,23 +118,23 @@ def replace_placement(layout: Layout) -> Keyspace:
     ],
 )
 def test_the_stored_members_count_whatever_the_configuration_says_of_them(given: Layout) -> None:
-    assert mistake(layout_of(), given, "n1") is None
+    assert find_mismatch(layout_of(), given, "n1") is None
 
 
 def test_the_list_that_a_cluster_began_with_is_no_mistake_when_members_have_left() -> None:
     now = replace(layout_of(["n1", "n3", "n4"]), cluster_id=layout_of().cluster_id)
-    assert mistake(now, layout_of(), "n1") is None
-    assert mistake(now, layout_of(["n1", "n2"]), "n1") is not None
+    assert find_mismatch(now, layout_of(), "n1") is None
+    assert find_mismatch(now, layout_of(["n1", "n2"]), "n1") is not None
 
 
 def test_a_directory_of_a_cluster_with_another_name_is_refused() -> None:
     named = replace(layout_of(), name="first")
-    assert mistake(named, layout_of(), "n1") is None  # it knows its name
-    assert mistake(named, named, "n1") is None
+    assert find_mismatch(named, layout_of(), "n1") is None  # it knows its name
+    assert find_mismatch(named, named, "n1") is None
     second = replace(layout_of(), name="second")
     for stored, theirs in ((named, "cluster 'first'"), (layout_of(), "a cluster without a name")):
         said = f"belongs to {theirs}, and the configuration says cluster.name = 'second'"
-        assert mistake(stored, second, "n1") == said
+        assert find_mismatch(stored, second, "n1") == said
 
 
 def change(path: Path, statement: str) -> None:

@@ -50,7 +50,7 @@ def scanned(connection: sqlite3.Connection, groups: list[int], start: bytes) -> 
     after = None
     for _ in KEYS:
         request = ScanRecords(KEYSPACE, groups, start, after, b"8", 9, 1 << 20, keys_only=True)
-        page = scan.scan(connection, request)
+        page = scan.scan_page(connection, request)
         found, after = found + page.rows, page.next
         if after is None:
             return found
@@ -86,7 +86,7 @@ def test_a_damaged_copy_of_the_key_in_the_row_does_no_harm() -> None:
         content = bytearray(connection.serialize())
         content[content.index(KEYS[30] + b"\x09")] ^= 2  # its stamp follows
         connection.deserialize(content)
-        assert index_check.suspects(connection, KEYSPACE, [(2, KEYS[30], KEYS[30])])
+        assert index_check.find_suspects(connection, KEYSPACE, [(2, KEYS[30], KEYS[30])])
         assert rows.fetch(connection, [*ROWS, (KEYSPACE, 2, b"21")]) == [*ROWS.values(), None]
         truth = strip_values(row for row in ROWS.values() if row.key < b"8")
         assert scanned(connection, GROUPS, b"") == truth
@@ -103,7 +103,9 @@ def test_a_proof_searches_and_walks_through_no_group() -> None:
         keys = [b"5%04d" % n for n in range(2_000)]
         rows.store(connection, {(KEYSPACE, 3, key): make_record(key, b"", 0, 9, 1) for key in keys})
         connection.set_progress_handler(lambda: steps.append(None), 1)
-        assert not index_check.suspects(connection, KEYSPACE, [(3, b"51", b"51"), (4, b"", b"")])
+        assert not index_check.find_suspects(
+            connection, KEYSPACE, [(3, b"51", b"51"), (4, b"", b"")]
+        )
         assert rows.fetch(connection, [(KEYSPACE, 3, b"51"), (KEYSPACE, 3, b"512")]) == [None] * 2
     assert len(steps) < 1_000
 

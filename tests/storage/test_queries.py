@@ -39,7 +39,7 @@ NOW_MS = 1_000
 
 @pytest.fixture
 def connection(tmp_path: Path) -> Iterator[sqlite3.Connection]:
-    schema.make(tmp_path / "new.db", "n1", 7, b"")
+    schema.create_database(tmp_path / "new.db", "n1", 7, b"")
     opened = sqlite3.connect(tmp_path / "new.db", isolation_level=None)
     yield opened
     opened.close()
@@ -79,8 +79,8 @@ def test_rows_and_bytes_of_a_keyspace_are_counted(connection: sqlite3.Connection
     places = [(KEYSPACE, 3, b"a"), (KEYSPACE, 3, b"b"), (KEYSPACE, 5, b"gone"), (7, 0, b"other")]
     for where, value in zip(places, [b"12", b"3", None, b"123"], strict=True):
         rows.store(connection, {where: make_record(where[2], value, 0, 1 << 20, 1)})
-    assert queries.count(connection, KEYSPACE) == CountRecordsResult(3, 6 + 3)
-    assert queries.count(connection, 8) == CountRecordsResult(0, 0)
+    assert queries.count_rows(connection, KEYSPACE) == CountRecordsResult(3, 6 + 3)
+    assert queries.count_rows(connection, 8) == CountRecordsResult(0, 0)
 
 
 def puts(count: int, time: int) -> MergeRecords:
@@ -191,8 +191,8 @@ def test_a_kept_layout_is_what_the_next_start_remembers(tmp_path: Path) -> None:
         await store.commit([PutMetadata({metadata.LAYOUT: later})])
         await store.close()
         store = await Store.open(tmp_path, "n1", encode(LAYOUT))
-        assert store.remembered.layout == later
-        assert store.remembered.metadata == {}
+        assert store.persisted.layout == later
+        assert store.persisted.metadata == {}
         await store.close()
 
     asyncio.run(scenario())

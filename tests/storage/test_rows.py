@@ -24,7 +24,7 @@ TIME = 5 << 16
 
 @pytest.fixture
 def connection(tmp_path: Path) -> Iterator[sqlite3.Connection]:
-    schema.make(tmp_path / "new.db", "n1", 7, b"")
+    schema.create_database(tmp_path / "new.db", "n1", 7, b"")
     opened = sqlite3.connect(tmp_path / "new.db", isolation_level=None)
     yield opened
     opened.close()

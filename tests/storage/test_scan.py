@@ -13,7 +13,7 @@ from dynakv.core.store.operations import (
     strip_values,
 )
 from dynakv.storage import rows
-from dynakv.storage.scan import scan
+from dynakv.storage.scan import scan_page as scan
 from tests.storage.test_rows import KEYSPACE, TIME, batch, connection
 
 __all__ = ["connection"]

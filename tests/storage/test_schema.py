@@ -35,14 +35,14 @@ def test_signed_keeps_the_64_bits() -> None:
 
 def test_new_database_has_what_cannot_be_changed_later(tmp_path: Path) -> None:
     path = tmp_path / "new.db"
-    schema.make(path, "n1", 7, b"layout")
+    schema.create_database(path, "n1", 7, b"layout")
     assert [entry.name for entry in tmp_path.iterdir()] == ["new.db"]  # no WAL is left behind
     connection = sqlite3.connect(path)
     found = {
         name: connection.execute(f"PRAGMA {name}").fetchone()[0]
         for name in ("page_size", "auto_vacuum", "journal_mode", "application_id", "user_version")
     }
-    fault = schema.fault(connection)
+    fault = schema.find_problem(connection)
     connection.close()
     assert found == {
         "page_size": 4096,
@@ -55,7 +55,7 @@ def test_new_database_has_what_cannot_be_changed_later(tmp_path: Path) -> None:
 
 
 def test_value_is_the_last_column_of_records(tmp_path: Path) -> None:
-    schema.make(tmp_path / "new.db", "n1", 7, b"layout")
+    schema.create_database(tmp_path / "new.db", "n1", 7, b"layout")
     connection = sqlite3.connect(tmp_path / "new.db")
     columns = [row[1] for row in connection.execute("PRAGMA table_info(records)")]
     connection.close()
@@ -63,19 +63,19 @@ def test_value_is_the_last_column_of_records(tmp_path: Path) -> None:
 
 
 def test_missing_table_is_named(tmp_path: Path) -> None:
-    schema.make(tmp_path / "new.db", "n1", 7, b"layout")
+    schema.create_database(tmp_path / "new.db", "n1", 7, b"layout")
     connection = sqlite3.connect(tmp_path / "new.db")
     connection.execute("DROP TABLE records")
-    fault = schema.fault(connection)
+    fault = schema.find_problem(connection)
     connection.close()
     assert fault == "is damaged: it lacks records, records_by_key"
 
 
 def test_a_database_of_a_newer_format_is_refused_and_left_as_it_is(tmp_path: Path) -> None:
-    schema.make(tmp_path / "new.db", "n1", 7, b"layout")
+    schema.create_database(tmp_path / "new.db", "n1", 7, b"layout")
     connection = sqlite3.connect(tmp_path / "new.db", isolation_level=None)
     connection.execute(f"PRAGMA user_version = {schema.FORMAT + 1}")
-    fault = schema.fault(connection)
+    fault = schema.find_problem(connection)
     connection.close()
     assert fault is not None
     assert fault.startswith(f"has format {schema.FORMAT + 1}, and this version of DynaKV reads up")
@@ -84,7 +84,7 @@ def test_a_database_of_a_newer_format_is_refused_and_left_as_it_is(tmp_path: Pat
 def test_a_checkpoint_that_fails_is_heard_of(tmp_path: Path) -> None:
     """The end of the last connection is silent: what it did not write may go with the WAL."""
     path = tmp_path / "d.db"
-    schema.make(path, "n1", 1, b"")
+    schema.create_database(path, "n1", 1, b"")
     connection = sqlite3.connect(path, isolation_level=None)
     other = sqlite3.connect(path, isolation_level=None, timeout=0)
     connection.execute("PRAGMA busy_timeout = 0")
@@ -92,14 +92,14 @@ def test_a_checkpoint_that_fails_is_heard_of(tmp_path: Path) -> None:
     other.execute("SELECT * FROM metadata").fetchall()
     connection.execute("INSERT INTO metadata VALUES ('a', zeroblob(100000))")
     with pytest.raises(StorageError, match="is in use by another process"):
-        schema.check_point(connection, path)
+        schema.checkpoint(connection, path)
     other.close()
     soft, hard = resource.getrlimit(resource.RLIMIT_FSIZE)
     resource.setrlimit(resource.RLIMIT_FSIZE, (path.stat().st_size, hard))
     try:
         with pytest.raises(sqlite3.Error):
-            schema.check_point(connection, path)
+            schema.checkpoint(connection, path)
     finally:
         resource.setrlimit(resource.RLIMIT_FSIZE, (soft, hard))
-    schema.check_point(connection, path)
+    schema.checkpoint(connection, path)
     connection.close()

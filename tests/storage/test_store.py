@@ -137,17 +137,17 @@ def test_same_batches_give_the_twins_replies_and_rows(tmp_path: Path, seed: int)
 
 def test_everything_survives_a_restart(tmp_path: Path) -> None:
     async def first(store: Store) -> None:
-        assert store.remembered.empty
+        assert store.persisted.empty
         assert await store.commit([RaiseClockBound(1234)]) == [RaiseClockBoundResult(1234)]
         await store.commit([RaiseClockBound(1000)])  # a bound never falls
         await store.commit([put(b"k", b"v")])
         assert store.commit_sequence == 3
 
     async def second(store: Store) -> None:
-        assert store.remembered.hlc_upper_bound_ms == 1234
-        assert store.remembered.commit_sequence == store.commit_sequence == 3
-        assert store.remembered.starts == 2
-        assert not store.remembered.empty
+        assert store.persisted.hlc_upper_bound_ms == 1234
+        assert store.persisted.commit_sequence == store.commit_sequence == 3
+        assert store.persisted.starts == 2
+        assert not store.persisted.empty
         assert await row(store, b"k") == make_record(b"k", b"v", 0, TIME, 7)
 
     with_store(tmp_path, first)
@@ -159,8 +159,8 @@ def test_ceiling_alone_leaves_the_directory_empty(tmp_path: Path) -> None:
         await store.commit([RaiseClockBound(5)])
 
     async def second(store: Store) -> None:
-        assert store.remembered.empty
-        assert store.remembered.commit_sequence == 1
+        assert store.persisted.empty
+        assert store.persisted.commit_sequence == 1
 
     with_store(tmp_path, first)
     with_store(tmp_path, second)
@@ -244,12 +244,12 @@ def test_a_count_that_waits_for_what_settles_holds_up_no_commits(tmp_path: Path)
             goes_on.wait()
 
         loop = asyncio.get_running_loop()
-        store.settle_soon(lambda: None, stand)
+        store.flush_soon(lambda: None, stand)
         await loop.run_in_executor(None, stands.wait)
         counted: asyncio.Future[object] = loop.create_future()
         try:
             await store.commit([put(b"a", b"v")])
-            store.settle_soon(lambda: None)  # cannot settle as long as the writer stands
+            store.flush_soon(lambda: None)  # cannot settle as long as the writer stands
             await store.commit([put(b"b", b"v")])
             store.read_soon([CountRecords(1)], counted.set_result)
             async with asyncio.timeout(10):
@@ -268,7 +268,7 @@ def test_a_read_ends_where_its_values_are_too_large_whether_they_have_settled_or
     async def scenario(store: Store) -> None:
         keys = [b"%03d" % n for n in range(2 * limits.storage.READ_KEYS_MAX)]
         await store.commit([put(key, b"v" * 10_000) for key in keys[::2]])
-        await store._settled()
+        await store._flush()
         await store.commit([put(key, b"v" * 10) for key in keys[1::2]])
         for bytes_max, count in ((1, 1), (25_000, 4), (200 * 10_010, 400), (1 << 30, len(keys))):
             found = (await store.read(ReadRecords(1, [0] * len(keys), keys, bytes_max))).rows

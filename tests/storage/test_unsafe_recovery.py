@@ -44,7 +44,7 @@ from dynakv.core.topology.unsafe_recovery import UnsafeRecovery, plan_unsafe_rec
 from dynakv.errors import StorageError, UsageError
 from dynakv.node.multiraft.startup import first_state, member_id
 from dynakv.storage import unsafe_recovery
-from dynakv.storage.directory import claim
+from dynakv.storage.directory import lock
 from dynakv.storage.store import Store
 from tests.storage.test_schema import set_format
 from tests.storage.test_store import put
@@ -102,19 +102,19 @@ def test_the_newest_layout_is_found_also_where_only_the_log_has_it(tmp_path: Pat
 
     with_store(tmp_path / "d", learn, killed=True)
     before = {path.name: path.read_bytes() for path in (tmp_path / "d").glob("*.log")}
-    stored = unsafe_recovery.look(tmp_path / "d")
+    stored = unsafe_recovery.read_state(tmp_path / "d")
     assert (stored.node_id, stored.layout) == ("n1", newer)
     assert before == {path.name: path.read_bytes() for path in (tmp_path / "d").glob("*.log")}
 
 
 def test_a_directory_in_use_is_refused(tmp_path: Path) -> None:
     with_store(tmp_path / "d")
-    used = claim(tmp_path / "d", make=False)
+    used = lock(tmp_path / "d", create=False)
     try:
         with pytest.raises(StorageError, match="is in use by process"):
-            unsafe_recovery.look(tmp_path / "d")
+            unsafe_recovery.read_state(tmp_path / "d")
         with pytest.raises(StorageError, match="is in use by process"):
-            unsafe_recovery.recover(tmp_path / "d", recovery_of())
+            unsafe_recovery.apply_plan(tmp_path / "d", recovery_of())
     finally:
         used.release()
 
@@ -130,8 +130,8 @@ def test_a_killed_node_keeps_its_rows_and_its_incarnation_and_gets_the_layout(
 
     former = with_store(tmp_path / "d", write, killed=True)
     made = recovery_of()
-    done = unsafe_recovery.recover(tmp_path / "d", made)
-    assert (done.node_id, done.already) == ("n1", False)
+    done = unsafe_recovery.apply_plan(tmp_path / "d", made)
+    assert (done.node_id, done.already_applied) == ("n1", False)
 
     async def look(store: Store) -> None:
         (row,) = (await store.read(ReadRecords(DATA, [0], [b"k"]))).rows
@@ -139,29 +139,29 @@ def test_a_killed_node_keeps_its_rows_and_its_incarnation_and_gets_the_layout(
         assert row.value == b"v"
 
     # By the command line of before: its list of members names the lost ones.
-    remembered = with_store(tmp_path / "d", look).remembered
+    remembered = with_store(tmp_path / "d", look).persisted
     assert decode(remembered.layout) == made.layout
-    assert remembered.incarnation == former.remembered.incarnation
+    assert remembered.incarnation == former.persisted.incarnation
 
 
 def test_a_directory_of_an_older_format_is_rejected(tmp_path: Path) -> None:
     with_store(tmp_path / "d")
     set_format(tmp_path / "d" / "dynakv.db", 4)
     with pytest.raises(StorageError, match="has format 4, which an earlier"):
-        unsafe_recovery.recover(tmp_path / "d", recovery_of())
+        unsafe_recovery.apply_plan(tmp_path / "d", recovery_of())
 
 
 def test_to_do_it_again_changes_nothing(tmp_path: Path) -> None:
     with_store(tmp_path / "d")
-    unsafe_recovery.recover(tmp_path / "d", recovery_of())
+    unsafe_recovery.apply_plan(tmp_path / "d", recovery_of())
     later = replace(recovery_of().layout, epoch=5_000_000)
 
     async def learn(store: Store) -> None:
         await store.commit([PutMetadata({metadata.LAYOUT: encode(later)})])
 
     with_store(tmp_path / "d", learn)
-    assert unsafe_recovery.recover(tmp_path / "d", recovery_of()).already
-    assert unsafe_recovery.look(tmp_path / "d").layout == later
+    assert unsafe_recovery.apply_plan(tmp_path / "d", recovery_of()).already_applied
+    assert unsafe_recovery.read_state(tmp_path / "d").layout == later
 
 
 def test_what_is_remembered_of_the_lost_goes_and_of_the_others_stays(tmp_path: Path) -> None:
@@ -176,8 +176,8 @@ def test_what_is_remembered_of_the_lost_goes_and_of_the_others_stays(tmp_path: P
         await store.commit([PutMetadata({**names})])
 
     with_store(tmp_path / "d", learn)
-    assert unsafe_recovery.recover(tmp_path / "d", recovery_of()).forgetful == 1
-    known = unsafe_recovery.look(tmp_path / "d").facts
+    assert unsafe_recovery.apply_plan(tmp_path / "d", recovery_of()).abandoned_recoveries == 1
+    known = unsafe_recovery.read_state(tmp_path / "d").metadata
     assert {
         metadata.peer_key(metadata.PEER, "n2"),
         metadata.group_key(metadata.GC_STATE, DATA, 0),
@@ -203,8 +203,8 @@ def test_a_group_that_lost_nobody_recovers_from_what_it_had_forgotten_as_ever(
         await store.commit([PutMetadata({**marks})])
 
     with_store(tmp_path / "d", learn)
-    assert unsafe_recovery.recover(tmp_path / "d", made).forgetful == 1
-    known = unsafe_recovery.look(tmp_path / "d").facts
+    assert unsafe_recovery.apply_plan(tmp_path / "d", made).abandoned_recoveries == 1
+    known = unsafe_recovery.read_state(tmp_path / "d").metadata
     assert [name in known for name in marks] == [True, False]
 
 
@@ -219,8 +219,8 @@ def test_rows_of_a_group_that_was_recovering_when_it_moved_away_vouch_for_nothin
     data = replace(data, placement=tuple(others))
     made = replace(made, layout=replace(made.layout, keyspaces=(data, log)))
     marks = {metadata.group_key(metadata.RECOVERING, DATA, forgot): b"why"}
-    changed = unsafe_recovery.changed_facts(
-        unsafe_recovery.Stored(NodeId("n1"), 1, LAYOUT, marks), made
+    changed = unsafe_recovery.metadata_changes(
+        unsafe_recovery.DirectoryState(NodeId("n1"), 1, LAYOUT, marks), made
     )
     assert (
         changed[metadata.group_key(metadata.FORMER_GROUP, DATA, forgot)] == metadata.WAS_RECOVERING
@@ -234,10 +234,10 @@ def test_a_recovery_that_fails_in_the_middle_has_changed_nothing(tmp_path: Path)
         await store.commit([MergeRecords(state_keyspace(LOG), [0], [no_state])])
 
     with_store(tmp_path / "d", write)
-    before = unsafe_recovery.look(tmp_path / "d")
+    before = unsafe_recovery.read_state(tmp_path / "d")
     with pytest.raises(StorageError, match="recover failed"):
-        unsafe_recovery.recover(tmp_path / "d", recovery_of())
-    assert unsafe_recovery.look(tmp_path / "d") == before
+        unsafe_recovery.apply_plan(tmp_path / "d", recovery_of())
+    assert unsafe_recovery.read_state(tmp_path / "d") == before
     with_store(tmp_path / "d")
 
 
@@ -263,7 +263,7 @@ def raft_state(
         await store.commit(written)
 
     with_store(path, write)
-    unsafe_recovery.recover(path, recovery_of())
+    unsafe_recovery.apply_plan(path, recovery_of())
     found: list[Row] = []
 
     async def look(store: Store) -> None:
@@ -272,7 +272,7 @@ def raft_state(
             found.extend((await store.read(ReadRecords(place, [0], wanted))).rows)
         found.extend((await store.read(ReadRecords(log_keyspace(LOG), [0] * len(keys), keys))).rows)
 
-    own = with_store(path, look).remembered.incarnation
+    own = with_store(path, look).persisted.incarnation
     row, data, *log = found
     assert isinstance(row, Record)
     assert state_from_row(row).incarnation == own
@@ -335,7 +335,7 @@ def test_the_last_copy_of_a_group_is_kept_by_a_member_that_waited_to_be_admitted
         await store.commit([states, *(put(b"key", b"v", keyspace=place) for place in places)])
 
     with_store(tmp_path / "d", write)
-    unsafe_recovery.recover(tmp_path / "d", made)
+    unsafe_recovery.apply_plan(tmp_path / "d", made)
 
     async def look(store: Store) -> None:
         where = [state_keyspace(LOG), data, sessions, stale]
@@ -365,7 +365,7 @@ def test_a_directory_says_of_which_groups_its_member_knows_nothing(tmp_path: Pat
                 await store.commit([RaftWrite([group])])
 
             with_store(path, write, killed=killed)
-            assert unsafe_recovery.look(path).forgot == forgot
+            assert unsafe_recovery.read_state(path).lost_raft_state == forgot
 
 
 # --- the file, and what is refused -----------------------------------------------------------
@@ -373,20 +373,20 @@ def test_a_directory_says_of_which_groups_its_member_knows_nothing(tmp_path: Pat
 
 def test_the_other_survivors_read_the_very_same_layout(tmp_path: Path) -> None:
     made = recovery_of()
-    path = unsafe_recovery.save(made, tmp_path)
-    assert unsafe_recovery.read(path) == made
+    path = unsafe_recovery.save_plan(made, tmp_path)
+    assert unsafe_recovery.read_plan(path) == made
     path.write_bytes(path.read_bytes()[:-1])
     with pytest.raises(UsageError, match="was not copied whole"):
-        unsafe_recovery.read(path)
+        unsafe_recovery.read_plan(path)
     with pytest.raises(UsageError, match="cannot be read"):
-        unsafe_recovery.read(tmp_path / "nowhere")
+        unsafe_recovery.read_plan(tmp_path / "nowhere")
 
 
 def refused(path: Path, made: UnsafeRecovery) -> str:
-    before = unsafe_recovery.look(path)
+    before = unsafe_recovery.read_state(path)
     with pytest.raises(UsageError) as error:
-        unsafe_recovery.recover(path, made)
-    assert unsafe_recovery.look(path) == before
+        unsafe_recovery.apply_plan(path, made)
+    assert unsafe_recovery.read_state(path) == before
     return str(error.value)
 
 
@@ -412,10 +412,10 @@ def test_a_survivor_that_knows_a_newer_layout_refuses_an_older_ones_and_says_so(
 def test_two_survivors_that_both_began_are_brought_together(tmp_path: Path) -> None:
     """Each has made a cluster of its own; one of them takes the layout of the other."""
     with_store(tmp_path / "d")
-    unsafe_recovery.recover(tmp_path / "d", recovery_of(cluster_id=7))
-    assert not unsafe_recovery.recover(tmp_path / "d", recovery_of(cluster_id=9)).already
-    stored = unsafe_recovery.look(tmp_path / "d")
+    unsafe_recovery.apply_plan(tmp_path / "d", recovery_of(cluster_id=7))
+    assert not unsafe_recovery.apply_plan(tmp_path / "d", recovery_of(cluster_id=9)).already_applied
+    stored = unsafe_recovery.read_state(tmp_path / "d")
     assert stored.layout.cluster_id == 9
     assert "has replaced it since" in refused(tmp_path / "d", recovery_of(cluster_id=7))
-    former = msgpack.decode(stored.facts[metadata.FORMER_CLUSTERS], type=dict[int, int])
+    former = msgpack.decode(stored.metadata[metadata.FORMER_CLUSTERS], type=dict[int, int])
     assert former == {LAYOUT.cluster_id: 1, 7: recovery_of().layout.epoch}

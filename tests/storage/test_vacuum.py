@@ -41,7 +41,7 @@ def test_few_free_pages_stay_for_rows_to_come(tmp_path: Path) -> None:
     connection = database(tmp_path / "x.db", limits.storage.FREE_PAGES_MAX // 2)
     connection.execute("DELETE FROM t")
     assert free_pages(connection) > 0
-    assert not vacuum.wanted(connection, full=False)
+    assert not vacuum.is_needed(connection, disk_almost_full=False)
     connection.close()
 
 
@@ -50,9 +50,9 @@ def test_a_quarter_of_a_large_file_may_be_free(tmp_path: Path) -> None:
     count = 6 * limits.storage.FREE_PAGES_MAX // 4
     connection.execute("DELETE FROM t WHERE n % 5 = 0")
     assert free_pages(connection) > limits.storage.FREE_PAGES_MAX
-    assert not vacuum.wanted(connection, full=False)
+    assert not vacuum.is_needed(connection, disk_almost_full=False)
     connection.execute("DELETE FROM t WHERE n % 2 = 0")
-    assert vacuum.wanted(connection, full=False)
+    assert vacuum.is_needed(connection, disk_almost_full=False)
     left = connection.execute("SELECT count(*), sum(length(v)) FROM t").fetchone()
     assert left == (count * 2 // 5, count * 2 // 5 * VALUE_BYTES)
     connection.close()
@@ -62,12 +62,12 @@ def test_a_step_gives_back_so_many_pages_and_says_whether_there_are_more(tmp_pat
     connection = database(tmp_path / "x.db", 3 * limits.storage.VACUUM_PAGES_MAX)
     connection.execute("DELETE FROM t WHERE n % 10 > 0")
     before = free_pages(connection)
-    assert vacuum.step(connection, full=False)
+    assert vacuum.run_step(connection, disk_almost_full=False)
     assert before - free_pages(connection) == limits.storage.VACUUM_PAGES_MAX
-    while vacuum.step(connection, full=False):
+    while vacuum.run_step(connection, disk_almost_full=False):
         pass
     assert 0 < free_pages(connection) <= limits.storage.FREE_PAGES_MAX // 2
-    assert not vacuum.step(connection, full=False)
+    assert not vacuum.run_step(connection, disk_almost_full=False)
     assert connection.execute("PRAGMA integrity_check").fetchone() == ("ok",)
     connection.close()
 
@@ -98,16 +98,16 @@ def test_the_file_of_a_store_becomes_shorter_after_rows_were_removed(tmp_path: P
 
 async def settled(store: Store) -> None:
     done = asyncio.Event()
-    store.settle_soon(done.set)
+    store.flush_soon(done.set)
     await done.wait()
 
 
 def test_on_a_full_disk_whatever_can_be_given_back_is(tmp_path: Path) -> None:
     connection = database(tmp_path / "x.db", 6 * limits.storage.FREE_PAGES_MAX)
     connection.execute("DELETE FROM t WHERE n % 5 = 0")
-    assert not vacuum.wanted(connection, full=False)
-    assert vacuum.wanted(connection, full=True)
-    while vacuum.step(connection, full=True):
+    assert not vacuum.is_needed(connection, disk_almost_full=False)
+    assert vacuum.is_needed(connection, disk_almost_full=True)
+    while vacuum.run_step(connection, disk_almost_full=True):
         pass
     assert free_pages(connection) <= limits.storage.FREE_PAGES_MAX // 2
     connection.close()
@@ -119,11 +119,11 @@ def test_looks_that_come_late_begin_no_second_round(tmp_path: Path) -> None:
     async def scenario() -> None:
         store = await Store.open(tmp_path, "n1", encode(LAYOUT))
         writer = store._writer
-        writer._looked(True)
-        first = writer._shrinking
-        writer._looked(True)
+        writer._on_vacuum_checked(True)
+        first = writer._vacuum_timer
+        writer._on_vacuum_checked(True)
         assert first is not None
-        assert writer._shrinking is first
+        assert writer._vacuum_timer is first
         await store.close()
 
     asyncio.run(scenario())

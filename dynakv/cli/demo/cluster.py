@@ -446,12 +446,13 @@ def forget_who_left(plan: Plan, directory: Path) -> None:
 
     The newest layout in its data directories counts.
     """
-    from dynakv.storage.unsafe_recovery import look  # takes longer to import than the whole demo
+    # takes longer to import than the whole demo
+    from dynakv.storage.unsafe_recovery import read_state
 
     layouts = []
     for node in plan.nodes:
         with suppress(StorageError):  # of no data yet; or the node itself will say what is wrong
-            layouts.append(look(directory / node.node_id).layout)
+            layouts.append(read_state(directory / node.node_id).layout)
     newest = max(layouts, key=lambda layout: layout.epoch, default=None)
     members = [] if newest is None else [member.node_id for member in newest.members]
     gone = [node for node in plan.nodes if node.node_id not in members]

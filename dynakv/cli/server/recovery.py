@@ -43,23 +43,23 @@ def run_recover(
 
 def _begin(data_dir: Path, lost: str, *, accept_loss: bool) -> None:
     """Make the layout of the survivors on the first of them."""
-    stored = unsafe_recovery.look(data_dir)
+    stored = unsafe_recovery.read_state(data_dir)
     names = [NodeId(name.strip()) for name in lost.split(",") if name.strip()]
     if not names:
         raise UsageError("--lost names no node")
     if stored.node_id in names:
         raise UsageError(f"data directory {data_dir} is that of {stored.node_id!r}: it is not lost")
-    file = unsafe_recovery.file_of(data_dir, stored.layout.cluster_id)
+    file = unsafe_recovery.plan_path(data_dir, stored.layout.cluster_id)
     _refuse_living(stored.layout)
     members = {member.node_id for member in stored.layout.members}
-    done = unsafe_recovery.read(file) if file.exists() and members.isdisjoint(names) else None
+    done = unsafe_recovery.read_plan(file) if file.exists() and members.isdisjoint(names) else None
     if done is not None and set(names) == set(done.lost):
-        _say_done(unsafe_recovery.Recovered(stored.node_id, already=True), done)
+        _say_done(unsafe_recovery.RecoveryResult(stored.node_id, already_applied=True), done)
         _say_next(stored.node_id, done, file)
         return
     cluster_id = secrets.randbits(64) or 1
     meta_id = KeyspaceId(1 + secrets.randbits(63))
-    forgot = dict.fromkeys(stored.forgot, stored.node_id)
+    forgot = dict.fromkeys(stored.lost_raft_state, stored.node_id)
     made = plan_unsafe_recovery(stored.layout, names, cluster_id, meta_id, forgot)
     if isinstance(made, PlanRejected):
         raise UsageError(made.reason)
@@ -90,9 +90,9 @@ def _begin(data_dir: Path, lost: str, *, accept_loss: bool) -> None:
             "  - then say --accept-loss. The lost nodes can never come back with their data."
         )
         return
-    file = unsafe_recovery.save(made, data_dir)
+    file = unsafe_recovery.save_plan(made, data_dir)
     try:
-        recovered = unsafe_recovery.recover(data_dir, made)
+        recovered = unsafe_recovery.apply_plan(data_dir, made)
     except (StorageError, UsageError):
         file.unlink(missing_ok=True)  # nobody may take what this node has not
         raise
@@ -100,10 +100,10 @@ def _begin(data_dir: Path, lost: str, *, accept_loss: bool) -> None:
     _say_next(stored.node_id, made, file)
 
 
-def _left_to_others(stored: unsafe_recovery.Stored, made: UnsafeRecovery) -> int:
+def _left_to_others(stored: unsafe_recovery.DirectoryState, made: UnsafeRecovery) -> int:
     """Return how many Raft groups this node leaves to another survivor, having forgotten."""
     placed = {int(keyspace.keyspace_id): keyspace.placement for keyspace in made.layout.keyspaces}
-    return sum(stored.node_id not in placed[where[0]][where[1]] for where in stored.forgot)
+    return sum(stored.node_id not in placed[where[0]][where[1]] for where in stored.lost_raft_state)
 
 
 def _refuse_living(layout: Layout) -> None:
@@ -122,13 +122,13 @@ def _refuse_living(layout: Layout) -> None:
 
 def _follow(data_dir: Path, layout: Path, *, accept_loss: bool) -> None:
     """Take the layout that the first survivor made."""
-    made = unsafe_recovery.read(layout)
+    made = unsafe_recovery.read_plan(layout)
     if not accept_loss:
         raise UsageError(
             f"{layout} lets the node go on without {', '.join(made.lost)}, which can never come"
             " back with their data then: say --accept-loss to do it"
         )
-    _say_done(unsafe_recovery.recover(data_dir, made), made)
+    _say_done(unsafe_recovery.apply_plan(data_dir, made), made)
 
 
 def _say_next(node_id: NodeId, made: UnsafeRecovery, file: Path) -> None:
@@ -141,16 +141,16 @@ def _say_next(node_id: NodeId, made: UnsafeRecovery, file: Path) -> None:
     terminal.say("then start them all as ever")
 
 
-def _say_done(done: unsafe_recovery.Recovered, made: UnsafeRecovery) -> None:
+def _say_done(done: unsafe_recovery.RecoveryResult, made: UnsafeRecovery) -> None:
     cluster = f"cluster {made.layout.cluster_id:016x}"
-    if done.already:
+    if done.already_applied:
         terminal.say(f"node {done.node_id} belongs to {cluster} already: nothing was changed")
         return
     terminal.say(f"node {done.node_id} belongs to {cluster} now, without {', '.join(made.lost)}")
-    if done.forgetful:
+    if done.abandoned_recoveries:
         terminal.say(
-            f"{done.forgetful:,} of its shard groups were recovering from something forgotten, and"
-            " answer with what they hold now: deleted values may be back"
+            f"{done.abandoned_recoveries:,} of its shard groups were recovering from something "
+            "forgotten, and answer with what they hold now: deleted values may be back"
         )
 
 
@@ -181,13 +181,14 @@ def run_restore(data_dir: Path, snapshot: Path, *, discard: bool) -> None:
         f"node {done.node_id} restored as of commit {done.commit_sequence:,}: {done.rows:,} rows; "
         f"new incarnation {done.incarnation:016x}"
     )
-    if done.damaged:
+    if done.corrupt_rows:
         terminal.say(
-            f"{done.damaged:,} of these rows are damaged: they are never served, and come back "
-            "from other replicas where there are any; where that is not enough, restore another one"
+            f"{done.corrupt_rows:,} of these rows are damaged: they are never served, and come "
+            "back from other replicas where there are any; where that is not enough, restore "
+            "another one"
         )
-    if done.kept is not None:
-        terminal.say(f"the old database is in {done.kept}")
+    if done.old_database is not None:
+        terminal.say(f"the old database is in {done.old_database}")
     if done.members == 1:
         terminal.say(
             "start the node: it serves nobody until another member tells it what it may have"
@@ -196,6 +197,7 @@ def run_restore(data_dir: Path, snapshot: Path, *, discard: bool) -> None:
         )
         return
     terminal.say(
-        f"start the node: its {done.groups:,} shard groups take writes at once, and answer when "
-        "they have merged enough other replicas (`dynakv-admin status` shows how many are left)"
+        f"start the node: its {done.recovering_groups:,} shard groups take writes at once, and "
+        "answer when they have merged enough other replicas (`dynakv-admin status` shows how "
+        "many are left)"
     )

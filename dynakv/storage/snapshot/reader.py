@@ -1,6 +1,7 @@
-"""What a complete snapshot says: read as a file that nobody writes.
+"""Open and verify a snapshot file without modifying it.
 
-So is the database of a node that does not run, with SQLite's write-ahead log if it left one.
+The same functions can read the database of a stopped node, including an SQLite WAL that the node
+left behind.
 """
 
 import sqlite3
@@ -10,54 +11,62 @@ from typing import Final
 from dynakv.core.record import CORRUPT
 from dynakv.errors import StorageError
 from dynakv.storage import schema
-from dynakv.storage.directory import refuse_wrong_header
-from dynakv.storage.rows import INTEGERS, verified
+from dynakv.storage.directory import check_header
+from dynakv.storage.rows import INTEGER_COLUMNS_SQL, build_verified_record
 
-_RECORDS: Final = (
-    f"SELECT CAST(key AS BLOB), CAST(value AS BLOB), {INTEGERS} "  # noqa: S608 - constants only
+_SELECT_RECORDS: Final = (
+    # constants only
+    f"SELECT CAST(key AS BLOB), CAST(value AS BLOB), {INTEGER_COLUMNS_SQL} "  # noqa: S608
     "FROM records NOT INDEXED"
 )
 
 
-def opened(path: Path) -> sqlite3.Connection:
-    """Return a connection that reads a complete snapshot. Raises StorageError, sqlite3.Error."""
-    refuse_wrong_header(path)
-    # An immutable file needs no others beside it, and SQLite would not look at a log there.
-    how = "mode=ro" if Path(f"{path}-wal").exists() else "mode=ro&immutable=1"
-    return sqlite3.connect(f"{path.absolute().as_uri()}?{how}", uri=True)
+def open_snapshot(path: Path) -> sqlite3.Connection:
+    """Open a read-only connection to a snapshot. Raises StorageError or sqlite3.Error."""
+    check_header(path)
+    # With `immutable`, SQLite creates no auxiliary files, but it would also ignore an existing WAL.
+    options = "mode=ro" if Path(f"{path}-wal").exists() else "mode=ro&immutable=1"
+    return sqlite3.connect(f"{path.absolute().as_uri()}?{options}", uri=True)
 
 
 def verify(connection: sqlite3.Connection, path: Path) -> int:
-    """Return how many records an open snapshot holds, after reading it back.
+    """Check the structure of a snapshot, and return its number of records. O(rows).
 
-    It must have a format that this version knows and its tables, and its table of records must hold
-    as many rows as the index says. Values are not looked at: that is `damaged`. Raises
-    StorageError, sqlite3.Error. O(rows).
+    The snapshot must have the current format and all tables, and its index must have as many
+    entries as there are records. Values are not checked; see `count_corrupt_records`. Raises
+    StorageError or sqlite3.Error.
     """
-    reason = schema.fault(connection)
+    reason = schema.find_problem(connection)
     if reason is not None:
         raise StorageError(f"snapshot {path} {reason}")
     (indexed,) = connection.execute("SELECT count(*) FROM records").fetchone()
     (rows,) = connection.execute("SELECT count(*) FROM records NOT INDEXED").fetchone()
     if indexed != rows:
-        raise StorageError(f"snapshot {path} is damaged: {rows} rows, {indexed} in its index")
+        raise StorageError(
+            f"snapshot {path} is corrupt: it has {rows} rows, but {indexed} index entries"
+        )
     return int(rows)
 
 
-def damaged(connection: sqlite3.Connection) -> int:
-    """Return how many records do not fit their checksum. Raises sqlite3.Error.
+def count_corrupt_records(connection: sqlite3.Connection) -> int:
+    """Return the number of records that fail their checksum. Raises sqlite3.Error.
 
-    Reads every byte, a record at a time, at 6 us a record: not beside a node that serves.
+    This reads the whole file and takes about 6 us per record, so do not run it in a serving node.
     """
-    found = 0
-    for key, value, *stamps in connection.execute(_RECORDS):
-        found += key is None or None in stamps or verified(key, value, *stamps) is CORRUPT
-    return found
+    count = 0
+    for key, value, *stamps in connection.execute(_SELECT_RECORDS):
+        count += (
+            key is None or None in stamps or build_verified_record(key, value, *stamps) is CORRUPT
+        )
+    return count
 
 
-def commit_sequence(path: Path) -> int:
-    """Return the number of the last commit in a snapshot. Raises StorageError, sqlite3.Error."""
-    connection = opened(path)
+def read_commit_sequence(path: Path) -> int:
+    """Return the sequence number of a snapshot's last commit.
+
+    Raises StorageError or sqlite3.Error.
+    """
+    connection = open_snapshot(path)
     try:
         (sequence,) = connection.execute("SELECT commit_sequence FROM node_state").fetchone()
     finally:

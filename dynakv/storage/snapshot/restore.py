@@ -1,20 +1,26 @@
-"""Puts a snapshot in the place of a node's database, while the node does not run.
+"""Replace the database of a stopped node with a snapshot.
 
-The node comes back as one that has forgotten: whatever it acknowledged after the snapshot is not
-there, and what was deleted since may be. So every shard group of every keyspace is marked as
-recovering (`core/store/metadata.py`): it answers nothing until it has merged enough other replicas.
-A new incarnation is drawn, because it is the writer in this node's stamps and part of its call ids,
-and the former life has issued stamps that nobody here remembers; the clock's ceiling is put above
-everything that snapshot, old directory and wall clock say. Of the two layouts the newer is kept,
-and that the node may have had a still newer one in force is remembered (`facts.RESTORED`). Groups
-that the node has left by that layout, but not by the snapshot's, are marked, so that their rows go.
-What the snapshot remembers of hash trees and of peers is dropped: they have changed since. In the
-groups of keyspaces in Raft mode another incarnation takes no part (`node/multiraft/startup.py`).
+A restored node has lost every write that it acknowledged after the snapshot, and it may hold values
+that have been deleted since. The restore therefore changes the copy as follows:
 
-Everything is done to a copy under another name. The old database goes aside with its log, in a
-folder of its own, before the copy takes its place; a restore that was interrupted in between leaves
-a directory that no node starts on, and is simply repeated. What the old database said is noted
-before: its files may lie apart by then.
+* Every shard group is marked as recovering (`core/store/metadata.py`), and serves no reads until it
+  has been repaired from enough other replicas.
+* The node gets a new incarnation. The incarnation is the writer ID in its stamps and part of its
+  call IDs, and the old one was used for stamps that the snapshot does not contain. With a new
+  incarnation, the node also does not act as its former member of any Raft group
+  (`node/multiraft/startup.py`).
+* The HLC upper bound is set to the maximum of the snapshot's, the old directory's and the wall
+  clock.
+* The newer of the snapshot's and the old directory's layout is kept. The entry `metadata.RESTORED`
+  records that the node may have applied an even newer one.
+* Groups that the node replicated at the time of the snapshot, but no longer does, are marked for
+  handoff so that their rows are removed.
+* Merkle checkpoints and the metadata about peers are deleted, because they are out of date.
+
+All changes are made to a copy with a temporary name. The old database and its logs are moved into a
+separate folder before the copy takes their place. If the restore is interrupted between these
+steps, no node will start on the directory, and the operator repeats the restore. The identity of
+the old database is saved in a file beforehand, because its files may have been separated by then.
 """
 
 import contextlib
@@ -37,46 +43,55 @@ from dynakv.core.topology.layout import encode as encode_layout
 from dynakv.errors import StorageError, UsageError
 from dynakv.storage import commit_log, flush, schema
 from dynakv.storage import directory as directories
-from dynakv.storage.directory import REPLACED, Directory
+from dynakv.storage.directory import REPLACED_PREFIX, Directory
 from dynakv.storage.snapshot import reader
 
-WHY: Final = "restored from a snapshot"
-_LAYOUT: Final = "SELECT value FROM metadata WHERE key = ?"
+RECOVERY_REASON: Final = "restored from a snapshot"
+_SELECT_METADATA: Final = "SELECT value FROM metadata WHERE key = ?"
 
 
-class Restored(Struct, frozen=True):
-    """What a restore came to."""
+class RestoreResult(Struct, frozen=True):
+    """The result of a restore."""
 
     node_id: str
-    commit_sequence: int  # of the snapshot
+    commit_sequence: int  # the last commit in the snapshot
     rows: int
-    damaged: int  # of these: their checksums do not fit
-    groups: int  # that recover
-    members: int  # that it knows, itself among them
+    corrupt_rows: int  # rows that fail their checksum
+    recovering_groups: int  # shard groups that were marked as recovering
+    members: int  # members in the node's layout, including itself
     incarnation: int
-    kept: Path | None  # where the old database is
+    old_database: Path | None  # the folder with the old database, if it was kept
 
 
-class _Former(Struct, frozen=True):
-    """What a database says of its node."""
+class _Identity(Struct, frozen=True):
+    """The identity and state of a node, as read from a snapshot or an old database."""
 
     node_id: str
     incarnation: int
     starts: int
-    ceiling_ms: int
+    hlc_upper_bound_ms: int
     commit_sequence: int
     layout: Layout
 
 
-def restore(data_dir: Path, source: Path, *, discard: bool = False) -> Restored:
-    """Put the snapshot `source` in place in `data_dir`, which is made where it does not exist.
+def restore(data_dir: Path, source: Path, *, discard: bool = False) -> RestoreResult:
+    """Install a snapshot as the database of a stopped node.
 
-    The old database stays in a folder beside it unless `discard`. Raises UsageError for a file that
-    is no snapshot or one of another node, StorageError where the directory is in use, foreign or
-    failing. Nothing has changed in either case, or the old database lies in its folder.
+    If an error is raised, the directory is either unchanged, or its old database has been moved
+    into a folder and the restore must be repeated.
+
+    Args:
+        data_dir: The node's data directory. It is created if it does not exist.
+        source: The snapshot file.
+        discard: Delete the old database instead of keeping it in a folder in `data_dir`.
+
+    Raises:
+        UsageError: `source` is not a valid snapshot, or belongs to another node or cluster.
+        StorageError: The directory is in use, is not a data directory or has too little free space,
+            or the disk failed.
     """
-    rows = _checked(source)
-    directory = directories.claim(data_dir, make=True, restores=True)
+    rows = _verify_snapshot(source)
+    directory = directories.lock(data_dir, create=True, for_restore=True)
     try:
         return _restore(directory, source.absolute(), rows, discard=discard)
     except (OSError, sqlite3.Error) as error:
@@ -85,15 +100,18 @@ def restore(data_dir: Path, source: Path, *, discard: bool = False) -> Restored:
         directory.release()
 
 
-def _checked(source: Path) -> int:
-    """Return how many records a snapshot holds. Raises UsageError where it is none."""
+def _verify_snapshot(source: Path) -> int:
+    """Verify a snapshot and return its number of records. Raises UsageError if it is invalid."""
     if not source.is_file():
-        raise UsageError(f"snapshot {source} does not exist, or is no file")
-    beside = Path(f"{source}-wal")
-    if beside.exists():
-        raise UsageError(f"{source} is no snapshot: {beside.name} beside it belongs to a database")
+        raise UsageError(f"snapshot {source} does not exist or is not a file")
+    wal = Path(f"{source}-wal")
+    if wal.exists():
+        raise UsageError(
+            f"{source} is not a snapshot: the file {wal.name} next to it shows that it is a "
+            "node's database"
+        )
     try:
-        connection = reader.opened(source)
+        connection = reader.open_snapshot(source)
         try:
             rows = reader.verify(connection, source)
             in_use = connection.execute("SELECT in_use FROM commit_log").fetchone()
@@ -105,167 +123,184 @@ def _checked(source: Path) -> int:
         raise UsageError(f"snapshot {source} cannot be read: {error}") from None
     if in_use == (1,):
         raise UsageError(
-            f"{source} is no snapshot but a running node's database, which is not whole without its"
-            " batch log: make one with `dynakv-admin snapshot create`"
+            f"{source} is not a snapshot but a copy of a running node's database, which is "
+            "incomplete without its commit log. Create a snapshot with `dynakv-admin snapshot "
+            "create`"
         )
     return rows
 
 
-def _restore(directory: Directory, source: Path, rows: int, *, discard: bool) -> Restored:
-    new = _former_in(source)
-    old = _old(directory)
+def _restore(directory: Directory, source: Path, rows: int, *, discard: bool) -> RestoreResult:
+    new = _read_identity(source)
+    old = _read_old_identity(directory)
     if old is not None:
-        _refuse_foreign(directory.path, source, new, old)
+        _check_same_node(directory.path, source, new, old)
     layout = new.layout if old is None or old.layout.epoch < new.layout.epoch else old.layout
     incarnation = secrets.randbits(64) or 1
-    ceiling_ms = max(
-        time.time_ns() // 1_000_000, new.ceiling_ms, 0 if old is None else old.ceiling_ms
+    hlc_upper_bound_ms = max(
+        time.time_ns() // 1_000_000,
+        new.hlc_upper_bound_ms,
+        0 if old is None else old.hlc_upper_bound_ms,
     )
     starts = max(new.starts, 0 if old is None else old.starts)
-    _refuse_without_room(directory.path, source)
-    marks = metadata.entries_for_restore(layout, new.node_id, WHY) | _left(new, layout)
-    directory.prepare()
+    _check_free_space(directory.path, source)
+    entries = metadata.entries_for_restore(
+        layout, new.node_id, RECOVERY_REASON
+    ) | _former_group_entries(new, layout)
+    directory.remove_temporary_files()
     try:
         shutil.copyfile(source, directory.unfinished)
-        _rewrite(directory.unfinished, layout, marks, (incarnation, starts, ceiling_ms))
-        damaged = _damaged(directory.unfinished)
+        _rewrite(directory.unfinished, layout, entries, (incarnation, starts, hlc_upper_bound_ms))
+        corrupt_rows = _count_corrupt_rows(directory.unfinished)
         if old is not None and directory.database.exists():
-            _note(directory, old)
-        kept = _put_aside(directory)
-        directory.adopt()
+            _save_old_identity(directory, old)
+        old_database = _move_old_database(directory)
+        directory.install_database()
     except BaseException:
-        directory.prepare()  # the copy may be what has filled the disk
+        directory.remove_temporary_files()  # the copy may have filled the disk
         raise
-    directory.prepare()  # removes the note
-    if discard and kept is not None:
-        shutil.rmtree(kept)
-        kept = None
-    groups = sum(1 for _ in metadata.group_entries(marks, metadata.RECOVERING))
-    return Restored(
+    directory.remove_temporary_files()  # deletes the saved identity of the old database
+    if discard and old_database is not None:
+        shutil.rmtree(old_database)
+        old_database = None
+    groups = sum(1 for _ in metadata.group_entries(entries, metadata.RECOVERING))
+    return RestoreResult(
         new.node_id,
         new.commit_sequence,
         rows,
-        damaged,
+        corrupt_rows,
         groups,
         len(layout.members),
         incarnation,
-        kept,
+        old_database,
     )
 
 
-def _damaged(copy: Path) -> int:
-    """Return how many records of the copy do not fit their checksums."""
-    connection = reader.opened(copy)
+def _count_corrupt_rows(copy: Path) -> int:
+    """Return the number of records in the copy that fail their checksum."""
+    connection = reader.open_snapshot(copy)
     try:
-        return reader.damaged(connection)
+        return reader.count_corrupt_records(connection)
     finally:
         connection.close()
 
 
-def _left(then: _Former, layout: Layout) -> dict[str, bytes]:
-    """Return the marks of the groups that a node held `then`, and by `layout` does not any more.
+def _former_group_entries(snapshot: _Identity, layout: Layout) -> dict[str, bytes]:
+    """Return metadata entries for the groups that the node has left since the snapshot.
 
-    Without them nobody removes the rows, and a group that came back would begin with them: with
-    values that the others have deleted and forgotten. The node may have been recovering when the
-    snapshot was made, so the rows prove no floor.
+    Without these entries the rows would never be removed. If such a group later returned to this
+    node, it would start with values that the other replicas have deleted and purged. The node may
+    have been recovering when the snapshot was taken, so the rows do not support a GC watermark.
     """
-    there = {int(keyspace.keyspace_id) for keyspace in layout.all_keyspaces}
-    holds = metadata.replicated_groups(layout.all_keyspaces, then.node_id)
+    keyspace_ids = {int(keyspace.keyspace_id) for keyspace in layout.all_keyspaces}
+    current_groups = metadata.replicated_groups(layout.all_keyspaces, snapshot.node_id)
     return {
-        metadata.group_key(metadata.FORMER_GROUP, *where): metadata.WAS_RECOVERING
-        for where in metadata.replicated_groups(then.layout.all_keyspaces, then.node_id)
-        if where not in holds and where[0] in there  # what was dropped goes as a whole
+        metadata.group_key(metadata.FORMER_GROUP, *group_id): metadata.WAS_RECOVERING
+        for group_id in metadata.replicated_groups(snapshot.layout.all_keyspaces, snapshot.node_id)
+        # dropped keyspaces are cleaned up separately
+        if group_id not in current_groups and group_id[0] in keyspace_ids
     }
 
 
-def _former_in(path: Path) -> _Former:
-    """Return what the database at `path` says. Raises StorageError, sqlite3.Error."""
-    connection = reader.opened(path)
+def _read_identity(path: Path) -> _Identity:
+    """Read the node's identity from a database file. Raises StorageError or sqlite3.Error."""
+    connection = reader.open_snapshot(path)
     try:
-        found = connection.execute(
+        row = connection.execute(
             "SELECT node_id, incarnation, starts, hlc_upper_bound_ms, commit_sequence, layout "
             "FROM identity, node_state"
         ).fetchone()
-        later = connection.execute(_LAYOUT, (metadata.LAYOUT,)).fetchone()
+        newer_layout = connection.execute(_SELECT_METADATA, (metadata.LAYOUT,)).fetchone()
     finally:
         connection.close()
-    if found is None:
-        raise StorageError(f"database {path} is damaged: it does not know its node")
-    node_id, incarnation, starts, ceiling_ms, commit_sequence, layout = found
+    if row is None:
+        raise StorageError(f"database {path} is corrupt: the node's identity is missing")
+    node_id, incarnation, starts, hlc_upper_bound_ms, commit_sequence, layout = row
     try:
-        known = decode_layout(layout if later is None else later[0])
+        current_layout = decode_layout(layout if newer_layout is None else newer_layout[0])
     except msgspec.DecodeError as error:
-        raise StorageError(f"database {path} is damaged: its layout: {error}") from error
-    return _Former(
-        node_id, schema.unsigned(incarnation), starts, ceiling_ms, commit_sequence, known
+        raise StorageError(
+            f"database {path} is corrupt: its layout cannot be decoded: {error}"
+        ) from error
+    return _Identity(
+        node_id,
+        schema.unsigned(incarnation),
+        starts,
+        hlc_upper_bound_ms,
+        commit_sequence,
+        current_layout,
     )
 
 
-def _old(directory: Directory) -> _Former | None:
-    """Return what the database that is to be replaced says; None where it cannot be read.
+def _read_old_identity(directory: Directory) -> _Identity | None:
+    """Read the identity of the database that is being replaced; None if it is unreadable.
 
-    It is damaged perhaps, which is why somebody restores. What lies in its logs is younger. Where a
-    restore was interrupted that one has noted it.
+    That database may well be corrupt, since that is a common reason for a restore. Newer values
+    from its commit log take precedence. If an interrupted restore has already moved the database,
+    the identity is read from the file that it saved.
     """
     if not directory.database.exists():
         with contextlib.suppress(FileNotFoundError, msgspec.DecodeError):
-            return msgspec.msgpack.decode(directory.former.read_bytes(), type=_Former)
+            return msgspec.msgpack.decode(directory.old_identity.read_bytes(), type=_Identity)
         return None
     try:
-        former = _former_in(directory.database)
+        identity = _read_identity(directory.database)
     except (StorageError, sqlite3.Error):
         return None
     with contextlib.suppress(StorageError, msgspec.DecodeError):
-        batches = commit_log.read(directory.path, former.incarnation)
+        batches = commit_log.read_batches(directory.path, identity.incarnation)
         if batches:
-            ceiling_ms = max(former.ceiling_ms, batches[-1].ceiling_ms)
-            later = commit_log.newest(batches)[1].get(metadata.LAYOUT)
-            layout = former.layout if later is None else decode_layout(later)
-            former = msgspec.structs.replace(former, ceiling_ms=ceiling_ms, layout=layout)
-    return former
+            hlc_upper_bound_ms = max(identity.hlc_upper_bound_ms, batches[-1].hlc_upper_bound_ms)
+            newer_layout = commit_log.merge_batches(batches)[1].get(metadata.LAYOUT)
+            layout = identity.layout if newer_layout is None else decode_layout(newer_layout)
+            identity = msgspec.structs.replace(
+                identity, hlc_upper_bound_ms=hlc_upper_bound_ms, layout=layout
+            )
+    return identity
 
 
-def _note(directory: Directory, old: _Former) -> None:
-    """Write down what the old database says, durably, before its files go aside."""
-    with directory.former.open("wb") as file:
+def _save_old_identity(directory: Directory, old: _Identity) -> None:
+    """Durably save the old database's identity, before its files are moved away."""
+    with directory.old_identity.open("wb") as file:
         file.write(msgspec.msgpack.encode(old))
         file.flush()
         os.fsync(file.fileno())
     directories.sync(directory.path)
 
 
-def _refuse_foreign(path: Path, source: Path, new: _Former, old: _Former) -> None:
+def _check_same_node(path: Path, source: Path, new: _Identity, old: _Identity) -> None:
     if new.node_id != old.node_id:
         raise UsageError(
-            f"snapshot {source} is of node {new.node_id!r}, data directory {path} belongs to node "
-            f"{old.node_id!r}: a node is restored from its own snapshots only"
+            f"snapshot {source} belongs to node {new.node_id!r}, but data directory {path} "
+            f"belongs to node {old.node_id!r}. A node can only be restored from its own snapshots"
         )
     if new.layout.cluster_id != old.layout.cluster_id:
         raise UsageError(
-            f"snapshot {source} is of cluster {new.layout.cluster_id:016x}, data directory {path} "
-            f"belongs to cluster {old.layout.cluster_id:016x}"
+            f"snapshot {source} belongs to cluster {new.layout.cluster_id:016x}, but data "
+            f"directory {path} belongs to cluster {old.layout.cluster_id:016x}"
         )
 
 
-def _refuse_without_room(path: Path, source: Path) -> None:
-    free, whole = directories.free_bytes(path)
-    room = max(0, free - reserve_bytes(whole))
+def _check_free_space(path: Path, source: Path) -> None:
+    free, total_bytes = directories.free_bytes(path)
+    available = max(0, free - reserve_bytes(total_bytes))
     size = source.stat().st_size
-    if size > room:
+    if size > available:
         raise StorageError(
-            f"data directory {path} has no room: the snapshot has {size:,} bytes, {room:,} are "
-            "free above the reserve, and the old database stays until the new one is in place"
+            f"data directory {path} has too little free space: the snapshot needs {size:,} bytes, "
+            f"and {available:,} are free above the reserve. The old database is kept until the "
+            "new one is in place"
         )
 
 
 def _rewrite(
-    path: Path, layout: Layout, marks: dict[str, bytes], life: tuple[int, int, int]
+    path: Path, layout: Layout, entries: dict[str, bytes], run_state: tuple[int, int, int]
 ) -> None:
-    """Make the copy a database to start on, durably.
+    """Durably turn the copy of the snapshot into a database on which the node can start.
 
-    `life`: incarnation, starts so far, and the clock's ceiling in ms.
+    `run_state` is the new incarnation, the number of starts, and the HLC upper bound in ms.
     """
-    incarnation, starts, ceiling_ms = life
+    incarnation, starts, hlc_upper_bound_ms = run_state
     connection = sqlite3.connect(path, isolation_level=None)
     try:
         connection.execute("PRAGMA journal_mode = WAL")
@@ -274,36 +309,36 @@ def _rewrite(
         execute("BEGIN IMMEDIATE")
         execute("UPDATE identity SET incarnation = ?", (schema.signed(incarnation),))
         execute("UPDATE identity SET starts = ?, layout = ?", (starts, encode_layout(layout)))
-        execute("UPDATE node_state SET hlc_upper_bound_ms = ?", (ceiling_ms,))
+        execute("UPDATE node_state SET hlc_upper_bound_ms = ?", (hlc_upper_bound_ms,))
         for stale in (metadata.MERKLE_CHECKPOINT, metadata.PEER):
             execute("DELETE FROM metadata WHERE key GLOB ?", (f"{stale}/*",))
-        flush.write_metadata(connection, {metadata.LAYOUT: None, **marks})
+        flush.write_metadata(connection, {metadata.LAYOUT: None, **entries})
         execute("COMMIT")
-        schema.check_point(connection, path)
+        schema.checkpoint(connection, path)
     finally:
         connection.close()
     descriptor = os.open(path, os.O_RDONLY)
     try:
-        os.fsync(descriptor)  # the copy itself, not only the pages that SQLite wrote
+        os.fsync(descriptor)  # sync the whole copy, not only the pages that SQLite wrote
     finally:
         os.close(descriptor)
 
 
-def _put_aside(directory: Directory) -> Path | None:
-    """Move the old database and all that belongs to it into a folder; None where there is none."""
+def _move_old_database(directory: Directory) -> Path | None:
+    """Move the old database and its logs into a new folder. Return it, or None without files."""
     database = directory.database
     files = [Path(f"{database}{suffix}") for suffix in ("", "-wal", "-shm")]
-    files = [f for f in (*files, *commit_log.segments_in(directory.path)) if f.exists()]
+    files = [f for f in (*files, *commit_log.list_segments(directory.path)) if f.exists()]
     if not files:
         return None
-    stem = directory.path / time.strftime(f"{REPLACED}%Y%m%dT%H%M%SZ", time.gmtime())
+    stem = directory.path / time.strftime(f"{REPLACED_PREFIX}%Y%m%dT%H%M%SZ", time.gmtime())
     folder, number = stem, 1
     while folder.exists():
         number += 1
         folder = Path(f"{stem}-{number}")
     folder.mkdir(mode=0o700)
-    # The database first, durably: no node starts on what is left without it. It would start on a
-    # database that lacks its log, and with it what was acknowledged.
+    # Move the database first, and durably. A node does not start without the database, but it might
+    # start on a database that lacks its WAL, and so lose acknowledged writes.
     for file in files:
         file.rename(folder / file.name)
         directories.sync(folder)

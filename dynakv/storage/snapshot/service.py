@@ -1,11 +1,11 @@
-"""Snapshots of one node while it serves: a second database file, whole, consistent and verified.
+"""Create, list and delete the snapshots of a running node.
 
-How one is made, and what bounds its cost, is in `storage/snapshot/writer.py`. A snapshot gets its
-name only when it is durable and was read back, so a file with the suffix `.db` is complete. What an
-interrupted one left behind is removed when the next begins.
+`storage/snapshot/writer.py` describes how a snapshot is written and how its cost is limited. A
+snapshot gets its final name only after it has been synced and verified, so every file with the
+suffix `.db` is complete. The files of an interrupted snapshot are deleted when the next one starts.
 
-The folder may lie on a network mount that hangs: the event loop touches it never, and whoever asks
-for a snapshot waits for it only for a moment. So does the end of the node.
+The snapshot folder may be on a network mount that hangs. The event loop therefore never accesses
+it, and both starting a snapshot and shutting down the node wait for it only briefly.
 """
 
 import asyncio
@@ -25,202 +25,241 @@ from dynakv.errors import DynaKVError, RefusedError, StorageError, UsageError
 from dynakv.node.status import SnapshotState, SnapshotStatus
 from dynakv.storage.directory import SNAPSHOTS, free_bytes
 from dynakv.storage.snapshot import reader
-from dynakv.storage.snapshot.detached import aside
+from dynakv.storage.snapshot.detached import run_detached
 from dynakv.storage.snapshot.writer import (
-    UNFINISHED,
-    Copying,
-    Costs,
-    Source,
-    size_of,
-    unfinished,
+    UNFINISHED_SUFFIX,
+    SnapshotOptions,
+    SnapshotSource,
+    SnapshotWriter,
+    file_size,
+    unfinished_path,
 )
 
 SUFFIX: Final = ".db"
 _NAME: Final = re.compile(r"[A-Za-z0-9][A-Za-z0-9._-]*")
-# The event loop stands still for so long at most, once for each snapshot, to say at once that a
-# name is taken or the disk is full. A local disk answers within 1 ms.
-_REFUSAL_MS: Final = 50
-_ASKS_MAX: Final = 4  # lists and removals under way, a thread each
-_DEFAULT: Final = Costs()
+# When a snapshot starts, the event loop blocks for at most this long, so that a duplicate name or a
+# full disk can be reported immediately. A local disk responds within 1 ms.
+_PREPARE_WAIT_MS: Final = 50
+_FOLDER_JOBS_MAX: Final = 4  # concurrent list and delete requests; each has its own thread
+_DEFAULT_OPTIONS: Final = SnapshotOptions()
 
 T = TypeVar("T")
 
 
-class Snapshots:
-    """The snapshots of an open store; at most one is being made. Use it in the store's loop."""
+class SnapshotService:
+    """Manages the snapshots of an open store, and creates at most one at a time.
 
-    def __init__(self, source: Source, folder: Path | None = None, costs: Costs = _DEFAULT) -> None:
-        """Keep them in `folder`, which nobody else uses; None: in the data directory."""
+    Use it only in the store's event loop.
+    """
+
+    def __init__(
+        self,
+        source: SnapshotSource,
+        folder: Path | None = None,
+        options: SnapshotOptions = _DEFAULT_OPTIONS,
+    ) -> None:
+        """Keep the snapshots in `folder`, which must not be shared with another node.
+
+        The default is the folder `snapshots` in the data directory.
+        """
         self._source = source
         self._database = source.database
         self._folder = folder or self._database.parent / SNAPSHOTS
-        self._costs = costs
-        self._copying: Copying | None = None
+        self._options = options
+        self._writer: SnapshotWriter | None = None
         self._task: asyncio.Task[None] | None = None
         self._latest: SnapshotStatus | None = None
-        self._began_s = 0.0
-        self._asked: list[Future[Any]] = []  # of the folder, which may not have answered yet
+        self._started_s = 0.0
+        # operations on the folder that may still be running
+        self._folder_jobs: list[Future[Any]] = []
 
     def begin(self, name: str) -> SnapshotStatus:
-        """Begin to make the snapshot `name` ("": one is given); return how it stands.
+        """Start creating a snapshot, and return its initial status.
 
-        Raises UsageError for a bad name or one that is taken, RefusedError while another is being
-        made or where the disk has no room, StorageError where the folder cannot be used. A folder
-        that does not answer at once says the latter three through `listed`.
+        If `name` is empty, the current UTC time is used. If the folder does not respond
+        immediately, errors that depend on the folder are not raised, but appear later in the list
+        of snapshots.
+
+        Raises:
+            UsageError: The name is invalid or already in use.
+            RefusedError: Another snapshot is in progress, or the disk has too little free space.
+            StorageError: The snapshot folder cannot be written.
         """
         running = self.running()
         if running is not None:
-            raise RefusedError(f"snapshot {running.name!r} is being made: one at a time")
+            raise RefusedError(
+                f"snapshot {running.name!r} is still in progress; try again when it has finished"
+            )
         name = name or time.strftime("%Y%m%dT%H%M%SZ", time.gmtime())
         target = self._path(name)
-        # What the log holds beyond the file is mostly newer versions of pages in it.
+        # The WAL is not counted, because it mostly holds newer versions of existing pages.
         estimate = self._database.stat().st_size
-        prepared = aside(partial(self._prepare, target, estimate))
-        wait([prepared], _REFUSAL_MS / 1000)
+        prepared = run_detached(partial(self._prepare, target, estimate))
+        wait([prepared], _PREPARE_WAIT_MS / 1000)
         if prepared.done():
             prepared.result()
-        self._began_s = time.monotonic()
+        self._started_s = time.monotonic()
         self._latest = SnapshotStatus(
             name, str(target), SnapshotState.RUNNING, 0, estimate, int(time.time() * 1000)
         )
-        self._copying = Copying(self._source, target, self._costs)
-        self._source.reads_long(reading=True)
-        making = self._make(self._latest, prepared, self._copying)
-        self._task = asyncio.get_running_loop().create_task(making)
+        self._writer = SnapshotWriter(self._source, target, self._options)
+        self._source.set_long_read(running=True)
+        creation = self._create(self._latest, prepared, self._writer)
+        self._task = asyncio.get_running_loop().create_task(creation)
         return self._latest
 
     def running(self) -> SnapshotStatus | None:
-        """Return the one that is being made, as it was when it began, or None."""
+        """Return the initial status of the snapshot in progress, or None if there is none."""
         latest = self._latest
         return latest if latest is not None and latest.state is SnapshotState.RUNNING else None
 
     async def listed(self) -> list[SnapshotStatus]:
-        """Return all that are complete, oldest first, then the one being made or the last failed.
+        """List the complete snapshots, oldest first. Raises StorageError.
 
-        Raises StorageError.
+        If the latest snapshot is still in progress or has failed, it is appended to the list.
         """
         running = self.running()
-        found, done = await self._ask(partial(self._look, running))
+        complete, bytes_done = await self._run_folder_job(partial(self._list_folder, running))
         latest = self._latest
         if latest is not None and latest.state is SnapshotState.FAILED:
-            return [*found, latest]
+            return [*complete, latest]
         if running is None:
-            return found
-        if latest is not running:  # it is complete since, perhaps behind the look
+            return complete
+        # it completed in the meantime, and the listing may have missed it
+        if latest is not running:
             return await self.listed()
-        took_ms = int((time.monotonic() - self._began_s) * 1000)
-        whole = max(running.bytes_estimated, done)
+        duration_ms = int((time.monotonic() - self._started_s) * 1000)
+        bytes_estimated = max(running.bytes_estimated, bytes_done)
         return [
-            *found,
-            replace(running, bytes_done=done, bytes_estimated=whole, duration_ms=took_ms),
+            *complete,
+            replace(
+                running,
+                bytes_done=bytes_done,
+                bytes_estimated=bytes_estimated,
+                duration_ms=duration_ms,
+            ),
         ]
 
     async def delete(self, name: str) -> None:
-        """Remove a complete snapshot. Raises UsageError where there is none, StorageError."""
+        """Delete a complete snapshot.
+
+        Raises:
+            UsageError: The name is invalid, or there is no such snapshot.
+            StorageError: The file cannot be deleted.
+        """
         path = self._path(name)
         try:
-            await self._ask(path.unlink)
+            await self._run_folder_job(path.unlink)
         except FileNotFoundError:
             raise UsageError(f"snapshot {name!r} does not exist in {self._folder}") from None
         except OSError as error:
-            raise StorageError(f"snapshot {path} cannot be removed: {error.strerror}") from error
+            raise StorageError(f"snapshot {path} cannot be deleted: {error.strerror}") from error
 
     async def wait(self) -> None:
-        """Return when none is being made."""
+        """Wait until no snapshot is in progress."""
         if self._task is not None:
             await asyncio.wait((self._task,))
 
     async def stop(self) -> None:
-        """Give up what is being made, and see it end; not where its folder hangs."""
-        task, copying = self._task, self._copying
-        if task is None or copying is None:
+        """Abort the snapshot in progress, and wait up to `stop_timeout_ms` for it to end."""
+        task, writer = self._task, self._writer
+        if task is None or writer is None:
             return
-        end_s = time.monotonic() + self._costs.stop_ms / 1000
-        while not task.done() and time.monotonic() < end_s:
-            copying.give_up("the node stopped")
+        deadline_s = time.monotonic() + self._options.stop_timeout_ms / 1000
+        while not task.done() and time.monotonic() < deadline_s:
+            writer.abort("aborted because the node is shutting down")
             await asyncio.wait((task,), timeout=limits.storage.SNAPSHOT_POLL_MS / 1000)
         task.cancel()
         await self.wait()
 
-    async def _ask(self, job: Callable[[], T]) -> T:
-        """Return what `job` returns, which touches the folder."""
-        self._asked = [asked for asked in self._asked if not asked.done()]
-        if len(self._asked) >= _ASKS_MAX:
+    async def _run_folder_job(self, job: Callable[[], T]) -> T:
+        """Run a job that accesses the snapshot folder on a detached thread, and return its result."""
+        self._folder_jobs = [future for future in self._folder_jobs if not future.done()]
+        if len(self._folder_jobs) >= _FOLDER_JOBS_MAX:
             raise StorageError(
-                f"snapshot folder {self._folder} does not answer: {len(self._asked)} requests wait"
+                f"snapshot folder {self._folder} is not responding: {len(self._folder_jobs)} "
+                "earlier requests are still waiting for it"
             )
-        asked = aside(job)
-        self._asked.append(asked)
-        return await asyncio.wrap_future(asked)
+        future = run_detached(job)
+        self._folder_jobs.append(future)
+        return await asyncio.wrap_future(future)
 
     def _path(self, name: str) -> Path:
         if len(name) > limits.storage.SNAPSHOT_NAME_BYTES_MAX or not _NAME.fullmatch(name):
             raise UsageError(
-                f"snapshot name {name!r}: must be 1 to {limits.storage.SNAPSHOT_NAME_BYTES_MAX} letters, "
-                "digits, '.', '_' and '-', the first a letter or digit"
+                f"snapshot name {name!r} is invalid: it must be 1 to "
+                f"{limits.storage.SNAPSHOT_NAME_BYTES_MAX} letters, digits, '.', '_' or '-', and "
+                "start with a letter or digit"
             )
         return self._folder / f"{name}{SUFFIX}"
 
     def _prepare(self, target: Path, estimate: int) -> None:
-        """Make the folder, and see that there is room for about `estimate` bytes."""
+        """Create the folder, delete leftovers, and check that about `estimate` bytes are free."""
         try:
             self._folder.mkdir(mode=0o700, parents=True, exist_ok=True)
-            for left in self._folder.glob(f"*{UNFINISHED}*"):
-                if left.suffix != SUFFIX:  # else it is complete, and that is in its name
-                    left.unlink(missing_ok=True)
-            taken = target.exists()
-            free, whole = free_bytes(self._folder)
+            for leftover in self._folder.glob(f"*{UNFINISHED_SUFFIX}*"):
+                # a complete snapshot may have ".unfinished" in its name
+                if leftover.suffix != SUFFIX:
+                    leftover.unlink(missing_ok=True)
+            exists = target.exists()
+            free, total_bytes = free_bytes(self._folder)
         except OSError as error:
             raise StorageError(
                 f"snapshot folder {self._folder} cannot be written: {error.strerror}"
             ) from error
-        if taken:
-            raise UsageError(f"snapshot {target.name.removesuffix(SUFFIX)!r} exists already")
-        room = free - self._costs.reserve(whole)
-        if estimate > room:
+        if exists:
+            raise UsageError(f"snapshot {target.name.removesuffix(SUFFIX)!r} already exists")
+        available = free - self._options.reserve(total_bytes)
+        if estimate > available:
             raise RefusedError(
-                f"no room for a snapshot in {self._folder}: it needs about {estimate:,} bytes, and "
-                f"{max(room, 0):,} are free above the reserve"
+                f"not enough free space for a snapshot in {self._folder}: it needs about "
+                f"{estimate:,} bytes, and {max(available, 0):,} are free above the reserve"
             )
 
-    async def _make(self, begun: SnapshotStatus, prepared: Future[None], copying: Copying) -> None:
-        why, size = "it broke off", 0
+    async def _create(
+        self, initial_status: SnapshotStatus, prepared: Future[None], writer: SnapshotWriter
+    ) -> None:
+        failure, size = "the snapshot was interrupted", 0
         try:
             await asyncio.wrap_future(prepared)
-            size = await asyncio.wrap_future(aside(copying.run))
-            why = ""
+            size = await asyncio.wrap_future(run_detached(writer.run))
+            failure = ""
         except DynaKVError as error:
-            why = str(error)
+            failure = str(error)
         finally:
-            self._source.reads_long(reading=False)
+            self._source.set_long_read(running=False)
             self._latest = replace(
-                begun,
-                state=SnapshotState.FAILED if why else SnapshotState.COMPLETE,
+                initial_status,
+                state=SnapshotState.FAILED if failure else SnapshotState.COMPLETE,
                 bytes_done=size,
-                duration_ms=int((time.monotonic() - self._began_s) * 1000),
-                error=why,
+                duration_ms=int((time.monotonic() - self._started_s) * 1000),
+                error=failure,
             )
 
-    def _look(self, running: SnapshotStatus | None) -> tuple[list[SnapshotStatus], int]:
-        """Return all that are complete, and how many bytes the one being made has."""
+    def _list_folder(self, running: SnapshotStatus | None) -> tuple[list[SnapshotStatus], int]:
+        """Return the complete snapshots, and the current size in bytes of the one in progress."""
         try:
-            done = 0 if running is None else size_of(unfinished(self._path(running.name)))
+            bytes_done = (
+                0 if running is None else file_size(unfinished_path(self._path(running.name)))
+            )
             paths = sorted(self._folder.glob(f"*{SUFFIX}"), key=lambda p: (p.stat().st_mtime, p))
-            return [_complete(path) for path in paths[-limits.storage.SNAPSHOTS_LISTED_MAX :]], done
+            return [
+                _read_status(path) for path in paths[-limits.storage.SNAPSHOTS_LISTED_MAX :]
+            ], bytes_done
         except OSError as error:
             raise StorageError(
                 f"snapshot folder {self._folder} cannot be read: {error.strerror}"
             ) from error
 
 
-def _complete(path: Path) -> SnapshotStatus:
-    """Return what a complete snapshot says, or what is wrong with it. Raises OSError."""
+def _read_status(path: Path) -> SnapshotStatus:
+    """Return the status of a snapshot file, which is FAILED if it is corrupt. Raises OSError."""
     stat = path.stat()
     sequence, error = 0, ""
     try:
-        sequence = reader.commit_sequence(path)
-    except (sqlite3.Error, StorageError) as broken:
-        error = str(broken)
+        sequence = reader.read_commit_sequence(path)
+    except (sqlite3.Error, StorageError) as problem:
+        error = str(problem)
     return SnapshotStatus(
         path.name.removesuffix(SUFFIX),
         str(path),

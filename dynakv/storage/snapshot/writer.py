@@ -1,4 +1,22 @@
-"""Writer."""
+"""Write one snapshot of a running node's database, on a separate thread.
+
+The snapshot is written with `VACUUM INTO` on a read-only connection, which blocks neither the event
+loop nor commits. SQLite's incremental backup API is not suitable: it restarts whenever another
+connection writes, so it never finishes on a busy node.
+
+First, everything that has been committed is flushed into the database. The writer thread then
+pauses for a few milliseconds, until the snapshot's read transaction has started. The snapshot is
+therefore the state after one particular commit, contains every write that was acknowledged before
+it was requested, and needs no commit log.
+
+While the read transaction is open, SQLite cannot reuse its WAL, which grows with every write. If
+the WAL grows by more than `SnapshotOptions.wal_bytes_max`, or the free disk space approaches the
+reserve, the snapshot is aborted and the node continues.
+
+The snapshot folder may be on a network mount that hangs. Only the snapshot's thread and its monitor
+thread access the folder, and the writer thread pauses for at most
+`SnapshotOptions.writer_pause_ms_max`.
+"""
 
 import asyncio
 import os
@@ -18,190 +36,210 @@ from dynakv.storage import flush, schema
 from dynakv.storage.connection import connect_reader
 from dynakv.storage.directory import free_bytes, sync
 from dynakv.storage.snapshot import reader
-from dynakv.storage.snapshot.detached import aside
+from dynakv.storage.snapshot.detached import run_detached
 
-UNFINISHED: Final = ".unfinished"
+UNFINISHED_SUFFIX: Final = ".unfinished"
 
 
-class Source(Protocol):
-    """What a snapshot needs of the store (`store.py`)."""
+class SnapshotSource(Protocol):
+    """The part of `Store` (`storage/store.py`) that is needed to take a snapshot."""
 
     @property
     def database(self) -> Path:
-        """Where the database is."""
+        """The path of the SQLite database."""
 
-    def settle_soon(self, then: Callable[[], None], job: Callable[[], None] | None = None) -> None:
-        """Let everything settle, run `job` on the writer's thread, then call `then`."""
+    def flush_soon(
+        self, callback: Callable[[], None], job: Callable[[], None] | None = None
+    ) -> None:
+        """Flush all committed rows, run `job` on the writer thread, then call `callback`."""
 
-    def reads_long(self, *, reading: bool) -> None:
-        """Take note that a reader stays for long."""
-
-
-class Costs(Struct, frozen=True):
-    """What a snapshot may cost."""
-
-    wal_bytes_max: int = limits.defaults.SNAPSHOT_WAL_BYTES_MAX  # growth meanwhile
-    reserve: Callable[[int], int] = reserve_bytes  # of the disk's bytes, which stay free
-    watch_ms: int = limits.storage.SNAPSHOT_POLL_MS  # between two looks
-    held_ms: int = 1_000  # the writer waits for its beginning; the batch log takes writes meanwhile
-    stop_ms: int = 2_000  # the end of the node waits for its end
+    def set_long_read(self, *, running: bool) -> None:
+        """Announce the start or end of a long read transaction."""
 
 
-class Copying:
-    """One snapshot being made. Make it in the store's loop."""
+class SnapshotOptions(Struct, frozen=True):
+    """Limits on the disk space and time that a snapshot may take from the node."""
 
-    def __init__(self, source: Source, target: Path, costs: Costs) -> None:
-        """The snapshot will be `target`, in a folder that exists."""
+    # allowed growth of the WAL during the snapshot
+    wal_bytes_max: int = limits.defaults.SNAPSHOT_WAL_BYTES_MAX
+    reserve: Callable[[int], int] = reserve_bytes  # bytes to keep free, given the disk's total size
+    # interval between checks of these limits
+    check_interval_ms: int = limits.storage.SNAPSHOT_POLL_MS
+    # The longest time that the writer thread waits for the snapshot to start. Commits continue
+    # meanwhile.
+    writer_pause_ms_max: int = 1_000
+    stop_timeout_ms: int = 2_000  # how long a shutdown waits for an aborted snapshot to end
+
+
+class SnapshotWriter:
+    """The creation of one snapshot. Construct it in the store's event loop."""
+
+    def __init__(self, source: SnapshotSource, target: Path, options: SnapshotOptions) -> None:
+        """Prepare to write a snapshot to `target`, whose folder must exist."""
         self._source = source
         self._loop = asyncio.get_running_loop()
         self._target = target
-        self._unfinished = unfinished(target)
-        self._costs = costs
-        self._given_up = ""  # why
-        self._begun = threading.Event()  # its read transaction, or never: the writer may go on
+        self._unfinished = unfinished_path(target)
+        self._options = options
+        self._abort_reason = ""  # empty unless the snapshot was aborted
+        # Set once the read transaction has started or never will; the writer thread then resumes.
+        self._read_started = threading.Event()
         self._ended = threading.Event()
-        self._connection: sqlite3.Connection | None = None  # the one that works
+        # the connection in use, which `abort` interrupts
+        self._connection: sqlite3.Connection | None = None
 
     def run(self) -> int:
-        """Make it; return its size in bytes. Raises StorageError."""
+        """Write, verify and publish the snapshot. Return its size in bytes. Raises StorageError."""
         try:
-            self._unfinished.touch()  # a folder that hangs does so before the writer stands still
-            aside(self._watch)
-            with self._working(connect_reader(self._source.database)) as source:
-                self._hold_writer()
-                _vacuum(source, self._unfinished, self._begun.set)
-            _complete_alone(self._unfinished)
-            with self._working(reader.opened(self._unfinished)) as copy:
+            # If the folder hangs, let it hang here, before the writer thread is paused.
+            self._unfinished.touch()
+            run_detached(self._monitor)
+            with self._interruptible(connect_reader(self._source.database)) as source:
+                self._pause_writer()
+                _vacuum_into(source, self._unfinished, self._read_started.set)
+            _mark_self_contained(self._unfinished)
+            with self._interruptible(reader.open_snapshot(self._unfinished)) as copy:
                 reader.verify(copy, self._unfinished)
             return _publish(self._unfinished, self._target)
         except (OSError, sqlite3.Error, StorageError) as error:
-            with suppress(OSError):  # the next one removes it
+            with suppress(OSError):  # the next snapshot deletes the file otherwise
                 self._unfinished.unlink(missing_ok=True)
-            raise StorageError(self._given_up or str(error)) from error
+            raise StorageError(self._abort_reason or str(error)) from error
         finally:
-            self._begun.set()
+            self._read_started.set()
             self._ended.set()
 
-    def give_up(self, why: str) -> None:
-        """Interrupt it, on any thread. Between two statements that may need saying again."""
-        self._given_up = self._given_up or why
-        self._begun.set()
+    def abort(self, reason: str) -> None:
+        """Abort the snapshot. Safe to call on any thread.
+
+        An interrupt that arrives between two SQL statements has no effect on the second one, so the
+        caller may have to repeat this call.
+        """
+        self._abort_reason = self._abort_reason or reason
+        self._read_started.set()
         connection = self._connection
         if connection is not None:
-            with suppress(sqlite3.ProgrammingError):  # closed by now
+            with suppress(sqlite3.ProgrammingError):  # the connection has just been closed
                 connection.interrupt()
 
     @contextmanager
-    def _working(self, connection: sqlite3.Connection) -> Iterator[sqlite3.Connection]:
-        """Let a connection be interrupted until the block ends, and close it."""
+    def _interruptible(self, connection: sqlite3.Connection) -> Iterator[sqlite3.Connection]:
+        """Let `abort` interrupt a connection during the block, and close it afterwards."""
         self._connection = connection
         try:
-            self._refuse_given_up()
+            self._raise_if_aborted()
             yield connection
-            self._refuse_given_up()
+            self._raise_if_aborted()
         finally:
             self._connection = None
             connection.close()
 
-    def _refuse_given_up(self) -> None:
-        if self._given_up:
-            raise StorageError(self._given_up)
+    def _raise_if_aborted(self) -> None:
+        if self._abort_reason:
+            raise StorageError(self._abort_reason)
 
-    def _hold_writer(self) -> None:
-        """Return when everything has settled and the writer stands still.
+    def _pause_writer(self) -> None:
+        """Block until everything is flushed and the writer thread has paused.
 
-        Raises StorageError where the store has failed.
+        Raises StorageError if the store has failed.
         """
-        still = threading.Event()
-        stands = False
+        paused = threading.Event()
+        is_paused = False
 
-        def stand() -> None:
-            nonlocal stands
-            stands = True
-            still.set()
-            if not self._begun.wait(self._costs.held_ms / 1000):
-                # The copy would be of a moment between two commits.
-                self.give_up(
-                    f"given up: {self._target.parent} did not take a file within "
-                    f"{self._costs.held_ms} ms, and the writer waits no longer"
+        def pause() -> None:
+            nonlocal is_paused
+            is_paused = True
+            paused.set()
+            if not self._read_started.wait(self._options.writer_pause_ms_max / 1000):
+                # Once the writer resumes, the copy could contain a partly flushed memtable.
+                self.abort(
+                    f"aborted: the snapshot could not start writing to {self._target.parent} "
+                    f"within {self._options.writer_pause_ms_max} ms"
                 )
 
-        self._loop.call_soon_threadsafe(self._source.settle_soon, still.set, stand)
-        still.wait()
-        if not stands:
+        self._loop.call_soon_threadsafe(self._source.flush_soon, paused.set, pause)
+        paused.wait()
+        if not is_paused:
             raise StorageError("the node's database has failed")
 
-    def _watch(self) -> None:
-        """Give it up where it costs too much, for as long as it takes."""
+    def _monitor(self) -> None:
+        """Check the limits periodically until the snapshot ends, and abort it if one is exceeded."""
         wal = Path(f"{self._source.database}-wal")
-        base_bytes = size_of(wal)
-        while not self._ended.wait(self._costs.watch_ms / 1000):
-            why = self._given_up or self._too_costly(size_of(wal) - base_bytes)
-            if why:
-                self.give_up(why)
+        base_bytes = file_size(wal)
+        while not self._ended.wait(self._options.check_interval_ms / 1000):
+            reason = self._abort_reason or self._check_limits(file_size(wal) - base_bytes)
+            if reason:
+                self.abort(reason)
 
-    def _too_costly(self, grown: int) -> str:
-        """Return why it is, or nothing; `grown` is by how many bytes the write-ahead log is."""
-        costs, folder = self._costs, self._target.parent
-        if grown > costs.wal_bytes_max:
+    def _check_limits(self, wal_growth_bytes: int) -> str:
+        """Return the reason to abort the snapshot, or "" if it is within its limits."""
+        options, folder = self._options, self._target.parent
+        if wal_growth_bytes > options.wal_bytes_max:
             return (
-                f"given up: the write-ahead log grew by {grown:,} bytes meanwhile, "
-                f"{costs.wal_bytes_max:,} are allowed; try again while less is written"
+                f"aborted: the write-ahead log grew by {wal_growth_bytes:,} bytes during the "
+                f"snapshot, and the limit is {options.wal_bytes_max:,}. Try again when the write "
+                "load is lower"
             )
         try:
-            free, whole = free_bytes(folder)
+            free, total_bytes = free_bytes(folder)
         except OSError as error:
-            return f"given up: snapshot folder {folder} cannot be read: {error.strerror}"
-        # What the log grew by comes into the database when this ends.
-        if free - grown >= costs.reserve(whole):
+            return f"aborted: snapshot folder {folder} cannot be read: {error.strerror}"
+        # The database will grow by about as much when the WAL is checkpointed after the snapshot.
+        if free - wal_growth_bytes >= options.reserve(total_bytes):
             return ""
         return (
-            f"given up: the disk of {folder} is nearly full, {costs.reserve(whole):,} of its"
-            f" {whole:,} bytes stay free"
+            f"aborted: the disk of {folder} is almost full; {options.reserve(total_bytes):,} of "
+            f"its {total_bytes:,} bytes must stay free"
         )
 
 
-def unfinished(target: Path) -> Path:
-    """Return under which name a snapshot is made."""
-    return target.with_name(target.name + UNFINISHED)
+def unfinished_path(target: Path) -> Path:
+    """Return the temporary path at which the snapshot `target` is written."""
+    return target.with_name(target.name + UNFINISHED_SUFFIX)
 
 
-def size_of(path: Path) -> int:
-    """Return the size of a file in bytes; 0 where there is none. Raises OSError."""
+def file_size(path: Path) -> int:
+    """Return the size of a file in bytes, or 0 if it does not exist. Raises OSError."""
     try:
         return path.stat().st_size
     except FileNotFoundError:
         return 0
 
 
-def _vacuum(connection: sqlite3.Connection, target: Path, begun: Callable[[], None]) -> None:
-    """Write the copy; `begun` is called when its read transaction has begun, or is over."""
+def _vacuum_into(
+    connection: sqlite3.Connection, target: Path, on_started: Callable[[], None]
+) -> None:
+    """Copy the database to `target`. Call `on_started` once the read transaction has started.
+
+    `on_started` may be called many times, and is also called if the copy ends or fails early.
+    """
 
     def step() -> int:
-        begun()
+        on_started()
         return 0
 
-    # Attaching the new file takes a few dozen steps of SQLite's machine; then the transaction
-    # begins and the copying, which takes some for each row.
+    # Attaching the new file takes a few dozen SQLite VM instructions. After that the transaction
+    # starts, and copying takes several instructions per row, so the first progress callback comes
+    # from inside the transaction.
     connection.set_progress_handler(step, limits.storage.SNAPSHOT_PROGRESS_STEPS)
     try:
         connection.execute("VACUUM INTO ?", (os.fspath(target),))
     finally:
-        begun()
+        on_started()
 
 
-def _complete_alone(path: Path) -> None:
-    """Say in a snapshot that no batch log belongs to it, unlike to the database it was made of."""
+def _mark_self_contained(path: Path) -> None:
+    """Mark the snapshot as complete without a commit log, unlike the database that it copies."""
     connection = sqlite3.connect(path, isolation_level=None)
     try:
-        flush.mark(connection, in_use=False)
-        schema.check_point(connection, path)
+        flush.set_log_in_use(connection, in_use=False)
+        schema.checkpoint(connection, path)
     finally:
         connection.close()
 
 
 def _publish(path: Path, target: Path) -> int:
-    """Make the file durable and give it its name; return its size."""
+    """Sync the file, rename it to its final name, and return its size in bytes."""
     with path.open("rb") as file:
         os.fsync(file.fileno())
         size = os.fstat(file.fileno()).st_size

@@ -42,7 +42,7 @@ def test_it_says_what_may_be_lost_and_changes_nothing_before_that_is_accepted(
     tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
     first = node(tmp_path, "n1")
-    before = unsafe_recovery.look(first)
+    before = unsafe_recovery.read_state(first)
     run_recover(first, "n3, n4,n5", None, accept_loss=False)
     said = capsys.readouterr().err
     assert "without n3, n4, n5 there are left: n1, n2" in said
@@ -55,7 +55,7 @@ def test_it_says_what_may_be_lost_and_changes_nothing_before_that_is_accepted(
     # Its directory is new: another one's copy counts wherever there is one.
     assert "shard groups in Raft mode n1 had forgotten what it held" in said
     assert "nothing was changed" in said
-    assert unsafe_recovery.look(first) == before
+    assert unsafe_recovery.read_state(first) == before
 
 
 def test_all_survivors_end_with_the_layout_that_the_first_has_made(
@@ -67,13 +67,13 @@ def test_all_survivors_end_with_the_layout_that_the_first_has_made(
     (file,) = first.glob("recovery-*")
     assert f"now copy {file} to n2" in said
     assert f"dynakv recover --data-dir DIR --layout {file.name} --accept-loss" in said
-    before = unsafe_recovery.look(second)
+    before = unsafe_recovery.read_state(second)
     with pytest.raises(UsageError, match="say --accept-loss"):
         run_recover(second, None, file, accept_loss=False)
-    assert unsafe_recovery.look(second) == before
+    assert unsafe_recovery.read_state(second) == before
     run_recover(second, None, file, accept_loss=True)
     assert "node n2 belongs to cluster" in capsys.readouterr().err
-    assert unsafe_recovery.look(second).layout == unsafe_recovery.look(first).layout
+    assert unsafe_recovery.read_state(second).layout == unsafe_recovery.read_state(first).layout
     run_recover(second, None, file, accept_loss=True)
     assert "already: nothing was changed" in capsys.readouterr().err
 
@@ -85,13 +85,13 @@ def test_to_say_it_again_tells_what_comes_next_and_makes_no_second_cluster(
     (first / "recovery-0000000000000001").write_text("of an attempt that was interrupted")
     run_recover(first, "n3,n4,n5", None, accept_loss=True)
     (file,) = first.glob("recovery-*")
-    done = unsafe_recovery.look(first)
+    done = unsafe_recovery.read_state(first)
     capsys.readouterr()
     run_recover(first, "n3,n4,n5", None, accept_loss=True)
     said = capsys.readouterr().err
     assert "already: nothing was changed" in said
     assert f"now copy {file} to n2" in said
-    assert unsafe_recovery.look(first) == done
+    assert unsafe_recovery.read_state(first) == done
 
 
 def test_it_says_that_a_change_of_the_ring_is_dropped(
@@ -102,7 +102,7 @@ def test_it_says_that_a_change_of_the_ring_is_dropped(
     assert "the change of the ring that was under way or staged is dropped" in (
         capsys.readouterr().err
     )
-    assert unsafe_recovery.look(tmp_path / "n1").layout.staged == ()
+    assert unsafe_recovery.read_state(tmp_path / "n1").layout.staged == ()
 
 
 def test_a_second_disaster_is_none_that_was_dealt_with(tmp_path: Path) -> None:

@@ -7,7 +7,7 @@ import pytest
 
 from dynakv.cli.server.recovery import run_restore
 from dynakv.core.topology.layout import KeyspaceSettings, Member, NodeId, encode, first_layout
-from dynakv.storage.snapshot.service import Snapshots
+from dynakv.storage.snapshot.service import SnapshotService
 from dynakv.storage.store import Store
 
 ACCEPT = "dynakv-admin recover --accept-loss --node n1"
@@ -20,7 +20,7 @@ def snapshot_of(path: Path, count: int) -> Path:
 
     async def make() -> None:
         store = await Store.open(path, "n1", encode(layout))
-        snapshots = Snapshots(store)
+        snapshots = SnapshotService(store)
         snapshots.begin("s")
         await snapshots.wait()
         await store.close()

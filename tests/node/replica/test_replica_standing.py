@@ -11,7 +11,7 @@ from dynakv.node.messages.client import ErrorResponse, GetRequest
 from dynakv.node.messages.repair import GCFenceRequest, GCWatermarkRequest
 from dynakv.node.messages.replica import ReplicaWriteRequest
 from dynakv.node.state.placement import Placement
-from dynakv.storage.unsafe_recovery import Stored, changed_facts
+from dynakv.storage.unsafe_recovery import DirectoryState, metadata_changes
 from tests.support.cluster import START, Cluster, warmed
 
 GROUPS = 16
@@ -75,8 +75,8 @@ def test_what_only_one_replica_is_left_with_is_read_and_copied_after_a_loss(afte
     cluster.layout = found.layout
     for node in ("n1", "n4"):
         disk = cluster.disks[node]
-        stored = Stored(NodeId(node), 1, found.layout, dict(disk.facts))
-        for name, fact in changed_facts(stored, found).items():
+        stored = DirectoryState(NodeId(node), 1, found.layout, dict(disk.facts))
+        for name, fact in metadata_changes(stored, found).items():
             disk.facts.pop(name, None)
             if fact is not None:
                 disk.facts[name] = fact

@@ -7,7 +7,7 @@ import pytest
 
 from dynakv.core.store.operations import MergeRecords
 from dynakv.errors import StorageError
-from dynakv.storage.snapshot.service import Snapshots
+from dynakv.storage.snapshot.service import SnapshotService
 from dynakv.storage.store import Store
 from tests.storage.snapshot.test_service import finished, verified
 from tests.storage.test_store import puts, with_store
@@ -15,7 +15,7 @@ from tests.storage.test_store import puts, with_store
 
 def test_verification_finds_rows_that_the_index_lacks(tmp_path: Path) -> None:
     async def scenario(store: Store) -> None:
-        snapshots = Snapshots(store)
+        snapshots = SnapshotService(store)
         record = puts(50, 10)
         await store.commit([MergeRecords(1, record.groups, record.records)])
         snapshots.begin("a")

@@ -25,9 +25,9 @@ from dynakv.core.topology.layout import (
 )
 from dynakv.errors import StorageError, UsageError
 from dynakv.storage import schema
-from dynakv.storage.directory import claim
+from dynakv.storage.directory import lock
 from dynakv.storage.snapshot.restore import restore
-from dynakv.storage.snapshot.service import Snapshots
+from dynakv.storage.snapshot.service import SnapshotService
 from dynakv.storage.store import Store
 from tests.storage.test_schema import set_format
 from tests.storage.test_store import put
@@ -63,7 +63,7 @@ def snapshot_of(path: Path, node_id: str = "n1", value: bytes = b"old") -> Path:
             metadata.peer_key(metadata.PEER, "n2"): b"sequence",
         }
         await store.commit([put(b"k", value), PutMetadata(kept), RaiseClockBound(1_000)])
-        snapshots = Snapshots(store)
+        snapshots = SnapshotService(store)
         snapshots.begin("s")
         await snapshots.wait()
 
@@ -85,7 +85,7 @@ def test_a_restored_node_has_the_rows_of_the_snapshot_and_all_its_groups_recover
 
     former = with_store(tmp_path / "d", later)
     done = restore(tmp_path / "d", source)
-    assert (done.node_id, done.rows, done.groups) == ("n1", 1, len(HELD))
+    assert (done.node_id, done.rows, done.recovering_groups) == ("n1", 1, len(HELD))
     assert 0 < len(HELD) < 16
 
     async def look(store: Store) -> None:
@@ -94,13 +94,13 @@ def test_a_restored_node_has_the_rows_of_the_snapshot_and_all_its_groups_recover
 
     store = with_store(tmp_path / "d", look)
     marked = [
-        (k, g) for k, g, _ in metadata.group_entries(store.remembered.metadata, metadata.RECOVERING)
+        (k, g) for k, g, _ in metadata.group_entries(store.persisted.metadata, metadata.RECOVERING)
     ]
     assert sorted(marked) == [(KEYSPACE, group) for group in HELD]
-    assert store.remembered.incarnation == done.incarnation
-    assert store.remembered.incarnation != former.remembered.incarnation
-    assert store.remembered.starts > former.remembered.starts
-    assert not store.remembered.empty
+    assert store.persisted.incarnation == done.incarnation
+    assert store.persisted.incarnation != former.persisted.incarnation
+    assert store.persisted.starts > former.persisted.starts
+    assert not store.persisted.empty
 
 
 def test_what_the_snapshot_says_of_trees_and_peers_is_dropped_and_cuts_stay(
@@ -108,7 +108,7 @@ def test_what_the_snapshot_says_of_trees_and_peers_is_dropped_and_cuts_stay(
 ) -> None:
     source = snapshot_of(tmp_path / "d")
     restore(tmp_path / "d", source)
-    kinds = {n.split("/")[0] for n in with_store(tmp_path / "d", _nothing).remembered.metadata}
+    kinds = {n.split("/")[0] for n in with_store(tmp_path / "d", _nothing).persisted.metadata}
     assert kinds == {metadata.GC_STATE, metadata.RECOVERING, metadata.RESTORED}
 
 
@@ -133,14 +133,14 @@ def test_the_clock_goes_on_above_snapshot_old_directory_and_wall_clock(
 
         asyncio.run(killed())
     restore(tmp_path / "d", source)
-    assert with_store(tmp_path / "d", _nothing).remembered.hlc_upper_bound_ms == FAR_MS
+    assert with_store(tmp_path / "d", _nothing).persisted.hlc_upper_bound_ms == FAR_MS
 
 
 def test_the_clock_is_above_the_wall_clock_where_nothing_old_can_be_read(tmp_path: Path) -> None:
     source = snapshot_of(tmp_path / "d")
     restore(tmp_path / "elsewhere", source)
     store = with_store(tmp_path / "elsewhere", _nothing)
-    assert store.remembered.hlc_upper_bound_ms > 1_700_000_000_000
+    assert store.persisted.hlc_upper_bound_ms > 1_700_000_000_000
 
 
 def test_the_old_database_is_kept_with_its_log_unless_it_is_to_go(tmp_path: Path) -> None:
@@ -153,7 +153,7 @@ def test_the_old_database_is_kept_with_its_log_unless_it_is_to_go(tmp_path: Path
         await store.close()
 
     asyncio.run(killed())
-    kept = restore(tmp_path / "d", source).kept
+    kept = restore(tmp_path / "d", source).old_database
     assert kept is not None
     assert kept.parent == tmp_path / "d"
 
@@ -162,7 +162,7 @@ def test_the_old_database_is_kept_with_its_log_unless_it_is_to_go(tmp_path: Path
         assert row is not None
 
     with_store(kept, look)
-    assert restore(tmp_path / "d", source, discard=True).kept is None
+    assert restore(tmp_path / "d", source, discard=True).old_database is None
     assert [p.name for p in (tmp_path / "d").glob("dynakv.db.replaced-*")] == [kept.name]
 
 
@@ -177,7 +177,7 @@ def test_a_directory_that_lost_its_database_starts_only_after_a_restore(tmp_path
 
 def test_no_node_starts_on_a_directory_whose_restore_was_interrupted(tmp_path: Path) -> None:
     source = snapshot_of(tmp_path / "d")
-    kept = restore(tmp_path / "d", source).kept
+    kept = restore(tmp_path / "d", source).old_database
     assert kept is not None
     (tmp_path / "d" / "dynakv.db").unlink()
     with pytest.raises(StorageError, match="a restore was interrupted; repeat it"):
@@ -225,8 +225,8 @@ def test_a_restore_that_is_killed_leaves_everything_or_what_no_node_starts_on(
             restore(directory, other)
         restore(directory, source)
         store = with_store(directory, _nothing)
-        assert decode(store.remembered.layout) == layout
-        assert store.remembered.hlc_upper_bound_ms >= FAR_MS
+        assert decode(store.persisted.layout) == layout
+        assert store.persisted.hlc_upper_bound_ms >= FAR_MS
         assert not [*directory.glob("dynakv.db.unfinished*")]
 
 
@@ -259,7 +259,7 @@ def test_a_damaged_database_can_be_replaced(tmp_path: Path) -> None:
 
 def test_a_directory_in_use_is_refused(tmp_path: Path) -> None:
     source = snapshot_of(tmp_path / "d")
-    held = claim(tmp_path / "d", make=False)
+    held = lock(tmp_path / "d", create=False)
     try:
         with pytest.raises(StorageError, match="is in use by process"):
             restore(tmp_path / "d", source)
@@ -294,11 +294,11 @@ def test_a_snapshot_of_an_older_format_is_rejected(tmp_path: Path) -> None:
 
 def test_a_restore_says_how_many_records_are_damaged(tmp_path: Path) -> None:
     source = snapshot_of(tmp_path / "d", value=b"large" * 20_000)  # most pages hold nothing else
-    assert restore(tmp_path / "whole", source).damaged == 0
+    assert restore(tmp_path / "whole", source).corrupt_rows == 0
     content = source.read_bytes()
     half = content.index(b"large", len(content) // 2)
     source.write_bytes(content[:half] + b"wrong" + content[half + 5 :])
-    assert restore(tmp_path / "d", source).damaged == 1
+    assert restore(tmp_path / "d", source).corrupt_rows == 1
 
 
 def test_what_is_no_snapshot_is_refused_in_words(tmp_path: Path) -> None:
@@ -343,7 +343,7 @@ def test_the_newer_layout_of_snapshot_and_old_directory_is_kept_and_all_its_grou
         store = await Store.open(tmp_path / "d", "n1", encode(LAYOUT))
         await store.commit([PutMetadata({metadata.LAYOUT: encode(layout)})])
         if where == "write-ahead log":
-            await store._settled()
+            await store._flush()
         if where != "database":
             store.fail(OSError("killed"))
         await store.close()
@@ -351,9 +351,9 @@ def test_the_newer_layout_of_snapshot_and_old_directory_is_kept_and_all_its_grou
     asyncio.run(adopted())
     restore(tmp_path / "d", source)
     store = with_store(tmp_path / "d", _nothing)
-    assert decode(store.remembered.layout) == layout
+    assert decode(store.persisted.layout) == layout
     marked = {
-        k for k, _, _ in metadata.group_entries(store.remembered.metadata, metadata.RECOVERING)
+        k for k, _, _ in metadata.group_entries(store.persisted.metadata, metadata.RECOVERING)
     }
     assert marked == {int(keyspace.keyspace_id) for keyspace in layout.keyspaces}
 
@@ -374,7 +374,7 @@ def test_groups_that_the_node_left_since_the_snapshot_are_marked_so_that_their_r
 
     with_store(tmp_path / "d", adopted)
     restore(tmp_path / "d", source)
-    known = with_store(tmp_path / "d", _nothing).remembered.metadata
+    known = with_store(tmp_path / "d", _nothing).persisted.metadata
     # Perhaps the node was recovering when the snapshot was made: it vouches for none of these rows.
     assert list(metadata.group_entries(known, metadata.FORMER_GROUP)) == [
         (KEYSPACE, gone, metadata.WAS_RECOVERING)
@@ -387,17 +387,17 @@ def test_a_snapshot_whose_old_disk_is_lost_brings_its_own_layout(tmp_path: Path)
 
     async def scenario(store: Store) -> None:
         await store.commit([PutMetadata({metadata.LAYOUT: encode(layout)})])
-        snapshots = Snapshots(store)
+        snapshots = SnapshotService(store)
         snapshots.begin("s")
         await snapshots.wait()
 
     with_store(tmp_path / "d", scenario)
     restore(tmp_path / "new", tmp_path / "d" / "snapshots" / "s.db")
     store = with_store(tmp_path / "new", _nothing)
-    assert decode(store.remembered.layout) == layout
-    assert store.remembered.metadata[metadata.RESTORED]
+    assert decode(store.persisted.layout) == layout
+    assert store.persisted.metadata[metadata.RESTORED]
     groups = {
-        (k, g) for k, g, _ in metadata.group_entries(store.remembered.metadata, metadata.RECOVERING)
+        (k, g) for k, g, _ in metadata.group_entries(store.persisted.metadata, metadata.RECOVERING)
     }
     assert {g for k, g in groups if k == 77} <= set(range(4))
     assert {k for k, _ in groups} == {KEYSPACE, 77}
@@ -413,9 +413,9 @@ def test_a_copy_that_does_not_reach_the_disk_whole_replaces_nothing(
         raise sqlite3.OperationalError("disk I/O error")
 
     with monkeypatch.context() as patched:
-        patched.setattr(schema, "check_point", fails)
+        patched.setattr(schema, "checkpoint", fails)
         with pytest.raises(StorageError, match="restore failed: disk I/O error"):
             restore(tmp_path / "d", source)
     assert not [*tmp_path.glob("d/*replaced*")]
-    known = with_store(tmp_path / "d", _nothing).remembered.metadata
+    known = with_store(tmp_path / "d", _nothing).persisted.metadata
     assert not [*metadata.group_entries(known, metadata.RECOVERING)]

@@ -12,13 +12,13 @@ from dynakv.core.store.operations import PutMetadata
 from dynakv.errors import RefusedError, StorageError, UsageError
 from dynakv.node.status import SnapshotState, SnapshotStatus
 from dynakv.storage.snapshot import reader
-from dynakv.storage.snapshot.service import Snapshots
-from dynakv.storage.snapshot.writer import Costs
+from dynakv.storage.snapshot.service import SnapshotService
+from dynakv.storage.snapshot.writer import SnapshotOptions
 from dynakv.storage.store import Store
 from tests.storage.test_store import put, puts, with_store
 
 
-async def finished(snapshots: Snapshots) -> SnapshotStatus:
+async def finished(snapshots: SnapshotService) -> SnapshotStatus:
     """Return the snapshot that is being made, once it is not any more."""
     await snapshots.wait()
     return (await snapshots.listed())[-1]
@@ -26,7 +26,7 @@ async def finished(snapshots: Snapshots) -> SnapshotStatus:
 
 def verified(path: Path) -> int:
     """Return how many records a snapshot holds, after reading it back."""
-    connection = reader.opened(path)
+    connection = reader.open_snapshot(path)
     try:
         return reader.verify(connection, path)
     finally:
@@ -59,7 +59,7 @@ def test_a_snapshot_holds_what_was_committed_when_it_began_and_no_part_of_later_
     tmp_path: Path,
 ) -> None:
     async def scenario(store: Store) -> None:
-        snapshots = Snapshots(store)
+        snapshots = SnapshotService(store)
         await store.commit([puts(500, 2_000), PutMetadata({"gc_state/1/0": b"fact"})])
         begun = snapshots.begin("one")
         assert begun.state is SnapshotState.RUNNING
@@ -88,7 +88,7 @@ def test_a_snapshot_holds_what_was_committed_when_it_began_and_no_part_of_later_
 
 def test_one_snapshot_is_made_at_a_time_and_names_are_given_once(tmp_path: Path) -> None:
     async def scenario(store: Store) -> None:
-        snapshots = Snapshots(store)
+        snapshots = SnapshotService(store)
         await store.commit([puts(10, 10)])
         snapshots.begin("a")
         with pytest.raises(RefusedError, match="snapshot 'a' is being made: one at a time"):
@@ -106,7 +106,7 @@ def test_one_snapshot_is_made_at_a_time_and_names_are_given_once(tmp_path: Path)
 @pytest.mark.parametrize("name", ["../a", ".a", "a/b", "a b", "x" * 65, "ü"])
 def test_a_name_that_could_leave_the_folder_is_refused(tmp_path: Path, name: str) -> None:
     async def scenario(store: Store) -> None:
-        snapshots = Snapshots(store)
+        snapshots = SnapshotService(store)
         with pytest.raises(UsageError, match="must be 1 to 64 letters, digits"):
             snapshots.begin(name)
         with pytest.raises(UsageError, match="must be 1 to 64 letters, digits"):
@@ -117,12 +117,12 @@ def test_a_name_that_could_leave_the_folder_is_refused(tmp_path: Path, name: str
 
 def test_the_writer_does_not_wait_for_the_reader_of_a_snapshot(tmp_path: Path) -> None:
     async def scenario(store: Store) -> None:
-        snapshots = Snapshots(store)
+        snapshots = SnapshotService(store)
         await store.commit([puts(10, 10)])
         snapshots.begin("a")
-        assert store._writer.beside_long_reader
+        assert store._writer.long_read_running
         await finished(snapshots)
-        assert not store._writer.beside_long_reader
+        assert not store._writer.long_read_running
 
     with_store(tmp_path, scenario)
 
@@ -131,7 +131,7 @@ def test_what_an_interrupted_snapshot_left_behind_is_no_snapshot_and_goes_with_t
     tmp_path: Path,
 ) -> None:
     async def scenario(store: Store) -> None:
-        snapshots = Snapshots(store)
+        snapshots = SnapshotService(store)
         folder = tmp_path / "snapshots"
         folder.mkdir()
         (folder / "old.db.unfinished").write_bytes(b"half")
@@ -145,7 +145,7 @@ def test_what_an_interrupted_snapshot_left_behind_is_no_snapshot_and_goes_with_t
 
 def test_stopping_gives_up_what_is_being_made(tmp_path: Path) -> None:
     async def scenario(store: Store) -> None:
-        snapshots = Snapshots(store)
+        snapshots = SnapshotService(store)
         for i in range(10):
             await store.commit([puts(500, 4_000, time=(1 << 58) + i)])
         snapshots.begin("a")
@@ -157,7 +157,7 @@ def test_stopping_gives_up_what_is_being_made(tmp_path: Path) -> None:
 
 def test_a_deleted_snapshot_is_gone_and_an_unknown_one_is_named(tmp_path: Path) -> None:
     async def scenario(store: Store) -> None:
-        snapshots = Snapshots(store)
+        snapshots = SnapshotService(store)
         snapshots.begin("a")
         await finished(snapshots)
         await snapshots.delete("a")
@@ -170,7 +170,7 @@ def test_a_deleted_snapshot_is_gone_and_an_unknown_one_is_named(tmp_path: Path) 
 
 def test_a_damaged_snapshot_is_listed_as_such(tmp_path: Path) -> None:
     async def scenario(store: Store) -> None:
-        snapshots = Snapshots(store)
+        snapshots = SnapshotService(store)
         snapshots.begin("a")
         await finished(snapshots)
         (tmp_path / "snapshots" / "a.db").write_bytes(b"nothing")
@@ -183,7 +183,7 @@ def test_a_damaged_snapshot_is_listed_as_such(tmp_path: Path) -> None:
 
 def test_no_snapshot_begins_where_the_disk_has_no_room(tmp_path: Path) -> None:
     async def scenario(store: Store) -> None:
-        snapshots = Snapshots(store, costs=Costs(reserve=lambda whole: whole))
+        snapshots = SnapshotService(store, options=SnapshotOptions(reserve=lambda whole: whole))
         with pytest.raises(RefusedError, match="no room for a snapshot in"):
             snapshots.begin("a")
 
@@ -194,7 +194,7 @@ def test_a_folder_that_hangs_holds_up_nobody_and_says_later_what_is_wrong(tmp_pa
     async def scenario(store: Store) -> None:
         Mount.answers.set()
         folder = Mount(tmp_path / "mount")
-        snapshots = Snapshots(store, folder)
+        snapshots = SnapshotService(store, folder)
         snapshots.begin("a")
         await finished(snapshots)
         Mount.answers.clear()
@@ -215,7 +215,7 @@ def test_a_folder_that_hangs_holds_up_nobody_and_says_later_what_is_wrong(tmp_pa
 def test_a_node_ends_although_the_folder_hangs(tmp_path: Path) -> None:
     async def scenario(store: Store) -> None:
         Mount.answers.clear()
-        snapshots = Snapshots(store, Mount(tmp_path), Costs(stop_ms=20))
+        snapshots = SnapshotService(store, Mount(tmp_path), SnapshotOptions(stop_timeout_ms=20))
         snapshots.begin("a")
         await snapshots.stop()
         assert not Mount.answers.is_set()
@@ -230,7 +230,7 @@ def test_the_bounds_fit_each_other() -> None:
 
 def test_a_complete_snapshot_stays_whatever_its_name_is(tmp_path: Path) -> None:
     async def scenario(store: Store) -> None:
-        snapshots = Snapshots(store)
+        snapshots = SnapshotService(store)
         for name in ("a.unfinished", "b.db.unfinished", "c"):
             snapshots.begin(name)
             await finished(snapshots)

@@ -11,9 +11,9 @@ import pytest
 
 from dynakv.node.status import SnapshotState
 from dynakv.storage import flush, schema
-from dynakv.storage.snapshot.detached import aside
-from dynakv.storage.snapshot.service import Snapshots
-from dynakv.storage.snapshot.writer import Costs
+from dynakv.storage.snapshot.detached import run_detached
+from dynakv.storage.snapshot.service import SnapshotService
+from dynakv.storage.snapshot.writer import SnapshotOptions
 from dynakv.storage.store import Store
 from tests.storage.snapshot.test_service import Mount, finished
 from tests.storage.test_store import put, puts, with_store
@@ -24,7 +24,7 @@ class HangsOnceHeld:
 
     def __init__(self, store: Store) -> None:
         self.database = store.database
-        self.reads_long = store.reads_long
+        self.reads_long = store.set_long_read
         self.held = asyncio.Event()
         self._loop = asyncio.get_running_loop()
         self._store = store
@@ -37,7 +37,7 @@ class HangsOnceHeld:
             self._loop.call_soon_threadsafe(self.held.set)
             job()
 
-        self._store.settle_soon(then, hang)
+        self._store.flush_soon(then, hang)
 
 
 class Endless:
@@ -45,7 +45,7 @@ class Endless:
 
     def __init__(self, folder: Path) -> None:
         self.database = folder / "endless.db"
-        schema.make(self.database, "n1", 1, b"")
+        schema.create_database(self.database, "n1", 1, b"")
         connection = sqlite3.connect(self.database)
         connection.execute("DROP TABLE records")
         connection.execute(
@@ -53,13 +53,13 @@ class Endless:
             "SELECT id FROM n"
         )
         connection.execute("CREATE TABLE records_by_key (id INTEGER)")
-        flush.mark(connection, in_use=True)
+        flush.set_log_in_use(connection, in_use=True)
         connection.commit()
         connection.close()
 
     def settle_soon(self, then: Callable[[], None], job: Callable[[], None] | None = None) -> None:
         assert job is not None
-        aside(job).add_done_callback(lambda _: then())
+        run_detached(job).add_done_callback(lambda _: then())
 
     def reads_long(self, *, reading: bool) -> None:
         pass
@@ -79,7 +79,9 @@ def is_read_back(path: Path) -> bool:
 
 def test_the_end_of_a_node_interrupts_the_reading_back(tmp_path: Path) -> None:
     async def scenario() -> None:
-        snapshots = Snapshots(Endless(tmp_path), tmp_path / "s", Costs(stop_ms=30_000))
+        snapshots = SnapshotService(
+            Endless(tmp_path), tmp_path / "s", SnapshotOptions(stop_timeout_ms=30_000)
+        )
         snapshots.begin("a")
         while not is_read_back(tmp_path / "s" / "a.db.unfinished"):
             assert snapshots.running()
@@ -99,7 +101,9 @@ def test_a_snapshot_that_lets_the_log_grow_too_far_is_given_up_and_the_store_goe
         # Large enough that it is not done before the first look.
         for i in range(25):
             await store.commit([puts(500, 4_000, time=(1 << 58) + i)])
-        snapshots = Snapshots(store, costs=Costs(wal_bytes_max=-1, watch_ms=0))
+        snapshots = SnapshotService(
+            store, options=SnapshotOptions(wal_bytes_max=-1, check_interval_ms=0)
+        )
         snapshots.begin("a")
         failed = await finished(snapshots)
         assert failed.state is SnapshotState.FAILED
@@ -114,7 +118,9 @@ def test_the_writer_does_not_wait_for_a_folder_that_hangs(tmp_path: Path) -> Non
     async def scenario(store: Store) -> None:
         Mount.answers.set()
         source = HangsOnceHeld(store)
-        snapshots = Snapshots(source, Mount(tmp_path), Costs(held_ms=20))
+        snapshots = SnapshotService(
+            source, Mount(tmp_path), SnapshotOptions(writer_pause_ms_max=20)
+        )
         await store.commit([put(b"k", b"v")])
         snapshots.begin("a")
         await source.held.wait()
@@ -137,7 +143,7 @@ def test_no_snapshot_is_made_of_a_store_that_failed(
 
     async def scenario(store: Store) -> None:
         await store.commit([puts(10, 10)])
-        snapshots = Snapshots(store)
+        snapshots = SnapshotService(store)
         with monkeypatch.context() as patched:
             patched.setattr(os, "fdatasync", fails)
             snapshots.begin("one")
