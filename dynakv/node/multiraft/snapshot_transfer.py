@@ -128,14 +128,17 @@ class RaftReceiving:
     """At most one snapshot per group at a time."""
 
     def __init__(self, ctx: Context, consensus: Consensus) -> None:
-        """Receive for the node of this context."""
+        """Create the receiver. It does nothing until `start` is called."""
         self._ctx = ctx
         self._consensus = consensus
         self._clearing = RaftClearing(ctx)
         self._under_way: dict[Where, _Receiving] = {}
-        consensus.on_snapshot = self._offered
-        consensus.on_installed = self._installed
-        consensus.on_loaded = self._remove_unused
+
+    def start(self) -> None:
+        """Register with the Raft host, which reports snapshot announcements and loaded groups."""
+        self._consensus.on_snapshot = self._offered
+        self._consensus.on_installed = self._installed
+        self._consensus.on_loaded = self._remove_unused
 
     def _offered(self, sender: str, group: Group, message: Message) -> None:
         """Begin to fetch, unless that snapshot is under way or nobody needs it."""

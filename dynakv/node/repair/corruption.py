@@ -39,9 +39,13 @@ class Healer:
     """Reads damaged keys of this node when they may be healed."""
 
     def __init__(self, ctx: Context, replica: Replica) -> None:
-        """Look now and then."""
+        """Create the repair. It does nothing until `start` is called."""
         self._ctx = ctx
         self._replica = replica
+
+    def start(self) -> None:
+        """Start checking periodically for corrupt rows that can be repaired."""
+        ctx = self._ctx
         ctx.runtime.call_at(ctx.runtime.now.mono_ms + self._pause_ms(), self._look)
 
     def _pause_ms(self) -> int:

@@ -187,10 +187,14 @@ class RecoveryTask:
     """The task of one node: begun with the first group that recovers, ended after the last."""
 
     def __init__(self, ctx: Context) -> None:
-        """Begin to look."""
+        """Create the progress report. It does nothing until `start` is called."""
         self._ctx = ctx
         self._task: Task | None = None
         self._left: dict[tuple[int, int], None] = {}
+
+    def start(self) -> None:
+        """Start checking periodically which groups are still recovering."""
+        ctx = self._ctx
         ctx.runtime.call_at(ctx.runtime.now.mono_ms, self._look)
 
     def _look(self) -> None:

@@ -48,8 +48,18 @@ class Handover:
     """Empties the groups that this node has left, one at a time."""
 
     def __init__(self, ctx: Context) -> None:
-        """Go on with what a former life had not given away."""
+        """Create the handoff. It does nothing until `start` is called."""
         self._ctx = ctx
+        self._held = dict.fromkeys(ctx.topology.leaderless_groups())
+        self._busy = False
+        # The last key looked at of a group; absent: its look begins, and has found nothing yet.
+        self._after: dict[_Where, bytes] = {}
+        self._failures = 0  # so that another replica is asked after one that takes nothing
+        self._task: Task | None = None
+
+    def start(self) -> None:
+        """Resume the handoffs that an earlier run did not finish, and watch for new layouts."""
+        ctx = self._ctx
         for keyspace, group, fact in metadata.group_entries(
             ctx.store.persisted.metadata, metadata.FORMER_GROUP
         ):
@@ -57,12 +67,6 @@ class Handover:
                 ctx.store.former_groups.pending[keyspace, group] = (
                     fact  # of the others see `node/multiraft/membership.py`
                 )
-        self._held = dict.fromkeys(ctx.topology.leaderless_groups())
-        self._busy = False
-        # The last key looked at of a group; absent: its look begins, and has found nothing yet.
-        self._after: dict[_Where, bytes] = {}
-        self._failures = 0  # so that another replica is asked after one that takes nothing
-        self._task: Task | None = None
         ctx.topology.subscribe(self._follow)
         self._next()
 

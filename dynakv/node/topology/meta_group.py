@@ -235,13 +235,16 @@ class Refounding:
     """Looks now and then whether the meta group is lost for good."""
 
     def __init__(self, ctx: Context, raft: Raft, layouts: Layouts) -> None:
-        """Look after the meta group of the layout in force."""
+        """Create the check. It does nothing until `start` is called."""
         self._ctx = ctx
         self._raft = raft
         self._layouts = layouts
         self._before: dict[NodeId, int] = {}  # what was said the last time
         self._said: dict[NodeId, int] = {}
         self._out = 0
+
+    def start(self) -> None:
+        """Start checking periodically whether the meta group must be re-bootstrapped."""
         self._later()
 
     def _later(self) -> None:
