@@ -359,7 +359,9 @@ class Node:
 
     def member_views(self) -> dict[str, MemberView]:
         """Return this node's view of every member, including itself, by node ID."""
-        return build_member_views(self._ctx, self.gossip_states())
+        return build_member_views(
+            self._ctx.peers, self._ctx.clock, self._ctx.config, self.gossip_states()
+        )
 
     def gossip_states(self) -> dict[str, Liveness]:
         """Return the gossip state of each peer. The result is empty if gossip is disabled."""
@@ -367,7 +369,7 @@ class Node:
 
     def raft_status(self) -> list[RaftStatus]:
         """Return what the node knows of its Raft groups."""
-        return build_raft_status(self._ctx, self.raft.consensus)
+        return build_raft_status(self._ctx.topology, self.raft.consensus)
 
     def take_leadership(self, keyspace_id: int, group: int, now: Now) -> str:
         """Ask for the leadership of a Raft group; return why that is not possible, or nothing."""

@@ -18,8 +18,14 @@ from dynakv.node.hints.store import HintFigures
 from dynakv.node.multiraft.group import Group
 from dynakv.node.multiraft.host import Consensus
 from dynakv.node.repair.tombstone_gc import Collection
+from dynakv.node.state.clock import Clock
+from dynakv.node.state.config import NodeConfig
 from dynakv.node.state.context import Context
 from dynakv.node.state.metrics import Metrics
+from dynakv.node.state.peers import Peers
+from dynakv.node.state.runtime import Runtime
+from dynakv.node.state.tasks import Tasks
+from dynakv.node.state.topology import Topology
 
 
 class PeerStatus(Struct, frozen=True):
@@ -160,34 +166,36 @@ def build_node_status(
             if keyspace in ctx.topology.by_id
         },
         gc_waits_for=dict(sorted(waits_for.items())),
-        exchanges=_rounds(ctx),
+        exchanges=_rounds(ctx.runtime, ctx.topology, ctx.tasks),
         tree_drifts=ctx.store.trees.drifts,
         downtime_ms_max=ctx.config.downtime_ms_max,
         shared_settings=ctx.config.shared_settings,
     )
 
 
-def build_member_views(ctx: Context, gossip: Mapping[str, Liveness]) -> dict[str, MemberView]:
+def build_member_views(
+    peers: Peers, clock: Clock, config: NodeConfig, gossip: Mapping[str, Liveness]
+) -> dict[str, MemberView]:
     """Return this node's view of every member. `gossip` holds the gossip states of the peers."""
-    views = {str(ctx.node_id): MemberView(True, ctx.config.client_address, 0, Liveness.ALIVE)}
-    for peer in ctx.peers.ids:
+    views = {str(config.node_id): MemberView(True, config.client_address, 0, Liveness.ALIVE)}
+    for peer in peers.ids:
         views[peer] = MemberView(
-            ctx.peers.is_up(peer),
-            ctx.peers[peer].client_address,
-            ctx.clock.monitor.peer_offset_ms(peer),
+            peers.is_up(peer),
+            peers[peer].client_address,
+            clock.monitor.peer_offset_ms(peer),
             gossip.get(peer, Liveness.ALIVE),
         )
     return views
 
 
-def _rounds(ctx: Context) -> list[ExchangeStatus]:
-    now_ms = ctx.runtime.now.mono_ms
+def _rounds(runtime: Runtime, topology: Topology, tasks: Tasks) -> list[ExchangeStatus]:
+    now_ms = runtime.now.mono_ms
     found = [
         ExchangeStatus(
-            ctx.topology.by_id[keyspace].name, peer, now_ms - last.ended_ms, last.duration_ms
+            topology.by_id[keyspace].name, peer, now_ms - last.ended_ms, last.duration_ms
         )
-        for (keyspace, peer), last in ctx.tasks.last_exchanges.items()
-        if keyspace in ctx.topology.by_id
+        for (keyspace, peer), last in tasks.last_exchanges.items()
+        if keyspace in topology.by_id
     ]
     return sorted(found, key=lambda figures: (figures.keyspace, figures.node_id))
 
@@ -219,7 +227,7 @@ class RaftStatus(Struct, frozen=True):
     reason: str = ""  # it takes part in nothing, or is on its way back from that
 
 
-def build_raft_status(ctx: Context, consensus: Consensus) -> list[RaftStatus]:
+def build_raft_status(topology: Topology, consensus: Consensus) -> list[RaftStatus]:
     """Return the figures of every group, sorted by keyspace and group."""
     figures = []
     for (keyspace, number), group in consensus.groups.items():
@@ -227,7 +235,7 @@ def build_raft_status(ctx: Context, consensus: Consensus) -> list[RaftStatus]:
         log = member.log
         figures.append(
             RaftStatus(
-                ctx.topology.by_id[keyspace].name,
+                topology.by_id[keyspace].name,
                 number,
                 member.role.value.lower(),
                 member.term,
@@ -243,8 +251,8 @@ def build_raft_status(ctx: Context, consensus: Consensus) -> list[RaftStatus]:
             )
         )
     for (keyspace, number), why in consensus.stopped.items():
-        if keyspace in ctx.topology.by_id and (keyspace, number) not in consensus.groups:
-            name = ctx.topology.by_id[keyspace].name
+        if keyspace in topology.by_id and (keyspace, number) not in consensus.groups:
+            name = topology.by_id[keyspace].name
             figures.append(_stopped(name, number, why))
     return sorted(figures, key=lambda one: (one.keyspace, one.group))
 

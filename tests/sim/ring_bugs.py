@@ -20,9 +20,9 @@ from tests.sim.bugs import patched
 Bug = Callable[[], AbstractContextManager[None]]
 
 
-def _any_epoch(ctx: Any, keyspace: int, epoch: int, reply: Any, *, exact: bool = False) -> Any:
+def _any_epoch(topology: Any, keyspace: int, epoch: int, reply: Any, *, exact: bool = False) -> Any:
     del epoch, exact
-    found = ctx.topology.by_id.get(keyspace)
+    found = topology.by_id.get(keyspace)
     if found is None:
         reply(PeerFailure(FailureReason.UNKNOWN_KEYSPACE))
     return found

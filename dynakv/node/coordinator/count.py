@@ -23,7 +23,7 @@ from dynakv.node.state.context import Context
 
 def count_groups(ctx: Context, message: ReplicaCountRequest, reply: Reply) -> None:
     """Reply what this replica counts on its disk."""
-    placement = placement_for(ctx, message.keyspace, message.epoch, reply)
+    placement = placement_for(ctx.topology, message.keyspace, message.epoch, reply)
     if placement is None:
         return
     keyspace = placement.keyspace_id

@@ -41,7 +41,7 @@ class ExpireBatch:
         self._placement = ctx.topology.by_name[expire.keyspace]
         self._wanted = wanted
         self._deadline_ms = deadline_ms
-        self._callers = ResponseRouter(ctx)
+        self._callers = ResponseRouter(ctx.runtime, ctx.metrics)
         self._callers.add(call, len(expire.keys))
         self._first_time = 0
 

@@ -37,7 +37,7 @@ class GetBatch:
         self._placement = ctx.topology.by_name[first.keyspace]
         self._wanted = wanted
         self._deadline_ms = deadline_ms
-        self._callers = ResponseRouter(ctx)
+        self._callers = ResponseRouter(ctx.runtime, ctx.metrics)
         self._keys: list[bytes] = []
 
     @property
@@ -54,7 +54,10 @@ class GetBatch:
         """Read the entries."""
         if not self._ctx.clock.monitor.in_sync:
             self._ctx.metrics.clock_refusals += 1
-            self._callers.fail_all(ErrorKind.UNAVAILABLE, describe_clock_problem(self._ctx))
+            self._callers.fail_all(
+                ErrorKind.UNAVAILABLE,
+                describe_clock_problem(self._ctx.peers, self._ctx.clock, self._ctx.config),
+            )
             return
         self._ctx.metrics.gets += len(self._keys)
         read(

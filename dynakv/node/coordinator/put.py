@@ -66,7 +66,7 @@ class PutBatch:
         self._deadline_ms = deadline_ms
         self._previous = first.previous
         self._counts = first.existence_only
-        self._callers = ResponseRouter(ctx)
+        self._callers = ResponseRouter(ctx.runtime, ctx.metrics)
         self._keys: list[bytes] = []
         self._values: list[bytes | None] = []
         self._ttls_ms: list[int] | None = None if first.ttls_ms is None else []

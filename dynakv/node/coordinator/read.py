@@ -116,7 +116,7 @@ class QuorumRead:
         self._placement = placement
         self._needed = max(r, holders)
         self._deadline_ms = deadline_ms
-        self._patient_until_ms = patient_until_ms(ctx, deadline_ms)
+        self._patient_until_ms = patient_until_ms(ctx.runtime, deadline_ms)
         self._found = found
         self._failed = failed
         self._findings = Findings(keys)

@@ -3,6 +3,7 @@
 from dynakv import limits
 from dynakv.core.topology.layout import NodeId
 from dynakv.node.state.context import Context
+from dynakv.node.state.runtime import Runtime
 
 
 def by_preference(ctx: Context, replicas: tuple[NodeId, ...]) -> list[NodeId]:
@@ -19,10 +20,10 @@ def by_preference(ctx: Context, replicas: tuple[NodeId, ...]) -> list[NodeId]:
     return [r for _, _, r in sorted(zip(ranks, range(len(ranks)), rotated, strict=True))]
 
 
-def patient_until_ms(ctx: Context, deadline_ms: int) -> int:
+def patient_until_ms(runtime: Runtime, deadline_ms: int) -> int:
     """Return when an operation that begins now asks all replicas, whatever that costs.
 
     A peer can be silent and yet answer heartbeats: then it is up, and nothing reports a failure.
     """
-    now_ms = ctx.runtime.now.mono_ms
+    now_ms = runtime.now.mono_ms
     return now_ms + (deadline_ms - now_ms) // limits.coordinator.READ_ALL_DIVISOR

@@ -81,7 +81,9 @@ class QuorumScan:
         ctx, quorums_of = self._ctx, self._placement.quorums_of
         if not ctx.clock.monitor.in_sync:
             ctx.metrics.clock_refusals += 1
-            self._refuse(ErrorKind.UNAVAILABLE, describe_clock_problem(ctx))
+            self._refuse(
+                ErrorKind.UNAVAILABLE, describe_clock_problem(ctx.peers, ctx.clock, ctx.config)
+            )
             return
         asked: dict[NodeId, list[int]] = {}
         named = self._message.groups
@@ -99,7 +101,7 @@ class QuorumScan:
             self._finish()
             return
         ctx.runtime.call_at(self._deadline_ms, self._expire)
-        ctx.runtime.call_at(patient_until_ms(ctx, self._deadline_ms), self._hedge)
+        ctx.runtime.call_at(patient_until_ms(ctx.runtime, self._deadline_ms), self._hedge)
         for replica in sorted(asked, key=lambda replica: replica == ctx.node_id):
             self._ask(replica, asked[replica])
 

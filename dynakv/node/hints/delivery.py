@@ -300,5 +300,5 @@ class HintDelivery:
         self._ctx.metrics.corrupt_rows += len(keys)
         self._hand_over(run, keys)
         groups = run.placement.groups_of(keys)
-        drop_damaged(self._ctx, run.shelf.hidden, groups, keys)
+        drop_damaged(self._ctx.runtime, run.shelf.hidden, groups, keys)
         run.groups_left.update(dict.fromkeys(groups))

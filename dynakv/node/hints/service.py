@@ -42,7 +42,7 @@ class Hints:
         """Begin with whatever former lives left on disk, which is counted at once."""
         self._ctx = ctx
         self._delivery = HintDelivery(ctx)
-        self._clearing = HintClearing(ctx)
+        self._clearing = HintClearing(ctx.runtime, ctx.config)
         self._targets = {peer: Target(peer) for peer in ctx.peers.ids}
         self._shelves: dict[_Key, Shelf] = {}
         self._uncounted: dict[_Key, None] = {}

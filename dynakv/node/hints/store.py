@@ -34,7 +34,8 @@ from dynakv.core.store.operations import (
 from dynakv.core.topology.layout import NodeId
 from dynakv.node.messages.effects import STORE
 from dynakv.node.replica.purge import _ignored, drop_damaged
-from dynakv.node.state.context import Context
+from dynakv.node.state.config import NodeConfig
+from dynakv.node.state.runtime import Runtime
 from dynakv.node.state.tasks import Task
 
 
@@ -50,9 +51,10 @@ class HintFigures(Struct, frozen=True):
 class HintClearing:
     """Empties hidden keyspaces, one page at a time each."""
 
-    def __init__(self, ctx: Context) -> None:
+    def __init__(self, runtime: Runtime, config: NodeConfig) -> None:
         """Begin with none."""
-        self._ctx = ctx
+        self._runtime = runtime
+        self._config = config
         self._busy: dict[int, None] = {}  # hidden keyspaces that are not empty yet
 
     def clears(self, hidden: int) -> bool:
@@ -70,7 +72,7 @@ class HintClearing:
             assert isinstance(reply, PutMetadataResult)
             self.go_on(hidden, groups_count)
 
-        self._ctx.runtime.send_request(STORE, message, 0, kept)
+        self._runtime.send_request(STORE, message, 0, kept)
 
     def go_on(self, hidden: int, groups_count: int) -> None:
         """Remove what is left of a hidden keyspace that is to be emptied."""
@@ -79,10 +81,9 @@ class HintClearing:
 
     def _group(self, hidden: int, groups_count: int, group: int, after: bytes | None) -> None:
         """Remove the next page of a group, then go on with the next group."""
-        ctx = self._ctx
         if group == groups_count:
             done: dict[str, bytes | None] = {group_key(DROPPED_HINTS, hidden, groups_count): None}
-            ctx.runtime.send_request(STORE, PutMetadata(done), 0, _ignored)
+            self._runtime.send_request(STORE, PutMetadata(done), 0, _ignored)
             del self._busy[hidden]  # what is written from now on comes after that
             return
         scan = scan_for_purge(hidden, group, after)
@@ -95,18 +96,18 @@ class HintClearing:
                 return
             checksums = [row.checksum if isinstance(row, Record) else 0 for row in reply.rows]
             drop = PurgeRecords(hidden, [group] * len(reply.keys), reply.keys, checksums)
-            ctx.runtime.send_request(STORE, drop, 0, partial(dropped, reply))
+            self._runtime.send_request(STORE, drop, 0, partial(dropped, reply))
 
         def dropped(page: ScanRecordsResult, reply: object) -> None:
             assert isinstance(reply, PurgeRecordsResult)
             stayed = [
                 key for key, row in zip(page.keys, reply.rows, strict=True) if row is None
             ]  # damaged
-            drop_damaged(ctx, hidden, [group] * len(stayed), stayed)
+            drop_damaged(self._runtime, hidden, [group] * len(stayed), stayed)
             go_on = partial(self._group, hidden, groups_count, group, page.keys[-1])
-            ctx.runtime.call_at(ctx.runtime.now.mono_ms + ctx.config.hint_pause_ms, go_on)
+            self._runtime.call_at(self._runtime.now.mono_ms + self._config.hint_pause_ms, go_on)
 
-        ctx.runtime.send_request(STORE, scan, 0, read)
+        self._runtime.send_request(STORE, scan, 0, read)
 
 
 def hidden_keyspace(peer: NodeId, keyspace_id: int) -> int:

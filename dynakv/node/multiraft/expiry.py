@@ -103,7 +103,7 @@ class RaftSweep:
                 ctx.store.cache.invalidate(keyspace, key)
             ctx.runtime.send_request(STORE, drop, 0, _ignored)
         if not self._sessions and group.leads:
-            late = late_in(ctx, reply.rows, group.state.time)
+            late = late_in(ctx.clock, reply.rows, group.state.time)
             if late:
                 group.pass_time(make_timestamp(max(late.values())), _ignored)
                 self._consensus.busy(group.where)

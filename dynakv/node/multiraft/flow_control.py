@@ -39,7 +39,11 @@ from dynakv.core.store.disk_space import DiskUsage
 from dynakv.core.topology.layout import NodeId
 from dynakv.node.messages.raft import RaftResult
 from dynakv.node.multiraft.group import Group, Where
+from dynakv.node.state.config import NodeConfig
 from dynakv.node.state.context import Context
+from dynakv.node.state.local_store import LocalStore
+from dynakv.node.state.runtime import Runtime
+from dynakv.node.state.topology import Topology
 
 
 def fair_share(sizes: Sequence[int], together_max: int) -> int:
@@ -125,12 +129,12 @@ def disk_of(ctx: Context, group: Group, node: NodeId) -> DiskUsage:
     return ctx.store.disk_usage if node == ctx.node_id else ctx.peers[node].disk_usage
 
 
-def is_disk_full_for(ctx: Context, keyspace_id: int) -> bool:
+def is_disk_full_for(topology: Topology, store: LocalStore, keyspace_id: int) -> bool:
     """Return whether this node's disk is too full to store more entries of a keyspace.
 
     The meta group may always write, because its decisions can free disk space.
     """
-    return bool(ctx.store.disk_usage) and not ctx.topology.is_meta(keyspace_id)
+    return bool(store.disk_usage) and not topology.is_meta(keyspace_id)
 
 
 def affordable(ctx: Context, group: Group, message: Message) -> Message:
@@ -138,7 +142,7 @@ def affordable(ctx: Context, group: Group, message: Message) -> Message:
 
     So whoever cannot save them still hears its leader.
     """
-    full = message.entries and is_disk_full_for(ctx, group.where[0])
+    full = message.entries and is_disk_full_for(ctx.topology, ctx.store, group.where[0])
     if not full or common_fullness(ctx, group):
         return message
     return structs.replace(message, entries=())
@@ -183,9 +187,10 @@ class RaftWaves:
 
     __slots__ = (
         "_began_ms",
-        "_ctx",
+        "_config",
         "_groups",
         "_left",
+        "_runtime",
         "_typical_ms",
         "_under_way",
         "_until_ms",
@@ -194,10 +199,15 @@ class RaftWaves:
     )
 
     def __init__(
-        self, ctx: Context, groups: Mapping[Where, Group], under_way: Callable[[Group], bool]
+        self,
+        runtime: Runtime,
+        config: NodeConfig,
+        groups: Mapping[Where, Group],
+        under_way: Callable[[Group], bool],
     ) -> None:
         """Begin with nothing under way; `under_way` says it of one group."""
-        self._ctx = ctx
+        self._runtime = runtime
+        self._config = config
         self._groups = groups
         self._under_way = under_way
         self._left: dict[Where, None] = {}  # groups whose part of the last wave is undecided
@@ -217,9 +227,9 @@ class RaftWaves:
                 if where in groups and self._under_way(groups[where])
             }
             if not self._left:
-                took_ms = self._ctx.runtime.now.mono_ms - self._began_ms
+                took_ms = self._runtime.now.mono_ms - self._began_ms
                 self._typical_ms = (3 * self._typical_ms + took_ms) // 4
-        self.open = not self._left or self._ctx.runtime.now.mono_ms >= self._until_ms
+        self.open = not self._left or self._runtime.now.mono_ms >= self._until_ms
         if not self.open or not self._waiting:
             return {}
         waiting, self._waiting = self._waiting, {}
@@ -231,15 +241,15 @@ class RaftWaves:
 
     def leave(self, where: Where) -> None:
         """Take note that a group takes part in this turn's wave."""
-        now_ms = self._ctx.runtime.now.mono_ms
+        now_ms = self._runtime.now.mono_ms
         if not self._left or now_ms >= self._until_ms:
             self._left = {}
-            tick_ms = self._ctx.config.raft_tick_ms
+            tick_ms = self._config.raft_tick_ms
             hold_ms = min(
                 max(2 * self._typical_ms, tick_ms), limits.raft.PROPOSAL_HOLD_TICKS_MAX * tick_ms
             )
             self._began_ms, self._until_ms = now_ms, now_ms + hold_ms
-            self._ctx.runtime.call_at(self._until_ms, _nothing)
+            self._runtime.call_at(self._until_ms, _nothing)
         self._left[where] = None
 
 

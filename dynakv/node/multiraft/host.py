@@ -50,13 +50,19 @@ class Consensus:
         self._leaders: dict[Where, NodeId | None] = {}
         self._busy: dict[Where, None] = {}
         self._awake: dict[Where, None] = {}
-        self._frames = RaftFrames(ctx, self.groups, self.busy, self.end_members)
+        self._frames = RaftFrames(
+            ctx.runtime, ctx.store, ctx.config, self.groups, self.busy, self.end_members
+        )
         self._told_to_sleep: dict[Where, tuple[str, int]] = {}  # in this turn, by whom and its term
         self._ticking = False
         self.loading = RaftLoading(ctx, self._loaded, self._stays_out)
         self._peers = RaftPeers(ctx)
-        self._commands = RaftWaves(ctx, self.groups, lambda group: group.commands_under_way)
-        self._reads = RaftWaves(ctx, self.groups, lambda group: group.reads_under_way)
+        self._commands = RaftWaves(
+            ctx.runtime, ctx.config, self.groups, lambda group: group.commands_under_way
+        )
+        self._reads = RaftWaves(
+            ctx.runtime, ctx.config, self.groups, lambda group: group.reads_under_way
+        )
         self._logs = RaftLogs(ctx, self.groups)
         self._looking = False
         self._balance_at_ms = ctx.runtime.now.mono_ms + ctx.config.raft_balance_ms

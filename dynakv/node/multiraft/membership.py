@@ -66,8 +66,11 @@ from dynakv.node.messages.raft import RaftJoinRequest, RaftJoinResponse, RaftJoi
 from dynakv.node.multiraft.group import Group, Where, context_of
 from dynakv.node.multiraft.host import Consensus
 from dynakv.node.multiraft.snapshot_transfer import RaftClearing
+from dynakv.node.state.config import NodeConfig
 from dynakv.node.state.context import Context
 from dynakv.node.state.placement import Placement
+from dynakv.node.state.runtime import Runtime
+from dynakv.node.state.topology import Topology
 
 _Replicas = tuple[NodeId, ...]
 
@@ -75,14 +78,18 @@ _Replicas = tuple[NodeId, ...]
 class RaftFollowing:
     """Looks at the groups that this node leads, more often while the ring is being changed."""
 
-    def __init__(self, ctx: Context, consensus: Consensus) -> None:
+    def __init__(
+        self, runtime: Runtime, topology: Topology, config: NodeConfig, consensus: Consensus
+    ) -> None:
         """Begin where the layout has Raft groups."""
-        self._ctx = ctx
+        self._runtime = runtime
+        self._topology = topology
+        self._config = config
         self._consensus = consensus
         self._looking = False
         # Term and index of the entries that those who stay have to hold before somebody goes.
         self._marks: dict[Where, tuple[int, int]] = {}
-        ctx.topology.subscribe(self._follow)
+        topology.subscribe(self._follow)
         self._follow()
 
     def settled(self) -> list[Where]:
@@ -95,27 +102,28 @@ class RaftFollowing:
         ]
 
     def _led(self) -> list[tuple[Group, Placement]]:
-        by_id = self._ctx.topology.by_id
+        by_id = self._topology.by_id
         groups = [group for group in self._consensus.groups.values() if group.leads]
         return [(group, by_id[group.where[0]]) for group in groups if group.where[0] in by_id]
 
     def _follow(self) -> None:
-        if not self._looking and _has_groups(self._ctx):
+        if not self._looking and _has_groups(self._topology):
             self._looking = True
             self._later()
 
     def _later(self) -> None:
-        ctx = self._ctx
         # Two looks for each check of the quorum, after which nobody counts as heard for a moment.
         ticks = (
             limits.raft.POLL_TICKS
-            if ctx.topology.layout.change is None
+            if self._topology.layout.change is None
             else limits.raft.RECONCILE_TICKS
         )
-        ctx.runtime.call_at(ctx.runtime.now.mono_ms + ticks * ctx.config.raft_tick_ms, self._look)
+        self._runtime.call_at(
+            self._runtime.now.mono_ms + ticks * self._config.raft_tick_ms, self._look
+        )
 
     def _look(self) -> None:
-        if not _has_groups(self._ctx):
+        if not _has_groups(self._topology):
             self._looking = False
             return
         self._later()
@@ -127,7 +135,7 @@ class RaftFollowing:
                 self._lead(group, placement.replicas[group.where[1]])
 
     def _lead(self, group: Group, replicas: _Replicas) -> None:
-        if self._ctx.node_id not in replicas:
+        if self._config.node_id not in replicas:
             self._consensus.leadership.hand_over(group, replicas)
             return
         leaver = _leaver(group, replicas)
@@ -141,7 +149,7 @@ class RaftFollowing:
         change = ConfChange((ConfChangeSingle(ConfChangeType.REMOVE, leaver),))
         if group.raft.propose_conf_change(change) is None:
             node = group.nodes.get(leaver, NodeId(""))
-            self._ctx.runtime.log_event("raft_member_removed", group=group.where[1], node=node)
+            self._runtime.log_event("raft_member_removed", group=group.where[1], node=node)
 
     def _others_hold(self, group: Group, leaver: MemberId) -> bool:
         """Say whether a majority of those who stay hold an entry made for the purpose."""
@@ -158,8 +166,8 @@ class RaftFollowing:
         return holding >= majority(len(staying))
 
 
-def _has_groups(ctx: Context) -> bool:
-    return any(placement.raft for placement in ctx.topology.by_id.values())
+def _has_groups(topology: Topology) -> bool:
+    return any(placement.raft for placement in topology.by_id.values())
 
 
 def _are(group: Group, replicas: _Replicas) -> bool:
@@ -449,7 +457,7 @@ class RaftLeaving:
             if keyspace in ctx.topology.by_id and ctx.topology.by_id[keyspace].raft
         }
         self._emptying: dict[Where, None] = {}
-        self._mine = _groups_of(ctx)
+        self._mine = _groups_of(ctx.topology)
         self._looking = False
         self._turn = 0  # of the groups that ask without having a reason
         ctx.topology.subscribe(self._follow)
@@ -463,7 +471,7 @@ class RaftLeaving:
         (`node/multiraft/membership.py`).
         """
         ctx = self._ctx
-        mine, before = _groups_of(ctx), self._mine
+        mine, before = _groups_of(ctx.topology), self._mine
         self._mine = mine
         self.left |= {where: None for where in before if where not in mine}
         self.left = {
@@ -474,7 +482,7 @@ class RaftLeaving:
         for keyspace, group in self.left:
             if (keyspace, group) not in self._emptying:
                 self._consensus.loading.load(ctx.topology.by_id[keyspace], [group])
-        if not self._looking and _has_groups(ctx):
+        if not self._looking and _has_groups(ctx.topology):
             self._looking = True
             self._later()
 
@@ -487,7 +495,7 @@ class RaftLeaving:
         )
 
     def _look(self) -> None:
-        if not _has_groups(self._ctx):
+        if not _has_groups(self._ctx.topology):
             self._looking = False
             return
         self._later()
@@ -583,7 +591,7 @@ class RaftLeaving:
             self.left.pop(where, None)
             self._consensus.loading.forget(where)  # not before: nothing may begin in between
             ctx.metrics.groups_handed_off += 1
-            if where in _groups_of(ctx):  # it came back meanwhile
+            if where in _groups_of(ctx.topology):  # it came back meanwhile
                 self._consensus.loading.load(ctx.topology.by_id[where[0]], [where[1]])
 
         ctx.runtime.send_request(
@@ -599,9 +607,9 @@ def _is_out(group: Group) -> bool:
     return group.raft.member.id not in members_of(group.state.membership)
 
 
-def _groups_of(ctx: Context) -> dict[Where, None]:
+def _groups_of(topology: Topology) -> dict[Where, None]:
     return {
         (keyspace, group): None
-        for keyspace, placement in ctx.topology.by_id.items()
+        for keyspace, placement in topology.by_id.items()
         for group in placement.raft_groups
     }

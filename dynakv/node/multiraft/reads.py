@@ -35,6 +35,7 @@ from dynakv.node.messages.effects import STORE
 from dynakv.node.messages.raft import RaftResult, TermAck
 from dynakv.node.multiraft.group import Group, Where
 from dynakv.node.multiraft.host import Consensus
+from dynakv.node.state.clock import Clock
 from dynakv.node.state.context import Context
 
 Found = Callable[[RaftResult, list[Record | None]], None]
@@ -192,7 +193,7 @@ class RaftReads:
         if one.group.broken:  # its rows may have been removed before the last were read
             one.found(RaftResult.UNKNOWN, [])
             return
-        late = {} if one.lags else late_in(self._ctx, rows, one.time)
+        late = {} if one.lags else late_in(self._ctx.clock, rows, one.time)
         if late:
             keys = [one.keys[place] for place in late]
 
@@ -263,7 +264,7 @@ class RaftReads:
         if group.state.generation != before.generation:
             self._scan(group, scan, listed)  # a snapshot has replaced the rows meanwhile
             return
-        late = late_in(self._ctx, reply.rows, before.time)
+        late = late_in(self._ctx.clock, reply.rows, before.time)
         if late:
 
             def passed(verdict: RaftResult) -> None:
@@ -283,11 +284,11 @@ class RaftReads:
         listed(RaftResult.OK, [row for row in records if not is_expired(row, now_ms)], reply.next)
 
 
-def late_in(ctx: Context, rows: Sequence[Row], time: int) -> dict[int, int]:
+def late_in(clock: Clock, rows: Sequence[Row], time: int) -> dict[int, int]:
     """Return by place the deadlines that the clock has passed and the group time `time` has not."""
-    if not ctx.clock.monitor.ever_in_sync:
+    if not clock.monitor.ever_in_sync:
         return {}
-    clock_ms, group_ms = ctx.clock.wall_now_ms(), wall_ms_of(time)
+    clock_ms, group_ms = clock.wall_now_ms(), wall_ms_of(time)
     return {
         place: row.expiry_ms
         for place, row in enumerate(rows)

@@ -63,7 +63,9 @@ from dynakv.node.request.batch_validation import batches_bytes
 from dynakv.node.request.callers import ResponseRouter
 from dynakv.node.request.timestamps import describe_clock_problem
 from dynakv.node.state.context import Context
+from dynakv.node.state.metrics import Metrics
 from dynakv.node.state.placement import Placement
+from dynakv.node.state.runtime import Runtime
 
 # Client, sequence, settled below, issued at, and whether no earlier attempt can have been done.
 RequestId = tuple[int, int, int, int, bool]
@@ -113,7 +115,7 @@ class CommandBatch:
         self._deadline_ms = deadline_ms
         self._part = part
         self._previous = previous
-        self._callers = ResponseRouter(ctx)
+        self._callers = ResponseRouter(ctx.runtime, ctx.metrics)
         self._batches: list[tuple[Operation, ...]] = []
         self._given: list[RequestId] = []  # parallel
         # By its first entry: each command, and all the entries that it does.
@@ -242,7 +244,7 @@ class ReadBatch:
         self._placement = placement
         self._deadline_ms = deadline_ms
         self._max_age_ms = max_age_ms
-        self._callers = ResponseRouter(ctx)
+        self._callers = ResponseRouter(ctx.runtime, ctx.metrics)
         self._keys: list[bytes] = []
 
     @property
@@ -307,7 +309,8 @@ class RaftList:
 
     def __init__(
         self,
-        ctx: Context,
+        runtime: Runtime,
+        metrics: Metrics,
         router: Router,
         reads: RaftReads,
         call: int,
@@ -316,7 +319,8 @@ class RaftList:
         deadline_ms: int,
     ) -> None:
         """Prepare the message that came under `call`."""
-        self._ctx = ctx
+        self._runtime = runtime
+        self._metrics = metrics
         self._router = router
         self._reads = reads
         self._call = call
@@ -369,13 +373,13 @@ class RaftList:
         end = min(self._ends, default=None)
         found = sorted(self._records, key=lambda record: record.key)
         shown = [record for record in found if end is None or record.key <= end]
-        self._ctx.runtime.send_response(self._call, page_of(shown, self._limit, end))
+        self._runtime.send_response(self._call, page_of(shown, self._limit, end))
 
     def _failed(self, entries: list[int], failure: Failure, leader: str) -> None:
         if not self._over:
             self._over = True
-            self._ctx.metrics.failed_entries += 1
-            self._ctx.runtime.send_response(self._call, ErrorResponse(entries, failure, leader))
+            self._metrics.failed_entries += 1
+            self._runtime.send_response(self._call, ErrorResponse(entries, failure, leader))
 
 
 _SOMETHING: Final = make_value_record(b"", b"", 0, 0)  # stands for a value that nobody asked to see
@@ -405,7 +409,14 @@ class RaftRequests:
                 self._get(call, message, placement, deadline_ms)
             case ListRequest():
                 RaftList(
-                    self._ctx, self._router, self._reads, call, message, placement, deadline_ms
+                    self._ctx.runtime,
+                    self._ctx.metrics,
+                    self._router,
+                    self._reads,
+                    call,
+                    message,
+                    placement,
+                    deadline_ms,
                 ).start()
             case CountRequest():  # leaders list, but nobody counts
                 every = list(range(len(placement.replicas)))
@@ -511,7 +522,8 @@ class RaftRequests:
         if not ctx.clock.monitor.in_sync:
             ctx.metrics.clock_refusals += 1
             return Failure(
-                ErrorKind.UNAVAILABLE, f"nothing was done: {describe_clock_problem(ctx)}"
+                ErrorKind.UNAVAILABLE,
+                f"nothing was done: {describe_clock_problem(ctx.peers, ctx.clock, ctx.config)}",
             )
         if not ctx.store.disk_usage.accepts_write(
             deletes_only=all(map(only_deletes_or_reads, batches))

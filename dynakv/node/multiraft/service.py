@@ -42,12 +42,12 @@ class Raft:
         self.consensus.on_leader = self._leader_changed
         self._requests = RaftRequests(ctx, self.router, self.reads)
         self._serving = RaftServing(ctx, self.consensus, self.reads)
-        self._sending = RaftSending(ctx, self.consensus)
+        self._sending = RaftSending(ctx.runtime, ctx.config, self.consensus)
         self._snapshot_receiver = RaftReceiving(ctx, self.consensus)
         self._snapshot_receiver.start()
         self._sweep = RaftSweep(ctx, self.consensus)
         self._joining = RaftJoining(ctx, self.consensus)
-        self._following = RaftFollowing(ctx, self.consensus)
+        self._following = RaftFollowing(ctx.runtime, ctx.topology, ctx.config, self.consensus)
         self._leaving = RaftLeaving(ctx, self.consensus, self._joining)
 
     def _leader_changed(self, where: Where) -> None:

@@ -44,7 +44,9 @@ from dynakv.node.multiraft.group import Group, Where
 from dynakv.node.multiraft.host import Consensus
 from dynakv.node.multiraft.snapshot import Offer
 from dynakv.node.replica.purge import drop_damaged
+from dynakv.node.state.config import NodeConfig
 from dynakv.node.state.context import Context
+from dynakv.node.state.runtime import Runtime
 
 _Place = tuple[int, int]  # hidden keyspace, group
 
@@ -88,7 +90,7 @@ class RaftClearing:
                 # What stayed is damaged: a scan of keys does not tell.
                 pairs = zip(reply.keys, found.rows, strict=True)
                 stayed = [key for key, row in pairs if row is None]
-                drop_damaged(ctx, keyspace, [group] * len(stayed), stayed)
+                drop_damaged(ctx.runtime, keyspace, [group] * len(stayed), stayed)
                 self._go_on(place, reply.next)
 
             ctx.runtime.send_request(
@@ -185,7 +187,7 @@ class RaftReceiving:
     def _fetch(self, receiving: _Receiving) -> None:
         if receiving.over or self._dropped(receiving):
             return
-        if is_disk_full_for(self._ctx, receiving.group.where[0]):
+        if is_disk_full_for(self._ctx.topology, self._ctx.store, receiving.group.where[0]):
             self._give_up(receiving)  # it is offered again
             return
         receiving.fetching = True
@@ -297,9 +299,10 @@ Reply = Callable[[PeerResponse], None]
 class RaftSending:
     """Serves FetchSnapshot."""
 
-    def __init__(self, ctx: Context, consensus: Consensus) -> None:
+    def __init__(self, runtime: Runtime, config: NodeConfig, consensus: Consensus) -> None:
         """Serve for the node of this context."""
-        self._ctx = ctx
+        self._runtime = runtime
+        self._config = config
         self._consensus = consensus
 
     def fetch(self, sender: str, message: SnapshotChunkRequest, reply: Reply) -> None:
@@ -310,7 +313,7 @@ class RaftSending:
         if group is None or member is None or offer is None or offer.index != message.index:
             reply(GONE)
             return
-        offer.used_ms = self._ctx.runtime.now.mono_ms
+        offer.used_ms = self._runtime.now.mono_ms
         if message.chunk != offer.pages:
             # Only the last one can be given again: what it came from may have changed.
             again = offer.last_page if message.chunk == offer.pages - 1 else None
@@ -357,10 +360,10 @@ class RaftSending:
             b"",
             offer.part.read_to,
             None,
-            min(offer.part.rows_max, self._ctx.config.raft_page_rows),
+            min(offer.part.rows_max, self._config.raft_page_rows),
             offer.part.room_bytes,
         )
-        self._ctx.runtime.send_request(STORE, scan, 0, partial(self._have, group, member, offer))
+        self._runtime.send_request(STORE, scan, 0, partial(self._have, group, member, offer))
 
     def _have(self, group: Group, member: MemberId, offer: Offer, found: object) -> None:
         assert isinstance(found, ScanRecordsResult)
@@ -369,7 +372,7 @@ class RaftSending:
         offer.reading = False
         page = offer.take(found)
         if page is None:
-            self._ctx.runtime.log_event("raft_snapshot_damaged", group=group.where[1])
+            self._runtime.log_event("raft_snapshot_damaged", group=group.where[1])
             if group.offers.get(member) is offer:
                 group.end_offer(member, failed=True)
                 self._let_another_lead(group, member)
@@ -382,9 +385,8 @@ class RaftSending:
 
     def _let_another_lead(self, group: Group, needy: MemberId) -> None:
         """Hand a group over, but not again and again: the others may have damaged rows as well."""
-        ctx = self._ctx
-        if ctx.runtime.now.mono_ms >= group.keeps_until_ms:
-            group.keeps_until_ms = ctx.runtime.now.mono_ms + ctx.config.raft_balance_ms
+        if self._runtime.now.mono_ms >= group.keeps_until_ms:
+            group.keeps_until_ms = self._runtime.now.mono_ms + self._config.raft_balance_ms
             others = [node for node in group.nodes.values() if node != group.nodes.get(needy)]
             self._consensus.leadership.hand_over(group, tuple(others))
 

@@ -29,7 +29,10 @@ from dynakv.node.messages.raft import (
     split_into_batches,
 )
 from dynakv.node.multiraft.group import Group, Where
+from dynakv.node.state.config import NodeConfig
 from dynakv.node.state.context import Context
+from dynakv.node.state.local_store import LocalStore
+from dynakv.node.state.runtime import Runtime
 
 Strangers = list[tuple[int, int, MemberId]]
 
@@ -37,17 +40,30 @@ Strangers = list[tuple[int, int, MemberId]]
 class RaftFrames:
     """Gathers messages by the node that has the receiver."""
 
-    __slots__ = ("_busy", "_ctx", "_groups", "_outbox", "_sleeping", "_strangers")
+    __slots__ = (
+        "_busy",
+        "_config",
+        "_groups",
+        "_outbox",
+        "_runtime",
+        "_sleeping",
+        "_store",
+        "_strangers",
+    )
 
     def __init__(
         self,
-        ctx: Context,
+        runtime: Runtime,
+        store: LocalStore,
+        config: NodeConfig,
         groups: Mapping[Where, Group],
         busy: Callable[[Where], None],
         strangers: Callable[[Strangers, str], None],
     ) -> None:
         """Send for these groups; `strangers` gets members that a peer does not know as such."""
-        self._ctx = ctx
+        self._runtime = runtime
+        self._store = store
+        self._config = config
         self._groups = groups
         self._busy = busy
         self._strangers = strangers
@@ -58,13 +74,13 @@ class RaftFrames:
         """Let messages leave with the end of the turn."""
         for message in messages:
             peer = group.nodes.get(message.to)
-            if peer not in (None, self._ctx.node_id):  # who this node was is gone
+            if peer not in (None, self._config.node_id):  # who this node was is gone
                 self._outbox.setdefault(peer, []).append((group.where, message))
 
     def sleep(self, group: Group) -> None:
         """Tell the other members that nothing is going on in their group."""
         for peer in group.nodes.values():
-            if peer != self._ctx.node_id:
+            if peer != self._config.node_id:
                 told = (*group.where, group.raft.member.term)
                 self._sleeping.setdefault(peer, []).append(told)
 
@@ -84,13 +100,12 @@ class RaftFrames:
     def _ask(
         self, peer: NodeId, part: OutgoingMessages, asleep: list[tuple[int, int, int]]
     ) -> None:
-        ctx = self._ctx
         step = RaftBatchRequest(
             [where[0] for where, _ in part],
             [where[1] for where, _ in part],
             [message for _, message in part],
             asleep,
-            ctx.store.persisted.incarnation,
+            self._store.persisted.incarnation,
         )
 
         def stepped(reply: object) -> None:
@@ -99,10 +114,10 @@ class RaftFrames:
             elif isinstance(reply, RaftBatchResponse) and reply.stale_members:
                 self._strangers(reply.stale_members, "its directory was lost")
 
-        election_ms = limits.raft.ELECTION_TICKS * ctx.config.raft_tick_ms
+        election_ms = limits.raft.ELECTION_TICKS * self._config.raft_tick_ms
         # The reply may wait for others to travel with, and so says nothing of the peer's pace.
-        ctx.runtime.send_request(
-            peer, step, ctx.runtime.now.mono_ms + election_ms, stepped, timed=False
+        self._runtime.send_request(
+            peer, step, self._runtime.now.mono_ms + election_ms, stepped, timed=False
         )
 
     def _unreachable(self, part: OutgoingMessages) -> None:

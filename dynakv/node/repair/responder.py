@@ -31,7 +31,7 @@ class Comparer:
 
     def compare(self, message: MerkleCompareRequest, reply: Reply) -> None:
         """Reply which groups differ, with the leaves of the first COMPARED_LEAVES_MAX of them."""
-        placement = placement_for(self._ctx, message.keyspace, message.epoch, reply)
+        placement = placement_for(self._ctx.topology, message.keyspace, message.epoch, reply)
         if placement is None:
             return
         likenesses: list[TreeComparison] = []
@@ -52,7 +52,7 @@ class Comparer:
 
     def scan_leaves(self, message: KeyDigestsRequest, reply: Reply) -> None:
         """Reply with what a page of the group holds in the leaves, as outlines."""
-        placement = placement_for(self._ctx, message.keyspace, message.epoch, reply)
+        placement = placement_for(self._ctx.topology, message.keyspace, message.epoch, reply)
         if placement is None:
             return
         if not placement.replicates(message.group):
@@ -68,7 +68,7 @@ class Comparer:
         def read(answer: object) -> None:
             assert isinstance(answer, ScanRecordsResult)
             records = in_leaves(answer, leaves)
-            records = without_garbage(self._ctx, *where, records)
+            records = without_garbage(self._ctx.store, self._ctx.metrics, *where, records)
             reply(
                 KeyDigestsResponse(
                     records, answer.next, self._ctx.store.gc_watermarks.watermark(*where)

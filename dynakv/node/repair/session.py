@@ -294,7 +294,9 @@ class Session:
         records = in_leaves(reply, self._leaves)
         if self._follow is None:
             keyspace = self._placement.keyspace_id
-            records = without_garbage(self._ctx, keyspace, self._group, records)
+            records = without_garbage(
+                self._ctx.store, self._ctx.metrics, keyspace, self._group, records
+            )
         self._ours.add(records, reply.next)
         self._listed(len(records))
 
@@ -303,7 +305,14 @@ class Session:
         self._theirs.add(reply.records, reply.next)
         self._theirs.floor = reply.watermark
         if reply.watermark < self._floor():
-            tell_floor(self._ctx, self._placement, self._group, self._peer)
+            tell_floor(
+                self._ctx.runtime,
+                self._ctx.store,
+                self._ctx.config,
+                self._placement,
+                self._group,
+                self._peer,
+            )
         self._ctx.store.gc_watermarks.observe_peer_watermark(
             self._placement.keyspace_id, self._group, reply.watermark
         )
@@ -357,7 +366,14 @@ class Session:
             self._pull()
 
         own = list(voids.values())
-        drop(self._ctx, self._placement.keyspace_id, self._group, own, dropped)
+        drop(
+            self._ctx.store,
+            self._ctx.metrics,
+            self._placement.keyspace_id,
+            self._group,
+            own,
+            dropped,
+        )
 
     def _pull(self) -> None:
         if self._voids:

@@ -20,7 +20,9 @@ from dynakv.core.store.operations import MergeRecords, MergeRecordsResult, strip
 from dynakv.node.messages.client import ListResponse
 from dynakv.node.messages.peer import PeerFailure
 from dynakv.node.messages.replica import KeyStatus, ReplicaReadResponse, ReplicaWriteResponse
-from dynakv.node.state.context import Context
+from dynakv.node.state.local_store import LocalStore
+from dynakv.node.state.metrics import Metrics
+from dynakv.node.state.runtime import Runtime
 
 
 def whole(answer: MergeRecordsResult) -> bool:
@@ -144,7 +146,9 @@ _SAVED: Final = ReplicaWriteResponse(None, None)  # all of it, with nothing want
 
 
 def merge(
-    ctx: Context,
+    runtime: Runtime,
+    store: LocalStore,
+    metrics: Metrics,
     message: MergeRecords,
     then: Callable[[ReplicaWriteResponse | PeerFailure], None],
     deadline_ms: int,
@@ -166,46 +170,60 @@ def merge(
         assert asked is not None
         count = len(answer.after)
         done, asked = cut(asked, count)
-        parts.append((count, _follow(ctx, done, answer, previous=previous)))
+        parts.append((count, _follow(runtime, store, metrics, done, answer, previous=previous)))
         if asked is None:
             then(joined(parts))
         return asked
 
-    ctx.store.pending_writes.submit(message, merged, deadline_ms)
+    store.pending_writes.submit(message, merged, deadline_ms)
 
 
-def saw(ctx: Context, keyspace: int, group: int, key: bytes, row: Row) -> None:
+def saw(
+    runtime: Runtime, store: LocalStore, keyspace: int, group: int, key: bytes, row: Row
+) -> None:
     """Take note of damage, and of its end: healed, or misread once.
 
     A tree is without the rows that are known to be damaged, so it is made anew only then.
     """
     damaged = row is CORRUPT
     if damaged:
-        ctx.store.cache.invalidate(keyspace, key)  # also where the cache was not asked
-    if damaged != ctx.store.corrupt_rows.is_corrupt(keyspace, key):
-        ctx.store.trees.invalidate(keyspace, group)
+        store.cache.invalidate(keyspace, key)  # also where the cache was not asked
+    if damaged != store.corrupt_rows.is_corrupt(keyspace, key):
+        store.trees.invalidate(keyspace, group)
         if damaged:
-            ctx.store.corrupt_rows.record(keyspace, key, ctx.runtime.now.mono_ms)
+            store.corrupt_rows.record(keyspace, key, runtime.now.mono_ms)
         else:
-            ctx.store.corrupt_rows.remove(keyspace, key)
+            store.corrupt_rows.remove(keyspace, key)
 
 
 def _follow(
-    ctx: Context, message: MergeRecords, answer: MergeRecordsResult, *, previous: bool
+    runtime: Runtime,
+    store: LocalStore,
+    metrics: Metrics,
+    message: MergeRecords,
+    answer: MergeRecordsResult,
+    *,
+    previous: bool,
 ) -> ReplicaWriteResponse:
     """Bring cache and trees up to the disk, and say what became of each record."""
     plain = message.fences is None and not previous
-    if plain and not len(ctx.store.corrupt_rows) and whole(answer):
+    if plain and not len(store.corrupt_rows) and whole(answer):
         after = cast("list[Record]", answer.after)
-        ctx.store.cache.apply_writes(message.keyspace, after)
+        store.cache.apply_writes(message.keyspace, after)
         before = cast("list[Record | None]", answer.before)
-        ctx.store.trees.update_all(message.keyspace, message.groups, before, after)
+        store.trees.update_all(message.keyspace, message.groups, before, after)
         return _SAVED
-    return _follow_one_by_one(ctx, message, answer, previous=previous)
+    return _follow_one_by_one(runtime, store, metrics, message, answer, previous=previous)
 
 
 def _follow_one_by_one(
-    ctx: Context, message: MergeRecords, answer: MergeRecordsResult, *, previous: bool
+    runtime: Runtime,
+    store: LocalStore,
+    metrics: Metrics,
+    message: MergeRecords,
+    answer: MergeRecordsResult,
+    *,
+    previous: bool,
 ) -> ReplicaWriteResponse:
     """Do the same where something is damaged, fenced, or wanted in return."""
     keyspace, fences = message.keyspace, message.fences
@@ -217,17 +235,17 @@ def _follow_one_by_one(
             outcomes[i] = KeyStatus.CORRUPT
         elif old is CORRUPT:
             # A healed row may be older than what was cached before the damage.
-            ctx.store.cache.invalidate(keyspace, record.key)
-        saw(ctx, keyspace, group, record.key, new)
-        ctx.store.cache.apply_write(keyspace, record.key, new)
+            store.cache.invalidate(keyspace, record.key)
+        saw(runtime, store, keyspace, group, record.key, new)
+        store.cache.apply_write(keyspace, record.key, new)
         if new is not old:
-            ctx.store.trees.update(keyspace, group, record.key, old, new)
+            store.trees.update(keyspace, group, record.key, old, new)
         if fences is not None and fences[i] and new is not CORRUPT:
-            floor = ctx.store.gc_watermarks.watermark(keyspace, group)
+            floor = store.gc_watermarks.watermark(keyspace, group)
             if not replica_covers(cast("Record | None", new), floor, record):
                 outcomes[i] = KeyStatus.GC_FENCED
-    ctx.metrics.gc_rejected_writes += outcomes.count(KeyStatus.GC_FENCED)
-    ctx.metrics.corrupt_rows += outcomes.count(KeyStatus.CORRUPT)
+    metrics.gc_rejected_writes += outcomes.count(KeyStatus.GC_FENCED)
+    metrics.corrupt_rows += outcomes.count(KeyStatus.CORRUPT)
     all_done = outcomes.count(KeyStatus.OK) == len(outcomes)
     before = None
     if previous:

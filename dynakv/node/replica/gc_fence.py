@@ -20,8 +20,11 @@ from dynakv.node.messages.repair import (
     GCWatermarkResponse,
 )
 from dynakv.node.replica.replica import Reply, placement_for
+from dynakv.node.state.config import NodeConfig
 from dynakv.node.state.context import Context
+from dynakv.node.state.local_store import LocalStore
 from dynakv.node.state.placement import Placement
+from dynakv.node.state.runtime import Runtime
 
 
 class Fencing:
@@ -36,7 +39,7 @@ class Fencing:
     def fence(self, message: GCFenceRequest, reply: Reply) -> None:
         """Raise fences, then reply; they stop registers at once, before they are durable."""
         ctx = self._ctx
-        placement = placement_for(ctx, message.keyspace, message.epoch, reply, exact=True)
+        placement = placement_for(ctx.topology, message.keyspace, message.epoch, reply, exact=True)
         if placement is None:
             return
         keyspace = placement.keyspace_id
@@ -59,7 +62,7 @@ class Fencing:
     def raise_floor(self, message: GCWatermarkRequest, reply: Reply) -> None:
         """Raise floors, then reply."""
         ctx = self._ctx
-        placement = placement_for(ctx, message.keyspace, message.epoch, reply, exact=True)
+        placement = placement_for(ctx.topology, message.keyspace, message.epoch, reply, exact=True)
         if placement is None:
             return
         keyspace, floor = placement.keyspace_id, message.watermark
@@ -142,7 +145,14 @@ class Fencing:
         return held and (placement.keyspace_id, group) not in ctx.store.recovering
 
 
-def tell_floor(ctx: Context, placement: Placement, group: int, peer: NodeId) -> None:
+def tell_floor(
+    runtime: Runtime,
+    store: LocalStore,
+    config: NodeConfig,
+    placement: Placement,
+    group: int,
+    peer: NodeId,
+) -> None:
     """Let a peer that has missed it raise its floor to the own one.
 
     What it has yet to drop makes the trees differ, and who compares with it ships nothing of that;
@@ -150,8 +160,6 @@ def tell_floor(ctx: Context, placement: Placement, group: int, peer: NodeId) -> 
     """
     keyspace = placement.keyspace_id
     message = GCWatermarkRequest(
-        keyspace, placement.epoch, [group], ctx.store.gc_watermarks.watermark(keyspace, group)
+        keyspace, placement.epoch, [group], store.gc_watermarks.watermark(keyspace, group)
     )
-    ctx.runtime.send_request(
-        peer, message, ctx.runtime.deadline(ctx.config.repair_timeout_ms), lambda _: None
-    )
+    runtime.send_request(peer, message, runtime.deadline(config.repair_timeout_ms), lambda _: None)

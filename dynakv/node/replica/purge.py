@@ -22,6 +22,9 @@ from dynakv.core.store.operations import (
 )
 from dynakv.node.messages.effects import STORE
 from dynakv.node.state.context import Context
+from dynakv.node.state.local_store import LocalStore
+from dynakv.node.state.metrics import Metrics
+from dynakv.node.state.runtime import Runtime
 from dynakv.node.state.tasks import Task, TaskKind
 
 
@@ -87,7 +90,8 @@ class Dropping:
             self._go_on(keyspace, group, floor, page.next)
             return
         drop(
-            self._ctx,
+            self._ctx.store,
+            self._ctx.metrics,
             keyspace,
             group,
             rows,
@@ -107,22 +111,25 @@ class Dropping:
         self._soon(self._next)
 
 
-def without_garbage(ctx: Context, keyspace: int, group: int, records: list[Record]) -> list[Record]:
+def without_garbage(
+    store: LocalStore, metrics: Metrics, keyspace: int, group: int, records: list[Record]
+) -> list[Record]:
     """Return the records without those that are droppable under the group's floor; drop those.
 
     The sweep has passed, and a heal or a late save has brought such a row all the same: where the
     other replicas have none, the trees would differ for ever.
     """
-    floor = ctx.store.gc_watermarks.watermark(keyspace, group)
+    floor = store.gc_watermarks.watermark(keyspace, group)
     garbage = [record for record in records if is_purgeable(record, floor)] if floor else []
     if not garbage:
         return records
-    drop(ctx, keyspace, group, garbage, lambda _: None)
+    drop(store, metrics, keyspace, group, garbage, lambda _: None)
     return [record for record in records if not is_purgeable(record, floor)]
 
 
 def drop(
-    ctx: Context,
+    store: LocalStore,
+    metrics: Metrics,
     keyspace: int,
     group: int,
     seen: list[Record],
@@ -144,19 +151,19 @@ def drop(
         assert isinstance(reply, PurgeRecordsResult)
         for row in reply.rows:
             if row is not None:
-                ctx.metrics.gc_purged_records += 1
-                ctx.store.cache.invalidate(keyspace, row.key)
-                ctx.store.trees.update(keyspace, group, row.key, row, None)
+                metrics.gc_purged_records += 1
+                store.cache.invalidate(keyspace, row.key)
+                store.trees.update(keyspace, group, row.key, row, None)
         found.extend(reply.rows)
         if len(found) < len(seen):
             return rest()
         then(found)
         return None
 
-    ctx.store.pending_writes.submit(rest(), dropped)
+    store.pending_writes.submit(rest(), dropped)
 
 
-def drop_damaged(ctx: Context, hidden: int, groups: list[int], keys: list[bytes]) -> None:
+def drop_damaged(runtime: Runtime, hidden: int, groups: list[int], keys: list[bytes]) -> None:
     """Remove hints that fail their checksum; such rows can be neither delivered nor dropped as is.
 
     First they are overwritten with a record that was never written, then that is dropped. A hint
@@ -164,11 +171,11 @@ def drop_damaged(ctx: Context, hidden: int, groups: list[int], keys: list[bytes]
     """
     if keys:
         nothing = [make_value_record(key, None, 0, 0) for key in keys]
-        ctx.runtime.send_request(
+        runtime.send_request(
             STORE, MergeRecords(hidden, groups, nothing, overwrite_corrupt=True), 0, _ignored
         )
         checksums = [record.checksum for record in nothing]
-        ctx.runtime.send_request(STORE, PurgeRecords(hidden, groups, keys, checksums), 0, _ignored)
+        runtime.send_request(STORE, PurgeRecords(hidden, groups, keys, checksums), 0, _ignored)
 
 
 def _ignored(_: object) -> None:

@@ -27,6 +27,7 @@ from dynakv.core.store.operations import (
     ScanRecords,
     ScanRecordsResult,
 )
+from dynakv.core.topology.layout import NodeId
 from dynakv.node.messages.effects import STORE
 from dynakv.node.messages.peer import FailureReason, PeerFailure, PeerResponse
 from dynakv.node.messages.replica import (
@@ -40,19 +41,23 @@ from dynakv.node.messages.replica import (
 )
 from dynakv.node.replica.apply import bounded, merge, saw, scattered, without
 from dynakv.node.state.context import Context
+from dynakv.node.state.local_store import LocalStore
 from dynakv.node.state.placement import Placement
+from dynakv.node.state.topology import Topology
 
 
-def floors_of(ctx: Context, placement: Placement, keys: list[bytes]) -> list[int] | None:
+def floors_of(
+    store: LocalStore, node_id: NodeId, placement: Placement, keys: list[bytes]
+) -> list[int] | None:
     """Return the floor under which a row of each key is shown; None where all are 0."""
-    if not ctx.store.gc_watermarks.has_watermark(placement.keyspace_id):
+    if not store.gc_watermarks.has_watermark(placement.keyspace_id):
         return None
     groups = placement.groups_of(keys)
-    floors = ctx.store.gc_watermarks.watermarks_of(placement.keyspace_id, groups)
+    floors = store.gc_watermarks.watermarks_of(placement.keyspace_id, groups)
     if floors is None or not placement.transitions:
         return floors
     return _unless_all_0(
-        0 if placement.is_joining(group, ctx.node_id) else floor
+        0 if placement.is_joining(group, node_id) else floor
         for group, floor in zip(groups, floors, strict=True)
     )
 
@@ -70,13 +75,15 @@ def with_absent(
     )
 
 
-def floors_of_groups(ctx: Context, placement: Placement, groups: list[int]) -> list[int] | None:
+def floors_of_groups(
+    store: LocalStore, node_id: NodeId, placement: Placement, groups: list[int]
+) -> list[int] | None:
     """Return the floor that goes for all of each group, shown or not; None where all are 0."""
-    floors = ctx.store.gc_watermarks.watermarks_of(placement.keyspace_id, groups)
+    floors = store.gc_watermarks.watermarks_of(placement.keyspace_id, groups)
     if floors is None or not placement.transitions:
         return floors
     return _unless_all_0(
-        0 if placement.is_joining(group, ctx.node_id) or placement.is_merging(group) else floor
+        0 if placement.is_joining(group, node_id) or placement.is_merging(group) else floor
         for group, floor in zip(groups, floors, strict=True)
     )
 
@@ -101,7 +108,7 @@ class Replica:
         self, save: ReplicaWriteRequest, reply: Reply, deadline_ms: int = 0, *, own: bool
     ) -> None:
         """Merge records durably, unless `deadline_ms` is over before; `own`: they are from here."""
-        placement = placement_for(self._ctx, save.keyspace, save.epoch, reply)
+        placement = placement_for(self._ctx.topology, save.keyspace, save.epoch, reply)
         if placement is None:
             return
         if self._ctx.store.disk_usage and not any(map(self._has_room, save.records)):
@@ -132,7 +139,15 @@ class Replica:
                 saved = scattered(outcomes, saved)
             reply(saved)
 
-        merge(self._ctx, message, merged, deadline_ms, previous=save.previous)
+        merge(
+            self._ctx.runtime,
+            self._ctx.store,
+            self._ctx.metrics,
+            message,
+            merged,
+            deadline_ms,
+            previous=save.previous,
+        )
 
     def _has_room(self, record: Record) -> bool:
         """Say whether the disk takes it; if nearly full, what has expired, to get rid of it."""
@@ -170,7 +185,7 @@ class Replica:
         What is read or travels at once is bounded in bytes; to the `own` coordinator nothing
         travels. A group that recovers answers only this node's own repair (`repairs`).
         """
-        placement = placement_for(self._ctx, load.keyspace, load.epoch, reply)
+        placement = placement_for(self._ctx.topology, load.keyspace, load.epoch, reply)
         if placement is None:
             return
         if self._ctx.store.recovering and not repairs:
@@ -200,7 +215,9 @@ class Replica:
         cached, missed = cache.get_all(keyspace, keys)
         if not missed:
             records = cast("list[Record | None]", cached)
-            floors = with_absent(placement, keys, records, floors_of(ctx, placement, keys))
+            floors = with_absent(
+                placement, keys, records, floors_of(ctx.store, ctx.node_id, placement, keys)
+            )
             loaded = ReplicaReadResponse(None, records, floors)
             reply(loaded if own else bounded(loaded, whole_max))
             return
@@ -215,7 +232,7 @@ class Replica:
         ):
             reply(ReplicaReadResponse([KeyStatus.NOT_REPLICA] * len(keys), [None] * len(keys)))
             return
-        floors = floors_of(ctx, placement, keys)
+        floors = floors_of(ctx.store, ctx.node_id, placement, keys)
         ticket = cache.begin_read()
 
         def read(answer: object) -> None:
@@ -223,11 +240,11 @@ class Replica:
             for i, group, row in zip(missing, groups, answer.rows, strict=False):
                 rows[i] = row
                 if row is CORRUPT or len(ctx.store.corrupt_rows):
-                    saw(ctx, keyspace, group, keys[i], row)
+                    saw(ctx.runtime, ctx.store, keyspace, group, keys[i], row)
                 cache.fill(ticket, keyspace, keys[i], row)
             cache.end_read(ticket)
             ctx.runtime.latency.end_request(ctx.node_id, call)
-            if floors_of(ctx, placement, keys) != floors:
+            if floors_of(ctx.store, ctx.node_id, placement, keys) != floors:
                 # Rows of before a collection must not be shown under its floor, and what it
                 # dropped not under the floor of before.
                 self._load(placement, load, reply, deadline_ms, own=own)
@@ -292,7 +309,7 @@ class Replica:
     def scan(self, scan: ReplicaScanRequest, reply: Reply, deadline_ms: int = 0) -> None:
         """Reply with a page of what lies on disk, read by `deadline_ms`; a damaged row fails it."""
         ctx, groups = self._ctx, scan.groups
-        placement = placement_for(ctx, scan.keyspace, scan.epoch, reply)
+        placement = placement_for(ctx.topology, scan.keyspace, scan.epoch, reply)
         if placement is None:
             return
         if not (groups and all(map(placement.replicates, groups))):
@@ -302,7 +319,7 @@ class Replica:
         if recovering and any((keyspace, group) in recovering for group in groups):
             reply(PeerFailure(FailureReason.RECOVERING))
             return
-        floors = floors_of_groups(ctx, placement, groups)
+        floors = floors_of_groups(ctx.store, ctx.node_id, placement, groups)
         most = (
             max(1, min(scan.rows_max, limits.storage.PAGE_ROWS_MAX)),
             limits.storage.PAGE_BYTES_MAX,
@@ -318,7 +335,7 @@ class Replica:
             if len(records) < len(answer.rows):
                 self._note_damage(placement, answer)
                 reply(PeerFailure(FailureReason.CORRUPT))
-            elif floors_of_groups(ctx, placement, groups) != floors:
+            elif floors_of_groups(ctx.store, ctx.node_id, placement, groups) != floors:
                 self.scan(scan, reply, deadline_ms)  # as in `load`
             else:
                 reply(ReplicaScanResponse(records, answer.next, floors))
@@ -330,7 +347,7 @@ class Replica:
         keys = [key for key, row in zip(page.keys, page.rows, strict=True) if row is CORRUPT]
         ctx.metrics.corrupt_rows += len(keys)
         for key, group in zip(keys, placement.groups_of(keys), strict=True):
-            saw(ctx, keyspace, group, key, CORRUPT)
+            saw(ctx.runtime, ctx.store, keyspace, group, key, CORRUPT)
 
     def _may_heal(self, keyspace: int, records: list[Record]) -> bool:
         # Only asked, not noted: the rows may be whole, and would count as long damaged later.
@@ -379,7 +396,7 @@ class Replica:
 
 
 def placement_for(
-    ctx: Context, keyspace: int, epoch: int, reply: Reply, *, exact: bool = False
+    topology: Topology, keyspace: int, epoch: int, reply: Reply, *, exact: bool = False
 ) -> Placement | None:
     """Return the keyspace that an ask is about; None: refused, and the asker was told why.
 
@@ -388,12 +405,10 @@ def placement_for(
     is refused from the moment at which it is on its way to the disk: once it is in force, all that
     was taken under older ones is on disk and in the trees, where new replicas look for it.
     """
-    placement = ctx.topology.by_id.get(keyspace)
+    placement = topology.by_id.get(keyspace)
     if placement is None:
         reply(PeerFailure(FailureReason.UNKNOWN_KEYSPACE))
-    elif epoch < ctx.topology.oldest_accepted_epoch(placement) or (
-        exact and epoch != placement.epoch
-    ):
+    elif epoch < topology.oldest_accepted_epoch(placement) or (exact and epoch != placement.epoch):
         reply(PeerFailure(FailureReason.WRONG_EPOCH))
     else:
         return placement

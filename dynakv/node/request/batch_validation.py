@@ -19,13 +19,13 @@ from dynakv.core.statemachine.commands import (
     Read,
 )
 from dynakv.node.messages.client import ExecuteRequest
-from dynakv.node.state.context import Context
+from dynakv.node.state.config import NodeConfig
 from dynakv.node.state.placement import Placement
 
 _UINT64_MAX = (1 << 64) - 1
 
 
-def check_batches(ctx: Context, placement: Placement, execute: ExecuteRequest) -> str | None:
+def check_batches(config: NodeConfig, placement: Placement, execute: ExecuteRequest) -> str | None:
     """Return why the message can never be served as it is, or None."""
     batches = execute.batches
     if not batches or not all(batches):
@@ -34,9 +34,7 @@ def check_batches(ctx: Context, placement: Placement, execute: ExecuteRequest) -
     if count > limits.api.REQUEST_KEYS_MAX:
         return f"a request has {count} operations: 1 to {limits.api.REQUEST_KEYS_MAX} are allowed"
     reason = _ids(execute)
-    value_max = (
-        limits.api.VALUE_BYTES_HARD_MAX if execute.copies_values else ctx.config.value_bytes_max
-    )
+    value_max = limits.api.VALUE_BYTES_HARD_MAX if execute.copies_values else config.value_bytes_max
     for batch in batches:
         for operation in batch:
             reason = reason or _operation(operation, value_max)

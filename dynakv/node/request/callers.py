@@ -7,17 +7,19 @@ from msgspec import Struct
 
 from dynakv.errors import ErrorKind, Failure
 from dynakv.node.messages.client import ErrorResponse
-from dynakv.node.state.context import Context
+from dynakv.node.state.metrics import Metrics
+from dynakv.node.state.runtime import Runtime
 
 
 class ResponseRouter:
     """Maps entries of one operation back to (call, entry of that call's own message)."""
 
-    __slots__ = ("_calls", "_ctx", "_firsts", "count")
+    __slots__ = ("_calls", "_firsts", "_metrics", "_runtime", "count")
 
-    def __init__(self, ctx: Context) -> None:
+    def __init__(self, runtime: Runtime, metrics: Metrics) -> None:
         """Begin with no caller."""
-        self._ctx = ctx
+        self._runtime = runtime
+        self._metrics = metrics
         self._calls: list[int] = []
         self._firsts: list[int] = []  # the operation's entry at which each call's entries begin
         self.count = 0
@@ -37,14 +39,14 @@ class ResponseRouter:
 
         `own` are indices into the call's message, `mine` the same entries of the operation.
         """
-        send_response = self._ctx.runtime.send_response
+        send_response = self._runtime.send_response
         for call, first, mine in self._split(entries):
             own = [entry - first for entry in mine] if first else mine
             send_response(call, reply(own, mine))
 
     def fail(self, entries: list[int], failure: Failure, leader: str = "") -> None:
         """Answer that these entries failed."""
-        self._ctx.metrics.failed_entries += len(entries)
+        self._metrics.failed_entries += len(entries)
         self.respond(entries, lambda own, _: ErrorResponse(own, failure, leader))
 
     def fail_all(self, kind: ErrorKind, reason: str) -> None:

@@ -13,7 +13,10 @@ from dynakv.core.hlc import wall_ms_of
 from dynakv.core.store.operations import RaiseClockBound, RaiseClockBoundResult
 from dynakv.errors import ErrorKind, Failure
 from dynakv.node.messages.effects import STORE
+from dynakv.node.state.clock import Clock
+from dynakv.node.state.config import NodeConfig
 from dynakv.node.state.context import Context
+from dynakv.node.state.peers import Peers
 
 # When it was asked for (believed wall clock), how many readings, and who gets them or a refusal.
 _Waiting = tuple[int, int, Callable[[int], None], Callable[[ErrorKind, str], None]]
@@ -21,29 +24,29 @@ _Waiting = tuple[int, int, Callable[[int], None], Callable[[ErrorKind, str], Non
 _NAMED_MAX: Final = 5  # of the peers that did not answer
 
 
-def describe_clock_problem(ctx: Context) -> str:
+def describe_clock_problem(peers: Peers, clock: Clock, config: NodeConfig) -> str:
     """Return why a node whose clock is not trusted takes no requests.
 
     Right after its start that is mostly no fault of its clock: the others are not there yet.
     """
-    majority = (len(ctx.peers.ids) + 1) // 2 + 1
-    silent = ctx.peers.without_heartbeat()
-    missing = majority - (len(ctx.peers.ids) + 1 - len(silent))
-    if ctx.clock.monitor.ever_in_sync or missing <= 0:
+    majority = (len(peers.ids) + 1) // 2 + 1
+    silent = peers.without_heartbeat()
+    missing = majority - (len(peers.ids) + 1 - len(silent))
+    if clock.monitor.ever_in_sync or missing <= 0:
         return (
-            f"node {ctx.node_id} does not trust its clock: no majority of the"
-            f" {len(ctx.peers.ids) + 1} members has agreed with it within"
-            f" {ctx.config.clock_offset_ms_max} ms since its start or its last leap"
+            f"node {config.node_id} does not trust its clock: no majority of the"
+            f" {len(peers.ids) + 1} members has agreed with it within"
+            f" {config.clock_offset_ms_max} ms since its start or its last leap"
         )
     for peer in silent:
-        why = ctx.peers[peer].incompatibility
+        why = peers[peer].incompatibility
         if why:
-            return f"node {ctx.node_id} takes no requests: it cannot work with {peer}, as {why}"
+            return f"node {config.node_id} takes no requests: it cannot work with {peer}, as {why}"
     names = ", ".join(silent[:_NAMED_MAX])
     if len(silent) > _NAMED_MAX:
         names += f" and {len(silent) - _NAMED_MAX} more"
     return (
-        f"node {ctx.node_id} takes no requests yet: {names} did not answer since it started, and it"
+        f"node {config.node_id} takes no requests yet: {names} did not answer since it started, and it"
         f" needs {missing} of them to check its clock; start them"
     )
 
@@ -63,7 +66,9 @@ class TimestampAllocator:
         ctx = self._ctx
         if not ctx.clock.monitor.in_sync:
             ctx.metrics.clock_refusals += 1
-            return Failure(ErrorKind.UNAVAILABLE, describe_clock_problem(ctx))
+            return Failure(
+                ErrorKind.UNAVAILABLE, describe_clock_problem(ctx.peers, ctx.clock, ctx.config)
+            )
         if not ctx.clock.hlc.within_max_offset(ctx.clock.wall_now_ms()):
             ctx.metrics.clock_refusals += 1
             behind_ms = wall_ms_of(ctx.clock.hlc.last) - ctx.clock.wall_now_ms()

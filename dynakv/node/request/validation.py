@@ -4,7 +4,7 @@ Each refusal names the field, the value and the limit. Returns a value, raises n
 """
 
 from dynakv import limits
-from dynakv.core.topology.layout import Mode
+from dynakv.core.topology.layout import Mode, NodeId
 from dynakv.errors import ErrorKind, Failure
 from dynakv.node.messages.client import (
     KEEP_EXPIRY,
@@ -17,25 +17,34 @@ from dynakv.node.messages.client import (
     PutRequest,
 )
 from dynakv.node.request.batch_validation import check_batches
+from dynakv.node.state.clock import Clock
+from dynakv.node.state.config import NodeConfig
 from dynakv.node.state.context import Context
+from dynakv.node.state.metrics import Metrics
+from dynakv.node.state.peers import Peers
 from dynakv.node.state.placement import Placement
+from dynakv.node.state.topology import Topology
 
 
 def validate_request(ctx: Context, message: DataRequest) -> Failure | None:
     """Return why the message can never be served as it is, or not now, or None."""
     placement = ctx.topology.by_name.get(message.keyspace)
     if placement is None:
-        return _unknown_keyspace(ctx, message.keyspace)
+        return _unknown_keyspace(ctx.topology, ctx.clock, ctx.node_id, message.keyspace)
     mismatch = _mode(message, placement)
     if mismatch is not None:
         return mismatch
-    alone = check_restored_alone(ctx) if isinstance(message, PutRequest | ExpireRequest) else None
+    alone = (
+        check_restored_alone(ctx.topology, ctx.peers, ctx.node_id)
+        if isinstance(message, PutRequest | ExpireRequest)
+        else None
+    )
     if alone is not None:
         return alone
     reason = check_timeout(message.timeout_ms)
     match message:
         case ExecuteRequest():
-            reason = reason or check_batches(ctx, placement, message)
+            reason = reason or check_batches(ctx.config, placement, message)
         case ListRequest():
             reason = reason or _range(message)
         case GetRequest():
@@ -45,22 +54,24 @@ def validate_request(ctx: Context, message: DataRequest) -> Failure | None:
             reason = reason or _keys(message.keys) or _count("w", message.w, placement)
             reason = reason or _times(message)
             if reason is None and isinstance(message, PutRequest):
-                reason = _values(ctx, message) or _stamps(ctx, message)
+                reason = _values(ctx.config, message) or _stamps(
+                    ctx.clock, ctx.metrics, ctx.config, message
+                )
         case CountRequest():
             pass  # a group that there is not holds no keys
     return None if reason is None else _invalid(reason)
 
 
-def check_restored_alone(ctx: Context) -> Failure | None:
+def check_restored_alone(topology: Topology, peers: Peers, node_id: NodeId) -> Failure | None:
     """Return why a node must change nothing yet that may have been restored from a time before all
     others came: they would not know of it."""
-    if not ctx.topology.restored or ctx.peers.ids:
+    if not topology.restored or peers.ids:
         return None
     return Failure(
         ErrorKind.UNAVAILABLE,
-        f"nothing was done: member {ctx.node_id} was restored, and knows no other; if there is none"
+        f"nothing was done: member {node_id} was restored, and knows no other; if there is none"
         " let it go on with what it holds:"
-        f" dynakv-admin recover --accept-loss --node {ctx.node_id}",
+        f" dynakv-admin recover --accept-loss --node {node_id}",
     )
 
 
@@ -92,22 +103,22 @@ def _mode(message: DataRequest, placement: Placement) -> Failure | None:
     return Failure(ErrorKind.PRECONDITION, f"{reason}, where every operation is linearizable")
 
 
-def _unknown_keyspace(ctx: Context, name: str) -> Failure:
+def _unknown_keyspace(topology: Topology, clock: Clock, node_id: NodeId, name: str) -> Failure:
     """Refuse for good only what the newest layout that anybody has does not know."""
-    layout = ctx.topology.layout
-    if ctx.topology.newest_epoch > layout.epoch:
+    layout = topology.layout
+    if topology.newest_epoch > layout.epoch:
         return Failure(
             ErrorKind.UNAVAILABLE,
-            f"nothing was done: keyspace {name!r} is not known at node {ctx.node_id}, whose layout"
-            f" has epoch {layout.epoch} while there is one of epoch {ctx.topology.newest_epoch}; try again",
+            f"nothing was done: keyspace {name!r} is not known at node {node_id}, whose layout"
+            f" has epoch {layout.epoch} while there is one of epoch {topology.newest_epoch}; try again",
         )
-    if not ctx.clock.monitor.in_sync:  # it was just started: others may know more
+    if not clock.monitor.in_sync:  # it was just started: others may know more
         return Failure(
             ErrorKind.UNAVAILABLE,
-            f"nothing was done: keyspace {name!r} is not known at node {ctx.node_id}, which has"
+            f"nothing was done: keyspace {name!r} is not known at node {node_id}, which has"
             " not heard a majority of the members since its start; try again",
         )
-    known = ", ".join(sorted(ctx.topology.by_name))
+    known = ", ".join(sorted(topology.by_name))
     return _invalid(f"keyspace {name!r} does not exist; there are: {known}")
 
 
@@ -138,19 +149,19 @@ def _range(message: ListRequest) -> str | None:
     return None
 
 
-def _values(ctx: Context, put: PutRequest) -> str | None:
+def _values(config: NodeConfig, put: PutRequest) -> str | None:
     columns = (put.values, put.times, put.writers)
     if any(column is not None and len(column) != len(put.keys) for column in columns):
         return f"columns of the request differ in length from its {len(put.keys)} keys"
     if (put.times is None) != (put.writers is None):
         return "stamp: times and writers come together or not at all"
-    if len(put.values) == 1 and len(put.values[0] or b"") <= ctx.config.value_bytes_max:
+    if len(put.values) == 1 and len(put.values[0] or b"") <= config.value_bytes_max:
         return None  # the most frequent
     lengths = list(map(len, filter(None, put.values)))
     longest = max(lengths, default=0)
-    if longest > ctx.config.value_bytes_max:
+    if longest > config.value_bytes_max:
         return (
-            f"value has {longest} bytes: at most {ctx.config.value_bytes_max} are allowed"
+            f"value has {longest} bytes: at most {config.value_bytes_max} are allowed"
             " (limits.value_bytes_max)"
         )
     if sum(lengths) > limits.api.REQUEST_BYTES_MAX:
@@ -194,21 +205,21 @@ def _outside(column: list[int], lowest: int, highest: int) -> int | None:
     return max(column) if max(column) > highest else None
 
 
-def _stamps(ctx: Context, put: PutRequest) -> str | None:
+def _stamps(clock: Clock, metrics: Metrics, config: NodeConfig, put: PutRequest) -> str | None:
     if put.times is None:
         return None
-    now_ms = ctx.clock.wall_now_ms()
-    latest = ctx.clock.hlc.latest_accepted(now_ms)
+    now_ms = clock.wall_now_ms()
+    latest = clock.hlc.latest_accepted(now_ms)
     newest = max(put.times)
     if newest > latest:
-        ctx.metrics.rejected_timestamps += 1
+        metrics.rejected_timestamps += 1
         return (
             f"stamp stands {(newest >> 16) - now_ms} ms ahead of this node's clock:"
-            f" at most {ctx.config.clock_offset_ms_max} ms are allowed"
+            f" at most {config.clock_offset_ms_max} ms are allowed"
         )
     age_ms = now_ms - (min(put.times) >> 16)
-    if age_ms > ctx.config.stamp_age_ms_max:
-        return f"stamp is {age_ms} ms old: at most {ctx.config.stamp_age_ms_max} ms are allowed"
+    if age_ms > config.stamp_age_ms_max:
+        return f"stamp is {age_ms} ms old: at most {config.stamp_age_ms_max} ms are allowed"
     return None
 
 

@@ -144,7 +144,7 @@ class Changes:
         if reason is not None:
             answer(_refused(ErrorKind.INVALID, reason))
             return
-        alone = check_restored_alone(ctx)
+        alone = check_restored_alone(ctx.topology, ctx.peers, ctx.node_id)
         if alone is not None:
             answer(ProposeLayoutResponse(0, 0, alone))
             return

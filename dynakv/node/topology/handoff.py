@@ -292,7 +292,14 @@ class _PageToGive:
         if not own and self._kept:
             self._handover.go_on(failed=True)
             return
-        drop(self._ctx, self._placement.keyspace_id, self._group, own, partial(self._dropped, own))
+        drop(
+            self._ctx.store,
+            self._ctx.metrics,
+            self._placement.keyspace_id,
+            self._group,
+            own,
+            partial(self._dropped, own),
+        )
 
     def _dropped(self, own: list[Record], rows: list[Record | None]) -> None:
         """Look once more at what was not removed: a sweep may have been faster."""

@@ -34,4 +34,4 @@ def test_slow_replicas_come_after_the_others_and_those_down_last() -> None:
 def test_patience_ends_long_before_the_deadline() -> None:
     ctx = warmed().nodes["n1"].context
     now_ms = ctx.runtime.now.mono_ms
-    assert patient_until_ms(ctx, now_ms + 2_000) == now_ms + 500
+    assert patient_until_ms(ctx.runtime, now_ms + 2_000) == now_ms + 500

@@ -42,7 +42,12 @@ def test_a_snapshot_that_is_being_fetched_is_not_offered_anew_when_an_answer_is_
     member = next(m for m, node in group.nodes.items() if node == follower)
     progress = group.raft.member.tracker.progress[member]
     frames = RaftFrames(
-        nodes.nodes[leader].context, {group.where: group}, lambda _: None, lambda *_: None
+        nodes.nodes[leader].context.runtime,
+        nodes.nodes[leader].context.store,
+        nodes.nodes[leader].context.config,
+        {group.where: group},
+        lambda _: None,
+        lambda *_: None,
     )
     for pages, flow in ((0, ProgressState.PROBE), (1, ProgressState.SNAPSHOT)):
         progress.become_snapshot(group.state.applied)
@@ -64,7 +69,7 @@ def test_heartbeats_do_not_travel_with_many_bytes_of_another_group() -> None:
     node = nodes.nodes[nodes.leader(b"k")]
     ctx, groups = node.context, node.raft.consensus.groups
     full, calm = list(groups.values())[:2]
-    frames = RaftFrames(ctx, groups, lambda _: None, lambda *_: None)
+    frames = RaftFrames(ctx.runtime, ctx.store, ctx.config, groups, lambda _: None, lambda *_: None)
     for size, steps in (
         (1_000, [[MessageType.APPEND, MessageType.HEARTBEAT, MessageType.HEARTBEAT]]),
         (300 << 10, [[MessageType.HEARTBEAT], [MessageType.APPEND, MessageType.HEARTBEAT]]),

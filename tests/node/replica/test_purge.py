@@ -100,13 +100,20 @@ def test_what_was_seen_without_its_size_is_dropped_a_few_rows_at_a_time() -> Non
     replies: list[list[Record | None]] = []
     seen = [*large[:5], record(large[5].key, b"other"), large[6]]
     cluster.sent.clear()
-    drop(context, cluster.keyspace_id, group, seen, replies.append)
+    drop(context.store, context.metrics, cluster.keyspace_id, group, seen, replies.append)
     cluster.run()
     asked = [ask.message for _, ask in cluster.sent if isinstance(ask.message, PurgeRecords)]
     assert [len(message.keys) for message in asked] == [7, 4]
     assert [[row and row.key for row in rows] for rows in replies] == [[*keys[:5], None, keys[6]]]
     give(cluster, "n1", record(keys[5], None, ms=1))
-    drop(context, cluster.keyspace_id, group, [record(keys[5], None, ms=1)], replies.append)
+    drop(
+        context.store,
+        context.metrics,
+        cluster.keyspace_id,
+        group,
+        [record(keys[5], None, ms=1)],
+        replies.append,
+    )
     cluster.run()
     assert context.store.trees.root(cluster.keyspace_id, group) == root
 

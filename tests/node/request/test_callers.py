@@ -12,7 +12,7 @@ from tests.support.cluster import Cluster
 
 def callers_of(counts: list[int]) -> tuple[ResponseRouter, list[SendResponse]]:
     context = Cluster(1).nodes["n1"].context
-    callers = ResponseRouter(context)
+    callers = ResponseRouter(context.runtime, context.metrics)
     for call, count in enumerate(counts):
         callers.add(100 + call, count)
     context.runtime.effects.clear()
@@ -38,7 +38,7 @@ def test_an_entry_has_one_place_among_the_callers() -> None:
 def test_refused_entries_are_counted() -> None:
     callers, _ = callers_of([2, 1])
     callers.fail_all(ErrorKind.UNKNOWN, "why")
-    assert callers._ctx.metrics.failed_entries == 3
+    assert callers._metrics.failed_entries == 3
 
 
 def test_callers_without_entries_in_a_part_get_none() -> None:

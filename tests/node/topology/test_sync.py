@@ -183,7 +183,7 @@ def test_what_a_coming_layout_refuses_is_refused_before_it_is_in_force() -> None
         cluster.keyspace_id, keyspace.oldest_accepted_epoch, group, [0], None, 1
     )
     replies: list[object] = []
-    assert placement_for(context, ask.keyspace, ask.epoch, replies.append) is None
+    assert placement_for(context.topology, ask.keyspace, ask.epoch, replies.append) is None
     assert replies == [PeerFailure(FailureReason.WRONG_EPOCH)]
 
 
