@@ -11,7 +11,7 @@ Frequently used entries are marked early, so entries are evicted in reverse orde
 the keyspace that has the most unmarked entries.
 
 Storage reads and writes run concurrently. A read result may therefore be older than a write result
-that arrived before it, or newer than one that arrives after it. Three rules keep every entry at
+that arrived before it, or newer than one that arrives after it. Four rules keep every entry at
 least as new as everything that storage has reported for its key:
 
 * Rows only move forward (`record.merge`). Of two records of one key, the one that covers the other
@@ -23,6 +23,9 @@ least as new as everything that storage has reported for its key:
   the time it started.
 * Purging a row breaks the first rule, so `invalidate` counts as a write. A read result that is
   newer than the entry, but may be older than a write, evicts the entry instead of replacing it.
+* A row that a read returned but that was not cached leaves no entry to compare with. The cache
+  keeps its stamps while reads are in flight, and does not cache an older read result. A write
+  result creates an entry only if it has a later timestamp than every such row.
 
 Two alternatives were rejected. A version per key costs memory for every key ever written.
 Discarding every read result that overlapped any write would cache nothing under a steady write
@@ -72,6 +75,8 @@ class RecordCache:
         "_marked",
         "_reads",
         "_ticket_min",
+        "_uncached",
+        "_uncached_time",
         "_unmarked",
         "_writes",
         "_written",
@@ -94,6 +99,9 @@ class RecordCache:
         self._written: dict[tuple[int, bytes], int] = {}  # the last write number of each key
         # Tickets below this number can no longer be checked against `_written`.
         self._ticket_min = 0
+        # The stamps of rows that were read but not cached, and the latest timestamp among them.
+        self._uncached: dict[tuple[int, bytes], tuple[int, ...]] = {}
+        self._uncached_time = -1
 
     def __len__(self) -> int:
         """Return the number of entries."""
@@ -130,6 +138,8 @@ class RecordCache:
             self._evict(keyspace, key)
             return
         old = self._touch(keyspace, key)
+        if old is MISS and row.value_time <= self._uncached_time:
+            return
         # The entry may be newer than this row, if a read has already seen a later write.
         if old is MISS or old is None or old.value_time < row.value_time or not covers(old, row):
             self._insert(keyspace, key, old, row)
@@ -180,10 +190,20 @@ class RecordCache:
             if row is not None and old is not None and _conflicts(old, row):
                 self._evict(keyspace, key)
             return
-        if ticket >= self._ticket_min and self._written.get((keyspace, key), 0) <= ticket:
+        cache_key = keyspace, key
+        newest = self._uncached.get(cache_key, ())
+        not_written = ticket >= self._ticket_min and self._written.get(cache_key, 0) <= ticket
+        if not_written and not (newest and _stamps(row) < newest):
             self._insert(keyspace, key, old, row)
         else:
             self._evict(keyspace, key)
+        if row is not None and key not in self._marked[keyspace]:
+            self._uncached[cache_key] = max(newest, _stamps(row))
+            self._uncached_time = max(self._uncached_time, row.value_time)
+            if len(self._uncached) > limits.storage.CACHE_WRITTEN_KEYS_MAX:
+                self._uncached.clear()
+                self._writes += 1
+                self._ticket_min = self._writes
 
     def end_read(self, ticket: int) -> None:
         """Register that the read with this ticket has finished, successfully or not."""
@@ -192,6 +212,7 @@ class RecordCache:
         self._reads -= 1
         if not self._reads:
             self._written.clear()
+            self._uncached.clear()
 
     def _record_write(self, cache_key: tuple[int, bytes]) -> None:
         self._writes += 1
@@ -253,6 +274,13 @@ def _conflicts(old: Record, row: Record) -> bool:
     caller has already checked that `old` covers `row`.
     """
     return old.checksum != row.checksum and covers(row, old)
+
+
+def _stamps(row: Record | None) -> tuple[int, ...]:
+    """Return a tuple that orders the successive versions of one row on disk."""
+    if row is None:
+        return ()
+    return row.value_time, row.value_writer, row.expiry_time, row.expiry_writer
 
 
 def _size(key: bytes, row: Record | None) -> int:

@@ -3,7 +3,7 @@
 from collections.abc import Callable
 
 import pytest
-from hypothesis import given, settings
+from hypothesis import example, given, settings
 from hypothesis import strategies as st
 
 from dynakv import limits
@@ -267,6 +267,34 @@ class Disk:
         self.seen[key] = max(self.seen.get(key, 0), row.value_time)
 
 
+START_READ = ("start_read", b"0", 0, 0)
+READ = [START_READ, ("reply", b"0", 0, 0)]
+
+
+# A read returns a row that is too large to cache, and then an older write result arrives.
+@example([("write", b"0", 1, 0), ("write", b"0", 400, 0), *READ, ("report", b"0", 0, 0)])
+# The same, but the older row comes from a concurrent read.
+@example(
+    [
+        ("write", b"0", 1, 0),
+        START_READ,
+        ("snapshot", b"0", 0, 0),
+        ("write", b"0", 400, 0),
+        START_READ,
+        ("reply", b"0", 0, 1),
+        ("reply", b"0", 0, 0),
+    ]
+)
+# A read that overlapped a write is not cached, and then an older write result arrives.
+@example(
+    [
+        START_READ,
+        *([("write", b"0", 1, 0)] * 3),
+        ("report", b"0", 0, 0),
+        ("reply", b"0", 0, 0),
+        ("report", b"0", 0, 0),
+    ]
+)
 @given(steps)
 @settings(max_examples=400)
 def test_the_cache_never_serves_stale_rows_and_respects_its_size_limit(
