@@ -1,39 +1,41 @@
-"""The node: one match over everything it can be asked, the index of all behaviour.
+"""One node of the cluster as a deterministic state machine, and the place where it is assembled.
 
-    Node(remembered, config, random, now)
-    node.heard(header, now)                  a frame arrived; its messages follow
-    node.asked(call, message, now, sender)   a client or a peer wants something: an `Answer` follows
-    node.answered(call, reply, now)          a peer or STORE replied, or could not
-    node.tick(now)                           time passed
-    node.take_effects()                      what the shell has to do now
-    node.wake_at()                           when the next tick is due, monotonic milliseconds
+The node never blocks, reads a clock, or opens a file or a socket. A driver does that for it:
+`server/driver.py` in production and `dynakv/sim` in the simulator. The driver passes in events,
+together with the current time, and executes the effects that the node returns:
 
-It never waits, reads no clock and opens no file; the shells do (`server/driver.py`, `sim/`). Client
-messages of one turn that fit together become one operation when the turn ends, in `take_effects`:
-one stamp run, one deadline and one ask per peer serve them all.
+    node = Node(persisted, config, random, now)
+    node.handle_header(header, now)               a frame has arrived from a peer
+    node.handle_request(call_id, request, now)    a client or a peer has sent a request
+    node.handle_response(call_id, response, now)  a peer or the local disk has responded
+    node.tick(now)                                time has passed
+    node.take_effects()                           end the iteration and return its effects
+    node.wake_at()                                return the time at which to call `tick` next
+
+Compatible client requests of one iteration are combined into one operation when the iteration ends.
+They then share one range of timestamps, one deadline and one request per replica.
 """
 
 from collections.abc import Callable
 from functools import partial
 from random import Random
-from typing import assert_never
+from typing import Final, assert_never
 
-from dynakv.core.gossip.messages import GossipRequest, Ping, PingReq, PushPull
 from dynakv.core.gossip.reachability import MemberView
 from dynakv.core.gossip.suspicion import Liveness
 from dynakv.core.store.disk_space import DiskUsage
 from dynakv.core.store.operations import PersistedState
-from dynakv.core.topology.changes import ChangeRing, RevertRing
-from dynakv.core.topology.keyspace_changes import AlterKeyspace, CreateKeyspace, DropKeyspace
+from dynakv.core.topology.changes import LayoutChange
 from dynakv.core.topology.layout import Layout
 from dynakv.errors import Failure
 from dynakv.node.coordinator.batching import Coalescing
 from dynakv.node.coordinator.consistency import Wanted
-from dynakv.node.coordinator.count import QuorumCount, count_groups
+from dynakv.node.coordinator.count import QuorumCount
 from dynakv.node.coordinator.expire import ExpireBatch
 from dynakv.node.coordinator.scan import QuorumScan
 from dynakv.node.hints.service import Hints
 from dynakv.node.membership.gossip import Gossiping
+from dynakv.node.membership.handler import MembershipHandler
 from dynakv.node.membership.heartbeat import Heartbeat
 from dynakv.node.membership.max_downtime import Horizon
 from dynakv.node.membership.rollback_detection import Lives
@@ -50,42 +52,28 @@ from dynakv.node.messages.client import (
     count_entries,
 )
 from dynakv.node.messages.effects import Effect, Now
-from dynakv.node.messages.membership import PeerHeartbeatRequest
+from dynakv.node.messages.membership import MembershipRequest
 from dynakv.node.messages.peer import (
     PROTOCOL_VERSION,
-    FailureReason,
     Header,
-    PeerFailure,
     PeerRequest,
-    PeerResponse,
 )
 from dynakv.node.messages.raft import (
-    ForwardProposeRequest,
-    ForwardReadRequest,
-    ForwardScanRequest,
-    RaftBatchRequest,
-    RaftJoinRequest,
-    SnapshotChunkRequest,
+    RaftRequest,
 )
 from dynakv.node.messages.repair import (
-    GCFenceRequest,
-    GCWatermarkRequest,
-    KeyDigestsRequest,
-    MerkleCompareRequest,
     RepairRequest,
-    ReplicaCountRequest,
 )
-from dynakv.node.messages.replica import ReplicaReadRequest, ReplicaScanRequest, ReplicaWriteRequest
+from dynakv.node.messages.replica import (
+    ReplicaRequest,
+)
 from dynakv.node.messages.topology import (
-    FetchLayoutRequest,
-    ProposeLayoutRequest,
-    PushLayoutRequest,
-    RebalanceStatusRequest,
     TopologyRequest,
 )
 from dynakv.node.multiraft.service import Raft
 from dynakv.node.repair.anti_entropy import AntiEntropy
 from dynakv.node.repair.corruption import Healer
+from dynakv.node.repair.handler import RepairHandler
 from dynakv.node.repair.merkle_checkpoint import CleanMarks
 from dynakv.node.repair.recovery import Recovery, RecoveryTask
 from dynakv.node.repair.responder import Comparer
@@ -109,6 +97,7 @@ from dynakv.node.status import (
     build_raft_status,
 )
 from dynakv.node.topology.changes import Changes
+from dynakv.node.topology.handler import TopologyHandler
 from dynakv.node.topology.handoff import Handover
 from dynakv.node.topology.meta_group import Deciding, Refounding
 from dynakv.node.topology.rebalancer import Conductor
@@ -116,75 +105,113 @@ from dynakv.node.topology.sync import Layouts
 
 __all__ = ["Node", "NodeConfig"]
 
+_DISK_EVENTS: Final = {
+    DiskUsage.NORMAL: "disk_space_ok",
+    DiskUsage.ALMOST_FULL: "disk_almost_full",
+    DiskUsage.FULL: "disk_full",
+}
+
 
 class Node:
-    """One member of the cluster, as a deterministic machine."""
+    """One member of the cluster. It owns the subsystems and routes every event to one of them."""
 
     def __init__(
-        self, remembered: PersistedState, config: NodeConfig, random: Random, now: Now
+        self, persisted: PersistedState, config: NodeConfig, random: Random, now: Now
     ) -> None:
-        """Begin a life on what the data directory remembers."""
-        self._ctx = Context(remembered, config, random, now)
-        self._replica = Replica(self._ctx)
-        self._comparer = Comparer(self._ctx)
-        self._clean_marks = CleanMarks(self._ctx)
-        self._rebuilds = Rebuilds(self._ctx)
-        self._corruption_repair = Healer(self._ctx, self._replica)
+        """Start a run of the node.
+
+        Args:
+            persisted: The state that was read from the data directory.
+            config: The node's settings.
+            random: The node's only source of randomness.
+            now: The current time.
+        """
+        # Most subsystems set timers and subscribe to layout changes when they start. The order
+        # below is therefore also the order in which their callbacks run.
+        self._ctx = ctx = Context(persisted, config, random, now)
+        self._commit_sequence = persisted.commit_sequence
+        self._replica = Replica(ctx)
+
+        # Repair of leaderless keyspaces.
+        repair_responder = Comparer(ctx)
+        self._merkle_checkpoints = CleanMarks(ctx)
+        self._rebuilds = Rebuilds(ctx)
+        self._corruption_repair = Healer(ctx, self._replica)
         self._corruption_repair.start()
-        self._stamper = TimestampAllocator(self._ctx)
-        self._dropping = Dropping(self._ctx)
-        self._fencing = Fencing(self._ctx, self._dropping.floor_raised)
-        self._under_replication = Minorities(self._ctx)
+        self._timestamps = TimestampAllocator(ctx)
+        self._dropping = Dropping(ctx)
+        self._fencing = Fencing(ctx, self._dropping.floor_raised)
+        self._under_replication = Minorities(ctx)
         self.anti_entropy = AntiEntropy(
-            self._ctx, self._replica, self._under_replication.look, self._fencing.follow
+            ctx, self._replica, self._under_replication.look, self._fencing.follow
         )
-        self.repair_scheduler = Rounds(self._ctx, self.anti_entropy)
-        self.recovery = Recovery(self._ctx, self.anti_entropy)
-        self._recovery_task = RecoveryTask(self._ctx)
+        self.repair_scheduler = Rounds(ctx, self.anti_entropy)
+        self.recovery = Recovery(ctx, self.anti_entropy)
+        self._recovery_task = RecoveryTask(ctx)
         self._recovery_task.start()
-        horizon = Horizon(self._ctx, self.recovery, self._stamper)
-        self.rollback_detector = Lives(self._ctx, self._on_data_loss)
-        self._heartbeat = Heartbeat(self._ctx, horizon, self.rollback_detector)
-        self._gossip = Gossiping(self._ctx) if config.gossip else None
-        self._hints = Hints(self._ctx)
-        self.tombstone_gc = Collection(self._ctx, self._fencing, self.anti_entropy.sync)
-        self.raft = Raft(self._ctx, self.gossip_states)
-        forget, distrust = self._hints.forget_keyspace, self.recovery.mark
-        self._layouts = Layouts(self._ctx, forget, distrust, self.raft.consensus.loaded)
-        deciding = Deciding(self._ctx, self.raft, self._layouts)
-        self._changes = Changes(self._ctx, self._layouts, deciding)
-        self._meta_rebootstrap = Refounding(self._ctx, self.raft, self._layouts)
+        self._repair_handler = RepairHandler(
+            ctx, repair_responder, self.repair_scheduler, self._fencing
+        )
+
+        # Membership.
+        downtime_check = Horizon(ctx, self.recovery, self._timestamps)
+        self.rollback_detector = Lives(ctx, self._on_data_loss)
+        self._heartbeat = Heartbeat(ctx, downtime_check, self.rollback_detector)
+        self._gossip = Gossiping(ctx) if config.gossip else None
+        self._membership_handler = MembershipHandler(self._heartbeat, self._gossip)
+
+        # Hinted handoff, tombstone GC and Raft keyspaces.
+        self._hints = Hints(ctx)
+        self.tombstone_gc = Collection(ctx, self._fencing, self.anti_entropy.sync)
+        self.raft = Raft(ctx, self.gossip_states)
+
+        # Layout changes.
+        self._layouts = Layouts(
+            ctx, self._hints.forget_keyspace, self.recovery.mark, self.raft.consensus.loaded
+        )
+        meta_group = Deciding(ctx, self.raft, self._layouts)
+        self._changes = Changes(ctx, self._layouts, meta_group)
+        self._meta_rebootstrap = Refounding(ctx, self.raft, self._layouts)
         self._meta_rebootstrap.start()
-        self._handoff = Handover(self._ctx)
+        self._handoff = Handover(ctx)
         self._handoff.start()
-        self._conductor = Conductor(self._ctx, self._changes, self.anti_entropy, self.raft)
-        self._unknown = UnknownKeyspaceResolver(self._ctx, self._serve, self._refuse)
-        self._coalescing = Coalescing(self._ctx, self._replica, self._hints.missed, self._stamper)
-        self._commit_sequence = remembered.commit_sequence
+        self._conductor = Conductor(ctx, self._changes, self.anti_entropy, self.raft)
+        self._topology_handler = TopologyHandler(self._changes, self._conductor)
+
+        # Client requests.
+        self._unknown_keyspaces = UnknownKeyspaceResolver(ctx, self._serve, self._reject)
+        self._batcher = Coalescing(ctx, self._replica, self._hints.missed, self._timestamps)
 
     @property
     def context(self) -> Context:
-        """The shared state, for shells that report on it."""
+        """The shared state of the subsystems, which drivers read for status reports."""
         return self._ctx
 
     @property
     def hints(self) -> Hints:
-        """What is kept for peers that were away."""
+        """The hinted handoff service, which stores the writes that unreachable replicas missed."""
         return self._hints
 
     @property
     def layout(self) -> Layout:
-        """The layout in force."""
+        """The node's current layout."""
         return self._ctx.topology.layout
 
+    # --- events ------------------------------------------------------------------------------
+
     def handle_header(self, header: Header, now: Now) -> bool:
-        """Take note of a frame's header; False: not of this cluster, use nothing of the frame."""
-        self._at(now)
+        """Process the header of a frame from a peer. Call this before passing in its messages.
+
+        Returns:
+            False if the sender is not a member of this cluster or uses another protocol version.
+            The driver must then reject the frame's messages.
+        """
+        self._set_time(now)
         ctx = self._ctx
-        known = (
+        is_member = (
             header.cluster_id == ctx.topology.layout.cluster_id and header.node_id in ctx.peers.ids
         )
-        if not known or header.version != PROTOCOL_VERSION:
+        if not is_member or header.version != PROTOCOL_VERSION:
             ctx.metrics.rejected_frames += 1
             self._layouts.heard_stranger(header)
             self._heartbeat.heard_stranger(header)
@@ -198,191 +225,65 @@ class Node:
 
     def handle_request(
         self,
-        call: int,
-        message: ClientRequest | PeerRequest,
+        call_id: int,
+        request: ClientRequest | PeerRequest,
         now: Now,
         sender: str | None = None,
         deadline_ms: int = 0,
     ) -> None:
-        """Serve a client's message (no sender) or a peer's, which waits until `deadline_ms`."""
-        self._at(now)
-        match message:
-            case (
-                PutRequest()
-                | GetRequest()
-                | ExpireRequest()
-                | ListRequest()
-                | CountRequest()
-                | ExecuteRequest()
-            ):
-                self._serve(call, message)
-            case CreateKeyspace() | AlterKeyspace() | DropKeyspace() | ChangeRing() | RevertRing():
-                self._changes.change(call, message)
-            case ReplicaWriteRequest():
-                self._ctx.runtime.throttle.requests += message.watermarks is None  # else it repairs
-                self._replica.save(message, partial(self._reply, call), deadline_ms, own=False)
-            case ReplicaReadRequest():
-                self._ctx.runtime.throttle.requests += not message.for_repair
-                self._replica.load(message, partial(self._reply, call), deadline_ms)
-            case ReplicaScanRequest():
-                self._replica.scan(message, partial(self._reply, call), deadline_ms)
-            case PeerHeartbeatRequest() | Ping() | PingReq() | PushPull():
-                self._live(message, sender or "", partial(self._reply, call))
-            case (
-                MerkleCompareRequest()
-                | KeyDigestsRequest()
-                | GCFenceRequest()
-                | GCWatermarkRequest()
-                | ReplicaCountRequest()
-            ):
-                self._repair(message, sender or "", partial(self._reply, call))
-            case (
-                RaftBatchRequest()
-                | RaftJoinRequest()
-                | ForwardProposeRequest()
-                | ForwardReadRequest()
-                | ForwardScanRequest()
-                | SnapshotChunkRequest()
-            ):
-                self.raft.asked(sender or "", message, partial(self._reply, call))
-            case (
-                ProposeLayoutRequest()
-                | PushLayoutRequest()
-                | FetchLayoutRequest()
-                | RebalanceStatusRequest()
-            ):
-                self._tell_of_layout(message, partial(self._reply, call))
-            case _:
-                assert_never(message)
+        """Serve a request from a client or a peer.
 
-    def _tell_of_layout(
-        self, message: TopologyRequest, reply: Callable[[PeerResponse], None]
-    ) -> None:
-        """Serve a peer that changes the layout, or hears of it."""
-        if isinstance(message, RebalanceStatusRequest):
-            reply(self._conductor.tell())
+        Args:
+            call_id: An ID that the driver chooses. The `SendResponse` effects that answer the
+                request carry it.
+            request: The request.
+            now: The current time.
+            sender: The peer's node ID, or None for a client.
+            deadline_ms: The monotonic time until which a peer waits for the response, or 0 if it
+                is not known.
+        """
+        self._set_time(now)
+        if isinstance(request, DataRequest):
+            self._serve(call_id, request)
+            return
+        respond = partial(self._ctx.runtime.send_response, call_id)
+        if isinstance(request, ReplicaRequest):
+            self._replica.handle(request, respond, deadline_ms)
+        elif isinstance(request, RaftRequest):
+            self.raft.handle(sender or "", request, respond)
+        elif isinstance(request, MembershipRequest):
+            self._membership_handler.handle(sender or "", request, respond)
+        elif isinstance(request, RepairRequest):
+            self._repair_handler.handle(sender or "", request, respond)
+        elif isinstance(request, TopologyRequest):
+            self._topology_handler.handle(request, respond)
+        elif isinstance(request, LayoutChange):
+            self._changes.change(call_id, request)
         else:
-            self._changes.asked(message, reply)
+            assert_never(request)
 
-    def _live(
-        self,
-        message: PeerHeartbeatRequest | GossipRequest,
-        sender: str,
-        reply: Callable[[PeerResponse], None],
-    ) -> None:
-        """Answer a peer that says it lives, or asks who does."""
-        if isinstance(message, PeerHeartbeatRequest):
-            reply(self._heartbeat.answer(sender, message))
-        elif self._gossip is None:
-            reply(PeerFailure(FailureReason.UNSUPPORTED))
-        else:
-            self._gossip.asked(sender, message, reply)
-
-    def _repair(
-        self, message: RepairRequest, sender: str, reply: Callable[[PeerResponse], None]
-    ) -> None:
-        """Serve a peer that compares, counts or collects."""
-        match message:
-            case MerkleCompareRequest():
-                self.repair_scheduler.asked_by(sender, message)
-                self._comparer.compare(message, reply)
-            case KeyDigestsRequest():
-                self._comparer.scan_leaves(message, reply)
-            case GCFenceRequest():
-                self._fencing.fence(message, reply)
-            case GCWatermarkRequest():
-                self._fencing.raise_floor(message, reply)
-            case ReplicaCountRequest():
-                count_groups(self._ctx, message, reply)
-            case _:
-                assert_never(message)
-
-    def handle_response(self, call: int, reply: object, now: Now) -> None:
-        """Take the one reply to an ask; one that came too late is dropped."""
-        self._at(now)
-        self._ctx.peers.handle_response(call, reply)
-
-    def set_commit_sequence(self, sequence: int) -> None:
-        """Take note of the durable commit sequence, before the replies of that transaction."""
-        self._commit_sequence = sequence
-
-    def set_disk_backlogged(self, *, behind: bool) -> None:
-        """Take note whether so much waits for the disk that nothing more may be saved here."""
-        self._ctx.store.set_disk_backlogged(backlogged=behind)
-
-    def set_disk_usage(self, fullness: DiskUsage) -> None:
-        """Take note of how full the disk is."""
-        if fullness is not self._ctx.store.disk_usage:
-            self._ctx.store.set_disk_usage(fullness)
-            self._ctx.runtime.log_event(
-                "disk_space_ok" if not fullness else f"disk_{fullness.name.lower()}"
-            )
-            self.raft.consensus.leadership.balance()
-
-    def drain(self, then: Callable[[], None], now: Now) -> None:
-        """Flush what makes the next start cheap, then call `then`; nothing is asked any more."""
-        self._at(now)
-        self._clean_marks.drain(then)
-
-    def resign(self, now: Now) -> None:
-        """Tell the others that this node will stop soon, and let them lead its Raft groups."""
-        self._at(now)
-        if self._gossip is not None:
-            self._gossip.leave()
-        self.raft.consensus.leadership.resign()
+    def handle_response(self, call_id: int, response: object, now: Now) -> None:
+        """Process the response to a `SendRequest`. It is dropped if the request was cancelled."""
+        self._set_time(now)
+        self._ctx.peers.handle_response(call_id, response)
 
     def tick(self, now: Now) -> None:
-        """Let time pass."""
-        self._at(now)
+        """Run the timers that are due."""
+        self._set_time(now)
         self._ctx.runtime.run_timers()
 
     def wake_at(self) -> int | None:
-        """Return the monotonic moment at which a tick is due."""
+        """Return the monotonic time in milliseconds at which `tick` must be called next."""
         return self._ctx.runtime.wake_at()
 
     def take_effects(self) -> list[Effect]:
-        """End the turn: start the operations it gathered, return what the shell has to do."""
-        self._coalescing.start()
+        """End the iteration: start the batched operations and return the effects to execute."""
+        self._batcher.start()
         self.raft.flush()
         return self._ctx.runtime.take_effects()
 
-    def repair(self, keyspace_id: int | None, group: int | None, now: Now) -> list[int]:
-        """Compare with every peer: all, a keyspace or a group; return the ids of the tasks."""
-        self._at(now)
-        return self.repair_scheduler.repair(keyspace_id, group)
-
-    def status(self) -> NodeStatus:
-        """Return what the node knows of itself, for operators."""
-        return build_node_status(
-            self._ctx, self._commit_sequence, self._hints.pending(), self.tombstone_gc
-        )
-
-    def member_views(self) -> dict[str, MemberView]:
-        """Return this node's view of every member, including itself, by node ID."""
-        return build_member_views(
-            self._ctx.peers, self._ctx.clock, self._ctx.config, self.gossip_states()
-        )
-
-    def gossip_states(self) -> dict[str, Liveness]:
-        """Return the gossip state of each peer. The result is empty if gossip is disabled."""
-        return {} if self._gossip is None else self._gossip.states()
-
-    def raft_status(self) -> list[RaftStatus]:
-        """Return what the node knows of its Raft groups."""
-        return build_raft_status(self._ctx.topology, self.raft.consensus)
-
-    def take_leadership(self, keyspace_id: int, group: int, now: Now) -> str:
-        """Ask for the leadership of a Raft group; return why that is not possible, or nothing."""
-        self._at(now)
-        return self.raft.consensus.leadership.take((keyspace_id, group))
-
-    def rebalance_leaders(self, keyspace_id: int | None, now: Now) -> int:
-        """Hand over the Raft groups that others should lead; return how many."""
-        self._at(now)
-        return self.raft.consensus.leadership.rebalance(keyspace_id)
-
     def header(self) -> Header:
-        """Return what heads a frame that leaves now."""
+        """Return the header for a frame that is sent now."""
         ctx = self._ctx
         return Header(
             PROTOCOL_VERSION,
@@ -392,18 +293,94 @@ class Node:
             self._commit_sequence,
             ctx.topology.layout.epoch,
             ctx.clock.hlc.last,
-            self.rollback_detector.life,
+            ctx.runtime.run_id,
         )
 
-    def _on_data_loss(self, why: str) -> None:
-        """Believe nothing of what is here before it was compared with what others hold."""
-        self._ctx.runtime.log_event("data_loss_detected", why=why)
-        self._ctx.clock.use_new_writer_id()
-        self._layouts.distrust()
-        self.recovery.mark(self._ctx.topology.leaderless_groups(), why)
-        self.raft.consensus.forget(why)
+    # --- the state of the disk ---------------------------------------------------------------
 
-    def _at(self, now: Now) -> None:
+    def set_commit_sequence(self, sequence: int) -> None:
+        """Record the sequence number of a committed transaction, before its responses arrive."""
+        self._commit_sequence = sequence
+
+    def set_disk_backlogged(self, *, behind: bool) -> None:
+        """Record whether so many writes wait for the disk that the replica must reject new ones."""
+        self._ctx.store.set_disk_backlogged(backlogged=behind)
+
+    def set_disk_usage(self, disk_usage: DiskUsage) -> None:
+        """Record the fill level of the disk. A change is logged and rebalances the Raft leaders."""
+        if disk_usage is not self._ctx.store.disk_usage:
+            self._ctx.store.set_disk_usage(disk_usage)
+            self._ctx.runtime.log_event(_DISK_EVENTS[disk_usage])
+            self.raft.consensus.leadership.balance()
+
+    # --- shutdown ----------------------------------------------------------------------------
+
+    def resign(self, now: Now) -> None:
+        """Announce that this node is about to stop, and transfer its Raft leaderships."""
+        self._set_time(now)
+        if self._gossip is not None:
+            self._gossip.leave()
+        self.raft.consensus.leadership.resign()
+
+    def drain(self, on_done: Callable[[], None], now: Now) -> None:
+        """Write the Merkle checkpoints, which make the next start fast, and then call `on_done`.
+
+        The driver must not pass in further requests after this call.
+        """
+        self._set_time(now)
+        self._merkle_checkpoints.drain(on_done)
+
+    # --- administration ----------------------------------------------------------------------
+
+    def status(self) -> NodeStatus:
+        """Return the node's status report for operators."""
+        return build_node_status(
+            self._ctx, self._commit_sequence, self._hints.pending(), self.tombstone_gc
+        )
+
+    def raft_status(self) -> list[RaftStatus]:
+        """Return the status of every Raft group that has a member on this node."""
+        return build_raft_status(self._ctx.topology, self.raft.consensus)
+
+    def member_views(self) -> dict[str, MemberView]:
+        """Return this node's view of every member, including itself, by node ID."""
+        ctx = self._ctx
+        return build_member_views(ctx.peers, ctx.clock, ctx.config, self.gossip_states())
+
+    def gossip_states(self) -> dict[str, Liveness]:
+        """Return the gossip state of each peer. The result is empty if gossip is disabled."""
+        return {} if self._gossip is None else self._gossip.states()
+
+    def repair(self, keyspace_id: int | None, group: int | None, now: Now) -> list[int]:
+        """Start anti-entropy with every peer, and return the IDs of the new tasks.
+
+        The repair covers one keyspace or one of its groups if they are given, and otherwise all.
+        """
+        self._set_time(now)
+        return self.repair_scheduler.repair(keyspace_id, group)
+
+    def take_leadership(self, keyspace_id: int, group: int, now: Now) -> str:
+        """Request the leadership of a Raft group.
+
+        Returns:
+            The reason why this node cannot become the leader, or an empty string if it can.
+        """
+        self._set_time(now)
+        return self.raft.consensus.leadership.take((keyspace_id, group))
+
+    def rebalance_leaders(self, keyspace_id: int | None, now: Now) -> int:
+        """Transfer the leadership of Raft groups that another node should lead.
+
+        Returns:
+            The number of transfers started, in one keyspace or in all if `keyspace_id` is None.
+        """
+        self._set_time(now)
+        return self.raft.consensus.leadership.rebalance(keyspace_id)
+
+    # --- internals ---------------------------------------------------------------------------
+
+    def _set_time(self, now: Now) -> None:
+        """Advance the node's time, and check whether the wall clock has jumped."""
         ctx = self._ctx
         if now is ctx.runtime.now:
             return
@@ -412,53 +389,67 @@ class Node:
             ctx.runtime.log_event("clock_jumped", wall_ms=now.wall_ms)
             self._heartbeat.hurry()
 
-    def _reply(self, call: int, reply: PeerResponse) -> None:
-        self._ctx.runtime.send_response(call, reply)
+    def _on_data_loss(self, reason: str) -> None:
+        """Handle the discovery that this node has lost data that it had acknowledged.
 
-    def _serve(self, call: int, message: DataRequest) -> None:
-        self._ctx.runtime.throttle.requests += 1
-        failure = validate_request(self._ctx, message)
+        All leaderless groups are marked as recovering, so that they serve no reads until they have
+        been repaired from other replicas. The Raft members rejoin their groups under new IDs.
+        """
+        ctx = self._ctx
+        ctx.runtime.log_event("data_loss_detected", why=reason)
+        ctx.clock.use_new_writer_id()
+        self._layouts.distrust()
+        self.recovery.mark(ctx.topology.leaderless_groups(), reason)
+        self.raft.consensus.forget(reason)
+
+    def _serve(self, call_id: int, request: DataRequest) -> None:
+        """Validate a client's request and pass it to the Raft service or the coordinator."""
+        ctx = self._ctx
+        ctx.runtime.throttle.count_request()
+        failure = validate_request(ctx, request)
         if failure is not None:
-            known = message.keyspace in self._ctx.topology.by_name
-            (self._refuse if known else self._unknown.resolve)(call, message, failure)
+            if request.keyspace in ctx.topology.by_name:
+                self._reject(call_id, request, failure)
+            else:
+                self._unknown_keyspaces.resolve(call_id, request, failure)
             return
-        placement = self._ctx.topology.by_name[message.keyspace]
-        deadline_ms = self._ctx.runtime.deadline(message.timeout_ms)
+        placement = ctx.topology.by_name[request.keyspace]
+        deadline_ms = ctx.runtime.deadline(request.timeout_ms)
         if placement.raft:
-            self.raft.serve(call, message, placement, deadline_ms)
+            self.raft.serve(call_id, request, placement, deadline_ms)
             return
         level = placement.keyspace.settings.default_level
-        match message:
+        match request:
             case PutRequest():
-                self._coalescing.put(
-                    call, message, Wanted(message.level or level, message.w), deadline_ms
-                )
+                consistency = Wanted(request.level or level, request.w)
+                self._batcher.put(call_id, request, consistency, deadline_ms)
             case GetRequest():
-                self._coalescing.get(
-                    call, message, Wanted(message.level or level, message.r), deadline_ms
-                )
+                consistency = Wanted(request.level or level, request.r)
+                self._batcher.get(call_id, request, consistency, deadline_ms)
             case ExpireRequest():
-                ctx, wanted = self._ctx, Wanted(message.level or level, message.w)
                 ExpireBatch(
                     ctx,
                     self._replica,
                     self._hints.missed,
-                    self._stamper,
-                    call,
-                    message,
-                    wanted,
+                    self._timestamps,
+                    call_id,
+                    request,
+                    Wanted(request.level or level, request.w),
                     deadline_ms,
                 ).start()
             case ListRequest():
-                QuorumScan(self._ctx, self._replica, call, message, deadline_ms).start()
+                QuorumScan(ctx, self._replica, call_id, request, deadline_ms).start()
             case CountRequest():
-                QuorumCount(self._ctx, call, message, deadline_ms).start()
+                QuorumCount(ctx, call_id, request, deadline_ms).start()
             case ExecuteRequest():
-                raise AssertionError("`refusal` lets none pass")
+                raise AssertionError(
+                    "validation rejects an ExecuteRequest in a leaderless keyspace"
+                )
             case _:
-                assert_never(message)
+                assert_never(request)
 
-    def _refuse(self, call: int, message: ClientRequest, failure: Failure) -> None:
-        count = count_entries(message)
+    def _reject(self, call_id: int, request: ClientRequest, failure: Failure) -> None:
+        """Answer all entries of a client's request with the same failure."""
+        count = count_entries(request)
         self._ctx.metrics.failed_entries += count
-        self._ctx.runtime.send_response(call, ErrorResponse(list(range(count)), failure))
+        self._ctx.runtime.send_response(call_id, ErrorResponse(list(range(count)), failure))

@@ -72,7 +72,7 @@ class Raft:
         """Serve a client's valid message to a Raft keyspace."""
         self._requests.serve(call, message, placement, deadline_ms)
 
-    def asked(
+    def handle(
         self, sender: str, message: RaftRequest, reply: Callable[[PeerResponse], None]
     ) -> None:
         """Serve a peer."""

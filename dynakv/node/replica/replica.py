@@ -13,7 +13,7 @@ before STORE replied; what lies in the cache was read from or written to STORE b
 
 from collections.abc import Callable, Iterable, Sequence
 from itertools import repeat
-from typing import cast
+from typing import assert_never, cast
 
 from msgspec.structs import replace
 
@@ -29,11 +29,12 @@ from dynakv.core.store.operations import (
 )
 from dynakv.core.topology.layout import NodeId
 from dynakv.node.messages.effects import STORE
-from dynakv.node.messages.peer import FailureReason, PeerFailure, PeerResponse
+from dynakv.node.messages.peer import FailureReason, PeerFailure, PeerResponse, Respond
 from dynakv.node.messages.replica import (
     KeyStatus,
     ReplicaReadRequest,
     ReplicaReadResponse,
+    ReplicaRequest,
     ReplicaScanRequest,
     ReplicaScanResponse,
     ReplicaWriteRequest,
@@ -103,6 +104,23 @@ class Replica:
         """Serve on the node of this context."""
         self._ctx = ctx
         self._no_cache = RecordCache(0)
+
+    def handle(self, request: ReplicaRequest, respond: Respond, deadline_ms: int) -> None:
+        """Serve a request from a peer, which waits for the response until `deadline_ms`."""
+        # Requests on behalf of clients slow down background work. Repair traffic does not.
+        match request:
+            case ReplicaWriteRequest():
+                if request.watermarks is None:
+                    self._ctx.runtime.throttle.count_request()
+                self.save(request, respond, deadline_ms, own=False)
+            case ReplicaReadRequest():
+                if not request.for_repair:
+                    self._ctx.runtime.throttle.count_request()
+                self.load(request, respond, deadline_ms)
+            case ReplicaScanRequest():
+                self.scan(request, respond, deadline_ms)
+            case _:
+                assert_never(request)
 
     def save(
         self, save: ReplicaWriteRequest, reply: Reply, deadline_ms: int = 0, *, own: bool

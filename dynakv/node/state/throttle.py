@@ -30,6 +30,10 @@ class BackgroundThrottle:
         self._share_percent = duty_cycle_percent
         self.requests = 0  # messages of clients, and of other nodes on behalf of theirs
 
+    def count_request(self) -> None:
+        """Record a request from a client, or from a peer on behalf of a client."""
+        self.requests += 1
+
     def begin(self, now_ms: int) -> WorkUnit:
         """Begin a piece of work."""
         return now_ms, self.requests

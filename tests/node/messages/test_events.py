@@ -6,8 +6,8 @@ from collections.abc import Iterator
 from pathlib import Path
 
 from dynakv.core.gossip.suspicion import Liveness
-from dynakv.core.store.disk_space import DiskUsage
 from dynakv.node.messages.events import WARNINGS
+from dynakv.node.node import _DISK_EVENTS
 
 ROOT = Path(__file__).resolve().parents[3]
 LEVELS = ("info", "warning", "critical")
@@ -16,10 +16,7 @@ LEVELS = ("info", "warning", "critical")
 COMPUTED = {
     ("gossip", "'peer_' + state.value"): {f"peer_{state.value}" for state in Liveness},
     ("heartbeat", "event"): {"clock_in_sync", "clock_doubted"},
-    ("node", "'disk_space_ok' if not fullness else f'disk_{fullness.name.lower()}'"): {
-        "disk_space_ok",
-        *(f"disk_{fullness.name.lower()}" for fullness in DiskUsage if fullness),
-    },
+    ("node", "_DISK_EVENTS[disk_usage]"): set(_DISK_EVENTS.values()),
 }
 
 
@@ -36,7 +33,7 @@ def calls(folder: str, *methods: str) -> Iterator[tuple[str, str, ast.expr]]:
 def noted() -> dict[str, str]:
     """Return the events of the node with their levels."""
     names: set[str] = set()
-    for module, _, name in calls("node", "note"):
+    for module, _, name in calls("node", "log_event"):
         if isinstance(name, ast.Constant):
             names.add(str(name.value))
         else:

@@ -23,7 +23,7 @@ from tests.support.raft_cluster import RaftNodes
 
 def served(nodes: RaftNodes, at: str, message: object) -> object:
     replies: list[object] = []
-    nodes.nodes[at].raft.asked("n9", message, replies.append)  # type: ignore[arg-type]
+    nodes.nodes[at].raft.handle("n9", message, replies.append)  # type: ignore[arg-type]
     nodes.run()
     (reply,) = replies
     return reply
@@ -97,7 +97,7 @@ def asked_rounds(nodes: RaftNodes, vouch: TermAck | None, sender: str) -> int:
     leader = nodes.leader(b"k")
     read = ForwardReadRequest(nodes.keyspace_id, 1, nodes.group_of(b"k"), [b"k"], vouch)
     replies: list[object] = []
-    nodes.nodes[leader].raft.asked(sender, read, replies.append)  # type: ignore[arg-type]
+    nodes.nodes[leader].raft.handle(sender, read, replies.append)  # type: ignore[arg-type]
     nodes.run()
     (found,) = replies
     assert isinstance(found, ForwardReadResponse)
@@ -135,7 +135,7 @@ def test_a_leader_without_a_majority_is_believed_by_nobody() -> None:
     vouch = nodes.nodes[follower].raft.consensus.vouch((nodes.keyspace_id, nodes.group_of(b"k")))
     read = ForwardReadRequest(nodes.keyspace_id, 1, nodes.group_of(b"k"), [b"k"], vouch)
     replies: list[object] = []
-    nodes.nodes[old].raft.asked(follower, read, replies.append)  # type: ignore[arg-type]
+    nodes.nodes[old].raft.handle(follower, read, replies.append)  # type: ignore[arg-type]
     assert not any(isinstance(r, ForwardReadResponse) and r.records for r in replies)
 
 

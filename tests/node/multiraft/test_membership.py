@@ -235,7 +235,7 @@ def test_a_keyspace_that_was_dropped_in_the_same_turn_admits_nobody() -> None:
     replies: list[object] = []
     for applied in ([], [5]):
         join = RaftJoinRequest([nodes.keyspace_id], [0], [MemberId(99)], 5, applied)
-        node.raft.asked("n2", join, replies.append)
+        node.raft.handle("n2", join, replies.append)
     assert replies == [RaftJoinResponse([RaftJoinResult(admitted=False, replacements=())])] * 2
 
 
@@ -246,7 +246,7 @@ def test_only_a_node_of_the_group_is_admitted() -> None:
     leader = nodes.leader(KEY)
     join = RaftJoinRequest([nodes.keyspace_id], [nodes.group_of(KEY)], [99], 5)  # type: ignore[list-item]
     replies: list[object] = []
-    nodes.nodes[leader].raft.asked("n9", join, replies.append)  # type: ignore[arg-type]
+    nodes.nodes[leader].raft.handle("n9", join, replies.append)  # type: ignore[arg-type]
     nodes.run()
     nodes.pass_ms(500)
     assert 99 not in nodes.member(leader, KEY).state.membership.learners
@@ -260,7 +260,7 @@ def test_a_learner_that_another_process_asked_for_in_the_name_of_a_healthy_node_
     leader, follower = nodes.leader(KEY), nodes.others(KEY)[0]
     where, learner = (nodes.keyspace_id, nodes.group_of(KEY)), MemberId(99)
     before = voters(nodes, leader)
-    asked = nodes.nodes[leader].raft.asked
+    asked = nodes.nodes[leader].raft.handle
     asked(NodeId(follower), RaftJoinRequest([where[0]], [where[1]], [learner], 5), lambda _: None)
     nodes.run()
     nodes.pass_ms(500)
@@ -282,7 +282,7 @@ def test_nobody_is_admitted_before_it_is_known_whether_its_node_forgot() -> None
             node.context.peers.suspect_rollback(follower)
         else:
             node.context.peers.clear_rollback_suspicion(follower)
-        node.raft.asked(NodeId(follower), join, lambda _: None)
+        node.raft.handle(NodeId(follower), join, lambda _: None)
         nodes.run()
         nodes.pass_ms(200)
         assert (learner in nodes.member(leader, KEY).state.membership.learners) is not unsure
@@ -379,7 +379,7 @@ def moved() -> RaftNodes:
 
 def outcome_at(cluster: RaftNodes, node_id: str, ask: RaftJoinRequest) -> RaftJoinResult:
     replies: list[object] = []
-    cluster.nodes[node_id].raft.asked("n9", ask, replies.append)  # type: ignore[arg-type]
+    cluster.nodes[node_id].raft.handle("n9", ask, replies.append)  # type: ignore[arg-type]
     (reply,) = replies
     assert isinstance(reply, RaftJoinResponse)
     return reply.results[0]

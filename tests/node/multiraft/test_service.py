@@ -92,7 +92,7 @@ def test_the_leader_is_named_with_the_result() -> None:
 def test_a_snapshot_that_nobody_offered_is_gone() -> None:
     nodes = RaftNodes()
     replies: list[object] = []
-    nodes.nodes["n1"].raft.asked(
+    nodes.nodes["n1"].raft.handle(
         "n2", SnapshotChunkRequest(nodes.keyspace_id, 0, 5, 0), replies.append
     )
     assert replies == [SnapshotChunkResponse(True, [], [], last=False)]

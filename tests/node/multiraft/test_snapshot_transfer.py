@@ -325,7 +325,7 @@ def offered() -> tuple[RaftNodes, str, str, SnapshotChunkRequest]:
 
 def fetch(nodes: RaftNodes, at: str, sender: str, message: SnapshotChunkRequest) -> object:
     replies: list[object] = []
-    nodes.nodes[at].raft.asked(sender, message, replies.append)
+    nodes.nodes[at].raft.handle(sender, message, replies.append)
     nodes.run()
     (reply,) = replies
     return reply
@@ -352,7 +352,7 @@ def test_a_page_that_is_asked_for_twice_at_once_is_read_once() -> None:
     replies: list[object] = []
     nodes.put(b"k", b"w", at=leader)  # what was before is kept for the snapshot, and given once
     for _ in range(2):
-        nodes.nodes[leader].raft.asked(follower, sessions, replies.append)
+        nodes.nodes[leader].raft.handle(follower, sessions, replies.append)
     nodes.run()
     assert len(replies) == 2
     assert replies[0] == replies[1]

@@ -1,0 +1,48 @@
+"""Routes the repair, tombstone GC and count requests of peers to the component that serves them."""
+
+from typing import assert_never
+
+from dynakv.node.coordinator.count import count_groups
+from dynakv.node.messages.peer import Respond
+from dynakv.node.messages.repair import (
+    GCFenceRequest,
+    GCWatermarkRequest,
+    KeyDigestsRequest,
+    MerkleCompareRequest,
+    RepairRequest,
+    ReplicaCountRequest,
+)
+from dynakv.node.repair.responder import Comparer
+from dynakv.node.repair.scheduler import Rounds
+from dynakv.node.replica.gc_fence import Fencing
+from dynakv.node.state.context import Context
+
+
+class RepairHandler:
+    """The entry point for every `RepairRequest`."""
+
+    def __init__(
+        self, ctx: Context, responder: Comparer, scheduler: Rounds, gc_fence: Fencing
+    ) -> None:
+        """Route to the given components."""
+        self._ctx = ctx
+        self._responder = responder
+        self._scheduler = scheduler
+        self._gc_fence = gc_fence
+
+    def handle(self, sender: str, request: RepairRequest, respond: Respond) -> None:
+        """Serve a request from the peer `sender`, and pass the response to `respond`."""
+        match request:
+            case MerkleCompareRequest():
+                self._scheduler.asked_by(sender, request)
+                self._responder.compare(request, respond)
+            case KeyDigestsRequest():
+                self._responder.scan_leaves(request, respond)
+            case GCFenceRequest():
+                self._gc_fence.fence(request, respond)
+            case GCWatermarkRequest():
+                self._gc_fence.raise_floor(request, respond)
+            case ReplicaCountRequest():
+                count_groups(self._ctx, request, respond)
+            case _:
+                assert_never(request)

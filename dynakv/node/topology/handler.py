@@ -1,0 +1,22 @@
+"""Routes the layout and rebalancing requests of peers to the component that serves them."""
+
+from dynakv.node.messages.peer import Respond
+from dynakv.node.messages.topology import RebalanceStatusRequest, TopologyRequest
+from dynakv.node.topology.changes import Changes
+from dynakv.node.topology.rebalancer import Conductor
+
+
+class TopologyHandler:
+    """The entry point for every `TopologyRequest`."""
+
+    def __init__(self, changes: Changes, rebalancer: Conductor) -> None:
+        """Route to the given components."""
+        self._changes = changes
+        self._rebalancer = rebalancer
+
+    def handle(self, request: TopologyRequest, respond: Respond) -> None:
+        """Serve a request from a peer, and pass the response to `respond`."""
+        if isinstance(request, RebalanceStatusRequest):
+            respond(self._rebalancer.tell())
+        else:
+            self._changes.asked(request, respond)
