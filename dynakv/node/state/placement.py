@@ -183,6 +183,18 @@ class FormerGroups:
         """Return what is to be known of a group that this node leaves now: the value of LEFT."""
         return metadata.WAS_RECOVERING if where in self._recovering else b""
 
+    def add(self, group_id: _Where, marker: bytes) -> None:
+        """Queue a group for handoff, or replace its marker if it is already queued."""
+        self.pending[group_id] = marker
+
+    def postpone(self, group_id: _Where) -> None:
+        """Move a queued group to the end of the queue."""
+        self.pending[group_id] = self.pending.pop(group_id)
+
+    def remove(self, group_id: _Where) -> None:
+        """Remove a group from the queue without handing it off."""
+        self.pending.pop(group_id, None)
+
     def mark_emptied(self, where: _Where) -> None:
         """Take note that nothing is left of a group."""
         if self.pending.pop(where, None) == b"":

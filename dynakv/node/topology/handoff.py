@@ -63,10 +63,9 @@ class Handover:
         for keyspace, group, fact in metadata.group_entries(
             ctx.store.persisted.metadata, metadata.FORMER_GROUP
         ):
+            # Raft groups are cleaned up by `node/multiraft/membership.py`.
             if self._is_no_replica(keyspace, group) and not ctx.topology.by_id[keyspace].raft:
-                ctx.store.former_groups.pending[keyspace, group] = (
-                    fact  # of the others see `node/multiraft/membership.py`
-                )
+                ctx.store.former_groups.add((keyspace, group), fact)
         ctx.topology.subscribe(self._follow)
         self._next()
 
@@ -78,10 +77,10 @@ class Handover:
             ctx.store.former_groups.pending,
         )
         for where in [where for where in leaving if not self._is_no_replica(*where)]:
-            del leaving[where]
+            ctx.store.former_groups.remove(where)
         for where in self._held:
             if where not in held and where[0] in ctx.topology.by_id:
-                leaving[where] = ctx.store.former_groups.initial_marker(where)
+                ctx.store.former_groups.add(where, ctx.store.former_groups.initial_marker(where))
         ctx.store.former_groups.prune(ctx.topology.by_id)
         self._held = held
         if not self._busy:
@@ -109,7 +108,7 @@ class Handover:
             about = "groups that this node left"
             self._task = ctx.tasks.begin(TaskKind.HANDOFF, about, 0, ctx.runtime.now.mono_ms)
         self._task.total = self._task.done + len(leaving)
-        leaving[where] = leaving.pop(where)
+        ctx.store.former_groups.postpone(where)
         self._piece = ctx.runtime.throttle.begin(ctx.runtime.now.mono_ms)
         # What was taken before the layout came in force may be on its way to the disk still.
         after = self._after.get(where)
@@ -138,7 +137,7 @@ class Handover:
             self._ctx.store.former_groups.pending,
         )
         if placement is None or where not in leaving:
-            leaving.pop(where, None)
+            self._ctx.store.former_groups.remove(where)
             self._after.pop(where, None)
             self._next()
             return
@@ -328,7 +327,7 @@ class _PageToGive:
                 ctx.store.cache.invalidate(keyspace, key)
             ctx.store.trees.invalidate(*where)
             if leaving[where] == b"":
-                leaving[where] = metadata.LOST_CORRUPT_ROW
+                ctx.store.former_groups.add(where, metadata.LOST_CORRUPT_ROW)
                 name = metadata.group_key(metadata.FORMER_GROUP, *where)
                 ctx.runtime.send_request(
                     STORE, PutMetadata({name: metadata.LOST_CORRUPT_ROW}), 0, lambda _: None
