@@ -28,8 +28,8 @@ from dynakv.core.store.operations import PersistedState
 from dynakv.core.topology.changes import LayoutChange
 from dynakv.core.topology.layout import Layout
 from dynakv.errors import Failure
-from dynakv.node.coordinator.batching import Coalescing
-from dynakv.node.coordinator.consistency import Wanted
+from dynakv.node.coordinator.batching import RequestBatcher
+from dynakv.node.coordinator.consistency import Consistency
 from dynakv.node.coordinator.count import QuorumCount
 from dynakv.node.coordinator.expire import ExpireBatch
 from dynakv.node.coordinator.scan import QuorumScan
@@ -81,8 +81,8 @@ from dynakv.node.repair.scheduler import Rounds
 from dynakv.node.repair.scrub import Rebuilds
 from dynakv.node.repair.tombstone_gc import Collection
 from dynakv.node.repair.under_replication import Minorities
-from dynakv.node.replica.gc_fence import Fencing
-from dynakv.node.replica.purge import Dropping
+from dynakv.node.replica.gc_fence import GCFenceService
+from dynakv.node.replica.purge import Purger
 from dynakv.node.replica.replica import Replica
 from dynakv.node.request.timestamps import TimestampAllocator
 from dynakv.node.request.unknown_keyspace import UnknownKeyspaceResolver
@@ -139,11 +139,11 @@ class Node:
         self._corruption_repair = Healer(ctx, self._replica)
         self._corruption_repair.start()
         self._timestamps = TimestampAllocator(ctx)
-        self._dropping = Dropping(ctx)
-        self._fencing = Fencing(ctx, self._dropping.floor_raised)
+        self._dropping = Purger(ctx)
+        self._fencing = GCFenceService(ctx, self._dropping.on_watermark_raised)
         self._under_replication = Minorities(ctx)
         self.anti_entropy = AntiEntropy(
-            ctx, self._replica, self._under_replication.look, self._fencing.follow
+            ctx, self._replica, self._under_replication.look, self._fencing.adopt_for_recovery
         )
         self.repair_scheduler = Rounds(ctx, self.anti_entropy)
         self.recovery = Recovery(ctx, self.anti_entropy)
@@ -180,7 +180,7 @@ class Node:
 
         # Client requests.
         self._unknown_keyspaces = UnknownKeyspaceResolver(ctx, self._serve, self._reject)
-        self._batcher = Coalescing(ctx, self._replica, self._hints.missed, self._timestamps)
+        self._batcher = RequestBatcher(ctx, self._replica, self._hints.missed, self._timestamps)
 
     @property
     def context(self) -> Context:
@@ -421,10 +421,10 @@ class Node:
         level = placement.keyspace.settings.default_level
         match request:
             case PutRequest():
-                consistency = Wanted(request.level or level, request.w)
+                consistency = Consistency(request.level or level, request.w)
                 self._batcher.put(call_id, request, consistency, deadline_ms)
             case GetRequest():
-                consistency = Wanted(request.level or level, request.r)
+                consistency = Consistency(request.level or level, request.r)
                 self._batcher.get(call_id, request, consistency, deadline_ms)
             case ExpireRequest():
                 ExpireBatch(
@@ -434,7 +434,7 @@ class Node:
                     self._timestamps,
                     call_id,
                     request,
-                    Wanted(request.level or level, request.w),
+                    Consistency(request.level or level, request.w),
                     deadline_ms,
                 ).start()
             case ListRequest():

@@ -70,15 +70,15 @@ def ack_at_w_minus_1() -> Any:
 
 def ack_before_sync() -> Any:
     """A replica answers before STORE replied."""
-    original = replica.Replica.save
+    original = replica.Replica.write
 
     def save(self: replica.Replica, message: Any, reply: Any, *rest: Any, own: bool) -> None:
         reply(
             ReplicaWriteResponse(None, [None] * len(message.records) if message.previous else None)
         )
-        original(self, message, lambda _: None, *rest, own=own)
+        original(self, message, lambda _: None, *rest, local=own)
 
-    return patched((replica.Replica, "save", save))
+    return patched((replica.Replica, "write", save))
 
 
 def merge_ignores_counter() -> Any:
@@ -120,13 +120,13 @@ def registers_by_value_stamp() -> Any:
 
 def write_back_left_out() -> Any:
     """A quorum read answers before enough replicas hold what it answers."""
-    original = read_repair.WriteBack.__init__
+    original = read_repair.ReadRepair.__init__
 
-    def init(self: read_repair.WriteBack, *arguments: Any, **named: Any) -> None:
+    def init(self: read_repair.ReadRepair, *arguments: Any, **named: Any) -> None:
         original(self, *arguments, **named)
-        self._holders = 0
+        self._copies_required = 0
 
-    return patched((read_repair.WriteBack, "__init__", init))
+    return patched((read_repair.ReadRepair, "__init__", init))
 
 
 def stamp_beyond_bound() -> Any:
@@ -198,11 +198,11 @@ def stamp_before_request() -> Any:
 
 def ttl_from_receipt() -> Any:
     """Each replica counts a TTL from when it received the record."""
-    original = replica.Replica.save
+    original = replica.Replica.write
 
     def save(self: replica.Replica, message: Any, *rest: Any, own: bool) -> None:
         moved = [self_moved(self, r) for r in message.records]
-        original(self, structs.replace(message, records=moved), *rest, own=own)
+        original(self, structs.replace(message, records=moved), *rest, local=own)
 
     def self_moved(self: replica.Replica, r: Record) -> Record:
         left_ms = r.expiry_ms - wall_ms_of(r.expiry_time)
@@ -210,15 +210,15 @@ def ttl_from_receipt() -> Any:
             return r
         return _with_expiry_ms(r, self._ctx.clock.wall_now_ms() + left_ms)
 
-    return patched((replica.Replica, "save", save))
+    return patched((replica.Replica, "write", save))
 
 
 def repair_writes_older() -> Any:
     """Read repair sends the side that lost."""
-    original: Callable[..., None] = read_repair.WriteBack._save
+    original: Callable[..., None] = read_repair.ReadRepair._send_write
 
     def save(
-        self: read_repair.WriteBack,
+        self: read_repair.ReadRepair,
         target: str,
         entries: list[int],
         records: list[Record],
@@ -228,14 +228,14 @@ def repair_writes_older() -> Any:
         sent = []
         for i, winner in zip(entries, records, strict=True):
             oldest = winner
-            for _, theirs, seen, _ in self._seen:
+            for _, theirs, seen, _ in self._responses:
                 other = seen[theirs.index(i)] if i in theirs else None
                 if other is not None and other.value_time < oldest.value_time:
                     oldest = other
             sent.append(oldest)
-        original(self, target, entries, sent, heals=heals)
+        original(self, target, entries, sent, repairs_corruption=heals)
 
-    return patched((read_repair.WriteBack, "_save", save))
+    return patched((read_repair.ReadRepair, "_send_write", save))
 
 
 def late_answer_wins() -> Any:
@@ -250,10 +250,10 @@ def late_answer_wins() -> Any:
         floors: list[int] | None,
     ) -> None:
         for i, late in zip(entries, records, strict=True):
-            found = self._findings
-            counting = found.answers[i] >= self._needed and not found.settled[i]
-            if counting and late is not None and self._answers_key(i, late):
-                self._take(i, late, 0)
+            found = self._resolver
+            counting = found.response_counts[i] >= self._needed and not found.reported[i]
+            if counting and late is not None and self._is_valid(i, late):
+                self._merge_record(i, late, 0)
         original(self, replica, entries, records, floors)
 
     return patched((read.QuorumRead, "_merge", merge))
@@ -265,21 +265,21 @@ def digest_taken_for_the_value() -> Any:
     def recognised(_: Any, reply: Any, __: Any) -> Any:
         return structs.replace(reply, statuses=[KeyStatus.OK] * len(reply.records)), [], []
 
-    return patched((read, "recognised", recognised))
+    return patched((read, "resolve_digests", recognised))
 
 
 def newer_digest_ignored() -> Any:
     """A replica whose digest differs counts as one that holds the record in hand."""
-    original = read.recognised
+    original = read.resolve_digests
 
     def recognised(entries: list[int], reply: Any, findings: Any) -> Any:
         taken, early, unknown = original(entries, reply, findings)
         outcomes, records = list(taken.statuses), list(taken.records)
         for place in unknown:
-            outcomes[place], records[place] = KeyStatus.OK, findings.best[entries[place]]
+            outcomes[place], records[place] = KeyStatus.OK, findings.winners[entries[place]]
         return structs.replace(taken, statuses=outcomes, records=records), early, []
 
-    return patched((read, "recognised", recognised))
+    return patched((read, "resolve_digests", recognised))
 
 
 def heal_at_once() -> Any:
@@ -301,12 +301,12 @@ def dropped_without_fence() -> Any:
 def dropped_without_fence_fact() -> Any:
     """A replica promises a fence that is not durable yet."""
 
-    def fence(self: gc_fence.Fencing, message: Any, reply: Any) -> None:
+    def fence(self: gc_fence.GCFenceService, message: Any, reply: Any) -> None:
         for group in message.groups:
             self._ctx.store.gc_watermarks.raise_fence(message.keyspace, group, message.cutoff)
         reply(repair.GCFenceResponse([True] * len(message.groups)))
 
-    return patched((gc_fence.Fencing, "fence", fence))
+    return patched((gc_fence.GCFenceService, "raise_fences", fence))
 
 
 def dropped_after_one_pass() -> Any:
@@ -417,16 +417,16 @@ def hint_dropped_on_restart() -> Any:
 
 def hint_counted_as_w() -> Any:
     """Who could not save a record, but gets a hint, counts as having it."""
-    original = write.QuorumWrite._take
+    original = write.QuorumWrite._process_response
 
     def take(self: write.QuorumWrite, replica: str, entries: list[int], reply: Any) -> None:
         if isinstance(reply, PeerFailure):
             self._missed.append((replica, entries, None))
-            self._count(entries)
+            self._count_acks(entries)
         else:
             original(self, replica, entries, reply)
 
-    return patched((write.QuorumWrite, "_take", take))
+    return patched((write.QuorumWrite, "_process_response", take))
 
 
 def hint_of_a_refused_write() -> Any:
@@ -507,14 +507,14 @@ def dropped_rows_stay_in_trees() -> Any:
 
 def recovering_counted() -> Any:
     """A replica that has forgotten answers reads all the same."""
-    original = replica.Replica.load
+    original = replica.Replica.read
 
     def load(
         self: replica.Replica, message: Any, *rest: Any, own: bool = False, repairs: bool = False
     ) -> None:
-        original(self, message, *rest, own=own, repairs=True)
+        original(self, message, *rest, local=own, allow_recovering=True)
 
-    return patched((replica.Replica, "load", load))
+    return patched((replica.Replica, "read", load))
 
 
 def amnesia_unnoticed() -> Any:

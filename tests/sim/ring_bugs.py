@@ -35,30 +35,30 @@ def epoch_not_compared() -> AbstractContextManager[None]:
 
 def old_write_backs_pass() -> AbstractContextManager[None]:
     """What a read by an old layout writes back is taken, and counts there as written."""
-    original = replica.Replica.save
+    original = replica.Replica.write
 
     def save(self: replica.Replica, message: Any, *rest: Any, own: bool) -> None:
         if message.watermarks is not None:
             known = self._ctx.topology.by_id.get(message.keyspace)
             message = structs.replace(message, epoch=known.epoch if known else message.epoch)
-        original(self, message, *rest, own=own)
+        original(self, message, *rest, local=own)
 
-    return patched((replica.Replica, "save", save))
+    return patched((replica.Replica, "write", save))
 
 
 def written_back_to_former_replicas() -> AbstractContextManager[None]:
     """What a read finds of a group on the move is brought to its former replicas only."""
-    begun = read_repair.WriteBack.__init__
+    begun = read_repair.ReadRepair.__init__
 
     def begin(
-        self: read_repair.WriteBack, ctx: Any, replica: Any, where: Any, findings: Any, *rest: Any
+        self: read_repair.ReadRepair, ctx: Any, replica: Any, where: Any, findings: Any, *rest: Any
     ) -> None:
         begun(self, ctx, replica, where, findings, *rest)
-        if self._holders > where.keyspace.write_quorum:
-            self._holders = where.keyspace.write_quorum
+        if self._copies_required > where.keyspace.write_quorum:
+            self._copies_required = where.keyspace.write_quorum
 
-    def replicas_of(self: read_repair.WriteBack, i: int) -> Any:
-        group = self._placement.groups_of([self._findings.keys[i]])[0]
+    def replicas_of(self: read_repair.ReadRepair, i: int) -> Any:
+        group = self._placement.groups_of([self._resolver.keys[i]])[0]
         move = self._placement.transitions.get(group)
         return (
             move.previous_replicas
@@ -67,8 +67,8 @@ def written_back_to_former_replicas() -> AbstractContextManager[None]:
         )
 
     return patched(
-        (read_repair.WriteBack, "__init__", begin),
-        (read_repair.WriteBack, "_replicas_of", replicas_of),
+        (read_repair.ReadRepair, "__init__", begin),
+        (read_repair.ReadRepair, "_replicas_of", replicas_of),
     )
 
 

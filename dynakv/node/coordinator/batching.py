@@ -1,11 +1,11 @@
-"""Requests of one turn that fit together become one operation of the node.
+"""Batching of the puts and gets that arrive in the same iteration of the driver loop.
 
-One stamp run, one deadline and one ask per peer serve them all (`node/coordinator/put.py`,
-`node/coordinator/get.py`); each caller is still answered for itself.
+Compatible requests are combined into one `PutBatch` or `GetBatch`. A batch needs only one range of
+timestamps, one deadline timer and one request per peer. Each caller still gets its own response.
 """
 
 from dynakv import limits
-from dynakv.node.coordinator.consistency import Wanted
+from dynakv.node.coordinator.consistency import Consistency
 from dynakv.node.coordinator.get import GetBatch
 from dynakv.node.coordinator.put import PutBatch, put_bytes
 from dynakv.node.coordinator.write import MissedWriteCallback
@@ -15,37 +15,39 @@ from dynakv.node.request.timestamps import TimestampAllocator
 from dynakv.node.state.context import Context
 
 
-class Coalescing:
-    """The operations that begin when the turn ends, by what their requests have in common."""
+class RequestBatcher:
+    """Collects compatible requests into batches, which start when the iteration ends."""
 
     def __init__(
         self,
         ctx: Context,
         replica: Replica,
         on_missed: MissedWriteCallback,
-        stamper: TimestampAllocator,
+        timestamps: TimestampAllocator,
     ) -> None:
-        """Begin without any."""
+        """Start with no open batches."""
         self._ctx = ctx
         self._replica = replica
         self._on_missed = on_missed
-        self._stamper = stamper
+        self._timestamps = timestamps
         self._puts: dict[object, PutBatch] = {}
         self._gets: dict[object, GetBatch] = {}
 
-    def put(self, call: int, put: PutRequest, wanted: Wanted, deadline_ms: int) -> None:
-        """Take a put for the end of the turn."""
+    def put(
+        self, call_id: int, put: PutRequest, consistency: Consistency, deadline_ms: int
+    ) -> None:
+        """Add a put to a compatible batch. If that batch is full, start it and open another."""
         placement = self._ctx.topology.by_name[put.keyspace]
-        shape = (
+        batch_key = (
             put.keyspace,
-            wanted.written(placement) if placement.uniform else wanted,
+            consistency.write_quorum(placement) if placement.uniform else consistency,
             deadline_ms,
             (put.previous, put.existence_only),
             put.ttls_ms is None,
             put.expiries_ms is None,
             put.times is None,
         )
-        batch = self._puts.get(shape)
+        batch = self._puts.get(batch_key)
         full = batch is not None and (
             batch.size + len(put.keys) > limits.coordinator.BATCH_KEYS_MAX
             or batch.value_bytes + put_bytes(put) > limits.coordinator.BATCH_BYTES_MAX
@@ -54,26 +56,34 @@ class Coalescing:
             if batch is not None:
                 batch.start()
             batch = PutBatch(
-                self._ctx, self._replica, self._on_missed, self._stamper, put, wanted, deadline_ms
+                self._ctx,
+                self._replica,
+                self._on_missed,
+                self._timestamps,
+                put,
+                consistency,
+                deadline_ms,
             )
-            self._puts[shape] = batch
-        batch.add(call, put)
+            self._puts[batch_key] = batch
+        batch.add(call_id, put)
 
-    def get(self, call: int, get: GetRequest, wanted: Wanted, deadline_ms: int) -> None:
-        """Take a get for the end of the turn."""
+    def get(
+        self, call_id: int, get: GetRequest, consistency: Consistency, deadline_ms: int
+    ) -> None:
+        """Add a get to a compatible batch. If that batch is full, start it and open another."""
         placement = self._ctx.topology.by_name[get.keyspace]
-        kind = wanted.read(placement) if placement.uniform else wanted
-        shape = (get.keyspace, kind, deadline_ms)
-        batch = self._gets.get(shape)
+        quorums = consistency.read_quorums(placement) if placement.uniform else consistency
+        batch_key = (get.keyspace, quorums, deadline_ms)
+        batch = self._gets.get(batch_key)
         if batch is None or batch.size + len(get.keys) > limits.coordinator.BATCH_KEYS_MAX:
             if batch is not None:
                 batch.start()
-            batch = GetBatch(self._ctx, self._replica, get, wanted, deadline_ms)
-            self._gets[shape] = batch
-        batch.add(call, get)
+            batch = GetBatch(self._ctx, self._replica, get, consistency, deadline_ms)
+            self._gets[batch_key] = batch
+        batch.add(call_id, get)
 
     def start(self) -> None:
-        """Start them all, in the order in which they were begun."""
+        """Start all open batches, puts before gets, in the order in which they were opened."""
         for batches in (self._puts, self._gets):
-            for shape in list(batches):
-                batches.pop(shape).start()
+            for batch_key in list(batches):
+                batches.pop(batch_key).start()

@@ -1,8 +1,8 @@
-"""Quorum reads and writes of many keys, whatever quorums their shard groups have.
+"""Consistency levels, and the entry points for quorum reads and writes of many keys.
 
-One operation has one n, r and w for all of its keys. While a change of the ring is under way the
-keys of a request may differ in them; then each kind is an operation of its own, and nobody who asks
-need know.
+A `QuorumRead` or `QuorumWrite` uses the same N, R and W for all of its keys. During a ring change,
+the keys of one request can belong to shard groups with different quorums. `read` and `write` then
+start one operation for each set of quorums and combine the results, so callers do not notice it.
 """
 
 from collections.abc import Callable
@@ -19,41 +19,49 @@ from dynakv.node.replica.replica import Replica
 from dynakv.node.state.context import Context
 from dynakv.node.state.placement import Placement
 
-Done = Callable[[list[int], list[Record | None]], None]  # entries, and records parallel to all keys
-Failed = Callable[[list[int], Failure], None]
+# Called with the entries that succeeded, and a list of records that is parallel to all keys.
+SuccessCallback = Callable[[list[int], list[Record | None]], None]
+FailureCallback = Callable[[list[int], Failure], None]
 
 
-class Wanted(Struct, frozen=True, gc=False):
-    """How many replicas a request waits for: a level, or a number that overrides it."""
+class Consistency(Struct, frozen=True, gc=False):
+    """The number of replicas that a request waits for.
+
+    Attributes:
+        level: The consistency level.
+        explicit: A number of replicas that overrides the level, or 0 to use the level.
+    """
 
     level: ConsistencyLevel
     explicit: int = 0
 
-    def written(self, placement: Placement) -> int:
-        """Return how many have to take a write.
+    def write_quorum(self, placement: Placement) -> int:
+        """Return the number of replicas that must acknowledge a write.
 
-        A number that is a quorum of the keyspace is also one of a group on the move, which may need
-        more: else the group's next replicas might not have what was acknowledged. Where a group has
-        fewer replicas than the number the write is refused.
+        If an explicit number is at least the keyspace's write quorum, it is raised to the write
+        quorum of a group in transition, which can be higher. Otherwise the group's future replicas
+        might lack an acknowledged write. A write is rejected if the group has fewer replicas than
+        the returned number.
         """
         quorum = placement.quorums.w
         if not self.explicit:
-            return self._of(placement, quorum)
+            return self._replica_count(placement, quorum)
         return max(self.explicit, quorum if self.explicit >= placement.keyspace.write_quorum else 0)
 
-    def read(self, placement: Placement) -> tuple[int, int]:
-        """Return how many have to answer a read, and how many have to hold what it returns.
+    def read_quorums(self, placement: Placement) -> tuple[int, int]:
+        """Return how many replicas must respond to a read, and how many must store its result.
 
-        Only the levels quorum and all promise that reads never go backwards.
+        The second number makes reads monotonic: a later read never returns an older version. Only
+        the levels QUORUM and ALL guarantee that, so the number is 0 in all other cases.
         """
         quorums = placement.quorums
         if self.explicit:
             return min(self.explicit, quorums.n), 0
-        return self._of(
+        return self._replica_count(
             placement, quorums.r
         ), 0 if self.level is ConsistencyLevel.ONE else quorums.w
 
-    def _of(self, placement: Placement, quorum: int) -> int:
+    def _replica_count(self, placement: Placement, quorum: int) -> int:
         match self.level:
             case ConsistencyLevel.ONE:
                 return 1
@@ -69,14 +77,14 @@ def write(
     on_missed: MissedWriteCallback,
     placement: Placement,
     records: list[Record],
-    wanted: Wanted,
+    consistency: Consistency,
     deadline_ms: int,
-    stored: Done,
-    failed: Failed,
+    on_stored: SuccessCallback,
+    on_failed: FailureCallback,
     *,
     previous: bool = False,
 ) -> None:
-    """Bring records to their replicas; as `QuorumWrite` says."""
+    """Write records to their replicas. See `QuorumWrite` for the arguments and callbacks."""
     if placement.uniform:
         QuorumWrite(
             ctx,
@@ -84,14 +92,14 @@ def write(
             on_missed,
             placement,
             records,
-            wanted.written(placement),
+            consistency.write_quorum(placement),
             deadline_ms,
-            stored,
-            failed,
+            on_stored,
+            on_failed,
             previous=previous,
         ).start()
         return
-    seen: list[Record | None] = [None] * len(records) if previous else []
+    previous_records: list[Record | None] = [None] * len(records) if previous else []
     for part, entries in placement.split_by_quorums([record.key for record in records]):
         QuorumWrite(
             ctx,
@@ -99,10 +107,10 @@ def write(
             on_missed,
             part,
             [records[i] for i in entries],
-            wanted.written(part),
+            consistency.write_quorum(part),
             deadline_ms,
-            partial(_done, entries, seen, stored),
-            partial(_failed, entries, failed),
+            partial(_report_success, entries, previous_records, on_stored),
+            partial(_report_failure, entries, on_failed),
             previous=previous,
         ).start()
 
@@ -112,55 +120,62 @@ def read(
     replica: Replica,
     placement: Placement,
     keys: list[bytes],
-    wanted: Wanted,
+    consistency: Consistency,
     deadline_ms: int,
-    found: Done,
-    failed: Failed,
+    on_found: SuccessCallback,
+    on_failed: FailureCallback,
 ) -> None:
-    """Read keys from their replicas; as `QuorumRead` says."""
+    """Read keys from their replicas. See `QuorumRead` for the arguments and callbacks."""
     if placement.uniform:
-        r, holders = wanted.read(placement)
-        QuorumRead(ctx, replica, placement, keys, r, holders, deadline_ms, found, failed).start()
+        r, copies_required = consistency.read_quorums(placement)
+        QuorumRead(
+            ctx, replica, placement, keys, r, copies_required, deadline_ms, on_found, on_failed
+        ).start()
         return
     records: list[Record | None] = [None] * len(keys)
     for part, entries in placement.split_by_quorums(keys):
-        r, holders = wanted.read(part)
+        r, copies_required = consistency.read_quorums(part)
         QuorumRead(
             ctx,
             replica,
             part,
             [keys[i] for i in entries],
             r,
-            holders,
+            copies_required,
             deadline_ms,
-            partial(_done, entries, records, found),
-            partial(_failed, entries, failed),
+            partial(_report_success, entries, records, on_found),
+            partial(_report_failure, entries, on_failed),
         ).start()
 
 
-def of_a_write(failed: Failed) -> Failed:
-    """Return what refuses entries of a write because what it had to read first was not found."""
+def as_write_failure(on_failed: FailureCallback) -> FailureCallback:
+    """Wrap a write's failure callback for use by the read that precedes the write.
 
-    def refused(entries: list[int], why: Failure) -> None:
-        failed(entries, Failure(ErrorKind.UNAVAILABLE, f"nothing was written: {why.reason}"))
+    If that read fails, nothing has been written yet, so the write is reported as safe to retry.
+    """
+
+    def refused(entries: list[int], failure: Failure) -> None:
+        on_failed(entries, Failure(ErrorKind.UNAVAILABLE, f"nothing was written: {failure.reason}"))
 
     return refused
 
 
-def _done(
+def _report_success(
     entries: list[int],
-    whole: list[Record | None],
-    done: Done,
-    places: list[int],
+    all_records: list[Record | None],
+    on_success: SuccessCallback,
+    positions: list[int],
     records: list[Record | None],
 ) -> None:
-    """Hand on what became of one kind, under the entries of the whole request."""
-    mine = [entries[place] for place in places]
+    """Report the results of one sub-operation, using the entry indices of the full request."""
+    request_entries = [entries[position] for position in positions]
     if records:
-        for i, place in zip(mine, places, strict=True):
-            whole[i] = records[place]
-    done(mine, whole)
+        for i, position in zip(request_entries, positions, strict=True):
+            all_records[i] = records[position]
+    on_success(request_entries, all_records)
 
 
-def _failed(entries: list[int], failed: Failed, places: list[int], failure: Failure) -> None:
-    failed([entries[place] for place in places], failure)
+def _report_failure(
+    entries: list[int], on_failed: FailureCallback, positions: list[int], failure: Failure
+) -> None:
+    on_failed([entries[position] for position in positions], failure)

@@ -1,10 +1,12 @@
-"""Count: how many keys a keyspace has, without sending or listing them.
+"""Counting the keys of a keyspace without transferring them.
 
-Rq replicas of every shard group count on their disks. Where they counted the same records, that is
-what listing them at the same replicas would find. All other groups are named in the answer: they
-are being written to, a replica of them lacks something, or did not answer in time. Listing these
-gives their number, with all that a list does about replicas that differ
-(`node/coordinator/scan.py`).
+For each shard group, R replicas count the live records on their disks and compute a checksum over
+them. If they report the same count and checksum, a scan of those replicas would find the same
+number of keys, so the count is used.
+
+The response lists all other groups: those that are being written to, that have a stale replica, or
+whose replicas did not respond in time. The caller counts them with a scan, which reconciles
+differences between replicas (`node/coordinator/scan.py`).
 """
 
 from functools import partial
@@ -21,63 +23,63 @@ from dynakv.node.replica.replica import Reply, placement_for
 from dynakv.node.state.context import Context
 
 
-def count_groups(ctx: Context, message: ReplicaCountRequest, reply: Reply) -> None:
-    """Reply what this replica counts on its disk."""
-    placement = placement_for(ctx.topology, message.keyspace, message.epoch, reply)
+def count_groups(ctx: Context, message: ReplicaCountRequest, respond: Reply) -> None:
+    """Serve a `ReplicaCountRequest` by counting the live records on this node's disk."""
+    placement = placement_for(ctx.topology, message.keyspace, message.epoch, respond)
     if placement is None:
         return
     keyspace = placement.keyspace_id
     if not all(placement.replicates(group) for group in message.groups):
-        reply(PeerFailure(FailureReason.WRONG_EPOCH))
+        respond(PeerFailure(FailureReason.WRONG_EPOCH))
     elif any((keyspace, group) in ctx.store.recovering for group in message.groups):
-        reply(PeerFailure(FailureReason.RECOVERING))
+        respond(PeerFailure(FailureReason.RECOVERING))
     else:
 
-        def counted(answer: object) -> None:
-            assert isinstance(answer, CountLiveResult)
+        def on_counted(result: object) -> None:
+            assert isinstance(result, CountLiveResult)
             ctx.store.count_queue.finish()
-            whole = len(answer.counts) == len(message.groups)
-            reply(answer if whole else PeerFailure(FailureReason.OVERLOADED))
+            complete = len(result.counts) == len(message.groups)
+            respond(result if complete else PeerFailure(FailureReason.OVERLOADED))
 
         count = CountLive(keyspace, message.groups, message.now_ms)
         if not ctx.store.count_queue.submit(
-            lambda: ctx.runtime.send_request(STORE, count, 0, counted)
+            lambda: ctx.runtime.send_request(STORE, count, 0, on_counted)
         ):
-            reply(PeerFailure(FailureReason.OVERLOADED))
+            respond(PeerFailure(FailureReason.OVERLOADED))
 
 
 class QuorumCount:
-    """Serves one CountKeys."""
+    """Coordinates one `CountRequest`."""
 
-    def __init__(self, ctx: Context, call: int, message: CountRequest, deadline_ms: int) -> None:
-        """Prepare the message that came under `call`."""
+    def __init__(self, ctx: Context, call_id: int, message: CountRequest, deadline_ms: int) -> None:
+        """Prepare the count. `deadline_ms` is a monotonic time."""
         self._ctx = ctx
-        self._call = call
+        self._call_id = call_id
         self._placement = ctx.topology.by_name[message.keyspace]
         self._deadline_ms = deadline_ms
         groups = len(self._placement.replicas)
         end = min(message.first_group + limits.coordinator.COUNT_GROUPS_MAX, groups)
-        self._next = end if end < groups else None
-        # What replicas counted, by group: records and sum.
-        self._counted: dict[int, list[tuple[int, int]]] = {
+        self._next_group = end if end < groups else None
+        # The record count and the checksum that each replica reported, by group.
+        self._counts: dict[int, list[tuple[int, int]]] = {
             group: [] for group in range(message.first_group, end)
         }
-        self._asked: dict[int, list[NodeId]] = {group: [] for group in self._counted}
-        self._missing = 0  # replies
-        self._now_ms = 0  # by which all of them judge what has expired
-        self._calls: list[int] = []
-        self._over = False
+        self._contacted: dict[int, list[NodeId]] = {group: [] for group in self._counts}
+        self._in_flight = 0  # Requests without a response so far.
+        self._now_ms = 0  # All replicas use this time to decide which records have expired.
+        self._call_ids: list[int] = []
+        self._finished = False
 
     def start(self) -> None:
-        """Ask rq replicas of every group."""
+        """Send the request to R replicas of every group."""
         ctx, placement = self._ctx, self._placement
-        asked: dict[NodeId, list[int]] = {}
-        for group in self._counted:
+        groups_by_replica: dict[NodeId, list[int]] = {}
+        for group in self._counts:
             ordered = by_preference(ctx, placement.replicas[group])
             for replica in ordered[: placement.quorums_of(group).r]:
-                asked.setdefault(replica, []).append(group)
-        self._missing = len(asked)
-        if not asked or not ctx.clock.monitor.in_sync:
+                groups_by_replica.setdefault(replica, []).append(group)
+        self._in_flight = len(groups_by_replica)
+        if not groups_by_replica or not ctx.clock.monitor.in_sync:
             self._finish()
             return
         ctx.runtime.call_at(self._deadline_ms, self._finish)
@@ -85,68 +87,74 @@ class QuorumCount:
             ctx.runtime.now.mono_ms + limits.coordinator.COUNT_TIMEOUT_MS, self._hedge
         )
         self._now_ms = ctx.clock.wall_now_ms()
-        # The own one last: the others are further away.
-        for replica in sorted(asked, key=lambda replica: replica == ctx.node_id):
-            self._ask(replica, asked[replica])
+        # The local replica comes last, so that the slower remote requests start first.
+        for replica in sorted(groups_by_replica, key=lambda replica: replica == ctx.node_id):
+            self._send(replica, groups_by_replica[replica])
 
-    def _ask(self, replica: NodeId, groups: list[int]) -> None:
+    def _send(self, replica: NodeId, groups: list[int]) -> None:
         ctx, placement = self._ctx, self._placement
         message = ReplicaCountRequest(placement.keyspace_id, placement.epoch, groups, self._now_ms)
         for group in groups:
-            self._asked[group].append(replica)
-        then = partial(self._take, groups)
+            self._contacted[group].append(replica)
+        callback = partial(self._on_response, groups)
         if replica == ctx.node_id:
-            count_groups(ctx, message, then)
+            count_groups(ctx, message, callback)
         else:
-            # Counting takes its time, which says nothing of how fast the peer is.
-            call = ctx.runtime.send_request(replica, message, self._deadline_ms, then, timed=False)
-            self._calls.append(call)
+            # Counting is slow by nature, so it must not affect the peer's latency estimate.
+            call_id = ctx.runtime.send_request(
+                replica, message, self._deadline_ms, callback, timed=False
+            )
+            self._call_ids.append(call_id)
 
-    def _take(self, groups: list[int], reply: object) -> None:
-        if isinstance(reply, CountLiveResult):
-            for group, count, total in zip(groups, reply.counts, reply.sums, strict=True):
-                self._counted[group].append((count, total))
-        elif not self._over:
-            self._ask_others(groups)
-        self._missing -= 1
-        if not (self._missing and self._short()):
+    def _on_response(self, groups: list[int], response: object) -> None:
+        if isinstance(response, CountLiveResult):
+            for group, count, total in zip(groups, response.counts, response.sums, strict=True):
+                self._counts[group].append((count, total))
+        elif not self._finished:
+            self._try_other_replicas(groups)
+        self._in_flight -= 1
+        if not (self._in_flight and self._groups_below_quorum()):
             self._finish()
 
-    def _short(self) -> list[int]:
-        """Return the groups that too few replicas have counted."""
+    def _groups_below_quorum(self) -> list[int]:
+        """Return the groups that fewer than R replicas have counted."""
         quorums_of = self._placement.quorums_of
-        return [group for group, shown in self._counted.items() if len(shown) < quorums_of(group).r]
+        return [
+            group for group, counts in self._counts.items() if len(counts) < quorums_of(group).r
+        ]
 
     def _hedge(self) -> None:
-        """Have others count in place of replicas that are silent."""
-        if not self._over:
-            self._ask_others(self._short())
+        """Send the request to other replicas for the groups that still lack responses."""
+        if not self._finished:
+            self._try_other_replicas(self._groups_below_quorum())
 
-    def _ask_others(self, groups: list[int]) -> None:
-        """Have replicas count that were not asked, in place of one that did not."""
-        again: dict[NodeId, list[int]] = {}
+    def _try_other_replicas(self, groups: list[int]) -> None:
+        """Send the request to one more replica of each group, if there is an unused one."""
+        groups_by_replica: dict[NodeId, list[int]] = {}
         for group in groups:
-            asked = self._asked[group]
+            contacted = self._contacted[group]
             ordered = by_preference(self._ctx, self._placement.replicas[group])
-            left = next((r for r in ordered if r not in asked), None)
-            if left is not None:
-                again.setdefault(left, []).append(group)
-        self._missing += len(again)
-        for replica, some in again.items():
-            self._ask(replica, some)
+            unused = next((r for r in ordered if r not in contacted), None)
+            if unused is not None:
+                groups_by_replica.setdefault(unused, []).append(group)
+        self._in_flight += len(groups_by_replica)
+        for replica, replica_groups in groups_by_replica.items():
+            self._send(replica, replica_groups)
 
     def _finish(self) -> None:
-        """Answer with what is known; at the deadline that may be less than was asked for."""
-        if self._over:
+        """Respond with the results so far, which may be incomplete at the deadline."""
+        if self._finished:
             return
-        self._over = True
-        for call in self._calls:
-            self._ctx.runtime.cancel_request(call)
+        self._finished = True
+        for call_id in self._call_ids:
+            self._ctx.runtime.cancel_request(call_id)
         keys = 0
-        unlike: list[int] = []
-        for group, shown in self._counted.items():
-            if shown and shown.count(shown[0]) >= self._placement.quorums_of(group).r:
-                keys += shown[0][0]
+        unresolved_groups: list[int] = []
+        for group, counts in self._counts.items():
+            if counts and counts.count(counts[0]) >= self._placement.quorums_of(group).r:
+                keys += counts[0][0]
             else:
-                unlike.append(group)
-        self._ctx.runtime.send_response(self._call, CountResponse([0], keys, unlike, self._next))
+                unresolved_groups.append(group)
+        self._ctx.runtime.send_response(
+            self._call_id, CountResponse([0], keys, unresolved_groups, self._next_group)
+        )

@@ -1,8 +1,8 @@
-"""Get: gets of one turn as one operation, and what a reader sees of a record."""
+"""Coordination of a batch of gets: one quorum read, with expired values hidden from clients."""
 
 from dynakv.core.record import Record, is_expired
 from dynakv.errors import ErrorKind
-from dynakv.node.coordinator.consistency import Wanted, read
+from dynakv.node.coordinator.consistency import Consistency, read
 from dynakv.node.messages.client import GetRequest, GetResponse
 from dynakv.node.replica.replica import Replica
 from dynakv.node.request.callers import ResponseRouter
@@ -11,16 +11,16 @@ from dynakv.node.state.context import Context
 
 
 class GetBatch:
-    """Gets of one turn that share keyspace, level and deadline, served as one operation."""
+    """Gets with the same keyspace, consistency and deadline, served by one quorum read."""
 
     __slots__ = (
         "_callers",
+        "_consistency",
         "_ctx",
         "_deadline_ms",
         "_keys",
         "_placement",
         "_replica",
-        "_wanted",
     )
 
     def __init__(
@@ -28,30 +28,30 @@ class GetBatch:
         ctx: Context,
         replica: Replica,
         first: GetRequest,
-        wanted: Wanted,
+        consistency: Consistency,
         deadline_ms: int,
     ) -> None:
-        """Begin a batch of gets like `first`, which is not yet added."""
+        """Create an empty batch for gets that are compatible with `first`, without adding it."""
         self._ctx = ctx
         self._replica = replica
         self._placement = ctx.topology.by_name[first.keyspace]
-        self._wanted = wanted
+        self._consistency = consistency
         self._deadline_ms = deadline_ms
         self._callers = ResponseRouter(ctx.runtime, ctx.metrics)
         self._keys: list[bytes] = []
 
     @property
     def size(self) -> int:
-        """How many entries the batch has."""
+        """The number of keys in the batch."""
         return len(self._keys)
 
-    def add(self, call: int, get: GetRequest) -> None:
-        """Append a message's entries."""
-        self._callers.add(call, len(get.keys))
+    def add(self, call_id: int, get: GetRequest) -> None:
+        """Append the keys of a request."""
+        self._callers.add(call_id, len(get.keys))
         self._keys += get.keys
 
     def start(self) -> None:
-        """Read the entries."""
+        """Start the quorum read, or reject the batch if this node's clock is out of sync."""
         if not self._ctx.clock.monitor.in_sync:
             self._ctx.metrics.clock_refusals += 1
             self._callers.fail_all(
@@ -65,27 +65,27 @@ class GetBatch:
             self._replica,
             self._placement,
             self._keys,
-            self._wanted,
+            self._consistency,
             self._deadline_ms,
-            self._found,
+            self._on_read,
             self._callers.fail,
         )
 
-    def _found(self, entries: list[int], records: list[Record | None]) -> None:
+    def _on_read(self, entries: list[int], records: list[Record | None]) -> None:
         now_ms = self._ctx.clock.wall_now_ms()
 
-        def part(own: list[int], mine: list[int]) -> GetResponse:
-            seen = [records[i] for i in mine]
+        def make_response(caller_entries: list[int], batch_entries: list[int]) -> GetResponse:
+            found = [records[i] for i in batch_entries]
             return GetResponse(
-                own,
-                [r if r is None or not r.expiry_ms else _seen(r, now_ms) for r in seen],
+                caller_entries,
+                [r if r is None or not r.expiry_ms else _hide_if_expired(r, now_ms) for r in found],
             )
 
-        self._callers.respond(entries, part)
+        self._callers.respond(entries, make_response)
 
 
-def _seen(record: Record, now_ms: int) -> Record:
-    """Return what a reader sees of a record with an expiry: an expired one as its tombstone."""
+def _hide_if_expired(record: Record, now_ms: int) -> Record:
+    """Return the record as a client sees it: a tombstone if it has expired, else unchanged."""
     if not is_expired(record, now_ms):
         return record
     return Record(

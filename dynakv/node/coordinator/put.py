@@ -1,7 +1,7 @@
-"""Put and delete: puts of one turn as one operation, stamped and written to their replicas.
+"""Coordination of a batch of puts and deletes: assign timestamps, then write at quorum.
 
-Where the caller wants to see what was there before, that is read first, and only what fits an
-answer is written: a value that was replaced cannot be asked for again.
+If the callers want the previous values, the keys are read first. A key is then written only if its
+previous value fits into the response, because an overwritten value cannot be fetched later.
 """
 
 from collections.abc import Sequence
@@ -13,7 +13,7 @@ from dynakv import limits
 from dynakv.core.hlc import wall_ms_of
 from dynakv.core.record import Record, is_live, make_record, make_value_record, merge
 from dynakv.errors import ErrorKind, Failure
-from dynakv.node.coordinator.consistency import Wanted, of_a_write, read, write
+from dynakv.node.coordinator.consistency import Consistency, as_write_failure, read, write
 from dynakv.node.coordinator.write import MissedWriteCallback
 from dynakv.node.messages.client import KEEP_EXPIRY, PutRequest, PutResponse, ResponseBudget
 from dynakv.node.replica.replica import Replica
@@ -23,25 +23,25 @@ from dynakv.node.state.context import Context
 
 
 class PutBatch:
-    """Puts of one turn that share keyspace, level and deadline, served as one operation."""
+    """Puts with the same keyspace, consistency and deadline, served by one quorum write."""
 
     __slots__ = (
+        "_budgets",
         "_callers",
-        "_counts",
+        "_consistency",
         "_ctx",
         "_deadline_ms",
+        "_existence_only",
         "_expiries_ms",
         "_keys",
         "_on_missed",
         "_placement",
         "_previous",
         "_replica",
-        "_rooms",
-        "_stamper",
         "_times",
+        "_timestamps",
         "_ttls_ms",
         "_values",
-        "_wanted",
         "_writers",
         "value_bytes",
     )
@@ -51,21 +51,21 @@ class PutBatch:
         ctx: Context,
         replica: Replica,
         on_missed: MissedWriteCallback,
-        stamper: TimestampAllocator,
+        timestamps: TimestampAllocator,
         first: PutRequest,
-        wanted: Wanted,
+        consistency: Consistency,
         deadline_ms: int,
     ) -> None:
-        """Begin a batch of puts like `first`, which is not yet added."""
+        """Create an empty batch for puts that are compatible with `first`, without adding it."""
         self._ctx = ctx
         self._replica = replica
         self._on_missed = on_missed
-        self._stamper = stamper
+        self._timestamps = timestamps
         self._placement = ctx.topology.by_name[first.keyspace]
-        self._wanted = wanted
+        self._consistency = consistency
         self._deadline_ms = deadline_ms
         self._previous = first.previous
-        self._counts = first.existence_only
+        self._existence_only = first.existence_only
         self._callers = ResponseRouter(ctx.runtime, ctx.metrics)
         self._keys: list[bytes] = []
         self._values: list[bytes | None] = []
@@ -73,19 +73,20 @@ class PutBatch:
         self._expiries_ms: list[int] | None = None if first.expiries_ms is None else []
         self._times: list[int] | None = None if first.times is None else []
         self._writers: list[int] | None = None if first.times is None else []
-        self._rooms: list[ResponseBudget] = []  # by caller, for former values in his answer
+        # For each caller, the space for previous values that is left in its response.
+        self._budgets: list[ResponseBudget] = []
         self.value_bytes = 0
 
     @property
     def size(self) -> int:
-        """How many entries the batch has."""
+        """The number of keys in the batch."""
         return len(self._keys)
 
-    def add(self, call: int, put: PutRequest) -> None:
-        """Append a message's entries; it has the same columns as the first."""
-        self._callers.add(call, len(put.keys))
+    def add(self, call_id: int, put: PutRequest) -> None:
+        """Append the keys of a request, which must have the same optional fields as the first."""
+        self._callers.add(call_id, len(put.keys))
         if self._previous:
-            self._rooms.append(put.budget or ResponseBudget())
+            self._budgets.append(put.budget or ResponseBudget())
         self._keys += put.keys
         self._values += put.values
         self.value_bytes += put_bytes(put)
@@ -98,78 +99,81 @@ class PutBatch:
             self._writers += put.writers or ()
 
     def start(self) -> None:
-        """Stamp the entries, now or when the clock allows it, and write them."""
-        refusal = self._stamper.check_clock()
+        """Assign timestamps as soon as the clock allows it, and write the batch."""
+        refusal = self._timestamps.check_clock()
         if refusal is not None:
             self._callers.fail_all(refusal.kind, refusal.reason)
             return
         self._ctx.metrics.puts += len(self._keys)
         if self._times is not None:
-            # The clock follows what clients stamp, so that later writes stand above theirs.
+            # Advance the clock past client-supplied timestamps, so that later writes win over
+            # these.
             self._ctx.clock.hlc.observe(max(self._times), self._ctx.clock.wall_now_ms())
-        if self._previous and not self._counts:
-            where, how = (self._ctx, self._replica, self._placement), self._wanted
-            found, refuse = self._found, of_a_write(self._callers.fail)
-            read(*where, self._keys, how, self._deadline_ms, found, refuse)
+        if self._previous and not self._existence_only:
+            target, consistency = (self._ctx, self._replica, self._placement), self._consistency
+            found, on_failed = self._on_previous_read, as_write_failure(self._callers.fail)
+            read(*target, self._keys, consistency, self._deadline_ms, found, on_failed)
         elif self._times is None:
-            self._stamper.allocate(
-                len(self._keys), self._deadline_ms, self._stamped, self._callers.fail_all
+            self._timestamps.allocate(
+                len(self._keys), self._deadline_ms, self._on_timestamps, self._callers.fail_all
             )
         else:
             self._write()
 
-    def _stamped(self, first: int) -> None:
+    def _on_timestamps(self, first: int) -> None:
         self._times = list(range(first, first + len(self._keys)))
         self._write()
 
     def _write(self) -> None:
-        records = self._stamp()
+        records = self._make_records()
         write(
             self._ctx,
             self._replica,
             self._on_missed,
             self._placement,
             records,
-            self._wanted,
+            self._consistency,
             self._deadline_ms,
-            partial(self._stored, records),
+            partial(self._on_stored, records),
             self._callers.fail,
             previous=self._previous,
         )
 
-    # --- where the former values are shown ---------------------------------------------------
+    # --- writes that return the previous values ----------------------------------------------
 
-    def _found(self, entries: list[int], found: list[Record | None]) -> None:
-        """Stamp entries and write them; `found` says what was there."""
+    def _on_previous_read(self, entries: list[int], found: list[Record | None]) -> None:
+        """Assign timestamps to entries whose previous records have been read, and write them."""
         before = {i: found[i] for i in entries}
         if self._times is not None:
-            self._replace(before, [self._times[i] for i in entries])
+            self._write_if_previous_fits(before, [self._times[i] for i in entries])
             return
 
-        def stamped(first: int) -> None:
-            self._replace(before, range(first, first + len(entries)))
+        def on_timestamps(first: int) -> None:
+            self._write_if_previous_fits(before, range(first, first + len(entries)))
 
         def refused(kind: ErrorKind, reason: str) -> None:
             self._callers.fail(entries, Failure(kind, reason))
 
-        self._stamper.allocate(len(entries), self._deadline_ms, stamped, refused)
+        self._timestamps.allocate(len(entries), self._deadline_ms, on_timestamps, refused)
 
-    def _replace(self, before: dict[int, Record | None], times: Sequence[int]) -> None:
-        """Write entries under these times, if the answer has room for what was there before."""
-        there: dict[bytes, Record] = {}  # a key may occur more than once
+    def _write_if_previous_fits(
+        self, before: dict[int, Record | None], times: Sequence[int]
+    ) -> None:
+        """Write each entry whose previous value fits into the response, and reject the others."""
+        latest: dict[bytes, Record] = {}  # The latest record by key, because a key may be repeated.
         records: dict[int, Record] = {}
         refused: list[int] = []
         for i, time in zip(before, times, strict=True):
-            record = self._record(i, time)
-            old = before[i] = there.get(record.key, before[i])
-            room = self._rooms[self._callers.call_index(i)]
-            if old is not None and not room.reserve(len(old.value or b"")):
+            record = self._make_record(i, time)
+            old = before[i] = latest.get(record.key, before[i])
+            budget = self._budgets[self._callers.call_index(i)]
+            if old is not None and not budget.reserve(len(old.value or b"")):
                 refused.append(i)
                 continue
-            there[record.key] = record if old is None else merge(old, record)
+            latest[record.key] = record if old is None else merge(old, record)
             records[i] = record
         if refused:
-            self._callers.fail(refused, _NO_ROOM)
+            self._callers.fail(refused, _RESPONSE_FULL)
         entries = list(records)
         write(
             self._ctx,
@@ -177,75 +181,78 @@ class PutBatch:
             self._on_missed,
             self._placement,
             list(records.values()),
-            self._wanted,
+            self._consistency,
             self._deadline_ms,
-            lambda places, _: self._stored(records, [entries[p] for p in places], before),
-            lambda places, why: self._callers.fail([entries[p] for p in places], why),
+            lambda positions, _: self._on_stored(records, [entries[p] for p in positions], before),
+            lambda positions, failure: self._callers.fail([entries[p] for p in positions], failure),
         )
 
-    def _record(self, i: int, time: int) -> Record:
-        """Return the record of one entry under its stamp."""
+    def _make_record(self, i: int, time: int) -> Record:
+        """Return the record for entry `i` with the given HLC timestamp."""
         writer = self._ctx.clock.writer if self._writers is None else self._writers[i]
         expiry_ms = 0 if self._expiries_ms is None else self._expiries_ms[i]
         ttl_ms = 0 if self._ttls_ms is None else self._ttls_ms[i]
         ttl_ms = ttl_ms or self._placement.keyspace.settings.default_ttl_ms
-        return _expiring(self._keys[i], self._values[i], time, writer, expiry_ms, ttl_ms)
+        return _record_with_expiry(self._keys[i], self._values[i], time, writer, expiry_ms, ttl_ms)
 
-    # --- stamps and answers ------------------------------------------------------------------
+    # --- records and responses ---------------------------------------------------------------
 
-    def _stamp(self) -> list[Record]:
-        """Return the records of all entries, each under its stamp."""
+    def _make_records(self) -> list[Record]:
+        """Return the records for all entries. Their timestamps must have been assigned."""
         times = self._times
         assert times is not None
         default_ttl_ms = self._placement.keyspace.settings.default_ttl_ms
         if self._ttls_ms is None and self._expiries_ms is None and not default_ttl_ms:
             writers = self._writers or repeat(self._ctx.clock.writer)
-            return [  # as `_record` does where nothing expires: nearly all puts
+            return [  # Fast path for the common case in which nothing expires.
                 make_record(key, value, 0, time, writer)
                 for key, value, time, writer in zip(
                     self._keys, self._values, times, writers, strict=False
                 )
             ]
-        return [self._record(i, time) for i, time in enumerate(times)]
+        return [self._make_record(i, time) for i, time in enumerate(times)]
 
-    def _stored(
+    def _on_stored(
         self,
         records: list[Record] | dict[int, Record],
         entries: list[int],
-        seen: list[Record | None] | dict[int, Record | None],
+        previous_records: list[Record | None] | dict[int, Record | None],
     ) -> None:
         now_ms = self._ctx.clock.wall_now_ms()
 
-        def part(own: list[int], mine: list[int]) -> PutResponse:
+        def make_response(caller_entries: list[int], batch_entries: list[int]) -> PutResponse:
             previous = None
             if self._previous:
-                previous = [seen[i] if is_live(seen[i], now_ms) else None for i in mine]
+                previous = [
+                    previous_records[i] if is_live(previous_records[i], now_ms) else None
+                    for i in batch_entries
+                ]
             return PutResponse(
-                own,
-                [records[i].value_time for i in mine],
-                [records[i].value_writer for i in mine],
+                caller_entries,
+                [records[i].value_time for i in batch_entries],
+                [records[i].value_writer for i in batch_entries],
                 previous,
             )
 
-        self._callers.respond(entries, part)
+        self._callers.respond(entries, make_response)
 
 
-_NO_ROOM: Final = Failure(
+_RESPONSE_FULL: Final = Failure(
     ErrorKind.EXHAUSTED,
-    "nothing was written: the previous values of this request's other keys fill the answer"
-    f" ({limits.api.REQUEST_BYTES_MAX} bytes at most); ask for fewer together",
+    "nothing was written: the previous values of the request's other keys fill the response"
+    f" (at most {limits.api.REQUEST_BYTES_MAX} bytes). Send fewer keys per request.",
 )
 
 
 def put_bytes(put: PutRequest) -> int:
-    """Return the bytes of a put's values. O(entries)."""
+    """Return the total size of a put's values in bytes. This is linear in the number of keys."""
     return sum(map(len, filter(None, put.values)))
 
 
-def _expiring(
+def _record_with_expiry(
     key: bytes, value: bytes | None, time: int, writer: int, expiry_ms: int, ttl_ms: int
 ) -> Record:
-    """Return the record of one entry with its expiry; one that is over already is a delete."""
+    """Return the record for one entry. An expiry in the past turns the write into a delete."""
     if value is None:
         return make_record(key, None, 0, time, writer)
     if expiry_ms == KEEP_EXPIRY:

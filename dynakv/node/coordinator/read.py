@@ -1,19 +1,16 @@
-"""Digests of large values, as a read sees them: it gets the value itself from one replica only.
+"""The quorum read: collect responses from enough replicas, merge them and repair stale replicas.
 
-A read asks the first replica for values and lets the others answer with digests of those that are
-large (`core.record.make_digest`). What a digest stands for is known where the record in hand has
-the same one. The whole record is fetched only from a replica whose digest says something new.
+A quorum read may return a version only once W replicas store it, so that every later read quorum
+includes one of them. Otherwise a later read could return an older version. Replicas that responded
+with the winning version count towards W, and the version is written to the others before the client
+gets it. This is the write-back phase of Attiya, Bar-Noy and Dolev, "Sharing Memory Robustly in
+Message-Passing Systems" (1995), which Cassandra calls blocking read repair.
 
-Reads keys from their replicas: as many answers as needed, merged, and written back.
+Any other stale replica is repaired without delaying the response. A corrupt row does not count as a
+response, and is repaired from the other replicas. `node/coordinator/read_repair.py` performs all of
+these writes.
 
-A quorum read may answer only when n - rq + 1 replicas hold what it answers: otherwise the next
-quorum read could miss it and go backwards. Replicas that answered with the winner count; the others
-are written to first (Attiya, Bar-Noy and Dolev, 1995; the lesson of many a store's read repair).
-Whatever else turns out stale is repaired after the answer. Rows that a replica found damaged count
-as no answer and are healed from the others. `node/coordinator/read_repair.py` does all that
-writing.
-
-Large values come from one replica only, the others send digests (`node/coordinator/read.py`).
+Only one replica sends large values. The others send digests (`node/coordinator/digests.py`).
 """
 
 from collections.abc import Callable
@@ -24,8 +21,8 @@ from dynakv.core.gc_watermark import merge_with_watermarks
 from dynakv.core.record import Record, covers, is_intact, make_digest, merge
 from dynakv.core.topology.layout import NodeId
 from dynakv.errors import ErrorKind, Failure
-from dynakv.node.coordinator.read_repair import Findings, WriteBack
-from dynakv.node.coordinator.replica_selection import by_preference, patient_until_ms
+from dynakv.node.coordinator.read_repair import ReadRepair, ReadResolver
+from dynakv.node.coordinator.replica_selection import by_preference, forced_hedge_at_ms
 from dynakv.node.messages.peer import FailureReason, PeerFailure
 from dynakv.node.messages.replica import KeyStatus, ReplicaReadRequest, ReplicaReadResponse
 from dynakv.node.replica.replica import Replica
@@ -35,55 +32,70 @@ from dynakv.node.state.corrupt_rows import format_corruption_hint
 from dynakv.node.state.placement import Placement
 
 
-def recognised(
-    entries: list[int], reply: ReplicaReadResponse, findings: Findings
+def resolve_digests(
+    entries: list[int], response: ReplicaReadResponse, resolver: ReadResolver
 ) -> tuple[ReplicaReadResponse, list[int], list[int]]:
-    """Return the reply with records for its digests, as far as what was found says them.
+    """Replace the digests in a response with records that the read already has, where possible.
 
-    Also the places of digests that came before any record of their key, and of those whose record
-    has to be fetched; in the reply both keep the outcome DIGEST.
+    Args:
+        entries: The entries that the response covers.
+        response: A replica's response in which some keys have the status DIGEST.
+        resolver: The merged responses that the read has received so far.
+
+    Returns:
+        The updated response, the positions of the digests that arrived before any other response
+        for their key, and the positions of the digests whose records must be fetched. The keys in
+        both lists keep the status DIGEST.
     """
-    assert reply.statuses is not None
-    outcomes, records, floors = list(reply.statuses), list(reply.records), reply.watermarks
+    assert response.statuses is not None
+    statuses, records, watermarks = (
+        list(response.statuses),
+        list(response.records),
+        response.watermarks,
+    )
     early: list[int] = []
     unknown: list[int] = []
-    for place, i in enumerate(entries):
-        if outcomes[place] is not KeyStatus.DIGEST:
+    for position, i in enumerate(entries):
+        if statuses[position] is not KeyStatus.DIGEST:
             continue
-        if not findings.answers[i]:
-            early.append(place)
+        if not resolver.response_counts[i]:
+            early.append(position)
             continue
-        digest, known = records[place], findings.best[i]
-        same_floor = findings.tops[i] == (0 if floors is None else floors[place])
+        digest, known = records[position], resolver.winners[i]
+        same_watermark = resolver.watermarks[i] == (
+            0 if watermarks is None else watermarks[position]
+        )
         if digest is None or known is None:
-            unknown.append(place)
+            unknown.append(position)
         elif digest == make_digest(known):
-            records[place], outcomes[place] = known, KeyStatus.OK
-        elif same_floor and _older(digest, known):
-            outcomes[place] = KeyStatus.OK
+            records[position], statuses[position] = known, KeyStatus.OK
+        elif same_watermark and _is_superseded(digest, known):
+            statuses[position] = KeyStatus.OK
         else:
-            unknown.append(place)
-    return ReplicaReadResponse(outcomes, records, floors), early, unknown
+            unknown.append(position)
+    return ReplicaReadResponse(statuses, records, watermarks), early, unknown
 
 
-def part(
-    entries: list[int], reply: ReplicaReadResponse, places: list[int]
+def select_entries(
+    entries: list[int], response: ReplicaReadResponse, positions: list[int]
 ) -> tuple[list[int], ReplicaReadResponse]:
-    """Return some of the entries, and the reply as if only they had been asked for."""
-    outcomes, floors = reply.statuses, reply.watermarks
-    kept = None if outcomes is None else [outcomes[place] for place in places]
-    some = ReplicaReadResponse(
+    """Return the entries at `positions`, and the response reduced to those entries."""
+    statuses, watermarks = response.statuses, response.watermarks
+    kept = None if statuses is None else [statuses[position] for position in positions]
+    selected = ReplicaReadResponse(
         None if kept is None or kept.count(KeyStatus.OK) == len(kept) else kept,
-        [reply.records[place] for place in places],
-        None if floors is None else [floors[place] for place in places],
+        [response.records[position] for position in positions],
+        None if watermarks is None else [watermarks[position] for position in positions],
     )
-    return [entries[place] for place in places], some
+    return [entries[position] for position in positions], selected
 
 
-def _older(digest: Record, known: Record) -> bool:
-    """Say whether the digest can stand for its record: merged with what is known it adds nothing.
+def _is_superseded(digest: Record, known: Record) -> bool:
+    """Return True if merging the digest's record into `known` would change nothing.
 
-    Its stamps say what the replica lacks. Beside an equal stamp the value's bytes would count.
+    The full record is then not needed, because the digest's stamps are enough to show that its
+    replica is stale. The value stamp must be strictly older: with equal stamps, the merge would
+    compare the values themselves.
     """
     return (digest.value_time, digest.value_writer) < (
         known.value_time,
@@ -92,10 +104,10 @@ def _older(digest: Record, known: Record) -> bool:
 
 
 class QuorumRead:
-    """Reads keys from r replicas each; many keys, one ask per replica and round.
+    """Reads a batch of keys from R replicas each, with one request per replica and attempt.
 
-    Every entry ends in exactly one of `found(entries, records)`, where `records` is parallel to all
-    keys, and `failed(entries, failure)`.
+    Every entry is reported exactly once, through either `on_found(entries, records)` or
+    `on_failed(entries, failure)`. The list `records` is parallel to all keys of the batch.
     """
 
     def __init__(
@@ -105,352 +117,407 @@ class QuorumRead:
         placement: Placement,
         keys: list[bytes],
         r: int,
-        holders: int,
+        copies_required: int,
         deadline_ms: int,
-        found: Callable[[list[int], list[Record | None]], None],
-        failed: Callable[[list[int], Failure], None],
+        on_found: Callable[[list[int], list[Record | None]], None],
+        on_failed: Callable[[list[int], Failure], None],
     ) -> None:
-        """Prepare; `holders` replicas must hold an answer before it leaves (0: none need to)."""
+        """Prepare the read.
+
+        `r` replicas must respond for each key, and `copies_required` replicas must store the result
+        before it is reported (0 disables blocking read repair). `deadline_ms` is a monotonic time.
+        """
         self._ctx = ctx
         self._replica = replica
         self._placement = placement
-        self._needed = max(r, holders)
+        self._needed = max(r, copies_required)
         self._deadline_ms = deadline_ms
-        self._patient_until_ms = patient_until_ms(ctx.runtime, deadline_ms)
-        self._found = found
-        self._failed = failed
-        self._findings = Findings(keys)
-        self._writes = WriteBack(
+        self._forced_hedge_at_ms = forced_hedge_at_ms(ctx.runtime, deadline_ms)
+        self._on_found = on_found
+        self._on_failed = on_failed
+        self._resolver = ReadResolver(keys)
+        self._read_repair = ReadRepair(
             ctx,
             replica,
             placement,
-            self._findings,
-            holders,
+            self._resolver,
+            copies_required,
             deadline_ms,
-            self._settle,
-            self._not_written_back,
-            self._ended,
+            self._complete,
+            self._on_repair_failed,
+            self._release_if_done,
         )
-        self._open = len(keys)  # entries not answered yet
-        # How many answers all entries have, as long as these are all alike and nothing failed.
-        self._even: int | None = 0
-        self._lost = [0] * len(keys)  # replicas that certainly give no intact answer
-        self._recovering: set[NodeId] = set()  # replicas that have forgotten some entry
-        self._mixed: set[int] = set()  # entries whose answers differ
-        self._spare: dict[NodeId, list[int]] = {}  # replica -> entries it was not asked about yet
-        # Digests that came before any record of their key: replica, entries, reply.
-        self._early: list[tuple[NodeId, list[int], ReplicaReadResponse]] = []
-        self._calls: list[int] = []
-        self._out = 0  # loads not answered yet
-        self._over = False  # past the deadline
+        self._open_count = len(keys)  # Entries that have not been reported yet.
+        # Fast path: the number of responses for every entry, while all responses are identical and
+        # none has failed. It is None after that.
+        self._uniform_count: int | None = 0
+        # For each entry, the replicas that will not give a valid response.
+        self._failure_counts = [0] * len(keys)
+        self._recovering: set[NodeId] = set()  # Replicas that are recovering from data loss.
+        self._mismatched: set[int] = set()  # Entries for which the replicas disagree.
+        # For each replica, the entries that have not been requested from it yet.
+        self._spare: dict[NodeId, list[int]] = {}
+        # Digests that arrived before any record of their key, as (replica, entries, response).
+        self._early_digests: list[tuple[NodeId, list[int], ReplicaReadResponse]] = []
+        self._call_ids: list[int] = []
+        self._in_flight = 0  # Read requests without a response so far.
+        self._finished = False  # The read has completed or its deadline has passed.
 
     def start(self) -> None:
-        """Ask as many replicas as are needed, the own one and live ones first."""
+        """Send requests to as many replicas as needed, preferring the local one and live ones."""
         ctx = self._ctx
         needed, own = self._needed, ctx.node_id
-        asked: dict[NodeId, list[int]] = {}
-        firsts: set[NodeId] = set()  # of whose values at least one is needed
-        sets = self._placement.split_by_replicas(self._findings.keys)
+        requested: dict[NodeId, list[int]] = {}
+        # Replicas that must send full values instead of digests.
+        value_sources: set[NodeId] = set()
+        sets = self._placement.split_by_replicas(self._resolver.keys)
         for replicas, entries in sets.items():
             ordered = by_preference(ctx, replicas)
-            firsts.add(ordered[0])
+            value_sources.add(ordered[0])
             for position, replica in enumerate(ordered):
-                chosen = asked if position < needed else self._spare
+                chosen = requested if position < needed else self._spare
                 if replica in chosen:
                     chosen[replica] = chosen[replica] + entries
                 else:
                     chosen[replica] = entries
-        ctx.runtime.call_at(self._deadline_ms, self._expire)
+        ctx.runtime.call_at(self._deadline_ms, self._on_deadline)
         if self._spare:
-            ctx.runtime.latency.earn_hedge_budget(len(self._findings.keys))
+            ctx.runtime.latency.earn_hedge_budget(len(self._resolver.keys))
             ctx.runtime.call_at(
                 ctx.runtime.now.mono_ms + ctx.runtime.latency.hedge_after_ms(), self._hedge
             )
         if len(sets) > 1:
-            asked = {replica: sorted(entries) for replica, entries in asked.items()}
-        for replica, entries in asked.items():
+            requested = {replica: sorted(entries) for replica, entries in requested.items()}
+        for replica, entries in requested.items():
             if replica != own:
-                self._load(replica, entries, digests=replica not in firsts)
-        if own in asked:  # last: the others are further away
-            self._load(own, asked[own])
+                self._send_read(replica, entries, digests=replica not in value_sources)
+        # The local replica comes last, so that the slower remote requests start first.
+        if own in requested:
+            self._send_read(own, requested[own])
 
-    def _load(self, replica: NodeId, entries: list[int], *, digests: bool = False) -> None:
-        ctx, keys = self._ctx, self._findings.keys
+    def _send_read(self, replica: NodeId, entries: list[int], *, digests: bool = False) -> None:
+        ctx, keys = self._ctx, self._resolver.keys
         if len(entries) < len(keys):
             keys = [keys[i] for i in entries]
-        load = ReplicaReadRequest(self._placement.keyspace_id, self._placement.epoch, keys, digests)
-        then = partial(self._loaded, replica, entries, ctx.runtime.now.mono_ms)
-        self._out += 1
+        request = ReplicaReadRequest(
+            self._placement.keyspace_id, self._placement.epoch, keys, digests
+        )
+        callback = partial(self._on_response, replica, entries, ctx.runtime.now.mono_ms)
+        self._in_flight += 1
         if replica == ctx.node_id:
-            self._replica.load(load, then, self._deadline_ms, own=True)
+            self._replica.read(request, callback, self._deadline_ms, local=True)
         else:
-            self._calls.append(ctx.runtime.send_request(replica, load, self._deadline_ms, then))
+            self._call_ids.append(
+                ctx.runtime.send_request(replica, request, self._deadline_ms, callback)
+            )
 
-    def _loaded(self, replica: NodeId, entries: list[int], asked_ms: int, reply: object) -> None:
+    def _on_response(
+        self, replica: NodeId, entries: list[int], sent_ms: int, response: object
+    ) -> None:
         if replica != self._ctx.node_id:
-            self._ctx.runtime.latency.record_read_latency(self._ctx.runtime.now.mono_ms - asked_ms)
-        if self._over:
+            self._ctx.runtime.latency.record_read_latency(self._ctx.runtime.now.mono_ms - sent_ms)
+        if self._finished:
             return
-        if isinstance(reply, PeerFailure):
-            if reply.reason is FailureReason.RECOVERING:
+        if isinstance(response, PeerFailure):
+            if response.reason is FailureReason.RECOVERING:
                 self._recovering.add(replica)
-            self._count_lost(entries)
+            self._record_failure(entries)
         else:
-            assert isinstance(reply, ReplicaReadResponse)
-            self._take_all(replica, entries, reply)
-        if self._early:
-            early, self._early = self._early, []
-            for whose, which, digests in early:
-                self._take_digests(whose, which, digests)
-        self._writes.heal()
-        self._out -= 1
-        self._ended()
+            assert isinstance(response, ReplicaReadResponse)
+            self._process_response(replica, entries, response)
+        if self._early_digests:
+            early, self._early_digests = self._early_digests, []
+            for sender, early_entries, digests in early:
+                self._process_digests(sender, early_entries, digests)
+        self._read_repair.repair_corrupt_rows()
+        self._in_flight -= 1
+        self._release_if_done()
 
-    def _ended(self) -> None:
-        """After the last load or save was answered there is nothing to keep."""
-        if not (self._out or self._writes.out or self._open):
+    def _release_if_done(self) -> None:
+        """Release the read's memory once all entries are reported and no request is in flight."""
+        if not (self._in_flight or self._read_repair.in_flight or self._open_count):
             self._release()
 
-    def _take_all(self, replica: NodeId, entries: list[int], reply: ReplicaReadResponse) -> None:
-        records, floors, outcomes = reply.records, reply.watermarks, reply.statuses
-        if outcomes is None:
-            self._merge(replica, entries, records, floors)
-            return
-        if KeyStatus.DIGEST in outcomes:
-            self._take_digests(replica, entries, reply)
-            return
-        good = [place for place, outcome in enumerate(outcomes) if outcome is KeyStatus.OK]
-        answered, some = part(entries, reply, good)
-        self._merge(replica, answered, some.records, some.watermarks)
-        pairs = zip(entries, outcomes, strict=True)
-        self._sort_out(replica, [(i, o) for i, o in pairs if o is not KeyStatus.OK])
-
-    def _take_digests(
-        self, replica: NodeId, entries: list[int], reply: ReplicaReadResponse
+    def _process_response(
+        self, replica: NodeId, entries: list[int], response: ReplicaReadResponse
     ) -> None:
-        """Take what digests stand for where that is known; else wait for a record, or fetch it.
+        records, watermarks, statuses = response.records, response.watermarks, response.statuses
+        if statuses is None:
+            self._merge(replica, entries, records, watermarks)
+            return
+        if KeyStatus.DIGEST in statuses:
+            self._process_digests(replica, entries, response)
+            return
+        good = [position for position, status in enumerate(statuses) if status is KeyStatus.OK]
+        answered, selected = select_entries(entries, response, good)
+        self._merge(replica, answered, selected.records, selected.watermarks)
+        pairs = zip(entries, statuses, strict=True)
+        self._process_errors(replica, [(i, o) for i, o in pairs if o is not KeyStatus.OK])
 
-        Where a replica was lost it may be the one that should have given the record.
+    def _process_digests(
+        self, replica: NodeId, entries: list[int], response: ReplicaReadResponse
+    ) -> None:
+        """Process a response with digests: resolve each one, postpone it or fetch its record.
+
+        A digest that arrives before any record of its key normally waits for that record. If a
+        replica of the key has failed, the record is fetched instead, because the failed replica may
+        be the one that was to send it.
         """
-        reply, early, unknown = recognised(entries, reply, self._findings)
-        unknown = sorted(unknown + [place for place in early if self._lost[entries[place]]])
-        early = [place for place in early if not self._lost[entries[place]]]
+        response, early, unknown = resolve_digests(entries, response, self._resolver)
+        unknown = sorted(
+            unknown + [position for position in early if self._failure_counts[entries[position]]]
+        )
+        early = [position for position in early if not self._failure_counts[entries[position]]]
         if early:
-            self._early.append((replica, *part(entries, reply, early)))
+            self._early_digests.append((replica, *select_entries(entries, response, early)))
         if unknown:
-            self._load(replica, [entries[place] for place in unknown])
-        later = [place for place, o in enumerate(reply.statuses or ()) if o is KeyStatus.RETRY]
-        wanted = [entries[place] for place in later if self._of_use(entries[place])]
+            self._send_read(replica, [entries[position] for position in unknown])
+        to_retry = [
+            position for position, o in enumerate(response.statuses or ()) if o is KeyStatus.RETRY
+        ]
+        wanted = [
+            entries[position] for position in to_retry if self._needs_response(entries[position])
+        ]
         if wanted:
-            self._load(replica, wanted, digests=True)
-        left = {*early, *unknown, *later}
-        others = [place for place in range(len(entries)) if place not in left]
+            self._send_read(replica, wanted, digests=True)
+        deferred = {*early, *unknown, *to_retry}
+        others = [position for position in range(len(entries)) if position not in deferred]
         if others:
-            self._take_all(replica, *part(entries, reply, others))
+            self._process_response(replica, *select_entries(entries, response, others))
 
-    def _sort_out(self, replica: NodeId, outcomes: list[tuple[int, KeyStatus]]) -> None:
-        """Deal with entries that came without an answer."""
-        later = [i for i, outcome in outcomes if outcome is KeyStatus.RETRY]
-        wanted = [i for i in later if self._of_use(i)]
+    def _process_errors(self, replica: NodeId, statuses: list[tuple[int, KeyStatus]]) -> None:
+        """Handle the entries for which a replica returned an error status instead of a record."""
+        to_retry = [i for i, status in statuses if status is KeyStatus.RETRY]
+        wanted = [i for i in to_retry if self._needs_response(i)]
         if wanted:
-            self._load(replica, wanted)
-        for i, outcome in outcomes:
-            self._writes.note_damage(replica, i, outcome)
-            if outcome is KeyStatus.RECOVERING:
+            self._send_read(replica, wanted)
+        for i, status in statuses:
+            self._read_repair.record_corruption(replica, i, status)
+            if status is KeyStatus.RECOVERING:
                 self._recovering.add(replica)
-        self._count_lost([i for i, outcome in outcomes if outcome is not KeyStatus.RETRY])
+        self._record_failure([i for i, status in statuses if status is not KeyStatus.RETRY])
 
-    def _of_use(self, i: int) -> bool:
-        """Say whether a further answer is of use: to the caller, or to heal a damaged row."""
-        return not self._findings.settled[i] or self._writes.damaged(i)
+    def _needs_response(self, i: int) -> bool:
+        """Return True if entry `i` is still open, or more responses can repair a corrupt row."""
+        return not self._resolver.reported[i] or self._read_repair.is_corrupt(i)
 
     def _merge(
         self,
         replica: NodeId,
         entries: list[int],
         records: list[Record | None],
-        floors: list[int] | None,
+        watermarks: list[int] | None,
     ) -> None:
-        """Take the answers of one replica; answer or write back what is complete.
+        """Merge the records of one replica, then report or repair the entries that have a quorum.
 
-        Past the needed ones, an answer only shows what to repair; while a winner is being written
-        back nothing may change it, since the replicas that took it are being counted.
+        A response beyond the quorum only reveals replicas that need repair. It is ignored while a
+        blocking read repair is in progress, because the winning version must not change while its
+        copies are being counted.
         """
-        if self._all_alike(replica, entries, records, floors):
+        if self._merge_if_identical(replica, entries, records, watermarks):
             return
-        self._even = None
-        best, answers, needed = self._findings.best, self._findings.answers, self._needed
-        settled, tops = self._findings.settled, self._findings.tops
+        self._uniform_count = None
+        winners, response_counts, needed = (
+            self._resolver.winners,
+            self._resolver.response_counts,
+            self._needed,
+        )
+        reported, max_watermarks = self._resolver.reported, self._resolver.watermarks
         own = replica == self._ctx.node_id
         ready: list[int] = []
         late: list[int] = []
-        broken: list[int] = []
-        for i, record, floor in zip(entries, records, floors or repeat(0)):  # noqa: B905 - endless
-            complete = answers[i] >= needed
-            if complete and not settled[i]:
+        invalid: list[int] = []
+        for i, record, watermark in zip(entries, records, watermarks or repeat(0)):  # noqa: B905
+            complete = response_counts[i] >= needed
+            if complete and not reported[i]:
                 continue
-            # Equality with an answer that was verified before stands for verification.
-            if best[i] != record:
-                if record is not None and not own and not self._answers_key(i, record):
-                    broken.append(i)
+            # A record that equals an already verified one needs no checksum verification.
+            if winners[i] != record:
+                if record is not None and not own and not self._is_valid(i, record):
+                    invalid.append(i)
                     continue
-                self._take(i, record, floor)
+                self._merge_record(i, record, watermark)
                 if complete:
                     late.append(i)
-            elif floor > tops[i]:
-                tops[i] = floor
-            answers[i] += 1
-            if answers[i] == needed:
+            elif watermark > max_watermarks[i]:
+                max_watermarks[i] = watermark
+            response_counts[i] += 1
+            if response_counts[i] == needed:
                 ready.append(i)
-        self._writes.note_seen(replica, entries, records, floors, broken)
+        self._read_repair.record_response(replica, entries, records, watermarks, invalid)
         self._conclude(ready, late)
-        if broken:
-            self._count_lost(broken)
+        if invalid:
+            self._record_failure(invalid)
 
-    def _all_alike(
+    def _merge_if_identical(
         self,
         replica: NodeId,
         entries: list[int],
         records: list[Record | None],
-        floors: list[int] | None,
+        watermarks: list[int] | None,
     ) -> bool:
-        """Take an answer that is like those before it, for all entries; False: it is not.
+        """Merge a response that covers all entries and is identical to all earlier ones.
 
-        What nearly every answer is: as `_merge`, for a third of the time.
+        This is the fast path of `_merge`. It handles nearly all responses, in a third of the time.
+        It returns False and changes nothing if the response does not qualify.
         """
-        findings, even = self._findings, self._even
-        count = len(findings.best)
-        if even is None or even >= self._needed or floors is not None or len(entries) < count:
+        resolver, uniform_count = self._resolver, self._uniform_count
+        count = len(resolver.winners)
+        if (
+            uniform_count is None
+            or uniform_count >= self._needed
+            or watermarks is not None
+            or len(entries) < count
+        ):
             return False
-        if even:
-            if findings.best != records:
+        if uniform_count:
+            if resolver.winners != records:
                 return False
-        elif replica == self._ctx.node_id or self._answer_keys(records):
-            findings.best[:] = records
+        elif replica == self._ctx.node_id or self._are_valid(records):
+            resolver.winners[:] = records
         else:
             return False
-        self._even = even + 1
-        findings.answers[:] = [even + 1] * count
-        self._writes.note_seen(replica, entries, records, None, [])
-        if even + 1 == self._needed:
-            self._settle(entries)
+        self._uniform_count = uniform_count + 1
+        resolver.response_counts[:] = [uniform_count + 1] * count
+        self._read_repair.record_response(replica, entries, records, None, [])
+        if uniform_count + 1 == self._needed:
+            self._complete(entries)
         return True
 
-    def _answer_keys(self, records: list[Record | None]) -> bool:
-        keys = self._findings.keys
+    def _are_valid(self, records: list[Record | None]) -> bool:
+        keys = self._resolver.keys
         return all(
             record is None or (record.key == key and is_intact(record))
             for key, record in zip(keys, records, strict=True)
         )
 
     def _conclude(self, ready: list[int], late: list[int]) -> None:
-        """Answer the entries that are ready; write back where answers differed."""
-        clean = [i for i in ready if i not in self._mixed] if self._mixed else ready
-        if clean:
-            self._settle(clean)
-        if len(clean) < len(ready) or late:
-            self._writes.begin([i for i in ready if i in self._mixed] + late)
+        """Report the ready entries on which the replicas agree, and start read repair for the rest.
 
-    def _answers_key(self, i: int, record: Record) -> bool:
-        return record.key == self._findings.keys[i] and is_intact(record)
+        `ready` lists the entries that have just reached their quorum. `late` lists those that were
+        already reported and for which a differing response has now arrived.
+        """
+        agreed = [i for i in ready if i not in self._mismatched] if self._mismatched else ready
+        if agreed:
+            self._complete(agreed)
+        if len(agreed) < len(ready) or late:
+            self._read_repair.repair([i for i in ready if i in self._mismatched] + late)
 
-    def _take(self, i: int, record: Record | None, floor: int) -> None:
-        """Merge an answer that differs from what was known; the first is taken as it is."""
-        best, tops = self._findings.best, self._findings.tops
-        if not self._findings.answers[i]:
-            best[i], tops[i] = record, floor
+    def _is_valid(self, i: int, record: Record) -> bool:
+        return record.key == self._resolver.keys[i] and is_intact(record)
+
+    def _merge_record(self, i: int, record: Record | None, watermark: int) -> None:
+        """Merge a record that differs from the current winner. The first one becomes the winner."""
+        winners, max_watermarks = self._resolver.winners, self._resolver.watermarks
+        if not self._resolver.response_counts[i]:
+            winners[i], max_watermarks[i] = record, watermark
             return
-        self._mixed.add(i)
-        if floor or tops[i]:
-            self._hear(i, max(floor, tops[i]))
-            best[i], tops[i] = merge_with_watermarks(best[i], tops[i], record, floor)
+        self._mismatched.add(i)
+        if watermark or max_watermarks[i]:
+            self._observe_watermark(i, max(watermark, max_watermarks[i]))
+            winners[i], max_watermarks[i] = merge_with_watermarks(
+                winners[i], max_watermarks[i], record, watermark
+            )
         elif record is not None:
-            known = best[i]
-            best[i] = record if known is None else merge(known, record)
+            known = winners[i]
+            winners[i] = record if known is None else merge(known, record)
 
-    def _hear(self, i: int, floor: int) -> None:
-        """Let the own replica adopt a higher floor that another stands under."""
-        group = self._placement.groups_of([self._findings.keys[i]])[0]
+    def _observe_watermark(self, i: int, watermark: int) -> None:
+        """Report a replica's GC watermark, so that the local replica can adopt it if it is higher."""
+        group = self._placement.groups_of([self._resolver.keys[i]])[0]
         self._ctx.store.gc_watermarks.observe_peer_watermark(
-            self._placement.keyspace_id, group, floor
+            self._placement.keyspace_id, group, watermark
         )
 
-    def _settle(self, entries: list[int]) -> None:
-        settled = self._findings.settled
+    def _complete(self, entries: list[int]) -> None:
+        reported = self._resolver.reported
         for i in entries:
-            settled[i] = True
-        self._open -= len(entries)
-        self._found(entries, self._findings.best)
+            reported[i] = True
+        self._open_count -= len(entries)
+        self._on_found(entries, self._resolver.winners)
 
-    def _not_written_back(self, entries: list[int]) -> None:
-        self._fail(entries, "too few replicas took the winner of differing answers")
+    def _on_repair_failed(self, entries: list[int]) -> None:
+        self._fail(entries, "too few replicas acknowledged the read repair")
 
-    def _count_lost(self, entries: list[int]) -> None:
-        self._even = None
+    def _record_failure(self, entries: list[int]) -> None:
+        self._uniform_count = None
         n = self._placement.quorums.n
         for i in entries:
-            self._lost[i] += 1
-        settled = self._findings.settled
-        hopeless = [i for i in entries if not settled[i] and n - self._lost[i] < self._needed]
-        if hopeless:
-            self._fail(hopeless, "too few replicas answered")
-        self._ask_spare(entries)
+            self._failure_counts[i] += 1
+        reported = self._resolver.reported
+        unreachable = [
+            i for i in entries if not reported[i] and n - self._failure_counts[i] < self._needed
+        ]
+        if unreachable:
+            self._fail(unreachable, "too few replicas answered")
+        self._read_from_spares(entries)
 
-    def _ask_spare(self, entries: list[int] | None = None) -> None:
-        """Ask the replicas not asked yet about entries (None: all that are open)."""
+    def _read_from_spares(self, entries: list[int] | None = None) -> None:
+        """Request entries from the replicas that are still unused. None means all open entries."""
         wanted = None if entries is None else set(entries)
         for replica in sorted(self._spare):
             spare = self._spare[replica]
-            asked = [i for i in spare if self._of_use(i) and (wanted is None or i in wanted)]
-            if asked:
-                chosen = set(asked)
+            requested = [
+                i for i in spare if self._needs_response(i) and (wanted is None or i in wanted)
+            ]
+            if requested:
+                chosen = set(requested)
                 self._spare[replica] = [i for i in spare if i not in chosen]
-                self._load(replica, sorted(asked))
+                self._send_read(replica, sorted(requested))
 
     def _hedge(self) -> None:
-        """Ask the remaining replicas too, or look again later whether that may be."""
-        if not self._open or self._over:
+        """Send hedged reads to the unused replicas, or try again later if the budget is used up."""
+        if not self._open_count or self._finished:
             return
-        ctx, pace, now_ms = self._ctx, self._ctx.runtime.latency, self._ctx.runtime.now.mono_ms
-        # What may be hedged grows by other reads, and these may wait for this one.
-        impatient = now_ms >= self._patient_until_ms
-        if pace.try_hedge(self._open) or (impatient and pace.try_forced_hedge(now_ms)):
+        ctx, latency, now_ms = self._ctx, self._ctx.runtime.latency, self._ctx.runtime.now.mono_ms
+        # Other reads replenish the hedge budget, but they may be waiting for this one. After some
+        # time, the hedge is therefore forced.
+        overdue = now_ms >= self._forced_hedge_at_ms
+        if latency.try_hedge(self._open_count) or (overdue and latency.try_forced_hedge(now_ms)):
             ctx.metrics.hedged_reads += 1
-            self._ask_spare()
+            self._read_from_spares()
         else:
             ctx.runtime.call_at(now_ms + ctx.config.hedge_delay_ms, self._hedge)
 
-    def _expire(self) -> None:
-        for call in self._calls:
-            self._ctx.runtime.cancel_request(call)
-        self._writes.forget()
-        self._over = True
-        if self._open:
+    def _on_deadline(self) -> None:
+        for call_id in self._call_ids:
+            self._ctx.runtime.cancel_request(call_id)
+        self._read_repair.cancel()
+        self._finished = True
+        if self._open_count:
             self._fail(
-                [i for i, settled in enumerate(self._findings.settled) if not settled],
+                [i for i, reported in enumerate(self._resolver.reported) if not reported],
                 "too few replicas answered in time",
                 ErrorKind.TIMEOUT,
             )
         self._release()
 
     def _release(self) -> None:
-        """Let go of values and callers: a late disk or the timer of a hedge may keep this."""
-        self._ctx.runtime.cancel_timer(self._deadline_ms, self._expire)
-        self._over = True
-        self._findings.release()
-        self._writes.release()
-        self._found = self._failed = expect_no_entries
+        """Drop the references to values and callbacks.
 
-    def _fail(self, entries: list[int], why: str, kind: ErrorKind = ErrorKind.UNAVAILABLE) -> None:
+        A slow disk read or a pending hedge timer can keep this object alive for a while.
+        """
+        self._ctx.runtime.cancel_timer(self._deadline_ms, self._on_deadline)
+        self._finished = True
+        self._resolver.release()
+        self._read_repair.release()
+        self._on_found = self._on_failed = expect_no_entries
+
+    def _fail(
+        self, entries: list[int], cause: str, kind: ErrorKind = ErrorKind.UNAVAILABLE
+    ) -> None:
         for i in entries:
-            self._findings.settled[i] = True
-        self._open -= len(entries)
+            self._resolver.reported[i] = True
+        self._open_count -= len(entries)
         reason = (
-            f"{why}: {self._needed} of {self._placement.quorums.n} are needed"
-            " (keyspace "
-            f"{self._placement.name}){format_corruption_hint(self._writes.damaged_on(entries))}"
+            f"{cause}: {self._needed} of {self._placement.quorums.n} are needed"
+            f" (keyspace {self._placement.name})"
+            f"{format_corruption_hint(self._read_repair.corrupt_replicas(entries))}"
         )
         if self._recovering:
             names = ", ".join(sorted(self._recovering))
-            reason += f"; answers do not count yet of who recovers: {names} (dynakv-admin status)"
-        self._failed(entries, Failure(kind, reason))
+            reason += (
+                f"; these replicas are recovering and serve no reads yet: {names}"
+                " (see `dynakv-admin status`)"
+            )
+        self._on_failed(entries, Failure(kind, reason))

@@ -1,9 +1,11 @@
-"""Brings what a read found to the replicas that lack it: before the answer, after it, over damage.
+"""Read repair: sends the winning version of a key to the replicas that a read found to be stale.
 
-One object per read. It knows which replica answered with what, and so who holds a winner already;
-sends it to the others; and counts, where an answer waits for that, who took it. Rows that a replica
-found damaged are overwritten with what was merged from enough others (`node/state/corrupt_rows.py`
-says when).
+Each quorum read has one `ReadRepair`. It records each replica's response, so it can determine which
+replicas already store the winning version, and sends that version to the others. In a blocking read
+repair, it also counts the acknowledgements that the client's response waits for.
+
+It also overwrites corrupt rows with the merged records of enough other replicas.
+`node/state/corrupt_rows.py` explains when that is safe.
 """
 
 from bisect import bisect_left
@@ -15,52 +17,56 @@ from dynakv.core.record import Record, make_value_record
 from dynakv.core.topology.layout import NodeId
 from dynakv.node.messages.peer import PeerFailure
 from dynakv.node.messages.replica import KeyStatus, ReplicaWriteRequest, ReplicaWriteResponse
-from dynakv.node.replica.apply import fitting
+from dynakv.node.replica.apply import count_fitting
 from dynakv.node.replica.replica import Replica
 from dynakv.node.state.context import Context
 from dynakv.node.state.placement import Placement
 
 
-class Findings:
-    """What a read knows of each of its keys; parallel lists, filled by the read."""
+class ReadResolver:
+    """The merged responses of one read, in lists that are parallel to its keys."""
 
-    __slots__ = ("answers", "best", "keys", "settled", "tops")
+    __slots__ = ("keys", "reported", "response_counts", "watermarks", "winners")
 
     def __init__(self, keys: list[bytes]) -> None:
-        """Begin with nothing known."""
+        """Start with no responses."""
         self.keys = keys
-        self.settled = [False] * len(keys)  # answered to the caller
-        self.answers = [0] * len(keys)  # intact answers
-        self.best: list[Record | None] = [None] * len(keys)  # merge of the intact answers
-        self.tops = [0] * len(keys)  # the highest floor of an answer: `best` stands under it
+        self.reported = [False] * len(keys)  # The caller has been given a result or an error.
+        self.response_counts = [0] * len(keys)  # Valid responses only.
+        self.winners: list[Record | None] = [None] * len(keys)  # The merge of the valid responses.
+        # The highest GC watermark of any response. It applies to the record in `winners`.
+        self.watermarks = [0] * len(keys)
 
     def release(self) -> None:
-        """Let go of keys and values."""
+        """Drop the references to keys and values."""
         self.keys = []
-        self.best = []
+        self.winners = []
 
 
-class WriteBack:
-    """Writes winners of one read back. Every entry given to `begin` that was not settled ends in
-    exactly one of `settle(entries)` and `hopeless(entries)`, unless the deadline comes first."""
+class ReadRepair:
+    """Writes the winning versions of one read to the replicas that lack them.
+
+    Every unreported entry that is passed to `repair` ends in exactly one call of
+    `on_complete(entries)` or `on_failed(entries)`, unless the deadline passes first.
+    """
 
     __slots__ = (
-        "_calls",
+        "_call_ids",
+        "_copies",
+        "_copies_required",
+        "_corrupt",
         "_ctx",
-        "_damaged",
         "_deadline_ms",
-        "_ended",
-        "_findings",
-        "_healable",
-        "_held",
-        "_holders",
-        "_hopeless",
+        "_on_complete",
+        "_on_failed",
+        "_on_write_done",
         "_placement",
+        "_repairable",
         "_replica",
-        "_seen",
-        "_settle",
-        "_storing",
-        "out",
+        "_resolver",
+        "_responses",
+        "_writes_in_flight",
+        "in_flight",
     )
 
     def __init__(
@@ -68,192 +74,218 @@ class WriteBack:
         ctx: Context,
         replica: Replica,
         placement: Placement,
-        findings: Findings,
-        holders: int,
+        resolver: ReadResolver,
+        copies_required: int,
         deadline_ms: int,
-        settle: Callable[[list[int]], None],
-        hopeless: Callable[[list[int]], None],
-        ended: Callable[[], None],
+        on_complete: Callable[[list[int]], None],
+        on_failed: Callable[[list[int]], None],
+        on_write_done: Callable[[], None],
     ) -> None:
-        """Prepare; `holders` replicas must hold a winner before it is settled (0: none need to).
+        """Prepare the repair.
 
-        `ended` is called after each save was answered; `out` says how many are not.
+        An entry is complete when `copies_required` replicas store its winner; with 0, it never
+        waits. `on_write_done` is called after each response to a write, and `in_flight` is the
+        number of writes that have no response yet.
         """
         self._ctx = ctx
         self._replica = replica
         self._placement = placement
-        self._findings = findings
-        self._holders = holders
+        self._resolver = resolver
+        self._copies_required = copies_required
         self._deadline_ms = deadline_ms
-        self._settle = settle
-        self._hopeless = hopeless
-        self._ended = ended
-        self.out = 0
-        self._damaged: dict[int, list[NodeId]] = {}  # entry -> replicas whose row is damaged
-        self._healable: dict[int, list[NodeId]] = {}  # ... and may be overwritten
-        # Answers: replica, entries, records, and floors where some is not 0.
-        self._seen: list[tuple[NodeId, list[int], list[Record | None], list[int] | None]] = []
-        self._held: dict[int, set[NodeId]] = {}  # entries written back -> replicas that hold them
-        self._storing: dict[int, int] = {}  # ... -> saves not answered yet
-        self._calls: list[int] = []
+        self._on_complete = on_complete
+        self._on_failed = on_failed
+        self._on_write_done = on_write_done
+        self.in_flight = 0
+        self._corrupt: dict[int, list[NodeId]] = {}  # By entry, the replicas with a corrupt row.
+        # Those of them whose row may be overwritten.
+        self._repairable: dict[int, list[NodeId]] = {}
+        # All responses, as (replica, entries, records, watermarks or None if all are 0).
+        self._responses: list[tuple[NodeId, list[int], list[Record | None], list[int] | None]] = []
+        # For each entry in a blocking read repair, the replicas that store its winner.
+        self._copies: dict[int, set[NodeId]] = {}
+        self._writes_in_flight: dict[int, int] = {}  # For each such entry, the writes in flight.
+        self._call_ids: list[int] = []
 
-    def note_seen(
+    def record_response(
         self,
         replica: NodeId,
         entries: list[int],
         records: list[Record | None],
-        floors: list[int] | None,
-        broken: list[int],
+        watermarks: list[int] | None,
+        invalid: list[int],
     ) -> None:
-        """Remember who holds what; an answer that was corrupted (`broken`) shows nothing."""
-        if broken:
-            bad = set(broken)
-            good = [place for place, i in enumerate(entries) if i not in bad]
+        """Record which versions a replica has, except for the `invalid` entries."""
+        if invalid:
+            bad = set(invalid)
+            good = [position for position, i in enumerate(entries) if i not in bad]
             entries, records = [entries[p] for p in good], [records[p] for p in good]
-            floors = None if floors is None else [floors[p] for p in good]
-        self._seen.append((replica, entries, records, floors))
+            watermarks = None if watermarks is None else [watermarks[p] for p in good]
+        self._responses.append((replica, entries, records, watermarks))
 
-    def note_damage(self, replica: NodeId, i: int, outcome: KeyStatus) -> None:
-        """Remember whose row is damaged, and whether it may be overwritten."""
-        if outcome in {KeyStatus.CORRUPT, KeyStatus.CORRUPT_REPAIRABLE}:
-            self._damaged.setdefault(i, []).append(replica)
-        if outcome is KeyStatus.CORRUPT_REPAIRABLE:
-            self._healable.setdefault(i, []).append(replica)
+    def record_corruption(self, replica: NodeId, i: int, status: KeyStatus) -> None:
+        """Record whether `status` reports a corrupt row, and whether it may be overwritten."""
+        if status in {KeyStatus.CORRUPT, KeyStatus.CORRUPT_REPAIRABLE}:
+            self._corrupt.setdefault(i, []).append(replica)
+        if status is KeyStatus.CORRUPT_REPAIRABLE:
+            self._repairable.setdefault(i, []).append(replica)
 
-    def damaged(self, i: int) -> bool:
-        """Say whether some replica's row of the entry is damaged."""
-        return i in self._damaged
+    def is_corrupt(self, i: int) -> bool:
+        """Return True if any replica reported a corrupt row for entry `i`."""
+        return i in self._corrupt
 
-    def damaged_on(self, entries: list[int]) -> list[NodeId]:
-        """Return the replicas that have a damaged row of some entry; one may occur repeatedly."""
-        return [replica for i in entries for replica in self._damaged.get(i, ())]
+    def corrupt_replicas(self, entries: list[int]) -> list[NodeId]:
+        """Return the replicas with a corrupt row for any of the entries, possibly with repeats."""
+        return [replica for i in entries for replica in self._corrupt.get(i, ())]
 
-    def begin(self, entries: list[int]) -> None:
-        """Send each winner to every replica not known to hold it; settle what holds already."""
-        ctx, findings = self._ctx, self._findings
+    def repair(self, entries: list[int]) -> None:
+        """Send the winner of each entry to every replica that is not known to store it.
+
+        Entries whose winner already has enough copies are completed immediately.
+        """
+        ctx, resolver = self._ctx, self._resolver
         stale: dict[NodeId, list[int]] = {}
-        enough: list[int] = []
+        complete: list[int] = []
         for i in entries:
-            record = findings.best[i]
-            if record is None:  # what differed is void (`core/gc_watermark.py`)
-                if not findings.settled[i]:
-                    enough.append(i)
+            record = resolver.winners[i]
+            if record is None:  # The differing record is obsolete (`core/gc_watermark.py`).
+                if not resolver.reported[i]:
+                    complete.append(i)
                 continue
-            holding = self._holding(i, record)
-            damaged = self._damaged.get(i, [])
-            targets = [r for r in self._replicas_of(i) if r not in holding and r not in damaged]
+            up_to_date = self._up_to_date_replicas(i, record)
+            corrupt = self._corrupt.get(i, [])
+            targets = [r for r in self._replicas_of(i) if r not in up_to_date and r not in corrupt]
             for replica in targets:
                 stale.setdefault(replica, []).append(i)
-            if findings.settled[i]:
+            if resolver.reported[i]:
                 continue
-            if len(holding) >= self._holders:
-                enough.append(i)
+            if len(up_to_date) >= self._copies_required:
+                complete.append(i)
             else:
-                self._held[i] = set(holding)
-                self._storing[i] = len(targets)
+                self._copies[i] = set(up_to_date)
+                self._writes_in_flight[i] = len(targets)
         ctx.metrics.read_repairs += len(entries)
-        ctx.metrics.blocking_read_repairs += len(entries) - len(enough)
-        if enough:
-            self._settle(enough)
+        ctx.metrics.blocking_read_repairs += len(entries) - len(complete)
+        if complete:
+            self._on_complete(complete)
         for replica in sorted(stale):
-            winners = [r for i in sorted(stale[replica]) if (r := findings.best[i]) is not None]
-            self._save(replica, sorted(stale[replica]), winners, heals=False)
+            winners = [r for i in sorted(stale[replica]) if (r := resolver.winners[i]) is not None]
+            self._send_write(replica, sorted(stale[replica]), winners, repairs_corruption=False)
 
-    def heal(self) -> None:
-        """Overwrite damaged rows with what was merged from enough other replicas.
+    def repair_corrupt_rows(self) -> None:
+        """Overwrite corrupt rows with the merged records of enough other replicas.
 
-        Not before an entry is answered or its winner chosen: a heal that holds less than the winner
-        must not pass for a holder of it.
+        This waits until the entry has been reported or its winner is final. Otherwise a replica
+        that was repaired with an older version could be counted as storing the winner.
         """
-        if not self._healable:
+        if not self._repairable:
             return
-        findings, enough = self._findings, self._placement.quorums.repair_sources
-        for i in [i for i in self._healable if findings.answers[i] >= enough]:
-            if not findings.settled[i] and i not in self._storing:
+        resolver, sources_required = self._resolver, self._placement.quorums.repair_sources
+        for i in [i for i in self._repairable if resolver.response_counts[i] >= sources_required]:
+            if not resolver.reported[i] and i not in self._writes_in_flight:
                 continue
-            # Where no other replica holds anything, nothing, stamped 0.
-            record = findings.best[i] or make_value_record(findings.keys[i], None, 0, 0)
-            for replica in self._healable.pop(i):
-                if i in self._storing:  # may hold the winner in place of another
-                    self._storing[i] += 1
-                self._save(replica, [i], [record], heals=True)
+            # If no other replica has the key, write an empty record with stamp 0.
+            record = resolver.winners[i] or make_value_record(resolver.keys[i], None, 0, 0)
+            for replica in self._repairable.pop(i):
+                # This write can also provide one of the required copies.
+                if i in self._writes_in_flight:
+                    self._writes_in_flight[i] += 1
+                self._send_write(replica, [i], [record], repairs_corruption=True)
 
-    def forget(self) -> None:
-        """Ignore the replies to the saves that are still out: the deadline has come."""
-        for call in self._calls:
-            self._ctx.runtime.cancel_request(call)
+    def cancel(self) -> None:
+        """Cancel the writes that are still in flight, because the deadline has passed."""
+        for call_id in self._call_ids:
+            self._ctx.runtime.cancel_request(call_id)
 
     def release(self) -> None:
-        """Let go of values, and of the read."""
-        self._seen = []
-        self._settle = self._hopeless = self._ended = _over  # else the two would keep each other
+        """Drop the references to values and to the read."""
+        self._responses = []
+        # This breaks the reference cycle between the read and this object.
+        self._on_complete = self._on_failed = self._on_write_done = _ignore
 
-    def _holding(self, i: int, record: Record) -> list[NodeId]:
-        holding: list[NodeId] = []
-        for replica, entries, records, floors in self._seen:
-            place = bisect_left(entries, i)
-            if place < len(entries) and entries[place] == i:
-                floor = 0 if floors is None else floors[place]
-                if replica_covers(records[place], floor, record):
-                    holding.append(replica)
-        return holding
+    def _up_to_date_replicas(self, i: int, record: Record) -> list[NodeId]:
+        up_to_date: list[NodeId] = []
+        for replica, entries, records, watermarks in self._responses:
+            position = bisect_left(entries, i)
+            if position < len(entries) and entries[position] == i:
+                watermark = 0 if watermarks is None else watermarks[position]
+                if replica_covers(records[position], watermark, record):
+                    up_to_date.append(replica)
+        return up_to_date
 
-    def _save(
-        self, replica: NodeId, entries: list[int], records: list[Record], *, heals: bool
+    def _send_write(
+        self,
+        replica: NodeId,
+        entries: list[int],
+        records: list[Record],
+        *,
+        repairs_corruption: bool,
     ) -> None:
-        """Send what one message may carry; the rest follows when that was answered."""
+        """Send as many records as fit into one message. The rest follow after the response."""
         ctx = self._ctx
-        count = fitting(len(record.value or b"") for record in records)
-        floors = [self._findings.tops[i] for i in entries[:count]]
+        count = count_fitting(len(record.value or b"") for record in records)
+        watermarks = [self._resolver.watermarks[i] for i in entries[:count]]
         keyspace, epoch = self._placement.keyspace_id, self._placement.epoch
-        save = ReplicaWriteRequest(
-            keyspace, epoch, records[:count], repairs_corruption=heals, watermarks=floors
+        request = ReplicaWriteRequest(
+            keyspace,
+            epoch,
+            records[:count],
+            repairs_corruption=repairs_corruption,
+            watermarks=watermarks,
         )
-        then = partial(self._saved, replica, entries, records[count:])
-        self.out += 1
+        callback = partial(self._on_write_response, replica, entries, records[count:])
+        self.in_flight += 1
         if replica == ctx.node_id:
-            self._replica.save(save, then, own=False)
+            self._replica.write(request, callback, local=False)
         else:
-            self._calls.append(ctx.runtime.send_request(replica, save, self._deadline_ms, then))
+            self._call_ids.append(
+                ctx.runtime.send_request(replica, request, self._deadline_ms, callback)
+            )
 
-    def _saved(
-        self, replica: NodeId, entries: list[int], rest: list[Record], reply: object
+    def _on_write_response(
+        self, replica: NodeId, entries: list[int], rest: list[Record], response: object
     ) -> None:
         count = len(entries) - len(rest)
-        if rest and not isinstance(reply, PeerFailure):
-            self._save(replica, entries[count:], rest, heals=False)
+        if rest and not isinstance(response, PeerFailure):
+            self._send_write(replica, entries[count:], rest, repairs_corruption=False)
             entries = entries[:count]
-        self._count_saved(replica, entries, reply)
-        self.out -= 1
-        self._ended()
+        self._count_acks(replica, entries, response)
+        self.in_flight -= 1
+        self._on_write_done()
 
-    def _count_saved(self, replica: NodeId, entries: list[int], reply: object) -> None:
-        """Count a write-back; settle the entries that enough replicas hold now."""
-        outcomes = reply.statuses if isinstance(reply, ReplicaWriteResponse) else None
-        failed = isinstance(reply, PeerFailure)
-        done, hopeless = [], []
+    def _count_acks(self, replica: NodeId, entries: list[int], response: object) -> None:
+        """Count a replica's acknowledgements, and complete the entries that have enough copies."""
+        statuses = response.statuses if isinstance(response, ReplicaWriteResponse) else None
+        failed = isinstance(response, PeerFailure)
+        done, unreachable = [], []
         for position, i in enumerate(entries):
-            if self._findings.settled[i] or i not in self._held:
+            if self._resolver.reported[i] or i not in self._copies:
                 continue
-            self._storing[i] -= 1
-            outcome = KeyStatus.OK if outcomes is None else outcomes[position]
-            if not failed and outcome is KeyStatus.OK:
-                self._held[i].add(replica)  # once, whether by a write-back, a heal or both
-            elif outcome is KeyStatus.GC_FENCED:
-                # Old, and read under another floor: only a comparison can bring it there.
-                self._want_repair(i, replica)
-            if len(self._held[i]) >= self._holders:
+            self._writes_in_flight[i] -= 1
+            status = KeyStatus.OK if statuses is None else statuses[position]
+            if not failed and status is KeyStatus.OK:
+                # A set, so that a replica counts once even if it gets both kinds of repair.
+                self._copies[i].add(replica)
+            elif status is KeyStatus.GC_FENCED:
+                # The record is old and was read under a lower GC watermark. Only anti-entropy can
+                # transfer it to that replica.
+                self._queue_anti_entropy(i, replica)
+            if len(self._copies[i]) >= self._copies_required:
                 done.append(i)
-            elif len(self._held[i]) + self._storing[i] < self._holders:
-                hopeless.append(i)
+            elif len(self._copies[i]) + self._writes_in_flight[i] < self._copies_required:
+                unreachable.append(i)
         if done:
-            self._settle(done)
-        if hopeless:
-            self._hopeless(hopeless)
+            self._on_complete(done)
+        if unreachable:
+            self._on_failed(unreachable)
 
-    def _want_repair(self, i: int, replica: NodeId) -> None:
-        """Have the group compared: here with that replica, or where this is none with any."""
-        group = self._placement.groups_of([self._findings.keys[i]])[0]
+    def _queue_anti_entropy(self, i: int, replica: NodeId) -> None:
+        """Queue the shard group of entry `i` for anti-entropy.
+
+        If this node is another replica of the group, it queues the comparison with `replica`.
+        Otherwise it queues one with each remote replica of the group.
+        """
+        group = self._placement.groups_of([self._resolver.keys[i]])[0]
         keyspace, own = self._placement.keyspace_id, self._ctx.node_id
         if self._placement.is_leaderless_replica[group] and replica != own:
             self._ctx.tasks.repair_queue.add(keyspace, group, replica)
@@ -263,9 +295,9 @@ class WriteBack:
                 self._ctx.tasks.repair_queue.add(keyspace, group, peer)
 
     def _replicas_of(self, i: int) -> tuple[NodeId, ...]:
-        group = self._placement.groups_of([self._findings.keys[i]])[0]
+        group = self._placement.groups_of([self._resolver.keys[i]])[0]
         return self._placement.replicas[group]
 
 
-def _over(*_: object) -> None:
-    """Stand for a read that has answered all its entries."""
+def _ignore(*_: object) -> None:
+    """Do nothing. This replaces the callbacks of a read that has finished."""

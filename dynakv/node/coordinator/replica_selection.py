@@ -1,4 +1,4 @@
-"""Whom of a group's replicas an operation asks first, and until when it is content with these."""
+"""The order in which a coordinator contacts replicas, and the time after which it tries all."""
 
 from dynakv import limits
 from dynakv.core.topology.layout import NodeId
@@ -7,23 +7,28 @@ from dynakv.node.state.runtime import Runtime
 
 
 def by_preference(ctx: Context, replicas: tuple[NodeId, ...]) -> list[NodeId]:
-    """Return the own replica, then live ones in turn, then slow ones, and last those down."""
-    turn = ctx.metrics.gets % len(replicas)  # spreads the work over equal candidates
-    rotated = replicas[turn:] + replicas[:turn]
+    """Order replicas by preference: the local one, then healthy, slow and down ones.
+
+    Replicas of equal rank are rotated from call to call. The local replica ranks as slow if its
+    disk is slow.
+    """
+    offset = ctx.metrics.gets % len(replicas)  # Spreads the load over replicas of equal rank.
+    rotated = replicas[offset:] + replicas[:offset]
     own = ctx.node_id
     now_ms, up, slow = ctx.runtime.now.mono_ms, ctx.peers.is_up, ctx.runtime.latency.is_slow
     ranks = [
         3 if r != own and not up(r) else 2 if slow(r, now_ms) else int(r != own) for r in rotated
     ]
-    if sum(ranks) < len(ranks):  # all are well, and the own one is among them
+    if sum(ranks) < len(ranks):  # Fast path: all replicas are healthy and one of them is local.
         return [own, *[r for r in rotated if r != own]]
     return [r for _, _, r in sorted(zip(ranks, range(len(ranks)), rotated, strict=True))]
 
 
-def patient_until_ms(runtime: Runtime, deadline_ms: int) -> int:
-    """Return when an operation that begins now asks all replicas, whatever that costs.
+def forced_hedge_at_ms(runtime: Runtime, deadline_ms: int) -> int:
+    """Return the monotonic time at which a read that starts now hedges regardless of budget.
 
-    A peer can be silent and yet answer heartbeats: then it is up, and nothing reports a failure.
+    A peer can respond to heartbeats but not to reads. It then counts as up and no failure is
+    reported, so only a hedged read can get around it.
     """
     now_ms = runtime.now.mono_ms
     return now_ms + (deadline_ms - now_ms) // limits.coordinator.READ_ALL_DIVISOR

@@ -1,13 +1,14 @@
-"""Brings records to their replicas and counts who has them on disk.
+"""The quorum write: send records to all their replicas and wait until W have them on disk.
 
-An entry is decided when w replicas have it on disk, or when w cannot be reached any more: then it
-was refused if no replica can have taken it, and its outcome is unknown otherwise. DeCandia et al.,
-"Dynamo" (2007), section 4.5, without its sloppy quorum: only replicas of the key count.
+An entry succeeds when W replicas have it on disk, and fails when W can no longer be reached. A
+failed entry is reported as refused if no replica can have stored it. Otherwise its outcome is
+reported as unknown. This follows DeCandia et al., "Dynamo" (2007), section 4.5, but without sloppy
+quorums: only the key's own replicas count.
 
-When every replica has answered, or at the deadline, what a replica did not take becomes a hint for
-it (`node/hints/service.py`), if any replica took it. That is so for all that was acknowledged and
-for what is unknown for good reason, never for what was refused: hints decide nothing, and count for
-nothing.
+When all replicas have responded or the deadline has passed, each record that a replica missed is
+passed to hinted handoff (`node/hints/service.py`), provided that at least one replica stored it.
+Hints therefore cover all acknowledged writes and some with an unknown outcome, but never a refused
+one. A hint does not count towards W and has no effect on the outcome.
 """
 
 from collections.abc import Callable
@@ -25,7 +26,9 @@ from dynakv.node.state.context import Context
 from dynakv.node.state.corrupt_rows import format_corruption_hint
 from dynakv.node.state.placement import Placement
 
-_SETTLED: Final = -(1 << 20)  # added to a count of acknowledgements: answered as failed
+# Added to an entry's acknowledgement count when the entry is reported as failed, which makes the
+# count negative.
+_FAILED_OFFSET: Final = -(1 << 20)
 
 # Called with a keyspace, a replica, the records that another replica stored but this one may have
 # missed, and the status that this replica returned for them (None if it did not respond).
@@ -33,32 +36,33 @@ MissedWriteCallback = Callable[[Placement, NodeId, list[Record], KeyStatus | Non
 
 
 class QuorumWrite:
-    """Brings records to w of their replicas; many keys, one ask per replica.
+    """Writes a batch of records to their replicas, with one request per replica.
 
-    Every entry ends in exactly one of `stored(entries, previous)` and `failed(entries, failure)`;
-    `previous` is parallel to all records, and empty where it was not wanted.
+    Every entry is reported exactly once, through either `on_stored(entries, previous)` or
+    `on_failed(entries, failure)`. The list `previous` is parallel to all records, and is empty
+    unless the previous records were requested.
     """
 
     __slots__ = (
         "_acks",
-        "_asked",
-        "_calls",
+        "_awaiting",
+        "_call_ids",
+        "_corrupt_replicas",
         "_ctx",
-        "_damaged",
         "_deadline_ms",
-        "_even",
-        "_failed",
-        "_full",
-        "_lost",
+        "_failure_counts",
+        "_full_replicas",
+        "_maybe_stored",
         "_missed",
+        "_on_failed",
         "_on_missed",
+        "_on_stored",
         "_placement",
         "_previous",
         "_records",
         "_replica",
-        "_stored",
         "_undecided",
-        "_unsure",
+        "_uniform_count",
         "_w",
         "_wants_previous",
     )
@@ -72,12 +76,16 @@ class QuorumWrite:
         records: list[Record],
         w: int,
         deadline_ms: int,
-        stored: Callable[[list[int], list[Record | None]], None],
-        failed: Callable[[list[int], Failure], None],
+        on_stored: Callable[[list[int], list[Record | None]], None],
+        on_failed: Callable[[list[int], Failure], None],
         *,
         previous: bool = False,
     ) -> None:
-        """Prepare; `deadline_ms` is monotonic, `previous` as in Save."""
+        """Prepare the write.
+
+        `w` replicas must acknowledge each record by the monotonic time `deadline_ms`. With
+        `previous`, the replicas also return the records that they had before, without the values.
+        """
         self._ctx = ctx
         self._replica = replica
         self._on_missed = on_missed
@@ -85,208 +93,246 @@ class QuorumWrite:
         self._records = records
         self._w = w
         self._deadline_ms = deadline_ms
-        self._stored = stored
-        self._failed = failed
+        self._on_stored = on_stored
+        self._on_failed = on_failed
         self._wants_previous = previous
         self._previous: list[Record | None] = [None] * len(records) if previous else []
         self._undecided = len(records)
-        self._acks = [0] * len(records)  # replicas that hold the entry on disk, plus _SETTLED
-        self._even: int | None = 0  # the count of all entries, while they are alike, none lost
-        self._lost = [0] * len(records)  # replicas that certainly do not answer OK any more
-        self._full: list[NodeId] = []  # replicas that refused for want of room
-        self._damaged: list[NodeId] = []  # replicas that have a damaged row instead
-        self._unsure: set[int] = set()  # entries that a lost replica may have taken all the same
-        self._calls: list[int] = []
-        self._asked: dict[NodeId, list[int]] = {}  # replicas that have not answered yet
-        # What did not reach whom; the outcome where the replica said it.
+        # For each entry, the replicas that have it on disk. See `_FAILED_OFFSET`.
+        self._acks = [0] * len(records)
+        # Fast path: the acknowledgement count of every entry, while all counts are equal and no
+        # replica has failed. It is None after that.
+        self._uniform_count: int | None = 0
+        # For each entry, the replicas that will not acknowledge it.
+        self._failure_counts = [0] * len(records)
+        # Replicas that rejected a record for lack of disk space.
+        self._full_replicas: list[NodeId] = []
+        # Replicas that rejected a record because its row is corrupt.
+        self._corrupt_replicas: list[NodeId] = []
+        # Entries that a failed replica may have stored anyway.
+        self._maybe_stored: set[int] = set()
+        self._call_ids: list[int] = []
+        # The entries of each replica that has not responded yet.
+        self._awaiting: dict[NodeId, list[int]] = {}
+        # The writes that replicas missed, as (replica, entries, status if the replica returned
+        # one).
         self._missed: list[tuple[NodeId, list[int], KeyStatus | None]] = []
 
     def start(self) -> None:
-        """Ask all replicas of all entries, the own one last: the others are further away."""
+        """Send the records to all their replicas.
+
+        The local replica comes last, so that the slower remote requests start first.
+        """
         ctx, own = self._ctx, self._ctx.node_id
         keys = [record.key for record in self._records]
-        asked: dict[NodeId, list[int]] = {}
+        entries_by_replica: dict[NodeId, list[int]] = {}
         sets = self._placement.split_by_replicas(keys)
         for replicas, entries in sets.items():
             up = sum(replica == own or ctx.peers.is_up(replica) for replica in replicas)
             if up < self._w:
-                self._fail(entries, ErrorKind.UNAVAILABLE, self._too_few("up", up, len(replicas)))
+                self._fail(
+                    entries, ErrorKind.UNAVAILABLE, self._describe_too_few("up", up, len(replicas))
+                )
                 continue
             for replica in replicas:
-                asked[replica] = asked[replica] + entries if replica in asked else entries
-        if not asked:
-            return  # all refused: no timer that would keep them
+                entries_by_replica[replica] = (
+                    entries_by_replica[replica] + entries
+                    if replica in entries_by_replica
+                    else entries
+                )
+        if not entries_by_replica:
+            return  # All entries were refused, so no deadline timer is needed.
         if len(sets) > 1:
-            asked = {replica: sorted(entries) for replica, entries in asked.items()}
-        self._asked = asked
-        ctx.runtime.call_at(self._deadline_ms, self._expire)
-        whole = self._save(self._records)
-        for replica in [replica for replica in asked if replica != own]:
-            self._ask(replica, asked[replica], whole)
-        if own in asked:
-            self._ask(own, asked[own], whole)
+            entries_by_replica = {
+                replica: sorted(entries) for replica, entries in entries_by_replica.items()
+            }
+        self._awaiting = entries_by_replica
+        ctx.runtime.call_at(self._deadline_ms, self._on_deadline)
+        full_request = self._make_request(self._records)
+        for replica in [replica for replica in entries_by_replica if replica != own]:
+            self._send(replica, entries_by_replica[replica], full_request)
+        if own in entries_by_replica:
+            self._send(own, entries_by_replica[own], full_request)
 
-    def _save(self, records: list[Record]) -> ReplicaWriteRequest:
+    def _make_request(self, records: list[Record]) -> ReplicaWriteRequest:
         placement = self._placement
         return ReplicaWriteRequest(
             placement.keyspace_id, placement.epoch, records, self._wants_previous
         )
 
-    def _ask(self, replica: NodeId, entries: list[int], whole: ReplicaWriteRequest) -> None:
-        """Ask for these entries; whoever gets all of them gets one and the same message."""
+    def _send(self, replica: NodeId, entries: list[int], full_request: ReplicaWriteRequest) -> None:
+        """Send entries to a replica. All replicas that get the full batch share one message."""
         ctx = self._ctx
-        save = whole
-        if len(entries) < len(whole.records):
-            save = self._save([whole.records[i] for i in entries])
-        then = partial(self._saved, replica, entries)
+        request = full_request
+        if len(entries) < len(full_request.records):
+            request = self._make_request([full_request.records[i] for i in entries])
+        callback = partial(self._on_response, replica, entries)
         if replica == ctx.node_id:
-            self._replica.save(save, then, own=True)
+            self._replica.write(request, callback, local=True)
         else:
-            self._calls.append(ctx.runtime.send_request(replica, save, self._deadline_ms, then))
+            self._call_ids.append(
+                ctx.runtime.send_request(replica, request, self._deadline_ms, callback)
+            )
 
-    def _saved(self, replica: NodeId, entries: list[int], reply: object) -> None:
-        if self._asked.pop(replica, None) is None:
-            return  # the own disk, after the deadline
-        self._take(replica, entries, reply)
+    def _on_response(self, replica: NodeId, entries: list[int], response: object) -> None:
+        if self._awaiting.pop(replica, None) is None:
+            return  # The local disk has responded after the deadline.
+        self._process_response(replica, entries, response)
         if not self._undecided:
-            self._let_go_of_callers()
-        if not self._asked:
+            self._release_callbacks()
+        if not self._awaiting:
             self._finish()
 
-    def _let_go_of_callers(self) -> None:
-        """All is answered: what follows concerns only replicas that are still out."""
+    def _release_callbacks(self) -> None:
+        """Drop the callbacks once all entries are reported. Some replicas may still respond."""
         self._previous = []
-        self._stored = self._failed = expect_no_entries
+        self._on_stored = self._on_failed = expect_no_entries
 
     def _finish(self) -> None:
-        """Nobody is out any more: keep hints, then let go of values and of the deadline."""
-        for replica, entries, outcome in self._missed:
-            taken = [self._records[i] for i in entries if self._has_acks(i)]
-            if taken:
-                self._on_missed(self._placement, replica, taken, outcome)
+        """Pass missed writes to hinted handoff, then release the records and the deadline timer.
+
+        This is called when no more responses are expected.
+        """
+        for replica, entries, status in self._missed:
+            stored_records = [self._records[i] for i in entries if self._has_acks(i)]
+            if stored_records:
+                self._on_missed(self._placement, replica, stored_records, status)
         self._missed = []
         self._records = []
         if not self._undecided:
-            self._ctx.runtime.cancel_timer(self._deadline_ms, self._expire)
+            self._ctx.runtime.cancel_timer(self._deadline_ms, self._on_deadline)
 
     def _has_acks(self, i: int) -> bool:
         acks = self._acks[i]
-        return (acks if acks >= 0 else acks - _SETTLED) > 0
+        return (acks if acks >= 0 else acks - _FAILED_OFFSET) > 0
 
-    def _take(self, replica: NodeId, entries: list[int], reply: object) -> None:
-        if isinstance(reply, PeerFailure):
+    def _process_response(self, replica: NodeId, entries: list[int], response: object) -> None:
+        if isinstance(response, PeerFailure):
             self._missed.append((replica, entries, None))
-            if reply.reason is FailureReason.NO_SPACE:
-                self._full.append(replica)
-            self._count_lost(entries, sure=reply.reason in NOT_EXECUTED_REASONS)
+            if response.reason is FailureReason.NO_SPACE:
+                self._full_replicas.append(replica)
+            self._record_failure(entries, not_stored=response.reason in NOT_EXECUTED_REASONS)
             return
-        assert isinstance(reply, ReplicaWriteResponse)
-        if self._previous and reply.previous is not None:
-            self._observe(entries, reply.previous)
-        if reply.statuses is None:
-            self._count(entries)
+        assert isinstance(response, ReplicaWriteResponse)
+        if self._previous and response.previous is not None:
+            self._merge_previous(entries, response.previous)
+        if response.statuses is None:
+            self._count_acks(entries)
             return
-        by_outcome: dict[KeyStatus, list[int]] = {}
-        for i, outcome in zip(entries, reply.statuses, strict=True):
-            by_outcome.setdefault(outcome, []).append(i)
-        self._count(by_outcome.pop(KeyStatus.OK, []))
-        if KeyStatus.RETRY in by_outcome:
-            self._full.append(replica)
-        if KeyStatus.CORRUPT in by_outcome:
-            self._damaged.append(replica)
-        for outcome, lost in by_outcome.items():
-            self._missed.append((replica, lost, outcome))
-            self._count_lost(lost, sure=True)
+        by_status: dict[KeyStatus, list[int]] = {}
+        for i, status in zip(entries, response.statuses, strict=True):
+            by_status.setdefault(status, []).append(i)
+        self._count_acks(by_status.pop(KeyStatus.OK, []))
+        if KeyStatus.RETRY in by_status:
+            self._full_replicas.append(replica)
+        if KeyStatus.CORRUPT in by_status:
+            self._corrupt_replicas.append(replica)
+        for status, rejected in by_status.items():
+            self._missed.append((replica, rejected, status))
+            self._record_failure(rejected, not_stored=True)
 
-    def _count(self, entries: list[int]) -> None:
-        acks, w, lost = self._acks, self._w, self._lost
-        if self._even is not None and len(entries) == len(acks):  # as below, for all at once
-            self._even += 1
-            acks[:] = [self._even] * len(acks)
-            if self._even == w:
+    def _count_acks(self, entries: list[int]) -> None:
+        acks, w, failure_counts = self._acks, self._w, self._failure_counts
+        # Fast path: update all entries at once.
+        if self._uniform_count is not None and len(entries) == len(acks):
+            self._uniform_count += 1
+            acks[:] = [self._uniform_count] * len(acks)
+            if self._uniform_count == w:
                 self._undecided = 0
-                self._stored(entries, self._previous)
+                self._on_stored(entries, self._previous)
             return
-        self._even = None
-        reachable = self._placement.quorums.n - w  # replicas that may be lost
+        self._uniform_count = None
+        failures_allowed = self._placement.quorums.n - w  # The number of replicas that may fail.
         decided, unknown = [], []
         for i in entries:
             acks[i] += 1
             if acks[i] == w:
                 decided.append(i)
-            elif lost[i] > reachable and 0 < acks[i] < w:
-                unknown.append(i)  # the last that could still have refused it took it
+            elif failure_counts[i] > failures_allowed and 0 < acks[i] < w:
+                # W is out of reach, and this acknowledgement rules out a refusal.
+                unknown.append(i)
         if decided:
             self._undecided -= len(decided)
-            self._stored(decided, self._previous)
+            self._on_stored(decided, self._previous)
         if unknown:
-            self._fail(unknown, ErrorKind.UNKNOWN, self._no_quorum())
+            self._fail(unknown, ErrorKind.UNKNOWN, self._describe_unknown_outcome())
 
-    def _count_lost(self, entries: list[int], *, sure: bool) -> None:
-        """Count replicas that will not acknowledge; decide entries that cannot reach w."""
-        self._even = None
+    def _record_failure(self, entries: list[int], *, not_stored: bool) -> None:
+        """Record that a replica will not acknowledge entries, and fail those that cannot reach W.
+
+        `not_stored` is True if it is certain that the replica did not store them.
+        """
+        self._uniform_count = None
         n = self._placement.quorums.n
         refused, unknown = [], []
         for i in entries:
-            self._lost[i] += 1
-            if not sure:
-                self._unsure.add(i)
+            self._failure_counts[i] += 1
+            if not not_stored:
+                self._maybe_stored.add(i)
             acks = self._acks[i]
-            if acks < 0 or acks >= self._w or n - self._lost[i] >= self._w:
+            if acks < 0 or acks >= self._w or n - self._failure_counts[i] >= self._w:
                 continue
-            if acks or i in self._unsure:
+            if acks or i in self._maybe_stored:
                 unknown.append(i)
-            elif self._lost[i] == n:
+            elif self._failure_counts[i] == n:
                 refused.append(i)
-            # else: replicas that are still out decide whether it was refused or is unknown
+            # Otherwise the remaining responses decide between a refusal and an unknown outcome.
         if refused:
-            reason = self._too_few("able to take it", 0, n) + self._full_disks()
-            reason += format_corruption_hint(self._damaged)
+            reason = (
+                self._describe_too_few("able to accept the write", 0, n)
+                + self._describe_full_disks()
+            )
+            reason += format_corruption_hint(self._corrupt_replicas)
             self._fail(refused, ErrorKind.UNAVAILABLE, reason)
         if unknown:
-            self._fail(unknown, ErrorKind.UNKNOWN, self._no_quorum())
+            self._fail(unknown, ErrorKind.UNKNOWN, self._describe_unknown_outcome())
 
-    def _observe(self, entries: list[int], before: list[Record | None]) -> None:
+    def _merge_previous(self, entries: list[int], before: list[Record | None]) -> None:
         for i, record in zip(entries, before, strict=True):
             seen = self._previous[i]
             if record is not None:
                 self._previous[i] = record if seen is None else merge(seen, record)
 
-    def _expire(self) -> None:
-        """End at the deadline: what is undecided may have happened."""
-        for call in self._calls:
-            self._ctx.runtime.cancel_request(call)
+    def _on_deadline(self) -> None:
+        """Report an unknown outcome for all undecided entries, because they may have been stored."""
+        for call_id in self._call_ids:
+            self._ctx.runtime.cancel_request(call_id)
         if self._undecided:
-            open_ones = [i for i, acks in enumerate(self._acks) if 0 <= acks < self._w]
-            self._fail(open_ones, ErrorKind.UNKNOWN, self._no_quorum())
-        self._let_go_of_callers()
-        # The own disk, if it is late, still takes the records, or this process ends.
-        out = [(replica, e) for replica, e in self._asked.items() if replica != self._ctx.node_id]
-        self._missed += [(replica, sorted(entries), None) for replica, entries in out]
-        self._asked = {}
+            undecided = [i for i, acks in enumerate(self._acks) if 0 <= acks < self._w]
+            self._fail(undecided, ErrorKind.UNKNOWN, self._describe_unknown_outcome())
+        self._release_callbacks()
+        # The local replica needs no hint. A slow local disk will still store the records, unless
+        # this process exits.
+        silent = [
+            (replica, e) for replica, e in self._awaiting.items() if replica != self._ctx.node_id
+        ]
+        self._missed += [(replica, sorted(entries), None) for replica, entries in silent]
+        self._awaiting = {}
         self._finish()
 
     def _fail(self, entries: list[int], kind: ErrorKind, reason: str) -> None:
-        self._even = None
+        self._uniform_count = None
         for i in entries:
-            self._acks[i] += _SETTLED
+            self._acks[i] += _FAILED_OFFSET
         self._undecided -= len(entries)
-        self._failed(entries, Failure(kind, reason))
+        self._on_failed(entries, Failure(kind, reason))
 
-    def _too_few(self, what: str, count: int, n: int) -> str:
+    def _describe_too_few(self, condition: str, count: int, n: int) -> str:
         return (
-            f"nothing was written: {count} of {n} replicas are {what}, w={self._w} is needed"
+            f"nothing was written: {count} of {n} replicas are {condition}, w={self._w} is needed"
             f" (keyspace {self._placement.name})"
         )
 
-    def _full_disks(self) -> str:
-        """Name those that are why, as the end of a sentence."""
-        full = ", ".join(sorted(self._full))
-        return f"; nearly full disks, where room must be made: {full}" if full else ""
+    def _describe_full_disks(self) -> str:
+        """Return a suffix for an error message that names the replicas with nearly full disks."""
+        full = ", ".join(sorted(self._full_replicas))
+        return (
+            f"; free some space on these nodes, whose disks are nearly full: {full}" if full else ""
+        )
 
-    def _no_quorum(self) -> str:
+    def _describe_unknown_outcome(self) -> str:
         return (
             f"the write may have happened: fewer than w={self._w} of {self._placement.quorums.n}"
             f" replicas confirmed it (keyspace {self._placement.name});"
-            f" retry with the same stamp{format_corruption_hint(self._damaged)}"
+            f" retry with the same stamp{format_corruption_hint(self._corrupt_replicas)}"
         )

@@ -25,7 +25,7 @@ from dynakv.node.hints.store import Shelf, Target, stamped_ms, weight
 from dynakv.node.messages.effects import STORE
 from dynakv.node.messages.peer import PeerFailure
 from dynakv.node.messages.replica import KeyStatus, ReplicaWriteRequest, ReplicaWriteResponse
-from dynakv.node.replica.purge import drop_damaged
+from dynakv.node.replica.purge import purge_corrupt_hints
 from dynakv.node.state.context import Context
 from dynakv.node.state.placement import Placement
 from dynakv.node.state.tasks import TaskKind
@@ -300,5 +300,5 @@ class HintDelivery:
         self._ctx.metrics.corrupt_rows += len(keys)
         self._hand_over(run, keys)
         groups = run.placement.groups_of(keys)
-        drop_damaged(self._ctx.runtime, run.shelf.hidden, groups, keys)
+        purge_corrupt_hints(self._ctx.runtime, run.shelf.hidden, groups, keys)
         run.groups_left.update(dict.fromkeys(groups))

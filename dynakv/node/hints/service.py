@@ -28,7 +28,7 @@ from dynakv.node.hints.delivery import HintDelivery
 from dynakv.node.hints.store import HintClearing, HintFigures, Shelf, Target, stamped_ms, weight
 from dynakv.node.messages.effects import STORE
 from dynakv.node.messages.replica import KeyStatus
-from dynakv.node.replica.apply import cut
+from dynakv.node.replica.apply import split_merge
 from dynakv.node.state.context import Context
 from dynakv.node.state.placement import Placement
 
@@ -207,7 +207,7 @@ class Hints:
     def _written(self, shelf: Shelf, message: MergeRecords, reply: object) -> None:
         assert isinstance(reply, MergeRecordsResult)
         self._writing = False
-        done, rest = cut(message, len(reply.after))
+        done, rest = split_merge(message, len(reply.after))
         if rest is not None and not shelf.gone:
             for group, record in zip(rest.groups, rest.records, strict=True):
                 self._wait(shelf, group, record)

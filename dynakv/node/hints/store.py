@@ -33,7 +33,7 @@ from dynakv.core.store.operations import (
 )
 from dynakv.core.topology.layout import NodeId
 from dynakv.node.messages.effects import STORE
-from dynakv.node.replica.purge import _ignored, drop_damaged
+from dynakv.node.replica.purge import _ignore, purge_corrupt_hints
 from dynakv.node.state.config import NodeConfig
 from dynakv.node.state.runtime import Runtime
 from dynakv.node.state.tasks import Task
@@ -83,7 +83,7 @@ class HintClearing:
         """Remove the next page of a group, then go on with the next group."""
         if group == groups_count:
             done: dict[str, bytes | None] = {group_key(DROPPED_HINTS, hidden, groups_count): None}
-            self._runtime.send_request(STORE, PutMetadata(done), 0, _ignored)
+            self._runtime.send_request(STORE, PutMetadata(done), 0, _ignore)
             del self._busy[hidden]  # what is written from now on comes after that
             return
         scan = scan_for_purge(hidden, group, after)
@@ -103,7 +103,7 @@ class HintClearing:
             stayed = [
                 key for key, row in zip(page.keys, reply.rows, strict=True) if row is None
             ]  # damaged
-            drop_damaged(self._runtime, hidden, [group] * len(stayed), stayed)
+            purge_corrupt_hints(self._runtime, hidden, [group] * len(stayed), stayed)
             go_on = partial(self._group, hidden, groups_count, group, page.keys[-1])
             self._runtime.call_at(self._runtime.now.mono_ms + self._config.hint_pause_ms, go_on)
 

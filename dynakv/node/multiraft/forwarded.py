@@ -22,7 +22,7 @@ from dynakv.node.multiraft.flow_control import propose_all
 from dynakv.node.multiraft.group import Group, Where
 from dynakv.node.multiraft.host import Consensus
 from dynakv.node.multiraft.reads import RaftReads, ScanRange
-from dynakv.node.replica.apply import fitting
+from dynakv.node.replica.apply import count_fitting
 from dynakv.node.state.context import Context
 
 Reply = Callable[[PeerResponse], None]
@@ -101,7 +101,7 @@ class RaftServing:
         sizes = [
             0 if isinstance(o, RaftResult) else sum(map(returned_value_bytes, o)) for o in outcomes
         ]
-        for i in range(fitting(sizes), len(outcomes)):
+        for i in range(count_fitting(sizes), len(outcomes)):
             outcome = outcomes[i]
             if sizes[i] and not isinstance(outcome, RaftResult):
                 self._held.put(_name(group, commands[i]), outcome, sizes[i])
@@ -123,7 +123,7 @@ class RaftServing:
     def _found(
         self, group: Group, reply: Reply, verdict: RaftResult, records: list[Record | None]
     ) -> None:
-        fit = fitting(0 if r is None else len(r.value or b"") for r in records)
+        fit = count_fitting(0 if r is None else len(r.value or b"") for r in records)
         reply(ForwardReadResponse(verdict, records[:fit], self._own_name(group)))
 
     def _listed(

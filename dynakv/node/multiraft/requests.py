@@ -58,7 +58,7 @@ from dynakv.node.messages.raft import RaftResult
 from dynakv.node.multiraft.group import Where
 from dynakv.node.multiraft.reads import RaftReads, ScanRange
 from dynakv.node.multiraft.router import CommandErrand, ReadErrand, RequestIds, Router, ScanErrand
-from dynakv.node.replica.apply import page_of
+from dynakv.node.replica.apply import make_page
 from dynakv.node.request.batch_validation import batches_bytes
 from dynakv.node.request.callers import ResponseRouter
 from dynakv.node.request.timestamps import describe_clock_problem
@@ -373,7 +373,7 @@ class RaftList:
         end = min(self._ends, default=None)
         found = sorted(self._records, key=lambda record: record.key)
         shown = [record for record in found if end is None or record.key <= end]
-        self._runtime.send_response(self._call, page_of(shown, self._limit, end))
+        self._runtime.send_response(self._call, make_page(shown, self._limit, end))
 
     def _failed(self, entries: list[int], failure: Failure, leader: str) -> None:
         if not self._over:
@@ -528,7 +528,10 @@ class RaftRequests:
         if not ctx.store.disk_usage.accepts_write(
             deletes_only=all(map(only_deletes_or_reads, batches))
         ):
-            reason = f"nothing was done: the disk of node {ctx.node_id} {ctx.store.disk_usage.description}"
+            reason = (
+                f"nothing was done: the disk of node {ctx.node_id} "
+                f"{ctx.store.disk_usage.description}"
+            )
             return Failure(ErrorKind.EXHAUSTED, reason)
         return None
 

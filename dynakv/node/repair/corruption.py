@@ -165,7 +165,7 @@ class _Remains:
         save = ReplicaWriteRequest(
             keyspace, epoch, [record], repairs_corruption=True, watermarks=[self._floor]
         )
-        self._replica.save(save, lambda _: None, own=True)
+        self._replica.write(save, lambda _: None, local=True)
 
 
 def _found(entries: list[int], records: list[Record | None]) -> None:

@@ -14,7 +14,7 @@ from dynakv.node.messages.repair import (
 )
 from dynakv.node.repair.responder import Comparer
 from dynakv.node.repair.scheduler import Rounds
-from dynakv.node.replica.gc_fence import Fencing
+from dynakv.node.replica.gc_fence import GCFenceService
 from dynakv.node.state.context import Context
 
 
@@ -22,7 +22,7 @@ class RepairHandler:
     """The entry point for every `RepairRequest`."""
 
     def __init__(
-        self, ctx: Context, responder: Comparer, scheduler: Rounds, gc_fence: Fencing
+        self, ctx: Context, responder: Comparer, scheduler: Rounds, gc_fence: GCFenceService
     ) -> None:
         """Route to the given components."""
         self._ctx = ctx
@@ -39,9 +39,9 @@ class RepairHandler:
             case KeyDigestsRequest():
                 self._responder.scan_leaves(request, respond)
             case GCFenceRequest():
-                self._gc_fence.fence(request, respond)
+                self._gc_fence.raise_fences(request, respond)
             case GCWatermarkRequest():
-                self._gc_fence.raise_floor(request, respond)
+                self._gc_fence.raise_watermarks(request, respond)
             case ReplicaCountRequest():
                 count_groups(self._ctx, request, respond)
             case _:

@@ -16,7 +16,7 @@ from dynakv.node.messages.repair import (
     MerkleCompareResponse,
     TreeComparison,
 )
-from dynakv.node.replica.purge import without_garbage
+from dynakv.node.replica.purge import purge_and_filter
 from dynakv.node.replica.replica import Reply, placement_for
 from dynakv.node.state.context import Context
 from dynakv.node.state.placement import Placement
@@ -68,7 +68,7 @@ class Comparer:
         def read(answer: object) -> None:
             assert isinstance(answer, ScanRecordsResult)
             records = in_leaves(answer, leaves)
-            records = without_garbage(self._ctx.store, self._ctx.metrics, *where, records)
+            records = purge_and_filter(self._ctx.store, self._ctx.metrics, *where, records)
             reply(
                 KeyDigestsResponse(
                     records, answer.next, self._ctx.store.gc_watermarks.watermark(*where)

@@ -49,8 +49,8 @@ from dynakv.node.messages.replica import (
     ReplicaWriteResponse,
 )
 from dynakv.node.repair.responder import in_leaves, leaf_scan, unlike
-from dynakv.node.replica.gc_fence import tell_floor
-from dynakv.node.replica.purge import drop, without_garbage
+from dynakv.node.replica.gc_fence import push_watermark
+from dynakv.node.replica.purge import purge_and_filter, purge_rows
 from dynakv.node.replica.replica import Replica
 from dynakv.node.state.context import Context
 from dynakv.node.state.placement import Placement
@@ -294,7 +294,7 @@ class Session:
         records = in_leaves(reply, self._leaves)
         if self._follow is None:
             keyspace = self._placement.keyspace_id
-            records = without_garbage(
+            records = purge_and_filter(
                 self._ctx.store, self._ctx.metrics, keyspace, self._group, records
             )
         self._ours.add(records, reply.next)
@@ -305,7 +305,7 @@ class Session:
         self._theirs.add(reply.records, reply.next)
         self._theirs.floor = reply.watermark
         if reply.watermark < self._floor():
-            tell_floor(
+            push_watermark(
                 self._ctx.runtime,
                 self._ctx.store,
                 self._ctx.config,
@@ -366,7 +366,7 @@ class Session:
             self._pull()
 
         own = list(voids.values())
-        drop(
+        purge_rows(
             self._ctx.store,
             self._ctx.metrics,
             self._placement.keyspace_id,
@@ -403,7 +403,7 @@ class Session:
             if self._settle(records, answer, self._floor()):
                 self._pull()
 
-        self._replica.save(save, saved, own=False)
+        self._replica.write(save, saved, local=False)
 
     # --- from here to there ------------------------------------------------------------------
 
@@ -415,7 +415,9 @@ class Session:
         load = ReplicaReadRequest(
             self._placement.keyspace_id, self._placement.epoch, keys, for_repair=True
         )
-        self._replica.load(load, lambda reply: self._push_loaded(keys, reply), repairs=True)
+        self._replica.read(
+            load, lambda reply: self._push_loaded(keys, reply), allow_recovering=True
+        )
 
     def _push_loaded(self, keys: list[bytes], reply: object) -> None:
         if isinstance(reply, PeerFailure):

@@ -40,7 +40,7 @@ from dynakv.node.messages.repair import (
     GCWatermarkResponse,
 )
 from dynakv.node.repair.session import Ending, Synced
-from dynakv.node.replica.gc_fence import Fencing
+from dynakv.node.replica.gc_fence import GCFenceService
 from dynakv.node.state.context import Context
 from dynakv.node.state.placement import Placement
 
@@ -59,7 +59,7 @@ class Sync(Protocol):
 class Collection:
     """Drives the collection of the groups whose replica with the smallest id this node is."""
 
-    def __init__(self, ctx: Context, fencing: Fencing, sync: Sync) -> None:
+    def __init__(self, ctx: Context, fencing: GCFenceService, sync: Sync) -> None:
         """Plan the first round, somewhere within the time between two; 0: there is none."""
         self._ctx = ctx
         self._fencing = fencing
@@ -151,9 +151,9 @@ class Collection:
                 to, message, ctx.runtime.deadline(limits.repair.GC_REQUEST_TIMEOUT_MS), then
             )
         elif isinstance(message, GCFenceRequest):
-            self._fencing.fence(message, then)
+            self._fencing.raise_fences(message, then)
         else:
-            self._fencing.raise_floor(message, then)
+            self._fencing.raise_watermarks(message, then)
 
 
 class _Attempt:

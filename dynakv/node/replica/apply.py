@@ -1,10 +1,12 @@
-"""What replies are made of: bounds, and results put back to their places.
+"""Applies writes on a replica: merges records on disk, then updates the in-memory state.
 
-What a replica's disk makes of records, and what follows it: cache, hash tree, known damage.
+After each disk transaction, the row cache, the Merkle trees and the list of corrupt rows are
+updated to match its result.
 
-To replace a row its value is read, because only that proves its checksum. So a transaction ends
-where it has read enough, other writes have their turn, and the rest is asked for anew: a few bytes
-delete a thousand large values.
+Replacing a row requires reading its value, because the checksum cannot be verified without it. A
+small request can therefore cause a lot of I/O, for example by deleting a thousand large values. The
+store ends a transaction once it has read enough bytes so that other writes can proceed, and this
+module submits the remaining records again.
 """
 
 from collections.abc import Callable, Iterable
@@ -25,229 +27,247 @@ from dynakv.node.state.metrics import Metrics
 from dynakv.node.state.runtime import Runtime
 
 
-def whole(answer: MergeRecordsResult) -> bool:
-    """Say whether every row of the answer is whole and there now."""
-    before, after = list(map(type, answer.before)), list(map(type, answer.after))
+def _all_intact(result: MergeRecordsResult) -> bool:
+    """Return True if no row was corrupt before the merge and every row exists after it."""
+    before, after = list(map(type, result.before)), list(map(type, result.after))
     return after.count(Record) == len(after) and not before.count(Corrupt)
 
 
-def fitting(sizes: Iterable[int]) -> int:
-    """Return how many of the first values, of these bytes, one message may carry; at least one."""
+def count_fitting(sizes: Iterable[int]) -> int:
+    """Return how many leading values of these sizes fit into one message, but at least one."""
     return max(
         1, sum(size <= limits.coordinator.READ_RESPONSE_BYTES_MAX for size in accumulate(sizes))
     )
 
 
-def page_of(records: list[Record], limit: int, end: bytes | None) -> ListResponse:
-    """Return the first records as a page: at most `limit`, and no more than one message may carry.
+def make_page(records: list[Record], limit: int, end: bytes | None) -> ListResponse:
+    """Return a page with the first records: at most `limit`, and no more than fit in a message.
 
-    `end` is where the next page begins if these are all shown.
+    `end` is the cursor for the next page if all records fit.
     """
-    count = min(limit, fitting(len(record.value or b"") for record in records))
+    count = min(limit, count_fitting(len(record.value or b"") for record in records))
     if count < len(records):
         end = records[count - 1].key
     return ListResponse([0], records[:count], end)
 
 
-def bounded(
-    loaded: ReplicaReadResponse, whole_max: int = limits.coordinator.READ_RESPONSE_BYTES_MAX
+def limit_response_size(
+    response: ReplicaReadResponse, value_bytes_max: int = limits.coordinator.READ_RESPONSE_BYTES_MAX
 ) -> ReplicaReadResponse:
-    """Return the reply cut to LOAD_BYTES_MAX bytes of values, the first in any case.
+    """Limit the values in a read response to `READ_RESPONSE_BYTES_MAX` bytes in total.
 
-    Below that, `whole_max` says of how large values there are only digests.
+    First, values larger than `value_bytes_max` are replaced by digests. Keys that still do not fit
+    get the status RETRY. The first key is always included, so that a retry makes progress.
     """
-    sizes = _sizes(loaded)
-    if sum(sizes) <= whole_max:
-        return loaded
-    if whole_max < limits.coordinator.READ_RESPONSE_BYTES_MAX and max(sizes) > whole_max:
-        loaded = _with_digests(loaded, sizes, whole_max)
-        sizes = _sizes(loaded)
+    sizes = _sizes(response)
+    if sum(sizes) <= value_bytes_max:
+        return response
+    if (
+        value_bytes_max < limits.coordinator.READ_RESPONSE_BYTES_MAX
+        and max(sizes) > value_bytes_max
+    ):
+        response = _with_digests(response, sizes, value_bytes_max)
+        sizes = _sizes(response)
     if sum(sizes) <= limits.coordinator.READ_RESPONSE_BYTES_MAX:
-        return loaded
-    records = loaded.records
-    outcomes = list(loaded.statuses or [KeyStatus.OK] * len(records))
-    room = limits.coordinator.READ_RESPONSE_BYTES_MAX - sizes[0]
+        return response
+    records = response.records
+    statuses = list(response.statuses or [KeyStatus.OK] * len(records))
+    bytes_left = limits.coordinator.READ_RESPONSE_BYTES_MAX - sizes[0]
     for i in range(1, len(records)):
-        room -= sizes[i]
-        if room < 0 and outcomes[i] is KeyStatus.OK:
-            outcomes[i] = KeyStatus.RETRY
-    kept = [r if o is not KeyStatus.RETRY else None for r, o in zip(records, outcomes, strict=True)]
-    return ReplicaReadResponse(outcomes, kept, loaded.watermarks)
+        bytes_left -= sizes[i]
+        if bytes_left < 0 and statuses[i] is KeyStatus.OK:
+            statuses[i] = KeyStatus.RETRY
+    kept = [r if o is not KeyStatus.RETRY else None for r, o in zip(records, statuses, strict=True)]
+    return ReplicaReadResponse(statuses, kept, response.watermarks)
 
 
-def without(places: list[int], loaded: ReplicaReadResponse) -> ReplicaReadResponse:
-    """Return the reply with some places left for another ask."""
-    if not places:
-        return loaded
-    outcomes = list(loaded.statuses or [KeyStatus.OK] * len(loaded.records))
-    for place in places:
-        outcomes[place] = KeyStatus.RETRY
-    return ReplicaReadResponse(outcomes, loaded.records, loaded.watermarks)
+def mark_for_retry(positions: list[int], response: ReplicaReadResponse) -> ReplicaReadResponse:
+    """Return the response with the status RETRY at the given positions."""
+    if not positions:
+        return response
+    statuses = list(response.statuses or [KeyStatus.OK] * len(response.records))
+    for position in positions:
+        statuses[position] = KeyStatus.RETRY
+    return ReplicaReadResponse(statuses, response.records, response.watermarks)
 
 
 def _with_digests(
-    loaded: ReplicaReadResponse, sizes: list[int], whole_max: int
+    response: ReplicaReadResponse, sizes: list[int], value_bytes_max: int
 ) -> ReplicaReadResponse:
-    outcomes = list(loaded.statuses or [KeyStatus.OK] * len(sizes))
-    records = list(loaded.records)
+    statuses = list(response.statuses or [KeyStatus.OK] * len(sizes))
+    records = list(response.records)
     for i, size in enumerate(sizes):
         record = records[i]
-        if size > whole_max and record is not None:
-            records[i], outcomes[i] = make_digest(record), KeyStatus.DIGEST
-    return ReplicaReadResponse(outcomes, records, loaded.watermarks)
+        if size > value_bytes_max and record is not None:
+            records[i], statuses[i] = make_digest(record), KeyStatus.DIGEST
+    return ReplicaReadResponse(statuses, records, response.watermarks)
 
 
-def _sizes(loaded: ReplicaReadResponse) -> list[int]:
-    return [0 if r is None or r.value is None else len(r.value) for r in loaded.records]
+def _sizes(response: ReplicaReadResponse) -> list[int]:
+    return [0 if r is None or r.value is None else len(r.value) for r in response.records]
 
 
-def cut(message: MergeRecords, count: int) -> tuple[MergeRecords, MergeRecords | None]:
-    """Return the message for its first records, and that for the others, if there are any."""
+def split_merge(message: MergeRecords, count: int) -> tuple[MergeRecords, MergeRecords | None]:
+    """Split a merge operation into its first `count` records and the rest, which may be None."""
     if count == len(message.records):
         return message, None
 
-    def part(of: slice) -> MergeRecords:
-        fences = None if message.fences is None else message.fences[of]
-        groups, records = message.groups[of], message.records[of]
+    def part(span: slice) -> MergeRecords:
+        fences = None if message.fences is None else message.fences[span]
+        groups, records = message.groups[span], message.records[span]
         return replace(message, groups=groups, records=records, fences=fences)
 
     return part(slice(count)), part(slice(count, None))
 
 
-def joined(parts: list[tuple[int, ReplicaWriteResponse]]) -> ReplicaWriteResponse:
-    """Return the replies about parts of a Save, each with how many records it had, as one."""
+def join_write_responses(parts: list[tuple[int, ReplicaWriteResponse]]) -> ReplicaWriteResponse:
+    """Concatenate the responses to the parts of one write, given as (record count, response)."""
     (_, first), *others = parts
     if not others:
         return first
-    outcomes = [o for count, part in parts for o in part.statuses or [KeyStatus.OK] * count]
+    statuses = [o for count, part in parts for o in part.statuses or [KeyStatus.OK] * count]
     before = (
         None if first.previous is None else [r for _, part in parts for r in part.previous or ()]
     )
     return ReplicaWriteResponse(
-        None if outcomes.count(KeyStatus.OK) == len(outcomes) else outcomes, before
+        None if statuses.count(KeyStatus.OK) == len(statuses) else statuses, before
     )
 
 
-def scattered(outcomes: list[KeyStatus], saved: ReplicaWriteResponse) -> ReplicaWriteResponse:
-    """Put the results of the records that reached the disk, those that are OK, to their places."""
-    taken = [i for i, outcome in enumerate(outcomes) if outcome is KeyStatus.OK]
-    everything = list(outcomes)
-    for i, outcome in zip(taken, saved.statuses or (), strict=False):
-        everything[i] = outcome
-    if saved.previous is None:
-        return ReplicaWriteResponse(everything, None)
-    before: list[Record | None] = [None] * len(outcomes)
-    for i, record in zip(taken, saved.previous, strict=True):
+def fill_in_disk_results(
+    statuses: list[KeyStatus], disk_response: ReplicaWriteResponse
+) -> ReplicaWriteResponse:
+    """Combine the results of validating a write with the disk's response.
+
+    `statuses` has one item for each record of the request. `disk_response` covers only the records
+    whose status is OK, because the others were not sent to the disk.
+    """
+    written = [i for i, status in enumerate(statuses) if status is KeyStatus.OK]
+    combined = list(statuses)
+    for i, status in zip(written, disk_response.statuses or (), strict=False):
+        combined[i] = status
+    if disk_response.previous is None:
+        return ReplicaWriteResponse(combined, None)
+    before: list[Record | None] = [None] * len(statuses)
+    for i, record in zip(written, disk_response.previous, strict=True):
         before[i] = record
-    return ReplicaWriteResponse(everything, before)
+    return ReplicaWriteResponse(combined, before)
 
 
-_SAVED: Final = ReplicaWriteResponse(None, None)  # all of it, with nothing wanted in return
+# All records were stored, and no previous ones were requested.
+_ALL_STORED: Final = ReplicaWriteResponse(None, None)
 
 
-def merge(
+def apply_records(
     runtime: Runtime,
     store: LocalStore,
     metrics: Metrics,
     message: MergeRecords,
-    then: Callable[[ReplicaWriteResponse | PeerFailure], None],
+    callback: Callable[[ReplicaWriteResponse | PeerFailure], None],
     deadline_ms: int,
     *,
     previous: bool,
 ) -> None:
-    """Have records merged, and say what became of each; Failed: it was not begun by the deadline.
+    """Merge records on disk, then call `callback` with the status of each.
 
-    With `previous`, also what was there before, values left out: it has to fit one message.
+    The callback gets a `PeerFailure` if the merge could not start before `deadline_ms`. With
+    `previous`, the response also contains the previous records. Their values are omitted so that
+    the response fits into one message.
     """
     parts: list[tuple[int, ReplicaWriteResponse]] = []
-    asked: MergeRecords | None = message
+    remaining: MergeRecords | None = message
 
-    def merged(answer: object) -> MergeRecords | None:
-        nonlocal asked
-        if not isinstance(answer, MergeRecordsResult):
-            then(cast("PeerFailure", answer))
+    def on_merged(result: object) -> MergeRecords | None:
+        nonlocal remaining
+        if not isinstance(result, MergeRecordsResult):
+            callback(cast("PeerFailure", result))
             return None
-        assert asked is not None
-        count = len(answer.after)
-        done, asked = cut(asked, count)
-        parts.append((count, _follow(runtime, store, metrics, done, answer, previous=previous)))
-        if asked is None:
-            then(joined(parts))
-        return asked
+        assert remaining is not None
+        count = len(result.after)
+        done, remaining = split_merge(remaining, count)
+        parts.append(
+            (count, _process_result(runtime, store, metrics, done, result, previous=previous))
+        )
+        if remaining is None:
+            callback(join_write_responses(parts))
+        return remaining
 
-    store.pending_writes.submit(message, merged, deadline_ms)
+    store.pending_writes.submit(message, on_merged, deadline_ms)
 
 
-def saw(
+def track_corruption(
     runtime: Runtime, store: LocalStore, keyspace: int, group: int, key: bytes, row: Row
 ) -> None:
-    """Take note of damage, and of its end: healed, or misread once.
+    """Record whether a row that was just read or written is corrupt.
 
-    A tree is without the rows that are known to be damaged, so it is made anew only then.
+    A row stops being corrupt when it has been repaired, or when an earlier read error was
+    transient. A Merkle tree excludes the rows that are known to be corrupt, so it is invalidated
+    only when that state changes.
     """
-    damaged = row is CORRUPT
-    if damaged:
-        store.cache.invalidate(keyspace, key)  # also where the cache was not asked
-    if damaged != store.corrupt_rows.is_corrupt(keyspace, key):
+    corrupt = row is CORRUPT
+    if corrupt:
+        # The read that found the corruption may have bypassed the cache.
+        store.cache.invalidate(keyspace, key)
+    if corrupt != store.corrupt_rows.is_corrupt(keyspace, key):
         store.trees.invalidate(keyspace, group)
-        if damaged:
+        if corrupt:
             store.corrupt_rows.record(keyspace, key, runtime.now.mono_ms)
         else:
             store.corrupt_rows.remove(keyspace, key)
 
 
-def _follow(
+def _process_result(
     runtime: Runtime,
     store: LocalStore,
     metrics: Metrics,
     message: MergeRecords,
-    answer: MergeRecordsResult,
+    result: MergeRecordsResult,
     *,
     previous: bool,
 ) -> ReplicaWriteResponse:
-    """Bring cache and trees up to the disk, and say what became of each record."""
+    """Update the cache and the Merkle trees after a merge, and return the status of each record."""
     plain = message.fences is None and not previous
-    if plain and not len(store.corrupt_rows) and whole(answer):
-        after = cast("list[Record]", answer.after)
+    if plain and not len(store.corrupt_rows) and _all_intact(result):
+        after = cast("list[Record]", result.after)
         store.cache.apply_writes(message.keyspace, after)
-        before = cast("list[Record | None]", answer.before)
+        before = cast("list[Record | None]", result.before)
         store.trees.update_all(message.keyspace, message.groups, before, after)
-        return _SAVED
-    return _follow_one_by_one(runtime, store, metrics, message, answer, previous=previous)
+        return _ALL_STORED
+    return _process_each_row(runtime, store, metrics, message, result, previous=previous)
 
 
-def _follow_one_by_one(
+def _process_each_row(
     runtime: Runtime,
     store: LocalStore,
     metrics: Metrics,
     message: MergeRecords,
-    answer: MergeRecordsResult,
+    result: MergeRecordsResult,
     *,
     previous: bool,
 ) -> ReplicaWriteResponse:
-    """Do the same where something is damaged, fenced, or wanted in return."""
+    """Handle the slow path of `_process_result`: corrupt rows, GC fences or previous records."""
     keyspace, fences = message.keyspace, message.fences
-    outcomes = [KeyStatus.OK] * len(answer.after)
+    statuses = [KeyStatus.OK] * len(result.after)
     for i, (group, record, old, new) in enumerate(
-        zip(message.groups, message.records, answer.before, answer.after, strict=True)
+        zip(message.groups, message.records, result.before, result.after, strict=True)
     ):
         if new is CORRUPT:
-            outcomes[i] = KeyStatus.CORRUPT
+            statuses[i] = KeyStatus.CORRUPT
         elif old is CORRUPT:
-            # A healed row may be older than what was cached before the damage.
+            # The repaired row may be older than the version that was cached before the corruption.
             store.cache.invalidate(keyspace, record.key)
-        saw(runtime, store, keyspace, group, record.key, new)
+        track_corruption(runtime, store, keyspace, group, record.key, new)
         store.cache.apply_write(keyspace, record.key, new)
         if new is not old:
             store.trees.update(keyspace, group, record.key, old, new)
         if fences is not None and fences[i] and new is not CORRUPT:
-            floor = store.gc_watermarks.watermark(keyspace, group)
-            if not replica_covers(cast("Record | None", new), floor, record):
-                outcomes[i] = KeyStatus.GC_FENCED
-    metrics.gc_rejected_writes += outcomes.count(KeyStatus.GC_FENCED)
-    metrics.corrupt_rows += outcomes.count(KeyStatus.CORRUPT)
-    all_done = outcomes.count(KeyStatus.OK) == len(outcomes)
+            watermark = store.gc_watermarks.watermark(keyspace, group)
+            if not replica_covers(cast("Record | None", new), watermark, record):
+                statuses[i] = KeyStatus.GC_FENCED
+    metrics.gc_rejected_writes += statuses.count(KeyStatus.GC_FENCED)
+    metrics.corrupt_rows += statuses.count(KeyStatus.CORRUPT)
+    all_done = statuses.count(KeyStatus.OK) == len(statuses)
     before = None
     if previous:
-        before = [None if isinstance(row, Corrupt) else row for row in strip_values(answer.before)]
-    return ReplicaWriteResponse(None if all_done else outcomes, before)
+        before = [None if isinstance(row, Corrupt) else row for row in strip_values(result.before)]
+    return ReplicaWriteResponse(None if all_done else statuses, before)

@@ -1,8 +1,12 @@
-"""Serves Fence and RaiseFloor, and adopts the floors that peers stand under; all of it durably.
+"""Raises the GC fences and GC watermarks of this node's shard groups, and makes them durable.
 
-A fence is refused (`taken` False) where it would be younger than half of the age at which this node
-cuts: then the asker's clock or knobs are wrong, and fresh writes would be refused. A floor is
-refused where the own fence is below it: then this replica was no part of the proof.
+This module serves `GCFenceRequest` and `GCWatermarkRequest`, which are steps 1 and 3 of tombstone
+GC (`node/repair/tombstone_gc.py`). It also adopts higher watermarks that peers report.
+
+A GC fence is rejected if its cutoff is younger than half of this node's GC grace period. In that
+case the sender's clock or settings are wrong, and the fence would block recent writes. A GC
+watermark is rejected if this replica's fence is below it, because the replica then did not take
+part in the GC run that established the watermark.
 """
 
 from collections.abc import Callable
@@ -27,125 +31,138 @@ from dynakv.node.state.placement import Placement
 from dynakv.node.state.runtime import Runtime
 
 
-class Fencing:
-    """Raises the fences and floors of this node's groups."""
+class GCFenceService:
+    """Raises the GC fences and GC watermarks of this node's shard groups."""
 
-    def __init__(self, ctx: Context, raised: Callable[[int, int], None]) -> None:
-        """Serve on the node of this context; `raised(keyspace id, group)` hears of each floor."""
+    def __init__(self, ctx: Context, on_watermark_raised: Callable[[int, int], None]) -> None:
+        """Create the service. It calls `on_watermark_raised(keyspace_id, group)` after each raise."""
         self._ctx = ctx
-        self._raised = raised
-        ctx.store.gc_watermarks.subscribe(self._plan_to_adopt)
+        self._on_watermark_raised = on_watermark_raised
+        ctx.store.gc_watermarks.subscribe(self._schedule_adoption)
 
-    def fence(self, message: GCFenceRequest, reply: Reply) -> None:
-        """Raise fences, then reply; they stop registers at once, before they are durable."""
+    def raise_fences(self, message: GCFenceRequest, respond: Reply) -> None:
+        """Raise GC fences and respond once they are durable. They block old writes immediately."""
         ctx = self._ctx
-        placement = placement_for(ctx.topology, message.keyspace, message.epoch, reply, exact=True)
+        placement = placement_for(
+            ctx.topology, message.keyspace, message.epoch, respond, exact=True
+        )
         if placement is None:
             return
         keyspace = placement.keyspace_id
-        newest = make_timestamp(ctx.clock.wall_now_ms() - ctx.config.gc_grace_ms // 2)
-        taken: list[bool] = []
+        cutoff_max = make_timestamp(ctx.clock.wall_now_ms() - ctx.config.gc_grace_ms // 2)
+        accepted: list[bool] = []
         changed: dict[str, bytes | None] = {}
         for group in message.groups:
-            able = self._able(placement, group) and message.cutoff <= newest
-            taken.append(able)
-            fact = (
+            acceptable = self._can_participate(placement, group) and message.cutoff <= cutoff_max
+            accepted.append(acceptable)
+            encoded = (
                 ctx.store.gc_watermarks.raise_fence(keyspace, group, message.cutoff)
-                if able
+                if acceptable
                 else None
             )
-            if fact is not None:
-                changed[metadata.group_key(metadata.GC_STATE, keyspace, group)] = fact
-        # Also where nothing changed: the fact may have been asked for and not be durable yet.
-        self._keep(changed, lambda: reply(GCFenceResponse(taken)))
+            if encoded is not None:
+                changed[metadata.group_key(metadata.GC_STATE, keyspace, group)] = encoded
+        # Wait for the disk even if nothing changed, because an earlier request may have raised the
+        # fence without it being durable yet.
+        self._persist(changed, lambda: respond(GCFenceResponse(accepted)))
 
-    def raise_floor(self, message: GCWatermarkRequest, reply: Reply) -> None:
-        """Raise floors, then reply."""
+    def raise_watermarks(self, message: GCWatermarkRequest, respond: Reply) -> None:
+        """Raise GC watermarks and respond once they are durable."""
         ctx = self._ctx
-        placement = placement_for(ctx.topology, message.keyspace, message.epoch, reply, exact=True)
+        placement = placement_for(
+            ctx.topology, message.keyspace, message.epoch, respond, exact=True
+        )
         if placement is None:
             return
-        keyspace, floor = placement.keyspace_id, message.watermark
-        taken = [
-            self._able(placement, group) and ctx.store.gc_watermarks.fence(keyspace, group) >= floor
+        keyspace, watermark = placement.keyspace_id, message.watermark
+        accepted = [
+            self._can_participate(placement, group)
+            and ctx.store.gc_watermarks.fence(keyspace, group) >= watermark
             for group in message.groups
         ]
-        raised = [group for group, able in zip(message.groups, taken, strict=True) if able]
-        self._raise(keyspace, raised, floor, lambda: reply(GCWatermarkResponse(taken)))
+        raised = [
+            group for group, acceptable in zip(message.groups, accepted, strict=True) if acceptable
+        ]
+        self._raise(keyspace, raised, watermark, lambda: respond(GCWatermarkResponse(accepted)))
 
     def _raise(
-        self, keyspace: int, groups: list[int], floor: int, then: Callable[[], None]
+        self, keyspace: int, groups: list[int], watermark: int, callback: Callable[[], None]
     ) -> None:
         ctx = self._ctx
         changed: dict[str, bytes | None] = {}
         for group in groups:
-            fact = ctx.store.gc_watermarks.request_watermark(keyspace, group, floor)
-            if fact is not None:
-                changed[metadata.group_key(metadata.GC_STATE, keyspace, group)] = fact
+            encoded = ctx.store.gc_watermarks.request_watermark(keyspace, group, watermark)
+            if encoded is not None:
+                changed[metadata.group_key(metadata.GC_STATE, keyspace, group)] = encoded
 
-        def durable() -> None:
+        def on_durable() -> None:
             for group in groups:
-                ctx.store.gc_watermarks.activate_watermark(keyspace, group, floor)
-                self._raised(keyspace, group)
-            then()
+                ctx.store.gc_watermarks.activate_watermark(keyspace, group, watermark)
+                self._on_watermark_raised(keyspace, group)
+            callback()
 
-        self._keep(changed, durable)
+        self._persist(changed, on_durable)
 
-    def _keep(self, changed: dict[str, bytes | None], then: Callable[[], None]) -> None:
-        """Make facts durable, then call `then`: what was taken before them is on disk by then."""
+    def _persist(self, changed: dict[str, bytes | None], callback: Callable[[], None]) -> None:
+        """Persist metadata entries, wait for all earlier writes to finish, then call `callback`."""
         ctx = self._ctx
         ctx.runtime.send_request(
-            STORE, PutMetadata(changed), 0, lambda _: ctx.store.pending_writes.after_pending(then)
+            STORE,
+            PutMetadata(changed),
+            0,
+            lambda _: ctx.store.pending_writes.after_pending(callback),
         )
 
-    def follow(
-        self, placement: Placement, group: int, floor: int, then: Callable[[], None]
+    def adopt_for_recovery(
+        self, placement: Placement, group: int, watermark: int, callback: Callable[[], None]
     ) -> None:
-        """Put a recovering group under the floor of a replica that it merges, then call `then`.
+        """Raise a recovering group's GC fence and watermark to a peer's watermark, then call back.
 
-        It answers nothing meanwhile, so nobody relies on what it does not hold yet. A group that
-        this node has left meanwhile gets no floor: nobody would forget it again.
+        This is safe although the group lacks data, because it serves no reads while it recovers. If
+        this node no longer replicates the group, nothing is raised, because that state would never
+        be cleaned up.
         """
         ctx, keyspace = self._ctx, placement.keyspace_id
-        today = ctx.topology.by_id.get(keyspace)
-        held = today is not None and today.replicates(group)
+        current = ctx.topology.by_id.get(keyspace)
+        is_replica = current is not None and current.replicates(group)
         if (
-            not held or (keyspace, group) not in ctx.store.recovering
-        ):  # an operator may have ended it
-            then()
+            not is_replica or (keyspace, group) not in ctx.store.recovering
+        ):  # An operator may have ended the recovery.
+            callback()
             return
-        fact = ctx.store.gc_watermarks.raise_fence(keyspace, group, floor)
-        if fact is not None:
+        encoded = ctx.store.gc_watermarks.raise_fence(keyspace, group, watermark)
+        if encoded is not None:
             name = metadata.group_key(metadata.GC_STATE, keyspace, group)
-            ctx.runtime.send_request(STORE, PutMetadata({name: fact}), 0, lambda _: None)
-        self._raise(keyspace, [group], floor, then)
+            ctx.runtime.send_request(STORE, PutMetadata({name: encoded}), 0, lambda _: None)
+        self._raise(keyspace, [group], watermark, callback)
 
-    def _plan_to_adopt(self) -> None:
+    def _schedule_adoption(self) -> None:
         self._ctx.runtime.call_at(
-            self._ctx.runtime.now.mono_ms + limits.repair.GC_WATERMARK_ADOPT_DELAY_MS, self._adopt
+            self._ctx.runtime.now.mono_ms + limits.repair.GC_WATERMARK_ADOPT_DELAY_MS,
+            self._adopt_peer_watermarks,
         )
 
-    def _adopt(self) -> None:
-        """Put in force what peers were heard to stand under."""
+    def _adopt_peer_watermarks(self) -> None:
+        """Adopt one batch of the higher GC watermarks that peers have reported."""
         ctx = self._ctx
         watermarks = ctx.store.gc_watermarks
-        for (keyspace, group), floor in watermarks.take_peer_watermarks(
+        for (keyspace, group), watermark in watermarks.take_peer_watermarks(
             limits.repair.GC_WATERMARK_BATCH_MAX
         ):
             placement = ctx.topology.by_id.get(keyspace)
-            if placement is not None and self._able(placement, group):
+            if placement is not None and self._can_participate(placement, group):
                 ctx.metrics.gc_watermark_updates += 1
-                self._raise(keyspace, [group], floor, lambda: None)
+                self._raise(keyspace, [group], watermark, lambda: None)
         if watermarks.peer_watermarks:
-            self._plan_to_adopt()
+            self._schedule_adoption()
 
-    def _able(self, placement: Placement, group: int) -> bool:
+    def _can_participate(self, placement: Placement, group: int) -> bool:
         ctx = self._ctx
-        held = placement.replicates(group)
-        return held and (placement.keyspace_id, group) not in ctx.store.recovering
+        is_replica = placement.replicates(group)
+        return is_replica and (placement.keyspace_id, group) not in ctx.store.recovering
 
 
-def tell_floor(
+def push_watermark(
     runtime: Runtime,
     store: LocalStore,
     config: NodeConfig,
@@ -153,10 +170,10 @@ def tell_floor(
     group: int,
     peer: NodeId,
 ) -> None:
-    """Let a peer that has missed it raise its floor to the own one.
+    """Send this node's GC watermark for a group to a peer that has a lower one.
 
-    What it has yet to drop makes the trees differ, and who compares with it ships nothing of that;
-    by itself it learns the floor only when it asks.
+    The peer's unpurged tombstones make the Merkle trees differ, and repair does not transfer them.
+    Without this message, the peer would learn the watermark only from a request of its own.
     """
     keyspace = placement.keyspace_id
     message = GCWatermarkRequest(

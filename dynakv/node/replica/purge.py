@@ -1,10 +1,12 @@
-"""Drops what nobody needs any more: the end of a collection, on each replica by itself.
+"""Purges tombstones and expired records. This is the last step of tombstone GC.
 
-A group whose floor rose is swept once: page by page in key order, without values, each row that is
-droppable under the floor (`core.record.is_purgeable`) is removed, if it still is what the page
-showed. Cache and tree follow the reply, so that they never know less than the disk. One page or
-removal is out at a time, with a pause in between. How far a group was swept is durable at its end:
-a sweep that a restart ends early begins anew.
+Each replica purges on its own after a group's GC watermark has risen. It scans the group once in
+key order, page by page and without values. Every row that is purgeable at the watermark
+(`core.record.is_purgeable`) is removed, unless it has changed since the page was read. The cache
+and the Merkle tree are updated when the disk reports the removal.
+
+Only one scan or removal is in flight at a time, with pauses in between. Progress is persisted only
+when a group is complete, so a restart repeats the purge of the current group.
 """
 
 from collections.abc import Callable
@@ -28,155 +30,174 @@ from dynakv.node.state.runtime import Runtime
 from dynakv.node.state.tasks import Task, TaskKind
 
 
-class Dropping:
-    """Sweeps the groups of one node, one at a time."""
+class Purger:
+    """Purges the shard groups whose GC watermark has risen, one group at a time."""
 
     def __init__(self, ctx: Context) -> None:
-        """Go on with what a former life left unfinished."""
+        """Create the purger, with the groups that the previous run left unfinished in its queue."""
         self._ctx = ctx
         self._waiting: dict[tuple[int, int], None] = dict.fromkeys(
             ctx.store.gc_watermarks.groups_to_purge()
         )
         self._busy = False
-        self._task: Task | None = None  # for operators; None: no group is being swept
+        self._task: Task | None = None  # The progress that operators see. None while idle.
         if self._waiting:
-            self._soon(self._next)
+            self._after_pause(self._next_group)
 
-    def floor_raised(self, keyspace: int, group: int) -> None:
-        """Sweep a group whose floor may have risen."""
+    def on_watermark_raised(self, keyspace: int, group: int) -> None:
+        """Queue a group for purging because its GC watermark may have risen."""
         self._waiting[keyspace, group] = None
         if not self._busy:
-            self._soon(self._next)
+            self._after_pause(self._next_group)
 
-    def _soon(self, what: Callable[[], None]) -> None:
+    def _after_pause(self, callback: Callable[[], None]) -> None:
         self._busy = True
         ctx = self._ctx
-        ctx.runtime.call_at(ctx.runtime.now.mono_ms + ctx.config.gc_pause_ms, what)
+        ctx.runtime.call_at(ctx.runtime.now.mono_ms + ctx.config.gc_pause_ms, callback)
 
-    def _next(self) -> None:
-        """Begin with the group that waited longest; the one before it is done."""
+    def _next_group(self) -> None:
+        """Count the previous group as done, and start the one that has waited longest."""
         ctx, task = self._ctx, self._task
         if task is not None:
             task.done += 1
-        for where in list(self._waiting):
-            del self._waiting[where]
-            if where[0] not in ctx.topology.by_id:  # dropped as a whole meanwhile
+        for group_id in list(self._waiting):
+            del self._waiting[group_id]
+            if group_id[0] not in ctx.topology.by_id:  # The keyspace has been dropped.
                 continue
-            about = "groups whose floor rose"
+            subject = "purging tombstones"
             self._task = task = task or ctx.tasks.begin(
-                TaskKind.CLEANUP, about, 0, ctx.runtime.now.mono_ms
+                TaskKind.CLEANUP, subject, 0, ctx.runtime.now.mono_ms
             )
             task.total = task.done + 1 + len(self._waiting)
-            self._page(*where, ctx.store.gc_watermarks.watermark(*where), None)
+            self._scan_page(*group_id, ctx.store.gc_watermarks.watermark(*group_id), None)
             return
         self._busy = False
         if task is not None:
             ctx.tasks.end(task, ctx.runtime.now.mono_ms)
             self._task = None
 
-    def _page(self, keyspace: int, group: int, floor: int, after: bytes | None) -> None:
-        if keyspace not in self._ctx.topology.by_id:  # dropped as a whole meanwhile
-            self._next()
+    def _scan_page(self, keyspace: int, group: int, watermark: int, after: bytes | None) -> None:
+        if keyspace not in self._ctx.topology.by_id:  # The keyspace has been dropped.
+            self._next_group()
             return
         scan = scan_for_purge(keyspace, group, after)
         self._ctx.runtime.send_request(
-            STORE, scan, 0, partial(self._looked_at, keyspace, group, floor)
+            STORE, scan, 0, partial(self._on_page, keyspace, group, watermark)
         )
 
-    def _looked_at(self, keyspace: int, group: int, floor: int, page: object) -> None:
+    def _on_page(self, keyspace: int, group: int, watermark: int, page: object) -> None:
         assert isinstance(page, ScanRecordsResult)
-        rows = [row for row in page.rows if isinstance(row, Record) and is_purgeable(row, floor)]
+        rows = [
+            row for row in page.rows if isinstance(row, Record) and is_purgeable(row, watermark)
+        ]
         if not rows:
-            self._go_on(keyspace, group, floor, page.next)
+            self._continue_group(keyspace, group, watermark, page.next)
             return
-        drop(
+        purge_rows(
             self._ctx.store,
             self._ctx.metrics,
             keyspace,
             group,
             rows,
-            lambda _: self._go_on(keyspace, group, floor, page.next),
+            lambda _: self._continue_group(keyspace, group, watermark, page.next),
         )
 
-    def _go_on(self, keyspace: int, group: int, floor: int, after: bytes | None) -> None:
+    def _continue_group(
+        self, keyspace: int, group: int, watermark: int, after: bytes | None
+    ) -> None:
         if after is not None:
-            self._soon(partial(self._page, keyspace, group, floor, after))
+            self._after_pause(partial(self._scan_page, keyspace, group, watermark, after))
             return
-        cuts = self._ctx.store.gc_watermarks
-        # A group that was given away meanwhile has no floor any more.
-        if keyspace in self._ctx.topology.by_id and 0 < floor <= cuts.watermark(keyspace, group):
+        gc_watermarks = self._ctx.store.gc_watermarks
+        # A group that has been handed off in the meantime no longer has a watermark.
+        if keyspace in self._ctx.topology.by_id and 0 < watermark <= gc_watermarks.watermark(
+            keyspace, group
+        ):
             name = metadata.group_key(metadata.GC_STATE, keyspace, group)
-            fact = cuts.record_purge(keyspace, group, floor)
-            self._ctx.runtime.send_request(STORE, PutMetadata({name: fact}), 0, lambda _: None)
-        self._soon(self._next)
+            encoded = gc_watermarks.record_purge(keyspace, group, watermark)
+            self._ctx.runtime.send_request(STORE, PutMetadata({name: encoded}), 0, lambda _: None)
+        self._after_pause(self._next_group)
 
 
-def without_garbage(
+def purge_and_filter(
     store: LocalStore, metrics: Metrics, keyspace: int, group: int, records: list[Record]
 ) -> list[Record]:
-    """Return the records without those that are droppable under the group's floor; drop those.
+    """Start purging the records that are purgeable at the group's watermark. Return the others.
 
-    The sweep has passed, and a heal or a late save has brought such a row all the same: where the
-    other replicas have none, the trees would differ for ever.
+    A corruption repair or a delayed write can store such a row after the group was purged. The
+    other replicas do not have it, so the Merkle trees would otherwise differ permanently.
     """
-    floor = store.gc_watermarks.watermark(keyspace, group)
-    garbage = [record for record in records if is_purgeable(record, floor)] if floor else []
-    if not garbage:
+    watermark = store.gc_watermarks.watermark(keyspace, group)
+    purgeable = (
+        [record for record in records if is_purgeable(record, watermark)] if watermark else []
+    )
+    if not purgeable:
         return records
-    drop(store, metrics, keyspace, group, garbage, lambda _: None)
-    return [record for record in records if not is_purgeable(record, floor)]
+    purge_rows(store, metrics, keyspace, group, purgeable, lambda _: None)
+    return [record for record in records if not is_purgeable(record, watermark)]
 
 
-def drop(
+def purge_rows(
     store: LocalStore,
     metrics: Metrics,
     keyspace: int,
     group: int,
-    seen: list[Record],
-    then: Callable[[list[Record | None]], None],
+    expected: list[Record],
+    callback: Callable[[list[Record | None]], None],
 ) -> None:
-    """Remove rows of a group that still are what was seen of them (outlines will do).
+    """Remove rows of a group, except those that have changed since they were read.
 
-    `then` gets what was removed, parallel to `seen`, None where the row had changed; cache and tree
-    have followed by then.
+    `expected` holds the rows as they were read; their values are not needed. `callback` gets a
+    parallel list with each removed row, or None where the row had changed. The cache and the Merkle
+    tree are up to date by then.
     """
-    found: list[Record | None] = []
+    removed: list[Record | None] = []
 
-    def rest() -> PurgeRecords:
-        some = seen[len(found) :]
-        keys, checksums = [record.key for record in some], [record.checksum for record in some]
-        return PurgeRecords(keyspace, [group] * len(some), keys, checksums)
+    def next_operation() -> PurgeRecords:
+        remaining = expected[len(removed) :]
+        keys, checksums = (
+            [record.key for record in remaining],
+            [record.checksum for record in remaining],
+        )
+        return PurgeRecords(keyspace, [group] * len(remaining), keys, checksums)
 
-    def dropped(reply: object) -> PurgeRecords | None:
-        assert isinstance(reply, PurgeRecordsResult)
-        for row in reply.rows:
+    def on_purged(result: object) -> PurgeRecords | None:
+        assert isinstance(result, PurgeRecordsResult)
+        for row in result.rows:
             if row is not None:
                 metrics.gc_purged_records += 1
                 store.cache.invalidate(keyspace, row.key)
                 store.trees.update(keyspace, group, row.key, row, None)
-        found.extend(reply.rows)
-        if len(found) < len(seen):
-            return rest()
-        then(found)
+        removed.extend(result.rows)
+        if len(removed) < len(expected):
+            return next_operation()
+        callback(removed)
         return None
 
-    store.pending_writes.submit(rest(), dropped)
+    store.pending_writes.submit(next_operation(), on_purged)
 
 
-def drop_damaged(runtime: Runtime, hidden: int, groups: list[int], keys: list[bytes]) -> None:
-    """Remove hints that fail their checksum; such rows can be neither delivered nor dropped as is.
+def purge_corrupt_hints(
+    runtime: Runtime, system_keyspace: int, groups: list[int], keys: list[bytes]
+) -> None:
+    """Remove hints that fail their checksum, which can be neither delivered nor purged directly.
 
-    First they are overwritten with a record that was never written, then that is dropped. A hint
-    that is whole keeps its place.
+    Each one is first overwritten with an empty record with stamp 0, and that record is then purged.
+    An intact hint under the same key is not affected.
     """
     if keys:
-        nothing = [make_value_record(key, None, 0, 0) for key in keys]
+        placeholders = [make_value_record(key, None, 0, 0) for key in keys]
         runtime.send_request(
-            STORE, MergeRecords(hidden, groups, nothing, overwrite_corrupt=True), 0, _ignored
+            STORE,
+            MergeRecords(system_keyspace, groups, placeholders, overwrite_corrupt=True),
+            0,
+            _ignore,
         )
-        checksums = [record.checksum for record in nothing]
-        runtime.send_request(STORE, PurgeRecords(hidden, groups, keys, checksums), 0, _ignored)
+        checksums = [record.checksum for record in placeholders]
+        runtime.send_request(
+            STORE, PurgeRecords(system_keyspace, groups, keys, checksums), 0, _ignore
+        )
 
 
-def _ignored(_: object) -> None:
-    """The order of STORE's work is all that matters."""
+def _ignore(_: object) -> None:
+    """Ignore a result. The store runs operations in order, so there is no need to wait for it."""

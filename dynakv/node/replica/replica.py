@@ -1,14 +1,8 @@
-"""Under which floors a replica shows what it holds, and what it does not (`core/gc_watermark.py`).
+"""Serves the reads, writes and scans that coordinators send to a replica.
 
-That is the floor of the group, but for groups on the move. Who is on its way to a group may hold
-what was deleted long ago, and lacks what was not copied yet: it stands under no floor. Where the
-replicas that are left of a group merge what they hold (`core/topology/unsafe_recovery.py`), each
-may lack what another one has, and only what is absent stands under none.
-
-What a node does as a replica: merge what it is sent, say what it holds.
-
-A coordinator addresses its own replica with the same messages as any other. Nothing is answered
-before STORE replied; what lies in the cache was read from or written to STORE before.
+A coordinator uses the same messages for its local replica as for remote ones. A write is
+acknowledged only after the store has made it durable. A read may be served from the row cache,
+which contains only rows that were read from or written to the store.
 """
 
 from collections.abc import Callable, Iterable, Sequence
@@ -40,57 +34,67 @@ from dynakv.node.messages.replica import (
     ReplicaWriteRequest,
     ReplicaWriteResponse,
 )
-from dynakv.node.replica.apply import bounded, merge, saw, scattered, without
+from dynakv.node.replica.apply import (
+    apply_records,
+    fill_in_disk_results,
+    limit_response_size,
+    mark_for_retry,
+    track_corruption,
+)
 from dynakv.node.state.context import Context
 from dynakv.node.state.local_store import LocalStore
 from dynakv.node.state.placement import Placement
 from dynakv.node.state.topology import Topology
 
 
-def floors_of(
+def watermarks_for_keys(
     store: LocalStore, node_id: NodeId, placement: Placement, keys: list[bytes]
 ) -> list[int] | None:
-    """Return the floor under which a row of each key is shown; None where all are 0."""
+    """Return the GC watermark to report with each key's row, or None if all are 0."""
     if not store.gc_watermarks.has_watermark(placement.keyspace_id):
         return None
     groups = placement.groups_of(keys)
-    floors = store.gc_watermarks.watermarks_of(placement.keyspace_id, groups)
-    if floors is None or not placement.transitions:
-        return floors
-    return _unless_all_0(
-        0 if placement.is_joining(group, node_id) else floor
-        for group, floor in zip(groups, floors, strict=True)
+    watermarks = store.gc_watermarks.watermarks_of(placement.keyspace_id, groups)
+    if watermarks is None or not placement.transitions:
+        return watermarks
+    return _none_if_all_zero(
+        0 if placement.is_joining(group, node_id) else watermark
+        for group, watermark in zip(groups, watermarks, strict=True)
     )
 
 
-def with_absent(
-    placement: Placement, keys: list[bytes], rows: Sequence[object], floors: list[int] | None
+def adjust_for_absent_rows(
+    placement: Placement, keys: list[bytes], rows: Sequence[object], watermarks: list[int] | None
 ) -> list[int] | None:
-    """Return `floors_of` the keys with what goes for the rows that are None; None: all are 0."""
-    if floors is None or not placement.transitions:
-        return floors
+    """Adjust the result of `watermarks_for_keys` for the keys that have no row.
+
+    An absent key is reported with watermark 0 if its group is being merged after an unsafe
+    recovery. The result is None if all watermarks are 0.
+    """
+    if watermarks is None or not placement.transitions:
+        return watermarks
     groups = placement.groups_of(keys)
-    return _unless_all_0(
-        0 if row is None and placement.is_merging(group) else floor
-        for group, row, floor in zip(groups, rows, floors, strict=True)
+    return _none_if_all_zero(
+        0 if row is None and placement.is_merging(group) else watermark
+        for group, row, watermark in zip(groups, rows, watermarks, strict=True)
     )
 
 
-def floors_of_groups(
+def watermarks_for_groups(
     store: LocalStore, node_id: NodeId, placement: Placement, groups: list[int]
 ) -> list[int] | None:
-    """Return the floor that goes for all of each group, shown or not; None where all are 0."""
-    floors = store.gc_watermarks.watermarks_of(placement.keyspace_id, groups)
-    if floors is None or not placement.transitions:
-        return floors
-    return _unless_all_0(
-        0 if placement.is_joining(group, node_id) or placement.is_merging(group) else floor
-        for group, floor in zip(groups, floors, strict=True)
+    """Return each group's GC watermark for both present and absent keys, or None if all are 0."""
+    watermarks = store.gc_watermarks.watermarks_of(placement.keyspace_id, groups)
+    if watermarks is None or not placement.transitions:
+        return watermarks
+    return _none_if_all_zero(
+        0 if placement.is_joining(group, node_id) or placement.is_merging(group) else watermark
+        for group, watermark in zip(groups, watermarks, strict=True)
     )
 
 
-def _unless_all_0(floors: Iterable[int]) -> list[int] | None:
-    listed = list(floors)
+def _none_if_all_zero(watermarks: Iterable[int]) -> list[int] | None:
+    listed = list(watermarks)
     return listed if any(listed) else None
 
 
@@ -98,10 +102,10 @@ Reply = Callable[[PeerResponse], None]
 
 
 class Replica:
-    """Serves Save, Load and Scan of peers and of this node's own coordinator."""
+    """Serves replica writes, reads and scans for peers and for the local coordinator."""
 
     def __init__(self, ctx: Context) -> None:
-        """Serve on the node of this context."""
+        """Create the replica for the node that owns `ctx`."""
         self._ctx = ctx
         self._no_cache = RecordCache(0)
 
@@ -112,322 +116,371 @@ class Replica:
             case ReplicaWriteRequest():
                 if request.watermarks is None:
                     self._ctx.runtime.throttle.count_request()
-                self.save(request, respond, deadline_ms, own=False)
+                self.write(request, respond, deadline_ms, local=False)
             case ReplicaReadRequest():
                 if not request.for_repair:
                     self._ctx.runtime.throttle.count_request()
-                self.load(request, respond, deadline_ms)
+                self.read(request, respond, deadline_ms)
             case ReplicaScanRequest():
                 self.scan(request, respond, deadline_ms)
             case _:
                 assert_never(request)
 
-    def save(
-        self, save: ReplicaWriteRequest, reply: Reply, deadline_ms: int = 0, *, own: bool
+    def write(
+        self, request: ReplicaWriteRequest, respond: Reply, deadline_ms: int = 0, *, local: bool
     ) -> None:
-        """Merge records durably, unless `deadline_ms` is over before; `own`: they are from here."""
-        placement = placement_for(self._ctx.topology, save.keyspace, save.epoch, reply)
+        """Merge records into this replica's rows, and respond once they are durable.
+
+        Args:
+            request: The records to write.
+            respond: Called once with a `ReplicaWriteResponse` or a `PeerFailure`.
+            deadline_ms: The monotonic time after which the write is not started, or 0 for no limit.
+            local: True if this node created the records, so their checksums need no verification.
+        """
+        placement = placement_for(self._ctx.topology, request.keyspace, request.epoch, respond)
         if placement is None:
             return
-        if self._ctx.store.disk_usage and not any(map(self._has_room, save.records)):
-            reply(PeerFailure(FailureReason.NO_SPACE))
+        if self._ctx.store.disk_usage and not any(map(self._has_space_for, request.records)):
+            respond(PeerFailure(FailureReason.NO_SPACE))
             return
         if self._ctx.store.disk_backlogged:
-            reply(PeerFailure(FailureReason.OVERLOADED))
+            respond(PeerFailure(FailureReason.OVERLOADED))
             return
-        records = save.records
+        records = request.records
         groups = placement.groups_of([record.key for record in records])
-        outcomes = self._check(placement, records, groups, own=own)
-        if outcomes is not None:
-            taken = [i for i, outcome in enumerate(outcomes) if outcome is KeyStatus.OK]
-            if not taken:
-                reply(
-                    ReplicaWriteResponse(outcomes, [None] * len(records) if save.previous else None)
+        statuses = self._validate(placement, records, groups, local=local)
+        if statuses is not None:
+            accepted = [i for i, status in enumerate(statuses) if status is KeyStatus.OK]
+            if not accepted:
+                respond(
+                    ReplicaWriteResponse(
+                        statuses, [None] * len(records) if request.previous else None
+                    )
                 )
                 return
-            records = [records[i] for i in taken]
-            groups = [groups[i] for i in taken]
-        heals = save.repairs_corruption and self._may_heal(placement.keyspace_id, records)
-        fences = self._fences(placement.keyspace_id, groups, records, save, outcomes)
-        heals = heals and fences is None
-        message = MergeRecords(placement.keyspace_id, groups, records, heals, fences)
+            records = [records[i] for i in accepted]
+            groups = [groups[i] for i in accepted]
+        overwrite_corrupt = request.repairs_corruption and self._may_overwrite_corrupt(
+            placement.keyspace_id, records
+        )
+        fences = self._fences_for(placement.keyspace_id, groups, records, request, statuses)
+        overwrite_corrupt = overwrite_corrupt and fences is None
+        message = MergeRecords(placement.keyspace_id, groups, records, overwrite_corrupt, fences)
 
-        def merged(saved: ReplicaWriteResponse | PeerFailure) -> None:
-            if outcomes is not None and isinstance(saved, ReplicaWriteResponse):
-                saved = scattered(outcomes, saved)
-            reply(saved)
+        def on_merged(response: ReplicaWriteResponse | PeerFailure) -> None:
+            if statuses is not None and isinstance(response, ReplicaWriteResponse):
+                response = fill_in_disk_results(statuses, response)
+            respond(response)
 
-        merge(
+        apply_records(
             self._ctx.runtime,
             self._ctx.store,
             self._ctx.metrics,
             message,
-            merged,
+            on_merged,
             deadline_ms,
-            previous=save.previous,
+            previous=request.previous,
         )
 
-    def _has_room(self, record: Record) -> bool:
-        """Say whether the disk takes it; if nearly full, what has expired, to get rid of it."""
+    def _has_space_for(self, record: Record) -> bool:
+        """Return True if the disk has space for the record.
+
+        A nearly full disk still accepts tombstones and expired records, because they lead to space
+        being freed.
+        """
         deletes = record.value is None or is_expired(record, self._ctx.clock.wall_now_ms())
         return self._ctx.store.disk_usage.accepts_write(deletes_only=deletes)
 
-    def _fences(
+    def _fences_for(
         self,
         keyspace: int,
         groups: list[int],
         records: list[Record],
-        save: ReplicaWriteRequest,
-        outcomes: list[KeyStatus] | None,
+        request: ReplicaWriteRequest,
+        statuses: list[KeyStatus] | None,
     ) -> list[int] | None:
-        """Return the fence that each record has to pass; None where none is in the way."""
-        vouched = save.watermarks
-        if vouched is not None and outcomes is not None:
-            pairs = zip(vouched, outcomes, strict=True)
-            vouched = [floor for floor, outcome in pairs if outcome is KeyStatus.OK]
+        """Return the GC fence that applies to each record, or None if no record is affected."""
+        source_watermarks = request.watermarks
+        if source_watermarks is not None and statuses is not None:
+            pairs = zip(source_watermarks, statuses, strict=True)
+            source_watermarks = [watermark for watermark, status in pairs if status is KeyStatus.OK]
         return self._ctx.store.gc_watermarks.fences_for(
-            keyspace, groups, records, vouched, from_former_replica=save.from_former_replica
+            keyspace,
+            groups,
+            records,
+            source_watermarks,
+            from_former_replica=request.from_former_replica,
         )
 
-    def load(
+    def read(
         self,
-        load: ReplicaReadRequest,
-        reply: Reply,
+        request: ReplicaReadRequest,
+        respond: Reply,
         deadline_ms: int = 0,
         *,
-        own: bool = False,
-        repairs: bool = False,
+        local: bool = False,
+        allow_recovering: bool = False,
     ) -> None:
-        """Reply with the records under the keys, from the cache or by `deadline_ms` from STORE.
+        """Respond with the records of some keys, from the row cache or from the disk.
 
-        What is read or travels at once is bounded in bytes; to the `own` coordinator nothing
-        travels. A group that recovers answers only this node's own repair (`repairs`).
+        The number of bytes read from disk at once is limited, and so is the size of a response.
+        Keys beyond either limit get the status RETRY.
+
+        Args:
+            request: The keys to read.
+            respond: Called once with a `ReplicaReadResponse` or a `PeerFailure`.
+            deadline_ms: The monotonic deadline for the disk read, or 0 for no limit.
+            local: True if the local coordinator is reading, so the response size is not limited.
+            allow_recovering: Also read groups that are recovering. Only this node's own repair
+                sessions may do that.
         """
-        placement = placement_for(self._ctx.topology, load.keyspace, load.epoch, reply)
+        placement = placement_for(self._ctx.topology, request.keyspace, request.epoch, respond)
         if placement is None:
             return
-        if self._ctx.store.recovering and not repairs:
-            places = self._answerable(placement, load.keys)
-            if len(places) < len(load.keys):
-                self._load_some(load, places, reply, deadline_ms, own=own)
+        if self._ctx.store.recovering and not allow_recovering:
+            positions = self._readable_positions(placement, request.keys)
+            if len(positions) < len(request.keys):
+                self._read_partially(request, positions, respond, deadline_ms, local=local)
                 return
-        self._load(placement, load, reply, deadline_ms, own=own)
+        self._read(placement, request, respond, deadline_ms, local=local)
 
-    def _load(
+    def _read(
         self,
         placement: Placement,
-        load: ReplicaReadRequest,
-        reply: Reply,
+        request: ReplicaReadRequest,
+        respond: Reply,
         deadline_ms: int,
         *,
-        own: bool,
+        local: bool,
     ) -> None:
         ctx = self._ctx
-        keyspace, keys = placement.keyspace_id, load.keys
-        whole_max = (
+        keyspace, keys = placement.keyspace_id, request.keys
+        value_bytes_max = (
             ctx.config.digest_threshold_bytes
-            if load.digests
+            if request.digests
             else limits.coordinator.READ_RESPONSE_BYTES_MAX
         )
-        cache = self._no_cache if load.for_repair else ctx.store.cache
+        cache = self._no_cache if request.for_repair else ctx.store.cache
         cached, missed = cache.get_all(keyspace, keys)
         if not missed:
             records = cast("list[Record | None]", cached)
-            floors = with_absent(
-                placement, keys, records, floors_of(ctx.store, ctx.node_id, placement, keys)
+            watermarks = adjust_for_absent_rows(
+                placement,
+                keys,
+                records,
+                watermarks_for_keys(ctx.store, ctx.node_id, placement, keys),
             )
-            loaded = ReplicaReadResponse(None, records, floors)
-            reply(loaded if own else bounded(loaded, whole_max))
+            response = ReplicaReadResponse(None, records, watermarks)
+            respond(response if local else limit_response_size(response, value_bytes_max))
             return
         missing = [i for i, row in enumerate(cached) if row is MISS]
         rows: list[Row] = [None if row is MISS else row for row in cached]
-        wanted = [keys[i] for i in missing]
-        groups = placement.groups_of(wanted)
+        missing_keys = [keys[i] for i in missing]
+        groups = placement.groups_of(missing_keys)
         if not all(
             placement.is_leaderless_replica[group]
-            or (load.for_repair and ctx.store.former_groups.can_serve(placement, group))
+            or (request.for_repair and ctx.store.former_groups.can_serve(placement, group))
             for group in groups
         ):
-            reply(ReplicaReadResponse([KeyStatus.NOT_REPLICA] * len(keys), [None] * len(keys)))
+            respond(ReplicaReadResponse([KeyStatus.NOT_REPLICA] * len(keys), [None] * len(keys)))
             return
-        floors = floors_of(ctx.store, ctx.node_id, placement, keys)
+        watermarks = watermarks_for_keys(ctx.store, ctx.node_id, placement, keys)
         ticket = cache.begin_read()
 
-        def read(answer: object) -> None:
-            assert isinstance(answer, ReadRecordsResult)
-            for i, group, row in zip(missing, groups, answer.rows, strict=False):
+        def on_read(result: object) -> None:
+            assert isinstance(result, ReadRecordsResult)
+            for i, group, row in zip(missing, groups, result.rows, strict=False):
                 rows[i] = row
                 if row is CORRUPT or len(ctx.store.corrupt_rows):
-                    saw(ctx.runtime, ctx.store, keyspace, group, keys[i], row)
+                    track_corruption(ctx.runtime, ctx.store, keyspace, group, keys[i], row)
                 cache.fill(ticket, keyspace, keys[i], row)
             cache.end_read(ticket)
-            ctx.runtime.latency.end_request(ctx.node_id, call)
-            if floors_of(ctx.store, ctx.node_id, placement, keys) != floors:
-                # Rows of before a collection must not be shown under its floor, and what it
-                # dropped not under the floor of before.
-                self._load(placement, load, reply, deadline_ms, own=own)
+            ctx.runtime.latency.end_request(ctx.node_id, call_id)
+            if watermarks_for_keys(ctx.store, ctx.node_id, placement, keys) != watermarks:
+                # A GC watermark rose during the read, so read again. Rows from before a purge must
+                # not be reported with the new watermark, and purged keys must not be reported with
+                # the old one.
+                self._read(placement, request, respond, deadline_ms, local=local)
                 return
-            found = self._loaded(keyspace, keys, rows, with_absent(placement, keys, rows, floors))
-            found = without(missing[len(answer.rows) :], found)
-            reply(found if own else bounded(found, whole_max))
+            found = self._make_read_response(
+                keyspace, keys, rows, adjust_for_absent_rows(placement, keys, rows, watermarks)
+            )
+            found = mark_for_retry(missing[len(result.rows) :], found)
+            respond(found if local else limit_response_size(found, value_bytes_max))
 
-        call = ctx.runtime.send_request(
-            STORE, ReadRecords(keyspace, groups, wanted), deadline_ms, read
+        call_id = ctx.runtime.send_request(
+            STORE, ReadRecords(keyspace, groups, missing_keys), deadline_ms, on_read
         )
-        if not load.for_repair:
-            ctx.runtime.latency.start_request(ctx.node_id, call, ctx.runtime.now.mono_ms)
+        if not request.for_repair:
+            ctx.runtime.latency.start_request(ctx.node_id, call_id, ctx.runtime.now.mono_ms)
 
-    def _answerable(self, placement: Placement, keys: list[bytes]) -> list[int]:
-        """Return the places of the keys whose groups do not recover."""
+    def _readable_positions(self, placement: Placement, keys: list[bytes]) -> list[int]:
+        """Return the positions of the keys whose groups are not recovering."""
         recovering, keyspace = self._ctx.store.recovering, placement.keyspace_id
         groups = placement.groups_of(keys)
         return [i for i, group in enumerate(groups) if (keyspace, group) not in recovering]
 
-    def _load_some(
+    def _read_partially(
         self,
-        load: ReplicaReadRequest,
-        places: list[int],
-        reply: Reply,
+        request: ReplicaReadRequest,
+        positions: list[int],
+        respond: Reply,
         deadline_ms: int,
         *,
-        own: bool,
+        local: bool,
     ) -> None:
-        """Load the keys at these places; the others are answered as recovering, or as damaged.
+        """Read the keys at `positions`, and report the other keys as recovering or corrupt.
 
-        A damaged row is no answer either, and whoever reads enough others heals it.
+        Neither status counts towards a quorum. Corruption is still reported, so that a coordinator
+        that reads enough other replicas can repair the row.
         """
-        count = len(load.keys)
-        forgotten = [self._forgotten(load.keyspace, key) for key in load.keys]
-        if not places:
-            reply(ReplicaReadResponse(forgotten, [None] * count))
+        count = len(request.keys)
+        unreadable = [self._recovering_status(request.keyspace, key) for key in request.keys]
+        if not positions:
+            respond(ReplicaReadResponse(unreadable, [None] * count))
             return
 
-        def loaded(some: PeerResponse) -> None:
-            if not isinstance(some, ReplicaReadResponse):
-                reply(some)
+        def on_read(response: PeerResponse) -> None:
+            if not isinstance(response, ReplicaReadResponse):
+                respond(response)
                 return
-            outcomes = list(forgotten)
+            statuses = list(unreadable)
             records: list[Record | None] = [None] * count
-            floors = [0] * count
-            found = some.statuses or repeat(KeyStatus.OK), some.watermarks or repeat(0)
-            for place, record, outcome, floor in zip(places, some.records, *found, strict=False):
-                records[place], outcomes[place], floors[place] = record, outcome, floor
-            reply(ReplicaReadResponse(outcomes, records, floors if any(floors) else None))
+            watermarks = [0] * count
+            found = response.statuses or repeat(KeyStatus.OK), response.watermarks or repeat(0)
+            for position, record, status, watermark in zip(
+                positions, response.records, *found, strict=False
+            ):
+                records[position], statuses[position], watermarks[position] = (
+                    record,
+                    status,
+                    watermark,
+                )
+            respond(ReplicaReadResponse(statuses, records, watermarks if any(watermarks) else None))
 
-        keys = [load.keys[place] for place in places]
-        self.load(replace(load, keys=keys), loaded, deadline_ms, own=own)
+        keys = [request.keys[position] for position in positions]
+        self.read(replace(request, keys=keys), on_read, deadline_ms, local=local)
 
-    def _forgotten(self, keyspace: int, key: bytes) -> KeyStatus:
+    def _recovering_status(self, keyspace: int, key: bytes) -> KeyStatus:
         corrupt_rows = self._ctx.store.corrupt_rows
         if not len(corrupt_rows) or not corrupt_rows.is_corrupt(keyspace, key):
             return KeyStatus.RECOVERING
-        healable = corrupt_rows.is_repairable(keyspace, key, self._ctx.runtime.now.mono_ms)
-        return KeyStatus.CORRUPT_REPAIRABLE if healable else KeyStatus.CORRUPT
+        repairable = corrupt_rows.is_repairable(keyspace, key, self._ctx.runtime.now.mono_ms)
+        return KeyStatus.CORRUPT_REPAIRABLE if repairable else KeyStatus.CORRUPT
 
-    def scan(self, scan: ReplicaScanRequest, reply: Reply, deadline_ms: int = 0) -> None:
-        """Reply with a page of what lies on disk, read by `deadline_ms`; a damaged row fails it."""
+    def scan(self, scan: ReplicaScanRequest, respond: Reply, deadline_ms: int = 0) -> None:
+        """Respond with one page of rows from disk, read by `deadline_ms` (0 for no limit).
+
+        The scan fails if the page contains a corrupt row.
+        """
         ctx, groups = self._ctx, scan.groups
-        placement = placement_for(ctx.topology, scan.keyspace, scan.epoch, reply)
+        placement = placement_for(ctx.topology, scan.keyspace, scan.epoch, respond)
         if placement is None:
             return
         if not (groups and all(map(placement.replicates, groups))):
-            reply(PeerFailure(FailureReason.WRONG_EPOCH))
+            respond(PeerFailure(FailureReason.WRONG_EPOCH))
             return
         recovering, keyspace = ctx.store.recovering, placement.keyspace_id
         if recovering and any((keyspace, group) in recovering for group in groups):
-            reply(PeerFailure(FailureReason.RECOVERING))
+            respond(PeerFailure(FailureReason.RECOVERING))
             return
-        floors = floors_of_groups(ctx.store, ctx.node_id, placement, groups)
-        most = (
+        watermarks = watermarks_for_groups(ctx.store, ctx.node_id, placement, groups)
+        page_limits = (
             max(1, min(scan.rows_max, limits.storage.PAGE_ROWS_MAX)),
             limits.storage.PAGE_BYTES_MAX,
         )
         span = scan.start, scan.after, scan.end
-        message = ScanRecords(keyspace, groups, *span, *most, scan.keys_only)
+        message = ScanRecords(keyspace, groups, *span, *page_limits, scan.keys_only)
 
-        def read(answer: object) -> None:
-            if not isinstance(answer, ScanRecordsResult):
-                reply(cast("PeerFailure", answer))  # it was too late
+        def on_read(result: object) -> None:
+            if not isinstance(result, ScanRecordsResult):
+                respond(cast("PeerFailure", result))  # The deadline has passed.
                 return
-            records = [row for row in answer.rows if isinstance(row, Record)]
-            if len(records) < len(answer.rows):
-                self._note_damage(placement, answer)
-                reply(PeerFailure(FailureReason.CORRUPT))
-            elif floors_of_groups(ctx.store, ctx.node_id, placement, groups) != floors:
-                self.scan(scan, reply, deadline_ms)  # as in `load`
+            records = [row for row in result.rows if isinstance(row, Record)]
+            if len(records) < len(result.rows):
+                self._record_corruption(placement, result)
+                respond(PeerFailure(FailureReason.CORRUPT))
+            elif watermarks_for_groups(ctx.store, ctx.node_id, placement, groups) != watermarks:
+                self.scan(scan, respond, deadline_ms)  # A watermark rose; see `_read`.
             else:
-                reply(ReplicaScanResponse(records, answer.next, floors))
+                respond(ReplicaScanResponse(records, result.next, watermarks))
 
-        ctx.runtime.send_request(STORE, message, deadline_ms, read)
+        ctx.runtime.send_request(STORE, message, deadline_ms, on_read)
 
-    def _note_damage(self, placement: Placement, page: ScanRecordsResult) -> None:
+    def _record_corruption(self, placement: Placement, page: ScanRecordsResult) -> None:
         ctx, keyspace = self._ctx, placement.keyspace_id
         keys = [key for key, row in zip(page.keys, page.rows, strict=True) if row is CORRUPT]
         ctx.metrics.corrupt_rows += len(keys)
         for key, group in zip(keys, placement.groups_of(keys), strict=True):
-            saw(ctx.runtime, ctx.store, keyspace, group, key, CORRUPT)
+            track_corruption(ctx.runtime, ctx.store, keyspace, group, key, CORRUPT)
 
-    def _may_heal(self, keyspace: int, records: list[Record]) -> bool:
-        # Only asked, not noted: the rows may be whole, and would count as long damaged later.
-        healable, now_ms = self._ctx.store.corrupt_rows.is_repairable, self._ctx.runtime.now.mono_ms
-        return all(healable(keyspace, record.key, now_ms) for record in records)
+    def _may_overwrite_corrupt(self, keyspace: int, records: list[Record]) -> bool:
+        # This only queries the list of corrupt rows and must not add to it. The rows may be intact,
+        # and would later appear to have been corrupt for a long time.
+        repairable, now_ms = (
+            self._ctx.store.corrupt_rows.is_repairable,
+            self._ctx.runtime.now.mono_ms,
+        )
+        return all(repairable(keyspace, record.key, now_ms) for record in records)
 
-    def _check(
-        self, placement: Placement, records: list[Record], groups: list[int], *, own: bool
+    def _validate(
+        self, placement: Placement, records: list[Record], groups: list[int], *, local: bool
     ) -> list[KeyStatus] | None:
-        """Return the outcome of each record before it reaches the disk; None if all may."""
+        """Validate each record before the write. Return their statuses, or None if all are OK."""
         latest = self._ctx.clock.hlc.latest_accepted(self._ctx.clock.wall_now_ms())
-        held, full = placement.is_leaderless_replica, bool(self._ctx.store.disk_usage)
-        outcomes: list[KeyStatus] | None = None
+        is_replica, full = placement.is_leaderless_replica, bool(self._ctx.store.disk_usage)
+        statuses: list[KeyStatus] | None = None
         for i, (record, group) in enumerate(zip(records, groups, strict=True)):
             if record.value_time > latest or record.expiry_time > latest:
-                outcome = KeyStatus.TIMESTAMP_IN_FUTURE
+                status = KeyStatus.TIMESTAMP_IN_FUTURE
                 self._ctx.metrics.rejected_timestamps += 1
-            elif not held[group]:
-                outcome = KeyStatus.NOT_REPLICA
-            elif full and not self._has_room(record):
-                outcome = KeyStatus.RETRY
-            elif own or is_intact(record):
+            elif not is_replica[group]:
+                status = KeyStatus.NOT_REPLICA
+            elif full and not self._has_space_for(record):
+                status = KeyStatus.RETRY
+            elif local or is_intact(record):
                 continue
             else:
-                outcome = KeyStatus.CHECKSUM_MISMATCH
-            if outcomes is None:
-                outcomes = [KeyStatus.OK] * len(records)
-            outcomes[i] = outcome
-        return outcomes
+                status = KeyStatus.CHECKSUM_MISMATCH
+            if statuses is None:
+                statuses = [KeyStatus.OK] * len(records)
+            statuses[i] = status
+        return statuses
 
-    def _loaded(
-        self, keyspace: int, keys: list[bytes], rows: list[Row], floors: list[int] | None
+    def _make_read_response(
+        self, keyspace: int, keys: list[bytes], rows: list[Row], watermarks: list[int] | None
     ) -> ReplicaReadResponse:
-        damaged = [i for i, row in enumerate(rows) if isinstance(row, Corrupt)]
+        corrupt = [i for i, row in enumerate(rows) if isinstance(row, Corrupt)]
         records = [None if isinstance(row, Corrupt) else row for row in rows]
-        if not damaged:
-            return ReplicaReadResponse(None, records, floors)
-        self._ctx.metrics.corrupt_rows += len(damaged)
-        outcomes = [KeyStatus.OK] * len(rows)
-        for i in damaged:
-            healable = self._ctx.store.corrupt_rows.record(
+        if not corrupt:
+            return ReplicaReadResponse(None, records, watermarks)
+        self._ctx.metrics.corrupt_rows += len(corrupt)
+        statuses = [KeyStatus.OK] * len(rows)
+        for i in corrupt:
+            repairable = self._ctx.store.corrupt_rows.record(
                 keyspace, keys[i], self._ctx.runtime.now.mono_ms
             )
-            outcomes[i] = KeyStatus.CORRUPT_REPAIRABLE if healable else KeyStatus.CORRUPT
-        return ReplicaReadResponse(outcomes, records, floors)
+            statuses[i] = KeyStatus.CORRUPT_REPAIRABLE if repairable else KeyStatus.CORRUPT
+        return ReplicaReadResponse(statuses, records, watermarks)
 
 
 def placement_for(
-    topology: Topology, keyspace: int, epoch: int, reply: Reply, *, exact: bool = False
+    topology: Topology, keyspace: int, epoch: int, respond: Reply, *, exact: bool = False
 ) -> Placement | None:
-    """Return the keyspace that an ask is about; None: refused, and the asker was told why.
+    """Return the placement of a request's keyspace, or send a `PeerFailure` and return None.
 
-    Asks of the epoch before may be served (`core/topology/transition.py`), and so may those of one
-    that this node has not heard of yet; not where it must be `exact`. What a coming layout refuses
-    is refused from the moment at which it is on its way to the disk: once it is in force, all that
-    was taken under older ones is on disk and in the trees, where new replicas look for it.
+    A request may use the previous epoch (`core/topology/transition.py`) or one that this node has
+    not received yet. With `exact`, it must use the current epoch.
+
+    Epochs that a new layout rules out are rejected as soon as that layout is submitted to the disk.
+    By the time the layout is active, all writes that were accepted under those epochs are therefore
+    on disk and in the Merkle trees, where new replicas look for them.
     """
     placement = topology.by_id.get(keyspace)
     if placement is None:
-        reply(PeerFailure(FailureReason.UNKNOWN_KEYSPACE))
+        respond(PeerFailure(FailureReason.UNKNOWN_KEYSPACE))
     elif epoch < topology.oldest_accepted_epoch(placement) or (exact and epoch != placement.epoch):
-        reply(PeerFailure(FailureReason.WRONG_EPOCH))
+        respond(PeerFailure(FailureReason.WRONG_EPOCH))
     else:
         return placement
     return None

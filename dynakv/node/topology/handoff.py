@@ -35,7 +35,7 @@ from dynakv.node.messages.effects import STORE
 from dynakv.node.messages.peer import PeerFailure
 from dynakv.node.messages.repair import KeyDigestsRequest, KeyDigestsResponse
 from dynakv.node.messages.replica import KeyStatus, ReplicaWriteRequest, ReplicaWriteResponse
-from dynakv.node.replica.purge import drop
+from dynakv.node.replica.purge import purge_rows
 from dynakv.node.state.context import Context
 from dynakv.node.state.placement import Placement
 from dynakv.node.state.tasks import Task, TaskKind
@@ -291,7 +291,7 @@ class _PageToGive:
         if not own and self._kept:
             self._handover.go_on(failed=True)
             return
-        drop(
+        purge_rows(
             self._ctx.store,
             self._ctx.metrics,
             self._placement.keyspace_id,

@@ -5,7 +5,7 @@ from msgspec.structs import replace
 from dynakv.core.store import metadata
 from dynakv.core.topology.layout import ConsistencyLevel, NodeId, ReplicaTransition, encode
 from dynakv.errors import ErrorKind, Failure
-from dynakv.node.coordinator.consistency import Wanted
+from dynakv.node.coordinator.consistency import Consistency
 from dynakv.node.messages.client import GetRequest
 from dynakv.node.state.placement import Placement
 from tests.support.cluster import Cluster, failure_of, stored_of, value_of
@@ -13,18 +13,18 @@ from tests.support.cluster import Cluster, failure_of, stored_of, value_of
 
 def test_an_explicit_number_overrides_the_level() -> None:
     placement = Cluster().nodes["n1"].context.topology.by_name["default"]
-    assert Wanted(ConsistencyLevel.ONE).written(placement) == 1
-    assert Wanted(ConsistencyLevel.QUORUM).written(placement) == 2
-    assert Wanted(ConsistencyLevel.ALL).written(placement) == 3
-    assert Wanted(ConsistencyLevel.ALL, 1).written(placement) == 1
+    assert Consistency(ConsistencyLevel.ONE).write_quorum(placement) == 1
+    assert Consistency(ConsistencyLevel.QUORUM).write_quorum(placement) == 2
+    assert Consistency(ConsistencyLevel.ALL).write_quorum(placement) == 3
+    assert Consistency(ConsistencyLevel.ALL, 1).write_quorum(placement) == 1
 
 
 def test_only_quorum_and_all_want_holders_of_what_they_return() -> None:
     placement = Cluster().nodes["n1"].context.topology.by_name["default"]
-    assert Wanted(ConsistencyLevel.QUORUM).read(placement) == (2, 2)
-    assert Wanted(ConsistencyLevel.ALL).read(placement) == (3, 2)
-    assert Wanted(ConsistencyLevel.ONE).read(placement) == (1, 0)
-    assert Wanted(ConsistencyLevel.QUORUM, 3).read(placement) == (3, 0)
+    assert Consistency(ConsistencyLevel.QUORUM).read_quorums(placement) == (2, 2)
+    assert Consistency(ConsistencyLevel.ALL).read_quorums(placement) == (3, 2)
+    assert Consistency(ConsistencyLevel.ONE).read_quorums(placement) == (1, 0)
+    assert Consistency(ConsistencyLevel.QUORUM, 3).read_quorums(placement) == (3, 0)
 
 
 def test_a_number_that_is_a_quorum_is_also_one_of_a_group_on_the_move() -> None:
@@ -39,7 +39,12 @@ def test_a_number_that_is_a_quorum_is_also_one_of_a_group_on_the_move() -> None:
         ),
     )
     ((part, _),) = Placement(moving, NodeId("n1")).split_by_quorums([b"k"])
-    assert [Wanted(ConsistencyLevel.QUORUM, w).written(part) for w in (0, 1, 2, 3)] == [3, 1, 3, 3]
+    assert [Consistency(ConsistencyLevel.QUORUM, w).write_quorum(part) for w in (0, 1, 2, 3)] == [
+        3,
+        1,
+        3,
+        3,
+    ]
 
 
 def test_a_number_counts_copies_also_where_a_group_has_lost_replicas_for_good() -> None:

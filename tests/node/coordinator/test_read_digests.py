@@ -11,8 +11,8 @@ from dynakv.core.record import (
     make_value_record,
 )
 from dynakv.core.topology.layout import ConsistencyLevel
-from dynakv.node.coordinator.read import recognised
-from dynakv.node.coordinator.read_repair import Findings
+from dynakv.node.coordinator.read import resolve_digests
+from dynakv.node.coordinator.read_repair import ReadResolver
 from dynakv.node.messages.client import GetRequest
 from dynakv.node.messages.peer import FailureReason
 from dynakv.node.messages.replica import (
@@ -210,10 +210,10 @@ KNOWN = make_record(b"k", b"known", 0, 50, 1)
 
 def known_as(digest: Record, known: Record | None, floors: tuple[int, int] = (0, 0)) -> str:
     """Return what becomes of a digest: taken, fetched, or early where nothing was answered."""
-    findings = Findings([b"k"])
-    findings.best, findings.answers, findings.tops = [known], [1], [floors[1]]
+    findings = ReadResolver([b"k"])
+    findings.winners, findings.response_counts, findings.watermarks = [known], [1], [floors[1]]
     reply = ReplicaReadResponse([KeyStatus.DIGEST], [digest], [floors[0]] if floors[0] else None)
-    taken, early, unknown = recognised([0], reply, findings)
+    taken, early, unknown = resolve_digests([0], reply, findings)
     assert early == []
     if unknown:
         return "fetched"

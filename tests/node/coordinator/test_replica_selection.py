@@ -4,7 +4,7 @@ how long alone.
 
 from dynakv import limits
 from dynakv.core.topology.layout import NodeId
-from dynakv.node.coordinator.replica_selection import by_preference, patient_until_ms
+from dynakv.node.coordinator.replica_selection import by_preference, forced_hedge_at_ms
 from tests.support.cluster import warmed
 
 REPLICAS = (NodeId("n2"), NodeId("n1"), NodeId("n4"), NodeId("n3"))
@@ -34,4 +34,4 @@ def test_slow_replicas_come_after_the_others_and_those_down_last() -> None:
 def test_patience_ends_long_before_the_deadline() -> None:
     ctx = warmed().nodes["n1"].context
     now_ms = ctx.runtime.now.mono_ms
-    assert patient_until_ms(ctx.runtime, now_ms + 2_000) == now_ms + 500
+    assert forced_hedge_at_ms(ctx.runtime, now_ms + 2_000) == now_ms + 500

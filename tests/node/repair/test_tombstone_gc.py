@@ -12,7 +12,7 @@ from dynakv.node.messages.peer import FailureReason
 from dynakv.node.messages.repair import GCFenceRequest, GCWatermarkRequest, MerkleCompareRequest
 from dynakv.node.repair.session import Ending, Synced
 from dynakv.node.repair.tombstone_gc import Collection
-from dynakv.node.replica.gc_fence import Fencing
+from dynakv.node.replica.gc_fence import GCFenceService
 from tests.support.cluster import START, Cluster, warmed
 from tests.support.tombstone_gc import Cutter
 
@@ -219,7 +219,7 @@ def test_both_passes_go_over_all_others_between_fence_and_floor() -> None:
 
     config = ctx.config
     ctx.config = type(config)(config.node_id, **{**CONFIG, "gc_interval_ms": 10})  # type: ignore[arg-type]
-    Collection(ctx, Fencing(ctx, lambda *_: None), sync)
+    Collection(ctx, GCFenceService(ctx, lambda *_: None), sync)
     cluster.pass_ms(3_000)
     while open_:
         open_.pop()(Synced(Ending.DONE))

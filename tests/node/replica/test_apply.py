@@ -16,7 +16,14 @@ from dynakv.node.messages.replica import (
     ReplicaWriteRequest,
     ReplicaWriteResponse,
 )
-from dynakv.node.replica.apply import bounded, cut, joined, page_of, scattered, whole
+from dynakv.node.replica.apply import (
+    _all_intact,
+    fill_in_disk_results,
+    join_write_responses,
+    limit_response_size,
+    make_page,
+    split_merge,
+)
 from tests.support.cluster import START, Cluster
 
 KEYS = [b"%d" % i for i in range(7)]
@@ -108,50 +115,52 @@ LARGE = make_record(b"l", bytes(limits.coordinator.READ_RESPONSE_BYTES_MAX // 2 
 
 
 def test_an_answer_is_whole_only_where_every_row_is_there_and_was_never_damaged() -> None:
-    assert whole(MergeRecordsResult([None, RECORD], [RECORD, RECORD]))
-    assert not whole(MergeRecordsResult([CORRUPT, None], [RECORD, RECORD]))
-    assert not whole(MergeRecordsResult([CORRUPT], [CORRUPT]))
-    assert not whole(MergeRecordsResult([None, None], [RECORD, None]))
+    assert _all_intact(MergeRecordsResult([None, RECORD], [RECORD, RECORD]))
+    assert not _all_intact(MergeRecordsResult([CORRUPT, None], [RECORD, RECORD]))
+    assert not _all_intact(MergeRecordsResult([CORRUPT], [CORRUPT]))
+    assert not _all_intact(MergeRecordsResult([None, None], [RECORD, None]))
 
 
 def test_a_reply_is_cut_at_its_bytes_and_says_what_comes_later() -> None:
     small = ReplicaReadResponse(None, [RECORD, None])
-    assert bounded(small) is small
-    cut = bounded(ReplicaReadResponse(None, [LARGE, None, LARGE, RECORD]))
+    assert limit_response_size(small) is small
+    cut = limit_response_size(ReplicaReadResponse(None, [LARGE, None, LARGE, RECORD]))
     assert cut.statuses == [KeyStatus.OK, KeyStatus.OK, KeyStatus.RETRY, KeyStatus.RETRY]
     assert cut.records == [LARGE, None, None, None]
 
 
 def test_large_values_are_answered_by_their_digests_where_that_will_do() -> None:
     small = ReplicaReadResponse(None, [RECORD, None])
-    assert bounded(small, 5) is small
+    assert limit_response_size(small, 5) is small
     many = ReplicaReadResponse(None, [RECORD, RECORD])
-    assert bounded(many, 5) is many
-    mixed = bounded(ReplicaReadResponse(None, [LARGE, None, LARGE, RECORD], [1, 2, 3, 4]), 5)
+    assert limit_response_size(many, 5) is many
+    mixed = limit_response_size(
+        ReplicaReadResponse(None, [LARGE, None, LARGE, RECORD], [1, 2, 3, 4]), 5
+    )
     assert mixed.statuses == [KeyStatus.DIGEST, KeyStatus.OK, KeyStatus.DIGEST, KeyStatus.OK]
     assert mixed.records == [make_digest(LARGE), None, make_digest(LARGE), RECORD]
     assert mixed.watermarks == [1, 2, 3, 4]
 
 
 def test_a_page_ends_at_its_last_key_where_more_than_that_was_found() -> None:
-    assert page_of([RECORD, LARGE], 2, b"z") == ListResponse([0], [RECORD, LARGE], b"z")
-    assert page_of([RECORD, LARGE], 1, b"z") == ListResponse([0], [RECORD], b"k")
-    assert page_of([RECORD, LARGE, LARGE], 9, None) == ListResponse([0], [RECORD, LARGE], b"l")
-    assert page_of([], 9, None) == ListResponse([0], [], None)
+    assert make_page([RECORD, LARGE], 2, b"z") == ListResponse([0], [RECORD, LARGE], b"z")
+    assert make_page([RECORD, LARGE], 1, b"z") == ListResponse([0], [RECORD], b"k")
+    assert make_page([RECORD, LARGE, LARGE], 9, None) == ListResponse([0], [RECORD, LARGE], b"l")
+    assert make_page([], 9, None) == ListResponse([0], [], None)
 
 
 def test_a_merge_is_cut_and_the_replies_to_its_parts_are_joined() -> None:
     message = MergeRecords(7, [1, 2, 3], [RECORD, LARGE, RECORD], fences=[4, 5, 6])
-    assert cut(message, 3) == (message, None)
-    first, rest = cut(message, 1)
+    assert split_merge(message, 3) == (message, None)
+    first, rest = split_merge(message, 1)
     assert first == MergeRecords(7, [1], [RECORD], fences=[4])
     assert rest == MergeRecords(7, [2, 3], [LARGE, RECORD], fences=[5, 6])
     fenced = ReplicaWriteResponse([KeyStatus.GC_FENCED], [RECORD])
-    assert joined([(1, fenced)]) is fenced
-    assert joined(
+    assert join_write_responses([(1, fenced)]) is fenced
+    assert join_write_responses(
         [(2, ReplicaWriteResponse(None, None)), (1, ReplicaWriteResponse(None, None))]
     ) == ReplicaWriteResponse(None, None)
-    both = joined([(2, ReplicaWriteResponse(None, [None, None])), (1, fenced)])
+    both = join_write_responses([(2, ReplicaWriteResponse(None, [None, None])), (1, fenced)])
     assert both == ReplicaWriteResponse(
         [KeyStatus.OK, KeyStatus.OK, KeyStatus.GC_FENCED], [None, None, RECORD]
     )
@@ -159,7 +168,7 @@ def test_a_merge_is_cut_and_the_replies_to_its_parts_are_joined() -> None:
 
 def test_results_return_to_the_places_of_the_records_that_were_taken() -> None:
     outcomes = [KeyStatus.OK, KeyStatus.TIMESTAMP_IN_FUTURE, KeyStatus.OK]
-    saved = scattered(
+    saved = fill_in_disk_results(
         outcomes, ReplicaWriteResponse([KeyStatus.OK, KeyStatus.GC_FENCED], [RECORD, None])
     )
     assert saved.statuses == [KeyStatus.OK, KeyStatus.TIMESTAMP_IN_FUTURE, KeyStatus.GC_FENCED]

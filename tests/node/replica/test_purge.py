@@ -5,7 +5,7 @@ from dynakv.core.hlc import make_timestamp
 from dynakv.core.record import Record, make_expiry_record, make_record, make_value_record, merge
 from dynakv.core.store.operations import PurgeRecords, ScanRecords
 from dynakv.core.topology.layout import NodeId
-from dynakv.node.replica.purge import Dropping, drop
+from dynakv.node.replica.purge import Purger, purge_rows
 from tests.support.cluster import START, Cluster, warmed
 from tests.support.repair import give, keys_of, record
 from tests.support.tombstone_gc import CUT, LATER_CUT, OLD_MS, Cutter, old_cluster
@@ -100,13 +100,13 @@ def test_what_was_seen_without_its_size_is_dropped_a_few_rows_at_a_time() -> Non
     replies: list[list[Record | None]] = []
     seen = [*large[:5], record(large[5].key, b"other"), large[6]]
     cluster.sent.clear()
-    drop(context.store, context.metrics, cluster.keyspace_id, group, seen, replies.append)
+    purge_rows(context.store, context.metrics, cluster.keyspace_id, group, seen, replies.append)
     cluster.run()
     asked = [ask.message for _, ask in cluster.sent if isinstance(ask.message, PurgeRecords)]
     assert [len(message.keys) for message in asked] == [7, 4]
     assert [[row and row.key for row in rows] for rows in replies] == [[*keys[:5], None, keys[6]]]
     give(cluster, "n1", record(keys[5], None, ms=1))
-    drop(
+    purge_rows(
         context.store,
         context.metrics,
         cluster.keyspace_id,
@@ -212,7 +212,7 @@ def test_groups_that_wait_for_their_sweep_are_part_of_the_task() -> None:
         node.context.store.gc_watermarks.raise_fence(cutter.keyspace, group, CUT)
         node.context.store.gc_watermarks.request_watermark(cutter.keyspace, group, CUT)
         node.context.store.gc_watermarks.activate_watermark(cutter.keyspace, group, CUT)
-        node._dropping.floor_raised(cutter.keyspace, group)
+        node._dropping.on_watermark_raised(cutter.keyspace, group)
     cutter.cluster.pass_ms(100)
     (task,) = node.context.tasks.statuses(cutter.cluster.now.mono_ms)
     assert (task.state, task.done, task.total) == ("running", 0, 3)
@@ -255,10 +255,10 @@ def test_a_group_that_is_given_away_before_its_sweep_ends_is_forgotten() -> None
 
 def test_many_groups_of_a_dropped_keyspace_may_wait() -> None:
     cluster = warmed(config={"gc_pause_ms": 10})
-    dropping = Dropping(cluster.nodes["n1"].context)
+    dropping = Purger(cluster.nodes["n1"].context)
     for group in range(2_000):
-        dropping.floor_raised(99, group)
-    dropping.floor_raised(cluster.keyspace_id, 0)
+        dropping.on_watermark_raised(99, group)
+    dropping.on_watermark_raised(cluster.keyspace_id, 0)
     cluster.sent.clear()
     cluster.pass_ms(100)
     assert [ask.message.groups for _, ask in cluster.sent if isinstance(ask.message, ScanRecords)]

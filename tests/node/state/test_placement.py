@@ -18,7 +18,7 @@ from dynakv.core.topology.layout import (
     token_of,
 )
 from dynakv.core.topology.transition import Quorums
-from dynakv.node.coordinator.consistency import Wanted
+from dynakv.node.coordinator.consistency import Consistency
 from dynakv.node.state.context import Context
 from dynakv.node.state.placement import FormerGroups, Placement
 from tests.support.cluster import Cluster
@@ -109,7 +109,7 @@ def test_keys_of_groups_on_the_move_need_a_majority_of_their_replicas() -> None:
     for part, entries in parts:
         groups = placement.groups_of([keys[i] for i in entries])
         assert {placement.quorums_of(group) for group in groups} == {part.quorums}
-        assert Wanted(ConsistencyLevel.QUORUM).written(part) == part.quorums.w
+        assert Consistency(ConsistencyLevel.QUORUM).write_quorum(part) == part.quorums.w
 
 
 def test_a_group_that_has_not_grown_yet_has_the_quorums_of_its_size() -> None:
