@@ -32,13 +32,13 @@ from typing import Any, Self
 from dynakv import limits
 from dynakv.client import arguments, bulk, codec, settings
 from dynakv.client.arguments import Key, Timeout
-from dynakv.client.dispatcher import Core
+from dynakv.client.dispatcher import Dispatcher
 from dynakv.client.keyspaces import AsyncKeyspaces
-from dynakv.client.operation import Kind, Op, Terms
+from dynakv.client.operation import Operation, OperationKind, RequestOptions
 from dynakv.client.pipeline import AsyncPipeline, AsyncTransaction
-from dynakv.client.results import Attempt, Entry, Ring, Stamp, Written
+from dynakv.client.results import CasResult, Entry, Ring, Stamp, WriteResult
 from dynakv.client.session import mono_ms
-from dynakv.client.settings import Settings
+from dynakv.client.settings import ClientSettings
 from dynakv.core.topology.layout import DEFAULT_KEYSPACE, ConsistencyLevel
 from dynakv.v1 import kvstore_pb2 as pb
 
@@ -49,13 +49,13 @@ from dynakv.v1 import kvstore_pb2 as pb
 class Calls:
     """The part of a client that makes requests out of arguments."""
 
-    def __init__(self, settings: Settings, core: Core) -> None:
-        """Make requests for `core`, with the defaults of `settings`."""
+    def __init__(self, settings: ClientSettings, dispatcher: Dispatcher) -> None:
+        """Make requests for `dispatcher`, with the defaults of `settings`."""
         self._settings = settings
-        self._core = core
-        self._terms = Terms(settings.keyspace, settings.level)
+        self._dispatcher = dispatcher
+        self._default_options = RequestOptions(settings.keyspace, settings.level)
 
-    def _terms_of(
+    def _options(
         self,
         keyspace: str | None,
         level: ConsistencyLevel | str | None,
@@ -64,39 +64,46 @@ class Calls:
         w: int | None = None,
         previous: bool = False,
         max_age: Timeout | None = None,
-    ) -> Terms:
-        if (keyspace, level, r, w, previous, max_age) == _PLAIN:
-            return self._terms
-        return Terms(
-            self._terms.keyspace if keyspace is None else arguments.keyspace(keyspace),
-            self._terms.level if level is None else arguments.level(level),
+    ) -> RequestOptions:
+        if (keyspace, level, r, w, previous, max_age) == _NO_OVERRIDES:
+            return self._default_options
+        return RequestOptions(
+            self._default_options.keyspace if keyspace is None else arguments.keyspace(keyspace),
+            self._default_options.level if level is None else arguments.level(level),
             arguments.replicas(r, "r"),
             arguments.replicas(w, "w"),
             bool(previous),
             arguments.max_age_ms(max_age),
         )
 
-    def _times(self, timeout: Timeout | None) -> tuple[int, int]:
+    def _timeouts_ms(self, timeout: Timeout | None) -> tuple[int, int]:
         """Return the ms of the whole call and of one attempt."""
         if timeout is None:
             return self._settings.timeout_ms, self._settings.attempt_ms
         return arguments.duration_ms(timeout, "timeout"), self._settings.attempt_ms
 
-    async def _op(
-        self, kind: Kind, key: Key, terms: Terms, timeout: Timeout | None, value: bytes = b""
-    ) -> Op:
+    async def _prepare(
+        self,
+        kind: OperationKind,
+        key: Key,
+        options: RequestOptions,
+        timeout: Timeout | None,
+        value: bytes = b"",
+    ) -> Operation:
         """Return a request that can be submitted: its session is open."""
         raw = arguments.key(key)
-        timeout_ms, attempt_ms = self._times(timeout)
-        core = self._core
-        loop = core.attach()
+        timeout_ms, attempt_ms = self._timeouts_ms(timeout)
+        dispatcher = self._dispatcher
+        loop = dispatcher.attach()
         deadline_ms = mono_ms() + timeout_ms
-        if not core.session.is_ready(terms.keyspace):
-            await core.session.ready(terms.keyspace, deadline_ms)
-        return Op(kind, raw, terms, loop.create_future(), deadline_ms, attempt_ms, value=value)
+        if not dispatcher.cluster.is_ready(options.keyspace):
+            await dispatcher.cluster.wait_ready(options.keyspace, deadline_ms)
+        return Operation(
+            kind, raw, options, loop.create_future(), deadline_ms, attempt_ms, value=value
+        )
 
 
-_PLAIN = (None, None, None, None, False, None)
+_NO_OVERRIDES = (None, None, None, None, False, None)
 
 
 # The timeouts here are deadlines of retried requests, not of waiting alone.
@@ -116,7 +123,9 @@ class AtomicCalls(Calls):
     ) -> int:
         """Put bytes behind a value and return its new length; an absent key counts as empty."""
         operation = pb.Operation(append=arguments.value(suffix, "suffix"))
-        length: int = await self._one(key, operation, codec.number, keyspace, timeout)
+        length: int = await self._execute_one(
+            key, operation, codec.decode_number, keyspace, timeout
+        )
         return length
 
     async def increment(
@@ -132,8 +141,10 @@ class AtomicCalls(Calls):
         Raises UsageError where the value is no 64-bit integer, or would become none.
         """
         operation = pb.Operation(increment=arguments.amount(amount))
-        found: int = await self._one(key, operation, codec.number, keyspace, timeout)
-        return found
+        result: int = await self._execute_one(
+            key, operation, codec.decode_number, keyspace, timeout
+        )
+        return result
 
     async def compare_and_set(
         self,
@@ -146,15 +157,15 @@ class AtomicCalls(Calls):
         keep_ttl: bool = False,
         keyspace: str | None = None,
         timeout: Timeout | None = None,
-    ) -> Attempt:
+    ) -> CasResult:
         """Write a key, or with value None delete it, only where it is as expected.
 
         `expected` is its value, or its stamp (as of `get_entry`), or None: it has none. The result
         is true where the write was done, and shows what was there in any case.
         """
         operation = _written(value, ttl, expires_at, keep_ttl=keep_ttl)
-        operation.condition.CopyFrom(codec.condition(arguments.expected(expected)))
-        return await self._attempt(key, operation, keyspace, timeout)
+        operation.condition.CopyFrom(codec.encode_condition(arguments.expected(expected)))
+        return await self._execute_cas(key, operation, keyspace, timeout)
 
     async def put_if_absent(
         self,
@@ -165,19 +176,19 @@ class AtomicCalls(Calls):
         expires_at: datetime | None = None,
         keyspace: str | None = None,
         timeout: Timeout | None = None,
-    ) -> Attempt:
+    ) -> CasResult:
         """Write a key only where it has no value; see `compare_and_set`."""
         operation = _written(value, ttl, expires_at)
-        operation.condition.CopyFrom(codec.condition(None))
-        return await self._attempt(key, operation, keyspace, timeout)
+        operation.condition.CopyFrom(codec.encode_condition(None))
+        return await self._execute_cas(key, operation, keyspace, timeout)
 
     async def get_and_delete(
         self, key: Key, *, keyspace: str | None = None, timeout: Timeout | None = None
     ) -> bytes | None:
         """Delete a key and return the value that it had, None where there was none."""
         operation = pb.Operation(delete=pb.DeleteOperation())
-        value: bytes | None = await self._one(
-            key, operation, codec.value, keyspace, timeout, previous=True
+        value: bytes | None = await self._execute_one(
+            key, operation, codec.decode_value, keyspace, timeout, previous=True
         )
         return value
 
@@ -195,47 +206,49 @@ class AtomicCalls(Calls):
         All keys belong to one shard group; in a keyspace with hash tags those with the same tag
         do. Raises ConditionError where a check does not hold; nothing was done then.
         """
-        terms = self._terms_of(keyspace, None, previous=True)
-        return AsyncTransaction(self._batch, terms.keyspace, timeout)
+        options = self._options(keyspace, None, previous=True)
+        return AsyncTransaction(self._execute, options.keyspace, timeout)
 
-    async def _attempt(
+    async def _execute_cas(
         self, key: Key, operation: pb.Operation, keyspace: str | None, timeout: Timeout | None
-    ) -> Attempt:
-        shape = partial(codec.attempt, arguments.key(key))
-        found: Attempt = await self._one(key, operation, shape, keyspace, timeout, previous=True)
-        return found
+    ) -> CasResult:
+        decode = partial(codec.decode_cas, arguments.key(key))
+        result: CasResult = await self._execute_one(
+            key, operation, decode, keyspace, timeout, previous=True
+        )
+        return result
 
-    async def _one(
+    async def _execute_one(
         self,
         key: Key,
         operation: pb.Operation,
-        shape: Callable[[pb.OperationResult], Any],
+        decode: Callable[[pb.OperationResult], Any],
         keyspace: str | None,
         timeout: Timeout | None,
         *,
         previous: bool = False,
     ) -> Any:
         operation.key = arguments.key(key)
-        return await self._batch(
-            [operation], codec.one(shape), keyspace, timeout, previous=previous
+        return await self._execute(
+            [operation], codec.single_decoder(decode), keyspace, timeout, previous=previous
         )
 
-    async def _batch(
+    async def _execute(
         self,
         operations: Sequence[pb.Operation],
-        shape: codec.Shape,
+        decode: codec.BatchDecoder,
         keyspace: str | None,
         timeout: Timeout | None,
         *,
         previous: bool,
     ) -> Any:
         """Run a batch and return what its shape makes of the results."""
-        terms = self._terms_of(keyspace, None, previous=previous)
-        op = await self._op(Kind.EXECUTE, operations[0].key, terms, timeout)
+        options = self._options(keyspace, None, previous=previous)
+        op = await self._prepare(OperationKind.EXECUTE, operations[0].key, options, timeout)
         op.operations = operations
-        op.shape = shape
+        op.decode = decode
         op.size_bytes += sum(operation.ByteSize() for operation in operations)
-        self._core.submit(op)
+        self._dispatcher.submit(op)
         return await op.done
 
 
@@ -287,7 +300,7 @@ class AsyncClient(AtomicCalls):
         `attempt_timeout` that of one attempt; both 1 ms to 60 s. With `coalesce=False` every call
         is a message of its own. Raises UsageError.
         """
-        chosen = Settings(
+        client_settings = ClientSettings(
             endpoints=arguments.endpoints(endpoints),
             keyspace=arguments.keyspace(keyspace),
             level=arguments.level(level),
@@ -297,8 +310,8 @@ class AsyncClient(AtomicCalls):
             learn_endpoints=learn_endpoints,
         )
         random = Random(secrets.randbits(64))  # noqa: S311 - spreads load, hides nothing
-        super().__init__(chosen, Core(chosen, random))
-        self.keyspaces = AsyncKeyspaces(self._core, self._times)
+        super().__init__(client_settings, Dispatcher(client_settings, random))
+        self.keyspaces = AsyncKeyspaces(self._dispatcher, self._timeouts_ms)
 
     async def __aenter__(self) -> Self:
         """Return the client; it connects with its first call."""
@@ -315,7 +328,7 @@ class AsyncClient(AtomicCalls):
 
     async def close(self) -> None:
         """End what is under way and close all connections; a closed client refuses calls."""
-        await self._core.close()
+        await self._dispatcher.close()
 
     # --- one key -----------------------------------------------------------------------------
 
@@ -334,9 +347,9 @@ class AsyncClient(AtomicCalls):
         In a keyspace in Raft mode the answer may be `max_age` old, and any replica can give it;
         without, it is as fresh as there is (linearizable).
         """
-        terms = self._terms_of(keyspace, level, r=r, max_age=max_age)
-        op = await self._op(Kind.GET, key, terms, timeout)
-        self._core.submit(op)
+        options = self._options(keyspace, level, r=r, max_age=max_age)
+        op = await self._prepare(OperationKind.GET, key, options, timeout)
+        self._dispatcher.submit(op)
         value: bytes | None = await op.done
         return value
 
@@ -351,10 +364,10 @@ class AsyncClient(AtomicCalls):
         timeout: Timeout | None = None,
     ) -> Entry:
         """Return value, stamp and deadline of a key; the value is None where there is none."""
-        terms = self._terms_of(keyspace, level, r=r, max_age=max_age)
-        op = await self._op(Kind.GET, key, terms, timeout)
+        options = self._options(keyspace, level, r=r, max_age=max_age)
+        op = await self._prepare(OperationKind.GET, key, options, timeout)
         op.wants_entry = True
-        self._core.submit(op)
+        self._dispatcher.submit(op)
         entry: Entry = await op.done
         return entry
 
@@ -371,7 +384,7 @@ class AsyncClient(AtomicCalls):
         previous: bool = False,
         keyspace: str | None = None,
         timeout: Timeout | None = None,
-    ) -> Written:
+    ) -> WriteResult:
         """Write a key and return the stamp of the write.
 
         At most one of `ttl` (1 ms to a century), `expires_at` (with a time zone) and `keep_ttl`
@@ -379,16 +392,16 @@ class AsyncClient(AtomicCalls):
         the result says what was seen under the key before; exactly, in a keyspace in Raft mode.
         """
         raw = arguments.value(value)
-        terms = self._terms_of(keyspace, level, w=w, previous=previous)
+        options = self._options(keyspace, level, w=w, previous=previous)
         expiry = (0, 0)
         if ttl is not None or expires_at is not None:
             expiry = arguments.expiry(ttl, expires_at, keep_ttl=keep_ttl)
-        op = await self._op(Kind.PUT, key, terms, timeout, raw)
+        op = await self._prepare(OperationKind.PUT, key, options, timeout, raw)
         op.ttl_ms, op.expires_at_ms = expiry
         op.keep_ttl = keep_ttl
-        self._core.submit(op)
-        written: Written = await op.done
-        return written
+        self._dispatcher.submit(op)
+        result: WriteResult = await op.done
+        return result
 
     async def delete(
         self,
@@ -399,13 +412,13 @@ class AsyncClient(AtomicCalls):
         previous: bool = False,
         keyspace: str | None = None,
         timeout: Timeout | None = None,
-    ) -> Written:
+    ) -> WriteResult:
         """Delete a key, whether it exists or not, and return the stamp of the delete."""
-        terms = self._terms_of(keyspace, level, w=w, previous=previous)
-        op = await self._op(Kind.DELETE, key, terms, timeout)
-        self._core.submit(op)
-        written: Written = await op.done
-        return written
+        options = self._options(keyspace, level, w=w, previous=previous)
+        op = await self._prepare(OperationKind.DELETE, key, options, timeout)
+        self._dispatcher.submit(op)
+        result: WriteResult = await op.done
+        return result
 
     async def expire(
         self,
@@ -423,10 +436,12 @@ class AsyncClient(AtomicCalls):
         It carries no stamp of this client, so it is not repeated once it may have happened, except
         in keyspaces in Raft mode.
         """
-        expiry = arguments.needed_expiry(ttl, expires_at)
-        op = await self._op(Kind.EXPIRE, key, self._terms_of(keyspace, level, w=w), timeout)
+        expiry = arguments.required_expiry(ttl, expires_at)
+        op = await self._prepare(
+            OperationKind.EXPIRE, key, self._options(keyspace, level, w=w), timeout
+        )
         op.ttl_ms, op.expires_at_ms = expiry
-        self._core.submit(op)
+        self._dispatcher.submit(op)
         applied: bool = await op.done
         return applied
 
@@ -440,8 +455,10 @@ class AsyncClient(AtomicCalls):
         timeout: Timeout | None = None,
     ) -> bool:
         """Take the deadline off an existing key; False where the key is absent. See `expire`."""
-        op = await self._op(Kind.PERSIST, key, self._terms_of(keyspace, level, w=w), timeout)
-        self._core.submit(op)
+        op = await self._prepare(
+            OperationKind.PERSIST, key, self._options(keyspace, level, w=w), timeout
+        )
+        self._dispatcher.submit(op)
         applied: bool = await op.done
         return applied
 
@@ -458,9 +475,9 @@ class AsyncClient(AtomicCalls):
         timeout: Timeout | None = None,
     ) -> list[bytes | None]:
         """Return the values of keys, in their order. Raises BatchError where some failed."""
-        terms = self._terms_of(keyspace, level, r=r, max_age=max_age)
-        batch = bulk.Batch(Kind.GET, arguments.keys(keys), terms)
-        return await batch.run(self._core, *self._times(timeout))
+        options = self._options(keyspace, level, r=r, max_age=max_age)
+        batch = bulk.BulkRequest(OperationKind.GET, arguments.keys(keys), options)
+        return await batch.run(self._dispatcher, *self._timeouts_ms(timeout))
 
     async def put_many(
         self,
@@ -473,7 +490,7 @@ class AsyncClient(AtomicCalls):
         w: int | None = None,
         keyspace: str | None = None,
         timeout: Timeout | None = None,
-    ) -> list[Written]:
+    ) -> list[WriteResult]:
         """Write pairs of key and value and return their stamps, in order.
 
         Not atomic: each key is a write of its own. Of a key that occurs twice the later value wins.
@@ -481,9 +498,9 @@ class AsyncClient(AtomicCalls):
         """
         expiry = arguments.expiry(ttl, expires_at, keep_ttl=keep_ttl)
         keys, values = arguments.pairs(items)
-        terms = self._terms_of(keyspace, level, w=w)
-        batch = bulk.Batch(Kind.PUT, keys, terms, values, expiry, keep_ttl)
-        return await batch.run(self._core, *self._times(timeout))
+        options = self._options(keyspace, level, w=w)
+        batch = bulk.BulkRequest(OperationKind.PUT, keys, options, values, expiry, keep_ttl)
+        return await batch.run(self._dispatcher, *self._timeouts_ms(timeout))
 
     async def delete_many(
         self,
@@ -493,11 +510,11 @@ class AsyncClient(AtomicCalls):
         w: int | None = None,
         keyspace: str | None = None,
         timeout: Timeout | None = None,
-    ) -> list[Written]:
+    ) -> list[WriteResult]:
         """Delete keys and return the stamps, in order. Raises BatchError where some failed."""
-        terms = self._terms_of(keyspace, level, w=w)
-        batch = bulk.Batch(Kind.DELETE, arguments.keys(keys), terms)
-        return await batch.run(self._core, *self._times(timeout))
+        options = self._options(keyspace, level, w=w)
+        batch = bulk.BulkRequest(OperationKind.DELETE, arguments.keys(keys), options)
+        return await batch.run(self._dispatcher, *self._timeouts_ms(timeout))
 
     def pipeline(
         self,
@@ -517,8 +534,8 @@ class AsyncClient(AtomicCalls):
 
         No transaction: others may see part of it, and part of it may fail.
         """
-        terms = self._terms_of(keyspace, level, r=r, w=w)
-        return AsyncPipeline(self._core, terms, *self._times(timeout))
+        options = self._options(keyspace, level, r=r, w=w)
+        return AsyncPipeline(self._dispatcher, options, *self._timeouts_ms(timeout))
 
     # --- ranges ------------------------------------------------------------------------------
 
@@ -570,17 +587,19 @@ class AsyncClient(AtomicCalls):
         page_keys: int | None,
     ) -> bulk.Pages:
         """Return a listing page by page, for those who make an iterator of it."""
-        request = bulk.request_of(prefix, start, end, keys_only, page_keys)
-        request.keyspace = self._terms_of(keyspace, None).keyspace
-        return bulk.Pages(self._core, request, *self._times(timeout))
+        request = bulk.build_list_request(prefix, start, end, keys_only, page_keys)
+        request.keyspace = self._options(keyspace, None).keyspace
+        return bulk.Pages(self._dispatcher, request, *self._timeouts_ms(timeout))
 
     # --- the cluster -------------------------------------------------------------------------
 
     async def ring(self, *, timeout: Timeout | None = None) -> Ring:
         """Return the layout as one of the nodes sees it now."""
-        timeout_ms, attempt_ms = self._times(timeout)
-        self._core.attach()
-        session = self._core.session
-        state = await session.ask(session.channels.ring, mono_ms() + timeout_ms, attempt_ms)
-        session.learn(state)
-        return codec.ring_of(state, session.router.endpoints_by_node())
+        timeout_ms, attempt_ms = self._timeouts_ms(timeout)
+        self._dispatcher.attach()
+        cluster = self._dispatcher.cluster
+        state = await cluster.read_from_any_node(
+            cluster.channels.ring, mono_ms() + timeout_ms, attempt_ms
+        )
+        cluster.update_layout(state)
+        return codec.decode_ring(state, cluster.router.endpoints_by_node())

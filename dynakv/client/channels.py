@@ -1,19 +1,10 @@
-"""Clients and `os.fork`: a client serves only the process in which it was made.
+"""gRPC channels to the nodes, one per endpoint.
 
-Its threads and connections are not there in a child. Nor may a client that was not used yet go on
-in both: it drew its writer and its request ids before, so stamps would not be unique, and a write
-of one process could be taken for the repetition of one of the other.
+Every call returns either the response or an `AttemptFailure` that classifies the failure. A request
+is sent only over an established connection, so a node that is down never causes an unknown outcome.
 
-A fork while a channel is open leaves gRPC for asyncio useless in the child: all channels of a
-process share a queue, whose thread is not there, and a socket, from which the child would take what
-is meant for the parent. Calls hang there or the process crashes; GRPC_ENABLE_FORK_SUPPORT mends
-only the other half of gRPC. So no client works in such a child, new ones included.
-
-One gRPC channel per node, and calls on it that end in a reply or in what is known of a failure.
-
-A call is sent only over a connection that stands: so a node that is gone costs no unknown outcome.
-Connections come back by themselves, perhaps to a node of another cluster that has the address now:
-so every call says which cluster it is for.
+gRPC reconnects automatically, and by then the address may belong to a node of another cluster.
+Every request therefore carries the cluster ID, and nodes reject requests for other clusters.
 """
 
 import asyncio
@@ -31,20 +22,22 @@ from google.protobuf.message import Message
 
 from dynakv import limits
 from dynakv.client import codec, settings
-from dynakv.client.retry import Cause, Trouble
+from dynakv.client.retry import AttemptFailure, FailureCause
 from dynakv.errors import UsageError
 from dynakv.v1 import keyspaces_pb2, ring_pb2
 from dynakv.v1 import kvstore_pb2 as pb
 
-_open: Final[WeakSet[object]] = WeakSet()  # the channels of this process
-_inherited: Final[list[object]] = []  # kept for good: without its thread gRPC cannot end one
+_open_channels: Final[WeakSet[object]] = WeakSet()  # The gRPC channels that exist in this process.
+# Channels inherited through a fork. They are never freed, because gRPC cannot destroy a channel
+# without its background thread.
+_inherited_channels: Final[list[object]] = []
 _SHUTDOWN_WAIT_S: Final = 2.0
 _shutdown_deadline_s: Final = [0.0]  # A fork waits for gRPC's shutdown until this monotonic time.
 
 
-def opened(channel: object) -> None:
-    """Remember a gRPC channel for as long as it exists."""
-    _open.add(channel)
+def register_channel(channel: object) -> None:
+    """Track a gRPC channel until it is garbage collected, so that a fork can detect it."""
+    _open_channels.add(channel)
     finalize(channel, _start_shutdown_period).atexit = False
 
 
@@ -59,7 +52,9 @@ def _wait_for_grpc_shutdown() -> None:
     thread pool without threads, and cannot connect to anything. The wait is bounded because the
     application may use gRPC for something else, in which case the threads never stop.
     """
-    while not _open and time.monotonic() < _shutdown_deadline_s[0] and _grpc_threads_exist():
+    while (
+        not _open_channels and time.monotonic() < _shutdown_deadline_s[0] and _grpc_threads_exist()
+    ):
         time.sleep(0.002)
 
 
@@ -72,32 +67,35 @@ def _grpc_threads_exist() -> bool:
     return False
 
 
-def is_other(process: int) -> bool:
-    """Say whether this is another process than that of this number."""
-    return os.getpid() != process
+def is_other_process(owner_pid: int) -> bool:
+    """Return True if the current process is not the one with the given process ID."""
+    return os.getpid() != owner_pid
 
 
-def check(process: int) -> None:
-    """Raise UsageError unless the client was made in this process, and gRPC works here."""
-    if is_other(process):
+def check_process(owner_pid: int) -> None:
+    """Raise UsageError unless a client that was created in `owner_pid` can work in this process."""
+    if is_other_process(owner_pid):
         raise UsageError(
-            f"this client was made in process {process}, and this is process {os.getpid()}: "
+            f"this client was made in process {owner_pid}, and this is process {os.getpid()}: "
             "make a client after the fork; nothing was sent"
         )
-    if _inherited:
+    if _inherited_channels:
         raise UsageError(
             f"process {os.getpid()} was forked while a client was open, and gRPC does not work in "
             "it: close all clients before the fork, or spawn the process; nothing was sent"
         )
 
 
-os.register_at_fork(before=_wait_for_grpc_shutdown, after_in_child=lambda: _inherited.extend(_open))
+os.register_at_fork(
+    before=_wait_for_grpc_shutdown,
+    after_in_child=lambda: _inherited_channels.extend(_open_channels),
+)
 
 
 Call = Callable[..., Awaitable[Any]]
 
 _STATE = grpc.ChannelConnectivity
-_Closed = grpc.aio.UsageError  # what a call on a closed channel raises
+_ChannelClosedError = grpc.aio.UsageError  # Raised by a call on a closed channel.
 # The service, request type and response type of each method that the client calls.
 _METHODS: Final[dict[str, tuple[str, type[Message], type[Message]]]] = {
     "Pipeline": ("KVStore", pb.PipelineRequest, pb.PipelineResponse),
@@ -128,26 +126,26 @@ _METHODS: Final[dict[str, tuple[str, type[Message], type[Message]]]] = {
 _OPTIONS: Final = [
     ("grpc.max_receive_message_length", limits.transport.MESSAGE_BYTES_MAX),
     ("grpc.max_send_message_length", limits.transport.MESSAGE_BYTES_MAX),
-    # A proxy of the environment is for the web, not for the nodes beside us.
+    # Ignore http_proxy and similar variables, which are meant for web traffic.
     ("grpc.enable_http_proxy", 0),
-    # A node that restarts is looked for often: that costs one refused connection.
+    # Reconnect quickly after a node restarts. A failed try costs only a refused connection.
     ("grpc.initial_reconnect_backoff_ms", limits.transport.RECONNECT_MS),
     ("grpc.min_reconnect_backoff_ms", limits.transport.CONNECT_TIMEOUT_MS),
     ("grpc.max_reconnect_backoff_ms", limits.transport.RECONNECT_MS_MAX),
-    # A connection through a cut cable is given up while calls wait for it.
+    # Use keepalive pings to detect a dead connection while calls are waiting on it.
     ("grpc.keepalive_time_ms", 5 * limits.transport.KEEPALIVE_MS),
     ("grpc.keepalive_timeout_ms", limits.transport.KEEPALIVE_TIMEOUT_MS),
-    # Clients of one process are independent of each other.
+    # Do not share connections between the clients of one process.
     ("grpc.use_local_subchannel_pool", 1),
 ]
 
 
-class _Node:
-    """The channel to one endpoint and its calls by name."""
+class _NodeChannel:
+    """The gRPC channel to one endpoint, and its RPC methods by name."""
 
     def __init__(self, endpoint: str) -> None:
         self.channel = grpc.aio.insecure_channel(endpoint, options=_OPTIONS)
-        opened(self.channel)
+        register_channel(self.channel)
         self.calls: dict[str, Call] = {
             name: cast(
                 "Call",
@@ -162,123 +160,139 @@ class _Node:
 
 
 class Channels:
-    """Channels by endpoint, opened on first use; for one event loop."""
+    """A pool of gRPC channels, one per endpoint, opened on first use in one event loop."""
 
     def __init__(
         self,
-        nodes_attempt_ms: int = limits.defaults.REQUEST_TIMEOUT_MS,
+        node_timeout_ms: int = limits.defaults.REQUEST_TIMEOUT_MS,
         grace_ms: int = settings.GRACE_MS,
     ) -> None:
-        """Open nothing yet.
+        """Create an empty pool.
 
-        `nodes_attempt_ms` is after how long nodes answer by themselves, `grace_ms` how much later
-        than it should a node may answer.
+        Args:
+            node_timeout_ms: The timeout that nodes apply to a request without a gRPC deadline.
+            grace_ms: Extra time to wait for a response after an attempt's timeout.
         """
-        self._nodes_attempt_ms = nodes_attempt_ms
+        self._node_timeout_ms = node_timeout_ms
         self._grace_ms = grace_ms
-        self._nodes: dict[str, _Node] = {}
-        self.cluster_id = 0  # whom all requests are for; 0: not known yet
+        self._nodes: dict[str, _NodeChannel] = {}
+        self.cluster_id = 0  # Sent with every request. 0 until the first handshake.
         self.is_closed = False
 
     async def close(self) -> None:
-        """Close all channels; calls under way and later ones end in trouble."""
+        """Close all channels. Calls in flight and later calls return an `AttemptFailure`."""
         self.is_closed = True
         nodes, self._nodes = list(self._nodes.values()), {}
         for node in nodes:
             await node.channel.close()
 
-    async def forget(self, endpoint: str) -> None:
-        """Close the channel to an endpoint, once the calls under way have had their time."""
+    async def close_endpoint(self, endpoint: str) -> None:
+        """Close the channel to an endpoint after the calls in flight on it have finished."""
         node = self._nodes.pop(endpoint, None)
         if node is not None:
             try:
                 await node.channel.close(limits.api.DEADLINE_MS_MAX / 1000)
-            finally:  # where the client is closed meanwhile
+            finally:  # Close at once if the client was closed during the wait.
                 await node.channel.close()
 
     async def pipeline(
         self, endpoint: str, request: pb.PipelineRequest, attempt_ms: int
-    ) -> pb.PipelineResponse | Trouble:
-        """Run a pipeline."""
-        reply: pb.PipelineResponse | Trouble = await self._reply(
+    ) -> pb.PipelineResponse | AttemptFailure:
+        """Send a Pipeline request, which carries all single-key reads and writes."""
+        response: pb.PipelineResponse | AttemptFailure = await self._invoke(
             endpoint, "Pipeline", request, attempt_ms
         )
-        return reply
+        return response
 
     async def list(
         self, endpoint: str, request: pb.ListRequest, attempt_ms: int
-    ) -> pb.ListResponse | Trouble:
-        """Return a page of a listing."""
-        reply: pb.ListResponse | Trouble = await self._reply(endpoint, "List", request, attempt_ms)
-        return reply
+    ) -> pb.ListResponse | AttemptFailure:
+        """Fetch one page of a listing."""
+        response: pb.ListResponse | AttemptFailure = await self._invoke(
+            endpoint, "List", request, attempt_ms
+        )
+        return response
 
-    async def handshake(self, endpoint: str, attempt_ms: int) -> pb.HandshakeResponse | Trouble:
-        """Ask who answers at an endpoint and what time it is there."""
-        reply: pb.HandshakeResponse | Trouble = await self._reply(
+    async def handshake(
+        self, endpoint: str, attempt_ms: int
+    ) -> pb.HandshakeResponse | AttemptFailure:
+        """Fetch the node's ID, cluster ID, layout epoch and clock."""
+        response: pb.HandshakeResponse | AttemptFailure = await self._invoke(
             endpoint, "Handshake", pb.HandshakeRequest(), attempt_ms
         )
-        return reply
+        return response
 
-    async def ring(self, endpoint: str, attempt_ms: int) -> ring_pb2.GetRingStateResponse | Trouble:
-        """Return the layout."""
+    async def ring(
+        self, endpoint: str, attempt_ms: int
+    ) -> ring_pb2.GetRingStateResponse | AttemptFailure:
+        """Fetch the cluster layout as the node at `endpoint` sees it."""
         request = ring_pb2.GetRingStateRequest()
-        reply: ring_pb2.GetRingStateResponse | Trouble = await self._reply(
+        response: ring_pb2.GetRingStateResponse | AttemptFailure = await self._invoke(
             endpoint, "GetRingState", request, attempt_ms
         )
-        return reply
+        return response
 
     async def call(self, endpoint: str, name: str, request: Message, attempt_ms: int) -> Any:
-        """Return the reply of a method that is called seldom, or the trouble."""
-        if attempt_ms == self._nodes_attempt_ms:
-            attempt_ms -= 1  # what a node does without a deadline differs from method to method
-        return await self._reply(endpoint, name, request, attempt_ms)
+        """Call an administrative RPC by name, and return its response or an `AttemptFailure`."""
+        if attempt_ms == self._node_timeout_ms:
+            # Force an explicit gRPC deadline, because the nodes' default timeout differs between
+            # these methods.
+            attempt_ms -= 1
+        return await self._invoke(endpoint, name, request, attempt_ms)
 
-    async def _reply(self, endpoint: str, name: str, request: Any, attempt_ms: int) -> Any:
-        """Return the reply or the trouble; raises CancelledError where the caller is cancelled."""
-        if name != "Handshake":  # that asks who is there
+    async def _invoke(self, endpoint: str, name: str, request: Any, attempt_ms: int) -> Any:
+        """Send a request and return its response or an `AttemptFailure`.
+
+        Raises:
+            CancelledError: The calling task was cancelled.
+        """
+        if name != "Handshake":  # A handshake is how the client learns the cluster ID.
             request.cluster_id = self.cluster_id
         if self.is_closed:
-            return Trouble(Cause.UNREACHED, "the client is closed")
+            return AttemptFailure(FailureCause.UNREACHABLE, "the client is closed")
         node = self._nodes.get(endpoint)
         if node is None:
-            node = self._nodes[endpoint] = _Node(endpoint)
-        # Under its own default the node answers just in time, with a word about each key; a
-        # deadline that travels with the call ends here, and the answer is thrown away.
-        timeout_s = None if attempt_ms == self._nodes_attempt_ms else attempt_ms / 1000
-        silence_ms = attempt_ms + self._grace_ms
+            node = self._nodes[endpoint] = _NodeChannel(endpoint)
+        # Send no gRPC deadline if the timeout equals the nodes' default. The node then responds at
+        # its own timeout with a status for each key. A gRPC deadline would expire in the client
+        # first, and that response would be discarded.
+        timeout_s = None if attempt_ms == self._node_timeout_ms else attempt_ms / 1000
+        wait_ms = attempt_ms + self._grace_ms
         is_sent = False
         try:
-            async with asyncio.timeout(silence_ms / 1000):
-                if not await _connected(node.channel):
-                    return Trouble(Cause.UNREACHED, f"{endpoint}: cannot be connected to")
+            async with asyncio.timeout(wait_ms / 1000):
+                if not await connect(node.channel):
+                    return AttemptFailure(
+                        FailureCause.UNREACHABLE, f"{endpoint}: cannot be connected to"
+                    )
                 is_sent = True
                 return await node.calls[name](request, timeout=timeout_s)
         except grpc.aio.AioRpcError as error:
-            return codec.trouble_of(error, endpoint)
+            return codec.classify_status(error, endpoint)
         except TimeoutError:
-            cause = Cause.LOST if is_sent else Cause.UNREACHED
-            return Trouble(cause, f"{endpoint}: no answer within {silence_ms} ms")
-        except (asyncio.CancelledError, _Closed) as error:
-            # A channel that is closed cancels its calls; their callers go on.
-            is_sent = is_sent and not isinstance(error, _Closed)
-            trouble = self._trouble_of_closing(endpoint, is_sent=is_sent)
-            if trouble is None:
+            cause = FailureCause.LOST if is_sent else FailureCause.UNREACHABLE
+            return AttemptFailure(cause, f"{endpoint}: no answer within {wait_ms} ms")
+        except (asyncio.CancelledError, _ChannelClosedError) as error:
+            # Closing a channel cancels its calls, but the calling tasks must continue.
+            is_sent = is_sent and not isinstance(error, _ChannelClosedError)
+            failure = self._closed_channel_failure(endpoint, is_sent=is_sent)
+            if failure is None:
                 raise
-            return trouble
+            return failure
 
-    def _trouble_of_closing(self, endpoint: str, *, is_sent: bool) -> Trouble | None:
-        """Return what closing a channel made of a call; None where its caller was cancelled."""
+    def _closed_channel_failure(self, endpoint: str, *, is_sent: bool) -> AttemptFailure | None:
+        """Return the failure of a call whose channel was closed, or None if its task was cancelled."""
         task = asyncio.current_task()
         if task is None or task.cancelling():
             return None
         if self.is_closed:
-            return Trouble(Cause.LOST, "the client was closed")
-        cause = Cause.LOST if is_sent else Cause.UNREACHED
-        return Trouble(cause, f"{endpoint}: no longer an address of the cluster")
+            return AttemptFailure(FailureCause.LOST, "the client was closed")
+        cause = FailureCause.LOST if is_sent else FailureCause.UNREACHABLE
+        return AttemptFailure(cause, f"{endpoint}: no longer an address of the cluster")
 
 
-async def _connected(channel: grpc.aio.Channel) -> bool:
-    """Say whether the channel connects; the first failure counts, where gRPC would go on trying."""
+async def connect(channel: grpc.aio.Channel) -> bool:
+    """Connect the channel and return True on success. Unlike gRPC, give up at the first failure."""
     if channel.get_state() is _STATE.READY:
         return True
     try:

@@ -1,11 +1,11 @@
-"""What a request to a Raft keyspace is made of, and what its answer means for the caller.
+"""Conversion between the client's operations and protobuf messages.
 
-A request there is a batch of operations. Plain writes become batches of one operation, so that
-they have request ids as well and their retries are exactly once.
+The module encodes operations as Pipeline requests, decodes the responses into the types of
+`client/results.py`, and classifies gRPC statuses and per-key errors as `AttemptFailure` values.
 
-What the status of a unary call means for its caller, as an error of `dynakv.errors`.
-
-Requests to protobuf, protobuf to results, and statuses to what is known of a failure.
+In a Raft keyspace, a write is sent as an atomic batch of operations with a request ID. A plain put,
+delete, expire or persist becomes a batch of one operation, so that its retries are also applied
+exactly once.
 """
 
 from collections.abc import Callable, Iterable, Iterator, Sequence
@@ -17,37 +17,38 @@ from typing import Any, Final, NoReturn
 import grpc
 import grpc.aio
 
-from dynakv.client.operation import Kind, Op
+from dynakv.client.operation import Operation, OperationKind
 from dynakv.client.results import (
-    Attempt,
+    CasResult,
     ConditionError,
     Entry,
     Ring,
     RingKeyspace,
     RingMember,
     Stamp,
-    Written,
+    WriteResult,
 )
-from dynakv.client.retry import Cause, Trouble
-from dynakv.client.settings import foreign
+from dynakv.client.retry import AttemptFailure, FailureCause
+from dynakv.client.settings import describe_transport_error
 from dynakv.errors import DynaKVError, RefusedError, UnknownOutcomeError, UsageError
 from dynakv.v1 import kvstore_pb2 as pb
 from dynakv.v1 import ring_pb2
 
 Result = pb.OperationResult
-Shape = Callable[[Sequence[Result]], Any]  # a result for the caller, or the error to raise
+# Converts the results of an atomic batch to the caller's result or to an error.
+BatchDecoder = Callable[[Sequence[Result]], Any]
 
-_FORGOTTEN: Final = (
+_SESSION_EXPIRED: Final = (
     "the cluster does not remember this request any more: it may have happened, and was not"
     " repeated"
 )
 
 
-def batched(op: Op) -> None:
-    """Turn a plain write into the batch that does it in a Raft keyspace."""
-    key, previous = op.key, op.terms.previous
+def to_raft_batch(op: Operation) -> None:
+    """Convert a plain write in place to the atomic batch that performs it in a Raft keyspace."""
+    key, previous = op.key, op.options.previous
     match op.kind:
-        case Kind.PUT:
+        case OperationKind.PUT:
             put = pb.PutOperation(
                 value=op.value,
                 ttl_ms=op.ttl_ms,
@@ -55,33 +56,33 @@ def batched(op: Op) -> None:
                 keep_ttl=op.keep_ttl,
             )
             op.operations = [pb.Operation(key=key, put=put)]
-            op.shape = one(partial(written, key, previous=previous))
-        case Kind.DELETE:
+            op.decode = single_decoder(partial(decode_write, key, previous=previous))
+        case OperationKind.DELETE:
             op.operations = [pb.Operation(key=key, delete=pb.DeleteOperation())]
-            op.shape = one(partial(written, key, previous=previous))
-        case Kind.EXPIRE:
+            op.decode = single_decoder(partial(decode_write, key, previous=previous))
+        case OperationKind.EXPIRE:
             expire = pb.ExpireOperation(ttl_ms=op.ttl_ms, expires_at_ms=op.expires_at_ms)
             op.operations = [pb.Operation(key=key, expire=expire)]
-            op.shape = one(applied)
-        case Kind.PERSIST:
+            op.decode = single_decoder(decode_applied)
+        case OperationKind.PERSIST:
             op.operations = [pb.Operation(key=key, expire=pb.ExpireOperation())]
-            op.shape = one(applied)
+            op.decode = single_decoder(decode_applied)
         case _:
             return
-    op.plain, op.kind = op.kind, Kind.EXECUTE
+    op.original_kind, op.kind = op.kind, OperationKind.EXECUTE
     op.keep_ttl = False
 
 
-def unbatched(op: Op) -> None:
-    """Turn what `batched` has made back into the plain write; leave all else as it is."""
-    if op.plain is not None:
-        op.kind, op.plain = op.plain, None
+def from_raft_batch(op: Operation) -> None:
+    """Undo `to_raft_batch` in place. Other operations are left unchanged."""
+    if op.original_kind is not None:
+        op.kind, op.original_kind = op.original_kind, None
         op.keep_ttl = op.operations[0].put.keep_ttl
-        op.operations, op.shape = (), None
+        op.operations, op.decode = (), None
 
 
-def condition(expected: bytes | Stamp | None) -> pb.Condition:
-    """Return the condition that a key has this value, or this stamp, or (None) no value."""
+def encode_condition(expected: bytes | Stamp | None) -> pb.Condition:
+    """Encode the condition that a key has the expected value or stamp, or (for None) is absent."""
     if expected is None:
         return pb.Condition(present=False)
     if isinstance(expected, Stamp):
@@ -89,85 +90,87 @@ def condition(expected: bytes | Stamp | None) -> pb.Condition:
     return pb.Condition(value=expected)
 
 
-# --- what came of it -------------------------------------------------------------------------
+# --- results of atomic batches ---------------------------------------------------------------
 
 
-def one(shape: Callable[[Result], Any]) -> Shape:
-    """Return the shape of a batch of one operation; what cannot be done becomes an error."""
+def single_decoder(decode: Callable[[Result], Any]) -> BatchDecoder:
+    """Return a decoder for a batch of one operation, which yields its result or an error."""
 
-    def shaped(results: Sequence[Result]) -> Any:
+    def decode_batch(results: Sequence[Result]) -> Any:
         (result,) = results
-        return _error_of(result) or shape(result)
+        return _operation_error(result) or decode(result)
 
-    return shaped
+    return decode_batch
 
 
-def all_of(keys: Sequence[bytes], shapes: Sequence[Callable[[Result], Any]]) -> Shape:
-    """Return the shape of a transaction: a result per operation, or one error."""
+def transaction_decoder(
+    keys: Sequence[bytes], decoders: Sequence[Callable[[Result], Any]]
+) -> BatchDecoder:
+    """Return a decoder for a transaction, which yields one result per operation or one error."""
 
-    def shaped(results: Sequence[Result]) -> Any:
+    def decode_batch(results: Sequence[Result]) -> Any:
         for result in results:
-            if (error := _error_of(result)) is not None:
+            if (error := _operation_error(result)) is not None:
                 return error
         unmet = {
-            i: entry(keys[i], result)
+            i: decode_entry(keys[i], result)
             for i, result in enumerate(results)
             if result.kind == Result.KIND_CONDITION_FAILED
         }
         if unmet:
             return ConditionError(unmet)
-        return [shape(result) for shape, result in zip(shapes, results, strict=True)]
+        return [decode(result) for decode, result in zip(decoders, results, strict=True)]
 
-    return shaped
+    return decode_batch
 
 
-def _error_of(result: Result) -> DynaKVError | None:
+def _operation_error(result: Result) -> DynaKVError | None:
     match result.kind:
         case Result.KIND_INVALID_OPERATION:
             return UsageError(f"{result.reason}; nothing was changed")
         case Result.KIND_APPLIED | Result.KIND_CONDITION_FAILED | Result.KIND_SKIPPED:
             return None
-        case _:  # forgotten, or a word newer than this client, which promises nothing
-            return UnknownOutcomeError(_FORGOTTEN)
+        case _:  # The Raft client session expired, or the result kind is newer than this client.
+            return UnknownOutcomeError(_SESSION_EXPIRED)
 
 
-def written(key: bytes, result: Result, *, previous: bool) -> Written:
-    """Return what became of a put or a delete."""
-    return Written(_stamp(result), entry(key, result) if previous else None)
+def decode_write(key: bytes, result: Result, *, previous: bool) -> WriteResult:
+    """Decode the result of a put or a delete."""
+    return WriteResult(_stamp(result), decode_entry(key, result) if previous else None)
 
 
-def applied(result: Result) -> bool:
-    """Return whether an expiry was changed."""
+def decode_applied(result: Result) -> bool:
+    """Decode the result of an expire or a persist: True if the key's expiry was changed."""
     return result.applied
 
 
-def number(result: Result) -> int:
-    """Return what an increment came to, or how long an append made the value."""
+def decode_number(result: Result) -> int:
+    """Decode the new number after an increment, or the new length after an append."""
     return result.number
 
 
-def attempt(key: bytes, result: Result) -> Attempt:
-    """Return what became of a write under a condition."""
+def decode_cas(key: bytes, result: Result) -> CasResult:
+    """Decode the result of a conditional write."""
     is_applied = result.kind == Result.KIND_APPLIED
-    return Attempt(is_applied, _stamp(result) if is_applied else None, entry(key, result))
+    return CasResult(is_applied, _stamp(result) if is_applied else None, decode_entry(key, result))
 
 
-def value(result: Result) -> bytes | None:
-    """Return the value that was there."""
+def decode_value(result: Result) -> bytes | None:
+    """Decode the value that the key had before the operation, or None if it was absent."""
     return result.previous.value if result.previous.found else None
 
 
-def nothing(_: Result) -> None:
-    """Return None: that the batch was done says all."""
+def decode_check(_: Result) -> None:
+    """Return None. A successful transaction check has no result."""
 
 
-def entry(key: bytes, result: Result) -> Entry:
-    """Return what was there before, or is in the way."""
-    seen = result.previous
-    if not seen.found:
+def decode_entry(key: bytes, result: Result) -> Entry:
+    """Decode the entry that the key had before the operation."""
+    previous_value = result.previous
+    if not previous_value.found:
         return Entry(key, None, None)
-    stamp = Stamp(seen.stamp.time, seen.stamp.writer)
-    return Entry(key, seen.value, stamp, seen.expires_at_ms)
+    stamp = Stamp(previous_value.stamp.time, previous_value.stamp.writer)
+    return Entry(key, previous_value.value, stamp, previous_value.expires_at_ms)
 
 
 def _stamp(result: Result) -> Stamp:
@@ -177,33 +180,41 @@ def _stamp(result: Result) -> Stamp:
 _Code: Final = grpc.StatusCode
 
 
-def raise_for(error: grpc.aio.AioRpcError, endpoint: str, *, writes: bool) -> NoReturn:
-    """Raise what the status means for the caller; nothing is assumed where it does not say."""
+def raise_for_status(error: grpc.aio.AioRpcError, endpoint: str, *, writes: bool) -> NoReturn:
+    """Raise the DynaKVError that corresponds to the gRPC status of a unary call.
+
+    If the status has no retry advice from a node and its code does not prove that the request was
+    rejected, a write (`writes=True`) is assumed to have an unknown outcome.
+    """
     code, text = error.code(), error.details() or error.code().name
-    retry = retry_of(error)
+    retry = retry_advice(error)
     if retry == "never":
         raise UsageError(text) from None
     if retry == "safe":
         raise RefusedError(f"{endpoint}: {text}") from None
     if retry == "same-stamp":
         raise UnknownOutcomeError(text) from None
-    text = foreign(endpoint, code.name, text)
+    text = describe_transport_error(endpoint, code.name, text)
     if code in (_Code.INVALID_ARGUMENT, _Code.FAILED_PRECONDITION, _Code.UNIMPLEMENTED):
         raise UsageError(text) from None
     if code is _Code.RESOURCE_EXHAUSTED:
         raise RefusedError(text) from None
-    raise uncertain(text, writes=writes) from None
+    raise no_response_error(text, writes=writes) from None
 
 
-def uncertain(text: str, *, writes: bool) -> RefusedError | UnknownOutcomeError:
-    """Return the error of a call that was sent and not answered."""
+def no_response_error(text: str, *, writes: bool) -> RefusedError | UnknownOutcomeError:
+    """Return the error for a request that was sent but got no response."""
     if writes:
         return UnknownOutcomeError(f"{text}; the write may have happened")
     return RefusedError(text)
 
 
-def retry_of(error: grpc.aio.AioRpcError) -> str | None:
-    """Return `retry` of the status's ErrorInfo; None where DynaKV did not speak."""
+def retry_advice(error: grpc.aio.AioRpcError) -> str | None:
+    """Return the node's retry advice from a gRPC status: "never", "safe" or "same-stamp".
+
+    The advice is the `retry` field of the status's ErrorInfo. Return None if the status did not
+    come from a DynaKV node, for example after a transport error.
+    """
     from google.protobuf.message import DecodeError
     from google.rpc import error_details_pb2, status_pb2
 
@@ -221,180 +232,185 @@ def retry_of(error: grpc.aio.AioRpcError) -> str | None:
     return None
 
 
-_MISFIT: Final = "the answer does not fit the question; is this a node of DynaKV?"
-_STAMP: Final = "stamp "  # how the node's complaints about stamps begin; a test compares
-_BATCH: Final = "conditions, appends"  # and that about a batch outside of Raft mode; a test as well
+_RESPONSE_MISMATCH: Final = "the answer does not fit the question; is this a node of DynaKV?"
+# Prefixes of the node's errors for an unacceptable stamp, and for an atomic batch in a leaderless
+# keyspace. tests/client/test_retry.py checks that they match the node's messages.
+_STAMP_ERROR_PREFIX: Final = "stamp "
+_MODE_ERROR_PREFIX: Final = "conditions, appends"
 _USAGE_CODES: Final = (_Code.INVALID_ARGUMENT, _Code.FAILED_PRECONDITION, _Code.UNIMPLEMENTED)
-_TOO_LARGE: Final = "larger than max"  # gRPC's own words; the code alone also means "busy"
+# Part of gRPC's error for an oversized message. The status code alone can also mean overload.
+_TOO_LARGE: Final = "larger than max"
 
-# --- requests out ----------------------------------------------------------------------------
+# --- encoding requests -----------------------------------------------------------------------
 
 
-def steps_of(ops: Iterable[Op]) -> list[list[Op]]:
-    """Return the requests of a message as runs that each make one step, in the given order."""
+def group_into_steps(ops: Iterable[Operation]) -> list[list[Operation]]:
+    """Group consecutive operations of the same kind into pipeline steps, keeping their order."""
     return [list(run) for _, run in groupby(ops, attrgetter("kind", "keep_ttl"))]
 
 
-def ordered_for_steps(ops: list[Op]) -> list[Op]:
-    """Return requests that came at the same time in an order of few steps."""
+def sort_by_kind(ops: list[Operation]) -> list[Operation]:
+    """Sort concurrent operations by kind, so that they need as few pipeline steps as possible."""
     first = ops[0]
     if all(op.kind is first.kind and op.keep_ttl == first.keep_ttl for op in ops):
         return ops
     return sorted(ops, key=attrgetter("kind", "keep_ttl"))
 
 
-def request_of(steps: Sequence[Sequence[Op]], writer: int) -> pb.PipelineRequest:
-    """Return the message of these steps; all requests have the same terms."""
-    terms = steps[0][0].terms
+def encode_pipeline(steps: Sequence[Sequence[Operation]], writer: int) -> pb.PipelineRequest:
+    """Encode steps as a Pipeline request. All operations must have the same request options."""
+    options = steps[0][0].options
     return pb.PipelineRequest(
-        keyspace=terms.keyspace,
-        level=terms.level,  # type: ignore[arg-type]
-        r=terms.r,
-        w=terms.w,
-        max_age_ms=None if terms.max_age_ms < 0 else terms.max_age_ms,
-        steps=[_step_of(step, writer, previous=terms.previous) for step in steps],
+        keyspace=options.keyspace,
+        level=options.level,  # type: ignore[arg-type]
+        r=options.r,
+        w=options.w,
+        max_age_ms=None if options.max_age_ms < 0 else options.max_age_ms,
+        steps=[_encode_step(step, writer, previous=options.previous) for step in steps],
     )
 
 
-def _step_of(ops: Sequence[Op], writer: int, *, previous: bool) -> pb.Step:
+def _encode_step(ops: Sequence[Operation], writer: int, *, previous: bool) -> pb.Step:
     keys = [op.key for op in ops]
     match ops[0].kind:
-        case Kind.GET:
+        case OperationKind.GET:
             return pb.Step(get=pb.GetStep(keys=keys))
-        case Kind.PUT:
+        case OperationKind.PUT:
             return pb.Step(
                 put=pb.PutStep(
                     keys=keys,
                     values=[op.value for op in ops],
-                    ttls_ms=_column([op.ttl_ms for op in ops]),
-                    expires_at_ms=_column([op.expires_at_ms for op in ops]),
+                    ttls_ms=_omit_if_all_zero([op.ttl_ms for op in ops]),
+                    expires_at_ms=_omit_if_all_zero([op.expires_at_ms for op in ops]),
                     keep_ttl=ops[0].keep_ttl,
                     previous=previous,
                     times=[op.time for op in ops],
                     writers=(writer,),
                 )
             )
-        case Kind.DELETE:
+        case OperationKind.DELETE:
             times = [op.time for op in ops]
             return pb.Step(
                 delete=pb.DeleteStep(keys=keys, previous=previous, times=times, writers=(writer,))
             )
-        case Kind.EXPIRE:
+        case OperationKind.EXPIRE:
             return pb.Step(
                 expire=pb.ExpireStep(
                     keys=keys,
-                    ttls_ms=_column([op.ttl_ms for op in ops]),
-                    expires_at_ms=_column([op.expires_at_ms for op in ops]),
+                    ttls_ms=_omit_if_all_zero([op.ttl_ms for op in ops]),
+                    expires_at_ms=_omit_if_all_zero([op.expires_at_ms for op in ops]),
                 )
             )
-        case Kind.PERSIST:
+        case OperationKind.PERSIST:
             return pb.Step(persist=pb.PersistStep(keys=keys))
-        case Kind.EXECUTE:
-            batches = [_batch_of(op) for op in ops]
+        case OperationKind.EXECUTE:
+            batches = [_encode_batch(op) for op in ops]
             return pb.Step(execute=pb.ExecuteStep(batches=batches, previous=previous))
 
 
-def _batch_of(op: Op) -> pb.Batch:
+def _encode_batch(op: Operation) -> pb.Batch:
     window = op.window
     assert window is not None
     assert op.sequence
     request_id = pb.RequestId(
         client=window.client,
         sequence=op.sequence,
-        settled_below=window.floor,
+        settled_below=window.oldest_pending,
         issued_ms=op.issued_ms,
-        first_attempt=not op.is_maybe_done,
+        first_attempt=not op.may_be_applied,
     )
     return pb.Batch(operations=op.operations, request_id=request_id)
 
 
-def _column(numbers: list[int]) -> list[int]:
+def _omit_if_all_zero(numbers: list[int]) -> list[int]:
     return numbers if any(numbers) else []
 
 
-# --- results in ------------------------------------------------------------------------------
+# --- decoding responses ----------------------------------------------------------------------
 
 
-def answers_of(
-    endpoint: str, steps: Sequence[Sequence[Op]], reply: pb.PipelineResponse
-) -> tuple[list[Op], list[Any]]:
-    """Return the requests of a message and, parallel to them, a result or a Trouble for each."""
+def decode_pipeline(
+    endpoint: str, steps: Sequence[Sequence[Operation]], response: pb.PipelineResponse
+) -> tuple[list[Operation], list[Any]]:
+    """Return the operations of a request, and a parallel list of results or `AttemptFailure`s."""
     ops = [op for step in steps for op in step]
-    misfit = Trouble(Cause.LOST, f"{endpoint}: {_MISFIT}")
-    if len(reply.results) != len(steps):
-        return ops, [misfit] * len(ops)
-    answers: list[Any] = []
-    for step, result in zip(steps, reply.results, strict=True):
-        found = results_of(step, result)
-        if found is None:
-            found = [misfit] * len(step)
-        for entry, trouble in troubles_of(result, endpoint).items():
-            if entry < len(found):
-                found[entry] = trouble
-        answers += found
-    return ops, answers
+    mismatch = AttemptFailure(FailureCause.LOST, f"{endpoint}: {_RESPONSE_MISMATCH}")
+    if len(response.results) != len(steps):
+        return ops, [mismatch] * len(ops)
+    outcomes: list[Any] = []
+    for step, result in zip(steps, response.results, strict=True):
+        step_outcomes = _decode_step(step, result)
+        if step_outcomes is None:
+            step_outcomes = [mismatch] * len(step)
+        for entry, failure in decode_step_failures(result, endpoint).items():
+            if entry < len(step_outcomes):
+                step_outcomes[entry] = failure
+        outcomes += step_outcomes
+    return ops, outcomes
 
 
-def troubles_of(result: pb.StepResult, node: str) -> dict[int, Trouble]:
-    """Return what failed of a step, by position."""
-    found: dict[int, Trouble] = {}
+def decode_step_failures(result: pb.StepResult, node: str) -> dict[int, AttemptFailure]:
+    """Return the failures in the result of a step, by index of the operation."""
+    failures: dict[int, AttemptFailure] = {}
     for error in result.errors:
-        trouble = Trouble(_entry_cause(error), f"{node}: {error.message}")
+        failure = AttemptFailure(_entry_cause(error), f"{node}: {error.message}")
         for entry in error.entries:
-            found[entry] = trouble
-    return found
+            failures[entry] = failure
+    return failures
 
 
-def results_of(ops: Sequence[Op], result: pb.StepResult) -> list[Any] | None:
-    """Return a result for each request of a step; those of failed ones mean nothing.
+def _decode_step(ops: Sequence[Operation], result: pb.StepResult) -> list[Any] | None:
+    """Return one result per operation of a step. The results of failed operations are undefined.
 
-    None where the answer does not fit the question, which no node of DynaKV sends.
+    Return None if the response does not match the request, which a DynaKV node never causes.
     """
     count = len(ops)
     match ops[0].kind:
-        case Kind.GET:
-            return _found_of(ops, result.get)
-        case Kind.PUT | Kind.DELETE:
-            return _written_of(ops, result.put)
-        case Kind.EXECUTE:
-            return _shaped(ops, result.execute.batches)
-        case Kind.EXPIRE | Kind.PERSIST:
+        case OperationKind.GET:
+            return _decode_values(ops, result.get)
+        case OperationKind.PUT | OperationKind.DELETE:
+            return _decode_writes(ops, result.put)
+        case OperationKind.EXECUTE:
+            return _decode_batches(ops, result.execute.batches)
+        case OperationKind.EXPIRE | OperationKind.PERSIST:
             applied = result.expire.applied
             return applied[:] if len(applied) == count else None
 
 
-def _shaped(ops: Sequence[Op], batches: Sequence[pb.BatchResult]) -> list[Any] | None:
+def _decode_batches(
+    ops: Sequence[Operation], batches: Sequence[pb.BatchResult]
+) -> list[Any] | None:
     if len(batches) != len(ops):
         return None
-    found: list[Any] = []
+    decoded: list[Any] = []
     for op, batch in zip(ops, batches, strict=True):
         results = batch.results
-        assert op.shape is not None
-        if not results:  # an entry that failed: its trouble stands elsewhere
-            found.append(None)
+        assert op.decode is not None
+        if not results:  # The operation failed. Its error is in the step's `errors`.
+            decoded.append(None)
         elif len(results) == len(op.operations):
-            found.append(op.shape(results))
+            decoded.append(op.decode(results))
         else:
             return None
-    return found
+    return decoded
 
 
-def leaders_of(result: pb.StepResult) -> Iterator[tuple[int, str]]:
-    """Yield which node leads the shard groups of entries of a step, as far as it was said."""
-    for told in result.leaders:
-        for entry in told.entries:
-            yield entry, told.leader
+def leader_hints(result: pb.StepResult) -> Iterator[tuple[int, str]]:
+    """Yield `(operation index, leader node ID)` for each leader hint in the result of a step."""
+    for hint in result.leaders:
+        for entry in hint.entries:
+            yield entry, hint.leader
     for error in result.errors:
         if error.leader:
             for entry in error.entries:
                 yield entry, error.leader
 
 
-def _found_of(ops: Sequence[Op], columns: pb.GetResults) -> list[Any] | None:
+def _decode_values(ops: Sequence[Operation], columns: pb.GetResults) -> list[Any] | None:
     if not len(ops) == len(columns.found) == len(columns.values):
         return None
     if any(op.wants_entry for op in ops):
-        return _entries_of(ops, columns)
+        return _decode_entries(ops, columns)
     if all(columns.found):
         return columns.values[:]
     return [
@@ -402,7 +418,7 @@ def _found_of(ops: Sequence[Op], columns: pb.GetResults) -> list[Any] | None:
     ]
 
 
-def _entries_of(ops: Sequence[Op], columns: pb.GetResults) -> list[Any] | None:
+def _decode_entries(ops: Sequence[Operation], columns: pb.GetResults) -> list[Any] | None:
     expiries = columns.expires_at_ms[:] or [0] * len(ops)
     if not len(ops) == len(columns.times) == len(columns.writers) == len(expiries):
         return None
@@ -417,39 +433,41 @@ def _entries_of(ops: Sequence[Op], columns: pb.GetResults) -> list[Any] | None:
     ]
 
 
-def _written_of(ops: Sequence[Op], columns: pb.PutResults) -> list[Written] | None:
+def _decode_writes(ops: Sequence[Operation], columns: pb.PutResults) -> list[WriteResult] | None:
     if not len(ops) == len(columns.times) == len(columns.writers):
         return None
     stamps = map(Stamp, columns.times, columns.writers)
-    if not ops[0].terms.previous:
-        return list(map(Written, stamps))
+    if not ops[0].options.previous:
+        return list(map(WriteResult, stamps))
     if len(columns.previous) != len(ops):
         return None
     return [
-        Written(stamp, observed_of(op.key, seen))
-        for op, stamp, seen in zip(ops, stamps, columns.previous, strict=True)
+        WriteResult(stamp, _decode_previous(op.key, previous_value))
+        for op, stamp, previous_value in zip(ops, stamps, columns.previous, strict=True)
     ]
 
 
-def observed_of(key: bytes, seen: pb.PreviousValue) -> Entry:
-    """Return what was seen before a write."""
-    if not seen.found:
+def _decode_previous(key: bytes, previous_value: pb.PreviousValue) -> Entry:
+    """Decode the entry that a key had before a write."""
+    if not previous_value.found:
         return Entry(key, None, None)
-    return Entry(key, seen.value, _stamp_of(seen.stamp), seen.expires_at_ms)
+    return Entry(
+        key, previous_value.value, _decode_stamp(previous_value.stamp), previous_value.expires_at_ms
+    )
 
 
-def listed_of(entry: pb.ListedEntry, *, keys_only: bool) -> Entry:
-    """Return one entry of a listing."""
+def decode_listed(entry: pb.ListedEntry, *, keys_only: bool) -> Entry:
+    """Decode one entry of a listing."""
     value = None if keys_only else entry.value
-    return Entry(entry.key, value, _stamp_of(entry.stamp), entry.expires_at_ms)
+    return Entry(entry.key, value, _decode_stamp(entry.stamp), entry.expires_at_ms)
 
 
-def _stamp_of(stamp: pb.Stamp) -> Stamp:
+def _decode_stamp(stamp: pb.Stamp) -> Stamp:
     return Stamp(stamp.time, stamp.writer)
 
 
-def ring_of(ring: ring_pb2.GetRingStateResponse, endpoints: dict[str, str]) -> Ring:
-    """Return the layout for users; `endpoints` says where each node id is reached."""
+def decode_ring(ring: ring_pb2.GetRingStateResponse, endpoints: dict[str, str]) -> Ring:
+    """Convert a layout to the public `Ring` type. `endpoints` maps node IDs to endpoints."""
     ids = [member.node_id for member in ring.members]
     return Ring(
         answered_by=ring.answered_by,
@@ -469,12 +487,12 @@ def ring_of(ring: ring_pb2.GetRingStateResponse, endpoints: dict[str, str]) -> R
         keyspaces=tuple(
             RingKeyspace(
                 keyspace.name,
-                word(ring_pb2.Mode, keyspace.mode),
+                enum_name(ring_pb2.Mode, keyspace.mode),
                 keyspace.n,
                 keyspace.read_quorum,
                 keyspace.write_quorum,
                 keyspace.hash_tags,
-                word(ring_pb2.ConsistencyLevel, keyspace.default_level),
+                enum_name(ring_pb2.ConsistencyLevel, keyspace.default_level),
                 keyspace.default_ttl_ms,
                 tuple(tuple(ids[i] for i in group.replicas) for group in keyspace.groups),
             )
@@ -489,52 +507,59 @@ _UP: Final[dict[int, bool]] = {
 }
 
 
-def word(enum: Any, number: int) -> str:
-    """Return MODE_RAFT as raft; a number newer than this client as the number."""
+def enum_name(enum: Any, number: int) -> str:
+    """Return the lowercase name of a protobuf enum value, such as "raft" for MODE_RAFT.
+
+    A value that is newer than this client is returned as its number.
+    """
     if number not in enum.values():
         return str(number)
     return str(enum.Name(number)).partition("_")[2].lower()
 
 
-# --- statuses --------------------------------------------------------------------------------
+# --- classifying failures --------------------------------------------------------------------
 
-_ENTRY_CAUSES: Final[dict[int, Cause]] = {
-    int(pb.RETRY_NEVER): Cause.USAGE,
-    int(pb.RETRY_SAFE): Cause.REFUSED,
-    int(pb.RETRY_SAME_STAMP): Cause.SAME_STAMP,
-    int(pb.RETRY_SAME_NODE): Cause.HELD,
+_ENTRY_CAUSES: Final[dict[int, FailureCause]] = {
+    int(pb.RETRY_NEVER): FailureCause.USAGE,
+    int(pb.RETRY_SAFE): FailureCause.REFUSED,
+    int(pb.RETRY_SAME_STAMP): FailureCause.SAME_STAMP,
+    int(pb.RETRY_SAME_NODE): FailureCause.RESULT_ON_NODE,
 }
 _CAUSES: Final = {
-    "never": Cause.USAGE,
-    "safe": Cause.REFUSED,
-    "same-stamp": Cause.SAME_STAMP,
+    "never": FailureCause.USAGE,
+    "safe": FailureCause.REFUSED,
+    "same-stamp": FailureCause.SAME_STAMP,
 }
 
 
-def _entry_cause(error: pb.EntryErrors) -> Cause:
-    # A word newer than this client promises nothing.
-    cause = _ENTRY_CAUSES.get(error.retry, Cause.SAME_STAMP)
-    return _refined(cause, error.code, error.message)
+def _entry_cause(error: pb.EntryErrors) -> FailureCause:
+    # Retry advice that this client does not know is treated as an unknown outcome.
+    cause = _ENTRY_CAUSES.get(error.retry, FailureCause.SAME_STAMP)
+    return _refine_cause(cause, error.code, error.message)
 
 
-def _refined(cause: Cause, code: int, message: str) -> Cause:
-    if cause is Cause.USAGE and message.startswith((_STAMP, _BATCH)):
-        return Cause.STAMP
-    if cause is Cause.REFUSED and code == _Code.RESOURCE_EXHAUSTED.value[0]:
-        return Cause.BUSY
+def _refine_cause(cause: FailureCause, code: int, message: str) -> FailureCause:
+    if cause is FailureCause.USAGE and message.startswith(
+        (_STAMP_ERROR_PREFIX, _MODE_ERROR_PREFIX)
+    ):
+        return FailureCause.STAMP
+    if cause is FailureCause.REFUSED and code == _Code.RESOURCE_EXHAUSTED.value[0]:
+        return FailureCause.BUSY
     return cause
 
 
-def trouble_of(error: grpc.aio.AioRpcError, node: str) -> Trouble:
-    """Return what a status says about a call as a whole."""
+def classify_status(error: grpc.aio.AioRpcError, node: str) -> AttemptFailure:
+    """Classify a gRPC status, which applies to every operation of the request."""
     code, message = error.code(), error.details() or ""
-    word = retry_of(error)
-    if word is not None:
-        cause = _CAUSES.get(word, Cause.SAME_STAMP)
-        return Trouble(_refined(cause, code.value[0], message), f"{node}: {message}")
-    text = foreign(node, code.name, message)
+    advice = retry_advice(error)
+    if advice is not None:
+        cause = _CAUSES.get(advice, FailureCause.SAME_STAMP)
+        return AttemptFailure(_refine_cause(cause, code.value[0], message), f"{node}: {message}")
+    text = describe_transport_error(node, code.name, message)
     if code in _USAGE_CODES:
-        return Trouble(Cause.USAGE, text)
+        return AttemptFailure(FailureCause.USAGE, text)
     if code is _Code.RESOURCE_EXHAUSTED:
-        return Trouble(Cause.TOO_LARGE if _TOO_LARGE in message else Cause.BUSY, text)
-    return Trouble(Cause.LOST, text)
+        return AttemptFailure(
+            FailureCause.TOO_LARGE if _TOO_LARGE in message else FailureCause.BUSY, text
+        )
+    return AttemptFailure(FailureCause.LOST, text)

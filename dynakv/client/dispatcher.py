@@ -1,17 +1,19 @@
-"""Puts calls that are made at the same time into one message.
+"""The request dispatcher, which batches, sends and retries single-key operations.
 
-A lane collects the calls for one node that can share a message. Nagle's idea without its delay
-(RFC 896): what comes while nothing is under way leaves at the end of the loop's turn; what comes
-later waits until a message returns, a full one has gathered, or it has waited for LINGER_MS. So
-messages grow exactly when the node or the network is the slower side. No I/O, no clock of its own.
+Each client has one `Dispatcher`. A caller submits an `Operation` and awaits its future. The
+dispatcher assigns a stamp or a request ID, appends the operation to a `BatchQueue`, sends the batch
+as one Pipeline request, and retries failures when that is safe. There is one asyncio task per
+request, not per key. The decisions are made by code without I/O: `cluster/routing.py` chooses the
+node, `BatchQueue` the time to send, `retry.py` the retries, `cluster/clock.py` the stamp and
+`request_ids.py` the request ID.
 
-The way of a request: stamp, lane, message, reply, and again where that is safe.
+Batching follows Nagle's algorithm (RFC 896). If a queue has no request in flight, its operations
+are sent at the end of the current event loop iteration. Otherwise they wait until the response
+arrives, a full batch has accumulated, or LINGER_MS has passed. Batches therefore grow only when the
+node or the network is the bottleneck.
 
-One core per client and event loop. Callers hand in an `Op` and wait for its future; there is no
-task per key, only one per message. All decisions are in machines without I/O: where (`routing`),
-when (`coalesce`), whether again (`retry`), under which stamp (`clock`) or id (`request_ids`).
-
-Invariant: every op handed in ends in exactly one result or error, or its caller has gone away.
+Invariant: every submitted operation ends with exactly one result or error, unless its caller was
+cancelled.
 """
 
 import asyncio
@@ -23,30 +25,36 @@ from random import Random
 from typing import Any, Final, NamedTuple
 
 from dynakv.client import channels, codec, retry, settings
-from dynakv.client.operation import Kind, Op, RequestIds, Terms, no_room
-from dynakv.client.retry import Cause, Next, Trouble
-from dynakv.client.session import Session, mono_ms
-from dynakv.client.settings import Settings
+from dynakv.client.operation import (
+    Operation,
+    OperationKind,
+    RequestIds,
+    RequestOptions,
+    window_full_error,
+)
+from dynakv.client.retry import AttemptFailure, FailureCause, RetryDecision
+from dynakv.client.session import ClusterState, mono_ms
+from dynakv.client.settings import ClientSettings
 from dynakv.errors import DynaKVError, RefusedError, UsageError
 from dynakv.v1 import kvstore_pb2 as pb
 
 
-class LaneKey(NamedTuple):
-    """What calls must have in common to share a message."""
+class BatchKey(NamedTuple):
+    """The properties that operations must have in common to be sent in the same request."""
 
     endpoint: str
-    terms: Terms
-    attempt_ms: int  # of this attempt
-    reads: bool  # apart from writes, which wait for disks
+    options: RequestOptions
+    attempt_ms: int  # Timeout of this attempt.
+    reads: bool  # Reads are batched separately, so that they do not wait for disk writes.
 
     @property
-    def shows_values(self) -> bool:
-        """Whether answers may be large."""
-        return self.reads or self.terms.previous
+    def returns_values(self) -> bool:
+        """True if the responses contain values and can therefore be large."""
+        return self.reads or self.options.previous
 
 
-class Lane:
-    """The queue of one kind of message to one node, and when it may leave."""
+class BatchQueue:
+    """A queue of operations with the same `BatchKey`, and the rules for when to send them."""
 
     __slots__ = (
         "_bytes",
@@ -61,18 +69,20 @@ class Lane:
 
     def __init__(
         self,
-        key: LaneKey,
+        key: BatchKey,
         keys_max: int = settings.BATCH_KEYS_MAX,
         partial_in_flight_max: int = settings.PARTIAL_IN_FLIGHT_MAX,
     ) -> None:
-        """Begin empty. With `keys_max` 1 nothing is coalesced and nothing waits."""
+        """Create an empty queue. With `keys_max=1`, every operation is sent alone and at once."""
         self.key = key
         self.keys_max = keys_max
         self.partial_in_flight_max = partial_in_flight_max
         self.in_flight = 0
-        self.is_flushing = False  # the shell's: a flush is due at the end of this turn
-        self.is_lingering = False  # the shell's: a flush is due when LINGER_MS have passed
-        self._queue: deque[Op] = deque()
+        # Set by the dispatcher while a flush is scheduled for the end of this loop iteration.
+        self.is_flushing = False
+        # Set by the dispatcher while a flush is scheduled for after LINGER_MS.
+        self.is_lingering = False
+        self._queue: deque[Operation] = deque()
         self._bytes = 0
 
     def __len__(self) -> int:
@@ -80,31 +90,34 @@ class Lane:
 
     @property
     def is_idle(self) -> bool:
-        """Whether nothing waits and nothing is under way."""
+        """True if the queue is empty and has no request in flight."""
         return not self._queue and not self.in_flight
 
-    def add(self, op: Op) -> None:
-        """Append a call."""
+    def add(self, op: Operation) -> None:
+        """Append an operation to the queue."""
         self._queue.append(op)
         self._bytes += op.size_bytes
 
-    def take(self, keys_max: int, *, overdue: bool = False) -> list[Op]:
-        """Return the calls of a message that is to leave now, oldest first; empty: wait.
+    def take(self, keys_max: int, *, overdue: bool = False) -> list[Operation]:
+        """Remove and return the next batch, oldest first, or an empty list if it should wait.
 
-        `keys_max` bounds this message besides the lane's own bound, `overdue` says that the oldest
-        call has waited long enough. Who gets a message says `returned` when it is answered.
+        The caller must call `finish_request` once for every non-empty batch.
+
+        Args:
+            keys_max: A limit for this batch, in addition to the queue's own limit.
+            overdue: The oldest operation has waited for LINGER_MS.
         """
         queue = self._queue
-        if not queue or not self._may_leave(keys_max, overdue=overdue):
+        if not queue or not self._is_ready(keys_max, overdue=overdue):
             return []
-        most = min(self.keys_max, keys_max)
-        batch: list[Op] = []
+        keys_limit = min(self.keys_max, keys_max)
+        batch: list[Operation] = []
         size = 0
-        while queue and len(batch) < most:
+        while queue and len(batch) < keys_limit:
             op = queue[0]
             if op.batch_max:
-                most = min(most, op.batch_max)
-                if len(batch) >= most:
+                keys_limit = min(keys_limit, op.batch_max)
+                if len(batch) >= keys_limit:
                     break
             if batch and size + op.size_bytes > settings.BATCH_BYTES_MAX:
                 break
@@ -114,90 +127,96 @@ class Lane:
         self.in_flight += 1
         return batch
 
-    def _may_leave(self, keys_max: int, *, overdue: bool) -> bool:
+    def _is_ready(self, keys_max: int, *, overdue: bool) -> bool:
         if self.keys_max == 1:
             return True
         if self.in_flight < self.partial_in_flight_max:
             return True
-        most = min(self.keys_max, keys_max, self._queue[0].batch_max or keys_max)
-        is_full = len(self._queue) >= most or self._bytes >= settings.BATCH_BYTES_MAX
+        keys_limit = min(self.keys_max, keys_max, self._queue[0].batch_max or keys_max)
+        is_full = len(self._queue) >= keys_limit or self._bytes >= settings.BATCH_BYTES_MAX
         return (is_full or overdue) and self.in_flight < settings.IN_FLIGHT_MAX
 
-    def returned(self) -> None:
-        """Take note that a message was answered or failed."""
+    def finish_request(self) -> None:
+        """Record that a request in flight got its response or failed."""
         assert self.in_flight > 0
         self.in_flight -= 1
 
-    def drain(self) -> list[Op]:
-        """Return all that waits and keep nothing of it."""
+    def drain(self) -> list[Operation]:
+        """Remove and return all queued operations."""
         waiting = list(self._queue)
         self._queue.clear()
         self._bytes = 0
         return waiting
 
 
-class AnswerSize:
-    """Guesses how many keys a message may be of, so that the answer stays within bounds.
+class ResponseSizeEstimator:
+    """An estimator of how many keys a request can have without its response being too large.
 
-    The largest values seen lately count: an answer that is too large is thrown away as a whole.
+    The estimate is conservative, because gRPC discards an oversized response completely.
     """
 
     __slots__ = ("_value_bytes",)
 
     def __init__(self, first_keys: int = settings.BATCH_KEYS_MAX) -> None:
-        """Expect values of which so many fit, until others are seen."""
-        self._value_bytes = settings.ANSWER_BYTES_MAX / first_keys
+        """Start with an estimate that allows `first_keys` keys per request."""
+        self._value_bytes = settings.RESPONSE_BYTES_MAX / first_keys
 
-    def saw(self, answer_bytes: int, keys: int) -> None:
-        """Take note of an answer: up at once, down slowly."""
-        mean = answer_bytes / max(keys, 1)
+    def record_response(self, response_bytes: int, keys: int) -> None:
+        """Record the size of a response. The estimated value size rises at once and decays slowly."""
+        mean = response_bytes / max(keys, 1)
         if mean >= self._value_bytes:
             self._value_bytes = mean
         else:
             self._value_bytes += (mean - self._value_bytes) / 16
 
-    def was_too_large(self, keys: int) -> None:
-        """Take note that an answer for so many keys did not fit."""
-        self.saw(2 * settings.ANSWER_BYTES_MAX, keys)
+    def record_too_large(self, keys: int) -> None:
+        """Record that the response to a request with `keys` keys exceeded the message size limit."""
+        self.record_response(2 * settings.RESPONSE_BYTES_MAX, keys)
 
     def keys_max(self) -> int:
-        """Return how many keys the next message may be of, at least 1."""
-        return max(1, int(settings.ANSWER_BYTES_MAX / max(self._value_bytes, 1.0)))
+        """Return the maximum number of keys for the next request, at least 1."""
+        return max(1, int(settings.RESPONSE_BYTES_MAX / max(self._value_bytes, 1.0)))
 
 
-STAMPED: Final = (Kind.PUT, Kind.DELETE)
+STAMPED_KINDS: Final = (OperationKind.PUT, OperationKind.DELETE)
 
 
-class Core:
-    """Carries out requests for one client, in the event loop it is used in."""
+class Dispatcher:
+    """The dispatcher of one client's operations. It is bound to the first event loop that uses it."""
 
-    def __init__(self, chosen: Settings, random: Random) -> None:
-        """Prepare; the first call opens the session."""
-        self.session = Session(chosen, random)
-        self._router = self.session.router
+    def __init__(self, client_settings: ClientSettings, random: Random) -> None:
+        """Create a dispatcher. It connects to the cluster when the first call is made."""
+        self.cluster = ClusterState(client_settings, random)
+        self._router = self.cluster.router
         self._random = random
-        self._keys_max = settings.BATCH_KEYS_MAX if chosen.coalesce else 1
-        self._ids = RequestIds(random)
-        self._lanes: dict[LaneKey, Lane] = {}
-        self._answers = (AnswerSize(settings.SHOWN_KEYS_FIRST), AnswerSize())  # by `reads`
+        self._keys_max = settings.BATCH_KEYS_MAX if client_settings.coalesce else 1
+        self._request_ids = RequestIds(random)
+        self._queues: dict[BatchKey, BatchQueue] = {}
+        # Indexed by `BatchKey.reads`.
+        self._response_sizes = (
+            ResponseSizeEstimator(settings.PREVIOUS_VALUES_FIRST_BATCH),
+            ResponseSizeEstimator(),
+        )
         self.unfinished_max = settings.OPERATIONS_MAX
-        self.unfinished = 0  # requests counted in and not yet ended
-        self._unanswered: set[Op] = set()  # between attempts or in a lane: `close` ends them
+        self.unfinished = 0  # Operations that were admitted and have not finished.
+        # Operations that wait for a retry. `close` fails them.
+        self._awaiting_retry: set[Operation] = set()
         self._loop: asyncio.AbstractEventLoop | None = None
-        self._process = os.getpid()
+        self._owner_pid = os.getpid()
         self.is_closed = False
 
-    # --- in ----------------------------------------------------------------------------------
+    # --- admitting operations ----------------------------------------------------------------
 
     def attach(self) -> asyncio.AbstractEventLoop:
-        """Return the running loop, the same one at every call.
+        """Bind the dispatcher to the running event loop on first use, and return that loop.
 
-        Raises UsageError once the client is closed, in another loop than before and in a process
-        where it cannot work.
+        Raises:
+            UsageError: The client is closed, belongs to another event loop, or cannot work in this
+                process because of a fork.
         """
         loop = asyncio.get_running_loop()
         if loop is not self._loop:
-            channels.check(self._process)
+            channels.check_process(self._owner_pid)
             if self._loop is not None:
                 raise UsageError(
                     "this client belongs to another event loop: make one client per loop, "
@@ -208,56 +227,67 @@ class Core:
             raise UsageError("this client is closed; nothing was sent")
         return loop
 
-    def submit(self, op: Op) -> None:
-        """Begin a request; the session must be open. Raises RefusedError where nothing is begun."""
+    def submit(self, op: Operation) -> None:
+        """Start an operation. The cluster state must be open.
+
+        Raises:
+            RefusedError: The operation was not admitted, and nothing was sent.
+        """
         self.admit(op)
-        if op.kind is Kind.EXECUTE:
-            self._begin(op)
+        if op.kind is OperationKind.EXECUTE:
+            self._start_execute(op)
         else:
             self._route(op, mono_ms())
 
-    def admit(self, op: Op) -> None:
-        """Count a request in and stamp it. Raises RefusedError where it cannot be begun.
+    def admit(self, op: Operation) -> None:
+        """Count an operation against the limit of unfinished operations, and stamp it if needed.
 
-        A write in a Raft keyspace becomes an EXECUTE, which gets an id from `identify`.
+        A write in a Raft keyspace becomes an EXECUTE, which gets its ID from `assign_request_id`.
+
+        Raises:
+            RefusedError: The deadline has passed, the limit is reached, or no stamp can be issued.
         """
-        retry.check_time(op, mono_ms())
+        retry.check_deadline(op, mono_ms())
         if self.unfinished >= self.unfinished_max:
             raise RefusedError(
                 f"this client has {self.unfinished} unfinished requests, the most it holds; "
                 "nothing was sent"
             )
-        if self._router.is_raft(op.terms.keyspace):
-            codec.batched(op)
-        elif op.kind in STAMPED and not op.time:
+        if self._router.is_raft(op.options.keyspace):
+            codec.to_raft_batch(op)
+        elif op.kind in STAMPED_KINDS and not op.time:
             self.stamp(op)
         op.is_counted = True
         self.unfinished += 1
 
-    def admit_all(self, ops: Sequence[Op]) -> None:
-        """Admit all of these requests or, with a RefusedError, none."""
+    def admit_all(self, ops: Sequence[Operation]) -> None:
+        """Admit all of the operations, or admit none and raise RefusedError."""
         try:
             for op in ops:
                 self.admit(op)
         except RefusedError:
             for op in ops:
-                self._leave(op)
+                self._release(op)
             raise
 
-    def stamp(self, op: Op) -> None:
-        """Give a write its stamp. Raises RefusedError while the clock stands.
+    def stamp(self, op: Operation) -> None:
+        """Assign a new stamp to a put or a delete.
 
-        Where its keyspace turned out to be in Raft mode it becomes an EXECUTE instead; where it
-        turned out not to be, what became one is a plain write again.
+        The keyspace may have been recreated in another mode since the last attempt. In a Raft
+        keyspace the write is converted to an EXECUTE instead. In a leaderless keyspace an earlier
+        conversion is undone.
+
+        Raises:
+            RefusedError: The cluster's clock is too far behind this client's earlier stamps.
         """
-        if self._router.is_raft(op.terms.keyspace):
+        if self._router.is_raft(op.options.keyspace):
             op.time = 0
-            codec.batched(op)
+            codec.to_raft_batch(op)
             return
-        codec.unbatched(op)
-        if op.kind not in STAMPED:
+        codec.from_raft_batch(op)
+        if op.kind not in STAMPED_KINDS:
             return
-        time = self.session.clock.issue(mono_ms())
+        time = self.cluster.clock.issue(mono_ms())
         if time is None:
             raise RefusedError(
                 "the clock of the cluster stands behind stamps that this client issued; "
@@ -267,275 +297,306 @@ class Core:
 
     # --- request ids -------------------------------------------------------------------------
 
-    def _begin(self, op: Op) -> None:
-        """Send an EXECUTE as soon as it has its id."""
-        if self.identify(op, partial(self._admitted, op)):
+    def _start_execute(self, op: Operation) -> None:
+        """Queue an EXECUTE as soon as it has a request ID."""
+        if self.assign_request_id(op, partial(self._on_window_space, op)):
             self._route(op, mono_ms())
         else:
             assert self._loop is not None
-            left_ms = max(op.deadline_ms - mono_ms(), 0)
-            self._loop.call_later(left_ms / 1000, self._waited_out, op)
+            remaining_ms = max(op.deadline_ms - mono_ms(), 0)
+            self._loop.call_later(remaining_ms / 1000, self._on_window_timeout, op)
 
-    def identify(self, op: Op, later: Callable[[], None] | None) -> bool:
-        """Give a request its id. False: there is no room now.
+    def assign_request_id(self, op: Operation, on_space: Callable[[], None] | None) -> bool:
+        """Assign a request ID to an operation, or return False if its group's window is full.
 
-        `later` is called when there is, and may then take ids before all others that wait; or when
-        the client is closed.
+        If the window is full, `on_space` is called once a sequence number is free or the client is
+        closed. The callback may then take several IDs before other waiters get any.
         """
-        keyspace = op.terms.keyspace
-        window = self._ids.window(keyspace, self._router.group_of(keyspace, op.key))
-        if not window.has_room:
-            if later is not None:
-                window.waiting.append(later)
+        keyspace = op.options.keyspace
+        window = self._request_ids.window(keyspace, self._router.group_of(keyspace, op.key))
+        if not window.can_issue:
+            if on_space is not None:
+                window.waiting.append(on_space)
             return False
         op.window = window
         op.sequence = window.issue()
-        op.issued_ms = self.session.clock.wall_ms(mono_ms())
+        op.issued_ms = self.cluster.clock.wall_ms(mono_ms())
         return True
 
-    def _admitted(self, op: Op) -> None:
-        """Send a request that waited for its id, unless it has ended meanwhile."""
+    def _on_window_space(self, op: Operation) -> None:
+        """Queue an operation that waited for a request ID, unless it has finished in the meantime."""
         if op.done.done():
-            self._leave(op)
+            self._release(op)
         elif self.is_closed:
             self.fail(op, retry.closed_error(op, is_sent=False))
-        # Not always: it may have waited elsewhere, since its group is known only with the layout.
-        elif self.identify(op, partial(self._admitted, op)):
+        # This can fail again. If the layout was unknown when the operation started, it waited on a
+        # different window than that of its shard group.
+        elif self.assign_request_id(op, partial(self._on_window_space, op)):
             self._route(op, mono_ms())
 
-    def _waited_out(self, op: Op) -> None:
+    def _on_window_timeout(self, op: Operation) -> None:
         if not op.sequence and not op.done.done():
-            self.fail(op, no_room())
+            self.fail(op, window_full_error())
 
-    # --- out ---------------------------------------------------------------------------------
+    # --- finishing operations ----------------------------------------------------------------
 
-    def succeed(self, op: Op, result: Any) -> None:
-        """End a request with its result; that of an EXECUTE may be an error."""
-        if op.kind is Kind.EXECUTE and isinstance(result, DynaKVError):
+    def succeed(self, op: Operation, result: Any) -> None:
+        """Finish an operation with its result. The result of an EXECUTE may be an error to raise."""
+        if op.kind is OperationKind.EXECUTE and isinstance(result, DynaKVError):
             self.fail(op, result)
             return
         if not op.done.done():
             op.done.set_result(result)
-        self._leave(op)
+        self._release(op)
 
-    def fail(self, op: Op, error: BaseException) -> None:
-        """End a request with an error."""
+    def fail(self, op: Operation, error: BaseException) -> None:
+        """Finish an operation with an error."""
         if not op.done.done():
             op.done.set_exception(error)
-        self._leave(op)
+        self._release(op)
 
-    def abandon(self, op: Op) -> None:
-        """End a request whose caller has gone away."""
+    def abandon(self, op: Operation) -> None:
+        """Finish an operation whose caller was cancelled."""
         op.done.cancel()
-        self._leave(op)
+        self._release(op)
 
-    def _leave(self, op: Op) -> None:
+    def _release(self, op: Operation) -> None:
         if op.is_counted:
             op.is_counted = False
             self.unfinished -= 1
             if op.window is not None:
-                op.window.settle(op.sequence)
+                op.window.finish(op.sequence)
                 if op.window.waiting and not op.window.is_full:
-                    # In a turn of its own: what goes wrong there is not the fault of this caller.
+                    # Wake the waiters in a separate callback, so that their errors do not reach
+                    # this caller.
                     assert self._loop is not None
-                    self._loop.call_soon(op.window.let_in)
+                    self._loop.call_soon(op.window.wake_waiters)
 
     async def close(self) -> None:
-        """End all that is under way; what waits fails, what was sent may have happened."""
-        if self.is_closed or channels.is_other(self._process):
+        """Fail all unfinished operations and close the connections.
+
+        A write that may have reached a node fails with UnknownOutcomeError. All other operations
+        fail with RefusedError.
+        """
+        if self.is_closed or channels.is_other_process(self._owner_pid):
             return
         self.is_closed = True
-        for call in self._ids.take_waiting():
+        for call in self._request_ids.take_waiting():
             call()
-        waiting = [op for lane in self._lanes.values() for op in lane.drain()]
-        for op in (*waiting, *self._unanswered):
+        waiting = [op for queue in self._queues.values() for op in queue.drain()]
+        for op in (*waiting, *self._awaiting_retry):
             self.fail(op, retry.closed_error(op, is_sent=False))
-        await self.session.close()  # ends the messages under way
+        await self.cluster.close()  # This cancels the requests in flight.
 
-    # --- lanes -------------------------------------------------------------------------------
+    # --- batching and sending ----------------------------------------------------------------
 
-    def _route(self, op: Op, now_ms: int) -> None:
-        """Put a request into the lane of its next attempt."""
+    def _route(self, op: Operation, now_ms: int) -> None:
+        """Choose the node for an operation's next attempt, and append it to that node's queue."""
         attempt_ms = op.attempt_ms
-        left_ms = op.deadline_ms - now_ms
-        if left_ms < attempt_ms:
-            # At least 1 ms: whether time is up was decided before.
-            attempt_ms = max(retry.cut_ms(left_ms, attempt_ms), 1)
-        any_replica = op.terms.max_age_ms > 0
+        remaining_ms = op.deadline_ms - now_ms
+        if remaining_ms < attempt_ms:
+            # Allow at least 1 ms, because the caller has already checked the deadline.
+            attempt_ms = max(retry.attempt_timeout_ms(remaining_ms, attempt_ms), 1)
+        any_replica = op.options.max_age_ms > 0
         endpoint = self._router.choose(
-            op.terms.keyspace, op.key, op.avoids, now_ms, any_replica=any_replica
+            op.options.keyspace, op.key, op.avoided, now_ms, any_replica=any_replica
         )
-        key = LaneKey(endpoint, op.terms, attempt_ms, op.kind is Kind.GET)
-        lane = self._lanes.get(key)
-        if lane is None:
-            lane = self._lanes[key] = Lane(key, self._keys_max)
-        lane.add(op)
-        if not lane.is_flushing:
-            lane.is_flushing = True
+        key = BatchKey(endpoint, op.options, attempt_ms, op.kind is OperationKind.GET)
+        queue = self._queues.get(key)
+        if queue is None:
+            queue = self._queues[key] = BatchQueue(key, self._keys_max)
+        queue.add(op)
+        if not queue.is_flushing:
+            queue.is_flushing = True
             assert self._loop is not None
-            self._loop.call_soon(self._flush, lane)
+            self._loop.call_soon(self._flush, queue)
 
-    def _reroute(self, ops: Iterable[Op]) -> None:
-        """Send requests on their way again, except those whose caller has gone away."""
+    def _reroute(self, ops: Iterable[Operation]) -> None:
+        """Queue operations for another attempt, except those that have already finished."""
         now_ms = mono_ms()
         for op in ops:
-            self._unanswered.discard(op)
+            self._awaiting_retry.discard(op)
             if op.done.done():
-                self._leave(op)
-            elif op.kind is Kind.EXECUTE and not op.sequence:
-                self._begin(op)
+                self._release(op)
+            elif op.kind is OperationKind.EXECUTE and not op.sequence:
+                self._start_execute(op)
             else:
                 self._route(op, now_ms)
 
-    def _flush(self, lane: Lane, *, overdue: bool = False) -> None:
-        """Send what may leave."""
-        lane.is_flushing = False
-        most = self._answers[lane.key.reads].keys_max() if lane.key.shows_values else self._keys_max
-        while batch := lane.take(most, overdue=overdue):
-            task = self.session.spawn(self._send(lane, batch))
-            task.add_done_callback(partial(self._sent, lane, batch))
+    def _flush(self, queue: BatchQueue, *, overdue: bool = False) -> None:
+        """Send every batch of the queue that is ready, and start the linger timer for the rest."""
+        queue.is_flushing = False
+        keys_limit = (
+            self._response_sizes[queue.key.reads].keys_max()
+            if queue.key.returns_values
+            else self._keys_max
+        )
+        while batch := queue.take(keys_limit, overdue=overdue):
+            task = self.cluster.spawn(self._send(queue, batch))
+            task.add_done_callback(partial(self._on_send_done, queue, batch))
             overdue = False
-        if len(lane) and not lane.is_lingering:
-            lane.is_lingering = True
+        if len(queue) and not queue.is_lingering:
+            queue.is_lingering = True
             assert self._loop is not None
-            self._loop.call_later(settings.LINGER_MS / 1000, self._linger_over, lane)
+            self._loop.call_later(settings.LINGER_MS / 1000, self._on_linger_timeout, queue)
 
-    def _linger_over(self, lane: Lane) -> None:
-        lane.is_lingering = False
-        self._flush(lane, overdue=True)
+    def _on_linger_timeout(self, queue: BatchQueue) -> None:
+        queue.is_lingering = False
+        self._flush(queue, overdue=True)
 
-    async def _send(self, lane: Lane, batch: list[Op]) -> None:
-        """Make one attempt of a message and see to what comes of it."""
-        steps = codec.steps_of(codec.ordered_for_steps(batch))
-        endpoint = lane.key.endpoint
-        request = codec.request_of(steps, self.session.clock.writer)
-        reply = await self.session.channels.pipeline(endpoint, request, lane.key.attempt_ms)
-        if isinstance(reply, Trouble):
-            if reply.cause is Cause.TOO_LARGE:
-                self._answers[lane.key.reads].was_too_large(len(batch))
-            self._troubled(endpoint, [(op, reply) for op in batch], len(batch))
+    async def _send(self, queue: BatchQueue, batch: list[Operation]) -> None:
+        """Send one batch, finish its successful operations, and handle its failures."""
+        steps = codec.group_into_steps(codec.sort_by_kind(batch))
+        endpoint = queue.key.endpoint
+        request = codec.encode_pipeline(steps, self.cluster.clock.writer)
+        response = await self.cluster.channels.pipeline(endpoint, request, queue.key.attempt_ms)
+        if isinstance(response, AttemptFailure):
+            if response.cause is FailureCause.TOO_LARGE:
+                self._response_sizes[queue.key.reads].record_too_large(len(batch))
+            self._handle_failures(endpoint, [(op, response) for op in batch], len(batch))
             return
-        self.session.hear(reply.hlc, mono_ms())
-        failed = self._settle(endpoint, steps, reply)
-        if lane.key.shows_values:
-            self._answers[lane.key.reads].saw(reply.ByteSize(), len(batch) - len(failed))
+        self.cluster.observe_clock(response.hlc, mono_ms())
+        failed = self._finish_successes(endpoint, steps, response)
+        if queue.key.returns_values:
+            self._response_sizes[queue.key.reads].record_response(
+                response.ByteSize(), len(batch) - len(failed)
+            )
         if failed:
-            self._troubled(endpoint, failed, len(batch))
+            self._handle_failures(endpoint, failed, len(batch))
 
-    def _sent(self, lane: Lane, batch: list[Op], task: "asyncio.Task[None]") -> None:
-        """Let the lane go on; end what a message that was broken off leaves open."""
-        lane.returned()
+    def _on_send_done(
+        self, queue: BatchQueue, batch: list[Operation], task: "asyncio.Task[None]"
+    ) -> None:
+        """Fail the batch's operations if its task was cancelled or crashed, then flush the queue."""
+        queue.finish_request()
         if task.cancelled():
             for op in batch:
                 self.fail(op, retry.closed_error(op))
-        elif (error := task.exception()) is not None:  # a mistake of ours: all callers hear of it
+        # A bug in the client. Report it to every caller.
+        elif (error := task.exception()) is not None:
             for op in batch:
                 self.fail(op, error)
-        if len(lane):
-            self._flush(lane)
-        elif lane.is_idle and len(self._lanes) > settings.LANES_MAX:
-            self._lanes.pop(lane.key, None)
+        if len(queue):
+            self._flush(queue)
+        elif queue.is_idle and len(self._queues) > settings.QUEUES_MAX:
+            self._queues.pop(queue.key, None)
 
-    def _settle(
-        self, endpoint: str, steps: Sequence[Sequence[Op]], reply: pb.PipelineResponse
-    ) -> list[tuple[Op, Trouble]]:
-        """End the requests that were answered; return the others."""
-        self.learn_leaders(steps, reply)
-        failed: list[tuple[Op, Trouble]] = []
-        for op, result in zip(*codec.answers_of(endpoint, steps, reply), strict=True):
-            if type(result) is Trouble:
+    def _finish_successes(
+        self, endpoint: str, steps: Sequence[Sequence[Operation]], response: pb.PipelineResponse
+    ) -> list[tuple[Operation, AttemptFailure]]:
+        """Finish the operations that succeeded, and return the others with their failures."""
+        self.learn_leaders(steps, response)
+        failed: list[tuple[Operation, AttemptFailure]] = []
+        for op, result in zip(*codec.decode_pipeline(endpoint, steps, response), strict=True):
+            if type(result) is AttemptFailure:
                 failed.append((op, result))
             else:
                 self.succeed(op, result)
         return failed
 
-    def learn_leaders(self, steps: Sequence[Sequence[Op]], reply: pb.PipelineResponse) -> None:
-        """Remember which nodes lead the groups of these requests, as far as the reply says."""
-        for step, result in zip(steps, reply.results, strict=False):
-            for entry, node_id in codec.leaders_of(result):
+    def learn_leaders(
+        self, steps: Sequence[Sequence[Operation]], response: pb.PipelineResponse
+    ) -> None:
+        """Pass the Raft leader hints in a response on to the router."""
+        for step, result in zip(steps, response.results, strict=False):
+            for entry, node_id in codec.leader_hints(result):
                 if entry < len(step):
-                    self._router.lead(step[entry].terms.keyspace, step[entry].key, node_id)
+                    self._router.set_leader(step[entry].options.keyspace, step[entry].key, node_id)
 
     # --- failures ----------------------------------------------------------------------------
 
-    def _troubled(
-        self, endpoint: str, failed: Sequence[tuple[Op, Trouble]], batch_keys: int
+    def _handle_failures(
+        self, endpoint: str, failed: Sequence[tuple[Operation, AttemptFailure]], batch_keys: int
     ) -> None:
-        """Decide for each request whether and how it goes on."""
+        """Retry or fail each operation of a failed attempt."""
         now_ms = mono_ms()
-        self._note(endpoint, failed, now_ms)
-        again: dict[int, list[Op]] = {}  # by the wait before it
-        restamped: list[Op] = []
-        for op, trouble in failed:
+        self._record_failures(endpoint, failed, now_ms)
+        retries: dict[int, list[Operation]] = {}  # Operations to retry, by backoff in ms.
+        restamped: list[Operation] = []
+        for op, failure in failed:
             wait_ms: int | None = None
-            match retry.take(op, trouble, batch_keys):
-                case Next.END:
+            match retry.decide(op, failure, batch_keys):
+                case RetryDecision.FAIL:
                     op.attempts += 1
                     op.tried = (*op.tried, endpoint)
-                case Next.SMALLER:
+                case RetryDecision.SPLIT:
                     wait_ms = 0
-                case Next.AGAIN:
-                    wait_ms = self.wait_ms(op, trouble, endpoint, now_ms, again)
-                case Next.RESTAMPED:
+                case RetryDecision.RETRY:
+                    wait_ms = self.plan_retry(op, failure, endpoint, now_ms, retries)
+                case RetryDecision.RESTAMP:
                     restamped.append(op)
                     continue
             if wait_ms is None:
-                self.fail(op, retry.final_error(op, trouble))
+                self.fail(op, retry.final_error(op, failure))
             else:
-                again.setdefault(wait_ms, []).append(op)
-        self._go_on(again, restamped)
+                retries.setdefault(wait_ms, []).append(op)
+        self._schedule_retries(retries, restamped)
 
-    def _note(self, endpoint: str, failed: Sequence[tuple[Op, Trouble]], now_ms: int) -> None:
-        for trouble in {id(trouble): trouble for _, trouble in failed}.values():
-            self.session.note(endpoint, trouble, now_ms)
-            if trouble.cause.is_node_gone:
-                self._empty_lanes(endpoint)
+    def _record_failures(
+        self, endpoint: str, failed: Sequence[tuple[Operation, AttemptFailure]], now_ms: int
+    ) -> None:
+        for failure in {id(failure): failure for _, failure in failed}.values():
+            self.cluster.record_failure(endpoint, failure, now_ms)
+            if failure.cause.is_node_down:
+                self._reroute_queued(endpoint)
 
-    def _go_on(self, again: dict[int, list[Op]], restamped: list[Op]) -> None:
+    def _schedule_retries(
+        self, retries: dict[int, list[Operation]], restamped: list[Operation]
+    ) -> None:
         assert self._loop is not None
-        for wait_ms, ops in again.items():
-            self._unanswered.update(ops)
+        for wait_ms, ops in retries.items():
+            self._awaiting_retry.update(ops)
             self._loop.call_later(wait_ms / 1000, self._reroute, ops)
         if restamped:
-            self._unanswered.update(restamped)
-            self.session.spawn(self._restamp(restamped))
+            self._awaiting_retry.update(restamped)
+            self.cluster.spawn(self._restamp(restamped))
 
-    def wait_ms(
-        self, op: Op, trouble: Trouble, endpoint: str, now_ms: int, waits: Iterable[int] = ()
+    def plan_retry(
+        self,
+        op: Operation,
+        failure: AttemptFailure,
+        endpoint: str,
+        now_ms: int,
+        waits: Iterable[int] = (),
     ) -> int | None:
-        """Count a failed attempt; return the wait before the next, None where there is no time.
+        """Count a failed attempt and return the backoff in ms, or None if no retry is possible.
 
-        A wait among `waits` is taken where it fits, so that what failed together stays together.
+        If one of `waits` is in the allowed range, it is reused, so that operations that failed
+        together are retried in the same batch.
         """
         op.attempts += 1
         op.tried = (*op.tried, endpoint)
-        op.avoids = self._router.others(endpoint) if trouble.cause is Cause.HELD else op.tried
-        fresh = self._router.has_fresh(op.avoids, now_ms)
-        least_ms, most_ms = retry.backoff_ms(op.attempts, trouble.cause, has_fresh=fresh)
+        op.avoided = (
+            self._router.others(endpoint)
+            if failure.cause is FailureCause.RESULT_ON_NODE
+            else op.tried
+        )
+        has_untried = self._router.has_untried(op.avoided, now_ms)
+        least_ms, most_ms = retry.backoff_ms(op.attempts, failure.cause, has_untried=has_untried)
         wait_ms = next((ms for ms in waits if least_ms <= ms <= most_ms), None)
         if wait_ms is None:
             wait_ms = self._random.randint(least_ms, most_ms)
         has_time = now_ms + wait_ms < op.deadline_ms and not self.is_closed
         return wait_ms if has_time else None
 
-    def _empty_lanes(self, endpoint: str) -> None:
-        """Send what waits for a node that has gone away to the others."""
-        for lane in list(self._lanes.values()):
-            if lane.key.endpoint == endpoint and len(lane):
-                self._reroute(lane.drain())
+    def _reroute_queued(self, endpoint: str) -> None:
+        """Reroute the operations that are queued for an unreachable node."""
+        for queue in list(self._queues.values()):
+            if queue.key.endpoint == endpoint and len(queue):
+                self._reroute(queue.drain())
 
-    async def _restamp(self, refused: Sequence[Op]) -> None:
-        """Learn the time anew and give requests that were certainly not done a new stamp."""
-        await self.session.refresh()
+    async def _restamp(self, refused: Sequence[Operation]) -> None:
+        """Resynchronize the clock, then retry writes whose stamps were rejected with new stamps."""
+        await self.cluster.refresh()
         for op in refused:
             op.attempts += 1
             self.restamp(op)
         self._reroute(refused)
 
-    def restamp(self, op: Op) -> None:
-        """Give a write that was certainly not done a new stamp, or end it while there is none."""
+    def restamp(self, op: Operation) -> None:
+        """Assign a new stamp to a write that was certainly not applied, or fail it if that fails."""
         try:
-            retry.check_time(op, mono_ms())
+            retry.check_deadline(op, mono_ms())
             self.stamp(op)
         except RefusedError as error:
             self.fail(op, error)

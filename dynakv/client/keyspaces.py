@@ -1,8 +1,10 @@
-"""Keyspaces of a cluster as clients see and change them: `client.keyspaces`.
+"""Keyspace administration: the `keyspaces` attribute of both clients.
 
-A change is sent once: no stamp makes a repetition the same change. So it goes to one node, another
-one only where no connection could be made; a retry is the caller's, who sees what became of a
-change of unknown outcome in the list.
+A keyspace change has no stamp or request ID, so a repeated request would be a second change. The
+client therefore tries another node only if the first one certainly did nothing. After an unknown
+outcome, the caller lists the keyspaces to see if the change was applied.
+
+`dynakv-admin keyspace` also uses the request builders in this module.
 """
 
 # The timeouts here are deadlines of requests, not of waiting alone.
@@ -17,8 +19,8 @@ from msgspec import Struct
 
 from dynakv import limits
 from dynakv.client import arguments, codec
-from dynakv.client.dispatcher import Core
-from dynakv.client.retry import Cause, Trouble
+from dynakv.client.dispatcher import Dispatcher
+from dynakv.client.retry import AttemptFailure, FailureCause
 from dynakv.client.session import mono_ms
 from dynakv.core.topology.layout import ConsistencyLevel, Mode
 from dynakv.errors import RefusedError, UnknownOutcomeError, UsageError
@@ -33,63 +35,94 @@ _UINT64_MAX = (1 << 64) - 1
 
 
 class KeyspaceChanged(Struct, frozen=True):
-    """A change that is in force on every member that is up."""
+    """The result of a keyspace change, which every reachable node has applied.
 
-    epoch: int  # of the layout that has it
+    Attributes:
+        epoch: The epoch of the first layout that contains the change.
+        keyspace_id: The ID of the keyspace.
+    """
+
+    epoch: int
     keyspace_id: int
 
 
 class KeyspaceInfo(Struct, frozen=True):
-    """A keyspace and its settings."""
+    """The settings of a keyspace.
+
+    Attributes:
+        name: The name of the keyspace.
+        keyspace_id: A random ID that is never reused.
+        mode: "leaderless" or "raft". Fixed at creation, like the next three settings.
+        replicas: The requested replication factor.
+        groups: The number of shard groups.
+        hash_tags: True if keys with the same `{tag}` are placed in the same shard group.
+        default_level: The consistency level of requests that do not specify one.
+        default_ttl_ms: The TTL of writes that do not specify one, or 0 for none.
+        redis_db: The database number for the Redis SELECT command, if the keyspace has one.
+        n: The effective replication factor, which is lower than `replicas` in a small cluster.
+        rq: The read quorum, R.
+        wq: The write quorum, W.
+    """
 
     name: str
-    keyspace_id: int  # random, never used again
-    mode: str  # leaderless or raft; fixed for life, as the next three
-    replicas: int  # wanted N
+    keyspace_id: int
+    mode: str
+    replicas: int
     groups: int
     hash_tags: bool
     default_level: str
-    default_ttl_ms: int  # 0: none
-    redis_db: int | None  # what SELECT calls it
-    n: int  # replicas in effect
-    rq: int  # answers of a quorum read
-    wq: int  # durable copies of a quorum write
+    default_ttl_ms: int
+    redis_db: int | None
+    n: int
+    rq: int
+    wq: int
 
 
 class KeyspaceList(Struct, frozen=True):
-    """The keyspaces as one node sees them."""
+    """The keyspaces of the cluster, as one node sees them.
+
+    Attributes:
+        answered_by: The ID of the node that responded.
+        epoch: The epoch of that node's layout.
+        newest_epoch: The highest epoch that the node has seen on any peer. If it is higher than
+            `epoch`, the node is about to fetch a newer layout.
+        behind: IDs of the nodes that are not known to have this layout yet.
+        keyspaces: The keyspaces, sorted by name.
+    """
 
     answered_by: str
-    epoch: int  # of its layout
-    newest_epoch: int  # of any it has heard of; above `epoch`: it is about to fetch that one
-    behind: tuple[str, ...]  # members not heard to have its layout
-    keyspaces: tuple[KeyspaceInfo, ...]  # sorted by name
+    epoch: int
+    newest_epoch: int
+    behind: tuple[str, ...]
+    keyspaces: tuple[KeyspaceInfo, ...]
 
 
-def list_of(reply: pb.ListKeyspacesResponse) -> KeyspaceList:
-    """Return a list for users."""
-    found = tuple(
+def decode_keyspace_list(response: pb.ListKeyspacesResponse) -> KeyspaceList:
+    """Convert a ListKeyspaces response to the public result type."""
+    keyspaces = tuple(
         KeyspaceInfo(
             name=k.name,
             keyspace_id=k.keyspace_id,
-            mode=codec.word(ring_pb2.Mode, k.mode),
+            mode=codec.enum_name(ring_pb2.Mode, k.mode),
             replicas=k.replicas_wanted,
             groups=k.group_count,
             hash_tags=k.hash_tags,
-            default_level=codec.word(ring_pb2.ConsistencyLevel, k.default_level),
+            default_level=codec.enum_name(ring_pb2.ConsistencyLevel, k.default_level),
             default_ttl_ms=k.default_ttl_ms,
             redis_db=k.redis_db if k.HasField("redis_db") else None,
             n=k.n,
             rq=k.read_quorum,
             wq=k.write_quorum,
         )
-        for k in reply.keyspaces
+        for k in response.keyspaces
     )
-    behind = tuple(reply.behind)
-    return KeyspaceList(reply.answered_by, reply.epoch, reply.newest_epoch, behind, found)
+    behind = tuple(response.behind)
+    return KeyspaceList(
+        response.answered_by, response.epoch, response.newest_epoch, behind, keyspaces
+    )
 
 
-def creation(
+def build_create_request(
     name: object,
     *,
     replicas: object = None,
@@ -101,7 +134,7 @@ def creation(
     redis_db: object = None,
     if_epoch: object = None,
 ) -> pb.CreateKeyspaceRequest:
-    """Return the request for a new keyspace; what is None is left to the cluster's defaults."""
+    """Build a CreateKeyspace request. Settings that are None get the cluster's defaults."""
     return pb.CreateKeyspaceRequest(
         name=arguments.keyspace(name),
         mode=_mode(mode),  # type: ignore[arg-type]
@@ -115,7 +148,7 @@ def creation(
     )
 
 
-def alteration(
+def build_alter_request(
     name: object,
     *,
     default_level: object = None,
@@ -124,7 +157,7 @@ def alteration(
     no_redis_db: bool = False,
     if_epoch: object = None,
 ) -> pb.AlterKeyspaceRequest:
-    """Return the request for a change of settings; what is None stays as it is."""
+    """Build an AlterKeyspace request. Settings that are None remain unchanged."""
     ttl_ms = None
     if default_ttl is not None:
         ttl_ms = arguments.ttl_ms(default_ttl) if default_ttl else 0
@@ -138,8 +171,10 @@ def alteration(
     )
 
 
-def drop(name: object, *, if_epoch: object = None, force: bool = False) -> pb.DropKeyspaceRequest:
-    """Return the request that removes a keyspace."""
+def build_drop_request(
+    name: object, *, if_epoch: object = None, force: bool = False
+) -> pb.DropKeyspaceRequest:
+    """Build a DropKeyspace request."""
     return pb.DropKeyspaceRequest(
         name=arguments.keyspace(name),
         if_epoch=_number("if_epoch", if_epoch, _UINT64_MAX) or 0,
@@ -148,24 +183,28 @@ def drop(name: object, *, if_epoch: object = None, force: bool = False) -> pb.Dr
 
 
 class AsyncKeyspaces:
-    """The keyspaces of an `AsyncClient`."""
+    """Keyspace administration for asyncio, available as `AsyncClient.keyspaces`."""
 
-    def __init__(self, core: Core, times: "Callable[[Timeout | None], tuple[int, int]]") -> None:
-        """For `AsyncClient` only."""
-        self._core = core
-        self._times = times
+    def __init__(
+        self, dispatcher: Dispatcher, timeouts_ms: "Callable[[Timeout | None], tuple[int, int]]"
+    ) -> None:
+        """Bind to the dispatcher of an `AsyncClient`. Applications do not call this."""
+        self._dispatcher = dispatcher
+        self._timeouts_ms = timeouts_ms
 
     async def list(self, *, timeout: "Timeout | None" = None) -> KeyspaceList:
         """Return the keyspaces as one of the nodes sees them now."""
-        timeout_ms, attempt_ms = self._times(timeout)
-        self._core.attach()
-        session = self._core.session
+        timeout_ms, attempt_ms = self._timeouts_ms(timeout)
+        self._dispatcher.attach()
+        cluster = self._dispatcher.cluster
 
-        async def call(endpoint: str, left_ms: int) -> Any:
+        async def call(endpoint: str, remaining_ms: int) -> Any:
             request = pb.ListKeyspacesRequest()
-            return await session.channels.call(endpoint, "ListKeyspaces", request, left_ms)
+            return await cluster.channels.call(endpoint, "ListKeyspaces", request, remaining_ms)
 
-        return list_of(await session.ask(call, mono_ms() + timeout_ms, attempt_ms))
+        return decode_keyspace_list(
+            await cluster.read_from_any_node(call, mono_ms() + timeout_ms, attempt_ms)
+        )
 
     async def create(
         self,
@@ -187,7 +226,7 @@ class AsyncKeyspaces:
         are fixed for its life. With `if_epoch` only while the layout has that epoch. Raises
         RefusedError, with nothing done, while no majority of the members can decide it.
         """
-        request = creation(
+        request = build_create_request(
             name,
             replicas=replicas,
             groups=groups,
@@ -212,7 +251,7 @@ class AsyncKeyspaces:
         timeout: "Timeout | None" = None,
     ) -> KeyspaceChanged:
         """Change what may change; what is not given stays. A `timedelta(0)` removes the TTL."""
-        request = alteration(
+        request = build_alter_request(
             name,
             default_level=default_level,
             default_ttl=default_ttl,
@@ -235,45 +274,46 @@ class AsyncKeyspaces:
         Refused while nodes are down that could go on answering for it; `force` says that these are
         lost for good.
         """
-        request = drop(name, if_epoch=if_epoch, force=force)
+        request = build_drop_request(name, if_epoch=if_epoch, force=force)
         return await self._change("DropKeyspace", request, timeout)
 
     async def _change(
         self, method: str, request: Message, timeout: "Timeout | None"
     ) -> KeyspaceChanged:
-        timeout_ms, _ = self._times(timeout)
-        self._core.attach()
-        session = self._core.session
+        timeout_ms, _ = self._timeouts_ms(timeout)
+        self._dispatcher.attach()
+        cluster = self._dispatcher.cluster
         deadline_ms = mono_ms() + timeout_ms
-        await session.opened(deadline_ms)
+        await cluster.wait_open(deadline_ms)
         tried: tuple[str, ...] = ()
         while True:
             now_ms = mono_ms()
-            endpoint = session.router.choose_any(tried, now_ms)
-            left_ms = max(deadline_ms - now_ms, 1)
-            reply = await session.channels.call(endpoint, method, request, left_ms)
-            if not isinstance(reply, Trouble):
+            endpoint = cluster.router.choose_any(tried, now_ms)
+            remaining_ms = max(deadline_ms - now_ms, 1)
+            response = await cluster.channels.call(endpoint, method, request, remaining_ms)
+            if not isinstance(response, AttemptFailure):
                 if isinstance(request, pb.CreateKeyspaceRequest):
-                    await session.made(request.name, endpoint, deadline_ms)
+                    await cluster.learn_new_keyspace(request.name, endpoint, deadline_ms)
                 else:
-                    session.spawn(session.greet(endpoint))  # the layout is another one now
-                return KeyspaceChanged(reply.epoch, reply.keyspace_id)
-            session.note(endpoint, reply, mono_ms())
+                    # Fetch the new layout in the background.
+                    cluster.spawn(cluster.handshake(endpoint))
+                return KeyspaceChanged(response.epoch, response.keyspace_id)
+            cluster.record_failure(endpoint, response, mono_ms())
             tried = (*tried, endpoint)
-            others = set(session.router.endpoints) - set(tried)
-            if reply.cause not in _NOT_DONE or not others or mono_ms() >= deadline_ms:
-                raise _error_of(reply)
+            others = set(cluster.router.endpoints) - set(tried)
+            if response.cause not in _NOT_APPLIED or not others or mono_ms() >= deadline_ms:
+                raise _change_error(response)
 
 
 class Keyspaces:
-    """The keyspaces of a `Client`; methods as those of `AsyncKeyspaces`."""
+    """Keyspace administration for threads, available as `Client.keyspaces`."""
 
     def __init__(
         self,
         keyspaces: AsyncKeyspaces,
         wait: Callable[[Coroutine[Any, Any, Any]], Any],
     ) -> None:
-        """For `Client` only."""
+        """Wrap the `AsyncKeyspaces` of a `Client`. Applications do not call this."""
         self._keyspaces = keyspaces
         self._wait = wait
 
@@ -307,21 +347,21 @@ class Keyspaces:
         return changed
 
 
-# Nothing was done there; another node may not be cut off, nor busy.
-_NOT_DONE: Final = (Cause.REFUSED, Cause.BUSY, Cause.UNREACHED)
+# After these failures nothing was changed, so it is safe to try another node.
+_NOT_APPLIED: Final = (FailureCause.REFUSED, FailureCause.BUSY, FailureCause.UNREACHABLE)
 
 
-def _error_of(trouble: Trouble) -> Exception:
-    match trouble.cause:
-        case Cause.USAGE | Cause.STAMP:
-            return UsageError(trouble.text)
-        case Cause.REFUSED | Cause.BUSY:
-            return RefusedError(trouble.text)
-        case Cause.UNREACHED:
-            return RefusedError(f"{trouble.text}; nothing was done")
+def _change_error(failure: AttemptFailure) -> Exception:
+    match failure.cause:
+        case FailureCause.USAGE | FailureCause.STAMP:
+            return UsageError(failure.text)
+        case FailureCause.REFUSED | FailureCause.BUSY:
+            return RefusedError(failure.text)
+        case FailureCause.UNREACHABLE:
+            return RefusedError(f"{failure.text}; nothing was done")
         case _:
             return UnknownOutcomeError(
-                f"{trouble.text}; the change may have happened: list the keyspaces to see"
+                f"{failure.text}; the change may have happened: list the keyspaces to see"
             )
 
 
@@ -334,10 +374,10 @@ def _mode(given: object) -> int:
         raise UsageError(f"mode = {given!r}: must be leaderless or raft") from None
 
 
-def _number(name: str, given: object, most: int) -> int | None:
-    """Return a number that fits its field, or None."""
+def _number(name: str, given: object, limit: int) -> int | None:
+    """Validate an optional integer between 1 and `limit`."""
     if given is None:
         return None
-    if type(given) is not int or not 1 <= given <= most:
-        raise UsageError(f"{name} = {given!r}: must be an int from 1 to {most}")
+    if type(given) is not int or not 1 <= given <= limit:
+        raise UsageError(f"{name} = {given!r}: must be an int from 1 to {limit}")
     return given

@@ -1,14 +1,4 @@
-"""One key's request on its way: what was asked, and what its attempts have left behind.
-
-Request ids: what makes a client's retries in Raft keyspaces exactly once.
-
-A shard group remembers the outcomes of a client's last requests; who asks again under the same id
-gets the outcome of the first time. What the client says that it settled is forgotten, and beyond
-256 outcomes the oldest is (`limits.raft.SESSION_RESULTS_MAX`). So a client keeps no more than that
-between its oldest unanswered request to a group and its newest: an id that is still awaited is
-never forgotten. Each group has a client id and a count of its own here, since one slow group would
-hold up the count of all. No I/O, no clock.
-"""
+"""The state of one single-key operation, from its submission through all of its attempts."""
 
 import asyncio
 from collections import deque
@@ -24,60 +14,61 @@ if TYPE_CHECKING:
     from dynakv.v1 import kvstore_pb2 as pb
 
 
-PER_KEY_BYTES: Final = 32  # what an entry costs on the wire beside key and value, about
+PER_KEY_BYTES: Final = 32  # Approximate protobuf overhead per key.
 
 
-class Kind(IntEnum):
-    """What is to be done with the key. The number orders the steps of a message."""
+class OperationKind(IntEnum):
+    """The type of an operation. Steps of concurrent operations are sent in this order."""
 
     GET = 0
     PUT = 1
     DELETE = 2
     EXPIRE = 3
     PERSIST = 4
-    EXECUTE = 5  # operations of a Raft keyspace, under a request id
+    EXECUTE = 5  # An atomic batch in a Raft keyspace, with a request ID.
 
 
-class Terms(NamedTuple):
-    """What a message says once for all of its keys; hashable, so that equal ones share messages."""
+class RequestOptions(NamedTuple):
+    """The options that apply to all keys of a request. Only equal options can share a request."""
 
     keyspace: str
-    level: int  # of the wire
+    level: int  # The protobuf number of the consistency level.
     r: int = 0
     w: int = 0
     previous: bool = False
-    max_age_ms: int = -1  # of reads in Raft keyspaces; -1: as fresh as there is
+    max_age_ms: int = -1  # Maximum staleness of Raft reads. -1 means linearizable.
 
 
-class Op:
-    """One key's request.
+class Operation:
+    """A read or write of one key, or one atomic batch, together with its retry state.
 
-    Invariant: `time` is set for puts and deletes before their first attempt, and changes only while
-    `is_maybe_done` is false: one logical write never exists under two stamps. In Raft keyspaces
-    every write is an EXECUTE: its `sequence` is set before the first attempt and never changes.
+    Invariants: a put or a delete gets its `time` before the first attempt, and `time` changes only
+    while `may_be_applied` is false. One logical write therefore never exists under two stamps. In a
+    Raft keyspace every write is an EXECUTE, whose `sequence` is set before the first attempt and
+    never changes.
     """
 
     __slots__ = (
         "attempt_ms",
         "attempts",
-        "avoids",
+        "avoided",
         "batch_max",
         "deadline_ms",
+        "decode",
         "done",
         "expires_at_ms",
         "is_counted",
-        "is_maybe_done",
         "is_restamped",
         "issued_ms",
         "keep_ttl",
         "key",
         "kind",
+        "may_be_applied",
         "operations",
-        "plain",
+        "options",
+        "original_kind",
         "sequence",
-        "shape",
         "size_bytes",
-        "terms",
         "time",
         "tried",
         "ttl_ms",
@@ -88,21 +79,21 @@ class Op:
 
     def __init__(
         self,
-        kind: Kind,
+        kind: OperationKind,
         key: bytes,
-        terms: Terms,
+        options: RequestOptions,
         done: "asyncio.Future[Any]",
         deadline_ms: int,
         attempt_ms: int,
         *,
         value: bytes = b"",
     ) -> None:
-        """Ask for `kind` of `key`; `done` gets its one result or error."""
+        """Create an operation. The future `done` receives its result or error."""
         self.kind = kind
         self.key = key
-        self.terms = terms
+        self.options = options
         self.done = done
-        self.deadline_ms = deadline_ms  # monotonic: no attempt goes on beyond it
+        self.deadline_ms = deadline_ms  # Monotonic time after which no attempt may run.
         self.attempt_ms = attempt_ms
         self.value = value
         self.size_bytes = len(key) + len(value) + PER_KEY_BYTES
@@ -110,112 +101,116 @@ class Op:
         self.expires_at_ms = 0
         self.keep_ttl = False
         self.wants_entry = False
-        self.time = 0  # of the stamp; 0: the coordinator stamps
+        self.time = 0  # HLC timestamp of the stamp. 0 lets the coordinator assign one.
         self.attempts = 0
-        self.tried: tuple[str, ...] = ()  # endpoints of the attempts that failed
-        self.avoids: tuple[str, ...] = ()  # those that the next attempt prefers others to
-        self.batch_max = 0  # keys of the message it may travel in; 0: any number
-        self.is_maybe_done = False  # an attempt may have written
+        self.tried: tuple[str, ...] = ()  # Endpoints of the failed attempts.
+        self.avoided: tuple[str, ...] = ()  # Endpoints that the next attempt should avoid.
+        self.batch_max = 0  # Maximum size of a batch that contains it. 0 means no limit.
+        self.may_be_applied = False  # True once an attempt has had an unknown outcome.
         self.is_restamped = False
-        self.is_counted = False  # the core's: it is among the unfinished ones
-        self.operations: Sequence[pb.Operation] = ()  # of an EXECUTE, and what its results mean
-        self.plain: Kind | None = None  # of an EXECUTE that is a plain write: what it is elsewhere
-        self.shape: Callable[[Sequence[pb.OperationResult]], Any] | None = None
-        self.window: Window | None = None  # where its request id is of
-        self.sequence = 0  # of the request id; 0: it has none yet
-        self.issued_ms = 0  # the cluster's clock when it got it
+        self.is_counted = False  # True while it counts towards `Dispatcher.unfinished`.
+        self.operations: Sequence[pb.Operation] = ()  # The contents of an EXECUTE's atomic batch.
+        # The original kind, if a plain write was converted to an EXECUTE.
+        self.original_kind: OperationKind | None = None
+        self.decode: Callable[[Sequence[pb.OperationResult]], Any] | None = None
+        self.window: SequenceWindow | None = None  # The window that issued its request ID.
+        self.sequence = 0  # Sequence number of the request ID. 0 until one is assigned.
+        self.issued_ms = 0  # Cluster time at which the request ID was assigned.
 
     @property
     def is_read(self) -> bool:
-        """Whether nothing is written, so that any repetition is safe."""
-        return self.kind is Kind.GET
+        """True if the operation writes nothing, so that a retry is always safe."""
+        return self.kind is OperationKind.GET
 
     @property
-    def is_repeatable(self) -> bool:
-        """Whether a repetition is the same write: it has a stamp or a request id."""
-        return bool(self.time or (self.sequence and self.kind is Kind.EXECUTE))
+    def is_idempotent(self) -> bool:
+        """True if the write has a stamp or a request ID, which makes a retry idempotent."""
+        return bool(self.time or (self.sequence and self.kind is OperationKind.EXECUTE))
 
 
 SEQUENCES_MAX: Final = limits.raft.SESSION_RESULTS_MAX
 
 
-class Window:
-    """The ids of one client's requests to one shard group.
+class SequenceWindow:
+    """The sequence numbers of one client's requests to one shard group.
 
-    Invariant: every issued sequence below `floor` is settled, and at most SEQUENCES_MAX are not.
+    Invariants: every sequence number below `oldest_pending` is finished, and at most SEQUENCES_MAX
+    numbers have been issued from `oldest_pending` on.
     """
 
-    __slots__ = ("_is_letting_in", "_next", "_open", "client", "floor", "waiting")
+    __slots__ = ("_is_waking", "_next", "_pending", "client", "oldest_pending", "waiting")
 
     def __init__(self, client: int) -> None:
-        """Begin with sequence 1 of the client id `client`, which is not 0."""
+        """Start at sequence number 1 for the non-zero client ID `client`."""
         self.client = client
-        self.floor = 1  # the lowest sequence that is still awaited, else the next one
+        # The lowest unfinished sequence number, or the next one if all are finished.
+        self.oldest_pending = 1
         self._next = 1
-        self._open: set[int] = set()
-        self.waiting: deque[Callable[[], None]] = deque()  # to be called when there is room
-        self._is_letting_in = False
+        self._pending: set[int] = set()
+        # Callbacks that wait for a free sequence number, oldest first.
+        self.waiting: deque[Callable[[], None]] = deque()
+        self._is_waking = False
 
     @property
     def is_full(self) -> bool:
-        """Whether another sequence must wait until the oldest is settled."""
-        return self._next - self.floor >= SEQUENCES_MAX
+        """True if no sequence number can be issued until the oldest request finishes."""
+        return self._next - self.oldest_pending >= SEQUENCES_MAX
 
     @property
-    def has_room(self) -> bool:
-        """Whether who asks now may have a sequence: nobody came earlier and still waits."""
-        return not self.is_full and (self._is_letting_in or not self.waiting)
+    def can_issue(self) -> bool:
+        """True if the caller may take a sequence number now, without overtaking a waiter."""
+        return not self.is_full and (self._is_waking or not self.waiting)
 
     def issue(self) -> int:
-        """Return the next sequence; the window must not be full."""
+        """Issue the next sequence number. The window must not be full."""
         assert not self.is_full
         sequence = self._next
         self._next += 1
-        self._open.add(sequence)
+        self._pending.add(sequence)
         return sequence
 
-    def settle(self, sequence: int) -> None:
-        """Take note that nobody awaits the outcome of this sequence any more."""
-        self._open.discard(sequence)
-        while self.floor < self._next and self.floor not in self._open:
-            self.floor += 1
+    def finish(self, sequence: int) -> None:
+        """Record that the client no longer needs the result for a sequence number."""
+        self._pending.discard(sequence)
+        while self.oldest_pending < self._next and self.oldest_pending not in self._pending:
+            self.oldest_pending += 1
 
-    def let_in(self) -> None:
-        """Call what waits, in order, for as long as there is room; each takes its own at once."""
-        self._is_letting_in = True
+    def wake_waiters(self) -> None:
+        """Call the waiters in order until the window is full. Each takes its numbers immediately."""
+        self._is_waking = True
         try:
             while self.waiting and not self.is_full:
                 self.waiting.popleft()()
         finally:
-            self._is_letting_in = False
+            self._is_waking = False
 
 
 class RequestIds:
-    """The windows of one client, by keyspace and shard group (-1: the group is not known)."""
+    """A client's sequence windows, by keyspace and shard group (-1 if the group is unknown)."""
 
     def __init__(self, random: Random) -> None:
-        """Draw client ids from `random`."""
+        """Use `random` to generate a client ID for each window."""
         self._random = random
-        self._windows: dict[tuple[str, int], Window] = {}
+        self._windows: dict[tuple[str, int], SequenceWindow] = {}
 
-    def window(self, keyspace: str, group: int) -> Window:
-        """Return the window of a group."""
+    def window(self, keyspace: str, group: int) -> SequenceWindow:
+        """Return the window for a shard group, creating it on first use."""
         window = self._windows.get((keyspace, group))
         if window is None:
             client = self._random.randrange(1, 1 << 64)
-            window = self._windows[keyspace, group] = Window(client)
+            window = self._windows[keyspace, group] = SequenceWindow(client)
         return window
 
     def take_waiting(self) -> Iterable[Callable[[], None]]:
-        """Return all that waits for room, and keep nothing of it."""
-        found = [call for window in self._windows.values() for call in window.waiting]
+        """Remove and return the waiters of all windows."""
+        waiters = [waiter for window in self._windows.values() for waiter in window.waiting]
         for window in self._windows.values():
             window.waiting.clear()
-        return found
+        return waiters
 
 
-def no_room() -> RefusedError:
-    """Return the error of a request that got no id before its deadline."""
+def window_full_error() -> RefusedError:
+    """Return the error for an operation that did not get a request ID before its deadline."""
     return RefusedError(
         f"{SEQUENCES_MAX} requests of this client to one shard group are unanswered, the most "
         "that are remembered there; nothing was sent"

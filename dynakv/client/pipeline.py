@@ -1,21 +1,11 @@
-"""What pipelines and transactions are: things to do, written down, then done once and together.
+"""Pipelines and transactions: operations that are collected first and then executed together.
 
-Each has a class for each client; what is written down, and when it runs, is the same for both.
+A pipeline sends operations on any keys in one request, and the node executes them in order. It is
+not atomic. `client/pipeline_runner.py` sends and retries it. A transaction is an atomic batch on
+the keys of one shard group in a Raft keyspace.
 
-Pipelines: requests in the order in which they were written down, in one message.
-
-The node keeps the order wherever it can be seen, within one message. So a request that has to be
-tried again takes with it all later ones of its key that a repetition does no harm: reads, and
-writes under the stamps they have. What a repetition would bring behind a later write of its key
-ends instead: a read, since it would see that write, and in Raft keyspaces a write, since a repeated
-one is not done anew there.
-
-Where the answers do not fit into a message all of it was done. What was read is then read again, in
-smaller messages.
-
-The pipelines that users fill: requests of any kind, run in order in one message.
-
-Transactions: operations on keys of one shard group that take place together, or not at all.
+Adding an operation returns a `PendingResult`. The methods that add operations are shared by both
+clients. Only `execute` and the context manager differ between the sync and async classes.
 """
 
 import asyncio
@@ -26,10 +16,10 @@ from types import TracebackType
 from typing import Any, ClassVar, Generic, Self, TypeVar
 
 from dynakv.client import arguments, codec, retry, settings
-from dynakv.client.dispatcher import STAMPED, Core
-from dynakv.client.operation import Kind, Op, Terms, no_room
-from dynakv.client.results import BatchError, Entry, Stamp, Written
-from dynakv.client.retry import Cause, Next, Trouble
+from dynakv.client.dispatcher import STAMPED_KINDS, Dispatcher
+from dynakv.client.operation import Operation, OperationKind, RequestOptions, window_full_error
+from dynakv.client.results import BatchError, Entry, Stamp, WriteResult
+from dynakv.client.retry import AttemptFailure, FailureCause, RetryDecision
 from dynakv.client.session import mono_ms
 from dynakv.errors import DynaKVError, UnknownOutcomeError, UsageError
 from dynakv.v1 import kvstore_pb2 as pb
@@ -37,99 +27,107 @@ from dynakv.v1 import kvstore_pb2 as pb
 T = TypeVar("T")
 
 
-class Later(Generic[T]):
-    """A result that is there once its pipeline or transaction has run."""
+class PendingResult(Generic[T]):
+    """The result of an operation in a pipeline or transaction, available after execution."""
 
-    __slots__ = ("_outcome", "_what")
+    __slots__ = ("_outcome", "_owner_name")
 
-    def __init__(self, what: str) -> None:
-        """Begin without a result; `what` names the thing that has to run."""
-        self._what = what
+    def __init__(self, owner_name: str) -> None:
+        """Create an unset result. `owner_name` is "pipeline" or "transaction", for error messages."""
+        self._owner_name = owner_name
         self._outcome: Any = None
 
-    def settle(self, outcome: object) -> None:
-        """Set the result or the DynaKVError; for whoever runs it."""
+    def set_outcome(self, outcome: object) -> None:
+        """Store the result or a DynaKVError. Only the pipeline or transaction calls this."""
         self._outcome = (outcome,)
 
     def result(self) -> T:
-        """Return the result or raise the error. Raises UsageError before it has run."""
+        """Return the result of the operation.
+
+        Returns:
+            The value that the method which added the operation documents.
+
+        Raises:
+            UsageError: The pipeline or transaction has not been executed yet.
+            DynaKVError: The operation failed with this error.
+        """
         if self._outcome is None:
-            raise UsageError(f"the {self._what} of this result has not been run yet")
+            raise UsageError(f"the {self._owner_name} of this result has not been run yet")
         (outcome,) = self._outcome
         if isinstance(outcome, DynaKVError):
             raise outcome
-        found: T = outcome
-        return found
+        value: T = outcome
+        return value
 
 
-class Deferred:
-    """Runs once; every result of it has a `Later`."""
+class DeferredBatch:
+    """Base class for a list of operations that is executed once, with a result for each."""
 
-    WHAT: ClassVar[str]  # it is, to users
+    NAME: ClassVar[str]  # "pipeline" or "transaction", for error messages.
 
     def __init__(self) -> None:
-        """Begin empty."""
-        self._laters: list[Later[Any]] = []
+        """Start with no operations."""
+        self._results: list[PendingResult[Any]] = []
         self._bytes = 0
-        self._is_run = False
+        self._is_executed = False
 
     def __len__(self) -> int:
-        return len(self._laters)
+        return len(self._results)
 
     async def run(self) -> list[Any]:
-        """Run all of it and return the results, in order. Raises DynaKVError."""
-        self._refuse_if_run()
-        self._is_run = True
-        # What is read while it runs, and for good where it is cancelled.
-        self._settle(
-            UnknownOutcomeError(f"the {self.WHAT} was not brought to its end; it may have happened")
+        """Execute the operations, fill in the pending results, and return them in order."""
+        self._check_not_executed()
+        self._is_executed = True
+        # Callers see this error during execution, and permanently if it is cancelled.
+        self._fail_all(
+            UnknownOutcomeError(f"the {self.NAME} was not brought to its end; it may have happened")
         )
         try:
-            outcomes = await self._outcomes() if self._laters else []
+            outcomes = await self._send_operations() if self._results else []
         except DynaKVError as error:
-            self._settle(error)
+            self._fail_all(error)
             raise
-        for later, outcome in zip(self._laters, outcomes, strict=True):
-            later.settle(outcome)
+        for pending, outcome in zip(self._results, outcomes, strict=True):
+            pending.set_outcome(outcome)
         return outcomes
 
-    def _settle(self, error: DynaKVError) -> None:
-        for later in self._laters:
-            later.settle(error)
+    def _fail_all(self, error: DynaKVError) -> None:
+        for pending in self._results:
+            pending.set_outcome(error)
 
-    async def _outcomes(self) -> list[Any]:
-        """Do it; return a result, or what went wrong, for each `Later`."""
+    async def _send_operations(self) -> list[Any]:
+        """Send the operations and return a result or a DynaKVError for each."""
         raise NotImplementedError
 
-    def _later(self, size_bytes: int) -> Later[Any]:
-        """Make room for a request that carries so many bytes. Raises UsageError beyond a limit."""
-        self._refuse_if_run()
-        if len(self._laters) >= settings.PIPELINE_KEYS_MAX:
+    def _add_result(self, size_bytes: int) -> PendingResult[Any]:
+        """Check the limits for one more operation with `size_bytes` of values, and add its result."""
+        self._check_not_executed()
+        if len(self._results) >= settings.PIPELINE_KEYS_MAX:
             raise UsageError(
-                f"the {self.WHAT} has {len(self._laters)} requests: must have at most "
+                f"the {self.NAME} has {len(self._results)} requests: must have at most "
                 f"{settings.PIPELINE_KEYS_MAX}; begin another one for the rest"
             )
         size_bytes += self._bytes
         if size_bytes > settings.PIPELINE_BYTES_MAX:
             raise UsageError(
-                f"the values of the {self.WHAT} have {size_bytes} bytes: must have at most "
+                f"the values of the {self.NAME} have {size_bytes} bytes: must have at most "
                 f"{settings.PIPELINE_BYTES_MAX}; begin another one for the rest"
             )
         self._bytes = size_bytes
-        later: Later[Any] = Later(self.WHAT)
-        self._laters.append(later)
-        return later
+        pending: PendingResult[Any] = PendingResult(self.NAME)
+        self._results.append(pending)
+        return pending
 
-    def _refuse_if_run(self) -> None:
-        if self._is_run:
-            raise UsageError(f"this {self.WHAT} has been run: begin a new one")
+    def _check_not_executed(self) -> None:
+        if self._is_executed:
+            raise UsageError(f"this {self.NAME} has been run: begin a new one")
 
 
-class AsyncBlock(Deferred):
-    """Runs when its `async with` block is left."""
+class AsyncBatchBase(DeferredBatch):
+    """Base class for an async context manager that executes its operations on exit."""
 
     async def __aenter__(self) -> Self:
-        """Return it, to be filled."""
+        """Return this object, so that the block can add operations to it."""
         return self
 
     async def __aexit__(
@@ -138,20 +136,20 @@ class AsyncBlock(Deferred):
         error: BaseException | None,
         trace: TracebackType | None,
     ) -> None:
-        """Run it, unless it was run already or the block raised."""
-        if kind is None and not self._is_run:
+        """Execute the operations, unless that has already happened or the block raised an error."""
+        if kind is None and not self._is_executed:
             await self.run()
 
 
-class Block(Deferred):
-    """Runs when its `with` block is left."""
+class BatchBase(DeferredBatch):
+    """Base class for a context manager that executes its operations on exit."""
 
     def execute(self) -> list[Any]:
-        """Run it and return the results, in order."""
+        """Execute the operations and return their results in order."""
         raise NotImplementedError
 
     def __enter__(self) -> Self:
-        """Return it, to be filled."""
+        """Return this object, so that the block can add operations to it."""
         return self
 
     def __exit__(
@@ -160,196 +158,218 @@ class Block(Deferred):
         error: BaseException | None,
         trace: TracebackType | None,
     ) -> None:
-        """Run it, unless it was run already or the block raised."""
-        if kind is None and not self._is_run:
+        """Execute the operations, unless that has already happened or the block raised an error."""
+        if kind is None and not self._is_executed:
             self.execute()
 
 
-async def run(core: Core, ops: Sequence[Op]) -> None:
-    """Bring requests of equal terms and deadlines, admitted by `core`, each to its end."""
+async def run_pipeline(dispatcher: Dispatcher, ops: Sequence[Operation]) -> None:
+    """Send and retry a pipeline's operations until each has a result or an error.
+
+    The operations must have been admitted by `dispatcher` and have the same options and deadline.
+    """
     pending = list(ops)
     try:
         while pending:
-            pending = await _attempt(core, pending)
+            pending = await _attempt(dispatcher, pending)
     finally:
-        for op in pending:  # not empty only where the caller was cancelled
-            core.abandon(op)
+        for op in pending:  # Operations remain only if the caller was cancelled.
+            dispatcher.abandon(op)
 
 
-async def _attempt(core: Core, pending: list[Op]) -> list[Op]:
-    """Make one attempt and wait if another one is due; return what it is due for."""
-    most = min((op.batch_max for op in pending if op.batch_max), default=len(pending))
-    ready = await _identified(core, pending[:most])
+async def _attempt(dispatcher: Dispatcher, pending: list[Operation]) -> list[Operation]:
+    """Make one attempt, wait for the backoff, and return the operations that remain to be sent."""
+    batch_size = min((op.batch_max for op in pending if op.batch_max), default=len(pending))
+    ready = await _wait_for_request_ids(dispatcher, pending[:batch_size])
     if not ready:
         for op in pending:
             closed = retry.closed_error(op, is_sent=False)
-            core.fail(op, closed if core.is_closed else no_room())
+            dispatcher.fail(op, closed if dispatcher.is_closed else window_full_error())
         return []
     pending, rest = pending[:ready], pending[ready:]
-    session = core.session
+    cluster = dispatcher.cluster
     now_ms = mono_ms()
     first = pending[0]
-    avoided = max((op.avoids for op in pending), key=len)
-    endpoint = session.router.choose(first.terms.keyspace, first.key, avoided, now_ms)
-    attempt_ms = max(retry.cut_ms(first.deadline_ms - now_ms, first.attempt_ms), 1)
-    steps = codec.steps_of(pending)
-    request = codec.request_of(steps, session.clock.writer)
-    reply = await session.channels.pipeline(endpoint, request, attempt_ms)
-    if isinstance(reply, Trouble):
-        answers: list[object] = [reply] * len(pending)
-        session.note(endpoint, reply, mono_ms())
+    avoided = max((op.avoided for op in pending), key=len)
+    endpoint = cluster.router.choose(first.options.keyspace, first.key, avoided, now_ms)
+    attempt_ms = max(retry.attempt_timeout_ms(first.deadline_ms - now_ms, first.attempt_ms), 1)
+    steps = codec.group_into_steps(pending)
+    request = codec.encode_pipeline(steps, cluster.clock.writer)
+    response = await cluster.channels.pipeline(endpoint, request, attempt_ms)
+    if isinstance(response, AttemptFailure):
+        outcomes: list[object] = [response] * len(pending)
+        cluster.record_failure(endpoint, response, mono_ms())
     else:
-        session.hear(reply.hlc, mono_ms())
-        core.learn_leaders(steps, reply)
-        answers = codec.answers_of(endpoint, steps, reply)[1]
-        for answer in answers:
-            if isinstance(answer, Trouble):
-                session.note(endpoint, answer, mono_ms())
-    again, wait_ms, stale = _sort(core, pending, answers, endpoint)
-    if stale:
-        await session.refresh()
-        for op in stale:
-            core.restamp(op)
-        again = [op for op in again if not op.done.done()]
-    if again:
-        await session.pause(wait_ms)
-    return again + rest
+        cluster.observe_clock(response.hlc, mono_ms())
+        dispatcher.learn_leaders(steps, response)
+        outcomes = codec.decode_pipeline(endpoint, steps, response)[1]
+        for outcome in outcomes:
+            if isinstance(outcome, AttemptFailure):
+                cluster.record_failure(endpoint, outcome, mono_ms())
+    retries, wait_ms, restamped = _process_outcomes(dispatcher, pending, outcomes, endpoint)
+    if restamped:
+        await cluster.refresh()
+        for op in restamped:
+            dispatcher.restamp(op)
+        retries = [op for op in retries if not op.done.done()]
+    if retries:
+        await cluster.pause(wait_ms)
+    return retries + rest
 
 
-async def _identified(core: Core, pending: Sequence[Op]) -> int:
-    """Return how many of these can be sent now; 0: none before their deadline, or ever."""
-    turn: asyncio.Future[int] = asyncio.get_running_loop().create_future()
-    _take_ids(core, pending, turn)
+async def _wait_for_request_ids(dispatcher: Dispatcher, pending: Sequence[Operation]) -> int:
+    """Assign request IDs and return how many leading operations can be sent now.
+
+    Return 0 if the first operation gets no ID before the deadline, or if the client is closed.
+    """
+    ready_count: asyncio.Future[int] = asyncio.get_running_loop().create_future()
+    _assign_request_ids(dispatcher, pending, ready_count)
     try:
         async with asyncio.timeout(max(pending[0].deadline_ms - mono_ms(), 0) / 1000):
-            return await turn
-    except TimeoutError:  # who waits for its first id was never sent, nor was what follows it
+            return await ready_count
+    # An operation without an ID has never been sent, and neither have those after it.
+    except TimeoutError:
         return 0
 
 
-def _take_ids(core: Core, pending: Sequence[Op], turn: "asyncio.Future[int]") -> None:
-    """Give ids to as many as there is room for, and tell `turn` how many that is.
+def _assign_request_ids(
+    dispatcher: Dispatcher, pending: Sequence[Operation], ready_count: "asyncio.Future[int]"
+) -> None:
+    """Assign IDs to as many leading operations as possible, and set `ready_count` to their number.
 
-    Only the first waits for room, and then takes along all that find some. The others do not wait:
-    those before them, which are to be sent now, may be what they would wait for.
+    Only the first operation waits for window space. A later one must not wait, because the window
+    may be full of the earlier operations of this pipeline, which have not been sent yet.
     """
-    if turn.done():  # nobody waits for it any more
+    if ready_count.done():  # The caller timed out or was cancelled.
         return
-    if core.is_closed:
-        turn.set_result(0)
+    if dispatcher.is_closed:
+        ready_count.set_result(0)
         return
-    later = partial(_take_ids, core, pending, turn)
-    for place, op in enumerate(pending):
-        needs_id = op.kind is Kind.EXECUTE and not op.sequence
-        if needs_id and not core.identify(op, None if place else later):
-            if place:
-                turn.set_result(place)
+    on_space = partial(_assign_request_ids, dispatcher, pending, ready_count)
+    for index, op in enumerate(pending):
+        needs_id = op.kind is OperationKind.EXECUTE and not op.sequence
+        if needs_id and not dispatcher.assign_request_id(op, None if index else on_space):
+            if index:
+                ready_count.set_result(index)
             return
-    turn.set_result(len(pending))
+    ready_count.set_result(len(pending))
 
 
-def _sort(
-    core: Core, pending: Sequence[Op], answers: Sequence[object], endpoint: str
-) -> tuple[list[Op], int, list[Op]]:
-    """End what has ended; return what goes on, after how many ms, and which need new stamps."""
+def _process_outcomes(
+    dispatcher: Dispatcher, pending: Sequence[Operation], outcomes: Sequence[object], endpoint: str
+) -> tuple[list[Operation], int, list[Operation]]:
+    """Finish the operations that need no retry.
+
+    Returns:
+        The operations to retry, the backoff in ms, and the subset that needs a new stamp.
+    """
     now_ms = mono_ms()
-    again: list[Op] = []
-    stale: list[Op] = []
+    retries: list[Operation] = []
+    restamped: list[Operation] = []
     waits_ms = [0]
-    open_keys: dict[bytes, Trouble] = {}  # of what goes on, and why it does
-    answered = list(zip(pending, answers, strict=True))
-    is_written = any(
-        op.kind in STAMPED and not isinstance(answer, Trouble) for op, answer in answered
+    # Keys with an operation to retry, and the failure that caused it.
+    retried_keys: dict[bytes, AttemptFailure] = {}
+    attempted = list(zip(pending, outcomes, strict=True))
+    any_write_succeeded = any(
+        op.kind in STAMPED_KINDS and not isinstance(outcome, AttemptFailure)
+        for op, outcome in attempted
     )
-    done_at, perhaps_done_at = _last_writes(answered)
-    for place, (op, answer) in enumerate(answered):
-        last_writes = perhaps_done_at if op.is_read else done_at
-        is_late = last_writes.get(op.key, -1) > place
-        if not isinstance(answer, Trouble):
-            if op.key not in open_keys or not (op.is_read or op.time):
-                core.succeed(op, answer)
-            elif is_late:
-                core.fail(op, retry.final_error(op, _too_late(open_keys[op.key])))
+    last_applied, last_possibly_applied = _last_writes(attempted)
+    for index, (op, outcome) in enumerate(attempted):
+        last_writes = last_possibly_applied if op.is_read else last_applied
+        is_overtaken = last_writes.get(op.key, -1) > index
+        if not isinstance(outcome, AttemptFailure):
+            if op.key not in retried_keys or not (op.is_read or op.time):
+                dispatcher.succeed(op, outcome)
+            elif is_overtaken:
+                dispatcher.fail(op, retry.final_error(op, _overtaken_failure(retried_keys[op.key])))
             else:
-                op.is_maybe_done = not op.is_read
-                again.append(op)
+                op.may_be_applied = not op.is_read
+                retries.append(op)
             continue
-        is_as_read = answer.cause is Cause.TOO_LARGE and not is_late
-        following = retry.take(op, answer, len(pending) if is_as_read else 1)
-        if following is Next.SMALLER:
-            open_keys[op.key] = answer
-            again.append(op)
+        can_split = outcome.cause is FailureCause.TOO_LARGE and not is_overtaken
+        decision = retry.decide(op, outcome, len(pending) if can_split else 1)
+        if decision is RetryDecision.SPLIT:
+            retried_keys[op.key] = outcome
+            retries.append(op)
             continue
-        # A new stamp above that of a later write which is done would undo that one.
-        if following is Next.RESTAMPED and not is_written:
-            stale.append(op)
-        elif following is not Next.AGAIN or is_late:
+        # Do not restamp if any write succeeded. The new stamp would be higher than that of a later
+        # write in the pipeline, and would overwrite it.
+        if decision is RetryDecision.RESTAMP and not any_write_succeeded:
+            restamped.append(op)
+        elif decision is not RetryDecision.RETRY or is_overtaken:
             op.attempts += 1
             op.tried = (*op.tried, endpoint)
-            why = _too_late(answer) if following is Next.AGAIN else answer
-            core.fail(op, retry.final_error(op, why))
+            reason = _overtaken_failure(outcome) if decision is RetryDecision.RETRY else outcome
+            dispatcher.fail(op, retry.final_error(op, reason))
             continue
-        wait_ms = core.wait_ms(op, answer, endpoint, now_ms)
+        wait_ms = dispatcher.plan_retry(op, outcome, endpoint, now_ms)
         if wait_ms is None:
-            core.fail(op, retry.final_error(op, answer))
+            dispatcher.fail(op, retry.final_error(op, outcome))
         else:
             waits_ms.append(wait_ms)
-            open_keys[op.key] = answer
-            again.append(op)
-    return again, max(waits_ms), [op for op in stale if op in again]
+            retried_keys[op.key] = outcome
+            retries.append(op)
+    return retries, max(waits_ms), [op for op in restamped if op in retries]
 
 
 def _last_writes(
-    answered: Iterable[tuple[Op, object]],
+    attempted: Iterable[tuple[Operation, object]],
 ) -> tuple[dict[bytes, int], dict[bytes, int]]:
-    """Return by key the place of the last Raft write that is done, and of any that may be."""
-    done_at: dict[bytes, int] = {}
-    perhaps_done_at: dict[bytes, int] = {}
-    for place, (op, answer) in enumerate(answered):
+    """Return two maps from a key to the index of its last write in the pipeline.
+
+    The first covers Raft writes that were applied. The second covers all writes that were or may
+    have been applied.
+    """
+    last_applied: dict[bytes, int] = {}
+    last_possibly_applied: dict[bytes, int] = {}
+    for index, (op, outcome) in enumerate(attempted):
         if op.is_read:
             continue
-        if not isinstance(answer, Trouble):
-            perhaps_done_at[op.key] = place
-            if op.kind is Kind.EXECUTE:
-                done_at[op.key] = place
-        elif answer.cause.is_doubtful:
-            perhaps_done_at[op.key] = place
-    return done_at, perhaps_done_at
+        if not isinstance(outcome, AttemptFailure):
+            last_possibly_applied[op.key] = index
+            if op.kind is OperationKind.EXECUTE:
+                last_applied[op.key] = index
+        elif outcome.cause.is_outcome_unknown:
+            last_possibly_applied[op.key] = index
+    return last_applied, last_possibly_applied
 
 
-def _too_late(trouble: Trouble) -> Trouble:
-    text = f"{trouble.text}; a later write of the key in the pipeline may be done, so no retry"
-    return Trouble(trouble.cause, text)
+def _overtaken_failure(failure: AttemptFailure) -> AttemptFailure:
+    text = f"{failure.text}; a later write of the key in the pipeline may be done, so no retry"
+    return AttemptFailure(failure.cause, text)
 
 
 Key = bytes | str
 
 
-class Requests(Deferred):
-    """What is written down before it runs; the same for both clients."""
+class PipelineBase(DeferredBatch):
+    """The methods that add operations to a pipeline, shared by both clients."""
 
-    WHAT = "pipeline"
+    NAME = "pipeline"
 
-    def __init__(self, core: Core, terms: Terms, timeout_ms: int, attempt_ms: int) -> None:
-        """Begin empty; all requests have the same terms and one deadline."""
+    def __init__(
+        self, dispatcher: Dispatcher, options: RequestOptions, timeout_ms: int, attempt_ms: int
+    ) -> None:
+        """Create an empty pipeline whose operations share the options and one deadline."""
         super().__init__()
-        self._core = core
-        self._terms = terms
+        self._dispatcher = dispatcher
+        self._options = options
         self._timeout_ms = timeout_ms
         self._attempt_ms = attempt_ms
-        self._written: list[dict[str, Any]] = []
+        self._queued: list[dict[str, Any]] = []
 
-    def parameters(self) -> tuple[Core, Terms, int, int]:
-        """Return what another pipeline like this one is made of."""
-        return self._core, self._terms, self._timeout_ms, self._attempt_ms
+    def parameters(self) -> tuple[Dispatcher, RequestOptions, int, int]:
+        """Return the constructor arguments, from which `Client` builds its synchronous pipeline."""
+        return self._dispatcher, self._options, self._timeout_ms, self._attempt_ms
 
-    def get(self, key: Key) -> Later[bytes | None]:
+    def get(self, key: Key) -> PendingResult[bytes | None]:
         """Read a value; None where there is none."""
-        return self._add(Kind.GET, key)
+        return self._add(OperationKind.GET, key)
 
-    def get_entry(self, key: Key) -> Later[Entry]:
+    def get_entry(self, key: Key) -> PendingResult[Entry]:
         """Read value, stamp and deadline."""
-        return self._add(Kind.GET, key, wants_entry=True)
+        return self._add(OperationKind.GET, key, wants_entry=True)
 
     def put(
         self,
@@ -359,12 +379,12 @@ class Requests(Deferred):
         ttl: timedelta | None = None,
         expires_at: datetime | None = None,
         keep_ttl: bool = False,
-    ) -> Later[Written]:
+    ) -> PendingResult[WriteResult]:
         """Write a key, as `put` of the client does."""
         ttl_ms, expires_at_ms = arguments.expiry(ttl, expires_at, keep_ttl=keep_ttl)
         raw = arguments.value(value)
         return self._add(
-            Kind.PUT,
+            OperationKind.PUT,
             key,
             value=raw,
             ttl_ms=ttl_ms,
@@ -372,79 +392,78 @@ class Requests(Deferred):
             keep_ttl=keep_ttl,
         )
 
-    def delete(self, key: Key) -> Later[Written]:
+    def delete(self, key: Key) -> PendingResult[WriteResult]:
         """Delete a key."""
-        return self._add(Kind.DELETE, key)
+        return self._add(OperationKind.DELETE, key)
 
     def expire(
         self, key: Key, ttl: timedelta | None = None, *, expires_at: datetime | None = None
-    ) -> Later[bool]:
+    ) -> PendingResult[bool]:
         """Set the deadline of an existing key; False where it is absent."""
-        ttl_ms, expires_at_ms = arguments.needed_expiry(ttl, expires_at)
-        return self._add(Kind.EXPIRE, key, ttl_ms=ttl_ms, expires_at_ms=expires_at_ms)
+        ttl_ms, expires_at_ms = arguments.required_expiry(ttl, expires_at)
+        return self._add(OperationKind.EXPIRE, key, ttl_ms=ttl_ms, expires_at_ms=expires_at_ms)
 
-    def persist(self, key: Key) -> Later[bool]:
+    def persist(self, key: Key) -> PendingResult[bool]:
         """Take the deadline off an existing key; False where it is absent."""
-        return self._add(Kind.PERSIST, key)
+        return self._add(OperationKind.PERSIST, key)
 
-    def _add(self, kind: Kind, key: Key, **fields: Any) -> Later[Any]:
+    def _add(self, kind: OperationKind, key: Key, **fields: Any) -> PendingResult[Any]:
         raw = arguments.key(key)
-        later = self._later(len(fields.get("value", b"")))
-        self._written.append({"kind": kind, "key": raw, **fields})
-        return later
+        pending = self._add_result(len(fields.get("value", b"")))
+        self._queued.append({"kind": kind, "key": raw, **fields})
+        return pending
 
     async def run(self) -> list[Any]:
-        """Run all of it and return the results, in order.
-
-        Raises BatchError where some failed, and DynaKVError where all did before they were sent.
-        """
+        """Execute the pipeline and return the results in order, or raise BatchError."""
         outcomes = await super().run()
         if any(isinstance(outcome, DynaKVError) for outcome in outcomes):
             raise BatchError(outcomes)
         return outcomes
 
-    async def _outcomes(self) -> list[Any]:
-        core = self._core
-        loop = core.attach()
+    async def _send_operations(self) -> list[Any]:
+        dispatcher = self._dispatcher
+        loop = dispatcher.attach()
         deadline_ms = mono_ms() + self._timeout_ms
-        await core.session.ready(self._terms.keyspace, deadline_ms)
+        await dispatcher.cluster.wait_ready(self._options.keyspace, deadline_ms)
         ops = [
-            _op(fields, self._terms, loop.create_future(), deadline_ms, self._attempt_ms)
-            for fields in self._written
+            _make_operation(
+                fields, self._options, loop.create_future(), deadline_ms, self._attempt_ms
+            )
+            for fields in self._queued
         ]
-        core.admit_all(ops)
-        await run(core, ops)
+        dispatcher.admit_all(ops)
+        await run_pipeline(dispatcher, ops)
         return [op.done.exception() or op.done.result() for op in ops]
 
 
-def _op(
+def _make_operation(
     fields: dict[str, Any],
-    terms: Terms,
+    options: RequestOptions,
     done: "asyncio.Future[Any]",
     deadline_ms: int,
     attempt_ms: int,
-) -> Op:
+) -> Operation:
     rest = dict(fields)
-    op = Op(rest.pop("kind"), rest.pop("key"), terms, done, deadline_ms, attempt_ms)
+    op = Operation(rest.pop("kind"), rest.pop("key"), options, done, deadline_ms, attempt_ms)
     for name, given in rest.items():
         setattr(op, name, given)
     return op
 
 
-class AsyncPipeline(AsyncBlock, Requests):
-    """A pipeline of an AsyncClient; leaving its `async with` block runs it."""
+class AsyncPipeline(AsyncBatchBase, PipelineBase):
+    """A pipeline from `AsyncClient.pipeline`. It is executed when its `async with` block ends."""
 
     async def execute(self) -> list[Any]:
         """Run it and return the results, in order. Raises BatchError where some failed."""
         return await self.run()
 
 
-class Pipeline(Block, Requests):
-    """A pipeline of a Client; leaving its `with` block runs it."""
+class Pipeline(BatchBase, PipelineBase):
+    """A pipeline from `Client.pipeline`. It is executed when its `with` block ends."""
 
-    def __init__(self, requests_of: AsyncPipeline, wait: Callable[[Any], Any]) -> None:
-        """Run what `requests_of` would, with `wait` to wait for it."""
-        super().__init__(*requests_of.parameters())
+    def __init__(self, template: AsyncPipeline, wait: Callable[[Any], Any]) -> None:
+        """Copy the settings of `template`. `wait` runs a coroutine in the client's event loop."""
+        super().__init__(*template.parameters())
         self._wait = wait
 
     def execute(self) -> list[Any]:
@@ -453,42 +472,42 @@ class Pipeline(Block, Requests):
         return results
 
 
-# Runs operations: (operations, shape, keyspace, timeout, previous=) -> results.
-Run = Callable[..., Awaitable[Any]]
+# Sends an atomic batch: (operations, decode, keyspace, timeout, previous=...) -> results.
+SendBatch = Callable[..., Awaitable[Any]]
 
 
-class Operations(Deferred):
-    """What is written down before it runs; the same for both clients."""
+class TransactionBase(DeferredBatch):
+    """The methods that add operations to a transaction, shared by both clients."""
 
-    WHAT = "transaction"
+    NAME = "transaction"
 
-    def __init__(self, run: Run, keyspace: str, timeout: float | timedelta | None) -> None:
-        """Begin empty; `run` takes it to the cluster."""
+    def __init__(self, send: SendBatch, keyspace: str, timeout: float | timedelta | None) -> None:
+        """Create an empty transaction that is sent to the cluster with `send`."""
         super().__init__()
-        self._send = run
+        self._send = send
         self._keyspace = keyspace
         self._timeout = timeout
         self._operations: list[pb.Operation] = []
-        self._shapes: list[Callable[[pb.OperationResult], Any]] = []
+        self._decoders: list[Callable[[pb.OperationResult], Any]] = []
 
-    def parameters(self) -> tuple[Run, str, float | timedelta | None]:
-        """Return what another transaction like this one is made of."""
+    def parameters(self) -> tuple[SendBatch, str, float | timedelta | None]:
+        """Return the constructor arguments, from which `Client` builds its synchronous transaction."""
         return self._send, self._keyspace, self._timeout
 
-    def get(self, key: Key) -> Later[bytes | None]:
+    def get(self, key: Key) -> PendingResult[bytes | None]:
         """Read a value as the transaction finds it; None where there is none."""
-        return self._add(key, pb.Operation(read=pb.ReadOperation()), codec.value)
+        return self._add(key, pb.Operation(read=pb.ReadOperation()), codec.decode_value)
 
-    def get_entry(self, key: Key) -> Later[Entry]:
+    def get_entry(self, key: Key) -> PendingResult[Entry]:
         """Read value, stamp and deadline."""
-        shape = partial(codec.entry, arguments.key(key))
-        return self._add(key, pb.Operation(read=pb.ReadOperation()), shape)
+        decode = partial(codec.decode_entry, arguments.key(key))
+        return self._add(key, pb.Operation(read=pb.ReadOperation()), decode)
 
     def check(self, key: Key, expected: bytes | str | Stamp | None) -> None:
         """Hold the transaction to a key's value or stamp, or (None) to its having no value."""
-        condition = codec.condition(arguments.expected(expected))
+        condition = codec.encode_condition(arguments.expected(expected))
         operation = pb.Operation(read=pb.ReadOperation(), condition=condition)
-        self._add(key, operation, codec.nothing)
+        self._add(key, operation, codec.decode_check)
 
     def put(
         self,
@@ -498,7 +517,7 @@ class Operations(Deferred):
         ttl: timedelta | None = None,
         expires_at: datetime | None = None,
         keep_ttl: bool = False,
-    ) -> Later[Written]:
+    ) -> PendingResult[WriteResult]:
         """Write a key, as `put` of the client does; the result shows what was there before."""
         ttl_ms, expires_at_ms = arguments.expiry(ttl, expires_at, keep_ttl=keep_ttl)
         put = pb.PutOperation(
@@ -507,69 +526,70 @@ class Operations(Deferred):
             expires_at_ms=expires_at_ms,
             keep_ttl=keep_ttl,
         )
-        shape = partial(codec.written, arguments.key(key), previous=True)
-        return self._add(key, pb.Operation(put=put), shape)
+        decode = partial(codec.decode_write, arguments.key(key), previous=True)
+        return self._add(key, pb.Operation(put=put), decode)
 
-    def delete(self, key: Key) -> Later[Written]:
+    def delete(self, key: Key) -> PendingResult[WriteResult]:
         """Delete a key; the result shows what was there before."""
-        shape = partial(codec.written, arguments.key(key), previous=True)
-        return self._add(key, pb.Operation(delete=pb.DeleteOperation()), shape)
+        decode = partial(codec.decode_write, arguments.key(key), previous=True)
+        return self._add(key, pb.Operation(delete=pb.DeleteOperation()), decode)
 
-    def append(self, key: Key, suffix: bytes | str) -> Later[int]:
+    def append(self, key: Key, suffix: bytes | str) -> PendingResult[int]:
         """Put bytes behind a value; the result is its new length."""
         operation = pb.Operation(append=arguments.value(suffix, "suffix"))
-        return self._add(key, operation, codec.number)
+        return self._add(key, operation, codec.decode_number)
 
-    def increment(self, key: Key, amount: int = 1) -> Later[int]:
+    def increment(self, key: Key, amount: int = 1) -> PendingResult[int]:
         """Add to a number in decimal digits; the result is what it came to."""
         operation = pb.Operation(increment=arguments.amount(amount))
-        return self._add(key, operation, codec.number)
+        return self._add(key, operation, codec.decode_number)
 
     def expire(
         self, key: Key, ttl: timedelta | None = None, *, expires_at: datetime | None = None
-    ) -> Later[bool]:
+    ) -> PendingResult[bool]:
         """Set the deadline of an existing key; False where it is absent."""
-        ttl_ms, expires_at_ms = arguments.needed_expiry(ttl, expires_at)
+        ttl_ms, expires_at_ms = arguments.required_expiry(ttl, expires_at)
         expire = pb.ExpireOperation(ttl_ms=ttl_ms, expires_at_ms=expires_at_ms)
-        return self._add(key, pb.Operation(expire=expire), codec.applied)
+        return self._add(key, pb.Operation(expire=expire), codec.decode_applied)
 
-    def persist(self, key: Key) -> Later[bool]:
+    def persist(self, key: Key) -> PendingResult[bool]:
         """Take the deadline off a key; False where it has none."""
-        return self._add(key, pb.Operation(expire=pb.ExpireOperation()), codec.applied)
+        return self._add(key, pb.Operation(expire=pb.ExpireOperation()), codec.decode_applied)
 
     def _add(
-        self, key: Key, operation: pb.Operation, shape: Callable[[pb.OperationResult], Any]
-    ) -> Later[Any]:
+        self, key: Key, operation: pb.Operation, decode: Callable[[pb.OperationResult], Any]
+    ) -> PendingResult[Any]:
         operation.key = arguments.key(key)
-        carried = (operation.put.value, operation.append, operation.condition.value)
-        later = self._later(sum(map(len, carried)))  # as the node counts them
+        payloads = (operation.put.value, operation.append, operation.condition.value)
+        # The node counts the same fields against its size limit.
+        pending = self._add_result(sum(map(len, payloads)))
         self._operations.append(operation)
-        self._shapes.append(shape)
-        return later
+        self._decoders.append(decode)
+        return pending
 
-    async def _outcomes(self) -> list[Any]:
+    async def _send_operations(self) -> list[Any]:
         keys = [operation.key for operation in self._operations]
-        shape = codec.all_of(keys, self._shapes)
+        decode = codec.transaction_decoder(keys, self._decoders)
         results: list[Any] = await self._send(
-            self._operations, shape, self._keyspace, self._timeout, previous=True
+            self._operations, decode, self._keyspace, self._timeout, previous=True
         )
         return results
 
 
-class AsyncTransaction(AsyncBlock, Operations):
-    """A transaction of an AsyncClient; leaving its `async with` block runs it."""
+class AsyncTransaction(AsyncBatchBase, TransactionBase):
+    """A transaction from `AsyncClient.transaction`. It commits when its `async with` block ends."""
 
     async def execute(self) -> list[Any]:
         """Run it and return the results, in order. Raises ConditionError."""
         return await self.run()
 
 
-class Transaction(Block, Operations):
-    """A transaction of a Client; leaving its `with` block runs it."""
+class Transaction(BatchBase, TransactionBase):
+    """A transaction from `Client.transaction`. It commits when its `with` block ends."""
 
-    def __init__(self, operations_of: AsyncTransaction, wait: Callable[[Any], Any]) -> None:
-        """Run what `operations_of` would, with `wait` to wait for it."""
-        super().__init__(*operations_of.parameters())
+    def __init__(self, template: AsyncTransaction, wait: Callable[[Any], Any]) -> None:
+        """Copy the settings of `template`. `wait` runs a coroutine in the client's event loop."""
+        super().__init__(*template.parameters())
         self._wait = wait
 
     def execute(self) -> list[Any]:

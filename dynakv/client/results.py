@@ -1,4 +1,4 @@
-"""What calls return: frozen values, the same for both clients."""
+"""The immutable result types of both clients, and the errors that carry partial results."""
 
 from collections.abc import Mapping, Sequence
 from datetime import UTC, datetime, timedelta
@@ -12,122 +12,180 @@ _EPOCH = datetime(1970, 1, 1, tzinfo=UTC)
 
 
 class Stamp(Struct, frozen=True, gc=False, order=True):
-    """The version of a write: unique, and totally ordered by time and then by writer."""
+    """The version of a write: an HLC timestamp plus a writer ID.
 
-    time: int  # uint64: wall-clock ms << 16 | counter
-    writer: int  # uint64, drawn once per client or node
+    Stamps are unique and totally ordered, first by `time` and then by `writer`.
+
+    Attributes:
+        time: The hybrid logical clock timestamp, `Unix milliseconds << 16 | counter`.
+        writer: The random 64-bit ID of the client or node that issued the stamp.
+    """
+
+    time: int
+    writer: int
 
     @property
     def wall_ms(self) -> int:
-        """The wall-clock part, Unix time in ms."""
+        """The wall-clock part of the timestamp, in Unix milliseconds."""
         return wall_ms_of(self.time)
 
     def __str__(self) -> str:
-        """Return `wall_ms+counter@writer`."""
+        """Format the stamp as `wall_ms+counter@writer`."""
         return f"{self.wall_ms}+{self.time & COUNTER_MAX}@{self.writer:016x}"
 
 
 class Entry(Struct, frozen=True, gc=False):
-    """What was found under a key."""
+    """A key with its value and metadata.
+
+    Attributes:
+        key: The key.
+        value: The value. None if the key is absent, or in a listing with `keys_only`.
+        stamp: The stamp of the value, or of the delete that removed it. None if the cluster has no
+            record of the key.
+        expires_at_ms: The expiry time in Unix milliseconds, or 0 if the key does not expire.
+    """
 
     key: bytes
-    value: bytes | None  # None: no such key; in a listing with keys_only: left out
-    stamp: Stamp | None  # of the value, or of the delete that removed it; None: never written
-    expires_at_ms: int = 0  # Unix time in ms; 0: never
+    value: bytes | None
+    stamp: Stamp | None
+    expires_at_ms: int = 0
 
     @property
     def expires_at(self) -> datetime | None:
-        """When the value ends, in UTC; None: never."""
+        """The expiry time in UTC, or None if the key does not expire."""
         if not self.expires_at_ms:
             return None
         return _EPOCH + timedelta(milliseconds=self.expires_at_ms)
 
 
-class Written(Struct, frozen=True, gc=False):
-    """What became of a put or a delete."""
+class WriteResult(Struct, frozen=True, gc=False):
+    """The result of a put or a delete.
 
-    stamp: Stamp  # the version written
-    # What was seen under the key before, as observed and not atomically with the write; after a
-    # retry it may be what the first attempt wrote. None where it was not asked for.
+    Attributes:
+        stamp: The version of the write.
+        previous: The entry before the write, or None if it was not requested. In a leaderless
+            keyspace it is not read atomically with the write, and after a retry it may be the value
+            that the first attempt wrote.
+    """
+
+    stamp: Stamp
     previous: Entry | None = None
 
 
-class Attempt(Struct, frozen=True, gc=False):
-    """What became of a write under a condition; true where it was done."""
+class CasResult(Struct, frozen=True, gc=False):
+    """The result of a conditional write. It is truthy if the write was applied.
+
+    Attributes:
+        applied: True if the condition held and the write was applied.
+        stamp: The version of the write, or None if it was not applied.
+        found: The entry that the condition was checked against. It is read atomically with the
+            write, and retries do not change it.
+    """
 
     applied: bool
-    stamp: Stamp | None  # the version written; None where the condition does not hold
-    found: Entry  # what was there before, or is in the way: exact, and the same at any repetition
+    stamp: Stamp | None
+    found: Entry
 
     def __bool__(self) -> bool:
-        """Return whether the write was done."""
+        """Return True if the write was applied."""
         return self.applied
 
 
 class RingMember(Struct, frozen=True):
-    """A node as the answering node sees it."""
+    """A node of the cluster, as seen by the node that responded.
+
+    Attributes:
+        node_id: The ID of the node.
+        endpoint: The address at which this client reaches the node, or None if it has none.
+        zone: The node's failure zone.
+        region: The node's region.
+        weight: The node's relative share of the data. A node with weight 0 stores no records.
+        up: True if the node is up, False if it is down, None if that is not known yet.
+    """
 
     node_id: str
-    endpoint: str | None  # where this client reaches it; None: none of its endpoints is this node
+    endpoint: str | None
     zone: str
     region: str
-    weight: int  # share of the ring; 0 holds no records
-    up: bool | None  # None: no belief yet
+    weight: int
+    up: bool | None
 
 
 class RingKeyspace(Struct, frozen=True):
-    """A keyspace and who holds its shard groups. Always rq + wq > n."""
+    """A keyspace and the placement of its shard groups.
+
+    Attributes:
+        name: The name of the keyspace.
+        mode: "leaderless" or "raft".
+        n: The effective replication factor.
+        rq: The read quorum, R.
+        wq: The write quorum, W. `rq + wq > n` always holds.
+        hash_tags: True if keys with the same `{tag}` are placed in the same shard group.
+        default_level: The consistency level of requests that do not specify one.
+        default_ttl_ms: The TTL of writes that do not specify one, or 0 for none.
+        groups: For each shard group, the node IDs of its replicas.
+    """
 
     name: str
-    mode: str  # leaderless, ordered or raft
-    n: int  # replicas in effect
-    rq: int  # answers of a quorum read
-    wq: int  # durable copies of a quorum write
+    mode: str
+    n: int
+    rq: int
+    wq: int
     hash_tags: bool
     default_level: str
-    default_ttl_ms: int  # 0: none
-    groups: tuple[tuple[str, ...], ...]  # node ids of the replicas of each group
+    default_ttl_ms: int
+    groups: tuple[tuple[str, ...], ...]
 
 
 class Ring(Struct, frozen=True):
-    """The layout of the cluster."""
+    """The layout of the cluster: its nodes, its keyspaces and the placement of replicas.
+
+    Attributes:
+        answered_by: The ID of the node that responded.
+        cluster_id: The random ID of the cluster.
+        epoch: The version of the layout, which increases with every change.
+        members: The nodes, sorted by node ID.
+        keyspaces: The keyspaces, sorted by name.
+    """
 
     answered_by: str
     cluster_id: int
     epoch: int
-    members: tuple[RingMember, ...]  # sorted by node id
-    keyspaces: tuple[RingKeyspace, ...]  # sorted by name
+    members: tuple[RingMember, ...]
+    keyspaces: tuple[RingKeyspace, ...]
 
 
 class ConditionError(RefusedError):
-    """A check of a transaction does not hold: nothing was done.
+    """A check in a transaction failed, so the transaction changed nothing.
 
-    `found` says what is there instead, by the position of the operation that checked it.
+    Attributes:
+        found: The actual entry for each failed check, by the check's index in the transaction.
     """
 
     def __init__(self, found: Mapping[int, Entry]) -> None:
-        """Say what was found; at least one entry."""
+        """Build the message from the first entry of `found`, which must not be empty."""
         self.found = dict(found)
-        place, first = next(iter(self.found.items()))
-        there = "has no value" if first.value is None else f"has another value ({first.stamp})"
-        super().__init__(f"operation {place}: {first.key!r} {there}; nothing was done")
+        index, first = next(iter(self.found.items()))
+        state = "has no value" if first.value is None else f"has another value ({first.stamp})"
+        super().__init__(f"operation {index}: {first.key!r} {state}; nothing was done")
 
 
 class BatchError(DynaKVError):
-    """Some entries of a batch failed; the others are done.
+    """Some operations of a bulk call or a pipeline failed. The others were applied.
 
-    `results` is parallel to what the call was given and holds a DynaKVError where an entry failed;
-    `errors` has only those, by position. Each says for itself whether a retry is safe.
+    Attributes:
+        results: One item per operation, in order: its result, or its DynaKVError.
+        errors: Only the errors, by index. The class of each error shows if a retry is safe.
     """
 
     def __init__(self, results: Sequence[object]) -> None:
-        """Sum up results of which at least one is an error."""
+        """Build the message from `results`, which must contain at least one error."""
         self.results = list(results)
         self.errors: dict[int, DynaKVError] = {
             i: result for i, result in enumerate(results) if isinstance(result, DynaKVError)
         }
-        place, first = next(iter(self.errors.items()))
+        index, first = next(iter(self.errors.items()))
         super().__init__(
             f"{len(self.errors)} of {len(results)} entries failed; "
-            f"entry {place}: {type(first).__name__}: {first}"
+            f"entry {index}: {type(first).__name__}: {first}"
         )

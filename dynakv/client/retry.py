@@ -1,13 +1,13 @@
-"""Whether a request that failed may be tried again, and as what error it ends if not.
+"""The retry policy: which failed operations may be retried, and which error ends the others.
 
-What a failure means is said by the server (`retry` of the status's ErrorInfo, or of EntryErrors):
-nothing here guesses from status codes what the server could have meant. Where the transport failed
-nothing is said, so nothing is assumed: the request may have arrived.
+The node classifies each failure, in the `retry` field of the status's ErrorInfo or of EntryErrors.
+After a transport failure there is no such advice, so the client assumes that the request may have
+arrived.
 
-A read may always be repeated. A write may be repeated if nothing was done, or under the stamp of
-its first attempt, or in Raft keyspaces its request id, which make the repetition the same write.
-Expire and persist carry no stamp of the client: once they may have been done, only the caller can
-decide, except in Raft keyspaces.
+A read can always be retried. A write can be retried if it was certainly not applied, or if the
+retry is idempotent because it reuses the stamp or (in a Raft keyspace) the request ID of the first
+attempt. In a leaderless keyspace, expire and persist have neither, so they are not retried after an
+unknown outcome.
 """
 
 from collections.abc import Iterable
@@ -16,152 +16,160 @@ from enum import Enum
 from msgspec import Struct
 
 from dynakv.client import settings
-from dynakv.client.operation import Op
+from dynakv.client.operation import Operation
 from dynakv.errors import DynaKVError, RefusedError, UnknownOutcomeError, UsageError
 
 
-class Cause(Enum):
-    """What is known of a failure."""
+class FailureCause(Enum):
+    """The classification of a failed attempt."""
 
-    USAGE = "usage"  # the server: change the request
-    STAMP = "stamp"  # the server: the stamp is off, or the keyspace has another mode
-    REFUSED = "refused"  # the server: nothing was done
-    BUSY = "busy"  # the server: nothing was done, a queue is full
-    SAME_STAMP = "same-stamp"  # the server: the write may exist
-    HELD = "held"  # the server: it is done, and this node alone knows what came of it
-    UNREACHED = "unreached"  # the transport: no connection, nothing was sent
-    LOST = "lost"  # the transport: no answer, or the connection broke
-    TOO_LARGE = "too-large"  # the answer did not fit into a message; a write was done
-
-    @property
-    def is_node_gone(self) -> bool:
-        """Whether the node is to be avoided until it answers a handshake."""
-        return self in (Cause.LOST, Cause.UNREACHED)
+    USAGE = "usage"  # The node rejected the request as invalid.
+    STAMP = "stamp"  # The node rejected the stamp, or the keyspace's mode differs.
+    REFUSED = "refused"  # The node did nothing.
+    BUSY = "busy"  # The node did nothing, because a queue is full.
+    SAME_STAMP = "same-stamp"  # The node reports that the write may have been applied.
+    RESULT_ON_NODE = "held"  # The write was applied, and only this node has its result.
+    UNREACHABLE = "unreached"  # There was no connection, so nothing was sent.
+    LOST = "lost"  # The request was sent, but it timed out or the connection broke.
+    TOO_LARGE = "too-large"  # The response was too large. Any writes were applied.
 
     @property
-    def is_doubtful(self) -> bool:
-        """Whether a write that failed like this may be done all the same."""
-        return self in (Cause.SAME_STAMP, Cause.HELD, Cause.LOST, Cause.TOO_LARGE)
+    def is_node_down(self) -> bool:
+        """True if the client should avoid the node until it responds to a handshake."""
+        return self in (FailureCause.LOST, FailureCause.UNREACHABLE)
+
+    @property
+    def is_outcome_unknown(self) -> bool:
+        """True if a write may have been applied despite this failure."""
+        return self in (
+            FailureCause.SAME_STAMP,
+            FailureCause.RESULT_ON_NODE,
+            FailureCause.LOST,
+            FailureCause.TOO_LARGE,
+        )
 
 
-class Trouble(Struct, frozen=True):
-    """A failure of one attempt, and a sentence for a person that names the node."""
+class AttemptFailure(Struct, frozen=True):
+    """The failure of one attempt: its cause, and a message that names the endpoint."""
 
-    cause: Cause
+    cause: FailureCause
     text: str
 
 
-class Next(Enum):
-    """What becomes of a request after a failed attempt."""
+class RetryDecision(Enum):
+    """The action to take for an operation after a failed attempt."""
 
-    AGAIN = "again"  # elsewhere, as it is
-    SMALLER = "smaller"  # in a smaller message, at once
-    RESTAMPED = "restamped"  # with a new stamp, after a handshake
-    END = "end"  # with `final_error`
+    RETRY = "again"  # Retry unchanged, preferably on another node.
+    SPLIT = "smaller"  # Retry immediately in a smaller batch.
+    RESTAMP = "restamped"  # Resynchronize the clock and retry with a new stamp.
+    FAIL = "end"  # Fail with `final_error`.
 
 
-def take(op: Op, trouble: Trouble, batch_keys: int) -> Next:
-    """Note in `op` what the failure leaves behind and return what is to be done.
+def decide(op: Operation, failure: AttemptFailure, batch_keys: int) -> RetryDecision:
+    """Update an operation's retry state after a failure, and decide what to do next.
 
-    `batch_keys` is how many keys shared the message: what is wrong may be a neighbour's fault.
-    Deadlines are the caller's to watch.
+    `batch_keys` is the number of keys in the failed request. If it is above 1, another key may have
+    caused the failure. The caller is responsible for checking the deadline.
     """
-    match trouble.cause:
-        case Cause.REFUSED | Cause.BUSY | Cause.UNREACHED:
-            return Next.AGAIN
-        case Cause.SAME_STAMP | Cause.HELD | Cause.LOST:
-            return _maybe_done(op)
-        case Cause.STAMP:
-            return _stale(op)
-        case Cause.TOO_LARGE if not op.is_read:
-            return _maybe_done(op)
-        case Cause.USAGE | Cause.TOO_LARGE:
-            return _smaller(op, batch_keys)
+    match failure.cause:
+        case FailureCause.REFUSED | FailureCause.BUSY | FailureCause.UNREACHABLE:
+            return RetryDecision.RETRY
+        case FailureCause.SAME_STAMP | FailureCause.RESULT_ON_NODE | FailureCause.LOST:
+            return _after_unknown_outcome(op)
+        case FailureCause.STAMP:
+            return _after_rejected_stamp(op)
+        case FailureCause.TOO_LARGE if not op.is_read:
+            return _after_unknown_outcome(op)
+        case FailureCause.USAGE | FailureCause.TOO_LARGE:
+            return _split_batch(op, batch_keys)
 
 
-def _stale(op: Op) -> Next:
-    # A stamp that is too old may be that of a write which happened long ago.
-    if op.is_maybe_done or op.is_restamped or not (op.time or op.plain):
-        return Next.END
+def _after_rejected_stamp(op: Operation) -> RetryDecision:
+    # Never restamp a write that may have been applied: it would then exist under two stamps.
+    if op.may_be_applied or op.is_restamped or not (op.time or op.original_kind):
+        return RetryDecision.FAIL
     op.is_restamped = True
-    return Next.RESTAMPED
+    return RetryDecision.RESTAMP
 
 
-def _smaller(op: Op, batch_keys: int) -> Next:
+def _split_batch(op: Operation, batch_keys: int) -> RetryDecision:
     if batch_keys == 1:
-        return Next.END
-    # Divided by eight: three rounds find the culprit among the most that fit.
+        return RetryDecision.FAIL
+    # Dividing by eight isolates the bad key of a full batch (512 keys) in three retries.
     op.batch_max = max(1, batch_keys // 8)
-    return Next.SMALLER
+    return RetryDecision.SPLIT
 
 
-def _maybe_done(op: Op) -> Next:
+def _after_unknown_outcome(op: Operation) -> RetryDecision:
     if op.is_read:
-        return Next.AGAIN
-    op.is_maybe_done = True
-    return Next.AGAIN if op.is_repeatable else Next.END
+        return RetryDecision.RETRY
+    op.may_be_applied = True
+    return RetryDecision.RETRY if op.is_idempotent else RetryDecision.FAIL
 
 
-def final_error(op: Op, trouble: Trouble) -> DynaKVError:
-    """Return the error with which a request ends after its last attempt failed."""
-    text = last_text(trouble, op.attempts, op.tried)
-    if op.is_maybe_done:
+def final_error(op: Operation, failure: AttemptFailure) -> DynaKVError:
+    """Return the error to raise for an operation whose last attempt failed."""
+    text = describe_attempts(failure, op.attempts, op.tried)
+    if op.may_be_applied:
         return UnknownOutcomeError(f"{text}; the write may have happened")
-    if trouble.cause is Cause.TOO_LARGE:
+    if failure.cause is FailureCause.TOO_LARGE:
         return UsageError(f"{text}; read fewer large values together")
-    if trouble.cause in (Cause.USAGE, Cause.STAMP):
+    if failure.cause in (FailureCause.USAGE, FailureCause.STAMP):
         return UsageError(text)
     return RefusedError(f"{text}; nothing was changed")
 
 
-def last_text(trouble: Trouble, attempts: int, tried: Iterable[str]) -> str:
-    """Return what to say of the last failure.
+def describe_attempts(failure: AttemptFailure, attempts: int, tried: Iterable[str]) -> str:
+    """Describe the last failure, and list all endpoints that were tried.
 
-    The others are named too: the last endpoint may be one given long ago, of a node that has left.
+    The list matters because the last endpoint alone can be misleading. It may be a configured
+    address of a node that left the cluster long ago.
     """
     if attempts <= 1:
-        return trouble.text
-    return f"{trouble.text} (the last of {attempts} attempts, at {', '.join(dict.fromkeys(tried))})"
+        return failure.text
+    return f"{failure.text} (the last of {attempts} attempts, at {', '.join(dict.fromkeys(tried))})"
 
 
-def closed_error(op: Op, *, is_sent: bool = True) -> DynaKVError:
-    """Return the error of a request that the end of its client ended."""
-    if not op.is_read and (is_sent or op.is_maybe_done):
+def closed_error(op: Operation, *, is_sent: bool = True) -> DynaKVError:
+    """Return the error for an operation that was interrupted by closing the client."""
+    if not op.is_read and (is_sent or op.may_be_applied):
         return UnknownOutcomeError("the client was closed; the write may have happened")
     return RefusedError("the client was closed; nothing was changed")
 
 
-def check_time(op: Op, now_ms: int) -> None:
-    """Raise RefusedError where the deadline of a request that was certainly not done has passed.
+def check_deadline(op: Operation, now_ms: int) -> None:
+    """Raise RefusedError if the deadline of an operation that was not applied has passed.
 
-    An attempt without time would only make a healthy node look like a silent one.
+    An attempt with no time left would time out and make a healthy node look unresponsive.
     """
     if now_ms >= op.deadline_ms:
         raise RefusedError("time is up for another attempt; nothing was changed")
 
 
-def backoff_ms(attempts: int, cause: Cause, *, has_fresh: bool) -> tuple[int, int]:
-    """Return the least and the most to wait before the next attempt, after so many failed ones.
+def backoff_ms(attempts: int, cause: FailureCause, *, has_untried: bool) -> tuple[int, int]:
+    """Return the minimum and maximum delay before the next attempt, after `attempts` failures.
 
-    The first retry goes at once to a node that was not tried yet, unless a queue is full: those of
-    the others soon are as well. Then it is the upper half of an exponential step, to be drawn from
-    at random, so that clients that failed together do not return together.
+    The first retry is immediate if there is an untried node (`has_untried`). The exception is an
+    overloaded node, because the others are probably overloaded too. Later retries use exponential
+    backoff. The caller picks a random delay in the range, so that clients that failed together do
+    not retry together.
     """
-    if cause is Cause.HELD:
+    if cause is FailureCause.RESULT_ON_NODE:
         return 0, 0
-    if attempts <= 1 and has_fresh and cause is not Cause.BUSY:
+    if attempts <= 1 and has_untried and cause is not FailureCause.BUSY:
         return 0, 0
     step_ms = min(settings.BACKOFF_MS << min(attempts - 1, 16), settings.BACKOFF_MS_MAX)
     return step_ms // 2, step_ms
 
 
-def cut_ms(left_ms: int, attempt_ms: int) -> int:
-    """Return how long the next attempt may take, 0 where the deadline has passed.
+def attempt_timeout_ms(remaining_ms: int, attempt_ms: int) -> int:
+    """Return the timeout of the next attempt, or 0 if the deadline has passed.
 
-    What is left of a deadline is cut to whole buckets, so that late attempts still share messages.
+    The remaining time is rounded down to a multiple of BUCKET_MS, because only operations with the
+    same timeout can share a batch.
     """
-    if left_ms >= attempt_ms:
+    if remaining_ms >= attempt_ms:
         return attempt_ms
-    if left_ms > settings.BUCKET_MS:
-        return left_ms - left_ms % settings.BUCKET_MS
-    return max(left_ms, 0)
+    if remaining_ms > settings.BUCKET_MS:
+        return remaining_ms - remaining_ms % settings.BUCKET_MS
+    return max(remaining_ms, 0)

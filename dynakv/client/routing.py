@@ -1,12 +1,15 @@
-"""Where a key's request goes first, and where next.
+"""Token-aware routing: the choice of the node for each attempt of a request.
 
-A node that holds the key saves a hop between nodes, so its replicas come first; any other node
-serves as well. The layout says which node holds what; who answers where comes from handshakes.
+Any node can coordinate a request, but a replica of the key saves one network hop, so replicas are
+tried first. The layout maps shard groups to node IDs, and handshakes map endpoints to node IDs.
+Without a layout, all endpoints are equally good.
 
-Endpoints that the user gave always take part. Addresses learned from the layout do so only from a
-handshake that the right node answered until they fail: one that cannot be reached from here is
-never chosen. While a given endpoint is down its node is looked for where the layout says it is: it
-may have moved. Without a layout every endpoint is as good as another. No I/O, no clock of its own.
+Configured endpoints are always candidates. An address that was learned from the layout is a
+candidate only after the expected node has responded to a handshake there, and only until it fails.
+An address that this client cannot reach is therefore never chosen. While a configured endpoint is
+down, the client also tries that node's address from the layout, because the node may have moved.
+
+This module performs no I/O and reads no clock.
 """
 
 from collections.abc import Iterable, Sequence
@@ -19,14 +22,14 @@ from dynakv.core.topology.layout import group_shift, token_of
 from dynakv.v1 import ring_pb2
 
 
-class _Places:
-    """Of one keyspace: for each shard group all endpoints, replicas first.
+class _KeyspaceRoutes:
+    """The endpoint preference order for each shard group of one keyspace, replicas first.
 
-    Made for a group when a key of it is first asked for: endpoints come and go one by one, and
-    thousands of groups times hundreds of endpoints each time would hold up calls.
+    Each order is computed on first use. Endpoints change one at a time, and recomputing thousands
+    of groups times hundreds of endpoints at every change would delay requests.
     """
 
-    __slots__ = ("_keyspace", "_led", "_members", "_orders", "_shift", "_shuffled")
+    __slots__ = ("_keyspace", "_leaders", "_members", "_orders", "_shift", "_shuffled")
 
     def __init__(
         self, keyspace: ring_pb2.Keyspace, members: Sequence[str | None], shuffled: tuple[str, ...]
@@ -36,18 +39,18 @@ class _Places:
         self._shuffled = shuffled
         self._shift = group_shift(len(keyspace.groups))
         self._orders: dict[int, tuple[str, ...]] = {}
-        self._led: dict[int, str] = {}  # group -> the endpoint of its leader
+        self._leaders: dict[int, str] = {}  # Shard group -> endpoint of its Raft leader.
 
     def group(self, key: bytes) -> int:
         return token_of(key, hash_tags=self._keyspace.hash_tags) >> self._shift
 
-    def lead(self, group: int, endpoint: str) -> None:
-        self._led[group] = endpoint
+    def set_leader(self, group: int, endpoint: str) -> None:
+        self._leaders[group] = endpoint
 
     def order(self, key: bytes, *, any_replica: bool) -> tuple[str, ...]:
         group = self.group(key)
         order = self._order(group)
-        leader = self._led.get(group) if self._led and not any_replica else None
+        leader = self._leaders.get(group) if self._leaders and not any_replica else None
         if leader is None or order[0] == leader:
             return order
         return (leader, *(endpoint for endpoint in order if endpoint != leader))
@@ -55,10 +58,10 @@ class _Places:
     def _order(self, group: int) -> tuple[str, ...]:
         order = self._orders.get(group)
         if order is None:
-            order = self._orders[group] = self._made(self._keyspace.groups[group].replicas)
+            order = self._orders[group] = self._compute_order(self._keyspace.groups[group].replicas)
         return order
 
-    def _made(self, replicas: Iterable[int]) -> tuple[str, ...]:
+    def _compute_order(self, replicas: Iterable[int]) -> tuple[str, ...]:
         holders = {e for i in replicas if (e := self._members[i]) is not None}
         return (
             *(endpoint for endpoint in self._shuffled if endpoint in holders),
@@ -67,208 +70,218 @@ class _Places:
 
 
 class Router:
-    """Knows the endpoints, what they hold and which of them failed."""
+    """The known endpoints with their health and replicas, and the choice among them."""
 
     def __init__(self, endpoints: Sequence[str], random: Random, *, learns: bool = True) -> None:
-        """Route among `endpoints`, which are tried in an order of this client's own.
+        """Route among `endpoints`, in a random order that is fixed for this client.
 
-        Clients that all began with the first one would make it the coordinator of everything.
-        With `learns` the addresses of the layout come in as well, once they have answered.
+        The order is random because otherwise the first endpoint would coordinate the requests of
+        all clients. With `learns`, addresses from the layout are added once they respond.
         """
         assert endpoints
-        self.given = tuple(endpoints)
-        self.endpoints = self.given  # those given, then those learned that answer
+        self.configured = tuple(endpoints)
+        # The configured endpoints, then the learned ones that respond.
+        self.endpoints = self.configured
         self._learns = learns
         self._random = random
-        self._addresses: dict[str, str] = {}  # node id -> where the layout says it is
-        self._wanted: dict[str, str] = {}  # endpoint to be learned -> node id
-        self._lost: dict[str, None] = {}  # wanted, took part before and failed
+        self._addresses: dict[str, str] = {}  # Node ID -> client address in the layout.
+        self._learned: dict[str, str] = {}  # Learned address -> the node ID expected there.
+        self._lost: dict[str, None] = {}  # Learned addresses that were in use and then failed.
         self._dropped: list[str] = []
         self.ring: ring_pb2.GetRingStateResponse | None = None
         self._shuffled = tuple(random.sample(self.endpoints, len(self.endpoints)))
-        self._nodes: dict[str, str] = {}  # endpoint -> node id
-        self._places: dict[str, _Places] = {}
-        self._modes: dict[str, int] = {}  # of the keyspaces known
-        self._leaders: dict[str, dict[int, str]] = {}  # keyspace -> group -> node id
-        self._down: dict[str, None] = {}  # a dict: its order is that of failing
+        self._nodes: dict[str, str] = {}  # Endpoint -> node ID, from handshakes.
+        self._routes: dict[str, _KeyspaceRoutes] = {}
+        self._modes: dict[str, int] = {}  # Keyspace name -> replication mode.
+        self._leaders: dict[str, dict[int, str]] = {}  # Keyspace -> shard group -> node ID.
+        self._down: dict[str, None] = {}  # An ordered set, in order of failure.
         self._avoided_until_ms: dict[str, int] = {}
 
-    # --- what is known -----------------------------------------------------------------------
+    # --- layout and endpoints ----------------------------------------------------------------
 
     @property
     def epoch(self) -> int:
-        """That of the layout known; 0: none."""
+        """The epoch of the known layout, or 0 if there is none yet."""
         return 0 if self.ring is None else self.ring.epoch
 
     def identify(self, endpoint: str, node_id: str) -> None:
-        """Take note of which node answers at an endpoint; a learned one takes part from now on."""
+        """Record which node responded at an endpoint, and start using the endpoint if it is new."""
         if self._nodes.get(endpoint) == node_id:
             return
         self._nodes[endpoint] = node_id
         self._lost.pop(endpoint, None)
         if endpoint not in self.endpoints:
             self.endpoints = (*self.endpoints, endpoint)
-            place = self._random.randint(0, len(self._shuffled))
-            self._shuffled = (*self._shuffled[:place], endpoint, *self._shuffled[place:])
-        self._revise()
-        self._arrange()
+            index = self._random.randint(0, len(self._shuffled))
+            self._shuffled = (*self._shuffled[:index], endpoint, *self._shuffled[index:])
+        self._update_learned()
+        self._rebuild_routes()
 
-    def learn(self, ring: ring_pb2.GetRingStateResponse) -> None:
-        """Take a layout in, unless a newer one is known."""
+    def update_layout(self, ring: ring_pb2.GetRingStateResponse) -> None:
+        """Adopt a layout, unless a newer one is already known."""
         if ring.epoch < self.epoch:
             return
         self.ring = ring
         if self._learns:
-            # Whoever answers may not have heard of all: what another one said still holds.
+            # The responding node may not know every address, so keep those learned earlier.
             members = ring.members[: limits.topology.MEMBERS_MAX]
             known = self._addresses
             self._addresses = {
-                m.node_id: found
+                m.node_id: client_address
                 for m in members
-                if (found := _checked(m.client_address) or known.get(m.node_id, ""))
+                if (
+                    client_address := _normalize_address(m.client_address)
+                    or known.get(m.node_id, "")
+                )
             }
-        self._revise()
-        self._arrange()
+        self._update_learned()
+        self._rebuild_routes()
 
-    def _revise(self) -> None:
-        """Decide which learned addresses are of use, and let go of the others."""
-        before = self._wanted
-        # A node that a given endpoint reaches needs no second name: it would fail a second time.
-        reached = self._reached(self.given)
-        self._wanted = {
+    def _update_learned(self) -> None:
+        """Recompute which learned addresses are needed, and drop the others."""
+        before = self._learned
+        # Skip nodes that a configured endpoint reaches. With two addresses for one node, a retry
+        # could go to the node that has just failed.
+        reached = self._reachable_nodes(self.configured)
+        self._learned = {
             endpoint: node_id
             for node_id, endpoint in self._addresses.items()
-            if endpoint not in self.given and node_id not in reached
+            if endpoint not in self.configured and node_id not in reached
         }
         for endpoint, node_id in before.items():
-            if self._wanted.get(endpoint) != node_id:
+            if self._learned.get(endpoint) != node_id:
                 self._lost.pop(endpoint, None)
-                self._leave(endpoint)
-                if endpoint not in self._wanted:
+                self._remove_endpoint(endpoint)
+                if endpoint not in self._learned:
                     self._dropped.append(endpoint)
 
-    def _reached(self, endpoints: Iterable[str]) -> set[str]:
-        """Return the nodes behind endpoints; one behind a given one that is down may have moved."""
+    def _reachable_nodes(self, endpoints: Iterable[str]) -> set[str]:
+        """Return the IDs of the nodes at those `endpoints` that are identified and not down."""
         nodes, down = self._nodes, self._down
         return {nodes[e] for e in endpoints if e in nodes and e not in down}
 
-    def _leave(self, endpoint: str) -> None:
+    def _remove_endpoint(self, endpoint: str) -> None:
         self._nodes.pop(endpoint, None)
         self._avoided_until_ms.pop(endpoint, None)
         self.endpoints = tuple(e for e in self.endpoints if e != endpoint)
         self._shuffled = tuple(e for e in self._shuffled if e != endpoint)
 
-    def admits(self, endpoint: str, node_id: str) -> bool:
-        """Say whether this node may take part there; at a given endpoint any may."""
-        return endpoint in self.given or self._wanted.get(endpoint) == node_id
+    def is_expected(self, endpoint: str, node_id: str) -> bool:
+        """Return True if the node is expected at the endpoint. A configured endpoint allows any."""
+        return endpoint in self.configured or self._learned.get(endpoint) == node_id
 
     @property
-    def absent(self) -> tuple[str, ...]:
-        """The learned addresses that do not take part: they failed or never answered."""
-        return tuple(endpoint for endpoint in self._wanted if endpoint not in self._nodes)
+    def unconfirmed(self) -> tuple[str, ...]:
+        """The learned addresses that are not in use, because they failed or have not responded."""
+        return tuple(endpoint for endpoint in self._learned if endpoint not in self._nodes)
 
     @property
     def lost(self) -> tuple[str, ...]:
-        """Those among the absent that took part before."""
+        """The learned addresses that were in use and then failed."""
         return tuple(self._lost)
 
     @property
     def lacks_addresses(self) -> bool:
-        """Whether a node of the layout is not reached, so that asking anew may help."""
+        """True if some node has no working endpoint, so that refetching the layout may help."""
         if not self._learns or self.ring is None:
             return False
-        reached = self._reached(self._nodes)
+        reached = self._reachable_nodes(self._nodes)
         return any(member.node_id not in reached for member in self.ring.members)
 
     def take_dropped(self) -> list[str]:
-        """Return, once, the learned addresses that the layout no longer calls for."""
+        """Return the learned addresses that became unnecessary since the last call."""
         dropped, self._dropped = self._dropped, []
-        return [endpoint for endpoint in dropped if endpoint not in self._wanted | self._nodes]
+        return [endpoint for endpoint in dropped if endpoint not in self._learned | self._nodes]
 
     def endpoints_by_node(self) -> dict[str, str]:
-        """Return where each node is reached, of those that have answered."""
+        """Return a map from node ID to endpoint for the nodes that have responded."""
         return {node_id: endpoint for endpoint, node_id in self._nodes.items()}
 
-    def _arrange(self) -> None:
+    def _rebuild_routes(self) -> None:
         if self.ring is None:
             return
         endpoints = self.endpoints_by_node()
         members = [endpoints.get(member.node_id) for member in self.ring.members]
-        self._places = {}
+        self._routes = {}
         self._modes = {keyspace.name: keyspace.mode for keyspace in self.ring.keyspaces}
-        self._leaders = {n: led for n, led in self._leaders.items() if n in self._modes}
+        self._leaders = {
+            n: leaders_by_group for n, leaders_by_group in self._leaders.items() if n in self._modes
+        }
         for keyspace in self.ring.keyspaces:
             count = len(keyspace.groups)
             if count < 1 or count & (count - 1):
-                continue  # not of a kind that this client knows how to cut: any node serves it
-            places = self._places[keyspace.name] = _Places(keyspace, members, self._shuffled)
+                # The group count is not a power of two, so send this keyspace's keys to any node.
+                continue
+            routes = self._routes[keyspace.name] = _KeyspaceRoutes(
+                keyspace, members, self._shuffled
+            )
             for group, node_id in self._leaders.get(keyspace.name, {}).items():
                 if node_id in endpoints and group < count:
-                    places.lead(group, endpoints[node_id])
+                    routes.set_leader(group, endpoints[node_id])
 
     # --- Raft keyspaces ----------------------------------------------------------------------
 
-    def knows(self, keyspace: str) -> bool:
-        """Say whether the layout known has this keyspace."""
+    def has_keyspace(self, keyspace: str) -> bool:
+        """Return True if the known layout contains the keyspace."""
         return keyspace in self._modes
 
     def is_raft(self, keyspace: str) -> bool:
-        """Say whether a keyspace is in Raft mode; one that is not known is not."""
+        """Return True if the keyspace is known and in Raft mode."""
         return self._modes.get(keyspace) == ring_pb2.MODE_RAFT
 
     def group_of(self, keyspace: str, key: bytes) -> int:
-        """Return the shard group of a key, -1 where it is not known."""
-        places = self._places.get(keyspace)
-        return -1 if places is None else places.group(key)
+        """Return the shard group of a key, or -1 if the keyspace's placement is unknown."""
+        routes = self._routes.get(keyspace)
+        return -1 if routes is None else routes.group(key)
 
-    def lead(self, keyspace: str, key: bytes, node_id: str) -> None:
-        """Take note of which node leads a key's group: its requests go there first."""
-        places = self._places.get(keyspace)
-        if places is None:
+    def set_leader(self, keyspace: str, key: bytes, node_id: str) -> None:
+        """Record the Raft leader of a key's shard group, so that requests go there first."""
+        routes = self._routes.get(keyspace)
+        if routes is None:
             return
         leaders = self._leaders.setdefault(keyspace, {})
-        group = places.group(key)
+        group = routes.group(key)
         if leaders.get(group) == node_id:
             return
         leaders[group] = node_id
         endpoint = self.endpoints_by_node().get(node_id)
         if endpoint is not None:
-            places.lead(group, endpoint)
-            # What it could not do may be what it can do now that it leads.
+            routes.set_leader(group, endpoint)
+            # The node may have refused requests only because it was not the leader yet.
             self._avoided_until_ms.pop(endpoint, None)
 
-    # --- what failed -------------------------------------------------------------------------
+    # --- endpoint health ---------------------------------------------------------------------
 
     @property
     def down(self) -> tuple[str, ...]:
-        """The given endpoints that failed and have not answered a handshake since."""
+        """The configured endpoints that failed and have not responded to a handshake since."""
         return tuple(self._down)
 
-    def failed(self, endpoint: str) -> None:
-        """Take note that an endpoint was silent or its connection broke."""
-        if endpoint in self.given:
+    def mark_down(self, endpoint: str) -> None:
+        """Record that an endpoint timed out or that its connection failed."""
+        if endpoint in self.configured:
             if endpoint not in self._down:
                 self._down[endpoint] = None
-                self._revise()
-                self._arrange()
+                self._update_learned()
+                self._rebuild_routes()
         elif endpoint in self._nodes:
             self._lost[endpoint] = None
-            self._leave(endpoint)
-            self._arrange()
+            self._remove_endpoint(endpoint)
+            self._rebuild_routes()
 
-    def refused(self, endpoint: str, now_ms: int) -> None:
-        """Take note that a node could not do what it was asked; others come first for a moment."""
+    def mark_refused(self, endpoint: str, now_ms: int) -> None:
+        """Record that a node refused a request, and prefer other nodes for AVOID_MS."""
         if endpoint in self.endpoints:
             self._avoided_until_ms[endpoint] = now_ms + settings.AVOID_MS
 
-    def answered(self, endpoint: str) -> None:
-        """Take note that an endpoint answered a handshake."""
+    def mark_up(self, endpoint: str) -> None:
+        """Record that an endpoint responded to a handshake."""
         if endpoint in self._down:
             del self._down[endpoint]
-            self._revise()
-            self._arrange()
+            self._update_learned()
+            self._rebuild_routes()
 
-    # --- where to go -------------------------------------------------------------------------
+    # --- choosing an endpoint ----------------------------------------------------------------
 
     def choose(
         self,
@@ -279,22 +292,22 @@ class Router:
         *,
         any_replica: bool = False,
     ) -> str:
-        """Return the endpoint of the next attempt; `tried` holds those of the failed ones.
+        """Return the endpoint for the next attempt on a key, avoiding those in `tried`.
 
-        With `any_replica` the leader of the key's group is as good as its followers.
+        With `any_replica`, the Raft leader of the key's group is not preferred to its followers.
         """
-        places = self._places.get(keyspace)
-        order = self._shuffled if places is None else places.order(key, any_replica=any_replica)
+        routes = self._routes.get(keyspace)
+        order = self._shuffled if routes is None else routes.order(key, any_replica=any_replica)
         if not tried and not self._down and not self._avoided_until_ms:
             return order[0]
         return self._best(order, tried, now_ms)
 
     def choose_any(self, tried: Sequence[str], now_ms: int) -> str:
-        """Return the endpoint of the next attempt of what concerns no single key."""
+        """Return the endpoint for the next attempt of a request that has no routing key."""
         return self._best(self._shuffled, tried, now_ms)
 
-    def has_fresh(self, tried: Sequence[str], now_ms: int) -> bool:
-        """Say whether there is a node that nobody complains of and that was not tried yet."""
+    def has_untried(self, tried: Sequence[str], now_ms: int) -> bool:
+        """Return True if there is a healthy endpoint that is not in `tried`."""
         return any(
             endpoint not in tried
             and endpoint not in self._down
@@ -303,19 +316,19 @@ class Router:
         )
 
     def others(self, endpoint: str) -> tuple[str, ...]:
-        """Return all endpoints but this one; who has tried them comes to this one next."""
+        """Return all endpoints except this one. Passing them as `tried` selects this endpoint."""
         return tuple(other for other in self.endpoints if other != endpoint)
 
     def _best(self, order: Sequence[str], tried: Sequence[str], now_ms: int) -> str:
         avoided = self._avoided_until_ms
         for endpoint in [e for e, until_ms in avoided.items() if until_ms <= now_ms]:
             del avoided[endpoint]
-        # The sort of min is stable: among equals the order decides.
+        # `min` returns the first of equal candidates, so `order` breaks ties.
         return min(order, key=lambda e: (e in self._down, tried.count(e), e in avoided))
 
 
-def _checked(text: str) -> str:
-    """Return an address as endpoints are written; empty where it is none."""
+def _normalize_address(text: str) -> str:
+    """Return an address in canonical `host:port` form, or an empty string if it is invalid."""
     try:
         host, port = address.parse_address(text)
     except ValueError:

@@ -1,20 +1,12 @@
-"""The client's Hybrid Logical Clock: stamps its writes by the servers' time, not by its own.
+"""The client's view of the cluster (endpoints, layout and time), and its background refresh.
 
-A handshake says what time it is at a node; the distance to this machine's monotonic clock is kept
-for each node, and the median of them decides, so that one bad clock among three misleads nobody.
-The wall clock of this machine is never asked. Every reply carries the node's clock and is
-followed: what this client writes stands above all it has seen.
+The state opens when the first endpoint responds to a handshake, which provides the time and the
+layout. The other endpoints are added as they respond. A background task probes failed endpoints,
+and periodically handshakes with a few nodes to refresh the time and the layout epoch. A newer epoch
+makes the client fetch the layout.
 
-A distance is taken at the middle of the handshake's round trip (Cristian, "Probabilistic clock
-synchronization", 1989): wrong by at most half of it.
-
-What a client knows of its cluster, and how it keeps that fresh.
-
-The first handshake that any endpoint answers opens the session: from then on the time and the
-layout are known. The others are heard as they come. In the background nodes that failed are asked
-whether they are back, and from time to time all are asked for the time and the epoch; a newer epoch
-makes the client fetch the layout. The layout names the addresses of all nodes; those that nobody
-gave are asked in a task of their own, so that neither calls nor given endpoints wait for them.
+The layout lists the client addresses of all nodes. Addresses that were not configured are probed in
+a separate task, so that an unreachable one delays neither calls nor the configured endpoints.
 """
 
 import asyncio
@@ -27,161 +19,180 @@ from typing import Any, Final
 
 from dynakv.client import retry, settings
 from dynakv.client.channels import Channels
-from dynakv.client.retry import Cause, Trouble
+from dynakv.client.retry import AttemptFailure, FailureCause
 from dynakv.client.routing import Router
-from dynakv.client.settings import Settings
+from dynakv.client.settings import ClientSettings
 from dynakv.core.hlc import COUNTER_BITS, HybridClock
 from dynakv.errors import DynaKVError, RefusedError, UsageError
 from dynakv.v1 import kvstore_pb2 as pb
 
-_NO_CEILING_MS: Final = 1 << (64 - COUNTER_BITS)  # a writer lives as long as its client: no restart
+# A writer ID is never reused after a restart, so the client's HLC needs no persisted upper bound.
+_NO_UPPER_BOUND_MS: Final = 1 << (64 - COUNTER_BITS)
 
 
 class ClientClock:
-    """Issues stamps once it has learned the time."""
+    """A hybrid logical clock that follows the nodes' time. It needs a handshake before use."""
 
     def __init__(self, writer: int) -> None:
-        """Stamp as `writer`, 64 random bits that no other client has."""
+        """Create a clock for `writer`, a random 64-bit ID that is unique to this client."""
         self.writer = writer
         self._clock = HybridClock(0)
-        self._clock.raise_upper_bound(_NO_CEILING_MS)
-        self._distances_ms: dict[str, int] = {}  # wall clock minus our monotonic one, by endpoint
-        self._distance_ms: int | None = None
+        self._clock.raise_upper_bound(_NO_UPPER_BOUND_MS)
+        # By endpoint: the node's wall clock minus the local monotonic clock.
+        self._offsets_ms: dict[str, int] = {}
+        self._offset_ms: int | None = None
 
     @property
     def is_set(self) -> bool:
-        """Whether the time is known."""
-        return self._distance_ms is not None
+        """True once a handshake has provided the time."""
+        return self._offset_ms is not None
 
-    def learn(self, endpoint: str, wall_ms: int, hlc: int, sent_ms: int, received_ms: int) -> None:
-        """Take a handshake in; the last two are our monotonic clock before and after it."""
-        self._distances_ms[endpoint] = wall_ms - (sent_ms + received_ms) // 2
-        self._distance_ms = median_low(self._distances_ms.values())
-        self.hear(hlc, received_ms)
+    def record_handshake(
+        self, endpoint: str, wall_ms: int, hlc: int, sent_ms: int, received_ms: int
+    ) -> None:
+        """Record a node's clocks. `sent_ms` and `received_ms` are local monotonic times."""
+        self._offsets_ms[endpoint] = wall_ms - (sent_ms + received_ms) // 2
+        self._offset_ms = median_low(self._offsets_ms.values())
+        self.observe(hlc, received_ms)
 
-    def forget(self, endpoint: str) -> None:
-        """Let a node that went away no longer have a say, unless it is the only one."""
-        if len(self._distances_ms) > 1 and self._distances_ms.pop(endpoint, None) is not None:
-            self._distance_ms = median_low(self._distances_ms.values())
+    def remove_endpoint(self, endpoint: str) -> None:
+        """Discard the clock offset of an endpoint, unless it is the only one known."""
+        if len(self._offsets_ms) > 1 and self._offsets_ms.pop(endpoint, None) is not None:
+            self._offset_ms = median_low(self._offsets_ms.values())
 
-    def hear(self, hlc: int, mono_ms: int) -> bool:
-        """Follow the clock of a reply; False where it stands beyond the bound: ask for the time."""
-        if self._distance_ms is None:
+    def observe(self, hlc: int, mono_ms: int) -> bool:
+        """Advance the clock past the HLC timestamp of a response.
+
+        Return False, without advancing, if the time is unknown or the timestamp is more than the
+        maximum clock offset ahead. The caller should then resynchronize with a handshake.
+        """
+        if self._offset_ms is None:
             return False
-        return self._clock.observe(hlc, mono_ms + self._distance_ms)
+        return self._clock.observe(hlc, mono_ms + self._offset_ms)
 
     def wall_ms(self, mono_ms: int) -> int:
-        """Return the cluster's time as far as it is known, Unix time in ms; 0 while it is not."""
-        return 0 if self._distance_ms is None else mono_ms + self._distance_ms
+        """Return the estimated cluster time in Unix milliseconds, or 0 if it is unknown."""
+        return 0 if self._offset_ms is None else mono_ms + self._offset_ms
 
     def issue(self, mono_ms: int) -> int | None:
-        """Return the time of a new stamp, above all issued and heard before.
+        """Return a new HLC timestamp that is higher than all issued or observed before.
 
-        None while the time is unknown, or lies further behind what was issued than nodes accept.
+        Return None if the time is unknown, or if the timestamp would be so far ahead of the
+        cluster's time that nodes would reject it.
         """
-        if self._distance_ms is None:
+        if self._offset_ms is None:
             return None
-        return self._clock.issue(mono_ms + self._distance_ms, 1)
+        return self._clock.issue(mono_ms + self._offset_ms, 1)
 
 
-# A clock that goes on while the machine is suspended: a stamp of the time before would be too old.
+# CLOCK_BOOTTIME keeps running during suspend. Otherwise stamps would be too old after a resume.
 _CLOCK_ID: Final = getattr(time, "CLOCK_BOOTTIME", time.CLOCK_MONOTONIC)
-REFRESHED_MAX: Final = 5  # nodes asked at a time: their median is good enough
+REFRESH_NODES_MAX: Final = 5  # Nodes contacted per refresh. That is enough for a median.
 
 
 def mono_ms() -> int:
-    """Return this machine's monotonic clock in ms."""
+    """Return the local monotonic clock in milliseconds."""
     return time.clock_gettime_ns(_CLOCK_ID) // 1_000_000
 
 
-class Session:
-    """The cluster as one client sees it: endpoints, layout, time. For one event loop."""
+class ClusterState:
+    """One client's channels, router and clock, kept up to date by handshakes. Not thread-safe."""
 
-    def __init__(self, chosen: Settings, random: Random) -> None:
-        """Know only the endpoints; `random` draws the writer and spreads load."""
-        self._settings = chosen
+    def __init__(self, client_settings: ClientSettings, random: Random) -> None:
+        """Create the state without connecting. `random` picks the writer ID and spreads load."""
+        self._settings = client_settings
         self.channels = Channels()
         self.clock = ClientClock(random.getrandbits(64))
-        self.router = Router(chosen.endpoints, random, learns=chosen.learn_endpoints)
-        self.is_open = False  # a handshake was answered
+        self.router = Router(
+            client_settings.endpoints, random, learns=client_settings.learn_endpoints
+        )
+        self.is_open = False  # True once a node has responded to a handshake.
         self._random = random
-        self._mixed: UsageError | None = None
-        self._opening: asyncio.Task[None] | None = None
-        self._last_trouble = "none of them was asked yet"
+        self._mixed_clusters_error: UsageError | None = None
+        self._open_task: asyncio.Task[None] | None = None
+        self._last_failure = "none of them was asked yet"
         self._closing = asyncio.Event()
-        self._due = asyncio.Event()  # something is to be asked before REFRESH_MS have passed
-        self._is_time_doubted = False
+        # Wakes the refresh task before its next scheduled run.
+        self._wake_refresh = asyncio.Event()
+        self._needs_clock_sync = False
         self._tasks: set[asyncio.Task[Any]] = set()
-        self._exploring: asyncio.Task[None] | None = None
-        self._looking: asyncio.Task[None] | None = None
-        self._former: dict[int, None] = {}  # cluster ids from which ours was recovered
-        self._unknown: dict[str, None] = {}  # keyspaces that the layout did not have just now
+        self._probe_task: asyncio.Task[None] | None = None
+        self._layout_task: asyncio.Task[None] | None = None
+        # The cluster's earlier IDs, from before an unsafe recovery.
+        self._former_cluster_ids: dict[int, None] = {}
+        # Keyspaces that a recent lookup did not find.
+        self._missing_keyspaces: dict[str, None] = {}
 
     # --- opening and closing -----------------------------------------------------------------
 
-    async def opened(self, deadline_ms: int) -> None:
-        """Return once the session is open.
+    async def wait_open(self, deadline_ms: int) -> None:
+        """Wait until a node has responded to a handshake, connecting if necessary.
 
-        Raises RefusedError when the deadline passes before, UsageError where endpoints belong to
-        different clusters.
+        Raises:
+            RefusedError: No endpoint responded before the deadline.
+            UsageError: The endpoints belong to different clusters.
         """
         if not self.is_open:
-            if self._opening is None:
-                self._opening = self.spawn(self._open())
-            left_s = max(deadline_ms - mono_ms(), 0) / 1000
-            done, _ = await asyncio.wait({self._opening}, timeout=left_s)
+            if self._open_task is None:
+                self._open_task = self.spawn(self._open())
+            remaining_s = max(deadline_ms - mono_ms(), 0) / 1000
+            done, _ = await asyncio.wait({self._open_task}, timeout=remaining_s)
             for opening in done:
                 if opening.cancelled():
                     raise RefusedError("this client was closed; nothing was sent")
-                opening.result()  # raises what went wrong in us
-        if self._mixed is not None:
-            raise self._mixed
+                opening.result()  # Propagate an exception from the task.
+        if self._mixed_clusters_error is not None:
+            raise self._mixed_clusters_error
         if not self.is_open:
             raise RefusedError(
-                f"no endpoint answered in time; tried {', '.join(self.router.given)}; "
-                f"the last said: {self._last_trouble}; nothing was sent"
+                f"no endpoint answered in time; tried {', '.join(self.router.configured)}; "
+                f"the last said: {self._last_failure}; nothing was sent"
             )
 
     def is_ready(self, keyspace: str) -> bool:
-        """Say whether the session is open and the keyspace's mode is known."""
-        return self.is_open and (self.router.knows(keyspace) or keyspace in self._unknown)
+        """Return True if the state is open and the keyspace needs no layout lookup."""
+        return self.is_open and (
+            self.router.has_keyspace(keyspace) or keyspace in self._missing_keyspaces
+        )
 
-    async def ready(self, keyspace: str, deadline_ms: int) -> None:
-        """Return once the session is open, having asked for a keyspace that is not known.
+    async def wait_ready(self, keyspace: str, deadline_ms: int) -> None:
+        """Wait until the state is open, and refetch the layout if the keyspace is not in it.
 
-        It may be newer than the layout known, and a Raft keyspace takes no stamps. Raises as
-        `opened`.
+        The keyspace may be newer than the known layout. The client needs its mode, because writes
+        to Raft keyspaces carry request IDs instead of stamps. Raises the errors of `wait_open`.
         """
-        await self.opened(deadline_ms)
+        await self.wait_open(deadline_ms)
         if self.is_ready(keyspace):
             return
-        if self._looking is None or self._looking.done():
-            self._looking = self.spawn(self._look())
-        left_s = max(deadline_ms - mono_ms(), 0) / 1000
-        await asyncio.wait({self._looking}, timeout=left_s)
-        if not self.router.knows(keyspace):
-            # Not asked for again at once: a name that does not exist must not cost twice.
-            self._unknown[keyspace] = None
+        if self._layout_task is None or self._layout_task.done():
+            self._layout_task = self.spawn(self._fetch_layout())
+        remaining_s = max(deadline_ms - mono_ms(), 0) / 1000
+        await asyncio.wait({self._layout_task}, timeout=remaining_s)
+        if not self.router.has_keyspace(keyspace):
+            # Cache the miss briefly, so that a wrong name does not cause a lookup for every call.
+            self._missing_keyspaces[keyspace] = None
             loop = asyncio.get_running_loop()
-            loop.call_later(self._settings.probe_ms / 1000, self._unknown.pop, keyspace, None)
+            loop.call_later(
+                self._settings.probe_ms / 1000, self._missing_keyspaces.pop, keyspace, None
+            )
 
-    async def made(self, keyspace: str, endpoint: str, deadline_ms: int) -> None:
-        """Learn the layout of a node that made a keyspace, as far as there is time.
+    async def learn_new_keyspace(self, keyspace: str, endpoint: str, deadline_ms: int) -> None:
+        """Fetch the layout from the node that has just created a keyspace, within the deadline.
 
-        Its first requests would not know its mode otherwise, nor who has them.
+        Otherwise the first requests to the keyspace would not know its mode or its replicas.
         """
-        self._unknown.pop(keyspace, None)
-        learning = self.spawn(self.greet(endpoint))
-        await asyncio.wait({learning}, timeout=max(deadline_ms - mono_ms(), 0) / 1000)
+        self._missing_keyspaces.pop(keyspace, None)
+        handshake = self.spawn(self.handshake(endpoint))
+        await asyncio.wait({handshake}, timeout=max(deadline_ms - mono_ms(), 0) / 1000)
 
-    async def _look(self) -> None:
-        there = self.router.choose_any((), mono_ms())
-        ring = await self.channels.ring(there, settings.CONNECT_MS)
-        if not isinstance(ring, Trouble):
-            self.learn(ring)
+    async def _fetch_layout(self) -> None:
+        endpoint = self.router.choose_any((), mono_ms())
+        ring = await self.channels.ring(endpoint, settings.CONNECT_MS)
+        if not isinstance(ring, AttemptFailure):
+            self.update_layout(ring)
 
     async def close(self) -> None:
-        """End what runs in the background and close the channels."""
+        """Cancel the background tasks and close the channels."""
         self._closing.set()
         for task in list(self._tasks):
             task.cancel()
@@ -190,201 +201,208 @@ class Session:
         await self.channels.close()
 
     async def pause(self, wait_ms: int) -> None:
-        """Wait before the next attempt of a call; no longer than until the client closes."""
+        """Sleep before a retry, but wake up early if the client is closed."""
         with contextlib.suppress(TimeoutError):
             async with asyncio.timeout(wait_ms / 1000):
                 await self._closing.wait()
 
     def spawn(self, work: Coroutine[Any, Any, None]) -> asyncio.Task[None]:
-        """Run something in the background until it is done or the client closed."""
+        """Run a coroutine in a background task that is cancelled when the client is closed."""
         task = asyncio.get_running_loop().create_task(work)
         self._tasks.add(task)
         task.add_done_callback(self._tasks.discard)
         return task
 
     async def _open(self) -> None:
-        """Return once an endpoint has answered; the others go on being asked."""
+        """Handshake with all configured endpoints until one responds. The others may finish later."""
         wait_ms = settings.BACKOFF_MS
         while True:
-            asked = [self.spawn(self.greet(endpoint)) for endpoint in self.router.given]
-            for one in asyncio.as_completed(asked):
-                await one
-                if self.is_open or self._mixed is not None:
-                    self.spawn(self._stay_fresh())
+            handshakes = [
+                self.spawn(self.handshake(endpoint)) for endpoint in self.router.configured
+            ]
+            for handshake in asyncio.as_completed(handshakes):
+                await handshake
+                if self.is_open or self._mixed_clusters_error is not None:
+                    self.spawn(self._refresh_forever())
                     return
             await asyncio.sleep(wait_ms / 1000)
             wait_ms = min(2 * wait_ms, settings.BACKOFF_MS_MAX)
 
     # --- handshakes --------------------------------------------------------------------------
 
-    async def greet(self, endpoint: str) -> None:
-        """Shake hands with a node and learn what it says; fetch its layout where that is newer.
+    async def handshake(self, endpoint: str) -> None:
+        """Handshake with a node, record its identity and clock, and fetch its layout if newer.
 
-        Endpoints of two clusters are a mistake of who gave them. But only when the session opens:
-        later the address of a node that is down may have changed hands.
+        An endpoint of another cluster is a configuration error only while the state is opening.
+        Later it is treated as down, because a stopped node's address may have been reassigned.
         """
         sent_ms, was_open = mono_ms(), self.is_open
-        reply = await self.channels.handshake(endpoint, settings.CONNECT_MS)
-        if isinstance(reply, Trouble):
-            self._last_trouble = reply.text
-            self._gone(endpoint)
+        response = await self.channels.handshake(endpoint, settings.CONNECT_MS)
+        if isinstance(response, AttemptFailure):
+            self._last_failure = response.text
+            self._mark_down(endpoint)
             return
-        if not self._belongs(endpoint, reply):
-            lost = reply.cluster_id in self._former  # a node that was given up, and came back
-            if endpoint in self.router.given and not was_open and not lost:
-                self._mixed = UsageError(self._last_trouble)
+        if not self._check_identity(endpoint, response):
+            # A node that unsafe recovery removed is running again.
+            is_removed_node = response.cluster_id in self._former_cluster_ids
+            if endpoint in self.router.configured and not was_open and not is_removed_node:
+                self._mixed_clusters_error = UsageError(self._last_failure)
                 self.is_open = False
-            self._gone(endpoint)
+            self._mark_down(endpoint)
             return
-        self.clock.learn(endpoint, reply.wall_ms, reply.hlc, sent_ms, mono_ms())
-        self.router.identify(endpoint, reply.node_id)
-        if reply.epoch > self.router.epoch:
+        self.clock.record_handshake(endpoint, response.wall_ms, response.hlc, sent_ms, mono_ms())
+        self.router.identify(endpoint, response.node_id)
+        if response.epoch > self.router.epoch:
             ring = await self.channels.ring(endpoint, settings.CONNECT_MS)
-            if not isinstance(ring, Trouble):  # without a layout any node will do
-                self.learn(ring)
-        self.router.answered(endpoint)
-        self._let_go()
-        self.is_open = self._mixed is None
+            if not isinstance(ring, AttemptFailure):  # Without a layout, requests go to any node.
+                self.update_layout(ring)
+        self.router.mark_up(endpoint)
+        self._close_dropped_endpoints()
+        self.is_open = self._mixed_clusters_error is None
 
-    def _belongs(self, endpoint: str, reply: pb.HandshakeResponse) -> bool:
-        """Say whether a node is one of ours; a learned address may lead elsewhere from here.
+    def _check_identity(self, endpoint: str, response: pb.HandshakeResponse) -> bool:
+        """Return True if the handshake came from the expected node of this client's cluster.
 
-        A cluster that was recovered from ours, without those that it lost for good, is ours now.
+        A learned address can lead to a different node from the client's network. If the cluster got
+        a new ID through unsafe recovery, the client adopts that ID.
         """
-        if not self.router.admits(endpoint, reply.node_id):
+        if not self.router.is_expected(endpoint, response.node_id):
             return False
-        ours = self.channels.cluster_id
-        if not ours or ours in reply.former_cluster_ids:
-            ours = self.channels.cluster_id = reply.cluster_id
-            self.router.ring = None  # the lost ones may have had later epochs
-        if reply.cluster_id == ours:
-            self._former.update(dict.fromkeys(reply.former_cluster_ids))
+        cluster_id = self.channels.cluster_id
+        if not cluster_id or cluster_id in response.former_cluster_ids:
+            cluster_id = self.channels.cluster_id = response.cluster_id
+            self.router.ring = None  # The removed nodes may have had a higher epoch.
+        if response.cluster_id == cluster_id:
+            self._former_cluster_ids.update(dict.fromkeys(response.former_cluster_ids))
             return True
-        self._last_trouble = (
-            f"endpoints: {endpoint} belongs to cluster {reply.cluster_id:016x}, others to "
-            f"{ours:016x}; give the endpoints of one cluster"
+        self._last_failure = (
+            f"endpoints: {endpoint} belongs to cluster {response.cluster_id:016x}, others to "
+            f"{cluster_id:016x}; give the endpoints of one cluster"
         )
         return False
 
     # --- learned addresses -------------------------------------------------------------------
 
-    def learn(self, ring: Any) -> None:
-        """Take a layout in and ask at the addresses that it names."""
-        self.router.learn(ring)
-        self._let_go()
-        self._explore(self.router.absent)
+    def update_layout(self, ring: Any) -> None:
+        """Adopt a layout, and probe the new addresses in it."""
+        self.router.update_layout(ring)
+        self._close_dropped_endpoints()
+        self._start_probe(self.router.unconfirmed)
 
-    def _let_go(self) -> None:
+    def _close_dropped_endpoints(self) -> None:
         for endpoint in self.router.take_dropped():
-            self.clock.forget(endpoint)
-            self.spawn(self.channels.forget(endpoint))
+            self.clock.remove_endpoint(endpoint)
+            self.spawn(self.channels.close_endpoint(endpoint))
 
-    def _explore(self, endpoints: Sequence[str], *, anew: bool = False) -> None:
-        """Ask learned addresses in the background, one round at a time."""
-        if not endpoints and not anew:
+    def _start_probe(self, endpoints: Sequence[str], *, refetch_layout: bool = False) -> None:
+        """Probe learned addresses in the background, unless an earlier probe is still running."""
+        if not endpoints and not refetch_layout:
             return
-        if self._exploring is None or self._exploring.done():
-            self._exploring = self.spawn(self._explored(endpoints, anew=anew))
+        if self._probe_task is None or self._probe_task.done():
+            self._probe_task = self.spawn(self._probe(endpoints, refetch_layout=refetch_layout))
 
-    async def _explored(self, endpoints: Sequence[str], *, anew: bool) -> None:
-        if anew:  # nodes that were not heard from have no address; others may have moved
-            await self._look()
-            endpoints = self.router.absent
-        await self._greet_all(endpoints)
+    async def _probe(self, endpoints: Sequence[str], *, refetch_layout: bool) -> None:
+        if refetch_layout:  # The layout may have addresses that were missing or have changed.
+            await self._fetch_layout()
+            endpoints = self.router.unconfirmed
+        await self._handshake_all(endpoints)
 
-    # --- staying fresh -----------------------------------------------------------------------
+    # --- background refresh ------------------------------------------------------------------
 
-    def failed(self, endpoint: str) -> None:
-        """Avoid an endpoint until it answers a handshake."""
-        self._gone(endpoint)
-        self.clock.forget(endpoint)
-        self._due.set()
+    def _on_endpoint_failure(self, endpoint: str) -> None:
+        """Mark an endpoint as down, and probe it until it responds to a handshake."""
+        self._mark_down(endpoint)
+        self.clock.remove_endpoint(endpoint)
+        self._wake_refresh.set()
 
-    def _gone(self, endpoint: str) -> None:
-        self.router.failed(endpoint)
-        if endpoint not in self.router.given:
-            self.clock.forget(endpoint)
+    def _mark_down(self, endpoint: str) -> None:
+        self.router.mark_down(endpoint)
+        if endpoint not in self.router.configured:
+            self.clock.remove_endpoint(endpoint)
 
-    def hear(self, hlc: int, now_ms: int) -> None:
-        """Follow the clock of a reply; where it is too far off, ask for the time."""
-        if not self.clock.hear(hlc, now_ms):
-            self._is_time_doubted = True
-            self._due.set()
+    def observe_clock(self, hlc: int, now_ms: int) -> None:
+        """Pass a response's HLC timestamp to the clock, and resynchronize if it is too far ahead."""
+        if not self.clock.observe(hlc, now_ms):
+            self._needs_clock_sync = True
+            self._wake_refresh.set()
 
     async def refresh(self) -> None:
-        """Ask some nodes for the time and the epoch."""
+        """Handshake with a random sample of nodes to refresh the time and the layout."""
         endpoints = self.router.endpoints
-        some = self._random.sample(endpoints, min(len(endpoints), REFRESHED_MAX))
-        await self._greet_all(some)
+        sample = self._random.sample(endpoints, min(len(endpoints), REFRESH_NODES_MAX))
+        await self._handshake_all(sample)
 
-    async def _greet_all(self, endpoints: Sequence[str]) -> None:
+    async def _handshake_all(self, endpoints: Sequence[str]) -> None:
         async with asyncio.TaskGroup() as group:
             for endpoint in endpoints:
-                group.create_task(self.greet(endpoint))
+                group.create_task(self.handshake(endpoint))
 
-    async def _stay_fresh(self) -> None:
-        asked_ms = refreshed_ms = mono_ms()
+    async def _refresh_forever(self) -> None:
+        probed_ms = refreshed_ms = mono_ms()
         while True:
             due_ms = refreshed_ms + self._settings.refresh_ms
-            if self.router.down or self.router.lost or self._is_time_doubted:
-                due_ms = min(due_ms, asked_ms + self._settings.probe_ms)
+            if self.router.down or self.router.lost or self._needs_clock_sync:
+                due_ms = min(due_ms, probed_ms + self._settings.probe_ms)
             with contextlib.suppress(TimeoutError):
                 async with asyncio.timeout(max(due_ms - mono_ms(), 0) / 1000):
-                    await self._due.wait()
-            self._due.clear()
-            asks_ms = mono_ms()
-            if asks_ms < due_ms:
-                continue  # woken because something is due earlier now
-            asked_ms = asks_ms
-            if self._is_time_doubted or asks_ms >= refreshed_ms + self._settings.refresh_ms:
-                self._is_time_doubted = False
-                refreshed_ms = asks_ms
+                    await self._wake_refresh.wait()
+            self._wake_refresh.clear()
+            now_ms = mono_ms()
+            if now_ms < due_ms:
+                continue  # Woken early. Recompute the time of the next run.
+            probed_ms = now_ms
+            if self._needs_clock_sync or now_ms >= refreshed_ms + self._settings.refresh_ms:
+                self._needs_clock_sync = False
+                refreshed_ms = now_ms
                 await self.refresh()
-                self._explore((), anew=self.router.lacks_addresses)
-            self._explore(self.router.absent if self.router.down else self.router.lost)
-            await self._greet_all(self.router.down)
+                self._start_probe((), refetch_layout=self.router.lacks_addresses)
+            self._start_probe(self.router.unconfirmed if self.router.down else self.router.lost)
+            await self._handshake_all(self.router.down)
 
-    # --- calls that concern no single key, or a range of them ---------------------------------
+    # --- reads without a routing key ----------------------------------------------------------
 
-    async def ask(self, call: Any, deadline_ms: int, attempt_ms: int) -> Any:
-        """Return the reply of `call(endpoint, attempt_ms)`, a read, at whichever node answers.
+    async def read_from_any_node(self, call: Any, deadline_ms: int, attempt_ms: int) -> Any:
+        """Run the read `call(endpoint, timeout_ms)` on any node, with retries, and return its
+        response.
 
-        Raises UsageError, and RefusedError when the deadline passes.
+        Raises:
+            UsageError: A node rejected the request as invalid.
+            RefusedError: No attempt succeeded before the deadline.
         """
         tried: tuple[str, ...] = ()
-        await self.opened(deadline_ms)
+        await self.wait_open(deadline_ms)
         while True:
             now_ms = mono_ms()
             endpoint = self.router.choose_any(tried, now_ms)
-            left_ms = max(retry.cut_ms(deadline_ms - now_ms, attempt_ms), 1)
-            reply = await call(endpoint, left_ms)
+            remaining_ms = max(retry.attempt_timeout_ms(deadline_ms - now_ms, attempt_ms), 1)
+            response = await call(endpoint, remaining_ms)
             now_ms = mono_ms()
-            if not isinstance(reply, Trouble):
-                self.hear(reply.hlc, now_ms)
-                return reply
+            if not isinstance(response, AttemptFailure):
+                self.observe_clock(response.hlc, now_ms)
+                return response
             tried = (*tried, endpoint)
-            error = _error_of(reply, tried)
+            error = _read_error(response, tried)
             if isinstance(error, UsageError):
                 raise error
-            self.note(endpoint, reply, now_ms)
-            fresh = self.router.has_fresh(tried, now_ms)
+            self.record_failure(endpoint, response, now_ms)
+            has_untried = self.router.has_untried(tried, now_ms)
             wait_ms = self._random.randint(
-                *retry.backoff_ms(len(tried), reply.cause, has_fresh=fresh)
+                *retry.backoff_ms(len(tried), response.cause, has_untried=has_untried)
             )
             if now_ms + wait_ms >= deadline_ms or self._closing.is_set():
                 raise error
             await self.pause(wait_ms)
 
-    def note(self, endpoint: str, trouble: Trouble, now_ms: int) -> None:
-        """Remember what a failure says about the node."""
-        if trouble.cause.is_node_gone:
-            self.failed(endpoint)
-        elif trouble.cause in (Cause.REFUSED, Cause.BUSY):
-            self.router.refused(endpoint, now_ms)
+    def record_failure(self, endpoint: str, failure: AttemptFailure, now_ms: int) -> None:
+        """Update the health of an endpoint after a failed attempt."""
+        if failure.cause.is_node_down:
+            self._on_endpoint_failure(endpoint)
+        elif failure.cause in (FailureCause.REFUSED, FailureCause.BUSY):
+            self.router.mark_refused(endpoint, now_ms)
 
 
-def _error_of(trouble: Trouble, tried: Sequence[str]) -> DynaKVError:
-    text = retry.last_text(trouble, len(tried), tried)
-    if trouble.cause is Cause.USAGE:
+def _read_error(failure: AttemptFailure, tried: Sequence[str]) -> DynaKVError:
+    text = retry.describe_attempts(failure, len(tried), tried)
+    if failure.cause is FailureCause.USAGE:
         return UsageError(text)
     return RefusedError(text)

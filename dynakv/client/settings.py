@@ -1,6 +1,6 @@
-"""Where a client finds the cluster: a list of `host:port`, from a flag or DYNAKV_ENDPOINTS.
+"""The client's settings, its internal limits and timeouts, and the default endpoints.
 
-What bounds a client, and the knobs that its user may turn. Units stand last in the names.
+This module does not import gRPC, so the command-line programs can use it at startup.
 """
 
 import os
@@ -12,37 +12,41 @@ from dynakv import limits
 from dynakv.core import address
 from dynakv.errors import UsageError
 
-VARIABLE: Final = "DYNAKV_ENDPOINTS"
-DEFAULT: Final = "127.0.0.1:50051"
+ENDPOINTS_VARIABLE: Final = "DYNAKV_ENDPOINTS"
+DEFAULT_ENDPOINT: Final = "127.0.0.1:50051"
 
 
 def endpoints(given: str | None) -> list[str]:
-    """Return the endpoints of a comma-separated list, else of the environment, else the default.
+    """Parse the value of `--endpoints`, falling back to DYNAKV_ENDPOINTS and then the default.
 
-    Each once, in the order in which they are to be tried. Raises UsageError.
+    The order is kept and duplicates are removed.
+
+    Raises:
+        UsageError: The list is empty or contains an invalid address.
     """
     text, origin = (
-        (given, "--endpoints") if given is not None else (os.environ.get(VARIABLE), VARIABLE)
+        (given, "--endpoints")
+        if given is not None
+        else (os.environ.get(ENDPOINTS_VARIABLE), ENDPOINTS_VARIABLE)
     )
     if text is None:
-        return [DEFAULT]
-    found: dict[str, None] = {}
+        return [DEFAULT_ENDPOINT]
+    unique: dict[str, None] = {}
     for part in (p.strip() for p in text.split(",")):
         if part:
-            found[_checked(part, origin)] = None
-    if not found:
+            unique[_parse_endpoint(part, origin)] = None
+    if not unique:
         raise UsageError(f"{origin} = {text!r}: must name at least one host:port")
-    return list(found)
+    return list(unique)
 
 
-def foreign(endpoint: str, code: str, text: str) -> str:
-    """Return what to say of an error that is not DynaKV's own, but the transport's, or that of
-    something else which listens there."""
+def describe_transport_error(endpoint: str, code: str, text: str) -> str:
+    """Describe a gRPC error that came from the transport or from a server other than DynaKV."""
     hint = " (perhaps a node's port for its peers: clients have another one)"
     return f"{endpoint}: {code}: {text}{hint if code == 'UNIMPLEMENTED' else ''}"
 
 
-def _checked(text: str, origin: str) -> str:
+def _parse_endpoint(text: str, origin: str) -> str:
     try:
         host, port = address.parse_address(text)
     except ValueError as error:
@@ -53,44 +57,48 @@ def _checked(text: str, origin: str) -> str:
 
 
 # --- time ------------------------------------------------------------------------------------
-DEADLINE_MS: Final = 10_000  # of a call with all its attempts
-GRACE_MS: Final = 250  # beyond the deadline that the node keeps: then it is the node that hangs
-CONNECT_MS: Final = 1_000  # of one handshake
-REFRESH_MS: Final = 10_000  # how often the clock and the epoch are asked for
-PROBE_MS: Final = 500  # how often a node that failed is asked whether it is back
-AVOID_MS: Final = 200  # how long a node that refused comes last; it may be another one's fault
-BACKOFF_MS: Final = 25  # before the second retry; doubles ...
-BACKOFF_MS_MAX: Final = 1_000  # ... up to this
-BUCKET_MS: Final = 100  # last attempts are cut to a multiple of this, so that they share messages
+DEADLINE_MS: Final = 10_000  # Default timeout of a call, including its retries.
+GRACE_MS: Final = 250  # Wait this long past an attempt's timeout before treating the node as hung.
+CONNECT_MS: Final = 1_000  # Timeout for connecting, and for one handshake.
+REFRESH_MS: Final = 10_000  # Interval between refreshes of the clock and the layout epoch.
+PROBE_MS: Final = 500  # Interval between handshakes with a node that is down.
+# Avoid a node for this long after a refusal. It is short, because the cause may be another node.
+AVOID_MS: Final = 200
+BACKOFF_MS: Final = 25  # Base of the exponential backoff between retries.
+BACKOFF_MS_MAX: Final = 1_000  # Upper limit of the backoff.
+# Shortened attempt timeouts are rounded to this, so that they can share a batch.
+BUCKET_MS: Final = 100
 
 # --- messages --------------------------------------------------------------------------------
-BATCH_KEYS_MAX: Final = 512  # the node puts no more into one operation
-BATCH_BYTES_MAX: Final = (
-    limits.transport.FRAME_BYTES_MAX
-)  # more would leave the node on its slow lane
-ANSWER_BYTES_MAX: Final = 4 << 20  # wished for; the values that were seen say how many keys fit
-# Of the first messages of writes that show values. What they removed is nowhere else, so it has to
-# fit the room for answers of the node, whose clients may all begin at once.
-SHOWN_KEYS_FIRST: Final = limits.api.REQUEST_BYTES_MAX // limits.defaults.VALUE_BYTES_MAX
-IN_FLIGHT_MAX: Final = 8  # full messages of one kind under way to one node
-PARTIAL_IN_FLIGHT_MAX: Final = 1  # below a full message wait until the previous one returned ...
-LINGER_MS: Final = 20  # ... or for so long: one slow key must not hold up what has just come
-LANES_MAX: Final = 1_024  # kinds of messages remembered while nothing of them is under way
+BATCH_KEYS_MAX: Final = 512  # A node processes at most this many keys in one internal batch.
+# A node would have to forward a larger batch on the slow lane of its peer links.
+BATCH_BYTES_MAX: Final = limits.transport.FRAME_BYTES_MAX
+# Target response size. Recent value sizes determine how many keys fit.
+RESPONSE_BYTES_MAX: Final = 4 << 20
+# Initial batch size for writes that return previous values. An overwritten value cannot be read
+# again, so the response must fit the node's response budget even if many clients start at once.
+PREVIOUS_VALUES_FIRST_BATCH: Final = limits.api.REQUEST_BYTES_MAX // limits.defaults.VALUE_BYTES_MAX
+IN_FLIGHT_MAX: Final = 8  # Requests in flight per batch queue.
+PARTIAL_IN_FLIGHT_MAX: Final = 1  # A partial batch waits while this many requests are in flight.
+# Longest wait of a partial batch, so that one slow key does not delay others.
+LINGER_MS: Final = 20
+QUEUES_MAX: Final = 1_024  # Above this number of batch queues, idle ones are discarded.
 
 # --- calls -----------------------------------------------------------------------------------
-OPERATIONS_MAX: Final = 100_000  # unfinished keys of one client: about 100 MiB of small ones
+# Unfinished operations per client: about 100 MiB with small values.
+OPERATIONS_MAX: Final = 100_000
 PIPELINE_KEYS_MAX: Final = limits.api.REQUEST_KEYS_MAX
 PIPELINE_BYTES_MAX: Final = limits.api.REQUEST_BYTES_MAX
-WINDOW_KEYS: Final = 8_192  # of a batch call: handed over together, the next ones when answered
+WINDOW_KEYS: Final = 8_192  # Keys of a bulk call that are in flight at the same time.
 ENDPOINTS_MAX: Final = limits.topology.MEMBERS_MAX
 
 
-class Settings(Struct, frozen=True):
-    """The knobs of one client, checked by `arguments`."""
+class ClientSettings(Struct, frozen=True):
+    """The settings of one client, already validated by `client/arguments.py`."""
 
-    endpoints: tuple[str, ...]  # host:port, each once
+    endpoints: tuple[str, ...]  # Distinct `host:port` addresses.
     keyspace: str
-    level: int  # of the wire; 0: the keyspace's default
+    level: int  # Protobuf number of the consistency level. 0 means the keyspace's default.
     timeout_ms: int = DEADLINE_MS
     attempt_ms: int = limits.defaults.REQUEST_TIMEOUT_MS
     coalesce: bool = True

@@ -32,7 +32,7 @@ from dynakv.client.arguments import Key, Timeout
 from dynakv.client.bulk import Pages
 from dynakv.client.keyspaces import Keyspaces
 from dynakv.client.pipeline import Pipeline, Transaction
-from dynakv.client.results import Attempt, Entry, Ring, Stamp, Written
+from dynakv.client.results import CasResult, Entry, Ring, Stamp, WriteResult
 from dynakv.core.topology.layout import DEFAULT_KEYSPACE, ConsistencyLevel
 from dynakv.errors import DynaKVError, UnknownOutcomeError, UsageError
 
@@ -84,7 +84,7 @@ class SyncAtomicCalls:
         keep_ttl: bool = False,
         keyspace: str | None = None,
         timeout: Timeout | None = None,
-    ) -> Attempt:
+    ) -> CasResult:
         """Write a key only where it is as expected; see `AsyncClient.compare_and_set`."""
         return self._wait(
             self._atomic.compare_and_set(
@@ -108,7 +108,7 @@ class SyncAtomicCalls:
         expires_at: datetime | None = None,
         keyspace: str | None = None,
         timeout: Timeout | None = None,
-    ) -> Attempt:
+    ) -> CasResult:
         """Write a key only where it has no value; see `AsyncClient.compare_and_set`."""
         return self._wait(
             self._atomic.put_if_absent(
@@ -136,35 +136,36 @@ class SyncAtomicCalls:
         return Transaction(self._atomic.transaction(keyspace=keyspace, timeout=timeout), self._wait)
 
 
-class Background:
-    """Runs the calls of one AsyncClient."""
+class LoopThread:
+    """A background thread with an event loop, which runs the calls of one `AsyncClient`."""
 
     def __init__(self, client: AsyncClient) -> None:
-        """Start nothing yet; `client` is closed at the end."""
+        """Store the client to run and eventually close. The thread starts with the first call."""
         self._client = client
-        self._lock = threading.RLock()  # a signal's handler may come in while its thread has it
+        # Reentrant, because a signal handler may use the client while its thread holds the lock.
+        self._lock = threading.RLock()
         self._loop: asyncio.AbstractEventLoop | None = None
         self._thread: threading.Thread | None = None
-        self._forgotten: weakref.finalize[..., Background] | None = None
+        self._finalizer: weakref.finalize[..., LoopThread] | None = None
         self._is_closed = False
-        self._process = os.getpid()
+        self._owner_pid = os.getpid()
 
     def wait(self, call: Coroutine[Any, Any, T]) -> T:
-        """Run a call in the loop and return its result."""
+        """Run a coroutine in the background loop, block until it finishes, and return its result."""
         try:
-            channels.check(self._process)
+            channels.check_process(self._owner_pid)
             if threading.current_thread() is self._thread:
                 raise UsageError(
                     "a __del__ that the garbage collector runs in the thread of this client would "
                     "wait for itself; nothing was sent"
                 )
-            with self._lock:  # so that no call enters the loop behind the one that ends it
-                loop = self._running()
+            with self._lock:  # The lock ensures that no call is scheduled after the shutdown.
+                loop = self._ensure_loop()
                 future = asyncio.run_coroutine_threadsafe(call, loop)
-        except (DynaKVError, RuntimeError) as error:  # nothing was begun
+        except (DynaKVError, RuntimeError) as error:  # The call was not started.
             call.close()
-            if self._is_closed:  # perhaps just now, by a signal's handler
-                raise _closed() from error
+            if self._is_closed:  # A signal handler may have closed the client just now.
+                raise _closed_error() from error
             raise
         if loop.is_closed():
             future.cancel()
@@ -175,48 +176,51 @@ class Background:
                 "the client was closed; a write of this call may have happened"
             ) from None
         except BaseException:
-            future.cancel()  # an interrupt ends the wait and the call
+            future.cancel()  # An interrupt such as Ctrl-C also cancels the call.
             raise
 
     def close(self) -> None:
-        """End what is under way, the client and the thread."""
-        if channels.is_other(self._process):
-            return  # all of it is the parent's
+        """Close the client, which fails the calls in progress, and stop the thread."""
+        if channels.is_other_process(self._owner_pid):
+            return  # After a fork, the thread and the connections belong to the parent.
         with self._lock:
             if self._is_closed:
                 return
             self._is_closed = True
-        if self._loop is None or self._thread is None or self._forgotten is None:
+        if self._loop is None or self._thread is None or self._finalizer is None:
             return
-        self._forgotten.detach()
-        ended = asyncio.run_coroutine_threadsafe(_end(self._client), self._loop)
-        if threading.current_thread() is not self._thread:  # else it would wait for itself
+        self._finalizer.detach()
+        ended = asyncio.run_coroutine_threadsafe(_shut_down(self._client), self._loop)
+        # The loop thread cannot wait for itself.
+        if threading.current_thread() is not self._thread:
             ended.result()
             self._thread.join()
 
-    def _running(self) -> asyncio.AbstractEventLoop:
-        """Return the loop, started at the first call; a closed client has none."""
+    def _ensure_loop(self) -> asyncio.AbstractEventLoop:
+        """Return the event loop, starting its thread on first use. Raise UsageError if closed."""
         if self._is_closed:
-            raise _closed()
+            raise _closed_error()
         if self._loop is None:
             loop = asyncio.new_event_loop()
-            thread = threading.Thread(target=_run, args=(loop,), name="dynakv-client", daemon=True)
+            thread = threading.Thread(
+                target=_run_loop, args=(loop,), name="dynakv-client", daemon=True
+            )
             try:
                 thread.start()
-            except RuntimeError:  # there can be no more threads now; the next call tries again
+            except RuntimeError:  # The system cannot start a thread now. The next call tries again.
                 loop.close()
                 raise
             self._loop, self._thread = loop, thread
-            self._forgotten = weakref.finalize(self, _forget, self._client, loop, self._process)
-            self._forgotten.atexit = False  # the thread ends with the process
+            self._finalizer = weakref.finalize(self, _finalize, self._client, loop, self._owner_pid)
+            self._finalizer.atexit = False  # The daemon thread ends with the process.
         return self._loop
 
 
-def _closed() -> UsageError:
+def _closed_error() -> UsageError:
     return UsageError("this client is closed; nothing was sent")
 
 
-def _run(loop: asyncio.AbstractEventLoop) -> None:
+def _run_loop(loop: asyncio.AbstractEventLoop) -> None:
     asyncio.set_event_loop(loop)
     try:
         loop.run_forever()
@@ -224,24 +228,27 @@ def _run(loop: asyncio.AbstractEventLoop) -> None:
         loop.close()
 
 
-async def _end(client: AsyncClient) -> None:
-    """Close the client, and stop the loop when no thread waits for anything in it."""
+async def _shut_down(client: AsyncClient) -> None:
+    """Close the client, wait for the remaining calls, and stop the loop."""
     await client.close()
     if calls := asyncio.all_tasks() - {asyncio.current_task()}:
-        # They hear of it by themselves, and then say exactly what became of them.
-        _, deaf = await asyncio.wait(calls, timeout=settings.GRACE_MS / 1000)
-        for call in deaf:
+        # Give the calls time to notice the shutdown and raise a precise error of their own.
+        _, stuck = await asyncio.wait(calls, timeout=settings.GRACE_MS / 1000)
+        for call in stuck:
             call.cancel()
-        await asyncio.gather(*deaf, return_exceptions=True)
+        await asyncio.gather(*stuck, return_exceptions=True)
     loop = asyncio.get_running_loop()
-    loop.call_soon(loop.stop)  # behind what tells the threads
+    loop.call_soon(loop.stop)  # Stop after the callbacks that wake the waiting threads.
 
 
-def _forget(client: AsyncClient, loop: asyncio.AbstractEventLoop, process: int) -> None:
-    """End what nobody can close any more; in whichever thread that came out, so without waiting."""
-    if channels.is_other(process):
+def _finalize(client: AsyncClient, loop: asyncio.AbstractEventLoop, owner_pid: int) -> None:
+    """Shut down a client that was garbage collected without being closed.
+
+    This can run in any thread, including the loop's own, so it must not wait.
+    """
+    if channels.is_other_process(owner_pid):
         return
-    asyncio.run_coroutine_threadsafe(_end(client), loop)
+    asyncio.run_coroutine_threadsafe(_shut_down(client), loop)
     warnings.warn("a dynakv.Client was not closed", ResourceWarning, stacklevel=2)
 
 
@@ -269,8 +276,8 @@ class Client(SyncAtomicCalls):
             coalesce=coalesce,
             learn_endpoints=learn_endpoints,
         )
-        self._background = Background(self._client)
-        self.keyspaces = Keyspaces(self._client.keyspaces, self._background.wait)
+        self._loop_thread = LoopThread(self._client)
+        self.keyspaces = Keyspaces(self._client.keyspaces, self._loop_thread.wait)
 
     def __enter__(self) -> Self:
         """Return the client; it connects with its first call."""
@@ -287,7 +294,7 @@ class Client(SyncAtomicCalls):
 
     def close(self) -> None:
         """End what is under way and close all connections; a closed client refuses calls."""
-        self._background.close()
+        self._loop_thread.close()
 
     # --- one key -----------------------------------------------------------------------------
 
@@ -338,7 +345,7 @@ class Client(SyncAtomicCalls):
         previous: bool = False,
         keyspace: str | None = None,
         timeout: Timeout | None = None,
-    ) -> Written:
+    ) -> WriteResult:
         """Write a key and return the stamp of the write; see `AsyncClient.put`."""
         return self._wait(
             self._client.put(
@@ -364,7 +371,7 @@ class Client(SyncAtomicCalls):
         previous: bool = False,
         keyspace: str | None = None,
         timeout: Timeout | None = None,
-    ) -> Written:
+    ) -> WriteResult:
         """Delete a key, whether it exists or not, and return the stamp of the delete."""
         return self._wait(
             self._client.delete(
@@ -440,7 +447,7 @@ class Client(SyncAtomicCalls):
         w: int | None = None,
         keyspace: str | None = None,
         timeout: Timeout | None = None,
-    ) -> list[Written]:
+    ) -> list[WriteResult]:
         """Write pairs of key and value; see `AsyncClient.put_many`."""
         return self._wait(
             self._client.put_many(
@@ -463,7 +470,7 @@ class Client(SyncAtomicCalls):
         w: int | None = None,
         keyspace: str | None = None,
         timeout: Timeout | None = None,
-    ) -> list[Written]:
+    ) -> list[WriteResult]:
         """Delete keys and return the stamps, in order. Raises BatchError where some failed."""
         return self._wait(
             self._client.delete_many(keys, level=level, w=w, keyspace=keyspace, timeout=timeout)
@@ -538,4 +545,4 @@ class Client(SyncAtomicCalls):
         return self._client
 
     def _wait(self, call: Coroutine[Any, Any, T]) -> T:
-        return self._background.wait(call)
+        return self._loop_thread.wait(call)

@@ -397,7 +397,7 @@ def test_a_silent_node_costs_one_attempt() -> None:
 def test_calls_that_wait_for_a_node_that_breaks_go_elsewhere() -> None:
     async def scenario(world: World) -> None:
         async with AsyncClient(world.endpoints) as client:
-            served = await favourite(client._core, world)
+            served = await favourite(client._dispatcher, world)
             done = asyncio.Event()
             served.script.append(fake_servers.waits_for(done))
             calls = [asyncio.create_task(client.put(f"k{i}", "v")) for i in range(50)]
@@ -413,7 +413,7 @@ def test_calls_that_wait_for_a_node_that_breaks_go_elsewhere() -> None:
 def test_a_hung_node_gets_no_more_than_what_is_under_way() -> None:
     async def scenario(world: World) -> None:
         async with AsyncClient(world.endpoints, attempt_timeout=0.3) as client:
-            served = await favourite(client._core, world)
+            served = await favourite(client._dispatcher, world)
             served.script.extend([is_silent()] * 100)
             full = bytes(settings.BATCH_BYTES_MAX)  # a message of its own
             await client.put_many([(f"k{i}", full) for i in range(settings.IN_FLIGHT_MAX + 3)])

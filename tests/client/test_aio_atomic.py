@@ -515,7 +515,7 @@ def test_a_closed_client_leaves_nobody_waiting(monkeypatch: pytest.MonkeyPatch) 
 def test_requests_go_to_the_leader_of_their_group_once_it_is_known() -> None:
     async def scenario(world: RaftWorld, client: AsyncClient) -> None:
         await client.get("k")
-        while len(client._core.session.router.endpoints_by_node()) < 3:  # noqa: ASYNC110
+        while len(client._dispatcher.cluster.router.endpoints_by_node()) < 3:  # noqa: ASYNC110
             await asyncio.sleep(0)
         for leader in ("n2", "n3", "n1"):
             world.groups.leader = leader
@@ -530,7 +530,7 @@ def test_requests_go_to_the_leader_of_their_group_once_it_is_known() -> None:
 
 def test_a_refusal_names_the_leader_who_is_asked_next() -> None:
     async def scenario(world: RaftWorld, client: AsyncClient) -> None:
-        router = client._core.session.router
+        router = client._dispatcher.cluster.router
         await client.get("k")
         while len(router.endpoints_by_node()) < 3:  # noqa: ASYNC110
             await asyncio.sleep(0)

@@ -22,11 +22,11 @@ def status(details: bytes) -> AioRpcError:
 
 
 def test_a_node_says_whether_a_retry_is_safe() -> None:
-    assert codec.retry_of(status(said_by("dynakv"))) == "safe"
+    assert codec.retry_advice(status(said_by("dynakv"))) == "safe"
 
 
 @pytest.mark.parametrize("details", [said_by("proxy.example"), b"damaged"])
 def test_what_others_say_of_retries_counts_for_nothing(details: bytes) -> None:
-    assert codec.retry_of(status(details)) is None
+    assert codec.retry_advice(status(details)) is None
     with pytest.raises(UnknownOutcomeError):
-        codec.raise_for(status(details), "n1", writes=True)
+        codec.raise_for_status(status(details), "n1", writes=True)

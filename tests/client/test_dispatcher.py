@@ -3,23 +3,23 @@
 from typing import Any
 
 from dynakv.client import settings
-from dynakv.client.dispatcher import AnswerSize, Lane, LaneKey
-from dynakv.client.operation import Kind, Op, Terms
+from dynakv.client.dispatcher import BatchKey, BatchQueue, ResponseSizeEstimator
+from dynakv.client.operation import Operation, OperationKind, RequestOptions
 
-TERMS = Terms("default", 0)
-KEY = LaneKey("127.0.0.1:1", TERMS, 2_000, True)
+TERMS = RequestOptions("default", 0)
+KEY = BatchKey("127.0.0.1:1", TERMS, 2_000, True)
 MANY = settings.BATCH_KEYS_MAX
 
 
-def op(name: str = "k", value: bytes = b"", batch_max: int = 0) -> Op:
+def op(name: str = "k", value: bytes = b"", batch_max: int = 0) -> Operation:
     done: Any = None
-    made = Op(Kind.PUT, name.encode(), TERMS, done, 0, 2_000, value=value)
+    made = Operation(OperationKind.PUT, name.encode(), TERMS, done, 0, 2_000, value=value)
     made.batch_max = batch_max
     return made
 
 
-def lane(*ops: Op, keys_max: int = MANY) -> Lane:
-    made = Lane(KEY, keys_max)
+def lane(*ops: Operation, keys_max: int = MANY) -> BatchQueue:
+    made = BatchQueue(KEY, keys_max)
     for one in ops:
         made.add(one)
     return made
@@ -31,7 +31,7 @@ def test_an_idle_lane_sends_all_that_waits_at_once_and_in_order() -> None:
     assert made.take(MANY) == ops
     assert made.take(MANY) == []
     assert not made.is_idle
-    made.returned()
+    made.finish_request()
     assert made.is_idle
 
 
@@ -42,7 +42,7 @@ def test_what_comes_while_a_message_is_under_way_waits_until_it_returns() -> Non
     for one in later:
         made.add(one)
     assert made.take(MANY) == []
-    made.returned()
+    made.finish_request()
     assert made.take(MANY) == later
 
 
@@ -61,7 +61,7 @@ def test_a_full_message_leaves_beside_others_up_to_a_bound() -> None:
         sent.append(len(batch))
     assert sent == [MANY] * settings.IN_FLIGHT_MAX
     assert made.take(MANY, overdue=True) == []
-    made.returned()
+    made.finish_request()
     assert len(made.take(MANY)) == MANY
 
 
@@ -98,24 +98,24 @@ def test_draining_leaves_nothing_behind() -> None:
 
 
 def test_large_answers_shrink_reads_at_once_and_small_ones_let_them_grow_slowly() -> None:
-    size = AnswerSize()
+    size = ResponseSizeEstimator()
     assert size.keys_max() >= MANY
-    size.saw(10 * (1 << 20), 10)
+    size.record_response(10 * (1 << 20), 10)
     assert size.keys_max() == 4
-    size.saw(100, 1)
+    size.record_response(100, 1)
     assert size.keys_max() == 4
     for _ in range(200):
-        size.saw(100, 1)
+        size.record_response(100, 1)
     assert size.keys_max() >= MANY
-    size.was_too_large(64)
+    size.record_too_large(64)
     assert size.keys_max() == 32
-    size.saw(1 << 30, 1)
+    size.record_response(1 << 30, 1)
     assert size.keys_max() == 1
 
 
 def test_who_has_seen_nothing_begins_with_few_keys_where_told_to() -> None:
-    size = AnswerSize(16)
+    size = ResponseSizeEstimator(16)
     assert size.keys_max() == 16
     for _ in range(100):
-        size.saw(100, 1)
+        size.record_response(100, 1)
     assert size.keys_max() >= MANY

@@ -63,8 +63,8 @@ def test_who_made_a_keyspace_knows_it_even_if_it_was_missing_just_before() -> No
     async def scenario(world: World) -> None:
         async with AsyncClient(world.endpoints) as client:
             await client.get("x", keyspace="k")
-            session = client._core.session
-            assert not session.router.knows("k")
+            session = client._dispatcher.cluster
+            assert not session.router.has_keyspace("k")
             await client.keyspaces.create("k", mode="raft")
             assert session.router.is_raft("k")
 

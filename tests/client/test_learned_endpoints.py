@@ -9,30 +9,30 @@ import pytest
 
 from dynakv import AsyncClient
 from dynakv.client.channels import Channels
-from dynakv.client.dispatcher import Core
-from dynakv.client.operation import Kind, Op, Terms
+from dynakv.client.dispatcher import Dispatcher
+from dynakv.client.operation import Operation, OperationKind, RequestOptions
 from dynakv.client.routing import Router
 from dynakv.client.session import mono_ms
-from dynakv.client.settings import Settings
+from dynakv.client.settings import ClientSettings
 from dynakv.errors import RefusedError
 from dynakv.v1 import kvstore_pb2 as pb
 from dynakv.v1 import ring_pb2
 from tests.client.test_aio import STALE
 from tests.support.fake_servers import World, run, waits_for
 
-TERMS = Terms("default", 0)
+TERMS = RequestOptions("default", 0)
 NOBODY = "127.0.0.1:1"
 A, B, C = "127.0.0.1:11", "127.0.0.1:12", "127.0.0.1:13"
 
 
-async def core_of(world: World, *, learns: bool = True, probe_ms: int = 10_000) -> Core:
+async def core_of(world: World, *, learns: bool = True, probe_ms: int = 10_000) -> Dispatcher:
     """Return the core of a client that was given the first node alone."""
-    chosen = Settings(
+    chosen = ClientSettings(
         (world.nodes[0].endpoint,), "default", 0, probe_ms=probe_ms, learn_endpoints=learns
     )
-    core = Core(chosen, Random(1))
+    core = Dispatcher(chosen, Random(1))
     core.attach()
-    await core.session.opened(mono_ms() + 5_000)
+    await core.cluster.wait_open(mono_ms() + 5_000)
     return core
 
 
@@ -40,9 +40,11 @@ def tell(world: World) -> None:
     world.addresses = {node.node_id: node.endpoint for node in world.nodes}
 
 
-def submit(core: Core, key: bytes = b"k", kind: Kind = Kind.PUT) -> "asyncio.Future[object]":
+def submit(
+    core: Dispatcher, key: bytes = b"k", kind: OperationKind = OperationKind.PUT
+) -> "asyncio.Future[object]":
     done = core.attach().create_future()
-    core.submit(Op(kind, key, TERMS, done, mono_ms() + 5_000, 2_000))
+    core.submit(Operation(kind, key, TERMS, done, mono_ms() + 5_000, 2_000))
     return done
 
 
@@ -55,7 +57,7 @@ def test_calls_go_on_through_learned_endpoints_when_the_given_node_dies() -> Non
     async def scenario(world: World) -> None:
         tell(world)
         core = await core_of(world)
-        await until(lambda: len(core.session.router.endpoints) == 3)
+        await until(lambda: len(core.cluster.router.endpoints) == 3)
         await world.nodes[0].stop()
         for i in range(20):
             await submit(core, b"%d" % i)
@@ -71,7 +73,7 @@ def test_a_node_of_another_cluster_that_took_over_the_only_address_left_does_not
         given, *others = world.nodes
         async with AsyncClient(given.endpoint, timeout=1) as client:
             await client.get("k")
-            await until(lambda: len(client._core.session.router.endpoints) == 3)
+            await until(lambda: len(client._dispatcher.cluster.router.endpoints) == 3)
             for node in world.nodes:
                 await node.stop()
             given.cluster_id = 8
@@ -92,7 +94,7 @@ def test_a_client_goes_on_with_what_was_recovered_of_its_cluster() -> None:
         tell(world)
         world.epoch = 5
         core = await core_of(world, probe_ms=1)
-        await until(lambda: len(core.session.router.endpoints) == 3)
+        await until(lambda: len(core.cluster.router.endpoints) == 3)
         lost, *survivors = world.nodes
         for node in world.nodes:
             await node.stop()
@@ -103,7 +105,7 @@ def test_a_client_goes_on_with_what_was_recovered_of_its_cluster() -> None:
             node.cluster_id, node.former = 8, [7]
             await node.start()
         await submit(core)
-        await until(lambda: core.session.router.epoch == 3)
+        await until(lambda: core.cluster.router.epoch == 3)
         assert survivors[0].requests or survivors[1].requests
         await core.close()
         await lost.start()
@@ -116,7 +118,7 @@ def test_calls_go_to_a_replica_at_a_learned_endpoint() -> None:
         tell(world)
         world.placement = [[2]]
         core = await core_of(world)
-        await until(lambda: len(core.session.router.endpoints) == 3)
+        await until(lambda: len(core.cluster.router.endpoints) == 3)
         await submit(core)
         assert [len(node.requests) for node in world.nodes] == [0, 0, 1]
         await core.close()
@@ -130,8 +132,8 @@ def test_learning_can_be_switched_off() -> None:
         world.placement = [[2]]
         core = await core_of(world, learns=False)
         await submit(core)
-        assert core.session.router.endpoints == (world.nodes[0].endpoint,)
-        assert not core.session.router.absent
+        assert core.cluster.router.endpoints == (world.nodes[0].endpoint,)
+        assert not core.cluster.router.unconfirmed
         assert [node.handshakes for node in world.nodes[1:]] == [0, 0]
         await core.close()
 
@@ -147,7 +149,7 @@ def test_learned_addresses_that_refuse_or_are_silent_are_never_chosen() -> None:
             given = (world.nodes[0].endpoint,)
             for i in range(50):
                 await submit(core, b"%d" % i)
-                assert core.session.router.endpoints == given
+                assert core.cluster.router.endpoints == given
             assert len(world.nodes[0].requests) == 50  # each at its first attempt
             await core.close()
 
@@ -161,11 +163,11 @@ def test_a_learned_address_of_another_cluster_or_node_is_not_used() -> None:
         world.members.append(type(world.nodes[2])(world, "n9"))
         core = await core_of(world)
         await until(lambda: world.nodes[1].handshakes and world.nodes[2].handshakes)
-        exploring = core.session._exploring
+        exploring = core.cluster._probe_task
         assert exploring is not None
         await exploring
         await submit(core)
-        assert core.session.router.endpoints == (world.nodes[0].endpoint,)
+        assert core.cluster.router.endpoints == (world.nodes[0].endpoint,)
         await core.close()
 
     run(scenario)
@@ -176,7 +178,7 @@ def test_a_learned_node_that_came_back_takes_part_again() -> None:
         tell(world)
         world.placement = [[2]]
         core = await core_of(world, probe_ms=1)
-        router, node = core.session.router, world.nodes[2]
+        router, node = core.cluster.router, world.nodes[2]
         await until(lambda: len(router.endpoints) == 3)
         await node.stop()
         await submit(core)
@@ -197,7 +199,7 @@ def test_calls_under_way_end_well_on_a_channel_that_is_given_up() -> None:
         world.script(waits_for(let))
         call = asyncio.create_task(channels.pipeline(node.endpoint, pb.PipelineRequest(), 5_000))
         await world.until(lambda: node.requests)
-        leaving = asyncio.create_task(channels.forget(node.endpoint))
+        leaving = asyncio.create_task(channels.close_endpoint(node.endpoint))
         await asyncio.sleep(0)
         let.set()
         assert isinstance(await call, pb.PipelineResponse)
@@ -215,7 +217,7 @@ def ring(epoch: int = 1, **addresses: str) -> ring_pb2.GetRingStateResponse:
 def router() -> Router:
     made = Router([A], Random(1))
     made.identify(A, "na")
-    made.learn(ring(na=A, nb=B))
+    made.update_layout(ring(na=A, nb=B))
     made.identify(B, "nb")
     return made
 
@@ -223,48 +225,48 @@ def router() -> Router:
 def test_an_endpoint_is_dropped_when_the_layout_no_longer_names_it() -> None:
     made = router()
     assert made.endpoints == (A, B)
-    made.learn(ring(2, na=A, nc=C))
-    assert (made.endpoints, made.absent, made.take_dropped()) == ((A,), (C,), [B])
+    made.update_layout(ring(2, na=A, nc=C))
+    assert (made.endpoints, made.unconfirmed, made.take_dropped()) == ((A,), (C,), [B])
     assert made.take_dropped() == []
-    assert not made.admits(B, "nb")
+    assert not made.is_expected(B, "nb")
 
 
 def test_a_node_that_has_not_heard_of_another_does_not_take_its_address_away() -> None:
     made = router()
-    made.learn(ring(na=A, nb=""))
+    made.update_layout(ring(na=A, nb=""))
     assert made.endpoints == (A, B)
 
 
 def test_a_given_endpoint_is_never_dropped() -> None:
     made = router()
-    made.learn(ring(2, nb=B))
+    made.update_layout(ring(2, nb=B))
     assert made.endpoints == (A, B)
 
 
 def test_a_node_behind_a_given_endpoint_is_not_learned_under_a_second_name() -> None:
     made = router()
-    made.learn(ring(na=C, nb=B))
-    assert made.absent == ()
+    made.update_layout(ring(na=C, nb=B))
+    assert made.unconfirmed == ()
 
 
 def test_a_node_that_moved_away_from_a_given_endpoint_is_found_at_its_new_address() -> None:
     made = Router([A], Random(1))
     made.identify(A, "na")
-    made.learn(ring(na=A))
+    made.update_layout(ring(na=A))
     assert not made.lacks_addresses
-    made.failed(A)
+    made.mark_down(A)
     assert made.lacks_addresses
     made.learn(ring(na=B))
-    assert made.absent == (B,)
+    assert made.unconfirmed == (B,)
     made.identify(B, "na")
     assert (made.choose("default", b"k", (), 0), made.lacks_addresses) == (B, False)
     made.answered(A)  # it is back where it was
-    assert (made.endpoints, made.absent, made.take_dropped()) == ((A,), (), [B])
+    assert (made.endpoints, made.unconfirmed, made.take_dropped()) == ((A,), (), [B])
 
 
 def test_a_learned_endpoint_that_failed_leaves_until_it_answers() -> None:
     made = router()
-    made.failed(B)
+    made.mark_down(B)
     assert (made.endpoints, made.lost, made.down) == ((A,), (B,), ())
     assert made.choose("default", b"k", (A,), 0) == A
     made.identify(B, "nb")
@@ -273,10 +275,10 @@ def test_a_learned_endpoint_that_failed_leaves_until_it_answers() -> None:
 
 def test_what_is_no_address_is_not_learned_and_their_number_is_bounded() -> None:
     made = Router([A], Random(1))
-    made.learn(ring(n1="unix:/tmp/s", n2="host", n3="host:0", n4="b:1"))
-    assert made.absent == ("b:1",)
-    made.learn(ring(2, **{f"n{i}": f"h{i}:1" for i in range(1_000)}))
-    assert len(made.absent) == 256
+    made.update_layout(ring(n1="unix:/tmp/s", n2="host", n3="host:0", n4="b:1"))
+    assert made.unconfirmed == ("b:1",)
+    made.update_layout(ring(2, **{f"n{i}": f"h{i}:1" for i in range(1_000)}))
+    assert len(made.unconfirmed) == 256
 
 
 def test_a_lost_node_of_the_former_cluster_that_comes_back_ends_no_client() -> None:

@@ -3,7 +3,7 @@
 from random import Random
 
 from dynakv import limits
-from dynakv.client.operation import SEQUENCES_MAX, RequestIds, Window
+from dynakv.client.operation import SEQUENCES_MAX, RequestIds, SequenceWindow
 
 
 def test_a_client_awaits_no_more_than_a_group_remembers() -> None:
@@ -11,49 +11,49 @@ def test_a_client_awaits_no_more_than_a_group_remembers() -> None:
 
 
 def test_the_floor_follows_the_oldest_that_is_awaited() -> None:
-    window = Window(7)
+    window = SequenceWindow(7)
     first, second, third = window.issue(), window.issue(), window.issue()
-    assert (first, second, third, window.floor) == (1, 2, 3, 1)
-    window.settle(second)
-    assert window.floor == 1
-    window.settle(first)
-    assert window.floor == 3
-    window.settle(third)
-    assert window.floor == 4
-    window.settle(third)
-    assert (window.floor, window.issue()) == (4, 4)
+    assert (first, second, third, window.oldest_pending) == (1, 2, 3, 1)
+    window.finish(second)
+    assert window.oldest_pending == 1
+    window.finish(first)
+    assert window.oldest_pending == 3
+    window.finish(third)
+    assert window.oldest_pending == 4
+    window.finish(third)
+    assert (window.oldest_pending, window.issue()) == (4, 4)
 
 
 def test_a_slow_request_bounds_how_far_others_may_go_ahead() -> None:
-    window = Window(7)
+    window = SequenceWindow(7)
     slow = window.issue()
     for _ in range(SEQUENCES_MAX - 1):
-        window.settle(window.issue())
+        window.finish(window.issue())
     assert window.is_full
-    window.settle(slow)
+    window.finish(slow)
     assert not window.is_full
 
 
 def test_who_waited_takes_several_before_those_behind_and_before_who_comes_then() -> None:
-    window = Window(7)
+    window = SequenceWindow(7)
     given = [window.issue() for _ in range(SEQUENCES_MAX)]
     taken: list[tuple[str, int]] = []
 
     def take(name: str, count: int) -> None:
-        while count and window.has_room:
+        while count and window.can_issue:
             taken.append((name, window.issue()))
             count -= 1
 
     window.waiting.extend([lambda: take("a", 2), lambda: take("b", 9), lambda: take("c", 1)])
     for sequence in given[:4]:
-        window.settle(sequence)
-    assert not window.has_room
-    window.let_in()
+        window.finish(sequence)
+    assert not window.can_issue
+    window.wake_waiters()
     names = [name for name, _ in taken]
     assert names == ["a", "a", "b", "b"]
     assert len(window.waiting) == 1
-    window.settle(given[4])
-    assert not window.has_room
+    window.finish(given[4])
+    assert not window.can_issue
 
 
 def test_each_group_has_a_client_id_of_its_own() -> None:

@@ -9,79 +9,83 @@ import pytest
 from dynakv import limits
 from dynakv.api.grpc import handler
 from dynakv.client import retry, settings
-from dynakv.client.codec import troubles_of
-from dynakv.client.operation import Kind, Op, Terms
-from dynakv.client.retry import Cause, Next, Trouble
+from dynakv.client.codec import decode_step_failures
+from dynakv.client.operation import Operation, OperationKind, RequestOptions
+from dynakv.client.retry import AttemptFailure, FailureCause, RetryDecision
 from dynakv.core.topology.layout import Mode
 from dynakv.errors import Failure, RefusedError, UnknownOutcomeError, UsageError
 from dynakv.node.messages.client import ExecuteRequest, PutRequest
 from dynakv.node.request.validation import validate_request
 from dynakv.v1 import kvstore_pb2 as pb
 
-C, N = Cause, Next
+C, N = FailureCause, RetryDecision
 
 
-def op_of(kind: Kind, *, time: int = 0) -> Op:
+def op_of(kind: OperationKind, *, time: int = 0) -> Operation:
     done: Any = asyncio.Future
-    op = Op(kind, b"k", Terms("default", 0), done, 10_000, 2_000)
+    op = Operation(kind, b"k", RequestOptions("default", 0), done, 10_000, 2_000)
     op.time = time
     return op
 
 
-def taken(op: Op, cause: Cause, batch_keys: int = 1) -> Next:
-    return retry.take(op, Trouble(cause, "text"), batch_keys)
+def taken(op: Operation, cause: FailureCause, batch_keys: int = 1) -> RetryDecision:
+    return retry.decide(op, AttemptFailure(cause, "text"), batch_keys)
 
 
 @pytest.mark.parametrize(
     ("cause", "of_get", "of_put", "of_expire"),
     [
-        (C.USAGE, N.END, N.END, N.END),
-        (C.STAMP, N.END, N.RESTAMPED, N.END),
-        (C.REFUSED, N.AGAIN, N.AGAIN, N.AGAIN),
-        (C.BUSY, N.AGAIN, N.AGAIN, N.AGAIN),
-        (C.UNREACHED, N.AGAIN, N.AGAIN, N.AGAIN),
-        (C.SAME_STAMP, N.AGAIN, N.AGAIN, N.END),
-        (C.LOST, N.AGAIN, N.AGAIN, N.END),
-        (C.TOO_LARGE, N.END, N.AGAIN, N.END),
+        (C.USAGE, N.FAIL, N.FAIL, N.FAIL),
+        (C.STAMP, N.FAIL, N.RESTAMP, N.FAIL),
+        (C.REFUSED, N.RETRY, N.RETRY, N.RETRY),
+        (C.BUSY, N.RETRY, N.RETRY, N.RETRY),
+        (C.UNREACHABLE, N.RETRY, N.RETRY, N.RETRY),
+        (C.SAME_STAMP, N.RETRY, N.RETRY, N.FAIL),
+        (C.LOST, N.RETRY, N.RETRY, N.FAIL),
+        (C.TOO_LARGE, N.FAIL, N.RETRY, N.FAIL),
     ],
 )
 def test_reads_and_stamped_writes_are_repeated_and_others_only_if_nothing_was_done(
-    cause: Cause, of_get: Next, of_put: Next, of_expire: Next
+    cause: FailureCause, of_get: RetryDecision, of_put: RetryDecision, of_expire: RetryDecision
 ) -> None:
-    assert taken(op_of(Kind.GET), cause) is of_get
-    assert taken(op_of(Kind.PUT, time=1), cause) is of_put
-    assert taken(op_of(Kind.EXPIRE), cause) is of_expire
+    assert taken(op_of(OperationKind.GET), cause) is of_get
+    assert taken(op_of(OperationKind.PUT, time=1), cause) is of_put
+    assert taken(op_of(OperationKind.EXPIRE), cause) is of_expire
 
 
 @pytest.mark.parametrize("cause", [C.SAME_STAMP, C.LOST, C.TOO_LARGE])
-def test_only_writes_can_have_happened(cause: Cause) -> None:
-    for kind, maybe in ((Kind.GET, False), (Kind.PUT, True), (Kind.PERSIST, True)):
+def test_only_writes_can_have_happened(cause: FailureCause) -> None:
+    for kind, maybe in (
+        (OperationKind.GET, False),
+        (OperationKind.PUT, True),
+        (OperationKind.PERSIST, True),
+    ):
         op = op_of(kind, time=1)
         taken(op, cause)
-        assert op.is_maybe_done is maybe
+        assert op.may_be_applied is maybe
 
 
 def test_a_refusal_leaves_no_doubt_behind() -> None:
-    op = op_of(Kind.PUT, time=1)
-    for cause in (C.REFUSED, C.BUSY, C.UNREACHED, C.STAMP):
+    op = op_of(OperationKind.PUT, time=1)
+    for cause in (C.REFUSED, C.BUSY, C.UNREACHABLE, C.STAMP):
         taken(op, cause)
-    assert not op.is_maybe_done
+    assert not op.may_be_applied
 
 
 def test_a_stamp_is_renewed_once_and_never_after_doubt() -> None:
-    op = op_of(Kind.PUT, time=1)
-    assert taken(op, C.STAMP) is N.RESTAMPED
-    assert taken(op, C.STAMP) is N.END
-    doubtful = op_of(Kind.DELETE, time=1)
+    op = op_of(OperationKind.PUT, time=1)
+    assert taken(op, C.STAMP) is N.RESTAMP
+    assert taken(op, C.STAMP) is N.FAIL
+    doubtful = op_of(OperationKind.DELETE, time=1)
     taken(doubtful, C.LOST)
-    assert taken(doubtful, C.STAMP) is N.END
+    assert taken(doubtful, C.STAMP) is N.FAIL
 
 
 def test_a_message_with_a_wrong_entry_is_divided_until_it_stands_alone() -> None:
-    op = op_of(Kind.GET)
+    op = op_of(OperationKind.GET)
     sizes = []
     keys = settings.BATCH_KEYS_MAX
-    while taken(op, C.USAGE, keys) is N.SMALLER:
+    while taken(op, C.USAGE, keys) is N.SPLIT:
         keys = op.batch_max
         sizes.append(keys)
     assert sizes == [64, 8, 1]
@@ -100,31 +104,31 @@ def test_a_message_with_a_wrong_entry_is_divided_until_it_stands_alone() -> None
     ],
 )
 def test_the_final_error_says_what_the_caller_may_do(
-    cause: Cause, maybe_done: bool, error: type[Exception]
+    cause: FailureCause, maybe_done: bool, error: type[Exception]
 ) -> None:
-    op = op_of(Kind.PUT, time=1)
-    op.is_maybe_done = maybe_done
+    op = op_of(OperationKind.PUT, time=1)
+    op.may_be_applied = maybe_done
     op.attempts, op.tried = 3, ("n2", "n1", "n2")
-    found = retry.final_error(op, Trouble(cause, "n1: text"))
+    found = retry.final_error(op, AttemptFailure(cause, "n1: text"))
     assert type(found) is error
     assert str(found).startswith("n1: text (the last of 3 attempts, at n2, n1)")
 
 
 def test_the_first_retry_goes_at_once_to_a_fresh_node_and_later_ones_wait_longer() -> None:
-    waits = [retry.backoff_ms(i, C.LOST, has_fresh=True) for i in range(1, 10)]
+    waits = [retry.backoff_ms(i, C.LOST, has_untried=True) for i in range(1, 10)]
     assert waits[:4] == [(0, 0), (25, 50), (50, 100), (100, 200)]
     assert waits[-1] == (500, 1000)
-    assert retry.backoff_ms(1, C.LOST, has_fresh=False) == (12, 25)
-    assert retry.backoff_ms(1, C.BUSY, has_fresh=True) == (12, 25)
-    assert retry.backoff_ms(10**6, C.LOST, has_fresh=False) == (500, 1000)
+    assert retry.backoff_ms(1, C.LOST, has_untried=False) == (12, 25)
+    assert retry.backoff_ms(1, C.BUSY, has_untried=True) == (12, 25)
+    assert retry.backoff_ms(10**6, C.LOST, has_untried=False) == (500, 1000)
 
 
 def test_the_last_attempt_is_cut_to_what_is_left_in_whole_buckets() -> None:
-    assert retry.cut_ms(10_000, 2_000) == 2_000
-    assert retry.cut_ms(2_000, 2_000) == 2_000
-    assert retry.cut_ms(1_999, 2_000) == 1_900
-    assert retry.cut_ms(42, 2_000) == 42
-    assert retry.cut_ms(-1, 2_000) == 0
+    assert retry.attempt_timeout_ms(10_000, 2_000) == 2_000
+    assert retry.attempt_timeout_ms(2_000, 2_000) == 2_000
+    assert retry.attempt_timeout_ms(1_999, 2_000) == 1_900
+    assert retry.attempt_timeout_ms(42, 2_000) == 42
+    assert retry.attempt_timeout_ms(-1, 2_000) == 0
 
 
 # --- what the server really says -------------------------------------------------------------
@@ -154,9 +158,9 @@ def servers_failure(message: PutRequest | ExecuteRequest) -> Failure:
     return failure
 
 
-def cause_of(message: PutRequest | ExecuteRequest) -> Cause:
+def cause_of(message: PutRequest | ExecuteRequest) -> FailureCause:
     errors = handler.entry_errors([0], servers_failure(message))
-    (trouble,) = troubles_of(pb.StepResult(errors=[errors]), "n1").values()
+    (trouble,) = decode_step_failures(pb.StepResult(errors=[errors]), "n1").values()
     return trouble.cause
 
 

@@ -38,7 +38,7 @@ def router(
     for endpoint in endpoints:
         made.identify(endpoint, IDS[endpoint])
     if layout is not None:
-        made.learn(layout)
+        made.update_layout(layout)
     return made
 
 
@@ -84,9 +84,9 @@ def test_an_unknown_keyspace_goes_anywhere() -> None:
 
 def test_a_newer_layout_counts_and_an_older_one_does_not() -> None:
     made = router([A, B], ring("a", epoch=5))
-    made.learn(ring("b", epoch=4))
+    made.update_layout(ring("b", epoch=4))
     assert chosen(made) == {A: len(KEYS)}
-    made.learn(ring("b", epoch=6))
+    made.update_layout(ring("b", epoch=6))
     assert chosen(made) == {B: len(KEYS)}
     assert made.epoch == 6
 
@@ -110,37 +110,37 @@ def test_a_retry_goes_to_another_replica_and_then_to_other_nodes() -> None:
 
 def test_a_node_that_failed_is_avoided_until_it_answers() -> None:
     made = router([A, B], ring("a"))
-    made.failed(A)
+    made.mark_down(A)
     assert chosen(made) == {B: len(KEYS)}
     assert made.down == (A,)
     assert made.choose("default", b"k", (B,), 0) == B  # even after a failure there
-    made.answered(A)
+    made.mark_up(A)
     assert chosen(made) == {A: len(KEYS)}
 
 
 def test_when_all_failed_they_are_still_tried_in_turn() -> None:
     made = router([A, B], ring("a"))
-    made.failed(A)
-    made.failed(B)
+    made.mark_down(A)
+    made.mark_down(B)
     assert made.choose("default", b"k", (), 0) == A
     assert made.choose("default", b"k", (A,), 0) == B
 
 
 def test_a_node_that_refused_is_avoided_for_a_moment() -> None:
     made = router([A, B], ring("a"))
-    made.refused(A, now_ms=1_000)
+    made.mark_refused(A, now_ms=1_000)
     assert made.choose("default", b"k", (), 1_000) == B
     assert made.choose("default", b"k", (), 1_000 + settings.AVOID_MS) == A
 
 
 def test_a_fresh_node_is_one_that_was_not_tried_and_did_not_fail() -> None:
     made = router([A, B, C], None)
-    assert made.has_fresh((A,), 0)
-    made.failed(B)
-    assert made.has_fresh((A,), 0)
-    made.refused(C, 0)
-    assert not made.has_fresh((A,), 0)
-    assert made.has_fresh((A,), settings.AVOID_MS)
+    assert made.has_untried((A,), 0)
+    made.mark_down(B)
+    assert made.has_untried((A,), 0)
+    made.mark_refused(C, 0)
+    assert not made.has_untried((A,), 0)
+    assert made.has_untried((A,), settings.AVOID_MS)
 
 
 # --- leaders ---------------------------------------------------------------------------------
@@ -155,13 +155,13 @@ def raft_ring(*groups: str, epoch: int = 1) -> ring_pb2.GetRingStateResponse:
 
 def test_the_mode_of_a_keyspace_is_that_of_the_layout() -> None:
     made = router([A], None)
-    assert not made.knows("default")
+    assert not made.has_keyspace("default")
     assert not made.is_raft("default")
     assert made.group_of("default", b"k") == -1
-    made.learn(ring("abc", "abc"))
-    assert made.knows("default")
+    made.update_layout(ring("abc", "abc"))
+    assert made.has_keyspace("default")
     assert not made.is_raft("default")
-    made.learn(raft_ring("abc", "abc", epoch=2))
+    made.update_layout(raft_ring("abc", "abc", epoch=2))
     assert made.is_raft("default")
     assert made.group_of("default", b"k") == token_of(b"k", hash_tags=False) >> 63
 
@@ -172,30 +172,30 @@ def test_the_leader_of_a_group_comes_first_for_its_keys_only() -> None:
     other = next(key for key in KEYS if made.group_of("default", key) == 1)
     elsewhere = made.choose("default", other, (), 0)
     for endpoint in (C, A, B):
-        made.lead("default", mine, IDS[endpoint])
+        made.set_leader("default", mine, IDS[endpoint])
         assert made.choose("default", mine, (), 0) == endpoint
         assert made.choose("default", mine, (endpoint,), 0) != endpoint
         assert made.choose("default", other, (), 0) == elsewhere
     first = made.choose("default", mine, (), 0, any_replica=True)
-    made.lead("default", mine, IDS[C])
+    made.set_leader("default", mine, IDS[C])
     assert made.choose("default", mine, (), 0, any_replica=True) == first
 
 
 def test_leaders_are_remembered_through_changes_of_endpoints_and_layout() -> None:
     made = router([A, B], raft_ring("abc", "abc"))
     key = KEYS[0]
-    made.lead("default", key, "nc")  # nobody answers there yet
-    made.lead("nope", key, "nc")
+    made.set_leader("default", key, "nc")  # nobody answers there yet
+    made.set_leader("nope", key, "nc")
     made.identify(C, "nc")
     assert made.choose("default", key, (), 0) == C
-    made.learn(raft_ring("abc", "abc", epoch=2))
+    made.update_layout(raft_ring("abc", "abc", epoch=2))
     assert made.choose("default", key, (), 0) == C
-    made.failed(C)
+    made.mark_down(C)
     assert made.choose("default", key, (), 0) != C
 
 
 def test_a_new_leader_is_asked_although_it_refused_before() -> None:
     made = router([A, B, C], raft_ring("abc"))
-    made.refused(B, 0)
-    made.lead("default", KEYS[0], "nb")
+    made.mark_refused(B, 0)
+    made.set_leader("default", KEYS[0], "nb")
     assert made.choose("default", KEYS[0], (), 1) == B

@@ -7,31 +7,33 @@ from random import Random
 import pytest
 
 from dynakv.client.channels import Channels
-from dynakv.client.dispatcher import Core
-from dynakv.client.operation import Kind, Op, Terms
-from dynakv.client.retry import Cause, Trouble
+from dynakv.client.dispatcher import Dispatcher
+from dynakv.client.operation import Operation, OperationKind, RequestOptions
+from dynakv.client.retry import AttemptFailure, FailureCause
 from dynakv.client.session import mono_ms
-from dynakv.client.settings import Settings
+from dynakv.client.settings import ClientSettings
 from dynakv.errors import RefusedError
 from dynakv.v1 import kvstore_pb2 as pb
 from tests.support.fake_servers import CODES, World, aborts, favourite, is_silent, run, waits_for
 
-TERMS = Terms("default", 0)
+TERMS = RequestOptions("default", 0)
 
 
-async def core_of(world: World, *, refresh_ms: int = 10_000, probe_ms: int = 10_000) -> Core:
-    chosen = Settings(
+async def core_of(world: World, *, refresh_ms: int = 10_000, probe_ms: int = 10_000) -> Dispatcher:
+    chosen = ClientSettings(
         tuple(world.endpoints), "default", 0, refresh_ms=refresh_ms, probe_ms=probe_ms
     )
-    core = Core(chosen, Random(1))
+    core = Dispatcher(chosen, Random(1))
     core.attach()
-    await core.session.opened(mono_ms() + 5_000)
+    await core.cluster.wait_open(mono_ms() + 5_000)
     return core
 
 
-def submit(core: Core, kind: Kind = Kind.GET, key: bytes = b"k") -> "asyncio.Future[object]":
+def submit(
+    core: Dispatcher, kind: OperationKind = OperationKind.GET, key: bytes = b"k"
+) -> "asyncio.Future[object]":
     done = core.attach().create_future()
-    core.submit(Op(kind, key, TERMS, done, mono_ms() + 5_000, 2_000))
+    core.submit(Operation(kind, key, TERMS, done, mono_ms() + 5_000, 2_000))
     return done
 
 
@@ -41,7 +43,7 @@ def test_a_node_that_came_back_is_used_again() -> None:
         node = await favourite(core, world)
         await submit(core)
         await node.stop()
-        while core.session.router.down != (node.endpoint,):
+        while core.cluster.router.down != (node.endpoint,):
             await submit(core)
         await node.start()
         asked = len(node.requests)
@@ -61,10 +63,10 @@ def test_an_endpoint_that_another_cluster_took_over_is_one_that_failed() -> None
         stale.cluster_id = 8
         await stale.start()
         await world.until(lambda: stale.handshakes > 1)
-        await core.session.opened(mono_ms() + 5_000)
+        await core.cluster.wait_open(mono_ms() + 5_000)
         for i in range(20):
-            await submit(core, Kind.PUT, b"%d" % i)
-        assert core.session.router.down == (stale.endpoint,)
+            await submit(core, OperationKind.PUT, b"%d" % i)
+        assert core.cluster.router.down == (stale.endpoint,)
         assert not stale.requests
         await core.close()
 
@@ -90,7 +92,7 @@ def test_a_cluster_whose_clock_moved_is_asked_for_the_time() -> None:
         core = await core_of(world, probe_ms=1)
         world.ahead_ms = 3_600_000
         while True:
-            written = await submit(core, Kind.PUT)
+            written = await submit(core, OperationKind.PUT)
             if abs(written.stamp.wall_ms - world.wall_ms()) < 500:  # type: ignore[attr-defined]
                 break
         await core.close()
@@ -120,7 +122,7 @@ def test_what_begins_after_its_deadline_is_not_sent() -> None:
     async def scenario(world: World) -> None:
         core = await core_of(world)
         done = core.attach().create_future()
-        late = Op(Kind.PUT, b"k", TERMS, done, mono_ms(), 2_000)
+        late = Operation(OperationKind.PUT, b"k", TERMS, done, mono_ms(), 2_000)
         with pytest.raises(RefusedError, match="time is up for another attempt; nothing was"):
             core.submit(late)
         with pytest.raises(RefusedError, match="time is up"):
@@ -136,7 +138,7 @@ def test_failures_success_and_cancelling_all_give_their_places_back() -> None:
     async def scenario(world: World) -> None:
         core = await core_of(world)
         world.script(aborts(CODES.UNAVAILABLE, None), aborts(CODES.INVALID_ARGUMENT, "never"))
-        failing = submit(core, Kind.PUT)
+        failing = submit(core, OperationKind.PUT)
         await asyncio.wait([failing])
         assert failing.exception() is not None
         gone = submit(core)
@@ -150,10 +152,12 @@ def test_failures_success_and_cancelling_all_give_their_places_back() -> None:
 
 def test_a_node_that_keeps_silent_beyond_its_own_deadline_is_given_up() -> None:
     async def scenario(world: World) -> None:
-        channels = Channels(nodes_attempt_ms=20, grace_ms=10)
+        channels = Channels(node_timeout_ms=20, grace_ms=10)
         world.script(is_silent())
         reply = await channels.pipeline(world.endpoints[0], pb.PipelineRequest(), 20)
-        assert reply == Trouble(Cause.LOST, f"{world.endpoints[0]}: no answer within 30 ms")
+        assert reply == AttemptFailure(
+            FailureCause.LOST, f"{world.endpoints[0]}: no answer within 30 ms"
+        )
         await channels.close()
 
     run(scenario)
@@ -163,7 +167,9 @@ def test_a_node_that_does_not_take_the_connection_in_time_was_sent_nothing() -> 
     async def scenario(endpoint: str) -> None:
         channels = Channels(grace_ms=10)
         reply = await channels.pipeline(endpoint, pb.PipelineRequest(), 20)
-        assert reply == Trouble(Cause.UNREACHED, f"{endpoint}: no answer within 30 ms")
+        assert reply == AttemptFailure(
+            FailureCause.UNREACHABLE, f"{endpoint}: no answer within 30 ms"
+        )
         await channels.close()
 
     with socket.create_server(("127.0.0.1", 0)) as listener:
@@ -174,7 +180,9 @@ def test_a_node_that_cannot_be_reached_was_sent_nothing() -> None:
     async def scenario() -> None:
         channels = Channels()
         reply = await channels.pipeline("127.0.0.1:1", pb.PipelineRequest(), 2_000)
-        assert reply == Trouble(Cause.UNREACHED, "127.0.0.1:1: cannot be connected to")
+        assert reply == AttemptFailure(
+            FailureCause.UNREACHABLE, "127.0.0.1:1: cannot be connected to"
+        )
         await channels.close()
 
     asyncio.run(scenario())

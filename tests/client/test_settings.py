@@ -1,19 +1,24 @@
 import pytest
 
-from dynakv.client.settings import DEFAULT, VARIABLE, endpoints, foreign
+from dynakv.client.settings import (
+    DEFAULT_ENDPOINT,
+    ENDPOINTS_VARIABLE,
+    describe_transport_error,
+    endpoints,
+)
 from dynakv.errors import UsageError
 
 
 @pytest.fixture(autouse=True)
 def _clean(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.delenv(VARIABLE, raising=False)
+    monkeypatch.delenv(ENDPOINTS_VARIABLE, raising=False)
 
 
 def test_the_flag_beats_the_environment_which_beats_the_default(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    assert endpoints(None) == [DEFAULT]
-    monkeypatch.setenv(VARIABLE, "a:1,b:2")
+    assert endpoints(None) == [DEFAULT_ENDPOINT]
+    monkeypatch.setenv(ENDPOINTS_VARIABLE, "a:1,b:2")
     assert endpoints(None) == ["a:1", "b:2"]
     assert endpoints("c:3") == ["c:3"]
 
@@ -43,8 +48,8 @@ def test_what_is_no_list_of_endpoints_is_a_usage_error(given: str, sentence: str
 
 
 def test_who_does_not_know_the_call_may_be_a_port_for_peers() -> None:
-    assert foreign("a:1", "INTERNAL", "oh") == "a:1: INTERNAL: oh"
-    assert foreign("a:1", "UNIMPLEMENTED", "Method not found!").endswith(
+    assert describe_transport_error("a:1", "INTERNAL", "oh") == "a:1: INTERNAL: oh"
+    assert describe_transport_error("a:1", "UNIMPLEMENTED", "Method not found!").endswith(
         "clients have another one)"
     )
 
@@ -52,6 +57,6 @@ def test_who_does_not_know_the_call_may_be_a_port_for_peers() -> None:
 def test_a_wrong_list_of_the_environment_names_the_variable(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    monkeypatch.setenv(VARIABLE, "a")
+    monkeypatch.setenv(ENDPOINTS_VARIABLE, "a")
     with pytest.raises(UsageError, match="DYNAKV_ENDPOINTS: 'a' must be host:port"):
         endpoints(None)

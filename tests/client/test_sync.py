@@ -20,7 +20,7 @@ import dynakv
 from dynakv import Client
 from dynakv.client.aio import AsyncClient
 from dynakv.client.results import BatchError
-from dynakv.client.sync import Background
+from dynakv.client.sync import LoopThread
 from dynakv.errors import DynaKVError, RefusedError, UnknownOutcomeError, UsageError
 from tests.support.fake_servers import CODES, World, aborts
 
@@ -29,8 +29,8 @@ async def nothing() -> None:
     """End at once."""
 
 
-def made() -> Background:
-    return Background(AsyncClient(["127.0.0.1:1"]))
+def made() -> LoopThread:
+    return LoopThread(AsyncClient(["127.0.0.1:1"]))
 
 
 def test_a_signals_handler_may_close_the_client_that_its_thread_is_calling() -> None:

@@ -129,7 +129,7 @@ async def test_a_client_that_runs_goes_on_with_the_survivors(tmp_path: Path) -> 
         async with Clients(cluster) as clients, AsyncClient(cluster[2].client) as running:
             await clients.until_serving()
             await running.put("k", "v", level="all")
-            router = running._core.session.router
+            router = running._dispatcher.cluster.router
             await until(lambda: len(router.endpoints) == 3, "the client knows all nodes")
             cluster.kill()
             with pytest.raises(RefusedError):

@@ -16,7 +16,7 @@ import grpc.aio
 from google.protobuf.any_pb2 import Any as AnyMessage
 from google.rpc import error_details_pb2, status_pb2
 
-from dynakv.client.dispatcher import Core
+from dynakv.client.dispatcher import Dispatcher
 from dynakv.client.session import mono_ms
 from dynakv.v1 import keyspaces_pb2, ring_pb2
 from dynakv.v1 import kvstore_pb2 as pb
@@ -350,11 +350,11 @@ def waits_for(event: asyncio.Event) -> Script:
     return serve
 
 
-async def favourite(core: Core, world: World) -> FakeNode:
+async def favourite(core: Dispatcher, world: World) -> FakeNode:
     """Return the node that gets all calls, once it is known who answers where."""
-    router = core.session.router
+    router = core.cluster.router
     core.attach()
-    await core.session.opened(mono_ms() + 5_000)
+    await core.cluster.wait_open(mono_ms() + 5_000)
     while len(router.endpoints_by_node()) < len(world.nodes):  # noqa: ASYNC110 - no event says so
         await asyncio.sleep(0)
     chosen = router.choose("default", b"k", (), 0)

@@ -12,7 +12,7 @@ from dynakv import limits
 from dynakv.cli.common import formats, terminal
 from dynakv.cli.common.connection import Connection
 from dynakv.cli.common.tables import columns
-from dynakv.client.keyspaces import KeyspaceInfo, KeyspaceList, list_of
+from dynakv.client.keyspaces import KeyspaceInfo, KeyspaceList, decode_keyspace_list
 from dynakv.client.settings import endpoints as chosen
 from dynakv.core.topology.layout import Mode
 from dynakv.errors import UnknownOutcomeError, UsageError
@@ -73,7 +73,7 @@ def fetch(endpoints: str | None) -> KeyspaceList:
         async with Connection(chosen(endpoints)) as connection:
             request = keyspaces_pb2.ListKeyspacesRequest()
             for looks_left in reversed(range(_LOOKS)):
-                found = list_of(await connection.administer("ListKeyspaces", request))
+                found = decode_keyspace_list(await connection.administer("ListKeyspaces", request))
                 if not found.behind or not looks_left:
                     break
                 await asyncio.sleep(_LOOK_S)

@@ -322,13 +322,13 @@ class Connection:
                 return await send(request, timeout=timeout_s)
         except grpc.aio.AioRpcError as error:
             endpoint = self.endpoint
-            if not codec.retry_of(error):
+            if not codec.retry_advice(error):
                 await self.leave()
-            codec.raise_for(error, endpoint, writes=writes)
+            codec.raise_for_status(error, endpoint, writes=writes)
         except TimeoutError:
             text = f"{self.endpoint} did not answer within {silence_ms} ms"
             await self.leave()
-            raise codec.uncertain(text, writes=writes) from None
+            raise codec.no_response_error(text, writes=writes) from None
 
     async def _connect(self, endpoint: str) -> bool:
         """Open a channel to an endpoint; one that accepts none is the last from now on."""

@@ -78,9 +78,9 @@ def create(
     of it; 4 no node answered, nothing was done; 64 usage.
     """
     from dynakv.cli.admin import keyspace
-    from dynakv.client.keyspaces import creation
+    from dynakv.client.keyspaces import build_create_request
 
-    request = creation(
+    request = build_create_request(
         name,
         replicas=replicas,
         groups=groups,
@@ -113,9 +113,9 @@ def alter(
     Exit codes as of `keyspace create`.
     """
     from dynakv.cli.admin import keyspace
-    from dynakv.client.keyspaces import alteration
+    from dynakv.client.keyspaces import build_alter_request
 
-    request = alteration(
+    request = build_alter_request(
         name,
         default_level=None if default_level is None else default_level.value,
         default_ttl=keyspace.ttl(default_ttl),
@@ -145,7 +145,7 @@ def drop(
     by themselves. Exit codes as of `keyspace create`.
     """
     from dynakv.cli.admin import keyspace
-    from dynakv.client.keyspaces import drop as dropping
+    from dynakv.client.keyspaces import build_drop_request as dropping
 
     if not yes:
         terminal.say(f"this removes keyspace {name} with everything in it, on every node")

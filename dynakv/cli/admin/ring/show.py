@@ -25,7 +25,7 @@ from dynakv import limits
 from dynakv.cli.admin.ring.progress import Progress, describe, progress_of
 from dynakv.cli.common.connection import Connection
 from dynakv.cli.common.tables import CLEAR, GREEN, RED, columns, painted, repeated
-from dynakv.client.codec import word
+from dynakv.client.codec import enum_name
 from dynakv.codec.topology import decode_member_changes
 from dynakv.core.topology import ring
 from dynakv.core.topology.shares import NodeCapacity, shares_of
@@ -167,7 +167,7 @@ def view(
         group_count=len(placement),
         nodes=nodes,
         balance=_balance(nodes),
-        mode=word(ring_pb2.Mode, found.mode),
+        mode=enum_name(ring_pb2.Mode, found.mode),
         groups=_groups(placement) if groups else None,
         vnodes=_vnodes(state.members) if vnodes else None,
         change=progress_of(state),
