@@ -1,4 +1,4 @@
-"""The batch log gives back what it took, all of it after a crash; damage is an error."""
+"""Tests of the commit log's file format: round trips, torn writes and corruption."""
 
 from pathlib import Path
 
@@ -13,14 +13,14 @@ from dynakv.storage.commit_log import Batch, Segment
 from dynakv.storage.schema import PAGE_BYTES
 
 INCARNATION = (1 << 64) - 3
-TOP = (1 << 64) - 1
+UINT64_MAX = (1 << 64) - 1
 BATCHES = [
     Batch(
         1,
         5,
         2,
         {
-            (TOP, 3, b"a"): make_record(b"a", b"v" * 20, 9, TOP, TOP),
+            (UINT64_MAX, 3, b"a"): make_record(b"a", b"v" * 20, 9, UINT64_MAX, UINT64_MAX),
             (1, 4095, b"\0"): make_record(b"\0", None, 0, 7, 1),
         },
         {"fact": b"1", "gone": None},
@@ -31,7 +31,7 @@ BATCHES = [
 ]
 
 
-def logged(directory: Path, batches: list[Batch], base: int = 0) -> Path:
+def write_segment(directory: Path, batches: list[Batch], base: int = 0) -> Path:
     segment = Segment(directory, INCARNATION, base)
     for batch in batches:
         segment.append(batch)
@@ -40,15 +40,15 @@ def logged(directory: Path, batches: list[Batch], base: int = 0) -> Path:
     return segment.path
 
 
-def damage(directory: Path) -> str:
+def read_error(directory: Path) -> str:
     with pytest.raises(StorageError) as caught:
         commit_log.read_batches(directory, INCARNATION)
     return str(caught.value)
 
 
-def test_batches_come_back_as_they_went_over_several_segments(tmp_path: Path) -> None:
-    logged(tmp_path, BATCHES[:2])
-    logged(tmp_path, BATCHES[2:], base=2)
+def test_batches_round_trip_across_several_segments(tmp_path: Path) -> None:
+    write_segment(tmp_path, BATCHES[:2])
+    write_segment(tmp_path, BATCHES[2:], base=2)
     assert commit_log.read_batches(tmp_path, INCARNATION) == BATCHES
     assert commit_log.read_base_sequence(tmp_path, INCARNATION) == 0
     assert [path.name for path in commit_log.list_segments(tmp_path)] == [
@@ -57,75 +57,77 @@ def test_batches_come_back_as_they_went_over_several_segments(tmp_path: Path) ->
     ]
 
 
-def test_no_log_has_no_batches(tmp_path: Path) -> None:
+def test_a_directory_without_a_log_has_no_batches(tmp_path: Path) -> None:
     assert commit_log.read_batches(tmp_path, INCARNATION) == []
     assert commit_log.read_base_sequence(tmp_path, INCARNATION) is None
 
 
-def test_cut_at_any_byte_it_gives_back_every_batch_that_was_whole(tmp_path: Path) -> None:
-    sizes = [logged(tmp_path, BATCHES[:count]).stat().st_size for count in range(5)]
-    path = logged(tmp_path, BATCHES)
-    whole = path.read_bytes()
-    for cut in range(len(whole) + 1):
-        path.write_bytes(whole[:cut])
-        count = max(sum(size <= cut for size in sizes) - 1, 0)
-        assert commit_log.read_batches(tmp_path, INCARNATION) == BATCHES[:count], cut
+def test_a_log_truncated_at_any_byte_returns_all_complete_batches(tmp_path: Path) -> None:
+    sizes = [write_segment(tmp_path, BATCHES[:count]).stat().st_size for count in range(5)]
+    path = write_segment(tmp_path, BATCHES)
+    original = path.read_bytes()
+    for length in range(len(original) + 1):
+        path.write_bytes(original[:length])
+        count = max(sum(size <= length for size in sizes) - 1, 0)
+        assert commit_log.read_batches(tmp_path, INCARNATION) == BATCHES[:count], length
 
 
 @pytest.mark.parametrize("end", [BATCHES, BATCHES[:1]])
-def test_a_tail_of_zeros_is_one_that_was_never_written(tmp_path: Path, end: list[Batch]) -> None:
-    path = logged(tmp_path, end)
+def test_trailing_zeros_are_ignored(tmp_path: Path, end: list[Batch]) -> None:
+    path = write_segment(tmp_path, end)
     with path.open("ab") as file:
         file.write(bytes(5000))
     assert commit_log.read_batches(tmp_path, INCARNATION) == end
 
 
-def large(sequence: int) -> Batch:
-    """Return a batch of some pages, none of which is all zeros."""
+def large_batch(sequence: int) -> Batch:
+    """Return a batch that spans several pages, none of which is all zeros."""
     value = b"".join(b"%d," % n for n in range(4_000))
     return Batch(
         sequence, 9, sequence, {(1, 0, b"l"): make_record(b"l", value, 0, sequence, 1)}, {}
     )
 
 
-@pytest.mark.parametrize("piece", [PAGE_BYTES, 512])
-def test_a_last_batch_of_which_a_part_was_never_written_is_dropped(
-    tmp_path: Path, piece: int
+@pytest.mark.parametrize("unit_bytes", [PAGE_BYTES, 512])
+def test_a_last_batch_with_an_unwritten_sector_is_discarded(
+    tmp_path: Path, unit_bytes: int
 ) -> None:
-    start = logged(tmp_path, BATCHES).stat().st_size
-    path = logged(tmp_path, [*BATCHES, large(5)])
-    whole = path.read_bytes()
-    assert len(whole) > 4 * PAGE_BYTES
-    for place in range(start - start % piece, len(whole), piece):
-        lost, end = max(place, start), min(place + piece, len(whole))
-        path.write_bytes(whole[:lost] + bytes(end - lost) + whole[end:])
-        assert commit_log.read_batches(tmp_path, INCARNATION) == BATCHES, place
+    start = write_segment(tmp_path, BATCHES).stat().st_size
+    path = write_segment(tmp_path, [*BATCHES, large_batch(5)])
+    original = path.read_bytes()
+    assert len(original) > 4 * PAGE_BYTES
+    for offset in range(start - start % unit_bytes, len(original), unit_bytes):
+        lost, end = max(offset, start), min(offset + unit_bytes, len(original))
+        path.write_bytes(original[:lost] + bytes(end - lost) + original[end:])
+        assert commit_log.read_batches(tmp_path, INCARNATION) == BATCHES, offset
 
 
-def test_a_page_that_was_lost_in_front_of_another_batch_is_damage(tmp_path: Path) -> None:
-    start = logged(tmp_path, BATCHES).stat().st_size
-    path = logged(tmp_path, [*BATCHES, large(5), large(6)])
-    whole = path.read_bytes()
+def test_a_zeroed_page_before_another_batch_is_corruption(tmp_path: Path) -> None:
+    start = write_segment(tmp_path, BATCHES).stat().st_size
+    path = write_segment(tmp_path, [*BATCHES, large_batch(5), large_batch(6)])
+    original = path.read_bytes()
     for lost in (start, PAGE_BYTES):
         end = (lost // PAGE_BYTES + 1) * PAGE_BYTES
-        path.write_bytes(whole[:lost] + bytes(end - lost) + whole[end:])
-        assert "batch 5 at byte" in damage(tmp_path) or "of batch 5 at byte" in damage(tmp_path)
+        path.write_bytes(original[:lost] + bytes(end - lost) + original[end:])
+        assert "batch 5 at byte" in read_error(tmp_path) or "of batch 5 at byte" in read_error(
+            tmp_path
+        )
 
 
-def test_a_flipped_bit_in_a_last_batch_of_many_pages_is_damage(tmp_path: Path) -> None:
-    path = logged(tmp_path, [*BATCHES, large(5)])
+def test_a_flipped_bit_in_a_large_last_batch_is_corruption(tmp_path: Path) -> None:
+    path = write_segment(tmp_path, [*BATCHES, large_batch(5)])
     content = bytearray(path.read_bytes())
     content[-PAGE_BYTES] ^= 1
     path.write_bytes(content)
-    assert "does not fit its checksum" in damage(tmp_path)
+    assert "does not fit its checksum" in read_error(tmp_path)
 
 
-def test_any_flipped_bit_is_noticed(tmp_path: Path) -> None:
-    path = logged(tmp_path, BATCHES)
-    whole = path.read_bytes()
-    for place in range(len(whole)):
-        content = bytearray(whole)
-        content[place] ^= 1 << place % 8
+def test_every_flipped_bit_is_detected(tmp_path: Path) -> None:
+    path = write_segment(tmp_path, BATCHES)
+    original = path.read_bytes()
+    for offset in range(len(original)):
+        content = bytearray(original)
+        content[offset] ^= 1 << offset % 8
         path.write_bytes(content)
         with pytest.raises(StorageError):
             commit_log.read_batches(tmp_path, INCARNATION)
@@ -133,48 +135,48 @@ def test_any_flipped_bit_is_noticed(tmp_path: Path) -> None:
 
 @settings(max_examples=60)
 @given(st.data())
-def test_a_batch_that_others_follow_is_never_dropped(
+def test_a_zeroed_range_before_the_end_of_the_log_is_corruption(
     tmp_path_factory: pytest.TempPathFactory, data: st.DataObject
 ) -> None:
     directory = tmp_path_factory.mktemp("log")
-    path = logged(directory, BATCHES)
+    path = write_segment(directory, BATCHES)
     content = bytearray(path.read_bytes())
     start = data.draw(st.integers(0, len(content) - 2))
     end = data.draw(st.integers(start + 1, len(content) - 1))
     if any(content[start:end]):
-        content[start:end] = bytes(end - start)  # a block that the disk lost
+        content[start:end] = bytes(end - start)  # simulates a lost disk block
         path.write_bytes(content)
-        damage(directory)
+        read_error(directory)
 
 
-def test_an_incomplete_batch_before_another_segment_is_damage(tmp_path: Path) -> None:
-    start = logged(tmp_path, BATCHES[:1]).stat().st_size
-    path = logged(tmp_path, BATCHES[:2])
-    logged(tmp_path, BATCHES[2:], base=2)
+def test_an_incomplete_batch_before_another_segment_is_corruption(tmp_path: Path) -> None:
+    start = write_segment(tmp_path, BATCHES[:1]).stat().st_size
+    path = write_segment(tmp_path, BATCHES[:2])
+    write_segment(tmp_path, BATCHES[2:], base=2)
     path.write_bytes(path.read_bytes()[:-1])
-    assert damage(tmp_path).startswith(
+    assert read_error(tmp_path).startswith(
         f"batch log {path} is damaged: batch 2 at byte {start} is incomplete; acknowledged"
     )
     path.write_bytes(b"")
-    assert "its head is incomplete" in damage(tmp_path)
+    assert "its head is incomplete" in read_error(tmp_path)
 
 
-def test_a_missing_segment_is_damage(tmp_path: Path) -> None:
-    logged(tmp_path, BATCHES[:1])
-    last = logged(tmp_path, BATCHES[2:], base=2)
-    assert damage(tmp_path).startswith(
+def test_a_missing_segment_is_corruption(tmp_path: Path) -> None:
+    write_segment(tmp_path, BATCHES[:1])
+    last = write_segment(tmp_path, BATCHES[2:], base=2)
+    assert read_error(tmp_path).startswith(
         f"batch log {last} is damaged: it follows commit 2, the log before it ends at 1"
     )
 
 
-def test_a_segment_that_was_being_made_is_empty(tmp_path: Path) -> None:
-    logged(tmp_path, BATCHES[:2])
+def test_a_last_segment_with_a_torn_header_is_empty(tmp_path: Path) -> None:
+    write_segment(tmp_path, BATCHES[:2])
     (tmp_path / commit_log.segment_name(2)).write_bytes(b"DYNK")
     assert commit_log.read_batches(tmp_path, INCARNATION) == BATCHES[:2]
 
 
-def test_a_log_of_another_directory_is_refused(tmp_path: Path) -> None:
-    path = logged(tmp_path, BATCHES)
+def test_a_log_of_another_directory_is_rejected(tmp_path: Path) -> None:
+    path = write_segment(tmp_path, BATCHES)
     with pytest.raises(StorageError) as caught:
         commit_log.read_batches(tmp_path, 7)
     assert str(caught.value) == (
@@ -183,35 +185,35 @@ def test_a_log_of_another_directory_is_refused(tmp_path: Path) -> None:
     )
 
 
-def test_a_newer_format_is_refused(tmp_path: Path) -> None:
-    path = logged(tmp_path, BATCHES)
+def test_a_newer_format_is_rejected(tmp_path: Path) -> None:
+    path = write_segment(tmp_path, BATCHES)
     content = bytearray(path.read_bytes())
     head = commit_log._SEGMENT_HEADER.pack(b"DYNKLOG\n", 2, INCARNATION, 0)
     content[:36] = head + commit_log.xxh3_64_intdigest(head).to_bytes(8, "little")
     path.write_bytes(content)
-    assert damage(tmp_path) == (
+    assert read_error(tmp_path) == (
         f"batch log {path} has format 2, and this version of DynaKV reads up to format 1"
     )
 
 
-def test_newest_rows_and_facts_win() -> None:
+def test_merging_batches_keeps_the_newest_rows_and_metadata() -> None:
     later = [
         Batch(5, 9, 6, {(1, 0, b"z"): None}, {"fact": None}),
         Batch(6, 9, 7, {(1, 0, b"x"): make_record(b"x", b"v", 0, 9, 1)}, {"gone": b"2"}),
     ]
-    rows, facts = commit_log.merge_batches(BATCHES + later)
+    rows, metadata = commit_log.merge_batches(BATCHES + later)
     assert rows[1, 0, b"z"] is None
     assert rows[1, 0, b"x"] == make_record(b"x", b"v", 0, 9, 1)
-    assert facts == {"fact": None, "gone": b"2"}
+    assert metadata == {"fact": None, "gone": b"2"}
 
 
-def test_a_discarded_segment_is_gone(tmp_path: Path) -> None:
+def test_discarding_a_segment_deletes_its_file(tmp_path: Path) -> None:
     segment = Segment(tmp_path, INCARNATION, 0)
     segment.discard()
     assert list(tmp_path.iterdir()) == []
 
 
-def test_a_segment_that_cannot_be_made_names_itself(tmp_path: Path) -> None:
+def test_a_failure_to_create_a_segment_reports_its_path(tmp_path: Path) -> None:
     with pytest.raises(StorageError) as caught:
         Segment(tmp_path / "none", INCARNATION, 0)
     path = tmp_path / "none" / "commitlog-0000000000000000.log"

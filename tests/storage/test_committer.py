@@ -1,4 +1,4 @@
-"""Commits are in the log before they are confirmed, and settle into the database behind that."""
+"""Tests that commits are logged before they are acknowledged, and flushed afterwards."""
 
 import asyncio
 import errno
@@ -39,11 +39,13 @@ from dynakv.storage import commit_log
 from dynakv.storage.store import Store
 
 LAYOUT = encode(first_layout([Member(NodeId("n1"), "127.0.0.1:1")], []))
-SMALL = 3_000  # bytes of a segment: most commits make the next one freeze
+SMALL_SEGMENT_BYTES = 3_000  # a segment size in bytes at which most commits cause a flush
 
 
 def with_store(
-    path: Path, scenario: Callable[[Store], Awaitable[None]], log_bytes_max: int = SMALL
+    path: Path,
+    scenario: Callable[[Store], Awaitable[None]],
+    log_bytes_max: int = SMALL_SEGMENT_BYTES,
 ) -> None:
     async def run() -> None:
         store = await Store.open(path, "n1", LAYOUT, log_bytes_max=log_bytes_max)
@@ -59,15 +61,15 @@ def put(key: bytes, time: int, value: bytes = b"v") -> MergeRecords:
     return MergeRecords(1, [0], [make_record(key, value, 0, time, 7)])
 
 
-async def ask(store: Store, request: store_operations.ReadOperation) -> object:
+async def read_one(store: Store, request: store_operations.ReadOperation) -> object:
     future = asyncio.get_running_loop().create_future()
     store.read_soon([request], future.set_result)
     (reply,) = await future
     return reply
 
 
-class Twin:
-    """The storage rule over a dict."""
+class Model:
+    """A reference model that applies the storage operations to a dict."""
 
     def __init__(self) -> None:
         self.rows: dict[RowKey, Row] = {}
@@ -75,12 +77,12 @@ class Twin:
     def commit(
         self, operations: list[WriteOperation]
     ) -> list[store_operations.WriteOperationResult]:
-        writes, replies = store_operations.apply(operations, self.rows)
+        writes, results = store_operations.apply(operations, self.rows)
         self.rows.update(writes)
-        self.rows = {where: row for where, row in self.rows.items() if row is not None}
-        return replies
+        self.rows = {row_key: row for row_key, row in self.rows.items() if row is not None}
+        return results
 
-    def within(self, groups: list[int]) -> dict[bytes, Row]:
+    def rows_in(self, groups: list[int]) -> dict[bytes, Row]:
         found = {w[2]: row for w, row in self.rows.items() if w[1] in groups}
         return dict(sorted(found.items()))
 
@@ -89,21 +91,21 @@ def group_of(key: bytes) -> int:
     return key[-1] % 3
 
 
-def some_operation(dice: random.Random, twin: Twin, time: int) -> WriteOperation:
-    keys = [b"k%03d" % dice.randrange(200) for _ in range(dice.choice([1, 3, 30]))]
+def random_operation(rng: random.Random, model: Model, time: int) -> WriteOperation:
+    keys = [b"k%03d" % rng.randrange(200) for _ in range(rng.choice([1, 3, 30]))]
     groups = [group_of(key) for key in keys]
-    if dice.random() < 0.3:
-        rows = [twin.rows.get((1, g, k)) for g, k in zip(groups, keys, strict=True)]
+    if rng.random() < 0.3:
+        rows = [model.rows.get((1, g, k)) for g, k in zip(groups, keys, strict=True)]
         sums = [row.checksum if isinstance(row, Record) else 0 for row in rows]
         return PurgeRecords(1, groups, keys, sums)
-    values = [dice.choice([None, b"", dice.randbytes(50)]) for _ in keys]
+    values = [rng.choice([None, b"", rng.randbytes(50)]) for _ in keys]
     return MergeRecords(
         1, groups, [make_record(k, v, 0, time, 7) for k, v in zip(keys, values, strict=True)]
     )
 
 
-async def pages(store: Store, groups: list[int], rows_max: int, *, keys_only: bool) -> list[Row]:
-    """Return all rows of these groups, page by page."""
+async def scan_all(store: Store, groups: list[int], rows_max: int, *, keys_only: bool) -> list[Row]:
+    """Scan these groups page by page, and return all their rows."""
     found: list[Row] = []
     after = None
     while True:
@@ -119,43 +121,47 @@ async def pages(store: Store, groups: list[int], rows_max: int, *, keys_only: bo
 
 
 @pytest.mark.parametrize("seed", range(6))
-def test_reads_scans_and_counts_see_what_has_not_settled(tmp_path: Path, seed: int) -> None:
-    dice, twin, clock = random.Random(seed), Twin(), iter(range(1 << 40, 1 << 41))
+def test_reads_scans_and_counts_see_unflushed_rows(tmp_path: Path, seed: int) -> None:
+    rng, model, clock = random.Random(seed), Model(), iter(range(1 << 40, 1 << 41))
 
-    async def life(store: Store) -> None:
+    async def run(store: Store) -> None:
         for _ in range(25):
-            batch = [some_operation(dice, twin, next(clock)) for _ in range(2)]
-            assert await store.commit(batch) == twin.commit(batch)
-            groups = dice.choice([[0], [1, 2], [0, 1, 2]])
-            expected = list(twin.within(groups).values())
-            size = dice.choice([1, 7, 256])
-            assert await pages(store, groups, size, keys_only=False) == expected
-            assert await pages(store, groups, size, keys_only=True) == strip_values(expected)
+            batch = [random_operation(rng, model, next(clock)) for _ in range(2)]
+            assert await store.commit(batch) == model.commit(batch)
+            groups = rng.choice([[0], [1, 2], [0, 1, 2]])
+            expected = list(model.rows_in(groups).values())
+            size = rng.choice([1, 7, 256])
+            assert await scan_all(store, groups, size, keys_only=False) == expected
+            assert await scan_all(store, groups, size, keys_only=True) == strip_values(expected)
             keys = [b"k%03d" % i for i in range(200)]
             read = await store.read(ReadRecords(1, [group_of(k) for k in keys], keys))
-            assert read.rows == [twin.rows.get((1, group_of(k), k)) for k in keys]
-        records = [row for row in twin.rows.values() if isinstance(row, Record)]
+            assert read.rows == [model.rows.get((1, group_of(k), k)) for k in keys]
+        records = [row for row in model.rows.values() if isinstance(row, Record)]
         size = sum(len(r.key) + len(r.value or b"") for r in records)
-        # Nothing has settled since the last batch: whoever counts has that done first.
+        # The last batch has not been flushed yet, so counting must flush it first.
         by_group = [[r for r in records if group_of(r.key) == group] for group in range(3)]
-        assert await ask(store, CountLive(1, [0, 1, 2], 1 << 30)) == count_live(by_group, 1 << 30)
-        assert await ask(store, CountRecords(1)) == CountRecordsResult(len(records), size)
+        assert await read_one(store, CountLive(1, [0, 1, 2], 1 << 30)) == count_live(
+            by_group, 1 << 30
+        )
+        assert await read_one(store, CountRecords(1)) == CountRecordsResult(len(records), size)
 
-    with_store(tmp_path, life, dice.choice([SMALL, limits.storage.COMMIT_LOG_BYTES_MAX]))
-    with_store(tmp_path, life)
+    with_store(
+        tmp_path, run, rng.choice([SMALL_SEGMENT_BYTES, limits.storage.COMMIT_LOG_BYTES_MAX])
+    )
+    with_store(tmp_path, run)
 
 
-def copied(directory: Path, to: Path) -> Path:
-    """Return a copy as a crash now would leave it; nothing may be settling."""
+def copy_as_crashed(directory: Path, to: Path) -> Path:
+    """Copy a data directory in the state that a crash would leave. No flush may be running."""
     shutil.copytree(directory, to, ignore=shutil.ignore_patterns("*-shm", "lock"))
     return to
 
 
-def test_every_confirmed_commit_is_in_the_log_before_it_is_in_the_database(tmp_path: Path) -> None:
+def test_acknowledged_commits_are_recovered_from_the_log(tmp_path: Path) -> None:
     async def scenario(store: Store) -> None:
         await store.commit([put(b"a", 1), PutMetadata({"fact": b"f"})])
         await store.commit([put(b"b", 2)])
-        copied(tmp_path / "node", tmp_path / "crashed")
+        copy_as_crashed(tmp_path / "node", tmp_path / "crashed")
 
     async def after(store: Store) -> None:
         assert store.persisted.commit_sequence == 2
@@ -172,11 +178,11 @@ def test_every_confirmed_commit_is_in_the_log_before_it_is_in_the_database(tmp_p
     with_store(tmp_path / "crashed", after)
 
 
-def test_a_torn_commit_was_never_there_and_the_next_life_goes_on_behind_it(tmp_path: Path) -> None:
+def test_a_torn_commit_is_discarded_and_the_next_run_continues_after_it(tmp_path: Path) -> None:
     async def scenario(store: Store) -> None:
         await store.commit([put(b"a", 1)])
         await store.commit([put(b"b", 2)])
-        copied(tmp_path / "node", tmp_path / "crashed")
+        copy_as_crashed(tmp_path / "node", tmp_path / "crashed")
 
     async def after(store: Store) -> None:
         assert store.persisted.commit_sequence == 1
@@ -191,11 +197,11 @@ def test_a_torn_commit_was_never_there_and_the_next_life_goes_on_behind_it(tmp_p
     with_store(tmp_path / "crashed", lambda store: store.commit([put(b"d", 4)]))  # type: ignore[arg-type, return-value]
 
 
-def test_a_damaged_log_is_refused_and_left_as_it_is(tmp_path: Path) -> None:
+def test_a_corrupt_log_is_rejected_and_left_unchanged(tmp_path: Path) -> None:
     async def scenario(store: Store) -> None:
         await store.commit([put(b"a", 1)])
         await store.commit([put(b"b", 2)])
-        copied(tmp_path / "node", tmp_path / "crashed")
+        copy_as_crashed(tmp_path / "node", tmp_path / "crashed")
 
     async def nothing(store: Store) -> None:
         raise AssertionError
@@ -211,12 +217,14 @@ def test_a_damaged_log_is_refused_and_left_as_it_is(tmp_path: Path) -> None:
         assert log.read_bytes() == content
 
 
-def test_the_log_is_bounded_to_two_segments_and_goes_with_a_good_end(tmp_path: Path) -> None:
+def test_the_number_of_segments_is_bounded_and_a_clean_shutdown_deletes_them(
+    tmp_path: Path,
+) -> None:
     async def scenario(store: Store) -> None:
-        for nth in range(100):
-            await store.commit([put(b"%d" % nth, nth + 1, bytes(1000))])
+        for i in range(100):
+            await store.commit([put(b"%d" % i, i + 1, bytes(1000))])
             segments = commit_log.list_segments(tmp_path)
-            assert len(segments) <= 3  # one is being removed
+            assert len(segments) <= 3  # a third one may be about to be deleted
         await store._flush()
         (segment,) = commit_log.list_segments(tmp_path)
         assert segment.stat().st_size < 100
@@ -226,59 +234,61 @@ def test_the_log_is_bounded_to_two_segments_and_goes_with_a_good_end(tmp_path: P
     assert commit_log.list_segments(tmp_path) == []
 
 
-def applying(value: bytes, index: int) -> RaftWrite:
-    """Return the transaction of a group that applies one put and its state."""
+def deferred_put(value: bytes, index: int) -> RaftWrite:
+    """Return a deferrable Raft transaction that applies one put and updates the group state."""
     state = replace(uninitialized_state(1, MemberId(1)), applied=index, last=index)
     command = RaftCommand(index, 7, (Put(b"k", value),))
     return RaftWrite([GroupWrite(1, 0, state, commands=(command,), can_defer_sync=True)])
 
 
-async def value_of(store: Store) -> bytes | None:
+async def read_value(store: Store) -> bytes | None:
     (row,) = (await store.read(ReadRecords(1, [0], [b"k"]))).rows
     return row.value if isinstance(row, Record) else None
 
 
-def test_what_may_wait_is_seen_at_once_and_logged_with_the_next_commit(tmp_path: Path) -> None:
+def test_deferred_rows_are_visible_immediately_and_logged_with_the_next_commit(
+    tmp_path: Path,
+) -> None:
     async def scenario(store: Store) -> None:
         await store.commit([put(b"a", 1)])
-        await store.commit([applying(b"first", 2)])
-        assert await value_of(store) == b"first"
+        await store.commit([deferred_put(b"first", 2)])
+        assert await read_value(store) == b"first"
         assert store.commit_sequence == 1
-        copied(tmp_path / "node", tmp_path / "early")
-        await store.commit([applying(b"second", 3)])
+        copy_as_crashed(tmp_path / "node", tmp_path / "early")
+        await store.commit([deferred_put(b"second", 3)])
         await store.commit([put(b"b", 2)])
         assert store.commit_sequence == 2
-        copied(tmp_path / "node", tmp_path / "late")
-        await store.commit([applying(b"third", 4)])
+        copy_as_crashed(tmp_path / "node", tmp_path / "late")
+        await store.commit([deferred_put(b"third", 4)])
 
     async def lost(store: Store) -> None:
-        assert await value_of(store) is None
+        assert await read_value(store) is None
 
     async def kept(store: Store) -> None:
-        assert await value_of(store) == b"second"
+        assert await read_value(store) == b"second"
         assert store.persisted.commit_sequence == 2
 
-    async def settled(store: Store) -> None:
-        assert await value_of(store) == b"third"
+    async def flushed(store: Store) -> None:
+        assert await read_value(store) == b"third"
         assert store.persisted.commit_sequence == 3
 
     with_store(tmp_path / "node", scenario, limits.storage.COMMIT_LOG_BYTES_MAX)
     with_store(tmp_path / "early", lost)
     with_store(tmp_path / "late", kept)
-    with_store(tmp_path / "node", settled)
+    with_store(tmp_path / "node", flushed)
 
 
-def test_large_values_do_not_wait(tmp_path: Path) -> None:
+def test_large_values_are_not_deferred(tmp_path: Path) -> None:
     async def scenario(store: Store) -> None:
-        await store.commit([applying(bytes(SMALL // 2), 1)])
+        await store.commit([deferred_put(bytes(SMALL_SEGMENT_BYTES // 2), 1)])
         assert store.commit_sequence == 0
-        await store.commit([applying(bytes(SMALL // 2 + 1), 2)])
+        await store.commit([deferred_put(bytes(SMALL_SEGMENT_BYTES // 2 + 1), 2)])
         assert store.commit_sequence == 1
 
     with_store(tmp_path, scenario)
 
 
-def test_what_is_removed_needs_no_room_in_memory(tmp_path: Path) -> None:
+def test_deleting_large_rows_does_not_load_them_all_into_memory(tmp_path: Path) -> None:
     size, count = 1 << 20, 50
     keys = [b"%d" % i for i in range(3 * count)]
     seen = [make_record(key, bytes(size), 0, i + 1, 7) for i, key in enumerate(keys)]
@@ -291,14 +301,14 @@ def test_what_is_removed_needs_no_room_in_memory(tmp_path: Path) -> None:
     async def scenario(store: Store) -> None:
         for record in seen:
             await store.commit([MergeRecords(1, [0], [record])])
-        for i in range(4):  # until no generation of the overlay has them any more
+        for i in range(4):  # until the large rows have left all memtables
             await store.commit([put(b"small", i + 1)])
             await store._flush()
         tracemalloc.start()
         gone = 0
         while gone < count:
-            some = slice(gone, count)
-            dropping = PurgeRecords(1, [0] * (count - gone), keys[some], checksums[some])
+            remaining = slice(gone, count)
+            dropping = PurgeRecords(1, [0] * (count - gone), keys[remaining], checksums[remaining])
             (dropped,) = await store.commit([dropping])
             assert isinstance(dropped, store_operations.PurgeRecordsResult)
             gone += len(dropped.rows)
@@ -322,11 +332,11 @@ def test_what_is_removed_needs_no_room_in_memory(tmp_path: Path) -> None:
     with_store(tmp_path, scenario, limits.storage.COMMIT_LOG_BYTES_MAX)
 
 
-def test_what_waits_is_logged_before_it_settles_and_is_bounded(tmp_path: Path) -> None:
+def test_deferred_rows_are_logged_before_a_flush_and_limited_in_number(tmp_path: Path) -> None:
     async def scenario(store: Store) -> None:
-        await store.commit([applying(b"v", 1)])
+        await store.commit([deferred_put(b"v", 1)])
         await store._flush()
-        assert await value_of(store) == b"v"
+        assert await read_value(store) == b"v"
         await store.commit([put(b"a", 1)])
         assert store.commit_sequence == 2
         state = uninitialized_state(1, MemberId(1))
@@ -341,10 +351,10 @@ def test_what_waits_is_logged_before_it_settles_and_is_bounded(tmp_path: Path) -
     with_store(tmp_path, scenario, limits.storage.COMMIT_LOG_BYTES_MAX)
 
 
-def test_after_a_disk_error_while_the_log_is_frozen_nothing_more_is_written(
+def test_nothing_is_written_after_a_disk_error_while_switching_segments(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """What waited behind it would stand in a log that contradicts itself: no node starts on it."""
+    """A queued commit would make the log inconsistent, and the node could not restart."""
     sync = os.fdatasync
 
     def fails_once(_: int) -> None:
@@ -358,9 +368,9 @@ def test_after_a_disk_error_while_the_log_is_frozen_nothing_more_is_written(
         with pytest.raises(StorageError, match="Input/output error"):
             await store.commit([put(b"behind", 2)])
 
-    async def look(store: Store) -> None:
+    async def check(store: Store) -> None:
         found = await store.read(ReadRecords(1, [0, 0], [b"acknowledged", b"behind"]))
         assert [row is not None for row in found.rows] == [True, False]
 
     with_store(tmp_path, scenario)
-    with_store(tmp_path, look)
+    with_store(tmp_path, check)

@@ -1,4 +1,4 @@
-"""kill -9 in the middle of writing loses nothing that was confirmed."""
+"""Tests that killing the process while it writes loses no acknowledged commit."""
 
 import asyncio
 import signal
@@ -15,7 +15,7 @@ from dynakv.storage.store import Store
 
 LAYOUT = encode(first_layout([Member(NodeId("n1"), "127.0.0.1:1")], []))
 
-# Every line is a commit that was confirmed: its number, which is also the value of its rows.
+# This program prints the number of each acknowledged commit. The number is also in its rows.
 WRITER = """
 import asyncio, sys
 from pathlib import Path
@@ -35,16 +35,16 @@ asyncio.run(main(Path(sys.argv[1]), bytes.fromhex(sys.argv[2])))
 """
 
 
-async def number_of_life(path: Path, confirmed: int) -> None:
+async def check_commits_survived(path: Path, acknowledged: int) -> None:
     store = await Store.open(path, "n1", LAYOUT)
     try:
-        assert store.persisted.commit_sequence >= confirmed
+        assert store.persisted.commit_sequence >= acknowledged
         assert store.persisted.starts == 2
-        for nth in range(max(1, confirmed - 49), confirmed + 1):
+        for nth in range(max(1, acknowledged - 49), acknowledged + 1):
             keys = [b"%d:%d" % (nth % 50, i) for i in range(64)]
             rows = (await store.read(ReadRecords(1, [0] * 64, keys))).rows
             times = {row.value_time >> 16 for row in rows if isinstance(row, Record)}
-            assert len(times) == 1  # a transaction is there as a whole
+            assert len(times) == 1  # transactions are atomic
             assert times.pop() in (nth, nth + 50)
             assert all(isinstance(row, Record) for row in rows)
     finally:
@@ -52,7 +52,7 @@ async def number_of_life(path: Path, confirmed: int) -> None:
 
 
 @pytest.mark.parametrize("commits", [1, 120])
-def test_kill_9_loses_no_confirmed_commit(tmp_path: Path, commits: int) -> None:
+def test_kill_9_loses_no_acknowledged_commit(tmp_path: Path, commits: int) -> None:
     arguments = [sys.executable, "-c", WRITER, str(tmp_path / "node"), LAYOUT.hex()]
     with subprocess.Popen(arguments, stdout=subprocess.PIPE) as child:
         assert child.stdout is not None
@@ -60,5 +60,5 @@ def test_kill_9_loses_no_confirmed_commit(tmp_path: Path, commits: int) -> None:
             assert child.stdout.readline()
         child.send_signal(signal.SIGKILL)
         rest = child.stdout.read().splitlines(keepends=True)
-    confirmed = commits + sum(line.endswith(b"\n") for line in rest)
-    asyncio.run(number_of_life(tmp_path / "node", confirmed))
+    acknowledged = commits + sum(line.endswith(b"\n") for line in rest)
+    asyncio.run(check_commits_survived(tmp_path / "node", acknowledged))

@@ -1,4 +1,4 @@
-"""A directory that is not ours is refused with a message that says why."""
+"""Tests of creating and locking a data directory, and of rejecting unsuitable ones."""
 
 import errno
 import os
@@ -13,8 +13,8 @@ from dynakv.storage import directory as directories
 from dynakv.storage import schema
 
 
-def made(path: Path) -> Path:
-    """Make a complete data directory and return its database."""
+def create_directory(path: Path) -> Path:
+    """Create a complete data directory and return the path of its database."""
     directory = directories.lock(path, create=True)
     schema.create_database(directory.unfinished, "n1", 7, b"")
     directory.install_database()
@@ -22,81 +22,81 @@ def made(path: Path) -> Path:
     return directory.database
 
 
-def refusal(path: Path, *, make: bool = True) -> str:
+def lock_error(path: Path, *, create: bool = True) -> str:
     with pytest.raises(StorageError) as caught:
-        directories.lock(path, create=make)
+        directories.lock(path, create=create)
     return str(caught.value)
 
 
-def header_refusal(database: Path) -> str:
+def header_error(database: Path) -> str:
     with pytest.raises(StorageError) as caught:
         directories.check_header(database)
     return str(caught.value)
 
 
-def test_directory_is_made_with_its_parents(tmp_path: Path) -> None:
+def test_a_directory_is_created_with_its_parents(tmp_path: Path) -> None:
     path = tmp_path / "a" / "b"
     directories.lock(path, create=True).release()
     assert path.is_dir()
     assert path.stat().st_mode & 0o777 == 0o700
 
 
-def test_missing_directory_is_refused_unless_made(tmp_path: Path) -> None:
+def test_a_missing_directory_is_rejected_without_create(tmp_path: Path) -> None:
     path = tmp_path / "none"
-    assert refusal(path, make=False) == f"data directory {path} does not exist"
+    assert lock_error(path, create=False) == f"data directory {path} does not exist"
     assert not path.exists()
 
 
-def test_directory_without_database_is_refused_unless_made(tmp_path: Path) -> None:
-    assert refusal(tmp_path, make=False) == f"data directory {tmp_path} holds no dynakv.db"
+def test_a_directory_without_a_database_is_rejected_without_create(tmp_path: Path) -> None:
+    assert lock_error(tmp_path, create=False) == f"data directory {tmp_path} holds no dynakv.db"
 
 
-def test_a_directory_that_could_not_be_used_is_refused_before_it_is_made(tmp_path: Path) -> None:
-    def refused(path: Path) -> str:
+def test_check_usable_detects_problems_without_creating_the_directory(tmp_path: Path) -> None:
+    def usable_error(path: Path) -> str:
         with pytest.raises(StorageError) as caught:
             directories.check_usable(path)
         return str(caught.value)
 
     (tmp_path / "file").write_bytes(b"")
-    assert "holds 'file' and no dynakv.db" in refused(tmp_path)
+    assert "holds 'file' and no dynakv.db" in usable_error(tmp_path)
     below = tmp_path / "file" / "a" / "b"
-    assert refused(below) == (
+    assert usable_error(below) == (
         f"data directory {below} cannot be made: {tmp_path / 'file'} is no directory"
     )
     if os.geteuid():
         (tmp_path / "closed").mkdir(mode=0o500)
-        assert "closed cannot be written" in refused(tmp_path / "closed" / "d")
+        assert "closed cannot be written" in usable_error(tmp_path / "closed" / "d")
     directories.check_usable(tmp_path / "a" / "b")
     assert not (tmp_path / "a").exists()
 
 
-def test_a_directory_that_cannot_be_looked_into_is_refused_rather_than_new(tmp_path: Path) -> None:
+def test_is_new_raises_for_an_inaccessible_directory(tmp_path: Path) -> None:
     assert directories.is_new(tmp_path)
     assert directories.is_new(tmp_path / "none")
-    path = tmp_path / ("x" * 300)  # an error that root meets, too
+    path = tmp_path / ("x" * 300)  # this error also occurs for the root user
     with pytest.raises(StorageError) as caught:
         directories.is_new(path)
     expected = f"data directory {path} cannot be read and written: File name too long"
     assert str(caught.value) == expected
 
 
-def test_file_is_no_directory(tmp_path: Path) -> None:
+def test_a_file_is_rejected_as_a_data_directory(tmp_path: Path) -> None:
     path = tmp_path / "file"
     path.write_bytes(b"")
-    assert refusal(path) == f"data directory {path} is not a directory"
-    assert refusal(path / "below") == f"data directory {path / 'below'} is not a directory"
+    assert lock_error(path) == f"data directory {path} is not a directory"
+    assert lock_error(path / "below") == f"data directory {path / 'below'} is not a directory"
 
 
-def test_directory_of_something_else_is_refused(tmp_path: Path) -> None:
+def test_a_directory_with_unknown_files_is_rejected(tmp_path: Path) -> None:
     (tmp_path / "photo.jpg").write_bytes(b"")
     expected = f"{tmp_path} is no DynaKV data directory: it holds 'photo.jpg' and no dynakv.db"
-    assert refusal(tmp_path) == expected
-    assert [entry.name for entry in tmp_path.iterdir()] == ["photo.jpg"]  # nothing was touched
+    assert lock_error(tmp_path) == expected
+    assert [entry.name for entry in tmp_path.iterdir()] == ["photo.jpg"]  # nothing was changed
 
 
-def test_wal_without_its_database_is_refused(tmp_path: Path) -> None:
+def test_a_wal_without_its_database_is_rejected(tmp_path: Path) -> None:
     (tmp_path / "dynakv.db-wal").write_bytes(b"")
-    assert refusal(tmp_path) == (
+    assert lock_error(tmp_path) == (
         f"data directory {tmp_path} holds dynakv.db-wal but no dynakv.db: put both back together"
     )
 
@@ -111,19 +111,19 @@ def test_fresh_mount_and_interrupted_first_start_are_accepted(tmp_path: Path) ->
     directory.release()
 
 
-def test_strange_files_beside_a_database_do_not_matter(tmp_path: Path) -> None:
-    made(tmp_path)
+def test_unknown_files_next_to_a_database_are_ignored(tmp_path: Path) -> None:
+    create_directory(tmp_path)
     (tmp_path / "notes.txt").write_bytes(b"")
     directories.lock(tmp_path, create=False).release()
 
 
-def test_second_claim_names_directory_and_process(tmp_path: Path) -> None:
+def test_a_second_lock_reports_the_directory_and_the_owning_process(tmp_path: Path) -> None:
     first = directories.lock(tmp_path, create=True)
     expected = (
         f"data directory {tmp_path} is in use by process {os.getpid()} "
         f"(it holds {tmp_path / 'lock'})"
     )
-    assert refusal(tmp_path) == expected
+    assert lock_error(tmp_path) == expected
     first.release()
     directories.lock(tmp_path, create=True).release()
 
@@ -142,7 +142,7 @@ except StorageError as error:
 """
 
 
-def test_read_only_directory_is_refused(tmp_path: Path) -> None:
+def test_a_read_only_directory_is_rejected(tmp_path: Path) -> None:
     path = tmp_path / "node"
     path.mkdir()
     path.chmod(0o555)
@@ -156,41 +156,41 @@ def test_read_only_directory_is_refused(tmp_path: Path) -> None:
     assert child.stdout == expected
 
 
-def test_database_that_is_empty_or_no_database_is_damaged(tmp_path: Path) -> None:
-    database = made(tmp_path)
+def test_a_database_without_an_sqlite_header_is_corrupt(tmp_path: Path) -> None:
+    database = create_directory(tmp_path)
     expected = f"database {database} is damaged: its first 100 bytes are no SQLite header"
     directories.check_header(database)
     for content in (b"", b"SQLite format 3\x00", b"x" * 4096):
         database.write_bytes(content)
-        assert header_refusal(database) == expected
+        assert header_error(database) == expected
 
 
-def test_database_of_another_application_is_refused(tmp_path: Path) -> None:
-    database = made(tmp_path)
+def test_a_database_of_another_application_is_rejected(tmp_path: Path) -> None:
+    database = create_directory(tmp_path)
     content = bytearray(database.read_bytes())
     content[68:72] = bytes(4)
     database.write_bytes(content)
-    assert header_refusal(database) == (
+    assert header_error(database) == (
         f"database {database} is of another application: its id is 0x0, not 0x44594e4b"
     )
 
 
-def test_other_page_size_is_damage(tmp_path: Path) -> None:
-    database = made(tmp_path)
+def test_a_database_with_another_page_size_is_corrupt(tmp_path: Path) -> None:
+    database = create_directory(tmp_path)
     content = bytearray(database.read_bytes())
     content[16:18] = (8192).to_bytes(2, "big")
     database.write_bytes(content)
-    assert header_refusal(database) == (
+    assert header_error(database) == (
         f"database {database} is damaged: its pages are 8192 bytes, not 4096"
     )
 
 
-def test_free_bytes_are_some_of_all(tmp_path: Path) -> None:
-    free, whole = directories.free_bytes(tmp_path)
-    assert 0 <= free <= whole
+def test_free_bytes_do_not_exceed_total_bytes(tmp_path: Path) -> None:
+    free, total = directories.free_bytes(tmp_path)
+    assert 0 <= free <= total
 
 
-def test_whoever_has_no_room_is_told_to_make_some() -> None:
+def test_only_a_full_disk_gets_the_advice_to_free_space() -> None:
     assert "make room" in directories.format_advice(
         OSError(errno.ENOSPC, "No space left on device")
     )

@@ -1,4 +1,4 @@
-"""Wherever it is interrupted, replaying the log brings the database to the same state."""
+"""Tests that replaying the commit log gives the same state wherever a flush was interrupted."""
 
 import shutil
 import sqlite3
@@ -18,15 +18,15 @@ from dynakv.storage.commit_log import Batch, Segment
 ROWS = 2 * limits.storage.TRANSACTION_ROWS_MAX + 500
 
 
-def where(nth: int) -> RowKey:
-    return (1, nth % 3, b"%d" % nth)
+def row_key(number: int) -> RowKey:
+    return (1, number % 3, b"%d" % number)
 
 
 def batches() -> list[Batch]:
-    """Return commits that write rows, write half of them again, and remove a few."""
-    first = {where(n): make_record(b"%d" % n, b"old", 0, 1, 1) for n in range(ROWS)}
-    second = {where(n): make_record(b"%d" % n, b"new", 0, 2, 1) for n in range(0, ROWS, 2)}
-    third: dict[RowKey, None] = {where(n): None for n in range(0, ROWS, 100)}
+    """Return three commits, which write rows, overwrite half of them, and delete a few."""
+    first = {row_key(n): make_record(b"%d" % n, b"old", 0, 1, 1) for n in range(ROWS)}
+    second = {row_key(n): make_record(b"%d" % n, b"new", 0, 2, 1) for n in range(0, ROWS, 2)}
+    third: dict[RowKey, None] = {row_key(n): None for n in range(0, ROWS, 100)}
     return [
         Batch(1, 10, ROWS, dict(first), {"a": b"1", "b": b"1"}),
         Batch(2, 20, ROWS + ROWS // 2, dict(second), {"a": None}),
@@ -34,7 +34,7 @@ def batches() -> list[Batch]:
     ]
 
 
-def fresh(tmp_path: Path) -> Path:
+def create_directory(tmp_path: Path) -> Path:
     directory = tmp_path / "node"
     directory.mkdir()
     schema.create_database(directory / "dynakv.db", "n1", 7, b"")
@@ -46,7 +46,7 @@ def fresh(tmp_path: Path) -> Path:
 
 
 @contextmanager
-def opened(directory: Path) -> Iterator[sqlite3.Connection]:
+def connect(directory: Path) -> Iterator[sqlite3.Connection]:
     connection = sqlite3.connect(directory / "dynakv.db", isolation_level=None)
     try:
         yield connection
@@ -56,8 +56,8 @@ def opened(directory: Path) -> Iterator[sqlite3.Connection]:
 
 def assert_everything_is_there(connection: sqlite3.Connection) -> None:
     expected, _ = commit_log.merge_batches(batches())
-    wanted = [where(n) for n in range(ROWS)]
-    assert rows.fetch(connection, wanted) == [expected[each] for each in wanted]
+    row_keys = [row_key(n) for n in range(ROWS)]
+    assert rows.fetch(connection, row_keys) == [expected[each] for each in row_keys]
     assert connection.execute("SELECT * FROM metadata ORDER BY key").fetchall() == [
         ("b", b"1"),
         ("c", b"3"),
@@ -67,10 +67,10 @@ def assert_everything_is_there(connection: sqlite3.Connection) -> None:
     ).fetchall() == [(3, 20, ROWS + ROWS // 2 + 25)]
 
 
-def test_only_the_transaction_that_lets_the_log_go_is_synced(tmp_path: Path) -> None:
+def test_only_the_last_transaction_of_a_flush_is_synced(tmp_path: Path) -> None:
     normal, full = (1,), (2,)
-    directory = fresh(tmp_path)
-    with opened(directory) as connection:
+    directory = create_directory(tmp_path)
+    with connect(directory) as connection:
         steps = flush.write_to_database(
             connection, *commit_log.merge_batches(batches()), batches()[-1]
         )
@@ -79,16 +79,18 @@ def test_only_the_transaction_that_lets_the_log_go_is_synced(tmp_path: Path) -> 
 
 
 @pytest.mark.parametrize("transactions", range(5))
-def test_a_crash_between_any_two_transactions_is_replayed(
+def test_replay_recovers_from_a_crash_between_any_two_transactions(
     tmp_path: Path, transactions: int
 ) -> None:
-    directory = fresh(tmp_path)
-    with opened(directory) as connection:
+    directory = create_directory(tmp_path)
+    with connect(directory) as connection:
         flush.set_log_in_use(connection, in_use=True)
-        every = batches()
-        steps = flush.write_to_database(connection, *commit_log.merge_batches(every), every[-1])
+        all_batches = batches()
+        steps = flush.write_to_database(
+            connection, *commit_log.merge_batches(all_batches), all_batches[-1]
+        )
         assert len(list(islice(steps, transactions))) == min(transactions, 4)
-    with opened(directory) as connection:  # the next life
+    with connect(directory) as connection:  # after the restart
         flush.replay(connection, directory)
         assert_everything_is_there(connection)
         assert commit_log.list_segments(directory) == []
@@ -96,55 +98,55 @@ def test_a_crash_between_any_two_transactions_is_replayed(
         assert_everything_is_there(connection)
 
 
-def test_what_had_settled_when_its_log_went_is_not_replayed(tmp_path: Path) -> None:
-    directory = fresh(tmp_path)
+def test_batches_that_were_already_flushed_are_not_replayed(tmp_path: Path) -> None:
+    directory = create_directory(tmp_path)
     kept = tmp_path / "kept"
     shutil.copytree(directory, kept)
-    with opened(directory) as connection:
+    with connect(directory) as connection:
         flush.replay(connection, directory)
-        for path in commit_log.list_segments(kept):  # the removal was not durable
+        for path in commit_log.list_segments(kept):  # as if the deletion had not been durable
             shutil.copy(path, directory)
-        connection.execute("DELETE FROM records")  # only to see that nothing is written
+        connection.execute("DELETE FROM records")  # makes any replayed row visible
         flush.replay(connection, directory)
         assert connection.execute("SELECT count(*) FROM records").fetchone() == (0,)
         assert commit_log.list_segments(directory) == []
 
 
-def test_the_removal_of_a_log_is_durable_before_another_one_begins(
+def test_replay_syncs_the_directory_after_deleting_the_log(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    directory = fresh(tmp_path)
+    directory = create_directory(tmp_path)
     left: list[list[Path]] = []
     monkeypatch.setattr(flush, "sync", lambda path: left.append(commit_log.list_segments(path)))
-    with opened(directory) as connection:
+    with connect(directory) as connection:
         flush.replay(connection, directory)
     assert left == [[]]
 
 
 def test_a_replay_keeps_the_wal_short(tmp_path: Path) -> None:
-    """It begins on a disk that may be nearly full."""
-    directory = fresh(tmp_path)
+    """A node may have to replay its log on a disk that is almost full."""
+    directory = create_directory(tmp_path)
     copy = tmp_path / "copy"
     shutil.copytree(directory, copy)
-    with opened(copy) as connection:
-        connection.execute("PRAGMA wal_autocheckpoint = 0")  # as the writer's connection has it
+    with connect(copy) as connection:
+        connection.execute("PRAGMA wal_autocheckpoint = 0")  # as on the writer's connection
         for _ in flush.write_to_database(
             connection, *commit_log.merge_batches(batches()), batches()[-1]
         ):
             pass
-        whole = (copy / "dynakv.db-wal").stat().st_size
+        unchecked_wal_bytes = (copy / "dynakv.db-wal").stat().st_size
     sizes: list[int] = []
-    with opened(directory) as connection:
+    with connect(directory) as connection:
         connection.execute("PRAGMA wal_autocheckpoint = 0")
         wal = directory / "dynakv.db-wal"
         connection.set_trace_callback(lambda _: sizes.append(wal.stat().st_size))
         flush.replay(connection, directory)
-    assert 0 < max(sizes) < whole * 2 // 3
+    assert 0 < max(sizes) < unchecked_wal_bytes * 2 // 3
 
 
-def test_a_database_without_its_log_is_refused(tmp_path: Path) -> None:
-    directory = fresh(tmp_path)
-    with opened(directory) as connection:
+def test_a_database_without_its_log_is_rejected(tmp_path: Path) -> None:
+    directory = create_directory(tmp_path)
+    with connect(directory) as connection:
         flush.set_log_in_use(connection, in_use=True)
         for path in commit_log.list_segments(directory):
             path.unlink()
@@ -154,32 +156,34 @@ def test_a_database_without_its_log_is_refused(tmp_path: Path) -> None:
         flush.replay(connection, directory)
 
 
-def test_a_database_that_lost_commits_is_refused(tmp_path: Path) -> None:
-    """As when a flipped bit in SQLite's WAL hides the transactions behind it."""
-    directory = fresh(tmp_path)
+def test_a_database_that_lost_commits_is_rejected(tmp_path: Path) -> None:
+    """This happens if a flipped bit in SQLite's WAL hides the transactions after it."""
+    directory = create_directory(tmp_path)
     for path in commit_log.list_segments(directory):
         path.unlink()
     Segment(directory, 7, 3).close()
-    with opened(directory) as connection, pytest.raises(StorageError) as caught:
+    with connect(directory) as connection, pytest.raises(StorageError) as caught:
         flush.replay(connection, directory)
     assert "the database ends at commit 0, the batch log begins behind commit 3" in str(
         caught.value
     )
 
 
-def test_the_log_goes_only_when_the_database_file_has_everything_itself(tmp_path: Path) -> None:
-    """What lies in SQLite's WAL may never have reached the disk: a sync of it may have failed."""
-    directory = fresh(tmp_path)
-    with opened(directory) as connection:
-        every = batches()
-        for _ in flush.write_to_database(connection, *commit_log.merge_batches(every), every[-1]):
+def test_the_log_is_deleted_only_after_the_wal_has_been_checkpointed(tmp_path: Path) -> None:
+    """The content of SQLite's WAL may not be on disk, because an earlier sync may have failed."""
+    directory = create_directory(tmp_path)
+    with connect(directory) as connection:
+        all_batches = batches()
+        for _ in flush.write_to_database(
+            connection, *commit_log.merge_batches(all_batches), all_batches[-1]
+        ):
             pass
-        crashed = tmp_path / "crashed"  # before the log could go
+        crashed = tmp_path / "crashed"  # the state before the log is deleted
         shutil.copytree(directory, crashed)
-    with opened(crashed) as connection:
+    with connect(crashed) as connection:
         flush.replay(connection, crashed)
         alone = tmp_path / "alone"
         alone.mkdir()
         shutil.copy(crashed / "dynakv.db", alone)
-    with opened(alone) as connection:
+    with connect(alone) as connection:
         assert_everything_is_there(connection)

@@ -1,4 +1,4 @@
-"""A directory refuses another node, another cluster and a changed configuration."""
+"""Tests that a data directory rejects another node, cluster or data format."""
 
 import asyncio
 import sqlite3
@@ -31,7 +31,7 @@ def layout_of(
     return first_layout(members, keyspaces)
 
 
-def opened(path: Path, layout: Layout, node_id: str = "n1") -> PersistedState:
+def open_and_close(path: Path, layout: Layout, node_id: str = "n1") -> PersistedState:
     async def run() -> PersistedState:
         store = await Store.open(path, node_id, encode(layout))
         await store.close()
@@ -40,66 +40,68 @@ def opened(path: Path, layout: Layout, node_id: str = "n1") -> PersistedState:
     return asyncio.run(run())
 
 
-def refusal(path: Path, layout: Layout, node_id: str = "n1") -> str:
+def open_error(path: Path, layout: Layout, node_id: str = "n1") -> str:
     with pytest.raises(StorageError) as caught:
-        opened(path, layout, node_id)
+        open_and_close(path, layout, node_id)
     return str(caught.value)
 
 
-def test_new_directory_remembers_who_made_it(tmp_path: Path) -> None:
+def test_a_new_directory_stores_its_node_layout_and_a_random_incarnation(tmp_path: Path) -> None:
     layout = layout_of()
-    first = opened(tmp_path / "a", layout)
-    other = opened(tmp_path / "b", layout)
+    first = open_and_close(tmp_path / "a", layout)
+    other = open_and_close(tmp_path / "b", layout)
     assert first.incarnation != other.incarnation
     assert 0 < first.incarnation < 1 << 64
     assert first == PersistedState("n1", first.incarnation, 1, 0, 0, encode(layout), empty=True)
 
 
-def test_every_start_counts_and_the_incarnation_stays(tmp_path: Path) -> None:
-    lives = [opened(tmp_path, layout_of()) for _ in range(3)]
-    assert [life.starts for life in lives] == [1, 2, 3]
-    assert len({life.incarnation for life in lives}) == 1
+def test_every_start_is_counted_and_keeps_the_incarnation(tmp_path: Path) -> None:
+    runs = [open_and_close(tmp_path, layout_of()) for _ in range(3)]
+    assert [state.starts for state in runs] == [1, 2, 3]
+    assert len({state.incarnation for state in runs}) == 1
 
 
-def test_other_node_is_refused_and_the_start_not_counted(tmp_path: Path) -> None:
-    opened(tmp_path, layout_of())
+def test_another_node_is_rejected_and_its_start_is_not_counted(tmp_path: Path) -> None:
+    open_and_close(tmp_path, layout_of())
     expected = f"data directory {tmp_path} belongs to node 'n1', not 'n2'"
-    assert refusal(tmp_path, layout_of(), "n2") == expected
-    assert opened(tmp_path, layout_of()).starts == 2
+    assert open_error(tmp_path, layout_of(), "n2") == expected
+    assert open_and_close(tmp_path, layout_of()).starts == 2
 
 
-def test_a_longer_list_of_members_adds_nobody_and_is_refused(tmp_path: Path) -> None:
-    opened(tmp_path, layout_of())
-    said = refusal(tmp_path, layout_of(["n1", "n2", "n3", "n4"]))
-    assert said.startswith(f"data directory {tmp_path} does not fit the configuration: 'n4' is in")
-    assert "new nodes are started with --join" in said
-    assert opened(tmp_path, layout_of()).starts == 2
+def test_a_member_list_with_an_unknown_node_is_rejected(tmp_path: Path) -> None:
+    open_and_close(tmp_path, layout_of())
+    message = open_error(tmp_path, layout_of(["n1", "n2", "n3", "n4"]))
+    assert message.startswith(
+        f"data directory {tmp_path} does not fit the configuration: 'n4' is in"
+    )
+    assert "new nodes are started with --join" in message
+    assert open_and_close(tmp_path, layout_of()).starts == 2
 
 
-def test_the_directory_of_a_node_that_left_is_refused(tmp_path: Path) -> None:
-    opened(tmp_path, layout_of())
+def test_the_directory_of_a_node_that_left_is_rejected(tmp_path: Path) -> None:
+    open_and_close(tmp_path, layout_of())
     left = replace(layout_of(["n2", "n3"]), epoch=7)
     connection = sqlite3.connect(tmp_path / "dynakv.db")
     connection.execute("UPDATE identity SET layout = ?", (encode(left),))
     connection.commit()
     connection.close()
-    said = refusal(tmp_path, layout_of())
-    assert "has left its cluster: layout 7 has no member 'n1'" in said
+    message = open_error(tmp_path, layout_of())
+    assert "has left its cluster: layout 7 has no member 'n1'" in message
 
 
-def test_keyspaces_of_the_configuration_count_for_a_new_directory_only(tmp_path: Path) -> None:
+def test_configured_keyspaces_apply_only_to_a_new_directory(tmp_path: Path) -> None:
     first = layout_of(keyspaces=[KeyspaceSettings("users")])
-    opened(tmp_path, first)
+    open_and_close(tmp_path, first)
     changed = layout_of(keyspaces=[KeyspaceSettings("users", replicas=2)])
-    assert decode(opened(tmp_path, changed).layout) == first
-    assert decode(opened(tmp_path, layout_of()).layout) == first
+    assert decode(open_and_close(tmp_path, changed).layout) == first
+    assert decode(open_and_close(tmp_path, layout_of()).layout) == first
 
 
-def test_stored_layout_is_the_one_in_force(tmp_path: Path) -> None:
+def test_the_stored_layout_takes_precedence_over_the_configuration(tmp_path: Path) -> None:
     stored = layout_of()
-    opened(tmp_path, stored)
-    later_code = replace(stored, epoch=2, keyspaces=(replace_placement(stored),))
-    assert decode(opened(tmp_path, later_code).layout) == stored
+    open_and_close(tmp_path, stored)
+    other_placement = replace(stored, epoch=2, keyspaces=(replace_placement(stored),))
+    assert decode(open_and_close(tmp_path, other_placement).layout) == stored
 
 
 def replace_placement(layout: Layout) -> Keyspace:
@@ -108,36 +110,39 @@ def replace_placement(layout: Layout) -> Keyspace:
 
 
 @pytest.mark.parametrize(
-    "given",
+    "configured",
     [
         layout_of(),
-        layout_of(["n1"]),  # a node that is told of nobody
-        layout_of(["n1", "n2"]),  # the list of before a join
+        layout_of(["n1"]),  # no other members are configured
+        layout_of(["n1", "n2"]),  # the member list from before n3 joined
         first_layout([Member(NodeId(n), f"10.0.0.{n[1:]}:1", "east") for n in ("n1", "n2")], []),
         layout_of(keyspaces=[KeyspaceSettings("x")]),
     ],
 )
-def test_the_stored_members_count_whatever_the_configuration_says_of_them(given: Layout) -> None:
-    assert find_mismatch(layout_of(), given, "n1") is None
+def test_a_configuration_without_unknown_members_is_accepted(configured: Layout) -> None:
+    assert find_mismatch(layout_of(), configured, "n1") is None
 
 
-def test_the_list_that_a_cluster_began_with_is_no_mistake_when_members_have_left() -> None:
+def test_the_initial_member_list_is_still_accepted_after_members_have_left() -> None:
     now = replace(layout_of(["n1", "n3", "n4"]), cluster_id=layout_of().cluster_id)
     assert find_mismatch(now, layout_of(), "n1") is None
     assert find_mismatch(now, layout_of(["n1", "n2"]), "n1") is not None
 
 
-def test_a_directory_of_a_cluster_with_another_name_is_refused() -> None:
+def test_a_directory_of_a_cluster_with_another_name_is_rejected() -> None:
     named = replace(layout_of(), name="first")
-    assert find_mismatch(named, layout_of(), "n1") is None  # it knows its name
+    assert find_mismatch(named, layout_of(), "n1") is None  # the name may be omitted
     assert find_mismatch(named, named, "n1") is None
     second = replace(layout_of(), name="second")
-    for stored, theirs in ((named, "cluster 'first'"), (layout_of(), "a cluster without a name")):
-        said = f"belongs to {theirs}, and the configuration says cluster.name = 'second'"
-        assert find_mismatch(stored, second, "n1") == said
+    for stored, stored_cluster in (
+        (named, "cluster 'first'"),
+        (layout_of(), "a cluster without a name"),
+    ):
+        message = f"belongs to {stored_cluster}, and the configuration says cluster.name = 'second'"
+        assert find_mismatch(stored, second, "n1") == message
 
 
-def change(path: Path, statement: str) -> None:
+def execute_sql(path: Path, statement: str) -> None:
     connection = sqlite3.connect(path / "dynakv.db")
     connection.execute(statement)
     connection.commit()
@@ -169,35 +174,35 @@ def change(path: Path, statement: str) -> None:
         ),
     ],
 )
-def test_newer_format_and_missing_parts_are_refused(
+def test_a_newer_format_and_an_incomplete_database_are_rejected(
     tmp_path: Path, statement: str, reason: str
 ) -> None:
-    opened(tmp_path, layout_of())
-    change(tmp_path, statement)
-    assert refusal(tmp_path, layout_of()) == reason.format(path=tmp_path)
+    open_and_close(tmp_path, layout_of())
+    execute_sql(tmp_path, statement)
+    assert open_error(tmp_path, layout_of()) == reason.format(path=tmp_path)
 
 
 @pytest.mark.parametrize("number", [1, 2, 3, 4])
 def test_an_older_format_is_rejected_with_advice_and_left_unchanged(
     tmp_path: Path, number: int
 ) -> None:
-    opened(tmp_path, layout_of())
-    change(tmp_path, f"PRAGMA user_version = {number}")
+    open_and_close(tmp_path, layout_of())
+    execute_sql(tmp_path, f"PRAGMA user_version = {number}")
     database = tmp_path / "dynakv.db"
     before = database.read_bytes()
-    message = refusal(tmp_path, layout_of())
+    message = open_error(tmp_path, layout_of())
     assert message.startswith(f"database {database} has format {number}, which an earlier")
     assert "Start a new cluster on empty data directories" in message
     assert database.read_bytes() == before
 
 
-def test_corrupt_first_page_is_refused(tmp_path: Path) -> None:
-    opened(tmp_path, layout_of())
+def test_a_corrupt_first_page_is_rejected(tmp_path: Path) -> None:
+    open_and_close(tmp_path, layout_of())
     database = tmp_path / "dynakv.db"
     content = bytearray(database.read_bytes())
-    content[100:400] = b"\xff" * 300  # the root of the schema
+    content[100:400] = b"\xff" * 300  # the root page of the schema
     database.write_bytes(content)
-    assert refusal(tmp_path, layout_of()) == (
+    assert open_error(tmp_path, layout_of()) == (
         f"database {database} failed: database disk image is malformed (SQLITE_CORRUPT)"
         '; see "A corrupt database" in docs/recovery.md'
     )

@@ -1,4 +1,4 @@
-"""Queries."""
+"""Tests of row counts, database statistics and the search for orphaned rows."""
 
 import asyncio
 import random
@@ -33,7 +33,7 @@ from tests.storage.test_store import with_store
 
 LAYOUT = first_layout([Member(NodeId("n1"), "127.0.0.1:1")], [])
 
-KEYSPACE = (1 << 64) - 2  # beyond the signed range
+KEYSPACE = (1 << 64) - 2  # does not fit into a signed 64-bit integer
 NOW_MS = 1_000
 
 
@@ -45,26 +45,26 @@ def connection(tmp_path: Path) -> Iterator[sqlite3.Connection]:
     opened.close()
 
 
-def test_it_counts_by_group_what_is_live(connection: sqlite3.Connection) -> None:
-    dice = random.Random(5)
+def test_count_live_matches_the_pure_implementation(connection: sqlite3.Connection) -> None:
+    rng = random.Random(5)
     groups: list[list[Record]] = [[], [], [], []]
     for i in range(500):
-        value = dice.choice([None, b"", b"v", bytes(9_000)])
-        expiry_ms = dice.choice([0, 1, NOW_MS - 1, NOW_MS, NOW_MS + 1])
-        time = dice.choice([0, 1, NOW_MS - 1, NOW_MS, (1 << 47) + 5]) << 16 | 9
-        groups[dice.randrange(3)].append(make_record(b"%d" % i, value, expiry_ms, time, i))
+        value = rng.choice([None, b"", b"v", bytes(9_000)])
+        expiry_ms = rng.choice([0, 1, NOW_MS - 1, NOW_MS, NOW_MS + 1])
+        time = rng.choice([0, 1, NOW_MS - 1, NOW_MS, (1 << 47) + 5]) << 16 | 9
+        groups[rng.randrange(3)].append(make_record(b"%d" % i, value, expiry_ms, time, i))
     for keyspace in (KEYSPACE, 5):
         rows.store(
             connection,
             {(keyspace, group, r.key): r for group, found in enumerate(groups) for r in found},
         )
-    for wanted in ([0], [2, 3, 1], []):
-        found = queries.count_live(connection, CountLive(KEYSPACE, wanted, NOW_MS))
-        assert found == count_live([groups[group] for group in wanted], NOW_MS)
-        assert 0 not in found.counts or wanted == [2, 3, 1]
+    for requested in ([0], [2, 3, 1], []):
+        found = queries.count_live(connection, CountLive(KEYSPACE, requested, NOW_MS))
+        assert found == count_live([groups[group] for group in requested], NOW_MS)
+        assert 0 not in found.counts or requested == [2, 3, 1]
 
 
-def test_a_count_that_takes_too_long_ends(
+def test_a_count_that_takes_too_long_returns_an_empty_result(
     connection: sqlite3.Connection, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     many = {(5, 0, b"%d" % i): make_record(b"%d" % i, b"v", 0, 9, 9) for i in range(2_000)}
@@ -77,8 +77,8 @@ def test_a_count_that_takes_too_long_ends(
 
 def test_rows_and_bytes_of_a_keyspace_are_counted(connection: sqlite3.Connection) -> None:
     places = [(KEYSPACE, 3, b"a"), (KEYSPACE, 3, b"b"), (KEYSPACE, 5, b"gone"), (7, 0, b"other")]
-    for where, value in zip(places, [b"12", b"3", None, b"123"], strict=True):
-        rows.store(connection, {where: make_record(where[2], value, 0, 1 << 20, 1)})
+    for row_key, value in zip(places, [b"12", b"3", None, b"123"], strict=True):
+        rows.store(connection, {row_key: make_record(row_key[2], value, 0, 1 << 20, 1)})
     assert queries.count_rows(connection, KEYSPACE) == CountRecordsResult(3, 6 + 3)
     assert queries.count_rows(connection, 8) == CountRecordsResult(0, 0)
 
@@ -88,7 +88,7 @@ def puts(count: int, time: int) -> MergeRecords:
     return MergeRecords(1, [0] * count, records)
 
 
-def test_a_row_counts_at_each_write(tmp_path: Path) -> None:
+def test_rows_written_counts_every_write_of_a_row(tmp_path: Path) -> None:
     async def scenario(store: Store) -> None:
         assert (await store.figures()).rows_written == 0
         await store.commit([puts(300, 1 << 58)])
@@ -99,20 +99,20 @@ def test_a_row_counts_at_each_write(tmp_path: Path) -> None:
     with_store(tmp_path / "d", scenario)
 
 
-def test_bytes_are_those_of_the_files(tmp_path: Path) -> None:
+def test_the_reported_sizes_match_the_files(tmp_path: Path) -> None:
     async def scenario(store: Store) -> None:
         empty = await store.figures()
         await store.commit([puts(1_000, 1 << 58)])
-        figures = await store.figures()
-        assert figures.database_bytes > empty.database_bytes + 100_000
-        assert figures.database_bytes % 4096 == 0
-        assert figures.wal_bytes == (tmp_path / "d" / "dynakv.db-wal").stat().st_size > 100_000
-        assert 0 <= figures.disk_free_share <= 1
+        stats = await store.figures()
+        assert stats.database_bytes > empty.database_bytes + 100_000
+        assert stats.database_bytes % 4096 == 0
+        assert stats.wal_bytes == (tmp_path / "d" / "dynakv.db-wal").stat().st_size > 100_000
+        assert 0 <= stats.disk_free_share <= 1
 
     with_store(tmp_path / "d", scenario)
 
 
-def test_a_store_that_failed_tells_its_failure(tmp_path: Path) -> None:
+def test_statistics_of_a_failed_store_raise_its_failure(tmp_path: Path) -> None:
     async def scenario(store: Store) -> None:
         store.fail(OSError("gone"))
         with pytest.raises(StorageError, match="gone"):
@@ -121,7 +121,7 @@ def test_a_store_that_failed_tells_its_failure(tmp_path: Path) -> None:
     with_store(tmp_path / "d", scenario)
 
 
-def test_a_closed_store_measures_nothing(tmp_path: Path) -> None:
+def test_statistics_of_a_closed_store_raise_an_error(tmp_path: Path) -> None:
     stores: list[Store] = []
 
     async def scenario(store: Store) -> None:
@@ -132,7 +132,7 @@ def test_a_closed_store_measures_nothing(tmp_path: Path) -> None:
         asyncio.run(stores[0].figures())
 
 
-HIGH = (1 << 64) - 3  # negative in SQLite
+HIGH_KEYSPACE = (1 << 64) - 3  # stored as a negative number in SQLite
 
 
 def put(keyspace: int, count: int, value_bytes: int = 10) -> MergeRecords:
@@ -140,30 +140,32 @@ def put(keyspace: int, count: int, value_bytes: int = 10) -> MergeRecords:
     return MergeRecords(keyspace, [i % 4 for i in range(count)], records)
 
 
-async def strays(store: Store, kept: list[int], rows_max: int = 256) -> FindOrphanedRowsResult:
+async def find_orphans(
+    store: Store, kept: list[int], rows_max: int = 256
+) -> FindOrphanedRowsResult:
     found: asyncio.Future[object] = asyncio.get_running_loop().create_future()
     store.read_soon([FindOrphanedRows(kept, rows_max)], found.set_result)
-    replies = await found
-    assert isinstance(replies, list)
-    (reply,) = replies
-    assert isinstance(reply, FindOrphanedRowsResult)
-    return reply
+    results = await found
+    assert isinstance(results, list)
+    (result,) = results
+    assert isinstance(result, FindOrphanedRowsResult)
+    return result
 
 
-def test_strays_are_found_keyspace_by_keyspace_and_others_left(tmp_path: Path) -> None:
+def test_orphaned_rows_are_found_one_keyspace_at_a_time(tmp_path: Path) -> None:
     async def scenario() -> None:
         store = await Store.open(tmp_path, "n1", encode(LAYOUT))
-        await store.commit([put(1, 3), put(5, 3), put(HIGH, 3), put(9, 2)])
-        assert (await strays(store, [1, 5, 9, HIGH])).keys == []
-        found = await strays(store, [1, 9])
-        assert found.keyspace == HIGH
+        await store.commit([put(1, 3), put(5, 3), put(HIGH_KEYSPACE, 3), put(9, 2)])
+        assert (await find_orphans(store, [1, 5, 9, HIGH_KEYSPACE])).keys == []
+        found = await find_orphans(store, [1, 9])
+        assert found.keyspace == HIGH_KEYSPACE
         assert sorted(zip(found.groups, found.keys, strict=True)) == [
             (i, b"%04d" % i) for i in range(3)
         ]
-        assert len((await strays(store, [1, 9], rows_max=2)).keys) == 2
-        replies = await store.commit([RemoveRows(HIGH, found.groups, found.keys)])
-        assert replies == [RemoveRowsResult()]
-        assert (await strays(store, [1, 9])).keyspace == 5
+        assert len((await find_orphans(store, [1, 9], rows_max=2)).keys) == 2
+        results = await store.commit([RemoveRows(HIGH_KEYSPACE, found.groups, found.keys)])
+        assert results == [RemoveRowsResult()]
+        assert (await find_orphans(store, [1, 9])).keyspace == 5
         rows = await store.read(ReadRecords(1, [0], [b"0000"]))
         assert rows.rows[0] is not None
         await store.close()
@@ -171,7 +173,7 @@ def test_strays_are_found_keyspace_by_keyspace_and_others_left(tmp_path: Path) -
     asyncio.run(scenario())
 
 
-def test_a_removed_row_is_gone_for_the_writer_as_well(tmp_path: Path) -> None:
+def test_a_removed_row_is_absent_for_later_commits(tmp_path: Path) -> None:
     async def scenario() -> None:
         store = await Store.open(tmp_path, "n1", encode(LAYOUT))
         await store.commit([put(1, 1)])
@@ -183,7 +185,7 @@ def test_a_removed_row_is_gone_for_the_writer_as_well(tmp_path: Path) -> None:
     asyncio.run(scenario())
 
 
-def test_a_kept_layout_is_what_the_next_start_remembers(tmp_path: Path) -> None:
+def test_a_stored_layout_is_loaded_at_the_next_start(tmp_path: Path) -> None:
     later = encode(replace(LAYOUT, epoch=2))
 
     async def scenario() -> None:

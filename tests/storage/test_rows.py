@@ -1,4 +1,4 @@
-"""Rows on disk: every batch size, large values, damage."""
+"""Tests of reading and writing rows: batch sizes, large values and corruption."""
 
 import random
 import sqlite3
@@ -18,7 +18,7 @@ from dynakv.core.record import (
 )
 from dynakv.storage import rows, schema
 
-KEYSPACE = (1 << 64) - 2  # beyond the signed range
+KEYSPACE = (1 << 64) - 2  # does not fit into a signed 64-bit integer
 TIME = 5 << 16
 
 
@@ -36,14 +36,14 @@ def batch(count: int, value_bytes: int = 10) -> dict[RowKey, Record]:
 
 
 @pytest.mark.parametrize("count", [0, 1, 2, 35, 255, 256, 257, 1000])
-def test_any_number_of_rows_comes_back_in_the_order_asked(
+def test_any_number_of_rows_is_returned_in_request_order(
     connection: sqlite3.Connection, count: int
 ) -> None:
     writes = batch(count)
     rows.store(connection, writes)
-    wanted = list(writes)
-    random.Random(count).shuffle(wanted)
-    assert rows.fetch(connection, wanted) == [writes[where] for where in wanted]
+    row_keys = list(writes)
+    random.Random(count).shuffle(row_keys)
+    assert rows.fetch(connection, row_keys) == [writes[row_key] for row_key in row_keys]
 
 
 def test_absent_rows_are_none_between_present_ones(connection: sqlite3.Connection) -> None:
@@ -70,23 +70,23 @@ def test_absent_rows_are_none_between_present_ones(connection: sqlite3.Connectio
     ],
     ids=lambda record: f"{len(record.key)}-{len(record.value or b'')}-{record.value_time:x}",
 )
-def test_record_survives_the_disk_exactly(connection: sqlite3.Connection, record: Record) -> None:
-    where = (KEYSPACE, 4095, record.key)
-    rows.store(connection, {where: record})
-    assert rows.fetch(connection, [where]) == [record]
+def test_a_record_round_trips_exactly(connection: sqlite3.Connection, record: Record) -> None:
+    row_key = (KEYSPACE, 4095, record.key)
+    rows.store(connection, {row_key: record})
+    assert rows.fetch(connection, [row_key]) == [record]
 
 
 def test_later_write_replaces_the_row(connection: sqlite3.Connection) -> None:
-    where = (KEYSPACE, 0, b"k")
-    rows.store(connection, {where: make_record(b"k", b"old", 0, TIME, 1)})
-    rows.store(connection, {where: make_record(b"k", None, 0, TIME + 1, 1)})
-    assert rows.fetch(connection, [where]) == [make_record(b"k", None, 0, TIME + 1, 1)]
+    row_key = (KEYSPACE, 0, b"k")
+    rows.store(connection, {row_key: make_record(b"k", b"old", 0, TIME, 1)})
+    rows.store(connection, {row_key: make_record(b"k", None, 0, TIME + 1, 1)})
+    assert rows.fetch(connection, [row_key]) == [make_record(b"k", None, 0, TIME + 1, 1)]
     assert connection.execute("SELECT count(*) FROM records").fetchone() == (1,)
 
 
 @pytest.mark.parametrize("value_bytes", [10, limits.storage.INLINE_VALUE_BYTES_MAX + 10])
 @pytest.mark.parametrize(
-    "damage",
+    "corruption",
     [
         "value = CAST(x'00' || substr(value, 2) AS BLOB)",
         "value = NULL",
@@ -102,32 +102,34 @@ def test_later_write_replaces_the_row(connection: sqlite3.Connection) -> None:
         "checksum = checksum + 1",
     ],
 )
-def test_damaged_column_gives_damaged_and_spares_the_neighbours(
-    connection: sqlite3.Connection, damage: str, value_bytes: int
+def test_a_corrupt_column_makes_only_its_own_row_corrupt(
+    connection: sqlite3.Connection, corruption: str, value_bytes: int
 ) -> None:
     writes = batch(5, value_bytes)
     rows.store(connection, writes)
-    connection.execute(f"UPDATE records SET {damage} WHERE key = ?", (b"00002",))
+    connection.execute(f"UPDATE records SET {corruption} WHERE key = ?", (b"00002",))
     found = rows.fetch(connection, list(writes))
     assert found[2] is CORRUPT
     del found[2]
     assert found == [record for (_, _, key), record in writes.items() if key != b"00002"]
 
 
-def test_empty_value_and_tombstone_turned_into_each_other_are_damage(
+def test_swapping_an_empty_value_and_a_tombstone_is_detected(
     connection: sqlite3.Connection,
 ) -> None:
-    empty, gone = (KEYSPACE, 0, b"a"), (KEYSPACE, 0, b"b")
+    empty, tombstone = (KEYSPACE, 0, b"a"), (KEYSPACE, 0, b"b")
     rows.store(
         connection,
-        {empty: make_record(b"a", b"", 0, TIME, 1), gone: make_record(b"b", None, 0, TIME, 1)},
+        {empty: make_record(b"a", b"", 0, TIME, 1), tombstone: make_record(b"b", None, 0, TIME, 1)},
     )
     connection.execute("UPDATE records SET value = CASE WHEN value IS NULL THEN x'' END")
-    assert rows.fetch(connection, [empty, gone]) == [CORRUPT, CORRUPT]
+    assert rows.fetch(connection, [empty, tombstone]) == [CORRUPT, CORRUPT]
 
 
 @pytest.mark.parametrize("count", [1, 2, 255, 257, 600])
-def test_removed_rows_are_gone_and_others_stay(connection: sqlite3.Connection, count: int) -> None:
+def test_deleted_rows_are_absent_and_others_remain(
+    connection: sqlite3.Connection, count: int
+) -> None:
     writes = batch(count + 3)
     rows.store(connection, writes)
     removed = dict.fromkeys(list(writes)[:count])
@@ -135,7 +137,7 @@ def test_removed_rows_are_gone_and_others_stay(connection: sqlite3.Connection, c
     assert rows.fetch(connection, list(writes)) == [None] * count + list(writes.values())[count:]
 
 
-def test_one_batch_may_remove_and_write(connection: sqlite3.Connection) -> None:
+def test_one_batch_can_both_delete_and_write(connection: sqlite3.Connection) -> None:
     first, second = list(batch(2).items())
     rows.store(connection, dict([first]))
     rows.store(connection, {first[0]: None, second[0]: second[1]})

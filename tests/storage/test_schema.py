@@ -1,4 +1,4 @@
-"""The tables, and unsigned numbers in SQLite's signed columns."""
+"""Tests of the database schema, and of unsigned numbers in SQLite's signed columns."""
 
 import resource
 import sqlite3
@@ -33,7 +33,7 @@ def test_signed_keeps_the_64_bits() -> None:
     assert schema.signed((1 << 63) - 1) == (1 << 63) - 1
 
 
-def test_new_database_has_what_cannot_be_changed_later(tmp_path: Path) -> None:
+def test_a_new_database_has_the_settings_that_cannot_be_changed_later(tmp_path: Path) -> None:
     path = tmp_path / "new.db"
     schema.create_database(path, "n1", 7, b"layout")
     assert [entry.name for entry in tmp_path.iterdir()] == ["new.db"]  # no WAL is left behind
@@ -42,7 +42,7 @@ def test_new_database_has_what_cannot_be_changed_later(tmp_path: Path) -> None:
         name: connection.execute(f"PRAGMA {name}").fetchone()[0]
         for name in ("page_size", "auto_vacuum", "journal_mode", "application_id", "user_version")
     }
-    fault = schema.find_problem(connection)
+    problem = schema.find_problem(connection)
     connection.close()
     assert found == {
         "page_size": 4096,
@@ -51,7 +51,7 @@ def test_new_database_has_what_cannot_be_changed_later(tmp_path: Path) -> None:
         "application_id": 0x44594E4B,
         "user_version": schema.FORMAT,
     }
-    assert fault is None
+    assert problem is None
 
 
 def test_value_is_the_last_column_of_records(tmp_path: Path) -> None:
@@ -62,27 +62,29 @@ def test_value_is_the_last_column_of_records(tmp_path: Path) -> None:
     assert columns[-1] == "value"
 
 
-def test_missing_table_is_named(tmp_path: Path) -> None:
+def test_a_missing_table_is_reported_by_name(tmp_path: Path) -> None:
     schema.create_database(tmp_path / "new.db", "n1", 7, b"layout")
     connection = sqlite3.connect(tmp_path / "new.db")
     connection.execute("DROP TABLE records")
-    fault = schema.find_problem(connection)
+    problem = schema.find_problem(connection)
     connection.close()
-    assert fault == "is damaged: it lacks records, records_by_key"
+    assert problem == "is damaged: it lacks records, records_by_key"
 
 
-def test_a_database_of_a_newer_format_is_refused_and_left_as_it_is(tmp_path: Path) -> None:
+def test_a_database_of_a_newer_format_is_rejected(tmp_path: Path) -> None:
     schema.create_database(tmp_path / "new.db", "n1", 7, b"layout")
     connection = sqlite3.connect(tmp_path / "new.db", isolation_level=None)
     connection.execute(f"PRAGMA user_version = {schema.FORMAT + 1}")
-    fault = schema.find_problem(connection)
+    problem = schema.find_problem(connection)
     connection.close()
-    assert fault is not None
-    assert fault.startswith(f"has format {schema.FORMAT + 1}, and this version of DynaKV reads up")
+    assert problem is not None
+    assert problem.startswith(
+        f"has format {schema.FORMAT + 1}, and this version of DynaKV reads up"
+    )
 
 
-def test_a_checkpoint_that_fails_is_heard_of(tmp_path: Path) -> None:
-    """The end of the last connection is silent: what it did not write may go with the WAL."""
+def test_a_failed_checkpoint_raises_an_error(tmp_path: Path) -> None:
+    """The implicit checkpoint on close reports no errors, so data could be lost with the WAL."""
     path = tmp_path / "d.db"
     schema.create_database(path, "n1", 1, b"")
     connection = sqlite3.connect(path, isolation_level=None)

@@ -1,4 +1,4 @@
-"""The store against its pure twin, across restarts, and when the disk fails."""
+"""Tests of the store against a reference model, across restarts, and with disk failures."""
 
 import asyncio
 import os
@@ -45,7 +45,7 @@ TIME = 1 << 58
 
 
 def with_store(path: Path, scenario: Callable[[Store], Awaitable[None]]) -> None:
-    """Run a scenario on an open store, and close it."""
+    """Open a store, run a scenario on it, and close it."""
 
     async def run() -> None:
         store = await Store.open(path, "n1", LAYOUT)
@@ -66,80 +66,82 @@ def puts(count: int, value_bytes: int, time: int = TIME) -> MergeRecords:
     return MergeRecords(1, [0] * count, records)
 
 
-async def row(store: Store, key: bytes, keyspace: int = 1) -> Row:
+async def read_row(store: Store, key: bytes, keyspace: int = 1) -> Row:
     return (await store.read(ReadRecords(keyspace, [0], [key]))).rows[0]
 
 
-async def refused(work: Awaitable[object]) -> StorageError:
+async def storage_error_of(work: Awaitable[object]) -> StorageError:
     with pytest.raises(StorageError) as caught:
         await work
     return caught.value
 
 
-class Twin:
-    """The storage rule over a dict: what the simulator's disk is."""
+class Model:
+    """A reference model that applies the storage operations to a dict, like the simulator."""
 
     def __init__(self) -> None:
         self.rows: dict[RowKey, Row] = {}
 
     def commit(self, operations: list[WriteOperation]) -> list[WriteOperationResult]:
-        found = {where: self.rows.get(where) for where in store_operations.read_set(operations)}
-        writes, replies = store_operations.apply(operations, found)
+        found = {
+            row_key: self.rows.get(row_key) for row_key in store_operations.read_set(operations)
+        }
+        writes, results = store_operations.apply(operations, found)
         self.rows.update(writes)
-        return replies
+        return results
 
     def read(self, request: ReadRecords) -> ReadRecordsResult:
-        wanted = zip(request.groups, request.keys, strict=True)
+        row_keys = zip(request.groups, request.keys, strict=True)
         return ReadRecordsResult(
-            [self.rows.get((request.keyspace, group, key)) for group, key in wanted]
+            [self.rows.get((request.keyspace, group, key)) for group, key in row_keys]
         )
 
 
-def some_record(dice: random.Random) -> Record:
-    key = b"k%d" % dice.randrange(40)
-    time, writer = dice.randrange(1, 1 << 64), dice.getrandbits(64)
-    value = dice.choice([None, b"", b"v", dice.randbytes(dice.choice([3, 100, 5000]))])
-    match dice.randrange(4):
+def random_record(rng: random.Random) -> Record:
+    key = b"k%d" % rng.randrange(40)
+    time, writer = rng.randrange(1, 1 << 64), rng.getrandbits(64)
+    value = rng.choice([None, b"", b"v", rng.randbytes(rng.choice([3, 100, 5000]))])
+    match rng.randrange(4):
         case 0:
             return make_value_record(key, value, time, writer)
         case 1:
-            return make_expiry_record(key, dice.randrange(1 << 47), time, writer)
+            return make_expiry_record(key, rng.randrange(1 << 47), time, writer)
         case _:
-            return make_record(key, value, dice.choice([0, 99]), time, writer)
+            return make_record(key, value, rng.choice([0, 99]), time, writer)
 
 
-def some_operation(dice: random.Random) -> WriteOperation:
-    if dice.random() < 0.2:
-        return RaiseClockBound(dice.randrange(1 << 47))
-    records = [some_record(dice) for _ in range(dice.choice([1, 2, 7, 64, 300]))]
-    return MergeRecords(dice.choice(KEYSPACES), [dice.choice([0, 4095]) for _ in records], records)
+def random_operation(rng: random.Random) -> WriteOperation:
+    if rng.random() < 0.2:
+        return RaiseClockBound(rng.randrange(1 << 47))
+    records = [random_record(rng) for _ in range(rng.choice([1, 2, 7, 64, 300]))]
+    return MergeRecords(rng.choice(KEYSPACES), [rng.choice([0, 4095]) for _ in records], records)
 
 
 @pytest.mark.parametrize("seed", range(10))
-def test_same_batches_give_the_twins_replies_and_rows(tmp_path: Path, seed: int) -> None:
-    dice, twin = random.Random(seed), Twin()
+def test_random_transactions_give_the_same_results_as_the_model(tmp_path: Path, seed: int) -> None:
+    rng, model = random.Random(seed), Model()
     everything = [
         ReadRecords(keyspace, [group] * 40, [b"k%d" % i for i in range(40)])
         for keyspace in KEYSPACES
         for group in (0, 4095)
     ]
 
-    async def life(store: Store) -> None:
+    async def run(store: Store) -> None:
         for _ in range(8):
-            batch = [some_operation(dice) for _ in range(dice.randrange(1, 5))]
-            assert await store.commit(batch) == twin.commit(batch)
+            batch = [random_operation(rng) for _ in range(rng.randrange(1, 5))]
+            assert await store.commit(batch) == model.commit(batch)
         for request in everything:
-            assert await store.read(request) == twin.read(request)
+            assert await store.read(request) == model.read(request)
 
-    with_store(tmp_path, life)
-    with_store(tmp_path, life)  # the second life starts from what the first left
+    with_store(tmp_path, run)
+    with_store(tmp_path, run)  # the second run starts with the data of the first
 
 
 def test_everything_survives_a_restart(tmp_path: Path) -> None:
     async def first(store: Store) -> None:
         assert store.persisted.empty
         assert await store.commit([RaiseClockBound(1234)]) == [RaiseClockBoundResult(1234)]
-        await store.commit([RaiseClockBound(1000)])  # a bound never falls
+        await store.commit([RaiseClockBound(1000)])  # the bound never decreases
         await store.commit([put(b"k", b"v")])
         assert store.commit_sequence == 3
 
@@ -148,13 +150,13 @@ def test_everything_survives_a_restart(tmp_path: Path) -> None:
         assert store.persisted.commit_sequence == store.commit_sequence == 3
         assert store.persisted.starts == 2
         assert not store.persisted.empty
-        assert await row(store, b"k") == make_record(b"k", b"v", 0, TIME, 7)
+        assert await read_row(store, b"k") == make_record(b"k", b"v", 0, TIME, 7)
 
     with_store(tmp_path, first)
     with_store(tmp_path, second)
 
 
-def test_ceiling_alone_leaves_the_directory_empty(tmp_path: Path) -> None:
+def test_raising_the_hlc_upper_bound_leaves_the_directory_marked_as_empty(tmp_path: Path) -> None:
     async def first(store: Store) -> None:
         await store.commit([RaiseClockBound(5)])
 
@@ -166,7 +168,7 @@ def test_ceiling_alone_leaves_the_directory_empty(tmp_path: Path) -> None:
     with_store(tmp_path, second)
 
 
-def test_closed_directory_holds_one_database_and_the_lock(tmp_path: Path) -> None:
+def test_a_closed_directory_contains_only_the_database_and_the_lock(tmp_path: Path) -> None:
     async def scenario(store: Store) -> None:
         await store.commit([put(b"k", b"v")])
 
@@ -174,95 +176,96 @@ def test_closed_directory_holds_one_database_and_the_lock(tmp_path: Path) -> Non
     assert sorted(entry.name for entry in tmp_path.iterdir()) == ["dynakv.db", "lock"]
 
 
-def test_second_store_on_the_directory_is_refused(tmp_path: Path) -> None:
+def test_a_second_store_on_the_same_directory_is_rejected(tmp_path: Path) -> None:
     async def scenario(store: Store) -> None:
-        error = await refused(Store.open(tmp_path, "n1", LAYOUT))
+        error = await storage_error_of(Store.open(tmp_path, "n1", LAYOUT))
         assert "is in use by process" in str(error)
 
     with_store(tmp_path, scenario)
 
 
-def test_refused_open_leaves_the_directory_free(tmp_path: Path) -> None:
+def test_a_rejected_open_releases_the_lock(tmp_path: Path) -> None:
     async def nothing(store: Store) -> None:
         pass
 
     async def wrong() -> None:
-        await refused(Store.open(tmp_path, "n2", LAYOUT))
+        await storage_error_of(Store.open(tmp_path, "n2", LAYOUT))
 
     with_store(tmp_path, nothing)
     asyncio.run(wrong())
     with_store(tmp_path, nothing)
 
 
-def test_callbacks_come_in_order_and_never_before_the_call_returns(tmp_path: Path) -> None:
+def test_callbacks_run_in_order_and_never_before_the_call_returns(tmp_path: Path) -> None:
     async def scenario(store: Store) -> None:
-        came: list[int] = []
+        completed: list[int] = []
         end = asyncio.get_running_loop().create_future()
-        for nth in range(20):
-            store.commit_soon([put(b"k", b"%d" % nth, TIME + nth)], lambda _, n=nth: came.append(n))
-        assert came == []
+        for i in range(20):
+            store.commit_soon([put(b"k", b"%d" % i, TIME + i)], lambda _, n=i: completed.append(n))
+        assert completed == []
         store.commit_soon([], end.set_result)
         assert await end == []
-        assert came == list(range(20))
+        assert completed == list(range(20))
 
     with_store(tmp_path, scenario)
 
 
-def test_one_hop_reads_many_requests(tmp_path: Path) -> None:
+def test_one_call_reads_several_requests(tmp_path: Path) -> None:
     async def scenario(store: Store) -> None:
         for keyspace in KEYSPACES:
             await store.commit([put(b"k", b"%d" % keyspace, keyspace=keyspace)])
         end = asyncio.get_running_loop().create_future()
         store.read_soon([ReadRecords(k, [0, 1], [b"k", b"k"]) for k in KEYSPACES], end.set_result)
-        replies = await end
-        found = [[r and r.value for r in reply.rows] for reply in replies]
+        results = await end
+        found = [[r and r.value for r in reply.rows] for reply in results]
         assert found == [[b"%d" % keyspace, None] for keyspace in KEYSPACES]
 
     with_store(tmp_path, scenario)
 
 
-def test_figures_hold_up_no_commits_where_much_has_not_settled(tmp_path: Path) -> None:
+def test_statistics_do_not_wait_for_a_large_flush(tmp_path: Path) -> None:
     async def scenario(store: Store) -> None:
         most = limits.storage.TRANSACTION_ROWS_MAX
         await store.commit([put(b"%d" % n, b"v") for n in range(most)])
         assert (await store.figures()).rows_written == most
         await store.commit([put(b"more%d" % n, b"v") for n in range(most + 1)])
         assert (await store.figures()).rows_written == most
-        while (await store.figures()).rows_written == most:  # noqa: ASYNC110 - it lets them settle
+        # each call advances the flush
+        while (await store.figures()).rows_written == most:  # noqa: ASYNC110
             await asyncio.sleep(0.01)
         assert (await store.figures()).rows_written == 2 * most + 1
 
     with_store(tmp_path, scenario)
 
 
-def test_a_count_that_waits_for_what_settles_holds_up_no_commits(tmp_path: Path) -> None:
+def test_a_count_that_waits_for_a_flush_does_not_block_commits(tmp_path: Path) -> None:
     async def scenario(store: Store) -> None:
-        stands, goes_on = threading.Event(), threading.Event()
+        paused, resume = threading.Event(), threading.Event()
 
-        def stand() -> None:
-            stands.set()
-            goes_on.wait()
+        def pause() -> None:
+            paused.set()
+            resume.wait()
 
         loop = asyncio.get_running_loop()
-        store.flush_soon(lambda: None, stand)
-        await loop.run_in_executor(None, stands.wait)
+        store.flush_soon(lambda: None, pause)
+        await loop.run_in_executor(None, paused.wait)
         counted: asyncio.Future[object] = loop.create_future()
         try:
             await store.commit([put(b"a", b"v")])
-            store.flush_soon(lambda: None)  # cannot settle as long as the writer stands
+            store.flush_soon(lambda: None)  # cannot finish while the writer is paused
             await store.commit([put(b"b", b"v")])
             store.read_soon([CountRecords(1)], counted.set_result)
             async with asyncio.timeout(10):
                 await store.commit([put(b"c", b"v")])
             assert not counted.done()
         finally:
-            goes_on.set()
+            resume.set()
         assert await counted == [CountRecordsResult(3, 6)]
 
     with_store(tmp_path, scenario)
 
 
-def test_a_read_ends_where_its_values_are_too_large_whether_they_have_settled_or_not(
+def test_a_read_stops_at_its_byte_limit_for_flushed_and_unflushed_rows(
     tmp_path: Path,
 ) -> None:
     async def scenario(store: Store) -> None:
@@ -277,39 +280,39 @@ def test_a_read_ends_where_its_values_are_too_large_whether_they_have_settled_or
     with_store(tmp_path, scenario)
 
 
-def test_reader_sees_every_confirmed_commit(tmp_path: Path) -> None:
+def test_reads_see_every_acknowledged_commit(tmp_path: Path) -> None:
     async def scenario(store: Store) -> None:
-        for nth in range(50):
-            await store.commit([put(b"k", b"%d" % nth, TIME + nth)])
-            found = await asyncio.gather(*[row(store, b"k") for _ in range(4)])
-            assert [r.value for r in found if isinstance(r, Record)] == [b"%d" % nth] * 4
+        for i in range(50):
+            await store.commit([put(b"k", b"%d" % i, TIME + i)])
+            found = await asyncio.gather(*[read_row(store, b"k") for _ in range(4)])
+            assert [r.value for r in found if isinstance(r, Record)] == [b"%d" % i] * 4
 
     with_store(tmp_path, scenario)
 
 
-def test_large_value_is_whole_beside_a_writer(tmp_path: Path) -> None:
+def test_a_large_value_is_read_consistently_during_writes(tmp_path: Path) -> None:
     async def scenario(store: Store) -> None:
         await store.commit([put(b"k", bytes(8 << 20))])
-        for nth in range(1, 20):
-            writing = asyncio.ensure_future(store.commit([put(b"k", bytes(9000), TIME + nth)]))
-            assert isinstance(await row(store, b"k"), Record)
+        for i in range(1, 20):
+            writing = asyncio.ensure_future(store.commit([put(b"k", bytes(9000), TIME + i)]))
+            assert isinstance(await read_row(store, b"k"), Record)
             await writing
 
     with_store(tmp_path, scenario)
 
 
-def test_flipped_bit_in_a_value_is_damaged_until_it_is_healed(tmp_path: Path) -> None:
+def test_a_row_with_a_flipped_bit_is_corrupt_until_it_is_repaired(tmp_path: Path) -> None:
     async def write(store: Store) -> None:
         await store.commit([put(b"k", b"precious content")])
 
     async def repair(store: Store) -> None:
-        assert await row(store, b"k") is CORRUPT
+        assert await read_row(store, b"k") is CORRUPT
         newer = put(b"k", b"newer", TIME + 1)
         assert await store.commit([newer]) == [MergeRecordsResult([CORRUPT], [CORRUPT])]
-        whole = put(b"k", b"precious content")
-        healing = MergeRecords(1, [0], whole.records, overwrite_corrupt=True)
-        assert await store.commit([healing]) == [MergeRecordsResult([CORRUPT], whole.records)]
-        assert await row(store, b"k") == whole.records[0]
+        intact = put(b"k", b"precious content")
+        repair_write = MergeRecords(1, [0], intact.records, overwrite_corrupt=True)
+        assert await store.commit([repair_write]) == [MergeRecordsResult([CORRUPT], intact.records)]
+        assert await read_row(store, b"k") == intact.records[0]
 
     with_store(tmp_path, write)
     database = tmp_path / "dynakv.db"
@@ -319,7 +322,7 @@ def test_flipped_bit_in_a_value_is_damaged_until_it_is_healed(tmp_path: Path) ->
     with_store(tmp_path, repair)
 
 
-def test_scan_sees_what_was_committed(tmp_path: Path) -> None:
+def test_a_scan_sees_committed_rows(tmp_path: Path) -> None:
     async def scenario(store: Store) -> None:
         await store.commit([puts(600, 10)])
         page = await store.scan(ScanRecords(1, [0], b"", None, None, 256, 1 << 20))
@@ -331,18 +334,18 @@ def test_scan_sees_what_was_committed(tmp_path: Path) -> None:
     with_store(tmp_path, scenario)
 
 
-def test_closed_store_refuses_and_closes_twice(tmp_path: Path) -> None:
+def test_a_closed_store_rejects_requests_and_can_be_closed_again(tmp_path: Path) -> None:
     async def scenario(store: Store) -> None:
         await store.close()
         expected = f"database {tmp_path / 'dynakv.db'} is closed"
-        assert str(await refused(store.commit([put(b"k", b"v")]))) == expected
-        assert str(await refused(store.read(ReadRecords(1, [0], [b"k"])))) == expected
+        assert str(await storage_error_of(store.commit([put(b"k", b"v")]))) == expected
+        assert str(await storage_error_of(store.read(ReadRecords(1, [0], [b"k"])))) == expected
         assert store.failure is None
 
     with_store(tmp_path, scenario)
 
 
-def test_close_finishes_what_was_submitted(tmp_path: Path) -> None:
+def test_close_finishes_submitted_commits(tmp_path: Path) -> None:
     async def scenario(store: Store) -> None:
         commits = [
             asyncio.ensure_future(store.commit([put(b"k", b"%d" % n, TIME + n)])) for n in range(5)
@@ -355,7 +358,7 @@ def test_close_finishes_what_was_submitted(tmp_path: Path) -> None:
     with_store(tmp_path, scenario)
 
 
-def test_free_bytes_are_not_looked_up_each_time(tmp_path: Path) -> None:
+def test_free_bytes_are_cached(tmp_path: Path) -> None:
     async def scenario(store: Store) -> None:
         found = store.free_bytes()
         assert 0 < found[0] < found[1]
@@ -364,10 +367,10 @@ def test_free_bytes_are_not_looked_up_each_time(tmp_path: Path) -> None:
     with_store(tmp_path, scenario)
 
 
-def test_on_a_full_disk_deletions_make_room_without_waiting_for_a_full_log(
+def test_an_almost_full_disk_triggers_a_flush_before_the_log_is_full(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    def settled() -> int:
+    def flushed_sequence() -> int:
         with closing(sqlite3.connect(tmp_path / "dynakv.db")) as connection:
             (sequence,) = connection.execute("SELECT commit_sequence FROM node_state").fetchone()
         return int(sequence)
@@ -376,19 +379,19 @@ def test_on_a_full_disk_deletions_make_room_without_waiting_for_a_full_log(
         await store.commit([put(b"k", b"v")])
         store.free_bytes()
         await asyncio.sleep(0)
-        assert settled() == 0
+        assert flushed_sequence() == 0
         monkeypatch.setattr(limits.storage, "DISK_RESERVE_SHARE", 1.0)
         monkeypatch.setattr(limits.storage, "DISK_RESERVE_SHARE_MAX", 1.0)
         monkeypatch.setattr(limits.storage, "FREE_SPACE_POLL_MS", 0)
         async with asyncio.timeout(10):
-            while settled() == 0:
+            while flushed_sequence() == 0:
                 store.free_bytes()
                 await asyncio.sleep(0.001)
 
     with_store(tmp_path, scenario)
 
 
-def test_disk_that_cannot_tell_its_room_stops_the_store(tmp_path: Path) -> None:
+def test_the_store_fails_if_free_space_cannot_be_measured(tmp_path: Path) -> None:
     async def scenario(store: Store) -> None:
         (tmp_path / "node").rename(tmp_path / "gone")
         assert store.free_bytes() == (0, 1)

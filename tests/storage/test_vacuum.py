@@ -1,4 +1,4 @@
-"""Vacuum."""
+"""Tests that the incremental vacuum shrinks the file in steps and keeps some free pages."""
 
 import asyncio
 import sqlite3
@@ -16,8 +16,8 @@ from dynakv.storage.schema import PAGE_BYTES
 from dynakv.storage.store import Store
 
 LAYOUT = first_layout([Member(NodeId("n1"), "127.0.0.1:1")], [])
-ROWS, VALUE_BYTES = 400, 16 << 10  # 4 pages of overflow each
-PATIENCE_S = 20
+ROWS, VALUE_BYTES = 400, 16 << 10  # each value takes 4 overflow pages
+TIMEOUT_S = 20
 
 
 def database(path: Path, pages: int) -> sqlite3.Connection:
@@ -37,7 +37,7 @@ def free_pages(connection: sqlite3.Connection) -> int:
     return int(connection.execute("PRAGMA freelist_count").fetchone()[0])
 
 
-def test_few_free_pages_stay_for_rows_to_come(tmp_path: Path) -> None:
+def test_a_few_free_pages_do_not_start_a_vacuum(tmp_path: Path) -> None:
     connection = database(tmp_path / "x.db", limits.storage.FREE_PAGES_MAX // 2)
     connection.execute("DELETE FROM t")
     assert free_pages(connection) > 0
@@ -45,7 +45,7 @@ def test_few_free_pages_stay_for_rows_to_come(tmp_path: Path) -> None:
     connection.close()
 
 
-def test_a_quarter_of_a_large_file_may_be_free(tmp_path: Path) -> None:
+def test_a_vacuum_starts_when_more_than_a_quarter_of_a_large_file_is_free(tmp_path: Path) -> None:
     connection = database(tmp_path / "x.db", 6 * limits.storage.FREE_PAGES_MAX)
     count = 6 * limits.storage.FREE_PAGES_MAX // 4
     connection.execute("DELETE FROM t WHERE n % 5 = 0")
@@ -58,7 +58,9 @@ def test_a_quarter_of_a_large_file_may_be_free(tmp_path: Path) -> None:
     connection.close()
 
 
-def test_a_step_gives_back_so_many_pages_and_says_whether_there_are_more(tmp_path: Path) -> None:
+def test_a_step_releases_a_limited_number_of_pages_and_reports_if_more_remain(
+    tmp_path: Path,
+) -> None:
     connection = database(tmp_path / "x.db", 3 * limits.storage.VACUUM_PAGES_MAX)
     connection.execute("DELETE FROM t WHERE n % 10 > 0")
     before = free_pages(connection)
@@ -72,37 +74,38 @@ def test_a_step_gives_back_so_many_pages_and_says_whether_there_are_more(tmp_pat
     connection.close()
 
 
-def test_the_file_of_a_store_becomes_shorter_after_rows_were_removed(tmp_path: Path) -> None:
+def test_the_database_file_shrinks_after_rows_are_removed(tmp_path: Path) -> None:
     async def scenario() -> None:
         store = await Store.open(tmp_path, "n1", encode(LAYOUT))
         keys = [b"%04d" % i for i in range(ROWS)]
         for start in range(0, ROWS, 50):
-            some = [
+            records = [
                 make_record(k, b"v" * VALUE_BYTES, 0, 1 << 58, 7) for k in keys[start : start + 50]
             ]
-            await store.commit([MergeRecords(5, [0] * 50, some)])
-        await settled(store)
+            await store.commit([MergeRecords(5, [0] * 50, records)])
+        await flush(store)
         database = tmp_path / "dynakv.db"
         full = database.stat().st_size + (tmp_path / "dynakv.db-wal").stat().st_size
         assert full > ROWS * VALUE_BYTES
         await store.commit([RemoveRows(5, [0] * ROWS, keys)])
-        await settled(store)
-        async with asyncio.timeout(PATIENCE_S):
+        await flush(store)
+        async with asyncio.timeout(TIMEOUT_S):
             limit = limits.storage.FREE_PAGES_MAX * PAGE_BYTES
-            while database.stat().st_size > limit:  # noqa: ASYNC110 - no event says so
+            # there is no event to wait for
+            while database.stat().st_size > limit:  # noqa: ASYNC110
                 await asyncio.sleep(0.01)
         await store.close()
 
     asyncio.run(scenario())
 
 
-async def settled(store: Store) -> None:
+async def flush(store: Store) -> None:
     done = asyncio.Event()
     store.flush_soon(done.set)
     await done.wait()
 
 
-def test_on_a_full_disk_whatever_can_be_given_back_is(tmp_path: Path) -> None:
+def test_an_almost_full_disk_lowers_the_threshold(tmp_path: Path) -> None:
     connection = database(tmp_path / "x.db", 6 * limits.storage.FREE_PAGES_MAX)
     connection.execute("DELETE FROM t WHERE n % 5 = 0")
     assert not vacuum.is_needed(connection, disk_almost_full=False)
@@ -113,8 +116,8 @@ def test_on_a_full_disk_whatever_can_be_given_back_is(tmp_path: Path) -> None:
     connection.close()
 
 
-def test_looks_that_come_late_begin_no_second_round(tmp_path: Path) -> None:
-    """On a full disk a look is taken every 100 ms, whether or not the last one has ended."""
+def test_overlapping_checks_schedule_only_one_vacuum(tmp_path: Path) -> None:
+    """On an almost full disk, a check starts every 100 ms even if the previous one is pending."""
 
     async def scenario() -> None:
         store = await Store.open(tmp_path, "n1", encode(LAYOUT))

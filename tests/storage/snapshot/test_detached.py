@@ -1,4 +1,4 @@
-"""Detached."""
+"""Tests of jobs that run on detached daemon threads."""
 
 import threading
 
@@ -7,15 +7,15 @@ import pytest
 from dynakv.storage.snapshot.detached import run_detached
 
 
-def test_a_job_ends_with_its_result_or_its_error() -> None:
+def test_the_future_has_the_result_or_the_exception_of_the_job() -> None:
     assert run_detached(lambda: 7).result(10) == 7
     with pytest.raises(ZeroDivisionError):
         run_detached(lambda: 1 // 0).result(10)
 
 
-def test_a_job_that_hangs_keeps_no_process_alive() -> None:
-    go_on = threading.Event()
-    future = run_detached(lambda: (threading.current_thread().daemon, go_on.wait(10)))
-    assert not future.cancel()  # who stops waiting does not break it
-    go_on.set()
+def test_a_job_runs_on_a_daemon_thread_and_cannot_be_cancelled() -> None:
+    resume = threading.Event()
+    future = run_detached(lambda: (threading.current_thread().daemon, resume.wait(10)))
+    assert not future.cancel()  # a caller that stops waiting does not affect the job
+    resume.set()
     assert future.result(10) == (True, True)

@@ -1,4 +1,4 @@
-"""Reading a snapshot back: what it notices."""
+"""Tests of the verification of snapshot files."""
 
 import sqlite3
 from pathlib import Path
@@ -9,17 +9,17 @@ from dynakv.core.store.operations import MergeRecords
 from dynakv.errors import StorageError
 from dynakv.storage.snapshot.service import SnapshotService
 from dynakv.storage.store import Store
-from tests.storage.snapshot.test_service import finished, verified
+from tests.storage.snapshot.test_service import verify_snapshot, wait_for_snapshot
 from tests.storage.test_store import puts, with_store
 
 
-def test_verification_finds_rows_that_the_index_lacks(tmp_path: Path) -> None:
+def test_verification_detects_an_index_that_does_not_match_the_rows(tmp_path: Path) -> None:
     async def scenario(store: Store) -> None:
         snapshots = SnapshotService(store)
         record = puts(50, 10)
         await store.commit([MergeRecords(1, record.groups, record.records)])
         snapshots.begin("a")
-        await finished(snapshots)
+        await wait_for_snapshot(snapshots)
 
     with_store(tmp_path, scenario)
     path = tmp_path / "snapshots" / "a.db"
@@ -33,4 +33,4 @@ def test_verification_finds_rows_that_the_index_lacks(tmp_path: Path) -> None:
     )
     connection.close()
     with pytest.raises((StorageError, sqlite3.Error)):
-        verified(path)
+        verify_snapshot(path)

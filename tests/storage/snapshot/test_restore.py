@@ -1,4 +1,4 @@
-"""Restoring a node: it comes back as one that has forgotten, and nothing old is lost."""
+"""Tests of restoring a stopped node from a snapshot."""
 
 import asyncio
 import errno
@@ -35,8 +35,8 @@ from tests.storage.test_store import put
 MEMBERS = [Member(NodeId(f"n{i}"), f"127.0.0.1:{i}") for i in range(1, 5)]
 LAYOUT = first_layout(MEMBERS, [KeyspaceSettings("default", groups=16)])
 KEYSPACE = int(LAYOUT.keyspaces[0].keyspace_id)
-HELD = [g for g, replicas in enumerate(LAYOUT.keyspaces[0].placement) if "n1" in replicas]
-FAR_MS = 1 << 42  # beyond any wall clock of this century
+LOCAL_GROUPS = [g for g, replicas in enumerate(LAYOUT.keyspaces[0].placement) if "n1" in replicas]
+FAR_FUTURE_MS = 1 << 42  # later than any wall clock time in this century
 
 
 def with_store(
@@ -53,8 +53,8 @@ def with_store(
     return asyncio.run(run())
 
 
-def snapshot_of(path: Path, node_id: str = "n1", value: bytes = b"old") -> Path:
-    """Make a node with one key and facts, and return its snapshot."""
+def create_snapshot(path: Path, node_id: str = "n1", value: bytes = b"old") -> Path:
+    """Create a node with one key and some metadata, and return the path of its snapshot."""
 
     async def scenario(store: Store) -> None:
         kept: dict[str, bytes | None] = {
@@ -71,80 +71,78 @@ def snapshot_of(path: Path, node_id: str = "n1", value: bytes = b"old") -> Path:
     return path / "snapshots" / "s.db"
 
 
-async def _nothing(store: Store) -> None:
+async def _no_op(store: Store) -> None:
     pass
 
 
-def test_a_restored_node_has_the_rows_of_the_snapshot_and_all_its_groups_recover(
+def test_a_restored_node_has_the_rows_of_the_snapshot_and_all_groups_are_recovering(
     tmp_path: Path,
 ) -> None:
-    source = snapshot_of(tmp_path / "d")
+    source = create_snapshot(tmp_path / "d")
 
     async def later(store: Store) -> None:
         await store.commit([put(b"k", b"new", time=1 << 59), put(b"more", b"v")])
 
-    former = with_store(tmp_path / "d", later)
-    done = restore(tmp_path / "d", source)
-    assert (done.node_id, done.rows, done.recovering_groups) == ("n1", 1, len(HELD))
-    assert 0 < len(HELD) < 16
+    old_store = with_store(tmp_path / "d", later)
+    result = restore(tmp_path / "d", source)
+    assert (result.node_id, result.rows, result.recovering_groups) == ("n1", 1, len(LOCAL_GROUPS))
+    assert 0 < len(LOCAL_GROUPS) < 16
 
-    async def look(store: Store) -> None:
+    async def check(store: Store) -> None:
         found = (await store.read(ReadRecords(1, [0, 0], [b"k", b"more"]))).rows
         assert [r and r.value for r in found] == [b"old", None]  # type: ignore[union-attr]
 
-    store = with_store(tmp_path / "d", look)
+    store = with_store(tmp_path / "d", check)
     marked = [
         (k, g) for k, g, _ in metadata.group_entries(store.persisted.metadata, metadata.RECOVERING)
     ]
-    assert sorted(marked) == [(KEYSPACE, group) for group in HELD]
-    assert store.persisted.incarnation == done.incarnation
-    assert store.persisted.incarnation != former.persisted.incarnation
-    assert store.persisted.starts > former.persisted.starts
+    assert sorted(marked) == [(KEYSPACE, group) for group in LOCAL_GROUPS]
+    assert store.persisted.incarnation == result.incarnation
+    assert store.persisted.incarnation != old_store.persisted.incarnation
+    assert store.persisted.starts > old_store.persisted.starts
     assert not store.persisted.empty
 
 
-def test_what_the_snapshot_says_of_trees_and_peers_is_dropped_and_cuts_stay(
+def test_merkle_checkpoints_and_peer_entries_are_deleted_but_gc_state_is_kept(
     tmp_path: Path,
 ) -> None:
-    source = snapshot_of(tmp_path / "d")
+    source = create_snapshot(tmp_path / "d")
     restore(tmp_path / "d", source)
-    kinds = {n.split("/")[0] for n in with_store(tmp_path / "d", _nothing).persisted.metadata}
+    kinds = {n.split("/")[0] for n in with_store(tmp_path / "d", _no_op).persisted.metadata}
     assert kinds == {metadata.GC_STATE, metadata.RECOVERING, metadata.RESTORED}
 
 
-@pytest.mark.parametrize("settled", [True, False])
-def test_the_clock_goes_on_above_snapshot_old_directory_and_wall_clock(
-    tmp_path: Path, settled: bool
-) -> None:
-    source = snapshot_of(tmp_path / "d")
-    if settled:
+@pytest.mark.parametrize("flushed", [True, False])
+def test_the_hlc_upper_bound_of_the_old_directory_is_kept(tmp_path: Path, flushed: bool) -> None:
+    source = create_snapshot(tmp_path / "d")
+    if flushed:
 
-        async def raised(store: Store) -> None:
-            await store.commit([RaiseClockBound(FAR_MS)])
+        async def raise_bound(store: Store) -> None:
+            await store.commit([RaiseClockBound(FAR_FUTURE_MS)])
 
-        with_store(tmp_path / "d", raised)
-    else:  # the ceiling lies in the batch log only: the node was killed
+        with_store(tmp_path / "d", raise_bound)
+    else:  # the node was killed, so the upper bound is only in the commit log
 
         async def killed() -> None:
             store = await Store.open(tmp_path / "d", "n1", encode(LAYOUT))
-            await store.commit([RaiseClockBound(FAR_MS)])
+            await store.commit([RaiseClockBound(FAR_FUTURE_MS)])
             store.fail(OSError("killed"))
             await store.close()
 
         asyncio.run(killed())
     restore(tmp_path / "d", source)
-    assert with_store(tmp_path / "d", _nothing).persisted.hlc_upper_bound_ms == FAR_MS
+    assert with_store(tmp_path / "d", _no_op).persisted.hlc_upper_bound_ms == FAR_FUTURE_MS
 
 
-def test_the_clock_is_above_the_wall_clock_where_nothing_old_can_be_read(tmp_path: Path) -> None:
-    source = snapshot_of(tmp_path / "d")
+def test_the_hlc_upper_bound_is_the_wall_clock_if_there_is_no_old_database(tmp_path: Path) -> None:
+    source = create_snapshot(tmp_path / "d")
     restore(tmp_path / "elsewhere", source)
-    store = with_store(tmp_path / "elsewhere", _nothing)
+    store = with_store(tmp_path / "elsewhere", _no_op)
     assert store.persisted.hlc_upper_bound_ms > 1_700_000_000_000
 
 
-def test_the_old_database_is_kept_with_its_log_unless_it_is_to_go(tmp_path: Path) -> None:
-    source = snapshot_of(tmp_path / "d")
+def test_the_old_database_is_kept_with_its_log_unless_discarded(tmp_path: Path) -> None:
+    source = create_snapshot(tmp_path / "d")
 
     async def killed() -> None:
         store = await Store.open(tmp_path / "d", "n1", encode(LAYOUT))
@@ -157,51 +155,51 @@ def test_the_old_database_is_kept_with_its_log_unless_it_is_to_go(tmp_path: Path
     assert kept is not None
     assert kept.parent == tmp_path / "d"
 
-    async def look(store: Store) -> None:
+    async def check(store: Store) -> None:
         (row,) = (await store.read(ReadRecords(1, [0], [b"only in the log"]))).rows
         assert row is not None
 
-    with_store(kept, look)
+    with_store(kept, check)
     assert restore(tmp_path / "d", source, discard=True).old_database is None
     assert [p.name for p in (tmp_path / "d").glob("dynakv.db.replaced-*")] == [kept.name]
 
 
-def test_a_directory_that_lost_its_database_starts_only_after_a_restore(tmp_path: Path) -> None:
-    source = snapshot_of(tmp_path / "d")
+def test_a_directory_with_snapshots_but_no_database_requires_a_restore(tmp_path: Path) -> None:
+    source = create_snapshot(tmp_path / "d")
     (tmp_path / "d" / "dynakv.db").unlink()
     with pytest.raises(StorageError, match="put one of them in place with `dynakv restore`"):
-        with_store(tmp_path / "d", _nothing)
+        with_store(tmp_path / "d", _no_op)
     restore(tmp_path / "d", source)
-    with_store(tmp_path / "d", _nothing)
+    with_store(tmp_path / "d", _no_op)
 
 
-def test_no_node_starts_on_a_directory_whose_restore_was_interrupted(tmp_path: Path) -> None:
-    source = snapshot_of(tmp_path / "d")
+def test_a_node_does_not_start_after_an_interrupted_restore(tmp_path: Path) -> None:
+    source = create_snapshot(tmp_path / "d")
     kept = restore(tmp_path / "d", source).old_database
     assert kept is not None
     (tmp_path / "d" / "dynakv.db").unlink()
     with pytest.raises(StorageError, match="a restore was interrupted; repeat it"):
-        with_store(tmp_path / "d", _nothing)
+        with_store(tmp_path / "d", _no_op)
     restore(tmp_path / "d", source)
-    with_store(tmp_path / "d", _nothing)
+    with_store(tmp_path / "d", _no_op)
 
 
-def test_a_restore_that_is_killed_leaves_everything_or_what_no_node_starts_on(
+def test_a_restore_that_is_killed_at_any_rename_can_be_repeated(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    source, other = snapshot_of(tmp_path / "d"), snapshot_of(tmp_path / "d2", "n2")
+    source, other = create_snapshot(tmp_path / "d"), create_snapshot(tmp_path / "d2", "n2")
     layout = later_layout(5, "x")
     crashed = tmp_path / "crashed"
 
     async def under_load(store: Store) -> None:
         await store.commit(
-            [PutMetadata({metadata.LAYOUT: encode(layout)}), RaiseClockBound(FAR_MS)]
+            [PutMetadata({metadata.LAYOUT: encode(layout)}), RaiseClockBound(FAR_FUTURE_MS)]
         )
         shutil.copytree(tmp_path / "d", crashed)
 
     with_store(tmp_path / "d", under_load)
     files = {path.name for path in crashed.iterdir() if path.is_file()} - {"lock"}
-    assert len(files) == 4, files  # the database, SQLite's two files, a segment of the log
+    assert len(files) == 4, files  # the database, its -wal and -shm files, and a log segment
     rename = Path.rename
 
     for renames in range(len(files) + 1):
@@ -220,20 +218,20 @@ def test_a_restore_that_is_killed_leaves_everything_or_what_no_node_starts_on(
                 restore(directory, source)
         if renames:
             with pytest.raises(StorageError, match="a restore was interrupted; repeat it"):
-                with_store(directory, _nothing)
+                with_store(directory, _no_op)
         with pytest.raises(UsageError, match="is of node 'n2', data directory"):
             restore(directory, other)
         restore(directory, source)
-        store = with_store(directory, _nothing)
+        store = with_store(directory, _no_op)
         assert decode(store.persisted.layout) == layout
-        assert store.persisted.hlc_upper_bound_ms >= FAR_MS
+        assert store.persisted.hlc_upper_bound_ms >= FAR_FUTURE_MS
         assert not [*directory.glob("dynakv.db.unfinished*")]
 
 
-def test_a_copy_that_is_not_complete_goes_at_once_or_with_the_next_start(
+def test_an_incomplete_copy_is_deleted_on_failure_or_at_the_next_start(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    source = snapshot_of(tmp_path / "d")
+    source = create_snapshot(tmp_path / "d")
     half = tmp_path / "d" / "dynakv.db.unfinished"
 
     def full(_: Path, to: Path) -> None:
@@ -245,39 +243,39 @@ def test_a_copy_that_is_not_complete_goes_at_once_or_with_the_next_start(
         with pytest.raises(StorageError, match=r"restore failed: .*No space left"):
             restore(tmp_path / "d", source)
     assert not half.exists()
-    half.write_bytes(b"half")  # it was killed
-    with_store(tmp_path / "d", _nothing)
+    half.write_bytes(b"half")  # left behind by a restore that was killed
+    with_store(tmp_path / "d", _no_op)
     assert not half.exists()
 
 
-def test_a_damaged_database_can_be_replaced(tmp_path: Path) -> None:
-    source = snapshot_of(tmp_path / "d")
+def test_a_corrupt_database_can_be_replaced(tmp_path: Path) -> None:
+    source = create_snapshot(tmp_path / "d")
     (tmp_path / "d" / "dynakv.db").write_bytes(b"nothing of ours")
     restore(tmp_path / "d", source)
-    with_store(tmp_path / "d", _nothing)
+    with_store(tmp_path / "d", _no_op)
 
 
-def test_a_directory_in_use_is_refused(tmp_path: Path) -> None:
-    source = snapshot_of(tmp_path / "d")
-    held = lock(tmp_path / "d", create=False)
+def test_a_directory_in_use_is_rejected(tmp_path: Path) -> None:
+    source = create_snapshot(tmp_path / "d")
+    directory = lock(tmp_path / "d", create=False)
     try:
         with pytest.raises(StorageError, match="is in use by process"):
             restore(tmp_path / "d", source)
     finally:
-        held.release()
+        directory.release()
 
 
-def test_a_snapshot_of_another_node_is_refused(tmp_path: Path) -> None:
-    source = snapshot_of(tmp_path / "d2", "n2")
-    snapshot_of(tmp_path / "d")
+def test_a_snapshot_of_another_node_is_rejected(tmp_path: Path) -> None:
+    source = create_snapshot(tmp_path / "d2", "n2")
+    create_snapshot(tmp_path / "d")
     before = sorted(p.name for p in (tmp_path / "d").iterdir())
     with pytest.raises(UsageError, match="is of node 'n2', data directory"):
         restore(tmp_path / "d", source)
     assert sorted(p.name for p in (tmp_path / "d").iterdir()) == before
 
 
-def test_a_snapshot_of_a_newer_format_is_refused(tmp_path: Path) -> None:
-    source = snapshot_of(tmp_path / "d")
+def test_a_snapshot_of_a_newer_format_is_rejected(tmp_path: Path) -> None:
+    source = create_snapshot(tmp_path / "d")
     connection = sqlite3.connect(source)
     connection.execute("PRAGMA user_version = 99")
     connection.close()
@@ -286,14 +284,15 @@ def test_a_snapshot_of_a_newer_format_is_refused(tmp_path: Path) -> None:
 
 
 def test_a_snapshot_of_an_older_format_is_rejected(tmp_path: Path) -> None:
-    source = snapshot_of(tmp_path / "d")
+    source = create_snapshot(tmp_path / "d")
     set_format(source, 4)
     with pytest.raises(UsageError, match="has format 4, which an earlier"):
         restore(tmp_path / "new", source)
 
 
-def test_a_restore_says_how_many_records_are_damaged(tmp_path: Path) -> None:
-    source = snapshot_of(tmp_path / "d", value=b"large" * 20_000)  # most pages hold nothing else
+def test_a_restore_reports_the_number_of_corrupt_records(tmp_path: Path) -> None:
+    # fills most pages of the file
+    source = create_snapshot(tmp_path / "d", value=b"large" * 20_000)
     assert restore(tmp_path / "whole", source).corrupt_rows == 0
     content = source.read_bytes()
     half = content.index(b"large", len(content) // 2)
@@ -301,8 +300,8 @@ def test_a_restore_says_how_many_records_are_damaged(tmp_path: Path) -> None:
     assert restore(tmp_path / "d", source).corrupt_rows == 1
 
 
-def test_what_is_no_snapshot_is_refused_in_words(tmp_path: Path) -> None:
-    source = snapshot_of(tmp_path / "d")
+def test_a_file_that_is_not_a_snapshot_is_rejected_with_the_reason(tmp_path: Path) -> None:
+    source = create_snapshot(tmp_path / "d")
     with pytest.raises(UsageError, match="does not exist, or is no file"):
         restore(tmp_path / "d", tmp_path)
     (tmp_path / "text").write_text("text")
@@ -313,8 +312,8 @@ def test_what_is_no_snapshot_is_refused_in_words(tmp_path: Path) -> None:
         restore(tmp_path / "d", source)
 
 
-def test_a_running_nodes_database_is_no_snapshot(tmp_path: Path) -> None:
-    snapshot_of(tmp_path / "d")
+def test_a_copy_of_the_database_of_a_running_node_is_rejected(tmp_path: Path) -> None:
+    create_snapshot(tmp_path / "d")
 
     async def scenario(store: Store) -> None:
         await store.commit([MergeRecords(1, [], [])])
@@ -327,30 +326,30 @@ def test_a_running_nodes_database_is_no_snapshot(tmp_path: Path) -> None:
 
 
 def later_layout(epoch: int, name: str) -> Layout:
-    """Return a layout of the same members with one keyspace more."""
+    """Return a layout with the same members and one additional keyspace."""
     created = CreateKeyspace(KeyspaceSettings(name, groups=4))
     return structs.replace(apply_keyspace_change(LAYOUT, created, KeyspaceId(77)), epoch=epoch)
 
 
-@pytest.mark.parametrize("where", ["database", "write-ahead log", "batch log"])
-def test_the_newer_layout_of_snapshot_and_old_directory_is_kept_and_all_its_groups_recover(
-    tmp_path: Path, where: str
+@pytest.mark.parametrize("location", ["database", "write-ahead log", "batch log"])
+def test_the_newer_layout_is_kept_and_all_its_groups_are_recovering(
+    tmp_path: Path, location: str
 ) -> None:
-    source = snapshot_of(tmp_path / "d")
+    source = create_snapshot(tmp_path / "d")
     layout = later_layout(5, "x")
 
-    async def adopted() -> None:
+    async def apply_layout() -> None:
         store = await Store.open(tmp_path / "d", "n1", encode(LAYOUT))
         await store.commit([PutMetadata({metadata.LAYOUT: encode(layout)})])
-        if where == "write-ahead log":
+        if location == "write-ahead log":
             await store._flush()
-        if where != "database":
+        if location != "database":
             store.fail(OSError("killed"))
         await store.close()
 
-    asyncio.run(adopted())
+    asyncio.run(apply_layout())
     restore(tmp_path / "d", source)
-    store = with_store(tmp_path / "d", _nothing)
+    store = with_store(tmp_path / "d", _no_op)
     assert decode(store.persisted.layout) == layout
     marked = {
         k for k, _, _ in metadata.group_entries(store.persisted.metadata, metadata.RECOVERING)
@@ -358,31 +357,31 @@ def test_the_newer_layout_of_snapshot_and_old_directory_is_kept_and_all_its_grou
     assert marked == {int(keyspace.keyspace_id) for keyspace in layout.keyspaces}
 
 
-def test_groups_that_the_node_left_since_the_snapshot_are_marked_so_that_their_rows_go(
+def test_groups_that_the_node_left_since_the_snapshot_are_marked_for_handoff(
     tmp_path: Path,
 ) -> None:
-    source = snapshot_of(tmp_path / "d")
+    source = create_snapshot(tmp_path / "d")
     (keyspace,) = LAYOUT.keyspaces
-    gone = HELD[0]
+    gone = LOCAL_GROUPS[0]
     placement = list(keyspace.placement)
     placement[gone] = tuple(NodeId(f"n{i}") for i in (2, 3, 4))
     moved = structs.replace(keyspace, placement=tuple(placement))
     layout = structs.replace(LAYOUT, epoch=5, keyspaces=(moved,))
 
-    async def adopted(store: Store) -> None:
+    async def apply_layout(store: Store) -> None:
         await store.commit([PutMetadata({metadata.LAYOUT: encode(layout)})])
 
-    with_store(tmp_path / "d", adopted)
+    with_store(tmp_path / "d", apply_layout)
     restore(tmp_path / "d", source)
-    known = with_store(tmp_path / "d", _nothing).persisted.metadata
-    # Perhaps the node was recovering when the snapshot was made: it vouches for none of these rows.
-    assert list(metadata.group_entries(known, metadata.FORMER_GROUP)) == [
+    entries = with_store(tmp_path / "d", _no_op).persisted.metadata
+    # The node may have been recovering at the snapshot, so its rows support no GC watermark.
+    assert list(metadata.group_entries(entries, metadata.FORMER_GROUP)) == [
         (KEYSPACE, gone, metadata.WAS_RECOVERING)
     ]
-    assert gone not in {g for _, g, _ in metadata.group_entries(known, metadata.RECOVERING)}
+    assert gone not in {g for _, g, _ in metadata.group_entries(entries, metadata.RECOVERING)}
 
 
-def test_a_snapshot_whose_old_disk_is_lost_brings_its_own_layout(tmp_path: Path) -> None:
+def test_a_restore_into_a_new_directory_uses_the_layout_of_the_snapshot(tmp_path: Path) -> None:
     layout = later_layout(3, "x")
 
     async def scenario(store: Store) -> None:
@@ -393,7 +392,7 @@ def test_a_snapshot_whose_old_disk_is_lost_brings_its_own_layout(tmp_path: Path)
 
     with_store(tmp_path / "d", scenario)
     restore(tmp_path / "new", tmp_path / "d" / "snapshots" / "s.db")
-    store = with_store(tmp_path / "new", _nothing)
+    store = with_store(tmp_path / "new", _no_op)
     assert decode(store.persisted.layout) == layout
     assert store.persisted.metadata[metadata.RESTORED]
     groups = {
@@ -403,11 +402,11 @@ def test_a_snapshot_whose_old_disk_is_lost_brings_its_own_layout(tmp_path: Path)
     assert {k for k, _ in groups} == {KEYSPACE, 77}
 
 
-def test_a_copy_that_does_not_reach_the_disk_whole_replaces_nothing(
+def test_the_old_database_stays_if_the_copy_cannot_be_made_durable(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """It would lack the marks by which the node knows that it has forgotten."""
-    source = snapshot_of(tmp_path / "d")
+    """The copy could lack the metadata entries that mark its groups as recovering."""
+    source = create_snapshot(tmp_path / "d")
 
     def fails(*_: object) -> None:
         raise sqlite3.OperationalError("disk I/O error")
@@ -417,5 +416,5 @@ def test_a_copy_that_does_not_reach_the_disk_whole_replaces_nothing(
         with pytest.raises(StorageError, match="restore failed: disk I/O error"):
             restore(tmp_path / "d", source)
     assert not [*tmp_path.glob("d/*replaced*")]
-    known = with_store(tmp_path / "d", _nothing).persisted.metadata
-    assert not [*metadata.group_entries(known, metadata.RECOVERING)]
+    entries = with_store(tmp_path / "d", _no_op).persisted.metadata
+    assert not [*metadata.group_entries(entries, metadata.RECOVERING)]

@@ -1,4 +1,4 @@
-"""Snapshots of a store that is being written: whole, consistent, bounded, one at a time."""
+"""Tests of creating, listing and deleting snapshots while a store accepts writes."""
 
 import asyncio
 import sqlite3
@@ -18,14 +18,14 @@ from dynakv.storage.store import Store
 from tests.storage.test_store import put, puts, with_store
 
 
-async def finished(snapshots: SnapshotService) -> SnapshotStatus:
-    """Return the snapshot that is being made, once it is not any more."""
+async def wait_for_snapshot(snapshots: SnapshotService) -> SnapshotStatus:
+    """Wait for the running snapshot to end, and return its status."""
     await snapshots.wait()
     return (await snapshots.listed())[-1]
 
 
-def verified(path: Path) -> int:
-    """Return how many records a snapshot holds, after reading it back."""
+def verify_snapshot(path: Path) -> int:
+    """Verify a snapshot and return its number of records."""
     connection = reader.open_snapshot(path)
     try:
         return reader.verify(connection, path)
@@ -34,18 +34,21 @@ def verified(path: Path) -> int:
 
 
 class Mount(type(Path())):  # type: ignore[misc]
-    """A folder on a network mount: while that hangs, whoever touches it waits. The loop may not."""
+    """A path on a simulated network mount.
 
-    answers = threading.Event()
+    Every access blocks while `responsive` is not set, and the event loop must never access it.
+    """
+
+    responsive = threading.Event()
 
     def __fspath__(self) -> str:
         assert threading.current_thread() is not threading.main_thread(), f"the loop touches {self}"
-        self.answers.wait(30)
+        self.responsive.wait(30)
         return str(self)
 
 
-def contents(path: Path) -> tuple[list[bytes], int, dict[str, bytes]]:
-    """Return the keys, the commit sequence and the facts in a snapshot."""
+def read_contents(path: Path) -> tuple[list[bytes], int, dict[str, bytes]]:
+    """Return the keys, the commit sequence number and the metadata of a snapshot."""
     connection = sqlite3.connect(f"file:{path}?mode=ro&immutable=1", uri=True)
     try:
         keys = [key for (key,) in connection.execute("SELECT key FROM records ORDER BY key")]
@@ -55,56 +58,56 @@ def contents(path: Path) -> tuple[list[bytes], int, dict[str, bytes]]:
         connection.close()
 
 
-def test_a_snapshot_holds_what_was_committed_when_it_began_and_no_part_of_later_transactions(
+def test_a_snapshot_contains_all_earlier_commits_and_no_partial_transaction(
     tmp_path: Path,
 ) -> None:
     async def scenario(store: Store) -> None:
         snapshots = SnapshotService(store)
         await store.commit([puts(500, 2_000), PutMetadata({"gc_state/1/0": b"fact"})])
-        begun = snapshots.begin("one")
-        assert begun.state is SnapshotState.RUNNING
+        started = snapshots.begin("one")
+        assert started.state is SnapshotState.RUNNING
         later = 0
         while snapshots.running() is not None:
-            # Both keys of a transaction, or none.
+            # The snapshot must contain either both keys of a transaction or neither.
             first, second = put(b"x%06d" % later, b"v"), put(b"y%06d" % later, b"v")
             await store.commit([first, second])
             later += 1
-        done = await finished(snapshots)
+        done = await wait_for_snapshot(snapshots)
         assert (done.name, done.state, done.error) == ("one", SnapshotState.COMPLETE, "")
         path = tmp_path / "snapshots" / "one.db"
         assert str(path) == done.path
-        keys, sequence, facts = contents(path)
-        extra = len(keys) - 500  # of the transactions that came before it began
+        keys, sequence, metadata = read_contents(path)
+        extra = len(keys) - 500  # keys committed before the read transaction started
         assert extra % 2 == 0
         assert 0 <= extra <= 2 * later
         assert {b"%06d" % i for i in range(500)} <= set(keys)
         assert sequence == done.commit_sequence == 1 + extra // 2
-        assert facts == {"gc_state/1/0": b"fact"}
+        assert metadata == {"gc_state/1/0": b"fact"}
         assert done.bytes_done == path.stat().st_size
-        assert verified(path) == len(keys)
+        assert verify_snapshot(path) == len(keys)
 
     with_store(tmp_path, scenario)
 
 
-def test_one_snapshot_is_made_at_a_time_and_names_are_given_once(tmp_path: Path) -> None:
+def test_only_one_snapshot_runs_at_a_time_and_names_are_unique(tmp_path: Path) -> None:
     async def scenario(store: Store) -> None:
         snapshots = SnapshotService(store)
         await store.commit([puts(10, 10)])
         snapshots.begin("a")
         with pytest.raises(RefusedError, match="snapshot 'a' is being made: one at a time"):
             snapshots.begin("b")
-        await finished(snapshots)
+        await wait_for_snapshot(snapshots)
         with pytest.raises(UsageError, match="snapshot 'a' exists already"):
             snapshots.begin("a")
-        given = snapshots.begin("").name
-        await finished(snapshots)
-        assert [s.name for s in await snapshots.listed()] == ["a", given]
+        generated_name = snapshots.begin("").name
+        await wait_for_snapshot(snapshots)
+        assert [s.name for s in await snapshots.listed()] == ["a", generated_name]
 
     with_store(tmp_path, scenario)
 
 
 @pytest.mark.parametrize("name", ["../a", ".a", "a/b", "a b", "x" * 65, "ü"])
-def test_a_name_that_could_leave_the_folder_is_refused(tmp_path: Path, name: str) -> None:
+def test_an_invalid_name_is_rejected(tmp_path: Path, name: str) -> None:
     async def scenario(store: Store) -> None:
         snapshots = SnapshotService(store)
         with pytest.raises(UsageError, match="must be 1 to 64 letters, digits"):
@@ -115,19 +118,19 @@ def test_a_name_that_could_leave_the_folder_is_refused(tmp_path: Path, name: str
     with_store(tmp_path, scenario)
 
 
-def test_the_writer_does_not_wait_for_the_reader_of_a_snapshot(tmp_path: Path) -> None:
+def test_a_running_snapshot_is_announced_to_the_writer_as_a_long_read(tmp_path: Path) -> None:
     async def scenario(store: Store) -> None:
         snapshots = SnapshotService(store)
         await store.commit([puts(10, 10)])
         snapshots.begin("a")
         assert store._writer.long_read_running
-        await finished(snapshots)
+        await wait_for_snapshot(snapshots)
         assert not store._writer.long_read_running
 
     with_store(tmp_path, scenario)
 
 
-def test_what_an_interrupted_snapshot_left_behind_is_no_snapshot_and_goes_with_the_next(
+def test_an_unfinished_file_is_not_listed_and_is_deleted_by_the_next_snapshot(
     tmp_path: Path,
 ) -> None:
     async def scenario(store: Store) -> None:
@@ -137,13 +140,13 @@ def test_what_an_interrupted_snapshot_left_behind_is_no_snapshot_and_goes_with_t
         (folder / "old.db.unfinished").write_bytes(b"half")
         assert await snapshots.listed() == []
         snapshots.begin("new")
-        await finished(snapshots)
+        await wait_for_snapshot(snapshots)
         assert [path.name for path in folder.iterdir()] == ["new.db"]
 
     with_store(tmp_path, scenario)
 
 
-def test_stopping_gives_up_what_is_being_made(tmp_path: Path) -> None:
+def test_stopping_the_service_leaves_no_unfinished_file(tmp_path: Path) -> None:
     async def scenario(store: Store) -> None:
         snapshots = SnapshotService(store)
         for i in range(10):
@@ -155,11 +158,11 @@ def test_stopping_gives_up_what_is_being_made(tmp_path: Path) -> None:
     assert [path.suffix for path in (tmp_path / "snapshots").iterdir()] in ([], [".db"])
 
 
-def test_a_deleted_snapshot_is_gone_and_an_unknown_one_is_named(tmp_path: Path) -> None:
+def test_a_snapshot_can_be_deleted_once(tmp_path: Path) -> None:
     async def scenario(store: Store) -> None:
         snapshots = SnapshotService(store)
         snapshots.begin("a")
-        await finished(snapshots)
+        await wait_for_snapshot(snapshots)
         await snapshots.delete("a")
         assert await snapshots.listed() == []
         with pytest.raises(UsageError, match="snapshot 'a' does not exist in"):
@@ -168,11 +171,11 @@ def test_a_deleted_snapshot_is_gone_and_an_unknown_one_is_named(tmp_path: Path) 
     with_store(tmp_path, scenario)
 
 
-def test_a_damaged_snapshot_is_listed_as_such(tmp_path: Path) -> None:
+def test_a_corrupt_snapshot_is_listed_as_failed(tmp_path: Path) -> None:
     async def scenario(store: Store) -> None:
         snapshots = SnapshotService(store)
         snapshots.begin("a")
-        await finished(snapshots)
+        await wait_for_snapshot(snapshots)
         (tmp_path / "snapshots" / "a.db").write_bytes(b"nothing")
         (found,) = await snapshots.listed()
         assert found.state is SnapshotState.FAILED
@@ -181,7 +184,7 @@ def test_a_damaged_snapshot_is_listed_as_such(tmp_path: Path) -> None:
     with_store(tmp_path, scenario)
 
 
-def test_no_snapshot_begins_where_the_disk_has_no_room(tmp_path: Path) -> None:
+def test_a_snapshot_is_refused_without_enough_free_space(tmp_path: Path) -> None:
     async def scenario(store: Store) -> None:
         snapshots = SnapshotService(store, options=SnapshotOptions(reserve=lambda whole: whole))
         with pytest.raises(RefusedError, match="no room for a snapshot in"):
@@ -190,53 +193,56 @@ def test_no_snapshot_begins_where_the_disk_has_no_room(tmp_path: Path) -> None:
     with_store(tmp_path, scenario)
 
 
-def test_a_folder_that_hangs_holds_up_nobody_and_says_later_what_is_wrong(tmp_path: Path) -> None:
+def test_a_hanging_folder_blocks_no_commits_and_its_errors_are_reported_later(
+    tmp_path: Path,
+) -> None:
     async def scenario(store: Store) -> None:
-        Mount.answers.set()
+        Mount.responsive.set()
         folder = Mount(tmp_path / "mount")
         snapshots = SnapshotService(store, folder)
         snapshots.begin("a")
-        await finished(snapshots)
-        Mount.answers.clear()
-        assert snapshots.begin("a").state is SnapshotState.RUNNING  # the name is taken
-        looks = [asyncio.ensure_future(snapshots.listed()) for _ in range(4)]
+        await wait_for_snapshot(snapshots)
+        Mount.responsive.clear()
+        # the duplicate is not detected yet
+        assert snapshots.begin("a").state is SnapshotState.RUNNING
+        listings = [asyncio.ensure_future(snapshots.listed()) for _ in range(4)]
         await asyncio.sleep(0)
         with pytest.raises(StorageError, match="does not answer: 4 requests wait"):
             await snapshots.delete("a")
         await store.commit([put(b"k", b"v")])
-        assert not any(look.done() for look in looks)
-        Mount.answers.set()
-        await asyncio.gather(*looks)
-        assert (await finished(snapshots)).error == "snapshot 'a' exists already"
+        assert not any(listing.done() for listing in listings)
+        Mount.responsive.set()
+        await asyncio.gather(*listings)
+        assert (await wait_for_snapshot(snapshots)).error == "snapshot 'a' exists already"
 
     with_store(tmp_path / "d", scenario)
 
 
-def test_a_node_ends_although_the_folder_hangs(tmp_path: Path) -> None:
+def test_the_service_stops_even_if_the_folder_hangs(tmp_path: Path) -> None:
     async def scenario(store: Store) -> None:
-        Mount.answers.clear()
+        Mount.responsive.clear()
         snapshots = SnapshotService(store, Mount(tmp_path), SnapshotOptions(stop_timeout_ms=20))
         snapshots.begin("a")
         await snapshots.stop()
-        assert not Mount.answers.is_set()
+        assert not Mount.responsive.is_set()
 
     with_store(tmp_path / "d", scenario)
-    Mount.answers.set()
+    Mount.responsive.set()
 
 
-def test_the_bounds_fit_each_other() -> None:
+def test_the_wal_limit_of_snapshots_exceeds_the_normal_wal_limit() -> None:
     assert limits.defaults.SNAPSHOT_WAL_BYTES_MAX > limits.storage.WAL_BYTES_MAX
 
 
-def test_a_complete_snapshot_stays_whatever_its_name_is(tmp_path: Path) -> None:
+def test_a_complete_snapshot_is_kept_even_if_its_name_contains_unfinished(tmp_path: Path) -> None:
     async def scenario(store: Store) -> None:
         snapshots = SnapshotService(store)
         for name in ("a.unfinished", "b.db.unfinished", "c"):
             snapshots.begin(name)
-            await finished(snapshots)
+            await wait_for_snapshot(snapshots)
         (tmp_path / "snapshots" / "d.db.unfinished-wal").write_bytes(b"")
         snapshots.begin("d")
-        await finished(snapshots)
+        await wait_for_snapshot(snapshots)
         assert [s.name for s in await snapshots.listed()] == [
             "a.unfinished", "b.db.unfinished", "c", "d",
         ]  # fmt: skip

@@ -1,4 +1,4 @@
-"""Writer."""
+"""Tests of the limits on how much a snapshot may affect the node."""
 
 import asyncio
 import errno
@@ -15,33 +15,35 @@ from dynakv.storage.snapshot.detached import run_detached
 from dynakv.storage.snapshot.service import SnapshotService
 from dynakv.storage.snapshot.writer import SnapshotOptions
 from dynakv.storage.store import Store
-from tests.storage.snapshot.test_service import Mount, finished
+from tests.storage.snapshot.test_service import Mount, wait_for_snapshot
 from tests.storage.test_store import put, puts, with_store
 
 
-class HangsOnceHeld:
-    """A store whose snapshot folder hangs as soon as the writer stands still for it."""
+class HangingSource:
+    """A store whose snapshot folder starts to hang as soon as the writer thread is paused."""
 
     def __init__(self, store: Store) -> None:
         self.database = store.database
-        self.reads_long = store.set_long_read
-        self.held = asyncio.Event()
+        self.set_long_read = store.set_long_read
+        self.paused = asyncio.Event()
         self._loop = asyncio.get_running_loop()
         self._store = store
 
-    def settle_soon(self, then: Callable[[], None], job: Callable[[], None] | None = None) -> None:
+    def flush_soon(
+        self, callback: Callable[[], None], job: Callable[[], None] | None = None
+    ) -> None:
         assert job is not None
 
         def hang() -> None:
-            Mount.answers.clear()
-            self._loop.call_soon_threadsafe(self.held.set)
+            Mount.responsive.clear()
+            self._loop.call_soon_threadsafe(self.paused.set)
             job()
 
-        self._store.flush_soon(then, hang)
+        self._store.flush_soon(callback, hang)
 
 
-class Endless:
-    """A store whose table of records has no end, for who counts it."""
+class EndlessSource:
+    """A store whose table of records is infinite, so that verifying its snapshot never ends."""
 
     def __init__(self, folder: Path) -> None:
         self.database = folder / "endless.db"
@@ -57,16 +59,18 @@ class Endless:
         connection.commit()
         connection.close()
 
-    def settle_soon(self, then: Callable[[], None], job: Callable[[], None] | None = None) -> None:
+    def flush_soon(
+        self, callback: Callable[[], None], job: Callable[[], None] | None = None
+    ) -> None:
         assert job is not None
-        run_detached(job).add_done_callback(lambda _: then())
+        run_detached(job).add_done_callback(lambda _: callback())
 
-    def reads_long(self, *, reading: bool) -> None:
+    def set_long_read(self, *, running: bool) -> None:
         pass
 
 
-def is_read_back(path: Path) -> bool:
-    """Say whether a snapshot says already that it is whole without a batch log."""
+def is_being_verified(path: Path) -> bool:
+    """Return True once a snapshot is marked as self-contained, which precedes verification."""
     try:
         connection = sqlite3.connect(f"{path.as_uri()}?mode=ro&immutable=1", uri=True)
         try:
@@ -77,13 +81,13 @@ def is_read_back(path: Path) -> bool:
         return False
 
 
-def test_the_end_of_a_node_interrupts_the_reading_back(tmp_path: Path) -> None:
+def test_shutdown_interrupts_the_verification_of_a_snapshot(tmp_path: Path) -> None:
     async def scenario() -> None:
         snapshots = SnapshotService(
-            Endless(tmp_path), tmp_path / "s", SnapshotOptions(stop_timeout_ms=30_000)
+            EndlessSource(tmp_path), tmp_path / "s", SnapshotOptions(stop_timeout_ms=30_000)
         )
         snapshots.begin("a")
-        while not is_read_back(tmp_path / "s" / "a.db.unfinished"):
+        while not is_being_verified(tmp_path / "s" / "a.db.unfinished"):
             assert snapshots.running()
             await asyncio.sleep(0.001)
         await asyncio.wait_for(snapshots.stop(), 10)
@@ -94,18 +98,18 @@ def test_the_end_of_a_node_interrupts_the_reading_back(tmp_path: Path) -> None:
     asyncio.run(scenario())
 
 
-def test_a_snapshot_that_lets_the_log_grow_too_far_is_given_up_and_the_store_goes_on(
+def test_a_snapshot_is_aborted_if_the_wal_grows_too_much_and_the_store_continues(
     tmp_path: Path,
 ) -> None:
     async def scenario(store: Store) -> None:
-        # Large enough that it is not done before the first look.
+        # Write enough that the snapshot is still running at the first check of its limits.
         for i in range(25):
             await store.commit([puts(500, 4_000, time=(1 << 58) + i)])
         snapshots = SnapshotService(
             store, options=SnapshotOptions(wal_bytes_max=-1, check_interval_ms=0)
         )
         snapshots.begin("a")
-        failed = await finished(snapshots)
+        failed = await wait_for_snapshot(snapshots)
         assert failed.state is SnapshotState.FAILED
         assert "the write-ahead log grew by" in failed.error
         assert list((tmp_path / "snapshots").iterdir()) == []
@@ -114,29 +118,29 @@ def test_a_snapshot_that_lets_the_log_grow_too_far_is_given_up_and_the_store_goe
     with_store(tmp_path, scenario)
 
 
-def test_the_writer_does_not_wait_for_a_folder_that_hangs(tmp_path: Path) -> None:
+def test_the_writer_resumes_if_the_folder_hangs(tmp_path: Path) -> None:
     async def scenario(store: Store) -> None:
-        Mount.answers.set()
-        source = HangsOnceHeld(store)
+        Mount.responsive.set()
+        source = HangingSource(store)
         snapshots = SnapshotService(
             source, Mount(tmp_path), SnapshotOptions(writer_pause_ms_max=20)
         )
         await store.commit([put(b"k", b"v")])
         snapshots.begin("a")
-        await source.held.wait()
-        await store.figures()  # the writer is through with all before it
-        assert not Mount.answers.is_set()
+        await source.paused.wait()
+        await store.figures()  # completes only once the writer thread has resumed
+        assert not Mount.responsive.is_set()
         assert snapshots.running()
-        Mount.answers.set()
-        assert "did not take a file within 20 ms" in (await finished(snapshots)).error
+        Mount.responsive.set()
+        assert "did not take a file within 20 ms" in (await wait_for_snapshot(snapshots)).error
 
     with_store(tmp_path / "d", scenario)
 
 
-def test_no_snapshot_is_made_of_a_store_that_failed(
+def test_a_snapshot_of_a_failed_store_fails(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """The database lacks then what was acknowledged and lies in the log."""
+    """The database of a failed store lacks acknowledged writes that are only in the commit log."""
 
     def fails(_: int) -> None:
         raise OSError(errno.EIO, "Input/output error")
@@ -147,7 +151,10 @@ def test_no_snapshot_is_made_of_a_store_that_failed(
         with monkeypatch.context() as patched:
             patched.setattr(os, "fdatasync", fails)
             snapshots.begin("one")
-            made = await finished(snapshots)
-        assert (made.state, made.error) == (SnapshotState.FAILED, "the node's database has failed")
+            status = await wait_for_snapshot(snapshots)
+        assert (status.state, status.error) == (
+            SnapshotState.FAILED,
+            "the node's database has failed",
+        )
 
     with_store(tmp_path, scenario)
