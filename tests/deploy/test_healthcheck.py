@@ -84,7 +84,7 @@ def test_address_comes_from_config_file_unless_the_variable_is_set(
             while run_healthcheck(monkeypatch):
                 assert time.monotonic() < deadline
                 time.sleep(0.1)
-            assert f"{node.client}: SERVING" in capsys.readouterr().in_flight
+            assert f"{node.client}: SERVING" in capsys.readouterr().out
             monkeypatch.setenv("DYNAKV__LISTEN__CLIENT", "127.0.0.1:1")  # overrides the file
             assert run_healthcheck(monkeypatch) == 1
         finally:
@@ -95,4 +95,4 @@ def test_unreachable_node_is_unhealthy(
     monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
     assert run_healthcheck(monkeypatch, "127.0.0.1:1") == 1
-    assert "127.0.0.1:1: UNAVAILABLE" in capsys.readouterr().in_flight
+    assert "127.0.0.1:1: UNAVAILABLE" in capsys.readouterr().out

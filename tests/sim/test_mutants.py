@@ -51,4 +51,4 @@ def test_patch_is_removed_when_its_context_ends() -> None:
 
 def test_search_command_prints_a_row_for_the_table(capsys: pytest.CaptureFixture[str]) -> None:
     assert mutant_search.main(["cache_filled_late"]) == 0
-    assert '"cache_filled_late": Search(scenarios.SLOW_READS, ' in capsys.readouterr().in_flight
+    assert '"cache_filled_late": Search(scenarios.SLOW_READS, ' in capsys.readouterr().out

@@ -154,7 +154,7 @@ def test_clients_meet_in_one_turn() -> None:
 
 def test_the_command_says_what_it_ran_and_exits_0(capsys: pytest.CaptureFixture[str]) -> None:
     assert main(["--seed", "3", "--minutes", "0.05", "--nodes", "3"]) == 0
-    printed = capsys.readouterr().in_flight
+    printed = capsys.readouterr().out
     assert "seed 3: ok, 3 nodes" in printed
     assert "virtual seconds per second" in printed
     assert "  loss_share = " in printed

@@ -136,6 +136,6 @@ def test_the_command_asks_every_replica(capsys: pytest.CaptureFixture[str]) -> N
             node.records[b"\xff"] = held()
         words = ["key", "\udcff", "-e", nodes[2].address, "-o", "json"]
         assert terminal.exit_code("dynakv-admin", app, {}, words) == 2
-    found = json.loads(capsys.readouterr().in_flight)
+    found = json.loads(capsys.readouterr().out)
     assert found["key"] == "\\xff"
     assert sorted(r["state"] for r in found["replicas"]) == ["behind", "newest", "newest"]

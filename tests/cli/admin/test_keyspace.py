@@ -70,7 +70,7 @@ def test_each_change_sends_what_the_options_say(capsys: pytest.CaptureFixture[st
             pb.DropKeyspaceRequest(name="k"),
             pb.DropKeyspaceRequest(name="k", force=True),
         ]
-    assert capsys.readouterr().in_flight.splitlines() == [
+    assert capsys.readouterr().out.splitlines() == [
         "keyspace k created: layout epoch 5, id 00000000000000ab",
         "keyspace plain created: layout epoch 5, id 00000000000000ab",
         "keyspace k altered: layout epoch 5, id 00000000000000ab",
@@ -97,13 +97,13 @@ def test_a_keyspace_in_raft_mode_is_shown_without_a_level(
         show_two(node)
         node.keyspaces.keyspaces[1].mode = ring_pb2.MODE_RAFT
         assert run("list", "-e", node.address) == 0
-        assert capsys.readouterr().in_flight.splitlines()[-1].split()[:5] == [
+        assert capsys.readouterr().out.splitlines()[-1].split()[:5] == [
             *("sessions", "raft", "3/2", "256", "-")
         ]
         assert run("show", "sessions", "-e", node.address) == 0
-        assert "default level  -" in capsys.readouterr().in_flight
+        assert "default level  -" in capsys.readouterr().out
         assert run("list", "-o", "json", "-e", node.address) == 0
-    told = json.loads(capsys.readouterr().in_flight)["keyspaces"]
+    told = json.loads(capsys.readouterr().out)["keyspaces"]
     assert [k["default_level"] for k in told] == ["quorum", None]
 
 
@@ -160,7 +160,7 @@ def test_list_and_show_as_tables_and_as_json(capsys: pytest.CaptureFixture[str])
     with cluster(1) as (node,):
         show_two(node)
         assert run("list", "-e", node.address) == 0
-        head, _, columns, first, second = capsys.readouterr().in_flight.splitlines()
+        head, _, columns, first, second = capsys.readouterr().out.splitlines()
         assert head == "layout epoch 4, as n1 sees it; all members have it"
         assert columns.split() == [
             "NAME",
@@ -184,14 +184,14 @@ def test_list_and_show_as_tables_and_as_json(capsys: pytest.CaptureFixture[str])
         ]
         assert second.split()[4:] == ["quorum", "60000", "ms", "-", "0000000000000009"]
         assert run("show", "sessions", "-e", node.address) == 0
-        shown = capsys.readouterr().in_flight
+        shown = capsys.readouterr().out
         assert "replicas       3 wanted (fixed), 2 in effect; rq 1, wq 2" in shown
         assert run("list", "-o", "json", "-e", node.address) == 0
-        told = json.loads(capsys.readouterr().in_flight)
+        told = json.loads(capsys.readouterr().out)
         assert (told["epoch"], told["behind"]) == (4, [])
         assert [k["keyspace_id"] for k in told["keyspaces"]] == [f"{7:016x}", f"{9:016x}"]
         assert run("show", "sessions", "-o", "json", "-e", node.address) == 0
-        assert json.loads(capsys.readouterr().in_flight) == told["keyspaces"][1]
+        assert json.loads(capsys.readouterr().out) == told["keyspaces"][1]
         assert run("show", "none", "-e", node.address) == 64
         assert "keyspace 'none' does not exist; there are: default, sessions" in (
             capsys.readouterr().err
@@ -205,10 +205,10 @@ def test_the_list_says_who_is_behind_and_that_this_node_is(
         show_two(node)
         node.keyspaces.behind[:] = ["n2", "n3"]
         assert run("list", "-e", node.address) == 0
-        assert "as n1 sees it; not confirmed by n2, n3" in capsys.readouterr().in_flight
+        assert "as n1 sees it; not confirmed by n2, n3" in capsys.readouterr().out
         node.keyspaces.newest_epoch = 6
         assert run("list", "-e", node.address) == 0
-        assert "epoch 6 exists and is not in force there yet" in capsys.readouterr().in_flight
+        assert "epoch 6 exists and is not in force there yet" in capsys.readouterr().out
 
 
 def test_help_names_every_setting(
@@ -216,6 +216,6 @@ def test_help_names_every_setting(
 ) -> None:
     monkeypatch.chdir(tmp_path)
     assert run("create", "--help") == 0
-    said = capsys.readouterr().in_flight
+    said = capsys.readouterr().out
     for option in ("replicas", "groups", "hash-tags", "mode", "default-level", "default-ttl"):
         assert f"--{option}" in said

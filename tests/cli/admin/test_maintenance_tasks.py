@@ -54,6 +54,6 @@ def test_the_command_asks_every_node(capsys: pytest.CaptureFixture[str]) -> None
         nodes[2].silent = True
         words = ["tasks", "-o", "json", "-e", nodes[0].address]
         assert terminal.exit_code("dynakv-admin", app, {}, words) == 0
-    told = json.loads(capsys.readouterr().in_flight)["nodes"]
+    told = json.loads(capsys.readouterr().out)["nodes"]
     assert [len(node.get("tasks", [])) for node in told] == [0, 1, 0]
     assert "no answer" in told[2]["error"]

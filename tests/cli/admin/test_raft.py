@@ -81,7 +81,7 @@ def test_status_asks_every_node(capsys: pytest.CaptureFixture[str]) -> None:
         assert command("status", "-o", "json", "-e", address) == 2
         nodes[0].raft_groups = [group(0)]
         assert command("status", "-e", address) == 2
-    first, second, *third = capsys.readouterr().in_flight.splitlines()
+    first, second, *third = capsys.readouterr().out.splitlines()
     assert json.loads(first)["groups"][0]["leader"] == "n1"
     assert "no answer" in json.loads(second)["silent"]["n3"]
     assert third[0] == "1 group: 1 without a leader that answers"
@@ -99,7 +99,7 @@ def test_a_leader_is_moved_by_asking_who_shall_lead(capsys: pytest.CaptureFixtur
         assert len(nodes[2].taken) > 1  # who leads may have changed: the new leader is asked too
         assert command(*words, "--to", "n9") == 64
     shown = capsys.readouterr()
-    assert shown.in_flight == "n2 leads group 5 of keyspace accounts\n"
+    assert shown.out == "n2 leads group 5 of keyspace accounts\n"
     late, unknown = shown.err.splitlines()
     assert "n3 does not lead group 5 of keyspace accounts after 0.1 s: n1 does" in late
     assert "no node is named 'n9'; there are: n1, n2, n3" in unknown
@@ -122,5 +122,5 @@ def test_rebalance_tells_every_node(capsys: pytest.CaptureFixture[str]) -> None:
         nodes[2].silent = True
         assert command("rebalance", "-e", nodes[0].address) == 1
     shown = capsys.readouterr()
-    assert shown.in_flight.splitlines()[:2] == ["n1 hands over 1 group", "n2 hands over 0 groups"]
+    assert shown.out.splitlines()[:2] == ["n1 hands over 1 group", "n2 hands over 0 groups"]
     assert "n3 was not told: no answer" in shown.err

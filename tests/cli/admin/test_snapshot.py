@@ -92,6 +92,6 @@ def test_list_shows_all_nodes(capsys: pytest.CaptureFixture[str]) -> None:
     with cluster(2) as nodes:
         nodes[1].snapshots = [snapshot()]
         assert run("list", "-o", "json", "-e", nodes[0].address) == 0
-    told = json.loads(capsys.readouterr().in_flight)["nodes"]
+    told = json.loads(capsys.readouterr().out)["nodes"]
     assert [[s["name"] for s in node["snapshots"]] for node in told] == [[], ["daily"]]
     assert told[1]["snapshots"][0]["age_ms"] == 6_000

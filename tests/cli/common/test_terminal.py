@@ -54,7 +54,7 @@ def test_a_word_of_the_wrong_type_is_a_usage_error(capsys: pytest.CaptureFixture
 def test_a_bare_command_shows_its_help_as_a_usage_error(capsys: pytest.CaptureFixture[str]) -> None:
     assert code_of([]) == 64
     output = capsys.readouterr()
-    assert output.in_flight == ""
+    assert output.out == ""
     assert "Usage: tool" in output.err
 
 
@@ -62,8 +62,8 @@ def test_help_and_version_are_data(capsys: pytest.CaptureFixture[str]) -> None:
     assert code_of(["--help"]) == 0
     assert code_of(["--version"]) == 0
     output = capsys.readouterr()
-    assert "Usage: tool" in output.in_flight
-    assert "dynakv 0." in output.in_flight
+    assert "Usage: tool" in output.out
+    assert "dynakv 0." in output.out
     assert output.err == ""
 
 

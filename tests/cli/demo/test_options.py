@@ -24,13 +24,13 @@ def test_bad_words_are_usage_errors_of_one_line(
 ) -> None:
     assert terminal.exit_code("dynakv", app, {}, ["demo", *words]) == 64
     output = capsys.readouterr()
-    assert output.in_flight == ""
+    assert output.out == ""
     assert text in output.err
     assert output.err.count("\n") == 1
 
 
 def test_help_shows_the_demo_and_its_second_prompt(capsys: pytest.CaptureFixture[str]) -> None:
     assert terminal.exit_code("dynakv", app, {}, ["demo", "--help"]) == 0
-    shown = capsys.readouterr().in_flight
+    shown = capsys.readouterr().out
     assert "--with-load" in shown
     assert "attach" in shown

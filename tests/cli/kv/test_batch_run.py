@@ -41,7 +41,7 @@ def test_a_file_is_written_and_summed_up_on_stderr(
     file = jsonl(tmp_path / "b.jsonl", {"key": "a", "value": "1"}, {"key": "b", "value": "2"})
     assert run(file, "--w", "2", "-k", "ks") == 0
     output = capsys.readouterr()
-    assert output.in_flight == ""
+    assert output.out == ""
     assert output.err.startswith("2 done in ")
     assert store.values == {b"a": b"1", b"b": b"2"}
     assert (store.pipelines()[0].keyspace, store.pipelines()[0].w) == ("ks", 2)

@@ -40,7 +40,7 @@ def test_raw_prints_the_bytes_alone(
 ) -> None:
     store.values[b"k"] = b"\x00\xff"
     assert run("get", "k", "--raw") == 0
-    assert capsysbinary.readouterr().in_flight == b"\x00\xff"
+    assert capsysbinary.readouterr().out == b"\x00\xff"
 
 
 def test_stamp_and_deadline_go_to_stderr(
@@ -94,7 +94,7 @@ def test_delete_prints_a_stamp_for_each_key(
 ) -> None:
     store.values = {b"a": b"1", b"b": b"2"}
     assert run("delete", "a", "b", "c") == 0
-    assert capsys.readouterr().in_flight == f"OK {STAMP}\n" * 3
+    assert capsys.readouterr().out == f"OK {STAMP}\n" * 3
     assert store.values == {}
 
 
@@ -146,7 +146,7 @@ def test_bad_words_are_usage_errors_that_name_field_value_and_limit(
 ) -> None:
     assert run(*words) == 64
     output = capsys.readouterr()
-    assert output.in_flight == ""
+    assert output.out == ""
     assert line in output.err
     assert output.err.count("\n") == 1
 

@@ -59,7 +59,7 @@ def test_put_takes_a_condition_and_says_where_it_does_not_hold(
     assert raft("put", "k", "1", "--if-present") == 1
     assert capsys.readouterr() == ("", "dynakv-cli: 'k' was not written: it has no value\n")
     assert raft("put", "k", "1", "--if-absent", "--ttl", "30s") == 0
-    stamp = capsys.readouterr().in_flight.split()[1]
+    stamp = capsys.readouterr().out.split()[1]
     assert raft("put", "k", "2", "--if-absent") == 1
     expected = f"dynakv-cli: 'k' was not written: it has a value, stamp {stamp}\n"
     assert capsys.readouterr().err == expected
@@ -102,7 +102,7 @@ def test_get_may_take_an_older_answer(world: RaftWorld, capsys: Captured) -> Non
     raft("put", "k", "v")
     capsys.readouterr()
     assert raft("get", "k", "--max-age", "1500ms") == 0
-    assert capsys.readouterr().in_flight == "v\n"
+    assert capsys.readouterr().out == "v\n"
     message = world.asked[-1][1]
     assert isinstance(message, GetRequest)
     assert message.max_age_ms == 1_500

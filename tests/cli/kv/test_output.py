@@ -32,7 +32,7 @@ def run(*words: str) -> int:
 
 def raw_keys(capfdbinary: pytest.CaptureFixture[bytes], *words: str) -> list[bytes]:
     assert run("--keys-only", "-o", "raw", *words) == 0
-    return capfdbinary.readouterr().in_flight.splitlines()
+    return capfdbinary.readouterr().out.splitlines()
 
 
 def test_all_pages_are_followed(store: CliStore, capfdbinary: pytest.CaptureFixture[bytes]) -> None:
@@ -63,7 +63,7 @@ def test_count_prints_a_number_and_fetches_no_values(
     store: CliStore, capsys: pytest.CaptureFixture[str]
 ) -> None:
     assert run("--count") == 0
-    assert capsys.readouterr().in_flight == "8\n"
+    assert capsys.readouterr().out == "8\n"
     assert all(request.keys_only for request in store.requests)
 
 
@@ -71,7 +71,7 @@ def test_nothing_found_prints_nothing_and_is_no_failure(
     store: CliStore, capsys: pytest.CaptureFixture[str]
 ) -> None:
     assert run("nobody") == 0
-    assert capsys.readouterr().in_flight == ""
+    assert capsys.readouterr().out == ""
 
 
 def test_a_page_that_was_refused_is_asked_for_again(
@@ -114,7 +114,7 @@ def test_a_table_has_one_head_and_cuts_long_values(
     store.values[b"user:2"] = b"a\nb\x1b[2J\xff"
     store.expiries[b"user:0"] = 1_700_000_060_000
     assert run("-o", "table") == 0
-    lines = capfd.readouterr().in_flight.splitlines()
+    lines = capfd.readouterr().out.splitlines()
     assert lines[0] == "KEY     EXPIRES                   VALUE"
     assert lines[1] == "user:0  2023-11-14T22:14:20.000Z  v0"
     assert lines[2] == f"user:1  -                         {'x' * 59}…"
@@ -128,7 +128,7 @@ def test_json_is_an_object_a_line_and_loses_no_byte(
     store.values = {b"k": "é\n".encode(), b"\xff": b"\x00\xff"}
     store.expiries[b"k"] = 5
     assert run("-o", "json") == 0
-    first, second = map(json.loads, capfd.readouterr().in_flight.splitlines())
+    first, second = map(json.loads, capfd.readouterr().out.splitlines())
     assert first == {
         "key": "k",
         "value": "é\n",
@@ -137,7 +137,7 @@ def test_json_is_an_object_a_line_and_loses_no_byte(
     }
     assert (second["key_base64"], second["value_base64"]) == ("/w==", "AP8=")
     assert run("-o", "json", "--keys-only", "k") == 0
-    assert "value" not in json.loads(capfd.readouterr().in_flight)
+    assert "value" not in json.loads(capfd.readouterr().out)
 
 
 @pytest.mark.parametrize(
@@ -156,6 +156,6 @@ def test_bad_words_are_usage_errors(
 ) -> None:
     assert run(*words) == 64
     output = capsys.readouterr()
-    assert (output.in_flight, output.err.count("\n")) == ("", 1)
+    assert (output.out, output.err.count("\n")) == ("", 1)
     assert text in output.err
     assert not store.requests

@@ -24,12 +24,12 @@ def run(*words: str) -> int:
 def test_raw_is_the_value_and_nothing_else(capfdbinary: pytest.CaptureFixture[bytes]) -> None:
     assert run("-o", "raw") == 0
     assert run("-o", "raw", "--raw") == 0
-    assert capfdbinary.readouterr().in_flight == b"a\nb\xff" * 2
+    assert capfdbinary.readouterr().out == b"a\nb\xff" * 2
 
 
 def test_json_has_value_stamp_and_deadline(capfd: pytest.CaptureFixture[str]) -> None:
     assert run("-o", "json") == 0
-    assert json.loads(capfd.readouterr().in_flight) == {
+    assert json.loads(capfd.readouterr().out) == {
         "key": "k",
         "value_base64": "YQpi/w==",
         "stamp": STAMP,
@@ -39,7 +39,7 @@ def test_json_has_value_stamp_and_deadline(capfd: pytest.CaptureFixture[str]) ->
 
 def test_a_table_names_what_it_shows(capfd: pytest.CaptureFixture[str]) -> None:
     assert run("-o", "table") == 0
-    assert capfd.readouterr().in_flight.splitlines() == [
+    assert capfd.readouterr().out.splitlines() == [
         "key     k",
         "value   a\\nb\\xff",
         "bytes   4",

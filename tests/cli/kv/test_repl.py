@@ -51,7 +51,7 @@ def test_commands_run_one_by_one_without_any_argument(
     assert run(monkeypatch, text) == 0
     output = capfd.readouterr()
     assert output.err == ""
-    assert output.in_flight.splitlines() == [
+    assert output.out.splitlines() == [
         f"OK {STAMP}",
         "x y",
         "OK",
@@ -80,7 +80,7 @@ def test_the_commands_take_the_options_of_the_command_line(
 ) -> None:
     store.values = {b"a": b"1", b"b": b"2", b"--level": b"", b"all": b""}
     assert run(monkeypatch, "delete a --level all\nlist --keys-only\nlist --count\n") == 0
-    assert capfd.readouterr().in_flight == f"OK {STAMP}\n--level\nall\nb\n3\n"
+    assert capfd.readouterr().out == f"OK {STAMP}\n--level\nall\nb\n3\n"
 
 
 def test_no_command_takes_the_lines_behind_it_for_its_value(
@@ -95,7 +95,7 @@ def test_a_command_that_failed_stops_nothing_and_its_code_is_the_end_s(
 ) -> None:
     assert run(monkeypatch, "bogus\nget nobody\nput a 1\n", "shell") == 64
     output = capfd.readouterr()
-    assert output.in_flight == f"OK {STAMP}\n"
+    assert output.out == f"OK {STAMP}\n"
     assert output.err == (
         "dynakv-cli: no such command 'bogus'; help lists them all\n"
         "dynakv-cli: 'nobody' has no value\n"
@@ -175,7 +175,7 @@ def test_help_names_every_command(
     store: CliStore, monkeypatch: pytest.MonkeyPatch, capfd: pytest.CaptureFixture[str]
 ) -> None:
     assert run(monkeypatch, "help\n") == 0
-    text = capfd.readouterr().in_flight
+    text = capfd.readouterr().out
     known = repl.Prompt(["127.0.0.1:1"], "default").commands
     assert {"put", "list", "ring", "status", "exit"} <= set(known)
     assert all(word in text for word in known if word != "quit")
@@ -189,7 +189,7 @@ def test_a_read_goes_to_another_endpoint_when_a_node_went_away(
     dying.failures = [(grpc.StatusCode.UNAVAILABLE, None)]
     with serving(dying) as endpoint:
         assert run(monkeypatch, "get a\n", "shell", "-e", f"{endpoint},{store.endpoint}") == 0
-    assert capfd.readouterr().in_flight == "here\n"
+    assert capfd.readouterr().out == "here\n"
 
 
 def test_the_endpoint_that_answered_last_is_the_first_of_the_next_command(

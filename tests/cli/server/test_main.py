@@ -41,7 +41,7 @@ def test_config_check_makes_every_complaint(
 
 def test_config_show_prints_values_and_origins(capsys: pytest.CaptureFixture[str]) -> None:
     assert run("config", "show", "--node-id", "n7", "-o", "json") == 0
-    shown = json.loads(capsys.readouterr().in_flight)
+    shown = json.loads(capsys.readouterr().out)
     assert shown["config"]["node"]["id"] == "n7"
     assert shown["origins"] == {"node.id": "--node-id"}
 
@@ -53,7 +53,7 @@ def test_a_flag_left_out_does_not_hide_insecure_of_the_file(
     file.write_text("insecure = true\n")
     words = ["config", "show", "-c", str(file), "--listen-client", "0.0.0.0:50051"]
     assert run(*words) == 0
-    assert 'client = "0.0.0.0:50051"  # --listen-client' in capsys.readouterr().in_flight
+    assert 'client = "0.0.0.0:50051"  # --listen-client' in capsys.readouterr().out
 
 
 @pytest.mark.parametrize(
@@ -75,7 +75,7 @@ def test_bad_words_are_usage_errors_of_one_line(
 ) -> None:
     assert run(*words) == 64
     output = capsys.readouterr()
-    assert output.in_flight == ""
+    assert output.out == ""
     assert text in output.err
     assert output.err.count("\n") == 1
 

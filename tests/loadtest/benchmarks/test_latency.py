@@ -49,6 +49,6 @@ def test_medians_are_compared_with_fsync_plus_round_trip() -> None:
 @pytest.mark.slow
 def test_measures_a_demo_cluster(capfd: pytest.CaptureFixture[str]) -> None:
     main(["--rounds", "2", "--keys", "10"])
-    out = capfd.readouterr().in_flight
+    out = capfd.readouterr().out
     for title in ("fsync of 4 KiB", "empty gRPC round trip", "single get", "single put"):
         assert title in out

@@ -21,6 +21,6 @@ def test_the_command_prints_a_row_for_each_number_of_nodes_and_zones(
     capsys: pytest.CaptureFixture[str],
 ) -> None:
     ring_balance.main(["--groups", "16", "--nodes", "3", "--zones", "1", "2"])
-    printed = capsys.readouterr().in_flight.splitlines()
+    printed = capsys.readouterr().out.splitlines()
     assert printed[0].startswith("| zones | nodes | first |")
     assert [line[:9] for line in printed[2:]] == ["| 1 | 3 |", "| 2 | 3 |"]

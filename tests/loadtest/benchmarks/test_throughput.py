@@ -113,7 +113,7 @@ def test_measures_a_demo_cluster_from_two_processes(
         assert 200 < summary["per_second"] < 600
         messages = sum(ms["messages"] for ms in summary["latency_ms"].values())
         assert messages == pytest.approx(100, abs=4)
-    assert "Zipfian / uniform" in capfd.readouterr().in_flight
+    assert "Zipfian / uniform" in capfd.readouterr().out
     ET.fromstring(next(tmp_path.glob("*.svg")).read_text())
 
 

@@ -550,9 +550,9 @@ def test_the_command_names_each_file_and_fails_for_a_bad_one(
             record.invoke(1, "read", "a")
             record.ok(1, seen)
     main([str(good)])
-    assert capsys.readouterr().in_flight == f"{good}\tlinearizable\n"
+    assert capsys.readouterr().out == f"{good}\tlinearizable\n"
     with pytest.raises(SystemExit, match="1"):
         main([str(good), str(bad)])
-    said = capsys.readouterr().in_flight
+    said = capsys.readouterr().out
     assert f"{bad}\tnot" in said
     assert "read 'y'" in said

@@ -85,6 +85,6 @@ def test_the_same_seed_gives_the_same_run() -> None:
 
 def test_the_command_prints_a_row_for_each_size(capsys: pytest.CaptureFixture[str]) -> None:
     gossip.main(["--members", "3", "--quiet-s", "5", "--deaths", "1"])
-    head, _, row = capsys.readouterr().in_flight.splitlines()
+    head, _, row = capsys.readouterr().out.splitlines()
     assert head.startswith("| members | deaths seen by all |")
     assert row.startswith("| 3 | 1 | ")

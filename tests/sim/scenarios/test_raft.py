@@ -43,7 +43,7 @@ def test_a_run_judges_what_it_says_that_it_judges() -> None:
 
 def test_the_command_line_runs_raft_mode(capsys: pytest.CaptureFixture[str]) -> None:
     assert main(["--raft", "--seed", "4", "--minutes", "0.05", "--quiet"]) == 0
-    assert capsys.readouterr().in_flight.startswith("seed 4: ok, ")
+    assert capsys.readouterr().out.startswith("seed 4: ok, ")
 
 
 def test_the_other_modes_draw_what_they_drew() -> None:

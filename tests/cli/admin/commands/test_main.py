@@ -51,8 +51,8 @@ def test_the_ring_goes_to_stdout_and_nothing_else_does(
 ) -> None:
     assert run("ring", "-e", endpoint) == 0
     output = capsys.readouterr()
-    assert "UN  n1" in output.in_flight
-    assert "\x1b" not in output.in_flight
+    assert "UN  n1" in output.out
+    assert "\x1b" not in output.out
     assert output.err == ""
 
 
@@ -61,7 +61,7 @@ def test_endpoints_may_come_from_the_environment(
 ) -> None:
     monkeypatch.setenv("DYNAKV_ENDPOINTS", f"127.0.0.1:1,{endpoint}")
     assert run("ring", "-o", "json", "--groups") == 0
-    assert '"groups": [' in capsys.readouterr().in_flight
+    assert '"groups": [' in capsys.readouterr().out
 
 
 @pytest.mark.parametrize(
@@ -111,7 +111,7 @@ def test_an_unknown_keyspace_is_a_usage_error(
 
 def test_the_ring_as_a_picture_is_svg(endpoint: str, capsys: pytest.CaptureFixture[str]) -> None:
     assert run("ring", "-e", endpoint, "-o", "svg") == 0
-    assert ET.fromstring(capsys.readouterr().in_flight).tag == "{http://www.w3.org/2000/svg}svg"
+    assert ET.fromstring(capsys.readouterr().out).tag == "{http://www.w3.org/2000/svg}svg"
 
 
 @pytest.mark.parametrize("command", [[], ["status"], ["ring"], ["key"], ["what-if"]])

@@ -67,7 +67,7 @@ def test_weight_and_zone(capsys: pytest.CaptureFixture[str]) -> None:
     with cluster(1) as (node,):
         assert staged_by(node, "set-weight", "n1", "2").weight.weight == 2
         assert staged_by(node, "set-zone", "n1", "east", "-o", "json").zone.zone == "east"
-        shown = json.loads(capsys.readouterr().in_flight.partition("\n")[2])
+        shown = json.loads(capsys.readouterr().out.partition("\n")[2])
         assert shown["epoch"] == 5
         assert shown["staged"][1] == {"type": "zone", "node_id": "n1", "zone": "east"}
 
@@ -84,23 +84,23 @@ def test_the_plan_shows_what_moves_and_apply_begins(capsys: pytest.CaptureFixtur
     with cluster(2) as (node, _):
         where = ("-e", node.address)
         assert run("ring", "plan", *where) == 0
-        assert capsys.readouterr().in_flight == "nothing is staged\n"
+        assert capsys.readouterr().out == "nothing is staged\n"
         assert run("ring", "apply", *where) == 64
         assert "nothing is staged" in capsys.readouterr().err
         staged_by(node, "join", "n9", "--address", "h:2")
         capsys.readouterr()
         assert run("ring", "plan", "-o", "json", *where) == 0
-        plan = json.loads(capsys.readouterr().in_flight)["plan"]
+        plan = json.loads(capsys.readouterr().out)["plan"]
         assert [load["node"] for load in plan["nodes"]] == ["n1", "n2", "n9"]
         assert plan["nodes"][2]["gains"] > 0
         assert plan["bytes"] > 0
         assert run("ring", "apply", "--if-epoch", "4", *where) == 0
         seen = pb.StagedChanges(changes=node.ring.staged)
         assert node.changes[-1] == pb.ChangeRingRequest(apply=True, if_epoch=4, if_staged=seen)
-        assert capsys.readouterr().in_flight == "applied: layout epoch 5\n"
+        assert capsys.readouterr().out == "applied: layout epoch 5\n"
         assert run("ring", "revert", *where) == 0
         assert node.changes[-1] == pb.RevertRingRequest(if_staged=seen)
-        assert "forgotten" in capsys.readouterr().in_flight
+        assert "forgotten" in capsys.readouterr().out
 
 
 def test_waiting_ends_when_those_who_know_of_the_change_say_that_it_is_over(
@@ -203,7 +203,7 @@ def test_a_revert_is_told_by_the_newest_layout(capsys: pytest.CaptureFixture[str
         staged_by(cut_off, "set-zone", "n1", "east")  # and forgotten since
         node.ring.epoch, cut_off.ring.epoch, node.late_s = 5, 4, 0.05
         assert run("ring", "revert", "-e", f"{node.address},{cut_off.address}") == 0
-        assert "reverting: groups go back" in capsys.readouterr().in_flight
+        assert "reverting: groups go back" in capsys.readouterr().out
         (request,) = node.changes
         assert request.HasField("if_staged")
         assert not request.if_staged.changes

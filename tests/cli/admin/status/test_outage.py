@@ -195,7 +195,7 @@ def run(*words: str) -> int:
 
 def test_one_node_of_three_may_go(endpoint: str, capsys: pytest.CaptureFixture[str]) -> None:
     assert run("-e", endpoint, "--down", "n2") == 0
-    lines = capsys.readouterr().in_flight.splitlines()
+    lines = capsys.readouterr().out.splitlines()
     assert lines[0] == "without n2 every key still has a quorum"
     assert lines[2].split("  ")[0] == "KEYSPACE"
     assert lines[3].split() == ["default", "3", "2", "2", "100", "%", "0", "%", "0", "%", "0", "%"]
@@ -203,7 +203,7 @@ def test_one_node_of_three_may_go(endpoint: str, capsys: pytest.CaptureFixture[s
 
 def test_two_of_three_may_not(endpoint: str, capsys: pytest.CaptureFixture[str]) -> None:
     assert run("-e", endpoint, "--down", "n2,n3", "-o", "json") == 3
-    found = json.loads(capsys.readouterr().in_flight)
+    found = json.loads(capsys.readouterr().out)
     assert found["down"] == ["n2", "n3"]
     keyspace = found["keyspaces"][0]
     assert (keyspace["groups"], keyspace["no_read"], keyspace["no_write"]) == (256, 256, 256)
@@ -222,9 +222,9 @@ def test_a_change_is_computed_and_nothing_is_lost(
     endpoint: str, capsys: pytest.CaptureFixture[str]
 ) -> None:
     assert run("-e", endpoint, "--join", "n4", "-o", "json") == 0
-    found = json.loads(capsys.readouterr().in_flight)
+    found = json.loads(capsys.readouterr().out)
     assert found["keyspaces"][0]["copies"] == found["nodes"][3]["groups_after"] == 192
     assert run("-e", endpoint, "--leave", "n3", "--set-weight", "n1=2") == 0
-    assert capsys.readouterr().in_flight.startswith("this copies 0 of 512 replicas of shard groups")
+    assert capsys.readouterr().out.startswith("this copies 0 of 512 replicas of shard groups")
     assert run("-e", endpoint, "--leave", "n9") == 64
     assert "'n9' is not a member; the members are n1, n2, n3" in capsys.readouterr().err

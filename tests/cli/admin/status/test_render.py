@@ -50,7 +50,7 @@ def test_wait_for_looks_until_it_is_so_and_tells_changes_on_stderr(
     states = [State.UNKNOWN, State.UNKNOWN, State.DEGRADED, State.HEALTHY]
     assert looked(Plan(None, State.HEALTHY, None, json=False), states) == (0, 4)
     output = capsys.readouterr()
-    assert output.in_flight == "HEALTHY - as told\n"
+    assert output.out == "HEALTHY - as told\n"
     assert output.err == "UNKNOWN - as told\nDEGRADED - as told\n"
 
 
@@ -66,14 +66,14 @@ def test_wait_for_ends_at_its_timeout_with_what_it_saw_last(
     assert code == 2
     assert looks > 1
     output = capsys.readouterr()
-    assert output.in_flight == "DEGRADED - as told\n"
+    assert output.out == "DEGRADED - as told\n"
     assert output.err.endswith("dynakv-admin: not healthy within 20ms\n")
 
 
 def test_watch_prints_every_look_and_json_a_line_each(capsys: pytest.CaptureFixture[str]) -> None:
     states = [State.DEGRADED, State.DEGRADED, State.HEALTHY]
     assert looked(Plan("1ms", State.HEALTHY, None, json=True), states) == (0, 3)
-    lines = capsys.readouterr().in_flight.splitlines()
+    lines = capsys.readouterr().out.splitlines()
     assert [json.loads(line)["state"] for line in lines] == ["degraded", "degraded", "healthy"]
 
 
@@ -106,14 +106,14 @@ def test_a_healthy_cluster_is_told_in_the_first_sentence(
     assert run("-e", endpoint) == 0
     output = capsys.readouterr()
     head = "HEALTHY - 3 of 3 nodes up; all replicas of every key are up\nlayout 1 agreed by 3/3; "
-    assert output.in_flight.startswith(head)
-    assert "\x1b" not in output.in_flight
+    assert output.out.startswith(head)
+    assert "\x1b" not in output.out
     assert output.err == ""
 
 
 def test_json_and_watch_go_together(endpoint: str, capsys: pytest.CaptureFixture[str]) -> None:
     assert run("-e", endpoint, "-o", "json", "--watch", "--wait-for", "healthy") == 0
-    assert json.loads(capsys.readouterr().in_flight)["verdict"].startswith("HEALTHY")
+    assert json.loads(capsys.readouterr().out)["verdict"].startswith("HEALTHY")
 
 
 def test_nobody_who_answers_is_exit_code_4(capsys: pytest.CaptureFixture[str]) -> None:
@@ -137,5 +137,5 @@ def test_bad_words_are_usage_errors(
 ) -> None:
     assert run(*words) == 64
     output = capsys.readouterr()
-    assert (output.in_flight, output.err.count("\n")) == ("", 1)
+    assert (output.out, output.err.count("\n")) == ("", 1)
     assert text in output.err
