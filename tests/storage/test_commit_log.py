@@ -23,7 +23,7 @@ BATCHES = [
             (UINT64_MAX, 3, b"a"): make_record(b"a", b"v" * 20, 9, UINT64_MAX, UINT64_MAX),
             (1, 4095, b"\0"): make_record(b"\0", None, 0, 7, 1),
         },
-        {"fact": b"1", "gone": None},
+        {"entry": b"1", "gone": None},
     ),
     Batch(2, 5, 2, {}, {}),
     Batch(3, 9, 4, {(1, 0, b"x"): None, (1, 0, b"y"): make_expiry_record(b"y", 50, 7, 1)}, {}),
@@ -119,7 +119,7 @@ def test_a_flipped_bit_in_a_large_last_batch_is_corruption(tmp_path: Path) -> No
     content = bytearray(path.read_bytes())
     content[-PAGE_BYTES] ^= 1
     path.write_bytes(content)
-    assert "does not fit its checksum" in read_error(tmp_path)
+    assert "fails its checksum" in read_error(tmp_path)
 
 
 def test_every_flipped_bit_is_detected(tmp_path: Path) -> None:
@@ -155,17 +155,17 @@ def test_an_incomplete_batch_before_another_segment_is_corruption(tmp_path: Path
     write_segment(tmp_path, BATCHES[2:], base=2)
     path.write_bytes(path.read_bytes()[:-1])
     assert read_error(tmp_path).startswith(
-        f"batch log {path} is damaged: batch 2 at byte {start} is incomplete; acknowledged"
+        f"commit log {path} is corrupt: batch 2 at byte {start} is incomplete. Acknowledged"
     )
     path.write_bytes(b"")
-    assert "its head is incomplete" in read_error(tmp_path)
+    assert "the segment header is incomplete" in read_error(tmp_path)
 
 
 def test_a_missing_segment_is_corruption(tmp_path: Path) -> None:
     write_segment(tmp_path, BATCHES[:1])
     last = write_segment(tmp_path, BATCHES[2:], base=2)
     assert read_error(tmp_path).startswith(
-        f"batch log {last} is damaged: it follows commit 2, the log before it ends at 1"
+        f"commit log {last} is corrupt: it follows commit 2, but the previous segment ends at commit 1"
     )
 
 
@@ -180,7 +180,7 @@ def test_a_log_of_another_directory_is_rejected(tmp_path: Path) -> None:
     with pytest.raises(StorageError) as caught:
         commit_log.read_batches(tmp_path, 7)
     assert str(caught.value) == (
-        f"batch log {path} belongs to another data directory: incarnation fffffffffffffffd,"
+        f"commit log {path} belongs to another data directory: incarnation fffffffffffffffd,"
         " not 0000000000000007"
     )
 
@@ -192,19 +192,19 @@ def test_a_newer_format_is_rejected(tmp_path: Path) -> None:
     content[:36] = head + commit_log.xxh3_64_intdigest(head).to_bytes(8, "little")
     path.write_bytes(content)
     assert read_error(tmp_path) == (
-        f"batch log {path} has format 2, and this version of DynaKV reads up to format 1"
+        f"commit log {path} has format 2, and this version of DynaKV reads up to format 1"
     )
 
 
 def test_merging_batches_keeps_the_newest_rows_and_metadata() -> None:
     later = [
-        Batch(5, 9, 6, {(1, 0, b"z"): None}, {"fact": None}),
+        Batch(5, 9, 6, {(1, 0, b"z"): None}, {"entry": None}),
         Batch(6, 9, 7, {(1, 0, b"x"): make_record(b"x", b"v", 0, 9, 1)}, {"gone": b"2"}),
     ]
     rows, metadata = commit_log.merge_batches(BATCHES + later)
     assert rows[1, 0, b"z"] is None
     assert rows[1, 0, b"x"] == make_record(b"x", b"v", 0, 9, 1)
-    assert metadata == {"fact": None, "gone": b"2"}
+    assert metadata == {"entry": None, "gone": b"2"}
 
 
 def test_discarding_a_segment_deletes_its_file(tmp_path: Path) -> None:
@@ -217,4 +217,4 @@ def test_a_failure_to_create_a_segment_reports_its_path(tmp_path: Path) -> None:
     with pytest.raises(StorageError) as caught:
         Segment(tmp_path / "none", INCARNATION, 0)
     path = tmp_path / "none" / "commitlog-0000000000000000.log"
-    assert str(caught.value) == f"batch log {path} failed: No such file or directory"
+    assert str(caught.value) == f"commit log {path} failed: No such file or directory"

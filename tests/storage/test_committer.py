@@ -159,13 +159,13 @@ def copy_as_crashed(directory: Path, to: Path) -> Path:
 
 def test_acknowledged_commits_are_recovered_from_the_log(tmp_path: Path) -> None:
     async def scenario(store: Store) -> None:
-        await store.commit([put(b"a", 1), PutMetadata({"fact": b"f"})])
+        await store.commit([put(b"a", 1), PutMetadata({"entry": b"f"})])
         await store.commit([put(b"b", 2)])
         copy_as_crashed(tmp_path / "node", tmp_path / "crashed")
 
     async def after(store: Store) -> None:
         assert store.persisted.commit_sequence == 2
-        assert store.persisted.metadata == {"fact": b"f"}
+        assert store.persisted.metadata == {"entry": b"f"}
         assert not store.persisted.empty
         found = await store.read(ReadRecords(1, [0, 0], [b"a", b"b"]))
         assert found.rows == [make_record(b"a", b"v", 0, 1, 7), make_record(b"b", b"v", 0, 2, 7)]
@@ -212,7 +212,7 @@ def test_a_corrupt_log_is_rejected_and_left_unchanged(tmp_path: Path) -> None:
     content[60] ^= 1
     log.write_bytes(content)
     for _ in range(2):
-        with pytest.raises(StorageError, match="is damaged: "):
+        with pytest.raises(StorageError, match="is corrupt: "):
             with_store(tmp_path / "crashed", nothing)
         assert log.read_bytes() == content
 

@@ -131,7 +131,7 @@ def test_a_full_database_stops_the_store_and_keeps_acknowledged_writes(tmp_path:
         failure = await storage_error_of(store.figures())
         assert str(failure) == (
             f"database {tmp_path / 'dynakv.db'} failed: database or disk is full (SQLITE_FULL)"
-            "; make room on that disk, then start the node again"
+            "; free space on that disk, then start the node again"
         )
         assert store.failure is failure
         assert await storage_error_of(store.commit([put(b"later", b"v")])) is failure
@@ -179,7 +179,7 @@ def test_write_error_stops_the_store(tmp_path: Path) -> None:
         with limit_file_size(1 << 20):
             failure = await storage_error_of(store.commit([puts(20, 100_000)]))
         log = tmp_path / "commitlog-0000000000000000.log"
-        assert str(failure) == f"batch log {log} failed: File too large"
+        assert str(failure) == f"commit log {log} failed: File too large"
         assert store.commit_sequence == 1
         assert await storage_error_of(store.commit([put(b"k", b"v")])) is failure
 

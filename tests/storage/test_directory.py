@@ -48,7 +48,7 @@ def test_a_missing_directory_is_rejected_without_create(tmp_path: Path) -> None:
 
 
 def test_a_directory_without_a_database_is_rejected_without_create(tmp_path: Path) -> None:
-    assert lock_error(tmp_path, create=False) == f"data directory {tmp_path} holds no dynakv.db"
+    assert lock_error(tmp_path, create=False) == f"data directory {tmp_path} contains no dynakv.db"
 
 
 def test_check_usable_detects_problems_without_creating_the_directory(tmp_path: Path) -> None:
@@ -58,14 +58,14 @@ def test_check_usable_detects_problems_without_creating_the_directory(tmp_path: 
         return str(caught.value)
 
     (tmp_path / "file").write_bytes(b"")
-    assert "holds 'file' and no dynakv.db" in usable_error(tmp_path)
+    assert "contains 'file' and no dynakv.db" in usable_error(tmp_path)
     below = tmp_path / "file" / "a" / "b"
     assert usable_error(below) == (
-        f"data directory {below} cannot be made: {tmp_path / 'file'} is no directory"
+        f"data directory {below} cannot be created: {tmp_path / 'file'} is not a directory"
     )
     if os.geteuid():
         (tmp_path / "closed").mkdir(mode=0o500)
-        assert "closed cannot be written" in usable_error(tmp_path / "closed" / "d")
+        assert "closed is not writable" in usable_error(tmp_path / "closed" / "d")
     directories.check_usable(tmp_path / "a" / "b")
     assert not (tmp_path / "a").exists()
 
@@ -89,7 +89,9 @@ def test_a_file_is_rejected_as_a_data_directory(tmp_path: Path) -> None:
 
 def test_a_directory_with_unknown_files_is_rejected(tmp_path: Path) -> None:
     (tmp_path / "photo.jpg").write_bytes(b"")
-    expected = f"{tmp_path} is no DynaKV data directory: it holds 'photo.jpg' and no dynakv.db"
+    expected = (
+        f"{tmp_path} is not a DynaKV data directory: it contains 'photo.jpg' and no dynakv.db"
+    )
     assert lock_error(tmp_path) == expected
     assert [entry.name for entry in tmp_path.iterdir()] == ["photo.jpg"]  # nothing was changed
 
@@ -97,7 +99,8 @@ def test_a_directory_with_unknown_files_is_rejected(tmp_path: Path) -> None:
 def test_a_wal_without_its_database_is_rejected(tmp_path: Path) -> None:
     (tmp_path / "dynakv.db-wal").write_bytes(b"")
     assert lock_error(tmp_path) == (
-        f"data directory {tmp_path} holds dynakv.db-wal but no dynakv.db: put both back together"
+        f"data directory {tmp_path} contains dynakv.db-wal but no dynakv.db."
+        " If the database was moved, move it back"
     )
 
 
@@ -136,7 +139,7 @@ from dynakv.storage import directory
 if os.getuid() == 0:
     os.setuid(65534)  # root may write anywhere
 try:
-    directory.claim(Path(sys.argv[1]), make=True)
+    directory.lock(Path(sys.argv[1]), create=True)
 except StorageError as error:
     print(error)
 """
@@ -158,7 +161,7 @@ def test_a_read_only_directory_is_rejected(tmp_path: Path) -> None:
 
 def test_a_database_without_an_sqlite_header_is_corrupt(tmp_path: Path) -> None:
     database = create_directory(tmp_path)
-    expected = f"database {database} is damaged: its first 100 bytes are no SQLite header"
+    expected = f"database {database} is corrupt: its first 100 bytes are not an SQLite header"
     directories.check_header(database)
     for content in (b"", b"SQLite format 3\x00", b"x" * 4096):
         database.write_bytes(content)
@@ -171,7 +174,8 @@ def test_a_database_of_another_application_is_rejected(tmp_path: Path) -> None:
     content[68:72] = bytes(4)
     database.write_bytes(content)
     assert header_error(database) == (
-        f"database {database} is of another application: its id is 0x0, not 0x44594e4b"
+        f"database {database} belongs to another application: its application ID is 0x0,"
+        " not 0x44594e4b"
     )
 
 
@@ -181,7 +185,7 @@ def test_a_database_with_another_page_size_is_corrupt(tmp_path: Path) -> None:
     content[16:18] = (8192).to_bytes(2, "big")
     database.write_bytes(content)
     assert header_error(database) == (
-        f"database {database} is damaged: its pages are 8192 bytes, not 4096"
+        f"database {database} is corrupt: its page size is 8192 bytes, not 4096"
     )
 
 
@@ -191,7 +195,7 @@ def test_free_bytes_do_not_exceed_total_bytes(tmp_path: Path) -> None:
 
 
 def test_only_a_full_disk_gets_the_advice_to_free_space() -> None:
-    assert "make room" in directories.format_advice(
+    assert "free space" in directories.format_advice(
         OSError(errno.ENOSPC, "No space left on device")
     )
     assert directories.format_advice(OSError(errno.EIO, "Input/output error")) == ""

@@ -150,7 +150,7 @@ def test_a_database_without_its_log_is_rejected(tmp_path: Path) -> None:
         flush.set_log_in_use(connection, in_use=True)
         for path in commit_log.list_segments(directory):
             path.unlink()
-        with pytest.raises(StorageError, match=r"lacks its batch log \(commitlog-\*\.log\)"):
+        with pytest.raises(StorageError, match=r"is missing its commit log \(commitlog-\*\.log\)"):
             flush.replay(connection, directory)
         flush.set_log_in_use(connection, in_use=False)
         flush.replay(connection, directory)
@@ -164,7 +164,7 @@ def test_a_database_that_lost_commits_is_rejected(tmp_path: Path) -> None:
     Segment(directory, 7, 3).close()
     with connect(directory) as connection, pytest.raises(StorageError) as caught:
         flush.replay(connection, directory)
-    assert "the database ends at commit 0, the batch log begins behind commit 3" in str(
+    assert "the database ends at commit 0, but the commit log starts after commit 3" in str(
         caught.value
     )
 

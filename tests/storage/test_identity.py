@@ -71,10 +71,9 @@ def test_another_node_is_rejected_and_its_start_is_not_counted(tmp_path: Path) -
 def test_a_member_list_with_an_unknown_node_is_rejected(tmp_path: Path) -> None:
     open_and_close(tmp_path, layout_of())
     message = open_error(tmp_path, layout_of(["n1", "n2", "n3", "n4"]))
-    assert message.startswith(
-        f"data directory {tmp_path} does not fit the configuration: 'n4' is in"
-    )
-    assert "new nodes are started with --join" in message
+    assert message.startswith(f"data directory {tmp_path} does not match the configuration")
+    assert "'n4' is in the configured member list" in message
+    assert "start new nodes with --join" in message
     assert open_and_close(tmp_path, layout_of()).starts == 2
 
 
@@ -138,7 +137,7 @@ def test_a_directory_of_a_cluster_with_another_name_is_rejected() -> None:
         (named, "cluster 'first'"),
         (layout_of(), "a cluster without a name"),
     ):
-        message = f"belongs to {stored_cluster}, and the configuration says cluster.name = 'second'"
+        message = f"belongs to {stored_cluster}, but the configuration has cluster.name = 'second'"
         assert find_mismatch(stored, second, "n1") == message
 
 
@@ -159,16 +158,19 @@ def execute_sql(path: Path, statement: str) -> None:
                 "format 5"
             ),
         ),
-        ("PRAGMA user_version = 0", "database {path}/dynakv.db is damaged: its format is 0"),
-        ("DROP TABLE node_state", "database {path}/dynakv.db is damaged: it lacks node_state"),
+        ("PRAGMA user_version = 0", "database {path}/dynakv.db is corrupt: its format number is 0"),
+        (
+            "DROP TABLE node_state",
+            "database {path}/dynakv.db is corrupt: its schema is missing node_state",
+        ),
         (
             "DELETE FROM identity",
-            "data directory {path} is damaged: it does not know its node",
+            "data directory {path} is corrupt: the node's identity is missing",
         ),
         (
             "UPDATE identity SET layout = x'00'",
             (
-                "data directory {path} is damaged: its layout does not parse: "
+                "data directory {path} is corrupt: its layout cannot be decoded: "
                 "Expected `object`, got `int`"
             ),
         ),

@@ -125,7 +125,7 @@ def test_a_store_fails_on_a_corrupt_index_and_points_to_the_recovery_guide(
     async def access(store: Store) -> None:
         read = ReadRecords(1, [0], [b"precious"])
         error = await storage_error_of(write(store) if writes else store.read(read))
-        assert "its index and its rows differ" in str(error)
+        assert "the index does not match the rows" in str(error)
         assert "docs/recovery.md" in str(error)
         assert store.failure is error
 

@@ -77,7 +77,7 @@ def test_the_active_memtable_is_full_at_the_row_limit_or_the_byte_limit(
 def test_unflushed_rows_are_filtered_by_the_range_and_groups_of_the_scan(
     memtables: Memtables, tmp_path: Path
 ) -> None:
-    put(memtables, row_key(b"settled"), 1)
+    put(memtables, row_key(b"flushed"), 1)
     memtables.freeze(Segment(tmp_path, 7, 1))
     memtables.finish_flush()
     put(memtables, row_key(b"b"), 1)
@@ -102,5 +102,5 @@ def test_waiting_for_a_flush_raises_if_the_flush_fails(
     memtables.wait_for_flush()  # no flush is running
     memtables.freeze(Segment(tmp_path, 7, 1))
     memtables.fail()
-    with pytest.raises(StorageError, match="moving committed rows into the database failed"):
+    with pytest.raises(StorageError, match="flushing the memtable into the database failed"):
         memtables.wait_for_flush()

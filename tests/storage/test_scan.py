@@ -13,7 +13,7 @@ from dynakv.core.store.operations import (
     strip_values,
 )
 from dynakv.storage import rows
-from dynakv.storage.scan import scan_page as scan
+from dynakv.storage.scan import scan_page
 from tests.storage.test_rows import KEYSPACE, TIME, batch, connection
 
 __all__ = ["connection"]
@@ -28,7 +28,7 @@ def first_page(
 ) -> ScanRecordsResult:
     start, after, end = bounds.get("start", b""), bounds.get("after"), bounds.get("end")
     request = ScanRecords(KEYSPACE, groups, start, after, end, rows_max, bytes_max)
-    return scan(connection, request)
+    return scan_page(connection, request)
 
 
 def test_a_scan_returns_keys_in_order_across_all_its_groups(
@@ -54,7 +54,7 @@ def test_a_scan_returns_keys_in_order_across_all_its_groups(
             after: bytes | None = None
             while True:
                 request = ScanRecords(KEYSPACE, groups, start, after, end, 7, 1 << 20)
-                page = scan(connection, request)
+                page = scan_page(connection, request)
                 assert len(page.keys) <= 7
                 found += page.keys
                 if page.next is None:
@@ -98,7 +98,7 @@ def keys_only_pages(
     after = None
     while not pages or pages[-1].next is not None:
         request = ScanRecords(KEYSPACE, groups, b"", after, None, rows_max, 1 << 20, keys_only=True)
-        pages.append(scan(connection, request))
+        pages.append(scan_page(connection, request))
         after = pages[-1].next
     return pages
 
@@ -120,7 +120,7 @@ def test_a_keys_only_scan_returns_every_row_without_its_value(
 def test_a_keys_only_scan_is_limited_in_bytes(connection: sqlite3.Connection) -> None:
     rows.store(connection, batch(9))
     request = ScanRecords(KEYSPACE, [3], b"", None, None, 100, 12, keys_only=True)
-    assert scan(connection, request).keys == [b"00000", b"00001"]
+    assert scan_page(connection, request).keys == [b"00000", b"00001"]
 
 
 def test_a_scan_for_purging_counts_values_towards_the_byte_limit(
@@ -131,7 +131,7 @@ def test_a_scan_for_purging_counts_values_towards_the_byte_limit(
     request = ScanRecords(
         KEYSPACE, [3], b"", None, None, 100, 3_999, keys_only=True, for_purge=True
     )
-    page = scan(connection, request, unflushed)
+    page = scan_page(connection, request, unflushed)
     assert (page.keys, page.next) == ([b"00000", b"00000x", b"00001"], b"00001")
     assert page.rows == strip_values(page.rows)
 
@@ -149,7 +149,7 @@ def test_a_keys_only_scan_returns_an_unparsable_row_as_corrupt(
     connection.execute("PRAGMA schema_version = 99")
     connection.execute("UPDATE records SET checksum = NULL WHERE key = x'3030303030'")
     request = ScanRecords(KEYSPACE, [3], b"", None, None, 100, 1000, keys_only=True)
-    assert scan(connection, request).rows[0] is CORRUPT
+    assert scan_page(connection, request).rows[0] is CORRUPT
 
 
 @pytest.mark.parametrize("seed", range(20))
@@ -169,7 +169,7 @@ def test_unflushed_rows_take_precedence_over_the_database(
     found, after = [], b""
     while after is not None:
         request = ScanRecords(KEYSPACE, list(range(9)), b"", after, None, *bounds)
-        page = scan(connection, request, {w: r for w, r in unflushed.items() if w[2] > after})
+        page = scan_page(connection, request, {w: r for w, r in unflushed.items() if w[2] > after})
         found, after = found + page.rows, page.next
     assert found == sorted(filter(None, (stored | unflushed).values()), key=lambda row: row.key)
 

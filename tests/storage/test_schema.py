@@ -68,7 +68,7 @@ def test_a_missing_table_is_reported_by_name(tmp_path: Path) -> None:
     connection.execute("DROP TABLE records")
     problem = schema.find_problem(connection)
     connection.close()
-    assert problem == "is damaged: it lacks records, records_by_key"
+    assert problem == "is corrupt: its schema is missing records, records_by_key"
 
 
 def test_a_database_of_a_newer_format_is_rejected(tmp_path: Path) -> None:

@@ -169,8 +169,8 @@ def test_only_metadata_that_concerns_lost_nodes_is_deleted(tmp_path: Path) -> No
         names = {
             metadata.peer_key(metadata.PEER, "n2"): b"2",
             metadata.peer_key(metadata.PEER, "n3"): b"3",
-            metadata.group_key(metadata.RECOVERING, DATA, 0): b"why",
-            metadata.group_key(metadata.GC_STATE, DATA, 0): b"cut",
+            metadata.group_key(metadata.RECOVERING, DATA, 0): b"reason",
+            metadata.group_key(metadata.GC_STATE, DATA, 0): b"gc state",
             f"{metadata.RAFT_PEER}/{LOG:016x}/n2": b"incarnation",
         }
         await store.commit([PutMetadata({**names})])
@@ -196,7 +196,7 @@ def test_a_recovering_group_that_lost_no_replica_keeps_recovering(
     intact_group = next(g for g, nodes in enumerate(placement) if set(nodes) == {"n1", "n2", "n3"})
     affected_group = next(g for g, nodes in enumerate(placement) if "n1" in nodes and "n5" in nodes)
     marks = {
-        metadata.group_key(metadata.RECOVERING, DATA, group): b"why"
+        metadata.group_key(metadata.RECOVERING, DATA, group): b"reason"
         for group in (intact_group, affected_group)
     }
 
@@ -219,7 +219,7 @@ def test_a_recovering_group_that_moves_away_is_marked_as_was_recovering() -> Non
     ]
     data = replace(data, placement=tuple(others))
     plan = replace(plan, layout=replace(plan.layout, keyspaces=(data, log)))
-    marks = {metadata.group_key(metadata.RECOVERING, DATA, without_state): b"why"}
+    marks = {metadata.group_key(metadata.RECOVERING, DATA, without_state): b"reason"}
     changed = unsafe_recovery.metadata_changes(
         unsafe_recovery.DirectoryState(NodeId("n1"), 1, LAYOUT, marks), plan
     )
@@ -237,7 +237,7 @@ def test_a_recovery_that_fails_halfway_changes_nothing(tmp_path: Path) -> None:
 
     with_store(tmp_path / "d", write)
     before = unsafe_recovery.read_state(tmp_path / "d")
-    with pytest.raises(StorageError, match="recover failed"):
+    with pytest.raises(StorageError, match="unsafe recovery failed"):
         unsafe_recovery.apply_plan(tmp_path / "d", make_plan())
     assert unsafe_recovery.read_state(tmp_path / "d") == before
     with_store(tmp_path / "d")
@@ -387,7 +387,7 @@ def test_the_recovery_file_round_trips_and_a_truncated_file_is_rejected(tmp_path
     path = unsafe_recovery.save_plan(plan, tmp_path)
     assert unsafe_recovery.read_plan(path) == plan
     path.write_bytes(path.read_bytes()[:-1])
-    with pytest.raises(UsageError, match="was not copied whole"):
+    with pytest.raises(UsageError, match="was copied incompletely"):
         unsafe_recovery.read_plan(path)
     with pytest.raises(UsageError, match="cannot be read"):
         unsafe_recovery.read_plan(tmp_path / "nowhere")
@@ -403,9 +403,9 @@ def rejection_of(path: Path, plan: UnsafeRecovery) -> str:
 
 def test_a_lost_node_and_a_node_of_another_cluster_are_rejected(tmp_path: Path) -> None:
     with_store(tmp_path / "n3", node_id="n3")
-    assert "counts as lost" in rejection_of(tmp_path / "n3", make_plan())
+    assert "declares lost" in rejection_of(tmp_path / "n3", make_plan())
     with_store(tmp_path / "n1")
-    assert "was made for cluster" in rejection_of(
+    assert "was planned for cluster" in rejection_of(
         tmp_path / "n1", replace(make_plan(), old_cluster_id=5)
     )
 
@@ -417,7 +417,9 @@ def test_a_survivor_with_a_newer_layout_rejects_the_recovery(
         await store.commit([PutMetadata({metadata.LAYOUT: encode(replace(LAYOUT, epoch=2))})])
 
     with_store(tmp_path / "d", store_metadata)
-    assert "knows layout 2, newer than 1" in rejection_of(tmp_path / "d", make_plan())
+    assert "epoch 2, but this recovery was planned from the older epoch 1" in rejection_of(
+        tmp_path / "d", make_plan()
+    )
 
 
 def test_a_survivor_can_replace_its_own_recovery_with_that_of_another(tmp_path: Path) -> None:
@@ -427,6 +429,8 @@ def test_a_survivor_can_replace_its_own_recovery_with_that_of_another(tmp_path: 
     assert not unsafe_recovery.apply_plan(tmp_path / "d", make_plan(cluster_id=9)).already_applied
     stored = unsafe_recovery.read_state(tmp_path / "d")
     assert stored.layout.cluster_id == 9
-    assert "has replaced it since" in rejection_of(tmp_path / "d", make_plan(cluster_id=7))
+    assert "a later recovery has replaced it" in rejection_of(
+        tmp_path / "d", make_plan(cluster_id=7)
+    )
     previous = msgpack.decode(stored.metadata[metadata.FORMER_CLUSTERS], type=dict[int, int])
     assert previous == {LAYOUT.cluster_id: 1, 7: make_plan().layout.epoch}

@@ -59,7 +59,7 @@ def create_snapshot(path: Path, node_id: str = "n1", value: bytes = b"old") -> P
     async def scenario(store: Store) -> None:
         kept: dict[str, bytes | None] = {
             metadata.group_key(metadata.MERKLE_CHECKPOINT, KEYSPACE, 0): b"leaves",
-            metadata.group_key(metadata.GC_STATE, KEYSPACE, 0): b"cut",
+            metadata.group_key(metadata.GC_STATE, KEYSPACE, 0): b"gc state",
             metadata.peer_key(metadata.PEER, "n2"): b"sequence",
         }
         await store.commit([put(b"k", value), PutMetadata(kept), RaiseClockBound(1_000)])
@@ -167,7 +167,7 @@ def test_the_old_database_is_kept_with_its_log_unless_discarded(tmp_path: Path) 
 def test_a_directory_with_snapshots_but_no_database_requires_a_restore(tmp_path: Path) -> None:
     source = create_snapshot(tmp_path / "d")
     (tmp_path / "d" / "dynakv.db").unlink()
-    with pytest.raises(StorageError, match="put one of them in place with `dynakv restore`"):
+    with pytest.raises(StorageError, match="Restore a snapshot with `dynakv restore`"):
         with_store(tmp_path / "d", _no_op)
     restore(tmp_path / "d", source)
     with_store(tmp_path / "d", _no_op)
@@ -178,7 +178,7 @@ def test_a_node_does_not_start_after_an_interrupted_restore(tmp_path: Path) -> N
     kept = restore(tmp_path / "d", source).old_database
     assert kept is not None
     (tmp_path / "d" / "dynakv.db").unlink()
-    with pytest.raises(StorageError, match="a restore was interrupted; repeat it"):
+    with pytest.raises(StorageError, match="because a restore was interrupted"):
         with_store(tmp_path / "d", _no_op)
     restore(tmp_path / "d", source)
     with_store(tmp_path / "d", _no_op)
@@ -217,9 +217,9 @@ def test_a_restore_that_is_killed_at_any_rename_can_be_repeated(
             with pytest.raises(KeyboardInterrupt):
                 restore(directory, source)
         if renames:
-            with pytest.raises(StorageError, match="a restore was interrupted; repeat it"):
+            with pytest.raises(StorageError, match="because a restore was interrupted"):
                 with_store(directory, _no_op)
-        with pytest.raises(UsageError, match="is of node 'n2', data directory"):
+        with pytest.raises(UsageError, match="belongs to node 'n2', but data directory"):
             restore(directory, other)
         restore(directory, source)
         store = with_store(directory, _no_op)
@@ -269,7 +269,7 @@ def test_a_snapshot_of_another_node_is_rejected(tmp_path: Path) -> None:
     source = create_snapshot(tmp_path / "d2", "n2")
     create_snapshot(tmp_path / "d")
     before = sorted(p.name for p in (tmp_path / "d").iterdir())
-    with pytest.raises(UsageError, match="is of node 'n2', data directory"):
+    with pytest.raises(UsageError, match="belongs to node 'n2', but data directory"):
         restore(tmp_path / "d", source)
     assert sorted(p.name for p in (tmp_path / "d").iterdir()) == before
 
@@ -293,7 +293,7 @@ def test_a_snapshot_of_an_older_format_is_rejected(tmp_path: Path) -> None:
 def test_a_restore_reports_the_number_of_corrupt_records(tmp_path: Path) -> None:
     # fills most pages of the file
     source = create_snapshot(tmp_path / "d", value=b"large" * 20_000)
-    assert restore(tmp_path / "whole", source).corrupt_rows == 0
+    assert restore(tmp_path / "intact", source).corrupt_rows == 0
     content = source.read_bytes()
     half = content.index(b"large", len(content) // 2)
     source.write_bytes(content[:half] + b"wrong" + content[half + 5 :])
@@ -302,13 +302,13 @@ def test_a_restore_reports_the_number_of_corrupt_records(tmp_path: Path) -> None
 
 def test_a_file_that_is_not_a_snapshot_is_rejected_with_the_reason(tmp_path: Path) -> None:
     source = create_snapshot(tmp_path / "d")
-    with pytest.raises(UsageError, match="does not exist, or is no file"):
+    with pytest.raises(UsageError, match="does not exist or is not a file"):
         restore(tmp_path / "d", tmp_path)
     (tmp_path / "text").write_text("text")
-    with pytest.raises(UsageError, match="is damaged: its first 100 bytes"):
+    with pytest.raises(UsageError, match="is corrupt: its first 100 bytes"):
         restore(tmp_path / "d", tmp_path / "text")
     (tmp_path / "d" / "snapshots" / "s.db-wal").write_bytes(b"")
-    with pytest.raises(UsageError, match=r"is no snapshot: s\.db-wal beside it"):
+    with pytest.raises(UsageError, match=r"is not a snapshot: the file s\.db-wal next to it"):
         restore(tmp_path / "d", source)
 
 
@@ -321,7 +321,7 @@ def test_a_copy_of_the_database_of_a_running_node_is_rejected(tmp_path: Path) ->
         (tmp_path / "copy.db").write_bytes(content)
 
     with_store(tmp_path / "d", scenario)
-    with pytest.raises(UsageError, match="is no snapshot but a running node's database"):
+    with pytest.raises(UsageError, match="is not a snapshot but a copy of a running node's"):
         restore(tmp_path / "d", tmp_path / "copy.db")
 
 
@@ -331,7 +331,7 @@ def later_layout(epoch: int, name: str) -> Layout:
     return structs.replace(apply_keyspace_change(LAYOUT, created, KeyspaceId(77)), epoch=epoch)
 
 
-@pytest.mark.parametrize("location", ["database", "write-ahead log", "batch log"])
+@pytest.mark.parametrize("location", ["database", "write-ahead log", "commit log"])
 def test_the_newer_layout_is_kept_and_all_its_groups_are_recovering(
     tmp_path: Path, location: str
 ) -> None:

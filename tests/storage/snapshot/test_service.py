@@ -63,7 +63,7 @@ def test_a_snapshot_contains_all_earlier_commits_and_no_partial_transaction(
 ) -> None:
     async def scenario(store: Store) -> None:
         snapshots = SnapshotService(store)
-        await store.commit([puts(500, 2_000), PutMetadata({"gc_state/1/0": b"fact"})])
+        await store.commit([puts(500, 2_000), PutMetadata({"gc_state/1/0": b"entry"})])
         started = snapshots.begin("one")
         assert started.state is SnapshotState.RUNNING
         later = 0
@@ -82,7 +82,7 @@ def test_a_snapshot_contains_all_earlier_commits_and_no_partial_transaction(
         assert 0 <= extra <= 2 * later
         assert {b"%06d" % i for i in range(500)} <= set(keys)
         assert sequence == done.commit_sequence == 1 + extra // 2
-        assert metadata == {"gc_state/1/0": b"fact"}
+        assert metadata == {"gc_state/1/0": b"entry"}
         assert done.bytes_done == path.stat().st_size
         assert verify_snapshot(path) == len(keys)
 
@@ -94,10 +94,10 @@ def test_only_one_snapshot_runs_at_a_time_and_names_are_unique(tmp_path: Path) -
         snapshots = SnapshotService(store)
         await store.commit([puts(10, 10)])
         snapshots.begin("a")
-        with pytest.raises(RefusedError, match="snapshot 'a' is being made: one at a time"):
+        with pytest.raises(RefusedError, match="snapshot 'a' is still in progress"):
             snapshots.begin("b")
         await wait_for_snapshot(snapshots)
-        with pytest.raises(UsageError, match="snapshot 'a' exists already"):
+        with pytest.raises(UsageError, match="snapshot 'a' already exists"):
             snapshots.begin("a")
         generated_name = snapshots.begin("").name
         await wait_for_snapshot(snapshots)
@@ -179,7 +179,7 @@ def test_a_corrupt_snapshot_is_listed_as_failed(tmp_path: Path) -> None:
         (tmp_path / "snapshots" / "a.db").write_bytes(b"nothing")
         (found,) = await snapshots.listed()
         assert found.state is SnapshotState.FAILED
-        assert "is damaged" in found.error
+        assert "is corrupt" in found.error
 
     with_store(tmp_path, scenario)
 
@@ -187,7 +187,7 @@ def test_a_corrupt_snapshot_is_listed_as_failed(tmp_path: Path) -> None:
 def test_a_snapshot_is_refused_without_enough_free_space(tmp_path: Path) -> None:
     async def scenario(store: Store) -> None:
         snapshots = SnapshotService(store, options=SnapshotOptions(reserve=lambda whole: whole))
-        with pytest.raises(RefusedError, match="no room for a snapshot in"):
+        with pytest.raises(RefusedError, match="not enough free space for a snapshot in"):
             snapshots.begin("a")
 
     with_store(tmp_path, scenario)
@@ -207,13 +207,13 @@ def test_a_hanging_folder_blocks_no_commits_and_its_errors_are_reported_later(
         assert snapshots.begin("a").state is SnapshotState.RUNNING
         listings = [asyncio.ensure_future(snapshots.listed()) for _ in range(4)]
         await asyncio.sleep(0)
-        with pytest.raises(StorageError, match="does not answer: 4 requests wait"):
+        with pytest.raises(StorageError, match="is not responding: 4 earlier requests"):
             await snapshots.delete("a")
         await store.commit([put(b"k", b"v")])
         assert not any(listing.done() for listing in listings)
         Mount.responsive.set()
         await asyncio.gather(*listings)
-        assert (await wait_for_snapshot(snapshots)).error == "snapshot 'a' exists already"
+        assert (await wait_for_snapshot(snapshots)).error == "snapshot 'a' already exists"
 
     with_store(tmp_path / "d", scenario)
 

@@ -92,7 +92,7 @@ def test_shutdown_interrupts_the_verification_of_a_snapshot(tmp_path: Path) -> N
             await asyncio.sleep(0.001)
         await asyncio.wait_for(snapshots.stop(), 10)
         (failed,) = await snapshots.listed()
-        assert failed.error == "the node stopped"
+        assert failed.error == "aborted because the node is shutting down"
         assert list((tmp_path / "s").iterdir()) == []
 
     asyncio.run(scenario())
@@ -132,7 +132,7 @@ def test_the_writer_resumes_if_the_folder_hangs(tmp_path: Path) -> None:
         assert not Mount.responsive.is_set()
         assert snapshots.running()
         Mount.responsive.set()
-        assert "did not take a file within 20 ms" in (await wait_for_snapshot(snapshots)).error
+        assert "within 20 ms" in (await wait_for_snapshot(snapshots)).error
 
     with_store(tmp_path / "d", scenario)
 
