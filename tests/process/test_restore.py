@@ -128,4 +128,4 @@ async def test_no_node_is_restored_while_it_runs_or_from_a_snapshot_of_another(
         cluster[0].kill()
         code, said = await restored(cluster[0].data_dir, path)
         assert code == 64
-        assert "is of node 'n3', data directory" in said
+        assert "belongs to node 'n3', but data directory" in said
