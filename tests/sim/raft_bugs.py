@@ -71,7 +71,7 @@ def _newcomer_founds() -> list[Patch]:
 
     def states(self: startup.RaftLoading, placement: Any, groups: Any, reply: Any) -> None:
         shown = copy(placement)
-        shown.keyspace = structs.replace(placement.keyspace, founders=())
+        shown.keyspace = structs.replace(placement.keyspace, initial_members=())
         original(self, shown, groups, reply)
 
     return [(startup.RaftLoading, "_states", states)]

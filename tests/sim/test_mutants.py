@@ -10,7 +10,7 @@ from tests.sim import mutant_search
 from tests.sim.mutant_search import FOUND_ELSEWHERE, MUTANTS, SEARCHES, SEEDS, find_seed
 
 
-@pytest.mark.slow
+@pytest.mark.nightly
 @pytest.mark.parametrize("name", SEARCHES)
 def test_mutant_is_found(name: str) -> None:
     seeds = dict.fromkeys([SEARCHES[name].first_seed, *SEEDS])

@@ -1,6 +1,6 @@
 """Claims about whole runs: no violation on many seeds, enough load, the same trace every time.
 
-Source of the figures: many short universes find more than one long one. The longer runs are `slow`.
+Source of the figures: many short universes find more than one long one. The longer runs are `nightly`.
 """
 
 import os
@@ -16,7 +16,8 @@ from dynakv.sim.env.params import FAULTS, draw, draw_raft
 from dynakv.sim.scenarios.leaderless import Cluster, simulate
 from dynakv.sim.scenarios.raft import RaftCluster
 
-SEEDS = range(1, 21)
+# The default test run uses the first two seeds. The slow tier uses the other eight.
+SEEDS = [1, 2, *(pytest.param(seed, marks=pytest.mark.slow) for seed in range(3, 11))]
 SECONDS = 20
 LONG_SEEDS = range(101, 141)
 
@@ -31,7 +32,7 @@ def test_no_invariant_breaks(seed: int) -> None:
     assert explain(seed, SECONDS) == ""
 
 
-@pytest.mark.slow
+@pytest.mark.nightly
 @pytest.mark.parametrize("seed", LONG_SEEDS)
 def test_no_invariant_breaks_in_a_minute(seed: int) -> None:
     assert explain(seed, 60) == ""
@@ -65,7 +66,7 @@ FREQUENT: dict[str, Any] = {
 }
 
 
-@pytest.mark.slow
+@pytest.mark.nightly
 def test_a_coordinator_that_stood_still_sends_stamps_that_are_collected_already() -> None:
     late = "coordinators' stamps sent after a collection"
     runs = (simulate(replace(draw(seed, 60), **FREQUENT)) for seed in (1, *LONG_SEEDS))
@@ -76,7 +77,7 @@ def test_a_coordinator_that_stood_still_sends_stamps_that_are_collected_already(
 AWAY: dict[str, Any] = {"faults": ("away",), "faults_per_s": 0.2}
 
 
-@pytest.mark.slow
+@pytest.mark.nightly
 def test_what_is_rare_happens_within_forty_runs() -> None:
     missing = dict.fromkeys(RARE)
     away = [replace(draw(seed, 60), **AWAY) for seed in (101, 108, 110)]
@@ -125,7 +126,7 @@ def test_other_seeds_are_other_universes() -> None:
 
 
 def test_seeds_use_every_kind_of_fault() -> None:
-    assert {fault for seed in SEEDS for fault in draw(seed, 60).faults} == set(FAULTS)
+    assert {fault for seed in range(1, 21) for fault in draw(seed, 60).faults} == set(FAULTS)
 
 
 @pytest.mark.parametrize("raft", [False, True])

@@ -7,7 +7,8 @@ import pytest
 from dynakv.sim.env.params import draw_ring
 from dynakv.sim.scenarios.leaderless import simulate_ring
 
-SEEDS = range(1, 7)
+# The default test run uses the first two seeds. The slow tier uses the other eight.
+SEEDS = [1, 2, *(pytest.param(seed, marks=pytest.mark.slow) for seed in range(3, 11))]
 SECONDS = 20
 LONG_SEEDS = range(101, 121)
 WHAT_HAPPENS = (
@@ -26,7 +27,7 @@ def test_no_invariant_breaks_while_members_come_and_go(seed: int) -> None:
     assert "\n".join([result.violation, *result.last_lines] if result.violation else []) == ""
 
 
-@pytest.mark.slow
+@pytest.mark.nightly
 def test_no_invariant_breaks_in_a_minute_and_everything_happens() -> None:
     missing = dict.fromkeys(WHAT_HAPPENS)
     for seed in LONG_SEEDS:

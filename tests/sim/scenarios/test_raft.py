@@ -6,7 +6,8 @@ from dynakv.sim.__main__ import main
 from dynakv.sim.env.params import draw, draw_raft
 from dynakv.sim.scenarios.raft import simulate_raft
 
-SEEDS = range(1, 7)
+# The default test run uses the first two seeds. The slow tier uses the other eight.
+SEEDS = [1, 2, *(pytest.param(seed, marks=pytest.mark.slow) for seed in range(3, 11))]
 SECONDS = 10
 LONG_SEEDS = range(101, 104)
 
@@ -21,7 +22,7 @@ def test_no_invariant_breaks(seed: int) -> None:
     assert explain(seed, SECONDS) == ""
 
 
-@pytest.mark.slow
+@pytest.mark.nightly
 @pytest.mark.parametrize("seed", LONG_SEEDS)
 def test_no_invariant_breaks_in_half_a_minute(seed: int) -> None:
     assert explain(seed, 30) == ""

@@ -4,7 +4,8 @@ import pytest
 
 from dynakv.sim.scenarios.raft import draw_raft_ring, simulate_raft_ring
 
-SEEDS = range(1, 5)
+# The default test run uses the first two seeds. The slow tier uses the other eight.
+SEEDS = [1, 2, *(pytest.param(seed, marks=pytest.mark.slow) for seed in range(3, 11))]
 LONG_SEEDS = range(101, 111)
 
 
@@ -14,7 +15,7 @@ def test_no_invariant_breaks_while_members_come_and_go(seed: int) -> None:
     assert "\n".join([result.violation, *result.last_lines] if result.violation else []) == ""
 
 
-@pytest.mark.slow
+@pytest.mark.nightly
 @pytest.mark.parametrize("seed", LONG_SEEDS)
 def test_no_invariant_breaks_in_a_minute(seed: int) -> None:
     result = simulate_raft_ring(draw_raft_ring(seed, 60))
