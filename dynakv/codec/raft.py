@@ -50,7 +50,7 @@ from dynakv.node.messages.raft import (
     SnapshotChunkResponse,
     TermAck,
 )
-from dynakv.node.multiraft.group import readable
+from dynakv.node.multiraft.group import is_decodable
 from dynakv.node.multiraft.snapshot import time_of
 from dynakv.v1 import node_internal_pb2 as pb
 
@@ -284,7 +284,7 @@ def step_of(step: pb.RaftStep) -> RaftBatchRequest:
 def _refuse_flaw(message: Message) -> None:
     """Raise PeerError for what would harm whoever takes it."""
     found = validate_message(message)
-    if found is None and not all(map(readable, message.entries)):
+    if found is None and not all(map(is_decodable, message.entries)):
         found = "with an entry that holds neither commands nor a change of members"
     if found is None and message.snapshot is not None and time_of(message.snapshot) is None:
         found = "with a snapshot that does not say its time"

@@ -70,7 +70,7 @@ from dynakv.node.messages.replica import (
 from dynakv.node.messages.topology import (
     TopologyRequest,
 )
-from dynakv.node.multiraft.service import Raft
+from dynakv.node.multiraft.service import MultiRaft
 from dynakv.node.repair.anti_entropy import AntiEntropy
 from dynakv.node.repair.corruption import Healer
 from dynakv.node.repair.handler import RepairHandler
@@ -163,11 +163,11 @@ class Node:
         # Hinted handoff, tombstone GC and Raft keyspaces.
         self._hints = Hints(ctx)
         self.tombstone_gc = Collection(ctx, self._fencing, self.anti_entropy.sync)
-        self.raft = Raft(ctx, self.gossip_states)
+        self.raft = MultiRaft(ctx, self.gossip_states)
 
         # Layout changes.
         self._layouts = Layouts(
-            ctx, self._hints.forget_keyspace, self.recovery.mark, self.raft.consensus.loaded
+            ctx, self._hints.forget_keyspace, self.recovery.mark, self.raft.host.is_loaded
         )
         meta_group = Deciding(ctx, self.raft, self._layouts)
         self._changes = Changes(ctx, self._layouts, meta_group)
@@ -311,7 +311,7 @@ class Node:
         if disk_usage is not self._ctx.store.disk_usage:
             self._ctx.store.set_disk_usage(disk_usage)
             self._ctx.runtime.log_event(_DISK_EVENTS[disk_usage])
-            self.raft.consensus.leadership.balance()
+            self.raft.host.leadership.balance()
 
     # --- shutdown ----------------------------------------------------------------------------
 
@@ -320,7 +320,7 @@ class Node:
         self._set_time(now)
         if self._gossip is not None:
             self._gossip.leave()
-        self.raft.consensus.leadership.resign()
+        self.raft.host.leadership.resign()
 
     def drain(self, on_done: Callable[[], None], now: Now) -> None:
         """Write the Merkle checkpoints, which make the next start fast, and then call `on_done`.
@@ -340,7 +340,7 @@ class Node:
 
     def raft_status(self) -> list[RaftStatus]:
         """Return the status of every Raft group that has a member on this node."""
-        return build_raft_status(self._ctx.topology, self.raft.consensus)
+        return build_raft_status(self._ctx.topology, self.raft.host)
 
     def member_views(self) -> dict[str, MemberView]:
         """Return this node's view of every member, including itself, by node ID."""
@@ -366,7 +366,7 @@ class Node:
             The reason why this node cannot become the leader, or an empty string if it can.
         """
         self._set_time(now)
-        return self.raft.consensus.leadership.take((keyspace_id, group))
+        return self.raft.host.leadership.request_leadership((keyspace_id, group))
 
     def rebalance_leaders(self, keyspace_id: int | None, now: Now) -> int:
         """Transfer the leadership of Raft groups that another node should lead.
@@ -375,7 +375,7 @@ class Node:
             The number of transfers started, in one keyspace or in all if `keyspace_id` is None.
         """
         self._set_time(now)
-        return self.raft.consensus.leadership.rebalance(keyspace_id)
+        return self.raft.host.leadership.rebalance(keyspace_id)
 
     # --- internals ---------------------------------------------------------------------------
 
@@ -400,7 +400,7 @@ class Node:
         ctx.clock.use_new_writer_id()
         self._layouts.distrust()
         self.recovery.mark(ctx.topology.leaderless_groups(), reason)
-        self.raft.consensus.forget(reason)
+        self.raft.host.handle_data_loss(reason)
 
     def _serve(self, call_id: int, request: DataRequest) -> None:
         """Validate a client's request and pass it to the Raft service or the coordinator."""

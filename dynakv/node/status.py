@@ -15,8 +15,8 @@ from msgspec import Struct
 from dynakv.core.gossip.reachability import MemberView
 from dynakv.core.gossip.suspicion import Liveness
 from dynakv.node.hints.store import HintFigures
-from dynakv.node.multiraft.group import Group
-from dynakv.node.multiraft.host import Consensus
+from dynakv.node.multiraft.group import RaftGroup
+from dynakv.node.multiraft.host import RaftHost
 from dynakv.node.repair.tombstone_gc import Collection
 from dynakv.node.state.clock import Clock
 from dynakv.node.state.config import NodeConfig
@@ -227,7 +227,7 @@ class RaftStatus(Struct, frozen=True):
     reason: str = ""  # it takes part in nothing, or is on its way back from that
 
 
-def build_raft_status(topology: Topology, consensus: Consensus) -> list[RaftStatus]:
+def build_raft_status(topology: Topology, consensus: RaftHost) -> list[RaftStatus]:
     """Return the figures of every group, sorted by keyspace and group."""
     figures = []
     for (keyspace, number), group in consensus.groups.items():
@@ -245,9 +245,9 @@ def build_raft_status(topology: Topology, consensus: Consensus) -> list[RaftStat
                 log.last,
                 log.last - log.offset,
                 log.bytes,
-                not consensus.asleep(group.where),
+                not consensus.is_quiesced(group.id),
                 _followers(group),
-                consensus.stopped.get(group.where, ""),
+                consensus.stopped.get(group.id, ""),
             )
         )
     for (keyspace, number), why in consensus.stopped.items():
@@ -257,8 +257,8 @@ def build_raft_status(topology: Topology, consensus: Consensus) -> list[RaftStat
     return sorted(figures, key=lambda one: (one.keyspace, one.group))
 
 
-def _followers(group: Group) -> tuple[FollowerStatus, ...]:
-    if not group.leads:
+def _followers(group: RaftGroup) -> tuple[FollowerStatus, ...]:
+    if not group.is_leader:
         return ()
     member = group.raft.member
     return tuple(

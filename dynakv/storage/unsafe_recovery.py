@@ -50,7 +50,7 @@ from dynakv.core.topology.layout import encode as encode_layout
 from dynakv.core.topology.unsafe_recovery import UnsafeRecovery
 from dynakv.errors import StorageError, UsageError
 from dynakv.node.hints.store import hidden_keyspace
-from dynakv.node.multiraft.startup import first_state, founding_membership, member_id
+from dynakv.node.multiraft.startup import bootstrap_state, initial_membership, member_id
 from dynakv.storage import commit_log, flush, rows, schema
 from dynakv.storage import directory as directories
 from dynakv.storage.directory import RECOVERY_PREFIX, Directory
@@ -373,7 +373,7 @@ def _rebootstrap_group(
             }
         for place in {keyspace_id, *system_keyspaces(keyspace_id)} - kept:
             connection.execute(f"DELETE {_FROM_GROUP}", (schema.signed(place), group))
-        state = first_state(stored.incarnation, keyspace_id, stored.node_id, nodes)
+        state = bootstrap_state(stored.incarnation, keyspace_id, stored.node_id, nodes)
         state = replace(state, generation=generation)
     else:
         log = log_keyspace(keyspace_id)
@@ -390,7 +390,7 @@ def _rebootstrap_group(
             member_id=member_id(keyspace_id, stored.node_id),
             term=(state.term // _TERM_GAP + 1) * _TERM_GAP,
             vote=MemberId(0),
-            membership=founding_membership(keyspace_id, nodes),
+            membership=initial_membership(keyspace_id, nodes),
             replacements=(),
         )
     writes[state_key] = state_to_row(state)

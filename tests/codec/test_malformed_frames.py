@@ -57,7 +57,7 @@ def test_no_frame_of_a_peer_ends_a_node(run: Callable[[int], Meddler], seeds: in
     ("run", "place", "name", "careless"),
     [
         (raft, codec_raft, "validate_message", lambda message: None),
-        (raft, codec_raft, "readable", lambda entry: True),
+        (raft, codec_raft, "is_decodable", lambda entry: True),
         (raft, leader, "is_invalid_response", lambda member, message: False),
         (
             leaderless,

@@ -57,7 +57,9 @@ def _new_ids(original: Callable[..., Any], self: router.CommandErrand) -> Any:
     return structs.replace(message, commands=moved)
 
 
-def _known_once(self: transport.RaftPeers, known: tuple[Any, ...], of: Callable[..., None]) -> None:
+def _known_once(
+    self: transport.PeerIncarnations, known: tuple[Any, ...], of: Callable[..., None]
+) -> None:
     keyspace, node, _, then = known
     if f"{RAFT_PEER}/{keyspace:016x}/{node}" in self._bound:
         then()
@@ -67,14 +69,14 @@ def _known_once(self: transport.RaftPeers, known: tuple[Any, ...], of: Callable[
 
 def _newcomer_founds() -> list[Patch]:
     """A node without state takes itself for a founder, also of groups that came to it."""
-    original = startup.RaftLoading._states
+    original = startup.GroupLoader._on_states_read
 
-    def states(self: startup.RaftLoading, placement: Any, groups: Any, reply: Any) -> None:
+    def states(self: startup.GroupLoader, placement: Any, groups: Any, reply: Any) -> None:
         shown = copy(placement)
         shown.keyspace = structs.replace(placement.keyspace, initial_members=())
         original(self, shown, groups, reply)
 
-    return [(startup.RaftLoading, "_states", states)]
+    return [(startup.GroupLoader, "_on_states_read", states)]
 
 
 def _bugs() -> dict[str, list[Patch]]:
@@ -121,11 +123,11 @@ def _bugs() -> dict[str, list[Patch]]:
                 "whole",
                 lambda *_: True,
             ),  # nor does it learn that by heartbeats
-            (transport.RaftPeers, "stranger", lambda self, *known: False),
+            (transport.PeerIncarnations, "is_stale", lambda self, *known: False),
             (
-                transport.RaftPeers,
-                "when_known",
-                lambda self, *known, of=transport.RaftPeers.when_known: _known_once(
+                transport.PeerIncarnations,
+                "run_if_bound",
+                lambda self, *known, of=transport.PeerIncarnations.run_if_bound: _known_once(
                     self, known, of
                 ),
             ),

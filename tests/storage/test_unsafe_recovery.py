@@ -42,7 +42,7 @@ from dynakv.core.topology.layout import (
 )
 from dynakv.core.topology.unsafe_recovery import UnsafeRecovery, plan_unsafe_recovery
 from dynakv.errors import StorageError, UsageError
-from dynakv.node.multiraft.startup import first_state, member_id
+from dynakv.node.multiraft.startup import bootstrap_state, member_id
 from dynakv.storage import unsafe_recovery
 from dynakv.storage.directory import lock
 from dynakv.storage.store import Store
@@ -288,7 +288,7 @@ def recover_raft_group(
 def test_a_group_without_a_majority_is_rebootstrapped_from_the_local_log(
     tmp_path: Path,
 ) -> None:
-    state = first_state(5, LOG, "n1", [m.node_id for m in MEMBERS])
+    state = bootstrap_state(5, LOG, "n1", [m.node_id for m in MEMBERS])
     lost_member = MemberId(99)
     state = replace(
         state,
@@ -321,7 +321,7 @@ def test_a_member_without_raft_state_restarts_empty_if_another_member_survives(
     after, log, data = recover_raft_group(
         tmp_path / "d", state, Entry(7, 2, EntryType.NORMAL, b"old")
     )
-    assert after == first_state(after.incarnation, LOG, "n1", ["n1", "n2"])
+    assert after == bootstrap_state(after.incarnation, LOG, "n1", ["n1", "n2"])
     assert (log, data) == ([], False)
 
 
@@ -366,7 +366,7 @@ def _reads(keyspace_ids: list[int], keys: list[bytes]) -> list[tuple[int, list[i
 
 
 def test_read_state_lists_the_groups_without_raft_state(tmp_path: Path) -> None:
-    states = [uninitialized_state(5, MemberId(3)), first_state(5, LOG, "n1", ["n1"])]
+    states = [uninitialized_state(5, MemberId(3)), bootstrap_state(5, LOG, "n1", ["n1"])]
     for killed in (False, True):
         path = tmp_path / f"{killed}"
         for state, without_state in zip(states, [((LOG, 0),), ()], strict=True):

@@ -308,8 +308,8 @@ class Cluster:
             meta_id = int(node.layout.meta.keyspace_id)
             node.take_leadership(meta_id, 0, self.clock_of(node_id))
             self.run()
-            group = node.raft.consensus.groups.get((meta_id, 0))
-            if group is not None and group.leads:
+            group = node.raft.host.groups.get((meta_id, 0))
+            if group is not None and group.is_leader:
                 return
             self.pass_ms(100)
         raise AssertionError(f"{node_id} did not become the meta leader within 60 s")

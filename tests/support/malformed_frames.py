@@ -30,7 +30,7 @@ from dynakv.node.messages.client import GetRequest, ListRequest, PutRequest
 from dynakv.node.messages.effects import SendRequest
 from dynakv.node.messages.peer import PROTOCOL_VERSION, FailureReason, Header, PeerFailure
 from dynakv.node.messages.raft import RaftBatchRequest
-from dynakv.node.multiraft.group import Group
+from dynakv.node.multiraft.group import RaftGroup
 from dynakv.node.multiraft.snapshot import snapshot_of
 from dynakv.v1 import node_internal_pb2 as pb
 from tests.support.cluster import Cluster
@@ -128,14 +128,14 @@ class MeddledRaft(Meddler, RaftNodes):
             self.join_again("n3")
         for _ in range(4):
             to, sender = dice.sample(["n1", "n2", "n3"], 2)
-            groups = [*self.nodes[to].raft.consensus.groups.values()]
+            groups = [*self.nodes[to].raft.host.groups.values()]
             if groups:
                 self._say(dice, sender, to, dice.choice(groups))
 
-    def _say(self, dice: Random, sender: str, to: str, group: Group) -> None:
+    def _say(self, dice: Random, sender: str, to: str, group: RaftGroup) -> None:
         message = made_up(dice, group, sender)
         incarnation = self.nodes[sender].context.store.persisted.incarnation
-        step = RaftBatchRequest([group.where[0]], [group.where[1]], [message], [], incarnation)
+        step = RaftBatchRequest([group.id[0]], [group.id[1]], [message], [], incarnation)
         self._note(f"{sender} to {to}", repr(message))
         try:
             ((_, out),) = frame.decode_frame(
@@ -191,7 +191,7 @@ def _other(dice: Random, field: Any, value: Any) -> Any:
             return min(max(number, 0), HIGHEST.get(field.type, (1 << 31) - 1))
 
 
-def made_up(dice: Random, group: Group, sender: str) -> Message:
+def made_up(dice: Random, group: RaftGroup, sender: str) -> Message:
     """Return a message that is nearly possible as the receiving member stands."""
     member = group.raft.member
     log = member.log
@@ -222,7 +222,7 @@ def made_up(dice: Random, group: Group, sender: str) -> Message:
     )
 
 
-def _entry(dice: Random, group: Group, term: int, index: int) -> Entry:
+def _entry(dice: Random, group: RaftGroup, term: int, index: int) -> Entry:
     if dice.random() < 0.5:
         put = PutOne(b"k", b"v", dice.choice([0, 5, 1 << 61, 1 << 63]))
         command = RaftCommand(

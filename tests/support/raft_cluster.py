@@ -2,7 +2,7 @@
 
 from dynakv.core.topology.layout import Mode
 from dynakv.node.messages.client import GetRequest, PutRequest
-from dynakv.node.multiraft.group import Group
+from dynakv.node.multiraft.group import RaftGroup
 from tests.support.cluster import Cluster, stored_of
 
 
@@ -17,23 +17,23 @@ class RaftNodes(Cluster):
     def group_of(self, key: bytes) -> int:
         return self.nodes["n1"].context.topology.by_name["default"].groups_of([key])[0]
 
-    def groups(self, node_id: str) -> dict[int, Group]:
+    def groups(self, node_id: str) -> dict[int, RaftGroup]:
         """Return a node's active groups of the keyspace `default`, by group number."""
-        groups = self.nodes[node_id].raft.consensus.groups.items()
+        groups = self.nodes[node_id].raft.host.groups.items()
         return {
             number: group for (keyspace, number), group in groups if keyspace == self.keyspace_id
         }
 
-    def member(self, node_id: str, key: bytes) -> Group:
-        groups = self.nodes[node_id].raft.consensus.groups
+    def member(self, node_id: str, key: bytes) -> RaftGroup:
+        groups = self.nodes[node_id].raft.host.groups
         return groups[self.keyspace_id, self.group_of(key)]
 
     def leader(self, key: bytes) -> str:
         """Return who leads the group of a key; a leader that was cut off counts as long as it
         believes in itself."""
         where = (self.keyspace_id, self.group_of(key))
-        members = [n for n, node in self.nodes.items() if where in node.raft.consensus.groups]
-        led = [n for n in members if n not in self.unreachable and self.member(n, key).leads]
+        members = [n for n, node in self.nodes.items() if where in node.raft.host.groups]
+        led = [n for n in members if n not in self.unreachable and self.member(n, key).is_leader]
         return max(led, key=lambda n: self.member(n, key).raft.member.term)
 
     def others(self, key: bytes) -> list[str]:

@@ -20,9 +20,9 @@ WARNINGS: Final = frozenset(
         "old_version_on_minority",
         "peer_foreign",
         "raft_group_stopped",
-        "raft_member_forgot",
-        "raft_message_impossible",
-        "raft_snapshot_damaged",
+        "raft_member_lost_state",
+        "raft_invalid_message",
+        "raft_snapshot_corrupt",
         "recovering",
         "setting_differs",
     }

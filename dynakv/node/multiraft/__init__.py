@@ -1,1 +1,31 @@
-"""Hosts many Raft groups on one node (what TiKV calls raftstore)."""
+"""Multi-Raft: runs all the Raft groups of one node (TiKV calls this layer raftstore).
+
+Each shard group of a Raft keyspace is one Raft group. `core/raft/` implements the protocol and
+`core/statemachine/` applies the commands. This package connects both to the disk, the peers and the
+clients. `docs/raft.md` describes the design.
+
+Read `service.py` first, then `host.py` and `group.py`.
+
+    service.py            `MultiRaft`, the entry point that the node calls
+    host.py               drives all groups: ticks, quiescence, one disk write per iteration
+    group.py              one group's local member: proposals, ReadIndex, handling of Ready
+    startup.py            loads groups from disk, or bootstraps them
+    transport.py          batches Raft messages, and detects peers that lost their data
+    requests.py           batches client requests and splits them by group
+    router.py             sends requests to the leader, and retries them
+    forwarded.py          serves requests that other nodes forward to a local leader
+    reads.py              linearizable reads, stale reads and scans
+    snapshot.py           Raft snapshots: their contents, and the leader's consistent view
+    snapshot_transfer.py  Raft snapshots: sending, receiving and installing them
+    flow_control.py       log compaction, full disks and proposal batching
+    membership.py         adds and removes members, and rejoins those that lost their state
+    leadership.py         balances and transfers leadership
+    expiry.py             removes expired records and client sessions
+
+Three terms are used throughout. A *member* is one participant of one Raft group, and has an ID of
+its own. A *node* hosts members of many groups. *Group time* is the greatest command timestamp that
+a group has applied.
+
+The package is pure. It may import `core`, and from `node` the packages `messages`, `state`,
+`replica` and `request`.
+"""

@@ -1,12 +1,13 @@
-"""Removes rows of Raft groups that mean nothing any more: expired records, outdated sessions.
+"""Background removal of expired records and expired client sessions from Raft groups.
 
-Group time alone decides expiry, and it never goes back: a record that is expired by what is applied
-here counts as absent for every command to come, whether its row is there or not. A session is
-outdated when every id that it knows is too old to be run anyway. So each member may remove both
-when it likes, without a word in the log; a row that was written meanwhile stays.
+Only group time decides expiry, and it never decreases. A record that has expired by the locally
+applied group time therefore counts as absent for every later command, whether or not its row still
+exists. A session has expired when all of its request IDs are too old to be applied anyway. Each
+member can thus remove both kinds of row at any time, without a log entry. A row that was
+overwritten after the scan is not removed.
 
-Where nobody writes, group time stands still, and so it does where all disks are full. So a leader
-that comes upon records past their deadline by the clock lets group time pass it.
+Group time stands still while there are no writes or all disks are full. A leader that finds records
+that have expired by its own clock therefore advances group time past their expiry.
 """
 
 from functools import partial
@@ -20,110 +21,122 @@ from dynakv.core.statemachine import sessions
 from dynakv.core.statemachine.schema import data_keyspace, session_keyspace
 from dynakv.core.store.operations import PurgeRecords, ScanRecords, ScanRecordsResult
 from dynakv.node.messages.effects import STORE
-from dynakv.node.multiraft.group import Group, Where
-from dynakv.node.multiraft.host import Consensus
+from dynakv.node.multiraft.group import GroupId, RaftGroup
+from dynakv.node.multiraft.host import RaftHost
 from dynakv.node.multiraft.reads import late_in
 from dynakv.node.state.context import Context
 
 
-class RaftSweep:
-    """Looks through one group after the other, a page at a time; requests go first."""
+class ExpiryWorker:
+    """Scans the groups in rotation, one page at a time, with pauses for client requests."""
 
-    def __init__(self, ctx: Context, consensus: Consensus) -> None:
-        """Begin to look when there are groups."""
+    def __init__(self, ctx: Context, host: RaftHost) -> None:
+        """Create an idle worker. `schedule_scan` starts it."""
         self._ctx = ctx
-        self._consensus = consensus
-        self._after: bytes | None = None
-        self._sessions = False  # of the group whose turn it is; its records come first
-        self._turn: Where | None = None
+        self._host = host
+        self._after_key: bytes | None = None
+        # Each group's records are scanned first, and then its sessions.
+        self._scanning_sessions = False
+        self._current_group: GroupId | None = None
         self._running = False
-        self._rests = False  # every group was looked through
-        self._hurries = False  # much of the last page had expired
+        self._pass_complete = False  # All groups have been scanned, so a longer pause is due.
+        self._has_backlog = False  # More than a quarter of the last page had expired.
 
-    def begin(self) -> None:
-        """Go on, now that there are groups; may be called again."""
-        if not self._running and self._consensus.groups:
+    def schedule_scan(self) -> None:
+        """Schedule the next page, unless one is already in progress or the node has no groups."""
+        if not self._running and self._host.groups:
             self._running = True
-            pause_ms = self._ctx.config.raft_expiry_interval_ms // (10 if self._hurries else 1)
-            if self._rests and not self._hurries:
+            pause_ms = self._ctx.config.raft_expiry_interval_ms // (10 if self._has_backlog else 1)
+            if self._pass_complete and not self._has_backlog:
                 pause_ms *= limits.raft.EXPIRY_IDLE_PAUSES
-                self._rests = False
-            self._ctx.runtime.call_at(self._ctx.runtime.now.mono_ms + pause_ms, self._look)
+                self._pass_complete = False
+            self._ctx.runtime.call_at(self._ctx.runtime.now.mono_ms + pause_ms, self._scan_page)
 
-    def _look(self) -> None:
+    def _scan_page(self) -> None:
         self._running = False
-        ctx, groups = self._ctx, self._consensus.groups
+        ctx, groups = self._ctx, self._host.groups
         if not groups:
-            self.begin()
+            self.schedule_scan()
             return
         self._running = True
-        if self._turn not in groups:
-            self._turn, self._after, self._sessions = self._next_behind(self._turn), None, False
-        group = groups[self._turn]
-        place = session_keyspace if self._sessions else data_keyspace
-        keyspace = place(group.where[0], group.state.generation)
+        if self._current_group not in groups:
+            self._current_group, self._after_key, self._scanning_sessions = (
+                self._next_group(self._current_group),
+                None,
+                False,
+            )
+        group = groups[self._current_group]
+        keyspace_of = session_keyspace if self._scanning_sessions else data_keyspace
+        keyspace = keyspace_of(group.id[0], group.state.generation)
         scan = ScanRecords(
             keyspace,
-            [group.where[1]],
+            [group.id[1]],
             b"",
-            self._after,
+            self._after_key,
             None,
             limits.storage.PAGE_ROWS_MAX,
-            limits.storage.PAGE_BYTES_MAX if self._sessions else limits.storage.REPLACED_BYTES_MAX,
-            keys_only=not self._sessions,
+            limits.storage.PAGE_BYTES_MAX
+            if self._scanning_sessions
+            else limits.storage.REPLACED_BYTES_MAX,
+            keys_only=not self._scanning_sessions,
             for_purge=True,
         )
         ctx.runtime.send_request(
-            STORE, scan, 0, partial(self._page, group, keyspace, group.state.generation)
+            STORE, scan, 0, partial(self._on_page, group, keyspace, group.state.generation)
         )
 
-    def _next_behind(self, last: Where | None) -> Where:
-        """Return the group behind the one whose turn it was, round and round."""
-        wheres = sorted(self._consensus.groups)
-        behind = [where for where in wheres if last is None or where > last]
-        return (behind or wheres)[0]
+    def _next_group(self, last: GroupId | None) -> GroupId:
+        """Return the group that follows `last` in sorted order, wrapping around at the end."""
+        group_ids = sorted(self._host.groups)
+        later = [group_id for group_id in group_ids if last is None or group_id > last]
+        return (later or group_ids)[0]
 
-    def _page(self, group: Group, keyspace: int, generation: int, reply: object) -> None:
-        assert isinstance(reply, ScanRecordsResult)
+    def _on_page(self, group: RaftGroup, keyspace: int, generation: int, response: object) -> None:
+        assert isinstance(response, ScanRecordsResult)
         ctx = self._ctx
-        # A snapshot under way shows a moment at which rows lived that have expired since.
-        time = min([group.state.time, *(offer.time for offer in group.offers.values())])
-        gone = _outdated if self._sessions else _expired
-        dead = [
+        # An outgoing snapshot still needs the rows that were live at its index, even if they have
+        # expired since.
+        time = min(
+            [group.state.time, *(snapshot.time for snapshot in group.outgoing_snapshots.values())]
+        )
+        has_expired = _is_expired_session if self._scanning_sessions else _is_expired_record
+        expired = [
             (key, row.checksum)
-            for key, row in zip(reply.keys, reply.rows, strict=True)
-            if isinstance(row, Record) and gone(row, time)
+            for key, row in zip(response.keys, response.rows, strict=True)
+            if isinstance(row, Record) and has_expired(row, time)
         ]
-        self._hurries = len(dead) > len(reply.keys) // 4
-        if dead and group.state.generation == generation and not group.broken:
-            keys = [key for key, _ in dead]
-            checksums = [checksum for _, checksum in dead]
-            drop = PurgeRecords(keyspace, [group.where[1]] * len(keys), keys, checksums)
+        self._has_backlog = len(expired) > len(response.keys) // 4
+        if expired and group.state.generation == generation and not group.failed:
+            keys = [key for key, _ in expired]
+            checksums = [checksum for _, checksum in expired]
+            purge = PurgeRecords(keyspace, [group.id[1]] * len(keys), keys, checksums)
             for key in keys:
                 ctx.store.cache.invalidate(keyspace, key)
-            ctx.runtime.send_request(STORE, drop, 0, _ignored)
-        if not self._sessions and group.leads:
-            late = late_in(ctx.clock, reply.rows, group.state.time)
-            if late:
-                group.pass_time(make_timestamp(max(late.values())), _ignored)
-                self._consensus.busy(group.where)
-        self._after = reply.next
-        if reply.next is None:
-            self._sessions = not self._sessions
-            if not self._sessions:
-                last, self._turn = self._turn, None
-                if self._consensus.groups:
-                    self._turn = self._next_behind(last)
-                self._rests = last is None or self._turn is None or self._turn <= last
+            ctx.runtime.send_request(STORE, purge, 0, _ignore_result)
+        if not self._scanning_sessions and group.is_leader:
+            overdue = late_in(ctx.clock, response.rows, group.state.time)
+            if overdue:
+                group.advance_time(make_timestamp(max(overdue.values())), _ignore_result)
+                self._host.schedule(group.id)
+        self._after_key = response.next
+        if response.next is None:
+            self._scanning_sessions = not self._scanning_sessions
+            if not self._scanning_sessions:
+                last, self._current_group = self._current_group, None
+                if self._host.groups:
+                    self._current_group = self._next_group(last)
+                self._pass_complete = (
+                    last is None or self._current_group is None or self._current_group <= last
+                )
         self._running = False
-        self.begin()
+        self.schedule_scan()
 
 
-def _expired(row: Row, time: int) -> bool:
+def _is_expired_record(row: Row, time: int) -> bool:
     return isinstance(row, Record) and is_expired(row, wall_ms_of(time))
 
 
-def _outdated(row: Row, time: int) -> bool:
+def _is_expired_session(row: Row, time: int) -> bool:
     assert isinstance(row, Record)
     try:
         session = sessions.decode_session(row.value or b"")
@@ -132,5 +145,5 @@ def _outdated(row: Row, time: int) -> bool:
     return sessions.is_session_expired(session, time)
 
 
-def _ignored(_: object) -> None:
-    """What stayed is looked at again in the next round."""
+def _ignore_result(_: object) -> None:
+    """Ignore the result. Rows that were not removed are found again in the next pass."""

@@ -1,28 +1,13 @@
-"""Bounds what is kept of the Raft logs of a node: of each by itself, and of all together.
+"""Resource control for the Raft groups of a node: log size, disk space and batching.
 
-Old entries serve followers that lag: who lacks what is gone is sent the whole state. So where the
-logs are too large together, only the largest shrink, and a quarter of all room is for entries that
-a follower that is up still lacks.
+* `LogCompaction` limits the size of each Raft log, and of all logs together.
+* `quorum_disk_usage` and the functions after it decide what a group accepts when disks fill up.
+* `ProposalBatcher` makes all groups submit their commands and reads at the same time.
 
-What a Raft group may still do where disks are nearly full.
-
-A member whose disk is full takes no entries, and its group goes on without it. Where most members
-are full or down, nothing could be committed any more: nobody could lead the group, and no replica
-could come to it where there is room. So such a group takes from clients only what its disks take,
-at most deletions, and its members take all entries that there are.
-
-When the groups that a node leads send what they were asked: together, in waves.
-
-What an entry or a round of reads costs is mostly what its messages and its share of a transaction
-cost, and those are shared by all groups of a turn. Groups that each went on as soon as their own
-last entry was decided would be out of step, and every frame and every fsync would serve one or two
-of them. So commands, and reads likewise, wait while others of any group led here are undecided, and
-leave at the same moment: group commit over all groups, as clients' requests leave the door
-(`server/batching.py`).
-
-One group must not hold up the others for long: what takes twice as long as waves took of late is
-not waited for any more. With a shorter wait the waves of a busy machine would fall apart, which
-makes it busier.
+A follower with a full disk accepts no entries, and its group continues without it. If most members
+are full or down, that rule would prevent every commit: no leader could work, and the group could
+not be moved to a node with free space. In that case the members therefore accept all entries, and
+the leader instead accepts from clients only what the disks can take, which is at most deletions.
 """
 
 from collections.abc import Callable, Mapping, Sequence
@@ -38,7 +23,7 @@ from dynakv.core.statemachine.commands import OperationResult, RaftCommand, only
 from dynakv.core.store.disk_space import DiskUsage
 from dynakv.core.topology.layout import NodeId
 from dynakv.node.messages.raft import RaftResult
-from dynakv.node.multiraft.group import Group, Where
+from dynakv.node.multiraft.group import GroupId, RaftGroup
 from dynakv.node.state.config import NodeConfig
 from dynakv.node.state.context import Context
 from dynakv.node.state.local_store import LocalStore
@@ -46,57 +31,71 @@ from dynakv.node.state.runtime import Runtime
 from dynakv.node.state.topology import Topology
 
 
-def fair_share(sizes: Sequence[int], together_max: int) -> int:
-    """Return how large each may be so that all fit; who needs less leaves room to the others."""
-    rest = together_max
-    for place, size in enumerate(sorted(sizes)):
-        share = rest // (len(sizes) - place)
+def fair_share(sizes: Sequence[int], total_max: int) -> int:
+    """Return the largest cap on each size for which the capped sizes fit in `total_max`.
+
+    This is max-min fairness: the space that small items do not use goes to the larger ones.
+    """
+    remaining = total_max
+    for position, size in enumerate(sorted(sizes)):
+        share = remaining // (len(sizes) - position)
         if size > share:
             return share
-        rest -= size
-    return together_max
+        remaining -= size
+    return total_max
 
 
-class RaftLogs:
-    """Compacts the logs of all groups of a node."""
+class LogCompaction:
+    """Compacts the Raft logs of all groups on a node, to limit each log and their total size.
 
-    def __init__(self, ctx: Context, groups: Mapping[Where, Group]) -> None:
-        """Look after `groups`, which others change."""
+    Old entries are kept for lagging followers, because a follower that needs a compacted entry must
+    be sent a whole snapshot. If the logs together are too large, only the largest ones shrink. A
+    quarter of the total budget is reserved for entries that a reachable follower still needs.
+    """
+
+    def __init__(self, ctx: Context, groups: Mapping[GroupId, RaftGroup]) -> None:
+        """Manage the logs of `groups`, a mapping that the host keeps up to date."""
         self._ctx = ctx
         self._groups = groups
-        # Bytes that each log may have because of the others: of any entries, of lacked ones.
-        self._kept_max = self._lacked_max = limits.raft.ALL_LOGS_BYTES_MAX
+        # Each log's share of the total budget: the normal share, and the larger one that applies
+        # while a follower still needs the entries.
+        self._share_bytes = self._lagging_share_bytes = limits.raft.ALL_LOGS_BYTES_MAX
 
-    def weigh(self) -> list[Where]:
-        """Compare all logs; compact and return those that are too large, also of idle groups."""
+    def enforce_total_limit(self) -> list[GroupId]:
+        """Recompute each log's share, compact the logs that exceed it, and return their groups.
+
+        Quiesced groups are included.
+        """
         sizes = [group.raft.member.log.bytes for group in self._groups.values()]
-        self._kept_max = fair_share(sizes, limits.raft.ALL_LOGS_BYTES_MAX * 3 // 4)
-        self._lacked_max = fair_share(sizes, limits.raft.ALL_LOGS_BYTES_MAX)
-        large = [w for w, g in self._groups.items() if g.raft.member.log.bytes > self._kept_max]
-        for where in large:
-            self.compact(self._groups[where])
+        self._share_bytes = fair_share(sizes, limits.raft.ALL_LOGS_BYTES_MAX * 3 // 4)
+        self._lagging_share_bytes = fair_share(sizes, limits.raft.ALL_LOGS_BYTES_MAX)
+        large = [
+            key for key, g in self._groups.items() if g.raft.member.log.bytes > self._share_bytes
+        ]
+        for group_id in large:
+            self.compact(self._groups[group_id])
         return large
 
-    def compact(self, group: Group) -> None:
-        """Forget old entries, a few at a time; who lags further behind gets a snapshot."""
+    def compact(self, group: RaftGroup) -> None:
+        """Discard a bounded number of old log entries. A follower that needs them gets a snapshot."""
         log, config = group.raft.member.log, self._ctx.config
         bytes_max = config.raft_log_bytes_max
-        end = log.compaction_index_for_size(min(bytes_max * 3 // 4, self._kept_max))
+        end = log.compaction_index_for_size(min(bytes_max * 3 // 4, self._share_bytes))
         if log.applied - log.offset > config.raft_log_entries_max:
             end = max(end, log.applied - config.raft_log_entries_kept)
         if end == log.offset:
             return
         end = max(
-            min([end, *self._held(group)]),
-            log.compaction_index_for_size(min(bytes_max, self._lacked_max)),
+            min([end, *self._match_indexes(group)]),
+            log.compaction_index_for_size(min(bytes_max, self._lagging_share_bytes)),
             log.applied - config.raft_log_entries_max,
         )
-        # A snapshot under way goes on where the kept log begins.
-        end = min([end, *(offer.index for offer in group.offers.values())])
+        # Keep the entries after each outgoing snapshot, because its follower needs them next.
+        end = min([end, *(snapshot.index for snapshot in group.outgoing_snapshots.values())])
         group.raft.compact(min(end, group.state.offset + limits.raft.COMPACTED_ENTRIES_MAX))
 
-    def _held(self, group: Group) -> list[int]:
-        """Return up to where each follower has the log that is up and needs no snapshot."""
+    def _match_indexes(self, group: RaftGroup) -> list[int]:
+        """Return the match index of each member that is up and is not waiting for a snapshot."""
         member = group.raft.member
         if member.role is not Role.LEADER:
             return []
@@ -108,150 +107,169 @@ class RaftLogs:
         ]
 
 
-def common_fullness(ctx: Context, group: Group) -> DiskUsage:
-    """Return how full so many of a group's disks are that nothing is committed without them.
+def quorum_disk_usage(ctx: Context, group: RaftGroup) -> DiskUsage:
+    """Return the disk usage of the fullest voter that the group needs for a quorum.
 
-    Nodes that are down commit nothing, so with them fewer full disks are that many.
+    Voters that are down cannot be part of a quorum, so with some of them down, fewer full disks are
+    enough to block commits.
     """
     if not (ctx.store.disk_usage or ctx.peers.any_disk_full()):
         return DiskUsage.NORMAL
     voters = group.state.membership.voters
     nodes = [group.nodes.get(member, NodeId("")) for member in voters]
     up = [node for node in nodes if node == ctx.node_id or ctx.peers.is_up(node)]
-    found = sorted(disk_of(ctx, group, node) for node in up or [ctx.node_id])
-    return found[min(len(voters) // 2, len(found) - 1)]
+    usages = sorted(node_disk_usage(ctx, group, node) for node in up or [ctx.node_id])
+    return usages[min(len(voters) // 2, len(usages) - 1)]
 
 
-def disk_of(ctx: Context, group: Group, node: NodeId) -> DiskUsage:
-    """Return how full a node's disk is for a group; there is always room for the meta group."""
-    if ctx.topology.is_meta(group.where[0]):
+def node_disk_usage(ctx: Context, group: RaftGroup, node: NodeId) -> DiskUsage:
+    """Return a node's disk usage as it applies to a group. For the meta group it is NORMAL."""
+    if ctx.topology.is_meta(group.id[0]):
         return DiskUsage.NORMAL
     return ctx.store.disk_usage if node == ctx.node_id else ctx.peers[node].disk_usage
 
 
 def is_disk_full_for(topology: Topology, store: LocalStore, keyspace_id: int) -> bool:
-    """Return whether this node's disk is too full to store more entries of a keyspace.
+    """Return True if this node's disk is too full to store more entries of a keyspace.
 
     The meta group may always write, because its decisions can free disk space.
     """
     return bool(store.disk_usage) and not topology.is_meta(keyspace_id)
 
 
-def affordable(ctx: Context, group: Group, message: Message) -> Message:
-    """Return a leader's message without entries where there is no room for them here.
+def strip_entries_if_disk_full(ctx: Context, group: RaftGroup, message: Message) -> Message:
+    """Return a leader's message, without its entries if this node's disk is too full for them.
 
-    So whoever cannot save them still hears its leader.
+    The follower still processes the rest of the message, so it does not start an election. The
+    entries are kept if the group cannot form a quorum without full disks.
     """
-    full = message.entries and is_disk_full_for(ctx.topology, ctx.store, group.where[0])
-    if not full or common_fullness(ctx, group):
+    full = message.entries and is_disk_full_for(ctx.topology, ctx.store, group.id[0])
+    if not full or quorum_disk_usage(ctx, group):
         return message
     return structs.replace(message, entries=())
 
 
 def propose_all(
     ctx: Context,
-    group: Group,
+    group: RaftGroup,
     commands: Mapping[int, RaftCommand],
-    decided: Callable[[int, tuple[OperationResult, ...] | RaftResult], None],
+    on_outcome: Callable[[int, tuple[OperationResult, ...] | RaftResult], None],
 ) -> None:
-    """Run the commands of one message in their order, but for those that find no room."""
-    # Its own disk counts until another one leads.
-    full = max(common_fullness(ctx, group), disk_of(ctx, group, ctx.node_id))
-    refused = _refused(commands, full) if full else ()
-    for entry, command in commands.items():
-        if entry in refused:
-            decided(entry, RaftResult.BUSY)
-        else:
-            group.propose(command, partial(decided, entry))
+    """Propose the commands of one request in order, rejecting those that full disks cannot take.
 
-
-def _refused(commands: Mapping[int, RaftCommand], full: DiskUsage) -> set[int]:
-    """Return which commands disks so full do not take, and which have to wait for those.
-
-    What was refused is tried again. A later command on one of its keys must not be done by then: it
-    would be undone.
+    `on_outcome` is called once per command, with the command's key in `commands` and its outcome.
+    The outcome of a rejected command is BUSY.
     """
-    refused: set[int] = set()
-    keys: set[bytes] = set()  # of what is refused
+    # The leader's own disk also counts, until the leader has transferred its leadership.
+    usage = max(quorum_disk_usage(ctx, group), node_disk_usage(ctx, group, ctx.node_id))
+    rejected = _commands_to_reject(commands, usage) if usage else ()
     for entry, command in commands.items():
-        own = {operation.key for operation in command.operations}
-        taken = full.accepts_write(deletes_only=only_deletes_or_reads(command.operations))
-        if not (taken and keys.isdisjoint(own)):
-            refused.add(entry)
-            keys |= own
-    return refused
+        if entry in rejected:
+            on_outcome(entry, RaftResult.BUSY)
+        else:
+            group.propose(command, partial(on_outcome, entry))
 
 
-class RaftWaves:
-    """Either the commands or the reads of all groups."""
+def _commands_to_reject(commands: Mapping[int, RaftCommand], usage: DiskUsage) -> set[int]:
+    """Return the commands that the disks cannot take, and later commands on the same keys.
+
+    A rejected command is retried. If a later command on one of its keys were applied in the
+    meantime, the retry would overwrite it.
+    """
+    rejected: set[int] = set()
+    keys: set[bytes] = set()  # The keys of the rejected commands.
+    for entry, command in commands.items():
+        command_keys = {operation.key for operation in command.operations}
+        accepted = usage.accepts_write(deletes_only=only_deletes_or_reads(command.operations))
+        if not (accepted and keys.isdisjoint(command_keys)):
+            rejected.add(entry)
+            keys |= command_keys
+    return rejected
+
+
+class ProposalBatcher:
+    """Group commit across all Raft groups that this node leads, for either commands or reads.
+
+    The cost of a log entry or a ReadIndex round is mostly its messages and its disk transaction,
+    and all groups in one iteration share those. If each group continued as soon as its own last
+    entry was committed, the groups would drift apart, and each frame and fsync would serve only one
+    or two of them. New commands therefore wait while any group has commands in flight, and then all
+    groups propose together. Reads work the same way. `server/batching.py` does the same for client
+    requests.
+
+    One slow group must not delay the others for long, so the wait ends after twice the duration of
+    recent batches. A shorter wait would split the batches on a busy machine, which makes it even
+    busier.
+    """
 
     __slots__ = (
-        "_began_ms",
         "_config",
         "_groups",
-        "_left",
+        "_has_work_in_flight",
+        "_in_flight",
         "_runtime",
+        "_started_ms",
         "_typical_ms",
-        "_under_way",
-        "_until_ms",
+        "_wait_until_ms",
         "_waiting",
-        "open",
+        "is_open",
     )
 
     def __init__(
         self,
         runtime: Runtime,
         config: NodeConfig,
-        groups: Mapping[Where, Group],
-        under_way: Callable[[Group], bool],
+        groups: Mapping[GroupId, RaftGroup],
+        has_work_in_flight: Callable[[RaftGroup], bool],
     ) -> None:
-        """Begin with nothing under way; `under_way` says it of one group."""
+        """Create an open batcher. `has_work_in_flight` tests one group for unfinished work."""
         self._runtime = runtime
         self._config = config
         self._groups = groups
-        self._under_way = under_way
-        self._left: dict[Where, None] = {}  # groups whose part of the last wave is undecided
-        self._waiting: dict[Where, None] = {}
-        self._began_ms = 0  # when the last wave left, ...
-        self._until_ms = 0  # ... until when it is waited for, ...
-        self._typical_ms = 0  # ... and how long waves took of late
-        self.open = True  # for this turn
+        self._has_work_in_flight = has_work_in_flight
+        # The groups whose part of the last batch has not finished.
+        self._in_flight: dict[GroupId, None] = {}
+        self._waiting: dict[GroupId, None] = {}
+        self._started_ms = 0  # The time at which the last batch started.
+        self._wait_until_ms = 0  # The time at which waiting for that batch ends.
+        self._typical_ms = 0  # A moving average of the duration of recent batches.
+        self.is_open = True  # True if groups may submit work in this iteration.
 
-    def begin(self) -> dict[Where, None]:
-        """Begin a turn; return the groups that waited for it to be open."""
+    def begin_iteration(self) -> dict[GroupId, None]:
+        """Decide if a batch may start in this iteration. If so, return the groups that waited."""
         groups = self._groups
-        if self._left:
-            self._left = {
-                where: None
-                for where in self._left
-                if where in groups and self._under_way(groups[where])
+        if self._in_flight:
+            self._in_flight = {
+                group_id: None
+                for group_id in self._in_flight
+                if group_id in groups and self._has_work_in_flight(groups[group_id])
             }
-            if not self._left:
-                took_ms = self._runtime.now.mono_ms - self._began_ms
-                self._typical_ms = (3 * self._typical_ms + took_ms) // 4
-        self.open = not self._left or self._runtime.now.mono_ms >= self._until_ms
-        if not self.open or not self._waiting:
+            if not self._in_flight:
+                duration_ms = self._runtime.now.mono_ms - self._started_ms
+                self._typical_ms = (3 * self._typical_ms + duration_ms) // 4
+        self.is_open = not self._in_flight or self._runtime.now.mono_ms >= self._wait_until_ms
+        if not self.is_open or not self._waiting:
             return {}
         waiting, self._waiting = self._waiting, {}
-        return {where: None for where in waiting if where in groups}
+        return {group_id: None for group_id in waiting if group_id in groups}
 
-    def wait(self, where: Where) -> None:
-        """Let a group wait for the next wave."""
-        self._waiting[where] = None
+    def defer(self, group_id: GroupId) -> None:
+        """Make a group wait for the next batch."""
+        self._waiting[group_id] = None
 
-    def leave(self, where: Where) -> None:
-        """Take note that a group takes part in this turn's wave."""
+    def add_to_batch(self, group_id: GroupId) -> None:
+        """Record that a group has submitted work in this iteration's batch."""
         now_ms = self._runtime.now.mono_ms
-        if not self._left or now_ms >= self._until_ms:
-            self._left = {}
+        if not self._in_flight or now_ms >= self._wait_until_ms:
+            self._in_flight = {}
             tick_ms = self._config.raft_tick_ms
             hold_ms = min(
                 max(2 * self._typical_ms, tick_ms), limits.raft.PROPOSAL_HOLD_TICKS_MAX * tick_ms
             )
-            self._began_ms, self._until_ms = now_ms, now_ms + hold_ms
-            self._runtime.call_at(self._until_ms, _nothing)
-        self._left[where] = None
+            self._started_ms, self._wait_until_ms = now_ms, now_ms + hold_ms
+            self._runtime.call_at(self._wait_until_ms, _do_nothing)
+        self._in_flight[group_id] = None
 
 
-def _nothing() -> None:
-    """Let there be a turn: its end does the rest."""
+def _do_nothing() -> None:
+    """Do nothing. The timer only triggers an iteration, whose flush starts the next batch."""

@@ -1,4 +1,7 @@
-"""What other nodes ask of the groups that this node leads: to run, to read, to scan."""
+"""The leader's side of request forwarding: serves commands, reads and scans from other nodes.
+
+`node/multiraft/router.py` sends these requests.
+"""
 
 from collections.abc import Callable
 from functools import partial
@@ -19,161 +22,175 @@ from dynakv.node.messages.raft import (
     RaftResult,
 )
 from dynakv.node.multiraft.flow_control import propose_all
-from dynakv.node.multiraft.group import Group, Where
-from dynakv.node.multiraft.host import Consensus
+from dynakv.node.multiraft.group import GroupId, RaftGroup
+from dynakv.node.multiraft.host import RaftHost
 from dynakv.node.multiraft.reads import RaftReads, ScanRange
 from dynakv.node.replica.apply import count_fitting
 from dynakv.node.state.context import Context
 
-Reply = Callable[[PeerResponse], None]
+Respond = Callable[[PeerResponse], None]
 Results = tuple[OperationResult, ...]
-Name = tuple[Where, int, int]  # group, client and sequence of a command
+CommandId = tuple[GroupId, int, int]  # (group, client ID, sequence number)
 
 
-class RaftServing:
-    """Serves peers; a group that is led elsewhere is answered with who leads it."""
+class ForwardedRequests:
+    """Serves forwarded requests. If another node leads the group, the response names that node."""
 
-    def __init__(self, ctx: Context, consensus: Consensus, reads: RaftReads) -> None:
-        """Serve for the node of this context."""
+    def __init__(self, ctx: Context, host: RaftHost, reads: RaftReads) -> None:
+        """Serve the groups of `host`."""
         self._ctx = ctx
-        self._consensus = consensus
+        self._host = host
         self._reads = reads
-        self._held = OverflowResults[Name, Results]()  # decided, and still to be asked for
+        # The results that did not fit in a response. They are kept until a retry fetches them.
+        self._overflow = OverflowResults[CommandId, Results]()
 
-    def forward(self, message: ForwardProposeRequest, reply: Reply) -> None:
-        """Run commands; answered when the last one is decided."""
-        group = self._led(message, reply)
+    def propose(self, message: ForwardProposeRequest, respond: Respond) -> None:
+        """Propose the forwarded commands, and respond when all of them have an outcome."""
+        group = self._find_group(message, respond)
         if isinstance(group, str):
             count = len(message.commands)
-            reply(ForwardProposeResponse([RaftResult.NOT_LEADER] * count, [()] * count, group))
+            respond(ForwardProposeResponse([RaftResult.NOT_LEADER] * count, [()] * count, group))
         elif group is not None:
-            then = partial(self._ran, group, message.commands, reply)
-            _Running(self._ctx, group, message.commands, self._held, then).start()
-            self._consensus.busy(group.where)
+            callback = partial(self._respond_to_propose, group, message.commands, respond)
+            _ForwardedProposal(self._ctx, group, message.commands, self._overflow, callback).start()
+            self._host.schedule(group.id)
 
-    def read(self, sender: str, message: ForwardReadRequest, reply: Reply) -> None:
-        """Read keys."""
-        group = self._led(message, reply)
+    def read(self, sender: str, message: ForwardReadRequest, respond: Respond) -> None:
+        """Serve a linearizable read, responding with as many records as fit in one message."""
+        group = self._find_group(message, respond)
         if isinstance(group, str):
-            reply(ForwardReadResponse(RaftResult.NOT_LEADER, [], group))
+            respond(ForwardReadResponse(RaftResult.NOT_LEADER, [], group))
         elif group is not None:
-            vouch = message.term_ack
-            if vouch is not None and not self._consensus.believes(sender, group, vouch):
-                vouch = None
-            found = partial(self._found, group, reply)
-            self._reads.read(group, message.keys, found, vouch, part=True)
+            term_ack = message.term_ack
+            if term_ack is not None and not self._host.is_valid_term_ack(sender, group, term_ack):
+                term_ack = None
+            on_read = partial(self._respond_to_read, group, respond)
+            self._reads.read(group, message.keys, on_read, term_ack, part=True)
 
-    def scan(self, message: ForwardScanRequest, reply: Reply) -> None:
-        """Read a page of a range."""
-        group = self._led(message, reply)
+    def scan(self, message: ForwardScanRequest, respond: Respond) -> None:
+        """Serve one page of a linearizable range scan."""
+        group = self._find_group(message, respond)
         if isinstance(group, str):
-            reply(ForwardScanResponse(RaftResult.NOT_LEADER, [], None, group))
+            respond(ForwardScanResponse(RaftResult.NOT_LEADER, [], None, group))
         elif group is not None:
-            wanted = ScanRange(
+            scan_range = ScanRange(
                 message.start, message.after, message.end, message.rows_max, message.keys_only
             )
-            self._reads.scan(group, wanted, partial(self._listed, group, reply))
+            self._reads.scan(group, scan_range, partial(self._respond_to_scan, group, respond))
 
-    def _led(
-        self, message: ForwardProposeRequest | ForwardReadRequest | ForwardScanRequest, reply: Reply
-    ) -> Group | str | None:
-        """Return the group, or who leads it; None: the ask was refused as a whole."""
-        placement = self._consensus.placement(message.keyspace)
+    def _find_group(
+        self,
+        message: ForwardProposeRequest | ForwardReadRequest | ForwardScanRequest,
+        respond: Respond,
+    ) -> RaftGroup | str | None:
+        """Look up the group that a request is for.
+
+        Returns:
+            The group if this node leads it. Otherwise the leader's node ID, which is empty if it is
+            not known. None if the keyspace is unknown, in which case the request has already been
+            rejected.
+        """
+        placement = self._host.placement(message.keyspace)
         if placement is None:
-            reply(PeerFailure(FailureReason.UNKNOWN_KEYSPACE))
+            respond(PeerFailure(FailureReason.UNKNOWN_KEYSPACE))
             return None
-        group = self._consensus.groups.get((message.keyspace, message.group))
+        group = self._host.groups.get((message.keyspace, message.group))
         if group is None:
             return ""
-        if not group.leads:
+        if not group.is_leader:
             leader = group.leader or ""
             return "" if leader == self._ctx.node_id else leader
         return group
 
-    def _ran(
+    def _respond_to_propose(
         self,
-        group: Group,
+        group: RaftGroup,
         commands: list[RaftCommand],
-        reply: Reply,
+        respond: Respond,
         outcomes: list[Results | RaftResult],
     ) -> None:
-        """Reply with as many results as fit, and keep the others: what they show may be gone."""
+        """Respond with as many results as fit, and keep the others for a retry.
+
+        They have to be kept because they may contain values that the commands deleted or overwrote.
+        """
         sizes = [
             0 if isinstance(o, RaftResult) else sum(map(returned_value_bytes, o)) for o in outcomes
         ]
         for i in range(count_fitting(sizes), len(outcomes)):
             outcome = outcomes[i]
             if sizes[i] and not isinstance(outcome, RaftResult):
-                self._held.put(_name(group, commands[i]), outcome, sizes[i])
+                self._overflow.put(_command_id(group, commands[i]), outcome, sizes[i])
                 outcomes[i] = RaftResult.RESULT_TOO_LARGE
         if RaftResult.RESULT_TOO_LARGE in outcomes:
-            ctx, held = self._ctx, self._held
+            ctx, overflow = self._ctx, self._overflow
             ctx.runtime.call_at(
                 ctx.runtime.now.mono_ms + limits.raft.OVERFLOW_RESULT_TTL_MS,
-                partial(held.expire_up_to, held.last_serial),
+                partial(overflow.expire_up_to, overflow.last_serial),
             )
-        verdicts = [o if isinstance(o, RaftResult) else RaftResult.OK for o in outcomes]
+        statuses = [o if isinstance(o, RaftResult) else RaftResult.OK for o in outcomes]
         results = [() if isinstance(o, RaftResult) else o for o in outcomes]
-        reply(ForwardProposeResponse(verdicts, results, self._own_name(group), group.state.time))
+        respond(
+            ForwardProposeResponse(statuses, results, self._leader_node(group), group.state.time)
+        )
 
-    def _own_name(self, group: Group) -> str:
+    def _leader_node(self, group: RaftGroup) -> str:
         leader = group.leader or ""
         return str(leader)
 
-    def _found(
-        self, group: Group, reply: Reply, verdict: RaftResult, records: list[Record | None]
+    def _respond_to_read(
+        self, group: RaftGroup, respond: Respond, status: RaftResult, records: list[Record | None]
     ) -> None:
-        fit = count_fitting(0 if r is None else len(r.value or b"") for r in records)
-        reply(ForwardReadResponse(verdict, records[:fit], self._own_name(group)))
+        count = count_fitting(0 if r is None else len(r.value or b"") for r in records)
+        respond(ForwardReadResponse(status, records[:count], self._leader_node(group)))
 
-    def _listed(
+    def _respond_to_scan(
         self,
-        group: Group,
-        reply: Reply,
-        verdict: RaftResult,
+        group: RaftGroup,
+        respond: Respond,
+        status: RaftResult,
         records: list[Record],
-        further: bytes | None,
+        next_key: bytes | None,
     ) -> None:
-        reply(ForwardScanResponse(verdict, records, further, self._own_name(group)))
+        respond(ForwardScanResponse(status, records, next_key, self._leader_node(group)))
 
 
-def _name(group: Group, command: RaftCommand) -> Name:
-    return group.where, command.client, command.sequence
+def _command_id(group: RaftGroup, command: RaftCommand) -> CommandId:
+    return group.id, command.client, command.sequence
 
 
-class _Running:
-    """The commands of one Forward."""
+class _ForwardedProposal:
+    """Collects the outcomes of the commands in one `ForwardProposeRequest`."""
 
     def __init__(
         self,
         ctx: Context,
-        group: Group,
+        group: RaftGroup,
         commands: list[RaftCommand],
-        held: OverflowResults[Name, Results],
-        then: Callable[[list[Results | RaftResult]], None],
+        overflow: OverflowResults[CommandId, Results],
+        callback: Callable[[list[Results | RaftResult]], None],
     ) -> None:
         self._ctx = ctx
         self._group = group
         self._commands = commands
-        self._held = held
-        self._then = then
-        self._left = len(commands)
+        self._overflow = overflow
+        self._callback = callback
+        self._remaining = len(commands)
         self._outcomes: list[Results | RaftResult] = [RaftResult.UNKNOWN] * len(commands)
 
     def start(self) -> None:
         if not self._commands:
-            self._then([])
-        left: dict[int, RaftCommand] = {}
+            self._callback([])
+        to_propose: dict[int, RaftCommand] = {}
         for i, command in enumerate(self._commands):
-            held = self._held.take(_name(self._group, command))
-            if held is None:
-                left[i] = command
+            saved_results = self._overflow.take(_command_id(self._group, command))
+            if saved_results is None:
+                to_propose[i] = command
             else:
-                self._decided(i, held)
-        propose_all(self._ctx, self._group, left, self._decided)
+                self._on_outcome(i, saved_results)
+        propose_all(self._ctx, self._group, to_propose, self._on_outcome)
 
-    def _decided(self, i: int, outcome: Results | RaftResult) -> None:
+    def _on_outcome(self, i: int, outcome: Results | RaftResult) -> None:
         self._outcomes[i] = outcome
-        self._left -= 1
-        if not self._left:
-            self._then(self._outcomes)
+        self._remaining -= 1
+        if not self._remaining:
+            self._callback(self._outcomes)

@@ -1,11 +1,14 @@
-"""Log entries of Raft groups: what they carry, and what is written of them.
+"""This node's member of one Raft group, and the conversion of its Readies into disk writes.
 
-One member of one Raft group on its node: what it is asked, and what its Readies come to.
+`RaftGroup` wraps a `RawNode` from `core/raft/`. It passes commands and reads to the `RawNode`,
+turns each `Ready` into outgoing messages and one disk write, and reports the outcomes to the
+callers that wait for them. `node/multiraft/host.py` drives it.
 
-The core (`core/raft`) decides; this gives it commands and reads, turns a Ready into what is sent
-and what is written, and tells whoever waits what became of it. Commands of one turn share one log
-entry; each is still done by itself. Who waits is known by the request id of the command: whichever
-entry carries it, and whoever leads when it is applied, it is answered once and for all.
+The commands of one iteration share a log entry, but each is applied separately. Callers wait by
+request ID and not by log index. A caller therefore gets exactly one response, regardless of which
+entry carries its command and which member leads when that entry is applied.
+
+The functions at the top of the module encode and decode log entries, and build the disk write.
 """
 
 from collections.abc import Callable, Iterable
@@ -43,29 +46,32 @@ from dynakv.node.messages.raft import RaftResult, TermAck
 from dynakv.node.multiraft.snapshot import Offer, snapshot_of, state_after
 from dynakv.node.request.batch_validation import batches_bytes
 
-_replacement_of: Final = msgpack.Decoder(ReplacementMember).decode
+_decode_replacement: Final = msgpack.Decoder(ReplacementMember).decode
 
 
-def stamped(command: RaftCommand, time: int, writer: int) -> RaftCommand:
-    """Return the command as its leader proposes it."""
+def with_leader_stamp(command: RaftCommand, time: int, writer: int) -> RaftCommand:
+    """Return a copy of the command with the leader's writer ID and a time of at least `time`."""
     return replace(command, time=max(command.time, time), writer=writer)
 
 
 def commands_of(entry: Entry) -> tuple[RaftCommand, ...]:
-    """Return the commands that an entry carries."""
+    """Return the commands in a log entry. Empty entries and configuration changes have none."""
     if entry.kind is not EntryType.NORMAL or not entry.data:
         return ()
     return decode_all(entry.data)
 
 
-def readable(entry: Entry) -> bool:
-    """Say whether the entry can be applied: who holds one that cannot would stop for good."""
+def is_decodable(entry: Entry) -> bool:
+    """Return True if the entry's payload can be decoded.
+
+    A member that stored an entry that cannot be decoded could never apply its log past that entry.
+    """
     try:
         commands_of(entry)
         if entry.kind is not EntryType.NORMAL:
             context = decode_change(entry.data).context
             if context:
-                _replacement_of(context)
+                _decode_replacement(context)
     except DecodeError:
         return False
     return True
@@ -75,42 +81,63 @@ Members = tuple[ConfState, tuple[ReplacementMember, ...]]
 
 
 def members_after(members: Members, committed: tuple[Entry, ...]) -> Members:
-    """Return who takes part once these entries are applied."""
+    """Return the group's membership after the configuration changes in `committed` are applied."""
     membership, replacements = members
     for entry in committed:
         if entry.kind is not EntryType.NORMAL:
             change = decode_change(entry.data)
             outcome = apply_change(membership, change)
             if isinstance(outcome, InvalidConfChange):
-                continue  # it changes nothing, as in the core
+                continue  # `core/raft` also ignores an invalid change.
             membership = outcome.membership
             if change.context:
-                replacements = (*replacements, _replacement_of(change.context))
+                replacements = (*replacements, _decode_replacement(change.context))
             present = members_of(membership)
-            replacements = tuple(one for one in replacements if one.member in present)
+            replacements = tuple(
+                replacement for replacement in replacements if replacement.member in present
+            )
     return membership, replacements
 
 
-def trimmed(state: GroupState, log: RaftLog) -> bool:
-    """Say whether so much of the log was compacted that its rows go at once, not with a write."""
+def needs_log_trim(state: GroupState, log: RaftLog) -> bool:
+    """Return True if so many entries were compacted that deleting them needs its own write.
+
+    Normally the rows of compacted entries are deleted as part of the group's next write.
+    """
     return log.offset - state.offset >= limits.raft.COMPACTED_ENTRIES_MAX
 
 
-def write_of(
-    where: tuple[int, int],
+def build_write(
+    group_id: tuple[int, int],
     before: GroupState,
-    begun: GroupState | None,
+    snapshot_state: GroupState | None,
     ready: Ready,
     log: RaftLog,
     *,
-    shows_before: bool,
+    return_old_rows: bool,
 ) -> GroupWrite | None:
-    """Return what a Ready writes, if anything; `begun` is the state that a snapshot in it makes."""
-    if not (ready.hard_state or ready.entries or ready.committed or begun or trimmed(before, log)):
+    """Return the disk write for a Ready, or None if the Ready has nothing to persist.
+
+    Args:
+        group_id: The group that the Ready belongs to.
+        before: The group's durable state before this write.
+        snapshot_state: The state after installing the Ready's snapshot, or None if it has none.
+        ready: The Ready to persist and apply.
+        log: The in-memory log, whose offset shows how far it has been compacted.
+        return_old_rows: Also return the previous version of each changed row. Outgoing snapshots
+            need these versions.
+    """
+    if not (
+        ready.hard_state
+        or ready.entries
+        or ready.committed
+        or snapshot_state
+        or needs_log_trim(before, log)
+    ):
         return None
-    removed = [] if begun is None else [(before.offset + 1, before.last)]
-    state = before if begun is None else begun
-    hard = ready.hard_state or HardState(state.term, state.vote, state.commit)
+    removed = [] if snapshot_state is None else [(before.offset + 1, before.last)]
+    state = before if snapshot_state is None else snapshot_state
+    hard_state = ready.hard_state or HardState(state.term, state.vote, state.commit)
     last = state.last
     if ready.entries:
         last = ready.entries[-1].index
@@ -120,15 +147,15 @@ def write_of(
         removed.append((state.offset + 1, log.offset))
     unapplied = state = replace(
         state,
-        term=hard.term,
-        vote=hard.vote,
-        commit=hard.commit,
+        term=hard_state.term,
+        vote=hard_state.vote,
+        commit=hard_state.commit,
         offset=log.offset,
         offset_term=log.offset_term,
         last=last,
     )
     commands = tuple(chain.from_iterable(map(commands_of, ready.committed)))
-    done = min(state.commands_ahead, len(commands))  # before a crash
+    already_applied = min(state.commands_ahead, len(commands))  # These were applied before a crash.
     if ready.committed:
         members = members_after((state.membership, state.replacements), ready.committed)
         state = replace(
@@ -136,414 +163,492 @@ def write_of(
             applied=ready.committed[-1].index,
             membership=members[0],
             replacements=members[1],
-            commands_ahead=state.commands_ahead - done,
+            commands_ahead=state.commands_ahead - already_applied,
         )
     return GroupWrite(
-        *where,
+        *group_id,
         state,
         ready.entries,
         tuple(removed),
-        commands[done:],
-        shows_before,
-        # Who was removed believes whoever says so, and helps nobody to find it out again.
+        commands[already_applied:],
+        return_old_rows,
+        # A configuration change is always synced. A removed member deletes its data as soon as one
+        # other member reports the removal, so it cannot help to commit the removal a second time.
         can_defer_sync=not ready.must_sync
         and all(e.kind is EntryType.NORMAL for e in ready.committed),
         state_before=unapplied,
     )
 
 
-def nodes_of(
+def map_members_to_nodes(
     membership: ConfState,
-    founders: dict[MemberId, NodeId],
+    initial_members: dict[MemberId, NodeId],
     replacements: Iterable[ReplacementMember],
 ) -> dict[MemberId, NodeId]:
-    """Return which node has each member; all founders where nobody is known yet."""
-    present = members_of(membership) or tuple(founders)
-    nodes = {member: node for member, node in founders.items() if member in present}
-    return nodes | {one.member: NodeId(one.node) for one in replacements}
+    """Map each member to its node. While the membership is empty, include all initial members."""
+    present = members_of(membership) or tuple(initial_members)
+    nodes = {member: node for member, node in initial_members.items() if member in present}
+    return nodes | {replacement.member: NodeId(replacement.node) for replacement in replacements}
 
 
-def context_of(replacement: ReplacementMember) -> bytes:
-    """Return what a change carries that adds this member."""
+def encode_replacement(replacement: ReplacementMember) -> bytes:
+    """Encode the context of the configuration change that adds this member."""
     return msgpack.encode(replacement)
 
 
-def chunks(commands: list[RaftCommand]) -> list[list[RaftCommand]]:
-    """Return the commands in pieces of one log entry each."""
-    made: list[list[RaftCommand]] = [[]]
+def split_into_entries(commands: list[RaftCommand]) -> list[list[RaftCommand]]:
+    """Split the commands, in order, into lists that each fit in one log entry."""
+    entries: list[list[RaftCommand]] = [[]]
     size = 0
     for command in commands:
-        weight = batches_bytes([command.operations])
-        weight += len(command.operations) * limits.raft.OPERATION_OVERHEAD_BYTES
-        if made[-1] and size + weight > limits.raft.MESSAGE_BYTES_MAX:
-            made.append([])
+        command_bytes = batches_bytes([command.operations])
+        command_bytes += len(command.operations) * limits.raft.OPERATION_OVERHEAD_BYTES
+        if entries[-1] and size + command_bytes > limits.raft.MESSAGE_BYTES_MAX:
+            entries.append([])
             size = 0
-        made[-1].append(command)
-        size += weight
-    return made
+        entries[-1].append(command)
+        size += command_bytes
+    return entries
 
 
-Where = tuple[int, int]  # keyspace id, group
-Decided = Callable[[tuple[OperationResult, ...] | RaftResult], None]
-Confirmed = Callable[[RaftResult], None]  # DONE: what is applied now is current enough to be read
+GroupId = tuple[int, int]  # (keyspace ID, shard group number)
+ProposalCallback = Callable[[tuple[OperationResult, ...] | RaftResult], None]
+# Called with OK once the applied state is recent enough for a linearizable read.
+StatusCallback = Callable[[RaftResult], None]
 
-_REFUSED = {Refusal.TOO_MUCH_UNCOMMITTED: RaftResult.BUSY, Refusal.TOO_MANY_READS: RaftResult.BUSY}
+_STATUS_BY_REFUSAL = {
+    Refusal.TOO_MUCH_UNCOMMITTED: RaftResult.BUSY,
+    Refusal.TOO_MANY_READS: RaftResult.BUSY,
+}
 
 
-class Group:
-    """A member and what waits for it."""
+class RaftGroup:
+    """This node's member of one Raft group, and the proposals and reads that wait for it."""
 
     def __init__(
         self,
-        where: Where,
+        group_id: GroupId,
         state: GroupState,
         entries: list[Entry],
-        founders: dict[MemberId, NodeId],
+        initial_members: dict[MemberId, NodeId],
         config: RaftConfig,
         random: Random,
         mono_ms: Callable[[], int],
     ) -> None:
-        """Begin a life on what the disk says; `founders` are the nodes of the first members."""
-        self.where = where
-        # Invariant: what is durable. The core's own numbers may be ahead of it.
+        """Start the member from its persisted state and log entries.
+
+        `initial_members` maps the IDs of the members that the group was created with to their
+        nodes.
+        """
+        self.id = group_id
+        # Invariant: this is the state that is on disk. The `RawNode` may be ahead of it.
         self.state = state
-        self.founders = founders
-        self.nodes: dict[MemberId, NodeId] = {}  # of all members
-        self.incarnations: dict[MemberId, int] = {}  # of those that replaced others
-        self.know(state.replacements)
+        self.initial_members = initial_members
+        self.nodes: dict[MemberId, NodeId] = {}  # The node of each member.
+        # The data directory incarnation of each member that was added after the group was created.
+        self.incarnations: dict[MemberId, int] = {}
+        self.update_members(state.replacements)
         hard_state = HardState(state.term, state.vote, state.commit)
-        remembered = InitialState(
+        initial_state = InitialState(
             hard_state, state.membership, state.applied, state.offset, state.offset_term, entries
         )
-        self.raft = RawNode(config, remembered, random, self._snapshot)
-        self.broken = False  # a row that it needs is damaged: it takes part in nothing any more
-        self.paused = False  # a page of its snapshot is being read: no Ready meanwhile
-        self.offers: dict[MemberId, Offer] = {}  # snapshots that followers are fetching
-        self.keeps_until_ms = 0  # not handed over for a damaged row before that
-        self.staged: Snapshot | None = None  # received, and about to become the state
+        self.raft = RawNode(config, initial_state, random, self._create_snapshot)
+        self.failed = False  # The member has stopped, for example after it found a corrupt row.
+        self.paused = False  # A snapshot chunk is being read, so no Ready may be processed.
+        # The snapshots that followers are fetching from this leader.
+        self.outgoing_snapshots: dict[MemberId, Offer] = {}
+        # Until this monotonic time, a corrupt row causes no further leadership transfer.
+        self.transfer_backoff_until_ms = 0
+        # A snapshot that has been received completely and is about to be installed.
+        self.staged_snapshot: Snapshot | None = None
         self._mono_ms = mono_ms
-        self._wants_offer = False  # a follower needs a snapshot, and none could be made just then
-        self._quiet: list[Callable[[], None]] = []  # to call, paused, when no write is under way
-        self.uncached = False  # a generation of rows was left behind: entries of it may be cached
+        # A follower needed a snapshot at a moment when none could be created.
+        self._snapshot_deferred = False
+        # Callbacks that wait for the group to be paused between two writes.
+        self._pause_callbacks: list[Callable[[], None]] = []
+        # The cache may still hold rows of an earlier generation, so it must not be used.
+        self.bypass_cache = False
         self.idle_ticks = 0
-        self._led = False
-        self._pending: list[RaftCommand] = []
-        self._turned_away: set[tuple[int, int]] = set()  # request ids that found no room
-        self._asked_reads: list[Confirmed] = []
-        self._rounds: dict[bytes, list[Confirmed]] = {}
-        self._turns = 0
-        self._confirmed: list[tuple[int, list[Confirmed]]] = []  # with the index to apply first
-        self._timed: list[tuple[int, Confirmed]] = []  # group time to reach
-        self._waiting: dict[tuple[int, int], list[Decided]] = {}  # by request id
-        self._in_flight: Ready | None = None
-        self._late: tuple[Message, ...] = ()
-        self._write: GroupWrite | None = None  # under way
-        self._left: GroupWrite | None = None  # of one that was too much for one transaction
+        self._was_leader = False
+        self._queued_commands: list[RaftCommand] = []
+        # The request IDs of commands that were rejected as BUSY.
+        self._rejected_ids: set[tuple[int, int]] = set()
+        self._queued_reads: list[StatusCallback] = []
+        self._read_rounds: dict[bytes, list[StatusCallback]] = {}
+        self._read_round_count = 0
+        # Confirmed reads, each with the log index that must be applied before it is served.
+        self._confirmed_reads: list[tuple[int, list[StatusCallback]]] = []
+        # Callbacks, each with the group time that it waits for.
+        self._time_waiters: list[tuple[int, StatusCallback]] = []
+        # Keyed by request ID.
+        self._proposal_waiters: dict[tuple[int, int], list[ProposalCallback]] = {}
+        self._ready_in_flight: Ready | None = None
+        self._messages_after_sync: tuple[Message, ...] = ()
+        self._write: GroupWrite | None = None  # The write that is in progress.
+        # The rest of a write that was too large for one transaction.
+        self._remaining_write: GroupWrite | None = None
 
-    def know(self, replacements: Iterable[ReplacementMember]) -> None:
-        """Take note of which nodes have the members; a blank member is told by its leader."""
-        self.incarnations = {one.member: one.incarnation for one in replacements}
-        self.nodes = nodes_of(self.state.membership, self.founders, replacements)
+    def update_members(self, replacements: Iterable[ReplacementMember]) -> None:
+        """Rebuild the maps from member IDs to nodes and incarnations.
+
+        An uninitialized member has no membership of its own, and gets `replacements` from its
+        leader.
+        """
+        self.incarnations = {
+            replacement.member: replacement.incarnation for replacement in replacements
+        }
+        self.nodes = map_members_to_nodes(self.state.membership, self.initial_members, replacements)
 
     @property
-    def leads(self) -> bool:
-        """Whether this member believes that it leads, and nobody else may soon."""
+    def is_leader(self) -> bool:
+        """True if this member is in the leader role, has not failed and is not transferring it."""
         member = self.raft.member
-        return member.role is Role.LEADER and not self.broken and member.transferee == NO_MEMBER
+        return member.role is Role.LEADER and not self.failed and member.transferee == NO_MEMBER
 
     @property
     def leader(self) -> NodeId | None:
-        """The node that leads, as far as this member knows."""
+        """The node of the leader that this member last heard from, or None if there is none."""
         return self.nodes.get(self.raft.member.lead)
 
     @property
-    def idle(self) -> bool:
-        """Whether nobody waits for anything of this group."""
-        asked = self._waiting or self._asked_reads or self._rounds or self._confirmed
-        return not (asked or self._timed or self._in_flight)
+    def is_idle(self) -> bool:
+        """True if no proposal, read or disk write of this group is outstanding."""
+        asked = (
+            self._proposal_waiters
+            or self._queued_reads
+            or self._read_rounds
+            or self._confirmed_reads
+        )
+        return not (asked or self._time_waiters or self._ready_in_flight)
 
     @property
-    def commands_wait(self) -> bool:
-        """Whether there are commands that are not proposed yet."""
-        return bool(self._pending)
+    def has_queued_commands(self) -> bool:
+        """True if commands are queued that have not been proposed yet."""
+        return bool(self._queued_commands)
 
     @property
-    def commands_under_way(self) -> bool:
-        """Whether commands that were proposed are undecided."""
-        return len(self._waiting) > len(self._pending)
+    def has_commands_in_flight(self) -> bool:
+        """True if commands have been proposed and have no outcome yet."""
+        return len(self._proposal_waiters) > len(self._queued_commands)
 
     @property
-    def reads_wait(self) -> bool:
-        """Whether there are reads that no round asks about yet."""
-        return bool(self._asked_reads)
+    def has_queued_reads(self) -> bool:
+        """True if reads are queued for the next ReadIndex round."""
+        return bool(self._queued_reads)
 
     @property
-    def reads_under_way(self) -> bool:
-        """Whether a round of reads is unconfirmed."""
-        return bool(self._rounds)
+    def has_reads_in_flight(self) -> bool:
+        """True if a ReadIndex round is waiting for confirmation by a quorum."""
+        return bool(self._read_rounds)
 
-    def propose(self, command: RaftCommand, then: Decided) -> None:
-        """Run a command with a request id; asked for twice, it is proposed once while it waits."""
-        assert command.client, "only a command with a request id can be waited for"
-        if self.broken:
-            then(RaftResult.UNKNOWN)
-            return
-        name = (command.client, command.sequence)
-        waiting = self._waiting.get(name)
-        if waiting is not None:
-            waiting.append(then)
-            return
-        self._waiting[name] = [then]
-        self._pending.append(command)
+    def propose(self, command: RaftCommand, callback: ProposalCallback) -> None:
+        """Queue a command for the next log entry, and call `callback` with its outcome.
 
-    def confirm(self, then: Confirmed, vouch: TermAck | None = None) -> None:
-        """Learn when what is applied here includes all that was committed before now.
-
-        `vouch`: of another member, given after the read was asked for.
+        The command must have a request ID. If a command with the same ID is already waiting, the
+        new one is not proposed and both callers get the same outcome.
         """
-        if self.broken:
-            then(RaftResult.UNKNOWN)
+        assert command.client, "a command needs a request ID so that its outcome can be reported"
+        if self.failed:
+            callback(RaftResult.UNKNOWN)
+            return
+        request_id = (command.client, command.sequence)
+        waiting = self._proposal_waiters.get(request_id)
+        if waiting is not None:
+            waiting.append(callback)
+            return
+        self._proposal_waiters[request_id] = [callback]
+        self._queued_commands.append(command)
+
+    def confirm_read(self, callback: StatusCallback, term_ack: TermAck | None = None) -> None:
+        """Call `callback` with OK once all entries that were committed before now are applied.
+
+        This is the ReadIndex step of a linearizable read. If leadership cannot be confirmed, the
+        callback gets another status.
+
+        Args:
+            callback: Called exactly once.
+            term_ack: Another member's acknowledgement of the current term, given after the read
+                began. If that member and the leader form a quorum, no round of heartbeats is
+                needed.
+        """
+        if self.failed:
+            callback(RaftResult.UNKNOWN)
             return
         index = None
-        if vouch is not None and self.leads:
-            index = self.raft.read_index_from_term_ack(vouch.member, vouch.term)
+        if term_ack is not None and self.is_leader:
+            index = self.raft.read_index_from_term_ack(term_ack.member, term_ack.term)
         if index is None:
-            self._asked_reads.append(then)
+            self._queued_reads.append(callback)
         elif index <= self.state.applied:
-            then(RaftResult.OK)
+            callback(RaftResult.OK)
         else:
-            self._confirmed.append((index, [then]))
+            self._confirmed_reads.append((index, [callback]))
 
-    def pass_time(self, time: int, then: Confirmed) -> None:
-        """Let group time reach `time`: a command that does nothing else carries it."""
-        if self.state.time >= time or self.broken:
-            then(RaftResult.UNKNOWN if self.broken else RaftResult.OK)
+    def advance_time(self, time: int, callback: StatusCallback) -> None:
+        """Advance group time to at least `time` with a no-op command, then call `callback`."""
+        if self.state.time >= time or self.failed:
+            callback(RaftResult.UNKNOWN if self.failed else RaftResult.OK)
             return
-        if not any(wanted >= time for wanted, _ in self._timed):
-            self._pending.append(RaftCommand(time + 1, 0, ()))
-        self._timed.append((time, then))
+        if not any(target >= time for target, _ in self._time_waiters):
+            self._queued_commands.append(RaftCommand(time + 1, 0, ()))
+        self._time_waiters.append((time, callback))
 
-    def propose_pending(self, time: int, writer: int) -> None:
-        """Hand the commands that wait to the core. `time`: by the leader's clock, 0 if doubted."""
-        self.idle_ticks = 0
-        pending, self._pending = self._pending, []
-        before = self._turned_away
-        if before:  # they go first: newcomers would take the room again and again
-            pending.sort(key=lambda command: (command.client, command.sequence) not in before)
-        whole = self._propose([stamped(command, time, writer) for command in pending])
-        if whole or len(before) > limits.raft.REJECTED_REQUEST_IDS_MAX:
-            before.clear()
+    def propose_queued(self, time: int, writer: int) -> None:
+        """Propose the queued commands.
 
-    def ask_round(self) -> None:
-        """Ask the core about the reads that wait."""
+        `time` is an HLC timestamp from the leader's clock, or 0 if that clock has never been in
+        sync.
+        """
         self.idle_ticks = 0
-        self._turns += 1
-        context = b"%d" % self._turns
-        refusal = self.raft.read_index(context) if self.leads else Refusal.NO_LEADER
-        reads, self._asked_reads = self._asked_reads, []
+        pending, self._queued_commands = self._queued_commands, []
+        rejected = self._rejected_ids
+        # Retried commands go first. Otherwise new commands could use up the quota every time.
+        if rejected:
+            pending.sort(key=lambda command: (command.client, command.sequence) not in rejected)
+        all_accepted = self._propose(
+            [with_leader_stamp(command, time, writer) for command in pending]
+        )
+        if all_accepted or len(rejected) > limits.raft.REJECTED_REQUEST_IDS_MAX:
+            rejected.clear()
+
+    def start_read_round(self) -> None:
+        """Start one ReadIndex round for all queued reads."""
+        self.idle_ticks = 0
+        self._read_round_count += 1
+        context = b"%d" % self._read_round_count
+        refusal = self.raft.read_index(context) if self.is_leader else Refusal.NO_LEADER
+        reads, self._queued_reads = self._queued_reads, []
         if refusal is None:
-            self._rounds[context] = reads
+            self._read_rounds[context] = reads
         else:
-            _tell(reads, _REFUSED.get(refusal, RaftResult.NOT_LEADER))
+            _notify_all(reads, _STATUS_BY_REFUSAL.get(refusal, RaftResult.NOT_LEADER))
 
     def _propose(self, commands: list[RaftCommand]) -> bool:
-        verdict: RaftResult | None = None if self.leads else RaftResult.NOT_LEADER
-        for chunk in chunks(commands):
-            if verdict is None:
+        """Propose the commands, fail those that are rejected, and return True if none was."""
+        status: RaftResult | None = None if self.is_leader else RaftResult.NOT_LEADER
+        for chunk in split_into_entries(commands):
+            if status is None:
                 refusal = self.raft.propose([encode_all(chunk)])
                 if refusal is None:
                     continue
-                verdict = _REFUSED.get(refusal, RaftResult.NOT_LEADER)
-            if verdict is RaftResult.BUSY:
-                self._turned_away |= {(command.client, command.sequence) for command in chunk}
+                status = _STATUS_BY_REFUSAL.get(refusal, RaftResult.NOT_LEADER)
+            if status is RaftResult.BUSY:
+                self._rejected_ids |= {(command.client, command.sequence) for command in chunk}
             for command in chunk:
-                self._settle(command, verdict)
-            self._end_timed(verdict)
-        return verdict is None
+                self._complete_command(command, status)
+            self._fail_time_waiters(status)
+        return status is None
 
-    # --- out ---------------------------------------------------------------------------------
+    # --- Ready handling ----------------------------------------------------------------------
 
-    def next_ready(self, send: Callable[["Group", tuple[Message, ...]], None]) -> GroupWrite | None:
-        """Take Readies until one needs the disk; return what it writes, None if none does.
+    def process_readies(
+        self, send: Callable[["RaftGroup", tuple[Message, ...]], None]
+    ) -> GroupWrite | None:
+        """Process Readies until one needs the disk, and return its write, or None if none does.
 
-        While a write is under way, or a page of a snapshot is read, nothing is taken.
+        No Ready is taken while a write is in progress or a snapshot chunk is being read. The caller
+        passes the result of the write to `handle_write_result`.
         """
-        self._see_roles()  # the disk may hang
-        if self._left is not None:
-            self._write, self._left = self._left, None
+        # Check this first, because a hung disk blocks the loop below.
+        self._check_leadership_lost()
+        if self._remaining_write is not None:
+            self._write, self._remaining_write = self._remaining_write, None
             return self._write
-        if self._quiet and not (self._in_flight or self.paused):
+        if self._pause_callbacks and not (self._ready_in_flight or self.paused):
             self.paused = True
-            self._quiet.pop(0)()
-        while not (self._in_flight or self.paused or self.broken) and self._has_ready():
+            self._pause_callbacks.pop(0)()
+        while not (self._ready_in_flight or self.paused or self.failed) and self._has_ready():
             ready = self.raft.ready()
-            self._see_roles()
+            self._check_leadership_lost()
             for message in ready.messages:
                 if message.kind is MessageType.SNAPSHOT and message.snapshot is not None:
-                    self._offer(message.to, message.snapshot.index)
+                    self._start_outgoing_snapshot(message.to, message.snapshot.index)
             for state in ready.read_states:
-                reads = self._rounds.pop(state.context, None)
+                reads = self._read_rounds.pop(state.context, None)
                 if reads is not None:
-                    self._confirmed.append((state.index, reads))
-            write = self._write_of(ready)
+                    self._confirmed_reads.append((state.index, reads))
+            write = self._build_write(ready)
             early = tuple([m for m in ready.messages if m.kind in SEND_BEFORE_SYNC_TYPES])
             late = tuple([m for m in ready.messages if m.kind not in SEND_BEFORE_SYNC_TYPES])
             send(self, early)
             if write is not None:
-                self._in_flight, self._late, self._write = ready, late, write
+                self._ready_in_flight, self._messages_after_sync, self._write = ready, late, write
                 return write
             send(self, late)
             self.raft.advance()
-            self._serve_confirmed()
+            self._release_confirmed_reads()
         return None
 
-    def written(
-        self, outcome: GroupWriteResult, send: Callable[["Group", tuple[Message, ...]], None]
+    def handle_write_result(
+        self, outcome: GroupWriteResult, send: Callable[["RaftGroup", tuple[Message, ...]], None]
     ) -> None:
-        """Take note of what is durable: send what waited for all of it, answer whoever waits."""
+        """Handle a completed write: send the messages that waited for it, and respond to callers.
+
+        If the write was too large for one transaction, the messages wait until its last part is
+        durable.
+        """
         write, self._write = self._write, None
         assert write is not None
         if outcome.corrupt_key is not None:
-            self._in_flight = None
-            self.broken = True
-            self._lose(RaftResult.UNKNOWN)
+            self._ready_in_flight = None
+            self.failed = True
+            self._fail_waiters(RaftResult.UNKNOWN)
             return
-        self._left = remaining_write(write, outcome)
-        if self._left is None:
-            self._end_ready(outcome.state, send)
-        self._keep_for_offers(write, outcome)
-        if self._waiting:
+        self._remaining_write = remaining_write(write, outcome)
+        if self._remaining_write is None:
+            self._finish_ready(outcome.state, send)
+        self._update_outgoing_snapshots(write, outcome)
+        if self._proposal_waiters:
             for command, results in zip(write.commands, outcome.results, strict=False):
-                self._settle(command, results)
-        for time, then in [t for t in self._timed if t[0] <= self.state.time]:
-            self._timed.remove((time, then))
-            then(RaftResult.OK)
-        self._serve_confirmed()
+                self._complete_command(command, results)
+        for time, callback in [t for t in self._time_waiters if t[0] <= self.state.time]:
+            self._time_waiters.remove((time, callback))
+            callback(RaftResult.OK)
+        self._release_confirmed_reads()
 
-    def _end_ready(
-        self, state: GroupState, send: Callable[["Group", tuple[Message, ...]], None]
+    def _finish_ready(
+        self, state: GroupState, send: Callable[["RaftGroup", tuple[Message, ...]], None]
     ) -> None:
-        ready, self._in_flight = self._in_flight, None
+        ready, self._ready_in_flight = self._ready_in_flight, None
         assert ready is not None
         self.state = state
         changes = [entry for entry in ready.committed if entry.kind is not EntryType.NORMAL]
         if changes or ready.snapshot is not None:
-            self.know(self.state.replacements)
+            self.update_members(self.state.replacements)
         for entry in changes:
             self.raft.apply_conf_change(decode_change(entry.data))
-        late, self._late = self._late, ()
+        late, self._messages_after_sync = self._messages_after_sync, ()
         send(self, late)
         self.raft.advance()
 
     def _has_ready(self) -> bool:
-        return self.raft.has_ready() or trimmed(self.state, self.raft.member.log)
+        return self.raft.has_ready() or needs_log_trim(self.state, self.raft.member.log)
 
-    def _write_of(self, ready: Ready) -> GroupWrite | None:
-        begun = None if ready.snapshot is None else self._after_snapshot(ready.snapshot)
+    def _build_write(self, ready: Ready) -> GroupWrite | None:
+        snapshot_state = (
+            None if ready.snapshot is None else self._take_staged_snapshot(ready.snapshot)
+        )
         log = self.raft.member.log
-        return write_of(self.where, self.state, begun, ready, log, shows_before=bool(self.offers))
+        return build_write(
+            self.id,
+            self.state,
+            snapshot_state,
+            ready,
+            log,
+            return_old_rows=bool(self.outgoing_snapshots),
+        )
 
     # --- snapshots ---------------------------------------------------------------------------
 
-    def _snapshot(self) -> Snapshot | None:
-        """Return one of what is applied, if that is exactly what is on disk."""
-        if self._in_flight is not None or self.state.commands_ahead:
-            self._wants_offer = True
+    def _create_snapshot(self) -> Snapshot | None:
+        """Return a snapshot of the applied state, or None if the rows on disk do not match it yet."""
+        if self._ready_in_flight is not None or self.state.commands_ahead:
+            self._snapshot_deferred = True
             return None
         term = self.raft.member.log.term(self.state.applied)
         return None if term is None else snapshot_of(self.state, term)
 
-    def _offer(self, to: MemberId, index: int) -> None:
-        known = self.offers.get(to)
-        if known is None or known.index != index:
+    def _start_outgoing_snapshot(self, to: MemberId, index: int) -> None:
+        existing = self.outgoing_snapshots.get(to)
+        if existing is None or existing.index != index:
             state = self.state
-            self.offers[to] = Offer(index, state.time, state.generation, self._mono_ms())
+            self.outgoing_snapshots[to] = Offer(
+                index, state.time, state.generation, self._mono_ms()
+            )
 
-    def _after_snapshot(self, snapshot: Snapshot) -> GroupState:
-        """Return the state that a received snapshot makes; its rows lie in the next generation."""
-        assert self.staged is snapshot, "a snapshot whose rows were not fetched"
-        self.staged = None
-        self.uncached = True
+    def _take_staged_snapshot(self, snapshot: Snapshot) -> GroupState:
+        """Return the state after installing a snapshot whose rows are in the next generation."""
+        assert self.staged_snapshot is snapshot, (
+            "cannot install a snapshot whose rows were not fetched"
+        )
+        self.staged_snapshot = None
+        self.bypass_cache = True
         return state_after(self.state, snapshot)
 
-    def when_quiet(self, then: Callable[[], None]) -> None:
-        """Call `then` when no write is under way, with `paused` set, which it has to end."""
-        self._quiet.append(then)
+    def pause_between_writes(self, callback: Callable[[], None]) -> None:
+        """Pause the group as soon as no write is in progress, and then call `callback`.
 
-    def end_offer(self, member: MemberId, *, failed: bool) -> None:
-        """Forget the snapshot that a follower was offered."""
-        if self.offers.pop(member, None) is not None and failed:
+        The caller must reset `paused` when it has finished.
+        """
+        self._pause_callbacks.append(callback)
+
+    def end_outgoing_snapshot(self, member: MemberId, *, failed: bool) -> None:
+        """Discard the outgoing snapshot for a follower. If it failed, Raft will send a new one."""
+        if self.outgoing_snapshots.pop(member, None) is not None and failed:
             self.raft.report_snapshot(member, failed=True)
 
-    def _keep_for_offers(self, write: GroupWrite, outcome: GroupWriteResult) -> None:
+    def _update_outgoing_snapshots(self, write: GroupWrite, outcome: GroupWriteResult) -> None:
+        """Pass the old versions of the rows that a write changed to the outgoing snapshots."""
         if outcome.rows_before is None:
-            for member in list(self.offers):
-                self.end_offer(member, failed=True)
+            for member in list(self.outgoing_snapshots):
+                self.end_outgoing_snapshot(member, failed=True)
         else:
-            for offer in self.offers.values():
+            for offer in self.outgoing_snapshots.values():
                 offer.changed(outcome.rows_before, outcome.sessions_before)
                 offer.log_bytes += payload_bytes(write.entries)
-        if self._wants_offer:
-            self._wants_offer = False
+        if self._snapshot_deferred:
+            self._snapshot_deferred = False
             self.raft.send_pending_snapshots()
 
-    # --- who waits ---------------------------------------------------------------------------
+    # --- waiting callers ---------------------------------------------------------------------
 
-    def _see_roles(self) -> None:
-        """Tell those who wait for what is lost with leadership."""
-        leads = self.raft.member.role is Role.LEADER
-        if self._led and not leads:
-            self._lose(RaftResult.UNKNOWN)
-        self._led = leads
+    def _check_leadership_lost(self) -> None:
+        """Fail the outstanding proposals and reads if this member has just lost leadership."""
+        is_leader = self.raft.member.role is Role.LEADER
+        if self._was_leader and not is_leader:
+            self._fail_waiters(RaftResult.UNKNOWN)
+        self._was_leader = is_leader
 
-    def _lose(self, verdict: RaftResult) -> None:
-        self._turned_away.clear()  # what came before them may come again
-        pending, self._pending = self._pending, []
+    def _fail_waiters(self, status: RaftResult) -> None:
+        # Earlier commands may be retried too, and these must not overtake them.
+        self._rejected_ids.clear()
+        pending, self._queued_commands = self._queued_commands, []
         for command in pending:
-            self._settle(command, RaftResult.NOT_LEADER)
-        asked, self._asked_reads = self._asked_reads, []
-        _tell(asked, RaftResult.NOT_LEADER)
-        waiting, self._waiting = self._waiting, {}
-        for thens in waiting.values():
-            for decided in thens:
-                decided(verdict)
-        self.offers = {}
-        rounds, self._rounds = self._rounds, {}
+            self._complete_command(command, RaftResult.NOT_LEADER)
+        queued_reads, self._queued_reads = self._queued_reads, []
+        _notify_all(queued_reads, RaftResult.NOT_LEADER)
+        waiting, self._proposal_waiters = self._proposal_waiters, {}
+        for callbacks in waiting.values():
+            for callback in callbacks:
+                callback(status)
+        self.outgoing_snapshots = {}
+        rounds, self._read_rounds = self._read_rounds, {}
         for reads in rounds.values():
-            _tell(reads, verdict)
-        self._end_timed(verdict)
+            _notify_all(reads, status)
+        self._fail_time_waiters(status)
 
-    def drop(self) -> None:
-        """Tell whoever waits that the member takes part no more: dropped, or damaged."""
-        self.broken = True
-        self._lose(RaftResult.UNKNOWN)
-        # With leadership alone these are not lost: what they wait for is committed.
-        confirmed, self._confirmed = self._confirmed, []
+    def stop(self) -> None:
+        """Stop the member permanently, and fail everything that is waiting for it."""
+        self.failed = True
+        self._fail_waiters(RaftResult.UNKNOWN)
+        # Confirmed reads survive a loss of leadership, because the entries that they wait for are
+        # committed. A stopped member will never apply those entries.
+        confirmed, self._confirmed_reads = self._confirmed_reads, []
         for _, reads in confirmed:
-            _tell(reads, RaftResult.UNKNOWN)
-        while self._quiet:
-            self._quiet.pop(0)()
+            _notify_all(reads, RaftResult.UNKNOWN)
+        while self._pause_callbacks:
+            self._pause_callbacks.pop(0)()
 
-    def _end_timed(self, verdict: RaftResult) -> None:
-        timed, self._timed = self._timed, []
-        for _, then in timed:
-            then(verdict)
+    def _fail_time_waiters(self, status: RaftResult) -> None:
+        timed, self._time_waiters = self._time_waiters, []
+        for _, callback in timed:
+            callback(status)
 
-    def _settle(
+    def _complete_command(
         self, command: RaftCommand, outcome: tuple[OperationResult, ...] | RaftResult
     ) -> None:
-        for then in self._waiting.pop((command.client, command.sequence), ()):
-            then(outcome)
+        for callback in self._proposal_waiters.pop((command.client, command.sequence), ()):
+            callback(outcome)
 
-    def _serve_confirmed(self) -> None:
-        if self._confirmed:
-            applied, confirmed = self.state.applied, self._confirmed
-            self._confirmed = [one for one in confirmed if one[0] > applied]
+    def _release_confirmed_reads(self) -> None:
+        if self._confirmed_reads:
+            applied, confirmed = self.state.applied, self._confirmed_reads
+            self._confirmed_reads = [item for item in confirmed if item[0] > applied]
             for index, reads in confirmed:
                 if index <= applied:
-                    _tell(reads, RaftResult.OK)
+                    _notify_all(reads, RaftResult.OK)
 
 
-def _tell(reads: list[Confirmed], verdict: RaftResult) -> None:
-    for then in reads:
-        then(verdict)
+def _notify_all(callbacks: list[StatusCallback], status: RaftResult) -> None:
+    for callback in callbacks:
+        callback(status)

@@ -1,13 +1,16 @@
-"""The Raft groups of one node: their turns, their ticks, their frames, their one transaction.
+"""The driver of all Raft groups on a node. They share ticks, peer messages and disk writes.
 
-A turn ends with `flush`: each busy group hands its commands and reads to its core, takes a Ready,
-and all writes of the turn are one `RaftWrite`, so one fsync serves every group. What may leave
-before that leaves at once; votes and answers of followers wait for the reply of STORE ("persisted
-before sent"). Everything for one peer is one message a turn, in columns, whatever groups it is of.
+Each iteration of the node ends with `RaftHost.flush`. Every group that has work proposes its queued
+commands, starts a ReadIndex round for its queued reads, and produces a `Ready`. The writes of all
+groups are combined into one `RaftWrite`, so one fsync serves them all. Messages that may be sent
+before that write are sent immediately. Votes and followers' responses wait until the store confirms
+it, because Raft requires state to be persisted before it is reported. The messages of all groups
+for one peer are sent as one batch per iteration.
 
-Only groups in which something goes on are ticked (`_awake`). A leader whose group has been idle for
-a while tells its followers, and those who hold everything as well stop counting with it. Whoever
-hears anything of a sleeping group wakes it, and so does the loss of its leader's node.
+Only active groups are ticked. A leader whose group has been idle for a while *quiesces* it, as in
+CockroachDB: the leader notifies its followers, and those that are up to date stop their timers too.
+A quiesced group becomes active again when it receives a message, or when its leader's node appears
+to be down.
 """
 
 from collections.abc import Callable
@@ -22,382 +25,426 @@ from dynakv.core.topology.layout import Layout, NodeId
 from dynakv.node.messages.effects import STORE
 from dynakv.node.messages.peer import FailureReason, PeerFailure
 from dynakv.node.messages.raft import RaftBatchRequest, RaftBatchResponse, RaftResponse, TermAck
-from dynakv.node.multiraft.flow_control import RaftLogs, RaftWaves, affordable
-from dynakv.node.multiraft.group import Group, Where
-from dynakv.node.multiraft.leadership import GossipStates, RaftLeadership, in_turn
+from dynakv.node.multiraft.flow_control import (
+    LogCompaction,
+    ProposalBatcher,
+    strip_entries_if_disk_full,
+)
+from dynakv.node.multiraft.group import GroupId, RaftGroup
+from dynakv.node.multiraft.leadership import GossipStates, LeaderBalancer, preferred_leaders
 from dynakv.node.multiraft.snapshot import outdated
-from dynakv.node.multiraft.startup import FIRST_INDEX, NEWCOMER, RaftLoading
-from dynakv.node.multiraft.transport import RaftFrames, RaftPeers, Strangers, lost_entries
+from dynakv.node.multiraft.startup import FIRST_INDEX, JOINING_REASON, GroupLoader
+from dynakv.node.multiraft.transport import (
+    PeerIncarnations,
+    RaftTransport,
+    StaleMembers,
+    has_lost_entries,
+)
 from dynakv.node.state.context import Context
 from dynakv.node.state.placement import Placement
 
 
-class Consensus:
-    """The members that this node has, by (keyspace id, group)."""
+class RaftHost:
+    """Owns this node's members of all Raft groups, keyed by (keyspace ID, group), and drives them."""
 
     def __init__(self, ctx: Context, gossip_states: GossipStates) -> None:
-        """Begin to load the groups that the layout gives this node."""
+        """Create the host for the Raft groups that the layout assigns to this node."""
         self._ctx = ctx
-        self.groups: dict[Where, Group] = {}
-        self.stopped: dict[Where, str] = {}  # members that take part no more, and why
-        self.on_leader: Callable[[Where], None] = _nobody
-        self.on_snapshot: Callable[[str, Group, Message], None] = _nobody
-        self.on_installed: Callable[[Group], None] = _nobody
-        # With whether it forgot, or met damage, and the generation of what it holds.
-        self.on_stopped: Callable[[Where, bool, int], None] = _nobody
-        self.on_loaded: Callable[[Group], None] = _nobody  # of groups that hold something
-        self.on_learner: Callable[[Group], None] = _nobody  # of a former life of this node
-        self._leaders: dict[Where, NodeId | None] = {}
-        self._busy: dict[Where, None] = {}
-        self._awake: dict[Where, None] = {}
-        self._frames = RaftFrames(
-            ctx.runtime, ctx.store, ctx.config, self.groups, self.busy, self.end_members
+        self.groups: dict[GroupId, RaftGroup] = {}
+        # The members that have stopped, each with the reason.
+        self.stopped: dict[GroupId, str] = {}
+        self.on_leader_change: Callable[[GroupId], None] = _do_nothing
+        self.on_snapshot: Callable[[str, RaftGroup, Message], None] = _do_nothing
+        self.on_snapshot_installed: Callable[[RaftGroup], None] = _do_nothing
+        # Called with the group, with True if the member lost its Raft state (False if it only found
+        # a corrupt record), and with the generation of its rows on disk.
+        self.on_stopped: Callable[[GroupId, bool, int], None] = _do_nothing
+        # Called for each loaded group whose log is not empty.
+        self.on_loaded: Callable[[RaftGroup], None] = _do_nothing
+        # Called for each loaded member that became a learner in an earlier run of this node.
+        self.on_learner: Callable[[RaftGroup], None] = _do_nothing
+        self._leaders: dict[GroupId, NodeId | None] = {}
+        self._scheduled: dict[GroupId, None] = {}
+        self._active: dict[GroupId, None] = {}
+        self._transport = RaftTransport(
+            ctx.runtime, ctx.store, ctx.config, self.groups, self.schedule, self.stop_stale_members
         )
-        self._told_to_sleep: dict[Where, tuple[str, int]] = {}  # in this turn, by whom and its term
-        self._ticking = False
-        self.loading = RaftLoading(ctx, self._loaded, self._stays_out)
-        self._peers = RaftPeers(ctx)
-        self._commands = RaftWaves(
-            ctx.runtime, ctx.config, self.groups, lambda group: group.commands_under_way
+        # The quiesce notifications of this iteration, each with the sending node and its term.
+        self._quiesce_requests: dict[GroupId, tuple[str, int]] = {}
+        self._tick_scheduled = False
+        self.loader = GroupLoader(ctx, self._add_group, self._record_stopped)
+        self._incarnations = PeerIncarnations(ctx)
+        self._command_batcher = ProposalBatcher(
+            ctx.runtime, ctx.config, self.groups, lambda group: group.has_commands_in_flight
         )
-        self._reads = RaftWaves(
-            ctx.runtime, ctx.config, self.groups, lambda group: group.reads_under_way
+        self._read_batcher = ProposalBatcher(
+            ctx.runtime, ctx.config, self.groups, lambda group: group.has_reads_in_flight
         )
-        self._logs = RaftLogs(ctx, self.groups)
-        self._looking = False
+        self._compaction = LogCompaction(ctx, self.groups)
+        self._poll_scheduled = False
         self._balance_at_ms = ctx.runtime.now.mono_ms + ctx.config.raft_balance_ms
-        self.leadership = RaftLeadership(ctx, gossip_states, self.groups, self.busy)
+        self.leadership = LeaderBalancer(ctx, gossip_states, self.groups, self.schedule)
         self._layout: Layout | None = None
-        self._follow_layout()
+        self._apply_layout()
 
-    def loaded(self) -> bool:
-        """Say whether it is settled what this node is in all groups of the layout in force."""
-        return self._layout is self._ctx.topology.layout and not self.loading.under_way
+    def is_loaded(self) -> bool:
+        """Return True if every Raft group of the current layout has been loaded or has stopped."""
+        return self._layout is self._ctx.topology.layout and not self.loader.in_progress
 
     def placement(self, keyspace: int) -> Placement | None:
-        """Return the Raft keyspace of that id."""
+        """Return the placement of the Raft keyspace with this ID, or None if there is none."""
         placement = self._ctx.topology.by_id.get(keyspace)
         return placement if placement is not None and placement.raft else None
 
-    def busy(self, where: Where) -> None:
-        """Take note that a group has something to do at the end of the turn."""
-        if where in self.groups:
-            self._busy[where] = None
-            self.wake(where)
+    def schedule(self, group_id: GroupId) -> None:
+        """Activate a group and schedule it for processing at the end of this iteration."""
+        if group_id in self.groups:
+            self._scheduled[group_id] = None
+            self.activate(group_id)
 
-    def wake(self, where: Where) -> None:
-        """Let time go on in a group."""
-        if where in self._awake:
+    def activate(self, group_id: GroupId) -> None:
+        """Resume the ticks of a group if it is quiesced."""
+        if group_id in self._active:
             return
-        group = self.groups[where]
-        if not group.broken:
+        group = self.groups[group_id]
+        if not group.failed:
             group.raft.unquiesce()
             group.idle_ticks = 0
-            self._awake[where] = None
-            self._tick_later()
+            self._active[group_id] = None
+            self._schedule_tick()
 
-    def asleep(self, where: Where) -> bool:
-        """Say whether the group's ticks have stopped."""
-        return where not in self._awake
+    def is_quiesced(self, group_id: GroupId) -> bool:
+        """Return True if the group is not being ticked."""
+        return group_id not in self._active
 
-    def _loaded(self, group: Group) -> None:
-        where = group.where
-        self.groups[where] = group
-        self._awake[where] = None
-        self._tick_later()
+    def _add_group(self, group: RaftGroup) -> None:
+        group_id = group.id
+        self.groups[group_id] = group
+        self._active[group_id] = None
+        self._schedule_tick()
         member = group.raft.member
         if member.log.last > FIRST_INDEX:
             self.on_loaded(group)
         if member.id in group.state.membership.learners:
             self.on_learner(group)
-        first = member.log.last == FIRST_INDEX and member.id == in_turn(group)[0]
-        if first or (len(group.nodes) == 1 and not group.state.uninitialized):
-            group.raft.campaign()  # a new group need not wait for its first timeout
-        self._busy[where] = None
+        campaigns_first = (
+            member.log.last == FIRST_INDEX and member.id == preferred_leaders(group)[0]
+        )
+        if campaigns_first or (len(group.nodes) == 1 and not group.state.uninitialized):
+            group.raft.campaign()  # A new group need not wait for an election timeout.
+        self._scheduled[group_id] = None
 
     # --- peers -------------------------------------------------------------------------------
 
-    def step(
+    def handle_batch(
         self,
         sender: str,
-        step: RaftBatchRequest,
-        reply: Callable[[RaftResponse | PeerFailure], None],
+        batch: RaftBatchRequest,
+        respond: Callable[[RaftResponse | PeerFailure], None],
     ) -> None:
-        """Take a peer's messages for all groups of this node."""
+        """Deliver a peer's batch of Raft messages to the local members, and acknowledge it."""
         if self._ctx.peers[sender].suspected_rollback:
-            reply(PeerFailure(FailureReason.RECOVERING))
+            respond(PeerFailure(FailureReason.RECOVERING))
             return
-        founding, strangers = self._sort_out(sender, step)
-        for keyspace, places in founding.items():
-            if self._peers.stranger(keyspace, sender, step.incarnation):
-                strangers += places
-            take = partial(self._take, sender, step, places)
-            self._peers.when_known(keyspace, sender, step.incarnation, take)
-        for keyspace, number, term in step.quiesced:
-            self._told_to_sleep[keyspace, number] = (sender, term)
-        told = [(step.keyspaces[i], step.groups[i], step.messages[i].sender) for i in strangers]
-        reply(RaftBatchResponse(told))
+        from_initial, stale = self._classify_senders(sender, batch)
+        for keyspace, positions in from_initial.items():
+            if self._incarnations.is_stale(keyspace, sender, batch.incarnation):
+                stale += positions
+            deliver = partial(self._deliver, sender, batch, positions)
+            self._incarnations.run_if_bound(keyspace, sender, batch.incarnation, deliver)
+        for keyspace, number, term in batch.quiesced:
+            self._quiesce_requests[keyspace, number] = (sender, term)
+        stale_members = [
+            (batch.keyspaces[i], batch.groups[i], batch.messages[i].sender) for i in stale
+        ]
+        respond(RaftBatchResponse(stale_members))
 
-    def _sort_out(
-        self, sender: str, step: RaftBatchRequest
+    def _classify_senders(
+        self, sender: str, batch: RaftBatchRequest
     ) -> tuple[dict[int, list[int]], list[int]]:
-        """Take what replacements say; return what founders say, by keyspace, and who was one."""
-        founding: dict[int, list[int]] = {}
-        replaced: list[int] = []
-        former: list[int] = []
-        for place, where in enumerate(zip(step.keyspaces, step.groups, strict=True)):
-            group = self.groups.get(where)
-            member = step.messages[place].sender
-            if group is None or group.nodes.get(member) != sender:
-                if group is not None and group.founders.get(member) == sender:
-                    former.append(place)
-                continue  # still being loaded, or never ours: as if it had been lost
-            if member not in group.incarnations:
-                founding.setdefault(where[0], []).append(place)
-            elif group.incarnations[member] == step.incarnation:
-                replaced.append(place)
-        self._take(sender, step, replaced)
-        return founding, former
+        """Sort a batch by the kind of sending member, and deliver the replacement members'
+        messages.
 
-    def vouch(self, where: Where) -> TermAck | None:
-        """Return what this node can say of a group's term, None where it has no member of it."""
-        group = self.groups.get(where)
-        if group is None or group.broken:
+        The incarnation of a replacement member is part of the group's state, so it can be checked
+        here. The incarnation of an initial member has to be checked with `PeerIncarnations`.
+
+        Returns:
+            The positions of the messages from initial members, by keyspace, and the positions of
+            the messages from initial members that have been removed.
+        """
+        from_initial: dict[int, list[int]] = {}
+        from_replacements: list[int] = []
+        from_removed: list[int] = []
+        for position, group_id in enumerate(zip(batch.keyspaces, batch.groups, strict=True)):
+            group = self.groups.get(group_id)
+            member = batch.messages[position].sender
+            if group is None or group.nodes.get(member) != sender:
+                if group is not None and group.initial_members.get(member) == sender:
+                    from_removed.append(position)
+                # Drop the message. The group is not loaded, or the sender is not a member.
+                continue
+            if member not in group.incarnations:
+                from_initial.setdefault(group_id[0], []).append(position)
+            elif group.incarnations[member] == batch.incarnation:
+                from_replacements.append(position)
+        self._deliver(sender, batch, from_replacements)
+        return from_initial, from_removed
+
+    def term_ack(self, group_id: GroupId) -> TermAck | None:
+        """Return the local member's acknowledgement of its term, or None if there is no member."""
+        group = self.groups.get(group_id)
+        if group is None or group.failed:
             return None
         member = group.raft.member
         return TermAck(member.id, member.term, self._ctx.store.persisted.incarnation)
 
-    def believes(self, sender: str, group: Group, vouch: TermAck) -> bool:
-        """Say whether a node has that member, and has not forgotten what it voted."""
-        if group.nodes.get(vouch.member) != sender or self._ctx.peers[sender].suspected_rollback:
-            return False
-        if vouch.member in group.incarnations:
-            return group.incarnations[vouch.member] == vouch.incarnation
-        return self._peers.known(group.where[0], sender, vouch.incarnation)
+    def is_valid_term_ack(self, sender: str, group: RaftGroup, term_ack: TermAck) -> bool:
+        """Return True if a term acknowledgement may count towards a quorum.
 
-    def _take(self, sender: str, step: RaftBatchRequest, places: list[int]) -> None:
-        """Take some of the messages."""
-        for place in places:
-            group = self.groups.get((step.keyspaces[place], step.groups[place]))
-            message = step.messages[place]
+        The sender must host the acknowledging member, and must still have the data directory in
+        which that member stored its votes.
+        """
+        if group.nodes.get(term_ack.member) != sender or self._ctx.peers[sender].suspected_rollback:
+            return False
+        if term_ack.member in group.incarnations:
+            return group.incarnations[term_ack.member] == term_ack.incarnation
+        return self._incarnations.is_bound(group.id[0], sender, term_ack.incarnation)
+
+    def _deliver(self, sender: str, batch: RaftBatchRequest, positions: list[int]) -> None:
+        """Deliver the messages at the given positions of a batch to their groups."""
+        for position in positions:
+            group = self.groups.get((batch.keyspaces[position], batch.groups[position]))
+            message = batch.messages[position]
             if group is None or group.nodes.get(message.sender) != sender:
-                continue  # no more, since the sender's incarnation was made known
+                continue  # The group changed while the sender's incarnation was being persisted.
             if message.to == group.raft.member.id:
-                if lost_entries(group, message):
-                    self._stop(group, "its log was lost", forgot=True)
+                if has_lost_entries(group, message):
+                    self._stop_member(
+                        group, "log entries that it had acknowledged are missing", lost_state=True
+                    )
                     continue
-                message = affordable(self._ctx, group, message)
-                self.busy(group.where)
+                message = strip_entries_if_disk_full(self._ctx, group, message)
+                self.schedule(group.id)
                 if message.snapshot is not None and message.kind is MessageType.SNAPSHOT:
                     self.on_snapshot(sender, group, message)
                 elif group.raft.step(message) is Refusal.INVALID_MESSAGE:
-                    self._peers.misspoke(sender)
+                    self._incarnations.log_invalid_message(sender)
 
-    def _sleep(self, where: Where, leader: str, term: int) -> None:
-        """Stop the ticks of a group whose leader says that it sleeps, if nothing is missing."""
-        group = self.groups.get(where)
+    def _quiesce_follower(self, group_id: GroupId, leader: str, term: int) -> None:
+        """Quiesce a follower at the request of its current leader, if the follower is up to date."""
+        group = self.groups.get(group_id)
         if group is None:
             return
         if group.leader == leader and group.raft.member.term == term and group.raft.can_quiesce():
-            self._awake.pop(where, None)
+            self._active.pop(group_id, None)
 
-    # --- the end of a turn -------------------------------------------------------------------
+    # --- the end of an iteration -------------------------------------------------------------
 
     def flush(self) -> None:
-        """Let every busy group do what it can, write for all of them at once, send the frames."""
+        """Process all scheduled groups, write their changes in one transaction, and send messages."""
         if self._ctx.topology.layout is not self._layout:
-            self._follow_layout()
-        self._busy |= self._commands.begin() | self._reads.begin()
-        if self._busy:
-            self._take_turns()
-        if self._told_to_sleep:
-            told, self._told_to_sleep = self._told_to_sleep, {}
-            for where, (leader, term) in told.items():
-                self._sleep(where, leader, term)
-        self._frames.flush()
+            self._apply_layout()
+        self._scheduled |= (
+            self._command_batcher.begin_iteration() | self._read_batcher.begin_iteration()
+        )
+        if self._scheduled:
+            self._process_scheduled()
+        if self._quiesce_requests:
+            requests, self._quiesce_requests = self._quiesce_requests, {}
+            for group_id, (leader, term) in requests.items():
+                self._quiesce_follower(group_id, leader, term)
+        self._transport.flush()
 
-    def _take_turns(self) -> None:
+    def _process_scheduled(self) -> None:
         ctx = self._ctx
         time = make_timestamp(ctx.clock.wall_now_ms()) if ctx.clock.monitor.ever_in_sync else 0
-        writes: dict[Where, GroupWrite] = {}
-        while self._busy:
-            busy, self._busy = self._busy, {}
-            for where in busy:
-                group = self.groups[where]
-                self._take_wave(group, time)
-                write = group.next_ready(self._frames.send)
+        writes: dict[GroupId, GroupWrite] = {}
+        while self._scheduled:
+            scheduled, self._scheduled = self._scheduled, {}
+            for group_id in scheduled:
+                group = self.groups[group_id]
+                self._submit_queued(group, time)
+                write = group.process_readies(self._transport.send)
                 if write is not None:
-                    assert where not in writes
-                    writes[where] = write
-                self._see_leader(group)
+                    assert group_id not in writes
+                    writes[group_id] = write
+                self._check_leader_change(group)
         if writes:
-            written = partial(self._written, list(writes))
-            ctx.runtime.send_request(STORE, RaftWrite(list(writes.values())), 0, written)
+            on_written = partial(self._on_written, list(writes))
+            ctx.runtime.send_request(STORE, RaftWrite(list(writes.values())), 0, on_written)
 
-    def _take_wave(self, group: Group, time: int) -> None:
-        """Hand what a group was asked to its core, or let it wait for the others."""
-        if group.commands_wait:
-            if self._commands.open or not group.leads:
-                group.propose_pending(time, self._ctx.clock.writer)
-                if group.commands_under_way:
-                    self._commands.leave(group.where)
+    def _submit_queued(self, group: RaftGroup, time: int) -> None:
+        """Submit a group's queued commands and reads to Raft, or hold them for the next batch."""
+        if group.has_queued_commands:
+            if self._command_batcher.is_open or not group.is_leader:
+                group.propose_queued(time, self._ctx.clock.writer)
+                if group.has_commands_in_flight:
+                    self._command_batcher.add_to_batch(group.id)
             else:
-                self._commands.wait(group.where)
-        if group.reads_wait:
-            if self._reads.open or not group.leads:
-                group.ask_round()
-                if group.reads_under_way:
-                    self._reads.leave(group.where)
+                self._command_batcher.defer(group.id)
+        if group.has_queued_reads:
+            if self._read_batcher.is_open or not group.is_leader:
+                group.start_read_round()
+                if group.has_reads_in_flight:
+                    self._read_batcher.add_to_batch(group.id)
             else:
-                self._reads.wait(group.where)
+                self._read_batcher.defer(group.id)
 
-    def _written(self, wheres: list[Where], reply: object) -> None:
-        assert isinstance(reply, RaftWriteResult)
-        for where, outcome in zip(wheres, reply.groups, strict=True):
-            group = self.groups.get(where)
+    def _on_written(self, group_ids: list[GroupId], response: object) -> None:
+        assert isinstance(response, RaftWriteResult)
+        for group_id, outcome in zip(group_ids, response.groups, strict=True):
+            group = self.groups.get(group_id)
             if group is None:
-                continue  # its keyspace was dropped meanwhile
-            if not group.uncached:
-                place = data_keyspace(where[0], outcome.state.generation)
+                continue  # The keyspace was dropped during the write.
+            if not group.bypass_cache:
+                position = data_keyspace(group_id[0], outcome.state.generation)
                 for key, row in outcome.rows.items():
-                    self._ctx.store.cache.apply_write(place, key, row)
+                    self._ctx.store.cache.apply_write(position, key, row)
             generation = group.state.generation
-            group.written(outcome, self._frames.send)
+            group.handle_write_result(outcome, self._transport.send)
             if group.state.generation != generation:
-                self.on_installed(group)
+                self.on_snapshot_installed(group)
             if outcome.corrupt_key is not None:
-                self._stop(
-                    group, f"the row of key {outcome.corrupt_key!r} is damaged", forgot=False
+                self._stop_member(
+                    group, f"the row of key {outcome.corrupt_key!r} is corrupt", lost_state=False
                 )
                 continue
-            self._logs.compact(group)
-            self._busy[where] = None
+            self._compaction.compact(group)
+            self._scheduled[group_id] = None
 
-    def _stop(self, group: Group, why: str, *, forgot: bool) -> None:
-        """Let a member take part in nothing: it does not know all that it has acknowledged."""
-        self._let_go(group.where)
-        self._stays_out(group.where, why, group.state.generation, forgot=forgot)
+    def _stop_member(self, group: RaftGroup, reason: str, *, lost_state: bool) -> None:
+        """Stop a member that no longer has all the state that it has acknowledged."""
+        self._unload(group.id)
+        self._record_stopped(group.id, reason, group.state.generation, lost_state=lost_state)
 
-    def _stays_out(self, where: Where, why: str, held: int = 0, *, forgot: bool = True) -> None:
-        self.stopped[where] = why
-        if why != NEWCOMER:
-            self._ctx.runtime.log_event("raft_group_stopped", group=where[1], why=why)
-        self.on_stopped(where, forgot, held)
+    def _record_stopped(
+        self, group_id: GroupId, reason: str, generation: int = 0, *, lost_state: bool = True
+    ) -> None:
+        self.stopped[group_id] = reason
+        if reason != JOINING_REASON:
+            self._ctx.runtime.log_event("raft_group_stopped", group=group_id[1], reason=reason)
+        self.on_stopped(group_id, lost_state, generation)
 
-    def forget(self, why: str) -> None:
-        """Let no member take part that has acknowledged what this disk does not have."""
-        for where in self.loading.give_up():
-            self._stays_out(where, why)
+    def handle_data_loss(self, reason: str) -> None:
+        """Stop all initialized members, because this node's disk has lost acknowledged writes."""
+        for group_id in self.loader.cancel_all():
+            self._record_stopped(group_id, reason)
         for group in list(self.groups.values()):
             if not group.state.uninitialized:
-                self._stop(group, why, forgot=True)
+                self._stop_member(group, reason, lost_state=True)
 
-    def begin_blank(self, where: Where, member: MemberId) -> Group | None:
-        """Take part in a group again, as a member that knows nothing; None: it is no more."""
-        self.loading.begin_blank(where, member)
-        return self.groups.get(where)
+    def start_uninitialized(self, group_id: GroupId, member: MemberId) -> RaftGroup | None:
+        """Start an uninitialized member, and return it. Return None if the keyspace was dropped."""
+        self.loader.start_uninitialized(group_id, member)
+        return self.groups.get(group_id)
 
-    def leave(self, where: Where) -> None:
-        """Let go of a group that has moved away, and is now to be emptied."""
-        self._let_go(where)
-        self.stopped.pop(where, None)
+    def remove_group(self, group_id: GroupId) -> None:
+        """Unload a group that has moved to other nodes, so that its rows can be deleted."""
+        self._unload(group_id)
+        self.stopped.pop(group_id, None)
 
-    def _let_go(self, where: Where) -> None:
-        group = self.groups.pop(where, None)
+    def _unload(self, group_id: GroupId) -> None:
+        group = self.groups.pop(group_id, None)
         if group is not None:
-            group.drop()
-        self._awake.pop(where, None)
-        self._busy.pop(where, None)
-        self._leaders.pop(where, None)
-        self.leadership.forget(where)
+            group.stop()
+        self._active.pop(group_id, None)
+        self._scheduled.pop(group_id, None)
+        self._leaders.pop(group_id, None)
+        self.leadership.remove_group(group_id)
 
-    def _see_leader(self, group: Group) -> None:
+    def _check_leader_change(self, group: RaftGroup) -> None:
         leader = group.leader
-        if self._leaders.get(group.where) != leader:
-            self._leaders[group.where] = leader
-            self.leadership.changed(group)
+        if self._leaders.get(group.id) != leader:
+            self._leaders[group.id] = leader
+            self.leadership.handle_leader_change(group)
             if leader is not None:
-                self.on_leader(group.where)
+                self.on_leader_change(group.id)
 
-    def end_members(self, strangers: Strangers, why: str) -> None:
-        """Stop members that others know of a former directory, or replaced since."""
-        for keyspace, number, member in strangers:
+    def stop_stale_members(self, stale: StaleMembers, reason: str) -> None:
+        """Stop local members that a peer reports as replaced, or as belonging to a lost directory."""
+        for keyspace, number, member in stale:
             group = self.groups.get((keyspace, number))
             if group is not None and group.raft.member.id == member:
-                self._stop(group, why, forgot=True)
+                self._stop_member(group, reason, lost_state=True)
 
     # --- time --------------------------------------------------------------------------------
 
-    def _tick_later(self) -> None:
-        if not self._ticking:
-            self._ticking = True
+    def _schedule_tick(self) -> None:
+        if not self._tick_scheduled:
+            self._tick_scheduled = True
             ctx = self._ctx
             ctx.runtime.call_at(ctx.runtime.now.mono_ms + ctx.config.raft_tick_ms, self._tick)
 
     def _tick(self) -> None:
-        self._ticking = False
-        for where in list(self._awake):
-            group = self.groups[where]
-            if group.leads and group.idle and group.raft.can_quiesce():
+        self._tick_scheduled = False
+        for group_id in list(self._active):
+            group = self.groups[group_id]
+            if group.is_leader and group.is_idle and group.raft.can_quiesce():
                 group.idle_ticks += 1
                 if group.idle_ticks >= limits.raft.QUIESCE_TICKS:
-                    self._put_to_sleep(group)
+                    self._quiesce_leader(group)
                     continue
             group.raft.tick()
-            if self.leadership.seeks(group):
+            if self.leadership.should_campaign_early(group):
                 group.raft.campaign()
-            self._busy[where] = None
-        self._busy |= dict.fromkeys(self._logs.weigh())
-        offers = {(w, to): o for w in self._awake for to, o in self.groups[w].offers.items()}
-        ticks_ms = limits.raft.SNAPSHOT_IDLE_TICKS * self._ctx.config.raft_tick_ms
-        for where, member in outdated(offers, self._ctx.runtime.now.mono_ms - ticks_ms):
-            self.groups[where].end_offer(member, failed=True)
-        if self._awake:
-            self._tick_later()
+            self._scheduled[group_id] = None
+        self._scheduled |= dict.fromkeys(self._compaction.enforce_total_limit())
+        snapshots = {
+            (active_id, to): snapshot
+            for active_id in self._active
+            for to, snapshot in self.groups[active_id].outgoing_snapshots.items()
+        }
+        idle_ms_max = limits.raft.SNAPSHOT_IDLE_TICKS * self._ctx.config.raft_tick_ms
+        for group_id, member in outdated(snapshots, self._ctx.runtime.now.mono_ms - idle_ms_max):
+            self.groups[group_id].end_outgoing_snapshot(member, failed=True)
+        if self._active:
+            self._schedule_tick()
 
-    def _put_to_sleep(self, group: Group) -> None:
-        group.offers = {}  # everybody has everything
-        del self._awake[group.where]
-        self._frames.sleep(group)
+    def _quiesce_leader(self, group: RaftGroup) -> None:
+        group.outgoing_snapshots = {}  # All followers are up to date.
+        del self._active[group.id]
+        self._transport.announce_quiesce(group)
 
-    def _look_around_later(self) -> None:
-        if not self._looking:
-            self._looking = True
+    def _schedule_poll(self) -> None:
+        if not self._poll_scheduled:
+            self._poll_scheduled = True
             ctx = self._ctx
-            soon_ms = limits.raft.POLL_TICKS * ctx.config.raft_tick_ms
-            wait_ms = min(soon_ms, ctx.config.raft_balance_ms)
-            ctx.runtime.call_at(ctx.runtime.now.mono_ms + wait_ms, self._look_around)
+            poll_ms = limits.raft.POLL_TICKS * ctx.config.raft_tick_ms
+            wait_ms = min(poll_ms, ctx.config.raft_balance_ms)
+            ctx.runtime.call_at(ctx.runtime.now.mono_ms + wait_ms, self._poll)
 
-    def _look_around(self) -> None:
-        """Wake the groups whose leader's node seems lost; now and then balance."""
+    def _poll(self) -> None:
+        """Activate the groups whose leader appears to be down, and periodically balance leaders."""
         ctx = self._ctx
-        self._looking = False
+        self._poll_scheduled = False
         if any(placement.raft for placement in ctx.topology.by_id.values()):
-            self._look_around_later()
+            self._schedule_poll()
         if not all(ctx.peers.is_up(peer) for peer in ctx.peers.ids):
-            for where, group in self.groups.items():
+            for group_id, group in self.groups.items():
                 leader = group.leader
                 if leader != ctx.node_id and not (leader and ctx.peers.is_up(leader)):
-                    self.wake(where)
+                    self.activate(group_id)
         if ctx.runtime.now.mono_ms >= self._balance_at_ms:
             self._balance_at_ms = ctx.runtime.now.mono_ms + ctx.config.raft_balance_ms
-            self._peers.bind_heard()
+            self._incarnations.bind_known_peers()
             self.leadership.balance()
 
     # --- layout ------------------------------------------------------------------------------
 
-    def _follow_layout(self) -> None:
-        """Let go of the groups of dropped keyspaces, load those of new ones."""
+    def _apply_layout(self) -> None:
+        """Unload the groups of dropped keyspaces, and load the groups that are new to this node."""
         ctx = self._ctx
         self._layout = ctx.topology.layout
-        for where in [w for w in self.groups if self.placement(w[0]) is None]:
-            self._let_go(where)
-        self._peers.forget_dropped()
+        for group_id in [
+            loaded_id for loaded_id in self.groups if self.placement(loaded_id[0]) is None
+        ]:
+            self._unload(group_id)
+        self._incarnations.remove_dropped_keyspaces()
         for placement in list(ctx.topology.by_id.values()):
             if placement.raft:
-                self.loading.load(placement, placement.raft_groups)
-                self._look_around_later()
+                self.loader.load(placement, placement.raft_groups)
+                self._schedule_poll()
 
 
-def _nobody(*_: object) -> None:
-    """Stand for whoever will want to hear of it."""
+def _do_nothing(*_: object) -> None:
+    """Do nothing. This is the default for a callback that has not been set."""

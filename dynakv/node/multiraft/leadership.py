@@ -1,9 +1,11 @@
-"""Who leads the Raft groups: leaders spread evenly over the nodes, or as somebody asked for.
+"""Leader balancing and leadership transfer for the Raft groups of a node.
 
-A group is led by the member whose turn it is: the groups of a keyspace go round its nodes. Leaders
-hand over what is not theirs by themselves. What an operator gave to a node stays there until it
-loses the leadership, or until somebody asks for balance. Whoever has a fuller disk than others has
-no turn, and keeps nothing.
+The groups of a keyspace are assigned to its nodes round-robin, which gives each group a *preferred
+leader*. A node periodically transfers the groups for which it is not the preferred leader.
+
+A leadership that an operator transferred to a node is *pinned*. It stays there until the node loses
+it or the operator requests a rebalance. A node whose disk is fuller than the other replicas' disks
+is never preferred, and it also gives up pinned leaderships.
 """
 
 from collections.abc import Callable, Mapping
@@ -13,63 +15,69 @@ from dynakv.core.gossip.suspicion import Liveness
 from dynakv.core.raft.member import Role
 from dynakv.core.raft.messages import NO_MEMBER, MemberId
 from dynakv.core.topology.layout import NodeId
-from dynakv.node.multiraft.flow_control import disk_of
-from dynakv.node.multiraft.group import Group, Where
+from dynakv.node.multiraft.flow_control import node_disk_usage
+from dynakv.node.multiraft.group import GroupId, RaftGroup
 from dynakv.node.state.context import Context
 
 GossipStates = Callable[[], Mapping[str, Liveness]]  # Returns the gossip state of each peer.
 
 
-class RaftLeadership:
-    """The leaderships of one node: which it gives away, which it asks for."""
+class LeaderBalancer:
+    """Decides which leaderships this node transfers to other nodes, and which it requests."""
 
     def __init__(
         self,
         ctx: Context,
         gossip_states: GossipStates,
-        groups: Mapping[Where, Group],
-        busy: Callable[[Where], None],
+        groups: Mapping[GroupId, RaftGroup],
+        schedule: Callable[[GroupId], None],
     ) -> None:
-        """Look after `groups`; `busy` is told of those that have something to do."""
+        """Manage `groups`. `schedule` marks a group for processing at the end of the iteration."""
         self._ctx = ctx
         self._gossip_states = gossip_states
         self._groups = groups
-        self._busy = busy
-        self._wanted: dict[Where, None] = {}  # somebody asked that this node leads them
-        self._resigned = False  # the node is shutting down: others lead
+        self._schedule = schedule
+        # The groups that an operator asked this node to lead.
+        self._pinned: dict[GroupId, None] = {}
+        self._resigned = False  # The node is shutting down and should lead no group.
 
     def balance(self) -> int:
-        """Hand over what others should lead; return how many groups that are."""
-        led = [group for group in self._groups.values() if group.leads]
-        return sum(map(self._hand_over, led))
+        """Start to transfer the groups that other nodes should lead, and return their number."""
+        led = [group for group in self._groups.values() if group.is_leader]
+        return sum(map(self._balance_group, led))
 
     def rebalance(self, keyspace: int | None) -> int:
-        """Forget who was asked to lead (None: anywhere), then hand over; as `balance`."""
-        for where in [w for w in self._wanted if keyspace in (None, w[0])]:
-            del self._wanted[where]
+        """Unpin the leaderships in a keyspace (None: in all keyspaces), and then call `balance`."""
+        for group_id in [pinned for pinned in self._pinned if keyspace in (None, pinned[0])]:
+            del self._pinned[group_id]
         return self.balance()
 
-    def take(self, where: Where) -> str:
-        """Ask the leader of a group to hand over to this node; return why not, or nothing.
+    def request_leadership(self, group_id: GroupId) -> str:
+        """Ask a group's leader to transfer leadership to this node, and pin it here.
 
-        Whether it did shows in who leads: it must be up, and this member up to date.
+        The transfer succeeds only if the leader is up and this member is up to date. To see the
+        result, check the group's leader later.
+
+        Returns:
+            An empty string if the request was sent, and otherwise the reason why it was not.
         """
-        group = self._groups.get(where)
+        group = self._groups.get(group_id)
         if group is None:
-            return "this node is no member of it, or takes part in nothing any more"
+            return "this node is not a member of the group, or its member has stopped"
         if group.leader is None:
-            return "no leader is known that could hand over"
-        self._wanted[where] = None
-        self._busy(where)  # a leader that is handing over already gives that up
+            return "the group has no known leader that could transfer leadership"
+        self._pinned[group_id] = None
+        self._schedule(group_id)  # This request cancels any transfer that the leader has started.
         group.raft.transfer_leader(group.raft.member.id)
         return ""
 
-    def seeks(self, group: Group) -> bool:
-        """Say whether to ask for votes before the election timeout: after a start nobody leads.
+    def should_campaign_early(self, group: RaftGroup) -> bool:
+        """Return True if this member should campaign before its election timeout expires.
 
-        One member does: the first in turn whose node is up.
+        This shortens the time without a leader after a restart. Only one member does it: the most
+        preferred one whose node is up.
         """
-        member, up = group.raft.member, self._ctx.peers.is_up
+        member, is_up = group.raft.member, self._ctx.peers.is_up
         if member.lead != NO_MEMBER or member.role is Role.CANDIDATE or self._resigned:
             return False
         if (
@@ -77,81 +85,94 @@ class RaftLeadership:
             or member.election_elapsed % limits.raft.CAMPAIGN_RETRY_TICKS
         ):
             return False
-        able = (m for m in in_turn(group) if m == member.id or up(group.nodes.get(m, "")))
-        return next(able, NO_MEMBER) == member.id
+        candidates = (
+            m for m in preferred_leaders(group) if m == member.id or is_up(group.nodes.get(m, ""))
+        )
+        return next(candidates, NO_MEMBER) == member.id
 
     def resign(self) -> None:
-        """Hand every group that this node leads to a member that is up and up to date."""
+        """Transfer every group that this node leads to a member that is up and up to date."""
         self._resigned = True
         self.balance()
 
-    def changed(self, group: Group) -> None:
-        """Take note that another member leads a group, or nobody."""
-        if group.leader not in (None, self._ctx.node_id) and group.where in self._wanted:
-            del self._wanted[group.where]
+    def handle_leader_change(self, group: RaftGroup) -> None:
+        """Unpin a group if another node has become its leader."""
+        if group.leader not in (None, self._ctx.node_id) and group.id in self._pinned:
+            del self._pinned[group.id]
 
-    def hand_over(self, group: Group, nodes: tuple[NodeId, ...]) -> bool:
-        """Let one of these nodes lead a group that has to leave this one; say whether one will."""
+    def transfer_to_any(self, group: RaftGroup, nodes: tuple[NodeId, ...]) -> bool:
+        """Transfer leadership to the most suitable of `nodes`. Return True if a transfer started."""
         progress = group.raft.member.tracker.progress
         voters = group.state.membership.voters
-        held = {
+        rank = {
             group.nodes.get(m): (p.recently_active, p.match)
             for m, p in progress.items()
             if m in voters
         }
-        # One whose disk hangs falls behind; one that forgot which member it was says nothing.
-        best = sorted(nodes, key=lambda node: held.get(node, (False, 0)), reverse=True)
-        return any(self._give(group, node, limits.raft.CAUGHT_UP_LAG_MAX) for node in best)
+        # Prefer members that responded recently, and then those with the longest log. A member that
+        # lost its state does not respond, and one whose disk hangs falls behind.
+        ranked = sorted(nodes, key=lambda node: rank.get(node, (False, 0)), reverse=True)
+        return any(
+            self._try_transfer(group, node, limits.raft.CAUGHT_UP_LAG_MAX) for node in ranked
+        )
 
-    def forget(self, where: Where) -> None:
-        """Let go of a group that is gone."""
-        self._wanted.pop(where, None)
+    def remove_group(self, group_id: GroupId) -> None:
+        """Remove the pin of a group that has been unloaded."""
+        self._pinned.pop(group_id, None)
 
-    def _hand_over(self, group: Group) -> bool:
-        """Let a replica lead whose disk takes more, or else the one whose turn it is."""
+    def _balance_group(self, group: RaftGroup) -> bool:
+        """Transfer a group to a replica with more disk space, or else to its preferred leader."""
         if self._resigned:
-            return self.hand_over(group, tuple(group.nodes.values()))
+            return self.transfer_to_any(group, tuple(group.nodes.values()))
         ctx = self._ctx
-        placement = ctx.topology.by_id.get(group.where[0])
-        replicas = () if placement is None else placement.replicas[group.where[1]]
+        placement = ctx.topology.by_id.get(group.id[0])
+        replicas = () if placement is None else placement.replicas[group.id[1]]
         disks = {
-            node: disk_of(ctx, group, node)
-            for node in map(group.nodes.get, in_turn(group))
+            node: node_disk_usage(ctx, group, node)
+            for node in map(group.nodes.get, preferred_leaders(group))
             if node in replicas
         }
-        own = disk_of(ctx, group, ctx.node_id)
-        if self.hand_over(group, tuple(node for node, full in disks.items() if full < own)):
+        own_usage = node_disk_usage(ctx, group, ctx.node_id)
+        if self.transfer_to_any(
+            group, tuple(node for node, usage in disks.items() if usage < own_usage)
+        ):
             return True
-        first = next((node for node, full in disks.items() if full is own), ctx.node_id)
-        if group.where in self._wanted or group.offers:  # a snapshot on its way would end
+        preferred = next((node for node, usage in disks.items() if usage is own_usage), ctx.node_id)
+        # A transfer would abort the outgoing snapshots.
+        if group.id in self._pinned or group.outgoing_snapshots:
             return False
-        log = group.raft.member.log  # under steady writes something is always on its way
-        return self._give(group, first, log.last - log.committed)
+        log = group.raft.member.log  # Under steady writes, some entries are always in flight.
+        return self._try_transfer(group, preferred, log.last - log.committed)
 
-    def _give(self, group: Group, node: NodeId, behind_max: int) -> bool:
-        """Hand a group to a node that is up, stays, and lacks at most so much; say whether."""
+    def _try_transfer(self, group: RaftGroup, node: NodeId, lag_max: int) -> bool:
+        """Start a transfer to a node, and return True if it started.
+
+        The node must be a voter that is up, is not shutting down, and lags by at most `lag_max`
+        entries.
+        """
         member = group.raft.member
-        mine = [m for m in member.tracker.progress if group.nodes.get(m) == node]
-        to = next((m for m in mine if m in group.state.membership.voters), None)
-        if to is None or to == member.id or not self._ctx.peers.is_up(node):
+        node_members = [m for m in member.tracker.progress if group.nodes.get(m) == node]
+        target = next((m for m in node_members if m in group.state.membership.voters), None)
+        if target is None or target == member.id or not self._ctx.peers.is_up(node):
             return False
-        if member.tracker.progress[to].match + behind_max < member.log.last:
+        if member.tracker.progress[target].match + lag_max < member.log.last:
             return False
-        # it still serves peers, but not for long
+        # A node that has announced its shutdown still responds to peers, but not for long.
         if self._gossip_states().get(node) is Liveness.LEFT:
             return False
-        self._busy(group.where)
-        group.raft.transfer_leader(to)
+        self._schedule(group.id)
+        group.raft.transfer_leader(target)
         return True
 
 
-def in_turn(group: Group) -> list[MemberId]:
-    """Return the voters in the order in which they should lead.
+def preferred_leaders(group: RaftGroup) -> list[MemberId]:
+    """Return the group's voters, starting with the preferred leader.
 
-    Each of a keyspace's nodes is the first of its share of groups.
+    Each node of a keyspace comes first in an equal share of the keyspace's groups.
     """
     voters = group.state.membership.voters
     by_node = sorted(voters, key=lambda member: group.nodes.get(member, NodeId("")))
-    keyspace, number = group.where  # with the id the first node does not lead all small keyspaces
+    # Adding the keyspace ID prevents one node from leading all keyspaces that have few groups.
+    keyspace, number = group.id
     first = (keyspace + number) % max(1, len(by_node))
     return by_node[first:] + by_node[:first]

@@ -63,8 +63,8 @@ from dynakv.core.topology.layout import NodeId, majority
 from dynakv.node.messages.effects import STORE
 from dynakv.node.messages.peer import PeerResponse
 from dynakv.node.messages.raft import RaftJoinRequest, RaftJoinResponse, RaftJoinResult
-from dynakv.node.multiraft.group import Group, Where, context_of
-from dynakv.node.multiraft.host import Consensus
+from dynakv.node.multiraft.group import GroupId, RaftGroup, encode_replacement
+from dynakv.node.multiraft.host import RaftHost
 from dynakv.node.multiraft.snapshot_transfer import RaftClearing
 from dynakv.node.state.config import NodeConfig
 from dynakv.node.state.context import Context
@@ -79,7 +79,7 @@ class RaftFollowing:
     """Looks at the groups that this node leads, more often while the ring is being changed."""
 
     def __init__(
-        self, runtime: Runtime, topology: Topology, config: NodeConfig, consensus: Consensus
+        self, runtime: Runtime, topology: Topology, config: NodeConfig, consensus: RaftHost
     ) -> None:
         """Begin where the layout has Raft groups."""
         self._runtime = runtime
@@ -88,23 +88,22 @@ class RaftFollowing:
         self._consensus = consensus
         self._looking = False
         # Term and index of the entries that those who stay have to hold before somebody goes.
-        self._marks: dict[Where, tuple[int, int]] = {}
+        self._marks: dict[GroupId, tuple[int, int]] = {}
         topology.subscribe(self._follow)
         self._follow()
 
-    def settled(self) -> list[Where]:
+    def settled(self) -> list[GroupId]:
         """Return the groups led here whose members are exactly the replicas in the layout."""
         return [
-            group.where
+            group.id
             for group, placement in self._led()
-            if group.raft.member.committed_in_term
-            and _are(group, placement.replicas[group.where[1]])
+            if group.raft.member.committed_in_term and _are(group, placement.replicas[group.id[1]])
         ]
 
-    def _led(self) -> list[tuple[Group, Placement]]:
+    def _led(self) -> list[tuple[RaftGroup, Placement]]:
         by_id = self._topology.by_id
-        groups = [group for group in self._consensus.groups.values() if group.leads]
-        return [(group, by_id[group.where[0]]) for group in groups if group.where[0] in by_id]
+        groups = [group for group in self._consensus.groups.values() if group.is_leader]
+        return [(group, by_id[group.id[0]]) for group in groups if group.id[0] in by_id]
 
     def _follow(self) -> None:
         if not self._looking and _has_groups(self._topology):
@@ -132,33 +131,33 @@ class RaftFollowing:
             if unneeded is not None:
                 self._remove(group, unneeded)
             elif placement.keyspace.initial_members:
-                self._lead(group, placement.replicas[group.where[1]])
+                self._lead(group, placement.replicas[group.id[1]])
 
-    def _lead(self, group: Group, replicas: _Replicas) -> None:
+    def _lead(self, group: RaftGroup, replicas: _Replicas) -> None:
         if self._config.node_id not in replicas:
-            self._consensus.leadership.hand_over(group, replicas)
+            self._consensus.leadership.transfer_to_any(group, replicas)
             return
         leaver = _leaver(group, replicas)
         if leaver is None:
-            self._marks.pop(group.where, None)
+            self._marks.pop(group.id, None)
         elif leaver in group.state.membership.learners or self._others_hold(group, leaver):
             self._remove(group, leaver)
 
-    def _remove(self, group: Group, leaver: MemberId) -> None:
-        self._consensus.busy(group.where)
+    def _remove(self, group: RaftGroup, leaver: MemberId) -> None:
+        self._consensus.schedule(group.id)
         change = ConfChange((ConfChangeSingle(ConfChangeType.REMOVE, leaver),))
         if group.raft.propose_conf_change(change) is None:
             node = group.nodes.get(leaver, NodeId(""))
-            self._runtime.log_event("raft_member_removed", group=group.where[1], node=node)
+            self._runtime.log_event("raft_member_removed", group=group.id[1], node=node)
 
-    def _others_hold(self, group: Group, leaver: MemberId) -> bool:
+    def _others_hold(self, group: RaftGroup, leaver: MemberId) -> bool:
         """Say whether a majority of those who stay hold an entry made for the purpose."""
         member = group.raft.member
-        term, index = self._marks.get(group.where, (0, 0))
+        term, index = self._marks.get(group.id, (0, 0))
         if term != member.term:
-            self._consensus.busy(group.where)
+            self._consensus.schedule(group.id)
             if group.raft.propose([b""]) is None:
-                self._marks[group.where] = (member.term, member.log.last)
+                self._marks[group.id] = (member.term, member.log.last)
             return False
         staying = [voter for voter in group.state.membership.voters if voter != leaver]
         progress = member.tracker.progress
@@ -170,7 +169,7 @@ def _has_groups(topology: Topology) -> bool:
     return any(placement.raft for placement in topology.by_id.values())
 
 
-def _are(group: Group, replicas: _Replicas) -> bool:
+def _are(group: RaftGroup, replicas: _Replicas) -> bool:
     """Say whether a group's members are these replicas.
 
     A voter's node may have another member as a learner, having forgotten: both go when it goes.
@@ -181,7 +180,7 @@ def _are(group: Group, replicas: _Replicas) -> bool:
     return not (membership.joint or coming) and nodes == sorted(replicas)
 
 
-def _unneeded(group: Group) -> MemberId | None:
+def _unneeded(group: RaftGroup) -> MemberId | None:
     """Return a learner that is silent while its node answers as a voter, None if there is none.
 
     The voter of a node that really forgot is silent before the learner is admitted, and a new
@@ -196,7 +195,7 @@ def _unneeded(group: Group) -> MemberId | None:
     return next((member for member in silent if group.nodes.get(member) in voting), None)
 
 
-def _leaver(group: Group, replicas: _Replicas) -> MemberId | None:
+def _leaver(group: RaftGroup, replicas: _Replicas) -> MemberId | None:
     """Return the member that is to be removed next, None if none is, or not yet."""
     membership = group.state.membership
     gone = [m for m in members_of(membership) if group.nodes.get(m) not in replicas]
@@ -224,29 +223,29 @@ class _Joining(Struct):
 class RaftJoining:
     """Asks for admission to the groups that stopped here, and admits others to those led here."""
 
-    def __init__(self, ctx: Context, consensus: Consensus) -> None:
+    def __init__(self, ctx: Context, consensus: RaftHost) -> None:
         """Look after the groups of `consensus`."""
         self._ctx = ctx
         self._consensus = consensus
         self.clearing = RaftClearing(ctx)
-        self._joining: dict[Where, _Joining] = {}
+        self._joining: dict[GroupId, _Joining] = {}
         self._asking = False
         consensus.on_stopped = self._stopped
         consensus.on_learner = self._goes_on
 
     # --- who wants to join -------------------------------------------------------------------
 
-    def give_up(self, where: Where) -> None:
+    def give_up(self, where: GroupId) -> None:
         """Want no part in a group any more: the layout has taken it from this node."""
         self._joining.pop(where, None)
 
-    def wants_in(self, where: Where) -> int:
+    def wants_in(self, where: GroupId) -> int:
         """Return the id under which this node waits to be admitted, having forgotten; 0: no."""
         joining = self._joining.get(where)
         waits = joining is not None and joining.forgot and not joining.begun
         return joining.member if joining is not None and waits else 0
 
-    def _stopped(self, where: Where, forgot: bool, generation: int) -> None:
+    def _stopped(self, where: GroupId, forgot: bool, generation: int) -> None:
         joining = _Joining(MemberId(1 + self._ctx.runtime.random.getrandbits(63)), generation)
         self._joining[where] = joining
 
@@ -257,14 +256,16 @@ class RaftJoining:
             self._write_blank(where, joining, ended)
         self._ask_later()
 
-    def _write_blank(self, where: Where, joining: _Joining, then: Callable[[object], None]) -> None:
+    def _write_blank(
+        self, where: GroupId, joining: _Joining, then: Callable[[object], None]
+    ) -> None:
         incarnation = self._ctx.store.persisted.incarnation
         state = uninitialized_state(incarnation, joining.member, joining.generation)
         self._ctx.runtime.send_request(STORE, RaftWrite([GroupWrite(*where, state)]), 0, then)
 
-    def _goes_on(self, group: Group) -> None:
+    def _goes_on(self, group: RaftGroup) -> None:
         """Take note of a learner that a former life of this node had begun to be."""
-        self._joining[group.where] = _Joining(group.raft.member.id, begun=True)
+        self._joining[group.id] = _Joining(group.raft.member.id, begun=True)
         self._ask_later()
 
     def _ask_later(self) -> None:
@@ -282,7 +283,7 @@ class RaftJoining:
         A group that the layout has taken from this node waits to be emptied, or to come back.
         """
         ctx, self._asking = self._ctx, False
-        wanted: list[Where] = []
+        wanted: list[GroupId] = []
         for where, joining in list(self._joining.items()):
             group = self._consensus.groups.get(where)
             whole = group is not None and joining.begun and _takes_part(group)
@@ -299,7 +300,7 @@ class RaftJoining:
         others = others[: max(1, limits.raft.REJOINS_MAX - len(begun))]
         for where in others:
             self._joining[where] = self._joining.pop(where)
-        by_peer: dict[NodeId, list[Where]] = {}
+        by_peer: dict[NodeId, list[GroupId]] = {}
         for where in begun + others:
             for node in ctx.topology.by_id[where[0]].replicas[where[1]]:
                 if node != ctx.node_id and ctx.peers.is_up(node):
@@ -317,7 +318,7 @@ class RaftJoining:
         if self._joining:
             self._ask_later()
 
-    def _answered(self, wheres: list[Where], members: list[MemberId], reply: object) -> None:
+    def _answered(self, wheres: list[GroupId], members: list[MemberId], reply: object) -> None:
         if not isinstance(reply, RaftJoinResponse):
             return
         for where, member, outcome in zip(wheres, members, reply.results, strict=True):
@@ -329,9 +330,11 @@ class RaftJoining:
                 joining.begun = True
                 self._empty(where, joining, outcome.replacements)
             elif group is not None and group.state.uninitialized:
-                group.know(outcome.replacements)
+                group.update_members(outcome.replacements)
 
-    def _empty(self, where: Where, joining: _Joining, told: tuple[ReplacementMember, ...]) -> None:
+    def _empty(
+        self, where: GroupId, joining: _Joining, told: tuple[ReplacementMember, ...]
+    ) -> None:
         """Make the new id durable, which ends the old one, then remove what the group has here."""
         keyspace, group = where
 
@@ -341,10 +344,10 @@ class RaftJoining:
 
         def begin() -> None:
             if self._joining.get(where) is joining:
-                made = self._consensus.begin_blank(where, joining.member)
+                made = self._consensus.start_uninitialized(where, joining.member)
                 if made is not None:
-                    made.uncached = True
-                    made.know(told)
+                    made.bypass_cache = True
+                    made.update_members(told)
 
         states = state_keyspace(keyspace)
         self._write_blank(where, joining, written)
@@ -367,11 +370,11 @@ class RaftJoining:
                 told = group.state.replacements if group is not None and newer else ()
                 outcomes.append(RaftJoinResult(admitted=False, replacements=told, removed=removed))
                 continue
-            if group is not None and group.leader in (None, sender) and not group.leads:
+            if group is not None and group.leader in (None, sender) and not group.is_leader:
                 self._find_leader(group)
             elif group is not None and placement is not None and placement.keyspace.initial_members:
-                self._consensus.wake(group.where)  # else a lost leader may not be missed
-            if placement is None or group is None or not group.leads:
+                self._consensus.activate(group.id)  # else a lost leader may not be missed
+            if placement is None or group is None or not group.is_leader:
                 outcomes.append(RaftJoinResult(admitted=False, replacements=()))
                 continue
             wanted = ReplacementMember(member, sender, message.incarnation)
@@ -384,23 +387,23 @@ class RaftJoining:
             outcomes.append(RaftJoinResult(admitted, group.state.replacements))
         reply(RaftJoinResponse(outcomes))
 
-    def _find_leader(self, group: Group) -> None:
+    def _find_leader(self, group: RaftGroup) -> None:
         """Let time go on in a group that may sleep in the belief that the newcomer leads it."""
-        self._consensus.wake(group.where)
+        self._consensus.activate(group.id)
         group.raft.forget_leader()
 
-    def _admit(self, group: Group, wanted: ReplacementMember) -> None:
+    def _admit(self, group: RaftGroup, wanted: ReplacementMember) -> None:
         """Propose what is due; where something is pending the core refuses, and is asked again."""
         change = _next_change(group, wanted)
         if change is not None:
-            self._consensus.busy(group.where)
+            self._consensus.schedule(group.id)
             if group.raft.propose_conf_change(change) is None:
                 self._ctx.runtime.log_event(
-                    "raft_member_replaced", group=group.where[1], node=wanted.node
+                    "raft_member_replaced", group=group.id[1], node=wanted.node
                 )
 
 
-def _next_change(group: Group, wanted: ReplacementMember) -> ConfChange | None:
+def _next_change(group: RaftGroup, wanted: ReplacementMember) -> ConfChange | None:
     """Return the change that is due for a member that wants to take part; None: none, or not yet.
 
     A node has one voter at any time, and whatever else it had goes with the same change.
@@ -415,7 +418,7 @@ def _next_change(group: Group, wanted: ReplacementMember) -> ConfChange | None:
             ConfChangeSingle(ConfChangeType.REMOVE, m) for m in former if m in membership.learners
         ]
         added = ConfChangeSingle(ConfChangeType.ADD_LEARNER, own)
-        return ConfChange((*learners, added), context=context_of(wanted))
+        return ConfChange((*learners, added), context=encode_replacement(wanted))
     if own in membership.voters:
         return None
     member = group.raft.member
@@ -427,13 +430,13 @@ def _next_change(group: Group, wanted: ReplacementMember) -> ConfChange | None:
     return ConfChange((ConfChangeSingle(ConfChangeType.ADD_VOTER, own), *removed))
 
 
-def _removed(group: Group, member: MemberId, applied: int) -> bool:
+def _removed(group: RaftGroup, member: MemberId, applied: int) -> bool:
     """Say whether one who was a member at the index `applied` is none any more."""
     state = group.state
     return state.applied >= applied and member not in members_of(state.membership)
 
 
-def _takes_part(group: Group) -> bool:
+def _takes_part(group: RaftGroup) -> bool:
     membership = group.state.membership
     return group.raft.member.id in membership.voters and not membership.joint
 
@@ -444,19 +447,19 @@ _NOBODY_ANY_MORE = MemberId(1)  # stands on disk while the rows of a group are b
 class RaftLeaving:
     """The groups that this node has left, until nothing of them is here."""
 
-    def __init__(self, ctx: Context, consensus: Consensus, joining: RaftJoining) -> None:
+    def __init__(self, ctx: Context, consensus: RaftHost, joining: RaftJoining) -> None:
         """Go on with what a former life had left."""
         self._ctx = ctx
         self._consensus = consensus
         self._joining = joining
-        self.left: dict[Where, None] = {
+        self.left: dict[GroupId, None] = {
             (keyspace, group): None
             for keyspace, group, _ in metadata.group_entries(
                 ctx.store.persisted.metadata, metadata.FORMER_GROUP
             )
             if keyspace in ctx.topology.by_id and ctx.topology.by_id[keyspace].raft
         }
-        self._emptying: dict[Where, None] = {}
+        self._emptying: dict[GroupId, None] = {}
         self._mine = _groups_of(ctx.topology)
         self._looking = False
         self._turn = 0  # of the groups that ask without having a reason
@@ -481,7 +484,7 @@ class RaftLeaving:
         }
         for keyspace, group in self.left:
             if (keyspace, group) not in self._emptying:
-                self._consensus.loading.load(ctx.topology.by_id[keyspace], [group])
+                self._consensus.loader.load(ctx.topology.by_id[keyspace], [group])
         if not self._looking and _has_groups(ctx.topology):
             self._looking = True
             self._later()
@@ -507,32 +510,32 @@ class RaftLeaving:
             if where in self._consensus.stopped if group is None else group.state.uninitialized:
                 self._empty(where)
         known = [group for group in groups.values() if not group.state.uninitialized]
-        doubtful = [g for g in known if g.leader is None or g.where in self.left or _is_out(g)]
+        doubtful = [g for g in known if g.leader is None or g.id in self.left or _is_out(g)]
         self._ask(self._next(doubtful or known))
 
-    def _next(self, groups: list[Group]) -> list[Group]:
+    def _next(self, groups: list[RaftGroup]) -> list[RaftGroup]:
         """Return the groups whose turn it is."""
         start = self._turn if self._turn < len(groups) else 0
         self._turn = start + limits.raft.REJOINS_MAX
         return groups[start : self._turn]
 
-    def _ask(self, groups: list[Group]) -> None:
+    def _ask(self, groups: list[RaftGroup]) -> None:
         """Ask the replicas of some groups whether the members here were removed."""
         ctx = self._ctx
-        by_peer: dict[NodeId, list[Group]] = {}
+        by_peer: dict[NodeId, list[RaftGroup]] = {}
         for group in groups:
-            placement = ctx.topology.by_id.get(group.where[0])
+            placement = ctx.topology.by_id.get(group.id[0])
             if placement is None or not (
                 placement.keyspace.initial_members or group.leader is None
             ):
                 continue
-            for node in placement.replicas[group.where[1]]:
+            for node in placement.replicas[group.id[1]]:
                 if node != ctx.node_id and ctx.peers.is_up(node):
                     by_peer.setdefault(node, []).append(group)
         for node, some in by_peer.items():
             ask = RaftJoinRequest(
-                [group.where[0] for group in some],
-                [group.where[1] for group in some],
+                [group.id[0] for group in some],
+                [group.id[1] for group in some],
                 [group.raft.member.id for group in some],
                 ctx.store.persisted.incarnation,
                 [group.state.applied for group in some],
@@ -549,13 +552,13 @@ class RaftLeaving:
                 else:
                     self._meet((keyspace, group), member, outcome.replacements)
 
-    def _meet(self, where: Where, member: MemberId, told: tuple[ReplacementMember, ...]) -> None:
+    def _meet(self, where: GroupId, member: MemberId, told: tuple[ReplacementMember, ...]) -> None:
         """Learn who the others are now: a leader whom this member does not know is not heard."""
         group = self._consensus.groups.get(where)
         if told and group is not None and group.leader is None and group.raft.member.id == member:
-            group.know((*group.state.replacements, *told))
+            group.update_members((*group.state.replacements, *told))
 
-    def _out(self, where: Where, member: MemberId) -> None:
+    def _out(self, where: GroupId, member: MemberId) -> None:
         """Take note that a member of this node is none any more."""
         group = self._consensus.groups.get(where)
         if group is None or group.raft.member.id != member or where in self._emptying:
@@ -563,16 +566,16 @@ class RaftLeaving:
         if where in self.left:
             self._empty(where)
         else:
-            self._consensus.end_members([(*where, member)], "it was removed")
+            self._consensus.stop_stale_members([(*where, member)], "it was removed")
 
-    def _empty(self, where: Where) -> None:
+    def _empty(self, where: GroupId) -> None:
         """Remove all that is here of a group; a node that ends in between does it again."""
         if self._ctx.topology.newest_epoch > self._ctx.topology.layout.epoch:
             return  # the group may have come back; the next look knows
         keyspace, group = where
         self._emptying[where] = None
         self._joining.give_up(where)
-        self._consensus.leave(where)
+        self._consensus.remove_group(where)
         states = state_keyspace(keyspace)
         others = [place for place in system_keyspaces(keyspace) if place != states]
 
@@ -583,16 +586,16 @@ class RaftLeaving:
         state = uninitialized_state(self._ctx.store.persisted.incarnation, _NOBODY_ANY_MORE)
         self._ctx.runtime.send_request(STORE, RaftWrite([GroupWrite(*where, state)]), 0, ended)
 
-    def _emptied(self, where: Where) -> None:
+    def _emptied(self, where: GroupId) -> None:
         ctx = self._ctx
 
         def forgotten(_: object) -> None:
             del self._emptying[where]
             self.left.pop(where, None)
-            self._consensus.loading.forget(where)  # not before: nothing may begin in between
+            self._consensus.loader.allow_reload(where)  # not before: nothing may begin in between
             ctx.metrics.groups_handed_off += 1
             if where in _groups_of(ctx.topology):  # it came back meanwhile
-                self._consensus.loading.load(ctx.topology.by_id[where[0]], [where[1]])
+                self._consensus.loader.load(ctx.topology.by_id[where[0]], [where[1]])
 
         ctx.runtime.send_request(
             STORE,
@@ -602,12 +605,12 @@ class RaftLeaving:
         )
 
 
-def _is_out(group: Group) -> bool:
+def _is_out(group: RaftGroup) -> bool:
     """Say whether a member has applied its own removal."""
     return group.raft.member.id not in members_of(group.state.membership)
 
 
-def _groups_of(topology: Topology) -> dict[Where, None]:
+def _groups_of(topology: Topology) -> dict[GroupId, None]:
     return {
         (keyspace, group): None
         for keyspace, placement in topology.by_id.items()

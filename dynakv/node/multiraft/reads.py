@@ -33,8 +33,8 @@ from dynakv.core.store.operations import (
 )
 from dynakv.node.messages.effects import STORE
 from dynakv.node.messages.raft import RaftResult, TermAck
-from dynakv.node.multiraft.group import Group, Where
-from dynakv.node.multiraft.host import Consensus
+from dynakv.node.multiraft.group import GroupId, RaftGroup
+from dynakv.node.multiraft.host import RaftHost
 from dynakv.node.state.clock import Clock
 from dynakv.node.state.context import Context
 
@@ -53,7 +53,7 @@ class ScanRange(Struct, frozen=True, gc=False):
 
 
 class _Wanted(Struct, frozen=True, gc=False):
-    group: Group
+    group: RaftGroup
     keys: list[bytes]
     found: Found
     lags: bool  # a stale read: group time is not moved for it
@@ -70,7 +70,7 @@ class _Wanted(Struct, frozen=True, gc=False):
 class RaftReads:
     """Reads rows for groups of this node; gathers those of a turn."""
 
-    def __init__(self, ctx: Context, consensus: Consensus) -> None:
+    def __init__(self, ctx: Context, consensus: RaftHost) -> None:
         """Read for the node of this context."""
         self._ctx = ctx
         self._consensus = consensus
@@ -78,7 +78,7 @@ class RaftReads:
 
     def read(
         self,
-        group: Group,
+        group: RaftGroup,
         keys: list[bytes],
         found: Found,
         vouch: TermAck | None = None,
@@ -97,30 +97,30 @@ class RaftReads:
             else:
                 found(verdict, [])
 
-        group.confirm(confirmed, vouch)
-        self._consensus.busy(group.where)
+        group.confirm_read(confirmed, vouch)
+        self._consensus.schedule(group.id)
 
-    def vouch(self, where: Where) -> TermAck | None:
+    def vouch(self, where: GroupId) -> TermAck | None:
         """Return what this node can say of the term of a group that another one leads."""
-        return self._consensus.vouch(where)
+        return self._consensus.term_ack(where)
 
-    def fresh_enough(self, group: Group, max_age_ms: int) -> bool:
+    def fresh_enough(self, group: RaftGroup, max_age_ms: int) -> bool:
         """Say whether what is applied here is at most so old; False where this node cannot tell."""
         ctx = self._ctx
-        if not ctx.clock.monitor.in_sync or group.broken:
+        if not ctx.clock.monitor.in_sync or group.failed:
             return False
         age_ms = ctx.clock.wall_now_ms() - wall_ms_of(group.state.time)
         apart_ms = 2 * ctx.config.clock_offset_ms_max  # of two clocks that a majority trusts
         # Group time ahead of that was given by clocks that were wrong, and says nothing.
         return -apart_ms <= age_ms <= max_age_ms - apart_ms
 
-    def read_stale(self, group: Group, keys: list[bytes], found: Found) -> None:
+    def read_stale(self, group: RaftGroup, keys: list[bytes], found: Found) -> None:
         """Read keys as they are applied here."""
         self._want(group, keys, found, lags=True)
 
     def _want(
         self,
-        group: Group,
+        group: RaftGroup,
         keys: list[bytes],
         found: Found,
         *,
@@ -140,8 +140,8 @@ class RaftReads:
         self._wanted = []
         by_place: dict[int, list[_Wanted]] = {}
         for one in wanted:
-            place = data_keyspace(one.group.where[0], one.group.state.generation)
-            anew = not (one.rows or one.group.uncached)
+            place = data_keyspace(one.group.id[0], one.group.state.generation)
+            anew = not (one.rows or one.group.bypass_cache)
             cached = self._cached(place, one.keys) if anew else None
             if cached is not None:
                 self._judge(one, cached)
@@ -149,7 +149,7 @@ class RaftReads:
                 by_place.setdefault(place, []).append(one)
         for place, many in by_place.items():
             keys = [key for one in many for key in one.unread]
-            groups = [one.group.where[1] for one in many for _ in one.unread]
+            groups = [one.group.id[1] for one in many for _ in one.unread]
             ticket = self._ctx.store.cache.begin_read()
             then = partial(self._read, place, many, ticket)
             self._ctx.runtime.send_request(STORE, ReadRecords(place, groups, keys), 0, then)
@@ -171,11 +171,11 @@ class RaftReads:
             keys = one.unread
             rows = reply.rows[start : start + len(keys)]
             start += len(keys)
-            if data_keyspace(one.group.where[0], one.group.state.generation) != place:
+            if data_keyspace(one.group.id[0], one.group.state.generation) != place:
                 one.rows.clear()  # a snapshot has replaced the rows meanwhile
                 self._wanted.append(one)
                 continue
-            if not one.group.uncached:
+            if not one.group.bypass_cache:
                 for key, row in zip(keys, rows, strict=False):
                     cache.fill(ticket, place, key, row)
             one.rows.extend(rows)
@@ -190,7 +190,7 @@ class RaftReads:
 
         What is past them by then is read again: it may have been given longer meanwhile.
         """
-        if one.group.broken:  # its rows may have been removed before the last were read
+        if one.group.failed:  # its rows may have been removed before the last were read
             one.found(RaftResult.UNKNOWN, [])
             return
         late = {} if one.lags else late_in(self._ctx.clock, rows, one.time)
@@ -200,7 +200,7 @@ class RaftReads:
             def passed(verdict: RaftResult) -> None:
                 if verdict is RaftResult.OK:
                     self._want(one.group, keys, found)
-                    self._consensus.busy(one.group.where)
+                    self._consensus.schedule(one.group.id)
                 else:
                     one.found(verdict, [])
 
@@ -212,8 +212,8 @@ class RaftReads:
                 else:
                     one.found(verdict, [])
 
-            one.group.pass_time(make_timestamp(max(late.values())), passed)
-            self._consensus.busy(one.group.where)
+            one.group.advance_time(make_timestamp(max(late.values())), passed)
+            self._consensus.schedule(one.group.id)
             return
         now_ms = wall_ms_of(one.time)
         records: list[Record | None] = []
@@ -227,7 +227,7 @@ class RaftReads:
 
     # --- ranges ------------------------------------------------------------------------------
 
-    def scan(self, group: Group, scan: ScanRange, listed: Listed) -> None:
+    def scan(self, group: RaftGroup, scan: ScanRange, listed: Listed) -> None:
         """Read a page as the leader of a group; live records only."""
 
         def confirmed(verdict: RaftResult) -> None:
@@ -236,13 +236,13 @@ class RaftReads:
             else:
                 listed(verdict, [], None)
 
-        group.confirm(confirmed)
-        self._consensus.busy(group.where)
+        group.confirm_read(confirmed)
+        self._consensus.schedule(group.id)
 
-    def _scan(self, group: Group, scan: ScanRange, listed: Listed) -> None:
+    def _scan(self, group: RaftGroup, scan: ScanRange, listed: Listed) -> None:
         request = ScanRecords(
-            data_keyspace(group.where[0], group.state.generation),
-            [group.where[1]],
+            data_keyspace(group.id[0], group.state.generation),
+            [group.id[1]],
             scan.start,
             scan.after,
             scan.end,
@@ -255,10 +255,10 @@ class RaftReads:
         )
 
     def _page(
-        self, group: Group, before: GroupState, scan: ScanRange, listed: Listed, reply: object
+        self, group: RaftGroup, before: GroupState, scan: ScanRange, listed: Listed, reply: object
     ) -> None:
         assert isinstance(reply, ScanRecordsResult)
-        if group.broken:
+        if group.failed:
             listed(RaftResult.UNKNOWN, [], None)
             return
         if group.state.generation != before.generation:
@@ -273,8 +273,8 @@ class RaftReads:
                 else:
                     listed(verdict, [], None)
 
-            group.pass_time(make_timestamp(max(late.values())), passed)
-            self._consensus.busy(group.where)
+            group.advance_time(make_timestamp(max(late.values())), passed)
+            self._consensus.schedule(group.id)
             return
         now_ms = wall_ms_of(before.time)
         records = [row for row in reply.rows if isinstance(row, Record)]

@@ -55,7 +55,7 @@ from dynakv.node.messages.client import (
     PutResponse,
 )
 from dynakv.node.messages.raft import RaftResult
-from dynakv.node.multiraft.group import Where
+from dynakv.node.multiraft.group import GroupId
 from dynakv.node.multiraft.reads import RaftReads, ScanRange
 from dynakv.node.multiraft.router import CommandErrand, ReadErrand, RequestIds, Router, ScanErrand
 from dynakv.node.replica.apply import make_page
@@ -182,7 +182,7 @@ class CommandBatch:
         return command
 
     def _ran(
-        self, where: Where, firsts: list[int], results: list[tuple[OperationResult, ...]]
+        self, where: GroupId, firsts: list[int], results: list[tuple[OperationResult, ...]]
     ) -> None:
         leader = self._router.leader(where)
         found: dict[int, tuple[OperationResult, ...]] = {}
@@ -277,7 +277,7 @@ class ReadBatch:
             else:
                 self._router.go(errand)
 
-    def _found(self, where: Where, entries: list[int], records: list[Record | None]) -> None:
+    def _found(self, where: GroupId, entries: list[int], records: list[Record | None]) -> None:
         leader = self._router.leader(where)
         found = dict(zip(entries, records, strict=True))
 

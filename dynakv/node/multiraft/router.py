@@ -41,8 +41,8 @@ from dynakv.node.messages.raft import (
     RaftResult,
 )
 from dynakv.node.multiraft.flow_control import propose_all
-from dynakv.node.multiraft.group import Group, Where
-from dynakv.node.multiraft.host import Consensus
+from dynakv.node.multiraft.group import GroupId, RaftGroup
+from dynakv.node.multiraft.host import RaftHost
 from dynakv.node.multiraft.reads import RaftReads, ScanRange
 from dynakv.node.state.context import Context
 from dynakv.node.state.placement import Placement
@@ -72,7 +72,7 @@ class Errand:
     def __init__(self, placement: Placement, group: int, deadline_ms: int) -> None:
         """Prepare for a group of a keyspace; monotonic deadline."""
         self.placement = placement
-        self.where: Where = (placement.keyspace_id, group)
+        self.where: GroupId = (placement.keyspace_id, group)
         self.deadline_ms = deadline_ms
         self.over = False
         self.busy = False  # an attempt is under way
@@ -84,7 +84,7 @@ class Errand:
         self.again_ms = 0  # a busy leader elsewhere is not asked before
         self.pause_ms = 0  # after the next attempt that finds the leader busy
 
-    def run_here(self, group: Group, ended: Ended) -> None:
+    def run_here(self, group: RaftGroup, ended: Ended) -> None:
         """Try with the own member, which leads."""
         raise NotImplementedError
 
@@ -104,33 +104,33 @@ class Errand:
 class Router:
     """Knows who seems to lead, and who waits for a leader."""
 
-    def __init__(self, ctx: Context, consensus: Consensus) -> None:
+    def __init__(self, ctx: Context, consensus: RaftHost) -> None:
         """Route for the node of this context."""
         self._ctx = ctx
         self._consensus = consensus
-        self._hints: dict[Where, NodeId] = {}  # of groups that this node has no member of
-        self._ahead: dict[Where, int] = {}  # group time that was far ahead of the clock here
-        self._tries: dict[Where, int] = {}
-        self._parked: dict[Where, list[Errand]] = {}
+        self._hints: dict[GroupId, NodeId] = {}  # of groups that this node has no member of
+        self._ahead: dict[GroupId, int] = {}  # group time that was far ahead of the clock here
+        self._tries: dict[GroupId, int] = {}
+        self._parked: dict[GroupId, list[Errand]] = {}
         self._looking = False
         # Invariant: of errands that are not over, since they hold values.
         self._deadlines: dict[int, dict[Errand, None]] = {}
 
-    def leader(self, where: Where) -> str:
+    def leader(self, where: GroupId) -> str:
         """Return the node that seems to lead a group, empty where nobody is known to."""
         group = self._knowing(where)
         if group is not None:
             return group.leader or ""
         return self._hints.get(where, "")
 
-    def _knowing(self, where: Where) -> Group | None:
+    def _knowing(self, where: GroupId) -> RaftGroup | None:
         """Return this node's member if it hears who leads; one that comes or goes need not."""
         group = self._consensus.groups.get(where)
         placement = self._ctx.topology.by_id.get(where[0])
         staying = placement is not None and placement.is_replica[where[1]]
         return group if group is not None and staying and not group.state.uninitialized else None
 
-    def ahead_ms(self, where: Where) -> int:
+    def ahead_ms(self, where: GroupId) -> int:
         """Return the time of a group that is known to be far ahead of this node's clock, else 0.
 
         All clocks were ahead and have been set right, and group time never goes back. By the clock
@@ -143,7 +143,7 @@ class Router:
     def _far_ahead(self, time: int) -> bool:
         return wall_ms_of(time) - self._ctx.clock.wall_now_ms() > limits.raft.REQUEST_WINDOW_MS // 2
 
-    def member(self, where: Where) -> Group | None:
+    def member(self, where: GroupId) -> RaftGroup | None:
         """Return this node's own member of a group, None where it has none."""
         return self._consensus.groups.get(where)
 
@@ -158,10 +158,10 @@ class Router:
     def _try(self, errand: Errand) -> None:
         where = errand.where
         group = self._consensus.groups.get(where)
-        if group is not None and group.leads:
+        if group is not None and group.is_leader:
             errand.busy = True
             errand.run_here(group, partial(self._ended, errand, ""))
-            self._consensus.busy(where)
+            self._consensus.schedule(where)
             return
         leader = self._guess(errand, self._knowing(where))
         if leader is None or leader == self._ctx.node_id:
@@ -174,7 +174,7 @@ class Router:
         then = partial(self._answered, errand, leader)
         ctx.runtime.send_request(leader, errand.message(), until_ms, then)
 
-    def _guess(self, errand: Errand, group: Group | None) -> NodeId | None:
+    def _guess(self, errand: Errand, group: RaftGroup | None) -> NodeId | None:
         """Return whom to ask: the leader, or without a member here somebody who may know it."""
         if group is not None and group.leader is not None:
             return group.leader
@@ -197,7 +197,7 @@ class Router:
         if isinstance(reply, PeerFailure):
             self._hints.pop(errand.where, None)
             # A group that sleeps has not missed its leader yet.
-            self._consensus.busy(errand.where)
+            self._consensus.schedule(errand.where)
             if reply.reason not in NOT_EXECUTED_REASONS:
                 errand.perhaps = True
                 errand.lost += 1
@@ -260,7 +260,7 @@ class Router:
                     errand.hops = 0
                     self._try(errand)
 
-    def leader_changed(self, where: Where) -> None:
+    def leader_changed(self, where: GroupId) -> None:
         """Try again what waits for a leader of this group."""
         for errand in self._parked.pop(where, ()):
             if not errand.over:
@@ -315,7 +315,7 @@ class CommandErrand(Errand):
         self._left = 0
         self._worst = RaftResult.OK
 
-    def run_here(self, group: Group, ended: Ended) -> None:
+    def run_here(self, group: RaftGroup, ended: Ended) -> None:
         """Propose what is open."""
         self._left = len(self._open)
         self._worst = RaftResult.OK
@@ -405,7 +405,7 @@ class ReadErrand(Errand):
         self._found = found
         self._failed = failed
 
-    def run_here(self, group: Group, ended: Ended) -> None:
+    def run_here(self, group: RaftGroup, ended: Ended) -> None:
         """Read as leader."""
         self._reads.read(group, self._keys, partial(self._done, ended))
 
@@ -459,7 +459,7 @@ class ScanErrand(Errand):
         self._listed = listed
         self._failed = failed
 
-    def run_here(self, group: Group, ended: Ended) -> None:
+    def run_here(self, group: RaftGroup, ended: Ended) -> None:
         """Scan as leader."""
         self._reads.scan(group, self._range, partial(self._done, ended))
 

@@ -1,4 +1,7 @@
-"""Raft keyspaces as one thing: what the node hands over where the modes part."""
+"""`MultiRaft`, the node's entry point for everything that concerns Raft keyspaces.
+
+It creates the components of this package and passes client and peer requests to them.
+"""
 
 from collections.abc import Callable
 from typing import assert_never
@@ -14,10 +17,10 @@ from dynakv.node.messages.raft import (
     RaftRequest,
     SnapshotChunkRequest,
 )
-from dynakv.node.multiraft.expiry import RaftSweep
-from dynakv.node.multiraft.forwarded import RaftServing
-from dynakv.node.multiraft.group import Where
-from dynakv.node.multiraft.host import Consensus
+from dynakv.node.multiraft.expiry import ExpiryWorker
+from dynakv.node.multiraft.forwarded import ForwardedRequests
+from dynakv.node.multiraft.group import GroupId
+from dynakv.node.multiraft.host import RaftHost
 from dynakv.node.multiraft.leadership import GossipStates
 from dynakv.node.multiraft.membership import RaftFollowing, RaftJoining, RaftLeaving
 from dynakv.node.multiraft.reads import RaftReads
@@ -28,73 +31,76 @@ from dynakv.node.state.context import Context
 from dynakv.node.state.placement import Placement
 
 
-class Raft:
-    """The groups of this node, and the requests of its clients and peers to them."""
+class MultiRaft:
+    """Runs this node's Raft groups, and serves the client and peer requests for them."""
 
     def __init__(self, ctx: Context, gossip_states: GossipStates) -> None:
-        """Begin to load the groups of the layout."""
+        """Create and connect the components."""
         self._ctx = ctx
-        self.consensus = Consensus(ctx, gossip_states)
-        self.reads = RaftReads(ctx, self.consensus)
-        self.router = Router(ctx, self.consensus)
-        # Each hears of a group (keyspace id, group) that has another leader now.
-        self.on_leader: list[Callable[[Where], None]] = [self.router.leader_changed]
-        self.consensus.on_leader = self._leader_changed
+        self.host = RaftHost(ctx, gossip_states)
+        self.reads = RaftReads(ctx, self.host)
+        self.router = Router(ctx, self.host)
+        # Each listener is called with the ID of a group that has a new leader.
+        self.leader_listeners: list[Callable[[GroupId], None]] = [self.router.leader_changed]
+        self.host.on_leader_change = self._on_leader_change
         self._requests = RaftRequests(ctx, self.router, self.reads)
-        self._serving = RaftServing(ctx, self.consensus, self.reads)
-        self._sending = RaftSending(ctx.runtime, ctx.config, self.consensus)
-        self._snapshot_receiver = RaftReceiving(ctx, self.consensus)
+        self._forwarded = ForwardedRequests(ctx, self.host, self.reads)
+        self._snapshot_sender = RaftSending(ctx.runtime, ctx.config, self.host)
+        self._snapshot_receiver = RaftReceiving(ctx, self.host)
         self._snapshot_receiver.start()
-        self._sweep = RaftSweep(ctx, self.consensus)
-        self._joining = RaftJoining(ctx, self.consensus)
-        self._following = RaftFollowing(ctx.runtime, ctx.topology, ctx.config, self.consensus)
-        self._leaving = RaftLeaving(ctx, self.consensus, self._joining)
+        self._expiry = ExpiryWorker(ctx, self.host)
+        self._rejoin = RaftJoining(ctx, self.host)
+        self._reconciler = RaftFollowing(ctx.runtime, ctx.topology, ctx.config, self.host)
+        self._removal = RaftLeaving(ctx, self.host, self._rejoin)
 
-    def _leader_changed(self, where: Where) -> None:
-        for hear in self.on_leader:
-            hear(where)
+    def _on_leader_change(self, group_id: GroupId) -> None:
+        for listener in self.leader_listeners:
+            listener(group_id)
 
-    def settled(self) -> list[Where]:
-        """Return the groups led here whose members are exactly the replicas in the layout."""
-        return self._following.settled()
+    def reconciled_groups(self) -> list[GroupId]:
+        """Return the groups that this node leads and whose members match the layout's replicas."""
+        return self._reconciler.settled()
 
-    def wants_in(self) -> int:
-        """Return the id under which this node waits for the meta group, having forgotten; 0: no."""
-        return self._joining.wants_in((int(self._ctx.topology.layout.meta.keyspace_id), 0))
+    def pending_meta_member_id(self) -> int:
+        """Return the member ID under which this node is waiting to rejoin the meta group.
 
-    def left(self) -> list[Where]:
-        """Return the groups that have moved away and of which something is still here."""
-        return list(self._leaving.left)
+        The result is 0 unless the node's previous member of the meta group lost its state.
+        """
+        return self._rejoin.wants_in((int(self._ctx.topology.layout.meta.keyspace_id), 0))
+
+    def former_groups(self) -> list[GroupId]:
+        """Return the groups that have moved to other nodes and still have rows on this one."""
+        return list(self._removal.left)
 
     def serve(
-        self, call: int, message: DataRequest, placement: Placement, deadline_ms: int
+        self, call_id: int, message: DataRequest, placement: Placement, deadline_ms: int
     ) -> None:
-        """Serve a client's valid message to a Raft keyspace."""
-        self._requests.serve(call, message, placement, deadline_ms)
+        """Serve a validated client request to a Raft keyspace, by a monotonic deadline."""
+        self._requests.serve(call_id, message, placement, deadline_ms)
 
     def handle(
-        self, sender: str, message: RaftRequest, reply: Callable[[PeerResponse], None]
+        self, sender: str, message: RaftRequest, respond: Callable[[PeerResponse], None]
     ) -> None:
         """Serve a peer."""
         match message:
             case RaftBatchRequest():
-                self.consensus.step(sender, message, reply)
+                self.host.handle_batch(sender, message, respond)
             case RaftJoinRequest():
-                self._joining.asked(sender, message, reply)
+                self._rejoin.asked(sender, message, respond)
             case ForwardProposeRequest():
-                self._serving.forward(message, reply)
+                self._forwarded.propose(message, respond)
             case ForwardReadRequest():
-                self._serving.read(sender, message, reply)
+                self._forwarded.read(sender, message, respond)
             case ForwardScanRequest():
-                self._serving.scan(message, reply)
+                self._forwarded.scan(message, respond)
             case SnapshotChunkRequest():
-                self._sending.fetch(sender, message, reply)
+                self._snapshot_sender.fetch(sender, message, respond)
             case _:
                 assert_never(message)
 
     def flush(self) -> None:
-        """End a turn: let the groups do what they can, and read what may be read."""
+        """End an iteration: submit the batched requests, process the groups and start the reads."""
         self._requests.flush()
-        self.consensus.flush()
+        self.host.flush()
         self.reads.flush()
-        self._sweep.begin()
+        self._expiry.schedule_scan()

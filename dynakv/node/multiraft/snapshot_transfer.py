@@ -40,8 +40,8 @@ from dynakv.node.messages.effects import STORE
 from dynakv.node.messages.peer import PeerResponse
 from dynakv.node.messages.raft import SnapshotChunkRequest, SnapshotChunkResponse
 from dynakv.node.multiraft.flow_control import is_disk_full_for
-from dynakv.node.multiraft.group import Group, Where
-from dynakv.node.multiraft.host import Consensus
+from dynakv.node.multiraft.group import GroupId, RaftGroup
+from dynakv.node.multiraft.host import RaftHost
 from dynakv.node.multiraft.snapshot import Offer
 from dynakv.node.replica.purge import purge_corrupt_hints
 from dynakv.node.state.config import NodeConfig
@@ -114,7 +114,7 @@ def _nothing() -> None:
 class _Receiving(Struct):
     """One snapshot on its way."""
 
-    group: Group
+    group: RaftGroup
     sender: str
     message: Message
     snapshot: Snapshot
@@ -129,20 +129,20 @@ class _Receiving(Struct):
 class RaftReceiving:
     """At most one snapshot per group at a time."""
 
-    def __init__(self, ctx: Context, consensus: Consensus) -> None:
+    def __init__(self, ctx: Context, consensus: RaftHost) -> None:
         """Create the receiver. It does nothing until `start` is called."""
         self._ctx = ctx
         self._consensus = consensus
         self._clearing = RaftClearing(ctx)
-        self._under_way: dict[Where, _Receiving] = {}
+        self._under_way: dict[GroupId, _Receiving] = {}
 
     def start(self) -> None:
         """Register with the Raft host, which reports snapshot announcements and loaded groups."""
         self._consensus.on_snapshot = self._offered
-        self._consensus.on_installed = self._installed
+        self._consensus.on_snapshot_installed = self._installed
         self._consensus.on_loaded = self._remove_unused
 
-    def _offered(self, sender: str, group: Group, message: Message) -> None:
+    def _offered(self, sender: str, group: RaftGroup, message: Message) -> None:
         """Begin to fetch, unless that snapshot is under way or nobody needs it."""
         snapshot = message.snapshot
         assert snapshot is not None
@@ -153,14 +153,14 @@ class RaftReceiving:
             return
         if member.log.snapshot is not None:
             return  # one is about to become the state: its rows lie where this one's would
-        known = self._under_way.get(group.where)
+        known = self._under_way.get(group.id)
         if known is not None:
             # A later leader has other offers, perhaps of less: who led before gives no more pages.
             if (message.term, snapshot.index) <= (known.message.term, known.snapshot.index):
                 return
             known.over = True
         receiving = _Receiving(group, sender, message, snapshot)
-        self._under_way[group.where] = receiving
+        self._under_way[group.id] = receiving
         self._clear(receiving, partial(self._fetch, receiving))
 
     def _clear(self, receiving: _Receiving, then: Callable[[], None]) -> None:
@@ -176,22 +176,22 @@ class RaftReceiving:
 
         self._ctx.runtime.send_request(STORE, RemoveRows(0, [], []), 0, written)
 
-    def _remove_unused(self, group: Group, then: Callable[[], None] = _nothing) -> None:
+    def _remove_unused(self, group: RaftGroup, then: Callable[[], None] = _nothing) -> None:
         """Empty the generation that is not the group's state."""
-        self._clearing.clear(self._places(group), group.where[1], then)
+        self._clearing.clear(self._places(group), group.id[1], then)
 
-    def _places(self, group: Group) -> list[int]:
-        keyspace, generation = group.where[0], group.state.generation + 1
+    def _places(self, group: RaftGroup) -> list[int]:
+        keyspace, generation = group.id[0], group.state.generation + 1
         return [data_keyspace(keyspace, generation), session_keyspace(keyspace, generation)]
 
     def _fetch(self, receiving: _Receiving) -> None:
         if receiving.over or self._dropped(receiving):
             return
-        if is_disk_full_for(self._ctx.topology, self._ctx.store, receiving.group.where[0]):
+        if is_disk_full_for(self._ctx.topology, self._ctx.store, receiving.group.id[0]):
             self._give_up(receiving)  # it is offered again
             return
         receiving.fetching = True
-        ctx, (keyspace, group) = self._ctx, receiving.group.where
+        ctx, (keyspace, group) = self._ctx, receiving.group.id
         fetch = SnapshotChunkRequest(keyspace, group, receiving.snapshot.index, receiving.page)
         until_ms = ctx.runtime.now.mono_ms + ctx.config.repair_timeout_ms
         ctx.runtime.send_request(
@@ -199,7 +199,7 @@ class RaftReceiving:
         )
 
     def _dropped(self, receiving: _Receiving) -> bool:
-        return self._consensus.groups.get(receiving.group.where) is not receiving.group
+        return self._consensus.groups.get(receiving.group.id) is not receiving.group
 
     def _fetched(self, receiving: _Receiving, reply: object) -> None:
         if receiving.over or self._dropped(receiving):
@@ -223,7 +223,7 @@ class RaftReceiving:
 
     def _store(self, receiving: _Receiving, page: SnapshotChunkResponse) -> None:
         """Lay a page into the next generation; nobody merges anything else into it."""
-        group = receiving.group.where[1]
+        group = receiving.group.id[1]
         data, sessions = self._places(receiving.group)
         rows = [session_to_row(client, session) for client, session in page.sessions]
         then = partial(self._stored, receiving)
@@ -254,9 +254,9 @@ class RaftReceiving:
         if receiving.storing:
             return
         group = receiving.group
-        group.staged = receiving.snapshot
+        group.staged_snapshot = receiving.snapshot
         group.raft.step(receiving.message)
-        self._consensus.busy(group.where)
+        self._consensus.schedule(group.id)
         if group.raft.member.log.snapshot is receiving.snapshot:
             self._end(receiving)
         else:  # the entries came all the same, or another leader
@@ -269,22 +269,22 @@ class RaftReceiving:
 
     def _end(self, receiving: _Receiving) -> None:
         receiving.over = True
-        if self._under_way.get(receiving.group.where) is receiving:
-            del self._under_way[receiving.group.where]
+        if self._under_way.get(receiving.group.id) is receiving:
+            del self._under_way[receiving.group.id]
 
-    def _installed(self, group: Group) -> None:
+    def _installed(self, group: RaftGroup) -> None:
         """The generation before is of no use any more; nor is what came too late.
 
         What is cached of the present one is of the time before the last.
         """
-        self._ctx.store.cache.drop(data_keyspace(group.where[0], group.state.generation))
-        group.uncached = False
-        known = self._under_way.get(group.where)
+        self._ctx.store.cache.drop(data_keyspace(group.id[0], group.state.generation))
+        group.bypass_cache = False
+        known = self._under_way.get(group.id)
         if known is not None:
             self._end(known)
         self._remove_unused(group)
         self._ctx.runtime.log_event(
-            "raft_snapshot_received", group=group.where[1], index=group.state.applied
+            "raft_snapshot_received", group=group.id[1], index=group.state.applied
         )
 
 
@@ -299,7 +299,7 @@ Reply = Callable[[PeerResponse], None]
 class RaftSending:
     """Serves FetchSnapshot."""
 
-    def __init__(self, runtime: Runtime, config: NodeConfig, consensus: Consensus) -> None:
+    def __init__(self, runtime: Runtime, config: NodeConfig, consensus: RaftHost) -> None:
         """Serve for the node of this context."""
         self._runtime = runtime
         self._config = config
@@ -309,7 +309,7 @@ class RaftSending:
         """Answer with the page asked for: the next one, or the last one again."""
         group = self._consensus.groups.get((message.keyspace, message.group))
         member = None if group is None else _offered_to(group, sender, message.index)
-        offer = None if group is None or member is None else group.offers.get(member)
+        offer = None if group is None or member is None else group.outgoing_snapshots.get(member)
         if group is None or member is None or offer is None or offer.index != message.index:
             reply(GONE)
             return
@@ -326,7 +326,7 @@ class RaftSending:
 
     def _give(
         self,
-        group: Group,
+        group: RaftGroup,
         member: MemberId,
         offer: Offer,
         page: SnapshotChunkResponse,
@@ -339,20 +339,20 @@ class RaftSending:
         for reply in to:
             reply(page)
 
-    def _read_next(self, group: Group, member: MemberId, offer: Offer) -> None:
+    def _read_next(self, group: RaftGroup, member: MemberId, offer: Offer) -> None:
         if not offer.reading:
             offer.reading = True
-            group.when_quiet(partial(self._read, group, member, offer))
-            self._consensus.busy(group.where)
+            group.pause_between_writes(partial(self._read, group, member, offer))
+            self._consensus.schedule(group.id)
 
-    def _read(self, group: Group, member: MemberId, offer: Offer) -> None:
+    def _read(self, group: RaftGroup, member: MemberId, offer: Offer) -> None:
         """Read the next page; the group is paused until it is here."""
-        if group.offers.get(member) is not offer:  # given up meanwhile
+        if group.outgoing_snapshots.get(member) is not offer:  # given up meanwhile
             group.paused = False
-            self._consensus.busy(group.where)
+            self._consensus.schedule(group.id)
             _end(offer)
             return
-        keyspace, number = group.where
+        keyspace, number = group.id
         place = session_keyspace if offer.part is offer.sessions else data_keyspace
         scan = ScanRecords(
             place(keyspace, offer.generation),
@@ -365,16 +365,16 @@ class RaftSending:
         )
         self._runtime.send_request(STORE, scan, 0, partial(self._have, group, member, offer))
 
-    def _have(self, group: Group, member: MemberId, offer: Offer, found: object) -> None:
+    def _have(self, group: RaftGroup, member: MemberId, offer: Offer, found: object) -> None:
         assert isinstance(found, ScanRecordsResult)
         group.paused = False
-        self._consensus.busy(group.where)
+        self._consensus.schedule(group.id)
         offer.reading = False
         page = offer.take(found)
         if page is None:
-            self._runtime.log_event("raft_snapshot_damaged", group=group.where[1])
-            if group.offers.get(member) is offer:
-                group.end_offer(member, failed=True)
+            self._runtime.log_event("raft_snapshot_corrupt", group=group.id[1])
+            if group.outgoing_snapshots.get(member) is offer:
+                group.end_outgoing_snapshot(member, failed=True)
                 self._let_another_lead(group, member)
             _end(offer)
         elif offer.waiting:
@@ -383,12 +383,14 @@ class RaftSending:
         else:
             offer.ahead = page
 
-    def _let_another_lead(self, group: Group, needy: MemberId) -> None:
+    def _let_another_lead(self, group: RaftGroup, needy: MemberId) -> None:
         """Hand a group over, but not again and again: the others may have damaged rows as well."""
-        if self._runtime.now.mono_ms >= group.keeps_until_ms:
-            group.keeps_until_ms = self._runtime.now.mono_ms + self._config.raft_balance_ms
+        if self._runtime.now.mono_ms >= group.transfer_backoff_until_ms:
+            group.transfer_backoff_until_ms = (
+                self._runtime.now.mono_ms + self._config.raft_balance_ms
+            )
             others = [node for node in group.nodes.values() if node != group.nodes.get(needy)]
-            self._consensus.leadership.hand_over(group, tuple(others))
+            self._consensus.leadership.transfer_to_any(group, tuple(others))
 
 
 def _end(offer: Offer) -> None:
@@ -398,7 +400,7 @@ def _end(offer: Offer) -> None:
         reply(GONE)
 
 
-def _offered_to(group: Group, node: str, index: int) -> MemberId | None:
+def _offered_to(group: RaftGroup, node: str, index: int) -> MemberId | None:
     """Return the member of a node that was offered this snapshot; a former one may have others."""
-    offered = [m for m, offer in group.offers.items() if offer.index == index]
+    offered = [m for m, offer in group.outgoing_snapshots.items() if offer.index == index]
     return next((m for m in reversed(offered) if group.nodes.get(m) == node), None)

@@ -1,13 +1,16 @@
-"""Loads the Raft groups of a node: states first, then the log of each, page by page.
+"""Loading of Raft groups from disk: first their state rows, then each log, page by page.
 
-A group takes part only once it is loaded; what others say to it meanwhile counts as lost. A group
-without a state row begins: behind a first entry that all its members take for granted, with the
-membership that the layout names. That is so only as long as no group of the keyspace has moved
-(`core/topology/transition.py`); from then on a node without a state row joins those who are there.
+A group does not participate until it is loaded, and messages for it are dropped until then.
 
-A member whose state or log is damaged, or of another incarnation of the data directory, does not
-know any more what it has voted or acknowledged, and takes part in nothing. Nor does one without a
-state row on a directory that may be older than the group (`Context.restored`).
+A group without a state row is bootstrapped. It starts after an implicit first log entry that all
+members share, with the membership that the layout lists. This is allowed only while no group of the
+keyspace has ever moved (`core/topology/transition.py`). After that, a node without a state row must
+join the existing members (`node/multiraft/membership.py`).
+
+A member is not started if its state or log is corrupt, or belongs to another incarnation of the
+data directory, because it may have lost votes or entries that it acknowledged. For the same reason,
+a group is not bootstrapped on a restored directory that may be older than the group
+(`Topology.restored`).
 """
 
 from collections.abc import Callable, Iterable
@@ -37,28 +40,32 @@ from dynakv.core.store.operations import (
 )
 from dynakv.core.topology.layout import NodeId
 from dynakv.node.messages.effects import STORE
-from dynakv.node.multiraft.group import Group, Where
+from dynakv.node.multiraft.group import GroupId, RaftGroup
 from dynakv.node.state.context import Context
 from dynakv.node.state.placement import Placement
 
-FIRST_INDEX = 1  # of the entry behind which every group begins, ...
-FIRST_TERM = 1  # ... and its term
-NEWCOMER = "it comes to this node, and is not a voter yet"
+FIRST_INDEX = 1  # The index of the implicit entry that every log starts after.
+FIRST_TERM = 1  # The term of that entry.
+JOINING_REASON = "it is joining the group and is not a voter yet"
 
 
 def member_id(keyspace: int, node_id: str) -> MemberId:
-    """Return the id under which a node is a founding member of a keyspace's groups."""
-    drawn = xxh3_64_intdigest(b"raft member\0%016x\0%b" % (keyspace, node_id.encode()))
-    return MemberId(1 + drawn % ((1 << 64) - 3))  # neither nobody nor one of the storage threads
+    """Return the member ID that a node has in the groups of a keyspace that it bootstraps."""
+    digest = xxh3_64_intdigest(b"raft member\0%016x\0%b" % (keyspace, node_id.encode()))
+    # Avoid 0, which means no member, and the two highest IDs, which address the local storage
+    # threads.
+    return MemberId(1 + digest % ((1 << 64) - 3))
 
 
-def founding_membership(keyspace: int, nodes: Iterable[str]) -> ConfState:
-    """Return the membership of a group that these nodes found."""
+def initial_membership(keyspace: int, nodes: Iterable[str]) -> ConfState:
+    """Return the configuration of a group that these nodes bootstrap."""
     return ConfState(tuple(sorted(member_id(keyspace, node) for node in nodes)))
 
 
-def first_state(incarnation: int, keyspace: int, node_id: str, nodes: Iterable[str]) -> GroupState:
-    """Return the state with which a node begins a group that these nodes found."""
+def bootstrap_state(
+    incarnation: int, keyspace: int, node_id: str, nodes: Iterable[str]
+) -> GroupState:
+    """Return the state of the member on `node_id` in a group that `nodes` bootstrap."""
     return GroupState(
         incarnation=incarnation,
         member_id=member_id(keyspace, node_id),
@@ -70,112 +77,125 @@ def first_state(incarnation: int, keyspace: int, node_id: str, nodes: Iterable[s
         offset=FIRST_INDEX,
         offset_term=FIRST_TERM,
         last=FIRST_INDEX,
-        membership=founding_membership(keyspace, nodes),
+        membership=initial_membership(keyspace, nodes),
         generation=0,
     )
 
 
-class RaftLoading:
-    """Makes groups of what the disk says."""
+class GroupLoader:
+    """Creates `RaftGroup` objects from the state and the logs on disk."""
 
     def __init__(
         self,
         ctx: Context,
-        loaded: Callable[[Group], None],
-        stopped: Callable[[Where, str, int], None],
+        on_loaded: Callable[[RaftGroup], None],
+        on_stopped: Callable[[GroupId, str, int], None],
     ) -> None:
-        """Give each group to `loaded` once it is whole, or tell `stopped` why it is not.
+        """Create the loader.
 
-        That also hears the generation of what it holds, as far as its state says.
+        Args:
+            ctx: The node's context.
+            on_loaded: Called with each group that has been loaded completely.
+            on_stopped: Called for each member that cannot be started, with the reason and the
+                generation of its rows (0 if its state row is missing or corrupt).
         """
         self._ctx = ctx
-        self._stopped = stopped
-        self._loaded = loaded
-        self._begun: dict[Where, None] = {}
-        self.under_way: dict[Where, None] = {}  # those of them whose rows are being read
+        self._on_stopped = on_stopped
+        self._on_loaded = on_loaded
+        self._requested: dict[GroupId, None] = {}
+        # The groups that are still being read from disk.
+        self.in_progress: dict[GroupId, None] = {}
 
     def load(self, placement: Placement, groups: list[int]) -> None:
-        """Load groups of a keyspace, each once."""
+        """Load groups of a keyspace, skipping those that have been requested before."""
         keyspace = placement.keyspace_id
-        groups = [group for group in groups if (keyspace, group) not in self._begun]
+        groups = [group for group in groups if (keyspace, group) not in self._requested]
         if not groups:
             return
-        wheres: dict[Where, None] = {(keyspace, group): None for group in groups}
-        self._begun |= wheres
-        self.under_way |= wheres
+        group_ids: dict[GroupId, None] = {(keyspace, group): None for group in groups}
+        self._requested |= group_ids
+        self.in_progress |= group_ids
         self._read_states(placement, groups)
 
     def _read_states(self, placement: Placement, groups: list[int]) -> None:
         keyspace = placement.keyspace_id
         read = ReadRecords(state_keyspace(keyspace), groups, [STATE_KEY] * len(groups))
-        self._ctx.runtime.send_request(STORE, read, 0, partial(self._states, placement, groups))
+        self._ctx.runtime.send_request(
+            STORE, read, 0, partial(self._on_states_read, placement, groups)
+        )
 
-    def forget(self, where: Where) -> None:
-        """Let a group be loaded again: this node had left it, and may come back."""
-        self._begun.pop(where, None)
+    def allow_reload(self, group_id: GroupId) -> None:
+        """Allow a group that this node has left to be loaded again if it moves back."""
+        self._requested.pop(group_id, None)
 
-    def give_up(self) -> list[Where]:
-        """Let go of all groups that are being loaded, and return them."""
-        given_up, self.under_way = list(self.under_way), {}
-        return given_up
+    def cancel_all(self) -> list[GroupId]:
+        """Cancel all loads that are in progress, and return the IDs of their groups."""
+        cancelled, self.in_progress = list(self.in_progress), {}
+        return cancelled
 
-    def _states(self, placement: Placement, groups: list[int], reply: object) -> None:
-        assert isinstance(reply, ReadRecordsResult)
-        if len(reply.rows) < len(groups):
-            self._read_states(placement, groups[len(reply.rows) :])
-        for group, row in zip(groups, reply.rows, strict=False):
-            where = (placement.keyspace_id, group)
-            if where in self.under_way:
-                self._begin(placement, where, row)
+    def _on_states_read(self, placement: Placement, groups: list[int], response: object) -> None:
+        assert isinstance(response, ReadRecordsResult)
+        if len(response.rows) < len(groups):
+            self._read_states(placement, groups[len(response.rows) :])
+        for group, row in zip(groups, response.rows, strict=False):
+            group_id = (placement.keyspace_id, group)
+            if group_id in self.in_progress:
+                self._handle_state_row(placement, group_id, row)
 
-    def _begin(self, placement: Placement, where: Where, row: Row) -> None:
-        """Go on with what the state row of a group says, or its absence."""
+    def _handle_state_row(self, placement: Placement, group_id: GroupId, row: Row) -> None:
+        """Load, bootstrap or stop a group, depending on its state row (None if it has none)."""
         if row is None and placement.keyspace.initial_members:
-            self._stay_out(where, NEWCOMER)
+            self._report_stopped(group_id, JOINING_REASON)
         elif row is None and self._ctx.topology.restored:
-            self._stay_out(where, "its node has forgotten, and perhaps knew this group before")
+            self._report_stopped(
+                group_id, "its node lost data and may have been a member of this group before"
+            )
         elif row is None:
-            self._make(placement, where, self._first_state(placement, where[1]), [])
+            self._create_group(
+                placement, group_id, self._bootstrap_state(placement, group_id[1]), []
+            )
         elif not isinstance(row, Record):
-            self._stay_out(where, "its state is damaged")
+            self._report_stopped(group_id, "its Raft state is corrupt")
         else:
             state = state_from_row(row)
             if state.incarnation != self._ctx.store.persisted.incarnation:
-                # Restored from a snapshot: what it has acknowledged since is forgotten here.
-                why = "its directory was restored from a snapshot"
-                self._stay_out(where, why, state.generation)
+                # The restore lost everything that the member acknowledged after the snapshot.
+                reason = "its data directory was restored from a snapshot"
+                self._report_stopped(group_id, reason, state.generation)
             elif state.uninitialized:
-                why = "it had not caught up yet when its node ended"
-                self._stay_out(where, why, state.generation)
+                reason = "it had not caught up yet when its node stopped"
+                self._report_stopped(group_id, reason, state.generation)
             else:
-                self._load_log(placement, where, state, [], None)
+                self._load_log(placement, group_id, state, [], None)
 
-    def _stay_out(self, where: Where, why: str, generation: int = 0) -> None:
-        del self.under_way[where]
-        self._stopped(where, why, generation)
+    def _report_stopped(self, group_id: GroupId, reason: str, generation: int = 0) -> None:
+        del self.in_progress[group_id]
+        self._on_stopped(group_id, reason, generation)
 
-    def _first_state(self, placement: Placement, group: int) -> GroupState:
+    def _bootstrap_state(self, placement: Placement, group: int) -> GroupState:
         incarnation, node_id = self._ctx.store.persisted.incarnation, self._ctx.node_id
-        return first_state(incarnation, placement.keyspace_id, node_id, placement.replicas[group])
+        return bootstrap_state(
+            incarnation, placement.keyspace_id, node_id, placement.replicas[group]
+        )
 
-    def begin_blank(self, where: Where, member: MemberId) -> None:
-        """Begin a group as a member that knows nothing; its state row says so already."""
-        placement = self._ctx.topology.by_id.get(where[0])
+    def start_uninitialized(self, group_id: GroupId, member: MemberId) -> None:
+        """Start an uninitialized member. The caller has already written its state row."""
+        placement = self._ctx.topology.by_id.get(group_id[0])
         if placement is not None:
             state = uninitialized_state(self._ctx.store.persisted.incarnation, member)
-            self._make(placement, where, state, [])
+            self._create_group(placement, group_id, state, [])
 
     def _load_log(
         self,
         placement: Placement,
-        where: Where,
+        group_id: GroupId,
         state: GroupState,
         rows: list[Row],
         after: bytes | None,
     ) -> None:
         scan = ScanRecords(
-            log_keyspace(where[0]),
-            [where[1]],
+            log_keyspace(group_id[0]),
+            [group_id[1]],
             number_key(state.offset + 1),
             after,
             number_key(state.last + 1),
@@ -183,42 +203,42 @@ class RaftLoading:
             limits.coordinator.READ_RESPONSE_BYTES_MAX,
         )
 
-        def page(reply: object) -> None:
-            assert isinstance(reply, ScanRecordsResult)
-            if where not in self.under_way:
+        def on_page(response: object) -> None:
+            assert isinstance(response, ScanRecordsResult)
+            if group_id not in self.in_progress:
                 return
-            rows.extend(reply.rows)
-            if reply.next is not None:
-                self._load_log(placement, where, state, rows, reply.next)
+            rows.extend(response.rows)
+            if response.next is not None:
+                self._load_log(placement, group_id, state, rows, response.next)
                 return
             entries = [entry_from_row(row) for row in rows if isinstance(row, Record)]
-            wanted = list(range(state.offset + 1, state.last + 1))
-            if [entry.index for entry in entries] != wanted:
-                self._stay_out(where, "its log is damaged", state.generation)
+            expected_indexes = list(range(state.offset + 1, state.last + 1))
+            if [entry.index for entry in entries] != expected_indexes:
+                self._report_stopped(group_id, "its log is corrupt", state.generation)
             else:
-                self._make(placement, where, state, entries)
+                self._create_group(placement, group_id, state, entries)
 
-        self._ctx.runtime.send_request(STORE, scan, 0, page)
+        self._ctx.runtime.send_request(STORE, scan, 0, on_page)
 
-    def _make(
-        self, placement: Placement, where: Where, state: GroupState, entries: list[Entry]
+    def _create_group(
+        self, placement: Placement, group_id: GroupId, state: GroupState, entries: list[Entry]
     ) -> None:
-        self.under_way.pop(where, None)
-        if where[0] not in self._ctx.topology.by_id:
-            return  # dropped meanwhile
-        began = placement.keyspace.initial_members or placement.replicas
-        founders: dict[MemberId, NodeId] = {
-            member_id(where[0], node): node for node in began[where[1]]
+        self.in_progress.pop(group_id, None)
+        if group_id[0] not in self._ctx.topology.by_id:
+            return  # The keyspace was dropped during the load.
+        initial_replicas = placement.keyspace.initial_members or placement.replicas
+        initial_members: dict[MemberId, NodeId] = {
+            member_id(group_id[0], node): node for node in initial_replicas[group_id[1]]
         }
         config = RaftConfig(state.member_id, forward_proposals=False)
         ctx = self._ctx
-        group = Group(
-            where,
+        group = RaftGroup(
+            group_id,
             state,
             entries,
-            founders,
+            initial_members,
             config,
             ctx.runtime.random,
             lambda: ctx.runtime.now.mono_ms,
         )
-        self._loaded(group)
+        self._on_loaded(group)

@@ -1,14 +1,17 @@
-"""What the Raft groups of a node have to say to others: one message a peer and turn, or a few.
+"""Delivery of Raft messages to peers, and protection against peers that lost their data.
 
-Whose votes count in a node's name: the incarnation of each peer's data directory, per keyspace.
+`RaftTransport` collects the outgoing messages of all groups and sends them in one batch per peer
+and iteration, or in a few batches if they are large.
 
-A member that lost its directory comes back empty and would take part as if it had never voted. So
-each node binds a peer to the incarnation that it first hears of, durably and before it uses
-anything that this peer says; what another incarnation says later is as good as lost. Whoever comes
-back without its directory is therefore no member any more, for as long as nobody replaces it.
+`PeerIncarnations` decides whose votes count. A node that lost its data directory restarts empty,
+and its members would act as if they had never voted. Each node therefore *binds* each peer, per
+keyspace, to the first incarnation of the peer's data directory that it sees. It persists the
+binding before it processes any Raft message from that peer, and drops the messages of every other
+incarnation. A node that returns without its directory is thus excluded from its groups until its
+members are replaced (`node/multiraft/membership.py`).
 
-What this does not cover: a directory that is lost before a peer has ever heard of it, which is a
-matter of seconds: peers are bound by their heartbeats as well.
+This does not detect a directory that is lost before any peer has seen its incarnation. That window
+lasts only seconds, because peer heartbeats also create bindings.
 """
 
 from collections.abc import Callable, Mapping
@@ -28,27 +31,27 @@ from dynakv.node.messages.raft import (
     RaftBatchResponse,
     split_into_batches,
 )
-from dynakv.node.multiraft.group import Group, Where
+from dynakv.node.multiraft.group import GroupId, RaftGroup
 from dynakv.node.state.config import NodeConfig
 from dynakv.node.state.context import Context
 from dynakv.node.state.local_store import LocalStore
 from dynakv.node.state.runtime import Runtime
 
-Strangers = list[tuple[int, int, MemberId]]
+StaleMembers = list[tuple[int, int, MemberId]]
 
 
-class RaftFrames:
-    """Gathers messages by the node that has the receiver."""
+class RaftTransport:
+    """Collects outgoing Raft messages by destination node, and sends them in batches."""
 
     __slots__ = (
-        "_busy",
         "_config",
         "_groups",
+        "_on_stale_members",
         "_outbox",
+        "_quiesce_outbox",
         "_runtime",
-        "_sleeping",
+        "_schedule",
         "_store",
-        "_strangers",
     )
 
     def __init__(
@@ -56,126 +59,146 @@ class RaftFrames:
         runtime: Runtime,
         store: LocalStore,
         config: NodeConfig,
-        groups: Mapping[Where, Group],
-        busy: Callable[[Where], None],
-        strangers: Callable[[Strangers, str], None],
+        groups: Mapping[GroupId, RaftGroup],
+        schedule: Callable[[GroupId], None],
+        on_stale_members: Callable[[StaleMembers, str], None],
     ) -> None:
-        """Send for these groups; `strangers` gets members that a peer does not know as such."""
+        """Create the transport.
+
+        Args:
+            ctx: The node's context.
+            groups: The node's groups. The host keeps this mapping up to date.
+            schedule: Schedules a group for processing at the end of the iteration.
+            on_stale_members: Called with the local members that a peer no longer accepts, and the
+                reason.
+        """
         self._runtime = runtime
         self._store = store
         self._config = config
         self._groups = groups
-        self._busy = busy
-        self._strangers = strangers
+        self._schedule = schedule
+        self._on_stale_members = on_stale_members
         self._outbox: dict[NodeId, OutgoingMessages] = {}
-        self._sleeping: dict[NodeId, list[tuple[int, int, int]]] = {}
+        self._quiesce_outbox: dict[NodeId, list[tuple[int, int, int]]] = {}
 
-    def send(self, group: Group, messages: tuple[Message, ...]) -> None:
-        """Let messages leave with the end of the turn."""
+    def send(self, group: RaftGroup, messages: tuple[Message, ...]) -> None:
+        """Queue a group's messages. They are sent at the end of the iteration."""
         for message in messages:
             peer = group.nodes.get(message.to)
-            if peer not in (None, self._config.node_id):  # who this node was is gone
-                self._outbox.setdefault(peer, []).append((group.where, message))
+            # An earlier member on this node no longer exists, so messages to it are dropped.
+            if peer not in (None, self._config.node_id):
+                self._outbox.setdefault(peer, []).append((group.id, message))
 
-    def sleep(self, group: Group) -> None:
-        """Tell the other members that nothing is going on in their group."""
+    def announce_quiesce(self, group: RaftGroup) -> None:
+        """Queue a notification to the other members that their leader has quiesced the group."""
         for peer in group.nodes.values():
             if peer != self._config.node_id:
-                told = (*group.where, group.raft.member.term)
-                self._sleeping.setdefault(peer, []).append(told)
+                notification = (*group.id, group.raft.member.term)
+                self._quiesce_outbox.setdefault(peer, []).append(notification)
 
     def flush(self) -> None:
-        """Ask each peer to take what is for it."""
-        if not (self._outbox or self._sleeping):
+        """Send all queued messages and quiesce notifications."""
+        if not (self._outbox or self._quiesce_outbox):
             return
         outbox, self._outbox = self._outbox, {}
-        sleeping, self._sleeping = self._sleeping, {}
-        for peer in outbox | sleeping:
-            parts = split_into_batches(outbox.get(peer, []))
-            asleep = sleeping.get(peer, [])
-            for part in parts[:-1]:
-                self._ask(peer, part, [])
-            self._ask(peer, parts[-1], asleep)
+        quiesce_outbox, self._quiesce_outbox = self._quiesce_outbox, {}
+        for peer in outbox | quiesce_outbox:
+            batches = split_into_batches(outbox.get(peer, []))
+            quiesced = quiesce_outbox.get(peer, [])
+            for batch in batches[:-1]:
+                self._send_batch(peer, batch, [])
+            self._send_batch(peer, batches[-1], quiesced)
 
-    def _ask(
-        self, peer: NodeId, part: OutgoingMessages, asleep: list[tuple[int, int, int]]
+    def _send_batch(
+        self, peer: NodeId, batch: OutgoingMessages, quiesced: list[tuple[int, int, int]]
     ) -> None:
-        step = RaftBatchRequest(
-            [where[0] for where, _ in part],
-            [where[1] for where, _ in part],
-            [message for _, message in part],
-            asleep,
+        request = RaftBatchRequest(
+            [group_id[0] for group_id, _ in batch],
+            [group_id[1] for group_id, _ in batch],
+            [message for _, message in batch],
+            quiesced,
             self._store.persisted.incarnation,
         )
 
-        def stepped(reply: object) -> None:
-            if isinstance(reply, PeerFailure):
-                self._unreachable(part)
-            elif isinstance(reply, RaftBatchResponse) and reply.stale_members:
-                self._strangers(reply.stale_members, "its directory was lost")
+        def on_response(response: object) -> None:
+            if isinstance(response, PeerFailure):
+                self._report_unreachable(batch)
+            elif isinstance(response, RaftBatchResponse) and response.stale_members:
+                self._on_stale_members(response.stale_members, "its data directory was lost")
 
         election_ms = limits.raft.ELECTION_TICKS * self._config.raft_tick_ms
-        # The reply may wait for others to travel with, and so says nothing of the peer's pace.
+        # The peer may delay its response to send it with other messages, so the round-trip time is
+        # not a measure of the peer's latency.
         self._runtime.send_request(
-            peer, step, self._runtime.now.mono_ms + election_ms, stepped, timed=False
+            peer, request, self._runtime.now.mono_ms + election_ms, on_response, timed=False
         )
 
-    def _unreachable(self, part: OutgoingMessages) -> None:
-        """Let the leaders among the senders stop sending ahead to a peer that hears nothing."""
-        for where, message in part:
-            group = self._groups.get(where)
+    def _report_unreachable(self, batch: OutgoingMessages) -> None:
+        """Report undelivered messages to their leaders, which then stop pipelining to that peer.
+
+        A snapshot that the follower has started to fetch is not failed, because in that case only
+        the response was lost.
+        """
+        for group_id, message in batch:
+            group = self._groups.get(group_id)
             if group is None or group.raft.member.role is not Role.LEADER:
                 continue
             if message.kind is MessageType.SNAPSHOT:
-                offer = group.offers.get(message.to)
-                if offer is None or not (offer.pages or offer.reading):
+                snapshot = group.outgoing_snapshots.get(message.to)
+                if snapshot is None or not (snapshot.pages or snapshot.reading):
                     group.raft.report_snapshot(message.to, failed=True)
-                    self._busy(where)  # else it is being fetched: only the answer was lost
+                    self._schedule(group_id)
             elif message.kind is MessageType.APPEND:
                 group.raft.report_unreachable(message.to)
 
 
-class RaftPeers:
-    """The bound incarnations, by keyspace and node."""
+class PeerIncarnations:
+    """The data directory incarnation that each peer is bound to, per keyspace."""
 
     def __init__(self, ctx: Context) -> None:
-        """Take up what the data directory remembers."""
+        """Load the bindings that are stored in the node's metadata."""
         self._ctx = ctx
-        self._bound = _bound_in(ctx.store.persisted.metadata)
-        self._binding: dict[str, list[Callable[[], None]]] = {}
-        self._strangers: dict[str, None] = {}
-        self._misspoke: dict[str, None] = {}
+        self._bound = _load_bindings(ctx.store.persisted.metadata)
+        self._pending_bindings: dict[str, list[Callable[[], None]]] = {}
+        self._logged_mismatches: dict[str, None] = {}
+        self._logged_invalid: dict[str, None] = {}
 
-    def when_known(
-        self, keyspace: int, node: str, incarnation: int, then: Callable[[], None]
+    def run_if_bound(
+        self, keyspace: int, node: str, incarnation: int, callback: Callable[[], None]
     ) -> None:
-        """Call `then` if this incarnation's word counts: now, or once it is bound; else never."""
+        """Call `callback` if the peer is bound to this incarnation, and drop it otherwise.
+
+        A peer without a binding is bound to this incarnation first. The callback then runs when the
+        binding is durable.
+        """
         name = f"{RAFT_PEER}/{keyspace:016x}/{node}"
         bound = self._bound.get(name)
         if bound == incarnation:
-            then()
+            callback()
         elif bound is not None:
-            if name not in self._strangers:
-                self._strangers[name] = None
+            if name not in self._logged_mismatches:
+                self._logged_mismatches[name] = None
                 self._ctx.runtime.log_event(
-                    "raft_member_forgot", peer=node, incarnation=f"{incarnation:016x}"
+                    "raft_member_lost_state", peer=node, incarnation=f"{incarnation:016x}"
                 )
-        elif name in self._binding:
-            if len(self._binding[name]) < limits.raft.UNBOUND_MESSAGES_MAX:
-                self._binding[name].append(partial(self._again, name, incarnation, then))
+        elif name in self._pending_bindings:
+            if len(self._pending_bindings[name]) < limits.raft.UNBOUND_MESSAGES_MAX:
+                self._pending_bindings[name].append(
+                    partial(self._run_if_matches, name, incarnation, callback)
+                )
         else:
-            self._binding[name] = [then]
-            fact = PutMetadata({name: incarnation.to_bytes(8, "big")})
+            self._pending_bindings[name] = [callback]
+            write = PutMetadata({name: incarnation.to_bytes(8, "big")})
             self._ctx.runtime.send_request(
-                STORE, fact, 0, partial(self._durable, name, incarnation)
+                STORE, write, 0, partial(self._on_binding_persisted, name, incarnation)
             )
 
-    def known(self, keyspace: int, node: str, incarnation: int) -> bool:
-        """Say whether this incarnation's word is known to count."""
+    def is_bound(self, keyspace: int, node: str, incarnation: int) -> bool:
+        """Return True if the peer is durably bound to this incarnation."""
         return self._bound.get(f"{RAFT_PEER}/{keyspace:016x}/{node}") == incarnation
 
-    def bind_heard(self) -> None:
-        """Bind peers that were heard of, though no Raft group has had a word from them yet."""
+    def bind_known_peers(self) -> None:
+        """Bind the peers whose incarnation is known, even if they have sent no Raft message yet."""
         ctx = self._ctx
         for keyspace, placement in ctx.topology.by_id.items():
             if not placement.raft:
@@ -183,63 +206,66 @@ class RaftPeers:
             for node in dict.fromkeys(node for nodes in placement.replicas for node in nodes):
                 incarnation = ctx.peers[node].incarnation
                 if incarnation and f"{RAFT_PEER}/{keyspace:016x}/{node}" not in self._bound:
-                    self.when_known(keyspace, node, incarnation, _nothing)
+                    self.run_if_bound(keyspace, node, incarnation, _do_nothing)
 
-    def stranger(self, keyspace: int, node: str, incarnation: int) -> bool:
-        """Say whether another incarnation of the node's directory is the one that counts."""
+    def is_stale(self, keyspace: int, node: str, incarnation: int) -> bool:
+        """Return True if the peer is bound to a different incarnation than this one."""
         bound = self._bound.get(f"{RAFT_PEER}/{keyspace:016x}/{node}")
         return bound is not None and bound != incarnation
 
-    def misspoke(self, node: str) -> None:
-        """Report, once, that a peer's member said what no member can: one of the two is defect."""
-        if node not in self._misspoke:
-            self._misspoke[node] = None
-            self._ctx.runtime.log_event("raft_message_impossible", peer=node)
+    def log_invalid_message(self, node: str) -> None:
+        """Log, once per peer, that it sent an invalid Raft message. One of the two nodes is faulty."""
+        if node not in self._logged_invalid:
+            self._logged_invalid[node] = None
+            self._ctx.runtime.log_event("raft_invalid_message", peer=node)
 
-    def forget_dropped(self) -> None:
-        """Forget the peers of keyspaces that the layout does not have any more."""
-        kept = {f"{keyspace:016x}" for keyspace in self._ctx.topology.by_id}
-        gone = [name for name in self._bound if name.split("/")[1] not in kept]
-        for name in gone:
+    def remove_dropped_keyspaces(self) -> None:
+        """Delete the bindings of keyspaces that are no longer in the layout."""
+        existing = {f"{keyspace:016x}" for keyspace in self._ctx.topology.by_id}
+        dropped = [name for name in self._bound if name.split("/")[1] not in existing]
+        for name in dropped:
             del self._bound[name]
-        if gone:
-            self._ctx.runtime.send_request(STORE, PutMetadata(dict.fromkeys(gone)), 0, _ignored)
+        if dropped:
+            self._ctx.runtime.send_request(
+                STORE, PutMetadata(dict.fromkeys(dropped)), 0, _ignore_result
+            )
 
-    def _durable(self, name: str, incarnation: int, _: object) -> None:
+    def _on_binding_persisted(self, name: str, incarnation: int, _: object) -> None:
         self._bound[name] = incarnation
-        for then in self._binding.pop(name):
-            then()
+        for callback in self._pending_bindings.pop(name):
+            callback()
 
-    def _again(self, name: str, incarnation: int, then: Callable[[], None]) -> None:
+    def _run_if_matches(self, name: str, incarnation: int, callback: Callable[[], None]) -> None:
         if self._bound[name] == incarnation:
-            then()
+            callback()
 
 
-def lost_entries(group: Group, message: Message) -> bool:
-    """Say whether a leader knows of entries here that are gone: this member's log was lost.
+def has_lost_entries(group: RaftGroup, message: Message) -> bool:
+    """Return True if a heartbeat shows that this member has lost log entries.
 
-    A heartbeat tells no commit beyond what this member is known to hold.
+    The commit index in a heartbeat never exceeds the last index that the follower has acknowledged.
+    If it exceeds the follower's log, acknowledged entries are missing.
     """
     member = group.raft.member
-    held = member.log.last
+    last_index = member.log.last
     return (
         message.kind is MessageType.HEARTBEAT
         and message.term >= member.term
-        and message.commit > held
+        and message.commit > last_index
     )
 
 
-def _nothing() -> None:
-    """All that was wanted is that it is bound."""
+def _do_nothing() -> None:
+    """Do nothing, because only the binding itself is needed."""
 
 
-def _ignored(_: object) -> None:
-    """Nobody waits for it."""
+def _ignore_result(_: object) -> None:
+    """Ignore the result of a store operation."""
 
 
-def _bound_in(facts: Mapping[str, bytes]) -> dict[str, int]:
+def _load_bindings(metadata: Mapping[str, bytes]) -> dict[str, int]:
     return {
-        name: int.from_bytes(fact, "big")
-        for name, fact in facts.items()
+        name: int.from_bytes(value, "big")
+        for name, value in metadata.items()
         if name.startswith(f"{RAFT_PEER}/")
     }

@@ -36,9 +36,9 @@ from dynakv.core.topology.layout import Keyspace, KeyspaceId, Layout, NodeId, de
 from dynakv.errors import ErrorKind, Failure
 from dynakv.node.messages.raft import ForwardReadRequest, ForwardReadResponse, RaftResult
 from dynakv.node.messages.topology import RebalanceStatusRequest, RebalanceStatusResponse
-from dynakv.node.multiraft.group import Group, Where
+from dynakv.node.multiraft.group import GroupId, RaftGroup
 from dynakv.node.multiraft.router import Ended, Errand, RequestIds
-from dynakv.node.multiraft.service import Raft
+from dynakv.node.multiraft.service import MultiRaft
 from dynakv.node.state.context import Context
 from dynakv.node.state.placement import Placement
 from dynakv.node.topology.sync import Layouts
@@ -49,7 +49,7 @@ _Term = tuple[int, int]  # of a meta group: keyspace id, term
 class Deciding:
     """Knows whether this node may make layouts, and has them decided."""
 
-    def __init__(self, ctx: Context, raft: Raft, layouts: Layouts) -> None:
+    def __init__(self, ctx: Context, raft: MultiRaft, layouts: Layouts) -> None:
         """Look at what was decided whenever this node comes to lead the meta group."""
         self._ctx = ctx
         self._raft = raft
@@ -59,17 +59,17 @@ class Deciding:
         self._decided = 0  # epoch of the last layout that was decided, as far as this node knows
         self._reading = False
         self.ready: Callable[[], None] = _nobody_waits  # this node may make layouts from now on
-        raft.on_leader.append(self._leader_changed)
+        raft.leader_listeners.append(self._leader_changed)
 
     @property
     def _placement(self) -> Placement:
         return self._ctx.topology.by_id[int(self._ctx.topology.layout.meta.keyspace_id)]
 
     @property
-    def _group(self) -> Group | None:
+    def _group(self) -> RaftGroup | None:
         """The member of this node, if it leads."""
-        group = self._raft.consensus.groups.get((self._placement.keyspace_id, 0))
-        return group if group is not None and group.leads else None
+        group = self._raft.host.groups.get((self._placement.keyspace_id, 0))
+        return group if group is not None and group.is_leader else None
 
     @property
     def here(self) -> bool:
@@ -101,7 +101,7 @@ class Deciding:
         assert group is not None
         client, sequence, settled_below = self._ids.take()
         operations = meta_group.commit_operations(layout, self._decided)
-        issued_ms = self._raft.router.ahead_ms(group.where) or ctx.clock.wall_now_ms()
+        issued_ms = self._raft.router.ahead_ms(group.id) or ctx.clock.wall_now_ms()
         command = RaftCommand(
             0, ctx.clock.writer, operations, client, sequence, settled_below, issued_ms, False
         )
@@ -117,20 +117,20 @@ class Deciding:
             then(_failure(outcome))
 
         group.propose(command, ended)
-        self._raft.consensus.busy(group.where)
+        self._raft.host.schedule(group.id)
 
     # --- what was decided before -------------------------------------------------------------
 
-    def _leader_changed(self, where: Where) -> None:
+    def _leader_changed(self, where: GroupId) -> None:
         if where == (self._placement.keyspace_id, 0):
             self._look()
 
     def _look(self) -> None:
         """Read what was decided before this node came to lead, if that is not known yet."""
-        group = self._raft.consensus.groups.get((self._placement.keyspace_id, 0))
+        group = self._raft.host.groups.get((self._placement.keyspace_id, 0))
         if group is None or group.raft.member.role is not Role.LEADER or self._reading:
             return
-        if not group.leads:  # it hands over to another member, which may come to nothing
+        if not group.is_leader:  # it hands over to another member, which may come to nothing
             self._look_later()
         elif _term_of(group) != self._known:
             self._reading = True
@@ -164,8 +164,8 @@ class Deciding:
         self._look()  # it may have been elected again meanwhile
 
 
-def _term_of(group: Group) -> _Term:
-    return group.where[0], group.raft.member.term
+def _term_of(group: RaftGroup) -> _Term:
+    return group.id[0], group.raft.member.term
 
 
 def _failure(outcome: tuple[OperationResult, ...] | RaftResult) -> Failure:
@@ -197,14 +197,14 @@ class _Search(Errand):
         self._found = found
         self._failed = failed
 
-    def run_here(self, group: Group, ended: Ended) -> None:
+    def run_here(self, group: RaftGroup, ended: Ended) -> None:
         def confirmed(verdict: RaftResult) -> None:
             late = self.over
             ended(verdict)
             if verdict is RaftResult.OK and not late:
                 self._found(self._node_id)
 
-        group.confirm(confirmed)
+        group.confirm_read(confirmed)
 
     def message(self) -> ForwardReadRequest:
         keyspace, group = self.where
@@ -234,7 +234,7 @@ def _nobody_waits() -> None:
 class Refounding:
     """Looks now and then whether the meta group is lost for good."""
 
-    def __init__(self, ctx: Context, raft: Raft, layouts: Layouts) -> None:
+    def __init__(self, ctx: Context, raft: MultiRaft, layouts: Layouts) -> None:
         """Create the check. It does nothing until `start` is called."""
         self._ctx = ctx
         self._raft = raft
@@ -259,7 +259,10 @@ class Refounding:
         if not self._is_due(group):
             self._before = {}
             return
-        self._said, self._out = {ctx.node_id: self._raft.wants_in()}, len(ctx.peers.ids)
+        self._said, self._out = (
+            {ctx.node_id: self._raft.pending_meta_member_id()},
+            len(ctx.peers.ids),
+        )
         if not ctx.peers.ids:
             self._judge(group)
         deadline_ms = ctx.runtime.deadline(ctx.config.heartbeat_interval_ms)
@@ -273,7 +276,7 @@ class Refounding:
         ctx = self._ctx
         if min(group.placement[0]) != ctx.node_id:
             return False
-        member = self._raft.consensus.groups.get((int(group.keyspace_id), 0))
+        member = self._raft.host.groups.get((int(group.keyspace_id), 0))
         led = member is not None and member.leader is not None
         newest = (
             ctx.topology.newest_epoch == ctx.topology.layout.epoch and not ctx.topology.restored

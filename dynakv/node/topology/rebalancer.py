@@ -13,7 +13,7 @@ from dynakv.core.topology import transition
 from dynakv.core.topology.layout import NodeId
 from dynakv.core.topology.transition import ClusterObservation
 from dynakv.node.messages.topology import RebalanceStatusRequest, RebalanceStatusResponse
-from dynakv.node.multiraft.service import Raft
+from dynakv.node.multiraft.service import MultiRaft
 from dynakv.node.repair.anti_entropy import AntiEntropy
 from dynakv.node.state.context import Context
 from dynakv.node.state.throttle import WorkUnit
@@ -27,7 +27,7 @@ class Conductor:
     """Conducts while a change is under way and this node makes the layouts."""
 
     def __init__(
-        self, ctx: Context, changes: Changes, anti_entropy: AntiEntropy, raft: Raft
+        self, ctx: Context, changes: Changes, anti_entropy: AntiEntropy, raft: MultiRaft
     ) -> None:
         """Go on with a change that the layout has."""
         self._ctx = ctx
@@ -45,11 +45,11 @@ class Conductor:
 
     def tell(self) -> RebalanceStatusResponse:
         """Return how far this node is with the groups that come and go."""
-        settled = [*self._settling.settled(), *self._raft.settled()]
+        settled = [*self._settling.settled(), *self._raft.reconciled_groups()]
         # Who doubts its clock can put up no fence, and so can come to no group. Who recovers needs
         # the other replicas where they are.
         ctx = self._ctx
-        left = [*ctx.store.former_groups.pending, *self._raft.left()]
+        left = [*ctx.store.former_groups.pending, *self._raft.former_groups()]
         damaged = ctx.store.corrupt_rows.groups(ctx.topology.by_id)
         ready = ctx.clock.monitor.in_sync and not ctx.store.recovering
         epoch = ctx.topology.layout.epoch if ready else 0
@@ -59,7 +59,7 @@ class Conductor:
             [group for _, group in settled],
             [keyspace for keyspace, _ in left],
             [group for _, group in left],
-            self._raft.wants_in(),
+            self._raft.pending_meta_member_id(),
             [keyspace for keyspace, _ in damaged],
             [group for _, group in damaged],
         )

@@ -24,7 +24,7 @@ from dynakv.core.statemachine.schema import (
     state_keyspace,
 )
 from dynakv.node.messages.raft import RaftBatchRequest
-from dynakv.node.multiraft.group import Group, Where
+from dynakv.node.multiraft.group import GroupId, RaftGroup
 from dynakv.sim.checkers.history import Violation
 from dynakv.sim.env.network import Envelope
 from dynakv.sim.env.process import Process
@@ -50,13 +50,14 @@ class RaftChecks:
         """Watch these processes."""
         self._keyspace = keyspace
         self._by_name = {process.name: process for process in processes}
-        self._names: dict[tuple[Where, int], str] = {}  # member -> node
-        self._leaders: dict[tuple[Where, int], int] = {}  # group and term -> member
-        self._entries: dict[tuple[Where, int, int], tuple[int, Entry]] = {}  # term before
-        self._committed: dict[Where, dict[int, tuple[int, Entry]]] = {}  # index -> commit's term
-        self._states: dict[tuple[Where, int], int] = {}  # applied index -> what the rows sum up to
-        self._sums: dict[tuple[str, Where, int], int] = {}  # process, group, generation's parity
-        self._seen: dict[tuple[str, Where], _Seen] = {}
+        self._names: dict[tuple[GroupId, int], str] = {}  # member -> node
+        self._leaders: dict[tuple[GroupId, int], int] = {}  # group and term -> member
+        self._entries: dict[tuple[GroupId, int, int], tuple[int, Entry]] = {}  # term before
+        self._committed: dict[GroupId, dict[int, tuple[int, Entry]]] = {}  # index -> commit's term
+        # applied index -> what the rows sum up to
+        self._states: dict[tuple[GroupId, int], int] = {}
+        self._sums: dict[tuple[str, GroupId, int], int] = {}  # process, group, generation's parity
+        self._seen: dict[tuple[str, GroupId], _Seen] = {}
         self.elections = 0
         self.states_compared = 0
         self.messages_judged = 0
@@ -70,14 +71,14 @@ class RaftChecks:
         """Look at the members of a process after a turn."""
         if process.node is None:
             return
-        misspoke = process.notes.get("raft_message_impossible")
+        misspoke = process.notes.get("raft_invalid_message")
         _require(not misspoke, "members say what is possible", process.name)
-        for where, group in process.node.raft.consensus.groups.items():
+        for where, group in process.node.raft.host.groups.items():
             for member, node in group.nodes.items():
                 self._names.setdefault((where, member), node)
             self._member(process, where, group)
 
-    def _member(self, process: Process, where: Where, group: Group) -> None:
+    def _member(self, process: Process, where: GroupId, group: RaftGroup) -> None:
         m = group.raft.member
         seen = self._seen.setdefault((process.name, where), _Seen())
         if (seen.life, seen.member) != (process.life, m.id):
@@ -97,7 +98,7 @@ class RaftChecks:
         self._commits(where, m, seen)
         seen.term, seen.commit, seen.role = m.term, log.committed, m.role
 
-    def _log(self, where: Where, m: RaftState, seen: _Seen) -> None:
+    def _log(self, where: GroupId, m: RaftState, seen: _Seen) -> None:
         log = m.log
         mark = (log.last, log.last_term, log.offset)
         if mark == seen.log:
@@ -120,7 +121,7 @@ class RaftChecks:
         _require(changes <= 1, "one pending change", m.id, log.describe())
         seen.log = mark
 
-    def _leader(self, where: Where, m: RaftState, seen: _Seen) -> None:
+    def _leader(self, where: GroupId, m: RaftState, seen: _Seen) -> None:
         first = self._leaders.setdefault((where, m.term), m.id)
         _require(first == m.id, "election safety", where, m.term, first, m.id)
         committed = self._committed.setdefault(where, {})
@@ -136,14 +137,14 @@ class RaftChecks:
             self._majority(where, m)
         self._matches(where, m, seen)
 
-    def _majority(self, where: Where, m: RaftState) -> None:
+    def _majority(self, where: GroupId, m: RaftState) -> None:
         """A risen commit index is held durably by both majorities."""
         index = m.log.committed
         for half in (m.tracker.membership.voters, m.tracker.membership.voters_outgoing):
             holders = sum(self._holds(where, voter, index, m.term) for voter in half)
             _require(holders > len(half) // 2 or not half, "held by a majority", where, index)
 
-    def _matches(self, where: Where, m: RaftState, seen: _Seen) -> None:
+    def _matches(self, where: GroupId, m: RaftState, seen: _Seen) -> None:
         term, matches = seen.matches
         if term != m.term:
             matches = {}
@@ -158,7 +159,7 @@ class RaftChecks:
             matches[peer] = progress.match
         seen.matches = (m.term, matches)
 
-    def _commits(self, where: Where, m: RaftState, seen: _Seen) -> None:
+    def _commits(self, where: GroupId, m: RaftState, seen: _Seen) -> None:
         log: RaftLog = m.log
         committed = self._committed.setdefault(where, {})
         for index in range(max(seen.commit, log.offset) + 1, log.committed + 1):
@@ -168,11 +169,11 @@ class RaftChecks:
 
     # --- disks -------------------------------------------------------------------------------
 
-    def _state(self, process: Process, where: Where) -> GroupState | None:
+    def _state(self, process: Process, where: GroupId) -> GroupState | None:
         row = process.disk.rows.get((state_keyspace(where[0]), where[1], STATE_KEY))
         return None if row is None else state_from_row(row)
 
-    def _holds(self, where: Where, member: int, index: int, term: int) -> bool:
+    def _holds(self, where: GroupId, member: int, index: int, term: int) -> bool:
         """Say whether a member's disk holds the entry of that index and term.
 
         What a member held that is no more is not to be judged: it counts as it was told.
@@ -201,7 +202,7 @@ class RaftChecks:
         states = state_keyspace(self._keyspace)
 
         def synced(writes: dict[RowKey, Record | None]) -> None:
-            applied: list[tuple[Where, GroupState]] = []
+            applied: list[tuple[GroupId, GroupState]] = []
             for key, row in writes.items():
                 place, group, name = key
                 where = (self._keyspace, group)
@@ -220,7 +221,7 @@ class RaftChecks:
 
         return synced
 
-    def _applied(self, process: Process, where: Where, state: GroupState) -> None:
+    def _applied(self, process: Process, where: GroupId, state: GroupState) -> None:
         """Equal states: whoever applied up to an index has the same rows."""
         parity = state.generation % 2
         total = self._sums.get((process.name, where, parity), 0) ^ state.time
@@ -240,7 +241,7 @@ class RaftChecks:
             for keyspace, group, one in columns:
                 self._judge(process, (keyspace, group), one)
 
-    def _judge(self, process: Process, where: Where, message: Message) -> None:
+    def _judge(self, process: Process, where: GroupId, message: Message) -> None:
         if message.reject or message.kind not in (
             MessageType.VOTE,
             MessageType.VOTE_RESPONSE,

@@ -9,7 +9,7 @@ from collections.abc import Sequence
 from dynakv.core.statemachine.schema import system_keyspaces
 from dynakv.core.store.metadata import RAFT_PEER
 from dynakv.core.topology.layout import Keyspace, Layout
-from dynakv.node.multiraft.group import Group
+from dynakv.node.multiraft.group import RaftGroup
 from dynakv.sim.env.process import Process
 
 
@@ -17,7 +17,7 @@ def whole(process: Process, keyspace_id: int, processes: Sequence[Process]) -> b
     """Say whether a process takes part in all of its groups, and everybody knows it."""
     if process.node is None:
         return False
-    ctx, consensus = process.node.context, process.node.raft.consensus
+    ctx, consensus = process.node.context, process.node.raft.host
     loaded = sum(where[0] == keyspace_id for where in consensus.groups)
     if consensus.stopped or loaded < len(ctx.topology.by_id[keyspace_id].raft_groups):
         return False
@@ -37,8 +37,8 @@ def _counts(process: Process, other: Process) -> bool:
     """Say whether another process takes this one's incarnation for that of its members."""
     if process.node is None or other.node is None:
         return False
-    for where, group in process.node.raft.consensus.groups.items():
-        theirs = other.node.raft.consensus.groups.get(where)
+    for where, group in process.node.raft.host.groups.items():
+        theirs = other.node.raft.host.groups.get(where)
         if theirs is not None:
             fact = other.disk.facts.get(f"{RAFT_PEER}/{where[0]:016x}/{process.name}", b"")
             bound = theirs.incarnations.get(group.raft.member.id, int.from_bytes(fact, "big"))
@@ -55,7 +55,7 @@ def maker_of_layouts(processes: Sequence[Process]) -> Process:
     led = {}
     for process in processes:
         group = _member(process)
-        if group is not None and group.leads:
+        if group is not None and group.is_leader:
             led[group.raft.member.term] = process
     return led[max(led)] if led else processes[0]
 
@@ -77,11 +77,11 @@ def ids_with_rows(layout: Layout) -> dict[int, None]:
     return ids | dict.fromkeys(system_keyspaces(int(_meta_of(layout).keyspace_id)))
 
 
-def _member(process: Process) -> Group | None:
+def _member(process: Process) -> RaftGroup | None:
     if process.node is None:
         return None
     meta = _meta_of(process.node.layout)
-    return process.node.raft.consensus.groups.get((int(meta.keyspace_id), 0))
+    return process.node.raft.host.groups.get((int(meta.keyspace_id), 0))
 
 
 def _meta_of(layout: Layout) -> Keyspace:

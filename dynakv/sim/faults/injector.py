@@ -284,8 +284,8 @@ class Faults:
         for process in self._processes:
             if process.node is None:
                 continue
-            group = process.node.raft.consensus.groups.get((self._placing.keyspace_id, 0))
-            if group is not None and group.leads:
+            group = process.node.raft.host.groups.get((self._placing.keyspace_id, 0))
+            if group is not None and group.is_leader:
                 return [process.name, *(p.name for p in self._processes if p is not process)]
         return []
 

@@ -26,7 +26,7 @@ from dynakv.core.statemachine.schema import (
 )
 from dynakv.core.topology.layout import Mode
 from dynakv.node.messages.client import ExecuteRequest, ExecuteResponse, GetRequest
-from dynakv.node.multiraft.group import Group
+from dynakv.node.multiraft.group import RaftGroup
 from dynakv.sim.checkers.history import Violation
 from dynakv.sim.checkers.raft import RaftChecks
 from dynakv.sim.checkers.topology import RingJudge
@@ -92,7 +92,7 @@ class RaftCluster(Universe):
 
     def _leaderless(self) -> list[int]:
         groups = [group for process in self.processes for group in _groups_of(process)]
-        led = {group.where for group in groups if group.leads}
+        led = {group.id for group in groups if group.is_leader}
         keyspace_id = int(self.keyspace.keyspace_id)
         return [group for group in range(self.knobs.groups) if (keyspace_id, group) not in led]
 
@@ -192,8 +192,8 @@ def simulate_raft(knobs: Knobs) -> Result:
     return outcome_of(RaftCluster(knobs))
 
 
-def _groups_of(process: Process) -> list[Group]:
-    return [] if process.node is None else list(process.node.raft.consensus.groups.values())
+def _groups_of(process: Process) -> list[RaftGroup]:
+    return [] if process.node is None else list(process.node.raft.host.groups.values())
 
 
 def _writes(value: object) -> object:
@@ -242,14 +242,14 @@ class RaftRingCluster(RaftCluster):
             group
             for process in self.processes
             if process.node is not None
-            for group in process.node.raft.consensus.groups.values()
-            if group.leads and group.where[0] == keyspace.keyspace_id
+            for group in process.node.raft.host.groups.values()
+            if group.is_leader and group.id[0] == keyspace.keyspace_id
         ]
         for group in groups:
             voters = group.state.membership.voters
             nodes = sorted(str(group.nodes.get(member)) for member in voters)
-            if nodes != sorted(keyspace.placement[group.where[1]]):
-                return f"group {group.where[1]} has the members {nodes}"
+            if nodes != sorted(keyspace.placement[group.id[1]]):
+                return f"group {group.id[1]} has the members {nodes}"
         places = (int(keyspace.keyspace_id), *system_keyspaces(int(keyspace.keyspace_id)))
         for machine in self.machines:
             for place, number, key in machine.disk.rows:

@@ -335,8 +335,8 @@ class RaftWorkload:
             (group.raft.member.term, process.name, process)
             for process in self.processes
             if process.node is not None
-            for group in process.node.raft.consensus.groups.values()
-            if group.leads and group.where[0] == process.node.layout.keyspaces[0].keyspace_id
+            for group in process.node.raft.host.groups.values()
+            if group.is_leader and group.id[0] == process.node.layout.keyspaces[0].keyspace_id
         ]
         return min(claims)[2] if claims else None
 

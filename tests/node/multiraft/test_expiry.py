@@ -123,5 +123,5 @@ def test_expired_records_go_though_a_disk_is_full_and_a_follower_waits_for_a_sna
     for i in range(600):
         nodes.put(b"%04d" % i, b"v", at=leader, ttls_ms=[1_000])
         nodes.pass_ms(50)
-    assert nodes.member(leader, b"k").offers
+    assert nodes.member(leader, b"k").outgoing_snapshots
     assert sum(where[0] == nodes.keyspace_id for where in nodes.disks[leader].rows) < 400

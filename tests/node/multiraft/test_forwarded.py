@@ -111,7 +111,7 @@ def test_only_the_word_of_a_member_that_remembers_its_votes_spares_a_round() -> 
     nodes.put(b"k", b"v")
     follower, other = nodes.others(b"k")
     where = (nodes.keyspace_id, nodes.group_of(b"k"))
-    vouch = nodes.nodes[follower].raft.consensus.vouch(where)
+    vouch = nodes.nodes[follower].raft.host.term_ack(where)
     assert vouch is not None
     assert asked_rounds(nodes, vouch, follower) == 0
     assert asked_rounds(nodes, None, follower) == 2
@@ -132,7 +132,7 @@ def test_a_leader_without_a_majority_is_believed_by_nobody() -> None:
     nodes.pass_ms(1_500)  # the others elect another one; the old one has not given up yet, or has
     assert nodes.leader(b"k") != old
     follower = next(n for n in nodes.others(b"k") if n != old)
-    vouch = nodes.nodes[follower].raft.consensus.vouch((nodes.keyspace_id, nodes.group_of(b"k")))
+    vouch = nodes.nodes[follower].raft.host.term_ack((nodes.keyspace_id, nodes.group_of(b"k")))
     read = ForwardReadRequest(nodes.keyspace_id, 1, nodes.group_of(b"k"), [b"k"], vouch)
     replies: list[object] = []
     nodes.nodes[old].raft.handle(follower, read, replies.append)  # type: ignore[arg-type]

@@ -12,7 +12,7 @@ from dynakv.core.statemachine.schema import GroupState
 from dynakv.core.statemachine.write_batch import GroupWrite, GroupWriteResult
 from dynakv.core.topology.layout import NodeId
 from dynakv.node.messages.raft import RaftResult
-from dynakv.node.multiraft.group import Group
+from dynakv.node.multiraft.group import RaftGroup
 
 ME, OTHER = MemberId(1), MemberId(2)
 
@@ -24,26 +24,26 @@ class Alone:
         state = GroupState(5, ME, 1, MemberId(0), 1, 1, 0, 1, 1, 1, ConfState(voters or (ME,)), 0)
         nodes = {voter: NodeId(f"n{voter}") for voter in voters or (ME,)}
         config = RaftConfig(ME, forward_proposals=False, uncommitted_bytes_max=room_bytes)
-        self.group = Group((7, 0), state, [], nodes, config, Random(1), lambda: 0)
+        self.group = RaftGroup((7, 0), state, [], nodes, config, Random(1), lambda: 0)
         self.sent: list[Message] = []
         self.decided: list[tuple[OperationResult, ...] | RaftResult] = []
 
-    def send(self, group: Group, messages: tuple[Message, ...]) -> None:
+    def send(self, group: RaftGroup, messages: tuple[Message, ...]) -> None:
         assert group is self.group
         self.sent += messages
 
     def write(self) -> GroupWrite | None:
-        if self.group.commands_wait:
-            self.group.propose_pending(100 << 16, 9)
-        if self.group.reads_wait:
-            self.group.ask_round()
-        return self.group.next_ready(self.send)
+        if self.group.has_queued_commands:
+            self.group.propose_queued(100 << 16, 9)
+        if self.group.has_queued_reads:
+            self.group.start_read_round()
+        return self.group.process_readies(self.send)
 
     def settle(self) -> None:
         """Let the disk do everything until nothing is left."""
         while (write := self.write()) is not None:
             results: list[tuple[OperationResult, ...]] = [() for _ in write.commands]
-            self.group.written(GroupWriteResult(write.state, results, {}), self.send)
+            self.group.handle_write_result(GroupWriteResult(write.state, results, {}), self.send)
 
     def lead(self) -> None:
         self.group.raft.campaign()
@@ -53,7 +53,7 @@ class Alone:
                 term = self.group.raft.member.term + (kind is MessageType.PRE_VOTE_RESPONSE)
                 self.group.raft.step(Message(kind, ME, OTHER, term))
         self.settle()
-        assert self.group.leads
+        assert self.group.is_leader
 
     def acknowledge(self) -> None:
         """Let the other member hold all that there is."""
@@ -75,7 +75,9 @@ def test_commands_of_one_turn_share_an_entry_and_carry_the_leaders_time() -> Non
     write = alone.write()
     assert write is not None
     assert len([entry for entry in write.entries if entry.data]) == 1
-    alone.group.written(GroupWriteResult(write.state, [()] * len(write.commands), {}), alone.send)
+    alone.group.handle_write_result(
+        GroupWriteResult(write.state, [()] * len(write.commands), {}), alone.send
+    )
     applied = alone.write()
     assert applied is not None
     assert [c.sequence for c in applied.commands] == [1, 2]
@@ -96,7 +98,7 @@ def test_what_waits_is_lost_with_leadership() -> None:
     alone.lead()
     alone.group.propose(command(1), alone.decided.append)
     reads: list[RaftResult] = []
-    alone.group.confirm(reads.append)
+    alone.group.confirm_read(reads.append)
     alone.settle()
     assert alone.decided == []
     newer = alone.group.raft.member.term + 1
@@ -148,7 +150,7 @@ def test_a_follower_takes_neither_commands_nor_reads() -> None:
     alone = Alone(ME, OTHER)
     reads: list[RaftResult] = []
     alone.group.propose(command(1), alone.decided.append)
-    alone.group.confirm(reads.append)
+    alone.group.confirm_read(reads.append)
     alone.settle()
     assert alone.decided == [RaftResult.NOT_LEADER]
     assert reads == [RaftResult.NOT_LEADER]
@@ -164,10 +166,10 @@ def test_group_time_passes_by_a_command_that_does_nothing_else() -> None:
     alone = Alone()
     alone.lead()
     verdicts: list[RaftResult] = []
-    alone.group.pass_time(5, verdicts.append)
+    alone.group.advance_time(5, verdicts.append)
     alone.write()
     assert verdicts == []
-    alone.group.drop()
+    alone.group.stop()
     assert verdicts == [RaftResult.UNKNOWN]
 
 
@@ -177,9 +179,9 @@ def test_a_member_with_a_damaged_row_is_out_of_it() -> None:
     alone.group.propose(command(1), alone.decided.append)
     write = alone.write()
     assert write is not None
-    alone.group.written(GroupWriteResult(write.state, [], {}, b"k"), alone.send)
+    alone.group.handle_write_result(GroupWriteResult(write.state, [], {}, b"k"), alone.send)
     assert alone.decided == [RaftResult.UNKNOWN]
-    assert not alone.group.leads
+    assert not alone.group.is_leader
     assert alone.write() is None
 
 
@@ -190,12 +192,12 @@ def test_what_one_transaction_left_is_asked_for_before_anything_else() -> None:
         alone.group.propose(command(sequence), alone.decided.append)
     logged = alone.write()
     assert logged is not None
-    alone.group.written(GroupWriteResult(logged.state, [], {}), alone.send)
+    alone.group.handle_write_result(GroupWriteResult(logged.state, [], {}), alone.send)
     applying = alone.write()
     assert applying is not None
     before = alone.group.state
     later = replace(applying.state, time=applying.state.time + 1)
-    alone.group.written(GroupWriteResult(later, [()], {}), alone.send)
+    alone.group.handle_write_result(GroupWriteResult(later, [()], {}), alone.send)
     assert alone.decided == [()]
     assert alone.group.state == before
     rest = alone.write()
@@ -203,7 +205,7 @@ def test_what_one_transaction_left_is_asked_for_before_anything_else() -> None:
     assert rest.state == later
     assert [one.sequence for one in rest.commands] == [2, 3]
     assert alone.write() is None  # it is under way
-    alone.group.written(GroupWriteResult(rest.state, [(), ()], {}), alone.send)
+    alone.group.handle_write_result(GroupWriteResult(rest.state, [(), ()], {}), alone.send)
     assert alone.decided == [(), (), ()]
     assert alone.group.state == later
 
@@ -211,9 +213,9 @@ def test_what_one_transaction_left_is_asked_for_before_anything_else() -> None:
 def test_a_group_does_not_sleep_over_a_read_that_waits() -> None:
     alone = Alone()
     alone.lead()
-    assert alone.group.idle
-    alone.group.confirm(alone.decided.append)
-    assert not alone.group.idle
+    assert alone.group.is_idle
+    alone.group.confirm_read(alone.decided.append)
+    assert not alone.group.is_idle
 
 
 def test_reads_of_a_dropped_group_end_at_once() -> None:
@@ -222,14 +224,14 @@ def test_reads_of_a_dropped_group_end_at_once() -> None:
     alone.group.propose(command(1), alone.decided.append)
     logged = alone.write()
     assert logged is not None
-    alone.group.written(GroupWriteResult(logged.state, [], {}), alone.send)
+    alone.group.handle_write_result(GroupWriteResult(logged.state, [], {}), alone.send)
     confirmed: list[RaftResult] = []
-    alone.group.confirm(confirmed.append)
+    alone.group.confirm_read(confirmed.append)
     applying = alone.write()
     assert applying is not None
     assert applying.commands
     asked: list[RaftResult] = []
-    alone.group.confirm(asked.append)
+    alone.group.confirm_read(asked.append)
     assert (confirmed, asked) == ([], [])
-    alone.group.drop()
+    alone.group.stop()
     assert (confirmed, asked) == ([RaftResult.UNKNOWN], [RaftResult.NOT_LEADER])

@@ -13,13 +13,13 @@ from dynakv.core.statemachine.commands import Put, RaftCommand, encode_all
 from dynakv.core.statemachine.schema import ReplacementMember
 from dynakv.core.topology.layout import NodeId
 from dynakv.node.multiraft.group import (
-    chunks,
     commands_of,
-    context_of,
+    encode_replacement,
+    is_decodable,
+    map_members_to_nodes,
     members_after,
-    nodes_of,
-    readable,
-    stamped,
+    split_into_entries,
+    with_leader_stamp,
 )
 
 
@@ -29,16 +29,19 @@ def command(sequence: int, size: int = 1) -> RaftCommand:
 
 def test_large_commands_take_entries_of_their_own_and_keep_their_order() -> None:
     commands = [command(i, limits.raft.MESSAGE_BYTES_MAX // 2) for i in range(5)]
-    made = chunks(commands)
+    made = split_into_entries(commands)
     assert len(made) == 5
     assert [c for chunk in made for c in chunk] == commands
-    assert chunks([command(1), command(2)]) == [[command(1), command(2)]]
+    assert split_into_entries([command(1), command(2)]) == [[command(1), command(2)]]
 
 
 def test_a_leader_stamps_but_never_turns_time_back() -> None:
     later = RaftCommand(500, 0, ())
-    assert stamped(later, 400, 7).time == 500
-    assert (stamped(command(1), 400, 7).time, stamped(command(1), 400, 7).writer) == (400, 7)
+    assert with_leader_stamp(later, 400, 7).time == 500
+    assert (
+        with_leader_stamp(command(1), 400, 7).time,
+        with_leader_stamp(command(1), 400, 7).writer,
+    ) == (400, 7)
 
 
 def test_an_entry_of_a_leader_or_of_a_change_carries_no_commands() -> None:
@@ -59,10 +62,14 @@ def test_a_member_that_replaces_another_is_known_for_as_long_as_it_takes_part() 
     founders = {one: NodeId("n1"), two: NodeId("n2")}
     wanted = ReplacementMember(new, "n2", 77)
     learner = ConfChangeSingle(ConfChangeType.ADD_LEARNER, new)
-    add = encode_change(ConfChange((learner,), context=context_of(wanted)))
+    add = encode_change(ConfChange((learner,), context=encode_replacement(wanted)))
     members = members_after((ConfState((one, two)), ()), (Entry(1, 4, EntryType.CONF_CHANGE, add),))
     assert members == (ConfState((one, two), learners=(new,)), (wanted,))
-    assert nodes_of(members[0], founders, members[1]) == {one: "n1", two: "n2", new: "n2"}
+    assert map_members_to_nodes(members[0], founders, members[1]) == {
+        one: "n1",
+        two: "n2",
+        new: "n2",
+    }
     vote, gone = (
         ConfChangeSingle(ConfChangeType.ADD_VOTER, new),
         ConfChangeSingle(ConfChangeType.REMOVE, two),
@@ -71,7 +78,7 @@ def test_a_member_that_replaces_another_is_known_for_as_long_as_it_takes_part() 
     leave = Entry(1, 6, EntryType.CONF_CHANGE, encode_change(LEAVE_JOINT))
     members = members_after(members, (swap, leave))
     assert members == (ConfState((one, new)), (wanted,))
-    assert nodes_of(members[0], founders, members[1]) == {one: "n1", new: "n2"}
+    assert map_members_to_nodes(members[0], founders, members[1]) == {one: "n1", new: "n2"}
     out = encode_change(ConfChange((ConfChangeSingle(ConfChangeType.REMOVE, new),)))
     assert members_after(members, (Entry(1, 7, EntryType.CONF_CHANGE, out),)) == (
         ConfState((one,)),
@@ -81,16 +88,18 @@ def test_a_member_that_replaces_another_is_known_for_as_long_as_it_takes_part() 
 
 def test_a_change_that_does_not_fit_changes_nobody_and_brings_nobody() -> None:
     before = ConfState((MemberId(1),)), ()
-    newcomer = context_of(ReplacementMember(MemberId(2), "n2", 5))
+    newcomer = encode_replacement(ReplacementMember(MemberId(2), "n2", 5))
     removal = ConfChange((ConfChangeSingle(ConfChangeType.REMOVE, MemberId(1)),), context=newcomer)
     for change in (LEAVE_JOINT, removal):
         entry = Entry(1, 2, EntryType.CONF_CHANGE, encode_change(change))
-        assert readable(entry)
+        assert is_decodable(entry)
         assert members_after(before, (entry,)) == before
 
 
 def test_what_cannot_be_applied_is_not_readable() -> None:
-    assert readable(Entry(1, 1, data=encode_all([command(1)])))
-    assert not readable(Entry(1, 1, data=b"x"))
-    assert not readable(Entry(1, 1, EntryType.CONF_CHANGE, encode_all([command(1)])))
-    assert not readable(Entry(1, 1, EntryType.CONF_CHANGE, encode_change(ConfChange(context=b"x"))))
+    assert is_decodable(Entry(1, 1, data=encode_all([command(1)])))
+    assert not is_decodable(Entry(1, 1, data=b"x"))
+    assert not is_decodable(Entry(1, 1, EntryType.CONF_CHANGE, encode_all([command(1)])))
+    assert not is_decodable(
+        Entry(1, 1, EntryType.CONF_CHANGE, encode_change(ConfChange(context=b"x")))
+    )

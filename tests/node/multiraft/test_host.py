@@ -25,7 +25,7 @@ def test_all_busy_groups_of_a_turn_share_one_transaction_and_one_frame_a_peer() 
     asks = [effect for effect in effects if hasattr(effect, "to")]
     writes = [ask.message for ask in asks if ask.to == STORE]
     assert len([write for write in writes if isinstance(write, RaftWrite)]) == 1
-    led = {where for where, group in nodes.nodes["n1"].raft.consensus.groups.items() if group.leads}
+    led = {where for where, group in nodes.nodes["n1"].raft.host.groups.items() if group.is_leader}
     touched = {(nodes.keyspace_id, nodes.group_of(key)) for key in KEYS} & led
     (write,) = [w for w in writes if isinstance(w, RaftWrite)]
     assert {(one.keyspace, one.group) for one in write.writes} == touched
@@ -66,14 +66,14 @@ def test_groups_sleep_when_nothing_goes_on_and_wake_for_a_request() -> None:
     nodes = RaftNodes()
     nodes.pass_ms(limits.raft.QUIESCE_TICKS * limits.defaults.RAFT_TICK_MS + 8_000)
     where = (nodes.keyspace_id, nodes.group_of(b"k"))
-    assert all(node.raft.consensus.asleep(where) for node in nodes.nodes.values())
+    assert all(node.raft.host.is_quiesced(where) for node in nodes.nodes.values())
     nodes.sent.clear()
     nodes.pass_ms(1_000)
     assert nodes.asked(RaftBatchRequest) == []
     nodes.put(b"k", b"v", at="n2")
     assert nodes.value(b"k", at="n3") == b"v"
     leader = nodes.leader(b"k")
-    assert not nodes.nodes[leader].raft.consensus.asleep(where)
+    assert not nodes.nodes[leader].raft.host.is_quiesced(where)
 
 
 def test_a_sleeping_group_finds_a_new_leader_when_its_leader_is_lost() -> None:
@@ -89,7 +89,7 @@ def test_a_request_to_a_sleeping_group_need_not_wait_until_its_leader_counts_as_
     nodes = RaftNodes(config={"raft_balance_ms": 60_000, "suspect_timeout_ms": 60_000})
     nodes.pass_ms(limits.raft.QUIESCE_TICKS * limits.defaults.RAFT_TICK_MS + 8_000)
     leader, (follower, _) = nodes.leader(b"k"), nodes.others(b"k")
-    assert nodes.nodes[follower].raft.consensus.asleep((nodes.keyspace_id, nodes.group_of(b"k")))
+    assert nodes.nodes[follower].raft.host.is_quiesced((nodes.keyspace_id, nodes.group_of(b"k")))
     nodes.hold(leader)
     nodes.put(b"k", b"v", at=follower, timeout_ms=5_000)
     for _ in range(4):
@@ -102,7 +102,7 @@ def test_a_request_to_a_sleeping_group_need_not_wait_until_its_leader_counts_as_
 
 def test_a_new_keyspace_is_led_evenly_and_at_once() -> None:
     nodes = RaftNodes()
-    led = [sum(group.leads for group in nodes.groups(node).values()) for node in nodes.nodes]
+    led = [sum(group.is_leader for group in nodes.groups(node).values()) for node in nodes.nodes]
     assert sorted(led) == [21, 21, 22]
 
 
@@ -127,7 +127,7 @@ def test_a_member_whose_row_is_damaged_takes_part_in_nothing_any_more() -> None:
     nodes.put(b"k", b"w", at=leader, previous=True)
     nodes.pass_ms(500)
     where = (nodes.keyspace_id, nodes.group_of(b"k"))
-    assert where in nodes.nodes[follower].raft.consensus.stopped
+    assert where in nodes.nodes[follower].raft.host.stopped
     assert any(note.event == "raft_group_stopped" for note in nodes.notes)
     assert nodes.value(b"k", at=other) == b"w"
     assert nodes.value(b"k", at=follower) == b"w"
@@ -137,17 +137,17 @@ def test_a_node_that_will_stop_lets_others_lead_at_once() -> None:
     nodes = RaftNodes()
     nodes.nodes["n1"].resign(nodes.clock_of("n1"))
     nodes.run()
-    led = [sum(group.leads for group in nodes.groups(node).values()) for node in nodes.nodes]
+    led = [sum(group.is_leader for group in nodes.groups(node).values()) for node in nodes.nodes]
     assert led[0] == 0
     assert sum(led) == 64
     nodes.put(b"k", b"v", at="n1")
     assert nodes.value(b"k", at="n2") == b"v"
     for _ in range(150):  # for as long as it goes on serving peers
         nodes.pass_ms(100)
-        assert not any(group.leads for group in nodes.nodes["n1"].raft.consensus.groups.values())
+        assert not any(group.is_leader for group in nodes.nodes["n1"].raft.host.groups.values())
     nodes.restart("n1")
     nodes.pass_ms(15_000)
-    assert any(group.leads for group in nodes.nodes["n1"].raft.consensus.groups.values())
+    assert any(group.is_leader for group in nodes.nodes["n1"].raft.host.groups.values())
 
 
 def test_a_node_that_will_stop_hands_over_what_it_is_given_all_the_same() -> None:

@@ -7,8 +7,8 @@ from dynakv.core.store.disk_space import DiskUsage
 from dynakv.core.topology.layout import NodeId
 from dynakv.limits.defaults import RAFT_TICK_MS
 from dynakv.limits.raft import CAMPAIGN_RETRY_TICKS
-from dynakv.node.multiraft.group import Group
-from dynakv.node.multiraft.leadership import in_turn
+from dynakv.node.multiraft.group import RaftGroup
+from dynakv.node.multiraft.leadership import preferred_leaders
 from dynakv.node.multiraft.snapshot import Offer
 from dynakv.node.node import Node
 from tests.support.raft_cluster import RaftNodes
@@ -24,8 +24,8 @@ def settled() -> RaftNodes:
     return nodes
 
 
-def groups_of(node: Node) -> list[Group]:
-    return list(node.raft.consensus.groups.values())
+def groups_of(node: Node) -> list[RaftGroup]:
+    return list(node.raft.host.groups.values())
 
 
 def take(nodes: RaftNodes, node_id: str) -> str:
@@ -80,9 +80,9 @@ def test_a_leader_keeps_a_group_while_its_snapshot_is_on_its_way() -> None:
     other = nodes.others(KEY)[0]
     take(nodes, other)
     group = nodes.member(other, KEY)
-    group.offers[MemberId(9)] = Offer(group.state.applied, 0, 0, nodes.now.mono_ms)
+    group.outgoing_snapshots[MemberId(9)] = Offer(group.state.applied, 0, 0, nodes.now.mono_ms)
     assert nodes.nodes[other].rebalance_leaders(None, nodes.clock_of(other)) == 0
-    group.offers.clear()
+    group.outgoing_snapshots.clear()
     assert nodes.nodes[other].rebalance_leaders(None, nodes.clock_of(other)) == 1
 
 
@@ -108,12 +108,12 @@ def test_who_has_a_full_disk_leads_nothing_until_there_is_room(by_hand: bool) ->
     node = nodes.nodes[leader]
     node.set_disk_usage(DiskUsage.ALMOST_FULL)
     nodes.submit_until_done(KEY, b"w", at=other)
-    assert not any(group.leads for group in groups_of(node))
+    assert not any(group.is_leader for group in groups_of(node))
     nodes.pass_ms(BALANCED_MS)
-    assert not any(group.leads for group in groups_of(node))
+    assert not any(group.is_leader for group in groups_of(node))
     node.set_disk_usage(DiskUsage.NORMAL)
     nodes.pass_ms(BALANCED_MS)
-    assert any(group.leads for group in groups_of(node))
+    assert any(group.is_leader for group in groups_of(node))
 
 
 def test_who_has_a_fuller_disk_lets_another_lead_though_the_roomiest_is_down() -> None:
@@ -152,7 +152,7 @@ def test_a_group_that_has_to_go_is_given_to_who_holds_most_of_it() -> None:
     nodes.hold_disk(slow)
     nodes.put(KEY, b"w", at=leader)
     group = nodes.member(leader, KEY)
-    nodes.nodes[leader].raft.consensus.leadership.hand_over(group, (NodeId(slow), NodeId(other)))
+    nodes.nodes[leader].raft.host.leadership.transfer_to_any(group, (NodeId(slow), NodeId(other)))
     assert group.nodes[group.raft.member.transferee] == other
 
 
@@ -160,8 +160,8 @@ def test_the_first_node_does_not_lead_all_small_keyspaces() -> None:
     group = settled().member("n1", KEY)
     leaders = set()
     for keyspace in range(3):
-        group.where = (keyspace, 0)
-        leaders.add(in_turn(group)[0])
+        group.id = (keyspace, 0)
+        leaders.add(preferred_leaders(group)[0])
     assert len(leaders) == 3
 
 
@@ -170,6 +170,6 @@ def test_after_a_start_of_all_nodes_nobody_waits_for_an_election_timeout() -> No
     for node_id in nodes.nodes:
         nodes.restart(node_id)
     nodes.pass_ms(CAMPAIGN_RETRY_TICKS * RAFT_TICK_MS * 2)
-    led = {n: sum(g.leads for g in groups_of(node)) for n, node in nodes.nodes.items()}
+    led = {n: sum(g.is_leader for g in groups_of(node)) for n, node in nodes.nodes.items()}
     assert sum(led.values()) == len(groups_of(nodes.nodes["n1"]))
     assert all(led.values()), "one leads what others should"

@@ -35,7 +35,7 @@ from dynakv.node.messages.raft import (
     SnapshotChunkRequest,
 )
 from dynakv.node.messages.topology import FetchLayoutRequest
-from dynakv.node.multiraft.group import Where
+from dynakv.node.multiraft.group import GroupId
 from tests.node.multiraft.test_membership_following import (
     apply,
     filled,
@@ -66,7 +66,7 @@ def voters(nodes: RaftNodes, at: str) -> dict[int, str]:
 
 def is_back(nodes: RaftNodes, node_id: str) -> bool:
     where = (nodes.keyspace_id, nodes.group_of(KEY))
-    consensus = nodes.nodes[node_id].raft.consensus
+    consensus = nodes.nodes[node_id].raft.host
     group = consensus.groups.get(where)
     if group is None or where in consensus.stopped:
         return False
@@ -146,7 +146,7 @@ def test_a_node_that_ends_on_its_way_back_draws_another_id_and_leaves_no_learner
     wipe(nodes, "n3")
     for other in ("n1", "n2"):
         nodes.hold(other, SnapshotChunkRequest)
-    groups = nodes.nodes["n3"].raft.consensus.groups
+    groups = nodes.nodes["n3"].raft.host.groups
     for _ in range(3_000):
         blank = [group for group in groups.values() if group.state.uninitialized]
         if blank:
@@ -161,7 +161,7 @@ def test_a_node_that_ends_on_its_way_back_draws_another_id_and_leaves_no_learner
     nodes.restart("n3")
     until_back(nodes, "n3")
     nodes.pass_ms(10_000)
-    members = nodes.nodes["n1"].raft.consensus.groups[group.where].state.membership
+    members = nodes.nodes["n1"].raft.host.groups[group.id].state.membership
     assert first not in members.voters
     assert members.learners == ()
     assert len(members.voters) == 3
@@ -174,7 +174,7 @@ def test_a_learner_that_restarts_goes_on_with_its_id() -> None:
     wipe(nodes, "n3")
     where = (nodes.keyspace_id, nodes.group_of(KEY))
     for _ in range(3_000):
-        group = nodes.nodes["n3"].raft.consensus.groups.get(where)
+        group = nodes.nodes["n3"].raft.host.groups.get(where)
         if group is not None and group.raft.member.id in group.state.membership.learners:
             break
         nodes.pass_ms(10)
@@ -198,7 +198,7 @@ def test_who_forgot_is_not_who_it_was_even_if_nobody_ever_admits_it() -> None:
     nodes.restart("n3")
     nodes.pass_ms(1_000)
     assert not is_back(nodes, "n3")
-    own = nodes.nodes["n3"].raft.consensus
+    own = nodes.nodes["n3"].raft.host
     assert not own.groups
     assert set(own.stopped.values()) == {"it had not caught up yet when its node ended"}
 
@@ -268,7 +268,7 @@ def test_a_learner_that_another_process_asked_for_in_the_name_of_a_healthy_node_
     nodes.pass_ms(60_000)
     assert nodes.member(leader, KEY).state.membership.learners == ()
     assert voters(nodes, leader) == before
-    assert all(node.raft.consensus.asleep(where) for node in nodes.nodes.values())
+    assert all(node.raft.host.is_quiesced(where) for node in nodes.nodes.values())
 
 
 def test_nobody_is_admitted_before_it_is_known_whether_its_node_forgot() -> None:
@@ -323,13 +323,13 @@ def test_groups_that_cannot_come_back_do_not_hold_up_the_others() -> None:
     nodes = RaftNodes(groups=64)
     nodes.pass_ms(3_000)
     others = [node for name, node in nodes.nodes.items() if name != "n3"]
-    hopeless = [where for where in others[0].raft.consensus.groups if where[1] < 40]
+    hopeless = [where for where in others[0].raft.host.groups if where[1] < 40]
     for node in others:  # no majority is left of them
         for where in hopeless:
-            node.raft.consensus.groups[where].drop()
+            node.raft.host.groups[where].stop()
     wipe(nodes, "n3")
     nodes.pass_ms(30_000)
-    stopped = nodes.nodes["n3"].raft.consensus.stopped
+    stopped = nodes.nodes["n3"].raft.host.stopped
     assert {where for where in stopped if where[0] == nodes.keyspace_id} <= set(hopeless)
 
 
@@ -401,12 +401,12 @@ def test_only_who_has_applied_as_much_can_say_that_a_member_is_out() -> None:
 
 def test_who_was_set_back_says_of_no_later_member_that_it_is_out() -> None:
     cluster = filled()
-    old = {where: group.state for where, group in cluster.nodes["n1"].raft.consensus.groups.items()}
+    old = {where: group.state for where, group in cluster.nodes["n1"].raft.host.groups.items()}
     apply(cluster, Join(new("n4")))
     cluster.admit("n4")
     finish(cluster)
-    witnesses = cluster.nodes["n1"].raft.consensus.groups
-    later = cluster.nodes["n4"].raft.consensus.groups
+    witnesses = cluster.nodes["n1"].raft.host.groups
+    later = cluster.nodes["n4"].raft.host.groups
     both = [where for where in later if where in witnesses and where in old]
     assert both
     for where in both:
@@ -421,15 +421,15 @@ def test_a_member_without_a_leader_learns_who_the_others_are_now() -> None:
     cluster = moved()
     group = next(g for g in leaders(cluster).values() if g.state.replacements)
     name = next(n for n in group.nodes.values() if n != group.leader)
-    behind = cluster.nodes[name].raft.consensus.groups[group.where]
-    behind.know(())  # as if it had been away since the group began
+    behind = cluster.nodes[name].raft.host.groups[group.id]
+    behind.update_members(())  # as if it had been away since the group began
     behind.raft.member.lead = MemberId(0)
     strangers = [m for m in group.nodes if m not in behind.nodes]
     assert strangers
     me = behind.raft.member.id
-    ask = RaftJoinRequest([group.where[0]], [group.where[1]], [me], 5, [1])
+    ask = RaftJoinRequest([group.id[0]], [group.id[1]], [me], 5, [1])
     outcome = outcome_at(cluster, str(group.leader), ask)
-    cluster.nodes[name].raft._leaving._answered(ask, RaftJoinResponse([outcome]))
+    cluster.nodes[name].raft._removal._answered(ask, RaftJoinResponse([outcome]))
     assert behind.nodes == group.nodes
 
 
@@ -467,7 +467,7 @@ def test_a_member_that_was_removed_by_mistake_comes_back() -> None:
     (member,) = [m for m, node in group.nodes.items() if node == "n4"]
     cluster.pass_ms(1_000)
     group.raft.propose_conf_change(ConfChange((ConfChangeSingle(ConfChangeType.REMOVE, member),)))
-    cluster.nodes[str(group.leader)].raft.consensus.busy(group.where)
+    cluster.nodes[str(group.leader)].raft.host.schedule(group.id)
     cluster.run()
     cluster.pass_ms(500)
     assert member not in group.nodes
@@ -481,15 +481,15 @@ def test_a_newcomer_that_nobody_has_admitted_yet_can_go_again() -> None:
     cluster.admit("n4")
     for node in ("n1", "n2", "n3"):
         cluster.hold(node, RaftJoinRequest)
-    while not cluster.nodes["n4"].raft.consensus.stopped:
+    while not cluster.nodes["n4"].raft.host.stopped:
         cluster.pass_ms(10)
     cluster.pass_ms(500)
     (changed,) = cluster.ask(RevertRing())
     assert isinstance(changed, ChangeResponse)
     raft = cluster.nodes["n4"].raft
-    while not raft.left():
+    while not raft.former_groups():
         cluster.pass_ms(10)
-    raft._joining._ask()  # its next look comes before that of those who leave
+    raft._rejoin._ask()  # its next look comes before that of those who leave
     finish(cluster)
     assert [m.node_id for m in cluster.nodes["n1"].layout.members] == ["n1", "n2", "n3"]
 
@@ -501,7 +501,7 @@ def test_a_member_that_had_stopped_is_emptied_all_the_same() -> None:
     cluster.incarnations["n2"] = 77  # as after a restore
     cluster.restart("n2")
     cluster.pass_ms(500)
-    assert not cluster.nodes["n2"].raft.consensus.groups
+    assert not cluster.nodes["n2"].raft.host.groups
     apply(cluster, Leave(NodeId("n2")), at="n3")
     finish(cluster, "n3")
     assert nothing_left(cluster, "n2")
@@ -509,17 +509,17 @@ def test_a_member_that_had_stopped_is_emptied_all_the_same() -> None:
 
 def test_a_group_that_is_held_is_not_taken_for_left_though_the_directory_says_so() -> None:
     cluster = moved()
-    held = [*cluster.nodes["n3"].raft.consensus.groups]
+    held = [*cluster.nodes["n3"].raft.host.groups]
     for where in held:
         cluster.disks["n3"].facts[metadata.group_key(metadata.FORMER_GROUP, *where)] = b""
     cluster.restart("n3")
-    assert cluster.nodes["n3"].raft.left() == []
+    assert cluster.nodes["n3"].raft.former_groups() == []
     cluster.pass_ms(5_000)
-    assert [*cluster.nodes["n3"].raft.consensus.groups] == held
+    assert [*cluster.nodes["n3"].raft.host.groups] == held
     members_are_replicas(cluster)
 
 
-def came_back() -> tuple[RaftNodes, str, Disk, Where]:
+def came_back() -> tuple[RaftNodes, str, Disk, GroupId]:
     """Return a node that holds a group again, with its disk of the time when it had left it."""
     cluster = moved()
     disks: dict[tuple[str, int], Disk] = {}
@@ -536,7 +536,7 @@ def came_back() -> tuple[RaftNodes, str, Disk, Where]:
     del cluster.nodes["n5"], cluster.disks["n5"]
     cluster.pass_ms(2_000)
     members_are_replicas(cluster)
-    groups = {node: cluster.nodes[node].raft.consensus.groups for node in cluster.nodes}
+    groups = {node: cluster.nodes[node].raft.host.groups for node in cluster.nodes}
     return next(
         (cluster, node, disk, (cluster.keyspace_id, group))
         for (node, group), disk in disks.items()
@@ -584,17 +584,17 @@ def test_a_group_that_comes_back_while_it_is_emptied_begins_afterwards() -> None
         cluster.held_disks.setdefault(node, deque())
         cluster.pass_ms(10)
         if i == 60:
-            assert where not in raft.consensus.stopped  # it is being emptied
+            assert where not in raft.host.stopped  # it is being emptied
             cluster.join_again(node)
         if i % 45 == 0:  # a disk that takes its time
             asked, cluster.held_disks[node] = cluster.held_disks[node], deque()
             for ask in asked:
                 cluster._serve(node, ask)
             cluster.run()
-        if i > 60 and where in raft.left():
+        if i > 60 and where in raft.former_groups():
             looks += cluster.nodes[node].context.topology.by_id[where[0]].is_replica[where[1]]
-            assert where not in raft.consensus.stopped
-            assert where not in raft.consensus.groups
+            assert where not in raft.host.stopped
+            assert where not in raft.host.groups
     assert looks
     cluster.release_disk(node)
     cluster.pass_ms(10_000)

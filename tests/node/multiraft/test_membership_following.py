@@ -7,7 +7,7 @@ from dynakv.core.topology.changes import ChangeRing, RevertRing
 from dynakv.core.topology.layout import Join, Layout, Leave, Member, NodeId, Replace
 from dynakv.node.messages.client import ChangeResponse, ErrorResponse
 from dynakv.node.messages.raft import SnapshotChunkRequest
-from dynakv.node.multiraft.group import Group
+from dynakv.node.multiraft.group import RaftGroup
 from tests.support.cluster import Disk, stored_of
 from tests.support.raft_cluster import RaftNodes
 
@@ -45,9 +45,9 @@ def finish(cluster: RaftNodes, at: str = "n1", seconds: int = 90) -> Layout:
     raise AssertionError(f"not over after {seconds} s: {layout}")
 
 
-def leaders(cluster: RaftNodes) -> dict[int, Group]:
+def leaders(cluster: RaftNodes) -> dict[int, RaftGroup]:
     groups = [g for node in cluster.nodes for g in cluster.groups(node).values()]
-    return {group.where[1]: group for group in groups if group.leads}
+    return {group.id[1]: group for group in groups if group.is_leader}
 
 
 def members_are_replicas(cluster: RaftNodes, at: str = "n1") -> None:

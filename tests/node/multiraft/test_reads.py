@@ -270,7 +270,7 @@ def test_what_a_member_held_is_not_read_as_gone_when_it_stops_meanwhile(*, lists
     if not lists:
         nodes._serve(leader, nodes.held_disks[leader].popleft())  # the first part
         nodes.run()
-    nodes.nodes[leader].raft.consensus.forget("its directory was set back")
+    nodes.nodes[leader].raft.host.handle_data_loss("its directory was set back")
     rows = nodes.disks[leader].rows
     for where in [where for where in rows if where[2] in keys]:
         del rows[where]

@@ -23,7 +23,7 @@ from dynakv.node.messages.client import (
 from dynakv.node.messages.effects import Now
 from dynakv.node.messages.peer import FailureReason, PeerFailure
 from dynakv.node.messages.raft import ForwardProposeRequest, ForwardProposeResponse, RaftResult
-from dynakv.node.multiraft.group import Group
+from dynakv.node.multiraft.group import RaftGroup
 from dynakv.node.multiraft.router import Ended, Errand, RequestIds
 from tests.support.raft_cluster import RaftNodes
 
@@ -44,7 +44,7 @@ def test_a_node_without_a_member_finds_the_leader_and_remembers_it() -> None:
     assert len(nodes.parts(call)) == 1
     nodes.sent.clear()
     nodes.put(key, b"w", at="n4")
-    holders = [n for n in ("n1", "n2", "n3") if nodes.member(n, key).leads]
+    holders = [n for n in ("n1", "n2", "n3") if nodes.member(n, key).is_leader]
     assert nodes.asked(ForwardProposeRequest) == [("n4", holders[0])]
 
 
@@ -65,7 +65,7 @@ def test_nothing_was_done_where_no_leader_was_reached() -> None:
     nodes = RaftNodes()
     nodes.unreachable.update(("n2", "n3"))
     nodes.pass_ms(6_000)
-    key = next(k for k in (b"a%d" % i for i in range(99)) if not nodes.member("n1", k).leads)
+    key = next(k for k in (b"a%d" % i for i in range(99)) if not nodes.member("n1", k).is_leader)
     call = nodes.submit(PutRequest("default", [key], [b"v"]), "n1")
     nodes.pass_ms(2_500)
     (part,) = nodes.parts(call)
@@ -155,7 +155,7 @@ class NoRoom(Errand):
 
     tries = 0
 
-    def run_here(self, group: Group, ended: Ended) -> None:
+    def run_here(self, group: RaftGroup, ended: Ended) -> None:
         self.tries += 1
         ended(RaftResult.BUSY)
 
@@ -170,7 +170,7 @@ def test_where_no_payload_travels_a_busy_leader_is_asked_at_every_look() -> None
 class Easy(Errand):
     """What its leader does at once."""
 
-    def run_here(self, group: Group, ended: Ended) -> None:
+    def run_here(self, group: RaftGroup, ended: Ended) -> None:
         ended(RaftResult.OK)
 
 

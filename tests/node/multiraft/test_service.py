@@ -111,6 +111,6 @@ def test_a_keyspace_is_made_and_dropped_while_nodes_serve() -> None:
     nodes.pass_ms(5_000)
     assert not any(w[0] in places for disk in nodes.disks.values() for w in disk.rows)
     meta = (nodes.layout.meta.keyspace_id, 0)
-    assert all(list(node.raft.consensus.groups) == [meta] for node in nodes.nodes.values())
+    assert all(list(node.raft.host.groups) == [meta] for node in nodes.nodes.values())
     prefix = f"{RAFT_PEER}/{keyspace:016x}"
     assert not any(name.startswith(prefix) for disk in nodes.disks.values() for name in disk.facts)

@@ -75,7 +75,7 @@ def values(nodes: RaftNodes, node_id: str) -> dict[bytes, bytes | None]:
     return {
         key: row.value
         for (keyspace, number, key), row in nodes.disks[node_id].rows.items()
-        if keyspace == place and number == group.where[1] and isinstance(row, Record)
+        if keyspace == place and number == group.id[1] and isinstance(row, Record)
     }
 
 
@@ -117,7 +117,7 @@ def test_the_generation_before_is_removed() -> None:
 def unused(nodes: RaftNodes, node_id: str) -> list[bytes]:
     """Return the keys that lie in the generation that is not the state of b"k"'s group."""
     group = nodes.member(node_id, b"k")
-    place = data_keyspace(nodes.keyspace_id, group.state.generation + 1), group.where[1]
+    place = data_keyspace(nodes.keyspace_id, group.state.generation + 1), group.id[1]
     return [where[2] for where in nodes.disks[node_id].rows if where[:2] == place]
 
 
@@ -142,7 +142,7 @@ def test_what_a_crash_left_of_another_generation_is_removed_when_the_group_is_lo
     nodes = RaftNodes()
     nodes.put(b"k", b"v")
     nodes.pass_ms(200)
-    group = nodes.member("n1", b"k").where[1]
+    group = nodes.member("n1", b"k").id[1]
     row = make_record(b"old", b"v", 0, 1, 1)
     nodes.disks["n1"].rows[data_keyspace(nodes.keyspace_id, 1), group, b"old"] = row
     assert unused(nodes, "n1") == [b"old"]
@@ -202,10 +202,10 @@ def test_an_offer_is_ignored_while_another_one_becomes_the_state() -> None:
     newer = Snapshot(index + 9, member.term, group.state.membership, data)
     message = Message(MessageType.SNAPSHOT, member.id, member.lead, member.term, snapshot=newer)
     node = nodes.nodes[follower]
-    node.raft.consensus.on_snapshot(leader, group, message)
+    node.raft.host.on_snapshot(leader, group, message)
     assert node.take_effects() == []
     member.log.snapshot = None
-    node.raft.consensus.on_snapshot(leader, group, message)
+    node.raft.host.on_snapshot(leader, group, message)
     assert node.take_effects() != []
 
 
@@ -221,7 +221,7 @@ def test_the_offer_of_a_later_leader_replaces_one_of_more() -> None:
         data = snapshot_of(state, 1).data
         snapshot = Snapshot(state.applied + index, term, state.membership, data)
         message = Message(MessageType.SNAPSHOT, member.id, member.lead, term, snapshot=snapshot)
-        nodes.nodes[follower].raft.consensus.on_snapshot(sender, group, message)
+        nodes.nodes[follower].raft.host.on_snapshot(sender, group, message)
         nodes.run()
 
     offer(leader, member.term, 50)
@@ -319,8 +319,8 @@ def offered() -> tuple[RaftNodes, str, str, SnapshotChunkRequest]:
     leader, follower = nodes.leader(b"k"), nodes.others(b"k")[0]
     group = nodes.member(leader, b"k")
     member = next(m for m, node in group.nodes.items() if node == follower)
-    group.offers[member] = Offer(group.state.applied, 0, 0, nodes.now.mono_ms)
-    return nodes, leader, follower, SnapshotChunkRequest(*group.where, group.state.applied, 0)
+    group.outgoing_snapshots[member] = Offer(group.state.applied, 0, 0, nodes.now.mono_ms)
+    return nodes, leader, follower, SnapshotChunkRequest(*group.id, group.state.applied, 0)
 
 
 def fetch(nodes: RaftNodes, at: str, sender: str, message: SnapshotChunkRequest) -> object:
@@ -371,7 +371,7 @@ def test_a_damaged_row_is_not_passed_on() -> None:
     nodes, leader, follower, first = offered()
     nodes.flip(leader, b"k")
     assert fetch(nodes, leader, follower, first) == GONE
-    assert nodes.member(leader, b"k").offers == {}
+    assert nodes.member(leader, b"k").outgoing_snapshots == {}
     assert not nodes.member(leader, b"k").paused
 
 
@@ -409,18 +409,20 @@ def test_the_group_goes_on_after_a_page() -> None:
 def test_what_is_kept_for_all_snapshots_of_a_node_is_bounded() -> None:
     nodes, leader, _, _ = offered()
     group = nodes.member(leader, b"k")
-    ((member, offer),) = group.offers.items()
+    ((member, offer),) = group.outgoing_snapshots.items()
     nodes.put(b"k", b"w" * 1_000, at=leader)
     assert offer.log_bytes > 1_000
-    led = [g for g in nodes.nodes[leader].raft.consensus.groups.values() if g.leads]
+    led = [g for g in nodes.nodes[leader].raft.host.groups.values() if g.is_leader]
     other = next(g for g in led if g is not group)
-    other.offers[member] = Offer(other.state.applied, 0, 0, nodes.now.mono_ms)
-    nodes.nodes[leader].raft.consensus.busy(other.where)
-    offer.log_bytes = other.offers[member].log_bytes = limits.raft.ALL_LOGS_BYTES_MAX // 2
+    other.outgoing_snapshots[member] = Offer(other.state.applied, 0, 0, nodes.now.mono_ms)
+    nodes.nodes[leader].raft.host.schedule(other.id)
+    offer.log_bytes = other.outgoing_snapshots[member].log_bytes = (
+        limits.raft.ALL_LOGS_BYTES_MAX // 2
+    )
     nodes.put(b"k", b"w", at=leader)
     nodes.pass_ms(150)
-    assert not group.offers
-    assert other.offers
+    assert not group.outgoing_snapshots
+    assert other.outgoing_snapshots
 
 
 def test_the_next_page_is_read_before_it_is_asked_for_and_shows_the_same_moment() -> None:

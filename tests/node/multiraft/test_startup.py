@@ -42,7 +42,7 @@ def test_a_member_whose_log_or_state_is_damaged_stays_out() -> None:
         assert isinstance(whole, Record)
         rows[where] = replace(whole, checksum=whole.checksum ^ 1)
         nodes.restart("n3")
-        assert (nodes.keyspace_id, group) not in nodes.nodes["n3"].raft.consensus.groups
+        assert (nodes.keyspace_id, group) not in nodes.nodes["n3"].raft.host.groups
         assert nodes.value(b"k", at="n3") == b"v"
         rows[where] = whole
 
@@ -55,7 +55,7 @@ def test_a_missing_entry_is_damage() -> None:
     where = next(w for w in rows if w[0] == log_keyspace(nodes.keyspace_id) and w[1] == group)
     del rows[where]
     nodes.restart("n3")
-    assert (nodes.keyspace_id, group) not in nodes.nodes["n3"].raft.consensus.groups
+    assert (nodes.keyspace_id, group) not in nodes.nodes["n3"].raft.host.groups
 
 
 def test_members_of_different_keyspaces_are_different() -> None:
@@ -82,7 +82,7 @@ def test_who_forgot_while_its_groups_were_being_loaded_is_nobody_in_its_next_lif
     assert metadata.LOST_RUNS in image.facts
     nodes.cut_off("n3")
     nodes.restart("n3", starts=3)
-    assert not nodes.nodes["n3"].raft.consensus.groups
+    assert not nodes.nodes["n3"].raft.host.groups
 
 
 def test_who_forgot_founds_no_group_that_it_may_have_known() -> None:
@@ -101,7 +101,7 @@ def test_who_forgot_founds_no_group_that_it_may_have_known() -> None:
     nodes.failing.clear()
     while nodes.nodes["n3"].layout.keyspace("later") is None:
         nodes.pass_ms(10)
-    consensus = nodes.nodes["n3"].raft.consensus
+    consensus = nodes.nodes["n3"].raft.host
     assert (keyspace_id, 0) in consensus.stopped
     nodes.pass_ms(10_000)
     mine = consensus.groups[keyspace_id, 0].raft.member.id

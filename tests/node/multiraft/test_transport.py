@@ -13,7 +13,7 @@ from dynakv.node.messages.peer import FailureReason, PeerFailure
 from dynakv.node.messages.raft import RaftBatchRequest, RaftJoinRequest
 from dynakv.node.multiraft.snapshot import Offer
 from dynakv.node.multiraft.startup import member_id
-from dynakv.node.multiraft.transport import RaftFrames
+from dynakv.node.multiraft.transport import RaftTransport
 from tests.support.cluster import Disk
 from tests.support.raft_cluster import RaftNodes
 
@@ -41,18 +41,18 @@ def test_a_snapshot_that_is_being_fetched_is_not_offered_anew_when_an_answer_is_
     group = nodes.member(leader, b"k")
     member = next(m for m, node in group.nodes.items() if node == follower)
     progress = group.raft.member.tracker.progress[member]
-    frames = RaftFrames(
+    frames = RaftTransport(
         nodes.nodes[leader].context.runtime,
         nodes.nodes[leader].context.store,
         nodes.nodes[leader].context.config,
-        {group.where: group},
+        {group.id: group},
         lambda _: None,
         lambda *_: None,
     )
     for pages, flow in ((0, ProgressState.PROBE), (1, ProgressState.SNAPSHOT)):
         progress.become_snapshot(group.state.applied)
-        group.offers[member] = Offer(group.state.applied, 0, 0, 0)
-        group.offers[member].pages = pages
+        group.outgoing_snapshots[member] = Offer(group.state.applied, 0, 0, 0)
+        group.outgoing_snapshots[member].pages = pages
         message = Message(MessageType.SNAPSHOT, member, group.raft.member.id)
         frames.send(group, (message,))
         frames.flush()
@@ -67,9 +67,11 @@ def test_a_snapshot_that_is_being_fetched_is_not_offered_anew_when_an_answer_is_
 def test_heartbeats_do_not_travel_with_many_bytes_of_another_group() -> None:
     nodes = RaftNodes()
     node = nodes.nodes[nodes.leader(b"k")]
-    ctx, groups = node.context, node.raft.consensus.groups
+    ctx, groups = node.context, node.raft.host.groups
     full, calm = list(groups.values())[:2]
-    frames = RaftFrames(ctx.runtime, ctx.store, ctx.config, groups, lambda _: None, lambda *_: None)
+    frames = RaftTransport(
+        ctx.runtime, ctx.store, ctx.config, groups, lambda _: None, lambda *_: None
+    )
     for size, steps in (
         (1_000, [[MessageType.APPEND, MessageType.HEARTBEAT, MessageType.HEARTBEAT]]),
         (300 << 10, [[MessageType.HEARTBEAT], [MessageType.APPEND, MessageType.HEARTBEAT]]),
@@ -101,7 +103,7 @@ def test_everybody_is_told_that_a_group_sleeps() -> None:
         for where in to.message.quiesced
     }
     assert told
-    groups = len(nodes.nodes["n1"].raft.consensus.groups)
+    groups = len(nodes.nodes["n1"].raft.host.groups)
     assert len(slept) == 2 * groups
 
 
@@ -131,19 +133,19 @@ def test_a_node_that_comes_back_empty_is_no_member_and_nothing_is_lost() -> None
     nodes.cut_off(other)
     nodes.pass_ms(5_000)
     # The empty node does not stand in for the member that it was: no majority is left.
-    assert not nodes.member(leader, b"k").leads
+    assert not nodes.member(leader, b"k").is_leader
     where = (nodes.keyspace_id, nodes.group_of(b"k"))
-    assert where in nodes.nodes["n3"].raft.consensus.stopped
+    assert where in nodes.nodes["n3"].raft.host.stopped
 
 
 def test_what_a_peer_says_before_it_is_bound_waits_for_that() -> None:
     nodes = RaftNodes()
-    consensus = nodes.nodes["n1"].raft.consensus
+    consensus = nodes.nodes["n1"].raft.host
     replies: list[object] = []
     sender = member_id(nodes.keyspace_id, "n2")
     message = Message(MessageType.HEARTBEAT, sender=sender, term=9)
     step = RaftBatchRequest([nodes.keyspace_id], [0], [message], [], 5)
-    consensus.step("n2", step, replies.append)
+    consensus.handle_batch("n2", step, replies.append)
     assert len(replies) == 1
 
 
@@ -156,12 +158,10 @@ def test_who_says_the_impossible_is_reported_once_and_not_believed() -> None:
     more = Message(
         MessageType.APPEND_RESPONSE, member.id, sender, member.term, index=member.log.last + 1
     )
-    step = RaftBatchRequest(
-        [group.where[0]], [group.where[1]], [more], [], int(follower[1:]) * 1_000
-    )
+    step = RaftBatchRequest([group.id[0]], [group.id[1]], [more], [], int(follower[1:]) * 1_000)
     for _ in range(2):
-        nodes.nodes[leader].raft.consensus.step(follower, step, lambda _: None)
+        nodes.nodes[leader].raft.host.handle_batch(follower, step, lambda _: None)
     nodes.run()
-    said = [note.fields for note in nodes.notes if note.event == "raft_message_impossible"]
+    said = [note.fields for note in nodes.notes if note.event == "raft_invalid_message"]
     assert said == [{"peer": follower}]
     assert member.tracker.progress[sender].match <= member.log.last

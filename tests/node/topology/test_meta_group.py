@@ -19,7 +19,7 @@ from dynakv.node.messages.client import ChangeResponse, PutRequest
 from dynakv.node.messages.effects import Now
 from dynakv.node.messages.raft import ForwardReadResponse
 from dynakv.node.messages.topology import FetchLayoutRequest, PushLayoutRequest
-from dynakv.node.multiraft.group import Group
+from dynakv.node.multiraft.group import RaftGroup
 from tests.support.cluster import Cluster, Disk, failure_of, stored_of
 
 
@@ -35,19 +35,21 @@ def create(name: str = "x") -> CreateKeyspace:
     return CreateKeyspace(KeyspaceSettings(name, groups=4))
 
 
-def members(cluster: Cluster) -> dict[str, Group]:
+def members(cluster: Cluster) -> dict[str, RaftGroup]:
     """Return the members of the meta group that take part, by their nodes."""
     found = {}
     for name, node in cluster.nodes.items():
         meta = node.layout.meta
-        group = node.raft.consensus.groups.get((int(meta.keyspace_id), 0))
+        group = node.raft.host.groups.get((int(meta.keyspace_id), 0))
         if group is not None:
             found[name] = group
     return found
 
 
 def leader(cluster: Cluster) -> str:
-    led = {n: g for n, g in members(cluster).items() if g.leads and n not in cluster.unreachable}
+    led = {
+        n: g for n, g in members(cluster).items() if g.is_leader and n not in cluster.unreachable
+    }
     return max(led, key=lambda name: led[name].raft.member.term)
 
 
@@ -173,9 +175,9 @@ def test_a_leader_that_could_not_hand_over_decides_again() -> None:
     group = members(cluster)[name]
     cluster.unreachable.add(other)
     to = next(member for member, node in group.nodes.items() if node == other)
-    cluster.nodes[name].raft.consensus.busy(group.where)
+    cluster.nodes[name].raft.host.schedule(group.id)
     group.raft.transfer_leader(to)
-    assert not group.leads
+    assert not group.is_leader
     deciding._known = (0, 0)  # as after a decision that was refused meanwhile
     deciding._look()
     cluster.pass_ms(5_000)

@@ -19,7 +19,7 @@ def test_members_of_wiped_directories_are_replaced_and_nothing_is_broken() -> No
     assert cluster.faults.counts["wipe"] > 1
     for process in cluster.processes:
         assert process.node is not None
-        consensus = process.node.raft.consensus
+        consensus = process.node.raft.host
         assert not consensus.stopped
         for group in consensus.groups.values():
             assert len(group.state.membership.voters) == 3
