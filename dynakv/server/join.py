@@ -116,14 +116,14 @@ class _Joining:
         )
         told = [answer for answer in answers if isinstance(answer, JoinResponse)]
         if not told:
-            self._say("waits_for_cluster", "; ".join(map(str, answers)))
+            self._say("join_no_seed_reachable", "; ".join(map(str, answers)))
             return None
         self._refuse_two_clusters(told)
         newest = max(told, key=lambda one: one.layout.epoch)
         self._layout = newest.layout
         if any(m.node_id == self._member.node_id for m in newest.layout.members):
             log.info(
-                "admitted",
+                "joined",
                 node_id=self._member.node_id,
                 cluster_id=f"{newest.layout.cluster_id:016x}",
                 epoch=newest.layout.epoch,
@@ -131,7 +131,7 @@ class _Joining:
             )
             return newest.layout
         why = next((one.waits_for for one in told if one.waits_for), "an operator")
-        self._say("waits_for_admission", why)
+        self._say("join_awaiting_approval", why)
         return None
 
     def _refuse_two_clusters(self, told: list[JoinResponse]) -> None:
@@ -147,8 +147,8 @@ class _Joining:
             return
         self._said, self._said_s = event, now_s
         node_id = self._member.node_id
-        if event == "waits_for_admission":
+        if event == "join_awaiting_approval":
             todo = f"dynakv-admin join {node_id}, then dynakv-admin ring apply"
-            log.info(event, node_id=node_id, waits_for=why, to_admit_it=todo)
+            log.info(event, node_id=node_id, waits_for=why, action=todo)
         else:
-            log.warning(event, node_id=node_id, why=why)
+            log.warning(event, node_id=node_id, reason=why)

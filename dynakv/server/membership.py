@@ -99,7 +99,7 @@ class Membership:
                 "removed",
                 node_id=config.node_id,
                 epoch=layout.epoch,
-                why="it left the cluster: the others hold what it held, and its data directory"
+                reason="it left the cluster: the others hold what it held, and its data directory"
                 " can be deleted",
             )
             self._end()
@@ -153,7 +153,7 @@ class Membership:
                 )
             except RefusedError as error:
                 if seen:
-                    log.critical("runs_elsewhere", node_id=node_id, why=str(error))
+                    log.critical("duplicate_node_id", node_id=node_id, reason=str(error))
                     self._end()
                     return
                 seen = True
@@ -161,10 +161,12 @@ class Membership:
                 seen = False
                 why = await self._propose(SetAddress(node_id, new))
                 if not why:
-                    log.info("address_changed", node_id=node_id, before=old, now=new)
+                    log.info("address_changed", node_id=node_id, old_address=old, new_address=new)
                 elif why != said:
                     said = why
-                    log.warning("address_not_changed_yet", node_id=node_id, now=new, why=why)
+                    log.warning(
+                        "address_change_pending", node_id=node_id, new_address=new, reason=why
+                    )
             await asyncio.sleep(PROPOSE_S)
         self._moving = None
 

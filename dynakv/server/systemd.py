@@ -38,4 +38,4 @@ def _send(message: bytes) -> None:
             manager.settimeout(SEND_S)
             manager.sendto(message, address)
     except OSError as error:
-        log.warning("notify_failed", message=message.decode(), socket=address, why=str(error))
+        log.warning("notify_failed", message=message.decode(), socket=address, reason=str(error))

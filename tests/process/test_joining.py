@@ -77,7 +77,7 @@ async def test_a_node_waits_to_be_admitted_joins_and_leaves(tmp_path: Path) -> N
     async with serving(tmp_path) as (cluster, clients):
         await fill(clients)
         new = cluster.joining("n4").start()
-        await until(lambda: "waits_for_admission" in new.events(), "n4 waits")
+        await until(lambda: "join_awaiting_approval" in new.events(), "n4 waits")
         assert not new.data_dir.exists()
         candidates = (await ring.state_of(clients[0])).join_requests
         assert [(c.node_id, c.address) for c in candidates] == [("n4", new.peer)]
@@ -91,7 +91,7 @@ async def test_a_node_waits_to_be_admitted_joins_and_leaves(tmp_path: Path) -> N
         assert "has left its cluster" in await refusal(cluster[0])
         new.kill()
         await new.start().ready()  # by the same command line
-        assert "admitted" not in new.events()
+        assert "joined" not in new.events()
         async with Clients(cluster) as again:
             await again.until_serving([3])
             await all_there(again, 3)
@@ -213,7 +213,7 @@ async def test_who_cannot_join_is_told_why(tmp_path: Path) -> None:
         alone = cluster.joining("n6")
         alone.words = [*alone.words[:-1], "127.0.0.1:1"]
         alone.start()
-        await until(lambda: "waits_for_cluster" in alone.events(), "n6 waits")
+        await until(lambda: "join_no_seed_reachable" in alone.events(), "n6 waits")
         alone.send(signal.SIGTERM)
         assert await alone.ended() == 0
         assert not alone.data_dir.exists()

@@ -57,8 +57,8 @@ async def fill(clients: Clients) -> None:
 
 
 async def run_recover(node: NodeProcess, *words: str) -> str:
-    """Run `dynakv recover` on a node's directory and return what it says."""
-    command = ["-m", "dynakv", "recover", "--data-dir", str(node.data_dir), *words]
+    """Run `dynakv unsafe-recover` on a node's directory and return what it says."""
+    command = ["-m", "dynakv", "unsafe-recover", "--data-dir", str(node.data_dir), *words]
     running = await asyncio.create_subprocess_exec(
         sys.executable, *command, stderr=asyncio.subprocess.PIPE
     )

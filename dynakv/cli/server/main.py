@@ -209,7 +209,7 @@ def restore(
 
 
 @app.command()
-def recover(
+def unsafe_recover(
     *,
     data_dir: Annotated[
         Path, typer.Option("--data-dir", metavar="DIR", help="Of a survivor, which must not run.")

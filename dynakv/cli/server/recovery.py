@@ -1,4 +1,4 @@
-"""What `dynakv recover` says: what may be lost with some nodes, and what to do on the others.
+"""What `dynakv unsafe-recover` says: what may be lost with some nodes, and what to do on the others.
 
 What `dynakv restore` says.
 """
@@ -136,7 +136,7 @@ def _say_next(node_id: NodeId, made: UnsafeRecovery, file: Path) -> None:
     if others:
         terminal.say(
             f"now copy {file} to {', '.join(others)}, and run there, before any node is started:\n"
-            f"  dynakv recover --data-dir DIR --layout {file.name} --accept-loss"
+            f"  dynakv unsafe-recover --data-dir DIR --layout {file.name} --accept-loss"
         )
     terminal.say("then start them all as ever")
 

@@ -276,7 +276,7 @@ class Changes:
             members = len(ctx.peers.ids) + 1
             return _unavailable(
                 f"{len(down)} of {members} members are down, and a majority has to know the layout:"
-                " start them, or if they are lost for good go on without them ('dynakv recover')"
+                " start them, or if they are lost for good go on without them ('dynakv unsafe-recover')"
             )
         for late in self._layouts.behind():
             # Where the ring goes can be told at any time: its steps wait for those who are late.

@@ -223,7 +223,7 @@ class _Search(Errand):
         nodes = ", ".join(self.placement.replicas[0])
         self._failed(
             f"no majority of the members that decide layouts answered: {nodes}; if most of them are"
-            " lost for good go on without them ('dynakv recover')"
+            " lost for good go on without them ('dynakv unsafe-recover')"
         )
 
 

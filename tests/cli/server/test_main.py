@@ -30,7 +30,7 @@ def test_config_check_makes_every_complaint(
     tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
     file = tmp_path / "dynakv.toml"
-    file.write_text("[limits]\nvalue_byte_max = 1\n[timing]\nhedge_ms = 0\n")
+    file.write_text("[limits]\nvalue_byte_max = 1\n[timing]\nhedge_delay_ms = 0\n")
     assert run("config", "check", "--config", str(file)) == 64
     assert capsys.readouterr().err == (
         f"dynakv: limits.value_byte_max = 1 ({file}): unknown key; did you mean "

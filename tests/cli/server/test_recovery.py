@@ -1,4 +1,4 @@
-"""What `dynakv recover` says to an operator, step by step."""
+"""What `dynakv unsafe-recover` says to an operator, step by step."""
 
 import asyncio
 from pathlib import Path
@@ -66,7 +66,7 @@ def test_all_survivors_end_with_the_layout_that_the_first_has_made(
     said = capsys.readouterr().err
     (file,) = first.glob("recovery-*")
     assert f"now copy {file} to n2" in said
-    assert f"dynakv recover --data-dir DIR --layout {file.name} --accept-loss" in said
+    assert f"dynakv unsafe-recover --data-dir DIR --layout {file.name} --accept-loss" in said
     before = unsafe_recovery.read_state(second)
     with pytest.raises(UsageError, match="say --accept-loss"):
         run_recover(second, None, file, accept_loss=False)

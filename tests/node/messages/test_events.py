@@ -43,7 +43,10 @@ def noted() -> dict[str, str]:
 
 def logged() -> dict[str, str]:
     """Return the events of the process with their levels."""
-    found = {"waits_for_admission": "info", "waits_for_cluster": "warning"}  # by one function
+    found = {
+        "join_awaiting_approval": "info",
+        "join_no_seed_reachable": "warning",
+    }  # by one function
     for _, level, name in calls("server", *LEVELS):
         if isinstance(name, ast.Constant):
             found[str(name.value)] = level

@@ -162,7 +162,7 @@ def test_without_a_majority_nothing_changes_and_data_is_served() -> None:
     failure = failure_of(cluster.parts(call))
     assert failure.kind is ErrorKind.UNAVAILABLE
     assert "nothing was done: no majority of the members that decide layouts" in failure.reason
-    assert "'dynakv recover'" in failure.reason
+    assert "'dynakv unsafe-recover'" in failure.reason
     record = cluster.get(b"warm", "n2", ConsistencyLevel.ONE)
     assert record is not None
 
@@ -203,7 +203,7 @@ def test_of_two_members_one_alone_is_told_how_to_go_on() -> None:
     cluster.pass_ms(8_000)
     failure = failure_of(cluster.ask(ChangeRing((Leave(NodeId(gone)),)), maker))
     assert "1 of 2 members are down, and a majority has to know the layout" in failure.reason
-    assert "'dynakv recover'" in failure.reason
+    assert "'dynakv unsafe-recover'" in failure.reason
 
 
 def test_of_two_operators_at_once_one_is_told_to_look_again() -> None:

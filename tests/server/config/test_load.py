@@ -216,7 +216,7 @@ def test_every_flag_names_a_field(config_file: Path) -> None:
             "limits.value_byte_max = 3 (FILE): unknown key; did you mean 'limits.value_bytes_max'?",
         ),
         (
-            "[node]\nattempt_ms = 4\n",
+            "[node]\nrequest_timeout_ms = 4\n",
             "node.request_timeout_ms = 4 (FILE): unknown key; did you mean 'timing.request_timeout_ms'?",
         ),
         ("[nodes]\nx = 1\n", "nodes = {\"x\": 1} (FILE): unknown key; did you mean 'node'?"),
@@ -233,13 +233,19 @@ def test_every_flag_names_a_field(config_file: Path) -> None:
             "limits.value_bytes_max = 0 (FILE): must be at least 1",
         ),
         (
-            "[timing]\nhedge_ms = 'soon'\n",
+            "[timing]\nhedge_delay_ms = 'soon'\n",
             'timing.hedge_delay_ms = "soon" (FILE): must be an integer',
         ),
-        ("[timing]\nhedge_ms = true\n", "timing.hedge_delay_ms = true (FILE): must be an integer"),
-        ("[timing]\nhedge_ms = 1.5\n", "timing.hedge_delay_ms = 1.5 (FILE): must be an integer"),
         (
-            "[timing]\nsuspect_ms = 1500\n",
+            "[timing]\nhedge_delay_ms = true\n",
+            "timing.hedge_delay_ms = true (FILE): must be an integer",
+        ),
+        (
+            "[timing]\nhedge_delay_ms = 1.5\n",
+            "timing.hedge_delay_ms = 1.5 (FILE): must be an integer",
+        ),
+        (
+            "[timing]\nsuspect_timeout_ms = 1500\n",
             (
                 "timing.suspect_timeout_ms = 1500 (FILE): must be at least twice "
                 "timing.heartbeat_interval_ms = 1000"
@@ -358,7 +364,7 @@ def test_a_wrong_value_is_refused_by_field_value_origin_and_limit(
 
 
 def test_all_complaints_are_made_at_once(config_file: Path) -> None:
-    text = "[limits]\nvalue_bytes_max = 0\n[timing]\nhedge_ms = 0\nx = 1\n"
+    text = "[limits]\nvalue_bytes_max = 0\n[timing]\nhedge_delay_ms = 0\nx = 1\n"
     assert len(complaints(config_file, text)) == 3
 
 

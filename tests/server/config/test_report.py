@@ -21,7 +21,7 @@ def test_what_is_shown_as_toml_is_the_same_configuration_when_read_back(tmp_path
 
 def test_each_value_is_shown_with_its_origin(tmp_path: Path) -> None:
     file = tmp_path / "dynakv.toml"
-    file.write_text("[timing]\nhedge_ms = 20\n")
+    file.write_text("[timing]\nhedge_delay_ms = 20\n")
     found = load(file, {"node.id": "n7"})
     lines = report.as_toml(report.as_tables(found.config), found.origins).splitlines()
     assert 'id = "n7"  # --node-id' in lines
