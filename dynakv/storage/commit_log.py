@@ -188,10 +188,8 @@ def _parse_segment_header(
         raise _corruption_error(path, "the segment header is incomplete")
     magic, format_number, owner, base = _SEGMENT_HEADER.unpack_from(content)
     header = content[: _SEGMENT_HEADER.size]
-    checksum_matches = content[_SEGMENT_HEADER.size : _SEGMENT_HEADER_BYTES] == xxh3_64_intdigest(
-        header
-    ).to_bytes(8, "little")
-    if magic != _SEGMENT_MAGIC or not checksum_matches:
+    checksum = content[_SEGMENT_HEADER.size : _SEGMENT_HEADER_BYTES]
+    if magic != _SEGMENT_MAGIC or checksum != xxh3_64_intdigest(header).to_bytes(8, "little"):
         raise _corruption_error(path, "the segment header fails its checksum")
     if format_number > FORMAT:
         raise StorageError(
@@ -241,7 +239,7 @@ def _parse_batches(
 
 
 def _is_torn(content: bytes, start: int, end: int, incarnation: int) -> bool:
-    """Return True if bytes `start` to `end` touch an unwritten sector and no valid batch follows."""
+    """Return True if this byte range touches an unwritten sector and no valid batch follows."""
     sectors = range(start - start % _SECTOR_BYTES, end, _SECTOR_BYTES)
     if all(content[max(start, sector) : sector + _SECTOR_BYTES].strip(b"\0") for sector in sectors):
         return False

@@ -59,7 +59,7 @@ class Committer(Connection):
         self._commit_sequence = 0
         self._hlc_upper_bound_ms = 0
         self._rows_written = 0
-        # visible in the memtable, but not logged yet
+        # Rows that are visible in the memtable, but not logged yet.
         self._deferred: dict[RowKey, Record | None] = {}
         self._deferred_bytes = 0  # total size of the deferred values
 
@@ -86,7 +86,7 @@ class Committer(Connection):
         """
         if self._failed:
             raise StorageError("an earlier transaction failed")
-        self._failed = True
+        self._failed = True  # stays set if anything below raises
         memtables = self._memtables
         if memtables.is_full(self._log_bytes_max):
             self._freeze()

@@ -37,7 +37,7 @@ from dynakv.storage import flush, queries, rows, scan, vacuum
 from dynakv.storage.memtable import Memtable, Memtables
 from dynakv.storage.schema import PAGE_BYTES
 
-_FRAME_BYTES: Final = PAGE_BYTES + 24
+_FRAME_BYTES: Final = PAGE_BYTES + 24  # a WAL frame is a page with a header
 _WAL_INDEX_VERSION: Final = 3007000  # https://sqlite.org/walformat.html, section 2.1
 
 T = TypeVar("T")
@@ -162,7 +162,7 @@ class Writer(Connection):
     def __init__(
         self, database: Path, memtables: Memtables, on_failure: Callable[[BaseException], object]
     ) -> None:
-        """Create the writer. `on_failure` is called in the event loop if a flush or vacuum fails."""
+        """Create the writer. `on_failure` runs in the event loop if a flush or vacuum fails."""
         super().__init__(partial(_connect_writer, database))
         self._memtables = memtables
         self._on_failure = on_failure
@@ -196,17 +196,14 @@ class Writer(Connection):
     def _flush(self, memtable: Memtable) -> None:
         if self._flush_failed:
             return
-        self._flush_failed = True
+        self._flush_failed = True  # stays set if anything below raises
         succeeded = False
         try:
             if memtable.last_batch is not None:
                 for _ in flush.write_to_database(
                     self._conn, memtable.rows, memtable.metadata, memtable.last_batch
                 ):
-                    if (
-                        self._frames_since_checkpoint() * _FRAME_BYTES
-                        >= limits.storage.CHECKPOINT_BYTES
-                    ):
+                    if self._is_checkpoint_due():
                         self._checkpoint()
             memtable.segment.discard()
             succeeded = True
@@ -229,7 +226,7 @@ class Writer(Connection):
         job()
 
     def reclaim_space(self) -> None:
-        """Start an incremental vacuum if it can free space; call this when the disk is almost full."""
+        """Start an incremental vacuum if it would free space on an almost full disk."""
         if self._vacuum_timer is None and not self._closing:
             self.submit(
                 partial(vacuum.is_needed, self._conn, disk_almost_full=True),
@@ -254,10 +251,7 @@ class Writer(Connection):
         if self._flush_failed or self.long_read_running:
             return self.long_read_running  # retry later: moved pages would accumulate in the WAL
         more = vacuum.run_step(self._conn, disk_almost_full=self.disk_almost_full)
-        if (
-            not more
-            or self._frames_since_checkpoint() * _FRAME_BYTES >= limits.storage.CHECKPOINT_BYTES
-        ):
+        if not more or self._is_checkpoint_due():
             self._checkpoint()
         return more
 
@@ -320,12 +314,13 @@ class Writer(Connection):
                     os.close(self._wal_index)
                     self._wal_index = -1
 
-    def _frames_since_checkpoint(self) -> int:
-        """Return the number of pages that were added to the WAL since the last checkpoint."""
+    def _is_checkpoint_due(self) -> bool:
+        """Return True if the WAL has grown by `CHECKPOINT_BYTES` since the last checkpoint."""
         frames = self.wal_frames()
         if frames < self._frames_at_checkpoint:
             self._frames_at_checkpoint = 0  # SQLite has restarted the WAL
-        return frames - self._frames_at_checkpoint
+        growth_bytes = (frames - self._frames_at_checkpoint) * _FRAME_BYTES
+        return growth_bytes >= limits.storage.CHECKPOINT_BYTES
 
     def _on_flush_done(self, outcome: BaseException | None) -> None:
         if outcome is not None:

@@ -28,7 +28,7 @@ DATABASE: Final = "dynakv.db"
 LOCK: Final = "lock"
 SNAPSHOTS: Final = "snapshots"
 _UNFINISHED: Final = "dynakv.db.unfinished"
-_OLD_IDENTITY: Final = f"{_UNFINISHED}-former"
+_OLD_IDENTITY: Final = f"{_UNFINISHED}-old-identity"
 RECOVERY_PREFIX: Final = "recovery-"
 # A restore moves the old database into a folder with this prefix, for the operator to inspect or
 # delete.
@@ -239,7 +239,7 @@ def _acquire_lock(path: Path, descriptor: int) -> None:
 
 
 def sync(path: Path) -> None:
-    """Sync a directory, so that created, renamed and deleted entries are durable. Raises OSError."""
+    """Make the creation, renaming and deletion of a directory's files durable. Raises OSError."""
     descriptor = os.open(path, os.O_RDONLY)
     try:
         os.fsync(descriptor)

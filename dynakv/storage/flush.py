@@ -113,7 +113,7 @@ def replay(connection: sqlite3.Connection, directory: Path) -> None:
 
 
 def set_log_in_use(connection: sqlite3.Connection, *, in_use: bool) -> None:
-    """Record in the database whether it is incomplete without a commit log. Raises sqlite3.Error."""
+    """Record in the database whether it depends on a commit log. Raises sqlite3.Error."""
     connection.execute("INSERT OR REPLACE INTO commit_log VALUES (1, ?)", (int(in_use),))
 
 

@@ -38,13 +38,14 @@ _SELECT_KEYS: Final = (
 )
 # `value IS NULL` would read the whole value, whereas its length is stored in the row header.
 _SELECT_HEADERS: Final = (
-    f"SELECT json_group_array(json_array({ENTRY_SQL}, length(value), json_array({INTEGER_COLUMNS_SQL}))) "  # noqa: S608
+    f"SELECT json_group_array(json_array({ENTRY_SQL}, length(value), "  # noqa: S608
+    f"json_array({INTEGER_COLUMNS_SQL}))) "
     "FROM records WHERE id IN (SELECT value FROM json_each(?))"
 )
 _IntegerColumns = list[int | None]  # None marks a corrupt column
-# expected index entry, value size, integer columns
+# The index entry that the row should have, the size of its value, and its integer columns.
 _RowHeader = tuple[IndexEntry, int | None, _IntegerColumns]
-# key, group, value size, integer columns
+# The key, the group, the size of the value, and the integer columns.
 _ListedRow = tuple[bytes, int, int | None, _IntegerColumns]
 
 

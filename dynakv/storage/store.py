@@ -223,16 +223,16 @@ class Store:
 
         if self._memtables.is_idle:
             freeze()
-        # Freezing now would block the committer, and with it all commits, until the running flush
-        # ends. Wait on the writer's queue instead.
         else:
+            # Freezing now would block the committer, and with it all commits, until the running
+            # flush ends. Wait on the writer's queue instead.
             self._writer.submit(_no_op, freeze)
 
     async def _flush(self) -> None:
         """Wait until everything committed so far is in the database, or the store has failed."""
-        on_flushed = asyncio.Event()
-        self.flush_soon(on_flushed.set)
-        await on_flushed.wait()
+        flushed = asyncio.Event()
+        self.flush_soon(flushed.set)
+        await flushed.wait()
 
     def _submit_read(
         self, requests: Sequence[ReadOperation], done: Callback[list[ReadOperationResult]]
@@ -277,9 +277,9 @@ class Store:
         A small memtable is flushed first. For a large one, this method starts the flush but does
         not wait for it, so up to a few tens of thousands of recent rows may not be counted yet.
         """
-        refusal = self.failure or self._closed
-        if refusal is not None:
-            raise refusal
+        unavailable = self.failure or self._closed
+        if unavailable is not None:
+            raise unavailable
         if self._memtables.can_flush_quickly:
             await self._flush()
         elif self._memtables.is_idle:
@@ -326,7 +326,7 @@ class Store:
         return self._free_bytes
 
     def fail(self, error: BaseException) -> StorageError:
-        """Stop the store permanently, and return the error that all requests fail with from now on."""
+        """Stop the store permanently, and return the error that all requests now fail with."""
         if self.failure is None:
             self.failure = _storage_error(self._directory.database, error)
         return self.failure

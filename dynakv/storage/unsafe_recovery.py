@@ -229,7 +229,9 @@ def _groups_without_raft_state(
     row_keys = [(state_keyspace(keyspace), group, STATE_KEY) for keyspace, group in groups]
     stored = rows.fetch(connection, row_keys)
     states = [logged.get(key, row) for key, row in zip(row_keys, stored, strict=True)]
-    return tuple(key for key, row in zip(groups, states, strict=True) if _is_unusable_state(row))
+    return tuple(
+        group for group, row in zip(groups, states, strict=True) if _is_unusable_state(row)
+    )
 
 
 def _is_unusable_state(row: Row) -> bool:
@@ -359,9 +361,8 @@ def _rebootstrap_group(
     (row,) = rows.fetch(connection, [state_key])
     state = state_from_row(row) if isinstance(row, Record) else None
     writes: dict[RowKey, Record | None] = {}
-    # This member's state is corrupt or it never caught up, so it gets the data from the other
-    # members.
     if state is None or state.uninitialized:
+        # The state is corrupt or this member never caught up, so the other members have the data.
         generation, kept = 0, set[int]()
         if len(nodes) == 1:  # there is no other member, so keep the local data
             generation = 0 if state is None else state.generation
@@ -371,8 +372,8 @@ def _rebootstrap_group(
                 data_keyspace(keyspace_id, generation),
                 session_keyspace(keyspace_id, generation),
             }
-        for place in {keyspace_id, *system_keyspaces(keyspace_id)} - kept:
-            connection.execute(f"DELETE {_FROM_GROUP}", (schema.signed(place), group))
+        for stale_id in {keyspace_id, *system_keyspaces(keyspace_id)} - kept:
+            connection.execute(f"DELETE {_FROM_GROUP}", (schema.signed(stale_id), group))
         state = bootstrap_state(stored.incarnation, keyspace_id, stored.node_id, nodes)
         state = replace(state, generation=generation)
     else:

@@ -160,8 +160,8 @@ async def test_the_member_list_counts_for_a_new_directory_only(tmp_path: Path) -
         node.kill()
         longer = cluster.words_of(node, f"{members},n4=127.0.0.1:9")
         sentence = (
-            r"dynakv: node n1 cannot start: data directory .* 'n4' is in the configured member list"
-            r" none of the cluster, which are n1, n2, n3\. A list adds nobody: .* --join; .*"
+            r"dynakv: node n1 cannot start: data directory .* 'n4' is in the configured member"
+            r" list, but the cluster's members are n1, n2, n3\. Editing the list .* --join\. .*"
         )
         await assert_refused(node, FAILED, sentence, words=longer)
         without = longer[: longer.index("--listen-peer")]  # as it says, and no address either

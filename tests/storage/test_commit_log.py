@@ -165,7 +165,8 @@ def test_a_missing_segment_is_corruption(tmp_path: Path) -> None:
     write_segment(tmp_path, BATCHES[:1])
     last = write_segment(tmp_path, BATCHES[2:], base=2)
     assert read_error(tmp_path).startswith(
-        f"commit log {last} is corrupt: it follows commit 2, but the previous segment ends at commit 1"
+        f"commit log {last} is corrupt: it follows commit 2, but the previous segment"
+        " ends at commit 1"
     )
 
 

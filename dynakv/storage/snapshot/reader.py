@@ -15,7 +15,6 @@ from dynakv.storage.directory import check_header
 from dynakv.storage.rows import INTEGER_COLUMNS_SQL, build_verified_record
 
 _SELECT_RECORDS: Final = (
-    # constants only
     f"SELECT CAST(key AS BLOB), CAST(value AS BLOB), {INTEGER_COLUMNS_SQL} "  # noqa: S608
     "FROM records NOT INDEXED"
 )

@@ -144,9 +144,8 @@ def _restore(directory: Directory, source: Path, rows: int, *, discard: bool) ->
     )
     starts = max(new.starts, 0 if old is None else old.starts)
     _check_free_space(directory.path, source)
-    entries = metadata.entries_for_restore(
-        layout, new.node_id, RECOVERY_REASON
-    ) | _former_group_entries(new, layout)
+    entries = metadata.entries_for_restore(layout, new.node_id, RECOVERY_REASON)
+    entries |= _former_group_entries(new, layout)
     directory.remove_temporary_files()
     try:
         shutil.copyfile(source, directory.unfinished)
@@ -197,7 +196,7 @@ def _former_group_entries(snapshot: _Identity, layout: Layout) -> dict[str, byte
     return {
         metadata.group_key(metadata.FORMER_GROUP, *group_id): metadata.WAS_RECOVERING
         for group_id in metadata.replicated_groups(snapshot.layout.all_keyspaces, snapshot.node_id)
-        # dropped keyspaces are cleaned up separately
+        # Dropped keyspaces are cleaned up separately.
         if group_id not in current_groups and group_id[0] in keyspace_ids
     }
 

@@ -70,7 +70,7 @@ class SnapshotService:
         self._task: asyncio.Task[None] | None = None
         self._latest: SnapshotStatus | None = None
         self._started_s = 0.0
-        # operations on the folder that may still be running
+        # Operations on the folder that may still be running.
         self._folder_jobs: list[Future[Any]] = []
 
     def begin(self, name: str) -> SnapshotStatus:
@@ -125,7 +125,7 @@ class SnapshotService:
             return [*complete, latest]
         if running is None:
             return complete
-        # it completed in the meantime, and the listing may have missed it
+        # The snapshot completed in the meantime, and the listing may have missed it.
         if latest is not running:
             return await self.listed()
         duration_ms = int((time.monotonic() - self._started_s) * 1000)
@@ -173,7 +173,7 @@ class SnapshotService:
         await self.wait()
 
     async def _run_folder_job(self, job: Callable[[], T]) -> T:
-        """Run a job that accesses the snapshot folder on a detached thread, and return its result."""
+        """Run a job that accesses the snapshot folder on a detached thread; return its result."""
         self._folder_jobs = [future for future in self._folder_jobs if not future.done()]
         if len(self._folder_jobs) >= _FOLDER_JOBS_MAX:
             raise StorageError(
@@ -198,7 +198,7 @@ class SnapshotService:
         try:
             self._folder.mkdir(mode=0o700, parents=True, exist_ok=True)
             for leftover in self._folder.glob(f"*{UNFINISHED_SUFFIX}*"):
-                # a complete snapshot may have ".unfinished" in its name
+                # A complete snapshot may have ".unfinished" in its name.
                 if leftover.suffix != SUFFIX:
                     leftover.unlink(missing_ok=True)
             exists = target.exists()
@@ -243,9 +243,8 @@ class SnapshotService:
                 0 if running is None else file_size(unfinished_path(self._path(running.name)))
             )
             paths = sorted(self._folder.glob(f"*{SUFFIX}"), key=lambda p: (p.stat().st_mtime, p))
-            return [
-                _read_status(path) for path in paths[-limits.storage.SNAPSHOTS_LISTED_MAX :]
-            ], bytes_done
+            newest = paths[-limits.storage.SNAPSHOTS_LISTED_MAX :]
+            return [_read_status(path) for path in newest], bytes_done
         except OSError as error:
             raise StorageError(
                 f"snapshot folder {self._folder} cannot be read: {error.strerror}"

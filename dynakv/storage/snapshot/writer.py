@@ -60,10 +60,10 @@ class SnapshotSource(Protocol):
 class SnapshotOptions(Struct, frozen=True):
     """Limits on the disk space and time that a snapshot may take from the node."""
 
-    # allowed growth of the WAL during the snapshot
+    # The allowed growth of the WAL during the snapshot.
     wal_bytes_max: int = limits.defaults.SNAPSHOT_WAL_BYTES_MAX
     reserve: Callable[[int], int] = reserve_bytes  # bytes to keep free, given the disk's total size
-    # interval between checks of these limits
+    # The interval between checks of these limits.
     check_interval_ms: int = limits.storage.SNAPSHOT_POLL_MS
     # The longest time that the writer thread waits for the snapshot to start. Commits continue
     # meanwhile.
@@ -85,7 +85,7 @@ class SnapshotWriter:
         # Set once the read transaction has started or never will; the writer thread then resumes.
         self._read_started = threading.Event()
         self._ended = threading.Event()
-        # the connection in use, which `abort` interrupts
+        # The connection in use, which `abort` interrupts.
         self._connection: sqlite3.Connection | None = None
 
     def run(self) -> int:
@@ -163,7 +163,7 @@ class SnapshotWriter:
             raise StorageError("the node's database has failed")
 
     def _monitor(self) -> None:
-        """Check the limits periodically until the snapshot ends, and abort it if one is exceeded."""
+        """Check the limits until the snapshot ends, and abort it if one is exceeded."""
         wal = Path(f"{self._source.database}-wal")
         base_bytes = file_size(wal)
         while not self._ended.wait(self._options.check_interval_ms / 1000):
