@@ -89,7 +89,7 @@ class SnapshotKeeper(Protocol):
     def begin(self, name: str) -> SnapshotStatus:
         """Begin one. Raises UsageError, RefusedError, StorageError."""
 
-    async def listed(self) -> list[SnapshotStatus]:
+    async def list_snapshots(self) -> list[SnapshotStatus]:
         """Return all. Raises StorageError."""
 
     async def delete(self, name: str) -> None:

@@ -54,7 +54,7 @@ class Disk(Protocol):
     def free_bytes(self) -> tuple[int, int]:
         """Return how much of the disk is free, and all of it: the same object until a new look."""
 
-    async def figures(self) -> StoreStats:
+    async def stats(self) -> StoreStats:
         """Return how much lies on disk. Raises StorageError."""
 
 

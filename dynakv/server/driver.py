@@ -232,7 +232,7 @@ class Driver:
 
     async def store_figures(self) -> StoreStats:
         """Return how much lies on disk. Raises StorageError."""
-        return await self._disk.figures()
+        return await self._disk.stats()
 
     def unanswered(self) -> int:
         """Return how many keys of clients wait for their answer; large values count as more."""

@@ -271,7 +271,7 @@ class Store:
         self.read_soon([request], partial(_resolve, future))
         return (await future)[0]
 
-    async def figures(self) -> StoreStats:
+    async def stats(self) -> StoreStats:
         """Return the size statistics of the database. Raises StorageError.
 
         A small memtable is flushed first. For a large one, this method starts the flush but does

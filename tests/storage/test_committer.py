@@ -169,7 +169,7 @@ def test_acknowledged_commits_are_recovered_from_the_log(tmp_path: Path) -> None
         assert not store.persisted.empty
         found = await store.read(ReadRecords(1, [0, 0], [b"a", b"b"]))
         assert found.rows == [make_record(b"a", b"v", 0, 1, 7), make_record(b"b", b"v", 0, 2, 7)]
-        assert (await store.figures()).rows_written == 2
+        assert (await store.stats()).rows_written == 2
 
     with_store(tmp_path / "node", scenario, limits.storage.COMMIT_LOG_BYTES_MAX)
     connection = sqlite3.connect(tmp_path / "crashed" / "dynakv.db")

@@ -227,13 +227,13 @@ def test_statistics_do_not_wait_for_a_large_flush(tmp_path: Path) -> None:
     async def scenario(store: Store) -> None:
         most = limits.storage.TRANSACTION_ROWS_MAX
         await store.commit([put(b"%d" % n, b"v") for n in range(most)])
-        assert (await store.figures()).rows_written == most
+        assert (await store.stats()).rows_written == most
         await store.commit([put(b"more%d" % n, b"v") for n in range(most + 1)])
-        assert (await store.figures()).rows_written == most
+        assert (await store.stats()).rows_written == most
         # each call advances the flush
-        while (await store.figures()).rows_written == most:  # noqa: ASYNC110
+        while (await store.stats()).rows_written == most:  # noqa: ASYNC110
             await asyncio.sleep(0.01)
-        assert (await store.figures()).rows_written == 2 * most + 1
+        assert (await store.stats()).rows_written == 2 * most + 1
 
     with_store(tmp_path, scenario)
 

@@ -444,7 +444,7 @@ class SnapshotMethods:
         """Return all snapshots."""
         del request, context
         try:
-            found = await self._keeper.listed()
+            found = await self._keeper.list_snapshots()
         except StorageError as error:
             return Failure(ErrorKind.PRECONDITION, str(error))
         return snapshots_pb2.ListSnapshotsResponse(

@@ -113,7 +113,7 @@ class SnapshotService:
         latest = self._latest
         return latest if latest is not None and latest.state is SnapshotState.RUNNING else None
 
-    async def listed(self) -> list[SnapshotStatus]:
+    async def list_snapshots(self) -> list[SnapshotStatus]:
         """List the complete snapshots, oldest first. Raises StorageError.
 
         If the latest snapshot is still in progress or has failed, it is appended to the list.
@@ -127,7 +127,7 @@ class SnapshotService:
             return complete
         # The snapshot completed in the meantime, and the listing may have missed it.
         if latest is not running:
-            return await self.listed()
+            return await self.list_snapshots()
         duration_ms = int((time.monotonic() - self._started_s) * 1000)
         bytes_estimated = max(running.bytes_estimated, bytes_done)
         return [

@@ -21,7 +21,7 @@ from tests.storage.test_store import put, puts, with_store
 async def wait_for_snapshot(snapshots: SnapshotService) -> SnapshotStatus:
     """Wait for the running snapshot to end, and return its status."""
     await snapshots.wait()
-    return (await snapshots.listed())[-1]
+    return (await snapshots.list_snapshots())[-1]
 
 
 def verify_snapshot(path: Path) -> int:
@@ -101,7 +101,7 @@ def test_only_one_snapshot_runs_at_a_time_and_names_are_unique(tmp_path: Path) -
             snapshots.begin("a")
         generated_name = snapshots.begin("").name
         await wait_for_snapshot(snapshots)
-        assert [s.name for s in await snapshots.listed()] == ["a", generated_name]
+        assert [s.name for s in await snapshots.list_snapshots()] == ["a", generated_name]
 
     with_store(tmp_path, scenario)
 
@@ -138,7 +138,7 @@ def test_an_unfinished_file_is_not_listed_and_is_deleted_by_the_next_snapshot(
         folder = tmp_path / "snapshots"
         folder.mkdir()
         (folder / "old.db.unfinished").write_bytes(b"half")
-        assert await snapshots.listed() == []
+        assert await snapshots.list_snapshots() == []
         snapshots.begin("new")
         await wait_for_snapshot(snapshots)
         assert [path.name for path in folder.iterdir()] == ["new.db"]
@@ -164,7 +164,7 @@ def test_a_snapshot_can_be_deleted_once(tmp_path: Path) -> None:
         snapshots.begin("a")
         await wait_for_snapshot(snapshots)
         await snapshots.delete("a")
-        assert await snapshots.listed() == []
+        assert await snapshots.list_snapshots() == []
         with pytest.raises(UsageError, match="snapshot 'a' does not exist in"):
             await snapshots.delete("a")
 
@@ -177,7 +177,7 @@ def test_a_corrupt_snapshot_is_listed_as_failed(tmp_path: Path) -> None:
         snapshots.begin("a")
         await wait_for_snapshot(snapshots)
         (tmp_path / "snapshots" / "a.db").write_bytes(b"nothing")
-        (found,) = await snapshots.listed()
+        (found,) = await snapshots.list_snapshots()
         assert found.state is SnapshotState.FAILED
         assert "is corrupt" in found.error
 
@@ -205,7 +205,7 @@ def test_a_hanging_folder_blocks_no_commits_and_its_errors_are_reported_later(
         Mount.responsive.clear()
         # the duplicate is not detected yet
         assert snapshots.begin("a").state is SnapshotState.RUNNING
-        listings = [asyncio.ensure_future(snapshots.listed()) for _ in range(4)]
+        listings = [asyncio.ensure_future(snapshots.list_snapshots()) for _ in range(4)]
         await asyncio.sleep(0)
         with pytest.raises(StorageError, match="is not responding: 4 earlier requests"):
             await snapshots.delete("a")
@@ -243,7 +243,7 @@ def test_a_complete_snapshot_is_kept_even_if_its_name_contains_unfinished(tmp_pa
         (tmp_path / "snapshots" / "d.db.unfinished-wal").write_bytes(b"")
         snapshots.begin("d")
         await wait_for_snapshot(snapshots)
-        assert [s.name for s in await snapshots.listed()] == [
+        assert [s.name for s in await snapshots.list_snapshots()] == [
             "a.unfinished", "b.db.unfinished", "c", "d",
         ]  # fmt: skip
 

@@ -91,7 +91,7 @@ def test_shutdown_interrupts_the_verification_of_a_snapshot(tmp_path: Path) -> N
             assert snapshots.running()
             await asyncio.sleep(0.001)
         await asyncio.wait_for(snapshots.stop(), 10)
-        (failed,) = await snapshots.listed()
+        (failed,) = await snapshots.list_snapshots()
         assert failed.error == "aborted because the node is shutting down"
         assert list((tmp_path / "s").iterdir()) == []
 
@@ -128,7 +128,7 @@ def test_the_writer_resumes_if_the_folder_hangs(tmp_path: Path) -> None:
         await store.commit([put(b"k", b"v")])
         snapshots.begin("a")
         await source.paused.wait()
-        await store.figures()  # completes only once the writer thread has resumed
+        await store.stats()  # completes only once the writer thread has resumed
         assert not Mount.responsive.is_set()
         assert snapshots.running()
         Mount.responsive.set()
