@@ -51,8 +51,8 @@ def described(*types: object) -> str:
 @pytest.mark.parametrize(
     ("number", "known", "types"),
     [
-        ("PROTOCOL_VERSION", (2, "7bc11c7f2409b3ef"), (Header, PeerRequest, PeerResponse, *LOGGED)),
-        ("FORMAT", (4, "065340a0dc075520"), (*LOGGED, GroupState, ClientSession)),
+        ("PROTOCOL_VERSION", (3, "6d7b10d6c2e560a8"), (Header, PeerRequest, PeerResponse, *LOGGED)),
+        ("FORMAT", (5, "e0bba0a5d6cea0a8"), (*LOGGED, GroupState, ClientSession)),
     ],
 )
 def test_who_changes_a_type_raises_the_number_that_tells(

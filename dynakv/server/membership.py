@@ -12,7 +12,7 @@ reached is also dialled where today's `--cluster` has it, by turns; who answers 
 
 Who is removed hears the layout that says so, from its maker or from any member that it still
 reaches. It then drains and ends; its directory refuses to be started again
-(`storage/directory.py`).
+(`storage/identity.py`).
 """
 
 import asyncio

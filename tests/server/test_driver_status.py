@@ -60,9 +60,9 @@ def test_the_disk_s_part_is_the_disk_s_to_say() -> None:
         async def failed() -> StoreStats:
             raise StorageError("gone")
 
-        disk.figures = measured
+        disk.stats = measured
         assert await shell.driver.store_figures() is STORE
-        disk.figures = failed
+        disk.stats = failed
         with pytest.raises(StorageError):
             await shell.driver.store_figures()
 

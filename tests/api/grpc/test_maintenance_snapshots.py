@@ -27,7 +27,7 @@ class Keeper:
         self._ask(f"begin {name}")
         return FIGURES
 
-    async def listed(self) -> list[SnapshotStatus]:
+    async def list_snapshots(self) -> list[SnapshotStatus]:
         self._ask("list")
         return [FIGURES]
 
