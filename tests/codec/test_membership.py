@@ -36,7 +36,7 @@ fullnesses = st.sampled_from(DiskUsage)
 @given(
     st.builds(
         *(PeerHeartbeatRequest, uint64s, uint64s, clocks, texts, uint64s, uint64s, uint64s),
-        alike=st.dictionaries(texts, uint64s, max_size=3),
+        shared_settings=st.dictionaries(texts, uint64s, max_size=3),
     )
 )
 def test_a_beat_survives(beat: PeerHeartbeatRequest) -> None:

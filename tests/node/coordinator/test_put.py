@@ -116,7 +116,7 @@ def test_deletions_are_counted_without_the_large_values_that_they_removed() -> N
     replies: list[ReplicaWriteResponse] = []
     cluster.alter = lambda _, reply: replies.append(reply) or reply  # type: ignore[func-returns-value, arg-type]
     for there in (True, False):
-        counted = cluster.put(b"k", None, previous=True, counts=True)
+        counted = cluster.put(b"k", None, previous=True, existence_only=True)
         previous = stored_of(counted).previous
         assert previous is not None
         assert (previous[0] is not None) is there

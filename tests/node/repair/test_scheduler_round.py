@@ -28,7 +28,7 @@ def test_a_peer_that_does_not_answer_fails_the_round() -> None:
     cluster.failing["n2", MerkleCompareRequest] = FailureReason.CONNECTION_LOST
     figures = repaired(cluster)
     assert (figures.state, figures.done) == ("failed", 0)
-    assert "broken" in figures.reason
+    assert "connection_lost" in figures.reason
 
 
 def test_a_tree_that_is_unknown_here_or_there_fails_the_round_but_not_the_others() -> None:

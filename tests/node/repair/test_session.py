@@ -220,7 +220,7 @@ def test_an_ask_that_fails_ends_the_session(kind: type) -> None:
     cluster.failing["n2", kind] = FailureReason.CONNECTION_LOST
     synced = sync(cluster)
     assert synced.ending is Ending.FAILED
-    assert "broken" in synced.why
+    assert "connection_lost" in synced.why
     cluster.failing["n2", kind] = FailureReason.RECOVERING
     assert sync(cluster).ending is Ending.NOT_READY
     cluster.failing.clear()
@@ -237,7 +237,7 @@ def test_a_row_that_is_damaged_where_it_is_newer_stays_open(where: str) -> None:
     cluster.flip(where, key)
     synced = sync(cluster)
     assert synced.ending is Ending.FAILED
-    assert "damaged" in synced.why
+    assert "corrupt" in synced.why
     away = "n1" if where == "n2" else "n2"
     assert set(rows(cluster, away)) == {other}
 
@@ -250,7 +250,7 @@ def test_a_damaged_row_that_would_be_overwritten_stays_open() -> None:
     cluster.flip("n1", key)
     synced = sync(cluster)
     assert synced.ending is Ending.FAILED
-    assert "damaged" in synced.why
+    assert "corrupt" in synced.why
 
 
 def test_a_record_that_arrives_corrupt_is_not_saved() -> None:

@@ -71,7 +71,7 @@ def test_a_fence_stops_at_once_and_is_promised_when_it_is_durable() -> None:
     cluster.run()
     assert cluster.parts(call) == []
     cluster.release_disk("n1")
-    assert cluster.parts(call)[0].taken == [True]  # type: ignore[attr-defined]
+    assert cluster.parts(call)[0].accepted == [True]  # type: ignore[attr-defined]
     assert cluster.parts(save)[0].statuses == [KeyStatus.GC_FENCED]  # type: ignore[attr-defined]
 
 

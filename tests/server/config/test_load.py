@@ -395,10 +395,10 @@ def test_a_peer_address_taken_from_the_member_list_is_held_to_loopback_too(
             'limit.x = "3" (DYNAKV__LIMIT__X): unknown key',
         ),
         (
-            "DYNAKV__TIMING__HEDGE",
+            "DYNAKV__TIMING__HEDGE_DELAY",
             "3",
             (
-                'timing.hedge = "3" (DYNAKV__TIMING__HEDGE): unknown key; '
+                'timing.hedge_delay = "3" (DYNAKV__TIMING__HEDGE_DELAY): unknown key; '
                 "did you mean 'timing.hedge_delay_ms'?"
             ),
         ),
