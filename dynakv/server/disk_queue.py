@@ -1,7 +1,7 @@
 """What the node asks of its disk, gathered into transactions and reads.
 
 One write transaction is in flight; what arrives meanwhile is the next one
-(`node/state/write_queue.py`): group commit is the loop itself. Reads of what no cache holds go to
+(`node/write_queue.py`): group commit is the loop itself. Reads of what no cache holds go to
 the reader threads, grouped. One past its deadline is not done: else a backlog that takes longer
 than callers wait would make every read behind it late, too, for good.
 """
@@ -26,8 +26,8 @@ from dynakv.core.store.operations import (
     WriteOperationResult,
 )
 from dynakv.errors import StorageError
-from dynakv.node.state.write_queue import DEADLINE_MISSED, WriteQueue
 from dynakv.node.status import StoreStats
+from dynakv.node.write_queue import DEADLINE_MISSED, WriteQueue
 
 
 class Disk(Protocol):

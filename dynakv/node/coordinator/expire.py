@@ -14,7 +14,7 @@ from dynakv.node.coordinator.consistency import Consistency, as_write_failure, r
 from dynakv.node.coordinator.write import MissedWriteCallback
 from dynakv.node.messages.client import ExpireRequest, ExpireResponse
 from dynakv.node.replica.replica import Replica
-from dynakv.node.request.callers import ResponseRouter
+from dynakv.node.request.response_router import ResponseRouter
 from dynakv.node.request.timestamps import TimestampAllocator
 from dynakv.node.state.context import Context
 

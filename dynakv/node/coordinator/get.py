@@ -5,7 +5,7 @@ from dynakv.errors import ErrorKind
 from dynakv.node.coordinator.consistency import Consistency, read
 from dynakv.node.messages.client import GetRequest, GetResponse
 from dynakv.node.replica.replica import Replica
-from dynakv.node.request.callers import ResponseRouter
+from dynakv.node.request.response_router import ResponseRouter
 from dynakv.node.request.timestamps import describe_clock_problem
 from dynakv.node.state.context import Context
 

@@ -26,7 +26,7 @@ from dynakv.node.coordinator.replica_selection import by_preference, forced_hedg
 from dynakv.node.messages.peer import FailureReason, PeerFailure
 from dynakv.node.messages.replica import KeyStatus, ReplicaReadRequest, ReplicaReadResponse
 from dynakv.node.replica.replica import Replica
-from dynakv.node.request.callers import expect_no_entries
+from dynakv.node.request.response_router import expect_no_entries
 from dynakv.node.state.context import Context
 from dynakv.node.state.corrupt_rows import format_corruption_hint
 from dynakv.node.state.placement import Placement

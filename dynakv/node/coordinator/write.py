@@ -21,7 +21,7 @@ from dynakv.errors import ErrorKind, Failure
 from dynakv.node.messages.peer import NOT_EXECUTED_REASONS, FailureReason, PeerFailure
 from dynakv.node.messages.replica import KeyStatus, ReplicaWriteRequest, ReplicaWriteResponse
 from dynakv.node.replica.replica import Replica
-from dynakv.node.request.callers import expect_no_entries
+from dynakv.node.request.response_router import expect_no_entries
 from dynakv.node.state.context import Context
 from dynakv.node.state.corrupt_rows import format_corruption_hint
 from dynakv.node.state.placement import Placement

@@ -60,7 +60,7 @@ from dynakv.node.multiraft.reads import RaftReads, ScanRange
 from dynakv.node.multiraft.router import CommandErrand, ReadErrand, RequestIds, Router, ScanErrand
 from dynakv.node.replica.apply import make_page
 from dynakv.node.request.batch_validation import batches_bytes
-from dynakv.node.request.callers import ResponseRouter
+from dynakv.node.request.response_router import ResponseRouter
 from dynakv.node.request.timestamps import describe_clock_problem
 from dynakv.node.state.context import Context
 from dynakv.node.state.metrics import Metrics

@@ -48,7 +48,7 @@ from dynakv.core.store.operations import (
     strip_values,
 )
 from dynakv.node.messages.peer import PeerFailure
-from dynakv.node.state.write_queue import WriteQueue
+from dynakv.node.write_queue import WriteQueue
 from dynakv.sim.env.params import COMMIT_MS_MAX, Knobs
 from dynakv.sim.env.time import MS, Timeline
 

@@ -1,4 +1,4 @@
-"""Claims about `dynakv.node.request.callers`: each caller gets its own entries, each exactly once."""
+"""Claims about `dynakv.node.request.response_router`: each caller gets its own entries, each exactly once."""
 
 from hypothesis import given
 from hypothesis import strategies as st
@@ -6,7 +6,7 @@ from hypothesis import strategies as st
 from dynakv.errors import ErrorKind
 from dynakv.node.messages.client import ErrorResponse, GetResponse
 from dynakv.node.messages.effects import SendResponse
-from dynakv.node.request.callers import ResponseRouter
+from dynakv.node.request.response_router import ResponseRouter
 from tests.support.cluster import Cluster
 
 

@@ -1,4 +1,4 @@
-"""Claims about `dynakv.node.state.write_queue`: what is written next, and what is answered when."""
+"""Claims about `dynakv.node.write_queue`: what is written next, and what is answered when."""
 
 from dynakv import limits
 from dynakv.core.record import make_record
@@ -10,7 +10,7 @@ from dynakv.core.store.operations import (
     RaiseClockBoundResult,
 )
 from dynakv.node.messages.peer import FailureReason, PeerFailure
-from dynakv.node.state.write_queue import WriteQueue
+from dynakv.node.write_queue import WriteQueue
 
 LATE = PeerFailure(FailureReason.OVERLOADED)
 KEPT = PutMetadataResult()
