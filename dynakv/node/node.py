@@ -135,22 +135,22 @@ class Node:
         # Repair of leaderless keyspaces.
         repair_responder = Comparer(ctx)
         self._merkle_checkpoints = CleanMarks(ctx)
-        self._rebuilds = Rebuilds(ctx)
+        self._scrubber = Rebuilds(ctx)
         self._corruption_repair = Healer(ctx, self._replica)
         self._corruption_repair.start()
         self._timestamps = TimestampAllocator(ctx)
-        self._dropping = Purger(ctx)
-        self._fencing = GCFenceService(ctx, self._dropping.on_watermark_raised)
+        self._purger = Purger(ctx)
+        self._gc_fence = GCFenceService(ctx, self._purger.on_watermark_raised)
         self._under_replication = Minorities(ctx)
         self.anti_entropy = AntiEntropy(
-            ctx, self._replica, self._under_replication.look, self._fencing.adopt_for_recovery
+            ctx, self._replica, self._under_replication.look, self._gc_fence.adopt_for_recovery
         )
         self.repair_scheduler = Rounds(ctx, self.anti_entropy)
         self.recovery = Recovery(ctx, self.anti_entropy)
         self._recovery_task = RecoveryTask(ctx)
         self._recovery_task.start()
         self._repair_handler = RepairHandler(
-            ctx, repair_responder, self.repair_scheduler, self._fencing
+            ctx, repair_responder, self.repair_scheduler, self._gc_fence
         )
 
         # Membership.
@@ -162,21 +162,21 @@ class Node:
 
         # Hinted handoff, tombstone GC and Raft keyspaces.
         self._hints = Hints(ctx)
-        self.tombstone_gc = Collection(ctx, self._fencing, self.anti_entropy.sync)
+        self.tombstone_gc = Collection(ctx, self._gc_fence, self.anti_entropy.sync)
         self.raft = MultiRaft(ctx, self.gossip_states)
 
         # Layout changes.
-        self._layouts = Layouts(
+        self._layout_sync = Layouts(
             ctx, self._hints.forget_keyspace, self.recovery.mark, self.raft.host.is_loaded
         )
-        meta_group = Deciding(ctx, self.raft, self._layouts)
-        self._changes = Changes(ctx, self._layouts, meta_group)
-        self._meta_rebootstrap = Refounding(ctx, self.raft, self._layouts)
+        meta_group = Deciding(ctx, self.raft, self._layout_sync)
+        self._layout_changes = Changes(ctx, self._layout_sync, meta_group)
+        self._meta_rebootstrap = Refounding(ctx, self.raft, self._layout_sync)
         self._meta_rebootstrap.start()
         self._handoff = Handover(ctx)
         self._handoff.start()
-        self._conductor = Conductor(ctx, self._changes, self.anti_entropy, self.raft)
-        self._topology_handler = TopologyHandler(self._changes, self._conductor)
+        self._rebalancer = Conductor(ctx, self._layout_changes, self.anti_entropy, self.raft)
+        self._topology_handler = TopologyHandler(self._layout_changes, self._rebalancer)
 
         # Client requests.
         self._unknown_keyspaces = UnknownKeyspaceResolver(ctx, self._serve, self._reject)
@@ -213,14 +213,14 @@ class Node:
         )
         if not is_member or header.version != PROTOCOL_VERSION:
             ctx.metrics.rejected_frames += 1
-            self._layouts.heard_stranger(header)
+            self._layout_sync.heard_stranger(header)
             self._heartbeat.heard_stranger(header)
             return False
         if not ctx.clock.hlc.observe(header.hlc, ctx.clock.wall_now_ms()):
             ctx.metrics.rejected_timestamps += 1
         ctx.peers.reachability.record_message(header.node_id, now.mono_ms)
         self.rollback_detector.heard(header)
-        self._layouts.heard(header)
+        self._layout_sync.heard(header)
         return True
 
     def handle_request(
@@ -258,7 +258,7 @@ class Node:
         elif isinstance(request, TopologyRequest):
             self._topology_handler.handle(request, respond)
         elif isinstance(request, LayoutChange):
-            self._changes.change(call_id, request)
+            self._layout_changes.change(call_id, request)
         else:
             assert_never(request)
 
@@ -302,9 +302,9 @@ class Node:
         """Record the sequence number of a committed transaction, before its responses arrive."""
         self._commit_sequence = sequence
 
-    def set_disk_backlogged(self, *, behind: bool) -> None:
+    def set_disk_backlogged(self, *, backlogged: bool) -> None:
         """Record whether so many writes wait for the disk that the replica must reject new ones."""
-        self._ctx.store.set_disk_backlogged(backlogged=behind)
+        self._ctx.store.set_disk_backlogged(backlogged=backlogged)
 
     def set_disk_usage(self, disk_usage: DiskUsage) -> None:
         """Record the fill level of the disk. A change is logged and rebalances the Raft leaders."""
@@ -398,7 +398,7 @@ class Node:
         ctx = self._ctx
         ctx.runtime.log_event("data_loss_detected", why=reason)
         ctx.clock.use_new_writer_id()
-        self._layouts.distrust()
+        self._layout_sync.distrust()
         self.recovery.mark(ctx.topology.leaderless_groups(), reason)
         self.raft.host.handle_data_loss(reason)
 

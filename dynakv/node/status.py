@@ -1,10 +1,8 @@
-"""What a node knows of itself: the figures that operators and their tools look at.
+"""The status reports that a node gives to operators and their tools.
 
-Values and one function that reads them off the node's state; nothing here asks another node. The
-shell adds what only it knows: how long the process has been up, what waits in its queues, and what
-the disk says.
-
-What a node knows of its Raft groups: the figures of `raft status`.
+This module defines the report types and builds them from the node's local state, without contacting
+other nodes. The server adds the values that only it has: the uptime of the process, the lengths of
+its queues, and the statistics of the disk.
 """
 
 from collections.abc import Mapping, Sequence
@@ -29,17 +27,21 @@ from dynakv.node.state.topology import Topology
 
 
 class PeerStatus(Struct, frozen=True):
-    """What the node believes of another one."""
+    """This node's view of one peer."""
 
     node_id: str
     up: bool
-    clock_offset_ms: int | None  # its clock minus ours; None before a sample
-    silent_ms: int = 0  # nothing was heard from it for so long; at most since this process began
-    epoch: int | None = None  # of the layout in force there; None: not heard from yet
+    # The peer's clock minus this node's, or None before the first sample.
+    clock_offset_ms: int | None
+    silent_ms: int = 0  # The time since the peer's last message, at most the uptime of this node.
+    epoch: int | None = None  # The epoch of the peer's layout, or None if it is not known yet.
 
 
 class ExchangeStatus(Struct, frozen=True):
-    """When all that a peer shares of a keyspace was last found or made equal, from here."""
+    """The last complete anti-entropy exchange of one keyspace that this node ran with one peer.
+
+    When the exchange ended, all groups that the two nodes share had been found equal or repaired.
+    """
 
     keyspace: str
     node_id: str
@@ -48,53 +50,59 @@ class ExchangeStatus(Struct, frozen=True):
 
 
 class NodeStatus(Struct, frozen=True):
-    """What the node itself knows; counts are since the start of the process."""
+    """The status of one node. All counts are since the start of the process."""
 
-    starts: int  # of the data directory, this one included
+    starts: int  # The number of starts on this data directory, including this one.
     commit_sequence: int
     layout_digest: int
-    newest_epoch: int  # of any layout of this cluster that was heard of
+    newest_epoch: int  # The highest layout epoch that the node has seen in the cluster.
     clock_in_sync: bool
     clock_jumps: int
-    disk_full: bool  # below its reserve: only deletions are taken here, or nothing
-    peers: list[PeerStatus]  # sorted by node id
+    disk_full: bool  # Free space is below the reserve, so the node accepts at most deletes.
+    peers: list[PeerStatus]  # Sorted by node ID.
     cache_bytes: int
     cache_bytes_max: int
     cache_entries: int
     cache_hits: int
     cache_misses: int
     counters: dict[str, int]
-    hints: list[HintFigures] = []  # of peers for which there are any, sorted by node id
-    # Of shard groups whose collection this node drives (`node/repair/tombstone_gc.py`):
-    tombstones_waiting: dict[str, int] = {}  # keyspace -> records not yet dropped
-    gc_waits_for: dict[str, int] = {}  # node id -> groups that could not go on without it
-    recovering_groups: int = 0  # forgotten: they answer nothing until enough others are merged
-    corrupt_rows: int = 0  # seen and not healed yet
-    exchanges: list[ExchangeStatus] = []  # in this life of the node; by keyspace, then node id
-    tree_drifts: int = 0  # hash trees that did not stand for the rows, since the start
-    downtime_ms_max: int = 0  # a member that was away for longer rebuilds
-    shared_settings: dict[str, int] = {}  # settings that have to be the same on all nodes
+    hints: list[HintFigures] = []  # One entry for each peer that has hints, sorted by node ID.
+    # The next two fields cover the shard groups whose tombstone GC this node coordinates
+    # (`node/repair/tombstone_gc.py`).
+    tombstones_waiting: dict[str, int] = {}  # Records not yet purged, by keyspace name.
+    gc_waits_for: dict[str, int] = {}  # The number of groups that wait for a node, by node ID.
+    # Groups that may have lost data. They serve no reads until they are repaired from other
+    # replicas.
+    recovering_groups: int = 0
+    corrupt_rows: int = 0  # Rows that were found corrupt and have not been repaired yet.
+    exchanges: list[ExchangeStatus] = []  # Sorted by keyspace, then by node ID.
+    tree_drifts: int = 0  # The number of times that a Merkle tree was found not to match its rows.
+    downtime_ms_max: int = 0  # A member that was down for longer must recover from other replicas.
+    shared_settings: dict[str, int] = {}  # The settings that must be equal on all nodes.
 
 
 class QueueStats(Struct, frozen=True):
-    """What waits in the shell."""
+    """The load on the server's request queues, counted in keys."""
 
-    client_keys: int  # keys of clients that are not answered yet
+    client_keys: int  # The keys of client requests that have not been answered yet.
     peer_keys: int
     client_keys_max: int
 
 
 class StoreStats(Struct, frozen=True):
-    """What lies on disk. Not how many rows: only reading the whole index would tell."""
+    """The size of the data on disk.
 
-    rows_written: int  # since the data directory was made
-    database_bytes: int  # without the write-ahead log
+    There is no row count, because computing it would require reading the whole index.
+    """
+
+    rows_written: int  # Since the data directory was created.
+    database_bytes: int  # Excluding the write-ahead log.
     wal_bytes: int
-    disk_free_share: float  # 0 to 1
+    disk_free_share: float  # The free fraction of the disk, from 0 to 1.
 
 
 class SnapshotState(IntEnum):
-    """How a snapshot stands."""
+    """The progress of a snapshot of the node's database."""
 
     RUNNING = 1
     COMPLETE = 2
@@ -102,21 +110,23 @@ class SnapshotState(IntEnum):
 
 
 class SnapshotStatus(Struct, frozen=True):
-    """A snapshot of this node's database."""
+    """The status of one snapshot of the node's database."""
 
     name: str
-    path: str  # on the node's machine
+    path: str  # A path on the node's machine.
     state: SnapshotState
     bytes_done: int
-    bytes_estimated: int  # of the whole; a guess while it is being made
-    started_ms: int  # Unix time; of a complete one when it was finished
-    duration_ms: int = 0  # so far; 0 where it is not known any more
-    commit_sequence: int = 0  # of the node when it was made; 0 where it is not complete
+    bytes_estimated: int  # The total size, which is an estimate while the snapshot is running.
+    # The Unix time at which it started or, if it is complete, at which it finished.
+    started_ms: int
+    duration_ms: int = 0  # The time taken so far, or 0 if it is no longer known.
+    # The node's commit sequence in the snapshot, or 0 if it is not complete.
+    commit_sequence: int = 0
     error: str = ""
 
 
 class ServerStatus(Struct, frozen=True):
-    """All of it but what the disk says."""
+    """The status of a node and its server process, without the statistics of the disk."""
 
     node: NodeStatus
     uptime_ms: int
@@ -127,19 +137,26 @@ def build_node_status(
     ctx: Context,
     commit_sequence: int,
     hints: Sequence[HintFigures] = (),
-    collection: Collection | None = None,
+    tombstone_gc: Collection | None = None,
 ) -> NodeStatus:
-    """Return the figures of the node with this state. O(peers)."""
-    cache, guard = ctx.store.cache, ctx.clock.monitor
-    waiting = {} if collection is None else collection.waiting()
-    waits_for = {} if collection is None else collection.waits_for()
+    """Return the status of the node that has this context.
+
+    Args:
+        ctx: The node's shared state.
+        commit_sequence: The sequence number of the last committed transaction.
+        hints: The statistics of the stored hints, one entry per peer.
+        tombstone_gc: The source of the GC statistics. If None, they are left empty.
+    """
+    cache, clock_monitor = ctx.store.cache, ctx.clock.monitor
+    waiting = {} if tombstone_gc is None else tombstone_gc.waiting()
+    waits_for = {} if tombstone_gc is None else tombstone_gc.waits_for()
     return NodeStatus(
         starts=ctx.store.persisted.starts,
         commit_sequence=commit_sequence,
         layout_digest=ctx.topology.layout_digest,
         newest_epoch=ctx.topology.newest_epoch,
-        clock_in_sync=guard.in_sync,
-        clock_jumps=guard.jumps,
+        clock_in_sync=clock_monitor.in_sync,
+        clock_jumps=clock_monitor.jumps,
         disk_full=bool(ctx.store.disk_usage),
         recovering_groups=len(ctx.store.recovering),
         corrupt_rows=len(ctx.store.corrupt_rows),
@@ -147,7 +164,7 @@ def build_node_status(
             PeerStatus(
                 str(peer),
                 ctx.peers.is_up(peer),
-                guard.peer_offset_ms(peer),
+                clock_monitor.peer_offset_ms(peer),
                 ctx.peers.reachability.silent_ms(peer, ctx.runtime.now.mono_ms),
                 ctx.peers[peer].epoch,
             )
@@ -166,7 +183,7 @@ def build_node_status(
             if keyspace in ctx.topology.by_id
         },
         gc_waits_for=dict(sorted(waits_for.items())),
-        exchanges=_rounds(ctx.runtime, ctx.topology, ctx.tasks),
+        exchanges=_exchange_statuses(ctx.runtime, ctx.topology, ctx.tasks),
         tree_drifts=ctx.store.trees.drifts,
         downtime_ms_max=ctx.config.downtime_ms_max,
         shared_settings=ctx.config.shared_settings,
@@ -188,52 +205,55 @@ def build_member_views(
     return views
 
 
-def _rounds(runtime: Runtime, topology: Topology, tasks: Tasks) -> list[ExchangeStatus]:
+def _exchange_statuses(runtime: Runtime, topology: Topology, tasks: Tasks) -> list[ExchangeStatus]:
     now_ms = runtime.now.mono_ms
-    found = [
+    exchanges = [
         ExchangeStatus(
             topology.by_id[keyspace].name, peer, now_ms - last.ended_ms, last.duration_ms
         )
         for (keyspace, peer), last in tasks.last_exchanges.items()
         if keyspace in topology.by_id
     ]
-    return sorted(found, key=lambda figures: (figures.keyspace, figures.node_id))
+    return sorted(exchanges, key=lambda exchange: (exchange.keyspace, exchange.node_id))
 
 
 class FollowerStatus(Struct, frozen=True):
-    """What a leader knows of another member."""
+    """A Raft leader's view of another member of its group."""
 
     node_id: str
-    match: int  # newest entry that it is known to hold
-    state: str  # how it is sent to: probe, replicate, snapshot
-    learner: bool  # it does not vote
+    match: int  # The index of the last entry that the member is known to have.
+    state: str  # The replication state: "probe", "replicate" or "snapshot".
+    learner: bool  # True if the member does not vote.
 
 
 class RaftStatus(Struct, frozen=True):
-    """One group that this node has a member of. Indexes count log entries, not commands."""
+    """The status of one Raft group that has a member on this node.
+
+    The indexes count log entries, each of which may contain several commands.
+    """
 
     keyspace: str
     group: int
-    role: str  # leader, follower, candidate, precandidate; "stopped"
+    role: str  # "leader", "follower", "candidate", "precandidate" or "stopped".
     term: int
-    leader: str  # node id, empty where none is known
+    leader: str  # The leader's node ID, or empty if there is no known leader.
     commit: int
-    applied: int  # durably
-    last: int  # newest entry of the log
-    entries: int  # of the log that are kept
-    log_bytes: int  # of the commands in them
-    active: bool  # something goes on, or did lately
-    followers: tuple[FollowerStatus, ...] = ()  # where this node leads
-    reason: str = ""  # it takes part in nothing, or is on its way back from that
+    applied: int  # The index of the last entry that has been applied durably.
+    last: int  # The index of the last entry in the log.
+    entries: int  # The number of entries that the log currently retains.
+    log_bytes: int  # The size of the commands in those entries.
+    active: bool  # False if the group is quiesced because it has been idle.
+    followers: tuple[FollowerStatus, ...] = ()  # Filled in only if this node is the leader.
+    reason: str = ""  # The reason why the member is stopped or is rejoining its group, if it is.
 
 
-def build_raft_status(topology: Topology, consensus: RaftHost) -> list[RaftStatus]:
-    """Return the figures of every group, sorted by keyspace and group."""
-    figures = []
-    for (keyspace, number), group in consensus.groups.items():
+def build_raft_status(topology: Topology, host: RaftHost) -> list[RaftStatus]:
+    """Return the status of every Raft group on this node, sorted by keyspace and group."""
+    statuses = []
+    for (keyspace, number), group in host.groups.items():
         member = group.raft.member
         log = member.log
-        figures.append(
+        statuses.append(
             RaftStatus(
                 topology.by_id[keyspace].name,
                 number,
@@ -245,28 +265,33 @@ def build_raft_status(topology: Topology, consensus: RaftHost) -> list[RaftStatu
                 log.last,
                 log.last - log.offset,
                 log.bytes,
-                not consensus.is_quiesced(group.id),
-                _followers(group),
-                consensus.stopped.get(group.id, ""),
+                not host.is_quiesced(group.id),
+                _follower_statuses(group),
+                host.stopped.get(group.id, ""),
             )
         )
-    for (keyspace, number), why in consensus.stopped.items():
-        if keyspace in topology.by_id and (keyspace, number) not in consensus.groups:
+    for (keyspace, number), reason in host.stopped.items():
+        if keyspace in topology.by_id and (keyspace, number) not in host.groups:
             name = topology.by_id[keyspace].name
-            figures.append(_stopped(name, number, why))
-    return sorted(figures, key=lambda one: (one.keyspace, one.group))
+            statuses.append(_stopped_status(name, number, reason))
+    return sorted(statuses, key=lambda status: (status.keyspace, status.group))
 
 
-def _followers(group: RaftGroup) -> tuple[FollowerStatus, ...]:
+def _follower_statuses(group: RaftGroup) -> tuple[FollowerStatus, ...]:
     if not group.is_leader:
         return ()
     member = group.raft.member
     return tuple(
-        FollowerStatus(str(group.nodes.get(one, "")), p.match, p.state.value, p.learner)
-        for one, p in member.tracker.progress.items()
-        if one != member.id
+        FollowerStatus(
+            str(group.nodes.get(member_id, "")),
+            progress.match,
+            progress.state.value,
+            progress.learner,
+        )
+        for member_id, progress in member.tracker.progress.items()
+        if member_id != member.id
     )
 
 
-def _stopped(keyspace: str, group: int, why: str) -> RaftStatus:
-    return RaftStatus(keyspace, group, "stopped", 0, "", 0, 0, 0, 0, 0, active=False, reason=why)
+def _stopped_status(keyspace: str, group: int, reason: str) -> RaftStatus:
+    return RaftStatus(keyspace, group, "stopped", 0, "", 0, 0, 0, 0, 0, active=False, reason=reason)

@@ -1,13 +1,15 @@
-"""What waits to be written, and which of it forms the next transaction; the same in every shell.
+"""The queue of writes to the local disk, which groups them into transactions.
 
-One transaction is under way; what comes meanwhile is the next one, up to its bounds. Writes keep
-their order, on which `node/state/pending_writes.py` counts, and so do the replies, with two
-exceptions:
+The server and the simulator both use it. One transaction runs at a time, and the writes that arrive
+in the meantime form the next one, up to its size limits. Writes and their results keep their order,
+which `node/state/pending_writes.py` relies on. There are two exceptions:
 
-* The ceiling of the node's clock goes first. It depends on no row, and all stamps wait for it: on a
-  slow disk not behind what peers have sent, which others may acknowledge meanwhile.
-* What would end past its deadline is left out: else what nobody waits for any more would delay all
-  behind it until that is late as well. To who sent it this is as if it had been lost on its way.
+* A new upper bound for the hybrid logical clock goes first. It depends on no row, and all new
+  timestamps wait for it. On a slow disk, it must not wait behind the writes of peers, which other
+  replicas can acknowledge in the meantime.
+* A write that would finish after its deadline is skipped. Otherwise writes whose senders have given
+  up would delay the writes behind them until those were late too. For the sender, this is the same
+  as if the request had been lost.
 """
 
 from collections import deque
@@ -24,75 +26,86 @@ from dynakv.core.store.operations import (
 )
 from dynakv.node.messages.peer import FailureReason, PeerFailure
 
-_ROW_BYTES: Final = 500  # of a record in memory, beside its key and value
-# of what was not begun in time: nothing was done
+_ROW_BYTES: Final = 500  # The memory that a record takes in addition to its key and value.
+# The result of a write that was skipped because of its deadline. The write had no effect.
 DEADLINE_MISSED: Final = PeerFailure(FailureReason.OVERLOADED)
 
 
 class WriteQueue:
-    """The writes of one node; `bytes` is what they take in memory until they are answered."""
+    """The disk writes of one node. `bytes` is the memory that they occupy until they complete."""
 
-    __slots__ = ("_taken", "_took_ms", "_waiting", "bytes", "taken_bytes")
+    __slots__ = ("_last_duration_ms", "_taken", "_waiting", "bytes", "taken_bytes")
 
     def __init__(self) -> None:
-        """Begin without any."""
+        """Start with an empty queue."""
         self.bytes = 0
-        self.taken_bytes = 0  # of the transaction under way
-        self._took_ms = 0  # the last transaction; 0 after an empty one, else nothing might leave
-        # Call, operation, its bytes, and its deadline, 0: none.
+        self.taken_bytes = 0  # The part of `bytes` that belongs to the running transaction.
+        # The duration of the last transaction. It is 0 after an empty transaction, because
+        # otherwise one slow transaction could cause all later writes to be skipped.
+        self._last_duration_ms = 0
+        # The call ID, the operation, its size in bytes, and its deadline (0 for none).
         self._waiting: deque[tuple[int, WriteOperation, int, int]] = deque()
-        self._taken: list[tuple[int, bool]] = []  # calls, with whether it was too late for them
+        # The call IDs of the running transaction, each with True if its write was skipped.
+        self._taken: list[tuple[int, bool]] = []
 
     def __len__(self) -> int:
-        """Return how many wait."""
+        """Return the number of operations that are waiting for a transaction."""
         return len(self._waiting)
 
-    def append(self, call: int, operation: WriteOperation, deadline_ms: int) -> None:
-        """Let an operation wait."""
+    def append(self, call_id: int, operation: WriteOperation, deadline_ms: int) -> None:
+        """Queue an operation. `deadline_ms` is a monotonic time, or 0 for no deadline."""
         size = operation_bytes(operation)
         self.bytes += size + _ROW_BYTES * operation_rows(operation)
         first = isinstance(operation, RaiseClockBound)
         append = self._waiting.appendleft if first else self._waiting.append
-        append((call, operation, size, deadline_ms))
+        append((call_id, operation, size, deadline_ms))
 
     def take(self, now_ms: int) -> list[WriteOperation]:
-        """Return the next transaction, which is empty where all that waited is too late.
+        """Remove and return the operations of the next transaction.
 
-        `complete` must follow before the next one is taken.
+        The list is empty if all waiting operations have missed their deadlines. The caller must
+        call `complete` before it takes the next transaction.
         """
         waiting, taken = self._waiting, self._taken
         operations: list[WriteOperation] = []
         rows = size = 0
         while waiting:
-            call, operation, more, deadline_ms = waiting[0]
-            more_rows = operation_rows(operation)
-            late = 0 < deadline_ms < now_ms + self._took_ms
+            call_id, operation, write_bytes, deadline_ms = waiting[0]
+            write_rows = operation_rows(operation)
+            late = 0 < deadline_ms < now_ms + self._last_duration_ms
             if late:
-                self.bytes -= more + _ROW_BYTES * more_rows
+                self.bytes -= write_bytes + _ROW_BYTES * write_rows
             else:
                 full = (
-                    rows + more_rows > limits.storage.TRANSACTION_ROWS_MAX
-                    or size + more > limits.storage.TRANSACTION_BYTES_MAX
+                    rows + write_rows > limits.storage.TRANSACTION_ROWS_MAX
+                    or size + write_bytes > limits.storage.TRANSACTION_BYTES_MAX
                 )
                 if full and operations:
                     break
-                rows += more_rows
-                size += more
+                rows += write_rows
+                size += write_bytes
                 operations.append(operation)
             waiting.popleft()
-            taken.append((call, late))
+            taken.append((call_id, late))
         self.taken_bytes = size + _ROW_BYTES * rows
         return operations
 
     def complete(
-        self, replies: Iterable[WriteOperationResult], took_ms: int
+        self, results: Iterable[WriteOperationResult], duration_ms: int
     ) -> list[tuple[int, WriteOperationResult | PeerFailure]]:
-        """Return every call that was taken with its reply; `replies` are those of the disk.
+        """Finish the running transaction, and return the call ID and result of each of its writes.
 
-        What has less time left than these took will be left out; after one hang not everything.
+        Args:
+            results: The disk's results for the operations that `take` returned.
+            duration_ms: The duration of the transaction. The next `take` skips writes that have
+                less time left than this. The value is capped, so that one stall does not cause all
+                writes to be skipped.
         """
-        self._took_ms = min(took_ms, limits.server.ADMISSION_WAIT_MS_MAX)
+        self._last_duration_ms = min(duration_ms, limits.server.ADMISSION_WAIT_MS_MAX)
         self.bytes -= self.taken_bytes
         taken, self._taken = self._taken, []
-        each = iter(replies)
-        return [(call, DEADLINE_MISSED if late else next(each)) for call, late in taken]
+        remaining_results = iter(results)
+        return [
+            (call_id, DEADLINE_MISSED if late else next(remaining_results))
+            for call_id, late in taken
+        ]

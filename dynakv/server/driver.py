@@ -263,7 +263,7 @@ class Driver:
         node = self._node
         now = self._clocks()
         node.set_disk_usage(self._queue.fullness)
-        node.set_disk_backlogged(behind=self._queue.behind)
+        node.set_disk_backlogged(backlogged=self._queue.behind)
         wake_ms = node.wake_at()
         if wake_ms is not None and wake_ms <= now.mono_ms:
             node.tick(now)

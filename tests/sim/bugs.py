@@ -187,13 +187,13 @@ def ceiling_not_persisted() -> Any:
 
 def stamp_before_request() -> Any:
     """Whoever waits for a slow disk is stamped below the ceiling asked for before it came."""
-    original = timestamps.TimestampAllocator._raised
+    original = timestamps.TimestampAllocator._on_bound_raised
 
     def raised(self: timestamps.TimestampAllocator, reply: Any) -> None:
         self._waiting = {number: (0, *rest) for number, (_, *rest) in self._waiting.items()}
         original(self, reply)
 
-    return patched((timestamps.TimestampAllocator, "_raised", raised))
+    return patched((timestamps.TimestampAllocator, "_on_bound_raised", raised))
 
 
 def ttl_from_receipt() -> Any:

@@ -1,12 +1,12 @@
-"""Which of the events that a node reports (`LogEvent`) somebody should look into.
+"""The log events of a node that are warnings. All other events are logged at level info.
 
-docs/events.md says what each of them means.
+docs/events.md explains every event.
 """
 
 from typing import Final
 
-# Data or a promise is in danger, or stays so until somebody acts. A peer that goes down is none:
-# every ordinary restart looks like it.
+# An event is a warning if data or a guarantee is at risk, or stays at risk until an operator acts.
+# A peer going down is not a warning, because every ordinary restart looks the same.
 WARNINGS: Final = frozenset(
     {
         "clock_doubted",

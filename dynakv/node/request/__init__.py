@@ -1,1 +1,9 @@
-"""What both replication modes do with a client request: validate, timestamp, answer."""
+"""The steps that a client request goes through in both leaderless and Raft keyspaces.
+
+Start with `validation.py`, which checks every request (with `batch_validation.py` for atomic
+batches). `unknown_keyspace.py` decides how to answer a request for a keyspace that this node does
+not have. `timestamps.py` assigns timestamps to writes, and `response_router.py` sends the results
+of a batched operation back to the individual requests.
+
+Within `dynakv.node`, this package may import only `node/state` and `node/messages`.
+"""

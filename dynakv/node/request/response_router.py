@@ -1,4 +1,4 @@
-"""Who asked for which entries of an operation that serves many callers at once."""
+"""Routes the results of a batched operation back to the client requests that it combines."""
 
 from bisect import bisect_left, bisect_right
 from collections.abc import Callable, Iterator
@@ -12,61 +12,75 @@ from dynakv.node.state.runtime import Runtime
 
 
 class ResponseRouter:
-    """Maps entries of one operation back to (call, entry of that call's own message)."""
+    """Maps each entry of a batched operation to its client request and its index in that request.
 
-    __slots__ = ("_calls", "_firsts", "_metrics", "_runtime", "count")
+    The entries of the operation are the concatenated entries of its requests.
+    """
+
+    __slots__ = ("_call_ids", "_first_entries", "_metrics", "_runtime", "count")
 
     def __init__(self, runtime: Runtime, metrics: Metrics) -> None:
-        """Begin with no caller."""
+        """Start without requests."""
         self._runtime = runtime
         self._metrics = metrics
-        self._calls: list[int] = []
-        self._firsts: list[int] = []  # the operation's entry at which each call's entries begin
+        self._call_ids: list[int] = []
+        # The index in the operation of each request's first entry.
+        self._first_entries: list[int] = []
         self.count = 0
 
-    def add(self, call: int, count: int) -> None:
-        """Append the `count` entries of one call."""
-        self._calls.append(call)
-        self._firsts.append(self.count)
+    def add(self, call_id: int, count: int) -> None:
+        """Append a request that has `count` entries."""
+        self._call_ids.append(call_id)
+        self._first_entries.append(self.count)
         self.count += count
 
     def call_index(self, entry: int) -> int:
-        """Return which of the calls an entry is of, counted from 0."""
-        return bisect_right(self._firsts, entry) - 1
+        """Return the position, counted from 0, of the request that an entry belongs to."""
+        return bisect_right(self._first_entries, entry) - 1
 
-    def respond(self, entries: list[int], reply: Callable[[list[int], list[int]], Struct]) -> None:
-        """Answer ascending `entries`: `reply(own, mine)` makes the part of each call.
+    def respond(
+        self, entries: list[int], make_response: Callable[[list[int], list[int]], Struct]
+    ) -> None:
+        """Send one response to each request that has some of the given entries.
 
-        `own` are indices into the call's message, `mine` the same entries of the operation.
+        Args:
+            entries: Indices into the operation, in ascending order.
+            make_response: Builds the response for one request. It receives the indices of the
+                entries in that request, and the indices of the same entries in the operation.
         """
         send_response = self._runtime.send_response
-        for call, first, mine in self._split(entries):
-            own = [entry - first for entry in mine] if first else mine
-            send_response(call, reply(own, mine))
+        for call_id, first, operation_entries in self._split(entries):
+            request_entries = (
+                [entry - first for entry in operation_entries] if first else operation_entries
+            )
+            send_response(call_id, make_response(request_entries, operation_entries))
 
     def fail(self, entries: list[int], failure: Failure, leader: str = "") -> None:
-        """Answer that these entries failed."""
+        """Send an `ErrorResponse` for some entries. `leader` names the Raft leader, if known."""
         self._metrics.failed_entries += len(entries)
-        self.respond(entries, lambda own, _: ErrorResponse(own, failure, leader))
+        self.respond(
+            entries, lambda request_entries, _: ErrorResponse(request_entries, failure, leader)
+        )
 
     def fail_all(self, kind: ErrorKind, reason: str) -> None:
-        """Answer that every entry failed."""
+        """Send an `ErrorResponse` for all entries of all requests."""
         self.fail(list(range(self.count)), Failure(kind, reason))
 
     def _split(self, entries: list[int]) -> Iterator[tuple[int, int, list[int]]]:
-        firsts = self._firsts
+        """Yield the call ID, the first entry and the given entries of each affected request."""
+        firsts = self._first_entries
         if len(firsts) == 1:
-            yield self._calls[0], 0, entries
+            yield self._call_ids[0], 0, entries
             return
         start = 0
         while start < len(entries):
             index = self.call_index(entries[start])
             last = firsts[index + 1] if index + 1 < len(firsts) else self.count
             end = bisect_left(entries, last, start + 1)
-            yield self._calls[index], firsts[index], entries[start:end]
+            yield self._call_ids[index], firsts[index], entries[start:end]
             start = end
 
 
 def expect_no_entries(entries: list[int], _: object) -> None:
-    """Stand for the callers of an operation that is over: there is nothing left to tell them."""
+    """Assert that no entries are reported. A finished operation uses this as its callback."""
     assert not entries

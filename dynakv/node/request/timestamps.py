@@ -1,7 +1,8 @@
-"""Hands out stamps, and keeps the clock's durable ceiling ahead of them.
+"""Allocates the HLC timestamps of writes, and keeps the clock's persisted upper bound above them.
 
-A reading is issued only below a ceiling that STORE has confirmed (`core/hlc.py`). A busy node
-raises it in passing, in transactions that happen anyway; the first write after a pause waits.
+A timestamp is issued only if it is below an upper bound that is already on disk, so that timestamps
+keep increasing across restarts (`core/hlc.py`). A busy node raises the bound ahead of time, in
+transactions that happen anyway. The first write after an idle period has to wait for the disk.
 """
 
 from collections.abc import Callable
@@ -18,51 +19,56 @@ from dynakv.node.state.config import NodeConfig
 from dynakv.node.state.context import Context
 from dynakv.node.state.peers import Peers
 
-# When it was asked for (believed wall clock), how many readings, and who gets them or a refusal.
-_Waiting = tuple[int, int, Callable[[int], None], Callable[[ErrorKind, str], None]]
+# An allocation that waits for the disk: the wall clock time at which it was requested, the number
+# of timestamps, and the callbacks for success and failure.
+_Allocation = tuple[int, int, Callable[[int], None], Callable[[ErrorKind, str], None]]
 
-_NAMED_MAX: Final = 5  # of the peers that did not answer
+_NAMED_PEERS_MAX: Final = 5  # The most unresponsive peers that an error message names.
 
 
 def describe_clock_problem(peers: Peers, clock: Clock, config: NodeConfig) -> str:
-    """Return why a node whose clock is not trusted takes no requests.
+    """Return the error message of a node that rejects requests because its clock is not in sync.
 
-    Right after its start that is mostly no fault of its clock: the others are not there yet.
+    Directly after startup, the usual cause is not the clock but that too few peers are running to
+    check it.
     """
     majority = (len(peers.ids) + 1) // 2 + 1
     silent = peers.without_heartbeat()
     missing = majority - (len(peers.ids) + 1 - len(silent))
     if clock.monitor.ever_in_sync or missing <= 0:
         return (
-            f"node {config.node_id} does not trust its clock: no majority of the"
-            f" {len(peers.ids) + 1} members has agreed with it within"
-            f" {config.clock_offset_ms_max} ms since its start or its last leap"
+            f"the clock of node {config.node_id} is out of sync: since the node started or its "
+            f"clock last jumped, no majority of the {len(peers.ids) + 1} members has agreed with "
+            f"it to within {config.clock_offset_ms_max} ms"
         )
     for peer in silent:
-        why = peers[peer].incompatibility
-        if why:
-            return f"node {config.node_id} takes no requests: it cannot work with {peer}, as {why}"
-    names = ", ".join(silent[:_NAMED_MAX])
-    if len(silent) > _NAMED_MAX:
-        names += f" and {len(silent) - _NAMED_MAX} more"
+        reason = peers[peer].incompatibility
+        if reason:
+            return (
+                f"node {config.node_id} is not accepting requests because peer {peer} is"
+                f" incompatible: {reason}"
+            )
+    names = ", ".join(silent[:_NAMED_PEERS_MAX])
+    if len(silent) > _NAMED_PEERS_MAX:
+        names += f" and {len(silent) - _NAMED_PEERS_MAX} more"
     return (
-        f"node {config.node_id} takes no requests yet: {names} did not answer since it started, and it"
-        f" needs {missing} of them to check its clock; start them"
+        f"node {config.node_id} is not accepting requests yet: {names} did not answer since it"
+        f" started, and it needs {missing} of them to check its clock; start them"
     )
 
 
 class TimestampAllocator:
-    """Issues runs of consecutive readings; the writer is the node's incarnation."""
+    """Issues ranges of consecutive HLC timestamps for the writes that this node coordinates."""
 
     def __init__(self, ctx: Context) -> None:
-        """Stamp for the node of this context."""
+        """Start without waiting allocations."""
         self._ctx = ctx
-        self._raising = False
-        self._waiting: dict[int, _Waiting] = {}  # in the order they came
-        self._last = 0
+        self._bound_pending = False
+        self._waiting: dict[int, _Allocation] = {}  # By ID, in order of arrival.
+        self._last_allocation_id = 0
 
     def check_clock(self) -> Failure | None:
-        """Say why this node may not coordinate now, or None."""
+        """Return a failure if the node's clock does not allow it to coordinate requests, else None."""
         ctx = self._ctx
         if not ctx.clock.monitor.in_sync:
             ctx.metrics.clock_refusals += 1
@@ -74,9 +80,10 @@ class TimestampAllocator:
             behind_ms = wall_ms_of(ctx.clock.hlc.last) - ctx.clock.wall_now_ms()
             return Failure(
                 ErrorKind.UNAVAILABLE,
-                f"node {ctx.node_id} waits for its wall clock, which stands {behind_ms:,} ms "
-                f"behind stamps issued before: at most {ctx.config.clock_offset_ms_max} ms are "
-                "allowed. Where that takes too long see 'Clocks' in docs/guarantees.md",
+                f"node {ctx.node_id} is waiting for its wall clock, which is {behind_ms:,} ms"
+                f" behind timestamps that were already issued: at most"
+                f" {ctx.config.clock_offset_ms_max} ms are allowed. If the wait is too long, see"
+                " 'Clocks' in docs/guarantees.md",
             )
         return None
 
@@ -84,66 +91,78 @@ class TimestampAllocator:
         self,
         count: int,
         deadline_ms: int,
-        then: Callable[[int], None],
-        refused: Callable[[ErrorKind, str], None],
+        on_allocated: Callable[[int], None],
+        on_failed: Callable[[ErrorKind, str], None],
     ) -> None:
-        """Call `then` with the first of `count` readings, now or when the ceiling is raised.
+        """Allocate `count` consecutive timestamps.
 
-        If the disk does not confirm it before the deadline (monotonic), `refused` is called.
+        Args:
+            count: The number of timestamps.
+            deadline_ms: The monotonic time until which to wait for the disk.
+            on_allocated: Receives the first timestamp, either immediately or as soon as a higher
+                upper bound is on disk.
+            on_failed: Called instead if the deadline passes first, or if the clock goes out of sync
+                during the wait.
         """
         clock = self._ctx.clock.hlc
         wall_ms = self._ctx.clock.wall_now_ms()
         first = clock.issue(wall_ms, count)
         if first is None:
-            self._last += 1
-            self._waiting[self._last] = (wall_ms, count, then, refused)
-            self._ctx.runtime.call_at(deadline_ms, partial(self._expire, self._last))
+            self._last_allocation_id += 1
+            self._waiting[self._last_allocation_id] = (wall_ms, count, on_allocated, on_failed)
+            self._ctx.runtime.call_at(
+                deadline_ms, partial(self._on_timeout, self._last_allocation_id)
+            )
         if first is None or clock.upper_bound_ms - wall_ms < limits.clock.UPPER_BOUND_LEAD_MS // 2:
-            self._raise(wall_ms)
+            self._raise_bound(wall_ms)
         if first is not None:
-            then(first)
+            on_allocated(first)
 
     def keep_alive(self) -> None:
-        """Let the ceiling say that this node lives, where no write has raised it lately."""
+        """Raise the persisted upper bound if no recent write has done so.
+
+        After a restart, the bound shows when the node was last running.
+        """
         wall_ms = self._ctx.clock.wall_now_ms()
         if self._ctx.clock.monitor.in_sync and self._ctx.clock.hlc.upper_bound_ms < wall_ms:
-            self._raise(wall_ms)
+            self._raise_bound(wall_ms)
 
-    def _expire(self, number: int) -> None:
-        waiting = self._waiting.pop(number, None)
+    def _on_timeout(self, allocation_id: int) -> None:
+        waiting = self._waiting.pop(allocation_id, None)
         if waiting is not None:
-            _, _, _, refused = waiting
+            _, _, _, on_failed = waiting
             reason = f"nothing was written: the disk of node {self._ctx.node_id} did not answer"
-            refused(ErrorKind.UNAVAILABLE, reason)
+            on_failed(ErrorKind.UNAVAILABLE, reason)
 
-    def _raise(self, wall_ms: int) -> None:
-        if self._raising:
+    def _raise_bound(self, wall_ms: int) -> None:
+        if self._bound_pending:
             return
-        self._raising = True
+        self._bound_pending = True
         message = RaiseClockBound(self._ctx.clock.hlc.next_upper_bound_ms(wall_ms))
-        self._ctx.runtime.send_request(STORE, message, 0, self._raised)
+        self._ctx.runtime.send_request(STORE, message, 0, self._on_bound_raised)
 
-    def _raised(self, reply: object) -> None:
-        assert isinstance(reply, RaiseClockBoundResult)
+    def _on_bound_raised(self, result: object) -> None:
+        assert isinstance(result, RaiseClockBoundResult)
         clock = self._ctx.clock.hlc
-        clock.raise_upper_bound(reply.upper_bound_ms)
-        self._raising = False
+        clock.raise_upper_bound(result.upper_bound_ms)
+        self._bound_pending = False
         waiting, self._waiting = self._waiting, {}
-        refusal = self.check_clock()  # the clock may have leapt while they waited
-        for number, (arrival_ms, count, then, refused) in waiting.items():
-            if refusal is not None:
-                refused(refusal.kind, refusal.reason)
+        failure = self.check_clock()  # The clock may have jumped during the wait.
+        for allocation_id, (arrival_ms, count, on_allocated, on_failed) in waiting.items():
+            if failure is not None:
+                on_failed(failure.kind, failure.reason)
                 continue
-            # Where the disk took longer than the ceiling runs ahead, a stamp lags behind the wall
-            # clock rather than wait for ever, but never behind the moment it was asked for: who
-            # came too late for this ceiling waits for the next, which is above all so far.
+            # If the disk was so slow that the wall clock has already passed the new bound, the
+            # timestamp may lag behind the wall clock; otherwise the write could wait for ever. It
+            # must not lag behind the time at which it was requested, though. A request that arrived
+            # too late for this bound waits for the next one, which is above all requests so far.
             first = None
             if arrival_ms < clock.upper_bound_ms:
                 first = clock.issue(
                     min(self._ctx.clock.wall_now_ms(), clock.upper_bound_ms - 1), count
                 )
             if first is None:
-                self._waiting[number] = (arrival_ms, count, then, refused)
-                self._raise(self._ctx.clock.wall_now_ms())
+                self._waiting[allocation_id] = (arrival_ms, count, on_allocated, on_failed)
+                self._raise_bound(self._ctx.clock.wall_now_ms())
             else:
-                then(first)
+                on_allocated(first)

@@ -1,9 +1,11 @@
-"""Requests for a keyspace that this node does not know: refused for good only when that is certain.
+"""Handles requests for a keyspace that is not in this node's layout.
 
-A keyspace may have been made while this node heard nothing of the others, and whoever made it was
-told so when a majority of the members knew it. So a majority is asked, after the request came: if
-none of them has a newer layout, there is no such keyspace. Requests that come while others are
-being asked about wait for the next question.
+"The keyspace does not exist" is a permanent error, so the node returns it only when it is certain.
+The keyspace may have been created while this node was cut off. Its creation was acknowledged only
+after a majority of the members had the new layout. The node therefore polls the other members after
+the request has arrived. If a majority has no newer layout, the keyspace does not exist.
+
+Requests that arrive during a poll wait for the next poll.
 """
 
 from collections.abc import Callable
@@ -16,87 +18,98 @@ from dynakv.node.messages.client import DataRequest
 from dynakv.node.messages.topology import RebalanceStatusRequest, RebalanceStatusResponse
 from dynakv.node.state.context import Context
 
-_Request = tuple[int, DataRequest, Failure]  # call, message, why it would be refused
-_Refuse = Callable[[int, DataRequest, Failure], None]
+# A call ID, a request, and the failure that validation returned.
+_Request = tuple[int, DataRequest, Failure]
+_Reject = Callable[[int, DataRequest, Failure], None]
 
 
 class UnknownKeyspaceResolver:
-    """Asks for many requests at once, one question at a time."""
+    """Polls the peers for newer layouts. One poll runs at a time and serves many requests."""
 
     def __init__(
-        self, ctx: Context, serve: Callable[[int, DataRequest], None], refuse: _Refuse
+        self, ctx: Context, serve: Callable[[int, DataRequest], None], reject: _Reject
     ) -> None:
-        """`serve` gets what may be served after all, `refuse` the rest."""
+        """Use `serve` for requests whose keyspace turns out to exist, and `reject` for the others."""
         self._ctx = ctx
         self._serve = serve
-        self._refuse = refuse
+        self._reject = reject
         self._waiting: list[_Request] = []
-        self._asking: list[_Request] = []  # about these the others are being asked
-        self._question = 0
-        self._out = 0  # answers to it that are still to come
-        self._unsure: dict[NodeId, None] = {}  # members that may have a newer layout
+        self._polling: list[_Request] = []  # The requests that wait for the current poll.
+        self._poll_id = 0
+        self._outstanding = 0  # The responses that the current poll still expects.
+        self._unconfirmed: dict[NodeId, None] = {}  # The peers that may have a newer layout.
 
-    def resolve(self, call: int, message: DataRequest, failure: Failure) -> None:
-        """Refuse a request with this failure, unless there is a keyspace of that name."""
+    def resolve(self, call_id: int, request: DataRequest, failure: Failure) -> None:
+        """Reject a request with `failure` once it is certain that its keyspace does not exist.
+
+        A failure that is not permanent is returned to the client immediately.
+        """
         if failure.kind is not ErrorKind.INVALID:
-            self._refuse(call, message, failure)
+            self._reject(call_id, request, failure)
         elif len(self._waiting) >= limits.topology.UNKNOWN_KEYSPACE_REQUESTS_MAX:
-            why = f"nothing was done: {len(self._waiting)} requests ask for keyspaces that this"
-            self._refuse(call, message, Failure(ErrorKind.EXHAUSTED, f"{why} node does not know"))
+            reason = (
+                f"nothing was done: {len(self._waiting)} requests for keyspaces that this node"
+                " does not know are already waiting"
+            )
+            self._reject(call_id, request, Failure(ErrorKind.EXHAUSTED, reason))
         else:
-            self._waiting.append((call, message, failure))
-            if not self._asking:
-                self._ask()
+            self._waiting.append((call_id, request, failure))
+            if not self._polling:
+                self._start_poll()
 
-    def _ask(self) -> None:
-        """Ask about all who wait."""
+    def _start_poll(self) -> None:
+        """Start a poll for all waiting requests, if there are any."""
         ctx = self._ctx
-        self._asking, self._waiting = self._waiting, []
-        if not self._asking:
+        self._polling, self._waiting = self._waiting, []
+        if not self._polling:
             return
-        self._question += 1
-        self._out, self._unsure = len(ctx.peers.ids), dict.fromkeys(ctx.peers.ids)
+        self._poll_id += 1
+        self._outstanding, self._unconfirmed = len(ctx.peers.ids), dict.fromkeys(ctx.peers.ids)
         deadline_ms = ctx.runtime.deadline(ctx.config.heartbeat_interval_ms)
         for peer in ctx.peers.ids:
             ctx.runtime.send_request(
                 peer,
                 RebalanceStatusRequest(),
                 deadline_ms,
-                partial(self._heard, self._question, peer),
+                partial(self._on_response, self._poll_id, peer),
             )
-        self._decide()
+        self._try_finish_poll()
 
-    def _heard(self, question: int, peer: NodeId, reply: object) -> None:
-        if question == self._question and self._asking:
-            self._out -= 1
-            # Epoch 0 is said by who has perhaps forgotten the newest layout.
+    def _on_response(self, poll_id: int, peer: NodeId, response: object) -> None:
+        if poll_id == self._poll_id and self._polling:
+            self._outstanding -= 1
+            # A peer that may have lost its newest layout reports epoch 0.
             if (
-                isinstance(reply, RebalanceStatusResponse)
-                and 0 < reply.epoch <= self._ctx.topology.layout.epoch
+                isinstance(response, RebalanceStatusResponse)
+                and 0 < response.epoch <= self._ctx.topology.layout.epoch
             ):
-                self._unsure.pop(peer, None)
-            self._decide()
+                self._unconfirmed.pop(peer, None)
+            self._try_finish_poll()
 
-    def _decide(self) -> None:
-        """Answer once enough is known."""
+    def _try_finish_poll(self) -> None:
+        """Answer the requests of the current poll, if enough peers have responded."""
         ctx = self._ctx
-        certain = ctx.topology.layout.has_majority_without(self._unsure)
+        certain = ctx.topology.layout.has_majority_without(self._unconfirmed)
         newer = ctx.topology.newest_epoch > ctx.topology.layout.epoch
-        if self._out and not (certain or newer):
+        if self._outstanding and not (certain or newer):
             return
-        asking, self._asking = self._asking, []
-        for call, message, failure in asking:
-            if message.keyspace in ctx.topology.by_name:
-                self._serve(call, message)
+        requests, self._polling = self._polling, []
+        for call_id, request, failure in requests:
+            if request.keyspace in ctx.topology.by_name:
+                self._serve(call_id, request)
             elif certain and not newer:
-                self._refuse(call, message, failure)
+                self._reject(call_id, request, failure)
             else:
-                self._refuse(call, message, Failure(ErrorKind.UNAVAILABLE, self._why(message)))
-        self._ask()
+                self._reject(
+                    call_id,
+                    request,
+                    Failure(ErrorKind.UNAVAILABLE, self._unconfirmed_message(request)),
+                )
+        self._start_poll()
 
-    def _why(self, message: DataRequest) -> str:
+    def _unconfirmed_message(self, request: DataRequest) -> str:
         return (
-            f"nothing was done: keyspace {message.keyspace!r} is not known at node"
-            f" {self._ctx.node_id}, and no majority of the members says that there is none;"
-            " try again"
+            f"nothing was done: keyspace {request.keyspace!r} is not known at node"
+            f" {self._ctx.node_id}, and no majority of the members has confirmed that it does not"
+            " exist; try again"
         )

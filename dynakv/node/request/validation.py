@@ -1,6 +1,7 @@
-"""The one place that checks what a client asks, whichever door it came through.
+"""Validation of client requests. Every request is checked here, whichever API it came through.
 
-Each refusal names the field, the value and the limit. Returns a value, raises nothing.
+The functions return an error instead of raising it. Each error message names the field, its value
+and the limit.
 """
 
 from dynakv import limits
@@ -26,106 +27,125 @@ from dynakv.node.state.placement import Placement
 from dynakv.node.state.topology import Topology
 
 
-def validate_request(ctx: Context, message: DataRequest) -> Failure | None:
-    """Return why the message can never be served as it is, or not now, or None."""
-    placement = ctx.topology.by_name.get(message.keyspace)
+def validate_request(ctx: Context, request: DataRequest) -> Failure | None:
+    """Return the failure with which a request must be rejected, or None if it can be served.
+
+    The kind of the failure says whether the request is invalid or may be retried later.
+    """
+    placement = ctx.topology.by_name.get(request.keyspace)
     if placement is None:
-        return _unknown_keyspace(ctx.topology, ctx.clock, ctx.node_id, message.keyspace)
-    mismatch = _mode(message, placement)
-    if mismatch is not None:
-        return mismatch
-    alone = (
+        return _unknown_keyspace_failure(ctx.topology, ctx.clock, ctx.node_id, request.keyspace)
+    mode_failure = _check_mode(request, placement)
+    if mode_failure is not None:
+        return mode_failure
+    restore_failure = (
         check_restored_alone(ctx.topology, ctx.peers, ctx.node_id)
-        if isinstance(message, PutRequest | ExpireRequest)
+        if isinstance(request, PutRequest | ExpireRequest)
         else None
     )
-    if alone is not None:
-        return alone
-    reason = check_timeout(message.timeout_ms)
-    match message:
+    if restore_failure is not None:
+        return restore_failure
+    reason = check_timeout(request.timeout_ms)
+    match request:
         case ExecuteRequest():
-            reason = reason or check_batches(ctx.config, placement, message)
+            reason = reason or check_batches(ctx.config, placement, request)
         case ListRequest():
-            reason = reason or _range(message)
+            reason = reason or _check_range(request)
         case GetRequest():
-            reason = reason or _keys(message.keys) or _count("r", message.r, placement)
-            reason = reason or _age(message.max_age_ms)
+            reason = (
+                reason
+                or _check_keys(request.keys)
+                or _check_replica_count("r", request.r, placement)
+            )
+            reason = reason or _check_max_age(request.max_age_ms)
         case PutRequest() | ExpireRequest():
-            reason = reason or _keys(message.keys) or _count("w", message.w, placement)
-            reason = reason or _times(message)
-            if reason is None and isinstance(message, PutRequest):
-                reason = _values(ctx.config, message) or _stamps(
-                    ctx.clock, ctx.metrics, ctx.config, message
+            reason = (
+                reason
+                or _check_keys(request.keys)
+                or _check_replica_count("w", request.w, placement)
+            )
+            reason = reason or _check_expiries(request)
+            if reason is None and isinstance(request, PutRequest):
+                reason = _check_values(ctx.config, request) or _check_stamps(
+                    ctx.clock, ctx.metrics, ctx.config, request
                 )
         case CountRequest():
-            pass  # a group that there is not holds no keys
+            pass  # Any group number is valid, because a group that does not exist has no keys.
     return None if reason is None else _invalid(reason)
 
 
 def check_restored_alone(topology: Topology, peers: Peers, node_id: NodeId) -> Failure | None:
-    """Return why a node must change nothing yet that may have been restored from a time before all
-    others came: they would not know of it."""
+    """Return a failure if this node was restored and is the only member of its layout.
+
+    Such a node may have been restored from a time before the other members joined. It must not
+    change anything yet, because those members would not learn of the change.
+    """
     if not topology.restored or peers.ids:
         return None
     return Failure(
         ErrorKind.UNAVAILABLE,
-        f"nothing was done: member {node_id} was restored, and knows no other; if there is none"
-        " let it go on with what it holds:"
-        f" dynakv-admin recover --accept-loss --node {node_id}",
+        f"nothing was done: node {node_id} was restored and has no other members in its layout. If"
+        " it really is the only node, let it continue with the data it has:"
+        f" dynakv-admin accept-data-loss --node {node_id}",
     )
 
 
-def _mode(message: DataRequest, placement: Placement) -> Failure | None:
-    """Return why a keyspace of that mode does not serve the message, or None."""
+def _check_mode(request: DataRequest, placement: Placement) -> Failure | None:
+    """Return a failure if the request uses an option that the keyspace's mode does not support."""
     name, mode = placement.name, placement.keyspace.settings.mode
     if mode is not Mode.RAFT:
-        what = None
-        if isinstance(message, ExecuteRequest):
-            what = "conditions, appends, increments, batches and request ids need"
-        elif isinstance(message, GetRequest) and message.max_age_ms is not None:
-            what = "max_age_ms needs"
-        if what is None:
+        feature = None
+        if isinstance(request, ExecuteRequest):
+            feature = "conditions, appends, increments, batches and request IDs need"
+        elif isinstance(request, GetRequest) and request.max_age_ms is not None:
+            feature = "max_age_ms needs"
+        if feature is None:
             return None
-        reason = f"{what} a keyspace in Raft mode, {name} is {mode.value}"
+        reason = f"{feature} a keyspace in Raft mode, but {name} is {mode.value}"
         return Failure(ErrorKind.PRECONDITION, reason)
-    asked: list[str] = []
-    if isinstance(message, PutRequest | GetRequest | ExpireRequest) and message.level is not None:
-        asked.append("level")
-    if isinstance(message, PutRequest | ExpireRequest) and message.w:
-        asked.append("w")
-    if isinstance(message, GetRequest) and message.r:
-        asked.append("r")
-    if isinstance(message, PutRequest) and message.times is not None:
-        asked.append("stamp")
-    if not asked:
+    options: list[str] = []
+    if isinstance(request, PutRequest | GetRequest | ExpireRequest) and request.level is not None:
+        options.append("level")
+    if isinstance(request, PutRequest | ExpireRequest) and request.w:
+        options.append("w")
+    if isinstance(request, GetRequest) and request.r:
+        options.append("r")
+    if isinstance(request, PutRequest) and request.times is not None:
+        options.append("stamp")
+    if not options:
         return None
-    reason = f"{' and '.join(asked)} cannot be chosen: keyspace {name} is in Raft mode"
+    reason = f"{' and '.join(options)} cannot be chosen: keyspace {name} is in Raft mode"
     return Failure(ErrorKind.PRECONDITION, f"{reason}, where every operation is linearizable")
 
 
-def _unknown_keyspace(topology: Topology, clock: Clock, node_id: NodeId, name: str) -> Failure:
-    """Refuse for good only what the newest layout that anybody has does not know."""
+def _unknown_keyspace_failure(
+    topology: Topology, clock: Clock, node_id: NodeId, name: str
+) -> Failure:
+    """Return the failure for a keyspace that is not in this node's layout.
+
+    The failure is permanent only if the node has no reason to suspect that a newer layout exists.
+    """
     layout = topology.layout
     if topology.newest_epoch > layout.epoch:
         return Failure(
             ErrorKind.UNAVAILABLE,
-            f"nothing was done: keyspace {name!r} is not known at node {node_id}, whose layout"
-            f" has epoch {layout.epoch} while there is one of epoch {topology.newest_epoch}; try again",
+            f"nothing was done: keyspace {name!r} is not known at node {node_id}, whose layout has"
+            f" epoch {layout.epoch} while the newest has epoch {topology.newest_epoch}; try again",
         )
-    if not clock.monitor.in_sync:  # it was just started: others may know more
+    if not clock.monitor.in_sync:  # The node has just started, so others may have a newer layout.
         return Failure(
             ErrorKind.UNAVAILABLE,
             f"nothing was done: keyspace {name!r} is not known at node {node_id}, which has"
-            " not heard a majority of the members since its start; try again",
+            " not reached a majority of the members since it started; try again",
         )
     known = ", ".join(sorted(topology.by_name))
     return _invalid(f"keyspace {name!r} does not exist; there are: {known}")
 
 
-def _keys(keys: list[bytes]) -> str | None:
+def _check_keys(keys: list[bytes]) -> str | None:
     count = len(keys)
     if count == 1 and 1 <= len(keys[0]) <= limits.api.KEY_BYTES_MAX:
-        return None  # the most frequent: 0.08 us, not 0.33
+        return None  # Fast path for the most common case: 0.08 us instead of 0.33 us.
     if not 1 <= count <= limits.api.REQUEST_KEYS_MAX:
         return f"a request has {count} keys: 1 to {limits.api.REQUEST_KEYS_MAX} are allowed"
     lengths = list(map(len, keys))
@@ -137,26 +157,26 @@ def _keys(keys: list[bytes]) -> str | None:
     return None
 
 
-def _range(message: ListRequest) -> str | None:
-    for name, key in (("start", message.start), ("end", message.end), ("after", message.after)):
+def _check_range(request: ListRequest) -> str | None:
+    for name, key in (("start", request.start), ("end", request.end), ("after", request.after)):
         if key is not None and len(key) > limits.api.KEY_BYTES_MAX:
             return f"{name} has {len(key)} bytes: at most {limits.api.KEY_BYTES_MAX} are allowed"
-    if not 0 <= message.limit <= limits.api.LIST_KEYS_MAX:
+    if not 0 <= request.limit <= limits.api.LIST_KEYS_MAX:
         return (
-            f"limit is {message.limit}: 1 to {limits.api.LIST_KEYS_MAX} is allowed,"
-            " 0 means as many as fit a page"
+            f"limit is {request.limit}: 1 to {limits.api.LIST_KEYS_MAX} is allowed,"
+            " 0 means as many as fit in a page"
         )
     return None
 
 
-def _values(config: NodeConfig, put: PutRequest) -> str | None:
-    columns = (put.values, put.times, put.writers)
-    if any(column is not None and len(column) != len(put.keys) for column in columns):
-        return f"columns of the request differ in length from its {len(put.keys)} keys"
+def _check_values(config: NodeConfig, put: PutRequest) -> str | None:
+    lists = (put.values, put.times, put.writers)
+    if any(items is not None and len(items) != len(put.keys) for items in lists):
+        return f"the lists of the request must all have the same length as its {len(put.keys)} keys"
     if (put.times is None) != (put.writers is None):
-        return "stamp: times and writers come together or not at all"
+        return "stamp: times and writers must both be given or both be omitted"
     if len(put.values) == 1 and len(put.values[0] or b"") <= config.value_bytes_max:
-        return None  # the most frequent
+        return None  # Fast path for the most common case.
     lengths = list(map(len, filter(None, put.values)))
     longest = max(lengths, default=0)
     if longest > config.value_bytes_max:
@@ -166,31 +186,31 @@ def _values(config: NodeConfig, put: PutRequest) -> str | None:
         )
     if sum(lengths) > limits.api.REQUEST_BYTES_MAX:
         return (
-            f"values of the request have {sum(lengths)} bytes together:"
+            f"the values of the request have {sum(lengths)} bytes in total:"
             f" at most {limits.api.REQUEST_BYTES_MAX} are allowed"
         )
     return None
 
 
-def _age(max_age_ms: int | None) -> str | None:
+def _check_max_age(max_age_ms: int | None) -> str | None:
     if max_age_ms is None or 0 <= max_age_ms <= limits.api.STALENESS_MS_MAX:
         return None
     return f"max_age_ms is {max_age_ms}: 0 to {limits.api.STALENESS_MS_MAX} is allowed"
 
 
-def _times(message: PutRequest | ExpireRequest) -> str | None:
-    ttls_ms, expiries_ms, count = message.ttls_ms, message.expiries_ms, len(message.keys)
+def _check_expiries(request: PutRequest | ExpireRequest) -> str | None:
+    ttls_ms, expiries_ms, count = request.ttls_ms, request.expiries_ms, len(request.keys)
     if ttls_ms is not None:
         if len(ttls_ms) != count:
-            return f"columns of the request differ in length from its {count} keys"
-        bad = _outside(ttls_ms, 0, limits.api.TTL_MS_MAX)
+            return f"the lists of the request must all have the same length as its {count} keys"
+        bad = _find_out_of_range(ttls_ms, 0, limits.api.TTL_MS_MAX)
         if bad is not None:
             return f"ttl_ms is {bad}: 1 to {limits.api.TTL_MS_MAX} is allowed, 0 means none"
     if expiries_ms is not None:
         if len(expiries_ms) != count:
-            return f"columns of the request differ in length from its {count} keys"
-        lowest = KEEP_EXPIRY if isinstance(message, PutRequest) else 0
-        bad = _outside(expiries_ms, lowest, limits.api.EXPIRY_MS_MAX)
+            return f"the lists of the request must all have the same length as its {count} keys"
+        lowest = KEEP_EXPIRY if isinstance(request, PutRequest) else 0
+        bad = _find_out_of_range(expiries_ms, lowest, limits.api.EXPIRY_MS_MAX)
         if bad is not None:
             return (
                 f"expires_at_ms is {bad}: 1 to {limits.api.EXPIRY_MS_MAX} is allowed, 0 means none"
@@ -198,14 +218,16 @@ def _times(message: PutRequest | ExpireRequest) -> str | None:
     return None
 
 
-def _outside(column: list[int], lowest: int, highest: int) -> int | None:
-    """Return a number of the column that is out of range."""
-    if min(column) < lowest:
-        return min(column)
-    return max(column) if max(column) > highest else None
+def _find_out_of_range(numbers: list[int], lowest: int, highest: int) -> int | None:
+    """Return a number from the list that is outside the inclusive range, or None if all are inside."""
+    if min(numbers) < lowest:
+        return min(numbers)
+    return max(numbers) if max(numbers) > highest else None
 
 
-def _stamps(clock: Clock, metrics: Metrics, config: NodeConfig, put: PutRequest) -> str | None:
+def _check_stamps(
+    clock: Clock, metrics: Metrics, config: NodeConfig, put: PutRequest
+) -> str | None:
     if put.times is None:
         return None
     now_ms = clock.wall_now_ms()
@@ -214,7 +236,7 @@ def _stamps(clock: Clock, metrics: Metrics, config: NodeConfig, put: PutRequest)
     if newest > latest:
         metrics.rejected_timestamps += 1
         return (
-            f"stamp stands {(newest >> 16) - now_ms} ms ahead of this node's clock:"
+            f"stamp is {(newest >> 16) - now_ms} ms ahead of this node's clock:"
             f" at most {config.clock_offset_ms_max} ms are allowed"
         )
     age_ms = now_ms - (min(put.times) >> 16)
@@ -223,7 +245,7 @@ def _stamps(clock: Clock, metrics: Metrics, config: NodeConfig, put: PutRequest)
     return None
 
 
-def _count(name: str, replicas: int, placement: Placement) -> str | None:
+def _check_replica_count(name: str, replicas: int, placement: Placement) -> str | None:
     n = placement.keyspace.n
     if 0 <= replicas <= n:
         return None
@@ -231,7 +253,7 @@ def _count(name: str, replicas: int, placement: Placement) -> str | None:
 
 
 def check_timeout(timeout_ms: int) -> str | None:
-    """Return why a timeout cannot be kept, or None; 0 is the node's default."""
+    """Return the reason why a timeout is invalid, or None. A timeout of 0 selects the default."""
     if 0 <= timeout_ms <= limits.api.DEADLINE_MS_MAX:
         return None
     return f"timeout is {timeout_ms} ms: 1 to {limits.api.DEADLINE_MS_MAX} is allowed"

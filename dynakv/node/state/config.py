@@ -1,4 +1,8 @@
-"""The knobs of one node; the shell fills them from its settings, the simulator from its seed."""
+"""The settings of one node.
+
+The server fills them in from its configuration file, and the simulator draws them from its seed.
+The constants in `dynakv/limits` that provide the defaults explain the values.
+"""
 
 from msgspec import Struct
 
@@ -7,15 +11,15 @@ from dynakv.core.topology.layout import NodeId
 
 
 class NodeConfig(Struct, frozen=True):
-    """The knobs of one node; the defaults are the product's. Times in milliseconds."""
+    """The settings of one node, with the production defaults."""
 
     node_id: NodeId
-    client_address: str = ""  # where clients reach this node; told to the peers
+    # The address at which clients reach this node. It is sent to the peers.
+    client_address: str = ""
     value_bytes_max: int = limits.defaults.VALUE_BYTES_MAX
     cache_bytes_max: int = limits.defaults.CACHE_BYTES_MAX
-    digest_threshold_bytes: int = (
-        limits.defaults.DIGEST_THRESHOLD_BYTES
-    )  # of which no digest is made
+    # A replica may answer a read with a digest only if the value is larger than this.
+    digest_threshold_bytes: int = limits.defaults.DIGEST_THRESHOLD_BYTES
     clock_offset_ms_max: int = limits.defaults.CLOCK_OFFSET_MS_MAX
     stamp_age_ms_max: int = limits.defaults.STAMP_AGE_MS_MAX
     request_timeout_ms: int = limits.defaults.REQUEST_TIMEOUT_MS
@@ -24,11 +28,11 @@ class NodeConfig(Struct, frozen=True):
     suspect_timeout_ms: int = limits.defaults.SUSPECT_TIMEOUT_MS
     gossip: bool = True
     corruption_repair_delay_ms: int = limits.defaults.CORRUPTION_REPAIR_DELAY_MS
-    repair: bool = True  # replicas are compared in the background
-    repair_page_rows: int = limits.repair.PAGE_ROWS_MAX  # looked at per page
-    repair_recheck_ms: int = (
-        limits.defaults.REPAIR_RECHECK_DELAY_MS
-    )  # 0: what differs once is made equal at once
+    repair: bool = True  # Run anti-entropy in the background.
+    repair_page_rows: int = limits.repair.PAGE_ROWS_MAX  # The rows that repair examines per page.
+    # A group whose Merkle trees differ is compared again after this time before it is repaired,
+    # because writes in progress also cause differences. 0 repairs it immediately.
+    repair_recheck_ms: int = limits.defaults.REPAIR_RECHECK_DELAY_MS
     repair_pause_ms: int = limits.defaults.REPAIR_PAUSE_MS
     repair_duty_cycle_percent: int = limits.defaults.REPAIR_DUTY_CYCLE_PERCENT
     recover_pause_ms: int = limits.defaults.RECOVERY_POLL_MS
@@ -39,7 +43,7 @@ class NodeConfig(Struct, frozen=True):
     gc_grace_ms: int = limits.defaults.GC_GRACE_MS
     gc_interval_ms: int = limits.defaults.GC_INTERVAL_MS
     gc_pause_ms: int = limits.defaults.GC_PAUSE_MS
-    hint_bytes_max: int = limits.defaults.HINT_BYTES_MAX  # per target
+    hint_bytes_max: int = limits.defaults.HINT_BYTES_MAX  # For each target node.
     hint_age_ms: int = limits.defaults.HINT_AGE_MS
     hint_pause_ms: int = limits.defaults.HINT_PAUSE_MS
     repair_interval_ms: int = limits.defaults.REPAIR_INTERVAL_MS
@@ -56,9 +60,10 @@ class NodeConfig(Struct, frozen=True):
 
     @property
     def shared_settings(self) -> dict[str, int]:
-        """Return what has to be the same on all nodes, by its name in the configuration.
+        """The settings that must be equal on all nodes, by their names in the configuration file.
 
-        One node collects or compares for others, which refuse what their own knobs do not allow.
+        One node coordinates tombstone GC or repair for other nodes, and those reject requests that
+        their own settings do not allow.
         """
         return {
             "gc.grace_ms": self.gc_grace_ms,
@@ -70,6 +75,6 @@ class NodeConfig(Struct, frozen=True):
 
     @property
     def repair_poll_ms(self) -> int:
-        """How often to look whether something of repair is due."""
-        wanted_ms = self.repair_interval_ms // limits.repair.POLLS_PER_INTERVAL
-        return min(max(wanted_ms, limits.repair.POLL_MS_MIN), limits.repair.POLL_MS_MAX)
+        """The interval at which the repair subsystems check whether any work is due."""
+        poll_ms = self.repair_interval_ms // limits.repair.POLLS_PER_INTERVAL
+        return min(max(poll_ms, limits.repair.POLL_MS_MIN), limits.repair.POLL_MS_MAX)

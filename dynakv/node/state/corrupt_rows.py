@@ -1,12 +1,15 @@
-"""Rows whose damage was seen, and when each may be healed.
+"""The rows that were found corrupt on this node, and the delay before each may be repaired.
 
-A damaged row may hide a write that this node acknowledged and that its coordinator is still
-counting: healing it at once with what the other replicas hold could undo that acknowledgement. So a
-row is healed only when every write acknowledged before the damage was seen is over, and so is every
-read that began before that. Forgotten at a restart, which only makes the wait begin anew.
+A corrupt row may hide a write that this node has acknowledged and whose coordinator is still
+collecting acknowledgements. Overwriting the row immediately with the data of the other replicas
+could undo that write. A row is therefore repaired only after a delay. By then, every write that was
+acknowledged before the corruption was found has finished, and so has every read that started before
+those writes finished.
 
-Where too few other replicas will ever answer an operator releases the rows
-(`node/repair/corruption.py`).
+This state is kept in memory only. A restart merely starts the delay again.
+
+If too few other replicas will ever answer, an operator can accept the possible loss.
+`node/repair/corruption.py` performs the repairs.
 """
 
 from collections.abc import Iterable, Mapping
@@ -17,87 +20,107 @@ from dynakv.node.state.placement import Placement
 
 
 def format_corruption_hint(nodes: Iterable[str]) -> str:
-    """Say whose rows are damaged and what to do, as the end of a client's error; maybe nothing."""
+    """Return a suffix for a client error that names the nodes with corrupt rows and the remedy.
+
+    The result is empty if there are no such nodes.
+    """
     names = sorted(set(nodes))
     if not names:
         return ""
     return (
-        f"; damaged on {', '.join(names)}: other replicas heal it (if too few will ever answer:"
-        f" dynakv-admin recover --accept-loss --node {names[0]})"
+        f"; corrupt on {', '.join(names)}: it will be repaired from other replicas (if too few of"
+        f" them will ever answer, run `dynakv-admin accept-data-loss --node {names[0]}`)"
     )
 
 
 class CorruptRows:
-    """When the damage of each row was first seen; moments are monotonic milliseconds."""
+    """The known corrupt rows, each with the monotonic time at which it was first found."""
 
-    __slots__ = ("_heal_after_ms", "_released", "_since_ms")
+    __slots__ = ("_accepted_sources", "_found_at_ms", "_repair_delay_ms")
 
     def __init__(self, corruption_repair_delay_ms: int) -> None:
-        """Begin with none."""
-        self._heal_after_ms = corruption_repair_delay_ms
-        self._since_ms: dict[tuple[int, bytes], int] = {}
-        # Some of them, with the nodes that were up then.
-        self._released: dict[tuple[int, bytes], frozenset[NodeId]] = {}
+        """Start empty. A row may be repaired `corruption_repair_delay_ms` after it was first found."""
+        self._repair_delay_ms = corruption_repair_delay_ms
+        self._found_at_ms: dict[tuple[int, bytes], int] = {}
+        # The rows whose possible loss an operator has accepted, with the nodes that were up at that
+        # time.
+        self._accepted_sources: dict[tuple[int, bytes], frozenset[NodeId]] = {}
 
     def __len__(self) -> int:
-        """Return how many rows are known to be damaged."""
-        return len(self._since_ms)
+        """Return the number of rows that are known to be corrupt."""
+        return len(self._found_at_ms)
 
     def record(self, keyspace: int, key: bytes, now_ms: int) -> bool:
-        """Take note of a damaged row; say whether it may be healed now."""
-        since_ms = self._since_ms.setdefault((keyspace, key), now_ms)
-        if len(self._since_ms) > limits.storage.CORRUPT_ROWS_MAX:
-            self.remove(*next(iter(self._since_ms)))
-        return now_ms - since_ms >= self._heal_after_ms
+        """Record that a row is corrupt, and return whether it may be repaired now.
+
+        If too many rows are recorded, the oldest entry is discarded.
+        """
+        since_ms = self._found_at_ms.setdefault((keyspace, key), now_ms)
+        if len(self._found_at_ms) > limits.storage.CORRUPT_ROWS_MAX:
+            self.remove(*next(iter(self._found_at_ms)))
+        return now_ms - since_ms >= self._repair_delay_ms
 
     def is_repairable(self, keyspace: int, key: bytes, now_ms: int) -> bool:
-        """Say whether the row was seen damaged long enough ago; takes note of nothing."""
-        since_ms = self._since_ms.get((keyspace, key))
-        return since_ms is not None and now_ms - since_ms >= self._heal_after_ms
+        """Return whether a row was found corrupt long enough ago to be repaired."""
+        since_ms = self._found_at_ms.get((keyspace, key))
+        return since_ms is not None and now_ms - since_ms >= self._repair_delay_ms
 
     def is_corrupt(self, keyspace: int, key: bytes) -> bool:
-        """Say whether the row was seen damaged and not whole since."""
-        return (keyspace, key) in self._since_ms
+        """Return whether a row was found corrupt and has not been seen intact since."""
+        return (keyspace, key) in self._found_at_ms
 
     def groups(self, placements: Mapping[int, Placement]) -> dict[tuple[int, int], None]:
-        """Return the (keyspace id, group) of all, of these keyspaces. O(damaged rows)."""
-        found: dict[int, list[bytes]] = {}
-        for keyspace, key in self._since_ms:
-            found.setdefault(keyspace, []).append(key)
+        """Return (keyspace ID, group) of every shard group that contains a corrupt row.
+
+        Keyspaces that are missing from `placements` are skipped.
+        """
+        keys_by_keyspace: dict[int, list[bytes]] = {}
+        for keyspace, key in self._found_at_ms:
+            keys_by_keyspace.setdefault(keyspace, []).append(key)
         return {
             (keyspace, group): None
-            for keyspace, keys in found.items()
+            for keyspace, keys in keys_by_keyspace.items()
             if keyspace in placements
             for group in placements[keyspace].groups_of(keys)
         }
 
-    def next_repairable(self, now_ms: int, most: int) -> list[tuple[int, bytes]]:
-        """Return up to `most` (keyspace id, key) that may be healed now. O(damaged rows).
+    def next_repairable(self, now_ms: int, count_max: int) -> list[tuple[int, bytes]]:
+        """Return (keyspace ID, key) of up to `count_max` rows that may be repaired now.
 
-        They go behind the others: those that nobody can heal now must not hold up the rest.
+        The returned rows move to the end of the queue, so that rows that cannot be repaired at the
+        moment do not block the others.
         """
-        latest_ms = now_ms - self._heal_after_ms
-        due = [where for where, since_ms in self._since_ms.items() if since_ms <= latest_ms][:most]
-        for where in due:
-            self._since_ms[where] = self._since_ms.pop(where)
+        latest_ms = now_ms - self._repair_delay_ms
+        due = [row_id for row_id, since_ms in self._found_at_ms.items() if since_ms <= latest_ms][
+            :count_max
+        ]
+        for row_id in due:
+            self._found_at_ms[row_id] = self._found_at_ms.pop(row_id)
         return due
 
     def accept_loss(self, keyspace: int | None, up: frozenset[NodeId]) -> int:
-        """Let the rows of a keyspace (None: of all) be healed by these nodes; return how many."""
-        wanted = [where for where in self._since_ms if keyspace in (None, where[0])]
-        self._released.update(dict.fromkeys(wanted, up))
-        return len(wanted)
+        """Allow corrupt rows to be repaired from the nodes in `up` alone, even if they are too few.
+
+        This applies to the rows of one keyspace, or to all rows if `keyspace` is None. Returns the
+        number of rows.
+        """
+        rows = [row_id for row_id in self._found_at_ms if keyspace in (None, row_id[0])]
+        self._accepted_sources.update(dict.fromkeys(rows, up))
+        return len(rows)
 
     def accepted_sources(self, keyspace: int, key: bytes) -> frozenset[NodeId] | None:
-        """Return the nodes that were up when an operator accepted the loss of all others."""
-        return self._released.get((keyspace, key))
+        """Return the nodes that were up when an operator accepted the possible loss of this row.
+
+        Returns None if no loss has been accepted for the row.
+        """
+        return self._accepted_sources.get((keyspace, key))
 
     def remove_keyspace(self, keyspace: int) -> None:
-        """Forget all rows of a keyspace that is gone. O(damaged rows)."""
-        for where in [where for where in self._since_ms if where[0] == keyspace]:
-            self.remove(*where)
+        """Remove the entries of a keyspace that was dropped."""
+        for row_id in [row_id for row_id in self._found_at_ms if row_id[0] == keyspace]:
+            self.remove(*row_id)
 
     def remove(self, keyspace: int, key: bytes) -> None:
-        """Forget a row that is whole again."""
-        self._since_ms.pop((keyspace, key), None)
-        self._released.pop((keyspace, key), None)
+        """Remove the entry of a row that is intact again."""
+        self._found_at_ms.pop((keyspace, key), None)
+        self._accepted_sources.pop((keyspace, key), None)

@@ -1,16 +1,21 @@
-"""The fence and the floor of each shard group of this node: what may enter, what may be forgotten.
+"""The GC fence and the GC watermark of each shard group on this node.
 
-Both are readings, durable as facts (`core/store/metadata.py`, CUT), 0 at first, and never fall.
+Tombstone GC must ensure that a deleted key cannot come back once its tombstone has been purged. It
+uses two HLC timestamps per group. Both start at 0, never decrease, and are stored as metadata
+entries (`GC_STATE` in `core/store/metadata.py`).
 
-* A register at or below the *fence* does not enter this replica any more, unless it holds it
-  already or a newer one, or it comes from a replica under the same floor or a higher one
-  (`ReplicaWriteRequest.watermarks`): what that one still holds is not void here either. A fence
-  is up from the moment it is asked for, and promised once it is durable: what was asked of STORE
-  before is on disk by then.
-* At or below the *floor* all replicas have been equal (`core/gc_watermark.py` says what follows).
-  It is in force once it is durable; only then is anything dropped.
+* The GC fence keeps old writes out. A record has two registers, its value and its expiry, each with
+  its own timestamp. The replica rejects a register at or below the fence unless it already has that
+  register or a newer one. It also accepts the register from a replica whose watermark is at least
+  as high as its own (`ReplicaWriteRequest.watermarks`), because a record that such a replica still
+  has cannot be obsolete here. A fence takes effect as soon as it is requested. It is acknowledged
+  once it is durable, and by then all earlier writes are on disk too.
+* The GC watermark is the timestamp up to which all replicas are known to have been equal.
+  `core/gc_watermark.py` describes the consequences. A watermark becomes active once it is durable,
+  and only then may tombstones be purged.
 
-State only; `node/replica/gc_fence.py` makes it durable, `node/replica/purge.py` drops.
+This module only holds the state. `node/replica/gc_fence.py` makes it durable, and
+`node/replica/purge.py` purges the rows.
 """
 
 from collections.abc import Callable, Iterator, Mapping
@@ -20,70 +25,75 @@ from msgspec import Struct, msgpack
 from dynakv.core.record import Record, is_purgeable
 from dynakv.core.store import metadata
 
-GroupId = tuple[int, int]  # keyspace id, group
+GroupId = tuple[int, int]  # A keyspace ID and a shard group.
 
 
 class GCState(Struct, frozen=True, array_like=True):
-    """What is durable of one group. Invariant: swept <= floor <= fence."""
+    """The persisted GC state of one shard group. Invariant: purged <= watermark <= fence."""
 
     fence: int
     watermark: int
-    purged: int  # everything droppable under this floor was dropped
+    purged: int  # All records that are purgeable under this watermark have been purged.
 
 
-_NONE = GCState(0, 0, 0)
+_INITIAL_STATE = GCState(0, 0, 0)
 _decoder = msgpack.Decoder(GCState)
 
 
 class GCWatermarks:
-    """Fences and floors of all groups; nothing is looked up while no group has one."""
+    """The GC fences and GC watermarks of all shard groups on this node.
+
+    Requests pay for no per-key lookups in a keyspace that has neither.
+    """
 
     __slots__ = (
-        "_asked",
-        "_fences",
-        "_floors",
+        "_fence_lists",
         "_on_peer_watermark",
+        "_states",
+        "_watermark_lists",
         "peer_watermarks",
         "watermarks",
     )
 
-    def __init__(self, remembered: Mapping[str, bytes]) -> None:
-        """Begin with the facts of a data directory."""
-        self.watermarks: dict[GroupId, int] = {}  # in force; a group without one is absent
-        # higher floors that peers stand under, not yet adopted
+    def __init__(self, entries: Mapping[str, bytes]) -> None:
+        """Load the state from the metadata entries of the data directory."""
+        # The active watermarks. A group without a watermark has no entry.
+        self.watermarks: dict[GroupId, int] = {}
+        # Higher watermarks that peers have reported and that this node has not applied yet.
         self.peer_watermarks: dict[GroupId, int] = {}
-        # called at the first of `peer_watermarks`
         self._on_peer_watermark: Callable[[], None] = lambda: None
-        self._asked: dict[GroupId, GCState] = {}  # what is durable, or will be next
-        self._fences: dict[int, list[int]] = {}  # keyspace id -> fence of each group
-        self._floors: dict[int, list[int]] = {}
-        for keyspace, group, fact in metadata.group_entries(remembered, metadata.GC_STATE):
-            cut = _decoder.decode(fact)
-            self._asked[keyspace, group] = cut
-            self._set(self._fences, keyspace, group, cut.fence)
-            self._set_floor(keyspace, group, cut.watermark)
+        # The state of each group that is durable or is being written.
+        self._states: dict[GroupId, GCState] = {}
+        # The fences and the active watermarks again, as one list per keyspace ID for fast lookups.
+        self._fence_lists: dict[int, list[int]] = {}
+        self._watermark_lists: dict[int, list[int]] = {}
+        for keyspace, group, value in metadata.group_entries(entries, metadata.GC_STATE):
+            state = _decoder.decode(value)
+            self._states[keyspace, group] = state
+            self._set_in_list(self._fence_lists, keyspace, group, state.fence)
+            self._set_watermark(keyspace, group, state.watermark)
 
-    # --- what requests look at ---------------------------------------------------------------
+    # --- lookups -----------------------------------------------------------------------------
 
     def has_watermark(self, keyspace: int) -> bool:
-        """Say whether a group of the keyspace has a floor."""
-        return keyspace in self._floors
+        """Return whether any group of a keyspace has a watermark."""
+        return keyspace in self._watermark_lists
 
     def watermarks_of(self, keyspace: int, groups: list[int]) -> list[int] | None:
-        """Return the floors of these groups in a list of its own; None where all are 0."""
-        floors = self._floors.get(keyspace)
-        if floors is None:
+        """Return a new list with the active watermarks of some groups, or None if all are 0."""
+        watermarks = self._watermark_lists.get(keyspace)
+        if watermarks is None:
             return None
-        count = len(floors)
-        found = [floors[group] if group < count else 0 for group in groups]
-        return found if any(found) else None
+        count = len(watermarks)
+        result = [watermarks[group] if group < count else 0 for group in groups]
+        return result if any(result) else None
 
     def fence(self, keyspace: int, group: int) -> int:
-        """Return the fence of a group, durable or about to be."""
-        return self._asked.get((keyspace, group), _NONE).fence
+        """Return the GC fence of a group, which may not be durable yet."""
+        return self._states.get((keyspace, group), _INITIAL_STATE).fence
 
     def watermark(self, keyspace: int, group: int) -> int:
-        """Return the floor of a group that is in force."""
+        """Return the active watermark of a group, or 0 if it has none."""
         return self.watermarks.get((keyspace, group), 0)
 
     def fences_for(
@@ -95,47 +105,64 @@ class GCWatermarks:
         *,
         from_former_replica: bool = False,
     ) -> list[int] | None:
-        """Return the fence that each record has to pass, None where none stands in the way.
+        """Return the GC fence that applies to each record of a write.
 
-        `source_watermarks`: the floors under which the records were read
-        (`ReplicaWriteRequest.watermarks`). What would be dropped at once passes no fence, whoever
-        vouches for it. Nor does what a `from_former_replica` replica held, while a fence is above
-        its floor: a collection may be under way that counts on what lies on the replicas.
+        A record that is being repaired from another replica is exempt from the fence if that
+        replica's watermark is at least as high as the local one, with two exceptions. A record that
+        would be purged immediately is never exempt. A record from a former replica is not exempt
+        while the fence is above the watermark, because a tombstone GC may then be running that
+        relies on the contents of the current replicas.
+
+        Args:
+            keyspace: The keyspace ID.
+            groups: The shard group of each record.
+            records: The records to write.
+            source_watermarks: The watermark of the replica from which each record was read, or None
+                for new writes and hints.
+            from_former_replica: True if the records come from a node that has left their groups.
+
+        Returns:
+            The fence of each record, with 0 for a record that is not affected. None if no record is
+            affected.
         """
-        fences = self._fences.get(keyspace)
+        fences = self._fence_lists.get(keyspace)
         if fences is None:
             return None
         count = len(fences)
-        stopped: list[int] | None = None
+        result: list[int] | None = None
         for i, (group, record) in enumerate(zip(groups, records, strict=True)):
             fence = fences[group] if group < count else 0
             if record.value_time > fence and record.expiry_time > fence:
                 continue
             if not (0 < record.value_time <= fence or 0 < record.expiry_time <= fence):
-                continue  # the one register that it has is above
+                continue  # The record has only one register, and that is above the fence.
             if source_watermarks is not None:
-                floor = self.watermark(keyspace, group)
-                vouches = source_watermarks[i] >= floor and (
-                    fence == floor or not from_former_replica
+                watermark = self.watermark(keyspace, group)
+                is_exempt = source_watermarks[i] >= watermark and (
+                    fence == watermark or not from_former_replica
                 )
-                if vouches and not is_purgeable(record, floor):
+                if is_exempt and not is_purgeable(record, watermark):
                     continue
-            if stopped is None:
-                stopped = [0] * len(records)
-            stopped[i] = fence
-        return stopped
+            if result is None:
+                result = [0] * len(records)
+            result[i] = fence
+        return result
 
-    def observe_peer_watermark(self, keyspace: int, group: int, floor: int) -> None:
-        """Take note of the floor under which a peer stands.
+    def observe_peer_watermark(self, keyspace: int, group: int, watermark: int) -> None:
+        """Record the watermark that a peer has reported for a group, so that it is applied here
+        too.
 
-        It was proven on all replicas, so it holds here as well; unless this replica has no fence
-        there, which means that it forgot what the proof was about.
+        A watermark is established on all replicas, so it is also valid for this one. The exception
+        is a watermark above the local fence. That means that this replica has lost the state on
+        which the watermark was based, so the watermark is ignored.
         """
-        where = keyspace, group
-        if floor > self.watermarks.get(where, 0) and floor <= self.fence(keyspace, group):
+        group_id = keyspace, group
+        if watermark > self.watermarks.get(group_id, 0) and watermark <= self.fence(
+            keyspace, group
+        ):
             if not self.peer_watermarks:
                 self._on_peer_watermark()
-            self.peer_watermarks[where] = max(floor, self.peer_watermarks.get(where, 0))
+            self.peer_watermarks[group_id] = max(watermark, self.peer_watermarks.get(group_id, 0))
 
     def subscribe(self, listener: Callable[[], None]) -> None:
         """Set the function that is called when `peer_watermarks` stops being empty."""
@@ -147,83 +174,93 @@ class GCWatermarks:
             yield group_id, self.peer_watermarks.pop(group_id)
 
     def is_update_pending(self, keyspace: int, group: int) -> bool:
-        """Say whether a floor that was heard of, or asked for, is not in force yet."""
-        where = keyspace, group
-        asked = self._asked.get(where, _NONE).watermark
-        return where in self.peer_watermarks or asked > self.watermarks.get(where, 0)
+        """Return whether a higher watermark was reported or requested but is not active yet."""
+        group_id = keyspace, group
+        requested = self._states.get(group_id, _INITIAL_STATE).watermark
+        return group_id in self.peer_watermarks or requested > self.watermarks.get(group_id, 0)
 
     # --- changes -----------------------------------------------------------------------------
 
     def raise_fence(self, keyspace: int, group: int, fence: int) -> bytes | None:
-        """Raise a fence at once; return the fact to make durable, None if it stood there."""
-        cut = self._asked.get((keyspace, group), _NONE)
-        if fence <= cut.fence:
-            return None
-        self._set(self._fences, keyspace, group, fence)
-        return self._ask(keyspace, group, GCState(fence, cut.watermark, cut.purged))
+        """Raise the GC fence of a group with immediate effect.
 
-    def request_watermark(self, keyspace: int, group: int, floor: int) -> bytes | None:
-        """Return the fact that makes a floor durable, None if it is or will be.
-
-        It is in force after `activate_watermark`. Not above the fence.
+        Returns the metadata value that the caller must store, or None if the fence was already that
+        high.
         """
-        cut = self._asked.get((keyspace, group), _NONE)
-        if floor <= cut.watermark:
+        state = self._states.get((keyspace, group), _INITIAL_STATE)
+        if fence <= state.fence:
             return None
-        assert floor <= cut.fence, "a floor above its fence was never proven"
-        return self._ask(keyspace, group, GCState(cut.fence, floor, cut.purged))
+        self._set_in_list(self._fence_lists, keyspace, group, fence)
+        return self._set_state(keyspace, group, GCState(fence, state.watermark, state.purged))
 
-    def activate_watermark(self, keyspace: int, group: int, floor: int) -> None:
-        """Put a floor in force that is durable now; not where the group was forgotten meanwhile."""
-        asked = self._asked.get((keyspace, group), _NONE).watermark
-        if self.watermark(keyspace, group) < floor <= asked:
-            self._set_floor(keyspace, group, floor)
+    def request_watermark(self, keyspace: int, group: int, watermark: int) -> bytes | None:
+        """Start raising the watermark of a group. The watermark must not be above the group's
+        fence.
 
-    def record_purge(self, keyspace: int, group: int, floor: int) -> bytes:
-        """Take note that what is droppable under `floor` was dropped; return the fact."""
-        cut = self._asked[keyspace, group]
-        return self._ask(keyspace, group, GCState(cut.fence, cut.watermark, max(cut.purged, floor)))
+        Returns the metadata value that the caller must store before it calls `activate_watermark`,
+        or None if such a watermark is already durable or being written.
+        """
+        state = self._states.get((keyspace, group), _INITIAL_STATE)
+        if watermark <= state.watermark:
+            return None
+        assert watermark <= state.fence, "a GC watermark must not be above the group's GC fence"
+        return self._set_state(keyspace, group, GCState(state.fence, watermark, state.purged))
+
+    def activate_watermark(self, keyspace: int, group: int, watermark: int) -> None:
+        """Activate a watermark that is now durable, unless the group was removed in the meantime."""
+        requested = self._states.get((keyspace, group), _INITIAL_STATE).watermark
+        if self.watermark(keyspace, group) < watermark <= requested:
+            self._set_watermark(keyspace, group, watermark)
+
+    def record_purge(self, keyspace: int, group: int, watermark: int) -> bytes:
+        """Record that a group was purged up to `watermark`, and return the metadata value to store."""
+        state = self._states[keyspace, group]
+        return self._set_state(
+            keyspace, group, GCState(state.fence, state.watermark, max(state.purged, watermark))
+        )
 
     def groups_to_purge(self) -> list[GroupId]:
-        """Return the groups under whose floor something may be left to drop, in order."""
+        """Return the groups that have not been purged up to their watermark yet, in sorted order."""
         return [
-            where
-            for where, cut in sorted(self._asked.items())
-            if cut.purged < self.watermarks.get(where, 0)
+            group_id
+            for group_id, state in sorted(self._states.items())
+            if state.purged < self.watermarks.get(group_id, 0)
         ]
 
     def remove_group(self, keyspace: int, group: int) -> None:
-        """Drop fence and floor of a group that this node has left."""
-        where = keyspace, group
-        self._asked.pop(where, None)
-        self.watermarks.pop(where, None)
-        self.peer_watermarks.pop(where, None)
-        for lists in (self._fences, self._floors):
+        """Remove the fence and the watermark of a group that this node has left."""
+        group_id = keyspace, group
+        self._states.pop(group_id, None)
+        self.watermarks.pop(group_id, None)
+        self.peer_watermarks.pop(group_id, None)
+        for lists in (self._fence_lists, self._watermark_lists):
             if group < len(lists.get(keyspace, ())):
                 lists[keyspace][group] = 0
 
     def remove_keyspace(self, keyspace: int) -> list[str]:
-        """Drop everything about a keyspace that is no more; return the names of its facts."""
-        gone = [where for where in self._asked if where[0] == keyspace]
-        for where in gone:
-            del self._asked[where]
-            self.watermarks.pop(where, None)
-            self.peer_watermarks.pop(where, None)
-        self._fences.pop(keyspace, None)
-        self._floors.pop(keyspace, None)
-        return [metadata.group_key(metadata.GC_STATE, keyspace, group) for _, group in gone]
+        """Remove the state of a dropped keyspace, and return the keys of its metadata entries."""
+        removed = [group_id for group_id in self._states if group_id[0] == keyspace]
+        for group_id in removed:
+            del self._states[group_id]
+            self.watermarks.pop(group_id, None)
+            self.peer_watermarks.pop(group_id, None)
+        self._fence_lists.pop(keyspace, None)
+        self._watermark_lists.pop(keyspace, None)
+        return [metadata.group_key(metadata.GC_STATE, keyspace, group) for _, group in removed]
 
-    def _ask(self, keyspace: int, group: int, cut: GCState) -> bytes:
-        self._asked[keyspace, group] = cut
-        return msgpack.encode(cut)
+    def _set_state(self, keyspace: int, group: int, state: GCState) -> bytes:
+        self._states[keyspace, group] = state
+        return msgpack.encode(state)
 
-    def _set_floor(self, keyspace: int, group: int, floor: int) -> None:
-        if floor:
-            self.watermarks[keyspace, group] = floor
-            self._set(self._floors, keyspace, group, floor)
+    def _set_watermark(self, keyspace: int, group: int, watermark: int) -> None:
+        if watermark:
+            self.watermarks[keyspace, group] = watermark
+            self._set_in_list(self._watermark_lists, keyspace, group, watermark)
 
     @staticmethod
-    def _set(lists: dict[int, list[int]], keyspace: int, group: int, reading: int) -> None:
+    def _set_in_list(
+        lists: dict[int, list[int]], keyspace: int, group: int, timestamp: int
+    ) -> None:
         by_group = lists.setdefault(keyspace, [])
         by_group += [0] * (group + 1 - len(by_group))
-        by_group[group] = reading
+        by_group[group] = timestamp

@@ -1,13 +1,18 @@
-"""How fast the peers answer: when a read asks a second replica, and whom it asks last.
+"""The response times of the peers, which decide when a read is hedged and which replica goes last.
 
-A read that waits for its answers asks the remaining replicas after MIN(p99, `hedge_delay_ms`),
-where p99 is that of the loads of late. Chasing the percentile alone would chase a slow node
-(Cassandra's speculative retry), and hedges for everybody double the load of those that are slow
-because of their load (Dean and Barroso, "The tail at scale", 2013): at most a tenth of the reads is
-hedged, counted in keys, with a burst for the moment in which a replica stops; beyond it a read
-waits for others to pay, but not until its deadline: ten a second ask unpaid when their patience has
-ended. A peer that leaves an ask unanswered for SLOW_MS is asked after the others until it has
-answered or the ask is given up; so is the own replica, whose asks are the reads of its disk.
+A read that is still waiting for responses is hedged: it is also sent to the remaining replicas. The
+delay is the 99th percentile of recent replica reads, but at most `hedge_delay_ms`. The cap is
+needed because a slow node raises the percentile itself (compare Cassandra's speculative retry).
+
+Hedging every read would double the load on nodes that are slow because they are overloaded (Dean
+and Barroso, "The Tail at Scale", 2013). Hedges are therefore paid from a budget that allows one key
+in ten to be hedged, with a burst allowance for the moment at which a replica stops. When the budget
+is empty, a read waits for other reads to refill it, but not until its deadline: once it has waited
+too long, it may force a hedge, which at most ten reads per second can do.
+
+A peer that has left a request unanswered for `SLOW_PEER_MS` is tried after the other replicas,
+until it responds or the request is cancelled. The same applies to the local replica, whose requests
+are the reads from its disk.
 """
 
 from collections import Counter
@@ -16,85 +21,108 @@ from typing import Final
 
 from dynakv import limits
 
-_FEW: Final = 100  # loads: below, their 99th percentile says nothing
+_SAMPLES_MIN: Final = 100  # With fewer samples than this, the 99th percentile is meaningless.
 
 
 class PeerLatency:
-    """What one node knows of all members' speed. Times in monotonic milliseconds."""
+    """The outstanding requests and the recent read latencies of all members, and the hedge budget.
 
-    __slots__ = ("_asked", "_counts", "_delay_ms", "_hedge_ms", "_insist_ms", "_noted", "_tenths")
+    All times are monotonic milliseconds.
+    """
+
+    __slots__ = (
+        "_budget_tenths",
+        "_delay_ms",
+        "_delay_ms_max",
+        "_histogram",
+        "_next_forced_hedge_ms",
+        "_outstanding",
+        "_sample_count",
+    )
 
     def __init__(self, peers: Iterable[str], hedge_delay_ms: int) -> None:
-        """Begin without knowledge; `hedge_delay_ms` is the longest delay of a hedge."""
-        self._hedge_ms = hedge_delay_ms
+        """Start without samples. `hedge_delay_ms` is the longest delay before a read is hedged."""
+        self._delay_ms_max = hedge_delay_ms
         self._delay_ms = hedge_delay_ms
-        self._asked: dict[str, dict[int, int]] = {peer: {} for peer in peers}
-        # Loads by their milliseconds, `hedge_delay_ms` for all that took longer. Only what was
-        # seen: the bound may be a minute.
-        self._counts = Counter[int]()
-        self._noted = 0
-        # Hedges that may be made, in tenths of a key. Invariant: 0 .. 10 * HEDGE_BURST_KEYS.
-        self._tenths = 10 * limits.coordinator.HEDGE_BURST_KEYS
-        self._insist_ms = 0  # when the next read may ask that nobody paid for
+        # For each member, the start time of each outstanding request by call ID, oldest first.
+        self._outstanding: dict[str, dict[int, int]] = {peer: {} for peer in peers}
+        # A histogram of read latencies in milliseconds, capped at `hedge_delay_ms`. It is sparse
+        # because that cap can be as high as a minute.
+        self._histogram = Counter[int]()
+        self._sample_count = 0
+        # The hedge budget in tenths of a key. It stays between 0 and 10 * HEDGE_BURST_KEYS.
+        self._budget_tenths = 10 * limits.coordinator.HEDGE_BURST_KEYS
+        self._next_forced_hedge_ms = 0  # The earliest time of the next forced hedge.
 
     def set_peers(self, peers: Iterable[str]) -> None:
-        """Time these peers from now on."""
-        self._asked = {peer: self._asked.get(peer, {}) for peer in peers}
+        """Replace the set of members whose requests are tracked."""
+        self._outstanding = {peer: self._outstanding.get(peer, {}) for peer in peers}
 
-    def start_request(self, peer: str, call: int, now_ms: int) -> None:
-        """Take note of an ask to a peer; STORE is none, and not looked at."""
-        asked = self._asked.get(peer)
-        if asked is not None:
-            asked[call] = now_ms
+    def start_request(self, peer: str, call_id: int, now_ms: int) -> None:
+        """Record that a request was sent. Requests to `STORE` and to non-members are ignored."""
+        outstanding = self._outstanding.get(peer)
+        if outstanding is not None:
+            outstanding[call_id] = now_ms
 
-    def end_request(self, peer: str, call: int) -> None:
-        """Take note that an ask was answered or given up."""
-        asked = self._asked.get(peer)
-        if asked is not None:
-            asked.pop(call, None)
+    def end_request(self, peer: str, call_id: int) -> None:
+        """Record that a request was answered or cancelled."""
+        outstanding = self._outstanding.get(peer)
+        if outstanding is not None:
+            outstanding.pop(call_id, None)
 
     def is_slow(self, peer: str, now_ms: int) -> bool:
-        """Say whether the peer has left an ask unanswered for SLOW_MS."""
-        oldest_ms = next(iter(self._asked.get(peer, {}).values()), None)
+        """Return whether a member has left a request unanswered for at least `SLOW_PEER_MS`."""
+        oldest_ms = next(iter(self._outstanding.get(peer, {}).values()), None)
         return oldest_ms is not None and now_ms - oldest_ms >= limits.coordinator.SLOW_PEER_MS
 
-    def record_read_latency(self, took_ms: int) -> None:
-        """Take note how long a load of a peer took."""
-        self._counts[min(took_ms, self._hedge_ms)] += 1
-        self._noted += 1
-        if self._noted % _FEW == 0:
+    def record_read_latency(self, duration_ms: int) -> None:
+        """Add the duration of one replica read to the histogram."""
+        self._histogram[min(duration_ms, self._delay_ms_max)] += 1
+        self._sample_count += 1
+        if self._sample_count % _SAMPLES_MIN == 0:
             self._delay_ms = self._percentile_99()
-        if self._noted >= 10 * _FEW:  # what was longer ago counts for less
-            halves = {took_ms: count // 2 for took_ms, count in self._counts.items() if count > 1}
-            self._counts = Counter(halves)
-            self._noted = self._counts.total()
+        # Halve the counts, so that old samples weigh less.
+        if self._sample_count >= 10 * _SAMPLES_MIN:
+            halves = {
+                duration_ms: count // 2
+                for duration_ms, count in self._histogram.items()
+                if count > 1
+            }
+            self._histogram = Counter(halves)
+            self._sample_count = self._histogram.total()
 
     def hedge_after_ms(self) -> int:
-        """Return after how long a read that begins now should be hedged."""
+        """Return the delay after which a read that starts now should be hedged."""
         return self._delay_ms
 
     def earn_hedge_budget(self, keys: int) -> None:
-        """Take note that so many keys are read: a tenth of it may be hedged."""
-        self._tenths = min(self._tenths + keys, 10 * limits.coordinator.HEDGE_BURST_KEYS)
+        """Add to the hedge budget a tenth of the number of keys that are being read."""
+        self._budget_tenths = min(
+            self._budget_tenths + keys, 10 * limits.coordinator.HEDGE_BURST_KEYS
+        )
 
     def try_hedge(self, keys: int) -> bool:
-        """Take so many keys from what may be hedged; False: nothing taken, try again later."""
-        if self._tenths < 10 * keys:
+        """Take `keys` from the hedge budget. Return False and take nothing if it is too small."""
+        if self._budget_tenths < 10 * keys:
             return False
-        self._tenths -= 10 * keys
+        self._budget_tenths -= 10 * keys
         return True
 
     def try_forced_hedge(self, now_ms: int) -> bool:
-        """Say whether a read that has lost its patience may ask all replicas unpaid."""
-        if now_ms < self._insist_ms:
+        """Return whether a read that has waited too long may hedge although the budget is empty.
+
+        This succeeds at most once every `READ_ALL_INTERVAL_MS`.
+        """
+        if now_ms < self._next_forced_hedge_ms:
             return False
-        self._insist_ms = now_ms + limits.coordinator.READ_ALL_INTERVAL_MS
+        self._next_forced_hedge_ms = now_ms + limits.coordinator.READ_ALL_INTERVAL_MS
         return True
 
     def _percentile_99(self) -> int:
-        left = self._noted // 100  # loads above it
-        for took_ms in sorted(self._counts, reverse=True):
-            left -= self._counts[took_ms]
-            if left < 0:
-                return max(took_ms, 1)
+        # The number of samples that may be above the percentile.
+        remaining = self._sample_count // 100
+        for duration_ms in sorted(self._histogram, reverse=True):
+            remaining -= self._histogram[duration_ms]
+            if remaining < 0:
+                return max(duration_ms, 1)
         return 1

@@ -1,13 +1,14 @@
-"""The one way by which rows of shard groups are changed: what the hash trees' durability rests on.
+"""The single path by which the rows of leaderless shard groups are changed.
 
-A group whose tree was flushed to disk carries a clean mark (`node/repair/merkle_checkpoint.py`),
-which must be gone, durably, before or with the group's next write. STORE applies operations in the
-order in which they were asked, so the mark's end is asked right before the write: one small
-operation per group and clean period, in the same transaction.
+The durability of the Merkle trees depends on this path. A group whose tree has been written to disk
+has a Merkle checkpoint (`node/repair/merkle_checkpoint.py`). That checkpoint must be deleted
+durably before, or together with, the group's next write. The store applies operations in the order
+in which they are submitted, so this module submits the deletion directly before the write. That
+costs one small operation per checkpoint, in the same transaction as the write.
 
-A change may take several transactions, and others have their turn in between. It is reported when
-its last part is: that is how it is known whether all that was asked before some moment has been
-reported (`after_pending`), and all of one group (`is_idle`).
+A change may need several transactions, and other changes may run between them. A change is complete
+when the result of its last part has been processed. Callers can wait until all changes submitted so
+far are complete (`after_pending`), or check that for one group (`is_idle`).
 """
 
 from collections import deque
@@ -18,105 +19,116 @@ from dynakv.core.store import metadata
 from dynakv.core.store.operations import MergeRecords, PurgeRecords, PutMetadata
 
 RowChange = MergeRecords | PurgeRecords
-# gets the reply to a change, and returns what it left
+# Receives the result of a change, and returns the part that remains to be done, or None.
 ChangeCallback = Callable[[object], RowChange | None]
 
 
 class PendingWrites:
-    """Asks STORE for changes of rows; knows which groups are marked clean, and written when.
+    """Submits row changes to the store, and tracks their progress and the Merkle checkpoints.
 
-    Changes are numbered in the order in which they are asked, from 1.
+    Changes are numbered from 1 in the order in which they are submitted.
     """
 
-    __slots__ = ("_ask", "_last", "_marked", "_under_way", "_waiting", "submitted")
+    __slots__ = ("_checkpoints", "_incomplete", "_last_changes", "_send", "_waiters", "submitted")
 
-    def __init__(self, ask: Callable[[object, Callable[[object], None], int], object]) -> None:
-        """Begin with nothing under way; `ask(operation, then, deadline_ms)` asks STORE."""
-        self._ask = ask
-        self.submitted = 0  # changes so far
-        self._under_way: dict[int, None] = {}  # those not reported yet, ascending
-        self._waiting: deque[tuple[int, Callable[[], None]]] = deque()
-        # Keyspace id -> groups; only ever asked for membership.
-        self._marked: dict[int, set[int]] = {}
-        # Keyspace id -> group -> the number of its last change.
-        self._last: dict[int, dict[int, int]] = {}
+    def __init__(self, send: Callable[[object, Callable[[object], None], int], object]) -> None:
+        """Start without changes. `send(operation, on_result, deadline_ms)` sends to the store."""
+        self._send = send
+        self.submitted = 0  # The number of changes that have been submitted.
+        self._incomplete: dict[int, None] = {}  # The numbers of the incomplete changes, ascending.
+        self._waiters: deque[tuple[int, Callable[[], None]]] = deque()
+        # The groups that have a checkpoint, by keyspace ID. The sets are never iterated.
+        self._checkpoints: dict[int, set[int]] = {}
+        # The number of the last change of each group, by keyspace ID and group.
+        self._last_changes: dict[int, dict[int, int]] = {}
 
-    def submit(self, operation: RowChange, then: ChangeCallback, deadline_ms: int = 0) -> None:
-        """Ask STORE for a change of rows, and for what `then` returns as left, until nothing is.
+    def submit(self, operation: RowChange, callback: ChangeCallback, deadline_ms: int = 0) -> None:
+        """Submit a change of rows to the store.
 
-        The reply is Failed, and nothing was changed, if it was not begun by the deadline, if any.
+        Args:
+            operation: The change.
+            callback: Receives the result. If it returns a remaining part of the change, that part
+                is submitted in the same way, until nothing remains.
+            deadline_ms: A monotonic deadline, or 0 for none. If the store has not started the
+                change by then, it changes nothing and the result is a `PeerFailure`.
         """
         keyspace, groups = operation.keyspace, operation.groups
         self.submitted = number = self.submitted + 1
-        self._under_way[number] = None
-        last = self._last.get(keyspace)
+        self._incomplete[number] = None
+        last = self._last_changes.get(keyspace)
         if last is None:
-            last = self._last[keyspace] = {}
+            last = self._last_changes[keyspace] = {}
         last.update(dict.fromkeys(groups, self.submitted))
-        marked = self._marked.get(keyspace)
-        if marked and not marked.isdisjoint(groups):
+        checkpoints = self._checkpoints.get(keyspace)
+        if checkpoints and not checkpoints.isdisjoint(groups):
             self.invalidate_checkpoints(keyspace, groups)
-        self._ask(operation, partial(self._answered, number, then), deadline_ms)
+        self._send(operation, partial(self._on_result, number, callback), deadline_ms)
 
-    def _answered(self, number: int, then: ChangeCallback, reply: object) -> None:
-        rest = then(reply)
-        if rest is not None:  # no group of it carries a mark: it was not reported
-            self._ask(rest, partial(self._answered, number, then), 0)
+    def _on_result(self, number: int, callback: ChangeCallback, result: object) -> None:
+        remainder = callback(result)
+        # The change is not complete, so none of its groups can have gained a checkpoint.
+        if remainder is not None:
+            self._send(remainder, partial(self._on_result, number, callback), 0)
             return
-        del self._under_way[number]
-        while self._waiting and self._waiting[0][0] <= self._reported():
-            self._waiting.popleft()[1]()
+        del self._incomplete[number]
+        while self._waiters and self._waiters[0][0] <= self._complete_up_to():
+            self._waiters.popleft()[1]()
 
-    def _reported(self) -> int:
-        """Return the number up to which all changes were reported."""
-        return next(iter(self._under_way), self.submitted + 1) - 1
+    def _complete_up_to(self) -> int:
+        """Return the highest number up to which all changes are complete."""
+        return next(iter(self._incomplete), self.submitted + 1) - 1
 
-    def after_pending(self, then: Callable[[], None]) -> None:
-        """Call `then` once every change asked for so far was reported; at once if all were."""
-        if not self._under_way:
-            then()
+    def after_pending(self, callback: Callable[[], None]) -> None:
+        """Call `callback` once all changes submitted so far are complete, which may be immediately."""
+        if not self._incomplete:
+            callback()
         else:
-            self._waiting.append((self.submitted, then))
+            self._waiters.append((self.submitted, callback))
 
-    # --- clean marks -------------------------------------------------------------------------
+    # --- Merkle checkpoints ------------------------------------------------------------------
 
     def record_checkpoint(self, keyspace: int, group: int) -> None:
-        """Take note that the group's clean mark is durable, or asked for."""
-        self._marked.setdefault(keyspace, set()).add(group)
+        """Record that a group's Merkle checkpoint is durable or is being written."""
+        self._checkpoints.setdefault(keyspace, set()).add(group)
 
     def has_checkpoint(self, keyspace: int, group: int) -> bool:
-        """Say whether the group carries a clean mark."""
-        return group in self._marked.get(keyspace, ())
+        """Return whether a group has a Merkle checkpoint."""
+        return group in self._checkpoints.get(keyspace, ())
 
     def invalidate_checkpoints(self, keyspace: int, groups: list[int]) -> None:
-        """Remove the clean marks of these groups, in order before whatever is asked for next."""
-        marked = self._marked.get(keyspace)
-        gone = [group for group in dict.fromkeys(groups) if marked and group in marked]
-        if marked and gone:
-            marked.difference_update(gone)
-            names = [
-                metadata.group_key(metadata.MERKLE_CHECKPOINT, keyspace, group) for group in gone
+        """Delete the Merkle checkpoints of some groups, ahead of any operation submitted later."""
+        checkpoints = self._checkpoints.get(keyspace)
+        invalidated = [
+            group for group in dict.fromkeys(groups) if checkpoints and group in checkpoints
+        ]
+        if checkpoints and invalidated:
+            checkpoints.difference_update(invalidated)
+            keys = [
+                metadata.group_key(metadata.MERKLE_CHECKPOINT, keyspace, group)
+                for group in invalidated
             ]
-            self._ask(PutMetadata(dict.fromkeys(names)), _ignore, 0)
+            self._send(PutMetadata(dict.fromkeys(keys)), _ignore, 0)
 
     def remove_keyspace(self, keyspace: int) -> None:
-        """Forget a keyspace that is gone; its marks are removed with all facts about it."""
-        self._marked.pop(keyspace, None)
-        self._last.pop(keyspace, None)
+        """Remove the state of a dropped keyspace. Its checkpoints are deleted with its other
+        metadata.
+        """
+        self._checkpoints.pop(keyspace, None)
+        self._last_changes.pop(keyspace, None)
 
-    # --- groups at rest ----------------------------------------------------------------------
+    # --- progress of single groups -----------------------------------------------------------
 
     def written_since(self, keyspace: int, group: int, number: int) -> bool:
-        """Say whether a change of the group was asked for after that number."""
-        return self._last_of(keyspace, group) > number
+        """Return whether a change of a group was submitted after the change with this number."""
+        return self._last_change_of(keyspace, group) > number
 
     def is_idle(self, keyspace: int, group: int) -> bool:
-        """Say whether nothing is on its way to the group: all its changes were reported."""
-        return self._last_of(keyspace, group) <= self._reported()
+        """Return whether all changes of a group are complete."""
+        return self._last_change_of(keyspace, group) <= self._complete_up_to()
 
-    def _last_of(self, keyspace: int, group: int) -> int:
-        return self._last.get(keyspace, {}).get(group, 0)
+    def _last_change_of(self, keyspace: int, group: int) -> int:
+        return self._last_changes.get(keyspace, {}).get(group, 0)
 
 
-def _ignore(reply: object) -> None:
-    del reply
+def _ignore(result: object) -> None:
+    del result

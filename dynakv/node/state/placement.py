@@ -1,18 +1,11 @@
-"""One keyspace of the layout in force, in the form that requests need.
+"""Lookup tables for the shard groups of a keyspace, and the groups that this node has left.
 
-Nearly always all its groups have as many replicas and the same quorums. While a change of the ring
-is under way (`core/topology/transition.py`) those on the move have others; `split_by_quorums` then
-tells the keys of a request apart by their quorums, and hands each kind a placement whose `quorums`
-are theirs.
+`Placement` presents one keyspace of the current layout in the form that requests need. Normally all
+groups of a keyspace have the same number of replicas and the same quorums. During a ring change
+(`core/topology/transition.py`), the groups in transition have different ones. `split_by_quorums`
+then partitions the keys of a request by their quorums.
 
-What a node can still say of the groups that it has left.
-
-A group that has just gone down to two replicas may need what this node held to heal one of them
-(`node/repair/corruption.py`). As long as rows are left they are shown. When they are gone, that
-nothing is here is an answer too: both replicas were seen to cover each row before it was removed
-(`node/topology/handoff.py`). It is none where this node had forgotten something of the group when
-it left, where it had to remove a row that it could not read, or after a restart, which forgets what
-was emptied before: then an operator may have to accept the loss.
+`FormerGroups` tracks the groups that this node no longer replicates.
 """
 
 from collections.abc import Container, Mapping
@@ -30,12 +23,25 @@ from dynakv.core.topology.transition import Quorums, group_quorums
 
 
 class Placement:
-    """Look-ups for one node; immutable."""
+    """The replicas and quorums of every shard group of one keyspace, as seen by one node.
+
+    A placement never changes. A new layout gets a new placement for each keyspace that it changes.
+
+    Attributes:
+        replicas: The sorted replicas of each group.
+        is_replica: For each group, True if this node is one of its replicas.
+        is_leaderless_replica: The same, but all False in a Raft keyspace. Only the groups marked
+            here take part in quorum operations, anti-entropy and tombstone GC.
+        raft_groups: In a Raft keyspace, the groups of which this node is a replica.
+        quorums: The usual quorums of the keyspace. In a placement that `split_by_quorums` returns,
+            they are the quorums of the keys that come with it.
+        transitions: The replica transitions in progress, by group.
+    """
 
     __slots__ = (
-        "_everywhere",
-        "_odd",
-        "_others",
+        "_common_replicas",
+        "_unusual_quorums",
+        "_variants",
         "epoch",
         "hash_tags",
         "is_leaderless_replica",
@@ -53,7 +59,7 @@ class Placement:
     )
 
     def __init__(self, keyspace: Keyspace, node_id: NodeId) -> None:
-        """Prepare look-ups for the node `node_id`."""
+        """Build the lookup tables of a keyspace for the node `node_id`."""
         self.keyspace = keyspace
         self.keyspace_id = int(keyspace.keyspace_id)
         self.epoch = keyspace.epoch
@@ -61,155 +67,185 @@ class Placement:
         self.name = keyspace.settings.name
         self.hash_tags = keyspace.settings.hash_tags
         self.shift = group_shift(keyspace.settings.groups)
-        # One tuple object per distinct set of replicas, so that equal sets compare by identity.
+        # Groups with equal replica sets share one tuple, so that comparing them is an identity
+        # check.
         distinct: dict[tuple[NodeId, ...], tuple[NodeId, ...]] = {}
-        self.replicas = [distinct.setdefault(r, r) for r in map(_in_order, keyspace.placement)]
-        self._everywhere = next(iter(distinct)) if len(distinct) == 1 else None
-        self.is_replica = mine = [node_id in replicas for replicas in self.replicas]
+        self.replicas = [distinct.setdefault(r, r) for r in map(_sort_replicas, keyspace.placement)]
+        self._common_replicas = next(iter(distinct)) if len(distinct) == 1 else None
+        self.is_replica = is_replica = [node_id in replicas for replicas in self.replicas]
         self.raft = keyspace.settings.mode is Mode.RAFT
-        # Groups whose replicas merge, compare and collect; those of a Raft keyspace have a log.
-        self.is_leaderless_replica = [False] * len(mine) if self.raft else mine
-        self.raft_groups = [i for i, here in enumerate(mine) if here] if self.raft else []
-        # of the keys asked about
+        self.is_leaderless_replica = [False] * len(is_replica) if self.raft else is_replica
+        self.raft_groups = (
+            [i for i, is_local in enumerate(is_replica) if is_local] if self.raft else []
+        )
         self.quorums = Quorums(keyspace.n, keyspace.read_quorum, keyspace.write_quorum)
         self.transitions: dict[int, ReplicaTransition] = {
-            move.group: move for move in keyspace.transitions
+            transition.group: transition for transition in keyspace.transitions
         }
-        self._odd = self._differing()  # groups with other quorums
-        self._others: dict[Quorums, Placement] = {}  # this one, as it is for the keys of those
+        self._unusual_quorums = self._find_unusual_quorums()
+        # Copies of this placement with other quorums.
+        self._variants: dict[Quorums, Placement] = {}
 
-    def _differing(self) -> dict[int, Quorums]:
+    def _find_unusual_quorums(self) -> dict[int, Quorums]:
+        """Return the quorums of those groups whose quorums differ from the keyspace's usual ones."""
         keyspace, usual = self.keyspace, self.quorums
         if not self.transitions and all(
             len(replicas) == usual.n for replicas in set(self.replicas)
         ):
             return {}
-        found = {
+        by_group = {
             group: group_quorums(keyspace, group, self.transitions.get(group))
             for group in range(len(self.replicas))
         }
-        return {group: own for group, own in found.items() if own != usual}
+        return {group: quorums for group, quorums in by_group.items() if quorums != usual}
 
     @property
     def uniform(self) -> bool:
-        """Whether all groups have the same quorums."""
-        return not self._odd
+        """True if all groups have the same quorums."""
+        return not self._unusual_quorums
 
     def quorums_of(self, group: int) -> Quorums:
-        """Return the quorums of a group."""
-        return self._odd.get(group, self.quorums)
+        """Return the quorums that apply to one shard group."""
+        return self._unusual_quorums.get(group, self.quorums)
 
     def split_by_quorums(self, keys: list[bytes]) -> list[tuple["Placement", list[int]]]:
-        """Return the indices of the keys by their quorums, with the placement for each."""
+        """Partition keys by the quorums of their groups.
+
+        Each part consists of a placement that has those quorums and the indices of the keys.
+        """
         by_quorums: dict[Quorums, list[int]] = {}
         for i, group in enumerate(self.groups_of(keys)):
             by_quorums.setdefault(self.quorums_of(group), []).append(i)
-        return [(self._with(own), entries) for own, entries in by_quorums.items()]
+        return [(self._with_quorums(quorums), entries) for quorums, entries in by_quorums.items()]
 
-    def _with(self, own: Quorums) -> "Placement":
-        if own == self.quorums:
+    def _with_quorums(self, quorums: Quorums) -> "Placement":
+        if quorums == self.quorums:
             return self
-        other = self._others.get(own)
+        other = self._variants.get(quorums)
         if other is None:
-            other = self._others[own] = Placement.__new__(Placement)
+            other = self._variants[quorums] = Placement.__new__(Placement)
             for name in self.__slots__:
                 setattr(other, name, getattr(self, name))
-            other.quorums = own
+            other.quorums = quorums
         return other
 
     def replicates(self, group: int) -> bool:
-        """Say whether there is such a group and this node is a replica of it."""
+        """Return whether `group` is a leaderless group that exists and that this node replicates."""
         return 0 <= group < len(self.is_leaderless_replica) and self.is_leaderless_replica[group]
 
     def is_replicated_elsewhere(self, group: int) -> bool:
-        """Say whether replicas of this group merge and compare, and this node is none of them."""
+        """Return whether `group` is a leaderless group that this node does not replicate."""
         return not (self.raft or self.is_leaderless_replica[group])
 
     def is_joining(self, group: int, node: NodeId) -> bool:
-        """Say whether a replica is on its way to a group: it may lack what the others hold."""
-        move = self.transitions.get(group)
+        """Return whether a replica is still joining a group, and may therefore lack some of its
+        data.
+        """
+        transition = self.transitions.get(group)
         return (
-            move is not None and bool(move.previous_replicas) and node not in move.previous_replicas
+            transition is not None
+            and bool(transition.previous_replicas)
+            and node not in transition.previous_replicas
         )
 
     def is_merging(self, group: int) -> bool:
-        """Say whether what is left of a group is being merged: no replica has all of it."""
-        move = self.transitions.get(group)
-        return move is not None and not move.previous_replicas
+        """Return whether a group's surviving data is being merged because no replica has all of it."""
+        transition = self.transitions.get(group)
+        return transition is not None and not transition.previous_replicas
 
     def has_shrunk_to_two(self, group: int) -> bool:
-        """Say whether a group has just gone down to two replicas, or comes to rest with them."""
+        """Return whether a group is in a transition and currently has exactly two replicas."""
         return group in self.transitions and len(self.replicas[group]) == 2
 
     def groups_of(self, keys: list[bytes]) -> list[int]:
-        """Return the shard group of each key."""
+        """Return the shard group that each key belongs to."""
         shift = self.shift
         return [token >> shift for token in tokens_of(keys, hash_tags=self.hash_tags)]
 
     def split_by_replicas(self, keys: list[bytes]) -> dict[tuple[NodeId, ...], list[int]]:
-        """Return for each distinct set of replicas the indices of its keys, ascending."""
-        if self._everywhere is not None:  # as many nodes as replicas: no need to look
-            return {self._everywhere: list(range(len(keys)))} if keys else {}
+        """Partition keys by their replica sets, and return the ascending key indices for each set."""
+        # All groups have the same replicas, so no hashing is needed.
+        if self._common_replicas is not None:
+            return {self._common_replicas: list(range(len(keys)))} if keys else {}
         sets: dict[tuple[NodeId, ...], list[int]] = {}
         replicas = self.replicas
         for i, group in enumerate(self.groups_of(keys)):
-            where = replicas[group]
-            if where in sets:
-                sets[where].append(i)
+            replica_set = replicas[group]
+            if replica_set in sets:
+                sets[replica_set].append(i)
             else:
-                sets[where] = [i]
+                sets[replica_set] = [i]
         return sets
 
 
-def _in_order(replicas: tuple[NodeId, ...]) -> tuple[NodeId, ...]:
+def _sort_replicas(replicas: tuple[NodeId, ...]) -> tuple[NodeId, ...]:
     return tuple(sorted(replicas))
 
 
-_Where = tuple[int, int]  # keyspace id, group
+_GroupId = tuple[int, int]  # A keyspace ID and a shard group.
 
 
 class FormerGroups:
-    """The groups of one node that are to be emptied, or were in this life."""
+    """The shard groups that this node has left, and the extent to which it can still answer for
+    them.
+
+    A group that has just shrunk to two replicas may need this node's data to repair a corrupt row
+    on one of them (`node/repair/corruption.py`). The node serves such reads as long as it has rows
+    of the group. After the handoff, "no row" is also a valid answer, because each row was removed
+    only after both replicas were seen to have it or a newer version (`node/topology/handoff.py`).
+
+    The node cannot answer if the group was recovering when the node left it, if the node had to
+    remove a row that it could not read, or if it has restarted since the group was emptied. An
+    operator may then have to accept the loss.
+    """
 
     __slots__ = ("_emptied", "_recovering", "pending")
 
-    def __init__(self, recovering: Container[_Where]) -> None:
-        """Begin with none; `recovering` are the groups that forgot what they held."""
+    def __init__(self, recovering: Container[_GroupId]) -> None:
+        """Start empty. `recovering` is a live view of the groups that may have lost data."""
         self._recovering = recovering
-        self.pending: dict[_Where, bytes] = {}  # not yet empty; with the values of LEFT
-        self._emptied: dict[_Where, None] = {}  # those of which nothing was lost
+        # The groups that still have rows here. Each maps to the value of its `FORMER_GROUP`
+        # metadata entry, which is empty unless data of the group may have been lost.
+        self.pending: dict[_GroupId, bytes] = {}
+        # The groups that were handed off completely in this run.
+        self._emptied: dict[_GroupId, None] = {}
 
-    def initial_marker(self, where: _Where) -> bytes:
-        """Return what is to be known of a group that this node leaves now: the value of LEFT."""
-        return metadata.WAS_RECOVERING if where in self._recovering else b""
+    def initial_marker(self, group_id: _GroupId) -> bytes:
+        """Return the value of the `FORMER_GROUP` metadata entry for a group that the node leaves
+        now.
+        """
+        return metadata.WAS_RECOVERING if group_id in self._recovering else b""
 
-    def add(self, group_id: _Where, marker: bytes) -> None:
+    def add(self, group_id: _GroupId, marker: bytes) -> None:
         """Queue a group for handoff, or replace its marker if it is already queued."""
         self.pending[group_id] = marker
 
-    def postpone(self, group_id: _Where) -> None:
+    def postpone(self, group_id: _GroupId) -> None:
         """Move a queued group to the end of the queue."""
         self.pending[group_id] = self.pending.pop(group_id)
 
-    def remove(self, group_id: _Where) -> None:
+    def remove(self, group_id: _GroupId) -> None:
         """Remove a group from the queue without handing it off."""
         self.pending.pop(group_id, None)
 
-    def mark_emptied(self, where: _Where) -> None:
-        """Take note that nothing is left of a group."""
-        if self.pending.pop(where, None) == b"":
-            self._emptied[where] = None
+    def mark_emptied(self, group_id: _GroupId) -> None:
+        """Record that all rows of a group have been handed off or removed."""
+        if self.pending.pop(group_id, None) == b"":
+            self._emptied[group_id] = None
 
     def prune(self, placements: Mapping[int, Placement]) -> None:
-        """Forget the groups about which nobody asks any more."""
-        for where in list(self._emptied):
-            placement = placements.get(where[0])
-            if placement is None or not placement.has_shrunk_to_two(where[1]):
-                del self._emptied[where]
+        """Remove the emptied groups that no longer have two replicas in transition.
+
+        No replica reads from a former replica of such a group.
+        """
+        for group_id in list(self._emptied):
+            placement = placements.get(group_id[0])
+            if placement is None or not placement.has_shrunk_to_two(group_id[1]):
+                del self._emptied[group_id]
 
     def can_serve(self, placement: Placement, group: int) -> bool:
-        """Say whether what lies here of a group, or does not, says what this node held of it."""
-        where = placement.keyspace_id, group
-        return self.pending.get(where) == b"" or (
-            where in self._emptied and placement.has_shrunk_to_two(group)
+        """Return whether this node may answer a repair read for a group that it has left."""
+        group_id = placement.keyspace_id, group
+        return self.pending.get(group_id) == b"" or (
+            group_id in self._emptied and placement.has_shrunk_to_two(group)
         )

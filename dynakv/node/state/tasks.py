@@ -1,16 +1,7 @@
-"""Shard groups that should be compared with a peer soon: what anti-entropy takes up first.
+"""The node's background work: its progress as operators see it, and the queue of urgent repairs.
 
-Whoever knows that a peer lacks something of a group, and cannot bring it there itself, marks the
-group here: a hint that was too old or had no room, a row that was damaged, a fresh write refused as
-old. A mark says no more than that; the comparison finds out what is missing.
-
-In memory only: after a restart a node compares everything at once anyway. A node may mark a group
-of which it is no replica, since it coordinates writes of every group. It cannot compare that one
-itself; the group's own replicas do in their next round.
-
-What a node works on beside its requests, for operators: rounds of repair, rebuilds and the like.
-
-Whoever does such work begins a task, counts on it, and ends it; nothing is decided by it.
+A subsystem that does background work, such as an anti-entropy exchange or a scrub, begins a task,
+updates its counts, and ends it. The tasks exist only for reporting; no decision depends on them.
 """
 
 from collections import deque
@@ -24,59 +15,70 @@ from dynakv.core.topology.layout import NodeId
 
 
 class RepairQueue:
-    """Marks of (keyspace id, group, peer), each once, in the order in which they came.
+    """The shard groups that anti-entropy should compare with a peer first, in order of arrival.
 
-    Bounded without a limit of its own: by the groups of a keyspace times the replicas of a group.
+    A subsystem adds an entry when it knows that a peer lacks data of a group but cannot deliver
+    that data itself. Examples are a hint that expired or did not fit, a corrupt row, and a new
+    write that the GC fence rejected. The entry does not say which data is missing; the comparison
+    finds that out.
+
+    The queue is kept in memory only, because a node compares all its groups after a restart anyway.
+    A node coordinates writes for every group, so it may add a group that it does not replicate. It
+    cannot compare such a group itself, and leaves that to the next exchange of the group's
+    replicas.
+
+    Each (keyspace ID, group, peer) occurs at most once, so the size is bounded by the number of
+    groups times the number of replicas.
     """
 
     def __init__(self) -> None:
-        """Begin with none."""
-        self._marks: dict[tuple[int, int, NodeId], None] = {}
+        """Start with an empty queue."""
+        self._entries: dict[tuple[int, int, NodeId], None] = {}
 
     def __len__(self) -> int:
-        """Return how many marks there are."""
-        return len(self._marks)
+        """Return the number of entries."""
+        return len(self._entries)
 
-    def __contains__(self, mark: tuple[int, int, NodeId]) -> bool:
-        """Say whether this mark is there."""
-        return mark in self._marks
+    def __contains__(self, entry: tuple[int, int, NodeId]) -> bool:
+        """Return whether the queue contains this (keyspace ID, group, peer)."""
+        return entry in self._entries
 
     def add(self, keyspace_id: int, group: int, peer: NodeId) -> None:
-        """Mark a group; again is no different."""
-        self._marks[keyspace_id, group, peer] = None
+        """Request that a group be compared with a peer. Adding an existing entry has no effect."""
+        self._entries[keyspace_id, group, peer] = None
 
     def take(self) -> tuple[int, int, NodeId] | None:
-        """Remove and return the oldest mark; None if there is none.
+        """Remove and return the oldest entry, or return None if the queue is empty.
 
-        Whoever takes one and cannot compare the group now adds it again.
+        A caller that cannot compare the group at the moment must add the entry again.
         """
-        for mark in self._marks:
-            del self._marks[mark]
-            return mark
+        for entry in self._entries:
+            del self._entries[entry]
+            return entry
         return None
 
     def remove_keyspace(self, keyspace_id: int) -> None:
-        """Drop the marks of a keyspace that is no more. O(marks)."""
-        self._marks = {mark: None for mark in self._marks if mark[0] != keyspace_id}
+        """Remove all entries of a keyspace that was dropped."""
+        self._entries = {entry: None for entry in self._entries if entry[0] != keyspace_id}
 
 
 class TaskKind(Enum):
-    """What a task is about."""
+    """The kinds of background work. The values are the names that operators see."""
 
-    ANTI_ENTROPY = "anti-entropy"  # comparing everything shared with a peer
-    REPAIR = "repair"  # the same, because an operator asked
-    MERKLE_REBUILD = "merkle-rebuild"  # of hash trees, after a crash or damage
-    SCRUB = "scrub"  # reading every row, verifying it, and rebuilding the trees
-    CLEANUP = "cleanup"  # dropping what nobody needs any more
+    ANTI_ENTROPY = "anti-entropy"  # Compares all groups that are shared with a peer.
+    REPAIR = "repair"  # The same comparison, started by an operator.
+    MERKLE_REBUILD = "merkle-rebuild"  # Rebuilds Merkle trees after a crash or corruption.
+    SCRUB = "scrub"  # Reads and verifies every row, and rebuilds the Merkle trees.
+    CLEANUP = "cleanup"  # Removes old tombstones and the rows of dropped keyspaces.
     RECOVERY = "recovery"
     HINTS = "hints"
     SNAPSHOT = "snapshot"
-    STREAMING = "streaming"  # copying what groups hold that came to this node
-    HANDOFF = "handoff"  # giving away what groups held that left it
+    STREAMING = "streaming"  # Copies the data of groups that this node is joining.
+    HANDOFF = "handoff"  # Sends the rows of groups that this node has left to their replicas.
 
 
 class TaskState(Enum):
-    """How far a task is."""
+    """The state of a task: running, or ended with or without success."""
 
     RUNNING = "running"
     DONE = "done"
@@ -84,23 +86,23 @@ class TaskState(Enum):
 
 
 class TaskStatus(Struct, frozen=True):
-    """A task as operators see it."""
+    """The report about one task that operators see."""
 
     task_id: int
     kind: str
-    subject: str  # what it works on, such as a peer
+    subject: str  # The object of the work, such as a peer.
     state: str
-    done: int  # units, mostly shard groups
+    done: int  # The finished units of work, which are usually shard groups.
     total: int
-    bytes: int  # shipped
-    age_ms: int  # since it began
-    duration_ms: int  # until it ended; 0 while it runs
-    remaining_ms: int  # an estimate from the pace so far; 0: none, or ended
-    reason: str  # of one that failed
+    bytes: int  # The bytes transferred.
+    age_ms: int  # The time since the task started.
+    duration_ms: int  # The total running time, or 0 while the task is running.
+    remaining_ms: int  # Estimated from the progress so far. 0 if unknown or if the task has ended.
+    reason: str  # The reason for the failure, if the task has failed.
 
 
 class Task:
-    """One piece of work; its owner counts on `done`, `total` and `bytes`."""
+    """One background task. The subsystem that runs it updates `done`, `total` and `bytes`."""
 
     __slots__ = (
         "bytes",
@@ -115,11 +117,11 @@ class Task:
         "total",
     )
 
-    def __init__(self, task_id: int, kind: TaskKind, about: str, total: int, now_ms: int) -> None:
-        """Begin at the monotonic moment `now_ms`; for `Tasks.begin` only."""
+    def __init__(self, task_id: int, kind: TaskKind, subject: str, total: int, now_ms: int) -> None:
+        """Create a task that starts at the monotonic time `now_ms`. Use `Tasks.begin` instead."""
         self.task_id = task_id
         self.kind = kind
-        self.subject = about
+        self.subject = subject
         self.total = total
         self.done = 0
         self.bytes = 0
@@ -130,14 +132,14 @@ class Task:
 
 
 class LastExchange(Struct, frozen=True):
-    """When everything of a keyspace that a peer shares was last found or made equal."""
+    """The most recent anti-entropy exchange that left a keyspace equal on this node and a peer."""
 
-    ended_ms: int  # monotonic
+    ended_ms: int  # A monotonic time.
     duration_ms: int
 
 
 class Tasks:
-    """The tasks that run, the last ones of each kind that ended, and the last whole rounds."""
+    """The running tasks, the recently ended ones, and the shared state of background repair."""
 
     def __init__(self, *, repair_paused: bool = False) -> None:
         """Start without tasks."""
@@ -145,19 +147,19 @@ class Tasks:
         self.repair_paused = repair_paused  # Operators can pause and resume background repair.
         self._last_id = 0
         self._running: dict[int, Task] = {}
-        # By kind, so that small ones that come often leave the others in sight.
+        # Ended tasks are kept per kind, so that frequent small tasks do not push out the others.
         self._ended: dict[TaskKind, deque[Task]] = {}
-        self.last_exchanges: dict[tuple[int, str], LastExchange] = {}  # by keyspace id and peer
+        self.last_exchanges: dict[tuple[int, str], LastExchange] = {}  # By keyspace ID and peer.
 
     def begin(self, kind: TaskKind, subject: str, total: int, now_ms: int) -> Task:
-        """Return a new task that runs; its id is unique in this life of the node."""
+        """Start a task with `total` units of work. Its ID is unique within this run of the node."""
         self._last_id += 1
         task = Task(self._last_id, kind, subject, total, now_ms)
         self._running[task.task_id] = task
         return task
 
     def end(self, task: Task, now_ms: int, reason: str = "") -> None:
-        """End a task, well or (`reason`) not."""
+        """End a task. It has failed if a `reason` is given, and succeeded otherwise."""
         del self._running[task.task_id]
         task.ended_ms = now_ms
         task.state = TaskState.FAILED if reason else TaskState.DONE
@@ -175,24 +177,24 @@ class Tasks:
         self.last_exchanges[keyspace, peer] = exchange
 
     def remove_keyspace(self, keyspace: int) -> None:
-        """Forget the rounds of a keyspace that is gone. O(rounds)."""
+        """Remove the recorded exchanges of a keyspace that was dropped."""
         self.last_exchanges = {
-            of: last for of, last in self.last_exchanges.items() if of[0] != keyspace
+            key: last for key, last in self.last_exchanges.items() if key[0] != keyspace
         }
 
     def statuses(self, now_ms: int) -> list[TaskStatus]:
-        """Return all tasks, those that ended first; rising ids among each."""
+        """Return the ended tasks followed by the running tasks, each sorted by ID."""
         ended = sorted((t for tasks in self._ended.values() for t in tasks), key=_task_id)
-        return [_figures(task, now_ms) for task in (*ended, *self._running.values())]
+        return [_task_status(task, now_ms) for task in (*ended, *self._running.values())]
 
 
 _task_id = attrgetter("task_id")
 
 
-def _figures(task: Task, now_ms: int) -> TaskStatus:
+def _task_status(task: Task, now_ms: int) -> TaskStatus:
     age_ms = now_ms - task.started_ms
     running = task.state is TaskState.RUNNING
-    left_ms = age_ms * (task.total - task.done) // task.done if running and task.done else 0
+    remaining_ms = age_ms * (task.total - task.done) // task.done if running and task.done else 0
     return TaskStatus(
         task.task_id,
         task.kind.value,
@@ -203,6 +205,6 @@ def _figures(task: Task, now_ms: int) -> TaskStatus:
         task.bytes,
         age_ms,
         0 if running else task.ended_ms - task.started_ms,
-        max(0, left_ms),
+        max(0, remaining_ms),
         task.reason,
     )

@@ -1,11 +1,11 @@
-"""Requests go first: how long work in the background rests, while clients are served.
+"""Limits on background work, so that it does not slow down client requests.
 
-Comparing replicas, bringing new ones up to date and handing over what a node has left is done in
-pieces, a page each. Where requests come meanwhile, a piece is followed by a rest in proportion to
-the time that it took. So such work has a fixed share of the time, however busy the machines are:
-what slows the requests down slows it down as well. Where nobody asks for anything there is no rest.
+Anti-entropy, streaming and handoff proceed in units of one page each. If client requests arrive
+during a unit, `BackgroundThrottle` follows it with a pause that is proportional to its duration.
+Background work therefore gets a fixed share of the time, however busy the machines are: whatever
+slows down the requests also slows down the background work. An idle node does not pause.
 
-Work of which a node does one piece at a time; a few wait for their turn.
+`SerialQueue` runs expensive jobs one at a time.
 """
 
 from collections import deque
@@ -14,52 +14,65 @@ from typing import Final
 
 from dynakv import limits
 
-WorkUnit = tuple[int, int]  # when it began, and how many requests had come by then
+WorkUnit = tuple[int, int]  # The start time of a unit of work, and the request count at that time.
 
 _PERCENT: Final = 100
-_S_MS: Final = 1_000
+_MS_PER_S: Final = 1_000
 
 
 class BackgroundThrottle:
-    """What one node knows of its requests. Times in monotonic milliseconds."""
+    """Computes the pauses of background work from the rate of client requests.
 
-    __slots__ = ("_share_percent", "requests")
+    All times are monotonic milliseconds.
+    """
+
+    __slots__ = ("_duty_cycle_percent", "requests")
 
     def __init__(self, duty_cycle_percent: int) -> None:
-        """Let one piece after the other have this share of the time: 1 to 100."""
-        self._share_percent = duty_cycle_percent
-        self.requests = 0  # messages of clients, and of other nodes on behalf of theirs
+        """Let background work run for this percentage of the time under load, from 1 to 100."""
+        self._duty_cycle_percent = duty_cycle_percent
+        self.requests = 0  # The number of calls of `count_request`.
 
     def count_request(self) -> None:
         """Record a request from a client, or from a peer on behalf of a client."""
         self.requests += 1
 
     def begin(self, now_ms: int) -> WorkUnit:
-        """Begin a piece of work."""
+        """Start a unit of work. Pass the result to `pause_ms` when the unit ends."""
         return now_ms, self.requests
 
-    def pause_ms(self, piece: WorkUnit, now_ms: int) -> int:
-        """Return how long to rest after a piece that ends now."""
-        since_ms, requests = piece
-        took_ms = now_ms - since_ms
-        if (self.requests - requests) * _S_MS <= took_ms * limits.repair.IDLE_REQUESTS_PER_S:
+    def pause_ms(self, unit: WorkUnit, now_ms: int) -> int:
+        """Return the length of the pause after a unit of work that ends now, or 0 if the node is
+        idle.
+        """
+        started_ms, requests = unit
+        duration_ms = now_ms - started_ms
+        if (
+            self.requests - requests
+        ) * _MS_PER_S <= duration_ms * limits.repair.IDLE_REQUESTS_PER_S:
             return 0
-        rest_ms = took_ms * (_PERCENT - self._share_percent) // self._share_percent
-        return min(rest_ms, limits.repair.THROTTLE_PAUSE_MS_MAX)
+        pause_ms = duration_ms * (_PERCENT - self._duty_cycle_percent) // self._duty_cycle_percent
+        return min(pause_ms, limits.repair.THROTTLE_PAUSE_MS_MAX)
 
 
 class SerialQueue:
-    """Counts on disk: each keeps one of the readers busy."""
+    """A bounded queue of jobs that run one at a time.
+
+    It is used for key counts, each of which occupies one of the disk's reader threads.
+    """
 
     __slots__ = ("_busy", "_waiting")
 
     def __init__(self) -> None:
-        """Begin with nothing to do."""
+        """Start without jobs."""
         self._busy = False
         self._waiting: deque[Callable[[], object]] = deque()
 
     def submit(self, work: Callable[[], object]) -> bool:
-        """Begin `work` now or when its turn comes; False where too much waits. It ends in `finish`."""
+        """Run `work` now, or after the jobs before it. Return False if the queue is full.
+
+        The job must call `finish` when it is done.
+        """
         if self._busy:
             if len(self._waiting) >= limits.coordinator.COUNTS_WAITING_MAX:
                 return False
@@ -70,7 +83,7 @@ class SerialQueue:
         return True
 
     def finish(self) -> None:
-        """Let the next one begin."""
+        """End the running job and start the next one, if there is one."""
         self._busy = bool(self._waiting)
         if self._waiting:
             self._waiting.popleft()()

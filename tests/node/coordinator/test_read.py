@@ -420,10 +420,10 @@ def test_reads_go_around_an_own_disk_that_stopped_and_return_to_it() -> None:
 
 def test_a_replica_whose_disk_is_behind_takes_nothing_more() -> None:
     cluster = warmed()
-    cluster.nodes["n1"].set_disk_backlogged(behind=True)
+    cluster.nodes["n1"].set_disk_backlogged(backlogged=True)
     stored_of(cluster.put(b"k", b"v"))
     assert "n1" not in cluster.rows(b"k")
-    cluster.nodes["n1"].set_disk_backlogged(behind=False)
+    cluster.nodes["n1"].set_disk_backlogged(backlogged=False)
     stored_of(cluster.put(b"k", b"v", w=3))
 
 

@@ -154,7 +154,7 @@ def test_a_keyspace_that_is_dropped_during_a_scrub_is_no_drift() -> None:
     for start in (0, 1_000):  # more than one step of the sweep removes
         keys = [b"%d" % i for i in range(start, start + 1_000)]
         cluster.ask(PutRequest("a", keys, keys))
-    rebuilds = [node._rebuilds for node in cluster.nodes.values()]
+    rebuilds = [node._scrubber for node in cluster.nodes.values()]
     while not all(rebuild._scrubs for rebuild in rebuilds):
         cluster.pass_ms(10)
     cluster.ask(DropKeyspace("a"))

@@ -184,7 +184,7 @@ def test_a_group_that_is_left_while_it_comes_under_a_floor_is_not_swept() -> Non
     cluster.hold_disk("n1")
     followed: list[None] = []
     placement = node.context.topology.by_id[cutter.keyspace]
-    node._fencing.adopt_for_recovery(placement, cutter.group, CUT, lambda: followed.append(None))
+    node._gc_fence.adopt_for_recovery(placement, cutter.group, CUT, lambda: followed.append(None))
     node.context.store.gc_watermarks.remove_group(
         *where
     )  # as the handover does where it finds no row
@@ -201,7 +201,7 @@ def test_a_recovering_group_that_was_left_comes_under_no_floor() -> None:
     node.context.store.recovering[cutter.keyspace, cutter.group] = {}
     followed: list[None] = []
     placement = node.context.topology.by_id[cutter.keyspace]
-    node._fencing.adopt_for_recovery(placement, cutter.group, CUT, lambda: followed.append(None))
+    node._gc_fence.adopt_for_recovery(placement, cutter.group, CUT, lambda: followed.append(None))
     cluster.run()
     assert followed
     assert not [name for name in cluster.disks["n1"].facts if name.startswith(metadata.GC_STATE)]

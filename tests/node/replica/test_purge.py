@@ -212,7 +212,7 @@ def test_groups_that_wait_for_their_sweep_are_part_of_the_task() -> None:
         node.context.store.gc_watermarks.raise_fence(cutter.keyspace, group, CUT)
         node.context.store.gc_watermarks.request_watermark(cutter.keyspace, group, CUT)
         node.context.store.gc_watermarks.activate_watermark(cutter.keyspace, group, CUT)
-        node._dropping.on_watermark_raised(cutter.keyspace, group)
+        node._purger.on_watermark_raised(cutter.keyspace, group)
     cutter.cluster.pass_ms(100)
     (task,) = node.context.tasks.statuses(cutter.cluster.now.mono_ms)
     assert (task.state, task.done, task.total) == ("running", 0, 3)

@@ -143,7 +143,7 @@ def test_a_layout_is_in_force_only_when_it_is_decided() -> None:
     maker = leader(cluster)
     cluster.unreachable = {name for name in cluster.nodes if name != maker}
     node = cluster.nodes[maker]
-    node._changes.publish(replace(node.layout, epoch=2))  # as a step of the ring is made
+    node._layout_changes.publish(replace(node.layout, epoch=2))  # as a step of the ring is made
     cluster.run()
     assert epochs(cluster) == {1}
     cluster.unreachable.clear()
@@ -171,7 +171,7 @@ def test_a_leader_that_could_not_hand_over_decides_again() -> None:
     cluster = cluster_of()
     name = leader(cluster)
     other = next(n for n in cluster.nodes if n != name)
-    deciding = cluster.nodes[name]._changes._deciding
+    deciding = cluster.nodes[name]._layout_changes._deciding
     group = members(cluster)[name]
     cluster.unreachable.add(other)
     to = next(member for member, node in group.nodes.items() if node == other)
@@ -187,7 +187,7 @@ def test_a_leader_that_could_not_hand_over_decides_again() -> None:
 
 def test_a_leader_that_was_elected_again_while_it_read_reads_again() -> None:
     cluster = cluster_of()
-    deciding = cluster.nodes[leader(cluster)]._changes._deciding
+    deciding = cluster.nodes[leader(cluster)]._layout_changes._deciding
     keyspace, term = deciding._known
     deciding._reading = True
     deciding._caught_up((keyspace, term - 1), 0)

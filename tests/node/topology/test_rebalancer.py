@@ -307,9 +307,9 @@ def test_more_can_be_changed_and_all_be_reverted_while_groups_move() -> None:
 def test_a_node_that_recovers_does_not_count_as_having_the_layout() -> None:
     cluster = filled()
     node = cluster.nodes["n2"]
-    assert node._conductor.tell().epoch == 1
+    assert node._rebalancer.tell().epoch == 1
     node.recovery.mark([(cluster.keyspace_id, 0)], "a test says so")
-    assert node._conductor.tell().epoch == 0
+    assert node._rebalancer.tell().epoch == 0
 
 
 def test_a_leaver_that_is_slow_to_answer_is_not_taken_for_gone() -> None:
