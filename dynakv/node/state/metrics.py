@@ -1,8 +1,8 @@
-"""What a node counts."""
+"""The counters that a node reports in its status."""
 
 
 class Metrics:
-    """How often what happened since the start; plain integers that the shell reads."""
+    """Counts of events since the start of the process. Subsystems increment them directly."""
 
     __slots__ = (
         "blocking_read_repairs",
@@ -42,43 +42,56 @@ class Metrics:
         "under_replicated_versions",
     )
 
-    def __init__(self) -> None:
-        """Begin at zero."""
-        for name in self.__slots__:
-            setattr(self, name, 0)
+    # Client requests.
+    puts: int  # Keys that this node wrote or deleted as coordinator.
+    gets: int  # Keys that this node read as coordinator.
+    failed_entries: int  # Request entries that were answered with an error.
+    clock_refusals: int  # Operations that were rejected because the clock was out of sync.
+    hedged_reads: int  # Reads that were sent to more replicas because the first ones were slow.
+    read_repairs: int  # Stale records that were repaired because a read found them.
+    blocking_read_repairs: int  # Those read repairs that the client had to wait for.
 
-    merkle_checkpoints: int
-    clock_refusals: int
-    corrupt_rows: int
-    failed_entries: int
-    gc_rejected_writes: int
-    gc_watermark_updates: int
-    rejected_frames: int
-    gets: int
-    gc_groups: int
-    groups_compared: int
-    groups_differing: int
-    groups_handed_off: int
-    groups_streamed: int
-    corruption_repairs: int
-    hedged_reads: int
+    # Rejected input.
+    rejected_frames: int  # Frames from non-members or with another protocol version.
+    rejected_timestamps: int  # Timestamps that were too far ahead of this node's clock.
+
+    # Hinted handoff.
+    hints_stored: int
     hints_delivered: int
     hints_dropped_for_age: int
     hints_dropped_for_space: int
-    hints_stored: int
-    under_replicated_versions: int
-    puts: int
-    read_repairs: int
-    rebuilds: int
-    rebuilt_rows: int
-    gc_purged_records: int
-    rejected_timestamps: int
-    repair_bytes_in: int
-    repair_bytes_out: int
+
+    # Anti-entropy.
+    repair_rounds: int  # Complete exchanges with a peer.
+    groups_compared: int
+    groups_differing: int
+    repairs_failed: int
     repair_keys_listed: int
     repair_records_in: int
     repair_records_out: int
-    repair_rounds: int
-    repairs_failed: int
+    repair_bytes_in: int
+    repair_bytes_out: int
+    under_replicated_versions: int  # Old versions that were found on too few replicas.
+
+    # Merkle trees, scrub and corruption.
+    merkle_checkpoints: int
+    rebuilds: int  # Merkle trees that were rebuilt from the rows.
+    rebuilt_rows: int  # Rows that rebuilds and scrubs have read.
     scrubbed_groups: int
-    blocking_read_repairs: int
+    corrupt_rows: int  # Times that a row failed its checksum. A row may be counted repeatedly.
+    corruption_repairs: int  # Attempts to repair a corrupt row.
+
+    # Tombstone GC.
+    gc_groups: int  # Completed GC runs of a group that this node coordinated.
+    gc_purged_records: int
+    gc_rejected_writes: int  # Records that the GC fence rejected.
+    gc_watermark_updates: int  # Watermarks that were taken over from a peer.
+
+    # Rebalancing.
+    groups_streamed: int
+    groups_handed_off: int
+
+    def __init__(self) -> None:
+        """Start all counters at zero."""
+        for name in self.__slots__:
+            setattr(self, name, 0)
