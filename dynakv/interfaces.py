@@ -1,8 +1,11 @@
-"""What the doors and links need of the node's driver, as one interface.
+"""The interfaces through which the APIs and the peer transport use a running node.
 
-Everything here is called and calls back in the event loop that runs the driver; nothing blocks, and
-nothing but `store_figures` waits.
-`server/driver.py` implements it; tests use a fake.
+* `ClientHandler` is the data path: the gRPC and Redis APIs submit client requests to it.
+* `PeerHandler` is the peer path: the transport passes it the messages of other nodes.
+* `NodeAdmin` and `SnapshotManager` provide status and maintenance operations.
+
+`server/driver.py` implements the first two and `server/admin.py` implements `NodeAdmin`. The tests
+use fakes. All methods and callbacks run in the driver's event loop, and none of them blocks.
 """
 
 from collections.abc import Callable, Collection
@@ -16,81 +19,160 @@ from dynakv.node.state.tasks import TaskStatus
 from dynakv.node.status import RaftStatus, ServerStatus, SnapshotStatus, StoreStats
 
 
-class Inbox(Protocol):
-    """Where messages enter the node."""
+class NodeView(Protocol):
+    """Read-only access to a node's identity and to its view of the cluster."""
 
-    def client(self, message: ClientRequest, answer: Callable[[ClientResponse], None]) -> bool:
-        """Queue a client's message; `answer` gets each part of the reply. False: queue full."""
+    def header(self) -> Header:
+        """Return the header for a frame sent now, with the node's identity, clock and epoch."""
 
-    def peer(
+    def layout(self) -> Layout:
+        """Return the node's current cluster layout."""
+
+    def former_clusters(self) -> Collection[int]:
+        """Return the IDs that this cluster had earlier. Each unsafe recovery assigns a new ID."""
+
+    def member_views(self) -> dict[str, MemberView]:
+        """Return this node's view of each member, including itself, by node ID."""
+
+
+class ClientHandler(NodeView, Protocol):
+    """The data path, through which client requests enter the node."""
+
+    def submit(self, message: ClientRequest, answer: Callable[[ClientResponse], None]) -> bool:
+        """Queue a client request.
+
+        Args:
+            message: The request, which may contain many keys.
+            answer: Receives the response. It is called several times if the keys are answered in
+                parts; each part lists the entries of the request that it covers.
+
+        Returns:
+            False if admission control rejected the request. `answer` is then never called.
+        """
+
+
+class PeerHandler(NodeView, Protocol):
+    """The peer path, through which messages from other nodes enter the node."""
+
+    def submit_peer_request(
         self,
         sender: str,
         message: PeerRequest,
         answer: Callable[[PeerResponse], None],
         timeout_ms: int = 0,
     ) -> bool:
-        """Queue a peer's ask; `answer` gets exactly one reply. False: queue full.
+        """Queue a request from a peer.
 
-        One that waits for longer than `timeout_ms` (0: no bound) is refused unserved.
+        Args:
+            sender: Node ID of the peer.
+            message: The request.
+            answer: Receives exactly one response.
+            timeout_ms: A request that is queued for longer than this is answered with a failure
+                and is not executed. 0 means no limit.
+
+        Returns:
+            False if the queue is full or the node is stopping. `answer` is then never called.
         """
 
-    def heard(self, header: Header) -> bool:
-        """Take note of a frame's header, once per frame, before its messages.
+    def handle_header(self, header: Header) -> bool:
+        """Process the header of a received frame. Call this once, before the frame's messages.
 
-        False: the sender is no member of this cluster; nothing of the frame may be used.
+        Returns:
+            False if the sender is not a member of this cluster. The caller must then discard the
+            whole frame.
         """
 
-    def replied(self, call: int, reply: PeerResponse) -> None:
-        """Queue the one reply to an ask that the node had handed out under `call`."""
+    def handle_response(self, call_id: int, response: PeerResponse) -> None:
+        """Queue the response to the request that the node sent with `call_id`.
 
-    def header(self) -> Header:
-        """Return the header for a frame that leaves now."""
+        The transport must call this exactly once for every request.
+        """
 
-    def layout(self) -> Layout:
-        """Return the layout in force."""
 
-    def former_clusters(self) -> Collection[int]:
-        """Return the ids that this cluster had before majorities of it were lost."""
+class NodeHandle(ClientHandler, PeerHandler, Protocol):
+    """Both the data path and the peer path, for gRPC servers that need the two together."""
 
-    def member_views(self) -> dict[str, MemberView]:
-        """Return what this node believes of each member, itself included."""
+
+class NodeAdmin(Protocol):
+    """Status and maintenance operations of one node, as used by `dynakv-admin`."""
+
+    def status(self) -> ServerStatus:
+        """Return the node's status, uptime and queue lengths."""
+
+    async def store_stats(self) -> StoreStats:
+        """Return the store's disk usage. Use a timeout, because a failing disk can hang.
+
+        Raises:
+            StorageError: The store could not be read.
+        """
 
     def tasks(self) -> tuple[list[TaskStatus], bool]:
-        """Return what the node works on beside its requests, and whether repair is paused."""
+        """Return the node's background tasks, and True if background repair is paused."""
 
-    def repair(self, keyspace_id: int | None, group: int | None) -> list[int]:
-        """Begin to compare with every peer: all, a keyspace or a group; the ids of the tasks."""
+    def start_repair(self, keyspace_id: int | None, group: int | None) -> list[int]:
+        """Start an anti-entropy repair with every peer and return the IDs of the new tasks.
 
-    def accept_loss(self, keyspace_id: int | None) -> tuple[int, int]:
-        """Accept what groups that recover and damaged rows may lack; how many of each."""
+        Args:
+            keyspace_id: The keyspace to repair, or None for all keyspaces.
+            group: The shard group to repair, or None for all groups.
+        """
 
     def pause_repair(self, *, paused: bool) -> None:
-        """Stop or resume what is compared in the background."""
+        """Pause or resume background repair."""
 
-    def figures(self) -> ServerStatus:
-        """Return what the node knows of itself."""
+    def accept_data_loss(self, keyspace_id: int | None) -> tuple[int, int]:
+        """Stop waiting for lost data, and continue with the data that is left.
 
-    def raft_figures(self) -> list[RaftStatus]:
-        """Return what the node knows of its Raft groups, sorted by keyspace and group."""
+        Recovering shard groups serve reads again, and corrupt rows are repaired from the replicas
+        that are available, although acknowledged writes may be missing.
+
+        Args:
+            keyspace_id: The keyspace, or None for all keyspaces.
+
+        Returns:
+            The number of affected shard groups and the number of affected corrupt rows.
+        """
+
+    def raft_status(self) -> list[RaftStatus]:
+        """Return the status of the node's Raft groups, sorted by keyspace and group."""
 
     def take_leadership(self, keyspace_id: int, group: int) -> str:
-        """Ask for the leadership of a Raft group; why that is not possible, or nothing."""
+        """Request the leadership of a Raft group for this node.
+
+        Returns:
+            The reason why that is not possible, or an empty string if it was requested.
+        """
 
     def rebalance_leaders(self, keyspace_id: int | None) -> int:
-        """Hand over the Raft groups that others should lead; how many they are."""
+        """Transfer leadership of the Raft groups whose preferred leader is another node.
 
-    async def store_figures(self) -> StoreStats:
-        """Return how much lies on disk; a disk may hang. Raises StorageError."""
+        Args:
+            keyspace_id: The keyspace, or None for all keyspaces.
+
+        Returns:
+            The number of groups for which a transfer was started.
+        """
 
 
-class SnapshotKeeper(Protocol):
-    """The snapshots of this node (`storage/snapshot/service.py`)."""
+class SnapshotManager(Protocol):
+    """The backup snapshots of one node. `storage/snapshot/service.py` implements this."""
 
     def begin(self, name: str) -> SnapshotStatus:
-        """Begin one. Raises UsageError, RefusedError, StorageError."""
+        """Start writing a snapshot in the background and return its initial status.
+
+        Raises:
+            UsageError: The name is invalid or already in use.
+            RefusedError: A snapshot cannot be started now.
+            StorageError: The snapshot directory cannot be used.
+        """
 
     async def list_snapshots(self) -> list[SnapshotStatus]:
-        """Return all. Raises StorageError."""
+        """Return the status of all snapshots. Raises StorageError if they cannot be read."""
 
     async def delete(self, name: str) -> None:
-        """Remove one. Raises UsageError, StorageError."""
+        """Delete a snapshot.
+
+        Raises:
+            UsageError: The name does not refer to a snapshot that can be deleted.
+            StorageError: The file could not be deleted.
+        """

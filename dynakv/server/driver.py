@@ -34,8 +34,7 @@ from dynakv.node.messages.effects import (
 from dynakv.node.messages.events import WARNINGS
 from dynakv.node.messages.peer import FailureReason, Header, PeerFailure, PeerRequest, PeerResponse
 from dynakv.node.node import Node
-from dynakv.node.state.tasks import TaskStatus
-from dynakv.node.status import QueueStats, RaftStatus, ServerStatus, StoreStats
+from dynakv.node.status import QueueStats
 from dynakv.server.disk_queue import Disk, DiskQueue
 from dynakv.server.inbox import Clients, PeerAsks, Waiting
 
@@ -46,7 +45,7 @@ class Links(Protocol):
     """What the driver needs of the links to the peers (`transport/peers.py`)."""
 
     def send(self, ask: SendRequest, /) -> None:
-        """Hand over an ask; exactly one reply comes back through `Driver.replied`."""
+        """Hand over an ask; exactly one reply comes back through `Driver.handle_response`."""
 
     def flush(self) -> None:
         """Let what was handed over leave now."""
@@ -63,12 +62,11 @@ def read_clocks() -> Now:
 
 
 class Driver:
-    """Runs a node in the event loop; implements `rpc.ports.Inbox`."""
+    """Runs a node in the event loop; implements `interfaces.NodeHandle`."""
 
     def __init__(self, node: Node, disk: Disk, clocks: Callable[[], Now] = read_clocks) -> None:
         """Own the node; `start` begins the first turn."""
         self._node = node
-        self._disk = disk
         self._clocks = clocks
         self._began_ms = clocks().mono_ms
         self._loop = asyncio.get_running_loop()
@@ -93,11 +91,11 @@ class Driver:
     def start(self, links: Links) -> None:
         """Begin to take turns."""
         self._links = links
-        self._schedule()
+        self.schedule()
 
-    # --- Inbox -------------------------------------------------------------------------------
+    # --- NodeHandle --------------------------------------------------------------------------
 
-    def client(self, message: ClientRequest, answer: Callable[[ClientResponse], None]) -> bool:
+    def submit(self, message: ClientRequest, answer: Callable[[ClientResponse], None]) -> bool:
         """Queue a client's message; False if too many keys wait for their answer."""
         if self._draining:
             failure = Failure(ErrorKind.UNAVAILABLE, "nothing was done: the node is shutting down")
@@ -109,7 +107,7 @@ class Driver:
         if self.halted.done() or not self._clients.let_in(call, message, answer, self._loop.time()):
             return False
         self._calls = call
-        self._schedule()
+        self.schedule()
         return True
 
     def drain(self) -> None:
@@ -119,9 +117,9 @@ class Driver:
         """
         self._draining = True
         self._node.resign(self._clocks())
-        self._schedule()
+        self.schedule()
 
-    def peer(
+    def submit_peer_request(
         self,
         sender: str,
         message: PeerRequest,
@@ -136,17 +134,17 @@ class Driver:
         if not self._peers.let_in(call, message, sender, end_s, answer):
             return False
         self._calls = call
-        self._schedule()
+        self.schedule()
         return True
 
-    def heard(self, header: Header) -> bool:
+    def handle_header(self, header: Header) -> bool:
         """Take note of a frame's header; False: use nothing of the frame."""
         return self._node.handle_header(header, self._clocks())
 
-    def replied(self, call: int, reply: PeerResponse) -> None:
+    def handle_response(self, call_id: int, response: PeerResponse) -> None:
         """Queue the reply to an ask."""
-        self._peer_replies.append((call, reply))
-        self._schedule()
+        self._peer_replies.append((call_id, response))
+        self.schedule()
 
     def header(self) -> Header:
         """Return the header of a frame that leaves now."""
@@ -164,28 +162,6 @@ class Driver:
         """Return what this node believes of each member, itself included."""
         return self._node.member_views()
 
-    def tasks(self) -> tuple[list[TaskStatus], bool]:
-        """Return what the node works on beside its requests, and whether repair is paused."""
-        context = self._node.context
-        return context.tasks.statuses(self._clocks().mono_ms), context.tasks.repair_paused
-
-    def repair(self, keyspace_id: int | None, group: int | None) -> list[int]:
-        """Begin to compare with every peer; return the ids of the tasks."""
-        tasks = self._node.repair(keyspace_id, group, self._clocks())
-        self._schedule()
-        return tasks
-
-    def accept_loss(self, keyspace_id: int | None) -> tuple[int, int]:
-        """Accept what groups that recover and damaged rows may lack; return how many of each."""
-        recovery = self._node.recovery
-        accepted = recovery.accept_loss(keyspace_id), recovery.accept_damage(keyspace_id)
-        self._schedule()
-        return accepted
-
-    def pause_repair(self, *, paused: bool) -> None:
-        """Stop or resume what is compared in the background."""
-        self._node.context.tasks.set_repair_paused(paused=paused)
-
     async def flush(self) -> None:
         """Refuse the peers, and make durable what spares the next start a rebuild of its trees.
 
@@ -199,7 +175,7 @@ class Driver:
                 flushed.set_result(None)
 
         self._node.drain(done, self._clocks())
-        self._schedule()
+        self.schedule()
         ends: list[asyncio.Future[Any]] = [flushed, self.halted]
         await asyncio.wait(
             ends,
@@ -208,31 +184,18 @@ class Driver:
         )
         flushed.cancel()
 
-    def figures(self) -> ServerStatus:
-        """Return what the node knows of itself."""
-        peers_keys = self._peers.unanswered()
-        queues = QueueStats(self.unanswered(), peers_keys, limits.server.CLIENT_KEYS_MAX)
-        return ServerStatus(self._node.status(), self._clocks().mono_ms - self._began_ms, queues)
+    def now(self) -> Now:
+        """Read the clocks that the node runs on."""
+        return self._clocks()
 
-    def raft_figures(self) -> list[RaftStatus]:
-        """Return what the node knows of its Raft groups."""
-        return self._node.raft_status()
+    def uptime_ms(self) -> int:
+        """Return the time since the driver was created."""
+        return self._clocks().mono_ms - self._began_ms
 
-    def take_leadership(self, keyspace_id: int, group: int) -> str:
-        """Ask for the leadership of a Raft group; return why that is not possible, or nothing."""
-        why = self._node.take_leadership(keyspace_id, group, self._clocks())
-        self._schedule()
-        return why
-
-    def rebalance_leaders(self, keyspace_id: int | None) -> int:
-        """Hand over the Raft groups that others should lead; return how many."""
-        groups = self._node.rebalance_leaders(keyspace_id, self._clocks())
-        self._schedule()
-        return groups
-
-    async def store_figures(self) -> StoreStats:
-        """Return how much lies on disk. Raises StorageError."""
-        return await self._disk.stats()
+    def queue_stats(self) -> QueueStats:
+        """Return the numbers of client keys and peer keys that are waiting for a response."""
+        peer_keys = self._peers.unanswered()
+        return QueueStats(self.unanswered(), peer_keys, limits.server.CLIENT_KEYS_MAX)
 
     def unanswered(self) -> int:
         """Return how many keys of clients wait for their answer; large values count as more."""
@@ -240,7 +203,8 @@ class Driver:
 
     # --- turns -------------------------------------------------------------------------------
 
-    def _schedule(self) -> None:
+    def schedule(self) -> None:
+        """Schedule an iteration, unless one is already scheduled."""
         if not self._scheduled:
             self._scheduled = True
             self._loop.call_soon(self._turn)
@@ -280,7 +244,7 @@ class Driver:
             self._take_asks(wave, now, end_ns)
         self._perform(node.take_effects())
         if self._store_replies or self._peer_replies or self._peers.beats or self._peers.others:
-            self._schedule()
+            self.schedule()
         self._wait_for_clients()
         self._arm(now)
 
@@ -307,7 +271,7 @@ class Driver:
         now_s = self._loop.time()
         held_s = self._clients.held_s(now_s)
         if held_s == 0.0:
-            self._schedule()
+            self.schedule()
         elif held_s is not None and (self._hold is None or now_s + held_s < self._hold_s - 0.001):
             if self._hold is not None:
                 self._hold.cancel()  # it is for the other kind, which has to wait for longer
@@ -316,7 +280,7 @@ class Driver:
 
     def _release(self) -> None:
         self._hold = None
-        self._schedule()
+        self.schedule()
 
     def _arm(self, now: Now) -> None:
         """Wake up for the node's next timer."""
@@ -330,7 +294,7 @@ class Driver:
 
     def _wake(self) -> None:
         self._timer = None
-        self._schedule()
+        self.schedule()
 
     def _perform(self, effects: list[Effect]) -> None:
         assert self._links is not None
@@ -354,7 +318,7 @@ class Driver:
 
     def _stored(self, replies: Sequence[tuple[int, object]]) -> None:
         self._store_replies.extend(replies)
-        self._schedule()
+        self.schedule()
 
     def _answer(self, call: int, reply: object) -> None:
         now_s = self._loop.time()

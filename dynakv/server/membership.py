@@ -24,7 +24,7 @@ import structlog
 from dynakv.cli.admin.ring.staging import change_now
 from dynakv.core.topology.layout import Layout, SetAddress
 from dynakv.errors import DynaKVError, RefusedError
-from dynakv.interfaces import Inbox
+from dynakv.interfaces import NodeView
 from dynakv.node.node import Node
 from dynakv.server.config.load import Config
 from dynakv.transport.connection import start_task
@@ -66,7 +66,9 @@ async def refuse_twin(config: Config, layout: Layout, life: int | None = None) -
 class Membership:
     """Follows the layouts of one node, from `follow` on."""
 
-    def __init__(self, config: Config, node: Node, inbox: Inbox, end: Callable[[], None]) -> None:
+    def __init__(
+        self, config: Config, node: Node, inbox: NodeView, end: Callable[[], None]
+    ) -> None:
         """`end` is called when the node is no member any more, or is served elsewhere."""
         self._config = config
         self._node = node

@@ -42,6 +42,7 @@ from dynakv.errors import EXIT_SOFTWARE, RefusedError, StorageError, UsageError
 from dynakv.node.messages.topology import PushLayoutRequest
 from dynakv.node.node import Node, NodeConfig
 from dynakv.server import join, systemd
+from dynakv.server.admin import AdminService
 from dynakv.server.config.load import Config
 from dynakv.server.driver import Driver, read_clocks
 from dynakv.server.membership import Membership, refuse_twin, ways
@@ -144,6 +145,7 @@ async def _serve_with(
     random = Random(secrets.randbits(64))  # noqa: S311 - spreads load, hides nothing
     node = Node(store.persisted, _node_config(config), random, read_clocks())
     driver = Driver(node, store)
+    admin = AdminService(node, store, driver)
     snapshots = SnapshotService(
         store,
         config.snapshots,
@@ -156,7 +158,7 @@ async def _serve_with(
         ending.push_async_callback(peers.close)
         driver.start(peers)
         if newer is not None:
-            driver.peer(
+            driver.submit_peer_request(
                 config.node_id, PushLayoutRequest(topology_layout.encode(newer)), lambda _: None
             )
         membership = Membership(config, node, driver, stop.set)
@@ -168,7 +170,7 @@ async def _serve_with(
         ending.push_async_callback(driver.flush)
         client_door = await _opened(
             server.serve_clients(
-                driver, config.listen.client, snapshots=snapshots, join_requests=candidates
+                driver, admin, config.listen.client, snapshots=snapshots, join_requests=candidates
             )
         )
         # Last in, first out: clients are drained while the node still reaches its peers.

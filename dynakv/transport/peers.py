@@ -23,7 +23,7 @@ from dynakv.codec import frame
 from dynakv.codec.frame import response_matches
 from dynakv.core.address import parse_address
 from dynakv.errors import PeerError
-from dynakv.interfaces import Inbox
+from dynakv.interfaces import PeerHandler
 from dynakv.node.messages.effects import SendRequest
 from dynakv.node.messages.peer import (
     CONTROL_REQUESTS,
@@ -57,7 +57,7 @@ class PeerTransport:
 
     def __init__(
         self,
-        inbox: Inbox,
+        inbox: PeerHandler,
         addresses: Mapping[str, str],
         *,
         mono_ms: Callable[[], int] = lambda: time.monotonic_ns() // 1_000_000,
@@ -111,11 +111,11 @@ class PeerTransport:
             start_task(link.close())
 
     def send(self, ask: SendRequest) -> None:
-        """Take an ask to a peer; its one reply comes by `inbox.replied`, never from in here."""
+        """Take an ask to a peer; its one reply comes by `inbox.handle_response`, never from in here."""
         link = self._links.get(ask.to)
         match FailureReason.UNREACHABLE if link is None else link.send(ask):
             case FailureReason() as reason:
-                self._loop.call_soon(self._inbox.replied, ask.call_id, PeerFailure(reason))
+                self._loop.call_soon(self._inbox.handle_response, ask.call_id, PeerFailure(reason))
             case lane:
                 if not self._unflushed:
                     self._loop.call_soon(self.flush)
@@ -155,7 +155,7 @@ class _Link:
 
     def __init__(
         self,
-        inbox: Inbox,
+        inbox: PeerHandler,
         node_id: str,
         lookup: Resolver,
         port: int,
@@ -279,7 +279,7 @@ class _Lane:
             self._link.release(size)
             written = wire_call <= self._last_sent_id
             reason = FailureReason.CONNECTION_LOST if written else unsent
-            self._link.inbox.replied(ask.call_id, PeerFailure(reason))
+            self._link.inbox.handle_response(ask.call_id, PeerFailure(reason))
         # What is not counted any more must not wait for a slow peer.
         self._unsent = deque(part for part in self._unsent if part[0] in self.outstanding)
 
@@ -378,7 +378,7 @@ class _Lane:
             )
         if frame.requests:
             raise PeerError(f"{header.node_id} sent asks on a stream that carries its replies")
-        heard = self._link.inbox.heard(header)
+        heard = self._link.inbox.handle_header(header)
         for wire_call, reply in frame.responses:
             self._handle_response(wire_call, reply, heard=heard)
 
@@ -394,7 +394,7 @@ class _Lane:
         if not heard and not isinstance(reply, PeerFailure):
             # a stranger has it: that is no replica's answer
             reply = PeerFailure(FailureReason.CONNECTION_LOST)
-        self._link.inbox.replied(ask.call_id, reply)
+        self._link.inbox.handle_response(ask.call_id, reply)
 
 
 def _identity(wire: PeerConnection) -> PeerConnection:

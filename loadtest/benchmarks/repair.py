@@ -68,15 +68,15 @@ class InProcessTransport:
             raw_response = codec_frame.encode_frame(target.header(), [part])
             network.bytes += len(raw_response)
             decoded = codec_frame.decode_frame(raw_response)
-            source.heard(decoded.header)
+            source.handle_header(decoded.header)
             for call, response in decoded.responses:
-                source.replied(call, response)
+                source.handle_response(call, response)
 
         message = frame.requests[0][1]
-        if message is None or not target.heard(frame.header):
-            source.replied(request.call_id, PeerFailure(FailureReason.CLUSTER_MISMATCH))
-        elif not target.peer(self._sender, message, on_response):
-            source.replied(request.call_id, PeerFailure(FailureReason.OVERLOADED))
+        if message is None or not target.handle_header(frame.header):
+            source.handle_response(request.call_id, PeerFailure(FailureReason.CLUSTER_MISMATCH))
+        elif not target.submit_peer_request(self._sender, message, on_response):
+            source.handle_response(request.call_id, PeerFailure(FailureReason.OVERLOADED))
 
 
 async def run(keys: int, value_bytes: int, differing: int, pause_ms: int, directory: Path) -> None:

@@ -69,14 +69,14 @@ def test_clients_are_refused_while_too_many_of_their_keys_wait() -> None:
         shell = Shell()
         driver = shell.driver
         for _ in range(limits.server.CLIENT_KEYS_MAX // 1000):
-            assert driver.client(get(1000), ignore)
-        assert not driver.client(get(), ignore)
+            assert driver.submit(get(1000), ignore)
+        assert not driver.submit(get(), ignore)
         assert driver.unanswered() == limits.server.CLIENT_KEYS_MAX
         await turns()  # the node has taken them all, but answered none
-        assert not driver.client(get(), ignore)
+        assert not driver.submit(get(), ignore)
         await shell.wants(SendResponse(1, GetResponse(list(range(1000)), [])))
-        assert driver.client(get(1000), ignore)
-        assert not driver.client(get(), ignore)
+        assert driver.submit(get(1000), ignore)
+        assert not driver.submit(get(), ignore)
 
     run(test)
 
@@ -88,14 +88,14 @@ def test_a_client_is_refused_whose_keys_would_wait_too_long_but_not_reads_for_sl
         assert isinstance(loop, FastLoop)
         put = PutRequest("default", [b"k"] * 1000, [b"v"] * 1000)
         for call in range(1, 51):  # a message is answered every 500 ms, two are asked for
-            driver.client(put, ignore)
-            driver.client(put, ignore)
+            driver.submit(put, ignore)
+            driver.submit(put, ignore)
             loop.seconds += 0.5
             await shell.wants(SendResponse(call, PutResponse(list(range(1000)), [], [], None)))
-        driver.client(put, ignore)
+        driver.submit(put, ignore)
         assert driver.unanswered() == 2_000  # the bound is 1,536: one was below it, two are not
-        assert not driver.client(put, ignore)
-        assert driver.client(get(1000), ignore)
+        assert not driver.submit(put, ignore)
+        assert driver.submit(get(1000), ignore)
 
     run(test)
 
@@ -103,7 +103,7 @@ def test_a_client_is_refused_whose_keys_would_wait_too_long_but_not_reads_for_sl
 def test_large_values_count_as_more_keys_until_they_are_answered() -> None:
     async def test() -> None:
         shell = Shell()
-        shell.driver.client(PutRequest("default", [b"a", b"b"], [b"", bytes(8192)]), ignore)
+        shell.driver.submit(PutRequest("default", [b"a", b"b"], [b"", bytes(8192)]), ignore)
         assert shell.driver.unanswered() == 4
         await shell.wants(SendResponse(1, PutResponse([0], [], [], None)))
         assert shell.driver.unanswered() == 3
@@ -117,7 +117,7 @@ def test_answers_in_parts_release_what_they_answer() -> None:
     async def test() -> None:
         shell = Shell()
         got: list[object] = []
-        shell.driver.client(get(5), got.append)
+        shell.driver.submit(get(5), got.append)
         first, second = GetResponse([1, 3], []), GetResponse([0, 2, 4], [])
         await shell.wants(SendResponse(1, first))
         assert shell.driver.unanswered() == 3
@@ -132,7 +132,7 @@ def test_answers_in_parts_release_what_they_answer() -> None:
 def test_a_message_without_keys_counts_as_one() -> None:
     async def test() -> None:
         shell = Shell()
-        shell.driver.client(GetRequest("default", []), ignore)
+        shell.driver.submit(GetRequest("default", []), ignore)
         assert shell.driver.unanswered() == 1
         await shell.wants(SendResponse(1, GetResponse([0], [])))
         assert shell.driver.unanswered() == 0
@@ -152,7 +152,7 @@ def test_an_iteration_takes_a_bounded_number_of_messages_and_leaves_the_rest(
         shell = Shell()
         await turns(1)
         for _ in range(3 * most):
-            shell.driver.client(get(), ignore)
+            shell.driver.submit(get(), ignore)
         await asyncio.sleep(0)
         assert len(shell.fake.told) == (least if time_is_up else most)
         # The batcher holds a small remainder until a timer fires, so virtual time has to pass.
@@ -171,11 +171,11 @@ def test_a_turn_takes_disk_then_peer_replies_then_beats_peers_and_clients() -> N
         driver, client = shell.driver, get()
         await shell.wants(merge(41))
         shell.fake.told.clear()
-        driver.client(client, ignore)
-        driver.peer("n2", SAVE, ignore)
-        driver.peer("n2", BEAT, ignore)
-        driver.peer("n3", LOAD, ignore)
-        driver.replied(42, SAVED)
+        driver.submit(client, ignore)
+        driver.submit_peer_request("n2", SAVE, ignore)
+        driver.submit_peer_request("n2", BEAT, ignore)
+        driver.submit_peer_request("n3", LOAD, ignore)
+        driver.handle_response(42, SAVED)
         shell.disk.commit()
         before = shell.fake.turns
         await turns(1)
@@ -192,9 +192,9 @@ def test_beats_are_taken_in_the_next_turn_behind_any_flood_of_work() -> None:
         shell = Shell()
         await turns(1)
         for _ in range(2_000):
-            shell.driver.peer("n2", LOAD, ignore)
-            shell.driver.client(get(), ignore)
-        shell.driver.peer("n3", BEAT, ignore)
+            shell.driver.submit_peer_request("n2", LOAD, ignore)
+            shell.driver.submit(get(), ignore)
+        shell.driver.submit_peer_request("n3", BEAT, ignore)
         await asyncio.sleep(0)
         assert shell.fake.told[0] == ("n3", BEAT)
         kinds = {what for what, _ in shell.fake.told}
@@ -206,8 +206,8 @@ def test_beats_are_taken_in_the_next_turn_behind_any_flood_of_work() -> None:
 def test_a_frame_is_heard_at_once() -> None:
     async def test() -> None:
         shell = Shell()
-        assert shell.driver.heard(HEADER)
-        assert not shell.driver.heard(Header(PROTOCOL_VERSION, "n9", 1, 2, 3, 4, 5))
+        assert shell.driver.handle_header(HEADER)
+        assert not shell.driver.handle_header(Header(PROTOCOL_VERSION, "n9", 1, 2, 3, 4, 5))
 
     run(test)
 
@@ -216,8 +216,8 @@ def test_an_answer_to_a_peer_goes_to_its_callback_once_and_is_forgotten() -> Non
     async def test() -> None:
         shell = Shell()
         got: list[tuple[str, object]] = []
-        shell.driver.peer("n2", SAVE, lambda reply: got.append(("save", reply)))
-        shell.driver.peer("n3", LOAD, lambda reply: got.append(("load", reply)))
+        shell.driver.submit_peer_request("n2", SAVE, lambda reply: got.append(("save", reply)))
+        shell.driver.submit_peer_request("n3", LOAD, lambda reply: got.append(("load", reply)))
         loaded = ReplicaReadResponse(None, [None])
         await shell.wants(SendResponse(2, loaded), SendResponse(1, SAVED))
         assert got == [("load", loaded), ("save", SAVED)]
@@ -354,17 +354,17 @@ def test_a_disk_that_fails_a_write_halts_and_nothing_is_answered_any_more() -> N
     async def test() -> None:
         shell = Shell()
         got: list[object] = []
-        shell.driver.client(get(), got.append)
+        shell.driver.submit(get(), got.append)
         await shell.wants(merge(1))
         shell.fake.told.clear()
         _, done = shell.disk.commits.popleft()
         done(StorageError("the disk is gone"))
         assert shell.driver.halted.result() == "the disk is gone"
-        shell.driver.replied(9, SAVED)
+        shell.driver.handle_response(9, SAVED)
         await shell.wants(SendResponse(1, GetResponse([0], [])))
         assert (shell.fake.told, got) == ([], [])
-        assert not shell.driver.client(get(), ignore)
-        assert not shell.driver.peer("n2", SAVE, ignore)
+        assert not shell.driver.submit(get(), ignore)
+        assert not shell.driver.submit_peer_request("n2", SAVE, ignore)
 
     run(test)
 
@@ -424,7 +424,7 @@ def test_a_put_is_answered_after_its_transaction_and_read_back() -> None:
     async def test() -> None:
         shell = Shell(real_node(1))
         got: list[Any] = []
-        shell.driver.client(PutRequest("default", [b"k"], [b"v"]), got.append)
+        shell.driver.submit(PutRequest("default", [b"k"], [b"v"]), got.append)
         await turns(3)
         shell.disk.commit()  # the clock's ceiling
         await turns(3)
@@ -433,7 +433,7 @@ def test_a_put_is_answered_after_its_transaction_and_read_back() -> None:
         await turns(3)
         assert isinstance(got[0], PutResponse)
         assert shell.driver.header().commit_sequence == 2
-        shell.driver.client(GetRequest("default", [b"k"]), got.append)
+        shell.driver.submit(GetRequest("default", [b"k"]), got.append)
         await turns(3)
         assert isinstance(got[1], GetResponse)
         record = got[1].records[0]
@@ -454,8 +454,8 @@ def test_disk_reads_wait_as_long_as_the_client_or_peer_that_asked() -> None:
 
         async def ask(key: bytes, timeout_ms: int) -> None:
             load = ReplicaReadRequest(placement.keyspace_id, placement.epoch, [b"peer " + key])
-            assert shell.driver.peer("n2", load, got.append, timeout_ms)
-            shell.driver.client(GetRequest("default", [key], timeout_ms=timeout_ms), got.append)
+            assert shell.driver.submit_peer_request("n2", load, got.append, timeout_ms)
+            shell.driver.submit(GetRequest("default", [key], timeout_ms=timeout_ms), got.append)
             await asyncio.sleep(0.1)
 
         for _ in range(limits.storage.READERS):  # and none is free for what follows
@@ -500,7 +500,7 @@ def test_an_operation_ends_at_its_deadline_without_any_message() -> None:
     async def test() -> None:
         shell = Shell(real_node(1))
         got: list[object] = []
-        shell.driver.client(GetRequest("default", [b"k"], timeout_ms=300), got.append)
+        shell.driver.submit(GetRequest("default", [b"k"], timeout_ms=300), got.append)
         await asyncio.sleep(0.25)
         assert got == []
         await asyncio.sleep(0.12)
@@ -526,9 +526,9 @@ def test_what_waited_past_its_deadline_is_refused_unserved() -> None:
         loop = asyncio.get_running_loop()
         assert isinstance(loop, FastLoop)
         got: list[object] = []
-        shell.driver.client(GetRequest("default", [b"k"], timeout_ms=100), got.append)
-        shell.driver.peer("n2", LOAD, got.append, timeout_ms=100)
-        shell.driver.peer("n2", SAVE, ignore)  # without a bound it is served
+        shell.driver.submit(GetRequest("default", [b"k"], timeout_ms=100), got.append)
+        shell.driver.submit_peer_request("n2", LOAD, got.append, timeout_ms=100)
+        shell.driver.submit_peer_request("n2", SAVE, ignore)  # without a bound it is served
         loop.seconds += 1
         await turns()
         refused, failed = got[::-1]
@@ -551,7 +551,7 @@ def test_what_a_client_waited_at_the_door_is_taken_off_its_time() -> None:
             (400, 300),
             (0, limits.server.BATCH_HOLD_MS_MAX // 2),
         ):
-            shell.driver.client(GetRequest("default", [b"k"] * 64, timeout_ms=timeout_ms), ignore)
+            shell.driver.submit(GetRequest("default", [b"k"] * 64, timeout_ms=timeout_ms), ignore)
             loop.seconds += waited_ms / 1000
             await turns(2)
         left_ms = [message.timeout_ms for _, message in shell.fake.told]  # type: ignore[attr-defined]
@@ -606,7 +606,7 @@ def test_turn_that_fails_halts_the_node() -> None:
         def broken(_: object) -> None:
             raise KeyError("a callback of a door")
 
-        shell.driver.client(get(), broken)
+        shell.driver.submit(get(), broken)
         await shell.wants(SendResponse(1, GetResponse([0], [])))
         assert shell.driver.halted.done()
         assert errors
@@ -619,12 +619,12 @@ def test_large_values_weigh_as_much_as_many_keys() -> None:
         shell = Shell()
         megabyte = PutRequest("default", [b"k"], [b"v" * (1 << 20)])
         taken = 0
-        while shell.driver.client(megabyte, ignore):
+        while shell.driver.submit(megabyte, ignore):
             taken += 1
         assert 50 < taken < 100
         await shell.wants(SendResponse(1, PutResponse([0], [1], [1], None)))
-        assert shell.driver.client(megabyte, ignore)
-        assert not shell.driver.client(megabyte, ignore)
+        assert shell.driver.submit(megabyte, ignore)
+        assert not shell.driver.submit(megabyte, ignore)
 
     run(test)
 
@@ -634,10 +634,10 @@ def test_draining_driver_refuses_new_clients_and_serves_the_others() -> None:
         shell = Shell()
         first: list[object] = []
         second: list[object] = []
-        shell.driver.client(get(), first.append)
+        shell.driver.submit(get(), first.append)
         await turns()
         shell.driver.drain()
-        assert shell.driver.client(get(2), second.append)
+        assert shell.driver.submit(get(2), second.append)
         await shell.wants(SendResponse(1, GetResponse([0], [])))
         assert first == [GetResponse([0], [])]
         (refused,) = second
@@ -655,12 +655,12 @@ def test_clients_leave_together_once_those_before_them_are_answered() -> None:
     async def test() -> None:
         shell = Shell()
         await turns(1)
-        shell.driver.client(get(), ignore)
+        shell.driver.submit(get(), ignore)
         await asyncio.sleep(0)
         shell.fake.told.clear()
-        shell.driver.client(get(), ignore)
+        shell.driver.submit(get(), ignore)
         await asyncio.sleep(0)
-        shell.driver.client(get(), ignore)
+        shell.driver.submit(get(), ignore)
         await asyncio.sleep(0)
         assert shell.fake.told == []
         await shell.wants(SendResponse(1, GetResponse([0], [])))
@@ -673,12 +673,12 @@ def test_clients_leave_when_nothing_is_answered_and_reads_not_behind_writes() ->
     async def test() -> None:
         shell = Shell()
         await turns(1)
-        shell.driver.client(PutRequest("default", [b"k"], [b"v"]), ignore)
-        shell.driver.client(get(), ignore)
+        shell.driver.submit(PutRequest("default", [b"k"], [b"v"]), ignore)
+        shell.driver.submit(get(), ignore)
         await asyncio.sleep(0)
         assert [what for what, _ in shell.fake.told] == ["client", "client"]
         shell.fake.told.clear()
-        shell.driver.client(get(), ignore)
+        shell.driver.submit(get(), ignore)
         await asyncio.sleep(limits.server.BATCH_HOLD_MS_MIN / 1000 - 0.0005)
         assert shell.fake.told == []
         await asyncio.sleep(0.001)
@@ -692,15 +692,15 @@ def test_reads_do_not_wait_as_long_as_writes_that_wait_already() -> None:
         shell, loop = Shell(), asyncio.get_running_loop()
         assert isinstance(loop, FastLoop)
         keys = limits.server.BATCH_LATENCY_WINDOW_KEYS
-        shell.driver.client(PutRequest("default", [b"k"] * keys, [b"v"] * keys), ignore)
+        shell.driver.submit(PutRequest("default", [b"k"] * keys, [b"v"] * keys), ignore)
         await turns(2)
         loop.seconds += 1
         # So long do writes take.
         await shell.wants(SendResponse(1, PutResponse(list(range(keys)), [], [], None)))
         for message in (PutRequest("default", [b"k"], [b"v"]), get()):
-            shell.driver.client(message, ignore)
+            shell.driver.submit(message, ignore)
             await turns(2)
-            shell.driver.client(message, ignore)
+            shell.driver.submit(message, ignore)
             await turns(2)
         shell.fake.told.clear()
         await asyncio.sleep((limits.server.BATCH_HOLD_MS_MIN + 1) / 1000)

@@ -12,6 +12,7 @@ from dynakv.core.store.operations import MergeRecords, ReadRecords, ReadRecordsR
 from dynakv.node.messages.client import GetRequest
 from dynakv.node.messages.effects import STORE, Effect, Now, SendRequest
 from dynakv.node.messages.peer import PROTOCOL_VERSION, Header
+from dynakv.server.admin import AdminService
 from dynakv.server.driver import Driver
 
 WALL_MS = 1_700_000_000_000
@@ -165,12 +166,13 @@ class Shell:
         self.fake = FakeNode()
         self.disk, self.links = FakeDisk(), FakeLinks()
         self.driver = Driver(node or self.fake, self.disk, clocks)  # type: ignore[arg-type]
+        self.admin = AdminService(node or self.fake, self.disk, self.driver)  # type: ignore[arg-type]
         self.driver.start(self.links)
 
     async def wants(self, *effects: Effect) -> None:
         """Let the node want these things done in a turn."""
         self.fake.effects += effects
-        self.driver._schedule()
+        self.driver.schedule()
         await turns(2)
 
 

@@ -137,7 +137,7 @@ async def raft_world() -> AsyncIterator[RaftWorld]:
     """Yield three started doors."""
     world = RaftWorld()
     for inbox in world.inboxes.values():
-        server = await serve_clients(inbox, "127.0.0.1:0", wall_ms=lambda: WALL_MS)  # type: ignore[arg-type]
+        server = await serve_clients(inbox, inbox, "127.0.0.1:0", wall_ms=lambda: WALL_MS)  # type: ignore[arg-type]
         world.servers.append(server)
     try:
         yield world

@@ -70,7 +70,7 @@ class FakeNode:
 
     # --- methods that the server calls -------------------------------------------------------
 
-    def client(self, message: ClientRequest, answer: Callable[[ClientResponse], None]) -> bool:
+    def submit(self, message: ClientRequest, answer: Callable[[ClientResponse], None]) -> bool:
         if self.full:
             return False
         self.requests.append(message)

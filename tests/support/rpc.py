@@ -44,7 +44,7 @@ class FakeInbox:
         self.timeouts_ms: list[int] = []
         self._changed = asyncio.Event()
 
-    def client(self, message: ClientRequest, answer: Callable[[ClientResponse], None]) -> bool:
+    def submit(self, message: ClientRequest, answer: Callable[[ClientResponse], None]) -> bool:
         if self.full:
             return False
         self.asked.append(message)
@@ -55,7 +55,7 @@ class FakeInbox:
             loop.call_soon(answer, part)
         return True
 
-    def peer(
+    def submit_peer_request(
         self,
         sender: str,
         message: PeerRequest,
@@ -73,12 +73,12 @@ class FakeInbox:
             asyncio.get_running_loop().call_soon(answer, reply)
         return True
 
-    def heard(self, header: Header) -> bool:
+    def handle_header(self, header: Header) -> bool:
         self.headers.append(header)
         self._changed.set()
         return self.known
 
-    def replied(self, call: int, reply: PeerResponse) -> None:
+    def handle_response(self, call: int, reply: PeerResponse) -> None:
         assert call not in self.replies, "an ask has exactly one reply"
         self.replies[call] = reply
         self._changed.set()

@@ -30,7 +30,7 @@ from dynakv.core.statemachine.commands import (
 )
 from dynakv.core.topology.layout import DEFAULT_KEYSPACE
 from dynakv.errors import ErrorKind, Failure, UsageError
-from dynakv.interfaces import Inbox
+from dynakv.interfaces import ClientHandler
 from dynakv.node.messages.client import (
     SESSION_EXPIRED,
     ErrorResponse,
@@ -46,7 +46,7 @@ _ExpiryResponse = TypeVar("_ExpiryResponse", pb.ExpireResponse, pb.PersistRespon
 class AtomicMethods:
     """Serves single commands and batches out of one node's inbox."""
 
-    def __init__(self, inbox: Inbox, hlc: Callable[[], int]) -> None:
+    def __init__(self, inbox: ClientHandler, hlc: Callable[[], int]) -> None:
         """Serve `inbox`; `hlc` reads the node's clock."""
         self._inbox = inbox
         self._hlc = hlc

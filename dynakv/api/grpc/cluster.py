@@ -26,7 +26,7 @@ from dynakv.codec.topology import (
 from dynakv.core.topology.changes import LayoutChange
 from dynakv.core.topology.keyspace_changes import KeyspaceChange
 from dynakv.errors import Failure
-from dynakv.interfaces import Inbox
+from dynakv.interfaces import ClientHandler, NodeAdmin
 from dynakv.node.messages.client import ChangeResponse, ErrorResponse
 from dynakv.v1 import cluster_pb2, keyspaces_pb2, ring_changes_pb2
 
@@ -35,7 +35,7 @@ SERVICE: Final = cluster_pb2.DESCRIPTOR.services_by_name["Cluster"]
 CHANGE_TIMEOUT_MS = 10_000  # without a deadline of the caller: several disks have to answer
 
 
-async def change_layout(inbox: Inbox, change: LayoutChange) -> ChangeResponse | Failure:
+async def change_layout(inbox: ClientHandler, change: LayoutChange) -> ChangeResponse | Failure:
     """Hand a change of the layout to the node; return what became of it."""
     collector = submit(inbox, change)
     if collector is None:
@@ -58,9 +58,10 @@ _Response = TypeVar(
 class Cluster:
     """Serves them out of one node's inbox."""
 
-    def __init__(self, inbox: Inbox) -> None:
+    def __init__(self, inbox: ClientHandler, admin: NodeAdmin) -> None:
         """Serve `inbox`."""
         self._inbox = inbox
+        self._admin = admin
 
     def handlers(self) -> dict[str, Method]:
         """Return the handler of each method."""
@@ -109,7 +110,7 @@ class Cluster:
         """Return the keyspaces in force here, and who is not known to have the same layout."""
         del request, context
         header, layout = self._inbox.header(), self._inbox.layout()
-        node = self._inbox.figures().node
+        node = self._admin.status().node
         return keyspaces_pb2.ListKeyspacesResponse(
             hlc=header.hlc,
             answered_by=header.node_id,

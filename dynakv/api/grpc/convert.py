@@ -37,7 +37,7 @@ from dynakv.core.statemachine.commands import (
 )
 from dynakv.core.topology.layout import DEFAULT_KEYSPACE
 from dynakv.errors import UsageError
-from dynakv.interfaces import Inbox
+from dynakv.interfaces import NodeView
 from dynakv.node.messages.client import ExecuteRequest
 from dynakv.v1 import kvstore_pb2 as pb
 
@@ -116,7 +116,7 @@ def encode_previous(record: Record | None) -> pb.PreviousValue:
 _OFFSET_MAX: Final = (1 << 62) - 1  # far beyond any value: the group answers that it is too much
 
 
-def default_ttl_ms(inbox: Inbox, keyspace: str) -> int:
+def default_ttl_ms(inbox: NodeView, keyspace: str) -> int:
     """Return the TTL of values that are given none; 0: none. Commands carry it themselves."""
     found = inbox.layout().keyspace(keyspace)
     return 0 if found is None else found.settings.default_ttl_ms
@@ -126,7 +126,7 @@ def default_ttl_ms(inbox: Inbox, keyspace: str) -> int:
 
 
 def decode_execute(
-    inbox: Inbox,
+    inbox: NodeView,
     name: str,
     keyspace: str,
     batches: Sequence[pb.Batch],

@@ -27,7 +27,7 @@ from grpc.aio import ServicerContext
 
 from dynakv import limits
 from dynakv.errors import ErrorKind, Failure, PeerError, UsageError
-from dynakv.interfaces import Inbox
+from dynakv.interfaces import ClientHandler
 from dynakv.node.messages.client import ClientRequest, ClientResponse, ErrorResponse
 from dynakv.v1 import kvstore_pb2 as pb
 
@@ -66,10 +66,12 @@ class ResponseCollector:
         return await self._complete
 
 
-def submit(inbox: Inbox, message: ClientRequest, entries: int = 1) -> ResponseCollector | None:
+def submit(
+    inbox: ClientHandler, message: ClientRequest, entries: int = 1
+) -> ResponseCollector | None:
     """Hand a message of so many entries to the node; None where its queue is full."""
     collector = ResponseCollector(entries)
-    return collector if inbox.client(message, collector.add) else None
+    return collector if inbox.submit(message, collector.add) else None
 
 
 DOMAIN: Final = "dynakv"
@@ -175,7 +177,7 @@ def unary(method: Serve[Request], request_type: type[Request]) -> Method:
     return unary_unary_rpc_method_handler(serve)
 
 
-def require_cluster(inbox: Inbox, method: Serve[Request]) -> Serve[Request]:
+def require_cluster(inbox: ClientHandler, method: Serve[Request]) -> Serve[Request]:
     """Let `method` serve only requests for this cluster, and those that do not say for which.
 
     Who has not heard yet that the cluster was recovered names a former one.
@@ -191,7 +193,7 @@ def require_cluster(inbox: Inbox, method: Serve[Request]) -> Serve[Request]:
     return serve
 
 
-def _wrong_cluster(inbox: Inbox, wanted: int) -> Failure:
+def _wrong_cluster(inbox: ClientHandler, wanted: int) -> Failure:
     header = inbox.header()
     return Failure(
         ErrorKind.UNAVAILABLE,

@@ -15,14 +15,14 @@ from dynakv.core.address import parse_address
 from dynakv.core.topology.changes import ChangeRing
 from dynakv.core.topology.layout import Join, Layout, Member, NodeId, encode
 from dynakv.errors import ErrorKind, Failure, UsageError
-from dynakv.interfaces import Inbox
+from dynakv.interfaces import ClientHandler
 from dynakv.v1 import node_internal_pb2 as pb
 
 
 class JoinRequests:
     """Those of which one node has heard of late; serves NodeInternal's AddNode."""
 
-    def __init__(self, inbox: Inbox, mono_s: Callable[[], float] = time.monotonic) -> None:
+    def __init__(self, inbox: ClientHandler, mono_s: Callable[[], float] = time.monotonic) -> None:
         """Begin with nobody; `inbox` is the node that admits."""
         self._inbox = inbox
         self._mono_s = mono_s

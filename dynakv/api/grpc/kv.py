@@ -36,7 +36,7 @@ from dynakv.codec.topology import decode_level
 from dynakv.core.record import Record
 from dynakv.core.topology.layout import DEFAULT_KEYSPACE
 from dynakv.errors import UsageError
-from dynakv.interfaces import Inbox
+from dynakv.interfaces import ClientHandler
 from dynakv.node.messages.client import (
     KEEP_EXPIRY,
     ChangeResponse,
@@ -73,7 +73,7 @@ class KVStore:
 
     def __init__(
         self,
-        inbox: Inbox,
+        inbox: ClientHandler,
         wall_ms: Callable[[], int] = lambda: time.time_ns() // 1_000_000,
         join_requests: JoinRequests | None = None,
     ) -> None:

@@ -28,7 +28,7 @@ from dynakv.core.topology.layout import (
     token_of,
 )
 from dynakv.errors import ErrorKind, Failure, RefusedError, StorageError, UsageError
-from dynakv.interfaces import Inbox, SnapshotKeeper
+from dynakv.interfaces import NodeAdmin, NodeView, PeerHandler, SnapshotManager
 from dynakv.node.messages.peer import Header, PeerFailure, PeerResponse
 from dynakv.node.messages.replica import KeyStatus, ReplicaReadRequest, ReplicaReadResponse
 from dynakv.node.state.tasks import TaskState, TaskStatus
@@ -41,16 +41,24 @@ SERVICE: Final = maintenance_pb2.DESCRIPTOR.services_by_name["Maintenance"]
 
 
 def handlers(
-    inbox: Inbox, wall_ms: Callable[[], int], snapshots: SnapshotKeeper | None = None
+    inbox: PeerHandler,
+    admin: NodeAdmin,
+    wall_ms: Callable[[], int],
+    snapshots: SnapshotManager | None = None,
 ) -> dict[str, Method]:
     """Return the gRPC handler of each method of the Maintenance service, by method name.
 
     Args:
         inbox: The node to serve.
+        admin: The node's status and maintenance operations.
         wall_ms: Returns the wall-clock time in Unix milliseconds.
         snapshots: The node's snapshots. If None, the snapshot methods are not served.
     """
-    status, tasks, raft = StatusMethods(inbox, wall_ms), TaskMethods(inbox), RaftMethods(inbox)
+    status, tasks, raft = (
+        StatusMethods(inbox, admin, wall_ms),
+        TaskMethods(inbox, admin),
+        RaftMethods(inbox, admin),
+    )
     methods = {
         "GetNodeStatus": unary(status.get, pb.GetNodeStatusRequest),
         "InspectKey": unary(status.inspect, pb.InspectKeyRequest),
@@ -82,16 +90,17 @@ _TASK_STATES: Final = {
 class TaskMethods:
     """Answers for one node."""
 
-    def __init__(self, inbox: Inbox) -> None:
+    def __init__(self, inbox: NodeView, admin: NodeAdmin) -> None:
         """Serve `inbox`."""
         self._inbox = inbox
+        self._admin = admin
 
     async def list(
         self, request: tasks_pb2.ListTasksRequest, context: object
     ) -> tasks_pb2.ListTasksResponse:
         """Return the tasks that run and the last ones that ended."""
         del request, context
-        figures, paused = self._inbox.tasks()
+        figures, paused = self._admin.tasks()
         return tasks_pb2.ListTasksResponse(
             node_id=self._inbox.header().node_id,
             tasks=list(map(_encode_task, figures)),
@@ -105,7 +114,7 @@ class TaskMethods:
         del context
         group = request.group if request.HasField("group") else None
         keyspace_id = resolve_keyspace_id(self._inbox.layout(), request.keyspace, group)
-        ids = self._inbox.repair(keyspace_id, group)
+        ids = self._admin.start_repair(keyspace_id, group)
         return tasks_pb2.StartRepairResponse(node_id=self._inbox.header().node_id, task_ids=ids)
 
     async def pause(
@@ -113,7 +122,7 @@ class TaskMethods:
     ) -> tasks_pb2.PauseRepairResponse:
         """Stop or resume what runs in the background; sessions under way end."""
         del context
-        self._inbox.pause_repair(paused=request.paused)
+        self._admin.pause_repair(paused=request.paused)
         return tasks_pb2.PauseRepairResponse(node_id=self._inbox.header().node_id)
 
     async def accept_data_loss(
@@ -121,7 +130,7 @@ class TaskMethods:
     ) -> tasks_pb2.AcceptDataLossResponse:
         """Let groups that recover answer, and damaged rows be healed, with what there is."""
         del context
-        groups, rows = self._inbox.accept_loss(
+        groups, rows = self._admin.accept_data_loss(
             resolve_keyspace_id(self._inbox.layout(), request.keyspace, None)
         )
         node_id = self._inbox.header().node_id
@@ -163,9 +172,10 @@ def _encode_task(figures: TaskStatus) -> tasks_pb2.Task:
 class RaftMethods:
     """Answers for one node."""
 
-    def __init__(self, inbox: Inbox) -> None:
+    def __init__(self, inbox: NodeView, admin: NodeAdmin) -> None:
         """Serve `inbox`."""
         self._inbox = inbox
+        self._admin = admin
 
     async def list(
         self, request: raft_pb2.ListRaftGroupsRequest, context: object
@@ -175,7 +185,7 @@ class RaftMethods:
         self._raft_keyspace(request.keyspace, None)
         groups = [
             _encode_raft_group(figures)
-            for figures in self._inbox.raft_figures()
+            for figures in self._admin.raft_status()
             if request.keyspace in ("", figures.keyspace)
         ]
         return raft_pb2.ListRaftGroupsResponse(node_id=self._node_id(), groups=groups)
@@ -189,7 +199,7 @@ class RaftMethods:
             raise UsageError("keyspace: name the keyspace of the group")
         keyspace_id = self._raft_keyspace(request.keyspace, request.group)
         assert keyspace_id is not None
-        why = self._inbox.take_leadership(keyspace_id, request.group)
+        why = self._admin.take_leadership(keyspace_id, request.group)
         if why:
             raise RefusedError(
                 f"{self._node_id()} cannot lead group {request.group} of keyspace"
@@ -202,7 +212,7 @@ class RaftMethods:
     ) -> raft_pb2.RebalanceLeadersResponse:
         """Hand over what others should lead. Raises UsageError for what is no Raft keyspace."""
         del context
-        groups = self._inbox.rebalance_leaders(self._raft_keyspace(request.keyspace, None))
+        groups = self._admin.rebalance_leaders(self._raft_keyspace(request.keyspace, None))
         return raft_pb2.RebalanceLeadersResponse(node_id=self._node_id(), groups=groups)
 
     def _node_id(self) -> str:
@@ -237,7 +247,8 @@ class StatusMethods:
 
     def __init__(
         self,
-        inbox: Inbox,
+        inbox: PeerHandler,
+        admin: NodeAdmin,
         wall_ms: Callable[[], int],
         disk_timeout_ms: int = limits.api.STATUS_DISK_TIMEOUT_MS,
     ) -> None:
@@ -245,6 +256,7 @@ class StatusMethods:
         disk.
         """
         self._inbox = inbox
+        self._admin = admin
         self._disk_timeout_ms = disk_timeout_ms
         self._wall_ms = wall_ms
 
@@ -253,11 +265,11 @@ class StatusMethods:
     ) -> pb.GetNodeStatusResponse:
         """Return what the node knows of itself."""
         del request, context
-        response = _encode_status(self._inbox.figures(), self._inbox.header(), self._wall_ms())
+        response = _encode_status(self._admin.status(), self._inbox.header(), self._wall_ms())
         # A node whose disk hangs or failed still tells the rest.
         with contextlib.suppress(TimeoutError, StorageError):
             async with asyncio.timeout(self._disk_timeout_ms / 1000):
-                response.store.CopyFrom(_encode_store_stats(await self._inbox.store_figures()))
+                response.store.CopyFrom(_encode_store_stats(await self._admin.store_stats()))
         return response
 
     async def inspect(
@@ -304,7 +316,7 @@ class StatusMethods:
             if not answered.done():  # done: the caller has gone away
                 answered.set_result(reply)
 
-        if not self._inbox.peer(header.node_id, load, take, timeout_ms(context)):
+        if not self._inbox.submit_peer_request(header.node_id, load, take, timeout_ms(context)):
             return QUEUE_FULL
         reply = await answered
         # the layout changed since we looked, or it waited too long
@@ -419,7 +431,9 @@ _SNAPSHOT_STATES: Final = {
 class SnapshotMethods:
     """Answers for one node."""
 
-    def __init__(self, inbox: Inbox, keeper: SnapshotKeeper, wall_ms: Callable[[], int]) -> None:
+    def __init__(
+        self, inbox: NodeView, keeper: SnapshotManager, wall_ms: Callable[[], int]
+    ) -> None:
         """Serve the snapshots of `keeper`; `wall_ms` is the wall clock."""
         self._inbox = inbox
         self._keeper = keeper

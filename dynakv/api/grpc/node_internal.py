@@ -24,7 +24,7 @@ from dynakv.api.grpc.ring_state import RingState
 from dynakv.codec import frame as codec_frame
 from dynakv.codec import membership
 from dynakv.errors import ErrorKind, Failure, PeerError
-from dynakv.interfaces import Inbox
+from dynakv.interfaces import NodeHandle
 from dynakv.node.messages.membership import PeerHeartbeatResponse
 from dynakv.node.messages.peer import FailureReason, Header, PeerFailure, PeerRequest, PeerResponse
 from dynakv.node.messages.raft import RaftBatchResponse
@@ -41,7 +41,7 @@ SERVICE: Final = pb.DESCRIPTOR.services_by_name["NodeInternal"]
 class NodeInternal:
     """Serves peers out of one node's inbox."""
 
-    def __init__(self, inbox: Inbox, join_requests: JoinRequests | None = None) -> None:
+    def __init__(self, inbox: NodeHandle, join_requests: JoinRequests | None = None) -> None:
         """Serve `inbox`; `join_requests` are shown by the other service, too."""
         self._inbox = inbox
         self._join_requests = join_requests or JoinRequests(inbox)
@@ -132,7 +132,7 @@ class NodeInternal:
         return _DirectStream(self, self._inbox).connection
 
     async def _submit(self, header: Header, message: PeerRequest) -> PeerResponse:
-        if not self._inbox.heard(header):
+        if not self._inbox.handle_header(header):
             return PeerFailure(FailureReason.CLUSTER_MISMATCH)
         whole: asyncio.Future[PeerResponse] = asyncio.get_running_loop().create_future()
 
@@ -140,7 +140,7 @@ class NodeInternal:
             if not whole.done():  # the caller has gone away
                 whole.set_result(reply)
 
-        if not self._inbox.peer(header.node_id, message, answer):
+        if not self._inbox.submit_peer_request(header.node_id, message, answer):
             return PeerFailure(FailureReason.OVERLOADED)
         return await whole
 
@@ -148,7 +148,9 @@ class NodeInternal:
 class ResponseQueue:
     """What one peer asked and this node replies. `size`: bytes that have not left yet."""
 
-    def __init__(self, service: NodeInternal, inbox: Inbox, wake: Callable[[], object]) -> None:
+    def __init__(
+        self, service: NodeInternal, inbox: NodeHandle, wake: Callable[[], object]
+    ) -> None:
         """Call `wake` when there are frames to send; it may wait until the end of the turn."""
         self._service = service
         self._inbox = inbox
@@ -166,7 +168,7 @@ class ResponseQueue:
         header = frame.header
         if frame.responses:
             raise PeerError(f"{header.node_id} sent replies on a stream that carries its asks")
-        heard = self._inbox.heard(header)
+        heard = self._inbox.handle_header(header)
         for (call, message), timeout_ms in zip(frame.requests, frame.timeouts_ms, strict=True):
             if message is None:
                 self._enqueue(call, PeerFailure(FailureReason.UNSUPPORTED))
@@ -176,7 +178,7 @@ class ResponseQueue:
                 self._enqueue(call, PeerFailure(FailureReason.CLUSTER_MISMATCH))
             else:
                 answer = partial(self._enqueue, call, timeout_s=timeout_ms / 1000)
-                if not self._inbox.peer(header.node_id, message, answer, timeout_ms):
+                if not self._inbox.submit_peer_request(header.node_id, message, answer, timeout_ms):
                     answer(PeerFailure(FailureReason.OVERLOADED))
 
     def next_frame(self) -> bytes:
@@ -233,7 +235,7 @@ class ResponseQueue:
 class _DirectStream:
     """A peer on a wire: what `NodeInternal.exchange` does, without tasks."""
 
-    def __init__(self, service: NodeInternal, inbox: Inbox) -> None:
+    def __init__(self, service: NodeInternal, inbox: NodeHandle) -> None:
         self._service = service
         self._inbox = inbox
         self._loop = asyncio.get_running_loop()

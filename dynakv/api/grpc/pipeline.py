@@ -39,7 +39,7 @@ from dynakv.core.statemachine.overflow import OverflowResults
 from dynakv.core.statemachine.sessions import returned_value_bytes
 from dynakv.core.topology.layout import DEFAULT_KEYSPACE, ConsistencyLevel
 from dynakv.errors import ErrorKind, Failure, UsageError
-from dynakv.interfaces import Inbox
+from dynakv.interfaces import ClientHandler
 from dynakv.node.messages.client import (
     KEEP_EXPIRY,
     ClientResponse,
@@ -242,7 +242,10 @@ _BLOCKED: Final = Failure(
 
 
 async def run(
-    inbox: Inbox, request: pb.PipelineRequest, timeout_ms: Callable[[], int], results: OverflowCache
+    inbox: ClientHandler,
+    request: pb.PipelineRequest,
+    timeout_ms: Callable[[], int],
+    results: OverflowCache,
 ) -> list[pb.StepResult] | Failure:
     """Return one result per step, or a Failure where nothing at all was done.
 
@@ -297,7 +300,7 @@ async def run(
 
 
 def _submit(
-    inbox: Inbox, message: StepMessage, known: list[ClientResponse]
+    inbox: ClientHandler, message: StepMessage, known: list[ClientResponse]
 ) -> ResponseCollector | None:
     """Hand a step to the node without what `known` answers.
 
@@ -312,7 +315,7 @@ def _submit(
     def take(part: ClientResponse) -> None:
         collector.add(replace(part, entries=[rest[entry] for entry in part.entries]))
 
-    if rest and not inbox.client(_select_entries(message, rest), take):
+    if rest and not inbox.submit(_select_entries(message, rest), take):
         collector.add(ErrorResponse(rest, QUEUE_FULL))
     return collector
 
@@ -332,7 +335,7 @@ def _count_entries(message: StepMessage) -> int:
 # --- in --------------------------------------------------------------------------------------
 
 
-def decode_steps(inbox: Inbox, request: pb.PipelineRequest) -> list[StepMessage]:
+def decode_steps(inbox: ClientHandler, request: pb.PipelineRequest) -> list[StepMessage]:
     """Return a message for each step, without a timeout.
 
     Raises UsageError for unknown kinds and levels, columns that do not fit, times out of range,
@@ -363,7 +366,7 @@ def decode_steps(inbox: Inbox, request: pb.PipelineRequest) -> list[StepMessage]
 
 
 def _decode_execute_step(
-    inbox: Inbox, name: str, step: pb.ExecuteStep, request: pb.PipelineRequest
+    inbox: ClientHandler, name: str, step: pb.ExecuteStep, request: pb.PipelineRequest
 ) -> ExecuteRequest:
     if request.level or request.w:
         raise UsageError(f"{name}: a keyspace in Raft mode knows no level and no w; leave them out")

@@ -8,7 +8,7 @@ from dynakv.codec.membership import LIVENESS_TO_PROTO
 from dynakv.codec.topology import encode_keyspace, encode_member, encode_member_changes
 from dynakv.core.topology.layout import Keyspace, Layout, NodeId
 from dynakv.core.topology.transition import change_progress, final_layout
-from dynakv.interfaces import Inbox
+from dynakv.interfaces import NodeView
 from dynakv.v1 import ring_pb2
 
 
@@ -17,7 +17,7 @@ class RingState:
 
     def __init__(
         self,
-        inbox: Inbox,
+        inbox: NodeView,
         join_requests: JoinRequests | None = None,
         wall_ms: Callable[[], int] = lambda: time.time_ns() // 1_000_000,
     ) -> None:

@@ -19,7 +19,7 @@ from dynakv.api.grpc import cluster, kv, maintenance, node_internal
 from dynakv.api.grpc.handler import Method
 from dynakv.api.grpc.join import JoinRequests
 from dynakv.errors import UsageError
-from dynakv.interfaces import Inbox, SnapshotKeeper
+from dynakv.interfaces import NodeAdmin, NodeHandle, SnapshotManager
 from dynakv.transport.listener import LOOPBACK, PeerListener, listen_error
 
 _CLIENT_SERVICES: Final = tuple(module.SERVICE.full_name for module in (kv, cluster, maintenance))
@@ -73,11 +73,12 @@ class Server:
 
 
 async def serve_clients(
-    inbox: Inbox,
+    inbox: NodeHandle,
+    admin: NodeAdmin,
     address: str,
     *,
     wall_ms: Callable[[], int] = lambda: time.time_ns() // 1_000_000,
-    snapshots: SnapshotKeeper | None = None,
+    snapshots: SnapshotManager | None = None,
     join_requests: JoinRequests | None = None,
 ) -> Server:
     """Serve KVStore, health checking and reflection on `address` (host:port; port 0: any free).
@@ -87,9 +88,11 @@ async def serve_clients(
     # More calls than the node takes operations would only wait in memory.
     server = grpc_server(options=_OPTIONS, maximum_concurrent_rpcs=limits.api.CONCURRENT_CALLS_MAX)
     _add_service(server, kv.SERVICE.full_name, kv.KVStore(inbox, wall_ms, join_requests).handlers())
-    _add_service(server, cluster.SERVICE.full_name, cluster.Cluster(inbox).handlers())
+    _add_service(server, cluster.SERVICE.full_name, cluster.Cluster(inbox, admin).handlers())
     _add_service(
-        server, maintenance.SERVICE.full_name, maintenance.handlers(inbox, wall_ms, snapshots)
+        server,
+        maintenance.SERVICE.full_name,
+        maintenance.handlers(inbox, admin, wall_ms, snapshots),
     )
     health_servicer = health.aio.HealthServicer()
     health_pb2_grpc.add_HealthServicer_to_server(health_servicer, server)
@@ -102,7 +105,7 @@ async def serve_clients(
 
 
 async def serve_peers(
-    inbox: Inbox, address: str, join_requests: JoinRequests | None = None
+    inbox: NodeHandle, address: str, join_requests: JoinRequests | None = None
 ) -> Server:
     """Serve NodeInternal on `address` (host:port; port 0: any free).
 

@@ -23,7 +23,7 @@ from dynakv.core.topology.layout import (
     ConsistencyLevel,
 )
 from dynakv.errors import UsageError
-from dynakv.interfaces import Inbox
+from dynakv.interfaces import ClientHandler
 
 
 class RedisServer:
@@ -35,7 +35,7 @@ class RedisServer:
 
     def __init__(
         self,
-        node: Inbox,
+        node: ClientHandler,
         *,
         value_bytes_max: int = limits.defaults.VALUE_BYTES_MAX,
         clock_offset_ms_max: int = limits.defaults.CLOCK_OFFSET_MS_MAX,
@@ -187,7 +187,7 @@ class RedisListener:
 
 
 async def serve(
-    node: Inbox,
+    node: ClientHandler,
     address: str,
     *,
     value_bytes_max: int = limits.defaults.VALUE_BYTES_MAX,

@@ -34,7 +34,7 @@ def groups(inbox: FakeInbox) -> RaftGroups:
 
 @contextlib.asynccontextmanager
 async def door(inbox: Any) -> AsyncIterator[Any]:
-    server = await serve_clients(inbox, "127.0.0.1:0", wall_ms=lambda: 123)
+    server = await serve_clients(inbox, inbox, "127.0.0.1:0", wall_ms=lambda: 123)
     async with grpc.aio.insecure_channel(f"127.0.0.1:{server.port}") as channel:
         yield kvstore_pb2_grpc.KVStoreStub(channel)
     await server.stop()

@@ -70,7 +70,7 @@ def test_the_list_says_who_is_behind_and_leaves_the_groups_out(inbox: Any, run: 
         PeerStatus("n2", True, 0, epoch=1),
         PeerStatus("n3", False, None),
     ]
-    inbox.figures = lambda: SimpleNamespace(node=SimpleNamespace(newest_epoch=2, peers=peers))
+    inbox.status = lambda: SimpleNamespace(node=SimpleNamespace(newest_epoch=2, peers=peers))
 
     async def scenario() -> None:
         context: Any = Context()

@@ -41,7 +41,7 @@ HLC = 1_000 << 16
 
 @contextlib.asynccontextmanager
 async def door(inbox: Any) -> AsyncIterator[tuple[Any, grpc.aio.Channel]]:
-    server = await serve_clients(inbox, "127.0.0.1:0", wall_ms=lambda: 123)
+    server = await serve_clients(inbox, inbox, "127.0.0.1:0", wall_ms=lambda: 123)
     async with grpc.aio.insecure_channel(f"127.0.0.1:{server.port}") as channel:
         yield client_port_stub(channel), channel
     await server.stop()
@@ -69,8 +69,8 @@ def error_info(error: grpc.aio.AioRpcError) -> ErrorInfo:
 def test_every_method_of_each_client_service_is_served(inbox: Any) -> None:
     for service, handlers in (
         (kv.SERVICE, kv.KVStore(inbox).handlers()),
-        (cluster.SERVICE, cluster.Cluster(inbox).handlers()),
-        (maintenance.SERVICE, maintenance.handlers(inbox, lambda: 0, Keeper())),
+        (cluster.SERVICE, cluster.Cluster(inbox, inbox).handlers()),
+        (maintenance.SERVICE, maintenance.handlers(inbox, inbox, lambda: 0, Keeper())),
     ):
         assert set(handlers) == {m.name for m in service.methods}
 

@@ -66,10 +66,10 @@ class Inbox(FakeInbox):
         super().__init__()
         self.store: Callable[[], Awaitable[StoreStats]] = self._measured
 
-    def figures(self) -> ServerStatus:
+    def status(self) -> ServerStatus:
         return FIGURES
 
-    async def store_figures(self) -> StoreStats:
+    async def store_stats(self) -> StoreStats:
         return await self.store()
 
     async def _measured(self) -> StoreStats:
@@ -78,7 +78,7 @@ class Inbox(FakeInbox):
 
 @contextlib.asynccontextmanager
 async def door(inbox: Any) -> AsyncIterator[Any]:
-    server = await serve_clients(inbox, "127.0.0.1:0", wall_ms=lambda: NOW_MS)
+    server = await serve_clients(inbox, inbox, "127.0.0.1:0", wall_ms=lambda: NOW_MS)
     async with grpc.aio.insecure_channel(f"127.0.0.1:{server.port}") as channel:
         yield client_port_stub(channel)
     await server.stop()
@@ -155,7 +155,7 @@ def test_a_disk_that_hangs_leaves_only_its_own_part_out(run: Run) -> None:
     async def scenario() -> None:
         inbox = Inbox()
         inbox.store = hanging
-        status = StatusMethods(inbox, lambda: NOW_MS, disk_timeout_ms=1)
+        status = StatusMethods(inbox, inbox, lambda: NOW_MS, disk_timeout_ms=1)
         reply = await status.get(pb.GetNodeStatusRequest(), None)
         assert not reply.HasField("store")
         assert reply.counters["puts"] == 6

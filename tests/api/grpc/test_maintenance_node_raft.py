@@ -26,7 +26,7 @@ class Inbox(FakeInbox):
         self.why = ""
         self.rebalanced: list[int | None] = []
 
-    def raft_figures(self) -> list[RaftStatus]:
+    def raft_status(self) -> list[RaftStatus]:
         first = RaftStatus(
             "a", 1, "leader", 3, "n1", 7, 6, 9, 5, 99, active=True, followers=(FOLLOWER,)
         )
@@ -43,7 +43,7 @@ class Inbox(FakeInbox):
 
 
 def test_every_group_is_shown_with_all_it_counts() -> None:
-    raft = RaftMethods(Inbox())  # type: ignore[arg-type]
+    raft = RaftMethods(Inbox(), Inbox())  # type: ignore[arg-type]
     told = asyncio.run(raft.list(pb.ListRaftGroupsRequest(), None))
     assert told.node_id == "n1"
     first, second = told.groups
@@ -56,14 +56,14 @@ def test_every_group_is_shown_with_all_it_counts() -> None:
 
 
 def test_one_keyspace_of_groups() -> None:
-    raft = RaftMethods(Inbox())  # type: ignore[arg-type]
+    raft = RaftMethods(Inbox(), Inbox())  # type: ignore[arg-type]
     told = asyncio.run(raft.list(pb.ListRaftGroupsRequest(keyspace="b"), None))
     assert [one.keyspace for one in told.groups] == ["b"]
 
 
 def test_leadership_is_taken_of_groups_that_exist_and_refusals_say_why() -> None:
     inbox = Inbox()
-    raft = RaftMethods(inbox)  # type: ignore[arg-type]
+    raft = RaftMethods(inbox, inbox)  # type: ignore[arg-type]
     request = pb.TakeLeadershipRequest(keyspace="a", group=3)
     asyncio.run(raft.take(request, None))
     keyspace = inbox.the_layout.keyspace("a")
@@ -84,7 +84,7 @@ def test_leadership_is_taken_of_groups_that_exist_and_refusals_say_why() -> None
 
 def test_leaders_of_all_or_of_one_keyspace_are_rebalanced() -> None:
     inbox = Inbox()
-    raft = RaftMethods(inbox)  # type: ignore[arg-type]
+    raft = RaftMethods(inbox, inbox)  # type: ignore[arg-type]
     told = asyncio.run(raft.rebalance(pb.RebalanceLeadersRequest(), None))
     assert (told.node_id, told.groups) == ("n1", 2)
     asyncio.run(raft.rebalance(pb.RebalanceLeadersRequest(keyspace="b"), None))

@@ -27,11 +27,11 @@ class Inbox(FakeInbox):
         ]
         return figures, self.paused
 
-    def repair(self, keyspace_id: int | None, group: int | None) -> list[int]:
+    def start_repair(self, keyspace_id: int | None, group: int | None) -> list[int]:
         self.repairs.append((keyspace_id, group))
         return [4, 5]
 
-    def accept_loss(self, keyspace_id: int | None) -> tuple[int, int]:
+    def accept_data_loss(self, keyspace_id: int | None) -> tuple[int, int]:
         self.repairs.append((keyspace_id, None))
         return 37, 2
 
@@ -40,7 +40,7 @@ class Inbox(FakeInbox):
 
 
 def test_every_task_is_shown_with_all_it_counts() -> None:
-    told = asyncio.run(TaskMethods(Inbox()).list(pb.ListTasksRequest(), None))  # type: ignore[arg-type]
+    told = asyncio.run(TaskMethods(Inbox(), Inbox()).list(pb.ListTasksRequest(), None))  # type: ignore[arg-type]
     assert told.node_id == "n1"
     assert [task.state for task in told.tasks] == [
         pb.TASK_STATE_DONE,
@@ -55,7 +55,7 @@ def test_every_task_is_shown_with_all_it_counts() -> None:
 
 def test_repair_of_everything_a_keyspace_and_a_group() -> None:
     inbox = Inbox()
-    tasks = TaskMethods(inbox)  # type: ignore[arg-type]
+    tasks = TaskMethods(inbox, inbox)  # type: ignore[arg-type]
     keyspace_id = int(inbox.the_layout.keyspaces[0].keyspace_id)
     for request in (
         pb.StartRepairRequest(),
@@ -76,12 +76,12 @@ def test_repair_of_everything_a_keyspace_and_a_group() -> None:
 )
 def test_what_does_not_exist_is_named(request_: pb.StartRepairRequest, words: str) -> None:
     with pytest.raises(UsageError, match=words.replace("?", r"\?")):
-        asyncio.run(TaskMethods(Inbox()).repair(request_, None))  # type: ignore[arg-type]
+        asyncio.run(TaskMethods(Inbox(), Inbox()).repair(request_, None))  # type: ignore[arg-type]
 
 
 def test_repair_is_paused_and_resumed() -> None:
     inbox = Inbox()
-    tasks = TaskMethods(inbox)  # type: ignore[arg-type]
+    tasks = TaskMethods(inbox, inbox)  # type: ignore[arg-type]
     for paused in (True, False):
         asyncio.run(tasks.pause(pb.PauseRepairRequest(paused=paused), None))
         told = asyncio.run(tasks.list(pb.ListTasksRequest(), None))
@@ -90,7 +90,7 @@ def test_repair_is_paused_and_resumed() -> None:
 
 def test_a_loss_is_accepted_in_all_keyspaces_or_in_one() -> None:
     inbox = Inbox()
-    tasks = TaskMethods(inbox)  # type: ignore[arg-type]
+    tasks = TaskMethods(inbox, inbox)  # type: ignore[arg-type]
     keyspace_id = int(inbox.the_layout.keyspaces[0].keyspace_id)
     for request in (pb.AcceptDataLossRequest(), pb.AcceptDataLossRequest(keyspace="default")):
         told = asyncio.run(tasks.accept_data_loss(request, None))

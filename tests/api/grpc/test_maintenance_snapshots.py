@@ -43,7 +43,7 @@ class Keeper:
 def served(scenario: Any, keeper: Keeper | None) -> None:
     async def run() -> None:
         server = await serve_clients(
-            FakeInbox(), "127.0.0.1:0", wall_ms=lambda: 7, snapshots=keeper
+            FakeInbox(), FakeInbox(), "127.0.0.1:0", wall_ms=lambda: 7, snapshots=keeper
         )
         try:
             async with grpc.aio.insecure_channel(f"127.0.0.1:{server.port}") as channel:

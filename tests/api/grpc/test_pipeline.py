@@ -41,7 +41,7 @@ Run = Callable[[Coroutine[Any, Any, None]], None]
 
 @contextlib.asynccontextmanager
 async def door(inbox: Any, answer_bytes_max: int = 4 << 20) -> AsyncIterator[Any]:
-    server = await serve_clients(inbox, "127.0.0.1:0")
+    server = await serve_clients(inbox, inbox, "127.0.0.1:0")
     options = [("grpc.max_receive_message_length", answer_bytes_max)]
     async with grpc.aio.insecure_channel(f"127.0.0.1:{server.port}", options) as channel:
         yield kvstore_pb2_grpc.KVStoreStub(channel)
@@ -358,11 +358,11 @@ def test_a_command_that_found_the_inbox_full_holds_back_later_ones_too(
 ) -> None:
     take = inbox.client
 
-    def client(message: Any, answer: Callable[[ClientResponse], None]) -> bool:
+    def submit(message: Any, answer: Callable[[ClientResponse], None]) -> bool:
         return message.sequences != [2] and take(message, answer)
 
     async def scenario() -> None:
-        monkeypatch.setattr(inbox, "client", client)
+        monkeypatch.setattr(inbox, "submit", submit)
         inbox.client_reply = lambda message: [
             ExecuteResponse([0], [(Applied(True, message.sequences[0], 9, None),)])
         ]

@@ -38,7 +38,7 @@ def test_clients_cannot_reach_peer_methods_and_peers_no_client_methods(
     inbox: Any, run: Run
 ) -> None:
     async def scenario() -> None:
-        clients = await serve_clients(inbox, "127.0.0.1:0")
+        clients = await serve_clients(inbox, inbox, "127.0.0.1:0")
         peers = await serve_peers(inbox, "127.0.0.1:0")
         async with channel_to(clients.port) as client, channel_to(peers.port) as peer:
             for stub in (
@@ -61,7 +61,7 @@ def test_clients_cannot_reach_peer_methods_and_peers_no_client_methods(
 
 def test_health_follows_what_the_node_says_of_itself(inbox: Any, run: Run) -> None:
     async def scenario() -> None:
-        server = await serve_clients(inbox, "127.0.0.1:0")
+        server = await serve_clients(inbox, inbox, "127.0.0.1:0")
         async with channel_to(server.port) as channel:
             stub = health_pb2_grpc.HealthStub(channel)
             for name in ("", *CLIENT_SERVICES):
@@ -77,7 +77,7 @@ def test_health_follows_what_the_node_says_of_itself(inbox: Any, run: Run) -> No
 
 def test_reflection_lists_the_client_service(inbox: Any, run: Run) -> None:
     async def scenario() -> None:
-        server = await serve_clients(inbox, "127.0.0.1:0")
+        server = await serve_clients(inbox, inbox, "127.0.0.1:0")
         async with channel_to(server.port) as channel:
             stub = reflection_pb2_grpc.ServerReflectionStub(channel)
             request = reflection_pb2.ServerReflectionRequest(list_services="")

@@ -22,7 +22,7 @@ from dynakv.api.redis.protocol.replies import OK, ONE, ZERO
 from dynakv.core.statemachine.commands import Operation, OperationResult, SessionExpired
 from dynakv.core.topology.layout import ConsistencyLevel
 from dynakv.errors import ErrorKind, Failure
-from dynakv.interfaces import Inbox
+from dynakv.interfaces import ClientHandler
 from dynakv.node.messages.client import (
     SESSION_EXPIRED,
     ClientRequest,
@@ -421,7 +421,7 @@ class BatchScheduler:
         "reads",
     )
 
-    def __init__(self, node: Inbox, call_soon: CallSoon, call_later: CallLater) -> None:
+    def __init__(self, node: ClientHandler, call_soon: CallSoon, call_later: CallLater) -> None:
         """Create a scheduler that sends its batches to `node`."""
         self._node = node
         self._call_soon = call_soon
@@ -442,7 +442,7 @@ class BatchScheduler:
 
     def submit(self, message: ClientRequest, on_response: Callable[[ClientResponse], None]) -> bool:
         """Send a request to the node. Return False if the node rejects it due to overload."""
-        return self._node.client(message, on_response)
+        return self._node.submit(message, on_response)
 
     def schedule_flush(self, connection: ReplyReceiver) -> None:
         """Schedule a flush of the connection for the end of this iteration."""

@@ -23,7 +23,7 @@ from dynakv.api.redis.protocol.replies import CommandError, printable
 from dynakv.core.record import Record
 from dynakv.core.statemachine.commands import Condition, IfAbsent, IfStamp
 from dynakv.core.topology.layout import DEFAULT_KEYSPACE, ConsistencyLevel
-from dynakv.interfaces import Inbox
+from dynakv.interfaces import ClientHandler
 
 # Maximum length of the arguments that are quoted in the "unknown command" error.
 _ERROR_ARGUMENTS_CHARACTERS: Final = 128
@@ -269,7 +269,7 @@ class ClientState(Protocol):
 class ServerState(Protocol):
     """The part of the server that connections and handlers use. `RedisServer` implements it."""
 
-    node: Inbox
+    node: ClientHandler
     scheduler: BatchScheduler
     keyspaces: KeyspaceCache
     catalog: dict[str, Command]  # by upper-case name, in the order of the documentation

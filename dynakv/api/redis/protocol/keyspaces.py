@@ -15,7 +15,7 @@ from dynakv.core.topology.layout import (
     group_shift,
     token_of,
 )
-from dynakv.interfaces import Inbox
+from dynakv.interfaces import ClientHandler
 
 
 @dataclass(frozen=True, slots=True)
@@ -56,7 +56,7 @@ class KeyspaceCache:
 
     __slots__ = ("_keyspaces", "_layout", "_node")
 
-    def __init__(self, node: Inbox) -> None:
+    def __init__(self, node: ClientHandler) -> None:
         """Create an empty cache that reads the layout from `node`."""
         self._node = node
         self._layout: Layout | None = None

@@ -170,7 +170,7 @@ def test_leaderless_keyspaces_have_no_locks(client: Client) -> None:
 class AutoRespondingNode(FakeRaftNode):
     """A fake node that responds in the next event loop iteration."""
 
-    def client(self, message: ClientRequest, answer: Callable[[ClientResponse], None]) -> bool:
+    def submit(self, message: ClientRequest, answer: Callable[[ClientResponse], None]) -> bool:
         asyncio.get_running_loop().call_soon(self._answer, message, answer)
         return True
 

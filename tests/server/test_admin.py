@@ -30,7 +30,7 @@ STORE = StoreStats(1, 2, 3, 0.5)
 
 
 class Node(FakeNode):
-    def figures(self) -> NodeStatus:
+    def status(self) -> NodeStatus:
         return NODE
 
 
@@ -38,10 +38,10 @@ def test_unanswered_keys_and_uptime_stand_beside_the_node_s_own_figures() -> Non
     async def test() -> None:
         shell = Shell(Node())
         await asyncio.sleep(5)
-        shell.driver.client(get(3), ignore)
-        shell.driver.client(get(4), ignore)
+        shell.driver.submit(get(3), ignore)
+        shell.driver.submit(get(4), ignore)
         await turns()
-        figures = shell.driver.figures()
+        figures = shell.admin.status()
         assert figures.node is NODE
         assert (figures.queues.client_keys, figures.queues.peer_keys) == (7, 0)
         assert figures.uptime_ms == 5_000
@@ -61,9 +61,9 @@ def test_the_disk_s_part_is_the_disk_s_to_say() -> None:
             raise StorageError("gone")
 
         disk.stats = measured
-        assert await shell.driver.store_figures() is STORE
+        assert await shell.admin.store_stats() is STORE
         disk.stats = failed
         with pytest.raises(StorageError):
-            await shell.driver.store_figures()
+            await shell.admin.store_stats()
 
     run(test)

@@ -1,0 +1,72 @@
+"""Status and maintenance operations of a running node.
+
+The gRPC Maintenance and Cluster services call these methods on behalf of `dynakv-admin`. Unlike
+client and peer requests, they bypass the driver's queues, so they also work on an overloaded node.
+"""
+
+from dynakv.node.node import Node
+from dynakv.node.state.tasks import TaskStatus
+from dynakv.node.status import RaftStatus, ServerStatus, StoreStats
+from dynakv.server.disk_queue import Disk
+from dynakv.server.driver import Driver
+
+
+class AdminService:
+    """Implements `interfaces.NodeAdmin`, which documents the arguments and results.
+
+    An operation that makes the node queue effects also schedules a driver iteration to execute
+    them. Use this class only in the driver's event loop.
+    """
+
+    def __init__(self, node: Node, disk: Disk, driver: Driver) -> None:
+        """Administer `node`, which `driver` runs on `disk`."""
+        self._node = node
+        self._disk = disk
+        self._driver = driver
+
+    def status(self) -> ServerStatus:
+        """Return the node's status, uptime and queue lengths."""
+        driver = self._driver
+        return ServerStatus(self._node.status(), driver.uptime_ms(), driver.queue_stats())
+
+    async def store_stats(self) -> StoreStats:
+        """Return the store's disk usage. Raises StorageError if the store cannot be read."""
+        return await self._disk.stats()
+
+    def tasks(self) -> tuple[list[TaskStatus], bool]:
+        """Return the node's background tasks, and True if background repair is paused."""
+        tasks = self._node.context.tasks
+        return tasks.statuses(self._driver.now().mono_ms), tasks.repair_paused
+
+    def start_repair(self, keyspace_id: int | None, group: int | None) -> list[int]:
+        """Start an anti-entropy repair with every peer and return the IDs of the new tasks."""
+        task_ids = self._node.repair(keyspace_id, group, self._driver.now())
+        self._driver.schedule()
+        return task_ids
+
+    def pause_repair(self, *, paused: bool) -> None:
+        """Pause or resume background repair."""
+        self._node.context.tasks.set_repair_paused(paused=paused)
+
+    def accept_data_loss(self, keyspace_id: int | None) -> tuple[int, int]:
+        """Stop waiting for lost data. Return the numbers of affected groups and corrupt rows."""
+        recovery = self._node.recovery
+        accepted = recovery.accept_loss(keyspace_id), recovery.accept_damage(keyspace_id)
+        self._driver.schedule()
+        return accepted
+
+    def raft_status(self) -> list[RaftStatus]:
+        """Return the status of the node's Raft groups."""
+        return self._node.raft_status()
+
+    def take_leadership(self, keyspace_id: int, group: int) -> str:
+        """Request the leadership of a Raft group. Return the reason if that is not possible."""
+        reason = self._node.take_leadership(keyspace_id, group, self._driver.now())
+        self._driver.schedule()
+        return reason
+
+    def rebalance_leaders(self, keyspace_id: int | None) -> int:
+        """Transfer Raft groups to their preferred leaders and return the number of groups."""
+        count = self._node.rebalance_leaders(keyspace_id, self._driver.now())
+        self._driver.schedule()
+        return count
