@@ -10,7 +10,7 @@ from dynakv.core.hlc import make_timestamp
 from dynakv.core.record import Record
 from dynakv.node.messages.client import ExpireRequest, ExpireResponse, GetRequest
 from dynakv.node.messages.effects import Now
-from tests.support.cluster import Cluster, found_of, stored_of
+from tests.support.cluster import Cluster, get_response_of, put_response_of
 
 YEAR_2038_MS = 2**31 * 1000
 YEAR_2106_MS = 2**32 * 1000
@@ -38,29 +38,29 @@ def record_of(cluster: Cluster, key: bytes) -> Record:
 @pytest.mark.parametrize("start_ms", STARTS)
 def test_a_ttl_that_ends_beyond_the_end_of_a_32_bit_clock_lives_until_then(start_ms: int) -> None:
     cluster = cluster_at(start_ms)
-    stored_of(cluster.put(b"k", b"v", ttls_ms=[10_000]))
+    put_response_of(cluster.put(b"k", b"v", ttls_ms=[10_000]))
     stamp_ms = record_of(cluster, b"k").value_time >> 16
     assert start_ms <= stamp_ms < start_ms + 1_000
     assert record_of(cluster, b"k").expiry_ms == stamp_ms + 10_000
     cluster.pass_ms(9_000)
-    (found,) = found_of(cluster.ask(GetRequest("default", [b"k"]))).records
+    (found,) = get_response_of(cluster.request(GetRequest("default", [b"k"]))).records
     assert found is not None
     assert found.value == b"v"
     cluster.pass_ms(2_000)
-    (found,) = found_of(cluster.ask(GetRequest("default", [b"k"]))).records
+    (found,) = get_response_of(cluster.request(GetRequest("default", [b"k"]))).records
     assert found is None or found.value is None
 
 
 @pytest.mark.parametrize("expiry_ms", [YEAR_2038_MS, YEAR_2106_MS, limits.api.EXPIRY_MS_MAX])
 def test_a_far_expiry_is_kept_to_the_millisecond_and_hides_nothing(expiry_ms: int) -> None:
     cluster = Cluster(config=CONFIG)
-    stored_of(cluster.put(b"k", b"v", expiries_ms=[expiry_ms]))
-    assert cluster.ask(ExpireRequest("default", [b"k"], expiries_ms=[expiry_ms - 1])) == [
+    put_response_of(cluster.put(b"k", b"v", expiries_ms=[expiry_ms]))
+    assert cluster.request(ExpireRequest("default", [b"k"], expiries_ms=[expiry_ms - 1])) == [
         ExpireResponse([0], [True])
     ]
     cluster.pass_ms(6_000)
     assert record_of(cluster, b"k").expiry_ms == expiry_ms - 1
-    (found,) = found_of(cluster.ask(GetRequest("default", [b"k"]))).records
+    (found,) = get_response_of(cluster.request(GetRequest("default", [b"k"]))).records
     assert found is not None
     assert found.value == b"v"
 
@@ -68,7 +68,7 @@ def test_a_far_expiry_is_kept_to_the_millisecond_and_hides_nothing(expiry_ms: in
 def test_the_longest_ttl_does_not_overflow() -> None:
     for start_ms in STARTS:
         cluster = cluster_at(start_ms)
-        stored_of(cluster.put(b"k", b"v", ttls_ms=[limits.api.TTL_MS_MAX]))
+        put_response_of(cluster.put(b"k", b"v", ttls_ms=[limits.api.TTL_MS_MAX]))
         cluster.pass_ms(4_000)
         assert record_of(cluster, b"k").expiry_ms > start_ms + limits.api.TTL_MS_MAX - 1
 
@@ -76,10 +76,10 @@ def test_the_longest_ttl_does_not_overflow() -> None:
 @pytest.mark.parametrize("start_ms", STARTS)
 def test_deleted_and_expired_records_are_collected_in_every_year(start_ms: int) -> None:
     cluster = cluster_at(start_ms)
-    stored_of(cluster.put(b"deleted", b"v"))
-    stored_of(cluster.put(b"deleted", None))
-    stored_of(cluster.put(b"short", b"v", ttls_ms=[500]))
-    stored_of(cluster.put(b"long", b"v", ttls_ms=[limits.api.TTL_MS_MAX]))
+    put_response_of(cluster.put(b"deleted", b"v"))
+    put_response_of(cluster.put(b"deleted", None))
+    put_response_of(cluster.put(b"short", b"v", ttls_ms=[500]))
+    put_response_of(cluster.put(b"long", b"v", ttls_ms=[limits.api.TTL_MS_MAX]))
     cluster.pass_ms(8_000)
     assert cluster.rows(b"deleted") == cluster.rows(b"short") == {}
     assert len(cluster.rows(b"long")) == 3

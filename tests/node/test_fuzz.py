@@ -24,7 +24,7 @@ from dynakv.node.messages.client import (
 from dynakv.node.messages.effects import SendRequest
 from dynakv.node.messages.peer import FailureReason, PeerFailure
 from dynakv.node.messages.replica import ReplicaReadRequest
-from tests.support.cluster import warmed
+from tests.support.cluster import warm_cluster
 
 SEEDS = 100
 STEPS = 150
@@ -53,7 +53,7 @@ class Universe:
         self.damage = damage
         self.crashes = crashes
         nodes = random.choice([3, 3, 4, 5])
-        self.cluster = cluster = warmed(
+        self.cluster = cluster = warm_cluster(
             nodes,
             replicas=random.choice([3, nodes]),
             config={
@@ -204,12 +204,12 @@ class Universe:
             for other in rows.values()
         )
         if full and isinstance(row, Record) and row.value:
-            cluster.flip(node, key)
+            cluster.corrupt_row(node, key)
 
     # --- checks ------------------------------------------------------------------------------
 
     def _check(self) -> None:
-        answers, self.cluster.answers = self.cluster.answers, []
+        answers, self.cluster.responses = self.cluster.responses, []
         promises: list[Record] = []
         for call, reply in answers:
             if call not in self.asked:
@@ -269,14 +269,14 @@ class Universe:
         for key in KEYS:
             for node in cluster.replicas_of(key):
                 # so that damage is noticed
-                cluster.ask(ReplicaReadRequest(keyspace, 1, [key]), node)
+                cluster.request(ReplicaReadRequest(keyspace, 1, [key]), node)
         cluster.pass_ms(HEAL_AFTER_MS)
 
     def _compare(self, key: bytes) -> None:
         cluster = self.cluster
         # heals; damaged rows are no answers yet
-        cluster.ask(GetRequest("default", [key], ConsistencyLevel.ALL))
-        (found,) = cluster.ask(GetRequest("default", [key], ConsistencyLevel.ALL))
+        cluster.request(GetRequest("default", [key], ConsistencyLevel.ALL))
+        (found,) = cluster.request(GetRequest("default", [key], ConsistencyLevel.ALL))
         assert isinstance(found, GetResponse), found
         (record,) = found.records
         promised = self.promised.get(key)

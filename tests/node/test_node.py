@@ -15,16 +15,16 @@ from dynakv.node.messages.client import (
     PutResponse,
 )
 from dynakv.node.messages.replica import ReplicaReadRequest, ReplicaWriteRequest
-from tests.support.cluster import Cluster, stored_of, warmed
+from tests.support.cluster import Cluster, put_response_of, warm_cluster
 from tests.support.raft_cluster import RaftNodes
 
 
 def entries_of(cluster: Cluster, call: int) -> list[int]:
-    return sorted(entry for part in cluster.parts(call) for entry in part.entries)  # type: ignore[attr-defined]
+    return sorted(entry for part in cluster.responses_to(call) for entry in part.entries)  # type: ignore[attr-defined]
 
 
 def test_a_turn_without_messages_has_no_effects() -> None:
-    node = warmed().nodes["n1"]
+    node = warm_cluster().nodes["n1"]
     assert node.take_effects() == []
     assert node.take_effects() == []
 
@@ -32,7 +32,7 @@ def test_a_turn_without_messages_has_no_effects() -> None:
 def test_every_entry_is_answered_exactly_once_whatever_fails() -> None:
     keys = [b"key%d" % i for i in range(24)]
     for broken in range(32):
-        cluster = warmed(5)
+        cluster = warm_cluster(5)
         for i in range(5):
             if broken >> i & 1:
                 cluster.hold(f"n{i + 1}")
@@ -53,17 +53,17 @@ def test_every_entry_is_answered_exactly_once_whatever_fails() -> None:
             assert entries_of(cluster, call) == list(range(count))
             assert all(
                 isinstance(p, PutResponse | GetResponse | ExpireResponse | ErrorResponse)
-                for p in cluster.parts(call)
+                for p in cluster.responses_to(call)
             )
 
 
 def test_nothing_of_an_operation_stays_behind_after_its_deadline() -> None:
-    cluster = warmed()
+    cluster = warm_cluster()
     cluster.hold("n2", ReplicaWriteRequest, ReplicaReadRequest)
     cluster.hold("n3", ReplicaWriteRequest, ReplicaReadRequest)
     for i in range(20):
         cluster.put(b"k%d" % i, b"v")
-        cluster.ask(GetRequest("default", [b"k%d" % i]))
+        cluster.request(GetRequest("default", [b"k%d" % i]))
     context = cluster.nodes["n1"].context
     assert len(context.runtime._requests) >= 60
     cluster.pass_ms(2_200)
@@ -75,9 +75,9 @@ def test_nothing_of_an_operation_stays_behind_after_its_deadline() -> None:
 
 
 def test_the_header_carries_the_commit_sequence_and_the_clock() -> None:
-    cluster = warmed()
+    cluster = warm_cluster()
     node = cluster.nodes["n1"]
-    time = stored_of(cluster.put(b"k", b"v")).times[0]
+    time = put_response_of(cluster.put(b"k", b"v")).times[0]
     node.set_commit_sequence(17)
     header = node.header()
     assert (header.node_id, header.incarnation, header.epoch) == ("n1", 1000, 1)

@@ -10,7 +10,7 @@ from dynakv.core.store import metadata
 from dynakv.core.topology.changes import ChangeRing
 from dynakv.core.topology.layout import Join, Member, NodeId, Replace, SetWeight, encode
 from dynakv.node.messages.client import GetRequest, GetResponse
-from tests.support.cluster import Cluster, Disk, stored_of, warmed
+from tests.support.cluster import Cluster, Disk, put_response_of, warm_cluster
 from tests.support.repair import keys_of
 from tests.support.tombstone_gc import CONFIG, Cutter
 
@@ -23,12 +23,14 @@ def member(node: str) -> Member:
 
 
 def cluster_of(nodes: int, **config: object) -> Cluster:
-    return warmed(nodes, groups=GROUPS, replicas=3, config={**CONFIG, "repair": True, **config})
+    return warm_cluster(
+        nodes, groups=GROUPS, replicas=3, config={**CONFIG, "repair": True, **config}
+    )
 
 
 def put_all(cluster: Cluster, keys: list[bytes], value: bytes | None, w: int) -> None:
     for key in keys:
-        stored_of(cluster.put(key, value, w=w))
+        put_response_of(cluster.put(key, value, w=w))
 
 
 def collect(cluster: Cluster) -> None:
@@ -43,20 +45,20 @@ def collect(cluster: Cluster) -> None:
 def forget(cluster: Cluster, node: str, disk: Disk) -> None:
     """Start a node on another disk, of which it knows that it is not the one it had."""
     former = cluster.disks[node]
-    disk.facts[metadata.LAYOUT] = encode(cluster.nodes[node].layout)
-    disk.ceiling_ms = former.ceiling_ms
+    disk.metadata[metadata.LAYOUT] = encode(cluster.nodes[node].layout)
+    disk.hlc_upper_bound_ms = former.hlc_upper_bound_ms
     for group, replicas in enumerate(
         cluster.nodes[node].context.topology.by_name["default"].replicas
     ):
         if node in replicas:
             name = metadata.group_key(metadata.RECOVERING, cluster.keyspace_id, group)
-            disk.facts[name] = b"restored"
+            disk.metadata[name] = b"restored"
     cluster.disks[node] = disk
     cluster.restart(node)
 
 
 def change(cluster: Cluster, *changes: object) -> None:
-    cluster.ask(ChangeRing(changes, apply=True))  # type: ignore[arg-type]
+    cluster.request(ChangeRing(changes, apply=True))  # type: ignore[arg-type]
 
 
 def finish(cluster: Cluster) -> None:
@@ -70,7 +72,7 @@ def finish(cluster: Cluster) -> None:
 
 
 def found(cluster: Cluster, keys: list[bytes], at: str) -> int:
-    parts = cluster.ask(GetRequest("default", keys), at)
+    parts = cluster.request(GetRequest("default", keys), at)
     assert all(isinstance(part, GetResponse) for part in parts), parts
     records = [record for part in parts for record in part.records]  # type: ignore[attr-defined]
     assert len(records) == len(keys)
@@ -138,7 +140,7 @@ def test_what_is_handed_over_does_not_go_to_a_newcomer() -> None:
     cluster = cluster_of(3, repair_page_rows=8, repair_pause_ms=200)
     keys = [key for group in range(GROUPS) for key in keys_of(cluster, group, 20)]
     put_all(cluster, keys, b"deleted while n3 was away", w=3)
-    cluster.disks["n3"].facts[metadata.LAYOUT] = encode(cluster.layout)
+    cluster.disks["n3"].metadata[metadata.LAYOUT] = encode(cluster.layout)
     del cluster.nodes["n3"]
     cluster.unreachable.add("n3")
     cluster.pass_ms(6_000)

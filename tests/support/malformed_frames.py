@@ -55,22 +55,24 @@ class Meddler(Cluster):
     refused = 0
     done = ""  # last, for whoever looks for the cause
 
-    def _deliver(self, sender: str, ask: SendRequest) -> None:
+    def _deliver(self, sender: str, request: SendRequest) -> None:
         dice = self.dice
         if dice is None or dice.random() >= self.share:
-            super()._deliver(sender, ask)
+            super()._deliver(sender, request)
             return
-        body = pb.Ask.FromString(frame.encode_request_body(ask.message))  # type: ignore[arg-type]
-        self._note(f"{sender} to {ask.to}: {type(ask.message).__name__}", change(dice, body))
+        body = pb.Ask.FromString(frame.encode_request_body(request.message))  # type: ignore[arg-type]
+        self._note(
+            f"{sender} to {request.to}: {type(request.message).__name__}", change(dice, body)
+        )
         part = frame.wrap_request_body(1, 1_000, body.SerializeToString())
         try:
             ((_, message),) = frame.decode_frame(frame.encode_frame(HEAD, [part])).requests
         except PeerError:
             self.refused += 1
-            self._fail(sender, ask, FailureReason.CONNECTION_LOST)
+            self._fail(sender, request, FailureReason.CONNECTION_LOST)
             return
         assert message is not None
-        super()._deliver(sender, replace(ask, message=message))
+        super()._deliver(sender, replace(request, message=message))
 
     def _reply(self, node_id: str, peer: tuple[str, int], reply: object) -> None:
         dice = self.dice

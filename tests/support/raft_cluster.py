@@ -3,7 +3,7 @@
 from dynakv.core.topology.layout import Mode
 from dynakv.node.messages.client import GetRequest, PutRequest
 from dynakv.node.multiraft.group import RaftGroup
-from tests.support.cluster import Cluster, stored_of
+from tests.support.cluster import Cluster, put_response_of
 
 
 class RaftNodes(Cluster):
@@ -45,9 +45,9 @@ class RaftNodes(Cluster):
         call = self.submit(GetRequest("default", [key], timeout_ms=8_000), at)
         self.run()
         for _ in range(80):
-            if not self.parts(call):
+            if not self.responses_to(call):
                 self.pass_ms(100)
-        (found,) = self.parts(call)
+        (found,) = self.responses_to(call)
         record = found.records[0]  # type: ignore[attr-defined]
         return None if record is None else record.value  # type: ignore[no-any-return]
 
@@ -56,9 +56,9 @@ class RaftNodes(Cluster):
         call = self.submit(PutRequest("default", [key], [value], timeout_ms=8_000), at)
         self.run()
         for _ in range(80):
-            if not self.parts(call):
+            if not self.responses_to(call):
                 self.pass_ms(100)
-        stored_of(self.parts(call))
+        put_response_of(self.responses_to(call))
 
     def cut_off(self, node_id: str) -> None:
         """Let nothing reach a node, and nothing from it reach others."""

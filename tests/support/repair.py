@@ -33,7 +33,7 @@ def give(cluster: Cluster, node: str, *records: Record) -> None:
         save = ReplicaWriteRequest(
             int(keyspace.keyspace_id), keyspace.epoch, [each], watermarks=[0]
         )
-        (reply,) = cluster.ask(save, node)
+        (reply,) = cluster.request(save, node)
         assert reply == ReplicaWriteResponse(None, None)
 
 

@@ -14,7 +14,7 @@ from dynakv.node.messages.replica import (
     ReplicaWriteRequest,
     ReplicaWriteResponse,
 )
-from tests.support.cluster import START, Cluster, warmed
+from tests.support.cluster import START, Cluster, warm_cluster
 
 OLD_MS = START.wall_ms - 100_000  # older than the cut
 CUT = make_timestamp(START.wall_ms - 50_000)
@@ -28,7 +28,7 @@ CONFIG: dict[str, object] = {
 
 def old_cluster(nodes: int = 3, **config: object) -> Cluster:
     """Return a cluster that cuts at 20 s and takes stamps of clients however old."""
-    return warmed(nodes, config={**CONFIG, **config})
+    return warm_cluster(nodes, config={**CONFIG, **config})
 
 
 class Cutter:
@@ -42,14 +42,14 @@ class Cutter:
         self.key = key
 
     def fence(self, node: str, cut: int = CUT) -> bool:
-        (reply,) = self.cluster.ask(
+        (reply,) = self.cluster.request(
             GCFenceRequest(self.keyspace, self.epoch, [self.group], cut), node
         )
         assert isinstance(reply, GCFenceResponse)
         return reply.accepted[0]
 
     def raise_floor(self, node: str, floor: int = CUT) -> bool:
-        (reply,) = self.cluster.ask(
+        (reply,) = self.cluster.request(
             GCWatermarkRequest(self.keyspace, self.epoch, [self.group], floor), node
         )
         assert isinstance(reply, GCWatermarkResponse)
@@ -65,11 +65,13 @@ class Cutter:
     def save(self, node: str, record: Record, floor: int | None = None) -> ReplicaWriteResponse:
         floors = None if floor is None else [floor]
         save = ReplicaWriteRequest(self.keyspace, self.epoch, [record], watermarks=floors)
-        (reply,) = self.cluster.ask(save, node)
+        (reply,) = self.cluster.request(save, node)
         assert isinstance(reply, ReplicaWriteResponse)
         return reply
 
     def load(self, node: str) -> ReplicaReadResponse:
-        (reply,) = self.cluster.ask(ReplicaReadRequest(self.keyspace, self.epoch, [self.key]), node)
+        (reply,) = self.cluster.request(
+            ReplicaReadRequest(self.keyspace, self.epoch, [self.key]), node
+        )
         assert isinstance(reply, ReplicaReadResponse)
         return reply

@@ -8,7 +8,7 @@ from dynakv.errors import ErrorKind, Failure
 from dynakv.node.coordinator.consistency import Consistency
 from dynakv.node.messages.client import GetRequest
 from dynakv.node.state.placement import Placement
-from tests.support.cluster import Cluster, failure_of, stored_of, value_of
+from tests.support.cluster import Cluster, failure_of, put_response_of, value_of
 
 
 def test_an_explicit_number_overrides_the_level() -> None:
@@ -52,12 +52,12 @@ def test_a_number_counts_copies_also_where_a_group_has_lost_replicas_for_good() 
     (keyspace,) = cluster.layout.keyspaces
     left = replace(keyspace, placement=((NodeId("n1"),),) * len(keyspace.placement))
     for node, disk in cluster.disks.items():
-        disk.facts[metadata.LAYOUT] = encode(replace(cluster.layout, keyspaces=(left,)))
+        disk.metadata[metadata.LAYOUT] = encode(replace(cluster.layout, keyspaces=(left,)))
         cluster.restart(node)
     cluster.pass_ms(1_000)
     assert failure_of(cluster.put(b"k", b"v", w=3)) == Failure(
         ErrorKind.UNAVAILABLE,
         "nothing was written: 1 of 1 replicas are up, w=3 is needed (keyspace default)",
     )
-    assert stored_of(cluster.put(b"k", b"v", level=ConsistencyLevel.ALL))
-    assert value_of(cluster.ask(GetRequest("default", [b"k"], r=3))) == b"v"
+    assert put_response_of(cluster.put(b"k", b"v", level=ConsistencyLevel.ALL))
+    assert value_of(cluster.request(GetRequest("default", [b"k"], r=3))) == b"v"

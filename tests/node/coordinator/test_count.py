@@ -12,12 +12,12 @@ from dynakv.node.messages.client import (
 from dynakv.node.messages.peer import FailureReason
 from dynakv.node.messages.repair import ReplicaCountRequest
 from dynakv.node.messages.replica import ReplicaWriteRequest
-from tests.support.cluster import Cluster, warmed
+from tests.support.cluster import Cluster, warm_cluster
 
 
 def count(cluster: Cluster, at: str = "n1", first: int = 0) -> CountResponse:
     """Return the answer to one message."""
-    (part,) = cluster.ask(CountRequest("default", first), at)
+    (part,) = cluster.request(CountRequest("default", first), at)
     assert isinstance(part, CountResponse)
     return part
 
@@ -37,18 +37,18 @@ def total(cluster: Cluster, at: str = "n1") -> tuple[int, list[int]]:
 
 def listed(cluster: Cluster, groups: list[int]) -> list[bytes]:
     """Return the keys of some groups."""
-    (part,) = cluster.ask(ListRequest("default", groups=groups, keys_only=True))
+    (part,) = cluster.request(ListRequest("default", groups=groups, keys_only=True))
     assert isinstance(part, ListResponse)
     return [record.key for record in part.records]
 
 
 def filled(nodes: int = 3) -> Cluster:
     """Return a cluster with 100 keys, and `warm`."""
-    cluster = warmed(nodes)
+    cluster = warm_cluster(nodes)
     keys = [b"k%d" % i for i in range(100)]
     assert all(
         isinstance(part, PutResponse)
-        for part in cluster.ask(PutRequest("default", keys, [b"v"] * 100))
+        for part in cluster.request(PutRequest("default", keys, [b"v"] * 100))
     )
     return cluster
 
@@ -87,7 +87,7 @@ def test_a_group_whose_replicas_differ_is_named_and_can_be_listed() -> None:
 
 
 def test_as_many_other_keys_are_no_agreement() -> None:
-    cluster = warmed()
+    cluster = warm_cluster()
     placement = cluster.nodes["n1"].context.topology.by_name["default"]
     (group,) = placement.groups_of([b"a"])
     other = next(k for i in range(9_999) if placement.groups_of([k := b"b%d" % i]) == [group])
@@ -111,9 +111,9 @@ def test_groups_of_a_replica_that_fails_or_is_silent_are_left_to_a_list() -> Non
     cluster.hold("n3")
     call = cluster.submit(CountRequest("default", timeout_ms=300))
     cluster.run()
-    assert cluster.parts(call) == []
+    assert cluster.responses_to(call) == []
     cluster.pass_ms(400)
-    assert cluster.parts(call) == [CountResponse([0], 0, list(range(32)), 32)]
+    assert cluster.responses_to(call) == [CountResponse([0], 0, list(range(32)), 32)]
 
 
 def test_of_a_raft_keyspace_all_groups_are_left_to_a_list() -> None:
@@ -139,7 +139,7 @@ def test_in_place_of_a_replica_that_is_silent_but_up_the_third_counts() -> None:
     cluster.hold("n2", ReplicaCountRequest)
     call = cluster.submit(CountRequest("default", timeout_ms=2_000))
     cluster.run()
-    assert cluster.held["n2"]
-    assert cluster.parts(call) == []
+    assert cluster.held_requests["n2"]
+    assert cluster.responses_to(call) == []
     cluster.pass_ms(1_050)
-    assert cluster.parts(call) == [whole]
+    assert cluster.responses_to(call) == [whole]

@@ -6,7 +6,15 @@ from dynakv.core.record import NO_EXPIRY, Record
 from dynakv.errors import ErrorKind
 from dynakv.node.messages.client import ErrorResponse, ExpireRequest, ExpireResponse, GetRequest
 from dynakv.node.messages.replica import ReplicaReadRequest, ReplicaWriteRequest
-from tests.support.cluster import START, Cluster, failure_of, stored_of, value_of, values, warmed
+from tests.support.cluster import (
+    START,
+    Cluster,
+    failure_of,
+    put_response_of,
+    value_of,
+    values,
+    warm_cluster,
+)
 
 
 def applied_of(parts: list[object]) -> dict[int, bool]:
@@ -21,7 +29,7 @@ def applied_of(parts: list[object]) -> dict[int, bool]:
 
 def expire(cluster: Cluster, *keys: bytes, ttl_ms: int = 0, at: str = "n1") -> dict[int, bool]:
     ttls_ms = [ttl_ms] * len(keys) if ttl_ms else None
-    return applied_of(cluster.ask(ExpireRequest("default", list(keys), ttls_ms), at))
+    return applied_of(cluster.request(ExpireRequest("default", list(keys), ttls_ms), at))
 
 
 def persist(cluster: Cluster, key: bytes, at: str = "n1") -> bool:
@@ -29,7 +37,7 @@ def persist(cluster: Cluster, key: bytes, at: str = "n1") -> bool:
 
 
 def test_absent_and_deleted_keys_are_not_touched() -> None:
-    cluster = warmed()
+    cluster = warm_cluster()
     cluster.put(b"deleted", b"v")
     cluster.put(b"deleted", None)
     before = cluster.rows(b"deleted")
@@ -39,7 +47,7 @@ def test_absent_and_deleted_keys_are_not_touched() -> None:
 
 
 def test_persist_never_revives_an_expired_value() -> None:
-    cluster = warmed()
+    cluster = warm_cluster()
     cluster.put(b"k", b"v", ttls_ms=[100])
     cluster.pass_ms(150)
     before = cluster.rows(b"k")
@@ -51,7 +59,7 @@ def test_persist_never_revives_an_expired_value() -> None:
 def test_a_stamp_at_or_above_the_deadline_changes_nothing_though_the_clock_lags() -> None:
     # The coordinator's wall clock stands before the deadline, but the stamps it issues do not:
     # others may have found the value expired before that stamp.
-    cluster = warmed()
+    cluster = warm_cluster()
     deadline_ms = START.wall_ms + 200
     cluster.put(b"k", b"v", expiries_ms=[deadline_ms])
     ahead = [(START.wall_ms + 400) << 16]
@@ -62,53 +70,53 @@ def test_a_stamp_at_or_above_the_deadline_changes_nothing_though_the_clock_lags(
 
 
 def test_a_node_that_doubts_its_clock_refuses() -> None:
-    cluster = warmed()
+    cluster = warm_cluster()
     cluster.put(b"k", b"v")
     cluster.skew_ms["n1"] = 3_600_000
     cluster.run()
-    failure = failure_of(cluster.ask(ExpireRequest("default", [b"k"], [500])))
+    failure = failure_of(cluster.request(ExpireRequest("default", [b"k"], [500])))
     assert failure.kind is ErrorKind.UNAVAILABLE
 
 
 def test_a_read_that_fails_writes_nothing() -> None:
-    cluster = warmed()
+    cluster = warm_cluster()
     cluster.put(b"k", b"v")
     cluster.unreachable |= {"n2", "n3"}
     cluster.sent.clear()
     assert (
-        failure_of(cluster.ask(ExpireRequest("default", [b"k"], [500]))).kind
+        failure_of(cluster.request(ExpireRequest("default", [b"k"], [500]))).kind
         is ErrorKind.UNAVAILABLE
     )
-    assert cluster.asked(ReplicaWriteRequest) == []
+    assert cluster.requests_sent(ReplicaWriteRequest) == []
 
 
 def test_an_expiry_that_too_few_replicas_took_is_of_unknown_outcome() -> None:
-    cluster = warmed()
+    cluster = warm_cluster()
     cluster.put(b"k", b"v")
     cluster.hold("n2", ReplicaWriteRequest)
     cluster.hold("n3", ReplicaWriteRequest)
     call = cluster.submit(ExpireRequest("default", [b"k"], [5000]))
     cluster.run()
-    assert cluster.parts(call) == []
+    assert cluster.responses_to(call) == []
     cluster.pass_ms(2100)
-    assert failure_of(cluster.parts(call)).kind is ErrorKind.UNKNOWN
+    assert failure_of(cluster.responses_to(call)).kind is ErrorKind.UNKNOWN
 
 
 def test_expire_is_answered_when_w_disks_have_it() -> None:
-    cluster = warmed()
+    cluster = warm_cluster()
     cluster.put(b"k", b"v")
     cluster.hold("n2", ReplicaWriteRequest)
     cluster.hold("n3", ReplicaWriteRequest)
     call = cluster.submit(ExpireRequest("default", [b"k"], [5000]))
     cluster.run()
-    assert cluster.parts(call) == []
+    assert cluster.responses_to(call) == []
     cluster.release("n2")
-    assert applied_of(cluster.parts(call)) == {0: True}
+    assert applied_of(cluster.responses_to(call)) == {0: True}
 
 
 def test_expire_writes_only_the_expiry() -> None:
-    cluster = warmed()
-    time = stored_of(cluster.put(b"k", b"v")).times[0]
+    cluster = warm_cluster()
+    time = put_response_of(cluster.put(b"k", b"v")).times[0]
     assert expire(cluster, b"k", ttl_ms=5000) == {0: True}
     for row in cluster.rows(b"k").values():
         assert isinstance(row, Record)
@@ -118,20 +126,20 @@ def test_expire_writes_only_the_expiry() -> None:
 
 
 def test_a_sliding_ttl_never_brings_an_older_value_back() -> None:
-    cluster = warmed(config={"cache_bytes_max": 0})
+    cluster = warm_cluster(config={"cache_bytes_max": 0})
     cluster.put(b"k", b"old", w=3)
     cluster.hold("n1", ReplicaWriteRequest)
-    stored_of(cluster.put(b"k", b"new", at="n2"))
+    put_response_of(cluster.put(b"k", b"new", at="n2"))
     cluster.pass_ms(10)
     expire(cluster, b"k", ttl_ms=5000, at="n1")  # n1 itself holds the old value still
     cluster.release("n1")
-    assert value_of(cluster.ask(GetRequest("default", [b"k"]))) == b"new"
+    assert value_of(cluster.request(GetRequest("default", [b"k"]))) == b"new"
     assert set(values(cluster, b"k").values()) == {b"new"}
     assert all(isinstance(r, Record) and r.expiry_ms for r in cluster.rows(b"k").values())
 
 
 def test_persist_removes_the_expiry_in_time() -> None:
-    cluster = warmed()
+    cluster = warm_cluster()
     cluster.put(b"k", b"v", ttls_ms=[200])
     assert persist(cluster, b"k")
     cluster.pass_ms(500)
@@ -141,13 +149,13 @@ def test_persist_removes_the_expiry_in_time() -> None:
 
 
 def test_persist_of_a_key_without_expiry_applies() -> None:
-    cluster = warmed()
+    cluster = warm_cluster()
     cluster.put(b"k", b"v")
     assert persist(cluster, b"k")
 
 
 def test_a_value_that_outlived_a_spent_deadline_can_be_given_a_new_one() -> None:
-    cluster = warmed()
+    cluster = warm_cluster()
     cluster.put(b"k", b"1", ttls_ms=[50])
     cluster.pass_ms(100)
     cluster.put(b"k", b"2", expiries_ms=[-1])
@@ -159,17 +167,17 @@ def test_a_value_that_outlived_a_spent_deadline_can_be_given_a_new_one() -> None
 
 
 def test_an_expiry_in_the_past_deletes() -> None:
-    cluster = warmed()
+    cluster = warm_cluster()
     cluster.put(b"k", b"v")
-    parts = cluster.ask(ExpireRequest("default", [b"k"], expiries_ms=[START.wall_ms - 1]))
+    parts = cluster.request(ExpireRequest("default", [b"k"], expiries_ms=[START.wall_ms - 1]))
     assert applied_of(parts) == {0: True}
     assert set(values(cluster, b"k").values()) == {None}
 
 
 def test_an_absolute_expiry_goes_before_a_ttl() -> None:
-    cluster = warmed()
+    cluster = warm_cluster()
     cluster.put(b"k", b"v")
-    cluster.ask(ExpireRequest("default", [b"k"], [500], [START.wall_ms + 60_000]))
+    cluster.request(ExpireRequest("default", [b"k"], [500], [START.wall_ms + 60_000]))
     record = cluster.get(b"k")
     assert record is not None
     assert record.expiry_ms == START.wall_ms + 60_000
@@ -177,7 +185,7 @@ def test_an_absolute_expiry_goes_before_a_ttl() -> None:
 
 def overtaken() -> tuple[Cluster, bytes]:
     """A cluster of five, a key that a client ahead of n5's clock wrote, and an ordinary one."""
-    cluster = warmed(5)
+    cluster = warm_cluster(5)
     key = cluster.key_on("n1", absent=("n5",))
     cluster.put(b"other", b"v", at="n5")
     cluster.put(key, b"v", times=[(START.wall_ms + 400) << 16], writers=[77])
@@ -187,7 +195,7 @@ def overtaken() -> tuple[Cluster, bytes]:
 def test_an_expire_overtaken_by_a_newer_stamp_is_refused_and_its_retry_applies() -> None:
     cluster, key = overtaken()
     before = cluster.rows(key)
-    failure = failure_of(cluster.ask(ExpireRequest("default", [key], [5_000]), "n5"))
+    failure = failure_of(cluster.request(ExpireRequest("default", [key], [5_000]), "n5"))
     assert failure.kind is ErrorKind.UNAVAILABLE
     assert failure.reason.startswith("nothing was written: whoever wrote the key had a clock ahead")
     assert cluster.rows(key) == before
@@ -200,8 +208,8 @@ def test_an_expire_overtaken_by_a_newer_stamp_is_refused_and_its_retry_applies()
 def test_an_expire_into_the_past_that_says_applied_deletes() -> None:
     cluster, key = overtaken()
     message = ExpireRequest("default", [key], expiries_ms=[1])
-    assert failure_of(cluster.ask(message, "n5")).kind is ErrorKind.UNAVAILABLE
-    assert applied_of(cluster.ask(message, "n5")) == {0: True}
+    assert failure_of(cluster.request(message, "n5")).kind is ErrorKind.UNAVAILABLE
+    assert applied_of(cluster.request(message, "n5")) == {0: True}
     assert set(values(cluster, key).values()) == {None}
 
 
@@ -211,35 +219,35 @@ def test_the_retry_stands_above_what_overtook_it_though_no_node_remembers_that_c
     cluster.run()
     assert max(node.header().hlc for node in cluster.nodes.values()) < (START.wall_ms + 400) << 16
     assert (
-        failure_of(cluster.ask(ExpireRequest("default", [key], [5_000]), "n5")).kind
+        failure_of(cluster.request(ExpireRequest("default", [key], [5_000]), "n5")).kind
         is ErrorKind.UNAVAILABLE
     )
     assert expire(cluster, key, ttl_ms=5_000, at="n5") == {0: True}
 
 
 def test_an_expire_into_the_past_overtaken_by_the_value_alone_is_refused() -> None:
-    cluster = warmed(5)
+    cluster = warm_cluster(5)
     key = cluster.key_on("n1", absent=("n5",))
     cluster.put(key, b"old")
     ahead = [(START.wall_ms + 400) << 16]
     cluster.put(key, b"new", expiries_ms=[-1], times=ahead, writers=[77])
     message = ExpireRequest("default", [key], expiries_ms=[1])
-    assert failure_of(cluster.ask(message, "n5")).kind is ErrorKind.UNAVAILABLE
+    assert failure_of(cluster.request(message, "n5")).kind is ErrorKind.UNAVAILABLE
     assert set(values(cluster, key).values()) == {b"new"}
-    assert applied_of(cluster.ask(message, "n5")) == {0: True}
+    assert applied_of(cluster.request(message, "n5")) == {0: True}
     assert set(values(cluster, key).values()) == {None}
 
 
 def test_only_the_overtaken_keys_of_an_expire_are_refused() -> None:
     cluster, key = overtaken()
-    parts = cluster.ask(ExpireRequest("default", [b"absent", key, b"other"], [5_000] * 3), "n5")
+    parts = cluster.request(ExpireRequest("default", [b"absent", key, b"other"], [5_000] * 3), "n5")
     assert [part.entries for part in parts if isinstance(part, ErrorResponse)] == [[1]]
     rest = [part for part in parts if isinstance(part, ExpireResponse)]
     assert applied_of(list(rest)) == {0: False, 2: True}
 
 
 def test_each_key_is_answered_once_for_itself() -> None:
-    cluster = warmed(5)
+    cluster = warm_cluster(5)
     there, absent = cluster.key_on("n1", absent=("n4", "n5")), b"absent"
     while not {"n4", "n5"}.isdisjoint(cluster.replicas_of(absent)):
         absent += b"+"
@@ -247,7 +255,7 @@ def test_each_key_is_answered_once_for_itself() -> None:
     cluster.put(there, b"v")
     cluster.unreachable |= {"n4", "n5"}
     cluster.pass_ms(1200)
-    parts = cluster.ask(ExpireRequest("default", [absent, there, lost, there], [500] * 4))
+    parts = cluster.request(ExpireRequest("default", [absent, there, lost, there], [500] * 4))
     refused = [part for part in parts if isinstance(part, ErrorResponse)]
     assert [part.entries for part in refused] == [[2]]
     rest = [part for part in parts if isinstance(part, ExpireResponse)]
@@ -255,8 +263,8 @@ def test_each_key_is_answered_once_for_itself() -> None:
 
 
 def test_expire_reads_at_a_quorum_whatever_its_own_level() -> None:
-    cluster = warmed()
+    cluster = warm_cluster()
     cluster.put(b"k", b"v")
     cluster.sent.clear()
-    cluster.ask(ExpireRequest("default", [b"k"], [500], w=1))
-    assert len(cluster.asked(ReplicaReadRequest)) == 1  # and the own replica
+    cluster.request(ExpireRequest("default", [b"k"], [500], w=1))
+    assert len(cluster.requests_sent(ReplicaReadRequest)) == 1  # and the own replica

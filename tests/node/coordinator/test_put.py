@@ -18,28 +18,28 @@ from dynakv.node.messages.replica import (
     ReplicaWriteRequest,
     ReplicaWriteResponse,
 )
-from tests.support.cluster import START, failure_of, stored_of, values, warmed
+from tests.support.cluster import START, failure_of, put_response_of, values, warm_cluster
 
 # --- the previous value ----------------------------------------------------------------------
 
 
 def test_previous_is_the_newest_value_observed_before() -> None:
-    cluster = warmed()
+    cluster = warm_cluster()
     cluster.put(b"k", b"1")
     cluster.hold("n3", ReplicaWriteRequest)
     cluster.put(b"k", b"2")  # n3 has 1 still
     cluster.hold("n2", ReplicaWriteRequest)
-    cluster.held.pop("n3")
+    cluster.held_requests.pop("n3")
     call = cluster.submit(PutRequest("default", [b"k"], [b"3"], previous=True))
     cluster.run()
-    previous = stored_of(cluster.parts(call)).previous
+    previous = put_response_of(cluster.responses_to(call)).previous
     assert previous is not None
     assert previous[0] is not None
     assert previous[0].value == b"2"
 
 
 def test_a_put_whose_former_value_nobody_tells_in_time_was_not_done() -> None:
-    cluster = warmed()
+    cluster = warm_cluster()
     for node in ("n2", "n3"):
         cluster.hold(node, ReplicaReadRequest)
     for write in (
@@ -48,32 +48,32 @@ def test_a_put_whose_former_value_nobody_tells_in_time_was_not_done() -> None:
     ):
         call = cluster.submit(write)
         cluster.pass_ms(3_000)
-        failure = failure_of(cluster.parts(call))
+        failure = failure_of(cluster.responses_to(call))
         assert failure.kind is ErrorKind.UNAVAILABLE
         assert failure.reason.startswith("nothing was written: too few replicas answered in time")
     assert cluster.rows(b"k") == {}
 
 
 def test_previous_shows_neither_tombstones_nor_expired_values() -> None:
-    cluster = warmed()
-    assert stored_of(cluster.put(b"k", b"1", previous=True)).previous == [None]
+    cluster = warm_cluster()
+    assert put_response_of(cluster.put(b"k", b"1", previous=True)).previous == [None]
     cluster.put(b"k", None)
-    assert stored_of(cluster.put(b"k", b"2", previous=True, ttls_ms=[50])).previous == [None]
+    assert put_response_of(cluster.put(b"k", b"2", previous=True, ttls_ms=[50])).previous == [None]
     cluster.pass_ms(100)
-    assert stored_of(cluster.put(b"k", b"3", previous=True)).previous == [None]
-    assert stored_of(cluster.put(b"k", b"4")).previous is None
+    assert put_response_of(cluster.put(b"k", b"3", previous=True)).previous == [None]
+    assert put_response_of(cluster.put(b"k", b"4")).previous is None
 
 
 def test_values_that_an_answer_has_no_room_for_are_not_replaced() -> None:
-    cluster = warmed()
+    cluster = warm_cluster()
     keys = [b"%02d" % i for i in range(17)]
     for key in keys:
         cluster.put(key, key + bytes((1 << 20) - 2))
     deletion = PutRequest("default", keys, [None] * len(keys), previous=True)
-    refused, stored = cluster.ask(deletion)
+    refused, stored = cluster.request(deletion)
     assert isinstance(refused, ErrorResponse)
     assert (refused.entries, refused.failure.kind) == ([16], ErrorKind.EXHAUSTED)
-    before = stored_of([stored]).previous
+    before = put_response_of([stored]).previous
     assert before is not None
     assert [seen and seen.value and seen.value[:2] for seen in before] == keys[:16]
     assert [
@@ -82,20 +82,20 @@ def test_values_that_an_answer_has_no_room_for_are_not_replaced() -> None:
 
 
 def test_values_that_others_are_shown_take_no_room() -> None:
-    cluster = warmed()
+    cluster = warm_cluster()
     keys = [b"%02d" % i for i in range(17)]
     for key in keys:
         cluster.put(key, key + bytes((1 << 20) - 2))
     calls = [cluster.submit(PutRequest("default", [key], [None], previous=True)) for key in keys]
     cluster.run()
     for key, call in zip(keys, calls, strict=True):
-        (before,) = stored_of(cluster.parts(call)).previous or ()
+        (before,) = put_response_of(cluster.responses_to(call)).previous or ()
         assert before is not None
         assert (before.value or b"")[:2] == key
 
 
 def test_messages_that_share_an_answer_share_its_room() -> None:
-    cluster = warmed()
+    cluster = warm_cluster()
     keys = [b"%02d" % i for i in range(18)]
     for key in keys:
         cluster.put(key, key + bytes((1 << 20) - 2))
@@ -105,19 +105,19 @@ def test_messages_that_share_an_answer_share_its_room() -> None:
     ]
     calls = [cluster.submit(put) for put in gone]
     cluster.run()
-    parts = [part for call in calls for part in cluster.parts(call)]
+    parts = [part for call in calls for part in cluster.responses_to(call)]
     assert sum(len(part.entries) for part in parts if isinstance(part, PutResponse)) == 16
     assert sum(len(part.entries) for part in parts if isinstance(part, ErrorResponse)) == 2
 
 
 def test_deletions_are_counted_without_the_large_values_that_they_removed() -> None:
-    cluster = warmed()
+    cluster = warm_cluster()
     cluster.put(b"k", bytes(limits.defaults.DIGEST_THRESHOLD_BYTES + 1))
     replies: list[ReplicaWriteResponse] = []
     cluster.alter = lambda _, reply: replies.append(reply) or reply  # type: ignore[func-returns-value, arg-type]
     for there in (True, False):
         counted = cluster.put(b"k", None, previous=True, existence_only=True)
-        previous = stored_of(counted).previous
+        previous = put_response_of(counted).previous
         assert previous is not None
         assert (previous[0] is not None) is there
     before = [
@@ -132,15 +132,15 @@ def test_deletions_are_counted_without_the_large_values_that_they_removed() -> N
 
 
 def test_all_replicas_store_the_same_absolute_expiry() -> None:
-    cluster = warmed()
+    cluster = warm_cluster()
     cluster.skew_ms["n2"] = 90
-    wall_ms = stored_of(cluster.put(b"k", b"v", ttls_ms=[5000])).times[0] >> 16
+    wall_ms = put_response_of(cluster.put(b"k", b"v", ttls_ms=[5000])).times[0] >> 16
     rows = cluster.rows(b"k").values()
     assert [row.expiry_ms for row in rows if isinstance(row, Record)] == [wall_ms + 5000] * 3
 
 
 def test_an_absolute_expiry_goes_before_a_ttl() -> None:
-    cluster = warmed()
+    cluster = warm_cluster()
     deadline_ms = START.wall_ms + 60_000
     cluster.put(b"k", b"v", ttls_ms=[5000], expiries_ms=[deadline_ms])
     record = cluster.get(b"k")
@@ -149,7 +149,7 @@ def test_an_absolute_expiry_goes_before_a_ttl() -> None:
 
 
 def test_a_put_with_an_expiry_in_the_past_is_a_delete() -> None:
-    cluster = warmed()
+    cluster = warm_cluster()
     cluster.put(b"k", b"old")
     cluster.put(b"k", b"v", expiries_ms=[START.wall_ms])
     record = cluster.get(b"k")
@@ -158,7 +158,7 @@ def test_a_put_with_an_expiry_in_the_past_is_a_delete() -> None:
 
 
 def test_an_expiry_one_ms_above_the_stamp_is_kept() -> None:
-    cluster = warmed()
+    cluster = warm_cluster()
     time = (START.wall_ms + 20) << 16
     cluster.put(b"a", b"v", expiries_ms=[START.wall_ms + 21], times=[time], writers=[7])
     cluster.put(b"b", b"v", expiries_ms=[START.wall_ms + 20], times=[time], writers=[7])
@@ -167,7 +167,7 @@ def test_an_expiry_one_ms_above_the_stamp_is_kept() -> None:
 
 
 def test_a_put_that_keeps_the_ttl_keeps_it() -> None:
-    cluster = warmed()
+    cluster = warm_cluster()
     cluster.put(b"k", b"1", ttls_ms=[5000])
     before = cluster.get(b"k")
     cluster.put(b"k", b"2", expiries_ms=[KEEP_EXPIRY])
@@ -179,7 +179,7 @@ def test_a_put_that_keeps_the_ttl_keeps_it() -> None:
 
 
 def test_a_value_written_after_a_spent_deadline_stays_visible() -> None:
-    cluster = warmed()
+    cluster = warm_cluster()
     cluster.put(b"k", b"1", ttls_ms=[50])
     cluster.pass_ms(100)
     gone = cluster.get(b"k")
@@ -193,8 +193,8 @@ def test_a_value_written_after_a_spent_deadline_stays_visible() -> None:
 
 
 def test_the_keyspace_gives_a_ttl_to_puts_without_one() -> None:
-    cluster = warmed(default_ttl_ms=9000)
-    wall_ms = stored_of(cluster.put(b"k", b"v")).times[0] >> 16
+    cluster = warm_cluster(default_ttl_ms=9000)
+    wall_ms = put_response_of(cluster.put(b"k", b"v")).times[0] >> 16
     record = cluster.get(b"k")
     assert record is not None
     assert record.expiry_ms == wall_ms + 9000
@@ -210,12 +210,12 @@ def test_the_keyspace_gives_a_ttl_to_puts_without_one() -> None:
 
 
 def test_a_retry_with_the_same_stamp_leaves_one_write() -> None:
-    cluster = warmed()
+    cluster = warm_cluster()
     times, writers = [(START.wall_ms + 5) << 16], [77]
     cluster.put(b"k", b"v", ttls_ms=[9000], times=times, writers=writers)
     first = cluster.rows(b"k")
     cluster.pass_ms(500)
-    stored = stored_of(
+    stored = put_response_of(
         cluster.put(b"k", b"v", at="n2", ttls_ms=[9000], times=times, writers=writers)
     )
     assert (stored.times, stored.writers) == (times, writers)
@@ -223,7 +223,7 @@ def test_a_retry_with_the_same_stamp_leaves_one_write() -> None:
 
 
 def test_a_retry_with_an_old_stamp_does_not_undo_a_later_write() -> None:
-    cluster = warmed()
+    cluster = warm_cluster()
     times, writers = [(START.wall_ms + 5) << 16], [77]
     cluster.put(b"k", b"first", times=times, writers=writers)
     cluster.pass_ms(100)
@@ -233,22 +233,22 @@ def test_a_retry_with_an_old_stamp_does_not_undo_a_later_write() -> None:
 
 
 def test_a_write_after_a_clients_stamp_stands_above_it() -> None:
-    cluster = warmed()
+    cluster = warm_cluster()
     time = (START.wall_ms + 450) << 16
     cluster.put(b"k", b"client", times=[time], writers=[77])
-    stored = stored_of(cluster.put(b"k", b"node"))
+    stored = put_response_of(cluster.put(b"k", b"node"))
     assert stored.times[0] > time
-    found = cluster.ask(GetRequest("default", [b"k"]))[0]
+    found = cluster.request(GetRequest("default", [b"k"]))[0]
     assert isinstance(found, GetResponse)
     assert found.records[0] is not None
     assert found.records[0].value == b"node"
 
 
 def test_a_clients_stamp_that_a_lagging_replica_refuses_reaches_the_others() -> None:
-    cluster = warmed()
+    cluster = warm_cluster()
     cluster.skew_ms["n3"] = -200
     cluster.run()
     time = (START.wall_ms + 450) << 16
-    stored_of(cluster.put(b"k", b"v", times=[time], writers=[77]))
+    put_response_of(cluster.put(b"k", b"v", times=[time], writers=[77]))
     assert set(values(cluster, b"k")) == {"n1", "n2"}
     assert cluster.nodes["n3"].context.metrics.rejected_timestamps > 0

@@ -20,45 +20,45 @@ from dynakv.node.messages.replica import (
 from tests.support.cluster import (
     START,
     Cluster,
+    bytes_referenced_by,
+    diverged_cluster,
     failure_of,
-    found_of,
-    kept_by,
-    split,
-    stored_of,
+    get_response_of,
+    put_response_of,
     value_of,
     values,
-    warmed,
+    warm_cluster,
 )
 
 # --- too few answers -------------------------------------------------------------------------
 
 
 def test_a_quorum_read_fails_when_too_few_replicas_answer() -> None:
-    cluster = warmed()
+    cluster = warm_cluster()
     cluster.put(b"k", b"v")
     cluster.unreachable |= {"n2", "n3"}
-    failure = failure_of(cluster.ask(GetRequest("default", [b"k"])))
+    failure = failure_of(cluster.request(GetRequest("default", [b"k"])))
     assert failure.kind is ErrorKind.UNAVAILABLE
     assert failure.reason == "too few replicas answered: 2 of 3 are needed (keyspace default)"
 
 
 def test_silence_until_the_deadline_is_a_timeout() -> None:
-    cluster = warmed()
+    cluster = warm_cluster()
     cluster.hold("n2")
     cluster.hold("n3")
     call = cluster.submit(GetRequest("default", [b"k"], timeout_ms=300))
     cluster.run()
     cluster.pass_ms(250)
-    assert cluster.parts(call) == []
+    assert cluster.responses_to(call) == []
     cluster.pass_ms(100)
-    assert failure_of(cluster.parts(call)).kind is ErrorKind.TIMEOUT
+    assert failure_of(cluster.responses_to(call)).kind is ErrorKind.TIMEOUT
     cluster.release("n2")
     cluster.release("n3")
-    assert len(cluster.parts(call)) == 1
+    assert len(cluster.responses_to(call)) == 1
 
 
 def test_the_own_disk_after_the_deadline_changes_nothing() -> None:
-    cluster = warmed(config={"cache_bytes_max": 0})
+    cluster = warm_cluster(config={"cache_bytes_max": 0})
     cluster.hold_disk("n1")
     call = cluster.submit(GetRequest("default", [b"k"], ConsistencyLevel.ONE, timeout_ms=300))
     cluster.hold("n2")
@@ -66,15 +66,15 @@ def test_the_own_disk_after_the_deadline_changes_nothing() -> None:
     cluster.run()
     cluster.pass_ms(400)
     cluster.release_disk("n1")
-    assert failure_of(cluster.parts(call)).kind is ErrorKind.TIMEOUT
+    assert failure_of(cluster.responses_to(call)).kind is ErrorKind.TIMEOUT
 
 
 def test_keys_are_answered_and_refused_by_their_own_replicas() -> None:
-    cluster = warmed(5)
+    cluster = warm_cluster(5)
     good, bad = cluster.key_on("n1", absent=("n4", "n5")), cluster.key_on("n4", "n5")
     cluster.put(good, b"v")
     cluster.unreachable |= {"n4", "n5"}
-    parts = cluster.ask(GetRequest("default", [bad, good, bad]))
+    parts = cluster.request(GetRequest("default", [bad, good, bad]))
     (found,) = [part for part in parts if isinstance(part, GetResponse)]
     refused = [i for part in parts if isinstance(part, ErrorResponse) for i in part.entries]
     assert found.entries == [1]
@@ -82,18 +82,18 @@ def test_keys_are_answered_and_refused_by_their_own_replicas() -> None:
 
 
 def test_a_replica_of_another_epoch_does_not_count() -> None:
-    cluster = warmed()
+    cluster = warm_cluster()
     cluster.failing["n2", ReplicaReadRequest] = cluster.failing["n3", ReplicaReadRequest] = (
         FailureReason.WRONG_EPOCH
     )
-    assert failure_of(cluster.ask(GetRequest("default", [b"k"]))).kind is ErrorKind.UNAVAILABLE
+    assert failure_of(cluster.request(GetRequest("default", [b"k"]))).kind is ErrorKind.UNAVAILABLE
 
 
 # --- whom to ask -----------------------------------------------------------------------------
 
 
 def test_a_silent_replica_is_hedged_and_50_ms_after_the_question() -> None:
-    cluster = warmed()
+    cluster = warm_cluster()
     cluster.pass_ms(10)  # off the grid of the deadlines
     cluster.put(b"k", b"v")
     cluster.sent.clear()
@@ -102,17 +102,17 @@ def test_a_silent_replica_is_hedged_and_50_ms_after_the_question() -> None:
     call = cluster.submit(GetRequest("default", [b"k"]))
     cluster.run()
     cluster.pass_ms(40)
-    assert len(cluster.asked(ReplicaReadRequest)) == 1
+    assert len(cluster.requests_sent(ReplicaReadRequest)) == 1
     cluster.pass_ms(10)
-    assert sorted(cluster.asked(ReplicaReadRequest)) == [("n1", "n2"), ("n1", "n3")]
+    assert sorted(cluster.requests_sent(ReplicaReadRequest)) == [("n1", "n2"), ("n1", "n3")]
     cluster.release("n3")
-    assert value_of(cluster.parts(call)) == b"v"
+    assert value_of(cluster.responses_to(call)) == b"v"
     assert cluster.nodes["n1"].context.metrics.hedged_reads == 1
 
 
 def without_hedges() -> Cluster:
     """Return a cluster whose replicas are silent when n1 has no hedge left."""
-    cluster = warmed()
+    cluster = warm_cluster()
     cluster.put(b"k", b"v")
     assert cluster.nodes["n1"].context.runtime.latency.try_hedge(
         limits.coordinator.HEDGE_BURST_KEYS
@@ -127,11 +127,11 @@ def test_a_read_without_a_hedge_left_asks_all_replicas_after_a_quarter_of_its_ti
     call = cluster.submit(GetRequest("default", [b"k"], timeout_ms=2_000))
     cluster.run()
     cluster.pass_ms(450)
-    assert len(cluster.asked(ReplicaReadRequest)) == 1
+    assert len(cluster.requests_sent(ReplicaReadRequest)) == 1
     cluster.pass_ms(150)
-    assert sorted(cluster.asked(ReplicaReadRequest)) == [("n1", "n2"), ("n1", "n3")]
+    assert sorted(cluster.requests_sent(ReplicaReadRequest)) == [("n1", "n2"), ("n1", "n3")]
     cluster.release("n3")
-    assert value_of(cluster.parts(call)) == b"v"
+    assert value_of(cluster.responses_to(call)) == b"v"
 
 
 def test_when_all_answers_are_late_few_reads_ask_all_replicas_unpaid() -> None:
@@ -144,29 +144,29 @@ def test_when_all_answers_are_late_few_reads_ask_all_replicas_unpaid() -> None:
 
 
 def test_a_read_that_was_answered_is_not_hedged() -> None:
-    cluster = warmed()
+    cluster = warm_cluster()
     cluster.get(b"k")
     cluster.pass_ms(200)
-    assert len(cluster.asked(ReplicaReadRequest)) == 1
+    assert len(cluster.requests_sent(ReplicaReadRequest)) == 1
     assert cluster.nodes["n1"].context.metrics.hedged_reads == 0
 
 
 def test_a_failed_replica_is_replaced_at_once() -> None:
-    cluster = warmed()
+    cluster = warm_cluster()
     cluster.put(b"k", b"v")
     for node in ("n2", "n3"):
         cluster.failing = {(node, ReplicaReadRequest): FailureReason.CONNECTION_LOST}
-        assert value_of(cluster.ask(GetRequest("default", [b"k"]))) == b"v"
+        assert value_of(cluster.request(GetRequest("default", [b"k"]))) == b"v"
 
 
 def test_a_replica_that_is_down_is_asked_last() -> None:
-    cluster = warmed()
+    cluster = warm_cluster()
     cluster.put(b"k", b"v")
     cluster.nodes["n1"].context.peers.reachability.mark_down("n2")
     cluster.sent.clear()
     for _ in range(6):
-        cluster.ask(GetRequest("default", [b"k"]))
-    assert set(cluster.asked(ReplicaReadRequest)) == {("n1", "n3")}
+        cluster.request(GetRequest("default", [b"k"]))
+    assert set(cluster.requests_sent(ReplicaReadRequest)) == {("n1", "n3")}
 
 
 # --- more than one reply can carry -----------------------------------------------------------
@@ -179,7 +179,7 @@ def large(
     whole_max: int = limits.coordinator.READ_RESPONSE_BYTES_MAX,
 ) -> tuple[Cluster, list[bytes], bytes]:
     """A cluster with keys of which one reply carries four; large values, all the same."""
-    cluster = warmed(
+    cluster = warm_cluster(
         config={
             "cache_bytes_max": cache_bytes_max,
             "digest_threshold_bytes": whole_max,  # no digests, if it is that of a reply
@@ -188,7 +188,7 @@ def large(
     value = b"x" * (limits.coordinator.READ_RESPONSE_BYTES_MAX // 4)
     names = [b"k%d" % i for i in range(keys)]
     for name in names:
-        stored_of(cluster.put(name, value, w=3))
+        put_response_of(cluster.put(name, value, w=3))
     cluster.sent.clear()
     return cluster, names, value
 
@@ -203,7 +203,7 @@ def test_what_a_full_reply_left_out_is_asked_for_again_until_all_is_there() -> N
         return reply
 
     cluster.alter = measure
-    parts = cluster.ask(GetRequest("default", keys))
+    parts = cluster.request(GetRequest("default", keys))
     assert [part.entries for part in parts if isinstance(part, GetResponse)] == [
         [0, 1, 2, 3],
         [4, 5, 6, 7],
@@ -218,7 +218,7 @@ def test_what_a_full_reply_left_out_is_asked_for_again_until_all_is_there() -> N
 
 def test_the_own_replica_gives_what_it_has_in_memory_at_once_since_nothing_travels() -> None:
     cluster, keys, _ = large(10, cache_bytes_max=1 << 30)
-    found = found_of(cluster.ask(GetRequest("default", keys, ConsistencyLevel.ONE)))
+    found = get_response_of(cluster.request(GetRequest("default", keys, ConsistencyLevel.ONE)))
     assert found.entries == list(range(10))
 
 
@@ -235,13 +235,13 @@ def test_disks_read_as_much_at_once_as_a_reply_carries_and_nothing_twice(
     cluster, keys, value = large(18, whole_max=whole_max)
     parts = [
         part
-        for part in cluster.ask(GetRequest("default", keys, level))
+        for part in cluster.request(GetRequest("default", keys, level))
         if isinstance(part, GetResponse)
     ]
     assert [entry for part in parts for entry in part.entries] == list(range(18))
     read = [disk.bytes_read // len(value) for disk in cluster.disks.values()]
     assert sum(read) == 18 * replicas
-    assert len([to for sender, to in cluster.asked(ReadRecords) if sender == "n1"]) == 5
+    assert len([to for sender, to in cluster.requests_sent(ReadRecords) if sender == "n1"]) == 5
 
 
 def test_keys_of_a_full_reply_are_answered_before_the_rest_has_come() -> None:
@@ -258,9 +258,9 @@ def test_keys_of_a_full_reply_are_answered_before_the_rest_has_come() -> None:
     cluster.alter = hold_back
     call = cluster.submit(GetRequest("default", keys, timeout_ms=300))
     cluster.run()
-    assert found_of(cluster.parts(call)).entries == [0, 1, 2, 3]
+    assert get_response_of(cluster.responses_to(call)).entries == [0, 1, 2, 3]
     cluster.pass_ms(350)
-    _, refused = cluster.parts(call)
+    _, refused = cluster.responses_to(call)
     assert isinstance(refused, ErrorResponse)
     assert (refused.entries, refused.failure.kind) == ([4], ErrorKind.TIMEOUT)
 
@@ -274,11 +274,11 @@ def test_a_replica_that_fails_when_asked_for_the_rest_is_replaced() -> None:
         return reply
 
     cluster.alter = fail_after_first
-    first, second = cluster.ask(GetRequest("default", keys))
+    first, second = cluster.request(GetRequest("default", keys))
     assert isinstance(first, GetResponse)
     assert isinstance(second, GetResponse)
     assert (first.entries, second.entries) == ([0, 1, 2, 3], [4])
-    assert len({to for _, to in cluster.asked(ReplicaReadRequest)}) == 2
+    assert len({to for _, to in cluster.requests_sent(ReplicaReadRequest)}) == 2
 
 
 def test_a_late_full_reply_is_not_asked_about_what_was_answered_meanwhile() -> None:
@@ -289,11 +289,11 @@ def test_a_late_full_reply_is_not_asked_about_what_was_answered_meanwhile() -> N
     cluster.run()
     cluster.pass_ms(100)  # the hedge
     cluster.release("n3")
-    assert found_of([cluster.parts(call)[0]]).entries == [0, 1, 2, 3]
-    assert len(cluster.parts(call)) == 2
-    asked = len(cluster.asked(ReplicaReadRequest))
+    assert get_response_of([cluster.responses_to(call)[0]]).entries == [0, 1, 2, 3]
+    assert len(cluster.responses_to(call)) == 2
+    asked = len(cluster.requests_sent(ReplicaReadRequest))
     cluster.release("n2")
-    assert len(cluster.asked(ReplicaReadRequest)) == asked
+    assert len(cluster.requests_sent(ReplicaReadRequest)) == asked
 
 
 # --- corrupted under way ---------------------------------------------------------------------
@@ -312,32 +312,32 @@ def altered(change: Callable[[Record], Record], node: str) -> Callable[[str, obj
 
 def test_a_record_corrupted_under_way_is_neither_merged_nor_counted() -> None:
     for node in ("n2", "n3"):
-        cluster = warmed()
+        cluster = warm_cluster()
         cluster.put(b"k", b"good", w=3)
         cluster.alter = altered(lambda r: replace(r, value_time=r.value_time + 1), node)
-        assert value_of(cluster.ask(GetRequest("default", [b"k"]))) == b"good"
+        assert value_of(cluster.request(GetRequest("default", [b"k"]))) == b"good"
         assert set(values(cluster, b"k").values()) == {b"good"}
 
 
 def test_corrupt_answers_of_two_replicas_leave_too_few() -> None:
-    cluster = warmed()
+    cluster = warm_cluster()
     cluster.put(b"k", b"good", w=3)
     both = [altered(lambda r: replace(r, value=b"evil"), node) for node in ("n2", "n3")]
     cluster.alter = lambda node, reply: both[1](node, both[0](node, reply))
-    assert failure_of(cluster.ask(GetRequest("default", [b"k"]))).kind is ErrorKind.UNAVAILABLE
+    assert failure_of(cluster.request(GetRequest("default", [b"k"]))).kind is ErrorKind.UNAVAILABLE
 
 
 def test_the_record_of_another_key_is_not_an_answer() -> None:
     evil = make_record(b"other", b"evil", 0, (START.wall_ms + 100) << 16, 5)
     for nodes, answered in ((("n2",), True), (("n2", "n3"), False)):
-        cluster = warmed()
+        cluster = warm_cluster()
         cluster.put(b"k", b"good", w=3)
         cluster.alter = lambda node, reply, nodes=nodes: (
             ReplicaReadResponse(None, [evil])  # type: ignore[misc]
             if isinstance(reply, ReplicaReadResponse) and node in nodes
             else reply
         )
-        parts = cluster.ask(GetRequest("default", [b"k"]))
+        parts = cluster.request(GetRequest("default", [b"k"]))
         if answered:
             assert value_of(parts) == b"good"
         else:
@@ -346,7 +346,7 @@ def test_the_record_of_another_key_is_not_an_answer() -> None:
 
 def test_a_corrupted_answer_does_not_count_as_a_holder_of_the_winner() -> None:
     # n2 holds `old`, but its answer was corrupted into one that seems to cover `new`.
-    cluster = split("n1")
+    cluster = diverged_cluster("n1")
     later = 1 << 40
     cluster.alter = altered(
         lambda r: replace(r, value_time=r.value_time + later, expiry_time=r.expiry_time + later),
@@ -357,21 +357,21 @@ def test_a_corrupted_answer_does_not_count_as_a_holder_of_the_winner() -> None:
     cluster.hold("n3", ReplicaWriteRequest)
     call = cluster.submit(GetRequest("default", [b"k"]))
     cluster.run()
-    assert cluster.parts(call) == []
+    assert cluster.responses_to(call) == []
     cluster.release("n3")
-    assert value_of(cluster.parts(call)) == b"new"
+    assert value_of(cluster.responses_to(call)) == b"new"
 
 
 # --- memory ----------------------------------------------------------------------------------
 
 
 def test_a_finished_get_keeps_no_value_until_its_deadline() -> None:
-    cluster = warmed(config={"cache_bytes_max": 0})
+    cluster = warm_cluster(config={"cache_bytes_max": 0})
     value = b"v" * 1000
     cluster.put(b"k", value)
     cluster.pass_ms(3_000)
-    assert value_of(cluster.ask(GetRequest("default", [b"k"], timeout_ms=60_000))) == value
-    assert value not in kept_by(cluster.nodes["n1"])
+    assert value_of(cluster.request(GetRequest("default", [b"k"], timeout_ms=60_000))) == value
+    assert value not in bytes_referenced_by(cluster.nodes["n1"])
 
 
 def test_a_get_that_wrote_back_or_lost_a_replica_keeps_no_value_either() -> None:
@@ -382,53 +382,53 @@ def test_a_get_that_wrote_back_or_lost_a_replica_keeps_no_value_either() -> None
         ("n2", ReplicaWriteRequest),
         ("n3", ReplicaWriteRequest),
     ):
-        cluster = split("n1")
+        cluster = diverged_cluster("n1")
         if failing is not None:
             cluster.failing[failing] = FailureReason.CONNECTION_LOST
         cluster.pass_ms(3_000)
-        value = value_of(cluster.ask(GetRequest("default", [b"k"], timeout_ms=60_000)))
+        value = value_of(cluster.request(GetRequest("default", [b"k"], timeout_ms=60_000)))
         assert value == b"new"
-        assert value not in kept_by(cluster.nodes["n1"])
+        assert value not in bytes_referenced_by(cluster.nodes["n1"])
 
 
 def test_an_unfinished_get_keeps_what_it_has_and_gives_it_up_at_the_deadline() -> None:
-    cluster = warmed(config={"cache_bytes_max": 0})
+    cluster = warm_cluster(config={"cache_bytes_max": 0})
     value = b"v" * 1000
     cluster.put(b"k", value)
     cluster.pass_ms(3_000)
     cluster.hold("n2", ReplicaReadRequest)
     cluster.hold("n3", ReplicaReadRequest)
-    cluster.ask(GetRequest("default", [b"k"], timeout_ms=1_000))
-    assert value in kept_by(cluster.nodes["n1"])  # so that this test can find it at all
+    cluster.request(GetRequest("default", [b"k"], timeout_ms=1_000))
+    assert value in bytes_referenced_by(cluster.nodes["n1"])  # so that this test can find it at all
     cluster.pass_ms(1_100)
-    assert value not in kept_by(cluster.nodes["n1"])
+    assert value not in bytes_referenced_by(cluster.nodes["n1"])
 
 
 def test_reads_go_around_an_own_disk_that_stopped_and_return_to_it() -> None:
-    cluster = warmed(config={"cache_bytes_max": 0})
+    cluster = warm_cluster(config={"cache_bytes_max": 0})
     cluster.put(b"k", b"v", w=3)
     cluster.hold_disk("n1")
     cluster.submit(GetRequest("default", [b"k"]))
     cluster.pass_ms(2 * limits.coordinator.SLOW_PEER_MS)
     for _ in range(10 * limits.coordinator.HEDGE_BURST_KEYS):
-        assert value_of(cluster.ask(GetRequest("default", [b"k"]))) == b"v"
+        assert value_of(cluster.request(GetRequest("default", [b"k"]))) == b"v"
     cluster.release_disk("n1")
     cluster.sent.clear()
-    assert value_of(cluster.ask(GetRequest("default", [b"k"]))) == b"v"
+    assert value_of(cluster.request(GetRequest("default", [b"k"]))) == b"v"
     assert any(isinstance(ask.message, ReadRecords) for name, ask in cluster.sent if name == "n1")
 
 
 def test_a_replica_whose_disk_is_behind_takes_nothing_more() -> None:
-    cluster = warmed()
+    cluster = warm_cluster()
     cluster.nodes["n1"].set_disk_backlogged(backlogged=True)
-    stored_of(cluster.put(b"k", b"v"))
+    put_response_of(cluster.put(b"k", b"v"))
     assert "n1" not in cluster.rows(b"k")
     cluster.nodes["n1"].set_disk_backlogged(backlogged=False)
-    stored_of(cluster.put(b"k", b"v", w=3))
+    put_response_of(cluster.put(b"k", b"v", w=3))
 
 
 def test_a_slow_replica_is_asked_before_one_that_is_down() -> None:
-    cluster = warmed(config={"cache_bytes_max": 0})
+    cluster = warm_cluster(config={"cache_bytes_max": 0})
     cluster.put(b"k", b"v", w=3)
     cluster.hold("n3")
     cluster.cut_pairs = {("n3", "n1"), ("n3", "n2")}
@@ -440,5 +440,5 @@ def test_a_slow_replica_is_asked_before_one_that_is_down() -> None:
     assert not context.peers.is_up("n3")
     cluster.sent.clear()
     for _ in range(3):  # whoever's turn it is
-        assert value_of(cluster.ask(GetRequest("default", [b"k"]))) == b"v"
-    assert cluster.asked(ReplicaReadRequest) == 3 * [("n1", "n2")]
+        assert value_of(cluster.request(GetRequest("default", [b"k"]))) == b"v"
+    assert cluster.requests_sent(ReplicaReadRequest) == 3 * [("n1", "n2")]

@@ -22,7 +22,15 @@ from dynakv.node.messages.replica import (
     ReplicaWriteRequest,
 )
 from dynakv.node.state.corrupt_rows import CorruptRows
-from tests.support.cluster import Cluster, kept_by, split, stored_of, value_of, values, warmed
+from tests.support.cluster import (
+    Cluster,
+    bytes_referenced_by,
+    diverged_cluster,
+    put_response_of,
+    value_of,
+    values,
+    warm_cluster,
+)
 
 LARGE = b"v" * 20_000
 ALL = {"digest_threshold_bytes": 0}  # of every value there are digests
@@ -52,101 +60,103 @@ def by_entry(parts: list[object]) -> dict[int, bytes | None]:
 
 def test_a_large_value_stays_where_the_own_replica_has_it() -> None:
     for cache_bytes_max in (0, 1 << 20):
-        cluster = warmed(config={"cache_bytes_max": cache_bytes_max})
+        cluster = warm_cluster(config={"cache_bytes_max": cache_bytes_max})
         cluster.put(b"k", LARGE, w=3)
         sizes = travelled(cluster)
-        assert value_of(cluster.ask(GetRequest("default", [b"k"], ConsistencyLevel.ALL))) == LARGE
+        assert (
+            value_of(cluster.request(GetRequest("default", [b"k"], ConsistencyLevel.ALL))) == LARGE
+        )
         assert sizes == [8, 8]
 
 
 def test_a_small_value_travels_whole() -> None:
-    cluster = warmed()
+    cluster = warm_cluster()
     cluster.put(b"k", b"small", w=3)
     sizes = travelled(cluster)
-    assert value_of(cluster.ask(GetRequest("default", [b"k"]))) == b"small"
+    assert value_of(cluster.request(GetRequest("default", [b"k"]))) == b"small"
     assert sizes == [5]
 
 
 def test_who_holds_nothing_gets_the_value_from_one_replica() -> None:
-    cluster = warmed(5)
+    cluster = warm_cluster(5)
     key = cluster.key_on("n3", "n4", "n5")
     cluster.put(key, LARGE, w=3)
     sizes = travelled(cluster)
-    assert value_of(cluster.ask(GetRequest("default", [key], ConsistencyLevel.ALL))) == LARGE
+    assert value_of(cluster.request(GetRequest("default", [key], ConsistencyLevel.ALL))) == LARGE
     assert sorted(sizes) == [8, 8, len(LARGE)]
 
 
 def test_small_and_large_values_are_read_together() -> None:
-    cluster = warmed()
+    cluster = warm_cluster()
     for key, value in ((b"a", b"small"), (b"b", LARGE), (b"c", None)):
         cluster.put(key, value, w=3)
     cluster.hold_disk("n1")
     cluster.nodes["n1"].context.store.cache.invalidate(cluster.keyspace_id, b"b")
     call = cluster.submit(GetRequest("default", [b"a", b"b", b"c", b"d"]))
     cluster.run()
-    assert cluster.parts(call) == []
+    assert cluster.responses_to(call) == []
     cluster.release_disk("n1")
-    found = by_entry(cluster.parts(call))
+    found = by_entry(cluster.responses_to(call))
     assert found == {0: b"small", 1: LARGE, 2: None, 3: None}
-    assert len(cluster.asked(ReplicaReadRequest)) == 1
+    assert len(cluster.requests_sent(ReplicaReadRequest)) == 1
 
 
 def test_a_newer_record_is_fetched_and_written_back_before_the_answer() -> None:
-    cluster = split("n2", config=ALL)
+    cluster = diverged_cluster("n2", config=ALL)
     cluster.nodes["n1"].context.peers.reachability.mark_down("n3")  # so that n2 is asked
     cluster.hold("n3", ReplicaWriteRequest)
-    assert value_of(cluster.ask(GetRequest("default", [b"k"]))) == b"new"
-    assert cluster.asked(ReplicaReadRequest) == [("n1", "n2"), ("n1", "n2")]
+    assert value_of(cluster.request(GetRequest("default", [b"k"]))) == b"new"
+    assert cluster.requests_sent(ReplicaReadRequest) == [("n1", "n2"), ("n1", "n2")]
     assert values(cluster, b"k") == {"n1": b"new", "n2": b"new", "n3": b"old"}
 
 
 def test_an_older_record_is_not_fetched_and_is_replaced_before_the_answer() -> None:
-    cluster = split("n1", config=ALL)
+    cluster = diverged_cluster("n1", config=ALL)
     cluster.hold("n2", ReplicaWriteRequest)
     cluster.hold("n3", ReplicaWriteRequest)
     call = cluster.submit(GetRequest("default", [b"k"]))
     cluster.run()
-    assert cluster.parts(call) == []
-    assert len(cluster.asked(ReplicaReadRequest)) == 1
+    assert cluster.responses_to(call) == []
+    assert len(cluster.requests_sent(ReplicaReadRequest)) == 1
     cluster.release("n2")
-    assert value_of(cluster.parts(call)) == b"new"
+    assert value_of(cluster.responses_to(call)) == b"new"
 
 
 def test_a_late_digest_of_something_newer_still_repairs() -> None:
-    cluster = split("n3", config=ALL)
+    cluster = diverged_cluster("n3", config=ALL)
     cluster.nodes["n1"].context.peers.reachability.mark_down("n3")
     cluster.hold("n3", ReplicaReadRequest)
     call = cluster.submit(GetRequest("default", [b"k"], ConsistencyLevel.ALL))
     cluster.run()
     cluster.release("n3")
-    assert value_of(cluster.parts(call)) == b"new"
+    assert value_of(cluster.responses_to(call)) == b"new"
     assert set(values(cluster, b"k").values()) == {b"new"}
 
 
 def test_where_the_own_row_is_damaged_another_replica_gives_the_value() -> None:
-    cluster = warmed(config=ALL)
+    cluster = warm_cluster(config=ALL)
     cluster.put(b"k", b"good", w=3)
-    cluster.flip("n1", b"k")
+    cluster.corrupt_row("n1", b"k")
     sizes = travelled(cluster)
-    assert value_of(cluster.ask(GetRequest("default", [b"k"]))) == b"good"
+    assert value_of(cluster.request(GetRequest("default", [b"k"]))) == b"good"
     assert sizes == [8, 4, 4]  # the first did not know that another one would be asked
 
 
 def test_digests_alone_heal_no_row_so_the_record_is_fetched() -> None:
     # longer than a sweep would take
-    cluster = warmed(config={**ALL, "corruption_repair_delay_ms": 60_000})
+    cluster = warm_cluster(config={**ALL, "corruption_repair_delay_ms": 60_000})
     cluster.put(b"k", b"good", w=3)
-    cluster.flip("n1", b"k")
-    cluster.ask(GetRequest("default", [b"k"], ConsistencyLevel.ALL))
+    cluster.corrupt_row("n1", b"k")
+    cluster.request(GetRequest("default", [b"k"], ConsistencyLevel.ALL))
     assert set(values(cluster, b"k").values()) != {b"good"}
     cluster.nodes["n1"].context.store.corrupt_rows = CorruptRows(0)
-    cluster.ask(GetRequest("default", [b"k"], ConsistencyLevel.ALL))
+    cluster.request(GetRequest("default", [b"k"], ConsistencyLevel.ALL))
     assert set(values(cluster, b"k").values()) == {b"good"}
 
 
 def newer_on_n2(*keys: bytes) -> Cluster:
     """A cluster in which n2 alone has `new` under these keys, and n1's row of the first is lost."""
-    cluster = warmed(config={**ALL, "cache_bytes_max": 0})
+    cluster = warm_cluster(config={**ALL, "cache_bytes_max": 0})
     for key in keys:
         cluster.put(key, b"old " + key, w=3)
     for node in ("n1", "n3"):
@@ -154,14 +164,14 @@ def newer_on_n2(*keys: bytes) -> Cluster:
     for key in keys:
         cluster.put(key, b"new " + key, at="n2", w=1)
     cluster.failing.clear()
-    cluster.flip("n1", keys[0])
+    cluster.corrupt_row("n1", keys[0])
     cluster.nodes["n1"].context.peers.reachability.mark_down("n3")  # so that n2 is asked first
     return cluster
 
 
 def test_a_record_fetched_for_a_lost_one_does_not_change_places_with_another() -> None:
     cluster = newer_on_n2(b"a", b"b")
-    found = by_entry(cluster.ask(GetRequest("default", [b"a", b"b"])))
+    found = by_entry(cluster.request(GetRequest("default", [b"a", b"b"])))
     assert found == {0: b"new a", 1: b"new b"}
 
 
@@ -169,8 +179,8 @@ def test_each_caller_gets_its_own_key_where_one_was_lost() -> None:
     cluster = newer_on_n2(b"a", b"b")
     calls = [cluster.submit(GetRequest("default", keys, r=2)) for keys in ([b"a"], [b"b", b"c"])]
     cluster.run()
-    assert value_of(cluster.parts(calls[0])) == b"new a"
-    assert by_entry(cluster.parts(calls[1])) == {0: b"new b", 1: None}
+    assert value_of(cluster.responses_to(calls[0])) == b"new a"
+    assert by_entry(cluster.responses_to(calls[1])) == {0: b"new b", 1: None}
 
 
 def test_a_corrupted_digest_is_no_answer() -> None:
@@ -178,8 +188,8 @@ def test_a_corrupted_digest_is_no_answer() -> None:
         {"value": b"8 bytes!"},
         {"value_time": 5, "expiry_time": 5},  # seems older: nobody would look at its record
     ):
-        cluster = warmed(config=ALL)
-        stored_of(cluster.put(b"k", b"good", w=3))
+        cluster = warm_cluster(config=ALL)
+        put_response_of(cluster.put(b"k", b"good", w=3))
 
         def corrupt(node: str, reply: object, change: dict[str, object] = change) -> object:
             if node != "n2" or not isinstance(reply, ReplicaReadResponse) or reply.statuses is None:
@@ -189,18 +199,18 @@ def test_a_corrupted_digest_is_no_answer() -> None:
         cluster.sent.clear()
         cluster.alter = corrupt
         cluster.nodes["n1"].context.peers.reachability.mark_down("n3")  # so that n2 is asked first
-        assert value_of(cluster.ask(GetRequest("default", [b"k"]))) == b"good"
-        assert len(cluster.asked(ReplicaReadRequest)) == 2
+        assert value_of(cluster.request(GetRequest("default", [b"k"]))) == b"good"
+        assert len(cluster.requests_sent(ReplicaReadRequest)) == 2
         assert set(values(cluster, b"k").values()) == {b"good"}
-        assert cluster.asked(ReplicaWriteRequest) == []
+        assert cluster.requests_sent(ReplicaWriteRequest) == []
 
 
 def test_a_get_that_waited_for_its_own_disk_keeps_nothing() -> None:
-    cluster = warmed(config={"cache_bytes_max": 0})
+    cluster = warm_cluster(config={"cache_bytes_max": 0})
     cluster.put(b"k", LARGE, w=3)
     cluster.pass_ms(3_000)
-    assert value_of(cluster.ask(GetRequest("default", [b"k"], timeout_ms=60_000))) == LARGE
-    assert LARGE not in kept_by(cluster.nodes["n1"])
+    assert value_of(cluster.request(GetRequest("default", [b"k"], timeout_ms=60_000))) == LARGE
+    assert LARGE not in bytes_referenced_by(cluster.nodes["n1"])
 
 
 # --- what a digest says ----------------------------------------------------------------------

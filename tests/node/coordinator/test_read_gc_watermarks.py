@@ -22,7 +22,7 @@ from dynakv.node.messages.replica import (
     ReplicaScanResponse,
     ReplicaWriteRequest,
 )
-from tests.support.cluster import START, Cluster, failure_of, found_of, stored_of
+from tests.support.cluster import START, Cluster, failure_of, get_response_of, put_response_of
 from tests.support.tombstone_gc import CUT, OLD_MS, Cutter, old_cluster
 
 T_OLD = make_timestamp(OLD_MS)
@@ -57,7 +57,7 @@ def test_a_tombstone_is_not_written_back_to_who_dropped_it() -> None:
         cutter = some_forgot("n2")
         for at in cutter.cluster.nodes:
             assert cutter.cluster.get(b"k", at, level) in {None, TOMBSTONE}
-        assert cutter.cluster.asked(ReplicaWriteRequest) == []
+        assert cutter.cluster.requests_sent(ReplicaWriteRequest) == []
         assert "n2" not in cutter.cluster.rows(b"k")
 
 
@@ -114,7 +114,7 @@ def test_a_needed_write_back_that_is_refused_fails_the_read_and_asks_for_repair(
     cutter.fence("n2")
     cutter.raise_floor("n2")
     cluster.release("n2")
-    (part,) = cluster.parts(call)
+    (part,) = cluster.responses_to(call)
     assert isinstance(part, ErrorResponse)
     assert part.failure.kind is ErrorKind.UNAVAILABLE
     assert (cutter.keyspace, cutter.group, "n2") in cluster.nodes["n1"].context.tasks.repair_queue
@@ -137,7 +137,7 @@ def test_a_row_read_before_the_floor_rose_is_not_shown_under_it() -> None:
     cutter.raise_floor("n1")
     cluster.nodes["n1"].handle_response(read.call_id, reply, cluster.clock_of("n1"))
     cluster.run()
-    (loaded,) = cluster.parts(call)
+    (loaded,) = cluster.responses_to(call)
     assert isinstance(loaded, ReplicaReadResponse)
     assert loaded.watermarks == [CUT]
     assert loaded.records != [VALUE]
@@ -145,7 +145,7 @@ def test_a_row_read_before_the_floor_rose_is_not_shown_under_it() -> None:
 
 def test_expire_of_a_forgotten_key_applies_to_nothing() -> None:
     cutter = some_forgot("n1", "n2", "n3")
-    parts = cutter.cluster.ask(ExpireRequest("default", [b"k"], [60_000]))
+    parts = cutter.cluster.request(ExpireRequest("default", [b"k"], [60_000]))
     assert parts == [ExpireResponse([0], [False])]
     assert cutter.cluster.rows(b"k") == {}
 
@@ -154,10 +154,10 @@ def test_a_scan_tells_the_floors_of_its_groups() -> None:
     cutter = some_forgot("n1")
     groups = [cutter.group, (cutter.group + 1) % 64]
     scan = ReplicaScanRequest(cutter.keyspace, cutter.epoch, groups, b"", None, None, 10, False)
-    (page,) = cutter.cluster.ask(scan)
+    (page,) = cutter.cluster.request(scan)
     assert isinstance(page, ReplicaScanResponse)
     assert page.watermarks == [CUT, 0]
-    (page,) = cutter.cluster.ask(scan, "n2")
+    (page,) = cutter.cluster.request(scan, "n2")
     assert isinstance(page, ReplicaScanResponse)
     assert page.watermarks is None
 
@@ -169,10 +169,10 @@ def test_a_list_neither_shows_nor_spreads_what_is_void() -> None:
     where = (cutter.keyspace, cutter.group, b"k")
     cluster.disks["n2"].rows[where] = cluster.disks["n3"].rows[where] = VALUE
     for keys_only in (False, True):
-        (listed,) = cluster.ask(ListRequest("default", b"k", b"l", keys_only=keys_only))
+        (listed,) = cluster.request(ListRequest("default", b"k", b"l", keys_only=keys_only))
         assert isinstance(listed, ListResponse)
         assert listed.records == []
-    assert cluster.asked(ReplicaWriteRequest) == []
+    assert cluster.requests_sent(ReplicaWriteRequest) == []
 
 
 def test_a_list_vouches_for_its_repairs() -> None:
@@ -183,7 +183,7 @@ def test_a_list_vouches_for_its_repairs() -> None:
     for node in cluster.nodes:
         cutter.fence(node)
     cluster.unreachable.add("n3")
-    (listed,) = cluster.ask(ListRequest("default", b"k", b"l"))
+    (listed,) = cluster.request(ListRequest("default", b"k", b"l"))
     assert isinstance(listed, ListResponse)
     assert cluster.rows(b"k") == {"n1": VALUE, "n2": VALUE}
 
@@ -192,7 +192,7 @@ def test_a_value_written_after_the_drop_is_read_as_ever() -> None:
     cutter = some_forgot("n1", "n2")
     cluster: Cluster = cutter.cluster
     cluster.put(b"k", b"new")
-    found = found_of(cluster.ask(GetRequest("default", [b"k"])))
+    found = get_response_of(cluster.request(GetRequest("default", [b"k"])))
     assert found.records[0] is not None
     assert found.records[0].value == b"new"
     assert found.records[0].value_time > make_timestamp(START.wall_ms)
@@ -203,7 +203,8 @@ def test_a_read_that_too_few_answer_still_fails() -> None:
     cutter.cluster.failing["n2", ReplicaReadRequest] = FailureReason.CONNECTION_LOST
     cutter.cluster.failing["n3", ReplicaReadRequest] = FailureReason.CONNECTION_LOST
     assert (
-        failure_of(cutter.cluster.ask(GetRequest("default", [b"k"]))).kind is ErrorKind.UNAVAILABLE
+        failure_of(cutter.cluster.request(GetRequest("default", [b"k"]))).kind
+        is ErrorKind.UNAVAILABLE
     )
 
 
@@ -233,18 +234,18 @@ def test_a_page_read_before_the_floor_rose_is_not_shown_under_it() -> None:
     cluster.pass_ms(100)
     cluster.nodes["n1"].handle_response(read.call_id, reply, cluster.clock_of("n1"))
     cluster.run()
-    assert cluster.parts(call) == [ReplicaScanResponse([], None, [CUT])]
+    assert cluster.responses_to(call) == [ReplicaScanResponse([], None, [CUT])]
 
 
 def test_what_a_new_replica_lacks_does_not_count_as_deleted() -> None:
     """It may have heard a floor before it has copied what lives under it."""
     cluster = old_cluster(cache_bytes_max=0)
-    stored_of(cluster.put(b"k", b"v"))
+    put_response_of(cluster.put(b"k", b"v"))
     for node in ("n1", "n2", "n3"):
         # nothing is copied
         cluster.failing[node, KeyDigestsRequest] = FailureReason.CONNECTION_LOST
     new = Member(NodeId("n4"), "127.0.0.1:4")
-    cluster.ask(ChangeRing((Join(new),), apply=True))
+    cluster.request(ChangeRing((Join(new),), apply=True))
     cluster.admit("n4")
     cluster.pass_ms(1_000)
     placement = cluster.nodes["n4"].context.topology.by_name["default"]
@@ -258,10 +259,10 @@ def test_what_a_new_replica_lacks_does_not_count_as_deleted() -> None:
     cuts.request_watermark(placement.keyspace_id, group, CUT)
     cuts.activate_watermark(placement.keyspace_id, group, CUT)
     load = ReplicaReadRequest(placement.keyspace_id, placement.epoch, [key])
-    assert cluster.ask(load, "n4") == [ReplicaReadResponse(None, [None], None)]
+    assert cluster.request(load, "n4") == [ReplicaReadResponse(None, [None], None)]
     scan = ReplicaScanRequest(
         placement.keyspace_id, placement.epoch, [group], b"", None, None, 10, False
     )
-    (page,) = cluster.ask(scan, "n4")
+    (page,) = cluster.request(scan, "n4")
     assert isinstance(page, ReplicaScanResponse)
     assert page.watermarks is None

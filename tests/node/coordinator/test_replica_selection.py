@@ -5,13 +5,13 @@ how long alone.
 from dynakv import limits
 from dynakv.core.topology.layout import NodeId
 from dynakv.node.coordinator.replica_selection import by_preference, forced_hedge_at_ms
-from tests.support.cluster import warmed
+from tests.support.cluster import warm_cluster
 
 REPLICAS = (NodeId("n2"), NodeId("n1"), NodeId("n4"), NodeId("n3"))
 
 
 def test_the_own_replica_comes_first_and_the_others_take_turns() -> None:
-    ctx = warmed(4).nodes["n1"].context
+    ctx = warm_cluster(4).nodes["n1"].context
     orders = []
     for ctx.metrics.gets in range(4):
         orders.append(by_preference(ctx, REPLICAS))
@@ -20,7 +20,7 @@ def test_the_own_replica_comes_first_and_the_others_take_turns() -> None:
 
 
 def test_slow_replicas_come_after_the_others_and_those_down_last() -> None:
-    ctx = warmed(4).nodes["n1"].context
+    ctx = warm_cluster(4).nodes["n1"].context
     ctx.peers.reachability.mark_down("n2")
     ctx.runtime.latency.start_request(
         "n1", 1, ctx.runtime.now.mono_ms - limits.coordinator.SLOW_PEER_MS
@@ -32,6 +32,6 @@ def test_slow_replicas_come_after_the_others_and_those_down_last() -> None:
 
 
 def test_patience_ends_long_before_the_deadline() -> None:
-    ctx = warmed().nodes["n1"].context
+    ctx = warm_cluster().nodes["n1"].context
     now_ms = ctx.runtime.now.mono_ms
     assert forced_hedge_at_ms(ctx.runtime, now_ms + 2_000) == now_ms + 500

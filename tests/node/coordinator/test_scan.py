@@ -20,7 +20,15 @@ from dynakv.node.messages.replica import (
     ReplicaScanResponse,
     ReplicaWriteRequest,
 )
-from tests.support.cluster import Cluster, failure_of, kept_by, split, stored_of, values, warmed
+from tests.support.cluster import (
+    Cluster,
+    bytes_referenced_by,
+    diverged_cluster,
+    failure_of,
+    put_response_of,
+    values,
+    warm_cluster,
+)
 
 
 def filled(keys: int, nodes: int = 5) -> tuple[Cluster, list[bytes]]:
@@ -28,7 +36,7 @@ def filled(keys: int, nodes: int = 5) -> tuple[Cluster, list[bytes]]:
     cluster = Cluster(nodes, config={"cache_bytes_max": 0})
     names = [b"key%04d" % i for i in range(keys)]
     for i, name in enumerate(names):
-        stored_of(cluster.put(name, b"v%d" % i))
+        put_response_of(cluster.put(name, b"v%d" % i))
     cluster.sent.clear()
     return cluster, names
 
@@ -41,7 +49,7 @@ def listed_of(parts: list[object]) -> ListResponse:
 
 
 def page(cluster: Cluster, at: str = "n1", **options: object) -> ListResponse:
-    return listed_of(cluster.ask(ListRequest("default", **options), at))  # type: ignore[arg-type]
+    return listed_of(cluster.request(ListRequest("default", **options), at))  # type: ignore[arg-type]
 
 
 def keys_of(listed: ListResponse) -> list[bytes]:
@@ -166,7 +174,7 @@ def test_a_page_of_keys_only_is_not_bounded_by_the_values_behind_them() -> None:
     cluster = Cluster()
     names = [b"key%02d" % i for i in range(20)]
     for name in names:
-        stored_of(cluster.put(name, bytes(300 << 10)))
+        put_response_of(cluster.put(name, bytes(300 << 10)))
     listed = page(cluster, keys_only=True)
     assert (keys_of(listed), listed.next) == (names, None)
     assert keys_of(page(cluster)) == names[:1]
@@ -187,7 +195,7 @@ def test_deleted_and_expired_keys_are_left_out() -> None:
 
 def partly_written(value: bytes | None, on: str, **options: object) -> Cluster:
     """A cluster with b"old" under b"k", but on one node what was written later."""
-    cluster = warmed(config={"cache_bytes_max": 0})
+    cluster = warm_cluster(config={"cache_bytes_max": 0})
     cluster.put(b"k", b"old", w=3)
     cluster.put(b"warm", None, w=3)
     others = [node for node in cluster.nodes if node != on]
@@ -213,7 +221,7 @@ def test_an_expired_value_on_one_replica_hides_the_older_one_of_another() -> Non
 
 
 def test_registers_of_different_replicas_are_merged() -> None:
-    cluster = warmed(config={"cache_bytes_max": 0})
+    cluster = warm_cluster(config={"cache_bytes_max": 0})
     cluster.put(b"warm", None, w=3)
     cluster.put(b"k", b"old", w=3, ttls_ms=[60_000])
     for node in ("n1", "n3"):
@@ -228,13 +236,13 @@ def test_registers_of_different_replicas_are_merged() -> None:
 
 def test_stale_copies_are_repaired_after_the_answer() -> None:
     for newest in ("n1", "n2"):
-        cluster = split(newest)
+        cluster = diverged_cluster(newest)
         stale = "n2" if newest == "n1" else "n1"
         if stale == "n2":
             cluster.hold("n2", ReplicaWriteRequest)
         call = cluster.submit(ListRequest("default", start=b"k", end=b"l"))
         cluster.run()
-        (record,) = listed_of(cluster.parts(call)).records
+        (record,) = listed_of(cluster.responses_to(call)).records
         assert record.value == b"new"
         if stale == "n2":
             assert values(cluster, b"k")["n2"] == b"old"  # the answer did not wait for it
@@ -245,7 +253,7 @@ def test_stale_copies_are_repaired_after_the_answer() -> None:
 
 def with_registers_apart() -> Cluster:
     """A cluster where n1 alone has the newest deadline of b"k", and n2 alone its newest value."""
-    cluster = warmed(config={"cache_bytes_max": 0})
+    cluster = warm_cluster(config={"cache_bytes_max": 0})
     cluster.put(b"k", b"old", w=3)
     deadline = ExpireRequest("default", [b"k"], [60_000], w=1)
     value = PutRequest("default", [b"k"], [b"new"], expiries_ms=[KEEP_EXPIRY], w=1)
@@ -255,19 +263,19 @@ def with_registers_apart() -> Cluster:
             for node in cluster.nodes
             if node != alone
         }
-        cluster.ask(write, alone)
+        cluster.request(write, alone)
     cluster.failing.clear()
     cluster.sent.clear()
     return cluster
 
 
 def test_a_list_of_keys_repairs_nothing_since_it_has_no_values() -> None:
-    for cluster in (split("n1"), split("n2"), with_registers_apart()):
+    for cluster in (diverged_cluster("n1"), diverged_cluster("n2"), with_registers_apart()):
         before = cluster.rows(b"k")
         for at in cluster.nodes:
             assert b"k" in keys_of(page(cluster, at, keys_only=True))
         cluster.pass_ms(100)
-        assert cluster.asked(ReplicaWriteRequest) == []
+        assert cluster.requests_sent(ReplicaWriteRequest) == []
         assert cluster.rows(b"k") == before
 
 
@@ -282,7 +290,7 @@ def test_with_one_node_down_the_spare_replicas_serve_its_groups() -> None:
         cluster.pass_ms(1_200)  # the heartbeats have noticed
         cluster.sent.clear()
         assert all_keys(cluster, limit=11) == names
-        assert down not in [to for _, to in cluster.asked(ReplicaScanRequest)]
+        assert down not in [to for _, to in cluster.requests_sent(ReplicaScanRequest)]
 
 
 def test_every_way_to_fail_makes_the_spare_replicas_serve() -> None:
@@ -295,7 +303,7 @@ def test_every_way_to_fail_makes_the_spare_replicas_serve() -> None:
 def test_too_few_replicas_of_any_group_refuse_the_list() -> None:
     cluster, _ = filled(10)
     cluster.unreachable |= {"n4", "n5"}
-    failure = failure_of(cluster.ask(ListRequest("default")))
+    failure = failure_of(cluster.request(ListRequest("default")))
     assert failure.kind is ErrorKind.UNAVAILABLE
     assert failure.reason == (
         "too few replicas answered: a list needs 2 of 3 replicas of every shard group"
@@ -307,7 +315,7 @@ def test_a_page_with_a_damaged_row_is_served_by_another_replica() -> None:
     for node in ("n1", "n2", "n3"):
         cluster, names = filled(20, nodes=3)
         cluster.pass_ms(100)
-        cluster.flip(node, names[7])
+        cluster.corrupt_row(node, names[7])
         listed = page(cluster)
         assert keys_of(listed) == names
         assert listed.records[7].value == b"v7"
@@ -315,9 +323,9 @@ def test_a_page_with_a_damaged_row_is_served_by_another_replica() -> None:
 
 def test_damaged_rows_of_two_replicas_leave_too_few() -> None:
     cluster, names = filled(20, nodes=3)
-    cluster.flip("n1", names[3])
-    cluster.flip("n2", names[9])
-    assert failure_of(cluster.ask(ListRequest("default"))).kind is ErrorKind.UNAVAILABLE
+    cluster.corrupt_row("n1", names[3])
+    cluster.corrupt_row("n2", names[9])
+    assert failure_of(cluster.request(ListRequest("default"))).kind is ErrorKind.UNAVAILABLE
 
 
 def altered(change: Callable[[Record], Record], node: str) -> Callable[[str, object], object]:
@@ -346,10 +354,10 @@ def test_a_node_that_doubts_its_clock_lists_nothing() -> None:
     cluster.skew_ms["n1"] = 3_600_000
     cluster.run()
     cluster.sent.clear()
-    failure = failure_of(cluster.ask(ListRequest("default")))
+    failure = failure_of(cluster.request(ListRequest("default")))
     assert failure.kind is ErrorKind.UNAVAILABLE
     assert failure.reason.startswith("node n1 does not trust its clock")
-    assert cluster.asked(ReplicaScanRequest) == []
+    assert cluster.requests_sent(ReplicaScanRequest) == []
 
 
 def test_silence_until_the_deadline_is_a_timeout_and_what_comes_later_is_dropped() -> None:
@@ -359,12 +367,12 @@ def test_silence_until_the_deadline_is_a_timeout_and_what_comes_later_is_dropped
     call = cluster.submit(ListRequest("default", timeout_ms=300))
     cluster.run()
     cluster.pass_ms(250)
-    assert cluster.parts(call) == []
+    assert cluster.responses_to(call) == []
     cluster.pass_ms(100)
-    assert failure_of(cluster.parts(call)).kind is ErrorKind.TIMEOUT
+    assert failure_of(cluster.responses_to(call)).kind is ErrorKind.TIMEOUT
     cluster.release("n3")
     cluster.release("n4")
-    assert len(cluster.parts(call)) == 1
+    assert len(cluster.responses_to(call)) == 1
     assert len(cluster.nodes["n1"].context.runtime._requests) == 0
 
 
@@ -374,14 +382,14 @@ def test_a_replica_that_is_silent_but_up_is_replaced_and_the_next_page_goes_arou
         cluster.hold("n2", ReplicaScanRequest)
         call = cluster.submit(ListRequest("default", timeout_ms=2_000))
         cluster.run()
-        assert cluster.held["n2"]
-        assert cluster.parts(call) == []
+        assert cluster.held_requests["n2"]
+        assert cluster.responses_to(call) == []
         cluster.pass_ms(550)
-        assert keys_of(listed_of(cluster.parts(call))) == names
+        assert keys_of(listed_of(cluster.responses_to(call))) == names
         assert cluster.nodes["n1"].context.peers.is_up("n2")
         cluster.sent.clear()
         assert keys_of(page(cluster)) == names
-        assert ("n1", "n2") not in cluster.asked(ReplicaScanRequest)
+        assert ("n1", "n2") not in cluster.requests_sent(ReplicaScanRequest)
 
 
 def test_a_silent_replica_that_fails_after_it_was_replaced_is_not_missed() -> None:
@@ -391,19 +399,19 @@ def test_a_silent_replica_that_fails_after_it_was_replaced_is_not_missed() -> No
     call = cluster.submit(ListRequest("default", timeout_ms=2_000))
     cluster.pass_ms(550)
     cluster.fail_held("n2", FailureReason.CONNECTION_LOST)
-    assert cluster.parts(call) == []
+    assert cluster.responses_to(call) == []
     cluster.release("n3")
-    assert keys_of(listed_of(cluster.parts(call))) == names
+    assert keys_of(listed_of(cluster.responses_to(call))) == names
 
 
 def test_a_finished_list_keeps_no_values_and_no_repairs_behind_its_deadline() -> None:
-    cluster = split("n1")
+    cluster = diverged_cluster("n1")
     cluster.pass_ms(3_000)
     cluster.hold("n2", ReplicaWriteRequest)
     (record,) = page(cluster, start=b"k", end=b"l", timeout_ms=1_000).records
     assert record.value is not None
     cluster.pass_ms(10)
-    assert record.value not in kept_by(cluster.nodes["n1"])
+    assert record.value not in bytes_referenced_by(cluster.nodes["n1"])
     assert len(cluster.nodes["n1"].context.runtime._requests) == 1  # the repair of n2
     cluster.pass_ms(1_100)
     assert len(cluster.nodes["n1"].context.runtime._requests) == 0

@@ -7,13 +7,19 @@ from dynakv.errors import ErrorKind, Failure
 from dynakv.node.messages.client import ErrorResponse, PutRequest, PutResponse
 from dynakv.node.messages.peer import FailureReason
 from dynakv.node.messages.replica import ReplicaWriteRequest
-from tests.support.cluster import failure_of, kept_by, stored_of, values, warmed
+from tests.support.cluster import (
+    bytes_referenced_by,
+    failure_of,
+    put_response_of,
+    values,
+    warm_cluster,
+)
 
 # --- refused, or unknown ---------------------------------------------------------------------
 
 
 def test_a_put_is_refused_at_once_when_too_few_replicas_are_up() -> None:
-    cluster = warmed()
+    cluster = warm_cluster()
     cluster.unreachable |= {"n2", "n3"}
     cluster.pass_ms(1200)  # the heartbeats notice
     cluster.sent.clear()
@@ -22,12 +28,12 @@ def test_a_put_is_refused_at_once_when_too_few_replicas_are_up() -> None:
         ErrorKind.UNAVAILABLE,
         "nothing was written: 1 of 3 replicas are up, w=2 is needed (keyspace default)",
     )
-    assert cluster.asked(ReplicaWriteRequest) == []
+    assert cluster.requests_sent(ReplicaWriteRequest) == []
     assert cluster.rows(b"k") == {}
 
 
 def test_a_put_that_no_replica_can_have_taken_is_refused() -> None:
-    cluster = warmed(5)
+    cluster = warm_cluster(5)
     key = cluster.key_on("n2", "n3", "n4", absent=("n1",))
     cluster.unreachable |= {"n2", "n3", "n4"}
     failure = failure_of(cluster.put(key, b"v"))
@@ -37,7 +43,7 @@ def test_a_put_that_no_replica_can_have_taken_is_refused() -> None:
 
 
 def test_a_put_that_no_disk_has_room_for_names_the_disks() -> None:
-    cluster = warmed()
+    cluster = warm_cluster()
     for name in ("n1", "n3", "n2"):
         cluster.nodes[name].set_disk_usage(DiskUsage.ALMOST_FULL)
     cluster.pass_ms(2_000)  # they hear of each other
@@ -46,24 +52,24 @@ def test_a_put_that_no_disk_has_room_for_names_the_disks() -> None:
 
 
 def test_beside_a_deletion_a_put_that_no_disk_has_room_for_names_them_as_well() -> None:
-    cluster = warmed()
+    cluster = warm_cluster()
     for node in cluster.nodes.values():
         node.set_disk_usage(DiskUsage.ALMOST_FULL)
-    parts = cluster.ask(PutRequest("default", [b"k", b"j"], [b"v", None]))
+    parts = cluster.request(PutRequest("default", [b"k", b"j"], [b"v", None]))
     assert [part.entries for part in parts if isinstance(part, PutResponse)] == [[1]]
     failure = failure_of([part for part in parts if isinstance(part, ErrorResponse)])
     assert failure.reason.endswith("; nearly full disks, where room must be made: n1, n2, n3")
 
 
 def test_a_put_that_only_the_own_replica_took_is_of_unknown_outcome() -> None:
-    cluster = warmed()
+    cluster = warm_cluster()
     cluster.hold_disk("n1")
     cluster.unreachable |= {"n2", "n3"}
     call = cluster.submit(PutRequest("default", [b"k"], [b"v"]))
     cluster.run()
-    assert cluster.parts(call) == []  # the own disk decides
+    assert cluster.responses_to(call) == []  # the own disk decides
     cluster.release_disk("n1")
-    failure = failure_of(cluster.parts(call))  # at once, and not only at the deadline
+    failure = failure_of(cluster.responses_to(call))  # at once, and not only at the deadline
     assert failure.kind is ErrorKind.UNKNOWN
     assert failure.reason == (
         "the write may have happened: fewer than w=2 of 3 replicas confirmed it (keyspace"
@@ -73,7 +79,7 @@ def test_a_put_that_only_the_own_replica_took_is_of_unknown_outcome() -> None:
 
 
 def test_one_broken_stream_makes_a_lost_quorum_unknown_and_not_refused() -> None:
-    cluster = warmed(5)
+    cluster = warm_cluster(5)
     key = cluster.key_on("n2", "n3", "n4", absent=("n1",))
     cluster.unreachable |= {"n2", "n3"}
     cluster.failing["n4", ReplicaWriteRequest] = FailureReason.CONNECTION_LOST
@@ -87,7 +93,7 @@ def test_each_refusal_of_a_whole_ask_counts_as_nothing_done() -> None:
         FailureReason.UNKNOWN_KEYSPACE,
         FailureReason.CLUSTER_MISMATCH,
     ):
-        cluster = warmed(5)
+        cluster = warm_cluster(5)
         key = cluster.key_on("n2", "n3", "n4", absent=("n1",))
         for node in ("n2", "n3", "n4"):
             cluster.failing[node, ReplicaWriteRequest] = reason
@@ -95,27 +101,27 @@ def test_each_refusal_of_a_whole_ask_counts_as_nothing_done() -> None:
 
 
 def test_the_own_acknowledgement_after_the_others_failed_is_unknown_at_once() -> None:
-    cluster = warmed()
+    cluster = warm_cluster()
     cluster.unreachable |= {"n2", "n3"}
     call = cluster.submit(PutRequest("default", [b"k"], [b"v"]))
     cluster.run()
-    assert failure_of(cluster.parts(call)).kind is ErrorKind.UNKNOWN
+    assert failure_of(cluster.responses_to(call)).kind is ErrorKind.UNKNOWN
 
 
 def test_silence_until_the_deadline_is_unknown() -> None:
-    cluster = warmed()
+    cluster = warm_cluster()
     cluster.hold("n2")
     cluster.hold("n3")
     call = cluster.submit(PutRequest("default", [b"k"], [b"v"], timeout_ms=300))
     cluster.run()
     cluster.pass_ms(250)
-    assert cluster.parts(call) == []
+    assert cluster.responses_to(call) == []
     cluster.pass_ms(100)
-    assert failure_of(cluster.parts(call)).kind is ErrorKind.UNKNOWN
+    assert failure_of(cluster.responses_to(call)).kind is ErrorKind.UNKNOWN
 
 
 def test_an_acknowledgement_after_the_deadline_changes_nothing() -> None:
-    cluster = warmed()
+    cluster = warm_cluster()
     cluster.hold("n2", ReplicaWriteRequest)
     cluster.hold("n3", ReplicaWriteRequest)
     call = cluster.submit(PutRequest("default", [b"k"], [b"v"], timeout_ms=300))
@@ -123,13 +129,13 @@ def test_an_acknowledgement_after_the_deadline_changes_nothing() -> None:
     cluster.pass_ms(400)
     cluster.release("n2")
     cluster.release("n3")
-    assert failure_of(cluster.parts(call)).kind is ErrorKind.UNKNOWN
+    assert failure_of(cluster.responses_to(call)).kind is ErrorKind.UNKNOWN
     assert values(cluster, b"k") == {"n1": b"v", "n2": b"v", "n3": b"v"}
 
 
 def test_the_own_disk_after_the_deadline_changes_nothing() -> None:
     for w in (1, 2):
-        cluster = warmed()
+        cluster = warm_cluster()
         for node in ("n1", "n2", "n3"):
             cluster.hold_disk(node)
         call = cluster.submit(PutRequest("default", [b"k"], [b"v"], w=w, timeout_ms=300))
@@ -137,35 +143,35 @@ def test_the_own_disk_after_the_deadline_changes_nothing() -> None:
         cluster.pass_ms(400)
         for node in ("n1", "n2", "n3"):
             cluster.release_disk(node)
-        assert failure_of(cluster.parts(call)).kind is ErrorKind.UNKNOWN
+        assert failure_of(cluster.responses_to(call)).kind is ErrorKind.UNKNOWN
 
 
 def test_a_quorum_lost_after_one_replica_took_it_is_unknown_at_once() -> None:
-    cluster = warmed()
+    cluster = warm_cluster()
     for node in ("n2", "n3"):
         cluster.hold(node, ReplicaWriteRequest)
     call = cluster.submit(PutRequest("default", [b"k"], [b"v"]))
     cluster.run()
     for node in ("n2", "n3"):
-        assert cluster.parts(call) == []
+        assert cluster.responses_to(call) == []
         cluster.fail_held(node, FailureReason.UNREACHABLE)
-    assert failure_of(cluster.parts(call)).kind is ErrorKind.UNKNOWN
+    assert failure_of(cluster.responses_to(call)).kind is ErrorKind.UNKNOWN
 
 
 # --- acknowledged ----------------------------------------------------------------------------
 
 
 def test_a_put_is_acknowledged_only_when_w_disks_have_it() -> None:
-    cluster = warmed()
+    cluster = warm_cluster()
     for node in ("n1", "n2", "n3"):
         cluster.hold_disk(node)
     call = cluster.submit(PutRequest("default", [b"k"], [b"v"]))
     cluster.run()
-    assert cluster.parts(call) == []
+    assert cluster.responses_to(call) == []
     cluster.release_disk("n3")
-    assert cluster.parts(call) == []
+    assert cluster.responses_to(call) == []
     cluster.release_disk("n1")
-    assert stored_of(cluster.parts(call)).entries == [0]
+    assert put_response_of(cluster.responses_to(call)).entries == [0]
     assert values(cluster, b"k") == {"n1": b"v", "n3": b"v"}
 
 
@@ -177,37 +183,37 @@ def test_level_one_waits_for_one_disk_and_level_all_for_every_one() -> None:
         (None, 1, 1),
         (ConsistencyLevel.ONE, 3, 3),
     ):
-        cluster = warmed()
+        cluster = warm_cluster()
         for node in ("n1", "n2", "n3"):
             cluster.hold_disk(node)
         call = cluster.submit(PutRequest("default", [b"k"], [b"v"], level=level, w=w))
         cluster.run()
         for released in (1, 2, 3):
             cluster.release_disk(f"n{released}")
-            assert bool(cluster.parts(call)) == (released >= disks)
+            assert bool(cluster.responses_to(call)) == (released >= disks)
 
 
 def test_the_third_acknowledgement_is_not_answered_again() -> None:
-    cluster = warmed()
+    cluster = warm_cluster()
     cluster.hold("n3", ReplicaWriteRequest)
     call = cluster.submit(PutRequest("default", [b"k"], [b"v"]))
     cluster.run()
-    assert stored_of(cluster.parts(call)).entries == [0]
+    assert put_response_of(cluster.responses_to(call)).entries == [0]
     cluster.release("n3")
     cluster.pass_ms(2500)
-    assert len(cluster.parts(call)) == 1
+    assert len(cluster.responses_to(call)) == 1
 
 
 def test_a_damaged_replica_does_not_count() -> None:
-    cluster = warmed(config={"cache_bytes_max": 0})
+    cluster = warm_cluster(config={"cache_bytes_max": 0})
     cluster.put(b"k", b"old")
-    cluster.flip("n2", b"k")
+    cluster.corrupt_row("n2", b"k")
     cluster.hold("n3", ReplicaWriteRequest)
     call = cluster.submit(PutRequest("default", [b"k"], [b"new"]))
     cluster.run()
-    assert cluster.parts(call) == []
+    assert cluster.responses_to(call) == []
     cluster.release("n3")
-    assert stored_of(cluster.parts(call)).entries == [0]
+    assert put_response_of(cluster.responses_to(call)).entries == [0]
     disk = cluster.disks["n2"]
     assert [disk.row(where) for where in disk.rows if where[2] == b"k"] == [CORRUPT]
 
@@ -216,9 +222,9 @@ def test_a_damaged_replica_does_not_count() -> None:
 
 
 def test_duplicate_keys_of_one_message_apply_in_order() -> None:
-    cluster = warmed()
+    cluster = warm_cluster()
     message = PutRequest("default", [b"k", b"k", b"k"], [b"1", None, b"3"], previous=True)
-    stored = stored_of(cluster.ask(message))
+    stored = put_response_of(cluster.request(message))
     assert stored.entries == [0, 1, 2]
     assert stored.times == sorted(set(stored.times))
     assert stored.previous is not None
@@ -227,13 +233,13 @@ def test_duplicate_keys_of_one_message_apply_in_order() -> None:
 
 
 def test_keys_succeed_and_fail_by_their_own_replicas() -> None:
-    cluster = warmed(5)
+    cluster = warm_cluster(5)
     good = cluster.key_on("n1", "n2", "n3")
     bad = cluster.key_on("n4", "n5")
     half = cluster.key_on("n1", "n4", absent=("n5",))
     cluster.unreachable |= {"n4", "n5"}
     cluster.pass_ms(1200)
-    parts = cluster.ask(PutRequest("default", [bad, good, half, bad], [b"v"] * 4))
+    parts = cluster.request(PutRequest("default", [bad, good, half, bad], [b"v"] * 4))
     failed = [part for part in parts if isinstance(part, ErrorResponse)]
     assert [part.entries for part in failed] == [[0, 3]]
     assert failed[0].failure.kind is ErrorKind.UNAVAILABLE
@@ -245,9 +251,9 @@ def test_keys_succeed_and_fail_by_their_own_replicas() -> None:
 
 
 def test_each_replica_gets_one_ask_with_only_its_keys() -> None:
-    cluster = warmed(5)
+    cluster = warm_cluster(5)
     keys = [b"key%d" % i for i in range(40)]
-    cluster.ask(PutRequest("default", keys, [b"v"] * 40))
+    cluster.request(PutRequest("default", keys, [b"v"] * 40))
     saves = [ask for _, ask in cluster.sent if isinstance(ask.message, ReplicaWriteRequest)]
     assert sorted(ask.to for ask in saves) == ["n2", "n3", "n4", "n5"]
     for ask in saves:
@@ -260,44 +266,44 @@ def test_each_replica_gets_one_ask_with_only_its_keys() -> None:
 
 
 def test_a_decided_put_keeps_no_value_until_its_deadline() -> None:
-    cluster = warmed(config={"cache_bytes_max": 0})
+    cluster = warm_cluster(config={"cache_bytes_max": 0})
     value = b"v" * 1000
-    stored_of(cluster.put(b"k", value, previous=True, timeout_ms=60_000))
-    assert value not in kept_by(cluster.nodes["n1"])
+    put_response_of(cluster.put(b"k", value, previous=True, timeout_ms=60_000))
+    assert value not in bytes_referenced_by(cluster.nodes["n1"])
 
 
 def test_a_decided_put_keeps_its_values_while_a_replica_may_come_to_need_a_hint() -> None:
-    cluster = warmed(config={"cache_bytes_max": 0})
+    cluster = warm_cluster(config={"cache_bytes_max": 0})
     value = b"v" * 1000
     cluster.hold("n3", ReplicaWriteRequest)
-    stored_of(cluster.put(b"k", value, previous=True, timeout_ms=1_000))
-    assert value in kept_by(cluster.nodes["n1"])
+    put_response_of(cluster.put(b"k", value, previous=True, timeout_ms=1_000))
+    assert value in bytes_referenced_by(cluster.nodes["n1"])
     cluster.pass_ms(1_100)
-    assert value not in kept_by(cluster.nodes["n1"])
-    stored_of(cluster.put(b"k", value, previous=True, timeout_ms=60_000))
-    assert value in kept_by(cluster.nodes["n1"])
+    assert value not in bytes_referenced_by(cluster.nodes["n1"])
+    put_response_of(cluster.put(b"k", value, previous=True, timeout_ms=60_000))
+    assert value in bytes_referenced_by(cluster.nodes["n1"])
     cluster.release("n3")
-    assert value not in kept_by(cluster.nodes["n1"])
+    assert value not in bytes_referenced_by(cluster.nodes["n1"])
 
 
 def test_a_put_that_was_refused_keeps_no_value_until_its_deadline() -> None:
-    cluster = warmed(config={"cache_bytes_max": 0})
+    cluster = warm_cluster(config={"cache_bytes_max": 0})
     for node in ("n2", "n3"):
         cluster.nodes["n1"].context.peers.reachability.mark_down(node)
     value = b"v" * 1000
     failure = failure_of(cluster.put(b"k", value, timeout_ms=60_000))
     assert failure.kind is ErrorKind.UNAVAILABLE
-    assert value not in kept_by(cluster.nodes["n1"])
+    assert value not in bytes_referenced_by(cluster.nodes["n1"])
 
 
 def test_an_undecided_put_keeps_its_value_and_gives_it_up_at_the_deadline() -> None:
-    cluster = warmed(config={"cache_bytes_max": 0})
+    cluster = warm_cluster(config={"cache_bytes_max": 0})
     for node in ("n2", "n3"):
         cluster.hold(node, ReplicaWriteRequest)
     value = b"v" * 1000
     call = cluster.submit(PutRequest("default", [b"k"], [value], timeout_ms=1_000))
     cluster.run()
-    assert value in kept_by(cluster.nodes["n1"])  # so that this test can find it at all
+    assert value in bytes_referenced_by(cluster.nodes["n1"])  # so that this test can find it at all
     cluster.pass_ms(1_100)
-    assert failure_of(cluster.parts(call)).kind is ErrorKind.UNKNOWN
-    assert value not in kept_by(cluster.nodes["n1"])
+    assert failure_of(cluster.responses_to(call)).kind is ErrorKind.UNKNOWN
+    assert value not in bytes_referenced_by(cluster.nodes["n1"])

@@ -18,7 +18,7 @@ from dynakv.node.messages.replica import (
 )
 from dynakv.node.state.tasks import TaskStatus
 from tests.node.hints.test_service import counter, wanted
-from tests.support.cluster import Cluster, stored_of, values, warmed
+from tests.support.cluster import Cluster, put_response_of, values, warm_cluster
 
 SECOND = 1_000
 
@@ -26,12 +26,12 @@ SECOND = 1_000
 def away(peer: str, keys: int = 1, nodes: int = 3, groups: int = 64, **config: object) -> Cluster:
     """Return a cluster in which one node was away while keys were written through n1."""
     config = {"hint_bytes_max": 1 << 20, "cache_bytes_max": 0, **config}
-    cluster = warmed(nodes, config=config, groups=groups)
+    cluster = warm_cluster(nodes, config=config, groups=groups)
     leave(cluster, peer)
     names = [b"key%d" % i for i in range(keys)]
     for start in range(0, keys, 500):
         some = names[start : start + 500]
-        cluster.ask(PutRequest("default", some, [b"v"] * len(some)))
+        cluster.request(PutRequest("default", some, [b"v"] * len(some)))
     cluster.sent.clear()
     return cluster
 
@@ -68,10 +68,10 @@ def test_a_target_that_is_back_gets_its_hints_without_any_read() -> None:
     assert held_by(cluster, "n3") == 40
     assert cluster.hints("n1", "n3") == {}
     assert cluster.nodes["n1"].hints.pending() == []
-    assert cluster.asked(ReplicaReadRequest) == []
+    assert cluster.requests_sent(ReplicaReadRequest) == []
     assert counter(cluster, "hints_delivered") == 40
     assert wanted(cluster) == []
-    (note,) = [note for note in cluster.notes if note.event == "hints_delivered"]
+    (note,) = [note for note in cluster.events if note.event == "hints_delivered"]
     assert note.fields == {"peer": "n3", "rows": 40}
 
 
@@ -136,9 +136,9 @@ def test_a_hint_merged_while_an_older_one_travels_stays_for_the_next_page() -> N
     cluster.hold("n3", ReplicaWriteRequest)
     cluster.pass_ms(1_500)
     assert len(pages(cluster)) == 1
-    stored_of(cluster.put(b"key0", b"newer", timeout_ms=100))
+    put_response_of(cluster.put(b"key0", b"newer", timeout_ms=100))
     cluster.pass_ms(200)  # that put is a hint now, too
-    cluster.held["n3"].pop()
+    cluster.held_requests["n3"].pop()
     cluster.release("n3")
     assert values(cluster, b"key0")["n3"] == b"v"
     assert len(cluster.hints("n1", "n3")) == 1
@@ -242,7 +242,7 @@ def test_a_page_of_hints_has_as_long_as_one_of_repair() -> None:
     cluster.unreachable.clear()
     cluster.hold("n3", ReplicaWriteRequest)
     cluster.pass_ms(1_500)
-    ((_, ask),) = cluster.held["n3"]
+    ((_, ask),) = cluster.held_requests["n3"]
     assert ask.deadline_ms - cluster.now.mono_ms > limits.defaults.REPAIR_REQUEST_TIMEOUT_MS - 1_500
 
 
@@ -272,7 +272,7 @@ def test_hints_that_became_too_old_are_handed_over_instead_of_sent() -> None:
 def test_hints_do_not_outlive_their_age_while_the_target_stays_away() -> None:
     cluster = away("n3", keys=5, hint_age_ms=8 * SECOND)
     cluster.pass_ms(4 * SECOND)
-    stored_of(cluster.put(b"key-young", b"v"))
+    put_response_of(cluster.put(b"key-young", b"v"))
     cluster.pass_ms(6 * SECOND)
     assert set(cluster.hints("n1", "n3")) == {b"key-young"}
     assert counter(cluster, "hints_dropped_for_age") == 5
@@ -329,7 +329,7 @@ def test_hints_that_were_all_damaged_are_counted_as_gone_as_soon_as_they_are() -
 def test_targets_are_served_independently() -> None:
     cluster = away("n5", keys=60, nodes=5)
     leave(cluster, "n4")
-    cluster.ask(PutRequest("default", [b"key%d" % i for i in range(60)], [b"w"] * 60))
+    cluster.request(PutRequest("default", [b"key%d" % i for i in range(60)], [b"w"] * 60))
     assert cluster.hints("n1", "n4")
     cluster.unreachable.discard("n5")
     cluster.pass_ms(4 * SECOND)

@@ -11,7 +11,7 @@ from dynakv.node.hints.store import hidden_keyspace
 from dynakv.node.messages.client import ExpireRequest, PutRequest
 from dynakv.node.messages.peer import FailureReason
 from dynakv.node.messages.replica import KeyStatus, ReplicaWriteRequest, ReplicaWriteResponse
-from tests.support.cluster import Cluster, failure_of, stored_of, values, warmed
+from tests.support.cluster import Cluster, failure_of, put_response_of, values, warm_cluster
 
 ROOM = 1 << 20
 
@@ -19,7 +19,7 @@ ROOM = 1 << 20
 def hinting(nodes: int = 3, **config: object) -> Cluster:
     """Return a warmed cluster whose nodes keep hints, none so far."""
     config = {"hint_bytes_max": ROOM, "cache_bytes_max": 0, **config}
-    return warmed(nodes, config=config)
+    return warm_cluster(nodes, config=config)
 
 
 def losing(
@@ -52,7 +52,7 @@ def wanted(cluster: Cluster, node: str = "n1") -> list[str]:
 )
 def test_what_a_replica_missed_of_an_acknowledged_put_is_kept_for_it(reason: FailureReason) -> None:
     cluster = losing("n3", reason)
-    stored_of(cluster.put(b"k", b"v"))
+    put_response_of(cluster.put(b"k", b"v"))
     (row,) = cluster.hints("n1", "n3").values()
     assert row == cluster.disks["n1"].rows[_where(cluster, b"k")]
     assert cluster.hints("n1", "n2") == {}
@@ -65,11 +65,11 @@ def test_what_a_replica_missed_of_an_acknowledged_put_is_kept_for_it(reason: Fai
 
 def test_deletes_and_changes_of_expiry_are_kept_as_well() -> None:
     cluster = hinting()
-    stored_of(cluster.put(b"k", b"v"))
-    stored_of(cluster.put(b"d", b"v"))
+    put_response_of(cluster.put(b"k", b"v"))
+    put_response_of(cluster.put(b"d", b"v"))
     cluster.failing["n3", ReplicaWriteRequest] = FailureReason.CONNECTION_LOST
-    cluster.ask(ExpireRequest("default", [b"k"], ttls_ms=[60_000]))
-    stored_of(cluster.put(b"d", None))
+    cluster.request(ExpireRequest("default", [b"k"], ttls_ms=[60_000]))
+    put_response_of(cluster.put(b"d", None))
     hints = cluster.hints("n1", "n3")
     assert isinstance(hints[b"k"], Record)
     assert (hints[b"k"].value_time, hints[b"k"].expiry_ms > 0) == (0, True)
@@ -80,7 +80,7 @@ def test_deletes_and_changes_of_expiry_are_kept_as_well() -> None:
 def test_a_replica_that_says_nothing_until_the_deadline_gets_a_hint() -> None:
     cluster = hinting()
     cluster.hold("n3", ReplicaWriteRequest)
-    stored_of(cluster.put(b"k", b"v", timeout_ms=300))
+    put_response_of(cluster.put(b"k", b"v", timeout_ms=300))
     assert cluster.hints("n1", "n3") == {}
     cluster.pass_ms(400)
     assert set(cluster.hints("n1", "n3")) == {b"k"}
@@ -94,13 +94,13 @@ def test_each_outcome_but_misplaced_and_fenced_makes_a_hint() -> None:
         KeyStatus.RECOVERING,
     ):
         cluster = answering("n3", outcome)
-        stored_of(cluster.put(b"k", b"v"))
+        put_response_of(cluster.put(b"k", b"v"))
         assert set(cluster.hints("n1", "n3")) == {b"k"}, outcome
     cluster = answering("n3", KeyStatus.NOT_REPLICA)
-    stored_of(cluster.put(b"k", b"v"))
+    put_response_of(cluster.put(b"k", b"v"))
     assert (cluster.hints("n1", "n3"), wanted(cluster)) == ({}, [])
     cluster = answering("n3", KeyStatus.GC_FENCED)
-    stored_of(cluster.put(b"k", b"v"))
+    put_response_of(cluster.put(b"k", b"v"))
     assert (cluster.hints("n1", "n3"), wanted(cluster)) == ({}, ["n3"])
 
 
@@ -149,7 +149,7 @@ def test_the_answer_does_not_wait_for_the_hint() -> None:
     parts = cluster.put(b"k", b"v", timeout_ms=300)
     cluster.hold_disk("n1")
     cluster.pass_ms(400)
-    stored_of(parts)
+    put_response_of(parts)
     assert cluster.hints("n1", "n3") == {}
     cluster.release_disk("n1")
     assert set(cluster.hints("n1", "n3")) == {b"k"}
@@ -158,7 +158,7 @@ def test_the_answer_does_not_wait_for_the_hint() -> None:
 def test_hints_of_one_key_become_one() -> None:
     cluster = losing("n3")
     for value in (b"1", b"22", b"333"):
-        stored_of(cluster.put(b"k", value))
+        put_response_of(cluster.put(b"k", value))
     (row,) = cluster.hints("n1", "n3").values()
     assert isinstance(row, Record)
     assert row.value == b"333"
@@ -172,7 +172,7 @@ def test_hints_that_replace_large_ones_are_written_in_parts_and_weigh_what_is_le
     for key in keys:
         cluster.put(key, bytes(1 << 20))
     cluster.sent.clear()
-    cluster.ask(PutRequest("default", keys, [None] * len(keys)))
+    cluster.request(PutRequest("default", keys, [None] * len(keys)))
     merges = [a.message for _, a in cluster.sent if isinstance(a.message, MergeRecords)]
     sizes = [len(m.records) for m in merges if m.keyspace != cluster.keyspace_id]
     assert sizes == [20, 4]
@@ -207,8 +207,8 @@ def test_one_transaction_of_hints_is_under_way_at_a_time_and_what_waits_is_the_n
 def test_what_the_own_disk_could_not_take_is_for_anti_entropy_with_the_others() -> None:
     cluster = hinting()
     cluster.put(b"k", b"old")
-    cluster.flip("n1", b"k")
-    stored_of(cluster.put(b"k", b"new"))
+    cluster.corrupt_row("n1", b"k")
+    put_response_of(cluster.put(b"k", b"new"))
     assert sorted(wanted(cluster)) == ["n2", "n3"]
     assert values(cluster, b"k")["n2"] == b"new"
 
@@ -219,11 +219,11 @@ def test_what_the_own_disk_could_not_take_is_for_anti_entropy_with_the_others() 
 def test_hints_beyond_the_bytes_are_handed_to_anti_entropy_and_that_is_said_once() -> None:
     cluster = losing("n3", hint_bytes_max=3 * (limits.hints.ROW_OVERHEAD_BYTES + 4))
     for i in range(5):
-        stored_of(cluster.put(b"k%d" % i, b"vv"))
+        put_response_of(cluster.put(b"k%d" % i, b"vv"))
     assert len(cluster.hints("n1", "n3")) == 3
     assert counter(cluster, "hints_dropped_for_space") == 2
     assert wanted(cluster) == ["n3", "n3"]
-    assert [note.event for note in cluster.notes].count("hints_have_no_room") == 1
+    assert [note.event for note in cluster.events].count("hints_have_no_room") == 1
 
 
 def test_no_hint_is_written_to_a_full_disk() -> None:
@@ -232,7 +232,7 @@ def test_no_hint_is_written_to_a_full_disk() -> None:
     call_parts = cluster.put(b"k", b"v", w=1)
     cluster.nodes["n1"].set_disk_usage(DiskUsage.ALMOST_FULL)
     cluster.release_disk("n2")
-    stored_of(call_parts)
+    put_response_of(call_parts)
     assert cluster.hints("n1", "n3") == {}
     assert wanted(cluster) == ["n3"]
     assert counter(cluster, "hints_dropped_for_space") == 1
@@ -257,7 +257,7 @@ def test_hints_that_wait_when_the_disk_becomes_full_are_handed_over() -> None:
 def test_what_is_too_old_already_is_not_kept() -> None:
     cluster = losing("n3", hint_age_ms=5_000)
     time = cluster.nodes["n1"].context.clock.hlc.last - (6_000 << 16)
-    stored_of(cluster.put(b"k", b"v", times=[time], writers=[7]))
+    put_response_of(cluster.put(b"k", b"v", times=[time], writers=[7]))
     assert cluster.hints("n1", "n3") == {}
     assert counter(cluster, "hints_dropped_for_age") == 1
     assert wanted(cluster) == ["n3"]
@@ -266,13 +266,13 @@ def test_what_is_too_old_already_is_not_kept() -> None:
 def test_a_damaged_hint_that_takes_no_other_is_handed_over() -> None:
     cluster = losing("n3", heartbeat_interval_ms=100_000)
     cluster.hold("n3")
-    stored_of(cluster.put(b"k", b"1"))
+    put_response_of(cluster.put(b"k", b"1"))
     disk = cluster.disks["n1"]
     (where,) = [w for w in disk.rows if w[2] == b"k" and w[0] != cluster.keyspace_id]
     row = disk.rows[where]
     assert isinstance(row, Record)
     disk.rows[where] = Record(b"k", b"2", *_fields(row))
-    stored_of(cluster.put(b"k", b"3"))
+    put_response_of(cluster.put(b"k", b"3"))
     assert wanted(cluster) == ["n3"]
 
 
@@ -281,7 +281,7 @@ def test_a_damaged_hint_that_takes_no_other_is_handed_over() -> None:
 
 def test_a_new_life_counts_what_former_ones_kept_before_it_writes_more() -> None:
     cluster = losing("n3")
-    stored_of(cluster.put(b"k", b"v"))
+    put_response_of(cluster.put(b"k", b"v"))
     (before,) = cluster.nodes["n1"].hints.pending()
     cluster.unreachable.add("n3")
     cluster.nodes["n1"] = cluster.start("n1", starts=2)

@@ -31,7 +31,9 @@ def forget(cluster: Cluster) -> None:
 
 
 def dropped(cluster: Cluster) -> list[str]:
-    return [name for name in cluster.disks["n1"].facts if name.startswith(metadata.DROPPED_HINTS)]
+    return [
+        name for name in cluster.disks["n1"].metadata if name.startswith(metadata.DROPPED_HINTS)
+    ]
 
 
 def test_the_hints_of_a_dropped_keyspace_are_removed_and_never_delivered() -> None:
@@ -60,7 +62,7 @@ def test_a_new_member_of_a_name_loses_no_hint_to_the_clearing_of_the_one_before(
     assert dropped(cluster) != []
     names = [b"new%d" % i for i in range(20)]
     groups = node.context.topology.by_name["default"].groups_of(names)
-    cluster.ask(PutRequest("default", names, [b"v"] * len(names)))
+    cluster.request(PutRequest("default", names, [b"v"] * len(names)))
     cluster.pass_ms(8 * SECOND)
     assert dropped(cluster) == []
     marks = node.context.tasks.repair_queue

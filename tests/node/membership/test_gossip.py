@@ -37,7 +37,7 @@ def test_a_rumour_is_believed_noted_and_refuted_by_who_it_is_about() -> None:
     assert beliefs(cluster, "n1")["n2"] is Liveness.DEAD
     cluster.pass_ms(4_000)
     assert beliefs(cluster, "n1")["n2"] is Liveness.ALIVE
-    seen = [note.event for note in cluster.notes if note.fields.get("why") == "gossip"]
+    seen = [note.event for note in cluster.events if note.fields.get("why") == "gossip"]
     assert seen[0] == "peer_dead"
     assert "peer_alive" in seen
 
@@ -65,7 +65,7 @@ def test_who_stops_in_good_order_has_left_until_it_is_started_again() -> None:
         Liveness.ALIVE,
         Liveness.ALIVE,
     ]
-    seen = [note.event for note in cluster.notes if note.fields.get("why") == "gossip"]
+    seen = [note.event for note in cluster.events if note.fields.get("why") == "gossip"]
     assert seen == ["peer_left", "peer_left", "peer_alive", "peer_alive"]
 
 
@@ -75,7 +75,7 @@ def test_members_of_another_cluster_and_strangers_are_refused() -> None:
     for call, (cluster_id, sender) in enumerate([(own + 1, "n2"), (own, "n9")], 901):
         cluster.nodes["n1"].handle_request(call, probe(cluster, cluster_id), cluster.now, sender)
         cluster.run()
-        assert cluster.parts(call) == [PeerFailure(FailureReason.CLUSTER_MISMATCH)]
+        assert cluster.responses_to(call) == [PeerFailure(FailureReason.CLUSTER_MISMATCH)]
 
 
 def test_every_probe_and_sync_is_answered_by_its_kind() -> None:
@@ -84,8 +84,8 @@ def test_every_probe_and_sync_is_answered_by_its_kind() -> None:
     node.handle_request(901, probe(cluster), cluster.now, "n2")
     node.handle_request(902, PushPull(node.layout.cluster_id, ()), cluster.now, "n2")
     cluster.run()
-    (probed,) = cluster.parts(901)
-    (synced,) = cluster.parts(902)
+    (probed,) = cluster.responses_to(901)
+    (synced,) = cluster.responses_to(902)
     assert isinstance(probed, Ack)
     assert probed.meta.version != ""
     assert isinstance(synced, PushPull)

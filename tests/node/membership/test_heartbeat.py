@@ -11,11 +11,11 @@ from dynakv.node.messages.client import GetRequest, PutRequest
 from dynakv.node.messages.effects import Now
 from dynakv.node.messages.membership import PeerHeartbeatRequest, PeerHeartbeatResponse
 from dynakv.node.messages.peer import PROTOCOL_VERSION, FailureReason, PeerFailure
-from tests.support.cluster import START, Cluster, failure_of, found_of, stored_of
+from tests.support.cluster import START, Cluster, failure_of, get_response_of, put_response_of
 
 
 def events(cluster: Cluster, name: str) -> list[str | int]:
-    return [note.fields["peer"] for note in cluster.notes if note.event == name]
+    return [note.fields["peer"] for note in cluster.events if note.event == name]
 
 
 def up(cluster: Cluster, node: str = "n1") -> dict[str, bool]:
@@ -34,8 +34,8 @@ def test_a_beat_of_another_cluster_or_layout_is_refused() -> None:
     ):
         cluster.nodes["n1"].handle_request(901, wrong, cluster.now, "n2")
         cluster.run()
-        assert cluster.parts(901) == [PeerFailure(FailureReason.CLUSTER_MISMATCH)]
-        cluster.answers.clear()
+        assert cluster.responses_to(901) == [PeerFailure(FailureReason.CLUSTER_MISMATCH)]
+        cluster.responses.clear()
     assert events(cluster, "peer_foreign") == ["n2"]  # said once
 
 
@@ -85,7 +85,7 @@ def test_a_peer_of_another_version_is_down_and_named_once_with_both_versions(ver
     for _ in range(3):
         assert not node.handle_header(other, cluster.now)
     cluster.run()
-    (why,) = [note.fields["why"] for note in cluster.notes if note.event == "peer_foreign"]
+    (why,) = [note.fields["why"] for note in cluster.events if note.event == "peer_foreign"]
     assert f"speaks version {version} of the nodes' protocol" in str(why)
     assert f"this node version {PROTOCOL_VERSION}" in str(why)
     refusal = failure_of(cluster.put(b"k", b"v")).reason
@@ -93,7 +93,7 @@ def test_a_peer_of_another_version_is_down_and_named_once_with_both_versions(ver
     cluster.unreachable.clear()
     cluster.pass_ms(3_000)  # it was started anew, with the same program as the others
     assert up(cluster)["n2"]
-    stored_of(cluster.put(b"k", b"v"))
+    put_response_of(cluster.put(b"k", b"v"))
 
 
 def test_who_only_goes_by_the_name_of_a_peer_does_not_take_it_down() -> None:
@@ -137,9 +137,11 @@ def test_any_good_answer_shows_that_a_peer_is_up_before_it_answers_a_heartbeat()
     for node in ("n2", "n3"):
         cluster.hold(node, PeerHeartbeatRequest)
         cluster.nodes["n1"].context.peers.reachability.mark_down(node)
-    found_of(cluster.ask(GetRequest("default", [b"k"], ConsistencyLevel.ALL)))
+    get_response_of(cluster.request(GetRequest("default", [b"k"], ConsistencyLevel.ALL)))
     assert up(cluster) == {"n2": True, "n3": True}
-    stored_of(cluster.ask(PutRequest("default", [b"k"], [b"v"], level=ConsistencyLevel.ALL)))
+    put_response_of(
+        cluster.request(PutRequest("default", [b"k"], [b"v"], level=ConsistencyLevel.ALL))
+    )
 
 
 def test_no_answer_makes_a_foreign_peer_count_as_up() -> None:
@@ -149,7 +151,7 @@ def test_no_answer_makes_a_foreign_peer_count_as_up() -> None:
     )
     cluster.nodes["n1"].handle_request(901, wrong, cluster.now, "n2")
     cluster.hold("n2", PeerHeartbeatRequest)
-    cluster.ask(GetRequest("default", [b"k"], ConsistencyLevel.ALL))
+    cluster.request(GetRequest("default", [b"k"], ConsistencyLevel.ALL))
     assert not up(cluster)["n2"]
 
 
@@ -197,7 +199,7 @@ def test_a_node_that_paused_itself_does_not_call_its_peers_silent() -> None:
 def test_a_healthy_peer_is_asked_once_per_interval() -> None:
     cluster = Cluster()
     cluster.pass_ms(10_000)
-    beats = cluster.asked(PeerHeartbeatRequest)
+    beats = cluster.requests_sent(PeerHeartbeatRequest)
     assert 9 <= beats.count(("n1", "n2")) <= 10
 
 
@@ -205,7 +207,7 @@ def test_a_node_that_doubts_its_clock_asks_ten_times_as_often() -> None:
     cluster = Cluster()
     cluster.skew_ms["n1"] = 3_600_000
     cluster.pass_ms(1_000)
-    assert cluster.asked(PeerHeartbeatRequest).count(("n1", "n2")) >= 8
+    assert cluster.requests_sent(PeerHeartbeatRequest).count(("n1", "n2")) >= 8
 
 
 def test_a_beat_is_answered_with_the_own_wall_clock() -> None:
@@ -228,7 +230,7 @@ def test_a_setting_that_differs_and_has_to_be_alike_is_named_once_with_both_valu
     )  # n2 tells n1 again and again
     cluster.run()
     cluster.pass_ms(5_000)
-    found = [note.fields for note in cluster.notes if note.event == "setting_differs"]
+    found = [note.fields for note in cluster.events if note.event == "setting_differs"]
     name, ours, theirs = "gc.grace_ms", limits.defaults.GC_GRACE_MS, 7_200_000
     by_others = {"setting": name, "here": ours, "peer": "n2", "there": theirs}
     by_itself = [

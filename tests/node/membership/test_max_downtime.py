@@ -6,7 +6,7 @@ from dynakv import limits
 from dynakv.node.messages.effects import Now
 from dynakv.node.messages.peer import FailureReason
 from dynakv.node.messages.repair import MerkleCompareRequest
-from tests.support.cluster import Cluster, stored_of, warmed
+from tests.support.cluster import Cluster, put_response_of, warm_cluster
 
 HORIZON_MS = 20_000
 CONFIG: dict[str, object] = {"downtime_ms_max": HORIZON_MS, "recover_after_ms": 0}
@@ -23,12 +23,12 @@ def let_run(cluster: Cluster, node: str, ms: int) -> None:
 
 
 def told(cluster: Cluster) -> list[str]:
-    return [str(note.fields["why"]) for note in cluster.notes if note.event == "recovering"]
+    return [str(note.fields["why"]) for note in cluster.events if note.event == "recovering"]
 
 
 def test_a_node_that_the_others_ran_without_for_too_long_rebuilds_and_then_answers() -> None:
-    cluster = warmed(config=CONFIG)
-    stored_of(cluster.put(b"k", b"v", w=3))
+    cluster = warm_cluster(config=CONFIG)
+    put_response_of(cluster.put(b"k", b"v", w=3))
     cluster.pass_ms(1_000)
     let_run(cluster, "n2", HORIZON_MS + 2_000)
     cluster.pass_ms(200)
@@ -42,7 +42,7 @@ def test_a_node_that_the_others_ran_without_for_too_long_rebuilds_and_then_answe
 
 @pytest.mark.parametrize("lives", [1, 3])
 def test_the_peers_former_lives_count(lives: int) -> None:
-    cluster = warmed(config=CONFIG)
+    cluster = warm_cluster(config=CONFIG)
     cluster.pass_ms(1_000)
     away = cluster.nodes.pop("n2")
     cluster.unreachable.add("n2")
@@ -58,7 +58,7 @@ def test_the_peers_former_lives_count(lives: int) -> None:
 
 
 def test_a_shorter_absence_is_no_reason_however_long_all_ran_before() -> None:
-    cluster = warmed(config=CONFIG)
+    cluster = warm_cluster(config=CONFIG)
     cluster.pass_ms(2 * HORIZON_MS)
     let_run(cluster, "n2", HORIZON_MS // 2)
     cluster.pass_ms(2_000)
@@ -66,8 +66,8 @@ def test_a_shorter_absence_is_no_reason_however_long_all_ran_before() -> None:
 
 
 def test_a_cluster_that_was_switched_off_as_a_whole_goes_on() -> None:
-    cluster = warmed(config=CONFIG)
-    stored_of(cluster.put(b"k", b"v", w=3))
+    cluster = warm_cluster(config=CONFIG)
+    put_response_of(cluster.put(b"k", b"v", w=3))
     cluster.now = Now(cluster.now.wall_ms + 100 * HORIZON_MS, cluster.now.mono_ms + 10)
     for node in ("n1", "n2", "n3"):
         cluster.nodes[node] = cluster.start(node, starts=2)
@@ -79,7 +79,7 @@ def test_a_cluster_that_was_switched_off_as_a_whole_goes_on() -> None:
 
 
 def test_one_long_runner_is_not_enough_to_rebuild_from() -> None:
-    cluster = warmed(config=CONFIG)
+    cluster = warm_cluster(config=CONFIG)
     cluster.pass_ms(1_000)
     for node in ("n2", "n3"):
         cluster.nodes.pop(node)
@@ -93,7 +93,7 @@ def test_one_long_runner_is_not_enough_to_rebuild_from() -> None:
 
 
 def test_nobody_rebuilds_from_a_node_that_rebuilds_itself() -> None:
-    cluster = warmed(config=CONFIG)
+    cluster = warm_cluster(config=CONFIG)
     cluster.pass_ms(1_000)
     cluster.failing["n3", MerkleCompareRequest] = FailureReason.OVERLOADED
     let_run(cluster, "n2", HORIZON_MS + 2_000)
@@ -104,7 +104,7 @@ def test_nobody_rebuilds_from_a_node_that_rebuilds_itself() -> None:
 
 
 def test_two_that_were_away_one_after_the_other_do_not_both_rebuild() -> None:
-    cluster = warmed(config=CONFIG)
+    cluster = warm_cluster(config=CONFIG)
     cluster.pass_ms(1_000)
     for gone, back in (("n2", ""), ("n3", "n2")):  # n2 and n3 never run at the same time
         cluster.nodes.pop(gone)
@@ -127,7 +127,7 @@ def test_two_that_were_away_one_after_the_other_do_not_both_rebuild() -> None:
 
 
 def test_what_peers_ran_while_this_node_was_back_and_cut_off_does_not_count() -> None:
-    cluster = warmed(config=CONFIG)
+    cluster = warm_cluster(config=CONFIG)
     cluster.pass_ms(1_000)
     others = ("n1", "n3")
     cluster.cut_pairs = {pair for node in others for pair in ((node, "n2"), ("n2", node))}
@@ -141,10 +141,10 @@ def test_what_peers_ran_while_this_node_was_back_and_cut_off_does_not_count() ->
 
 
 def test_an_idle_node_keeps_its_mark_young() -> None:
-    cluster = warmed(config=CONFIG)
+    cluster = warm_cluster(config=CONFIG)
     cluster.pass_ms(30_000)
     for disk in cluster.disks.values():
-        age_ms = cluster.now.wall_ms - disk.ceiling_ms
+        age_ms = cluster.now.wall_ms - disk.hlc_upper_bound_ms
         assert age_ms < HORIZON_MS / 10
     marks_per_s = 1_000 / (HORIZON_MS / limits.membership.ALIVE_MARKS_PER_DOWNTIME)
     cluster.sent.clear()
@@ -157,7 +157,7 @@ def test_a_new_node_was_never_away() -> None:
     cluster = Cluster(config=CONFIG)
     cluster.pass_ms(HORIZON_MS + 2_000)
     cluster.nodes["n2"] = cluster.start("n2")
-    cluster.disks["n2"].ceiling_ms = 0
+    cluster.disks["n2"].hlc_upper_bound_ms = 0
     cluster.restart("n2", starts=1)
     cluster.pass_ms(2_000)
     assert told(cluster) == []

@@ -4,15 +4,15 @@ from dynakv import limits
 from dynakv.core.store.operations import PutMetadata
 from dynakv.node.messages.membership import PeerHeartbeatRequest
 from dynakv.node.messages.replica import ReplicaReadRequest, ReplicaReadResponse
-from tests.support.cluster import Cluster, Disk, stored_of, warmed
+from tests.support.cluster import Cluster, Disk, put_response_of, warm_cluster
 
 KNOBS = {"recover_after_ms": 500, "repair_pause_ms": 0, "cache_bytes_max": 0}
 
 
 def filled() -> Cluster:
-    cluster = warmed(config=KNOBS)
+    cluster = warm_cluster(config=KNOBS)
     for i in range(40):
-        stored_of(cluster.put(b"%d" % i, b"v"))
+        put_response_of(cluster.put(b"%d" % i, b"v"))
     cluster.pass_ms(1_500)  # what is remembered of peers is on disk
     return cluster
 
@@ -23,8 +23,8 @@ def recovering(cluster: Cluster, node: str) -> int:
 
 def copy_of(disk: Disk) -> Disk:
     copied = Disk()
-    copied.rows, copied.facts = dict(disk.rows), dict(disk.facts)
-    copied.ceiling_ms, copied.commits = disk.ceiling_ms, disk.commits
+    copied.rows, copied.metadata = dict(disk.rows), dict(disk.metadata)
+    copied.hlc_upper_bound_ms, copied.commits = disk.hlc_upper_bound_ms, disk.commits
     return copied
 
 
@@ -53,7 +53,7 @@ def test_an_emptied_directory_recovers_before_it_answers() -> None:
 def test_a_directory_that_was_set_back_recovers() -> None:
     cluster = filled()
     image = copy_of(cluster.disks["n2"])
-    stored_of(cluster.put(b"later", b"v"))
+    put_response_of(cluster.put(b"later", b"v"))
     cluster.pass_ms(1_500)
     cluster.disks["n2"] = image
     cluster.restart("n2")
@@ -149,7 +149,7 @@ def test_a_directory_that_was_set_back_recovers_however_often_it_was_started() -
     cluster = filled()
     restart_all(cluster, "n2")
     image = copy_of(cluster.disks["n2"])
-    stored_of(cluster.put(b"later", b"v"))
+    put_response_of(cluster.put(b"later", b"v"))
     cluster.pass_ms(1_500)
     cluster.disks["n2"] = image
     cluster.unreachable |= set(cluster.nodes)

@@ -44,7 +44,7 @@ def test_sessions_go_when_nothing_that_they_know_could_be_run_any_more() -> None
     nodes = RaftNodes(config={"raft_expiry_interval_ms": 10})
     now_ms = nodes.now.wall_ms
     old = ExecuteRequest("default", [(Increment(b"k", 1),)], [7], [1], [1], [now_ms])
-    nodes.ask(old)
+    nodes.request(old)
     place = session_keyspace(nodes.keyspace_id, 0)
     where = (place, nodes.group_of(b"k"), (7).to_bytes(8, "big"))
     nodes.pass_ms(3_000)
@@ -57,7 +57,7 @@ def test_sessions_go_when_nothing_that_they_know_could_be_run_any_more() -> None
     nodes.put(b"k", b"5")  # which lets group time pass
     nodes.pass_ms(4_000)
     assert not any(where in disk.rows for disk in nodes.disks.values())
-    nodes.ask(old)  # too late: not run again
+    nodes.request(old)  # too late: not run again
     assert nodes.value(b"k") == b"5"
 
 
@@ -75,7 +75,7 @@ def test_nothing_is_swept_from_under_a_snapshot() -> None:
 
     def lock(value: bytes, ttl_ms: int) -> OperationResult:
         put = Put(b"lock", value, ttl_ms, 0, IfAbsent())
-        (part,) = nodes.ask(ExecuteRequest("default", [(put,)]), leader)
+        (part,) = nodes.request(ExecuteRequest("default", [(put,)]), leader)
         assert isinstance(part, ExecuteResponse)
         return part.results[0][0]
 
@@ -85,7 +85,7 @@ def test_nothing_is_swept_from_under_a_snapshot() -> None:
     assert isinstance(lock(b"a", 2_000), Applied)
     nodes.hold(leader, SnapshotChunkRequest)
     nodes.join_again(follower)
-    while not nodes.held[leader]:
+    while not nodes.held_requests[leader]:
         nodes.pass_ms(10)
     assert isinstance(lock(b"b", 60_000), ConditionFailed)
     nodes.pass_ms(2_500)
@@ -105,7 +105,7 @@ def test_where_much_expires_the_sweep_hurries() -> None:
     keys = [b"%04d" % i for i in range(10 * limits.storage.PAGE_ROWS_MAX)]
     for start in range(0, len(keys), 500):
         some = keys[start : start + 500]
-        nodes.ask(PutKeys("default", some, [b"v"] * len(some), [5_000] * len(some)))
+        nodes.request(PutKeys("default", some, [b"v"] * len(some), [5_000] * len(some)))
     nodes.pass_ms(6_000)  # they expire while the sweep rests
     nodes.put(b"k", b"v")  # group time goes on
     disk = nodes.disks["n1"]

@@ -37,7 +37,7 @@ def test_a_follower_that_lags_a_little_needs_no_snapshot_however_many_groups_the
         nodes.put(b"k", LARGE, at=leader)
     nodes.release(slow)
     nodes.pass_ms(1_000)
-    assert not nodes.asked(SnapshotChunkRequest)
+    assert not nodes.requests_sent(SnapshotChunkRequest)
     applied = [nodes.member(node, b"k").state.applied for node in (leader, slow)]
     assert applied[0] == applied[1]
 
@@ -130,7 +130,7 @@ def test_commands_of_one_group_wait_for_those_of_another_and_leave_together() ->
     nodes.release("n2")
     nodes.release("n3")
     assert entries(nodes) == 2
-    assert all(nodes.parts(call) for call in (early, *late))
+    assert all(nodes.responses_to(call) for call in (early, *late))
 
 
 def test_a_group_that_takes_too_long_is_not_waited_for() -> None:
@@ -159,7 +159,7 @@ def test_where_waves_are_slow_they_are_waited_for_longer_and_not_for_ever() -> N
         nodes.pass_ms(4 * tick_ms)
         for peer in ("n2", "n3"):
             nodes.release(peer)
-        assert nodes.parts(call)
+        assert nodes.responses_to(call)
     for peer in ("n2", "n3"):
         nodes.hold(peer, RaftBatchRequest)
     nodes.submit(PutRequest("default", [first], [b"w"]), "n1")
@@ -188,7 +188,7 @@ def test_reads_wait_for_reads_and_not_for_commands() -> None:
     asked = [a.message for _, a in nodes.sent if isinstance(a.message, RaftBatchRequest)]
     assert [len(step.messages) for step in asked if step.messages[0].read_round] == [2, 2]
     nodes.release("n2")
-    assert all(nodes.parts(call) for call in reads)
+    assert all(nodes.responses_to(call) for call in reads)
 
 
 def test_a_read_that_is_passed_on_needs_no_round() -> None:
@@ -197,5 +197,5 @@ def test_a_read_that_is_passed_on_needs_no_round() -> None:
     nodes.put(key, b"v")
     nodes.sent.clear()
     assert nodes.value(key, at="n2") == b"v"
-    assert nodes.asked(ForwardReadRequest) == [("n2", "n1")]
-    assert nodes.asked(RaftBatchRequest) == []
+    assert nodes.requests_sent(ForwardReadRequest) == [("n2", "n1")]
+    assert nodes.requests_sent(RaftBatchRequest) == []

@@ -25,13 +25,13 @@ def full(*names: str, fullness: DiskUsage = DiskUsage.ALMOST_FULL) -> RaftNodes:
 def run(nodes: RaftNodes, operation: Put | Delete, at: str) -> object:
     call = nodes.submit(ExecuteRequest("default", [(operation,)], timeout_ms=2_000), at)
     nodes.pass_ms(3_000)
-    (part,) = nodes.parts(call)
+    (part,) = nodes.responses_to(call)
     return part
 
 
 def test_a_group_moves_to_where_there_is_room_though_most_disks_are_full() -> None:
     nodes = full("n1", "n2", "n3")
-    nodes.ask(ChangeRing((Join(Member(NodeId("n4"), "127.0.0.1:4")),), apply=True))
+    nodes.request(ChangeRing((Join(Member(NodeId("n4"), "127.0.0.1:4")),), apply=True))
     nodes.admit("n4")
     for _ in range(30):
         nodes.pass_ms(1_000)
@@ -65,7 +65,7 @@ def test_a_delete_is_not_done_before_a_refused_put_of_its_key_that_came_first() 
         for node in nodes.nodes.values():
             node.set_disk_usage(DiskUsage.NORMAL)
         nodes.pass_ms(3_000)
-        assert all(isinstance(part, ExecuteResponse) for part in nodes.parts(call))
+        assert all(isinstance(part, ExecuteResponse) for part in nodes.responses_to(call))
         assert nodes.value(b"k") is None
 
 

@@ -11,7 +11,7 @@ from dynakv.node.messages.peer import FailureReason
 from dynakv.node.messages.raft import RaftBatchRequest
 from tests.node.multiraft.test_membership import until_back, wipe
 from tests.node.topology.test_meta_group import cluster_of, create
-from tests.support.cluster import stored_of
+from tests.support.cluster import put_response_of
 from tests.support.raft_cluster import RaftNodes
 
 KEYS = [b"key%d" % i for i in range(40)]
@@ -45,9 +45,9 @@ def test_an_answer_of_a_follower_waits_for_its_disk() -> None:
     nodes.hold(other)
     call = nodes.submit(PutRequest("default", [b"k"], [b"v"]), leader)
     nodes.run()
-    assert nodes.parts(call) == []
+    assert nodes.responses_to(call) == []
     nodes.release_disk(follower)
-    assert nodes.parts(call) != []
+    assert nodes.responses_to(call) != []
 
 
 def test_a_leader_does_not_count_its_own_copy_before_it_is_durable() -> None:
@@ -56,10 +56,10 @@ def test_a_leader_does_not_count_its_own_copy_before_it_is_durable() -> None:
     nodes.hold_disk(leader)
     call = nodes.submit(PutRequest("default", [b"k"], [b"v"]), leader)
     nodes.run()
-    assert nodes.parts(call) == []
+    assert nodes.responses_to(call) == []
     nodes.release_disk(leader)
     nodes.run()
-    assert len(nodes.parts(call)) == 1
+    assert len(nodes.responses_to(call)) == 1
 
 
 def test_groups_sleep_when_nothing_goes_on_and_wake_for_a_request() -> None:
@@ -69,7 +69,7 @@ def test_groups_sleep_when_nothing_goes_on_and_wake_for_a_request() -> None:
     assert all(node.raft.host.is_quiesced(where) for node in nodes.nodes.values())
     nodes.sent.clear()
     nodes.pass_ms(1_000)
-    assert nodes.asked(RaftBatchRequest) == []
+    assert nodes.requests_sent(RaftBatchRequest) == []
     nodes.put(b"k", b"v", at="n2")
     assert nodes.value(b"k", at="n3") == b"v"
     leader = nodes.leader(b"k")
@@ -123,12 +123,12 @@ def test_a_member_whose_row_is_damaged_takes_part_in_nothing_any_more() -> None:
     leader = nodes.leader(b"k")
     follower, other = nodes.others(b"k")
     nodes.pass_ms(200)  # applied there, too
-    nodes.flip(follower, b"k")
+    nodes.corrupt_row(follower, b"k")
     nodes.put(b"k", b"w", at=leader, previous=True)
     nodes.pass_ms(500)
     where = (nodes.keyspace_id, nodes.group_of(b"k"))
     assert where in nodes.nodes[follower].raft.host.stopped
-    assert any(note.event == "raft_group_stopped" for note in nodes.notes)
+    assert any(note.event == "raft_group_stopped" for note in nodes.events)
     assert nodes.value(b"k", at=other) == b"w"
     assert nodes.value(b"k", at=follower) == b"w"
 
@@ -169,7 +169,7 @@ def test_a_majority_of_full_disks_can_still_change_the_ring() -> None:
     for name in ("n2", "n3"):
         cluster.nodes[name].set_disk_usage(DiskUsage.ALMOST_FULL)
     cluster.pass_ms(2_000)
-    (changed,) = cluster.ask(create("x"))
+    (changed,) = cluster.request(create("x"))
     assert isinstance(changed, ChangeResponse)
 
 
@@ -181,7 +181,7 @@ def test_a_leader_whose_disk_hangs_lets_go_of_its_clients_when_another_one_leads
     nodes.hold_disk(leader)
     call = nodes.submit(PutRequest("default", [b"k"], [b"w"], timeout_ms=20_000), leader)
     nodes.pass_ms(5_000)
-    (stored,) = nodes.parts(call)
+    (stored,) = nodes.responses_to(call)
     assert isinstance(stored, PutResponse)
 
 
@@ -194,11 +194,11 @@ def test_a_keyspace_made_after_two_nodes_forgot_is_served() -> None:
         until_back(nodes, name)
     nodes.pass_ms(2_000)
     settings = KeyspaceSettings("later", mode=Mode.RAFT, groups=4)
-    (changed,) = nodes.ask(CreateKeyspace(settings))
+    (changed,) = nodes.request(CreateKeyspace(settings))
     assert isinstance(changed, ChangeResponse), changed
     nodes.pass_ms(3_000)
     for name in nodes.nodes:
-        stored_of(nodes.ask(PutRequest("later", [b"k"], [b"v"]), name))
+        put_response_of(nodes.request(PutRequest("later", [b"k"], [b"v"]), name))
 
 
 def test_a_clock_that_was_ahead_in_a_former_life_does_not_take_group_time_along() -> None:
@@ -207,8 +207,8 @@ def test_a_clock_that_was_ahead_in_a_former_life_does_not_take_group_time_along(
     leader, other = nodes.leader(b"k"), nodes.others(b"k")[0]
     nodes.cut_off(leader)
     nodes.pass_ms(5_000)
-    nodes.ask(PutRequest("default", [b"k"], [b"v"], [3_600_000]), other)
-    nodes.disks[leader].ceiling_ms = nodes.now.wall_ms + 7_200_000
+    nodes.request(PutRequest("default", [b"k"], [b"v"], [3_600_000]), other)
+    nodes.disks[leader].hlc_upper_bound_ms = nodes.now.wall_ms + 7_200_000
     nodes.restart(leader)
     nodes.join_again(leader)
     nodes.pass_ms(60_000)

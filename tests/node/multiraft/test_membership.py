@@ -95,7 +95,7 @@ def test_a_node_that_lost_its_directory_is_a_full_voter_again_under_another_id()
     assert sorted(after.values()) == ["n1", "n2", "n3"]
     gone = before.keys() - after.keys()
     assert [before[member] for member in gone] == ["n3"]
-    assert not any(note.event == "raft_member_removed" for note in nodes.notes)
+    assert not any(note.event == "raft_member_removed" for note in nodes.events)
     assert voters(nodes, "n3") == after
     # Now another one may be lost.
     nodes.cut_off("n2")
@@ -110,7 +110,7 @@ def test_a_damaged_member_comes_back_and_goes_on_after_a_restart() -> None:
     nodes.put(KEY, b"v")
     nodes.pass_ms(3_000)
     follower = nodes.others(KEY)[0]
-    nodes.flip(follower, KEY)
+    nodes.corrupt_row(follower, KEY)
     nodes.put(KEY, b"w", at=nodes.leader(KEY), previous=True)
     nodes.pass_ms(300)
     assert not is_back(nodes, follower)
@@ -128,7 +128,7 @@ def test_without_a_majority_nobody_is_admitted_and_nothing_is_removed() -> None:
     nodes.pass_ms(3_000)
     leader = nodes.leader(KEY)
     rest = nodes.others(KEY)
-    nodes.flip(rest[0], KEY)
+    nodes.corrupt_row(rest[0], KEY)
     rows = len(nodes.disks[rest[0]].rows)
     nodes.cut_off(rest[1])
     nodes.submit(PutRequest("default", [KEY], [b"w"], previous=True, timeout_ms=8_000), leader)
@@ -439,7 +439,7 @@ def test_a_member_that_hears_nothing_of_its_removal_asks_and_then_empties_its_gr
     apply(cluster, Leave(NodeId("n2")))
     finish(cluster)
     assert nothing_left(cluster, "n2")
-    cluster.held.pop("n2")
+    cluster.held_requests.pop("n2")
     del cluster.nodes["n2"]
     members_are_replicas(cluster)
 
@@ -456,7 +456,7 @@ def test_a_node_that_ends_while_it_empties_its_groups_goes_on_with_that() -> Non
     cluster.restart("n2")
     finish(cluster)
     assert nothing_left(cluster, "n2")
-    assert not any(name.startswith("former_group/") for name in cluster.disks["n2"].facts)
+    assert not any(name.startswith("former_group/") for name in cluster.disks["n2"].metadata)
 
 
 def test_a_member_that_was_removed_by_mistake_comes_back() -> None:
@@ -484,7 +484,7 @@ def test_a_newcomer_that_nobody_has_admitted_yet_can_go_again() -> None:
     while not cluster.nodes["n4"].raft.host.stopped:
         cluster.pass_ms(10)
     cluster.pass_ms(500)
-    (changed,) = cluster.ask(RevertRing())
+    (changed,) = cluster.request(RevertRing())
     assert isinstance(changed, ChangeResponse)
     raft = cluster.nodes["n4"].raft
     while not raft.former_groups():
@@ -511,7 +511,7 @@ def test_a_group_that_is_held_is_not_taken_for_left_though_the_directory_says_so
     cluster = moved()
     held = [*cluster.nodes["n3"].raft.host.groups]
     for where in held:
-        cluster.disks["n3"].facts[metadata.group_key(metadata.FORMER_GROUP, *where)] = b""
+        cluster.disks["n3"].metadata[metadata.group_key(metadata.FORMER_GROUP, *where)] = b""
     cluster.restart("n3")
     assert cluster.nodes["n3"].raft.former_groups() == []
     cluster.pass_ms(5_000)
@@ -530,7 +530,7 @@ def came_back() -> tuple[RaftNodes, str, Disk, GroupId]:
         while cluster.nodes["n1"].layout.change is not None:
             cluster.pass_ms(20)
             for node, disk in cluster.disks.items():
-                for _, group, _ in metadata.group_entries(disk.facts, metadata.FORMER_GROUP):
+                for _, group, _ in metadata.group_entries(disk.metadata, metadata.FORMER_GROUP):
                     if (node, group) not in disks and rows_of(cluster, disk, group):
                         disks[node, group] = deepcopy(disk)
     del cluster.nodes["n5"], cluster.disks["n5"]

@@ -8,7 +8,7 @@ from dynakv.core.topology.layout import Join, Layout, Leave, Member, NodeId, Rep
 from dynakv.node.messages.client import ChangeResponse, ErrorResponse
 from dynakv.node.messages.raft import SnapshotChunkRequest
 from dynakv.node.multiraft.group import RaftGroup
-from tests.support.cluster import Disk, stored_of
+from tests.support.cluster import Disk, put_response_of
 from tests.support.raft_cluster import RaftNodes
 
 KEYS = [b"key%d" % i for i in range(40)]
@@ -23,12 +23,12 @@ def filled(nodes: int = 3) -> RaftNodes:
     cluster = RaftNodes(nodes=nodes, groups=GROUPS)
     cluster.pass_ms(3_000)
     for key in KEYS:
-        stored_of(cluster.put(key, b"v" + key))
+        put_response_of(cluster.put(key, b"v" + key))
     return cluster
 
 
 def apply(cluster: RaftNodes, *changes: object, at: str = "n1") -> None:
-    (changed,) = cluster.ask(ChangeRing(changes, apply=True), at)  # type: ignore[arg-type]
+    (changed,) = cluster.request(ChangeRing(changes, apply=True), at)  # type: ignore[arg-type]
     assert isinstance(changed, ChangeResponse), changed
 
 
@@ -88,7 +88,7 @@ def test_a_node_that_joins_becomes_a_voter_and_others_give_their_groups_away() -
     finish(cluster)
     cluster.pass_ms(2_000)
     assert len(cluster.groups("n4")) == GROUPS * 3 // 4
-    removed = [n.fields["node"] for n in cluster.notes if n.event == "raft_member_removed"]
+    removed = [n.fields["node"] for n in cluster.events if n.event == "raft_member_removed"]
     assert removed
     assert "n4" not in removed
     members_are_replicas(cluster, "n4")
@@ -127,7 +127,7 @@ def test_a_change_is_reverted_half_way() -> None:
     while not cluster.groups("n4"):
         cluster.pass_ms(100)
     cluster.pass_ms(700)
-    (changed,) = cluster.ask(RevertRing())
+    (changed,) = cluster.request(RevertRing())
     assert isinstance(changed, ChangeResponse)
     layout = finish(cluster)
     assert [m.node_id for m in layout.members] == ["n1", "n2", "n3"]
@@ -148,7 +148,7 @@ def test_a_newcomer_that_dies_before_it_votes_is_taken_back() -> None:
     cluster.disks.pop("n4")
     cluster.pass_ms(20_000)
     assert cluster.nodes["n1"].layout.change is not None
-    (changed,) = cluster.ask(RevertRing())
+    (changed,) = cluster.request(RevertRing())
     assert isinstance(changed, ChangeResponse)
     layout = finish(cluster)
     assert [m.node_id for m in layout.members] == ["n1", "n2", "n3"]
@@ -189,7 +189,8 @@ def test_a_growth_that_is_reverted_at_any_moment_leaves_every_group_with_a_leade
     cluster.pass_ms(late_ms)
     call = cluster.submit(RevertRing())
     cluster.pass_ms(2_000)
-    assert isinstance(cluster.parts(call)[0], ChangeResponse | ErrorResponse)  # it may be over
+    # it may be over
+    assert isinstance(cluster.responses_to(call)[0], ChangeResponse | ErrorResponse)
     finish(cluster)
     for key in KEYS:
         assert cluster.value(key) == b"v" + key

@@ -31,7 +31,7 @@ def test_a_leader_that_nobody_confirms_answers_no_read() -> None:
         nodes.hold(other)
     call = nodes.submit(GetRequest("default", [b"k"]), leader)
     nodes.run()
-    assert nodes.parts(call) == []
+    assert nodes.responses_to(call) == []
 
 
 def test_reads_of_a_turn_share_one_round_and_one_look_at_the_disk() -> None:
@@ -42,7 +42,7 @@ def test_reads_of_a_turn_share_one_round_and_one_look_at_the_disk() -> None:
     for _ in range(20):
         nodes.submit(GetRequest("default", [b"k"]), leader)
     nodes.run()
-    steps = [to for _, to in nodes.asked(RaftBatchRequest)]
+    steps = [to for _, to in nodes.requests_sent(RaftBatchRequest)]
     assert len(steps) == 4  # a heartbeat to each of the others, and their answers
     reads = [a for _, a in nodes.sent if a.to == STORE and isinstance(a.message, ReadRecords)]
     assert len(reads) == 1
@@ -63,7 +63,7 @@ def test_large_values_are_read_a_reply_at_a_time_and_each_once(*, via_leader: bo
     ]
     nodes.run()
     for call in calls:
-        parts = [part for part in nodes.parts(call) if isinstance(part, GetResponse)]
+        parts = [part for part in nodes.responses_to(call) if isinstance(part, GetResponse)]
         found = [record and record.value for part in parts for record in part.records]
         assert found == [value] * 10
     assert disk.bytes_read == 20 * len(value)
@@ -81,7 +81,7 @@ def test_what_was_written_lately_is_read_from_memory() -> None:
 def test_a_key_past_its_deadline_is_gone_once_group_time_says_so_and_for_good() -> None:
     nodes = RaftNodes()
     nodes.put(b"k", b"v")
-    nodes.ask(ExpireRequest("default", [b"k"], [500]))
+    nodes.request(ExpireRequest("default", [b"k"], [500]))
     nodes.pass_ms(400)
     assert nodes.value(b"k") == b"v"
     nodes.pass_ms(200)
@@ -99,10 +99,10 @@ def test_a_stale_read_is_served_by_any_replica_that_is_fresh_enough() -> None:
     follower = nodes.others(b"k")[0]
     nodes.pass_ms(200)
     nodes.sent.clear()
-    (found,) = nodes.ask(GetRequest("default", [b"k"], max_age_ms=2_000), follower)
+    (found,) = nodes.request(GetRequest("default", [b"k"], max_age_ms=2_000), follower)
     assert isinstance(found, GetResponse)
     assert found.records[0] is not None
-    assert nodes.asked(ForwardReadRequest) == []
+    assert nodes.requests_sent(ForwardReadRequest) == []
 
 
 def test_a_replica_that_may_be_too_old_asks_the_leader() -> None:
@@ -111,19 +111,19 @@ def test_a_replica_that_may_be_too_old_asks_the_leader() -> None:
     follower = nodes.others(b"k")[0]
     nodes.pass_ms(2_000)
     nodes.sent.clear()
-    (found,) = nodes.ask(GetRequest("default", [b"k"], max_age_ms=2_000), follower)
+    (found,) = nodes.request(GetRequest("default", [b"k"], max_age_ms=2_000), follower)
     assert isinstance(found, GetResponse)
-    assert nodes.asked(ForwardReadRequest) == [(follower, nodes.leader(b"k"))]
+    assert nodes.requests_sent(ForwardReadRequest) == [(follower, nodes.leader(b"k"))]
 
 
 def test_a_damaged_row_is_never_answered() -> None:
     nodes = RaftNodes(config={"cache_bytes_max": 0})
     nodes.put(b"k", b"v")
     leader = nodes.leader(b"k")
-    nodes.flip(leader, b"k")
+    nodes.corrupt_row(leader, b"k")
     call = nodes.submit(GetRequest("default", [b"k"]), leader)
     nodes.pass_ms(2_500)
-    (part,) = nodes.parts(call)
+    (part,) = nodes.responses_to(call)
     assert isinstance(part, ErrorResponse)
 
 
@@ -132,7 +132,7 @@ def test_what_expires_does_so_also_while_the_clock_of_its_leader_is_wrong() -> N
     nodes.put(b"k", b"v")
     nodes.pass_ms(6_000)
     leader = nodes.leader(b"k")
-    nodes.ask(ExpireRequest("default", [b"k"], [5_000]), leader)
+    nodes.request(ExpireRequest("default", [b"k"], [5_000]), leader)
     nodes.skew_ms[leader] = 3_600_000
     nodes.pass_ms(4_000)
     assert not nodes.nodes[leader].context.clock.monitor.in_sync
@@ -145,7 +145,7 @@ def test_who_was_given_longer_in_time_is_never_read_as_gone() -> None:
     nodes = RaftNodes(groups=1)
     nodes.put(b"k", b"v")
     leader, others = nodes.leader(b"k"), nodes.others(b"k")
-    nodes.ask(ExpireRequest("default", [b"k"], [500]), leader)
+    nodes.request(ExpireRequest("default", [b"k"], [500]), leader)
     nodes.pass_ms(480)
     for other in others:
         nodes.hold_disk(other)
@@ -157,10 +157,10 @@ def test_who_was_given_longer_in_time_is_never_read_as_gone() -> None:
     for other in others:
         nodes.release_disk(other)
     nodes.pass_ms(500)
-    (part,) = nodes.parts(renewed)
+    (part,) = nodes.responses_to(renewed)
     assert isinstance(part, ExpireResponse)
     assert part.applied == [True]
-    (found,) = nodes.parts(call)
+    (found,) = nodes.responses_to(call)
     assert isinstance(found, GetResponse)
     assert found.records[0] is not None
 
@@ -183,13 +183,13 @@ def test_who_was_given_longer_while_another_key_is_read_again_is_not_gone() -> N
         nodes._serve(leader, ask)
         nodes.run()
     nodes.release_disk(leader)
-    (renewed,) = nodes.ask(ExpireRequest("default", [b"b"], [60_000]), leader)
+    (renewed,) = nodes.request(ExpireRequest("default", [b"b"], [60_000]), leader)
     assert isinstance(renewed, ExpireResponse)
     nodes.pass_ms(200)
     nodes.put(b"c", b"v")  # group time passes the former deadline
     nodes._serve(leader, ask)
     nodes.pass_ms(100)
-    (found,) = nodes.parts(call)
+    (found,) = nodes.responses_to(call)
     assert isinstance(found, GetResponse)
     assert [record and record.value for record in found.records] == [None, b"v"]
 
@@ -204,8 +204,8 @@ def test_a_group_time_far_ahead_proves_no_freshness() -> None:
     nodes.pass_ms(6_000)
     follower = nodes.others(b"k")[0]
     nodes.sent.clear()
-    nodes.ask(GetRequest("default", [b"k"], max_age_ms=2_000), follower)
-    assert nodes.asked(ForwardReadRequest) == [(follower, nodes.leader(b"k"))]
+    nodes.request(GetRequest("default", [b"k"], max_age_ms=2_000), follower)
+    assert nodes.requests_sent(ForwardReadRequest) == [(follower, nodes.leader(b"k"))]
 
 
 def test_what_expires_meanwhile_is_read_once_more() -> None:
@@ -214,13 +214,13 @@ def test_what_expires_meanwhile_is_read_once_more() -> None:
     for key in keys:
         nodes.put(key, value)
     for i, key in enumerate(keys):
-        nodes.ask(ExpireRequest("default", [key], [10 + 10 * i]))
+        nodes.request(ExpireRequest("default", [key], [10 + 10 * i]))
     leader = nodes.leader(keys[0])
     disk = nodes.disks[leader]
     disk.bytes_read = 0
     nodes.hold_disk(leader)
     call = nodes.submit(GetRequest("default", keys, timeout_ms=8_000), leader)
-    while not nodes.parts(call):
+    while not nodes.responses_to(call):
         held = nodes.held_disks[leader]
         for _ in range(len(held)):
             nodes._serve(leader, held.popleft())
@@ -244,11 +244,11 @@ def test_a_large_read_does_not_keep_a_small_one_waiting() -> None:
     nodes.run()
     nodes._serve(leader, nodes.held_disks[leader].popleft())
     for other in others:  # it is confirmed in the turn in which a part of the large one came
-        for sender, ask in nodes.held.pop(other):
+        for sender, ask in nodes.held_requests.pop(other):
             nodes._deliver(sender, ask)
     nodes.run()
     looks = 1
-    while not nodes.parts(small):
+    while not nodes.responses_to(small):
         nodes._serve(leader, nodes.held_disks[leader].popleft())
         nodes.run()
         looks += 1
@@ -276,6 +276,8 @@ def test_what_a_member_held_is_not_read_as_gone_when_it_stops_meanwhile(*, lists
         del rows[where]
     nodes.release_disk(leader)
     nodes.pass_ms(8_000)
-    parts = [part for part in nodes.parts(call) if isinstance(part, GetResponse | ListResponse)]
+    parts = [
+        part for part in nodes.responses_to(call) if isinstance(part, GetResponse | ListResponse)
+    ]
     found = [record and record.key for part in parts for record in part.records]
     assert found == keys

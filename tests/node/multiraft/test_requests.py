@@ -42,16 +42,16 @@ def test_clients_of_one_turn_share_a_message_and_each_gets_its_own_answer() -> N
     one = nodes.submit(PutRequest("default", keys[:2], [b"0", b"1"]), "n1")
     other = nodes.submit(PutRequest("default", keys[2:], [b"2", b"3"]), "n1")
     nodes.run()
-    assert len(nodes.asked(ForwardProposeRequest)) == 1
+    assert len(nodes.requests_sent(ForwardProposeRequest)) == 1
     for call in (one, other):
-        (stored,) = nodes.parts(call)
+        (stored,) = nodes.responses_to(call)
         assert isinstance(stored, PutResponse)
         assert stored.entries == [0, 1]
     reads = [nodes.submit(GetRequest("default", [key]), "n1") for key in keys]
     nodes.run()
-    assert len(nodes.asked(ForwardReadRequest)) == 1
+    assert len(nodes.requests_sent(ForwardReadRequest)) == 1
     for call, value in zip(reads, (b"0", b"1", b"2", b"3"), strict=True):
-        (found,) = nodes.parts(call)
+        (found,) = nodes.responses_to(call)
         assert isinstance(found, GetResponse)
         assert [r and r.value for r in found.records] == [value]
 
@@ -64,7 +64,7 @@ def test_too_much_for_one_message_becomes_several() -> None:
     for key in keys:
         nodes.submit(PutRequest("default", [key], [half]), "n1")
     nodes.run()
-    assert len(nodes.asked(ForwardProposeRequest)) == 3
+    assert len(nodes.requests_sent(ForwardProposeRequest)) == 3
 
 
 def test_a_failure_names_each_callers_own_entries() -> None:
@@ -77,7 +77,7 @@ def test_a_failure_names_each_callers_own_entries() -> None:
     ]
     nodes.pass_ms(limits.defaults.REQUEST_TIMEOUT_MS + 2_000)
     for call, count in zip(calls, (1, 3), strict=True):
-        (refused,) = nodes.parts(call)
+        (refused,) = nodes.responses_to(call)
         assert isinstance(refused, ErrorResponse)
         assert refused.entries == list(range(count))
         assert refused.failure.kind in (ErrorKind.UNKNOWN, ErrorKind.UNAVAILABLE)
@@ -91,8 +91,8 @@ def test_values_that_do_not_fit_one_reply_are_asked_for_again() -> None:
     for key in keys:
         nodes.put(key, bytes(limits.defaults.VALUE_BYTES_MAX))
     nodes.sent.clear()
-    parts = nodes.ask(GetRequest("default", keys))
-    assert len(nodes.asked(ForwardReadRequest)) == 2
+    parts = nodes.request(GetRequest("default", keys))
+    assert len(nodes.requests_sent(ForwardReadRequest)) == 2
     found = [
         (entry, record.key)
         for part in parts
@@ -111,9 +111,11 @@ def test_removed_values_that_do_not_fit_one_reply_are_asked_for_again() -> None:
     for i, key in enumerate(keys):
         nodes.put(key, (b"%d" % i).ljust(limits.defaults.VALUE_BYTES_MAX, b"\0"))
     nodes.sent.clear()
-    parts = nodes.ask(ExecuteRequest("default", [(Delete(key),) for key in keys], previous=True))
+    parts = nodes.request(
+        ExecuteRequest("default", [(Delete(key),) for key in keys], previous=True)
+    )
     assert (
-        len(nodes.asked(ForwardProposeRequest))
+        len(nodes.requests_sent(ForwardProposeRequest))
         > limits.raft.SESSION_RESULT_BYTES_MAX // limits.coordinator.READ_RESPONSE_BYTES_MAX
     )
     removed = {}
@@ -133,7 +135,7 @@ def test_a_wave_that_finds_more_than_one_transaction_may_is_applied_in_several()
     keys = same_group(nodes, 2 * limits.storage.REPLACED_BYTES_MAX // size + 5)
     for key in keys:
         nodes.put(key, bytes(size))
-    parts = nodes.ask(ExpireRequest("default", keys, [100_000] * len(keys)))
+    parts = nodes.request(ExpireRequest("default", keys, [100_000] * len(keys)))
     assert [one for part in parts for one in part.applied] == [True] * len(keys)  # type: ignore[attr-defined]
     nodes.pass_ms(1_000)  # followers hear that it is decided
     for key in keys:
@@ -152,7 +154,7 @@ def test_group_time_goes_on_with_writes_where_nobody_confirms_the_leaders_clock(
     nodes.pass_ms(60_000)
     assert nodes.leader(b"k") == leader  # it was given back
     assert not nodes.nodes[leader].context.clock.monitor.ever_in_sync
-    nodes.ask(PutRequest("default", [b"k"], [b"v"], [30_000]), other)
+    nodes.request(PutRequest("default", [b"k"], [b"v"], [30_000]), other)
     nodes.skew_ms[leader] = 0
     nodes.pass_ms(3_000)
     nodes.put(b"other", b"v", at=other)
@@ -208,7 +210,7 @@ def test_each_put_of_a_bundle_is_told_its_own_stamp() -> None:
     nodes.run()
     get = nodes.submit(GetRequest("default", keys), "n1")
     nodes.run()
-    (stored,), (found,) = nodes.parts(put), nodes.parts(get)
+    (stored,), (found,) = nodes.responses_to(put), nodes.responses_to(get)
     assert stored.times == [record.value_time for record in found.records]
     assert len(set(stored.times)) == 3
 
@@ -218,12 +220,12 @@ KEYS = [b"a", b"b", b"c", b"d"]
 
 def test_every_entry_is_answered_once_whatever_group_it_is_of() -> None:
     nodes = RaftNodes()
-    parts = nodes.ask(PutRequest("default", KEYS, [b"1", b"2", b"3", None]))
+    parts = nodes.request(PutRequest("default", KEYS, [b"1", b"2", b"3", None]))
     stored = [part for part in parts if isinstance(part, PutResponse)]
     assert sorted(entry for part in stored for entry in part.entries) == [0, 1, 2, 3]
     found = [
         part
-        for part in nodes.ask(GetRequest("default", KEYS), "n2")
+        for part in nodes.request(GetRequest("default", KEYS), "n2")
         if isinstance(part, GetResponse)
     ]
     values = {e: r for part in found for e, r in zip(part.entries, part.records, strict=True)}
@@ -246,29 +248,33 @@ def test_the_value_before_is_shown_where_it_is_wanted_and_is_exact() -> None:
 def test_deletions_are_counted_without_what_they_removed() -> None:
     nodes = RaftNodes()
     nodes.put(b"k", b"old")
-    (part,) = nodes.ask(PutRequest("default", [b"k"], [None], previous=True, existence_only=True))
+    (part,) = nodes.request(
+        PutRequest("default", [b"k"], [None], previous=True, existence_only=True)
+    )
     assert isinstance(part, PutResponse)
     assert part.previous is not None
     assert part.previous[0] is not None
     assert part.previous[0].value == b""
-    (part,) = nodes.ask(PutRequest("default", [b"k"], [None], previous=True, existence_only=True))
+    (part,) = nodes.request(
+        PutRequest("default", [b"k"], [None], previous=True, existence_only=True)
+    )
     assert isinstance(part, PutResponse)
     assert part.previous == [None]
 
 
 def test_entries_of_one_key_apply_in_order() -> None:
     nodes = RaftNodes()
-    nodes.ask(PutRequest("default", [b"k", b"k", b"k"], [b"1", None, b"3"]))
+    nodes.request(PutRequest("default", [b"k", b"k", b"k"], [b"1", None, b"3"]))
     assert nodes.value(b"k") == b"3"
 
 
 def test_expiry_is_set_kept_and_removed() -> None:
     nodes = RaftNodes()
-    nodes.ask(PutRequest("default", [b"k"], [b"v"], ttls_ms=[1_000]))
-    nodes.ask(PutRequest("default", [b"k"], [b"w"], expiries_ms=[KEEP_EXPIRY]))
-    (part,) = nodes.ask(ExpireRequest("default", [b"k"]))
+    nodes.request(PutRequest("default", [b"k"], [b"v"], ttls_ms=[1_000]))
+    nodes.request(PutRequest("default", [b"k"], [b"w"], expiries_ms=[KEEP_EXPIRY]))
+    (part,) = nodes.request(ExpireRequest("default", [b"k"]))
     assert part == ExpireResponse([0], [True])
-    (part,) = nodes.ask(ExpireRequest("default", [b"none"], [5]))
+    (part,) = nodes.request(ExpireRequest("default", [b"none"], [5]))
     assert part == ExpireResponse([0], [False])
     nodes.pass_ms(2_000)
     assert nodes.value(b"k") == b"w"
@@ -282,7 +288,7 @@ def test_a_node_that_doubts_its_clock_takes_no_command_and_still_reads() -> None
     nodes.pass_ms(50)
     call = nodes.submit(PutRequest("default", [b"k"], [b"w"]), "n2")
     nodes.run()
-    (part,) = nodes.parts(call)
+    (part,) = nodes.responses_to(call)
     assert isinstance(part, ErrorResponse)
     assert part.failure.kind is ErrorKind.UNAVAILABLE
     nodes.unreachable.clear()

@@ -12,7 +12,7 @@ def pages(nodes: RaftNodes, **options: object) -> list[list[bytes]]:
     found: list[list[bytes]] = []
     after = None
     while True:
-        (page,) = nodes.ask(ListRequest("default", after=after, **options), "n2")  # type: ignore[arg-type]
+        (page,) = nodes.request(ListRequest("default", after=after, **options), "n2")  # type: ignore[arg-type]
         assert isinstance(page, ListResponse)
         found.append([record.key for record in page.records])
         if page.next is None:
@@ -22,7 +22,7 @@ def pages(nodes: RaftNodes, **options: object) -> list[list[bytes]]:
 
 def test_pages_together_are_all_keys_in_order() -> None:
     nodes = RaftNodes()
-    nodes.ask(PutRequest("default", KEYS, [b"v"] * len(KEYS)))
+    nodes.request(PutRequest("default", KEYS, [b"v"] * len(KEYS)))
     found = pages(nodes, limit=7)
     assert [key for page in found for key in page] == KEYS
     assert all(len(page) <= 7 for page in found)
@@ -41,15 +41,15 @@ def test_large_values_of_many_groups_do_not_share_a_page() -> None:
 
 def test_a_range_and_keys_only() -> None:
     nodes = RaftNodes()
-    nodes.ask(PutRequest("default", KEYS, [b"v"] * len(KEYS)))
-    (page,) = nodes.ask(ListRequest("default", start=b"key010", end=b"key013", keys_only=True))
+    nodes.request(PutRequest("default", KEYS, [b"v"] * len(KEYS)))
+    (page,) = nodes.request(ListRequest("default", start=b"key010", end=b"key013", keys_only=True))
     assert isinstance(page, ListResponse)
     assert [(r.key, r.value) for r in page.records] == [(k, b"") for k in KEYS[10:13]]
 
 
 def test_deleted_keys_are_not_shown() -> None:
     nodes = RaftNodes()
-    nodes.ask(PutRequest("default", KEYS[:4], [b"v"] * 4))
+    nodes.request(PutRequest("default", KEYS[:4], [b"v"] * 4))
     nodes.put(KEYS[1], None)
     assert pages(nodes) == [[KEYS[0], KEYS[2], KEYS[3]]]
 
@@ -59,5 +59,5 @@ def test_a_list_that_some_group_cannot_answer_is_refused_once() -> None:
     nodes.unreachable.update(("n2", "n3"))
     call = nodes.submit(ListRequest("default"), "n1")
     nodes.pass_ms(2_500)
-    (part,) = nodes.parts(call)
+    (part,) = nodes.responses_to(call)
     assert isinstance(part, ErrorResponse)

@@ -33,7 +33,7 @@ def test_a_follower_forwards_in_one_ask() -> None:
     follower = nodes.others(b"k")[0]
     nodes.sent.clear()
     nodes.put(b"k", b"v", at=follower)
-    assert nodes.asked(ForwardProposeRequest) == [(follower, nodes.leader(b"k"))]
+    assert nodes.requests_sent(ForwardProposeRequest) == [(follower, nodes.leader(b"k"))]
 
 
 def test_a_node_without_a_member_finds_the_leader_and_remembers_it() -> None:
@@ -41,11 +41,11 @@ def test_a_node_without_a_member_finds_the_leader_and_remembers_it() -> None:
     key = nodes.key_on(absent=("n4",))
     call = nodes.submit(PutRequest("default", [key], [b"v"]), "n4")
     nodes.pass_ms(500)
-    assert len(nodes.parts(call)) == 1
+    assert len(nodes.responses_to(call)) == 1
     nodes.sent.clear()
     nodes.put(key, b"w", at="n4")
     holders = [n for n in ("n1", "n2", "n3") if nodes.member(n, key).is_leader]
-    assert nodes.asked(ForwardProposeRequest) == [("n4", holders[0])]
+    assert nodes.requests_sent(ForwardProposeRequest) == [("n4", holders[0])]
 
 
 def test_a_request_waits_for_a_new_leader() -> None:
@@ -56,7 +56,7 @@ def test_a_request_waits_for_a_new_leader() -> None:
     execute = ExecuteRequest("default", [(Append(b"k", b"x"),)], timeout_ms=10_000)
     call = nodes.submit(execute, other)
     nodes.pass_ms(6_000)
-    (part,) = nodes.parts(call)
+    (part,) = nodes.responses_to(call)
     assert isinstance(part, ExecuteResponse)
     assert nodes.value(b"k", at=other) == b"x"
 
@@ -68,7 +68,7 @@ def test_nothing_was_done_where_no_leader_was_reached() -> None:
     key = next(k for k in (b"a%d" % i for i in range(99)) if not nodes.member("n1", k).is_leader)
     call = nodes.submit(PutRequest("default", [key], [b"v"]), "n1")
     nodes.pass_ms(2_500)
-    (part,) = nodes.parts(call)
+    (part,) = nodes.responses_to(call)
     assert isinstance(part, ErrorResponse)
     assert part.failure.kind is ErrorKind.UNAVAILABLE
 
@@ -79,7 +79,7 @@ def test_an_ask_that_may_have_arrived_leaves_the_outcome_unknown() -> None:
     nodes.failing[leader, ForwardProposeRequest] = FailureReason.CONNECTION_LOST
     call = nodes.submit(PutRequest("default", [b"k"], [b"v"]), follower)
     nodes.pass_ms(2_500)
-    (part,) = nodes.parts(call)
+    (part,) = nodes.responses_to(call)
     assert isinstance(part, ErrorResponse)
     assert part.failure.kind is ErrorKind.UNKNOWN
     assert part.leader == leader
@@ -111,7 +111,7 @@ def test_an_answer_lost_on_its_way_is_asked_for_again_and_done_once() -> None:
     nodes.alter = lose
     call = nodes.submit(ExecuteRequest("default", [(Append(b"k", b"x"),)]), follower)
     nodes.pass_ms(1_000)
-    (part,) = nodes.parts(call)
+    (part,) = nodes.responses_to(call)
     assert isinstance(part, ExecuteResponse)
     assert nodes.value(b"k") == b"x"
 
@@ -131,10 +131,10 @@ def test_a_busy_leader_is_asked_less_and_less_often() -> None:
         ExecuteRequest("default", [(Append(b"k", b"x"),)], timeout_ms=10_000), follower
     )
     nodes.pass_ms(2_000)
-    assert 10 <= len(nodes.asked(ForwardProposeRequest)) <= 12
+    assert 10 <= len(nodes.requests_sent(ForwardProposeRequest)) <= 12
     nodes.alter = lambda _, reply: reply
     nodes.pass_ms(limits.raft.BUSY_RETRY_MS_MAX + limits.raft.RETRY_MS)
-    (part,) = nodes.parts(call)
+    (part,) = nodes.responses_to(call)
     assert isinstance(part, ExecuteResponse)
 
 
@@ -210,9 +210,9 @@ def test_new_requests_are_run_though_all_clocks_were_ahead(restart: bool) -> Non
         assert isinstance(stored, PutResponse)
     for sequence, issued_ms in enumerate((early_ms, nodes.now.wall_ms, ahead_ms), 1):
         request = append(nodes, sequence, issued_ms, first=True)
-        (part,) = nodes.ask(request)
+        (part,) = nodes.request(request)
         assert isinstance(part, ExecuteResponse)
-        (again,) = nodes.ask(append(nodes, sequence, issued_ms, first=False), "n2")
+        (again,) = nodes.request(append(nodes, sequence, issued_ms, first=False), "n2")
         assert isinstance(again, ExecuteResponse)
         assert again.results == part.results
     assert nodes.value(b"k") == b"xxx"
@@ -221,12 +221,12 @@ def test_new_requests_are_run_though_all_clocks_were_ahead(restart: bool) -> Non
 def test_what_may_have_run_before_the_clocks_were_set_right_is_not_run_again() -> None:
     nodes = RaftNodes()
     issued_ms = nodes.now.wall_ms
-    nodes.ask(append(nodes, 1, issued_ms, first=True))
+    nodes.request(append(nodes, 1, issued_ms, first=True))
     nodes.now = Now(nodes.now.wall_ms + 3_600_000, nodes.now.mono_ms)
     nodes.pass_ms(4_000)
     nodes.put(b"k", b"new")  # group time follows, and the session is forgotten
     set_back(nodes)
-    (part,) = nodes.ask(append(nodes, 1, issued_ms, first=False))
+    (part,) = nodes.request(append(nodes, 1, issued_ms, first=False))
     assert isinstance(part, ExecuteResponse)
     assert part.results == [(SessionExpired(),)]
     assert nodes.value(b"k") == b"new"

@@ -10,7 +10,7 @@ from dynakv.core.topology.layout import KeyspaceSettings, Mode
 from dynakv.errors import ErrorKind
 from dynakv.node.messages.client import ErrorResponse, ExecuteRequest, ExecuteResponse
 from dynakv.node.messages.raft import SnapshotChunkRequest, SnapshotChunkResponse
-from tests.support.cluster import warmed
+from tests.support.cluster import warm_cluster
 from tests.support.raft_cluster import RaftNodes
 
 
@@ -25,7 +25,7 @@ def test_a_request_is_done_once_however_often_and_wherever_it_is_asked() -> None
     nodes = RaftNodes()
     ids = {"clients": [7], "sequences": [1], "issued_ms": [nodes.now.wall_ms]}
     execute = ExecuteRequest("default", [(Append(b"k", b"x"),)], **ids)  # type: ignore[arg-type]
-    results = [nodes.ask(execute, at)[0] for at in ("n1", "n2", "n3")]
+    results = [nodes.request(execute, at)[0] for at in ("n1", "n2", "n3")]
     assert nodes.value(b"k") == b"x"
     assert {part.results[0] for part in results if isinstance(part, ExecuteResponse)} == {
         results[0].results[0]  # type: ignore[attr-defined]
@@ -36,7 +36,7 @@ def test_a_request_id_from_the_future_is_refused() -> None:
     nodes = RaftNodes()
     issued_ms = nodes.now.wall_ms + limits.raft.REQUEST_WINDOW_MS + 10
     execute = ExecuteRequest("default", [(Append(b"k", b"x"),)], [7], [1], None, [issued_ms])
-    (refused,) = nodes.ask(execute)
+    (refused,) = nodes.request(execute)
     assert isinstance(refused, ErrorResponse)
     assert refused.failure.kind is ErrorKind.INVALID
     assert f"issued_ms {issued_ms} is" in refused.failure.reason
@@ -46,7 +46,7 @@ def test_a_request_id_from_the_future_is_refused() -> None:
 def test_a_batch_takes_place_as_a_whole_or_not_at_all() -> None:
     nodes = RaftNodes()
     batch = (Increment(b"k", 5), PutOne(b"k", b"w", condition=IfAbsent()))
-    (part,) = nodes.ask(ExecuteRequest("default", [batch]))
+    (part,) = nodes.request(ExecuteRequest("default", [batch]))
     assert isinstance(part, ExecuteResponse)
     assert isinstance(part.results[0][1], ConditionFailed)
     assert nodes.value(b"k") is None
@@ -74,7 +74,7 @@ def test_a_minority_answers_nothing_and_the_majority_goes_on() -> None:
     assert nodes.value(b"k", at=other) == b"new"
     call = nodes.submit(ExecuteRequest("default", [(Append(b"k", b"!"),)]), leader)
     nodes.pass_ms(3_000)
-    (part,) = nodes.parts(call)
+    (part,) = nodes.responses_to(call)
     assert isinstance(part, ErrorResponse)
     nodes.join_again(leader)
     nodes.pass_ms(3_000)
@@ -83,7 +83,9 @@ def test_a_minority_answers_nothing_and_the_majority_goes_on() -> None:
 
 def test_the_leader_is_named_with_the_result() -> None:
     nodes = RaftNodes()
-    (part,) = nodes.ask(ExecuteRequest("default", [(Increment(b"k", 1),)]), nodes.others(b"k")[0])
+    (part,) = nodes.request(
+        ExecuteRequest("default", [(Increment(b"k", 1),)]), nodes.others(b"k")[0]
+    )
     assert isinstance(part, ExecuteResponse)
     assert part.leader == nodes.leader(b"k")
     assert isinstance(part.results[0][0], Applied)
@@ -99,18 +101,20 @@ def test_a_snapshot_that_nobody_offered_is_gone() -> None:
 
 
 def test_a_keyspace_is_made_and_dropped_while_nodes_serve() -> None:
-    nodes = warmed()
-    nodes.ask(CreateKeyspace(KeyspaceSettings("r", mode=Mode.RAFT, groups=2)), "n2")
+    nodes = warm_cluster()
+    nodes.request(CreateKeyspace(KeyspaceSettings("r", mode=Mode.RAFT, groups=2)), "n2")
     nodes.pass_ms(3_000)
-    (part,) = nodes.ask(ExecuteRequest("r", [(Increment(b"k", 1),)]), "n3")
+    (part,) = nodes.request(ExecuteRequest("r", [(Increment(b"k", 1),)]), "n3")
     assert isinstance(part, ExecuteResponse)
     keyspace = nodes.nodes["n1"].context.topology.by_name["r"].keyspace_id
     places = (keyspace, *system_keyspaces(keyspace))
     assert all(any(w[0] in places for w in disk.rows) for disk in nodes.disks.values())
-    nodes.ask(DropKeyspace("r"), "n1")
+    nodes.request(DropKeyspace("r"), "n1")
     nodes.pass_ms(5_000)
     assert not any(w[0] in places for disk in nodes.disks.values() for w in disk.rows)
     meta = (nodes.layout.meta.keyspace_id, 0)
     assert all(list(node.raft.host.groups) == [meta] for node in nodes.nodes.values())
     prefix = f"{RAFT_PEER}/{keyspace:016x}"
-    assert not any(name.startswith(prefix) for disk in nodes.disks.values() for name in disk.facts)
+    assert not any(
+        name.startswith(prefix) for disk in nodes.disks.values() for name in disk.metadata
+    )

@@ -83,12 +83,12 @@ def test_a_follower_behind_the_log_receives_what_the_others_have() -> None:
     nodes, leader, follower = behind()
     nodes.join_again(follower)
     nodes.pass_ms(3_000)
-    assert nodes.asked(SnapshotChunkRequest)
+    assert nodes.requests_sent(SnapshotChunkRequest)
     assert values(nodes, follower) == values(nodes, leader)
     mine, theirs = nodes.member(follower, b"k").state, nodes.member(leader, b"k").state
     assert (mine.applied, mine.time) == (theirs.applied, theirs.time)
     assert mine.generation == 1
-    assert any(note.event == "raft_snapshot_received" for note in nodes.notes)
+    assert any(note.event == "raft_snapshot_received" for note in nodes.events)
     nodes.put(b"k", b"after", at=follower)
     assert nodes.value(b"k", at=follower) == b"after"
 
@@ -157,12 +157,12 @@ def test_a_member_that_dies_while_it_receives_is_as_it_was() -> None:
     nodes.hold(leader, SnapshotChunkRequest)
     nodes.join_again(follower)
     nodes.pass_ms(1_000)
-    assert nodes.held[leader]
+    assert nodes.held_requests[leader]
     nodes.cut_off(follower)
     nodes.restart(follower)
     after = nodes.member(follower, b"k").state
     assert (after.applied, after.generation) == (before.applied, before.generation)
-    nodes.held.pop(leader)
+    nodes.held_requests.pop(leader)
     nodes.held_kinds.pop(leader)
     nodes.join_again(follower)
     nodes.pass_ms(16_000)
@@ -175,13 +175,13 @@ def test_a_snapshot_of_many_pages_is_one_moment_while_writes_go_on() -> None:
     mine = [k for k in (b"key%d" % i for i in range(60_000)) if nodes.group_of(k) == group][:700]
     for start in range(0, len(mine), 100):
         part = mine[start : start + 100]
-        nodes.ask(PutRequest("default", part, [b"v"] * len(part)), leader)
+        nodes.request(PutRequest("default", part, [b"v"] * len(part)), leader)
     nodes.join_again(follower)
     for i in range(300):
         nodes.pass_ms(10)
         nodes.put(mine[i], b"new%d" % i, at=leader)
     nodes.pass_ms(2_000)
-    assert len([1 for _, to in nodes.asked(SnapshotChunkRequest) if to == leader]) >= 3
+    assert len([1 for _, to in nodes.requests_sent(SnapshotChunkRequest) if to == leader]) >= 3
     assert values(nodes, follower) == values(nodes, leader)
 
 
@@ -227,7 +227,7 @@ def test_the_offer_of_a_later_leader_replaces_one_of_more() -> None:
     offer(leader, member.term, 50)
     offer(later, member.term + 1, 40)
     offer(leader, member.term, 60)
-    assert nodes.asked(SnapshotChunkRequest) == [(follower, leader), (follower, later)]
+    assert nodes.requests_sent(SnapshotChunkRequest) == [(follower, leader), (follower, later)]
 
 
 def test_nothing_is_left_of_a_snapshot_whose_leader_was_replaced_meanwhile() -> None:
@@ -272,7 +272,7 @@ class SlowDisk(RaftNodes):
 
 
 def received(nodes: RaftNodes) -> bool:
-    return any(note.event == "raft_snapshot_received" for note in nodes.notes)
+    return any(note.event == "raft_snapshot_received" for note in nodes.events)
 
 
 def test_a_snapshot_is_finished_on_a_slow_disk_while_writes_go_on() -> None:
@@ -369,7 +369,7 @@ def test_nobody_else_and_no_other_snapshot_is_served() -> None:
 
 def test_a_damaged_row_is_not_passed_on() -> None:
     nodes, leader, follower, first = offered()
-    nodes.flip(leader, b"k")
+    nodes.corrupt_row(leader, b"k")
     assert fetch(nodes, leader, follower, first) == GONE
     assert nodes.member(leader, b"k").outgoing_snapshots == {}
     assert not nodes.member(leader, b"k").paused
@@ -380,7 +380,7 @@ def test_a_leader_with_a_damaged_row_lets_another_one_send_the_snapshot() -> Non
     nodes.put(b"k", b"v")
     nodes.pass_ms(3_000)
     leader, lost = nodes.leader(b"k"), nodes.others(b"k")[0]
-    nodes.flip(leader, b"k")
+    nodes.corrupt_row(leader, b"k")
     wipe(nodes, lost)
     until_back(nodes, lost)
 
@@ -391,7 +391,7 @@ def test_leaders_that_all_have_damaged_rows_do_not_hand_over_again_and_again() -
     nodes.pass_ms(3_000)
     leader, (lost, other) = nodes.leader(b"k"), nodes.others(b"k")
     for name in (leader, other):
-        nodes.flip(name, b"k")
+        nodes.corrupt_row(name, b"k")
     term = nodes.member(leader, b"k").raft.member.term
     wipe(nodes, lost)
     nodes.pass_ms(20_000)

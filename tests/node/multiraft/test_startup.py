@@ -79,7 +79,7 @@ def test_who_forgot_while_its_groups_were_being_loaded_is_nobody_in_its_next_lif
         for ask in asks:
             if not isinstance(ask.message, ReadRecords | ScanRecords):
                 nodes._serve("n3", ask)
-    assert metadata.LOST_RUNS in image.facts
+    assert metadata.LOST_RUNS in image.metadata
     nodes.cut_off("n3")
     nodes.restart("n3", starts=3)
     assert not nodes.nodes["n3"].raft.host.groups
@@ -90,7 +90,7 @@ def test_who_forgot_founds_no_group_that_it_may_have_known() -> None:
     nodes.pass_ms(1_500)
     image = copy_of(nodes.disks["n3"])
     settings = KeyspaceSettings("later", mode=Mode.RAFT, groups=1)
-    keyspace_id = changed_of(nodes.ask(CreateKeyspace(settings))).keyspace_id
+    keyspace_id = changed_of(nodes.request(CreateKeyspace(settings))).keyspace_id
     nodes.pass_ms(1_500)
     nodes.disks["n3"] = image
     for peer in ("n1", "n2"):

@@ -111,7 +111,7 @@ def test_peers_are_bound_durably() -> None:
     nodes = RaftNodes()
     for node_id, disk in nodes.disks.items():
         prefix = f"{RAFT_PEER}/{nodes.keyspace_id:016x}"
-        bound = [name for name in disk.facts if name.startswith(prefix)]
+        bound = [name for name in disk.metadata if name.startswith(prefix)]
         assert len(bound) == len(nodes.nodes) - 1, node_id
 
 
@@ -124,7 +124,7 @@ def test_a_node_that_comes_back_empty_is_no_member_and_nothing_is_lost() -> None
     nodes.hold("n2", RaftJoinRequest)  # so it stays out, for as long as this test takes
     nodes.restart("n3", starts=1)
     nodes.pass_ms(4_000)
-    assert any(note.event == "data_loss_detected" for note in nodes.notes)
+    assert any(note.event == "data_loss_detected" for note in nodes.events)
     leader = nodes.leader(b"k")
     assert leader != "n3"
     assert nodes.value(b"k", at="n3") == b"v"
@@ -162,6 +162,6 @@ def test_who_says_the_impossible_is_reported_once_and_not_believed() -> None:
     for _ in range(2):
         nodes.nodes[leader].raft.host.handle_batch(follower, step, lambda _: None)
     nodes.run()
-    said = [note.fields for note in nodes.notes if note.event == "raft_invalid_message"]
+    said = [note.fields for note in nodes.events if note.event == "raft_invalid_message"]
     assert said == [{"peer": follower}]
     assert member.tracker.progress[sender].match <= member.log.last

@@ -20,7 +20,7 @@ def test_few_sessions_run_at_a_time_and_all_of_them_in_the_end() -> None:
     cluster = Cluster(config={"repair_sessions": 2})
     cluster.hold("n2", MerkleCompareRequest)
     ended = [start(cluster, group) for group in range(5)]
-    assert len(cluster.held["n2"]) == 2
+    assert len(cluster.held_requests["n2"]) == 2
     cluster.release("n2")
     assert [len(each) for each in ended] == [1] * 5
 
@@ -31,7 +31,7 @@ def test_who_asks_for_what_waits_already_shares_it_but_not_what_has_begun() -> N
     ended = [start(cluster, group) for group in (1, 2, 2, 1)]
     cluster.release("n2")
     assert [len(each) for each in ended] == [1] * 4
-    assert len(cluster.asked(MerkleCompareRequest)) == 3
+    assert len(cluster.requests_sent(MerkleCompareRequest)) == 3
 
 
 def test_many_sessions_that_end_at_once_end() -> None:

@@ -8,7 +8,15 @@ from dynakv.core.topology.layout import Leave, NodeId
 from dynakv.node.messages.client import GetRequest, ListRequest
 from dynakv.node.messages.peer import FailureReason
 from dynakv.node.messages.replica import ReplicaReadRequest
-from tests.support.cluster import Cluster, failure_of, found_of, row_of, value_of, values, warmed
+from tests.support.cluster import (
+    Cluster,
+    failure_of,
+    get_response_of,
+    row_of,
+    value_of,
+    values,
+    warm_cluster,
+)
 from tests.support.repair import give, keys_of, record
 
 CONFIG: dict[str, object] = {
@@ -24,7 +32,7 @@ def damaged() -> tuple[Cluster, bytes]:
     (key,) = keys_of(cluster, 5, 1)
     for node in cluster.nodes:
         give(cluster, node, record(key))
-    cluster.flip("n2", key)
+    cluster.corrupt_row("n2", key)
     cluster.get(key, at="n2")
     return cluster, key
 
@@ -63,21 +71,21 @@ def test_a_node_without_damage_asks_nobody() -> None:
 def test_the_only_copy_of_a_key_is_given_up_when_an_operator_accepts_the_loss() -> None:
     cluster = Cluster(1, config=CONFIG)
     cluster.put(b"k", b"v")
-    cluster.flip("n1", b"k")
+    cluster.corrupt_row("n1", b"k")
     way_out = "damaged on n1: other replicas heal it (if too few will ever answer: dynakv-admin"
     for _ in range(2):
         for parts in (
-            cluster.ask(GetRequest("default", [b"k"])),
+            cluster.request(GetRequest("default", [b"k"])),
             cluster.put(b"k", b"w"),
-            cluster.ask(ListRequest("default")),
+            cluster.request(ListRequest("default")),
         ):
             assert way_out in failure_of(parts).reason
         cluster.pass_ms(3_000)
     assert cluster.nodes["n1"].recovery.accept_damage() == 1
     cluster.pass_ms(500)
-    assert value_of(cluster.ask(GetRequest("default", [b"k"]))) is None
+    assert value_of(cluster.request(GetRequest("default", [b"k"]))) is None
     cluster.put(b"k", b"w")
-    assert value_of(cluster.ask(GetRequest("default", [b"k"]))) == b"w"
+    assert value_of(cluster.request(GetRequest("default", [b"k"]))) == b"w"
     assert cluster.nodes["n1"].recovery.accept_damage() == 0
 
 
@@ -113,8 +121,8 @@ def test_an_accepted_loss_waits_like_any_heal_and_is_not_for_later_damage() -> N
     cluster = Cluster(1, config=CONFIG)
     cluster.put(b"k", b"v")
     for accepts in (True, False):
-        cluster.flip("n1", b"k")
-        cluster.ask(GetRequest("default", [b"k"]))
+        cluster.corrupt_row("n1", b"k")
+        cluster.request(GetRequest("default", [b"k"]))
         if accepts:
             cluster.nodes["n1"].recovery.accept_damage()
         cluster.pass_ms(800)
@@ -128,12 +136,12 @@ def test_an_accepted_loss_waits_like_any_heal_and_is_not_for_later_damage() -> N
 def test_where_all_copies_are_damaged_the_key_was_never_written() -> None:
     cluster, key = damaged()
     for node in ("n1", "n3"):
-        cluster.flip(node, key)
+        cluster.corrupt_row(node, key)
     for node in cluster.nodes:
-        cluster.ask(GetRequest("default", [key]), node)
+        cluster.request(GetRequest("default", [key]), node)
         cluster.nodes[node].recovery.accept_damage()
     cluster.pass_ms(3_000)
-    assert found_of(cluster.ask(GetRequest("default", [key]))).records[0].value is None  # type: ignore[union-attr]
+    assert get_response_of(cluster.request(GetRequest("default", [key]))).records[0].value is None  # type: ignore[union-attr]
 
 
 # --- a group that has just gone down to two replicas -----------------------------------------
@@ -145,19 +153,19 @@ def shrunk(holders: tuple[str, ...]) -> tuple[Cluster, list[bytes]]:
     The newest value was acknowledged by the `holders` alone. The row of n1 was damaged before that,
     and was read for the first time when n3 had left the groups.
     """
-    cluster = warmed(config={**CONFIG, "repair_pause_ms": 0}, groups=16)
+    cluster = warm_cluster(config={**CONFIG, "repair_pause_ms": 0}, groups=16)
     keys = [keys_of(cluster, group, 1)[0] for group in range(16)]
     for key in keys:
         for node in cluster.nodes:
             give(cluster, node, record(key, b"older"))
         for node in holders:
             give(cluster, node, record(key, b"acknowledged", ms=1))
-        cluster.flip("n1", key)
-    cluster.ask(ChangeRing((Leave(NodeId("n3")),), apply=True))
+        cluster.corrupt_row("n1", key)
+    cluster.request(ChangeRing((Leave(NodeId("n3")),), apply=True))
     while len(cluster.nodes["n1"].context.topology.by_name["default"].replicas[0]) == 3:
         cluster.pass_ms(10)
     for key in keys:
-        failure_of(cluster.ask(GetRequest("default", [key])))
+        failure_of(cluster.request(GetRequest("default", [key])))
     assert len(cluster.nodes["n1"].context.store.corrupt_rows) == len(keys)
     return cluster, keys
 
@@ -178,14 +186,14 @@ def emptied(damaged: tuple[str, ...]) -> tuple[Cluster, list[bytes]]:
 
     The rows of the `damaged` are whole only in outline, and nobody has read them.
     """
-    cluster = warmed(config={**CONFIG, "repair_pause_ms": 0}, groups=16)
+    cluster = warm_cluster(config={**CONFIG, "repair_pause_ms": 0}, groups=16)
     keys = [keys_of(cluster, group, 1)[0] for group in range(16)]
     for key in keys:
         for node in cluster.nodes:
             give(cluster, node, record(key))
         for node in damaged:
-            cluster.flip(node, key)
-    cluster.ask(ChangeRing((Leave(NodeId("n3")),), apply=True))
+            cluster.corrupt_row(node, key)
+    cluster.request(ChangeRing((Leave(NodeId("n3")),), apply=True))
     while any("n3" in cluster.rows(key) for key in keys):
         cluster.pass_ms(10)
     assert len(cluster.nodes["n1"].context.topology.by_name["default"].transitions) == len(keys)

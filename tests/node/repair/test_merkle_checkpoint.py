@@ -23,7 +23,7 @@ def known(cluster: Cluster, group: int) -> bool:
 
 
 def marks(cluster: Cluster) -> int:
-    return sum(name.startswith("merkle_checkpoint/") for name in cluster.disks["n1"].facts)
+    return sum(name.startswith("merkle_checkpoint/") for name in cluster.disks["n1"].metadata)
 
 
 def alone() -> Cluster:
@@ -47,7 +47,7 @@ def test_a_group_written_since_its_flush_is_unknown_after_a_crash() -> None:
     cluster = alone()
     cluster.pass_ms(3_000)
     give(cluster, "n1", record(keys_of(cluster, GROUP, 2)[1]))
-    assert name_of(cluster, GROUP) not in cluster.disks["n1"].facts
+    assert name_of(cluster, GROUP) not in cluster.disks["n1"].metadata
     cluster.hold_disk("n1")
     cluster.nodes["n1"] = cluster.start("n1", starts=2)
     cluster.run()
@@ -72,13 +72,13 @@ def test_a_group_with_a_write_on_its_way_is_not_flushed() -> None:
     cluster.hold_disk("n1")
     save = record(keys_of(cluster, GROUP, 3)[2])
     keyspace = cluster.layout.keyspaces[0]
-    cluster.ask(ReplicaWriteRequest(int(keyspace.keyspace_id), keyspace.epoch, [save]), "n1")
+    cluster.request(ReplicaWriteRequest(int(keyspace.keyspace_id), keyspace.epoch, [save]), "n1")
     cluster.pass_ms(5_000)
     flushed = [a.message for a in cluster.held_disks["n1"] if isinstance(a.message, PutMetadata)]
     assert not any(name_of(cluster, GROUP) in message.entries for message in flushed)
     cluster.release_disk("n1")
     cluster.pass_ms(3_000)
-    assert name_of(cluster, GROUP) in cluster.disks["n1"].facts
+    assert name_of(cluster, GROUP) in cluster.disks["n1"].metadata
     cluster.restart("n1")
     assert tree_fits(cluster, "n1", GROUP)
 
@@ -89,9 +89,9 @@ def test_a_disk_slower_than_the_looks_leaves_no_mark_of_what_a_write_on_its_way_
     late = record(keys_of(cluster, GROUP, 2)[1])
     other = record(keys_of(cluster, GROUP + 1, 1)[0])
     cluster.hold_disk("n1")
-    cluster.ask(ReplicaWriteRequest(int(keyspace.keyspace_id), keyspace.epoch, [other]), "n1")
+    cluster.request(ReplicaWriteRequest(int(keyspace.keyspace_id), keyspace.epoch, [other]), "n1")
     cluster.pass_ms(2_500)  # a look finds the group at rest
-    cluster.ask(ReplicaWriteRequest(int(keyspace.keyspace_id), keyspace.epoch, [late]), "n1")
+    cluster.request(ReplicaWriteRequest(int(keyspace.keyspace_id), keyspace.epoch, [late]), "n1")
     cluster.pass_ms(1_000)  # another look passes
     cluster.release_disk("n1")
     cluster.restart("n1")
@@ -114,7 +114,7 @@ def test_drain_waits_for_writes_on_their_way() -> None:
     cluster.hold_disk("n1")
     keyspace = cluster.layout.keyspaces[0]
     late = record(keys_of(cluster, GROUP, 2)[1])
-    cluster.ask(ReplicaWriteRequest(int(keyspace.keyspace_id), keyspace.epoch, [late]), "n1")
+    cluster.request(ReplicaWriteRequest(int(keyspace.keyspace_id), keyspace.epoch, [late]), "n1")
     drained: list[bool] = []
     cluster.nodes["n1"].drain(lambda: drained.append(True), cluster.now)
     cluster.run()
@@ -132,14 +132,14 @@ def test_drain_flushes_what_a_late_write_touched_as_well() -> None:
     keyspace = cluster.layout.keyspaces[0]
     late = [record(key) for key in keys_of(cluster, GROUP, 3)[1:]]
     cluster.hold_disk("n1")
-    cluster.ask(ReplicaWriteRequest(int(keyspace.keyspace_id), keyspace.epoch, late[:1]), "n1")
+    cluster.request(ReplicaWriteRequest(int(keyspace.keyspace_id), keyspace.epoch, late[:1]), "n1")
     drained: list[bool] = []
     cluster.nodes["n1"].drain(lambda: drained.append(True), cluster.now)
-    cluster.ask(ReplicaWriteRequest(int(keyspace.keyspace_id), keyspace.epoch, late[1:]), "n1")
+    cluster.request(ReplicaWriteRequest(int(keyspace.keyspace_id), keyspace.epoch, late[1:]), "n1")
     cluster.release_disk("n1")
     cluster.run()
     assert drained == [True]
-    assert name_of(cluster, GROUP) in cluster.disks["n1"].facts
+    assert name_of(cluster, GROUP) in cluster.disks["n1"].metadata
     cluster.restart("n1")
     assert tree_fits(cluster, "n1", GROUP)
 
@@ -149,7 +149,7 @@ def test_a_group_that_is_unknown_is_not_flushed() -> None:
     cluster.nodes["n1"].context.store.trees.invalidate(keyspace_of(cluster), GROUP)
     cluster.nodes["n1"].drain(lambda: None, cluster.now)
     cluster.run()
-    assert name_of(cluster, GROUP) not in cluster.disks["n1"].facts
+    assert name_of(cluster, GROUP) not in cluster.disks["n1"].metadata
 
 
 def test_no_mark_hides_a_damaged_row_from_the_next_life() -> None:
@@ -158,8 +158,8 @@ def test_no_mark_hides_a_damaged_row_from_the_next_life() -> None:
     give(cluster, "n1", record(key))
     cluster.pass_ms(3_000)
     with_it = cluster.nodes["n1"].context.store.trees.leaves(keyspace_of(cluster), GROUP)
-    cluster.flip("n1", key)
-    cluster.ask(GetRequest("default", [key]))
+    cluster.corrupt_row("n1", key)
+    cluster.request(GetRequest("default", [key]))
     cluster.pass_ms(5_000)
     assert tree_fits(cluster, "n1", GROUP)  # it is known, without the row
     drained: list[bool] = []

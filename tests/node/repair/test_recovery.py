@@ -31,7 +31,7 @@ from dynakv.node.messages.replica import (
     ReplicaWriteRequest,
 )
 from dynakv.node.state.tasks import TaskStatus
-from tests.support.cluster import Cluster, failure_of, stored_of
+from tests.support.cluster import Cluster, failure_of, put_response_of
 from tests.support.repair import keyspace_of
 from tests.support.tombstone_gc import CUT, OLD_MS, Cutter, old_cluster
 
@@ -51,7 +51,7 @@ def set_back(cluster: Cluster, disk: object) -> None:
         for group, replicas in enumerate(cluster.layout.keyspaces[0].placement)
         if NODE in replicas
     ]
-    cluster.disks[NODE].facts.update(dict.fromkeys(names, b"restored"))
+    cluster.disks[NODE].metadata.update(dict.fromkeys(names, b"restored"))
     cluster.restart(NODE)
 
 
@@ -62,9 +62,9 @@ def recovering(cluster: Cluster) -> int:
 def forgetful(*unreachable: str, **config: object) -> Cluster:
     """Return a cluster whose n2 has forgotten the second of two writes and cannot recover yet."""
     cluster = old_cluster(**config)
-    stored_of(cluster.put(b"k", b"old", w=3))
+    put_response_of(cluster.put(b"k", b"old", w=3))
     before = image(cluster)
-    stored_of(cluster.put(b"k", b"new", w=3))
+    put_response_of(cluster.put(b"k", b"new", w=3))
     cluster.unreachable.update(unreachable)
     set_back(cluster, before)
     return cluster
@@ -74,16 +74,16 @@ def test_a_recovering_replica_answers_nothing_and_says_why() -> None:
     cluster = forgetful("n1", "n3")
     epoch = cluster.layout.keyspaces[0].epoch
     keyspace, (group,) = cluster.keyspace_id, (Cutter(cluster).group,)
-    assert cluster.ask(ReplicaReadRequest(keyspace, epoch, [b"k"]), NODE) == [
+    assert cluster.request(ReplicaReadRequest(keyspace, epoch, [b"k"]), NODE) == [
         ReplicaReadResponse([KeyStatus.RECOVERING], [None])
     ]
     scan = ReplicaScanRequest(keyspace, epoch, [group], b"", None, None, 10, keys_only=False)
-    assert cluster.ask(scan, NODE) == [PeerFailure(FailureReason.RECOVERING)]
-    (compared,) = cluster.ask(MerkleCompareRequest(keyspace, epoch, [group], [0]), NODE)
+    assert cluster.request(scan, NODE) == [PeerFailure(FailureReason.RECOVERING)]
+    (compared,) = cluster.request(MerkleCompareRequest(keyspace, epoch, [group], [0]), NODE)
     assert isinstance(compared, MerkleCompareResponse)
     assert compared.comparisons == [TreeComparison.UNKNOWN]
     leaves = KeyDigestsRequest(keyspace, epoch, group, [0], None, 10)
-    assert cluster.ask(leaves, NODE) == [PeerFailure(FailureReason.RECOVERING)]
+    assert cluster.request(leaves, NODE) == [PeerFailure(FailureReason.RECOVERING)]
     assert not Cutter(cluster).fence(NODE)
 
 
@@ -93,7 +93,7 @@ def test_a_read_that_fails_names_who_answered_in_vain() -> None:
     cluster.pass_ms(2_000)  # n2 has compared its clock
     for at in ("n1", NODE):
         why = failure_of(
-            cluster.ask(GetRequest("default", [b"k"], ConsistencyLevel.QUORUM), at)
+            cluster.request(GetRequest("default", [b"k"], ConsistencyLevel.QUORUM), at)
         ).reason
         assert "2 of 3 are needed" in why
         assert why.endswith("who recovers: n2 (dynakv-admin status)")
@@ -108,7 +108,7 @@ def test_only_the_keys_of_recovering_groups_go_unanswered() -> None:
         key for key in (b"%d" % i for i in range(1000)) if placement.groups_of([key]) != [group]
     )
     load = ReplicaReadRequest(cluster.keyspace_id, placement.epoch, [other, b"k", other])
-    (loaded,) = cluster.ask(load, NODE)
+    (loaded,) = cluster.request(load, NODE)
     assert isinstance(loaded, ReplicaReadResponse)
     assert loaded.statuses == [KeyStatus.RECOVERING, KeyStatus.OK, KeyStatus.RECOVERING]
     assert [None if r is None else r.value for r in loaded.records] == [None, b"old", None]
@@ -117,14 +117,14 @@ def test_only_the_keys_of_recovering_groups_go_unanswered() -> None:
 def test_its_own_coordinator_does_not_read_it_either() -> None:
     cluster = forgetful()
     assert cluster.get(b"k", at=NODE).value == b"new"  # type: ignore[union-attr]
-    (listed,) = cluster.ask(ListRequest("default", b"k", b"l"), NODE)
+    (listed,) = cluster.request(ListRequest("default", b"k", b"l"), NODE)
     assert isinstance(listed, ListResponse)
     assert [record.value for record in listed.records] == [b"new"]
     cluster.unreachable.add("n3")
     assert (
         "too few replicas"
         in failure_of(
-            cluster.ask(GetRequest("default", [b"k"], ConsistencyLevel.QUORUM), NODE)
+            cluster.request(GetRequest("default", [b"k"], ConsistencyLevel.QUORUM), NODE)
         ).reason
     )
 
@@ -133,7 +133,7 @@ def test_a_quorum_without_it_is_no_quorum_with_it() -> None:
     cluster = forgetful("n1", "n3")
     cluster.unreachable = {"n3"}
     cluster.nodes["n1"].context.peers.reachability.mark_down("n3")
-    parts = cluster.ask(GetRequest("default", [b"k"], ConsistencyLevel.QUORUM), "n1")
+    parts = cluster.request(GetRequest("default", [b"k"], ConsistencyLevel.QUORUM), "n1")
     cluster.pass_ms(3000)
     assert parts == [] or not isinstance(parts[0], GetResponse)
 
@@ -144,14 +144,14 @@ def test_it_takes_writes_and_answers_after_it_merged_both_others() -> None:
     cluster.unreachable.add("n3")
     cluster.pass_ms(3000)
     assert recovering(cluster), "one other replica is not enough"
-    stored_of(cluster.put(b"fresh", b"1", at="n1", w=2))
+    put_response_of(cluster.put(b"fresh", b"1", at="n1", w=2))
     cluster.unreachable.clear()
     cluster.pass_ms(20_000)
     assert recovering(cluster) == 0
-    assert not any(name.startswith("recovering/") for name in cluster.disks[NODE].facts)
+    assert not any(name.startswith("recovering/") for name in cluster.disks[NODE].metadata)
     assert {row.value for row in cluster.rows(b"k").values()} == {b"new"}  # type: ignore[union-attr]
     epoch = cluster.layout.keyspaces[0].epoch
-    (loaded,) = cluster.ask(ReplicaReadRequest(cluster.keyspace_id, epoch, [b"k"]), NODE)
+    (loaded,) = cluster.request(ReplicaReadRequest(cluster.keyspace_id, epoch, [b"k"]), NODE)
     assert isinstance(loaded, ReplicaReadResponse)
     assert loaded.statuses is None
 
@@ -240,7 +240,7 @@ def test_an_operator_may_accept_the_loss() -> None:
     assert node.recovery.accept_loss() == groups
     cluster.run()
     assert recovering(cluster) == 0
-    assert "loss_accepted" in [note.event for note in cluster.notes]
+    assert "loss_accepted" in [note.event for note in cluster.events]
     cluster.restart(NODE, starts=3)
     assert recovering(cluster) == 0
 
@@ -253,9 +253,9 @@ def test_marked_groups_recover_and_a_mark_is_durable_before_that() -> None:
     node.recovery.mark(groups, "tried")
     node.recovery.mark(groups, "again")
     cluster.run()
-    (note,) = [note for note in cluster.notes if note.event == "recovering"]
+    (note,) = [note for note in cluster.events if note.event == "recovering"]
     assert "dynakv-admin recover --accept-loss --node n2" in str(note.fields["what_to_do"])
-    assert sum(name.startswith("recovering/") for name in cluster.disks[NODE].facts) == 5
+    assert sum(name.startswith("recovering/") for name in cluster.disks[NODE].metadata) == 5
     cluster.unreachable.clear()
     cluster.pass_ms(20_000)
     assert recovering(cluster) == 0
@@ -275,7 +275,7 @@ def test_a_write_that_its_former_life_acknowledged_and_that_is_still_counted_is_
     cluster.failing.clear()
     cluster.pass_ms(3_000)
     cluster.release(fourth)
-    stored_of(cluster.parts(call))
+    put_response_of(cluster.responses_to(call))
     assert recovering(cluster), "whoever merged both others by now would lack the write"
     cluster.pass_ms(30_000)
     assert recovering(cluster) == 0
@@ -284,18 +284,18 @@ def test_a_write_that_its_former_life_acknowledged_and_that_is_still_counted_is_
 
 def test_a_damaged_row_does_not_keep_a_group_from_recovering() -> None:
     cluster = old_cluster(corruption_repair_delay_ms=1_000, cache_bytes_max=0)
-    stored_of(cluster.put(b"k", b"old", w=3))
+    put_response_of(cluster.put(b"k", b"old", w=3))
     before = image(cluster)
-    stored_of(cluster.put(b"k", b"new", w=3))
+    put_response_of(cluster.put(b"k", b"new", w=3))
     cluster.unreachable.update(["n1", "n3"])
     set_back(cluster, before)
-    cluster.flip(NODE, b"k")
+    cluster.corrupt_row(NODE, b"k")
     keyspace = cluster.keyspace_id
     cluster.nodes[NODE].context.store.corrupt_rows.record(keyspace, b"k", cluster.now.mono_ms)
     cluster.nodes[NODE].context.store.trees.invalidate(keyspace, Cutter(cluster).group)
     cluster.nodes[NODE].context.tasks.repair_paused = False  # else nothing heals
     epoch = cluster.layout.keyspaces[0].epoch
-    (loaded,) = cluster.ask(ReplicaReadRequest(keyspace, epoch, [b"k"]), NODE)
+    (loaded,) = cluster.request(ReplicaReadRequest(keyspace, epoch, [b"k"]), NODE)
     assert isinstance(loaded, ReplicaReadResponse)
     assert loaded.statuses == [KeyStatus.CORRUPT]
     cluster.unreachable.clear()
@@ -310,14 +310,16 @@ def test_a_loss_may_be_accepted_while_a_replica_is_being_merged() -> None:
     for peer in ("n1", "n3"):
         cluster.hold(peer, MerkleCompareRequest)
     cluster.pass_ms(500)
-    assert any(isinstance(ask.message, MerkleCompareRequest) for _, ask in cluster.held["n1"])
+    assert any(
+        isinstance(ask.message, MerkleCompareRequest) for _, ask in cluster.held_requests["n1"]
+    )
     cluster.nodes[NODE].recovery.accept_loss()
     cluster.run()
     assert recovering(cluster) == 0
     for peer in ("n1", "n3"):
         cluster.release(peer)
     cluster.pass_ms(500)
-    assert [note.event for note in cluster.notes].count("recovered") == 1
+    assert [note.event for note in cluster.events].count("recovered") == 1
 
 
 def test_a_group_that_is_marked_again_while_its_mark_is_removed_stays_marked() -> None:

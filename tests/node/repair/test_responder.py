@@ -15,7 +15,7 @@ from tests.support.cluster import Cluster
 
 def asked(cluster: Cluster, message: object, at: str = "n1") -> object:
     """Return the reply of a node to a message of repair."""
-    (reply,) = cluster.ask(message, at)
+    (reply,) = cluster.request(message, at)
     return reply
 
 

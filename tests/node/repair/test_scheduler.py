@@ -30,7 +30,7 @@ def test_routine_rounds_come_every_interval_and_from_the_smaller_id() -> None:
     assert not equal(cluster)
     cluster.pass_ms(12_000)
     assert equal(cluster)
-    assert {sender for sender, _ in cluster.asked(MerkleCompareRequest)} == {"n1"}
+    assert {sender for sender, _ in cluster.requests_sent(MerkleCompareRequest)} == {"n1"}
 
 
 def test_behind_a_long_round_one_of_each_peer_waits() -> None:
@@ -49,7 +49,7 @@ def test_behind_a_long_round_one_of_each_peer_waits() -> None:
 def test_equal_replicas_exchange_one_message_per_round() -> None:
     cluster = pair()
     cluster.pass_ms(61_000)
-    assert 3 <= len(cluster.asked(MerkleCompareRequest)) <= 4
+    assert 3 <= len(cluster.requests_sent(MerkleCompareRequest)) <= 4
 
 
 def test_a_node_that_was_started_compares_itself_at_once() -> None:
@@ -122,7 +122,7 @@ def test_a_marked_group_that_could_not_be_made_equal_is_tried_again_after_a_paus
     cluster = overloaded()
     cluster.nodes["n1"].context.tasks.repair_queue.add(keyspace_of(cluster), GROUP, "n2")  # type: ignore[arg-type]
     cluster.pass_ms(8_000)
-    assert cluster.asked(ReplicaWriteRequest) == [("n1", "n2")]
+    assert cluster.requests_sent(ReplicaWriteRequest) == [("n1", "n2")]
     cluster.failing.clear()
     cluster.pass_ms(5_000)
     assert equal(cluster)
@@ -133,10 +133,10 @@ def test_a_group_that_was_marked_often_is_tried_again_once() -> None:
     for _ in range(4):
         cluster.nodes["n1"].context.tasks.repair_queue.add(keyspace_of(cluster), GROUP, "n2")  # type: ignore[arg-type]
         cluster.pass_ms(2_000)
-    assert len(cluster.asked(ReplicaWriteRequest)) == 4
+    assert len(cluster.requests_sent(ReplicaWriteRequest)) == 4
     cluster.sent.clear()
     cluster.pass_ms(32_000)
-    assert len(cluster.asked(ReplicaWriteRequest)) == 3
+    assert len(cluster.requests_sent(ReplicaWriteRequest)) == 3
 
 
 def test_nothing_is_compared_while_repair_is_paused_but_for_an_operator() -> None:

@@ -97,7 +97,7 @@ def test_what_is_still_on_its_way_is_not_listed() -> None:
     give(cluster, "n2", record(one))  # it arrives
     give(cluster, "n2", record(other))  # and another one is on its way, to the other side
     cluster.pass_ms(3_000)
-    assert not cluster.asked(KeyDigestsRequest)
+    assert not cluster.requests_sent(KeyDigestsRequest)
     (figures,) = cluster.nodes["n1"].context.tasks.statuses(0)
     assert (figures.state, figures.done) == ("done", 64)
     assert last(cluster) is not None

@@ -10,7 +10,7 @@ from dynakv.core.topology.layout import KeyspaceSettings
 from dynakv.node.messages.client import GetRequest, PutRequest
 from dynakv.node.messages.effects import STORE
 from dynakv.node.state.tasks import TaskState
-from tests.support.cluster import Cluster, row_of, warmed
+from tests.support.cluster import Cluster, row_of, warm_cluster
 from tests.support.repair import give, keys_of, keyspace_of, record, tree_fits
 
 GROUP = 5
@@ -78,8 +78,8 @@ def test_a_rebuilt_group_is_to_be_compared_with_every_peer() -> None:
 def test_a_group_in_which_damage_was_seen_is_rebuilt_without_that_row() -> None:
     cluster, keys = crashed(3)
     cluster.pass_ms(3_000)
-    cluster.flip("n1", keys[1])
-    cluster.ask(GetRequest("default", [keys[1]]))
+    cluster.corrupt_row("n1", keys[1])
+    cluster.request(GetRequest("default", [keys[1]]))
     assert not cluster.nodes["n1"].context.store.trees.is_known(keyspace_of(cluster), GROUP)
     cluster.pass_ms(3_000)
     assert tree_fits(cluster, "n1", GROUP)
@@ -89,9 +89,9 @@ def test_a_group_in_which_damage_was_seen_is_rebuilt_without_that_row() -> None:
 @pytest.mark.parametrize("wants", [GetRequest, PutRequest])
 def test_a_damaged_row_that_is_asked_for_all_the_time_holds_up_no_rebuild(wants: type) -> None:
     cluster, keys = crashed(3, repair_pause_ms=20, repair_page_rows=1)
-    cluster.flip("n1", keys[1])
+    cluster.corrupt_row("n1", keys[1])
     for _ in range(300):
-        cluster.ask(wants("default", [keys[1]], *([[b"w"]] if wants is PutRequest else [])))
+        cluster.request(wants("default", [keys[1]], *([[b"w"]] if wants is PutRequest else [])))
         cluster.pass_ms(10)
     assert all(tree_fits(cluster, "n1", group) for group in range(64))
 
@@ -109,11 +109,11 @@ def test_a_group_that_is_disturbed_all_the_time_does_not_hold_up_the_others() ->
 def test_a_row_that_was_only_misread_once_counts_again(wants: type) -> None:
     cluster, keys = crashed(3)
     cluster.pass_ms(3_000)
-    cluster.flip("n1", keys[1])
-    cluster.ask(GetRequest("default", [keys[1]]))
+    cluster.corrupt_row("n1", keys[1])
+    cluster.request(GetRequest("default", [keys[1]]))
     cluster.pass_ms(3_000)
-    cluster.flip("n1", keys[1])  # back: the disk read it wrong, it did not lie wrong
-    cluster.ask(wants("default", [keys[1]], *([[b"w"]] if wants is PutRequest else [])))
+    cluster.corrupt_row("n1", keys[1])  # back: the disk read it wrong, it did not lie wrong
+    cluster.request(wants("default", [keys[1]], *([[b"w"]] if wants is PutRequest else [])))
     cluster.pass_ms(3_000)
     assert tree_fits(cluster, "n1", GROUP)
 
@@ -124,7 +124,7 @@ def test_a_scrub_finds_damage_that_nobody_asked_for_and_it_is_healed() -> None:
     (key,) = keys_of(cluster, GROUP, 1)
     for node in cluster.nodes:
         give(cluster, node, record(key))
-    cluster.flip("n2", key)
+    cluster.corrupt_row("n2", key)
     assert row_of(cluster, "n2", key) is CORRUPT
     cluster.pass_ms(9_000)
     assert isinstance(row_of(cluster, "n2", key), Record)
@@ -149,15 +149,15 @@ def test_a_scrub_counts_a_tree_that_drifted_and_sets_it_right_on_disk_as_well() 
 
 def test_a_keyspace_that_is_dropped_during_a_scrub_is_no_drift() -> None:
     config = {"scrub_interval_ms": 1_000, "repair_pause_ms": 50}
-    cluster = warmed(config=config)
-    cluster.ask(CreateKeyspace(KeyspaceSettings("a", groups=16)))
+    cluster = warm_cluster(config=config)
+    cluster.request(CreateKeyspace(KeyspaceSettings("a", groups=16)))
     for start in (0, 1_000):  # more than one step of the sweep removes
         keys = [b"%d" % i for i in range(start, start + 1_000)]
-        cluster.ask(PutRequest("a", keys, keys))
+        cluster.request(PutRequest("a", keys, keys))
     rebuilds = [node._scrubber for node in cluster.nodes.values()]
     while not all(rebuild._scrubs for rebuild in rebuilds):
         cluster.pass_ms(10)
-    cluster.ask(DropKeyspace("a"))
+    cluster.request(DropKeyspace("a"))
     cluster.pass_ms(10_000)
     assert [node.context.store.trees.drifts for node in cluster.nodes.values()] == [0, 0, 0]
     tasks = cluster.nodes["n1"].context.tasks.statuses(0)

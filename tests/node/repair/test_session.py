@@ -77,7 +77,7 @@ def give(cluster: Cluster, node: str, *records: Record) -> None:
         save = ReplicaWriteRequest(
             int(keyspace.keyspace_id), keyspace.epoch, [record], watermarks=[0]
         )
-        (reply,) = cluster.ask(save, node)
+        (reply,) = cluster.request(save, node)
         assert reply == ReplicaWriteResponse(None, None)
 
 
@@ -107,8 +107,8 @@ def test_equal_groups_cost_one_ask() -> None:
     cluster.put(keys_of(cluster, 1)[0], b"v", w=2)
     cluster.sent.clear()
     assert sync(cluster) == Synced(Ending.DONE)
-    assert len(cluster.asked(MerkleCompareRequest)) == 1
-    assert not cluster.asked(KeyDigestsRequest)
+    assert len(cluster.requests_sent(MerkleCompareRequest)) == 1
+    assert not cluster.requests_sent(KeyDigestsRequest)
 
 
 def test_what_each_side_lacks_travels_and_nothing_else() -> None:
@@ -197,7 +197,7 @@ def test_large_values_travel_in_bounded_replies() -> None:
     cluster.sent.clear()
     synced = sync(cluster)
     assert (synced.ending, synced.records_in, synced.records_out) == (Ending.DONE, 3, 2)
-    assert len(cluster.asked(ReplicaReadRequest)) == 2
+    assert len(cluster.requests_sent(ReplicaReadRequest)) == 2
     assert rows(cluster, "n1") == rows(cluster, "n2")
 
 
@@ -234,7 +234,7 @@ def test_a_row_that_is_damaged_where_it_is_newer_stays_open(where: str) -> None:
     key, other = keys_of(cluster, 2)
     give(cluster, where, make_record(key, b"v", 0, stamped(0), 1))
     give(cluster, where, make_record(other, b"v", 0, stamped(0), 1))
-    cluster.flip(where, key)
+    cluster.corrupt_row(where, key)
     synced = sync(cluster)
     assert synced.ending is Ending.FAILED
     assert "corrupt" in synced.why
@@ -247,7 +247,7 @@ def test_a_damaged_row_that_would_be_overwritten_stays_open() -> None:
     (key,) = keys_of(cluster, 1)
     cluster.put(key, b"old", w=2)
     give(cluster, "n2", make_record(key, b"new", 0, stamped(50), 1))
-    cluster.flip("n1", key)
+    cluster.corrupt_row("n1", key)
     synced = sync(cluster)
     assert synced.ending is Ending.FAILED
     assert "corrupt" in synced.why
@@ -336,7 +336,7 @@ def test_a_page_of_the_own_disk_that_comes_after_the_peers_failed_changes_nothin
     cluster.release_disk("n1")
     cluster.pass_ms(100)
     assert len(ended) == 1
-    assert not cluster.asked(ReplicaWriteRequest)
+    assert not cluster.requests_sent(ReplicaWriteRequest)
 
 
 def test_both_sides_list_at_once() -> None:
@@ -345,7 +345,8 @@ def test_both_sides_list_at_once() -> None:
     cluster.hold_disk("n1")
     cluster.nodes["n1"].anti_entropy.sync(keyspace_of(cluster), GROUP, NodeId("n2"), lambda _: None)
     cluster.run()
-    assert len(cluster.asked(KeyDigestsRequest)) == 1  # though the own disk has not answered
+    # though the own disk has not answered
+    assert len(cluster.requests_sent(KeyDigestsRequest)) == 1
     cluster.release_disk("n1")
     cluster.pass_ms(50)
     assert rows(cluster, "n1") == rows(cluster, "n2")

@@ -13,7 +13,7 @@ from dynakv.node.messages.repair import GCFenceRequest, GCWatermarkRequest, Merk
 from dynakv.node.repair.session import Ending, Synced
 from dynakv.node.repair.tombstone_gc import Collection
 from dynakv.node.replica.gc_fence import GCFenceService
-from tests.support.cluster import START, Cluster, warmed
+from tests.support.cluster import START, Cluster, warm_cluster
 from tests.support.tombstone_gc import Cutter
 
 EVERY_MS = 1_000
@@ -30,7 +30,7 @@ TOMBSTONE = make_record(b"k", None, 0, OLD, 9)
 
 
 def collecting(nodes: int = 3, **config: object) -> Cutter:
-    return Cutter(warmed(nodes, config={**CONFIG, **config}))
+    return Cutter(warm_cluster(nodes, config={**CONFIG, **config}))
 
 
 def round_over(cutter: Cutter, rounds: int = 1) -> None:
@@ -77,7 +77,7 @@ def test_a_fresh_tombstone_waits_for_its_age() -> None:
     cluster.put(b"k", None)
     round_over(cutter)
     assert len(cluster.rows(b"k")) == 3
-    assert cluster.asked(GCFenceRequest) == []
+    assert cluster.requests_sent(GCFenceRequest) == []
     cluster.pass_ms(20_000)
     round_over(cutter)
     assert cluster.rows(b"k") == {}
@@ -87,7 +87,7 @@ def test_a_group_without_anything_to_collect_is_only_looked_at() -> None:
     cutter = collecting()
     cutter.cluster.put(b"k", b"v")
     round_over(cutter, 20)
-    assert cutter.cluster.asked(GCFenceRequest) == []
+    assert cutter.cluster.requests_sent(GCFenceRequest) == []
     assert len(cutter.cluster.rows(b"k")) == 3
 
 
@@ -130,7 +130,7 @@ def test_a_replica_that_refuses_ends_the_attempt() -> None:
     cluster.nodes["n2"].context.store.recovering[cutter.keyspace, cutter.group] = None
     round_over(cutter)
     assert len(cluster.rows(b"k")) == 3
-    assert cluster.asked(GCWatermarkRequest) == []
+    assert cluster.requests_sent(GCWatermarkRequest) == []
     assert cluster.nodes["n1"].tombstone_gc.waits_for() == {"n2": 1}
 
 
@@ -142,7 +142,7 @@ def test_a_comparison_that_fails_ends_the_attempt() -> None:
     cluster.failing["n3", MerkleCompareRequest] = FailureReason.CONNECTION_LOST
     round_over(cutter)
     assert len(cluster.rows(b"k")) == 3
-    assert cluster.asked(GCWatermarkRequest) == []
+    assert cluster.requests_sent(GCWatermarkRequest) == []
     cluster.failing.clear()
     round_over(cutter)
     assert cluster.rows(b"k") == {}
@@ -170,7 +170,7 @@ def test_only_the_replica_with_the_smallest_id_drives() -> None:
         cutter.save(node, TOMBSTONE)
     round_over(cutter)
     assert cluster.rows(b"k") == {}
-    drivers = {sender for sender, _ in cluster.asked(GCFenceRequest)}
+    drivers = {sender for sender, _ in cluster.requests_sent(GCFenceRequest)}
     assert drivers == {min(cluster.replicas_of(b"k"))}
 
 
@@ -181,12 +181,12 @@ def test_a_node_that_does_not_trust_its_clock_collects_nothing() -> None:
         cutter.save(node, TOMBSTONE)
     cluster.skew_ms["n1"] = 3_600_000
     round_over(cutter)
-    assert cluster.asked(GCFenceRequest) == []
+    assert cluster.requests_sent(GCFenceRequest) == []
     assert len(cluster.rows(b"k")) == 3
 
 
 def test_alone_a_node_collects_by_itself() -> None:
-    cutter = Cutter(warmed(1, replicas=1, config=CONFIG))
+    cutter = Cutter(warm_cluster(1, replicas=1, config=CONFIG))
     cutter.save("n1", TOMBSTONE)
     round_over(cutter)
     assert cutter.cluster.rows(b"k") == {}
@@ -212,8 +212,8 @@ def test_both_passes_go_over_all_others_between_fence_and_floor() -> None:
 
     def sync(keyspace: int, group: int, peer: str, then: Callable[[Synced], None]) -> None:
         assert (keyspace, group) == (cutter.keyspace, cutter.group)
-        assert [to for _, to in cluster.asked(GCFenceRequest)] == ["n2", "n3"]
-        assert cluster.asked(GCWatermarkRequest) == []
+        assert [to for _, to in cluster.requests_sent(GCFenceRequest)] == ["n2", "n3"]
+        assert cluster.requests_sent(GCWatermarkRequest) == []
         steps.append(peer)
         open_.append(then)
 
@@ -225,7 +225,7 @@ def test_both_passes_go_over_all_others_between_fence_and_floor() -> None:
         open_.pop()(Synced(Ending.DONE))
         cluster.run()
     assert steps == ["n2", "n3", "n2", "n3"]
-    assert [to for _, to in cluster.asked(GCWatermarkRequest)] == ["n2", "n3"]
+    assert [to for _, to in cluster.requests_sent(GCWatermarkRequest)] == ["n2", "n3"]
 
 
 def test_what_arrives_between_the_passes_is_refused() -> None:
@@ -236,7 +236,7 @@ def test_what_arrives_between_the_passes_is_refused() -> None:
     cluster.hold("n3", MerkleCompareRequest)
     round_over(cutter)
     late: Record = make_record(b"k", b"late", 0, OLD - 50, 8)
-    assert cluster.asked(GCFenceRequest) != []
+    assert cluster.requests_sent(GCFenceRequest) != []
     cutter.save("n2", late)
     assert cluster.rows(b"k")["n2"] == TOMBSTONE
     other = make_record(b"k", b"late", 0, OLD + 50, 8)

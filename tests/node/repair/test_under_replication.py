@@ -17,7 +17,7 @@ def trio(nodes: int = 3) -> Cluster:
     config: dict[str, object] = {"cache_bytes_max": 0, "downtime_ms_max": HORIZON_MS}
     cluster = Cluster(nodes, replicas=nodes, config=config)
     cluster.pass_ms(HORIZON_MS + 1_000)
-    cluster.notes.clear()
+    cluster.events.clear()
     cluster.sent.clear()
     return cluster
 
@@ -32,7 +32,7 @@ def sync(cluster: Cluster, at: str, peer: str) -> Synced:
 
 
 def alarms(cluster: Cluster) -> list[dict[str, str | int]]:
-    return [note.fields for note in cluster.notes if note.event == "old_version_on_minority"]
+    return [note.fields for note in cluster.events if note.event == "old_version_on_minority"]
 
 
 def counted(cluster: Cluster) -> int:
@@ -79,7 +79,7 @@ def test_what_a_write_quorum_holds_is_no_alarm() -> None:
         give(cluster, node, version)
     sync(cluster, "n1", "n2")
     assert not alarms(cluster)
-    assert cluster.asked(ReplicaReadRequest)  # n3 was asked
+    assert cluster.requests_sent(ReplicaReadRequest)  # n3 was asked
 
 
 def test_a_young_version_is_no_alarm_and_nobody_is_asked() -> None:
@@ -88,7 +88,7 @@ def test_a_young_version_is_no_alarm_and_nobody_is_asked() -> None:
     give(cluster, "n1", record(key, b"v", ms=1_100))  # just within the horizon
     sync(cluster, "n1", "n2")
     assert not alarms(cluster)
-    assert [to for _, to in cluster.asked(ReplicaReadRequest)] == []
+    assert [to for _, to in cluster.requests_sent(ReplicaReadRequest)] == []
 
 
 def test_who_cannot_say_may_hold_it() -> None:
@@ -150,7 +150,7 @@ def test_a_replica_that_recovers_raises_no_alarm() -> None:
     give(cluster, "n1", *old(cluster))
     cluster.nodes["n2"].recovery.mark([(keyspace_of(cluster), GROUP)], "a test")
     cluster.pass_ms(5_000)
-    assert cluster.asked(ReplicaWriteRequest)  # it was brought there
+    assert cluster.requests_sent(ReplicaWriteRequest)  # it was brought there
     assert not alarms(cluster)
 
 

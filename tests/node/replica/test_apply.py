@@ -40,7 +40,7 @@ def holding() -> tuple[Cluster, ReplicaWriteRequest]:
     keyspace, epoch = placement.keyspace_id, placement.epoch
     for key in KEYS:
         old = stamped(key, bytes(limits.storage.REPLACED_BYTES_MAX // 3 + 1), 1)
-        cluster.ask(ReplicaWriteRequest(keyspace, epoch, [old]))
+        cluster.request(ReplicaWriteRequest(keyspace, epoch, [old]))
     refused = stamped(b"ahead", None, 10_000)
     deletions = [stamped(key, None, 2) for key in KEYS]
     cluster.sent.clear()
@@ -58,11 +58,11 @@ def test_other_writes_have_their_turn_while_large_values_are_replaced() -> None:
     cluster.release_disk("n1")
     asked = [ask.message for _, ask in cluster.sent if isinstance(ask.message, MergeRecords)]
     assert [len(merge.records) for merge in asked] == [7, 1, 4, 1]
-    assert [answered for answered, _ in cluster.answers if answered in {call, other}] == [
+    assert [answered for answered, _ in cluster.responses if answered in {call, other}] == [
         other,
         call,
     ]
-    (saved,) = cluster.parts(call)
+    (saved,) = cluster.responses_to(call)
     assert isinstance(saved, ReplicaWriteResponse)
     assert saved.statuses == [KeyStatus.TIMESTAMP_IN_FUTURE] + [KeyStatus.OK] * 7
     assert saved.previous is not None
@@ -78,7 +78,7 @@ def test_other_writes_have_their_turn_while_large_values_are_replaced() -> None:
 def test_what_was_there_before_fits_a_message_though_nothing_was_replaced() -> None:
     cluster, save = holding()
     older = [stamped(key, None, 0) for key in KEYS]
-    (saved,) = cluster.ask(replace(save, records=older))
+    (saved,) = cluster.request(replace(save, records=older))
     assert isinstance(saved, ReplicaWriteResponse)
     assert [record and record.value for record in saved.previous or ()] == [b""] * len(KEYS)
 

@@ -69,10 +69,10 @@ def test_a_fence_stops_at_once_and_is_promised_when_it_is_durable() -> None:
     call = cluster.submit(GCFenceRequest(cutter.keyspace, cutter.epoch, [cutter.group], CUT))
     save = cluster.submit(_save(cutter))
     cluster.run()
-    assert cluster.parts(call) == []
+    assert cluster.responses_to(call) == []
     cluster.release_disk("n1")
-    assert cluster.parts(call)[0].accepted == [True]  # type: ignore[attr-defined]
-    assert cluster.parts(save)[0].statuses == [KeyStatus.GC_FENCED]  # type: ignore[attr-defined]
+    assert cluster.responses_to(call)[0].accepted == [True]  # type: ignore[attr-defined]
+    assert cluster.responses_to(save)[0].statuses == [KeyStatus.GC_FENCED]  # type: ignore[attr-defined]
 
 
 @pytest.mark.parametrize("kind", [GCFenceRequest, GCWatermarkRequest])
@@ -95,7 +95,7 @@ def test_fence_and_floor_are_promised_when_what_was_begun_before_is_on_disk(
     raised = cluster.submit(kind(cutter.keyspace, cutter.epoch, [cutter.group], CUT))
     cluster.run()
     cluster.release_disk("n1")
-    assert [call for call, _ in cluster.answers if call in {save, raised}] == [save, raised]
+    assert [call for call, _ in cluster.responses if call in {save, raised}] == [save, raised]
 
 
 def test_fence_and_floor_survive_a_restart() -> None:
@@ -141,8 +141,8 @@ def test_a_group_held_elsewhere_is_refused_and_another_epoch_fails() -> None:
     assert not cutter.fence("n1")
     for kind in (GCFenceRequest, GCWatermarkRequest):
         wrong_epoch = kind(cutter.keyspace, cutter.epoch + 1, [cutter.group], CUT)
-        assert cutter.cluster.ask(wrong_epoch) == [PeerFailure(FailureReason.WRONG_EPOCH)]
-        assert cutter.cluster.ask(kind(1, 1, [0], CUT)) == [
+        assert cutter.cluster.request(wrong_epoch) == [PeerFailure(FailureReason.WRONG_EPOCH)]
+        assert cutter.cluster.request(kind(1, 1, [0], CUT)) == [
             PeerFailure(FailureReason.UNKNOWN_KEYSPACE)
         ]
 
@@ -151,7 +151,7 @@ def test_a_fenced_put_was_certainly_not_done() -> None:
     cutter = Cutter(old_cluster())
     cutter.collect()
     put = PutRequest("default", [b"k"], [b"old"], times=[OLD.value_time], writers=[9])
-    failure = failure_of(cutter.cluster.ask(put))
+    failure = failure_of(cutter.cluster.request(put))
     assert failure.kind is ErrorKind.UNAVAILABLE
     assert "nothing was written" in failure.reason
     assert cutter.cluster.rows(b"k") == {}
@@ -204,7 +204,7 @@ def test_a_recovering_group_that_was_left_comes_under_no_floor() -> None:
     node._gc_fence.adopt_for_recovery(placement, cutter.group, CUT, lambda: followed.append(None))
     cluster.run()
     assert followed
-    assert not [name for name in cluster.disks["n1"].facts if name.startswith(metadata.GC_STATE)]
+    assert not [name for name in cluster.disks["n1"].metadata if name.startswith(metadata.GC_STATE)]
 
 
 def test_a_fence_that_stands_already_is_promised_without_a_new_fact() -> None:

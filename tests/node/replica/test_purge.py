@@ -6,7 +6,7 @@ from dynakv.core.record import Record, make_expiry_record, make_record, make_val
 from dynakv.core.store.operations import PurgeRecords, ScanRecords
 from dynakv.core.topology.layout import NodeId
 from dynakv.node.replica.purge import Purger, purge_rows
-from tests.support.cluster import START, Cluster, warmed
+from tests.support.cluster import START, Cluster, warm_cluster
 from tests.support.repair import give, keys_of, record
 from tests.support.tombstone_gc import CUT, LATER_CUT, OLD_MS, Cutter, old_cluster
 
@@ -91,7 +91,7 @@ def test_large_values_are_dropped_a_few_at_a_time() -> None:
 
 
 def test_what_was_seen_without_its_size_is_dropped_a_few_rows_at_a_time() -> None:
-    cluster = warmed()
+    cluster = warm_cluster()
     context, group = cluster.nodes["n1"].context, 5
     keys = keys_of(cluster, group, 7)
     large = [record(key, bytes(limits.storage.REPLACED_BYTES_MAX // 3 + 1)) for key in keys]
@@ -150,7 +150,7 @@ def test_a_floor_that_rises_during_a_sweep_is_swept_as_well() -> None:
 def test_a_damaged_row_is_not_dropped() -> None:
     cutter = Cutter(old_cluster())
     cutter.save("n1", make_record(b"k", b"v", OLD_MS + 10, T_OLD, 9))
-    cutter.cluster.flip("n1", b"k")
+    cutter.cluster.corrupt_row("n1", b"k")
     cutter.collect("n1")
     assert list(cutter.cluster.rows(b"k")) == ["n1"]
 
@@ -254,7 +254,7 @@ def test_a_group_that_is_given_away_before_its_sweep_ends_is_forgotten() -> None
 
 
 def test_many_groups_of_a_dropped_keyspace_may_wait() -> None:
-    cluster = warmed(config={"gc_pause_ms": 10})
+    cluster = warm_cluster(config={"gc_pause_ms": 10})
     dropping = Purger(cluster.nodes["n1"].context)
     for group in range(2_000):
         dropping.on_watermark_raised(99, group)

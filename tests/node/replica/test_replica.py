@@ -37,7 +37,7 @@ class Alone:
         | ReplicaScanRequest
         | PeerHeartbeatRequest,
     ) -> PeerResponse:
-        (reply,) = self.cluster.ask(message)
+        (reply,) = self.cluster.request(message)
         return reply  # type: ignore[return-value]
 
     def save(
@@ -138,7 +138,7 @@ def test_outcomes_and_previous_stay_in_their_places() -> None:
     alone = Alone(cache_bytes_max=0)
     old, bad = record(b"b"), record(b"d")
     alone.save(old, bad)
-    alone.cluster.flip("n1", b"d")
+    alone.cluster.corrupt_row("n1", b"d")
     saved = alone.save(
         record(b"a", ahead_ms=900),
         record(b"b", b"new", ahead_ms=1),
@@ -165,9 +165,9 @@ def test_nothing_is_acknowledged_before_the_disk_has_it() -> None:
     alone.cluster.hold_disk("n1")
     call = alone.cluster.submit(ReplicaWriteRequest(alone.keyspace, alone.epoch, [record()]))
     alone.cluster.run()
-    assert alone.cluster.parts(call) == []
+    assert alone.cluster.responses_to(call) == []
     alone.cluster.release_disk("n1")
-    assert alone.cluster.parts(call) == [ReplicaWriteResponse(None, None)]
+    assert alone.cluster.responses_to(call) == [ReplicaWriteResponse(None, None)]
 
 
 def test_an_older_record_is_acknowledged_and_changes_nothing() -> None:
@@ -188,7 +188,7 @@ def test_a_record_that_is_not_written_yet_is_not_read() -> None:
     save, load = alone.cluster.held_disks["n1"]
     alone.node.handle_response(load.call_id, disk.serve(load.message), START)
     alone.cluster.run()
-    assert alone.cluster.parts(call) == [ReplicaReadResponse(None, [None])]
+    assert alone.cluster.responses_to(call) == [ReplicaReadResponse(None, [None])]
     alone.node.handle_response(save.call_id, disk.serve(save.message), START)
     del alone.cluster.held_disks["n1"]
     assert alone.load(b"k").records == [record()]
@@ -207,7 +207,7 @@ def test_keys_are_answered_in_their_order_absent_ones_as_none() -> None:
 def test_a_damaged_row_is_neither_served_nor_called_absent() -> None:
     alone = Alone(cache_bytes_max=0)
     alone.save(record(b"a"), record(b"b"))
-    alone.cluster.flip("n1", b"a")
+    alone.cluster.corrupt_row("n1", b"a")
     loaded = alone.load(b"a", b"b")
     assert loaded == ReplicaReadResponse([KeyStatus.CORRUPT, KeyStatus.OK], [None, record(b"b")])
     assert alone.node.context.metrics.corrupt_rows == 1
@@ -216,7 +216,7 @@ def test_a_damaged_row_is_neither_served_nor_called_absent() -> None:
 def test_an_ordinary_write_does_not_overwrite_a_damaged_row_and_a_late_heal_does() -> None:
     alone = Alone(corruption_repair_delay_ms=500)
     alone.save(record())
-    alone.cluster.flip("n1", b"k")
+    alone.cluster.corrupt_row("n1", b"k")
     newer = record(value=b"new", ahead_ms=10)
     assert alone.save(newer).statuses == [KeyStatus.CORRUPT]
     assert alone.load(b"k").statuses == [KeyStatus.CORRUPT]
@@ -235,7 +235,7 @@ def test_a_heal_of_several_rows_overwrites_none_while_one_is_not_ready() -> None
     alone = Alone(corruption_repair_delay_ms=500)
     alone.save(record(b"a"), record(b"b"))
     for key in (b"a", b"b"):
-        alone.cluster.flip("n1", key)
+        alone.cluster.corrupt_row("n1", key)
         alone.load(key)
         alone.cluster.pass_ms(250)
     newer = [record(key, b"new", ahead_ms=10) for key in (b"a", b"b")]
@@ -259,7 +259,7 @@ def test_a_reply_is_cut_to_its_bytes_and_the_rest_is_to_be_asked_for_again() -> 
     for key in (b"a", b"b", b"c", b"d"):
         alone.save(record(key, third))
     alone.save(record(b"damaged"))
-    alone.cluster.flip("n1", b"damaged")
+    alone.cluster.corrupt_row("n1", b"damaged")
     loaded = alone.load(b"a", b"b", b"c", b"d", b"damaged", b"absent")
     ok, later = KeyStatus.OK, KeyStatus.RETRY
     assert loaded.statuses == [ok, ok, ok, later, later, later]
@@ -284,7 +284,7 @@ def test_the_first_key_of_a_reply_is_answered_however_large_it_is() -> None:
 def test_a_page_with_a_damaged_row_fails_and_the_damage_is_noted() -> None:
     alone = Alone(corruption_repair_delay_ms=500)
     alone.save(record(b"a"), record(b"b"))
-    alone.cluster.flip("n1", b"a")
+    alone.cluster.corrupt_row("n1", b"a")
     placement = alone.node.context.topology.by_name["default"]
     groups = placement.groups_of([b"a", b"b"])
     scan = ReplicaScanRequest(

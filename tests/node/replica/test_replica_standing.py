@@ -12,7 +12,7 @@ from dynakv.node.messages.repair import GCFenceRequest, GCWatermarkRequest
 from dynakv.node.messages.replica import ReplicaWriteRequest
 from dynakv.node.state.placement import Placement
 from dynakv.storage.unsafe_recovery import DirectoryState, metadata_changes
-from tests.support.cluster import START, Cluster, warmed
+from tests.support.cluster import START, Cluster, warm_cluster
 
 GROUPS = 16
 KEYS = [b"%d" % i for i in range(100)]
@@ -26,20 +26,22 @@ def placement(cluster: Cluster) -> Placement:
 def collected(**config: object) -> Cluster:
     """Return a cluster whose keys are older than its floors, after which n3 died."""
     config = {"gc_grace_ms": 20_000, "stamp_age_ms_max": 10_000_000, "cache_bytes_max": 0} | config
-    cluster = warmed(config=config, groups=GROUPS)
+    cluster = warm_cluster(config=config, groups=GROUPS)
     old, cut = make_timestamp(START.wall_ms - 100_000), make_timestamp(START.wall_ms - 50_000)
     records = [make_record(key, b"v", 0, old, 9) for key in KEYS]
     keyspace, epoch = placement(cluster).keyspace_id, placement(cluster).epoch
     for node in cluster.nodes:
-        cluster.ask(ReplicaWriteRequest(keyspace, epoch, records, watermarks=[0] * len(KEYS)), node)
+        cluster.request(
+            ReplicaWriteRequest(keyspace, epoch, records, watermarks=[0] * len(KEYS)), node
+        )
     for kind in (GCFenceRequest, GCWatermarkRequest):
         for node in cluster.nodes:
-            (reply,) = cluster.ask(kind(keyspace, epoch, list(range(GROUPS)), cut), node)
+            (reply,) = cluster.request(kind(keyspace, epoch, list(range(GROUPS)), cut), node)
             assert all(reply.accepted)
     cluster.pass_ms(500)
     cluster.unreachable.add("n3")
     cluster.pass_ms(6_000)
-    cluster.ask(ChangeRing((Replace(NodeId("n3"), NEW),), apply=True))
+    cluster.request(ChangeRing((Replace(NodeId("n3"), NEW),), apply=True))
     cluster.admit("n4")
     return cluster
 
@@ -47,7 +49,7 @@ def collected(**config: object) -> Cluster:
 def refused(cluster: Cluster) -> list[str]:
     return [
         part.failure.reason
-        for part in cluster.ask(GetRequest("default", KEYS), "n1")
+        for part in cluster.request(GetRequest("default", KEYS), "n1")
         if isinstance(part, ErrorResponse)
     ]
 
@@ -75,11 +77,11 @@ def test_what_only_one_replica_is_left_with_is_read_and_copied_after_a_loss(afte
     cluster.layout = found.layout
     for node in ("n1", "n4"):
         disk = cluster.disks[node]
-        stored = DirectoryState(NodeId(node), 1, found.layout, dict(disk.facts))
+        stored = DirectoryState(NodeId(node), 1, found.layout, dict(disk.metadata))
         for name, fact in metadata_changes(stored, found).items():
-            disk.facts.pop(name, None)
+            disk.metadata.pop(name, None)
             if fact is not None:
-                disk.facts[name] = fact
+                disk.metadata[name] = fact
     cluster.nodes = {node: cluster.start(node, starts=2) for node in ("n1", "n4")}
     cluster.run()
     cluster.pass_ms(10_000)

@@ -10,7 +10,7 @@ from dynakv.node.messages.client import ChangeResponse, PutRequest
 from dynakv.node.messages.peer import FailureReason
 from dynakv.node.messages.topology import RebalanceStatusRequest
 from tests.node.topology.test_meta_group import cluster_of
-from tests.support.cluster import Cluster, failure_of, stored_of
+from tests.support.cluster import Cluster, failure_of, put_response_of
 
 PUT = PutRequest("x", [b"k"], [b"v"])
 
@@ -23,7 +23,7 @@ def cut_off(cluster: Cluster, name: str) -> None:
 
 def test_what_no_majority_knows_does_not_exist() -> None:
     cluster = cluster_of()
-    failure = failure_of(cluster.ask(PUT, "n2"))
+    failure = failure_of(cluster.request(PUT, "n2"))
     assert failure.kind is ErrorKind.INVALID
     assert "keyspace 'x' does not exist" in failure.reason
 
@@ -36,13 +36,13 @@ def test_who_missed_the_creation_does_not_deny_the_keyspace() -> None:
     denied = cluster.submit(PUT, "n3")
     cluster.run()
     cluster.pass_ms(12_000)
-    (changed,) = cluster.parts(call)
+    (changed,) = cluster.responses_to(call)
     assert isinstance(changed, ChangeResponse), changed
-    assert failure_of(cluster.parts(denied)).kind is ErrorKind.UNAVAILABLE
-    assert failure_of(cluster.ask(PUT, "n3")).kind is ErrorKind.UNAVAILABLE
+    assert failure_of(cluster.responses_to(denied)).kind is ErrorKind.UNAVAILABLE
+    assert failure_of(cluster.request(PUT, "n3")).kind is ErrorKind.UNAVAILABLE
     cluster.cut_pairs.clear()
     cluster.pass_ms(3_000)
-    stored_of(cluster.ask(PUT, "n3"))
+    put_response_of(cluster.request(PUT, "n3"))
 
 
 def test_a_request_that_comes_during_a_question_is_asked_about_anew() -> None:
@@ -54,13 +54,16 @@ def test_a_request_that_comes_during_a_question_is_asked_about_anew() -> None:
     second = cluster.submit(PUT, "n3")
     cluster.run()
     cluster.fail_held("n1", FailureReason.UNREACHABLE)
-    held = cluster.held["n2"]
+    held = cluster.held_requests["n2"]
     assert len(held) == 1
     cluster.release("n2")
-    assert failure_of(cluster.parts(first)).kind is ErrorKind.INVALID
-    assert failure_of(cluster.parts(second)).kind is ErrorKind.INVALID
+    assert failure_of(cluster.responses_to(first)).kind is ErrorKind.INVALID
+    assert failure_of(cluster.responses_to(second)).kind is ErrorKind.INVALID
     assert (
-        len([pair for pair in cluster.asked(RebalanceStatusRequest) if pair == ("n3", "n2")]) == 2
+        len(
+            [pair for pair in cluster.requests_sent(RebalanceStatusRequest) if pair == ("n3", "n2")]
+        )
+        == 2
     )
 
 
@@ -72,20 +75,20 @@ def test_more_than_may_wait_are_refused_at_once() -> None:
         cluster.submit(PUT, "n3") for _ in range(limits.topology.UNKNOWN_KEYSPACE_REQUESTS_MAX + 2)
     ]
     cluster.run()
-    assert failure_of(cluster.parts(calls[-1])).kind is ErrorKind.EXHAUSTED
-    assert cluster.parts(calls[0]) == []
+    assert failure_of(cluster.responses_to(calls[-1])).kind is ErrorKind.EXHAUSTED
+    assert cluster.responses_to(calls[0]) == []
 
 
 @pytest.mark.parametrize("away", [1, 2])
 def test_a_keyspace_is_dropped_only_when_nobody_could_go_on_answering_for_it(away: int) -> None:
     cluster = cluster_of(5)
-    (changed,) = cluster.ask(CreateKeyspace(KeyspaceSettings("x", groups=64)))
+    (changed,) = cluster.request(CreateKeyspace(KeyspaceSettings("x", groups=64)))
     assert isinstance(changed, ChangeResponse)
     gone = ["n4", "n5"][:away]
     for name in gone:
         del cluster.nodes[name]
     cluster.pass_ms(8_000)
-    (reply,) = cluster.ask(DropKeyspace("x"))
+    (reply,) = cluster.request(DropKeyspace("x"))
     if away == 1:
         assert isinstance(reply, ChangeResponse), reply
     else:
@@ -98,6 +101,6 @@ def test_who_may_have_forgotten_a_keyspace_does_not_deny_it() -> None:
     cluster = cluster_of()
     cluster.unreachable.add("n1")
     for node in ("n2", "n3"):
-        assert isinstance(failure_of(cluster.ask(PUT, node)).kind, ErrorKind)
+        assert isinstance(failure_of(cluster.request(PUT, node)).kind, ErrorKind)
     cluster.nodes["n2"].context.store.recovering[0, 0] = None  # type: ignore[index]
-    assert failure_of(cluster.ask(PUT, "n3")).kind is not ErrorKind.INVALID
+    assert failure_of(cluster.request(PUT, "n3")).kind is not ErrorKind.INVALID

@@ -102,7 +102,7 @@ def test_the_refusal_names_field_value_and_limit(message: ClientRequest, reason:
 @pytest.mark.parametrize("message", TAKEN)
 def test_what_stands_at_a_limit_is_taken_and_served(message: PutRequest | GetRequest) -> None:
     assert validate_request(CONTEXT, message) is None
-    parts = Cluster(config={"value_bytes_max": 1000}).ask(message)
+    parts = Cluster(config={"value_bytes_max": 1000}).request(message)
     entries = [
         i for part in parts if isinstance(part, PutResponse | GetResponse) for i in part.entries
     ]
@@ -122,9 +122,9 @@ def test_values_are_bounded_together() -> None:
 
 def test_a_refused_message_is_answered_with_all_its_entries() -> None:
     cluster = Cluster()
-    (refused,) = cluster.ask(GetRequest("nope", [K, K, K]))
+    (refused,) = cluster.request(GetRequest("nope", [K, K, K]))
     assert refused.entries == [0, 1, 2]  # type: ignore[attr-defined]
-    (refused,) = cluster.ask(GetRequest("default", []))
+    (refused,) = cluster.request(GetRequest("default", []))
     assert refused.entries == [0]  # type: ignore[attr-defined]
 
 

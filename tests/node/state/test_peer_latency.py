@@ -6,7 +6,7 @@ from dynakv import limits
 from dynakv.node.messages.client import GetRequest
 from dynakv.node.messages.replica import ReplicaReadRequest
 from dynakv.node.state.peer_latency import PeerLatency
-from tests.support.cluster import value_of, warmed
+from tests.support.cluster import value_of, warm_cluster
 
 
 def test_a_hedge_waits_for_the_percentile_but_never_longer_than_its_bound() -> None:
@@ -62,27 +62,27 @@ def test_a_peer_is_slow_while_its_oldest_ask_is_unanswered_for_long() -> None:
 
 
 def test_reads_go_around_a_peer_that_stopped_and_return_to_it() -> None:
-    cluster = warmed()
+    cluster = warm_cluster()
     cluster.put(b"k", b"v")
     cluster.hold("n2", ReplicaReadRequest)
     calls = []
-    while ("n1", "n2") not in cluster.asked(ReplicaReadRequest):
+    while ("n1", "n2") not in cluster.requests_sent(ReplicaReadRequest):
         calls.append(cluster.submit(GetRequest("default", [b"k"])))
         cluster.run()
     cluster.pass_ms(60)
     cluster.sent.clear()
     for _ in range(6):
-        assert value_of(cluster.ask(GetRequest("default", [b"k"]))) == b"v"
-    assert set(cluster.asked(ReplicaReadRequest)) == {("n1", "n3")}
+        assert value_of(cluster.request(GetRequest("default", [b"k"]))) == b"v"
+    assert set(cluster.requests_sent(ReplicaReadRequest)) == {("n1", "n3")}
     cluster.release("n2")
     cluster.run()
     for _ in range(6):
-        cluster.ask(GetRequest("default", [b"k"]))
-    assert ("n1", "n2") in cluster.asked(ReplicaReadRequest)
+        cluster.request(GetRequest("default", [b"k"]))
+    assert ("n1", "n2") in cluster.requests_sent(ReplicaReadRequest)
 
 
 def test_a_read_without_a_hedge_left_is_hedged_when_others_have_paid_for_it() -> None:
-    cluster = warmed()
+    cluster = warm_cluster()
     cluster.put(b"k", b"v")
     pace = cluster.nodes["n1"].context.runtime.latency
     cluster.hold("n2", ReplicaReadRequest)
@@ -91,10 +91,10 @@ def test_a_read_without_a_hedge_left_is_hedged_when_others_have_paid_for_it() ->
     cluster.run()
     assert pace.try_hedge(limits.coordinator.HEDGE_BURST_KEYS)
     cluster.pass_ms(60)
-    assert len(cluster.asked(ReplicaReadRequest)) == 1
+    assert len(cluster.requests_sent(ReplicaReadRequest)) == 1
     pace.earn_hedge_budget(10)
     cluster.pass_ms(60)
-    assert sorted(cluster.asked(ReplicaReadRequest)) == [("n1", "n2"), ("n1", "n3")]
+    assert sorted(cluster.requests_sent(ReplicaReadRequest)) == [("n1", "n2"), ("n1", "n3")]
     cluster.release("n3")
     cluster.release("n2")
-    assert value_of(cluster.parts(call)) == b"v"
+    assert value_of(cluster.responses_to(call)) == b"v"

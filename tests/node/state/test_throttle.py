@@ -71,7 +71,7 @@ def test_a_damaged_row_that_only_repairs_have_read_is_healed() -> None:
     for node in ("n2", "n3"):
         give(cluster, node, make_record(key, b"v", 0, stamped(0), 1))
     cached = cluster.get(key, "n2")
-    cluster.flip("n2", key)
+    cluster.corrupt_row("n2", key)
     cluster.nodes["n2"].context.store.cache.apply_write(keyspace_of(cluster), key, cached)
     cluster.nodes["n1"].anti_entropy.sync(keyspace_of(cluster), GROUP, NodeId("n2"), lambda _: None)
     cluster.run()
@@ -87,11 +87,11 @@ def test_what_repairs_read_leaves_the_cache_to_requests() -> None:
     cache = cluster.nodes["n2"].context.store.cache
     keyspace = cluster.layout.keyspaces[0]
     load = ReplicaReadRequest(int(keyspace.keyspace_id), keyspace.epoch, [key], for_repair=True)
-    (reply,) = cluster.ask(load, "n2")
+    (reply,) = cluster.request(load, "n2")
     assert isinstance(reply, ReplicaReadResponse)
     assert reply.records[0] is not None
     assert len(cache) == 0
-    cluster.ask(replace(load, for_repair=False), "n2")
+    cluster.request(replace(load, for_repair=False), "n2")
     assert len(cache) == 1
 
 

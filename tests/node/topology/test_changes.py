@@ -23,14 +23,14 @@ from dynakv.node.messages.topology import (
     PushLayoutRequest,
     PushLayoutResponse,
 )
-from tests.support.cluster import Cluster, failure_of, stored_of, value_of, warmed
+from tests.support.cluster import Cluster, failure_of, put_response_of, value_of, warm_cluster
 
 NODES = ("n1", "n2", "n3")
 
 
 def led_by_n1() -> Cluster:
     """Return a warmed cluster of three nodes whose meta leader is n1."""
-    cluster = warmed()
+    cluster = warm_cluster()
     cluster.move_meta_leader("n1")
     return cluster
 
@@ -70,15 +70,15 @@ def names(layout: Layout) -> list[str]:
 @pytest.mark.parametrize("at", NODES)
 def test_any_node_takes_a_change_and_answers_when_all_have_it_on_disk(at: str) -> None:
     cluster = led_by_n1()
-    changed = changed_of(cluster.ask(create(), at))
+    changed = changed_of(cluster.request(create(), at))
     layout = agreed(cluster)
     assert changed.epoch == layout.epoch == 2
     keyspace = layout.keyspace("x")
     assert keyspace is not None
     assert keyspace.keyspace_id == changed.keyspace_id
     for node in NODES:
-        stored_of(cluster.ask(PutRequest("x", [b"k"], [node.encode()]), node))
-        assert value_of(cluster.ask(GetRequest("x", [b"k"]), node)) == node.encode()
+        put_response_of(cluster.request(PutRequest("x", [b"k"], [node.encode()]), node))
+        assert value_of(cluster.request(GetRequest("x", [b"k"]), node)) == node.encode()
     assert {where[0] for where in cluster.disks["n2"].rows if where[2] == b"k"} == {
         changed.keyspace_id
     }
@@ -90,10 +90,10 @@ def test_nothing_is_answered_before_every_disk_has_the_layout(slow: str) -> None
     cluster.hold_disk(slow)
     call = cluster.submit(create(), "n2")
     cluster.run()
-    assert cluster.parts(call) == []
+    assert cluster.responses_to(call) == []
     assert cluster.nodes[slow].layout.epoch == 1
     cluster.release_disk(slow)
-    assert changed_of(cluster.parts(call)).epoch == 2
+    assert changed_of(cluster.responses_to(call)).epoch == 2
     agreed(cluster)
 
 
@@ -102,12 +102,12 @@ def test_no_member_sees_a_layout_that_its_maker_may_forget() -> None:
     cluster.hold_disk("n1")
     cluster.submit(create(), "n1")
     cluster.run()
-    assert cluster.asked(PushLayoutRequest) == []
+    assert cluster.requests_sent(PushLayoutRequest) == []
     cluster.restart("n1")  # its disk had not done it yet
     cluster.pass_ms(2_000)
     cluster.pass_ms(3_000)
     before = names(agreed(cluster))  # the followers have the entry, so it is committed after all
-    changed_of(cluster.ask(create("y"), "n1"))
+    changed_of(cluster.request(create("y"), "n1"))
     assert names(agreed(cluster)) == [*before, "y"] == ["default", "x", "y"]
 
 
@@ -120,7 +120,7 @@ def test_a_crash_of_the_maker_behind_its_own_disk_is_finished_on_its_return() ->
     cluster.run()
     assert epochs(cluster) == [2, 1, 1]
     cluster.failing.clear()
-    cluster.held.clear()  # what it had sent is lost with it
+    cluster.held_requests.clear()  # what it had sent is lost with it
     cluster.restart("n1")
     cluster.pass_ms(2_000)
     assert agreed(cluster).epoch == 2
@@ -135,21 +135,21 @@ def test_a_member_that_crashed_before_it_confirmed_is_brought_up_to_date() -> No
     cluster.restart("n3")
     cluster.pass_ms(1_500)
     assert agreed(cluster).epoch == 2
-    assert changed_of(cluster.parts(call)).epoch == 2
+    assert changed_of(cluster.responses_to(call)).epoch == 2
 
 
 def test_layouts_and_epochs_survive_restarts_of_all() -> None:
     cluster = led_by_n1()
-    changed_of(cluster.ask(create(), "n3"))
+    changed_of(cluster.request(create(), "n3"))
     for node in NODES:
         cluster.restart(node)
     cluster.pass_ms(200)
     assert agreed(cluster).epoch == 2
-    stored_of(cluster.ask(PutRequest("x", [b"k"], [b"v"]), "n2"))
+    put_response_of(cluster.request(PutRequest("x", [b"k"], [b"v"]), "n2"))
 
 
 def refused(cluster: Cluster, change: KeyspaceChange, at: str = "n1") -> Failure:
-    return failure_of(cluster.ask(change, at))
+    return failure_of(cluster.request(change, at))
 
 
 def test_bad_input_is_named_even_while_a_member_is_down() -> None:
@@ -176,7 +176,7 @@ def test_a_deadline_that_passes_leaves_an_unknown_outcome_and_the_change_goes_on
     cluster.hold_disk("n3")
     call = cluster.submit(CreateKeyspace(KeyspaceSettings("x"), timeout_ms=1_000), "n2")
     cluster.pass_ms(1_200)
-    failure = failure_of(cluster.parts(call))
+    failure = failure_of(cluster.responses_to(call))
     assert failure.kind is ErrorKind.UNKNOWN
     assert "layout epoch 2 is made, and not confirmed by n3 yet" in failure.reason
     failure = refused(cluster, create("y"))
@@ -197,7 +197,9 @@ def test_changes_asked_for_at_once_are_made_one_after_the_other() -> None:
     cluster = led_by_n1()
     calls = [cluster.submit(create(f"k{i}"), NODES[i % 3]) for i in range(6)]
     cluster.run()
-    assert sorted(changed_of(cluster.parts(call)).epoch for call in calls) == list(range(2, 8))
+    assert sorted(changed_of(cluster.responses_to(call)).epoch for call in calls) == list(
+        range(2, 8)
+    )
     assert len(agreed(cluster).keyspaces) == 7
 
 
@@ -206,9 +208,9 @@ def test_only_one_of_two_changes_for_the_same_epoch_is_made() -> None:
     settings = [KeyspaceSettings(name, groups=16) for name in ("a", "b")]
     calls = [cluster.submit(CreateKeyspace(s, if_epoch=1), "n2") for s in settings]
     cluster.run()
-    kinds = [type(cluster.parts(call)[0]) for call in calls]
+    kinds = [type(cluster.responses_to(call)[0]) for call in calls]
     assert kinds == [ChangeResponse, ErrorResponse]
-    assert failure_of(cluster.parts(calls[1])).kind is ErrorKind.PRECONDITION
+    assert failure_of(cluster.responses_to(calls[1])).kind is ErrorKind.PRECONDITION
     assert names(agreed(cluster)) == ["a", "default"]
 
 
@@ -217,25 +219,25 @@ def test_more_changes_than_may_wait_are_refused_at_once() -> None:
     cluster.hold_disk("n2")
     calls = [cluster.submit(create(f"k{i}"), "n1") for i in range(18)]
     cluster.run()
-    failure = failure_of(cluster.parts(calls[-1]))
+    failure = failure_of(cluster.responses_to(calls[-1]))
     assert failure.kind is ErrorKind.EXHAUSTED
     cluster.pass_ms(2_200)
-    kinds = [failure_of(cluster.parts(call)).kind for call in calls[:-1]]
+    kinds = [failure_of(cluster.responses_to(call)).kind for call in calls[:-1]]
     assert kinds == [ErrorKind.UNKNOWN] + [ErrorKind.UNAVAILABLE] * 16
 
 
 def test_a_recreated_keyspace_is_empty_and_the_old_rows_go() -> None:
     cluster = led_by_n1()
-    changed_of(cluster.ask(create(), "n2"))
-    stored_of(cluster.ask(PutRequest("x", [b"k"], [b"old"]), "n3"))
-    assert value_of(cluster.ask(GetRequest("x", [b"k"]), "n1")) == b"old"
+    changed_of(cluster.request(create(), "n2"))
+    put_response_of(cluster.request(PutRequest("x", [b"k"], [b"old"]), "n3"))
+    assert value_of(cluster.request(GetRequest("x", [b"k"]), "n1")) == b"old"
     assert len(holders(cluster, b"k")) >= 2
-    changed_of(cluster.ask(DropKeyspace("x"), "n3"))
+    changed_of(cluster.request(DropKeyspace("x"), "n3"))
     assert refused(cluster, DropKeyspace("x")).kind is ErrorKind.INVALID
-    assert failure_of(cluster.ask(GetRequest("x", [b"k"]), "n2")).kind is ErrorKind.INVALID
-    changed_of(cluster.ask(create(), "n2"))
+    assert failure_of(cluster.request(GetRequest("x", [b"k"]), "n2")).kind is ErrorKind.INVALID
+    changed_of(cluster.request(create(), "n2"))
     for node in NODES:
-        assert value_of(cluster.ask(GetRequest("x", [b"k"]), node)) is None
+        assert value_of(cluster.request(GetRequest("x", [b"k"]), node)) is None
     cluster.pass_ms(500)
     assert holders(cluster, b"k") == []
 
@@ -243,13 +245,13 @@ def test_a_recreated_keyspace_is_empty_and_the_old_rows_go() -> None:
 def test_altering_is_in_force_at_once_and_on_every_node() -> None:
     cluster = led_by_n1()
     changed_of(
-        cluster.ask(AlterKeyspace("default", ConsistencyLevel.ALL, default_ttl_ms=60_000), "n2")
+        cluster.request(AlterKeyspace("default", ConsistencyLevel.ALL, default_ttl_ms=60_000), "n2")
     )
     cluster.unreachable.add("n3")
     assert failure_of(cluster.put(b"k", b"v")).kind is not ErrorKind.INVALID  # all are wanted now
     cluster.unreachable.clear()
     cluster.pass_ms(1_200)
-    stored_of(cluster.put(b"k", b"v"))
+    put_response_of(cluster.put(b"k", b"v"))
     record = cluster.get(b"k", at="n3")
     assert record is not None
     assert record.expiry_ms == (record.value_time >> 16) + 60_000
@@ -265,12 +267,12 @@ def test_other_keyspaces_are_served_at_every_step_of_a_change() -> None:
             cluster.run()
             puts = [cluster.submit(PutRequest("default", [b"k"], [b"v"]), node) for node in NODES]
             cluster.release_disk(slow)
-            answers = [cluster.parts(put) for put in puts]
+            answers = [cluster.responses_to(put) for put in puts]
             assert not any(isinstance(part, ErrorResponse) for parts in answers for part in parts)
         cluster.run()
-        changed_of(cluster.parts(call))
+        changed_of(cluster.responses_to(call))
         for node in NODES:
-            assert value_of(cluster.ask(GetRequest("default", [b"k"]), node)) == b"v"
+            assert value_of(cluster.request(GetRequest("default", [b"k"]), node)) == b"v"
 
 
 def test_a_node_that_is_behind_refuses_an_unknown_keyspace_for_now_only() -> None:
@@ -278,19 +280,21 @@ def test_a_node_that_is_behind_refuses_an_unknown_keyspace_for_now_only() -> Non
     cluster.hold_disk("n3")
     cluster.submit(create(), "n1")
     cluster.run()
-    failure = failure_of(cluster.ask(PutRequest("x", [b"k"], [b"v"]), "n3"))
+    failure = failure_of(cluster.request(PutRequest("x", [b"k"], [b"v"]), "n3"))
     assert failure.kind is ErrorKind.UNAVAILABLE
     assert "whose layout has epoch 1 while there is one of epoch 2" in failure.reason
     cluster.release_disk("n3")
-    stored_of(cluster.ask(PutRequest("x", [b"k"], [b"v"]), "n3"))
-    assert failure_of(cluster.ask(PutRequest("y", [b"k"], [b"v"]), "n3")).kind is ErrorKind.INVALID
+    put_response_of(cluster.request(PutRequest("x", [b"k"], [b"v"]), "n3"))
+    assert (
+        failure_of(cluster.request(PutRequest("y", [b"k"], [b"v"]), "n3")).kind is ErrorKind.INVALID
+    )
 
 
 def test_a_node_that_was_just_started_refuses_an_unknown_keyspace_for_now_only() -> None:
     cluster = led_by_n1()
     cluster.unreachable |= set(NODES)
     cluster.restart("n3")
-    failure = failure_of(cluster.ask(PutRequest("x", [b"k"], [b"v"]), "n3"))
+    failure = failure_of(cluster.request(PutRequest("x", [b"k"], [b"v"]), "n3"))
     assert failure.kind is ErrorKind.UNAVAILABLE
 
 
@@ -302,16 +306,16 @@ def test_replicas_that_do_not_know_a_keyspace_yet_leave_nothing_behind() -> None
     cluster.submit(create(), "n1")
     cluster.run()
     assert epochs(cluster) == [2, 1, 1]
-    failure = failure_of(cluster.ask(PutRequest("x", [b"k"], [b"v"]), "n1"))
+    failure = failure_of(cluster.request(PutRequest("x", [b"k"], [b"v"]), "n1"))
     assert failure.kind in (ErrorKind.UNAVAILABLE, ErrorKind.UNKNOWN)
 
 
 def test_a_stray_layout_is_adopted_by_nobody() -> None:
     cluster = led_by_n1()
-    changed_of(cluster.ask(create(), "n1"))
+    changed_of(cluster.request(create(), "n1"))
     node, layout = cluster.nodes["n2"], cluster.nodes["n2"].layout
     other = Cluster(3)
-    changed_of(other.ask(create("z"), "n1"))
+    changed_of(other.request(create("z"), "n1"))
     stale = encode(Cluster(3).nodes["n1"].layout)
     foreign = encode(Cluster(4).nodes["n1"].layout)
     twin = encode(other.nodes["n1"].layout)
@@ -325,27 +329,27 @@ def test_a_stray_layout_is_adopted_by_nobody() -> None:
     ):
         node.handle_request(900 + call, PushLayoutRequest(raw), cluster.now, "n1")
         cluster.run()
-        assert cluster.parts(900 + call) == [reply]
+        assert cluster.responses_to(900 + call) == [reply]
     assert node.layout == layout
 
 
 def test_memory_of_a_dropped_keyspace_is_let_go_of() -> None:
     cluster = led_by_n1()
-    keyspace_id = changed_of(cluster.ask(create(), "n1")).keyspace_id
-    stored_of(cluster.ask(PutRequest("x", [b"k"], [b"v"]), "n1"))
+    keyspace_id = changed_of(cluster.request(create(), "n1")).keyspace_id
+    put_response_of(cluster.request(PutRequest("x", [b"k"], [b"v"]), "n1"))
     caches = [cluster.nodes[node].context.store.cache for node in NODES]
     assert all(cache.get(keyspace_id, b"k") is not MISS for cache in caches)
-    changed_of(cluster.ask(DropKeyspace("x"), "n1"))
+    changed_of(cluster.request(DropKeyspace("x"), "n1"))
     assert all(cache.get(keyspace_id, b"k") is MISS for cache in caches)
     assert all(cache.get(cluster.keyspace_id, b"warm") is not MISS for cache in caches)
 
 
 def test_nothing_of_a_dropped_keyspace_stays_in_the_memory_of_a_node() -> None:
-    cluster = warmed(config={"gc_interval_ms": 200, "merkle_checkpoint_delay_ms": 500})
+    cluster = warm_cluster(config={"gc_interval_ms": 200, "merkle_checkpoint_delay_ms": 500})
     for node in NODES:
         cluster.nodes[node].repair_scheduler.repair()
-    keyspace_id = changed_of(cluster.ask(create(), "n1")).keyspace_id
-    stored_of(cluster.ask(PutRequest("x", [b"k"], [b"v"]), "n1"))
+    keyspace_id = changed_of(cluster.request(create(), "n1")).keyspace_id
+    put_response_of(cluster.request(PutRequest("x", [b"k"], [b"v"]), "n1"))
     cluster.nodes["n2"].repair_scheduler.repair(keyspace_id)
     cluster.pass_ms(3_000)  # groups were compared and flushed, and looked at for collection
     context = cluster.nodes["n2"].context
@@ -353,11 +357,11 @@ def test_nothing_of_a_dropped_keyspace_stays_in_the_memory_of_a_node() -> None:
         keyspace_id, context.topology.by_id[keyspace_id].groups_of([b"k"])[0]
     )
     assert [of for of in context.tasks.last_exchanges if of[0] == keyspace_id]
-    changed_of(cluster.ask(DropKeyspace("x"), "n1"))
+    changed_of(cluster.request(DropKeyspace("x"), "n1"))
     cluster.pass_ms(1_000)
     for node in NODES:
         assert str(keyspace_id) not in str(_plain(cluster.nodes[node], set()))
-        assert f"{keyspace_id:016x}" not in str(list(cluster.disks[node].facts))
+        assert f"{keyspace_id:016x}" not in str(list(cluster.disks[node].metadata))
 
 
 def _plain(value: object, seen: set[int]) -> object:
@@ -380,16 +384,16 @@ def _plain(value: object, seen: set[int]) -> object:
 
 def test_a_write_of_a_dropped_keyspace_that_waits_for_the_disk_is_removed_as_well() -> None:
     cluster = led_by_n1()
-    keyspace_id = changed_of(cluster.ask(create(), "n1")).keyspace_id
+    keyspace_id = changed_of(cluster.request(create(), "n1")).keyspace_id
     cluster.hold("n2", ReplicaWriteRequest)
     cluster.hold("n3", ReplicaWriteRequest)
-    cluster.ask(PutRequest("x", [b"k"], [b"v"]), "n1")
+    cluster.request(PutRequest("x", [b"k"], [b"v"]), "n1")
     cluster.hold_disk("n3")
     cluster.release("n3")
     call = cluster.submit(DropKeyspace("x"), "n1")
     cluster.run()
     cluster.release_disk("n3")
-    changed_of(cluster.parts(call))
+    changed_of(cluster.responses_to(call))
     cluster.release("n2")
     cluster.pass_ms(500)
     assert [where for where in cluster.disks["n3"].rows if where[0] == keyspace_id] == []
@@ -397,9 +401,9 @@ def test_a_write_of_a_dropped_keyspace_that_waits_for_the_disk_is_removed_as_wel
 
 
 def test_an_only_node_changes_its_keyspaces_alone() -> None:
-    cluster = warmed(1, replicas=1)
-    assert changed_of(cluster.ask(create(), "n1")).epoch == 2
-    stored_of(cluster.ask(PutRequest("x", [b"k"], [b"v"]), "n1"))
+    cluster = warm_cluster(1, replicas=1)
+    assert changed_of(cluster.request(create(), "n1")).epoch == 2
+    put_response_of(cluster.request(PutRequest("x", [b"k"], [b"v"]), "n1"))
 
 
 def test_ids_of_keyspaces_are_random() -> None:
@@ -407,7 +411,7 @@ def test_ids_of_keyspaces_are_random() -> None:
     for seed in (1, 2):
         cluster = led_by_n1()
         cluster.nodes["n1"].context.runtime.random = Random(seed)
-        found.append(changed_of(cluster.ask(create(), "n1")).keyspace_id)
+        found.append(changed_of(cluster.request(create(), "n1")).keyspace_id)
     assert found[0] != found[1]
 
 

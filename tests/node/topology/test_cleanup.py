@@ -9,15 +9,15 @@ from dynakv.core.topology.layout import KeyspaceSettings, Mode, NodeId
 from dynakv.node.hints.store import hidden_keyspace
 from dynakv.node.messages.client import PutRequest
 from dynakv.node.state.tasks import TaskKind, TaskState
-from tests.support.cluster import Cluster, warmed
+from tests.support.cluster import Cluster, warm_cluster
 
 ROWS = 3 * limits.topology.CLEANUP_ROWS_MAX
 
 
 def filled() -> tuple[Cluster, int]:
     """Return a cluster whose keyspace `x` has many rows on every disk, and its id."""
-    cluster = warmed()
-    cluster.ask(CreateKeyspace(KeyspaceSettings("x", groups=4)))
+    cluster = warm_cluster()
+    cluster.request(CreateKeyspace(KeyspaceSettings("x", groups=4)))
     keyspace = cluster.nodes["n1"].context.topology.by_name["x"].keyspace_id
     for disk in cluster.disks.values():
         for i in range(ROWS):
@@ -32,7 +32,7 @@ def left(cluster: Cluster, keyspace: int) -> list[int]:
 def test_rows_are_removed_step_by_step_with_pauses() -> None:
     cluster, keyspace = filled()
     others = [len(cluster.data_rows(node)) - ROWS for node in cluster.nodes]
-    cluster.ask(DropKeyspace("x"))
+    cluster.request(DropKeyspace("x"))
     assert left(cluster, keyspace) == [ROWS - limits.topology.CLEANUP_ROWS_MAX] * 3
     cluster.pass_ms(limits.topology.CLEANUP_PAUSE_MS - 20)
     assert left(cluster, keyspace) == [ROWS - limits.topology.CLEANUP_ROWS_MAX] * 3
@@ -48,7 +48,7 @@ def test_rows_are_removed_step_by_step_with_pauses() -> None:
 
 def test_operators_see_how_many_rows_were_removed() -> None:
     cluster, _ = filled()
-    cluster.ask(DropKeyspace("x"))
+    cluster.request(DropKeyspace("x"))
     context = cluster.nodes["n1"].context
     (task,) = [t for t in context.tasks.statuses(0) if t.kind == TaskKind.CLEANUP.value]
     assert (task.state, task.done) == (TaskState.RUNNING.value, limits.topology.CLEANUP_ROWS_MAX)
@@ -60,7 +60,7 @@ def test_operators_see_how_many_rows_were_removed() -> None:
 
 def test_a_restart_goes_on_where_the_last_life_ended() -> None:
     cluster, keyspace = filled()
-    cluster.ask(DropKeyspace("x"))
+    cluster.request(DropKeyspace("x"))
     for node in cluster.nodes:
         cluster.restart(node)
     cluster.pass_ms(10 * limits.topology.CLEANUP_PAUSE_MS)
@@ -69,18 +69,18 @@ def test_a_restart_goes_on_where_the_last_life_ended() -> None:
 
 def test_a_second_drop_during_the_first_is_not_missed() -> None:
     cluster, keyspace = filled()
-    cluster.ask(CreateKeyspace(KeyspaceSettings("y", groups=4)))
+    cluster.request(CreateKeyspace(KeyspaceSettings("y", groups=4)))
     other = cluster.nodes["n1"].context.topology.by_name["y"].keyspace_id
     for disk in cluster.disks.values():
         disk.rows[other, 0, b"k"] = make_record(b"k", b"v", 0, 1 << 40, 1)
-    cluster.ask(DropKeyspace("x"))
-    cluster.ask(DropKeyspace("y"))
+    cluster.request(DropKeyspace("x"))
+    cluster.request(DropKeyspace("y"))
     cluster.pass_ms(20 * limits.topology.CLEANUP_PAUSE_MS)
     assert left(cluster, keyspace) == left(cluster, other) == [0, 0, 0]
 
 
 def test_a_start_without_strays_removes_nothing() -> None:
-    cluster = warmed()
+    cluster = warm_cluster()
     cluster.put(b"k", b"v")
     rows = [len(cluster.data_rows(node)) for node in cluster.nodes]
     for node in cluster.nodes:
@@ -90,9 +90,9 @@ def test_a_start_without_strays_removes_nothing() -> None:
 
 
 def test_rows_of_a_keyspace_that_was_made_while_the_disk_looked_stay() -> None:
-    cluster = warmed()
-    cluster.ask(CreateKeyspace(KeyspaceSettings("x", groups=4)))
-    cluster.ask(PutRequest("x", [b"k"], [b"v"], w=3))
+    cluster = warm_cluster()
+    cluster.request(CreateKeyspace(KeyspaceSettings("x", groups=4)))
+    cluster.request(PutRequest("x", [b"k"], [b"v"], w=3))
     keyspace = cluster.nodes["n1"].context.topology.by_name["x"].keyspace_id
     sweeper = cluster.nodes["n1"]._layout_sync.sweeper
     sweeper._found(operations.FindOrphanedRowsResult(keyspace, [0], [b"k"]))
@@ -103,14 +103,14 @@ def test_rows_of_a_keyspace_that_was_made_while_the_disk_looked_stay() -> None:
 def test_facts_about_the_groups_of_a_dropped_keyspace_are_forgotten() -> None:
     cluster, keyspace = filled()
     for disk in cluster.disks.values():
-        disk.facts[metadata.group_key(metadata.GC_STATE, keyspace, 2)] = b"\x93\x00\x00\x00"
-    cluster.ask(DropKeyspace("x"))
-    known = [name for disk in cluster.disks.values() for name in disk.facts]
+        disk.metadata[metadata.group_key(metadata.GC_STATE, keyspace, 2)] = b"\x93\x00\x00\x00"
+    cluster.request(DropKeyspace("x"))
+    known = [name for disk in cluster.disks.values() for name in disk.metadata]
     assert not [name for name in known if f"{keyspace:016x}" in name]
 
 
 def test_hints_of_living_keyspaces_are_no_strays() -> None:
-    cluster = warmed()
+    cluster = warm_cluster()
     hidden = hidden_keyspace(
         NodeId("n2"), cluster.nodes["n1"].context.topology.by_name["default"].keyspace_id
     )

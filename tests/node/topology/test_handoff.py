@@ -13,17 +13,19 @@ from dynakv.node.messages.effects import SendRequest
 from dynakv.node.messages.peer import FailureReason
 from dynakv.node.messages.repair import KeyDigestsRequest, KeyDigestsResponse
 from dynakv.node.messages.replica import ReplicaWriteRequest
-from tests.support.cluster import START, Cluster, stored_of, values, warmed
+from tests.support.cluster import START, Cluster, put_response_of, values, warm_cluster
 
 NEW = Member(NodeId("n4"), "127.0.0.1:4")
 
 
 def leaving(groups: int = 64, **config: int) -> Cluster:
     """Let n4 take the place of n3, up to where n3 holds rows that nobody takes from it."""
-    cluster = warmed(config={"repair_pause_ms": 0, "cache_bytes_max": 0} | config, groups=groups)
+    cluster = warm_cluster(
+        config={"repair_pause_ms": 0, "cache_bytes_max": 0} | config, groups=groups
+    )
     for i in range(60):
-        stored_of(cluster.put(b"%d" % i, b"v"))
-    cluster.ask(ChangeRing((Replace(NodeId("n3"), NEW),), apply=True))
+        put_response_of(cluster.put(b"%d" % i, b"v"))
+    cluster.request(ChangeRing((Replace(NodeId("n3"), NEW),), apply=True))
     cluster.admit("n4")
     while cluster.nodes["n3"].context.topology.by_name["default"].replicates(0):
         cluster.pass_ms(10)
@@ -40,7 +42,7 @@ def finish(cluster: Cluster) -> None:
 
 
 def left(cluster: Cluster) -> list[str]:
-    return [name for name in cluster.disks["n3"].facts if name.startswith(metadata.FORMER_GROUP)]
+    return [name for name in cluster.disks["n3"].metadata if name.startswith(metadata.FORMER_GROUP)]
 
 
 def maimed(cluster: Cluster) -> bool:
@@ -113,7 +115,7 @@ def test_a_restart_goes_on_where_the_last_life_ended() -> None:
 
 def test_a_row_that_nobody_can_read_any_more_holds_nobody_up() -> None:
     cluster = leaving()
-    cluster.flip("n3", next(iter(cluster.data_rows("n3")))[2])
+    cluster.corrupt_row("n3", next(iter(cluster.data_rows("n3")))[2])
     finish(cluster)
     assert not cluster.disks["n3"].rows
     assert maimed(cluster)
@@ -149,8 +151,8 @@ def test_what_was_taken_at_the_last_moment_goes_with_the_rest() -> None:
 
     The layout waits for what was taken before it was durable, but not for what came meanwhile.
     """
-    cluster = warmed(config={"repair_pause_ms": 0, "cache_bytes_max": 0})
-    cluster.ask(ChangeRing((Replace(NodeId("n3"), NEW),), apply=True))
+    cluster = warm_cluster(config={"repair_pause_ms": 0, "cache_bytes_max": 0})
+    cluster.request(ChangeRing((Replace(NodeId("n3"), NEW),), apply=True))
     cluster.admit("n4")
     for _ in range(100):
         cluster.hold_disk("n3")
@@ -203,13 +205,13 @@ def taken(raw: bytes | None) -> list[int]:
 
 
 def test_a_group_that_came_back_is_not_emptied_though_the_directory_says_that_it_was_left() -> None:
-    cluster = warmed(config={"repair_pause_ms": 0, "cache_bytes_max": 0}, groups=4)
+    cluster = warm_cluster(config={"repair_pause_ms": 0, "cache_bytes_max": 0}, groups=4)
     for i in range(60):
-        stored_of(cluster.put(b"%d" % i, b"v"))
+        put_response_of(cluster.put(b"%d" % i, b"v"))
     before = cluster.data_rows("n3")
     for group in range(4):
         name = metadata.group_key(metadata.FORMER_GROUP, cluster.keyspace_id, group)
-        cluster.disks["n3"].facts[name] = b""
+        cluster.disks["n3"].metadata[name] = b""
     cluster.restart("n3")
     cluster.pass_ms(5_000)
     assert cluster.data_rows("n3") == before
@@ -238,7 +240,7 @@ def test_a_row_that_was_damaged_only_on_disk_is_forgotten_by_the_cache_too() -> 
         if not context.topology.by_id[w[0]].is_leaderless_replica[w[1]]
     )
     row = rows[where]
-    cluster.flip("n3", where[2])
+    cluster.corrupt_row("n3", where[2])
     context.store.cache.apply_write(where[0], where[2], row)
     finish(cluster)
     assert where not in rows

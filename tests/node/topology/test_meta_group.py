@@ -20,14 +20,14 @@ from dynakv.node.messages.effects import Now
 from dynakv.node.messages.raft import ForwardReadResponse
 from dynakv.node.messages.topology import FetchLayoutRequest, PushLayoutRequest
 from dynakv.node.multiraft.group import RaftGroup
-from tests.support.cluster import Cluster, Disk, failure_of, stored_of
+from tests.support.cluster import Cluster, Disk, failure_of, put_response_of
 
 
 def cluster_of(nodes: int = 3) -> Cluster:
     cluster = Cluster(nodes)
     cluster.pass_ms(2_500)
     for name in cluster.nodes:
-        stored_of(cluster.put(b"warm", b"up", at=name))
+        put_response_of(cluster.put(b"warm", b"up", at=name))
     return cluster
 
 
@@ -66,7 +66,7 @@ def test_no_keyspace_shows_the_meta_group() -> None:
     cluster = cluster_of()
     assert [k.settings.name for k in cluster.nodes["n1"].layout.keyspaces] == ["default"]
     assert list(cluster.nodes["n1"].context.topology.by_name) == ["default"]
-    assert failure_of(cluster.ask(create("(meta)"))).kind is ErrorKind.INVALID
+    assert failure_of(cluster.request(create("(meta)"))).kind is ErrorKind.INVALID
 
 
 def test_the_ring_changes_whoever_is_down() -> None:
@@ -75,7 +75,7 @@ def test_the_ring_changes_whoever_is_down() -> None:
         cluster = cluster_of()
         lose(cluster, gone)
         cluster.pass_ms(8_000)
-        (changed,) = cluster.ask(ChangeRing((Leave(NodeId(gone)),), apply=True), "n2")
+        (changed,) = cluster.request(ChangeRing((Leave(NodeId(gone)),), apply=True), "n2")
         assert isinstance(changed, ChangeResponse), changed
         cluster.pass_ms(30_000)
         layout = cluster.nodes["n2"].layout
@@ -98,7 +98,7 @@ def test_who_ceases_to_lead_while_it_is_found_is_looked_for_again() -> None:
     call = cluster.submit(create(), asked)
     cluster.pass_ms(2_000)
     assert replies
-    (changed,) = cluster.parts(call)
+    (changed,) = cluster.responses_to(call)
     assert isinstance(changed, ChangeResponse), changed
 
 
@@ -108,7 +108,7 @@ def test_a_layout_whose_maker_died_at_once_is_in_force_all_the_same() -> None:
     cluster.hold_disk(maker)  # it sends the entry, and never learns that it is decided
     call = cluster.submit(create(), maker)
     cluster.run()
-    assert cluster.parts(call) == []
+    assert cluster.responses_to(call) == []
     assert epochs(cluster) == {1}
     lose(cluster, maker)
     cluster.pass_ms(8_000)
@@ -131,7 +131,7 @@ def test_a_layout_that_nobody_else_heard_of_never_was() -> None:
     cluster.unreachable.clear()
     cluster.cut_pairs.clear()
     cluster.pass_ms(8_000)
-    (changed,) = cluster.ask(create("x"), maker)
+    (changed,) = cluster.request(create("x"), maker)
     assert isinstance(changed, ChangeResponse), changed
     assert changed.epoch == 2
     assert epochs(cluster) == {2}
@@ -159,7 +159,7 @@ def test_without_a_majority_nothing_changes_and_data_is_served() -> None:
     call = cluster.submit(create(), "n2")
     cluster.run()
     cluster.pass_ms(2_200)
-    failure = failure_of(cluster.parts(call))
+    failure = failure_of(cluster.responses_to(call))
     assert failure.kind is ErrorKind.UNAVAILABLE
     assert "nothing was done: no majority of the members that decide layouts" in failure.reason
     assert "'dynakv unsafe-recover'" in failure.reason
@@ -201,7 +201,7 @@ def test_of_two_members_one_alone_is_told_how_to_go_on() -> None:
     (gone,) = (name for name in cluster.nodes if name != maker)
     lose(cluster, gone)
     cluster.pass_ms(8_000)
-    failure = failure_of(cluster.ask(ChangeRing((Leave(NodeId(gone)),)), maker))
+    failure = failure_of(cluster.request(ChangeRing((Leave(NodeId(gone)),)), maker))
     assert "1 of 2 members are down, and a majority has to know the layout" in failure.reason
     assert "'dynakv unsafe-recover'" in failure.reason
 
@@ -214,7 +214,7 @@ def test_of_two_operators_at_once_one_is_told_to_look_again() -> None:
         for join, at in zip(joins, ("n1", "n2"), strict=True)
     ]
     cluster.run()
-    parts = [cluster.parts(call)[0] for call in calls]
+    parts = [cluster.responses_to(call)[0] for call in calls]
     assert sorted(type(part).__name__ for part in parts) == ["ChangeResponse", "ErrorResponse"]
     assert len(cluster.nodes["n3"].layout.staged) == 1
 
@@ -222,7 +222,7 @@ def test_of_two_operators_at_once_one_is_told_to_look_again() -> None:
 def test_the_group_follows_the_members() -> None:
     cluster = cluster_of()
     joins = [Join(Member(NodeId(f"n{i}"), f"127.0.0.1:{i}")) for i in (4, 5)]
-    (changed,) = cluster.ask(ChangeRing(tuple(joins), apply=True))
+    (changed,) = cluster.request(ChangeRing(tuple(joins), apply=True))
     assert isinstance(changed, ChangeResponse), changed
     for name in ("n4", "n5"):
         cluster.admit(name)
@@ -232,7 +232,7 @@ def test_the_group_follows_the_members() -> None:
     assert layout.meta.placement == (("n1", "n2", "n3", "n4", "n5"),)
     assert len(members(cluster)[leader(cluster)].state.membership.voters) == 5
     gone = leader(cluster)
-    (changed,) = cluster.ask(ChangeRing((Leave(NodeId(gone)),), apply=True), gone)
+    (changed,) = cluster.request(ChangeRing((Leave(NodeId(gone)),), apply=True), gone)
     assert isinstance(changed, ChangeResponse), changed
     cluster.pass_ms(60_000)
     lose(cluster, gone)
@@ -250,7 +250,7 @@ def test_who_is_cut_off_hears_of_a_decided_layout_later() -> None:
     call = cluster.submit(create(), leader(cluster))
     cluster.run()
     cluster.release(other)
-    assert isinstance(cluster.parts(call)[0], ChangeResponse)
+    assert isinstance(cluster.responses_to(call)[0], ChangeResponse)
     assert epochs(cluster) == {2}
 
 
@@ -261,10 +261,10 @@ def test_a_leader_that_proves_itself_too_late_does_nothing_more() -> None:
     call = cluster.submit(CreateKeyspace(KeyspaceSettings("x"), timeout_ms=200), maker)
     cluster.run()
     cluster.pass_ms(300)
-    assert failure_of(cluster.parts(call)).kind is ErrorKind.UNAVAILABLE
+    assert failure_of(cluster.responses_to(call)).kind is ErrorKind.UNAVAILABLE
     cluster.unreachable.clear()
     cluster.pass_ms(400)
-    assert len(cluster.parts(call)) == 1
+    assert len(cluster.responses_to(call)) == 1
     assert epochs(cluster) == {1}
 
 
@@ -273,7 +273,7 @@ def test_no_keyspace_is_made_of_which_some_groups_could_not_work() -> None:
     lose(cluster, "n4")
     lose(cluster, "n5")
     cluster.pass_ms(8_000)
-    failure = failure_of(cluster.ask(CreateKeyspace(KeyspaceSettings("x", groups=16))))
+    failure = failure_of(cluster.request(CreateKeyspace(KeyspaceSettings("x", groups=16))))
     assert failure.kind is ErrorKind.UNAVAILABLE
     assert "these members are down: n4, n5. Start them, or remove them" in failure.reason
     assert epochs(cluster) == {1}
@@ -286,7 +286,7 @@ def test_a_keyspace_made_while_one_of_three_is_down_works_though_that_one_lost_a
     cluster = cluster_of()
     lose(cluster, "n3")
     cluster.pass_ms(8_000)
-    (changed,) = cluster.ask(CreateKeyspace(KeyspaceSettings("x", mode, groups=4)))
+    (changed,) = cluster.request(CreateKeyspace(KeyspaceSettings("x", mode, groups=4)))
     assert isinstance(changed, ChangeResponse), changed
     cluster.disks["n3"] = Disk()
     cluster.incarnations["n3"] = 7
@@ -295,7 +295,7 @@ def test_a_keyspace_made_while_one_of_three_is_down_works_though_that_one_lost_a
     for number in range(8):
         call = cluster.submit(PutRequest("x", [b"%d" % number], [b"v"]), "n3")
         cluster.pass_ms(1_000)
-        stored_of(cluster.parts(call))
+        put_response_of(cluster.responses_to(call))
 
 
 @pytest.mark.parametrize(
@@ -308,16 +308,16 @@ def test_a_dead_member_can_be_removed_though_a_keyspace_has_lost_groups_with_it(
     """Two members of a Raft group need each other, so one that is away answers nobody."""
     cluster = cluster_of()
     settings = KeyspaceSettings("x", mode, replicas, groups=4)
-    assert isinstance(cluster.ask(CreateKeyspace(settings))[0], ChangeResponse)
+    assert isinstance(cluster.request(CreateKeyspace(settings))[0], ChangeResponse)
     lose(cluster, "n3")
     cluster.pass_ms(8_000)
-    cluster.ask(ChangeRing((Leave(NodeId("n3")),), apply=True))
+    cluster.request(ChangeRing((Leave(NodeId("n3")),), apply=True))
     cluster.pass_ms(20_000)
     assert cluster.nodes["n1"].layout.change is not None
     if force:
-        failure = failure_of(cluster.ask(DropKeyspace("x")))
+        failure = failure_of(cluster.request(DropKeyspace("x")))
         assert "could go on answering for keyspace 'x': n3; start them, or" in failure.reason
-    assert isinstance(cluster.ask(DropKeyspace("x", force=force))[0], ChangeResponse)
+    assert isinstance(cluster.request(DropKeyspace("x", force=force))[0], ChangeResponse)
     cluster.pass_ms(10_000)
     layout = cluster.nodes["n1"].layout
     assert layout.change is None
@@ -326,10 +326,10 @@ def test_a_dead_member_can_be_removed_though_a_keyspace_has_lost_groups_with_it(
 
 def test_layouts_are_decided_though_all_clocks_were_ahead() -> None:
     cluster = cluster_of()
-    cluster.ask(create("before"))
+    cluster.request(create("before"))
     cluster.now = Now(cluster.now.wall_ms - 3_600_000, cluster.now.mono_ms)
     cluster.pass_ms(4_000)
     call = cluster.submit(create("after"))
     cluster.pass_ms(2_000)
-    (changed,) = cluster.parts(call)
+    (changed,) = cluster.responses_to(call)
     assert isinstance(changed, ChangeResponse)

@@ -12,7 +12,7 @@ from dynakv.node.messages.peer import FailureReason
 from dynakv.node.messages.topology import PushLayoutRequest
 from tests.node.topology.test_meta_group import cluster_of, create, epochs, leader, members
 from tests.node.topology.test_sync import recovering
-from tests.support.cluster import Cluster, Disk, failure_of, stored_of, value_of
+from tests.support.cluster import Cluster, Disk, failure_of, put_response_of, value_of
 
 LONG_MS = 25_000
 
@@ -26,7 +26,7 @@ def forget(cluster: Cluster, *names: str) -> None:
 
 
 def created(cluster: Cluster, name: str, at: str) -> int:
-    (changed,) = cluster.ask(create(name), at)
+    (changed,) = cluster.request(create(name), at)
     assert isinstance(changed, ChangeResponse), changed
     return changed.epoch
 
@@ -101,10 +101,10 @@ def test_a_keyspace_that_only_a_member_outside_the_group_remembers_stays() -> No
         for key in (b"%d" % i for i in range(1_000))
         if {"n1", "n4"} <= set(keyspace.replicas[keyspace.groups_of([key])[0]])
     )
-    stored_of(cluster.ask(PutRequest("x", [key], [b"v"]), "n4"))
+    put_response_of(cluster.request(PutRequest("x", [key], [b"v"]), "n4"))
     cluster.nodes.clear()
     for name, image in images.items():
-        image.facts.update(metadata.entries_for_restore(cluster.layout, name, "restored"))
+        image.metadata.update(metadata.entries_for_restore(cluster.layout, name, "restored"))
         cluster.disks[name] = image
     cluster.restart("n1")
     forget(cluster, "n2", "n3")
@@ -112,7 +112,7 @@ def test_a_keyspace_that_only_a_member_outside_the_group_remembers_stays() -> No
     cluster.restart("n4")
     cluster.pass_ms(3 * LONG_MS)
     assert len(epochs(cluster)) == 1
-    assert value_of(cluster.ask(GetRequest("x", [key]), "n1")) == b"v"
+    assert value_of(cluster.request(GetRequest("x", [key]), "n1")) == b"v"
     created(cluster, "y", "n3")
 
 
@@ -132,7 +132,9 @@ def test_for_one_that_is_gone_for_good_an_empty_directory_answers() -> None:
 
 def test_a_cluster_that_was_restored_while_its_ring_changed_ends_the_change() -> None:
     cluster = cluster_of()
-    (changed,) = cluster.ask(ChangeRing((Join(Member(NodeId("n4"), "127.0.0.1:4")),), apply=True))
+    (changed,) = cluster.request(
+        ChangeRing((Join(Member(NodeId("n4"), "127.0.0.1:4")),), apply=True)
+    )
     assert isinstance(changed, ChangeResponse)
     cluster.admit("n4")
     cluster.pass_ms(300)
@@ -151,7 +153,9 @@ def test_a_cluster_that_was_restored_while_its_ring_changed_ends_the_change() ->
 def test_a_cluster_that_was_restored_while_its_meta_group_moved_decides_again(steps: int) -> None:
     """It goes from one replica to three."""
     cluster = cluster_of(2)
-    (changed,) = cluster.ask(ChangeRing((Join(Member(NodeId("n3"), "127.0.0.1:3")),), apply=True))
+    (changed,) = cluster.request(
+        ChangeRing((Join(Member(NodeId("n3"), "127.0.0.1:3")),), apply=True)
+    )
     assert isinstance(changed, ChangeResponse)
     cluster.admit("n3")
     seen = []
@@ -179,17 +183,17 @@ def restored_from_when_it_was_alone(cut: set[tuple[str, str]]) -> Cluster:
     image = deepcopy(cluster.disks["n1"])
     alone = cluster.nodes["n1"].layout
     joins = tuple(Join(Member(NodeId(n), f"127.0.0.1:{n[1:]}")) for n in OTHERS)
-    (changed,) = cluster.ask(ChangeRing(joins, apply=True))
+    (changed,) = cluster.request(ChangeRing(joins, apply=True))
     assert isinstance(changed, ChangeResponse), changed
     cluster.admit("n2")
     cluster.admit("n3")
     cluster.pass_ms(2 * LONG_MS)
     assert cluster.nodes["n1"].layout.change is None
     created(cluster, "x", "n2")
-    stored_of(cluster.ask(PutRequest("x", [b"k"], [b"v"]), "n2"))
+    put_response_of(cluster.request(PutRequest("x", [b"k"], [b"v"]), "n2"))
     cluster.cut_pairs |= cut
-    image.facts.update(metadata.entries_for_restore(alone, "n1", "restored"))
-    image.facts[metadata.LAYOUT] = encode(alone)
+    image.metadata.update(metadata.entries_for_restore(alone, "n1", "restored"))
+    image.metadata[metadata.LAYOUT] = encode(alone)
     cluster.disks["n1"] = image
     forget(cluster, "n1")
     return cluster
@@ -204,7 +208,7 @@ def test_a_node_restored_from_when_it_was_alone_comes_back_to_its_cluster(
     cluster.cut_pairs.clear()
     cluster.pass_ms(15_000)
     assert len(epochs(cluster)) == 1
-    assert value_of(cluster.ask(GetRequest("x", [b"k"]), "n2")) == b"v"
+    assert value_of(cluster.request(GetRequest("x", [b"k"]), "n2")) == b"v"
     x = cluster.nodes["n1"].context.topology.by_name["x"]
     assert recovering(cluster, "n1", x.keyspace_id)  # it may have held more of it
 
@@ -236,8 +240,8 @@ def refused_after_going_on_alone() -> Cluster:
 
 def test_what_a_node_decides_that_was_told_to_go_on_alone_is_refused_by_the_others() -> None:
     cluster = refused_after_going_on_alone()
-    assert value_of(cluster.ask(GetRequest("x", [b"k"]), "n2")) == b"v"
-    refused = [note.fields["peer"] for note in cluster.notes if note.event == "layout_refused"]
+    assert value_of(cluster.request(GetRequest("x", [b"k"]), "n2")) == b"v"
+    refused = [note.fields["peer"] for note in cluster.events if note.event == "layout_refused"]
     assert refused == ["n1", "n1"]  # said once by each
     created(cluster, "y", "n3")  # they go on without it
     cluster.disks["n1"] = Disk()
@@ -245,18 +249,18 @@ def test_what_a_node_decides_that_was_told_to_go_on_alone_is_refused_by_the_othe
     forget(cluster, "n1")
     cluster.pass_ms(LONG_MS)
     assert len(epochs(cluster)) == 1
-    assert value_of(cluster.ask(GetRequest("x", [b"k"]), "n1")) == b"v"
+    assert value_of(cluster.request(GetRequest("x", [b"k"]), "n1")) == b"v"
 
 
 def test_who_may_have_been_alone_takes_no_writes_before_it_knows() -> None:
     cluster = restored_from_when_it_was_alone(CUTS)
     cluster.pass_ms(5_000)
-    refused = failure_of(cluster.ask(PutRequest("default", [b"k"], [b"nobody else's"]), "n1"))
+    refused = failure_of(cluster.request(PutRequest("default", [b"k"], [b"nobody else's"]), "n1"))
     assert "knows no other" in refused.reason
     cluster.cut_pairs.clear()
     cluster.pass_ms(LONG_MS)
-    cluster.ask(PutRequest("default", [b"k"], [b"v"]), "n1")
-    assert value_of(cluster.ask(GetRequest("default", [b"k"]), "n2")) == b"v"
+    cluster.request(PutRequest("default", [b"k"], [b"v"]), "n1")
+    assert value_of(cluster.request(GetRequest("default", [b"k"]), "n2")) == b"v"
 
 
 def test_a_snapshot_of_two_meta_groups_ago_comes_back_to_its_cluster() -> None:
@@ -270,13 +274,13 @@ def test_a_snapshot_of_two_meta_groups_ago_comes_back_to_its_cluster() -> None:
     forget(cluster, "n2")
     cluster.pass_ms(LONG_MS)
     assert len(epochs(cluster)) == 1
-    assert not [note for note in cluster.notes if note.event == "layout_refused"]
+    assert not [note for note in cluster.events if note.event == "layout_refused"]
     created(cluster, "x", "n2")
 
 
 def test_who_was_refused_holds_nothing_up_when_it_is_removed() -> None:
     cluster = refused_after_going_on_alone()
-    (changed,) = cluster.ask(ChangeRing((Leave(NodeId("n1")),), apply=True), "n3")
+    (changed,) = cluster.request(ChangeRing((Leave(NodeId("n1")),), apply=True), "n3")
     assert isinstance(changed, ChangeResponse), changed
     cluster.pass_ms(LONG_MS)
     assert [m.node_id for m in cluster.nodes["n3"].layout.members] == ["n2", "n3"]
@@ -293,12 +297,14 @@ def test_who_was_refused_holds_nothing_up_when_it_is_removed() -> None:
 
 def test_a_cluster_of_one_that_was_restored_goes_on_when_its_operator_accepts_the_loss() -> None:
     cluster = cluster_of(1)
-    cluster.disks["n1"].facts.update(metadata.entries_for_restore(cluster.layout, "n1", "restored"))
+    cluster.disks["n1"].metadata.update(
+        metadata.entries_for_restore(cluster.layout, "n1", "restored")
+    )
     forget(cluster, "n1")
     cluster.pass_ms(LONG_MS)
-    assert "--accept-loss --node n1" in failure_of(cluster.ask(create())).reason
+    assert "--accept-loss --node n1" in failure_of(cluster.request(create())).reason
     assert cluster.nodes["n1"].layout == cluster.layout
     cluster.nodes["n1"].recovery.accept_loss(None)
     cluster.pass_ms(LONG_MS)
     created(cluster, "x", "n1")
-    assert value_of(cluster.ask(GetRequest("default", [b"warm"]))) == b"up"
+    assert value_of(cluster.request(GetRequest("default", [b"warm"]))) == b"up"

@@ -20,7 +20,7 @@ from dynakv.node.messages.peer import FailureReason
 from dynakv.node.messages.repair import MerkleCompareRequest
 from dynakv.node.messages.replica import ReplicaWriteRequest
 from dynakv.node.messages.topology import RebalanceStatusRequest
-from tests.support.cluster import Cluster, Disk, failure_of, stored_of, value_of, warmed
+from tests.support.cluster import Cluster, Disk, failure_of, put_response_of, value_of, warm_cluster
 
 KEYS = [b"key%d" % i for i in range(150)]
 
@@ -30,7 +30,7 @@ def new(node_id: str) -> Member:
 
 
 def apply(cluster: Cluster, *changes: object, at: str = "n1", force: bool = False) -> None:
-    (changed,) = cluster.ask(ChangeRing(changes, apply=True, force=force), at)  # type: ignore[arg-type]
+    (changed,) = cluster.request(ChangeRing(changes, apply=True, force=force), at)  # type: ignore[arg-type]
     assert isinstance(changed, ChangeResponse), changed
 
 
@@ -54,9 +54,9 @@ def _nobody_gone() -> None:
 
 
 def filled(nodes: int = 3, **config: object) -> Cluster:
-    cluster = warmed(nodes, config={"repair_pause_ms": 0, **config})
+    cluster = warm_cluster(nodes, config={"repair_pause_ms": 0, **config})
     for key in KEYS:
-        stored_of(cluster.put(key, b"v" + key))
+        put_response_of(cluster.put(key, b"v" + key))
     return cluster
 
 
@@ -95,11 +95,11 @@ def test_a_node_that_leaves_hands_over_first() -> None:
 def test_each_change_begins_at_once_also_beside_requests() -> None:
     cluster = filled(5)
     for gone in ("n5", "n4"):
-        cluster.notes.clear()
+        cluster.events.clear()
         apply(cluster, Leave(NodeId(gone)))
         cluster.nodes["n1"].context.runtime.throttle.requests += 1_000_000
         cluster.pass_ms(1_000)
-        assert [note for note in cluster.notes if note.event == "ring_step"]
+        assert [note for note in cluster.events if note.event == "ring_step"]
         finish(cluster)
         cluster.pass_ms(20_000)
         GONE.add(gone)
@@ -136,8 +136,8 @@ def test_who_was_away_does_not_take_new_members_for_those_who_had_their_names(ki
     cluster = filled(4)
     cluster.pass_ms(1_500)  # what is remembered of peers is on disk
     disk = cluster.disks["n4"]
-    disk.facts[metadata.LAYOUT] = encode(cluster.layout)
-    known = {name: fact for name, fact in disk.facts.items() if name.startswith(metadata.PEER)}
+    disk.metadata[metadata.LAYOUT] = encode(cluster.layout)
+    known = {name: fact for name, fact in disk.metadata.items() if name.startswith(metadata.PEER)}
     late = cluster.nodes["n2"].header()
     away = cluster.nodes.pop("n4")
     cluster.pass_ms(6_000)
@@ -160,14 +160,14 @@ def test_who_was_away_does_not_take_new_members_for_those_who_had_their_names(ki
     cluster.pass_ms(3_000)
     all_there(cluster, "n4")
 
-    disk.facts |= known  # it was killed before it had removed what it knew of the former ones
+    disk.metadata |= known  # it was killed before it had removed what it knew of the former ones
     cluster.cut_pairs = {("n4", "n2"), ("n2", "n4")}
     cluster.restart("n4", starts=3)
     cluster.nodes["n4"].handle_header(late, cluster.now)  # from the former n2
     cluster.cut_pairs.clear()
     cluster.pass_ms(3_000)
     all_there(cluster, "n4")
-    assert not any(note.event == "data_loss_detected" for note in cluster.notes)
+    assert not any(note.event == "data_loss_detected" for note in cluster.events)
 
 
 def test_who_comes_back_with_its_old_directory_brings_back_nothing_that_was_deleted() -> None:
@@ -175,7 +175,7 @@ def test_who_comes_back_with_its_old_directory_brings_back_nothing_that_was_dele
     collects = {"gc_interval_ms": 500, "gc_pause_ms": 0, "gc_grace_ms": 2_000}
     cluster = filled(4, **collects)
     disk = cluster.disks["n4"]
-    disk.facts[metadata.LAYOUT] = encode(cluster.layout)
+    disk.metadata[metadata.LAYOUT] = encode(cluster.layout)
     del cluster.nodes["n4"]
     cluster.pass_ms(6_000)
     apply(cluster, Replace(NodeId("n4"), new("n5")))
@@ -183,7 +183,7 @@ def test_who_comes_back_with_its_old_directory_brings_back_nothing_that_was_dele
     finish(cluster)
     deleted = KEYS[::2]
     for key in deleted:
-        stored_of(cluster.put(key, None))
+        put_response_of(cluster.put(key, None))
     cluster.pass_ms(10_000)
     assert {node for key in deleted for node in cluster.rows(key)} == {"n4"}
     apply(cluster, Replace(NodeId("n5"), new("n4")))
@@ -202,7 +202,7 @@ def test_a_dead_node_is_replaced_while_the_others_serve() -> None:
     apply(cluster, Replace(NodeId("n3"), new("n4")))
     cluster.admit("n4")
     for i in range(50):
-        stored_of(cluster.put(b"during%d" % i, b"x"))
+        put_response_of(cluster.put(b"during%d" % i, b"x"))
         assert cluster.get(b"during%d" % i, "n4") is not None
         cluster.pass_ms(50)
     finish(cluster)
@@ -215,7 +215,7 @@ def test_a_lost_node_whose_name_joins_before_it_is_removed_gets_its_groups_anew(
     cluster = filled(recover_after_ms=500)
     cluster.failing["n2", ReplicaWriteRequest] = FailureReason.CONNECTION_LOST
     for key in KEYS:
-        stored_of(cluster.put(key, b"v" + key + b"2"))
+        put_response_of(cluster.put(key, b"v" + key + b"2"))
     cluster.failing.clear()
     cluster.pass_ms(1_500)  # what is remembered of peers is on disk
     cluster.unreachable.add("n3")
@@ -228,14 +228,14 @@ def test_a_lost_node_whose_name_joins_before_it_is_removed_gets_its_groups_anew(
     cluster.admit("n3")
     cluster.unreachable.add("n1")
     for key in KEYS:
-        assert isinstance(cluster.ask(GetRequest("default", [key]), "n2")[0], ErrorResponse)
+        assert isinstance(cluster.request(GetRequest("default", [key]), "n2")[0], ErrorResponse)
     cluster.unreachable.clear()
     layout = finish(cluster)
     assert [m.address for m in layout.members] == [f"127.0.0.1:{i}" for i in (1, 2, 33)]
     cluster.pass_ms(10_000)
     cluster.unreachable.add("n1")
     for key in KEYS:
-        assert value_of(cluster.ask(GetRequest("default", [key]), "n3")) == b"v" + key + b"2"
+        assert value_of(cluster.request(GetRequest("default", [key]), "n3")) == b"v" + key + b"2"
 
 
 def test_a_change_is_reverted_half_way() -> None:
@@ -244,7 +244,7 @@ def test_a_change_is_reverted_half_way() -> None:
     cluster.admit("n4")
     while not any(cluster.nodes["n4"].context.topology.by_name["default"].is_leaderless_replica):
         cluster.pass_ms(100)
-    (changed,) = cluster.ask(RevertRing())
+    (changed,) = cluster.request(RevertRing())
     assert isinstance(changed, ChangeResponse)
     GONE.add("n4")
     layout = finish(cluster)
@@ -268,20 +268,22 @@ def test_a_cluster_grows_from_one_node_to_three() -> None:
 
 
 def test_staged_changes_are_applied_together_or_forgotten() -> None:
-    cluster = warmed()
-    assert isinstance(cluster.ask(ChangeRing((Join(new("n4")),)))[0], ChangeResponse)
-    assert isinstance(cluster.ask(ChangeRing((Join(new("n5")),)), "n2")[0], ChangeResponse)
+    cluster = warm_cluster()
+    assert isinstance(cluster.request(ChangeRing((Join(new("n4")),)))[0], ChangeResponse)
+    assert isinstance(cluster.request(ChangeRing((Join(new("n5")),)), "n2")[0], ChangeResponse)
     assert len(cluster.nodes["n3"].layout.staged) == 2
     assert cluster.nodes["n3"].layout.change is None
-    assert isinstance(cluster.ask(RevertRing())[0], ChangeResponse)
+    assert isinstance(cluster.request(RevertRing())[0], ChangeResponse)
     assert cluster.nodes["n3"].layout.staged == ()
-    assert "nothing is staged" in failure_of(cluster.ask(ChangeRing(apply=True))).reason
+    assert "nothing is staged" in failure_of(cluster.request(ChangeRing(apply=True))).reason
 
 
 def test_nobody_changes_what_somebody_else_has_changed_meanwhile() -> None:
-    cluster = warmed()
-    assert isinstance(cluster.ask(ChangeRing((Join(new("n4")),), if_epoch=1))[0], ChangeResponse)
-    failure = failure_of(cluster.ask(ChangeRing((Join(new("n5")),), if_epoch=1), "n2"))
+    cluster = warm_cluster()
+    assert isinstance(
+        cluster.request(ChangeRing((Join(new("n4")),), if_epoch=1))[0], ChangeResponse
+    )
+    failure = failure_of(cluster.request(ChangeRing((Join(new("n5")),), if_epoch=1), "n2"))
     assert "if_epoch is 1, but the layout has epoch 2" in failure.reason
 
 
@@ -299,7 +301,7 @@ def test_more_can_be_changed_and_all_be_reverted_while_groups_move() -> None:
         cluster.pass_ms(100)
         cluster.release_disk(slow)
         cluster.pass_ms(100)
-        assert isinstance(cluster.parts(call)[0], ChangeResponse)
+        assert isinstance(cluster.responses_to(call)[0], ChangeResponse)
     finish(cluster)
     all_there(cluster)
 
@@ -313,14 +315,16 @@ def test_a_node_that_recovers_does_not_count_as_having_the_layout() -> None:
 
 
 def test_a_leaver_that_is_slow_to_answer_is_not_taken_for_gone() -> None:
-    cluster = warmed(4, config={"repair_pause_ms": 10, "cache_bytes_max": 0, "repair_page_rows": 1})
+    cluster = warm_cluster(
+        4, config={"repair_pause_ms": 10, "cache_bytes_max": 0, "repair_page_rows": 1}
+    )
     mine = [key for key in KEYS if "n4" in cluster.replicas_of(key)]
     others = ("n1", "n2", "n3")
     cluster.failing = {
         (node, ReplicaWriteRequest): FailureReason.CONNECTION_LOST for node in others
     }
     for key in mine:
-        stored_of(cluster.put(key, b"v", at="n4", w=1))
+        put_response_of(cluster.put(key, b"v", at="n4", w=1))
     cluster.failing.clear()
     apply(cluster, Leave(NodeId("n4")))
     for _ in range(400):
@@ -338,13 +342,13 @@ def test_a_leaver_that_is_slow_to_answer_is_not_taken_for_gone() -> None:
 
 def test_a_leaver_that_is_slow_to_follow_hands_over_all_the_same() -> None:
     """Its disk hangs for longer than the others wait for it before they go on."""
-    cluster = warmed(4, config={"repair_pause_ms": 0, "cache_bytes_max": 0})
+    cluster = warm_cluster(4, config={"repair_pause_ms": 0, "cache_bytes_max": 0})
     mine = [key for key in KEYS if "n4" in cluster.replicas_of(key)]
     cluster.failing = {
         (node, ReplicaWriteRequest): FailureReason.CONNECTION_LOST for node in ("n1", "n2", "n3")
     }
     for key in mine:
-        stored_of(cluster.put(key, b"v", at="n4", w=1))
+        put_response_of(cluster.put(key, b"v", at="n4", w=1))
     cluster.failing.clear()
     apply(cluster, Leave(NodeId("n4")))
     cluster.hold_disk("n4")
@@ -356,7 +360,7 @@ def test_a_leaver_that_is_slow_to_follow_hands_over_all_the_same() -> None:
 
 
 def test_who_is_dead_can_be_removed_though_another_member_has_forgotten() -> None:
-    cluster = warmed(5, config={"repair_pause_ms": 0, "recover_after_ms": 500}, groups=8)
+    cluster = warm_cluster(5, config={"repair_pause_ms": 0, "recover_after_ms": 500}, groups=8)
     cluster.pass_ms(8_000)
     cluster.unreachable.add("n5")
     del cluster.nodes["n5"]
@@ -389,7 +393,7 @@ def test_a_change_that_waits_for_a_damaged_row_goes_on_when_its_loss_is_accepted
     GONE.add("n3")
     del cluster.nodes["n3"]
     cluster.unreachable.add("n3")
-    cluster.flip("n2", KEYS[0])  # the only copy that is left of what was acknowledged
+    cluster.corrupt_row("n2", KEYS[0])  # the only copy that is left of what was acknowledged
     cluster.failing.clear()
     cluster.pass_ms(6_000)
     apply(cluster, Replace(NodeId("n3"), new("n4")))
@@ -413,7 +417,7 @@ def test_a_damaged_row_does_not_keep_a_dead_node_from_being_replaced() -> None:
     cluster.nodes["n2"].context.store.corrupt_rows.record(
         cluster.keyspace_id, damaged, cluster.now.mono_ms
     )
-    cluster.flip("n2", damaged)
+    cluster.corrupt_row("n2", damaged)
     GONE.add("n3")
     del cluster.nodes["n3"]
     cluster.unreachable.add("n3")

@@ -11,7 +11,7 @@ from dynakv.node.messages.peer import FailureReason
 from dynakv.node.messages.repair import KeyDigestsRequest, MerkleCompareRequest
 from dynakv.node.messages.replica import ReplicaWriteRequest
 from dynakv.node.messages.topology import PushLayoutRequest
-from tests.support.cluster import Cluster, stored_of, warmed
+from tests.support.cluster import Cluster, put_response_of, warm_cluster
 from tests.support.repair import give, keys_of, record
 
 NEW = Member(NodeId("n4"), "127.0.0.1:4")
@@ -19,12 +19,12 @@ NEW = Member(NodeId("n4"), "127.0.0.1:4")
 
 def joining(meta_leader: str | None = None, **config: object) -> Cluster:
     """Return a cluster with data in which n4 takes the place of n3."""
-    cluster = warmed(config={"repair_pause_ms": 0, **config})
+    cluster = warm_cluster(config={"repair_pause_ms": 0, **config})
     if meta_leader is not None:
         cluster.move_meta_leader(meta_leader)
     for i in range(60):
-        stored_of(cluster.put(b"%d" % i, b"v"))
-    cluster.ask(ChangeRing((Replace(NodeId("n3"), NEW),), apply=True))
+        put_response_of(cluster.put(b"%d" % i, b"v"))
+    cluster.request(ChangeRing((Replace(NodeId("n3"), NEW),), apply=True))
     cluster.admit("n4")
     return cluster
 
@@ -82,7 +82,7 @@ def test_a_new_replica_refuses_from_the_first_moment_what_others_may_have_forgot
     fences = [context.store.gc_watermarks.fence(cluster.keyspace_id, group) for group in held]
     assert all(3_000 <= context.clock.wall_now_ms() - (fence >> 16) <= 4_000 for fence in fences)
     names = {metadata.group_key(metadata.GC_STATE, cluster.keyspace_id, group) for group in held}
-    assert names <= cluster.disks["n4"].facts.keys()
+    assert names <= cluster.disks["n4"].metadata.keys()
 
 
 def test_who_doubts_its_clock_comes_to_no_group() -> None:
@@ -97,20 +97,20 @@ def test_who_doubts_its_clock_comes_to_no_group() -> None:
 
 
 def test_groups_that_stay_where_they_are_need_nothing() -> None:
-    cluster = warmed(config={"repair_pause_ms": 0})
+    cluster = warm_cluster(config={"repair_pause_ms": 0})
     cluster.sent.clear()
-    cluster.ask(ChangeRing((Join(Member(NodeId("n4"), "127.0.0.1:4", weight=0)),), apply=True))
+    cluster.request(ChangeRing((Join(Member(NodeId("n4"), "127.0.0.1:4", weight=0)),), apply=True))
     cluster.admit("n4")
     cluster.pass_ms(3_000)
     assert cluster.nodes["n1"].layout.change is None
-    assert not cluster.asked(MerkleCompareRequest)
-    assert not cluster.asked(KeyDigestsRequest)
-    assert not cluster.asked(ReplicaWriteRequest)
+    assert not cluster.requests_sent(MerkleCompareRequest)
+    assert not cluster.requests_sent(KeyDigestsRequest)
+    assert not cluster.requests_sent(ReplicaWriteRequest)
 
 
 def test_where_replicas_were_lost_for_good_one_settles_only_with_all_that_are_left() -> None:
     """Any of them may hold what no other does (`core/topology/unsafe_recovery.py`)."""
-    cluster = warmed(config={"repair_pause_ms": 0})
+    cluster = warm_cluster(config={"repair_pause_ms": 0})
     cluster.cut_pairs |= {("n1", "n3"), ("n3", "n1")}
     lose_others(cluster)
     cluster.pass_ms(5_000)
@@ -122,11 +122,11 @@ def test_where_replicas_were_lost_for_good_one_settles_only_with_all_that_are_le
 
 def test_a_full_disk_does_not_keep_a_newcomer_from_taking_its_groups() -> None:
     """It may have been asked to come for that."""
-    cluster = warmed(config={"repair_pause_ms": 0})
+    cluster = warm_cluster(config={"repair_pause_ms": 0})
     cluster.nodes["n2"].set_disk_usage(DiskUsage.ALMOST_FULL)
     for i in range(60):
-        stored_of(cluster.put(b"%d" % i, b"v"))
-    cluster.ask(ChangeRing((Join(NEW),), apply=True))
+        put_response_of(cluster.put(b"%d" % i, b"v"))
+    cluster.request(ChangeRing((Join(NEW),), apply=True))
     cluster.admit("n4")
     cluster.pass_ms(20_000)
     assert cluster.nodes["n1"].layout.change is None
@@ -134,14 +134,15 @@ def test_a_full_disk_does_not_keep_a_newcomer_from_taking_its_groups() -> None:
 
 @pytest.mark.parametrize("values", [[b"v"], [b"v", None]])
 def test_a_replica_without_room_for_what_others_have_is_merged(values: list[bytes | None]) -> None:
-    cluster = warmed(config={"repair_pause_ms": 0})
+    cluster = warm_cluster(config={"repair_pause_ms": 0})
     keys = keys_of(cluster, 0, len(values))
     give(cluster, "n1", *map(record, keys, values))
     cluster.nodes["n2"].set_disk_usage(DiskUsage.ALMOST_FULL)
     lose_others(cluster)
     cluster.pass_ms(5_000)
     assert [settled(cluster, node) for node in ("n1", "n3")] == [1, 1]
-    assert cluster.asked(ReplicaWriteRequest).count(("n1", "n2")) <= 1  # nothing was tried again
+    # nothing was tried again
+    assert cluster.requests_sent(ReplicaWriteRequest).count(("n1", "n2")) <= 1
 
 
 def test_who_merged_one_of_three_others_is_not_settled() -> None:

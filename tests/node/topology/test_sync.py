@@ -21,7 +21,7 @@ from tests.node.topology.test_changes import (
     names,
     refused,
 )
-from tests.support.cluster import Cluster, failure_of, stored_of, values, warmed
+from tests.support.cluster import Cluster, failure_of, put_response_of, values, warm_cluster
 from tests.support.repair import record
 
 
@@ -31,7 +31,7 @@ def test_only_an_equal_epoch_with_another_digest_is_foreign() -> None:
     cluster.submit(create(), "n1")
     cluster.pass_ms(3_000)
     assert epochs(cluster) == [2, 2, 1]
-    assert [note for note in cluster.notes if note.event == "peer_foreign"] == []
+    assert [note for note in cluster.events if note.event == "peer_foreign"] == []
     assert cluster.nodes["n3"].context.peers.reachability.states() == {"n1": True, "n2": True}
 
 
@@ -57,7 +57,7 @@ def test_a_layout_on_its_way_to_the_disk_is_not_fetched_again() -> None:
     cluster.sent.clear()
     cluster.pass_ms(5_000)
     assert epochs(cluster) == [2, 2, 1]
-    fetched = [sender for sender, _ in cluster.asked(FetchLayoutRequest)]
+    fetched = [sender for sender, _ in cluster.requests_sent(FetchLayoutRequest)]
     assert fetched.count("n3") == 1
     cluster.release_disk("n3")
     assert epochs(cluster) == [2, 2, 2]
@@ -67,9 +67,9 @@ def set_back(cluster: Cluster, node: str, layout: bytes) -> None:
     """Let a node return on a directory that was restored: no rows, and an older layout."""
     disk = cluster.disks[node]
     disk.rows.clear()
-    disk.facts.clear()
-    disk.facts.update(metadata.entries_for_restore(decode(layout), node, "restored"))
-    disk.facts[metadata.LAYOUT] = layout
+    disk.metadata.clear()
+    disk.metadata.update(metadata.entries_for_restore(decode(layout), node, "restored"))
+    disk.metadata[metadata.LAYOUT] = layout
     cluster.restart(node)
 
 
@@ -80,30 +80,30 @@ def recovering(cluster: Cluster, node: str, keyspace_id: int) -> int:
 
 
 def test_a_restored_node_answers_nothing_of_a_keyspace_that_it_may_have_known_before() -> None:
-    cluster = warmed(config={"recover_after_ms": 1_000})
+    cluster = warm_cluster(config={"recover_after_ms": 1_000})
     before = encode(cluster.layout)
-    keyspace_id = changed_of(cluster.ask(create(), "n1")).keyspace_id
+    keyspace_id = changed_of(cluster.request(create(), "n1")).keyspace_id
     cluster.hold("n3", ReplicaWriteRequest)
-    stored_of(cluster.ask(PutRequest("x", [b"k"], [b"v"]), "n1"))  # n1 and n2 confirm it
+    put_response_of(cluster.request(PutRequest("x", [b"k"], [b"v"]), "n1"))  # n1 and n2 confirm it
     set_back(cluster, "n2", before)
     cluster.pass_ms(500)
     assert epochs(cluster) == [2, 2, 2]
     assert recovering(cluster, "n2", keyspace_id) == 16
-    names_ = {name for name in cluster.disks["n2"].facts if name.startswith(metadata.RECOVERING)}
+    names_ = {name for name in cluster.disks["n2"].metadata if name.startswith(metadata.RECOVERING)}
     assert metadata.group_key(metadata.RECOVERING, keyspace_id, 0) in names_
     # n3 has not got the write, n2 has lost it: the two may not say together that it never was.
     cluster.unreachable = {"n1"}
-    answers = cluster.ask(GetRequest("x", [b"k"]), "n3")
+    answers = cluster.request(GetRequest("x", [b"k"]), "n3")
     assert failure_of(answers).kind is ErrorKind.UNAVAILABLE
 
 
 def test_a_restored_node_trusts_new_keyspaces_once_all_members_have_answered() -> None:
-    cluster = warmed(config={"recover_after_ms": 1_000})
+    cluster = warm_cluster(config={"recover_after_ms": 1_000})
     set_back(cluster, "n2", encode(cluster.layout))
-    assert cluster.disks["n2"].facts[metadata.RESTORED]
+    assert cluster.disks["n2"].metadata[metadata.RESTORED]
     cluster.pass_ms(3_000)
-    assert metadata.RESTORED not in cluster.disks["n2"].facts
-    keyspace_id = changed_of(cluster.ask(create(), "n1")).keyspace_id
+    assert metadata.RESTORED not in cluster.disks["n2"].metadata
+    keyspace_id = changed_of(cluster.request(create(), "n1")).keyspace_id
     assert recovering(cluster, "n2", keyspace_id) == 0
     cluster.restart("n2", starts=3)
     assert recovering(cluster, "n2", keyspace_id) == 0
@@ -112,7 +112,7 @@ def test_a_restored_node_trusts_new_keyspaces_once_all_members_have_answered() -
 def test_a_maker_that_was_restored_makes_nothing_before_all_members_have_answered() -> None:
     cluster = led_by_n1()
     before = encode(cluster.layout)
-    changed_of(cluster.ask(create(), "n1"))
+    changed_of(cluster.request(create(), "n1"))
     for peer in ("n2", "n3"):
         cluster.failing[peer, PeerHeartbeatRequest] = FailureReason.CONNECTION_LOST
     set_back(cluster, "n1", before)
@@ -128,17 +128,17 @@ def test_a_maker_that_was_restored_makes_nothing_before_all_members_have_answere
     cluster.failing.clear()
     cluster.pass_ms(3_000)
     assert names(agreed(cluster)) == ["default", "x"]
-    assert changed_of(cluster.ask(create("y"), "n1")).epoch == 3
+    assert changed_of(cluster.request(create("y"), "n1")).epoch == 3
 
 
 def test_the_trees_of_a_new_keyspace_are_known_from_the_beginning_on_nodes_with_rows() -> None:
-    cluster = warmed()
+    cluster = warm_cluster()
     cluster.put(b"k", b"v")
     for node in cluster.nodes:
         cluster.restart(node)
     cluster.move_meta_leader("n1")
-    keyspace_id = changed_of(cluster.ask(create(), "n1")).keyspace_id
-    stored_of(cluster.ask(PutRequest("x", [b"k"], [b"v"]), "n1"))
+    keyspace_id = changed_of(cluster.request(create(), "n1")).keyspace_id
+    put_response_of(cluster.request(PutRequest("x", [b"k"], [b"v"]), "n1"))
     roots = []
     for node in cluster.nodes.values():
         trees, group = (
@@ -154,7 +154,7 @@ def test_the_trees_of_a_new_keyspace_are_known_from_the_beginning_on_nodes_with_
 def steps(cluster: Cluster) -> None:
     """Replace n3 by n4, up to the layout that gives n4 its first groups."""
     new = Member(NodeId("n4"), "127.0.0.1:4")
-    changed_of(cluster.ask(ChangeRing((Replace(NodeId("n3"), new),), apply=True)))
+    changed_of(cluster.request(ChangeRing((Replace(NodeId("n3"), new),), apply=True)))
     cluster.admit("n4")
     while not cluster.nodes["n1"].layout.keyspaces[0].transitions:
         cluster.pass_ms(10)
@@ -162,7 +162,7 @@ def steps(cluster: Cluster) -> None:
 
 def test_what_a_coming_layout_refuses_is_refused_before_it_is_in_force() -> None:
     """Else it could be stored after a new replica has looked for all that its peers hold."""
-    cluster = warmed()
+    cluster = warm_cluster()
     steps(cluster)
     context = cluster.nodes["n2"].context
     (keyspace,) = context.topology.layout.keyspaces
@@ -189,11 +189,11 @@ def test_what_a_coming_layout_refuses_is_refused_before_it_is_in_force() -> None
 
 def test_a_layout_waits_for_all_parts_of_what_was_taken_before_it() -> None:
     """To replace large values takes several transactions."""
-    cluster = warmed()
+    cluster = warm_cluster()
     keyspace, epoch, keys = cluster.keyspace_id, cluster.layout.epoch, (b"0", b"1", b"2", b"3")
     large = bytes(limits.storage.REPLACED_BYTES_MAX // 3 + 1)
     for key in keys:
-        cluster.ask(ReplicaWriteRequest(keyspace, epoch, [record(key, large)]), "n2")
+        cluster.request(ReplicaWriteRequest(keyspace, epoch, [record(key, large)]), "n2")
     cluster.hold_disk("n2")
     cluster.submit(
         ReplicaWriteRequest(keyspace, epoch, [record(key, None, ms=1) for key in keys]), "n2"
@@ -209,9 +209,9 @@ def test_a_layout_waits_for_all_parts_of_what_was_taken_before_it() -> None:
 
 
 def test_a_restored_node_answers_nothing_of_groups_that_it_may_have_come_to_before() -> None:
-    cluster = warmed(config={"recover_after_ms": 60_000, "repair_pause_ms": 0})
+    cluster = warm_cluster(config={"recover_after_ms": 60_000, "repair_pause_ms": 0})
     new = Member(NodeId("n4"), "127.0.0.1:4")
-    changed_of(cluster.ask(ChangeRing((Join(new),), apply=True)))
+    changed_of(cluster.request(ChangeRing((Join(new),), apply=True)))
     cluster.admit("n4")
     joined = cluster.nodes["n4"].context.store.persisted.layout
     while cluster.nodes["n1"].layout.change is not None:
